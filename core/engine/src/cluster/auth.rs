@@ -7,16 +7,19 @@
 //! < J <verdict> proof=...
 //! ```
 //!
+//! The dialer sends the lines marked `>`, and the listener those marked `<`. The first line is the
+//! *greeting*, whose `J` distinguishes a peer from a client, and the second is the *challenge*.
+//!
 //! A proof is the HMAC-BLAKE2s, keyed with the cluster secret, of the sender's direction and all
 //! lines up to ` proof=`. A cluster without a secret uses the empty key. [`super::handshake`]
-//! defines the request, which names both nodes, and the verdict. Versions are negotiated there, so
-//! that this exchange never has to change.
+//! defines the request, which names both nodes, and the verdict. Those two negotiate the format
+//! version, so that this exchange never has to change.
 //!
 //! - The nonces prevent replay, and the direction prevents reflection.
 //! - The dialer proves first. A stranger that connects receives only a nonce and an ordinary error
 //!   reply, and so has nothing to test guesses against offline.
-//! - A listener at a stale address receives a proof, but only the node that the request names
-//!   accepts it.
+//! - A stranger that listens at a peer's former address receives a proof. It cannot use the proof
+//!   with other nodes, because only the node that the request names accepts it.
 //!
 //! The frames that follow are not authenticated. Only TLS protects against an attacker that
 //! forwards the connection to the intended node.
@@ -31,7 +34,7 @@ use hmac::{KeyInit, Mac, SimpleHmac};
 const PROOF_FIELD: &str = " proof=";
 /// The length of a nonce or a proof on the wire.
 const HEX_LEN: usize = 64;
-/// The bytes that a line has besides its request or verdict.
+/// The bytes that a line has besides its request or verdict, including the newline.
 pub(super) const FRAMING_BYTES: usize = "J ".len() + PROOF_FIELD.len() + HEX_LEN + 1;
 
 /// Unpredictable bytes for one handshake.
@@ -87,7 +90,7 @@ impl Transcript {
         self.push(format!("J nonce={}", hex(&nonce)).as_bytes())
     }
 
-    /// Adds the other side's nonce. Returns `None` if `line` has no valid one.
+    /// Adds the line with the other side's nonce. Returns `None` if it has no valid nonce.
     fn receive_nonce(&mut self, line: &[u8]) -> Option<()> {
         let nonce = field(fields(line)?, "nonce")?;
         if nonce.len() != HEX_LEN {
@@ -117,7 +120,8 @@ impl Transcript {
         self.push(format!("J {fields}{PROOF_FIELD}{proof}").as_bytes())
     }
 
-    /// Returns the fields of `line` if its proof is valid.
+    /// If the proof in `line` is valid, adds the line and returns its fields. Otherwise, the
+    /// transcript is unchanged, so the caller can try another secret.
     fn receive_proof<'a>(
         &mut self,
         secret: Option<&Secret>,
@@ -125,7 +129,7 @@ impl Transcript {
         line: &'a [u8],
     ) -> Option<&'a str> {
         let (fields, given) = fields(line)?.rsplit_once(PROOF_FIELD)?;
-        // `Secret` compares in constant time.
+        // The expected proof is wrapped in a `Secret` for its constant-time comparison.
         let expected = Secret::new(self.proof(secret, from, fields));
         if !expected.matches(given.as_bytes()) {
             return None;
@@ -143,8 +147,11 @@ fn fields(line: &[u8]) -> Option<&str> {
     printable.then_some(text)
 }
 
-/// Returns the ALPN name that marks a TLS dial to `address` as a peer's (Limits 9). It is sent in
-/// the clear, so it differs for each node: a listener at a stale address learns no other node's.
+/// Returns the ALPN name that marks a TLS dial to `address` as coming from a peer (Limits 9).
+///
+/// The name is sent in the clear, so it is derived from the address as well as the secret. A
+/// stranger that listens at one node's former address thus learns no name that another node
+/// accepts.
 pub fn alpn_name(secret: Option<&Secret>, address: &str) -> Vec<u8> {
     let mac = hmac(secret, "fairlock alpn\n").chain_update(address);
     hex(&mac.finalize().into_bytes()).into_bytes()
@@ -200,7 +207,8 @@ impl OutboundHandshake {
         (handshake, greeting)
     }
 
-    /// Handles received bytes.
+    /// Handles received bytes, and returns the next action. The listener's first line is answered
+    /// with the request and its proof, and the second line completes the handshake.
     ///
     /// # Errors
     /// Fails if the listener is no fairlock server, or answers without proving the secret.
@@ -212,7 +220,8 @@ impl OutboundHandshake {
             return Ok(HandshakeStep::Receive);
         };
 
-        // Anyone can send this, so it has no `Responder` and cannot exclude this node.
+        // An error reply has no proof, so anyone could have sent it. Report it as a failed dial
+        // rather than as a verdict, because a verdict can stop this node from serving.
         if let Some(Reply::Error { text, .. }) = Reply::parse(line) {
             return Err(DialError::Rejected(sanitize(text)));
         }
@@ -220,7 +229,8 @@ impl OutboundHandshake {
         let secret = self.secret.as_ref();
         if let Some(request) = self.request.take() {
             self.transcript.receive_nonce(line).ok_or_else(stranger)?;
-            // The listener sends nothing more until it has the proof.
+            // The listener sends nothing more until it has the proof, so the buffer holds only the
+            // challenge.
             self.input.clear();
             let line = self
                 .transcript
@@ -259,7 +269,8 @@ impl InboundHandshake {
         Some((Self(transcript), challenge))
     }
 
-    /// Checks the proof in the dialer's second line. The answer uses the secret that matched.
+    /// Checks the proof in the dialer's second line, and returns `None` if no secret matches it.
+    /// The listener's own proof will use the secret that matched.
     pub(crate) fn verify<'a>(
         self,
         secrets: &'a [Secret],

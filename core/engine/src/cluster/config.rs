@@ -7,7 +7,8 @@ use super::timing::Timing;
 use fairlock_protocol::Millis;
 use fairlock_protocol::limits::DEFAULT_ADDRESS;
 
-/// How long waiters keep their positions after a restart. Clients reconnect every 3 s.
+/// How long waiters keep their positions after a restart. Clients try to reconnect every 3 s, so
+/// this gives each of them time to return.
 pub(crate) const RESTART_GRACE: Millis = Millis(5000);
 
 /// The settings of one cluster member. The default is a cluster of one.
@@ -49,13 +50,15 @@ impl ClusterConfig {
     pub fn max_handshake_len(&self) -> usize {
         let list = self.membership.to_string();
         let len = |to| {
+            // The highest incarnation and the optional `silent` field give the longest request.
             let request = self.handshake(&list, to, u64::MAX, true);
             request.to_string().len() + FRAMING_BYTES
         };
         list.split(',').map(len).max().unwrap_or(0)
     }
 
-    /// Returns this node's request to the peer at `to`. `list` is the displayed `membership`.
+    /// Returns this node's handshake request to the peer at `to`. `list` must be `membership` as a
+    /// string, which the caller provides because the request borrows it.
     pub(crate) fn handshake<'a>(
         &'a self,
         list: &'a str,
@@ -69,6 +72,7 @@ impl ClusterConfig {
             list,
             public: self.client_address(),
             silent,
+            // A Raft request consists of just the fields that both modes share.
             ..PeerHandshake::raft(self.membership.own_address(), to)
         }
     }

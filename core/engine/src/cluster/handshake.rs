@@ -6,9 +6,12 @@
 //! < incarnation=0 standing=active version=1
 //! ```
 //!
+//! The dialer sends the request (`>`), and the listener, or *responder*, returns the verdict (`<`).
 //! The listener chooses the highest [format version](crate::version) that both nodes support. A
-//! verdict that rejects the request has `error=` instead of `version=`. Unknown fields are ignored,
-//! and known ones never gain values, so that a node can parse the handshake of any release.
+//! verdict that rejects the request has `error=` instead of `version=`.
+//!
+//! A node must be able to parse the handshake of any release. It therefore ignores unknown fields,
+//! and no release may add a possible value to an existing field.
 
 use super::membership::{Membership, MembershipError, NodeId};
 use crate::version::{FORMATS, Formats, RELEASE};
@@ -25,6 +28,9 @@ const MAX_REASON_BYTES: usize = 768;
 const MAX_SERVER_BYTES: usize = 64;
 
 /// A responder's place in the cluster that it is configured for.
+///
+/// Nodes that reject each other exchange no heartbeats. A rejected dialer uses the standing instead
+/// to decide whether it may serve (Misconfiguration 3 and 4).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Standing {
     /// It is active or, in Raft mode, knows a leader.
@@ -53,6 +59,7 @@ impl Standing {
 /// The process that answers a handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Responder {
+    /// The random id of the process, or 0 in Raft mode.
     pub(crate) incarnation: u64,
     pub(crate) standing: Standing,
 }
@@ -73,7 +80,7 @@ pub struct HandshakeVerdict {
 }
 
 impl HandshakeVerdict {
-    /// Returns whether the node is active or, in Raft mode, knows a leader.
+    /// Returns whether the responder is active or, in Raft mode, knows a leader.
     pub fn is_serving(&self) -> bool {
         self.responder.standing == Standing::Active
     }
@@ -122,7 +129,8 @@ pub(super) fn field<'a>(fields: &'a str, name: &str) -> Option<&'a str> {
     fields.find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
 }
 
-/// Makes a reason from the network safe to log and to include in a reply.
+/// Makes a reason from the network safe to log and to include in a reply: truncates it, and
+/// replaces everything but printable ASCII with spaces.
 pub(crate) fn sanitize(reason: &str) -> String {
     let printable = |c: char| if c.is_ascii_graphic() { c } else { ' ' };
     reason
@@ -151,7 +159,8 @@ pub struct PeerHandshake<'a> {
     pub(crate) list: &'a str,
     /// The address that the sender advertises to clients.
     pub(crate) public: &'a str,
-    /// Whether the receiver's connection to the sender is silent, and should be replaced too.
+    /// Whether the sender has received nothing from the receiver for the failure timeout. The
+    /// receiver should then replace its own connection to the sender too.
     pub(crate) silent: bool,
 }
 
@@ -177,7 +186,7 @@ pub(crate) enum HandshakeError {
         /// The sender's mode.
         other: String,
     },
-    /// The sender's address for clients could not be copied into a reply.
+    /// The sender's address for clients is empty, or too long for a reply.
     #[error("invalid advertised address {0:?}")]
     InvalidAdvertise(String),
     /// The receiver is not a cluster member.
@@ -254,7 +263,8 @@ impl<'a> PeerHandshake<'a> {
         })
     }
 
-    /// Returns the format version for this connection. No other field can be relied on without one.
+    /// Returns the format version for this connection. Call this before the other checks, because
+    /// without a common version, the other fields cannot be relied on.
     pub(crate) fn negotiate(&self) -> Result<u32, HandshakeError> {
         FORMATS
             .negotiate(self.versions)
@@ -272,8 +282,10 @@ impl<'a> PeerHandshake<'a> {
         Ok(())
     }
 
-    /// Checks that the sender has dialed this node. Otherwise, a listener at a stale address could
-    /// relay the proof to another node.
+    /// Checks that the request is addressed to this node, `own`.
+    ///
+    /// A stranger that listens at a peer's former address receives requests with a valid proof of
+    /// the cluster secret. This check keeps it from authenticating to another node by relaying one.
     fn check_recipient(&self, own: &str) -> Result<(), HandshakeError> {
         if self.to != own {
             return Err(HandshakeError::Misdirected {

@@ -65,7 +65,7 @@ pub enum MembershipError {
 /// The peer list and this node's place in it. Displays as a comma-separated list.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Membership {
-    /// The entries by node id. A removed node's is `None`.
+    /// The addresses by node id, with `None` for a removed node.
     addresses: Vec<Option<Box<str>>>,
     own: NodeId,
 }
@@ -151,8 +151,10 @@ impl Membership {
             .filter(|id| *id != self.own && self.address(*id).is_some())
     }
 
-    /// Returns whether two nodes may connect. Their lists can differ during a rolling change, but
-    /// must agree on the ids of these two nodes and on the order of all common entries.
+    /// Returns whether this node may connect to the node whose list is `other` (Clustering 16).
+    ///
+    /// Their lists can differ during a rolling change, but must agree on the ids of these two nodes
+    /// and on the order of all common entries.
     pub fn is_compatible(&self, other: &Self) -> bool {
         let same_entry = |id| self.address(id) == other.address(id);
         same_entry(self.own)

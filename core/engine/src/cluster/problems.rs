@@ -29,7 +29,10 @@ pub(crate) struct NodeAddresses<'a> {
     pub(crate) advertise: &'a str,
 }
 
-/// Describes the dials of the node `own` that fail, and two nodes that clients would confuse.
+/// Describes the current problems in one line, or returns `None` if there are none.
+///
+/// The problems are the `failures` of the node `own` to dial its peers, and two `nodes` that
+/// advertise the same address to clients.
 pub(crate) fn describe(
     own: &str,
     failures: &[DialFailure],
@@ -86,7 +89,7 @@ impl ProblemLog {
 
         match &problem {
             Some(reason) if self.0.is_none() => tracing::warn!(reason, "problem between nodes"),
-            // The error can differ for every dial.
+            // Limit the rate, because the text includes an error that can differ for every dial.
             Some(reason) => log_rate_limited!(now, warn, reason, "problem between nodes"),
             None => tracing::info!("problem between nodes ended"),
         }

@@ -13,7 +13,7 @@ pub struct Timing {
     /// the network of a host that has just booted can take that long to pass packets.
     pub discovery_timeout: Millis,
     /// How long a higher-priority node must be synced before it gets a handoff. Default: twice
-    /// `failure_timeout`.
+    /// `failure_timeout`, but at most `preempt_delay_max`.
     pub preempt_delay: Millis,
     /// The limit for `preempt_delay`, which doubles with each failure. Default: 5 minutes.
     pub preempt_delay_max: Millis,
@@ -41,20 +41,29 @@ impl Timing {
         }
     }
 
-    /// Returns how long to wait for peers that are not expected to be booting.
+    /// Returns how long a node without state waits for a peer that refuses connections
+    /// (Clustering 3).
+    ///
+    /// The refusal shows that the peer's host and network are up, so the wait need not cover a
+    /// boot. A few failure timeouts let nodes that are started together find each other.
     pub(crate) fn short_discovery_timeout(&self) -> Millis {
         Millis(self.failure_timeout.0 * 3).min(self.discovery_timeout)
     }
 
     /// Returns the shortest wait for a peer that accepts dials but sends nothing.
     ///
-    /// Only the redial after each `failure_timeout` shows whether that peer is active
-    /// (Misconfiguration 3). A failover can begin just before the first, and end after the second.
+    /// Such a peer may be unable to dial this node (Misconfiguration 3). Only its handshake then
+    /// shows whether it is active, and this node redials it once per `failure_timeout`. If the
+    /// active node fails just before the first redial, the peer may take over only after the second
+    /// redial. The wait must therefore outlast the third redial.
     pub(crate) fn silent_peer_timeout(&self) -> Millis {
         Millis(self.failure_timeout.0 * 4)
     }
 
-    /// Returns how long a request waits for a node to become active.
+    /// Returns how long a request waits for a node to become active (Clustering 11).
+    ///
+    /// Detecting a failure, persisting a term and waiting for merges can each take a failure
+    /// timeout. Five timeouts cover all three with a margin.
     pub fn failover_wait_timeout(&self) -> Millis {
         Millis(self.failure_timeout.0 * 5)
     }

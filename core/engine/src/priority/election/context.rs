@@ -27,7 +27,7 @@ pub(super) struct ElectionContext {
     pub(super) merging: bool,
     /// Whether this node has used half of its term's tokens.
     pub(super) low_on_tokens: bool,
-    /// Whether an absent peer may have used a later term than this node's.
+    /// Whether to advance the term, because an absent peer may have used a later term.
     pub(super) renewal_due: bool,
     /// Whether this node is behind with TLS handshakes.
     pub(super) overloaded: bool,
@@ -38,11 +38,11 @@ pub(super) struct ElectionContext {
     pub(super) recovered: Option<ReplicaStatus>,
     /// When a client that already had a token first connected.
     pub(super) client_returned_at: Option<Time>,
-    /// Whether such a token is newer than the replica.
+    /// Whether a client has reported a token that is newer than the replica.
     pub(super) client_ahead: bool,
-    /// Delays elections after a pause, like Redis Sentinel's TILT mode.
+    /// After a pause, this node is no candidate until this time, as in Redis Sentinel's TILT mode.
     pub(super) no_election_until: Time,
-    /// The round of this node's latest request.
+    /// The round, or request id, of this node's latest probe, catch-up request or handoff.
     pub(super) last_round: u64,
     pub(super) effects: VecDeque<Effect>,
 }
@@ -80,7 +80,8 @@ impl ElectionContext {
         self.now.after(self.timing.failure_timeout)
     }
 
-    /// Returns the first future deadline. Earlier ones were handled with the latest event.
+    /// Returns the earliest deadline that is still in the future. Past deadlines were handled with
+    /// the latest event.
     pub(super) fn earliest(&self, deadlines: impl Iterator<Item = Option<Time>>) -> Option<Time> {
         deadlines.flatten().filter(|at| *at > self.now).min()
     }
@@ -100,11 +101,13 @@ impl ElectionContext {
         }
     }
 
-    /// Counts the disk as failed unless it completes the write of `term` in time.
+    /// Gives the write of `term` a deadline, one failure timeout from now, after which the disk
+    /// counts as failed. This does not start a write, and keeps a deadline that is already set.
     pub(super) fn await_term(&mut self, term: u32) {
         self.disk.start_write(term, self.failure_deadline());
     }
 
+    /// Starts persisting `term`, with a deadline.
     pub(super) fn write_term(&mut self, term: u32) {
         self.await_term(term);
         self.emit(Effect::WriteTerm(term));
@@ -121,7 +124,8 @@ impl ElectionContext {
         term
     }
 
-    /// Returns the term for a promotion, and starts persisting it if necessary.
+    /// Returns the term for a promotion, and starts persisting it if necessary. Returns `None` if
+    /// terms are exhausted.
     pub(super) fn prepare_promotion(&mut self) -> Option<u32> {
         if let Some(term) = self.terms.spare(self.wall) {
             return Some(term);

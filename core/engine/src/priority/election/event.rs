@@ -22,7 +22,8 @@ pub enum ElectionEvent {
     JournalFailed(bool),
     /// Whether half of the term's tokens are used. The node keeps serving while it advances.
     LowOnTokens(bool),
-    /// Whether to renew the term because of an absent peer. The node keeps serving meanwhile.
+    /// Whether to advance the term, because an absent peer may have used a later term (Fencing
+    /// tokens 3). The node keeps serving meanwhile.
     RenewalDue(bool),
     /// A token of this term exists. An active node in a lower term freezes until it has advanced.
     TermSeen(u32),
@@ -34,13 +35,15 @@ pub enum ElectionEvent {
     ReplicaChanged(ReplicaStatus),
     /// Answers [`Effect::Freeze`] with the end of the log.
     Frozen(Position),
-    /// A configuration conflict began or ended. Meanwhile, the node cannot serve or be promoted.
+    /// A configuration conflict began or ended. While it lasts, the node cannot serve or be
+    /// promoted.
     Excluded(bool),
     /// This active node started or stopped waiting for the grants of a diverged peer.
     Merging(bool),
     /// This node started or stopped falling behind with TLS handshakes.
     Overloaded(bool),
-    /// An administrator has asked this active node to hand off to a node, which may be itself.
+    /// An administrator has asked this active node to hand off to the given node, which may be
+    /// this node itself.
     HandoffRequested(NodeId),
     /// A graceful shutdown was requested.
     Shutdown,
@@ -123,7 +126,7 @@ pub enum Effect {
     },
     /// Issue tokens from this higher, persisted term.
     AdvanceTerm(u32),
-    /// Replicate from this node.
+    /// Replicate from the given node.
     Follow(NodeId),
     /// Stop being active, and merge this node's grants and releases into another active node.
     StepDown {
@@ -161,7 +164,7 @@ pub enum Notice {
     TermsExhausted,
     /// The node takes over although its replica is not synced.
     PromotedUnsynced,
-    /// The handoff to this node was aborted.
+    /// The handoff to the given node was aborted.
     HandoffFailed(NodeId),
 }
 

@@ -19,8 +19,10 @@ const MAX_TERM_AGE: u32 = 30;
 pub(super) struct Terms {
     /// The highest term in which tokens may have been issued.
     used: u32,
-    /// Also covers the standbys of another active node. Their terms bound the next term, but cause
-    /// no advance and are not passed on. Otherwise, the two sides would outbid each other forever.
+    /// Like `used`, but including the terms of standbys that follow another active node.
+    ///
+    /// The next term must exceed those terms. But they neither make this node advance nor appear in
+    /// its heartbeats, because the two sides of a split brain would then outbid each other forever.
     used_anywhere: u32,
     /// The highest term that clients have reported to nodes that were not active.
     reported: u32,
@@ -54,13 +56,15 @@ impl Terms {
         self.persisted
     }
 
-    /// Returns whether a promotion may use `term`.
+    /// Returns whether `term` exceeds every used or reported term, so that a promotion may use it.
     pub(super) fn is_fresh(&self, term: u32) -> bool {
         term > self.used_anywhere.max(self.reported)
     }
 
-    /// Returns the persisted term if a promotion can still use it. On a slow disk, every write
-    /// completes after the attempt that started it has timed out.
+    /// Returns the persisted term if it is unused and recent, so that a promotion needs no write.
+    ///
+    /// On a slow disk, each write completes only after the candidacy or handoff that started it has
+    /// timed out. The node can still become active, because its next attempt uses that term.
     pub(super) fn spare(&self, wall: u32) -> Option<u32> {
         let is_recent = self.persisted >= wall.saturating_sub(MAX_TERM_AGE);
         (is_recent && self.is_fresh(self.persisted)).then_some(self.persisted)
@@ -117,7 +121,7 @@ struct PendingWrite {
 pub(super) struct DiskHealth {
     /// The oldest write in flight that has a deadline.
     writing: Option<PendingWrite>,
-    /// Set while term writes fail.
+    /// When to test the disk with another write. It is set only while term writes fail.
     retry_at: Option<Time>,
     /// The journal rejects grants, which also makes the disk unhealthy (Durability 6).
     pub(super) journal_failed: bool,
@@ -128,6 +132,7 @@ impl DiskHealth {
         self.retry_at.is_none() && !self.journal_failed
     }
 
+    /// Sets the deadline for the write of `term`, unless an earlier write already has a deadline.
     pub(super) fn start_write(&mut self, term: u32, deadline: Time) {
         self.writing.get_or_insert(PendingWrite { term, deadline });
     }
@@ -140,6 +145,7 @@ impl DiskHealth {
         self.retry_at = None;
     }
 
+    /// Marks the disk as unhealthy, and schedules the next test write.
     pub(super) fn mark_unhealthy(&mut self, now: Time) {
         self.retry_at = Some(now.after(DISK_RETRY_INTERVAL));
     }
@@ -150,7 +156,9 @@ impl DiskHealth {
         (self.is_healthy() && now >= deadline).then_some(term)
     }
 
-    /// Returns whether to test an unhealthy disk with a write. One in flight serves that purpose.
+    /// Returns whether to test an unhealthy disk with a write now, and schedules the next test when
+    /// this test is due. A test is skipped while a write is in flight, because that write's result
+    /// shows the disk's health just as well.
     pub(super) fn poll_retry(&mut self, now: Time) -> bool {
         let due = self.retry_at.is_some_and(|at| at <= now);
         if due {
