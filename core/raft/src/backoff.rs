@@ -14,12 +14,19 @@ const NOMINATION_TIMEOUT_FACTOR: u32 = 2;
 /// Each delay is this many times the sum of the previous delay and one failure timeout.
 const GROWTH_FACTOR: u32 = 4;
 
+/// One period in which this node declines to take over.
+#[derive(Clone, Copy)]
+struct Delay {
+    length: Duration,
+    end: Instant,
+}
+
 pub(crate) struct Backoff {
     failure_timeout: Duration,
     /// When the leader named this node as its successor, until the outcome is known.
     nominated_at: Option<Instant>,
-    /// The end and the length of the last delay.
-    last: Option<(Instant, Duration)>,
+    /// The current or most recent delay.
+    last: Option<Delay>,
 }
 
 impl Backoff {
@@ -33,7 +40,7 @@ impl Backoff {
 
     /// Returns whether this node must not be chosen as a successor.
     pub(crate) fn is_active(&self) -> bool {
-        self.nominated_at.is_some() || self.last.is_some_and(|(end, _)| Instant::now() < end)
+        self.nominated_at.is_some() || self.last.is_some_and(|delay| Instant::now() < delay.end)
     }
 
     /// Records that the leader has named this node as its successor.
@@ -57,11 +64,12 @@ impl Backoff {
 
     /// Records a failure. Only time resets the delay: a node that wins may still fail to commit.
     pub(crate) fn extend(&mut self) {
-        let recent = self.last.filter(|(end, _)| end.elapsed() < MAX_DELAY);
-        let previous = recent.map_or(Duration::ZERO, |(_, delay)| delay);
+        let recent = self.last.filter(|delay| delay.end.elapsed() < MAX_DELAY);
+        let previous = recent.map_or(Duration::ZERO, |delay| delay.length);
 
-        let delay = ((previous + self.failure_timeout) * GROWTH_FACTOR).min(MAX_DELAY);
-        self.last = Some((Instant::now() + delay, delay));
+        let length = ((previous + self.failure_timeout) * GROWTH_FACTOR).min(MAX_DELAY);
+        let end = Instant::now() + length;
+        self.last = Some(Delay { length, end });
     }
 }
 

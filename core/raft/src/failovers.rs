@@ -11,35 +11,55 @@ use tokio::time::Instant;
 /// A member's failures are forgotten this long after the last one.
 const RESET_AFTER: Duration = Duration::from_secs(600);
 
+/// A member that this node has seen leading.
+#[derive(Clone, Copy)]
+struct Leader {
+    id: u64,
+    /// When this node learned that the member leads.
+    since: Instant,
+}
+
+/// How often one member has lost the leadership without transferring it.
+struct Failures {
+    count: u32,
+    last_at: Instant,
+}
+
 /// The recent failures of each member as the leader.
 #[derive(Default)]
 pub(crate) struct Failovers {
-    /// The last known leader, and when this node learned of it.
-    leader: Option<(u64, Instant)>,
-    /// The number of failures of each member, and the time of the last one.
-    failures: BTreeMap<u64, (u32, Instant)>,
+    /// The last known leader.
+    leader: Option<Leader>,
+    /// The failures by member ID.
+    failures: BTreeMap<u64, Failures>,
 }
 
 impl Failovers {
     /// Records the current leader. Its predecessor has failed, unless it announced a transfer.
     pub(crate) fn observe(&mut self, leader: u64, transfer_began_at: Option<Instant>) {
         self.failures
-            .retain(|_, (_, time)| time.elapsed() < RESET_AFTER);
+            .retain(|_, failures| failures.last_at.elapsed() < RESET_AFTER);
 
         let now = Instant::now();
-        if let Some((previous, since)) = self.leader {
-            if previous == leader {
+        if let Some(previous) = self.leader {
+            if previous.id == leader {
                 return;
             }
 
-            let has_transferred = transfer_began_at.is_some_and(|time| time > since);
+            let has_transferred = transfer_began_at.is_some_and(|time| time > previous.since);
             if !has_transferred {
-                let count = self.count(previous) + 1;
-                self.failures.insert(previous, (count, now));
+                let failures = Failures {
+                    count: self.count(previous.id) + 1,
+                    last_at: now,
+                };
+                self.failures.insert(previous.id, failures);
             }
         }
 
-        self.leader = Some((leader, now));
+        self.leader = Some(Leader {
+            id: leader,
+            since: now,
+        });
     }
 
     /// Doubles `base` for each recent failure of a member after the first.
@@ -50,7 +70,9 @@ impl Failovers {
     }
 
     fn count(&self, member: u64) -> u32 {
-        self.failures.get(&member).map_or(0, |(count, _)| *count)
+        self.failures
+            .get(&member)
+            .map_or(0, |failures| failures.count)
     }
 }
 

@@ -99,28 +99,29 @@ impl Files {
     ) -> io::Result<u64> {
         let may_create = first.is_some();
         let mut log = self.read(LOG)?;
-        let synced = self.read(SYNCED)?;
+        let synced_file = self.read(SYNCED)?;
 
         // The log is created first, as frame 0, so that any other file proves that it existed.
-        if may_create && log.is_none() && synced.is_none() && self.read(SNAPSHOT)?.is_none() {
+        if may_create && log.is_none() && synced_file.is_none() && self.read(SNAPSHOT)?.is_none() {
             self.replace(LOG, 0, first.as_slice())?;
             log = self.read(LOG)?;
         }
         let log = log.ok_or_else(|| missing(LOG))?;
 
         let mut last_synced = 0;
-        if let Some(bytes) = &synced {
+        if let Some(bytes) = &synced_file {
             parse_whole(SYNCED, bytes, |number| {
                 last_synced = u64::from_le_bytes(number)
             })?;
         }
         let (last, torn_bytes) = parse(LOG, &log, last_synced, visit)?;
 
-        if last == 0 && may_create {
+        let is_new = last == 0;
+        if is_new && may_create {
             // `RaftLogWriter::new` replaces frame 0, so the other files may not exist yet.
             self.write_snapshot::<()>(&[])?;
             self.replace(SYNCED, 0, &[last.to_le_bytes()])?;
-        } else if synced.is_none() {
+        } else if synced_file.is_none() {
             return Err(missing(SYNCED));
         }
 

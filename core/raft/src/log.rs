@@ -178,7 +178,8 @@ async fn write_jobs(
         } else {
             Some(receive.await)
         };
-        if received == Some(0) {
+        let is_closed = received == Some(0);
+        if is_closed {
             return;
         }
 
@@ -266,7 +267,8 @@ impl RaftLogStorage<Types> for RaftLog {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let write = Write::Vote((*vote).into());
         let previous = lock(&self.contents).vote.replace(*vote);
-        if previous.is_some_and(|previous| previous.leader_id == vote.leader_id) {
+        let is_second_save = previous.is_some_and(|previous| previous.leader_id == vote.leader_id);
+        if is_second_save {
             self.deferred_vote = Some(write);
             return Ok(());
         }

@@ -202,19 +202,19 @@ async fn removal(node: &RaftNode, address: &str) -> Result<Changes, String> {
         .find(|member| member.address == address)
     else {
         // This may be a retry. The empty change commits only after the earlier attempt has.
-        return Ok(Changes::AddVoterIds(BTreeSet::new()));
+        return Ok(empty_change());
     };
     if !member.is_voter() {
         return Ok(Changes::RemoveNodes([member.id].into()));
     }
 
-    let mut count = 0;
+    let mut remaining = 0;
     let mut synced = 0;
     for voter in &status.members {
         if !voter.is_voter() || voter.id == member.id {
             continue;
         }
-        count += 1;
+        remaining += 1;
 
         // A voter that has only just failed still looks synced, so check that it responds.
         if voter.is_synced()
@@ -226,9 +226,10 @@ async fn removal(node: &RaftNode, address: &str) -> Result<Changes, String> {
         }
     }
 
-    if synced * 2 <= count {
+    if synced * 2 <= remaining {
         return Err(format!(
-            "removing {address} would lose the quorum: {synced} of {count} other voters are synced"
+            "removing {address} would lose the quorum: {synced} of {remaining} other voters are \
+             synced"
         ));
     }
 
@@ -238,8 +239,9 @@ async fn removal(node: &RaftNode, address: &str) -> Result<Changes, String> {
 /// Returns the step that completes an earlier change, possibly of another leader: leaving a joint
 /// configuration, or promoting the learners that have caught up.
 pub(crate) fn next_step(node: &RaftNode, status: &RaftStatus) -> Option<Changes> {
-    if node.metrics().membership_config.get_joint_config().len() > 1 {
-        return Some(Changes::AddVoterIds(BTreeSet::new()));
+    let is_joint = node.metrics().membership_config.get_joint_config().len() > 1;
+    if is_joint {
+        return Some(empty_change());
     }
 
     let ready: BTreeSet<_> = status
@@ -249,6 +251,12 @@ pub(crate) fn next_step(node: &RaftNode, status: &RaftStatus) -> Option<Changes>
         .map(|member| member.id)
         .collect();
     (!ready.is_empty()).then_some(Changes::AddVoterIds(ready))
+}
+
+/// Returns a change that adds and removes no member. Openraft still commits a membership entry for
+/// it, and that entry ends a joint configuration.
+fn empty_change() -> Changes {
+    Changes::AddVoterIds(BTreeSet::new())
 }
 
 /// Commits `changes`, and logs the reason if that fails or times out.

@@ -33,7 +33,7 @@ pub(crate) async fn run(node: &Arc<RaftNode>) -> io::Error {
     let mut tasks = JoinSet::new();
 
     let cluster = node.network.cluster.get();
-    if cluster.is_some_and(|cluster| cluster.generation > 0) {
+    if cluster.is_some_and(|cluster| cluster.is_recovered()) {
         for address in config.peers.iter().filter(|peer| **peer != config.address) {
             tasks.spawn(announce_recovery(node.clone(), address.clone()));
         }

@@ -326,7 +326,8 @@ impl Replica {
 
         let must_leave = self.must_leave();
         let unfit = self.is_unfit();
-        let successor = self.choose_successor(must_leave || unfit, target).await;
+        let urgent = must_leave || unfit;
+        let successor = self.choose_successor(urgent, target).await;
         if unfit && successor.is_some() {
             let reason = self.status.fault;
             tracing::warn!(reason, "unfit to lead, handing off");
@@ -415,10 +416,10 @@ impl Replica {
     /// the `requested` voter qualifies or, if there is none, those that may preempt this node.
     async fn choose_successor(
         &mut self,
-        must_leave: bool,
+        urgent: bool,
         requested: Option<u64>,
     ) -> Option<MemberStatus> {
-        let base_delay = if must_leave || requested.is_some() {
+        let base_delay = if urgent || requested.is_some() {
             Duration::ZERO
         } else if self.pinned {
             return None;
@@ -432,13 +433,13 @@ impl Replica {
             .members
             .iter()
             .partition(|member| self.is_slow(member.id));
-        if must_leave {
+        if urgent {
             candidates.extend(slow);
         }
 
         let network = &self.node.network;
         for member in candidates {
-            if !must_leave {
+            if !urgent {
                 match requested {
                     Some(id) if id != member.id => continue,
                     // Members are in priority order, so the rest cannot preempt this node.

@@ -78,7 +78,7 @@ impl Storage {
     pub(crate) fn is_unused_recovery(&self) -> bool {
         // Any other log has an entry after the one that created the cluster, or another creator.
         let is_own_first = |last: LogId| last.index == 1 && last.leader_id.node_id == self.id;
-        self.cluster.is_some_and(|cluster| cluster.generation > 0)
+        self.cluster.is_some_and(ClusterIdentity::is_recovered)
             && self.log.entries.is_empty()
             && self.log.purged.is_some_and(is_own_first)
     }

@@ -64,7 +64,12 @@ impl ClusterIdentity {
         Self { id, generation: 0 }
     }
 
-    /// Returns whether a later recovery has made `other` obsolete.
+    /// Returns whether `fairlock recover` has created this cluster.
+    pub(crate) fn is_recovered(self) -> bool {
+        self.generation > 0
+    }
+
+    /// Returns whether this cluster is a later recovery of `other`, which is then obsolete.
     pub(crate) fn replaces(self, other: Self) -> bool {
         self.id == other.id && self.generation > other.generation
     }
