@@ -57,7 +57,7 @@ impl<'a> Fields<'a> {
         self.0
     }
 
-    /// Consumes the next field, which must be a key.
+    /// Consumes the next field and validates it as a key. Returns `None` after the last field.
     #[inline]
     pub(crate) fn next_key(&mut self) -> Option<Result<KeyRef<'a>, EscapeError>> {
         let (key, rest) = FieldBytes::split(self.0?, KEY_BYTES);
@@ -65,7 +65,8 @@ impl<'a> Fields<'a> {
         Some(key.map(KeyRef))
     }
 
-    /// Consumes the next field if it starts with `prefix`, and returns its remainder.
+    /// Consumes the next field if it starts with `prefix`, and returns the part after the prefix.
+    /// Otherwise, consumes nothing and returns `None`.
     pub(crate) fn next_with_prefix(&mut self, prefix: &str) -> Option<&'a [u8]> {
         let rest = self.0?.strip_prefix(prefix.as_bytes())?;
         self.0 = Some(rest);

@@ -50,7 +50,7 @@ impl EscapedText<'_> {
 /// A key or value that is borrowed from a line or from storage, and converted only on demand.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum FieldBytes<'a> {
-    /// From a line, without escape sequences. Both forms are the same.
+    /// From a line, without escape sequences, so the wire form equals the raw bytes.
     Plain(&'a [u8]),
     /// From a line, with escape sequences.
     Escaped(&'a [u8]),
@@ -69,8 +69,10 @@ impl<'a> FieldBytes<'a> {
         }
     }
 
-    /// Parses the first field of `line`, and returns the rest as [`split_once`] does. A space needs
-    /// escaping too, so one scan both finds the end of a plain field and validates it.
+    /// Parses the first field of `line`, and returns the rest as [`split_once`] does.
+    ///
+    /// A space is one of the bytes that need escaping. If the first such byte is the separator, or
+    /// there is none, the field is plain, and one scan has both found its end and validated it.
     #[inline(always)]
     pub(crate) fn split(
         line: &'a [u8],
@@ -138,7 +140,8 @@ const fn needs_escape(byte: u8) -> bool {
 #[inline]
 fn find_escape(bytes: &[u8]) -> Option<usize> {
     let splat = |byte| u64::from_le_bytes([byte; 8]);
-    // Sets the top bit of the first byte that is below `limit`. Later bytes may be marked wrongly.
+    // Marks the first byte of `word` that is below `limit`, by setting its top bit. The borrow of
+    // the subtraction may mark later bytes wrongly, which is harmless: only the first mark is used.
     let below = |word: u64, limit| word.wrapping_sub(splat(limit)) & !word & splat(0x80);
 
     let (words, tail) = bytes.as_chunks();

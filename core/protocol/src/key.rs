@@ -12,7 +12,8 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use triomphe::Arc;
 
-/// A name or prefix that is literally `-`. A bare `-` means that there is none.
+/// The wire form of a name or prefix that is literally `-`, because a bare `-` means that there is
+/// no name or prefix. Canonical encoding forbids this escape, so the parsers accept it separately.
 const ESCAPED_DASH: &[u8] = b"%2D";
 
 /// A key that is borrowed from a line or from a [`Key`].
@@ -94,7 +95,7 @@ impl Key {
         Key(KeyStorage::Inline(bytes.len() as u8, inline))
     }
 
-    /// Creates a key from arbitrary bytes.
+    /// Creates a key from arbitrary, unescaped bytes. They are escaped only when the key is sent.
     ///
     /// # Errors
     ///
@@ -134,7 +135,8 @@ impl Key {
     }
 }
 
-// These must agree with `[u8]`, because of `Borrow`.
+// `Borrow<[u8]>` requires a key to compare and hash exactly like its bytes, so the following traits
+// cannot be derived.
 impl PartialEq for Key {
     fn eq(&self, other: &Key) -> bool {
         self.bytes() == other.bytes()

@@ -117,12 +117,14 @@ impl Mode {
         }
     }
 
-    /// Returns the optional field. The default mode is omitted.
+    /// Returns the mode to write to a line, or `None` for the default mode, which is omitted.
     pub(crate) fn field(self) -> Option<Mode> {
         (self != Mode::Exclusive).then_some(self)
     }
 }
 
+/// Writes `mode=…` for a lock. A permit has `limit=…` instead, and a second field `weight=…` unless
+/// its weight is 1.
 impl Encode for Mode {
     fn encode(self, out: &mut impl BufMut) {
         match self.limit() {

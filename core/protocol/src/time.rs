@@ -61,6 +61,8 @@ impl Millis {
             ("d", 86_400_000),
         ];
 
+        // A number without a unit is in seconds. `parse` reads any number as seconds, so it returns
+        // thousandths of the unit.
         let (number, unit_millis) = UNITS
             .into_iter()
             .find_map(|(suffix, millis)| Some((text.strip_suffix(suffix)?, millis)))
@@ -69,7 +71,7 @@ impl Millis {
             "must be a duration such as 0.5, 500ms, 30s, 5m, 2h or 1d, with at most three decimals",
         )?;
 
-        // The number is in thousandths of the unit, so the product is in microseconds.
+        // Thousandths of the unit times milliseconds per unit gives microseconds.
         let micros = thousandths.saturating_mul(unit_millis);
         if micros > TIME_MAX_MS * 1000 {
             return Err("must be at most 365 days");

@@ -42,7 +42,7 @@ impl<'a> ValueRef<'a> {
 pub struct Value(Arc<[u8]>);
 
 impl Value {
-    /// Creates a value from arbitrary bytes.
+    /// Creates a value from arbitrary, unescaped bytes. They are escaped only when it is sent.
     ///
     /// # Errors
     ///

@@ -63,7 +63,8 @@ pub trait Host: Send + Sync {
 /// A committed change.
 #[derive(Clone, Debug)]
 pub struct Payload {
-    /// When this node learned of the commit or, for an entry from before a restart, wrote it.
+    /// When this node learned of the commit. For an entry from before this node's last restart, it
+    /// is the time at which the node wrote the entry to its log.
     pub time: Instant,
     /// The proposed bytes.
     pub data: Bytes,
@@ -80,7 +81,8 @@ pub struct History {
     pub payloads: Vec<Payload>,
 }
 
-/// Shows, by being dropped, that the application is making progress.
+/// A marker among the updates. The application drops it when it gets there, which shows the replica
+/// that all earlier updates have been handled. No value is ever sent on this channel.
 pub type Barrier = oneshot::Sender<Infallible>;
 
 /// A message to the application.
@@ -90,7 +92,8 @@ pub enum Update {
     Reset(History),
     /// Apply these changes.
     Apply(Vec<Payload>),
-    /// Any other message. It never carries state, because only the application can decode that.
+    /// Any other message. It is never [`RaftEvent::Reset`] or [`RaftEvent::Apply`]: only the
+    /// application can decode payloads, so it builds those events from the two variants above.
     Event(RaftEvent),
     /// Drop this once the earlier updates have been handled.
     Barrier(Barrier),

@@ -1,7 +1,8 @@
-//! The time for which a node declines to take over after it has failed to.
+//! The time for which a node declines to take over after it has failed as a successor or a leader.
 //!
-//! Every attempt interrupts service. The node itself keeps the backoff, so that it also applies
-//! under the next leader.
+//! Every attempt to take over interrupts service, so a node that keeps failing must wait longer
+//! each time. The node reports its backoff in probes, and the leader then chooses another
+//! successor. Because the failed node keeps this state itself, it outlasts a change of leader.
 
 use std::time::Duration;
 use tokio::time::Instant;
@@ -21,6 +22,7 @@ struct Delay {
     end: Instant,
 }
 
+/// This node's backoff. The node is *nominated* when a leader names it as its successor.
 pub(crate) struct Backoff {
     failure_timeout: Duration,
     /// When the leader named this node as its successor, until the outcome is known.
@@ -48,7 +50,8 @@ impl Backoff {
         self.nominated_at.get_or_insert_with(Instant::now);
     }
 
-    /// Determines the outcome of a nomination.
+    /// Ends a pending nomination if this node now leads, or if it has not won in time. The latter
+    /// counts as a failure, and starts a delay.
     pub(crate) fn update(&mut self, is_leader: bool) {
         let Some(nominated_at) = self.nominated_at else {
             return;
@@ -62,7 +65,10 @@ impl Backoff {
         }
     }
 
-    /// Records a failure. Only time resets the delay: a node that wins may still fail to commit.
+    /// Records a failure, and starts a delay that is longer than the last, up to [`MAX_DELAY`].
+    ///
+    /// The growth starts over once the last delay has been over for [`MAX_DELAY`]. Winning an
+    /// election does not reset it, because a node that wins may still fail to commit.
     pub(crate) fn extend(&mut self) {
         let recent = self.last.filter(|delay| delay.end.elapsed() < MAX_DELAY);
         let previous = recent.map_or(Duration::ZERO, |delay| delay.length);

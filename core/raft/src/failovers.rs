@@ -1,7 +1,9 @@
 //! Delays the preemption by a node that keeps failing as the leader (Raft mode 7).
 //!
-//! Such a node would interrupt the service each time it returned. The other members count its
-//! failures, because a node that crashes forgets its own backoff.
+//! A high-priority node *preempts* the leader when it returns, that is, it receives a handoff. If
+//! it then crashes again, each return interrupts the service. Its own [backoff](crate::backoff)
+//! does not help, because a crash erases that. So the other members count its failures, and the
+//! leader waits longer before each handoff to it.
 
 use crate::backoff::MAX_DELAY;
 use std::collections::BTreeMap;
@@ -35,7 +37,9 @@ pub(crate) struct Failovers {
 }
 
 impl Failovers {
-    /// Records the current leader. Its predecessor has failed, unless it announced a transfer.
+    /// Records the current leader. If the leader has changed, counts a failure of the previous one,
+    /// unless a transfer was announced while that member led. `transfer_began_at` is the time of
+    /// the last such announcement.
     pub(crate) fn observe(&mut self, leader: u64, transfer_began_at: Option<Instant>) {
         self.failures
             .retain(|_, failures| failures.last_at.elapsed() < RESET_AFTER);
@@ -62,7 +66,8 @@ impl Failovers {
         });
     }
 
-    /// Doubles `base` for each recent failure of a member after the first.
+    /// Returns how long `member` must be synced before it may preempt the leader: `base`, doubled
+    /// for each recent failure after the first, and at most [`MAX_DELAY`].
     pub(crate) fn preempt_delay(&self, member: u64, base: Duration) -> Duration {
         let doublings = self.count(member).saturating_sub(1);
         let factor = 2_u32.saturating_pow(doublings);

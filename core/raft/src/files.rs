@@ -10,8 +10,8 @@
 //! body = `FramePosition` (postcard), list of records (postcard)
 //! ```
 //!
-//! A file is replaced by writing and fsyncing `NAME.tmp`, and renaming it. The first three always
-//! exist.
+//! A file is replaced by writing and fsyncing `NAME.tmp`, and renaming it. `log`, `snapshot` and
+//! `synced` are created at the first start, so that a missing one is detected as damage.
 //!
 //! # Damage or a torn write
 //!
@@ -19,9 +19,10 @@
 //! file is damaged, and the node must not start: it would forget a vote or an entry that it has
 //! acknowledged. Otherwise a crash interrupted the write, which was never acknowledged.
 //!
-//! `synced` provides that knowledge. It is written after each fsync and before the acknowledgement,
-//! but is not fsynced itself, so it costs neither a second fsync nor a second page per write. Power
-//! loss can leave it out of date, so each frame also records what was fsynced before it.
+//! The file `synced` records which frames have been fsynced. It is written after each fsync of the
+//! log and before the acknowledgement, but is not fsynced itself, so it costs neither a second
+//! fsync nor a second page per write. Power loss can leave it out of date, so each frame also
+//! records the last frame that was fsynced before it.
 
 use crate::disk::{File, RaftDisk};
 use crate::types::{decode, encode, lock};
@@ -90,8 +91,10 @@ impl Files {
         }
     }
 
-    /// Passes the log's records to `visit`, and returns the number of the next frame. If there are
-    /// no files, creates them with the record `first`. Without that record, it writes nothing.
+    /// Passes the log's records to `visit`, and returns the number of the next frame.
+    ///
+    /// If `first` is given and the directory is empty, this creates the files, with `first` as the
+    /// log's only record. If `first` is `None`, nothing is written.
     pub(crate) fn read_log<T: Serialize + DeserializeOwned>(
         &self,
         first: Option<T>,
@@ -101,7 +104,8 @@ impl Files {
         let mut log = self.read(LOG)?;
         let synced_file = self.read(SYNCED)?;
 
-        // The log is created first, as frame 0, so that any other file proves that it existed.
+        // The log is created before the other files. If one of those exists, a missing log has been
+        // lost, and must be reported instead of created.
         if may_create && log.is_none() && synced_file.is_none() && self.read(SNAPSHOT)?.is_none() {
             self.replace(LOG, 0, first.as_slice())?;
             log = self.read(LOG)?;
@@ -116,9 +120,11 @@ impl Files {
         }
         let (last, torn_bytes) = parse(LOG, &log, last_synced, visit)?;
 
+        // At every start, `RaftLogWriter::new` replaces the log with higher-numbered frames. A log
+        // that ends at frame 0 was therefore created just now, or by a start that was
+        // interrupted, and the other files may not exist yet.
         let is_new = last == 0;
         if is_new && may_create {
-            // `RaftLogWriter::new` replaces frame 0, so the other files may not exist yet.
             self.write_snapshot::<()>(&[])?;
             self.replace(SYNCED, 0, &[last.to_le_bytes()])?;
         } else if synced_file.is_none() {
@@ -184,11 +190,12 @@ impl Files {
     ) -> io::Result<(Box<dyn File>, u64)> {
         let mut frames: Vec<_> = records.iter().map(slice::from_ref).collect();
         if frames.is_empty() {
-            // A file without frames would look truncated.
+            // A file without frames would look truncated, so write one frame without records.
             frames.push(&[]);
         }
 
-        // The file gets its name only after the fsync, so every frame can vouch for all of them.
+        // The file gets its name only after its fsync, so every frame can record the last frame as
+        // fsynced. `parse` then detects a truncation at any frame.
         let synced = first + frames.len() as u64 - 1;
 
         self.write(name, || {
@@ -213,7 +220,8 @@ impl Files {
         })
     }
 
-    /// Runs operations that write the file `name`, and describes their failure.
+    /// Runs operations that write the file `name`. If they fail, adds the name to the error, and
+    /// keeps the first such error for [`Self::root_cause`].
     fn write<T>(&self, name: &str, operations: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         operations().map_err(|error| {
             let text = format!("cannot write `{name}`: {error}");
@@ -227,20 +235,24 @@ impl Files {
 pub(crate) struct RaftLogWriter {
     pub(crate) files: Arc<Files>,
     log: Box<dyn File>,
+    /// The file [`SYNCED`].
     synced: Box<dyn File>,
     /// The number of the log's last frame.
     last: u64,
 }
 
 impl RaftLogWriter {
-    /// Replaces the log with its recovered `records`. This drops a torn write. It also makes the
-    /// records durable: they may have been read from the page cache, even after a failed fsync.
+    /// Replaces the log with its recovered `records`, in frames that are numbered from `next`.
+    ///
+    /// This drops a torn write. It also makes the records durable: they may have been read from the
+    /// page cache, even after a failed fsync.
     pub(crate) fn new<T: Serialize>(
         files: Arc<Files>,
         next: u64,
         records: &[T],
     ) -> io::Result<Self> {
-        // An unfinished snapshot may have filled the disk. Usually there is none.
+        // An unfinished snapshot may have filled the disk, so delete it before writing. Usually
+        // there is none, so an error is ignored.
         let _ = files.disk.remove(&temporary(SNAPSHOT));
 
         let (log, last) = files.replace(LOG, next, records)?;
@@ -281,10 +293,12 @@ impl RaftLogWriter {
         self.record_synced(last)
     }
 
-    /// Notes in `synced` that the frames up to `last` are durable.
+    /// Makes `last` the log's last frame, and records in the file [`SYNCED`] that it is durable.
     fn record_synced(&mut self, last: u64) -> io::Result<()> {
         self.last = last;
 
+        // Build the same single frame as `Files::replace`. The number has a fixed width, so the
+        // file keeps its length and can be overwritten in place.
         let position = FramePosition {
             number: 0,
             synced: 0,
@@ -310,8 +324,11 @@ fn split_frame(bytes: &[u8]) -> Option<(Frame<'_>, &[u8])> {
     Some((Frame { position, records }, rest))
 }
 
-/// Passes a file's records to `visit`. Returns the number of its last frame, which must be at least
-/// `synced`, and the length of the torn write that follows.
+/// Passes a file's records to `visit`. Returns the number of its last valid frame, and the length
+/// of the torn write that follows it.
+///
+/// `synced` is the last frame that the caller knows to have been fsynced. The file is damaged if it
+/// lacks that frame, or a frame that its other frames record as fsynced.
 fn parse<T: DeserializeOwned>(
     name: &str,
     bytes: &[u8],

@@ -4,12 +4,14 @@
 use crate::api::Update;
 use fairlock_engine::raft::{RaftEvent, RaftRequest, RaftStatus};
 
-/// The state of the application, as the messages imply it.
+/// Tracks the state that the application must be in, given the messages so far.
 #[derive(Debug)]
 pub(crate) enum EpochChecker {
-    /// It has no state yet, or may have uncommitted changes.
+    /// The application has no state yet, or may have uncommitted changes.
     NeedsReset,
+    /// The application has only committed state, and applies the payloads that it receives.
     Following,
+    /// The application makes changes and proposes them.
     Leading(Epoch),
 }
 
@@ -17,7 +19,7 @@ pub(crate) enum EpochChecker {
 #[derive(Debug)]
 pub(crate) struct Epoch {
     id: u64,
-    /// The term in which it began.
+    /// The term in which the epoch began.
     term: u64,
     /// The term in which the last commit was reported.
     commit_term: u64,
@@ -28,7 +30,8 @@ pub(crate) struct Epoch {
 }
 
 impl EpochChecker {
-    /// Checks a request from the application. Those of an earlier epoch are ignored.
+    /// Checks a request from the application, and updates the tracked state. Requests of an earlier
+    /// epoch are ignored.
     pub(crate) fn check_request(&mut self, request: &RaftRequest) {
         if let Self::Leading(current) = self
             && let RaftRequest::Propose { epoch, .. } | RaftRequest::Frozen { epoch } = request
@@ -42,7 +45,8 @@ impl EpochChecker {
         }
     }
 
-    /// Checks a message to the application, whose current status is `status`.
+    /// Checks a message to the application, and updates the tracked state. `status` is the latest
+    /// status that the replica has published.
     pub(crate) fn check_update(&mut self, update: &Update, status: &RaftStatus) {
         match update {
             Update::Reset(_) => {
@@ -77,7 +81,9 @@ impl EpochChecker {
             (Self::Leading(epoch), RaftEvent::Committed) => {
                 debug_assert!(epoch.proposing, "a commit has no proposal");
                 debug_assert!(leads_quorum, "the epoch has outlasted its majority");
-                // The term can change while a proposal is in flight, but that must be the last one.
+                // The term can change while a proposal is in flight, and that proposal may still
+                // commit. No further proposal may commit in this epoch, so this checks the term of
+                // the previous commit instead of the current term.
                 debug_assert_eq!(
                     epoch.commit_term, epoch.term,
                     "the epoch has outlasted its term"

@@ -1,4 +1,8 @@
 //! Openraft's log store. Reads come from memory, and concurrent writes share an fsync.
+//!
+//! A write changes the contents in memory at once, and queues a [`WriteJob`]. The task
+//! [`write_jobs`] writes all queued jobs with one fsync, and then runs their callbacks. It also
+//! times each write, so that the node can report a slow disk.
 
 use crate::files::RaftLogWriter;
 use crate::runtime::spawn_blocking;
@@ -40,12 +44,16 @@ pub(crate) struct RaftLog {
     jobs: mpsc::UnboundedSender<WriteJob>,
     /// Bounds `jobs`, with one permit for each byte.
     capacity: Arc<Semaphore>,
-    /// When the running write counts as slow, or the time since which every write has been.
+    /// The time from which the disk counts as slow. A write sets it to its own deadline, unless it
+    /// is already set, and clears it by finishing in time. So a stalled write shows as slow while
+    /// it is still running.
     slow_from: Arc<Mutex<Option<Instant>>>,
+    /// A write is slow if it takes this long.
     slow_after: Duration,
-    /// Until when the last vote counts as in progress, or `None` while it is being written.
+    /// Until when [`Self::is_voting`] holds. `None` means indefinitely: a vote is being written.
     voting_until: Arc<Mutex<Option<Instant>>>,
-    /// A vote that is written with the next entries. Only openraft's own clone writes either.
+    /// A vote that `save_vote` has left for the next `append` to write. The clones need not share
+    /// it, because openraft calls both methods on the same clone.
     deferred_vote: Option<Write>,
 }
 
@@ -72,19 +80,27 @@ impl RaftLog {
         lock(&self.slow_from).is_some_and(|time| time <= Instant::now())
     }
 
-    /// Returns whether a vote is being written, or the winner has had too little time since to
-    /// announce itself. Openraft's election timer runs during the write, and may have expired.
+    /// Returns whether a vote is being written, or was written only just now.
+    ///
+    /// Openraft's election timer runs during the write, so after a slow write it could start a new
+    /// election before the winner has announced itself. The vote therefore counts as in progress
+    /// for as long again as its write took, but for at most `slow_after`.
     pub(crate) fn is_voting(&self) -> bool {
         lock(&self.voting_until).is_none_or(|time| Instant::now() < time)
     }
 
     /// Returns once a write has failed.
     pub(crate) async fn failure(&self) -> io::Error {
+        // The writer task ends after an error, which closes its queue.
         self.jobs.closed().await;
         io::Error::other("a write to the log failed")
     }
 
-    /// Queues `writes`, whose entries take `bytes` of memory. Other records are too rare to count.
+    /// Applies `writes` to the contents in memory, and queues them for the disk. `done` receives
+    /// the result after the fsync.
+    ///
+    /// `bytes` is the memory that the entries in `writes` take, and the call waits until the queue
+    /// has room for it. Other records are too rare to count.
     async fn submit(&self, mut writes: Vec<Write>, bytes: usize, done: Callback) -> io::Result<()> {
         let permits = bytes.min(MAX_PENDING_BYTES) as u32;
         let permit = self
@@ -94,8 +110,11 @@ impl RaftLog {
             .await
             .expect("the semaphore is never closed");
 
-        // Jobs must be queued in the order in which they change the contents.
+        // Jobs must be queued in the order in which they change the contents, so the lock is held
+        // until the job is sent.
         let mut contents = lock(&self.contents);
+
+        // Appending a purge would free no space, so a purge rewrites the file with what remains.
         let replace = matches!(writes[..], [Write::Purge(_)]);
         for write in &writes {
             contents.apply(write.clone());
@@ -126,7 +145,8 @@ impl RaftLog {
         result.await.map_err(io::Error::other)?
     }
 
-    /// Returns the last index to purge so that at most `retained_bytes` remain up to `index`.
+    /// Returns the last index to purge so that at most `retained_bytes` of the entries up to
+    /// `index` remain. Returns `None` if they already fit.
     pub(crate) fn purge_point(&self, index: u64, retained_bytes: usize) -> Option<u64> {
         let contents = lock(&self.contents);
 
@@ -171,9 +191,11 @@ async fn write_jobs(
     let mut was_slow = false;
 
     loop {
+        // Take all queued jobs.
         let receive = receiver.recv_many(&mut jobs, usize::MAX);
         let received = if was_slow {
-            // Without jobs, an empty write shows whether a slow disk has recovered.
+            // Only a fast write clears `slow_from`. If no job arrives, continue with an empty
+            // batch, whose write shows whether the disk has recovered.
             timeout(slow_after, receive).await.ok()
         } else {
             Some(receive.await)
@@ -183,11 +205,13 @@ async fn write_jobs(
             return;
         }
 
-        // A replacement includes all earlier writes.
+        // A job that replaces the file includes the effect of all earlier jobs, so skip their
+        // records. Their callbacks still run below.
         let replacement = jobs.iter().rposition(|job| job.replace);
         let needed = jobs[replacement.unwrap_or(0)..].iter_mut();
         let writes: Vec<_> = needed.flat_map(|job| job.writes.drain(..)).collect();
 
+        // Publish the deadline before the write, which may never return.
         let deadline = Instant::now() + slow_after;
         lock(&slow_from).get_or_insert(deadline);
 
@@ -219,7 +243,8 @@ async fn write_jobs(
             (job.done)(outcome);
         }
 
-        // The file's contents are unknown after an error, so nothing may follow.
+        // The file's contents are unknown after an error, so end the task. This closes the queue,
+        // and later writes fail.
         let Ok(next) = result else { return };
         writer = next;
     }
@@ -258,12 +283,17 @@ impl RaftLogStorage<Types> for RaftLog {
         self.clone()
     }
 
-    /// Openraft saves a vote again to mark its candidate as the winner, and handles no message
-    /// meanwhile. Contrary to the trait's contract, that mark is not durable on return.
+    /// Fsyncs a vote for a new term or candidate.
     ///
-    /// Losing it is safe. The term and the candidate are durable, and no other vote is ordered
-    /// between the two forms, so the node rejects the same candidates and leaders after a crash. It
-    /// only restarts without the leader's lease, on which no read relies.
+    /// Openraft saves the same vote a second time, to mark its candidate as the winner. It handles
+    /// no message during a save, so a second fsync would delay heartbeats. Contrary to the trait's
+    /// contract, the second save therefore returns at once, and the mark is written with the next
+    /// entries.
+    ///
+    /// Losing the mark in a crash is safe. The term and the candidate are durable, and no other
+    /// vote is ordered between the unmarked and the marked vote, so the node rejects the same
+    /// candidates and leaders afterwards. It only restarts without the leader's lease, on which no
+    /// read relies.
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let write = Write::Vote((*vote).into());
         let previous = lock(&self.contents).vote.replace(*vote);
@@ -274,6 +304,7 @@ impl RaftLogStorage<Types> for RaftLog {
         }
         self.deferred_vote = None;
 
+        // `is_voting` holds during the write, and for a similar time afterwards.
         let start = Instant::now();
         *lock(&self.voting_until) = None;
         let result = self.write(write).await;

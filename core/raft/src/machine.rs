@@ -1,6 +1,10 @@
 //! Openraft's state machine: the last snapshot and the payloads committed since.
 //!
-//! A compaction folds these on another thread, so its duration delays no commit or heartbeat.
+//! Applying an entry only stores its payload. The replica later *delivers* the payload, that is, it
+//! fetches it with [`Machine::take_update`] and sends it to the application.
+//!
+//! A compaction merges the snapshot and the payloads into a new snapshot. It runs on another
+//! thread, so its duration delays no commit or heartbeat.
 
 use crate::api::{History, Host, Payload, Update};
 use crate::files::Files;
@@ -21,7 +25,7 @@ use tokio::time::Instant;
 
 /// The time without changes after which a node counts as idle.
 const IDLE_TIME: Duration = Duration::from_secs(5);
-/// A change can shrink the state by up to about this many times its own size.
+/// A payload can shrink the state by up to about this many times its own size.
 const MAX_SHRINK_FACTOR: usize = 64;
 
 /// While a member catches up, the log may grow to this many times `compaction_bytes`.
@@ -46,7 +50,7 @@ struct AppliedState {
     entry_times: BTreeMap<LogId, Instant>,
     /// The size of the entries since the last compaction started.
     log_bytes: usize,
-    /// The size of their payloads.
+    /// The size of the payloads in those entries.
     changed_bytes: usize,
     /// When the last payload that was not empty was applied.
     changed_at: Option<Instant>,
@@ -79,8 +83,9 @@ impl AppliedState {
             }
             EntryPayload::Normal(LogCommand::Begin) => self.epoch = index,
             EntryPayload::Normal(LogCommand::Append { epoch, data }) => {
-                // The proposer may have lost and regained the leadership without noticing. Its
-                // change was then decided on a state that lacks the other leader's.
+                // The proposer may have lost and regained the leadership without noticing, and so
+                // have decided on a state that lacks another leader's changes. That leader has
+                // begun a new epoch, so every member ignores the proposal.
                 if epoch != self.epoch {
                     return false;
                 }
@@ -108,12 +113,14 @@ impl AppliedState {
         self.snapshot.as_ref().map(|(_, snapshot)| snapshot)
     }
 
-    /// Replaces the snapshot, and drops the payloads that the new one covers.
+    /// Replaces the snapshot, and drops the payloads that the new one covers. If the snapshot is
+    /// ahead of the applied entries, it replaces the whole state.
     fn set_snapshot(&mut self, time: Instant, snapshot: Snapshot) {
         let last = snapshot.meta.last_log_id;
 
-        // Unlike a local compaction, a later snapshot skips payloads that the application has never
-        // seen. Clearing `undelivered` makes the next update a reset.
+        // A snapshot from the leader can cover entries that this node never applied, so their
+        // payloads cannot be delivered. Starting over sets `undelivered` to `None`, which makes the
+        // next update a reset.
         if last > self.applied.last_log_id {
             *self = Self {
                 applied: snapshot.meta.clone(),
@@ -140,14 +147,16 @@ impl AppliedState {
     }
 }
 
-/// Applies the `entries` that continue the snapshot, as if they were committed.
+/// Applies the `entries` that continue the snapshot, as if they were committed. Returns the last
+/// applied entry and membership, and the resulting history.
 pub(crate) fn replay(
     recovered: RecoveredMachine,
     entries: impl Iterator<Item = Entry>,
 ) -> (SnapshotMeta, History) {
     let mut state = AppliedState::new(recovered);
     for entry in entries {
-        // The log can overlap the snapshot, or predate one that the leader has sent.
+        // The log can overlap the snapshot, or hold stale entries from before a snapshot that the
+        // leader has sent. So apply an entry only if it has the next index and a higher log ID.
         let last = state.applied.last_log_id;
         if entry.log_id.index == last.next_index() && Some(entry.log_id) > last {
             state.apply(entry);
@@ -175,7 +184,8 @@ impl Machine {
         }
     }
 
-    /// Returns the message that brings the application up to date.
+    /// Returns the message that brings the application up to date, or `None` if it lacks nothing.
+    /// The caller must send the message, because its contents now count as delivered.
     pub(crate) fn take_update(&self) -> Option<Update> {
         let mut state = lock(&self.state);
         match state.undelivered.replace(BTreeMap::new()) {
@@ -193,7 +203,9 @@ impl Machine {
     }
 
     /// Returns whether the entry at `index` is applied, and no payload up to it awaits delivery.
-    /// A pending reset does not count, because a snapshot can be installed at any time.
+    ///
+    /// This is for assertions. It ignores a pending reset, because openraft can install a snapshot,
+    /// and so cause a reset, at any time.
     pub(crate) fn is_delivered(&self, index: u64) -> bool {
         let state = lock(&self.state);
         let last_applied = state.applied.last_log_id;
@@ -208,13 +220,13 @@ impl Machine {
         lock(&self.state).undelivered = None;
     }
 
-    /// Returns whether the log exceeds both `min_bytes` and the snapshot.
+    /// Returns whether a compaction is due. Normally it is when the log exceeds both `min_bytes`
+    /// and the size of the snapshot. There are two exceptions:
     ///
-    /// The log may grow larger while a member catches up. Otherwise the member could need another
-    /// snapshot whenever it has installed one.
-    ///
-    /// A short log can also delete most of a large snapshot, which would then stay in memory. So an
-    /// idle node compacts any log that is long enough to have done that.
+    /// - The limit is higher while a member is `catching_up`. Otherwise the entries that the member
+    ///   needs after one snapshot could be purged while it installs that snapshot, again and again.
+    /// - A short log can delete most of the state, and the large snapshot would then stay in
+    ///   memory. So an idle node also compacts if its payloads are large enough to have done that.
     pub(crate) fn needs_compaction(&self, min_bytes: usize, catching_up: bool) -> bool {
         let state = lock(&self.state);
         let snapshot_bytes: usize = state.snapshot().map_or(0, |stored| {
@@ -235,7 +247,7 @@ impl Machine {
         state.log_bytes > min_bytes.max(snapshot_bytes) || (is_idle && may_shrink)
     }
 
-    /// Stores a snapshot, unless there is a later one.
+    /// Writes a snapshot to disk and then makes it the current one, unless that is already later.
     async fn store(&self, snapshot: Snapshot) -> io::Result<()> {
         let guard = self.files.lock().await;
         let current = lock(&self.state)
@@ -280,6 +292,8 @@ impl RaftStateMachine<Types> for Machine {
 
     async fn get_snapshot_builder(&mut self) -> Compaction {
         let mut state = lock(&self.state);
+        // The new snapshot will cover all entries so far, so only later ones count towards the next
+        // compaction.
         state.log_bytes = 0;
         state.changed_bytes = 0;
 

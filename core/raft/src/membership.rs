@@ -1,4 +1,9 @@
 //! Forming a cluster and changing its members.
+//!
+//! A new node joins as a learner. Once it has caught up, the leader promotes it to a voter in an
+//! automatic *step* (see [`next_step`]). Openraft changes the voters with two entries: the first
+//! begins a *joint configuration*, in which a quorum needs majorities of both the old and the new
+//! voters, and the second ends it.
 
 use crate::network::{CALL_TIMEOUT_FACTOR, NodeIdentity};
 use crate::node::RaftNode;
@@ -25,7 +30,11 @@ enum Obstacle {
     Conflict(String),
 }
 
-/// Returns once this node belongs to a cluster. The first peer forms one if all peers are empty.
+/// Returns once this node belongs to a cluster.
+///
+/// The first node in `peers` forms a new cluster, once all peers are running and none has joined
+/// one. The other nodes wait until a leader contacts them. They run the same checks meanwhile, but
+/// only to report what prevents the cluster from forming.
 pub(crate) async fn bootstrap(node: &RaftNode) -> io::Result<()> {
     let config = node.config();
     let is_first_peer = config.peers.first() == Some(&config.address);
@@ -34,6 +43,7 @@ pub(crate) async fn bootstrap(node: &RaftNode) -> io::Result<()> {
 
     while !node.raft.is_initialized().await.map_err(io::Error::other)? {
         let discovered = discover_members(node).await;
+        // Peers start at different times, so report an unreachable peer only after a delay.
         *lock(&node.bootstrap_failure) = match &discovered {
             Err(Obstacle::Unreachable(failure)) if Instant::now() >= report_at => {
                 Some(failure.clone())
@@ -83,8 +93,9 @@ async fn discover_members(node: &RaftNode) -> Result<BTreeMap<u64, RaftMember>, 
             ..
         } = identify(node, address).await?;
 
-        // Otherwise a first peer that lost its disk would form a second cluster (Raft mode 8). This
-        // node itself may have stopped between storing the ID and initializing.
+        // No other peer may be in a cluster, or a first peer that lost its disk would form a second
+        // one (Raft mode 8). This node itself is exempt, because an earlier attempt may have
+        // stopped between storing the cluster ID and initializing openraft.
         if cluster.is_some() && id != node.network.id {
             let own = &config.address;
             return Err(Obstacle::Conflict(format!(
@@ -201,13 +212,15 @@ async fn removal(node: &RaftNode, address: &str) -> Result<Changes, String> {
         .iter()
         .find(|member| member.address == address)
     else {
-        // This may be a retry. The empty change commits only after the earlier attempt has.
+        // This may be the retry of a removal that has not committed yet, so success cannot be
+        // reported at once. Commit an empty change, which succeeds only after that removal has.
         return Ok(empty_change());
     };
     if !member.is_voter() {
         return Ok(Changes::RemoveNodes([member.id].into()));
     }
 
+    // A majority of the voters that remain must be synced (Raft mode 10).
     let mut remaining = 0;
     let mut synced = 0;
     for voter in &status.members {
@@ -259,7 +272,8 @@ fn empty_change() -> Changes {
     Changes::AddVoterIds(BTreeSet::new())
 }
 
-/// Commits `changes`, and logs the reason if that fails or times out.
+/// Commits `changes`. If that fails or times out, logs the reason and returns
+/// [`ChangeError::Interrupted`]. The changes may still commit later.
 pub(crate) async fn commit(node: &RaftNode, changes: Changes) -> Result<(), ChangeError> {
     let limit = node.config().failure_timeout * COMMIT_TIMEOUT_FACTOR;
     let error = match timeout(limit, commit_and_await_metrics(node, changes)).await {
@@ -291,7 +305,8 @@ async fn commit_and_await_metrics(
         .await?;
     let entry = Some(response.log_id);
 
-    // The status comes from the metrics, which can lag behind the response.
+    // The status comes from the metrics, which can lag behind the response. Wait for them, so that
+    // the next status shows the change.
     let is_current =
         |metrics: &RaftMetrics<Types>| *metrics.committed_membership_config.log_id() >= entry;
     let wait = node.raft.wait(None);

@@ -3,14 +3,17 @@
 //! A connection carries one call at a time. Requests and responses are postcard values in the
 //! journal's checksummed frames. A damaged frame closes the connection, and openraft repeats the
 //! call on a new one. Heartbeats, entries and snapshots use separate connections.
-//! Votes and transfers share the connection of the probes, if it works: openraft may start another
-//! election after half of `failure_timeout`, which a distant peer's TCP, TLS and peer handshakes
-//! can exceed.
 //!
-//! The server sends a zero byte after each read of an incomplete request, and at intervals while it
-//! handles a call. A call times out if the server is silent, so it can cross a slow link and wait
-//! for a slow disk. The server aborts a call after [`IDLE_TIMEOUT`], unless it is installing a
-//! snapshot. The client aborts a vote or a transfer sooner.
+//! Votes and leadership transfers have no time for a dial: openraft may start another election
+//! after half of `failure_timeout`, and the TCP, TLS and peer handshakes with a distant peer can
+//! take longer. So these calls borrow the *probe connection*, which [`crate::probe`] keeps open to
+//! each member. They dial only if that connection is missing or fails.
+//!
+//! A call must be able to cross a slow link and to wait for a slow disk, so its timeout measures
+//! the server's silence, and not the duration of the call. The server sends a [`PROGRESS`] byte
+//! after each read of an incomplete request, and at intervals while it handles a call. The server
+//! still aborts a call after [`IDLE_TIMEOUT`], unless it is installing a snapshot. The client
+//! aborts a vote or a transfer sooner.
 
 use crate::api::{Host, ReplicaConfig, Stream};
 use crate::health::Probe;
@@ -41,7 +44,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{OnceCell, mpsc, oneshot};
 use tokio::time::{self, Instant};
 
-/// A server closes a connection that is idle for this long. A client reuses it for half as long.
+/// A server closes a connection that is idle for this long. A client reuses an idle connection for
+/// only half as long, so that its request does not race with that close.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The usual limit, in failure timeouts, for a dial or for a call whose server is silent. Probes
 /// and identity checks have shorter limits.
@@ -54,10 +58,10 @@ const MIN_READ_BYTES: usize = 1 << 10;
 /// The most space that is reserved for the missing part of a frame.
 const MAX_READ_BYTES: usize = 1 << 20;
 
-/// The byte with which a server shows that it is making progress.
+/// The byte with which a server shows that it is making progress. No frame starts with it.
 pub(crate) const PROGRESS: u8 = 0;
 
-/// How long a new commit index waits for entries to travel with.
+/// How long a request without entries is held back. See [`skip_commit_notices`].
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(1);
 
 /// A request from one node to another.
@@ -109,7 +113,7 @@ pub(crate) struct NodeIdentity {
     pub(crate) address: String,
     pub(crate) advertise: String,
     pub(crate) peers: Vec<String>,
-    /// Whether it is shutting down, or its application does not respond.
+    /// Whether the node is shutting down, or its application does not respond.
     pub(crate) unavailable: bool,
 }
 
@@ -121,7 +125,8 @@ impl PeerConnection {
         Self(stream)
     }
 
-    /// Reads a request.
+    /// Reads a request, and reports progress to the client after each read that leaves it
+    /// incomplete. Fails if the client is silent for [`IDLE_TIMEOUT`].
     pub(crate) async fn read(&mut self) -> io::Result<Vec<u8>> {
         let mut input = Vec::new();
         loop {
@@ -200,16 +205,19 @@ async fn receive(
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
 
+    // Progress bytes precede a response. Their only purpose was to complete this read in time.
     let progress_bytes = input.iter().take_while(|byte| **byte == PROGRESS).count();
     input.drain(..progress_bytes);
 
     match decode_frame(input) {
         Ok((body, [])) => Ok(Some(body.to_vec())),
         Err(FrameError::Incomplete(missing)) if missing <= MAX_FRAME_BYTES => {
-            // The length is not verified yet, so limit the allocation.
+            // The length may be damaged, and the checksum is not verified yet, so limit the
+            // allocation.
             input.reserve(missing.min(MAX_READ_BYTES));
             Ok(None)
         }
+        // This includes bytes after the frame, because only one call is in flight.
         _ => {
             tracing::warn!("received a damaged frame from a peer, closing the connection");
             Err(io::Error::new(io::ErrorKind::InvalidData, "damaged frame"))
@@ -233,6 +241,7 @@ pub(crate) struct Network {
 pub(crate) type SharedCall = (Vec<u8>, oneshot::Sender<Vec<u8>>);
 
 impl Network {
+    /// Returns whether a probe connection to member `id` is open, so that a call needs no dial.
     pub(crate) fn has_probe_connection(&self, id: u64) -> bool {
         lock(&self.probe_queues)
             .get(&id)
@@ -248,7 +257,10 @@ impl Network {
         decode(&response.await.ok()?).ok()
     }
 
-    /// Identifies a member by the same route, and within the same time, as a transfer to it.
+    /// Identifies a member, to test whether a leadership transfer to it would arrive in time.
+    ///
+    /// Like a transfer, the request prefers the probe connection. It must be answered within half
+    /// of `failure_timeout`, which is openraft's shortest election timeout.
     pub(crate) async fn identify_member(&self, id: u64, address: &str) -> io::Result<NodeIdentity> {
         let timeout = self.config.failure_timeout / 2;
         let call = async {
@@ -296,7 +308,8 @@ pub(crate) struct PeerClient {
     network: Network,
     target: u64,
     address: String,
-    /// The connection between calls. A call that fails or is cancelled closes it.
+    /// The open connection while no call uses it, and when its last call ended. A call takes the
+    /// connection out and puts it back after the response, so a failure or cancellation closes it.
     idle: Mutex<Option<(Instant, PeerConnection)>>,
 }
 
@@ -305,7 +318,8 @@ impl PeerClient {
         self.send(self.encode(call)).await
     }
 
-    /// Avoids a dial if possible. The call must be idempotent, because it may be sent twice.
+    /// Sends a call on the probe connection or, if that fails, on this client's own connection. The
+    /// call must be idempotent, because the peer may receive it on both.
     async fn call_urgently<T: DeserializeOwned>(
         &self,
         call: RaftCall,
@@ -315,7 +329,8 @@ impl PeerClient {
             return Ok(response);
         }
 
-        // Openraft never cancels these calls, and each election adds another.
+        // Openraft never cancels these calls, and starts new ones in each election. They would pile
+        // up at a peer that keeps reporting progress, so limit their total duration.
         let limit = self.network.config.failure_timeout * COMMIT_TIMEOUT_FACTOR;
         let response = time::timeout(limit, self.send(request)).await;
         response.map_err(Unreachable::from_string)?
@@ -355,12 +370,15 @@ impl PeerClient {
     }
 }
 
-/// Drops a request without entries if another request follows promptly. That one is sent even if it
-/// has no entries either, which bounds the delay.
+/// Drops each commit notice that another request follows within [`COMMIT_NOTICE_DELAY`].
 ///
-/// Openraft sends one after every commit. The next proposal usually arrives just after it, and
-/// would wait for its round trip. That proposal also carries the commit index, and its response
-/// acknowledges both requests.
+/// A *commit notice* is a request without entries, which openraft sends after every commit to pass
+/// on the new commit index. The next proposal usually arrives just afterwards, and would have to
+/// wait for the notice's round trip. The notice is then redundant: the proposal's request also
+/// carries the commit index, and its response acknowledges both requests.
+///
+/// The request that replaces a notice is sent at once, even if it is another notice. This bounds
+/// the delay of the commit index.
 pub(crate) fn skip_commit_notices(
     requests: impl stream::Stream<Item = AppendEntriesRequest<Types>> + Unpin,
 ) -> impl stream::Stream<Item = AppendEntriesRequest<Types>> {

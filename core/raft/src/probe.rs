@@ -4,8 +4,13 @@
 //! to lead, a node must be able to open connections itself, and to send more than a heartbeat. So
 //! every member probes every other, and both sides report their state.
 //!
-//! The reports also reveal a recovery to the nodes that it left out. Those stop, because they could
-//! otherwise form a second quorum under the same cluster ID.
+//! One task for each other member keeps a connection open, and sends a padded [`Probe`] on it at
+//! each heartbeat interval. The results go to [`RaftNode::probes`]. Between probes, the task lends
+//! the connection to calls that have no time for a dial (see [`crate::network`]).
+//!
+//! The reports also name the sender's cluster, and so reveal a `fairlock recover` to the nodes that
+//! it left out. Those nodes stop, because they could otherwise form a second quorum under the same
+//! cluster ID.
 
 use crate::health::{Probe, ProbeReport};
 use crate::network::{CALL_TIMEOUT_FACTOR, PeerConnection, PeerMessage, SharedCall};
@@ -73,11 +78,14 @@ pub(crate) async fn run(node: &Arc<RaftNode>) -> io::Error {
     }
 }
 
-/// Probes a configured peer until this node has another member. If several directories were
-/// recovered by mistake, their nodes have no other reason to contact each other.
+/// Probes a configured peer for as long as this recovered node is the only member of its cluster.
+///
+/// If several directories were recovered by mistake, each node is alone in its cluster, and would
+/// never contact the others. These probes let them compare generations, so that only one remains.
 async fn announce_recovery(node: Arc<RaftNode>, address: String) {
     while node.metrics().membership_config.nodes().count() <= 1 {
-        // No peer has this node's ID, so the exchange ends after one probe.
+        // The peer's ID is unknown, so expect this node's own. No peer has that ID, which makes the
+        // call fail after one exchange of reports. That exchange is all that is needed.
         let _ = probe_until_error(&node, node.network.id, &address).await;
         sleep(node.config().heartbeat_interval).await;
     }
@@ -103,7 +111,8 @@ async fn probe_member(node: Arc<RaftNode>, id: u64, address: String) {
     }
 }
 
-/// Connects to a member and probes it. Between probes, the connection carries other calls.
+/// Connects to a member and probes it until an error occurs. Between probes, the connection carries
+/// the calls that arrive on its queue in `Network::probe_queues`.
 async fn probe_until_error(node: &RaftNode, id: u64, address: &str) -> io::Result<()> {
     let limit = node.config().failure_timeout * CALL_TIMEOUT_FACTOR;
     let stream = timeout(limit, node.network.host.connect(address)).await??;
@@ -158,8 +167,9 @@ async fn forward_calls(
             continue;
         }
 
-        // A call that waits for a disk must not block the probes. The caller repeats it on its own
-        // connection.
+        // `exchange` waits for as long as the peer reports progress, so a call that waits for the
+        // peer's disk would block the probes. The outer timeout closes the connection instead. The
+        // caller then sees its channel close, and repeats the call on a connection of its own.
         let exchange = connection.exchange(&request, config.failure_timeout);
         let response = timeout(config.failure_timeout, exchange).await??;
         let _ = caller.send(response);

@@ -1,5 +1,19 @@
 //! The task that serves the application: it delivers commits, runs epochs and hands off.
 //!
+//! As a follower, the replica *delivers* commits: it sends their payloads to the application. When
+//! this node leads a majority, the replica begins an [epoch](crate), and commits the application's
+//! proposals one at a time.
+//!
+//! A *handoff* ends an epoch without losing a change:
+//!
+//! 1. The leader chooses a successor, and sends the application [`RaftEvent::Freeze`].
+//! 2. The application stops making changes, proposes its last ones, and answers with
+//!    [`RaftRequest::Frozen`] once they have committed.
+//! 3. The leader *transfers* the leadership: openraft makes the successor start an election.
+//!
+//! A leader hands off when it shuts down or is removed, when a lasting fault makes it *unfit*, when
+//! an administrator requests it, and when a higher-priority voter is ready to *preempt* it.
+//!
 //! Invariants of an epoch, which debug builds assert here and in [`EpochChecker`]:
 //!
 //! - It begins only after its `Begin` entry has committed and all earlier payloads have been
@@ -46,7 +60,8 @@ pub(crate) const COMMIT_TIMEOUT_FACTOR: u32 = 10;
 const FAULT_TIMEOUT_FACTOR: u32 = 2;
 /// A transfer may take this many failure timeouts, because it waits for two fsyncs in a row.
 const TRANSFER_TIMEOUT_FACTOR: u32 = 2;
-/// A resigning leader is silent for this many failure timeouts, enough for a few elections.
+/// A resigning leader sends no heartbeats for up to this many failure timeouts, which is enough for
+/// a few elections.
 const RESIGN_TIMEOUT_FACTOR: u32 = 4;
 /// An overloaded node starts no election for this many failure timeouts after it has lost its
 /// leader. It must start one eventually, because it may be the only node that can win.
@@ -54,9 +69,10 @@ const YIELD_TIMEOUT_FACTOR: u32 = 2;
 
 /// The replica's ends of the channels to the application.
 pub struct ReplicaChannels {
-    /// Bounded by the protocol: at most one proposal and one change are pending.
+    /// The application's requests. The channel needs no bound, because at most one proposal and one
+    /// membership change are pending.
     pub requests: mpsc::UnboundedReceiver<RaftRequest>,
-    /// Must be handled in order.
+    /// The updates for the application, which must handle them in order.
     pub events: mpsc::Sender<Update>,
     /// Connections from authenticated peers. Closing this channel stops the replica.
     pub inbound: mpsc::Receiver<Connecting>,
@@ -73,7 +89,8 @@ pub fn spawn(
     host: Arc<dyn Host>,
     channels: ReplicaChannels,
 ) -> tokio::task::JoinHandle<io::Result<()>> {
-    // An `async fn` would make the caller's crate compile openraft's generic code.
+    // Spawn here instead of returning a future. The future of an `async fn` would make the caller's
+    // crate compile openraft's generic code.
     tokio::spawn(async move {
         let mut ticks = interval(config.heartbeat_interval / TICKS_PER_HEARTBEAT);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -85,13 +102,14 @@ pub fn spawn(
         let node = Arc::new(node);
         let replica = Replica::new(node.clone(), channels.requests, ticks);
 
-        // Every wakeup polls all branches, but they share tokio's cooperative budget. Only a flood
-        // of connections could keep exhausting it, so the listener is last.
+        // These futures run concurrently until one fails or the listener ends. They share tokio's
+        // cooperative budget, so a branch that keeps exhausting it starves the later ones. Only the
+        // listener could do that, in a flood of connections, so it is last.
         let result = tokio::select! {
             biased;
             Err(error) = membership::bootstrap(&node) => Err(error),
             error = probe::run(&node) => Err(error),
-            // Openraft would notice a failed purge only at its next write.
+            // Openraft would notice a failed purge only at its next write, so watch the log itself.
             error = node.log.failure() => Err(error),
             never = watchdog::run(&node) => match never {},
             result = replica.run() => result,
@@ -121,7 +139,9 @@ enum Handoff {
 }
 
 impl Handoff {
-    /// Records an administrator's request. It cannot change the successor after the freeze.
+    /// Records an administrator's request to hand off to `target`. Once the application is
+    /// freezing, the successor is fixed, and the request joins that handoff only if it names the
+    /// same member.
     fn request(&mut self, target: u64, deadline: Instant) {
         match self {
             Self::Idle | Self::Requested { .. } => *self = Self::Requested { target, deadline },
@@ -139,15 +159,17 @@ impl Handoff {
 struct Replica {
     node: Arc<RaftNode>,
     requests: mpsc::UnboundedReceiver<RaftRequest>,
+    /// Openraft's view of this node's role, vote and membership.
     role_changes: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
-    /// The last value from `role_changes`, without the time of contact.
+    /// The last value from `role_changes`, as [`without_contact`] returns it.
     role: Option<RaftServerMetrics<Types>>,
     ticks: Interval,
-    /// The status that the application has.
+    /// The status that was last sent to the application.
     status: RaftStatus,
-    /// The change that the application has requested, until it can start.
+    /// The membership change that the application has requested, until it can start.
     queued_change: Option<MembershipChange>,
-    /// The running membership change. It has a result if the application requested it.
+    /// The task of the running membership change, of which there is at most one. It returns the
+    /// result of a change that the application requested, and `None` for an automatic step.
     change: JoinSet<Option<Result<(), ChangeError>>>,
     /// Since when each other voter has been ready to take over.
     synced_since: BTreeMap<u64, Instant>,
@@ -158,7 +180,8 @@ struct Replica {
     had_quorum_at: Instant,
     /// Set when a commit has timed out, until this node has resigned.
     commit_timed_out: bool,
-    /// Whether an administrator has chosen this leader, which suspends preemption.
+    /// Whether an administrator has *pinned* this leader by requesting a handoff to it, which
+    /// suspends preemption.
     pinned: bool,
     checker: EpochChecker,
 }
@@ -191,6 +214,7 @@ impl Replica {
     /// Delivers commits, and runs an epoch whenever this node leads a majority.
     async fn run(mut self) -> io::Result<()> {
         loop {
+            // No epoch is running, so a request that `next_request` returns is stale. Drop it.
             self.deliver().await;
             self.next_request().await?;
             if !self.node.raft.is_leader() || !self.await_quorum().await? {
@@ -199,8 +223,9 @@ impl Replica {
 
             let must_leave = self.must_leave();
             if must_leave {
-                // An election or a transfer may have been in flight when the shutdown began, or no
-                // successor was ready. A new epoch would only freeze again.
+                // A node that must leave can still lead: it may have won an election that was in
+                // flight when the shutdown began, or have found no successor so far. A new epoch
+                // would freeze at once, so transfer the leadership without beginning one.
                 if let Some(successor) = self.choose_successor(must_leave, None).await {
                     self.transfer(successor).await?;
                 }
@@ -233,8 +258,11 @@ impl Replica {
         Ok(())
     }
 
-    /// Stops sending heartbeats, so that the followers elect another leader. A transfer would fail,
-    /// because no follower has the stalled entry.
+    /// Gives up the leadership after a commit has timed out, and then backs off.
+    ///
+    /// A transfer would fail, because the successor must have the leader's last entry, and that is
+    /// the entry that could not be replicated. So this node stops sending heartbeats instead, and
+    /// the followers elect another leader.
     async fn resign(&mut self) -> io::Result<()> {
         tracing::warn!("cannot commit, giving up the leadership");
         let node = self.node.clone();
@@ -251,7 +279,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Returns whether a majority acknowledges this leader within one tick.
+    /// Waits up to one tick for a majority to acknowledge this leader. Returns whether it has.
     async fn await_quorum(&mut self) -> io::Result<bool> {
         let deadline = Instant::now() + self.ticks.period();
         while !self.leads_quorum() && Instant::now() < deadline {
@@ -261,19 +289,21 @@ impl Replica {
         Ok(self.leads_quorum())
     }
 
-    /// Commits the application's proposals until the `current` epoch ends.
+    /// Commits the application's proposals until the `current` epoch ends. Unless it ends with a
+    /// freeze, the application may have uncommitted changes, so its next update will be a reset.
     async fn lead(&mut self, current: u64) -> io::Result<()> {
         let term = self.status.term;
         let mut handoff = Handoff::Idle;
 
-        // In a later term, another leader may have committed changes even if this node leads again.
+        // A new term ends the epoch even if this node leads again, because another leader may have
+        // committed changes in between.
         while self.leads_quorum() && self.status.term == term {
-            // A transfer would interrupt a membership change.
+            // A transfer would interrupt a membership change, so a handoff waits until that ends.
             if self.change.is_empty() {
                 handoff = self.advance_handoff(handoff).await?;
             }
 
-            // The leader's application is ahead of its log.
+            // The leader's application makes each change before it commits, so it lacks no commit.
             *lock(&self.node.delivered_at) = Some(Instant::now());
 
             match self.next_request().await? {
@@ -284,6 +314,7 @@ impl Replica {
                         break;
                     };
 
+                    // The application must not apply its own change a second time.
                     self.node.machine.mark_delivered(index);
                     debug_assert!(
                         self.node.machine.is_delivered(index),
@@ -302,8 +333,8 @@ impl Replica {
                     // transfer failed.
                     return Ok(());
                 }
-                // This includes requests that the application sent before it learned that their
-                // epoch had ended.
+                // Either `next_request` has handled the event, or the request is from an earlier
+                // epoch: the application sent it before it learned that the epoch had ended.
                 _ => {}
             }
         }
@@ -316,7 +347,10 @@ impl Replica {
         Ok(())
     }
 
-    /// Freezes the application if this node should hand off, or else answers a request that is due.
+    /// Starts a handoff if one is due, by freezing the application. Returns the new state.
+    ///
+    /// If no handoff starts, this answers an administrator's request that names this node itself,
+    /// or whose target has not become ready by the deadline.
     async fn advance_handoff(&mut self, handoff: Handoff) -> io::Result<Handoff> {
         let target = match handoff {
             Handoff::Idle => None,
@@ -331,7 +365,7 @@ impl Replica {
         if unfit && successor.is_some() {
             let reason = self.status.fault;
             tracing::warn!(reason, "unfit to lead, handing off");
-            // Otherwise this node could preempt its successor soon, and fail again.
+            // Back off, or this node could soon preempt its successor and fail again.
             lock(&self.node.backoff).extend();
         }
 
@@ -347,6 +381,7 @@ impl Replica {
             });
         }
 
+        // This node keeps leading. A handoff to itself succeeds at once, and pins it.
         let result = match handoff {
             Handoff::Requested { target, .. } if target == self.node.network.id => {
                 self.pinned = true;
@@ -380,7 +415,11 @@ impl Replica {
         Ok(())
     }
 
-    /// Returns the command's log index, or `None` if it is not known to have taken effect.
+    /// Proposes a command and waits for its commit. Returns its log index, or `None` if it is not
+    /// known to have taken effect.
+    ///
+    /// The wait ends early if the quorum is lost, or on a timeout. A timeout also sets
+    /// `commit_timed_out`, which makes [`Self::run`] resign.
     async fn commit(&mut self, command: LogCommand) -> io::Result<Option<u64>> {
         let node = self.node.clone();
         let start = Instant::now();
@@ -402,6 +441,7 @@ impl Replica {
             tokio::select! {
                 biased;
                 result = &mut write => {
+                    // `data` is false if the state machine ignored a proposal of an ended epoch.
                     let accepted = result.ok().filter(|response| response.data);
                     return Ok(accepted.map(|response| response.log_id.index));
                 }
@@ -412,8 +452,12 @@ impl Replica {
         Ok(None)
     }
 
-    /// Returns the highest-priority voter that is ready to lead. Unless this node must leave, only
-    /// the `requested` voter qualifies or, if there is none, those that may preempt this node.
+    /// Returns the highest-priority voter that qualifies as a successor, is synced, and responds.
+    ///
+    /// - If the handoff is `urgent`, because this node must leave or is unfit, any voter qualifies.
+    /// - Otherwise, if an administrator has `requested` a voter, only that voter qualifies.
+    /// - Otherwise, a voter qualifies if it may preempt this node: it has a higher priority, and
+    ///   has been synced for its preemption delay.
     async fn choose_successor(
         &mut self,
         urgent: bool,
@@ -427,7 +471,7 @@ impl Replica {
             self.node.config().preempt_delay?
         };
 
-        // Slow members are the last resort of a node that must leave.
+        // Slow members are candidates only in an urgent handoff, and only after all others.
         let (slow, mut candidates): (Vec<_>, Vec<_>) = self
             .status
             .members
@@ -447,7 +491,8 @@ impl Replica {
                     _ => {}
                 }
 
-                // A dial delays commits, which is justified only if this node must leave.
+                // Without a probe connection, `identify_member` below would dial, and this task
+                // commits nothing meanwhile. Only an urgent handoff justifies that delay.
                 if !network.has_probe_connection(member.id) {
                     continue;
                 }
@@ -464,6 +509,8 @@ impl Replica {
             if identity.is_ok_and(|identity| identity.id == member.id && !identity.unavailable) {
                 return Some(member.clone());
             }
+
+            // The member is not ready after all, so its preemption delay starts again.
             self.synced_since.remove(&member.id);
         }
 
@@ -471,7 +518,7 @@ impl Replica {
     }
 
     /// Transfers leadership and waits for the new leader, so that clients can be redirected to it.
-    /// Returns whether that is `successor`.
+    /// Returns whether `successor` has become the leader in time.
     async fn transfer(&mut self, successor: MemberStatus) -> io::Result<bool> {
         let node = self.node.clone();
         let deadline = Instant::now() + node.config().failure_timeout * TRANSFER_TIMEOUT_FACTOR;
@@ -482,7 +529,9 @@ impl Replica {
         started.map_err(io::Error::other)?;
 
         if self.is_removed() {
-            // The new leader will not contact this node.
+            // The new leader will not contact a removed node, which would then have nowhere to
+            // redirect its clients. So wait one tick, assume that the successor has won the next
+            // term, and record it as if it had sent a message.
             sleep(self.ticks.period()).await;
             node.record_leader(
                 successor.id,
@@ -492,7 +541,8 @@ impl Replica {
             );
         }
 
-        // This node wins the next election itself if the transfer fails.
+        // The wait ends when another node leads, or when this node leads in a later term, because
+        // the transfer has failed and it has won the next election itself.
         let has_ended = |status: &RaftStatus| {
             status.leader.is_some() || (status.has_quorum && status.term > term)
         };
@@ -512,11 +562,16 @@ impl Replica {
         Ok(succeeded)
     }
 
-    /// Waits for one event, and handles it unless it is a request that concerns an epoch.
+    /// Waits for one event: the end of a membership change, a request, a change of role or leader,
+    /// or a tick.
+    ///
+    /// Returns a request that belongs to an epoch, for the caller to handle. Any other event is
+    /// handled here, usually with a [refresh](Self::refresh), and yields `None`.
     async fn next_request(&mut self) -> io::Result<Option<RaftRequest>> {
         let is_new = |metrics: &_| Some(without_contact(metrics)) != self.role;
 
-        // This order starves nothing. A change ends only once. The branches after the requests only
+        // The fixed order of the branches is safe. A membership change ends only once, so it cannot
+        // starve the requests. A stream of proposals can starve the later branches, but those only
         // cause a refresh, which `commit` also does on every tick. The tick is last because it is
         // always ready if the caller is slow.
         tokio::select! {
@@ -526,7 +581,8 @@ impl Replica {
                     self.refresh().await?;
                     self.send(RaftEvent::MembershipChanged(result)).await;
                 }
-                // A failed step is retried on the next tick.
+                // Skip the refresh after an automatic step. It would restart a failed step at once,
+                // instead of on the next tick.
                 return Ok(None);
             }
             Some(request) = self.requests.recv() => match request {
@@ -544,6 +600,7 @@ impl Replica {
             },
             changed = self.role_changes.wait_until(is_new) => {
                 let Ok(metrics) = changed else {
+                    // Openraft has stopped. Prefer its own error, if it has recorded one.
                     self.node.metrics().running_state.map_err(io::Error::other)?;
                     return Err(io::Error::other("the Raft task has stopped"));
                 };
@@ -557,18 +614,21 @@ impl Replica {
         Ok(None)
     }
 
-    /// Publishes the status and starts the background work that is due.
+    /// Recomputes the status, publishes it, and starts the background work that is due.
     async fn refresh(&mut self) -> io::Result<()> {
+        // Update the bookkeeping that handoffs depend on.
         let mut status = self.node.status();
         self.update_pin(&mut status);
         self.track_leader(&status);
         self.track_synced_voters(&status);
 
+        // `publish` replaces `self.status`, so look for a new snapshot first.
         if status.snapshot_index != self.status.snapshot_index {
             self.node.purge_log(status.snapshot_index).await?;
         }
         self.publish(status).await;
 
+        // The remaining steps read the new status from `self.status`.
         lock(&self.node.backoff).update(self.leads_quorum());
         self.update_abstention();
         self.track_fault();
@@ -578,9 +638,10 @@ impl Replica {
         Ok(())
     }
 
-    /// Ends the suspension of preemption if another node leads, and reports it in `status`.
+    /// Unpins this node if another node leads, and sets `status.preemption_suspended`.
     fn update_pin(&mut self, status: &mut RaftStatus) {
-        // `leader` names only other nodes, so this lasts until one of them leads (Clustering 18).
+        // `leader` is `None` both while this node leads and while no node does, so the pin outlasts
+        // an election that this node wins again (Clustering 18).
         self.pinned &= status.leader.is_none();
 
         let outranked = status.members.first().is_some_and(|first| !first.is_self);
@@ -588,6 +649,7 @@ impl Replica {
             self.pinned && outranked && self.node.config().preempt_delay.is_some();
     }
 
+    /// Passes the current leader to `failovers`, which counts the failures of leaders.
     fn track_leader(&mut self, status: &RaftStatus) {
         let leader = status
             .members
@@ -628,7 +690,8 @@ impl Replica {
         }
     }
 
-    /// Suspends elections while this node yields to the others, or an election waits for disks.
+    /// Keeps this node from starting an election while another election waits for disks, or while
+    /// the node is overloaded and has only recently lost its quorum.
     fn update_abstention(&mut self) {
         if self.status.has_quorum {
             self.had_quorum_at = Instant::now();
@@ -643,7 +706,8 @@ impl Replica {
 
     /// Records since when this node has led with a fault that justifies replacing it.
     fn track_fault(&mut self) {
-        // A slow leader still commits, and another would be no faster unless a majority is.
+        // A leader with a slow disk still commits. Every commit waits for the disks of a majority,
+        // so replacing this leader helps only if the voters that are not slow form a majority.
         let tolerated = self.node.log.is_slow() && !self.others_form_majority();
 
         if self.leads_quorum() && self.status.fault.is_some() && !tolerated {
@@ -701,7 +765,7 @@ impl Replica {
         probes.report(id).is_some_and(|peer| peer.slow)
     }
 
-    /// Returns whether the other voters that are fit to lead are a majority.
+    /// Returns whether the other voters that are ready to take over and not slow are a majority.
     fn others_form_majority(&self) -> bool {
         let synced = self.synced_since.keys();
         let fit = synced.filter(|id| !self.is_slow(**id)).count() as u64;
@@ -726,6 +790,7 @@ impl Replica {
 
     /// Sends the application the commits that it lacks, or the whole history if it needs a reset.
     async fn deliver(&mut self) {
+        // Read the time first: sending can block, and the update lacks the commits made meanwhile.
         let now = Instant::now();
         if let Some(update) = self.node.machine.take_update() {
             self.send_update(update).await;
@@ -747,8 +812,8 @@ impl Replica {
     }
 }
 
-/// Clears a follower's time of contact. It changes with every append, which is too often to refresh
-/// the status.
+/// Returns `metrics` without the time of the last contact with the leader. That time changes with
+/// every append, so comparing it would make a follower refresh its status far too often.
 fn without_contact(metrics: &RaftServerMetrics<Types>) -> RaftServerMetrics<Types> {
     let mut role = metrics.clone();
     role.last_leader_contact = None;

@@ -19,7 +19,8 @@ use tokio::time::Instant;
 /// A record in the log file.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Write {
-    /// Stored with the log, so a node that lost its votes cannot vote under the same ID.
+    /// The member that owns the log. Its ID is in the same file as its votes, so a node that loses
+    /// its votes also loses its ID, and cannot vote twice as the same member.
     Owner {
         id: u64,
         address: String,
@@ -192,7 +193,8 @@ impl Storage {
         let mut log = LogContents::default();
         let next_frame = files.read_log(Some(owner), |write| log.apply(write))?;
 
-        // With a copy of another member's files, two nodes would vote under one ID.
+        // With a copy of another member's files, two nodes would vote under one ID. So refuse files
+        // that were created for another address.
         if log.address != address {
             let text = format!(
                 "belongs to node {}, not {address}; check `node` and `data_dir`, or see \
@@ -203,6 +205,8 @@ impl Storage {
         }
 
         let machine = RecoveredMachine::read(&files, &log)?;
+
+        // This rewrites the log, so it comes after all checks: damaged files must stay unchanged.
         let writer = RaftLogWriter::new(files.clone(), next_frame, &log.to_writes())?;
 
         Ok(Self {
@@ -257,7 +261,8 @@ fn read_snapshot(files: &Files) -> io::Result<Option<(Instant, Snapshot)>> {
     Ok(Some((to_instant(written), snapshot)))
 }
 
-/// Converts an earlier reading of [`wall_clock`]. Returns the present if its age is unknown.
+/// Converts an earlier reading of [`wall_clock`] to the monotonic clock. Returns the present if the
+/// reading is missing, lies in the future, or is too old for an [`Instant`].
 fn to_instant(reading: Option<Duration>) -> Instant {
     let now = Instant::now();
     let age = wall_clock().and_then(|current| current.checked_sub(reading?));

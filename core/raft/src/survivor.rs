@@ -1,4 +1,8 @@
 //! Starting a new cluster from the files of one stopped member (Raft mode 15).
+//!
+//! `fairlock recover` reads the member's state as a [`Survivor`], and writes it to new storage with
+//! [`Storage::create_cluster`]. The new cluster has the old ID and a higher generation. Before the
+//! recovered node first leads, [`check_peers_stopped`] verifies that the old members have stopped.
 
 use crate::api::History;
 use crate::disk::{RaftDirectory, RaftDisk};
@@ -76,7 +80,9 @@ impl Survivor {
 impl Storage {
     /// Returns whether this is the result of [`Self::create_cluster`], and has never had a leader.
     pub(crate) fn is_unused_recovery(&self) -> bool {
-        // Any other log has an entry after the one that created the cluster, or another creator.
+        // `create_cluster` leaves a log without entries, purged up to entry 1, which names this
+        // node as its leader. The first election appends an entry. On a member that has joined
+        // since, entry 1 names another node.
         let is_own_first = |last: LogId| last.index == 1 && last.leader_id.node_id == self.id;
         self.cluster.is_some_and(ClusterIdentity::is_recovered)
             && self.log.entries.is_empty()
@@ -105,6 +111,7 @@ impl Storage {
         let members = BTreeMap::from([(node_id, member)]);
         let membership = openraft::Membership::new(voters, members).map_err(io::Error::other)?;
 
+        // Write the snapshot as if this node had committed the state and the membership in entry 1.
         let last = LogId::new(LeaderId { term, node_id }, 1);
         let meta = SnapshotMeta {
             last_log_id: Some(last),
@@ -113,11 +120,12 @@ impl Storage {
         let snapshot = SnapshotData { epoch: 0, chunks };
         write_snapshot(&self.files, &Snapshot { meta, snapshot })?;
 
-        // The random member ID distinguishes two recoveries in the same term.
+        // The term fills the high half of the generation, so that the later of two recoveries wins.
+        // The random member ID in the low half breaks the tie between two in the same term.
         let generation = (term << 32) | u64::from(node_id as u32);
         self.writer.append(&[
             Write::Cluster(ClusterIdentity { id, generation }),
-            // A vote must not be older than the log.
+            // The vote must not be older than the log's last entry, so it is for the next term.
             Write::Vote(Vote::new(term + 1, node_id).into()),
             Write::Purge(last.into()),
         ])
@@ -127,8 +135,9 @@ impl Storage {
 /// Fails if a configured peer may still be serving the cluster that this node would replace. Such a
 /// peer has newer locks, and would exit or, in priority mode, keep granting beside this node.
 ///
-/// If the peer is serving, the refusal is stored. Otherwise a supervisor's retry could succeed
-/// during a network fault, and replace a healthy cluster.
+/// If a peer is serving, the refusal is also written to disk, so that every later start fails too.
+/// Without that, a supervisor could keep restarting this node until a network fault hides the peer,
+/// and the node would then replace a healthy cluster.
 pub(crate) async fn check_peers_stopped(network: &Network, files: &Files) -> io::Result<()> {
     let config = &network.config;
     let peers = config.peers.iter().filter(|peer| **peer != config.address);
@@ -184,8 +193,8 @@ async fn check_peer<'a>(network: &Network, address: &'a str) -> Option<RunningPe
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             format!("is running and rejects it ({error})")
         }
-        // An unreachable peer is taken to be stopped. If it is not, it exits when a probe shows it
-        // the higher generation.
+        // The peer is not in this cluster, or is unreachable and taken to be stopped. If an old
+        // member is still running, it exits when a probe shows it the higher generation.
         _ => return None,
     };
 

@@ -86,8 +86,8 @@ pub(crate) struct SnapshotData {
 
 /// Returns the approximate memory that an entry takes.
 pub(crate) fn entry_size(entry: &Entry) -> usize {
-    /// Its slots in the maps of the log and the state machine, whose nodes are half full, and the
-    /// headers of its allocations.
+    /// An entry's memory apart from its data: its slots in the B-trees of the log and the state
+    /// machine, whose nodes are half full, and the headers of its allocations.
     const OVERHEAD: usize = 512;
 
     match &entry.payload {
@@ -100,7 +100,8 @@ pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
     postcard::to_allocvec(value).expect("Raft types are serializable")
 }
 
-/// Ignores trailing bytes, which are the fields that a later release has appended to a message.
+/// Decodes a postcard value. Trailing bytes are ignored, so that a later release can append fields
+/// to a message.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     postcard::from_bytes(bytes)
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))

@@ -1,8 +1,13 @@
 //! Measures whether the application keeps up, and keeps a node whose application has stalled from
 //! leading (Raft mode 7).
 //!
-//! Heartbeats come from this thread, so the followers would never notice such a leader. This is a
-//! task of its own, because the replica's task waits whenever the application does.
+//! Heartbeats come from the Raft thread, and not from the application's event loop. They would
+//! continue while that loop is blocked, and the followers would never replace the leader. So the
+//! watchdog sends the application a [barrier](crate::Barrier) at each heartbeat interval. While a
+//! barrier is overdue, the node *abstains*: it sends no heartbeats and starts no election.
+//!
+//! The replica's own loop cannot do this, because it blocks when the application stops reading
+//! its updates.
 
 use crate::node::RaftNode;
 use crate::types::lock;
@@ -10,11 +15,13 @@ use std::convert::Infallible;
 use std::pin::pin;
 use tokio::time::{sleep, timeout};
 
-/// Sends barriers to the application, and abstains while one takes longer than `failure_timeout`.
+/// Sends barriers to the application, and abstains while a barrier has been pending for longer than
+/// `failure_timeout`. Each completed barrier advances [`RaftNode::applied_at`].
 pub(crate) async fn run(node: &RaftNode) -> Infallible {
     let config = node.config();
     loop {
-        // Read this first: the barrier vouches only for the updates that were sent before it.
+        // A barrier proves only that the updates before it were handled, so read the time of the
+        // last delivery before sending the barrier.
         let delivered_at = *lock(&node.delivered_at);
 
         let mut barrier = pin!(node.barrier());
@@ -48,7 +55,8 @@ async fn abstain_until(node: &RaftNode, mut barrier: impl Future<Output = ()> + 
 
     node.abstain(|reasons| reasons.stalled = false);
     if has_led && !node.raft.is_leader() {
-        // Otherwise this node could preempt its successor soon, and stall again.
+        // The stall has cost this node the leadership. Back off, or it could soon preempt its
+        // successor and stall again.
         lock(&node.backoff).extend();
     }
 }

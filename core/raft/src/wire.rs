@@ -200,6 +200,7 @@ impl From<AppendRequest> for AppendEntriesRequest<Types> {
     }
 }
 
+/// The response to an [`AppendRequest`].
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum AppendResponse {
     Success,
@@ -213,7 +214,8 @@ impl From<AppendResult<Types>> for AppendResponse {
     fn from(result: AppendResult<Types>) -> Self {
         match result {
             Ok(_) => Self::Success,
-            // Without the hint, the leader finds the matching entry by binary search.
+            // The format omits openraft's hint about where the logs match. The leader finds that
+            // entry by binary search instead.
             Err(AppendError::Conflict { .. }) => Self::Conflict,
             Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote.into()),
         }
@@ -262,10 +264,14 @@ impl From<raft::VoteRequest<Types>> for VoteRequest {
 impl VoteRequest {
     /// Converts the request for a node whose vote is `current`.
     ///
-    /// The message does not name the leader that asked for a transfer, so a transfer overrides the
-    /// lease of any leader whose term precedes the candidate's. That may be another leader, because
-    /// openraft allows several in one term. The cost is one election: leases only prevent
-    /// disruption, and neither commits nor reads rely on them.
+    /// A voter normally rejects candidates during its leader's lease. Openraft makes an exception
+    /// if the request names that leader as the source of a transfer. The wire format has only a
+    /// flag, so the conversion names the voter's `current` leader, provided that its term precedes
+    /// the candidate's.
+    ///
+    /// The transfer may really have come from another leader, because openraft allows several in
+    /// one term. That mistake costs one election and is safe: leases only prevent disruption, and
+    /// neither commits nor reads rely on them.
     pub(crate) fn into_request(self, current: Vote) -> raft::VoteRequest<Types> {
         let overrides_lease = self.is_transfer && current.leader_id.term < self.vote.term;
         raft::VoteRequest {
@@ -276,6 +282,7 @@ impl VoteRequest {
     }
 }
 
+/// The response to a [`VoteRequest`].
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct VoteResponse {
     vote: WireVote,
@@ -308,6 +315,7 @@ impl From<VoteResponse> for raft::VoteResponse<Types> {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct TransferRequest {
     vote: WireVote,
+    /// The leader's last entry, which the successor must have.
     last: Option<WireLogId>,
     successor: u64,
 }
@@ -332,10 +340,12 @@ impl From<TransferRequest> for TransferLeaderRequest<Types> {
 /// The reason why a member has rejected a [`TransferRequest`].
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum TransferError {
+    /// The member's vote is no longer that of the sender.
     VoteChanged {
         expected: WireVote,
         actual: WireVote,
     },
+    /// The member has not fsynced the leader's last entry.
     LogNotFlushed {
         expected: Option<WireLogId>,
         actual: Option<WireLogId>,
