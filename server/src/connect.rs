@@ -299,10 +299,10 @@ pub(crate) fn report_wait(client: &Client, keys: &[KeyArg]) {
     let client = client.clone();
     let keys = keys.to_vec();
     let print = move || {
-        let is_awaited = keys.len() == 1;
+        let is_only_key = keys.len() == 1;
         let described = keys
             .iter()
-            .find_map(|key| describe_wait(&client, key.bytes(), is_awaited));
+            .find_map(|key| describe_wait(&client, key.bytes(), is_only_key));
         let described = described.unwrap_or_else(|| any_of(&keys));
         report(format_args!("waiting for lock {described}"));
     };
@@ -312,15 +312,15 @@ pub(crate) fn report_wait(client: &Client, keys: &[KeyArg]) {
 }
 
 /// Describes this client's wait for `key`. The keys of a set are acquired one at a time, so unless
-/// `is_awaited` is set, this returns `None` if the client is not found in the key's queue.
-fn describe_wait(client: &Client, key: &[u8], is_awaited: bool) -> Option<String> {
+/// `is_only_key` is set, this returns `None` if the client is not found in the key's queue.
+fn describe_wait(client: &Client, key: &[u8], is_only_key: bool) -> Option<String> {
     let queue = client.waiters(key, DEFAULT_ROWS).block().ok()?.first;
     let name = Some(client.name());
     let own: Vec<_> = queue.iter().filter(|waiter| waiter.name == name).collect();
 
     let mut text = text::key(key);
     match own[..] {
-        [] if !is_awaited => return None,
+        [] if !is_only_key => return None,
         [waiter] => text += &format!(" at position {}", waiter.position),
         // The queue is very long, or several commands have the same `--name`.
         _ => {}

@@ -114,7 +114,7 @@ pub(super) struct NoiseMonitor {
 #[derive(Clone, Copy)]
 struct CpuCounters {
     /// The host's busy time. All fields are in ticks.
-    total: u64,
+    busy: u64,
     steal: u64,
     /// The time used by this process and the server.
     ours: u64,
@@ -144,7 +144,7 @@ impl NoiseMonitor {
             both.map(|(before, after)| field(after).saturating_sub(field(before)) as f64 / ticks)
         };
 
-        let other_cpu = |counters: CpuCounters| counters.total.saturating_sub(counters.ours);
+        let other_cpu = |counters: CpuCounters| counters.busy.saturating_sub(counters.ours);
         Noise {
             // Meaningful only if the server's own CPU time can be subtracted.
             other_cpu: self.server.and(share(other_cpu)),
@@ -155,10 +155,10 @@ impl NoiseMonitor {
 
 impl CpuCounters {
     fn read(server: Option<Process>) -> Option<CpuCounters> {
-        let (total, steal) = host_cpu_ticks()?;
+        let (busy, steal) = host_cpu_ticks()?;
         let server = server.and_then(Process::cpu_ticks).unwrap_or(0);
         Some(CpuCounters {
-            total,
+            busy,
             steal,
             ours: cpu_ticks("self")? + server,
         })

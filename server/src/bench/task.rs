@@ -348,7 +348,8 @@ impl<C: LockConnection> LoadTask<C> {
             let (id, token, now) = match self.recv().await? {
                 (LockReply::Granted { id, token }, now) => (id, token, now),
                 (LockReply::Refused { id, .. }, _) => {
-                    refused += usize::from(id >= count);
+                    let is_waiter = id >= count;
+                    refused += usize::from(is_waiter);
                     continue;
                 }
                 _ => return Err(unexpected_reply()),
@@ -364,7 +365,8 @@ impl<C: LockConnection> LoadTask<C> {
             // A waiter's grant shows that the lease has ended.
             let id = id - count;
             locks.push((id, token));
-            if self.shared.refusal.borrow().is_some() {
+            let has_failed = self.shared.refusal.borrow().is_some();
+            if has_failed {
                 continue;
             }
 

@@ -80,15 +80,15 @@ fn remove(client: &Client, address: &str) -> Result<Vec<Member>, Failure> {
 /// Adds a node and waits until it votes.
 fn add(client: &Client, address: &str) -> Result<Vec<Member>, Failure> {
     let mut members = client.add_member(address).block()?;
-    let mut responded_at = Instant::now();
+    let mut last_healthy_at = Instant::now();
     let is_learner =
         |member: &&Member| member.address == address && member.role == MemberRole::Learner;
 
     while let Some(learner) = members.iter().find(is_learner) {
         let health = learner.health;
         if matches!(health, MemberHealth::Synced | MemberHealth::Lagging) {
-            responded_at = Instant::now();
-        } else if responded_at.elapsed() > LEARNER_TIMEOUT {
+            last_healthy_at = Instant::now();
+        } else if last_healthy_at.elapsed() > LEARNER_TIMEOUT {
             let message = format!(
                 "{address} is {health}, and stays a learner until it recovers; check its log"
             );

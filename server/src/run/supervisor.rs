@@ -84,15 +84,15 @@ impl Supervisor {
 
         loop {
             let received = self.inbox.next(self.poll_timeout());
-            let event = received.and_then(|received| self.event(received));
-            let lease = self.lease();
-            for event in [event, lease].into_iter().flatten() {
+            let event = received.and_then(|received| self.received_event(received));
+            let held = self.held_event();
+            for event in [event, held].into_iter().flatten() {
                 if let Some(code) = self.dispatch(event) {
                     return self.finish(code);
                 }
             }
 
-            self.report_wait();
+            self.report_wait_if_due();
         }
     }
 
@@ -145,7 +145,7 @@ impl Supervisor {
         self.wait_notice_at = delay.map(|time| now().plus(time));
     }
 
-    fn report_wait(&mut self) {
+    fn report_wait_if_due(&mut self) {
         let is_due = self.wait_notice_at.take_if(|time| *time <= now()).is_some();
         if is_due && self.pending.is_some() {
             connect::report_wait(&self.client, &self.arguments.keys());
@@ -164,7 +164,7 @@ impl Supervisor {
     }
 
     /// Returns the current expiry as an event, if any of the lease remains.
-    fn lease(&self) -> Option<RunEvent> {
+    fn held_event(&self) -> Option<RunEvent> {
         // Reading the clock first errs on the early side.
         let time = now();
         let remaining = self.lock.as_ref()?.remaining();
@@ -172,7 +172,7 @@ impl Supervisor {
         (!remaining.is_zero()).then_some(RunEvent::Held { expiry })
     }
 
-    fn event(&mut self, received: Received<SupervisorMessage>) -> Option<RunEvent> {
+    fn received_event(&mut self, received: Received<SupervisorMessage>) -> Option<RunEvent> {
         match received {
             Received::Signal(signal) => {
                 match signal.number {

@@ -84,38 +84,39 @@ pub(super) fn watch(
     report(WatchdogReport::Started(job.id()));
 
     let mut stopping = false;
-    let mut notice_at = None;
+    let mut drain_notice_at = None;
     let mut refusal_reported = false;
     // The last terminating signal that was forwarded while the command was running.
-    let mut termination = None;
+    let mut terminating_signal = None;
     loop {
         let mut timeout = MAX_POLL_TIMEOUT;
-        let exit_code = job.exit_code();
+        let exit_code = job.try_wait();
         if let Some(code) = exit_code {
-            if (options.close && !stopping) || job.is_empty() {
+            let may_leave_descendants = options.close && !stopping;
+            if may_leave_descendants || job.is_empty() {
                 job.disown();
                 return End::Finished(code);
             }
-            if let Some(signal) = termination.take() {
+            if let Some(signal) = terminating_signal.take() {
                 job.forward_to_rest(signal);
             }
 
-            let due = *notice_at.get_or_insert(now().plus(DRAIN_NOTICE_DELAY));
+            let due = *drain_notice_at.get_or_insert(now().plus(DRAIN_NOTICE_DELAY));
             if due <= now() {
-                notice_at = Some(BootTime::NEVER);
+                drain_notice_at = Some(BootTime::NEVER);
                 report(WatchdogReport::Draining);
             }
             timeout = DRAIN_POLL_INTERVAL;
         }
 
         let time = now();
-        let must_stop = deadlines.term <= time && !stopping;
+        let begins_stopping = deadlines.term <= time && !stopping;
         if deadlines.kill <= time {
             job.kill();
-        } else if must_stop {
+        } else if begins_stopping {
             job.terminate();
         }
-        if must_stop {
+        if begins_stopping {
             stopping = true;
             report(WatchdogReport::Stopping);
         }
@@ -138,7 +139,7 @@ pub(super) fn watch(
             Ok(Instruction::Forward(signal)) => {
                 let forwarded = job.forward(signal);
                 if forwarded && exit_code.is_none() && signal.is_terminating() {
-                    termination = Some(signal);
+                    terminating_signal = Some(signal);
                 }
             }
             Ok(Instruction::Poll) | Err(_) => {}

@@ -82,9 +82,9 @@ mod glibc {
             if shrank {
                 second_trim = Some(start + SECOND_TRIM_DELAY);
             }
-            let is_due = second_trim.take_if(|time| *time <= start).is_some();
+            let second_trim_due = second_trim.take_if(|time| *time <= start).is_some();
 
-            if (grew && start >= backoff_end) || shrank || is_due || became_quiet {
+            if (grew && start >= backoff_end) || shrank || second_trim_due || became_quiet {
                 // SAFETY: `malloc_trim` is thread-safe and releases only unused pages.
                 unsafe {
                     libc::malloc_trim(0);

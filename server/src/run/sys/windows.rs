@@ -103,7 +103,7 @@ impl ProcessTree {
         None
     }
 
-    pub(crate) fn exit_code(&mut self) -> Option<u8> {
+    pub(crate) fn try_wait(&mut self) -> Option<u8> {
         self.exit_code.get().copied()
     }
 
