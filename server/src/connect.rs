@@ -17,8 +17,10 @@ use std::time::{Duration, Instant};
 
 const NODE_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long a wait lasts before it is reported on a terminal.
 const TERMINAL_NOTICE_DELAY: Duration = Duration::from_secs(5);
-/// As for the `long_wait` warning of the libraries. Cron mails any output, so it must be rare.
+/// The same delay if stderr is not a terminal. It matches the `long_wait` warning of the libraries,
+/// and is long because cron mails any output.
 const UNATTENDED_NOTICE_DELAY: Duration = Duration::from_secs(40);
 
 impl ConnectionOptions {
@@ -86,7 +88,8 @@ impl ConnectionOptions {
             (None, _) => return Ok(None),
         };
 
-        // The error quotes the list, so a list that may contain a secret is not checked here.
+        // Detect addresses that are separated by spaces. The error quotes the list, so skip the
+        // check if the list may contain a secret.
         let may_contain_secret = list.contains(['@', '/', '?', '=']);
         let has_whitespace = |address: &str| address.trim().contains(char::is_whitespace);
         if !may_contain_secret && list.split(',').any(has_whitespace) {
@@ -135,10 +138,12 @@ impl ConnectionOptions {
     }
 }
 
-/// Returns a logger for the problems that fail no call: an outage that a campaign outlasts, and a
-/// node that rejects the client while another accepts it.
+/// Returns a logger for the connection problems that fail no call, and would otherwise go
+/// unnoticed: an outage during which a campaign keeps waiting, and a node that rejects the client
+/// while another accepts it.
 fn connection_reporter() -> impl Fn(&LogRecord) {
-    // Rejections wait for the first connection. Without one, the command's own error names them.
+    // Rejections are held back until the first connection succeeds, which sets this to `None`. If
+    // no connection succeeds, the command's own error names them, so they are not printed twice.
     let postponed = Mutex::new(Some(Vec::new()));
     move |record| {
         let mut postponed = postponed.lock().unwrap_or_else(PoisonError::into_inner);
@@ -178,6 +183,8 @@ fn is_self_deadlock(mut holders: Vec<HeldLock>, mode: &ModeOptions) -> bool {
         tokens.any(|text| values::token(text) == Ok(holder.token))
     });
 
+    // The enclosing commands keep their grants until this command ends. For a semaphore, the
+    // request is stuck if their permits and the requested ones together exceed the limit.
     let weights = holders.iter().map(|holder| holder.mode.weight());
     let needed: u64 = weights
         .chain([mode.weight.unwrap_or(1)])
@@ -191,8 +198,9 @@ fn is_self_deadlock(mut holders: Vec<HeldLock>, mode: &ModeOptions) -> bool {
 }
 
 impl LockOptions {
-    /// Calls `found` if an enclosing `fairlock run` holds `key`. The check runs in the background,
-    /// so that it neither extends the wait nor uses it up.
+    /// Calls `found` if an enclosing `fairlock run` holds `key` in a way that blocks this request.
+    /// The check runs in the background, so it neither delays the acquire nor counts against
+    /// `--wait`.
     pub(crate) fn check_self_deadlock(
         &self,
         client: &Client,
@@ -238,7 +246,8 @@ impl LockOptions {
 
         let acquire = self.configure(acquire, mode, renewal, release_after_disconnect);
         let acquire = match self.wait() {
-            // Unlike `try_acquire`, this yields an error that names the holder.
+            // Use a deadline that has already passed. Unlike `try_acquire`, it yields an error that
+            // names the holder.
             Wait::No => acquire.deadline(Instant::now()),
             Wait::For(time) => acquire.wait(time.duration()),
             Wait::Forever => acquire,
@@ -311,8 +320,10 @@ pub(crate) fn report_wait(client: &Client, keys: &[KeyArg]) {
     let _ = thread::Builder::new().spawn(print);
 }
 
-/// Describes this client's wait for `key`. The keys of a set are acquired one at a time, so unless
-/// `is_only_key` is set, this returns `None` if the client is not found in the key's queue.
+/// Describes this client's wait for `key`, or returns `None` if a query fails.
+///
+/// The keys of a set are acquired one at a time, so the client may not be waiting for this one.
+/// Unless `is_only_key` is set, this also returns `None` if the client is not in the key's queue.
 fn describe_wait(client: &Client, key: &[u8], is_only_key: bool) -> Option<String> {
     let queue = client.waiters(key, DEFAULT_ROWS).block().ok()?.first;
     let name = Some(client.name());
@@ -322,7 +333,8 @@ fn describe_wait(client: &Client, key: &[u8], is_only_key: bool) -> Option<Strin
     match own[..] {
         [] if !is_only_key => return None,
         [waiter] => text += &format!(" at position {}", waiter.position),
-        // The queue is very long, or several commands have the same `--name`.
+        // The position is unknown: the client is beyond the first page of the queue, or several
+        // commands have the same `--name`.
         _ => {}
     }
 

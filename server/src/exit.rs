@@ -30,7 +30,8 @@ pub(crate) const SIGNAL: u8 = 128;
 /// The clients that [`finish`] waits for.
 pub(crate) static CLIENTS: LazyLock<ClientGroup> = LazyLock::new(ClientGroup::default);
 
-/// Precedes every exit. Waits up to one second for releases and cancellations in flight.
+/// Must be called before the process exits. Waits up to one second for the releases and
+/// cancellations in flight, and then flushes standard error.
 pub(crate) fn finish() {
     CLIENTS.exit();
     stderr::flush();
@@ -120,7 +121,8 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// For the output of a command that may yet fail. `?` alone would end it with success.
+/// Treats a broken pipe as a successful write, so that the command goes on to determine its own
+/// exit code. With `?` alone, a broken pipe would end the command at once with success.
 pub(crate) fn ignore_broken_pipe(written: io::Result<()>) -> io::Result<()> {
     match written {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),

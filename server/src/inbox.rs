@@ -4,7 +4,10 @@ use crate::sys::signal::Signal;
 use std::sync::mpsc;
 use std::time::Duration;
 
-/// Holds at most one signal. Each [`Sender`] must send a bounded number of messages.
+/// A queue of signals and messages for one receiving thread.
+///
+/// The channel is unbounded, so its producers provide the bound. At most one signal is queued at a
+/// time, and each [`Sender`] must send a bounded number of messages.
 pub(crate) struct Inbox<T> {
     receiver: mpsc::Receiver<Received<T>>,
     sender: mpsc::Sender<Received<T>>,
@@ -59,6 +62,7 @@ impl<T> Inbox<T> {
         let timeout = timeout.unwrap_or(Duration::MAX);
         let received = self.receiver.recv_timeout(timeout).ok()?;
         if matches!(received, Received::Signal(_)) {
+            // Free the slot, so that the next signal can be queued.
             let _ = self.slot_receiver.recv();
         }
         Some(received)

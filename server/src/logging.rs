@@ -26,8 +26,9 @@ pub(crate) fn init(format: LogFormat, level: LogLevel) {
     };
     let debug = level == LevelFilter::DEBUG;
 
-    // The node logs what concerns operators. Openraft's own debug level has every heartbeat, and
-    // that of another library could have a secret.
+    // The debug level applies only to fairlock: openraft's debug messages include every heartbeat,
+    // and those of another library could include a secret. Openraft is otherwise silent, because
+    // the node itself logs what concerns operators.
     let targets = Targets::new()
         .with_default(level.min(LevelFilter::INFO))
         .with_target("fairlock", level)
@@ -37,7 +38,7 @@ pub(crate) fn init(format: LogFormat, level: LogLevel) {
         .with_writer(move || EscapingWriter(format))
         .with_ansi(false)
         .with_target(debug)
-        // These would bypass the queue.
+        // The subscriber would write its own errors straight to stderr, which can block.
         .log_internal_errors(false)
         .with_max_level(level);
 

@@ -44,7 +44,8 @@ async fn run(mut settings: Settings) -> Result<u8, Failure> {
     let auth = auth_options(&settings);
     let admin = Admin::bind(&settings)?;
 
-    // By default, the builder would take a free port.
+    // Without `listen` or `node`, the builder would take a free port. Set the address explicitly,
+    // so that the command uses the default port.
     if settings.node.is_none() {
         settings.listen = Some(settings.listen_address().to_owned());
     }
@@ -56,7 +57,8 @@ async fn run(mut settings: Settings) -> Result<u8, Failure> {
     let admin = admin.map(|admin| admin.serve(view(&server))).transpose()?;
 
     let address = server.address();
-    // Standard output may be a full pipe, which must not delay the handling of signals.
+    // Print on another thread. Standard output may be a full pipe, and a blocked write must not
+    // delay the handling of signals.
     thread::Builder::new()
         .spawn(move || announce(address, admin, &cluster, &auth))
         .map_err(ServerError::System)?;
@@ -78,6 +80,7 @@ async fn run(mut settings: Settings) -> Result<u8, Failure> {
 /// Converts the peer list to a `--servers` value, which is empty for a single node.
 fn addresses(peers: Option<&str>) -> String {
     let addresses = peers.into_iter().flat_map(|peers| peers.split(','));
+    // A `-` is the placeholder for a removed node.
     let addresses = addresses.map(str::trim).filter(|node| *node != "-");
     addresses.collect::<Vec<_>>().join(",")
 }
@@ -113,7 +116,8 @@ fn auth_options(settings: &Settings) -> String {
     }
 
     if settings.tls_cert.is_some() {
-        // `tls_client_ca` is no substitute: it may have signed only the client certificates.
+        // The client needs the CA of the server's certificate. Do not fall back to `tls_client_ca`,
+        // which may have signed only the client certificates.
         match &settings.tls_ca {
             Some(path) => {
                 let path = text::key(path.as_os_str().as_encoded_bytes());

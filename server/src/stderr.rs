@@ -12,8 +12,9 @@ use std::time::Duration;
 
 /// About 2 MB of typical lines. Keys and names are bounded, so no line exceeds a few kilobytes.
 const QUEUE_LINES: usize = 8192;
-/// How long an exit waits for the whole queue, and then again for its last lines.
+/// How long [`flush`] waits for the whole queue, and then again for its last lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// How many entries [`flush`] keeps if the whole queue cannot be written in time.
 const LAST_LINES: usize = 8;
 
 static QUEUE: OnceLock<Queue> = OnceLock::new();
@@ -27,6 +28,7 @@ enum Entry {
 
 struct Queue {
     sender: Sender<Entry>,
+    /// Lets producers remove the oldest entry. The writer thread has its own clone.
     receiver: Receiver<Entry>,
     writer: ThreadId,
 }
@@ -64,6 +66,8 @@ pub(crate) fn start_queue() -> io::Result<()> {
 
 /// Writes a line that includes its line break, and ignores errors.
 pub(crate) fn write(line: String) {
+    // The writer thread logs that lines were dropped. It writes that message directly, because in a
+    // full queue the message would displace yet another line.
     match QUEUE.get() {
         Some(queue) if queue.writer != thread::current().id() => queue.push(Entry::Line(line)),
         _ => {
@@ -104,7 +108,8 @@ fn write_entries(entries: Receiver<Entry>) {
 
         match entry {
             Entry::Line(line) => {
-                // A parent can make the descriptor nonblocking, and then a full pipe is an error.
+                // Count a failed write as a dropped line. A full pipe causes one if the parent
+                // process has made the descriptor nonblocking.
                 if io::stderr().write_all(line.as_bytes()).is_err() {
                     DROPPED.fetch_add(1, Ordering::Relaxed);
                 }

@@ -78,6 +78,7 @@ pub(crate) fn sanitize(text: &str) -> String {
 pub(crate) fn redact(input: &str) -> String {
     let start = input.rfind('@');
     let end = input.find('?');
+    // If a `?` precedes the last `@`, either could be part of the password, so mask everything.
     let Some(host) = input.get(start.unwrap_or(0)..end.unwrap_or(input.len())) else {
         return "***".to_owned();
     };
@@ -132,8 +133,10 @@ fn elide(text: &str, width: usize) -> String {
 }
 
 const COLUMN_GAP: &str = "  ";
-/// Before a column is shortened below this width, the first column moves to its own line.
+/// If the table does not fit with columns shortened to this width, the first column moves to a line
+/// of its own.
 const PREFERRED_WIDTH: usize = 32;
+/// No column is shortened below this width, even if the table then does not fit.
 const MIN_WIDTH: usize = 8;
 
 /// What happens to a column if its table is too wide.
@@ -184,6 +187,7 @@ impl<const N: usize> TextTable<N> {
             return;
         }
 
+        // First, omit the columns that are optional or blank.
         for (column, width) in self.widths.iter_mut().enumerate() {
             let is_blank = || self.rows[1..].iter().all(|row| row[column] == "-");
             match overflow[column] {
@@ -193,6 +197,8 @@ impl<const N: usize> TextTable<N> {
             }
         }
 
+        // Then shorten columns moderately. If that is not enough, start again with the first column
+        // on a line of its own.
         let full_widths = self.widths;
         if !self.shorten(limit, overflow, PREFERRED_WIDTH) {
             self.widths = full_widths;
@@ -235,7 +241,8 @@ impl<const N: usize> TextTable<N> {
 
                 let gap = if column == 0 { "" } else { COLUMN_GAP };
                 let cell = elide(cell, width);
-                // The padding of `write!` would count characters, whatever their width.
+                // Pad by hand, because `write!` would count characters rather than terminal
+                // columns.
                 let padding = " ".repeat(width.saturating_sub(cell.width()));
                 if column == 0 && self.first_column_on_own_line {
                     writeln!(out, "{cell}")?;

@@ -102,6 +102,8 @@ pub(crate) fn lease(text: &str) -> Result<Duration, &'static str> {
     }
 }
 
+/// Parses the value of `--wait`. Only a literal `0` means no limit. Other forms of zero, such as
+/// `0s`, are rejected because they could also mean "do not wait".
 pub(crate) fn wait(text: &str) -> Result<Wait, &'static str> {
     match Millis::parse_with_unit(text)? {
         Millis(0) if text == "0" => Ok(Wait::Forever),
@@ -110,7 +112,8 @@ pub(crate) fn wait(text: &str) -> Result<Wait, &'static str> {
     }
 }
 
-/// Parses the value of `-w`. Zero means "do not wait" to flock(1), but "no limit" to `--wait`.
+/// Parses the value of `-w`. Zero is rejected as ambiguous: it means "do not wait" to flock(1), but
+/// "no limit" to `--wait`.
 pub(crate) fn limited_wait(text: &str) -> Result<Wait, &'static str> {
     match Millis::parse_with_unit(text)? {
         Millis(0) => Err("use -n to fail immediately, or --wait 0 to wait without limit"),

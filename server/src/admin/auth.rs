@@ -52,7 +52,7 @@ impl Auth {
         if is_authenticated(headers, secrets) {
             return None;
         }
-        // Browsers first try without credentials. That is not a failure.
+        // Count only wrong credentials as a failure, because browsers first try without any.
         if headers.contains_key(header::AUTHORIZATION) {
             self.record_failure(peer);
         }
@@ -76,6 +76,7 @@ impl Auth {
         }
     }
 
+    /// Returns whether there is exactly one `Host` header, and it names an allowed host.
     fn is_allowed_host(&self, headers: &HeaderMap) -> bool {
         let mut hosts = headers.get_all(header::HOST).iter();
         let (Some(value), None) = (hosts.next(), hosts.next()) else {

@@ -23,13 +23,14 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_HEADER_BYTES: usize = 16 << 10;
 const MAX_HEADERS: usize = 64;
 
-/// A connection counts as busy for this long after a response, which may still be in flight. Those
-/// that need no credentials are short, and must not let strangers occupy every slot.
+/// A connection counts as busy for this long after an authenticated response, which may still be in
+/// flight. Other responses get no grace: they are short, and unauthenticated clients must not be
+/// able to keep every connection busy.
 const RESPONSE_GRACE: Duration = Duration::from_secs(2);
 
 /// After this time, a connection accepts no further requests.
 const MAX_LIFETIME: Duration = Duration::from_secs(60);
-/// The time allowed for the last response after that.
+/// The time that a connection has to finish its last response after [`MAX_LIFETIME`].
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The delay after a failed `accept`, usually caused by file descriptor exhaustion.
@@ -66,7 +67,8 @@ pub(super) async fn serve(listener: TcpListener, router: Router) {
         let task = tokio::spawn(connection(socket, router)).abort_handle();
         connections.push_back(HttpConnection { task, activity });
 
-        // Read a probe's request before a burst of later connections can evict it as idle.
+        // A new connection counts as idle until its request has been read. Let its task run now, so
+        // that a burst of later connections does not evict a health check before it is served.
         tokio::task::yield_now().await;
     }
 }
@@ -86,6 +88,7 @@ enum RequestStage {
     #[default]
     Idle,
     InFlight,
+    /// An authenticated request was answered at this time. See [`RESPONSE_GRACE`].
     Responded(Instant),
 }
 

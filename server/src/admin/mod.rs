@@ -17,8 +17,8 @@ use fairlock::server::Settings;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 
-/// A burst of connections can fill the default of 128. A probe then waits a second for TCP to
-/// retransmit, which is a common probe timeout.
+/// The listen backlog. A burst of connections can fill the default of 128. A health check would
+/// then wait a second for TCP to retransmit, and one second is a common timeout for such checks.
 const BACKLOG: i32 = 1024;
 
 /// The admin listener. It is bound before the server starts, so that a port conflict fails early.
@@ -36,6 +36,7 @@ impl Admin {
         };
 
         let listener = bind_first(&addresses)?;
+        // The socket is already listening. Calling `listen` again only changes its backlog.
         socket2::SockRef::from(&listener)
             .listen(BACKLOG)
             .and_then(|()| listener.set_nonblocking(true))
@@ -65,9 +66,10 @@ impl Admin {
     }
 }
 
-/// Listens on the first of `addresses` that can be bound. Fails if any is in use, because two
-/// servers would otherwise share one name.
+/// Listens on the first of `addresses` that can be bound. They are the resolved addresses of one
+/// name. Fails if any of them is in use, because that name would otherwise lead to two servers.
 fn bind_first(addresses: &[SocketAddr]) -> Result<TcpListener, Failure> {
+    // These trial listeners are closed at once.
     for address in addresses {
         if let Err(error) = TcpListener::bind(address)
             && error.kind() == io::ErrorKind::AddrInUse

@@ -13,6 +13,7 @@ pub(super) const MAX_LIMIT: usize = 1000;
 
 impl QueryParams {
     /// Parses a query string. Rejects unknown and duplicate parameters, and ignores empty ones.
+    /// Each name in `known` except `limit` is also accepted with the suffix `_hex`.
     pub(super) fn parse(text: Option<&str>, known: &[&str]) -> Result<QueryParams, String> {
         let fields = text.unwrap_or_default().split('&');
         let mut query = QueryParams::default();

@@ -25,8 +25,9 @@ const MARKUP: &str = include_str!("page/index.html");
 const STYLE: &str = include_str!("page/style.css");
 const SCRIPT: &str = include_str!("page/script.js");
 
-/// Generous, because listing locks may scan millions of keys.
+/// The time limit for reading statistics or a list. Listing locks may scan millions of keys.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time limit for the probes `/healthz` and `/readyz`.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time that a request may wait for a free thread before it gets a 503.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -69,7 +70,8 @@ struct ReadPool {
 #[derive(Clone, Copy)]
 pub(super) struct RemoteAddress(pub(super) SocketAddr);
 
-/// Marks the response to a request that has passed authentication.
+/// Marks the response to a request that has passed authentication. The accept loop in
+/// [`super::http`] prefers not to evict the connections of such responses.
 #[derive(Clone, Copy)]
 pub(super) struct Authenticated;
 
@@ -135,6 +137,7 @@ async fn security_headers(mut response: Response) -> Response {
         headers.insert(name, HeaderValue::from_static(value));
     }
     headers
+        // The dashboard has set its own policy, which allows its script.
         .entry(header::CONTENT_SECURITY_POLICY)
         .or_insert(HeaderValue::from_static(
             "default-src 'none'; frame-ancestors 'none'",
@@ -287,7 +290,8 @@ impl ReadPool {
         }
     }
 
-    /// Runs `read` on a blocking thread. Dropping the future cancels it at its next step.
+    /// Runs `read` on a blocking thread, once one of this pool's threads is free. `read` returns
+    /// `None` if the view does, as when the server has stopped.
     async fn run<T: Send + 'static>(
         &self,
         view: &ServerView,
@@ -299,10 +303,12 @@ impl ReadPool {
             return Err(unavailable("too many concurrent requests"));
         };
 
-        // Once this is dropped with the future, the view yields `None`, which ends a long scan.
+        // A blocking task cannot be aborted. Instead, the view yields `None` once `alive` is
+        // dropped, so a long scan ends at its next step after a timeout or a disconnect.
         let alive = Arc::new(());
         let view = view.while_alive(&alive);
         let result = tokio::task::spawn_blocking(move || {
+            // The thread stays occupied until `read` returns, even if the request is gone.
             let _permit = permit;
             read(&view)
         });

@@ -44,7 +44,8 @@ impl Process {
     }
 }
 
-/// The inode of the socket that listens on an address.
+/// Returns the inode of a socket that listens on the port of `address`, or `None` if `address` is
+/// not a loopback address.
 fn listener(address: SocketAddr) -> Option<u64> {
     const TCP_LISTEN: &str = "0A";
 
@@ -52,6 +53,7 @@ fn listener(address: SocketAddr) -> Option<u64> {
     for table in ["/proc/net/tcp", "/proc/net/tcp6"] {
         let text = fs::read_to_string(table).unwrap_or_default();
         let inode = text.lines().find_map(|line| {
+            // The first fields are the slot, the local address, the remote address and the state.
             let mut fields = line.split_ascii_whitespace();
             let local_address = fields.nth(1)?;
             let state = fields.nth(1)?;
@@ -104,7 +106,7 @@ fn host_cpu_ticks() -> Option<(u64, u64)> {
     Some((busy, steal))
 }
 
-/// Measures interference during one workload.
+/// Measures how much CPU time other processes and the hypervisor take during one workload.
 pub(super) struct NoiseMonitor {
     server: Option<Process>,
     start: Instant,
@@ -140,6 +142,7 @@ impl NoiseMonitor {
     pub(super) fn finish(self) -> Noise {
         let ticks = (self.start.elapsed().as_secs_f64() / TICK.as_secs_f64()).max(1.0);
         let both = self.counters.zip(CpuCounters::read(self.server));
+        // The growth of a counter per elapsed tick is the average number of cores in use.
         let share = |field: fn(CpuCounters) -> u64| {
             both.map(|(before, after)| field(after).saturating_sub(field(before)) as f64 / ticks)
         };

@@ -56,7 +56,8 @@ async fn run_workloads(arguments: &BenchArgs) -> Result<u8, Failure> {
     };
 
     let mut signals = vec![SIGINT, SIGTERM];
-    // A closed terminal must not leave the keys held. `nohup` ignores the signal.
+    // Also stop on SIGHUP, so that closing the terminal does not leave the keys held. If the signal
+    // is ignored, as under `nohup`, leave it ignored.
     if !is_ignored(SIGHUP) {
         signals.push(SIGHUP);
     }
@@ -68,6 +69,7 @@ async fn run_workloads(arguments: &BenchArgs) -> Result<u8, Failure> {
         interrupted_by: None,
     };
 
+    // After a failure or a signal, the results so far are still printed.
     let workloads = selected_workloads(arguments);
     let mut results = Vec::new();
     let mut failure = None;
@@ -101,13 +103,15 @@ struct Runner {
     target: BenchTarget,
     /// The server's process, if it runs on this host.
     server: Option<Process>,
+    /// How long each timed workload runs.
     duration: Duration,
     signals: Signals,
     interrupted_by: Option<i32>,
 }
 
 impl Runner {
-    /// Spawns one task per connection and monitors the tasks until they finish.
+    /// Spawns one task per connection and monitors the tasks until they finish. Meanwhile, it
+    /// updates the progress bar, and stops a timed workload when its time is up.
     async fn run(&mut self, workload: Workload) -> Result<Measurements, Failure> {
         let connections = open_connections(&self.target, workload.connections).await?;
         let progress = progress_bar(&workload, self.duration);
@@ -151,6 +155,7 @@ impl Runner {
                 progress.set_position(pairs);
             } else if shared.is_running() {
                 progress.set_position(elapsed.as_millis() as u64);
+                // Run beyond the duration if necessary to measure at least one pair.
                 if elapsed >= self.duration && pairs > 0 {
                     shared.stop();
                 }
@@ -168,7 +173,10 @@ impl Runner {
     }
 }
 
-/// Keeps the first connections alive while it opens the rest, which is slow over a network.
+/// Opens `count` connections, one after another.
+///
+/// Over a network, that can take longer than the server's idle timeout. So each open connection
+/// waits in a task that calls `recv`, which sends keepalive pings, until all are open.
 async fn open_connections(
     target: &BenchTarget,
     count: u32,

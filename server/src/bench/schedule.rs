@@ -1,4 +1,5 @@
-//! The planned starts of a fixed-rate workload: a Poisson process that all connections share.
+//! The times at which a fixed-rate workload starts its acquire-release pairs. These planned starts
+//! form a Poisson process that all connections share.
 //!
 //! Only the next start is stored, so a backlog takes no memory.
 
@@ -8,13 +9,15 @@ use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 use tokio::task::{spawn_blocking, yield_now};
 
-/// Covers the delay with which a sleeping thread wakes up.
+/// How long before a start [`Schedule::wait`] stops sleeping and spins, because a sleeping thread
+/// wakes up late.
 const SPIN_TIME: Duration = Duration::from_micros(200);
 
 pub(super) struct Schedule {
     /// Starts per second.
     rate: f64,
-    /// The schedule begins when it is first used.
+    /// The next planned start. It is initialized lazily, so the schedule begins when it is first
+    /// used.
     next: LazyCell<Cell<Instant>>,
     /// Makes the connections take turns, so that only one of them spins.
     turn: Mutex<()>,

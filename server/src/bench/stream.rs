@@ -56,8 +56,9 @@ impl PipelinedStream {
         }
     }
 
-    /// Writes buffered requests until more input arrives. Writing everything before reading could
-    /// deadlock, because the server stops reading from a client whose replies pile up.
+    /// Reads more input, and writes buffered requests while it waits. Writing everything before
+    /// reading could deadlock, because the server stops reading from a client whose replies pile
+    /// up.
     pub(super) async fn fill_input(&mut self) -> Result<(), Failure> {
         self.input.reserve(READ_SIZE);
 
@@ -65,6 +66,7 @@ impl PipelinedStream {
             self.writer.write_all_buf(&mut self.output).await?;
             self.writer.flush().await
         };
+        // A successful write only disables its branch, and the read goes on.
         let error = tokio::select! {
             biased;
             Err(error) = write => error,

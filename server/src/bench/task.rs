@@ -1,4 +1,11 @@
 //! The load generator: one task per connection, all on one thread.
+//!
+//! A pair is one acquire and its release. A timed workload repeats pairs until
+//! [`WorkloadState::stop`] is called. A fixed-size workload handles a given number of keys or
+//! waiters, in phases that all tasks enter together.
+//!
+//! Each request has an `id`, which its reply repeats, so that a task can have many requests in
+//! flight.
 
 use super::connection::{LockConnection, LockReply, unexpected_reply};
 use super::host::Process;
@@ -30,13 +37,14 @@ pub(super) struct WorkloadState {
     schedule: Option<Schedule>,
     server: Option<Process>,
     initial_memory: Option<u64>,
+    /// When the measurement began. The queue workload resets it once its queue is built.
     start: Cell<Instant>,
     stopped: Cell<bool>,
     /// When the contended key was last released.
     last_release: Cell<Option<Instant>>,
     /// Separates the phases of a fixed-size workload.
     barrier: Barrier,
-    /// The latest key. Keys differ only in their last eight digits.
+    /// The buffer in which [`Self::key`] builds keys.
     key: RefCell<Vec<u8>>,
 }
 
@@ -74,7 +82,8 @@ impl WorkloadState {
         !self.stopped.get()
     }
 
-    /// Avoids `format!`, which would be a large part of the generator's cost per pair.
+    /// Returns the key whose last eight bytes are `number` in hexadecimal. It avoids `format!`,
+    /// which would be a large part of the generator's cost per pair.
     fn key(&self, number: usize) -> Key {
         let mut key = self.key.borrow_mut();
         for (place, digit) in key.iter_mut().rev().take(8).enumerate() {
@@ -83,6 +92,7 @@ impl WorkloadState {
         Key::encode(&key).expect("valid key")
     }
 
+    /// Counts a pair, unless the measurement has ended.
     fn count_pair(&self) {
         self.stats.borrow_mut().pairs += u64::from(self.is_running());
     }
@@ -91,13 +101,15 @@ impl WorkloadState {
         self.stats.borrow_mut().record(latency);
     }
 
-    /// Records a grant of the contended key, which the caller releases immediately.
+    /// Records the time from the last release of the contended key to its grant at `now`. The
+    /// caller releases the key immediately, so `now` also becomes the time of the last release.
     fn record_release_to_grant(&self, now: Instant) {
         if let Some(released) = self.last_release.replace(Some(now)) {
             self.record_latency(now - released);
         }
     }
 
+    /// Records how much the server's memory has grown for each of `entries` keys or waiters.
     fn record_memory(&self, entries: u64) {
         let memory = self
             .initial_memory
@@ -107,7 +119,7 @@ impl WorkloadState {
     }
 }
 
-/// One slot of a connection's pipeline, which acquires and releases keys in a loop.
+/// A worker: one slot of a connection's pipeline, which acquires and releases keys in a loop.
 struct PipelineSlot {
     key: Key,
     sent_at: Instant,
@@ -139,7 +151,12 @@ impl<C: LockConnection> LoadTask<C> {
         }
     }
 
-    /// Acquires and releases until the measurement ends.
+    /// Runs `depth` workers that acquire and release until the measurement ends. A worker's index
+    /// is the `id` of its requests.
+    ///
+    /// Without contention, each pair uses a new key, and the latency is that of each request. With
+    /// contention, all workers use one key, and the latency is the time from a release to the next
+    /// grant.
     async fn pairs(&mut self) -> Result<(), Failure> {
         let contended = self.shared.workload.kind == Kind::HotKey;
         let mut workers = Vec::new();
@@ -157,6 +174,7 @@ impl<C: LockConnection> LoadTask<C> {
             });
         }
 
+        // The pairs that have started, but whose release has not been confirmed.
         let mut in_flight = workers.len();
         let mut keys_used = workers.len();
         while in_flight > 0 {
@@ -175,7 +193,8 @@ impl<C: LockConnection> LoadTask<C> {
                 worker.sent_at = now;
             }
 
-            // A contending worker rejoins the queue together with its release, to keep its turn.
+            // A contending worker sends its next acquire together with its release. Waiting for the
+            // reply first could cost it its turn in the queue. Other workers do wait for the reply.
             let acquire_again = if let LockReply::Granted { token, .. } = response {
                 if contended {
                     self.shared.record_release_to_grant(now);
@@ -210,10 +229,12 @@ impl<C: LockConnection> LoadTask<C> {
     /// Starts pairs on schedule, and measures each acquire from its planned start. The latency thus
     /// includes the wait for a free slot, if every connection's pipeline is full.
     async fn scheduled_pairs(&mut self, schedule: &Schedule) -> Result<(), Failure> {
+        // Each slot holds the key and the planned start of a pair, and its index is the `id`.
         let mut slots = vec![(self.key(0), Instant::now()); self.depth()];
         let mut free: Vec<usize> = (0..slots.len()).collect();
         let mut keys_used = 0;
 
+        // After the measurement has ended, continue until the pairs in flight are complete.
         while self.shared.is_running() || free.len() < slots.len() {
             let can_start = self.shared.is_running() && !free.is_empty();
             if can_start && let Some(planned) = schedule.take_due() {
@@ -246,7 +267,8 @@ impl<C: LockConnection> LoadTask<C> {
         Ok(())
     }
 
-    /// Acquires many keys, measures the server's memory, and returns the IDs and tokens.
+    /// Acquires many keys, and returns their IDs and tokens. Each grant counts as a pair. Once all
+    /// tasks are done, one of them ends the measurement and records the server's memory.
     pub(super) async fn hold(&mut self) -> Result<Vec<(usize, Token)>, Failure> {
         let count = self.share_of(self.shared.workload.count);
         let mut locks = Vec::new();
@@ -282,6 +304,7 @@ impl<C: LockConnection> LoadTask<C> {
     async fn queue(&mut self) -> Result<(), Failure> {
         let key = self.shared.key(0);
         let waiters = self.shared.workload.count;
+        // The extra request becomes the holder. `remaining` counts this task's unfinished pairs.
         let mut remaining = self.share_of(waiters + 1);
         for id in 0..remaining {
             self.connection.acquire(id, &key, LONG_LEASE, Wait::Forever);
@@ -299,6 +322,8 @@ impl<C: LockConnection> LoadTask<C> {
         }
 
         self.shared.barrier.wait().await;
+        // All tasks have queued their requests. The task that has the holder starts the
+        // measurement, and sets off the chain of grants with its release.
         if let Some((id, token)) = holder {
             self.shared.record_memory(waiters.into());
             self.shared.start.set(Instant::now());
@@ -321,9 +346,13 @@ impl<C: LockConnection> LoadTask<C> {
     }
 
     /// Lets many leases expire and measures how late each key's waiter is granted the lock.
+    ///
+    /// Each key gets two acquires: a holder with a short lease that is never released, and a waiter
+    /// that queues behind it.
     async fn expiry(&mut self) -> Result<(), Failure> {
         let count = self.share_of(self.shared.workload.count);
-        // Each lease starts between these two times.
+        // The server starts each lease between the sending of the acquire and the arrival of its
+        // grant. `sent_at` thus gives the earliest correct expiry, and `granted_at` the latest.
         let mut sent_at = Vec::new();
         let mut granted_at = vec![None; count];
         let mut locks = Vec::new();
@@ -348,6 +377,7 @@ impl<C: LockConnection> LoadTask<C> {
             let (id, token, now) = match self.recv().await? {
                 (LockReply::Granted { id, token }, now) => (id, token, now),
                 (LockReply::Refused { id, .. }, _) => {
+                    // A key is finished once its waiter is answered, so count only waiters.
                     let is_waiter = id >= count;
                     refused += usize::from(is_waiter);
                     continue;
@@ -365,6 +395,7 @@ impl<C: LockConnection> LoadTask<C> {
             // A waiter's grant shows that the lease has ended.
             let id = id - count;
             locks.push((id, token));
+            // After a refusal, this key may have had no holder, so there is nothing to measure.
             let has_failed = self.shared.refusal.borrow().is_some();
             if has_failed {
                 continue;
@@ -396,7 +427,8 @@ impl<C: LockConnection> LoadTask<C> {
         Ok(())
     }
 
-    /// Returns the next reply and its arrival time.
+    /// Returns the next reply and its arrival time. If the reply is a refusal, this also records it
+    /// and stops the workload for all tasks.
     async fn recv(&mut self) -> Result<(LockReply, Instant), Failure> {
         let response = self.connection.recv().await?;
         let now = Instant::now();

@@ -31,7 +31,8 @@ pub(crate) struct Workload {
     pub(super) depth: u32,
     /// The number of keys or waiters in a fixed-size workload.
     pub(super) count: u32,
-    /// At least 20.
+    /// The length of each key. It is at least 20, which fits `bench:`, six digits of the pid and
+    /// the eight digits of the key's number.
     pub(super) key_bytes: u16,
     /// Pairs per second in an uncontended workload. `None` runs it as fast as possible.
     pub(super) rate: Option<u32>,

@@ -45,6 +45,8 @@ pub(crate) fn acquire(arguments: &AcquireArgs) -> Result<u8, Failure> {
     }
 }
 
+/// Waits for the lock, and tells the user if that takes long. A signal or a deadlock with an
+/// enclosing `run` cancels the wait. After SIGINT or SIGTERM, the process ends by that signal.
 fn acquire_interruptibly(inbox: &Inbox<Message>, arguments: &AcquireArgs) -> Result<Lock, Failure> {
     let client = arguments.connection.acquire_client(&arguments.acquire)?;
     let keys = std::slice::from_ref(&arguments.key);
@@ -90,7 +92,8 @@ fn acquire_interruptibly(inbox: &Inbox<Message>, arguments: &AcquireArgs) -> Res
 /// Cancels the acquire and waits for its result.
 fn cancel(pending: &CancelHandle, inbox: &Inbox<Message>) {
     pending.cancel();
-    // The grant may have raced with the cancellation.
+    // The grant may have raced with the cancellation. Discard it, or the key would stay held until
+    // its lease expires.
     loop {
         if let Some(Received::Message(Message::Acquired(result))) = inbox.next(None) {
             if let Ok(lock) = &result {

@@ -31,8 +31,8 @@ pub(crate) fn handoff(arguments: &HandoffArgs) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-/// Returns the first target that takes over. A synced standby can still fail to: it may not know
-/// that its disk is full until it writes its term.
+/// Tries each target in turn, and returns the first that takes over. Even a synced standby can fail
+/// to take over: it may not notice that its disk is full until it writes its term.
 fn hand_off_to_first(client: &Client, targets: Vec<String>) -> Result<String, Failure> {
     let refused = ErrorKind::Refused {
         code: ErrorCode::Member,
@@ -52,8 +52,10 @@ fn hand_off_to_first(client: &Client, targets: Vec<String>) -> Result<String, Fa
     Err(Failure::new(exit::REFUSED, "a single node cannot hand off"))
 }
 
-/// Returns the synced standbys in priority order. If the server chose one instead, a retried
-/// request would hand off twice.
+/// Returns the targets to try if the user named none: the synced standbys, in priority order.
+///
+/// The command chooses the target because a request that names it is safe to retry. If the server
+/// chose, a retried request would hand off twice.
 fn standbys(connection: &ConnectionOptions, client: &Client) -> Result<Vec<String>, Failure> {
     let mut status = client.status().block()?;
     if status.role != Role::Active {
@@ -66,7 +68,8 @@ fn standbys(connection: &ConnectionOptions, client: &Client) -> Result<Vec<Strin
     }
 
     if status.standbys.is_empty() {
-        // The server waits briefly for the target, or explains its refusal.
+        // No standby is synced, so try any other node. The server waits briefly for that node to
+        // catch up, or else explains why it refuses.
         let other = status.peers.into_iter().find(|peer| *peer != status.node);
         return Ok(Vec::from_iter(other));
     }

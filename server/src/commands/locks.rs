@@ -38,7 +38,9 @@ pub(crate) fn locks(arguments: &LocksArgs) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-/// Releases grants by token, so that a grant made after the scan is never released.
+/// Force-releases the grants that match `--prefix` and `--user`, or only lists them without
+/// `--yes`. Each grant is released by its token, so that a grant made after the scan is never
+/// released.
 pub(super) fn release_selected(client: &Client, arguments: &ReleaseArgs) -> Result<u8, Failure> {
     let prefix = arguments.prefix.as_ref().map_or(&[][..], |key| key.bytes());
     let keys = held_keys(client, prefix)?;
@@ -58,6 +60,7 @@ pub(super) fn release_selected(client: &Client, arguments: &ReleaseArgs) -> Resu
 
     let mut released = 0;
     let mut first_error = None;
+    // Pipeline the releases in batches, and stop after the first batch that has an error.
     for batch in grants.chunks(DEFAULT_ROWS as usize) {
         let (sender, results) = mpsc::channel();
         for grant in batch {
@@ -122,8 +125,9 @@ fn grants(
             continue;
         }
 
-        // The listed grant is not the oldest if that is outranked, so start from the beginning.
-        // Stopping at the listed number of holders ends the scan even if new ones keep arriving.
+        // Page through all holders from the beginning, not from the listed grant: if the oldest
+        // holder is outranked, the listing shows the newest instead. Stop at the listed number of
+        // holders, so that the scan ends even if new ones keep arriving.
         let mut after = None;
         let mut remaining = listed.holders;
         while remaining > 0 {

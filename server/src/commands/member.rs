@@ -27,6 +27,7 @@ pub(crate) fn member(arguments: &MemberArgs) -> Result<u8, Failure> {
 
 /// Returns whether a Raft node is reachable, but knows no leader.
 fn lacks_leader(client: &Client) -> bool {
+    // A callback that refuses to continue turns the interval into a timeout.
     let status = client
         .status()
         .block_interruptible(STATUS_TIMEOUT, || false);
@@ -66,7 +67,8 @@ fn execute(client: &Client, arguments: &MemberArgs) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-/// Removes a member. The request itself is idempotent, so it would accept a mistyped address.
+/// Removes a member, and returns the remaining ones. The request is idempotent, so it would succeed
+/// for a mistyped address. This therefore checks the address against the member list first.
 fn remove(client: &Client, address: &str) -> Result<Vec<Member>, Failure> {
     let members = client.members().block()?;
     if members.iter().all(|member| member.address != address) {
@@ -77,7 +79,11 @@ fn remove(client: &Client, address: &str) -> Result<Vec<Member>, Failure> {
     Ok(client.remove_member(address).block()?)
 }
 
-/// Adds a node and waits until it votes.
+/// Adds a node as a learner, waits until it is no longer one, and returns the members. Normally the
+/// node is then a voter, but the wait also ends if it is removed in the meantime.
+///
+/// A learner that is catching up can take any time. The wait fails if the learner is unhealthy for
+/// [`LEARNER_TIMEOUT`].
 fn add(client: &Client, address: &str) -> Result<Vec<Member>, Failure> {
     let mut members = client.add_member(address).block()?;
     let mut last_healthy_at = Instant::now();

@@ -18,7 +18,9 @@ use crate::sys::signal;
 use std::time::Duration;
 use supervisor::Supervisor;
 
-/// Bounds the delay after a system suspend, which timeouts do not count.
+/// The longest that the supervisor and the watchdog sleep while the lock is held. The lease runs on
+/// during a system suspend, but timeouts do not. Rereading the clock this often ensures that an
+/// expiry is noticed soon after the system resumes.
 const MAX_POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 const MIN_RENEWABLE_LEASE: Duration = Duration::from_secs(1);
@@ -31,7 +33,8 @@ pub(crate) fn run(arguments: RunArgs) -> Result<u8, Failure> {
             arguments.acquire.lease.as_secs_f64()
         )));
     }
-    // The watchdog stops the job unless the supervisor reports within this time.
+    // This delay limits how long the lock can be relied on without a server's reply, just as the
+    // lease does (see `RunArgs::effective_lease`). It therefore has the same minimum.
     if let Some(delay) = arguments.disconnect.release_after_disconnect
         && delay < MIN_RENEWABLE_LEASE
     {

@@ -1,5 +1,12 @@
 //! Drives the [state machine](super::state) of `run`, connecting it to the client and the
 //! [watchdog](super::watchdog).
+//!
+//! Signals, the client's callbacks and the watchdog's reports all arrive in one [`Inbox`]. The main
+//! thread translates each of them into a [`RunEvent`], passes that event to the state machine, and
+//! performs the resulting [`RunAction`].
+//!
+//! The client renews the lease in the background, but does not announce renewals. The supervisor
+//! therefore polls the lock's expiry, so that the watchdog's deadlines follow it.
 
 use super::state::{
     BootTime, Deadlines, Lost, Policy, Released, RunAction, RunEvent, StateMachine,
@@ -21,10 +28,12 @@ const POLLS_PER_LEASE: u32 = 24;
 /// A notification from a background thread.
 pub(super) enum SupervisorMessage {
     Acquired(Result<Lock, Error>),
+    /// An enclosing `run` holds one of the keys, so the acquire would wait for its own caller.
     Deadlock(Failure),
     Lost(LostReason),
+    /// The release has ended. The value is false if the lock was no longer held.
     Released(Result<bool, Error>),
-    /// The release of one key of a lost lock has ended.
+    /// One of the releases that [`Supervisor::free_keys`] submitted has ended.
     Freed(Result<bool, Error>),
     Watchdog(WatchdogReport),
 }
@@ -40,6 +49,7 @@ pub(super) struct Supervisor {
     /// When to tell the user that `run` is still waiting.
     wait_notice_at: Option<BootTime>,
     lock: Option<Lock>,
+    /// [`BootTime::NEVER`] until the lock is granted.
     granted_at: BootTime,
     watchdog: Option<Watchdog>,
     loss_reported: bool,
@@ -106,7 +116,9 @@ impl Supervisor {
         }
     }
 
-    /// Returns `code`, unless `run` must end by a signal that it has received.
+    /// Ends the process by SIGINT or SIGTERM if `run` received that signal and `code` reports
+    /// termination by it, and by SIGINT after any Ctrl+C. Otherwise, or if the signal does not end
+    /// the process, returns `code`.
     fn finish(self, code: u8) -> u8 {
         let was_fatal = |number| code == exit::signal_code(number);
         let number = match self.interrupt {
@@ -152,9 +164,10 @@ impl Supervisor {
         }
     }
 
+    /// Returns how long the event loop may sleep, or `None` if there is no limit.
     fn poll_timeout(&self) -> Option<Duration> {
         match self.lock {
-            // The client does not announce renewals.
+            // Wake up regularly to look for renewals.
             Some(_) => {
                 let interval = self.arguments.effective_lease() / POLLS_PER_LEASE;
                 Some(interval.min(MAX_POLL_TIMEOUT))
@@ -165,13 +178,16 @@ impl Supervisor {
 
     /// Returns the current expiry as an event, if any of the lease remains.
     fn held_event(&self) -> Option<RunEvent> {
-        // Reading the clock first errs on the early side.
+        // Read the clock before the remaining time. A delay between the two reads then makes the
+        // computed expiry too early, which is safe, rather than too late.
         let time = now();
         let remaining = self.lock.as_ref()?.remaining();
         let expiry = time.plus(remaining);
         (!remaining.is_zero()).then_some(RunEvent::Held { expiry })
     }
 
+    /// Translates an item of the inbox into an event. Also records SIGINT and SIGTERM for
+    /// [`Self::finish`].
     fn received_event(&mut self, received: Received<SupervisorMessage>) -> Option<RunEvent> {
         match received {
             Received::Signal(signal) => {
@@ -189,7 +205,8 @@ impl Supervisor {
     fn message_event(&mut self, message: SupervisorMessage) -> Option<RunEvent> {
         match message {
             SupervisorMessage::Acquired(result) => Some(self.acquired(result)),
-            // The enclosing command may have released the lock since.
+            // The acquire has already ended, so this finding is outdated: the enclosing `run` may
+            // have released the key after the check.
             SupervisorMessage::Deadlock(_) if self.pending.is_none() => None,
             SupervisorMessage::Deadlock(failure) => {
                 report(&failure.message);
@@ -202,6 +219,7 @@ impl Supervisor {
         }
     }
 
+    /// Prints what the user should know about a report, and returns its event if it has one.
     fn watchdog_event(&mut self, event: WatchdogReport) -> Option<RunEvent> {
         match event {
             WatchdogReport::Started(_) => None,
@@ -218,7 +236,8 @@ impl Supervisor {
                 );
                 None
             }
-            // This counts as a loss even if the client has renewed the lease since.
+            // The watchdog has already signalled the job, so this counts as a loss even if the
+            // client has renewed the lease in the meantime.
             WatchdogReport::Stopping => {
                 self.report_expiry("the lease was about to expire");
                 Some(RunEvent::Lost(Lost::Expiring))
@@ -235,6 +254,7 @@ impl Supervisor {
         }
     }
 
+    /// Stores the lock and subscribes to its loss, or reports why the acquire failed.
     fn acquired(&mut self, result: Result<Lock, Error>) -> RunEvent {
         self.pending = None;
         match result {
@@ -248,6 +268,8 @@ impl Supervisor {
                 RunEvent::Granted { expiry }
             }
             Err(error) => {
+                // The state machine requested the cancellation and has already chosen the exit
+                // code, so there is nothing to report.
                 if matches!(error.kind(), ErrorKind::Cancelled) {
                     return RunEvent::NotAcquired { code: exit::FAILED };
                 }
@@ -258,6 +280,7 @@ impl Supervisor {
         }
     }
 
+    /// Reports a loss that the client has detected, and returns its event.
     fn lost(&mut self, reason: LostReason) -> RunEvent {
         match reason {
             LostReason::Expired => self.report_expiry(describe(reason)),
@@ -305,6 +328,8 @@ impl Supervisor {
                 }
             }
             RunAction::Discard => {
+                // This completes the cancellation. The state machine has already chosen the exit
+                // code, and ignores the one in this event.
                 self.lock.take()?.discard();
                 return Some(RunEvent::NotAcquired { code: exit::FAILED });
             }
@@ -352,7 +377,8 @@ impl Supervisor {
         };
         let reports = self.inbox.sender();
         let notify = move |report| reports.send(SupervisorMessage::Watchdog(report));
-        // While the job runs, a blocked write would keep this thread from reacting to a loss.
+        // Make writes to stderr nonblocking before the job starts. Otherwise a full pipe could
+        // block this thread and keep it from reacting to a loss.
         let started = stderr::start_queue()
             .and_then(|()| Watchdog::start(command, &environment, options, notify));
         match started {
@@ -372,6 +398,7 @@ impl Supervisor {
         None
     }
 
+    /// Submits the release. Its result arrives as [`SupervisorMessage::Released`].
     fn release(&mut self) {
         let done = self.inbox.sender();
         match &self.lock {
@@ -383,7 +410,8 @@ impl Supervisor {
         }
     }
 
-    /// Returns `None` if the keys of a lost lock are still being released.
+    /// Handles the result of the release, and returns the outcome. If [`Self::free_keys`] has
+    /// submitted further releases, returns `None`, and [`Self::freed`] yields the outcome later.
     fn released(&mut self, result: Result<bool, Error>) -> Option<Released> {
         match result {
             Ok(true) => Some(Released::Confirmed),
@@ -399,8 +427,11 @@ impl Supervisor {
         }
     }
 
+    /// Releases each key by its token, if the client has declared the lock lost.
+    ///
     /// A server may still have the grants of a lost lock. The client releases them in the
-    /// background, which an exit would cut short, so this repeats the releases to await them.
+    /// background, but an exit would cut that short. Repeating the releases here provides results
+    /// that `run` can wait for.
     fn free_keys(&mut self) {
         let Some(lock) = &self.lock else { return };
         if lock.lost_reason().is_none() {
@@ -415,6 +446,8 @@ impl Supervisor {
         }
     }
 
+    /// Handles the result of one release of [`Self::free_keys`]. Returns the outcome after the
+    /// last.
     fn freed(&mut self, result: Result<bool, Error>) -> Option<Released> {
         if let Err(error) = result {
             report(format_args!("cannot release the lost lock: {error}"));

@@ -14,7 +14,8 @@ use std::io;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
-/// There is no notification when a process leaves the job without exiting.
+/// How often to check for remaining processes after the command has exited. Polling is necessary
+/// because there is no notification when a process leaves the job without exiting.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long background processes can delay the release before the user is told.
@@ -43,7 +44,7 @@ pub(super) enum Instruction {
 pub(super) enum WatchdogReport {
     /// The command has this pid.
     Started(u32),
-    /// A deadline has passed.
+    /// The SIGTERM deadline has passed, and the job has been signalled.
     Stopping,
     /// The command has exited, and background processes are delaying the release.
     Draining,
@@ -66,6 +67,10 @@ pub(super) enum End {
 }
 
 /// Runs the job to its end. `spawn` must arrange for [`Instruction::Poll`] when the command exits.
+///
+/// Each iteration checks whether the job has ended, enforces the deadlines, and then sleeps until
+/// the next instruction or deadline. Between the exit of the command and that of its last
+/// descendant, the job is said to be draining.
 pub(super) fn watch(
     options: WatchOptions,
     spawn: impl FnOnce() -> io::Result<ProcessTree>,
@@ -83,15 +88,19 @@ pub(super) fn watch(
     };
     report(WatchdogReport::Started(job.id()));
 
+    // Whether the SIGTERM deadline has passed. This cannot be undone.
     let mut stopping = false;
+    // When to report `Draining`: `None` while the command runs, and `NEVER` once it is reported.
     let mut drain_notice_at = None;
     let mut refusal_reported = false;
-    // The last terminating signal that was forwarded while the command was running.
+    // The last terminating signal that was forwarded while the command was running. The rest of the
+    // job receives it once the command has exited.
     let mut terminating_signal = None;
     loop {
         let mut timeout = MAX_POLL_TIMEOUT;
         let exit_code = job.try_wait();
         if let Some(code) = exit_code {
+            // `--close` does not apply to a job that is being stopped: all of it must exit.
             let may_leave_descendants = options.close && !stopping;
             if may_leave_descendants || job.is_empty() {
                 job.disown();
@@ -109,6 +118,7 @@ pub(super) fn watch(
             timeout = DRAIN_POLL_INTERVAL;
         }
 
+        // SIGTERM is sent once. SIGKILL is repeated in every iteration until the job is gone.
         let time = now();
         let begins_stopping = deadlines.term <= time && !stopping;
         if deadlines.kill <= time {
@@ -126,6 +136,7 @@ pub(super) fn watch(
             report(WatchdogReport::Refused(pid));
         }
 
+        // Sleep no longer than until the next deadline that is still ahead.
         let next = [deadlines.term, deadlines.kill];
         if let Some(next) = next.into_iter().find(|deadline| *deadline > time) {
             timeout = timeout.min(now().until(next));

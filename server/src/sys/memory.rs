@@ -28,15 +28,16 @@ mod glibc {
 
     /// Trim when the table has lost half of its size, and at least this many bytes.
     const MIN_SHRINKAGE: u64 = 8 << 20;
-    /// Trim again this much later. The Raft log still holds the deleted locks until the next
-    /// compaction, and a node with any background load never becomes quiet.
+    /// The delay of a second trim after the table has shrunk. The first trim is incomplete, because
+    /// the Raft log holds the deleted locks until its next compaction. Waiting for the node to
+    /// become quiet is not enough, because it never does under background load.
     const SECOND_TRIM_DELAY: Duration = Duration::from_secs(20);
 
     /// The node is quiet if it uses less CPU time than this between two checks.
     const QUIET_CPU_TIME: Duration = Duration::from_millis(100);
 
-    /// `malloc_trim` blocks allocation, so ignore growth this many times as long as the last call
-    /// took.
+    /// `malloc_trim` blocks allocation, so its share of the time is limited. After a call, growth
+    /// triggers no further trim for this multiple of the call's duration.
     const BACKOFF_FACTOR: u32 = 1000;
 
     /// Must be called before other threads start.
@@ -47,7 +48,8 @@ mod glibc {
         }
     }
 
-    /// `table_bytes` returns the memory that counts towards `max_memory`.
+    /// Starts the thread that trims the heap. `table_bytes` returns the size of the lock table: the
+    /// memory that counts towards `max_memory`.
     pub(crate) fn start_trimming(table_bytes: impl Fn() -> Option<u64> + Send + 'static) {
         // Trimming is best effort.
         let _ = std::thread::Builder::new()
@@ -60,7 +62,8 @@ mod glibc {
         // The smallest resident size and the largest table since the last trim.
         let mut baseline = resident()?;
         let mut table_peak = 0;
-        // Recovery has just freed the contents of the files, so the node starts out as busy.
+        // Recovery has just freed the buffers of the files that it read. Start out as busy, so that
+        // the first quiet interval triggers a trim.
         let mut was_busy = true;
         let mut last_cpu_time = cpu_time()?;
         let mut backoff_end = Instant::now();

@@ -13,12 +13,13 @@ pub(crate) struct Signal {
     pub(crate) number: i32,
     /// The sender's pid, or zero if it is unknown.
     pub(crate) sender: i32,
-    /// Whether the whole process group is known to have received it, as it does Ctrl+C.
+    /// Whether the whole process group is known to have received the signal, as with Ctrl+C.
     pub(crate) sent_to_group: bool,
 }
 
 impl Signal {
-    /// Returns whether this is a request to exit, unlike the signals that programs define.
+    /// Returns whether this signal asks a process to exit. SIGUSR1 and SIGUSR2, for example, do
+    /// not.
     pub(crate) fn is_terminating(self) -> bool {
         #[cfg(unix)]
         if matches!(self.number, SIGHUP | SIGQUIT) {
@@ -73,7 +74,8 @@ mod imp {
     use std::{io, mem, ptr, thread};
     use tokio::io::{AsyncRead, ReadBuf};
 
-    /// Avoids `tokio::signal`, whose feature would also apply to the client libraries.
+    /// Installs a handler for a signal, and returns its source. This avoids `tokio::signal`,
+    /// because Cargo would then enable that feature of tokio for the client libraries too.
     pub(super) fn sources(number: i32) -> io::Result<Vec<SignalSource>> {
         let (receiver, sender) = UnixStream::pair()?;
         receiver.set_nonblocking(true)?;
@@ -113,6 +115,7 @@ mod imp {
         };
         with_all_blocked(|| thread::Builder::new().spawn(forward)).map_err(setup_error)?;
 
+        // The signals may be blocked, and at least one thread must be able to receive them.
         let set: SigSet = numbers.flat_map(NixSignal::try_from).collect();
         set.thread_unblock()
             .map_err(|errno| setup_error(errno.into()))
@@ -121,12 +124,14 @@ mod imp {
     #[cfg(target_os = "linux")]
     fn is_from_terminal(info: &libc::siginfo_t) -> bool {
         use nix::unistd::{getpid, getsid};
-        // A hangup reaches only the session leader at first.
+        // The kernel sends a terminal's signals to the whole foreground group. The exception is a
+        // hangup, which at first reaches only the session leader.
         let is_hangup = info.si_signo == SIGHUP && getsid(None) == Ok(getpid());
         info.si_code == libc::SI_KERNEL && !is_hangup
     }
 
-    /// Other systems do not distinguish the terminal from `kill`.
+    /// Other systems do not distinguish the terminal from `kill`, so assume that the signals that
+    /// have a key come from the terminal.
     #[cfg(not(target_os = "linux"))]
     fn is_from_terminal(info: &libc::siginfo_t) -> bool {
         matches!(info.si_signo, SIGINT | SIGQUIT)
@@ -140,9 +145,10 @@ mod imp {
         result
     }
 
-    /// Terminates this process by a signal, because an exit code of 128 + N means something else:
-    /// a shell continues its script after Ctrl+C, and systemd marks a stopped unit as failed.
-    /// Returns in PID 1, which ignores the signal.
+    /// Terminates this process by a signal. Exiting with 128 + N is not equivalent: a shell would
+    /// continue its script after Ctrl+C, and systemd would mark a stopped unit as failed.
+    ///
+    /// This returns if the process is PID 1, which ignores the signal.
     pub(crate) fn reraise(number: i32) {
         set_default(number);
         let _ = signal_hook::low_level::raise(number);

@@ -42,6 +42,7 @@ impl ProcessStats {
             |time: &FILETIME| u64::from(time.dwHighDateTime) << 32 | u64::from(time.dwLowDateTime);
         let memory = get_process_memory_info(process).ok();
         ProcessStats {
+            // A tick is 100 nanoseconds.
             cpu_seconds: (ticks(kernel) + ticks(user)) as f64 / 1e7,
             resident_bytes: memory.map(|memory| memory.working_set_size as u64),
             ..ProcessStats::default()

@@ -16,7 +16,8 @@ use windows_sys::Win32::System::Threading::CREATE_SUSPENDED;
 
 #[link(name = "ntdll")]
 unsafe extern "system" {
-    /// `ResumeThread` would need the main thread's handle, which `Child` does not expose.
+    /// Resumes all threads of a process. The documented `ResumeThread` would need the main thread's
+    /// handle, which `Child` does not expose.
     fn NtResumeProcess(process: HANDLE) -> NTSTATUS;
 }
 
@@ -73,7 +74,7 @@ impl ProcessTree {
         limits.limit_kill_on_job_close().limit_breakaway_ok();
         let job = win32job::Job::create_with_limit_info(&limits)?;
 
-        // Suspended, so that it cannot start a process before it is in the job.
+        // Start the command suspended, so that it cannot spawn a process before it is in the job.
         let mut child = command.creation_flags(CREATE_SUSPENDED).spawn()?;
         if let Err(error) = assign_and_resume(&job, &child) {
             let _ = child.kill();
@@ -98,7 +99,7 @@ impl ProcessTree {
         self.id
     }
 
-    /// A job object ends its processes whichever user they belong to.
+    /// Returns `None`, because a job object ends its processes whichever user they belong to.
     pub(crate) fn refused(&self) -> Option<u32> {
         None
     }
@@ -108,20 +109,20 @@ impl ProcessTree {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        // The query fails if the list is too long.
+        // The query fails if the job has too many processes to list, so an error means not empty.
         self.job
             .query_process_id_list()
             .is_ok_and(|ids| ids.is_empty())
     }
 
-    /// The command shares the console, so it has already received the event.
+    /// Forwards nothing. The command shares the console, so it has already received the event.
     pub(crate) fn forward(&self, _: Signal) -> bool {
         false
     }
 
     pub(crate) fn forward_to_rest(&self, _: Signal) {}
 
-    /// Windows has no general way to ask a process to exit.
+    /// Kills the job, because Windows has no general way to ask a process to exit.
     pub(crate) fn terminate(&self) {
         self.kill();
     }
@@ -131,6 +132,7 @@ impl ProcessTree {
         unsafe { TerminateJobObject(self.job.handle() as HANDLE, exit::LOST.into()) };
     }
 
+    /// Removes the kill-on-close limit, so that the remaining processes outlive `run`.
     pub(crate) fn disown(self) {
         let mut limits = ExtendedLimitInfo::new();
         limits.limit_breakaway_ok();
@@ -152,7 +154,7 @@ fn assign_and_resume(job: &win32job::Job, child: &Child) -> io::Result<()> {
 fn wait(mut child: Child) -> u8 {
     match child.wait().ok().and_then(|status| status.code()) {
         Some(STATUS_CONTROL_C_EXIT) => exit::signal_code(SIGINT),
-        // Truncating could turn a failure into zero.
+        // Saturate, because truncating a code such as 256 would turn a failure into success.
         Some(code) => u8::try_from(code).unwrap_or(u8::MAX),
         None => exit::FAILED,
     }

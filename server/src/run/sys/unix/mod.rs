@@ -45,18 +45,24 @@ pub(crate) struct Watchdog {
 }
 
 impl Watchdog {
-    /// Starts the watchdog, which starts `command`. Calls `report` on a background thread.
+    /// Starts the watchdog by running this executable again. The watchdog then starts `command`.
+    ///
+    /// A background thread passes the watchdog's reports to `report`. The last report is always
+    /// [`WatchdogReport::Ended`], even if the watchdog dies.
     pub(in crate::run) fn start(
         command: &[OsString],
         environment: &[(&str, OsString)],
         options: WatchOptions,
         report: impl Fn(WatchdogReport) + Send + 'static,
     ) -> io::Result<Watchdog> {
-        // If the parent left SIGCHLD ignored, the kernel would discard exit statuses.
+        // Prepare to clean up after a watchdog that dies: `run` then adopts the job, and must tell
+        // it from its other children. SIGCHLD is reset because the kernel discards exit statuses if
+        // the parent of `run` has left it ignored.
         signal::set_default(SIGCHLD);
         processes::adopt_orphans()?;
         let unrelated = job::inherited_children()?;
 
+        // Clearing close-on-exec lets the watchdog inherit its end of the socket.
         let (socket, inherited) = UnixStream::pair()?;
         let mut reports = BufReader::new(socket.try_clone()?);
         fcntl_setfd(&inherited, FdFlags::empty())?;
@@ -84,6 +90,7 @@ impl Watchdog {
                         command_pid = Some(pid);
                         report(received);
                     }
+                    // Hold this report back until the watchdog has been reaped.
                     WatchdogReport::Ended(reported) => end = Some(reported),
                     other => report(other),
                 }
@@ -91,21 +98,26 @@ impl Watchdog {
 
             let code = process.wait().map_or(exit::FAILED, job::exit_code);
             let end = end.unwrap_or_else(|| {
-                // The watchdog has died without reporting the end of the job.
+                // The watchdog has died without reporting the end of the job. Nothing enforces the
+                // deadlines now, so kill the job, and report a failure.
                 job::kill_orphans(command_pid, unrelated);
                 End::Finished(code.max(exit::FAILED))
             });
             report(WatchdogReport::Ended(end));
         })?;
 
-        // This starts the command, so nothing may fail afterwards: an error releases the lock.
+        // The watchdog starts the command as soon as it receives the options. From here on, this
+        // function must not return an error: the caller would release the lock while the command
+        // runs.
         if send(&socket, &options).is_err() {
-            // The watchdog exits, and the thread reports that.
+            // The end of its input makes the watchdog exit, which the thread above reports.
             let _ = socket.shutdown(Shutdown::Write);
         }
         Ok(Watchdog { socket, pid })
     }
 
+    /// Sends an instruction, and resumes the watchdog in case it is stopped. Errors are ignored,
+    /// because the thread of [`Self::start`] reports a watchdog that has died.
     pub(in crate::run) fn send(&self, instruction: Instruction) {
         if send(&self.socket, &instruction).is_ok() {
             // A watchdog that was paused by mistake would enforce nothing.
@@ -139,9 +151,13 @@ fn serve(socket: &UnixStream, command: Command) -> io::Result<()> {
     let mut input = BufReader::new(socket.try_clone()?);
     let options = receive(&mut input).ok_or(io::ErrorKind::UnexpectedEof)?;
 
-    // Until here, Ctrl+C kills the watchdog in place of the command, which does not exist yet.
+    // Block all signals, so that those meant for the job do not end the watchdog. The command gets
+    // the original mask. This is not done earlier because the command does not exist yet, and
+    // Ctrl+C should kill the watchdog in its place.
     let mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
 
+    // `watch` waits on one channel, which merges the exits of children with the instructions of
+    // `run`.
     let (sender, instructions) = mpsc::sync_channel(1);
     let exits = sender.clone();
     let poll = move |_| {
@@ -153,7 +169,8 @@ fn serve(socket: &UnixStream, command: Command) -> io::Result<()> {
         while let Some(instruction) = receive(&mut input) {
             let _ = sender.send(instruction);
         }
-        // `run` has died, so the lease is no longer being renewed.
+        // `run` has died, so the lease is no longer being renewed. Deadlines in the past make
+        // `watch` kill the job at once.
         let expired = Deadlines {
             term: BootTime(0),
             kill: BootTime(0),

@@ -8,7 +8,8 @@ mod imp {
     use std::os::unix::fs::MetadataExt;
     use std::{fs, io};
 
-    /// Each thread has its own list of children, so a walk is slow for a process with many threads.
+    /// [`descendants`] gives up at a process with about this many threads. Each thread has its own
+    /// list of children, so reading them all would be slow.
     const MAX_THREADS: u64 = 256;
 
     /// Makes this process the parent of its orphaned descendants, so that they can still be found.
@@ -37,7 +38,8 @@ mod imp {
         let mut descendants = Vec::new();
         let mut unvisited = children(getpid()).ok()?;
         while let Some(pid) = unvisited.pop() {
-            // The directory has a link for each thread.
+            // The link count of the `task` directory grows by one with each thread, so it estimates
+            // their number without listing them.
             let threads = fs::metadata(format!("/proc/{pid}/task"));
             if threads.is_ok_and(|threads| threads.nlink() > MAX_THREADS) {
                 return None;
@@ -113,7 +115,8 @@ mod imp {
         Ok(())
     }
 
-    /// A walk would miss the orphans, which become children of PID 1.
+    /// Returns `None`, so that the caller examines all processes. A walk down from this process
+    /// would miss the orphans, which become children of PID 1.
     pub(crate) fn descendants() -> Option<Vec<Pid>> {
         None
     }
@@ -132,12 +135,14 @@ mod imp {
         Ok(pids.into_iter().map(Pid::from_raw).collect())
     }
 
-    /// macOS reports sleeping processes as running, so its state is of no use here.
+    /// Returns false, so that callers do not wait. macOS reports even sleeping processes as
+    /// running.
     pub(crate) fn is_runnable(_: Pid) -> bool {
         false
     }
 
-    /// Returns `None` for a zombie too.
+    /// Returns the parent of a process, or `None` if the process is gone or a zombie. The flag that
+    /// marks a zombie on other systems is therefore always false.
     pub(crate) fn parent(pid: Pid) -> io::Result<Option<(Pid, bool)>> {
         // SAFETY: all zeros is a valid value of this structure.
         let mut info: libc::proc_bsdshortinfo = unsafe { mem::zeroed() };
