@@ -47,30 +47,30 @@ final class Calls {
 
   Call<LockHandle> lock(Bytes key, LockOptions options) {
     Request request = request("client.acquire").add("key", key);
-    return traced(grant(request, options), options, Optional::of, key);
+    return traced(acquireCall(request, options), options, Optional::of, key);
   }
 
   Call<Optional<LockHandle>> tryLock(Bytes key, LockOptions options) {
     Request request = request("client.try_acquire").add("key", key);
-    return traced(optionalGrant(request, options), options, lock -> lock, key);
+    return traced(tryAcquireCall(request, options), options, lock -> lock, key);
   }
 
   Call<LockHandle> lockAll(Bytes[] keys, LockOptions options) {
     Request request = request("client.acquire_all").add("keys", keys);
-    return traced(grant(request, options), options, Optional::of, keys);
+    return traced(acquireCall(request, options), options, Optional::of, keys);
   }
 
   Call<Optional<LockHandle>> tryLockAll(Bytes[] keys, LockOptions options) {
     Request request = request("client.try_acquire_all").add("keys", keys);
-    return traced(optionalGrant(request, options), options, lock -> lock, keys);
+    return traced(tryAcquireCall(request, options), options, lock -> lock, keys);
   }
 
   Call<LockHandle> attach(Bytes key, long token, LockOptions options) {
-    return grant(request("client.attach").add("key", key).add("token", token), options);
+    return acquireCall(request("client.attach").add("key", key).add("token", token), options);
   }
 
   Call<LockHandle> campaign(Bytes key, Bytes value, LockOptions options) {
-    return grant(request("client.campaign").add("key", key).add("value", value), options);
+    return acquireCall(request("client.campaign").add("key", key).add("value", value), options);
   }
 
   Call<Optional<Leader>> leader(Bytes key) {
@@ -169,7 +169,7 @@ final class Calls {
         });
   }
 
-  private Call<LockHandle> grant(Request request, LockOptions options) {
+  private Call<LockHandle> acquireCall(Request request, LockOptions options) {
     beforeAcquire.run();
     return new Call<>(
         addOptions(request, options),
@@ -178,7 +178,7 @@ final class Calls {
         LockHandle::discard);
   }
 
-  private Call<Optional<LockHandle>> optionalGrant(Request request, LockOptions options) {
+  private Call<Optional<LockHandle>> tryAcquireCall(Request request, LockOptions options) {
     beforeAcquire.run();
     return new Call<>(
         addOptions(request, options),

@@ -19,11 +19,11 @@ import org.jspecify.annotations.Nullable;
  * }</pre>
  */
 public final class Election {
-  private final Calls client;
+  private final Calls calls;
   private final Bytes key;
 
-  Election(Calls client, Bytes key) {
-    this.client = client;
+  Election(Calls calls, Bytes key) {
+    this.calls = calls;
     this.key = Objects.requireNonNull(key);
   }
 
@@ -42,7 +42,7 @@ public final class Election {
 
   /** Like {@link #campaign(String)}. The lease bounds how long a crashed leader goes unreplaced. */
   public LockHandle campaign(String value, LockOptions options) throws InterruptedException {
-    return client.campaign(key, Bytes.of(value), options).await();
+    return calls.campaign(key, Bytes.of(value), options).await();
   }
 
   /** The asynchronous form of {@link #campaign(String)}. See {@link AsyncClient}. */
@@ -52,7 +52,7 @@ public final class Election {
 
   /** The asynchronous form of {@link #campaign(String, LockOptions)}. */
   public CompletableFuture<LockHandle> campaignAsync(String value, LockOptions options) {
-    return client.campaign(key, Bytes.of(value), options).start();
+    return calls.campaign(key, Bytes.of(value), options).start();
   }
 
   /**
@@ -69,17 +69,17 @@ public final class Election {
    * <p>The options must not limit the wait. This call does not contact a server.
    */
   public FencedLock asLock(String value, LockOptions options) {
-    return new FencedLock(client, key, Bytes.of(value), options);
+    return new FencedLock(calls, key, Bytes.of(value), options);
   }
 
   /** Returns the current leader, if any. */
   public Optional<Leader> leader() {
-    return client.leader(key).join();
+    return calls.leader(key).join();
   }
 
   /** The asynchronous form of {@link #leader}. */
   public CompletableFuture<Optional<Leader>> leaderAsync() {
-    return client.leader(key).start();
+    return calls.leader(key).start();
   }
 
   /** Returns an observer of the leader, without contacting a server. */
@@ -99,10 +99,10 @@ public final class Election {
    */
   public final class Observer {
     /** Creates the next call: a query at first, and then a wait for the last result to change. */
-    private volatile Supplier<Call<Optional<Leader>>> nextCall = () -> client.leader(key);
+    private volatile Supplier<Call<Optional<Leader>>> nextCall = () -> calls.leader(key);
 
     /** The last asynchronous call. Its result counts only if it was not cancelled. */
-    private volatile @Nullable CompletableFuture<Optional<Leader>> last;
+    private volatile @Nullable CompletableFuture<Optional<Leader>> lastFuture;
 
     private Observer() {}
 
@@ -113,22 +113,26 @@ public final class Election {
      * @throws InterruptedException if the thread is interrupted; the observer remains usable
      */
     public Optional<Leader> next() throws InterruptedException {
-      Optional<Leader> leader = call().await();
+      consumeLastFuture();
+
+      Optional<Leader> leader = nextCall.get().await();
       markDelivered(leader);
       return leader;
     }
 
     /** The asynchronous form of {@link #next}. */
     public CompletableFuture<Optional<Leader>> nextAsync() {
-      CompletableFuture<Optional<Leader>> next = call().start();
-      last = next;
+      consumeLastFuture();
+
+      CompletableFuture<Optional<Leader>> next = nextCall.get().start();
+      lastFuture = next;
       return next;
     }
 
     /** Creates the next call, after taking note of the result of the last asynchronous one. */
-    private Call<Optional<Leader>> call() {
-      CompletableFuture<Optional<Leader>> previous = last;
-      last = null;
+    private void consumeLastFuture() {
+      CompletableFuture<Optional<Leader>> previous = lastFuture;
+      lastFuture = null;
 
       if (previous != null && previous.isDone() && !previous.isCompletedExceptionally()) {
         // The caller may have completed it with null, as with completeOnTimeout.
@@ -137,12 +141,10 @@ public final class Election {
           markDelivered(delivered);
         }
       }
-
-      return nextCall.get();
     }
 
     private void markDelivered(Optional<Leader> leader) {
-      nextCall = () -> client.leaderChanged(key, leader);
+      nextCall = () -> calls.leaderChanged(key, leader);
     }
   }
 }

@@ -51,7 +51,7 @@ public final class FencedLock implements Lock {
   /** The current holds. The map is static so that a held lock stays reachable. */
   private static final Map<Owner, Hold> HOLDS = new ConcurrentHashMap<>();
 
-  private record Owner(Calls client, Bytes key, Thread thread) {}
+  private record Owner(Calls calls, Bytes key, Thread thread) {}
 
   /** A thread's grant of a key, and how often it has entered it. Only that thread uses it. */
   private static final class Hold {
@@ -76,24 +76,24 @@ public final class FencedLock implements Lock {
     }
 
     /** Returns the number of outstanding unlocks in a mode. */
-    int count(GrantMode entered) {
-      return counts.getOrDefault(entered, 0);
+    int count(GrantMode entryMode) {
+      return counts.getOrDefault(entryMode, 0);
     }
 
-    void increment(GrantMode entered) {
-      counts.merge(entered, 1, Math::addExact);
+    void increment(GrantMode entryMode) {
+      counts.merge(entryMode, 1, Math::addExact);
     }
 
-    void decrement(GrantMode entered) {
-      counts.computeIfPresent(entered, (unused, count) -> count == 1 ? null : count - 1);
+    void decrement(GrantMode entryMode) {
+      counts.computeIfPresent(entryMode, (unused, count) -> count == 1 ? null : count - 1);
     }
   }
 
-  private final Calls client;
+  private final Calls calls;
   private final Bytes key;
 
   /** The value to campaign with, if this is the lock of an election. */
-  private final @Nullable Bytes candidate;
+  private final @Nullable Bytes campaignValue;
 
   private final LockOptions options;
   private final GrantMode mode;
@@ -102,24 +102,24 @@ public final class FencedLock implements Lock {
    * The hold that each thread last entered through this instance. It reports a loss after the hold
    * has left {@link #HOLDS}, and is collected with the instance or the thread.
    */
-  private final Map<Thread, Hold> entered = Collections.synchronizedMap(new WeakHashMap<>());
+  private final Map<Thread, Hold> lastEntered = Collections.synchronizedMap(new WeakHashMap<>());
 
   /** Whether the last timed {@code tryLock} failed. */
-  private volatile boolean failing;
+  private volatile boolean lastTryFailed;
 
-  FencedLock(Calls client, Bytes key, LockOptions options) {
-    this(client, key, null, options);
+  FencedLock(Calls calls, Bytes key, LockOptions options) {
+    this(calls, key, null, options);
   }
 
-  FencedLock(Calls client, Bytes key, @Nullable Bytes candidate, LockOptions options) {
+  FencedLock(Calls calls, Bytes key, @Nullable Bytes campaignValue, LockOptions options) {
     if (options.limitsWait()) {
       throw new IllegalArgumentException(
           "maxWait and deadlineNanoTime do not apply to a reentrant lock; use tryLock(time, unit)");
     }
 
-    this.client = client;
+    this.calls = calls;
     this.key = Objects.requireNonNull(key);
-    this.candidate = candidate;
+    this.campaignValue = campaignValue;
     this.options = options;
     mode = options.mode();
   }
@@ -128,7 +128,7 @@ public final class FencedLock implements Lock {
   @Override
   public void lock() {
     if (!reenter()) {
-      enter(acquire(options).join());
+      startHold(acquire(options).join());
     }
   }
 
@@ -153,12 +153,12 @@ public final class FencedLock implements Lock {
   public boolean tryLock() {
     Hold hold = currentHold();
     if (hold != null) {
-      check(hold);
+      checkOrEnd(hold);
       return hold.admits(mode) && reenter();
     }
 
     Optional<LockHandle> lock = tryAcquire();
-    lock.ifPresent(this::enter);
+    lock.ifPresent(this::startHold);
     return lock.isPresent();
   }
 
@@ -171,17 +171,17 @@ public final class FencedLock implements Lock {
 
     try {
       lockInterruptibly(timed);
-      failing = false;
+      lastTryFailed = false;
       return true;
     } catch (WaitTimeoutException e) {
-      failing = false;
+      lastTryFailed = false;
       return false;
     } catch (ConnectionFailedException | RefusedException | IllegalArgumentException e) {
       // Spring's leader initiator retries forever, and logs errors only at the debug level.
-      if (candidate != null && !failing) {
+      if (campaignValue != null && !lastTryFailed) {
         logFailedCampaign(e);
       }
-      failing = true;
+      lastTryFailed = true;
       throw e;
     }
   }
@@ -199,10 +199,10 @@ public final class FencedLock implements Lock {
 
     if (hold.counts.isEmpty()) {
       end(hold);
-      entered.remove(Thread.currentThread(), hold);
+      lastEntered.remove(Thread.currentThread(), hold);
       hold.lock.close();
     } else {
-      check(hold);
+      checkOrEnd(hold);
     }
   }
 
@@ -224,7 +224,7 @@ public final class FencedLock implements Lock {
    */
   public long token() {
     Hold hold = requireHold();
-    check(hold);
+    checkOrEnd(hold);
     return hold.lock.token();
   }
 
@@ -250,7 +250,7 @@ public final class FencedLock implements Lock {
     }
 
     try {
-      check(hold);
+      checkOrEnd(hold);
     } catch (LockLostException e) {
       return 0;
     }
@@ -273,17 +273,19 @@ public final class FencedLock implements Lock {
     }
 
     if (!reenter()) {
-      enter(acquire(options).await());
+      startHold(acquire(options).await());
     }
   }
 
   private Call<LockHandle> acquire(LockOptions options) {
-    return candidate == null ? client.lock(key, options) : client.campaign(key, candidate, options);
+    return campaignValue == null
+        ? calls.lock(key, options)
+        : calls.campaign(key, campaignValue, options);
   }
 
   private Optional<LockHandle> tryAcquire() {
-    if (candidate == null) {
-      return client.tryLock(key, options).join();
+    if (campaignValue == null) {
+      return calls.tryLock(key, options).join();
     }
 
     // An election has no tryLock, but a campaign whose deadline has passed makes one attempt.
@@ -297,7 +299,7 @@ public final class FencedLock implements Lock {
 
   private void logFailedCampaign(RuntimeException error) {
     String message = "cannot campaign for \"" + key + "\": " + error.getMessage();
-    client.log.publishLater(LogRecord.warning("outage", message, key.toString()));
+    calls.log.publishLater(LogRecord.warning("outage", message, key.toString()));
   }
 
   /** Enters this thread's hold again. Returns false if the thread has none. */
@@ -307,7 +309,7 @@ public final class FencedLock implements Lock {
       return false;
     }
 
-    check(hold);
+    checkOrEnd(hold);
     if (!hold.admits(mode)) {
       // The request would wait for this thread's own grant, and block the key for everyone.
       throw new IllegalStateException("this thread holds lock \"" + key + "\" in another mode");
@@ -318,7 +320,7 @@ public final class FencedLock implements Lock {
   }
 
   /** Makes a new grant this thread's hold. */
-  private void enter(LockHandle lock) {
+  private void startHold(LockHandle lock) {
     Owner owner = owner();
     var hold = new Hold(lock, mode);
     HOLDS.put(owner, hold);
@@ -332,11 +334,11 @@ public final class FencedLock implements Lock {
 
   private void countEntry(Hold hold) {
     hold.increment(mode);
-    entered.put(Thread.currentThread(), hold);
+    lastEntered.put(Thread.currentThread(), hold);
   }
 
   /** Throws {@link LockLostException} if the lock was lost, and then ends the hold. */
-  private void check(Hold hold) {
+  private void checkOrEnd(Hold hold) {
     try {
       hold.lock.check();
     } catch (LockLostException e) {
@@ -344,7 +346,7 @@ public final class FencedLock implements Lock {
         // After a stale token, the server still has the grant, and a caller that first checks
         // isHeldByCurrentThread will not unlock. Release by token, because releasing through the
         // handle would keep a later unlock from reporting the loss.
-        client.release(key, hold.lock.token()).start();
+        calls.release(key, hold.lock.token()).start();
       }
       end(hold);
       throw e;
@@ -359,7 +361,7 @@ public final class FencedLock implements Lock {
 
   /** Returns the hold that this thread has as far as it knows, in any mode. */
   private @Nullable Hold currentHold() {
-    Hold hold = entered.get(Thread.currentThread());
+    Hold hold = lastEntered.get(Thread.currentThread());
     return hold != null && !hold.ended ? hold : HOLDS.get(owner());
   }
 
@@ -367,7 +369,7 @@ public final class FencedLock implements Lock {
   private Hold requireHold() {
     Hold hold = currentHold();
     if (hold == null || hold.count(mode) == 0) {
-      hold = entered.get(Thread.currentThread());
+      hold = lastEntered.get(Thread.currentThread());
     }
     if (hold == null || hold.count(mode) == 0) {
       throw new IllegalMonitorStateException("this thread does not hold lock \"" + key + "\"");
@@ -376,6 +378,6 @@ public final class FencedLock implements Lock {
   }
 
   private Owner owner() {
-    return new Owner(client, key, Thread.currentThread());
+    return new Owner(calls, key, Thread.currentThread());
   }
 }

@@ -74,7 +74,8 @@ public final class FencedTransaction {
     try (Connection connection = dataSource.getConnection()) {
       // Without autocommit, HikariCP leaves the setup of a new connection in an open transaction.
       // It restores the mode itself. Another data source may lend out the caller's transaction.
-      if (connection.getClass().getName().startsWith("com.zaxxer.hikari.")) {
+      boolean isFromHikari = connection.getClass().getName().startsWith("com.zaxxer.hikari.");
+      if (isFromHikari) {
         connection.setAutoCommit(true);
       }
       return steps(dataSource, connection).execute(body);

@@ -52,10 +52,10 @@ public final class LockHandle implements AutoCloseable {
     }
   }
 
-  LockHandle(Calls client, Value granted) {
+  LockHandle(Calls calls, Value granted) {
     number = granted.field("lock").number();
     grants = granted.field("grants").list(Grant::read);
-    cleanable = Threads.cleaner().register(this, free(number, client));
+    cleanable = Threads.cleaner().register(this, cleanupAction(number, calls));
   }
 
   /** Returns the key, without the client's namespace. For a set, this is the first key. */
@@ -282,14 +282,14 @@ public final class LockHandle implements AutoCloseable {
   }
 
   private Call<Boolean> releaseCall() {
-    return new Call<>(request("lock.release"), this::readRelease);
+    return new Call<>(request("lock.release"), this::completeRelease);
   }
 
   private Call<@Nullable Void> closeCall() {
     return new Call<>(
         request("lock.finish"),
         result -> {
-          readRelease(result);
+          completeRelease(result);
           return null;
         });
   }
@@ -305,7 +305,7 @@ public final class LockHandle implements AutoCloseable {
   }
 
   /** Returns whether the lock was held until its release. */
-  private boolean readRelease(Value result) {
+  private boolean completeRelease(Value result) {
     if (result.field("freed").flag()) {
       cleanable.clean();
     }
@@ -331,14 +331,14 @@ public final class LockHandle implements AutoCloseable {
   }
 
   /** Returns the cleaner's action. It is static, because it must not refer to the handle. */
-  private static Runnable free(long number, Calls client) {
+  private static Runnable cleanupAction(long number, Calls calls) {
     return () -> {
       Value result = new Request("lock.free").add("lock", number).call();
       LogRecord warning = result.optional(LogRecord::read);
       if (warning != null) {
-        client.log.publishLater(warning);
+        calls.log.publishLater(warning);
       }
-      client.onLockFreed();
+      calls.onLockFreed();
     };
   }
 }

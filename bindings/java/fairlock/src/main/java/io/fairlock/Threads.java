@@ -60,7 +60,8 @@ final class Threads {
         pool.execute(task);
       } catch (OutOfMemoryError e) {
         // A pool with a single thread has queued the task, and any other task starts that thread.
-        Runnable next = pool.getMaximumPoolSize() == 1 ? () -> {} : task;
+        boolean taskIsQueued = pool.getMaximumPoolSize() == 1;
+        Runnable next = taskIsQueued ? () -> {} : task;
         Poller.retry(() -> pool.execute(next));
       }
     };

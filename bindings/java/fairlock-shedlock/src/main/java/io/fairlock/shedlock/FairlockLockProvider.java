@@ -93,10 +93,7 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
 
       try {
         if (minHoldExtended && rest.toMillis() > 0) {
-          // The minimum hold does not follow an extension, and only an attach shortens a lease.
-          long token = lock.detach();
-          LockHandle shortened = client.attach(lock.key(), token, lease(rest));
-          shortened.detach();
+          expireAfter(rest);
         } else {
           lock.release();
         }
@@ -117,6 +114,12 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
       } catch (FairlockException e) {
         throw new LockException(e);
       }
+    }
+
+    private void expireAfter(Duration delay) {
+      long token = lock.detach();
+      LockHandle shortened = client.attach(lock.key(), token, lease(delay));
+      shortened.detach();
     }
 
     private boolean renew(Duration lease) {
