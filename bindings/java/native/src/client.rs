@@ -37,6 +37,7 @@ pub(crate) fn call(method: &str, request: Value<'_>) -> Result<Reply> {
     }
 }
 
+/// Creates a client and its log, and returns the numbers by which Java refers to them.
 fn new(options: Value<'_>) -> Result<NewClient> {
     spell_options_with(option_name);
 
@@ -86,7 +87,8 @@ fn client_options(record: Value<'_>) -> ClientOptions {
 }
 
 pub(crate) fn submit(id: CompletionId, method: &str, request: Value<'_>) -> Result<()> {
-    // A number is freed once its client is closed and has no locks, which ends the session.
+    // Java frees a client's number once the client is closed and has no locks. A request with an
+    // unknown number is therefore for a closed client: `close` succeeds again, and the rest fail.
     let Some(client) = CLIENTS.get(request.field("client").number()) else {
         if method != "close" {
             return Err(Error::new(ErrorKind::Closed, "client is closed").into());
@@ -145,6 +147,7 @@ pub(crate) fn submit(id: CompletionId, method: &str, request: Value<'_>) -> Resu
     Ok(())
 }
 
+/// Starts an acquire or an attach with the options of the request.
 fn acquire<T: Into<Option<Lock>> + Send + 'static>(
     id: CompletionId,
     acquire: Acquire<T>,

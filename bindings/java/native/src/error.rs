@@ -28,7 +28,7 @@ impl Failure {
         Self::new("argument", message)
     }
 
-    /// The lock is neither held nor lost.
+    /// The failure of an operation on a lock that was released or detached.
     pub(crate) fn released() -> Self {
         Self::new("state", "lock was released or detached".to_owned())
     }
@@ -103,7 +103,8 @@ impl Encode for Failure {
     }
 }
 
-/// Returns the Java name of an option. Server settings keep theirs, because they are set by name.
+/// Returns the Java name of an option, given its Rust name. A server setting keeps its Rust name,
+/// because Java sets it by that name.
 pub(crate) fn option_name(name: &str) -> String {
     let java = match name {
         "wait" => "maxWait",

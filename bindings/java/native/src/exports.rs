@@ -1,6 +1,7 @@
 //! The native methods of `Native.java`.
 //!
-//! A JNI function can block for a safepoint, or forever at exit, so none is called under a mutex.
+//! A JNI function can block until a safepoint ends, or forever once the JVM exits. This library
+//! therefore calls JNI functions only here, while it holds no mutex.
 
 #![allow(unsafe_code, reason = "the JVM finds native methods by their symbols")]
 

@@ -1,6 +1,8 @@
 //! The native half of `LockHandle.java`.
 //!
-//! A confirmed release frees the number of a lock, so an unknown number is that of a released lock.
+//! Java refers to a lock by its number in the completion queue. A confirmed release frees that
+//! number, but Java's handle remains usable. Each operation therefore treats an unknown number as a
+//! released lock.
 
 use crate::error::{Failure, Result};
 use crate::queue::{self, Outcome, QUEUE};
@@ -41,7 +43,9 @@ pub(crate) fn call(method: &str, request: Value<'_>) -> Result<Reply> {
             QUEUE.discard(number);
             Reply::of(())
         }
-        // Returns the warning for a lock that is still held.
+        // Frees the number for Java's cleaner. If the lock is still held, `free_collected` adds a
+        // warning to the queue's log. Return that warning, so that Java logs it for the right
+        // client.
         "free" => match lock {
             Some(_) => {
                 QUEUE.free_collected(number);
@@ -54,6 +58,7 @@ pub(crate) fn call(method: &str, request: Value<'_>) -> Result<Reply> {
     Ok(reply)
 }
 
+/// Returns the lock, or an argument error if a release has freed its number.
 fn unreleased(lock: Option<Lock>) -> Result<Lock> {
     lock.ok_or_else(|| Failure::argument("lock was released or detached".to_owned()))
 }
@@ -64,6 +69,7 @@ fn is_released(lock: &Lock) -> bool {
         .is_err_and(|error| error.lost_reason().is_none())
 }
 
+/// Fails unless the lock is held: with the loss if it was lost, and otherwise as released.
 fn check(lock: Option<&Lock>) -> Result<()> {
     match lock.map(Lock::check) {
         Some(Ok(())) => Ok(()),

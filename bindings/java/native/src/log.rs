@@ -1,4 +1,8 @@
 //! The log records of one client, which `ClientLog.java` fetches in batches.
+//!
+//! The core adds records to a bounded buffer through a [`LogWriter`]. Java's request `log.next`
+//! completes as soon as the buffer has records. Java passes them to its logger, which is called
+//! publishing, and then requests the next batch.
 
 use crate::queue::{Outcome, QUEUE};
 use crate::table::{Table, access};
@@ -14,7 +18,8 @@ static LOGS: Table<Arc<Mutex<Log>>> = Table::new();
 
 struct Log {
     records: LogBuffer,
-    /// The last batch. Java has published it once it asks for the next one.
+    /// The last batch, until Java requests the next one and so shows that it has published this
+    /// one. If the JVM exits first, [`print_remaining_after`] prints the batch's warnings.
     unpublished: Vec<LogRecord>,
     /// Java's pending request for the next batch.
     reader: Option<Completer<Outcome>>,
@@ -23,7 +28,8 @@ struct Log {
 }
 
 impl Log {
-    /// Sends a waiting reader the records, and whether they are the last.
+    /// Completes Java's pending request, if any, once there are records or the log has ended. After
+    /// the last batch, this frees the log's `number`.
     fn flush(&mut self, number: u64) {
         if self.records.is_empty() && !self.ended {
             return;
@@ -108,7 +114,8 @@ pub(crate) fn next(id: CompletionId, number: u64) {
 /// Runs `close` once the JVM has stopped, then prints the warnings that Java has not published.
 pub(crate) fn print_remaining_after(close: impl FnOnce()) {
     let logs = LOGS.all();
-    // Java no longer polls, so the records that `close` causes must stay in their buffers.
+    // Java no longer polls, so a batch that is sent now would never be published. Drop the
+    // pending requests, so that the records that `close` causes stay in their buffers.
     for log in &logs {
         access(log).reader = None;
     }
@@ -122,7 +129,7 @@ pub(crate) fn print_remaining_after(close: impl FnOnce()) {
     }
 }
 
-/// Frees a log that will have no reader.
+/// Frees the log of a client that could not be created, which Java will never read.
 pub(crate) fn free(number: u64) {
     LOGS.remove(number);
 }

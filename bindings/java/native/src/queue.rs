@@ -1,4 +1,8 @@
 //! Delivers the results in the core's completion queue to `Poller.java`.
+//!
+//! Java submits a call under an ID. The thread that completes the call pushes an [`Outcome`] to
+//! [`QUEUE`], which signals [`READY`]. Java's poller thread waits for that signal in [`poll`],
+//! drains the queue, and returns each outcome as an encoded reply with its ID.
 
 use crate::error::Failure;
 use crate::log;
@@ -24,13 +28,16 @@ pub(crate) static QUEUE: LazyLock<Arc<CompletionQueue<Outcome>>> = LazyLock::new
         READY.notify_one();
     });
 
-    // A shutdown hook would end the clients while other hooks still use them. The JVM has stopped
-    // all its threads when it calls `exit`.
+    // End the clients in an exit handler of the process, which runs after the JVM has stopped its
+    // threads. A Java shutdown hook would end them while other hooks still use them.
     queue.at_exit(|queue| log::print_remaining_after(|| queue.close()));
     queue
 });
 
 /// A result that waits for the poller.
+///
+/// A grant stays an [`UndeliveredLock`] until the poller takes it. If its call is cancelled before
+/// then, the queue drops the outcome, which undoes the acquire.
 pub(crate) enum Outcome {
     /// Becomes an optional [`GrantedLock`].
     Grant(UndeliveredLock),
@@ -52,7 +59,8 @@ impl Outcome {
         }
     }
 
-    /// Encodes the outcome when the poller takes it. Only then does a lock get its number.
+    /// Encodes the outcome when the poller takes it. This gives a granted lock its number, and
+    /// frees the number of a lock whose release was confirmed.
     fn deliver(self) -> Reply {
         match self {
             Self::Grant(grant) => {
@@ -164,6 +172,7 @@ pub(crate) fn poll() -> Vec<u8> {
 
     let mut batch = Encoder::new();
     for (id, outcome) in QUEUE.drain() {
+        // A cancelled call has no outcome, but Java expects a reply for each ID.
         let outcome = outcome
             .unwrap_or_else(|| Error::new(ErrorKind::Cancelled, "call was cancelled").into());
         let reply = outcome.deliver();

@@ -127,7 +127,8 @@ impl Encode for FenceSql {
         out.field("check", &self.check);
         out.field("reset", &self.reset);
 
-        // The Java record lacks these, because only `FencedTransaction` runs them.
+        // The public record `FenceSql` lacks these fields, because only `FencedTransaction` runs
+        // them.
         out.field("mark", &self.mark);
         out.field("verify", &self.verify);
     }

@@ -4,11 +4,11 @@
 //! - Bytes and UTF-8 text are stored as they are.
 //! - A list is a sequence of items, each preceded by its length as a big-endian `u32`.
 //! - An optional value is a list of at most one item.
-//! - A record is a list in which each field's name is followed by its value. Readers look fields
-//!   up by name, so their order has no meaning.
+//! - A record is a list in which each field's name is followed by its value. Readers identify
+//!   fields by name. Their order decides only which of several invalid fields is reported.
 //!
-//! A request is a record of an `operation` and its arguments, without those that are null. A reply
-//! is a record of a `value` and the flag `failed`, which is set if the value is a failure.
+//! A request is a record of an `operation` and its arguments. It omits an argument that is null. A
+//! reply is a record of a `value` and the flag `failed`, which is set if the value is a failure.
 
 use crate::error::{Failure, Result};
 use fairlock::Token;
@@ -66,7 +66,8 @@ impl<'a> Value<'a> {
         self.number() != 0
     }
 
-    /// Reads a Java `int`. The core checks its upper bound, and rejects zero.
+    /// Reads a Java `int` that must be positive. This rejects a negative value, which a `u32`
+    /// cannot carry. The core rejects zero, and checks the upper bound.
     pub(crate) fn count(self, name: &str) -> Result<u32> {
         let count = self.number() as i64;
         u32::try_from(count)
@@ -80,7 +81,8 @@ impl<'a> Value<'a> {
         })
     }
 
-    /// Java sends `Long.MAX_VALUE` for every duration that is too long for nanoseconds.
+    /// Reads a duration. Java sends `Long.MAX_VALUE` for a duration that is too long for
+    /// nanoseconds, and that value becomes [`Duration::MAX`].
     pub(crate) fn duration(self) -> Duration {
         match self.number() {
             nanos if nanos == i64::MAX as u64 => Duration::MAX,
@@ -141,7 +143,8 @@ impl Encoder {
 
     /// Appends an item to the list that is being written.
     pub(crate) fn item(&mut self, item: impl Encode) {
-        // The length is known only once the item has been written.
+        // The length is known only once the item has been written, so reserve room for it now and
+        // fill it in afterwards.
         let header = self.0.len();
         self.0.extend_from_slice(&[0; LENGTH_SIZE]);
 

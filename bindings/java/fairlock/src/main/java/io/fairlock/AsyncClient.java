@@ -211,7 +211,8 @@ public final class AsyncClient {
     Objects.requireNonNull(body);
     CompletableFuture<LockHandle> grant = acquire.start();
 
-    // The caller gets a separate future, because cancelling a stage below would skip its action.
+    // The caller gets a separate future. If it got a stage of the chain below, cancelling that
+    // stage would skip its action. Completing the separate future cancels only the acquire.
     var result = new CompletableFuture<T>();
     result.whenComplete((value, failure) -> grant.cancel(false));
 
@@ -228,20 +229,29 @@ public final class AsyncClient {
     return result;
   }
 
+  /**
+   * Runs {@code body}, and closes the lock once the body's stage has completed.
+   *
+   * @param result the caller's future, which is done only if the caller has given up
+   * @return the outcome of the body, or the failure to close the lock after a successful body
+   */
   private static <T extends @Nullable Object> CompletableFuture<T> runAndClose(
       LockHandle lock,
       Function<LockHandle, ? extends CompletionStage<T>> body,
       CompletableFuture<T> result) {
-    // The caller may have given up without cancelling the acquire yet, because its own stages
-    // run before the one that does so.
+    // When the caller gives up, its own stages on the future run before the stage that cancels the
+    // acquire. A grant can arrive in between. Undo it instead of starting the body.
     if (result.isDone()) {
       lock.discard();
       throw new CancellationException();
     }
 
-    // A tracer may have blocked since the grant.
+    // The lock was checked when its handle was created, but a tracer has run since then, and may
+    // have blocked for long enough to lose the lock.
     lock.checkOrDiscard();
 
+    // thenCompose turns an exception that the body throws into a failed stage, so the lock is
+    // closed in that case too.
     CompletableFuture<T> work = CompletableFuture.completedFuture(lock).thenCompose(body);
     CompletableFuture<@Nullable Void> closing =
         work.handle((value, failure) -> closeAfter(lock, failure)).thenCompose(Function.identity());

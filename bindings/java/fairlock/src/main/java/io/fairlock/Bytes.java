@@ -20,6 +20,7 @@ final class Bytes {
    */
   static Bytes of(String text) {
     // getBytes would replace an unpaired surrogate with '?', so different keys would collide.
+    // Reject such a string instead. codePointAt returns a surrogate only if it is unpaired.
     for (int i = 0; i < text.length(); ) {
       int codePoint = text.codePointAt(i);
       if (codePoint >= Character.MIN_SURROGATE && codePoint <= Character.MAX_SURROGATE) {

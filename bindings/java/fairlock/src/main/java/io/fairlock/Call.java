@@ -7,11 +7,16 @@ import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
 
 /**
- * A request that has not started yet, and the ways to wait for its result.
+ * A request to the native library that has not started yet, and the three ways to run it: {@link
+ * #await}, {@link #join} and {@link #start}. Each submits the request through the {@link Poller},
+ * and decodes the reply with {@code read}.
+ *
+ * <p>A caller can give up just as its acquire is granted. The lock would then stay held without an
+ * owner, so the call undoes the grant with {@code discardEncoded} or {@code discard}.
  *
  * @param read decodes the result, never on the poller's thread
- * @param discardEncoded undoes a result that is not decoded, because its caller has given up
- * @param discard undoes a decoded result that no caller receives
+ * @param discardEncoded undoes a result, without decoding it, after {@link #await} was interrupted
+ * @param discard undoes a decoded result if the future of {@link #start} has already completed
  * @param trace observes the call, if it is an acquire and the client has a tracer
  */
 record Call<T extends @Nullable Object>(
@@ -57,7 +62,10 @@ record Call<T extends @Nullable Object>(
     return trace == null ? joinReply() : traced(trace, this::joinReply);
   }
 
-  /** Returns a future of the result. Completing it earlier cancels the call. */
+  /**
+   * Starts the call, and returns a future of its result. If the application completes that future
+   * itself, the call is cancelled.
+   */
   CompletableFuture<T> start() {
     Poller.Pending pending = Poller.submit(request);
     var future = new CompletableFuture<T>();
@@ -65,10 +73,12 @@ record Call<T extends @Nullable Object>(
       trace.start();
     }
 
-    // This sees every early completion, whereas overriding cancel would miss orTimeout.
+    // Cancel the call if the future completes before the reply. Overriding the future's cancel
+    // method would not suffice, because orTimeout completes it without calling that method.
     future.whenComplete(
         (result, failure) -> {
-          // End the trace first, or deliver could report the cancelled call as failed.
+          // Cancelling the request produces a failure reply, which deliver would trace as "failed",
+          // so end the trace first. This does nothing if deliver has already ended it.
           if (trace != null) {
             trace.cancel();
           }
@@ -77,7 +87,8 @@ record Call<T extends @Nullable Object>(
           }
         });
 
-    // Completing the future runs the application's stages, which the poller must not do.
+    // Completing the future runs the application's stages, which may block. Deliver the reply on
+    // another thread, so that they cannot stall the poller.
     pending.reply().thenAcceptAsync(reply -> deliver(reply, future), Threads.COMPLETIONS);
     return future;
   }
@@ -107,7 +118,8 @@ record Call<T extends @Nullable Object>(
       arrival(pending).acquire();
     } catch (InterruptedException e) {
       Native.cancel(pending.id());
-      // The cancellation can come too late to prevent a grant.
+      // If the poller has already taken the reply, the cancellation has no effect. Undo a grant in
+      // that reply, because the caller will not receive it.
       pending.reply().thenAccept(this::discardIfSuccessful);
       throw e;
     }
@@ -122,8 +134,11 @@ record Call<T extends @Nullable Object>(
   }
 
   /**
-   * Returns a semaphore that the reply releases. Waiting for the future itself would run other
-   * tasks of a fork-join pool on this thread, where they deadlock or enter the locks that it holds.
+   * Returns a semaphore that is released when the reply arrives.
+   *
+   * <p>Callers wait for this semaphore instead of the reply's future. A worker of a fork-join pool
+   * that waits for a future can run other tasks of the pool in the meantime. Those tasks could
+   * deadlock with the waiting task, or re-enter the locks that its thread holds.
    */
   private static Semaphore arrival(Poller.Pending pending) {
     var arrived = new Semaphore(0);
@@ -131,6 +146,7 @@ record Call<T extends @Nullable Object>(
     return arrived;
   }
 
+  /** Completes {@code future} with the reply, or discards the result if the future is done. */
   private void deliver(Reply reply, CompletableFuture<T> future) {
     T result;
     try {
@@ -143,7 +159,8 @@ record Call<T extends @Nullable Object>(
       return;
     }
 
-    // The caller's stages run the locked work, so the trace ends before them.
+    // Completing the future runs the caller's stages, which do the locked work. End the trace
+    // first, so that it measures only the wait.
     if (trace != null) {
       trace.succeed(result);
     }

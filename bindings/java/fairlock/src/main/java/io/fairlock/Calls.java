@@ -12,7 +12,13 @@ import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
 
-/** Creates the calls of one client, which its blocking and asynchronous forms share. */
+/**
+ * Owns one native client, and creates a {@link Call} for each of its operations. {@link
+ * FairlockClient} and {@link AsyncClient} share this object, and differ in how they run the calls.
+ *
+ * <p>The native client is freed once it has been closed and all its locks have been freed, or else
+ * when this object is garbage collected.
+ */
 final class Calls {
   /** The default size of a listing, as in the other languages. */
   static final int DEFAULT_ROWS = 1000;
@@ -29,6 +35,7 @@ final class Calls {
   /** The number of this client's locks that have not been freed. */
   private final AtomicInteger liveLocks = new AtomicInteger();
 
+  /** Whether a call of {@link #close} has succeeded. */
   private volatile boolean closeCompleted;
 
   Calls(long number, ClientLog log, Runnable beforeAcquire, @Nullable AcquireTracer tracer) {
@@ -140,14 +147,18 @@ final class Calls {
         });
   }
 
+  /** Notes that a {@link LockHandle} has freed its native lock. This may free the client too. */
   void onLockFreed() {
     liveLocks.decrementAndGet();
     freeIfFinished();
   }
 
   /**
-   * Frees the native client once it is closed and has no locks. Otherwise the cleaner would never
-   * run for a client in a static field, and would pin its class loader.
+   * Frees the native client if it is closed and has no locks, without waiting for the cleaner.
+   *
+   * <p>While the cleaner's action is registered, it keeps this library's class loader reachable. A
+   * client in a static field of that loader would thus never be collected, and the loader would
+   * leak. Running the action here unregisters it.
    */
   private void freeIfFinished() {
     if (closeCompleted && liveLocks.get() == 0) {
@@ -159,7 +170,10 @@ final class Calls {
     return new Request(operation).add("client", number);
   }
 
-  /** The call refers to this object, so that the cleaner cannot free the client before it ends. */
+  /**
+   * Creates a call that keeps this object reachable until its result is read, so that the cleaner
+   * cannot free the native client while the call is in flight.
+   */
   private <T extends @Nullable Object> Call<T> call(Request request, Function<Value, T> read) {
     return new Call<>(
         request,
@@ -169,6 +183,7 @@ final class Calls {
         });
   }
 
+  /** Runs the {@link #beforeAcquire} hook, and creates a call that yields a lock or fails. */
   private Call<LockHandle> acquireCall(Request request, LockOptions options) {
     beforeAcquire.run();
     return new Call<>(
@@ -178,6 +193,7 @@ final class Calls {
         LockHandle::discard);
   }
 
+  /** Like {@link #acquireCall}, for a call whose result is empty if the lock is not available. */
   private Call<Optional<LockHandle>> tryAcquireCall(Request request, LockOptions options) {
     beforeAcquire.run();
     return new Call<>(
@@ -207,11 +223,16 @@ final class Calls {
     return Optional.ofNullable(result.optional(granted -> newHandle(granted, options)));
   }
 
+  /**
+   * Creates the handle of a granted lock, and registers the loss listener of the options.
+   *
+   * @throws LockLostException if the lock is already lost, in which case it is discarded
+   */
   private LockHandle newHandle(Value granted, LockOptions options) {
     liveLocks.incrementAndGet();
     var lock = new LockHandle(this, granted);
 
-    // The lock may have been lost since its grant was delivered.
+    // The lock may have been lost since the poller took the reply.
     lock.checkOrDiscard();
     options.lossListener().ifPresent(lock::onLost);
     return lock;

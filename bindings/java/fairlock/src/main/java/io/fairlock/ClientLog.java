@@ -27,8 +27,9 @@ final class ClientLog {
   }
 
   /**
-   * Publishes the native client's records until its log ends. It fetches one batch at a time, so a
-   * slow logger fills the bounded native buffer, not the heap.
+   * Starts publishing the native client's records in the background, until its log ends. The next
+   * batch is requested only once the last has been published, so a slow logger fills the bounded
+   * native buffer, not the heap.
    */
   void follow() {
     Request request = new Request("log.next").add("log", number);
@@ -40,6 +41,7 @@ final class ClientLog {
     Threads.LOGS.execute(() -> publish(record));
   }
 
+  /** Publishes a batch, and requests the next one even if the logger throws. */
   private void publishBatch(Reply reply) {
     Value batch = reply.orThrow();
     List<LogRecord> records = batch.field("records").list(LogRecord::read);

@@ -29,7 +29,8 @@ public final class Election {
 
   /**
    * Waits to become the leader, and then publishes {@code value}, of up to 512 bytes. Without a
-   * wait limit, the campaign outlasts any outage. The leadership is always renewed.
+   * wait limit, the campaign outlasts any outage. The leadership is renewed automatically,
+   * regardless of {@link LockOptions#lease} and {@link LockOptions#keepAlive}.
    *
    * <p>Closing the client reports the leadership as lost, so that the leader's loop ends. The key
    * stays held until the handle is closed.
@@ -60,8 +61,8 @@ public final class Election {
    * leader with a {@link java.util.concurrent.locks.Lock}. Unlocking it resigns. The server does
    * not report a leader as a stuck lock, however long the other candidates retry.
    *
-   * <p>Always unlock, even if {@link FencedLock#isHeldByCurrentThread} is false: after the client
-   * has closed, the leadership is reported as lost, but is renewed until then.
+   * <p>Always unlock, even if {@link FencedLock#isHeldByCurrentThread} is false. Closing the client
+   * reports the leadership as lost, but the key stays held and renewed until the thread unlocks it.
    *
    * <p>Frameworks may discard errors, so {@code tryLock(time, unit)} also logs the first of
    * consecutive failures as a warning.
@@ -88,7 +89,8 @@ public final class Election {
   }
 
   /**
-   * Follows the leader. It holds no resources between calls, which must not overlap.
+   * Follows the changes of the leader. An observer holds no resources between calls. Its calls must
+   * not overlap.
    *
    * <pre>{@code
    * Election.Observer observer = election.observe();
@@ -98,10 +100,13 @@ public final class Election {
    * }</pre>
    */
   public final class Observer {
-    /** Creates the next call: a query at first, and then a wait for the last result to change. */
+    /**
+     * Creates the next call. Until the caller has received a result, that call queries the leader.
+     * Afterwards, it waits for the leader to differ from the last result.
+     */
     private volatile Supplier<Call<Optional<Leader>>> nextCall = () -> calls.leader(key);
 
-    /** The last asynchronous call. Its result counts only if it was not cancelled. */
+    /** The future of the last {@link #nextAsync}, until {@link #consumeLastFuture} takes it. */
     private volatile @Nullable CompletableFuture<Optional<Leader>> lastFuture;
 
     private Observer() {}
@@ -129,13 +134,17 @@ public final class Election {
       return next;
     }
 
-    /** Creates the next call, after taking note of the result of the last asynchronous one. */
+    /**
+     * Marks the result of the last {@link #nextAsync} as delivered, if its future has completed
+     * with one. If that future failed or was cancelled, the caller has received nothing, so the
+     * next call asks for the same result again.
+     */
     private void consumeLastFuture() {
       CompletableFuture<Optional<Leader>> previous = lastFuture;
       lastFuture = null;
 
       if (previous != null && previous.isDone() && !previous.isCompletedExceptionally()) {
-        // The caller may have completed it with null, as with completeOnTimeout.
+        // The caller may have completed the future with null, as with completeOnTimeout.
         Optional<Leader> delivered = previous.join();
         if (delivered != null) {
           markDelivered(delivered);
@@ -143,6 +152,7 @@ public final class Election {
       }
     }
 
+    /** Records that the caller has received {@code leader}, so the next call waits for a change. */
     private void markDelivered(Optional<Leader> leader) {
       nextCall = () -> calls.leaderChanged(key, leader);
     }

@@ -25,9 +25,10 @@ import org.jspecify.annotations.Nullable;
  * <p>A key has 1 to 512 bytes in UTF-8. Any call can throw {@link IllegalArgumentException}, {@link
  * ConnectionFailedException}, {@link RefusedException} or {@link ClientClosedException}.
  *
- * <p>Calls that wait in a queue respond to an interrupt. The others complete, and leave the
- * thread's flag set. A call parks its thread: it neither pins a virtual thread nor runs other tasks
- * of a {@link java.util.concurrent.ForkJoinPool}. {@link #async} has the same calls with futures.
+ * <p>Calls that wait in a queue respond to an interrupt. Other calls complete, and leave the
+ * thread's interrupt flag set. A call parks its thread: it neither pins a virtual thread nor runs
+ * other tasks of a {@link java.util.concurrent.ForkJoinPool}. {@link #async} has the same calls
+ * with futures.
  */
 public final class FairlockClient implements AutoCloseable {
   private final Calls calls;
@@ -219,7 +220,7 @@ public final class FairlockClient implements AutoCloseable {
     return calls.inspect(Bytes.of(key)).join();
   }
 
-  /** Returns the first 1,000 holders of {@code key}, and the number of all. */
+  /** Returns the first 1,000 holders of {@code key}, and the total number of holders. */
   public Holders holders(String key) {
     return holders(key, Calls.DEFAULT_ROWS);
   }
@@ -268,9 +269,9 @@ public final class FairlockClient implements AutoCloseable {
 
   /**
    * Closes the client. Pending and later calls fail with {@link ClientClosedException}. Held locks
-   * stay held and usable until they are released. Leaders are notified of the loss {@link
-   * LostReason#CLOSED}, and this waits at most a second for them to resign and for releases in
-   * flight. It is idempotent. See "Clients" in docs/semantics.md.
+   * stay held and usable until they are released. Each leadership is reported as lost, with {@link
+   * LostReason#CLOSED}. This method waits at most a second for the leaders to resign and for
+   * releases in flight. It is idempotent. See "Clients" in docs/semantics.md.
    */
   @Override
   public void close() {
@@ -349,8 +350,8 @@ public final class FairlockClient implements AutoCloseable {
     }
 
     /**
-     * Sets how long a call retries while it reaches no active node. It always makes one attempt per
-     * connection, which is all that zero allows. Default: 3 s.
+     * Sets how long a call retries while it reaches no active node. A call always makes one attempt
+     * per connection. With zero, it makes no further attempts. Default: 3 s.
      */
     public Builder retryFor(Duration duration) {
       return set("retryFor", Request.nanos("retryFor", duration));
@@ -453,8 +454,8 @@ public final class FairlockClient implements AutoCloseable {
     public FairlockClient build() {
       NativeLibrary.load();
 
-      // Start the cleaner first. If it failed later for lack of a thread, nothing would free the
-      // native client.
+      // Creating the cleaner starts a thread, which can fail. Do that before the native client
+      // exists, because nothing would free the client after such a failure.
       Threads.cleaner();
 
       Value created = new Request("client.new").add("options", options).call();

@@ -33,9 +33,10 @@ import org.jspecify.annotations.Nullable;
  * and its options.
  *
  * <p>A thread learns of a loss from its next call: {@link #isHeldByCurrentThread} returns false,
- * {@link #getHoldCount} returns zero, and the others throw {@link LockLostException}. It can then
- * lock the key again. If it does not, each outstanding {@link #unlock} throws that exception too. A
- * lock that is not renewed may be left to expire. Only the instances that locked it report that.
+ * {@link #getHoldCount} returns zero, and the other methods throw {@link LockLostException}. The
+ * thread can then lock the key again. If it does not, each outstanding {@link #unlock} throws that
+ * exception too. A lock that is not renewed may be left to expire. Its expiry is reported only by
+ * the instances through which the thread locked it.
  *
  * <p>A lock that was lost as {@link LostReason#TAKEN}, as after a stale token, is released once its
  * thread learns of the loss. The next holder can then start before the thread has unlocked.
@@ -45,20 +46,32 @@ import org.jspecify.annotations.Nullable;
  * any call of {@link FairlockClient}.
  */
 public final class FencedLock implements Lock {
+  // Reentrancy is implemented in this class: the server sees one grant. A "hold" is that grant
+  // together with the counts of its thread's entries. Each successful lock call "enters" the hold.
+  //
+  // A hold is recorded in two places. HOLDS lets all instances for the key find and re-enter it.
+  // The hold leaves that map when it "ends", at the last unlock or when the thread learns of a
+  // loss, so that the next lock call acquires a new grant. A lost hold still has outstanding
+  // unlocks, which must report the loss. They find the hold in the instance's lastEntered.
+
   /** The longest wait that the server accepts. */
   private static final long MAX_WAIT_NANOS = TimeUnit.DAYS.toNanos(365);
 
-  /** The current holds. The map is static so that a held lock stays reachable. */
+  /**
+   * The holds that can be re-entered. The map is static, so that a held lock stays reachable and
+   * renewed even if the application drops every instance.
+   */
   private static final Map<Owner, Hold> HOLDS = new ConcurrentHashMap<>();
 
+  /** Identifies a hold. {@code calls} stands for the client. */
   private record Owner(Calls calls, Bytes key, Thread thread) {}
 
-  /** A thread's grant of a key, and how often it has entered it. Only that thread uses it. */
+  /** A thread's grant of a key, and its entries. Only that thread uses the fields. */
   private static final class Hold {
     final LockHandle lock;
     final GrantMode mode;
 
-    /** The outstanding unlocks of each mode that has any. */
+    /** The number of outstanding unlocks by mode. A mode is removed when it reaches zero. */
     final Map<GrantMode, Integer> counts = new HashMap<>();
 
     /** Whether the thread has released the lock or learned of its loss. */
@@ -99,12 +112,13 @@ public final class FencedLock implements Lock {
   private final GrantMode mode;
 
   /**
-   * The hold that each thread last entered through this instance. It reports a loss after the hold
-   * has left {@link #HOLDS}, and is collected with the instance or the thread.
+   * The hold that each thread last entered through this instance. It lets the instance report a
+   * loss after the hold has left {@link #HOLDS}. An entry that is never unlocked is collected with
+   * the instance or the thread.
    */
   private final Map<Thread, Hold> lastEntered = Collections.synchronizedMap(new WeakHashMap<>());
 
-  /** Whether the last timed {@code tryLock} failed. */
+  /** Whether the last timed {@code tryLock} threw, so that repeated failures are logged once. */
   private volatile boolean lastTryFailed;
 
   FencedLock(Calls calls, Bytes key, LockOptions options) {
@@ -124,7 +138,10 @@ public final class FencedLock implements Lock {
     mode = options.mode();
   }
 
-  /** Waits for the lock. An interrupted thread keeps its position, and its flag stays set. */
+  /**
+   * Waits for the lock. An interrupted thread keeps its position in the queue, and its interrupt
+   * flag stays set.
+   */
   @Override
   public void lock() {
     if (!reenter()) {
@@ -154,6 +171,7 @@ public final class FencedLock implements Lock {
     Hold hold = currentHold();
     if (hold != null) {
       checkOrEnd(hold);
+      // reenter would throw for a mode that the hold does not admit, but a try returns false.
       return hold.admits(mode) && reenter();
     }
 
@@ -177,7 +195,8 @@ public final class FencedLock implements Lock {
       lastTryFailed = false;
       return false;
     } catch (ConnectionFailedException | RefusedException | IllegalArgumentException e) {
-      // Spring's leader initiator retries forever, and logs errors only at the debug level.
+      // Spring's leader initiator retries forever, and logs errors only at the debug level. Warn
+      // about the first failure in a row, or a broken campaign would go unnoticed.
       if (campaignValue != null && !lastTryFailed) {
         logFailedCampaign(e);
       }
@@ -197,6 +216,7 @@ public final class FencedLock implements Lock {
     Hold hold = requireHold();
     hold.decrement(mode);
 
+    // Closing throws after a loss, so the last unlock forgets the hold before it closes the lock.
     if (hold.counts.isEmpty()) {
       end(hold);
       lastEntered.remove(Thread.currentThread(), hold);
@@ -302,7 +322,12 @@ public final class FencedLock implements Lock {
     calls.log.publishLater(LogRecord.warning("outage", message, key.toString()));
   }
 
-  /** Enters this thread's hold again. Returns false if the thread has none. */
+  /**
+   * Enters this thread's hold again. Returns false if the thread has no hold.
+   *
+   * @throws LockLostException if the lock was lost, which ends the hold
+   * @throws IllegalStateException if the hold does not admit this instance's mode
+   */
   private boolean reenter() {
     Hold hold = currentHold();
     if (hold == null) {
@@ -311,7 +336,7 @@ public final class FencedLock implements Lock {
 
     checkOrEnd(hold);
     if (!hold.admits(mode)) {
-      // The request would wait for this thread's own grant, and block the key for everyone.
+      // A second request would wait for this thread's own grant, and block the key for everyone.
       throw new IllegalStateException("this thread holds lock \"" + key + "\" in another mode");
     }
 
@@ -319,7 +344,7 @@ public final class FencedLock implements Lock {
     return true;
   }
 
-  /** Makes a new grant this thread's hold. */
+  /** Makes a new grant this thread's hold, and enters it once. */
   private void startHold(LockHandle lock) {
     Owner owner = owner();
     var hold = new Hold(lock, mode);
@@ -327,7 +352,8 @@ public final class FencedLock implements Lock {
     countEntry(hold);
 
     if (options.mayExpire()) {
-      // The thread may leave the lock to expire and never unlock it, which would leak the entry.
+      // The thread may leave the lock to expire and never unlock it. Remove the hold when the lock
+      // is lost, or it would stay in HOLDS forever.
       lock.onLost(reason -> HOLDS.remove(owner, hold));
     }
   }
@@ -337,15 +363,21 @@ public final class FencedLock implements Lock {
     lastEntered.put(Thread.currentThread(), hold);
   }
 
-  /** Throws {@link LockLostException} if the lock was lost, and then ends the hold. */
+  /**
+   * Does nothing while the lock is held. After a loss, it ends the hold, starts to release a lock
+   * that was lost as {@link LostReason#TAKEN}, and throws {@link LockLostException}.
+   */
   private void checkOrEnd(Hold hold) {
     try {
       hold.lock.check();
     } catch (LockLostException e) {
       if (!hold.ended && e.reason() == LostReason.TAKEN) {
-        // After a stale token, the server still has the grant, and a caller that first checks
-        // isHeldByCurrentThread will not unlock. Release by token, because releasing through the
-        // handle would keep a later unlock from reporting the loss.
+        // After a stale token, the server still has the grant. A caller that unlocks only if
+        // isHeldByCurrentThread would leave the key blocked until the lease expires, so release it
+        // now.
+        //
+        // Release by token, not through the handle. Closing a released handle does nothing, so a
+        // later unlock would not report the loss.
         calls.release(key, hold.lock.token()).start();
       }
       end(hold);
@@ -353,19 +385,33 @@ public final class FencedLock implements Lock {
     }
   }
 
-  /** Ends a hold without releasing its lock, because the thread may still use the resource. */
+  /**
+   * Ends a hold, so that it cannot be entered again. This does not release its lock, because after
+   * a loss the thread may still be using the resource until it unlocks.
+   */
   private void end(Hold hold) {
     hold.ended = true;
     HOLDS.remove(owner(), hold);
   }
 
-  /** Returns the hold that this thread has as far as it knows, in any mode. */
+  /**
+   * Returns this thread's hold of the key, in any mode, or null if it has none that has not ended.
+   * The lock may have been lost without the thread having learned of it.
+   *
+   * <p>{@link #lastEntered} takes precedence, because an expired hold leaves {@link #HOLDS} before
+   * the thread has learned of the loss.
+   */
   private @Nullable Hold currentHold() {
     Hold hold = lastEntered.get(Thread.currentThread());
     return hold != null && !hold.ended ? hold : HOLDS.get(owner());
   }
 
-  /** Returns the hold that the next unlock applies to, which may have been lost. */
+  /**
+   * Returns the hold that the next unlock applies to: the current hold if it has an outstanding
+   * unlock in this instance's mode, or else a lost hold that still has one.
+   *
+   * @throws IllegalMonitorStateException if neither exists
+   */
   private Hold requireHold() {
     Hold hold = currentHold();
     if (hold == null || hold.count(mode) == 0) {

@@ -72,8 +72,10 @@ public final class FencedTransaction {
     refuseNesting(dataSource);
 
     try (Connection connection = dataSource.getConnection()) {
-      // Without autocommit, HikariCP leaves the setup of a new connection in an open transaction.
-      // It restores the mode itself. Another data source may lend out the caller's transaction.
+      // If autocommit is off, HikariCP leaves the setup of a new connection in an open transaction,
+      // which execute would refuse. Turning autocommit on ends that transaction, and the pool
+      // restores the mode when the connection is returned. Other data sources are left alone,
+      // because their open transaction may be the caller's.
       boolean isFromHikari = connection.getClass().getName().startsWith("com.zaxxer.hikari.");
       if (isFromHikari) {
         connection.setAutoCommit(true);
@@ -102,6 +104,7 @@ public final class FencedTransaction {
   /**
    * Not part of the API: it is public only for the Spring Boot starter.
    *
+   * @param source the data source of {@code connection}, or else the connection itself
    * @hidden
    */
   public Steps steps(Object source, Connection connection) throws SQLException {
@@ -109,8 +112,8 @@ public final class FencedTransaction {
   }
 
   /**
-   * Throws inside another fenced transaction on the same database, because the nested one could
-   * wait for a row that the outer one has locked.
+   * Throws if this thread is inside another fenced transaction on the same database. The nested
+   * transaction could wait for a row that the outer transaction has locked, and so deadlock.
    *
    * @param database a data source or a URL
    */
@@ -124,7 +127,18 @@ public final class FencedTransaction {
   }
 
   /**
-   * Not part of the API: runs the statements of one transaction.
+   * Not part of the API: the steps of one fenced transaction. {@link #execute} runs them for plain
+   * JDBC, and the Spring Boot starter runs them around Spring's transaction manager.
+   *
+   * <ol>
+   *   <li>{@link #claim} writes the grant's tokens to the fence table, and commits. From then on,
+   *       the database refuses the transactions of earlier holders.
+   *   <li>The caller begins a transaction.
+   *   <li>{@link #check} fails if the table has other tokens. Otherwise it locks their rows, runs
+   *       the body, and verifies that the body has not ended the transaction.
+   *   <li>The caller commits, or calls {@link #rollBack}.
+   *   <li>{@link #reset} restores the connection's idle limit, which the check has lowered.
+   * </ol>
    *
    * @hidden
    */
@@ -132,13 +146,18 @@ public final class FencedTransaction {
     /** The SQLSTATE of a statement that is not allowed inside a transaction. */
     private static final String ACTIVE_TRANSACTION = "25001";
 
-    /** The core explains an error with this text as a transaction that its body has ended. */
+    /**
+     * The name of the savepoint or setting that marks the checked transaction. The core explains an
+     * error that contains this name as a transaction that ended early.
+     */
     private static final String TRANSACTION_MARKER = "fairlock_transaction";
 
+    /** The transaction inside whose body this one was created, if any. */
     private final @Nullable Steps enclosing = ENCLOSING.get();
+
     private final LockHandle lock;
 
-    /** The data source, or the connection itself if the caller supplied that. */
+    /** The data source, or the connection itself if the caller supplied a connection. */
     private final Object source;
 
     private final Connection connection;
@@ -146,7 +165,10 @@ public final class FencedTransaction {
     private final String dialect;
     private final FenceSql sql;
 
-    /** Runs after the check, to prepare {@link #verify}. */
+    /**
+     * Runs after the check, and marks the transaction for {@link #verify}. It is null if the check
+     * sets the mark itself.
+     */
     private final @Nullable String mark;
 
     /** Runs before the commit, and fails unless the transaction is the one that was checked. */
@@ -157,7 +179,7 @@ public final class FencedTransaction {
       this.source = source;
       this.connection = connection;
 
-      // One data source may route to several databases.
+      // One data source may route to several databases, so the URL identifies the database.
       url = String.valueOf(connection.getMetaData().getURL());
       refuseNesting(url);
       dialect = connection.getMetaData().getDatabaseProductName().toLowerCase(Locale.ROOT);
@@ -168,7 +190,11 @@ public final class FencedTransaction {
       verify = statements.field("verify").text();
     }
 
-    /** Claims in autocommit mode, unless the grant already has. Returns whether it did so now. */
+    /**
+     * Claims the lock's keys, unless the grant has already claimed them in this database. Returns
+     * whether this call ran the claim. The claim needs autocommit mode, and turning that mode on
+     * commits an open transaction.
+     */
     public boolean claim() throws SQLException {
       Set<String> claimed = lock.claimedUrls(source);
       if (claimed.contains(url)) {
@@ -185,7 +211,12 @@ public final class FencedTransaction {
       return true;
     }
 
-    /** Runs {@code body} in the connection's new transaction, unless a token is stale. */
+    /**
+     * Checks the tokens, runs {@code body} and returns its result. The caller must have begun a
+     * transaction on the connection, and must end it afterwards.
+     *
+     * @throws StaleTokenException if a token is stale, in which case {@code body} does not run
+     */
     public <T extends @Nullable Object> T check(Body<T> body) throws SQLException {
       run(sql.check());
       if (mark != null) {
@@ -195,19 +226,27 @@ public final class FencedTransaction {
       ENCLOSING.set(this);
       try (Undo undo = () -> ENCLOSING.set(enclosing)) {
         T result = body.run(connection);
-        // If the body has swallowed an error, PostgreSQL's commit would silently roll back, and
-        // after a deadlock, MySQL's would commit a new transaction that has no fence.
+        // The body may have swallowed an error. PostgreSQL's commit would then silently roll back.
+        // After a deadlock, MySQL's commit would apply to a new transaction that has no fence. This
+        // statement fails in both cases, so that the caller does not commit.
         run(verify);
         return result;
       }
     }
 
-    /** Rolls back, or else closes the connection so that nothing can join the transaction. */
+    /**
+     * Rolls back. If that fails, this closes the connection, so that no later work can join the
+     * open transaction, and rethrows the error.
+     *
+     * @param target this transaction's connection, or the connection behind its proxy
+     */
     public void rollBack(Connection target) throws SQLException {
       try {
         target.rollback();
       } catch (SQLException e) {
-        // A pool would reuse a connection that is only closed, and SQLite ignores an abort.
+        // Abort the connection and then close it. Both are needed: a pool would reuse a connection
+        // that is only closed, and SQLite ignores an abort. The try statement adds their errors to
+        // e as suppressed exceptions.
         try (target;
             Undo abort = () -> target.abort(Runnable::run)) {
           throw e;
@@ -215,7 +254,11 @@ public final class FencedTransaction {
       }
     }
 
-    /** Restores the connection's idle limit, after the commit or rollback. */
+    /**
+     * Restores the connection's idle limit, after the commit or rollback.
+     *
+     * @param target as for {@link #rollBack}
+     */
     public void reset(Connection target) throws SQLException {
       if (sql.reset() != null) {
         try (var statement = target.createStatement()) {
@@ -224,6 +267,7 @@ public final class FencedTransaction {
       }
     }
 
+    /** Runs all steps on a connection that has no open transaction. */
     private <T extends @Nullable Object> T execute(Body<T> body) throws SQLException {
       if (inTransaction()) {
         throw new IllegalArgumentException(
@@ -251,7 +295,7 @@ public final class FencedTransaction {
     private void rollBackAfter(Throwable cause, boolean autoCommit) {
       try {
         rollBack(connection);
-        // This would commit if the rollback had failed.
+        // Restoring autocommit commits an open transaction, so a failed rollback must skip it.
         connection.setAutoCommit(autoCommit);
         reset(connection);
       } catch (SQLException e) {
@@ -264,7 +308,7 @@ public final class FencedTransaction {
         connection.setAutoCommit(autoCommit);
         reset(connection);
       } catch (SQLException e) {
-        // An exception would make the caller repeat a write that has committed.
+        // Only log the error. An exception would make the caller repeat a write that has committed.
         System.getLogger("io.fairlock")
             .log(System.Logger.Level.WARNING, "cannot restore the connection after a commit", e);
       }
@@ -300,13 +344,17 @@ public final class FencedTransaction {
           Proxy.newProxyInstance(getClass().getClassLoader(), types, this::invokeGuarded);
     }
 
+    /** Handles a call on the proxy of {@link #guardedConnection}. */
     private @Nullable Object invokeGuarded(
         Object proxy, Method method, Object @Nullable [] arguments) throws Throwable {
       if (endsTransaction(method, arguments)) {
         connection.rollback();
+        // No statement has failed. Passing the marker as the error yields the same message as when
+        // the verify statement finds that the transaction has ended.
         throw new IllegalStateException(lock.explainFenceError(dialect, TRANSACTION_MARKER));
       }
 
+      // If this call were forwarded, the proxy would not be equal to itself.
       if (method.getName().equals("equals")) {
         return proxy == arguments[0];
       }
@@ -329,8 +377,9 @@ public final class FencedTransaction {
     }
 
     /**
-     * Runs a statement of the fence and translates its errors. It is not prepared, so it stays out
-     * of the driver's cache of prepared statements.
+     * Runs a statement of the fence. If the core recognizes the error, this throws {@link
+     * StaleTokenException}, or an {@link IllegalStateException} with an explanation. The statement
+     * is not prepared, so it stays out of the driver's cache of prepared statements.
      */
     private void run(String text) throws SQLException {
       try (var statement = connection.createStatement()) {
@@ -352,7 +401,10 @@ public final class FencedTransaction {
     }
   }
 
-  /** Lets try-with-resources undo a change, so that a failure to do so hides no earlier one. */
+  /**
+   * Undoes a change at the end of a try-with-resources statement. Unlike in a finally block, a
+   * failure to undo is added to an earlier exception, and does not replace it.
+   */
   private interface Undo extends AutoCloseable {
     @Override
     void close() throws SQLException;

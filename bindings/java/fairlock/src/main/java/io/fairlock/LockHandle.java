@@ -25,14 +25,14 @@ import org.jspecify.annotations.Nullable;
  *
  * <p>It is held until it is released or lost. Neither closing the client nor the exit of the JVM
  * releases it: see "Clients" in docs/semantics.md. Nor does garbage collection, which logs a
- * warning and stops a renewal that was not requested explicitly.
+ * warning, and stops renewing the lock unless renewal was requested explicitly.
  *
  * <p>After a forced release, lost server state or split brain, another client may hold the lock
  * before you are notified. Protect the resource with the fencing {@link #token}, or a database with
  * a {@link FencedTransaction} or {@link #fenceSql}. See "Leases" in docs/semantics.md.
  *
  * <p>Only {@link #waitLost} responds to an interrupt. The other methods complete, and leave the
- * thread's flag set. The asynchronous methods behave like those of {@link AsyncClient}.
+ * thread's interrupt flag set. The asynchronous methods behave like those of {@link AsyncClient}.
  */
 public final class LockHandle implements AutoCloseable {
   /** Identifies the lock in requests to the native library. */
@@ -41,9 +41,13 @@ public final class LockHandle implements AutoCloseable {
   /** One grant for each key, sorted by the keys' bytes. */
   private final List<Grant> grants;
 
+  /** Frees the native lock after a confirmed release, a discard or garbage collection. */
   private final Cleaner.Cleanable cleanable;
 
-  /** The URLs of the databases that this grant has claimed, by data source or connection. */
+  /**
+   * The URLs of the databases in which a {@link FencedTransaction} has claimed this lock's keys, by
+   * the data source or connection that it used. Access is synchronized on the map.
+   */
   private final Map<Object, Set<String>> claims = new WeakHashMap<>();
 
   private record Grant(String key, long token) {
@@ -151,7 +155,8 @@ public final class LockHandle implements AutoCloseable {
   }
 
   /**
-   * Releases the lock, and returns false if it had been lost. Releasing again returns the same.
+   * Releases the lock, and returns false if it had been lost. Releasing again returns the same
+   * result.
    *
    * @throws ReleaseUnconfirmedException if no server confirms the release within 5 s
    */
@@ -210,7 +215,10 @@ public final class LockHandle implements AutoCloseable {
     return "LockHandle[key=" + key() + ", token=" + token() + "]";
   }
 
-  /** Returns the fields of a {@link FenceSql}, and the statements that only helpers run. */
+  /**
+   * Returns the fields of a {@link FenceSql}, and the statements {@code mark} and {@code verify},
+   * which only {@link FencedTransaction} runs.
+   */
   Value fenceStatements(String dialect) {
     return call(request("lock.fence_sql").add("dialect", dialect));
   }
@@ -218,7 +226,9 @@ public final class LockHandle implements AutoCloseable {
   /**
    * Returns an explanation for the error of a fence's statement, or null if there is none.
    *
-   * @throws StaleTokenException if the error means that the token is stale
+   * @param error the SQLSTATE and the message of the database
+   * @throws StaleTokenException if the error means that the token is stale; a held lock is then
+   *     lost as {@link LostReason#TAKEN}
    */
   @Nullable String explainFenceError(String dialect, String error) {
     Request request =
@@ -226,14 +236,20 @@ public final class LockHandle implements AutoCloseable {
     return call(request).optional(Value::text);
   }
 
-  /** Returns the mutable set of the databases that this grant has claimed through a source. */
+  /**
+   * Returns the entry of {@link #claims} for a data source or connection. The set is thread-safe,
+   * and the caller adds to it.
+   */
   Set<String> claimedUrls(Object source) {
     synchronized (claims) {
       return claims.computeIfAbsent(source, unused -> ConcurrentHashMap.newKeySet());
     }
   }
 
-  /** Checks a lock that is about to be passed to the application, which gets it only if held. */
+  /**
+   * Checks a lock that is about to be passed to the application. If the lock is not held, this
+   * discards it and throws like {@link #check}, because the application will never close it.
+   */
   void checkOrDiscard() {
     try {
       check();
@@ -244,8 +260,8 @@ public final class LockHandle implements AutoCloseable {
   }
 
   /**
-   * Calls {@code listener} after a loss. The wait does not refer to this handle, so a forgotten
-   * lock can still be collected.
+   * Calls {@code listener} after a loss. The pending request does not refer to this handle, so a
+   * handle that the application has dropped can still be garbage collected.
    */
   void onLost(Consumer<LostReason> listener) {
     Consumer<LostReason> dispatch = reason -> Threads.LOSSES.execute(() -> listener.accept(reason));
@@ -276,6 +292,7 @@ public final class LockHandle implements AutoCloseable {
     return new Call<>(
         request,
         result -> {
+          // Keep the cleaner from freeing the lock while the renewal is in flight.
           Reference.reachabilityFence(this);
           return null;
         });
@@ -298,13 +315,18 @@ public final class LockHandle implements AutoCloseable {
     return new Call<>(
         request("lock.wait_lost"),
         result -> {
-          // A leader may do nothing with its lock but wait here.
+          // This wait may be a leader's only use of its handle. Keep the handle reachable until the
+          // wait ends, or the cleaner would free the lock.
           Reference.reachabilityFence(this);
           return readLoss(result);
         });
   }
 
-  /** Returns whether the lock was held until its release. */
+  /**
+   * Handles the result of a release, and returns whether the lock was held until then. If the
+   * release has freed the native lock, this runs the cleanup now, so that the client no longer
+   * counts the lock.
+   */
   private boolean completeRelease(Value result) {
     if (result.field("freed").flag()) {
       cleanable.clean();
@@ -330,7 +352,11 @@ public final class LockHandle implements AutoCloseable {
     }
   }
 
-  /** Returns the cleaner's action. It is static, because it must not refer to the handle. */
+  /**
+   * Returns the action that frees the native lock, and logs a warning if the lock is still held.
+   * This method is static, because an action that referred to the handle would keep it from being
+   * collected.
+   */
   private static Runnable cleanupAction(long number, Calls calls) {
     return () -> {
       Value result = new Request("lock.free").add("lock", number).call();

@@ -17,7 +17,7 @@ import org.jspecify.annotations.Nullable;
  * }</pre>
  *
  * <p>A negative duration throws {@link IllegalArgumentException} at once. Other values that are out
- * of range, or do not apply to a call, make that call fail with it.
+ * of range, or do not apply to a call, make that call fail with the same exception.
  */
 public final class LockOptions {
   private enum Option {
@@ -143,8 +143,8 @@ public final class LockOptions {
   }
 
   /**
-   * Requests a permit of a semaphore that has {@code limit} of them, at least 1. See "Shared locks
-   * and semaphores" in docs/semantics.md.
+   * Requests a permit of a semaphore that has {@code limit} permits. The limit must be at least 1.
+   * See "Shared locks and semaphores" in docs/semantics.md.
    */
   public LockOptions limit(int limit) {
     return with(Option.LIMIT, (long) limit);
@@ -164,9 +164,9 @@ public final class LockOptions {
   }
 
   /**
-   * Calls {@code listener} once if the lock is lost. All loss listeners run on one thread, so one
-   * that blocks delays the others, but nothing else. An exception goes to that thread's uncaught
-   * exception handler.
+   * Calls {@code listener} once if the lock is lost. All loss listeners run on one thread, so a
+   * listener that blocks delays the other loss listeners, but nothing else. An exception goes to
+   * that thread's uncaught exception handler.
    */
   public LockOptions onLost(Consumer<LostReason> listener) {
     return new LockOptions(values, deadline, Objects.requireNonNull(listener));
@@ -200,7 +200,10 @@ public final class LockOptions {
     return "LockOptions" + byName;
   }
 
-  /** Returns whether a lock may end without a release although nothing has failed. */
+  /**
+   * Returns whether the lock can expire in normal operation, because it is not renewed, or is
+   * renewed only until its {@link #maxHold}.
+   */
   boolean mayExpire() {
     boolean renewedByDefault = !values.containsKey(Option.LEASE);
     boolean renewed = (Boolean) values.getOrDefault(Option.KEEP_ALIVE, renewedByDefault);

@@ -17,7 +17,10 @@ public record LockPage(List<HeldLock> locks, @Nullable String next) {
         record.field("next").optional(LockPage::readCursor));
   }
 
-  /** The cursor is a key, which need not be UTF-8 if a client in another language locked it. */
+  /**
+   * Encodes the cursor in hexadecimal. The cursor is a key, and decoding it as text could change
+   * it: a key that a client in another language has locked need not be UTF-8.
+   */
   private static String readCursor(Value key) {
     return HexFormat.of().formatHex(key.bytes());
   }

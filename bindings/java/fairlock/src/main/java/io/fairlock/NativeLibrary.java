@@ -22,13 +22,15 @@ final class NativeLibrary {
   private static final String COPY_PREFIX = "fairlock-jni-";
 
   private static final Lock LOADING = new ReentrantLock();
+
+  /** Guarded by {@link #LOADING}. */
   private static boolean loaded;
 
   private NativeLibrary() {}
 
   /**
-   * Loads the library unless it is loaded. Unlike a static initializer, this reports the cause of a
-   * failure every time.
+   * Loads the library unless it is loaded, and checks that its version matches the jar's. Unlike a
+   * static initializer, this reports the cause of a failure on every call.
    */
   static void load() {
     LOADING.lock();
@@ -78,8 +80,10 @@ final class NativeLibrary {
     }
   }
 
+  /** Loads the library from a temporary copy, because the JVM can load only a file. */
   private static void loadCopy(InputStream library, Path parent) throws IOException {
-    // Only this user can write to the new directory, and so replace the library.
+    // Use a new directory that only this user can write to, so that no other user can replace the
+    // copy before it is loaded.
     Path directory = Files.createTempDirectory(parent, COPY_PREFIX);
     try {
       Path copy = directory.resolve(FILE_NAME);
@@ -90,9 +94,12 @@ final class NativeLibrary {
     }
   }
 
-  /** Windows cannot delete a library that is in use, so a later process does. */
+  /**
+   * Deletes the copies that earlier processes have left behind. On Windows, a process cannot delete
+   * its own copy, because the library is in use.
+   */
   private static void deleteStaleCopies(Path parent) throws IOException {
-    // Another process may be about to load a recent copy.
+    // Keep recent copies, because another process may be about to load one.
     long cutoff = Instant.now().minus(Duration.ofHours(1)).toEpochMilli();
     try (DirectoryStream<Path> copies = Files.newDirectoryStream(parent, COPY_PREFIX + "*")) {
       for (Path directory : copies) {
@@ -103,6 +110,7 @@ final class NativeLibrary {
     }
   }
 
+  /** Deletes a copy and its directory, and ignores a failure to do so. */
   private static void deleteCopy(Path directory) {
     directory.resolve(FILE_NAME).toFile().delete();
     directory.toFile().delete();
@@ -132,7 +140,10 @@ final class NativeLibrary {
     return cpu + "-unknown-" + system;
   }
 
-  /** Examines this process, because a system can have both C libraries. */
+  /**
+   * Returns whether this JVM is linked against musl. It examines the mappings of the process, not
+   * the installed files, because a system can have both musl and glibc.
+   */
   private static boolean usesMusl() {
     try {
       byte[] maps = Files.readAllBytes(Path.of("/proc/self/maps"));

@@ -10,16 +10,26 @@ import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.Function;
 
 /**
- * Delivers replies from the native completion queue. Its thread is the only one that blocks in
- * native code, and it never runs application code.
+ * Submits requests to the native library, and delivers their replies.
  *
- * <p>It leaves native code as soon as no request is pending, because an exiting JVM waits 300 ms
- * for a thread that is there. An open client always has a pending request, for its log records.
+ * <p>{@link #submit} registers a future under a new ID, and starts the poller's thread unless it is
+ * running. That thread takes batches of replies from the native completion queue, and completes
+ * their futures. It is the only thread that blocks in native code, and it never runs application
+ * code.
+ *
+ * <p>An exiting JVM waits 300 ms for a thread that is in native code, so the thread stops polling
+ * as soon as it has no work. An open client keeps it polling, because the client has a pending
+ * request for its log records.
  */
 final class Poller {
   private static final Map<Long, Pending> PENDING = new ConcurrentHashMap<>();
+
+  /** The actions that were passed to {@link #retry} and have not succeeded yet. */
   private static final Queue<Runnable> RETRIES = new ConcurrentLinkedQueue<>();
+
   private static final AtomicLong LAST_ID = new AtomicLong();
+
+  /** Whether {@link #run} is scheduled or running. It keeps a second one from being scheduled. */
   private static final AtomicBoolean RUNNING = new AtomicBoolean();
 
   private Poller() {}
@@ -41,7 +51,10 @@ final class Poller {
     return pending;
   }
 
-  /** Repeats an action that could not start a thread, at least once a second, until it can. */
+  /**
+   * Runs an action that has failed because the process could not start a thread. The poller repeats
+   * it after each poll, and thus about once a second or more often, until it succeeds.
+   */
   static void retry(Runnable action) {
     RETRIES.add(action);
     startIfNeeded();
@@ -51,6 +64,11 @@ final class Poller {
     return !PENDING.isEmpty() || !RETRIES.isEmpty();
   }
 
+  /**
+   * Starts polling if there is work, unless the poller is running.
+   *
+   * @throws OutOfMemoryError if the process cannot start a thread
+   */
   private static void startIfNeeded() {
     if (!RUNNING.get() && hasWork() && RUNNING.compareAndSet(false, true)) {
       try {
@@ -70,7 +88,8 @@ final class Poller {
       }
     } finally {
       RUNNING.set(false);
-      // A request may have seen this thread as running after its last check.
+      // A request that was submitted after the loop's last check may have found RUNNING still set,
+      // and so not have started the poller. Check again on its behalf.
       startIfNeeded();
     }
   }
@@ -83,7 +102,7 @@ final class Poller {
         RETRIES.remove();
       }
     } catch (OutOfMemoryError e) {
-      // The process is still out of threads.
+      // The process is still out of threads. Try again after the next poll.
     }
   }
 

@@ -15,8 +15,8 @@ final class Reply {
   }
 
   /**
-   * Returns the result, or throws the failure. The exception is created here so that its stack
-   * trace shows the caller.
+   * Returns the result, or throws the failure. The exception is created here, not on the poller's
+   * thread, so that its stack trace shows the caller.
    */
   Value orThrow() {
     if (failed) {

@@ -19,7 +19,12 @@ final class Request {
     add("operation", operation);
   }
 
-  /** Converts a duration for {@link #add(String, long)}. One that is too long is capped. */
+  /**
+   * Converts a duration to nanoseconds for {@link #add(String, long)}, up to {@code
+   * Long.MAX_VALUE}.
+   *
+   * @throws IllegalArgumentException if it is negative; the message calls it {@code name}
+   */
   static long nanos(String name, Duration duration) {
     if (duration.isNegative()) {
       throw new IllegalArgumentException(name + " must not be negative, got " + duration);
@@ -68,7 +73,10 @@ final class Request {
     return this;
   }
 
-  /** Runs a request that does not block, and returns its result or throws its failure. */
+  /**
+   * Runs this request, which must be for an operation that does not block. Returns its result or
+   * throws its failure.
+   */
   Value call() {
     byte[] reply = Native.call(toByteArray());
     return new Reply(new Value(reply)).orThrow();

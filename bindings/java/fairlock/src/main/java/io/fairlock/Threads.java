@@ -21,8 +21,13 @@ final class Threads {
   static final Executor COMPLETIONS =
       retrying(pool("fairlock-completion", Integer.MAX_VALUE, new SynchronousQueue<>()));
 
+  /** Runs the loop of {@link Poller}. */
   static final Executor POLLER = pool("fairlock-poller", 1, new LinkedBlockingQueue<>());
+
+  /** Runs the listeners of {@link LockOptions#onLost}. */
   static final Executor LOSSES = retrying(pool("fairlock-loss", 1, new LinkedBlockingQueue<>()));
+
+  /** Publishes the log records of all clients. */
   static final Executor LOGS = retrying(pool("fairlock-log", 1, new LinkedBlockingQueue<>()));
 
   private static volatile @Nullable Cleaner cleaner;
@@ -30,20 +35,24 @@ final class Threads {
   private Threads() {}
 
   /**
-   * Returns the cleaner, and creates it on first use. That starts a thread, which can fail, and in
-   * a static initializer one failure would be permanent.
+   * Returns the cleaner, and creates it on first use. Creating it starts a thread, which can fail.
+   * The next call then tries again, whereas a failure in a static initializer would be permanent.
    */
   static Cleaner cleaner() {
     Cleaner current = cleaner;
     if (current == null) {
-      // A race is harmless: the other cleaner ends once its objects are collected.
+      // Two threads may each create a cleaner. That is harmless: the thread of the cleaner that is
+      // overwritten ends once its objects have been collected.
       current = Cleaner.create();
       cleaner = current;
     }
     return current;
   }
 
-  /** Creates a thread that retains nothing from the thread that happens to need it first. */
+  /**
+   * Creates a daemon thread. It inherits neither the thread-locals nor the context class loader of
+   * the thread that happens to start it, because it would keep them alive.
+   */
   static Thread create(String name, Runnable task) {
     var thread = new Thread(null, task, name, 0, false);
     thread.setDaemon(true);
@@ -52,14 +61,17 @@ final class Threads {
   }
 
   /**
-   * Postpones a task while the process is out of threads, because no caller would see the error.
+   * Wraps a pool so that a task is postponed, not lost, if the process cannot start a thread. The
+   * JVM reports that as an {@link OutOfMemoryError}, which no caller of the library would see,
+   * because the tasks are submitted in the background.
    */
   private static Executor retrying(ThreadPoolExecutor pool) {
     return task -> {
       try {
         pool.execute(task);
       } catch (OutOfMemoryError e) {
-        // A pool with a single thread has queued the task, and any other task starts that thread.
+        // A single-threaded pool queues the task before it starts its thread. Submitting the task
+        // again would run it twice, so submit an empty task, which starts the thread.
         boolean taskIsQueued = pool.getMaximumPoolSize() == 1;
         Runnable next = taskIsQueued ? () -> {} : task;
         Poller.retry(() -> pool.execute(next));

@@ -8,19 +8,25 @@ import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
 
 /**
- * Reports one acquire to an {@link AcquireTracer}. It catches {@code Throwable}, because one that
- * escaped after a grant would leave the lock without an owner.
+ * Reports one acquire to an {@link AcquireTracer}. Anything that the tracer throws, even an {@link
+ * Error}, is caught and logged. If it escaped after a grant, the lock would stay held without an
+ * owner.
  */
 final class Trace<T extends @Nullable Object> {
   private final AcquireTracer tracer;
   private final String key;
   private final LockOptions options;
+
+  /** Extracts the lock from the call's result. A failed try has none. */
   private final Function<T, Optional<LockHandle>> toLock;
 
   /** Whether the deadline had passed before the call, so that a timeout is only a failed try. */
   private final boolean triesOnce;
 
-  /** Cleared by the first call to {@link #end}, because a cancellation can race with the reply. */
+  /**
+   * The tracer's callback for the end of the acquire. A cancellation can race with the reply, so
+   * {@link #end} takes the callback out, and only its first call reports a result.
+   */
   private final AtomicReference<@Nullable Consumer<Result>> consumer = new AtomicReference<>();
 
   Trace(
@@ -64,7 +70,7 @@ final class Trace<T extends @Nullable Object> {
     }
   }
 
-  /** Does nothing if the trace has ended. */
+  /** Ends the trace as cancelled, unless it has already ended. */
   void cancel() {
     end(new Result(key, "cancelled", null, null, null));
   }

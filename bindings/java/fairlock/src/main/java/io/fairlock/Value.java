@@ -33,7 +33,10 @@ final class Value {
     this.end = end;
   }
 
-  /** Returns a field of this record. A missing field is a bug, because even null is sent. */
+  /**
+   * Returns a field of this record. A missing field is a bug, because the native library sends an
+   * absent value as an empty optional.
+   */
   Value field(String name) {
     byte[] wanted = name.getBytes(UTF_8);
 

@@ -29,8 +29,8 @@ import net.javacrumbs.shedlock.support.LockException;
  * extended may then stay held for {@code lockAtMostFor}.
  *
  * <p>A minimum hold cannot be lengthened. If an extension lengthens {@code lockAtLeastFor},
- * unlocking therefore replaces the lease with the rest of that time, and a failover can start it
- * again. If the client is closed or reaches no server, that unlock throws, and {@code
+ * unlocking therefore replaces the lease with the rest of that time, and a failover can restart
+ * that lease. If the client is closed or reaches no server, that unlock throws, and {@code
  * lockAtMostFor} applies.
  *
  * <p>A {@code lockAtMostFor} above the server's {@code max_lease}, by default 24 hours, throws
@@ -59,9 +59,12 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
   }
 
   /**
-   * Returns when the minimum hold of a new grant ends, but no earlier than the configuration says.
-   * ShedLock's clock counts whole milliseconds, so it can be behind the configuration's creation
-   * time. Unlocking would take that difference for an extension.
+   * Returns when the minimum hold of a new grant ends, but no earlier than the configuration's
+   * {@code lockAtLeastUntil}.
+   *
+   * <p>ShedLock's clock counts whole milliseconds, so it can be behind the configuration's creation
+   * time. Without the lower bound, {@code lockAtLeastUntil} could then be later than the result,
+   * and unlocking would mistake that for an extended minimum hold.
    */
   private static Instant minHoldEnd(LockConfiguration configuration) {
     Instant granted = ClockProvider.now().plus(configuration.getLockAtLeastFor());
@@ -92,6 +95,8 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
       boolean minHoldExtended = until.isAfter(minHoldEnd);
 
       try {
+        // The server enforces only the original minimum hold, so a release could free the key too
+        // early. Let the lock expire at the end of the extended minimum hold instead.
         if (minHoldExtended && rest.toMillis() > 0) {
           expireAfter(rest);
         } else {
@@ -116,18 +121,24 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
       }
     }
 
+    /**
+     * Gives the lock up so that it expires after {@code delay}. A renewal cannot shorten a lease,
+     * so this attaches the lock with a new lease, and detaches it again.
+     */
     private void expireAfter(Duration delay) {
       long token = lock.detach();
       LockHandle shortened = client.attach(lock.key(), token, lease(delay));
       shortened.detach();
     }
 
+    /** Renews the lock, and returns false if it is no longer held. */
     private boolean renew(Duration lease) {
       try {
         lock.renew(lease);
         return true;
       } catch (LockLostException e) {
-        // A handle gives up in the last eighth of its lease, but ShedLock may use all of it.
+        // A handle reports its lock as lost in the last eighth of the lease, but ShedLock may
+        // extend a lock until the very end. Renew by token, so that the server decides.
         return client.renew(lock.key(), lock.token(), lease);
       }
     }

@@ -6,12 +6,17 @@ import org.springframework.transaction.ConfigurableTransactionManager;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
 
-/** Rolls back any transaction inside a {@link Locked} method whose lock is known to be lost. */
+/**
+ * Rolls back a transaction inside a {@link Locked} method whose lock is known to be lost, unless
+ * {@link Locked#throwOnLost} is off. It adds a listener to each transaction manager bean, which
+ * throws before the commit.
+ */
 final class CommitCheck implements BeanPostProcessor {
   @Override
   public Object postProcessBeforeInitialization(Object bean, String name) {
     if (bean instanceof ConfigurableTransactionManager manager) {
-      // addListener would fail if the application has set an immutable list.
+      // Replace the list of listeners, because addListener would fail if the application has set an
+      // immutable list.
       var listeners = new ArrayList<>(manager.getTransactionExecutionListeners());
       listeners.add(new Listener());
       manager.setTransactionExecutionListeners(listeners);
@@ -22,7 +27,7 @@ final class CommitCheck implements BeanPostProcessor {
   private static final class Listener implements TransactionExecutionListener {
     @Override
     public void beforeCommit(TransactionExecution transaction) {
-      // token() throws after a loss.
+      // token() is called only because it throws LockLostException after a loss.
       CurrentLock.frames()
           .filter(CurrentLock.Frame::throwOnLost)
           .forEach(frame -> frame.lock().token());

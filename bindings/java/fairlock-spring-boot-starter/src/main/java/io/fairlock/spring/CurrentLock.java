@@ -12,7 +12,10 @@ public final class CurrentLock {
   /** The innermost {@link Locked} method that this thread is running. */
   private static final ThreadLocal<@Nullable Frame> FRAME = new ThreadLocal<>();
 
-  /** A running {@link Locked} method. Closing it unlocks once. */
+  /**
+   * A running {@link Locked} method, as an entry in the thread's stack of such methods. It is
+   * pushed after the lock has been taken. Closing it pops it and unlocks once.
+   */
   record Frame(String key, FencedLock lock, boolean throwOnLost, @Nullable Frame outer)
       implements AutoCloseable {
     static Frame push(String key, FencedLock lock, boolean throwOnLost) {

@@ -7,7 +7,10 @@ import io.micrometer.observation.ObservationRegistry;
 import java.util.Locale;
 import java.util.function.Consumer;
 
-/** Observes each acquire. It opens no scope, so the locked work keeps its own parent. */
+/**
+ * Creates an observation for each acquire. It opens no observation scope, so the spans of the
+ * locked work remain children of the caller's span, not of the acquire.
+ */
 final class FairlockObservations implements AcquireTracer {
   static final String NAME = "fairlock.acquire";
 

@@ -5,7 +5,10 @@ import io.fairlock.LogRecord;
 import io.micrometer.core.instrument.MeterRegistry;
 import io.micrometer.core.instrument.Timer;
 
-/** Records wait and hold times. Keys are not tags, because their number has no bound. */
+/**
+ * Records wait and hold times from the client's log records. The timers have no tag for the key,
+ * because the number of keys has no bound.
+ */
 final class FairlockTimers implements FairlockClientCustomizer {
   private final MeterRegistry registry;
 

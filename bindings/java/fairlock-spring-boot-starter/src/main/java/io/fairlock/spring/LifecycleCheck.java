@@ -34,7 +34,10 @@ final class LifecycleCheck implements MergedBeanDefinitionPostProcessor {
         });
   }
 
-  /** Spring qualifies the name of a method that the bean's class cannot override. */
+  /**
+   * Returns whether {@code names} has the method. Spring lists a method that the bean's class
+   * cannot override, such as a private one, by its qualified name, so both forms are tried.
+   */
   private static boolean isCallback(Method method, Set<String> names) {
     return method.getParameterCount() == 0
         && (names.contains(method.getName())
@@ -49,7 +52,8 @@ final class LifecycleCheck implements MergedBeanDefinitionPostProcessor {
       names.add("afterPropertiesSet");
     }
 
-    // Only the application destroys a prototype, and it has the proxy.
+    // Spring does not destroy a prototype. The application calls its destroy methods through the
+    // proxy, so those may be locked.
     if (!definition.isPrototype()) {
       names.addAll(definition.getExternallyManagedDestroyMethods());
       addAll(names, definition.getDestroyMethodNames());

@@ -5,7 +5,13 @@ import org.hibernate.Session;
 import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
-/** Inspects this thread's entity managers. Only Hibernate's reveal whether they hold entities. */
+/**
+ * Inspects the entity managers that are bound to this thread.
+ *
+ * <p>With {@code spring.jpa.open-in-view}, Spring binds one entity manager for a whole web request.
+ * It caches the entities that it has loaded, so code under a lock can get entities that were read
+ * before the lock. Only Hibernate's entity managers reveal whether they hold any.
+ */
 final class OpenInView {
   private static final boolean HAS_HIBERNATE = Transactions.isPresent("org.hibernate.Session");
 

@@ -6,16 +6,25 @@ import java.util.concurrent.ConcurrentHashMap;
 import org.jspecify.annotations.Nullable;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
-/** Warns once for each place where Spring can make a correct lock lose updates. */
+/**
+ * A {@code beforeAcquire} hook that warns if a lock is acquired inside a transaction, or while an
+ * open-in-view entity manager may hold entities. Both can lose updates although the lock works. It
+ * warns once for each call site and transaction name.
+ */
 final class TransactionWarning implements Runnable {
   private static final System.Logger LOGGER = System.getLogger("io.fairlock");
 
-  /** An application can generate any number of transaction names. */
+  /**
+   * Bounds {@link #logged}, because an application can generate any number of transaction names.
+   */
   private static final int MAX_WARNINGS = 100;
 
   private final Set<Warning> logged = ConcurrentHashMap.newKeySet();
 
-  /** The transaction's name distinguishes the methods that lock through one line of a utility. */
+  /**
+   * Identifies a warning that has been logged. Several methods may lock through the same line of a
+   * utility class, so the transaction's name is included to tell them apart.
+   */
   private record Warning(String message, @Nullable String transaction, String caller) {}
 
   @Override

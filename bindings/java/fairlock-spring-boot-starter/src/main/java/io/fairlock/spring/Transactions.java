@@ -8,7 +8,10 @@ import org.springframework.transaction.interceptor.TransactionAspectSupport;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.ClassUtils;
 
-/** Inspects the current thread, also in an application without Spring's transactions or JPA. */
+/**
+ * Inspects the transactions of the current thread. Spring's transaction, test, JDBC and JPA modules
+ * are optional, so their classes are used only after checking that they are present.
+ */
 final class Transactions {
   private static final boolean HAS_TRANSACTIONS =
       isPresent("org.springframework.transaction.TransactionManager");
@@ -28,13 +31,19 @@ final class Transactions {
         && (TransactionSynchronizationManager.isActualTransactionActive() || isCompleting());
   }
 
-  /** Returns whether a transaction accepts no more callbacks, but is still bound to the thread. */
+  /**
+   * Returns whether this thread is running the listeners of a transaction that has committed or
+   * rolled back. Spring has no query for that state. It shows in synchronization being inactive
+   * while the transaction is still bound to the thread.
+   */
   static boolean isCompleting() {
     if (!HAS_TRANSACTIONS || TransactionSynchronizationManager.isSynchronizationActive()) {
       return false;
     }
 
-    // A callback that runs its own transaction clears the flag, but restores the resources.
+    // If an earlier listener has run a transaction of its own, Spring has cleared the flag for an
+    // active transaction. It has restored the completed transaction's resources, though, so look
+    // for those too.
     return TransactionSynchronizationManager.isActualTransactionActive()
         || TransactionSynchronizationManager.getResourceMap().values().stream()
             .anyMatch(Transactions::belongsToDatabaseTransaction);
@@ -48,8 +57,15 @@ final class Transactions {
         && !Aspect.definesTransaction();
   }
 
-  /** Spring reveals the innermost {@code @Transactional} method only to subclasses. */
+  /**
+   * Gives access to {@code currentTransactionInfo}, which is protected. It describes the innermost
+   * {@code @Transactional} method. This class is never instantiated.
+   */
   private abstract static class Aspect extends TransactionAspectSupport {
+    /**
+     * Returns whether the thread is in a {@code @Transactional} method, and the innermost such
+     * method has a propagation other than {@code SUPPORTS}, which merely joins a transaction.
+     */
     static boolean definesTransaction() {
       TransactionInfo info = currentTransactionInfo();
       TransactionDefinition definition = info == null ? null : info.getTransactionAttribute();
@@ -59,8 +75,9 @@ final class Transactions {
   }
 
   /**
-   * Considers only JDBC and JPA. Other resources prove nothing, because a message broker's open
-   * transaction has no callbacks either.
+   * Returns whether a bound resource is part of a JDBC or JPA transaction. Other resources are
+   * ignored: a message broker's transaction runs without synchronization even while it is open, so
+   * {@link #isCompleting} would mistake it for a completed transaction.
    */
   private static boolean belongsToDatabaseTransaction(Object resource) {
     if (HAS_JDBC && resource instanceof ConnectionHolder connection) {
