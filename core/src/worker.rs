@@ -55,13 +55,13 @@ pub(crate) fn log_within(limit: usize, emit: impl FnOnce() + Send + 'static) {
 
     let is_full = LOGS.lock().actions.len() >= limit;
     if is_full || LOGS.try_push(Box::new(emit)).is_err() {
-        LOGS.lock().dropped += 1;
+        LOGS.lock().dropped_logs += 1;
     }
 }
 
 /// Returns how many records [`log`] has dropped since the last call.
 pub(crate) fn take_dropped_logs() -> u64 {
-    mem::take(&mut LOGS.lock().dropped)
+    mem::take(&mut LOGS.lock().dropped_logs)
 }
 
 /// Runs `action` once the queued loss callbacks and log records are delivered, or after a timeout.
@@ -99,9 +99,9 @@ struct ActionQueue {
     state: ThreadState,
     thread: Option<JoinHandle<()>>,
     /// The number of log records that were dropped and have not been reported.
-    dropped: u64,
+    dropped_logs: u64,
     /// The number of threads in `wait_until_idle`. They share the condition variable.
-    flushing: usize,
+    idle_waiters: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Default)]
@@ -165,7 +165,7 @@ impl Worker {
         let mut queue = self.lock();
         if queue.actions.is_empty() {
             queue.state = ThreadState::Idle;
-            if queue.flushing > 0 {
+            if queue.idle_waiters > 0 {
                 self.condvar().notify_all();
             }
             let idle = |queue: &mut ActionQueue| queue.state == ThreadState::Idle;
@@ -187,13 +187,13 @@ impl Worker {
 
     fn wait_until_idle(&self, deadline: Instant) {
         let mut queue = self.lock();
-        queue.flushing += 1;
+        queue.idle_waiters += 1;
 
         let timeout = deadline.saturating_duration_since(Instant::now());
         let busy = |queue: &mut ActionQueue| queue.state == ThreadState::Busy;
         let woken = self.condvar().wait_timeout_while(queue, timeout, busy);
         let (mut queue, _) = woken.unwrap_or_else(PoisonError::into_inner);
-        queue.flushing -= 1;
+        queue.idle_waiters -= 1;
     }
 
     /// Stops the thread if it is idle, and joins it if it has finished. Returns whether it is gone.
@@ -205,14 +205,14 @@ impl Worker {
         }
 
         let finished = queue.thread.take_if(|thread| thread.is_finished());
-        let joined = queue.thread.is_none();
+        let is_gone = queue.thread.is_none();
         // Joining runs the application's thread-local destructors, which may push an action.
         drop(queue);
 
         if let Some(thread) = finished {
             let _ = thread.join();
         }
-        joined
+        is_gone
     }
 
     fn lock(&self) -> MutexGuard<'_, ActionQueue> {

@@ -185,14 +185,14 @@ impl Handle {
     pub(super) fn drop_lock(&self, lock: LockId) {
         self.shared.with(|state, now| {
             let status = state.session.lock_status(lock, now);
-            let in_flight = state.session.in_flight();
+            let in_flight_before = state.session.in_flight();
 
             state.forget_listeners(lock);
             state.session.drop_lock(lock, now);
             state.drain_events();
 
-            // Write a release immediately, because the process may be about to exit.
-            if status.held || state.session.in_flight() != in_flight {
+            let may_have_released = status.held || state.session.in_flight() != in_flight_before;
+            if may_have_released {
                 state.flush(now);
             }
         });

@@ -112,9 +112,10 @@ impl SharedClient {
         drop(state);
 
         // Records are queued first, because a caller may exit as soon as its call completes.
-        let holds = on_log.map(|on_log| Vec::from_iter(logs.iter().map(|record| on_log(record))));
+        let log_holds =
+            on_log.map(|on_log| Vec::from_iter(logs.iter().map(|record| on_log(record))));
         actions.into_iter().for_each(Deferred::run);
-        drop(holds);
+        drop(log_holds);
 
         Some(result)
     }
@@ -137,7 +138,7 @@ pub(super) struct ClientState {
     deferred: Vec<Deferred>,
     /// Like `deferred`, for log records.
     logs: Vec<LogRecord>,
-    driver: Waker,
+    driver_waker: Waker,
     /// The latest time at which the driver will run without being woken.
     driver_deadline: Timestamp,
     /// The driver does not write before this time. See the `cork` module.
@@ -164,7 +165,7 @@ impl ClientState {
             loss_listeners: FxHashMap::default(),
             deferred: Vec::new(),
             logs: Vec::new(),
-            driver: Waker::noop().clone(),
+            driver_waker: Waker::noop().clone(),
             driver_deadline: Timestamp::ZERO,
             corked_until: None,
             finished: false,
@@ -239,7 +240,7 @@ impl ClientState {
 
     pub(super) fn wake_driver(&mut self) {
         self.driver_deadline = Timestamp::ZERO;
-        self.driver.wake_by_ref();
+        self.driver_waker.wake_by_ref();
     }
 
     /// Writes buffered requests without blocking. If a socket is full, the driver writes the rest.
@@ -258,7 +259,7 @@ impl ClientState {
 
     /// Writes to each connection until its socket is full. Stops at the first failure.
     fn write(&mut self) -> Result<(), (PoolConnectionId, io::Error)> {
-        let mut cx = Context::from_waker(&self.driver);
+        let mut cx = Context::from_waker(&self.driver_waker);
         for (&connection, transport) in &mut self.transports {
             if let Some(buffer) = self.session.send_buffer(connection)
                 && let Poll::Ready(Err(error)) = poll_write_all(transport, buffer, &mut cx)
@@ -271,7 +272,7 @@ impl ClientState {
 
     /// Passes completed dials and received bytes to the session. Called by the driver.
     pub(super) fn poll_input(&mut self, cx: &mut Context<'_>, buffer: &mut [u8], now: Timestamp) {
-        self.driver.clone_from(cx.waker());
+        self.driver_waker.clone_from(cx.waker());
         self.drain_events();
 
         self.poll_dials(cx, now);
@@ -298,7 +299,8 @@ impl ClientState {
             false
         });
 
-        if self.transports.len() > connected_before {
+        let has_new_connection = self.transports.len() > connected_before;
+        if has_new_connection {
             self.log_reload_errors();
         }
     }
@@ -346,7 +348,7 @@ impl ClientState {
 
         if self.finished {
             // The waker would keep the runtime's descriptors open.
-            self.driver = Waker::noop().clone();
+            self.driver_waker = Waker::noop().clone();
             return None;
         }
 
@@ -356,7 +358,8 @@ impl ClientState {
 
     /// Returns when the driver must run next, even without input.
     fn next_deadline(&self, now: Timestamp) -> Timestamp {
-        let suspend_check = (!self.loss_listeners.is_empty()).then_some(now + MAX_SLEEP_WITH_LOCKS);
+        let holds_locks = !self.loss_listeners.is_empty();
+        let suspend_check = holds_locks.then_some(now + MAX_SLEEP_WITH_LOCKS);
         let deadlines = [
             self.session.poll_timeout(),
             self.corked_until,

@@ -145,7 +145,7 @@ impl Dialer {
             .map_err(ConnectionError::unresolved)?;
 
         // A slow lookup may yet show that the host has moved.
-        let moved = async {
+        let connect_to_new_ips = async {
             let mut latest = self.resolver.latest(address).await;
             latest.retain(|ip| !ips.contains(ip));
             self.connect_any(address, latest, rotation, deadline).await
@@ -153,7 +153,7 @@ impl Dialer {
         tokio::select! {
             biased;
             result = self.connect_any(address, ips.clone(), rotation, deadline) => result,
-            Ok(transport) = moved => Ok(transport),
+            Ok(transport) = connect_to_new_ips => Ok(transport),
         }
     }
 

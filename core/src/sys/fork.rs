@@ -138,7 +138,7 @@ mod imp {
     /// A lookup that takes longer is waiting for a name server, and must not stall the application.
     const MAX_DELAY_MICROS: u64 = 100_000;
     /// The number of running calls of [`delay_forks`], and until when a fork waits for them.
-    static DELAYING: AtomicUsize = AtomicUsize::new(0);
+    static DELAYING_CALLS: AtomicUsize = AtomicUsize::new(0);
     static DELAY_END: AtomicU64 = AtomicU64::new(0);
 
     thread_local! {
@@ -171,7 +171,7 @@ mod imp {
         FORK_GUARD.set(Some(guard));
 
         let end = DELAY_END.load(Ordering::Relaxed);
-        while DELAYING.load(Ordering::Acquire) > 0 && clock::now() < end {
+        while DELAYING_CALLS.load(Ordering::Acquire) > 0 && clock::now() < end {
             without_cancellation(|| std::thread::sleep(Duration::from_micros(100)));
         }
     }
@@ -184,7 +184,7 @@ mod imp {
 
     extern "C" fn in_child() {
         GENERATION.fetch_add(1, Ordering::Relaxed);
-        DELAYING.store(0, Ordering::Relaxed);
+        DELAYING_CALLS.store(0, Ordering::Relaxed);
 
         if let Some(mut descriptors) = FORK_GUARD.take().map(ManuallyDrop::into_inner) {
             without_cancellation(|| {
@@ -206,11 +206,11 @@ mod imp {
         // A fork holds this lock, so no call begins during one.
         let guard = descriptors();
         DELAY_END.store(clock::now() + MAX_DELAY_MICROS, Ordering::Relaxed);
-        DELAYING.fetch_add(1, Ordering::Relaxed);
+        DELAYING_CALLS.fetch_add(1, Ordering::Relaxed);
         drop(guard);
 
         let result = call();
-        DELAYING.fetch_sub(1, Ordering::Release);
+        DELAYING_CALLS.fetch_sub(1, Ordering::Release);
         result
     }
 

@@ -38,7 +38,9 @@ struct Fingerprint {
     modified: Option<SystemTime>,
     /// Inode number and change time, which reveal a replacement that preserves `modified`.
     #[cfg(unix)]
-    inode: (u64, i64, i64),
+    inode: u64,
+    #[cfg(unix)]
+    changed: (i64, i64),
 }
 
 impl Fingerprint {
@@ -50,7 +52,9 @@ impl Fingerprint {
             len: metadata.len(),
             modified: metadata.modified().ok(),
             #[cfg(unix)]
-            inode: (metadata.ino(), metadata.ctime(), metadata.ctime_nsec()),
+            inode: metadata.ino(),
+            #[cfg(unix)]
+            changed: (metadata.ctime(), metadata.ctime_nsec()),
         }
     }
 }

@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 
 /// The read limit that follows one that has run out.
 pub(crate) const READ_TURN: usize = 16 << 10;
+const PENDING_READS_TO_YIELD: u8 = 2;
 
 /// A `TcpStream` that forked children do not inherit and that never raises `SIGPIPE`.
 ///
@@ -24,7 +25,7 @@ pub struct Socket {
     /// The bytes that remain before the reader has to yield. See `limit_reads`.
     read_limit: Option<usize>,
     /// The number of reads that the current limit has deferred.
-    deferred: u8,
+    pending_reads: u8,
 }
 
 impl Socket {
@@ -33,7 +34,7 @@ impl Socket {
             _close_on_fork: close_on_fork,
             stream,
             read_limit: None,
-            deferred: 0,
+            pending_reads: 0,
         }
     }
 
@@ -91,7 +92,7 @@ impl Socket {
     /// A TLS stream reads for as long as records arrive, even if they contain no data.
     pub(crate) fn limit_reads(&mut self, limit: Option<usize>) {
         self.read_limit = limit;
-        self.deferred = 0;
+        self.pending_reads = 0;
     }
 
     pub(crate) fn is_at_read_limit(&self) -> bool {
@@ -131,8 +132,8 @@ impl AsyncRead for Socket {
         if self.is_at_read_limit() {
             // A handshake in tokio-rustls yields only after two pending reads in a row. It does not
             // document that, so `handshake_yields_while_records_arrive` fails if it changes.
-            if self.deferred < 2 {
-                self.deferred += 1;
+            if self.pending_reads < PENDING_READS_TO_YIELD {
+                self.pending_reads += 1;
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }

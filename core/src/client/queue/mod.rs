@@ -35,7 +35,7 @@ type ExitAction = Box<dyn FnOnce() + Send>;
 /// Returns the actions that close the open queues when the process exits, by queue address.
 fn exit_actions() -> MutexGuard<'static, BTreeMap<usize, ExitAction>> {
     static ACTIONS: PerProcess<Mutex<BTreeMap<usize, ExitAction>>> = PerProcess::new();
-    access(ACTIONS.get_or_init(Mutex::default))
+    lock_ignoring_poison(ACTIONS.get_or_init(Mutex::default))
 }
 
 /// Holds results of type `T` and log records until the binding collects them, and the locks that
@@ -291,7 +291,7 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
 
     /// Returns `None` in a forked child, where the mutex may be locked forever.
     fn state(&self) -> Option<MutexGuard<'_, Contents<T>>> {
-        (!self.is_inherited()).then(|| access(&self.state))
+        (!self.is_inherited()).then(|| lock_ignoring_poison(&self.state))
     }
 }
 
@@ -366,7 +366,6 @@ impl Drop for UndeliveredLock {
     }
 }
 
-/// Locks `mutex`, ignoring poisoning.
-fn access<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
