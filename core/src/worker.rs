@@ -20,18 +20,21 @@ pub(crate) static COMPLETIONS: Worker = Worker::new("fairlock-call");
 pub(crate) static LOSSES: Worker = Worker::new("fairlock-lost");
 /// Delivers log records.
 static LOGS: Worker = Worker::new("fairlock-log");
-/// Waits for other workers. It runs no application code, so a callback can wait for it.
+/// Waits for `LOSSES` and `LOGS` on behalf of [`after_flush`]. It runs no application code, so it
+/// makes progress even while a callback is blocked in closing a client.
 static FLUSHES: Worker = Worker::new("fairlock-flush");
 
+/// How long a thread waits for another action before it stops.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a blocked callback can delay closing a client, or a blocked logger can delay exit.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
-/// A record holds at most a key, an address and a message about them, so this is a few megabytes.
+/// Bounds the log queue to a few megabytes, as a record holds at most a key, an address and a
+/// message about them.
 pub(crate) const MAX_QUEUED_LOGS: usize = 1024;
 
 pub(crate) type Action = Box<dyn FnOnce() + Send>;
 
-/// Runs `action` and contains its panic, which the panic hook has already reported.
+/// Runs `action` and swallows its panic, which the panic hook has already reported.
 pub(crate) fn run(action: impl FnOnce()) {
     let _ = catch_unwind(AssertUnwindSafe(action));
 }
@@ -42,7 +45,9 @@ pub(crate) fn log(emit: impl FnOnce() + Send + 'static) {
     log_within(MAX_QUEUED_LOGS, emit);
 }
 
-/// Like [`log`], but drops the record if `limit` are waiting.
+/// Like [`log`], but drops the record if `limit` records are waiting.
+///
+/// The first call registers an exit handler, which waits briefly for the queued records.
 pub(crate) fn log_within(limit: usize, emit: impl FnOnce() + Send + 'static) {
     extern "C" fn flush_at_exit() {
         LOGS.wait_until_idle(Instant::now() + FLUSH_TIMEOUT);
@@ -64,17 +69,22 @@ pub(crate) fn take_dropped_logs() -> u64 {
     mem::take(&mut LOGS.lock().dropped_logs)
 }
 
-/// Runs `action` once the queued loss callbacks and log records are delivered, or after a timeout.
+/// Runs `action` once the queued loss callbacks and log records are delivered, or after
+/// [`FLUSH_TIMEOUT`].
+///
+/// If none is queued, `action` runs on this thread before the function returns. Otherwise it runs
+/// on the flush thread, so it must not block.
 pub(crate) fn after_flush(action: impl FnOnce() + Send + 'static) {
     if LOSSES.is_idle() && LOGS.is_idle() {
         action();
         return;
     }
 
-    // The time spent behind other flushes counts, so that their timeouts do not add up.
+    // Flushes run one at a time. Set the deadline before queueing this one, so that the timeouts of
+    // several flushes overlap instead of adding up.
     let deadline = Instant::now() + FLUSH_TIMEOUT;
     FLUSHES.push(move || {
-        // A loss callback may cause log records.
+        // Wait for the loss callbacks first, because they may cause more log records.
         LOSSES.wait_until_idle(deadline);
         LOGS.wait_until_idle(deadline);
         action();
@@ -90,6 +100,8 @@ pub(crate) fn try_join_all() -> bool {
 /// A thread that runs actions one at a time, in order.
 pub(crate) struct Worker {
     name: &'static str,
+    /// The condition variable notifies the thread of a new action or a request to stop, and
+    /// notifies the callers of `wait_until_idle` that the thread has become idle.
     shared: PerProcess<(Mutex<ActionQueue>, Condvar)>,
 }
 
@@ -98,9 +110,10 @@ struct ActionQueue {
     actions: VecDeque<Action>,
     state: ThreadState,
     thread: Option<JoinHandle<()>>,
-    /// The number of log records that were dropped and have not been reported.
+    /// The number of log records that were dropped and have not been reported. Only `LOGS` uses it.
     dropped_logs: u64,
-    /// The number of threads in `wait_until_idle`. They share the condition variable.
+    /// The number of threads in `wait_until_idle`, which need a notification when the queue runs
+    /// empty.
     idle_waiters: usize,
 }
 
@@ -126,13 +139,15 @@ impl Worker {
 
     /// Queues `action`, or runs it on this thread if the worker's thread cannot be started.
     pub(crate) fn push(&'static self, action: impl FnOnce() + Send + 'static) {
-        // If the process is out of threads, a late renewal is better than an unreported loss.
+        // Running the action here may block the I/O thread and delay renewals. That is still better
+        // than dropping it, which could leave the loss of a lock unreported.
         if let Err(action) = self.try_push(Box::new(action)) {
             run(action);
         }
     }
 
-    /// Gives `action` back if the thread cannot be started.
+    /// Queues `action`, and wakes or starts the thread. Returns `action` as the error if the thread
+    /// cannot be started.
     fn try_push(&'static self, action: Action) -> Result<(), Action> {
         let mut queue = self.lock();
         match queue.state {
@@ -149,18 +164,21 @@ impl Worker {
         Ok(())
     }
 
+    /// The body of the worker's thread.
     fn work(&self) {
         let generation = fork::generation();
         while let Some(action) = self.next_action() {
             run(action);
-            // The action forked, and the child has no application thread to return to.
+            // If the action forked, this is the child's only thread, and it has no application code
+            // to return to. So the child exits.
             if fork::generation() != generation {
                 fork::exit_child();
             }
         }
     }
 
-    /// Waits for an action. Returns `None` if the thread must stop.
+    /// Returns the next action, waiting up to [`IDLE_TIMEOUT`] for one. If none arrives or the
+    /// thread is notified to stop, marks the thread as stopped and returns `None`.
     fn next_action(&self) -> Option<Action> {
         let mut queue = self.lock();
         if queue.actions.is_empty() {
@@ -181,6 +199,7 @@ impl Worker {
         action
     }
 
+    /// Returns whether no action is queued or running, which includes a stopped thread.
     fn is_idle(&self) -> bool {
         self.lock().state != ThreadState::Busy
     }
@@ -206,7 +225,8 @@ impl Worker {
 
         let finished = queue.thread.take_if(|thread| thread.is_finished());
         let is_gone = queue.thread.is_none();
-        // Joining runs the application's thread-local destructors, which may push an action.
+        // The thread may still be running the application's thread-local destructors, which can
+        // push an action. Unlock the queue before joining, or that would deadlock.
         drop(queue);
 
         if let Some(thread) = finished {

@@ -21,7 +21,8 @@ pub struct Acquire<T = Lock> {
     target: Result<Target, Error>,
     /// The options as the caller set them. They are validated when the call is created.
     options: AcquireOptions,
-    /// Becomes the remaining time in `options` when the call is created.
+    /// The session expects a duration, so this is converted to the remaining time and stored in
+    /// `options` when the call is created.
     deadline: Option<Instant>,
     on_lost: Option<LostCallback>,
     convert: Convert<T>,
@@ -106,6 +107,8 @@ impl Acquire<Lock> {
         body: impl AsyncFnOnce(&Lock) -> Result<R, E>,
     ) -> Result<R, E> {
         let lock = self.await?;
+        // The lock can be lost between its grant and the next poll of this future. No work has
+        // started, so discard the grant, which also ends its minimum hold.
         if let Err(error) = lock.check() {
             lock.discard();
             return Err(error.into());
@@ -221,7 +224,8 @@ impl<T: Send + 'static> Acquire<T> {
         self
     }
 
-    /// Replaces the options with those that a binding has collected.
+    /// Replaces the options with those that a binding has collected. `is_try` and `log` stay set if
+    /// they already are.
     #[doc(hidden)]
     pub fn options(mut self, options: AcquireOptions) -> Self {
         self.options = AcquireOptions {
@@ -310,6 +314,8 @@ impl<T: Send + 'static> From<Acquire<T>> for Call<T> {
         };
 
         let command = target.and_then(|target| options.command(target));
+        // Register the loss listener as part of the conversion, before the caller receives the
+        // lock.
         let convert: Convert<T> = match on_lost {
             None => convert,
             Some(on_lost) => Box::new(|outcome, handle| {
@@ -326,7 +332,8 @@ impl<T: Send + 'static> From<Acquire<T>> for Call<T> {
     }
 }
 
-/// Fails if the key is held and the call does not wait.
+/// Converts the outcome of an acquire to a lock. Fails if the key was held and the call did not
+/// wait.
 fn to_lock(outcome: CallOutcome, handle: &Arc<Handle>) -> Result<Lock, Error> {
     match outcome {
         CallOutcome::Acquired {
@@ -409,7 +416,8 @@ impl Attach {
         Call::from(self).submit(callback)
     }
 
-    /// Lets a binding apply its options as for an acquire. Those that do not apply fail the call.
+    /// Returns the underlying builder, so that a binding can set options as for an acquire. An
+    /// option that an attach does not support makes the call fail.
     #[doc(hidden)]
     pub fn into_acquire(self) -> Acquire {
         self.0

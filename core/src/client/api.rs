@@ -698,7 +698,8 @@ impl ClientBuilder {
 
     /// Like `on_log`, with the restrictions of `Call::submit_inline`.
     ///
-    /// Its result is dropped once the completions that accompany the record have been delivered.
+    /// The value that `callback` returns is dropped once the completions and loss listeners that
+    /// accompany the record have run.
     #[doc(hidden)]
     pub fn on_log_inline<H: Send + 'static>(
         mut self,
@@ -789,7 +790,8 @@ impl ClientBuilder {
         Ok((config.dialer(), config.secret()))
     }
 
-    /// Replaces the process's environment, for a host that keeps its own.
+    /// Reads the `FAIRLOCK_*` variables from `variables` instead of the process's environment. This
+    /// is for a host that keeps its own copy of the environment, such as Node.js.
     #[doc(hidden)]
     pub fn environment(mut self, variables: HashMap<String, String>) -> Self {
         self.environment = Some(variables);
@@ -803,7 +805,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Adds the client to a group, whose exit ends it.
+    /// Adds the client to `group`, so that `ClientGroup::exit` ends its session.
     #[doc(hidden)]
     pub fn group(mut self, group: &ClientGroup) -> Self {
         self.group = Some(group.clone());
@@ -870,7 +872,7 @@ impl ClientBuilder {
 
 impl fmt::Debug for ClientBuilder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The addresses are not validated yet and could contain a password.
+        // Omit the options: the addresses are not validated yet and could contain a password.
         f.debug_struct("ClientBuilder").finish_non_exhaustive()
     }
 }

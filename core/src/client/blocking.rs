@@ -119,6 +119,8 @@ impl Client {
         body: impl FnOnce(&Lock) -> Result<R, E>,
     ) -> Result<R, E> {
         let lock = self.acquire_with(key, options)?;
+        // The lock can be lost before this thread wakes up. No work has started, so discard the
+        // grant, which also ends its minimum hold.
         if let Err(error) = lock.check() {
             lock.0.discard();
             return Err(error.into());
@@ -413,7 +415,8 @@ impl Lock {
     pub fn wait_lost(&self, timeout: Duration) -> Result<Option<LockEnd>, Error> {
         let end = block_timeout(self.0.wait_lost().into_future(), timeout)?;
 
-        // The lock may have ended while this thread was waking up.
+        // `None` promises that the lock is still held, but the lock may have ended just after the
+        // timeout. In that case, a second call returns how it ended.
         match end {
             None if !self.is_held() => self.0.wait_lost().block().map(Some),
             end => Ok(end),

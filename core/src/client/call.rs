@@ -1,4 +1,8 @@
 //! A single operation, which can be awaited, blocked on or given a callback.
+//!
+//! All three ways start the operation with [`Call::submit_inline`]. They differ in where the result
+//! goes: [`Call::submit`] queues it for the callback thread, [`CallFuture`] receives it through a
+//! channel, and [`Block`] polls that future on the current thread.
 
 use super::handle::{Handle, LockHandle};
 use super::runtime::{block, block_on};
@@ -19,12 +23,15 @@ use std::time::Duration;
 /// that has started continues in the background.
 #[must_use = "a call does nothing unless it is awaited or submitted"]
 pub struct Call<T> {
-    /// Invalid arguments are reported when the call starts.
+    /// The session and the command to submit to it. An error, such as an invalid argument, is kept
+    /// here and becomes the result when the call starts.
     request: Result<(Arc<Handle>, Command), Error>,
-    /// The lock that the call applies to. Dropping it would release it.
+    /// The lock that the call applies to. This reference keeps the lock from being released while
+    /// the call is pending, even if the application drops its `Lock`.
     lock: Option<Arc<LockHandle>>,
     convert: Convert<T>,
-    /// Disposes of a result that arrives too late for a cancelled future.
+    /// Disposes of a result that arrives too late for a cancelled future. An acquire uses this to
+    /// undo its grant.
     discard: fn(T),
     span: Option<Box<AcquireSpan<T>>>,
 }
@@ -101,8 +108,9 @@ impl<T: Send + 'static> Call<T> {
 
     /// Like `submit`, but saves a thread switch for a callback that only enqueues the result.
     ///
-    /// It runs on the I/O thread or on any thread that is calling this client, so it must neither
-    /// block nor run application code. For that reason, it does not report to the call's span.
+    /// `complete` runs on the I/O thread or on any thread that is calling this client, so it must
+    /// neither block nor run application code. A `tracing` subscriber is application code, so the
+    /// result is not recorded in the call's span.
     #[doc(hidden)]
     pub fn submit_inline(
         self,
@@ -112,6 +120,8 @@ impl<T: Send + 'static> Call<T> {
             Err(error) => complete(Err(error)),
             Ok((handle, _)) if handle.is_inherited() => complete(Err(Error::forked())),
             Ok((handle, command)) => {
+                // The closure owns the handle and the lock, which keeps both alive until the call
+                // completes.
                 let owner = handle.clone();
                 let convert = move |result: Result<CallOutcome, Error>| {
                     let result = result.and_then(|outcome| (self.convert)(outcome, &owner));
@@ -124,6 +134,7 @@ impl<T: Send + 'static> Call<T> {
             }
         }
 
+        // The call has failed without starting, so there is nothing to cancel.
         CancelHandle(None)
     }
 }
@@ -178,16 +189,20 @@ type ResultSender<T> = oneshot::Sender<Result<T, Error>>;
 pub struct CallFuture<T> {
     /// Taken when the operation starts.
     unstarted: Option<(Call<T>, ResultSender<T>)>,
+    /// Receives the result from the thread that completes the call.
     receiver: oneshot::Receiver<Result<T, Error>>,
+    /// Cancels the operation. It is empty before the start, and once the result has been received.
     cancel: CancelHandle,
     discard: fn(T),
     span: Option<Box<AcquireSpan<T>>>,
-    /// Differs from the current value in a forked child, where the result never arrives.
+    /// The [`fork::generation`] in which the future was created. The result never arrives in a
+    /// forked child, so polling there fails instead of hanging.
     fork_generation: u32,
 }
 
 impl<T: Send + 'static> CallFuture<T> {
-    /// Starts the operation before the first poll, so that another thread can cancel it.
+    /// Starts the operation without waiting for the first poll, and returns a handle with which
+    /// another thread can cancel it.
     #[doc(hidden)]
     pub fn start(&mut self) -> CancelHandle {
         self.ensure_started();
@@ -198,7 +213,8 @@ impl<T: Send + 'static> CallFuture<T> {
         if let Some((call, sender)) = self.unstarted.take() {
             let discard = self.discard;
             self.cancel = call.submit_inline(move |result| {
-                // The send fails if the future has been dropped.
+                // If the future has been dropped, the send fails and returns the result. The caller
+                // will never see it, so dispose of it here.
                 if let Err(Ok(unwanted)) = sender.send(result) {
                     discard(unwanted);
                 }
@@ -231,7 +247,9 @@ impl<T> Drop for CallFuture<T> {
     fn drop(&mut self) {
         self.cancel.cancel();
 
-        // The result may have arrived before the cancellation.
+        // The operation may have completed before the cancellation. Closing the channel makes the
+        // sender discard a result that it has not sent yet. A result that is already in the channel
+        // must be discarded here.
         self.receiver.close();
         if let Ok(Some(Ok(unwanted))) = self.receiver.try_recv() {
             (self.discard)(unwanted);

@@ -1,6 +1,7 @@
 //! Wraps the application's callbacks so that the I/O thread neither runs nor drops them.
 //!
-//! The client calls the wrappers on any thread, without the state mutex. They only enqueue.
+//! The client calls the wrappers on any thread, without holding the state mutex. A wrapper only
+//! queues its callback for a [`worker`] thread.
 
 use super::log::OnLog;
 use super::runtime;
@@ -20,7 +21,10 @@ pub(super) fn on_lost(callback: impl FnOnce(LostReason) + Send + 'static) -> Los
     })
 }
 
-/// Returns a wrapper that runs `callback` on the log thread, and reports dropped records to it.
+/// Returns a wrapper that runs `callback` on the log thread.
+///
+/// If that thread's queue is full, the record is dropped. `callback` later receives a record with
+/// the number of dropped ones.
 pub(super) fn on_log(callback: impl Fn(&LogRecord) + Send + Sync + 'static) -> OnLog {
     let callback = Arc::new(DropGuard(Some(callback)));
     Arc::new(move |record| {
@@ -37,11 +41,13 @@ pub(super) fn on_log(callback: impl Fn(&LogRecord) + Send + Sync + 'static) -> O
             }
         });
 
+        // The log thread does not wait for completions, so the hold of `OnLog` is empty.
         Box::new(())
     })
 }
 
-/// Keeps the destructors of a closure's captures, which may block, off the I/O thread.
+/// Owns a callback. If it is dropped on the I/O thread, it moves the callback to the completion
+/// thread to be dropped there, because the destructors of the callback's captures may block.
 struct DropGuard<T: Send + 'static>(Option<T>);
 
 impl<T: Send + 'static> Drop for DropGuard<T> {

@@ -49,10 +49,12 @@ impl_into_servers! {
 /// A configuration with the contents of its files.
 pub(super) struct LoadedConfig {
     pub(super) client: ClientConfig,
-    /// The file is read again for each new connection.
+    /// The secret file, if any, and the secret that it contained when the client was built. Each
+    /// session reloads the file for its new connections.
     pub(super) secret_file: Option<(Source, Loaded<Vec<u8>>)>,
     pub(super) on_log: Option<OnLog>,
-    /// `None` follows the level of `tracing`.
+    /// Whether acquires and releases are logged. With `None`, they are while `tracing` accepts
+    /// debug events.
     pub(super) log_locks: Option<bool>,
     #[cfg(feature = "tls")]
     tls: Option<ClientTls>,
@@ -79,7 +81,7 @@ impl LoadedConfig {
             tls: client.tls.as_ref().map(load_tls).transpose()?,
             client,
             secret_file,
-            // With a callback, the default is false rather than the level of `tracing`.
+            // A log callback replaces `tracing`, whose level then cannot serve as the default.
             log_locks: log_locks.or(on_log.as_ref().map(|_| false)),
             on_log,
         })
@@ -95,7 +97,8 @@ impl LoadedConfig {
         Some(loaded.value.clone())
     }
 
-    /// Returns the client's name. The default differs in a forked child.
+    /// Returns the client's name. The default contains the process ID, so it is computed on each
+    /// call and differs in a forked child.
     pub(super) fn name(&self) -> Vec<u8> {
         self.client.name.clone().unwrap_or_else(|| {
             let hostname = gethostname::gethostname().into_encoded_bytes();

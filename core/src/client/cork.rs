@@ -1,7 +1,11 @@
 //! Write batching for event loops, similar to `TCP_CORK`.
 //!
-//! When a binding resolves a batch of results, each resumed task typically submits another
-//! request. Corking sends those requests with one system call instead of one each.
+//! When a binding resolves a batch of results, each resumed task typically submits another request.
+//! Corking sends those requests with one system call instead of one each.
+//!
+//! The binding calls [`cork`] before it resumes the tasks, and [`uncork`] after they have run. In
+//! between, each request of that thread stays buffered and [`register`]s its client, which `uncork`
+//! then flushes. If `uncork` is late, the client's driver writes after [`MAX_DELAY`].
 
 use super::state::{ClientState, SharedClient};
 use crate::sys::clock;
@@ -28,7 +32,8 @@ pub fn cork() {
 pub fn uncork() {
     CORKED_UNTIL.set(Timestamp::ZERO);
 
-    // In an `atexit` handler the list is gone, and the driver writes once the cork expires.
+    // In an `atexit` handler, `CLIENTS` may have been destroyed. Nothing is flushed here in that
+    // case, and each driver writes once the cork expires.
     let clients = CLIENTS.try_with(RefCell::take).unwrap_or_default();
     for shared in clients.iter().filter_map(Weak::upgrade) {
         shared.with(ClientState::flush);

@@ -1,4 +1,8 @@
 //! The background task of a client. It connects, reads replies, fires timeouts and flushes writes.
+//!
+//! Each time that the task is woken, it runs one *iteration* under the client's mutex: it passes
+//! input to the session, writes the resulting requests, and learns its next deadline. When that
+//! deadline arrives, the task first reads its sockets once more, and only then fires the timeouts.
 
 use super::state::SharedClient;
 use crate::sys::clock;
@@ -13,13 +17,16 @@ use tokio::time::{Instant, sleep};
 
 const READ_BUFFER_BYTES: usize = 16 * 1024;
 const MAX_SLEEP: Micros = 60_000_000;
-/// Keeps the jitter between two clock readings from resetting the timer.
+/// The timer is reset only if that makes it earlier by more than this. Converting a deadline to
+/// tokio's clock gives a slightly different result each time, which must not cause a reset.
 const TIMER_SLACK: Duration = Duration::from_micros(100);
+/// Keeps a driver that panics repeatedly from spinning.
 const RESTART_DELAY: Duration = Duration::from_millis(10);
 
 /// Drives a client until its session is over.
 pub(super) async fn run(shared: Arc<SharedClient>) {
-    // Without a driver, calls would hang and lost locks would go unreported.
+    // Without a driver, calls would hang and lost locks would go unreported. So the driver runs in
+    // a task of its own, which contains a panic, and is restarted after one.
     while tokio::spawn(drive(shared.clone())).await.is_err() {
         worker::log(|| tracing::error!("client driver panicked, restarting it"));
         sleep(RESTART_DELAY).await;
@@ -29,19 +36,24 @@ pub(super) async fn run(shared: Arc<SharedClient>) {
 async fn drive(shared: Arc<SharedClient>) {
     let mut buffer = vec![0; READ_BUFFER_BYTES];
     while drive_until_timeout(&shared, &mut buffer).await {
-        // After the process was paused, replies that have arrived in the meantime must take
-        // precedence over timeouts.
+        // If the process was paused, a timeout can be due although its reply has arrived. Let tokio
+        // notice such replies, so that the next iteration reads them before it fires the timeouts.
         poll_sockets().await;
     }
 }
 
 /// Returns once the runtime has updated the readiness of its sockets.
 async fn poll_sockets() {
-    // A yield ends at any wake-up, and callers wake the driver's task, so another task must yield.
+    // Tokio polls the sockets before it wakes a task that has yielded. But any other wake-up also
+    // ends a yield, and callers wake the driver's task at any time. So yield in a new task, which
+    // nothing else can wake, and wait for that task.
     let _ = tokio::spawn(tokio::task::yield_now()).await;
 }
 
-/// Fires due timeouts, then performs I/O until the next one. Returns false if the session is over.
+/// Runs iterations until the next deadline arrives, and then returns true. Returns false if the
+/// session is over.
+///
+/// Only the first iteration fires timeouts, after it has read the sockets.
 async fn drive_until_timeout(shared: &SharedClient, buffer: &mut [u8]) -> bool {
     let mut timer = pin!(sleep(Duration::from_micros(MAX_SLEEP)));
     let mut armed = Timestamp(clock::now()) + MAX_SLEEP;
@@ -62,7 +74,8 @@ async fn drive_until_timeout(shared: &SharedClient, buffer: &mut [u8]) -> bool {
         armed = deadline;
 
         // Tokio's clock stops during a system suspend, so the timer can be late even if the
-        // deadline is unchanged.
+        // deadline is unchanged. Each iteration therefore measures the remaining time on the
+        // suspend-aware clock, and moves the timer earlier if necessary.
         let remaining = Duration::from_micros(deadline - Timestamp(clock::now()));
         if remaining.is_zero() {
             return Poll::Ready(true);

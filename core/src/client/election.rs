@@ -108,7 +108,8 @@ impl Election {
 #[derive(Debug)]
 pub struct Observer {
     election: Election,
-    /// The token of the last result, once there is one.
+    /// `None` before the first result. Afterwards, the token of the leader that was returned last,
+    /// or `Some(None)` if there was no leader.
     known: Option<Option<Token>>,
 }
 

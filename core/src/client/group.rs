@@ -9,7 +9,9 @@ use std::time::Duration;
 
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Refers to sessions without keeping them alive. A forked child starts with an empty group.
+/// A set of sessions that a binding ends together. It does not keep them alive.
+///
+/// A forked child starts with an empty group.
 #[derive(Clone, Default)]
 pub struct ClientGroup(Arc<PerProcess<Mutex<Vec<Weak<SharedClient>>>>>);
 
@@ -20,7 +22,8 @@ impl ClientGroup {
     pub fn exit(&self) {
         let sessions = std::mem::take(&mut *self.sessions());
 
-        // The channel closes when the last busy session has ended.
+        // Nothing is sent on this channel. Each session that has operations or locks gets a sender
+        // and drops it when its exit completes, so the channel closes after the last one.
         let (sender, receiver) = mpsc::channel::<()>();
         for shared in sessions.iter().filter_map(Weak::upgrade) {
             let is_busy = shared.with(|state, _| {
@@ -34,8 +37,10 @@ impl ClientGroup {
             };
 
             let sender = is_busy.then(|| sender.clone());
-            // The driver's thread may be about to discard a grant, which needs the session to
-            // remember it. Running on that thread puts the exit after the discard.
+            // The driver may have just completed a cancelled acquire, and be about to discard the
+            // grant. An exit makes the session forget its locks, so the discard could no longer
+            // release that grant. Submitting the exit from the I/O thread orders it after the
+            // discard.
             let _ = runtime::spawn(async move {
                 shared.with(|state, now| {
                     state.submit(Command::Exit, Box::new(|_| drop(sender)), now);

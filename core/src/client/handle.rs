@@ -1,4 +1,7 @@
 //! The callers' side of a running session.
+//!
+//! A `Client` owns a [`ClientInner`], which has one [`Handle`] in each process. A `Lock` owns a
+//! [`LockHandle`], which refers to the `Handle` of the session that acquired it.
 
 use super::callback::LostCallback;
 use super::config::LoadedConfig;
@@ -27,7 +30,8 @@ pub(super) struct ClientInner {
     handle: PerProcess<Arc<Handle>>,
 }
 
-// rustls hides trait objects in the configuration, but it is immutable.
+// The trait objects in rustls's configuration prevent the automatic implementation. The
+// configuration is immutable, so a panic cannot leave it inconsistent.
 impl std::panic::RefUnwindSafe for ClientInner {}
 
 impl ClientInner {
@@ -53,13 +57,16 @@ impl fmt::Debug for ClientInner {
     }
 }
 
-/// Keeps a session open. A client, its locks and its calls share one handle. Without it, the
-/// session ends with the last lock that a garbage collector has left behind.
+/// Keeps a session open. A client, its locks and its calls share one handle.
+///
+/// After the handle is dropped, the session ends once its background operations and its remaining
+/// locks have ended. A lock can still be held then if a garbage collector has freed it.
 ///
 /// In a forked child, the methods of an inherited handle have no effect.
 pub(super) struct Handle {
     shared: Arc<SharedClient>,
-    /// `None` follows the level of `tracing`.
+    /// Whether acquires and releases are logged. With `None`, they are while `tracing` accepts
+    /// debug events.
     log_locks: Option<bool>,
     namespace_len: usize,
 }
@@ -83,7 +90,7 @@ impl Handle {
         }))
     }
 
-    /// Returns whether an acquire that starts now is logged, and with it the release.
+    /// Returns whether to log an acquire that starts now, and later the release of its lock.
     pub(super) fn logs_locks(&self) -> bool {
         self.log_locks.unwrap_or_else(log::traces_debug)
     }
@@ -96,11 +103,14 @@ impl Handle {
         self.shared.is_inherited()
     }
 
-    /// Starts a call. `completion` may run before this returns.
+    /// Starts a call, and returns its ID. `completion` may run before this returns.
+    ///
+    /// If the handle is inherited, this returns `None` and drops `completion` without running it.
     pub(super) fn submit(&self, command: Command, completion: Completion) -> Option<CallId> {
         self.shared.with(|state, now| {
             let call = state.submit(command, completion, now);
 
+            // The request is written when this thread is uncorked, right now, or by the driver.
             if let Some(deadline) = cork::register(&self.shared, now) {
                 state.cork(deadline);
             } else if state.session.in_flight() <= MAX_IN_FLIGHT_FOR_DIRECT_WRITE {
@@ -120,9 +130,11 @@ impl Handle {
         });
     }
 
-    /// Never runs callbacks, so the caller may hold a mutex that they need.
+    /// Returns the state of a lock. This never runs callbacks, so the caller may hold a mutex that
+    /// they need.
     pub(super) fn lock_status(&self, lock: LockId) -> LockStatus {
-        // If this finds the lease expired, the driver's timer is due and will report the loss.
+        // If the session finds the lease expired, it emits a loss event, which is deliberately left
+        // pending. The driver's timer is due in that case, so the driver will deliver the loss.
         let status = self
             .shared
             .with(|state, now| state.session.lock_status(lock, now));
@@ -154,6 +166,7 @@ impl Handle {
             .unwrap_or_else(|| Err(Error::forked()))
     }
 
+    /// Interprets a database error. If it shows a stale token, this also marks the lock as lost.
     pub(super) fn explain_fence_error(
         &self,
         lock: LockId,
@@ -165,14 +178,17 @@ impl Handle {
                 let result = state
                     .session
                     .explain_fence_error(lock, dialect, message, now);
-                // No timer is due that would make the driver deliver the loss.
+                // Deliver the loss, if any, from this thread. Unlike after an expired lease, no
+                // timer is due that would make the driver deliver it.
                 state.flush(now);
                 result
             })
             .unwrap_or_else(|| Err(Error::forked()))
     }
 
-    /// Returns whether the lock is still being renewed, or `None` if it is not held.
+    /// Reports that a garbage collector has freed the application's lock object, which usually
+    /// stops the renewal. Returns whether the lock is still being renewed, or `None` if it is not
+    /// held.
     pub(super) fn handle_collected(&self, lock: LockId) -> Option<bool> {
         self.shared.with(|state, now| {
             let held = state.session.lock_status(lock, now).held;
@@ -182,6 +198,7 @@ impl Handle {
         })?
     }
 
+    /// Forgets a lock and its listeners, and releases it in the background if necessary.
     pub(super) fn drop_lock(&self, lock: LockId) {
         self.shared.with(|state, now| {
             let status = state.session.lock_status(lock, now);
@@ -191,6 +208,9 @@ impl Handle {
             state.session.drop_lock(lock, now);
             state.drain_events();
 
+            // A held lock is now being released. A lost lock may be too, which shows in the number
+            // of operations. Write the release immediately, because the process may be about to
+            // exit.
             let may_have_released = status.held || state.session.in_flight() != in_flight_before;
             if may_have_released {
                 state.flush(now);
@@ -207,14 +227,18 @@ impl Handle {
         });
     }
 
+    /// Forgets a lock and its listeners without releasing it.
     pub(super) fn detach_lock(&self, lock: LockId) {
         self.shared.with(|state, now| {
             let was_held = state.session.is_held(lock, now);
             state.session.detach_lock(lock, now);
+
+            // If the lease had already expired, report that loss before removing the listeners.
             state.drain_events();
             state.forget_listeners(lock);
 
-            // Turn `release_after_disconnect` off immediately: the process may be about to exit.
+            // Detaching may have queued a request that turns `release_after_disconnect` off. Write
+            // it immediately, because the process may be about to exit.
             if was_held {
                 state.flush(now);
             }
@@ -239,7 +263,8 @@ pub(super) struct LockHandle {
     pub(super) token: Token,
     /// The remaining keys of a set.
     pub(super) others: Vec<(Key, Token)>,
-    /// Cleared once a garbage collector has taken the application's handle.
+    /// Cleared once a garbage collector has freed the application's lock object. The work that the
+    /// lock protects may still be running, so the lock must not be released (Clients 11).
     pub(super) release_on_drop: AtomicBool,
 }
 

@@ -97,7 +97,9 @@ impl Lock {
     }
 
     /// Reports that the application's handle was garbage collected, and disables release on drop.
-    /// If the lock is held, returns what becomes of it, for a warning.
+    ///
+    /// If the lock is held, returns a phrase for a warning that describes whether it is still
+    /// renewed.
     #[doc(hidden)]
     pub fn handle_collected(&self) -> Option<&'static str> {
         self.0.release_on_drop.store(false, Ordering::Relaxed);
@@ -338,10 +340,13 @@ impl Lock {
         })
     }
 
-    /// Like `wait_lost`, but passes `convert` the error that `check` returns after a loss.
+    /// Like `wait_lost`, but returns the result of `convert`. Its argument is the error that
+    /// `check` returns after a loss, or `None` if the lock was not lost.
     #[doc(hidden)]
     pub fn wait_for_end<T: Send + 'static>(&self, convert: fn(Option<Error>) -> T) -> Call<T> {
-        // Unlike other calls, this one must not keep the lock alive, or it would wait for itself.
+        // This avoids `self.call`, which keeps the lock alive until the call completes. Dropping
+        // the `Lock` would then not release it, and the call would wait for an end that it
+        // prevents.
         let command = Ok(Command::WaitLost { lock: self.0.id });
         let handle = Ok(self.0.handle.clone());
         Call::new(handle, command, move |outcome, _| match outcome {
@@ -397,7 +402,7 @@ impl Lock {
         self.0.handle.discard_lock(self.0.id);
     }
 
-    /// Reads the whole state at once.
+    /// Returns a consistent snapshot of the lock's state, without contacting the server.
     #[doc(hidden)]
     pub fn status(&self) -> LockStatus {
         self.0.handle.lock_status(self.0.id)

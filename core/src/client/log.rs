@@ -5,7 +5,10 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use tracing::subscriber::NoSubscriber;
 
-/// Queues a record. The result is dropped once the results of the same event have been delivered.
+/// Queues a log record for delivery, and returns a *hold*.
+///
+/// The client drops the hold after it has run the completions and loss listeners that accompany the
+/// record. A binding uses this to deliver a loss before the record about it.
 pub(super) type OnLog = Arc<dyn Fn(&LogRecord) -> Box<dyn Send> + Send + Sync>;
 
 /// Returns whether `tracing` accepts the debug events of [`trace`].
@@ -22,7 +25,8 @@ pub(super) fn trace(record: &LogRecord) {
     let event = record.event;
     let message = &record.message;
 
-    // The program would otherwise hang, or lose its locks in a failover, without a visible reason.
+    // Without these warnings, a program could hang, or lose its locks in a failover, for no visible
+    // reason. So they are printed even if the program has not set up `tracing`.
     let is_essential = matches!(
         event,
         "connect_failed" | "holder_disconnected" | "long_wait" | "outage"
@@ -34,7 +38,7 @@ pub(super) fn trace(record: &LogRecord) {
     let server = record.server.as_deref();
     let key = record.key.as_deref().map(String::from_utf8_lossy);
     let key = key.as_deref();
-    // A string, because many JSON parsers round numbers above 2^53.
+    // The token is logged as a string, because many JSON parsers round numbers above 2^53.
     let token = record.token.map(tracing::field::display);
 
     match record.level {

@@ -5,7 +5,10 @@
 //! ```
 //!
 //! The `Session` of `fairlock-session` makes every decision. These modules connect it to sockets,
-//! timers and callers. Each group below imports only from the groups above it.
+//! timers and callers. The *driver* is the client's background task, and the *I/O thread* is the
+//! one thread that runs the drivers of all clients in the process.
+//!
+//! Each group of modules below imports only from the groups above it.
 
 mod log;
 mod span;

@@ -1,7 +1,8 @@
 //! The per-process background runtime. A forked child starts its own.
 //!
-//! One thread serves all clients. It starts with the first client and stops after the last one,
-//! and it never delays process exit. Other threads wait for it with [`block`].
+//! One thread, the I/O thread, serves all clients. It starts with the first client and stops after
+//! the last one, and it never delays process exit. Other threads wait for the result of a call with
+//! [`block`].
 
 use crate::sys::fork::{self, PerProcess};
 use crate::sys::thread;
@@ -16,7 +17,10 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 thread_local! {
-    /// On the runtime's thread: the fork generation in which it started.
+    /// The fork generation in which this thread became the I/O thread, or `None` on other threads.
+    ///
+    /// A flag would not do: a child that is forked from the I/O thread inherits this value, but
+    /// does not run the runtime.
     static STARTED_IN: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
@@ -26,9 +30,12 @@ struct Runtime {
     _stop_on_drop: oneshot::Sender<()>,
 }
 
+/// The process's current runtime, if it has one.
 #[derive(Default)]
 struct RuntimeSlot {
+    /// Only the tasks hold strong references, so the runtime stops with the last task.
     runtime: Weak<Runtime>,
+    /// The thread that was started last, for [`join_background_thread`].
     thread: Option<JoinHandle<()>>,
 }
 
@@ -44,7 +51,8 @@ impl RuntimeSlot {
             return Ok(runtime);
         }
 
-        // Waiting on a channel of `std` would allocate a thread handle that valgrind reports as lost.
+        // Wait for the thread to build its runtime. This uses a future and `block`, because waiting
+        // on a channel of `std` would allocate a thread handle that valgrind reports as leaked.
         let (started_tx, started_rx) = oneshot::channel();
         self.thread = Some(thread::spawn("fairlock", move || run(started_tx))?);
         let received = block(async { Ok(started_rx.await) }).map_err(io::Error::other)?;
@@ -79,7 +87,7 @@ fn run(started: oneshot::Sender<io::Result<Runtime>>) {
     let _ = runtime.block_on(stop_rx);
 }
 
-/// Runs `task` to completion on the background runtime.
+/// Runs `task` to completion on the background runtime, which is started if necessary.
 pub(super) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
     let runtime = RuntimeSlot::lock().get_or_start()?;
     runtime.handle.clone().spawn(async move {
@@ -108,7 +116,8 @@ pub fn join_background_thread(mut keep_waiting: impl FnMut() -> bool) {
         let stopped = slot.thread.is_none();
         drop(slot);
 
-        // The runtime stops first, because it can start workers.
+        // Join the worker threads only once the I/O thread is gone, because it could start them
+        // again.
         if (stopped && worker::try_join_all()) || !keep_waiting() {
             return;
         }
@@ -136,17 +145,22 @@ pub(super) fn block_timeout<T>(
     });
 
     match result {
+        // This is how `block_on` reports that `park_timeout` has timed out.
         Err(error) if *error.kind() == ErrorKind::Cancelled => Ok(None),
         result => result.map(Some),
     }
 }
 
-/// Polls `future` until it completes or `park` returns false.
+/// Polls `future` on this thread until it completes, and calls `park` to wait between polls.
+///
+/// If `park` returns false, this drops the future and fails with `Cancelled`. On the I/O thread, it
+/// fails with `InvalidArgument` instead of waiting.
 pub(super) fn block_on<T>(
     future: impl Future<Output = Result<T, Error>>,
     mut park: impl FnMut(&parking::Parker) -> bool,
 ) -> Result<T, Error> {
-    // Not cached in a thread-local, which would be unavailable in `atexit` handlers.
+    // Each call creates its own parker. One that was cached in a thread-local would be unavailable
+    // in `atexit` handlers.
     let (parker, unparker) = parking::pair();
     let waker = Waker::from(unparker);
     let mut future = std::pin::pin!(future);

@@ -2,6 +2,15 @@
 //!
 //! It is behind a mutex rather than a channel, because `Lock::is_held` and `Drop` need synchronous
 //! access. Only the driver reads from sockets, but callers may write.
+//!
+//! Both sides go through [`SharedClient::with`], and normally take these steps:
+//!
+//! 1. They pass input to the session: a command, received bytes or a timeout.
+//! 2. [`ClientState::drain_events`] executes the events that the session emits in response. It
+//!    starts dials (connection attempts) and closes connections at once. Completions, loss
+//!    listeners and log callbacks may call the client again, so it only collects those.
+//! 3. [`ClientState::flush`] writes the session's requests to the sockets.
+//! 4. `with` unlocks the mutex, and runs the collected callbacks on the same thread.
 
 use super::callback::{self, LostCallback};
 use super::config::{LoadedConfig, read_secret};
@@ -51,13 +60,16 @@ impl Deferred {
     }
 }
 
-/// Completes a close once it is dropped and the queued losses and log records are delivered.
+/// Delays the completion of a `Close` call until its loss callbacks and log records are delivered.
 ///
-/// The application may exit or shut its logger down as soon as the client is closed.
+/// The application may exit or shut its logger down as soon as the client is closed. So the call's
+/// completion is stored here instead of being run, and dropping the barrier passes it to
+/// [`worker::after_flush`]. [`ClientState::submit`] decides when the barrier is dropped.
 #[derive(Default)]
 struct CloseBarrier(Mutex<Option<Action>>);
 
 impl CloseBarrier {
+    /// Stores the completion that the barrier's drop will schedule.
     fn set(&self, complete: impl FnOnce() + Send + 'static) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Box::new(complete));
     }
@@ -74,6 +86,7 @@ impl Drop for CloseBarrier {
 /// [`ClientState`] behind its mutex.
 pub(super) struct SharedClient {
     state: Mutex<ClientState>,
+    /// The [`fork::generation`] of the process that created the state.
     fork_generation: u32,
 }
 
@@ -90,9 +103,11 @@ impl SharedClient {
         self.fork_generation != fork::generation()
     }
 
-    /// Calls `f` with the locked state and the current time, then runs deferred actions.
+    /// Calls `f` with the locked state and the current time. Then unlocks the state, and runs the
+    /// callbacks that `f` has deferred.
     ///
-    /// Returns `None` without calling `f` if the state is inherited.
+    /// Returns `None` without calling `f` if the state is inherited, because a thread of the parent
+    /// may have held the mutex during the fork.
     pub(super) fn with<T>(&self, f: impl FnOnce(&mut ClientState, Timestamp) -> T) -> Option<T> {
         if self.is_inherited() {
             return None;
@@ -102,6 +117,8 @@ impl SharedClient {
         let now = Timestamp(clock::now());
         let result = f(&mut state, now);
 
+        // If `f` has created a deadline that the driver would sleep through, wake the driver so
+        // that it sets its timer again.
         if state.next_deadline(now) < state.driver_deadline {
             state.wake_driver();
         }
@@ -111,7 +128,10 @@ impl SharedClient {
         let on_log = (!logs.is_empty()).then(|| state.on_log.clone());
         drop(state);
 
-        // Records are queued first, because a caller may exit as soon as its call completes.
+        // A caller may exit as soon as its call completes, so queue the log records before running
+        // the completions. A binding, however, must receive a loss before the record about it. It
+        // therefore returns a hold for each record, and announces its records only once the holds
+        // are dropped.
         let log_holds =
             on_log.map(|on_log| Vec::from_iter(logs.iter().map(|record| on_log(record))));
         actions.into_iter().for_each(Deferred::run);
@@ -125,21 +145,26 @@ impl SharedClient {
 pub(super) struct ClientState {
     pub(super) session: Session,
     dialer: Arc<Dialer>,
+    /// The file that contains the secret, if any, and the secret that was last read from it.
     secret_file: Option<(Source, Arc<Reloader<Vec<u8>>>)>,
-    /// After this time, a new connection uses the previous contents of a file.
+    /// How long a dial waits for the TLS files, and again for the secret file, to be reloaded. It
+    /// then continues with their previous contents.
     reload_timeout: Duration,
     on_log: OnLog,
+    /// The connection attempts in progress, which the driver polls.
     dials: BTreeMap<PoolConnectionId, PendingDial>,
     transports: BTreeMap<PoolConnectionId, Box<dyn Transport>>,
     completions: FxHashMap<CallId, Completion>,
-    /// The loss listeners of each held lock.
+    /// The loss listeners of each held lock. A lock without listeners has an empty entry, so this
+    /// also shows which locks are held.
     loss_listeners: FxHashMap<LockId, Vec<LostCallback>>,
-    /// Completions, listeners and their destructors.
+    /// The completions and listeners to run or drop once the mutex is unlocked, in order.
     deferred: Vec<Deferred>,
-    /// Like `deferred`, for log records.
+    /// The records to pass to `on_log` once the mutex is unlocked.
     logs: Vec<LogRecord>,
     driver_waker: Waker,
-    /// The latest time at which the driver will run without being woken.
+    /// The latest time at which the driver will run without being woken. It is zero if the driver
+    /// is about to run anyway.
     driver_deadline: Timestamp,
     /// The driver does not write before this time. See the `cork` module.
     corked_until: Option<Timestamp>,
@@ -157,6 +182,7 @@ impl ClientState {
                 .secret_file
                 .clone()
                 .map(|(source, loaded)| (source, Arc::new(Reloader::new(loaded)))),
+            // The two reloads of a dial must leave at least half of the timeout for connecting.
             reload_timeout: (config.client.connect_timeout / 4).min(Duration::from_secs(1)),
             on_log: on_log.unwrap_or_else(|| callback::on_log(log::trace)),
             dials: BTreeMap::new(),
@@ -172,7 +198,8 @@ impl ClientState {
         }
     }
 
-    /// Starts a call. Its request stays buffered until the next flush.
+    /// Starts a call, whose result will be passed to `completion`. Its request stays buffered until
+    /// the next [`flush`](Self::flush).
     pub(super) fn submit(
         &mut self,
         command: Command,
@@ -184,14 +211,18 @@ impl ClientState {
             _ => None,
         };
 
-        // A close completes through a barrier, which delays it until both references are dropped.
+        // The completion of a close only hands its result to a barrier. The barrier has two owners,
+        // this function and the completion, and the close completes once both have dropped it.
         let barrier = matches!(command, Command::Close).then(Arc::<CloseBarrier>::default);
         let completion: Completion = match barrier.clone() {
             Some(barrier) => Box::new(move |result| barrier.set(|| completion(result))),
             None => completion,
         };
 
-        // The process may have been restored from a snapshot since its last call (Clients 13).
+        // Processes that are restored from one memory snapshot share a client ID. If their requests
+        // also had the same tags, a server could give them the same grant (Clients 13). A restore
+        // cannot be detected, so choose new tags whenever a call starts while no other is pending.
+        // A call on an existing lock is exempt, because a snapshot must not contain locks.
         if self.completions.is_empty()
             && command.lock().is_none()
             && let Ok(entropy) = getrandom::u64()
@@ -203,11 +234,15 @@ impl ClientState {
         self.completions.insert(call, completion);
         self.drain_events();
 
+        // A release ends the reporting of losses. This follows `drain_events`, so that the
+        // listeners still receive a loss that preceded the release.
         if let Some(lock) = released {
             self.forget_listeners(lock);
         }
         if let Some(barrier) = barrier {
-            // The driver may finish the close before this thread has queued the losses.
+            // Closing reports a loss to each campaign, and this thread runs those listeners after
+            // unlocking. The driver may complete the close before that. Deferred actions run in
+            // order, so this keeps the barrier alive until the loss callbacks are queued.
             self.defer(move || drop(barrier));
         }
 
@@ -233,7 +268,8 @@ impl ClientState {
         self.deferred.push(Deferred::Other(Box::new(action)));
     }
 
-    /// Postpones the driver's writes until `deadline` or the next flush.
+    /// Postpones the driver's writes until `deadline` or the next flush. If they are already
+    /// postponed, the existing deadline stays.
     pub(super) fn cork(&mut self, deadline: Timestamp) {
         self.corked_until.get_or_insert(deadline);
     }
@@ -243,12 +279,15 @@ impl ClientState {
         self.driver_waker.wake_by_ref();
     }
 
-    /// Writes buffered requests without blocking. If a socket is full, the driver writes the rest.
+    /// Executes the pending events and writes the buffered requests, even if the client is corked.
+    ///
+    /// This never blocks. If a socket is full, the driver writes the rest later.
     pub(super) fn flush(&mut self, now: Timestamp) {
         self.corked_until = None;
         self.drain_events();
 
-        // After a failure, the session resends the requests on other connections.
+        // When a connection fails, the session may move its requests to connections that this pass
+        // has already written to. So start over after each failure.
         while let Err((connection, error)) = self.write() {
             self.transports.remove(&connection);
             self.session
@@ -259,6 +298,7 @@ impl ClientState {
 
     /// Writes to each connection until its socket is full. Stops at the first failure.
     fn write(&mut self) -> Result<(), (PoolConnectionId, io::Error)> {
+        // Even if a caller is writing, it is the driver that a full socket must wake later.
         let mut cx = Context::from_waker(&self.driver_waker);
         for (&connection, transport) in &mut self.transports {
             if let Some(buffer) = self.session.send_buffer(connection)
@@ -279,6 +319,7 @@ impl ClientState {
         self.poll_transports(cx, buffer, now);
     }
 
+    /// Polls the connection attempts, and reports the finished ones to the session.
     fn poll_dials(&mut self, cx: &mut Context<'_>, now: Timestamp) {
         let connected_before = self.transports.len();
         self.dials.retain(|&connection, dial| {
@@ -289,6 +330,8 @@ impl ClientState {
             match result {
                 Ok(transport) => {
                     self.transports.insert(connection, transport);
+                    // The dial has reloaded the secret file. The session needs the current secret
+                    // before it starts to authenticate.
                     if let Some((_, secret)) = &self.secret_file {
                         self.session.set_secret(&secret.get());
                     }
@@ -305,9 +348,11 @@ impl ClientState {
         }
     }
 
+    /// Reads each connection until it has no more input, and passes the bytes to the session.
     fn poll_transports(&mut self, cx: &mut Context<'_>, buffer: &mut [u8], now: Timestamp) {
         for (&connection, transport) in &mut self.transports {
-            // Tokio's cooperative budget bounds this loop.
+            // A server that keeps sending cannot trap the driver here: reads return `Pending` once
+            // the task has used up tokio's cooperative budget.
             while let Poll::Ready(result) = poll_read(transport, buffer, cx) {
                 match result {
                     Ok(len) => self.session.handle_bytes(connection, &buffer[..len], now),
@@ -320,6 +365,7 @@ impl ClientState {
         }
     }
 
+    /// Logs a warning if the secret file or the TLS files could not be reloaded.
     fn log_reload_errors(&mut self) {
         let secret_error = self
             .secret_file
@@ -332,10 +378,13 @@ impl ClientState {
         }
     }
 
-    /// Ends a driver iteration. Returns the time of the next one, or `None` if the session is over.
+    /// Ends a driver iteration: executes the pending events and, unless the client is corked,
+    /// writes the requests. Returns when the driver must run next, or `None` if the session is
+    /// over.
     ///
-    /// `armed` is the current deadline of the driver's timer. An armed timer is never postponed, so
-    /// that callers rarely have to wake the driver to shorten it.
+    /// `armed` is the current deadline of the driver's timer, and the result is never later. A
+    /// timer that fires too early costs one idle iteration. A postponed timer would make the next
+    /// caller that creates an earlier deadline wake the driver.
     pub(super) fn finish_iteration(
         &mut self,
         armed: Timestamp,
@@ -347,7 +396,8 @@ impl ClientState {
         }
 
         if self.finished {
-            // The waker would keep the runtime's descriptors open.
+            // This state can outlive the driver. Drop the driver's waker, which refers to the
+            // runtime and would keep the runtime's file descriptors open.
             self.driver_waker = Waker::noop().clone();
             return None;
         }
@@ -419,7 +469,10 @@ impl ClientState {
         }
     }
 
-    /// Returns a future that connects to `address`, and reloads the files that have changed.
+    /// Returns a future that connects to `address`.
+    ///
+    /// It also reloads the files that have changed: the TLS files before connecting, and the secret
+    /// file afterwards. [`poll_dials`](Self::poll_dials) passes the secret to the session.
     fn dial(&self, address: Address, rotation: usize) -> PendingDial {
         let dialer = self.dialer.clone();
         let secret_file = self.secret_file.clone();
@@ -439,8 +492,10 @@ impl ClientState {
     }
 }
 
-/// Treats a panic as a failed dial. A restarted driver would poll the dial and panic again, and so
-/// never reach its timeouts.
+/// Polls `dial`, and turns a panic into a failed connection attempt.
+///
+/// If the panic reached the driver, the restarted driver would poll the same dial and panic again,
+/// before it could fire any timeout.
 fn poll_dial(dial: &mut PendingDial, cx: &mut Context<'_>) -> Poll<DialResult> {
     catch_unwind(AssertUnwindSafe(|| dial.as_mut().poll(cx))).unwrap_or_else(|_| {
         let error = io::Error::other("panicked while connecting");
@@ -462,6 +517,7 @@ fn poll_read(
     })
 }
 
+/// Writes and flushes `buffer`, removing the bytes that have been written.
 fn poll_write_all(
     transport: &mut Box<dyn Transport>,
     buffer: &mut BytesMut,

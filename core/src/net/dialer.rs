@@ -1,4 +1,8 @@
 //! Establishes connections: name resolution, TCP, then TLS.
+//!
+//! A *dial* is the whole procedure for one server address, under one deadline. It resolves the host
+//! name and races the resulting IP addresses, starting them one after another as in RFC 8305. The
+//! first connection that completes its TCP handshake and any TLS handshake wins.
 
 use super::connection_error;
 use super::resolver::Resolver;
@@ -19,8 +23,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 /// How long to wait for one IP address before also trying the next, as in RFC 8305.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// How long a client waits for a lookup if it has an earlier result. A waiter must reconnect within
-/// `reconnect_grace`, which is 0.5 s by default.
+/// How long a client waits for a lookup before it uses the result of an earlier one.
+///
+/// A client that waits for a lock keeps its place only if it reconnects within the server's
+/// `reconnect_grace`. That is 0.5 s by default, and a lookup may use half of it.
 const STALE_LOOKUP_DELAY: Duration = Duration::from_millis(250);
 
 /// An established connection, with or without TLS.
@@ -46,7 +52,7 @@ impl Transport for tokio_rustls::client::TlsStream<Socket> {
 #[derive(Debug)]
 pub struct Dialer {
     timeout: Duration,
-    /// See `with_redial`.
+    /// The interval between TCP attempts to one IP address, or `None` for a single attempt.
     redial: Option<Duration>,
     resolver: Resolver,
     #[cfg(feature = "tls")]
@@ -74,8 +80,9 @@ impl Dialer {
     /// Starts another TCP attempt every `interval` until one completes. This detects the end of a
     /// partition sooner than the kernel's SYN retransmissions.
     ///
-    /// A slow lookup or an unresponsive IP address then delays a dial by at most half as long, so
-    /// that reconnecting to a healthy peer does not outlast the failure timeout.
+    /// It also sets the [`fallback_delay`](Self::fallback_delay) to half of `interval`, so that a
+    /// slow lookup or an unresponsive IP address does not make reconnecting to a healthy peer
+    /// outlast the failure timeout.
     #[cfg(feature = "server")]
     pub(crate) fn with_redial(mut self, interval: Duration) -> Self {
         self.redial = Some(interval);
@@ -144,7 +151,9 @@ impl Dialer {
             .await
             .map_err(ConnectionError::unresolved)?;
 
-        // A slow lookup may yet show that the host has moved.
+        // If the lookup is slow, `ips` is the result of an earlier one, and the host may have moved
+        // since. So keep waiting for the lookup while connecting to `ips`, and also try the
+        // addresses that it adds. A failure of those additional attempts is ignored.
         let connect_to_new_ips = async {
             let mut latest = self.resolver.latest(address).await;
             latest.retain(|ip| !ips.contains(ip));
@@ -182,6 +191,7 @@ impl Dialer {
         })
     }
 
+    /// Connects to `ip` and performs the TLS handshake, if any, for the host name in `address`.
     #[cfg_attr(not(feature = "tls"), expect(unused_variables))]
     async fn connect(
         &self,
@@ -204,6 +214,8 @@ impl Dialer {
         Ok(Box::new(socket))
     }
 
+    /// Opens a TCP connection. With redialing, earlier attempts keep running, and the first attempt
+    /// that succeeds or fails decides the result.
     async fn connect_tcp(&self, ip: SocketAddr) -> io::Result<Socket> {
         let Some(interval) = self.redial else {
             return Socket::connect(ip).await;
@@ -219,7 +231,8 @@ impl Dialer {
     }
 }
 
-/// Races `attempts`, starting the next whenever one fails or `delay` passes.
+/// Races `attempts`, starting the next whenever one fails or `delay` passes. Returns the first
+/// success, or all errors if every attempt fails.
 async fn first_success<T, E>(
     attempts: Vec<impl Future<Output = Result<T, E>>>,
     delay: Duration,
@@ -253,11 +266,13 @@ async fn first_success<T, E>(
     }
 }
 
+/// Runs `future`, and fails with `TimedOut` at `deadline`.
 async fn until<T>(deadline: Instant, future: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     timeout_at(deadline, future).await?
 }
 
-/// Rotates the leading addresses of one family, which keeps the system's IPv4/IPv6 preference.
+/// Rotates the leading addresses that have the same family as the first one. Rotating all of them
+/// would override the system's preference for IPv4 or IPv6.
 fn rotate(ips: &mut [SocketAddr], rotation: usize) {
     if let Some(preferred) = ips.chunk_by_mut(|a, b| a.is_ipv4() == b.is_ipv4()).next() {
         preferred.rotate_left(rotation % preferred.len());

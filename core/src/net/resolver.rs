@@ -11,18 +11,22 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-/// Servers can redirect to arbitrary names, so the cache needs a bound.
+/// Servers can redirect to arbitrary names, so the cache needs a bound. It is cleared when a new
+/// name would exceed the bound.
 const MAX_CACHED_NAMES: usize = 1024;
-/// How long callers share a running lookup before they start another. Each occupies a thread.
+/// How long callers share a running lookup before they start another. Each lookup occupies a
+/// thread, so this limits how fast threads accumulate if a name server hangs.
 const LOOKUP_RETRY: Duration = Duration::from_secs(2);
 
+/// The state of each name. It lives in a watch channel, so that callers can wait for the lookup
+/// threads to update it.
 type Cache = watch::Sender<HashMap<Address, CachedLookup>>;
 
 #[derive(Debug, Default)]
 struct CachedLookup {
     /// The latest successful result, or the latest error if there has been no success.
     result: Option<Result<Vec<SocketAddr>, Arc<io::Error>>>,
-    /// When the latest lookup started, unless one has finished since.
+    /// When the latest lookup started, or `None` if any lookup of this name has finished since.
     pending_since: Option<Instant>,
 }
 
@@ -38,6 +42,7 @@ impl CachedLookup {
 /// succeed even if every lookup takes longer than the connect timeout.
 #[derive(Debug)]
 pub(super) struct Resolver {
+    /// The blocking system lookup. Tests replace it.
     pub(super) lookup: fn(&str) -> io::Result<Vec<SocketAddr>>,
     cache: Cache,
 }
@@ -50,8 +55,8 @@ impl Resolver {
         }
     }
 
-    /// Resolves `address`. Once the lookup has run for `fallback_delay`, any earlier result is
-    /// accepted. Callers that share a lookup share this deadline.
+    /// Resolves `address`. If the lookup fails, or has run for `fallback_delay`, this returns the
+    /// last successful result. Without one, it waits for the lookup to finish.
     pub(super) async fn resolve(
         &self,
         address: &Address,
@@ -60,6 +65,8 @@ impl Resolver {
         self.start_lookup(address);
         let mut cache = self.cache.subscribe();
 
+        // First, give the lookup time to produce a fresh result. The delay counts from the start of
+        // the lookup, so a caller that joins a slow lookup does not wait all over again.
         let pending_since = cache
             .borrow()
             .get(address)
@@ -68,6 +75,7 @@ impl Resolver {
             let _ = timeout_at(since + fallback_delay, self.latest(address)).await;
         }
 
+        // Then accept an earlier success. If there is none, keep waiting.
         let cache = cache
             .wait_for(|cache| is_finished(cache, address) || cache[address].is_resolved())
             .await
@@ -79,7 +87,8 @@ impl Resolver {
         }
     }
 
-    /// Waits for the running lookup, if any, and returns the latest successful result.
+    /// Waits for the running lookup, if any. Returns the latest successful result, or no addresses
+    /// if there is none.
     pub(super) async fn latest(&self, address: &Address) -> Vec<SocketAddr> {
         let mut cache = self.cache.subscribe();
         let finished = cache.wait_for(|cache| is_finished(cache, address));
@@ -122,6 +131,8 @@ impl Resolver {
     }
 }
 
+/// Returns whether there is no lookup of `name` to wait for, which includes a name that is not
+/// cached.
 fn is_finished(cache: &HashMap<Address, CachedLookup>, name: &Address) -> bool {
     cache
         .get(name)

@@ -2,9 +2,12 @@
 //!
 //! A forked child inherits the library's memory but not its threads, so an inherited mutex may be
 //! locked forever. The child therefore never locks or drops inherited state: it leaks that state
-//! and creates its own. It also closes the inherited sockets and file locks, which would otherwise
-//! outlive their owner in the parent. It never touches any other inherited descriptor, because a
-//! daemon closes them all and reuses their numbers.
+//! and creates its own. [`generation`] identifies inherited state, and [`PerProcess`] replaces it.
+//!
+//! The child's copies of sockets and file locks would keep them open after the parent has closed
+//! them. So they are registered with [`CloseOnFork`], and a fork handler closes them before `fork`
+//! returns. After that, the child never touches an inherited descriptor, because a daemon closes
+//! them all and reuses their numbers.
 
 use std::convert::Infallible;
 use std::marker::PhantomData;
@@ -16,6 +19,8 @@ pub(crate) use imp::{CloseOnFork, delay_forks};
 static GENERATION: AtomicU32 = AtomicU32::new(0);
 
 /// Returns a number that changes in a forked child. Unlike `getpid`, this needs no system call.
+///
+/// The first call installs the fork handlers that maintain the number.
 pub fn generation() -> u32 {
     imp::install_handlers();
     GENERATION.load(Ordering::Relaxed)
@@ -76,12 +81,13 @@ impl<T: Send + Sync> PerProcess<T> {
             return Ok(&slot.value);
         }
 
+        // The slot is empty, or holds a parent's value, which is replaced but never dropped.
         let new = Box::into_raw(Box::new(ProcessSlot {
             generation,
             value: init()?,
             _inherited: old,
         }));
-        // Another thread may have stored its value in the meantime.
+        // If another thread has stored its value in the meantime, use that value and drop ours.
         let stored = self
             .slot
             .compare_exchange(old, new, Ordering::AcqRel, Ordering::Acquire);
@@ -132,18 +138,25 @@ mod imp {
 
     type DescriptorsGuard = MutexGuard<'static, Vec<bool>>;
 
-    /// Whether a child must close the descriptor at each index. It never ends with `false`.
+    /// Indexed by file descriptor: whether a forked child must close it. Trailing `false` entries
+    /// are removed, so the list is empty if no descriptor is registered.
+    ///
+    /// A fork holds this mutex from `before_fork` until `in_parent` or `in_child`. Locking it
+    /// therefore also excludes forks.
     static DESCRIPTORS: Mutex<Vec<bool>> = Mutex::new(Vec::new());
 
-    /// A lookup that takes longer is waiting for a name server, and must not stall the application.
+    /// How long after its start a call of [`delay_forks`] can delay a fork. A name lookup that
+    /// takes longer is waiting for a name server, and must not stall the application.
     const MAX_DELAY_MICROS: u64 = 100_000;
-    /// The number of running calls of [`delay_forks`], and until when a fork waits for them.
+    /// The number of running calls of [`delay_forks`].
     static DELAYING_CALLS: AtomicUsize = AtomicUsize::new(0);
+    /// The time at which a fork stops waiting for those calls, on [`clock::now`].
     static DELAY_END: AtomicU64 = AtomicU64::new(0);
 
     thread_local! {
-        /// Keeps `DESCRIPTORS` locked while this thread forks. Without a destructor, it remains
-        /// accessible in `atexit` handlers.
+        /// Keeps `DESCRIPTORS` locked while this thread forks. `ManuallyDrop` leaves the
+        /// thread-local without a destructor, so it remains accessible if an `atexit` handler
+        /// forks.
         static FORK_GUARD: Cell<Option<ManuallyDrop<DescriptorsGuard>>> = const { Cell::new(None) };
     }
 
@@ -163,6 +176,7 @@ mod imp {
         }
     }
 
+    /// Locks `DESCRIPTORS`, and waits briefly for the running calls of [`delay_forks`].
     extern "C" fn before_fork() {
         // If the handlers are registered twice, this thread already holds the lock.
         let guard = FORK_GUARD
@@ -176,14 +190,17 @@ mod imp {
         }
     }
 
+    /// Unlocks `DESCRIPTORS`.
     extern "C" fn in_parent() {
         if let Some(guard) = FORK_GUARD.take() {
             drop(ManuallyDrop::into_inner(guard));
         }
     }
 
+    /// Starts a new generation, closes the registered descriptors and unlocks `DESCRIPTORS`.
     extern "C" fn in_child() {
         GENERATION.fetch_add(1, Ordering::Relaxed);
+        // The threads that were making those calls do not exist in the child.
         DELAYING_CALLS.store(0, Ordering::Relaxed);
 
         if let Some(mut descriptors) = FORK_GUARD.take().map(ManuallyDrop::into_inner) {
@@ -196,14 +213,14 @@ mod imp {
         }
     }
 
-    /// Makes a fork wait briefly for `call`.
+    /// Runs `call`, and makes a concurrent fork wait until it returns or [`MAX_DELAY_MICROS`] pass.
     ///
     /// With glibc, a child that is forked during `pthread_create` can free memory twice, and one
     /// that is forked during `getaddrinfo` can inherit a locked mutex.
     pub(crate) fn delay_forks<T>(call: impl FnOnce() -> T) -> T {
         install_handlers();
 
-        // A fork holds this lock, so no call begins during one.
+        // A fork holds this mutex, so taking it keeps `call` from starting during a fork.
         let guard = descriptors();
         DELAY_END.store(clock::now() + MAX_DELAY_MICROS, Ordering::Relaxed);
         DELAYING_CALLS.fetch_add(1, Ordering::Relaxed);
@@ -214,7 +231,10 @@ mod imp {
         result
     }
 
-    /// Closes a descriptor in forked children. Must be dropped before the descriptor is closed.
+    /// Registers a descriptor to be closed in forked children, until this is dropped.
+    ///
+    /// Drop it before closing the descriptor. Otherwise, a child could close an unrelated file that
+    /// has reused the number.
     #[derive(Debug)]
     pub(crate) struct CloseOnFork(usize);
 

@@ -20,7 +20,8 @@ impl FileFingerprints {
         Self(paths.into_iter().map(fingerprint).collect())
     }
 
-    /// Returns the time since the latest modification, or zero if that is in the future.
+    /// Returns the time since the latest modification: zero if that is in the future, and
+    /// `Duration::MAX` if no file has a modification time.
     pub(crate) fn age(&self) -> Duration {
         let latest = self
             .0
@@ -36,9 +37,10 @@ impl FileFingerprints {
 struct Fingerprint {
     len: u64,
     modified: Option<SystemTime>,
-    /// Inode number and change time, which reveal a replacement that preserves `modified`.
+    /// With `changed`, this reveals a replacement that preserves `len` and `modified`.
     #[cfg(unix)]
     inode: u64,
+    /// The inode's change time, in seconds and nanoseconds.
     #[cfg(unix)]
     changed: (i64, i64),
 }

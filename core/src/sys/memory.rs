@@ -31,7 +31,8 @@ fn group_limit(line: &str, root: &Path) -> Option<u64> {
     };
 
     let read = |group| fs::read_to_string(root.join(mount).join(group).join(file)).ok();
-    // A group without a limit has `max`, or in version 1 a huge number.
+    // A group without a limit contains `max`, which fails to parse and is skipped. In version 1 it
+    // contains a huge number instead, which any real limit undercuts.
     let limits = Path::new(group).ancestors().filter_map(read);
     limits.filter_map(|text| text.trim().parse().ok()).min()
 }

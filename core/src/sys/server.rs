@@ -34,7 +34,8 @@ mod imp {
     use std::path::Path;
     use tokio::net::TcpSocket;
 
-    /// macOS may reject a soft limit above this, although its hard limit is infinite.
+    /// macOS may reject a soft limit above this, although its hard limit is infinite. So this is
+    /// the fallback if a higher limit is rejected.
     const OPEN_MAX: u64 = 10_240;
 
     /// Lets a restarted server bind while its old connections are in `TIME_WAIT`.
@@ -44,7 +45,8 @@ mod imp {
 
     /// Returns the number of open descriptors, if the system reports it.
     pub fn open_files() -> Option<u64> {
-        // Recent Linux kernels report the count as the directory's size.
+        // Recent Linux kernels report the count as the directory's size. Elsewhere, count the
+        // entries of `/dev/fd`, which is slower.
         match fs::metadata("/proc/self/fd").map(|metadata| metadata.len()) {
             Ok(0) | Err(_) => Some(fs::read_dir("/dev/fd").ok()?.count() as u64),
             Ok(count) => Some(count),

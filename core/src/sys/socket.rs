@@ -10,8 +10,11 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// The read limit that follows one that has run out.
+/// How many more bytes a reader may read each time that it has yielded at its read limit. See
+/// [`Socket::limit_reads`].
 pub(crate) const READ_TURN: usize = 16 << 10;
+/// How many reads in a row must return `Pending` before a handshake in tokio-rustls yields. That is
+/// undocumented, so the test `handshake_yields_while_records_arrive` fails if it changes.
 const PENDING_READS_TO_YIELD: u8 = 2;
 
 /// A `TcpStream` that forked children do not inherit and that never raises `SIGPIPE`.
@@ -24,7 +27,7 @@ pub struct Socket {
     stream: TcpStream,
     /// The bytes that remain before the reader has to yield. See `limit_reads`.
     read_limit: Option<usize>,
-    /// The number of reads that the current limit has deferred.
+    /// The number of reads that have returned `Pending` since `read_limit` reached zero.
     pending_reads: u8,
 }
 
@@ -39,8 +42,8 @@ impl Socket {
     }
 
     pub(crate) async fn connect(address: SocketAddr) -> io::Result<Self> {
-        // `TcpStream::connect` exposes the descriptor only once it is connected, which is too
-        // late to register it.
+        // `TcpStream::connect` exposes the descriptor only once it is connected, so a fork in the
+        // meantime would inherit it. Create the socket here instead, and register it at once.
         let (stream, close_on_fork) = CloseOnFork::open(|| start_connect(address))?;
         let socket = Self::new(stream, close_on_fork);
 
@@ -49,7 +52,8 @@ impl Socket {
             return Err(error);
         }
 
-        // A socket can connect to itself if nothing listens on a local ephemeral port.
+        // A socket can connect to itself if nothing listens on a local ephemeral port. Report that
+        // as the refusal that it should have been.
         let local = socket.stream.local_addr();
         if local.is_ok_and(|local| local == address) {
             return Err(io::ErrorKind::ConnectionRefused.into());
@@ -62,6 +66,8 @@ impl Socket {
         listener: &tokio::net::TcpListener,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<(Self, SocketAddr)>> {
+        // The accept must run inside `CloseOnFork::open`, whose closure can return only a stream or
+        // an error. So `Pending` is passed out as `WouldBlock`, and the address through `remote`.
         let mut remote = None;
         let accepted = CloseOnFork::open(|| match listener.poll_accept(cx) {
             Poll::Ready(Ok((stream, address))) => {
@@ -86,15 +92,18 @@ impl Socket {
         &self.stream
     }
 
-    /// Once `limit` more bytes have been read, the reader has to yield, and then does so again
-    /// after each [`READ_TURN`]. The last read may exceed the limit.
+    /// Forces the reader to yield once `limit` more bytes have been read, and again after each
+    /// further [`READ_TURN`]. The last read may exceed the limit. `None` removes the limit.
     ///
-    /// A TLS stream reads for as long as records arrive, even if they contain no data.
+    /// A TLS stream keeps reading for as long as records arrive, even if they contain no data, so
+    /// one client could occupy the event loop. At the limit, the socket therefore returns `Pending`
+    /// although it may have input, and wakes the reader at once.
     pub(crate) fn limit_reads(&mut self, limit: Option<usize>) {
         self.read_limit = limit;
         self.pending_reads = 0;
     }
 
+    /// Returns whether the read limit is used up, so that `Pending` does not imply a lack of input.
     pub(crate) fn is_at_read_limit(&self) -> bool {
         self.read_limit == Some(0)
     }
@@ -130,8 +139,7 @@ impl AsyncRead for Socket {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.is_at_read_limit() {
-            // A handshake in tokio-rustls yields only after two pending reads in a row. It does not
-            // document that, so `handshake_yields_while_records_arrive` fails if it changes.
+            // Make the reader yield, and then start its next turn.
             if self.pending_reads < PENDING_READS_TO_YIELD {
                 self.pending_reads += 1;
                 cx.waker().wake_by_ref();
@@ -155,8 +163,9 @@ impl AsyncWrite for Socket {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        // `try_write` ignores tokio's cooperative budget. Application tasks write too, and a
-        // dropped lock's release must be sent even if that task has exhausted its budget.
+        // Application tasks write too, and a dropped lock's release must be sent even if the task
+        // has exhausted tokio's cooperative budget. So this uses `try_write`, which ignores the
+        // budget, instead of the stream's `poll_write`.
         loop {
             match self.stream.try_write(bytes) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {

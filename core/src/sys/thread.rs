@@ -15,7 +15,8 @@ pub(crate) fn spawn<T: Send + 'static>(
     name: &str,
     body: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<JoinHandle<T>> {
-    // The new thread inherits the mask, so it never runs with signals unblocked.
+    // Block the signals on this thread while it spawns. The new thread inherits the mask, so it
+    // never runs with signals unblocked.
     let previous = imp::swap_mask(&imp::asynchronous_signals());
     let thread = delay_forks(|| Builder::new().name(name.to_owned()).spawn(body));
     imp::swap_mask(&previous);
@@ -26,7 +27,7 @@ pub(crate) fn spawn<T: Send + 'static>(
 /// Runs `body` with `pthread_cancel` postponed until the caller's next cancellation point.
 ///
 /// Cancellation unwinds the stack, which aborts the process if it reaches a Rust frame that catches
-/// panics or has the C ABI. `body` must not unwind either.
+/// panics or has the C ABI. `body` must not panic, or cancellation stays disabled.
 pub fn without_cancellation<T>(body: impl FnOnce() -> T) -> T {
     let previous = swap_cancel_state(CANCEL_DISABLE);
     let result = body();

@@ -22,8 +22,11 @@ impl Timer {
         })
     }
 
-    /// Wakes `cx` at `deadline` or earlier. Postponing the deadline costs no system call.
+    /// Wakes `cx` at `deadline` or earlier, so the caller must check the time when it is woken.
+    ///
+    /// A timer that is armed for an earlier time is left as it is, which saves a system call.
     pub(crate) fn wake_by(&mut self, deadline: u64, cx: &mut Context<'_>) {
+        // A timer that has fired is no longer armed.
         if self.armed_for != NEVER && self.inner.poll_expired(cx) {
             self.armed_for = NEVER;
         }
@@ -31,7 +34,8 @@ impl Timer {
         if deadline < self.armed_for {
             self.inner.arm(deadline);
             self.armed_for = deadline;
-            // Polling registers the waker.
+            // Poll to register the waker. If the timer has already fired, no wake-up will follow,
+            // so wake the caller here.
             if self.inner.poll_expired(cx) {
                 self.armed_for = NEVER;
                 cx.waker().wake_by_ref();
@@ -70,7 +74,7 @@ mod imp {
                 it_interval: Timespec::default(),
                 it_value: Timespec {
                     tv_sec: (deadline / 1_000_000) as _,
-                    // Zero would disarm the timer.
+                    // A time of zero would disarm the timer, so use at least one nanosecond.
                     tv_nsec: (deadline % 1_000_000 * 1000).max(1) as _,
                 },
             };
@@ -97,7 +101,8 @@ mod imp {
     use std::time::Duration;
     use tokio::time::{Sleep, sleep};
 
-    /// Bounds the lateness after a suspend.
+    /// Tokio's timer stops during a suspend. Firing at least this often bounds how late a deadline
+    /// is noticed after resuming.
     const MAX_SLEEP: Duration = Duration::from_secs(1);
 
     pub(super) struct Timer(Pin<Box<Sleep>>);

@@ -1,4 +1,4 @@
-//! Log records that wait for a binding.
+//! The log records that a binding has not collected yet.
 
 use fairlock_session::{LogLevel, LogRecord};
 use std::collections::VecDeque;
@@ -33,7 +33,8 @@ impl LogBuffer {
         }
     }
 
-    /// Adds a record if there is room.
+    /// Adds a record, or counts it as dropped if there is no room. A debug record is dropped once
+    /// the buffer is half full.
     pub fn push(&mut self, record: &LogRecord) {
         if self.records.len() < record.queue_limit(self.capacity) {
             self.records.push_back(record.clone());
@@ -42,7 +43,8 @@ impl LogBuffer {
         }
     }
 
-    /// Removes the oldest record. After the last one, reports the number that were dropped.
+    /// Removes the oldest record. If the buffer is empty and records have been dropped, returns a
+    /// record that reports their number.
     pub fn pop(&mut self) -> Option<LogRecord> {
         if let Some(record) = self.records.pop_front() {
             return Some(record);

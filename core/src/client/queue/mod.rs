@@ -1,8 +1,21 @@
 //! The completion queue, through which a binding receives the results of asynchronous calls.
 //!
-//! Any thread may push a completion, and the first one of a batch wakes the consumer. The client's
-//! background thread never runs or waits for the other language, so a blocked event loop delays
+//! 1. The binding [submits](CompletionQueue::submit) a call under an ID of its choice.
+//! 2. The thread that completes the call pushes a *completion*, which is that ID with the result.
+//!    If the queue had no completions, this wakes the *consumer*: the binding's event loop or
+//!    thread.
+//! 3. The consumer [drains](CompletionQueue::drain) all completions as one batch.
+//!
+//! The I/O thread never runs or waits for the other language, so a blocked event loop delays
 //! neither renewals nor other queues.
+//!
+//! A granted lock travels through the queue as an [`UndeliveredLock`], so that its grant is undone
+//! if the result is dropped. The binding can [deliver](CompletionQueue::deliver) it to obtain a
+//! [`LockNumber`]. The queue then owns the lock until the binding frees that number.
+//!
+//! Log records wait in a separate buffer. They are *announced*, by a wake-up and by
+//! [`CompletionQueue::has_logs`], only once the completions that accompany them are queued. See
+//! [`LogHold`].
 
 mod log;
 
@@ -21,13 +34,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-/// An event loop takes records only between its tasks, so a burst of calls must fit.
+/// An event loop collects log records only between its tasks, so the buffer must be large enough
+/// for the records of a burst of calls.
 const MAX_QUEUED_LOGS: usize = 10_000;
 
-/// Chosen by the binding, and never reused.
+/// Identifies a call in its queue. The binding chooses the ID, and must never reuse it.
 pub type CompletionId = u64;
 
-/// Stands for a lock in a language in which a native object would cost more than an acquire.
+/// Identifies a lock that the queue owns. A binding uses this where creating a native object for
+/// each lock would cost more than the acquire itself.
 pub type LockNumber = u64;
 
 type ExitAction = Box<dyn FnOnce() + Send>;
@@ -43,7 +58,8 @@ fn exit_actions() -> MutexGuard<'static, BTreeMap<usize, ExitAction>> {
 ///
 /// Dropping the queue cancels its calls and discards their results. In a forked child it stays empty.
 pub struct CompletionQueue<T> {
-    /// Never call a client or drop a result or a lock under this mutex: each can push a completion.
+    /// Never call a client, or drop a result or a lock, while holding this mutex. Each of those can
+    /// push a completion, which would deadlock.
     state: Mutex<Contents<T>>,
     wake: Box<dyn Fn() + Send + Sync>,
     clients: ClientGroup,
@@ -51,21 +67,24 @@ pub struct CompletionQueue<T> {
 }
 
 struct Contents<T> {
-    /// The calls whose results are wanted.
+    /// The calls that have been neither cancelled nor drained. The cancel handle is `None` while
+    /// `submit` is starting the call, and for an operation that the binding completes itself.
     pending: FxHashMap<CompletionId, Option<CancelHandle>>,
+    /// The results that have not been drained, including those of cancelled calls.
     completed: Vec<(CompletionId, T)>,
     logs: LogBuffer,
-    /// The number of [`LogHold`]s.
+    /// The number of live [`LogHold`]s.
     log_holds: usize,
     /// The delivered locks whose numbers have not been freed.
     locks: FxHashMap<LockNumber, Lock>,
+    /// The number that was assigned last.
     last_lock: LockNumber,
     closed: bool,
 }
 
 impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
-    /// Creates a queue. It calls `wake`, on any thread, when it has its first completion or new
-    /// log records. `wake` must not block.
+    /// Creates a queue. It calls `wake`, on any thread, for the first completion of each batch and
+    /// for new log records. `wake` must not block.
     pub fn new(wake: impl Fn() + Send + Sync + 'static) -> Arc<Self> {
         Arc::new(Self {
             state: Mutex::new(Contents {
@@ -88,13 +107,17 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         &self.clients
     }
 
-    /// Starts a call. `wrap` runs on the thread that completes it, even after [`Self::cancel`].
+    /// Starts `call`, and later queues its result under `id`.
+    ///
+    /// `wrap` converts the result. It runs on the thread that completes the call, even after
+    /// [`Self::cancel`].
     pub fn submit<R: Send + 'static>(
         self: &Arc<Self>,
         id: CompletionId,
         call: Call<R>,
         wrap: impl FnOnce(Result<R, Error>) -> T + Send + 'static,
     ) {
+        // The call can complete before `submit_inline` returns, so it must be registered first.
         let completer = self.register(id);
         let cancel = call.submit_inline(|result| completer.complete(wrap(result)));
 
@@ -105,7 +128,9 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
             return;
         }
 
-        // Another thread has cancelled the call, or drained its result.
+        // The entry is gone. Either another thread has cancelled the call or closed the queue, and
+        // found no cancel handle yet, so cancel on its behalf. Or the result has already been
+        // drained, and this has no effect.
         cancel.cancel();
     }
 
@@ -125,9 +150,11 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         }
     }
 
-    /// Removes all completions. Each call has exactly one, which is `None` if it was cancelled.
+    /// Removes all completions. Each call has exactly one, whose result is `None` if the call was
+    /// cancelled.
     pub fn drain(&self) -> Vec<(CompletionId, Option<T>)> {
-        // Declared first, so that they are dropped after the mutex is unlocked.
+        // Dropping a result can call a client. This is declared before `state`, so that the results
+        // of cancelled calls are dropped after the mutex is unlocked.
         let mut unwanted = Vec::new();
         let Some(mut state) = self.state() else {
             return Vec::new();
@@ -147,8 +174,8 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
             .collect()
     }
 
-    /// Adds a log record, or drops and counts it if too many are waiting. The consumer is woken once
-    /// the result is dropped, so a loss is queued before its record is announced.
+    /// Adds a log record, or drops and counts it if too many are waiting. The record is not
+    /// announced until the returned hold is dropped.
     pub fn log(self: &Arc<Self>, record: &LogRecord) -> LogHold<T> {
         if let Some(mut state) = self.state() {
             state.log_holds += 1;
@@ -168,7 +195,8 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         self.state()?.logs.pop()
     }
 
-    /// Gives a granted lock a number, which is never reused. Returns it with a handle to the lock.
+    /// Stores a granted lock under a number that is never reused. Returns the number and another
+    /// handle to the lock, or `None` in a forked child.
     pub fn deliver(&self, mut grant: UndeliveredLock) -> Option<(LockNumber, Lock)> {
         let mut state = self.state()?;
         let lock = grant.0.take()?;
@@ -184,8 +212,11 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         self.state()?.locks.get(&number).map(Lock::share)
     }
 
-    /// Frees the number of a lock whose release was confirmed, and returns its lease. Nothing else
-    /// about such a lock can be asked or can change.
+    /// Frees the number of a lock if its release was confirmed, and returns the lock's lease.
+    /// Returns `None` if the release was not confirmed, or the number is already free.
+    ///
+    /// The state of a released lock can no longer change, so the binding needs only the lease to
+    /// answer later queries itself.
     pub fn free_if_released(&self, number: LockNumber) -> Option<Duration> {
         let status = self.get_lock(number)?.status();
         if !status.released {
@@ -222,7 +253,8 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
     /// Cancels the pending calls, discards their results and ends the clients, blocking for at most
     /// 1 s. The locks that were delivered are left to expire.
     pub fn close(&self) {
-        // Bound first, so that the action is dropped after the mutex is unlocked.
+        // The exit action owns a reference to this queue. Two statements are needed, so that the
+        // action is dropped after the mutex of `exit_actions` is unlocked.
         let exit_action = exit_actions().remove(&self.address());
         drop(exit_action);
 
@@ -235,8 +267,12 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         let locks = mem::take(&mut state.locks);
         drop(state);
 
+        // Cancel the calls and undo the undelivered grants first, so that the exit below waits for
+        // the resulting requests.
         pending.values().flatten().for_each(CancelHandle::cancel);
         drop(undelivered);
+        // The application may still be working under the delivered locks. Treating them as garbage
+        // collected keeps them from being released when `locks` is dropped.
         for lock in locks.values() {
             lock.handle_collected();
         }
@@ -244,8 +280,10 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         self.clients.exit();
     }
 
-    /// Runs `close` when the process exits, unless the queue has been closed by then. It must call
-    /// [`Self::close`], and can then write the remaining log records.
+    /// Runs `close` when the process exits, and keeps the queue alive until it is closed. Closing
+    /// the queue earlier cancels this.
+    ///
+    /// `close` must call [`Self::close`], and can then write the remaining log records.
     pub fn at_exit(self: &Arc<Self>, close: fn(&Self)) {
         extern "C" fn close_all() {
             let actions = mem::take(&mut *exit_actions());
@@ -275,6 +313,8 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         self.state()?.locks.remove(&number)
     }
 
+    /// Queues a result, and wakes the consumer if the result starts a batch. A closed or inherited
+    /// queue drops the result.
     fn push(&self, id: CompletionId, result: T) {
         let Some(mut state) = self.state().filter(|state| !state.closed) else {
             return;
@@ -289,7 +329,7 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         }
     }
 
-    /// Returns `None` in a forked child, where the mutex may be locked forever.
+    /// Locks the contents. Returns `None` in a forked child, where the mutex may be locked forever.
     fn state(&self) -> Option<MutexGuard<'_, Contents<T>>> {
         (!self.is_inherited()).then(|| lock_ignoring_poison(&self.state))
     }
@@ -304,7 +344,7 @@ impl<T> Drop for CompletionQueue<T> {
     }
 }
 
-/// Delivers exactly one result, from any thread. Dropping it unused delivers an error.
+/// Queues exactly one result, from any thread. Dropping it unused queues a `Cancelled` error.
 pub struct Completer<T: From<Error> + Send + 'static>(
     Option<(Weak<CompletionQueue<T>>, CompletionId)>,
 );
@@ -315,6 +355,7 @@ impl<T: From<Error> + Send + 'static> Completer<T> {
         self.push(|| result);
     }
 
+    /// Queues `result()`, unless a result was queued before or the queue has been dropped.
     fn push(&mut self, result: impl FnOnce() -> T) {
         if let Some((queue, id)) = self.0.take()
             && let Some(queue) = queue.upgrade()
@@ -330,7 +371,11 @@ impl<T: From<Error> + Send + 'static> Drop for Completer<T> {
     }
 }
 
-/// Postpones the announcement of a queue's log records.
+/// Postpones the announcement of a queue's log records until it is dropped.
+///
+/// A client passes a record to the queue before it pushes the completions of the same event, such
+/// as the loss of a lock, and drops the hold afterwards. The consumer therefore cannot learn of the
+/// record before the loss is queued.
 pub struct LogHold<T: From<Error> + Send + 'static>(Arc<CompletionQueue<T>>);
 
 impl<T: From<Error> + Send + 'static> Drop for LogHold<T> {
@@ -340,6 +385,8 @@ impl<T: From<Error> + Send + 'static> Drop for LogHold<T> {
         };
 
         state.log_holds -= 1;
+        // The last hold announces the records. If completions are waiting, the consumer has already
+        // been woken for them.
         let must_wake = state.log_holds == 0 && !state.closed && state.completed.is_empty();
         drop(state);
 

@@ -37,6 +37,8 @@ impl ClientFiles {
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, pem::provider()?)
             .build()
             .expect("there is a root, and no revocation list");
+        // rustls calls any custom verifier dangerous. This one only adds a check to the standard
+        // one.
         let builder = builder
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(Bounded(verifier)));
@@ -107,7 +109,8 @@ impl Connector {
         self
     }
 
-    /// Reloads the files. They are used only if `check` also accepts them.
+    /// Reloads the files as [`Reloader::reload_in_background`] does. The new configuration is used
+    /// only if `check` also succeeds.
     pub(crate) async fn reload_in_background(
         &self,
         force: bool,

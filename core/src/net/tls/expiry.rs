@@ -12,7 +12,8 @@ pub(super) fn not_after(certificate: &CertificateDer<'_>) -> Option<u64> {
     let certificate = AnyRef::from_der(certificate).ok()?;
     let to_be_signed = fields(certificate)?.next()?;
 
-    // The version is optional. The first two sequences are the signature algorithm and the issuer.
+    // The validity is the third sequence, after the signature algorithm and the issuer. Counting
+    // only sequences skips the serial number and the version, which is optional.
     let validity = fields(to_be_signed)?
         .filter(|field| field.tag() == Tag::Sequence)
         .nth(2)?;

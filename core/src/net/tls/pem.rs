@@ -59,7 +59,8 @@ pub(super) enum CertUsage {
     Client,
 }
 
-/// Returns the application's crypto provider, or else ours. It never installs one.
+/// Returns the process's default crypto provider, or else ring's if the `ring` feature is enabled.
+/// It never installs a default, which is the application's choice.
 pub(super) fn provider() -> Result<Arc<CryptoProvider>, ConfigError> {
     let provider = CryptoProvider::get_default().cloned();
     #[cfg(feature = "ring")]
@@ -112,7 +113,8 @@ pub(super) fn identity(
     let certificate = files.certificate.path();
     let chain = certificates(&files.certificate)?;
 
-    // A chain may include its root, which need not meet the requirements for a leaf.
+    // The root store serves only as a parser here. Parsing each certificate as a leaf would be too
+    // strict, because a chain may include its root, which need not meet a leaf's requirements.
     let (_, malformed) = RootCertStore::empty().add_parsable_certificates(chain.clone());
     if malformed > 0 {
         return Err(ConfigError::file(certificate, "malformed certificate"));
@@ -136,6 +138,9 @@ pub(super) fn identity(
 }
 
 /// Checks everything except the issuer, which only the peer can verify.
+///
+/// rustls checks the certificate itself before it looks for an issuer. So this verifies `leaf`
+/// against no CAs at all, and takes `UnknownIssuer` for success.
 fn check_leaf(leaf: &CertificateDer<'_>, usage: CertUsage) -> Result<(), String> {
     match verify_without_roots(leaf) {
         Ok(()) | Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => Ok(()),
@@ -180,7 +185,7 @@ fn private_key(source: &Source) -> Result<PrivateKeyDer<'static>, ConfigError> {
             pem::Error::NoItemsFound => {
                 "no private key found (expected -----BEGIN PRIVATE KEY-----)"
             }
-            // The parser's message may quote key material.
+            // Omit the parser's message, which may quote key material.
             _ => "malformed PEM file",
         };
         ConfigError::file(source.path(), problem)

@@ -39,6 +39,7 @@ impl ServerFiles {
             .map_err(ConfigError::UnusableProvider)?
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
+        // Disable session resumption, which would bypass a replaced certificate or CA.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
 
@@ -48,8 +49,11 @@ impl ServerFiles {
         })
     }
 
-    /// Verifies the certificate as a peer with the same files would: one that trusts `root_certs`
-    /// and dials `address`, or one that this node dials.
+    /// Checks that a peer with the same TLS files would accept this node's certificate.
+    ///
+    /// A peer that dials this node verifies it as a server certificate for `address`, against
+    /// `root_certs`. If client certificates are verified, a peer that this node dials also verifies
+    /// it as a client certificate.
     pub(crate) fn verify_as_peer(
         &self,
         root_certs: Option<&Source>,
@@ -141,7 +145,8 @@ impl Acceptor {
         self.tls.get().config
     }
 
-    /// Reloads the files. They are used only if `check` also accepts them.
+    /// Reloads the files as [`Reloader::reload_in_background`] does. The new configuration is used
+    /// only if `check` also succeeds.
     pub(crate) async fn reload_in_background(
         &self,
         force: bool,

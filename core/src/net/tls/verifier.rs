@@ -1,8 +1,10 @@
-//! Bounds the time that verifying a certificate chain takes (Limits 9).
+//! Bounds the time that verifying a certificate chain takes (Limits 9 in `docs/semantics.md`).
 //!
-//! rustls tries every path through the intermediates, and checks a signature for each one that ends
-//! at the name of a trusted CA. Intermediates with the same subject multiply the paths, so an
-//! unsigned chain could occupy an event loop for many seconds. The limits leave at most 8 paths.
+//! rustls tries every path through the intermediates, and checks a signature for each path that
+//! ends at the name of a trusted CA. Intermediates with the same subject multiply the paths, so a
+//! forged chain could occupy an event loop for many seconds. [`Bounded`] therefore rejects a chain
+//! with too many intermediates, or too many that share a subject, before rustls verifies it. The
+//! limits leave at most 8 paths.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -14,7 +16,8 @@ use rustls::{
 use std::sync::Arc;
 
 const MAX_INTERMEDIATES: usize = 4;
-/// Allows for one CA that is cross-signed, or that is changing its key.
+/// How many intermediates may have the same subject as another. Two allow for one CA that is
+/// cross-signed, or that is changing its key.
 const MAX_SHARING_SUBJECTS: usize = 2;
 const REMEDY: &str = "remove roots, duplicates and replaced certificates from it";
 
@@ -42,7 +45,8 @@ pub(super) fn check_intermediates(intermediates: &[CertificateDer<'_>]) -> Resul
         return Err(ChainError::TooLong(intermediates.len()));
     }
 
-    // rustls exposes subjects only through this type. No path includes an unparsable certificate.
+    // rustls exposes subjects only through a root store, so use one as a parser. It skips
+    // unparsable certificates, which is harmless because no path can include them.
     let mut parsed = RootCertStore::empty();
     parsed.add_parsable_certificates(intermediates.iter().cloned());
     let subjects: Vec<_> = parsed.roots.iter().map(|root| &root.subject).collect();
