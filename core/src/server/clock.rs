@@ -47,11 +47,13 @@ pub(super) fn is_wall_clock_plausible() -> bool {
 /// Maps the fraction of the current second to the lower half of the token counter, so that a node
 /// that reuses a term after losing its term file is unlikely to repeat tokens.
 pub(super) fn first_token_counter() -> u32 {
-    const HALF_COUNTER_BITS: u32 = 27;
+    /// The width of the counter in a token. It must match `NODE_SHIFT` in the engine.
+    const COUNTER_BITS: u32 = 28;
+    const HALF_OF_RANGE: u64 = (1 << COUNTER_BITS) / 2;
     const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
     let nanos = u64::from(unix_time().subsec_nanos());
-    ((nanos << HALF_COUNTER_BITS) / NANOS_PER_SECOND) as u32
+    (nanos * HALF_OF_RANGE / NANOS_PER_SECOND) as u32
 }
 
 pub(super) fn unix_time() -> Duration {

@@ -293,11 +293,14 @@ fn check_rotation(in_use: &[Secret], new: &[Secret]) -> Result<(), String> {
     Err(format!("{problem}; {steps}"))
 }
 
-fn server_secrets(shared: &Reloader<Vec<Secret>>, peers: &Reloader<Vec<Secret>>) -> ServerSecrets {
+fn server_secrets(
+    shared: &Reloader<Vec<Secret>>,
+    cluster: &Reloader<Vec<Secret>>,
+) -> ServerSecrets {
     let shared = shared.get().into_iter().map(|secret| ("secret", secret));
-    let peers = peers.get().into_iter();
+    let cluster = cluster.get().into_iter();
     shared
-        .chain(peers.map(|secret| ("cluster_secret", secret)))
+        .chain(cluster.map(|secret| ("cluster_secret", secret)))
         .collect()
 }
 

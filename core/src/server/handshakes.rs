@@ -48,7 +48,7 @@ pub(super) struct Handshakes {
     answered: BTreeMap<SocketId, bool>,
     clients: Queue,
     peers: Queue,
-    is_peers_turn: bool,
+    prefers_peers: bool,
     /// Since when every round has ended with work left.
     backlog_since: Option<Time>,
     overloaded_until: Time,
@@ -105,8 +105,8 @@ impl Handshakes {
     /// Returns the handshake to poll next.
     pub(super) fn pop(&mut self) -> Option<SocketId> {
         // An observer can replay a peer's dial, so peers do not simply precede clients.
-        self.is_peers_turn = !self.is_peers_turn;
-        let is_peer = self.peers.has_work() && (self.is_peers_turn || !self.clients.has_work());
+        self.prefers_peers = !self.prefers_peers;
+        let is_peer = self.peers.has_work() && (self.prefers_peers || !self.clients.has_work());
         let queue = self.queue(is_peer);
 
         if let Some(socket) = queue.ready.pop_front() {

@@ -22,26 +22,37 @@ const EXPIRY_REMINDER_INTERVAL: Duration = Duration::from_secs(3600);
 /// Warns that the certificate expires soon, or has expired.
 #[derive(Default)]
 struct ExpiryReminder {
-    /// The certificate's expiry, and when the next message about it is due, in Unix time.
-    next: Option<(Duration, Duration)>,
+    /// `None` until the first message.
+    next: Option<NextReminder>,
+}
+
+/// The schedule for one certificate. Both fields are Unix times.
+#[derive(Clone, Copy)]
+struct NextReminder {
+    /// The expiry of the certificate. A certificate with another expiry starts a new schedule.
+    not_after: Duration,
+    due: Duration,
 }
 
 impl ExpiryReminder {
     /// If a message is due, returns the remaining time, which is zero after the expiry.
     fn poll(&mut self, not_after: Duration, now: Duration) -> Option<Duration> {
         let due = match self.next {
-            Some((known, due)) if known == not_after => due,
+            Some(next) if next.not_after == not_after => next.due,
             _ => not_after.saturating_sub(EXPIRY_NOTICE),
         };
         if now < due {
             return None;
         }
 
-        let mut next = now + EXPIRY_REMINDER_INTERVAL;
+        let mut next_due = now + EXPIRY_REMINDER_INTERVAL;
         if now < not_after {
-            next = next.min(not_after);
+            next_due = next_due.min(not_after);
         }
-        self.next = Some((not_after, next));
+        self.next = Some(NextReminder {
+            not_after,
+            due: next_due,
+        });
         Some(not_after.saturating_sub(now))
     }
 

@@ -74,8 +74,9 @@ async fn open(
     settings.check()?;
     let credentials = Arc::new(Credentials::load(&settings)?);
 
-    let mut dialer = Dialer::new(settings.failure_timeout * 2)
-        .with_redial(settings.timing().heartbeat_interval.duration());
+    let dial_timeout = settings.failure_timeout * 2;
+    let mut dialer =
+        Dialer::new(dial_timeout).with_redial(settings.timing().heartbeat_interval.duration());
     if let Some(connector) = credentials.connector.clone() {
         dialer = dialer.with_tls(connector);
     }
@@ -132,8 +133,8 @@ async fn listen(settings: &Settings, dialer: &Arc<Dialer>) -> Result<Listener, S
     let peers = dial::resolve_peers(dialer, &members).await;
 
     // Until this process listens, only another one can answer.
-    let taken = members.peers().next().is_some()
-        && dial::is_running(dialer, node, settings.failure_timeout).await;
+    let has_peers = members.peers().next().is_some();
+    let taken = has_peers && dial::is_running(dialer, node, settings.failure_timeout).await;
     let listener = Listener::bind(&addresses)?;
     if taken {
         let expected =

@@ -221,15 +221,15 @@ async fn read_hello(
         .and_then(|mut names| names.next());
     let is_peer = name.is_some_and(|name| alpn.accepts(name));
 
-    let (turn, started) = oneshot::channel();
+    let (turn, turn_dropped) = oneshot::channel();
     let rest = Box::pin(async move {
         tokio::select! {
             biased;
-            () = closed(&hello.io) => {
+            () = wait_for_close(&hello.io) => {
                 let reason = "the client closed the connection before the server could answer";
                 return failed(address, reason, close());
             }
-            _ = started => {}
+            _ = turn_dropped => {}
         }
         with_timeout(address, answer(&acceptor, hello, address)).await
     });
@@ -242,7 +242,7 @@ async fn read_hello(
 }
 
 /// Completes if the other side closes the socket without sending any more.
-async fn closed(socket: &Socket) {
+async fn wait_for_close(socket: &Socket) {
     if let Ok(1) = socket.stream().peek(&mut [0]).await {
         std::future::pending().await
     }
@@ -276,21 +276,21 @@ fn close() -> PendingConnection {
 }
 
 /// Logs a failed handshake. The driver then runs `close`.
-fn failed(address: SocketAddr, reason: &str, close: PendingConnection) -> ConnectOutcome {
+fn failed(address: SocketAddr, reason: &str, closing: PendingConnection) -> ConnectOutcome {
     log_rate_limited!(clock::time(), warn, %address, reason, "TLS handshake failed");
-    ConnectOutcome::TlsFailed(close)
+    ConnectOutcome::TlsFailed(closing)
 }
 
 /// Sends `reply` and discards input for a while. Closing with unread input would reset the
 /// connection, and the client could lose the reply or the TLS alert.
 fn linger(mut socket: Socket, reply: &'static [u8]) -> PendingConnection {
     Box::pin(async move {
-        let close = async {
+        let reply_and_drain = async {
             socket.write_all(reply).await?;
             socket.shutdown().await?;
             io::copy(&mut socket.take(LINGER_BYTES), &mut io::sink()).await
         };
-        let _ = timeout(LINGER, close).await;
+        let _ = timeout(LINGER, reply_and_drain).await;
         ConnectOutcome::Closed
     })
 }

@@ -225,7 +225,8 @@ impl UserEntry {
         }
 
         // An empty prefix, which the loop skips, matches all keys.
-        Ok((prefixes.len() == fields.len()).then_some(prefixes))
+        let matches_all_keys = prefixes.len() < fields.len();
+        Ok((!matches_all_keys).then_some(prefixes))
     }
 
     fn warn_about_wildcards(&self) {

@@ -88,7 +88,7 @@ impl RaftThread {
         let (inbound_sender, inbound) = mpsc::channel(MAX_PENDING_CONNECTIONS);
         let (to_node, event_receiver) = mpsc::channel(MAX_PENDING_EVENTS);
         // The thread stops when this channel closes, which dropping the handle causes.
-        let node = to_node.clone();
+        let stop_signal = to_node.clone();
 
         let path = directory.clone();
         let run = async move {
@@ -115,13 +115,13 @@ impl RaftThread {
             replica.await?
         };
 
-        let log = tracing::dispatcher::get_default(Dispatch::clone);
+        let dispatcher = tracing::dispatcher::get_default(Dispatch::clone);
         let thread = sys::thread::spawn("fairlock-raft", move || {
             // An embedded server logs through a dispatcher of its own.
-            let _log = if log.is::<NoSubscriber>() {
+            let _guard = if dispatcher.is::<NoSubscriber>() {
                 None
             } else {
-                Some(tracing::dispatcher::set_default(&log))
+                Some(tracing::dispatcher::set_default(&dispatcher))
             };
 
             let runtime = tokio::runtime::Builder::new_current_thread()
@@ -131,7 +131,7 @@ impl RaftThread {
             let result = runtime.block_on(async {
                 tokio::select! {
                     result = task => result?,
-                    () = node.closed() => Ok(()),
+                    () = stop_signal.closed() => Ok(()),
                 }
             });
             runtime.shutdown_timeout(STOP_TIMEOUT);
