@@ -5,11 +5,16 @@ use fairlock_engine::time::{Now, Time};
 use fairlock_protocol::limits::TIME_MAX_MS;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// 2026-01-01 UTC, in Unix seconds.
+/// 2026-01-01 UTC, in Unix seconds. A new term is at least the number of seconds since this date.
 const TERM_EPOCH: u64 = 1_767_225_600;
-/// Later wall clock readings are ignored, because they would exhaust the terms.
+/// 2090-01-01 UTC, in Unix seconds. A wall clock past this date is implausible and is ignored.
+/// Terms never decrease, so following such a clock would use up the remaining terms.
 const YEAR_2090: u64 = 3_786_912_000;
-/// Lets recovery represent the start of a minimum hold time from before the machine booted.
+/// The offset that is added to the system's monotonic clock.
+///
+/// That clock may start at zero when the machine boots, and a [`Time`] cannot be negative. But a
+/// recovered lock's minimum hold time may have started before the boot. The offset leaves room for
+/// such a start, up to the longest possible hold time.
 const ORIGIN_MICROS: u64 = TIME_MAX_MS * 1000;
 
 /// Reads the monotonic clock.
@@ -17,7 +22,8 @@ pub(super) fn time() -> Time {
     Time(ORIGIN_MICROS + sys::clock::now())
 }
 
-/// Converts to the clock that timers use.
+/// Converts a [`Time`] to the microseconds of `sys::clock::now`, which timers use. This undoes the
+/// offset that [`time`] adds.
 pub(super) fn to_system(time: Time) -> u64 {
     time.0.saturating_sub(ORIGIN_MICROS)
 }
@@ -30,7 +36,10 @@ pub(super) fn now() -> Now {
     }
 }
 
-/// Updates an earlier reading. The wall clock counts seconds, so it is read once per millisecond.
+/// Updates an earlier reading, more cheaply than [`now`].
+///
+/// The monotonic clock is read every time. The node uses only whole seconds of the wall clock, so
+/// that clock is read again only if the monotonic clock has moved on to another millisecond.
 pub(super) fn refresh(reading: &mut Now) {
     let time = time();
     if time.0 / 1000 == reading.time.0 / 1000 {
@@ -44,8 +53,12 @@ pub(super) fn is_wall_clock_plausible() -> bool {
     wall_seconds(unix_time()).is_some()
 }
 
-/// Maps the fraction of the current second to the lower half of the token counter, so that a node
-/// that reuses a term after losing its term file is unlikely to repeat tokens.
+/// Returns the value at which the token counter of each term starts.
+///
+/// A node that has lost its term file may reuse a term, and would repeat its tokens if the counter
+/// always started at zero. So the start is derived from the fraction of the current second, which
+/// makes a repetition unlikely. It lies in the lower half of the counter's range, which leaves at
+/// least the upper half for the term's tokens.
 pub(super) fn first_token_counter() -> u32 {
     /// The width of the counter in a token. It must match `NODE_SHIFT` in the engine.
     const COUNTER_BITS: u32 = 28;

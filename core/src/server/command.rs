@@ -3,8 +3,8 @@
 use fairlock_engine::{Input, Node};
 use tokio::sync::mpsc;
 
-/// The senders bound the queue: a view waits for each answer, the node limits outstanding
-/// password checks, and reloads run one at a time.
+/// The channel is unbounded, but each sender limits its own commands: a view waits for each answer,
+/// the node limits outstanding password checks, and reloads run one at a time.
 pub(super) type CommandSender = mpsc::UnboundedSender<DriverCommand>;
 
 pub(super) enum DriverCommand {

@@ -23,6 +23,7 @@ pub(super) trait ServerStream: AsyncRead + AsyncWrite + Send {
     /// See [`Socket::limit_reads`]. Only incoming TLS connections need it.
     fn limit_reads(self: Pin<&mut Self>, _limit: Option<usize>) {}
 
+    /// Returns whether the limit from [`Self::limit_reads`] has run out.
     fn is_at_read_limit(&self) -> bool {
         false
     }
@@ -33,8 +34,9 @@ impl ServerStream for Socket {}
 impl ServerStream for Box<dyn Transport> {}
 
 impl ServerStream for TlsStream<Socket> {
-    /// One record. A longer write could fail after delivering some records, and the node would
-    /// then revoke grants that the client has received.
+    /// The payload of one TLS record. A longer write could deliver some records and then fail
+    /// without reporting any progress. The node would then revoke grants that the client has
+    /// received.
     fn max_write(&self) -> usize {
         16 << 10
     }
@@ -69,8 +71,10 @@ pub(super) enum ConnectOutcome {
 
 /// The reason that [`OpenConnection::read`] returned.
 pub(super) enum ReadStatus {
+    /// No more input can be read for now.
     WouldBlock,
-    /// The buffer is full, or as many bytes of TLS records have been read.
+    /// The buffer is full, or the TLS layer has read a buffer's worth of bytes from the socket.
+    /// More input may be waiting, so the connection has been woken again.
     BufferFull,
     Eof,
     Failed(io::Error),
@@ -82,16 +86,19 @@ pub(super) struct OpenConnection {
     registration: ReadyHandle,
     /// Whether this node opened the connection.
     dialed: bool,
+    /// Whether the end of the input has been reported.
     eof: bool,
     output: VecDeque<Bytes>,
-    /// Bytes that rustls has accepted and may still be buffering.
+    /// The number of bytes that the stream has accepted, and that rustls may still be buffering.
     unflushed: usize,
-    /// Flushed bytes that have not been reported yet.
+    /// The number of flushed bytes that [`Self::write`] has not returned yet.
     sent: usize,
+    /// Whether to shut down the write half once `output` is empty.
     shutdown_pending: bool,
 }
 
 impl OpenConnection {
+    /// Wraps a stream, and wakes `registration` so that the driver reads from it in the next round.
     pub(super) fn new(
         stream: Pin<Box<dyn ServerStream>>,
         registration: ReadyHandle,
@@ -121,21 +128,26 @@ impl OpenConnection {
     /// Reads as much as is available and fits. Reports the end of the stream only once.
     pub(super) fn read(&mut self, buffer: &mut ReadBuf<'_>) -> ReadStatus {
         let cx = &mut self.registration.context();
+        // TLS records without data never fill the buffer, so also limit the bytes that the TLS
+        // layer may read from the socket.
         self.stream.as_mut().limit_reads(Some(buffer.remaining()));
 
-        // After a short read, tokio registers the waker without another system call.
+        // Read until `Pending`, which registers the waker. The last poll is cheap: after a short
+        // read, tokio returns `Pending` without another system call.
         while !self.eof && buffer.remaining() > 0 {
             let before = buffer.remaining();
             match self.stream.as_mut().poll_read(cx, buffer) {
                 Poll::Pending if self.stream.is_at_read_limit() => return ReadStatus::BufferFull,
                 Poll::Pending => break,
                 Poll::Ready(Ok(())) if buffer.remaining() == 0 => {
-                    // The socket may have more input, and has not registered the waker.
+                    // The socket may have more input, and has not registered the waker. Wake the
+                    // connection, so that the next round reads the rest.
                     self.registration.wake();
                     return ReadStatus::BufferFull;
                 }
                 Poll::Ready(Ok(())) if buffer.remaining() < before => {}
-                // A missing TLS `close_notify` is harmless: truncated requests are not executed.
+                // `UnexpectedEof` means that the TLS `close_notify` is missing. The next arm treats
+                // that as a normal end, which is safe because a truncated request is not executed.
                 Poll::Ready(Err(error)) if error.kind() != io::ErrorKind::UnexpectedEof => {
                     return ReadStatus::Failed(error);
                 }
@@ -173,6 +185,8 @@ impl OpenConnection {
         self.unflushed > 0 || !self.output.is_empty()
     }
 
+    /// Writes the queued output, and then performs a queued shutdown. Each chunk is flushed before
+    /// the next is written, so that `sent` counts only bytes that have reached the kernel.
     fn poll_write(&mut self) -> Poll<io::Result<()>> {
         let cx = &mut self.registration.context();
         loop {

@@ -16,16 +16,20 @@ use std::time::Duration;
 
 /// How long a file may delay the reloading of the others.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
+/// The shortest secret that may authenticate peers over TLS. See [`check_peer_secrets`].
 const MIN_PEER_SECRET_BYTES: usize = 16;
 
-/// Each file is reloaded on its own, so that an invalid or hung one cannot hold back the others.
+/// The current contents of the secret, users and TLS settings.
+///
+/// Each file is reloaded on its own, so that an invalid or hung file cannot hold back the others.
 #[derive(Debug)]
 pub(super) struct Credentials {
     settings: Settings,
     files: Files,
     pub(super) secrets: Arc<Reloader<Vec<Secret>>>,
     cluster_secrets: Arc<Reloader<Vec<Secret>>>,
-    /// One of the two above.
+    /// The secrets that authenticate peers. This is the same `Arc` as `cluster_secrets` if there
+    /// are any, and otherwise as `secrets`.
     peer_secrets: Arc<Reloader<Vec<Secret>>>,
     pub(super) peer_alpn: Arc<PeerAlpn>,
     pub(super) admin_secrets: Arc<Reloader<Vec<Secret>>>,
@@ -35,6 +39,7 @@ pub(super) struct Credentials {
 }
 
 impl Credentials {
+    /// Reads and validates all files, and warns about any that all local users can access. Blocks.
     pub(super) fn load(settings: &Settings) -> Result<Self, ServerError> {
         let files = Files::resolve(settings)?;
         let secrets = load_secrets(&settings.secret, &files.secret)?;
@@ -89,7 +94,8 @@ impl Credentials {
 
     /// Reads the files that changed, or all with `force`.
     ///
-    /// They are read in turn, because secrets and users are validated against each other.
+    /// The files are read one after another, because secrets and users are validated against each
+    /// other.
     pub(super) async fn reload(self: &Arc<Self>, force: bool) {
         let has_peers = self.settings.peers.is_some();
         for (secrets, source) in [
@@ -144,7 +150,9 @@ impl Credentials {
         }
     }
 
-    /// Reads the shared secrets or the cluster secrets. `for_peers` is whether peers use them.
+    /// Reads the shared secrets or the cluster secrets for a reload, and rejects any that is also
+    /// the login of a user. `for_peers` is whether peers use these secrets, which adds the checks
+    /// of their length and their rotation.
     fn read_checked(&self, source: &Source, for_peers: bool) -> Result<Vec<Secret>, ServerError> {
         let path = source.path();
         let secrets = read(source)?;
@@ -167,7 +175,9 @@ impl Credentials {
         Ok(secrets)
     }
 
+    /// Reads the users file for a reload. Unlike at startup, a blank file is an error.
     fn read_users(&self, source: &Source) -> Result<Vec<User>, ServerError> {
+        // A blank file is probably an accident, and accepting it would remove all users.
         // `command > file` leaves the file empty for as long as the command runs, and a template
         // that renders nothing leaves a line break.
         if source.read_text().is_ok_and(|text| text.trim().is_empty()) {
@@ -215,7 +225,8 @@ impl Credentials {
     }
 }
 
-/// The files that the settings name. They are resolved once, so that no reload opens a pipe.
+/// The files that the settings name. A pipe yields its contents only once, so each path is resolved
+/// to a [`Source`] at startup, which keeps a pipe's contents for the reloads.
 #[derive(Debug)]
 struct Files {
     secret: Option<Source>,
@@ -259,7 +270,8 @@ fn load_secrets(
     Ok(Arc::new(Reloader::new(loaded)))
 }
 
-/// Refuses secrets that are easy to guess from the ALPN names, which TLS sends in the clear.
+/// Refuses short peer secrets in a cluster with TLS. A node derives its ALPN name from the secret,
+/// and TLS sends that name in the clear, so an eavesdropper could test guesses offline.
 fn check_peer_secrets(settings: &Settings, secrets: &[Secret]) -> Result<(), String> {
     let is_short = |secret: &Secret| secret.as_bytes().len() < MIN_PEER_SECRET_BYTES;
     if settings.peers.is_some() && settings.tls_cert.is_some() && secrets.iter().any(is_short) {
@@ -273,9 +285,12 @@ fn check_peer_secrets(settings: &Settings, secrets: &[Secret]) -> Result<(), Str
 
 /// Refuses to replace the peer secrets `in_use` with `new` if that could cut this node off.
 ///
-/// Peers presumably still have the current value. Unless each side accepts what the other presents,
-/// this node would be cut off, which in priority mode is a split brain. The rule is symmetric, so
-/// every change can be undone.
+/// A node presents the first secret of its list and accepts all of them. The peers presumably still
+/// have `in_use`, so each list must contain the first secret of the other. Otherwise, handshakes
+/// would fail, which in priority mode causes a split brain. The rule is symmetric, so every change
+/// can be undone.
+///
+/// `new` must not be empty.
 fn check_rotation(in_use: &[Secret], new: &[Secret]) -> Result<(), String> {
     let problem = if in_use
         .first()

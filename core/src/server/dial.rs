@@ -15,8 +15,11 @@ use tokio::task::JoinSet;
 /// Allows for two unresponsive name servers, at the usual 5 s each.
 const STARTUP_LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Resolves all peers at startup, so that slow lookups do not use up `discovery_timeout`. Peers
-/// that do not resolve are omitted: with many orchestrators, that only means that they are down.
+/// Resolves all peers before the node starts, so that slow lookups do not use up
+/// `discovery_timeout`.
+///
+/// A peer whose name does not resolve is omitted from the result. That is not an error, because
+/// many orchestrators publish a name only while its node runs.
 pub(super) async fn resolve_peers(
     dialer: &Arc<Dialer>,
     members: &Membership,
@@ -40,8 +43,8 @@ pub(super) async fn resolve_peers(
     lookups.join_all().await.into_iter().flatten().collect()
 }
 
-/// Returns whether a fairlock server answers at `address`. A connection alone proves nothing,
-/// because a proxy accepts one even if its backend is down.
+/// Returns whether a fairlock server answers a ping at `address`. Connecting is not enough, because
+/// a proxy accepts connections even if its backend is down.
 pub(super) async fn is_running(dialer: &Dialer, address: &str, timeout: Duration) -> bool {
     let ping = async {
         let mut transport = dialer.dial(&Address::parse(address).ok()?, 0).await.ok()?;

@@ -21,16 +21,20 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc as async_mpsc;
 
+/// The subdirectory of the data directory that holds the files of Raft mode.
 pub(super) const RAFT_DIRECTORY: &str = "raft";
-/// Exists while `fairlock recover` moves files, and holds the old ones.
+/// The directory to which `fairlock recover` moves the old files. It exists under this name only
+/// until the recovery is complete.
 pub(super) const RECOVERY_BACKUP: &str = "recovering/previous";
 
 /// How long dropping a [`JournalDisk`] waits for running jobs.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs inline jobs on the calling thread, and each background queue on its own thread.
+/// Executes the journal's jobs. Those of [`DiskQueue::Inline`] run on the calling thread, and each
+/// other queue has a background thread. The journal has at most one job in flight per queue, so the
+/// channels need only one slot for each.
 pub(crate) struct JournalDisk {
-    /// `None` if the node is ephemeral.
+    /// `None` if the node has no journal on disk, because it is ephemeral or in Raft mode.
     inline: Option<Executor>,
     queues: BTreeMap<DiskQueue, mpsc::SyncSender<DiskJob>>,
     threads: Vec<JoinHandle<()>>,
@@ -38,7 +42,8 @@ pub(crate) struct JournalDisk {
 }
 
 impl JournalDisk {
-    /// Creates and locks the data directory, and recovers its state. Blocks.
+    /// Creates and locks the data directory, recovers its state, and starts the background threads.
+    /// Blocks. Without a `path`, it touches no files and returns an empty state.
     pub(crate) fn open(
         path: Option<&Path>,
         config: JournalConfig,
@@ -80,6 +85,9 @@ impl JournalDisk {
     }
 
     /// Executes an inline job and returns its completion, or starts a background job.
+    ///
+    /// A background job completes through [`Self::poll_completion`]. If it cannot be started, its
+    /// failure is returned here instead.
     pub(crate) fn submit(&mut self, job: DiskJob) -> Option<DiskCompletion> {
         let queue = job.queue;
         let Some(jobs) = self.queues.get(&queue) else {
@@ -120,7 +128,8 @@ impl Drop for JournalDisk {
 /// A data directory, locked until this is dropped or the process exits.
 pub(super) struct DataDir {
     path: PathBuf,
-    // The guard is first, so that it is dropped before the file. A child would share the lock.
+    /// The locked file. A forked child would share the lock, so the guard closes the file in
+    /// children. The guard comes first, because it must be dropped before the file.
     _lock: Option<(CloseOnFork, File)>,
 }
 
@@ -147,7 +156,8 @@ impl DataDir {
         })
     }
 
-    /// Like [`DataDir::lock`], but writes nothing. No server uses a directory without a lock file.
+    /// Like [`DataDir::lock`], but takes a shared lock and writes nothing. If the lock file is
+    /// missing, no server is using the directory, so this succeeds without a lock.
     #[cfg(feature = "raft")]
     pub(super) fn lock_for_reading(path: &Path) -> Result<Self, ServerError> {
         let lock = if_exists(CloseOnFork::open(|| File::open(path.join("lock"))));
@@ -179,7 +189,8 @@ impl DataDir {
         let error = directory_error(&journal);
         let mut names = Vec::new();
 
-        // A dangling symbolic link must not look like a first start.
+        // A term file that is a dangling symbolic link must not look like a first start. So skip
+        // the file only if its name does not exist, and let the read report any other problem.
         let term_file = if_exists(self.file(FileId::Term).symlink_metadata());
         if !matches!(term_file, Ok(None)) {
             names.push(FileId::Term);
@@ -193,7 +204,8 @@ impl DataDir {
 
         let read = |file| match fs::read(self.file(file)) {
             Ok(bytes) => Ok((file, bytes)),
-            // The file is intact, so the error must not advise removing it.
+            // `file_error` advises removing the file, which is wrong if only its permissions are
+            // bad.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 Err(directory_error(&self.file(file))(error))
             }
@@ -205,7 +217,8 @@ impl DataDir {
     /// Converts an error of the journal's recovery, and adds advice for the operator.
     pub(super) fn recovery_error(&self, error: RecoveryError) -> ServerError {
         match &error.problem {
-            // The advice for a damaged file would lose its locks.
+            // The file is intact, but has another format version. Avoid `file_error`, whose advice
+            // to remove the file would lose its locks.
             FormatError::Unsupported(_) => directory_error(&self.path)(io::Error::other(error)),
             FormatError::OtherNode(owner, None) => ServerError::Journal {
                 path: self.directory(DiskDirectory::Journal),
@@ -225,6 +238,7 @@ impl DataDir {
         }
     }
 
+    /// Returns the error for a damaged file. Its message advises removing the file or the journal.
     fn file_error(&self, file: FileId, problem: &dyn std::error::Error) -> ServerError {
         match file.directory() {
             DiskDirectory::Root => ServerError::TermFile {
@@ -239,12 +253,14 @@ impl DataDir {
     }
 }
 
+/// Converts a failure to lock `lock`. If the directory is in use, the error includes the process ID
+/// that its holder has written to the file.
 fn lock_error(path: &Path, lock: &File, error: TryLockError) -> ServerError {
     if !matches!(error, TryLockError::WouldBlock) {
         return directory_error(path)(error.into());
     }
 
-    // Windows does not allow reading a locked file.
+    // Windows does not allow reading a locked file. The holder is then reported as unknown.
     let text = io::read_to_string(lock.take(32)).unwrap_or_default();
     ServerError::DataDirInUse {
         path: path.to_owned(),
@@ -255,7 +271,8 @@ fn lock_error(path: &Path, lock: &File, error: TryLockError) -> ServerError {
 /// Executes the jobs of one queue.
 struct Executor {
     dir: Arc<DataDir>,
-    /// The last file stays open, so that appends and fsyncs need no new file descriptor.
+    /// The most recently used file. It stays open, so that further appends and fsyncs need no new
+    /// file descriptor.
     open: Option<(FileId, File)>,
 }
 
@@ -264,6 +281,7 @@ impl Executor {
         Self { dir, open: None }
     }
 
+    /// Executes a job's operations in order, and stops at the first error.
     fn run(&mut self, DiskJob { queue, operations }: DiskJob) -> DiskCompletion {
         let result = operations.iter().try_for_each(|operation| {
             self.execute(operation)
@@ -288,7 +306,8 @@ impl Executor {
             FileOperation::Remove(file) => {
                 self.open = None;
                 if matches!(file, FileId::Discarded(_)) {
-                    // Free its space even if another queue still has it open as a segment.
+                    // This file is a renamed segment, which another queue may still have open.
+                    // Unlinking an open file frees no space, so truncate it first.
                     let _ = File::create(self.path(operation));
                 }
                 if_exists(fs::remove_file(self.path(operation))).map(drop)
@@ -296,7 +315,7 @@ impl Executor {
         }
     }
 
-    /// Returns the file for appending, and closes the one that was open if it is another.
+    /// Returns the file `id`, opened for appending. Closes any other file that was open.
     fn open(&mut self, id: FileId) -> io::Result<&mut File> {
         let file = match self.open.take().filter(|(open, _)| *open == id) {
             Some((_, file)) => file,
@@ -344,7 +363,7 @@ pub(super) fn check_mode(
 }
 
 /// Fails if `fairlock recover` stopped while it moved files. The directory may then look empty, and
-/// its node could help to form a second cluster.
+/// a node that started from it could help to form a second cluster.
 pub(super) fn reject_interrupted_recovery(root: &Path) -> Result<(), ServerError> {
     if root.join(RECOVERY_BACKUP).exists() {
         let text = "`fairlock recover` was interrupted; run it again with `--yes`";
@@ -353,8 +372,10 @@ pub(super) fn reject_interrupted_recovery(root: &Path) -> Result<(), ServerError
     Ok(())
 }
 
-/// Returns whether a node has served or replicated in priority mode. One that was only started in
-/// that mode by mistake leaves an empty journal and no term.
+/// Returns whether a node has served or replicated in priority mode. Locks the directory briefly.
+///
+/// The existence of the journal does not prove that, so this reads the files. A node that was only
+/// started in priority mode by mistake leaves an empty journal and no term, and may still use Raft.
 fn has_priority_state(root: &Path, node: Option<&str>) -> Result<bool, ServerError> {
     if !root.join("journal").exists() {
         return Ok(root.join("term").exists());
@@ -364,12 +385,15 @@ fn has_priority_state(root: &Path, node: Option<&str>) -> Result<bool, ServerErr
     Ok(!holds_no_state(node, &files))
 }
 
-/// Creates a private directory. An existing one keeps its mode. The lock table is always in a
-/// subdirectory, so it is private even if the operator has created the data directory.
+/// Creates a directory that only its owner can access. An existing directory keeps its permissions.
+///
+/// The lock table is always stored in a subdirectory of the data directory. It is therefore private
+/// even if the operator has created the data directory with wider permissions.
 pub(super) fn create_directory(path: &Path) -> io::Result<()> {
     if !path.is_dir() {
         sys::server::create_private_directory(path)?;
-        // The parent may not be readable, which is no reason to refuse to start.
+        // Make the new entry durable. That fails if the parent is not readable, which is no reason
+        // to refuse to start.
         let _ = sys::server::sync_directory(&path.join(".."));
     }
     Ok(())

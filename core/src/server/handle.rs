@@ -95,7 +95,8 @@ impl Server {
     /// The server also reloads them when they change. If a file is invalid, it logs an error and
     /// keeps the previous contents.
     pub fn reload(&self) {
-        // Waking the parent's runtime would write to an inherited descriptor.
+        // A forked child does nothing. Sending would wake the parent's runtime by writing to an
+        // inherited descriptor.
         if !self.thread.is_inherited() {
             self.thread.reload.send_replace(());
         }
@@ -106,7 +107,8 @@ impl Server {
     ///
     /// This method is cancel safe.
     pub async fn stopped(&mut self) {
-        // The thread drops the sender when it exits. Polling again after that would panic.
+        // The receiver completes when the exiting thread drops the sender. Polling a completed
+        // receiver would panic, so a second call skips it.
         if !self.thread.is_inherited() && !self.thread.exited.is_terminated() {
             let _ = (&mut self.thread.exited).await;
         }
@@ -346,7 +348,9 @@ struct ServerThread {
     /// `None` once a stop has been requested.
     commands: Option<CommandSender>,
     reload: watch::Sender<()>,
+    /// Completes when the thread exits and drops the sender. Nothing is ever sent.
     exited: oneshot::Receiver<()>,
+    /// `None` once the thread has been joined.
     handle: Option<JoinHandle<Result<(), ServerError>>>,
     /// Differs from the current value in a forked child, where the thread does not exist.
     fork_generation: u32,
@@ -357,7 +361,7 @@ impl ServerThread {
         mut builder: ServerBuilder,
         on_started: impl FnOnce(ServerView) + Send + 'static,
     ) -> io::Result<Self> {
-        // Tests that run in parallel would collide on the default port.
+        // Default to a free port, because tests that run in parallel would collide on a fixed one.
         if builder.settings.listen.is_none() && builder.settings.node.is_none() {
             builder = builder.listen("127.0.0.1:0");
         }
@@ -378,7 +382,8 @@ impl ServerThread {
             log::deferred()
         };
         let handle = crate::sys::thread::spawn("fairlock-node", move || {
-            // Dropped last, so that joining after `stopped()` returns does not block.
+            // Dropping `exit` completes `stopped()`. It is declared first and so dropped last,
+            // which keeps the join that follows from blocking.
             let _exit = exit;
             let _log = log.as_ref().map(tracing::dispatcher::set_default);
             startup::run(builder.settings, channels, on_started)
@@ -393,11 +398,13 @@ impl ServerThread {
         })
     }
 
+    /// Returns whether this process is a forked child of the one that runs the thread.
     fn is_inherited(&self) -> bool {
         self.fork_generation != fork::generation()
     }
 
-    /// Without a view, the server has failed to start and the thread has the error.
+    /// Completes the start. If `view` is `None`, the server has failed to start, and this joins the
+    /// thread to return its error.
     fn into_server(mut self, view: Option<ServerView>) -> Result<Server, ServerError> {
         let Some(view) = view else {
             self.join()?;
@@ -406,9 +413,13 @@ impl ServerThread {
         Ok(Server { view, thread: self })
     }
 
+    /// Sends `command`, unless a stop has already been requested. Does not wait. In a forked child,
+    /// it leaks the thread's handles instead and fails.
     fn request_stop(&mut self, command: DriverCommand) -> Result<(), ServerError> {
         if self.is_inherited() {
-            // These belong to the parent process. The leaked clone keeps the channel open.
+            // The thread and the receivers belong to the parent process, and closing a channel
+            // would wake the parent's runtime. So leak the handles. `reload` cannot be moved out,
+            // but a leaked clone keeps its channel open when the field is dropped.
             mem::forget(self.commands.take());
             mem::forget(self.handle.take());
             mem::forget(self.reload.clone());

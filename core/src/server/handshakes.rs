@@ -4,9 +4,18 @@
 //! clients dial faster than the node can answer, the oldest are about to give up, so serving them
 //! in order would complete no handshake. The newest is answered first instead.
 //!
-//! Answered handshakes are finished before another is answered. Peers and clients have separate
-//! queues, which alternate. A peer's dial is recognized by its ALPN name, which is derived from any
-//! of the cluster secrets and the dialed address. The name selects only the queue.
+//! The driver reports the progress of each handshake, and asks which one to poll:
+//!
+//! 1. [`Handshakes::insert`] adds an accepted socket, which is *unanswered*.
+//! 2. When its ClientHello has arrived, [`Handshakes::enqueue`] makes it wait for its [`Turn`].
+//! 3. [`Handshakes::pop`] selects it. From then on, it counts as *answered*.
+//! 4. Whenever its socket is woken, [`Handshakes::resume`] queues it for `pop` again. Within a
+//!    queue, such handshakes come before any that is unanswered.
+//! 5. [`Handshakes::remove`] forgets it when it completes or its socket is closed.
+//!
+//! Peers and clients have separate queues, which alternate. A peer's dial is recognized by its ALPN
+//! name, which is derived from any of the cluster secrets and the dialed address. The name only
+//! selects the queue, and authenticates nobody.
 
 use fairlock_engine::SocketId;
 use fairlock_engine::time::Time;
@@ -17,16 +26,19 @@ use tokio::sync::oneshot;
 
 /// The node is overloaded once handshakes have been waiting for this long without a break.
 const BACKLOG_LIMIT: Millis = Millis(250);
-/// Every disconnected client dials within this time, because it does so every 3 s with jitter.
+/// The time within which every disconnected client dials again. Clients retry at least every 3 s,
+/// plus jitter.
 pub(super) const RECONNECT_WINDOW: Millis = Millis(4000);
 
-/// Holds back the answer to a ClientHello until it is dropped.
+/// Holds back the answer to a ClientHello. Nothing is ever sent: the handshake waits on the
+/// receiver, and continues when this sender is dropped.
 pub(super) type Turn = oneshot::Sender<Infallible>;
 
 /// The handshakes of either clients or peers that have work to do.
 #[derive(Default)]
 struct Queue {
-    /// The answered handshakes that can continue.
+    /// The answered handshakes that can continue. An entry may outlive its socket, and the driver
+    /// then ignores it.
     ready: VecDeque<SocketId>,
     /// The unanswered handshakes whose ClientHello has arrived.
     waiting: BTreeMap<SocketId, Turn>,
@@ -41,16 +53,19 @@ impl Queue {
 /// The incoming handshakes. A higher socket ID is newer.
 #[derive(Default)]
 pub(super) struct Handshakes {
-    /// Only these count against `max_handshakes`. An answered handshake may be on a slow path, and
-    /// closing it would waste the signature.
+    /// The unanswered handshakes, with or without a ClientHello. Only these count against
+    /// `max_handshakes`: an answered handshake may just have a slow network path, and closing it
+    /// would waste the signature.
     unanswered: BTreeSet<SocketId>,
-    /// Whether each is a peer's.
+    /// The answered handshakes. The value is true for a peer, and false for a client.
     answered: BTreeMap<SocketId, bool>,
     clients: Queue,
     peers: Queue,
+    /// Which queue `pop` serves if both have work. Each call flips it.
     prefers_peers: bool,
-    /// Since when every round has ended with work left.
+    /// The time since which every round of the event loop has ended with work left in a queue.
     backlog_since: Option<Time>,
+    /// The end of the current or the last overload.
     overloaded_until: Time,
 }
 
@@ -59,7 +74,7 @@ impl Handshakes {
         self.unanswered.insert(socket);
     }
 
-    /// Returns whether `socket` was an incoming handshake.
+    /// Forgets `socket`. Returns whether it was an incoming handshake.
     pub(super) fn remove(&mut self, socket: SocketId) -> bool {
         self.clients.waiting.remove(&socket);
         self.peers.waiting.remove(&socket);
@@ -91,7 +106,8 @@ impl Handshakes {
         self.answered.contains_key(&socket)
     }
 
-    /// Queues the next step of an answered handshake, which may verify a client's certificate.
+    /// Queues the next step of an answered handshake. The step is scheduled like an answer, because
+    /// it may have to verify a client's certificate, which is expensive too.
     pub(super) fn resume(&mut self, socket: SocketId) {
         if let Some(&is_peer) = self.answered.get(&socket) {
             self.queue(is_peer).ready.push_back(socket);
@@ -102,9 +118,11 @@ impl Handshakes {
         self.clients.has_work() || self.peers.has_work()
     }
 
-    /// Returns the handshake to poll next.
+    /// Returns the handshake to poll next. If it was unanswered, this marks it as answered and
+    /// drops its [`Turn`], so that the poll sends the answer.
     pub(super) fn pop(&mut self) -> Option<SocketId> {
-        // An observer can replay a peer's dial, so peers do not simply precede clients.
+        // An eavesdropper can replay a peer's ALPN name, and could starve the clients if peers
+        // always came first. So the queues alternate.
         self.prefers_peers = !self.prefers_peers;
         let is_peer = self.peers.has_work() && (self.prefers_peers || !self.clients.has_work());
         let queue = self.queue(is_peer);
@@ -120,8 +138,11 @@ impl Handshakes {
         Some(socket)
     }
 
-    /// Records whether a round has left work. Returns whether the node is overloaded, which lasts
-    /// until the clients that gave up have had time to dial again.
+    /// Records whether a round of the event loop has left work, and returns whether the node is
+    /// overloaded (Limits 10).
+    ///
+    /// An overload lasts for [`RECONNECT_WINDOW`] beyond the backlog, because the clients that gave
+    /// up have yet to dial again.
     pub(super) fn end_round(&mut self, now: Time) -> bool {
         if self.has_work() {
             self.backlog_since.get_or_insert(now);

@@ -9,7 +9,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::{Interest, NoSubscriber};
 use tracing::{Dispatch, Event, Metadata, Subscriber, dispatcher};
 
-/// More than any event of the server or of openraft has.
+/// The most fields that are forwarded per event. No event of the server or of openraft has as many.
 const MAX_FIELDS: usize = 32;
 
 /// Returns a dispatcher that passes events to the current subscriber, on the log thread. Returns
@@ -27,7 +27,8 @@ impl Subscriber for Deferred {
         Interest::sometimes()
     }
 
-    /// Leaves the process's maximum level to the application's subscriber.
+    /// `tracing` enables the most verbose level that any subscriber in the process asks for. Asking
+    /// for none leaves that choice to the wrapped subscriber, which gives its own hint.
     fn max_level_hint(&self) -> Option<LevelFilter> {
         Some(LevelFilter::OFF)
     }
@@ -87,7 +88,8 @@ impl OwnedFields {
             *entry = (field, Some(&**value));
         }
 
-        // Per-layer filters pass their verdict from `enabled` to `event` in a thread-local.
+        // `enabled` has already run on the server's thread. It must run again on this one, because
+        // per-layer filters pass their verdict from `enabled` to `event` in a thread-local.
         if subscriber.enabled(metadata) {
             subscriber.event(&Event::new(metadata, &metadata.fields().value_set(&values)));
         }

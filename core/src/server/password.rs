@@ -11,8 +11,9 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 const MAX_WORKERS: usize = 2;
+/// The limit on the memory parameter (m) of a hash.
 const MAX_MEMORY_KIB: u32 = 256 << 10;
-/// The limit on memory times iterations.
+/// The limit on memory (m) times iterations (t), to which the time of a check is proportional.
 const MAX_COST: u64 = 1 << 20;
 
 /// Returns a salted Argon2id hash in PHC format, for `secret_hash` in a users file.

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Wake, Waker};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReadySource {
-    /// The listener, the timer, the disk threads or a command.
+    /// The listener, the timer, the disk threads, the Raft thread or a command.
     Control,
     Socket(SocketId),
 }
@@ -45,6 +45,8 @@ impl ReadyQueue {
         self.lock().sources.is_empty()
     }
 
+    /// Moves the woken sources to `sources`. None of them is queued again before its
+    /// [`ReadyHandle::rearm`].
     pub(super) fn drain_into(&self, sources: &mut Vec<ReadySource>) {
         sources.append(&mut self.lock().sources);
     }
@@ -79,8 +81,11 @@ impl ReadyHandle {
         Context::from_waker(&self.waker)
     }
 
-    /// Lets a dequeued source be queued again. Call it before polling the source.
+    /// Lets a dequeued source be queued again. Call it before polling the source, so that a wakeup
+    /// during the poll is not lost.
     pub(super) fn rearm(&self) {
+        // Unlike a store, a swap synchronizes with a waker that found the flag already set. The
+        // poll therefore sees the event that caused that wakeup.
         self.entry.queued.swap(false, Ordering::AcqRel);
     }
 

@@ -35,7 +35,8 @@ struct NextReminder {
 }
 
 impl ExpiryReminder {
-    /// If a message is due, returns the remaining time, which is zero after the expiry.
+    /// If a message is due, schedules the next one and returns the time until the certificate
+    /// expires, which is zero after the expiry.
     fn poll(&mut self, not_after: Duration, now: Duration) -> Option<Duration> {
         let due = match self.next {
             Some(next) if next.not_after == not_after => next.due,
@@ -45,6 +46,7 @@ impl ExpiryReminder {
             return None;
         }
 
+        // The expiry itself is reported at once, without waiting for the interval.
         let mut next_due = now + EXPIRY_REMINDER_INTERVAL;
         if now < not_after {
             next_due = next_due.min(not_after);
@@ -77,7 +79,11 @@ fn changed<T: Clone + PartialEq>(last: &mut T, current: T) -> Option<T> {
     (previous != *last).then(|| last.clone())
 }
 
-/// Reloads `credentials` until the task is dropped. The node must have their current values.
+/// Reloads `credentials` until the task is dropped.
+///
+/// Each iteration waits for a request or for [`CHECK_INTERVAL`], reloads the files, sends the
+/// changed values to the node, and logs the outcome. Only changes are sent, so the node must have
+/// been created with the values that `credentials` has when this task starts.
 pub(super) async fn watch(
     credentials: Arc<Credentials>,
     mut requests: watch::Receiver<()>,
@@ -101,9 +107,11 @@ pub(super) async fn watch(
         };
         credentials.reload(forced).await;
 
-        // The status is read first, so that nothing is logged as reloaded before the node gets it.
+        // A reload that timed out continues on its thread, and can complete at any time. Read the
+        // status before the values, so that no file is logged as reloaded unless its value is sent.
         let status = credentials.status();
-        // Values are compared, because a reload that timed out can complete between two rounds.
+
+        // For the same reason, find the changes by comparing with the values that were last sent.
         let inputs = [
             changed(&mut secrets, credentials.secrets.get()).map(Input::SecretsReloaded),
             changed(&mut peer_secrets, credentials.peer_secrets())
@@ -116,7 +124,8 @@ pub(super) async fn watch(
             let _ = commands.send(DriverCommand::Input(input));
         }
 
-        // The check can hang on a file system, so only one runs at a time.
+        // Check the permissions of the files after a change. The check can hang on a file system,
+        // so it is skipped while the previous one is still running.
         let is_checking = permission_check
             .as_ref()
             .is_some_and(|check| !check.is_finished());
@@ -125,6 +134,7 @@ pub(super) async fn watch(
             permission_check = Some(spawn_blocking(move || credentials.check_permissions()));
         }
 
+        // Log each file whose status has changed, or every file if the reload was requested.
         for ((setting, new), (_, old)) in status.iter().zip(&logged) {
             if !forced && new == old {
                 continue;

@@ -26,7 +26,8 @@ use tokio::sync::{mpsc, watch};
 
 /// Enough for one poll to report every socket, so that all are read before the timers run.
 const MAX_EVENTS_PER_POLL: usize = 1 << 17;
-/// How long to wait for the blocking pool, where a check of file permissions may hang.
+/// How long a stopping server waits for the blocking pool, where a check of file permissions may
+/// hang.
 const BLOCKING_POOL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The default of `max_memory` if the available memory is unknown.
 const FALLBACK_MAX_MEMORY: u64 = 256 << 20;
@@ -51,8 +52,9 @@ pub(super) fn run(
         .build()?;
 
     let server = runtime.spawn(async {
-        // If the process is out of threads, `spawn_blocking` panics unless the pool already has
-        // one. That would end the reloads, or leave a login unanswered, so start one and keep it.
+        // If the process is out of threads, `spawn_blocking` panics unless the pool already has a
+        // thread. The panic would end the reloads, or leave a login unanswered. So start a thread
+        // now with an empty job. `thread_keep_alive` above keeps it from exiting.
         tokio::task::spawn_blocking(|| ());
 
         let (driver, view) = open(settings, channels).await?;
@@ -61,7 +63,7 @@ pub(super) fn run(
     let result = runtime.block_on(server);
 
     runtime.shutdown_timeout(BLOCKING_POOL_TIMEOUT);
-    // The text includes the panic message.
+    // The server runs as a task, so a panic arrives here as an error that includes its message.
     result.map_err(|panic| ServerError::Internal(panic.to_string()))?
 }
 
@@ -88,6 +90,7 @@ async fn open(
     if let Some(path) = &settings.data_dir {
         disk::check_mode(path, settings.cluster_mode, settings.node.as_deref())?;
     }
+    // In Raft mode, the Raft thread owns the data directory, and the journal gets no files.
     let (raft, journal_dir) = match settings.cluster_mode {
         ClusterMode::Priority => (None, settings.data_dir.as_deref()),
         ClusterMode::Raft => {
@@ -125,14 +128,16 @@ async fn open(
     Ok((Driver::new(node, disk, raft, resources, settings), view))
 }
 
-/// Binds the listener, unless the peers could not reach it at this node's address.
+/// Binds the listener. Fails if the peers could not reach it, because another server answers at
+/// this node's address, or because it is on loopback and a peer is on another host.
 async fn listen(settings: &Settings, dialer: &Arc<Dialer>) -> Result<Listener, ServerError> {
     let addresses = settings.addresses()?;
     let members = settings.cluster_config()?.membership;
     let node = members.own_address();
     let peers = dial::resolve_peers(dialer, &members).await;
 
-    // Until this process listens, only another one can answer.
+    // Ping this node's address before binding, while an answer can only come from another server.
+    // The result is reported after binding, so that a port that is in use gets its own error.
     let has_peers = members.peers().next().is_some();
     let taken = has_peers && dial::is_running(dialer, node, settings.failure_timeout).await;
     let listener = Listener::bind(&addresses)?;
@@ -148,6 +153,7 @@ async fn listen(settings: &Settings, dialer: &Arc<Dialer>) -> Result<Listener, S
     Ok(listener)
 }
 
+/// Opens the journal in `path`, or none. Fails if the stored state leaves no term to start.
 fn open_disk(
     settings: &Settings,
     path: Option<&Path>,
@@ -188,6 +194,7 @@ fn log_warnings(settings: &Settings, address: SocketAddr) {
     }
 }
 
+/// Returns the end of a warning: the protection that is missing, and the consequence.
 fn missing_protection(settings: &Settings) -> Option<&'static str> {
     let encrypts = settings.tls_cert.is_some();
     let authenticates = settings.authenticates_clients();
@@ -205,6 +212,7 @@ fn default_max_memory() -> u64 {
     quarter.clamp(*MAX_MEMORY_RANGE.start(), *MAX_MEMORY_RANGE.end())
 }
 
+/// Builds the node's configuration. Also raises the process's open file limit if necessary.
 fn node_config(
     settings: &Settings,
     address: SocketAddr,

@@ -22,7 +22,8 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 
-/// The time for each of the client's two steps. The wait for the server's answer does not count.
+/// The time that a client has to send its ClientHello, and again to finish the handshake after the
+/// server's answer. The wait for that answer does not count.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The limits on how long and how much a rejected connection is read before it is closed.
@@ -35,8 +36,11 @@ const PLAINTEXT_REPLY: &[u8] = b"E ? - syntax this port requires TLS\n";
 
 /// The ALPN names that keep the dials of peers from queueing behind those of clients and strangers.
 ///
-/// The server never selects a name, so a wrong one affects only the queue. The names follow the
-/// secrets (Authorization 11): a node offers the first and accepts all.
+/// A name is derived from a peer secret and the dialed address. As with the secrets themselves
+/// (Authorization 11), a node offers the name of its first secret and accepts the names of all.
+///
+/// The server never selects a name in its answer, so a wrong name does not fail the handshake. It
+/// only puts the handshake in the clients' queue.
 #[derive(Debug)]
 pub(super) struct PeerAlpn {
     node: Option<Address>,
@@ -60,7 +64,7 @@ impl PeerAlpn {
 
         let matches = |secret| Secret::new(alpn_name(secret, node.as_str())).matches(name);
         let secrets = self.secrets.get();
-        // A cluster without a secret also has a name.
+        // Without secrets, `first` is `None`, for which `alpn_name` also derives a name.
         matches(secrets.first()) || secrets.iter().skip(1).map(Some).any(matches)
     }
 }
@@ -75,8 +79,10 @@ impl Alpn for PeerAlpn {
 #[derive(Debug)]
 pub(super) struct TlsFiles {
     incoming: ServerFiles,
-    /// The files for dialing peers, which present this node's own certificate. A single node has
-    /// none, so that it does not need the system's roots, unless there is a `tls_ca` to validate.
+    /// The files for dialing peers, to which this node presents its own certificate.
+    ///
+    /// `None` on a single node, so that it does not need the system's roots. If `tls_ca` is set,
+    /// even a single node loads these files, in order to report an invalid one.
     outgoing: Option<ClientFiles>,
     /// The address that peers dial, if there are any.
     node: Option<String>,
@@ -137,8 +143,10 @@ impl TlsFiles {
         Ok(Some(connector.with_alpn(alpn)))
     }
 
-    /// Fails if this node has peers, and they would reject its certificate. Open connections would
-    /// hide that mistake until the next failure.
+    /// Fails if this node has peers, and they would reject its certificate.
+    ///
+    /// A reload calls this before it accepts new files. Open connections are not verified again, so
+    /// a bad certificate would otherwise go unnoticed until the peers have to reconnect.
     pub(super) fn check_own_certificate(&self) -> Result<(), ConfigError> {
         let (Some(outgoing), Some(node)) = (&self.outgoing, &self.node) else {
             return Ok(());
@@ -214,13 +222,16 @@ async fn read_hello(
         Err(error) => return rejected(address, &error, reader.take_io()),
     };
 
-    // A peer offers one name. A stranger could offer thousands.
+    // Check only the first ALPN name. A peer offers just one, whereas a stranger could offer
+    // thousands, each of which would cost a hash.
     let name = hello
         .client_hello()
         .alpn()
         .and_then(|mut names| names.next());
     let is_peer = name.is_some_and(|name| alpn.accepts(name));
 
+    // The rest of the handshake waits until the scheduler drops `turn`. The close is checked first,
+    // so that no signature is spent on a client that has given up.
     let (turn, turn_dropped) = oneshot::channel();
     let rest = Box::pin(async move {
         tokio::select! {
@@ -241,7 +252,8 @@ async fn read_hello(
     }
 }
 
-/// Completes if the other side closes the socket without sending any more.
+/// Completes when the other side closes the socket. If more data arrives first, this never
+/// completes, because a close cannot be seen behind unread data.
 async fn wait_for_close(socket: &Socket) {
     if let Ok(1) = socket.stream().peek(&mut [0]).await {
         std::future::pending().await
@@ -254,6 +266,7 @@ async fn answer(
     mut hello: StartHandshake<Socket>,
     address: SocketAddr,
 ) -> ConnectOutcome {
+    // A client could otherwise keep one poll busy with an endless stream of records.
     hello.io.limit_reads(Some(READ_TURN));
     match hello.into_stream(acceptor.config()).into_fallible().await {
         Ok(stream) => ConnectOutcome::Connected(Box::pin(stream)),
@@ -261,6 +274,8 @@ async fn answer(
     }
 }
 
+/// Fails the handshake after an error from rustls. If the socket is still available, it lingers, so
+/// that the client receives the TLS alert.
 fn rejected(address: SocketAddr, error: &io::Error, socket: Option<Socket>) -> ConnectOutcome {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     let reason = cause.map_or_else(|| error.to_string(), describe_server_error);
@@ -271,11 +286,12 @@ fn rejected(address: SocketAddr, error: &io::Error, socket: Option<Socket>) -> C
     failed(address, &reason, closing)
 }
 
+/// Returns a future that makes the driver close the connection without lingering.
 fn close() -> PendingConnection {
     Box::pin(async { ConnectOutcome::Closed })
 }
 
-/// Logs a failed handshake. The driver then runs `close`.
+/// Logs a failed handshake. The driver then runs `closing`, which is [`linger`] or [`close`].
 fn failed(address: SocketAddr, reason: &str, closing: PendingConnection) -> ConnectOutcome {
     log_rate_limited!(clock::time(), warn, %address, reason, "TLS handshake failed");
     ConnectOutcome::TlsFailed(closing)

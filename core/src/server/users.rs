@@ -15,7 +15,7 @@ use std::path::Path;
 use std::time::Duration;
 use toml::Spanned;
 
-/// The settings whose secrets grant full access, by name.
+/// The secrets that grant full access, each with the name of its setting.
 pub(super) type ServerSecrets = Vec<(&'static str, Secret)>;
 
 /// Calls [`Source::resolve`] for a users file.
@@ -27,9 +27,11 @@ pub(super) fn resolve(path: &Path) -> Result<Source, ServerError> {
     })
 }
 
-/// Reads the users. No user's login may be one of `secrets`. Blocks, and may verify hashes.
+/// Reads the users. Blocks, and may verify hashes.
 ///
-/// `secrets` is called after the read, because they can change while a read hangs.
+/// Fails if a user's *login*, which is `name:password`, equals one of the server's secrets.
+/// `secrets` returns those. It is called after the read, because the secrets can be reloaded while
+/// the read hangs.
 pub(super) fn read(
     source: &Source,
     secrets: impl FnOnce() -> ServerSecrets,
@@ -87,7 +89,8 @@ fn parse(text: &str, secrets: &ServerSecrets) -> Result<Vec<User>, UsersError> {
         ));
     }
 
-    // Warnings come last, because an invalid file is parsed again every few seconds.
+    // Warn only once the whole file is known to be valid. An invalid file is parsed again every few
+    // seconds, and would repeat the warnings each time.
     for entry in &file.user {
         entry.warn_about_wildcards();
     }
@@ -275,7 +278,7 @@ impl UserEntry {
 
         match value {
             Err(expected) => Err(self.error(field, format!("{name} {expected}"))),
-            // Elsewhere, zero often means no limit.
+            // Elsewhere, zero often means "no limit". Here it would allow nothing, so reject it.
             Ok(_) if value == T::read("0") => {
                 Err(self.error(field, format!("{name} must not be 0")))
             }
@@ -309,7 +312,8 @@ impl UsersError {
 
 impl From<toml::de::Error> for UsersError {
     fn from(error: toml::de::Error) -> Self {
-        // serde quotes a value of the wrong type, which may be a secret.
+        // serde's "invalid type" message quotes the value, which may be a secret. Keep only the
+        // part that describes the expected type.
         let message = match error.message().rsplit_once(", expected ") {
             Some((found, expected)) if found.starts_with("invalid type") => match expected {
                 "a sequence" if found == "invalid type: map" => {

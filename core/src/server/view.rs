@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use std::{mem, thread};
 
 const ROWS_PER_STEP: usize = 64;
-/// Limits the share of the node's time that a scan takes.
+/// The pause between the steps of a scan, which limits its share of the node's time.
 const STEP_PAUSE: Duration = Duration::from_micros(200);
 
 const TOP_KEYS: usize = 10;
@@ -106,6 +106,7 @@ impl TopKeys {
     }
 }
 
+/// The scan that finds the top keys, and its last result.
 #[derive(Debug, Default)]
 struct TopKeysCache {
     scan: TopKeysScan,
@@ -186,6 +187,8 @@ impl ServerView {
     /// Returns up to `limit` held keys that start with `prefix`, resuming after the key `after`.
     /// The scan is not atomic.
     pub fn locks(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Option<LocksView> {
+        // `Key::encode` rejects both an empty prefix, which matches every key, and one that is too
+        // long to match any.
         let encoded = match Key::encode(prefix) {
             Ok(key) => key.encoded().into_owned(),
             Err(_) if prefix.is_empty() => Vec::new(),
@@ -295,13 +298,14 @@ impl ServerView {
             return Some(top.clone());
         }
 
-        // Cancelling would lose the scan's progress.
+        // The scan is moved out of the cache below, and a cancelled query would drop it with its
+        // progress. So use a view that cannot be cancelled.
         let view = Self {
             requester: None,
             ..self.clone()
         };
 
-        // Advance the scan until it completes a round or has used up its budget.
+        // Advance the scan until it completes a pass over the table or has used up its budget.
         let rounds = cache.scan.rounds();
         let state = (mem::take(&mut cache.scan), Duration::ZERO);
         let (scan, _) = view.scan(state, move |(scan, spent), node| {
@@ -343,7 +347,8 @@ impl ServerView {
         }
     }
 
-    /// Runs `query` on the node's thread and waits for its result.
+    /// Runs `query` on the node's thread and waits for its result. Returns `None` if the server has
+    /// stopped or the requester is gone.
     fn query<T: Send + 'static>(
         &self,
         query: impl FnOnce(&Node) -> T + Send + 'static,
@@ -361,7 +366,9 @@ impl ServerView {
         self.commands.send(command).ok()?;
 
         loop {
-            // A command that is sent while the channel closes may be neither run nor dropped.
+            // A command that is sent while the channel closes may be neither run nor dropped, so
+            // `recv` could block forever. Wake up periodically, and give up if the channel is
+            // closed.
             match answer.recv_timeout(Duration::from_secs(1)) {
                 Err(RecvTimeoutError::Timeout) if !self.commands.is_closed() => {}
                 result => return result.ok(),

@@ -1,4 +1,5 @@
-//! What the log needs from the server: peer connections, and the meaning of its payloads.
+//! The services that the server provides to the Raft log: connecting to peers, and turning the
+//! log's opaque payloads into lock tables and snapshots.
 
 use super::revocable::{PeerSecret, Revocable};
 use crate::net::Dialer;
@@ -40,6 +41,8 @@ impl LockHost {
         }
     }
 
+    /// Connects to a peer and authenticates. Fails with `InvalidData` if the peer rejects this
+    /// node.
     async fn dial(self, address: &str) -> io::Result<Stream> {
         let (verdict, stream) = self.handshake(address).await?;
         match verdict.outcome {
@@ -60,6 +63,8 @@ impl LockHost {
         let mut nonce = Nonce::default();
         getrandom::fill(&mut nonce)?;
         let request = PeerHandshake::raft(&self.node, address);
+        // Subscribe before reading the secret, so that a revocation during the handshake also ends
+        // this connection.
         let revocations = self.secret.subscribe();
         let secret = revocations.borrow().clone();
         let (mut handshake, greeting) = OutboundHandshake::start(secret, nonce, &request);
@@ -140,11 +145,13 @@ pub(super) fn snapshot(table: &LockTable) -> Vec<Bytes> {
 
 /// Builds the committed table. Takes time linear in the size of `history`.
 pub(super) fn restore(history: &History) -> Result<LockTable, RecordError> {
+    // Before the first compaction there is no snapshot, but the loader needs one to start from.
     let chunks = match history.snapshot.as_slice() {
         [] => &snapshot(&LockTable::default()),
         chunks => chunks,
     };
 
+    // The loader needs only consecutive indexes, so the snapshot counts as entry 0.
     let mut loader = SnapshotLoader::default();
     let taken = local_time(history.snapshot_time);
     for chunk in chunks {

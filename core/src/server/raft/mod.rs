@@ -1,5 +1,9 @@
 //! Runs the replicated log of Raft mode on its own thread, so that a busy node still sends
 //! heartbeats.
+//!
+//! In this module, *the log* is the replica of `fairlock_raft`. The driver sends it the node's
+//! requests and the connections of authenticated peers through a [`RaftThread`]. In the other
+//! direction, the thread converts the log's updates to events, and the driver polls for those.
 
 mod host;
 pub(crate) mod recover;
@@ -37,16 +41,21 @@ const MAX_PENDING_EVENTS: usize = 16;
 const MAX_PENDING_CONNECTIONS: usize = 64;
 /// The node applies payloads until they reach this size, and then reads its sockets.
 const APPLY_BYTES: usize = 128 << 10;
+/// See [`ReplicaConfig::compaction_bytes`].
 const COMPACTION_BYTES: usize = 8 << 20;
+/// See [`ReplicaConfig::retained_bytes`].
 const RETAINED_BYTES: usize = 4 << 20;
 /// How long a stopping server waits for running writes and compactions.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The fault that [`await_peer`] reports after a failed handshake.
 const REJECTED: &str = "a peer has rejected this node, whose log has the reason";
 
 /// A message from the log's thread to the driver.
 enum Message {
     Event(RaftEvent),
+    /// The driver drops this once the node has received all earlier events. That shows the log that
+    /// the event loop is not blocked.
     Barrier(Barrier),
 }
 
@@ -64,7 +73,7 @@ pub(super) struct RaftThread {
 }
 
 impl RaftThread {
-    /// Locks the data directory and recovers the log, if there is one. Blocks.
+    /// Locks the data directory, recovers the log if there is one, and starts the thread. Blocks.
     pub(super) fn spawn(
         settings: &Settings,
         dialer: Arc<Dialer>,
@@ -75,6 +84,8 @@ impl RaftThread {
         let directory = root.join(RAFT_DIRECTORY);
         let config = config(settings);
 
+        // Existing storage is opened here, so that damage fails the server's start. New storage is
+        // created on the thread, after `await_peer`.
         let storage = if directory.exists() {
             Some(open(&directory, &config.address).map_err(directory_error(&directory))?)
         } else {
@@ -87,9 +98,11 @@ impl RaftThread {
         let (request_sender, requests) = mpsc::unbounded_channel();
         let (inbound_sender, inbound) = mpsc::channel(MAX_PENDING_CONNECTIONS);
         let (to_node, event_receiver) = mpsc::channel(MAX_PENDING_EVENTS);
-        // The thread stops when this channel closes, which dropping the handle causes.
+        // Dropping the `RaftThread` closes the event channel. The thread watches this clone of the
+        // sender, and stops when that happens.
         let stop_signal = to_node.clone();
 
+        // The thread's main task starts the log, and forwards its updates until the log stops.
         let path = directory.clone();
         let run = async move {
             let storage = match storage {
@@ -117,7 +130,8 @@ impl RaftThread {
 
         let dispatcher = tracing::dispatcher::get_default(Dispatch::clone);
         let thread = sys::thread::spawn("fairlock-raft", move || {
-            // An embedded server logs through a dispatcher of its own.
+            // An embedded server has a thread-local `tracing` dispatcher, which a new thread does
+            // not inherit. Install it here too.
             let _guard = if dispatcher.is::<NoSubscriber>() {
                 None
             } else {
@@ -164,7 +178,9 @@ impl RaftThread {
 
     /// Sets the secret that later dials present. With `revoke`, the open connections fail.
     pub(super) fn set_secret(&self, secret: Option<Secret>, revoke: bool) {
-        // Dials always read the latest value. A notification ends the open connections.
+        // The value is replaced whatever the closure returns, so later dials always see it. The
+        // result only decides whether receivers are notified, which `Revocable` takes as a
+        // revocation.
         self.secret.send_if_modified(|current| {
             *current = secret;
             revoke
@@ -172,6 +188,9 @@ impl RaftThread {
     }
 
     /// Polls for the next event. An error is fatal.
+    ///
+    /// A large `Apply` is split into events of about [`APPLY_BYTES`], so that the driver can read
+    /// its sockets between them.
     pub(super) fn poll_event(
         &mut self,
         cx: &mut Context<'_>,
@@ -194,6 +213,8 @@ impl RaftThread {
         Poll::Ready(Ok(RaftEvent::Apply(payloads)))
     }
 
+    /// Receives the next event from the thread, and acknowledges the barriers before it by dropping
+    /// them. Must be called only when `unapplied` is empty.
     fn poll_channel(&mut self, cx: &mut Context<'_>) -> Poll<Result<RaftEvent, ServerError>> {
         loop {
             match ready!(self.events.poll_recv(cx)) {
@@ -272,13 +293,18 @@ fn config(settings: &Settings) -> ReplicaConfig {
 fn open(directory: &Path, address: &str) -> io::Result<Storage> {
     create_directory(directory)?;
 
-    // 53 bits are exact in JSON.
+    // The ID is used only if the storage is new. It has 53 bits, so that JSON parsers that use
+    // floating point read it exactly.
     let new_id = getrandom::u64()? >> 11;
     Storage::open(directory, sys::server::sync_directory, address, new_id)
 }
 
-/// Waits for a handshake in either direction, so that a node that was started in the wrong mode
-/// does not claim an empty data directory.
+/// Waits until this node has completed a handshake with a peer, in either direction. Meanwhile, it
+/// reports to the node that it is not a member yet.
+///
+/// Once the Raft storage exists, priority mode refuses the data directory. The caller creates the
+/// storage only after this wait, so a node that was started in Raft mode by mistake, and that its
+/// peers therefore reject, can still be restarted in priority mode.
 async fn await_peer(
     config: &ReplicaConfig,
     host: &LockHost,
@@ -299,7 +325,8 @@ async fn await_peer(
         for peer in peers.cycle() {
             match timeout(config.failure_timeout * 2, host.connect(peer)).await {
                 Ok(Ok(_)) => return,
-                // This stays until a handshake succeeds, even if that peer stops.
+                // The peer has rejected this node. No other error clears the fault, so it remains
+                // until a handshake succeeds, even if the rejecting peer stops.
                 Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
                     let _ = report(Some(REJECTED)).await;
                 }
@@ -308,6 +335,8 @@ async fn await_peer(
             sleep(config.heartbeat_interval).await;
         }
     };
+    // The connection must stay in the channel for the log. A channel cannot be awaited without
+    // receiving from it, so check it periodically.
     let accept = async {
         while inbound.is_empty() {
             sleep(config.heartbeat_interval).await;

@@ -4,7 +4,8 @@
 //! 2. Create `recovering/previous`, and move the old files there. A server now refuses to start.
 //! 3. Rename `recovering` to `raft`.
 //!
-//! A run that finds `recovering` undoes these steps first, so the old files are never deleted.
+//! A run that finds `recovering` first undoes the steps of the interrupted run: it moves the old
+//! files back before it deletes the directory. The old files are therefore never deleted.
 
 use super::host::{restore, snapshot};
 use crate::server::clock;
@@ -27,9 +28,14 @@ const STAGING_DIRECTORY: &str = "recovering";
 /// The entries of a data directory that hold state, in either cluster mode.
 const STATE_ENTRIES: [&str; 3] = [RAFT_DIRECTORY, "journal", "term"];
 
-/// Lost members may have started terms that the survivor never saw. Terms follow the wall clock, so
-/// this margin, in seconds, covers a clock that was ahead. It is no larger because a cluster that
-/// later starts empty issues lower tokens until the clock has caught up.
+/// The number of terms that a recovery skips.
+///
+/// Lost members may have started terms that the surviving node never saw, and new tokens must
+/// exceed theirs. Terms follow the wall clock in seconds, so the recovered cluster starts beyond
+/// the current time, and this margin covers a lost member whose clock was up to an hour ahead.
+///
+/// A larger margin has a cost: if the cluster later starts empty, it takes its term from the clock
+/// again, and issues lower tokens than before until the clock has caught up.
 const TERM_MARGIN: u32 = 3600;
 
 /// What a data directory holds, and which tokens a cluster that is recovered from it issues.
@@ -74,7 +80,8 @@ pub fn inspect_data_dir(root: &Path) -> Result<Findings, ServerError> {
 ///
 /// As for [`inspect_data_dir`], or a write fails. The call can then be repeated.
 pub fn recover_data_dir(root: &Path, node: &str) -> Result<Findings, ServerError> {
-    // Locking would create a mistyped directory, or leave a file in it.
+    // Check the path before locking it. If it is mistyped, locking would create the directory or
+    // leave a lock file in it.
     check_not_empty(root)?;
     let directory = DataDir::lock(root)?;
     let error = directory_error(root);
@@ -105,6 +112,7 @@ struct StoredState {
     term: u32,
 }
 
+/// Reads the state of either cluster mode, and chooses the term that the new cluster must exceed.
 fn read(root: &Path, directory: &DataDir) -> Result<(Findings, LockTable), ServerError> {
     let path = root.join(RAFT_DIRECTORY);
     let stored = if path.exists() {
@@ -141,7 +149,8 @@ fn read_raft(path: &Path) -> Result<StoredState, ServerError> {
 
     Ok(StoredState {
         node: Some(survivor.address),
-        // A member that has received no locks yet already knows the ID.
+        // A member knows the cluster's ID before it has received the lock table. It has nothing to
+        // recover then, so the ID counts only if the table has one too.
         cluster_id: table.cluster_id().and(survivor.cluster_id.map(ClusterId)),
         last_entry: survivor.last_entry,
         raft: Some((survivor.voters, written.elapsed())),
@@ -150,7 +159,7 @@ fn read_raft(path: &Path) -> Result<StoredState, ServerError> {
     })
 }
 
-/// Reads the journal of any node.
+/// Reads the journal, whichever `node` setting it was written with.
 fn read_journal(directory: &DataDir) -> Result<StoredState, ServerError> {
     let files = directory.read()?;
 
@@ -202,7 +211,8 @@ fn install(root: &Path) -> io::Result<()> {
     sync_directory(root)?;
 
     if let Err(error) = move_state(root, &backup) {
-        // Another run would fail in the same way, so the node could never start again.
+        // A server refuses to start while the backup exists, and repeating the recovery would fail
+        // in the same way. So restore the old files, which lets the node start again.
         undo_interrupted_run(root)?;
         return Err(io::Error::other(format!(
             "cannot move the old files: {error}; nothing was changed. If `raft` or `journal` is a \
@@ -219,7 +229,8 @@ fn undo_interrupted_run(root: &Path) -> io::Result<()> {
     let backup = root.join(RECOVERY_BACKUP);
     if backup.exists() {
         move_state(&backup, root)?;
-        // This fails if an old file is left, which the next step would delete.
+        // Unlike `remove_dir_all` below, this fails if an old file is still in the backup, and so
+        // keeps that file from being deleted.
         fs::remove_dir(&backup)?;
     }
     if_exists(fs::remove_dir_all(root.join(STAGING_DIRECTORY))).map(drop)

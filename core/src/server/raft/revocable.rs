@@ -8,7 +8,10 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 
-/// The secret that this node presents. Receivers see a change only when a secret is removed.
+/// The secret that this node presents to its peers.
+///
+/// The channel also signals revocations: `RaftThread::set_secret` always stores the new value, but
+/// marks it as changed only if a cluster secret was removed.
 pub(super) type PeerSecret = watch::Sender<Option<Secret>>;
 
 /// A connection that fails at its first use after a revocation. The log then dials a new one.
@@ -28,6 +31,7 @@ impl Revocable {
         })
     }
 
+    /// Fails if there has been a revocation since `revocations` was subscribed.
     fn check(&self) -> io::Result<()> {
         match self.revocations.has_changed() {
             Ok(true) => Err(io::Error::other("a cluster secret was removed")),

@@ -104,7 +104,7 @@ impl Settings {
         ] {
             let value = value.as_deref().unwrap_or_default();
             let redacted = match value.rsplit_once('@') {
-                // A query string can contain a secret too.
+                // A query string can contain a secret too, so such a value is redacted entirely.
                 _ if value.contains('?') => "***".to_owned(),
                 Some((_, host)) => format!("***@{host}"),
                 None => continue,
@@ -164,7 +164,7 @@ impl Settings {
     }
 }
 
-/// Returns `None` if the address has a host name.
+/// Parses an address whose host is an IP address. Returns `None` if it has a host name.
 fn literal(address: &str) -> Option<SocketAddr> {
     address.parse().ok()
 }
