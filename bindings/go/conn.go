@@ -55,6 +55,10 @@ func newConn(s *session, id int32, address string) *conn {
 	return c
 }
 
+// isPollable reports whether the socket can be read without blocking, which lets the timer read it.
+// It is false until the connection is established, and wherever makePollable does not apply.
+func (c *conn) isPollable() bool { return c.raw != nil }
+
 // serve opens the socket, starts its reader and writer, and closes it once c.ctx has ended.
 func (c *conn) serve(rotation uint32) {
 	s := c.session
@@ -72,7 +76,8 @@ func (c *conn) serve(rotation uint32) {
 	})
 
 	// An outage would repeat the warnings with every attempt.
-	if err == nil || isTLSError(err) {
+	reachedServer := err == nil || isTLSError(err)
+	if reachedServer {
 		c.logReloadErrors(reloadErrs)
 	}
 	if err != nil {
@@ -116,7 +121,7 @@ func (c *conn) logReloadErrors(errs []error) {
 
 // read passes replies to the core until the connection fails.
 func (c *conn) read() error {
-	if c.raw == nil {
+	if !c.isPollable() {
 		return c.readUntilError()
 	}
 
@@ -143,7 +148,7 @@ func (c *conn) readUntilError() error {
 
 // readArrived passes the replies that have arrived to the core, if the socket has nonblocking reads.
 func (c *conn) readArrived() {
-	if c.raw == nil {
+	if !c.isPollable() {
 		return
 	}
 

@@ -56,11 +56,11 @@ func (c *Client) startTrace(ctx context.Context, key string, options []Option) f
 }
 
 // acquireResult describes the end of an acquire whose smallest key is key.
-func acquireResult(key string, request request, g *grant, err error) AcquireResult {
+func acquireResult(key string, kind acquireKind, g *grant, err error) AcquireResult {
 	if err == nil {
 		return AcquireResult{Key: key, Outcome: OutcomeGranted, Token: g.tokens[0]}
 	}
-	if request.isTry && errors.Is(err, ErrWaitTimeout) {
+	if kind.isTry && errors.Is(err, ErrWaitTimeout) {
 		return AcquireResult{Key: key, Outcome: OutcomeNotAcquired}
 	}
 

@@ -41,6 +41,10 @@ const (
 	restoreAutocommit = "SET autocommit = " + savedAutocommit + ", @fairlock_autocommit = NULL"
 )
 
+// transactionMarker is MARKER in core/session/src/fence_sql.rs. A database's error mentions it if
+// the fenced transaction has ended early.
+const transactionMarker = "fairlock_transaction"
+
 // inUse is the key that marks the context of a fenced transaction with its database or its lock.
 // Its value is a context that ends with the transaction.
 type inUse struct{ resource any }
@@ -107,7 +111,8 @@ func (d Dialect) Do(
 	var session execer = db
 	begin := db.BeginTx
 	var autocommitOn, autocommitOff string
-	if fence.Reset != "" { // MySQL, which the session also accepts as "mariadb".
+	isMySQL := fence.Reset != "" // Unlike d == MySQL, this also covers Dialect("mariadb").
+	if isMySQL {
 		conn, err := db.Conn(ctx)
 		if err != nil {
 			return err
@@ -178,7 +183,7 @@ func (d Dialect) explain(lock *fairlock.Lock, err error) error {
 	if errors.As(err, &coded) {
 		message = coded.SQLState() + " " + message
 	} else if errors.Is(err, sql.ErrTxDone) {
-		message = "fairlock_transaction" // The database would name this if the transaction had ended.
+		message = transactionMarker
 	}
 	return fencehook.Explain(lock, string(d), message, err)
 }
