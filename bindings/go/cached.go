@@ -47,8 +47,12 @@ func (c *cached[T]) wait(ctx context.Context) T {
 	return c.last()
 }
 
-// refresh loads the value again. If that fails, it returns the last value with the error. If there
-// is a last value, a load that takes longer than patience counts as failed, but keeps running.
+// refresh starts a load, or joins the running load, and returns the new value. If the load fails,
+// refresh returns the last value with the error.
+//
+// It stops waiting and returns the last value with errSlow if ctx ends, or if there is a last value
+// and the load has been running for longer than patience. The load then continues in the
+// background.
 func (c *cached[T]) refresh(ctx context.Context, patience time.Duration) (T, error) {
 	c.mu.Lock()
 	if c.loaded == nil {

@@ -9,10 +9,11 @@ import (
 // from reading them at different moments, and from time synchronization.
 const minSuspend = 100 * time.Millisecond
 
-// A suspendClock adds the time that the system was suspended to Go's monotonic clock, where the
-// standard library cannot read a clock that includes it. It takes a forward jump of the wall clock
-// for a suspend. If someone has set the clock instead, leases end early for the client, which is
-// safe.
+// A suspendClock adds the time that the system was suspended to Go's monotonic clock. It is for
+// systems on which the standard library cannot read a clock that counts suspend.
+//
+// It treats a forward jump of the wall clock as a suspend. If the jump was really an adjustment of
+// the wall clock, the client considers its leases expired too early, which is safe.
 type suspendClock struct {
 	mu sync.Mutex
 	// offset is the wall clock minus the monotonic clock at the last reading.
@@ -21,7 +22,8 @@ type suspendClock struct {
 	suspended time.Duration
 }
 
-// read takes the readings of both clocks, from one origin.
+// read returns monotonic plus the total time suspended, including any jump since the last call. Its
+// arguments are the current readings of the two clocks, measured from the same origin.
 func (c *suspendClock) read(monotonic, wall time.Duration) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -18,7 +18,8 @@ import (
 
 const (
 	readBufferBytes = 16 << 10
-	// Bounds how long a server that never stops sending can delay a timeout.
+	// The timer reads a connection at most this many times before a timeout. Otherwise a
+	// server that never stops sending would delay the timeout forever.
 	maxReadsBeforeTimeout = 256
 )
 
@@ -26,6 +27,14 @@ const (
 var errReset = errors.New("connection reset by the client")
 
 // A conn is one connection attempt and the resulting socket.
+//
+// It has three goroutines: serve dials and later closes the socket, the reader (read) passes
+// replies to the core, and the writer (write) sends the requests that the core has queued. The
+// session's timer also reads and writes the socket, in case those goroutines are late. See
+// session.handleTimer.
+//
+// A failure does not close the socket directly. It is reported to the core, which responds by
+// ending ctx.
 type conn struct {
 	session *session
 	id      int32
@@ -37,15 +46,17 @@ type conn struct {
 	unsent    []byte
 	hasUnsent chan struct{}
 
-	// These are set once, under session.mu. raw is nil unless reads from socket are nonblocking.
+	// These are set once, under session.mu. raw stays nil unless socket is pollable.
 	socket net.Conn
 	raw    syscall.RawConn
 
-	// The timer also reads and writes. Each of these keeps the bytes of one direction in order, guards
-	// its buffer, and is taken before session.mu.
+	// These mutexes keep the bytes in order when the timer competes with the reader or the writer.
+	// reading guards the buffer received, and writing guards batch, the requests being written.
+	// Both are taken before session.mu.
 	reading, writing sync.Mutex
 	received, batch  []byte
-	// writeFailed is guarded by writing. Nothing may follow a partial request.
+	// writeFailed stops all further writes, because a failed write may have sent part of a request.
+	// It is guarded by writing.
 	writeFailed bool
 }
 
@@ -65,6 +76,7 @@ func (c *conn) serve(rotation uint32) {
 	secret, reloadErrs := s.dialer.reload(c.ctx)
 	socket, err := s.dialer.dial(c.ctx, c.address, rotation)
 
+	// Pass the secret before reporting the connection, so that the core authenticates with it.
 	s.run(func(m *core.Module) {
 		if secret != nil {
 			reloadErrs = append(reloadErrs, s.setSecretFile(secret))
@@ -75,7 +87,8 @@ func (c *conn) serve(rotation uint32) {
 		}
 	})
 
-	// An outage would repeat the warnings with every attempt.
+	// Warn about the files only if a server was reached. Otherwise every attempt during an outage
+	// would repeat the warnings.
 	reachedServer := err == nil || isTLSError(err)
 	if reachedServer {
 		c.logReloadErrors(reloadErrs)
@@ -85,7 +98,7 @@ func (c *conn) serve(rotation uint32) {
 		return
 	}
 
-	// A session that has failed ignores the step above.
+	// If the core has panicked, the step above did not run, and the socket only needs to be closed.
 	if c.socket != nil {
 		s.tasks.Go(func() { c.fail(c.read()) })
 		s.tasks.Go(c.write)
@@ -98,7 +111,8 @@ func (c *conn) serve(rotation uint32) {
 	socket.Close()
 }
 
-// setSocket is called with session.mu held, once the TLS handshake, if any, is complete.
+// setSocket stores the socket, and makes its reads nonblocking if it is pollable. The TLS handshake
+// needs blocking reads, so it must be complete. setSocket is called with session.mu held.
 func (c *conn) setSocket(socket net.Conn) {
 	c.socket = socket
 	c.received = make([]byte, readBufferBytes)
@@ -125,7 +139,10 @@ func (c *conn) read() error {
 		return c.readUntilError()
 	}
 
-	// Each time the function returns false, raw.Read waits until the socket is readable.
+	// Reads do not block, so use raw.Read to wait: each time the function returns false, raw.Read
+	// waits until the socket is readable and calls it again. The function ignores the descriptor
+	// and reads through c.socket, which may add TLS. c.reading is free during the wait, so the
+	// timer can read meanwhile.
 	var readErr error
 	err := c.raw.Read(func(uintptr) (done bool) {
 		readErr = c.readUntilError()
@@ -137,7 +154,8 @@ func (c *conn) read() error {
 	return readErr
 }
 
-// readUntilError returns EAGAIN once it has drained a nonblocking socket.
+// readUntilError passes replies to the core until a read fails, and returns that error. For a
+// pollable socket, EAGAIN means that it has been drained.
 func (c *conn) readUntilError() error {
 	for {
 		if err := c.readOnce(); err != nil {
@@ -146,7 +164,8 @@ func (c *conn) readUntilError() error {
 	}
 }
 
-// readArrived passes the replies that have arrived to the core, if the socket has nonblocking reads.
+// readArrived passes the replies that have already arrived to the core, without waiting for more.
+// It does nothing unless the socket is pollable.
 func (c *conn) readArrived() {
 	if !c.isPollable() {
 		return
@@ -203,8 +222,10 @@ func (c *conn) write() {
 	}
 }
 
-// writeUnsent writes the queued requests, and is called with writing held. It leaves it to the
-// reader to report a failure, because the reader first receives any explanation from the server.
+// writeUnsent writes the queued requests. It is called with c.writing held.
+//
+// It does not report a failed write to the core. The server may have sent an explanation before it
+// closed the connection, so the reader reports the failure once it has passed that on.
 func (c *conn) writeUnsent() {
 	// Swap the buffers, so that the core can queue more requests during the write.
 	c.session.mu.Lock()
@@ -217,11 +238,12 @@ func (c *conn) writeUnsent() {
 	}
 }
 
-// fail reports an error to the core, unless that has already closed the connection.
+// fail reports an error to the core, unless the core has already closed the connection.
 func (c *conn) fail(err error) {
 	layer, message := describe(err)
 	if errors.Is(err, context.DeadlineExceeded) {
-		// Callers must not take the attempt's deadline for their own.
+		// This error can become the cause of a call's error. Replace it, or the application would
+		// conclude from errors.Is that its own context has expired.
 		err = os.ErrDeadlineExceeded
 	}
 
@@ -234,6 +256,7 @@ func (c *conn) fail(err error) {
 }
 
 // describe returns the layer that has failed, and a message without the address of the server.
+// handle_disconnected in adapter/src/driver.rs defines the layers.
 func describe(err error) (layer, message string) {
 	message = strings.ReplaceAll(err.Error(), "\n", ", ")
 
@@ -259,7 +282,8 @@ func describe(err error) (layer, message string) {
 // isTLSError reports whether err is a failed handshake or a TLS mismatch.
 func isTLSError(err error) bool {
 	_, ok := errors.AsType[handshakeError](err)
-	// In TLS 1.3, the server's rejection of a certificate arrives after the handshake.
+	// In TLS 1.3, the server's rejection of a certificate arrives after the handshake, so a
+	// mismatch need not be a handshakeError.
 	return ok || isTLSMismatch(err)
 }
 

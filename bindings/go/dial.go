@@ -20,10 +20,10 @@ import (
 const (
 	// How long to wait for one IP address before also trying the next, as in RFC 8305.
 	attemptDelay = 250 * time.Millisecond
-	// How long to wait for a lookup if there is an earlier result. A waiter must reconnect within
-	// reconnect_grace, which is 0.5 s by default.
+	// How long to wait for a lookup before using an earlier result. It is short because a waiter
+	// keeps its place only if it reconnects within the server's reconnect_grace, 0.5 s by default.
 	staleLookupDelay = 250 * time.Millisecond
-	// Servers can redirect to arbitrary names, so the cache needs a bound.
+	// Servers can redirect to arbitrary names, so the cache of lookups is cleared at this size.
 	maxCachedHosts = 1024
 	// The size limit of a secret or TLS file.
 	maxFileBytes = 4 << 20
@@ -38,9 +38,13 @@ type settings struct {
 	serverName                string
 }
 
-// A dialer reads the client's files and opens its connections.
+// A dialer reads the client's files and opens its connections. For each attempt, conn.serve calls
+// reload to pick up rotated credentials, and then dial. The files and the lookups are cached, so
+// that an attempt can continue with their previous results if a disk or a name server fails or
+// hangs.
 type dialer struct {
-	// ctx ends with the session. A lookup can outlast the attempt that has started it.
+	// ctx ends with the session. Lookups use it, so that a slow lookup can outlast the attempt that
+	// has started it and still fill the cache.
 	ctx     context.Context
 	timeout time.Duration
 	lookup  func(ctx context.Context, host string) ([]netip.Addr, error)
@@ -76,7 +80,8 @@ func (e handshakeError) Unwrap() error { return e.error }
 
 // newDialer reads the secret and TLS files, and fails with ErrInvalidArgument if it cannot.
 func newDialer(ctx context.Context, config Config, s settings) (d *dialer, err error) {
-	// The application may change its working directory before the files are read again.
+	// Make the paths absolute, because the application may change its working directory before the
+	// files are read again.
 	for _, path := range []*string{&s.secretFile, &s.caFile, &s.certFile, &s.keyFile} {
 		if *path == "" {
 			continue
@@ -114,7 +119,7 @@ func newDialer(ctx context.Context, config Config, s settings) (d *dialer, err e
 	return d, nil
 }
 
-// loadFiles calls load, and returns a cache that calls it again.
+// loadFiles calls load once, and returns its error and a cache that starts with its value.
 func loadFiles[T any](load func() (T, error)) (*cached[T], error) {
 	value, err := load()
 	return &cached[T]{load: load, value: value, hasValue: true}, err
@@ -129,7 +134,8 @@ type drainedPipe struct {
 // drainedPipes maps paths to drainedPipe values, for all clients of the process.
 var drainedPipes sync.Map
 
-// forgetReplacedPipe lets a new client read a path, such as /dev/fd/3, that names another file now.
+// forgetReplacedPipe removes path from drainedPipes if it no longer names the pipe that was read. A
+// path such as /dev/fd/3 can be reused, and a new client must not get the old pipe's contents.
 func forgetReplacedPipe(path string) {
 	pipe, ok := drainedPipes.Load(path)
 	if !ok {
@@ -215,6 +221,7 @@ func loadTLS(base *tls.Config, s settings) (*tls.Config, error) {
 // reload reads the files again. It returns the contents of the secret file, if there is one. A file
 // that is slow or invalid keeps its previous contents, and adds an error.
 func (d *dialer) reload(ctx context.Context) (secret []byte, errs []error) {
+	// The reload counts against the core's connect timeout, so leave time for the dial.
 	patience := min(d.timeout/4, time.Second)
 
 	if d.tls != nil {
@@ -234,8 +241,11 @@ func (d *dialer) reload(ctx context.Context) (secret []byte, errs []error) {
 	return secret, errs
 }
 
-// dial connects to the first IP address of address that accepts the connection. A paused server
-// still accepts connections, so rotation selects the one to try first.
+// dial connects to address, which is "host:port". If the host has several IP addresses, the first
+// connection that succeeds wins.
+//
+// rotation selects the IP address to try first, and the core varies it between attempts. A paused
+// server still accepts connections, so with a fixed order it could win every time.
 func (d *dialer) dial(ctx context.Context, address string, rotation uint32) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, d.timeout)
 	defer cancel()
@@ -261,6 +271,7 @@ func (d *dialer) dialHost(
 		return nil, lookupError{err}
 	}
 
+	// The delay shrinks for a long list, so that every address is tried within the timeout.
 	connectAny := func(ctx context.Context, ips []netip.Addr) (net.Conn, error) {
 		ips = rotate(ips, rotation)
 		delay := min(attemptDelay, d.timeout/time.Duration(len(ips)))
@@ -269,7 +280,8 @@ func (d *dialer) dialHost(
 		})
 	}
 
-	// A slow lookup may yet show that the host has moved.
+	// If the lookup was slow, ips is an earlier result and the lookup is still running. Should it
+	// show that the host has moved, abandon the old addresses and start again with the new ones.
 	attempt, abandon := context.WithCancelCause(ctx)
 	defer abandon(nil)
 	entry := d.cachedHost(host)
@@ -292,7 +304,8 @@ func hasMoved(known, latest []netip.Addr) bool {
 	return len(latest) > 0 && !slices.ContainsFunc(latest, wasKnown)
 }
 
-// resolve looks host up, and returns an earlier result if that is slow or fails.
+// resolve looks host up. If the lookup is slow or fails, it returns the earlier addresses, if any,
+// together with an error.
 func (d *dialer) resolve(ctx context.Context, host string) ([]netip.Addr, error) {
 	return d.cachedHost(host).refresh(ctx, min(staleLookupDelay, d.timeout/2))
 }
@@ -315,8 +328,9 @@ func (d *dialer) cachedHost(host string) *cached[[]netip.Addr] {
 	return entry
 }
 
-// rotate rotates the leading addresses of one family, which keeps the system's preference for IPv4
-// or IPv6.
+// rotate returns a copy of ips in which the leading run of addresses of one family is rotated left
+// by rotation. The rest stays behind that run, which keeps the system's preference for IPv4 or
+// IPv6.
 func rotate(ips []netip.Addr, rotation uint32) []netip.Addr {
 	n := 1
 	for n < len(ips) && ips[n].Unmap().Is4() == ips[0].Unmap().Is4() {
@@ -327,7 +341,9 @@ func rotate(ips []netip.Addr, rotation uint32) []netip.Addr {
 	return slices.Concat(ips[first:n], ips[:first], ips[n:])
 }
 
-// firstSuccess races count attempts, and starts the next whenever one fails or delay has passed.
+// firstSuccess races count attempts, and returns the first connection, or else all the errors. It
+// starts the attempts in order, the next whenever an attempt fails or delay has passed. The first
+// success cancels the other attempts, and firstSuccess waits for them to return.
 func firstSuccess(
 	ctx context.Context, count int, delay time.Duration,
 	attempt func(context.Context, int) (net.Conn, error),

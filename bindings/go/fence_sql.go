@@ -36,7 +36,8 @@ type FenceSQL struct {
 	// it on the same connection after the commit or rollback.
 	Reset string
 
-	// sqlfence runs these after Check and before the commit, to detect a transaction that has ended.
+	// sqlfence runs mark, which may be empty, after Check, and verify before the commit. verify
+	// fails if the transaction has ended in between.
 	mark, verify string
 }
 
@@ -56,6 +57,7 @@ func (l *Lock) FenceSQL(dialect Dialect) (fence FenceSQL, err error) {
 }
 
 // explainFenceError returns the error to report for cause, the failure of a fence's statement.
+// If message shows that the token is stale, the core also reports the lock as lost.
 func (l *Lock) explainFenceError(dialect, message string, cause error) error {
 	g := l.grant
 	var explanation string

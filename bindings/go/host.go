@@ -10,11 +10,19 @@ import (
 	"fairlock.example/fairlock/internal/core"
 )
 
-// host implements the functions that the core imports. adapter/src/host.rs defines them. They are
-// called with session.mu held.
+// host implements the functions that the core imports. adapter/src/host.rs declares and documents
+// them, and the translator adds the X to their names. They are called with session.mu held.
+//
+// WebAssembly passes only numbers, so a string crosses the boundary as a ref: an int64 with an
+// address in the core's memory in its upper 32 bits, and the length in its lower 32 bits.
+//
+// The core reports a result in parts. Methods such as Xgrant, Xholder and Xerror each add a part to
+// session.result. Xcomplete then hands that result to a call, or Xlose to a lock. If neither
+// follows, the result belongs to the input of the current step.
 type host struct{ s *session }
 
-// pass copies b to the core, which takes ownership when it receives the result as an argument.
+// pass copies b to a new allocation in the core, and returns its ref. The ref must be an argument
+// of exactly one call of the core, which then owns the allocation.
 func pass[T string | []byte](m *core.Module, b T) int64 {
 	if len(b) == 0 {
 		return 0
@@ -24,7 +32,7 @@ func pass[T string | []byte](m *core.Module, b T) int64 {
 	return ref
 }
 
-// view returns a part of the core's memory. It is valid until the core runs again.
+// view returns the bytes of ref without copying them. They are valid until the core runs again.
 func view(m *core.Module, ref int64) []byte {
 	address := uint32(ref >> 32)
 	length := uint32(ref)
@@ -79,7 +87,8 @@ func (h host) Xlose(lock, reason int64) {
 		return
 	}
 
-	// The core forgets a collected lock as soon as it is lost, so it has no error for it.
+	// The core forgets a garbage-collected lock as soon as it is lost, and then reports no error.
+	// Build the error from the reason instead.
 	if loss == nil {
 		loss = lockLost(g.keys[0], LostReason(h.text(reason)), h.text(reason))
 	}
@@ -124,7 +133,7 @@ func (h host) Xsettings(
 	}
 }
 
-// errorKinds maps the names that adapter/src/report.rs gives to errors.
+// errorKinds maps the name that adapter/src/report.rs gives a kind of error to its sentinel.
 var errorKinds = map[string]error{
 	"wait_timeout":        ErrWaitTimeout,
 	"not_acquired":        ErrWaitTimeout,
@@ -138,13 +147,16 @@ var errorKinds = map[string]error{
 	"invalid_argument":    ErrInvalidArgument,
 }
 
-// errorOutcomes has the kinds of errors that do not make an acquire count as failed.
+// errorOutcomes maps the same names to the outcome that Config.TraceAcquire receives for an acquire
+// with that error. Names that are missing here result in OutcomeFailed.
 var errorOutcomes = map[string]Outcome{
 	"wait_timeout": OutcomeTimeout,
 	"not_acquired": OutcomeNotAcquired,
 	"closed":       OutcomeCancelled,
 }
 
+// Xerror replaces the result with an error, which takes over the holder that was reported before
+// it.
 func (h host) Xerror(kind, message, key, code, reason, position int64, retryable, hasSource int32) {
 	name := h.text(kind)
 	err := &Error{
@@ -158,6 +170,7 @@ func (h host) Xerror(kind, message, key, code, reason, position int64, retryable
 		outcome:   errorOutcomes[name],
 		message:   h.text(message),
 	}
+	// The core received only the text of the connection's error, so attach the original Go error.
 	if hasSource != 0 {
 		err.cause = h.s.lastConnErr
 	}

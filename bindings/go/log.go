@@ -10,7 +10,8 @@ import (
 
 const maxQueuedRecords = 1024
 
-// A logQueue keeps a slow logger from delaying the session.
+// A logQueue keeps a slow logger from delaying the session. The session adds records without
+// blocking, and a separate goroutine, which runs deliver, passes them to the logger.
 type logQueue struct {
 	records chan logEntry
 	dropped atomic.Int64
@@ -34,7 +35,8 @@ func newRecord(level slog.Level, message string, attrs ...slog.Attr) *slog.Recor
 
 // add queues a record, or counts it as dropped. It never blocks.
 func (q *logQueue) add(level slog.Level, message string, attrs ...slog.Attr) {
-	// Debug records can be as frequent as requests, and must leave room for warnings.
+	// Debug records can be as frequent as requests. They may fill only half of the queue, which
+	// leaves room for warnings.
 	if level <= slog.LevelDebug && len(q.records) >= maxQueuedRecords/2 {
 		q.dropped.Add(1)
 		return
@@ -48,7 +50,7 @@ func (q *logQueue) add(level slog.Level, message string, attrs ...slog.Attr) {
 }
 
 // flush returns a channel that is closed once the queued records are delivered. If the queue is
-// full, it never is.
+// full, the channel is never closed, so the caller needs a timeout.
 func (q *logQueue) flush() <-chan struct{} {
 	flushed := make(chan struct{})
 	select {

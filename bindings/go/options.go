@@ -9,20 +9,22 @@ import (
 // An Option changes how a lock is acquired or held. Durations are rounded up to milliseconds. An
 // invalid value or combination fails the call with [ErrInvalidArgument].
 type Option struct {
+	// apply passes the option to the core, which collects the options of the next acquire.
 	apply func(*core.Module)
-	// mode is the mode that the option selects, if any.
+	// mode is the mode that the option selects, if any, for Config.TraceAcquire.
 	mode Mode
 }
 
 // Wait limits the wait for the lock, including reconnects. The call then fails with
 // [ErrWaitTimeout]. It cannot be combined with [Deadline], or passed to a call that does not wait.
 //
-// Zero, the default, means no limit. For a time budget that may run out, use [Deadline].
+// Zero, the default, means no limit. So do not pass the remainder of a time budget, which would
+// wait forever if it reached zero. Use [Deadline] for that.
 func Wait(d time.Duration) Option {
 	return Option{apply: func(m *core.Module) { m.Xset_wait(int64(d)) }}
 }
 
-// Deadline is like [Wait], until a point in time. If that has passed, the call tries once.
+// Deadline is like [Wait], but ends the wait at t. If t has passed, the call makes one attempt.
 func Deadline(t time.Time) Option {
 	return Option{apply: func(m *core.Module) { m.Xset_deadline(int64(max(time.Until(t), 0))) }}
 }
@@ -68,7 +70,7 @@ func Shared() Option {
 	return Option{apply: (*core.Module).Xset_shared, mode: ModeShared}
 }
 
-// Limit requests a permit of a semaphore that has n of them.
+// Limit requests a permit of a semaphore that has n permits.
 func Limit(n int) Option {
 	return Option{apply: func(m *core.Module) { m.Xset_limit(int64(n)) }, mode: ModePermit}
 }
@@ -79,7 +81,8 @@ func Weight(n int) Option {
 }
 
 // Value publishes up to 512 bytes with the grant, such as its owner or a note. [Client.Inspect] and
-// the listings show it. A campaign's own value replaces it.
+// the listings, such as [Client.Holders], show it. [Election.Campaign] and [Election.Lead] publish
+// their value argument instead.
 func Value(value string) Option {
 	return Option{apply: func(m *core.Module) { m.Xset_value(pass(m, value)) }}
 }

@@ -10,8 +10,8 @@ import (
 type pollableConn struct {
 	*net.TCPConn
 	raw syscall.RawConn
-	// nonblocking is set after the TLS handshake. It makes Read fail with EAGAIN instead of waiting,
-	// which a tls.Conn treats as temporary.
+	// nonblocking makes Read fail with EAGAIN instead of waiting. It is set after the TLS
+	// handshake, if any. A tls.Conn on top treats EAGAIN as temporary, and so remains usable.
 	nonblocking bool
 }
 

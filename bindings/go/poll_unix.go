@@ -9,7 +9,8 @@ import (
 	"syscall"
 )
 
-// makePollable leaves other types than net.TCPConn alone, since their Read must not be bypassed.
+// makePollable wraps a *net.TCPConn in a pollableConn. It returns any other type unchanged, because
+// reading the descriptor directly would bypass that type's own Read.
 func makePollable(socket net.Conn) net.Conn {
 	if tcp, ok := socket.(*net.TCPConn); ok {
 		if raw, err := tcp.SyscallConn(); err == nil {
@@ -29,7 +30,8 @@ func (c *pollableConn) Read(b []byte) (int, error) {
 	var err error
 	read := func(fd uintptr) { n, err = syscall.Read(int(fd), b) }
 	for {
-		// Unlike raw.Read, this does not queue behind the goroutine that waits for the socket.
+		// Get the descriptor from Control. raw.Read would wait for the socket's read lock, which
+		// the connection's reader holds even while it is waiting for data.
 		if controlErr := c.raw.Control(read); controlErr != nil {
 			return 0, controlErr
 		}

@@ -38,7 +38,7 @@ type AcquireResult struct {
 	Err error
 }
 
-// startTrace calls the hook, and returns the function that reports the call's result to it.
+// startTrace calls Config.TraceAcquire, and returns the function that reports the acquire's result.
 func (c *Client) startTrace(ctx context.Context, key string, options []Option) func(AcquireResult) {
 	mode := ModeExclusive
 	for _, option := range options {
@@ -83,7 +83,8 @@ func acquireResult(key string, kind acquireKind, g *grant, err error) AcquireRes
 	return result
 }
 
-// runHook recovers from a panic, which would otherwise leave a granted lock without an owner.
+// runHook calls a tracing function of the application, and logs a panic instead of propagating it.
+// A panic after the grant would keep the caller from receiving the lock, and so from releasing it.
 func (c *Client) runHook(hook func()) {
 	defer func() {
 		cause := recover()

@@ -84,7 +84,8 @@ pub unsafe extern "C" fn fairlock_attach(
 ) -> fairlock_status {
     // SAFETY: as in `fairlock_acquire`.
     catch(|| unsafe {
-        // The output comes first, so that an invalid token also sets it to NULL.
+        // Wrap the output before validating the token, so that `*lock` is NULL after that error
+        // too.
         let lock = output(lock);
         let token = args::token(token)?;
         let key = bytes(key, key_length, "key");
@@ -142,7 +143,8 @@ pub(crate) struct LockRequest {
 }
 
 impl LockRequest {
-    /// Makes one attempt. Unlike `Client::try_acquire`, this yields an error that names the holder.
+    /// Makes the acquire fail instead of queueing if the key is held. `Client::try_acquire` is not
+    /// used for this, because C needs the error, which names the holder.
     pub(crate) fn without_waiting(mut self) -> Self {
         self.options.is_try = true;
         self
@@ -186,7 +188,8 @@ impl LockRequest {
         })
     }
 
-    /// Returns the call, and the function that converts its result.
+    /// Returns the call, and a function that converts its result for C. That function wraps a lock
+    /// in a new handle, and turns the timeout of a try into `FAIRLOCK_WOULD_BLOCK`.
     fn into_call(
         self,
     ) -> (

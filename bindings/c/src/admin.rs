@@ -14,7 +14,7 @@ use std::ffi::{c_int, c_void};
 use std::ptr;
 use std::time::Duration;
 
-/// Runs the body of a query, which fills a new result. Stores that in `out` on success.
+/// Runs the body of a query: `fill` fills a new result, which is stored in `out` on success.
 pub(crate) fn query(
     out: Option<Output<*mut fairlock_result>>,
     fill: impl FnOnce(&mut fairlock_result) -> Result<()>,
@@ -329,7 +329,7 @@ pub unsafe extern "C" fn fairlock_renew_token(
     })
 }
 
-/// Converts the server's answer to an operation by token.
+/// Fails with `FAIRLOCK_LOCK_LOST` unless the server has found that the token `held` the key.
 fn check_held(key: &[u8], held: bool) -> Result<()> {
     if held {
         return Ok(());

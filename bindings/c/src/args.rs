@@ -16,7 +16,9 @@ pub(crate) fn required<T>(value: Option<T>, name: &str) -> Result<T> {
 
 /// The value of an output parameter. It is 0 or NULL unless the call sets it.
 ///
-/// It is written when the call returns, because threads may share one variable for their lock.
+/// The caller's variable is written only when this is dropped, as the call returns. Threads that
+/// take turns with a lock may share one variable for its handle. If an acquire cleared the variable
+/// before it waited, it would overwrite the handle of the thread that holds the lock.
 pub(crate) struct Output<T: Default> {
     target: NonNull<T>,
     value: T,

@@ -35,7 +35,8 @@ pub(crate) fn submit<T: Send + 'static>(
 ) -> Result<()> {
     let cancellation = Cancellation::register()?;
 
-    // The token holds only a weak reference, so the call keeps the link alive until it completes.
+    // The token refers to the `Cancellation` only weakly. Move a strong reference into the closure,
+    // so that the token can cancel the call until it completes.
     let registered = cancellation.clone();
     let handle = call.submit(move |result| {
         drop(registered);
@@ -46,7 +47,8 @@ pub(crate) fn submit<T: Send + 'static>(
     Ok(())
 }
 
-/// Converts a result to the arguments of a callback, and sets the last error for it.
+/// Splits a result into the status and the value for a callback. An error also becomes this
+/// thread's last error, so that the callback can query it.
 pub(crate) fn split<T>(result: Result<T>) -> (fairlock_status, Option<T>) {
     match result {
         Ok(value) => (FAIRLOCK_OK, Some(value)),
@@ -54,7 +56,8 @@ pub(crate) fn split<T>(result: Result<T>) -> (fairlock_status, Option<T>) {
     }
 }
 
-/// Runs a callback of the application, which starts without a cancellation token.
+/// Runs a callback of the application. Meanwhile, [`in_callback`] is true and this thread's
+/// cancellation token is deselected.
 pub(crate) fn invoke(callback: impl FnOnce()) {
     let previous = IN_CALLBACK.replace(true);
     // SAFETY: NULL selects no token.
@@ -67,7 +70,8 @@ pub(crate) fn invoke(callback: impl FnOnce()) {
     IN_CALLBACK.set(previous);
 }
 
-/// Identifies the current thread. Unlike `std::thread::current`, this works during thread exit.
+/// Identifies the current thread by the address of one of its thread-local variables. Unlike
+/// `std::thread::current`, this works during thread exit.
 fn thread_id() -> usize {
     IN_CALLBACK.with(Cell::as_ptr).addr()
 }
@@ -116,7 +120,8 @@ pub(crate) struct PendingCallback {
 
 impl Drop for PendingCallback {
     fn drop(&mut self) {
-        // If the callback forked, the child's count has restarted at zero.
+        // If the callback has forked and this is the child, the count has restarted at zero and
+        // does not include this callback. Decrementing it would underflow.
         if self.fork_generation == fork_generation() {
             *self.group.0.lock() -= 1;
             self.group.0.condvar().notify_all();
@@ -125,6 +130,10 @@ impl Drop for PendingCallback {
 }
 
 /// The replaceable `on_lost` callback of a lock.
+///
+/// The Rust lock receives a [`notifier`](Self::notifier), which looks up the current C callback
+/// only when the lock is lost. So [`set`](Self::set) can replace or remove the callback, and C can
+/// free the old callback's data afterwards.
 #[derive(Clone, Default)]
 pub(crate) struct LossListener(Arc<Monitor<ListenerState>>);
 
@@ -156,7 +165,7 @@ impl LossListener {
             };
             let data = state.data;
             let previous = state.running_on.replace(thread_id());
-            // The callback may call `set`, which locks the monitor.
+            // Unlock the monitor, because the callback may call `set`, which locks it again.
             drop(state);
 
             // SAFETY: the callback and its data stay valid until `set` replaces them.

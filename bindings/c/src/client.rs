@@ -35,7 +35,10 @@ impl Drop for OpenHandle {
     }
 }
 
-/// Waits for the background threads if no handle needs them, because the process may exit next.
+/// Waits up to [`JOIN_TIMEOUT`] for the background threads to stop, if no handle is left. The
+/// process may exit next, and a leak checker would report threads that are still running.
+///
+/// Does nothing in a callback, which may be running on one of those threads.
 pub(crate) fn join_if_unused() {
     let is_unused = || OPEN_HANDLES.load(SeqCst) == 0;
     if is_unused() && !in_callback() {
@@ -53,7 +56,7 @@ pub struct fairlock_client {
     _open: OpenHandle,
 }
 
-/// The arguments that most requests start with.
+/// Validates and borrows the client and the key, which most requests start with.
 ///
 /// # Safety
 ///
@@ -139,6 +142,8 @@ pub unsafe extern "C" fn fairlock_client_close(client: *mut fairlock_client) {
 
         let result = borrowed.inner.close().block();
         borrowed.logger.stop();
+
+        // A callback must not wait here, because it may itself be one of the pending callbacks.
         if !in_callback() {
             borrowed.callbacks.wait();
         }

@@ -146,6 +146,8 @@ pub unsafe extern "C" fn fairlock_observe_async(
     })
 }
 
+/// Validates the arguments of a campaign, and builds its request.
+///
 /// # Safety
 ///
 /// See [`LockRequest::new`], and [`bytes`] for the key and the value.
@@ -157,7 +159,7 @@ unsafe fn campaign_request(
     value_length: usize,
     options: *const fairlock_options,
 ) -> Result<LockRequest> {
-    // The request's options replace this empty value.
+    // The empty value is a placeholder. `with_value` below supplies the real value.
     let campaign = |client: &Client, key: &[u8]| client.election(key).campaign([]);
 
     // SAFETY: guaranteed by the caller.

@@ -22,7 +22,8 @@ thread_local! {
     static REASON: Cell<fairlock_lost_reason> = const { Cell::new(FAIRLOCK_LOST_NONE) };
     static POSITION: Cell<u64> = const { Cell::new(0) };
     static HAS_HOLDER: Cell<bool> = const { Cell::new(false) };
-    // This one has a destructor, so it is touched only for an error that has a holder.
+    // `HOLDER` has a destructor, so it may be gone while the thread exits. It is therefore accessed
+    // with `try_with`, and only for an error that has a holder, which `HAS_HOLDER` records.
     static HOLDER: RefCell<fairlock_result> = RefCell::default();
 }
 
@@ -86,7 +87,8 @@ impl Error {
     }
 }
 
-/// Returns false if the thread is exiting and has already destroyed [`HOLDER`].
+/// Stores the holder for `fairlock_last_holder`. Returns false if the thread is exiting and has
+/// already destroyed [`HOLDER`].
 fn set_last_holder(holder: HeldLock) -> bool {
     let mut result = fairlock_result::default();
     result.push_lock(holder);
@@ -173,7 +175,11 @@ pub(crate) fn catch_or_default<T: Default>(body: impl FnOnce() -> Result<T>) -> 
     }
 }
 
-/// Every exported function that can make a system call must run its whole body in this.
+/// Runs `body` with `pthread_cancel` postponed, and converts a panic to an error.
+///
+/// A system call can be a cancellation point, and a cancellation that unwinds through Rust frames
+/// aborts the process. So an exported function that can make a system call must run its whole body
+/// in this function.
 fn catch_panic<T>(body: impl FnOnce() -> Result<T>) -> Result<T> {
     without_cancellation(|| catch_unwind(AssertUnwindSafe(body))).map_err(Error::from_panic)?
 }

@@ -139,6 +139,8 @@ pub struct fairlock_options {
 }
 
 impl fairlock_options {
+    /// Converts the options, except `on_lost`, which the caller registers.
+    ///
     /// # Safety
     ///
     /// `value` must be NULL or readable for `value_length` bytes.
@@ -251,8 +253,11 @@ pub(crate) unsafe fn client_builder(
     Ok(logger.install(builder, options.on_log, UserData(options.on_log_data)))
 }
 
-/// Copies the caller's struct. Fields that an older caller lacks are zero, and a newer caller's
-/// additional fields must be.
+/// Copies an option struct from a caller that may have been compiled with another version of the
+/// header. NULL yields the defaults.
+///
+/// If the caller's struct is smaller than `T`, the missing fields are zero. If it is larger, the
+/// additional fields must be zero, because this library would otherwise ignore an option.
 ///
 /// # Safety
 ///

@@ -80,7 +80,8 @@ func serverEnviron() []string {
 	environ := slices.DeleteFunc(os.Environ(), func(entry string) bool {
 		return strings.HasPrefix(entry, "FAIRLOCK_")
 	})
-	// Unlike flags, variables can be overridden by the arguments.
+	// The defaults are variables rather than flags, so that the arguments of Start can override
+	// them.
 	return append(environ, "FAIRLOCK_LISTEN=127.0.0.1:0", "FAIRLOCK_EPHEMERAL=true")
 }
 

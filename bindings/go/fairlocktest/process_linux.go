@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// startProcess makes the kernel kill the server if the test process dies without running cleanups.
+// startProcess starts the server, and makes the kernel kill it if the test process dies without
+// running cleanups.
 func startProcess(t testing.TB, cmd *exec.Cmd) error {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 
@@ -16,7 +17,9 @@ func startProcess(t testing.TB, cmd *exec.Cmd) error {
 	t.Cleanup(func() { close(stopped) })
 
 	go func() {
-		// The signal is sent when the parent thread exits, which another goroutine could cause.
+		// Linux sends the signal when the thread that started the server exits, and Go ends a
+		// thread if a goroutine returns while locked to it. Reserve this thread until the test is
+		// over, so that no other goroutine can end it.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		started <- cmd.Start()

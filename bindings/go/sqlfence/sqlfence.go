@@ -35,7 +35,8 @@ const (
 // Package database/sql has no setting for autocommit. MySQL needs it on for the claim, and off in
 // the transaction, so that statements after an ignored deadlock can be rolled back.
 const (
-	// Without the addition, MariaDB would convert the setting to "ON", and that to 0.
+	// savedAutocommit is the connection's original setting, which setAutocommit saves in a user
+	// variable. Without the "+ 0", MariaDB would convert the setting to "ON", and "ON" to 0.
 	savedAutocommit   = "CAST(COALESCE(@fairlock_autocommit, @@autocommit + 0) AS UNSIGNED)"
 	setAutocommit     = "SET @fairlock_autocommit = " + savedAutocommit + ", autocommit = "
 	restoreAutocommit = "SET autocommit = " + savedAutocommit + ", @fairlock_autocommit = NULL"
@@ -45,8 +46,8 @@ const (
 // the fenced transaction has ended early.
 const transactionMarker = "fairlock_transaction"
 
-// inUse is the key that marks the context of a fenced transaction with its database or its lock.
-// Its value is a context that ends with the transaction.
+// inUse is the context key with which Do detects nesting. Do marks the context of its function with
+// one key for the database and one for the lock. The value is a context that ends when Do returns.
 type inUse struct{ resource any }
 
 // isInUse reports whether ctx belongs to a fenced transaction on resource that is still running.
@@ -95,8 +96,9 @@ func (d Dialect) Do(
 	}
 	mark, verify := fencehook.Statements(fence)
 
-	// Explaining a stale token loses the lock, which can end ctx. Before the rollback and the reset,
-	// that would discard the connection.
+	// A failed check is explained last, after the deferred rollback and reset below. Explaining a
+	// stale token marks the lock as lost, which can end ctx, and a cleanup with an ended ctx would
+	// discard the connection instead of returning it to the pool.
 	var checkErr error
 	defer func() {
 		if checkErr != nil {
@@ -107,7 +109,9 @@ func (d Dialect) Do(
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	// Unlike a single connection, the pool retries if an idle connection has been closed.
+	// Prefer the pool, which retries if an idle connection has been closed. MySQL needs one
+	// reserved connection instead, because the fence changes settings of the connection and must
+	// restore them.
 	var session execer = db
 	begin := db.BeginTx
 	var autocommitOn, autocommitOff string
@@ -140,10 +144,12 @@ func (d Dialect) Do(
 	}
 	defer await(ctx, func() {
 		if err := tx.Rollback(); err != nil && !errors.Is(err, sql.ErrTxDone) {
-			cancel() // Prevents the reset.
+			// The transaction may still be open, so make resetAndClose discard the connection.
+			cancel()
 		}
 	})
 
+	// The check fails if a later holder has claimed a key.
 	checkErr = run(ctx, tx, autocommitOff, fence.Check, mark)
 	if checkErr != nil {
 		// Unless ctx has ended, the first deferred function replaces this with the explanation.
@@ -176,20 +182,25 @@ func run(ctx context.Context, session execer, statements ...string) error {
 	return nil
 }
 
-// explain interprets the failure of one of the fence's statements, without importing a driver.
+// explain returns the error to report for the failure of one of the fence's statements. The core
+// recognizes failures by their SQLSTATE and text, so this package need not import any driver. If
+// the token is stale, explain also marks the lock as lost.
 func (d Dialect) explain(lock *fairlock.Lock, err error) error {
 	message := err.Error()
 	var coded interface{ SQLState() string }
 	if errors.As(err, &coded) {
 		message = coded.SQLState() + " " + message
 	} else if errors.Is(err, sql.ErrTxDone) {
+		// Package sql knew that the transaction had ended, and did not ask the database. Imitate
+		// the database's error to get the same explanation.
 		message = transactionMarker
 	}
 	return fencehook.Explain(lock, string(d), message, err)
 }
 
-// resetAndClose returns conn to its pool with the original settings, or else discards it. Once ctx
-// has ended, the transaction may still be open, and restoring autocommit would commit it.
+// resetAndClose restores the original settings of conn, and returns it to its pool. It discards
+// conn instead if that fails or if ctx has ended. In the latter case the transaction may still be
+// open, and restoring autocommit would commit it.
 func resetAndClose(ctx context.Context, conn *sql.Conn, reset string) {
 	err := ctx.Err()
 	if err == nil {
@@ -203,7 +214,8 @@ func resetAndClose(ctx context.Context, conn *sql.Conn, reset string) {
 	conn.Close()
 }
 
-// await runs fn, and waits until it returns or ctx ends. A driver's rollback takes no context.
+// await runs fn on a new goroutine, and waits until it returns or ctx ends. This bounds the wait
+// for an operation that takes no context, such as a driver's rollback.
 func await(ctx context.Context, fn func()) {
 	done := make(chan struct{})
 	go func() {

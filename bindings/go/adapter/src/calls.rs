@@ -31,7 +31,8 @@ fn submit_for(key: Input, command: impl FnOnce(Key) -> Result<Command, Error>) -
     submit(|namespace| command(namespace.key(&key.into_bytes())?))
 }
 
-/// Acquires the keys of `draft` with its options.
+/// Starts to acquire the keys of `draft` with its options, and limits the wait to the deadline of
+/// the caller's context. `target` selects the kind of acquire. Returns as [`submit`] does.
 fn submit_draft(
     draft: Draft,
     target: impl FnOnce(&Namespace, &[Vec<u8>]) -> Result<Target, Error>,
@@ -54,7 +55,8 @@ fn submit_draft(
     })
 }
 
-/// Makes a wait end after `limit` at the latest, unless that is too long to send.
+/// Makes a wait end after `limit` at the latest. A `limit` that is too long for the protocol is
+/// ignored, because Go cancels the call anyway when its context ends.
 fn shorten(wait: &mut Wait, limit: Duration) {
     let Ok(limit) = validate::duration("wait", limit) else {
         return;
@@ -185,7 +187,7 @@ extern "C" fn get_leader(key: Input) -> u64 {
     submit_for(key, |key| Ok(Command::Leader { key }))
 }
 
-/// `known` is zero if there was no leader.
+/// Starts a call that waits until the leader's token differs from `known` (zero for no leader).
 #[unsafe(no_mangle)]
 extern "C" fn observe(key: Input, known: u64) -> u64 {
     let known = Token::new(known);
@@ -202,7 +204,9 @@ extern "C" fn close() -> u64 {
     submit(|_| Ok(Command::Close))
 }
 
-/// Completes a call at the next `poll`. Reports the current outage, if there is one.
+/// Cancels a call unless it has completed, so that the next `poll` completes it with an error.
+///
+/// Also reports the current outage, if there is one, which Go adds to the caller's error.
 #[unsafe(no_mangle)]
 extern "C" fn cancel(call: u64) {
     driver::with(|driver, now| {
@@ -260,7 +264,8 @@ extern "C" fn fence_sql(lock: u64, dialect: Input) {
     }
 }
 
-/// Reports a stale token as an error, or else an explanation of a database's error, if any.
+/// Interprets the `message` of a database's error. If it shows a stale token, this marks the lock
+/// as lost and reports an error. Otherwise it reports an explanation, which may be empty.
 #[unsafe(no_mangle)]
 extern "C" fn explain_fence_error(lock: u64, dialect: Input, message: Input) {
     let message = message.text().unwrap_or_default();
@@ -300,7 +305,8 @@ extern "C" fn discard_lock(lock: u64) {
     driver::with(|driver, now| driver.session.discard_lock(lock.into(), now));
 }
 
-/// Reports that the application can no longer reach a lock (Clients 11).
+/// Tells the session that the application can no longer reach a lock, and logs a warning if the
+/// lock is still held. See rule 11 of "Clients" in `docs/semantics.md`.
 #[unsafe(no_mangle)]
 extern "C" fn handle_collected(lock: u64, key: Input) {
     let lock = lock.into();

@@ -45,7 +45,7 @@ extern "C" fn set_time(now: u64) {
 }
 
 /// Creates the session, and reports its `settings` or an error. Empty and zero arguments are unset,
-/// and a negative `retry_for` stands for zero.
+/// so a negative `retry_for` stands for a duration of zero.
 ///
 /// `environment` has `NAME=value` entries that are separated by NUL. `id` has 16 bytes.
 #[unsafe(no_mangle)]
@@ -191,7 +191,7 @@ extern "C" fn reseed_tags(entropy: u64) {
     with(|driver, _| driver.session.reseed_tags(entropy));
 }
 
-/// Ignores a connection that the session has closed.
+/// Calls `f` with the connection that Go knows by `number`, unless the session has closed it.
 fn with_connection(number: u32, f: impl FnOnce(&mut Session, PoolConnectionId, Timestamp)) {
     with(|driver, now| {
         if let Some(&connection) = driver.connections.get(&number) {
@@ -213,8 +213,11 @@ extern "C" fn handle_bytes(connection: u32, bytes: Input) {
     });
 }
 
-/// `layer` is `dns`, `tcp`, `tls` for a mismatch, `handshake` for any other failure of the TLS
-/// handshake, or `eof` if the server has closed the connection.
+/// Reports that a connection or an attempt to connect has failed.
+///
+/// `layer` is `dns`, `tcp`, `tls` if either side rejected the other's certificate or TLS settings,
+/// `handshake` for any other failure of the TLS handshake, or `eof` if the server has closed the
+/// connection.
 #[unsafe(no_mangle)]
 extern "C" fn handle_disconnected(connection: u32, layer: Input, message: Input) {
     let message = message.text().unwrap_or_default();

@@ -1,4 +1,8 @@
 //! The functions that Go provides. None of them blocks or calls back.
+//!
+//! A result is reported in parts, each of which Go adds to its pending result. [`complete`] or
+//! [`lose`] then hands that result to a call or a lock. If neither follows, Go takes it as the
+//! result of the export that it has just called.
 
 use crate::memory::Output;
 
@@ -11,15 +15,16 @@ unsafe extern "C" {
     pub(crate) safe fn send(connection: u32, bytes: Output<'_>);
     /// Closes a connection. With `reset`, its unsent data is discarded.
     pub(crate) safe fn disconnect(connection: u32, reset: bool);
-    /// Delivers the result so far to a call.
+    /// Completes a call with the pending result.
     pub(crate) safe fn complete(call: u64);
-    /// Delivers the result so far to a lock. That is an error, unless the lock has been forgotten.
+    /// Reports a lock as lost. The pending result is the error that describes the loss, or empty if
+    /// the session has already forgotten the lock.
     pub(crate) safe fn lose(lock: u64, reason: Output<'_>);
     /// Ends the session's goroutines and its timer.
     pub(crate) safe fn finish();
     /// Passes the message of a panic, before the instance traps.
     pub(crate) safe fn panicked(message: Output<'_>);
-    /// `level` is that of `log/slog`. `duration` applies only if there is an `outcome`.
+    /// Queues a log record. `level` is a `slog.Level`. `duration` applies only with an `outcome`.
     pub(crate) safe fn log(
         level: i32,
         event: Output<'_>,
@@ -32,7 +37,7 @@ unsafe extern "C" {
     );
 }
 
-// The parts of a result. Unless it is delivered, it belongs to the current input.
+// The parts of a result.
 #[link(wasm_import_module = "host")]
 unsafe extern "C" {
     /// The resolved configuration of the dialer.
@@ -45,7 +50,7 @@ unsafe extern "C" {
         key_file: Output<'_>,
         server_name: Output<'_>,
     );
-    /// Follows the `holder` of a timeout.
+    /// Makes the result an error. For a timeout, report the key's [`holder`] first.
     pub(crate) safe fn error(
         kind: Output<'_>,
         message: Output<'_>,
@@ -66,11 +71,13 @@ unsafe extern "C" {
         mark: Output<'_>,
         verify: Output<'_>,
     );
+    /// The likely cause of a database's error, or the empty string if it is unknown.
     pub(crate) safe fn explanation(text: Output<'_>);
+    /// The server has confirmed a release or renewal.
     pub(crate) safe fn confirmed();
     /// The total number of waiters or holders, which can exceed the number reported.
     pub(crate) safe fn count(count: u64);
-    /// Not called for the last page.
+    /// The cursor for the next page of a listing. Not called for the last page.
     pub(crate) safe fn next_page(after: Output<'_>);
     pub(crate) safe fn leader(token: u64, value: Output<'_>, name: Output<'_>);
     pub(crate) safe fn holder(

@@ -4,8 +4,9 @@
 //! The messages are the functions that the module exports, and those that it imports in `host`.
 //! The translator turns them into Go methods and a Go interface, so Go's compiler checks both.
 //!
-//! For each input, Go calls `set_time`, then the exports that make up the input, and then `poll`.
-//! Durations are in nanoseconds, and times in microseconds.
+//! An input is one thing that the session must react to, such as a new call, received bytes or a
+//! timeout. For each input, Go calls `set_time`, then the exports that make up the input, and then
+//! `poll`. Durations are in nanoseconds, and times in microseconds.
 
 #![allow(unsafe_code, reason = "exports, imports and shared memory")]
 

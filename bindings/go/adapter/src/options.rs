@@ -1,4 +1,7 @@
 //! The options and keys of the next acquire, which Go passes one at a time.
+//!
+//! The exports here collect them in a [`Draft`]. The export that starts the acquire then calls
+//! [`take`], and also reports any invalid value that a setter has recorded.
 
 use crate::memory::Input;
 use fairlock_session::{AcquireOptions, Error, ErrorExt};
