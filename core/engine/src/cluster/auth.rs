@@ -12,8 +12,8 @@
 //!
 //! A proof is the HMAC-BLAKE2s, keyed with the cluster secret, of the sender's direction and all
 //! lines up to ` proof=`. A cluster without a secret uses the empty key. [`super::handshake`]
-//! defines the request, which names both nodes, and the verdict. Those two negotiate the format
-//! version, so that this exchange never has to change.
+//! defines the request, which names both nodes, and the verdict. The format version is negotiated
+//! in those two messages, so that this exchange never has to change.
 //!
 //! - The nonces prevent replay, and the direction prevents reflection.
 //! - The dialer proves first. A stranger that connects receives only a nonce and an ordinary error
@@ -221,7 +221,7 @@ impl OutboundHandshake {
         };
 
         // An error reply has no proof, so anyone could have sent it. Report it as a failed dial
-        // rather than as a verdict, because a verdict can stop this node from serving.
+        // rather than as a verdict, because a verdict can exclude this node (Misconfiguration 3).
         if let Some(Reply::Error { text, .. }) = Reply::parse(line) {
             return Err(DialError::Rejected(sanitize(text)));
         }

@@ -41,11 +41,8 @@ impl Timing {
         }
     }
 
-    /// Returns how long a node without state waits for a peer that refuses connections
-    /// (Clustering 3).
-    ///
-    /// The refusal shows that the peer's host and network are up, so the wait need not cover a
-    /// boot. A few failure timeouts let nodes that are started together find each other.
+    /// Returns how long a new node waits for a peer that refuses connections (Clustering 3). The
+    /// refusal shows that the peer's host and network are already up.
     pub(crate) fn short_discovery_timeout(&self) -> Millis {
         Millis(self.failure_timeout.0 * 3).min(self.discovery_timeout)
     }
@@ -61,9 +58,6 @@ impl Timing {
     }
 
     /// Returns how long a request waits for a node to become active (Clustering 11).
-    ///
-    /// Detecting a failure, persisting a term and waiting for merges can each take a failure
-    /// timeout. Five timeouts cover all three with a margin.
     pub fn failover_wait_timeout(&self) -> Millis {
         Millis(self.failure_timeout.0 * 5)
     }

@@ -160,7 +160,8 @@ impl Priority {
                 self.handle_merge(cx, from, peer, message)
             }
             // Relay the frame, but only if it comes straight from its origin. Dropping it is safe:
-            // a missing part restarts the merge, and a lost answer is made up for by a later one.
+            // the merging node keeps sending until its grants are confirmed, and a missing part
+            // restarts the merge.
             Frame::Merge { from, to, .. } if from == peer => {
                 if let Some(outbox) = self.links.get_mut(&to).and_then(Link::outbox)
                     && outbox.has_room()

@@ -184,8 +184,8 @@ impl LocalReplica {
     /// Starts a new round with `source` as the active node.
     pub(super) fn follow(&mut self, now: Time, source: NodeId) {
         // The new source may lack grants that this node has, and would tell their holders that
-        // their locks are lost. So hold back redirects until it confirms the grants (Clustering
-        // 17).
+        // their locks are lost. So hold back redirects until it confirms the grants
+        // (Clustering 17).
         if self.source != Some(source) {
             self.source = Some(source);
             let deadline = now.after(self.failure_timeout);
@@ -391,8 +391,8 @@ impl LocalReplica {
         }
     }
 
-    /// Applies an entry that a peer has sent to this node as a candidate, if it continues the log.
-    /// Doing so ends the current round.
+    /// Applies an entry that answers this node's catch-up request, if it continues the log. Doing
+    /// so ends the current round.
     pub(super) fn catch_up(&mut self, cx: &mut ClusterContext<'_>, append: Append) -> Applied {
         // A candidate asks several peers for the same entries, so a mismatch is no error here.
         if append.previous != cx.log.last() {

@@ -83,7 +83,7 @@ impl ElectionTrace {
     }
 }
 
-/// Logs the effects that change the term or send a message other than a heartbeat.
+/// Logs term writes, term advances, and each [`Effect::Send`] that is not a heartbeat.
 pub(super) fn effect(members: &Membership, effect: Effect) {
     match effect {
         Effect::Send(_, ElectionMessage::Heartbeat(_)) => {}

@@ -156,9 +156,9 @@ impl DiskHealth {
         (self.is_healthy() && now >= deadline).then_some(term)
     }
 
-    /// Returns whether to test an unhealthy disk with a write now, and schedules the next test when
-    /// this test is due. A test is skipped while a write is in flight, because that write's result
-    /// shows the disk's health just as well.
+    /// Returns whether to test an unhealthy disk with a write now. If a test is due, this also
+    /// schedules the next one. A test is skipped while `writing` is set, because that write's
+    /// result shows the disk's health just as well.
     pub(super) fn poll_retry(&mut self, now: Time) -> bool {
         let due = self.retry_at.is_some_and(|at| at <= now);
         if due {
