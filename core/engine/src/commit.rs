@@ -185,8 +185,8 @@ impl GatedReply {
     /// Checks a lease that is about to leave, and returns the error or redirect that replaces
     /// `line` if the lease can no longer be confirmed. Returns `None` to send `line` unchanged.
     ///
-    /// It also changes the table: it revokes a grant that the journal has failed to store, and
-    /// restarts the lease of a delayed grant.
+    /// It also changes the table: it schedules the revocation of a grant that the journal has
+    /// failed to store, and restarts the lease of a delayed grant.
     fn recheck_lease<'a>(
         &self,
         line: &'a [u8],
@@ -588,7 +588,7 @@ impl CommitGate {
     /// Returns when [`Self::flush`] must run even if nothing else happens.
     pub(crate) fn poll_timeout(&self, store: &Store) -> Option<Time> {
         if self.leases.is_throttled() || self.others.is_throttled() {
-            // The remaining replies may be ready already, so no other event need follow to send
+            // The remaining replies may be ready already, in which case no other event would send
             // them.
             return Some(Time::IMMEDIATELY);
         }

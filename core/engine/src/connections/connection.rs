@@ -363,8 +363,8 @@ impl ClientConnection {
         match self.handler() {
             Some(handler) => match Request::parse(line) {
                 Ok(ref request) => handler.handle(cx, request, line),
-                // Close the connection at an HTTP header too, so that the body of the HTTP request
-                // is not executed as lock requests.
+                // Also close the connection at an HTTP request line or `Host` header, so that the
+                // HTTP body is not executed as lock requests.
                 Err(error) if error.code.is_fatal() || is_http(line) => {
                     self.fail(cx, &error.into())
                 }

@@ -22,8 +22,8 @@ pub(super) enum SocketClass {
 pub(super) struct Usage {
     /// The connection's place among the node's sockets. `None` once the connection is closing.
     pub(super) slot: Option<SocketClass>,
-    /// The size of its buffers if it is a *slow consumer*, one whose socket has blocked. Otherwise
-    /// 0.
+    /// The size of its buffers if it is a *slow consumer*, one whose socket has blocked, and
+    /// otherwise 0.
     pub(super) blocked_bytes: u64,
 }
 

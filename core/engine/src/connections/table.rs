@@ -173,7 +173,8 @@ impl ClientConnections {
     }
 
     /// Closes the oldest socket without a login if there are too many sockets. A real client or
-    /// peer logs in long before it becomes the oldest, so idle sockets cannot lock it out.
+    /// peer logs in at once, and sockets that were already idle are closed first, so they cannot
+    /// lock it out.
     fn make_room(&mut self, cx: &mut ConnectionContext<'_>) {
         let limit = cx.config.max_connections;
         let excess = if cx.store.cluster.has_peers() {
@@ -218,9 +219,9 @@ impl ClientConnections {
             connection.take_peer()
         })?;
 
-        // Requests that are held back must later run in the order in which they were read (Locks
-        // 2). The flush would schedule the turns in the order of the `dirty` queue, which other
-        // events also affect, so schedule this turn now.
+        // Requests that are held back must later run in the order in which they were read
+        // (Locks 2). The flush would schedule the turns in the order of the `dirty` queue, which
+        // other events also affect, so schedule this turn now.
         if cx.holds_back_requests()
             && let Some(entry) = self.entries.get_mut(&socket)
         {

@@ -39,8 +39,8 @@ impl Default for JournalConfig {
             durability: Durability::default(),
             node: None,
             compaction_bytes: 64 << 20,
-            // The server configures its allocator to use a separate `mmap` for each allocation of
-            // 32 KiB or more, which costs page faults. Chunks stay below that size.
+            // With glibc, the server configures the allocator to use a separate `mmap` for each
+            // allocation of 32 KiB or more, which costs page faults. Chunks stay below that size.
             chunk_bytes: 28 << 10,
         }
     }

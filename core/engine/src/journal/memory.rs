@@ -114,6 +114,10 @@ impl MemoryDisk {
 
     /// Executes an inline job and returns its completion, or queues a background job and returns
     /// `None`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the queue already has a job.
     pub fn submit(&mut self, DiskJob { queue, operations }: DiskJob) -> Option<DiskCompletion> {
         let previous = self.jobs.insert(queue, operations.into());
         assert!(previous.is_none(), "{queue:?} already has a job");

@@ -31,8 +31,8 @@ pub enum ClosedBy {
     Node,
 }
 
-/// Whether a client's timer runs or may start. "The connection" below is the last one to end of
-/// those on which the client has used the option.
+/// Whether a client's timer runs or may start. Only the connections on which the client has used
+/// the option count. "The connection" below is the one among them that ended last.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 enum ClientPresence {
     /// The node closed the connection, so the client may still rely on it. This is also the state

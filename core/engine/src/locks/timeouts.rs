@@ -1,11 +1,12 @@
 //! Expiry of leases, waits and grace periods, and the work that earlier steps postponed.
 //!
 //! A step has a *budget*, in which one unit is roughly the work for one request. The phases of
-//! `handle_timeout` spend it in turn. Postponed work and the timers of requests come first, and
-//! leave part of the budget to the later phases.
+//! `handle_timeout` spend it in turn. Postponed work leaves part of it to the timers of requests.
+//! If those use it up, the later phases get a small extra budget.
 //!
-//! Each request has at most one timer, set to the earliest of the times that can end it. When the
-//! timer fires, `expire` works out which of them has passed.
+//! Each request has at most one timer in the wheel, set to its deadline or to an earlier limit,
+//! such as a revocation or the end of a grace period. When the timer fires, `expire` works out the
+//! cause. `release_after_disconnect` has separate timers.
 
 use super::collections::RequestSlot;
 use super::table::RequestState;

@@ -55,8 +55,8 @@ pub(super) fn tick_of(deadline: Time) -> u64 {
     deadline.0.div_ceil(MICROS_PER_TICK)
 }
 
-/// Returns the bucket of a period, which is a tick (level 0), a block (level 1) or an era (level
-/// 2). In the backlog, `period` is a group or a turn instead.
+/// Returns the bucket of a period, which is a tick (level 0), a block (level 1) or an era
+/// (level 2). In the backlog, `period` is a group or a turn instead.
 fn bucket_of(level: usize, period: u64) -> usize {
     OFFSETS[level] + period as usize % SIZES[level]
 }

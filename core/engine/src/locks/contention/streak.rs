@@ -4,8 +4,8 @@
 //!
 //! - [`Stuck`] follows the failures while the key keeps one holder. No wait can succeed meanwhile,
 //!   so a few failures are enough evidence.
-//! - [`Overload`] follows the failures while the holder changes. The key may then merely be busy,
-//!   so the failures must be a noticeable share of both the waits and the time. It checks that for
+//! - [`Overload`] follows the failures across holders. The key may then merely be busy, so the
+//!   failures must be a noticeable share of both the waits and the time. It checks that for
 //!   consecutive periods, called *samples*.
 
 use super::WaitFailure;
