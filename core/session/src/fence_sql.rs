@@ -19,8 +19,8 @@ const STALE: &str = "stale fencing token ";
 const MARKER: &str = "fairlock_transaction";
 /// The limit on the idle time that a transaction gets from its lease.
 const MAX_IDLE_SECONDS: u64 = 24 * 60 * 60;
-/// The least time that a claim waits for an earlier holder's transaction. A claim normally waits
-/// for one lease, which may be shorter than an ordinary transaction.
+/// The least time that a claim on PostgreSQL waits for an earlier holder's transaction. It normally
+/// waits for one lease, which may be shorter than an ordinary transaction.
 const MIN_CLAIM_WAIT_SECONDS: u64 = 10;
 /// The clause that keeps a claim from lowering a token, in PostgreSQL and SQLite.
 const KEEP_HIGHER_TOKEN: &str = "ON CONFLICT (name) DO UPDATE SET token = excluded.token \

@@ -7,8 +7,8 @@
 //!
 //! The number of failed attempts and the time since the first failure make up the call's
 //! [`Outage`]. The outage and the backoff both end after a failover, and when the active node has
-//! [accepted](Pool::has_accepted) a retry. A queued request gets no reply, so each retry is
-//! followed by a ping, whose pong shows the acceptance.
+//! [accepted](Pool::has_accepted) a retry. A queued request gets no reply, so each retry during an
+//! outage is followed by a ping, whose pong shows the acceptance.
 //!
 //! A node also answers pings while it only defers requests. So if it declines an accepted request
 //! after all, the backoff continues. For a call that may not wait, the outage continues too.
@@ -168,8 +168,8 @@ impl ResendOnFailure {
             }
             (Trigger::Timeout | Trigger::ConnectFailed, _) => Delivery::Wait,
             // Detecting a dead connection takes seconds, in which the server may have recovered. So
-            // date the failure to the transmission, which gives the call another attempt if
-            // `retry_for` has ended only since.
+            // date the failure to the transmission. If that was sent before `retry_for` ended, the
+            // call gets another attempt.
             (Trigger::Disconnected { sent_at }, _) => {
                 self.fail_attempt(sent_at, exchange, router, now)
             }
@@ -179,8 +179,9 @@ impl ResendOnFailure {
         }
     }
 
-    /// Ends the outage if the active node has accepted the request or a failover has occurred since
-    /// the last trigger. Clears [`Exchange::accepted`].
+    /// Ends the outage and the backoff after a failover, or if the active node has accepted the
+    /// request and not declined it afterwards. A decline ends at most the outage. Clears
+    /// [`Exchange::accepted`].
     fn reset_if_progressed(&mut self, trigger: &Trigger, exchange: &mut Exchange, pool: &Pool) {
         if exchange.accepted {
             exchange.accepted = false;
@@ -328,8 +329,8 @@ impl ResendOnFailure {
 
         let count_from = match pool[sent.connection.slot].blocking_since() {
             // A ping for another purpose can make the connection stall early, which must not
-            // shorten the call's time. Count from no sooner than this request alone would have
-            // stalled it.
+            // shorten the call's time. So count from the time at which this request's own ping
+            // would have become late, if that is later.
             Some(at) if at > sent.sent_at => {
                 at.max(sent.sent_at + BUSY_PING_INTERVAL + STALL_DELAY)
             }

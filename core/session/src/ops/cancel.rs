@@ -19,7 +19,8 @@ pub(crate) struct CancelOp {
     /// The transmission of the request to cancel, if it has no other in doubt. The cancel is first
     /// sent with the same connection and tag, so that it arrives after the request.
     in_flight: Option<Transmission>,
-    /// For a replay, when a node first confirmed the cancel, if any node has.
+    /// For a replay, when a node first confirmed the cancel or the release that caused it. `None`
+    /// if the cancel is overdue.
     confirmed_at: Option<Timestamp>,
     resend: ResendPeriodically,
 }
@@ -33,7 +34,7 @@ impl CancelOp {
         cancel.spawn(cx);
     }
 
-    /// Repeats a cancel on a new active node or after an outage, and returns its operation. If an
+    /// Cancels a request on a new active node or after an outage, and returns the operation. If an
     /// operation already uses `tag`, returns that operation instead.
     pub(crate) fn replay(
         key: Key,

@@ -4,8 +4,8 @@
 //! - To *confirm* a grant that has arrived with part of its lease used up, before the acquire
 //!   returns it (Leases 8).
 //! - To turn `release_after_disconnect` off when a lock is detached.
-//! - To *verify* a held lock, that is, to check that the active node still has its grant (Clients
-//!   15).
+//! - To *verify* a held lock, that is, to check that the active node still has its grant
+//!   (Clients 15).
 //!
 //! A verification is a renewal because an inspection would need a further permission. If the lock
 //! has never been renewed, it requests the shortest lease, which changes nothing. Otherwise it
@@ -275,7 +275,8 @@ impl RenewOp {
                 cx.check_expiry(lock);
                 if renewed.is_some() {
                     // End the countdown of `release_after_disconnect`. A disconnect that starts it
-                    // also replaces the verification, so this request was sent after the last one.
+                    // also replaces the verification, so this request was sent after the latest
+                    // such disconnect.
                     cx.locks.update(lock, |lock| lock.disconnected_at = None);
                 } else {
                     cx.lose_lock(lock, LostReason::Taken);

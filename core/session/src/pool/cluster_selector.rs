@@ -119,9 +119,9 @@ impl Selector {
 
         let seed_count = count_addresses(servers, |server| server.is_seed);
         match &self.current {
-            // The choice is final after a grant, or if the cluster has a node for each configured
-            // address. A smaller cluster may be just the first of several independent servers to
-            // start, so until a grant the vote is repeated.
+            // The choice is final after a grant, or if the cluster has at least as many nodes as
+            // there are configured addresses. A smaller cluster may be just the first of several
+            // independent servers to start, so until a grant the vote is repeated.
             Some(current) if self.has_granted || current.peers.len() >= seed_count => {
                 if let Some(next) = revise(current, self.address.as_ref(), servers, seed_count) {
                     self.current = Some(next.clone());

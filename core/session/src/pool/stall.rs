@@ -19,8 +19,8 @@ use crate::time::Timestamp;
 use fairlock_protocol::Request;
 
 impl Pool {
-    /// Takes steps 2 and 3 of the module's description. The session calls this after every input,
-    /// but each connection is pinged only once for each stall.
+    /// Takes steps 2 and 3 of the module's description. The session calls this repeatedly, but it
+    /// pings each connection only once for each stall.
     pub(crate) fn probe(&mut self, tags: &mut Tags, now: Timestamp) {
         let Some(since) = self.iter().filter_map(Connection::blocking_since).max() else {
             return;

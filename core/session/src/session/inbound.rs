@@ -121,8 +121,8 @@ impl InboundReply<'_> {
         match self.reply {
             Reply::Granted { token, .. } => {
                 identity.observe_token(token);
-                // No acquire is waiting for this grant, so release it. It may also be the duplicate
-                // of a grant that is in use or already being released, and must then be left alone.
+                // Release the grant if no acquire was waiting for it, unless it duplicates a grant
+                // that is in use or already being released.
                 if !delivered
                     && !cx.locks.contains_token(token)
                     && cx.late_grants.start_release(token)
@@ -295,8 +295,9 @@ impl InboundReply<'_> {
         }
 
         match *reply {
-            // `unavailable` means that no node is active, so the request is retried. A status
-            // request needs no active node, so all its errors are final.
+            // `unavailable` means that no node is active, or that this node cannot complete the
+            // request, so retry it. A status request needs no active node, so all its errors are
+            // final.
             Reply::Error { code, text, .. }
                 if code == ErrorCode::Unavailable.as_str()
                     && exchange.opcode() != Opcode::Status =>
