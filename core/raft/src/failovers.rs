@@ -1,9 +1,9 @@
 //! Delays the preemption by a node that keeps failing as the leader (Raft mode 7).
 //!
-//! A high-priority node *preempts* the leader when it returns, that is, it receives a handoff. If
-//! it then crashes again, each return interrupts the service. Its own [backoff](crate::backoff)
-//! does not help, because a crash erases that. So the other members count its failures, and the
-//! leader waits longer before each handoff to it.
+//! A high-priority node that returns *preempts* the leader: the leader hands off to it. If it then
+//! crashes again, each return interrupts the service. Its own [backoff](crate::backoff) does not
+//! help, because a crash erases that. So the other members count its failures, and the leader waits
+//! longer before each preemption.
 
 use crate::backoff::MAX_DELAY;
 use std::collections::BTreeMap;

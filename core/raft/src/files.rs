@@ -93,8 +93,8 @@ impl Files {
 
     /// Passes the log's records to `visit`, and returns the number of the next frame.
     ///
-    /// If `first` is given and the directory is empty, this creates the files, with `first` as the
-    /// log's only record. If `first` is `None`, nothing is written.
+    /// If `first` is given and none of the three files exists, this creates them, with `first` as
+    /// the log's only record. If `first` is `None`, nothing is written.
     pub(crate) fn read_log<T: Serialize + DeserializeOwned>(
         &self,
         first: Option<T>,

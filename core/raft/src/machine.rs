@@ -247,7 +247,8 @@ impl Machine {
         state.log_bytes > min_bytes.max(snapshot_bytes) || (is_idle && may_shrink)
     }
 
-    /// Writes a snapshot to disk and then makes it the current one, unless that is already later.
+    /// Writes a snapshot to disk and then makes it the current one. Does nothing if the current
+    /// snapshot is later.
     async fn store(&self, snapshot: Snapshot) -> io::Result<()> {
         let guard = self.files.lock().await;
         let current = lock(&self.state)

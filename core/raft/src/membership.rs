@@ -33,8 +33,8 @@ enum Obstacle {
 /// Returns once this node belongs to a cluster.
 ///
 /// The first node in `peers` forms a new cluster, once all peers are running and none has joined
-/// one. The other nodes wait until a leader contacts them. They run the same checks meanwhile, but
-/// only to report what prevents the cluster from forming.
+/// one. The other nodes wait until a candidate or a leader contacts them. They run the same checks
+/// meanwhile, but only to report what prevents the cluster from forming.
 pub(crate) async fn bootstrap(node: &RaftNode) -> io::Result<()> {
     let config = node.config();
     let is_first_peer = config.peers.first() == Some(&config.address);

@@ -205,7 +205,7 @@ async fn receive(
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
 
-    // Progress bytes precede a response. Their only purpose was to complete this read in time.
+    // Progress bytes precede a response. They only restart the caller's timeout, so drop them.
     let progress_bytes = input.iter().take_while(|byte| **byte == PROGRESS).count();
     input.drain(..progress_bytes);
 

@@ -214,8 +214,8 @@ impl Replica {
     /// Delivers commits, and runs an epoch whenever this node leads a majority.
     async fn run(mut self) -> io::Result<()> {
         loop {
-            // No epoch is running, so a request that `next_request` returns is stale. Drop it.
             self.deliver().await;
+            // No epoch is running, so a request that `next_request` returns is stale. Drop it.
             self.next_request().await?;
             if !self.node.raft.is_leader() || !self.await_quorum().await? {
                 continue;
@@ -452,7 +452,8 @@ impl Replica {
         Ok(None)
     }
 
-    /// Returns the highest-priority voter that qualifies as a successor, is synced, and responds.
+    /// Returns the highest-priority voter that qualifies as a successor, is synced, is not backing
+    /// off, and responds. Slow voters come last, and only in an urgent handoff.
     ///
     /// - If the handoff is `urgent`, because this node must leave or is unfit, any voter qualifies.
     /// - Otherwise, if an administrator has `requested` a voter, only that voter qualifies.

@@ -120,8 +120,8 @@ impl Storage {
         let snapshot = SnapshotData { epoch: 0, chunks };
         write_snapshot(&self.files, &Snapshot { meta, snapshot })?;
 
-        // The term fills the high half of the generation, so that the later of two recoveries wins.
-        // The random member ID in the low half breaks the tie between two in the same term.
+        // The term fills the high half of the generation, so that the recovery with the higher term
+        // wins. The random member ID in the low half breaks the tie between two in the same term.
         let generation = (term << 32) | u64::from(node_id as u32);
         self.writer.append(&[
             Write::Cluster(ClusterIdentity { id, generation }),

@@ -4,7 +4,8 @@
 //! Heartbeats come from the Raft thread, and not from the application's event loop. They would
 //! continue while that loop is blocked, and the followers would never replace the leader. So the
 //! watchdog sends the application a [barrier](crate::Barrier) at each heartbeat interval. While a
-//! barrier is overdue, the node *abstains*: it sends no heartbeats and starts no election.
+//! barrier is overdue, the node *abstains*, unless it is the only voter: it sends no heartbeats and
+//! starts no election.
 //!
 //! The replica's own loop cannot do this, because it blocks when the application stops reading
 //! its updates.

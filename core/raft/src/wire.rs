@@ -340,12 +340,12 @@ impl From<TransferRequest> for TransferLeaderRequest<Types> {
 /// The reason why a member has rejected a [`TransferRequest`].
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum TransferError {
-    /// The member's vote is no longer that of the sender.
+    /// The successor has fsynced a later vote than the sender's.
     VoteChanged {
         expected: WireVote,
         actual: WireVote,
     },
-    /// The member has not fsynced the leader's last entry.
+    /// The successor has not fsynced the leader's vote and last entry in time.
     LogNotFlushed {
         expected: Option<WireLogId>,
         actual: Option<WireLogId>,

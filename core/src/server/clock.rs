@@ -5,7 +5,7 @@ use fairlock_engine::time::{Now, Time};
 use fairlock_protocol::limits::TIME_MAX_MS;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// 2026-01-01 UTC, in Unix seconds. A new term is at least the number of seconds since this date.
+/// 2026-01-01 UTC, in Unix seconds. Terms follow the seconds since then (Fencing tokens 3).
 const TERM_EPOCH: u64 = 1_767_225_600;
 /// 2090-01-01 UTC, in Unix seconds. A wall clock past this date is implausible and is ignored.
 /// Terms never decrease, so following such a clock would use up the remaining terms.
@@ -53,7 +53,7 @@ pub(super) fn is_wall_clock_plausible() -> bool {
     wall_seconds(unix_time()).is_some()
 }
 
-/// Returns the value at which the token counter of each term starts.
+/// Returns the value at which the token counter of each term starts. Raft mode ignores it.
 ///
 /// A node that has lost its term file may reuse a term, and would repeat its tokens if the counter
 /// always started at zero. So the start is derived from the fraction of the current second, which

@@ -26,8 +26,8 @@ use tokio::sync::oneshot;
 
 /// The node is overloaded once handshakes have been waiting for this long without a break.
 const BACKLOG_LIMIT: Millis = Millis(250);
-/// The time within which every disconnected client dials again. Clients retry at least every 3 s,
-/// plus jitter.
+/// The time within which every disconnected client dials again. A client that needs the connection
+/// retries every 3 s, with jitter.
 pub(super) const RECONNECT_WINDOW: Millis = Millis(4000);
 
 /// Holds back the answer to a ClientHello. Nothing is ever sent: the handshake waits on the

@@ -266,7 +266,7 @@ async fn answer(
     mut hello: StartHandshake<Socket>,
     address: SocketAddr,
 ) -> ConnectOutcome {
-    // A client could otherwise keep one poll busy with an endless stream of records.
+    // A client could otherwise keep one poll busy with a long stream of records.
     hello.io.limit_reads(Some(READ_TURN));
     match hello.into_stream(acceptor.config()).into_fallible().await {
         Ok(stream) => ConnectOutcome::Connected(Box::pin(stream)),

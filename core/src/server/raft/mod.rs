@@ -48,7 +48,7 @@ const RETAINED_BYTES: usize = 4 << 20;
 /// How long a stopping server waits for running writes and compactions.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The fault that [`await_peer`] reports after a failed handshake.
+/// The fault that [`await_peer`] reports when a peer rejects this node.
 const REJECTED: &str = "a peer has rejected this node, whose log has the reason";
 
 /// A message from the log's thread to the driver.
