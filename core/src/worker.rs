@@ -72,8 +72,8 @@ pub(crate) fn take_dropped_logs() -> u64 {
 /// Runs `action` once the queued loss callbacks and log records are delivered, or after
 /// [`FLUSH_TIMEOUT`].
 ///
-/// If none is queued, `action` runs on this thread before the function returns. Otherwise it runs
-/// on the flush thread, so it must not block.
+/// If none is queued or running, `action` runs on this thread before the function returns.
+/// Otherwise it runs on the flush thread, so it must not block.
 pub(crate) fn after_flush(action: impl FnOnce() + Send + 'static) {
     if LOSSES.is_idle() && LOGS.is_idle() {
         action();

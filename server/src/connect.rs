@@ -19,8 +19,8 @@ const NODE_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a wait lasts before it is reported on a terminal.
 const TERMINAL_NOTICE_DELAY: Duration = Duration::from_secs(5);
-/// The same delay if stderr is not a terminal. It matches the `long_wait` warning of the libraries,
-/// and is long because cron mails any output.
+/// How long an unlimited wait lasts before it is reported, if stderr is not a terminal. It matches
+/// the `long_wait` warning of the libraries, and is long because cron mails any output.
 const UNATTENDED_NOTICE_DELAY: Duration = Duration::from_secs(40);
 
 impl ConnectionOptions {
@@ -323,7 +323,8 @@ pub(crate) fn report_wait(client: &Client, keys: &[KeyArg]) {
 /// Describes this client's wait for `key`, or returns `None` if a query fails.
 ///
 /// The keys of a set are acquired one at a time, so the client may not be waiting for this one.
-/// Unless `is_only_key` is set, this also returns `None` if the client is not in the key's queue.
+/// Unless `is_only_key` is set, this also returns `None` if the client is not found on the first
+/// page of the key's queue.
 fn describe_wait(client: &Client, key: &[u8], is_only_key: bool) -> Option<String> {
     let queue = client.waiters(key, DEFAULT_ROWS).block().ok()?.first;
     let name = Some(client.name());

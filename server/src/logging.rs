@@ -27,8 +27,8 @@ pub(crate) fn init(format: LogFormat, level: LogLevel) {
     let debug = level == LevelFilter::DEBUG;
 
     // The debug level applies only to fairlock: openraft's debug messages include every heartbeat,
-    // and those of another library could include a secret. Openraft is otherwise silent, because
-    // the node itself logs what concerns operators.
+    // and those of another library could include a secret. Openraft's other messages appear only at
+    // the debug level, because the node itself logs what concerns operators.
     let targets = Targets::new()
         .with_default(level.min(LevelFilter::INFO))
         .with_target("fairlock", level)

@@ -23,8 +23,8 @@ pub(super) fn on_lost(callback: impl FnOnce(LostReason) + Send + 'static) -> Los
 
 /// Returns a wrapper that runs `callback` on the log thread.
 ///
-/// If that thread's queue is full, the record is dropped. `callback` later receives a record with
-/// the number of dropped ones.
+/// If that thread's queue is full, the record is dropped. The count of dropped records is shared by
+/// the whole process, and is reported to the next log callback that runs.
 pub(super) fn on_log(callback: impl Fn(&LogRecord) + Send + Sync + 'static) -> OnLog {
     let callback = Arc::new(DropGuard(Some(callback)));
     Arc::new(move |record| {

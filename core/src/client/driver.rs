@@ -25,8 +25,8 @@ const RESTART_DELAY: Duration = Duration::from_millis(10);
 
 /// Drives a client until its session is over.
 pub(super) async fn run(shared: Arc<SharedClient>) {
-    // Without a driver, calls would hang and lost locks would go unreported. So the driver runs in
-    // a task of its own, which contains a panic, and is restarted after one.
+    // Without a driver, calls would hang and lost locks would go unreported. So run the driver in a
+    // task of its own, and restart it if it panics.
     while tokio::spawn(drive(shared.clone())).await.is_err() {
         worker::log(|| tracing::error!("client driver panicked, restarting it"));
         sleep(RESTART_DELAY).await;

@@ -60,7 +60,8 @@ impl fmt::Debug for ClientInner {
 /// Keeps a session open. A client, its locks and its calls share one handle.
 ///
 /// After the handle is dropped, the session ends once its background operations and its remaining
-/// locks have ended. A lock can still be held then if a garbage collector has freed it.
+/// locks have ended. A lock can still be held without the handle if a garbage collector has freed
+/// its object.
 ///
 /// In a forked child, the methods of an inherited handle have no effect.
 pub(super) struct Handle {

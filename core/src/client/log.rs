@@ -8,7 +8,7 @@ use tracing::subscriber::NoSubscriber;
 /// Queues a log record for delivery, and returns a *hold*.
 ///
 /// The client drops the hold after it has run the completions and loss listeners that accompany the
-/// record. A binding uses this to deliver a loss before the record about it.
+/// record. The Node.js binding uses this to deliver a loss before the record about it.
 pub(super) type OnLog = Arc<dyn Fn(&LogRecord) -> Box<dyn Send> + Send + Sync>;
 
 /// Returns whether `tracing` accepts the debug events of [`trace`].

@@ -129,9 +129,9 @@ impl SharedClient {
         drop(state);
 
         // A caller may exit as soon as its call completes, so queue the log records before running
-        // the completions. A binding, however, must receive a loss before the record about it. It
-        // therefore returns a hold for each record, and announces its records only once the holds
-        // are dropped.
+        // the completions. The Node.js binding, however, must deliver a loss before the record
+        // about it. It therefore returns a hold for each record, and announces its records only
+        // once the holds are dropped.
         let log_holds =
             on_log.map(|on_log| Vec::from_iter(logs.iter().map(|record| on_log(record))));
         actions.into_iter().for_each(Deferred::run);
@@ -182,7 +182,7 @@ impl ClientState {
                 .secret_file
                 .clone()
                 .map(|(source, loaded)| (source, Arc::new(Reloader::new(loaded)))),
-            // The two reloads of a dial must leave at least half of the timeout for connecting.
+            // The two reloads of a dial together take at most half of the connect timeout.
             reload_timeout: (config.client.connect_timeout / 4).min(Duration::from_secs(1)),
             on_log: on_log.unwrap_or_else(|| callback::on_log(log::trace)),
             dials: BTreeMap::new(),
@@ -220,9 +220,9 @@ impl ClientState {
         };
 
         // Processes that are restored from one memory snapshot share a client ID. If their requests
-        // also had the same tags, a server could give them the same grant (Clients 13). A restore
-        // cannot be detected, so choose new tags whenever a call starts while no other is pending.
-        // A call on an existing lock is exempt, because a snapshot must not contain locks.
+        // also had the same tags, a server could give them the same grant (Clients 13). The client
+        // does not detect a restore, so choose new tags whenever a call starts while no other is
+        // pending. A call on an existing lock is exempt, because a snapshot must not contain locks.
         if self.completions.is_empty()
             && command.lock().is_none()
             && let Ok(entropy) = getrandom::u64()

@@ -352,7 +352,8 @@ impl<C: LockConnection> LoadTask<C> {
     async fn expiry(&mut self) -> Result<(), Failure> {
         let count = self.share_of(self.shared.workload.count);
         // The server starts each lease between the sending of the acquire and the arrival of its
-        // grant. `sent_at` thus gives the earliest correct expiry, and `granted_at` the latest.
+        // grant. Early expiries are therefore measured from `sent_at`, and lateness from
+        // `granted_at`.
         let mut sent_at = Vec::new();
         let mut granted_at = vec![None; count];
         let mut locks = Vec::new();

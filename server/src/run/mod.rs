@@ -33,8 +33,9 @@ pub(crate) fn run(arguments: RunArgs) -> Result<u8, Failure> {
             arguments.acquire.lease.as_secs_f64()
         )));
     }
-    // This delay limits how long the lock can be relied on without a server's reply, just as the
-    // lease does (see `RunArgs::effective_lease`). It therefore has the same minimum.
+    // This delay caps the lock's remaining time, so the watchdog stops the job unless the
+    // supervisor postpones its deadlines within the delay. That also applies with
+    // `--no-keep-alive`.
     if let Some(delay) = arguments.disconnect.release_after_disconnect
         && delay < MIN_RENEWABLE_LEASE
     {

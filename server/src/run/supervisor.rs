@@ -116,9 +116,9 @@ impl Supervisor {
         }
     }
 
-    /// Ends the process by SIGINT or SIGTERM if `run` received that signal and `code` reports
-    /// termination by it, and by SIGINT after any Ctrl+C. Otherwise, or if the signal does not end
-    /// the process, returns `code`.
+    /// Returns `code`, unless the process must end by a signal. It ends by SIGINT or SIGTERM if
+    /// `run` received that signal and `code` reports termination by it. It also ends by SIGINT if
+    /// the last one came from Ctrl+C.
     fn finish(self, code: u8) -> u8 {
         let was_fatal = |number| code == exit::signal_code(number);
         let number = match self.interrupt {
@@ -377,8 +377,8 @@ impl Supervisor {
         };
         let reports = self.inbox.sender();
         let notify = move |report| reports.send(SupervisorMessage::Watchdog(report));
-        // Make writes to stderr nonblocking before the job starts. Otherwise a full pipe could
-        // block this thread and keep it from reacting to a loss.
+        // Move writes to stderr to another thread before the job starts. Otherwise a full pipe
+        // could block this thread and keep it from reacting to a loss.
         let started = stderr::start_queue()
             .and_then(|()| Watchdog::start(command, &environment, options, notify));
         match started {

@@ -130,8 +130,8 @@ mod imp {
         info.si_code == libc::SI_KERNEL && !is_hangup
     }
 
-    /// Other systems do not distinguish the terminal from `kill`, so assume that the signals that
-    /// have a key come from the terminal.
+    /// Other systems do not distinguish the terminal from `kill`, so assume that SIGINT and SIGQUIT
+    /// come from the terminal.
     #[cfg(not(target_os = "linux"))]
     fn is_from_terminal(info: &libc::siginfo_t) -> bool {
         matches!(info.si_signo, SIGINT | SIGQUIT)

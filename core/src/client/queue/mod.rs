@@ -374,8 +374,9 @@ impl<T: From<Error> + Send + 'static> Drop for Completer<T> {
 /// Postpones the announcement of a queue's log records until it is dropped.
 ///
 /// A client passes a record to the queue before it pushes the completions of the same event, such
-/// as the loss of a lock, and drops the hold afterwards. The consumer therefore cannot learn of the
-/// record before the loss is queued.
+/// as the loss of a lock, and drops the hold afterwards. The record is therefore announced only
+/// after the loss is queued. [`CompletionQueue::next_log`] ignores holds, so check `has_logs`
+/// first.
 pub struct LogHold<T: From<Error> + Send + 'static>(Arc<CompletionQueue<T>>);
 
 impl<T: From<Error> + Send + 'static> Drop for LogHold<T> {

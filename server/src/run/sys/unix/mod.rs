@@ -152,8 +152,8 @@ fn serve(socket: &UnixStream, command: Command) -> io::Result<()> {
     let options = receive(&mut input).ok_or(io::ErrorKind::UnexpectedEof)?;
 
     // Block all signals, so that those meant for the job do not end the watchdog. The command gets
-    // the original mask. This is not done earlier because the command does not exist yet, and
-    // Ctrl+C should kill the watchdog in its place.
+    // the original mask. Until here, Ctrl+C kills the watchdog in place of the command, which does
+    // not exist yet.
     let mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
 
     // `watch` waits on one channel, which merges the exits of children with the instructions of
