@@ -76,8 +76,11 @@ class Transaction:
 
         for place, lock in self._locks.items():
             _blocks[lock].has_committed = True
+            if self.is_fenced:
+                continue
+
             is_released = not (lock.held or lock.lost_reason)
-            if is_released and not self.is_fenced:
+            if is_released:
                 _warn(lock, place)
 
 
