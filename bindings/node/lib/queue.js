@@ -53,8 +53,8 @@ class IdleResource extends AsyncResource {
 }
 
 // Completions run in the async context in which the queue was created. The queue is therefore
-// created in this module's context. In that of the code that creates the first client, the values
-// of its AsyncLocalStorage would leak into log subscribers.
+// created in this module's context. Otherwise the AsyncLocalStorage values of the code that creates
+// the first client would leak into log subscribers.
 const moduleContext = new IdleResource('fairlock')
 
 function createQueue() {

@@ -8,8 +8,8 @@
 //!    them to JavaScript values and returns them as one batch.
 //!
 //! Log records wait in a separate buffer. A batch only announces them, and JavaScript then fetches
-//! them one by one. They are held back while the loss of any lock is undelivered, so that a record
-//! does not overtake the loss that it reports.
+//! them one by one. They are held back while any loss that JavaScript waits for is undelivered, so
+//! that a record does not overtake the loss that it reports.
 
 use crate::error::{ErrorInfo, Result};
 use crate::types::{LogRecord, to_millis};
@@ -50,9 +50,9 @@ type Queue = queue::CompletionQueue<CallValue>;
 pub(crate) enum CallValue {
     /// Becomes the result of [`pack_grant`].
     Grant(UndeliveredLock),
-    /// The result of a release. If a server has confirmed the release, delivery frees the handle,
-    /// and the value is the lock's lease in milliseconds, which JavaScript can no longer query.
-    /// Otherwise the handle stays valid, and the value is `was_held`.
+    /// The result of a release. If it is confirmed and the lock was still held, delivery frees the
+    /// handle, and the value is the lock's lease in milliseconds, which JavaScript can no longer
+    /// query. Otherwise the handle stays valid, and the value is `was_held`.
     Release { handle: LockNumber, was_held: bool },
     /// Any other successful result.
     Other(Convert),

@@ -13,9 +13,9 @@
 //! before 3.14 CPython kills a thread that reacquires it during shutdown by unwinding its stack.
 //! That aborts the process if the stack has Rust frames. The package therefore converts arguments
 //! to built-in types and dispatches callbacks itself. Signal handlers are exempt, because they run
-//! only on the main thread. There are two other exceptions: `Scope.__exit__` has to yield in a
-//! thread that has a hub, and a blocked call runs an empty function to receive asynchronous
-//! exceptions.
+//! only on the main thread. After the import, there are two other exemptions: `Scope.__exit__` has
+//! to yield in a thread that has a hub, and a blocked call runs an empty function to receive
+//! asynchronous exceptions.
 //!
 //! Only a `with` block in progress refers to Python objects, so no class supports garbage
 //! collection.

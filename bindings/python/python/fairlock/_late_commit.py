@@ -1,7 +1,8 @@
 """Finds the `with` blocks whose transactions commit after the release, for `fairlock.sqlalchemy`.
 
 `watch` registers a lock when its block begins. For each statement, a `Transaction` remembers the
-registered locks around it. At the commit, it warns about those that have been released since.
+registered locks around it. At the commit, it warns about those that have been released since,
+unless the transaction is fenced or has written nothing.
 """
 
 from __future__ import annotations

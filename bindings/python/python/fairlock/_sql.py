@@ -2,9 +2,11 @@
 
 The statements come from `FenceSql` in the Rust core, and run in this order:
 
-1. `claim` records the grant's tokens in the fence table. It runs once, and commits on its own.
-2. `check` starts each transaction. It raises if a later holder has claimed a key, and otherwise
-   locks the keys' rows. For some databases, `mark` then sets a savepoint for `verify`.
+1. `claim` records the grant's tokens in the fence table. It commits on its own, and runs once for
+   each target of `Statements.once`, such as a connection or a pool.
+2. `check` runs first in each transaction. It raises if a later holder has claimed a key, and
+   otherwise locks the keys' rows (in SQLite, the database). For MySQL and SQLite, `mark` then sets
+   a savepoint for `verify`.
 3. `verify` follows the application's block. It raises if the block has ended the transaction.
 4. For MySQL, `reset` restores the connection's idle limit after the commit or rollback.
 """
@@ -107,7 +109,8 @@ class Statements:
 
 def _describe(error: BaseException) -> str:
     """Return the driver's SQLSTATE and message, in which the core looks for known phrases."""
-    # An ORM's wrapper quotes the statement, which contains those phrases too, so unwrap the error.
+    # An ORM's wrapper quotes the statement, which can contain `fairlock_transaction`, one of those
+    # phrases. Unwrap the error, so that the core sees only the driver's message.
     while error.__cause__:
         error = error.__cause__
     sqlstate = getattr(error, "sqlstate", None) or getattr(error, "pgcode", "")
