@@ -18,7 +18,7 @@ import (
 
 const (
 	readBufferBytes = 16 << 10
-	// The timer reads a connection at most this many times before a timeout. Otherwise a
+	// The timer reads a connection at most this many times before it reports a timeout. Otherwise a
 	// server that never stops sending would delay the timeout forever.
 	maxReadsBeforeTimeout = 256
 )

@@ -271,7 +271,7 @@ func (d *dialer) dialHost(
 		return nil, lookupError{err}
 	}
 
-	// The delay shrinks for a long list, so that every address is tried within the timeout.
+	// The delay shrinks for a long list, to spread the attempts over the timeout.
 	connectAny := func(ctx context.Context, ips []netip.Addr) (net.Conn, error) {
 		ips = rotate(ips, rotation)
 		delay := min(attemptDelay, d.timeout/time.Duration(len(ips)))

@@ -329,7 +329,7 @@ pub unsafe extern "C" fn fairlock_renew_token(
     })
 }
 
-/// Fails with `FAIRLOCK_LOCK_LOST` unless the server has found that the token `held` the key.
+/// Fails with `FAIRLOCK_LOCK_LOST` unless the server has replied that the token held the key.
 fn check_held(key: &[u8], held: bool) -> Result<()> {
     if held {
         return Ok(());

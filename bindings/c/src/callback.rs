@@ -56,8 +56,8 @@ pub(crate) fn split<T>(result: Result<T>) -> (fairlock_status, Option<T>) {
     }
 }
 
-/// Runs a callback of the application. Meanwhile, [`in_callback`] is true and this thread's
-/// cancellation token is deselected.
+/// Runs a callback of the application, during which [`in_callback`] is true. The callback starts
+/// without a cancellation token, and this thread's token is restored afterwards.
 pub(crate) fn invoke(callback: impl FnOnce()) {
     let previous = IN_CALLBACK.replace(true);
     // SAFETY: NULL selects no token.

@@ -177,9 +177,9 @@ pub(crate) fn catch_or_default<T: Default>(body: impl FnOnce() -> Result<T>) -> 
 
 /// Runs `body` with `pthread_cancel` postponed, and converts a panic to an error.
 ///
-/// A system call can be a cancellation point, and a cancellation that unwinds through Rust frames
-/// aborts the process. So an exported function that can make a system call must run its whole body
-/// in this function.
+/// A system call can be a cancellation point, and a cancellation that unwinds into an exported
+/// function aborts the process. So an exported function that can make a system call must run its
+/// whole body in this function.
 fn catch_panic<T>(body: impl FnOnce() -> Result<T>) -> Result<T> {
     without_cancellation(|| catch_unwind(AssertUnwindSafe(body))).map_err(Error::from_panic)?
 }

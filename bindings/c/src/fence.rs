@@ -66,7 +66,7 @@ pub unsafe extern "C" fn fairlock_lock_fence_sql(
     })
 }
 
-/// Converts a statement to an owned C string, which dropping its [`fairlock_fence_sql`] frees.
+/// Converts a statement to a C string. The [`fairlock_fence_sql`] that stores it frees it on drop.
 fn into_c_string(statement: String) -> *const c_char {
     let statement = CString::new(statement).expect("keys are written in hexadecimal");
     statement.into_raw().cast_const()

@@ -204,7 +204,7 @@ extern "C" fn close() -> u64 {
     submit(|_| Ok(Command::Close))
 }
 
-/// Cancels a call unless it has completed, so that the next `poll` completes it with an error.
+/// Cancels a call unless it has completed. The next `poll` delivers its result.
 ///
 /// Also reports the current outage, if there is one, which Go adds to the caller's error.
 #[unsafe(no_mangle)]

@@ -1,8 +1,8 @@
 //! The log records of one client, which `ClientLog.java` fetches in batches.
 //!
 //! The core adds records to a bounded buffer through a [`LogWriter`]. Java's request `log.next`
-//! completes as soon as the buffer has records. Java passes them to its logger, which is called
-//! publishing, and then requests the next batch.
+//! completes as soon as the buffer has records. Java *publishes* them by passing them to its
+//! logger, and then requests the next batch.
 
 use crate::queue::{Outcome, QUEUE};
 use crate::table::{Table, access};

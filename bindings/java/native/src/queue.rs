@@ -37,7 +37,7 @@ pub(crate) static QUEUE: LazyLock<Arc<CompletionQueue<Outcome>>> = LazyLock::new
 /// A result that waits for the poller.
 ///
 /// A grant stays an [`UndeliveredLock`] until the poller takes it. If its call is cancelled before
-/// then, the queue drops the outcome, which undoes the acquire.
+/// then, the queue drops the outcome, which undoes the acquire or the attach.
 pub(crate) enum Outcome {
     /// Becomes an optional [`GrantedLock`].
     Grant(UndeliveredLock),

@@ -118,7 +118,7 @@ public final class FencedLock implements Lock {
    */
   private final Map<Thread, Hold> lastEntered = Collections.synchronizedMap(new WeakHashMap<>());
 
-  /** Whether the last timed {@code tryLock} threw, so that repeated failures are logged once. */
+  /** Whether the last timed {@code tryLock} failed. It limits the warning to the first failure. */
   private volatile boolean lastTryFailed;
 
   FencedLock(Calls calls, Bytes key, LockOptions options) {
@@ -395,8 +395,8 @@ public final class FencedLock implements Lock {
   }
 
   /**
-   * Returns this thread's hold of the key, in any mode, or null if it has none that has not ended.
-   * The lock may have been lost without the thread having learned of it.
+   * Returns this thread's hold of the key in any mode, or null if it has none or the hold has
+   * ended. The lock may have been lost without the thread having learned of it.
    *
    * <p>{@link #lastEntered} takes precedence, because an expired hold leaves {@link #HOLDS} before
    * the thread has learned of the loss.

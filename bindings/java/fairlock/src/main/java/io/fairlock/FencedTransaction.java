@@ -137,7 +137,7 @@ public final class FencedTransaction {
    *   <li>{@link #check} fails if the table has other tokens. Otherwise it locks their rows, runs
    *       the body, and verifies that the body has not ended the transaction.
    *   <li>The caller commits, or calls {@link #rollBack}.
-   *   <li>{@link #reset} restores the connection's idle limit, which the check has lowered.
+   *   <li>On MySQL, {@link #reset} restores the connection's idle limit, which the check has set.
    * </ol>
    *
    * @hidden

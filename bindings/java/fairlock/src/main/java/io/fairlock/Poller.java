@@ -29,7 +29,7 @@ final class Poller {
 
   private static final AtomicLong LAST_ID = new AtomicLong();
 
-  /** Whether {@link #run} is scheduled or running. It keeps a second one from being scheduled. */
+  /** Whether {@link #run} is scheduled or running, so that it is not scheduled twice. */
   private static final AtomicBoolean RUNNING = new AtomicBoolean();
 
   private Poller() {}
@@ -52,8 +52,8 @@ final class Poller {
   }
 
   /**
-   * Runs an action that has failed because the process could not start a thread. The poller repeats
-   * it after each poll, and thus about once a second or more often, until it succeeds.
+   * Queues an action that has failed because the process could not start a thread. The poller
+   * repeats it after each poll until it succeeds. A poll waits for at most a second.
    */
   static void retry(Runnable action) {
     RETRIES.add(action);

@@ -8,8 +8,8 @@ import org.springframework.transaction.TransactionExecutionListener;
 
 /**
  * Rolls back a transaction inside a {@link Locked} method whose lock is known to be lost, unless
- * {@link Locked#throwOnLost} is off. It adds a listener to each transaction manager bean, which
- * throws before the commit.
+ * {@link Locked#throwOnLost} is off. Each {@link ConfigurableTransactionManager} bean gets a
+ * listener that throws before such a commit.
  */
 final class CommitCheck implements BeanPostProcessor {
   @Override

@@ -32,9 +32,9 @@ final class Transactions {
   }
 
   /**
-   * Returns whether this thread is running the listeners of a transaction that has committed or
-   * rolled back. Spring has no query for that state. It shows in synchronization being inactive
-   * while the transaction is still bound to the thread.
+   * Returns whether this thread is running a transaction's {@code afterCompletion} callbacks, which
+   * include its after-commit event listeners. Spring has no query for that state. During those
+   * callbacks, synchronization is inactive but the transaction is still bound to the thread.
    */
   static boolean isCompleting() {
     if (!HAS_TRANSACTIONS || TransactionSynchronizationManager.isSynchronizationActive()) {
