@@ -40,7 +40,7 @@ const RETAINED_CAPACITY: usize = 2048;
 const RETAINED_BYTES: usize = 128 << 10;
 /// The number of replies that may leave a lane between two timeouts, which bounds a step. A lane
 /// that reaches it is *throttled*: the gate requests an immediate timeout, which resets the count.
-const POPS_PER_STEP: usize = 4096;
+const POPS_PER_TIMEOUT: usize = 4096;
 /// The size of the allocations that delayed replies share.
 const ARENA_BYTES: usize = 16 << 10;
 
@@ -82,19 +82,19 @@ enum Origin {
 /// Names one of the two lanes of a [`CommitGate`].
 #[derive(Clone, Copy)]
 enum LaneKind {
-    Leases,
-    Others,
+    Slow,
+    Main,
 }
 
 /// Which leases must stay at the gate in the node's current state, even if they are ready.
-struct WithheldLeases {
+struct Withheld {
     /// Whether the whole `leases` lane stays.
-    delayed: bool,
+    slow_lane: bool,
     /// Whether the leases of the current step stay.
-    staged: bool,
+    staged_lease_replies: bool,
 }
 
-impl WithheldLeases {
+impl Withheld {
     fn in_state(state: ServingState) -> Self {
         match state {
             // A delayed grant restarts its lease when it leaves. A frozen node cannot do that, so
@@ -104,15 +104,15 @@ impl WithheldLeases {
             // during a pause. In a handoff they must leave: the successor inherits the grants, and
             // a client without an ID could not claim its lock again after a redirect.
             ServingState::Frozen { after_pause } => Self {
-                delayed: true,
-                staged: after_pause,
+                slow_lane: true,
+                staged_lease_replies: after_pause,
             },
             // After a step-down, leases leave as redirects. A client must not follow a redirect
             // before the active node has this node's grants, so all leases stay until the merge has
             // ended (Clustering 17).
             _ => Self {
-                delayed: state.is_merging(),
-                staged: state.is_merging(),
+                slow_lane: state.is_merging(),
+                staged_lease_replies: state.is_merging(),
             },
         }
     }
@@ -139,7 +139,7 @@ impl GatedReply {
         }
     }
 
-    fn is_lease(&self) -> bool {
+    fn starts_lease(&self) -> bool {
         matches!(self.kind, ReplyKind::Lease(_))
     }
 
@@ -150,7 +150,7 @@ impl GatedReply {
     }
 
     /// Returns whether the wait for the watermarks is over. That is also the case for a lease that
-    /// is certain to fail, which [`Self::recheck_lease`] then replaces with an error.
+    /// is certain to fail, which [`Self::settle_lease_reply`] then replaces with an error.
     fn is_ready(&self, watermarks: &Watermarks) -> bool {
         match self.kind {
             ReplyKind::Other => self.index <= watermarks.others,
@@ -171,14 +171,14 @@ impl GatedReply {
     /// Returns the lane in which the reply waits if it cannot leave, or `None` if it never waits.
     fn lane(&self, watermarks: &Watermarks) -> Option<LaneKind> {
         if watermarks.is_final {
-            return Some(LaneKind::Others);
+            return Some(LaneKind::Main);
         }
 
         match self.opcode {
             Some(Opcode::Hello | Opcode::Ping | Opcode::Status) => None,
-            Some(Opcode::Acquire | Opcode::Renew | Opcode::Attach) => Some(LaneKind::Leases),
-            None if matches!(self.kind, ReplyKind::Charge(_)) => Some(LaneKind::Leases),
-            _ => Some(LaneKind::Others),
+            Some(Opcode::Acquire | Opcode::Renew | Opcode::Attach) => Some(LaneKind::Slow),
+            None if matches!(self.kind, ReplyKind::Charge(_)) => Some(LaneKind::Slow),
+            _ => Some(LaneKind::Main),
         }
     }
 
@@ -187,7 +187,7 @@ impl GatedReply {
     ///
     /// It also changes the table: it schedules the revocation of a grant that the journal has
     /// failed to store, and restarts the lease of a delayed grant.
-    fn recheck_lease<'a>(
+    fn settle_lease_reply<'a>(
         &self,
         line: &'a [u8],
         now: Time,
@@ -276,7 +276,7 @@ struct Lane {
     /// The total size of each connection's replies. No reply has size 0, so this also shows whether
     /// a connection has any.
     bytes: BTreeMap<SocketId, usize>,
-    /// The number of replies that have left since the last timeout; see [`POPS_PER_STEP`].
+    /// The number of replies that have left since the last timeout; see [`POPS_PER_TIMEOUT`].
     popped: usize,
 }
 
@@ -301,7 +301,7 @@ impl Lane {
     }
 
     fn is_throttled(&self) -> bool {
-        self.popped >= POPS_PER_STEP && !self.replies.is_empty()
+        self.popped >= POPS_PER_TIMEOUT && !self.replies.is_empty()
     }
 
     /// Removes the first reply if it is ready and the lane is not throttled.
@@ -357,7 +357,7 @@ impl<F: FnMut(SocketId, &[u8], Option<UnsentGrant>)> GateExit<'_, F> {
         }
 
         if !self.watermarks.is_final
-            && let Some(failure) = reply.recheck_lease(line, self.now, self.store, origin)
+            && let Some(failure) = reply.settle_lease_reply(line, self.now, self.store, origin)
         {
             self.counters.record_reply(&failure);
             let mut line = Vec::new();
@@ -366,7 +366,7 @@ impl<F: FnMut(SocketId, &[u8], Option<UnsentGrant>)> GateExit<'_, F> {
             return;
         }
 
-        if reply.is_lease() {
+        if reply.starts_lease() {
             if reply.index > self.watermarks.acknowledged {
                 log_rate_limited!(
                     self.now,
@@ -408,9 +408,9 @@ pub(crate) struct CommitGate {
     /// Delayed replies to acquires, renewals and attaches, with the charges and the notifications
     /// of ended grants. They have their own lane, so that a slow fsync or standby does not delay
     /// the replies to other requests, such as releases.
-    leases: Lane,
+    slow_lane: Lane,
     /// All other delayed replies.
-    others: Lane,
+    main_lane: Lane,
 }
 
 impl CommitGate {
@@ -514,7 +514,7 @@ impl CommitGate {
     /// Returns the size of the replies and charges for `socket` that the last [`Self::flush`] held
     /// back.
     pub(crate) fn delayed_bytes(&self, socket: SocketId) -> usize {
-        self.leases.bytes(socket) + self.others.bytes(socket)
+        self.slow_lane.bytes(socket) + self.main_lane.bytes(socket)
     }
 
     /// Returns the index of the latest result. Raft proposes that batch even if it has no records,
@@ -543,8 +543,8 @@ impl CommitGate {
         }
 
         let watermarks = store.cluster.watermarks(&store.engine, &store.journal);
-        debug_assert!(!watermarks.is_final || self.leases.replies.is_empty());
-        let withheld = WithheldLeases::in_state(store.state());
+        debug_assert!(!watermarks.is_final || self.slow_lane.replies.is_empty());
+        let withheld = Withheld::in_state(store.state());
 
         let mut exit = GateExit {
             now,
@@ -557,12 +557,12 @@ impl CommitGate {
         };
 
         // Delayed replies go first, so that staged ones need not queue behind those that can leave.
-        if !withheld.delayed {
-            while let Some((reply, line)) = self.leases.pop(&watermarks) {
+        if !withheld.slow_lane {
+            while let Some((reply, line)) = self.slow_lane.pop(&watermarks) {
                 exit.emit(reply, &line, Origin::Lane);
             }
         }
-        while let Some((reply, line)) = self.others.pop(&watermarks) {
+        while let Some((reply, line)) = self.main_lane.pop(&watermarks) {
             exit.emit(reply, &line, Origin::Lane);
         }
 
@@ -570,12 +570,13 @@ impl CommitGate {
         // reply of the same connection there.
         self.staged.drain(|reply, line| {
             let lane = match reply.lane(&watermarks) {
-                Some(LaneKind::Leases) => Some(&mut self.leases),
-                Some(LaneKind::Others) => Some(&mut self.others),
+                Some(LaneKind::Slow) => Some(&mut self.slow_lane),
+                Some(LaneKind::Main) => Some(&mut self.main_lane),
                 None => None,
             };
 
-            let ready = reply.is_ready(&watermarks) && !(withheld.staged && reply.is_lease());
+            let ready = reply.is_ready(&watermarks)
+                && !(withheld.staged_lease_replies && reply.starts_lease());
             match lane {
                 Some(lane) if !ready || lane.bytes(reply.socket) > 0 => lane.push(now, reply, line),
                 _ => exit.emit(reply, line, Origin::Stage),
@@ -587,7 +588,7 @@ impl CommitGate {
 
     /// Returns when [`Self::flush`] must run even if nothing else happens.
     pub(crate) fn poll_timeout(&self, store: &Store) -> Option<Time> {
-        if self.leases.is_throttled() || self.others.is_throttled() {
+        if self.slow_lane.is_throttled() || self.main_lane.is_throttled() {
             // The remaining replies may be ready already, in which case no other event would send
             // them.
             return Some(Time::IMMEDIATELY);
@@ -597,13 +598,13 @@ impl CommitGate {
 
     /// Lets the next batch of delayed replies leave.
     pub(crate) fn handle_timeout(&mut self) {
-        self.leases.popped = 0;
-        self.others.popped = 0;
+        self.slow_lane.popped = 0;
+        self.main_lane.popped = 0;
     }
 
     /// Returns when the oldest reply stops waiting for standbys (Clustering 5), and its index.
     fn standby_deadline(&self, store: &Store) -> Option<(Time, u64)> {
-        let DelayedReply { since, reply, .. } = self.leases.replies.front()?;
+        let DelayedReply { since, reply, .. } = self.slow_lane.replies.front()?;
         let waiting = store.state().is_serving() && store.cluster.awaits_standbys(reply.index);
         waiting.then(|| (since.after(self.standby_timeout), reply.index))
     }

@@ -232,10 +232,10 @@ impl OutboundHandshake {
             // The listener sends nothing more until it has the proof, so the buffer holds only the
             // challenge.
             self.input.clear();
-            let line = self
+            let proof_line = self
                 .transcript
                 .send_proof(secret, Direction::FromDialer, &request);
-            return Ok(HandshakeStep::Send(line));
+            return Ok(HandshakeStep::Send(proof_line));
         }
 
         let unproved = || DialError::Rejected("peer did not prove the cluster secret".to_owned());

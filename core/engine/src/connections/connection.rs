@@ -77,7 +77,7 @@ enum ConnectionPhase {
     /// could lose replies that it has not read yet.
     Lingering,
     /// Waiting for the driver to close the socket.
-    Closing,
+    AwaitingDriver,
     Closed,
 }
 
@@ -90,7 +90,7 @@ pub(super) struct ClientConnection {
     /// The end of [`TIMEOUT_GRACE`], once it has started.
     grace_end: Option<Time>,
     /// How the socket counts against `max_connections` until it is closed.
-    slot: SocketClass,
+    class: SocketClass,
     /// Unprocessed input. It holds no memory while empty.
     input: Vec<u8>,
     /// Whether the client's side has closed or reset the connection.
@@ -115,7 +115,7 @@ impl ClientConnection {
             phase: ConnectionPhase::Connecting,
             since: cx.now.time,
             grace_end: None,
-            slot: SocketClass::Connecting,
+            class: SocketClass::Connecting,
             input: Vec::new(),
             eof: false,
             draining: cx.store.state().is_leaving(),
@@ -145,8 +145,8 @@ impl ClientConnection {
         self.since = cx.now.time;
         self.grace_end = None;
         if let ConnectionPhase::Open(_) = phase {
-            debug_assert!(self.slot == SocketClass::Unauthenticated);
-            self.slot = SocketClass::Client;
+            debug_assert!(self.class == SocketClass::Unauthenticated);
+            self.class = SocketClass::Client;
         }
 
         let previous = std::mem::replace(&mut self.phase, phase);
@@ -171,15 +171,16 @@ impl ClientConnection {
             self.phase,
             ConnectionPhase::Flushing
                 | ConnectionPhase::Lingering
-                | ConnectionPhase::Closing
+                | ConnectionPhase::AwaitingDriver
                 | ConnectionPhase::Closed
         )
     }
 
-    fn is_closing(&self) -> bool {
-        matches!(
+    /// Returns whether the socket is still in use: it is neither closed nor about to be dropped.
+    fn has_socket(&self) -> bool {
+        !matches!(
             self.phase,
-            ConnectionPhase::Closing | ConnectionPhase::Closed
+            ConnectionPhase::AwaitingDriver | ConnectionPhase::Closed
         )
     }
 
@@ -189,13 +190,13 @@ impl ClientConnection {
 
     /// Prevents a login, because clients use all of `max_connections`.
     pub(super) fn deny_login(&mut self) {
-        if self.slot != SocketClass::Client {
-            self.slot = SocketClass::Excess;
+        if self.class != SocketClass::Client {
+            self.class = SocketClass::Excess;
         }
     }
 
     fn is_excess(&self) -> bool {
-        self.slot == SocketClass::Excess
+        self.class == SocketClass::Excess
     }
 
     /// Starts waiting for the first line, once the TLS handshake, if any, is complete.
@@ -208,7 +209,7 @@ impl ClientConnection {
         self.enter(cx, ConnectionPhase::AwaitingFirstLine);
 
         if !self.is_excess() {
-            self.slot = SocketClass::Unauthenticated;
+            self.class = SocketClass::Unauthenticated;
         } else if !cx.store.cluster.has_peers() {
             // A cluster node waits for the first line instead, because this may be a peer.
             self.reject_excess(cx);
@@ -241,7 +242,7 @@ impl ClientConnection {
     /// Returns whether there are requests to execute or rows to produce.
     fn has_work(&self) -> bool {
         self.has_line()
-            || matches!(&self.phase, ConnectionPhase::Open(handler) if handler.is_listing())
+            || matches!(&self.phase, ConnectionPhase::Open(handler) if handler.has_unfinished_work())
     }
 
     /// Returns whether the connection has work that it can do now.
@@ -300,14 +301,17 @@ impl ClientConnection {
 
             let staged_before = cx.gate.staged_bytes();
             let recorded_before = cx.store.engine.record_bytes();
-            if let Some(handler) = self.handler().filter(|handler| handler.is_listing()) {
+            if let Some(handler) = self
+                .handler()
+                .filter(|handler| handler.has_unfinished_work())
+            {
                 // A short request can cause a long scan. Only scheduled turns share a budget per
                 // step, so leave the scan to them.
                 let is_scheduled_turn = data.is_empty();
                 if !is_scheduled_turn {
                     break;
                 }
-                handler.continue_listing(cx);
+                handler.continue_work(cx);
                 self.turn_cost += LISTING_STEP_COST;
             } else if let Some(len) = self.process_line(cx, input) {
                 cx.counters.lines += 1;
@@ -317,26 +321,43 @@ impl ClientConnection {
                 break;
             }
 
-            // Add the replies and records to the cost. The pending records can also shrink, because
-            // a hello can start a term, which seals them into a log entry.
-            let recorded_after = cx.store.engine.record_bytes();
-            let recorded = recorded_after.saturating_sub(recorded_before);
-            let staged = cx.gate.staged_bytes() - staged_before;
-            self.turn_cost += staged + recorded;
-            self.record_bytes += recorded;
+            self.add_output_cost(cx, staged_before, recorded_before);
         }
 
-        // Count the records towards `MAX_DELAYED_BYTES` until they are committed. They are charged
-        // in large units, so that ordinary requests do not pay for an extra entry at the gate.
-        if self.record_bytes >= TURN_BYTES {
-            let bytes = std::mem::take(&mut self.record_bytes);
-            cx.gate.push_charge(cx.store, self.endpoint.socket, bytes);
-        }
+        self.charge_records(cx);
 
         if !self.discards_input() {
             self.input = input.to_vec();
         }
         self.close_if_done(cx);
+    }
+
+    /// Adds the replies and records that one request or listing step has caused to the turn's cost.
+    #[inline(always)]
+    fn add_output_cost(
+        &mut self,
+        cx: &ConnectionContext<'_>,
+        staged_before: usize,
+        recorded_before: usize,
+    ) {
+        // The pending records can also shrink, because a hello can start a term, which seals them
+        // into a log entry.
+        let recorded_after = cx.store.engine.record_bytes();
+        let recorded = recorded_after.saturating_sub(recorded_before);
+        let staged = cx.gate.staged_bytes() - staged_before;
+
+        self.turn_cost += staged + recorded;
+        self.record_bytes += recorded;
+    }
+
+    /// Counts the records towards [`MAX_DELAYED_BYTES`] until they are committed. They are charged
+    /// in large units, so that ordinary requests do not pay for an extra entry at the gate.
+    #[inline(always)]
+    fn charge_records(&mut self, cx: &mut ConnectionContext<'_>) {
+        if self.record_bytes >= TURN_BYTES {
+            let bytes = std::mem::take(&mut self.record_bytes);
+            cx.gate.push_charge(cx.store, self.endpoint.socket, bytes);
+        }
     }
 
     pub(super) fn turn_cost(&self) -> usize {
@@ -652,9 +673,9 @@ impl ClientConnection {
 
     /// Closes the socket without sending the remaining replies.
     fn abort(&mut self, cx: &mut ConnectionContext<'_>) {
-        if !self.is_closing() {
+        if self.has_socket() {
             cx.outputs.push_back(Output::Close(self.endpoint.socket));
-            self.enter(cx, ConnectionPhase::Closing);
+            self.enter(cx, ConnectionPhase::AwaitingDriver);
         }
     }
 
@@ -682,7 +703,7 @@ impl ClientConnection {
 
     /// Passes the queued replies to the driver.
     pub(super) fn send(&mut self, cx: &mut ConnectionContext<'_>) {
-        if !self.is_closing()
+        if self.has_socket()
             && let Some(data) = self.output.start_send()
         {
             let socket = self.endpoint.socket;
@@ -715,7 +736,7 @@ impl ClientConnection {
             self.abort(cx);
         }
 
-        if self.reading_paused && !self.has_line() && !self.is_closing() {
+        if self.reading_paused && !self.has_line() && self.has_socket() {
             self.reading_paused = false;
             cx.outputs.push_back(Output::ResumeReading(socket));
         }
@@ -733,13 +754,13 @@ impl ClientConnection {
 
     /// Returns what the connection counts against the node's limits.
     pub(super) fn usage(&self) -> Usage {
-        if self.is_closing() {
+        if !self.has_socket() {
             return Usage::default();
         }
 
         let blocked = self.output.blocked_bytes();
         Usage {
-            slot: Some(self.slot),
+            class: Some(self.class),
             blocked_bytes: blocked.map_or(0, |bytes| (bytes + self.input.len()) as u64),
         }
     }

@@ -60,8 +60,8 @@ impl DeferredQueue {
         max_memory: u64,
         user_max_memory: Option<(UserId, u64)>,
     ) -> Result<(), (Limit, String)> {
-        if let Some((user, max_memory)) = user_max_memory {
-            let limit = MAX_USER_BYTES.min(max_memory / MEMORY_DIVISOR);
+        if let Some((user, user_max)) = user_max_memory {
+            let limit = MAX_USER_BYTES.min(user_max / MEMORY_DIVISOR);
             check_limit(self.memory.of(user), limit)?;
         }
         check_limit(self.memory.total(), max_memory / MEMORY_DIVISOR)?;

@@ -21,7 +21,7 @@ pub(super) enum SocketClass {
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Usage {
     /// The connection's place among the node's sockets. `None` once the connection is closing.
-    pub(super) slot: Option<SocketClass>,
+    pub(super) class: Option<SocketClass>,
     /// The size of its buffers if it is a *slow consumer*, one whose socket has blocked, and
     /// otherwise 0.
     pub(super) blocked_bytes: u64,
@@ -31,7 +31,7 @@ pub(super) struct Usage {
 #[derive(Default)]
 pub(super) struct TotalUsage {
     /// The sockets of each class, indexed by [`SocketClass`].
-    slots: [BTreeSet<SocketId>; 4],
+    by_class: [BTreeSet<SocketId>; 4],
     blocked_bytes: u64,
 }
 
@@ -40,46 +40,49 @@ impl TotalUsage {
     pub(super) fn update(&mut self, socket: SocketId, old: Usage, new: Usage) {
         self.blocked_bytes = self.blocked_bytes - old.blocked_bytes + new.blocked_bytes;
 
-        if old.slot != new.slot {
-            if let Some(slot) = old.slot {
-                self.slots[slot as usize].remove(&socket);
+        if old.class != new.class {
+            if let Some(class) = old.class {
+                self.by_class[class as usize].remove(&socket);
             }
-            if let Some(slot) = new.slot {
-                self.slots[slot as usize].insert(socket);
+            if let Some(class) = new.class {
+                self.by_class[class as usize].insert(socket);
             }
         }
     }
 
-    fn count(&self, slot: SocketClass) -> u64 {
-        self.slots[slot as usize].len() as u64
+    fn count(&self, class: SocketClass) -> u64 {
+        self.by_class[class as usize].len() as u64
     }
 
     /// Returns the socket to displace. IDs are allocated in order, so the lowest is the oldest.
     pub(super) fn oldest_without_login(&self) -> Option<SocketId> {
-        let slots = [
+        let classes = [
             SocketClass::Connecting,
             SocketClass::Unauthenticated,
             SocketClass::Excess,
         ];
-        slots
+        classes
             .into_iter()
-            .filter_map(|slot| self.slots[slot as usize].first())
+            .filter_map(|class| self.by_class[class as usize].first())
             .min()
             .copied()
     }
 
-    /// Returns the lowest ID from `socket` on. Every connection has a slot until it is closing, so
-    /// the slots double as an ordered index of the connections.
+    /// Returns the lowest ID from `socket` on. Every connection has a class until it gives up its
+    /// socket, so the sets double as an ordered index of the connections.
     pub(super) fn first_from(&self, socket: SocketId) -> Option<SocketId> {
-        self.slots
+        self.by_class
             .iter()
-            .filter_map(|slot| slot.range(socket..).next())
+            .filter_map(|sockets| sockets.range(socket..).next())
             .min()
             .copied()
     }
 
     pub(super) fn sockets(&self) -> u64 {
-        self.slots.iter().map(|slot| slot.len() as u64).sum()
+        self.by_class
+            .iter()
+            .map(|sockets| sockets.len() as u64)
+            .sum()
     }
 
     /// Returns the number of sockets, without those in a TLS handshake and the excess ones.
@@ -130,7 +133,7 @@ mod tests {
         };
         let mut total = TotalUsage::default();
         let usage = |blocked_bytes| Usage {
-            slot: Some(SocketClass::Client),
+            class: Some(SocketClass::Client),
             blocked_bytes,
         };
         for socket in (0..1000).map(SocketId) {

@@ -22,14 +22,13 @@ pub(super) fn execute(
     tag: Option<Tag>,
 ) {
     let Some(change) = change else {
-        // The request only lists the members, which is refused outside Raft mode.
-        let result = start_change(cx, None);
+        let result = check_can_list(cx);
         reply(cx, socket, tag, &result);
         return;
     };
 
     let change = change.map(str::to_owned);
-    match start(cx, &change) {
+    match start_if_idle(cx, &change) {
         Ok(()) => {
             *cx.pending_change = Some(PendingChange {
                 socket,
@@ -41,8 +40,19 @@ pub(super) fn execute(
     }
 }
 
+/// Refuses to list the members outside Raft mode.
+fn check_can_list(cx: &mut ConnectionContext<'_>) -> Result<(), Refusal> {
+    match cx.store.cluster.require_raft() {
+        Ok(_) => Ok(()),
+        Err(text) => Err((ErrorCode::Member, text)),
+    }
+}
+
 /// Starts `change`, unless a change is in progress.
-fn start(cx: &mut ConnectionContext<'_>, change: &MemberChange<String>) -> Result<(), Refusal> {
+fn start_if_idle(
+    cx: &mut ConnectionContext<'_>,
+    change: &MemberChange<String>,
+) -> Result<(), Refusal> {
     if let Some(pending) = cx.pending_change {
         // This may be a retry of the pending request. Clients repeat a request after `unavailable`,
         // so the client gets the result once the change has ended.
@@ -57,21 +67,25 @@ fn start(cx: &mut ConnectionContext<'_>, change: &MemberChange<String>) -> Resul
     match change {
         MemberChange::Handoff(address) => start_handoff(cx, address),
         MemberChange::Add(address) => {
-            start_change(cx, Some(MembershipChange::Add(address.clone())))
+            start_membership_change(cx, MembershipChange::Add(address.clone()))
         }
         MemberChange::Remove(address) => {
-            start_change(cx, Some(MembershipChange::Remove(address.clone())))
+            start_membership_change(cx, MembershipChange::Remove(address.clone()))
         }
     }
 }
 
-/// Starts a membership change. With `None`, it only checks that the node is in Raft mode.
-fn start_change(
+fn start_membership_change(
     cx: &mut ConnectionContext<'_>,
-    change: Option<MembershipChange>,
+    change: MembershipChange,
 ) -> Result<(), Refusal> {
-    let started = cx.store.cluster.change_members(change);
-    started.map_err(|text| (ErrorCode::Member, text))
+    let raft = cx
+        .store
+        .cluster
+        .require_raft()
+        .map_err(|text| (ErrorCode::Member, text))?;
+    raft.change_members(change);
+    Ok(())
 }
 
 fn start_handoff(cx: &mut ConnectionContext<'_>, address: &str) -> Result<(), Refusal> {
@@ -84,12 +98,14 @@ fn start_handoff(cx: &mut ConnectionContext<'_>, address: &str) -> Result<(), Re
     }
 
     cx.store
-        .with_cluster(cx.now, |cluster, cx| cluster.hand_off(cx, address))
+        .with_cluster(cx.now, |cluster, cluster_cx| {
+            cluster.hand_off(cluster_cx, address)
+        })
         .map_err(|text| (ErrorCode::Member, text))
 }
 
 /// Ends the pending change, and answers the client that requested it.
-pub(crate) fn changed(cx: &mut ConnectionContext<'_>, result: Result<(), ChangeError>) {
+pub(crate) fn change_ended(cx: &mut ConnectionContext<'_>, result: Result<(), ChangeError>) {
     let result = result.map_err(|error| match error {
         ChangeError::Refused(text) => (ErrorCode::Member, text),
         // Clients repeat the request after this error, and so learn the outcome.
@@ -106,7 +122,7 @@ pub(crate) fn handoff_ended(cx: &mut ConnectionContext<'_>, result: Result<(), H
     let pending = cx.pending_change.as_ref();
     if let Some(target) = pending.and_then(PendingChange::handoff_target) {
         let result = result.map_err(|error| ChangeError::Refused(format!("{target} {error}")));
-        changed(cx, result);
+        change_ended(cx, result);
     }
 }
 

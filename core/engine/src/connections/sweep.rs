@@ -22,7 +22,7 @@ use crate::time::Time;
 use fairlock_protocol::{ErrorCode, Key, MemberChange, Opcode, Request};
 
 /// The number of connections or requests per step.
-const BATCH: usize = 512;
+const ITEMS_PER_STEP: usize = 512;
 /// An announcement yields once it has staged this many bytes.
 const MAX_REPLY_BYTES_PER_STEP: usize = 128 << 10;
 
@@ -66,7 +66,7 @@ impl Reload {
                 cx.record_failed_login(connection.client(cx), text);
                 connection.fail(cx, &connection_error(ErrorCode::Auth, text));
             }
-            UserChange::None => {}
+            UserChange::Unchanged => {}
         }
     }
 }
@@ -166,7 +166,10 @@ impl Sweeper {
             return;
         }
 
-        cx.store.engine.observers_mut().remove_closed(BATCH);
+        cx.store
+            .engine
+            .observers_mut()
+            .remove_closed(ITEMS_PER_STEP);
 
         if self.can_reload(cx.store) {
             self.reload_users(cx, connections);
@@ -177,7 +180,7 @@ impl Sweeper {
         // the deferred requests, so redirect all waiters first.
         if must_redirect_waiters(cx.store) {
             cx.store.engine.redirect_waiters();
-            cx.reply_to_waiters();
+            cx.handle_outcomes();
             return;
         }
 
@@ -211,11 +214,11 @@ impl Sweeper {
         };
 
         let mut work = 0;
-        while work < BATCH {
+        while work < ITEMS_PER_STEP {
             if let Some(check) = &mut reload.checking {
-                work += check.advance(cx, connections, BATCH - work);
+                work += check.advance(cx, connections, ITEMS_PER_STEP - work);
                 // The check stops short of its limit only when no requests are left.
-                if work < BATCH {
+                if work < ITEMS_PER_STEP {
                     reload.checking = None;
                 }
                 continue;
@@ -241,7 +244,7 @@ impl Sweeper {
     /// Notifies the next batch of connections of the active node or of the shutdown.
     fn announce(&mut self, cx: &mut ConnectionContext<'_>, connections: &mut ClientConnections) {
         let byte_limit = cx.gate.staged_bytes() + MAX_REPLY_BYTES_PER_STEP;
-        for _ in 0..BATCH {
+        for _ in 0..ITEMS_PER_STEP {
             self.announce_cursor = self
                 .announce_cursor
                 .and_then(|cursor| connections.first_from(cursor));
@@ -269,7 +272,7 @@ impl Sweeper {
             if let Some(address) = &self.announced {
                 handler.announce_active(cx, address);
             } else if cx.store.state().is_leaving() {
-                let more = handler.reject_waiters(cx, BATCH);
+                let more = handler.reject_waiters(cx, ITEMS_PER_STEP);
                 if more {
                     return false;
                 }
@@ -285,7 +288,7 @@ impl Sweeper {
 
 /// Handles a batch of deferred requests. While the node still defers, it takes only expired ones.
 fn resume_deferred(cx: &mut ConnectionContext<'_>, connections: &mut ClientConnections) {
-    for _ in 0..BATCH {
+    for _ in 0..ITEMS_PER_STEP {
         let next = if cx.store.state().is_deferring() {
             cx.deferred.pop_expired(cx.now.time)
         } else {
@@ -322,7 +325,7 @@ fn must_redirect_observers(store: &Store) -> bool {
 
 /// Answers a batch of observers (Observers 2 and 5).
 fn answer_observers(cx: &mut ConnectionContext<'_>) {
-    for _ in 0..BATCH {
+    for _ in 0..ITEMS_PER_STEP {
         let redirect = must_redirect_observers(cx.store);
         let observer = if redirect {
             cx.store.engine.observers_mut().pop()

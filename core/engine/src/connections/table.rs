@@ -73,6 +73,32 @@ impl ConnectionEntry {
             runnable.push_back(socket);
         }
     }
+
+    /// Makes the connection's timer fire no later than its deadline, or removes it if there is no
+    /// deadline.
+    #[inline]
+    fn update_timer(
+        &mut self,
+        cx: &ConnectionContext<'_>,
+        socket: SocketId,
+        timers: &mut BTreeSet<(Time, SocketId)>,
+    ) {
+        // If the deadline has moved later, as it does with each input, the timer stays. It then
+        // fires early and to no effect, and the next flush sets it again.
+        let deadline = self.connection.deadline(cx);
+        let timer = deadline.map(|deadline| deadline.min(self.timer.unwrap_or(Time::NEVER)));
+        if timer == self.timer {
+            return;
+        }
+
+        if let Some(previous) = self.timer {
+            timers.remove(&(previous, socket));
+        }
+        if let Some(next) = timer {
+            timers.insert((next, socket));
+        }
+        self.timer = timer;
+    }
 }
 
 /// All inbound connections, except established peer links.
@@ -112,10 +138,10 @@ impl ClientConnections {
 
         entry.mark_dirty(socket, &mut self.dirty);
 
-        // Update the slot now, because the next accept or login in this step depends on it. The
+        // Update the class now, because the next accept or login in this step depends on it. The
         // size of the buffers can wait for the flush.
         let old = entry.usage;
-        entry.usage.slot = entry.connection.usage().slot;
+        entry.usage.class = entry.connection.usage().class;
         self.usage.update(socket, old, entry.usage);
 
         Some(result)
@@ -342,7 +368,7 @@ impl ClientConnections {
     /// then flushes each dirty connection.
     pub(crate) fn flush(&mut self, cx: &mut ConnectionContext<'_>) {
         let enqueue = |socket, line: &[u8], unsent_grant| {
-            // This runs for every reply and cannot change the connection's slot, so it avoids the
+            // This runs for every reply and cannot change the connection's class, so it avoids the
             // cost of `update`.
             let Some(entry) = self.entries.get_mut(&socket) else {
                 return;
@@ -392,27 +418,13 @@ impl ClientConnections {
         self.usage.update(socket, old_usage, entry.usage);
 
         entry.schedule_turn(cx, socket, &mut self.runnable);
-
-        let connection = &mut entry.connection;
-        let deadline = connection.deadline(cx);
-        // A timer only ever moves earlier. If the deadline has moved later, as it does with each
-        // input, the timer fires early and to no effect, and the next flush sets it again.
-        let timer = deadline.map(|deadline| deadline.min(entry.timer.unwrap_or(Time::NEVER)));
-        if timer != entry.timer {
-            if let Some(previous) = entry.timer {
-                self.timers.remove(&(previous, socket));
-            }
-            if let Some(next) = timer {
-                self.timers.insert((next, socket));
-            }
-            entry.timer = timer;
-        }
+        entry.update_timer(cx, socket, &mut self.timers);
 
         // A closed connection keeps its entry until it has revoked its unsent grants, which can
         // still be at the gate or in the output buffer.
-        if connection.is_closed()
+        if entry.connection.is_closed()
             && cx.gate.delayed_bytes(socket) == 0
-            && !connection.output().has_grants()
+            && !entry.connection.output().has_grants()
         {
             self.entries.remove(&socket);
         }
