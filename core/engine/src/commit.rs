@@ -6,6 +6,8 @@
 //! | grant, renewal, attach | written, and fsynced and acknowledged by standbys where configured |
 //! | any other | written |
 //!
+//! The replies in the second row start a lease, and are called *lease replies*.
+//!
 //! The replies of one step are staged until the step's log entry has gone to the journal. Normally
 //! they all leave then, in order. Those that must wait longer move to a [`Lane`], and others can
 //! overtake them. A connection's replies to one opcode always stay in order, which is how clients
@@ -18,8 +20,6 @@
 //!
 //! The gate also applies backpressure. It counts the bytes that it holds for each connection, which
 //! include a *charge* for the records that the connection has caused. A charge waits like a grant.
-//!
-//! Here, *lease* is short for a reply that starts a lease: a grant, a renewal or an attach.
 
 use crate::cluster::ServingState;
 use crate::locks::GrantId;
@@ -86,11 +86,11 @@ enum LaneKind {
     Main,
 }
 
-/// Which leases must stay at the gate in the node's current state, even if they are ready.
+/// Which replies must stay at the gate in the node's current state, even if they are ready.
 struct Withheld {
-    /// Whether the whole `leases` lane stays.
+    /// Whether the whole slow lane stays.
     slow_lane: bool,
-    /// Whether the leases of the current step stay.
+    /// Whether the lease replies of the current step stay.
     staged_lease_replies: bool,
 }
 
@@ -107,9 +107,9 @@ impl Withheld {
                 slow_lane: true,
                 staged_lease_replies: after_pause,
             },
-            // After a step-down, leases leave as redirects. A client must not follow a redirect
-            // before the active node has this node's grants, so all leases stay until the merge has
-            // ended (Clustering 17).
+            // After a step-down, lease replies leave as redirects. A client must not follow a
+            // redirect before the active node has this node's grants, so they all stay until the
+            // merge has ended (Clustering 17).
             _ => Self {
                 slow_lane: state.is_merging(),
                 staged_lease_replies: state.is_merging(),
@@ -143,14 +143,14 @@ impl GatedReply {
         matches!(self.kind, ReplyKind::Lease(_))
     }
 
-    /// Returns whether the reply depends on the state of the lock table. That includes leases and
-    /// charges.
+    /// Returns whether the reply depends on the state of the lock table. That includes lease
+    /// replies and charges.
     fn reveals_table(&self) -> bool {
         !matches!(self.kind, ReplyKind::Other)
     }
 
-    /// Returns whether the wait for the watermarks is over. That is also the case for a lease that
-    /// is certain to fail, which [`Self::settle_lease_reply`] then replaces with an error.
+    /// Returns whether the wait for the watermarks is over. That is also the case for a lease reply
+    /// that is certain to fail, which [`Self::settle_lease_reply`] then replaces with an error.
     fn is_ready(&self, watermarks: &Watermarks) -> bool {
         match self.kind {
             ReplyKind::Other => self.index <= watermarks.others,
@@ -182,7 +182,7 @@ impl GatedReply {
         }
     }
 
-    /// Checks a lease that is about to leave, and returns the error or redirect that replaces
+    /// Settles a lease reply that is about to leave. Returns the error or redirect that replaces
     /// `line` if the lease can no longer be confirmed. Returns `None` to send `line` unchanged.
     ///
     /// It also changes the table: it schedules the revocation of a grant that the journal has
@@ -376,7 +376,7 @@ impl<F: FnMut(SocketId, &[u8], Option<UnsentGrant>)> GateExit<'_, F> {
                 );
             }
 
-            // Other replies are counted when they are staged, but a lease could fail until now.
+            // Other replies are counted when they are staged, but this one could fail until now.
             self.counters
                 .record_outcome(reply.opcode, RequestOutcome::Ok);
         }
@@ -392,15 +392,15 @@ impl<F: FnMut(SocketId, &[u8], Option<UnsentGrant>)> GateExit<'_, F> {
 /// - Every reply is either staged or in one lane. A flush empties the stage.
 /// - Replies leave a lane only from its front, and a staged reply never overtakes one of its own
 ///   connection in its lane.
-/// - Unless commits are final, a lease is checked again when it leaves, because the node may have
-///   stepped down or its journal may have failed since the engine decided it.
-/// - If commits are final, `leases` is empty, so each connection's replies leave in order.
-/// - The replies of a closed connection leave like any others. Its entry stays until then, and
-///   revokes the grants among them (Locks 9).
+/// - Unless commits are final, a lease reply is checked again when it leaves, because the node may
+///   have stepped down or its journal may have failed since the engine decided it.
+/// - If commits are final, the slow lane is empty, so each connection's replies leave in order.
+/// - The replies of a closed connection leave like any others. The connection table keeps the
+///   connection until then, so that it can revoke the grants among them (Locks 9).
 #[derive(Default)]
 pub(crate) struct CommitGate {
     sync_standbys: u32,
-    /// How long a lease waits for standbys.
+    /// How long a lease reply waits for standbys.
     standby_timeout: Millis,
     staged: ReplyStage,
     /// See [`Self::awaited_index`].
@@ -409,7 +409,7 @@ pub(crate) struct CommitGate {
     /// of ended grants. They have their own lane, so that a slow fsync or standby does not delay
     /// the replies to other requests, such as releases.
     slow_lane: Lane,
-    /// All other delayed replies.
+    /// All other delayed replies or, if commits are final, all delayed replies.
     main_lane: Lane,
 }
 
@@ -449,8 +449,8 @@ impl CommitGate {
         reply: &Reply<'_>,
         unsent_grant: Option<UnsentGrant>,
     ) {
-        // `Subject::of_lease` panics on any other reply. It runs only if a lease fails, which is
-        // rare, so check every reply here.
+        // `Subject::of_lease` panics on any other reply. It runs only if a lease reply fails, which
+        // is rare, so check every reply here.
         debug_assert!(matches!(
             (reply, unsent_grant),
             (Reply::Granted { .. }, Some(_))
@@ -480,7 +480,7 @@ impl CommitGate {
     }
 
     /// Stages a charge, which counts `bytes` towards [`Self::delayed_bytes`] until the latest
-    /// record is safe. Like a lease, it requests the fsync that it waits for.
+    /// record is safe. Like a lease reply, it requests the fsync that it waits for.
     pub(crate) fn push_charge(&mut self, store: &mut Store, socket: SocketId, bytes: usize) {
         let index = store.latest_index();
         store.journal.request_sync(index);
@@ -524,7 +524,7 @@ impl CommitGate {
     }
 
     /// Passes each reply that can leave to `send`, and an empty line for each charge. The staged
-    /// replies that cannot leave move to their lanes. The checks on leases can create records.
+    /// replies that cannot leave move to their lanes. Settling a lease reply can create records.
     ///
     /// Returns the connections to close, because the outcome of one of their requests is unknown.
     pub(crate) fn flush(

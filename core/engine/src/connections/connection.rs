@@ -4,8 +4,8 @@
 //! requests. A peer proves the cluster secret, and the cluster then takes over the socket.
 //!
 //! An orderly close has three phases: `Flushing` sends the remaining replies and shuts down the
-//! sending side, `Lingering` waits for the client to close its side, and `Closing` waits for the
-//! driver. An abort goes straight to `Closing`.
+//! sending side, `Lingering` waits for the client to close its side, and `AwaitingDriver` waits for
+//! the driver to drop the socket. An abort goes straight to the last of these.
 //!
 //! The [`table`](super::table) module describes turns and their cost.
 
@@ -89,7 +89,7 @@ pub(super) struct ClientConnection {
     since: Time,
     /// The end of [`TIMEOUT_GRACE`], once it has started.
     grace_end: Option<Time>,
-    /// How the socket counts against `max_connections` until it is closed.
+    /// How the socket counts against `max_connections`, while [`Self::has_socket`] holds.
     class: SocketClass,
     /// Unprocessed input. It holds no memory while empty.
     input: Vec<u8>,
@@ -294,7 +294,7 @@ impl ClientConnection {
 
         while self.turn_cost < budget && self.can_run(cx) {
             // Only open connections are held back. A handshake may come from a peer that is needed
-            // to commit the full batch.
+            // to commit the pending records.
             if cx.holds_back_requests() && self.handler().is_some() {
                 break;
             }

@@ -7,7 +7,7 @@ use crate::socket::SocketId;
 use crate::time::Time;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The queue may use this fraction of the node's `max_memory`, and of each user's.
+/// The queue may use the node's `max_memory`, and each user's, divided by this.
 const MEMORY_DIVISOR: u64 = 4;
 /// The most that a user with a memory limit can queue, which is about 30,000 requests.
 ///

@@ -20,7 +20,7 @@ pub(super) enum SocketClass {
 /// The resources that one connection uses.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Usage {
-    /// The connection's place among the node's sockets. `None` once the connection is closing.
+    /// `None` once the connection has given up its socket.
     pub(super) class: Option<SocketClass>,
     /// The size of its buffers if it is a *slow consumer*, one whose socket has blocked, and
     /// otherwise 0.

@@ -139,6 +139,7 @@ fn reply(
         return;
     }
 
+    // Only the leader knows a member's health and lag, and a row cannot mark them as unknown.
     let mut count = 0;
     let status = cx.store.cluster.raft_status();
     for member in status.into_iter().flat_map(|status| &status.members) {

@@ -1,13 +1,17 @@
 //! Work that concerns all connections, and so must be spread over several steps.
 //!
-//! A *sweep* visits the connections in the order of their IDs, a batch per step. [`Sweeper::step`]
-//! does the pending work in this order:
+//! A *sweep* visits the connections in the order of their IDs, some in each step. There are two:
+//! a *reload* applies new credentials, and an *announcement* names a new active node to the clients
+//! and, in a shutdown, drains their connections.
 //!
-//! 1. Apply reloaded credentials.
+//! [`Sweeper::step`] does nothing while the store's batch of records is full. Otherwise, it removes
+//! observers of closed connections, and then does the pending work in this order:
+//!
+//! 1. Continue the reload.
 //! 2. Redirect the waiters of a node that has stepped down.
 //! 3. Resume deferred requests.
 //! 4. Answer observers.
-//! 5. Announce a new active node, or drain the connections in a shutdown.
+//! 5. Continue the announcement.
 
 use super::connection::ClientConnection;
 use super::context::{ConnectionContext, PendingChange};
@@ -156,7 +160,7 @@ impl Sweeper {
         }
     }
 
-    /// Does one batch of the pending work, in the order of the module's documentation.
+    /// Does a bounded part of the pending work, in the order of the module's documentation.
     pub(crate) fn step(
         &mut self,
         cx: &mut ConnectionContext<'_>,
@@ -203,7 +207,7 @@ impl Sweeper {
         self.reload.is_some() && !store.state().is_frozen()
     }
 
-    /// Continues the reload with one batch of connections and their requests.
+    /// Continues the reload with the next connections and their requests.
     fn reload_users(
         &mut self,
         cx: &mut ConnectionContext<'_>,
@@ -241,7 +245,7 @@ impl Sweeper {
         }
     }
 
-    /// Notifies the next batch of connections of the active node or of the shutdown.
+    /// Notifies the next connections of the active node or of the shutdown.
     fn announce(&mut self, cx: &mut ConnectionContext<'_>, connections: &mut ClientConnections) {
         let byte_limit = cx.gate.staged_bytes() + MAX_REPLY_BYTES_PER_STEP;
         for _ in 0..ITEMS_PER_STEP {
@@ -286,7 +290,7 @@ impl Sweeper {
     }
 }
 
-/// Handles a batch of deferred requests. While the node still defers, it takes only expired ones.
+/// Handles the next deferred requests. While the node still defers, it takes only expired ones.
 fn resume_deferred(cx: &mut ConnectionContext<'_>, connections: &mut ClientConnections) {
     for _ in 0..ITEMS_PER_STEP {
         let next = if cx.store.state().is_deferring() {
@@ -323,7 +327,7 @@ fn must_redirect_observers(store: &Store) -> bool {
         && !store.state().is_merging()
 }
 
-/// Answers a batch of observers (Observers 2 and 5).
+/// Answers the next observers (Observers 2 and 5).
 fn answer_observers(cx: &mut ConnectionContext<'_>) {
     for _ in 0..ITEMS_PER_STEP {
         let redirect = must_redirect_observers(cx.store);

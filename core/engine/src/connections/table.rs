@@ -122,7 +122,8 @@ impl ClientConnections {
         self.usage.connections()
     }
 
-    /// Returns the first connection whose ID is at least `socket`. It skips those that are closing.
+    /// Returns the first connection whose ID is at least `socket`. It skips those that have given
+    /// up their socket.
     pub(super) fn first_from(&self, socket: SocketId) -> Option<SocketId> {
         self.usage.first_from(socket)
     }
@@ -305,7 +306,8 @@ impl ClientConnections {
     }
 
     pub(crate) fn poll_timeout(&self, store: &Store) -> Option<Time> {
-        // No request can run while the batch is full, so an immediate timeout would only spin.
+        // No request can run while the batch of records is full, so an immediate timeout would only
+        // spin.
         if self.runnable.is_empty() || store.is_batch_full() {
             self.timers.first().map(|&(deadline, _)| deadline)
         } else {
