@@ -242,7 +242,7 @@ impl ClientConnection {
     /// Returns whether there are requests to execute or rows to produce.
     fn has_work(&self) -> bool {
         self.has_line()
-            || matches!(&self.phase, ConnectionPhase::Open(handler) if handler.has_unfinished_work())
+            || matches!(&self.phase, ConnectionPhase::Open(handler) if handler.has_work())
     }
 
     /// Returns whether the connection has work that it can do now.
@@ -301,10 +301,7 @@ impl ClientConnection {
 
             let staged_before = cx.gate.staged_bytes();
             let recorded_before = cx.store.engine.record_bytes();
-            if let Some(handler) = self
-                .handler()
-                .filter(|handler| handler.has_unfinished_work())
-            {
+            if let Some(handler) = self.handler().filter(|handler| handler.has_work()) {
                 // A short request can cause a long scan. Only scheduled turns share a budget per
                 // step, so leave the scan to them.
                 let is_scheduled_turn = data.is_empty();
