@@ -10,6 +10,7 @@
 
 #![forbid(unsafe_code)]
 
+mod buffer;
 pub mod secret;
 mod socket;
 pub mod time;
@@ -23,7 +24,6 @@ pub mod locks;
 
 pub mod journal;
 
-mod buffer;
 pub mod cluster;
 
 pub mod priority;

@@ -44,8 +44,8 @@ impl Inode {
                 // from the start of that write.
                 let offset = rng.usize(unsynced.clone());
                 let sector = offset - offset % SECTOR_BYTES;
-                let write = self.write_ends.iter().rfind(|end| **end <= offset);
-                let start = sector.max(*write.unwrap_or(&unsynced.start));
+                let write_start = self.write_ends.iter().rfind(|end| **end <= offset);
+                let start = sector.max(*write_start.unwrap_or(&unsynced.start));
                 self.data[start..unsynced.end.min(sector + SECTOR_BYTES)].fill(0);
             }
             _ => {}
@@ -60,22 +60,50 @@ type Names = BTreeMap<FileId, u64>;
 
 /// An atomic change to a directory.
 #[derive(Clone, Copy, Debug)]
-struct DirectoryChange {
-    name: FileId,
-    /// `None` removes the name.
-    inode: Option<u64>,
-    renamed_from: Option<FileId>,
+enum DirectoryChange {
+    Link {
+        name: FileId,
+        inode: u64,
+    },
+    Rename {
+        from: FileId,
+        to: FileId,
+        inode: u64,
+    },
+    Unlink {
+        name: FileId,
+    },
 }
 
 impl DirectoryChange {
     fn apply(self, names: &mut Names) {
-        if let Some(old_name) = self.renamed_from {
-            names.remove(&old_name);
+        match self {
+            Self::Link { name, inode } => {
+                names.insert(name, inode);
+            }
+            Self::Rename { from, to, inode } => {
+                names.remove(&from);
+                names.insert(to, inode);
+            }
+            Self::Unlink { name } => {
+                names.remove(&name);
+            }
         }
-        match self.inode {
-            Some(inode) => names.insert(self.name, inode),
-            None => names.remove(&self.name),
-        };
+    }
+
+    fn directory(self) -> DiskDirectory {
+        match self {
+            Self::Link { name, .. } | Self::Unlink { name } => name.directory(),
+            Self::Rename { to, .. } => to.directory(),
+        }
+    }
+
+    /// Returns the inode to which the change gives a name.
+    fn named_inode(self) -> Option<u64> {
+        match self {
+            Self::Link { inode, .. } | Self::Rename { inode, .. } => Some(inode),
+            Self::Unlink { .. } => None,
+        }
     }
 }
 
@@ -86,13 +114,13 @@ impl DirectoryChange {
 #[derive(Clone, Default, Debug)]
 pub struct MemoryDisk {
     inodes: BTreeMap<u64, Inode>,
-    next_inode: u64,
+    last_inode: u64,
     /// The directory entries that a process sees.
     names: Names,
     /// The directory entries that are certain to survive power loss.
     synced_names: Names,
     /// The changes from `synced_names` to `names`. Power loss can keep or lose each of them.
-    unsynced_links: Vec<DirectoryChange>,
+    unsynced_changes: Vec<DirectoryChange>,
     /// The remaining operations of each queue's job.
     jobs: BTreeMap<DiskQueue, VecDeque<FileOperation>>,
     fault: Option<Fault>,
@@ -190,9 +218,9 @@ impl MemoryDisk {
         let mut rng = Rng::with_seed(seed);
         self.kill();
 
-        for link in self.unsynced_links.drain(..) {
+        for change in self.unsynced_changes.drain(..) {
             if rng.bool() {
-                link.apply(&mut self.synced_names);
+                change.apply(&mut self.synced_names);
             }
         }
         self.names = self.synced_names.clone();
@@ -211,16 +239,17 @@ impl MemoryDisk {
                 inode.data.extend(data);
                 inode.write_ends.push(inode.data.len());
             }
-            FileOperation::Create(file) => {
-                self.next_inode += 1;
-                self.inodes.insert(self.next_inode, Inode::default());
-                self.link(file, Some(self.next_inode), None);
+            FileOperation::Create(name) => {
+                self.last_inode += 1;
+                let inode = self.last_inode;
+                self.inodes.insert(inode, Inode::default());
+                self.change_directory(DirectoryChange::Link { name, inode });
             }
             FileOperation::Rename(from, to) => {
                 let inode = self.lookup(from)?;
-                self.link(to, Some(inode), Some(from));
+                self.change_directory(DirectoryChange::Rename { from, to, inode });
             }
-            FileOperation::Remove(file) => self.link(file, None, None),
+            FileOperation::Remove(name) => self.change_directory(DirectoryChange::Unlink { name }),
             FileOperation::Sync(file) => self.inode(file)?.sync(),
             FileOperation::SyncDirectory(directory) => self.sync_directory(directory),
         }
@@ -243,16 +272,16 @@ impl MemoryDisk {
     }
 
     fn sync_directory(&mut self, directory: DiskDirectory) {
-        let in_directory = |link: &mut DirectoryChange| link.name.directory() == directory;
-        for link in self.unsynced_links.extract_if(.., in_directory) {
-            link.apply(&mut self.synced_names);
+        let in_directory = |change: &mut DirectoryChange| change.directory() == directory;
+        for change in self.unsynced_changes.extract_if(.., in_directory) {
+            change.apply(&mut self.synced_names);
         }
 
         // An inode is needed for as long as it can have a name after power loss.
         self.inodes.retain(|inode, _| {
             let has_synced_name = self.synced_names.values().any(|other| other == inode);
-            let mut unsynced = self.unsynced_links.iter();
-            has_synced_name || unsynced.any(|link| link.inode == Some(*inode))
+            let mut unsynced = self.unsynced_changes.iter();
+            has_synced_name || unsynced.any(|change| change.named_inode() == Some(*inode))
         });
     }
 
@@ -267,13 +296,8 @@ impl MemoryDisk {
     }
 
     /// Changes a directory entry, without an fsync.
-    fn link(&mut self, name: FileId, inode: Option<u64>, renamed_from: Option<FileId>) {
-        let link = DirectoryChange {
-            name,
-            inode,
-            renamed_from,
-        };
-        link.apply(&mut self.names);
-        self.unsynced_links.push(link);
+    fn change_directory(&mut self, change: DirectoryChange) {
+        change.apply(&mut self.names);
+        self.unsynced_changes.push(change);
     }
 }

@@ -57,6 +57,16 @@ struct HolderScan {
     first_winner: Option<Arc<Owner>>,
 }
 
+/// How a holder compares with the winners so far.
+enum Ranking {
+    /// It is compatible with them, and has become one of them.
+    Wins,
+    /// It is incompatible with them, so it must be outranked.
+    Loses { first_winner: Arc<Owner> },
+    /// It has ended, or its request has already won. It is neither a winner nor outranked.
+    Skipped,
+}
+
 impl Engine {
     /// Schedules a check of a grant's key, if it has other holders.
     pub(super) fn check_for_conflict(&mut self, slot: RequestSlot) {
@@ -113,35 +123,30 @@ impl Engine {
             scan.last = Some(grant.token);
             if self.is_abandoned(now, grant) {
                 scan.abandoned.push_back(grant);
-            } else if let Some(by) = self.rank(now, grant, &mut scan) {
-                self.outrank(now, grant, EndCause::Outranked { by });
+            } else if let Ranking::Loses { first_winner } = self.rank(now, grant, &mut scan) {
+                self.outrank(now, grant, EndCause::Outranked { by: first_winner });
             }
         } else {
             // Only the abandoned grants are left. They may have ended since they were passed over.
             let grant = scan.abandoned.pop_front()?;
-            if self.table.holds(grant) {
-                let outranked_by = self.rank(now, grant, &mut scan);
-                if outranked_by.is_some() {
-                    self.outrank(now, grant, EndCause::Superseded);
-                }
+            if self.table.holds(grant)
+                && let Ranking::Loses { .. } = self.rank(now, grant, &mut scan)
+            {
+                self.outrank(now, grant, EndCause::Superseded);
             }
         }
 
         Some(scan)
     }
 
-    /// Compares a grant with the winners so far. If it is incompatible with them, returns the owner
-    /// of the first winner, and the caller must outrank the grant.
-    ///
-    /// Otherwise returns `None`, and adds the grant to the winners. A grant that has ended, or
-    /// whose request has already won, is neither added nor outranked.
-    fn rank(&self, now: Time, grant: GrantId, scan: &mut HolderScan) -> Option<Arc<Owner>> {
+    /// Compares a grant with the winners so far, and adds it to them if it wins.
+    fn rank(&self, now: Time, grant: GrantId, scan: &mut HolderScan) -> Ranking {
         // If both sides granted one request, its client uses only one of the tokens. The two grants
         // therefore count as one.
         let request = self.table.request_id(grant.slot);
         let is_duplicate = request.is_some_and(|id| scan.winning_requests.contains(&id));
         if is_duplicate || self.has_ended(now, grant) {
-            return None;
+            return Ranking::Skipped;
         }
 
         // Add the mode on trial, and take it out again if it does not fit.
@@ -151,13 +156,15 @@ impl Engine {
         let first = scan.first_winner.get_or_insert_with(|| owner.clone());
         if !scan.winners.is_compatible() {
             scan.winners.remove(mode);
-            return Some(first.clone());
+            return Ranking::Loses {
+                first_winner: first.clone(),
+            };
         }
 
         if let Some(id) = request {
             scan.winning_requests.insert(id);
         }
-        None
+        Ranking::Wins
     }
 
     /// Returns whether a grant's client has moved on to a later attempt, or the grant would have

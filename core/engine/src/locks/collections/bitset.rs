@@ -1,6 +1,6 @@
 //! A hierarchical bit set that finds the next member in logarithmic time.
 
-const WORD: usize = u64::BITS as usize;
+const WORD_BITS: usize = u64::BITS as usize;
 
 /// A set of small integers, which grows to fit its highest member.
 #[derive(Default)]
@@ -14,11 +14,11 @@ pub(crate) struct BitSet {
 impl BitSet {
     #[inline]
     pub(crate) fn insert(&mut self, member: usize) {
-        let index = member / WORD;
+        let index = member / WORD_BITS;
         if self.words.get(index).is_none_or(|&word| word == 0) {
             self.add_word(index);
         }
-        self.words[index] |= 1 << (member % WORD);
+        self.words[index] |= 1 << (member % WORD_BITS);
     }
 
     /// Prepares a word for its first member.
@@ -33,12 +33,12 @@ impl BitSet {
     }
 
     pub(crate) fn remove(&mut self, member: usize) {
-        let index = member / WORD;
+        let index = member / WORD_BITS;
         let Some(word) = self.words.get_mut(index) else {
             return;
         };
 
-        *word &= !(1 << (member % WORD));
+        *word &= !(1 << (member % WORD_BITS));
         if *word == 0
             && let Some(summary) = &mut self.summary
         {
@@ -47,20 +47,20 @@ impl BitSet {
     }
 
     pub(crate) fn contains(&self, member: usize) -> bool {
-        let word = self.words.get(member / WORD);
-        word.is_some_and(|word| word >> (member % WORD) & 1 == 1)
+        let word = self.words.get(member / WORD_BITS);
+        word.is_some_and(|word| word >> (member % WORD_BITS) & 1 == 1)
     }
 
     /// Returns the lowest member that is at least `from`.
     pub(crate) fn first_from(&self, from: usize) -> Option<usize> {
-        let mut index = from / WORD;
-        let mut word = self.words.get(index)? & (u64::MAX << (from % WORD));
+        let mut index = from / WORD_BITS;
+        let mut word = self.words.get(index)? & (u64::MAX << (from % WORD_BITS));
         if word == 0 {
             index = self.summary.as_ref()?.first_from(index + 1)?;
             word = self.words[index];
         }
 
-        Some(index * WORD + word.trailing_zeros() as usize)
+        Some(index * WORD_BITS + word.trailing_zeros() as usize)
     }
 }
 

@@ -237,15 +237,15 @@ impl FailureStreak {
         // While the holder stays the same, only `stuck` can report. Its report also counts for
         // `overload`, so that the same failures do not cause a second incident.
         if self.failed_within(now, MAX_STUCK_GAP) && self.stuck.blockers.overlaps(wait.blockers) {
-            let is_stuck = self.stuck.extend(now, wait);
-            self.overload.is_reported |= is_stuck;
-            return is_stuck.then_some(FailureCause::StuckHolder);
+            let must_report = self.stuck.extend(now, wait);
+            self.overload.is_reported |= must_report;
+            return must_report.then_some(FailureCause::StuckHolder);
         }
 
         // The holder has changed, or the last failure is too long ago.
         self.stuck = Stuck::new(now, wait);
-        let is_overloaded = self.overload.end_sample(now);
-        is_overloaded.then_some(FailureCause::Overloaded)
+        let must_report = self.overload.end_sample(now);
+        must_report.then_some(FailureCause::Overloaded)
     }
 
     /// Returns the time of the first failure behind the present holder, or `None` if no wait has
