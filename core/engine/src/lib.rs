@@ -5,50 +5,63 @@
 //!                                       +--> standbys --+--> commit gate -> replies
 //! ```
 //!
-//! The `fairlock` crate drives it with tokio, and the simulator drives it in virtual time. Each
-//! group of modules below imports only from the groups above it.
+//! The `fairlock` crate drives it with tokio, and the simulator drives it in virtual time. The
+//! modules are declared in layers, from the lowest up. No module imports from a later layer.
 
 #![forbid(unsafe_code)]
 
+// Basic types.
 mod buffer;
 pub mod secret;
 mod socket;
 pub mod time;
 pub mod version;
 
+// The replicated log, its records, and diagnostic logging.
 pub mod log;
 pub mod logging;
 pub mod record;
 
+// The lock table and the lock rules.
 pub mod locks;
 
+// Persistence.
 pub mod journal;
 
+// What the cluster modes have in common.
 pub mod cluster;
 
+// The cluster modes.
 pub mod priority;
 pub mod raft;
 
+// Permissions and replies.
 pub mod acl;
 mod reply;
 
+// The node's configuration, inputs, outputs and reports.
 pub mod config;
 pub mod incidents;
 pub mod io;
 pub mod metrics;
 
+// The choice of a cluster mode.
 pub mod replication;
 
+// The node's state, and views of it.
 mod store;
 pub mod view;
 
+// The commit gate.
 mod commit;
 
+// Connections and their requests.
 mod connections;
 
+// The state machine that combines all of the above.
 pub mod node;
 
-// The helper is shared with `fairlock-raft`, so it names this crate.
+// The `golden` test module is shared with `fairlock-raft`, so it refers to this crate by name.
 #[cfg(test)]
 extern crate self as fairlock_engine;
 #[cfg(test)]

@@ -237,7 +237,8 @@ impl<'a> Reader<'a> {
 
     /// Returns whether a crash can explain the invalid data at which reading stopped.
     pub(super) fn is_torn(&self) -> bool {
-        // A frame of an unknown type has a valid checksum, so it was written completely.
+        // A frame of an unknown type has a valid checksum, so it was written completely. An empty
+        // body does not count, because a marker followed by zeros also passes the check.
         if decode_frame(self.remaining()).is_ok_and(|(body, _)| !body.is_empty()) {
             return false;
         }

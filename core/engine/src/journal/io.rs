@@ -106,11 +106,12 @@ pub enum FileOperation {
 /// Where a job runs. Queues must not block each other. Each has at most one job in flight.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum DiskQueue {
-    /// Segment writes. The driver completes these before it calls the node again.
+    /// Segment writes and discards. The driver completes these before it calls the node again.
     Inline,
     /// Writes of the term file.
     Term,
-    /// Segment fsyncs, and the pruning of snapshots at startup.
+    /// Fsyncs of the open segment and of the older files that lead up to it, and the pruning of
+    /// snapshots at startup.
     Sync,
     /// Snapshot writes and the removal of old files.
     Snapshot,

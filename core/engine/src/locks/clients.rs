@@ -55,7 +55,7 @@ impl Engine {
         }
     }
 
-    /// Returns the identity of an open connection.
+    /// Returns the owner of an open connection.
     pub(crate) fn connection_owner(&self, connection: ConnectionId) -> Option<Arc<Owner>> {
         self.connections.owner(connection).cloned()
     }

@@ -12,6 +12,9 @@
 //! 2. The client's side closed its last connection.
 //! 3. The client's side also closed the last connection on which it had used the option. The client
 //!    starts its own countdown only when it loses a connection of that kind.
+//!
+//! This module does not see the connections. The engine checks the first two conditions before it
+//! calls [`DisconnectTimers::disconnected`], which checks the third.
 
 use super::collections::RequestSlot;
 use crate::record::ClientIdentity;

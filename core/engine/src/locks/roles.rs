@@ -103,6 +103,7 @@ impl Engine {
                 continue;
             }
             if is_grant {
+                // `NEVER` adds no limit, so the timer fires at the grant's own deadline.
                 self.set_timer(now, slot, Time::NEVER);
             } else {
                 self.await_retry(now, slot, self.inherited.grace_end);

@@ -116,6 +116,7 @@ pub(crate) struct Slab<S, T> {
     vacant: BitSet,
     /// No slot below this one is vacant.
     search_from: u32,
+    /// No slot from this one on has ever been occupied.
     end: u32,
 }
 

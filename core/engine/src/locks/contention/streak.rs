@@ -117,6 +117,7 @@ impl Stuck {
         !was_reportable && self.length() >= REPORT_AFTER
     }
 
+    /// Returns the time that the failures span, or zero while there is too little evidence.
     fn length(&self) -> Millis {
         if self.evidence < STUCK_EVIDENCE {
             return Millis(0);
@@ -198,6 +199,7 @@ impl Overload {
         is_new
     }
 
+    /// Returns the time that the complete samples span, or zero while they are too few to count.
     fn length(&self) -> Millis {
         if self.complete_samples < MIN_SAMPLES && !self.is_reported {
             return Millis(0);
