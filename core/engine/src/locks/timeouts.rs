@@ -47,7 +47,15 @@ impl Engine {
         }
 
         self.resume_postponed_work(now, &mut budget);
+
+        let request_budget = budget;
         self.expire_requests(now, &mut budget);
+        if budget == 0 {
+            self.fill_backlog(now, request_budget.saturating_mul(BACKLOG_FILL_RATIO));
+            // The later phases get a new budget, so that a flood of expiries cannot starve them.
+            budget = request_budget / OTHER_TIMERS_DIVISOR;
+        }
+
         self.expire_disconnected_holders(now, &mut budget);
         self.expire_dedup_entries(now, &mut budget);
 
@@ -83,22 +91,17 @@ impl Engine {
 
     /// Handles the timers of holders and waiters that are due.
     fn expire_requests(&mut self, now: Time, budget: &mut usize) {
-        let initial_budget = *budget;
         while let Some(slot) = self.timers.pop(now, budget) {
             self.expire(now, slot);
         }
+    }
 
-        if *budget == 0 {
-            // More timers may be due than a step can handle. In order of deadline, one user's
-            // timers could hold up everyone else's, so move them to the backlog, where users take
-            // turns. Requests without a user form group 0.
-            let user_of = |slot| self.table.owner(slot).user.map_or(0, |user| user.0.get());
-            let limit = initial_budget.saturating_mul(BACKLOG_FILL_RATIO);
-            self.timers.fill_backlog(now, limit, user_of);
-
-            // The later phases get a new budget, so that a flood of expiries cannot starve them.
-            *budget = initial_budget / OTHER_TIMERS_DIVISOR;
-        }
+    /// Moves up to `limit` due timers to the wheel's backlog, where users take turns. In order of
+    /// deadline, one user's timers could hold up everyone else's.
+    fn fill_backlog(&mut self, now: Time, limit: usize) {
+        // Requests without a user form group 0.
+        let user_of = |slot| self.table.owner(slot).user.map_or(0, |user| user.0.get());
+        self.timers.fill_backlog(now, limit, user_of);
     }
 
     /// Ends the grants whose `release_after_disconnect` has elapsed.

@@ -215,7 +215,7 @@ impl Engine {
     /// merge adds that entry if the client has retried on the other node (Clustering 17).
     pub(super) fn has_later_attempt(&self, slot: RequestSlot) -> bool {
         let request = self.table.request_id(slot);
-        let latest = request.and_then(|id| self.table.finished_attempt(id));
+        let latest = request.and_then(|id| self.table.dedup_attempt(id));
         latest > Some(self.table.request(slot).attempt)
     }
 
@@ -318,7 +318,7 @@ impl Engine {
             return;
         };
 
-        let previous = self.table.finished_attempt(request);
+        let previous = self.table.dedup_attempt(request);
         let record = Record::DedupInserted {
             request,
             user,

@@ -57,8 +57,8 @@ pub(super) fn tick_of(deadline: Time) -> u64 {
 
 /// Returns the bucket of a period, which is a tick (level 0), a block (level 1) or an era
 /// (level 2). In the backlog, `period` is a group or a turn instead.
-fn bucket_of(level: usize, period: u64) -> usize {
-    OFFSETS[level] + period as usize % SIZES[level]
+fn bucket_of(level: usize, index: u64) -> usize {
+    OFFSETS[level] + index as usize % SIZES[level]
 }
 
 struct WheelTimer {
@@ -243,7 +243,7 @@ impl TimingWheel {
             .iter()
             .any(|&bucket| !self.buckets[bucket].is_empty());
         if is_cascading || self.has_backlog() {
-            return Some(Time(0));
+            return Some(Time::IMMEDIATELY);
         }
 
         // A block or an era needs attention one period early, when it starts to cascade.

@@ -16,7 +16,7 @@ const MAX_DELAY: Millis = Millis(100);
 /// The reading of input after a pause.
 struct CatchUp {
     /// When expiry resumes even if input keeps arriving.
-    deadline: Time,
+    ends_by: Time,
     /// The progress counter at the end of the previous round.
     progress: Option<u64>,
 }
@@ -26,7 +26,7 @@ struct CatchUp {
 pub(super) struct ExpiryDelay {
     /// When the timers were last checked. Timers can also be overdue because there are too many for
     /// one step, so a missed deadline indicates a pause only if this time is long past too.
-    last_run: Time,
+    last_check: Time,
     catch_up: Option<CatchUp>,
 }
 
@@ -38,30 +38,30 @@ impl ExpiryDelay {
     /// Records a check of the timers, of which the earliest is due at `deadline`, and starts a
     /// catch-up if the process was paused. Returns whether timers may run, which they may unless a
     /// catch-up is in progress.
-    pub(super) fn allows_expiry(&mut self, now: Time, deadline: Time) -> bool {
-        let was_paused = deadline.max(self.last_run).after(THRESHOLD) < now;
+    pub(super) fn check_timers(&mut self, now: Time, deadline: Time) -> bool {
+        let was_paused = deadline.max(self.last_check).after(THRESHOLD) < now;
         if was_paused && self.catch_up.is_none() {
             self.catch_up = Some(CatchUp {
-                deadline: now.after(MAX_DELAY),
+                ends_by: now.after(MAX_DELAY),
                 progress: None,
             });
         }
 
-        self.last_run = now;
+        self.last_check = now;
         !self.is_catching_up()
     }
 
     /// Ends a round. `progress` is a counter that changes whenever the node processes input, so the
     /// node has caught up once it stays the same for a round.
     pub(super) fn end_round(&mut self, now: Time, progress: u64) {
-        self.last_run = now;
+        self.last_check = now;
         let Some(catch_up) = &mut self.catch_up else {
             return;
         };
 
         // The first round may have polled the sockets before the pause, so it never suffices.
         let previous = catch_up.progress.replace(progress);
-        if previous.is_some_and(|previous| previous == progress || catch_up.deadline <= now) {
+        if previous.is_some_and(|previous| previous == progress || catch_up.ends_by <= now) {
             self.catch_up = None;
         }
     }

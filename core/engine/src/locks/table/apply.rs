@@ -7,8 +7,8 @@ use super::dedup::DedupEntry;
 use super::holders::OnlyHolder;
 use super::owners::Owners;
 use super::{
-    KeyRequests, LockRequest, LockTable, Metadata, RequestState, SeededHasher, SnapshotPosition,
-    holder_keys,
+    Lock, LockRequest, LockTable, Metadata, RequestState, SeededHasher, SnapshotPosition,
+    holder_attributes,
 };
 use crate::locks::collections::{Hash32, LockSlot, RequestSlot, Slab, Slot};
 use crate::locks::memory::request_bytes;
@@ -24,16 +24,16 @@ impl LockTable {
     /// added, if any. A rejected record leaves the table unchanged.
     pub(in crate::locks) fn apply(
         &mut self,
-        now: Time,
+        arrived: Time,
         record: Record,
     ) -> Result<Option<RequestSlot>, RecordError> {
-        self.apply_hashed(now, self.hash_for(&record), record)
+        self.apply_hashed(arrived, self.hash_for(&record), record)
     }
 
     /// Like [`Self::apply`], for a caller that already has the hash of the record's key.
     pub(in crate::locks) fn apply_hashed(
         &mut self,
-        now: Time,
+        arrived: Time,
         hash: Hash32,
         record: Record,
     ) -> Result<Option<RequestSlot>, RecordError> {
@@ -42,8 +42,7 @@ impl LockTable {
         // In Raft mode, times are stored on the log's time line, so that they do not depend on when
         // the record arrives. From here on, `now` is on that time line. In other modes, the two
         // times are equal.
-        let arrived = now;
-        let now = self.time(arrived);
+        let now = self.log_time(arrived);
 
         match record {
             Record::Elapsed { micros } => {
@@ -154,12 +153,12 @@ impl LockTable {
     /// Effects at or after `loaded` are skipped, because the later chunks will contain them.
     pub(in crate::locks) fn apply_before(
         &mut self,
-        now: Time,
+        arrived: Time,
         record: Record,
         loaded: &SnapshotPosition,
     ) -> Result<(), RecordError> {
         if *loaded == SnapshotPosition::End {
-            self.apply(now, record)?;
+            self.apply(arrived, record)?;
             return Ok(());
         }
 
@@ -182,7 +181,7 @@ impl LockTable {
                 self.remove(hash, &key, RequestState::Waiting(waiter))
             }
             record => {
-                self.apply_hashed(now, hash, record)?;
+                self.apply_hashed(arrived, hash, record)?;
                 Ok(())
             }
         }
@@ -299,7 +298,7 @@ impl LockTable {
             return lock;
         }
 
-        let lock = self.locks.insert(KeyRequests {
+        let lock = self.locks.insert(Lock {
             key,
             hash,
             only_holder: OnlyHolder::default(),
@@ -416,8 +415,8 @@ impl LockTable {
                 }
 
                 let only = &mut self.locks[lock].only_holder;
-                let keys = holder_keys(&self.requests, &self.owners, &self.modes);
-                self.holder_indexes.insert(lock, only, slot, keys);
+                let attributes_of = holder_attributes(&self.requests, &self.owners, &self.modes);
+                self.holder_indexes.insert(lock, only, slot, attributes_of);
                 *self.holder_counts.of(self.modes.get(slot)) += 1;
             }
             RequestState::Waiting(waiter) => {
@@ -439,8 +438,8 @@ impl LockTable {
         match request.state() {
             RequestState::Holding(_) => {
                 let only = &mut self.locks[lock].only_holder;
-                let keys = holder_keys(&self.requests, &self.owners, &self.modes);
-                self.holder_indexes.remove(lock, only, slot, keys);
+                let attributes_of = holder_attributes(&self.requests, &self.owners, &self.modes);
+                self.holder_indexes.remove(lock, only, slot, attributes_of);
                 *self.holder_counts.of(self.modes.get(slot)) -= 1;
                 if self.holder_set(lock).is_empty() {
                     self.held -= 1;

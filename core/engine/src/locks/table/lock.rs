@@ -7,13 +7,13 @@ use crate::time::Time;
 use fairlock_protocol::{Key, Millis, Tag, Token};
 use serde::{Deserialize, Serialize};
 
-// Each held key uses one `KeyRequests` and one `LockRequest`, besides an index entry and a timer.
+// Each held key uses one `Lock` and one `LockRequest`, besides an index entry and a timer.
 // These assertions keep the memory per key from growing unnoticed.
-const _: () = assert!(size_of::<Option<KeyRequests>>() <= 32);
+const _: () = assert!(size_of::<Option<Lock>>() <= 32);
 const _: () = assert!(size_of::<Option<LockRequest>>() <= 56);
 
 /// A key with at least one holder or waiter.
-pub(crate) struct KeyRequests {
+pub(crate) struct Lock {
     pub(crate) key: Key,
     /// Stored, so that a change to an existing lock does not hash the key again.
     pub(super) hash: Hash32,
@@ -45,7 +45,7 @@ pub(crate) struct LockRequest {
     pub(crate) campaign: bool,
 
     /// The number of the tag, if `tagged` is set.
-    number: u64,
+    tag_number: u64,
     tagged: bool,
     /// The token if `holding` is set, and otherwise the waiter ID.
     token_or_waiter: u64,
@@ -66,7 +66,7 @@ impl LockRequest {
             logged_since: since,
             logged_deadline: deadline,
             attempt,
-            number,
+            tag_number: number,
             tagged: tag.is_some(),
             ..Self::default()
         };
@@ -76,7 +76,7 @@ impl LockRequest {
 
     pub(crate) fn tag(&self) -> Option<Tag> {
         self.tagged.then_some(Tag {
-            number: self.number,
+            number: self.tag_number,
             attempt: self.attempt,
         })
     }

@@ -4,7 +4,7 @@ use super::clock::LogClock;
 use super::dedup::DedupEntry;
 use super::holders::HolderSet;
 use super::tombstones::Tombstones;
-use super::{GrantId, KeyRequests, LockRequest, LockTable, Metadata, RequestState};
+use super::{GrantId, Lock, LockRequest, LockTable, Metadata, RequestState};
 use crate::locks::collections::{Hash32, LockSlot, RequestSlot, Slab, Slot};
 use crate::locks::memory::{HISTORY_ENTRY_BYTES, request_bytes};
 use crate::locks::stats::HolderCounts;
@@ -23,7 +23,7 @@ impl LockTable {
     }
 
     /// Returns the time that durations in records refer to: the log's clock, or else `now`.
-    pub(super) fn time(&self, now: Time) -> Time {
+    pub(super) fn log_time(&self, now: Time) -> Time {
         self.clock.map_or(now, |clock| clock.time)
     }
 
@@ -42,7 +42,7 @@ impl LockTable {
         self.metadata.last_waiter.0.checked_add(1).map(WaiterId)
     }
 
-    pub(in crate::locks) fn locks(&self) -> &Slab<LockSlot, KeyRequests> {
+    pub(in crate::locks) fn locks(&self) -> &Slab<LockSlot, Lock> {
         &self.locks
     }
 
@@ -169,7 +169,7 @@ impl LockTable {
         lock: LockSlot,
         after: Option<Token>,
     ) -> impl DoubleEndedIterator<Item = GrantId> {
-        let holders = self.holder_set(lock).iter(after, self.holder_keys());
+        let holders = self.holder_set(lock).iter(after, self.holder_attributes());
         holders.filter_map(|slot| self.grant_at(slot))
     }
 
@@ -181,7 +181,7 @@ impl LockTable {
         before: Option<Token>,
     ) -> Option<GrantId> {
         let holders = self.holder_set(lock);
-        self.grant_at(holders.last_before(before, self.holder_keys())?)
+        self.grant_at(holders.last_before(before, self.holder_attributes())?)
     }
 
     /// Returns whether a request is neither retained nor outranked. Grants of those two kinds still
@@ -196,7 +196,7 @@ impl LockTable {
 
     /// Returns whether a new holder with `mode` is compatible with the holders of a lock.
     pub(in crate::locks) fn admits(&self, lock: LockSlot, mode: Mode) -> bool {
-        self.holder_set(lock).admits(mode, self.holder_keys())
+        self.holder_set(lock).admits(mode, self.holder_attributes())
     }
 
     /// Returns whether a merge has left a request holding its key beside incompatible holders.
@@ -257,7 +257,10 @@ impl LockTable {
         lock: LockSlot,
         id: RequestId,
     ) -> Option<RequestSlot> {
-        if let Some(holder) = self.holder_set(lock).find_request(id, self.holder_keys()) {
+        if let Some(holder) = self
+            .holder_set(lock)
+            .find_request(id, self.holder_attributes())
+        {
             return Some(holder);
         }
 
@@ -271,9 +274,9 @@ impl LockTable {
     #[inline(always)]
     pub(super) fn find_by_state(&self, lock: LockSlot, state: RequestState) -> Option<RequestSlot> {
         match state {
-            RequestState::Holding(token) => {
-                self.holder_set(lock).find_token(token, self.holder_keys())
-            }
+            RequestState::Holding(token) => self
+                .holder_set(lock)
+                .find_token(token, self.holder_attributes()),
             RequestState::Waiting(id) => self.queues.of(lock).get(&id).copied(),
         }
     }
@@ -317,7 +320,7 @@ impl LockTable {
 
     /// Returns the attempt that the deduplication cache has for a request. That is the latest
     /// attempt of a finished request, or the latest one that a merged table knew of.
-    pub(in crate::locks) fn finished_attempt(&self, id: RequestId) -> Option<u32> {
+    pub(in crate::locks) fn dedup_attempt(&self, id: RequestId) -> Option<u32> {
         self.dedup.get(self.hasher(), id).map(|entry| entry.attempt)
     }
 }

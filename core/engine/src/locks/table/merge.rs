@@ -18,28 +18,30 @@ impl LockTable {
         now: Time,
         start: &MergePosition,
     ) -> impl Iterator<Item = (MergePosition, Option<Record>)> {
-        // The parts that precede `start` begin beyond their last slot, so they are empty.
+        // A part that precedes `start` has no first slot.
         let first_request = match start {
-            MergePosition::Request(slot) => slot.number(),
-            MergePosition::Dedup(_) | MergePosition::Tombstone(_) => u32::MAX,
+            MergePosition::Request(slot) => Some(slot.number()),
+            MergePosition::Dedup(_) | MergePosition::Tombstone(_) => None,
         };
         let first_entry = match start {
-            MergePosition::Request(_) => DedupSlot::new(0),
-            MergePosition::Dedup(slot) => *slot,
-            MergePosition::Tombstone(_) => DedupSlot::new(u32::MAX),
+            MergePosition::Request(_) => Some(DedupSlot::new(0)),
+            MergePosition::Dedup(slot) => Some(*slot),
+            MergePosition::Tombstone(_) => None,
         };
         let first_tombstone = match start {
             MergePosition::Request(_) | MergePosition::Dedup(_) => &SnapshotPosition::START,
             MergePosition::Tombstone(position) => position,
         };
 
-        let requests = (first_request..self.requests.end())
+        let requests = first_request
+            .into_iter()
+            .flat_map(|first| first..self.requests.end())
             .map(RequestSlot::new)
             .map(move |slot| (MergePosition::Request(slot), self.slot_record(now, slot)));
 
-        let finished = self
-            .dedup
-            .slots_from(first_entry)
+        let entries = first_entry
+            .into_iter()
+            .flat_map(|first| self.dedup.slots_from(first))
             .map(move |(slot, entry)| {
                 let record = entry.map(|entry| self.dedup_record(now, entry));
                 (MergePosition::Dedup(slot), record)
@@ -52,19 +54,19 @@ impl LockTable {
             (MergePosition::Tombstone(position), Some(record))
         });
 
-        requests.chain(finished).chain(tombstones)
+        requests.chain(entries).chain(tombstones)
     }
 
     /// Returns the record that merges the holder or waiter in `slot`, if there is one to merge.
     fn slot_record(&self, now: Time, slot: RequestSlot) -> Option<Record> {
         match self.requests.get(slot)?.token() {
-            Some(token) => self.merge_record(now, GrantId { token, slot }),
+            Some(token) => self.grant_merge_record(now, GrantId { token, slot }),
             None => self.attempt_record(slot),
         }
     }
 
     /// Returns the record that merges a grant into another table, unless the grant has expired.
-    pub(crate) fn merge_record(&self, now: Time, grant: GrantId) -> Option<Record> {
+    pub(crate) fn grant_merge_record(&self, now: Time, grant: GrantId) -> Option<Record> {
         let request = &self.requests[grant.slot];
         let deadline = self.deadline_without_restart(grant.slot);
         let unexpired = deadline.max(self.min_hold_end(grant.slot)) > now;
@@ -76,7 +78,7 @@ impl LockTable {
 
     /// Returns the record that makes a waiter's earlier attempts stale in another table, if it
     /// still waits and has been retried.
-    pub(crate) fn merge_attempt(&self, key: &Key, waiter: WaiterId) -> Option<Record> {
+    pub(crate) fn waiter_merge_record(&self, key: &Key, waiter: WaiterId) -> Option<Record> {
         let lock = self.find_lock(key.as_ref())?;
         let slot = self.find_by_state(lock, RequestState::Waiting(waiter))?;
         self.attempt_record(slot)

@@ -197,7 +197,9 @@ impl LockTable {
             owner: self.owner(slot),
             mode: self.mode(slot),
             holders: self.holder_set(request.lock).len().into(),
-            held_weight: self.holder_set(request.lock).weight(self.holder_keys()),
+            held_weight: self
+                .holder_set(request.lock)
+                .weight(self.holder_attributes()),
             value: self.values.get(&slot).map(Value::as_ref),
         }
     }

@@ -2,7 +2,7 @@
 
 use super::dedup::DedupEntry;
 use super::position::RequestPosition;
-use super::{GrantId, KeyRequests, LockTable, RequestState, SnapshotPosition};
+use super::{GrantId, Lock, LockTable, RequestState, SnapshotPosition};
 use crate::locks::collections::{LockSlot, RequestSlot, SHARDS};
 use crate::record::{Grant, QueuedRequest, Record, WaiterId};
 use crate::time::Time;
@@ -59,7 +59,7 @@ impl LockTable {
     pub(in crate::locks) fn shard_locks(
         &self,
         shard: usize,
-    ) -> impl ExactSizeIterator<Item = &KeyRequests> {
+    ) -> impl ExactSizeIterator<Item = &Lock> {
         self.locks_by_key.shard(shard).map(|lock| &self.locks[lock])
     }
 
@@ -102,7 +102,7 @@ impl LockTable {
         let restart = self.restarted_at.map(|time| Record::LeasesRestarted {
             // The age is rounded down, unlike in `Time::since`. A greater age would move the
             // restart back, and so shorten the leases.
-            age: Millis(self.time(now).0.saturating_sub(time.0) / 1000),
+            age: Millis(self.log_time(now).0.saturating_sub(time.0) / 1000),
         });
         elapsed.into_iter().chain(restart)
     }
@@ -145,7 +145,7 @@ impl LockTable {
         let first = start.map(|start| (start.hash, &start.key));
         let mut locks = Vec::with_capacity(self.locks_by_key.shard(shard).len());
         for lock in self.locks_by_key.shard(shard) {
-            let KeyRequests { hash, key, .. } = &self.locks[lock];
+            let Lock { hash, key, .. } = &self.locks[lock];
             if Some((*hash, key)) >= first {
                 locks.push((*hash, lock));
             }
@@ -175,7 +175,7 @@ impl LockTable {
             RequestState::Waiting(_) => None,
             RequestState::Holding(token) => Token::new(token.get() - 1),
         };
-        let holders = self.holder_set(lock).iter(after, self.holder_keys());
+        let holders = self.holder_set(lock).iter(after, self.holder_attributes());
 
         waiters.chain(holders)
     }
