@@ -301,8 +301,8 @@ impl Engine {
         self.set_timer(now, slot, self.revocation_time(slot));
     }
 
-    /// Adds a finished request to the deduplication cache, so that its attempts before `attempt`
-    /// are dropped if they arrive late. Evicts other entries if the cache is full.
+    /// Adds a request to the deduplication cache, so that its attempts before `attempt` are
+    /// dropped if they arrive late. Evicts other entries if the cache is full.
     pub(super) fn remember_attempt(
         &mut self,
         now: Time,

@@ -55,8 +55,8 @@ pub(super) fn tick_of(deadline: Time) -> u64 {
     deadline.0.div_ceil(MICROS_PER_TICK)
 }
 
-/// Returns the bucket of a period, which is a tick (level 0), a block (level 1) or an era
-/// (level 2). In the backlog, `period` is a group or a turn instead.
+/// Maps `index` onto the ring of buckets of a level. The indexes of a level count its ticks, blocks
+/// or eras, or the queues of the backlog.
 fn bucket_of(level: usize, index: u64) -> usize {
     OFFSETS[level] + index as usize % SIZES[level]
 }
@@ -97,7 +97,8 @@ impl Linked for WheelTimer {
 
 /// The timers of requests. See the [module documentation](self).
 pub(super) struct TimingWheel {
-    /// The current tick. All earlier timers have been popped or are in the backlog.
+    /// The tick that the wheel has reached. A timer that is inserted for an earlier tick goes into
+    /// this tick's bucket.
     cursor: u64,
     /// The queue of the backlog whose turn is next, modulo the number of queues.
     turn: u64,
@@ -236,7 +237,7 @@ impl TimingWheel {
         None
     }
 
-    /// Returns when [`Self::pop`] next has work, or `Time(0)` during a cascade or a backlog.
+    /// Returns when [`Self::pop`] next has work. A cascade or a backlog is due immediately.
     pub(super) fn next_deadline(&self) -> Option<Time> {
         let is_cascading = self
             .cascading()
@@ -342,7 +343,7 @@ impl TimingWheel {
         self.first_occupied(ERA_LEVEL, self.era() + 1)
     }
 
-    /// Returns the first period of a level, starting at `from`, whose bucket has a timer.
+    /// Returns the first index of a level, starting at `from`, whose bucket has a timer.
     fn first_occupied(&self, level: usize, from: u64) -> Option<u64> {
         let offset = OFFSETS[level];
         let size = SIZES[level];

@@ -20,8 +20,8 @@ use fairlock_protocol::{Key, Millis, Mode, Token, Value};
 use std::sync::Arc;
 
 impl LockTable {
-    /// Applies a record that was created at `now`, and returns the slot of the request that it
-    /// added, if any. A rejected record leaves the table unchanged.
+    /// Applies a record that this node created or received at the local time `arrived`. Returns the
+    /// slot of the request that it added, if any. A rejected record leaves the table unchanged.
     pub(in crate::locks) fn apply(
         &mut self,
         arrived: Time,
@@ -40,8 +40,7 @@ impl LockTable {
         debug_assert_eq!(hash, self.hash_for(&record));
 
         // In Raft mode, times are stored on the log's time line, so that they do not depend on when
-        // the record arrives. From here on, `now` is on that time line. In other modes, the two
-        // times are equal.
+        // the record arrives. In other modes, `now` equals `arrived`.
         let now = self.log_time(arrived);
 
         match record {
@@ -187,8 +186,8 @@ impl LockTable {
         }
     }
 
-    /// Combines the table's metadata with metadata from any point of the same log, by keeping the
-    /// higher value of each field. Fails if the seeds conflict or the term is out of range.
+    /// Adopts the seed of `other`, and keeps the higher value of each other field. Fails if the
+    /// seeds conflict or the term is out of range.
     pub(in crate::locks) fn merge_metadata(&mut self, other: Metadata) -> Result<(), RecordError> {
         if other.term > MAX_TERM {
             return Err(RecordError::Malformed);
