@@ -155,7 +155,7 @@ impl Priority {
                 self.outputs.push_back(ClusterOutput::HandoffEnded(result))
             }
             Effect::Exit => self.outputs.push_back(ClusterOutput::Exit),
-            Effect::Notice(notice) => self.log_notice(cx, notice),
+            Effect::Notice(notice) => self.handle_notice(cx, notice),
         }
     }
 
@@ -206,7 +206,7 @@ impl Priority {
 
         // If `to` was alive when this node paused, it took over during the pause, which is an
         // ordinary failover rather than a split brain.
-        let split_brain = !self.pause.began_with(to);
+        let split_brain = !self.pause.was_alive_before(to);
         let peer = self.address(to);
         if split_brain {
             tracing::warn!(peer, "split brain detected, stepping down");

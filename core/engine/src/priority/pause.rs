@@ -36,7 +36,7 @@ impl Pause {
     }
 
     /// Returns whether there was a pause, and `peer` was alive when it began.
-    pub(super) fn began_with(&self, peer: NodeId) -> bool {
+    pub(super) fn was_alive_before(&self, peer: NodeId) -> bool {
         self.alive.is_some_and(|alive| alive.contains(peer))
     }
 }

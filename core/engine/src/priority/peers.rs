@@ -153,7 +153,7 @@ impl Priority {
             Frame::CatchUp(append)
                 if self.election.active().is_none() && !cx.engine.is_active() =>
             {
-                let applied = self.replica.catch_up(cx, append);
+                let applied = self.replica.append_from_peer(cx, append);
                 self.after_apply(cx.now.time, peer, applied);
             }
             Frame::Merge { from, to, message } if to == self.own_id() => {

@@ -110,7 +110,7 @@ impl StandbyProgress {
     }
 
     /// Returns the acknowledged index if the standby counts for `sync_standbys`.
-    pub(super) fn acknowledged_index(&self) -> Option<u64> {
+    pub(super) fn counted_index(&self) -> Option<u64> {
         self.acknowledged()
             .filter(|index| *index >= self.lagging_until)
     }
@@ -171,9 +171,9 @@ impl StandbyProgress {
         // Request a timer only for data that waits for the interval. Data that waits for room in
         // the outbox needs none, because the node flushes again when the socket accepts bytes.
         self.delayed = !due && (wants_chunk || (wants_entries && !urgent));
-        let send_chunk = wants_chunk && due;
-        let send_entries = wants_entries && (due || urgent);
-        if !send_chunk && !send_entries {
+        let chunk_due = wants_chunk && due;
+        let entries_due = wants_entries && (due || urgent);
+        if !chunk_due && !entries_due {
             return;
         }
         if due {
@@ -181,16 +181,7 @@ impl StandbyProgress {
         }
 
         let Some(entries) = cx.log.entries_after(self.sent) else {
-            tracing::debug!(index = self.sent.index, "standby fell behind the backlog");
-            // The standby has nothing to merge, so switch to a snapshot within the same round.
-            let request = SyncRequest {
-                round: self.round,
-                position: self.sent,
-                snapshot: true,
-                has_grants: false,
-                split_brain: false,
-            };
-            *self = Self::start(request, cx.log, outbox);
+            self.switch_to_snapshot(cx.log, outbox);
             return;
         };
 
@@ -204,14 +195,38 @@ impl StandbyProgress {
             self.sent = entry.1.position;
         }
 
-        if send_chunk && let ProgressState::Snapshot(cursor) = &mut self.state {
-            if let Some(chunk) = cursor.next_chunk(cx.engine.table(), now, chunk_bytes) {
-                outbox.push(&Frame::SnapshotChunk(chunk));
-            }
-            if cursor.is_done() {
-                self.state = ProgressState::CatchingUp;
-            }
-            self.sent_chunk = self.is_sending_snapshot();
+        if chunk_due {
+            self.send_chunk(cx, outbox, chunk_bytes);
         }
+    }
+
+    /// Starts a snapshot within the same round, because the next entry has left the backlog.
+    fn switch_to_snapshot(&mut self, log: &Log, outbox: &mut Outbox) {
+        tracing::debug!(index = self.sent.index, "standby fell behind the backlog");
+
+        // The standby is already replicating from this node, so it has nothing to merge.
+        let request = SyncRequest {
+            round: self.round,
+            position: self.sent,
+            snapshot: true,
+            has_grants: false,
+            split_brain: false,
+        };
+        *self = Self::start(request, log, outbox);
+    }
+
+    /// Queues the next chunk of the snapshot. Every entry in the log must have been queued.
+    fn send_chunk(&mut self, cx: &ClusterContext<'_>, outbox: &mut Outbox, chunk_bytes: usize) {
+        let ProgressState::Snapshot(cursor) = &mut self.state else {
+            return;
+        };
+
+        if let Some(chunk) = cursor.next_chunk(cx.engine.table(), cx.now.time, chunk_bytes) {
+            outbox.push(&Frame::SnapshotChunk(chunk));
+        }
+        if cursor.is_done() {
+            self.state = ProgressState::CatchingUp;
+        }
+        self.sent_chunk = self.is_sending_snapshot();
     }
 }

@@ -393,7 +393,11 @@ impl LocalReplica {
 
     /// Applies an entry that answers this node's catch-up request, if it continues the log. Doing
     /// so ends the current round.
-    pub(super) fn catch_up(&mut self, cx: &mut ClusterContext<'_>, append: Append) -> Applied {
+    pub(super) fn append_from_peer(
+        &mut self,
+        cx: &mut ClusterContext<'_>,
+        append: Append,
+    ) -> Applied {
         // A candidate asks several peers for the same entries, so a mismatch is no error here.
         if append.previous != cx.log.last() {
             return Ok(None);

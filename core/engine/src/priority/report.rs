@@ -69,7 +69,7 @@ impl Priority {
     }
 
     /// Logs a notice of the election. A change of role is also kept for the status.
-    pub(super) fn log_notice(&mut self, cx: &ClusterContext<'_>, notice: Notice) {
+    pub(super) fn handle_notice(&mut self, cx: &ClusterContext<'_>, notice: Notice) {
         let now = cx.now.time;
         match notice {
             Notice::RoleChanged(change) => self.record_role_change(cx, change),
@@ -101,8 +101,8 @@ impl Priority {
         let from = previous.map_or(Role::Starting, RoleChange::role);
         let to = change.role();
         let reason = change.reason();
-        let successor = self.election.active().filter(|node| *node != self.own_id());
-        let active = successor.map(|node| self.address(node));
+        let active_peer = self.election.active().filter(|node| *node != self.own_id());
+        let active = active_peer.map(|node| self.address(node));
         let term = (to == Role::Active).then_some(cx.engine.term());
 
         if change == RoleChange::Promoted(PromotionReason::Failover) {

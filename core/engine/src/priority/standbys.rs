@@ -58,7 +58,7 @@ impl Priority {
     fn acknowledged_indexes(&self) -> impl Iterator<Item = u64> {
         self.standbys
             .values()
-            .filter_map(StandbyProgress::acknowledged_index)
+            .filter_map(StandbyProgress::counted_index)
     }
 
     /// Stops counting the standbys that have not acknowledged `index`, until they catch up.
@@ -89,33 +89,33 @@ impl Priority {
         }
     }
 
-    /// Handles a merge message from `peer`. It arrived from `via`, which is `peer` or a relay.
+    /// Handles a merge message that `from` has sent, either directly or through the relay `via`.
     pub(super) fn handle_merge(
         &mut self,
         cx: &mut ClusterContext<'_>,
-        peer: NodeId,
+        from: NodeId,
         via: NodeId,
         message: MergeMessage,
     ) {
-        if !self.links.contains_key(&peer) {
+        if !self.links.contains_key(&from) {
             return;
         }
 
         match message {
             MergeMessage::Offer(request) if cx.engine.is_active() => {
-                self.answer_standby(cx, peer, via, request)
+                self.answer_standby(cx, from, via, request)
             }
             MergeMessage::Part(part) => {
                 let round = part.round;
-                let reply = match self.merge_part(cx, peer, &part) {
+                let reply = match self.merge_part(cx, from, &part) {
                     Some(parts) => MergeMessage::Ack { round, parts },
                     None => MergeMessage::Abort { round },
                 };
-                self.send_merge(peer, via, reply);
+                self.send_merge(from, via, reply);
             }
             // The remaining messages go from an active node to its standby, so they matter only if
-            // this node follows `peer`. The replica ignores an offer.
-            _ if self.replica.source() == Some(peer) => self.replica.handle_merge(cx, message),
+            // this node follows `from`. The replica ignores an offer.
+            _ if self.replica.source() == Some(from) => self.replica.handle_merge(cx, message),
             _ => {}
         }
     }
@@ -255,7 +255,7 @@ impl Priority {
 
     /// Runs one step of each merge's sweep, which ends the grants that the standby has released.
     /// Then accepts the standbys whose merges are complete.
-    pub(super) fn finish_merges(&mut self, cx: &mut ClusterContext<'_>) {
+    pub(super) fn advance_merges(&mut self, cx: &mut ClusterContext<'_>) {
         // A sweep extends the log, so it waits while this node is suspended, as in `merge_part`.
         if self.merges.is_empty() || self.election.node_state() != NodeState::Active {
             return;

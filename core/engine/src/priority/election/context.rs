@@ -103,18 +103,18 @@ impl ElectionContext {
 
     /// Gives the write of `term` a deadline, one failure timeout from now, after which the disk
     /// counts as failed. This does not start a write, and keeps a deadline that is already set.
-    pub(super) fn await_term(&mut self, term: u32) {
-        self.disk.start_write(term, self.failure_deadline());
+    pub(super) fn set_write_deadline(&mut self, term: u32) {
+        self.disk.set_write_deadline(term, self.failure_deadline());
     }
 
     /// Starts persisting `term`, with a deadline.
     pub(super) fn write_term(&mut self, term: u32) {
-        self.await_term(term);
+        self.set_write_deadline(term);
         self.emit(Effect::WriteTerm(term));
     }
 
     /// Starts persisting the next term and returns it, unless terms are exhausted. The write has
-    /// no deadline until [`await_term`](Self::await_term).
+    /// no deadline until [`set_write_deadline`](Self::set_write_deadline).
     pub(super) fn write_next_term(&mut self) -> Option<u32> {
         let term = self.terms.next(self.wall);
         match term {
@@ -132,7 +132,7 @@ impl ElectionContext {
         }
 
         let term = self.write_next_term()?;
-        self.await_term(term);
+        self.set_write_deadline(term);
         Some(term)
     }
 

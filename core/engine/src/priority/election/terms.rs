@@ -133,7 +133,7 @@ impl DiskHealth {
     }
 
     /// Sets the deadline for the write of `term`, unless an earlier write already has a deadline.
-    pub(super) fn start_write(&mut self, term: u32, deadline: Time) {
+    pub(super) fn set_write_deadline(&mut self, term: u32, deadline: Time) {
         self.writing.get_or_insert(PendingWrite { term, deadline });
     }
 

@@ -64,7 +64,7 @@ impl Pair {
         self.replica.send(cx, &mut self.outbox);
         if let [Frame::Ack { round, position }] = drain(&mut self.outbox)[..] {
             self.progress.acknowledge(round, position);
-            assert_eq!(self.progress.acknowledged_index(), Some(position.index));
+            assert_eq!(self.progress.counted_index(), Some(position.index));
         }
     }
 
@@ -153,7 +153,7 @@ fn catch_up_skips_duplicates() {
             panic!("{frame:?}")
         };
         pair.replica
-            .catch_up(&mut pair.standby.cx(), append)
+            .append_from_peer(&mut pair.standby.cx(), append)
             .unwrap();
     }
     pair.assert_equal();
@@ -192,7 +192,7 @@ fn entry_from_another_peer_does_not_complete_a_sync() {
             let Frame::CatchUp(append) = frame else {
                 panic!("{frame:?}")
             };
-            replica.catch_up(&mut standby.cx(), append).unwrap();
+            replica.append_from_peer(&mut standby.cx(), append).unwrap();
         }
         if !started {
             replica.start(&standby.cx(), start, "active:2");
@@ -228,9 +228,9 @@ fn lagging_standby_counts_after_catching_up() {
     pair.active.acquire("slow");
     let index = pair.active.log.last().index;
     pair.progress.mark_lagging(index, &pair.active.log);
-    assert_eq!(pair.progress.acknowledged_index(), None);
+    assert_eq!(pair.progress.counted_index(), None);
     pair.step(replica::ACK_INTERVAL.0);
-    assert_eq!(pair.progress.acknowledged_index(), Some(index));
+    assert_eq!(pair.progress.counted_index(), Some(index));
 }
 
 #[test]
