@@ -47,7 +47,7 @@ pub enum NodeState {
     Leaving,
 }
 
-/// A node's status, sent periodically and whenever anything but its log index changes.
+/// A node's status, sent periodically and whenever it changes, except for the log's index and base.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct Heartbeat {
     /// A random, nonzero id of the sender's process.
@@ -60,7 +60,8 @@ pub struct Heartbeat {
     pub client_reported_term: u32,
     /// The term in which the sender was promoted, or 0 if it is not active.
     pub promotion_term: u32,
-    /// The active node and its incarnation, if that is the sender or in direct contact with it.
+    /// The active node and its incarnation. Unless `secondhand` is set, the sender names only
+    /// itself or a node with which it is in direct contact.
     pub active: Option<(NodeId, u64)>,
     /// Whether the sender has no direct contact with `active`, and repeats another peer's report.
     /// Such a report is not passed on again.

@@ -6,7 +6,7 @@ use crate::log::{Log, Position};
 use crate::time::Time;
 use bytes::{Bytes, BytesMut};
 
-/// Entries and merges are queued only while fewer bytes than this are unsent.
+/// Entries and merge parts are queued only while fewer bytes than this are unsent.
 const WINDOW: usize = 4 << 20;
 
 /// Control frames, such as heartbeats, are queued even if the window is full. After more than this

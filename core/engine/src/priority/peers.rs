@@ -169,7 +169,8 @@ impl Priority {
                     outbox.push(&frame);
                 }
             }
-            // The frame was meant for a role that this node no longer has.
+            // The frame was meant for a role that this node no longer has, comes from a former
+            // source, or would need a second relay.
             _ => {}
         }
     }

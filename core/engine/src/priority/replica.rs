@@ -38,7 +38,7 @@ pub(super) const ACK_INTERVAL: Millis = Millis(5);
 /// How far the local table can be trusted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Condition {
-    /// It has caught up with an active node, or this node is or was that node.
+    /// It has caught up with an active node, or this node has been active and has not stepped down.
     Synced,
     /// It matches the log, but may be outdated or on the losing side of a split brain.
     Stale,
@@ -391,8 +391,8 @@ impl LocalReplica {
         }
     }
 
-    /// Applies an entry that answers this node's catch-up request, if it continues the log. Doing
-    /// so ends the current round.
+    /// Applies an entry that this node has requested from a peer as a candidate, if it continues
+    /// the log. Such an entry is no part of the current round, and applying it ends that round.
     pub(super) fn append_from_peer(
         &mut self,
         cx: &mut ClusterContext<'_>,
@@ -439,6 +439,7 @@ impl LocalReplica {
         let now = cx.now.time;
         let round = self.round;
         let position = cx.log.last();
+
         match &mut self.phase {
             // The source takes the first acknowledgement to mean that this node is synced, so send
             // none before that is true.

@@ -9,7 +9,8 @@
 //!    The `progress` module tracks that replication.
 //!
 //! A standby that cannot reach this node sends its messages through a *relay*, which is a peer of
-//! both. In this file, `peer` is the standby, and `via` is the relay or else the standby itself.
+//! both. Where they appear together, `peer` is the standby, and `via` is the relay or else the
+//! standby itself.
 
 use super::election::ElectionEvent;
 use super::frame::{Frame, SyncRequest};
