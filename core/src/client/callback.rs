@@ -52,7 +52,7 @@ struct DropGuard<T: Send + 'static>(Option<T>);
 
 impl<T: Send + 'static> Drop for DropGuard<T> {
     fn drop(&mut self) {
-        if runtime::on_runtime_thread()
+        if runtime::on_io_thread()
             && let Some(value) = self.0.take()
         {
             COMPLETIONS.push(|| drop(value));

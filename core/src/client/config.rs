@@ -76,14 +76,19 @@ impl LoadedConfig {
             _ => None,
         };
 
+        // A log callback replaces `tracing`, whose level then cannot serve as the default.
+        let log_locks = match log_locks {
+            None if on_log.is_some() => Some(false),
+            configured => configured,
+        };
+
         Ok(Self {
             #[cfg(feature = "tls")]
             tls: client.tls.as_ref().map(load_tls).transpose()?,
             client,
             secret_file,
-            // A log callback replaces `tracing`, whose level then cannot serve as the default.
-            log_locks: log_locks.or(on_log.as_ref().map(|_| false)),
             on_log,
+            log_locks,
         })
     }
 

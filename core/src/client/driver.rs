@@ -35,7 +35,7 @@ pub(super) async fn run(shared: Arc<SharedClient>) {
 
 async fn drive(shared: Arc<SharedClient>) {
     let mut buffer = vec![0; READ_BUFFER_BYTES];
-    while drive_until_timeout(&shared, &mut buffer).await {
+    while let Stop::Deadline = drive_until_deadline(&shared, &mut buffer).await {
         // If the process was paused, a timeout can be due although its reply has arrived. Let tokio
         // notice such replies, so that the next iteration reads them before it fires the timeouts.
         poll_sockets().await;
@@ -50,26 +50,31 @@ async fn poll_sockets() {
     let _ = tokio::spawn(tokio::task::yield_now()).await;
 }
 
-/// Runs iterations until the next deadline arrives, and then returns true. Returns false if the
-/// session is over.
+/// The reason that [`drive_until_deadline`] returned.
+enum Stop {
+    Deadline,
+    SessionOver,
+}
+
+/// Runs iterations until the next deadline arrives or the session is over.
 ///
 /// Only the first iteration fires timeouts, after it has read the sockets.
-async fn drive_until_timeout(shared: &SharedClient, buffer: &mut [u8]) -> bool {
+async fn drive_until_deadline(shared: &SharedClient, buffer: &mut [u8]) -> Stop {
     let mut timer = pin!(sleep(Duration::from_micros(MAX_SLEEP)));
     let mut armed = Timestamp(clock::now()) + MAX_SLEEP;
-    let mut timeouts_due = true;
+    let mut is_first_iteration = true;
 
     poll_fn(|cx| {
         let deadline = shared.with(|state, now| {
             state.poll_input(cx, buffer, now);
-            if timeouts_due {
-                timeouts_due = false;
+            if is_first_iteration {
+                is_first_iteration = false;
                 state.session.handle_timeout(now);
             }
             state.finish_iteration(armed, now)
         });
         let Some(deadline) = deadline.flatten() else {
-            return Poll::Ready(false);
+            return Poll::Ready(Stop::SessionOver);
         };
         armed = deadline;
 
@@ -78,7 +83,7 @@ async fn drive_until_timeout(shared: &SharedClient, buffer: &mut [u8]) -> bool {
         // suspend-aware clock, and moves the timer earlier if necessary.
         let remaining = Duration::from_micros(deadline - Timestamp(clock::now()));
         if remaining.is_zero() {
-            return Poll::Ready(true);
+            return Poll::Ready(Stop::Deadline);
         }
 
         let wake_at = Instant::now() + remaining;
@@ -87,7 +92,7 @@ async fn drive_until_timeout(shared: &SharedClient, buffer: &mut [u8]) -> bool {
         }
 
         ready!(timer.as_mut().poll(cx));
-        Poll::Ready(true)
+        Poll::Ready(Stop::Deadline)
     })
     .await
 }

@@ -87,7 +87,7 @@ impl Election {
     pub fn observe(&self) -> Observer {
         Observer {
             election: self.clone(),
-            known: None,
+            last_seen: LastSeen::Nothing,
         }
     }
 
@@ -108,9 +108,16 @@ impl Election {
 #[derive(Debug)]
 pub struct Observer {
     election: Election,
-    /// `None` before the first result. Afterwards, the token of the leader that was returned last,
-    /// or `Some(None)` if there was no leader.
-    known: Option<Option<Token>>,
+    last_seen: LastSeen,
+}
+
+/// The result that an [`Observer`] returned last.
+#[derive(Clone, Copy, Debug)]
+enum LastSeen {
+    /// It has not returned a result yet.
+    Nothing,
+    NoLeader,
+    Leader(Token),
 }
 
 impl Observer {
@@ -123,11 +130,16 @@ impl Observer {
     ///
     /// The errors of [`Election::leader`], and later those of [`Election::changed`].
     pub async fn recv(&mut self) -> Result<Option<Leader>, Error> {
-        let leader = match self.known {
-            None => self.election.leader().await?,
-            Some(known) => self.election.changed(known).await?,
+        let leader = match self.last_seen {
+            LastSeen::Nothing => self.election.leader().await?,
+            LastSeen::NoLeader => self.election.changed(None).await?,
+            LastSeen::Leader(token) => self.election.changed(Some(token)).await?,
         };
-        self.known = Some(leader.as_ref().map(|leader| leader.token));
+
+        self.last_seen = match &leader {
+            Some(leader) => LastSeen::Leader(leader.token),
+            None => LastSeen::NoLeader,
+        };
         Ok(leader)
     }
 }

@@ -1,7 +1,7 @@
 //! The clients that end with a process, or with a worker thread of Node.js.
 
 use super::runtime;
-use super::state::SharedClient;
+use super::state::{ClientState, SharedClient};
 use crate::sys::fork::PerProcess;
 use fairlock_session::Command;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, mpsc};
@@ -22,21 +22,16 @@ impl ClientGroup {
     pub fn exit(&self) {
         let sessions = std::mem::take(&mut *self.sessions());
 
-        // Nothing is sent on this channel. Each session that has operations or locks gets a sender
-        // and drops it when its exit completes, so the channel closes after the last one.
+        // Nothing is sent on this channel. Each busy session gets a sender and drops it when its
+        // exit completes, so the channel closes after the last one.
         let (sender, receiver) = mpsc::channel::<()>();
         for shared in sessions.iter().filter_map(Weak::upgrade) {
-            let is_busy = shared.with(|state, _| {
-                if state.finished {
-                    return None;
-                }
-                Some(state.session.in_flight() > 0 || state.session.lock_count() > 0)
-            });
-            let Some(is_busy) = is_busy.flatten() else {
-                continue;
+            let sender = match shared.with(|state, _| Activity::of(state)) {
+                Some(Activity::Busy) => Some(sender.clone()),
+                Some(Activity::Idle) => None,
+                Some(Activity::Finished) | None => continue,
             };
 
-            let sender = is_busy.then(|| sender.clone());
             // The driver may have just completed a cancelled acquire, and be about to discard the
             // grant. An exit makes the session forget its locks, so the discard could no longer
             // release that grant. Submitting the exit from the I/O thread orders it after the
@@ -62,5 +57,25 @@ impl ClientGroup {
     fn sessions(&self) -> MutexGuard<'_, Vec<Weak<SharedClient>>> {
         let sessions = self.0.get_or_init(Mutex::default);
         sessions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Determines whether a session needs an exit, and whether to wait for it.
+enum Activity {
+    /// The session has operations in flight, or locks.
+    Busy,
+    Idle,
+    Finished,
+}
+
+impl Activity {
+    fn of(state: &ClientState) -> Self {
+        if state.finished {
+            Self::Finished
+        } else if state.session.in_flight() > 0 || state.session.lock_count() > 0 {
+            Self::Busy
+        } else {
+            Self::Idle
+        }
     }
 }

@@ -190,7 +190,7 @@ impl Handle {
     /// Reports that a garbage collector has freed the application's lock object, which usually
     /// stops the renewal. Returns whether the lock is still being renewed, or `None` if it is not
     /// held.
-    pub(super) fn handle_collected(&self, lock: LockId) -> Option<bool> {
+    pub(super) fn mark_collected(&self, lock: LockId) -> Option<bool> {
         self.shared.with(|state, now| {
             let held = state.session.lock_status(lock, now).held;
             let renews = state.session.handle_collected(lock, now);

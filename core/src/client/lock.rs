@@ -104,7 +104,7 @@ impl Lock {
     pub fn handle_collected(&self) -> Option<&'static str> {
         self.0.release_on_drop.store(false, Ordering::Relaxed);
 
-        let renews = self.0.handle.handle_collected(self.0.id)?;
+        let renews = self.0.handle.mark_collected(self.0.id)?;
         if renews {
             Some("it stays held and is still being renewed")
         } else {

@@ -68,10 +68,10 @@ impl RuntimeSlot {
 fn run(started: oneshot::Sender<io::Result<Runtime>>) {
     STARTED_IN.set(Some(fork::generation()));
 
-    let runtime = tokio::runtime::Builder::new_current_thread()
+    let built = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    let runtime = match runtime {
+    let tokio_runtime = match built {
         Ok(runtime) => runtime,
         Err(error) => {
             let _ = started.send(Err(error));
@@ -81,10 +81,10 @@ fn run(started: oneshot::Sender<io::Result<Runtime>>) {
 
     let (stop_tx, stop_rx) = oneshot::channel();
     let _ = started.send(Ok(Runtime {
-        handle: runtime.handle().clone(),
+        handle: tokio_runtime.handle().clone(),
         _stop_on_drop: stop_tx,
     }));
-    let _ = runtime.block_on(stop_rx);
+    let _ = tokio_runtime.block_on(stop_rx);
 }
 
 /// Runs `task` to completion on the background runtime, which is started if necessary.
@@ -99,7 +99,7 @@ pub(super) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> io::Resu
 }
 
 /// Returns whether this is the runtime's thread, which must never block.
-pub(super) fn on_runtime_thread() -> bool {
+pub(super) fn on_io_thread() -> bool {
     STARTED_IN.get() == Some(fork::generation())
 }
 
@@ -113,12 +113,12 @@ pub fn join_background_thread(mut keep_waiting: impl FnMut() -> bool) {
             let _ = thread.join();
             slot.runtime = Weak::new();
         }
-        let stopped = slot.thread.is_none();
+        let io_thread_stopped = slot.thread.is_none();
         drop(slot);
 
         // Join the worker threads only once the I/O thread is gone, because it could start them
         // again.
-        if (stopped && worker::try_join_all()) || !keep_waiting() {
+        if (io_thread_stopped && worker::try_join_all()) || !keep_waiting() {
             return;
         }
 
@@ -170,7 +170,7 @@ pub(super) fn block_on<T>(
             return result;
         }
 
-        if on_runtime_thread() {
+        if on_io_thread() {
             return Err(Error::invalid_argument(
                 "a blocking call on the client's I/O thread would deadlock",
             ));

@@ -124,7 +124,7 @@ impl SharedClient {
         }
 
         let logs = mem::take(&mut state.logs);
-        let actions = mem::take(&mut state.deferred);
+        let deferred = mem::take(&mut state.deferred);
         let on_log = (!logs.is_empty()).then(|| state.on_log.clone());
         drop(state);
 
@@ -134,7 +134,7 @@ impl SharedClient {
         // once the holds are dropped.
         let log_holds =
             on_log.map(|on_log| Vec::from_iter(logs.iter().map(|record| on_log(record))));
-        actions.into_iter().for_each(Deferred::run);
+        deferred.into_iter().for_each(Deferred::run);
         drop(log_holds);
 
         Some(result)
@@ -155,9 +155,8 @@ pub(super) struct ClientState {
     dials: BTreeMap<PoolConnectionId, PendingDial>,
     transports: BTreeMap<PoolConnectionId, Box<dyn Transport>>,
     completions: FxHashMap<CallId, Completion>,
-    /// The loss listeners of each held lock. A lock without listeners has an empty entry, so this
-    /// also shows which locks are held.
-    loss_listeners: FxHashMap<LockId, Vec<LostCallback>>,
+    /// The held locks, each with its loss listeners.
+    held_locks: FxHashMap<LockId, Vec<LostCallback>>,
     /// The completions and listeners to run or drop once the mutex is unlocked, in order.
     deferred: Vec<Deferred>,
     /// The records to pass to `on_log` once the mutex is unlocked.
@@ -188,7 +187,7 @@ impl ClientState {
             dials: BTreeMap::new(),
             transports: BTreeMap::new(),
             completions: FxHashMap::default(),
-            loss_listeners: FxHashMap::default(),
+            held_locks: FxHashMap::default(),
             deferred: Vec::new(),
             logs: Vec::new(),
             driver_waker: Waker::noop().clone(),
@@ -219,17 +218,7 @@ impl ClientState {
             None => completion,
         };
 
-        // Processes that are restored from one memory snapshot share a client ID. If their requests
-        // also had the same tags, a server could give them the same grant (Clients 13). The client
-        // does not detect a restore, so choose new tags whenever a call starts while no other is
-        // pending. A call on an existing lock is exempt, because a snapshot must not contain locks.
-        if self.completions.is_empty()
-            && command.lock().is_none()
-            && let Ok(entropy) = getrandom::u64()
-        {
-            self.session.reseed_tags(entropy);
-        }
-
+        self.reseed_tags_if_idle(&command);
         let call = self.session.submit(command, now);
         self.completions.insert(call, completion);
         self.drain_events();
@@ -249,14 +238,29 @@ impl ClientState {
         call
     }
 
+    /// Chooses new request tags if `command` starts while no other call is pending.
+    ///
+    /// Processes that are restored from one memory snapshot share a client ID, and the client does
+    /// not detect a restore. If their requests also had the same tags, a server could give them the
+    /// same grant (Clients 13 in `docs/semantics.md`). A call on an existing lock is exempt,
+    /// because a snapshot must not contain locks.
+    fn reseed_tags_if_idle(&mut self, command: &Command) {
+        if self.completions.is_empty()
+            && command.lock().is_none()
+            && let Ok(entropy) = getrandom::u64()
+        {
+            self.session.reseed_tags(entropy);
+        }
+    }
+
     /// Returns a lock's listeners, or `None` if it is no longer held.
     pub(super) fn loss_listeners(&mut self, lock: LockId) -> Option<&mut Vec<LostCallback>> {
-        self.loss_listeners.get_mut(&lock)
+        self.held_locks.get_mut(&lock)
     }
 
     /// Removes a lock's listeners without reporting a loss.
     pub(super) fn forget_listeners(&mut self, lock: LockId) {
-        if let Some(loss_listeners) = maps::remove(&mut self.loss_listeners, &lock)
+        if let Some(loss_listeners) = maps::remove(&mut self.held_locks, &lock)
             && !loss_listeners.is_empty()
         {
             self.defer(move || drop(loss_listeners));
@@ -408,7 +412,7 @@ impl ClientState {
 
     /// Returns when the driver must run next, even without input.
     fn next_deadline(&self, now: Timestamp) -> Timestamp {
-        let holds_locks = !self.loss_listeners.is_empty();
+        let holds_locks = !self.held_locks.is_empty();
         let suspend_check = holds_locks.then_some(now + MAX_SLEEP_WITH_LOCKS);
         let deadlines = [
             self.session.poll_timeout(),
@@ -448,22 +452,22 @@ impl ClientState {
             }
             ClientEvent::Completed { call, result } => {
                 if let Ok(CallOutcome::Acquired { lock, .. }) = result {
-                    self.loss_listeners.insert(lock, Vec::new());
+                    self.held_locks.insert(lock, Vec::new());
                 }
                 if let Some(complete) = maps::remove(&mut self.completions, &call) {
                     self.deferred.push(Deferred::Completion(complete, result));
                 }
             }
             ClientEvent::Lost { lock, reason } => {
-                for on_lost in maps::remove(&mut self.loss_listeners, &lock).unwrap_or_default() {
+                for on_lost in maps::remove(&mut self.held_locks, &lock).unwrap_or_default() {
                     self.defer(move || on_lost(reason));
                 }
             }
             ClientEvent::Log(record) => self.logs.push(record),
             ClientEvent::Finished => {
                 self.finished = true;
-                let loss_listeners = mem::take(&mut self.loss_listeners);
-                self.defer(move || drop(loss_listeners));
+                let held_locks = mem::take(&mut self.held_locks);
+                self.defer(move || drop(held_locks));
                 self.wake_driver();
             }
         }

@@ -53,7 +53,7 @@ impl Transport for tokio_rustls::client::TlsStream<Socket> {
 pub struct Dialer {
     timeout: Duration,
     /// The interval between TCP attempts to one IP address, or `None` for a single attempt.
-    redial: Option<Duration>,
+    redial_interval: Option<Duration>,
     resolver: Resolver,
     #[cfg(feature = "tls")]
     tls: Option<Arc<Connector>>,
@@ -64,7 +64,7 @@ impl Dialer {
     pub(crate) fn new(timeout: Duration) -> Self {
         Self {
             timeout,
-            redial: None,
+            redial_interval: None,
             resolver: Resolver::new(),
             #[cfg(feature = "tls")]
             tls: None,
@@ -85,7 +85,7 @@ impl Dialer {
     /// outlast the failure timeout.
     #[cfg(feature = "server")]
     pub(crate) fn with_redial(mut self, interval: Duration) -> Self {
-        self.redial = Some(interval);
+        self.redial_interval = Some(interval);
         self
     }
 
@@ -127,7 +127,7 @@ impl Dialer {
 
     /// Returns how long to wait for a lookup or an IP address before trying an alternative.
     fn fallback_delay(&self) -> Duration {
-        match self.redial {
+        match self.redial_interval {
             Some(interval) => interval / 2,
             None => STALE_LOOKUP_DELAY.min(self.timeout / 2),
         }
@@ -217,7 +217,7 @@ impl Dialer {
     /// Opens a TCP connection. With redialing, earlier attempts keep running, and the first attempt
     /// that succeeds or fails decides the result.
     async fn connect_tcp(&self, ip: SocketAddr) -> io::Result<Socket> {
-        let Some(interval) = self.redial else {
+        let Some(interval) = self.redial_interval else {
             return Socket::connect(ip).await;
         };
 

@@ -63,11 +63,11 @@ impl Resolver {
         fallback_delay: Duration,
     ) -> io::Result<Vec<SocketAddr>> {
         self.start_lookup(address);
-        let mut cache = self.cache.subscribe();
+        let mut updates = self.cache.subscribe();
 
         // First, give the lookup time to produce a fresh result. The delay counts from the start of
         // the lookup, so a caller that joins a slow lookup does not wait all over again.
-        let pending_since = cache
+        let pending_since = updates
             .borrow()
             .get(address)
             .and_then(|entry| entry.pending_since);
@@ -76,8 +76,8 @@ impl Resolver {
         }
 
         // Then accept an earlier success. If there is none, keep waiting.
-        let cache = cache
-            .wait_for(|cache| is_finished(cache, address) || cache[address].is_resolved())
+        let cache = updates
+            .wait_for(|cache| is_finished(cache, address) || has_resolved(cache, address))
             .await
             .expect("the resolver owns a sender");
         match cache.get(address).and_then(|entry| entry.result.clone()) {
@@ -90,8 +90,8 @@ impl Resolver {
     /// Waits for the running lookup, if any. Returns the latest successful result, or no addresses
     /// if there is none.
     pub(super) async fn latest(&self, address: &Address) -> Vec<SocketAddr> {
-        let mut cache = self.cache.subscribe();
-        let finished = cache.wait_for(|cache| is_finished(cache, address));
+        let mut updates = self.cache.subscribe();
+        let finished = updates.wait_for(|cache| is_finished(cache, address));
         let cache = finished.await.expect("the resolver owns a sender");
 
         let ips = cache
@@ -137,6 +137,11 @@ fn is_finished(cache: &HashMap<Address, CachedLookup>, name: &Address) -> bool {
     cache
         .get(name)
         .is_none_or(|entry| entry.pending_since.is_none())
+}
+
+/// Returns whether the cache has a successful result for `name`.
+fn has_resolved(cache: &HashMap<Address, CachedLookup>, name: &Address) -> bool {
+    cache.get(name).is_some_and(CachedLookup::is_resolved)
 }
 
 /// Stores the result of a lookup. An error never replaces a successful result.

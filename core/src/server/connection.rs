@@ -75,7 +75,7 @@ pub(super) enum ReadStatus {
     WouldBlock,
     /// The buffer is full, or the TLS layer has read a buffer's worth of bytes from the socket.
     /// More input may be waiting, so the connection has been woken again.
-    BufferFull,
+    LimitReached,
     Eof,
     Failed(io::Error),
 }
@@ -137,24 +137,26 @@ impl OpenConnection {
         while !self.eof && buffer.remaining() > 0 {
             let before = buffer.remaining();
             match self.stream.as_mut().poll_read(cx, buffer) {
-                Poll::Pending if self.stream.is_at_read_limit() => return ReadStatus::BufferFull,
+                Poll::Pending if self.stream.is_at_read_limit() => return ReadStatus::LimitReached,
                 Poll::Pending => break,
                 Poll::Ready(Ok(())) if buffer.remaining() == 0 => {
                     // The socket may have more input, and has not registered the waker. Wake the
                     // connection, so that the next round reads the rest.
                     self.registration.wake();
-                    return ReadStatus::BufferFull;
+                    return ReadStatus::LimitReached;
                 }
                 Poll::Ready(Ok(())) if buffer.remaining() < before => {}
-                // `UnexpectedEof` means that the TLS `close_notify` is missing. The next arm treats
-                // that as a normal end, which is safe because a truncated request is not executed.
-                Poll::Ready(Err(error)) if error.kind() != io::ErrorKind::UnexpectedEof => {
-                    return ReadStatus::Failed(error);
-                }
-                Poll::Ready(_) => {
+                Poll::Ready(Ok(())) => {
                     self.eof = true;
                     return ReadStatus::Eof;
                 }
+                // The TLS `close_notify` is missing. Treating that as a normal end is safe, because
+                // a truncated request is not executed.
+                Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                    self.eof = true;
+                    return ReadStatus::Eof;
+                }
+                Poll::Ready(Err(error)) => return ReadStatus::Failed(error),
             }
         }
 

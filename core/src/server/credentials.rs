@@ -46,15 +46,15 @@ impl Credentials {
         let cluster_secrets = load_secrets(&settings.cluster_secret, &files.cluster_secret)?;
 
         // Peers use the shared secret only if there is no cluster secret.
-        let (peer_secrets, name, file) = if cluster_secrets.get().is_empty() {
+        let (peer_secrets, setting, file) = if cluster_secrets.get().is_empty() {
             (secrets.clone(), "secret", &files.secret)
         } else {
             let file = &files.cluster_secret;
             (cluster_secrets.clone(), "cluster_secret", file)
         };
         check_peer_secrets(settings, &peer_secrets.get()).map_err(|problem| match file {
-            Some(source) => invalid(source.path(), problem),
-            None => SettingError::new(name, "…", problem).into(),
+            Some(source) => secret_file_error(source.path(), problem),
+            None => SettingError::new(setting, "…", problem).into(),
         })?;
         let peer_alpn = Arc::new(PeerAlpn::new(settings, peer_secrets.clone()));
 
@@ -83,7 +83,7 @@ impl Credentials {
             acceptor,
             connector,
         };
-        credentials.check_permissions();
+        credentials.warn_about_permissions();
         Ok(credentials)
     }
 
@@ -105,7 +105,7 @@ impl Credentials {
             if let Some(source) = source.clone() {
                 let this = self.clone();
                 let for_peers = has_peers && Arc::ptr_eq(secrets, &self.peer_secrets);
-                let read = move || this.read_checked(&source, for_peers);
+                let read = move || this.reread_secrets(&source, for_peers);
                 secrets
                     .reload_in_background(force, RELOAD_TIMEOUT, read)
                     .await;
@@ -113,7 +113,7 @@ impl Credentials {
         }
 
         if let Some(source) = self.files.admin_secret.clone() {
-            let read = move || read(&source);
+            let read = move || read_secrets(&source);
             self.admin_secrets
                 .reload_in_background(force, RELOAD_TIMEOUT, read)
                 .await;
@@ -121,7 +121,7 @@ impl Credentials {
 
         if let Some(source) = self.files.users.clone() {
             let this = self.clone();
-            let read = move || this.read_users(&source).map(Some);
+            let read = move || this.reread_users(&source).map(Some);
             self.users
                 .reload_in_background(force, RELOAD_TIMEOUT, read)
                 .await;
@@ -153,22 +153,22 @@ impl Credentials {
     /// Reads the shared secrets or the cluster secrets for a reload, and rejects any that is also
     /// the login of a user. `for_peers` is whether peers use these secrets, which adds the checks
     /// of their length and their rotation.
-    fn read_checked(&self, source: &Source, for_peers: bool) -> Result<Vec<Secret>, ServerError> {
+    fn reread_secrets(&self, source: &Source, for_peers: bool) -> Result<Vec<Secret>, ServerError> {
         let path = source.path();
-        let secrets = read(source)?;
+        let secrets = read_secrets(source)?;
 
         if for_peers {
             check_peer_secrets(&self.settings, &secrets)
-                .map_err(|problem| invalid(path, problem))?;
+                .map_err(|problem| secret_file_error(path, problem))?;
             check_rotation(&self.peer_secrets(), &secrets)
-                .map_err(|problem| invalid(path, problem))?;
+                .map_err(|problem| secret_file_error(path, problem))?;
         }
 
         for user in self.users.get().unwrap_or_default() {
             let is_login = |secret| users::is_login(secret, user.name(), user.credentials());
             if secrets.iter().any(is_login) {
                 let problem = format!("must differ from the login of user {}", user.name());
-                return Err(invalid(path, problem));
+                return Err(secret_file_error(path, problem));
             }
         }
 
@@ -176,7 +176,7 @@ impl Credentials {
     }
 
     /// Reads the users file for a reload. Unlike at startup, a blank file is an error.
-    fn read_users(&self, source: &Source) -> Result<Vec<User>, ServerError> {
+    fn reread_users(&self, source: &Source) -> Result<Vec<User>, ServerError> {
         // A blank file is probably an accident, and accepting it would remove all users.
         // `command > file` leaves the file empty for as long as the command runs, and a template
         // that renders nothing leaves a line break.
@@ -210,7 +210,7 @@ impl Credentials {
     }
 
     /// Warns about each file with credentials that all local users can access.
-    pub(super) fn check_permissions(&self) {
+    pub(super) fn warn_about_permissions(&self) {
         for (kind, path) in [
             ("secret file", &self.settings.secret_file),
             ("secret file", &self.settings.cluster_secret_file),
@@ -240,7 +240,7 @@ impl Files {
     fn resolve(settings: &Settings) -> Result<Self, ServerError> {
         let secret_file = |path: &Option<PathBuf>| {
             path.as_deref()
-                .map(|path| Source::resolve(path).map_err(|error| invalid(path, error)))
+                .map(|path| Source::resolve(path).map_err(|error| secret_file_error(path, error)))
                 .transpose()
         };
 
@@ -264,7 +264,7 @@ fn load_secrets(
     file: &Option<Source>,
 ) -> Result<Arc<Reloader<Vec<Secret>>>, ServerError> {
     let loaded = Loaded::read(file, || match file {
-        Some(source) => read(source),
+        Some(source) => read_secrets(source),
         None => Ok(secret.iter().cloned().collect()),
     })?;
     Ok(Arc::new(Reloader::new(loaded)))
@@ -319,14 +319,14 @@ fn server_secrets(
         .collect()
 }
 
-fn read(source: &Source) -> Result<Vec<Secret>, ServerError> {
+fn read_secrets(source: &Source) -> Result<Vec<Secret>, ServerError> {
     let secrets = source
         .read_secrets()
-        .map_err(|error| invalid(source.path(), error))?;
+        .map_err(|error| secret_file_error(source.path(), error))?;
     Ok(secrets.into_iter().map(Secret::new).collect())
 }
 
-fn invalid(path: &Path, problem: impl ToString) -> ServerError {
+fn secret_file_error(path: &Path, problem: impl ToString) -> ServerError {
     ServerError::SecretFile {
         path: path.to_owned(),
         problem: problem.to_string(),

@@ -131,7 +131,7 @@ pub(super) async fn watch(
             .is_some_and(|check| !check.is_finished());
         if (forced || status != logged) && !is_checking {
             let credentials = credentials.clone();
-            permission_check = Some(spawn_blocking(move || credentials.check_permissions()));
+            permission_check = Some(spawn_blocking(move || credentials.warn_about_permissions()));
         }
 
         // Log each file whose status has changed, or every file if the reload was requested.

@@ -420,7 +420,7 @@ mod tests {
             let status = connection.read(&mut buffer);
             assert!(matches!(
                 status,
-                ReadStatus::WouldBlock | ReadStatus::BufferFull
+                ReadStatus::WouldBlock | ReadStatus::LimitReached
             ));
             assert!(buffer.filled().len() < 500, "{}", buffer.filled().len());
             received += buffer.filled().len();

@@ -60,16 +60,15 @@ fn exit_actions() -> MutexGuard<'static, BTreeMap<usize, ExitAction>> {
 pub struct CompletionQueue<T> {
     /// Never call a client, or drop a result or a lock, while holding this mutex. Each of those can
     /// push a completion, which would deadlock.
-    state: Mutex<Contents<T>>,
+    state: Mutex<State<T>>,
     wake: Box<dyn Fn() + Send + Sync>,
     clients: ClientGroup,
     fork_generation: u32,
 }
 
-struct Contents<T> {
-    /// The calls that have been neither cancelled nor drained. The cancel handle is `None` while
-    /// `submit` is starting the call, and for an operation that the binding completes itself.
-    pending: FxHashMap<CompletionId, Option<CancelHandle>>,
+struct State<T> {
+    /// The operations that have been neither cancelled nor drained.
+    pending: FxHashMap<CompletionId, Pending>,
     /// The results that have not been drained, including those of cancelled calls.
     completed: Vec<(CompletionId, T)>,
     logs: LogBuffer,
@@ -77,9 +76,24 @@ struct Contents<T> {
     log_holds: usize,
     /// The delivered locks whose numbers have not been freed.
     locks: FxHashMap<LockNumber, Lock>,
-    /// The number that was assigned last.
-    last_lock: LockNumber,
+    last_lock_number: LockNumber,
     closed: bool,
+}
+
+/// An operation whose result the binding still wants.
+enum Pending {
+    /// It has a [`Completer`], but no handle with which the queue could stop it.
+    Registered,
+    /// [`CompletionQueue::submit`] has started its call.
+    Started(CancelHandle),
+}
+
+impl Pending {
+    fn cancel(&self) {
+        if let Self::Started(call) = self {
+            call.cancel();
+        }
+    }
 }
 
 impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
@@ -87,13 +101,13 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
     /// for new log records. `wake` must not block.
     pub fn new(wake: impl Fn() + Send + Sync + 'static) -> Arc<Self> {
         Arc::new(Self {
-            state: Mutex::new(Contents {
+            state: Mutex::new(State {
                 pending: FxHashMap::default(),
                 completed: Vec::new(),
                 logs: LogBuffer::new(MAX_QUEUED_LOGS),
                 log_holds: 0,
                 locks: FxHashMap::default(),
-                last_lock: 0,
+                last_lock_number: 0,
                 closed: false,
             }),
             wake: Box::new(wake),
@@ -124,7 +138,7 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         if let Some(mut state) = self.state()
             && let Some(slot) = state.pending.get_mut(&id)
         {
-            *slot = Some(cancel);
+            *slot = Pending::Started(cancel);
             return;
         }
 
@@ -137,16 +151,16 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
     /// Registers an operation that the binding completes itself.
     pub fn register(self: &Arc<Self>, id: CompletionId) -> Completer<T> {
         if let Some(mut state) = self.state() {
-            state.pending.insert(id, None);
+            state.pending.insert(id, Pending::Registered);
         }
         Completer(Some((Arc::downgrade(self), id)))
     }
 
     /// Cancels a call and discards its result, even if that is already queued.
     pub fn cancel(&self, id: CompletionId) {
-        let cancel = self.state().and_then(|mut state| state.pending.remove(&id));
-        if let Some(Some(call)) = cancel {
-            call.cancel();
+        let pending = self.state().and_then(|mut state| state.pending.remove(&id));
+        if let Some(pending) = pending {
+            pending.cancel();
         }
     }
 
@@ -201,8 +215,8 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         let mut state = self.state()?;
         let lock = grant.0.take()?;
 
-        state.last_lock += 1;
-        let number = state.last_lock;
+        state.last_lock_number += 1;
+        let number = state.last_lock_number;
         state.locks.insert(number, lock.share());
         Some((number, lock))
     }
@@ -269,7 +283,7 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
 
         // Cancel the calls and undo the undelivered grants first, so that the exit below waits for
         // the resulting requests.
-        pending.values().flatten().for_each(CancelHandle::cancel);
+        pending.values().for_each(Pending::cancel);
         drop(undelivered);
         // The application may still be working under the delivered locks. Treating them as garbage
         // collected keeps them from being released when `locks` is dropped.
@@ -330,7 +344,7 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
     }
 
     /// Locks the contents. Returns `None` in a forked child, where the mutex may be locked forever.
-    fn state(&self) -> Option<MutexGuard<'_, Contents<T>>> {
+    fn state(&self) -> Option<MutexGuard<'_, State<T>>> {
         (!self.is_inherited()).then(|| lock_ignoring_poison(&self.state))
     }
 }
@@ -338,9 +352,7 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
 impl<T> Drop for CompletionQueue<T> {
     fn drop(&mut self) {
         let state = self.state.get_mut().unwrap_or_else(PoisonError::into_inner);
-        for call in state.pending.values().flatten() {
-            call.cancel();
-        }
+        state.pending.values().for_each(Pending::cancel);
     }
 }
 
