@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const READ_BUFFER_BYTES: usize = 16 * 1024;
+/// The timer's initial duration. Iterations only ever move the timer earlier.
 const MAX_SLEEP: Micros = 60_000_000;
 /// The timer is reset only if that makes it earlier by more than this. Converting a deadline to
 /// tokio's clock gives a slightly different result each time, which must not cause a reset.

@@ -17,8 +17,8 @@ pub struct ClientGroup(Arc<PerProcess<Mutex<Vec<Weak<SharedClient>>>>>);
 
 impl ClientGroup {
     /// Ends the sessions without releasing their locks, and blocks for at most 1 s while releases
-    /// and cancels are in flight. The warnings about held locks are queued when it returns. See
-    /// "Clients" in `docs/semantics.md`.
+    /// and cancels are in flight. Unless that time runs out, the warnings about held locks are
+    /// queued when it returns. See "Clients" in `docs/semantics.md`.
     pub fn exit(&self) {
         let sessions = std::mem::take(&mut *self.sessions());
 

@@ -265,7 +265,8 @@ pub(super) struct LockHandle {
     /// The remaining keys of a set.
     pub(super) others: Vec<(Key, Token)>,
     /// Cleared once a garbage collector has freed the application's lock object. The work that the
-    /// lock protects may still be running, so the lock must not be released (Clients 11).
+    /// lock protects may still be running, so the lock must not be released (Clients 11 in
+    /// `docs/semantics.md`).
     pub(super) release_on_drop: AtomicBool,
 }
 

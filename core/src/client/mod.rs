@@ -4,9 +4,9 @@
 //! caller -> Handle -> Mutex<ClientState { Session, sockets }> <- driver task (background runtime)
 //! ```
 //!
-//! The `Session` of `fairlock-session` makes every decision. These modules connect it to sockets,
-//! timers and callers. The *driver* is the client's background task, and the *I/O thread* is the
-//! one thread that runs the drivers of all clients in the process.
+//! The `Session` of `fairlock-session` is the client's state machine, and performs no I/O. These
+//! modules connect it to sockets, timers and callers. The *driver* is the client's background task,
+//! and the *I/O thread* is the one thread that runs the drivers of all clients in the process.
 //!
 //! Each group of modules below imports only from the groups above it.
 

@@ -24,7 +24,7 @@ thread_local! {
     static STARTED_IN: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
-/// Keeps the background thread running.
+/// Keeps the I/O thread running.
 struct Runtime {
     handle: tokio::runtime::Handle,
     _stop_on_drop: oneshot::Sender<()>,
@@ -64,7 +64,7 @@ impl RuntimeSlot {
     }
 }
 
-/// The body of the background thread. It runs until the [`Runtime`] that it sends is dropped.
+/// The body of the I/O thread. It runs until the [`Runtime`] that it sends is dropped.
 fn run(started: oneshot::Sender<io::Result<Runtime>>) {
     STARTED_IN.set(Some(fork::generation()));
 
@@ -98,12 +98,12 @@ pub(super) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> io::Resu
     Ok(())
 }
 
-/// Returns whether this is the runtime's thread, which must never block.
+/// Returns whether this is the I/O thread, which must never block.
 pub(super) fn on_io_thread() -> bool {
     STARTED_IN.get() == Some(fork::generation())
 }
 
-/// Waits for the background threads to stop, for as long as `keep_waiting` returns true.
+/// Waits for the I/O thread and the [`worker`] threads to stop, while `keep_waiting` returns true.
 ///
 /// This lets a C program that has closed all clients exit cleanly under a leak checker.
 pub fn join_background_thread(mut keep_waiting: impl FnMut() -> bool) {
@@ -135,6 +135,8 @@ pub(crate) fn block<T>(future: impl Future<Output = Result<T, Error>>) -> Result
 }
 
 /// Blocks until `future` completes, or cancels it after `timeout` and returns `None`.
+///
+/// If the future itself fails with `Cancelled`, this also returns `None`.
 pub(super) fn block_timeout<T>(
     future: impl Future<Output = Result<T, Error>>,
     timeout: Duration,

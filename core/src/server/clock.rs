@@ -5,7 +5,8 @@ use fairlock_engine::time::{Now, Time};
 use fairlock_protocol::limits::TIME_MAX_MS;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// 2026-01-01 UTC, in Unix seconds. Terms follow the seconds since then (Fencing tokens 3).
+/// 2026-01-01 UTC, in Unix seconds. Terms follow the seconds since then (Fencing tokens 3 in
+/// `docs/semantics.md`).
 const TERM_EPOCH: u64 = 1_767_225_600;
 /// 2090-01-01 UTC, in Unix seconds. A wall clock past this date is implausible and is ignored.
 /// Terms never decrease, so following such a clock would use up the remaining terms.
@@ -28,7 +29,8 @@ pub(super) fn to_system(time: Time) -> u64 {
     time.0.saturating_sub(ORIGIN_MICROS)
 }
 
-/// Reads the monotonic clock and the wall clock. An implausible wall clock reads as zero.
+/// Reads the monotonic clock and the wall clock. A wall clock before [`TERM_EPOCH`] or past
+/// [`YEAR_2090`] reads as zero.
 pub(super) fn now() -> Now {
     Now {
         wall: wall_seconds(unix_time()).unwrap_or(0),
@@ -49,6 +51,7 @@ pub(super) fn refresh(reading: &mut Now) {
     }
 }
 
+/// Returns whether the wall clock is before [`YEAR_2090`].
 pub(super) fn is_wall_clock_plausible() -> bool {
     wall_seconds(unix_time()).is_some()
 }

@@ -71,7 +71,7 @@ pub(super) enum ConnectOutcome {
 
 /// The reason that [`OpenConnection::read`] returned.
 pub(super) enum ReadStatus {
-    /// No more input can be read for now.
+    /// No input is available, or its end has already been reported.
     WouldBlock,
     /// The buffer is full, or the TLS layer has read a buffer's worth of bytes from the socket.
     /// More input may be waiting, so the connection has been woken again.

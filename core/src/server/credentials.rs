@@ -14,14 +14,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a file may delay the reloading of the others.
+/// How long a reload waits for one value before it moves on to the next.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// The shortest secret that may authenticate peers over TLS. See [`check_peer_secrets`].
 const MIN_PEER_SECRET_BYTES: usize = 16;
 
 /// The current contents of the secret, users and TLS settings.
 ///
-/// Each file is reloaded on its own, so that an invalid or hung file cannot hold back the others.
+/// Each value has its own [`Reloader`]. An invalid file therefore does not stop the others from
+/// being reloaded, and a hung one only delays them.
 #[derive(Debug)]
 pub(super) struct Credentials {
     settings: Settings,

@@ -56,7 +56,8 @@ fn exit_actions() -> MutexGuard<'static, BTreeMap<usize, ExitAction>> {
 /// Holds results of type `T` and log records until the binding collects them, and the locks that
 /// the binding refers to by number.
 ///
-/// Dropping the queue cancels its calls and discards their results. In a forked child it stays empty.
+/// Dropping the queue cancels its calls and discards their results. In a forked child, the queue
+/// appears empty.
 pub struct CompletionQueue<T> {
     /// Never call a client, or drop a result or a lock, while holding this mutex. Each of those can
     /// push a completion, which would deadlock.
@@ -164,8 +165,8 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         }
     }
 
-    /// Removes all completions. Each call has exactly one, whose result is `None` if the call was
-    /// cancelled.
+    /// Removes all completions. Until the queue is closed, each call has exactly one, whose result
+    /// is `None` if the call was cancelled.
     pub fn drain(&self) -> Vec<(CompletionId, Option<T>)> {
         // Dropping a result can call a client. This is declared before `state`, so that the results
         // of cancelled calls are dropped after the mutex is unlocked.
@@ -343,7 +344,7 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         }
     }
 
-    /// Locks the contents. Returns `None` in a forked child, where the mutex may be locked forever.
+    /// Locks the state. Returns `None` in a forked child, where the mutex may be locked forever.
     fn state(&self) -> Option<MutexGuard<'_, State<T>>> {
         (!self.is_inherited()).then(|| lock_ignoring_poison(&self.state))
     }

@@ -105,7 +105,8 @@ fn system_root_certs() -> Result<RootCertStore, ConfigError> {
     Ok(roots)
 }
 
-/// Loads a certificate chain and its key. Rejects a certificate that no peer would accept.
+/// Loads a certificate chain and its key. Also runs [`check_leaf`] and [`check_intermediates`], so
+/// that common mistakes are reported here rather than by a peer.
 pub(super) fn identity(
     files: &IdentityFiles,
     usage: CertUsage,
@@ -137,7 +138,8 @@ pub(super) fn identity(
     })
 }
 
-/// Checks everything except the issuer, which only the peer can verify.
+/// Checks what needs neither the issuer nor a host name, such as the validity period and a server
+/// certificate's extended key usage.
 ///
 /// rustls checks the certificate itself before it looks for an issuer. So this verifies `leaf`
 /// against no CAs at all, and takes `UnknownIssuer` for success.
