@@ -142,8 +142,8 @@ impl DataDir {
         let mut options = File::options();
         options.read(true).write(true).truncate(false).create(true);
         let lock_path = path.join("lock");
-        let lock = CloseOnFork::open(|| options.open(&lock_path));
-        let (mut lock, guard) = lock.map_err(directory_error(&lock_path))?;
+        let opened = CloseOnFork::open(|| options.open(&lock_path));
+        let (mut lock, guard) = opened.map_err(directory_error(&lock_path))?;
         FileExt::try_lock(&lock).map_err(|error| lock_error(path, &lock, error))?;
 
         // The process ID is for the error message of a server that finds the directory locked.
@@ -273,12 +273,15 @@ struct Executor {
     dir: Arc<DataDir>,
     /// The most recently used file. It stays open, so that further appends and fsyncs need no new
     /// file descriptor.
-    open: Option<(FileId, File)>,
+    open_file: Option<(FileId, File)>,
 }
 
 impl Executor {
     fn new(dir: Arc<DataDir>) -> Self {
-        Self { dir, open: None }
+        Self {
+            dir,
+            open_file: None,
+        }
     }
 
     /// Executes a job's operations in order, and stops at the first error.
@@ -293,18 +296,18 @@ impl Executor {
     fn execute(&mut self, operation: &FileOperation) -> io::Result<()> {
         match operation {
             FileOperation::Create(file) => {
-                self.open = Some((*file, File::create(self.path(operation))?));
+                self.open_file = Some((*file, File::create(self.path(operation))?));
                 Ok(())
             }
             FileOperation::Append(file, data) => self.open(*file)?.write_all(data),
             FileOperation::Sync(file) => self.open(*file)?.sync_data(),
             FileOperation::SyncDirectory(_) => sys::server::sync_directory(&self.path(operation)),
             FileOperation::Rename(_, to) => {
-                self.open = None;
+                self.open_file = None;
                 fs::rename(self.path(operation), self.dir.file(*to))
             }
             FileOperation::Remove(file) => {
-                self.open = None;
+                self.open_file = None;
                 if matches!(file, FileId::Discarded(_)) {
                     // This file is a renamed segment, which another queue may still have open.
                     // Unlinking an open file frees no space, so truncate it first.
@@ -317,11 +320,11 @@ impl Executor {
 
     /// Returns the file `id`, opened for appending. Closes any other file that was open.
     fn open(&mut self, id: FileId) -> io::Result<&mut File> {
-        let file = match self.open.take().filter(|(open, _)| *open == id) {
+        let file = match self.open_file.take().filter(|(open, _)| *open == id) {
             Some((_, file)) => file,
             None => File::options().append(true).open(self.dir.file(id))?,
         };
-        let (_, file) = self.open.insert((id, file));
+        let (_, file) = self.open_file.insert((id, file));
         Ok(file)
     }
 

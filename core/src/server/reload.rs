@@ -6,6 +6,7 @@ use super::clock;
 use super::command::{CommandSender, DriverCommand};
 use super::credentials::Credentials;
 use crate::net::tls::Acceptor;
+use crate::reload::ReloadStatus;
 use fairlock_engine::Input;
 use std::mem;
 use std::sync::Arc;
@@ -74,7 +75,7 @@ impl ExpiryReminder {
 }
 
 /// Replaces `last`, and returns the new value if it differs.
-fn changed<T: Clone + PartialEq>(last: &mut T, current: T) -> Option<T> {
+fn record_change<T: Clone + PartialEq>(last: &mut T, current: T) -> Option<T> {
     let previous = mem::replace(last, current);
     (previous != *last).then(|| last.clone())
 }
@@ -91,9 +92,9 @@ pub(super) async fn watch(
 ) {
     let mut reminder = ExpiryReminder::default();
     let mut logged = credentials.status();
-    let mut secrets = credentials.secrets.get();
-    let mut peer_secrets = credentials.peer_secrets();
-    let mut users = credentials.users.get();
+    let mut sent_secrets = credentials.secrets.get();
+    let mut sent_peer_secrets = credentials.peer_secrets();
+    let mut sent_users = credentials.users.get();
     let mut permission_check: Option<JoinHandle<()>> = None;
 
     loop {
@@ -113,10 +114,10 @@ pub(super) async fn watch(
 
         // For the same reason, find the changes by comparing with the values that were last sent.
         let inputs = [
-            changed(&mut secrets, credentials.secrets.get()).map(Input::SecretsReloaded),
-            changed(&mut peer_secrets, credentials.peer_secrets())
+            record_change(&mut sent_secrets, credentials.secrets.get()).map(Input::SecretsReloaded),
+            record_change(&mut sent_peer_secrets, credentials.peer_secrets())
                 .map(Input::ClusterSecretsReloaded),
-            changed(&mut users, credentials.users.get())
+            record_change(&mut sent_users, credentials.users.get())
                 .flatten()
                 .map(Input::UsersReloaded),
         ];
@@ -134,19 +135,24 @@ pub(super) async fn watch(
             permission_check = Some(spawn_blocking(move || credentials.warn_about_permissions()));
         }
 
-        // Log each file whose status has changed, or every file if the reload was requested.
-        for ((setting, new), (_, old)) in status.iter().zip(&logged) {
-            if !forced && new == old {
-                continue;
-            }
-            match &new.error {
-                None => tracing::info!(%setting, "reloaded file"),
-                Some(error) => {
-                    tracing::error!(%setting, %error, "reload failed, keeping the previous contents");
-                }
+        log_reloads(&status, &logged, forced);
+        logged = status;
+    }
+}
+
+/// Logs each file whose status differs from `logged`, or every file if the reload was `forced` by a
+/// request. Both lists have the same settings in the same order.
+fn log_reloads(status: &[(&str, ReloadStatus)], logged: &[(&str, ReloadStatus)], forced: bool) {
+    for ((setting, new), (_, old)) in status.iter().zip(logged) {
+        if !forced && new == old {
+            continue;
+        }
+        match &new.error {
+            None => tracing::info!(%setting, "reloaded file"),
+            Some(error) => {
+                tracing::error!(%setting, %error, "reload failed, keeping the previous contents");
             }
         }
-        logged = status;
     }
 }
 

@@ -131,7 +131,7 @@ async fn open(
 /// Binds the listener. Fails if the peers could not reach it, because another server answers at
 /// this node's address, or because it is on loopback and a peer is on another host.
 async fn listen(settings: &Settings, dialer: &Arc<Dialer>) -> Result<Listener, ServerError> {
-    let addresses = settings.addresses()?;
+    let addresses = settings.listen_addresses()?;
     let members = settings.cluster_config()?.membership;
     let node = members.own_address();
     let peers = dial::resolve_peers(dialer, &members).await;

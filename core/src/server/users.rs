@@ -48,7 +48,7 @@ pub(super) fn read(
     parse(&text, &secrets()).map_err(|error| invalid(Some(error.line(&text)), error.message))
 }
 
-fn parse(text: &str, secrets: &ServerSecrets) -> Result<Vec<User>, UsersError> {
+fn parse(text: &str, server_secrets: &ServerSecrets) -> Result<Vec<User>, UsersError> {
     let file: UsersFile = toml::from_str(text)?;
     if file.user.is_empty() {
         tracing::warn!("the users file has no [[user]] entries, so no user can log in");
@@ -56,7 +56,7 @@ fn parse(text: &str, secrets: &ServerSecrets) -> Result<Vec<User>, UsersError> {
 
     let mut users = Vec::new();
     let mut names = HashSet::new();
-    let mut passwords = HashMap::new();
+    let mut password_owners = HashMap::new();
     for entry in &file.user {
         let name = entry.name()?;
         if !names.insert(name) {
@@ -64,29 +64,21 @@ fn parse(text: &str, secrets: &ServerSecrets) -> Result<Vec<User>, UsersError> {
             return Err(UsersError::at(&entry.name, message));
         }
 
-        let (secret, credentials) = entry.credentials()?;
-        for (setting, value) in secrets {
-            if is_login(value, name, &credentials) {
+        let (field, credentials) = entry.credentials()?;
+        for (setting, secret) in server_secrets {
+            if is_login(secret, name, &credentials) {
                 let message =
                     format!("name:password must differ from the `{setting}` of the server");
-                return Err(entry.error(secret, message));
+                return Err(entry.error(field, message));
             }
         }
-        for password in secret.get_ref().values() {
-            if let Some(other) = passwords.insert(password, name) {
-                return Err(entry.error(secret, format!("same secret as user {other}")));
+        for password in field.get_ref().values() {
+            if let Some(other) = password_owners.insert(password, name) {
+                return Err(entry.error(field, format!("same secret as user {other}")));
             }
         }
 
-        let prefixes = entry.key_prefixes()?;
-        let permissions = entry.permissions()?;
-        let max_memory = entry.limit::<ByteSize>("max_memory", entry.max_memory.as_ref())?;
-        let max_lease = entry.limit::<Duration>("max_lease", entry.max_lease.as_ref())?;
-        let user = User::new(name.to_owned(), credentials, &permissions, prefixes);
-        users.push(user.with_limits(
-            max_memory.map(|size| size.0),
-            max_lease.map(Millis::at_least),
-        ));
+        users.push(entry.to_user(name, credentials)?);
     }
 
     // Warn only once the whole file is known to be valid. An invalid file is parsed again every few
@@ -212,6 +204,20 @@ impl UserEntry {
             return Err(self.error(field, message));
         }
         Ok(Credential::Password(Secret::new(value)))
+    }
+
+    /// Validates the remaining fields, and combines them with the validated name and credentials.
+    fn to_user(&self, name: &str, credentials: Vec<Credential>) -> Result<User, UsersError> {
+        let prefixes = self.key_prefixes()?;
+        let permissions = self.permissions()?;
+        let max_memory = self.limit::<ByteSize>("max_memory", self.max_memory.as_ref())?;
+        let max_lease = self.limit::<Duration>("max_lease", self.max_lease.as_ref())?;
+
+        let user = User::new(name.to_owned(), credentials, &permissions, prefixes);
+        Ok(user.with_limits(
+            max_memory.map(|size| size.0),
+            max_lease.map(Millis::at_least),
+        ))
     }
 
     /// Returns `None` if the user has access to all keys.

@@ -200,7 +200,7 @@ impl ServerView {
         let cursor = ListCursor::new(prefix, after.as_ref().map(Key::as_ref));
 
         let state = (LocksView::default(), cursor);
-        let (page, _) = self.scan(state, move |(page, cursor), node| {
+        let (page, _) = self.run_steps(state, move |(page, cursor), node| {
             let table = node.engine().table();
             let count = ROWS_PER_STEP.min(limit - page.locks.len());
             let more = cursor.next_rows(table, clock::time(), count, |row| {
@@ -222,7 +222,8 @@ impl ServerView {
             return Some(HoldersView::default());
         };
 
-        let (page, _) = self.scan((HoldersView::default(), key), move |(page, key), node| {
+        let state = (HoldersView::default(), key);
+        let (page, _) = self.run_steps(state, move |(page, key), node| {
             let table = node.engine().table();
             let holders = &mut page.holders;
             page.count = table.holder_count(Key::as_ref(key));
@@ -249,7 +250,7 @@ impl ServerView {
         };
 
         let state = (QueueView::default(), key, None);
-        let (queue, ..) = self.scan(state, move |(queue, key, cursor), node| {
+        let (queue, ..) = self.run_steps(state, move |(queue, key, cursor), node| {
             let table = node.engine().table();
             queue.length = table.queue_length(Key::as_ref(key));
 
@@ -308,7 +309,7 @@ impl ServerView {
         // Advance the scan until it completes a pass over the table or has used up its budget.
         let rounds = cache.scan.rounds();
         let state = (mem::take(&mut cache.scan), Duration::ZERO);
-        let (scan, _) = view.scan(state, move |(scan, spent), node| {
+        let (scan, _) = view.run_steps(state, move |(scan, spent), node| {
             let start = Instant::now();
             scan.step(node.engine().table());
             *spent += start.elapsed();
@@ -328,7 +329,7 @@ impl ServerView {
     /// Runs `step` on the node's thread until it returns false, and returns the final state.
     ///
     /// Each step sends a copy of the closure, so values that are not `Copy` travel in `state`.
-    fn scan<S: Send + 'static>(
+    fn run_steps<S: Send + 'static>(
         &self,
         mut state: S,
         step: impl Fn(&mut S, &Node) -> bool + Copy + Send + 'static,

@@ -59,13 +59,13 @@ mod imp {
         let current = limit.current.unwrap_or(u64::MAX);
         let target = needed.min(limit.maximum.unwrap_or(u64::MAX));
 
-        for target in [target, target.min(OPEN_MAX)] {
+        for candidate in [target, target.min(OPEN_MAX)] {
             let raised = Rlimit {
-                current: Some(target),
+                current: Some(candidate),
                 ..limit
             };
-            if target > current && setrlimit(Resource::Nofile, raised).is_ok() {
-                return target;
+            if candidate > current && setrlimit(Resource::Nofile, raised).is_ok() {
+                return candidate;
             }
         }
         current

@@ -64,7 +64,7 @@ pub(super) struct RaftThread {
     requests: mpsc::UnboundedSender<RaftRequest>,
     inbound: mpsc::Sender<Connecting>,
     secret: PeerSecret,
-    events: mpsc::Receiver<Message>,
+    messages: mpsc::Receiver<Message>,
     /// Committed payloads that the node has yet to apply. They precede the events in the channel.
     unapplied: VecDeque<(Time, Bytes)>,
     thread: Option<JoinHandle<io::Result<()>>>,
@@ -82,12 +82,12 @@ impl RaftThread {
         let root = settings.data_dir.clone().unwrap_or_default();
         let lock = DataDir::lock(&root)?;
         let directory = root.join(RAFT_DIRECTORY);
-        let config = config(settings);
+        let config = replica_config(settings);
 
         // Existing storage is opened here, so that damage fails the server's start. New storage is
         // created on the thread, after `await_peer`.
         let storage = if directory.exists() {
-            Some(open(&directory, &config.address).map_err(directory_error(&directory))?)
+            Some(open_storage(&directory, &config.address).map_err(directory_error(&directory))?)
         } else {
             None
         };
@@ -97,66 +97,33 @@ impl RaftThread {
 
         let (request_sender, requests) = mpsc::unbounded_channel();
         let (inbound_sender, inbound) = mpsc::channel(MAX_PENDING_CONNECTIONS);
-        let (to_node, event_receiver) = mpsc::channel(MAX_PENDING_EVENTS);
-        // Dropping the `RaftThread` closes the event channel. The thread watches this clone of the
+        let (to_node, messages) = mpsc::channel(MAX_PENDING_EVENTS);
+        // Dropping the `RaftThread` closes `messages`. The thread watches this clone of the
         // sender, and stops when that happens.
         let stop_signal = to_node.clone();
 
-        // The thread's main task starts the log, and forwards its updates until the log stops.
         let path = directory.clone();
-        let run = async move {
+        let main_task = async move {
             let storage = match storage {
                 Some(storage) => storage,
                 None => {
                     await_peer(&config, &host, &inbound, &to_node).await;
-                    open(&path, &config.address)?
+                    open_storage(&path, &config.address)?
                 }
             };
-
-            let (events, mut from_log) = mpsc::channel(MAX_PENDING_EVENTS);
-            let channels = ReplicaChannels {
-                requests,
-                events,
-                inbound,
-            };
-            let replica = fairlock_raft::spawn(config, storage, host, channels);
-
-            while let Some(update) = from_log.recv().await {
-                let message = decode(update).await?;
-                let _ = to_node.send(message).await;
-            }
-            replica.await?
+            run_log(config, storage, host, requests, inbound, &to_node).await
         };
 
         let dispatcher = tracing::dispatcher::get_default(Dispatch::clone);
         let thread = sys::thread::spawn("fairlock-raft", move || {
-            // An embedded server has a thread-local `tracing` dispatcher, which a new thread does
-            // not inherit. Install it here too.
-            let _guard = if dispatcher.is::<NoSubscriber>() {
-                None
-            } else {
-                Some(tracing::dispatcher::set_default(&dispatcher))
-            };
-
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()?;
-            let task = runtime.spawn(run);
-            let result = runtime.block_on(async {
-                tokio::select! {
-                    result = task => result?,
-                    () = stop_signal.closed() => Ok(()),
-                }
-            });
-            runtime.shutdown_timeout(STOP_TIMEOUT);
-            result
+            run_thread(main_task, &stop_signal, &dispatcher)
         })?;
 
         Ok(Self {
             requests: request_sender,
             inbound: inbound_sender,
             secret,
-            events: event_receiver,
+            messages,
             unapplied: VecDeque::new(),
             thread: Some(thread),
             directory,
@@ -217,7 +184,7 @@ impl RaftThread {
     /// them. Must be called only when `unapplied` is empty.
     fn poll_channel(&mut self, cx: &mut Context<'_>) -> Poll<Result<RaftEvent, ServerError>> {
         loop {
-            match ready!(self.events.poll_recv(cx)) {
+            match ready!(self.messages.poll_recv(cx)) {
                 Some(Message::Event(event)) => return Poll::Ready(Ok(event)),
                 Some(Message::Barrier(barrier)) => drop(barrier),
                 None => return Poll::Ready(Err(self.exit_error())),
@@ -239,16 +206,68 @@ impl RaftThread {
 
 impl Drop for RaftThread {
     fn drop(&mut self) {
-        self.events.close();
+        self.messages.close();
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
     }
 }
 
+/// The body of the log's thread. Runs `main_task` until it ends or `stop_signal` is closed.
+fn run_thread(
+    main_task: impl Future<Output = io::Result<()>> + Send + 'static,
+    stop_signal: &mpsc::Sender<Message>,
+    dispatcher: &Dispatch,
+) -> io::Result<()> {
+    // An embedded server has a thread-local `tracing` dispatcher, which a new thread does
+    // not inherit. Install it here too.
+    let _guard = if dispatcher.is::<NoSubscriber>() {
+        None
+    } else {
+        Some(tracing::dispatcher::set_default(dispatcher))
+    };
+
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let task = runtime.spawn(main_task);
+    let result = runtime.block_on(async {
+        tokio::select! {
+            result = task => result?,
+            () = stop_signal.closed() => Ok(()),
+        }
+    });
+    runtime.shutdown_timeout(STOP_TIMEOUT);
+    result
+}
+
+/// Starts the log, and forwards its updates until it stops.
+async fn run_log(
+    config: ReplicaConfig,
+    storage: Storage,
+    host: Arc<LockHost>,
+    requests: mpsc::UnboundedReceiver<RaftRequest>,
+    inbound: mpsc::Receiver<Connecting>,
+    to_node: &mpsc::Sender<Message>,
+) -> io::Result<()> {
+    let (update_sender, mut updates) = mpsc::channel(MAX_PENDING_EVENTS);
+    let channels = ReplicaChannels {
+        requests,
+        events: update_sender,
+        inbound,
+    };
+    let replica = fairlock_raft::spawn(config, storage, host, channels);
+
+    while let Some(update) = updates.recv().await {
+        let message = to_message(update).await?;
+        let _ = to_node.send(message).await;
+    }
+    replica.await?
+}
+
 /// Converts an update for the node. The table of a reset is built on another thread, because that
 /// takes time linear in its size.
-async fn decode(update: Update) -> io::Result<Message> {
+async fn to_message(update: Update) -> io::Result<Message> {
     let event = match update {
         Update::Reset(history) => {
             let table = tokio::task::spawn_blocking(move || restore(&history)).await?;
@@ -264,7 +283,7 @@ async fn decode(update: Update) -> io::Result<Message> {
     Ok(Message::Event(event))
 }
 
-fn config(settings: &Settings) -> ReplicaConfig {
+fn replica_config(settings: &Settings) -> ReplicaConfig {
     let address = settings.node.clone().unwrap_or_default();
     let timing = settings.timing();
     // A `-` is the placeholder for a removed node.
@@ -290,7 +309,7 @@ fn config(settings: &Settings) -> ReplicaConfig {
 }
 
 /// Opens the log's storage, creating it if necessary.
-fn open(directory: &Path, address: &str) -> io::Result<Storage> {
+fn open_storage(directory: &Path, address: &str) -> io::Result<Storage> {
     create_directory(directory)?;
 
     // The ID is used only if the storage is new. It has 53 bits, so that JSON parsers that use

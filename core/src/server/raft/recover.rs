@@ -69,7 +69,7 @@ pub fn inspect_data_dir(root: &Path) -> Result<Findings, ServerError> {
     let directory = DataDir::lock_for_reading(root)?;
     reject_interrupted_recovery(root)?;
 
-    let (findings, _) = read(root, &directory)?;
+    let (findings, _) = read_findings(root, &directory)?;
     Ok(findings)
 }
 
@@ -85,15 +85,15 @@ pub fn recover_data_dir(root: &Path, node: &str) -> Result<Findings, ServerError
     check_not_empty(root)?;
     let directory = DataDir::lock(root)?;
     let error = directory_error(root);
-    undo_interrupted_run(root).map_err(&error)?;
+    roll_back(root).map_err(&error)?;
 
-    let (findings, mut table) = read(root, &directory)?;
+    let (findings, mut table) = read_findings(root, &directory)?;
     let last = findings.term;
     if table.resume(clock::time(), last).is_err() {
         return Err(ServerError::TermsExhausted { last });
     }
 
-    let storage = super::open(&root.join(STAGING_DIRECTORY), node).map_err(&error)?;
+    let storage = super::open_storage(&root.join(STAGING_DIRECTORY), node).map_err(&error)?;
     storage
         .create_cluster(findings.cluster_id.0, last, snapshot(&table))
         .map_err(&error)?;
@@ -108,12 +108,12 @@ struct StoredState {
     cluster_id: Option<ClusterId>,
     last_entry: (u64, u64),
     raft: Option<(Vec<String>, Duration)>,
-    /// The term that is stored outside the table, or zero.
-    term: u32,
+    /// The term in the term file. `None` if that is missing, and in Raft mode.
+    term_file: Option<u32>,
 }
 
 /// Reads the state of either cluster mode, and chooses the term that the new cluster must exceed.
-fn read(root: &Path, directory: &DataDir) -> Result<(Findings, LockTable), ServerError> {
+fn read_findings(root: &Path, directory: &DataDir) -> Result<(Findings, LockTable), ServerError> {
     let path = root.join(RAFT_DIRECTORY);
     let stored = if path.exists() {
         read_raft(&path)?
@@ -122,7 +122,10 @@ fn read(root: &Path, directory: &DataDir) -> Result<(Findings, LockTable), Serve
     };
 
     let table = stored.table;
-    let term = table.highest_term().max(stored.term).max(clock::now().wall);
+    let highest_term = table
+        .highest_term()
+        .max(stored.term_file.unwrap_or(0))
+        .max(clock::now().wall);
     let findings = Findings {
         node: stored.node,
         cluster_id: stored.cluster_id.ok_or_else(|| no_state(root))?,
@@ -131,7 +134,7 @@ fn read(root: &Path, directory: &DataDir) -> Result<(Findings, LockTable), Serve
         held: table.held(),
         waiting: table.waiting(),
         highest_token: table.highest_token(),
-        term: term.saturating_add(TERM_MARGIN),
+        term: highest_term.saturating_add(TERM_MARGIN),
     };
     Ok((findings, table))
 }
@@ -154,7 +157,7 @@ fn read_raft(path: &Path) -> Result<StoredState, ServerError> {
         cluster_id: table.cluster_id().and(survivor.cluster_id.map(ClusterId)),
         last_entry: survivor.last_entry,
         raft: Some((survivor.voters, written.elapsed())),
-        term: 0,
+        term_file: None,
         table,
     })
 }
@@ -181,7 +184,7 @@ fn read_journal(directory: &DataDir) -> Result<StoredState, ServerError> {
         cluster_id: recovered.table.cluster_id(),
         last_entry: (recovered.position.term.into(), recovered.position.index),
         raft: None,
-        term: recovered.term.unwrap_or(0),
+        term_file: recovered.term,
         table: recovered.table,
     })
 }
@@ -213,7 +216,7 @@ fn install(root: &Path) -> io::Result<()> {
     if let Err(error) = move_state(root, &backup) {
         // A server refuses to start while the backup exists, and repeating the recovery would fail
         // in the same way. So restore the old files, which lets the node start again.
-        undo_interrupted_run(root)?;
+        roll_back(root)?;
         return Err(io::Error::other(format!(
             "cannot move the old files: {error}; nothing was changed. If `raft` or `journal` is a \
              mount point, copy the data directory to one file system and recover the copy"
@@ -225,7 +228,7 @@ fn install(root: &Path) -> io::Result<()> {
 }
 
 /// Moves the old files back, and removes the staged ones.
-fn undo_interrupted_run(root: &Path) -> io::Result<()> {
+fn roll_back(root: &Path) -> io::Result<()> {
     let backup = root.join(RECOVERY_BACKUP);
     if backup.exists() {
         move_state(&backup, root)?;

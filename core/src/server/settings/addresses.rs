@@ -20,7 +20,7 @@ impl Settings {
     }
 
     /// Resolves the listen address, rejecting non-loopback results without authentication.
-    pub(crate) fn addresses(&self) -> Result<Vec<SocketAddr>, ServerError> {
+    pub(crate) fn listen_addresses(&self) -> Result<Vec<SocketAddr>, ServerError> {
         let addresses = resolve(self.listen_name(), self.listen_address())?;
         self.check_listen(&addresses)?;
         Ok(addresses)
@@ -66,8 +66,8 @@ impl Settings {
                 self.invalid_listen("must be `host:port`, such as 127.0.0.1:7420 or [::1]:7420")
             );
         }
-        let listen_ip = literal(listen);
-        self.check_listen(listen_ip.as_slice())?;
+        let listen_literal = literal(listen);
+        self.check_listen(listen_literal.as_slice())?;
 
         let Some(admin) = &self.admin else {
             return Ok(());
@@ -78,11 +78,11 @@ impl Settings {
                 "must be `host:port`, such as 127.0.0.1:7429 or [::1]:7429",
             ));
         }
-        let admin_ip = literal(admin);
-        self.check_admin(admin_ip.as_slice())?;
+        let admin_literal = literal(admin);
+        self.check_admin(admin_literal.as_slice())?;
 
-        let clash = match (admin_ip, listen_ip) {
-            (Some(admin_ip), Some(listen_ip)) => ports_conflict(&admin_ip, &listen_ip),
+        let clash = match (admin_literal, listen_literal) {
+            (Some(admin), Some(listen)) => ports_conflict(&admin, &listen),
             _ => admin == listen,
         };
         if clash {
@@ -103,11 +103,13 @@ impl Settings {
             ("node", &self.node),
         ] {
             let value = value.as_deref().unwrap_or_default();
-            let redacted = match value.rsplit_once('@') {
+            let redacted = if value.contains('?') {
                 // A query string can contain a secret too, so such a value is redacted entirely.
-                _ if value.contains('?') => "***".to_owned(),
-                Some((_, host)) => format!("***@{host}"),
-                None => continue,
+                "***".to_owned()
+            } else if let Some((_, host)) = value.rsplit_once('@') {
+                format!("***@{host}")
+            } else {
+                continue;
             };
             let expected = "an address must not contain credentials";
             return Err(SettingError::new(name, redacted, expected));

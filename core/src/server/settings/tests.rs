@@ -257,7 +257,7 @@ fn check_does_not_resolve_names() {
     };
     settings.check().expect("valid settings");
     for (found, name) in [
-        (settings.addresses(), "listen"),
+        (settings.listen_addresses(), "listen"),
         (settings.admin_addresses(), "admin"),
     ] {
         match found {
