@@ -87,7 +87,7 @@ impl JournalDisk {
     /// Executes an inline job and returns its completion, or starts a background job.
     ///
     /// A background job completes through [`Self::poll_completion`]. If it cannot be started, its
-    /// failure is returned here instead.
+    /// failure is returned here instead. Without a journal on disk, the job is ignored.
     pub(crate) fn submit(&mut self, job: DiskJob) -> Option<DiskCompletion> {
         let queue = job.queue;
         let Some(jobs) = self.queues.get(&queue) else {
@@ -113,7 +113,8 @@ impl JournalDisk {
 }
 
 impl Drop for JournalDisk {
-    /// Waits for the threads, because each keeps the directory locked until its job ends.
+    /// Waits up to [`STOP_TIMEOUT`] for the threads, because each keeps the directory locked until
+    /// its job ends.
     fn drop(&mut self) {
         // Closing its queue ends each thread.
         self.queues.clear();
@@ -341,7 +342,7 @@ impl Executor {
     }
 }
 
-/// Rejects a data directory that was used in the other cluster mode. Changes nothing.
+/// Rejects a data directory that was used in the other cluster mode. Writes at most the lock file.
 pub(super) fn check_mode(
     root: &Path,
     mode: ClusterMode,

@@ -24,7 +24,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 /// [`stop`](Self::stop) instead.
 ///
 /// It logs through `tracing`. A subscriber that is installed before the server starts is called on
-/// another thread, so it may block: once 1,024 events are waiting, the server drops and counts them.
+/// another thread, so it may block: while 1,024 events are waiting, the server drops and counts
+/// further ones.
 ///
 /// # Examples
 ///
@@ -44,7 +45,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Returns a builder. By default the server listens on a free loopback port and persists nothing.
+    /// Returns a builder. By default the server listens on a free loopback port and persists
+    /// nothing.
     pub fn builder() -> ServerBuilder {
         ServerBuilder {
             settings: Settings::default(),

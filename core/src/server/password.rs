@@ -56,7 +56,8 @@ pub(super) fn verify(password: &[u8], hash: &[u8]) -> bool {
         .is_ok_and(|hash| Argon2::default().verify_password(password, &hash).is_ok())
 }
 
-/// Runs password checks in order, leaving a core for the node if there is more than one.
+/// Runs up to [`MAX_WORKERS`] password checks at a time, and queues the others. If there are
+/// several cores, it leaves one for the node.
 pub(super) struct PasswordWorkers {
     permits: Arc<Semaphore>,
     results: CommandSender,

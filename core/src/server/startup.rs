@@ -24,7 +24,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// Enough for one poll to report every socket, so that all are read before the timers run.
+/// Far above tokio's default, so that one poll reports all the ready sockets of a large server, and
+/// they are read before the timers run.
 const MAX_EVENTS_PER_POLL: usize = 1 << 17;
 /// How long a stopping server waits for the blocking pool, where a check of file permissions may
 /// hang.
@@ -34,6 +35,7 @@ const FALLBACK_MAX_MEMORY: u64 = 256 << 20;
 
 /// The server thread's ends of the channels to its handle.
 pub(super) struct ServerChannels {
+    /// A sender for `commands`, which the view, the password checks and the reload task use.
     pub(super) sender: CommandSender,
     pub(super) commands: mpsc::UnboundedReceiver<DriverCommand>,
     pub(super) reloads: watch::Receiver<()>,
@@ -67,8 +69,8 @@ pub(super) fn run(
     result.map_err(|panic| ServerError::Internal(panic.to_string()))?
 }
 
-/// Opens all resources and creates the node. The data directory comes last, so that a misconfigured
-/// server leaves it untouched.
+/// Opens all resources and creates the node. The data directory is opened after the credentials and
+/// the listener, so that a mistake in those leaves it untouched.
 async fn open(
     settings: Settings,
     channels: ServerChannels,

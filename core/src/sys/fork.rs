@@ -3,6 +3,7 @@
 //! A forked child inherits the library's memory but not its threads, so an inherited mutex may be
 //! locked forever. The child therefore never locks or drops inherited state: it leaks that state
 //! and creates its own. [`generation`] identifies inherited state, and [`PerProcess`] replaces it.
+//! This module's own mutex is an exception, because the fork handlers unlock it in the child.
 //!
 //! The child's copies of sockets and file locks would keep them open after the parent has closed
 //! them. So they are registered with [`CloseOnFork`], and a fork handler closes them before `fork`
@@ -234,12 +235,16 @@ mod imp {
     /// Registers a descriptor to be closed in forked children, until this is dropped.
     ///
     /// Drop it before closing the descriptor. Otherwise, a child could close an unrelated file that
-    /// has reused the number.
+    /// has reused the number. A child must leak both this and the descriptor's owner, because the
+    /// fork handler has already closed the descriptor.
     #[derive(Debug)]
     pub(crate) struct CloseOnFork(usize);
 
     impl CloseOnFork {
         /// Opens and registers a descriptor. No fork can happen between the two steps.
+        ///
+        /// `open` runs with [`DESCRIPTORS`] locked, so it must not fork, call [`delay_forks`], or
+        /// create or drop a `CloseOnFork`.
         pub(crate) fn open<S: AsRawFd>(
             open: impl FnOnce() -> io::Result<S>,
         ) -> io::Result<(S, Self)> {

@@ -10,7 +10,8 @@ pub(crate) fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
-/// The metadata of a list of files. Two values differ if a file was modified, replaced or removed.
+/// The metadata of a list of files. Two values differ if a file was modified, replaced or removed,
+/// unless a write kept its length and fell within the resolution of its timestamps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FileFingerprints(Vec<Option<Fingerprint>>);
 

@@ -101,7 +101,8 @@ pub fn recover_data_dir(root: &Path, node: &str) -> Result<Findings, ServerError
     Ok(findings)
 }
 
-/// The contents of a data directory, in either cluster mode. See [`Findings`] for the fields.
+/// The contents of a data directory, in either cluster mode. The fields without a description are
+/// those of [`Findings`].
 struct StoredState {
     table: LockTable,
     node: Option<String>,

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 /// marks it as changed only if a cluster secret was removed.
 pub(super) type PeerSecret = watch::Sender<Option<Secret>>;
 
-/// A connection that fails at its first use after a revocation. The log then dials a new one.
+/// A connection whose reads and writes fail after a revocation. The log then dials a new one.
 pub(super) struct Revocable {
     stream: Pin<Box<dyn ServerStream>>,
     revocations: watch::Receiver<Option<Secret>>,

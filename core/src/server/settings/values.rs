@@ -34,7 +34,7 @@ pub(in crate::server) trait SettingValue: Sized {
     /// Parses a value. The error describes the expected format.
     fn read(text: &str) -> Result<Self, &'static str>;
 
-    /// Formats the value so that `read` accepts it.
+    /// Formats the value so that `read` accepts it. Returns `None` if it is unset or a secret.
     fn show(&self) -> Option<String>;
 
     /// Makes a path absolute. Other values stay as they are.
