@@ -35,7 +35,7 @@ pub(crate) const MAX_QUEUED_LOGS: usize = 1024;
 pub(crate) type Action = Box<dyn FnOnce() + Send>;
 
 /// Runs `action` and swallows its panic, which the panic hook has already reported.
-pub(crate) fn run(action: impl FnOnce()) {
+pub(crate) fn run_ignoring_panic(action: impl FnOnce()) {
     let _ = catch_unwind(AssertUnwindSafe(action));
 }
 
@@ -50,7 +50,7 @@ pub(crate) fn log(emit: impl FnOnce() + Send + 'static) {
 /// The first call registers an exit handler, which waits briefly for the queued records.
 pub(crate) fn log_within(limit: usize, emit: impl FnOnce() + Send + 'static) {
     extern "C" fn flush_at_exit() {
-        LOGS.wait_until_idle(Instant::now() + FLUSH_TIMEOUT);
+        LOGS.wait_until_drained(Instant::now() + FLUSH_TIMEOUT);
     }
 
     static REGISTERED: AtomicBool = AtomicBool::new(false);
@@ -75,7 +75,7 @@ pub(crate) fn take_dropped_logs() -> u64 {
 /// If none is queued or running, `action` runs on this thread before the function returns.
 /// Otherwise it runs on the flush thread, so it must not block.
 pub(crate) fn after_flush(action: impl FnOnce() + Send + 'static) {
-    if LOSSES.is_idle() && LOGS.is_idle() {
+    if LOSSES.is_drained() && LOGS.is_drained() {
         action();
         return;
     }
@@ -85,8 +85,8 @@ pub(crate) fn after_flush(action: impl FnOnce() + Send + 'static) {
     let deadline = Instant::now() + FLUSH_TIMEOUT;
     FLUSHES.push(move || {
         // Wait for the loss callbacks first, because they may cause more log records.
-        LOSSES.wait_until_idle(deadline);
-        LOGS.wait_until_idle(deadline);
+        LOSSES.wait_until_drained(deadline);
+        LOGS.wait_until_drained(deadline);
         action();
     });
 }
@@ -101,7 +101,7 @@ pub(crate) fn try_join_all() -> bool {
 pub(crate) struct Worker {
     name: &'static str,
     /// The condition variable notifies the thread of a new action or a request to stop, and
-    /// notifies the callers of `wait_until_idle` that the thread has become idle.
+    /// notifies the callers of `wait_until_drained` that the thread has become idle.
     shared: PerProcess<(Mutex<ActionQueue>, Condvar)>,
 }
 
@@ -112,9 +112,9 @@ struct ActionQueue {
     thread: Option<JoinHandle<()>>,
     /// The number of log records that were dropped and have not been reported. Only `LOGS` uses it.
     dropped_logs: u64,
-    /// The number of threads in `wait_until_idle`, which need a notification when the queue runs
+    /// The number of threads in `wait_until_drained`, which need a notification when the queue runs
     /// empty.
-    idle_waiters: usize,
+    drain_waiters: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Default)]
@@ -142,7 +142,7 @@ impl Worker {
         // Running the action here may block the I/O thread and delay renewals. That is still better
         // than dropping it, which could leave the loss of a lock unreported.
         if let Err(action) = self.try_push(Box::new(action)) {
-            run(action);
+            run_ignoring_panic(action);
         }
     }
 
@@ -168,7 +168,7 @@ impl Worker {
     fn work(&self) {
         let generation = fork::generation();
         while let Some(action) = self.next_action() {
-            run(action);
+            run_ignoring_panic(action);
             // If the action forked, this is the child's only thread, and it has no application code
             // to return to. So the child exits.
             if fork::generation() != generation {
@@ -183,7 +183,7 @@ impl Worker {
         let mut queue = self.lock();
         if queue.actions.is_empty() {
             queue.state = ThreadState::Idle;
-            if queue.idle_waiters > 0 {
+            if queue.drain_waiters > 0 {
                 self.condvar().notify_all();
             }
             let idle = |queue: &mut ActionQueue| queue.state == ThreadState::Idle;
@@ -200,19 +200,19 @@ impl Worker {
     }
 
     /// Returns whether no action is queued or running, which includes a stopped thread.
-    fn is_idle(&self) -> bool {
+    fn is_drained(&self) -> bool {
         self.lock().state != ThreadState::Busy
     }
 
-    fn wait_until_idle(&self, deadline: Instant) {
+    fn wait_until_drained(&self, deadline: Instant) {
         let mut queue = self.lock();
-        queue.idle_waiters += 1;
+        queue.drain_waiters += 1;
 
         let timeout = deadline.saturating_duration_since(Instant::now());
         let busy = |queue: &mut ActionQueue| queue.state == ThreadState::Busy;
         let woken = self.condvar().wait_timeout_while(queue, timeout, busy);
         let (mut queue, _) = woken.unwrap_or_else(PoisonError::into_inner);
-        queue.idle_waiters -= 1;
+        queue.drain_waiters -= 1;
     }
 
     /// Stops the thread if it is idle, and joins it if it has finished. Returns whether it is gone.

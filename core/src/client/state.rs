@@ -54,8 +54,8 @@ enum Deferred {
 impl Deferred {
     fn run(self) {
         match self {
-            Self::Completion(complete, result) => worker::run(|| complete(result)),
-            Self::Other(action) => worker::run(action),
+            Self::Completion(complete, result) => worker::run_ignoring_panic(|| complete(result)),
+            Self::Other(action) => worker::run_ignoring_panic(action),
         }
     }
 }

@@ -4,7 +4,7 @@
 //! the `Host` header must be an IP address, `localhost` or the configured host. This prevents other
 //! websites from reading the endpoint through DNS rebinding.
 
-use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64ct::{Base64, Encoding};
 use fairlock::server::Secret;
@@ -40,7 +40,7 @@ impl Auth {
     }
 
     /// Returns an error response if the request is not allowed.
-    pub(super) fn check(
+    pub(super) fn refusal(
         &self,
         secrets: &[Secret],
         headers: &HeaderMap,
@@ -78,8 +78,7 @@ impl Auth {
 
     /// Returns whether there is exactly one `Host` header, and it names an allowed host.
     fn is_allowed_host(&self, headers: &HeaderMap) -> bool {
-        let mut hosts = headers.get_all(header::HOST).iter();
-        let (Some(value), None) = (hosts.next(), hosts.next()) else {
+        let Some(value) = only_value(headers, header::HOST) else {
             return false;
         };
         let Ok(name) = value.to_str() else {
@@ -92,6 +91,15 @@ impl Auth {
     }
 }
 
+/// Returns the value of the header `name`, unless that header is missing or repeated.
+fn only_value(headers: &HeaderMap, name: HeaderName) -> Option<&HeaderValue> {
+    let mut values = headers.get_all(name).iter();
+    match (values.next(), values.next()) {
+        (Some(value), None) => Some(value),
+        _ => None,
+    }
+}
+
 /// Strips the port, if any.
 fn host(address: &str) -> &str {
     match address.rsplit_once(':') {
@@ -101,8 +109,7 @@ fn host(address: &str) -> &str {
 }
 
 fn is_authenticated(headers: &HeaderMap, secrets: &[Secret]) -> bool {
-    let mut values = headers.get_all(header::AUTHORIZATION).iter();
-    let (Some(value), None) = (values.next(), values.next()) else {
+    let Some(value) = only_value(headers, header::AUTHORIZATION) else {
         return false;
     };
     password(value).is_some_and(|password| secrets.iter().any(|secret| secret.matches(&password)))
@@ -145,7 +152,7 @@ fn misdirected() -> Response {
 mod tests {
     use super::*;
 
-    fn headers(lines: &[(header::HeaderName, &str)]) -> HeaderMap {
+    fn headers(lines: &[(HeaderName, &str)]) -> HeaderMap {
         let mut headers = HeaderMap::new();
         for (name, value) in lines {
             headers.append(name, value.parse().expect("a header"));
@@ -162,7 +169,7 @@ mod tests {
                 .iter()
                 .map(|line| (header::AUTHORIZATION, *line))
                 .collect();
-            auth.check(&secrets, &headers(&lines), None).is_none()
+            auth.refusal(&secrets, &headers(&lines), None).is_none()
         };
         let basic = |pair: &str| format!("Basic {}", Base64::encode_string(pair.as_bytes()));
         for valid in [
@@ -207,7 +214,7 @@ mod tests {
         let auth = Auth::new("Locks.Internal:7429");
         let allows = |hosts: &[&str]| {
             let lines: Vec<_> = hosts.iter().map(|host| (header::HOST, *host)).collect();
-            auth.check(&[], &headers(&lines), None).is_none()
+            auth.refusal(&[], &headers(&lines), None).is_none()
         };
         for address in [
             "localhost",

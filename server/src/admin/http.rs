@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio::task::AbortHandle;
 
-/// At this limit, the oldest idle connection is evicted, or the oldest overall if none is idle.
+/// At this limit, each new connection evicts an open one.
 const MAX_CONNECTIONS: usize = 64;
 
 /// The time limit for request headers, which is also the keep-alive timeout.
@@ -55,21 +55,26 @@ pub(super) async fn serve(listener: TcpListener, router: Router) {
 
         connections.retain(|connection| !connection.task.is_finished());
         if connections.len() == MAX_CONNECTIONS {
-            let idle = |connection: &HttpConnection| connection.activity.is_idle(Instant::now());
-            let evicted = connections.iter().position(idle).unwrap_or(0);
-            if let Some(connection) = connections.remove(evicted) {
-                connection.task.abort();
-            }
+            evict_one(&mut connections);
         }
 
         let activity = Arc::new(Activity::default());
         let router = with_tracking(router.clone(), Arc::clone(&activity), peer);
-        let task = tokio::spawn(connection(socket, router)).abort_handle();
+        let task = tokio::spawn(serve_connection(socket, router)).abort_handle();
         connections.push_back(HttpConnection { task, activity });
 
         // A new connection counts as idle until its request has been read. Let its task run now, so
         // that a burst of later connections does not evict a health check before it is served.
         tokio::task::yield_now().await;
+    }
+}
+
+/// Closes the oldest idle connection, or the oldest overall if none is idle.
+fn evict_one(connections: &mut VecDeque<HttpConnection>) {
+    let is_idle = |connection: &HttpConnection| connection.activity.is_idle(Instant::now());
+    let index = connections.iter().position(is_idle).unwrap_or(0);
+    if let Some(connection) = connections.remove(index) {
+        connection.task.abort();
     }
 }
 
@@ -127,7 +132,7 @@ fn with_tracking(router: Router, activity: Arc<Activity>, peer: SocketAddr) -> R
 }
 
 /// Serves one connection until it closes or reaches [`MAX_LIFETIME`].
-async fn connection(socket: TcpStream, router: Router) {
+async fn serve_connection(socket: TcpStream, router: Router) {
     let _ = socket.set_nodelay(true);
     let service = TowerToHyperService::new(router);
     let connection = http1::Builder::new()

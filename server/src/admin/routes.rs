@@ -82,7 +82,7 @@ type HttpResult<T> = Result<T, HttpError>;
 pub(super) fn router(view: ServerView, auth: Auth) -> Router {
     let app = Arc::new(App::new(view, auth));
     let protected = Router::new()
-        .route("/", get(page))
+        .route("/", get(dashboard))
         .route("/metrics", get(metrics))
         .route("/status.json", get(status))
         .route("/locks.json", get(locks))
@@ -105,7 +105,7 @@ async fn authenticate(State(app): AppState, request: Request, next: Next) -> Res
     let peer = request.extensions().get().map(|RemoteAddress(peer)| *peer);
     let refusal = app
         .auth
-        .check(&app.view.admin_secrets(), request.headers(), peer);
+        .refusal(&app.view.admin_secrets(), request.headers(), peer);
     if let Some(response) = refusal {
         return response;
     }
@@ -146,7 +146,7 @@ async fn security_headers(mut response: Response) -> Response {
 }
 
 /// Serves the dashboard with a fresh Content Security Policy nonce.
-async fn page() -> HttpResult<Response> {
+async fn dashboard() -> HttpResult<Response> {
     let mut random = [0; 16];
     getrandom::fill(&mut random)
         .map_err(|error| HttpError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
@@ -156,11 +156,11 @@ async fn page() -> HttpResult<Response> {
         "default-src 'none'; script-src 'nonce-{nonce}'; style-src 'nonce-{nonce}'; connect-src 'self'; img-src data:; \
          base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
     );
-    let page = MARKUP
+    let html = MARKUP
         .replace("{{nonce}}", &nonce)
         .replace("/* style.css */", STYLE)
         .replace("/* script.js */", SCRIPT);
-    Ok(([(header::CONTENT_SECURITY_POLICY, policy)], Html(page)).into_response())
+    Ok(([(header::CONTENT_SECURITY_POLICY, policy)], Html(html)).into_response())
 }
 
 async fn metrics(State(app): AppState, headers: HeaderMap) -> HttpResult<Response> {
@@ -307,13 +307,13 @@ impl ReadPool {
         // dropped, so a long scan ends at its next step after a timeout or a disconnect.
         let alive = Arc::new(());
         let view = view.while_alive(&alive);
-        let result = tokio::task::spawn_blocking(move || {
+        let task = tokio::task::spawn_blocking(move || {
             // The thread stays occupied until `read` returns, even if the request is gone.
             let _permit = permit;
             read(&view)
         });
 
-        match timeout(self.read_timeout, result).await {
+        match timeout(self.read_timeout, task).await {
             Ok(Ok(Some(result))) => Ok(result),
             Ok(Ok(None)) => Err(unavailable("server is not running")),
             Ok(Err(_)) => Err(HttpError::new(

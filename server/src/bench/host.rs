@@ -20,7 +20,7 @@ impl Process {
     /// Finds the process that listens on a loopback `address`.
     pub(super) fn listening_on(address: &str) -> Option<Process> {
         let mut addresses = address.to_socket_addrs().ok()?;
-        let inode = addresses.find_map(listener)?;
+        let inode = addresses.find_map(listener_inode)?;
         let target = format!("socket:[{inode}]");
 
         let processes = fs::read_dir("/proc").ok()?.filter_map(Result::ok);
@@ -46,7 +46,7 @@ impl Process {
 
 /// Returns the inode of a socket that listens on the port of `address`, or `None` if `address` is
 /// not a loopback address.
-fn listener(address: SocketAddr) -> Option<u64> {
+fn listener_inode(address: SocketAddr) -> Option<u64> {
     const TCP_LISTEN: &str = "0A";
 
     let port = format!(":{:04X}", address.port());
@@ -143,15 +143,15 @@ impl NoiseMonitor {
         let ticks = (self.start.elapsed().as_secs_f64() / TICK.as_secs_f64()).max(1.0);
         let both = self.counters.zip(CpuCounters::read(self.server));
         // The growth of a counter per elapsed tick is the average number of cores in use.
-        let share = |field: fn(CpuCounters) -> u64| {
+        let cores = |field: fn(CpuCounters) -> u64| {
             both.map(|(before, after)| field(after).saturating_sub(field(before)) as f64 / ticks)
         };
 
         let other_cpu = |counters: CpuCounters| counters.busy.saturating_sub(counters.ours);
         Noise {
             // Meaningful only if the server's own CPU time can be subtracted.
-            other_cpu: self.server.and(share(other_cpu)),
-            steal: share(|counters| counters.steal),
+            other_cpu: self.server.and(cores(other_cpu)),
+            steal: cores(|counters| counters.steal),
         }
     }
 }
@@ -171,8 +171,8 @@ impl CpuCounters {
 impl Noise {
     /// Describes each exceeded threshold.
     pub(super) fn reasons(&self) -> Vec<String> {
-        let above = |share: Option<f64>, limit: f64| share.filter(|share| *share > limit);
-        let percent = |share: f64| format!("{:.0}%", share * 100.0);
+        let above = |cores: Option<f64>, limit: f64| cores.filter(|cores| *cores > limit);
+        let percent = |cores: f64| format!("{:.0}%", cores * 100.0);
 
         let mut reasons = Vec::new();
         if let Some(other_cpu) = above(self.other_cpu, MAX_OTHER_CPU) {

@@ -110,8 +110,7 @@ struct Runner {
 }
 
 impl Runner {
-    /// Spawns one task per connection and monitors the tasks until they finish. Meanwhile, it
-    /// updates the progress bar, and stops a timed workload when its time is up.
+    /// Runs `workload` with one task per connection, and returns its measurements.
     async fn run(&mut self, workload: Workload) -> Result<Measurements, Failure> {
         let connections = open_connections(&self.target, workload.connections).await?;
         let progress = progress_bar(&workload, self.duration);
@@ -128,12 +127,32 @@ impl Runner {
             tasks.spawn_local(task.run());
         }
 
+        self.supervise(&mut tasks, &shared, &progress).await?;
+
+        shared.stop();
+        let mut stats = shared.stats.replace(Measurements::new());
+        stats.noise = noise.finish();
+        stats.interrupted = self.interrupted_by.is_some();
+        match shared.refusal.take() {
+            Some(refusal) => Err(refusal),
+            None => Ok(stats),
+        }
+    }
+
+    /// Waits until all `tasks` have finished, and stops the workload on a signal or when its time is
+    /// up. Fails as soon as a task fails or the server stalls.
+    async fn supervise(
+        &mut self,
+        tasks: &mut JoinSet<Result<(), Failure>>,
+        shared: &WorkloadState,
+        progress: &ProgressBar,
+    ) -> Result<(), Failure> {
         let start = Instant::now();
         loop {
             tokio::select! {
                 result = tasks.join_next() => match result {
                     Some(result) => result.expect("benchmark task panicked")?,
-                    None => break,
+                    None => return Ok(()),
                 },
                 signal = self.signals.next() => {
                     shared.stop();
@@ -148,27 +167,13 @@ impl Runner {
             }
 
             let elapsed = start.elapsed();
-            let pairs = shared.stats.borrow().pairs;
-            let rate = HumanCount((pairs as f64 / elapsed.as_secs_f64()) as u64);
-            progress.set_message(rate.to_string());
-            if !workload.is_timed() {
-                progress.set_position(pairs);
-            } else if shared.is_running() {
-                progress.set_position(elapsed.as_millis() as u64);
-                // Run beyond the duration if necessary to measure at least one pair.
-                if elapsed >= self.duration && pairs > 0 {
-                    shared.stop();
-                }
-            }
-        }
+            update_progress(progress, shared, elapsed);
 
-        shared.stop();
-        let mut stats = shared.stats.replace(Measurements::new());
-        stats.noise = noise.finish();
-        stats.interrupted = self.interrupted_by.is_some();
-        match shared.refusal.take() {
-            Some(refusal) => Err(refusal),
-            None => Ok(stats),
+            // Run beyond the duration if necessary to measure at least one pair.
+            let has_pairs = shared.stats.borrow().pairs > 0;
+            if shared.workload.is_timed() && elapsed >= self.duration && has_pairs {
+                shared.stop();
+            }
         }
     }
 }
@@ -241,4 +246,16 @@ fn progress_bar(workload: &Workload, duration: Duration) -> ProgressBar {
     ProgressBar::new(length)
         .with_style(style)
         .with_prefix(workload.name)
+}
+
+fn update_progress(progress: &ProgressBar, shared: &WorkloadState, elapsed: Duration) {
+    let pairs = shared.stats.borrow().pairs;
+    let rate = HumanCount((pairs as f64 / elapsed.as_secs_f64()) as u64);
+    progress.set_message(rate.to_string());
+
+    if !shared.workload.is_timed() {
+        progress.set_position(pairs);
+    } else if shared.is_running() {
+        progress.set_position(elapsed.as_millis() as u64);
+    }
 }

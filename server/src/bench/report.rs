@@ -78,20 +78,25 @@ struct Fairness {
     max_grants: u64,
 }
 
+impl Fairness {
+    /// Summarizes the number of `grants` of each worker. Returns `None` if the list is empty.
+    fn new(grants: &[u64]) -> Option<Fairness> {
+        Some(Fairness {
+            workers: grants.len(),
+            min_grants: *grants.iter().min()?,
+            max_grants: *grants.iter().max()?,
+        })
+    }
+}
+
 impl Row {
     fn new(workload: &Workload, stats: &Measurements) -> Row {
         let seconds = stats.time.as_secs_f64();
         let micros = |quantile| stats.latency.value_at_quantile(quantile) as f64 / 1000.0;
-        let fairness = stats.grants.iter().min().zip(stats.grants.iter().max());
 
         Row {
             name: workload.name,
-            latency_kind: match workload.kind {
-                _ if workload.rate.is_some() => "plan_to_grant",
-                Kind::Uncontended | Kind::Held => "request",
-                Kind::HotKey | Kind::Queue => "release_to_grant",
-                Kind::Expiry => "expiry_delay",
-            },
+            latency_kind: latency_kind(workload),
             connections: workload.connections,
             depth: workload.depth,
             seconds,
@@ -108,12 +113,20 @@ impl Row {
             bytes_per_entry: stats.bytes_per_entry.map(f64::round),
             early_expiries: (workload.kind == Kind::Expiry).then_some(stats.early_expiries),
             noise: NoiseRow::new(&stats.noise),
-            fairness: fairness.map(|(min, max)| Fairness {
-                workers: stats.grants.len(),
-                min_grants: *min,
-                max_grants: *max,
-            }),
+            fairness: Fairness::new(&stats.grants),
         }
+    }
+}
+
+fn latency_kind(workload: &Workload) -> &'static str {
+    if workload.rate.is_some() {
+        return "plan_to_grant";
+    }
+
+    match workload.kind {
+        Kind::Uncontended | Kind::Held => "request",
+        Kind::HotKey | Kind::Queue => "release_to_grant",
+        Kind::Expiry => "expiry_delay",
     }
 }
 

@@ -33,7 +33,7 @@ pub(super) struct WorkloadState {
     pub(super) last_reply: Cell<Instant>,
     /// The first refusal, which stops the workload. The tasks still release their locks.
     pub(super) refusal: RefCell<Option<Failure>>,
-    workload: Workload,
+    pub(super) workload: Workload,
     schedule: Option<Schedule>,
     server: Option<Process>,
     initial_memory: Option<u64>,
@@ -45,7 +45,7 @@ pub(super) struct WorkloadState {
     /// Separates the phases of a fixed-size workload.
     barrier: Barrier,
     /// The buffer in which [`Self::key`] builds keys.
-    key: RefCell<Vec<u8>>,
+    key_buffer: RefCell<Vec<u8>>,
 }
 
 impl WorkloadState {
@@ -65,7 +65,7 @@ impl WorkloadState {
             stopped: Cell::new(false),
             last_release: Cell::new(None),
             barrier: Barrier::new(workload.connections as usize),
-            key: RefCell::new(key),
+            key_buffer: RefCell::new(key),
         }
     }
 
@@ -85,7 +85,7 @@ impl WorkloadState {
     /// Returns the key whose last eight bytes are `number` in hexadecimal. It avoids `format!`,
     /// which would be a large part of the generator's cost per pair.
     fn key(&self, number: usize) -> Key {
-        let mut key = self.key.borrow_mut();
+        let mut key = self.key_buffer.borrow_mut();
         for (place, digit) in key.iter_mut().rev().take(8).enumerate() {
             *digit = b"0123456789abcdef"[(number >> (4 * place)) & 15];
         }
@@ -109,6 +109,19 @@ impl WorkloadState {
         }
     }
 
+    /// Records that a lease of [`SHORT_LEASE`] was seen to end at `now`.
+    ///
+    /// The server started the lease between `sent_at`, when its acquire was issued, and
+    /// `granted_at`, when its grant arrived. An early expiry is therefore judged from the former,
+    /// and lateness is measured from the latter.
+    fn record_expiry(&self, sent_at: Instant, granted_at: Instant, now: Instant) {
+        let lease = SHORT_LEASE.duration();
+        if now < sent_at + lease {
+            self.stats.borrow_mut().early_expiries += 1;
+        }
+        self.record_latency(now.saturating_duration_since(granted_at + lease));
+    }
+
     /// Records how much the server's memory has grown for each of `entries` keys or waiters.
     fn record_memory(&self, entries: u64) {
         let memory = self
@@ -119,11 +132,21 @@ impl WorkloadState {
     }
 }
 
-/// A worker: one slot of a connection's pipeline, which acquires and releases keys in a loop.
-struct PipelineSlot {
+/// The state of one worker in the uncontended workload.
+struct Worker {
+    /// The key of the current pair.
     key: Key,
+    /// When the current request was issued.
     sent_at: Instant,
-    grants: u64,
+}
+
+impl Worker {
+    /// Returns the latency of the request that was answered at `now`, and starts timing the next.
+    fn lap(&mut self, now: Instant) -> Duration {
+        let latency = now - self.sent_at;
+        self.sent_at = now;
+        latency
+    }
 }
 
 /// Generates one connection's share of a workload.
@@ -141,7 +164,8 @@ impl<C: LockConnection> LoadTask<C> {
         }
 
         match self.shared.workload.kind {
-            Kind::Uncontended | Kind::HotKey => self.pairs().await,
+            Kind::Uncontended => self.uncontended_pairs().await,
+            Kind::HotKey => self.contended_pairs().await,
             Kind::Held => {
                 let locks = self.hold().await?;
                 self.release_all(&locks).await
@@ -151,26 +175,16 @@ impl<C: LockConnection> LoadTask<C> {
         }
     }
 
-    /// Runs `depth` workers that acquire and release until the measurement ends. A worker's index
-    /// is the `id` of its requests.
-    ///
-    /// Without contention, each pair uses a new key, and the latency is that of each request. With
-    /// contention, all workers use one key, and the latency is the time from a release to the next
-    /// grant.
-    async fn pairs(&mut self) -> Result<(), Failure> {
-        let contended = self.shared.workload.kind == Kind::HotKey;
+    /// Runs `depth` workers that use a new key for each pair, and measures each request. A worker's
+    /// index is the `id` of its requests.
+    async fn uncontended_pairs(&mut self) -> Result<(), Failure> {
         let mut workers = Vec::new();
         for id in 0..self.depth() {
-            let key = if contended {
-                self.shared.key(0)
-            } else {
-                self.key(id)
-            };
+            let key = self.own_key(id);
             self.connection.acquire(id, &key, PAIR_LEASE, Wait::Forever);
-            workers.push(PipelineSlot {
+            workers.push(Worker {
                 key,
                 sent_at: Instant::now(),
-                grants: 0,
             });
         }
 
@@ -178,51 +192,71 @@ impl<C: LockConnection> LoadTask<C> {
         let mut in_flight = workers.len();
         let mut keys_used = workers.len();
         while in_flight > 0 {
-            let (response, now) = self.recv().await?;
-            if let LockReply::Refused { .. } = response {
-                in_flight -= 1;
-                continue;
-            }
-            let (LockReply::Granted { id, .. } | LockReply::Released { id }) = response else {
-                return Err(unexpected_reply());
-            };
+            let (reply, now) = self.recv().await?;
+            match reply {
+                LockReply::Granted { id, token } => {
+                    let worker = workers.get_mut(id).ok_or_else(unexpected_reply)?;
+                    self.shared.record_latency(worker.lap(now));
+                    self.connection.release(id, &worker.key, token);
+                }
+                LockReply::Released { id } => {
+                    let worker = workers.get_mut(id).ok_or_else(unexpected_reply)?;
+                    self.shared.record_latency(worker.lap(now));
+                    self.shared.count_pair();
+                    in_flight -= 1;
 
-            let worker = workers.get_mut(id).ok_or_else(unexpected_reply)?;
-            if !contended {
-                self.shared.record_latency(now - worker.sent_at);
-                worker.sent_at = now;
+                    if self.shared.is_running() {
+                        worker.key = self.own_key(keys_used);
+                        keys_used += 1;
+                        self.connection
+                            .acquire(id, &worker.key, PAIR_LEASE, Wait::Forever);
+                        in_flight += 1;
+                    }
+                }
+                LockReply::Refused { .. } => in_flight -= 1,
+                LockReply::Pong => return Err(unexpected_reply()),
             }
+        }
+        Ok(())
+    }
 
-            // A contending worker sends its next acquire together with its release. Waiting for the
-            // reply first could cost it its turn in the queue. Other workers do wait for the reply.
-            let acquire_again = if let LockReply::Granted { token, .. } = response {
-                if contended {
+    /// Runs `depth` workers that all use one key, and measures the time from each release to the
+    /// next grant. A worker's index is the `id` of its requests.
+    async fn contended_pairs(&mut self) -> Result<(), Failure> {
+        let key = self.shared.key(0);
+        let workers = self.depth();
+        for id in 0..workers {
+            self.connection.acquire(id, &key, PAIR_LEASE, Wait::Forever);
+        }
+
+        let mut grants = vec![0; workers];
+        // The pairs that have started, but whose release has not been confirmed.
+        let mut in_flight = workers;
+        while in_flight > 0 {
+            let (reply, now) = self.recv().await?;
+            match reply {
+                LockReply::Granted { id, token } if id < workers => {
                     self.shared.record_release_to_grant(now);
-                    worker.grants += u64::from(self.shared.is_running());
-                }
-                self.connection.release(id, &worker.key, token);
-                contended
-            } else {
-                self.shared.count_pair();
-                in_flight -= 1;
-                !contended
-            };
+                    self.connection.release(id, &key, token);
 
-            if acquire_again && self.shared.is_running() {
-                if !contended {
-                    worker.key = self.key(keys_used);
-                    keys_used += 1;
+                    // Send the next acquire together with the release. Waiting for the reply first
+                    // could cost the worker its turn in the queue.
+                    if self.shared.is_running() {
+                        grants[id] += 1;
+                        self.connection.acquire(id, &key, PAIR_LEASE, Wait::Forever);
+                        in_flight += 1;
+                    }
                 }
-                self.connection
-                    .acquire(id, &worker.key, PAIR_LEASE, Wait::Forever);
-                in_flight += 1;
+                LockReply::Released { id } if id < workers => {
+                    self.shared.count_pair();
+                    in_flight -= 1;
+                }
+                LockReply::Refused { .. } => in_flight -= 1,
+                _ => return Err(unexpected_reply()),
             }
         }
 
-        if contended {
-            let grants = workers.iter().map(|worker| worker.grants);
-            self.shared.stats.borrow_mut().grants.extend(grants);
-        }
+        self.shared.stats.borrow_mut().grants.extend(grants);
         Ok(())
     }
 
@@ -230,7 +264,7 @@ impl<C: LockConnection> LoadTask<C> {
     /// includes the wait for a free slot, if every connection's pipeline is full.
     async fn scheduled_pairs(&mut self, schedule: &Schedule) -> Result<(), Failure> {
         // Each slot holds the key and the planned start of a pair, and its index is the `id`.
-        let mut slots = vec![(self.key(0), Instant::now()); self.depth()];
+        let mut slots = vec![(self.own_key(0), Instant::now()); self.depth()];
         let mut free: Vec<usize> = (0..slots.len()).collect();
         let mut keys_used = 0;
 
@@ -239,7 +273,7 @@ impl<C: LockConnection> LoadTask<C> {
             let can_start = self.shared.is_running() && !free.is_empty();
             if can_start && let Some(planned) = schedule.take_due() {
                 let id = free.pop().expect("a free slot");
-                let key = self.key(keys_used);
+                let key = self.own_key(keys_used);
                 keys_used += 1;
                 self.connection.acquire(id, &key, PAIR_LEASE, Wait::Forever);
                 slots[id] = (key, planned);
@@ -277,7 +311,7 @@ impl<C: LockConnection> LoadTask<C> {
         loop {
             while sent < count.min(locks.len() + self.depth()) && self.shared.is_running() {
                 self.connection
-                    .acquire(sent, &self.key(sent), LONG_LEASE, Wait::No);
+                    .acquire(sent, &self.own_key(sent), LONG_LEASE, Wait::No);
                 sent += 1;
             }
             if locks.len() + refused == sent {
@@ -348,67 +382,57 @@ impl<C: LockConnection> LoadTask<C> {
     /// Lets many leases expire and measures how late each key's waiter is granted the lock.
     ///
     /// Each key gets two acquires: a holder with a short lease that is never released, and a waiter
-    /// that queues behind it.
+    /// that queues behind it. Holders use the IDs below `count`, and each waiter's ID is that of its
+    /// holder plus `count`.
     async fn expiry(&mut self) -> Result<(), Failure> {
         let count = self.share_of(self.shared.workload.count);
-        // The server starts each lease between the sending of the acquire and the arrival of its
-        // grant. Early expiries are therefore measured from `sent_at`, and lateness from
-        // `granted_at`.
+        // When each holder's acquire was issued, and when its grant arrived.
         let mut sent_at = Vec::new();
         let mut granted_at = vec![None; count];
+        let mut holders_granted = 0;
+        // A key is finished once its waiter is in `locks` or has been refused.
         let mut locks = Vec::new();
-        let mut sent = 0;
-        let mut granted = 0;
-        let mut refused = 0;
+        let mut waiters_refused = 0;
 
         loop {
-            while sent < count.min(granted + self.depth()) && self.shared.is_running() {
-                // Holders use ids below `count`, and waiters the rest.
-                let key = self.key(sent);
+            while sent_at.len() < count.min(holders_granted + self.depth())
+                && self.shared.is_running()
+            {
+                let id = sent_at.len();
+                let key = self.own_key(id);
                 sent_at.push(Instant::now());
-                self.connection.acquire(sent, &key, SHORT_LEASE, Wait::No);
+                self.connection.acquire(id, &key, SHORT_LEASE, Wait::No);
                 self.connection
-                    .acquire(count + sent, &key, LONG_LEASE, Wait::Forever);
-                sent += 1;
+                    .acquire(count + id, &key, LONG_LEASE, Wait::Forever);
             }
-            if locks.len() + refused == sent {
+            if locks.len() + waiters_refused == sent_at.len() {
                 break;
             }
 
-            let (id, token, now) = match self.recv().await? {
-                (LockReply::Granted { id, token }, now) => (id, token, now),
-                (LockReply::Refused { id, .. }, _) => {
-                    // A key is finished once its waiter is answered, so count only waiters.
-                    let is_waiter = id >= count;
-                    refused += usize::from(is_waiter);
-                    continue;
+            let (reply, now) = self.recv().await?;
+            match reply {
+                // A holder's grant starts the lease.
+                LockReply::Granted { id, .. } if id < count => {
+                    granted_at[id] = Some(now);
+                    holders_granted += 1;
                 }
+                // A waiter's grant shows that the lease has ended.
+                LockReply::Granted { id, token } => {
+                    let holder = id - count;
+                    locks.push((holder, token));
+
+                    // After a refusal, this key may have had no holder and no lease to measure.
+                    if self.shared.refusal.borrow().is_none() {
+                        let granted = granted_at.get(holder).copied().flatten();
+                        let granted = granted.ok_or_else(unexpected_reply)?;
+                        self.shared.record_expiry(sent_at[holder], granted, now);
+                        self.shared.count_pair();
+                    }
+                }
+                LockReply::Refused { id, .. } if id < count => {}
+                LockReply::Refused { .. } => waiters_refused += 1,
                 _ => return Err(unexpected_reply()),
-            };
-
-            // A holder's grant starts the lease.
-            if id < count {
-                granted_at[id] = Some(now);
-                granted += 1;
-                continue;
             }
-
-            // A waiter's grant shows that the lease has ended.
-            let id = id - count;
-            locks.push((id, token));
-            // After a refusal, this key may have had no holder, so there is nothing to measure.
-            let has_failed = self.shared.refusal.borrow().is_some();
-            if has_failed {
-                continue;
-            }
-
-            let lease_start = granted_at.get(id).copied().flatten();
-            let expiry = lease_start.ok_or_else(unexpected_reply)? + SHORT_LEASE.duration();
-            let early = now < sent_at[id] + SHORT_LEASE.duration();
-            self.shared.stats.borrow_mut().early_expiries += u64::from(early);
-            self.shared
-                .record_latency(now.saturating_duration_since(expiry));
-            self.shared.count_pair();
         }
 
         self.shared.barrier.wait().await;
@@ -419,7 +443,7 @@ impl<C: LockConnection> LoadTask<C> {
     async fn release_all(&mut self, locks: &[(usize, Token)]) -> Result<(), Failure> {
         for batch in locks.chunks(self.depth()) {
             for &(id, token) in batch {
-                self.connection.release(id, &self.key(id), token);
+                self.connection.release(id, &self.own_key(id), token);
             }
             for _ in batch {
                 self.recv().await?;
@@ -431,16 +455,16 @@ impl<C: LockConnection> LoadTask<C> {
     /// Returns the next reply and its arrival time. If the reply is a refusal, this also records it
     /// and stops the workload for all tasks.
     async fn recv(&mut self) -> Result<(LockReply, Instant), Failure> {
-        let response = self.connection.recv().await?;
+        let reply = self.connection.recv().await?;
         let now = Instant::now();
         self.shared.last_reply.set(now);
 
-        if let LockReply::Refused { failure, .. } = &response {
+        if let LockReply::Refused { failure, .. } = &reply {
             let mut refusal = self.shared.refusal.borrow_mut();
             refusal.get_or_insert_with(|| failure.clone());
             self.shared.stop();
         }
-        Ok((response, now))
+        Ok((reply, now))
     }
 
     fn depth(&self) -> usize {
@@ -455,7 +479,7 @@ impl<C: LockConnection> LoadTask<C> {
     }
 
     /// A key that no other task uses.
-    fn key(&self, id: usize) -> Key {
+    fn own_key(&self, id: usize) -> Key {
         let connections = self.shared.workload.connections as usize;
         self.shared.key(id * connections + self.index)
     }

@@ -18,7 +18,7 @@ pub(crate) fn handoff(arguments: &HandoffArgs) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
     let targets = match &arguments.address {
         Some(address) => vec![address.clone()],
-        None => standbys(&arguments.connection, &client)?,
+        None => default_targets(&arguments.connection, &client)?,
     };
     let active = hand_off_to_first(&client, targets)?;
 
@@ -56,7 +56,10 @@ fn hand_off_to_first(client: &Client, targets: Vec<String>) -> Result<String, Fa
 ///
 /// The command chooses the target because a request that names it is safe to retry. If the server
 /// chose, a retried request would hand off twice.
-fn standbys(connection: &ConnectionOptions, client: &Client) -> Result<Vec<String>, Failure> {
+fn default_targets(
+    connection: &ConnectionOptions,
+    client: &Client,
+) -> Result<Vec<String>, Failure> {
     let mut status = client.status().block()?;
     if status.role != Role::Active {
         let Some(address) = &status.active else {

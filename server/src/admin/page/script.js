@@ -14,7 +14,7 @@ const QUANTILE_WINDOW_S = 30
 /** The period over which the rates of rare events are averaged. */
 const AVERAGE_WINDOW_S = 10
 /** How long the banner of a past split brain stays. */
-const SPLIT_BRAIN_S = 900
+const SPLIT_BRAIN_BANNER_S = 900
 
 /** The number of characters above which a key is elided. */
 const MAX_KEY_LENGTH = 100
@@ -28,10 +28,10 @@ const ELIDED_TAIL_LENGTH = 20
 const byId = (id) => document.getElementById(id)
 
 function element(tag, className, ...children) {
-  const node = document.createElement(tag)
-  if (className) node.className = className
-  node.append(...children)
-  return node
+  const created = document.createElement(tag)
+  if (className) created.className = className
+  created.append(...children)
+  return created
 }
 
 function link(href, className, text) {
@@ -657,7 +657,7 @@ function splitBrainBanner(status) {
     )
   }
 
-  if (status.since_split_brain !== null && status.since_split_brain < SPLIT_BRAIN_S) {
+  if (status.since_split_brain !== null && status.since_split_brain < SPLIT_BRAIN_BANNER_S) {
     const when = new Date(Date.now() - 1000 * status.since_split_brain)
     return createBanner(
       'critical',
