@@ -73,7 +73,7 @@ pub(crate) fn take_dropped_logs() -> u64 {
 /// [`FLUSH_TIMEOUT`].
 ///
 /// If none is queued or running, `action` runs on this thread before the function returns.
-/// Otherwise it runs on the flush thread, so it must not block.
+/// Otherwise it is [pushed](Worker::push) to the flush thread, so it must not block.
 pub(crate) fn after_flush(action: impl FnOnce() + Send + 'static) {
     if LOSSES.is_drained() && LOGS.is_drained() {
         action();
@@ -101,7 +101,7 @@ pub(crate) fn try_join_all() -> bool {
 pub(crate) struct Worker {
     name: &'static str,
     /// The condition variable notifies the thread of a new action or a request to stop, and
-    /// notifies the callers of `wait_until_drained` that the thread has become idle.
+    /// notifies the callers of `wait_until_drained` that the last action has finished.
     shared: PerProcess<(Mutex<ActionQueue>, Condvar)>,
 }
 
@@ -112,8 +112,7 @@ struct ActionQueue {
     thread: Option<JoinHandle<()>>,
     /// The number of log records that were dropped and have not been reported. Only `LOGS` uses it.
     dropped_logs: u64,
-    /// The number of threads in `wait_until_drained`, which need a notification when the queue runs
-    /// empty.
+    /// The number of threads in `wait_until_drained`, which need a notification.
     drain_waiters: usize,
 }
 
@@ -199,7 +198,7 @@ impl Worker {
         action
     }
 
-    /// Returns whether no action is queued or running, which includes a stopped thread.
+    /// Returns whether no action is queued or running.
     fn is_drained(&self) -> bool {
         self.lock().state != ThreadState::Busy
     }

@@ -72,7 +72,7 @@ mod imp {
 
     pub(super) type SignalSet = libc::sigset_t;
 
-    /// Returns all signals except those that a thread raises by faulting.
+    /// Returns all signals except those that a thread raises by faulting or aborting.
     pub(super) fn asynchronous_signals() -> SignalSet {
         // SAFETY: a signal set is plain data, and the signal numbers are valid.
         unsafe {

@@ -1,6 +1,7 @@
 //! A timer on the suspend-aware [`clock`](super::clock).
 //!
 //! tokio's timers stop during suspend, and make the kernel arm a timer for every `epoll_wait`.
+//! Linux and Android therefore use a timerfd. Other platforms fall back to short tokio sleeps.
 
 use std::io;
 use std::task::Context;

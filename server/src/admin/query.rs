@@ -82,7 +82,7 @@ impl QueryParams {
         self.bytes(name)?.map(parse).transpose()
     }
 
-    /// Returns the page size.
+    /// Returns the page size, which is between 1 and [`MAX_LIMIT`].
     pub(super) fn limit(&self) -> Result<usize, String> {
         let Some((_, value)) = self.0.iter().find(|(name, _)| name == "limit") else {
             return Ok(DEFAULT_LIMIT);

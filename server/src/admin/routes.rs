@@ -70,7 +70,7 @@ struct ReadPool {
 #[derive(Clone, Copy)]
 pub(super) struct RemoteAddress(pub(super) SocketAddr);
 
-/// Marks the response to a request that has passed authentication. The accept loop in
+/// Marks the response to a request that [`Auth`] has allowed. The accept loop in
 /// [`super::http`] prefers not to evict the connections of such responses.
 #[derive(Clone, Copy)]
 pub(super) struct Authenticated;
@@ -136,8 +136,9 @@ async fn security_headers(mut response: Response) -> Response {
     for (name, value) in FIXED {
         headers.insert(name, HeaderValue::from_static(value));
     }
+
+    // Keep an existing policy. The dashboard sets its own, which allows its script.
     headers
-        // The dashboard has set its own policy, which allows its script.
         .entry(header::CONTENT_SECURITY_POLICY)
         .or_insert(HeaderValue::from_static(
             "default-src 'none'; frame-ancestors 'none'",

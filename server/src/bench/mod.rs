@@ -139,8 +139,8 @@ impl Runner {
         }
     }
 
-    /// Waits until all `tasks` have finished, and stops the workload on a signal or when its time is
-    /// up. Fails as soon as a task fails or the server stalls.
+    /// Waits until all `tasks` have finished, and stops the workload on a signal or when its time
+    /// is up. Fails as soon as a task fails or the server stalls.
     async fn supervise(
         &mut self,
         tasks: &mut JoinSet<Result<(), Failure>>,

@@ -10,8 +10,10 @@ const SIGNIFICANT_DIGITS: u8 = 3;
 
 /// The measurements of one workload.
 pub(super) struct Measurements {
+    /// How long the measurement lasted.
     pub(super) time: Duration,
-    /// Completed acquire-release pairs.
+    /// Acquire-release pairs. Timed workloads count a pair at the reply to its release, and the
+    /// others at its grant.
     pub(super) pairs: u64,
     /// Grants per worker, for the hot-key workload.
     pub(super) grants: Vec<u64>,
@@ -43,6 +45,7 @@ impl Measurements {
         }
     }
 
+    /// Adds a sample to `latency`.
     pub(super) fn record(&mut self, time: Duration) {
         let nanos = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         self.latency.saturating_record(nanos);

@@ -382,8 +382,8 @@ impl<C: LockConnection> LoadTask<C> {
     /// Lets many leases expire and measures how late each key's waiter is granted the lock.
     ///
     /// Each key gets two acquires: a holder with a short lease that is never released, and a waiter
-    /// that queues behind it. Holders use the IDs below `count`, and each waiter's ID is that of its
-    /// holder plus `count`.
+    /// that queues behind it. Holders use the IDs below `count`, and each waiter's ID is that of
+    /// its holder plus `count`.
     async fn expiry(&mut self) -> Result<(), Failure> {
         let count = self.share_of(self.shared.workload.count);
         // When each holder's acquire was issued, and when its grant arrived.

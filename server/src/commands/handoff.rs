@@ -49,10 +49,12 @@ fn hand_off_to_first(client: &Client, targets: Vec<String>) -> Result<String, Fa
         }
     }
 
+    // The loop returns at the last target, so there were none.
     Err(Failure::new(exit::REFUSED, "a single node cannot hand off"))
 }
 
-/// Returns the targets to try if the user named none: the synced standbys, in priority order.
+/// Returns the targets to try if the user named none: the synced standbys, in priority order, or
+/// else any one other node. The list is empty if there is no other node.
 ///
 /// The command chooses the target because a request that names it is safe to retry. If the server
 /// chose, a retried request would hand off twice.

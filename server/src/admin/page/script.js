@@ -259,7 +259,7 @@ function incidentCells(incident) {
 
 // ---- Samples
 
-/** The latest responses of status.json, oldest first. */
+/** The latest responses of status.json, oldest first. Restored ones have only the saved fields. */
 const samples = []
 
 const last = (list) => list[list.length - 1] ?? null
@@ -699,7 +699,7 @@ function unreachableBanner(status) {
  * Returns a link to the admin page of another node, or its address if that makes no URL.
  *
  * Nodes do not know each other's admin addresses. Assume that on every node the admin port is at
- * the same distance from the client port, which holds on separate hosts and on a shared one.
+ * the same distance from the client port, as is usual on separate hosts and on a shared one.
  */
 function adminLink(address, status) {
   try {
@@ -722,8 +722,9 @@ function portOf(address) {
  * The current view. The URL's fragment selects it: #key=KEY, #key_hex=HEX, #prefix=PREFIX, or else
  * the overview.
  *
- * Navigating or turning a page replaces this object instead of modifying it. A request remembers
- * the object for which it was sent, and discards its response if `view` has changed since.
+ * Navigating or turning a page replaces this object, so a refresh discards its response if `view`
+ * has changed since the request. The array `searchResults` is filled in place, and only navigating
+ * replaces it.
  */
 let view
 
@@ -814,8 +815,8 @@ const keyCollator = new Intl.Collator('en', { numeric: true })
  * can scan the whole table, so it is not repeated automatically.
  */
 async function searchLocks(after) {
-  // The response must be discarded if the user has navigated meanwhile. `view` cannot show that,
-  // because turning a page of incidents also replaces it, so compare `searchResults` instead.
+  // Discard the response if the user navigates meanwhile, but not if they turn a page of incidents.
+  // So compare `searchResults` instead of `view`.
   const { prefix, searchResults } = view
   byId('more').hidden = true
 
