@@ -179,8 +179,9 @@ fn is_self_deadlock(mut holders: Vec<HeldLock>, mode: &ModeOptions) -> bool {
     // Compare tokens, because the outer command may hold the same key on another cluster.
     let tokens = enclosing_tokens();
     holders.retain(|holder| {
-        let mut tokens = tokens.split(' ');
-        tokens.any(|text| values::token(text) == Ok(holder.token))
+        tokens
+            .split(' ')
+            .any(|text| values::token(text) == Ok(holder.token))
     });
 
     // The enclosing commands keep their grants until this command ends. For a semaphore, the

@@ -40,7 +40,7 @@ async fn run(mut settings: Settings) -> Result<u8, Failure> {
     let mut stop = Signals::new(&[SIGINT, SIGTERM])?;
     let mut hangup = Signals::new(&[SIGHUP])?;
 
-    let cluster = addresses(settings.peers.as_deref());
+    let cluster = servers_value(settings.peers.as_deref());
     let auth = auth_options(&settings);
     let admin = Admin::bind(&settings)?;
 
@@ -78,10 +78,10 @@ async fn run(mut settings: Settings) -> Result<u8, Failure> {
 }
 
 /// Converts the peer list to a `--servers` value, which is empty for a single node.
-fn addresses(peers: Option<&str>) -> String {
+fn servers_value(peers: Option<&str>) -> String {
     let addresses = peers.into_iter().flat_map(|peers| peers.split(','));
     // A `-` is the placeholder for a removed node.
-    let addresses = addresses.map(str::trim).filter(|node| *node != "-");
+    let addresses = addresses.map(str::trim).filter(|address| *address != "-");
     addresses.collect::<Vec<_>>().join(",")
 }
 

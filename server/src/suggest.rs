@@ -36,7 +36,7 @@ pub(crate) fn client_env_typos() -> Vec<(String, String)> {
     env_typos(|input| closest_match(input, CLIENT_VARIABLES.into_iter()))
 }
 
-fn env_typos(nearest: impl Fn(&str) -> Option<&'static str>) -> Vec<(String, String)> {
+fn env_typos(suggest: impl Fn(&str) -> Option<&'static str>) -> Vec<(String, String)> {
     std::env::vars_os()
         .filter_map(|(name, _)| name.into_string().ok())
         .filter_map(|name| {
@@ -44,7 +44,7 @@ fn env_typos(nearest: impl Fn(&str) -> Option<&'static str>) -> Vec<(String, Str
             if is_known(&setting) {
                 return None;
             }
-            let suggestion = nearest(&setting)?;
+            let suggestion = suggest(&setting)?;
             Some((name, format!("FAIRLOCK_{}", suggestion.to_uppercase())))
         })
         .collect()

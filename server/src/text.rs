@@ -76,15 +76,16 @@ pub(crate) fn sanitize(text: &str) -> String {
 /// Prepares an argument for an error message: masks the parts of an address that may contain a
 /// password (user information and query), and shortens long input.
 pub(crate) fn redact(input: &str) -> String {
-    let start = input.rfind('@');
-    let end = input.find('?');
+    let at_sign = input.rfind('@');
+    let question_mark = input.find('?');
+    let visible = at_sign.unwrap_or(0)..question_mark.unwrap_or(input.len());
     // If a `?` precedes the last `@`, either could be part of the password, so mask everything.
-    let Some(host) = input.get(start.unwrap_or(0)..end.unwrap_or(input.len())) else {
+    let Some(host) = input.get(visible) else {
         return "***".to_owned();
     };
 
-    let user_mask = if start.is_some() { "***" } else { "" };
-    let query_mask = if end.is_some() { "?***" } else { "" };
+    let user_mask = if at_sign.is_some() { "***" } else { "" };
+    let query_mask = if question_mark.is_some() { "?***" } else { "" };
     shorten(&format!("{user_mask}{host}{query_mask}"))
 }
 

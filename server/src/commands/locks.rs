@@ -21,7 +21,7 @@ pub(crate) fn locks(arguments: &LocksArgs) -> Result<u8, Failure> {
     let mut locks = held_keys(&client, prefix)?;
     locks.retain(|lock| !arguments.waiting || lock.waiters > 0);
     if let Some(user) = &arguments.user {
-        locks = grants(&client, locks, Some(user))?;
+        locks = list_grants(&client, locks, Some(user))?;
     }
 
     if arguments.json {
@@ -44,7 +44,7 @@ pub(crate) fn locks(arguments: &LocksArgs) -> Result<u8, Failure> {
 pub(super) fn release_selected(client: &Client, arguments: &ReleaseArgs) -> Result<u8, Failure> {
     let prefix = arguments.prefix.as_ref().map_or(&[][..], |key| key.bytes());
     let keys = held_keys(client, prefix)?;
-    let grants = grants(client, keys, arguments.user.as_deref())?;
+    let grants = list_grants(client, keys, arguments.user.as_deref())?;
     if grants.is_empty() {
         return Err(Failure::new(exit::LOST, "no held lock matches"));
     }
@@ -58,6 +58,17 @@ pub(super) fn release_selected(client: &Client, arguments: &ReleaseArgs) -> Resu
         return Ok(exit::OK);
     }
 
+    let (released, first_error) = force_release(client, &grants);
+    let written = writeln!(io::stdout(), "released {released} of {selected} locks");
+    exit::ignore_broken_pipe(written)?;
+    match first_error {
+        Some(error) => Err(error.into()),
+        None => Ok(exit::OK),
+    }
+}
+
+/// Returns how many of `grants` were released, and the first error.
+fn force_release(client: &Client, grants: &[HeldLock]) -> (usize, Option<Error>) {
     let mut released = 0;
     let mut first_error = None;
     // Pipeline the releases in batches, and stop after the first batch that has an error.
@@ -82,13 +93,7 @@ pub(super) fn release_selected(client: &Client, arguments: &ReleaseArgs) -> Resu
             break;
         }
     }
-
-    let written = writeln!(io::stdout(), "released {released} of {selected} locks");
-    exit::ignore_broken_pipe(written)?;
-    match first_error {
-        Some(error) => Err(error.into()),
-        None => Ok(exit::OK),
-    }
+    (released, first_error)
 }
 
 /// Returns one grant of each held key with `prefix`, sorted by key.
@@ -110,16 +115,16 @@ fn held_keys(client: &Client, prefix: &[u8]) -> Result<Vec<HeldLock>, Error> {
 }
 
 /// Returns every grant of `keys`, or only those of `user`.
-fn grants(
+fn list_grants(
     client: &Client,
     keys: Vec<HeldLock>,
     user: Option<&str>,
 ) -> Result<Vec<HeldLock>, Error> {
-    let selected = |grant: &HeldLock| user.is_none() || grant.user.as_deref() == user;
+    let is_selected = |grant: &HeldLock| user.is_none() || grant.user.as_deref() == user;
     let mut grants = Vec::new();
     for listed in keys {
         if listed.holders <= 1 {
-            if selected(&listed) {
+            if is_selected(&listed) {
                 grants.push(listed);
             }
             continue;
@@ -140,7 +145,7 @@ fn grants(
 
             after = Some(last.token);
             remaining = remaining.saturating_sub(page.len() as u64);
-            grants.extend(page.into_iter().filter(selected));
+            grants.extend(page.into_iter().filter(is_selected));
         }
     }
     Ok(grants)

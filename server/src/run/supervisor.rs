@@ -45,12 +45,11 @@ pub(super) struct Supervisor {
     inbox: Inbox<SupervisorMessage>,
     client: Client,
     /// Cancels the acquire. `None` once its result has arrived.
-    pending: Option<CancelHandle>,
+    pending_acquire: Option<CancelHandle>,
     /// When to tell the user that `run` is still waiting.
     wait_notice_at: Option<BootTime>,
     lock: Option<Lock>,
-    /// [`BootTime::NEVER`] until the lock is granted.
-    granted_at: BootTime,
+    granted_at: Option<BootTime>,
     watchdog: Option<Watchdog>,
     loss_reported: bool,
     /// The number of [`SupervisorMessage::Freed`] messages that are outstanding.
@@ -76,10 +75,10 @@ impl Supervisor {
             arguments,
             inbox,
             client,
-            pending: None,
+            pending_acquire: None,
             wait_notice_at: None,
             lock: None,
-            granted_at: BootTime::NEVER,
+            granted_at: None,
             watchdog: None,
             loss_reported: false,
             keys_to_free: 0,
@@ -151,7 +150,7 @@ impl Supervisor {
             self.arguments.disconnect.release_after_disconnect,
             move |result| done.send(SupervisorMessage::Acquired(result)),
         );
-        self.pending = Some(pending);
+        self.pending_acquire = Some(pending);
 
         let delay = acquire.wait_notice_delay(mode);
         self.wait_notice_at = delay.map(|time| now().plus(time));
@@ -159,7 +158,7 @@ impl Supervisor {
 
     fn report_wait_if_due(&mut self) {
         let is_due = self.wait_notice_at.take_if(|time| *time <= now()).is_some();
-        if is_due && self.pending.is_some() {
+        if is_due && self.pending_acquire.is_some() {
             connect::report_wait(&self.client, &self.arguments.keys());
         }
     }
@@ -207,7 +206,7 @@ impl Supervisor {
             SupervisorMessage::Acquired(result) => Some(self.acquired(result)),
             // The acquire has already ended, so this finding is outdated: the enclosing `run` may
             // have released the key after the check.
-            SupervisorMessage::Deadlock(_) if self.pending.is_none() => None,
+            SupervisorMessage::Deadlock(_) if self.pending_acquire.is_none() => None,
             SupervisorMessage::Deadlock(failure) => {
                 report(&failure.message);
                 Some(RunEvent::Deadlock { code: failure.code })
@@ -215,13 +214,13 @@ impl Supervisor {
             SupervisorMessage::Lost(reason) => Some(self.lost(reason)),
             SupervisorMessage::Released(result) => self.released(result).map(RunEvent::Released),
             SupervisorMessage::Freed(result) => self.freed(result).map(RunEvent::Released),
-            SupervisorMessage::Watchdog(report) => self.watchdog_event(report),
+            SupervisorMessage::Watchdog(received) => self.watchdog_event(received),
         }
     }
 
     /// Prints what the user should know about a report, and returns its event if it has one.
-    fn watchdog_event(&mut self, event: WatchdogReport) -> Option<RunEvent> {
-        match event {
+    fn watchdog_event(&mut self, received: WatchdogReport) -> Option<RunEvent> {
+        match received {
             WatchdogReport::Started(_) => None,
             WatchdogReport::Refused(pid) => {
                 report(format_args!(
@@ -256,7 +255,7 @@ impl Supervisor {
 
     /// Stores the lock and subscribes to its loss, or reports why the acquire failed.
     fn acquired(&mut self, result: Result<Lock, Error>) -> RunEvent {
-        self.pending = None;
+        self.pending_acquire = None;
         match result {
             Ok(lock) => {
                 let expiry = now().plus(lock.remaining());
@@ -264,7 +263,7 @@ impl Supervisor {
                 lock.on_lost(move |reason| lost.send(SupervisorMessage::Lost(reason)));
 
                 self.lock = Some(lock);
-                self.granted_at = now();
+                self.granted_at = Some(now());
                 RunEvent::Granted { expiry }
             }
             Err(error) => {
@@ -300,7 +299,9 @@ impl Supervisor {
 
     /// Reports a loss by expiry, and names the option that ended the renewals, if one did.
     fn report_expiry(&mut self, reason: &str) {
-        let held = self.granted_at.until(now());
+        let held = self
+            .granted_at
+            .map_or(Duration::ZERO, |time| time.until(now()));
         match self.arguments.renewal() {
             Renewal::Off => self.report_loss(&format!("{reason} (--no-keep-alive)")),
             Renewal::For(limit) if held >= limit => {
@@ -323,7 +324,7 @@ impl Supervisor {
     fn perform(&mut self, action: RunAction) -> Option<RunEvent> {
         match action {
             RunAction::Cancel => {
-                if let Some(pending) = &self.pending {
+                if let Some(pending) = &self.pending_acquire {
                     pending.cancel();
                 }
             }

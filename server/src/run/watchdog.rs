@@ -77,83 +77,125 @@ pub(super) fn watch(
     instructions: &Receiver<Instruction>,
     report: impl Fn(WatchdogReport),
 ) -> End {
-    let mut deadlines = options.deadlines;
-    if deadlines.term <= now() {
+    if options.deadlines.term <= now() {
         return End::TooLate;
     }
 
-    let mut job = match spawn() {
+    let job = match spawn() {
         Ok(job) => job,
         Err(error) => return spawn_failed(&error),
     };
     report(WatchdogReport::Started(job.id()));
 
-    // Whether the SIGTERM deadline has passed. This cannot be undone.
-    let mut stopping = false;
-    // When to report `Draining`: `None` while the command runs, and `NEVER` once it is reported.
-    let mut drain_notice_at = None;
-    let mut refusal_reported = false;
-    // The last terminating signal that was forwarded while the command was running. The rest of the
-    // job receives it once the command has exited.
-    let mut terminating_signal = None;
+    let mut watcher = Watcher {
+        job,
+        report,
+        deadlines: options.deadlines,
+        stopping: false,
+        drain_notice_at: None,
+        drain_reported: false,
+        refusal_reported: false,
+        terminating_signal: None,
+    };
     loop {
         let mut timeout = MAX_POLL_TIMEOUT;
-        let exit_code = job.try_wait();
+        let exit_code = watcher.job.try_wait();
         if let Some(code) = exit_code {
             // `--close` does not apply to a job that is being stopped: all of it must exit.
-            let may_leave_descendants = options.close && !stopping;
-            if may_leave_descendants || job.is_empty() {
-                job.disown();
+            let may_leave_descendants = options.close && !watcher.stopping;
+            if may_leave_descendants || watcher.job.is_empty() {
+                watcher.job.disown();
                 return End::Finished(code);
             }
-            if let Some(signal) = terminating_signal.take() {
-                job.forward_to_rest(signal);
-            }
-
-            let due = *drain_notice_at.get_or_insert(now().plus(DRAIN_NOTICE_DELAY));
-            if due <= now() {
-                drain_notice_at = Some(BootTime::NEVER);
-                report(WatchdogReport::Draining);
-            }
+            watcher.drain();
             timeout = DRAIN_POLL_INTERVAL;
         }
 
-        // SIGTERM is sent once. SIGKILL is repeated in every iteration until the job is gone.
-        let time = now();
-        let begins_stopping = deadlines.term <= time && !stopping;
-        if deadlines.kill <= time {
-            job.kill();
-        } else if begins_stopping {
-            job.terminate();
-        }
-        if begins_stopping {
-            stopping = true;
-            report(WatchdogReport::Stopping);
-        }
-
-        if !refusal_reported && let Some(pid) = job.refused() {
-            refusal_reported = true;
-            report(WatchdogReport::Refused(pid));
-        }
-
-        // Sleep no longer than until the next deadline that is still ahead.
-        let next = [deadlines.term, deadlines.kill];
-        if let Some(next) = next.into_iter().find(|deadline| *deadline > time) {
+        let next_deadline = watcher.enforce_deadlines();
+        watcher.report_refusal();
+        if let Some(next) = next_deadline {
             timeout = timeout.min(now().until(next));
         }
 
         match instructions.recv_timeout(timeout) {
-            Ok(Instruction::Deadlines(new)) if stopping => {
-                deadlines.kill = deadlines.kill.min(new.kill);
-            }
-            Ok(Instruction::Deadlines(new)) => deadlines = new,
+            Ok(Instruction::Deadlines(new)) => watcher.set_deadlines(new),
             Ok(Instruction::Forward(signal)) => {
-                let forwarded = job.forward(signal);
+                let forwarded = watcher.job.forward(signal);
                 if forwarded && exit_code.is_none() && signal.is_terminating() {
-                    terminating_signal = Some(signal);
+                    watcher.terminating_signal = Some(signal);
                 }
             }
             Ok(Instruction::Poll) | Err(_) => {}
+        }
+    }
+}
+
+/// The state of [`watch`] once the job has started.
+struct Watcher<R> {
+    job: ProcessTree,
+    report: R,
+    deadlines: Deadlines,
+    /// Whether the SIGTERM deadline has passed. This cannot be undone.
+    stopping: bool,
+    /// When [`WatchdogReport::Draining`] is due. `None` until the job begins to drain.
+    drain_notice_at: Option<BootTime>,
+    drain_reported: bool,
+    refusal_reported: bool,
+    /// The last terminating signal that was forwarded while the command was running. The rest of
+    /// the job receives it once the command has exited.
+    terminating_signal: Option<Signal>,
+}
+
+impl<R: Fn(WatchdogReport)> Watcher<R> {
+    /// Attends to the processes that have outlived the command.
+    fn drain(&mut self) {
+        if let Some(signal) = self.terminating_signal.take() {
+            self.job.forward_to_rest(signal);
+        }
+
+        let due = *self
+            .drain_notice_at
+            .get_or_insert(now().plus(DRAIN_NOTICE_DELAY));
+        if due <= now() && !self.drain_reported {
+            self.drain_reported = true;
+            (self.report)(WatchdogReport::Draining);
+        }
+    }
+
+    /// Signals the job if a deadline has passed, and returns the next one that is still ahead.
+    /// SIGTERM is sent at most once, whereas SIGKILL is repeated on every call.
+    fn enforce_deadlines(&mut self) -> Option<BootTime> {
+        let Deadlines { term, kill } = self.deadlines;
+        let time = now();
+        let begins_stopping = term <= time && !self.stopping;
+        if kill <= time {
+            self.job.kill();
+        } else if begins_stopping {
+            self.job.terminate();
+        }
+        if begins_stopping {
+            self.stopping = true;
+            (self.report)(WatchdogReport::Stopping);
+        }
+
+        [term, kill].into_iter().find(|deadline| *deadline > time)
+    }
+
+    fn set_deadlines(&mut self, new: Deadlines) {
+        if self.stopping {
+            self.deadlines.kill = self.deadlines.kill.min(new.kill);
+        } else {
+            self.deadlines = new;
+        }
+    }
+
+    /// Reports the first process that could not be signalled, once.
+    fn report_refusal(&mut self) {
+        if !self.refusal_reported
+            && let Some(pid) = self.job.refused()
+        {
+            self.refusal_reported = true;
+            (self.report)(WatchdogReport::Refused(pid));
         }
     }
 }

@@ -54,51 +54,88 @@ mod glibc {
         // Trimming is best effort.
         let _ = std::thread::Builder::new()
             .name("memory".into())
-            .spawn(move || trim_loop(table_bytes));
+            .spawn(move || {
+                let Some(mut trimmer) = Trimmer::new() else {
+                    return;
+                };
+                loop {
+                    std::thread::sleep(CHECK_INTERVAL);
+                    if trimmer.check(&table_bytes).is_none() {
+                        return;
+                    }
+                }
+            });
     }
 
-    /// Runs until a measurement fails, and then returns `None`.
-    fn trim_loop(table_bytes: impl Fn() -> Option<u64>) -> Option<()> {
-        // The smallest resident size and the largest table since the last trim.
-        let mut baseline = resident()?;
-        let mut table_peak = 0;
-        // Recovery has just freed the buffers of the files that it read. Start out as busy, so that
-        // the first quiet interval triggers a trim.
-        let mut was_busy = true;
-        let mut last_cpu_time = cpu_time()?;
-        let mut backoff_end = Instant::now();
-        let mut second_trim = None;
+    /// Decides when to trim the heap. Its methods return `None` if a measurement fails.
+    struct Trimmer {
+        /// The smallest resident size since the last trim.
+        min_resident: u64,
+        /// The largest size of the lock table since the last trim.
+        max_table: u64,
+        was_busy: bool,
+        last_cpu_time: Duration,
+        /// Until this time, growth triggers no trim.
+        backoff_end: Instant,
+        second_trim_at: Option<Instant>,
+    }
 
-        loop {
-            std::thread::sleep(CHECK_INTERVAL);
+    impl Trimmer {
+        fn new() -> Option<Trimmer> {
+            Some(Trimmer {
+                min_resident: resident()?,
+                max_table: 0,
+                // Recovery has just freed the buffers of the files that it read. Start out as busy,
+                // so that the first quiet interval triggers a trim.
+                was_busy: true,
+                last_cpu_time: cpu_time()?,
+                backoff_end: Instant::now(),
+                second_trim_at: None,
+            })
+        }
 
+        /// Measures the process, and trims the heap if there is a reason to.
+        fn check(&mut self, table_bytes: impl Fn() -> Option<u64>) -> Option<()> {
             let size = resident()?;
             let table = table_bytes().unwrap_or(0);
-            let start = Instant::now();
-            baseline = baseline.min(size);
-            table_peak = table_peak.max(table);
+            let now = Instant::now();
+            let is_busy = cpu_time()? - self.last_cpu_time >= QUIET_CPU_TIME;
 
-            let is_busy = cpu_time()? - last_cpu_time >= QUIET_CPU_TIME;
-            let became_quiet = was_busy && !is_busy;
-            let grew = size - baseline > MIN_GROWTH.max(size / GROWTH_DIVISOR);
-            let shrank = table_peak - table > MIN_SHRINKAGE.max(table);
-            if shrank {
-                second_trim = Some(start + SECOND_TRIM_DELAY);
-            }
-            let second_trim_due = second_trim.take_if(|time| *time <= start).is_some();
-
-            if (grew && start >= backoff_end) || shrank || second_trim_due || became_quiet {
+            let due_to_growth = self.observe_resident(size, now);
+            let due_to_shrinkage = self.observe_table(table, now);
+            let became_quiet = self.was_busy && !is_busy;
+            if due_to_growth || due_to_shrinkage || became_quiet {
                 // SAFETY: `malloc_trim` is thread-safe and releases only unused pages.
                 unsafe {
                     libc::malloc_trim(0);
                 }
-                backoff_end = start + start.elapsed() * BACKOFF_FACTOR;
-                baseline = resident()?;
-                table_peak = table;
+                self.backoff_end = now + now.elapsed() * BACKOFF_FACTOR;
+                self.min_resident = resident()?;
+                self.max_table = table;
             }
 
-            was_busy = is_busy;
-            last_cpu_time = cpu_time()?;
+            // Read the CPU time again, so that the trim itself does not make the node look busy.
+            self.last_cpu_time = cpu_time()?;
+            self.was_busy = is_busy;
+            Some(())
+        }
+
+        /// Records the resident size, and returns whether its growth calls for a trim.
+        fn observe_resident(&mut self, size: u64, now: Instant) -> bool {
+            self.min_resident = self.min_resident.min(size);
+            let grew = size - self.min_resident > MIN_GROWTH.max(size / GROWTH_DIVISOR);
+            grew && now >= self.backoff_end
+        }
+
+        /// Records the table's size, and returns whether the first or second trim after a shrinkage
+        /// is due.
+        fn observe_table(&mut self, size: u64, now: Instant) -> bool {
+            self.max_table = self.max_table.max(size);
+            if self.max_table - size > MIN_SHRINKAGE.max(size) {
+                self.second_trim_at = Some(now + SECOND_TRIM_DELAY);
+                return true;
+            }
+            self.second_trim_at.take_if(|time| *time <= now).is_some()
         }
     }
 

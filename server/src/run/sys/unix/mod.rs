@@ -23,13 +23,14 @@ use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill};
 use nix::unistd::Pid;
 use rustix::io::{FdFlags, fcntl_setfd};
 use serde::{Serialize, de::DeserializeOwned};
+use std::collections::HashSet;
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::Shutdown;
 use std::os::fd::{AsRawFd, FromRawFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::process::Command;
+use std::process::{Child, Command};
 use std::sync::mpsc;
 use std::thread;
 
@@ -64,7 +65,7 @@ impl Watchdog {
 
         // Clearing close-on-exec lets the watchdog inherit its end of the socket.
         let (socket, inherited) = UnixStream::pair()?;
-        let mut reports = BufReader::new(socket.try_clone()?);
+        let reports = BufReader::new(socket.try_clone()?);
         fcntl_setfd(&inherited, FdFlags::empty())?;
 
         let program = if cfg!(target_os = "linux") {
@@ -73,7 +74,7 @@ impl Watchdog {
         } else {
             std::env::current_exe()?
         };
-        let mut process = Command::new(program)
+        let process = Command::new(program)
             .arg0("fairlock")
             .args([SUBCOMMAND, &inherited.as_raw_fd().to_string()])
             .args(command)
@@ -81,30 +82,7 @@ impl Watchdog {
             .spawn()?;
         let pid = Pid::from_raw(process.id().cast_signed());
 
-        thread::Builder::new().spawn(move || {
-            let mut command_pid = None;
-            let mut end = None;
-            while let Some(received) = receive(&mut reports) {
-                match received {
-                    WatchdogReport::Started(pid) => {
-                        command_pid = Some(pid);
-                        report(received);
-                    }
-                    // Hold this report back until the watchdog has been reaped.
-                    WatchdogReport::Ended(reported) => end = Some(reported),
-                    other => report(other),
-                }
-            }
-
-            let code = process.wait().map_or(exit::FAILED, job::exit_code);
-            let end = end.unwrap_or_else(|| {
-                // The watchdog has died without reporting the end of the job. Nothing enforces the
-                // deadlines now, so kill the job, and report a failure.
-                job::kill_orphans(command_pid, unrelated);
-                End::Finished(code.max(exit::FAILED))
-            });
-            report(WatchdogReport::Ended(end));
-        })?;
+        thread::Builder::new().spawn(move || relay_reports(reports, process, unrelated, report))?;
 
         // The watchdog starts the command as soon as it receives the options. From here on, this
         // function must not return an error: the caller would release the lock while the command
@@ -124,6 +102,38 @@ impl Watchdog {
             let _ = kill(self.pid, Signal::SIGCONT);
         }
     }
+}
+
+/// Passes the watchdog's reports to `report` until it exits, and then reports the end of the job.
+/// `unrelated` lists the children of `run` that must survive if the job has to be killed.
+fn relay_reports(
+    mut reports: BufReader<UnixStream>,
+    mut watchdog: Child,
+    unrelated: HashSet<Pid>,
+    report: impl Fn(WatchdogReport),
+) {
+    let mut command_pid = None;
+    let mut end = None;
+    while let Some(received) = receive(&mut reports) {
+        match received {
+            WatchdogReport::Started(pid) => {
+                command_pid = Some(pid);
+                report(received);
+            }
+            // Hold this report back until the watchdog has been reaped.
+            WatchdogReport::Ended(reported) => end = Some(reported),
+            other => report(other),
+        }
+    }
+
+    let code = watchdog.wait().map_or(exit::FAILED, job::exit_code);
+    let end = end.unwrap_or_else(|| {
+        // The watchdog has died without reporting the end of the job. Nothing enforces the
+        // deadlines now, so kill the job, and report a failure.
+        job::kill_orphans(command_pid, unrelated);
+        End::Finished(code.max(exit::FAILED))
+    });
+    report(WatchdogReport::Ended(end));
 }
 
 /// Runs the watchdog and returns its exit code, or returns `None` if this process is not one.
