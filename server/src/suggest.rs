@@ -17,7 +17,7 @@ const CLIENT_VARIABLES: [&str; 9] = [
     "tls",
 ];
 
-/// The configuration file, and the variables that `run` passes to its command.
+/// The configuration file, and the variables in which `run` describes its own lock to its command.
 const OTHER_VARIABLES: [&str; 4] = ["config", "key", "token", "tokens"];
 
 /// Returns the setting whose name is closest to `input`, if any is close.

@@ -107,7 +107,8 @@ pub(crate) fn user(name: Option<&str>) -> String {
     self::name(name.map(str::as_bytes))
 }
 
-/// Shortens text to at most `width` terminal columns. It keeps the end, where names usually differ.
+/// Shortens text to at most `width` terminal columns, by replacing its middle with an ellipsis.
+/// Names usually differ at the end.
 fn elide(text: &str, width: usize) -> String {
     if text.width() <= width {
         return text.to_owned();

@@ -3,8 +3,8 @@
 //! - [`state`] is the sans-I/O state machine that decides when the job starts and must stop.
 //! - [`supervisor`] feeds it events and performs its actions.
 //! - [`watchdog`] runs the job and enforces its deadlines, even if the supervisor cannot.
-//! - [`sys`] controls the job: the command and its descendants. The lock is held until all of them
-//!   have exited, because any of them may still use the resource.
+//! - [`sys`] controls the job: the command and its descendants. Without `--close`, the lock is held
+//!   until all of them have exited, because any of them may still use the resource.
 
 mod state;
 mod supervisor;
@@ -33,6 +33,7 @@ pub(crate) fn run(arguments: RunArgs) -> Result<u8, Failure> {
             arguments.acquire.lease.as_secs_f64()
         )));
     }
+
     // This delay caps the lock's remaining time, so the watchdog stops the job unless the
     // supervisor postpones its deadlines within the delay. That also applies with
     // `--no-keep-alive`.

@@ -341,6 +341,7 @@ impl Supervisor {
                 report("command continues without the lock (--on-lost ignore)")
             }
             RunAction::Release => self.release(),
+            // `dispatch` handles this action itself.
             RunAction::Exit(_) => {}
         }
         None

@@ -1,4 +1,5 @@
-//! Runs the command in a job object, which Windows terminates when `run` exits for any reason.
+//! Runs the command in a job object, which Windows terminates when `run` exits for any reason,
+//! unless [`ProcessTree::disown`] has been called.
 
 use crate::exit;
 use crate::run::watchdog::{Instruction, WatchOptions, WatchdogReport, watch};
@@ -65,6 +66,8 @@ pub(crate) struct ProcessTree {
 }
 
 impl ProcessTree {
+    /// Starts the command in a new job object. `exits` receives [`Instruction::Poll`] when the
+    /// command exits.
     fn spawn(
         mut command: Command,
         exits: mpsc::SyncSender<Instruction>,

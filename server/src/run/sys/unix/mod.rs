@@ -201,7 +201,7 @@ fn send(mut socket: &UnixStream, message: &impl Serialize) -> io::Result<()> {
     socket.write_all(line.as_bytes())
 }
 
-/// Returns `None` once the other process has exited.
+/// Reads one message. Returns `None` at the end of the input, or if reading or parsing fails.
 fn receive<T: DeserializeOwned>(input: &mut impl BufRead) -> Option<T> {
     let line = input.lines().next()?.ok()?;
     serde_json::from_str(&line).ok()
