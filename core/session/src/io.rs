@@ -238,7 +238,7 @@ impl Command {
 
     /// Returns the lock of a command that is executed once for each member of a set. Unlike
     /// [`Self::lock`], this excludes `WaitLost`, because the members of a set are lost together.
-    pub(crate) fn lock_mut(&mut self) -> Option<&mut LockId> {
+    pub(crate) fn per_member_lock_mut(&mut self) -> Option<&mut LockId> {
         match self {
             Command::ReleaseLock { lock }
             | Command::FinishLock { lock }

@@ -56,7 +56,7 @@ struct Outage {
     since: Timestamp,
     /// When `retry_for` starts, for a call that may wait and had no connection to start with. This
     /// is the time at which its first dial failed if that dial was silent, and otherwise `since`.
-    detected_at: Option<Timestamp>,
+    retry_starts_at: Option<Timestamp>,
     failed_attempts: u32,
     /// Whether a call that retries forever has logged this outage.
     logged: bool,
@@ -74,7 +74,7 @@ pub(crate) struct ResendOnFailure {
     outage: Option<Outage>,
     /// The failed attempts that determine the backoff. Unlike [`Outage::failed_attempts`], this
     /// count continues if the active node accepts a request and then declines it.
-    failures: u32,
+    backoff_failures: u32,
     /// The pool's failover count when it was last checked.
     failovers: u64,
 }
@@ -87,7 +87,7 @@ impl ResendOnFailure {
             wait_deadline: None,
             stall_check_at: None,
             outage: None,
-            failures: 0,
+            backoff_failures: 0,
             failovers: pool.nodes.failovers,
         }
     }
@@ -102,10 +102,10 @@ impl ResendOnFailure {
     }
 
     /// Returns when `retry_for` ends, if the outage starts now or has already started.
-    fn ends_at(&self, now: Timestamp) -> Timestamp {
+    fn retry_ends_at(&self, now: Timestamp) -> Timestamp {
         let start = self
             .outage
-            .map_or(now, |outage| outage.detected_at.unwrap_or(outage.since));
+            .map_or(now, |outage| outage.retry_starts_at.unwrap_or(outage.since));
         let end = start + self.config.retry_for;
         self.wait_deadline.map_or(end, |deadline| end.min(deadline))
     }
@@ -125,7 +125,7 @@ impl ResendOnFailure {
         // fail on the basis of an old dial.
         let since = self.outage?.since;
         let mut delay = (now - since) / 4;
-        let until_end = self.ends_at(now) - now;
+        let until_end = self.retry_ends_at(now) - now;
         if until_end > 0 {
             delay = delay
                 .min(until_end / 2)
@@ -209,8 +209,8 @@ impl ResendOnFailure {
             && outage.failed_attempts == 0
         {
             let was_silent = now >= outage.since + SILENT_DIAL;
-            let detected_at = if was_silent { now } else { outage.since };
-            outage.detected_at.get_or_insert(detected_at);
+            let retry_starts_at = if was_silent { now } else { outage.since };
+            outage.retry_starts_at.get_or_insert(retry_starts_at);
         }
     }
 
@@ -230,15 +230,15 @@ impl ResendOnFailure {
 
         let connections = router.pool.connection_count();
         if outage.failed_attempts >= connections
-            && observed_at >= self.ends_at(now)
-            && let Some(error) = self.give_up(&mut router.pool, now)
+            && observed_at >= self.retry_ends_at(now)
+            && let Some(error) = self.error_or_warn(&mut router.pool, now)
         {
             return Delivery::Fail(error);
         }
 
         // The backoff starts once there has been one attempt per connection.
-        self.failures = self.failures.saturating_add(1);
-        let Some(extra) = self.failures.checked_sub(connections) else {
+        self.backoff_failures = self.backoff_failures.saturating_add(1);
+        let Some(extra) = self.backoff_failures.checked_sub(connections) else {
             return self.route(exchange, router, now);
         };
         exchange.back_off(extra + 1, now);
@@ -248,7 +248,7 @@ impl ResendOnFailure {
     /// Ends the outage and the backoff, because the call has reached an active node.
     pub(crate) fn reset(&mut self) {
         self.outage = None;
-        self.failures = 0;
+        self.backoff_failures = 0;
     }
 
     pub(crate) fn connection_failed(&self, pool: &Pool, now: Timestamp) -> Error {
@@ -272,7 +272,7 @@ impl ResendOnFailure {
     fn ensure_outage(&mut self, now: Timestamp) -> &mut Outage {
         self.outage.get_or_insert(Outage {
             since: now,
-            detected_at: None,
+            retry_starts_at: None,
             failed_attempts: 0,
             logged: false,
         })
@@ -340,12 +340,12 @@ impl ResendOnFailure {
             None => now,
         };
 
-        let limit = count_from + self.stall_limit();
-        if now >= limit {
+        let fails_at = count_from + self.stall_limit();
+        if now >= fails_at {
             return Delivery::Fail(errors::connection_failed(pool, sent.sent_at));
         }
 
-        self.stall_check_at = Some(limit);
+        self.stall_check_at = Some(fails_at);
         Delivery::Wait
     }
 
@@ -360,8 +360,8 @@ impl ResendOnFailure {
             {
                 return Delivery::Fail(error);
             }
-            if now >= self.ends_at(now)
-                && let Some(error) = self.give_up(pool, now)
+            if now >= self.retry_ends_at(now)
+                && let Some(error) = self.error_or_warn(pool, now)
             {
                 return Delivery::Fail(error);
             }
@@ -377,7 +377,7 @@ impl ResendOnFailure {
 
     /// Returns the error to fail with. For a call that retries forever, logs the error once per
     /// outage and returns `None`.
-    fn give_up(&mut self, pool: &mut Pool, now: Timestamp) -> Option<Error> {
+    fn error_or_warn(&mut self, pool: &mut Pool, now: Timestamp) -> Option<Error> {
         let error = self.connection_failed(pool, now);
         if !self.config.forever {
             return Some(errors::rejected_by_all(pool).unwrap_or(error));

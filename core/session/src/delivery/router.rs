@@ -86,8 +86,8 @@ impl Router {
         key: KeyHash,
         id: OperationId,
     ) -> Option<(OperationId, PoolSlot)> {
-        let ((pinned, id), slot) = self.pins.range(..(key, id)).next_back()?;
-        (*pinned == key).then_some((*id, *slot))
+        let ((pinned_key, earlier), slot) = self.pins.range(..(key, id)).next_back()?;
+        (*pinned_key == key).then_some((*earlier, *slot))
     }
 
     pub(crate) fn pin(&mut self, key: KeyHash, id: OperationId, slot: PoolSlot) {

@@ -70,7 +70,7 @@ impl CancelOp {
 
     fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut OpContext) {
         let (tag, action) = match self.in_flight.take() {
-            Some(acquire) => (acquire.tag, self.resend.send_on(acquire.connection.slot)),
+            Some(sent) => (sent.tag, self.resend.send_on(sent.connection.slot)),
             None => {
                 let action = self
                     .resend
@@ -98,7 +98,7 @@ impl Operation for CancelOp {
         match input {
             OpInput::Trigger(Trigger::Timeout) if self.resend.is_expired(cx.now) => {
                 // Keep the cancel, so that it is sent again when the outage ends.
-                cx.replay.keep(Replay::Cancel {
+                cx.replay.record_overdue(Replay::Cancel {
                     key: self.key.clone(),
                     tag: self.tag,
                 });
@@ -116,8 +116,11 @@ impl Operation for CancelOp {
                         tag: request.tag,
                     };
                     let confirmed_at = self.confirmed_at.unwrap_or(cx.now);
-                    cx.replay
-                        .record(replay, &pool[request.connection.slot], confirmed_at);
+                    cx.replay.record_confirmed(
+                        replay,
+                        &pool[request.connection.slot],
+                        confirmed_at,
+                    );
                 }
             }
             OpInput::Refused(error) => cx.finish(exchange, Err(error)),

@@ -123,7 +123,8 @@ impl HolderCheckOp {
 
 impl Operation for HolderCheckOp {
     fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext) {
-        match (input, self.slot.take()) {
+        let slot = self.slot.take();
+        match (input, slot) {
             (OpInput::Trigger(Trigger::Ready), Some(slot)) => self.send(slot, exchange, cx),
             (OpInput::Row(Reply::HolderRow { holder, .. }), _) => self.add_holder(holder),
             // The final reply and every failure end the check alike.

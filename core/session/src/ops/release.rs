@@ -28,9 +28,10 @@ use fairlock_protocol::{Key, Opcode, Reply, Request, Tag, Token};
 enum ReleaseCause {
     /// The grant need not belong to a held lock of this session.
     Token,
-    /// The replay log repeats a release. The time is that of its first confirmation, or `None` if
-    /// the release is overdue.
-    Replay(Option<Timestamp>),
+    /// The replay log repeats a release that a node first confirmed at this time.
+    Replay(Timestamp),
+    /// The replay log repeats a release that no node has confirmed in time.
+    Overdue,
     /// The application has released or dropped the lock.
     Lock(LockId),
     /// The lock's scope has ended. The call fails if the lock was lost, not if the release fails.
@@ -42,8 +43,12 @@ impl ReleaseCause {
     fn lock(self) -> Option<LockId> {
         match self {
             Self::Lock(id) | Self::Scope(id) => Some(id),
-            Self::Token | Self::Replay(_) => None,
+            Self::Token | Self::Replay(_) | Self::Overdue => None,
         }
+    }
+
+    fn is_from_replay_log(self) -> bool {
+        matches!(self, Self::Replay(_) | Self::Overdue)
     }
 }
 
@@ -95,7 +100,7 @@ impl ReleaseOp {
     ) -> OperationId {
         let release = ReleaseOp {
             cancel_tag,
-            cause: ReleaseCause::Replay(confirmed_at),
+            cause: confirmed_at.map_or(ReleaseCause::Overdue, ReleaseCause::Replay),
             force,
             ..ReleaseOp::new(key, token, cx.now)
         };
@@ -278,23 +283,23 @@ impl ReleaseOp {
     fn complete(&self, ok: bool, exchange: &mut Exchange, cx: &mut OpContext) {
         // `stale` counts as success if another transmission is unanswered, because that one may
         // have been executed. A transmission that got a redirect or an error was not.
-        let confirmed = ok || exchange.is_in_doubt();
+        let released = ok || exchange.is_in_doubt();
 
         // If this release was overdue, the application has seen it fail and may call it again. That
         // call will get `stale`, which `maybe_released` keeps from being reported as a loss.
-        if self.cause == ReleaseCause::Replay(None)
+        if self.cause == ReleaseCause::Overdue
             && let Some(id) = cx.locks.find(self.key.as_ref(), self.token)
         {
-            cx.locks.update(id, |lock| lock.maybe_released |= confirmed);
+            cx.locks.update(id, |lock| lock.maybe_released |= released);
         }
 
         let lock = self.cause.lock();
         let loss = self.reported_loss(cx);
         let was_held = match lock {
-            Some(id) => cx.locks.update(id, |lock| lock.on_released(confirmed)),
+            Some(id) => cx.locks.update(id, |lock| lock.on_released(released)),
             None => None,
         };
-        let was_held = was_held.unwrap_or(confirmed);
+        let was_held = was_held.unwrap_or(released);
 
         let lost = || Error::lost(LostReason::Taken, &self.key.decode());
         // The lock was lost, but only this reply has revealed that, so it has not been logged yet.
@@ -327,16 +332,15 @@ impl ReleaseOp {
         }
 
         let confirmed_at = match self.cause {
-            ReleaseCause::Replay(Some(confirmed_at)) => confirmed_at,
+            ReleaseCause::Replay(confirmed_at) => confirmed_at,
             _ => cx.now,
         };
         cx.replay
-            .record(self.to_replay(), &cx.router.pool[slot], confirmed_at);
+            .record_confirmed(self.to_replay(), &cx.router.pool[slot], confirmed_at);
 
         // `stale` after a resend may come from a new active node that never received the grant.
         // That node may still have the acquire in its queue and grant it again, so cancel it.
-        let is_replay = matches!(self.cause, ReleaseCause::Replay(_));
-        let was_resent = is_replay || self.resend.send_count() > 1;
+        let was_resent = self.cause.is_from_replay_log() || self.resend.attempts() > 1;
         if !ok
             && was_resent
             && let Some(tag) = self.cancel_tag
@@ -356,8 +360,8 @@ impl ReleaseOp {
 
     /// Ends a release that no node has confirmed in time, and keeps it for a later attempt.
     fn time_out(&self, exchange: &mut Exchange, cx: &mut OpContext) {
-        cx.replay.keep(self.to_replay());
-        if let ReleaseCause::Replay(_) = self.cause {
+        cx.replay.record_overdue(self.to_replay());
+        if self.cause.is_from_replay_log() {
             // End silently, or a long outage would log the same failure again and again.
             cx.finish(exchange, Ok(CallOutcome::Done));
             return;
@@ -365,7 +369,7 @@ impl ReleaseOp {
 
         let pool = &cx.router.pool;
         // A release by token that was never sent has certainly had no effect.
-        let error = if self.cause.lock().is_none() && self.resend.send_count() == 0 {
+        let error = if self.cause.lock().is_none() && self.resend.attempts() == 0 {
             self.resend.connection_failed(pool)
         } else {
             let since = self.resend.started_at();

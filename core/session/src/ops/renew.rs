@@ -68,7 +68,7 @@ pub(crate) struct RenewOp {
     refusal_logged: bool,
     /// Whether a node has refused the lease of a verification as too long, as after `max_lease` was
     /// lowered. Later transmissions then request [`MIN_LEASE`].
-    is_too_long: bool,
+    restore_refused: bool,
     resend: ResendPeriodically,
 }
 
@@ -89,7 +89,7 @@ impl RenewOp {
             release_after_disconnect: None,
             target: RenewTarget::Token,
             refusal_logged: false,
-            is_too_long: false,
+            restore_refused: false,
             resend,
         };
         renew.spawn(Some(call), cx);
@@ -104,7 +104,7 @@ impl RenewOp {
         cx: &mut OpContext,
     ) -> OperationId {
         let lease = options.lease;
-        let resend = ResendPeriodically::every(interval(lease), cx.now);
+        let resend = ResendPeriodically::every(retransmit_interval(lease), cx.now);
         let renew = RenewOp {
             key,
             token,
@@ -112,7 +112,7 @@ impl RenewOp {
             release_after_disconnect: options.release_after_disconnect,
             target: RenewTarget::Acquire(acquire),
             refusal_logged: false,
-            is_too_long: false,
+            restore_refused: false,
             resend,
         };
         renew.spawn(None, cx)
@@ -145,7 +145,7 @@ impl RenewOp {
         let lease = lease.unwrap_or(lock.lease.length());
         // Even a longer lease must be confirmed before the current one expires, so the shorter of
         // the two sets the pace of the retransmissions.
-        let period = interval(lease.min(lock.lease.shortest_length()));
+        let period = retransmit_interval(lease.min(lock.lease.shortest_length()));
         let resend = ResendPeriodically::every(period, cx.now);
 
         let renew = RenewOp::new(lock, lease, RenewTarget::Lock(id), resend);
@@ -177,7 +177,9 @@ impl RenewOp {
         // as often as for a lease of that length. Without a connection, each retransmission also
         // makes the pool reconnect early.
         let period = match lock.release_after_disconnect {
-            Some(delay) if lock.disconnected_at.is_some() => interval(delay).min(VERIFY_INTERVAL),
+            Some(delay) if lock.disconnected_at.is_some() => {
+                retransmit_interval(delay).min(VERIFY_INTERVAL)
+            }
             _ => VERIFY_INTERVAL,
         };
         let resend = ResendPeriodically::every(period, cx.now);
@@ -204,7 +206,7 @@ impl RenewOp {
             release_after_disconnect: lock.release_after_disconnect,
             target,
             refusal_logged: false,
-            is_too_long: false,
+            restore_refused: false,
             resend,
         }
     }
@@ -239,7 +241,7 @@ impl RenewOp {
     /// renewals, unless a node has refused that.
     fn lease_to_send(&self, cx: &OpContext) -> Millis {
         match self.target {
-            RenewTarget::Verification { lock, .. } if !self.is_too_long => {
+            RenewTarget::Verification { lock, .. } if !self.restore_refused => {
                 let lock = cx.locks.get(lock);
                 let lease = lock.and_then(|lock| lock.lease_to_restore(cx.now));
                 self.lease.max(lease.unwrap_or_default())
@@ -312,13 +314,8 @@ impl RenewOp {
                 cx.lose_lock(lock, LostReason::Taken);
             }
             RenewTarget::Verification { lock, .. } => {
-                if *error.kind() == ErrorKind::InvalidArgument && !self.is_too_long {
-                    self.is_too_long = true;
-                    // The node may lack the longer renewal that it refuses to restore, so rely only
-                    // on the lease of the acquire.
-                    cx.locks.update(lock, |lock| lock.lease.drop_extensions());
-                    let message = format!("cannot restore a renewal: {error}");
-                    cx.log(LogLevel::Warn, "renew_failed", &self.key, message);
+                if *error.kind() == ErrorKind::InvalidArgument && !self.restore_refused {
+                    self.stop_restoring(lock, &error, cx);
                 }
 
                 // Keep retransmitting, because the next transmission may succeed. Give up only
@@ -338,6 +335,17 @@ impl RenewOp {
                 }
             }
         }
+    }
+
+    /// Stops a verification from restoring the lock's renewals, because a node has refused their
+    /// lease. The node may lack those renewals, so the lock relies only on leases of the acquire's
+    /// length.
+    fn stop_restoring(&mut self, id: LockId, error: &Error, cx: &mut OpContext) {
+        self.restore_refused = true;
+        cx.locks.update(id, |lock| lock.lease.drop_extensions());
+
+        let message = format!("cannot restore a renewal: {error}");
+        cx.log(LogLevel::Warn, "renew_failed", &self.key, message);
     }
 
     /// Returns whether `request` confirms a grant for an acquire, and was sent before a disconnect
@@ -435,7 +443,7 @@ impl Operation for RenewOp {
 }
 
 /// Returns the retransmission interval for renewing `lease`.
-fn interval(lease: Millis) -> Micros {
+fn retransmit_interval(lease: Millis) -> Micros {
     (micros(lease) / TRANSMISSIONS_PER_LEASE).max(MIN_RENEW_INTERVAL)
 }
 
