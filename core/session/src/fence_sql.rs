@@ -135,8 +135,8 @@ pub struct FenceSql {
     /// an earlier holder's open transaction, and fails if that takes too long.
     pub claim: String,
     /// Run it first in every transaction. It raises an error that contains "stale fencing token"
-    /// unless the table has the grant's tokens, and limits the transaction's idle time to the
-    /// lease.
+    /// unless the table has the grant's tokens. Except on SQLite, it also limits the transaction's
+    /// idle time to the lease.
     pub check: String,
     /// For MySQL, restores the connection's idle limit. Run it after the commit or rollback.
     pub reset: Option<String>,

@@ -54,8 +54,8 @@ impl RetryConfig {
 #[derive(Clone, Copy)]
 struct Outage {
     since: Timestamp,
-    /// When `retry_for` starts, for a call that may wait and had no connection to start with. This
-    /// is the time at which its first dial failed if that dial was silent, and otherwise `since`.
+    /// Replaces `since` as the start of `retry_for`. Set when the first dial of a call that may
+    /// wait fails: to the time of that failure if the dial was silent, and otherwise to `since`.
     retry_starts_at: Option<Timestamp>,
     failed_attempts: u32,
     /// Whether a call that retries forever has logged this outage.

@@ -1,4 +1,6 @@
 //! Routes requests to connections and replies to operations.
+//!
+//! [`node_selector`](crate::pool::node_selector) defines *own node* and *suspect*.
 
 use crate::io::{KeyHash, OperationId, PoolSlot};
 use crate::maps;
@@ -21,10 +23,10 @@ pub(crate) enum Route {
 /// The pool, with the tags and connections of the unanswered requests.
 pub(crate) struct Router {
     pub(crate) pool: Pool,
-    /// The connection of each unanswered request, by key and then in call order. Such an entry
-    /// *pins* the key: later requests for it use the same connection, so that they cannot overtake
-    /// the earlier request (Clients 14). Keys whose hashes collide share a connection in the same
-    /// way.
+    /// The connections of unanswered requests, by key and then in call order. Such an entry *pins*
+    /// the key: later requests for it normally use the same connection, so that they do not
+    /// overtake the earlier request (Clients 14). [`Self::route`] has the exceptions. Keys whose
+    /// hashes collide share a connection in the same way.
     pins: BTreeMap<(KeyHash, OperationId), PoolSlot>,
     /// The operation that each tag number belongs to.
     owners: FxHashMap<u64, OperationId>,
@@ -80,7 +82,7 @@ impl Router {
         }
     }
 
-    /// Returns the last unanswered request for `key` that precedes `id`, and its connection.
+    /// Returns the last pinned request for `key` that precedes `id`, and its connection.
     pub(crate) fn pin_before(
         &self,
         key: KeyHash,

@@ -19,8 +19,7 @@ pub(crate) struct CancelOp {
     /// The transmission of the request to cancel, if it has no other in doubt. The cancel is first
     /// sent with the same connection and tag, so that it arrives after the request.
     in_flight: Option<Transmission>,
-    /// For a replay, when a node first confirmed the cancel or the release that caused it. `None`
-    /// if the cancel is overdue.
+    /// When a node first confirmed this cancel, or the release that caused it, if one has.
     confirmed_at: Option<Timestamp>,
     resend: ResendPeriodically,
 }

@@ -6,7 +6,8 @@
 //!
 //! The reply `stale` means that the token does not hold the key. Either the lock was lost, or
 //! another transmission of the same release was executed first. So `stale` counts as success if
-//! another transmission is unanswered.
+//! another transmission is unanswered. If all of those were sent later, a call first waits briefly
+//! for their replies.
 
 use super::cancel::CancelOp;
 use crate::delivery::errors;
@@ -409,7 +410,8 @@ impl Operation for ReleaseOp {
     fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext) {
         match input {
             OpInput::Trigger(_) if self.stale_deadline.is_some() => {
-                // No other reply has contradicted the `stale` in time.
+                // Any trigger ends the wait for the remaining replies. `complete` decides whether
+                // the `stale` still counts as success.
                 let ok = false;
                 self.complete(ok, exchange, cx);
             }
