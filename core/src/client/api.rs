@@ -493,7 +493,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn members(&self) -> Call<Vec<Member>> {
-        self.change_members(None)
+        self.call_for_members(Ok(Command::Members(None)))
     }
 
     /// Adds the running node whose `node` setting is `address`, and returns the members.
@@ -514,7 +514,9 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn add_member(&self, address: &str) -> Call<Vec<Member>> {
-        self.change_members(Some(MemberChange::Add(address)))
+        let change = MemberChange::Add(address.to_owned());
+        let command = Address::parse(address).map(|_| Command::Members(Some(change)));
+        self.call_for_members(command)
     }
 
     /// Removes a member, and returns the others.
@@ -534,7 +536,9 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn remove_member(&self, address: &str) -> Call<Vec<Member>> {
-        self.change_members(Some(MemberChange::Remove(address)))
+        let change = MemberChange::Remove(address.to_owned());
+        let command = Address::parse(address).map(|_| Command::Members(Some(change)));
+        self.call_for_members(command)
     }
 
     /// Makes the node at `address` the active node, and returns once it serves. Locks and queues
@@ -562,17 +566,8 @@ impl Client {
         Call::new(self.handle(), command, |_, _| ())
     }
 
-    /// Applies `change`, if any, and returns the members.
-    fn change_members(&self, change: Option<MemberChange<&str>>) -> Call<Vec<Member>> {
-        let checked = match change {
-            Some(MemberChange::Add(address) | MemberChange::Remove(address)) => {
-                Address::parse(address).map(drop)
-            }
-            _ => Ok(()),
-        };
-        let change = change.map(|change| change.map(str::to_owned));
-        let command = checked.and(Ok(Command::Members(change)));
-
+    /// Creates the call for a command whose outcome lists the members.
+    fn call_for_members(&self, command: Result<Command, Error>) -> Call<Vec<Member>> {
         Call::new(self.handle(), command, |outcome, _| match outcome {
             CallOutcome::Members(members) => members,
             other => unreachable!("members returned {other:?}"),

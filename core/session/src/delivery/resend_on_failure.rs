@@ -228,8 +228,8 @@ impl ResendOnFailure {
         let outage = self.ensure_outage(now);
         outage.failed_attempts = outage.failed_attempts.saturating_add(1);
 
-        let connections = router.pool.connection_count();
-        if outage.failed_attempts >= connections
+        let min_attempts = router.pool.min_attempts();
+        if outage.failed_attempts >= min_attempts
             && observed_at >= self.retry_ends_at(now)
             && let Some(error) = self.error_or_warn(&mut router.pool, now)
         {
@@ -238,7 +238,7 @@ impl ResendOnFailure {
 
         // The backoff starts once there has been one attempt per connection.
         self.backoff_failures = self.backoff_failures.saturating_add(1);
-        let Some(extra) = self.backoff_failures.checked_sub(connections) else {
+        let Some(extra) = self.backoff_failures.checked_sub(min_attempts) else {
             return self.route(exchange, router, now);
         };
         exchange.back_off(extra + 1, now);

@@ -31,15 +31,16 @@ pub(crate) struct ClusterReport {
 impl ClusterReport {
     /// Returns whether both reports describe the same cluster. The IDs do not suffice: a member
     /// that is restarted with only itself in `peers` keeps the ID, but serves on its own.
-    fn is(&self, other: &ClusterReport) -> bool {
+    fn is_same_cluster(&self, other: &ClusterReport) -> bool {
         self.id == other.id && self.peers_hash.is_some() == other.peers_hash.is_some()
     }
 
-    /// Like [`Self::is`], but also true for priority nodes with the same `peers`. Such nodes choose
+    /// Like [`Self::is_same_cluster`], but also true for priority nodes with the same `peers`. Such nodes choose
     /// different IDs if they start in a partition, and clients must be able to use them until they
     /// merge.
     fn is_or_will_merge_with(&self, other: &ClusterReport) -> bool {
-        self.is(other) || (self.peers_hash.is_some() && self.peers_hash == other.peers_hash)
+        self.is_same_cluster(other)
+            || (self.peers_hash.is_some() && self.peers_hash == other.peers_hash)
     }
 
     /// Returns whether this is `old` after it lost its state, or gained or lost its `peers`.
@@ -59,7 +60,7 @@ pub(crate) struct ServerReport<'a> {
     pub(crate) address: &'a Address,
     /// Whether the address was configured.
     pub(crate) is_seed: bool,
-    pub(crate) contact: DialProgress,
+    pub(crate) progress: DialProgress,
     /// `None` unless the server has answered, and has an ID.
     pub(crate) cluster: Option<&'a ClusterReport>,
     /// Whether the server is active, and has no absent peer that could be active too.
@@ -154,21 +155,13 @@ impl Selector {
         };
 
         let others = clusters(&reporters).filter(|other| !other.is_or_will_merge_with(favourite));
-        let runner_up = others.map(|other| reports_of(other, &reporters)).max();
-        let lead = reports_of(favourite, &reporters) - runner_up.unwrap_or(0);
+        let runner_up = others.map(|other| votes_for(other, &reporters)).max();
+        let lead = votes_for(favourite, &reporters) - runner_up.unwrap_or(0);
 
-        // Count the addresses that may still vote. Dials that started after the first answer do not
-        // count, or dead addresses could take turns to extend the wait.
         let first_answer = servers.iter().filter_map(answered_at).min().unwrap_or(now);
-        let pending_votes = count_addresses(&reporters, |server| {
-            let has_answered = |other: &ServerReport| {
-                other.address == server.address && answered_at(other).is_some()
-            };
-            matches!(server.contact, DialProgress::Dialing { since } if since <= first_answer)
-                && !reporters.iter().any(has_answered)
-        });
-
+        let pending_votes = count_pending_votes(&reporters, first_answer);
         let deadline = first_answer + BRIEF_WAIT;
+
         // If a priority cluster may have two active nodes, wait even though the vote is decided.
         // The first request must go to the node that has been active longer (Clients 16), which may
         // not have answered yet.
@@ -199,8 +192,10 @@ impl Selector {
         // same `peers`.
         let includes = |current: &ClusterReport| {
             let mut seeds = clusters(servers.iter().filter(|server| server.is_seed));
-            current.is(reported)
-                || seeds.any(|seed| seed.is(reported) && seed.is_or_will_merge_with(current))
+            current.is_same_cluster(reported)
+                || seeds.any(|seed| {
+                    seed.is_same_cluster(reported) && seed.is_or_will_merge_with(current)
+                })
         };
 
         match &self.current {
@@ -224,14 +219,9 @@ fn revise<'a>(
 ) -> Option<&'a ClusterReport> {
     let seeds: Vec<_> = servers.iter().filter(|s| s.is_seed).copied().collect();
     let majority =
-        most_reported(&seeds).filter(|favourite| reports_of(favourite, &seeds) * 2 > seed_count);
+        most_reported(&seeds).filter(|favourite| votes_for(favourite, &seeds) * 2 > seed_count);
 
-    let reports = servers
-        .iter()
-        .filter_map(|s| Some((answered_at(s), s.cluster?)));
-    // Find the latest report of the current cluster, because its `peers` may have changed.
-    let reports = reports.filter(|(_, cluster)| cluster.is(current));
-    let Some((_, latest)) = reports.max_by_key(|(at, _)| *at) else {
+    let Some(latest) = latest_report(current, servers) else {
         // No server reports the current cluster any more, so look for a replacement.
         let successor = servers.iter().find_map(|server| {
             let same_address = Some(server.address) == address;
@@ -246,15 +236,28 @@ fn revise<'a>(
     // majority outvotes the current cluster. The exception is a cluster without any vote. It still
     // answers at discovered addresses, so the configured addresses may have been reused by other
     // servers, and the client stays.
-    let current_votes = reports_of(current, &seeds);
+    let current_votes = votes_for(current, &seeds);
     if let Some(other) = majority
         && current_votes > 0
-        && reports_of(other, &seeds) > current_votes
+        && votes_for(other, &seeds) > current_votes
         && !other.is_or_will_merge_with(current)
     {
         return Some(other);
     }
 
+    Some(latest)
+}
+
+/// Returns the newest report of `cluster`, whose `peers` may have changed.
+fn latest_report<'a>(
+    cluster: &ClusterReport,
+    servers: &[ServerReport<'a>],
+) -> Option<&'a ClusterReport> {
+    let (_, latest) = servers
+        .iter()
+        .filter_map(|server| Some((answered_at(server), server.cluster?)))
+        .filter(|(_, report)| report.is_same_cluster(cluster))
+        .max_by_key(|(at, _)| *at)?;
     Some(latest)
 }
 
@@ -265,7 +268,7 @@ fn clusters<'s, 'a: 's>(
 }
 
 fn answered_at(server: &ServerReport<'_>) -> Option<Timestamp> {
-    match server.contact {
+    match server.progress {
         DialProgress::Answered { at } => Some(at),
         _ => None,
     }
@@ -273,15 +276,26 @@ fn answered_at(server: &ServerReport<'_>) -> Option<Timestamp> {
 
 /// Returns a cluster that the most addresses report.
 fn most_reported<'a>(reporters: &[ServerReport<'a>]) -> Option<&'a ClusterReport> {
-    clusters(reporters).max_by_key(|cluster| reports_of(cluster, reporters))
+    clusters(reporters).max_by_key(|cluster| votes_for(cluster, reporters))
 }
 
 /// Counts the addresses that report `cluster`, or one that will merge with it.
-fn reports_of(cluster: &ClusterReport, reporters: &[ServerReport<'_>]) -> usize {
+fn votes_for(cluster: &ClusterReport, reporters: &[ServerReport<'_>]) -> usize {
     count_addresses(reporters, |reporter| {
         reporter
             .cluster
             .is_some_and(|reported| reported.is_or_will_merge_with(cluster))
+    })
+}
+
+/// Counts the addresses that may still vote. Dials that started after `first_answer` do not count,
+/// or dead addresses could take turns to extend the wait.
+fn count_pending_votes(reporters: &[ServerReport<'_>], first_answer: Timestamp) -> usize {
+    count_addresses(reporters, |server| {
+        let has_answered =
+            |other: &ServerReport| other.address == server.address && answered_at(other).is_some();
+        matches!(server.progress, DialProgress::Dialing { since } if since <= first_answer)
+            && !reporters.iter().any(has_answered)
     })
 }
 
@@ -327,7 +341,7 @@ mod tests {
                         peers_hash: hash.parse().ok(),
                     }
                 });
-                let contact = match state {
+                let progress = match state {
                     "down" => DialProgress::Down,
                     "dialing" => DialProgress::Dialing {
                         since: Timestamp::ZERO,
@@ -339,15 +353,15 @@ mod tests {
                         at: Timestamp::ZERO,
                     },
                 };
-                (address(name), name.is_lowercase(), contact, cluster)
+                (address(name), name.is_lowercase(), progress, cluster)
             };
             let parsed: Vec<_> = servers.split_whitespace().map(parse).collect();
             let servers = parsed
                 .iter()
-                .map(|(address, is_seed, contact, cluster)| ServerReport {
+                .map(|(address, is_seed, progress, cluster)| ServerReport {
                     address,
                     is_seed: *is_seed,
-                    contact: *contact,
+                    progress: *progress,
                     cluster: cluster.as_ref(),
                     is_undisputed: true,
                 });

@@ -31,16 +31,8 @@ impl Pool {
     /// Returns whether `slot` should be kept open, or reconnected if it is down.
     pub(super) fn is_needed(&self, slot: PoolSlot) -> bool {
         let connection = &self[slot];
-        // A spare stays until a sibling, which is another connection to its address, can replace
-        // it. It is also needed while a stalled sibling has no other way to its node.
         if connection.is_spare(&self.connections) {
-            let siblings = || connection.siblings(&self.connections);
-            let is_redundant = siblings().any(|c| self.can_replace(c, connection));
-            // The seeds of a load balancer may all lead to standbys. So a spare that has reached
-            // the own node through the balancer is redialed if it breaks.
-            let has_found_own = connection.node != connection.address && self.is_own(slot);
-            return ((connection.is_up() || has_found_own) && !is_redundant)
-                || siblings().any(|c| self.needs_spare(c));
+            return self.is_spare_needed(slot);
         }
 
         // The own node's advertised address may be unreachable from this client, which can still
@@ -56,13 +48,29 @@ impl Pool {
         peers.any(|peer| connection.leads_to(peer)) && self.needs_peer(Some(slot))
     }
 
+    /// Like [`Self::is_needed`], for a spare. A spare stays until a *sibling*, which is another
+    /// connection to its address, can replace it. It is also needed while a stalled sibling
+    /// [needs a spare](Self::needs_spare).
+    fn is_spare_needed(&self, slot: PoolSlot) -> bool {
+        let spare = &self[slot];
+        let siblings = || spare.siblings(&self.connections);
+        let is_redundant = siblings().any(|c| self.can_replace(c, spare));
+
+        // The seeds of a load balancer may all lead to standbys. So a spare that has reached the
+        // own node through the balancer is redialed if it breaks.
+        let has_found_own = spare.node != spare.address && self.is_own(slot);
+        let is_useful = spare.is_up() || has_found_own;
+
+        (is_useful && !is_redundant) || siblings().any(|c| self.needs_spare(c))
+    }
+
     /// Returns whether an established connection should close instead of sending a ping.
     pub(super) fn may_close(&self, slot: PoolSlot) -> bool {
         // Keep a socket that has enabled `release_after_disconnect`. Closing it would lose those
         // locks unless they are verified in time, which a slow path may not allow.
         let stream = &self[slot].stream;
         let is_unused = stream.liveness.is_idle() && !stream.uses_disconnect_timer;
-        is_unused && self.is_seed_healthy() && !self.search.is_running() && !self.is_needed(slot)
+        is_unused && self.has_healthy_seed() && !self.search.is_running() && !self.is_needed(slot)
     }
 
     /// Returns whether the client needs another connection to a peer, not counting the connection
@@ -84,11 +92,11 @@ impl Pool {
         };
 
         let mut others = self.iter().filter(|c| Some(c.id.slot) != except);
-        self.discovery && !(self.is_seed_healthy() && others.any(may_reach_standby))
+        self.discovery && !(self.has_healthy_seed() && others.any(may_reach_standby))
     }
 
     /// Returns whether any seed is established, and neither stalled nor suspect.
-    pub(super) fn is_seed_healthy(&self) -> bool {
+    pub(super) fn has_healthy_seed(&self) -> bool {
         (0..self.seed_count).any(|slot| matches!(self.rank(slot), Rank::Own | Rank::Other))
     }
 
@@ -116,7 +124,7 @@ impl Pool {
             return;
         }
 
-        let seed_healthy = self.is_seed_healthy();
+        let seed_healthy = self.has_healthy_seed();
         // Skip the peers that are connected, or will be dialed soon enough. A backoff that has
         // grown is acceptable only while a seed is healthy. Otherwise the peer is dialed now.
         let normal_backoff = RECONNECT_INTERVAL + max_jitter(RECONNECT_INTERVAL);
@@ -200,7 +208,7 @@ impl Pool {
     /// can do without the connection.
     pub(super) fn backoff(&self, slot: PoolSlot) -> Micros {
         let connection = &self[slot];
-        if connection.is_seed || !self.is_seed_healthy() || self.nodes.is_named(connection) {
+        if connection.is_seed || !self.has_healthy_seed() || self.nodes.is_named(connection) {
             return RECONNECT_INTERVAL;
         }
 

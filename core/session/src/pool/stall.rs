@@ -11,7 +11,7 @@
 //!    ping, it has *overtaken* the stalled connection, whose requests are resent. The stalled
 //!    connection stays open, and may still answer first.
 
-use crate::io::PoolConnectionId;
+use crate::io::{PoolConnectionId, PoolSlot};
 use crate::pool::Pool;
 use crate::pool::connection::{Connection, Transmission};
 use crate::tags::Tags;
@@ -21,30 +21,46 @@ use fairlock_protocol::Request;
 impl Pool {
     /// Takes steps 2 and 3 of the module's description. The session calls this repeatedly, but it
     /// pings each connection only once for each stall.
-    pub(crate) fn probe(&mut self, tags: &mut Tags, now: Timestamp) {
-        let Some(since) = self.iter().filter_map(Connection::blocking_since).max() else {
+    pub(crate) fn bypass_stalls(&mut self, tags: &mut Tags, now: Timestamp) {
+        let Some(stalled_at) = self.iter().filter_map(Connection::blocking_since).max() else {
             return;
         };
 
         for slot in 0..self.connections.len() {
-            if self[slot].is_responsive() && self[slot].stream.liveness.last_ping() < since {
-                // After a split brain, another node can be active without having announced it. Its
-                // status reveals that.
-                if !self.is_own(slot) {
-                    self[slot].send(&Request::Status, tags.allocate(), now);
-                }
-                self[slot].send_ping(tags.allocate(), now);
-            }
+            self.ping_after_stall(slot, stalled_at, tags, now);
+            self.dial_spare_if_needed(slot, now);
+        }
+    }
 
-            // Dial a spare unless the address already has a spare or a dial in progress.
-            let is_spare_or_dial = |c: &Connection| !c.is_seed || c.is_connecting();
-            if self.needs_spare(&self[slot])
-                && !self[slot].siblings(&self.connections).any(is_spare_or_dial)
-                && let Some(spare) = self.add_discovered(&self[slot].address.clone())
-            {
-                self.connect(spare, now);
-                self.connect_to_peers(now);
-            }
+    /// Pings a responsive connection, unless it has been pinged since `stalled_at`.
+    fn ping_after_stall(
+        &mut self,
+        slot: PoolSlot,
+        stalled_at: Timestamp,
+        tags: &mut Tags,
+        now: Timestamp,
+    ) {
+        if !self[slot].is_responsive() || self[slot].stream.liveness.last_ping() >= stalled_at {
+            return;
+        }
+
+        // After a split brain, another node can be active without having announced it. Its status
+        // reveals that.
+        if !self.is_own(slot) {
+            self[slot].send(&Request::Status, tags.allocate(), now);
+        }
+        self[slot].send_ping(tags.allocate(), now);
+    }
+
+    /// Dials a spare if `slot` needs one, unless its address has a spare or a dial in progress.
+    fn dial_spare_if_needed(&mut self, slot: PoolSlot, now: Timestamp) {
+        let is_spare_or_dial = |c: &Connection| !c.is_seed || c.is_connecting();
+        if self.needs_spare(&self[slot])
+            && !self[slot].siblings(&self.connections).any(is_spare_or_dial)
+            && let Some(spare) = self.add_discovered(&self[slot].address.clone())
+        {
+            self.connect(spare, now);
+            self.connect_to_peers(now);
         }
     }
 

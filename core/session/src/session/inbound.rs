@@ -251,27 +251,22 @@ impl InboundReply<'_> {
                 let current = exchange.is_current(tag, self.slot);
                 let request = exchange.take_answered(tag, self.slot, router)?;
                 delivered = true;
+                self.record_answer(request, current, exchange, &mut router.pool);
                 self.interpret(request, current, exchange, &mut router.pool, now)
             });
         }
         delivered
     }
 
-    /// Updates the exchange and the pool with the reply to `request`, and converts the reply to an
-    /// input for the operation. Returns `None` if the operation has nothing to do yet.
-    ///
-    /// `current` is false if a later transmission has superseded `request`.
-    fn interpret(
+    /// Records in the exchange and the pool that `request` was answered. `current` is false if a
+    /// later transmission has superseded `request`.
+    fn record_answer(
         &self,
         request: Transmission,
         current: bool,
         exchange: &mut Exchange,
         pool: &mut Pool,
-        now: Timestamp,
-    ) -> Option<OpInput<'_>> {
-        let slot = self.slot;
-        let reply = &self.reply;
-
+    ) {
         // If the active node has served a later request, it had queued or deferred this one. That
         // interrupts any series of redirects, so their count starts again.
         if current && pool.has_accepted(request) {
@@ -288,11 +283,27 @@ impl InboundReply<'_> {
 
         // A redirect from a node that was active may mean that it has passed the request on to its
         // successor. An acquire that gives up before it has a result must then cancel the request.
-        if matches!(reply, Reply::Redirect { .. }) {
+        if matches!(self.reply, Reply::Redirect { .. }) {
             exchange.handed_off |= pool.has_reached_own(request);
         } else if current && self.is_result() {
             exchange.handed_off = false;
         }
+    }
+
+    /// Converts the reply to `request` to an input for the operation, and reports a redirect or
+    /// `unavailable` to the pool as needed. Returns `None` if the operation has nothing to do yet.
+    ///
+    /// `current` is false if a later transmission has superseded `request`.
+    fn interpret(
+        &self,
+        request: Transmission,
+        current: bool,
+        exchange: &mut Exchange,
+        pool: &mut Pool,
+        now: Timestamp,
+    ) -> Option<OpInput<'_>> {
+        let slot = self.slot;
+        let reply = &self.reply;
 
         match *reply {
             // `unavailable` means that no node is active, or that this node cannot complete the
