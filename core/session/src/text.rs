@@ -4,8 +4,8 @@ use fairlock_protocol::Key;
 use std::fmt::Write;
 use std::time::Duration;
 
-/// Returns whether a terminal shows `c` as itself. False for control, bidirectional and zero-width
-/// characters, and for all whitespace but the space.
+/// Returns whether a terminal shows `c` as itself. False for control, bidirectional and the common
+/// zero-width characters, and for all whitespace but the space.
 pub fn is_printable(c: char) -> bool {
     let invisible = matches!(c,
         '\u{AD}' | '\u{61C}' | '\u{180E}' | '\u{200B}'..='\u{200F}' | '\u{202A}'..='\u{202E}'

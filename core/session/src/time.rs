@@ -73,7 +73,7 @@ pub(crate) fn seconds(time: Micros) -> f64 {
     time as f64 / SECOND as f64
 }
 
-/// Returns the earliest of the deadlines that are set.
+/// Returns the earliest of the deadlines that are set. [`Timestamp::NEVER`] counts as unset.
 pub(crate) fn earliest<const N: usize>(deadlines: [Option<Timestamp>; N]) -> Option<Timestamp> {
     // `flatten().min()` compiles to a branch on the unused payload of `None`. That is harmless, but
     // valgrind reports it in every C program.

@@ -36,6 +36,7 @@ pub struct Acquire<T = Lock> {
 pub type TryAcquire = Acquire<Option<Lock>>;
 
 impl TryAcquire {
+    /// Creates a builder whose call returns `None` instead of waiting.
     pub(super) fn nonblocking(
         handle: Result<Arc<Handle>, Error>,
         target: Result<Target, Error>,
@@ -51,6 +52,7 @@ impl TryAcquire {
 }
 
 impl Acquire<Lock> {
+    /// Creates a builder whose call returns a lock or fails.
     pub(super) fn waiting(
         handle: Result<Arc<Handle>, Error>,
         target: Result<Target, Error>,

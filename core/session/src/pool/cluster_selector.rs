@@ -35,9 +35,9 @@ impl ClusterReport {
         self.id == other.id && self.peers_hash.is_some() == other.peers_hash.is_some()
     }
 
-    /// Like [`Self::is_same_cluster`], but also true for priority nodes with the same `peers`. Such nodes choose
-    /// different IDs if they start in a partition, and clients must be able to use them until they
-    /// merge.
+    /// Like [`Self::is_same_cluster`], but also true for priority nodes with the same `peers`. Such
+    /// nodes choose different IDs if they start in a partition, and clients must be able to use
+    /// them until they merge.
     fn is_or_will_merge_with(&self, other: &ClusterReport) -> bool {
         self.is_same_cluster(other)
             || (self.peers_hash.is_some() && self.peers_hash == other.peers_hash)
@@ -299,7 +299,7 @@ fn count_pending_votes(reporters: &[ServerReport<'_>], first_answer: Timestamp) 
     })
 }
 
-/// Counts addresses instead of connections, because a single address has two.
+/// Counts addresses instead of connections, because several connections can share an address.
 fn count_addresses(
     servers: &[ServerReport<'_>],
     filter: impl Fn(&ServerReport<'_>) -> bool,

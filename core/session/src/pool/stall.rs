@@ -1,6 +1,7 @@
 //! Finds a way around a stalled connection that has requests in flight (Clients 4).
 //!
-//! A connection is *stalled* if the response to its ping is late (see [`super::liveness`]). Then:
+//! A connection is *stalled* if the response to its ping is late (see [`super::liveness`]). The
+//! [pool](super) defines the *own node*. After a stall:
 //!
 //! 1. The stalled connection ranks lower. New requests avoid it, unless it is the only way to the
 //!    own node or carries an earlier request for their key.
