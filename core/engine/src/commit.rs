@@ -367,7 +367,7 @@ impl<F: FnMut(SocketId, &[u8], Option<UnsentGrant>)> GateExit<'_, F> {
         }
 
         if reply.starts_lease() {
-            if reply.index > self.watermarks.acknowledged {
+            if reply.index > self.watermarks.warn_after {
                 log_rate_limited!(
                     self.now,
                     warn,

@@ -19,7 +19,7 @@ const RENEWAL_DELAY: Millis = Millis(30_000);
 pub(super) struct ClientTerms {
     /// The term from which [`MAX_CLIENT_LEAD`] is measured if the wall clock is implausible. It is
     /// fixed at startup, so that clients cannot raise the limit step by step.
-    initial: u32,
+    initial_term: u32,
     /// The highest token that was reported and accepted.
     highest: Option<Token>,
     /// Whether the election has yet to learn of `highest`.
@@ -29,9 +29,9 @@ pub(super) struct ClientTerms {
 }
 
 impl ClientTerms {
-    pub(super) fn new(initial: u32) -> Self {
+    pub(super) fn new(initial_term: u32) -> Self {
         Self {
-            initial,
+            initial_term,
             highest: None,
             pending: false,
             next_advance: Time::IMMEDIATELY,
@@ -47,7 +47,7 @@ impl ClientTerms {
 
         // A wall clock that is implausible reads as 0.
         let base = if now.wall == 0 {
-            self.initial
+            self.initial_term
         } else {
             now.wall
         };
@@ -119,34 +119,34 @@ pub(super) struct TermRenewal {
     term: Option<u32>,
     /// The end of the delay, which starts when a peer is first absent during the term.
     delayed_until: Option<Time>,
-    /// The number of leases that had started by the end of the delay.
-    leases_started: u64,
+    /// The number of leases that had started by the end of the delay, or so far if it has not ended.
+    baseline: u64,
 }
 
 impl TermRenewal {
-    /// Updates the delay, and returns whether to renew `term`, which is `None` unless this node is
-    /// active. `leases_started` is the engine's running count of grants and lease extensions.
+    /// Updates the delay, and returns whether to renew `serving_term`, the term in which this node
+    /// is active. `leases_started` is the engine's running count of grants and lease extensions.
     pub(super) fn poll(
         &mut self,
         now: Time,
-        term: Option<u32>,
+        serving_term: Option<u32>,
         is_peer_absent: bool,
         leases_started: u64,
     ) -> bool {
-        if self.term != term {
-            self.term = term;
+        if self.term != serving_term {
+            self.term = serving_term;
             self.delayed_until = None;
         }
 
-        if term.is_some() && is_peer_absent {
+        if serving_term.is_some() && is_peer_absent {
             self.delayed_until.get_or_insert(now.after(RENEWAL_DELAY));
         }
 
         // Follow the count until the delay ends. After that, any difference is a lease that has
         // started since.
         if self.delayed_until.is_none_or(|end| now < end) {
-            self.leases_started = leases_started;
+            self.baseline = leases_started;
         }
-        leases_started != self.leases_started
+        leases_started != self.baseline
     }
 }

@@ -50,11 +50,11 @@ impl ElectionTrace {
             _ => {}
         }
 
-        self.peer_changes(now, members, election);
+        self.log_peer_changes(now, members, election);
     }
 
     /// Logs each peer whose summary has changed since it was last logged.
-    fn peer_changes(&mut self, now: Time, members: &Membership, election: &PriorityElection) {
+    fn log_peer_changes(&mut self, now: Time, members: &Membership, election: &PriorityElection) {
         for (peer, heartbeat, alive) in election.peers(now) {
             let summary = PeerSummary {
                 alive,
