@@ -1,7 +1,8 @@
 //! Canonical percent-encoding.
 //!
 //! Bytes 0x00 to 0x20, 0x7F and `%` are written as `%XX` with upper-case hex digits. No other byte
-//! may be escaped, so every value has exactly one encoding.
+//! may be escaped, so every value has exactly one encoding. The `key` module makes one exception,
+//! for a name or prefix that is literally `-`.
 
 use crate::codec::{Encode, split_once};
 use bytes::BufMut;
@@ -52,7 +53,7 @@ impl EscapedText<'_> {
 pub(crate) enum FieldBytes<'a> {
     /// From a line, without escape sequences, so the wire form equals the raw bytes.
     Plain(&'a [u8]),
-    /// From a line, with escape sequences.
+    /// From a line. It may contain escape sequences.
     Escaped(&'a [u8]),
     /// From storage. It may contain bytes that need escaping.
     Unescaped(&'a [u8]),
@@ -90,7 +91,7 @@ impl<'a> FieldBytes<'a> {
         (Self::parse(field, max), rest)
     }
 
-    /// Returns the raw bytes. Allocates only if there are escape sequences to decode.
+    /// Returns the raw bytes. Allocates only for [`Self::Escaped`].
     #[inline]
     pub(crate) fn unescaped(self) -> Cow<'a, [u8]> {
         match self {

@@ -187,7 +187,8 @@ impl<'a> NameRef<'a> {
     ///
     /// # Errors
     ///
-    /// Fails unless `field` is the canonical encoding of 1 to [`limits::NAME_BYTES`] bytes.
+    /// Fails unless `field` is `%2D`, or the canonical encoding of 1 to [`limits::NAME_BYTES`]
+    /// bytes.
     pub fn parse(field: &'a [u8]) -> Result<Self, EscapeError> {
         if field != ESCAPED_DASH {
             escape::validate(field, limits::NAME_BYTES)?;
@@ -237,7 +238,8 @@ impl<'a> Prefix<'a> {
     ///
     /// # Errors
     ///
-    /// Fails unless `field` is the canonical encoding of 1 to [`limits::KEY_BYTES`] bytes.
+    /// Fails unless `field` is `%2D`, or the canonical encoding of 1 to [`limits::KEY_BYTES`]
+    /// bytes.
     pub fn parse(field: &'a [u8]) -> Result<Self, EscapeError> {
         if field != ESCAPED_DASH {
             escape::validate(field, limits::KEY_BYTES)?;

@@ -12,7 +12,7 @@ use std::fmt;
 /// in `docs/semantics.md` for the guarantees across failovers and network partitions.
 ///
 /// Tokens range from 1 to `i64::MAX` and are not consecutive. They fit in an SQL `BIGINT`, but
-/// printing one as a double changes its digits, so send them as strings in JSON.
+/// printing one as a double can change its digits, so send them as strings in JSON.
 ///
 /// # Examples
 ///

@@ -1,5 +1,7 @@
 //! Terms that no peer reports: those that clients have seen, and those that an absent peer may have
 //! used (Fencing tokens 3 and 6 in `docs/semantics.md`).
+//!
+//! A *term* is the high part of a fencing token. It follows the wall clock, in seconds.
 
 use crate::locks::{Engine, term_of};
 use crate::log_rate_limited;
@@ -12,7 +14,7 @@ const MAX_CLIENT_LEAD: u32 = 365 * 24 * 60 * 60;
 /// Limits how often clients can make the active node wait for an fsync.
 const ADVANCE_INTERVAL: Millis = Millis(1000);
 
-/// How long a term lasts once a peer has been absent during it.
+/// How long a term lasts before it may be renewed, once a peer has been absent during it.
 const RENEWAL_DELAY: Millis = Millis(30_000);
 
 /// Validates and rate-limits the terms that clients report.
@@ -38,7 +40,8 @@ impl ClientTerms {
         }
     }
 
-    /// Records a client's token, unless its term is already exceeded or is implausibly high.
+    /// Records a client's token, unless this node's tokens or an earlier report already cover it,
+    /// or its term is implausibly high.
     pub(super) fn report(&mut self, now: Now, token: Token, engine: &Engine) {
         let term = term_to_exceed(token, engine);
         if term <= engine.term() || Some(token) <= self.highest {
