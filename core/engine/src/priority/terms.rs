@@ -1,7 +1,8 @@
 //! Terms that no peer reports: those that clients have seen, and those that an absent peer may have
 //! used (Fencing tokens 3 and 6 in `docs/semantics.md`).
 //!
-//! A *term* is the high part of a fencing token. It follows the wall clock, in seconds.
+//! A *term* is the high part of a fencing token. A new one is no lower than the wall clock,
+//! counted in seconds.
 
 use crate::locks::{Engine, term_of};
 use crate::log_rate_limited;
@@ -122,7 +123,7 @@ pub(super) struct TermRenewal {
     term: Option<u32>,
     /// The end of the delay, which starts when a peer is first absent during the term.
     delayed_until: Option<Time>,
-    /// The number of leases that had started by the end of the delay, or so far if it has not ended.
+    /// The number of leases that had started by the end of the delay, or so far until then.
     baseline: u64,
 }
 
