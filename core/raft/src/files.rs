@@ -91,53 +91,55 @@ impl Files {
         }
     }
 
+    /// Passes the log's records to `visit`, and writes nothing.
+    pub(crate) fn read_log<T: DeserializeOwned>(&self, visit: impl FnMut(T)) -> io::Result<()> {
+        let log = self.read(LOG)?;
+        let synced_file = self.read(SYNCED)?;
+
+        let log = log.ok_or_else(|| missing(LOG))?;
+        let (_, torn_bytes) = parse_log(&log, synced_file.as_deref(), visit)?;
+        if synced_file.is_none() {
+            return Err(missing(SYNCED));
+        }
+
+        warn_if_torn(torn_bytes);
+        Ok(())
+    }
+
     /// Passes the log's records to `visit`, and returns the number of the next frame.
     ///
-    /// If `first` is given and none of the three files exists, this creates them, with `first` as
-    /// the log's only record. If `first` is `None`, nothing is written.
-    pub(crate) fn read_log<T: Serialize + DeserializeOwned>(
+    /// At the first start, this creates [`LOG`], [`SNAPSHOT`] and [`SYNCED`], with `first` as the
+    /// log's only record.
+    pub(crate) fn read_or_create_log<T: Serialize + DeserializeOwned>(
         &self,
-        first: Option<T>,
+        first: T,
         visit: impl FnMut(T),
     ) -> io::Result<u64> {
-        let may_create = first.is_some();
         let mut log = self.read(LOG)?;
         let synced_file = self.read(SYNCED)?;
 
         // The log is created before the other files. If one of those exists, a missing log has been
         // lost, and must be reported instead of created.
-        if may_create && log.is_none() && synced_file.is_none() && self.read(SNAPSHOT)?.is_none() {
-            self.replace(LOG, 0, first.as_slice())?;
+        if log.is_none() && synced_file.is_none() && self.read(SNAPSHOT)?.is_none() {
+            self.replace(LOG, 0, &[first])?;
             log = self.read(LOG)?;
         }
-        let log = log.ok_or_else(|| missing(LOG))?;
 
-        let mut last_synced = 0;
-        if let Some(bytes) = &synced_file {
-            parse_whole(SYNCED, bytes, |number| {
-                last_synced = u64::from_le_bytes(number)
-            })?;
-        }
-        let (last, torn_bytes) = parse(LOG, &log, last_synced, visit)?;
+        let log = log.ok_or_else(|| missing(LOG))?;
+        let (last, torn_bytes) = parse_log(&log, synced_file.as_deref(), visit)?;
 
         // At every start, `RaftLogWriter::new` replaces the log with higher-numbered frames. A log
         // that ends at frame 0 was therefore created just now, or by a start that was
         // interrupted, and the other files may not exist yet.
         let is_new = last == 0;
-        if is_new && may_create {
+        if is_new {
             self.write_snapshot::<()>(&[])?;
             self.replace(SYNCED, 0, &[last.to_le_bytes()])?;
         } else if synced_file.is_none() {
             return Err(missing(SYNCED));
         }
 
-        if torn_bytes > 0 {
-            tracing::warn!(
-                bytes = torn_bytes,
-                "discarding a torn write at the end of the Raft log"
-            );
-        }
-
+        warn_if_torn(torn_bytes);
         Ok(last + 1)
     }
 
@@ -235,8 +237,7 @@ impl Files {
 pub(crate) struct RaftLogWriter {
     pub(crate) files: Arc<Files>,
     log: Box<dyn File>,
-    /// The file [`SYNCED`].
-    synced: Box<dyn File>,
+    synced_file: Box<dyn File>,
     /// The number of the log's last frame.
     last: u64,
 }
@@ -256,12 +257,12 @@ impl RaftLogWriter {
         let _ = files.disk.remove(&temporary(SNAPSHOT));
 
         let (log, last) = files.replace(LOG, next, records)?;
-        let (synced, _) = files.replace(SYNCED, 0, &[last.to_le_bytes()])?;
+        let (synced_file, _) = files.replace(SYNCED, 0, &[last.to_le_bytes()])?;
 
         Ok(Self {
             files,
             log,
-            synced,
+            synced_file,
             last,
         })
     }
@@ -305,7 +306,8 @@ impl RaftLogWriter {
         };
         let mut bytes = version::header(KIND).into_bytes();
         push_frame(position, &[last.to_le_bytes()], &mut bytes);
-        self.files.write(SYNCED, || self.synced.overwrite(&bytes))
+        self.files
+            .write(SYNCED, || self.synced_file.overwrite(&bytes))
     }
 }
 
@@ -367,6 +369,31 @@ fn parse<T: DeserializeOwned>(
     }
 
     Ok((last, rest.len()))
+}
+
+/// Calls [`parse`] on the log, with the frame number from the file [`SYNCED`] if that exists.
+fn parse_log<T: DeserializeOwned>(
+    log: &[u8],
+    synced_file: Option<&[u8]>,
+    visit: impl FnMut(T),
+) -> io::Result<(u64, usize)> {
+    let mut last_synced = 0;
+    if let Some(bytes) = synced_file {
+        parse_whole(SYNCED, bytes, |number| {
+            last_synced = u64::from_le_bytes(number)
+        })?;
+    }
+
+    parse(LOG, log, last_synced, visit)
+}
+
+fn warn_if_torn(torn_bytes: usize) {
+    if torn_bytes > 0 {
+        tracing::warn!(
+            bytes = torn_bytes,
+            "discarding a torn write at the end of the Raft log"
+        );
+    }
 }
 
 /// Parses a file that is never appended to, and so cannot end in a torn write.

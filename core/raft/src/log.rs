@@ -37,6 +37,12 @@ struct WriteJob {
     _pending_bytes: OwnedSemaphorePermit,
 }
 
+/// The state of the last write of a vote. See [`RaftLog::is_voting`].
+enum VoteWrite {
+    Running,
+    Finished { voting_until: Instant },
+}
+
 /// A handle to the log. Its clones share the contents and the writer task.
 #[derive(Clone)]
 pub(crate) struct RaftLog {
@@ -50,8 +56,7 @@ pub(crate) struct RaftLog {
     slow_from: Arc<Mutex<Option<Instant>>>,
     /// A write is slow if it takes this long.
     slow_after: Duration,
-    /// Until when [`Self::is_voting`] holds. `None` means indefinitely: a vote is being written.
-    voting_until: Arc<Mutex<Option<Instant>>>,
+    vote_write: Arc<Mutex<VoteWrite>>,
     /// A vote that `save_vote` has left for the next `append` to write. The clones need not share
     /// it, because openraft calls both methods on the same clone.
     deferred_vote: Option<Write>,
@@ -70,7 +75,9 @@ impl RaftLog {
             capacity: Arc::new(Semaphore::new(MAX_PENDING_BYTES)),
             slow_from,
             slow_after,
-            voting_until: Arc::new(Mutex::new(Some(Instant::now()))),
+            vote_write: Arc::new(Mutex::new(VoteWrite::Finished {
+                voting_until: Instant::now(),
+            })),
             deferred_vote: None,
         }
     }
@@ -86,7 +93,10 @@ impl RaftLog {
     /// election before the winner has announced itself. The vote therefore counts as in progress
     /// for as long again as its write took, but for at most `slow_after`.
     pub(crate) fn is_voting(&self) -> bool {
-        lock(&self.voting_until).is_none_or(|time| Instant::now() < time)
+        match *lock(&self.vote_write) {
+            VoteWrite::Running => true,
+            VoteWrite::Finished { voting_until } => Instant::now() < voting_until,
+        }
     }
 
     /// Returns once a write has failed.
@@ -306,9 +316,10 @@ impl RaftLogStorage<Types> for RaftLog {
 
         // `is_voting` holds during the write, and for a similar time afterwards.
         let start = Instant::now();
-        *lock(&self.voting_until) = None;
+        *lock(&self.vote_write) = VoteWrite::Running;
         let result = self.write(write).await;
-        *lock(&self.voting_until) = Some(Instant::now() + start.elapsed().min(self.slow_after));
+        let voting_until = Instant::now() + start.elapsed().min(self.slow_after);
+        *lock(&self.vote_write) = VoteWrite::Finished { voting_until };
         result
     }
 

@@ -9,7 +9,7 @@
 use crate::api::{History, Host, Payload, Update};
 use crate::files::Files;
 use crate::runtime::spawn_blocking;
-use crate::storage::{RecoveredMachine, write_snapshot};
+use crate::storage::{LoadedMachine, write_snapshot};
 use crate::types::{
     Entry, LogCommand, LogId, Snapshot, SnapshotData, SnapshotMeta, StoredMembership, Types,
     entry_size, lock,
@@ -18,9 +18,9 @@ use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, LogIdOptionExt, RaftSnapshotBuilder};
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use std::{io, mem};
 use tokio::time::Instant;
 
 /// The time without changes after which a node counts as idle.
@@ -33,6 +33,16 @@ const CATCH_UP_MIN_FACTOR: usize = 8;
 /// While a member catches up, the log may also grow to this many times the size of the snapshot.
 /// The log is in memory, so more would take a full node beyond three times `max_memory`.
 const CATCH_UP_SNAPSHOT_FACTOR: usize = 2;
+
+/// What the application lacks.
+#[derive(Default)]
+enum Undelivered {
+    /// The whole history, because the application's state must be reset.
+    #[default]
+    History,
+    /// These payloads, by log index.
+    Payloads(BTreeMap<u64, Payload>),
+}
 
 /// The result of the entries that have been applied.
 #[derive(Default)]
@@ -54,17 +64,16 @@ struct AppliedState {
     changed_bytes: usize,
     /// When the last payload that was not empty was applied.
     changed_at: Option<Instant>,
-    /// The payloads that the application lacks, or `None` if it needs the whole history.
-    undelivered: Option<BTreeMap<u64, Payload>>,
+    undelivered: Undelivered,
 }
 
 impl AppliedState {
-    fn new(recovered: RecoveredMachine) -> Self {
+    fn new(loaded: LoadedMachine) -> Self {
         let mut state = Self::default();
-        if let Some((time, snapshot)) = recovered.snapshot {
+        if let Some((time, snapshot)) = loaded.snapshot {
             state.set_snapshot(time, snapshot);
         }
-        state.entry_times = recovered.entry_times;
+        state.entry_times = loaded.entry_times;
         state
     }
 
@@ -99,7 +108,7 @@ impl AppliedState {
                     time: written.unwrap_or_else(Instant::now),
                     data,
                 };
-                if let Some(undelivered) = &mut self.undelivered {
+                if let Undelivered::Payloads(undelivered) = &mut self.undelivered {
                     undelivered.insert(index, payload.clone());
                 }
                 self.payloads.insert(index, payload);
@@ -119,8 +128,7 @@ impl AppliedState {
         let last = snapshot.meta.last_log_id;
 
         // A snapshot from the leader can cover entries that this node never applied, so their
-        // payloads cannot be delivered. Starting over sets `undelivered` to `None`, which makes the
-        // next update a reset.
+        // payloads cannot be delivered. Starting over makes the next update a reset.
         if last > self.applied.last_log_id {
             *self = Self {
                 applied: snapshot.meta.clone(),
@@ -150,10 +158,10 @@ impl AppliedState {
 /// Applies the `entries` that continue the snapshot, as if they were committed. Returns the last
 /// applied entry and membership, and the resulting history.
 pub(crate) fn replay(
-    recovered: RecoveredMachine,
+    loaded: LoadedMachine,
     entries: impl Iterator<Item = Entry>,
 ) -> (SnapshotMeta, History) {
-    let mut state = AppliedState::new(recovered);
+    let mut state = AppliedState::new(loaded);
     for entry in entries {
         // The log can overlap the snapshot, or hold stale entries from before a snapshot that the
         // leader has sent. So apply an entry only if it has the next index and a higher log ID.
@@ -176,9 +184,9 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    pub(crate) fn new(files: Arc<Files>, recovered: RecoveredMachine, host: Arc<dyn Host>) -> Self {
+    pub(crate) fn new(files: Arc<Files>, loaded: LoadedMachine, host: Arc<dyn Host>) -> Self {
         Self {
-            state: Arc::new(AppliedState::new(recovered).into()),
+            state: Arc::new(AppliedState::new(loaded).into()),
             files: Arc::new(files.into()),
             host,
         }
@@ -188,16 +196,19 @@ impl Machine {
     /// The caller must send the message, because its contents now count as delivered.
     pub(crate) fn take_update(&self) -> Option<Update> {
         let mut state = lock(&self.state);
-        match state.undelivered.replace(BTreeMap::new()) {
-            None => Some(Update::Reset(state.history())),
-            Some(payloads) if payloads.is_empty() => None,
-            Some(payloads) => Some(Update::Apply(payloads.into_values().collect())),
+        let nothing = Undelivered::Payloads(BTreeMap::new());
+        match mem::replace(&mut state.undelivered, nothing) {
+            Undelivered::History => Some(Update::Reset(state.history())),
+            Undelivered::Payloads(payloads) if payloads.is_empty() => None,
+            Undelivered::Payloads(payloads) => {
+                Some(Update::Apply(payloads.into_values().collect()))
+            }
         }
     }
 
     /// Omits the application's own proposal from the next update.
     pub(crate) fn mark_delivered(&self, index: u64) {
-        if let Some(undelivered) = &mut lock(&self.state).undelivered {
+        if let Undelivered::Payloads(undelivered) = &mut lock(&self.state).undelivered {
             undelivered.remove(&index);
         }
     }
@@ -211,13 +222,17 @@ impl Machine {
         let last_applied = state.applied.last_log_id;
         let is_applied = last_applied.is_some_and(|last| last.index >= index);
 
-        let mut undelivered = state.undelivered.iter().flat_map(BTreeMap::keys);
-        is_applied && undelivered.all(|next| *next > index)
+        match &state.undelivered {
+            Undelivered::History => is_applied,
+            Undelivered::Payloads(payloads) => {
+                is_applied && payloads.keys().all(|next| *next > index)
+            }
+        }
     }
 
     /// Makes the next update replace the application's state.
     pub(crate) fn mark_diverged(&self) {
-        lock(&self.state).undelivered = None;
+        lock(&self.state).undelivered = Undelivered::History;
     }
 
     /// Returns whether a compaction is due. Normally it is when the log exceeds both `min_bytes`

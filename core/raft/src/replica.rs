@@ -155,6 +155,26 @@ impl Handoff {
     }
 }
 
+/// The reason for a handoff, which determines the voters that qualify as the successor.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum HandoffReason {
+    /// This node must leave or is unfit. Any voter qualifies, but slow ones come last.
+    Urgent,
+    /// An administrator has chosen this voter. It qualifies unless it is slow.
+    Requested(u64),
+    /// A voter qualifies if it has a higher priority than this node, is not slow, and has been
+    /// ready for its preemption delay.
+    Preemption,
+}
+
+/// How the task of a membership change has ended.
+enum FinishedChange {
+    /// The application requested the change, and waits for this result.
+    Requested(Result<(), ChangeError>),
+    /// The change was an [automatic step](membership::next_step), for which nobody waits.
+    Automatic,
+}
+
 /// The state of the task that serves the application.
 struct Replica {
     node: Arc<RaftNode>,
@@ -168,11 +188,10 @@ struct Replica {
     status: RaftStatus,
     /// The membership change that the application has requested, until it can start.
     queued_change: Option<MembershipChange>,
-    /// The task of the running membership change, of which there is at most one. It returns the
-    /// result of a change that the application requested, and `None` for an automatic step.
-    change: JoinSet<Option<Result<(), ChangeError>>>,
-    /// Since when each other voter has been ready to take over.
-    synced_since: BTreeMap<u64, Instant>,
+    /// The task of the running membership change, of which there is at most one.
+    running_change: JoinSet<FinishedChange>,
+    /// Since when each other voter has been *ready* to take over: synced, and not backing off.
+    ready_since: BTreeMap<u64, Instant>,
     failovers: Failovers,
     /// Since when this node has been the leader although it has a fault.
     faulty_since: Option<Instant>,
@@ -200,8 +219,8 @@ impl Replica {
             ticks,
             status: RaftStatus::default(),
             queued_change: None,
-            change: JoinSet::new(),
-            synced_since: BTreeMap::new(),
+            running_change: JoinSet::new(),
+            ready_since: BTreeMap::new(),
             failovers: Failovers::default(),
             faulty_since: None,
             had_quorum_at: Instant::now(),
@@ -215,18 +234,16 @@ impl Replica {
     async fn run(mut self) -> io::Result<()> {
         loop {
             self.deliver().await;
-            // No epoch is running, so a request that `next_request` returns is stale. Drop it.
-            self.next_request().await?;
+            self.await_event().await?;
             if !self.node.raft.is_leader() || !self.await_quorum().await? {
                 continue;
             }
 
-            let must_leave = self.must_leave();
-            if must_leave {
+            if self.must_leave() {
                 // A node that must leave can still lead: it may have won an election that was in
                 // flight when the shutdown began, or have found no successor so far. A new epoch
                 // would freeze at once, so transfer the leadership without beginning one.
-                if let Some(successor) = self.choose_successor(must_leave, None).await {
+                if let Some(successor) = self.choose_successor(HandoffReason::Urgent).await {
                     self.transfer(successor).await?;
                 }
             } else if let Some(epoch) = self.commit(LogCommand::Begin).await? {
@@ -268,12 +285,12 @@ impl Replica {
         let node = self.node.clone();
         let deadline = Instant::now() + node.config().failure_timeout * RESIGN_TIMEOUT_FACTOR;
 
-        node.abstain(|reasons| reasons.resigning = true);
+        node.change_abstention(|reasons| reasons.resigning = true);
         while node.raft.is_leader() && Instant::now() < deadline {
             self.deliver().await;
-            self.next_request().await?;
+            self.await_event().await?;
         }
-        node.abstain(|reasons| reasons.resigning = false);
+        node.change_abstention(|reasons| reasons.resigning = false);
 
         lock(&node.backoff).extend();
         Ok(())
@@ -299,7 +316,7 @@ impl Replica {
         // committed changes in between.
         while self.leads_quorum() && self.status.term == term {
             // A transfer would interrupt a membership change, so a handoff waits until that ends.
-            if self.change.is_empty() {
+            if self.running_change.is_empty() {
                 handoff = self.advance_handoff(handoff).await?;
             }
 
@@ -360,11 +377,15 @@ impl Replica {
 
         let must_leave = self.must_leave();
         let unfit = self.is_unfit();
-        let urgent = must_leave || unfit;
-        let successor = self.choose_successor(urgent, target).await;
+        let reason = if must_leave || unfit {
+            HandoffReason::Urgent
+        } else {
+            target.map_or(HandoffReason::Preemption, HandoffReason::Requested)
+        };
+
+        let successor = self.choose_successor(reason).await;
         if unfit && successor.is_some() {
-            let reason = self.status.fault;
-            tracing::warn!(reason, "unfit to lead, handing off");
+            tracing::warn!(reason = self.status.fault, "unfit to lead, handing off");
             // Back off, or this node could soon preempt its successor and fail again.
             lock(&self.node.backoff).extend();
         }
@@ -452,24 +473,13 @@ impl Replica {
         Ok(None)
     }
 
-    /// Returns the highest-priority voter that qualifies as a successor, is synced, is not backing
-    /// off, and responds. Slow voters come last, and only in an urgent handoff.
-    ///
-    /// - If the handoff is `urgent`, because this node must leave or is unfit, any voter qualifies.
-    /// - Otherwise, if an administrator has `requested` a voter, only that voter qualifies.
-    /// - Otherwise, a voter qualifies if it may preempt this node: it has a higher priority, and
-    ///   has been synced for its preemption delay.
-    async fn choose_successor(
-        &mut self,
-        urgent: bool,
-        requested: Option<u64>,
-    ) -> Option<MemberStatus> {
-        let base_delay = if urgent || requested.is_some() {
-            Duration::ZERO
-        } else if self.pinned {
-            return None;
-        } else {
-            self.node.config().preempt_delay?
+    /// Returns the highest-priority voter that qualifies for `reason`, is ready, and responds.
+    async fn choose_successor(&mut self, reason: HandoffReason) -> Option<MemberStatus> {
+        let urgent = reason == HandoffReason::Urgent;
+        let base_delay = match reason {
+            HandoffReason::Urgent | HandoffReason::Requested(_) => Duration::ZERO,
+            HandoffReason::Preemption if self.pinned => return None,
+            HandoffReason::Preemption => self.node.config().preempt_delay?,
         };
 
         // Slow members are candidates only in an urgent handoff, and only after all others.
@@ -484,24 +494,22 @@ impl Replica {
 
         let network = &self.node.network;
         for member in candidates {
-            if !urgent {
-                match requested {
-                    Some(id) if id != member.id => continue,
-                    // Members are in priority order, so the rest cannot preempt this node.
-                    None if member.is_self => break,
-                    _ => {}
-                }
+            match reason {
+                HandoffReason::Requested(id) if id != member.id => continue,
+                // Members are in priority order, so the rest cannot preempt this node.
+                HandoffReason::Preemption if member.is_self => break,
+                _ => {}
+            }
 
-                // Without a probe connection, `identify_member` below would dial, and this task
-                // commits nothing meanwhile. Only an urgent handoff justifies that delay.
-                if !network.has_probe_connection(member.id) {
-                    continue;
-                }
+            // Without a probe connection, `identify_member` below would dial, and this task commits
+            // nothing meanwhile. Only an urgent handoff justifies that delay.
+            if !urgent && !network.has_probe_connection(member.id) {
+                continue;
             }
 
             let delay = self.failovers.preempt_delay(member.id, base_delay);
-            let synced_since = self.synced_since.get(&member.id);
-            if synced_since.is_none_or(|since| since.elapsed() < delay) {
+            let ready_since = self.ready_since.get(&member.id);
+            if ready_since.is_none_or(|since| since.elapsed() < delay) {
                 continue;
             }
 
@@ -512,7 +520,7 @@ impl Replica {
             }
 
             // The member is not ready after all, so its preemption delay starts again.
-            self.synced_since.remove(&member.id);
+            self.ready_since.remove(&member.id);
         }
 
         None
@@ -548,7 +556,7 @@ impl Replica {
             status.leader.is_some() || (status.has_quorum && status.term > term)
         };
         while !has_ended(&self.status) && Instant::now() < deadline {
-            self.next_request().await?;
+            self.await_event().await?;
         }
 
         let succeeded = self
@@ -561,6 +569,13 @@ impl Replica {
         }
 
         Ok(succeeded)
+    }
+
+    /// Like [`Self::next_request`], but drops a request that belongs to an epoch. This is for the
+    /// times when no epoch is running, or the application has frozen.
+    async fn await_event(&mut self) -> io::Result<()> {
+        self.next_request().await?;
+        Ok(())
     }
 
     /// Waits for one event: the end of a membership change, a request, a change of role or leader,
@@ -577,8 +592,8 @@ impl Replica {
         // always ready if the caller is slow.
         tokio::select! {
             biased;
-            Some(result) = self.change.join_next() => {
-                if let Some(result) = result? {
+            Some(finished) = self.running_change.join_next() => {
+                if let FinishedChange::Requested(result) = finished? {
                     self.refresh().await?;
                     self.send(RaftEvent::MembershipChanged(result)).await;
                 }
@@ -591,7 +606,7 @@ impl Replica {
                 RaftRequest::Overloaded(overloaded) => {
                     self.node.overloaded.store(overloaded, Ordering::Relaxed);
                 }
-                RaftRequest::Leave => self.node.abstain(|reasons| reasons.leaving = true),
+                RaftRequest::Leave => self.node.change_abstention(|reasons| reasons.leaving = true),
                 RaftRequest::Propose { .. }
                 | RaftRequest::Frozen { .. }
                 | RaftRequest::Handoff { .. } => {
@@ -621,7 +636,7 @@ impl Replica {
         let mut status = self.node.status();
         self.update_pin(&mut status);
         self.track_leader(&status);
-        self.track_synced_voters(&status);
+        self.track_ready_voters(&status);
 
         // `publish` replaces `self.status`, so look for a new snapshot first.
         if status.snapshot_index != self.status.snapshot_index {
@@ -663,8 +678,8 @@ impl Replica {
     }
 
     /// Records since when each other voter has been ready to take over.
-    fn track_synced_voters(&mut self, status: &RaftStatus) {
-        let previous = mem::take(&mut self.synced_since);
+    fn track_ready_voters(&mut self, status: &RaftStatus) {
+        let previous = mem::take(&mut self.ready_since);
 
         for member in &status.members {
             if member.is_self || !member.is_voter() || !member.is_synced() {
@@ -676,7 +691,7 @@ impl Replica {
                 .is_some_and(|peer| !peer.backing_off);
             if is_willing {
                 let since = previous.get(&member.id).copied();
-                self.synced_since
+                self.ready_since
                     .insert(member.id, since.unwrap_or_else(Instant::now));
             }
         }
@@ -699,7 +714,7 @@ impl Replica {
         }
 
         let limit = self.node.config().failure_timeout * YIELD_TIMEOUT_FACTOR;
-        self.node.abstain(|reasons| {
+        self.node.change_abstention(|reasons| {
             reasons.yielding = self.node.is_overloaded() && self.had_quorum_at.elapsed() < limit;
             reasons.electing = self.node.is_electing();
         });
@@ -736,7 +751,7 @@ impl Replica {
 
     /// Starts the next membership change, unless one is running.
     fn start_membership_change(&mut self) {
-        if !self.change.is_empty() {
+        if !self.running_change.is_empty() {
             return;
         }
 
@@ -745,13 +760,14 @@ impl Replica {
         if self.leads_quorum()
             && let Some(step) = membership::next_step(&node, &self.status)
         {
-            self.change.spawn(async move {
+            self.running_change.spawn(async move {
                 let _ = membership::commit(&node, step).await;
-                None
+                FinishedChange::Automatic
             });
         } else if let Some(change) = self.queued_change.take() {
-            self.change
-                .spawn(async move { Some(membership::change(&node, change).await) });
+            self.running_change.spawn(async move {
+                FinishedChange::Requested(membership::change(&node, change).await)
+            });
         }
     }
 
@@ -768,8 +784,8 @@ impl Replica {
 
     /// Returns whether the other voters that are ready to take over and not slow are a majority.
     fn others_form_majority(&self) -> bool {
-        let synced = self.synced_since.keys();
-        let fit = synced.filter(|id| !self.is_slow(**id)).count() as u64;
+        let ready = self.ready_since.keys();
+        let fit = ready.filter(|id| !self.is_slow(**id)).count() as u64;
         fit * 2 > self.status.voters()
     }
 

@@ -117,14 +117,14 @@ impl LogContents {
 }
 
 /// The state machine's part of the recovered state.
-pub(crate) struct RecoveredMachine {
+pub(crate) struct LoadedMachine {
     /// The snapshot, and when this node wrote it.
     pub(crate) snapshot: Option<(Instant, Snapshot)>,
     /// When this node wrote each log entry.
     pub(crate) entry_times: BTreeMap<LogId, Instant>,
 }
 
-impl RecoveredMachine {
+impl LoadedMachine {
     /// Reads the snapshot that `log` continues.
     pub(crate) fn read(files: &Files, log: &LogContents) -> io::Result<Self> {
         let snapshot = read_snapshot(files)?;
@@ -158,7 +158,7 @@ pub struct Storage {
     pub(crate) id: u64,
     pub(crate) cluster: Option<ClusterIdentity>,
     pub(crate) log: LogContents,
-    pub(crate) machine: RecoveredMachine,
+    pub(crate) machine: LoadedMachine,
 }
 
 impl Storage {
@@ -176,11 +176,15 @@ impl Storage {
         new_id: u64,
     ) -> io::Result<Self> {
         let disk = RaftDirectory::new(directory, sync_directory);
-        Self::recover(Arc::new(disk), address, new_id)
+        Self::open_disk(Arc::new(disk), address, new_id)
     }
 
     /// Like [`Self::open`], but on any disk.
-    pub(crate) fn recover(disk: Arc<dyn RaftDisk>, address: &str, new_id: u64) -> io::Result<Self> {
+    pub(crate) fn open_disk(
+        disk: Arc<dyn RaftDisk>,
+        address: &str,
+        new_id: u64,
+    ) -> io::Result<Self> {
         let files = Arc::new(Files::new(disk));
         if let Some(reason) = files.read_refusal()? {
             return Err(io::Error::other(reason));
@@ -191,7 +195,7 @@ impl Storage {
             address: address.to_owned(),
         };
         let mut log = LogContents::default();
-        let next_frame = files.read_log(Some(owner), |write| log.apply(write))?;
+        let next_frame = files.read_or_create_log(owner, |write| log.apply(write))?;
 
         // With a copy of another member's files, two nodes would vote under one ID. So refuse files
         // that were created for another address.
@@ -204,7 +208,7 @@ impl Storage {
             return Err(io::Error::other(text));
         }
 
-        let machine = RecoveredMachine::read(&files, &log)?;
+        let machine = LoadedMachine::read(&files, &log)?;
 
         // This rewrites the log, so it comes after all checks: damaged files must stay unchanged.
         let writer = RaftLogWriter::new(files.clone(), next_frame, &log.to_writes())?;

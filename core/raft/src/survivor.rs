@@ -9,7 +9,7 @@ use crate::disk::{RaftDirectory, RaftDisk};
 use crate::files::Files;
 use crate::machine::replay;
 use crate::network::{CALL_TIMEOUT_FACTOR, Network};
-use crate::storage::{LogContents, RecoveredMachine, Storage, Write, write_snapshot};
+use crate::storage::{LoadedMachine, LogContents, Storage, Write, write_snapshot};
 use crate::types::{
     ClusterIdentity, LogId, RaftMember, Snapshot, SnapshotData, SnapshotMeta, StoredMembership,
     Vote,
@@ -52,11 +52,11 @@ impl Survivor {
     pub(crate) fn read_disk(disk: Arc<dyn RaftDisk>) -> io::Result<Self> {
         let files = Files::new(disk);
         let mut log = LogContents::default();
-        files.read_log(None, |write| log.apply(write))?;
+        files.read_log(|write| log.apply(write))?;
 
-        let recovered = RecoveredMachine::read(&files, &log)?;
+        let loaded = LoadedMachine::read(&files, &log)?;
         let entries = log.entries.into_values().map(|stored| stored.entry);
-        let (meta, history) = replay(recovered, entries);
+        let (meta, history) = replay(loaded, entries);
 
         let members = &meta.last_membership;
         let mut voters: Vec<_> = members

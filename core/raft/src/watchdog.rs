@@ -42,7 +42,7 @@ async fn abstain_until(node: &RaftNode, mut barrier: impl Future<Output = ()> + 
     loop {
         // The only voter keeps leading, because no other node could take over.
         let is_replaceable = node.metrics().membership_config.voter_ids().count() > 1;
-        node.abstain(|reasons| reasons.stalled = is_replaceable);
+        node.change_abstention(|reasons| reasons.stalled = is_replaceable);
         if is_replaceable && !has_led && node.raft.is_leader() {
             has_led = true;
             tracing::warn!("the event loop has stalled, giving up the leadership");
@@ -54,7 +54,7 @@ async fn abstain_until(node: &RaftNode, mut barrier: impl Future<Output = ()> + 
         }
     }
 
-    node.abstain(|reasons| reasons.stalled = false);
+    node.change_abstention(|reasons| reasons.stalled = false);
     if has_led && !node.raft.is_leader() {
         // The stall has cost this node the leadership. Back off, or it could soon preempt its
         // successor and stall again.

@@ -699,7 +699,7 @@ async fn refuses_unsafe_changes() {
     let mut world = World::running(3, 0).await;
     world.kill(2).await;
     world.add_node();
-    let mut storage = crate::Storage::recover(world.nodes[3].files.clone(), "3", 3).unwrap();
+    let mut storage = crate::Storage::open_disk(world.nodes[3].files.clone(), "3", 3).unwrap();
     let cluster = crate::storage::Write::Cluster(crate::types::ClusterIdentity::new(7));
     storage.writer.append(&[cluster]).unwrap();
     world.start(3);

@@ -7,7 +7,7 @@
 use super::disk::MemoryDisk;
 use crate::files::Files;
 use crate::network::{PROGRESS, PeerMessage, RaftCall};
-use crate::storage::{LogContents, RecoveredMachine};
+use crate::storage::{LoadedMachine, LogContents};
 use crate::types::{LogId, SnapshotMeta, Types, Vote, decode};
 use crate::wire;
 use fairlock_engine::journal::format::decode_frame;
@@ -29,8 +29,8 @@ impl Durable {
     pub(super) fn read(disk: &MemoryDisk) -> io::Result<Self> {
         let files = Files::new(disk.synced_copy());
         let mut log = LogContents::default();
-        files.read_log(None, |write| log.apply(write))?;
-        let snapshot = RecoveredMachine::read(&files, &log)?.snapshot;
+        files.read_log(|write| log.apply(write))?;
+        let snapshot = LoadedMachine::read(&files, &log)?.snapshot;
         let snapshot = snapshot.and_then(|(_, snapshot)| snapshot.meta.last_log_id);
         Ok(Self { log, snapshot })
     }

@@ -105,7 +105,7 @@ fn writes() -> Vec<Write> {
 
 fn create_directory() -> Tree {
     let disk = Arc::<MemoryDisk>::default();
-    let mut storage = Storage::recover(disk.clone(), NODE, 21).unwrap();
+    let mut storage = Storage::open_disk(disk.clone(), NODE, 21).unwrap();
     storage.writer.append(&writes()).unwrap();
     let mut engine = Engine::new(EngineConfig::default(), 1);
     let records = [
@@ -124,7 +124,7 @@ fn create_directory() -> Tree {
 #[test]
 fn data_directories_are_recovered() {
     for tree in support::directories("raft-data/raft", create_directory) {
-        let storage = Storage::recover(MemoryDisk::with_files(tree), NODE, 1).unwrap();
+        let storage = Storage::open_disk(MemoryDisk::with_files(tree), NODE, 1).unwrap();
         assert_eq!((storage.id, storage.cluster), (21, Some(CLUSTER)));
         let (log, (_, stored)) = (storage.log, storage.machine.snapshot.unwrap());
         assert_eq!((log.vote, log.purged), (Some(vote()), Some(log_id(9))));

@@ -186,7 +186,7 @@ fn during_compaction_and_purge() {
 /// Starts a node without peers, which only answers the test's calls.
 async fn start_alone(disk: Arc<MemoryDisk>) -> RaftNode {
     let config = World::new(1, 0).config(0);
-    let storage = Storage::recover(disk, &config.address, 1).unwrap();
+    let storage = Storage::open_disk(disk, &config.address, 1).unwrap();
     let (host, updates) = (Arc::new(TestHost::default()), mpsc::channel(1).0);
     RaftNode::start(config, storage, host, updates)
         .await

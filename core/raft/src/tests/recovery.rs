@@ -10,7 +10,7 @@ use std::io;
 use std::sync::Arc;
 
 fn recover(disk: &Arc<MemoryDisk>) -> io::Result<Storage> {
-    Storage::recover(disk.clone(), "a", 1)
+    Storage::open_disk(disk.clone(), "a", 1)
 }
 
 fn snapshot(index: u64) -> Snapshot {
@@ -95,7 +95,7 @@ fn assert_refused(files: Contents, name: &str) {
 #[test]
 fn recovers_state() {
     let disk = MemoryDisk::with_files(used_files());
-    let error = Storage::recover(disk.clone(), "b", 2).err().unwrap();
+    let error = Storage::open_disk(disk.clone(), "b", 2).err().unwrap();
     assert_eq!(
         error.to_string(),
         "belongs to node a, not b; check `node` and `data_dir`, or see `fairlock recover --help` \
@@ -103,7 +103,7 @@ fn recovers_state() {
     );
     // Recovery rewrites the log, so the second pass reads another file.
     for _ in 0..2 {
-        let storage = Storage::recover(disk.clone(), "a", 2).unwrap();
+        let storage = Storage::open_disk(disk.clone(), "a", 2).unwrap();
         assert_eq!(
             (storage.id, storage.cluster),
             (1, Some(ClusterIdentity::new(7)))

@@ -14,7 +14,7 @@ fn recover(world: &mut World, index: usize, term: u32) -> Vec<u64> {
     assert_eq!(old.files(), before);
     let chunks = TestHost::default().compact(&survivor.history).unwrap();
     let files = world.nodes[index].files.clone();
-    let storage = Storage::recover(files, &survivor.address, world.rng.u64(..)).unwrap();
+    let storage = Storage::open_disk(files, &survivor.address, world.rng.u64(..)).unwrap();
     storage
         .create_cluster(survivor.cluster_id.unwrap(), term, chunks)
         .unwrap();

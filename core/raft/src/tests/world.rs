@@ -296,7 +296,7 @@ impl World {
             return;
         }
 
-        let storage = Storage::recover(node.files.clone(), &config.address, self.rng.u64(..));
+        let storage = Storage::open_disk(node.files.clone(), &config.address, self.rng.u64(..));
         let host = TestHost {
             index,
             latency: Duration::from_millis(self.rng.u64(10..50)),

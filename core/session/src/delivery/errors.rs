@@ -75,25 +75,40 @@ pub(crate) fn refused(key: Option<&Key>, code: &str, text: &str) -> Error {
 
 /// Returns the first seed's rejection if every seed has rejected the client.
 pub(crate) fn rejected_by_all(pool: &Pool) -> Option<Error> {
-    let mut rejections = pool.seeds().iter().map(|seed| match seed.failure()? {
-        failure @ AttemptError::Rejected { code, .. } => Some((&seed.address, code, failure)),
-        _ => None,
-    });
-    let (address, code, failure) = rejections.next()??;
-    if !rejections.all(|rejection| rejection.is_some()) {
+    let (first, others) = pool.seeds().split_first()?;
+    let failure @ AttemptError::Rejected { code, .. } = first.failure()? else {
+        return None;
+    };
+
+    let has_rejected =
+        |seed: &Connection| matches!(seed.failure(), Some(AttemptError::Rejected { .. }));
+    if !others.iter().all(has_rejected) {
         return None;
     }
 
+    let address = &first.address;
     let error = Error::from_wire(code, format!("{address}: {failure}"));
     Some(error.with_server_failure(Some(failure.to_string())))
 }
 
-/// Builds a `ConnectionFailed` error. Its message lists each address with its last failure since
-/// `since`, or else with its state, and may end with a hint at the likely cause.
-pub(crate) fn connection_failed<'a>(pool: &'a Pool, since: Timestamp) -> Error {
-    let failure_of = |connection: &'a Connection| last_error(pool, connection, since);
-    let detail = |connection: &'a Connection| match failure_of(connection) {
-        Some(failure) => Some(failure.to_string()),
+/// Builds a `ConnectionFailed` error for a call that started at `since`. Its message lists the
+/// addresses that have a known problem, and may end with a hint at the likely cause.
+pub(crate) fn connection_failed(pool: &Pool, since: Timestamp) -> Error {
+    let details = describe(pool, |c| problem(pool, c, since));
+    let mut message = format!("cannot reach an active server: {details}");
+    append_hint(&mut message, pool, since);
+
+    let error = Error::new(ErrorKind::ConnectionFailed, message)
+        .with_server_failure(pool.iter().find_map(|c| problem(pool, c, since)));
+    with_last_cause(error, pool, |c| {
+        transport_error(error_to_report(pool, c, since))
+    })
+}
+
+/// Describes why a connection has not served a call: its error, or else its state.
+fn problem(pool: &Pool, connection: &Connection, since: Timestamp) -> Option<String> {
+    match error_to_report(pool, connection, since) {
+        Some(error) => Some(error.to_string()),
         None if connection.is_connecting() => Some("still connecting".to_owned()),
         // An open socket does not show that its host is still reachable, so blame the role only if
         // the connection is not stalled.
@@ -102,30 +117,34 @@ pub(crate) fn connection_failed<'a>(pool: &'a Pool, since: Timestamp) -> Error {
         }
         None if connection.is_up() => Some("no reply".to_owned()),
         None => None,
-    };
+    }
+}
 
-    let details = describe(pool, detail);
-    let mut message = format!("cannot reach an active server: {details}");
-    let cause = |connection| transport_error(failure_of(connection));
+/// Appends advice to `message` if the errors suggest a wrong address or a server that is down.
+fn append_hint(message: &mut String, pool: &Pool, since: Timestamp) {
+    let error_of = |connection| error_to_report(pool, connection, since);
+    let cause = |connection| transport_error(error_of(connection));
 
-    let is_wrong_cluster = |c| matches!(failure_of(c), Some(AttemptError::WrongCluster(_)));
+    let is_wrong_cluster = |c| matches!(error_of(c), Some(AttemptError::WrongCluster(_)));
     if pool.iter().any(is_wrong_cluster) {
-        message += " (check the addresses with `fairlock status`)";
-    } else if !pool.is_any_up() && !pool.iter().filter_map(cause).any(ConnectionError::is_tls) {
-        // An established connection or a TLS error would show that a server is listening. With
-        // neither, the server may be down or the address wrong.
-        message += " (check that the server is running and the address is correct";
-        let remote = pool.seeds().iter().filter(|c| !c.address.is_loopback());
-        let mut failures = remote.filter_map(cause);
-        if failures.any(ConnectionError::mentions_refusal) {
-            message += "; by default, a server listens only on loopback";
-        }
-        message += ")";
+        message.push_str(" (check the addresses with `fairlock status`)");
+        return;
     }
 
-    let error = Error::new(ErrorKind::ConnectionFailed, message)
-        .with_server_failure(pool.iter().find_map(detail));
-    with_last_cause(error, pool, cause)
+    // An established connection or a TLS error shows that a server is listening.
+    if pool.is_any_up() || pool.iter().filter_map(cause).any(ConnectionError::is_tls) {
+        return;
+    }
+
+    message.push_str(" (check that the server is running and the address is correct");
+    let remote = pool.seeds().iter().filter(|c| !c.address.is_loopback());
+    if remote
+        .filter_map(cause)
+        .any(ConnectionError::mentions_refusal)
+    {
+        message.push_str("; by default, a server listens only on loopback");
+    }
+    message.push(')');
 }
 
 /// Reports a release that started at `since`, and that no server has confirmed within `timeout`.
@@ -139,7 +158,7 @@ pub(crate) fn release_unconfirmed(
     let timeout = seconds(timeout);
 
     let mut details = describe(pool, |c| {
-        last_error(pool, c, since).map(AttemptError::to_string)
+        error_to_report(pool, c, since).map(AttemptError::to_string)
     });
     if !details.is_empty() {
         details = format!(" ({details})");
@@ -156,7 +175,7 @@ pub(crate) fn release_unconfirmed(
 /// Returns the error to report for a connection. Unless the connection itself has failed, this
 /// prefers a rejection by another node behind the same load balancer, because that node may be the
 /// active one.
-fn last_error<'a>(
+fn error_to_report<'a>(
     pool: &'a Pool,
     connection: &'a Connection,
     since: Timestamp,
