@@ -4,7 +4,7 @@
 //! log        the member ID, the vote and the entries; appended to, and replaced when it is purged
 //! snapshot   the last snapshot; replaced
 //! synced     the number of the log's last fsynced frame (u64 LE); overwritten
-//! refused    why a recovered node must never start; only present then
+//! refused    why a node from `fairlock recover` must never start; only present then
 //!
 //! file = "fairlock raft, version 1\n", frames as in the journal
 //! body = `FramePosition` (postcard), list of records (postcard)
@@ -243,7 +243,7 @@ pub(crate) struct RaftLogWriter {
 }
 
 impl RaftLogWriter {
-    /// Replaces the log with its recovered `records`, in frames that are numbered from `next`.
+    /// Replaces the log with the `records` that were read from it, in frames numbered from `next`.
     ///
     /// This drops a torn write. It also makes the records durable: they may have been read from the
     /// page cache, even after a failed fsync.

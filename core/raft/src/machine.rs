@@ -56,7 +56,7 @@ struct AppliedState {
     snapshot: Option<(Instant, Snapshot)>,
     /// The payloads after the snapshot, by log index.
     payloads: BTreeMap<u64, Payload>,
-    /// When this node wrote the recovered entries that it has not applied yet.
+    /// When this node wrote the entries that it loaded at its start, and has not applied yet.
     entry_times: BTreeMap<LogId, Instant>,
     /// The size of the entries since the last compaction started.
     log_bytes: usize,

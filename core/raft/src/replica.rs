@@ -18,8 +18,9 @@
 //!
 //! - It begins only after its `Begin` entry has committed and all earlier payloads have been
 //!   delivered, so the application starts from the whole committed state.
-//! - It lasts for at most one Raft term, and only while a majority acknowledges this leader. A term
-//!   can have several epochs, for example after a brief loss of the quorum.
+//! - It ends when a majority no longer acknowledges this leader, or when the Raft term changes.
+//!   Only a proposal that is already in flight may still commit in the new term. A term can have
+//!   several epochs, for example after a brief loss of the quorum.
 //! - No payloads are delivered during it. Only its own proposals take effect, and the application
 //!   has applied those already.
 //! - It ends either frozen, with every proposal committed, or with a reset of the application. The

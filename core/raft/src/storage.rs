@@ -1,4 +1,4 @@
-//! The records in a replica's [files](crate::files), and recovery. Everything here blocks.
+//! The records in a replica's [files](crate::files), and loading them at a start. All I/O blocks.
 //!
 //! The log and the snapshot are separate files, so that writing a snapshot does not block appends.
 
@@ -116,7 +116,7 @@ impl LogContents {
     }
 }
 
-/// The state machine's part of the recovered state.
+/// The state machine's part of the state that is loaded at a start.
 pub(crate) struct LoadedMachine {
     /// The snapshot, and when this node wrote it.
     pub(crate) snapshot: Option<(Instant, Snapshot)>,
@@ -151,7 +151,7 @@ impl LoadedMachine {
     }
 }
 
-/// The open files of a replica, and the state recovered from them.
+/// The open files of a replica, and the state that was loaded from them.
 pub struct Storage {
     pub(crate) files: Arc<Files>,
     pub(crate) writer: RaftLogWriter,
