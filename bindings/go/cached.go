@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// errSlow means that refresh has stopped waiting for a load.
-var errSlow = errors.New("timed out")
+// errStillLoading means that refresh has stopped waiting for a load.
+var errStillLoading = errors.New("timed out")
 
 // cached keeps the last value that load has returned without an error. At most one load runs at a
 // time, so a file system or name server that hangs blocks only one goroutine.
@@ -50,7 +50,7 @@ func (c *cached[T]) wait(ctx context.Context) T {
 // refresh starts a load, or joins the running load, and returns the new value. If the load fails,
 // refresh returns the last value with the error.
 //
-// It stops waiting and returns the last value with errSlow if ctx ends, or if there is a last value
+// It stops waiting and returns the last value with errStillLoading if ctx ends, or if there is a last value
 // and the load has been running for longer than patience. The load then continues in the
 // background.
 func (c *cached[T]) refresh(ctx context.Context, patience time.Duration) (T, error) {
@@ -76,7 +76,7 @@ func (c *cached[T]) refresh(ctx context.Context, patience time.Duration) (T, err
 	case <-slow:
 	case <-ctx.Done():
 	}
-	return c.last(), errSlow
+	return c.last(), errStillLoading
 }
 
 // run performs one load, and wakes the goroutines that wait for it.

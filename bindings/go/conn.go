@@ -28,8 +28,8 @@ var errReset = errors.New("connection reset by the client")
 
 // A conn is one connection attempt and the resulting socket.
 //
-// It has three goroutines: serve dials and later closes the socket, the reader (read) passes
-// replies to the core, and the writer (write) sends the requests that the core has queued. The
+// It has three goroutines: serve dials and later closes the socket, the reader (readLoop) passes
+// replies to the core, and the writer (writeLoop) sends the requests that the core has queued. The
 // session's timer also reads and writes the socket, in case those goroutines are late. See
 // session.handleTimer.
 //
@@ -100,13 +100,13 @@ func (c *conn) serve(rotation uint32) {
 
 	// If the core has panicked, the step above did not run, and the socket only needs to be closed.
 	if c.socket != nil {
-		s.tasks.Go(func() { c.fail(c.read()) })
-		s.tasks.Go(c.write)
+		s.tasks.Go(func() { c.fail(c.readLoop()) })
+		s.tasks.Go(c.writeLoop)
 	}
 
 	<-c.ctx.Done()
 	if context.Cause(c.ctx) == errReset {
-		reset(socket)
+		closeWithReset(socket)
 	}
 	socket.Close()
 }
@@ -133,8 +133,8 @@ func (c *conn) logReloadErrors(errs []error) {
 	}
 }
 
-// read passes replies to the core until the connection fails.
-func (c *conn) read() error {
+// readLoop passes replies to the core until the connection fails.
+func (c *conn) readLoop() error {
 	if !c.isPollable() {
 		return c.readUntilError()
 	}
@@ -204,8 +204,8 @@ func (c *conn) send(requests []byte) {
 	}
 }
 
-// write sends the queued requests until the connection is closed.
-func (c *conn) write() {
+// writeLoop sends the queued requests until the connection is closed.
+func (c *conn) writeLoop() {
 	for {
 		select {
 		case <-c.hasUnsent:
@@ -298,9 +298,9 @@ func isTLSMismatch(err error) bool {
 	return isUntrusted || isPlaintext || isAlert
 }
 
-// reset closes a socket with a TCP reset, so that a request in its buffer cannot arrive long after
-// the retry.
-func reset(socket net.Conn) {
+// closeWithReset closes a socket with a TCP reset, so that a request in its buffer cannot arrive
+// long after the retry.
+func closeWithReset(socket net.Conn) {
 	socket = transport(socket)
 	if tcp, ok := socket.(interface{ SetLinger(int) error }); ok {
 		tcp.SetLinger(0)

@@ -52,7 +52,8 @@ type dialer struct {
 	custom func(ctx context.Context, network, address string) (net.Conn, error)
 
 	secretPath string
-	secretFile *cached[[]byte]
+	// secret has the contents of the file at secretPath. It is nil without a secret file.
+	secret *cached[[]byte]
 	// tls is nil for plain TCP.
 	tls *cached[*tls.Config]
 
@@ -103,14 +104,14 @@ func newDialer(ctx context.Context, config Config, s settings) (d *dialer, err e
 	}
 
 	if s.secretFile != "" {
-		d.secretFile, err = loadFiles(func() ([]byte, error) { return readFile(s.secretFile) })
+		d.secret, err = preload(func() ([]byte, error) { return readFile(s.secretFile) })
 		if err != nil {
 			return nil, invalidArgument("cannot read secret file: %w", err)
 		}
 	}
 
 	if s.tls {
-		d.tls, err = loadFiles(func() (*tls.Config, error) { return loadTLS(config.TLS, s) })
+		d.tls, err = preload(func() (*tls.Config, error) { return loadTLS(config.TLS, s) })
 		if err != nil {
 			return nil, invalidArgument("invalid TLS configuration: %w", err)
 		}
@@ -119,8 +120,8 @@ func newDialer(ctx context.Context, config Config, s settings) (d *dialer, err e
 	return d, nil
 }
 
-// loadFiles calls load once, and returns its error and a cache that starts with its value.
-func loadFiles[T any](load func() (T, error)) (*cached[T], error) {
+// preload calls load once, and returns its error and a cache that starts with its value.
+func preload[T any](load func() (T, error)) (*cached[T], error) {
 	value, err := load()
 	return &cached[T]{load: load, value: value, hasValue: true}, err
 }
@@ -169,8 +170,8 @@ func readFile(path string) ([]byte, error) {
 	}
 
 	info, err := file.Stat()
-	isPipe := err == nil && !info.Mode().IsRegular()
-	if isPipe && len(contents) > 0 {
+	// Any file that is not regular counts as a pipe, including a terminal.
+	if err == nil && !info.Mode().IsRegular() && len(contents) > 0 {
 		drainedPipes.Store(path, drainedPipe{info: info, contents: contents})
 	}
 	return contents, nil
@@ -230,9 +231,9 @@ func (d *dialer) reload(ctx context.Context) (secret []byte, errs []error) {
 		}
 	}
 
-	if d.secretFile != nil {
+	if d.secret != nil {
 		var err error
-		secret, err = d.secretFile.refresh(ctx, patience)
+		secret, err = d.secret.refresh(ctx, patience)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("cannot read secret file %s: %w", d.secretPath, err))
 		}
@@ -271,31 +272,35 @@ func (d *dialer) dialHost(
 		return nil, lookupError{err}
 	}
 
-	// The delay shrinks for a long list, to spread the attempts over the timeout.
-	connectAny := func(ctx context.Context, ips []netip.Addr) (net.Conn, error) {
-		ips = rotate(ips, rotation)
-		delay := min(attemptDelay, d.timeout/time.Duration(len(ips)))
-		return firstSuccess(ctx, len(ips), delay, func(ctx context.Context, i int) (net.Conn, error) {
-			return d.connect(ctx, net.JoinHostPort(ips[i].Unmap().String(), port), host)
-		})
-	}
-
 	// If the lookup was slow, ips is an earlier result and the lookup is still running. Should it
 	// show that the host has moved, abandon the old addresses and start again with the new ones.
-	attempt, abandon := context.WithCancelCause(ctx)
+	raceCtx, abandon := context.WithCancelCause(ctx)
 	defer abandon(nil)
 	entry := d.cachedHost(host)
 	go func() {
-		if hasMoved(ips, entry.wait(attempt)) {
+		if hasMoved(ips, entry.wait(raceCtx)) {
 			abandon(errMoved)
 		}
 	}()
 
-	socket, err := connectAny(attempt, ips)
-	if err != nil && errors.Is(context.Cause(attempt), errMoved) {
-		return connectAny(ctx, entry.last())
+	socket, err := d.connectAny(raceCtx, host, port, ips, rotation)
+	if err != nil && errors.Is(context.Cause(raceCtx), errMoved) {
+		return d.connectAny(ctx, host, port, entry.last(), rotation)
 	}
 	return socket, err
+}
+
+// connectAny races connections to ips, which are addresses of host and must not be empty.
+func (d *dialer) connectAny(
+	ctx context.Context, host, port string, ips []netip.Addr, rotation uint32,
+) (net.Conn, error) {
+	ips = rotate(ips, rotation)
+	// The delay shrinks for a long list, to spread the attempts over the timeout.
+	delay := min(attemptDelay, d.timeout/time.Duration(len(ips)))
+
+	return firstSuccess(ctx, len(ips), delay, func(ctx context.Context, i int) (net.Conn, error) {
+		return d.connect(ctx, net.JoinHostPort(ips[i].Unmap().String(), port), host)
+	})
 }
 
 // hasMoved reports whether a lookup has returned only addresses that were not known before.

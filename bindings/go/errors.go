@@ -100,7 +100,7 @@ func invalidArgument(format string, args ...any) *Error {
 	return &Error{kind: ErrInvalidArgument, message: err.Error(), cause: errors.Unwrap(err)}
 }
 
-func lockLost(key string, reason LostReason, cause string) *Error {
-	message := fmt.Sprintf("lock lost: %s (key %q)", cause, key)
+func lockLost(key string, reason LostReason, detail string) *Error {
+	message := fmt.Sprintf("lock lost: %s (key %q)", detail, key)
 	return &Error{Key: key, Reason: reason, kind: ErrLockLost, message: message}
 }

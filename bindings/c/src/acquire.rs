@@ -143,19 +143,6 @@ pub(crate) struct LockRequest {
 }
 
 impl LockRequest {
-    /// Makes the acquire fail instead of queueing if the key is held. `Client::try_acquire` is not
-    /// used for this, because C needs the error, which names the holder.
-    pub(crate) fn without_waiting(mut self) -> Self {
-        self.options.is_try = true;
-        self
-    }
-
-    /// Replaces the value in the options.
-    pub(crate) fn with_value(mut self, value: &[u8]) -> Self {
-        self.options.value = value.to_vec();
-        self
-    }
-
     /// Validates the arguments, calls `build` with the key, and applies the options.
     ///
     /// # Safety
@@ -188,6 +175,19 @@ impl LockRequest {
         })
     }
 
+    /// Makes the acquire fail instead of queueing if the key is held. `Client::try_acquire` is not
+    /// used for this, because C needs the error, which names the holder.
+    pub(crate) fn without_waiting(mut self) -> Self {
+        self.options.is_try = true;
+        self
+    }
+
+    /// Replaces the value in the options.
+    pub(crate) fn with_value(mut self, value: &[u8]) -> Self {
+        self.options.value = value.to_vec();
+        self
+    }
+
     /// Returns the call, and a function that converts its result for C. That function wraps a lock
     /// in a new handle, and turns the timeout of a try into `FAIRLOCK_WOULD_BLOCK`.
     fn into_call(
@@ -199,7 +199,7 @@ impl LockRequest {
         let is_try = self.options.is_try;
         let convert = move |result: Result<Lock>| match result {
             Ok(lock) => Ok(fairlock_lock::new(lock, self.listener)),
-            Err(error) if is_try => Err(error.would_block()),
+            Err(error) if is_try => Err(error.timeout_as_would_block()),
             Err(error) => Err(error),
         };
 

@@ -31,7 +31,7 @@ pub(crate) fn query(
 }
 
 /// Applies the default to the `limit` of a listing.
-fn rows(limit: u32) -> u32 {
+fn limit_or_default(limit: u32) -> u32 {
     if limit == 0 { DEFAULT_ROWS } else { limit }
 }
 
@@ -78,7 +78,7 @@ pub unsafe extern "C" fn fairlock_holders(
     query(unsafe { output(result) }, |result| {
         let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
 
-        let holders = block_on(client.inner.holders(key, rows(limit)))?;
+        let holders = block_on(client.inner.holders(key, limit_or_default(limit)))?;
         result.count = holders.count;
         for holder in holders.first {
             result.push_lock(holder);
@@ -104,7 +104,7 @@ pub unsafe extern "C" fn fairlock_waiters(
     query(unsafe { output(result) }, |result| {
         let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
 
-        let waiters = block_on(client.inner.waiters(key, rows(limit)))?;
+        let waiters = block_on(client.inner.waiters(key, limit_or_default(limit)))?;
         result.count = waiters.count;
         for waiter in waiters.first {
             result.push_waiter(waiter);
@@ -143,7 +143,7 @@ pub unsafe extern "C" fn fairlock_locks(
             Some(unsafe { bytes(after, after_length, "after") }?)
         };
 
-        let page = block_on(client.inner.locks(prefix, after, rows(limit)))?;
+        let page = block_on(client.inner.locks(prefix, after, limit_or_default(limit)))?;
         result.next = page.next;
         for lock in page.locks {
             result.push_lock(lock);

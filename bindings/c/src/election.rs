@@ -111,7 +111,7 @@ pub unsafe extern "C" fn fairlock_observe(
     query(unsafe { output(result) }, |result| {
         let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
 
-        let leader = block_on(changed(client, key, known_token)?)?;
+        let leader = block_on(leader_change(client, key, known_token)?)?;
         result.set_leader(leader);
         Ok(())
     })
@@ -133,10 +133,10 @@ pub unsafe extern "C" fn fairlock_observe_async(
         let callback = required(callback, "callback")?;
         let data = UserData(data);
 
-        let call = changed(client, key, known_token)?;
+        let call = leader_change(client, key, known_token)?;
         let pending = client.callbacks.add();
-        submit(call, move |leader| {
-            let (status, leader) = split(leader);
+        submit(call, move |outcome| {
+            let (status, leader) = split(outcome);
             let mut result = fairlock_result::default();
             result.set_leader(leader.flatten());
             // SAFETY: the caller keeps `data` valid until the callback has run, on any thread.
@@ -172,7 +172,7 @@ unsafe fn campaign_request(
 }
 
 /// Builds the call that waits until the leader's token differs from `known` (0 for no leader).
-fn changed(client: &fairlock_client, key: &[u8], known: u64) -> Result<Call<Option<Leader>>> {
+fn leader_change(client: &fairlock_client, key: &[u8], known: u64) -> Result<Call<Option<Leader>>> {
     let known = match known {
         0 => None,
         token => Some(args::token(token)?),

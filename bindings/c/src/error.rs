@@ -52,7 +52,7 @@ impl Error {
     }
 
     /// Turns a timeout into the error of an acquire that does not wait.
-    pub(crate) fn would_block(mut self) -> Self {
+    pub(crate) fn timeout_as_would_block(mut self) -> Self {
         if self.status == FAIRLOCK_WAIT_TIMEOUT {
             self.status = FAIRLOCK_WOULD_BLOCK;
         }

@@ -89,7 +89,7 @@ impl Logger {
             let message = nul_terminated(&record.message);
             let key = record.key.as_ref().map(nul_terminated);
             let outcome = nul_terminated(record.outcome.unwrap_or_default());
-            let record = fairlock_log_record {
+            let c_record = fairlock_log_record {
                 level,
                 event: event.as_ptr().cast(),
                 message: message.as_ptr().cast(),
@@ -107,7 +107,7 @@ impl Logger {
                 if !self.stopped.load(SeqCst) {
                     // SAFETY: `data` is valid as long as `on_log_data` requires. Closing stops the
                     // logger and then, unless it runs in a callback, waits for `callbacks`.
-                    unsafe { callback(data.get(), &record) };
+                    unsafe { callback(data.get(), &c_record) };
                 }
             });
         })

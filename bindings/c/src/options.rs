@@ -280,10 +280,10 @@ pub(crate) unsafe fn read_versioned<T: Copy + Default>(pointer: *const T) -> Res
     let source = pointer.cast::<u8>();
     let known = size.min(size_of::<T>());
     // SAFETY: `size` bytes are readable, and the first `known` have the same layout as `T`.
-    let unknown = unsafe {
-        ptr::copy_nonoverlapping(source, (&raw mut options).cast(), known);
-        slice::from_raw_parts(source.add(known), size - known)
-    };
+    unsafe { ptr::copy_nonoverlapping(source, (&raw mut options).cast(), known) };
+
+    // SAFETY: these are the rest of the `size` readable bytes.
+    let unknown = unsafe { slice::from_raw_parts(source.add(known), size - known) };
     if unknown.iter().any(|&byte| byte != 0) {
         return Err(Error::invalid_argument(
             "an option is set that requires a newer version of the library",

@@ -104,12 +104,13 @@ pub unsafe extern "C" fn fairlock_server_reserve_address(
             return Err(Error::invalid_argument(message));
         }
 
-        // SAFETY: `address` is NULL or writable for `size` bytes.
-        let mut buffer = required(unsafe { output(address.cast()) }, "address")?;
+        let address = address.cast::<[u8; FAIRLOCK_ADDRESS_SIZE]>();
+        // SAFETY: `address` is NULL or writable for `size` bytes, which is enough for the array.
+        let mut buffer = required(unsafe { output(address) }, "address")?;
 
         let reserved =
             Server::free_address().map_err(|error| Error::new(FAIRLOCK_SERVER_ERROR, error))?;
-        buffer.set(to_buffer::<FAIRLOCK_ADDRESS_SIZE>(&reserved.to_string()));
+        buffer.set(to_buffer(&reserved.to_string()));
         Ok(())
     })
 }

@@ -27,7 +27,7 @@ fn submit(command: impl FnOnce(&Namespace) -> Result<Command, Error>) -> u64 {
 }
 
 /// Like [`submit`], for a command on one key of the namespace.
-fn submit_for(key: Input, command: impl FnOnce(Key) -> Result<Command, Error>) -> u64 {
+fn submit_for_key(key: Input, command: impl FnOnce(Key) -> Result<Command, Error>) -> u64 {
     submit(|namespace| command(namespace.key(&key.into_bytes())?))
 }
 
@@ -46,9 +46,9 @@ fn submit_draft(
         let mut command = draft.options.command(target)?;
 
         if let Command::Acquire { options, .. } | Command::AcquireAll { options, .. } = &mut command
-            && let Some(left) = draft.context_deadline
+            && let Some(left) = draft.context_time_left
         {
-            shorten(&mut options.wait, left);
+            limit_wait(&mut options.wait, left);
         }
 
         Ok(command)
@@ -57,7 +57,7 @@ fn submit_draft(
 
 /// Makes a wait end after `limit` at the latest. A `limit` that is too long for the protocol is
 /// ignored, because Go cancels the call anyway when its context ends.
-fn shorten(wait: &mut Wait, limit: Duration) {
+fn limit_wait(wait: &mut Wait, limit: Duration) {
     let Ok(limit) = validate::duration("wait", limit) else {
         return;
     };
@@ -113,7 +113,7 @@ extern "C" fn await_connection() -> u64 {
 
 #[unsafe(no_mangle)]
 extern "C" fn release_token(key: Input, token: u64) -> u64 {
-    submit_for(key, |key| {
+    submit_for_key(key, |key| {
         Ok(Command::Release {
             key,
             token: to_token(token)?,
@@ -124,7 +124,7 @@ extern "C" fn release_token(key: Input, token: u64) -> u64 {
 
 #[unsafe(no_mangle)]
 extern "C" fn renew_token(key: Input, token: u64, lease: i64) -> u64 {
-    submit_for(key, |key| {
+    submit_for_key(key, |key| {
         let token = to_token(token)?;
         let lease = to_lease(lease)?;
         Ok(Command::Renew { key, token, lease })
@@ -133,17 +133,17 @@ extern "C" fn renew_token(key: Input, token: u64, lease: i64) -> u64 {
 
 #[unsafe(no_mangle)]
 extern "C" fn force_release(key: Input) -> u64 {
-    submit_for(key, |key| Ok(Command::ForceRelease { key }))
+    submit_for_key(key, |key| Ok(Command::ForceRelease { key }))
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn inspect(key: Input) -> u64 {
-    submit_for(key, |key| Ok(Command::Inspect { key }))
+    submit_for_key(key, |key| Ok(Command::Inspect { key }))
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn list_holders(key: Input, limit: i64) -> u64 {
-    submit_for(key, |key| {
+    submit_for_key(key, |key| {
         Ok(Command::Holders {
             key,
             after: None,
@@ -154,7 +154,7 @@ extern "C" fn list_holders(key: Input, limit: i64) -> u64 {
 
 #[unsafe(no_mangle)]
 extern "C" fn list_waiters(key: Input, limit: i64) -> u64 {
-    submit_for(key, |key| {
+    submit_for_key(key, |key| {
         let limit = to_row_limit(limit)?;
         Ok(Command::Waiters { key, limit })
     })
@@ -184,14 +184,14 @@ extern "C" fn list_locks(prefix: Input, is_first_page: bool, after: Input) -> u6
 
 #[unsafe(no_mangle)]
 extern "C" fn get_leader(key: Input) -> u64 {
-    submit_for(key, |key| Ok(Command::Leader { key }))
+    submit_for_key(key, |key| Ok(Command::Leader { key }))
 }
 
 /// Starts a call that waits until the leader's token differs from `known` (zero for no leader).
 #[unsafe(no_mangle)]
 extern "C" fn observe(key: Input, known: u64) -> u64 {
     let known = Token::new(known);
-    submit_for(key, |key| Ok(Command::Observe { key, known }))
+    submit_for_key(key, |key| Ok(Command::Observe { key, known }))
 }
 
 #[unsafe(no_mangle)]

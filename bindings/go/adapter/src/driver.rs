@@ -25,7 +25,7 @@ pub(crate) struct Driver {
     /// The open connections, by the numbers that Go knows them by.
     connections: BTreeMap<u32, PoolConnectionId>,
     /// The number of the newest connection.
-    last_connection: u32,
+    last_number: u32,
 }
 
 thread_local! {
@@ -147,7 +147,7 @@ fn start_session(config: ClientConfig, hostname: Input, pid: u32, id: Input, see
         session: Session::new(config.session(id, seed, name, secret), NOW.get()),
         namespace: config.namespace,
         connections: BTreeMap::new(),
-        last_connection: 0,
+        last_number: 0,
     }));
 }
 
@@ -201,14 +201,14 @@ fn with_connection(number: u32, f: impl FnOnce(&mut Session, PoolConnectionId, T
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn handle_connected(connection: u32) {
-    with_connection(connection, Session::handle_connected);
+extern "C" fn handle_connected(number: u32) {
+    with_connection(number, Session::handle_connected);
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn handle_bytes(connection: u32, bytes: Input) {
+extern "C" fn handle_bytes(number: u32, bytes: Input) {
     let bytes = bytes.into_bytes();
-    with_connection(connection, |session, connection, now| {
+    with_connection(number, |session, connection, now| {
         session.handle_bytes(connection, &bytes, now);
     });
 }
@@ -219,7 +219,7 @@ extern "C" fn handle_bytes(connection: u32, bytes: Input) {
 /// `handshake` for any other failure of the TLS handshake, or `eof` if the server has closed the
 /// connection.
 #[unsafe(no_mangle)]
-extern "C" fn handle_disconnected(connection: u32, layer: Input, message: Input) {
+extern "C" fn handle_disconnected(number: u32, layer: Input, message: Input) {
     let message = message.text().unwrap_or_default();
     let source = io::Error::other(message.clone());
     let error = match &layer.into_bytes()[..] {
@@ -230,7 +230,7 @@ extern "C" fn handle_disconnected(connection: u32, layer: Input, message: Input)
         _ => ConnectionError::io(source),
     };
 
-    with_connection(connection, |session, connection, now| {
+    with_connection(number, |session, connection, now| {
         session.handle_disconnected(connection, error, now);
     });
 }
@@ -245,7 +245,7 @@ extern "C" fn handle_timeout() {
 extern "C" fn poll() -> i64 {
     with(|driver, _| {
         while let Some(event) = driver.session.poll_event() {
-            driver.report(event);
+            driver.forward(event);
         }
 
         for (&number, &connection) in &driver.connections {
@@ -264,20 +264,16 @@ extern "C" fn poll() -> i64 {
 
 impl Driver {
     /// Passes one event of the session to Go.
-    fn report(&mut self, event: ClientEvent) {
+    fn forward(&mut self, event: ClientEvent) {
         match event {
             ClientEvent::Connect {
                 connection,
                 address,
                 rotation,
             } => {
-                self.last_connection = self.last_connection.wrapping_add(1);
-                self.connections.insert(self.last_connection, connection);
-                host::connect(
-                    self.last_connection,
-                    lend(address.as_str()),
-                    rotation as u32,
-                );
+                self.last_number = self.last_number.wrapping_add(1);
+                self.connections.insert(self.last_number, connection);
+                host::connect(self.last_number, lend(address.as_str()), rotation as u32);
             }
             ClientEvent::Close { connection, reset } => {
                 self.connections.retain(|&number, open| {

@@ -14,7 +14,7 @@ pub(crate) struct Draft {
     pub(crate) keys: Vec<Vec<u8>>,
     pub(crate) options: AcquireOptions,
     /// The time until the deadline of the caller's context.
-    pub(crate) context_deadline: Option<Duration>,
+    pub(crate) context_time_left: Option<Duration>,
     /// Set if a value does not fit its type in `options`. The session validates the rest.
     pub(crate) error: Option<Error>,
 }
@@ -99,7 +99,7 @@ extern "C" fn set_deadline(nanos_left: u64) {
 #[unsafe(no_mangle)]
 extern "C" fn set_context_deadline(nanos_left: u64) {
     let left = Duration::from_nanos(nanos_left);
-    DRAFT.with_borrow_mut(|draft| draft.context_deadline = Some(left));
+    DRAFT.with_borrow_mut(|draft| draft.context_time_left = Some(left));
 }
 
 #[unsafe(no_mangle)]
