@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// errStillLoading means that refresh has stopped waiting for a load.
+// errStillLoading means that refresh has stopped waiting for a load, because the load was slow or
+// the context has ended.
 var errStillLoading = errors.New("timed out")
 
 // cached keeps the last value that load has returned without an error. At most one load runs at a
@@ -50,8 +51,8 @@ func (c *cached[T]) wait(ctx context.Context) T {
 // refresh starts a load, or joins the running load, and returns the new value. If the load fails,
 // refresh returns the last value with the error.
 //
-// It stops waiting and returns the last value with errStillLoading if ctx ends, or if there is a last value
-// and the load has been running for longer than patience. The load then continues in the
+// It stops waiting and returns the last value with errStillLoading if ctx ends, or if there is a
+// last value and the load has been running for longer than patience. The load then continues in the
 // background.
 func (c *cached[T]) refresh(ctx context.Context, patience time.Duration) (T, error) {
 	c.mu.Lock()

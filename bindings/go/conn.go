@@ -26,7 +26,8 @@ const (
 // errReset ends a connection whose unsent data must be discarded.
 var errReset = errors.New("connection reset by the client")
 
-// A conn is one connection attempt and the resulting socket.
+// A conn is one connection attempt and the resulting socket. The session's core, which implements
+// the protocol, decides when to open and close it.
 //
 // It has three goroutines: serve dials and later closes the socket, the reader (readLoop) passes
 // replies to the core, and the writer (writeLoop) sends the requests that the core has queued. The

@@ -50,8 +50,8 @@ const (
 	LostClosed LostReason = "closed"
 )
 
-// An Error has the details of a failure. It wraps one of the package's error variables, and any
-// network, TLS or context error that caused it.
+// An Error has the details of a failure. It matches one of the package's error variables, and wraps
+// any network, TLS or context error that caused it.
 type Error struct {
 	// Key is the key concerned, if any, without the client's namespace.
 	Key string

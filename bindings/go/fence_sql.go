@@ -75,6 +75,7 @@ func (l *Lock) explainFenceError(dialect, message string, cause error) error {
 	return cause
 }
 
+// init gives package sqlfence access to internals that are not part of the public API.
 func init() {
 	fencehook.Statements = func(fence any) (mark, verify string) {
 		return fence.(FenceSQL).mark, fence.(FenceSQL).verify

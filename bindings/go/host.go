@@ -10,15 +10,17 @@ import (
 	"fairlock.example/fairlock/internal/core"
 )
 
-// host implements the functions that the core imports. adapter/src/host.rs declares and documents
-// them, and the translator adds the X to their names. They are called with session.mu held.
+// host implements the functions that the core imports. The core is the Rust session, compiled to
+// WebAssembly and translated to Go by wasm2go, which adds the X to their names. adapter/src/host.rs
+// declares and documents them. They are called with session.mu held, except in session.configure,
+// where no other goroutine can use the session yet.
 //
 // WebAssembly passes only numbers, so a string crosses the boundary as a ref: an int64 with an
 // address in the core's memory in its upper 32 bits, and the length in its lower 32 bits.
 //
 // The core reports a result in parts. Methods such as Xgrant, Xholder and Xerror each add a part to
 // session.result. Xcomplete then hands that result to a call, or Xlose to a lock. If neither
-// follows, the result belongs to the input of the current step.
+// follows, the result belongs to the function of the core that Go has just called.
 type host struct{ s *session }
 
 // pass copies b to a new allocation in the core, and returns its ref. The ref must be an argument

@@ -20,7 +20,7 @@ pub(crate) fn in_callback() -> bool {
     IN_CALLBACK.get()
 }
 
-/// Waits for a call, unless this thread's token cancels it.
+/// Waits for a call, unless this thread's cancellation token cancels it.
 pub(crate) fn block_on<T: Send + 'static>(call: Call<T>) -> Result<T> {
     let cancellation = Cancellation::register()?;
     let mut future = call.into_future();
@@ -28,7 +28,7 @@ pub(crate) fn block_on<T: Send + 'static>(call: Call<T>) -> Result<T> {
     Ok(future.block()?)
 }
 
-/// Starts a call that this thread's token can cancel. `complete` receives its result.
+/// Starts a call that this thread's cancellation token can cancel. `complete` receives its result.
 pub(crate) fn submit<T: Send + 'static>(
     call: Call<T>,
     complete: impl FnOnce(Result<T>) + Send + 'static,

@@ -18,7 +18,8 @@ pub struct fairlock_fence_sql {
     /// Run it first in every transaction. It raises an error that contains "stale fencing token"
     /// unless the table has the grant's tokens.
     pub check: *const c_char,
-    /// For MySQL, restores the connection's idle limit after the commit or rollback. Otherwise NULL.
+    /// Restores the connection's idle limit. Run it on the same connection after the commit or
+    /// rollback. It is NULL unless the dialect is "mysql" or "mariadb".
     pub reset: *const c_char,
 }
 

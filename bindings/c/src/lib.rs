@@ -26,7 +26,8 @@ mod monitor;
 mod options;
 mod types;
 
-// The header declares functions in the order of their modules.
+// The header declares functions in the order of their modules. The blank lines keep rustfmt from
+// sorting them.
 mod client;
 
 mod cancel;

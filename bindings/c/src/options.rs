@@ -261,7 +261,8 @@ pub(crate) unsafe fn client_builder(
 ///
 /// # Safety
 ///
-/// `pointer` must be NULL or point to some version of `T`, whose first field holds its size.
+/// `pointer` must be NULL or point to some version of `T`. `T` must be a `repr(C)` struct without
+/// padding, whose first field is a `usize` that holds its size.
 pub(crate) unsafe fn read_versioned<T: Copy + Default>(pointer: *const T) -> Result<T> {
     let mut options = T::default();
     if pointer.is_null() {

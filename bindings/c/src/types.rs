@@ -1,4 +1,4 @@
-//! Status codes, loss reasons and callback types.
+//! Status codes, loss reasons, callback types, and conversions of values for C.
 
 use fairlock::LostReason;
 use fairlock_lost_reason::*;

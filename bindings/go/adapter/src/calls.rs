@@ -1,7 +1,8 @@
 //! The application's calls.
 //!
 //! A function that starts a call returns its ID. If an argument is invalid, it reports the error
-//! and returns zero.
+//! and returns zero. An argument named `lock` is the ID that [`host::grant`] has passed to Go.
+//! Durations are in nanoseconds.
 
 use crate::memory::{Input, lend, lend_optional};
 use crate::options::{self, Draft, count, duration};
@@ -12,7 +13,7 @@ use fairlock_session::{
 };
 use std::time::Duration;
 
-/// The number of locks that `locks` fetches at a time.
+/// The number of locks that [`list_locks`] fetches at a time.
 const PAGE_ROWS: u32 = 1000;
 
 /// Starts the call that `command` builds and returns its ID, or reports an error and returns zero.
@@ -81,6 +82,7 @@ fn to_row_limit(limit: i64) -> Result<u32, Error> {
     validate::row_limit(count("limit", limit)?)
 }
 
+/// Acquires the keys of the draft. Unless there is exactly one, they form a lock set.
 #[unsafe(no_mangle)]
 extern "C" fn acquire(is_try: bool) -> u64 {
     let mut draft = options::take();
@@ -92,6 +94,7 @@ extern "C" fn acquire(is_try: bool) -> u64 {
     })
 }
 
+/// Campaigns for the key of the draft. Go has added exactly one.
 #[unsafe(no_mangle)]
 extern "C" fn campaign() -> u64 {
     submit_draft(options::take(), |namespace, keys| {
@@ -99,6 +102,7 @@ extern "C" fn campaign() -> u64 {
     })
 }
 
+/// Takes over the grant `token` on the key of the draft. Go has added exactly one key.
 #[unsafe(no_mangle)]
 extern "C" fn attach(token: u64) -> u64 {
     submit_draft(options::take(), |namespace, keys| {
@@ -217,16 +221,19 @@ extern "C" fn cancel(call: u64) {
     });
 }
 
+/// Releases a lock for `Lock.Release`.
 #[unsafe(no_mangle)]
 extern "C" fn release_lock(lock: u64) -> u64 {
     submit(|_| Ok(Command::ReleaseLock { lock: lock.into() }))
 }
 
+/// Releases a lock at the end of `Lock.Do`.
 #[unsafe(no_mangle)]
 extern "C" fn finish_lock(lock: u64) -> u64 {
     submit(|_| Ok(Command::FinishLock { lock: lock.into() }))
 }
 
+/// Renews a lock for `lease` if `has_lease` is set, and otherwise for the lease of its acquire.
 #[unsafe(no_mangle)]
 extern "C" fn renew_lock(lock: u64, has_lease: bool, lease: i64) -> u64 {
     submit(|_| {

@@ -33,12 +33,12 @@ thread_local! {
     static NOW: Cell<Timestamp> = const { Cell::new(Timestamp::ZERO) };
 }
 
-/// Calls `f` with the driver and the time of the current input. Panics unless `open` has succeeded.
+/// Calls `f` with the driver and the time from [`set_time`]. Panics unless `open` has succeeded.
 pub(crate) fn with<T>(f: impl FnOnce(&mut Driver, Timestamp) -> T) -> T {
     DRIVER.with_borrow_mut(|driver| f(driver.as_mut().expect("the session is open"), NOW.get()))
 }
 
-/// Sets the time of the next input.
+/// Sets the time, in microseconds, for the exports that Go calls next.
 #[unsafe(no_mangle)]
 extern "C" fn set_time(now: u64) {
     NOW.set(Timestamp(now));
@@ -213,7 +213,7 @@ extern "C" fn handle_bytes(number: u32, bytes: Input) {
     });
 }
 
-/// Reports that a connection or an attempt to connect has failed.
+/// Tells the session that a connection or an attempt to connect has failed.
 ///
 /// `layer` is `dns`, `tcp`, `tls` if either side rejected the other's certificate or TLS settings,
 /// `handshake` for any other failure of the TLS handshake, or `eof` if the server has closed the
@@ -240,7 +240,8 @@ extern "C" fn handle_timeout() {
     with(|driver, now| driver.session.handle_timeout(now));
 }
 
-/// Passes the session's events and requests to Go. Returns when to call `handle_timeout`.
+/// Passes the session's events and requests to Go. Returns when to call `handle_timeout`, on the
+/// clock of [`set_time`], or `i64::MAX` if there is no timeout.
 #[unsafe(no_mangle)]
 extern "C" fn poll() -> i64 {
     with(|driver, _| {

@@ -3,6 +3,8 @@
 //! A result is reported in parts, each of which Go adds to its pending result. [`complete`] or
 //! [`lose`] then hands that result to a call or a lock. If neither follows, Go takes it as the
 //! result of the export that it has just called.
+//!
+//! Durations are in nanoseconds, and an absent string is empty.
 
 use crate::memory::Output;
 

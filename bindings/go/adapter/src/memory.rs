@@ -5,6 +5,8 @@ use std::marker::PhantomData;
 use std::ptr;
 
 /// Bytes that Go has written to an allocation from [`allocate`]. Zero is the empty string.
+///
+/// Dropping an `Input` leaks the allocation, so an export should consume each of its inputs.
 #[repr(transparent)]
 pub(crate) struct Input(u64);
 
