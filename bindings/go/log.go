@@ -13,7 +13,7 @@ const maxQueuedRecords = 1024
 // A logQueue keeps a slow logger from delaying the session. The session adds records without
 // blocking, and a separate goroutine, which runs deliver, passes them to the logger.
 type logQueue struct {
-	records chan logEntry
+	entries chan logEntry
 	dropped atomic.Int64
 }
 
@@ -24,7 +24,7 @@ type logEntry struct {
 }
 
 func newLogQueue() *logQueue {
-	return &logQueue{records: make(chan logEntry, maxQueuedRecords)}
+	return &logQueue{entries: make(chan logEntry, maxQueuedRecords)}
 }
 
 func newRecord(level slog.Level, message string, attrs ...slog.Attr) *slog.Record {
@@ -37,13 +37,13 @@ func newRecord(level slog.Level, message string, attrs ...slog.Attr) *slog.Recor
 func (q *logQueue) add(level slog.Level, message string, attrs ...slog.Attr) {
 	// Debug records can be as frequent as requests. They may fill only half of the queue, which
 	// leaves room for warnings.
-	if level <= slog.LevelDebug && len(q.records) >= maxQueuedRecords/2 {
+	if level <= slog.LevelDebug && len(q.entries) >= maxQueuedRecords/2 {
 		q.dropped.Add(1)
 		return
 	}
 
 	select {
-	case q.records <- logEntry{record: newRecord(level, message, attrs...)}:
+	case q.entries <- logEntry{record: newRecord(level, message, attrs...)}:
 	default:
 		q.dropped.Add(1)
 	}
@@ -54,7 +54,7 @@ func (q *logQueue) add(level slog.Level, message string, attrs ...slog.Attr) {
 func (q *logQueue) flush() <-chan struct{} {
 	flushed := make(chan struct{})
 	select {
-	case q.records <- logEntry{flushed: flushed}:
+	case q.entries <- logEntry{flushed: flushed}:
 	default:
 	}
 	return flushed
@@ -62,9 +62,9 @@ func (q *logQueue) flush() <-chan struct{} {
 
 // deliver passes records to the logger until ctx has ended and the queue is empty.
 func (q *logQueue) deliver(ctx context.Context, logger func() *slog.Logger) {
-	for ctx.Err() == nil || len(q.records) > 0 {
+	for ctx.Err() == nil || len(q.entries) > 0 {
 		select {
-		case entry := <-q.records:
+		case entry := <-q.entries:
 			if entry.record != nil {
 				handleRecord(logger(), entry.record)
 			} else {
@@ -74,7 +74,7 @@ func (q *logQueue) deliver(ctx context.Context, logger func() *slog.Logger) {
 		}
 
 		// Report the dropped records once the logger has caught up.
-		if len(q.records) == 0 && q.dropped.Load() > 0 {
+		if len(q.entries) == 0 && q.dropped.Load() > 0 {
 			count := q.dropped.Swap(0)
 			message := fmt.Sprintf("dropped %d log records because the logger is too slow", count)
 			record := newRecord(slog.LevelWarn, message, slog.String("event", "log_dropped"))

@@ -39,6 +39,8 @@ const (
 	// variable. Without the "+ 0", MariaDB would convert the setting to "ON", and "ON" to 0.
 	savedAutocommit   = "CAST(COALESCE(@fairlock_autocommit, @@autocommit + 0) AS UNSIGNED)"
 	setAutocommit     = "SET @fairlock_autocommit = " + savedAutocommit + ", autocommit = "
+	autocommitOn      = setAutocommit + "1"
+	autocommitOff     = setAutocommit + "0"
 	restoreAutocommit = "SET autocommit = " + savedAutocommit + ", @fairlock_autocommit = NULL"
 )
 
@@ -52,13 +54,19 @@ type inUse struct{ resource any }
 
 // isInUse reports whether ctx belongs to a fenced transaction on resource that is still running.
 func isInUse(ctx context.Context, resource any) bool {
-	transaction, ok := ctx.Value(inUse{resource}).(context.Context)
-	return ok && transaction.Err() == nil
+	running, ok := ctx.Value(inUse{resource}).(context.Context)
+	return ok && running.Err() == nil
 }
 
 // An execer is a *sql.DB, a *sql.Conn or a *sql.Tx.
 type execer interface {
 	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
+}
+
+// A session is a *sql.DB or a *sql.Conn.
+type session interface {
+	execer
+	BeginTx(ctx context.Context, options *sql.TxOptions) (*sql.Tx, error)
 }
 
 // Do calls fn in a fenced transaction. The first call with a lock and a db claims the lock's keys.
@@ -81,7 +89,7 @@ type execer interface {
 func (d Dialect) Do(
 	ctx context.Context, db *sql.DB, lock *fairlock.Lock, options *sql.TxOptions,
 	fn func(context.Context, *sql.Tx) error,
-) (err error) {
+) error {
 	if db == nil || lock == nil || fn == nil {
 		return fmt.Errorf("%w: the database, lock or function is nil", fairlock.ErrInvalidArgument)
 	}
@@ -96,49 +104,65 @@ func (d Dialect) Do(
 	}
 	mark, verify := fencehook.Statements(fence)
 
-	// A failed check is explained last, after the deferred rollback and reset below. Explaining a
-	// stale token marks the lock as lost, which can end ctx, and a cleanup with an ended ctx would
-	// discard the connection instead of returning it to the pool.
-	var checkErr error
-	defer func() {
-		if checkErr != nil {
-			err = cmp.Or(err, d.explain(lock, checkErr))
-		}
-	}()
+	t := transaction{dialect: d, db: db, lock: lock, fence: fence, mark: mark, verify: verify}
+	err = t.do(ctx, options, fn)
 
+	// A failed check is explained only after do has cleaned up. Explaining a stale token marks the
+	// lock as lost, which can end ctx, and a cleanup with an ended ctx would discard the connection
+	// instead of returning it to the pool.
+	if failed, ok := err.(*checkError); ok {
+		explained := d.explain(lock, failed.cause)
+		return cmp.Or(failed.ctxErr, explained)
+	}
+	return err
+}
+
+// A transaction is one call of [Dialect.Do].
+type transaction struct {
+	dialect Dialect
+	db      *sql.DB
+	lock    *fairlock.Lock
+	fence   fairlock.FenceSQL
+	// mark, which may be empty, runs after the check. verify runs before the commit, and fails if
+	// the checked transaction has ended.
+	mark, verify string
+}
+
+// A checkError is a failure of the fence's check that Do has yet to explain.
+type checkError struct {
+	cause error
+	// ctxErr is the context's error at the time of the failure, if it had ended.
+	ctxErr error
+}
+
+func (e *checkError) Error() string { return e.cause.Error() }
+
+// do claims the keys, begins a transaction, checks the tokens, calls fn and commits. It returns a
+// *checkError if the check fails.
+func (t *transaction) do(
+	ctx context.Context, options *sql.TxOptions, fn func(context.Context, *sql.Tx) error,
+) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
 	// Prefer the pool, which retries if an idle connection has been closed. MySQL needs one
 	// reserved connection instead, because the fence changes settings of the connection and must
 	// restore them.
-	var session execer = db
-	begin := db.BeginTx
-	var autocommitOn, autocommitOff string
-	isMySQL := fence.Reset != "" // Unlike d == MySQL, this also covers Dialect("mariadb").
-	if isMySQL {
-		conn, err := db.Conn(ctx)
+	var s session = t.db
+	if t.isMySQL() {
+		conn, err := t.db.Conn(ctx)
 		if err != nil {
 			return err
 		}
-		defer await(ctx, func() { resetAndClose(ctx, conn, fence.Reset) })
-
-		session = conn
-		begin = conn.BeginTx
-		autocommitOn = setAutocommit + "1"
-		autocommitOff = setAutocommit + "0"
+		defer await(ctx, func() { resetAndClose(ctx, conn, t.fence.Reset) })
+		s = conn
 	}
 
-	// The claim commits on its own, so that a rollback of fn cannot undo it.
-	claimed := fencehook.Claimed(lock)
-	if _, ok := claimed.Load(db); !ok {
-		if err := run(ctx, session, autocommitOn, fence.Claim); err != nil {
-			return d.explain(lock, err)
-		}
-		claimed.Store(db, true)
+	if err := t.claimOnce(ctx, s); err != nil {
+		return err
 	}
 
-	tx, err := begin(ctx, options)
+	tx, err := s.BeginTx(ctx, options)
 	if err != nil {
 		return err
 	}
@@ -150,32 +174,61 @@ func (d Dialect) Do(
 	})
 
 	// The check fails if a later holder has claimed a key.
-	checkErr = run(ctx, tx, autocommitOff, fence.Check, mark)
-	if checkErr != nil {
-		// Unless ctx has ended, the first deferred function replaces this with the explanation.
-		return ctx.Err()
+	if err := run(ctx, tx, t.onMySQL(autocommitOff), t.fence.Check, t.mark); err != nil {
+		return &checkError{cause: err, ctxErr: ctx.Err()}
+	}
+	return t.callAndCommit(ctx, tx, fn)
+}
+
+// claimOnce claims the lock's keys, unless the lock has already claimed them in the database. The
+// claim commits on its own, so that a rollback of the transaction cannot undo it.
+func (t *transaction) claimOnce(ctx context.Context, s session) error {
+	claimed := fencehook.Claimed(t.lock)
+	if _, ok := claimed.Load(t.db); ok {
+		return nil
 	}
 
-	inner := context.WithValue(ctx, inUse{db}, ctx)
-	inner = context.WithValue(inner, inUse{lock}, ctx)
+	if err := run(ctx, s, t.onMySQL(autocommitOn), t.fence.Claim); err != nil {
+		return t.dialect.explain(t.lock, err)
+	}
+	claimed.Store(t.db, true)
+	return nil
+}
+
+// callAndCommit calls fn, and commits unless fn has failed or tx has ended in the meantime.
+func (t *transaction) callAndCommit(
+	ctx context.Context, tx *sql.Tx, fn func(context.Context, *sql.Tx) error,
+) error {
+	inner := context.WithValue(ctx, inUse{t.db}, ctx)
+	inner = context.WithValue(inner, inUse{t.lock}, ctx)
 	if err := fn(inner, tx); err != nil {
 		return err
 	}
 
-	// This statement fails if the transaction has ended while fn was running.
-	if err := run(ctx, tx, verify); err != nil {
-		return cmp.Or(ctx.Err(), d.explain(lock, err))
+	if err := run(ctx, tx, t.verify); err != nil {
+		return cmp.Or(ctx.Err(), t.dialect.explain(t.lock, err))
 	}
 	return tx.Commit()
 }
 
+// isMySQL is like t.dialect == MySQL, but also covers Dialect("mariadb").
+func (t *transaction) isMySQL() bool { return t.fence.Reset != "" }
+
+// onMySQL returns statement on MySQL, and otherwise an empty statement, which run skips.
+func (t *transaction) onMySQL(statement string) string {
+	if t.isMySQL() {
+		return statement
+	}
+	return ""
+}
+
 // run executes the statements that are not empty. Without arguments, drivers do not prepare them.
-func run(ctx context.Context, session execer, statements ...string) error {
+func run(ctx context.Context, target execer, statements ...string) error {
 	for _, statement := range statements {
 		if statement == "" {
 			continue
 		}
-		if _, err := session.ExecContext(ctx, statement); err != nil {
+		if _, err := target.ExecContext(ctx, statement); err != nil {
 			return err
 		}
 	}

@@ -76,7 +76,7 @@ public final class FairlockClient implements AutoCloseable {
 
   /** Like {@link #readWriteLock(String)}, with options, which must set no wait limit or mode. */
   public FencedReadWriteLock readWriteLock(String key, LockOptions options) {
-    if (!options.mode().equals(LockOptions.EXCLUSIVE)) {
+    if (!options.grantMode().equals(LockOptions.EXCLUSIVE)) {
       throw new IllegalArgumentException(
           "shared, limit and weight do not apply to a read-write lock, got " + options);
     }

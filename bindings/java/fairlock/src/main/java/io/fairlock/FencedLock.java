@@ -118,8 +118,8 @@ public final class FencedLock implements Lock {
    */
   private final Map<Thread, Hold> lastEntered = Collections.synchronizedMap(new WeakHashMap<>());
 
-  /** Whether the last timed {@code tryLock} failed. It limits the warning to the first failure. */
-  private volatile boolean lastTryFailed;
+  /** Whether the last timed {@code tryLock} threw, so that only the first failure is logged. */
+  private volatile boolean lastTryThrew;
 
   FencedLock(Calls calls, Bytes key, LockOptions options) {
     this(calls, key, null, options);
@@ -135,7 +135,7 @@ public final class FencedLock implements Lock {
     this.key = Objects.requireNonNull(key);
     this.campaignValue = campaignValue;
     this.options = options;
-    mode = options.mode();
+    mode = options.grantMode();
   }
 
   /**
@@ -145,7 +145,7 @@ public final class FencedLock implements Lock {
   @Override
   public void lock() {
     if (!reenter()) {
-      startHold(acquire(options).join());
+      startHold(acquireCall(options).join());
     }
   }
 
@@ -189,18 +189,18 @@ public final class FencedLock implements Lock {
 
     try {
       lockInterruptibly(timed);
-      lastTryFailed = false;
+      lastTryThrew = false;
       return true;
     } catch (WaitTimeoutException e) {
-      lastTryFailed = false;
+      lastTryThrew = false;
       return false;
     } catch (ConnectionFailedException | RefusedException | IllegalArgumentException e) {
       // Spring's leader initiator retries forever, and logs errors only at the debug level. Warn
       // about the first failure in a row, or a broken campaign would go unnoticed.
-      if (campaignValue != null && !lastTryFailed) {
+      if (campaignValue != null && !lastTryThrew) {
         logFailedCampaign(e);
       }
-      lastTryFailed = true;
+      lastTryThrew = true;
       throw e;
     }
   }
@@ -293,11 +293,11 @@ public final class FencedLock implements Lock {
     }
 
     if (!reenter()) {
-      startHold(acquire(options).await());
+      startHold(acquireCall(options).await());
     }
   }
 
-  private Call<LockHandle> acquire(LockOptions options) {
+  private Call<LockHandle> acquireCall(LockOptions options) {
     return campaignValue == null
         ? calls.lock(key, options)
         : calls.campaign(key, campaignValue, options);
@@ -311,7 +311,7 @@ public final class FencedLock implements Lock {
     // An election has no tryLock, but a campaign whose deadline has passed makes one attempt.
     try {
       LockOptions oneAttempt = options.deadlineNanoTime(System.nanoTime());
-      return Optional.of(acquire(oneAttempt).join());
+      return Optional.of(acquireCall(oneAttempt).join());
     } catch (WaitTimeoutException e) {
       return Optional.empty();
     }

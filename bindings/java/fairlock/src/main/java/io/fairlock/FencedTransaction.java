@@ -8,6 +8,7 @@ import java.sql.SQLException;
 import java.util.Locale;
 import java.util.Objects;
 import java.util.Set;
+import java.util.function.Predicate;
 import javax.sql.DataSource;
 import org.jspecify.annotations.Nullable;
 
@@ -69,7 +70,7 @@ public final class FencedTransaction {
   public <T extends @Nullable Object> T execute(DataSource dataSource, Body<T> body)
       throws SQLException {
     // Check before borrowing, because the pool may have no second connection for a nested call.
-    refuseNesting(dataSource);
+    refuseNesting(outer -> outer.source == dataSource);
 
     try (Connection connection = dataSource.getConnection()) {
       // If autocommit is off, HikariCP leaves the setup of a new connection in an open transaction,
@@ -114,12 +115,10 @@ public final class FencedTransaction {
   /**
    * Throws if this thread is inside another fenced transaction on the same database. The nested
    * transaction could wait for a row that the outer transaction has locked, and so deadlock.
-   *
-   * @param database a data source or a URL
    */
-  private static void refuseNesting(Object database) {
+  private static void refuseNesting(Predicate<Steps> isSameDatabase) {
     for (Steps outer = ENCLOSING.get(); outer != null; outer = outer.enclosing) {
-      if (outer.source == database || outer.url.equals(database)) {
+      if (isSameDatabase.test(outer)) {
         throw new IllegalArgumentException(
             "fenced transactions cannot be nested; use the connection of the open transaction");
       }
@@ -131,11 +130,11 @@ public final class FencedTransaction {
    * JDBC, and the Spring Boot starter runs them around Spring's transaction manager.
    *
    * <ol>
-   *   <li>{@link #claim} writes the grant's tokens to the fence table, and commits. From then on,
-   *       the database refuses the transactions of earlier holders.
+   *   <li>{@link #claimIfNeeded} writes the grant's tokens to the fence table, and commits. From
+   *       then on, the database refuses the transactions of earlier holders.
    *   <li>The caller begins a transaction.
-   *   <li>{@link #check} fails if the table has other tokens. Otherwise it locks their rows, runs
-   *       the body, and verifies that the body has not ended the transaction.
+   *   <li>{@link #checkAndRun} fails if the table has other tokens. Otherwise it locks their rows,
+   *       runs the body, and verifies that the body has not ended the transaction.
    *   <li>The caller commits, or calls {@link #rollBack}.
    *   <li>On MySQL, {@link #reset} restores the connection's idle limit, which the check has set.
    * </ol>
@@ -181,7 +180,7 @@ public final class FencedTransaction {
 
       // One data source may route to several databases, so the URL identifies the database.
       url = String.valueOf(connection.getMetaData().getURL());
-      refuseNesting(url);
+      refuseNesting(outer -> outer.url.equals(url));
       dialect = connection.getMetaData().getDatabaseProductName().toLowerCase(Locale.ROOT);
 
       Value statements = lock.fenceStatements(dialect);
@@ -195,7 +194,7 @@ public final class FencedTransaction {
      * whether this call ran the claim. The claim needs autocommit mode, and turning that mode on
      * commits an open transaction.
      */
-    public boolean claim() throws SQLException {
+    public boolean claimIfNeeded() throws SQLException {
       Set<String> claimed = lock.claimedUrls(source);
       if (claimed.contains(url)) {
         return false;
@@ -217,7 +216,7 @@ public final class FencedTransaction {
      *
      * @throws StaleTokenException if a token is stale, in which case {@code body} does not run
      */
-    public <T extends @Nullable Object> T check(Body<T> body) throws SQLException {
+    public <T extends @Nullable Object> T checkAndRun(Body<T> body) throws SQLException {
       run(sql.check());
       if (mark != null) {
         run(mark);
@@ -274,13 +273,13 @@ public final class FencedTransaction {
             "a fenced transaction cannot run inside an open transaction; end that first");
       }
 
-      claim();
+      claimIfNeeded();
 
       boolean autoCommit = connection.getAutoCommit();
       connection.setAutoCommit(false);
       T result;
       try {
-        result = check(unguarded -> body.run(guardedConnection()));
+        result = checkAndRun(unguarded -> body.run(guardedConnection()));
         connection.commit();
       } catch (Throwable e) {
         rollBackAfter(e, autoCommit);

@@ -40,9 +40,9 @@ public final class LockOptions {
     }
   }
 
-  /** The options that determine the kind of grant. Equal values request the same kind. */
+  /** The options that determine the mode of a grant, including the limit and weight of a permit. */
   record GrantMode(boolean shared, @Nullable Long limit, long weight) {
-    Mode kind() {
+    Mode mode() {
       if (limit != null) {
         return Mode.PERMIT;
       }
@@ -52,8 +52,8 @@ public final class LockOptions {
 
   private static final LockOptions DEFAULTS = new LockOptions(Map.of(), null, null);
 
-  static final GrantMode EXCLUSIVE = DEFAULTS.mode();
-  static final GrantMode SHARED = DEFAULTS.shared().mode();
+  static final GrantMode EXCLUSIVE = DEFAULTS.grantMode();
+  static final GrantMode SHARED = DEFAULTS.shared().grantMode();
 
   /** The options that are set. Each is a duration, a {@code Long}, a flag or {@link Bytes}. */
   private final Map<Option, Object> values;
@@ -222,7 +222,7 @@ public final class LockOptions {
     return deadline != null && deadline - System.nanoTime() <= 0;
   }
 
-  GrantMode mode() {
+  GrantMode grantMode() {
     boolean shared = values.containsKey(Option.SHARED);
     Long limit = (Long) values.get(Option.LIMIT);
     long weight = (Long) values.getOrDefault(Option.WEIGHT, 1L);

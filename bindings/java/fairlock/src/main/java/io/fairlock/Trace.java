@@ -43,7 +43,7 @@ final class Trace<T extends @Nullable Object> {
 
   void start() {
     try {
-      consumer.set(tracer.start(key, options.mode().kind()));
+      consumer.set(tracer.start(key, options.grantMode().mode()));
     } catch (Throwable e) {
       ClientLog.logFailure("tracer", e);
     }

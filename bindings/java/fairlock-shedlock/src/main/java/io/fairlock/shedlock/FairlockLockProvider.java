@@ -67,9 +67,9 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
    * and unlocking would mistake that for an extended minimum hold.
    */
   private static Instant minHoldEnd(LockConfiguration configuration) {
-    Instant granted = ClockProvider.now().plus(configuration.getLockAtLeastFor());
+    Instant fromNow = ClockProvider.now().plus(configuration.getLockAtLeastFor());
     Instant configured = configuration.getLockAtLeastUntil();
-    return granted.isAfter(configured) ? granted : configured;
+    return fromNow.isAfter(configured) ? fromNow : configured;
   }
 
   private static LockOptions lease(Duration duration) {

@@ -1,5 +1,6 @@
 package io.fairlock.spring;
 
+import java.util.OptionalInt;
 import java.util.stream.Stream;
 import org.hibernate.Session;
 import org.springframework.orm.jpa.EntityManagerHolder;
@@ -15,9 +16,6 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 final class OpenInView {
   private static final boolean HAS_HIBERNATE = Transactions.isPresent("org.hibernate.Session");
 
-  /** The number of entities in a session that is not Hibernate's. */
-  private static final int UNKNOWN_COUNT = -1;
-
   static final String REMEDY =
       "set spring.jpa.open-in-view=false, or call EntityManager.clear() before the lock";
 
@@ -28,14 +26,17 @@ final class OpenInView {
   }
 
   static boolean hasEntities() {
-    return sessions().anyMatch(session -> countEntities(session) > 0);
+    return sessions().anyMatch(session -> countEntities(session).orElse(0) > 0);
   }
 
   /** Like {@link #hasEntities}, but also true if the number of entities is unknown. */
   static boolean mayHaveEntities() {
-    return sessions().anyMatch(session -> countEntities(session) != 0);
+    return sessions()
+        .map(OpenInView::countEntities)
+        .anyMatch(count -> count.isEmpty() || count.getAsInt() != 0);
   }
 
+  /** Returns the JPA provider's own object behind each bound entity manager. */
   private static Stream<Object> sessions() {
     if (!Transactions.HAS_JPA) {
       return Stream.empty();
@@ -45,10 +46,11 @@ final class OpenInView {
         .map(holder -> ((EntityManagerHolder) holder).getEntityManager().getDelegate());
   }
 
-  private static int countEntities(Object session) {
+  /** Returns the number of entities in a session, or nothing if it is not Hibernate's. */
+  private static OptionalInt countEntities(Object session) {
     if (HAS_HIBERNATE && session instanceof Session hibernate) {
-      return hibernate.getStatistics().getEntityCount();
+      return OptionalInt.of(hibernate.getStatistics().getEntityCount());
     }
-    return UNKNOWN_COUNT;
+    return OptionalInt.empty();
   }
 }

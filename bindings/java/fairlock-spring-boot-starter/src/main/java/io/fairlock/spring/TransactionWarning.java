@@ -33,7 +33,7 @@ final class TransactionWarning implements Runnable {
       return;
     }
 
-    if (Transactions.isOpen()) {
+    if (Transactions.isOpenOrCompleting()) {
       warn(
           "a lock is being acquired inside a transaction, which can lose updates by reading before"
               + " the acquire or committing after the release; lock first, for example with @Locked"

@@ -26,7 +26,7 @@ final class Transactions {
   private Transactions() {}
 
   /** Returns whether this thread has a transaction, even a completed one. */
-  static boolean isOpen() {
+  static boolean isOpenOrCompleting() {
     return HAS_TRANSACTIONS
         && (TransactionSynchronizationManager.isActualTransactionActive() || isCompleting());
   }
@@ -54,7 +54,7 @@ final class Transactions {
     return HAS_TRANSACTIONS
         && HAS_TESTS
         && TestTransaction.isActive()
-        && !Aspect.definesTransaction();
+        && !Aspect.isInTransactionalMethod();
   }
 
   /**
@@ -66,7 +66,7 @@ final class Transactions {
      * Returns whether the thread is in a {@code @Transactional} method, and the innermost such
      * method has a propagation other than {@code SUPPORTS}, which merely joins a transaction.
      */
-    static boolean definesTransaction() {
+    static boolean isInTransactionalMethod() {
       TransactionInfo info = currentTransactionInfo();
       TransactionDefinition definition = info == null ? null : info.getTransactionAttribute();
       return definition != null
