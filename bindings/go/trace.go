@@ -27,7 +27,8 @@ const (
 
 // An AcquireResult describes the end of an acquire to [Config.TraceAcquire].
 type AcquireResult struct {
-	// Key is the key at the start, unless the call's error names another key of the set.
+	// Key is the key that was passed to TraceAcquire, unless the call's error names another key of
+	// the set.
 	Key     string
 	Outcome Outcome
 	// Token is the fencing token of Key for [OutcomeGranted], and otherwise 0.

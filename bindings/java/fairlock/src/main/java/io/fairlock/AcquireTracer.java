@@ -31,7 +31,8 @@ public interface AcquireTracer {
   /**
    * The end of a call.
    *
-   * @param key the key at the start, unless the call's exception names another key of the set
+   * @param key the key that was passed to {@link #start}, unless the call's exception names another
+   *     key of the set
    * @param outcome as in a {@link LogRecord}: {@code granted}; {@code not_acquired} if a try or a
    *     call with a past deadline found the key held; {@code timeout}; {@code cancelled} after an
    *     interrupt, an early completion of the future, or closing the client; or {@code failed}

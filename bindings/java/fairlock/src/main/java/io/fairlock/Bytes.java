@@ -7,6 +7,7 @@ import org.jspecify.annotations.Nullable;
 
 /** An immutable sequence of bytes, in which the native library takes keys, values and settings. */
 final class Bytes {
+  /** The array is not copied, so neither its creator nor its readers may modify it. */
   final byte[] array;
 
   Bytes(byte[] array) {

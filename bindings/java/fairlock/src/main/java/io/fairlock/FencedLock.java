@@ -33,10 +33,10 @@ import org.jspecify.annotations.Nullable;
  * and its options.
  *
  * <p>A thread learns of a loss from its next call: {@link #isHeldByCurrentThread} returns false,
- * {@link #getHoldCount} returns zero, and the other methods throw {@link LockLostException}. The
- * thread can then lock the key again. If it does not, each outstanding {@link #unlock} throws that
- * exception too. A lock that is not renewed may be left to expire. Its expiry is reported only by
- * the instances through which the thread locked it.
+ * {@link #getHoldCount} returns zero, and locking, {@link #unlock} and {@link #token} throw {@link
+ * LockLostException}. The thread can then lock the key again. If it does not, each outstanding
+ * {@link #unlock} throws that exception too. A lock that is not renewed may be left to expire. Its
+ * expiry is reported only by the instances through which the thread locked it.
  *
  * <p>A lock that was lost as {@link LostReason#TAKEN}, as after a stale token, is released once its
  * thread learns of the loss. The next holder can then start before the thread has unlocked.
@@ -386,8 +386,9 @@ public final class FencedLock implements Lock {
   }
 
   /**
-   * Ends a hold, so that it cannot be entered again. This does not release its lock, because after
-   * a loss the thread may still be using the resource until it unlocks.
+   * Ends a hold, so that it cannot be entered again. The lock is released separately: by the last
+   * {@link #unlock}, because the thread may use the resource until then, or earlier by {@link
+   * #checkOrEnd} if it was lost as {@link LostReason#TAKEN}.
    */
   private void end(Hold hold) {
     hold.ended = true;

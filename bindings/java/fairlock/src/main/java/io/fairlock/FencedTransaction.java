@@ -136,7 +136,8 @@ public final class FencedTransaction {
    *   <li>{@link #checkAndRun} fails if the table has other tokens. Otherwise it locks their rows,
    *       runs the body, and verifies that the body has not ended the transaction.
    *   <li>The caller commits, or calls {@link #rollBack}.
-   *   <li>On MySQL, {@link #reset} restores the connection's idle limit, which the check has set.
+   *   <li>On MySQL, {@link #reset} restores the time for which the connection may be idle. The
+   *       check has shortened this idle limit to the lease.
    * </ol>
    *
    * @hidden

@@ -10,7 +10,7 @@ import java.util.function.Consumer;
 import org.jspecify.annotations.Nullable;
 
 /**
- * The immutable options of an acquire. Each method returns a modified copy.
+ * The immutable options of an acquire. Setting an option returns a modified copy.
  *
  * <pre>{@code
  * var options = LockOptions.defaults().maxWait(Duration.ofSeconds(5));

@@ -57,14 +57,12 @@ final class Transactions {
         && !Aspect.isInTransactionalMethod();
   }
 
-  /**
-   * Gives access to {@code currentTransactionInfo}, which is protected. It describes the innermost
-   * {@code @Transactional} method. This class is never instantiated.
-   */
+  /** Exists only to call the protected static method {@code currentTransactionInfo}. */
   private abstract static class Aspect extends TransactionAspectSupport {
     /**
-     * Returns whether the thread is in a {@code @Transactional} method, and the innermost such
-     * method has a propagation other than {@code SUPPORTS}, which merely joins a transaction.
+     * Returns whether the thread is in a {@code @Transactional} method. Only the innermost such
+     * method is examined. It does not count if its propagation is {@code SUPPORTS}, because it then
+     * merely joins its caller's transaction.
      */
     static boolean isInTransactionalMethod() {
       TransactionInfo info = currentTransactionInfo();
