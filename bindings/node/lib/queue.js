@@ -157,7 +157,7 @@ function call(start, signal, convert = (value) => value) {
     const id = submit(start, (error, value) => {
       unrefLoop()
       unsubscribe?.()
-      resolve(error === undefined ? convert(value) : fail(error))
+      resolve(error === undefined ? convert(value) : rejectWithStack(error))
     })
     refLoop()
 
@@ -173,7 +173,7 @@ function call(start, signal, convert = (value) => value) {
 }
 
 /** Returns a promise that rejects with an error whose async stack trace includes the caller. */
-async function fail(error) {
+async function rejectWithStack(error) {
   // V8 builds that trace from the promises that await this one. The call's promise subscribes in a
   // microtask that is queued after the first `await`, so the error must wait for a second one.
   await null // oxlint-disable-line no-unnecessary-await

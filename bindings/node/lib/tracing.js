@@ -17,17 +17,17 @@ const hasSubscribers = () =>
   error.hasSubscribers
 
 /** Calls `request`, and traces it if the channel has subscribers. */
-function traceAcquire(validateKey, key, options, request) {
+function traceAcquire(validateKeys, keyOrKeys, options, request) {
   if (!hasSubscribers()) return request()
-  const context = newContext(validateKey, key, options)
+  const context = newContext(validateKeys, keyOrKeys, options)
   if (context === null) return request()
   return channel.tracePromise(requestWithOutcome, context, undefined, context, options, request)
 }
 
 /** Returns `null` if the key is invalid, which the request then reports. */
-function newContext(validateKey, key, options) {
+function newContext(validateKeys, keyOrKeys, options) {
   try {
-    const keys = [validateKey(key)].flat().map((each) => Buffer.from(each))
+    const keys = [validateKeys(keyOrKeys)].flat().map((each) => Buffer.from(each))
     const [smallest] = keys.sort(Buffer.compare)
     return { key: smallest.toString(), mode: modeOf(options) }
   } catch {

@@ -1,7 +1,7 @@
 //! The native half of `lib/client.js`.
 
 use crate::convert::{
-    Key, Keys, key_bytes, owned_key_bytes, to_duration, to_limit, to_optional_duration, to_token,
+    Bytes, Keys, bytes_of, bytes_of_owned, to_duration, to_limit, to_optional_duration, to_token,
 };
 use crate::error::{ErrorInfo, Result, option_name};
 use crate::options::unpack_options;
@@ -36,15 +36,15 @@ pub(crate) struct ClientOptions {
 /// Identifies a grant, which may belong to another client.
 #[napi(object, object_to_js = false)]
 pub(crate) struct KeyAndToken<'a> {
-    pub key: Key<'a>,
+    pub key: Bytes<'a>,
     pub token: BigInt,
 }
 
 /// Selects a page of held locks.
 #[napi(object, object_to_js = false)]
 pub(crate) struct LocksQuery<'a> {
-    pub prefix: Key<'a>,
-    pub after: Option<Key<'a>>,
+    pub prefix: Bytes<'a>,
+    pub after: Option<Bytes<'a>>,
     pub limit: Option<f64>,
 }
 
@@ -94,12 +94,12 @@ impl Client {
         id: CallId,
         keys: Keys<'_>,
         options: &[f64],
-        value: Option<Key<'_>>,
+        value: Option<Bytes<'_>>,
     ) -> Result<()> {
         let acquire = match &keys {
             Keys::A(text) => self.inner.acquire(text),
             Keys::B(bytes) => self.inner.acquire(&bytes[..]),
-            Keys::C(set) => self.inner.acquire_all(set.iter().map(owned_key_bytes)),
+            Keys::C(set) => self.inner.acquire_all(set.iter().map(bytes_of_owned)),
         };
 
         let call = acquire.options(unpack_options(options, value)?).into();
@@ -113,12 +113,12 @@ impl Client {
         id: CallId,
         keys: Keys<'_>,
         options: &[f64],
-        value: Option<Key<'_>>,
+        value: Option<Bytes<'_>>,
     ) -> Result<()> {
         let acquire = match &keys {
             Keys::A(text) => self.inner.try_acquire(text),
             Keys::B(bytes) => self.inner.try_acquire(&bytes[..]),
-            Keys::C(set) => self.inner.try_acquire_all(set.iter().map(owned_key_bytes)),
+            Keys::C(set) => self.inner.try_acquire_all(set.iter().map(bytes_of_owned)),
         };
 
         let call = acquire.options(unpack_options(options, value)?).into();
@@ -135,11 +135,11 @@ impl Client {
         id: CallId,
         grant: KeyAndToken<'_>,
         options: &[f64],
-        value: Option<Key<'_>>,
+        value: Option<Bytes<'_>>,
     ) -> Result<()> {
         let token = to_token(&grant.token)?;
         let options = unpack_options(options, value)?;
-        let attach = self.inner.attach(key_bytes(&grant.key), token);
+        let attach = self.inner.attach(bytes_of(&grant.key), token);
         let call = attach.into_acquire().options(options);
         self.queue.submit_with(id, call.into(), CallValue::grant);
         Ok(())
@@ -149,57 +149,57 @@ impl Client {
     pub fn campaign(
         &self,
         id: CallId,
-        key: Key<'_>,
+        key: Bytes<'_>,
         options: &[f64],
-        value: Key<'_>,
+        value: Bytes<'_>,
     ) -> Result<()> {
         // The empty value is a placeholder, which `options` replaces.
-        let campaign = self.inner.election(key_bytes(&key)).campaign([]);
+        let campaign = self.inner.election(bytes_of(&key)).campaign([]);
         let call = campaign.options(unpack_options(options, Some(value))?);
         self.queue.submit_with(id, call.into(), CallValue::grant);
         Ok(())
     }
 
     #[napi(catch_unwind)]
-    pub fn leader(&self, id: CallId, key: Key<'_>) {
-        let call = self.inner.election(key_bytes(&key)).leader();
+    pub fn leader(&self, id: CallId, key: Bytes<'_>) {
+        let call = self.inner.election(bytes_of(&key)).leader();
         self.queue
             .submit(id, call, |leader| leader.map(Leader::from));
     }
 
     /// Completes once the token of the leader, if there is one, differs from `known`.
     #[napi(catch_unwind)]
-    pub fn leader_changed(&self, id: CallId, key: Key<'_>, known: Option<BigInt>) -> Result<()> {
+    pub fn leader_changed(&self, id: CallId, key: Bytes<'_>, known: Option<BigInt>) -> Result<()> {
         let known = known.as_ref().map(to_token).transpose()?;
-        let call = self.inner.election(key_bytes(&key)).changed(known);
+        let call = self.inner.election(bytes_of(&key)).changed(known);
         self.queue
             .submit(id, call, |leader| leader.map(Leader::from));
         Ok(())
     }
 
     #[napi(catch_unwind)]
-    pub fn holders(&self, id: CallId, key: Key<'_>, limit: Option<f64>) -> Result<()> {
-        let call = self.inner.holders(key_bytes(&key), to_limit(limit)?);
+    pub fn holders(&self, id: CallId, key: Bytes<'_>, limit: Option<f64>) -> Result<()> {
+        let call = self.inner.holders(bytes_of(&key), to_limit(limit)?);
         self.queue.submit(id, call, Holders::from);
         Ok(())
     }
 
     #[napi(catch_unwind)]
-    pub fn locked(&self, id: CallId, key: Key<'_>) {
-        let call = self.inner.locked(key_bytes(&key));
+    pub fn locked(&self, id: CallId, key: Bytes<'_>) {
+        let call = self.inner.locked(bytes_of(&key));
         self.queue.submit(id, call, identity);
     }
 
     #[napi(catch_unwind)]
-    pub fn force_release(&self, id: CallId, key: Key<'_>) {
-        let call = self.inner.force_release(key_bytes(&key));
+    pub fn force_release(&self, id: CallId, key: Bytes<'_>) {
+        let call = self.inner.force_release(bytes_of(&key));
         self.queue.submit(id, call, identity);
     }
 
     #[napi(catch_unwind)]
     pub fn release(&self, id: CallId, grant: KeyAndToken<'_>) -> Result<()> {
         let token = to_token(&grant.token)?;
-        let call = self.inner.release(key_bytes(&grant.key), token);
+        let call = self.inner.release(bytes_of(&grant.key), token);
         self.queue.submit(id, call, identity);
         Ok(())
     }
@@ -208,15 +208,15 @@ impl Client {
     pub fn renew(&self, id: CallId, grant: KeyAndToken<'_>, lease_ms: f64) -> Result<()> {
         let lease = to_duration("leaseMs", lease_ms)?;
         let token = to_token(&grant.token)?;
-        let call = self.inner.renew(key_bytes(&grant.key), token, lease);
+        let call = self.inner.renew(bytes_of(&grant.key), token, lease);
         self.queue.submit(id, call, identity);
         Ok(())
     }
 
     /// Completes with the holder, or with the number of waiters if the key is free.
     #[napi(catch_unwind)]
-    pub fn inspect(&self, id: CallId, key: Key<'_>) {
-        let call = self.inner.inspect(key_bytes(&key));
+    pub fn inspect(&self, id: CallId, key: Bytes<'_>) {
+        let call = self.inner.inspect(bytes_of(&key));
         self.queue.submit(id, call, |state| match state {
             KeyState::Held(lock) => Either::A(HeldLock::from(lock)),
             KeyState::Free { waiters } => Either::B(waiters as f64),
@@ -226,16 +226,16 @@ impl Client {
     }
 
     #[napi(catch_unwind)]
-    pub fn waiters(&self, id: CallId, key: Key<'_>, limit: Option<f64>) -> Result<()> {
-        let call = self.inner.waiters(key_bytes(&key), to_limit(limit)?);
+    pub fn waiters(&self, id: CallId, key: Bytes<'_>, limit: Option<f64>) -> Result<()> {
+        let call = self.inner.waiters(bytes_of(&key), to_limit(limit)?);
         self.queue.submit(id, call, Waiters::from);
         Ok(())
     }
 
     #[napi(catch_unwind)]
     pub fn locks(&self, id: CallId, query: LocksQuery<'_>) -> Result<()> {
-        let prefix = key_bytes(&query.prefix);
-        let after = query.after.as_ref().map(key_bytes);
+        let prefix = bytes_of(&query.prefix);
+        let after = query.after.as_ref().map(bytes_of);
         let call = self.inner.locks(prefix, after, to_limit(query.limit)?);
         self.queue.submit(id, call, LockPage::from);
         Ok(())
@@ -265,7 +265,7 @@ impl TryFrom<ClientOptions> for __internal::ClientOptions {
             namespace: options.namespace.map(String::into_bytes),
             secret: options
                 .secret
-                .map(|secret| owned_key_bytes(&secret).to_vec()),
+                .map(|secret| bytes_of_owned(&secret).to_vec()),
             secret_file: options.secret_file.map(PathBuf::from),
             connect_timeout: to_optional_duration("connectTimeoutMs", options.connect_timeout_ms)?,
             retry_for: to_optional_duration("retryForMs", options.retry_for_ms)?,

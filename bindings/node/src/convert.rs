@@ -7,23 +7,23 @@ use napi::bindgen_prelude::{BigInt, Either, Either3, Uint8Array, Uint8ArraySlice
 use std::time::Duration;
 
 /// A string or bytes. `lib/validate.js` has already rejected strings with lone surrogates.
-pub(crate) type Key<'a> = Either<String, Uint8ArraySlice<'a>>;
+pub(crate) type Bytes<'a> = Either<String, Uint8ArraySlice<'a>>;
 
-pub(crate) fn key_bytes<'a>(key: &'a Key<'_>) -> &'a [u8] {
-    match key {
+pub(crate) fn bytes_of<'a>(value: &'a Bytes<'_>) -> &'a [u8] {
+    match value {
         Either::A(text) => text.as_bytes(),
         Either::B(bytes) => bytes,
     }
 }
 
 /// A key that does not borrow from JavaScript.
-pub(crate) type OwnedKey = Either<String, Uint8Array>;
+pub(crate) type OwnedBytes = Either<String, Uint8Array>;
 
 /// One key, or the keys of a lock set.
-pub(crate) type Keys<'a> = Either3<String, Uint8ArraySlice<'a>, Vec<OwnedKey>>;
+pub(crate) type Keys<'a> = Either3<String, Uint8ArraySlice<'a>, Vec<OwnedBytes>>;
 
-pub(crate) fn owned_key_bytes(key: &OwnedKey) -> &[u8] {
-    match key {
+pub(crate) fn bytes_of_owned(value: &OwnedBytes) -> &[u8] {
+    match value {
         Either::A(text) => text.as_bytes(),
         Either::B(bytes) => bytes,
     }

@@ -1,6 +1,6 @@
 //! The options of a call that returns a lock, as `lib/options.js` packs them.
 
-use crate::convert::{Key, key_bytes, to_count, to_duration, to_optional_duration};
+use crate::convert::{Bytes, bytes_of, to_count, to_duration, to_optional_duration};
 use crate::error::Result;
 use fairlock::__internal::AcquireOptions;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 const MAX_DEADLINE_MS: f64 = 1e12;
 
 /// Converts the result of `packOptions`, and the `value` option, which is not a number.
-pub(crate) fn unpack_options(packed: &[f64], value: Option<Key<'_>>) -> Result<AcquireOptions> {
+pub(crate) fn unpack_options(packed: &[f64], value: Option<Bytes<'_>>) -> Result<AcquireOptions> {
     let mut reader = Reader { rest: packed };
 
     // The fields are read in the order of `FIELDS` in `lib/options.js`.
@@ -25,7 +25,7 @@ pub(crate) fn unpack_options(packed: &[f64], value: Option<Key<'_>>) -> Result<A
         release_after_disconnect: reader.duration("releaseAfterDisconnectMs")?,
         max_hold: reader.duration("maxHoldMs")?,
         log: reader.flag().unwrap_or_default(),
-        value: value.map_or_else(Vec::new, |value| key_bytes(&value).to_vec()),
+        value: value.map_or_else(Vec::new, |value| bytes_of(&value).to_vec()),
         ..AcquireOptions::default()
     })
 }

@@ -180,8 +180,8 @@ impl CompletionQueue {
         let has_logs = self.inner.has_logs();
 
         // A cancelled call has no value, and is left out of the batch.
-        let wanted = batch.iter().filter(|(_, value)| value.is_some()).count();
-        let count = wanted + usize::from(has_logs);
+        let results = batch.iter().filter(|(_, value)| value.is_some()).count();
+        let count = results + usize::from(has_logs);
         if count > 1 {
             fairlock::__internal::cork();
         }

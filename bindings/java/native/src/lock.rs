@@ -24,14 +24,14 @@ pub(crate) fn call(method: &str, request: Value<'_>) -> Result<Reply> {
             Reply::of(())
         }
         "fence_sql" => {
-            let lock = unreleased(lock)?;
+            let lock = require_lock(lock)?;
             let dialect = request.field("dialect").text().parse()?;
             Reply::of(lock.fence_sql(dialect)?)
         }
         "explain_fence_error" => {
             let dialect = request.field("dialect").text().parse()?;
             let error = request.field("error").text();
-            Reply::of(unreleased(lock)?.explain_fence_error(dialect, error)?)
+            Reply::of(require_lock(lock)?.explain_fence_error(dialect, error)?)
         }
         "detach" => {
             if let Some(lock) = lock {
@@ -59,7 +59,7 @@ pub(crate) fn call(method: &str, request: Value<'_>) -> Result<Reply> {
 }
 
 /// Returns the lock, or an argument error if a release has freed its number.
-fn unreleased(lock: Option<Lock>) -> Result<Lock> {
+fn require_lock(lock: Option<Lock>) -> Result<Lock> {
     lock.ok_or_else(|| Failure::argument("lock was released or detached".to_owned()))
 }
 
@@ -80,12 +80,14 @@ fn check(lock: Option<&Lock>) -> Result<()> {
 
 pub(crate) fn submit(id: CompletionId, method: &str, request: Value<'_>) -> Result<()> {
     let number = request.field("lock").number();
-    let released = move |was_held| Outcome::Release { number, was_held };
+    let release_outcome = move |was_held| Outcome::Release { number, was_held };
 
     match (method, QUEUE.get_lock(number)) {
-        ("release", Some(lock)) => queue::submit_with(id, lock.release(), released),
-        ("finish", Some(lock)) => queue::submit_with(id, lock.finish(), move |()| released(true)),
-        ("release" | "finish", None) => queue::complete(id, released(true)),
+        ("release", Some(lock)) => queue::submit_with(id, lock.release(), release_outcome),
+        ("finish", Some(lock)) => {
+            queue::submit_with(id, lock.finish(), move |()| release_outcome(true))
+        }
+        ("release" | "finish", None) => queue::complete(id, release_outcome(true)),
 
         ("wait_lost", Some(lock)) => queue::submit(id, lock.wait_for_end(lost_reason)),
         ("wait_lost", None) => queue::complete(id, Outcome::of(None::<()>)),

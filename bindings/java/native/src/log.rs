@@ -22,7 +22,7 @@ struct Log {
     /// one. If the JVM exits first, [`print_remaining_after`] prints the batch's warnings.
     unpublished: Vec<LogRecord>,
     /// Java's pending request for the next batch.
-    reader: Option<Completer<Outcome>>,
+    request: Option<Completer<Outcome>>,
     /// Whether the writer has been dropped, so that no more records will arrive.
     ended: bool,
 }
@@ -34,12 +34,12 @@ impl Log {
         if self.records.is_empty() && !self.ended {
             return;
         }
-        let Some(reader) = self.reader.take() else {
+        let Some(request) = self.request.take() else {
             return;
         };
 
         self.unpublished = iter::from_fn(|| self.records.pop()).collect();
-        reader.complete(Outcome::of(Batch {
+        request.complete(Outcome::of(Batch {
             records: &self.unpublished,
             ended: self.ended,
         }));
@@ -75,7 +75,7 @@ impl LogWriter {
         let log = Arc::new(Mutex::new(Log {
             records: LogBuffer::new(MAX_QUEUED_RECORDS),
             unpublished: Vec::new(),
-            reader: None,
+            request: None,
             ended: false,
         }));
         let number = LOGS.insert(log.clone());
@@ -107,7 +107,7 @@ pub(crate) fn next(id: CompletionId, number: u64) {
     let mut log = access(&log);
 
     log.unpublished = Vec::new();
-    log.reader = Some(QUEUE.register(id));
+    log.request = Some(QUEUE.register(id));
     log.flush(number);
 }
 
@@ -117,7 +117,7 @@ pub(crate) fn print_remaining_after(close: impl FnOnce()) {
     // Java no longer polls, so a batch that is sent now would never be published. Drop the
     // pending requests, so that the records that `close` causes stay in their buffers.
     for log in &logs {
-        access(log).reader = None;
+        access(log).request = None;
     }
 
     close();

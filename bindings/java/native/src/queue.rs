@@ -65,10 +65,10 @@ impl Outcome {
         match self {
             Self::Grant(grant) => {
                 let (number, lock) = QUEUE.deliver(grant).expect("a JVM does not fork");
-                let grants = lock.tokens().map(|(key, token)| Grant { key, token });
+                let tokens = lock.tokens().map(|(key, token)| KeyAndToken { key, token });
                 Reply::of(Some(GrantedLock {
                     number,
-                    grants: grants.collect(),
+                    tokens: tokens.collect(),
                 }))
             }
             Self::Release { number, was_held } => {
@@ -95,23 +95,23 @@ impl From<Error> for Outcome {
 /// The result of an acquire, from which Java creates a `LockHandle`.
 struct GrantedLock<'a> {
     number: LockNumber,
-    grants: Vec<Grant<'a>>,
+    tokens: Vec<KeyAndToken<'a>>,
 }
 
 impl Encode for GrantedLock<'_> {
     fn encode(&self, out: &mut Encoder) {
         out.field("lock", self.number);
-        out.field("grants", &self.grants);
+        out.field("grants", &self.tokens);
     }
 }
 
 /// One key of a lock, with its fencing token.
-struct Grant<'a> {
+struct KeyAndToken<'a> {
     key: &'a [u8],
     token: Token,
 }
 
-impl Encode for Grant<'_> {
+impl Encode for KeyAndToken<'_> {
     fn encode(&self, out: &mut Encoder) {
         out.field("key", self.key);
         out.field("token", self.token);

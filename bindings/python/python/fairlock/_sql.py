@@ -40,7 +40,7 @@ class Statements:
         self._sql = lock._handle.fence_sql(dialect)
         self.needs_reset = False
 
-        self._rows = {lock._client.namespace + key for key in lock._handle.keys}
+        self._rows = {lock._core.namespace + key for key in lock._handle.keys}
         if any(self._rows & rows for rows in _enclosing.get()):
             raise open_transaction_error(
                 "an enclosing fenced() block has locked the same key, so use its transaction"

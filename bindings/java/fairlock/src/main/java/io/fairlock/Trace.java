@@ -27,7 +27,7 @@ final class Trace<T extends @Nullable Object> {
    * The tracer's callback for the end of the acquire. A cancellation can race with the reply, so
    * {@link #end} takes the callback out, and only its first call reports a result.
    */
-  private final AtomicReference<@Nullable Consumer<Result>> consumer = new AtomicReference<>();
+  private final AtomicReference<@Nullable Consumer<Result>> onEnd = new AtomicReference<>();
 
   Trace(
       AcquireTracer tracer,
@@ -43,7 +43,7 @@ final class Trace<T extends @Nullable Object> {
 
   void start() {
     try {
-      consumer.set(tracer.start(key, options.grantMode().mode()));
+      onEnd.set(tracer.start(key, options.grantMode().mode()));
     } catch (Throwable e) {
       ClientLog.logFailure("tracer", e);
     }
@@ -76,13 +76,13 @@ final class Trace<T extends @Nullable Object> {
   }
 
   private void end(Result result) {
-    Consumer<Result> onEnd = consumer.getAndSet(null);
-    if (onEnd == null) {
+    Consumer<Result> callback = onEnd.getAndSet(null);
+    if (callback == null) {
       return;
     }
 
     try {
-      onEnd.accept(result);
+      callback.accept(result);
     } catch (Throwable e) {
       ClientLog.logFailure("tracer", e);
     }
