@@ -13,6 +13,7 @@ const running = new Set()
 class Server {
   #native
   #referenced = false
+  /** The promise of the first `stop` or `kill`, which later ones also await. */
   #stopped
 
   constructor(guard, nativeServer) {

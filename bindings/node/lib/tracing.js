@@ -61,7 +61,7 @@ async function requestWithOutcome(context, options, request) {
   }
 }
 
-/** Returns the outcome of the `acquire` record. A call with a past deadline counts as a try. */
+/** Returns the `outcome` of a failed acquire. A call with a past deadline counts as a try. */
 function outcomeOf(failure, isTry) {
   if (failure instanceof WaitTimeout) return isTry ? 'not_acquired' : 'timeout'
   return failure instanceof ClientClosed ? 'cancelled' : 'failed'

@@ -6,7 +6,8 @@ use fairlock::Token;
 use napi::bindgen_prelude::{BigInt, Either, Either3, Uint8Array, Uint8ArraySlice};
 use std::time::Duration;
 
-/// A string or bytes. `lib/validate.js` has already rejected strings with lone surrogates.
+/// A key, value or prefix, given as a string or as bytes. `lib/validate.js` has already rejected
+/// strings with lone surrogates.
 pub(crate) type Bytes<'a> = Either<String, Uint8ArraySlice<'a>>;
 
 pub(crate) fn bytes_of<'a>(value: &'a Bytes<'_>) -> &'a [u8] {
@@ -16,7 +17,7 @@ pub(crate) fn bytes_of<'a>(value: &'a Bytes<'_>) -> &'a [u8] {
     }
 }
 
-/// A key that does not borrow from JavaScript.
+/// Like [`Bytes`], but does not borrow from JavaScript.
 pub(crate) type OwnedBytes = Either<String, Uint8Array>;
 
 /// One key, or the keys of a lock set.

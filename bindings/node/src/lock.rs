@@ -38,7 +38,7 @@ pub(crate) struct FenceDiagnosis {
     pub error: Option<ErrorInfo>,
 }
 
-/// The locks of one environment.
+/// The locks of one JavaScript thread.
 #[napi]
 pub(crate) struct Locks {
     queue: CompletionQueue,
@@ -121,7 +121,8 @@ impl Locks {
         Ok(())
     }
 
-    /// Completes with a `LockLost` error as its value, or with `null` once the lock is released.
+    /// Completes with a `LockLost` error as its value, or with `null` once the lock is released or
+    /// detached.
     #[napi(catch_unwind)]
     pub fn wait_lost(&self, id: CallId, handle: Handle) -> Result<()> {
         let call = self.get(handle)?.wait_for_end(identity);

@@ -8,8 +8,8 @@
 //!    them to JavaScript values and returns them as one batch.
 //!
 //! Log records wait in a separate buffer. A batch only announces them, and JavaScript then fetches
-//! them one by one. They are held back while any loss that JavaScript waits for is undelivered, so
-//! that a record does not overtake the loss that it reports.
+//! them one by one. They are held back while a completion that reports the loss of a lock is
+//! undelivered, so that a record does not overtake the loss that it reports.
 
 use crate::error::{ErrorInfo, Result};
 use crate::types::{LogRecord, to_millis};

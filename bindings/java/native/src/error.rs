@@ -104,7 +104,7 @@ impl Encode for Failure {
 }
 
 /// Returns the Java name of an option, given its Rust name. A server setting keeps its Rust name,
-/// because Java sets it by that name.
+/// because Java sets it by that name. That includes `secret_file`, which a client also has.
 pub(crate) fn option_name(name: &str) -> String {
     let java = match name {
         "wait" => "maxWait",

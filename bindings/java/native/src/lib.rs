@@ -1,8 +1,9 @@
 //! The JNI library of the `fairlock` jar.
 //!
 //! It converts arguments and results for the `fairlock` crate, which implements all locking, retry
-//! and timing logic. It never calls Java, so a pause of the JVM cannot delay a renewal. Java refers
-//! to native objects by numbers that are never reused, so a stale number cannot cause a crash.
+//! and timing logic. Its threads never call Java, so a pause of the JVM cannot delay a renewal.
+//! Java refers to native objects by numbers that are never reused, so a stale number can reach
+//! neither freed memory nor another object.
 //!
 //! A request has the name of an operation and its named arguments, in the format of `wire`.
 //! `call` returns its reply at once, and `submit` delivers it through the completion queue.

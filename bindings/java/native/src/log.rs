@@ -18,8 +18,9 @@ static LOGS: Table<Arc<Mutex<Log>>> = Table::new();
 
 struct Log {
     records: LogBuffer,
-    /// The last batch, until Java requests the next one and so shows that it has published this
-    /// one. If the JVM exits first, [`print_remaining_after`] prints the batch's warnings.
+    /// The latest batch, until Java requests the next one and so shows that it has published this
+    /// one. If the JVM exits first, [`print_remaining_after`] prints the batch's warnings, unless
+    /// it was the final batch, after which the log is freed.
     unpublished: Vec<LogRecord>,
     /// Java's pending request for the next batch.
     request: Option<Completer<Outcome>>,
@@ -29,7 +30,7 @@ struct Log {
 
 impl Log {
     /// Completes Java's pending request, if any, once there are records or the log has ended. After
-    /// the last batch, this frees the log's `number`.
+    /// the final batch, this frees the log's `number`.
     fn flush(&mut self, number: u64) {
         if self.records.is_empty() && !self.ended {
             return;

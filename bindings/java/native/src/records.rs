@@ -44,6 +44,7 @@ impl Encode for KeyState {
         let (holder, waiters) = match self {
             KeyState::Held(lock) => (Some(lock), lock.waiters),
             KeyState::Free { waiters } => (None, *waiters),
+            // `KeyState` is non-exhaustive.
             _ => (None, 0),
         };
 

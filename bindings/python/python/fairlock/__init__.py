@@ -14,7 +14,8 @@ import sys
 from typing import TYPE_CHECKING
 
 # The extension module is initialized once, and raises the exception classes of that import.
-# coverage.py and Temporal import a package again with other `sys.modules`, so reuse the first.
+# coverage.py and Temporal import a package again with other `sys.modules`, so keep the modules of
+# the first import on `sys`, and reuse them.
 _first_import = vars(sys).setdefault("_fairlock_modules", {})
 sys.modules.update(_first_import)
 
@@ -54,6 +55,7 @@ from ._types import (
     Waiters,
 )
 
+# Record this package's modules for a later import.
 _first_import.update(
     (name, module) for name, module in list(sys.modules.items()) if name.split(".")[0] == __name__
 )

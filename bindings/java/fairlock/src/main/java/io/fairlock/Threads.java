@@ -10,8 +10,9 @@ import java.util.concurrent.TimeUnit;
 import org.jspecify.annotations.Nullable;
 
 /**
- * The library's threads. They are daemons that end when idle, so they keep neither the JVM nor a
- * class loader alive. Each kind of callback has its own, so that none delays another.
+ * The library's thread pools and its cleaner. The pools' threads are daemons that end when idle, so
+ * they keep neither the JVM nor a class loader alive. Each kind of callback has its own pool, so
+ * that no kind delays another.
  */
 final class Threads {
   /** How long an idle thread waits for a task before it ends. */
