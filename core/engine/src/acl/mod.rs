@@ -29,7 +29,7 @@ const IPV6_NETWORK_MASK: Ipv6Addr = Ipv6Addr::from_bits(u128::MAX << 64);
 
 /// A keyed hash of a secret or `user:password`, also called its *fingerprint*. Credentials are
 /// looked up by fingerprint, so that the duration of a lookup reveals nothing about them.
-pub(crate) type CredentialHash = [u8; 32];
+pub(crate) type Fingerprint = [u8; 32];
 
 /// A request to verify a password against hashes.
 #[derive(Clone, Debug)]
@@ -48,7 +48,7 @@ pub(crate) struct Login {
     /// `None` for an unrestricted client without a user.
     pub(crate) user: Option<Arc<User>>,
     /// The hash of the client's credentials, or `None` if the node requires none.
-    pub(crate) fingerprint: Option<CredentialHash>,
+    pub(crate) fingerprint: Option<Fingerprint>,
 }
 
 /// Why a fingerprint is accepted.
@@ -70,10 +70,19 @@ pub(crate) enum AuthResult {
     Pending(Option<PasswordCheck>),
 }
 
+/// The result of [`Acl::finish_check`].
+#[derive(Default)]
+pub(crate) struct FinishedCheck {
+    /// The connections that waited for the check.
+    pub(crate) sockets: Vec<SocketId>,
+    /// Whether they are rejected. Otherwise they must call [`Acl::authenticate`] again.
+    pub(crate) rejected: bool,
+}
+
 /// A password check that the driver has yet to complete.
 struct PendingCheck {
     id: u64,
-    fingerprint: CredentialHash,
+    fingerprint: Fingerprint,
     /// The user that the client named, if it exists. Its hashes come first in the check, so a match
     /// at a later index is a decoy's, and does not count.
     user: Option<Arc<User>>,
@@ -91,7 +100,7 @@ pub(crate) struct Acl {
     users: BTreeMap<String, Arc<User>>,
     /// The credentials that need no check: secrets, plain passwords, and the cached passwords that
     /// have matched a hash.
-    accepted: BTreeMap<CredentialHash, Accepted>,
+    accepted: BTreeMap<Fingerprint, Accepted>,
     fingerprint_key: [u8; 32],
     /// The hashes of the user that has the most. Each check is padded to that length with these
     /// decoys, so that its duration does not reveal which user names exist.
@@ -175,7 +184,7 @@ impl Acl {
     }
 
     /// Accepts a password that matched `hash`, if the user still has that hash.
-    fn cache(&mut self, fingerprint: CredentialHash, name: &str, hash: Secret) {
+    fn cache(&mut self, fingerprint: Fingerprint, name: &str, hash: Secret) {
         if let Some(user) = self.users.get(name)
             && user.hashes().any(|current| *current == hash)
         {
@@ -186,7 +195,7 @@ impl Acl {
 
     /// Returns the login for `fingerprint`, or `None` if the credentials are wrong, revoked or not
     /// yet verified.
-    pub(crate) fn login(&self, fingerprint: &CredentialHash) -> Option<Login> {
+    pub(crate) fn login(&self, fingerprint: &Fingerprint) -> Option<Login> {
         let user = match self.accepted.get(fingerprint)? {
             Accepted::SharedSecret => None,
             Accepted::Password(user) | Accepted::Hash(user, _) => Some(user.clone()),
@@ -231,12 +240,12 @@ impl Acl {
 
         match self.login(&self.fingerprint(auth)) {
             Some(login) => AuthResult::Accepted(login),
-            None => self.start_check(socket, source_of(address), auth),
+            None => self.start_or_join_check(socket, source_of(address), auth),
         }
     }
 
     /// Starts a check of the password in `auth`, or joins a pending check of the same credentials.
-    fn start_check(&mut self, socket: SocketId, source: IpAddr, auth: &[u8]) -> AuthResult {
+    fn start_or_join_check(&mut self, socket: SocketId, source: IpAddr, auth: &[u8]) -> AuthResult {
         // If no user has a hash, there is nothing to check the password against.
         if self.decoy_hashes.is_empty() {
             return AuthResult::Rejected;
@@ -312,13 +321,12 @@ impl Acl {
     /// Completes the check `id`, and caches the password if it was correct. `matched` is the index
     /// of the first hash that the password matches.
     ///
-    /// Returns the waiting sockets and whether they are rejected, or `None` for an unknown `id`.
-    /// Sockets that are not rejected must call [`Self::authenticate`] again.
+    /// Returns `None` for an unknown `id`.
     pub(crate) fn finish_check(
         &mut self,
         id: u64,
         matched: Option<usize>,
-    ) -> Option<(Vec<SocketId>, bool)> {
+    ) -> Option<FinishedCheck> {
         let position = self.checks.iter().position(|check| check.id == id)?;
         let check = self.checks.remove(position);
 
@@ -332,10 +340,13 @@ impl Acl {
         // sockets authenticate again, which starts a new check.
         let rejected = !self.accepted.contains_key(&check.fingerprint) && !check.outdated;
         let sockets = check.waiting.into_iter().map(|(socket, _)| socket);
-        Some((sockets.collect(), rejected))
+        Some(FinishedCheck {
+            sockets: sockets.collect(),
+            rejected,
+        })
     }
 
-    fn fingerprint(&self, auth: &[u8]) -> CredentialHash {
+    fn fingerprint(&self, auth: &[u8]) -> Fingerprint {
         let hasher = Blake2s256::new_with_prefix(self.fingerprint_key);
         hasher.chain_update(auth).finalize().into()
     }

@@ -87,13 +87,13 @@ impl User {
         }
     }
 
-    /// Returns the user's memory limit on a node that has the limit `node` (Limits 8). By default,
-    /// a restricted user gets half of it, and an unrestricted user has no limit of its own.
-    pub(crate) fn max_memory(&self, node: u64) -> Option<u64> {
+    /// Returns the user's memory limit (Limits 8). By default, a restricted user gets half of
+    /// `node_limit`, and an unrestricted user has no limit of its own.
+    pub(crate) fn max_memory(&self, node_limit: u64) -> Option<u64> {
         match self.max_memory {
             Some(limit) => Some(limit),
             None if self.is_unrestricted() => None,
-            None => Some(node / 2),
+            None => Some(node_limit / 2),
         }
     }
 

@@ -294,13 +294,13 @@ impl ClientConnections {
         check_id: u64,
         matched_hash: Option<usize>,
     ) {
-        let (sockets, rejected) = cx
+        let check = cx
             .acl
             .finish_check(check_id, matched_hash)
             .unwrap_or_default();
-        for socket in sockets {
+        for socket in check.sockets {
             self.update(socket, |connection| {
-                connection.password_checked(cx, rejected)
+                connection.password_checked(cx, check.rejected)
             });
         }
     }
