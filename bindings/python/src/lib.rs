@@ -44,7 +44,7 @@ mod _native {
     #[pymodule_export]
     use crate::{
         call::Call, client::Client, lock::Lock, log::drain_log, log::notify_log,
-        queue::CompletionQueue, scope::Scope, scope::ScopeEntry, scope::current_task,
+        queue::CompletionQueue, scope::Scope, scope::ScopeBlock, scope::current_task,
         server::Server,
     };
 

@@ -161,7 +161,7 @@ def token(value: int) -> int:
     return _positive_int(value, "token", _MAX_TOKEN)
 
 
-def limit(value: int) -> int:
+def row_limit(value: int) -> int:
     return _positive_int(value, "limit", _MAX_ROWS)
 
 

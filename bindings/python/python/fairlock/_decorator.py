@@ -27,24 +27,15 @@ class Decorator(BaseLockScope):
         if _is_generator_function(function):
             raise TypeError(f"cannot decorate generator {function!r}; {_REMEDY}")
 
-        inner = inspect.unwrap(function)
-        wraps_generator = _is_generator_function(inner)
+        unwrapped = inspect.unwrap(function)
+        wraps_generator = _is_generator_function(unwrapped)
 
         def keys(*args: Any, **kwargs: Any) -> _convert.Keys:
             return self._keys(*args, **kwargs) if callable(self._keys) else self._keys
 
         def checked(result: Any, lazy_awaitable: Any) -> Any:
-            """Return `result`, or cancel it and raise `TypeError` if it is lazy.
-
-            `lazy_awaitable` is the class of the awaitables that count as lazy.
-            """
-            is_lazy = isinstance(result, (Generator, AsyncGenerator, lazy_awaitable))
-            if wraps_generator and not is_lazy:
-                # Another decorator wraps a generator. It may have consumed the generator, which is
-                # fine, or have turned it into an iterator or a context manager, which is lazy.
-                is_lazy = any(hasattr(result, name) for name in _LAZY_PROTOCOLS)
-
-            if is_lazy:
+            """Return `result`, or cancel it and raise `TypeError` if it is lazy."""
+            if _is_lazy(result, lazy_awaitable, wraps_generator):
                 _cancel(result)
                 raise TypeError(
                     f"{function!r} returned {result!r}, which would run without the lock; {_REMEDY}"
@@ -57,7 +48,7 @@ class Decorator(BaseLockScope):
             @functools.wraps(function)
             async def async_wrapper(*args: Any, **kwargs: Any) -> Any:
                 scope = AsyncScope(self._client, keys(*args, **kwargs), self._options)
-                scope._decorated = inner
+                scope._decorated = unwrapped
                 async with scope:
                     # Only a coroutine is lazy here. Other awaitables, such as connection pools, are
                     # ordinary results of an `async` function.
@@ -68,7 +59,7 @@ class Decorator(BaseLockScope):
         @functools.wraps(function)
         def wrapper(*args: Any, **kwargs: Any) -> Any:
             scope = BlockingScope(self._client, keys(*args, **kwargs), self._options)
-            scope._decorated = inner
+            scope._decorated = unwrapped
             with scope:
                 return checked(function(*args, **kwargs), Awaitable)
 
@@ -77,6 +68,16 @@ class Decorator(BaseLockScope):
 
 def _is_generator_function(function: object) -> bool:
     return inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
+
+
+def _is_lazy(result: object, lazy_awaitable: Any, wraps_generator: bool) -> bool:
+    """Return whether `result` is lazy. Of the awaitables, instances of `lazy_awaitable` are."""
+    if isinstance(result, (Generator, AsyncGenerator, lazy_awaitable)):
+        return True
+
+    # Another decorator that wraps a generator may have consumed it, which is fine, or have turned
+    # it into an iterator or a context manager, which is lazy.
+    return wraps_generator and any(hasattr(result, name) for name in _LAZY_PROTOCOLS)
 
 
 def _cancel(result: object) -> None:

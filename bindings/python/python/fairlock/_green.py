@@ -165,7 +165,7 @@ def _eventlet_dispatcher() -> HubDispatcher:
     return _Eventlet.for_hub(modules["eventlet.hubs"].get_hub())
 
 
-def patched_dispatcher() -> Callable[[], Dispatcher] | None:
+def hub_dispatcher_getter() -> Callable[[], Dispatcher] | None:
     """If `threading` is monkey-patched, return a function that returns the hub's dispatcher."""
     if "greenlet" not in modules:
         return None

@@ -70,8 +70,8 @@ class Transaction:
             if lock.held and (writes or not block.has_committed):
                 self._locks.setdefault(block.place, lock)
 
-    def check_commit(self) -> None:
-        """Warn about each remembered lock that was released before this commit."""
+    def record_commit(self) -> None:
+        """Mark the remembered blocks as committed, and warn about locks that were released."""
         if not self._has_written:
             return
 
