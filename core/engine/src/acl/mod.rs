@@ -27,8 +27,8 @@ const MAX_WAITING_PER_SOURCE: usize = MAX_WAITING / 4;
 
 const IPV6_NETWORK_MASK: Ipv6Addr = Ipv6Addr::from_bits(u128::MAX << 64);
 
-/// A keyed hash of a secret or `user:password`, also called its *fingerprint*. Credentials are
-/// looked up by fingerprint, so that the duration of a lookup reveals nothing about them.
+/// A keyed hash of a secret or `user:password`. Credentials are looked up by fingerprint, so that
+/// the duration of a lookup reveals nothing about them.
 pub(crate) type Fingerprint = [u8; 32];
 
 /// A request to verify a password against hashes.
@@ -47,7 +47,7 @@ pub struct PasswordCheck {
 pub(crate) struct Login {
     /// `None` for an unrestricted client without a user.
     pub(crate) user: Option<Arc<User>>,
-    /// The hash of the client's credentials, or `None` if the node requires none.
+    /// The fingerprint of the client's credentials, or `None` if the node requires none.
     pub(crate) fingerprint: Option<Fingerprint>,
 }
 
@@ -95,6 +95,7 @@ struct PendingCheck {
 
 /// The shared secrets, the users and the pending password checks.
 pub(crate) struct Acl {
+    /// Fixed at startup, so that a reload without users or secrets does not open the node.
     requires_auth: bool,
     secrets: Vec<Secret>,
     users: BTreeMap<String, Arc<User>>,
