@@ -1,6 +1,6 @@
 //! `fairlock._native`, the private extension module behind the Python package.
 //!
-//! Every operation returns a `Call`, which the package runs in one of two ways:
+//! A client operation returns a `Call`, which the package runs in one of two ways:
 //!
 //! ```text
 //! Client      -> Call.block()  -> Rust client        the thread waits with the GIL released
@@ -9,13 +9,15 @@
 //!
 //! Under gevent and eventlet, `Client` takes the second path, with the hub as the event loop.
 //!
-//! This crate must not call Python functions. Python code can release the GIL at any point, and
-//! before 3.14 CPython kills a thread that reacquires it during shutdown by unwinding its stack.
-//! That aborts the process if the stack has Rust frames. The package therefore converts arguments
-//! to built-in types and dispatches callbacks itself. Signal handlers are exempt, because they run
-//! only on the main thread. After the import, there are two other exemptions: `Scope.__exit__` has
-//! to yield in a thread that has a hub, and a blocked call runs an empty function to receive
-//! asynchronous exceptions.
+//! This crate must not call functions that are written in Python. They can release the GIL at any
+//! point, and before 3.14 CPython kills a thread that reacquires it during shutdown by unwinding
+//! its stack. That aborts the process if the stack has Rust frames. The package therefore converts
+//! arguments to built-in types and dispatches callbacks itself. After the import, the exemptions
+//! are:
+//!
+//! - Signal handlers, because they run only on the main thread.
+//! - `_green.run`, through which `Scope.__exit__` yields in a thread that has a hub.
+//! - An empty function, which a blocked call runs to receive asynchronous exceptions.
 //!
 //! Only a `with` block in progress refers to Python objects, so no class supports garbage
 //! collection.

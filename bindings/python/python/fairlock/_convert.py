@@ -45,7 +45,7 @@ _MAX_PERMITS = 2**32 - 1
 
 
 def _type_error(name: str, expected: str, value: object) -> TypeError:
-    # Addresses can be URLs that contain a secret.
+    # Do not show a secret, or an address, which can be a URL that contains one.
     shown = "" if name.endswith(("secret", "servers")) else f" ({reprlib.repr(value)})"
     return TypeError(f"{name} must be {expected}, not {type(value).__name__}{shown}")
 
@@ -112,6 +112,7 @@ def time_limit(value: Duration | None, name: str) -> float | None:
 
 
 def wait(value: Duration, name: str) -> float:
+    """Convert the `wait` option. Infinity becomes 0, which also means no limit."""
     if isinstance(value, bool):
         raise TypeError(f"wait must be a duration, got {value}; did you mean blocking={value}?")
     return time_limit(value, name) or 0

@@ -1,8 +1,8 @@
 """Lets blocking calls yield to other greenlets under gevent and eventlet.
 
-A call yields if its thread has a hub, the event loop of these libraries. That is checked on every
-call, so the order of imports and monkey-patching does not matter. Neither library is imported here
-unless the application has imported it.
+A call yields if its thread has a hub, the event loop of these libraries, and the caller is not the
+hub itself. That is checked on every call, so the order of imports and monkey-patching does not
+matter. Neither library is imported here unless the application has imported it.
 """
 
 from __future__ import annotations

@@ -154,7 +154,7 @@ class Options:
     value: bytes | None = None
     is_campaign: bool = False
     lease: float | None = None
-    wait: float | None = None
+    wait: float | None = None  # As in the public API, both `None` and 0 mean no limit.
     deadline: float | None = None
     blocking: bool = True
     keep_alive: bool | None = None
@@ -166,7 +166,11 @@ class Options:
     raise_on_lost: bool = True
 
     def time_left(self) -> float | None:
-        """Return the seconds until the deadline, if any. Python's clock may differ from Rust's."""
+        """Return the seconds until the deadline: 0 if not `blocking`, or `None` if there is none.
+
+        The Rust client takes this instead of `deadline`, because its clock may differ from
+        Python's. It takes `wait` separately.
+        """
         if not self.blocking:
             return 0
         if self.deadline is None or self.deadline == math.inf:

@@ -22,9 +22,10 @@ from ._errors import Error, StaleToken
 
 Execute = Callable[[str], None]
 
-# The rows of the fence table that each enclosing block has locked. A nested block would wait for
-# them, so it is rejected. A block empties its set as it ends, because a task that has inherited
-# this variable may outlive the block.
+# The rows of the fence table that each enclosing block has locked. A nested block with one of
+# these keys is rejected, because on another connection to the same database it would wait for its
+# own caller. A block empties its set as it ends, because a task that has inherited this variable
+# may outlive the block.
 _enclosing: ContextVar[tuple[set[bytes], ...]] = ContextVar("fairlock.fenced", default=())
 
 
@@ -38,6 +39,7 @@ class Statements:
         self._lock = lock
         self._dialect = dialect
         self._sql = lock._handle.fence_sql(dialect)
+        # Whether `check` may have changed MySQL's idle limit, and `reset` has not run since.
         self.needs_reset = False
 
         self._rows = {lock._core.namespace + key for key in lock._handle.keys}

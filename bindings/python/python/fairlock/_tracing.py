@@ -32,11 +32,12 @@ class Instrumentation(Protocol):
         """Receive an `acquire` or `release` record."""
 
 
+# `fairlock.opentelemetry` sets this.
 current: Instrumentation | None = None
 
 
 def acquire(run: Callable[[Call[L]], L], call: Call[L], keys: Keys, options: Options) -> L:
-    """Return `run(call)`, where `call` acquires `keys`."""
+    """Return `run(call)`, where `call` acquires `keys`. A campaign gets no span."""
     instrumentation = current
     if instrumentation is None or options.is_campaign:
         return run(call)
