@@ -7,7 +7,7 @@ use crate::socket::SocketId;
 use crate::time::Time;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The queue may use the node's `max_memory`, and each user's, divided by this.
+/// The queue may use a quarter of the node's `max_memory`, and each user a quarter of its own.
 const MEMORY_DIVISOR: u64 = 4;
 /// The most that a user with a memory limit can queue, which is about 30,000 requests.
 ///

@@ -71,7 +71,8 @@ impl Engine {
 
     /// Continues the work that was too large for an earlier step.
     fn resume_postponed_work(&mut self, now: Time, budget: &mut usize) {
-        // Each task gets about half of the remaining budget, so that it cannot hold up expiry.
+        // Each task may use half of the remaining budget, rounded up, so that it cannot hold up
+        // expiry.
         *budget -= self.unbind_closing(now, budget.div_ceil(2));
         *budget -= self.adopt_inherited(now, budget.div_ceil(2));
 

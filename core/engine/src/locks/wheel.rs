@@ -55,8 +55,8 @@ pub(super) fn tick_of(deadline: Time) -> u64 {
     deadline.0.div_ceil(MICROS_PER_TICK)
 }
 
-/// Maps `index` onto the ring of buckets of a level. The indexes of a level count its ticks, blocks
-/// or eras, or the queues of the backlog.
+/// Maps `index` onto the ring of buckets of a level. `index` is a tick (level 0), a block (level 1)
+/// or an era (level 2). In the backlog, it is a group or a turn.
 fn bucket_of(level: usize, index: u64) -> usize {
     OFFSETS[level] + index as usize % SIZES[level]
 }

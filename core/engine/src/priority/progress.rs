@@ -47,7 +47,7 @@ pub(super) struct StandbyProgress {
     next_send: Time,
     /// Whether there is data to send at `next_send`.
     delayed: bool,
-    /// Whether the last call to `send` worked on a snapshot that is still incomplete.
+    /// Whether the last call to `send` encoded a chunk other than the final one.
     sent_chunk: bool,
 }
 

@@ -9,8 +9,7 @@
 //!    The `progress` module tracks that replication.
 //!
 //! A standby that cannot reach this node sends its messages through a *relay*, which is a peer of
-//! both. Where they appear together, `peer` is the standby, and `via` is the relay or else the
-//! standby itself.
+//! both. The parameter `via` names the relay or, without one, the node at the other end.
 
 use super::election::ElectionEvent;
 use super::frame::{Frame, SyncRequest};

@@ -1,8 +1,8 @@
 //! Terms that no peer reports: those that clients have seen, and those that an absent peer may have
 //! used (Fencing tokens 3 and 6 in `docs/semantics.md`).
 //!
-//! A *term* is the high part of a fencing token. A new one is no lower than the wall clock,
-//! counted in seconds.
+//! A *term* is the high part of a fencing token. When a node chooses a new term, the wall clock in
+//! seconds since 2026 is its lower bound.
 
 use crate::locks::{Engine, term_of};
 use crate::log_rate_limited;
@@ -15,7 +15,7 @@ const MAX_CLIENT_LEAD: u32 = 365 * 24 * 60 * 60;
 /// Limits how often clients can make the active node wait for an fsync.
 const ADVANCE_INTERVAL: Millis = Millis(1000);
 
-/// How long a term lasts before it may be renewed, once a peer has been absent during it.
+/// The time from the first absence of a peer in a term until that term may be renewed.
 const RENEWAL_DELAY: Millis = Millis(30_000);
 
 /// Validates and rate-limits the terms that clients report.
@@ -123,7 +123,7 @@ pub(super) struct TermRenewal {
     term: Option<u32>,
     /// The end of the delay, which starts when a peer is first absent during the term.
     delayed_until: Option<Time>,
-    /// The number of leases that had started by the end of the delay, or so far until then.
+    /// The number of leases that have started. It stops being updated when the delay ends.
     baseline: u64,
 }
 

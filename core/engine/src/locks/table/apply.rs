@@ -20,8 +20,11 @@ use fairlock_protocol::{Key, Millis, Mode, Token, Value};
 use std::sync::Arc;
 
 impl LockTable {
-    /// Applies a record that this node created or received at the local time `arrived`. Returns the
-    /// slot of the request that it added, if any. A rejected record leaves the table unchanged.
+    /// Applies a record, and returns the slot of the request that it added, if any. A rejected
+    /// record leaves the table unchanged.
+    ///
+    /// In Raft mode, `arrived` is the local time at which the record reached this node. Otherwise
+    /// it is the local time of the record's creation, which a standby or a recovery estimates.
     pub(in crate::locks) fn apply(
         &mut self,
         arrived: Time,
