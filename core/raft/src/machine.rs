@@ -34,7 +34,7 @@ const CATCH_UP_MIN_FACTOR: usize = 8;
 /// The log is in memory, so more would take a full node beyond three times `max_memory`.
 const CATCH_UP_SNAPSHOT_FACTOR: usize = 2;
 
-/// What the application lacks.
+/// The part of the applied state that the application lacks.
 #[derive(Default)]
 enum Undelivered {
     /// The whole history, because the application's state must be reset.

@@ -18,9 +18,9 @@
 //!
 //! - It begins only after its `Begin` entry has committed and all earlier payloads have been
 //!   delivered, so the application starts from the whole committed state.
-//! - It ends when a majority no longer acknowledges this leader, or when the Raft term changes.
-//!   Only a proposal that is already in flight may still commit in the new term. A term can have
-//!   several epochs, for example after a brief loss of the quorum.
+//! - It ends when this task notices that the quorum is lost or that the Raft term has changed.
+//!   Until then, its proposals may still commit in a new term. A term can have several epochs, for
+//!   example after a brief loss of the quorum.
 //! - No payloads are delivered during it. Only its own proposals take effect, and the application
 //!   has applied those already.
 //! - It ends either frozen, with every proposal committed, or with a reset of the application. The
@@ -164,7 +164,7 @@ enum HandoffReason {
     /// An administrator has chosen this voter. It qualifies unless it is slow.
     Requested(u64),
     /// A voter qualifies if it has a higher priority than this node, is not slow, and has been
-    /// ready for its preemption delay.
+    /// ready for its preemption delay. None qualifies if preemption is off or this node is pinned.
     Preemption,
 }
 

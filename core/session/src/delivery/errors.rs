@@ -91,7 +91,7 @@ pub(crate) fn rejected_by_all(pool: &Pool) -> Option<Error> {
     Some(error.with_server_failure(Some(failure.to_string())))
 }
 
-/// Builds a `ConnectionFailed` error for a call that started at `since`. Its message lists the
+/// Builds a `ConnectionFailed` error for the period that began at `since`. Its message lists the
 /// addresses that have a known problem, and may end with a hint at the likely cause.
 pub(crate) fn connection_failed(pool: &Pool, since: Timestamp) -> Error {
     let details = describe(pool, |c| problem(pool, c, since));

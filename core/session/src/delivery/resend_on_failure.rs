@@ -54,8 +54,8 @@ impl RetryConfig {
 #[derive(Clone, Copy)]
 struct Outage {
     since: Timestamp,
-    /// Replaces `since` as the start of `retry_for`. Set when the first dial of a call that may
-    /// wait fails: to the time of that failure if the dial was silent, and otherwise to `since`.
+    /// The start of `retry_for` for a call that may wait, if the outage began with a failed dial.
+    /// It is the time of that failure if the dial was silent, and otherwise `since`.
     retry_starts_at: Option<Timestamp>,
     failed_attempts: u32,
     /// Whether a call that retries forever has logged this outage.

@@ -258,8 +258,8 @@ impl InboundReply<'_> {
         delivered
     }
 
-    /// Records in the exchange and the pool that `request` was answered. `current` is false if a
-    /// later transmission has superseded `request`.
+    /// Records in the exchange and the pool that `request` was answered. `current` is false if
+    /// `request` has been superseded.
     fn record_answer(
         &self,
         request: Transmission,
@@ -293,7 +293,7 @@ impl InboundReply<'_> {
     /// Converts the reply to `request` to an input for the operation, and reports a redirect or
     /// `unavailable` to the pool as needed. Returns `None` if the operation has nothing to do yet.
     ///
-    /// `current` is false if a later transmission has superseded `request`.
+    /// `current` is false if `request` has been superseded.
     fn interpret(
         &self,
         request: Transmission,
