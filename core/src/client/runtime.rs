@@ -103,7 +103,7 @@ pub(super) fn on_io_thread() -> bool {
     STARTED_IN.get() == Some(fork::generation())
 }
 
-/// Waits for the I/O thread and the [`worker`] threads to stop, while `keep_waiting` returns true.
+/// Waits for the I/O thread and the worker threads to stop, while `keep_waiting` returns true.
 ///
 /// This lets a C program that has closed all clients exit cleanly under a leak checker.
 pub fn join_background_thread(mut keep_waiting: impl FnMut() -> bool) {

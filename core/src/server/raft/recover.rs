@@ -101,8 +101,8 @@ pub fn recover_data_dir(root: &Path, node: &str) -> Result<Findings, ServerError
     Ok(findings)
 }
 
-/// The contents of a data directory, in either cluster mode. The fields without a description are
-/// those of [`Findings`].
+/// The contents of a data directory, in either cluster mode. [`Findings`] describes the fields that
+/// have the same names.
 struct StoredState {
     table: LockTable,
     node: Option<String>,

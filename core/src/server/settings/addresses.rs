@@ -187,8 +187,8 @@ fn resolve(setting: &'static str, address: &str) -> Result<Vec<SocketAddr>, Serv
     Ok(found)
 }
 
-/// Returns whether the addresses have the same nonzero port, and either the same IP address or an
-/// unspecified one. The address families are not compared.
+/// Returns whether the addresses have the same nonzero port, and their IP addresses are equal or at
+/// least one is unspecified. The address families are not compared.
 fn ports_conflict(one: &SocketAddr, other: &SocketAddr) -> bool {
     let everywhere = |address: &SocketAddr| address.ip().is_unspecified();
     one.port() != 0
