@@ -108,7 +108,7 @@ pub(crate) fn user(name: Option<&str>) -> String {
 }
 
 /// Shortens text to at most `width` terminal columns, by replacing its middle with an ellipsis.
-/// Names usually differ at the end.
+/// The end is kept because names usually differ there.
 fn elide(text: &str, width: usize) -> String {
     if text.width() <= width {
         return text.to_owned();

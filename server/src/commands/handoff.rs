@@ -49,7 +49,7 @@ fn hand_off_to_first(client: &Client, targets: Vec<String>) -> Result<String, Fa
         }
     }
 
-    // The loop returns at the last target, so there were none.
+    // This is reached only if `targets` is empty, because the loop returns at the last target.
     Err(Failure::new(exit::REFUSED, "a single node cannot hand off"))
 }
 

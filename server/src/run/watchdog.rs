@@ -147,7 +147,8 @@ struct Watcher<R> {
 }
 
 impl<R: Fn(WatchdogReport)> Watcher<R> {
-    /// Attends to the processes that have outlived the command.
+    /// Passes `terminating_signal` to the processes that have outlived the command, and reports
+    /// [`WatchdogReport::Draining`] once, when that is due.
     fn drain(&mut self) {
         if let Some(signal) = self.terminating_signal.take() {
             self.job.forward_to_rest(signal);

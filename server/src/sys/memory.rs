@@ -67,7 +67,7 @@ mod glibc {
             });
     }
 
-    /// Decides when to trim the heap. Its methods return `None` if a measurement fails.
+    /// Decides when to trim the heap. `new` and `check` return `None` if a measurement fails.
     struct Trimmer {
         /// The smallest resident size since the last trim.
         min_resident: u64,
