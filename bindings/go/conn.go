@@ -29,10 +29,10 @@ var errReset = errors.New("connection reset by the client")
 // A conn is one connection attempt and the resulting socket. The session's core, which implements
 // the protocol, decides when to open and close it.
 //
-// It has three goroutines: serve dials and later closes the socket, the reader (readLoop) passes
-// replies to the core, and the writer (writeLoop) sends the requests that the core has queued. The
-// session's timer also reads and writes the socket, in case those goroutines are late. See
-// session.handleTimer.
+// A conn has three goroutines: serve dials and later closes the socket, the reader (readLoop)
+// passes replies to the core, and the writer (writeLoop) sends the requests that the core has
+// queued. The session's timer also reads and writes the socket, in case those goroutines are late.
+// See session.handleTimer.
 //
 // A failure does not close the socket directly. It is reported to the core, which responds by
 // ending ctx.

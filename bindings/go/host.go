@@ -10,10 +10,12 @@ import (
 	"fairlock.example/fairlock/internal/core"
 )
 
-// host implements the functions that the core imports. The core is the Rust session, compiled to
-// WebAssembly and translated to Go by wasm2go, which adds the X to their names. adapter/src/host.rs
-// declares and documents them. They are called with session.mu held, except in session.configure,
-// where no other goroutine can use the session yet.
+// host implements the functions that the core imports. adapter/src/host.rs declares and documents
+// them. They are called with session.mu held, except in session.configure, where no other goroutine
+// can use the session yet.
+//
+// The core is the Rust session, compiled to WebAssembly and translated to Go by wasm2go. The
+// translation prefixes the name of each import and export with an X.
 //
 // WebAssembly passes only numbers, so a string crosses the boundary as a ref: an int64 with an
 // address in the core's memory in its upper 32 bits, and the length in its lower 32 bits.

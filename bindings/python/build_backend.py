@@ -64,7 +64,7 @@ def build_editable(wheel_directory, config_settings=None, metadata_directory=Non
 
 
 def workspace_sources():
-    """Yield the guides and the sources of all workspace members, which Cargo.lock requires."""
+    """Yield the guides and all members' sources. Cargo.lock is valid only with all members."""
     yield WORKSPACE / "Cargo.toml"
     yield WORKSPACE / "Cargo.lock"
     yield from filter(Path.is_file, WORKSPACE.glob("docs/**/*"))

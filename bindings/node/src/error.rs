@@ -122,7 +122,7 @@ impl From<ErrorInfo> for JsError<&'static str> {
 }
 
 /// Returns the JavaScript name of an option or a server setting. A setting that is a duration gets
-/// a unit suffix, as do `max_hold` and `retry_for`: `max_lease` becomes `maxLeaseMs`.
+/// a unit suffix: `max_lease` becomes `maxLeaseMs`. So do the options `max_hold` and `retry_for`.
 pub(crate) fn option_name(name: &str) -> String {
     let is_duration = matches!(name, "max_hold" | "retry_for") || is_duration_setting(name);
     let suffix = if is_duration { "Ms" } else { "" };

@@ -71,7 +71,10 @@ def _is_generator_function(function: object) -> bool:
 
 
 def _is_lazy(result: object, lazy_awaitable: Any, wraps_generator: bool) -> bool:
-    """Return whether `result` is lazy. Of the awaitables, instances of `lazy_awaitable` are."""
+    """Return whether `result` is lazy.
+
+    `lazy_awaitable` is the class of the awaitables that count as lazy.
+    """
     if isinstance(result, (Generator, AsyncGenerator, lazy_awaitable)):
         return True
 

@@ -71,7 +71,10 @@ class Transaction:
                 self._locks.setdefault(block.place, lock)
 
     def record_commit(self) -> None:
-        """Mark the remembered blocks as committed, and warn about locks that were released."""
+        """Mark the remembered blocks as committed, and warn about locks that were released.
+
+        A transaction without writes is ignored, and a fenced transaction causes no warning.
+        """
         if not self._has_written:
             return
 

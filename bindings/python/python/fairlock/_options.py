@@ -166,7 +166,7 @@ class Options:
     raise_on_lost: bool = True
 
     def time_left(self) -> float | None:
-        """Return the seconds until the deadline: 0 if not `blocking`, or `None` if there is none.
+        """Return the seconds until the deadline, or `None` without one. It is 0 if not `blocking`.
 
         The Rust client takes this instead of `deadline`, because its clock may differ from
         Python's. It takes `wait` separately.

@@ -118,7 +118,10 @@ public final class FencedLock implements Lock {
    */
   private final Map<Thread, Hold> lastEntered = Collections.synchronizedMap(new WeakHashMap<>());
 
-  /** Whether the last timed {@code tryLock} threw, so that only the first failure is logged. */
+  /**
+   * Set when a timed {@code tryLock} throws for an outage, a refusal or an invalid argument, and
+   * cleared when one returns. A campaign logs only the first such failure in a row.
+   */
   private volatile boolean lastTryThrew;
 
   FencedLock(Calls calls, Bytes key, LockOptions options) {

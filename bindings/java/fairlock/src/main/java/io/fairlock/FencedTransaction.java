@@ -137,7 +137,7 @@ public final class FencedTransaction {
    *       runs the body, and verifies that the body has not ended the transaction.
    *   <li>The caller commits, or calls {@link #rollBack}.
    *   <li>On MySQL, {@link #reset} restores the time for which the connection may be idle. The
-   *       check has shortened this idle limit to the lease.
+   *       check has capped this idle limit at the lease, rounded up to whole seconds.
    * </ol>
    *
    * @hidden
