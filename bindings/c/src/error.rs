@@ -239,16 +239,23 @@ mod tests {
 
     #[test]
     fn catches_panics() {
+        // A panic with a formatted message has a `String` as its payload.
         let formatted = || std::panic::panic_any(String::from("first"));
         assert_eq!(catch(formatted), FAIRLOCK_INTERNAL);
         assert!(MESSAGE.get().starts_with(b"internal error: first\0"));
+
+        // A payload that is not text is caught too.
         assert_eq!(catch(|| std::panic::panic_any(7)), FAIRLOCK_INTERNAL);
+
+        // A function that returns a value returns its default instead of a status.
         assert_eq!(catch_or_default::<u64>(|| panic!("second")), 0);
         assert!(MESSAGE.get().starts_with(b"internal error: second\0"));
     }
 
     #[test]
     fn messages_are_valid_c_strings() {
+        // Each buffer has four bytes. NULs are skipped, and truncation leaves room for the
+        // terminator and never splits a character.
         assert_eq!(&to_buffer("a\0b"), b"ab\0\0");
         assert_eq!(&to_buffer("abcd"), b"abc\0");
         assert_eq!(&to_buffer("abé"), b"ab\0\0");

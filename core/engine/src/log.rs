@@ -172,12 +172,14 @@ mod tests {
 
     #[test]
     fn contains_evicted_history() {
+        // The log retains no entries. Term 1 ends at index 5, and term 3 follows.
         let mut log = Log::new(position(1, 5), 0);
         let entry = LogEntry {
             position: position(3, 6),
             payload: Bytes::new(),
         };
         log.append(Time(0), entry);
+
         let contains = |(term, index)| log.contains(position(term, index));
         assert_eq!([(0, 0), (1, 2), (3, 6)].map(contains), [true; 3]);
         assert_eq!([(1, 6), (2, 6), (3, 7)].map(contains), [false; 3]);
@@ -185,6 +187,7 @@ mod tests {
 
     #[test]
     fn contains_a_day_of_renewed_terms() {
+        // A new term starts every 30 s, which is 120 times per hour.
         let mut log = Log::new(position(1, 1), 0);
         for term in 2..=24 * 120 {
             let entry = LogEntry {
@@ -193,11 +196,13 @@ mod tests {
             };
             log.append(Time(0), entry);
         }
+
         assert!(log.contains(position(1, 1)));
     }
 
     #[test]
     fn resumes_only_from_retained_history() {
+        // Only two entries fit, so entries 1 and 2 are evicted.
         let mut log = Log::new(Position::default(), 2500);
         for index in 1..=4 {
             let entry = LogEntry {
@@ -206,14 +211,22 @@ mod tests {
             };
             log.append(Time(0), entry);
         }
+
+        // Counts the entries that a standby at this position lacks, if it can resume.
         let missing = |term, index| {
             log.entries_after(position(term, index))
                 .map(Iterator::count)
         };
+
+        // The next entry was evicted.
         assert_eq!(missing(1, 1), None);
+        // The position itself was evicted, but all later entries are retained.
         assert_eq!(missing(1, 2), Some(2));
+        // The position belongs to another history.
         assert_eq!(missing(2, 3), None);
+        // The standby is up to date.
         assert_eq!(missing(1, 4), Some(0));
+        // The standby is ahead of the log.
         assert_eq!(missing(1, 5), None);
     }
 }

@@ -95,11 +95,17 @@ mod tests {
     fn counts_suppressed_messages() {
         let limiter = RateLimiter::new();
         let at = |millis| limiter.check(Time(86_400_000_000).after(Millis(millis)));
+
+        // A burst of three messages is allowed, and then none for ten seconds.
         assert_eq!([at(0), at(0), at(0)], [Some(0); 3]);
         assert_eq!([at(0), at(1), at(9_999)], [None; 3]);
+
+        // One message is allowed every ten seconds, and reports how many were suppressed.
         assert_eq!(at(10_000), Some(3));
         assert_eq!([at(10_000), at(19_999)], [None; 2]);
         assert_eq!(at(20_000), Some(2));
+
+        // After a long pause the bucket is full again, but holds no more than three tokens.
         assert_eq!([at(60_000), at(60_000), at(60_000)], [Some(0); 3]);
         assert_eq!(at(60_000), None);
     }

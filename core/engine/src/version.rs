@@ -100,6 +100,7 @@ mod tests {
             ("1-3", "3-1", None),
         ] {
             let [one, other] = [one, other].map(|text| Formats::parse(text).unwrap());
+
             assert_eq!(one.negotiate(other), expected, "{one} {other}");
             assert_eq!(other.negotiate(one), expected, "{other} {one}");
         }

@@ -240,9 +240,12 @@ mod tests {
     #[test]
     fn finds_the_first_byte_to_escape() {
         for (byte, filler) in (0..=255).flat_map(|byte| (0..=255).map(move |other| (byte, other))) {
+            // The 18 bytes are two words and a tail. Try both ends of the first word, the inside of
+            // the second, and the tail.
             for at in [0, 7, 9, 16] {
                 let mut bytes = [filler; 18];
                 bytes[at] = byte;
+
                 let expected = bytes.iter().position(|&byte| needs_escape(byte));
                 assert_eq!(find_escape(&bytes), expected, "{bytes:?}");
             }

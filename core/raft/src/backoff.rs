@@ -88,12 +88,19 @@ mod tests {
     async fn failed_successor_is_passed_over_for_up_to_five_minutes() {
         let second = Duration::from_secs(1);
         let mut backoff = Backoff::new(second);
+
+        // The delays are in seconds. Each is four times the sum of the previous delay and the
+        // failure timeout, up to the maximum.
         for delay in [4, 20, 84, 300, 300] {
+            // The node is nominated, but does not lead within two failure timeouts.
             backoff.nominate();
             advance(2 * second).await;
             backoff.update(false);
+
+            // The backoff lasts for exactly `delay`.
             advance((delay - 1) * second).await;
             assert!(backoff.is_active(), "{delay}");
+
             advance(second).await;
             assert!(!backoff.is_active(), "{delay}");
         }

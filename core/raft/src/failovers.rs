@@ -99,10 +99,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn delay_doubles_with_failures_until_it_is_reset() {
         let mut failovers = Failovers::default();
+
+        // Each failure doubles the delay, up to the maximum. A transfer leaves it unchanged.
         for expected in [2, 4, 8, 16, 32, 64, 128, 256, 300] {
             assert_eq!(replace(&mut failovers, false).await, expected);
             assert_eq!(replace(&mut failovers, true).await, expected);
         }
+
+        // The failures are forgotten, so the next one counts as the first.
         advance(RESET_AFTER).await;
         assert_eq!(replace(&mut failovers, false).await, 2);
     }

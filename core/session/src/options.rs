@@ -168,14 +168,17 @@ mod tests {
 
     const SECOND: Option<Duration> = Some(Duration::from_secs(1));
 
+    /// Applies `set` to the default options, and expects an error that contains `expected`.
     #[track_caller]
     fn assert_invalid(expected: &str, set: impl FnOnce(&mut AcquireOptions)) {
         let mut options = AcquireOptions::default();
         set(&mut options);
+
         let target = Target::Key(Key::encode(b"k").unwrap());
         let Err(error) = options.command(target) else {
             panic!("accepted {options:?}");
         };
+
         assert_eq!(error.kind(), &ErrorKind::InvalidArgument);
         assert!(error.to_string().contains(expected), "{error}");
     }

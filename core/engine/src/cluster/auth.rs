@@ -315,26 +315,33 @@ mod tests {
         outcome: Ok(1),
     };
 
+    /// Returns `text` as a secret. The empty string means that the node has none.
     fn secret(text: &str) -> Option<Secret> {
         (!text.is_empty()).then(|| Secret::new(text))
     }
 
     /// Runs a handshake until the dialer has sent its proof, which it returns without the newline.
+    /// `key` is the dialer's secret. `nonces` fill the nonces of the dialer and the listener.
     fn challenge(key: &str, nonces: [u8; 2]) -> (OutboundHandshake, InboundHandshake, String) {
         let request = PeerHandshake::raft("a:1", "b:1");
         let (mut dialer, greeting) =
             OutboundHandshake::start(secret(key), [nonces[0]; 32], &request);
         let (listener, challenge) =
             InboundHandshake::start(greeting.trim_ascii_end(), [nonces[1]; 32]).unwrap();
+
+        // The challenge arrives in two parts.
         let (first, rest) = challenge.split_at(9);
         assert_eq!(dialer.receive(first), Ok(HandshakeStep::Receive));
         let Ok(HandshakeStep::Send(proof)) = dialer.receive(rest) else {
             panic!("no proof")
         };
+
         let proof = str::from_utf8(&proof).unwrap().trim_end().to_owned();
         (dialer, listener, proof)
     }
 
+    /// Verifies `proof` with the listener's secret `key`. Returns the line that accepts the dialer,
+    /// or `None` if the proof is invalid.
     fn answer(key: &str, listener: InboundHandshake, proof: &str) -> Option<String> {
         let secret = secret(key);
         let dialer = listener.verify(secret.as_slice(), proof.as_bytes())?;
@@ -348,6 +355,9 @@ mod tests {
                 let (mut dialer, listener, proof) = challenge(own, [1, 2]);
                 let answer = answer(other, listener, &proof);
                 let step = answer.map(|answer| dialer.receive(answer.as_bytes()));
+
+                // The handshake completes if the secrets are equal. Otherwise the listener rejects
+                // the proof.
                 let done = Ok(HandshakeStep::Done(ACCEPTED));
                 assert_eq!(step, (own == other).then_some(done), "{own} {other}");
             }
@@ -357,12 +367,16 @@ mod tests {
     #[test]
     fn listener_rejects_replayed_or_changed_requests() {
         let (_, _, proof) = challenge("sesame", [1, 2]);
+
         for (nonces, proof) in [
+            // The proof is replayed in a handshake with another nonce.
             ([1, 3], proof.clone()),
             ([3, 2], proof.clone()),
+            // The request is changed.
             ([1, 2], proof.replace("versions=", "versions=1")),
             ([1, 2], proof.replace("to=b:1", "to=c:1")),
             ([1, 2], proof.replace("node=a:1", "node=c:1")),
+            // The value of the `proof` field is missing.
             ([1, 2], proof[..proof.len() - HEX_LEN].to_owned()),
         ] {
             let (_, listener, _) = challenge("sesame", nonces);
@@ -374,11 +388,16 @@ mod tests {
     fn dialer_rejects_replayed_changed_or_reflected_answers() {
         let (_, listener, proof) = challenge("sesame", [1, 2]);
         let answer = answer("sesame", listener, &proof).unwrap();
+
         for (nonces, answer) in [
+            // The answer is replayed in a handshake with another nonce.
             ([3, 2], answer.clone()),
+            // The verdict is changed.
             ([1, 2], answer.replace("=active", "=alone")),
             ([1, 2], answer.replace("version=1", "version=2")),
+            // The answer has no proof.
             ([1, 2], format!("J {ACCEPTED}\n")),
+            // The dialer's own proof is reflected.
             ([1, 2], format!("{proof}\n")),
         ] {
             let (mut dialer, ..) = challenge("sesame", nonces);
@@ -390,6 +409,7 @@ mod tests {
     #[test]
     fn nonces_differ() {
         let [mut one, mut other] = [1, 2].map(|seed| NonceSource::new([seed; 32]));
+
         let first = one.generate();
         assert!(first != one.generate() && first != other.generate());
     }

@@ -359,6 +359,7 @@ mod tests {
     const REQUEST: &str = "versions=1-1 server=0.1.0 mode=priority node=b:2 to=a:1 incarnation=7 \
                            list=a:1,b:2 public=p:1 silent=1";
 
+    /// Checks `request` as node `a:1` of the cluster `a:1,b:2`, and returns the sender's ID.
     fn identify(request: &str) -> Result<NodeId, HandshakeError> {
         let own = Membership::new(["a:1", "b:2"], "a:1").expect("valid list");
         let request = PeerHandshake::parse(request).expect(request);
@@ -368,6 +369,7 @@ mod tests {
     #[test]
     fn round_trips() {
         assert_eq!(PeerHandshake::parse(REQUEST).unwrap().to_string(), REQUEST);
+
         for outcome in [Ok(1), Err("100% standing=active".to_owned())] {
             let responder = Responder {
                 incarnation: 7,
@@ -380,8 +382,10 @@ mod tests {
 
     #[test]
     fn accepts_newer_sender_that_supports_this_version() {
+        // The sender adds an unknown field, and offers later versions too.
         let request = REQUEST.replace("versions=1-1", "new=1 versions=1-99");
         assert_eq!(identify(&request), Ok(NodeId(1)));
+
         let version = PeerHandshake::parse(&request).unwrap().negotiate();
         assert_eq!(version, Ok(FORMATS.highest));
     }
@@ -392,12 +396,14 @@ mod tests {
             let fields = format!("new=1 incarnation=7 standing=active version={version}");
             HandshakeVerdict::parse(&fields).unwrap().outcome
         };
+
         assert_eq!(outcome(1), Ok(1));
         assert!(outcome(99).unwrap_err().contains("version 99"));
     }
 
     #[test]
     fn rejects_incompatible_requests() {
+        // Each case replaces `from` by `to` in a valid request, and expects an error with `text`.
         for (from, to, text) in [
             ("=1-1", "=98-99", "fairlock 0.1.0 offers versions 98-99"),
             ("=priority", "=raft", "a raft node connected to a priority"),
@@ -414,8 +420,10 @@ mod tests {
 
     #[test]
     fn raft_node_accepts_only_requests_for_itself() {
+        // The request is from `a:1` to `b:1`.
         let request = PeerHandshake::raft("a:1", "b:1");
         assert_eq!(request.check_raft("b:1"), Ok(()));
+
         for relayed_to in ["a:1", "c:1"] {
             let error = request.check_raft(relayed_to);
             assert!(matches!(error, Err(HandshakeError::Misdirected { .. })));

@@ -225,12 +225,14 @@ mod tests {
         ] {
             assert_eq!(parse(list, own), Err(expected), "{list}");
         }
+
         assert_eq!(Membership::new([], "a:1"), Err(MembershipError::Empty));
     }
 
     #[test]
     fn placeholder_preserves_ids() {
         let cluster = parse("a:1,-,c:3", "c:3").expect("valid list");
+
         assert_eq!(cluster.own_id(), NodeId(2));
         assert_eq!(cluster.peers().collect::<Vec<_>>(), [NodeId(0)]);
         assert_eq!(cluster.to_string(), "a:1,-,c:3");
@@ -239,6 +241,7 @@ mod tests {
     #[test]
     fn compatibility_needs_same_ids_and_order() {
         let ours = parse("a:1,b:2,c:3", "a:1").expect("valid list");
+
         for (theirs, agree) in [
             ("a:1,b:2,c:3", true),
             ("a:1,b:2,c:3,d:4", true),
@@ -253,6 +256,8 @@ mod tests {
             assert_eq!(ours.is_compatible(&theirs), agree, "{theirs:?}");
             assert_eq!(theirs.is_compatible(&ours), agree, "{theirs:?}");
         }
+
+        // A removed node's position may be reused, as `e:5` does here.
         let ours = parse("a:1,b:2,-,d:4", "a:1").expect("valid list");
         let reuses_position = parse("a:1,b:2,e:5,-", "b:2").expect("valid list");
         assert!(ours.is_compatible(&reuses_position));

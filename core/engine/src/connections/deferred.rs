@@ -127,7 +127,11 @@ mod tests {
                 .push(request, u64::MAX, Some((user, u64::MAX)))
                 .is_ok()
         };
+
+        // Memory is unlimited, so only `MAX_USER_BYTES` can refuse a request.
         assert!((0..40_000).any(|_| !push(1)));
+
+        // The limit applies to each user separately.
         assert!(push(2));
     }
 }

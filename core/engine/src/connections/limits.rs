@@ -136,16 +136,23 @@ mod tests {
             class: Some(SocketClass::Client),
             blocked_bytes,
         };
+
+        // The clients connect one by one, and each grows its buffers as far as it may.
         for socket in (0..1000).map(SocketId) {
             total.update(socket, Usage::default(), usage(0));
+
             let mut bytes = 0;
             while total.allows_growth(&config, bytes, bytes + 64) {
                 total.update(socket, usage(bytes), usage(bytes + 64));
                 bytes += 64;
                 assert!(total.blocked_bytes <= 1 << 20);
             }
+
             assert!(bytes > 0, "every client gets a share");
         }
+
+        // More than three quarters of the limit are in use, so the last rule of `allows_growth` was
+        // reached.
         assert!(total.blocked_bytes > 3 << 18);
     }
 }

@@ -130,9 +130,11 @@ mod tests {
 
     #[test]
     fn bucket_bounds() {
+        // A sample belongs to the first bucket whose exclusive bound, 2^power, exceeds it.
         for (micros, power) in [(0, 1), (1, 1), (2, 2), (3, 2), (4, 3), (u64::MAX, 64)] {
             let mut histogram = Histogram::default();
             histogram.record(micros);
+
             let used: Vec<_> = histogram.buckets().filter(|bucket| bucket.1 > 0).collect();
             assert_eq!(used, [(power, 1)], "{micros}");
         }
@@ -143,6 +145,8 @@ mod tests {
         let mut histogram = Histogram::default();
         histogram.record(500_000);
         histogram.record_many(250_000, 2);
+
+        // The samples are in microseconds, and the sum is in seconds.
         assert_eq!((histogram.count(), histogram.sum()), (3, 1.0));
     }
 }

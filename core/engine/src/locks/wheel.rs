@@ -370,20 +370,25 @@ mod tests {
     fn matches_sorted_map() {
         let mut rng = fastrand::Rng::with_seed(1);
         let mut wheel = TimingWheel::default();
+        // The model maps each slot to the tick of its timer.
         let mut model = BTreeMap::new();
         let mut now = Time(rng.u64(..1 << 50));
+
         for _ in 0..300_000 {
             let slot = RequestSlot::new(rng.u32(..300));
             match rng.u8(..8) {
+                // Set a timer. The random shift spreads the deadlines over all levels and beyond.
                 0..=3 => {
                     let deadline = Time(now.0 + (rng.u64(..) >> rng.u32(18..57)));
                     wheel.set(now, slot, deadline);
                     model.insert(slot, tick_of(deadline));
                 }
+                // Cancel a timer.
                 4 => {
                     wheel.cancel(slot);
                     model.remove(&slot);
                 }
+                // Advance the clock by up to two years (kind 5) or 17 s, and pop due timers.
                 kind => {
                     now.0 += rng.u64(..) >> rng.u32(if kind == 5 { 18..64 } else { 40..64 });
                     let mut budget = rng.usize(..50);
@@ -392,45 +397,62 @@ mod tests {
                         assert!(tick <= now.0 / 1000, "early");
                         assert!(model.values().all(|&other| other >= tick), "out of order");
                     }
+
+                    // The wheel may wake early to cascade, but never after the earliest timer.
+                    // Unless the budget is spent, no work is still due.
                     let earliest = model.values().min().map(|tick| Time(tick * 1000));
                     let next = wheel.next_deadline();
                     assert!(next <= earliest && next.is_some() == earliest.is_some());
                     assert!(budget == 0 || next.is_none_or(|next| next > now), "late");
                 }
             }
+
             assert_eq!(wheel.len(), model.len());
         }
     }
 
     #[test]
     fn groups_in_the_backlog_take_turns() {
+        // Timer `n` is due after `n` ms, so timers 0 to 6 are due now.
         let (mut wheel, now) = (TimingWheel::default(), Time(6000));
         for number in 0..8 {
             let deadline = Time(u64::from(number) * 1000);
             wheel.set(Time(0), RequestSlot::new(number), deadline);
         }
+
+        // The backlog gets timers 0 to 3 as one group, and timers 4 and 5 as another.
         wheel.fill_backlog(now, 6, |slot| u64::from(slot.number() / 4));
         wheel.cancel(RequestSlot::new(2));
+
+        // The backlog is due immediately, but popping from it still needs a budget.
         assert_eq!(wheel.next_deadline(), Some(Time(0)));
         assert_eq!(wheel.pop(now, &mut 0), None);
+
+        // The groups alternate. Timer 6 follows once the backlog is empty.
         let order = Vec::from_iter(std::iter::from_fn(|| wheel.pop(now, &mut 1)));
         assert_eq!(order, [0, 4, 1, 5, 3, 6].map(RequestSlot::new));
     }
 
     #[test]
     fn cascades_incrementally_in_advance() {
+        // Set one timer for each of the 4096 ticks of a distant block, from tick `first` on.
         let mut wheel = TimingWheel::default();
         let first = 1000 << BLOCK_BITS;
         for number in 0..4096 {
             let deadline = Time((first + u64::from(number)) * 1000);
             wheel.set(Time(0), RequestSlot::new(number), deadline);
         }
+
+        // The cascade starts one block before the first timer is due.
         let now = wheel.next_deadline().unwrap();
         assert_eq!(now, Time((first - 4096) * 1000));
+
+        // Each call moves 64 timers and fires none. The wheel stays due until all have moved.
         for _ in 0..64 {
             assert!(wheel.next_deadline().unwrap() <= now);
             assert_eq!(wheel.pop(now, &mut 64), None);
         }
+
         assert_eq!(wheel.next_deadline(), Some(Time(first * 1000)));
     }
 }

@@ -147,6 +147,7 @@ mod tests {
             "http://a:1",
         ];
         let bad_ports = ["a:", "a:0", "a:65536", "a:+1", "a:x"];
+
         for text in bad_hosts.into_iter().chain(bad_ports) {
             assert!(Address::parse(text).is_err(), "{text}");
         }
@@ -170,11 +171,13 @@ mod tests {
     fn splits_and_deduplicates_lists() {
         let list = Address::parse_list(&["a:1, b:2".to_owned(), "a:1".to_owned()]).unwrap();
         assert_eq!(format!("{list:?}"), "[a:1, b:2]");
+
         assert!(Address::parse_list(&["a:1,,b:2".to_owned()]).is_err());
     }
 
     #[test]
     fn limits_list_length() {
+        // The list has one address too many.
         let list: Vec<_> = (0..=MAX_ADDRESSES).map(|n| format!("a{n}:1")).collect();
         assert!(Address::parse_list(&list[1..]).is_ok());
         assert!(Address::parse_list(&list).is_err());

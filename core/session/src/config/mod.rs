@@ -312,6 +312,7 @@ mod tests {
     use super::*;
     use crate::error::ErrorKind;
 
+    /// Resolves the default options with one environment variable, for a driver without TLS.
     fn with_variable(variable: &str, value: &str) -> Result<ClientConfig, Error> {
         let env = |name: &str| (name == variable).then(|| value.into());
         ClientOptions::default().resolve(Env(&env), false)
@@ -326,11 +327,13 @@ mod tests {
 
     #[test]
     fn errors_name_the_option() {
+        // Applies `set` to the default options, and expects an error that contains `expected`.
         let check = |expected, set: fn(&mut ClientOptions)| {
             let mut options = ClientOptions::default();
             set(&mut options);
             assert_invalid(options.resolve(Env(&|_| None), true), expected);
         };
+
         check("connect_timeout", |o| {
             o.connect_timeout = Some(Duration::ZERO)
         });
@@ -338,15 +341,19 @@ mod tests {
             o.connect_timeout = Some(Duration::MAX)
         });
         check("retry_for", |o| o.retry_for = Some(Duration::MAX));
+
         check("name", |o| o.name = Some(vec![]));
         check("name", |o| o.name = Some(vec![b'x'; 129]));
+
         check("secret", |o| o.secret = Some(vec![]));
         check("secret", |o| o.secret = Some(vec![b'x'; 513]));
         check("secret_file", |o| {
             o.secret = Some("x".into());
             o.secret_file = Some("y".into());
         });
+
         check("namespace", |o| o.namespace = Some(vec![b'x'; 512]));
+
         check("requires TLS", |o| {
             o.servers = Some(vec!["fairlocks://a".into()]);
             o.tls.enabled = Some(false);
@@ -355,6 +362,7 @@ mod tests {
             o.servers = Some(vec!["fairlock://a".into()]);
             o.tls.ca_file = Some("ca.pem".into());
         });
+
         check("address", |o| o.servers = Some(vec![]));
     }
 
@@ -363,6 +371,8 @@ mod tests {
         let servers = |name| format!("{:?}", with_variable(name, "a:1,b:2").unwrap().servers);
         assert_eq!(servers("FAIRLOCK_SERVERS"), "[a:1, b:2]");
         assert_eq!(servers("OTHER"), "[127.0.0.1:7420]");
+
+        // The singular is reported as a typo rather than ignored.
         assert_invalid(
             with_variable("FAIRLOCK_SERVER", "a:1"),
             "mean FAIRLOCK_SERVERS?",
@@ -373,6 +383,7 @@ mod tests {
     fn reads_url_and_namespace_from_environment() {
         let config = with_variable("FAIRLOCK_SERVERS", "fairlock://u:p@a").unwrap();
         assert!(matches!(config.secret, Some(SecretSource::Fixed(secret)) if secret == b"u:p"));
+
         let config = with_variable("FAIRLOCK_NAMESPACE", "app:").unwrap();
         assert_eq!(config.namespace.as_bytes(), b"app:");
     }
@@ -387,11 +398,16 @@ mod tests {
             let env = |name: &str| (name == "FAIRLOCK_TLS").then(|| value.into());
             options.resolve(Env(&env)).unwrap().is_some()
         };
+
+        // Without the option, the variable decides.
         assert!(uses_tls(None, "true"));
         assert!(!uses_tls(None, "false"));
+
+        // With the option, the variable is ignored, even if its value is invalid.
         assert!(!uses_tls(Some(false), "true"));
         assert!(uses_tls(Some(true), "false"));
         assert!(uses_tls(Some(true), "yes"));
+
         assert_invalid(with_variable("FAIRLOCK_TLS", "yes"), "FAIRLOCK_TLS must be");
     }
 
@@ -399,24 +415,30 @@ mod tests {
     fn environment_does_not_complete_a_client_certificate() {
         let variables = ["FAIRLOCK_CERT_FILE", "FAIRLOCK_KEY_FILE"];
         let env = |name: &str| variables.contains(&name).then(|| "other.pem".into());
+
+        // The options name only one of the two files, and the environment names both.
         for (cert_file, key_file) in [(Some("cert.pem"), None), (None, Some("key.pem"))] {
             let mut options = ClientOptions::default();
             options.tls.cert_file = cert_file.map(PathBuf::from);
             options.tls.key_file = key_file.map(PathBuf::from);
+
             assert_invalid(options.resolve(Env(&env), true), "must be set together");
         }
     }
 
     #[test]
     fn never_falls_back_to_plaintext() {
+        // The driver lacks TLS, so every way of asking for it is an error.
         for option in ["TLS", "CA_FILE", "CERT_FILE", "KEY_FILE", "SERVER_NAME"] {
             let name = format!("FAIRLOCK_{option}");
             assert_invalid(with_variable(&name, "true"), &format!("{name} is set, but"));
         }
+
         assert_invalid(
             with_variable("FAIRLOCK_SERVERS", "fairlocks://a"),
             "requires TLS",
         );
+
         assert!(with_variable("FAIRLOCK_TLS", "false").is_ok());
     }
 }

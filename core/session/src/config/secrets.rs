@@ -57,6 +57,8 @@ mod tests {
     fn reads_one_secret_per_line() {
         let read = |contents: &[u8]| parse_secrets(str::from_utf8(contents).unwrap());
         assert_eq!(read(b"\na b#\r\n \nc").unwrap(), ["a b#", "c"]);
+
+        // The errors must not quote a secret.
         for (contents, expected) in [
             (&b""[..], "between 1 and 512"),
             (b" \n", "between 1 and 512"),
@@ -73,15 +75,19 @@ mod tests {
     fn short_line_must_not_touch_another() {
         let line = |len| "x".repeat(len);
         for text in [
+            // A long value is wrapped, which leaves a short last line.
             format!("{}\nQw==\n", line(64)),
             format!("{}\nsesame00\n", line(76)),
             format!("{}\nc0de\n", line(60)),
             format!("{}\nsesame\n", line(80)),
             format!("{}\nsesame\n", line(40)),
+            // A line is one byte too short, not counting the surrounding whitespace.
             format!("{}\r\n{}\r\n", line(15), line(16)),
             format!("{}\n  {}  \n", line(16), line(15)),
+            // The file is YAML or JSON.
             format!("---\nsecret: {}\n", line(32)),
             format!("{{\n  \"secret\": \"{}\"\n}}\n", line(32)),
+            // Both lines are short.
             "open\nsesame".to_owned(),
         ] {
             let error = parse_secrets(&text).expect_err(&text);
@@ -89,6 +95,7 @@ mod tests {
             assert!(!error.contains("sesame"), "{error}");
         }
 
+        // Lines of 16 bytes may be adjacent, and a blank line sets a shorter one apart.
         for text in [
             format!("{}\n{}\n", line(16), line(16)),
             format!("{}\n\nsesame\n", line(64)),

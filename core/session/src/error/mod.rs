@@ -348,6 +348,8 @@ mod tests {
         let error = Error::from_wire("denied", "one");
         assert_eq!(error, Error::from_wire("denied", "one"));
         assert_ne!(error, Error::from_wire("denied", "two"));
+
+        // The message is the same, but the kind differs.
         assert_ne!(error, Error::invalid_argument(error.to_string()));
     }
 
@@ -355,6 +357,8 @@ mod tests {
     fn reformats_invalid_duration() {
         let error = Error::invalid_duration("max_hold", Duration::ZERO, "positive");
         assert_eq!(error.to_string(), "max_hold must be positive, got 0ns");
+
+        // A binding can substitute its own name and value for the option.
         let message = error.as_invalid_duration().unwrap().message("maxHoldMs", 0);
         assert_eq!(message, "maxHoldMs must be positive, got 0");
     }

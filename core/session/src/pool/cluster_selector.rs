@@ -322,6 +322,7 @@ mod tests {
     fn check(steps: &str) {
         let address = |name: char| Address::parse(&format!("{}:1", name.to_lowercase())).unwrap();
         let (mut selector, mut now) = (Selector::default(), 0);
+
         for step in steps.split(';').map(str::trim) {
             let Some((servers, expected)) = step.split_once("=>") else {
                 match step {
@@ -331,6 +332,7 @@ mod tests {
                 }
                 continue;
             };
+
             let parse = |text: &str| {
                 let (name, state) = (text.chars().next().unwrap(), &text[2..]);
                 let cluster = state.split_once(':').map(|(id, rest)| {
@@ -353,8 +355,10 @@ mod tests {
                         at: Timestamp::ZERO,
                     },
                 };
+
                 (address(name), name.is_lowercase(), progress, cluster)
             };
+
             let parsed: Vec<_> = servers.split_whitespace().map(parse).collect();
             let servers = parsed
                 .iter()
@@ -367,6 +371,7 @@ mod tests {
                 });
             let servers: Vec<_> = servers.collect();
             selector.update(&servers, Timestamp(now));
+
             let answered = servers.iter().filter(|s| answered_at(s).is_some());
             let verdicts = answered.map(|s| format!("{:?}", selector.verdict(s.cluster, &servers)));
             assert_eq!(

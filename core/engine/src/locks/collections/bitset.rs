@@ -74,11 +74,13 @@ mod tests {
         let mut rng = fastrand::Rng::with_seed(1);
         for range in [3, 70, 5000, 300_000] {
             let (mut bits, mut model) = (BitSet::default(), BTreeSet::new());
+
             for _ in 0..4000 {
                 let member = rng.usize(..range);
                 let next = model.range(member..).next().copied();
                 assert_eq!(bits.first_from(member), next);
                 assert_eq!(bits.contains(member), next == Some(member));
+
                 if rng.bool() {
                     bits.insert(member);
                     model.insert(member);

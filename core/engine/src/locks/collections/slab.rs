@@ -195,11 +195,15 @@ mod tests {
     #[test]
     fn reuses_lowest_slot() {
         let mut slab = Slab::<u32, u32>::default();
+        // Each value equals the number of its slot.
         for value in 0..1000 {
             assert_eq!(slab.insert(value), value);
         }
+
         assert_eq!([700, 3, 90].map(|slot| slab.remove(slot)), [700, 3, 90]);
         assert_eq!(slab.iter().count(), 997);
+
+        // The free slots are reused in ascending order before the slab grows.
         assert_eq!([0; 4].map(|value| slab.insert(value)), [3, 90, 700, 1000]);
     }
 }
