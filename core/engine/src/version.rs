@@ -99,7 +99,8 @@ mod tests {
             ("1-1", "2-3", None),
             ("1-3", "3-1", None),
         ] {
-            let [one, other] = [one, other].map(|text| Formats::parse(text).unwrap());
+            let one = Formats::parse(one).unwrap();
+            let other = Formats::parse(other).unwrap();
 
             assert_eq!(one.negotiate(other), expected, "{one} {other}");
             assert_eq!(other.negotiate(one), expected, "{other} {one}");

@@ -408,7 +408,8 @@ mod tests {
 
     #[test]
     fn nonces_differ() {
-        let [mut one, mut other] = [1, 2].map(|seed| NonceSource::new([seed; 32]));
+        let mut one = NonceSource::new([1; 32]);
+        let mut other = NonceSource::new([2; 32]);
 
         let first = one.generate();
         assert!(first != one.generate() && first != other.generate());

@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn user_with_a_large_budget_cannot_defer_many_requests() {
         let mut queue = DeferredQueue::default();
-        let mut push = |user| {
+        let mut try_push = |user| {
             let user = UserId(NonZeroU64::new(user).expect("not zero"));
             let request = DeferredRequest {
                 socket: SocketId(1),
@@ -129,9 +129,9 @@ mod tests {
         };
 
         // Memory is unlimited, so only `MAX_USER_BYTES` can refuse a request.
-        assert!((0..40_000).any(|_| !push(1)));
+        assert!((0..40_000).any(|_| !try_push(1)));
 
         // The limit applies to each user separately.
-        assert!(push(2));
+        assert!(try_push(2));
     }
 }

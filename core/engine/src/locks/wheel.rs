@@ -414,7 +414,8 @@ mod tests {
     #[test]
     fn groups_in_the_backlog_take_turns() {
         // Timer `n` is due after `n` ms, so timers 0 to 6 are due now.
-        let (mut wheel, now) = (TimingWheel::default(), Time(6000));
+        let mut wheel = TimingWheel::default();
+        let now = Time(6000);
         for number in 0..8 {
             let deadline = Time(u64::from(number) * 1000);
             wheel.set(Time(0), RequestSlot::new(number), deadline);

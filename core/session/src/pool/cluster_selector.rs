@@ -321,7 +321,8 @@ mod tests {
     /// There is one verdict for each server that has answered.
     fn check(steps: &str) {
         let address = |name: char| Address::parse(&format!("{}:1", name.to_lowercase())).unwrap();
-        let (mut selector, mut now) = (Selector::default(), 0);
+        let mut selector = Selector::default();
+        let mut now = 0;
 
         for step in steps.split(';').map(str::trim) {
             let Some((servers, expected)) = step.split_once("=>") else {
@@ -334,7 +335,8 @@ mod tests {
             };
 
             let parse = |text: &str| {
-                let (name, state) = (text.chars().next().unwrap(), &text[2..]);
+                let name = text.chars().next().unwrap();
+                let state = &text[2..];
                 let cluster = state.split_once(':').map(|(id, rest)| {
                     let (peers, hash) = rest.split_once('/').unwrap_or((rest, ""));
                     ClusterReport {

@@ -73,7 +73,8 @@ mod tests {
     fn matches_btree_set() {
         let mut rng = fastrand::Rng::with_seed(1);
         for range in [3, 70, 5000, 300_000] {
-            let (mut bits, mut model) = (BitSet::default(), BTreeSet::new());
+            let mut bits = BitSet::default();
+            let mut model = BTreeSet::new();
 
             for _ in 0..4000 {
                 let member = rng.usize(..range);
