@@ -115,10 +115,10 @@ mod tests {
         socket.set_nonblocking(true).expect("a mode");
         let driver = async move {
             let socket = tokio::net::TcpStream::from_std(socket).expect("a socket");
-            let mut polled = pin!(poll_sockets());
+            let mut polling = pin!(poll_sockets());
             poll_fn(|cx| {
                 cx.waker().wake_by_ref();
-                polled.as_mut().poll(cx)
+                polling.as_mut().poll(cx)
             })
             .await;
             socket.try_read(&mut [0]).ok()

@@ -436,22 +436,22 @@ mod tests {
 
     #[test]
     fn close_completes_after_its_losses_are_queued() {
-        let server = Server::builder().listen("127.0.0.1:0");
-        let server = server.start_blocking().expect("a server");
+        let builder = Server::builder().listen("127.0.0.1:0");
+        let server = builder.start_blocking().expect("a server");
         let client = Client::new([server.address().to_string()]).expect("a client");
         let campaign = client.election("k").campaign("v");
         let lock = pollster::block_on(campaign.into_future()).expect("a lock");
-        let (closed, is_closed) = channel();
+        let (closed_tx, closed_rx) = channel();
         let leader = lock.share();
-        let (overtaken, was_overtaken) = channel();
+        let (overtaken_tx, overtaken_rx) = channel();
         // Stalls the closing thread where it would queue the application's callback.
         let stall = move |_| {
             leader.resign().submit(drop);
-            let result = is_closed.recv_timeout(Duration::from_millis(500));
-            _ = overtaken.send(result.is_ok());
+            let result = closed_rx.recv_timeout(Duration::from_millis(500));
+            _ = overtaken_tx.send(result.is_ok());
         };
         lock.0.handle.on_lost(lock.0.id, Box::new(stall));
-        let _call = client.close().submit(move |_| _ = closed.send(()));
-        assert_eq!(was_overtaken.recv(), Ok(false));
+        let _call = client.close().submit(move |_| _ = closed_tx.send(()));
+        assert_eq!(overtaken_rx.recv(), Ok(false));
     }
 }

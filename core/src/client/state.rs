@@ -559,22 +559,28 @@ mod tests {
         let server = crate::Server::builder().start().await.unwrap();
         let address = server.address().to_string();
         let variable = |name: &str| (name == "FAIRLOCK_SERVERS").then(|| address.clone().into());
-        let client = ClientOptions::default().resolve(Env(&variable), false);
-        let config = LoadedConfig::new(client.unwrap(), None, None).unwrap();
-        let session = config
+        let resolved = ClientOptions::default().resolve(Env(&variable), false);
+        let config = LoadedConfig::new(resolved.unwrap(), None, None).unwrap();
+        let session_config = config
             .client
             .session(ClientId([1; 16]), 1, config.name(), None);
-        let shared = SharedClient::new(Session::new(session, Timestamp(clock::now())), &config);
+        let shared = SharedClient::new(
+            Session::new(session_config, Timestamp(clock::now())),
+            &config,
+        );
 
-        let (complete, connected) = tokio::sync::oneshot::channel();
+        let (connected_tx, connected_rx) = tokio::sync::oneshot::channel();
         shared.with(|state, now| {
-            let completion: Completion = Box::new(|result| _ = complete.send(result.is_ok()));
+            let completion: Completion = Box::new(|result| _ = connected_tx.send(result.is_ok()));
             state.submit(Command::Connect, completion, now);
             // Unlike `panic!`, this prints no backtrace, which can outlast the connect timeout.
             let dial = async { std::panic::resume_unwind(Box::new("broken dial")) };
             *state.dials.values_mut().next().unwrap() = Box::pin(dial);
         });
         tokio::spawn(driver::run(shared));
-        assert_eq!(tokio::time::timeout(TIMEOUT, connected).await, Ok(Ok(true)));
+        assert_eq!(
+            tokio::time::timeout(TIMEOUT, connected_rx).await,
+            Ok(Ok(true))
+        );
     }
 }

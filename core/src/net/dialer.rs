@@ -344,9 +344,11 @@ mod tests {
 
     #[test]
     fn rotation_keeps_preferred_family_first() {
-        let [a, b, c] = ["[::1]:1", "[::2]:1", "10.0.0.1:1"].map(|ip| ip.parse().unwrap());
-        let mut ips = [a, b, c];
+        let first_v6 = "[::1]:1".parse().unwrap();
+        let second_v6 = "[::2]:1".parse().unwrap();
+        let v4 = "10.0.0.1:1".parse().unwrap();
+        let mut ips = [first_v6, second_v6, v4];
         rotate(&mut ips, 5);
-        assert_eq!(ips, [b, a, c]);
+        assert_eq!(ips, [second_v6, first_v6, v4]);
     }
 }

@@ -118,11 +118,17 @@ mod tests {
         ));
         let error = failure("no-such-host.invalid:1".into()).await;
         assert!(matches!(error, DialError::Unresolved(text) if !text.is_empty()));
-        let of = |kind| classify(&ConnectionError::io(io::Error::from(kind)));
-        assert!(matches!(of(ErrorKind::ConnectionReset), DialError::Aborted));
-        assert!(matches!(of(ErrorKind::UnexpectedEof), DialError::Aborted));
+        let classify_kind = |kind| classify(&ConnectionError::io(io::Error::from(kind)));
         assert!(matches!(
-            of(ErrorKind::HostUnreachable),
+            classify_kind(ErrorKind::ConnectionReset),
+            DialError::Aborted
+        ));
+        assert!(matches!(
+            classify_kind(ErrorKind::UnexpectedEof),
+            DialError::Aborted
+        ));
+        assert!(matches!(
+            classify_kind(ErrorKind::HostUnreachable),
             DialError::Other(text) if text == "host unreachable"
         ));
     }

@@ -128,7 +128,8 @@ mod tests {
 
     #[test]
     fn queues_once_until_rearmed() {
-        let (queue, mut sources) = (ReadyQueue::default(), Vec::new());
+        let queue = ReadyQueue::default();
+        let mut sources = Vec::new();
         let registration = queue.register(ReadySource::Control);
         registration.wake();
         queue.drain_into(&mut sources);

@@ -163,8 +163,9 @@ mod tests {
     #[test]
     fn reminds_hourly_in_the_last_week_and_at_expiry() {
         let mut reminder = ExpiryReminder::default();
-        let mut poll = |not_after: u64, now: u64| {
-            let [not_after, now] = [not_after, now].map(|m| Duration::from_secs(60 * m));
+        let mut poll = |not_after_minutes: u64, now_minutes: u64| {
+            let not_after = Duration::from_secs(60 * not_after_minutes);
+            let now = Duration::from_secs(60 * now_minutes);
             Some(reminder.poll(not_after, now)?.as_secs() / 60)
         };
         assert_eq!(poll(20_000, 9919), None);

@@ -350,15 +350,16 @@ mod tests {
         };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = Address::parse(&listener.local_addr().unwrap().to_string()).unwrap();
-        let (from, to) = (alpn(None, from), alpn(Some(address.as_str()), to));
+        let dialer_alpn = alpn(None, from);
+        let acceptor_alpn = alpn(Some(address.as_str()), to);
         let dialer = Dialer::new(Duration::from_secs(60));
         let files = TlsFiles::resolve(&settings).unwrap().unwrap();
-        let dialer = dialer.with_tls(files.connector(from).unwrap().unwrap());
+        let dialer = dialer.with_tls(files.connector(dialer_alpn).unwrap().unwrap());
         let dial = tokio::spawn(async move { dialer.dial(&address, 0).await });
         let accepted = std::future::poll_fn(|cx| Socket::poll_accept(&listener, cx));
         let (socket, remote) = accepted.await.unwrap();
         let acceptor = files.acceptor().unwrap();
-        (dial, accept(acceptor, to, socket, remote).await)
+        (dial, accept(acceptor, acceptor_alpn, socket, remote).await)
     }
 
     #[tokio::test]
@@ -392,7 +393,8 @@ mod tests {
 
     #[tokio::test]
     async fn read_is_bounded_by_the_size_of_the_records() {
-        let (dial, ConnectOutcome::ClientHello { turn, rest, .. }) = dial(&[], &[]).await else {
+        let (dial, outcome) = dial(&[], &[]).await;
+        let ConnectOutcome::ClientHello { turn, rest, .. } = outcome else {
             panic!("no ClientHello");
         };
         drop(turn);
@@ -479,12 +481,10 @@ mod tests {
 
     #[tokio::test]
     async fn aborted_dial_ends_without_a_turn() {
-        let (
-            dial,
-            ConnectOutcome::ClientHello {
-                turn: _turn, rest, ..
-            },
-        ) = dial(&[], &[]).await
+        let (dial, outcome) = dial(&[], &[]).await;
+        let ConnectOutcome::ClientHello {
+            turn: _turn, rest, ..
+        } = outcome
         else {
             panic!("no ClientHello");
         };
