@@ -91,6 +91,8 @@ mod tests {
     fn long_keys_keep_both_ends() {
         assert_eq!(quote(b"order:42"), "\"order:42\"");
         assert_eq!(quote(&[b'x'; 60]), format!("\"{}\"", "x".repeat(60)));
+
+        // A longer key keeps its first 20 and last 40 characters, whatever their size in bytes.
         for filler in ["x", "é"] {
             let key = format!("/srv/{}/7.csv", filler.repeat(200));
             let expected = format!("\"/srv/{}…{}/7.csv\"", filler.repeat(15), filler.repeat(34));

@@ -104,23 +104,32 @@ mod tests {
     use std::io::Write;
     use std::net::{TcpListener, TcpStream};
 
+    /// `poll_sockets` must let tokio notice a reply even if the driver's task is woken meanwhile.
+    /// Otherwise the driver could time a request out although its reply has arrived.
     #[tokio::test]
     async fn wake_up_by_a_caller_does_not_hide_a_reply() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("an address");
         let socket = TcpStream::connect(address).expect("a connection");
         let (mut server, _) = listener.accept().expect("a connection");
+
+        // The blocking peek returns once the reply is in the socket's receive buffer.
         server.write_all(b"T").expect("a write");
         socket.peek(&mut [0]).expect("the reply");
         socket.set_nonblocking(true).expect("a mode");
+
         let driver = async move {
             let socket = tokio::net::TcpStream::from_std(socket).expect("a socket");
+
+            // Wake the task on every poll, as a busy caller would.
             let mut polling = pin!(poll_sockets());
             poll_fn(|cx| {
                 cx.waker().wake_by_ref();
                 polling.as_mut().poll(cx)
             })
             .await;
+
+            // `try_read` fails unless tokio has seen that the socket is readable.
             socket.try_read(&mut [0]).ok()
         };
         assert_eq!(tokio::spawn(driver).await.ok(), Some(Some(1)));

@@ -434,23 +434,31 @@ mod tests {
     use std::sync::mpsc::channel;
     use std::time::Duration;
 
+    /// The thread that calls `close` runs the loss listeners, while the driver can finish closing
+    /// on its own thread. The call must not complete before those listeners have run.
     #[test]
     fn close_completes_after_its_losses_are_queued() {
         let builder = Server::builder().listen("127.0.0.1:0");
         let server = builder.start_blocking().expect("a server");
         let client = Client::new([server.address().to_string()]).expect("a client");
+
+        // Closing reports a loss only to a campaign, and then waits for it to resign.
         let campaign = client.election("k").campaign("v");
         let lock = pollster::block_on(campaign.into_future()).expect("a lock");
+
+        // The listener stalls the closing thread where it would queue the application's callback.
+        // It resigns so that the session can finish closing, and then reports whether the close has
+        // overtaken it by completing during the stall.
         let (closed_tx, closed_rx) = channel();
         let leader = lock.share();
         let (overtaken_tx, overtaken_rx) = channel();
-        // Stalls the closing thread where it would queue the application's callback.
         let stall = move |_| {
             leader.resign().submit(drop);
             let result = closed_rx.recv_timeout(Duration::from_millis(500));
             _ = overtaken_tx.send(result.is_ok());
         };
         lock.0.handle.on_lost(lock.0.id, Box::new(stall));
+
         let _call = client.close().submit(move |_| _ = closed_tx.send(()));
         assert_eq!(overtaken_rx.recv(), Ok(false));
     }

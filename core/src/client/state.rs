@@ -569,14 +569,17 @@ mod tests {
             &config,
         );
 
+        // Start connecting, and replace the first dial with one that panics.
         let (connected_tx, connected_rx) = tokio::sync::oneshot::channel();
         shared.with(|state, now| {
             let completion: Completion = Box::new(|result| _ = connected_tx.send(result.is_ok()));
             state.submit(Command::Connect, completion, now);
+
             // Unlike `panic!`, this prints no backtrace, which can outlast the connect timeout.
             let dial = async { std::panic::resume_unwind(Box::new("broken dial")) };
             *state.dials.values_mut().next().unwrap() = Box::pin(dial);
         });
+
         tokio::spawn(driver::run(shared));
         assert_eq!(
             tokio::time::timeout(TIMEOUT, connected_rx).await,

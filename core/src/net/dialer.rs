@@ -297,14 +297,18 @@ mod tests {
 
     #[tokio::test]
     async fn skips_silent_and_failed_addresses() {
+        // An attempt without a result never completes.
         let attempt = |result: Option<Result<u8, u8>>| async move {
             match result {
                 Some(result) => result,
                 None => std::future::pending().await,
             }
         };
+
         let attempts = [None, Some(Err(1)), Some(Ok(2)), Some(Ok(3))].map(attempt);
         assert_eq!(first_success(attempts.into(), Duration::ZERO).await, Ok(2));
+
+        // A failure starts the next attempt without waiting for the delay.
         let attempts = [Some(Err(1)), Some(Err(2))].map(attempt);
         assert_eq!(
             first_success(attempts.into(), Duration::MAX).await,
@@ -315,9 +319,12 @@ mod tests {
     #[test]
     fn slow_lookup_leaves_half_of_reconnect_grace() {
         let dialer = Dialer::new(Duration::from_secs(3));
+        // The server's `reconnect_grace` is 500 ms by default.
         assert!(dialer.fallback_delay() <= Duration::from_millis(500) / 2);
     }
 
+    /// The host has moved, and the lookup is so slow that the dial starts with the old address.
+    /// That address does not respond, so the dial can succeed only at the new one.
     #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn follows_slow_lookup_to_new_address() {
@@ -328,6 +335,7 @@ mod tests {
             socket.listen(0).unwrap()
         });
         let [old, _] = IPS.get_or_init(|| listeners.each_ref().map(|l| l.local_addr().unwrap()));
+
         // Linux ignores further attempts while the backlog is full.
         let _backlog = std::net::TcpStream::connect(old).unwrap();
 
@@ -335,6 +343,7 @@ mod tests {
         let mut dialer = Dialer::new(Duration::from_secs(30));
         dialer.resolver.lookup = |_| Ok(vec![IPS.get().unwrap()[0]]);
         dialer.resolve(&name).await.unwrap();
+
         dialer.resolver.lookup = |_| {
             std::thread::sleep(2 * STALE_LOOKUP_DELAY);
             Ok(vec![IPS.get().unwrap()[1]])
@@ -348,6 +357,7 @@ mod tests {
         let second_v6 = "[::2]:1".parse().unwrap();
         let v4 = "10.0.0.1:1".parse().unwrap();
         let mut ips = [first_v6, second_v6, v4];
+
         rotate(&mut ips, 5);
         assert_eq!(ips, [second_v6, first_v6, v4]);
     }

@@ -175,6 +175,7 @@ mod tests {
         let mut resolver = Resolver::new();
         resolver.lookup = |_| Ok(localhost(PORT.fetch_add(1, Ordering::Relaxed)));
         let name = Address::parse("name").unwrap();
+
         assert_eq!(
             resolver.resolve(&name, TIMEOUT).await.unwrap(),
             localhost(1)
@@ -191,11 +192,14 @@ mod tests {
         let mut resolver = Resolver::new();
         resolver.lookup = |_| Ok(localhost(1));
         resolver.resolve(&name, TIMEOUT).await.unwrap();
+
         resolver.lookup = |_| Err(io::Error::other("server failure"));
         assert_eq!(
             resolver.resolve(&name, TIMEOUT).await.unwrap(),
             localhost(1)
         );
+
+        // A name without an earlier result gets the error.
         let other = Address::parse("other").unwrap();
         let error = resolver.resolve(&other, TIMEOUT).await.unwrap_err();
         assert_eq!(error.to_string(), "server failure");
@@ -211,6 +215,9 @@ mod tests {
             Ok(localhost(1))
         };
         resolver.start_lookup(&name);
+
+        // A second lookup would succeed at once, so the timeout shows that the caller waits for the
+        // first one, which is blocked.
         resolver.lookup = |_| Ok(localhost(2));
         let second = timeout(LOOKUP_RETRY / 40, resolver.resolve(&name, TIMEOUT)).await;
         GATE.wait();
@@ -225,6 +232,8 @@ mod tests {
         let mut resolver = Resolver::new();
         resolver.lookup = |_| Ok(localhost(1));
         resolver.resolve(&name, delay).await.unwrap();
+
+        // The next lookup blocks, so all three callers fall back to the earlier result.
         resolver.lookup = |_| {
             GATE.wait();
             Ok(localhost(2))
@@ -234,6 +243,7 @@ mod tests {
             assert_eq!(resolver.resolve(&name, delay).await.unwrap(), localhost(1));
         }
         GATE.wait();
+
         assert_eq!(start.elapsed(), delay);
     }
 
@@ -244,6 +254,7 @@ mod tests {
         let name = Address::parse("name").unwrap();
         let mut resolver = Resolver::new();
 
+        // The first caller gives up while its lookup is blocked.
         resolver.lookup = |_| {
             FIRST.wait();
             Ok(localhost(1))
@@ -251,9 +262,12 @@ mod tests {
         let first = timeout(Duration::ZERO, resolver.resolve(&name, Duration::ZERO)).await;
         FIRST.wait();
         assert!(first.is_err());
+
+        // The lookup finishes nevertheless.
         let mut cache = resolver.cache.subscribe();
         drop(cache.wait_for(|cache| cache[&name].is_resolved()).await);
 
+        // The second caller's lookup blocks too, so it gets the result of the first.
         resolver.lookup = |_| {
             SECOND.wait();
             Ok(localhost(2))

@@ -237,23 +237,29 @@ mod tests {
     use crate::server::ready::{ReadyQueue, ReadySource};
     use tokio::io::{AsyncReadExt, BufWriter, DuplexStream, duplex};
 
-    // Like TLS, this accepts more than the socket does.
+    // Like TLS, this stream accepts more than the socket does.
     impl ServerStream for BufWriter<DuplexStream> {}
 
+    /// Returns a connection and the client's end of it. The stream has accepted 7 bytes but cannot
+    /// flush them, because the socket holds only 4.
     fn blocked_connection() -> (OpenConnection, DuplexStream) {
         let (server, client) = duplex(4);
         let registration = ReadyQueue::default().register(ReadySource::Control);
         let mut connection =
             OpenConnection::new(Box::pin(BufWriter::new(server)), registration, false);
+
         connection.queue("A k 17\n".into());
         assert_eq!(connection.write().unwrap(), 0);
         assert!(connection.is_write_blocked());
+
         (connection, client)
     }
 
     #[tokio::test]
     async fn buffered_bytes_are_sent_once_flushed() {
         let (mut connection, mut client) = blocked_connection();
+
+        // Make room in the socket for the remaining 3 bytes.
         client.read_exact(&mut [0; 4]).await.unwrap();
         assert_eq!(connection.write().unwrap(), 7);
         assert!(!connection.is_write_blocked());
@@ -263,8 +269,12 @@ mod tests {
     #[test]
     fn close_reports_buffered_but_not_queued_bytes() {
         let (mut connection, _client) = blocked_connection();
+
+        // The second line stays in the queue, because the first has not been flushed.
         connection.queue("A j 18\n".into());
         assert_eq!(connection.write().unwrap(), 0);
+
+        // Only the first line may have reached the client.
         assert_eq!(connection.close(), 7);
     }
 }

@@ -101,6 +101,7 @@ mod tests {
     use super::*;
     use std::io;
 
+    /// Dials `address`, and returns the error that the dial must end with.
     async fn failure(address: String) -> DialError {
         let dialer = Dialer::new(Duration::from_secs(60)).with_redial(Duration::from_secs(1));
         match dial(Arc::new(dialer), address, 0).await {
@@ -116,8 +117,10 @@ mod tests {
             failure(unused.to_string()).await,
             DialError::Refused
         ));
+
         let error = failure("no-such-host.invalid:1".into()).await;
         assert!(matches!(error, DialError::Unresolved(text) if !text.is_empty()));
+
         let classify_kind = |kind| classify(&ConnectionError::io(io::Error::from(kind)));
         assert!(matches!(
             classify_kind(ErrorKind::ConnectionReset),

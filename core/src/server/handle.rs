@@ -459,9 +459,12 @@ mod tests {
     async fn panic_is_reported_by_stop() {
         let builder = Server::builder();
         let mut server = builder.start().await.unwrap();
+
+        // `request_stop` sends any command. This one panics on the server's thread.
         let command = DriverCommand::Inspect(Box::new(|_| panic!("broken invariant")));
         server.thread.request_stop(command).unwrap();
         server.stopped().await;
+
         assert!(view(&server).status().is_none());
         let error = server.stop().await.unwrap_err();
         assert!(error.to_string().contains("broken invariant"), "{error}");

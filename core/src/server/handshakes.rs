@@ -163,6 +163,7 @@ impl Handshakes {
 mod tests {
     use super::*;
 
+    /// Returns a scheduler in which these sockets have sent their ClientHello.
     fn waiting(clients: &[u64], peers: &[u64]) -> Handshakes {
         let mut handshakes = Handshakes::default();
         for id in clients.iter().chain(peers) {
@@ -172,6 +173,7 @@ mod tests {
         handshakes
     }
 
+    /// Pops all handshakes, and returns their socket IDs.
     fn order(handshakes: &mut Handshakes) -> Vec<u64> {
         std::iter::from_fn(|| Some(handshakes.pop()?.0)).collect()
     }
@@ -180,6 +182,8 @@ mod tests {
     fn finishes_answered_handshakes_and_then_answers_the_newest() {
         let mut handshakes = waiting(&[1, 2, 3, 4], &[]);
         assert_eq!(handshakes.pop(), Some(SocketId(4)));
+
+        // Socket 3 closes, and the answered socket 4 receives more input.
         handshakes.remove(SocketId(3));
         handshakes.resume(SocketId(4));
         assert_eq!(order(&mut handshakes), [4, 2, 1]);
@@ -196,8 +200,12 @@ mod tests {
         for id in order(&mut handshakes) {
             handshakes.resume(SocketId(id));
         }
+
+        // Four clients are ready to continue, yet the peer is answered within two turns.
         handshakes.enqueue(SocketId(5), true, oneshot::channel().0);
         assert!([handshakes.pop(), handshakes.pop()].contains(&Some(SocketId(5))));
+
+        // The same holds for its next step.
         handshakes.resume(SocketId(5));
         assert!([handshakes.pop(), handshakes.pop()].contains(&Some(SocketId(5))));
     }
@@ -206,9 +214,13 @@ mod tests {
     fn overload_needs_a_lasting_backlog_and_outlasts_it() {
         let at = |millis| Time(0).after(Millis(millis));
         let mut handshakes = waiting(&[1], &[]);
+
+        // The overload starts once the backlog has lasted for `BACKLOG_LIMIT`.
         assert!(!handshakes.end_round(at(0)));
         assert!(!handshakes.end_round(at(249)));
         assert!(handshakes.end_round(at(250)));
+
+        // It ends `RECONNECT_WINDOW` after the last round with a backlog.
         handshakes.pop();
         assert!(handshakes.end_round(at(4249)));
         assert!(!handshakes.end_round(at(4250)));

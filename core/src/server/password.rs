@@ -103,8 +103,10 @@ mod tests {
     fn hash_round_trip() {
         let hash = hash_secret(b"sesame").unwrap();
         assert!(hash.starts_with("$argon2id$v=19$m="), "{hash}");
+        // Each hash has its own salt.
         assert_ne!(hash, hash_secret(b"sesame").unwrap());
         validate_hash(&hash).unwrap();
+
         assert!(verify(b"sesame", hash.as_bytes()));
         assert!(!verify(b"sesamE", hash.as_bytes()));
         assert!(!verify(b"", hash.as_bytes()));
@@ -112,19 +114,26 @@ mod tests {
 
     #[test]
     fn rejects_malformed_or_expensive_hashes() {
+        // The salt and the digest.
         let tail = "$c2FsdHNhbHQ$CTFhFdXPJO1aFaMaO6Mm5c8y7cJHAph8ArZWb2GRPPc";
         let validate = |head: &str| validate_hash(&format!("{head}{tail}"));
         validate("$argon2id$v=19$m=65536,t=3,p=4").unwrap();
+
         for head in [
             "",
             "plain",
             "$scrypt$ln=16,r=8,p=1",
+            // Less memory than Argon2 requires.
             "$argon2id$v=19$m=1,t=1,p=1",
+            // Above `MAX_MEMORY_KIB`.
             "$argon2id$v=19$m=300000,t=1,p=1",
+            // Above `MAX_COST`.
             "$argon2id$v=19$m=262144,t=5,p=1",
         ] {
             validate(head).expect_err(head);
         }
+
+        // The digest is missing.
         validate_hash("$argon2id$v=19$m=65536,t=3,p=4$c2FsdHNhbHQ").unwrap_err();
     }
 }

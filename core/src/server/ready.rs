@@ -131,11 +131,16 @@ mod tests {
         let queue = ReadyQueue::default();
         let mut sources = Vec::new();
         let registration = queue.register(ReadySource::Control);
+
+        // A new source is already queued, so this adds no second entry.
         registration.wake();
         queue.drain_into(&mut sources);
         assert_eq!(sources, [ReadySource::Control]);
+
+        // Draining does not rearm the source.
         registration.wake();
         assert!(queue.is_empty());
+
         registration.rearm();
         registration.wake();
         assert!(!queue.is_empty());

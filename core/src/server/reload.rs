@@ -163,18 +163,28 @@ mod tests {
     #[test]
     fn reminds_hourly_in_the_last_week_and_at_expiry() {
         let mut reminder = ExpiryReminder::default();
+
+        // Returns the minutes until the expiry if a reminder is due.
         let mut poll = |not_after_minutes: u64, now_minutes: u64| {
             let not_after = Duration::from_secs(60 * not_after_minutes);
             let now = Duration::from_secs(60 * now_minutes);
             Some(reminder.poll(not_after, now)?.as_secs() / 60)
         };
+
+        // The first reminder is due a week (10,080 minutes) before the expiry.
         assert_eq!(poll(20_000, 9919), None);
         assert_eq!(poll(20_000, 9920), Some(7 * 24 * 60));
+
+        // The next one is due an hour later.
         assert_eq!(poll(20_000, 9979), None);
         assert_eq!(poll(20_000, 9980), Some(10_020));
+
+        // The expiry is reported even a minute after a reminder. Then the hourly interval resumes.
         assert_eq!(poll(20_000, 19_999), Some(1));
         assert_eq!(poll(20_000, 20_000), Some(0));
         assert_eq!(poll(20_000, 20_059), None);
+
+        // Each new certificate starts its own schedule.
         assert_eq!(poll(20_070, 20_059), Some(11), "another certificate");
         assert_eq!(poll(90_000, 30_000), None);
     }

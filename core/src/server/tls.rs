@@ -340,6 +340,7 @@ mod tests {
         // The `ring` feature may be off. This fails if another test has installed the provider.
         #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
         let _ = rustls::crypto::ring::default_provider().install_default();
+
         let dir = TempDir::new("hello");
         certificates::write_all(dir.path());
         let settings = Settings {
@@ -348,14 +349,17 @@ mod tests {
             tls_ca: Some(dir.join("ca.pem")),
             ..Settings::default()
         };
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = Address::parse(&listener.local_addr().unwrap().to_string()).unwrap();
         let dialer_alpn = alpn(None, from);
         let acceptor_alpn = alpn(Some(address.as_str()), to);
+
         let dialer = Dialer::new(Duration::from_secs(60));
         let files = TlsFiles::resolve(&settings).unwrap().unwrap();
         let dialer = dialer.with_tls(files.connector(dialer_alpn).unwrap().unwrap());
         let dial = tokio::spawn(async move { dialer.dial(&address, 0).await });
+
         let accepted = std::future::poll_fn(|cx| Socket::poll_accept(&listener, cx));
         let (socket, remote) = accepted.await.unwrap();
         let acceptor = files.acceptor().unwrap();
@@ -364,6 +368,7 @@ mod tests {
 
     #[tokio::test]
     async fn secret_selects_only_the_queue() {
+        // The dialer's secrets, the acceptor's secrets, and whether the dial counts as a peer's.
         let cases: [(&[&str], &[&str], bool); 8] = [
             (&[], &[], true),
             (&["old"], &["old", "new"], true),
@@ -374,6 +379,7 @@ mod tests {
             (&[], &["old"], false),
             (&["old"], &[], false),
         ];
+
         for (from, to, expected) in cases {
             let (dial, outcome) = dial(from, to).await;
             let ConnectOutcome::ClientHello {
@@ -385,12 +391,16 @@ mod tests {
                 panic!("no ClientHello");
             };
             assert_eq!(is_peer, expected, "{from:?} to {to:?}");
+
+            // The handshake succeeds in either queue.
             drop(turn);
             assert!(matches!(rest.await, ConnectOutcome::Connected(_)));
             assert!(dial.await.unwrap().is_ok());
         }
     }
 
+    /// The limit of a read counts the bytes of the TLS records, not those of their payload. So a
+    /// client cannot prolong a read by sending tiny records.
     #[tokio::test]
     async fn read_is_bounded_by_the_size_of_the_records() {
         let (dial, outcome) = dial(&[], &[]).await;
@@ -402,14 +412,17 @@ mod tests {
             panic!("no connection");
         };
         let mut client = dial.await.unwrap().unwrap();
+
         // Each record takes 23 bytes.
         for _ in 0..1000 {
             client.write_all(b"x").await.unwrap();
         }
         client.flush().await.unwrap();
+
         let queue = ReadyQueue::default();
         let mut connection =
             OpenConnection::new(stream, queue.register(ReadySource::Control), false);
+
         let mut received = 0;
         while received < 1000 {
             timeout(fairlock_test_support::TIMEOUT, queue.wait())
@@ -417,9 +430,12 @@ mod tests {
                 .unwrap();
             queue.drain_into(&mut Vec::new());
             connection.registration().rearm();
+
+            // The whole payload would fit in the buffer, but the read must stop well before that.
             let mut buffer = [0; 4096];
             let mut buffer = io::ReadBuf::new(&mut buffer);
             let status = connection.read(&mut buffer);
+
             assert!(matches!(
                 status,
                 ReadStatus::WouldBlock | ReadStatus::LimitReached
@@ -441,6 +457,7 @@ mod tests {
         };
         let files = TlsFiles::resolve(&settings).unwrap().unwrap();
         let acceptor = files.acceptor().unwrap();
+
         // A minimal ClientHello, which ends with an empty `key_share` and with `early_data`.
         let input = [
             &b"\x16\x03\x01\x00\x50\x01\x00\x00\x4c\x03\x03"[..],
@@ -448,13 +465,17 @@ mod tests {
             b"\x00\x00\x02\x13\x01\x01\x00\x00\x21\x00\x2b\x00\x03\x02\x03\x04",
             b"\x00\x0a\x00\x04\x00\x02\x00\x1d\x00\x0d\x00\x04\x00\x02\x04\x03",
             b"\x00\x33\x00\x02\x00\x00\x00\x2a\x00\x00",
+            // 30,000 bytes of early data, which is more than `READ_TURN`.
             &b"\x17\x03\x03\x00\x01x".repeat(5000),
+            // Fails the handshake as soon as it is read.
             b"not a record",
         ];
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let mut stranger = Socket::connect(address).await.unwrap();
         stranger.write_all(&input.concat()).await.unwrap();
+
         let accepted = std::future::poll_fn(|cx| Socket::poll_accept(&listener, cx));
         let (socket, remote) = accepted.await.unwrap();
         let outcome = accept(acceptor, alpn(None, &[]), socket, remote).await;
@@ -462,12 +483,15 @@ mod tests {
             panic!("no ClientHello");
         };
         drop(turn);
+
+        // The first poll must yield before it reaches the invalid record, and arrange a wake-up.
         let queue = ReadyQueue::default();
         let registration = queue.register(ReadySource::Control);
         queue.drain_into(&mut Vec::new());
         registration.rearm();
         assert!(rest.as_mut().poll(&mut registration.context()).is_pending());
         timeout(STEP_TIMEOUT / 2, queue.wait()).await.unwrap();
+
         assert!(matches!(rest.await, ConnectOutcome::TlsFailed(_)));
     }
 
@@ -488,6 +512,8 @@ mod tests {
         else {
             panic!("no ClientHello");
         };
+
+        // `_turn` is still held, so only the closed socket can end the handshake.
         dial.abort();
         let outcome = timeout(fairlock_test_support::TIMEOUT, rest).await;
         assert!(matches!(outcome, Ok(ConnectOutcome::TlsFailed(_))));

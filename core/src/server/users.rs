@@ -355,6 +355,7 @@ mod tests {
             key_prefixes = ["a", ""]
             permissions = ["lock", "inspect", "list", "release_others"]
         "#;
+
         let password = |text: &str| Credential::Password(Secret::new(text));
         let prefixes = [b"ci:", b"a b"].map(|prefix| Key::encode(prefix).unwrap());
         let expected = [
@@ -372,6 +373,7 @@ mod tests {
                 None,
             ),
         ];
+
         assert_eq!(parse(text, &Vec::new()).unwrap(), expected);
     }
 
@@ -383,6 +385,8 @@ mod tests {
         let hashed =
             format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkey_prefixes = []\n");
         let twice = format!("{hashed}{}", hashed.replace("\"h\"", "\"i\""));
+
+        // The file, the line of the error, and a part of its message.
         let cases: &[(&str, usize, &str)] = &[
             ("user = \"a:sesame\"", 1, "expected an array"),
             ("user = [\"a:sesame\"]", 1, "[[user]]"),
@@ -500,10 +504,13 @@ mod tests {
                 "`cluster_secret` of the server",
             ),
         ];
+
+        // These equal the logins of user a with "server" and of user h with "peers".
         let secrets = vec![
             ("secret", Secret::new("a:server")),
             ("cluster_secret", Secret::new("h:peers")),
         ];
+
         for (text, line, expected) in cases {
             let error = parse(text, &secrets).expect_err(text);
             assert_eq!(error.line(text), *line, "{text}: {error:?}");

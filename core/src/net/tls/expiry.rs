@@ -52,6 +52,7 @@ BQAwBQYDK2VwA0EArYiwuluPfSGPgTQUXKnWzd6fcN6VfAlF5w6HO1qG4w8h67aX
     #[test]
     fn ignores_unusual_extension() {
         let certificate = CertificateDer::from_pem_slice(WITH_UUID_EXTENSION.as_bytes()).unwrap();
+        // 2037-01-01 17:50:57 UTC.
         assert_eq!(not_after(&certificate), Some(2_114_445_057));
     }
 }
