@@ -253,14 +253,20 @@ mod tests {
     #[test]
     fn flush_timeouts_do_not_add_up() {
         const FLUSH_COUNT: u32 = 100;
+
+        // Block the log thread until the test ends, so that every flush times out.
         let (_unblock, blocked) = channel::<()>();
         log(move || _ = blocked.recv());
+
         let (done, flushed) = channel();
         let start = Instant::now();
         for done in (0..FLUSH_COUNT).map(|_| done.clone()) {
             after_flush(move || _ = done.send(()));
         }
+
         flushed.iter().take(FLUSH_COUNT as usize).for_each(drop);
+
+        // Consecutive timeouts would take twice as long as this bound.
         assert!(start.elapsed() < FLUSH_TIMEOUT * FLUSH_COUNT / 2);
     }
 }

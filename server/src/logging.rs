@@ -103,6 +103,8 @@ mod tests {
 
     #[test]
     fn log_events_are_single_printable_lines() {
+        // The event contains a newline, a terminal control (CSI) and a right-to-left override.
+        // Only its final newline stays unescaped.
         for (format, expected) in [
             (LogFormat::Text, "a\\u{a}\\u{9b}\\u{202e}\n"),
             (LogFormat::Json, "a\\u000a\\u009b\\u202e\n"),

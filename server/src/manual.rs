@@ -127,8 +127,11 @@ mod tests {
             .find_subcommand("run")
             .expect("run subcommand")
             .clone();
+
         let page = page(run, Vec::new()).expect("a page");
         let page = String::from_utf8(page).expect("text");
+
+        // This is roff for `<KEY> -- <COMMAND ARG>`.
         assert!(
             page.contains("<\\fIKEY\\fR> \\fB\\-\\-\\fR <\\fICOMMAND ARG\\fR>"),
             "{page}"

@@ -189,6 +189,7 @@ mod tests {
             for (name, text) in options {
                 settings.set(name, text).expect("valid setting");
             }
+
             assert_eq!(auth_options(&settings), expected);
         }
     }

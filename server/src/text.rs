@@ -283,6 +283,8 @@ mod tests {
         ] {
             assert_eq!(escape(bytes), output);
         }
+
+        // No single byte produces whitespace or a control character.
         for byte in 0..=u8::MAX {
             assert!(
                 escape(&[byte]).chars().all(|c| c.is_ascii_graphic()),
@@ -306,11 +308,16 @@ mod tests {
             ("\u{202e}evil".as_bytes(), "%E2%80%AEevil"),
         ] {
             assert_eq!(key(bytes), output);
+
+            // Only the unprintable keys are percent-encoded, and decoding restores them.
             let is_encoded = matches!(bytes, b"a b\nc" | b"\xff") || bytes.starts_with(b"\xe2");
             let decoded = is_encoded.then(|| bytes.to_vec());
             assert_eq!(unescape(output.as_bytes()), decoded, "{output}");
         }
+
+        // An incomplete escape is not decoded.
         assert_eq!(unescape(b"100%2"), None);
+
         assert_eq!(
             ansi_c_quote(b"it's\n\xff1\\").as_deref(),
             Some("$'it\\'s\\012\\3771\\\\'")
@@ -331,6 +338,7 @@ mod tests {
         let mut table = TextTable::new([">N", "NAME", "KEY"]);
         table.push(["1".into(), "é".into(), "k".into()]);
         table.push(["10".into(), "longer".into(), "k2".into()]);
+
         let mut out = Vec::new();
         table.write(&mut out).expect("write table");
         assert_eq!(
@@ -342,18 +350,27 @@ mod tests {
     #[test]
     fn fits_a_narrow_terminal() {
         use Overflow::{Keep, Omit, Shorten};
+
         let (key, value) = ("k".repeat(20), "0123456789".repeat(4));
+
+        // Each case is a terminal width and the expected row.
         for (limit, row) in [
+            // The whole table fits exactly.
             (75, format!("{key}  12345  -     {value}")),
+            // The optional column and the blank one are omitted.
             (74, format!("{key}  {value}")),
+            // The value is shortened, down to `PREFERRED_WIDTH`.
             (54, format!("{key}  {}…{}", &value[..15], &value[24..])),
+            // Below that, the key gets a line of its own.
             (53, format!("{key}\n  {value}")),
             (12, format!("{key}\n  0123…56789")),
+            // The value keeps `MIN_WIDTH` even if it does not fit.
             (1, format!("{key}\n  012…6789")),
         ] {
             let mut table = TextTable::new(["KEY", "TOKEN", "USER", "VALUE"]);
             table.push([&key, "12345", "-", &value].map(str::to_owned));
             table.fit(limit, [Keep, Omit, Shorten, Shorten]);
+
             let mut out = Vec::new();
             table.write(&mut out).expect("write table");
             let out = String::from_utf8_lossy(&out);

@@ -127,6 +127,7 @@ mod tests {
 
     #[test]
     fn parses_durations_exactly() {
+        // A number without a unit is in seconds. The maximum is 365 days.
         for (text, millis) in [
             ("30", 30_000),
             ("0.25", 250),
@@ -141,6 +142,7 @@ mod tests {
         ] {
             assert_eq!(lease(text), Ok(Duration::from_millis(millis)), "{text}");
         }
+
         for text in [
             "",
             "0",
@@ -175,6 +177,7 @@ mod tests {
     fn only_literal_zero_waits_forever() {
         assert_eq!(wait("0"), Ok(Wait::Forever));
         assert_eq!(wait("0.5"), Ok(Wait::For(Millis(500))));
+
         for text in ["0s", "0.0", "00", "0.000", "-0", "-1", "NaN"] {
             assert!(wait(text).is_err(), "{text}");
         }
@@ -182,8 +185,10 @@ mod tests {
 
     #[test]
     fn validates_token_range() {
+        // Tokens range from 1 to `i64::MAX`.
         assert!(token("1").is_ok());
         assert!(token("9223372036854775807").is_ok());
+
         for text in [
             "",
             "0",
@@ -203,8 +208,10 @@ mod tests {
     fn validates_key_length() {
         use std::os::unix::ffi::OsStrExt;
 
+        // A key has 1 to 512 bytes, which need not be UTF-8.
         assert!(key(OsStr::new("a")).is_ok());
         assert!(key(OsStr::from_bytes(&[0xFF; 512])).is_ok());
+
         assert!(key(OsStr::new("")).is_err());
         assert!(key(OsStr::from_bytes(&[b'a'; 513])).is_err());
     }

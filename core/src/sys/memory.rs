@@ -71,13 +71,19 @@ mod tests {
         root.write("pod/memory.max", "2000\n");
         root.write("pod/app/memory.max", "max\n");
         root.write("memory/memory.limit_in_bytes", "1000\n");
+
+        // Each case is the content of `/proc/self/cgroup`.
         for (groups, limit) in [
+            // Version 2: the group has no limit, but its parent has.
             ("0::/pod/app\n", Some(2000)),
             ("0::/\n", None),
+            // Version 1, in a container that sees its own group at the root of the mount.
             ("5:cpu:/pod\n4:memory:/docker/hidden\n0::/\n", Some(1000)),
         ] {
             assert_eq!(cgroup_limit(groups, root.path()), limit, "{groups}");
         }
+
+        // The real host has more than 1 MiB.
         assert!(available().is_some_and(|bytes| bytes > 1 << 20));
     }
 }

@@ -172,6 +172,8 @@ mod tests {
             auth.refusal(&secrets, &headers(&lines), None).is_none()
         };
         let basic = |pair: &str| format!("Basic {}", Base64::encode_string(pair.as_bytes()));
+
+        // The secret contains a colon. In Basic credentials, the first colon ends the user name.
         for valid in [
             &*basic("anybody:open:sesame"),
             &basic(":open:sesame"),
@@ -180,6 +182,7 @@ mod tests {
         ] {
             assert!(allows(&[valid]), "{valid}");
         }
+
         for invalid in [
             &*basic("open:sesame"),
             &basic("a:open:sesam"),
@@ -197,12 +200,14 @@ mod tests {
         }
         let invalid = auth.failures();
         assert_eq!(invalid, 11, "each is counted");
+
         assert!(!allows(&[]));
         assert_eq!(
             auth.failures(),
             invalid,
             "missing credentials are not counted"
         );
+
         assert!(
             !allows(&["Bearer open:sesame", "Bearer no"]),
             "duplicate header"
@@ -216,6 +221,8 @@ mod tests {
             let lines: Vec<_> = hosts.iter().map(|host| (header::HOST, *host)).collect();
             auth.refusal(&[], &headers(&lines), None).is_none()
         };
+
+        // Without a secret, only an IP address, `localhost` or the configured host is allowed.
         for address in [
             "localhost",
             "LOCALHOST:7429",
@@ -227,6 +234,7 @@ mod tests {
         ] {
             assert!(allows(&[address]), "{address}");
         }
+
         for foreign in [
             "evil.example",
             "evil.example:7429",
@@ -237,6 +245,8 @@ mod tests {
         ] {
             assert!(!allows(&[foreign]), "{foreign}");
         }
+
+        // There must be exactly one `Host` header.
         assert!(!allows(&[]));
         assert!(!allows(&["localhost", "evil.example"]));
     }

@@ -160,8 +160,12 @@ mod tests {
         let activity = Activity::default();
         let now = Instant::now();
         assert!(activity.is_idle(now));
+
+        // A request in flight keeps the connection busy, however long it takes.
         activity.enter(RequestStage::InFlight);
         assert!(!activity.is_idle(now + MAX_LIFETIME));
+
+        // After a response, it becomes idle only when the grace period ends.
         activity.enter(RequestStage::Responded(now));
         assert!(!activity.is_idle(now));
         assert!(activity.is_idle(now + RESPONSE_GRACE));

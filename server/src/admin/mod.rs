@@ -97,13 +97,17 @@ mod tests {
 
     #[test]
     fn skips_unavailable_address_but_not_one_in_use() {
+        // 192.0.2.1 is reserved for documentation, so this host cannot bind it.
         let [foreign, free] = ["192.0.2.1:0", "127.0.0.1:0"].map(|text| text.parse().unwrap());
         let first = bind_first(&[foreign, free]).unwrap();
         let used = first.local_addr().unwrap();
+
+        // An address in use is an error wherever it is in the list.
         for addresses in [[used, free], [free, used]] {
             let error = bind_first(&addresses).unwrap_err();
             assert!(error.message.contains(&used.to_string()), "{error:?}");
         }
+
         assert!(bind_first(&[free, foreign, free]).is_ok());
     }
 }

@@ -118,6 +118,7 @@ fn from_hex(text: &[u8]) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
 
+    /// Parses the query string `text` and returns its key.
     fn bytes(text: &str) -> Result<Option<Vec<u8>>, String> {
         QueryParams::parse(Some(text), &["key", "limit"])?.bytes("key")
     }
@@ -134,6 +135,8 @@ mod tests {
         ] {
             assert_eq!(bytes(text), Ok(Some(expected.to_vec())), "{text}");
         }
+
+        // An empty parameter counts as absent.
         for absent in ["", "key=", "key", "key_hex=&limit="] {
             assert_eq!(bytes(absent), Ok(None), "{absent}");
         }
@@ -151,12 +154,14 @@ mod tests {
         ] {
             assert!(bytes(invalid).is_err(), "{invalid}");
         }
+
         let limit = |text: &str| QueryParams::parse(Some(text), &["limit"])?.limit();
         assert_eq!(
             (limit(""), limit("limit=")),
             (Ok(DEFAULT_LIMIT), Ok(DEFAULT_LIMIT))
         );
         assert_eq!(limit("limit=1000"), Ok(1000));
+
         for invalid in [
             "limit=0",
             "limit=1001",

@@ -361,6 +361,8 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(30);
 
+    /// Lists that fill their pool do not block probes or statistics, and they stop when their
+    /// requests are dropped.
     #[test]
     fn slow_lists_are_isolated_and_cancellable() {
         let server = fairlock::Server::builder()
@@ -372,6 +374,7 @@ mod tests {
             fairlock::__internal::server::view(&server),
             Auth::new("127.0.0.1:0"),
         ));
+
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .max_blocking_threads(BLOCKING_THREADS)
@@ -379,7 +382,9 @@ mod tests {
             .expect("a runtime");
         let (started_tx, started_rx) = mpsc::channel();
         let (finished_tx, finished_rx) = mpsc::channel();
+
         runtime.block_on(async {
+            // Starts a list that runs until it is cancelled, which makes `status` return `None`.
             let list = || {
                 let (app, started_tx, finished_tx) =
                     (Arc::clone(&app), started_tx.clone(), finished_tx.clone());
@@ -395,20 +400,27 @@ mod tests {
                     app.lists.run(&app.view, endless).await.map(drop)
                 })
             };
+
+            // Occupy every thread of the list pool.
             let in_flight: Vec<_> = (0..LIST_THREADS).map(|_| list()).collect();
             // Yield so that the tasks can spawn their blocking work.
             for _ in 0..LIST_THREADS {
                 tokio::task::yield_now().await;
                 started_rx.recv_timeout(TIMEOUT).expect("list starts");
             }
+
+            // Another list is refused.
             let one_more = app.lists.run(&app.view, |_| Some(())).await;
             let error = one_more.expect_err("pool is full");
             assert_eq!(error.status, StatusCode::SERVICE_UNAVAILABLE);
             assert_eq!(error.text, "too many concurrent requests");
+
+            // The other pools still respond.
             let probe = app.probes.run(&app.view, ServerView::status).await;
             assert!(probe.is_ok());
             let stats = app.stats.run(&app.view, ServerView::status).await;
             assert!(stats.is_ok());
+
             // Simulate the clients disconnecting.
             for list in in_flight {
                 list.abort();
@@ -419,9 +431,11 @@ mod tests {
                     .recv_timeout(TIMEOUT)
                     .expect("list is cancelled");
             }
+
             let next = app.lists.run(&app.view, |_| Some(())).await;
             assert!(next.is_ok(), "permits were released");
         });
+
         server.stop_blocking().expect("stop");
     }
 }

@@ -196,9 +196,11 @@ mod tests {
     fn finds_local_server_process() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("local address").to_string();
+
         let process = Process::listening_on(&address).expect("find listener");
         assert_eq!(process.0, std::process::id());
         assert!(process.memory().is_some_and(|bytes| bytes > 100_000));
+
         drop(listener);
         assert!(Process::listening_on(&address).is_none());
     }

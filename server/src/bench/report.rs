@@ -246,6 +246,8 @@ mod tests {
     #[test]
     fn computes_percentiles() {
         let workload = Workload::from(WorkloadName::HotKey);
+
+        // One sample of each latency from 1 to 1000 microseconds.
         let mut stats = Measurements::new();
         for micros in 1..=1000 {
             stats.record(Duration::from_micros(micros));
@@ -253,8 +255,11 @@ mod tests {
         stats.pairs = 1000;
         stats.time = Duration::from_millis(500);
         stats.grants = vec![499, 501];
+
         let row = Row::new(&workload, &stats);
+
         let latency = row.latency_us.as_ref().expect("latency");
+        // Allow 0.2%, because the histogram rounds its samples.
         let near = |value: f64, expected: f64| (value / expected - 1.0).abs() < 0.002;
         assert!(near(latency.p50, 500.0), "{}", latency.p50);
         assert!(near(latency.p99, 990.0), "{}", latency.p99);
@@ -264,6 +269,7 @@ mod tests {
             "{}",
             row.pairs_per_second
         );
+
         let fairness = row.fairness.expect("fairness");
         assert_eq!((fairness.min_grants, fairness.max_grants), (499, 501));
     }

@@ -225,6 +225,7 @@ mod tests {
             close: false,
         };
         let (_, instructions) = std::sync::mpsc::channel();
+
         let end = watch(options, || panic!("started"), &instructions, |_| {});
         assert!(matches!(end, End::TooLate));
     }

@@ -86,6 +86,7 @@ mod tests {
             .map(|_| std::fs::File::open("/dev/null").expect("exists"))
             .collect();
         let after = ProcessStats::read();
+
         assert!(after.cpu_seconds >= before.cpu_seconds && after.cpu_seconds < 1e6);
         assert!(after.resident_bytes.is_some_and(|bytes| bytes > 100_000));
         assert!(after.virtual_bytes >= after.resident_bytes);

@@ -164,6 +164,8 @@ mod tests {
 
     #[test]
     fn scan_finds_grandchildren_and_skips_the_rest_of_the_host() {
+        // The inner shell prints its pid and then waits for input. The trailing `true` keeps the
+        // outer shell from replacing itself with the inner one.
         let mut child = Command::new("sh")
             .args(["-c", "sh -c 'echo $$; read line'; true"])
             .stdin(Stdio::piped())
@@ -172,7 +174,9 @@ mod tests {
             .unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let grandchild = Pid::from_raw(lines.next().unwrap().unwrap().parse().unwrap());
+
         let found = super::descendants();
+        // `wait` closes standard input, which ends both shells.
         child.wait().unwrap();
 
         let is_supported = Path::new("/proc/thread-self/children").exists();
