@@ -255,16 +255,17 @@ mod tests {
         const FLUSH_COUNT: u32 = 100;
 
         // Block the log thread until the test ends, so that every flush times out.
-        let (_unblock, blocked) = channel::<()>();
-        log(move || _ = blocked.recv());
+        let (_unblock_tx, unblock_rx) = channel::<()>();
+        log(move || _ = unblock_rx.recv());
 
-        let (done, flushed) = channel();
+        let (flushed_tx, flushed_rx) = channel();
         let start = Instant::now();
-        for done in (0..FLUSH_COUNT).map(|_| done.clone()) {
-            after_flush(move || _ = done.send(()));
+        for _ in 0..FLUSH_COUNT {
+            let flushed_tx = flushed_tx.clone();
+            after_flush(move || _ = flushed_tx.send(()));
         }
 
-        flushed.iter().take(FLUSH_COUNT as usize).for_each(drop);
+        flushed_rx.iter().take(FLUSH_COUNT as usize).for_each(drop);
 
         // Consecutive timeouts would take twice as long as this bound.
         assert!(start.elapsed() < FLUSH_TIMEOUT * FLUSH_COUNT / 2);

@@ -351,7 +351,8 @@ mod tests {
     fn fits_a_narrow_terminal() {
         use Overflow::{Keep, Omit, Shorten};
 
-        let (key, value) = ("k".repeat(20), "0123456789".repeat(4));
+        let key = "k".repeat(20);
+        let value = "0123456789".repeat(4);
 
         // Each case is a terminal width and the expected row.
         for (limit, row) in [

@@ -198,13 +198,13 @@ mod tests {
         ] {
             assert!(!allows(&[invalid]), "{invalid}");
         }
-        let invalid = auth.failures();
-        assert_eq!(invalid, 11, "each is counted");
+        let failures = auth.failures();
+        assert_eq!(failures, 11, "each is counted");
 
         assert!(!allows(&[]));
         assert_eq!(
             auth.failures(),
-            invalid,
+            failures,
             "missing credentials are not counted"
         );
 

@@ -98,7 +98,8 @@ mod tests {
     #[test]
     fn skips_unavailable_address_but_not_one_in_use() {
         // 192.0.2.1 is reserved for documentation, so this host cannot bind it.
-        let [foreign, free] = ["192.0.2.1:0", "127.0.0.1:0"].map(|text| text.parse().unwrap());
+        let foreign = "192.0.2.1:0".parse().unwrap();
+        let free = "127.0.0.1:0".parse().unwrap();
         let first = bind_first(&[foreign, free]).unwrap();
         let used = first.local_addr().unwrap();
 

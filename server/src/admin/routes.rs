@@ -385,9 +385,10 @@ mod tests {
 
         runtime.block_on(async {
             // Starts a list that runs until it is cancelled, which makes `status` return `None`.
-            let list = || {
-                let (app, started_tx, finished_tx) =
-                    (Arc::clone(&app), started_tx.clone(), finished_tx.clone());
+            let spawn_list = || {
+                let app = Arc::clone(&app);
+                let started_tx = started_tx.clone();
+                let finished_tx = finished_tx.clone();
                 tokio::spawn(async move {
                     let endless = move |view: &ServerView| {
                         started_tx.send(()).expect("send");
@@ -402,7 +403,7 @@ mod tests {
             };
 
             // Occupy every thread of the list pool.
-            let in_flight: Vec<_> = (0..LIST_THREADS).map(|_| list()).collect();
+            let in_flight: Vec<_> = (0..LIST_THREADS).map(|_| spawn_list()).collect();
             // Yield so that the tasks can spawn their blocking work.
             for _ in 0..LIST_THREADS {
                 tokio::task::yield_now().await;
