@@ -198,10 +198,14 @@ impl Lock {
             return Ok(());
         }
 
-        let error = match self.0.handle.loss(self.0.id) {
-            Some(loss) => return Err(loss),
-            None if self.0.handle.is_inherited() => Error::forked(),
-            None => Error::invalid_argument("lock was released or detached"),
+        if let Some(loss) = self.0.handle.loss(self.0.id) {
+            return Err(loss);
+        }
+
+        let error = if self.0.handle.is_inherited() {
+            Error::forked()
+        } else {
+            Error::invalid_argument("lock was released or detached")
         };
         Err(error.with_key(self.key_bytes()))
     }

@@ -293,10 +293,10 @@ fn check_peer_secrets(settings: &Settings, secrets: &[Secret]) -> Result<(), Str
 ///
 /// `new` must not be empty.
 fn check_rotation(in_use: &[Secret], new: &[Secret]) -> Result<(), String> {
-    let problem = if in_use
+    let drops_presented = in_use
         .first()
-        .is_some_and(|presented| !new.contains(presented))
-    {
+        .is_some_and(|presented| !new.contains(presented));
+    let problem = if drops_presented {
         "the secret that this node presents to its peers is missing"
     } else if !in_use.contains(&new[0]) {
         "peers may not accept the new first line"
@@ -314,10 +314,11 @@ fn server_secrets(
     cluster: &Reloader<Vec<Secret>>,
 ) -> ServerSecrets {
     let shared = shared.get().into_iter().map(|secret| ("secret", secret));
-    let cluster = cluster.get().into_iter();
-    shared
-        .chain(cluster.map(|secret| ("cluster_secret", secret)))
-        .collect()
+    let cluster = cluster
+        .get()
+        .into_iter()
+        .map(|secret| ("cluster_secret", secret));
+    shared.chain(cluster).collect()
 }
 
 fn read_secrets(source: &Source) -> Result<Vec<Secret>, ServerError> {

@@ -66,6 +66,49 @@ struct ReadPool {
     read_timeout: Duration,
 }
 
+impl ReadPool {
+    fn new(threads: usize, read_timeout: Duration) -> ReadPool {
+        ReadPool {
+            permits: Arc::new(Semaphore::new(threads)),
+            read_timeout,
+        }
+    }
+
+    /// Runs `read` on a blocking thread, once one of this pool's threads is free. `read` returns
+    /// `None` if the view does, as when the server has stopped.
+    async fn run<T: Send + 'static>(
+        &self,
+        view: &ServerView,
+        read: impl FnOnce(&ServerView) -> Option<T> + Send + 'static,
+    ) -> HttpResult<T> {
+        let unavailable = |text: &str| HttpError::new(StatusCode::SERVICE_UNAVAILABLE, text);
+        let acquire = Arc::clone(&self.permits).acquire_owned();
+        let Ok(Ok(permit)) = timeout(QUEUE_TIMEOUT, acquire).await else {
+            return Err(unavailable("too many concurrent requests"));
+        };
+
+        // A blocking task cannot be aborted. Instead, the view yields `None` once `alive` is
+        // dropped, so a long scan ends at its next step after a timeout or a disconnect.
+        let alive = Arc::new(());
+        let view = view.while_alive(&alive);
+        let task = tokio::task::spawn_blocking(move || {
+            // The thread stays occupied until `read` returns, even if the request is gone.
+            let _permit = permit;
+            read(&view)
+        });
+
+        match timeout(self.read_timeout, task).await {
+            Ok(Ok(Some(result))) => Ok(result),
+            Ok(Ok(None)) => Err(unavailable("server is not running")),
+            Ok(Err(_)) => Err(HttpError::new(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "internal error; see the server log",
+            )),
+            Err(_) => Err(unavailable("timed out reading server state")),
+        }
+    }
+}
+
 /// The remote address of a request.
 #[derive(Clone, Copy)]
 pub(super) struct RemoteAddress(pub(super) SocketAddr);
@@ -102,7 +145,10 @@ pub(super) fn router(view: ServerView, auth: Auth) -> Router {
 }
 
 async fn authenticate(State(app): AppState, request: Request, next: Next) -> Response {
-    let peer = request.extensions().get().map(|RemoteAddress(peer)| *peer);
+    let peer = request
+        .extensions()
+        .get::<RemoteAddress>()
+        .map(|remote| remote.0);
     let refusal = app
         .auth
         .refusal(&app.view.admin_secrets(), request.headers(), peer);
@@ -256,13 +302,13 @@ async fn incidents(
 ) -> HttpResult<Json<IncidentsBody>> {
     let known = ["kind", "key", "prefix", "before", "limit"];
     let query = QueryParams::parse(query.as_deref(), &known)?;
-    let kinds = IncidentKind::ALL.map(IncidentKind::as_str);
+
+    let expected_kind = format!(
+        "one of {}",
+        IncidentKind::ALL.map(IncidentKind::as_str).join(", ")
+    );
     let filter = IncidentFilter {
-        kind: query.value("kind", &format!("one of {}", kinds.join(", ")), |text| {
-            IncidentKind::ALL
-                .into_iter()
-                .find(|kind| kind.as_str() == text)
-        })?,
+        kind: query.value("kind", &expected_kind, parse_incident_kind)?,
         key: query.bytes("key")?,
         prefix: query.bytes("prefix")?,
         before: query.value("before", "an incident ID", |text| text.parse().ok())?,
@@ -275,55 +321,18 @@ async fn incidents(
     Ok(Json(IncidentsBody::new(&latest, limit)))
 }
 
+fn parse_incident_kind(text: &str) -> Option<IncidentKind> {
+    IncidentKind::ALL
+        .into_iter()
+        .find(|kind| kind.as_str() == text)
+}
+
 async fn not_found() -> HttpError {
     HttpError::new(
         StatusCode::NOT_FOUND,
         "not found; try /, /metrics, /healthz, /readyz, /status.json, /locks.json, /holders.json, \
          /waiters.json or /incidents.json",
     )
-}
-
-impl ReadPool {
-    fn new(threads: usize, read_timeout: Duration) -> ReadPool {
-        ReadPool {
-            permits: Arc::new(Semaphore::new(threads)),
-            read_timeout,
-        }
-    }
-
-    /// Runs `read` on a blocking thread, once one of this pool's threads is free. `read` returns
-    /// `None` if the view does, as when the server has stopped.
-    async fn run<T: Send + 'static>(
-        &self,
-        view: &ServerView,
-        read: impl FnOnce(&ServerView) -> Option<T> + Send + 'static,
-    ) -> HttpResult<T> {
-        let unavailable = |text: &str| HttpError::new(StatusCode::SERVICE_UNAVAILABLE, text);
-        let acquire = Arc::clone(&self.permits).acquire_owned();
-        let Ok(Ok(permit)) = timeout(QUEUE_TIMEOUT, acquire).await else {
-            return Err(unavailable("too many concurrent requests"));
-        };
-
-        // A blocking task cannot be aborted. Instead, the view yields `None` once `alive` is
-        // dropped, so a long scan ends at its next step after a timeout or a disconnect.
-        let alive = Arc::new(());
-        let view = view.while_alive(&alive);
-        let task = tokio::task::spawn_blocking(move || {
-            // The thread stays occupied until `read` returns, even if the request is gone.
-            let _permit = permit;
-            read(&view)
-        });
-
-        match timeout(self.read_timeout, task).await {
-            Ok(Ok(Some(result))) => Ok(result),
-            Ok(Ok(None)) => Err(unavailable("server is not running")),
-            Ok(Err(_)) => Err(HttpError::new(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                "internal error; see the server log",
-            )),
-            Err(_) => Err(unavailable("timed out reading server state")),
-        }
-    }
 }
 
 /// An error response.

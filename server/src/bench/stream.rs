@@ -35,7 +35,8 @@ pub(super) struct PipelinedStream {
 
 impl PipelinedStream {
     pub(super) async fn connect(target: &BenchTarget) -> Result<PipelinedStream, Failure> {
-        let socket = target.dialer.dial(&target.address, 0).await;
+        let rotation = 0;
+        let socket = target.dialer.dial(&target.address, rotation).await;
         let socket = socket.map_err(|error| target.connect_error(error))?;
 
         let (reader, writer) = tokio::io::split(socket);
