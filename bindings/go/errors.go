@@ -46,7 +46,8 @@ const (
 	// LostTaken means that the server or the fence rejects the token, as after a forced release or
 	// a split brain.
 	LostTaken LostReason = "taken"
-	// LostClosed means that a leader's client was closed. The key stays held until it resigns.
+	// LostClosed means that a leader's client was closed. The key stays held until the leader
+	// resigns.
 	LostClosed LostReason = "closed"
 )
 
@@ -62,7 +63,7 @@ type Error struct {
 	// Holder is the key's holder for [ErrWaitTimeout], chosen as in [KeyState]. It is nil if the
 	// server did not name one.
 	Holder *Holder
-	// Position is the request's last position in the queue, from 1. It is 0 if it is unknown.
+	// Position is the request's last position in the queue, starting at 1, or 0 if unknown.
 	Position int
 	// Retryable reports whether the same call may succeed later.
 	Retryable bool
@@ -70,7 +71,8 @@ type Error struct {
 	kind    error
 	message string
 	cause   error
-	// outcome is that of an acquire that ends with this error. Empty means OutcomeFailed.
+	// outcome is what the trace reports for an acquire that ends with this error. Empty means
+	// OutcomeFailed.
 	outcome Outcome
 }
 
@@ -82,7 +84,7 @@ func (e *Error) Is(target error) bool { return target == e.kind }
 // Unwrap returns the cause of the error, if any.
 func (e *Error) Unwrap() error { return e.cause }
 
-// withContext returns an error that also matches that of ctx, which has ended.
+// withContext returns an error like e that also matches ctx.Err(). The context must have ended.
 func (e *Error) withContext(ctx context.Context) *Error {
 	if errors.Is(e, ctx.Err()) {
 		return e

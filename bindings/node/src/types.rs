@@ -95,6 +95,7 @@ pub(crate) struct Status {
     pub version: String,
 }
 
+// Without `use_nullable`, a `None` field is omitted instead of `null`, as `index.d.ts` declares.
 #[napi(object, object_from_js = false)]
 pub(crate) struct LogRecord {
     pub level: &'static str,

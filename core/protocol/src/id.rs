@@ -97,7 +97,8 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// Parses exactly `digits` hex digits, in either case.
+/// Parses exactly `digits` hex digits, in either case. `digits` must be at most 32, or the result
+/// would lose its leading digits.
 fn parse_hex(field: &[u8], digits: usize) -> Option<u128> {
     if field.len() != digits {
         return None;

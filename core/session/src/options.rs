@@ -54,6 +54,9 @@ impl AcquireOptions {
     /// Validates the options, and returns the command that acquires `target` with them.
     pub fn command(&self, target: Target) -> Result<Command, Error> {
         let options = self.request(matches!(target, Target::Campaign(_)))?;
+
+        // An attach takes over an existing grant, so it rejects the options that describe how to
+        // obtain a new one. These must have their defaults.
         let applies_to_attach = options.wait == Wait::Forever
             && options.mode == Mode::Exclusive
             && options.min_hold.is_none()

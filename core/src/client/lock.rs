@@ -1,4 +1,6 @@
 //! A held lock.
+//!
+//! The `#[doc(hidden)]` methods are public only for the language bindings and the command line.
 
 use super::call::Call;
 use super::callback;
@@ -80,8 +82,11 @@ impl Lock {
         sql.map_err(|error| error.with_key(self.key_bytes()))
     }
 
-    /// Interprets the failure of a statement of [`fence_sql`](Self::fence_sql), given the database's
-    /// SQLSTATE and message. Fails with `StaleToken`, or returns an explanation if there is one.
+    /// Interprets the error of a [`fence_sql`](Self::fence_sql) statement. `message` contains the
+    /// database's SQLSTATE and error text.
+    ///
+    /// Fails with `StaleToken` if the fence rejected the token. For any other error, returns an
+    /// explanation if one is known.
     ///
     /// A stale token also loses the lock, which could otherwise be renewed forever although it
     /// cannot write (Fenced transactions 7).
@@ -148,8 +153,8 @@ impl Lock {
             .find_map(|(held, token)| (held == key.as_ref()).then_some(token))
     }
 
-    /// Returns the lease of the acquire, or zero once detached. [`renew_for`](Self::renew_for) does
-    /// not change it.
+    /// Returns the lease length with which the lock was acquired, or zero once it is detached.
+    /// [`renew_for`](Self::renew_for) does not change it.
     #[must_use]
     pub fn lease(&self) -> Duration {
         self.status().lease
@@ -287,9 +292,11 @@ impl Lock {
 
     /// Gives up the leadership of an [election](crate::Election) to the next candidate.
     ///
+    /// This is the same operation as [`release`](Self::release).
+    ///
     /// # Errors
     ///
-    /// This is the same operation as [`release`](Self::release).
+    /// The errors of [`release`](Self::release).
     pub fn resign(&self) -> Call<bool> {
         self.release()
     }

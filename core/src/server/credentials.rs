@@ -53,13 +53,16 @@ impl Credentials {
             let file = &files.cluster_secret;
             (cluster_secrets.clone(), "cluster_secret", file)
         };
+
+        // The error names the secret's file or else its setting, with the value redacted as "…".
         check_peer_secrets(settings, &peer_secrets.get()).map_err(|problem| match file {
             Some(source) => secret_file_error(source.path(), problem),
             None => SettingError::new(setting, "…", problem).into(),
         })?;
-        let peer_alpn = Arc::new(PeerAlpn::new(settings, peer_secrets.clone()));
 
+        let peer_alpn = Arc::new(PeerAlpn::new(settings, peer_secrets.clone()));
         let acceptor = files.tls.as_ref().map(TlsFiles::acceptor).transpose()?;
+
         let users = Loaded::read(&files.users, || match &files.users {
             Some(source) => {
                 users::read(source, || server_secrets(&secrets, &cluster_secrets)).map(Some)
@@ -67,6 +70,7 @@ impl Credentials {
             None => Ok(None),
         })?;
         let admin_secrets = load_secrets(&settings.admin_secret, &files.admin_secret)?;
+
         let connector = match &files.tls {
             Some(tls) => tls.connector(peer_alpn.clone())?.map(Arc::new),
             None => None,
@@ -309,6 +313,7 @@ fn check_rotation(in_use: &[Secret], new: &[Secret]) -> Result<(), String> {
     Err(format!("{problem}; {steps}"))
 }
 
+/// Lists the shared secrets and the cluster secrets, each with the name of its setting.
 fn server_secrets(
     shared: &Reloader<Vec<Secret>>,
     cluster: &Reloader<Vec<Secret>>,

@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// The parts of the dashboard, which is served as one document.
+// The parts of the dashboard, which is served as one document.
 const MARKUP: &str = include_str!("page/index.html");
 const STYLE: &str = include_str!("page/style.css");
 const SCRIPT: &str = include_str!("page/script.js");
@@ -32,8 +32,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time that a request may wait for a free thread before it gets a 503.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Each kind of request has its own threads. Otherwise slow listings could delay a liveness probe
-/// and get a healthy server restarted.
+// Each kind of request has its own threads. Otherwise slow listings could delay a liveness probe
+// and get a healthy server restarted.
 const PROBE_THREADS: usize = 1;
 const STATS_THREADS: usize = 1;
 const LIST_THREADS: usize = 2;

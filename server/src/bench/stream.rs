@@ -60,6 +60,8 @@ impl PipelinedStream {
     /// Reads more input, and writes buffered requests while it waits. Writing everything before
     /// reading could deadlock, because the server stops reading from a client whose replies pile
     /// up.
+    ///
+    /// This method is cancel safe: `output` keeps the unwritten bytes, and no input is lost.
     pub(super) async fn fill_input(&mut self) -> Result<(), Failure> {
         self.input.reserve(READ_SIZE);
 
@@ -67,7 +69,8 @@ impl PipelinedStream {
             self.writer.write_all_buf(&mut self.output).await?;
             self.writer.flush().await
         };
-        // A successful write only disables its branch, and the read goes on.
+        // A successful write only disables its branch, and the read goes on. If the read finishes
+        // first, the next call resumes the write.
         let error = tokio::select! {
             biased;
             Err(error) = write => error,

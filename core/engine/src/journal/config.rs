@@ -27,7 +27,8 @@ pub struct JournalConfig {
     /// This node's entry in `peers`, or `None` if it has no peers. It is stored in the files'
     /// headers, so that recovery can refuse the journal of another node.
     pub node: Option<String>,
-    /// Compaction starts when the segment is larger than both this and the last snapshot.
+    /// The segment size in bytes above which compaction starts. If the last snapshot is larger,
+    /// its size is the threshold instead.
     pub compaction_bytes: u64,
     /// The target size of a snapshot chunk, which bounds the work per step.
     pub chunk_bytes: usize,
@@ -39,8 +40,8 @@ impl Default for JournalConfig {
             durability: Durability::default(),
             node: None,
             compaction_bytes: 64 << 20,
-            // With glibc, the server configures the allocator to use a separate `mmap` for each
-            // allocation of 32 KiB or more, which costs page faults. Chunks stay below that size.
+            // Stay below 32 KiB, the `M_MMAP_THRESHOLD` that the server sets with glibc. From that
+            // size on, an allocation gets its own `mmap`, which costs page faults.
             chunk_bytes: 28 << 10,
         }
     }

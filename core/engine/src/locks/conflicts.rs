@@ -149,7 +149,8 @@ impl Engine {
             return Ranking::Skipped;
         }
 
-        // Add the mode on trial, and take it out again if it does not fit.
+        // Add the mode on trial, and take it out again if it does not fit. A single mode always
+        // fits, so the first grant that gets here wins and can be recorded before the check.
         let mode = self.table.mode(grant.slot);
         scan.winners.add(mode);
         let owner = self.table.owner(grant.slot);
@@ -167,8 +168,11 @@ impl Engine {
         Ranking::Wins
     }
 
-    /// Returns whether a grant's client has moved on to a later attempt, or the grant would have
-    /// ended here without a restart of all leases or a merge.
+    /// Returns whether a grant is probably unused, for one of these reasons:
+    ///
+    /// - Its client has moved on to a later attempt.
+    /// - It would have expired, but a restart of all leases has extended it.
+    /// - It had expired here, and a merge has restored it.
     fn is_abandoned(&self, now: Time, GrantId { token, slot }: GrantId) -> bool {
         self.has_later_attempt(slot)
             || self.table.deadline_without_restart(slot) <= now

@@ -37,6 +37,7 @@ impl Priority {
             return u64::MAX;
         }
 
+        // Find the `required`-th highest index. Counting avoids the allocation of a sorted list.
         self.acknowledged_indexes()
             .filter(|index| self.count_acknowledgements(*index) >= required)
             .fold(0, u64::max)
@@ -113,8 +114,9 @@ impl Priority {
                 };
                 self.send_merge(from, via, reply);
             }
-            // The remaining messages go from an active node to its standby, so they matter only if
-            // this node follows `from`. The replica ignores an offer.
+            // Requests and replies go from an active node to its standby, so they matter only if
+            // this node follows `from`. An offer also gets here if this node is not active, and
+            // the replica ignores it.
             _ if self.replica.source() == Some(from) => self.replica.handle_merge(cx, message),
             _ => {}
         }

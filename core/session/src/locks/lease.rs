@@ -45,15 +45,16 @@ impl Lease {
 
 /// The confirmed leases of a lock.
 ///
-/// The application can renew a lock for another length than that of its acquire. Such a renewal
+/// The application can renew a lock with a length that differs from the acquire's. Such a renewal
 /// extends the lock once, and automatic renewal keeps the acquire's length (Leases 3). So the next
 /// renewal, the report of a loss and the expiry can each follow from a different lease.
 #[derive(Clone, Copy)]
 pub(crate) struct LockLease {
     /// The latest lease of the acquire's length. Automatic renewal follows it.
     regular: Lease,
-    /// The lease with the latest [`Lease::lost_at`]. A longer lease has a larger safety margin, so
-    /// it can expire later and still not be this one.
+    /// The lease that decides when the lock is reported lost: the one with the latest
+    /// [`Lease::lost_at`]. That need not be the last to expire, because a longer lease is given up
+    /// further ahead of its expiry.
     deciding: Lease,
     /// The latest expiry of any of the leases.
     expires_at: Timestamp,
@@ -74,6 +75,7 @@ impl LockLease {
     }
 
     /// Returns the shorter of the acquire's length and that of the lease that decides the loss.
+    /// It limits the interval at which a renewal is retransmitted.
     pub(crate) fn shortest_length(self) -> Millis {
         self.regular.length.min(self.deciding.length)
     }
@@ -94,7 +96,7 @@ impl LockLease {
         self.regular.is_fresh(now)
     }
 
-    /// Stops relying on renewals for another length than that of the acquire.
+    /// Falls back to the regular lease, and forgets any time that other lengths have added.
     pub(crate) fn drop_extensions(&mut self) {
         *self = LockLease::new(self.regular);
     }

@@ -6,8 +6,9 @@ const WORD_BITS: usize = u64::BITS as usize;
 #[derive(Default)]
 pub(crate) struct BitSet {
     words: Vec<u64>,
-    /// The indexes of the non-zero words, with which a search skips empty ones. Word 0 is left out,
-    /// because a search never skips to it, and so the recursion ends.
+    /// The indexes of the non-zero words, which let a search skip the empty ones. A search only
+    /// skips forward, so index 0 is left out. A set of one word thus needs no summary, which ends
+    /// the recursion.
     summary: Option<Box<BitSet>>,
 }
 

@@ -1,4 +1,5 @@
-//! The engine's access to locks and requests by slot, and the indexes that find their slots.
+//! The engine's read access to the lock table: accessors for locks and requests by slot, searches
+//! that return slots, and the table's clock, deduplication cache and memory use.
 
 use super::clock::LogClock;
 use super::dedup::DedupEntry;
@@ -22,7 +23,8 @@ impl LockTable {
         self.clock
     }
 
-    /// Returns the time that durations in records refer to: the log's clock, or else `now`.
+    /// Returns the time from which the durations in records are measured. That is the time of the
+    /// log's clock, or `now` if the table has no such clock.
     pub(super) fn log_time(&self, now: Time) -> Time {
         self.clock.map_or(now, |clock| clock.time)
     }

@@ -1,6 +1,7 @@
-//! Queries by key or token, for callers outside the engine.
+//! Read-only queries of the lock table: its totals, and the holders and waiters of a key.
 //!
-//! A retained grant counts as holding its key.
+//! A retained grant, which has ended but stays until its `min_hold` is over, counts as holding its
+//! key.
 
 use super::{
     Blockers, GrantId, LockRequest, LockRow, LockTable, QueueCursor, RequestState, WaiterRow,
@@ -136,7 +137,8 @@ impl LockTable {
             .map_or(0, |lock| self.holder_set(lock).len().into())
     }
 
-    /// Returns the leader of a key (Observers 1).
+    /// Returns the leader of a key (Observers 1). That is its newest valid exclusive holder, if a
+    /// campaign made that grant.
     pub fn leader(&self, key: KeyRef<'_>) -> Option<LeaderRef<'_>> {
         // A merge can leave an ended grant with a higher token than a valid one, so search from the
         // highest token down. The search is short: it stops at the first holder that is not
@@ -145,6 +147,7 @@ impl LockTable {
         let GrantId { token, slot } = grants
             .take_while(|grant| self.mode(grant.slot) == Mode::Exclusive)
             .find(|grant| self.is_valid(grant.slot))?;
+
         self.is_leader(slot).then(|| LeaderRef {
             token,
             name: self.owner(slot).name(),
@@ -180,6 +183,7 @@ impl LockTable {
             })
     }
 
+    /// Describes a grant and its key. The grant must still hold the key.
     pub(in crate::locks) fn row(&self, now: Time, GrantId { token, slot }: GrantId) -> LockRow<'_> {
         let request = &self.requests[slot];
         LockRow {

@@ -12,13 +12,13 @@ pub struct GrantId {
     pub(in crate::locks) slot: RequestSlot,
 }
 
-/// The oldest and the newest grant of a key at some moment. Comparing two of these shows whether
-/// the key was stuck in between: if it was, at least one of the grants is the same.
+/// The oldest and the newest grant of a key at some moment. If two of these have either grant in
+/// common, the key counts as stuck: its waiters were blocked by the same holder at both moments.
 #[derive(Clone, Copy)]
 pub(in crate::locks) struct Blockers {
-    /// The oldest grant. Even while other shared holders come and go, one that stays blocks every
-    /// exclusive request. A permit that stays need not block anything, so this is `None` for a
-    /// semaphore.
+    /// The oldest grant. A single shared holder that stays blocks every exclusive request, even
+    /// while others come and go. This is `None` for a semaphore, whose waiters can use the other
+    /// permits.
     pub(super) oldest: Option<GrantId>,
     /// The newest grant. If it is unchanged, no later grant holds the key.
     pub(super) newest: Option<GrantId>,
@@ -77,6 +77,8 @@ pub struct WaiterRow<'a> {
 /// A position in the listing of a queue. It stays valid when waiters leave.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QueueCursor {
+    /// The last waiter that was listed. The listing resumes at the next higher ID.
     pub(super) waiter: WaiterId,
+    /// The position that was reported for that waiter. The numbering continues from it.
     pub(super) position: u64,
 }

@@ -30,6 +30,7 @@ public final class CurrentLock {
       try {
         lock.unlock();
       } catch (LockLostException e) {
+        // A method whose writes are all fenced can ignore the loss. See Locked#throwOnLost.
         if (throwOnLost) {
           throw e;
         }
@@ -43,8 +44,9 @@ public final class CurrentLock {
    * Returns the lock that a {@link Locked} method on this thread holds for {@code key}. That may be
    * the current method or one of its callers. The lock may have been lost since it was acquired.
    *
-   * <p>A call within one bean bypasses Spring's proxy and takes no lock. Naming the key keeps such
-   * a method from fencing its writes with the lock that its caller holds for another key.
+   * <p>The key is required because a call within one bean bypasses Spring's proxy and takes no
+   * lock. Without the key, a method that is called in that way would get its caller's lock, and
+   * could fence its writes with the token of another key.
    *
    * @param key the result of the {@link Locked#key} expression, such as {@code "order:" + id},
    *     without the client's namespace
