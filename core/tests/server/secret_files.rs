@@ -77,6 +77,27 @@ fn hung_file_holds_back_no_other() {
 }
 
 #[test]
+#[cfg(unix)]
+fn file_that_becomes_a_pipe_is_read_once() {
+    let dir = TempDir::new("secret-files");
+    let secret = dir.write("secret", "old");
+    let server = server_with(|settings| settings.secret_file = Some((&secret).into()));
+
+    std::fs::remove_file(&secret).expect("remove file");
+    let created = std::process::Command::new("mkfifo").arg(&secret).status();
+    assert!(created.expect("run mkfifo").success());
+    let fifo = secret.clone();
+    std::thread::spawn(move || std::fs::write(fifo, "piped"));
+    server.reload();
+    eventually("the piped secret", || accepts(&server, "piped"));
+
+    // A second read of the pipe would block this reload forever.
+    std::fs::rename(dir.write("next", "new"), &secret).expect("replace pipe");
+    server.reload();
+    eventually("the new secret", || accepts(&server, "new"));
+}
+
+#[test]
 fn client_reads_its_file_for_each_connection() {
     let dir = TempDir::new("secret-files");
     let (own, theirs) = (dir.write("client", "one\n\nx"), dir.write("server", "one"));
