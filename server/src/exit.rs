@@ -121,7 +121,7 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// Treats a broken pipe as a successful write, so that the command goes on to determine its own
+/// Treats a broken pipe as a successful write, so that the command still determines its own
 /// exit code. With `?` alone, a broken pipe would end the command at once with success.
 pub(crate) fn ignore_broken_pipe(written: io::Result<()>) -> io::Result<()> {
     match written {

@@ -88,10 +88,13 @@ fn file_that_becomes_a_pipe_is_read_once() {
     assert!(created.expect("run mkfifo").success());
     let fifo = secret.clone();
     std::thread::spawn(move || std::fs::write(fifo, "piped"));
+
+    // Writing changes the pipe's modification time, so this reload reads twice. Opening the pipe
+    // again would block forever.
     server.reload();
     eventually("the piped secret", || accepts(&server, "piped"));
 
-    // A second read of the pipe would block this reload forever.
+    // A regular file can replace the pipe again.
     std::fs::rename(dir.write("next", "new"), &secret).expect("replace pipe");
     server.reload();
     eventually("the new secret", || accepts(&server, "new"));

@@ -69,7 +69,7 @@ impl PipelinedStream {
             self.writer.write_all_buf(&mut self.output).await?;
             self.writer.flush().await
         };
-        // A successful write only disables its branch, and the read goes on. If the read finishes
+        // A successful write only disables its branch, and the read continues. If the read finishes
         // first, the next call resumes the write.
         let error = tokio::select! {
             biased;

@@ -18,7 +18,7 @@ use std::time::Duration;
 /// because there is no notification when a process leaves the job without exiting.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long background processes can delay the release before the user is told.
+/// How long background processes can delay the release before the user is notified.
 const DRAIN_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// What the watchdog needs to know before it starts the job.

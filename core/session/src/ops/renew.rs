@@ -410,7 +410,7 @@ impl Operation for RenewOp {
                 request,
                 current,
             } if self.has_checked_former_node(request, cx) => {
-                // Ask the new node, unless a later transmission is already under way.
+                // Ask the new node, unless a later transmission is already in flight.
                 if current {
                     self.deliver(Trigger::Ready, exchange, cx);
                 }
