@@ -100,7 +100,7 @@ impl Key {
     /// # Errors
     ///
     /// Fails if `bytes` is empty or longer than [`limits::KEY_BYTES`].
-    pub fn encode(bytes: &[u8]) -> Result<Key, EscapeError> {
+    pub fn new(bytes: &[u8]) -> Result<Key, EscapeError> {
         escape::validate_len(bytes.len(), limits::KEY_BYTES)?;
         Ok(Key::copy_from(bytes))
     }
@@ -126,12 +126,6 @@ impl Key {
             KeyStorage::Inline(len, bytes) => &bytes[..usize::from(*len)],
             KeyStorage::Shared(bytes) => bytes,
         }
-    }
-
-    /// Returns a copy of the unescaped bytes.
-    #[must_use]
-    pub fn decode(&self) -> Vec<u8> {
-        self.bytes().to_vec()
     }
 }
 

@@ -12,7 +12,7 @@ impl Serialize for Key {
 
 impl<'de> Deserialize<'de> for Key {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Key::encode(Deserialize::deserialize(deserializer)?).map_err(D::Error::custom)
+        Key::new(Deserialize::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 }
 
@@ -24,7 +24,7 @@ impl Serialize for Value {
 
 impl<'de> Deserialize<'de> for Value {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Value::encode(Deserialize::deserialize(deserializer)?).map_err(D::Error::custom)
+        Value::new(Deserialize::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 }
 

@@ -439,8 +439,8 @@ fn unknown_informative_values_read_as_known_ones() {
 #[test]
 fn key_encoding_is_canonical() {
     for byte in 0..=255u8 {
-        let key = Key::encode(&[byte]).expect("one byte is a key");
-        assert_eq!(key.decode(), [byte]);
+        let key = Key::new(&[byte]).expect("one byte is a key");
+        assert_eq!(key.bytes(), [byte]);
         let field = key.encoded();
         let parsed = KeyRef::parse(&field).expect("the encoding is valid");
         assert_eq!((parsed, parsed.to_key()), (key.as_ref(), key.clone()));
@@ -458,19 +458,19 @@ fn key_encoding_is_canonical() {
             "{byte:#04x} has a second encoding: {other:?}"
         );
     }
-    assert_eq!(Key::encode(b""), Err(EscapeError::Empty));
-    assert_eq!(Key::encode(&[0; 513]), Err(EscapeError::TooLong));
+    assert_eq!(Key::new(b""), Err(EscapeError::Empty));
+    assert_eq!(Key::new(&[0; 513]), Err(EscapeError::TooLong));
 }
 
 #[test]
 fn inline_and_heap_keys_agree() {
     for length in [1, 22, 23, 24, 25, 512] {
         let bytes = vec![b'k'; length];
-        let key = Key::encode(&bytes).expect("a key");
-        assert_eq!((&*key.encoded(), key.decode()), (&bytes[..], bytes.clone()));
+        let key = Key::new(&bytes).expect("a key");
+        assert_eq!((&*key.encoded(), key.bytes()), (&bytes[..], &bytes[..]));
         assert_eq!(key, key.clone());
         assert_eq!(
-            key.cmp(&Key::encode(b"j").expect("a key")),
+            key.cmp(&Key::new(b"j").expect("a key")),
             std::cmp::Ordering::Greater
         );
     }
@@ -707,7 +707,7 @@ fn take_line_consumes_complete_lines() {
 #[test]
 fn longest_row_fits_in_a_line() {
     assert_eq!(
-        Value::encode(&[0; limits::VALUE_BYTES + 1]),
+        Value::new(&[0; limits::VALUE_BYTES + 1]),
         Err(EscapeError::TooLong)
     );
     let [key, name, value] =

@@ -47,7 +47,7 @@ impl Value {
     /// # Errors
     ///
     /// Fails if `bytes` is empty or longer than [`limits::VALUE_BYTES`].
-    pub fn encode(bytes: &[u8]) -> Result<Value, EscapeError> {
+    pub fn new(bytes: &[u8]) -> Result<Value, EscapeError> {
         escape::validate_len(bytes.len(), limits::VALUE_BYTES)?;
         Ok(Value(bytes.into()))
     }

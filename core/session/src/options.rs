@@ -177,7 +177,7 @@ mod tests {
         let mut options = AcquireOptions::default();
         set(&mut options);
 
-        let target = Target::Key(Key::encode(b"k").unwrap());
+        let target = Target::Key(Key::new(b"k").unwrap());
         let Err(error) = options.command(target) else {
             panic!("accepted {options:?}");
         };

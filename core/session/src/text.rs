@@ -58,7 +58,7 @@ pub(crate) fn quote(bytes: &[u8]) -> String {
 }
 
 pub(crate) fn quote_key(key: &Key) -> String {
-    quote(&key.decode())
+    quote(key.bytes())
 }
 
 /// Formats a duration with at most two units, such as `4.2s`, `3m05s` or `2d07h`.

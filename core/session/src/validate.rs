@@ -44,7 +44,7 @@ pub(crate) fn value(bytes: &[u8]) -> Result<Option<Value>, Error> {
         return Ok(None);
     }
 
-    Value::encode(bytes).map(Some).map_err(|_| {
+    Value::new(bytes).map(Some).map_err(|_| {
         let max = limits::VALUE_BYTES;
         let len = bytes.len();
         Error::invalid_argument(format!("value must be at most {max} bytes long, got {len}"))

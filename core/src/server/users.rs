@@ -229,7 +229,7 @@ impl UserEntry {
 
         let mut prefixes = Vec::new();
         for field in fields.iter().filter(|field| !field.get_ref().is_empty()) {
-            let key = Key::encode(field.get_ref().as_bytes());
+            let key = Key::new(field.get_ref().as_bytes());
             prefixes.push(key.map_err(|_| self.error(field, "key prefix exceeds 512 bytes"))?);
         }
 
@@ -357,7 +357,7 @@ mod tests {
         "#;
 
         let password = |text: &str| Credential::Password(Secret::new(text));
-        let prefixes = [b"ci:", b"a b"].map(|prefix| Key::encode(prefix).unwrap());
+        let prefixes = [b"ci:", b"a b"].map(|prefix| Key::new(prefix).unwrap());
         let expected = [
             User::new(
                 "ci".into(),

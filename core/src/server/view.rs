@@ -187,16 +187,16 @@ impl ServerView {
     /// Returns up to `limit` held keys that start with `prefix`, resuming after the key `after`.
     /// The scan is not atomic.
     pub fn locks(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Option<LocksView> {
-        // `Key::encode` rejects both an empty prefix, which matches every key, and one that is too
+        // `Key::new` rejects both an empty prefix, which matches every key, and one that is too
         // long to match any.
-        let encoded = match Key::encode(prefix) {
+        let encoded = match Key::new(prefix) {
             Ok(key) => key.encoded().into_owned(),
             Err(_) if prefix.is_empty() => Vec::new(),
             Err(_) => return Some(LocksView::default()),
         };
 
         let prefix = Prefix::from_encoded(&encoded);
-        let after = after.and_then(|after| Key::encode(after).ok());
+        let after = after.and_then(|after| Key::new(after).ok());
         let cursor = ListCursor::new(prefix, after.as_ref().map(Key::as_ref));
 
         let state = (LocksView::default(), cursor);
@@ -218,7 +218,7 @@ impl ServerView {
 
     /// Returns up to `limit` holders of `key` whose tokens exceed `after`.
     pub fn holders(&self, key: &[u8], after: Option<Token>, limit: usize) -> Option<HoldersView> {
-        let Ok(key) = Key::encode(key) else {
+        let Ok(key) = Key::new(key) else {
             return Some(HoldersView::default());
         };
 
@@ -245,7 +245,7 @@ impl ServerView {
 
     /// Returns the first `limit` waiters for `key`.
     pub fn waiters(&self, key: &[u8], limit: usize) -> Option<QueueView> {
-        let Ok(key) = Key::encode(key) else {
+        let Ok(key) = Key::new(key) else {
             return Some(QueueView::default());
         };
 

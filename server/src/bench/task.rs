@@ -89,7 +89,7 @@ impl WorkloadState {
         for (place, digit) in key.iter_mut().rev().take(8).enumerate() {
             *digit = b"0123456789abcdef"[(number >> (4 * place)) & 15];
         }
-        Key::encode(&key).expect("valid key")
+        Key::new(&key).expect("valid key")
     }
 
     /// Counts a pair, unless the measurement has ended.

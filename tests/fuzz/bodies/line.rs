@@ -27,8 +27,8 @@ pub(crate) fn check(data: &[u8]) {
     }
     check_line(rest);
     check_peer_handshake(data);
-    if let Ok(key) = Key::encode(data) {
-        assert_eq!(key.decode(), data);
+    if let Ok(key) = Key::new(data) {
+        assert_eq!(key.bytes(), data);
     }
 }
 

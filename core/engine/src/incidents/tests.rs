@@ -6,7 +6,7 @@ use fairlock_protocol::NameRef;
 fn incident(kind: IncidentKind, key: &str, name: &str, address: &str) -> Incident {
     let name = NameRef::parse(name.as_bytes()).expect("a name");
     Incident {
-        key: Key::encode(key.as_bytes()).ok(),
+        key: Key::new(key.as_bytes()).ok(),
         client: Some(Arc::new(Owner::new(None, None, name, address))),
         ..Incident::new(Time(1), kind)
     }
@@ -18,7 +18,7 @@ fn of_user(kind: IncidentKind, user: &str, n: usize) -> Incident {
     let name = NameRef::parse(name.as_bytes()).expect("a name");
     let login = std::num::NonZeroU64::new(user.len() as u64).map(|id| (UserId(id), user));
     Incident {
-        key: Key::encode(user.as_bytes()).ok(),
+        key: Key::new(user.as_bytes()).ok(),
         client: Some(Arc::new(Owner::new(None, login, name, &address))),
         ..Incident::new(Time(1), kind)
     }

@@ -48,7 +48,7 @@ fn keeps_mode_value_and_min_hold() {
     let options = GrantOptions {
         min_hold: Millis(10_000),
         mode: Mode::Shared,
-        value: Some(Value::encode(b"v").unwrap()),
+        value: Some(Value::new(b"v").unwrap()),
         ..Millis(LEASE).into()
     };
     let old = granted(

@@ -289,7 +289,7 @@ fn snapshot_keeps_modes_and_values() {
     let (mut f, [a]) = setup();
     for value in [b"1", b"2", b"3"] {
         let options = GrantOptions {
-            value: Value::encode(value).ok(),
+            value: Value::new(value).ok(),
             ..options(permit(2))
         };
         f.engine.acquire(

@@ -53,7 +53,7 @@ pub(crate) fn wait_timeout(
         message += &holder.describe_holder();
     }
 
-    let error = Error::new(ErrorKind::WaitTimeout, message).with_key(key.decode());
+    let error = Error::new(ErrorKind::WaitTimeout, message).with_key(key.bytes().to_vec());
     error.with_wait(holder, position)
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn wait_timeout(
 pub(crate) fn lease_too_short(key: &Key, lease: Millis) -> Error {
     let lease = seconds(micros(lease));
     let cause = format!("the lease of {lease}s is shorter than the round trip to the server");
-    Error::lost_because(LostReason::Expired, &cause, &key.decode())
+    Error::lost_because(LostReason::Expired, &cause, key.bytes())
 }
 
 /// Converts the error with which a server has answered a request.

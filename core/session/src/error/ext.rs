@@ -93,7 +93,7 @@ impl ErrorExt for Error {
     }
 
     fn or_key(mut self, key: Option<&Key>) -> Self {
-        self.0.key = self.0.key.or_else(|| key.map(Key::decode));
+        self.0.key = self.0.key.or_else(|| key.map(|key| key.bytes().to_vec()));
         self
     }
 

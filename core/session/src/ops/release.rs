@@ -302,7 +302,7 @@ impl ReleaseOp {
         };
         let was_held = was_held.unwrap_or(released);
 
-        let lost = || Error::lost(LostReason::Taken, &self.key.decode());
+        let lost = || Error::lost(LostReason::Taken, self.key.bytes());
         // The lock was lost, but only this reply has revealed that, so it has not been logged yet.
         if !was_held && loss.is_none() && lock.is_some() {
             cx.log_loss(&lost(), self.token);

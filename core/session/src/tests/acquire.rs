@@ -456,7 +456,7 @@ fn cancelled_calls_leave_connection_queue() {
 #[test]
 fn queries_decode_replies() {
     let mut h = Harness::connected(&["a:1"]);
-    let key = Key::encode(b"k").expect("a key");
+    let key = Key::new(b"k").expect("a key");
     let call = h.submit(Command::Inspect { key: key.clone() });
     let (index, line) = h.all_lines().pop().expect("sent");
     h.reply(

@@ -7,7 +7,7 @@ use crate::ErrorExt;
 fn close_fails_calls_that_name_no_lock() {
     let mut h = Harness::connected(&["a:1"]);
     let waiting = h.acquire("waiting", Wait::Forever);
-    let key = Key::encode(b"k").expect("a key");
+    let key = Key::new(b"k").expect("a key");
     let query = h.submit(Command::Inspect { key });
     h.all_lines();
     let closing = [h.submit(Command::Close), h.submit(Command::Close)];
@@ -106,7 +106,7 @@ fn renewed(target: fn(Key) -> Target) -> Command {
         keep_alive: Some(true),
         ..AcquireOptions::default()
     };
-    let key = Key::encode(b"k").expect("a key");
+    let key = Key::new(b"k").expect("a key");
     options.command(target(key)).expect("valid options")
 }
 

@@ -346,7 +346,7 @@ fn io_error(message: &str) -> ConnectionError {
 
 fn acquire(key: &str, lease_ms: u64, wait: Wait) -> Command {
     Command::Acquire {
-        key: Key::encode(key.as_bytes()).expect("a key"),
+        key: Key::new(key.as_bytes()).expect("a key"),
         options: AcquireRequest {
             mode: Default::default(),
             value: None,

@@ -4,7 +4,7 @@ use super::*;
 
 /// Submits one call of each kind for the key `k`.
 fn submit_all(h: &mut Harness) {
-    let (key, token, lease) = (|| Key::encode(b"k").expect("a key"), token(7), Millis(1000));
+    let (key, token, lease) = (|| Key::new(b"k").expect("a key"), token(7), Millis(1000));
     h.acquire("k", Wait::Forever);
     h.submit(Command::Renew {
         key: key(),

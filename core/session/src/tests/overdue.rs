@@ -49,7 +49,7 @@ fn every_kind_of_release_arrives_after_outage() {
     h.session.drop_lock(dropped, h.now);
     h.submit(Command::FinishLock { lock: lost });
     h.cancel(waiting);
-    let (key, token, force) = (Key::encode(b"e").expect("a key"), token(7), true);
+    let (key, token, force) = (Key::new(b"e").expect("a key"), token(7), true);
     h.submit(Command::Release { key, token, force });
     stay_down(&mut h, 60 * SECOND);
     assert_eq!(h.error(release), ErrorKind::ReleaseUnconfirmed);

@@ -11,7 +11,7 @@ fn pair() -> Harness {
 }
 
 fn key() -> Key {
-    Key::encode(b"k").expect("a key")
+    Key::new(b"k").expect("a key")
 }
 
 /// Each query with a row and two different final replies, all untagged.

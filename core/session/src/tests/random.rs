@@ -247,7 +247,7 @@ impl Simulation {
             1 => Wait::Forever,
             _ => wait_ms(1 + self.rng.below(2000)),
         };
-        let key = Key::encode(key.as_bytes()).expect("a key");
+        let key = Key::new(key.as_bytes()).expect("a key");
         let options = AcquireRequest {
             mode: Default::default(),
             value: None,

@@ -6,7 +6,7 @@ const NODES: [&str; 5] = ["a:1", "b:1", "c:1", "d:1", "e:1"];
 
 /// Returns one command of each kind.
 fn commands() -> [Command; 6] {
-    let (key, token, lease) = (|| Key::encode(b"k").expect("a key"), token(7), Millis(1000));
+    let (key, token, lease) = (|| Key::new(b"k").expect("a key"), token(7), Millis(1000));
     [
         acquire("k", 30_000, Wait::No),
         acquire("k", 30_000, wait_ms(900)),

@@ -248,7 +248,7 @@ fn retry_for_expires_on_time() {
 
 #[test]
 fn try_acquire_and_query_survive_restart() {
-    let key = || Key::encode(b"k").expect("a key");
+    let key = || Key::new(b"k").expect("a key");
     for command in [
         acquire("k", 30_000, Wait::No),
         Command::Inspect { key: key() },

@@ -36,7 +36,7 @@ fn unconfirmed_release_only_logs() {
 #[test]
 fn forced_release_retries_same_token() {
     let mut h = Harness::connected(&["a:1"]);
-    let key = Key::encode(b"k").unwrap();
+    let key = Key::new(b"k").unwrap();
     let call = h.submit(Command::ForceRelease { key });
     let (slot, line) = h.all_lines().remove(0);
     h.reply(

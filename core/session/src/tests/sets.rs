@@ -9,7 +9,7 @@ impl Harness {
         let Command::Acquire { key, options } = acquire("a", 3_000, wait_ms(4_000)) else {
             unreachable!()
         };
-        let keys = vec![key, Key::encode(b"b").unwrap()];
+        let keys = vec![key, Key::new(b"b").unwrap()];
         self.submit(Command::AcquireAll { keys, options })
     }
 
@@ -200,7 +200,7 @@ fn release_waits_for_every_key() {
 #[test]
 fn observer_survives_outage() {
     let mut h = Harness::connected(&["a:1"]);
-    let (key, known) = (Key::encode(b"e").unwrap(), Some(token(7)));
+    let (key, known) = (Key::new(b"e").unwrap(), Some(token(7)));
     let call = h.submit(Command::Observe { key, known });
     h.advance(600 * SECOND);
     assert_eq!(h.result(call), None);
@@ -233,7 +233,7 @@ fn each_logged_key_has_one_acquire_and_one_release() {
             unreachable!()
         };
         options.log = true;
-        let keys = vec![key, Key::encode(b"b").unwrap()];
+        let keys = vec![key, Key::new(b"b").unwrap()];
         let call = h.submit(Command::AcquireAll { keys, options });
         h.advance(10 * MS);
         h.respond("A a", "A a 1");

@@ -35,7 +35,7 @@ fn frozen_server_is_not_contention() {
 
 #[test]
 fn frozen_server_fails_attach_and_query_after_five_seconds() {
-    let key = Key::encode(b"k").expect("a key");
+    let key = Key::new(b"k").expect("a key");
     for command in [attach("k", 100), Command::Inspect { key }] {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.submit(command);
@@ -193,7 +193,7 @@ fn run_with_slow_commits(h: &mut Harness, call: CallId, commit_time: Micros) -> 
 #[test]
 fn slow_commits_do_not_move_a_request_forever() {
     for commit_time in [2500 * MS, 3500 * MS, 4 * SECOND, 4500 * MS] {
-        let key = || Key::encode(b"k").expect("a key");
+        let key = || Key::new(b"k").expect("a key");
         let commands = [
             acquire("k", 30_000, Wait::No),
             acquire("k", 30_000, Wait::Forever),

@@ -372,7 +372,7 @@ fn queries_do_not_keep_client_on_node_that_declines_grants() {
     h.acquire("k", Wait::Forever);
     while h.logged_failovers() == 0 {
         assert!(h.now - start < 2_500 * MS);
-        let key = Key::encode(b"other").expect("a key");
+        let key = Key::new(b"other").expect("a key");
         h.submit(Command::Inspect { key });
         h.advance_alive(100 * MS);
         for line in h.lines(0) {

@@ -19,7 +19,7 @@ const WALL: u32 = 900;
 const EXPECTED: &str = "expected-table";
 
 fn key(text: &str) -> Key {
-    Key::encode(text.as_bytes()).unwrap()
+    Key::new(text.as_bytes()).unwrap()
 }
 
 fn token(counter: u64) -> Token {
@@ -48,7 +48,7 @@ fn grant(name: &str, counter: u64, mode: Mode) -> Record {
         retained: None,
         outranked: false,
         mode,
-        value: Value::encode(b"a value").ok(),
+        value: Value::new(b"a value").ok(),
         campaign: mode == Mode::Exclusive,
     })
 }

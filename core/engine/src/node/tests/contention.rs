@@ -142,7 +142,7 @@ fn contended(server: &Harness, limit: usize, queued: &[Key]) -> Vec<ContendedKey
 }
 
 fn key(name: &str) -> Key {
-    Key::encode(name.as_bytes()).expect("a key")
+    Key::new(name.as_bytes()).expect("a key")
 }
 
 #[test]

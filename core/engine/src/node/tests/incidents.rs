@@ -9,7 +9,7 @@ use fairlock_protocol::{Key, Role};
 
 /// Starts a node with the shared secret `root`, and the user `app`, which may lock `app*`.
 fn start(credential: fn(Secret) -> Credential) -> Harness {
-    let prefixes = Some(vec![Key::encode(b"app").expect("a key")]);
+    let prefixes = Some(vec![Key::new(b"app").expect("a key")]);
     let credential = credential(Secret::new("pw"));
     let user = User::new(
         "app".to_owned(),
@@ -46,7 +46,11 @@ fn history(server: &Harness) -> Vec<String> {
     let lines = latest.into_iter().rev().skip(1).map(|(_, incident)| {
         let fields = [
             Some(incident.kind.as_str().to_owned()),
-            incident.key.as_ref().map(Key::decode).map(text),
+            incident
+                .key
+                .as_ref()
+                .map(|key| key.bytes().to_vec())
+                .map(text),
             incident.client.as_deref().map(describe),
             incident.by.as_deref().map(describe),
             incident.reason.as_deref().map(str::to_owned),

@@ -112,7 +112,7 @@ impl Host {
 }
 
 fn key(name: &str) -> Key {
-    Key::encode(name.as_bytes()).unwrap()
+    Key::new(name.as_bytes()).unwrap()
 }
 
 fn drain(outbox: &mut Outbox) -> Vec<Frame> {
