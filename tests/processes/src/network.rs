@@ -153,6 +153,18 @@ impl Network {
         self.block(other, one);
     }
 
+    /// Drops the packets that `sources` send to a node's port, as a firewall on that node would.
+    /// The connections that the node opens itself still work.
+    pub fn close_port(&self, index: usize, sources: impl IntoIterator<Item = Host>) {
+        for source in sources {
+            let source = self.ip(source);
+            self.nft(
+                index,
+                &format!("add rule inet faults in ip saddr {source} tcp dport {PORT} drop"),
+            );
+        }
+    }
+
     /// Drops a random share of a node's incoming packets.
     pub fn drop_packets(&self, to: usize, percent: u32) {
         self.nft(

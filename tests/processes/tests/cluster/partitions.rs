@@ -165,6 +165,39 @@ fn raft_minority_grants_nothing() {
     check(&history, &[]).assert_valid(500);
 }
 
+/// The leader can still dial its followers, so it would keep its quorum while it serves nobody.
+#[test]
+fn raft_leader_with_closed_port_hands_off() {
+    let Some(network) = Network::create(3) else {
+        return;
+    };
+    let cluster = start_cluster(Mode::Raft, &network);
+    let servers = cluster.servers();
+    let load = Mode::Raft.load(&servers, 2, 4);
+    let queue = Mode::Raft.hold(&servers, "queue", LEASE);
+    queue.enqueue(5);
+    load.recorder().wait_for_grants(200);
+
+    // The next node takes over, and serves the connected clients.
+    network.close_port(0, [Node(1), Node(2), Clients]);
+    cluster.until(1, |status| field(status, "role") == "active");
+    load.recorder().wait_for_grants(200);
+
+    // Its messages cannot reach the closed node, which must not conclude that the handoff failed.
+    cluster.until_logged(0, "role changed from=active");
+    let log = cluster.log(0);
+    assert!(!log.contains("handoff failed"), "{log}");
+
+    // After the repair, the first node leads again.
+    network.heal();
+    cluster.until_synced(0);
+    load.recorder().wait_for_grants(200);
+
+    let mut history = queue.finish();
+    history.extend(load.finish());
+    check(&history, &[]).assert_valid(600);
+}
+
 fn partial_partition_causes_no_failover(mode: Mode) {
     let Some(network) = Network::create(3) else {
         return;

@@ -84,7 +84,7 @@ fn main() {
         return;
     }
 
-    if let Some(fault) = options.first.iter().find(|fault| fault.changes_members()) {
+    if let Some(fault) = options.first.iter().find(|fault| fault.needs_raft()) {
         assert!(
             options.mode == ClusterMode::Raft,
             "{fault:?} needs Raft mode"

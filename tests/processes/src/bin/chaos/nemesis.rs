@@ -8,7 +8,7 @@ use clap::ValueEnum;
 use fairlock::__internal::Block;
 use fairlock::{Client, Token};
 use fairlock_processes::history::{Attempt, Effect, FaultWindow, Outcome, SECOND, Timestamp, now};
-use fairlock_processes::network::Network;
+use fairlock_processes::network::{Host, Network};
 use fairlock_test_support::{Cluster, field, token};
 use fastrand::Rng;
 use rustix::process::Signal;
@@ -43,6 +43,8 @@ pub(crate) enum Fault {
     Partial,
     /// Cut a node off from its peers, and from all clients or none
     Isolate,
+    /// Drop the packets for a node's port, but let it dial its peers (Raft mode)
+    ClosedPort,
     /// Kill or stop all nodes, and start them in random order
     Restart,
     /// Kill all nodes but one, or all but a majority in Raft mode
@@ -58,10 +60,18 @@ impl Fault {
         matches!(self, Fault::Membership | Fault::LostDisk)
     }
 
+    pub(crate) fn needs_raft(self) -> bool {
+        self.changes_members() || self == Fault::ClosedPort
+    }
+
+    fn needs_healthy_cluster(self) -> bool {
+        self.changes_members() || matches!(self, Fault::Survivor | Fault::ClosedPort)
+    }
+
     pub(crate) fn is_partition(self) -> bool {
         matches!(
             self,
-            Fault::Partition | Fault::OneWay | Fault::Partial | Fault::Isolate
+            Fault::Partition | Fault::OneWay | Fault::Partial | Fault::Isolate | Fault::ClosedPort
         )
     }
 }
@@ -103,7 +113,7 @@ impl Nemesis {
 
         let mut faults = Fault::value_variants().to_vec();
         faults.retain(|fault| options.faults.is_empty() || options.faults.contains(fault));
-        faults.retain(|fault| is_raft || !fault.changes_members());
+        faults.retain(|fault| is_raft || !fault.needs_raft());
         assert!(!faults.is_empty(), "{:?} need Raft mode", options.faults);
 
         let network = Network::create(size + CLIENTS).expect("create the network");
@@ -168,8 +178,8 @@ impl Nemesis {
             // Each further fault joins the round with a chance of 40%.
             while faults.len() < 3 && schedule.u8(..5) < 2 {
                 let fault = self.faults[schedule.usize(..self.faults.len())];
-                // These need a healthy cluster, so they only start a round.
-                if !fault.changes_members() && fault != Fault::Survivor {
+                // Only the first fault of a round meets a healthy cluster.
+                if !fault.needs_healthy_cluster() {
                     faults.push(fault);
                 }
             }
@@ -337,6 +347,14 @@ impl Nemesis {
                 }
                 self.block(&others, &[target]);
                 self.block(&[target], &others);
+            }
+            Fault::ClosedPort => {
+                let others = nodes[1..].iter().chain(&clients).copied();
+                self.network.close_port(target, others.map(Host::Node));
+                for client in clients {
+                    self.cut_client(client - self.size, Some(target));
+                }
+                self.wait_for_progress()?;
             }
             Fault::Restart => self.restart(&nodes),
             Fault::Survivor => {
