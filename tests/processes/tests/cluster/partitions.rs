@@ -198,6 +198,30 @@ fn raft_leader_with_closed_port_hands_off() {
     check(&history, &[]).assert_valid(600);
 }
 
+/// The standbys still receive heartbeats, so only an operator can end this outage.
+#[test]
+fn stopping_a_priority_node_with_closed_port_restores_service() {
+    let Some(network) = Network::create(3) else {
+        return;
+    };
+    let mut cluster = start_cluster(Mode::Priority, &network);
+    let servers = cluster.servers();
+    let queue = LockQueue::hold(&servers, "queue", LEASE);
+    cluster.until(1, |status| field(status, "held") == "1");
+
+    // A standby reports its failing dials, but does not take over.
+    network.close_port(0, [Node(1), Node(2), Clients]);
+    let problem = cluster.until_logged(1, "problem between nodes");
+    let closed = format!("cannot connect to {}", cluster.address(0));
+    assert!(problem.contains(&closed), "{problem}");
+    assert_eq!(field(&cluster.status(1), "role"), "standby");
+
+    // Once the closed node has stopped, the standby serves, and has the lock.
+    cluster.stop(0);
+    cluster.until(1, |status| field(status, "role") == "active");
+    check(&queue.finish(), &[]).assert_valid(1);
+}
+
 fn partial_partition_causes_no_failover(mode: Mode) {
     let Some(network) = Network::create(3) else {
         return;
