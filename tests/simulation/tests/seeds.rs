@@ -1,11 +1,20 @@
 //! Random runs. `FAIRLOCK_SEED` selects other seeds.
 
-use fairlock_simulation::{ClusterMode, Faults, run_seed, run_seed_accepting_losses, run_seeds};
+use fairlock_simulation::{
+    ClusterMode, Faults, Report, run_seed, run_seed_accepting_losses, run_seeds,
+};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 /// One in this many new seeds may have an unexplained loss. See "Losses" in the README.
 const SEEDS_PER_LOSS: usize = 1000;
+
+/// The fixed seeds that reach a known limitation of priority mode, each with its reason. They may
+/// have an unexplained loss, but must pass every other check.
+const KNOWN_LIMITATIONS: &[(Faults, u64)] = &[
+    // A standby that has missed a release merges first, so the released grant outranks a holder.
+    (Faults::Mixed, 993),
+];
 
 #[test]
 fn priority_mode() {
@@ -54,15 +63,13 @@ fn blocked_dials() {
 
 fn search(mode: ClusterMode, faults: Faults, flags: &str) {
     let default_seeds = match faults {
-        // The fixed seeds allow no unexplained loss, and 993 has one of the known limitations: a
-        // standby that has missed a release merges first.
-        Faults::Mixed if mode == ClusterMode::Priority => 1000..3500,
         Faults::Mixed => 0..2500,
         Faults::Ordinary => 0..1000,
         Faults::Balancer => 0..300,
         Faults::Tokens | Faults::Dials => 0..500,
     };
     let seeds = fairlock_test_seeds::seeds(default_seeds.clone());
+
     let is_new = seeds.start >= default_seeds.end;
     let max_losses = match (mode, faults) {
         (ClusterMode::Priority, Faults::Mixed | Faults::Tokens | Faults::Dials) if is_new => {
@@ -70,18 +77,26 @@ fn search(mode: ClusterMode, faults: Faults, flags: &str) {
         }
         _ => 0,
     };
+    let is_listed =
+        |seed: u64| mode == ClusterMode::Priority && KNOWN_LIMITATIONS.contains(&(faults, seed));
+    let unlisted_failures = |report: &Report| {
+        let failed = report.failures.keys().copied();
+        Vec::from_iter(failed.filter(|seed| !is_listed(*seed)))
+    };
+
     let report = run_seeds(mode, faults, seeds.clone(), None, |_, report| {
-        match report.failures.len() > max_losses {
+        match unlisted_failures(report).len() > max_losses {
             true => ControlFlow::Break(()),
             false => ControlFlow::Continue(()),
         }
     });
-    let failed = Vec::from_iter(report.failures.keys());
+
+    let failed = unlisted_failures(&report);
     for (&seed, violation) in &report.failures {
         let command = "cargo run --profile simulation -p fairlock-simulation";
         let failure = format!("{violation}\nreplay: {command} -- {flags}{seed}");
         assert!(
-            failed.len() <= max_losses,
+            is_listed(seed) || failed.len() <= max_losses,
             "{failure}\nfailed seeds: {failed:?}"
         );
         // The first run ended at the violation, so it could hide others.
@@ -89,10 +104,19 @@ fn search(mode: ClusterMode, faults: Faults, flags: &str) {
             panic!("{violation}\nfirst violation: {failure}");
         }
     }
+
+    for seed in seeds.clone().filter(|seed| is_listed(*seed)) {
+        assert!(
+            report.failures.contains_key(&seed),
+            "seed {seed} now passes; remove it from KNOWN_LIMITATIONS"
+        );
+    }
+
     if !failed.is_empty() {
         println!("\nreport: seeds with an unexplained but reported loss: {failed:?}");
     }
     println!("{}{report}", report.coverage);
+
     // Other seeds can miss a rare case by chance.
     if seeds.start <= default_seeds.start && seeds.end >= default_seeds.end {
         let missing = report.coverage.missing(mode, faults);
