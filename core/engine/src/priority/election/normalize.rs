@@ -35,6 +35,12 @@ impl Normalizer<'_> {
         }
     }
 
+    /// Returns the longest time for which discovery can wait for a peer.
+    pub(super) fn longest_discovery(&self) -> Millis {
+        let timing = self.timing;
+        timing.discovery_timeout.max(timing.silent_peer_timeout())
+    }
+
     /// Replaces a round by the number of rounds that its issuer has started since.
     pub(super) fn round(&self, issuer: NodeId, round: &mut u64) {
         *round = self.last_rounds[issuer.index()].wrapping_sub(*round);
@@ -53,7 +59,7 @@ impl Normalize for ElectionContext {
         for peer in self.peers.iter_mut() {
             n.deadlines([&mut peer.incarnation_trusted_until]);
             n.ages(&mut peer.synced_since, n.timing.preempt_delay_max);
-            n.ages(&mut peer.last_rejection, n.timing.discovery_timeout);
+            n.ages(&mut peer.last_rejection, n.longest_discovery());
             peer.detector.normalize(n);
             peer.backoff.normalize(n);
         }
@@ -74,7 +80,7 @@ impl Normalize for PriorityElection {
         }
 
         match &mut self.state {
-            ElectionState::Searching { since } => n.ages([since], n.timing.discovery_timeout),
+            ElectionState::Searching { since } => n.ages([since], n.longest_discovery()),
             ElectionState::Candidate(candidate) => candidate.normalize(n),
             ElectionState::Active(active) => active.normalize(n),
             ElectionState::Leaving { deadline, .. } => n.deadlines([deadline]),
