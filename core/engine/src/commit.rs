@@ -49,6 +49,8 @@ const ARENA_BYTES: usize = 16 << 10;
 #[derive(Clone, Copy)]
 pub(crate) struct UnsentGrant {
     pub(crate) grant: GrantId,
+    /// The engine's [`promotions`](crate::locks::Engine::promotions) at the time of the reply.
+    pub(crate) promotions: u32,
     /// The time of the grant, if it went to a waiter. It is only used for a metric.
     pub(crate) dequeued_at: Option<Time>,
 }

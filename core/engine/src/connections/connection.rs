@@ -742,9 +742,13 @@ impl ClientConnection {
     /// Discards the unsent replies, and revokes a batch of the grants among them.
     fn revoke_unsent_grants(&mut self, cx: &mut ConnectionContext<'_>) {
         let engine = &mut cx.store.engine;
-        for grant in self.output.discard(REVOCATIONS_PER_TURN) {
-            if let Some(owner) = &self.owner {
-                engine.revoke_undelivered(cx.now.time, owner, grant);
+        for unsent in self.output.discard(REVOCATIONS_PER_TURN) {
+            // If this node has stepped down since the reply, another may have delivered the grant.
+            // The owner need not show that, because connections to two nodes can have equal owners.
+            if unsent.promotions == engine.promotions()
+                && let Some(owner) = &self.owner
+            {
+                engine.revoke_undelivered(cx.now.time, owner, unsent.grant);
             }
         }
     }

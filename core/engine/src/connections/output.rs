@@ -2,7 +2,7 @@
 
 use crate::buffer;
 use crate::commit::UnsentGrant;
-use crate::locks::{GrantId, Histogram};
+use crate::locks::Histogram;
 use crate::time::Time;
 use bytes::{Bytes, BytesMut};
 use std::collections::VecDeque;
@@ -104,7 +104,7 @@ impl OutputBuffer {
     }
 
     /// Drops the unsent bytes, and removes up to `limit` grants whose lines were among them.
-    pub(super) fn discard(&mut self, limit: usize) -> impl Iterator<Item = GrantId> {
+    pub(super) fn discard(&mut self, limit: usize) -> impl Iterator<Item = UnsentGrant> {
         *self = Self {
             grants: std::mem::take(&mut self.grants),
             ..Self::default()
@@ -113,6 +113,6 @@ impl OutputBuffer {
         let count = limit.min(self.grants.len());
         self.grants
             .drain(..count)
-            .map(|(_, unsent_grant)| unsent_grant.grant)
+            .map(|(_, unsent_grant)| unsent_grant)
     }
 }

@@ -42,6 +42,11 @@ impl Engine {
         self.is_active() && !self.paused
     }
 
+    /// Returns how often the engine has been promoted, which identifies a period of activity.
+    pub(crate) fn promotions(&self) -> u32 {
+        self.promotions
+    }
+
     /// Makes the engine active. Waiters keep their positions if they retry within `grace`
     /// (Clustering 10). In a large table, [`Self::handle_timeout`] sets most of the timers.
     ///
@@ -55,6 +60,7 @@ impl Engine {
         grace: Millis,
     ) -> Result<(), TermError> {
         self.tokens.start(term, self.highest_term())?;
+        self.promotions = self.promotions.wrapping_add(1);
         self.paused = false;
         // Records that were applied while the engine was inactive did not mark their keys as
         // changed, so check the leader of every observed key.
