@@ -2,8 +2,8 @@
 
 use crate::queue::{CompletionQueue, DeferredResult};
 use crate::records;
-use fairlock::__internal::PerProcess;
 use fairlock::__internal::queue::{Completer, LogBuffer, print_warnings};
+use fairlock::__internal::{PerProcess, lock_at_exit};
 use fairlock::LogRecord;
 use pyo3::prelude::*;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -18,17 +18,20 @@ struct PendingLogs {
     listener: Option<Completer<DeferredResult>>,
 }
 
-/// Locks the records of this process. A forked child starts without any.
-fn pending() -> MutexGuard<'static, PendingLogs> {
+/// Returns the records of this process. A forked child starts without any.
+fn pending() -> &'static Mutex<PendingLogs> {
     static PENDING: PerProcess<Mutex<PendingLogs>> = PerProcess::new();
 
-    let pending = PENDING.get_or_init(|| {
+    PENDING.get_or_init(|| {
         Mutex::new(PendingLogs {
             buffer: LogBuffer::new(MAX_RECORDS),
             listener: None,
         })
-    });
-    pending.lock().unwrap_or_else(PoisonError::into_inner)
+    })
+}
+
+fn lock_pending() -> MutexGuard<'static, PendingLogs> {
+    pending().lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn notify(listener: Option<Completer<DeferredResult>>) {
@@ -39,7 +42,7 @@ fn notify(listener: Option<Completer<DeferredResult>>) {
 
 /// Buffers `record` and notifies the listener.
 pub(crate) fn push(record: &LogRecord) {
-    let mut pending = pending();
+    let mut pending = lock_pending();
     pending.buffer.push(record);
     let listener = pending.listener.take();
     drop(pending);
@@ -52,7 +55,7 @@ pub(crate) fn push(record: &LogRecord) {
 pub(crate) fn notify_log(queue: &CompletionQueue, id: u64) {
     let listener = queue.0.register(id);
 
-    let mut pending = pending();
+    let mut pending = lock_pending();
     let ready = if pending.buffer.is_empty() {
         pending.listener.replace(listener)
     } else {
@@ -66,15 +69,19 @@ pub(crate) fn notify_log(queue: &CompletionQueue, id: u64) {
 /// Removes and returns all buffered records.
 #[pyfunction]
 pub(crate) fn drain_log() -> Vec<records::LogRecord> {
-    take_records().map(records::LogRecord::from).collect()
+    let records = take_records(lock_pending());
+    records.map(records::LogRecord::from).collect()
 }
 
 /// Prints the warnings that came too late for `logging`.
 pub(crate) fn print_remaining() {
-    print_warnings("fairlock", take_records());
+    if let Some(pending) = lock_at_exit(pending()) {
+        print_warnings("fairlock", take_records(pending));
+    }
 }
 
-fn take_records() -> impl Iterator<Item = LogRecord> {
-    let mut buffer = mem::replace(&mut pending().buffer, LogBuffer::new(MAX_RECORDS));
+/// Removes all records, and unlocks the mutex before the caller handles them.
+fn take_records(mut pending: MutexGuard<'static, PendingLogs>) -> impl Iterator<Item = LogRecord> {
+    let mut buffer = mem::replace(&mut pending.buffer, LogBuffer::new(MAX_RECORDS));
     iter::from_fn(move || buffer.pop())
 }

@@ -6,7 +6,12 @@
 use super::fork::delay_forks;
 use std::ffi::c_int;
 use std::io;
+use std::sync::{Mutex, MutexGuard, TryLockError};
 use std::thread::{Builder, JoinHandle};
+use std::time::{Duration, Instant};
+
+/// How long an exit handler tries to lock a mutex. Other threads hold one only briefly.
+const EXIT_LOCK_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Spawns a thread with signals blocked.
 ///
@@ -63,6 +68,27 @@ pub fn at_exit(handler: extern "C" fn()) {
 
     // SAFETY: `atexit` has no preconditions, and an `extern "C"` function cannot unwind.
     unsafe { atexit(handler) };
+}
+
+/// Locks `mutex` in an exit handler, or returns `None` if it stays locked.
+///
+/// A signal handler may have called `exit` on the thread that holds the mutex, so a plain `lock`
+/// could wait forever.
+pub fn lock_at_exit<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
+    let deadline = Instant::now() + EXIT_LOCK_TIMEOUT;
+    loop {
+        match mutex.try_lock() {
+            Ok(guard) => return Some(guard),
+            Err(TryLockError::Poisoned(error)) => return Some(error.into_inner()),
+            Err(TryLockError::WouldBlock) if Instant::now() >= deadline => return None,
+            Err(TryLockError::WouldBlock) => pause_briefly(),
+        }
+    }
+}
+
+/// Sleeps between two polls of an exit handler.
+pub(crate) fn pause_briefly() {
+    without_cancellation(|| std::thread::sleep(Duration::from_micros(100)));
 }
 
 #[cfg(unix)]
