@@ -4,6 +4,7 @@ import asyncio
 import importlib
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -444,6 +445,46 @@ def test_uwsgi_workers_lock_and_log(sandbox, client, options):
 
     # Without `--master`, the process that has imported the application becomes the worker.
     assert ("migrations" in (sandbox.home / "log").read_text()) == (options != "--master")
+
+
+# A request that stays busy under a lock until the file `finish` exists.
+UWSGI_BUSY_APP = """
+import os
+from web import app, client
+
+@app.get("/busy")
+def busy():
+    with client.lock("busy") as lock:
+        while not os.path.exists("finish"):
+            lock.check()
+    return "finished"
+"""
+
+
+def test_uwsgi_stops_gracefully_with_the_setting_of_the_guide(sandbox, client):
+    guide = (RECIPES.parents[1] / "bindings/python/README.md").read_text()
+    [setting] = re.findall(r"`(hook-master-start = .+?)`", guide)
+    (sandbox.home / "uwsgi.ini").write_text(f"[uwsgi]\n{setting}\n")
+    (sandbox.home / "uwsgi_app.py").write_text(UWSGI_BUSY_APP)
+    sandbox.env["PYTHONPATH"] = RECIPE_MODULES
+
+    uwsgi = Path(sys.executable).with_name("pyuwsgi")
+    arguments = "--ini uwsgi.ini --master --die-on-term --logto log --module uwsgi_app:app"
+    listen = ["--http-socket", sandbox.map_ports("127.0.0.1:7430")]
+    master = sandbox.spawn(sys.executable, "-B", uwsgi, *arguments.split(), *listen)
+    eventually(lambda: sandbox.connect(7430)).close()
+
+    # The signal arrives in the middle of a request, which still finishes and releases its lock.
+    with ThreadPoolExecutor() as pool:
+        response = pool.submit(urlopen, sandbox.map_ports("http://127.0.0.1:7430/busy"), timeout=60)
+        eventually(lambda: client.locked("busy"))
+        master.terminate()
+        eventually(lambda: re.search("graceful|killing", (sandbox.home / "log").read_text()))
+        (sandbox.home / "finish").touch()
+        assert response.result().read() == b"finished"
+
+    assert master.wait(60) == 0
+    assert not client.locked("busy")
 
 
 @pytest.mark.parametrize(
