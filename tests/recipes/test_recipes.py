@@ -19,6 +19,7 @@ from pathlib import Path
 from unittest.mock import Mock
 from urllib.error import HTTPError
 from urllib.request import ProxyHandler, Request, build_opener
+from uuid import uuid4
 
 import psycopg
 import pytest
@@ -182,6 +183,21 @@ def test_retry_of_failed_message_is_handled_once(handle_once):
     assert not handle_once("1", handle)
     assert handle.call_count == 2
     assert handle_once("2", handle)
+
+
+def test_handled_message_succeeds_on_a_full_server(sandbox, monkeypatch, caplog):
+    sandbox.serve("--listen 127.0.0.1:7420 --max-memory 1MiB")
+    duplicates = import_recipe("duplicates", sandbox, monkeypatch)
+    handle = Mock()
+
+    # Handle new messages until the first record does not fit.
+    with duplicates.client:
+        while "may not be recorded" not in caplog.text:
+            assert duplicates.handle_once(uuid4(), handle)
+
+    # The guide gives this rate for each GiB, which is 1,024 times this server's budget.
+    messages_per_second = handle.call_count * 1024 / 3600
+    assert messages_per_second == pytest.approx(200, rel=0.05)
 
 
 def test_concurrent_duplicates_wait_for_the_outcome(client, handle_once):
