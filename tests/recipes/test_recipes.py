@@ -34,6 +34,7 @@ from redis.exceptions import LockError, LockNotOwnedError
 import accounts
 import fairlock
 from both_locks import both_locks
+from fairlock.dbapi import fenced
 from polling import wait_for
 
 RECIPES = Path(accounts.__file__).resolve().parents[1]
@@ -226,6 +227,20 @@ def test_retry_of_message_is_handled_after_a_crash(sandbox, client, handle_once)
         eventually(lambda: retry.done() or client.inspect("message:1").waiters == 1)
         client.force_release("message:1")
         assert retry.result()
+
+
+def test_tenants_share_one_fence_table(client, db):
+    tenants = "anna", "ben"
+    with client.lock("nightly") as lock:
+        for tenant in tenants:
+            db.execute(f"CREATE SCHEMA {tenant}")
+            db.execute(f"SET search_path = {tenant}, public")
+            with fenced(db, lock):
+                db.execute("CREATE TABLE reports AS SELECT current_schema AS tenant")
+
+    for tenant in tenants:
+        assert db.execute(f"SELECT tenant FROM {tenant}.reports").fetchone() == (tenant,)
+        db.execute(f"DROP SCHEMA {tenant} CASCADE")
 
 
 def test_rate_limit(sandbox, client, monkeypatch):
