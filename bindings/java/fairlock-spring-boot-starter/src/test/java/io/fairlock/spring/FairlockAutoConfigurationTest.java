@@ -80,6 +80,26 @@ class FairlockAutoConfigurationTest {
     }
   }
 
+  /** Spring splits the URL at its commas, which leaves the scheme on the first address only. */
+  @Test
+  void urlSelectsTlsForEveryServer() throws Exception {
+    int tlsHandshake = 22;
+    try (var first = new ServerSocket(0);
+        var second = new ServerSocket(0)) {
+      String url =
+          "fairlocks://127.0.0.1:%d,127.0.0.1:%d"
+              .formatted(first.getLocalPort(), second.getLocalPort());
+      try (var context = application(url, "fairlock.tls=", "fairlock.ca-file=").run()) {
+        for (ServerSocket listener : List.of(first, second)) {
+          listener.setSoTimeout(30_000);
+          try (var connection = listener.accept()) {
+            assertEquals(tlsHandshake, connection.getInputStream().read());
+          }
+        }
+      }
+    }
+  }
+
   /** Runs in another JVM, because Java cannot change its own environment. */
   static class Connect {
     static ProcessBuilder command() {
