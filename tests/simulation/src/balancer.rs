@@ -68,6 +68,11 @@ impl Balancer {
         self.backends = nodes.map(Host::Node).collect();
     }
 
+    /// Returns whether no dial can reach `node` before the next health check.
+    pub(crate) fn hides(&self, node: Host) -> bool {
+        self.advertised != Advertised::Reachable && !self.backends.contains(&node)
+    }
+
     /// Returns the host that a dial reaches, or `None` if it is refused.
     pub(crate) fn route(
         &mut self,

@@ -1,6 +1,7 @@
 //! When each client was without service, and when each node last failed to serve it.
 
 use super::model::{Model, PerNode};
+use crate::balancer::Advertised;
 use crate::plan::{Plan, Profile};
 use crate::time::{MS, Micros, SECOND};
 use fairlock_engine::cluster::ServingState;
@@ -32,8 +33,10 @@ pub(super) struct Service {
     serving: Vec<usize>,
     /// Whether clients that reach the serving nodes can be expected to use them.
     is_available: bool,
-    /// Until when the clients may stay with an active node that has lost power.
+    /// Until when the clients may stay with an active node that has exited silently.
     silent_until: Micros,
+    /// Whether direct dials of a node are dropped, so that no refusal reveals its exit.
+    drops_dials: bool,
     /// When each node last served, unless it has redirected its clients since.
     served_at: PerNode<Option<Micros>>,
     /// Whether another node served at that time.
@@ -52,11 +55,14 @@ impl Service {
             reaches: std::array::from_fn(|_| true),
             ..Client::default()
         };
+        let advertised = plan.balancer.as_ref().map(|balancer| balancer.advertised);
+
         Self {
             clients: vec![client; plan.clients],
             serving: Vec::new(),
             is_available: false,
             silent_until: 0,
+            drops_dials: advertised == Some(Advertised::Dropped),
             served_at: PerNode::default(),
             had_rival: PerNode::default(),
             interrupted_at: PerNode::default(),
@@ -94,7 +100,8 @@ impl Service {
                 // Its successor announces the failover.
                 None if !self.had_rival[node] => {
                     let has_served = self.served_at[node].take().is_some();
-                    if has_served && model.nodes()[node].lost_power && !model.is_raft() {
+                    let is_silent = model.nodes()[node].lost_power || self.drops_dials;
+                    if has_served && is_silent && !model.is_raft() {
                         self.silent_until = now + MIN_SILENCE;
                     }
                 }
