@@ -29,6 +29,12 @@ impl Nemesis<'_> {
 
     /// Restarts a node that its peers cannot dial, and checks that it leaves the role to them.
     fn start_behind_closed_port(&mut self) -> Result {
+        // A node that was still stopping at the end of the previous fault has missed its start.
+        if (0..self.nodes).any(|node| self.world.node(node).is_none()) {
+            self.start_all()?;
+            self.settle()?;
+        }
+
         let closed = self.target();
         self.crash(closed)?;
         self.settle()?;
