@@ -3,6 +3,8 @@
 //! Clients send JSON lines on stdout and read the replies on stdin, so partitions never separate
 //! them from the counter.
 
+use crate::Options;
+use crate::calls::Call;
 use crate::workload::reporting_workers;
 use fairlock_processes::history::{Attempt, Timestamp};
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -20,8 +22,10 @@ pub(crate) const CLIENTS: usize = 3;
 /// A request from a client. The reply is an `Option<u64>`.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Message {
-    /// Adds a call to the history.
+    /// Adds an acquire and its release to the history.
     Record(Box<Attempt>),
+    /// Records a call for the check of linearizability.
+    RecordCall(Call),
     /// Asks whether to start another round. The reply is `None` to stop the worker.
     Continue,
     /// Reports when the worker's last successful round started.
@@ -35,7 +39,8 @@ pub(crate) enum Message {
 /// The state that the threads serving the clients share.
 struct State {
     history: Vec<Attempt>,
-    file: File,
+    history_file: File,
+    calls_file: File,
     /// When each worker's last successful round started.
     progress: BTreeMap<String, Timestamp>,
     counter: u64,
@@ -49,6 +54,10 @@ impl State {
         match message {
             Message::Record(attempt) => {
                 self.record(*attempt);
+                None
+            }
+            Message::RecordCall(call) => {
+                write_json(&mut self.calls_file, &call);
                 None
             }
             Message::Continue => (!self.stopping).then_some(0),
@@ -74,7 +83,7 @@ impl State {
     }
 
     fn record(&mut self, attempt: Attempt) {
-        write_json(&mut self.file, &attempt);
+        write_json(&mut self.history_file, &attempt);
         self.history.push(attempt);
     }
 }
@@ -95,15 +104,16 @@ impl Clients {
     /// Starts each client under the wrapper command that `prefix` returns for it.
     pub(crate) fn start(
         servers: &str,
-        seed: u64,
-        guests: &[(String, String)],
+        options: &Options,
         prefix: impl Fn(usize) -> Vec<String>,
     ) -> Clients {
+        let Options { seed, guests, .. } = options;
         let create =
             |name: &str| File::create(std::env::temp_dir().join(name)).expect("create file");
         let state = Arc::new(Mutex::new(State {
             history: Vec::new(),
-            file: create("history.jsonl"),
+            history_file: create("history.jsonl"),
+            calls_file: create("calls.jsonl"),
             progress: BTreeMap::new(),
             counter: 0,
             highest_token: 0,
@@ -116,6 +126,7 @@ impl Clients {
                 .args(&prefix[1..])
                 .arg(std::env::current_exe().expect("executable path"))
                 .args([format!("--client={index}"), format!("--seed={seed}")])
+                .args(options.is_strict().then_some("--strict"))
                 .args(
                     guests
                         .iter()

@@ -4,6 +4,7 @@
 //! private network and temporary directory. Exiting therefore stops every node and client, and
 //! keeps their files. See `tests/processes/README.md`.
 
+mod calls;
 mod clients;
 mod guest;
 mod nemesis;
@@ -35,7 +36,8 @@ struct Options {
     /// How long to inject faults, such as 90, 90s or 30m
     #[arg(long, default_value = "60", value_parser = parse_duration)]
     duration: Duration,
-    /// Allow no overlapping hold, token regression or lost lock (implied by Raft mode)
+    /// Allow no overlapping hold, token regression or lost lock, and record calls for the check of
+    /// linearizability (implied by Raft mode)
     #[arg(long)]
     strict: bool,
     /// Inject only these faults, separated by commas
@@ -51,6 +53,12 @@ struct Options {
     /// Run as the client with this index
     #[arg(long, hide = true)]
     client: Option<u64>,
+}
+
+impl Options {
+    fn is_strict(&self) -> bool {
+        self.strict || self.mode == ClusterMode::Raft
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -80,7 +88,7 @@ fn main() {
     }));
 
     if let Some(index) = options.client {
-        workload::run(index, options.seed, &options.guests);
+        workload::run(index, &options);
         return;
     }
 
@@ -108,7 +116,7 @@ fn main() {
     let mut nemesis = Nemesis::start(&options);
     let result = nemesis.run(&options.first, Instant::now() + options.duration);
     let mut windows = nemesis.windows();
-    if options.strict || options.mode == ClusterMode::Raft {
+    if options.is_strict() {
         windows.retain(|window| window.effect == Effect::Outage);
     }
 

@@ -130,9 +130,7 @@ impl Nemesis {
 
         let prefix = network.prefix();
         Nemesis {
-            clients: Clients::start(&cluster.list(), options.seed, &options.guests, |index| {
-                prefix(size + index)
-            }),
+            clients: Clients::start(&cluster.list(), options, |index| prefix(size + index)),
             cluster,
             network,
             mode: options.mode,

@@ -2,6 +2,8 @@
 //!
 //! Most requests wait without limit, so a deadlock or a forgotten waiter stops a worker's progress.
 
+use crate::Options;
+use crate::calls::{self, Caller};
 use crate::clients::{CLIENTS, Message, write_json};
 use crate::guest::Guest;
 use fairlock::__internal::Block;
@@ -70,7 +72,7 @@ pub(crate) fn guest_ids(client: usize, guests: usize) -> impl Iterator<Item = u6
 }
 
 /// Runs the workers until the parent process stops them. The clients share out the guests.
-pub(crate) fn run(id: u64, seed: u64, guests: &[(String, String)]) {
+pub(crate) fn run(id: u64, options: &Options) {
     let client = Client::builder()
         .name(format!("client-{id}"))
         .retry_for(Duration::from_secs(2 * id))
@@ -78,7 +80,7 @@ pub(crate) fn run(id: u64, seed: u64, guests: &[(String, String)]) {
         .build()
         .expect("valid addresses");
 
-    let mut rng = Rng::with_seed(seed ^ ((id + 1) << 32));
+    let mut rng = Rng::with_seed(options.seed ^ ((id + 1) << 32));
     std::thread::scope(|scope| {
         let mut start = |name: &str, id, guest: Option<Arc<Guest>>, workloads: &[Workload]| {
             for (index, &workload) in workloads.iter().enumerate() {
@@ -95,9 +97,22 @@ pub(crate) fn run(id: u64, seed: u64, guests: &[(String, String)]) {
         };
 
         start(&format!("client {id}"), id, None, &WORKERS);
+        let guests = &options.guests;
         let own = guests.iter().skip(id as usize).step_by(CLIENTS);
         for (id, (name, command)) in guest_ids(id as usize, guests.len()).zip(own) {
             start(name, id, Some(Guest::start(name, command)), &GUEST_WORKERS);
+        }
+
+        if options.is_strict() {
+            for index in 0..calls::WORKERS {
+                let worker = id * calls::WORKERS + index;
+                let mut caller = Caller::new(worker, client.clone(), rng.fork());
+                scope.spawn(move || {
+                    while is_running() {
+                        call(&Message::RecordCall(caller.call()));
+                    }
+                });
+            }
         }
     });
 }

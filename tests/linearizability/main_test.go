@@ -1,0 +1,137 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+)
+
+// sequential returns the calls as a history of one key, in which none overlap.
+func sequential(calls ...call) []call {
+	for i := range calls {
+		calls[i].Key = "key"
+		calls[i].Invoked = int64(10 * i)
+		calls[i].Returned = int64(10*i + 5)
+	}
+	return calls
+}
+
+func op(m method, token uint64, k kind, resultToken uint64) call {
+	return call{Method: m, Token: token, Result: result{k, resultToken}}
+}
+
+// valid returns a history that has every method and every result.
+func valid() []call {
+	return sequential(
+		op(acquire, 0, granted, 10),
+		op(try, 0, heldBy, 10),
+		op(renew, 10, heldBy, 10),
+		op(attach, 10, granted, 20),
+		op(renew, 10, stale, 0),
+		op(inspect, 0, heldBy, 20),
+		op(release, 20, gone, 0),
+		op(inspect, 0, free, 0),
+		op(release, 20, stale, 0),
+		op(try, 0, granted, 30),
+		op(acquire, 0, failed, 0),
+		op(inspect, 0, heldBy, 30),
+	)
+}
+
+func TestAcceptsValidHistory(t *testing.T) {
+	if err := check(valid(), t.TempDir()); err != nil {
+		t.Error(err)
+	}
+	if err := checkCoverage(valid()); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestRejectsCorruptedHistory(t *testing.T) {
+	// Each case ends the valid history with a wrong call after the given number of calls.
+	tests := map[string]struct {
+		after int
+		wrong call
+	}{
+		"second holder":             {1, op(try, 0, granted, 11)},
+		"another holder is visible": {1, op(inspect, 0, heldBy, 11)},
+		"grant is lost":             {1, op(inspect, 0, free, 0)},
+		"holder cannot renew":       {1, op(renew, 10, stale, 0)},
+		"holder cannot release":     {1, op(release, 10, stale, 0)},
+		"attach keeps the token":    {1, op(attach, 10, granted, 10)},
+		"token is attached twice":   {4, op(attach, 10, granted, 21)},
+		"former holder renews":      {4, op(renew, 10, heldBy, 10)},
+		"stale read":                {7, op(inspect, 0, heldBy, 20)},
+		"released token attaches":   {7, op(attach, 20, granted, 21)},
+		"token repeats":             {7, op(acquire, 0, granted, 20)},
+		"token falls":               {7, op(acquire, 0, granted, 15)},
+		"failed acquire evicts":     {11, op(inspect, 0, free, 0)},
+	}
+
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			history := sequential(append(valid()[:test.after], test.wrong)...)
+			directory := t.TempDir()
+			if check(history, directory) == nil {
+				t.Fatal("the history was accepted")
+			}
+			if _, err := os.Stat(filepath.Join(directory, "key.html")); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+}
+
+func TestFailedCallTakesEffectAtMostOnce(t *testing.T) {
+	failedRelease := []call{op(acquire, 0, granted, 10), op(release, 10, failed, 0)}
+	failedAcquire := []call{op(acquire, 0, failed, 0)}
+	isHeld := op(inspect, 0, heldBy, 10)
+	isFree := op(inspect, 0, free, 0)
+
+	tests := map[string]struct {
+		failure, reads []call
+		isValid        bool
+	}{
+		"release has no effect":     {failedRelease, []call{isHeld}, true},
+		"release takes effect late": {failedRelease, []call{isHeld, isFree}, true},
+		"release is undone":         {failedRelease, []call{isFree, isHeld}, false},
+		"acquire has no effect":     {failedAcquire, []call{isFree}, true},
+		"its grant is revoked":      {failedAcquire, []call{isHeld, isFree}, true},
+		"its grant returns":         {failedAcquire, []call{isHeld, isFree, isHeld}, false},
+	}
+
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			history := sequential(slices.Concat(test.failure, test.reads)...)
+			if err := check(history, t.TempDir()); (err == nil) != test.isValid {
+				t.Errorf("got %v, want valid = %v", err, test.isValid)
+			}
+		})
+	}
+}
+
+func TestOrdersOnlyCallsThatDoNotOverlap(t *testing.T) {
+	history := sequential(
+		op(acquire, 0, granted, 10),
+		op(acquire, 0, granted, 20),
+		op(release, 10, gone, 0),
+	)
+	if check(history, t.TempDir()) == nil {
+		t.Error("a grant before the release was accepted")
+	}
+
+	// The second acquire now waits until the release has started.
+	history[1].Returned = history[2].Returned
+	if err := check(history, t.TempDir()); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestHistoryOfFailuresIsInconclusive(t *testing.T) {
+	history := valid()
+	history[3].Result = result{Kind: failed} // The only attach.
+	if checkCoverage(history) == nil {
+		t.Error("the history was accepted")
+	}
+}

@@ -1,0 +1,55 @@
+package main
+
+// A state is the latest grant of one key, and what has become of it.
+type state struct {
+	token  uint64
+	status status
+}
+
+type status string
+
+const (
+	held  status = "held" // A call has returned the grant, and only another call can end it.
+	ended status = "ended"
+	// No call returns the grant, because its reply was lost or its request was cancelled. It may
+	// end at any time.
+	undelivered status = "undelivered"
+)
+
+// step is the model of a fenced mutex. It reports whether the call can have had its result in
+// state s, and returns the next state.
+func step(s state, c call) (bool, state) {
+	isCurrent := s.token == c.Token && s.status != ended
+	isNewer := c.Result.Token > s.token
+
+	switch c.Result.Kind {
+	case granted:
+		if c.Method == attach {
+			return isCurrent && isNewer, state{c.Result.Token, held}
+		}
+		return s.status != held && isNewer, state{c.Result.Token, held}
+
+	case heldBy:
+		if isNewer {
+			return s.status != held, state{c.Result.Token, undelivered}
+		}
+		return s.token == c.Result.Token && s.status != ended, s
+
+	case free:
+		return s.status != held, state{s.token, ended}
+
+	case stale:
+		if isCurrent {
+			return s.status == undelivered, state{s.token, ended}
+		}
+		return true, s
+
+	case gone, failed:
+		if isCurrent && (c.Method == release || c.Method == attach) {
+			return true, state{s.token, ended}
+		}
+		return true, s
+	}
+
+	panic("unknown result " + c.Result.Kind)
+}

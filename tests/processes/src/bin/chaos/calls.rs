@@ -1,0 +1,170 @@
+//! A workload that records single calls on a few mutexes, for `tests/linearizability`.
+
+use fairlock::__internal::Block;
+use fairlock::{Client, Error, ErrorKind, KeyState, Lock, Token};
+use fairlock_processes::history::{SECOND, Timestamp, now};
+use fastrand::Rng;
+use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+/// The number of workers in each client process.
+pub(crate) const WORKERS: u64 = 2;
+
+/// The number of keys that are in use at any time.
+const KEYS: u64 = 3;
+/// How often the oldest key is replaced, which keeps each key's history short enough to search.
+const KEY_INTERVAL: Timestamp = 15 * SECOND;
+/// Outlasts the use of a key, because the model has no time.
+const LEASE: Duration = Duration::from_secs(3600);
+
+/// A completed call, as `tests/linearizability/main.go` reads it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Call {
+    worker: u64,
+    key: String,
+    method: Method,
+    /// The argument of a renewal, an attach or a release.
+    token: Option<u64>,
+    result: CallResult,
+    invoked: Timestamp,
+    returned: Timestamp,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Method {
+    Acquire,
+    Try,
+    Inspect,
+    Renew,
+    Attach,
+    Release,
+}
+
+/// What a call reveals about its key. See `tests/linearizability/README.md`.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "kind", content = "token")]
+enum CallResult {
+    Granted(u64),
+    HeldBy(u64),
+    Free,
+    Stale,
+    Gone,
+    Failed,
+}
+
+/// Makes random calls, one at a time.
+pub(crate) struct Caller {
+    id: u64,
+    client: Client,
+    rng: Rng,
+    /// The last token that this worker has seen for each key. It may be another worker's, or stale.
+    tokens: HashMap<String, Token>,
+}
+
+impl Caller {
+    pub(crate) fn new(id: u64, client: Client, rng: Rng) -> Caller {
+        Caller {
+            id,
+            client,
+            rng,
+            tokens: HashMap::new(),
+        }
+    }
+
+    /// Pauses briefly, and makes a random call.
+    pub(crate) fn call(&mut self) -> Call {
+        std::thread::sleep(Duration::from_millis(self.rng.u64(..60)));
+        let key = format!("mutex-{}", now() / KEY_INTERVAL + self.rng.u64(..KEYS));
+
+        // Half of the calls need a token, if this worker has one.
+        let token = self.tokens.get(&key).copied().filter(|_| self.rng.bool());
+        let invoked = now();
+        let (method, result) = match token {
+            Some(token) => self.call_by_token(&key, token),
+            None => self.call_by_key(&key),
+        };
+        let returned = now();
+
+        if let CallResult::Granted(seen) | CallResult::HeldBy(seen) = result {
+            let seen = Token::new(seen).expect("a valid token");
+            self.tokens.insert(key.clone(), seen);
+        }
+
+        Call {
+            worker: self.id,
+            key,
+            method,
+            token: token.map(Token::get),
+            result,
+            invoked,
+            returned,
+        }
+    }
+
+    fn call_by_key(&mut self, key: &str) -> (Method, CallResult) {
+        let acquire = || self.client.acquire(key).lease(LEASE);
+
+        match self.rng.u8(..3) {
+            0 => {
+                let wait = Duration::from_millis(self.rng.u64(1..300));
+                (Method::Acquire, grant_result(acquire().wait(wait).block()))
+            }
+            // This does not queue either, but unlike `try_acquire` its refusal names the holder.
+            1 => {
+                let request = acquire().deadline(Instant::now());
+                (Method::Try, grant_result(request.block()))
+            }
+            _ => {
+                let result = match self.client.inspect(key).block() {
+                    Ok(KeyState::Held(holder)) => CallResult::HeldBy(holder.token.get()),
+                    Ok(_) => CallResult::Free,
+                    Err(_) => CallResult::Failed,
+                };
+                (Method::Inspect, result)
+            }
+        }
+    }
+
+    fn call_by_token(&mut self, key: &str, token: Token) -> (Method, CallResult) {
+        match self.rng.u8(..4) {
+            0 => {
+                let result = match self.client.renew(key, token, LEASE).block() {
+                    Ok(true) => CallResult::HeldBy(token.get()),
+                    Ok(false) => CallResult::Stale,
+                    Err(_) => CallResult::Failed,
+                };
+                (Method::Renew, result)
+            }
+            1 => {
+                let result = match self.client.attach(key, token).lease(LEASE).block() {
+                    Err(error) if matches!(error.kind(), ErrorKind::LockLost { .. }) => {
+                        CallResult::Gone
+                    }
+                    result => grant_result(result),
+                };
+                (Method::Attach, result)
+            }
+            _ => {
+                let result = match self.client.release(key, token).block() {
+                    Ok(true) => CallResult::Gone,
+                    Ok(false) => CallResult::Stale,
+                    Err(_) => CallResult::Failed,
+                };
+                (Method::Release, result)
+            }
+        }
+    }
+}
+
+/// Detaches a granted lock, so that only a recorded call can end it.
+fn grant_result(result: Result<Lock, Error>) -> CallResult {
+    match result {
+        Ok(lock) => CallResult::Granted(lock.detach().get()),
+        Err(error) => match error.holder() {
+            Some(holder) => CallResult::HeldBy(holder.token.get()),
+            None => CallResult::Failed,
+        },
+    }
+}
