@@ -1,3 +1,5 @@
+"""Replaces the holder of a key without waiting for it."""
+
 import fairlock
 
 client = fairlock.Client()
@@ -8,4 +10,4 @@ def take_over(key):
     token = client.inspect(key).token
     if token is None:
         return client.acquire(key, wait=5)
-    return client.attach(key, token)  # Raises LockLost if that grant has just ended.
+    return client.attach(key, token)  # Raises LockLost if that token has been released.
