@@ -98,6 +98,18 @@ def test_cited_pages_and_sections_exist():
     assert sections and not broken
 
 
+def test_guarantees_name_existing_suites_and_mutants():
+    rows = re.findall(r"^\| \*\*.*\|(.*)\|(.*)\|$", prose(ROOT / "docs/guarantees.md"), re.M)
+    assert rows
+
+    runner = (ROOT / "tests/run").read_text()
+    for suites, mutants in rows:
+        for suite in suites.split(","):
+            assert f"\nsuite_{suite.strip(' `')}()" in runner
+        for mutant in mutants.split(","):
+            assert (ROOT / f"tests/mutants/{mutant.strip(' `')}.patch").is_file()
+
+
 def test_summary_lists_every_page():
     pages = {path.relative_to(ROOT / "docs").as_posix() for path in ROOT.glob("docs/**/*.md")}
     assert set(links(ROOT / "docs/SUMMARY.md")) == pages - {"SUMMARY.md"}
