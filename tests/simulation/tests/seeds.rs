@@ -3,17 +3,17 @@
 use fairlock_simulation::{
     ClusterMode, Faults, Report, run_seed, run_seed_accepting_losses, run_seeds,
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 /// One in this many new seeds may have an unexplained loss. See "Losses" in the README.
 const SEEDS_PER_LOSS: usize = 1000;
 
-/// The fixed seeds that reach a known limitation of priority mode, each with its reason. They may
-/// have an unexplained loss, but must pass every other check.
-const KNOWN_LIMITATIONS: &[(Faults, u64)] = &[
+/// The fixed seeds that reach a known limitation of priority mode, each with its reason and a part of
+/// its violation. They may have an unexplained loss, but must pass every other check.
+const KNOWN_LIMITATIONS: &[(Faults, u64, &str)] = &[
     // A standby that has missed a release merges first, so the released grant outranks a holder.
-    (Faults::Mixed, 993),
+    (Faults::Mixed, 993, "was outranked without a rival"),
 ];
 
 #[test]
@@ -61,6 +61,15 @@ fn blocked_dials() {
     search(ClusterMode::Priority, Faults::Dials, "--dials ");
 }
 
+/// Returns the expected violation of each listed seed.
+fn known_limitations(mode: ClusterMode, faults: Faults) -> BTreeMap<u64, &'static str> {
+    KNOWN_LIMITATIONS
+        .iter()
+        .filter(|(listed, ..)| mode == ClusterMode::Priority && *listed == faults)
+        .map(|&(_, seed, violation)| (seed, violation))
+        .collect()
+}
+
 fn search(mode: ClusterMode, faults: Faults, flags: &str) {
     let default_seeds = match faults {
         Faults::Mixed => 0..2500,
@@ -77,8 +86,8 @@ fn search(mode: ClusterMode, faults: Faults, flags: &str) {
         }
         _ => 0,
     };
-    let is_listed =
-        |seed: u64| mode == ClusterMode::Priority && KNOWN_LIMITATIONS.contains(&(faults, seed));
+    let listed = known_limitations(mode, faults);
+    let is_listed = |seed: u64| listed.contains_key(&seed);
     let unlisted_failures = |report: &Report| {
         let failed = report.failures.keys().copied();
         Vec::from_iter(failed.filter(|seed| !is_listed(*seed)))
@@ -105,10 +114,13 @@ fn search(mode: ClusterMode, faults: Faults, flags: &str) {
         }
     }
 
-    for seed in seeds.clone().filter(|seed| is_listed(*seed)) {
+    for (seed, expected) in listed.range(seeds.clone()) {
+        let Some(violation) = report.failures.get(seed) else {
+            panic!("seed {seed} now passes; remove it from KNOWN_LIMITATIONS");
+        };
         assert!(
-            report.failures.contains_key(&seed),
-            "seed {seed} now passes; remove it from KNOWN_LIMITATIONS"
+            violation.to_string().contains(expected),
+            "seed {seed} now fails for another reason: {violation}"
         );
     }
 
