@@ -174,7 +174,7 @@ fn messages_and_records_are_unchanged() {
         id: 21,
         advertise: advertise(),
         connected: true,
-        backing_off: false,
+        ineligible: false,
         slow: false,
         excludes_receiver: Some((3, 11)),
         applied: true,

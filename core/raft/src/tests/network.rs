@@ -151,7 +151,7 @@ fn probe_and_its_response_may_gain_last_fields() {
         id: 21,
         advertise: "public:21".to_owned(),
         connected: true,
-        backing_off: false,
+        ineligible: false,
         slow: true,
         excludes_receiver: None,
         applied: true,
