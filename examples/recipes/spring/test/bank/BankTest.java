@@ -10,8 +10,9 @@ import org.springframework.test.context.DynamicPropertyRegistry;
 import org.springframework.test.context.DynamicPropertySource;
 import org.springframework.test.context.jdbc.Sql;
 
-@SpringBootTest
-@Sql(statements = {"DELETE FROM fairlock_fence", "UPDATE accounts SET balance = 0"})
+@SpringBootTest(properties = {"fairlock.ca-file=", "fairlock.secret-file="})
+@Sql(statements = {"DELETE FROM fairlock_fence", "DELETE FROM accounts"})
+@Sql(statements = "INSERT INTO accounts VALUES (1, 0)")
 class BankTest {
   static final Server server = Server.builder().start();
 
