@@ -23,7 +23,8 @@ export class Server {
     }
     server.address = await after('listening on ')
     server.admin = await after('admin on ')
-    server.page = `http://${server.admin}/`
+    const scheme = options.includes('--admin-tls') ? 'https' : 'http'
+    server.page = `${scheme}://${server.admin}/`
     return server
   }
 

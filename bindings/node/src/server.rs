@@ -16,10 +16,11 @@ use std::thread;
 type OptionValue = Either3<String, f64, bool>;
 
 /// The settings that only the `fairlock` command uses.
-const COMMAND_SETTINGS: [&str; 6] = [
+const COMMAND_SETTINGS: [&str; 7] = [
     "admin",
     "admin_secret",
     "admin_secret_file",
+    "admin_tls",
     "cluster_mode",
     "log_format",
     "log_level",

@@ -71,6 +71,7 @@ test('settings that only the command uses are unknown', async () => {
     admin: '127.0.0.1:0',
     adminSecret: 'secret',
     adminSecretFile: 'secret.txt',
+    adminTls: false,
     clusterMode: 'priority',
     logFormat: 'json',
     logLevel: 'debug',

@@ -97,6 +97,12 @@ impl Credentials {
         self.peer_secrets.get()
     }
 
+    /// Returns the admin endpoint's current TLS configuration, or `None` without `admin_tls`.
+    pub(super) fn admin_tls(&self) -> Option<Arc<rustls::ServerConfig>> {
+        let acceptor = self.acceptor.as_ref()?;
+        self.settings.admin_tls.then(|| acceptor.admin_config())
+    }
+
     /// Reads the files that changed, or all with `force`.
     ///
     /// The files are read one after another, because secrets and users are validated against each

@@ -174,6 +174,11 @@ impl ServerView {
         self.credentials.admin_secrets.get()
     }
 
+    /// Returns the admin endpoint's current TLS configuration, or `None` without `admin_tls`.
+    pub fn admin_tls(&self) -> Option<Arc<rustls::ServerConfig>> {
+        self.credentials.admin_tls()
+    }
+
     /// Returns the status and counters. The node's address defaults to the listen address.
     pub fn status(&self) -> Option<NodeStatus> {
         let mut status = self.query(Node::status)?;

@@ -1,9 +1,11 @@
-//! The HTTP accept loop, with limits on connection count, lifetime and header size.
+//! The HTTP accept loop, with optional TLS and limits on connection count, lifetime and header size.
 
 use super::routes::{Authenticated, RemoteAddress};
 use axum::Router;
 use axum::extract::Request;
+use axum::http::{StatusCode, header};
 use axum::middleware::{self, Next};
+use fairlock::__internal::server::ServerView;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
@@ -12,11 +14,19 @@ use std::net::{SocketAddr, TcpListener};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::task::AbortHandle;
+use tokio::time::{timeout, timeout_at};
+use tokio_rustls::TlsAcceptor;
 
 /// At this limit, each new connection evicts an open one.
 const MAX_CONNECTIONS: usize = 64;
+
+/// The time limit for a TLS handshake. The connection counts as idle until the handshake is done.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The first byte of every TLS connection.
+const HANDSHAKE_RECORD: u8 = 0x16;
 
 /// The time limit for request headers, which is also the keep-alive timeout.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,7 +47,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
 
 /// Accepts and serves connections until the process exits.
-pub(super) async fn serve(listener: TcpListener, router: Router) {
+pub(super) async fn serve(listener: TcpListener, router: Router, view: ServerView) {
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => {
@@ -60,7 +70,12 @@ pub(super) async fn serve(listener: TcpListener, router: Router) {
 
         let activity = Arc::new(Activity::default());
         let router = with_tracking(router.clone(), Arc::clone(&activity), peer);
-        let task = tokio::spawn(serve_connection(socket, router)).abort_handle();
+        let _ = socket.set_nodelay(true);
+        let task = match view.admin_tls() {
+            Some(config) => tokio::spawn(serve_tls(socket, config.into(), router)),
+            None => tokio::spawn(serve_connection(socket, router)),
+        };
+        let task = task.abort_handle();
         connections.push_back(HttpConnection { task, activity });
 
         // A new connection counts as idle until its request has been read. Let its task run now, so
@@ -131,9 +146,30 @@ fn with_tracking(router: Router, activity: Arc<Activity>, peer: SocketAddr) -> R
     router.layer(middleware::from_fn(track))
 }
 
+/// Completes the TLS handshake and serves the connection. Plain HTTP gets only a refusal.
+async fn serve_tls(socket: TcpStream, acceptor: TlsAcceptor, router: Router) {
+    let deadline = tokio::time::Instant::now() + HANDSHAKE_TIMEOUT;
+
+    let mut first = [0];
+    let Ok(Ok(1)) = timeout_at(deadline, socket.peek(&mut first)).await else {
+        return;
+    };
+    if first != [HANDSHAKE_RECORD] {
+        let refusal = (
+            StatusCode::BAD_REQUEST,
+            [(header::CONNECTION, "close")],
+            "this port requires TLS: use https://\n",
+        );
+        return serve_connection(socket, Router::new().fallback(refusal)).await;
+    }
+
+    if let Ok(Ok(stream)) = timeout_at(deadline, acceptor.accept(socket)).await {
+        serve_connection(stream, router).await;
+    }
+}
+
 /// Serves one connection until it closes or reaches [`MAX_LIFETIME`].
-async fn serve_connection(socket: TcpStream, router: Router) {
-    let _ = socket.set_nodelay(true);
+async fn serve_connection(socket: impl AsyncRead + AsyncWrite + Unpin, router: Router) {
     let service = TowerToHyperService::new(router);
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -148,7 +184,7 @@ async fn serve_connection(socket: TcpStream, router: Router) {
         _ = &mut connection => return,
         () = tokio::time::sleep(MAX_LIFETIME) => connection.as_mut().graceful_shutdown(),
     }
-    let _ = tokio::time::timeout(DRAIN_TIMEOUT, connection).await;
+    let _ = timeout(DRAIN_TIMEOUT, connection).await;
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The read-only HTTP admin endpoint: dashboard, metrics, health checks and JSON API.
 //!
 //! It has its own port and thread, and reads the server's state through [`ServerView`]. A request
-//! passes through `http` (connection limits), `auth` and `routes`.
+//! passes through `http` (TLS and connection limits), `auth` and `routes`.
 
 mod auth;
 mod http;
@@ -25,6 +25,8 @@ const BACKLOG: i32 = 1024;
 pub(crate) struct Admin {
     listener: TcpListener,
     auth: Auth,
+    /// Whether the node has a certificate that the admin endpoint does not use.
+    has_unused_certificate: bool,
 }
 
 impl Admin {
@@ -43,24 +45,33 @@ impl Admin {
             .map_err(|error| bind_error(first, &error))?;
 
         let name = settings.admin.as_deref().unwrap_or_default();
-        let auth = Auth::new(name);
-        Ok(Some(Admin { listener, auth }))
+        Ok(Some(Admin {
+            listener,
+            auth: Auth::new(name),
+            has_unused_certificate: settings.tls_cert.is_some() && !settings.admin_tls,
+        }))
     }
 
     /// Starts serving on a background thread and returns the bound address.
     pub(crate) fn serve(self, view: ServerView) -> Result<SocketAddr, Failure> {
         let failed = |error| Failure::other(format_args!("admin: {error}"));
         let address = self.listener.local_addr().map_err(failed)?;
+
+        let exposes_secret = !address.ip().is_loopback() && !view.admin_secrets().is_empty();
+        if self.has_unused_certificate && exposes_secret {
+            tracing::warn!(%address, "the admin secret is not encrypted, set `admin_tls`");
+        }
+
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .max_blocking_threads(routes::BLOCKING_THREADS)
             .build()
             .map_err(failed)?;
 
-        let router = routes::router(view, self.auth);
+        let router = routes::router(view.clone(), self.auth);
         std::thread::Builder::new()
             .name("fairlock-admin".to_owned())
-            .spawn(move || runtime.block_on(http::serve(self.listener, router)))
+            .spawn(move || runtime.block_on(http::serve(self.listener, router, view)))
             .map_err(failed)?;
         Ok(address)
     }

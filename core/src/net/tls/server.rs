@@ -34,17 +34,10 @@ impl ServerFiles {
         let identity = pem::identity(&self.identity, CertUsage::Server)?;
         let not_after = identity.cert.iter().filter_map(expiry::not_after).min();
 
-        let mut config = ServerConfig::builder_with_provider(pem::provider()?)
-            .with_protocol_versions(&[&TLS13])
-            .map_err(ConfigError::UnusableProvider)?
-            .with_client_cert_verifier(verifier)
-            .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
-        // Disable session resumption, which would bypass a replaced certificate or CA.
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.send_tls13_tickets = 0;
-
+        let identity = Arc::new(SingleCertAndKey::from(identity));
         Ok(ServerTls {
-            config: Arc::new(config),
+            config: server_config(identity.clone(), verifier)?,
+            admin_config: server_config(identity, WebPkiClientVerifier::no_client_auth())?,
             not_after,
         })
     }
@@ -92,6 +85,22 @@ impl ServerFiles {
     }
 }
 
+fn server_config(
+    identity: Arc<SingleCertAndKey>,
+    verifier: Arc<dyn ClientCertVerifier>,
+) -> Result<Arc<ServerConfig>, ConfigError> {
+    let mut config = ServerConfig::builder_with_provider(pem::provider()?)
+        .with_protocol_versions(&[&TLS13])
+        .map_err(ConfigError::UnusableProvider)?
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(identity);
+
+    // Disable session resumption, which would bypass a replaced certificate or CA.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok(Arc::new(config))
+}
+
 /// How client certificates are verified.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientVerification {
@@ -118,6 +127,8 @@ impl ClientVerification {
 #[derive(Clone, Debug)]
 struct ServerTls {
     config: Arc<ServerConfig>,
+    /// Has the same certificate as `config`, but asks for no client certificate.
+    admin_config: Arc<ServerConfig>,
     /// The earliest expiry time in the certificate chain, in seconds since the Unix epoch.
     not_after: Option<u64>,
 }
@@ -143,6 +154,10 @@ impl Acceptor {
 
     pub(crate) fn config(&self) -> Arc<ServerConfig> {
         self.tls.get().config
+    }
+
+    pub(crate) fn admin_config(&self) -> Arc<ServerConfig> {
+        self.tls.get().admin_config
     }
 
     /// Reloads the files as [`Reloader::reload_in_background`] does. The new configuration is used
