@@ -16,6 +16,9 @@
 {{- if and (or .Values.tls.caSecret .Values.tls.requireClientCertificates) (not .Values.tls.existingSecret) }}
   {{- fail "tls.caSecret and tls.requireClientCertificates need tls.existingSecret" }}
 {{- end }}
+{{- if and (eq (include "fairlock.adminScheme" .) "https") (not .Values.tls.existingSecret) }}
+  {{- fail "settings.admin_tls needs tls.existingSecret" }}
+{{- end }}
 {{- if and .Values.prometheusRule.enabled (not .Values.serviceMonitor.enabled) }}
   {{- fail "prometheusRule needs serviceMonitor.enabled: without its job label, FairlockNoActiveNode would always fire" }}
 {{- end }}

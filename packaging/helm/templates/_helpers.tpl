@@ -85,3 +85,8 @@ terminationMessagePolicy: FallbackToLogsOnError
 resources: {{- toYaml .Values.resources | nindent 2 }}
 securityContext: {{- toYaml .Values.securityContext | nindent 2 }}
 {{- end }}
+
+{{/* The protocol of the admin port: http or https. */}}
+{{- define "fairlock.adminScheme" -}}
+{{- if (.Values.settings | default dict).admin_tls }}https{{ else }}http{{ end }}
+{{- end }}

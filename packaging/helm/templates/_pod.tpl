@@ -1,6 +1,7 @@
 {{/* The server's pod template. Any change to its output restarts the pods. */}}
 {{- define "fairlock.pod" -}}
 {{- $selector := include "fairlock.selector" . | fromYaml }}
+{{- $scheme := include "fairlock.adminScheme" . | upper }}
 {{- $host := ternary "[::]" "0.0.0.0" (eq .Values.ipv6 true) -}}
 metadata:
   labels: {{- merge (dict) $selector (.Values.podLabels | default dict) (.Values.commonLabels | default dict) | toYaml | nindent 4 }}
@@ -105,18 +106,18 @@ spec:
       # /healthz does not depend on the peers, so a pod that waits for them is not restarted. The
       # startup probe allows five minutes for loading the data.
       startupProbe:
-        httpGet: {path: /healthz, port: admin}
+        httpGet: {path: /healthz, port: admin, scheme: {{ $scheme -}} }
         periodSeconds: 2
         timeoutSeconds: 3
         failureThreshold: 150
       livenessProbe:
-        httpGet: {path: /healthz, port: admin}
+        httpGet: {path: /healthz, port: admin, scheme: {{ $scheme -}} }
         periodSeconds: 10
         timeoutSeconds: 3
         failureThreshold: 3
       # Ready means active or synced, so updates and evictions wait for replication.
       readinessProbe:
-        httpGet: {path: /readyz, port: admin}
+        httpGet: {path: /readyz, port: admin, scheme: {{ $scheme -}} }
         periodSeconds: 2
         timeoutSeconds: 3
         failureThreshold: 1

@@ -18,8 +18,17 @@ spec:
   endpoints:
     - port: admin
       path: /metrics
-      # The admin port has no TLS, even if the lock port does.
-      scheme: http
+      {{- $scheme := include "fairlock.adminScheme" . }}
+      scheme: {{ $scheme }}
+      {{- if eq $scheme "https" }}
+      tlsConfig:
+        # Prometheus connects to a pod's IP address, which is not in the certificate.
+        serverName: {{ include "fairlock.name" . }}.{{ .Release.Namespace }}.svc
+        ca:
+          secret:
+            name: {{ .Values.tls.caSecret | default .Values.tls.existingSecret | quote }}
+            key: ca.crt
+      {{- end }}
       interval: {{ .Values.serviceMonitor.interval }}
       authorization:
         type: Bearer

@@ -150,7 +150,7 @@ class Cluster:
         names = ",".join(f"IP:{ip}" for ip in self.ips.values())
         request += ["-CA", "ca.crt", "-CAkey", "ca.key"]
         request += ["-addext", "basicConstraints=critical,CA:FALSE"]
-        request += ["-addext", f"subjectAltName={names}"]
+        request += ["-addext", f"subjectAltName={names},DNS:fairlock.{NAMESPACE}.svc"]
         node = ["-subj", "/CN=node", "-keyout", "tls.key", "-out", "tls.crt"]
         succeed(*request, *node, cwd=self.directory)
 
@@ -265,7 +265,8 @@ class Cluster:
 
     def probe(self, name, kind):
         get = self.template["spec"]["containers"][0][f"{kind}Probe"]["httpGet"]
-        return status_of(f"http://{self.address(name, get['port'])}{get['path']}") == 200
+        address = self.address(name, get["port"])
+        return status_of(f"{get['scheme'].lower()}://{address}{get['path']}") == 200
 
     def wait_until_ready(self, *names):
         for name in names or self.pods:

@@ -6,6 +6,7 @@ import random
 import re
 import shutil
 import signal
+import ssl
 import subprocess
 import sys
 import threading
@@ -140,12 +141,16 @@ def wait_for_cluster(servers, env):
 
 
 def status_of(url, token=None):
-    """Return the HTTP status of a GET request."""
+    """Return the HTTP status of a GET request. Like the kubelet, accept any certificate."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+
     request = urllib.request.Request(
         url, headers={"Authorization": f"Bearer {token}"} if token else {}
     )
     try:
-        with urllib.request.urlopen(request, timeout=TIMEOUT) as result:
+        with urllib.request.urlopen(request, timeout=TIMEOUT, context=context) as result:
             return result.status
     except urllib.error.HTTPError as error:
         return error.code

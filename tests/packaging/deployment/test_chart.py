@@ -201,6 +201,7 @@ def test_alert_overrides():
         (RAFT | {"peerCount": 5}, "peerCount is only for priority mode"),
         (RAFT | {"settings": {"sync_standbys": 1}}, "only for priority mode"),
         ({"tls": {"requireClientCertificates": True}}, "need tls.existingSecret"),
+        ({"settings": {"admin_tls": True}}, "admin_tls needs tls.existingSecret"),
         ({"settings": {"admin_secret": "x"}}, "use the values under auth"),
         ({"settings": {"tls_cert": "x"}}, "use the values under tls"),
         ({"settings": {"peers": "x"}}, "the chart manages it"),

@@ -191,6 +191,12 @@ class Prometheus:
                 {names.get(key, key): step[key] for key in step} for step in endpoint["relabelings"]
             ],
         }
+        if tls := endpoint.get("tlsConfig"):
+            source = tls["ca"]["secret"]
+            ca_file = cluster.directory / "prometheus-ca.crt"
+            ca_file.write_text(cluster.secrets[source["name"]][source["key"]])
+            scrape["tls_config"] = {"ca_file": str(ca_file), "server_name": tls["serverName"]}
+
         rules = cluster.directory / "rules.yaml"
         rules.write_text(yaml.safe_dump(cluster.resources["PrometheusRule", "fairlock"]["spec"]))
         intervals = {"scrape_interval": "1s", "evaluation_interval": "1s"}
@@ -264,6 +270,27 @@ class Prometheus:
             if word == "by":
                 missing |= set(shown) - names
         return missing | (set(shown) - labels)
+
+
+@BOTH_MODES
+def test_probes_and_prometheus_follow_admin_tls(cluster, mode):
+    tls = {
+        "existingSecret": "fairlock-tls",
+        "caSecret": "fairlock-ca",
+        "requireClientCertificates": True,
+    }
+    del cluster.secrets["fairlock-tls"]["ca.crt"]
+    values = EVERYTHING | {"mode": mode, "tls": tls}
+    assert_held = install(cluster, values)
+
+    # Unlike TLS between the nodes, the setting can be enabled by a rolling update.
+    assert len(cluster.apply(values | {"settings": {"admin_tls": True}})) == 3
+    assert_held()
+    assert cluster.probe("fairlock-0", "startup") and cluster.probe("fairlock-0", "liveness")
+    assert status_of(f"http://{cluster.address('fairlock-0', 'admin')}/healthz") == 400
+
+    prometheus = Prometheus(cluster)
+    wait_for(lambda: len(prometheus.query("up == 1")) == 3, "a scrape of each pod")
 
 
 @BOTH_MODES
