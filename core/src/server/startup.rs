@@ -103,7 +103,12 @@ async fn open(
     };
     let (disk, recovered) = open_disk(&settings, journal_dir)?;
 
-    tracing::info!(version = %env!("CARGO_PKG_VERSION"), %address, "starting fairlock");
+    tracing::info!(
+        version = %env!("CARGO_PKG_VERSION"),
+        %address,
+        cluster_mode = %settings.show("cluster_mode").unwrap_or_default(),
+        "starting fairlock"
+    );
     log_warnings(&settings, address);
 
     let view = ServerView::new(channels.sender.clone(), address, credentials.clone());
@@ -189,11 +194,22 @@ fn log_warnings(settings: &Settings, address: SocketAddr) {
     if settings.data_dir.is_none() {
         tracing::warn!("no data directory, a restart will lose all locks");
     }
+    if settings.cluster_mode == ClusterMode::Priority && has_peers(settings) {
+        tracing::warn!(
+            "in priority mode, a network partition can grant a key twice; Raft mode prevents that"
+        );
+    }
     if !address.ip().is_loopback()
         && let Some(risk) = missing_protection(settings)
     {
         tracing::warn!(%address, "listening beyond loopback without {risk}");
     }
+}
+
+/// Returns whether `peers` lists another node.
+fn has_peers(settings: &Settings) -> bool {
+    let members = settings.membership().ok().flatten();
+    members.is_some_and(|members| members.peers().next().is_some())
 }
 
 /// Returns the end of a warning: the protection that is missing, and the consequence.

@@ -386,7 +386,7 @@ fn status_shows_down_nodes() {
     let both = format!("{},127.0.0.1:1", server.address);
     let table = outcome(fairlock(["status", "--servers", &both]));
     assert_eq!(table.code, 0, "{table:?}");
-    assert_eq!(table.out.lines().count(), 4, "{table:?}");
+    assert_eq!(table.out.lines().count(), 5, "{table:?}");
     assert!(
         table.out.contains("active") && table.out.contains("down"),
         "{table:?}"
@@ -401,7 +401,7 @@ fn status_distinguishes_rejection_from_outage() {
     let table = outcome(fairlock(["status", "--servers", &both]));
     let roles = table.out.lines().map(|row| row.split_whitespace().nth(1));
     assert!(
-        roles.eq(["ROLE", "active", "error", "ID:"].map(Some)),
+        roles.eq(["ROLE", "active", "error", "mode:", "ID:"].map(Some)),
         "{table:?}"
     );
 }

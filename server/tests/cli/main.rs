@@ -18,6 +18,7 @@ mod secrets;
 mod security_guide;
 mod serve;
 mod startup_errors;
+mod status;
 #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
 mod support;
 mod tls;

@@ -534,8 +534,8 @@ function showTopKeys(status) {
 }
 
 function showCluster(status) {
-  const mode = status.raft ? `Raft mode, ${plural(status.raft.voters, 'voter')}: ` : ''
-  setText(byId('cluster-hint'), mode + clusterSummary(status))
+  const mode = status.raft ? `Raft mode, ${plural(status.raft.voters, 'voter')}` : 'Priority mode'
+  setText(byId('cluster-hint'), `${mode}: ${clusterSummary(status)}`)
 
   const nodes = status.nodes.length > 0 ? status.nodes : [singleNode(status)]
   const rows = nodes.map((node) => nodeCells(node, status))

@@ -1,0 +1,66 @@
+//! What `status` and the log report about the cluster mode and about Raft nodes.
+
+use fairlock_test_support::{Cluster, Outcome, Process, fairlock, outcome, wait_for};
+use rustix::process::Signal;
+
+const PARTITION_WARNING: &str = "WARN in priority mode, a network partition can grant a key twice";
+
+fn status(cluster: &Cluster) -> Outcome {
+    let mut command = fairlock(["status", "--servers", &cluster.list()]);
+    command.env("FAIRLOCK_SECRET", "sesame");
+    outcome(command)
+}
+
+fn until_status(cluster: &Cluster, wanted: impl Fn(&Outcome) -> bool) -> Outcome {
+    wait_for("the status", || Some(status(cluster)).filter(&wanted))
+}
+
+fn start_node(cluster: &mut Cluster, index: usize, cluster_secret: &str) {
+    let mut command = cluster.command(index);
+    command.env("FAIRLOCK_SECRET", "sesame");
+    command.env("FAIRLOCK_CLUSTER_SECRET", cluster_secret);
+    cluster.start_node_with(index, command);
+}
+
+/// Starts three nodes, and waits until `status` finds no problem.
+fn start(arguments: &[&str]) -> Cluster {
+    let mut cluster = Cluster::stopped(3, arguments);
+    for index in 0..3 {
+        start_node(&mut cluster, index, "right");
+    }
+
+    until_status(&cluster, |status| {
+        status.code == 0 && status.out.matches(" standby ").count() == 2
+    });
+    cluster
+}
+
+#[test]
+fn log_and_table_name_the_mode() {
+    for (mode, warnings) in [("priority", 1), ("raft", 0)] {
+        let cluster = start(&["--cluster-mode", mode]);
+
+        let table = status(&cluster).out;
+        let line = format!("\ncluster mode: {mode}\n");
+        assert_eq!(table.matches(&line).count(), 1, "{table}");
+
+        let started = cluster.until_logged(0, "starting fairlock");
+        assert!(
+            started.contains(&format!("cluster_mode={mode}")),
+            "{started}"
+        );
+        let log = cluster.log(0);
+        assert_eq!(log.matches(PARTITION_WARNING).count(), warnings, "{log}");
+    }
+}
+
+#[test]
+fn single_node_does_not_warn_of_partitions() {
+    let mut node = Process::start(fairlock(["--ephemeral", "--listen", "127.0.0.1:0"]));
+    node.line_after("listening on ");
+    node.signal(Signal::TERM);
+
+    let log = node.wait().err;
+    assert!(log.contains("cluster_mode=priority"), "{log}");
+    assert!(!log.contains(PARTITION_WARNING), "{log}");
+}
