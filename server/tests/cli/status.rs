@@ -35,6 +35,14 @@ fn start(arguments: &[&str]) -> Cluster {
     cluster
 }
 
+/// Returns the index of a standby.
+fn standby(cluster: &Cluster) -> usize {
+    let table = until_status(cluster, |status| status.out.contains(" standby ")).out;
+    let row = table.lines().find(|row| row.contains(" standby ")).unwrap();
+    let has_row = |server: &String| row.starts_with(&format!("{server} "));
+    cluster.servers().iter().position(has_row).unwrap()
+}
+
 #[test]
 fn log_and_table_name_the_mode() {
     for (mode, warnings) in [("priority", 1), ("raft", 0)] {
@@ -63,4 +71,17 @@ fn single_node_does_not_warn_of_partitions() {
     let log = node.wait().err;
     assert!(log.contains("cluster_mode=priority"), "{log}");
     assert!(!log.contains(PARTITION_WARNING), "{log}");
+}
+
+#[test]
+fn stopped_voter_does_not_count_as_synced() {
+    // The leader lists a stopped follower for this long.
+    let mut cluster = start(&["--cluster-mode", "raft", "--failure-timeout", "3s"]);
+    until_status(&cluster, |status| status.out.contains("3 of 3 voters"));
+
+    cluster.kill(standby(&cluster));
+
+    let table = status(&cluster).out;
+    assert!(table.contains(" down "), "{table}");
+    assert!(!table.contains("3 of 3 voters"), "{table}");
 }
