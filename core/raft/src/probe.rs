@@ -104,7 +104,12 @@ async fn probe_member(node: Arc<RaftNode>, id: u64, address: String) {
                 logged_at = Some(Instant::now());
                 tracing::debug!(peer = address, error = failure.reason, "probe failed");
             }
-            lock(&node.probes).mark_failed(id, failure);
+
+            let mut probes = lock(&node.probes);
+            match error.kind() {
+                io::ErrorKind::InvalidData => probes.mark_rejected(id, failure),
+                _ => probes.mark_failed(id, failure),
+            }
         }
 
         sleep(node.config().heartbeat_interval).await;

@@ -85,3 +85,29 @@ fn stopped_voter_does_not_count_as_synced() {
     assert!(table.contains(" down "), "{table}");
     assert!(!table.contains("3 of 3 voters"), "{table}");
 }
+
+#[test]
+fn names_the_cause_of_a_raft_rejection() {
+    let mut cluster = start(&["--cluster-mode", "raft"]);
+    let index = standby(&cluster);
+    let address = cluster.address(index);
+    let problem = format!("{address} has a problem: {address} cannot connect to ");
+
+    for keeps_data in [true, false] {
+        cluster.stop(index);
+        if !keeps_data {
+            std::fs::remove_dir_all(cluster.data_dir(index)).unwrap();
+        }
+        start_node(&mut cluster, index, "wrong");
+
+        let failed = until_status(&cluster, |status| status.err.contains(&problem));
+        let warning = failed.err.lines().find(|line| line.contains(&problem));
+        assert_eq!(failed.code, 1);
+        assert!(warning.unwrap().contains("secret"), "{failed:?}");
+
+        // Every node withdraws its report once the secret is right.
+        cluster.stop(index);
+        start_node(&mut cluster, index, "right");
+        until_status(&cluster, |status| !status.err.contains("cannot connect"));
+    }
+}

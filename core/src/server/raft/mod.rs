@@ -16,6 +16,7 @@ use super::settings::Settings;
 use crate::net::Dialer;
 use crate::sys;
 use bytes::Bytes;
+use fairlock_engine::cluster::DialFailure;
 use fairlock_engine::raft::{RaftEvent, RaftRequest, RaftStatus};
 use fairlock_engine::secret::Secret;
 use fairlock_engine::time::Time;
@@ -330,10 +331,11 @@ async fn await_peer(
     inbound: &mpsc::Receiver<Connecting>,
     to_node: &mpsc::Sender<Message>,
 ) {
-    let report = |fault| {
+    let report = |rejection: Option<DialFailure>| {
         to_node.send(Message::Event(RaftEvent::Status(RaftStatus {
             needs_membership: true,
-            fault,
+            fault: rejection.is_some().then_some(REJECTED),
+            dial_failures: Vec::from_iter(rejection),
             ..RaftStatus::default()
         })))
     };
@@ -347,7 +349,11 @@ async fn await_peer(
                 // The peer has rejected this node. No other error clears the fault, so it remains
                 // until a handshake succeeds, even if the rejecting peer stops.
                 Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
-                    let _ = report(Some(REJECTED)).await;
+                    let rejection = DialFailure {
+                        peer: peer.clone(),
+                        reason: error.to_string(),
+                    };
+                    let _ = report(Some(rejection)).await;
                 }
                 _ => {}
             }
