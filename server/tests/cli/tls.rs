@@ -81,6 +81,18 @@ fn tls_error_has_no_connectivity_hint() {
 }
 
 #[test]
+fn outdated_ca_file_is_explained() {
+    let dir = certificate_dir("tls-outdated");
+    let server = start(&dir, &[]);
+    // This CA has the name of the one that signed the server's certificate, but another key.
+    certificates::Authority::new("test ca").write(&dir.join("old-ca.pem"));
+
+    let refused = server.run(&["status", "--ca-file", &dir.file("old-ca.pem")]);
+    let expected = "bad signature; the CA file may be outdated";
+    assert!(refused.err.contains(expected), "{refused:?}");
+}
+
+#[test]
 fn reads_tls_flags_and_env() {
     let dir = certificate_dir("tls-commands");
     let clients = dir.file("ca.pem");
