@@ -1,6 +1,6 @@
 """Runs the blocks that are marked `<!-- test: example NAME -->`.
 
-The steps of docs/clustering.md start a cluster with secrets and TLS. Each guide's `connect` and
+The steps of docs/deployment.md start a cluster with secrets and TLS. Each guide's `connect` and
 `errors` examples then fill a template, whose argument is the number of pages to write.
 """
 
@@ -16,11 +16,11 @@ import pytest
 
 from conftest import ROOT, TIMEOUT, Sandbox, blocks, wait_until
 
-CLUSTERING = "docs/clustering.md"
+DEPLOYMENT = "docs/deployment.md"
 HOSTS = {"lock-a": "127.0.0.2", "lock-b": "127.0.0.3", "lock-c": "127.0.0.4"}
 # A template, and the pages that have its examples.
 GUIDES = {
-    "book": ("report.py", CLUSTERING, "docs/getting-started.md"),
+    "book": ("report.py", DEPLOYMENT, "docs/getting-started.md"),
     "python": ("report.py", "bindings/python/README.md"),
     "node": ("report.mjs", "bindings/node/README.md"),
     "go": ("report.go", "bindings/go/README.md"),
@@ -38,63 +38,51 @@ def examples(*pages):
 
 
 class Cluster:
-    """Each host is a loopback address and a directory. This class takes the place of systemd."""
+    """The nodes run on loopback addresses, without root. test_hosts.py tests the installation."""
 
     def __init__(self, sandbox):
         self.sandbox = sandbox
-        self.steps = examples(CLUSTERING)
+        self.steps = examples(DEPLOYMENT)
+        (sandbox.home / "cluster.sh").write_text(self.localize(self.steps["cluster.sh"]))
         self.shell(self.steps["credentials"])
-        for host in HOSTS:
-            variables = {"DESTDIR": str(self.root(host)), "BINARY": os.environ["FAIRLOCK_BIN"]}
-            self.shell(self.steps["install"], cwd=ROOT, **variables)
-            self.shell(self.on_host(host, self.steps["start"]))
-
-    def root(self, host):
-        return self.sandbox.home / f"root-{HOSTS[host]}"
-
-    def on_host(self, host, text):
-        """Adapt a step for lock-a to a host."""
-        text = text.replace("lock-a", host, 1).replace("0.0.0.0", host)
-        return text.replace("/etc/fairlock", f"{self.root(host)}/etc/fairlock")
+        self.shell("cp credentials/ca.pem ca.pem; cp credentials/login secret")
 
     def localize(self, text):
-        text = re.sub(r"(?<=:)7420\b", str(self.sandbox.ports[7420]), text)
+        text = re.sub(r"(?<=:)742[09]\b", lambda port: self.sandbox.map_ports(port[0]), text)
         replacements = {
             **HOSTS,
             "DNS:": "IP:",
-            "-g fairlock": f"-g {os.getgid()}",
+            "/etc/fairlock": str(self.sandbox.home / "credentials"),
             "/etc/myapp": str(self.sandbox.home),
         }
         for old, new in replacements.items():
             text = text.replace(old, new)
         return text
 
-    def shell(self, code, cwd=None, **variables):
-        script = "systemctl() { :; }; systemd-sysusers() { :; }\n" + self.localize(code)
+    def shell(self, code):
         return subprocess.check_output(
-            ["bash", "-ec", script],
-            cwd=cwd or self.sandbox.home,
-            env=self.sandbox.env | variables,
+            ["bash", "-ec", ". ./cluster.sh\n" + self.localize(code)],
+            cwd=self.sandbox.home,
+            env=self.sandbox.env,
             text=True,
         )
 
     def fairlock(self, arguments):
-        return self.shell(self.steps["status"].replace("status", arguments))
+        return self.shell(f"fairlock {arguments}")
 
     @contextlib.contextmanager
     def running(self, mode="priority"):
-        configuration = self.steps["configuration"].replace('"priority"', f'"{mode}"')
+        configuration = self.steps["fairlock.toml"].replace('"raft"', f'"{mode}"')
         with contextlib.ExitStack() as stack:
             for host in HOSTS:
-                root = self.root(host)
-                path = root / "etc/fairlock/fairlock.toml"
-                path.write_text(self.localize(self.on_host(host, configuration)))
-                program, data = root / "usr/local/bin/fairlock", root / "data"
-                node = self.sandbox.spawn(program, "serve", "--config", path, "--data-dir", data)
+                path = self.sandbox.home / f"{host}.toml"
+                path.write_text(self.localize(re.sub(r"HOST|0\.0\.0\.0", host, configuration)))
+                data = self.sandbox.home / f"data-{host}"
+                node = self.sandbox.spawn("fairlock", "serve", "--config", path, "--data-dir", data)
                 stack.callback(shutil.rmtree, data, ignore_errors=True)
                 stack.callback(node.wait)
                 stack.callback(node.kill)
-            probe = self.steps["status"].strip() + " && echo healthy || true"
+            probe = "fairlock status && echo healthy || true"
             wait_until(lambda: self.shell(probe), r"(?s)(:\d+ +(active|standby) .*){3}healthy")
             yield
 
@@ -139,10 +127,9 @@ def wait_for_renewal(fairlock, key, lease):
 def test_cluster_needs_tls_and_the_secret(cluster, mode):
     with cluster.running(mode):
         assert int(cluster.fairlock("acquire report")) > 0
-        acquire = cluster.steps["status"].replace("status", "acquire other")
-        for option in "--ca-file ca.pem", "--secret-file secret":
+        for variable in "FAIRLOCK_CA_FILE", "FAIRLOCK_SECRET_FILE":
             with pytest.raises(subprocess.CalledProcessError):
-                cluster.shell(acquire.replace(option, ""))
+                cluster.shell(f"env -u {variable} fairlock acquire other")
 
 
 def test_status_looks_as_in_the_guide(cluster):
@@ -151,7 +138,7 @@ def test_status_looks_as_in_the_guide(cluster):
         return re.sub(r"(?<= )([\d.]+|[0-9a-f]{16})(?=\s)", "N", re.sub(" +", " ", text))
 
     expected = layout(cluster.localize(cluster.steps["healthy"]))
-    with cluster.running():
+    with cluster.running("raft"):
         wait_until(lambda: layout(cluster.fairlock("status")), f"^{re.escape(expected)}$")
 
 

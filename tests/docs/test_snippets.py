@@ -5,7 +5,7 @@ the line before a block adds a directive:
 
     <!-- test: expect REGEX -->   the block's standard output must match
     <!-- test: until REGEX -->    repeat the block until its standard output matches
-    <!-- test: example NAME -->   test_guides.py runs the block, which can be in any language
+    <!-- test: example NAME -->   test_guides.py or test_hosts.py runs the block, in any language
     <!-- test: skip -->           only for commands that build or test the project
 
 test_protocol.py replays `transcript` blocks. Any other block must be an excerpt of a file in
@@ -25,6 +25,7 @@ PAGES = [
     "README.md",
     "docs/cluster-modes.md",
     "docs/clustering.md",
+    "docs/deployment.md",
     "docs/elections.md",
     "docs/fencing.md",
     "docs/getting-started.md",
