@@ -6,7 +6,6 @@ The steps of docs/deployment.md start a cluster with secrets and TLS. Each guide
 
 import contextlib
 import json
-import os
 import re
 import shutil
 import subprocess

@@ -1,0 +1,306 @@
+"""Runs docs/deployment.md and the runbooks as printed, as root.
+
+Each host has its own network, processes, /etc, /usr/local and /var/lib. The scripts in hosts/ take
+the place of SSH and systemd. The nodes, their account and Prometheus are real.
+"""
+
+import contextlib
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from conftest import ROOT, blocks, wait_until
+
+SCRIPTS = ROOT / "tests/docs/hosts"
+NAMES = ["operator", "lock-a", "lock-b", "lock-c", "lock-d", "monitor", "app"]
+ADDRESSES = {name: f"10.0.0.{number}" for number, name in enumerate(NAMES, 1)}
+PROMETHEUS = shutil.which("prometheus", path=f"{Path(sys.executable).parent}:{os.environ['PATH']}")
+PROMETHEUS_UNIT = """\
+ExecStart=/usr/local/bin/prometheus --config.file /etc/prometheus/prometheus.yml \
+--storage.tsdb.path /var/lib/prometheus
+User=prometheus
+StateDirectory=prometheus
+"""
+pytestmark = pytest.mark.timeout(1200)
+
+
+def steps(page, *names):
+    """Return the blocks with these names. `bash -e` alone would ignore a failed `a && b`."""
+    found = [block for block in blocks(f"docs/{page}.md") if block.directive == "example"]
+    assert set(names) <= {block.argument for block in found}
+    chosen = [block.code for name in names for block in found if block.argument == name]
+    return "".join(f"{code}[ $? = 0 ]\n" for code in chosen)
+
+
+def listing(name):
+    [code] = [block.code for block in blocks("docs/deployment.md") if block.argument == name]
+    return code
+
+
+class Site:
+    """The hosts, and the operator's machine, which has the bridge that connects them."""
+
+    def __init__(self, home, cleanup):
+        self.home = home
+        self.cleanup = cleanup
+        self.machines = {}
+        (home / "fairlock").symlink_to(Path(os.environ["FAIRLOCK_BIN"]).resolve())
+        (home / "cluster.sh").write_text(listing("cluster.sh"))
+        (home / "fairlock.toml").write_text(listing("fairlock.toml"))
+
+        self.boot("operator")
+        self.run(f"ip link add lan type bridge; ip address add {ADDRESSES['operator']}/24 dev lan")
+        self.run("ip link set lan address 02:00:00:00:00:01 up")
+
+    def boot(self, name, *options):
+        machine = subprocess.Popen(
+            ["unshare", "--net", "--mount", *options, SCRIPTS / "boot"],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            start_new_session=True,
+        )
+        self.cleanup.enter_context(machine)
+        self.cleanup.callback(self.power_off, machine)
+        machine.stdin.writelines(f"{address} {host}\n" for host, address in ADDRESSES.items())
+        machine.stdin.close()
+        assert machine.stdout.readline() == "booted\n"
+        self.machines[name] = machine
+        (self.home / name).write_text(str(machine.pid))
+
+    def power_off(self, machine):
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(machine.pid, signal.SIGKILL)
+
+    def add(self, *names):
+        """Boot empty hosts, which replace any hosts of the same names."""
+        for name in names:
+            if name in self.machines:
+                self.run(f"ip link delete {name}")
+                self.power_off(self.machines[name])
+            self.boot(name, "--pid", "--fork", "--kill-child")
+            mac = f"02:00:00:00:01:{NAMES.index(name):02}"
+            self.run(f"""
+                ip link add {name} type veth peer eth0 address {mac} netns {self.machines[name].pid}
+                ip link set {name} master lan up
+                ssh root@{name} 'ip address add {ADDRESSES[name]}/24 dev eth0; ip link set eth0 up'
+            """)
+
+    def run(self, script, stdin=""):
+        """Run a script in the operator's directory, and return its standard output."""
+        enter = ["nsenter", "--target", str(self.machines["operator"].pid), "--net", "--mount"]
+        return subprocess.run(
+            [*enter, "bash", "-ec", f"cd $HOSTS; . ./cluster.sh\n{script}"],
+            env={"HOSTS": str(self.home), "PATH": f"{SCRIPTS}:{self.home}:{os.environ['PATH']}"},
+            input=stdin,
+            stdout=subprocess.PIPE,
+            text=True,
+            check=True,
+        ).stdout
+
+    def print_logs(self):
+        """Pytest shows this output if the test has failed."""
+        for host in sorted(name for name in self.machines if name.startswith("lock-")):
+            print(host, self.run(f"ssh root@{host} cat /run/fairlock.log || true"), sep="\n")
+
+    def monitor(self):
+        self.add("monitor")
+        self.run(f"""
+            ssh root@monitor 'systemd-sysusers --inline "u prometheus"'
+            ssh root@monitor install {PROMETHEUS} /usr/local/bin
+        """)
+        self.run(
+            "send monitor root /usr/local/lib/systemd/system/prometheus.service", PROMETHEUS_UNIT
+        )
+        self.run(
+            "send monitor prometheus /etc/prometheus/prometheus.yml", listing("prometheus.yml")
+        )
+        self.run(steps("deployment", "monitor"))
+
+    def wait_for_scrapes(self):
+        wait_until(lambda: self.run(listing("query").strip() + " || true"), r',"3"\]')
+
+    def add_application(self):
+        self.add("app")
+        self.run("ssh root@app 'systemd-sysusers --inline \"g myapp\"'")
+        self.run(steps("deployment", "application"))
+
+    def report(self, command):
+        """Run the fenced client, and return its token."""
+        return int(self.run(f"ssh root@app 'cd /var/lib && {command}'").split()[-1])
+
+    def hold(self):
+        return int(self.run("fairlock acquire held --lease 1h --retry-for 30"))
+
+    def renew(self, token):
+        renew = f"fairlock renew held {token} --lease 1h && echo renewed || true"
+        wait_until(lambda: self.run(renew), "renewed")
+
+    def check(self, token, hosts=("lock-a", "lock-b", "lock-c")):
+        """Check that the hosts form a healthy cluster, and that the lock has survived."""
+        for host in hosts:
+            self.run(f"ready {host}")
+        probe = "fairlock status && echo healthy || true"
+        wait_until(lambda: self.run(probe), r"(?s)(:7420 +(active|standby) .*){3}healthy")
+        self.renew(token)
+
+
+@pytest.fixture(scope="module")
+def archive(tmp_path_factory):
+    """The files of the server's archive that install.sh reads."""
+    missing = [tool for tool in ("ip", "curl", "systemd-sysusers") if not shutil.which(tool)]
+    probe = ["unshare", "--net", "--mount", "true"]
+    if missing or not PROMETHEUS or subprocess.run(probe).returncode != 0:
+        reason = "the hosts need root, ip, curl, systemd-sysusers and Prometheus"
+        if path := os.environ.get("FAIRLOCK_SKIPPED"):
+            with open(path, "a") as file:
+                file.write(f"docs: {reason}\n")
+        pytest.skip(reason)
+
+    patterns = "*.md LICENSE-* fairlock.sample.toml docs core/README.md bindings/*/README.md"
+    patterns += " bindings/c/include examples/c packaging"
+    path = tmp_path_factory.mktemp("release") / "fairlock.tar.gz"
+    with tarfile.open(path, "w:gz", compresslevel=0, dereference=True) as tar:
+        tar.add(os.environ["FAIRLOCK_BIN"], "release/fairlock")
+        for pattern in patterns.split():
+            for file in ROOT.glob(pattern):
+                tar.add(file, f"release/{file.relative_to(ROOT)}")
+    yield path
+    path.unlink()
+
+
+@pytest.fixture
+def site(archive, tmp_path):
+    with contextlib.ExitStack() as cleanup:
+        site = Site(tmp_path, cleanup)
+        (tmp_path / "fairlock.tar.gz").symlink_to(archive)
+        site.add("lock-a", "lock-b", "lock-c")
+        cleanup.callback(site.print_logs)
+        site.run(steps("deployment", "credentials", "start"))
+        # The pages assume that lock-a is active. It takes the role if another node was elected.
+        wait_until(lambda: site.run("fairlock status || true"), r"lock-a:7420 +active")
+        yield site
+
+
+@pytest.fixture(scope="module")
+def client(tmp_path_factory):
+    """The command that runs the walk-through's program."""
+    directory = tmp_path_factory.mktemp("client")
+    (directory / "report.py").write_text(listing("connect") + listing("fenced"))
+    build = [ROOT / "tests/docs/build-example", "report.py"]
+    return " ".join(subprocess.check_output(build, cwd=directory, text=True).splitlines())
+
+
+def test_walk_through(site, client):
+    owner = site.run("ssh root@lock-a stat -c %U /var/lib/fairlock/raft")
+    assert owner == "fairlock\n"
+
+    site.monitor()
+    site.wait_for_scrapes()
+    assert "FairlockNoActiveNode" in site.run("curl -fsS http://monitor:9090/api/v1/rules")
+
+    site.add_application()
+    first = site.report(client)
+    denied = "FAIRLOCK_SECRET_FILE=credentials/login fairlock acquire other 2>&1 || true"
+    assert "denied" in site.run(denied)
+
+    site.run(steps("deployment", "failover"))
+    assert site.report(client) >> 32 > first >> 32, "the failover has started a new term"
+
+
+def test_upgrade(site):
+    token = site.hold()
+    site.run(steps("runbooks/upgrade", "upgrade"))
+    site.check(token)
+
+
+def test_upgrade_stops_at_a_node_that_cannot_rejoin(site):
+    """The leader still lists the previous process, so only the node itself can tell."""
+    token = site.hold()
+    site.run("""
+        for host in lock-b lock-c; do
+            openssl rand -hex 32 | send $host fairlock /etc/fairlock/wrong-secret
+        done
+        sed -i s/cluster-secret/wrong-secret/ fairlock.toml
+    """)
+    process = site.run("ssh root@lock-b cat /run/fairlock.pid")
+
+    with pytest.raises(subprocess.CalledProcessError):
+        site.run(steps("runbooks/upgrade", "upgrade"))
+
+    assert "wrong-secret" in site.run("ssh root@lock-c cat /etc/fairlock/fairlock.toml")
+    assert site.run("ssh root@lock-b cat /run/fairlock.pid") == process
+    site.renew(token)
+
+
+def test_rotate(site, client):
+    site.monitor()
+    site.add_application()
+    token = site.hold()
+    owners = "ssh root@lock-a 'stat -c \"%n %U %G %a\" /etc/fairlock/*'"
+    before = site.run(owners)
+    site.run("cp -r credentials first")
+
+    site.run(steps("runbooks/rotate", "functions", "renew", "rotate"))
+
+    assert site.run(owners) == before
+    for old in "SECRET_FILE=first/secret", "SECRET_FILE=first/login", "CA_FILE=first/ca.pem":
+        with pytest.raises(subprocess.CalledProcessError):
+            site.run(f"FAIRLOCK_{old} fairlock inspect report")
+    site.report(client)
+
+    # A restarted node can read its files, and a restarted Prometheus has no old samples.
+    site.run("ssh root@lock-c systemctl restart fairlock")
+    site.check(token)
+    site.run("ssh root@monitor 'systemctl stop prometheus; rm -r /var/lib/prometheus'")
+    site.run("ssh root@monitor systemctl start prometheus")
+    site.wait_for_scrapes()
+
+
+@pytest.mark.parametrize("mode", ["priority", "raft"])
+def test_replace_node(site, mode):
+    page = "runbooks/replace-node"
+    if mode == "priority":
+        site.run(steps("runbooks/change-mode", "to-priority"))
+    token = site.hold()
+
+    # Maintenance, and then a new disk.
+    maintenance = ["priority"] if mode == "priority" else ["raft", "raft-return"]
+    site.run(steps(page, *maintenance))
+    site.check(token)
+    new_disk = ["priority"] if mode == "priority" else ["raft", "raft-add", "raft-return"]
+    erase = "ssh root@lock-a 'rm -r /var/lib/fairlock/*'"
+    site.run(steps(page, *new_disk).replace("# Do the work.", erase))
+    site.check(token)
+
+    site.add("lock-d")
+    site.run(steps(page, f"{mode}-address"))
+    site.check(token, ["lock-a", "lock-b", "lock-d"])
+
+
+def test_lost_majority(site):
+    token = site.hold()
+    site.add("lock-b", "lock-c")
+    site.run(steps("runbooks/lost-majority", "recover"))
+    site.check(token)
+
+
+def test_change_mode(site):
+    page = "runbooks/change-mode"
+    site.run(steps(page, "to-priority"))
+    token = site.hold()
+
+    site.run(steps(page, "to-raft"))
+    site.check(token)
+    assert "3 of 3 voters" in site.run("fairlock status")
+    # The conversion has moved the term an hour ahead, so the way back has to raise it.
+    raft_token = int(site.run("fairlock acquire other"))
+
+    site.run(steps(page, "to-priority"))
+    assert site.hold() > raft_token
