@@ -38,9 +38,12 @@ fn start(arguments: &[&str]) -> Cluster {
 /// Returns the index of a standby.
 fn standby(cluster: &Cluster) -> usize {
     let table = until_status(cluster, |status| status.out.contains(" standby ")).out;
-    let row = table.lines().find(|row| row.contains(" standby ")).unwrap();
+    let row = table.lines().find(|row| row.contains(" standby "));
+    let row = row.expect("a standby's row");
+
     let has_row = |server: &String| row.starts_with(&format!("{server} "));
-    cluster.servers().iter().position(has_row).unwrap()
+    let index = cluster.servers().iter().position(has_row);
+    index.expect("a node of the cluster")
 }
 
 #[test]
