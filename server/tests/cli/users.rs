@@ -418,7 +418,7 @@ fn warns_about_world_readable_secrets() {
             "{log}"
         );
     }
-    assert!(!start(0o640).contains("mode="));
+    assert!(!start(0o640).contains(" mode="));
 }
 
 #[test]
