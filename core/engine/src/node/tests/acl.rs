@@ -1,3 +1,5 @@
+//! Authentication, permissions and per-user limits.
+
 use super::harness::{Harness, Pair, assert_prefix};
 use crate::acl::{Credential, Permission, User};
 use crate::cluster::Membership;
@@ -23,6 +25,7 @@ fn start() -> Harness {
     Harness::start(|config| config.users = Some(users))
 }
 
+/// Completes the pending password checks.
 fn run_checks(server: &mut Harness) {
     while let Some(check) = server.checks.pop() {
         let matched = check.hashes.iter().position(|hash| *hash == check.password);
@@ -31,6 +34,7 @@ fn run_checks(server: &mut Harness) {
     }
 }
 
+/// Connects and sends a hello. The reply is empty while the password check is pending.
 fn hello(server: &mut Harness, fields: &str) -> (SocketId, String) {
     let client = server.connect();
     (client, server.request(client, &format!("H 1 {fields}")))
@@ -46,14 +50,20 @@ fn login(server: &mut Harness, fields: &str) -> SocketId {
 #[test]
 fn password_checks_are_shared_and_cached() {
     let mut server = start();
+
+    // Two logins with the same password wait for one check.
     let clients = [(); 2].map(|()| hello(&mut server, "auth=app:pw\nP").0);
     assert_eq!(server.checks.len(), 1);
     run_checks(&mut server);
     for client in clients {
         assert!(server.read(client).ends_with("\nP"));
     }
+
+    // The result stays cached across a reload that keeps the password.
     server.input(Input::UsersReloaded(vec![user("app", "pw", &[])]));
     assert_prefix(&hello(&mut server, "auth=app:pw").1, "H 1 ");
+
+    // It is discarded when the password changes.
     server.input(Input::UsersReloaded(vec![user("app", "new", &[])]));
     assert_eq!(server.read(clients[0]), "E ? - auth credentials revoked");
     assert_eq!(hello(&mut server, "auth=app:pw").1, "");
@@ -64,6 +74,7 @@ fn password_check_outlasts_its_connection() {
     let mut server = start();
     let (impatient, _) = hello(&mut server, "auth=app:pw");
     server.input(Input::Closed(impatient));
+
     run_checks(&mut server);
     assert_prefix(&hello(&mut server, "auth=app:pw").1, "H 1 ");
 }
@@ -75,6 +86,7 @@ fn connection_limit_applies_after_the_password_check() {
         config.max_connections = 1;
     });
     let [first, second] = [(); 2].map(|()| hello(&mut server, "auth=app:pw").0);
+
     run_checks(&mut server);
     assert_prefix(&server.read(first), "H 1 ");
     assert_prefix(&server.read(second), "E ? - busy ");
@@ -89,6 +101,7 @@ fn removing_a_credential_closes_only_its_connections() {
         let user = User::new("app".into(), credentials.collect(), permissions, None);
         Input::UsersReloaded(vec![user])
     }
+
     let shared: Reload =
         |values| Input::SecretsReloaded(values.iter().map(|value| Secret::new(*value)).collect());
     let cases: [(&str, Reload); 3] = [
@@ -96,29 +109,37 @@ fn removing_a_credential_closes_only_its_connections() {
         ("auth=app:", |values| app(values, Credential::Password)),
         ("auth=app:", |values| app(values, Credential::Hash)),
     ];
+
     for (auth, reload) in cases {
         let mut server = start();
         server.input(reload(&["old"]));
         let old = login(&mut server, &format!("{auth}old"));
+
         server.input(reload(&["old", "new"]));
         let new = login(&mut server, &format!("{auth}new"));
+
+        // Reordering the credentials closes nothing.
         server.input(reload(&["new", "old"]));
         let token = server.acquire(old, "A k 30 -");
+
         server.input(reload(&["new"]));
         assert_eq!(server.read(old), "E ? - auth credentials revoked");
         assert_eq!(server.request(new, &format!("K k {token} 30")), "K k ok");
+
         let (again, reply) = hello(&mut server, &format!("{auth}old"));
         run_checks(&mut server);
         assert_eq!(reply + &server.read(again), REJECTED);
     }
 }
 
+/// Otherwise the duration of a check would reveal whether a user exists.
 #[test]
 fn checks_are_padded_with_hashes_that_never_authenticate() {
     let hashes = ["one", "two"].map(|hash| Credential::Hash(Secret::new(hash)));
     let rotating = User::new("rotating".into(), hashes.into(), &[], None);
     let users = vec![rotating, user("app", "pw", &[])];
     let mut server = Harness::start(|config| config.users = Some(users));
+
     for auth in ["auth=app:two", "auth=unknown:two", "auth=rotating:pw"] {
         let (client, _) = hello(&mut server, auth);
         assert_eq!(server.checks[0].hashes.len(), 2);
@@ -132,10 +153,13 @@ fn shared_secret_that_becomes_a_login_is_revoked() {
     let mut server = start();
     server.input(Input::SecretsReloaded(vec![Secret::new("ci:pw")]));
     let client = login(&mut server, "auth=ci:pw");
+
+    // From now on, `ci:pw` names a user instead of the shared secret.
     let password = vec![Credential::Password(Secret::new("pw"))];
     let ci = User::new("ci".into(), password, &[], None);
     server.input(Input::UsersReloaded(vec![ci]));
     server.input(Input::SecretsReloaded(vec![Secret::new("other")]));
+
     assert_eq!(server.read(client), "E ? - auth credentials revoked");
 }
 
@@ -149,7 +173,10 @@ fn malformed_hello_is_a_syntax_error() {
         "auth=sesame #4711",
     ] {
         let (_, reply) = hello(&mut server, &format!("{fields}\nH 1 auth=sesame\nA k 30 -"));
+
         assert_prefix(&reply, "E H - syntax ");
+
+        // The error must not quote any part of the line, which may belong to the secret.
         assert!(
             !reply.contains("sesame") && !reply.contains("4711"),
             "{reply}"
@@ -163,6 +190,7 @@ fn decoy_hash_never_authenticates() {
     let mut server = start();
     let (client, _) = hello(&mut server, "auth=unknown:pw\nA k 30 -");
     assert_eq!(server.checks[0].password, server.checks[0].hashes[0]);
+
     run_checks(&mut server);
     assert_eq!(server.read(client), REJECTED);
     assert_eq!(server.node.engine().stats().held, 0);
@@ -173,8 +201,10 @@ fn reload_repeats_running_checks() {
     let mut server = start();
     let (old, _) = hello(&mut server, "auth=app:pw");
     let (new, _) = hello(&mut server, "auth=app:new");
+
     server.input(Input::UsersReloaded(vec![user("app", "new", &[])]));
     run_checks(&mut server);
+
     assert_eq!(server.read(old), REJECTED);
     assert_prefix(&server.read(new), "H 1 ");
 }
@@ -182,6 +212,7 @@ fn reload_repeats_running_checks() {
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn password_checks_are_bounded_per_network() {
+    // A network may have 64 distinct checks pending, and 4096 connections waiting for them.
     for (distinct, limit) in [(true, 64), (false, 4096)] {
         let mut server = start();
         for network in 0..5 {
@@ -192,6 +223,8 @@ fn password_checks_are_bounded_per_network() {
                     .request(client, &format!("H 1 auth=app:{password}"))
                     .is_empty()
             });
+
+            // Four networks exhaust the limits of the node.
             assert_eq!(admitted.count(), if network < 4 { limit } else { 0 });
         }
     }
@@ -204,6 +237,8 @@ fn client_ids_are_scoped_to_users() {
     let root = login(&mut server, &format!("id={id} auth=root:pw"));
     let app = login(&mut server, &format!("id={id} auth=app:pw"));
     let token = server.acquire(root, "A k 30 - #1");
+
+    // With the same client ID, another user can neither retry, cancel nor release the grant.
     let replies = server.request(app, &format!("A k 30 - #1.1\nC k #1.2\nR k {token}"));
     assert_prefix(&replies, "T k #1.1\nC k none #1.2\nE R k denied ");
 }
@@ -227,11 +262,16 @@ fn only_users_that_may_lock_influence_discovery() {
         user("app", "pw", &[Permission::Lock]),
         user("viewer", "pw", &[Permission::Inspect, Permission::List]),
     ]);
+
+    // The peer is absent, so the node serves only after `discovery_timeout`.
     let mut first_run = Harness::new(config.clone(), Durability::Write);
     first_run.advance(30_000);
     let client = login(&mut first_run, "auth=app:pw");
     let known = first_run.acquire(client, "A k 30 -");
     let unknown = known + 1;
+
+    // After a restart, a client with a known token shortens that wait to 5 s, unless another
+    // client has a token that the journal lacks.
     for (hellos, ends_early) in [
         (&[("viewer", known)][..], false),
         (&[("app", known), ("viewer", unknown)], true),
@@ -242,6 +282,7 @@ fn only_users_that_may_lock_influence_discovery() {
         for (name, seen) in hellos {
             login(server, &format!("seen={seen} auth={name}:pw"));
         }
+
         server.advance(6000);
         assert_eq!(server.node.engine().is_active(), ends_early, "{hellos:?}");
     }
@@ -250,12 +291,14 @@ fn only_users_that_may_lock_influence_discovery() {
 #[test]
 fn deferred_request_uses_reloaded_permissions() {
     let mut server = start();
+    // The node defers requests until it has written a term above the client's token.
     server.stalled = Some(DiskQueue::Term);
     let client = login(
         &mut server,
         &format!("seen={} auth=root:pw", 1000_u64 << 32),
     );
     assert_eq!(server.request(client, "A k 30 0"), "");
+
     server.input(Input::UsersReloaded(vec![user("root", "pw", &[])]));
     server.resume_disk();
     assert_prefix(&server.read(client), "E A k denied ");
@@ -268,9 +311,12 @@ fn reload_interrupts_listing() {
     for key in 0..1000 {
         server.acquire(client, &format!("A {key} 30 -"));
     }
+
+    // The blocked socket stalls the listing, and the user loses its permissions meanwhile.
     server.set_window(client, Some(0));
     server.request(client, "L - 1000");
     server.input(Input::UsersReloaded(vec![user("root", "pw", &[])]));
+
     server.set_window(client, None);
     assert!(
         server
@@ -303,11 +349,15 @@ fn replicated_state_changes_only_with_permission() {
         ]);
     });
     pair.run(500);
+
+    // One grant is held, and another has expired.
     let (server, id) = (&mut pair.nodes[0], "1".repeat(32));
     let app = login(server, &format!("id={id} auth=app:pw"));
     let token = server.acquire(app, "A k 30 - #1");
     let stale = server.acquire(app, "A expired 0.001 -");
     server.advance(2);
+
+    // No request of a viewer with the same client ID adds a record to the log.
     let (before, seen) = (server.node.log().last(), 1000_u64 << 32);
     let viewer = login(server, &format!("id={id} seen={seen} auth=viewer:pw"));
     let mut lines = vec!["C k #1.1\nC free #2.1\nA k 30 - #3.1\nA free 30 0".to_owned()];
@@ -321,6 +371,7 @@ fn replicated_state_changes_only_with_permission() {
         assert!(!server.request(viewer, &line).contains("syntax"), "{line}");
         assert_eq!(server.node.log().last(), before, "{line}");
     }
+
     // A user that has lost the permission can still withdraw its own request.
     server.input(Input::UsersReloaded(vec![user("app", "pw", &[])]));
     assert_eq!(server.request(app, "C k #1.1"), "C k ok #1.1");
@@ -330,9 +381,12 @@ fn replicated_state_changes_only_with_permission() {
 fn observers_need_inspect() {
     let mut server = start();
     let [app, root] = ["auth=app:pw", "auth=root:pw"].map(|auth| login(&mut server, auth));
+
     assert_prefix(&server.request(app, "O k #1"), "E O k denied #1 ");
     assert_prefix(&server.request(app, "B k 1"), "E B k denied ");
     assert_eq!(server.request(root, "O k - #1"), "");
+
+    // Losing the permission ends an observer that is already waiting.
     let users = ["app", "root"].map(|name| user(name, "pw", &[Permission::Lock]));
     server.input(Input::UsersReloaded(users.into()));
     assert_prefix(&server.read(root), "E O k denied #1 ");
@@ -352,6 +406,7 @@ fn remembered_releases_are_authorized() {
     pair.run(500);
     pair.isolate(0);
     pair.run(4000);
+
     // Each user releases Alice's key of the same name, on the side that does not know the grant.
     let cases = [("mallory", "held"), ("alice", "free"), ("root", "free")];
     let alice = login(&mut pair.nodes[1], "auth=alice:pw");
@@ -361,6 +416,8 @@ fn remembered_releases_are_authorized() {
         let reply = pair.nodes[0].request(client, &format!("R {name} {token}"));
         assert_eq!(reply, format!("R {name} stale"));
     }
+
+    // The merge applies only the releases of the owner and of the unrestricted user.
     pair.blocked.clear();
     pair.run(4000);
     let root = login(&mut pair.nodes[0], "auth=root:pw");
@@ -393,15 +450,20 @@ fn restricted_user_gets_half_of_max_memory() {
         });
         let [app, second, root] =
             ["app", "app", "root"].map(|name| login(&mut server, &format!("auth={name}:pw")));
+
+        // The limit covers all connections of the user.
         let own = " user's max_memory reached: 32768 bytes";
         assert!(fill(&mut server, app, request).ends_with(own), "{request}");
         assert!(server.request(second, "A other 30 -").ends_with(own));
+
+        // An unrestricted user can use the rest.
         server.acquire(root, "A other 30 -");
         let reply = fill(&mut server, root, "A root{} 30 -");
         assert!(
             reply.ends_with(" busy max_memory reached: 65536 bytes"),
             "{reply}"
         );
+
         let hits = |limit| server.counters().limit(limit);
         assert!(hits(Limit::UserMemory) > 0 && hits(Limit::Memory) > 0);
     }
@@ -412,7 +474,10 @@ fn observers_are_charged_until_they_end() {
     let mut server = Harness::start(|config| config.engine.max_memory = 65_536);
     let client = server.connect();
     fill(&mut server, client, "O k - #{}");
+
+    // A retry replaces its observer, so it needs no more memory.
     assert_eq!(server.request(client, "O k - #1.1"), "");
+
     server.input(Input::Closed(client));
     assert_eq!(server.node.engine().stats().memory_used, 0);
 }
@@ -426,11 +491,15 @@ fn reload_changes_user_limits() {
         let app = user("app", "pw", &[Permission::Lock]);
         Input::UsersReloaded(vec![app.with_limits(Some(bytes), Some(Millis(10_000)))])
     };
+
     server.input(limited(1000));
     let reply = server.request(app, "A j 10 -");
     assert_eq!(reply, "E A j busy user's max_memory reached: 1000 bytes");
+
     server.input(limited(100_000));
     server.acquire(app, "A j 10 -");
+
+    // `max_lease` applies to acquires, `min_hold`, renewals and attaches.
     for request in [
         "A i 11 -".to_owned(),
         "A i 1 - min_hold=11".to_owned(),
@@ -454,6 +523,8 @@ fn deferred_requests_are_bounded_per_user() {
         config.engine.max_memory = 65_536;
     });
     let [a, b] = ["auth=a:pw", "auth=b:pw"].map(|auth| login(&mut server, auth));
+
+    // A user gets half of `max_memory`, and may defer a quarter of that.
     assert!(fill(&mut server, a, "A k 30 0").ends_with(" exceed 8192 bytes"));
     assert_eq!(server.request(b, "A k 30 0"), "");
 }

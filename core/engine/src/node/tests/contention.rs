@@ -1,4 +1,7 @@
 //! Which keys are listed as contended, and which become incidents.
+//!
+//! A streak of failed waits becomes an incident after 60 s. It ends after 15 minutes without a
+//! failure behind one holder, or after 90 s without one if the key changes hands.
 
 use super::harness::{Harness, Pair};
 use crate::incidents::{IncidentFilter, IncidentKind};
@@ -81,11 +84,13 @@ impl Scene {
         self.server.input(Input::Closed(client));
     }
 
+    /// Connects as a new client.
     fn connect_with_id(&mut self) -> SocketId {
         self.serial += 1;
         self.reconnect()
     }
 
+    /// Connects with the latest client ID.
     fn reconnect(&mut self) -> SocketId {
         let client = self.server.connect();
         self.server
@@ -105,12 +110,14 @@ impl Scene {
         }
     }
 
+    /// Returns the incidents about failed waits, oldest first, as `key: reason`.
     fn incidents(&self) -> Vec<String> {
         let filter = IncidentFilter {
             kind: Some(IncidentKind::FailedWaits),
             ..IncidentFilter::default()
         };
         let latest = self.server.node.incidents().latest(&filter, usize::MAX);
+
         let lines = latest.into_iter().rev().map(|(_, incident)| {
             let holder = incident.client.as_ref().expect("a holder");
             assert_eq!(holder.name().encoded(), b"holder");
@@ -154,9 +161,13 @@ fn stuck_holder_is_reported_once_however_its_waits_fail() {
             fail(&mut scene);
             assert_eq!(scene.incidents().is_empty(), second < 60, "{second}");
         }
+
         assert_eq!(scene.incidents(), [STUCK]);
+        // The streak is measured from the first failure to the last.
         assert_eq!(scene.streak_seconds(), 119);
         assert_eq!(scene.failed_waits(), counts);
+
+        // Once the key changes hands, the shorter gap ends the streak.
         scene.grant();
         scene.server.advance(91 * SECOND);
         assert_eq!(scene.streak_seconds(), 0);
@@ -172,8 +183,11 @@ fn overloaded_key_is_reported_once_however_its_waits_fail() {
             fail(&mut scene);
             assert_eq!(scene.incidents().is_empty(), second < 60, "{second}");
         }
+
         assert_eq!(scene.incidents(), [OVERLOADED]);
+        // The streak of an overload grows by whole samples.
         assert_eq!(scene.streak_seconds(), 120);
+
         scene.server.advance(91 * SECOND);
         assert_eq!(scene.streak_seconds(), 0);
     }
@@ -186,8 +200,12 @@ fn job_that_fails_every_ten_minutes_is_reported_behind_one_holder() {
         scene.time_out();
         scene.server.advance(10 * MINUTE);
     }
+
+    // The streak spans two intervals, each of ten minutes plus the second that a wait takes.
     assert_eq!(scene.incidents(), [STUCK]);
     assert_eq!(scene.streak_seconds(), 1202);
+
+    // This makes 15 minutes since the last failure.
     scene.server.advance(5 * MINUTE);
     assert_eq!(scene.streak_seconds(), 0);
 }
@@ -196,6 +214,7 @@ fn job_that_fails_every_ten_minutes_is_reported_behind_one_holder() {
 fn holder_that_sticks_during_an_overload_is_reported_too() {
     let mut scene = Scene::new();
     for second in 0..150 {
+        // The key stops changing hands for 70 s.
         if !(70..140).contains(&second) {
             scene.grant();
         }
@@ -220,8 +239,12 @@ fn recovery_from_a_stuck_holder_is_no_overload() {
 fn pause_between_failures_behind_one_holder_ends_an_overload() {
     let mut scene = Scene::new();
     scene.time_out();
+
+    // Two failures behind the same holder are just under a minute apart.
     scene.server.advance(57 * SECOND);
     scene.time_out();
+
+    // The next failure, behind another holder, comes more than a minute after the first.
     scene.grant();
     scene.server.advance(5 * SECOND);
     scene.time_out();
@@ -255,11 +278,14 @@ fn one_old_reader_is_stuck_but_one_old_permit_is_not() {
 fn writer_is_stuck_while_readers_only_leave() {
     let mut scene = Scene::new();
     let Scene { holder, waiter, .. } = scene;
+
+    // One reader expires between any two attempts of the writer.
     for lease in [40, 80, 120, 160] {
         scene
             .server
             .acquire(holder, &format!("A other {lease} - mode=shared"));
     }
+
     for _ in 0..3 {
         scene.server.request(waiter, "A other 30 1");
         scene.server.advance(45 * SECOND);
@@ -271,6 +297,7 @@ fn writer_is_stuck_while_readers_only_leave() {
 fn streak_continues_from_one_stuck_holder_to_the_next() {
     let mut scene = Scene::new();
     for second in 1..200 {
+        // Each holder keeps the key for long enough to be reported.
         if second % 70 == 0 {
             scene.grant();
         }
@@ -307,6 +334,7 @@ fn key_with_long_holds_and_few_failures_can_be_overloaded() {
 #[test]
 fn few_cancellations_do_not_make_a_long_holder_stuck() {
     let mut scene = Scene::new();
+    // A cancellation is weaker evidence than a timeout: it takes six instead of two.
     for count in 1..=6 {
         scene.cancel();
         assert_eq!(scene.streak_seconds() >= 60, count == 6);
@@ -326,6 +354,7 @@ fn occasional_failures_are_not_reported() {
             scene.server.advance(pause);
             assert!(scene.streak_seconds() < 60);
         }
+
         assert_eq!(scene.incidents(), [""; 0]);
     }
 }
@@ -333,6 +362,8 @@ fn occasional_failures_are_not_reported() {
 #[test]
 fn deployment_does_not_make_later_failures_look_frequent() {
     let mut scene = Scene::new();
+
+    // A client with 500 waiters is killed.
     let client = scene.connect_with_id();
     for tag in 1..=500 {
         scene.server.request(client, &format!("A k 30 0 #{tag}"));
@@ -340,6 +371,8 @@ fn deployment_does_not_make_later_failures_look_frequent() {
     scene.server.input(Input::Closed(client));
     scene.server.advance(SECOND);
     assert_eq!(scene.failed_waits(), [0, 0, 500]);
+
+    // Later, only one wait in 31 fails, which is below the threshold of one in 20.
     scene.server.advance(70 * SECOND);
     for _ in 0..20 {
         (0..30).for_each(|_| scene.grant());
@@ -354,6 +387,7 @@ fn tries_and_campaigns_behind_a_leader_are_not_waits() {
     let mut scene = Scene::new();
     let Scene { holder, waiter, .. } = scene;
     let token = scene.server.acquire(holder, "A led 3600 - campaign=1");
+
     for _ in 0..10 {
         scene
             .server
@@ -365,6 +399,7 @@ fn tries_and_campaigns_behind_a_leader_are_not_waits() {
     assert_eq!(scene.failed_waits(), [0; 3]);
     assert_eq!(contended(&scene.server, 10, &[]), []);
 
+    // A campaign behind a plain lock is a wait, and so is an acquire behind a leader.
     scene
         .server
         .request(waiter, "A k 30 1 campaign=1\nA led 30 1");
@@ -375,16 +410,21 @@ fn tries_and_campaigns_behind_a_leader_are_not_waits() {
 #[test]
 fn retry_and_cancelled_grant_are_not_failures() {
     let mut scene = Scene::new();
+
+    // A waiter reconnects and retries.
     let first = scene.connect_with_id();
     scene.server.request(first, "A k 30 0 #1");
     scene.server.input(Input::Closed(first));
     let second = scene.reconnect();
     scene.server.request(second, "A k 30 0 #1.1");
     scene.server.advance(SECOND);
+
+    // It is granted the key, and cancels the grant.
     let release = format!("R k {}", scene.token);
     scene.server.request(scene.holder, &release);
     scene.server.read(second);
     assert_eq!(scene.server.request(second, "C k #1.1"), "C k ok #1.1");
+
     assert_eq!(scene.failed_waits(), [0; 3]);
     assert_eq!(contended(&scene.server, 10, &[])[0].recent.granted, 1);
 }
@@ -393,10 +433,13 @@ fn retry_and_cancelled_grant_are_not_failures() {
 fn handoff_fails_no_wait_and_clears_the_table() {
     let mut pair = Pair::new(|_| {});
     pair.run(500);
+
+    // One wait times out, and another is still queued at the handoff.
     let client = pair.nodes[0].connect();
     pair.nodes[0].request(client, "A k 30 0\nA k 30 0.1\nA k 30 0");
     pair.run(200);
     assert_eq!(contended(&pair.nodes[0], 10, &[]).len(), 1);
+
     pair.nodes[0].input(Input::Shutdown);
     pair.run(100);
     assert!(pair.nodes[0].read(client).contains("M "));
@@ -408,6 +451,8 @@ fn handoff_fails_no_wait_and_clears_the_table() {
 fn keys_are_ranked_by_their_recent_waiting() {
     let mut scene = Scene::new();
     let Scene { holder, waiter, .. } = scene;
+
+    // Waits for `k` and `less` time out, and one for `k` is granted. Two for `new` go on for 4 s.
     scene.server.request(holder, "A less 3600 -\nA new 3600 -");
     scene.server.request(waiter, "A k 30 2\nA less 30 1");
     scene.server.advance(3 * SECOND);
@@ -416,6 +461,7 @@ fn keys_are_ranked_by_their_recent_waiting() {
     scene.server.advance(4 * SECOND);
 
     let rows = contended(&scene.server, 1, &[key("new")]);
+    // The key, the seconds waited, the granted and the failed waits, and the present waiters.
     let summary = |row: &ContendedKey| {
         let WaitTotals {
             granted, failed, ..
@@ -426,9 +472,11 @@ fn keys_are_ranked_by_their_recent_waiting() {
     let expected = [(key("new"), 8, 0, 0, 2), (key("k"), 2, 1, 1, 0)];
     assert_eq!(rows.iter().map(summary).collect::<Vec<_>>(), expected);
 
+    // The totals cover the last five minutes.
     scene.server.advance(3 * MINUTE);
     scene.grant();
     assert_eq!(contended(&scene.server, 1, &[])[0].recent.granted, 2);
+
     scene.server.advance(2 * MINUTE);
     let rows = contended(&scene.server, 10, &[]);
     assert_eq!(
@@ -447,8 +495,10 @@ fn keys_with_one_wait_do_not_hide_an_overloaded_key() {
         scene.grant();
         scene.time_out();
     }
+
     assert_eq!(scene.incidents(), [OVERLOADED]);
     assert_eq!(contended(&scene.server, 1, &[])[0].key, key("k"));
+    // The table of contended keys is full.
     assert_eq!(contended(&scene.server, usize::MAX, &[]).len(), 4096);
 }
 
@@ -456,9 +506,11 @@ fn keys_with_one_wait_do_not_hide_an_overloaded_key() {
 fn keys_with_one_wait_do_not_hide_a_stuck_job() {
     let mut scene = Scene::new();
     scene.time_out();
+
     scene.flood(10_000, "0.01");
     scene.server.advance(9 * MINUTE);
     scene.flood(10_000, "3600");
+
     scene.time_out();
     assert_eq!(scene.incidents(), [STUCK]);
 }
@@ -467,6 +519,8 @@ fn keys_with_one_wait_do_not_hide_a_stuck_job() {
 fn keys_with_several_failures_do_not_hide_a_stuck_job() {
     let mut scene = Scene::new();
     scene.time_out();
+
+    // Each of 10,000 keys has three waits that time out.
     for batch in 0..100 {
         let lines = (0..100).map(|number| {
             let wait = format!("\nA other{batch}:{number} 30 0.001");
@@ -476,6 +530,7 @@ fn keys_with_several_failures_do_not_hide_a_stuck_job() {
         scene.server.request(scene.waiter, &lines);
         scene.server.advance(10);
     }
+
     scene.server.advance(MINUTE);
     scene.time_out();
     assert_eq!(scene.incidents(), [STUCK]);

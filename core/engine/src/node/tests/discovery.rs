@@ -23,6 +23,7 @@ fn start() -> Harness {
     };
     let recovered = journal::recover(journal, server.now, &server.disk.files()).expect("no files");
     server.node = Node::new(config(), server.now, recovered, [0; 32]);
+
     server.advance(FULL * 1000);
     server
 }
@@ -43,6 +44,7 @@ fn wait_after_restart(disk: &MemoryDisk, tokens: &[u64]) -> u64 {
     for token in tokens {
         request(&mut server, &format!("H 1 seen={token}"));
     }
+
     let served = (1..=60).find(|_| {
         server.advance(1000);
         server.node.engine().is_active()
@@ -57,6 +59,7 @@ fn token_that_the_journal_has_lost_keeps_the_node_waiting() {
     let first = grant(server, "A first 600 -");
     let with_first = server.disk.clone();
     let second = grant(server, "A second 600 -");
+
     assert_eq!(wait_after_restart(&without_grants, &[first]), FULL);
     assert_eq!(wait_after_restart(&with_first, &[first]), EARLY);
     assert_eq!(
@@ -72,9 +75,11 @@ fn whole_journal_knows_the_tokens_of_waiters_and_attaches() {
     let (holder, waiter) = (server.connect(), server.connect());
     server.acquire(holder, "A k 1 -");
     server.request(waiter, "A k 600 0");
+    // The holder's lease of 1 s expires.
     server.advance(1100);
     let waited = token_in(&server.read(waiter));
     assert_eq!(wait_after_restart(&server.disk, &[waited]), EARLY);
+
     let attached = grant(server, &format!("D k {waited} 600"));
     assert_eq!(wait_after_restart(&server.disk, &[attached]), EARLY);
 }
@@ -87,11 +92,13 @@ fn highest_token_survives_a_compaction_that_leaves_no_lock() {
     server.advance(1100);
     let has_grant = |file: &Vec<u8>| file.windows(KEY.len()).any(|bytes| bytes == KEY.as_bytes());
     assert!(server.disk.files().values().any(has_grant));
+
     // Stale releases extend the log without issuing tokens.
     for stale in 1..200 {
         request(server, &format!("R other {stale}"));
     }
     assert!(!server.disk.files().values().any(has_grant));
+
     assert_eq!(wait_after_restart(&server.disk, &[token]), EARLY);
     assert_eq!(wait_after_restart(&server.disk, &[token + 1]), FULL);
 }
@@ -100,7 +107,9 @@ fn highest_token_survives_a_compaction_that_leaves_no_lock() {
 fn token_of_an_earlier_cluster_does_not_keep_the_node_waiting() {
     for more_terms in [0, 1000] {
         let server = &mut start();
+        // A token that this node never issued, of its own term or of a later one.
         let foreign = grant(server, "A k 600 -") + (more_terms << 32) + 1000;
+
         // The node moves to a higher term, in which it grants nothing.
         request(server, &format!("H 1 seen={foreign}"));
         assert_eq!(wait_after_restart(&server.disk, &[foreign]), EARLY);
@@ -113,11 +122,15 @@ fn token_that_ended_before_a_merge_does_not_keep_the_node_waiting() {
     pair.run(500);
     pair.isolate(0);
     pair.run(2000);
+
+    // Node 1 grants and releases a lock during a split brain.
     let token = grant(&mut pair.nodes[1], "A k 600 -");
     assert_eq!(
         request(&mut pair.nodes[1], &format!("R k {token}")),
         "R k ok"
     );
+
+    // The merge carries no grant, so node 0's table never sees the token.
     pair.blocked.clear();
     pair.run(3000);
     assert_eq!(pair.nodes[0].node.engine().table().highest_token(), None);

@@ -1,3 +1,5 @@
+//! The gate, which delays a reply until its records are written, fsynced or replicated.
+
 use super::harness::{Harness, Pair, assert_prefix};
 use crate::journal::{DiskQueue, Durability, Fault};
 use crate::{Config, Input, Output, SocketId};
@@ -12,6 +14,7 @@ fn stalled_fsync() -> (Harness, SocketId, u64) {
     (server, client, token)
 }
 
+/// Returns a pair whose grants wait for the standby, and a client of the active node.
 fn sync_pair() -> (Pair, SocketId) {
     let mut pair = Pair::new(|config| config.cluster.sync_standbys = 1);
     pair.run(500);
@@ -25,6 +28,7 @@ fn grant_waits_for_remaining_standby() {
     let mut pair = Pair::new(|config| config.cluster.sync_standbys = 2);
     pair.run(500);
     let client = pair.nodes[0].connect();
+
     assert_eq!(pair.nodes[0].request(client, "A k 30 -"), "");
     pair.run(10);
     assert_prefix(&pair.nodes[0].read(client), "A k ");
@@ -35,6 +39,8 @@ fn reply_waits_for_journal_write() {
     let mut server = Harness::start(|_| {});
     let socket = server.connect();
     let token = server.acquire(socket, "A k 30 -");
+
+    // Take the journal write of a release, and leave it incomplete.
     let data = &format!("R k {token}\n").into_bytes();
     server
         .node
@@ -43,6 +49,7 @@ fn reply_waits_for_journal_write() {
         panic!("expected a journal write");
     };
     assert_eq!(server.request(socket, "I k\nP"), "P");
+
     let completion = server.disk.submit(job).expect("inline job");
     server.input(Input::Disk(completion));
     assert_eq!(server.read(socket), "R k ok\nI k free 0");
@@ -53,6 +60,7 @@ fn step_has_one_write_per_destination() {
     let mut server = Harness::start(|_| {});
     let clients = [server.connect(), server.connect()];
     server.journal_writes = 0;
+
     for socket in clients {
         let data = &format!("A {0}a 30 -\nP\nA {0}b 30 -\n", socket.0).into_bytes();
         server
@@ -60,6 +68,7 @@ fn step_has_one_write_per_destination() {
             .handle(server.now, Input::Received { socket, data });
     }
     server.advance(0);
+
     assert_eq!(server.journal_writes, 1);
     for client in clients {
         assert_eq!(server.sockets[&client].sends, 1);
@@ -74,6 +83,7 @@ fn waiter_is_answered_before_releaser() {
     let token = server.acquire(socket, "A k 30 -");
     server.request(waiter, "A k 30 0");
     server.send_order.clear();
+
     server.request(socket, &format!("R k {token}"));
     assert_eq!(server.send_order, [waiter, socket]);
 }
@@ -83,6 +93,7 @@ fn only_grants_and_renewals_wait_for_fsync() {
     let (mut server, client, token) = stalled_fsync();
     let lines = format!("A k 30 -\nK held {token} 90\nP\nR held {token}");
     assert_eq!(server.request(client, &lines), "P\nR held ok");
+
     server.resume_disk();
     assert_eq!(server.read(client), format!("A k {}\nK held ok", token + 1));
 }
@@ -93,6 +104,7 @@ fn acquire_replies_stay_ordered() {
     let other = server.connect();
     assert_eq!(server.request(client, "A k 30 -\nA k 30 -"), "");
     assert_eq!(server.request(other, "A k 30 -"), "T k");
+
     server.resume_disk();
     assert_eq!(server.read(client), format!("A k {}\nT k", token + 1));
 }
@@ -101,12 +113,17 @@ fn acquire_replies_stay_ordered() {
 fn delayed_grant_restarts_lease_or_fails() {
     let (mut server, client, token) = stalled_fsync();
     server.request(client, "A long 2 -\nA short 0.5 -");
+
     server.advance(1000);
     server.resume_disk();
+
+    // The shorter lease has run out during the delay.
     assert_prefix(
         &server.read(client),
         &format!("A long {}\nE A short unavailable ", token + 1),
     );
+
+    // The longer lease of 2 s counts from the delivery.
     server.advance(1999);
     assert_prefix(&server.request(client, "I long"), "I long held ");
 }
@@ -115,10 +132,13 @@ fn delayed_grant_restarts_lease_or_fails() {
 fn half_close_delivers_delayed_grant() {
     let (mut server, client, _) = stalled_fsync();
     assert_eq!(server.request(client, "A k 30 -"), "");
+
     server.input(Input::Eof(client));
     server.resume_disk();
     assert_prefix(&server.read(client), "A k ");
     assert!(server.sockets[&client].closed);
+
+    // The grant was delivered, so it is not revoked.
     server.advance(1000);
     assert_eq!(server.node.engine().stats().held, 2);
 }
@@ -128,9 +148,11 @@ fn reset_revokes_delayed_grant() {
     let (mut server, client, _) = stalled_fsync();
     server.request(client, "A k 30 -");
     server.input(Input::Closed(client));
+
     server.advance(100);
     server.resume_disk();
     server.advance(501);
+
     let other = server.connect();
     assert_prefix(
         &server.request(other, "I k\nI held"),
@@ -144,6 +166,7 @@ fn delivery_time_includes_fsync() {
     server.request(client, &format!("A held 30 0\nR held {token}"));
     server.advance(250);
     server.resume_disk();
+
     let times = server.counters().delivery_times;
     assert_eq!((times.count(), times.sum()), (1, 0.25));
 }
@@ -152,6 +175,7 @@ fn delivery_time_includes_fsync() {
 fn failed_fsync_rejects_grants_until_recovery() {
     let (mut server, client, token) = stalled_fsync();
     server.request(client, "A k 30 -");
+
     server.disk.set_fault(Some(Fault::SyncFails));
     server.resume_disk();
     assert_eq!(
@@ -170,6 +194,8 @@ fn failed_fsync_rejects_grants_until_recovery() {
         server.request(client, &format!("R held {token}")),
         "R held ok"
     );
+
+    // The journal retries 5 s after a failure.
     server.disk.set_fault(None);
     server.advance(6000);
     server.acquire(client, "A k 30 -");
@@ -179,6 +205,8 @@ fn failed_fsync_rejects_grants_until_recovery() {
 fn hung_fsync_rejects_grants() {
     let (mut server, client, _) = stalled_fsync();
     server.request(client, "A k 30 -");
+
+    // A job counts as failed after 10 s.
     server.advance(10_001);
     assert_prefix(&server.read(client), "E A k unavailable journal ");
 }
@@ -195,9 +223,12 @@ fn full_disk_allows_grants_without_fsync() {
 #[test]
 fn full_gate_pauses_reading() {
     let (mut server, client, _) = stalled_fsync();
+
+    // These keys add up to about twice the 256 KiB that may wait at the gate.
     let lines: Vec<_> = (0..1000).map(|key| format!("A {key:0500} 30 -")).collect();
     server.request(client, &lines.join("\n"));
     assert_eq!(server.node.read_capacity(client), 0);
+
     server.resume_disk();
     assert_eq!(server.read(client).lines().count(), 1000);
     assert!(server.sockets[&client].resumed);
@@ -208,6 +239,8 @@ fn grants_and_renewals_wait_for_standby() {
     let (mut pair, client) = sync_pair();
     assert_eq!(pair.nodes[0].request(client, "A k 30 -\nP"), "P");
     pair.run(10);
+
+    // The grant `A k <token>` becomes the renewal `K k <token> 60`.
     let renewal = pair.nodes[0].read(client).replace('A', "K") + " 60";
     assert_eq!(pair.nodes[0].request(client, &renewal), "");
     pair.run(10);
@@ -224,8 +257,10 @@ fn silent_standby_delays_grants_once() {
         client,
     ) = sync_pair();
     assert_eq!(active.request(client, "A k 30 -"), "");
+
     active.advance(1001);
     assert_prefix(&active.read(client), "A k ");
+
     active.acquire(client, "A next 30 -");
 }
 
@@ -233,8 +268,10 @@ fn silent_standby_delays_grants_once() {
 fn handoff_redirects_delayed_grant() {
     let (mut pair, client) = sync_pair();
     pair.nodes[0].request(client, "H 1\nA k 30 - #1");
+
     pair.nodes[0].input(Input::Shutdown);
     pair.run(500);
+
     assert_eq!(pair.nodes[0].read(client), "M A k b:1 #1\nN b:1");
     assert_eq!(pair.nodes[0].exit, Some(Ok(())));
 }
@@ -259,12 +296,15 @@ fn pair_with_staged_grant() -> (Pair, SocketId) {
 fn write_precedes_replication_after_term_write() {
     let (mut pair, client) = sync_pair();
     let active = &mut pair.nodes[0];
+
+    // A term write completes in the same step as a grant.
     active.stalled = Some(DiskQueue::Term);
     active.node.store.journal.persist_term(0);
     active.input(Input::Timeout);
     let completion = active.disk.finish(DiskQueue::Term).expect("term write");
     active.node.handle(active.now, Input::Disk(completion));
     stage_grant(active, client);
+
     let first = active.node.poll_output(active.now);
     assert!(
         matches!(&first, Some(Output::Disk(job)) if job.queue == DiskQueue::Inline),
@@ -276,9 +316,12 @@ fn write_precedes_replication_after_term_write() {
 fn pause_holds_staged_grant() {
     let (mut pair, client) = pair_with_staged_grant();
     let active = &mut pair.nodes[0];
+
+    // After a pause of more than half the failure timeout, the node may have been replaced.
     active.now.time = active.now.time.after(Millis(600));
     active.advance(0);
     assert_eq!(active.read(client), "");
+
     pair.run(1500);
     assert_prefix(&pair.nodes[0].read(client), "A k ");
 }
@@ -288,6 +331,7 @@ fn handoff_delivers_staged_grant() {
     let (mut pair, client) = pair_with_staged_grant();
     pair.nodes[0].input(Input::Shutdown);
     pair.run(500);
+
     assert_prefix(&pair.nodes[0].read(client), "A k ");
     let other = pair.nodes[1].connect();
     assert_prefix(&pair.nodes[1].request(other, "I k"), "I k held ");

@@ -25,6 +25,8 @@ fn request(group: &mut Group<3>, node: usize, line: &str, millis: u64) -> String
 fn shutdown_keeps_lease_deadlines() {
     let mut group = start();
     request(&mut group, 0, "A k 2 -", 1000);
+
+    // The node shuts down halfway through the lease, which then has 10 ms left.
     group.nodes[0].input(Input::Shutdown);
     group.run(990);
     assert_prefix(&request(&mut group, 1, "I k", 20), "I k held ");
@@ -55,10 +57,12 @@ fn shutdown_redirects_clients_and_ends_when_they_disconnect() {
     let mut group = start();
     let client = group.nodes[0].connect();
     group.nodes[0].acquire(client, "A k 30 -\nA k 30 0");
+
     group.nodes[0].input(Input::Shutdown);
     group.run(50);
     assert_eq!(group.nodes[0].read(client), "M A k b:1");
     assert_eq!(group.nodes[0].exit, None);
+
     group.nodes[0].input(Input::Eof(client));
     group.run(10);
     assert_eq!(group.nodes[0].exit, Some(Ok(())));
@@ -71,10 +75,13 @@ fn request_follows_the_role_and_is_idempotent() {
         request(&mut group, 0, "G handoff c:1 #1", 100),
         "M G - c:1 #1"
     );
+
+    // Repeating the request on its target changes nothing.
     let term = group.nodes[2].node.engine().term();
     for _ in 0..2 {
         assert_eq!(request(&mut group, 2, "G handoff c:1 #1", 3000), "G 0 #1");
     }
+
     assert_eq!(group.nodes[2].node.engine().term(), term);
     assert!(request(&mut group, 2, "S", 0).ends_with(" preempt=suspended"));
 }
@@ -88,6 +95,7 @@ fn request_accepts_an_advertised_address() {
             .map(|node| format!("public-{node}"));
     });
     group.run(500);
+
     let reply = request(&mut group, 0, "G handoff public-c:1", 100);
     assert_eq!(reply, "M G - public-c:1");
     assert_eq!(group.nodes[2].node.role(), Role::Active);
@@ -97,16 +105,20 @@ fn request_accepts_an_advertised_address() {
 fn refusals_change_nothing() {
     let mut group = start();
     let term = group.nodes[0].node.engine().term();
+
     let reply = request(&mut group, 0, "G handoff d:1", 0);
     assert_eq!(
         reply,
         "E G - member d:1 is not a node of this cluster; see `fairlock status`"
     );
-    // Node 2 still receives from the active node.
+
+    // Node 2 counts as failed, although it still receives from the active node.
     group.blocked = vec![(2, 0)];
     group.run(1500);
     let first = group.nodes[0].connect();
     assert_eq!(group.nodes[0].request(first, "G handoff c:1"), "");
+
+    // While the handoff waits for its target, others are refused and locks are still granted.
     for (target, reply) in [("b:1", "E G - busy "), ("c:1", "E G - unavailable ")] {
         let line = format!("G handoff {target}");
         assert_prefix(&request(&mut group, 0, &line, 0), reply);
@@ -116,6 +128,7 @@ fn refusals_change_nothing() {
         &group.nodes[0].read(first),
         "E G - member c:1 is not synced",
     );
+
     assert_eq!(group.nodes[0].node.role(), Role::Active);
     assert_eq!(group.nodes[0].node.engine().term(), term);
 
@@ -134,10 +147,13 @@ fn disconnected_holder_keeps_its_lease_on_the_successor() {
         "1".repeat(32)
     );
     group.nodes[0].request(holder, &lines);
+
+    // The handoff comes before the timer of 1 s fires, and the successor does not inherit it.
     group.nodes[0].input(Input::Eof(holder));
     group.run(500);
     request(&mut group, 0, "G handoff b:1", 450);
     request(&mut group, 1, "G handoff b:1", 2000);
+
     assert_eq!(group.nodes[1].node.role(), Role::Active);
     assert_eq!(group.nodes[1].node.status().stats.held, 1);
 }
@@ -149,11 +165,14 @@ fn grant_retried_on_the_successor_ends_after_a_disconnect() {
     let lines = |tag| format!("H 1 id={id}\nA k 600 - release_after_disconnect=1 #{tag}");
     request(&mut group, 0, &lines("1"), 50);
     request(&mut group, 0, "G handoff b:1", 100);
+
     let successor = &mut group.nodes[1];
     assert_eq!(successor.node.status().stats.held, 1);
     let holder = successor.connect();
     let replies = successor.request(holder, &lines("1.1"));
     assert!(replies.contains("\nA k "), "{replies}");
+
+    // The grant ends 1 s after the disconnect.
     successor.input(Input::Eof(holder));
     for (millis, held) in [(900, 1), (200, 0)] {
         group.run(millis);
@@ -181,12 +200,15 @@ fn raft_leader_refuses_learners_and_reports_failures() {
         ],
         ..RaftStatus::default()
     })));
+
     let client = node.connect();
     let reply = node.request(client, "G handoff node:2");
     assert_prefix(&reply, "E G - member node:2 is a learner");
+
     assert_eq!(node.request(client, "G handoff public:1"), "");
     let (epoch, target) = (1, 1);
     assert_eq!(node.raft, [RaftRequest::Handoff { epoch, target }]);
+
     node.input(Input::Raft(RaftEvent::HandoffEnded(Err(
         HandoffError::Failed,
     ))));
@@ -200,6 +222,7 @@ fn raft_leader_refuses_learners_and_reports_failures() {
 fn request_fails_during_a_membership_change() {
     let mut node = leader();
     let [first, second] = [(); 2].map(|()| node.connect());
+
     assert_eq!(node.request(first, "G add node:3"), "");
     assert_prefix(&node.request(second, "G handoff node:1"), "E G - busy ");
 }

@@ -21,14 +21,17 @@ pub(super) struct Socket {
     pub(super) closed: bool,
 }
 
+/// One node, with its clock, disk and sockets. All durations are in milliseconds.
 pub(super) struct Harness {
     pub(super) node: Node,
     pub(super) now: Now,
     pub(super) disk: MemoryDisk,
+    /// The disk queue whose jobs do not complete.
     pub(super) stalled: Option<DiskQueue>,
     pub(super) journal_writes: usize,
     pub(super) sockets: BTreeMap<SocketId, Socket>,
     pub(super) send_order: Vec<SocketId>,
+    /// The password checks, Raft requests and dials stay pending until a test answers them.
     pub(super) checks: Vec<PasswordCheck>,
     pub(super) raft: Vec<crate::raft::RaftRequest>,
     pub(super) exit: Option<Result<(), String>>,
@@ -73,6 +76,7 @@ impl Harness {
         }
     }
 
+    /// Creates a single node and runs it until it is active.
     pub(super) fn start(configure: impl FnOnce(&mut Config)) -> Self {
         let mut config = Config::default();
         configure(&mut config);
@@ -98,6 +102,7 @@ impl Harness {
         self.connect_from(&format!("10.0.0.2:{}", self.sockets.len() + 1))
     }
 
+    /// Passes `input` to the node, and runs it until it is idle.
     pub(super) fn input(&mut self, input: Input<'_>) {
         self.node.handle(self.now, input);
         self.advance(0);
@@ -110,6 +115,7 @@ impl Harness {
         self.read(socket)
     }
 
+    /// Sends an acquire that must be granted at once, and returns the token.
     #[track_caller]
     pub(super) fn acquire(&mut self, socket: SocketId, line: &str) -> u64 {
         token_in(&self.request(socket, line))
@@ -129,6 +135,7 @@ impl Harness {
         self.sockets.entry(socket).or_default()
     }
 
+    /// Limits the number of bytes that `socket` still takes. `None` removes the limit.
     pub(super) fn set_window(&mut self, socket: SocketId, window: Option<usize>) {
         self.socket(socket).window = window;
         self.write(socket);
@@ -159,6 +166,7 @@ impl Harness {
                 return;
             }
         }
+
         panic!("the node never becomes idle");
     }
 
@@ -280,6 +288,7 @@ impl<const N: usize> Group<N> {
         }
     }
 
+    /// Runs all nodes for `millis`, and delivers their bytes once per millisecond.
     pub(super) fn run(&mut self, millis: u64) {
         for _ in 0..millis {
             for node in 0..N {
@@ -328,6 +337,7 @@ pub(super) fn assert_prefix(text: &str, prefix: &str) {
     assert!(text.starts_with(prefix), "{text:?} lacks prefix {prefix:?}");
 }
 
+/// Returns the token of a reply of the form `A <key> <token>`.
 #[track_caller]
 pub(super) fn token_in(reply: &str) -> u64 {
     let token = reply.split(' ').nth(2).expect(reply);

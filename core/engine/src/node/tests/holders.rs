@@ -23,10 +23,13 @@ fn ended_grant_is_sent_to_the_newest_connections_of_its_client_and_user() {
     let mut server = Harness::start(|config| config.users = Some(vec![user("app"), user("root")]));
     let holders = [(); 5].map(|()| hello(&mut server, " auth=app:pw"));
     let other = hello(&mut server, " auth=root:pw");
+
+    // Only the four newest connections are notified, so the oldest is not.
     for (opcode, rest) in [("R", ""), ("R", " force=1"), ("D", " 30")] {
         let token = server.acquire(holders[0], "A k 30 -");
         let reply = server.request(other, &format!("{opcode} k {token}{rest}"));
         assert!(reply.starts_with(opcode) && !reply.contains('!'), "{reply}");
+
         assert_eq!(server.read(holders[0]), "");
         for &holder in &holders[1..] {
             assert_eq!(server.read(holder), format!("! ended k {token}"));
@@ -41,9 +44,12 @@ fn own_forced_release_is_notified_after_the_attach_that_it_overtakes() {
     let client = hello(&mut server, "");
     let old = server.acquire(client, "A k 30 -");
     let new = old + 1;
+
+    // The attach waits for an fsync, while the release of its new token does not.
     server.stalled = Some(DiskQueue::Sync);
     let requests = format!("D k {old} 30\nR k {new} force=1");
     assert_eq!(server.request(client, &requests), "R k ok");
+
     server.resume_disk();
     assert_eq!(server.read(client), format!("D k {new}\n! ended k {new}"));
 }
@@ -53,12 +59,16 @@ fn own_release_expiry_and_anonymous_holders_get_no_notification() {
     let mut server = Harness::start(|_| {});
     let (first, second) = (hello(&mut server, ""), hello(&mut server, ""));
     let anonymous = server.connect();
+
     let token = server.acquire(anonymous, "A k 30 -");
     assert_eq!(server.request(second, &format!("R k {token}")), "R k ok");
+
     let token = server.acquire(first, "A k 30 -");
     assert_eq!(server.request(second, &format!("R k {token}")), "R k ok");
+
     server.acquire(first, "A k 1 -");
     server.advance(2000);
+
     assert_eq!([first, second, anonymous].map(|s| server.read(s)), [""; 3]);
 }
 
@@ -67,10 +77,12 @@ fn notification_does_not_overtake_a_renewal() {
     let mut server = Harness::new(Config::default(), Durability::Fsync);
     let (holder, other) = (hello(&mut server, ""), server.connect());
     let token = server.acquire(holder, "A k 30 -");
+
     server.stalled = Some(DiskQueue::Sync);
     assert_eq!(server.request(holder, &format!("K k {token} 60")), "");
     assert_eq!(server.request(other, &format!("R k {token}")), "R k ok");
     assert_eq!(server.read(holder), "");
+
     server.resume_disk();
     assert_eq!(server.read(holder), format!("K k ok\n! ended k {token}"));
 }
@@ -78,6 +90,7 @@ fn notification_does_not_overtake_a_renewal() {
 #[test]
 fn only_the_client_side_starts_the_disconnect_timer() {
     type End = fn(&mut Harness, SocketId);
+    // Each way in which a connection ends, and the number of locks held 2 s later.
     let ends: [(End, u64); 5] = [
         (|server, socket| server.input(Input::Eof(socket)), 0),
         (|server, socket| server.input(Input::Reset(socket)), 0),
@@ -93,10 +106,12 @@ fn only_the_client_side_starts_the_disconnect_timer() {
             1,
         ),
     ];
+
     for (index, (end, held)) in ends.into_iter().enumerate() {
         let mut server = Harness::start(|_| {});
         let holder = hello(&mut server, "");
         server.acquire(holder, "A k 30 - release_after_disconnect=2");
+
         end(&mut server, holder);
         server.advance(1999);
         assert_eq!(server.node.status().stats.held, 1, "{index}");

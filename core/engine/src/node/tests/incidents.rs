@@ -1,3 +1,5 @@
+//! The incidents that a node records: forced releases, failed logins, refusals and split brains.
+
 use super::harness::{Harness, Pair, assert_prefix};
 use crate::acl::{Credential, Permission, User};
 use crate::incidents::IncidentFilter;
@@ -34,13 +36,15 @@ fn login(server: &mut Harness, name: &str, auth: &str) -> SocketId {
     client
 }
 
-/// Describes the incidents, oldest first, and omits the first: the node's first role.
+/// Each line has the kind, the key, the clients as `user/name`, and the reason.
+///
 fn history(server: &Harness) -> Vec<String> {
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("UTF-8");
     let describe = |owner: &Owner| {
         let name = owner.name().decode().map(text).unwrap_or_default();
         format!("{}/{name}", owner.user_name().unwrap_or_default())
     };
+
     let incidents = server.node.incidents();
     let latest = incidents.latest(&IncidentFilter::default(), usize::MAX);
     let lines = latest.into_iter().rev().skip(1).map(|(_, incident)| {
@@ -65,6 +69,8 @@ fn forced_releases_name_both_clients() {
     let mut server = start(Credential::Password);
     let app = login(&mut server, "worker", "app:pw");
     let [cron, operator] = ["cron", "operator"].map(|name| login(&mut server, name, "root"));
+
+    // The operator sends each request, for a key that `holder` has just acquired.
     for (holder, request) in [
         // Passing a token on within one user is routine.
         (cron, "R app0 TOKEN"),

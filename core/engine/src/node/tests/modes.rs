@@ -24,10 +24,13 @@ fn populate(server: &mut Harness) -> u64 {
     first
 }
 
+/// Checks that the holders and waiters of [`populate`] are intact. Their tokens are consecutive.
 fn verify(server: &mut Harness, first: u64) {
     let client = server.connect();
     let mut request = |line: &str| server.request(client, line);
     request(HELLO);
+
+    // Retries find their grant, or their position in the queue.
     assert_eq!(
         request("A rw 60 0 mode=shared #1.1"),
         format!("A rw {first} #1.1")
@@ -38,9 +41,13 @@ fn verify(server: &mut Harness, first: u64) {
         ""
     );
     assert_prefix(&request("A sem 60 0"), "E A sem conflict ");
+
+    // The writer is granted the lock once both readers have left, and keeps its value.
     assert_eq!(request(&format!("R rw {first}")), "R rw ok");
     assert!(request(&format!("R rw {}", first + 1)).ends_with(" #5.1\nR rw ok"));
     assert!(request("O rw #8").ends_with(" value=writer #8"));
+
+    // The semaphore's waiter fits once the first permit is released.
     assert!(request(&format!("R sem {}", first + 2)).ends_with(" #7.1\nR sem ok"));
     assert!(request("I sem").contains(" limit=5 weight=3 holders=2 held_weight=5 "));
     server.node.engine().check_invariants();
@@ -50,6 +57,7 @@ fn verify(server: &mut Harness, first: u64) {
 fn survive_restart() {
     let mut server = Harness::start(|_| {});
     let first = populate(&mut server);
+
     // The first restart replays the log, and the second loads a snapshot.
     for seed in [1, 2] {
         let recovered =
@@ -63,6 +71,7 @@ fn survive_restart() {
         server.sockets.clear();
         server.advance(100);
     }
+
     verify(&mut server, first);
 }
 
@@ -73,12 +82,14 @@ fn survive_handoff_and_failover() {
         pair.run(500);
         let first = populate(&mut pair.nodes[0]);
         pair.run(50);
+
         if graceful {
             pair.nodes[0].input(Input::Shutdown);
         } else {
             pair.isolate(0);
         }
         pair.run(1800);
+
         verify(&mut pair.nodes[1], first);
     }
 }
@@ -91,6 +102,8 @@ fn grants_and_lists_many_readers() {
     for _ in 0..1000 {
         server.request(client, "A k 60 0 mode=shared");
     }
+
+    // The release grants one batch of `cleanup_batch_size`, and later steps grant the rest.
     let replies = server.request(client, &format!("R k {writer}"));
     assert_eq!(replies.lines().position(|line| line == "R k ok"), Some(256));
     assert_eq!(replies.lines().count(), 1001);

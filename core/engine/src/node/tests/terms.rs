@@ -10,14 +10,17 @@ fn grant(node: &mut Harness) -> u64 {
     let client = node.connect();
     let token = node.acquire(client, "A k 30 -");
     node.request(client, &format!("R k {token}"));
+    // The term is in the upper 32 bits.
     token >> 32
 }
 
 #[test]
 fn slowly_written_term_is_used_for_up_to_30_seconds() {
+    // Terms follow the wall clock, which starts at 1.
     for (seconds, term) in [(30, 1), (31, 32)] {
         let mut server = Harness::new(Config::default(), Durability::Write);
         server.stalled = Some(DiskQueue::Term);
+
         server.advance(u64::from(seconds) * 1000);
         server.now.wall += seconds;
         server.resume_disk();
@@ -31,6 +34,8 @@ fn tokens_overtake_those_of_an_absent_peer() {
     pair.run(500);
     let [old, new] = &mut pair.nodes;
     let first = grant(old);
+
+    // Node 1 takes over much later by the wall clock, while node 0 is cut off.
     (old.now.wall, new.now.wall) = (1000, 1000);
     new.advance(2000);
     let fence = grant(new);
@@ -41,6 +46,7 @@ fn tokens_overtake_those_of_an_absent_peer() {
     old.advance(60_000);
     assert_eq!(u64::from(old.node.status().term), first);
 
+    // With clients, a grant makes node 0 renew its term, at most once in 30 s.
     let client = old.connect();
     old.request(client, "H 1");
     for wall in [1090, 1120] {
@@ -50,6 +56,8 @@ fn tokens_overtake_those_of_an_absent_peer() {
         old.advance(30_000);
     }
     assert!(grant(old) > fence);
+
+    // A renewal is no promotion, and clients are not notified of it.
     assert_eq!(old.read(client), "");
     assert_eq!(old.counters().promotions, 1);
 }
@@ -61,6 +69,8 @@ fn renewal_changes_no_lock_or_lease() {
     let server = &mut pair.nodes[0];
     let client = server.connect();
     server.acquire(client, "A held 600 -\nA held 600 0");
+
+    // The peer has been absent for over 30 s, so the next grant starts a renewal.
     server.advance(32_000);
     let before = server.request(client, "I held");
     let first = grant(server);
@@ -77,11 +87,14 @@ fn side_with_live_holders_outranks_one_that_clients_have_left() {
     used.advance(2000);
     let holder = used.connect();
     let token = used.acquire(holder, "A leader 600 -");
+
+    // The other node notices the absence, and renews its term 30 s later for one last client.
     left.advance(2000);
     left.advance(31_000);
     left.now.wall = 1000;
     grant(left);
 
+    // A holder that only renews its lease also makes its node renew the term.
     used.advance(31_000);
     used.now.wall = 1001;
     used.request(holder, &format!("K leader {token} 600"));
@@ -94,16 +107,20 @@ fn term_is_renewed_once_after_a_peer_returns_even_on_a_slow_disk() {
     let mut group = Group::<3>::new(|_| {});
     group.run(500);
     let first = grant(&mut group.nodes[0]);
+
+    // Node 2 is absent briefly, and a renewal is due 30 s later.
     group.blocked = vec![(2, 0)];
     group.run(1500);
     group.blocked.clear();
     group.run(30_000);
 
+    // The node keeps granting in the old term while it writes the new one.
     group.nodes[0].stalled = Some(DiskQueue::Term);
     grant(&mut group.nodes[0]);
     group.run(2000);
     assert_eq!(group.nodes[0].node.role(), Role::Active);
     assert_eq!(grant(&mut group.nodes[0]), first);
+
     group.nodes[0].resume_disk();
     group.run(31_000);
     for _ in 0..2 {
