@@ -13,6 +13,8 @@ fn counters_match_requests() {
         one.request("H 1 id=00000000000000000000000000000001 name=worker")
             .starts_with("H 1 ")
     );
+
+    // One acquire is granted, one finds the key held, one times out, and one waits for the release.
     let token = hold(&mut one, b"k");
     assert_eq!(two.request("A k 30 -"), "T k");
     assert_eq!(two.request("A k 30 0.05"), "T k");
@@ -23,9 +25,13 @@ fn counters_match_requests() {
     assert_eq!(one.request(&format!("R k {token}")), "R k ok");
     let next = two.read_line();
     let next = next.strip_prefix("A k ").expect("grant").to_owned();
+
+    // The first token is now stale.
     assert_eq!(one.request(&format!("R k {token}")), "R k stale");
     assert_eq!(two.request(&format!("K k {next} 60")), "K k ok");
     assert_eq!(two.request(&format!("K k {token} 60")), "K k stale");
+
+    // One request of each remaining kind, and two invalid ones.
     assert_eq!(one.request("C k #77"), "C k none #77");
     assert!(one.request("I k").starts_with("I k held"));
     assert!(one.request("W k 5").starts_with("W k 0"));
@@ -35,6 +41,7 @@ fn counters_match_requests() {
     assert!(one.request("S").starts_with("S "));
     assert!(one.request("X").starts_with("E ? - syntax"));
     assert!(one.request("A k 999999999 -").starts_with("E A k lease"));
+
     let short = one.request("A short 0.05 -");
     assert!(short.starts_with("A short "));
     eventually("the lease expires", || {
@@ -46,6 +53,7 @@ fn counters_match_requests() {
     // The restart alert requires a constant start time.
     let started = "process_start_time_seconds";
     assert_eq!(after.value(started), before.value(started));
+
     let requests = |operation: &str, result: &str| {
         format!("fairlock_requests_total{{operation=\"{operation}\",result=\"{result}\"}}")
     };
@@ -99,6 +107,7 @@ fn counters_match_requests() {
     ] {
         assert_eq!(after.value(&series), value, "{series}");
     }
+
     // The expired lock was held for its full lease.
     assert!(after.value("fairlock_hold_seconds_sum") >= 0.05);
     assert!(after.value("fairlock_release_to_grant_seconds_sum") < 10.0);
@@ -126,6 +135,7 @@ fn counters_match_requests() {
         status["totals"]["failed_waits"],
         json!({"timeout": 1, "cancelled": 0, "disconnected": 0})
     );
+
     eventually("the ended waits are listed", || {
         let row = &server.json("/status.json")["contended_keys"][0];
         (row["key"] == "k" && row["grants"] == 1 && row["failed_waits"] == 1)
@@ -139,12 +149,14 @@ fn counters_match_requests() {
 fn classic_format_matches_openmetrics() {
     let server = AdminServer::single();
     hold(&mut server.client(), b"k");
+
     let classic = server.get("/metrics");
     assert_eq!(
         classic.header("content-type"),
         Some("text/plain; version=0.0.4; charset=utf-8")
     );
     let openmetrics = server.scrape();
+
     let mut kinds = 0;
     let mut samples = Vec::new();
     for line in classic.text().lines() {
@@ -168,6 +180,7 @@ fn classic_format_matches_openmetrics() {
             _ => samples.push(line.rsplit_once(' ').expect("a value").0),
         }
     }
+
     assert_eq!(kinds, openmetrics.families.len());
     samples.sort_unstable();
     assert_eq!(samples, openmetrics.samples.keys().collect::<Vec<_>>());
@@ -182,10 +195,12 @@ fn contended_keys_and_oldest_locks() {
         .iter()
         .map(|key| hold(&mut holder, key))
         .collect();
+
     let mut waiter = server.client();
     for key in ["middle", "young", "middle"] {
         waiter.send_line(&format!("A {key} 30 60"));
     }
+
     let keys = |list: &Value| -> Vec<String> {
         list.as_array()
             .expect("a list")
@@ -199,7 +214,10 @@ fn contended_keys_and_oldest_locks() {
         keys(&status["contended_keys"]) == ["middle", "young"]
             && keys(&status["oldest_locks"]) == ["old", "middle", "young"]
     });
+
     assert_eq!(status["scan_complete"], true);
+
+    // The contended keys are the second and third of the oldest locks.
     for (index, waiters) in [2, 1].into_iter().enumerate() {
         let queue = &status["contended_keys"][index];
         assert_eq!(queue["waiters"], waiters);
@@ -208,12 +226,14 @@ fn contended_keys_and_oldest_locks() {
             status["oldest_locks"][index + 1]["age"]
         );
     }
+
     let oldest = &status["oldest_locks"][0];
     assert_eq!(
         (&oldest["token"], &oldest["name"]),
         (&json!(tokens[0]), &json!("holder one"))
     );
     assert!(oldest["age"].as_f64().is_some_and(|age| age > 0.0));
+    // `hold` takes a lease of 600 s.
     assert!(
         oldest["remaining"]
             .as_f64()
@@ -231,6 +251,7 @@ fn contended_keys_and_oldest_locks() {
         [&json!(1), &json!(2)]
     );
     assert!(rows[0]["waited"].as_f64() >= rows[1]["waited"].as_f64());
+
     let first = server.json("/waiters.json?key=middle&limit=1");
     assert_eq!(
         (&first["count"], first["waiters"].as_array().map(Vec::len)),
@@ -264,6 +285,7 @@ fn pagination_lists_each_key_once() {
         hold(&mut client, format!("a:{number}").as_bytes());
         hold(&mut client, format!("b:{number}").as_bytes());
     }
+
     let mut seen: Vec<String> = Vec::new();
     let mut path = "/locks.json?prefix=a:&limit=100".to_owned();
     loop {
@@ -279,11 +301,15 @@ fn pagination_lists_each_key_once() {
         };
         path = format!("/locks.json?prefix=a:&limit=100&after={next}");
     }
+
     assert_eq!(seen.len(), 250);
+
+    // No key appears twice.
     seen.sort();
     seen.dedup();
     assert_eq!(seen.len(), 250);
     assert!(seen.iter().all(|key| key.starts_with("a:")));
+
     assert_eq!(
         server.json("/locks.json")["locks"].as_array().map(Vec::len),
         Some(100),
@@ -332,10 +358,13 @@ fn binary_keys_round_trip() {
             .request("H 1 name=</script>\"'<b>%0A")
             .starts_with("H 1 ")
     );
+
+    // The list shows every key with its token, and the client's name unchanged.
     let mut tokens: Vec<(Vec<u8>, String)> = hostile()
         .into_iter()
         .map(|key| (key.clone(), hold(&mut client, &key)))
         .collect();
+
     let page = server.json("/locks.json?limit=1000");
     let rows = page["locks"].as_array().expect("rows");
     let mut listed: Vec<(Vec<u8>, String)> = rows
@@ -351,6 +380,7 @@ fn binary_keys_round_trip() {
     listed.sort();
     assert_eq!(listed, tokens);
     assert!(rows.iter().all(|row| row["name"] == "</script>\"'<b>\n"));
+
     let mut waiter = server.client();
     for (key, _) in &tokens {
         send_acquire(&mut waiter, key, "30 0");
@@ -358,6 +388,8 @@ fn binary_keys_round_trip() {
     eventually("all requests are queued", || {
         server.json("/status.json")["waiting"] == tokens.len()
     });
+
+    // Both spellings of a key work as a key and as a prefix.
     for (key, _) in &tokens {
         let hex: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
         let percent: String = key.iter().map(|byte| format!("%{byte:02X}")).collect();
@@ -368,6 +400,7 @@ fn binary_keys_round_trip() {
                 (key.clone(), &json!(1)),
                 "{query}"
             );
+
             let found = server.json(&format!(
                 "/locks.json?{}&limit=1000",
                 query.replacen("key", "prefix", 1)
@@ -386,10 +419,13 @@ fn binary_keys_round_trip() {
 fn modes_and_holders() {
     let server = AdminServer::single();
     let mut client = server.client();
+
+    // 70 holders fill the semaphore. Then one request waits, and one observes the key.
     for number in 0..70 {
         client.request(&format!("A k 600 - limit=70 value=v%20{number}"));
     }
     assert_eq!(client.request("A k 600 0 limit=70\nO k - #1\nP"), "P");
+
     let lock = &server.json("/locks.json")["locks"][0];
     assert_eq!(
         json!([lock["mode"], lock["limit"], lock["holder_count"]]),
@@ -412,12 +448,14 @@ fn modes_and_holders() {
         }
         row
     };
+
     assert_eq!(
         without_times(&printed(&["locks"])["locks"][0]),
         without_times(lock),
         "the command prints the same fields"
     );
 
+    // The first page ends one holder short.
     let page = server.json("/holders.json?key=k&limit=69");
     assert_eq!(page["count"], 70);
     assert_eq!(page["holders"][68]["value"], "v 68");

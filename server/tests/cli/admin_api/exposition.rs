@@ -195,13 +195,14 @@ fn is_name(name: &str) -> bool {
     letters && name.starts_with(|first: char| first.is_ascii_lowercase())
 }
 
-/// `{name="value",…}`
+/// Checks the syntax of a label set, such as `{name="value",…}`.
 fn check_labels(labels: &str) {
     let mut rest = labels.strip_prefix('{').expect("opening brace");
     loop {
         let (name, after) = rest.split_once("=\"").unwrap_or_else(|| panic!("{labels}"));
         assert!(is_name(name), "{labels}");
 
+        // Find the closing quote.
         let mut end = None;
         let mut escaped = false;
         for (at, ch) in after.char_indices() {
@@ -232,6 +233,8 @@ fn check_labels(labels: &str) {
 fn parser_rejects_malformed_input() {
     let right = "# HELP a_seconds How long it took.\n# TYPE a_seconds gauge\n# UNIT a_seconds seconds\na_seconds{b=\"c\\\"\"} 1\n# EOF\n";
     Scrape::read(right);
+
+    // Each replacement breaks one rule.
     for (what, wrong) in [
         ("# EOF\n", ""),
         ("# HELP a_seconds How long it took.\n", ""),

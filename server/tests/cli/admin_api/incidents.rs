@@ -10,12 +10,14 @@ fn expiry_is_logged_escaped_and_listed() {
     let mut client = server.client();
     client.send(b"H 1 name=job%1B[2J\n");
     send_acquire(&mut client, b"a\nb", "0.05 -");
+
     let line = server.process.wait_for_stderr("lease expired");
     assert!(line.contains(r#" key="a\nb" token="#), "{line}");
     assert!(
         line.contains(r#" client="job\u{1b}[2J" address="127.0.0.1:"#),
         "{line}"
     );
+
     let incident = &server.json("/incidents.json?key=a%0Ab")["incidents"][0];
     assert_eq!(
         json!([
@@ -45,6 +47,8 @@ fn incidents_are_filtered_and_paged() {
         operator.send(format!("R {key} {token} force=1\n").as_bytes());
         operator.read_line();
     }
+
+    // Incidents are listed newest first. The oldest is the node's role change, which has no key.
     for (query, keys, next) in [
         ("", json!(["b", "ab", "a", null]), Value::Null),
         ("limit=2", json!(["b", "ab"]), json!(3)),
@@ -58,6 +62,7 @@ fn incidents_are_filtered_and_paged() {
         let found: Value = incidents.map(|incident| incident["key"].clone()).collect();
         assert_eq!((found, &page["next"]), (keys, &next), "{query}");
     }
+
     assert_eq!(server.get("/incidents.json?kind=other").status, 400);
 }
 
@@ -69,9 +74,13 @@ fn stuck_lock_shows_in_metrics_but_leader_does_not() {
     client.read_line();
     send_acquire(&mut client, b"stuck", "600 - value=note");
     client.read_line();
+
+    // The leader is older, but it is not listed.
     eventually("the scan", || {
         server.json("/status.json")["oldest_locks"][0]["key"] == "stuck"
     });
+
+    // Two waits time out.
     for _ in 0..2 {
         send_acquire(&mut client, b"stuck", "600 0.01");
         client.read_line();
@@ -83,11 +92,13 @@ fn stuck_lock_shows_in_metrics_but_leader_does_not() {
 fn warns_before_the_certificate_expires() {
     let dir = TempDir::new("expiring");
     let options = certificates::CertOptions {
+        // An hour and a half, which the warning rounds down.
         lifetime: Some(std::time::Duration::from_secs(5400)),
         ..Default::default()
     };
     let [certificate, key] = ["server.pem", "server.key"].map(|name| dir.file(name));
     certificates::Authority::new("ca").issue(options, certificate.as_ref(), key.as_ref());
+
     let arguments = [
         "--tls-cert",
         &certificate,
@@ -97,6 +108,7 @@ fn warns_before_the_certificate_expires() {
         "127.0.0.1:0",
     ];
     let mut server = AdminServer::start(&arguments, &[]);
+
     let line = server
         .process
         .wait_for_stderr("TLS certificate expires soon");

@@ -35,6 +35,7 @@ impl AdminServer {
 fn memory_limit() {
     let server = AdminServer::limited("max_memory", "64KiB");
     let mut client = server.client();
+
     let mut replies = (0..1000).map(|number| client.request(&format!("A k{number} 600 -")));
     let error = replies.find(|reply| !reply.starts_with("A "));
     let error = error.expect("a request is rejected");
@@ -42,9 +43,11 @@ fn memory_limit() {
         error.ends_with(" busy max_memory reached: 65536 bytes"),
         "{error}"
     );
+
     server.assert_reached_once("max_memory");
     let scrape = server.scrape();
     assert_eq!(scrape.value("fairlock_max_memory_bytes"), 65_536.0);
+    // The request that reaches the limit may exceed it by its own size.
     assert!((65_536.0..66_900.0).contains(&scrape.value("fairlock_memory_used_bytes")));
 }
 
@@ -56,10 +59,12 @@ fn connection_limit() {
         assert_eq!(client.request("P"), "P");
     }
     assert_eq!(server.reached(), []);
+
     let mut third = server.client();
     assert_eq!(third.read_line(), "E ? - busy max_connections reached: 2");
     third.expect_eof();
     server.assert_reached_once("max_connections");
+
     assert!(clients.iter_mut().all(|client| client.request("P") == "P"));
 }
 
@@ -73,14 +78,17 @@ fn idle_timeout() {
             .request(&format!("H 1 id={:032x}", 1))
             .starts_with("H 1 ")
     );
+
     silent.expect_eof();
     server.assert_reached_once("idle_timeout");
+    // The timeout applies only to connections with a client ID.
     assert_eq!(anonymous.request("P"), "P");
 }
 
 /// Opens a connection that stalls halfway through its ClientHello.
 fn stalled(server: &AdminServer) -> TcpStream {
     let mut socket = connect(&server.address);
+    // The headers of a 512-byte handshake record and of the ClientHello in it.
     let mut half = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".to_vec();
     half.resize(256, 7);
     socket.write_all(&half).expect("connect");
@@ -115,11 +123,13 @@ fn stalled_handshakes_do_not_block_clients() {
         let client = client.build().expect("options");
         client.connected().block().map(|()| client)
     };
+
     let all_open = |clients: u32| {
         eventually("both connections of each client are open", || {
             server.scrape().value("fairlock_connections_open") == f64::from(2 * clients)
         });
     };
+
     let early = client().expect("connect");
     all_open(1);
     let (mut longest, mut sockets) = (Duration::ZERO, Vec::new());
@@ -128,23 +138,29 @@ fn stalled_handshakes_do_not_block_clients() {
     };
     for round in 0..5 {
         sockets.extend((0..100).map(|_| stalled(&server)));
+
         let begin = Instant::now();
         pair(&early).expect("acquire and release");
         longest = longest.max(begin.elapsed());
+
         let late = client().unwrap_or_else(|error| panic!("round {round}: {error}"));
         pair(&late).expect("acquire and release");
         all_open(2);
     }
+
     println!(
         "longest pair of a client under {} stalled handshakes: {longest:?}",
         sockets.len()
     );
     assert!(longest < Duration::from_secs(1), "{longest:?}");
+
+    // The server closes every stalled connection.
     let begin = Instant::now();
     let many = sockets.len() as f64;
     sockets.into_iter().for_each(wait_for_close);
     println!("all had ended after {:?} more", begin.elapsed());
     assert!(begin.elapsed() < TIMEOUT);
+
     let scrape = server.scrape();
     let dropped = |reason: &str| {
         scrape.value(&format!(

@@ -20,6 +20,8 @@ fn shows_members_and_quorum() {
     let [first, second, third] = [0, 1, 2].map(|index| start(&dir, &names[..=index.max(1)], index));
     let run = |line: &str| outcome(fairlock(line.split(' ').chain(["--servers", &names[0]])));
     let gauge = |name: &str| first.scrape().samples[&format!("fairlock_raft_{name}")];
+
+    // The first two nodes form the cluster. The third is not a member yet.
     eventually("a leader", || first.get("/readyz").status == 200);
     assert_eq!(third.get("/readyz").status, 503);
     assert_eq!(run("member add").code, 64);
@@ -35,6 +37,7 @@ fn shows_members_and_quorum() {
             .out
             .contains("raft: 3 of 3 voters synced, quorum 2")
     });
+
     assert_eq!(second.json("/status.json")["raft"]["voters"], 3);
     let status = first.json("/status.json");
     let versions = [0, 1, 2].map(|index| &status["nodes"][index]["version"]);
@@ -51,12 +54,14 @@ fn shows_members_and_quorum() {
             .is_some_and(|text| text.contains("was removed"))
     });
 
+    // One of the two remaining voters is not a quorum.
     second.process.signal(Signal::KILL);
     eventually("the loss of the quorum", || {
         first.get("/readyz").status == 503
     });
     assert_eq!(gauge("has_quorum"), 0.0);
     assert_eq!(first.json("/status.json")["not_ready_reason"], "no quorum");
+
     let status = run("status");
     assert!(
         status.code == 1 && status.err.contains("no quorum"),

@@ -16,6 +16,7 @@ fn series(text: &str) -> Vec<Selector<'_>> {
             if is_part(before) || "/-.".contains(before) {
                 continue;
             }
+
             let rest = &text[at..];
             let end = rest.find(|ch| !is_part(ch)).unwrap_or(rest.len());
             let (name, rest) = rest.split_at(end);
@@ -74,6 +75,7 @@ fn has(scrape: &Scrape, (name, labels): &Selector<'_>) -> bool {
 
 #[test]
 fn documented_metrics_exist() {
+    // Some series exist only with TLS, or only in Raft mode.
     let dir = TempDir::new("rules");
     certificates::write_all(dir.path());
     let [certificate, key] = ["server.pem", "server.key"].map(|name| dir.file(name));
@@ -86,12 +88,15 @@ fn documented_metrics_exist() {
         "127.0.0.1:0",
     ];
     let tls = AdminServer::start(&tls, &[]).scrape();
+
     let server = AdminServer::single();
     // Request counters appear only after the first request.
     hold(&mut server.client(), b"k");
     let scrape = server.scrape();
+
     let peers = [(); 2].map(|()| free_address().to_string());
     let raft = super::raft::start(&dir, &peers, 0).scrape();
+
     let rules = include_str!("../../../../packaging/helm/files/prometheus-rules.yaml");
     let operations = include_str!("../../../../docs/operations.md");
     for (text, min) in [(rules, 20), (operations, 20)] {
@@ -114,12 +119,14 @@ fn all_limits_are_documented() {
         .samples
         .keys()
         .filter(|series| series.starts_with("fairlock_limits_reached_total{"));
+
     let mut count = 0;
     for series in limits {
         let limit = series.split('"').nth(1).expect("a label value");
         assert!(operations.contains(&format!("\n| `{limit}` |")), "{series}");
         count += 1;
     }
+
     assert_eq!(
         count,
         fairlock::__internal::engine::metrics::Limit::ALL.len()
@@ -149,5 +156,6 @@ fn matcher_detects_missing_series() {
         assert_eq!(selectors.len(), 1, "{text}");
         assert_eq!(has(&scrape, &selectors[0]), exists, "{text}");
     }
+
     assert!(series("credentials_file: /etc/prometheus/fairlock_admin_secret").is_empty());
 }
