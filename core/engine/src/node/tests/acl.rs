@@ -1,6 +1,6 @@
 //! Authentication, permissions and per-user limits.
 
-use super::harness::{Harness, Pair, assert_prefix};
+use super::harness::{Harness, Pair, STARTUP, assert_prefix};
 use crate::acl::{Credential, Permission, User};
 use crate::cluster::Membership;
 use crate::journal::{DiskQueue, Durability};
@@ -10,6 +10,8 @@ use crate::{Config, Input, SocketId};
 use fairlock_protocol::{Millis, Opcode};
 
 const REJECTED: &str = "E H - auth wrong or missing secret";
+/// A token whose term, in the upper 32 bits, is far ahead of the node's.
+const FUTURE_TOKEN: u64 = 1000 << 32;
 
 /// Creates a user with a hashed password. The hash function of these tests is the identity.
 fn user(name: &str, password: &str, permissions: &[Permission]) -> User {
@@ -37,7 +39,8 @@ fn run_checks(server: &mut Harness) {
 /// Connects and sends a hello. The reply is empty while the password check is pending.
 fn hello(server: &mut Harness, fields: &str) -> (SocketId, String) {
     let client = server.connect();
-    (client, server.request(client, &format!("H 1 {fields}")))
+    let reply = server.request(client, &format!("H 1 {fields}"));
+    (client, reply)
 }
 
 fn login(server: &mut Harness, fields: &str) -> SocketId {
@@ -85,7 +88,8 @@ fn connection_limit_applies_after_the_password_check() {
         config.users = Some(vec![user("app", "pw", &[])]);
         config.max_connections = 1;
     });
-    let [first, second] = [(); 2].map(|()| hello(&mut server, "auth=app:pw").0);
+    let first = hello(&mut server, "auth=app:pw").0;
+    let second = hello(&mut server, "auth=app:pw").0;
 
     run_checks(&mut server);
     assert_prefix(&server.read(first), "H 1 ");
@@ -219,9 +223,8 @@ fn password_checks_are_bounded_per_network() {
             let admitted = (0..=limit).filter(|host| {
                 let client = server.connect_from(&format!("[1:{network}::{host}]:1"));
                 let password = if distinct { client.0 } else { 0 };
-                server
-                    .request(client, &format!("H 1 auth=app:{password}"))
-                    .is_empty()
+                let reply = server.request(client, &format!("H 1 auth=app:{password}"));
+                reply.is_empty()
             });
 
             // Four networks exhaust the limits of the node.
@@ -246,11 +249,10 @@ fn client_ids_are_scoped_to_users() {
 #[test]
 fn only_unrestricted_users_advance_term() {
     let mut server = start();
-    let seen = 1000_u64 << 32;
     for name in ["app", "root"] {
-        let client = login(&mut server, &format!("seen={seen} auth={name}:pw"));
+        let client = login(&mut server, &format!("seen={FUTURE_TOKEN} auth={name}:pw"));
         let token = server.acquire(client, &format!("A {name} 30 -"));
-        assert_eq!(token > seen, name == "root");
+        assert_eq!(token > FUTURE_TOKEN, name == "root");
     }
 }
 
@@ -293,10 +295,7 @@ fn deferred_request_uses_reloaded_permissions() {
     let mut server = start();
     // The node defers requests until it has written a term above the client's token.
     server.stalled = Some(DiskQueue::Term);
-    let client = login(
-        &mut server,
-        &format!("seen={} auth=root:pw", 1000_u64 << 32),
-    );
+    let client = login(&mut server, &format!("seen={FUTURE_TOKEN} auth=root:pw"));
     assert_eq!(server.request(client, "A k 30 0"), "");
 
     server.input(Input::UsersReloaded(vec![user("root", "pw", &[])]));
@@ -318,11 +317,8 @@ fn reload_interrupts_listing() {
     server.input(Input::UsersReloaded(vec![user("root", "pw", &[])]));
 
     server.set_window(client, None);
-    assert!(
-        server
-            .read(client)
-            .ends_with("\nE L - denied no permission to list keys")
-    );
+    let replies = server.read(client);
+    assert!(replies.ends_with("\nE L - denied no permission to list keys"));
 }
 
 #[test]
@@ -348,18 +344,20 @@ fn replicated_state_changes_only_with_permission() {
             user("viewer", "pw", &viewer),
         ]);
     });
-    pair.run(500);
+    pair.run(STARTUP);
 
     // One grant is held, and another has expired.
-    let (server, id) = (&mut pair.nodes[0], "1".repeat(32));
+    let server = &mut pair.nodes[0];
+    let id = "1".repeat(32);
     let app = login(server, &format!("id={id} auth=app:pw"));
     let token = server.acquire(app, "A k 30 - #1");
     let stale = server.acquire(app, "A expired 0.001 -");
     server.advance(2);
 
     // No request of a viewer with the same client ID adds a record to the log.
-    let (before, seen) = (server.node.log().last(), 1000_u64 << 32);
-    let viewer = login(server, &format!("id={id} seen={seen} auth=viewer:pw"));
+    let before = server.node.log().last();
+    let fields = format!("id={id} seen={FUTURE_TOKEN} auth=viewer:pw");
+    let viewer = login(server, &fields);
     let mut lines = vec!["C k #1.1\nC free #2.1\nA k 30 - #3.1\nA free 30 0".to_owned()];
     lines.push("I k\nW k 1\nB k 1\nL - 1\nO free - #4\nC free #4.1\nG list\nS".to_owned());
     for grant in [format!("k {token}"), format!("expired {stale}")] {
@@ -380,7 +378,8 @@ fn replicated_state_changes_only_with_permission() {
 #[test]
 fn observers_need_inspect() {
     let mut server = start();
-    let [app, root] = ["auth=app:pw", "auth=root:pw"].map(|auth| login(&mut server, auth));
+    let app = login(&mut server, "auth=app:pw");
+    let root = login(&mut server, "auth=root:pw");
 
     assert_prefix(&server.request(app, "O k #1"), "E O k denied #1 ");
     assert_prefix(&server.request(app, "B k 1"), "E B k denied ");
@@ -403,7 +402,7 @@ fn remembered_releases_are_authorized() {
             user("root", "pw", &Permission::ALL),
         ]);
     });
-    pair.run(500);
+    pair.run(STARTUP);
     pair.isolate(0);
     pair.run(4000);
 
@@ -448,13 +447,18 @@ fn restricted_user_gets_half_of_max_memory() {
             config.users = Some(vec![user("root", "pw", &Permission::ALL), app]);
             config.engine.max_memory = 65_536;
         });
-        let [app, second, root] =
-            ["app", "app", "root"].map(|name| login(&mut server, &format!("auth={name}:pw")));
+        let app = login(&mut server, "auth=app:pw");
+        let second = login(&mut server, "auth=app:pw");
+        let root = login(&mut server, "auth=root:pw");
 
         // The limit covers all connections of the user.
-        let own = " user's max_memory reached: 32768 bytes";
-        assert!(fill(&mut server, app, request).ends_with(own), "{request}");
-        assert!(server.request(second, "A other 30 -").ends_with(own));
+        let user_limit = " user's max_memory reached: 32768 bytes";
+        assert!(
+            fill(&mut server, app, request).ends_with(user_limit),
+            "{request}"
+        );
+        let reply = server.request(second, "A other 30 -");
+        assert!(reply.ends_with(user_limit));
 
         // An unrestricted user can use the rest.
         server.acquire(root, "A other 30 -");
@@ -465,7 +469,8 @@ fn restricted_user_gets_half_of_max_memory() {
         );
 
         let hits = |limit| server.counters().limit(limit);
-        assert!(hits(Limit::UserMemory) > 0 && hits(Limit::Memory) > 0);
+        assert!(hits(Limit::UserMemory) > 0);
+        assert!(hits(Limit::Memory) > 0);
     }
 }
 
@@ -522,7 +527,8 @@ fn deferred_requests_are_bounded_per_user() {
         config.users = Some(users.into());
         config.engine.max_memory = 65_536;
     });
-    let [a, b] = ["auth=a:pw", "auth=b:pw"].map(|auth| login(&mut server, auth));
+    let a = login(&mut server, "auth=a:pw");
+    let b = login(&mut server, "auth=b:pw");
 
     // A user gets half of `max_memory`, and may defer a quarter of that.
     assert!(fill(&mut server, a, "A k 30 0").ends_with(" exceed 8192 bytes"));

@@ -3,7 +3,7 @@
 //! A streak of failed waits becomes an incident after 60 s. It ends after 15 minutes without a
 //! failure behind one holder, or after 90 s without one if the key changes hands.
 
-use super::harness::{Harness, Pair};
+use super::harness::{Harness, Pair, STARTUP};
 use crate::incidents::{IncidentFilter, IncidentKind};
 use crate::locks::{ContendedKey, WaitTotals};
 use crate::{Input, SocketId};
@@ -39,7 +39,8 @@ struct Scene {
 impl Scene {
     fn new() -> Self {
         let mut server = Harness::start(|_| {});
-        let [holder, waiter] = [(); 2].map(|()| server.connect());
+        let holder = server.connect();
+        let waiter = server.connect();
         server.request(holder, "H 1 name=holder");
         let token = server.acquire(holder, "A k 86400 - value=note");
         Self {
@@ -104,8 +105,8 @@ impl Scene {
             let lines = (self.serial..self.serial + 100)
                 .map(|number| format!("A once{number} {lease} -\nA once{number} 30 0.001"));
             self.serial += 100;
-            self.server
-                .request(self.waiter, &lines.collect::<Vec<_>>().join("\n"));
+            let lines = lines.collect::<Vec<_>>().join("\n");
+            self.server.request(self.waiter, &lines);
             self.server.advance(5);
         }
     }
@@ -203,7 +204,7 @@ fn job_that_fails_every_ten_minutes_is_reported_behind_one_holder() {
 
     // The streak spans two intervals, each of ten minutes plus the second that a wait takes.
     assert_eq!(scene.incidents(), [STUCK]);
-    assert_eq!(scene.streak_seconds(), 1202);
+    assert_eq!(scene.streak_seconds(), 2 * (10 * 60 + 1));
 
     // This makes 15 minutes since the last failure.
     scene.server.advance(5 * MINUTE);
@@ -253,22 +254,23 @@ fn pause_between_failures_behind_one_holder_ends_an_overload() {
 
 #[test]
 fn one_old_reader_is_stuck_but_one_old_permit_is_not() {
-    let reader = ("mode=shared", "", &["other: one holder is stuck"][..]);
-    for (holds, waits, incidents) in [reader, ("limit=2", " limit=2", &[])] {
+    let cases: [(_, _, &[&str]); 2] = [
+        ("mode=shared", "", &["other: one holder is stuck"]),
+        ("limit=2", " limit=2", &[]),
+    ];
+    for (hold_options, wait_options, incidents) in cases {
         let mut scene = Scene::new();
         let Scene { holder, waiter, .. } = scene;
-        scene
-            .server
-            .acquire(holder, &format!("A other 3600 - {holds}"));
+        let server = &mut scene.server;
+
+        // One holder stays throughout, while others come and go.
+        server.acquire(holder, &format!("A other 3600 - {hold_options}"));
         for _ in 0..3 {
-            scene
-                .server
-                .acquire(holder, &format!("A other 5 - {holds}"));
-            scene
-                .server
-                .request(waiter, &format!("A other 30 1{waits}"));
-            scene.server.advance(MINUTE);
+            server.acquire(holder, &format!("A other 5 - {hold_options}"));
+            server.request(waiter, &format!("A other 30 1{wait_options}"));
+            server.advance(MINUTE);
         }
+
         assert_eq!(scene.failed_waits(), [3, 0, 0]);
         assert_eq!(scene.incidents(), incidents);
     }
@@ -432,7 +434,7 @@ fn retry_and_cancelled_grant_are_not_failures() {
 #[test]
 fn handoff_fails_no_wait_and_clears_the_table() {
     let mut pair = Pair::new(|_| {});
-    pair.run(500);
+    pair.run(STARTUP);
 
     // One wait times out, and another is still queued at the handoff.
     let client = pair.nodes[0].connect();

@@ -1,11 +1,13 @@
 //! How long a restarted node waits for its absent peer once a client has returned (Clustering 3).
 
-use super::harness::{Harness, Pair, token_in};
+use super::harness::{Harness, Pair, STARTUP, token_in};
 use crate::cluster::Membership;
 use crate::journal::{self, Durability, JournalConfig, MemoryDisk};
 use crate::{Config, Node};
 
+/// The wait in seconds if the journal knows every token that clients report.
 const EARLY: u64 = 5;
+/// The wait in seconds otherwise, which is `discovery_timeout`.
 const FULL: u64 = 30;
 
 fn config() -> Config {
@@ -72,7 +74,8 @@ fn token_that_the_journal_has_lost_keeps_the_node_waiting() {
 #[test]
 fn whole_journal_knows_the_tokens_of_waiters_and_attaches() {
     let server = &mut start();
-    let (holder, waiter) = (server.connect(), server.connect());
+    let holder = server.connect();
+    let waiter = server.connect();
     server.acquire(holder, "A k 1 -");
     server.request(waiter, "A k 600 0");
     // The holder's lease of 1 s expires.
@@ -119,7 +122,7 @@ fn token_of_an_earlier_cluster_does_not_keep_the_node_waiting() {
 #[test]
 fn token_that_ended_before_a_merge_does_not_keep_the_node_waiting() {
     let mut pair = Pair::new(|_| {});
-    pair.run(500);
+    pair.run(STARTUP);
     pair.isolate(0);
     pair.run(2000);
 

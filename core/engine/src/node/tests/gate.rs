@@ -1,6 +1,6 @@
 //! The gate, which delays a reply until its records are written, fsynced or replicated.
 
-use super::harness::{Harness, Pair, assert_prefix};
+use super::harness::{FAILURE_TIMEOUT, Harness, Pair, RECONNECT_GRACE, STARTUP, assert_prefix};
 use crate::journal::{DiskQueue, Durability, Fault};
 use crate::{Config, Input, Output, SocketId};
 use fairlock_protocol::Millis;
@@ -17,7 +17,7 @@ fn stalled_fsync() -> (Harness, SocketId, u64) {
 /// Returns a pair whose grants wait for the standby, and a client of the active node.
 fn sync_pair() -> (Pair, SocketId) {
     let mut pair = Pair::new(|config| config.cluster.sync_standbys = 1);
-    pair.run(500);
+    pair.run(STARTUP);
     let client = pair.nodes[0].connect();
     (pair, client)
 }
@@ -26,7 +26,7 @@ fn sync_pair() -> (Pair, SocketId) {
 #[test]
 fn grant_waits_for_remaining_standby() {
     let mut pair = Pair::new(|config| config.cluster.sync_standbys = 2);
-    pair.run(500);
+    pair.run(STARTUP);
     let client = pair.nodes[0].connect();
 
     assert_eq!(pair.nodes[0].request(client, "A k 30 -"), "");
@@ -79,7 +79,8 @@ fn step_has_one_write_per_destination() {
 #[test]
 fn waiter_is_answered_before_releaser() {
     let mut server = Harness::start(|_| {});
-    let (socket, waiter) = (server.connect(), server.connect());
+    let socket = server.connect();
+    let waiter = server.connect();
     let token = server.acquire(socket, "A k 30 -");
     server.request(waiter, "A k 30 0");
     server.send_order.clear();
@@ -124,7 +125,7 @@ fn delayed_grant_restarts_lease_or_fails() {
     );
 
     // The longer lease of 2 s counts from the delivery.
-    server.advance(1999);
+    server.advance(2000 - 1);
     assert_prefix(&server.request(client, "I long"), "I long held ");
 }
 
@@ -139,7 +140,7 @@ fn half_close_delivers_delayed_grant() {
     assert!(server.sockets[&client].closed);
 
     // The grant was delivered, so it is not revoked.
-    server.advance(1000);
+    server.advance(2 * RECONNECT_GRACE);
     assert_eq!(server.node.engine().stats().held, 2);
 }
 
@@ -151,7 +152,7 @@ fn reset_revokes_delayed_grant() {
 
     server.advance(100);
     server.resume_disk();
-    server.advance(501);
+    server.advance(RECONNECT_GRACE + 1);
 
     let other = server.connect();
     assert_prefix(
@@ -178,22 +179,16 @@ fn failed_fsync_rejects_grants_until_recovery() {
 
     server.disk.set_fault(Some(Fault::SyncFails));
     server.resume_disk();
-    assert_eq!(
-        server.read(client),
-        "E A k unavailable journal writes are failing"
-    );
-    assert_prefix(
-        &server.request(client, "A new 30 -"),
-        "E A new unavailable ",
-    );
-    assert_prefix(
-        &server.request(client, &format!("K held {token} 90")),
-        "E K held unavailable ",
-    );
-    assert_eq!(
-        server.request(client, &format!("R held {token}")),
-        "R held ok"
-    );
+    let reply = server.read(client);
+    assert_eq!(reply, "E A k unavailable journal writes are failing");
+
+    // New grants and renewals fail too, but releases succeed.
+    let reply = server.request(client, "A new 30 -");
+    assert_prefix(&reply, "E A new unavailable ");
+    let reply = server.request(client, &format!("K held {token} 90"));
+    assert_prefix(&reply, "E K held unavailable ");
+    let reply = server.request(client, &format!("R held {token}"));
+    assert_eq!(reply, "R held ok");
 
     // The journal retries 5 s after a failure.
     server.disk.set_fault(None);
@@ -207,7 +202,7 @@ fn hung_fsync_rejects_grants() {
     server.request(client, "A k 30 -");
 
     // A job counts as failed after 10 s.
-    server.advance(10_001);
+    server.advance(10_000 + 1);
     assert_prefix(&server.read(client), "E A k unavailable journal ");
 }
 
@@ -249,16 +244,12 @@ fn grants_and_renewals_wait_for_standby() {
 
 #[test]
 fn silent_standby_delays_grants_once() {
-    let (
-        Pair {
-            nodes: [mut active, _],
-            ..
-        },
-        client,
-    ) = sync_pair();
+    // From here on, only the active node runs.
+    let (mut pair, client) = sync_pair();
+    let active = &mut pair.nodes[0];
     assert_eq!(active.request(client, "A k 30 -"), "");
 
-    active.advance(1001);
+    active.advance(FAILURE_TIMEOUT + 1);
     assert_prefix(&active.read(client), "A k ");
 
     active.acquire(client, "A next 30 -");
@@ -286,7 +277,7 @@ fn stage_grant(server: &mut Harness, socket: SocketId) {
 
 fn pair_with_staged_grant() -> (Pair, SocketId) {
     let mut pair = Pair::new(|_| {});
-    pair.run(500);
+    pair.run(STARTUP);
     let client = pair.nodes[0].connect();
     stage_grant(&mut pair.nodes[0], client);
     (pair, client)

@@ -1,6 +1,6 @@
 //! Handoffs at shutdown and on request.
 
-use super::harness::{Group, Harness, assert_prefix};
+use super::harness::{Group, Harness, STARTUP, assert_prefix};
 use super::raft::leader;
 use crate::Input;
 use crate::cluster::HandoffError;
@@ -9,7 +9,7 @@ use fairlock_protocol::{MemberRole, Role};
 
 fn start() -> Group<3> {
     let mut group = Group::new(|_| {});
-    group.run(500);
+    group.run(STARTUP);
     group
 }
 
@@ -89,12 +89,10 @@ fn request_follows_the_role_and_is_idempotent() {
 #[test]
 fn request_accepts_an_advertised_address() {
     let mut group = Group::new(|config| {
-        config.cluster.advertise = config
-            .advertise
-            .as_ref()
-            .map(|node| format!("public-{node}"));
+        let node = config.advertise.as_ref();
+        config.cluster.advertise = node.map(|node| format!("public-{node}"));
     });
-    group.run(500);
+    group.run(STARTUP);
 
     let reply = request(&mut group, 0, "G handoff public-c:1", 100);
     assert_eq!(reply, "M G - public-c:1");
@@ -206,12 +204,14 @@ fn raft_leader_refuses_learners_and_reports_failures() {
     assert_prefix(&reply, "E G - member node:2 is a learner");
 
     assert_eq!(node.request(client, "G handoff public:1"), "");
-    let (epoch, target) = (1, 1);
-    assert_eq!(node.raft, [RaftRequest::Handoff { epoch, target }]);
+    let handoff = RaftRequest::Handoff {
+        epoch: 1,
+        target: 1,
+    };
+    assert_eq!(node.raft, [handoff]);
 
-    node.input(Input::Raft(RaftEvent::HandoffEnded(Err(
-        HandoffError::Failed,
-    ))));
+    let failure = RaftEvent::HandoffEnded(Err(HandoffError::Failed));
+    node.input(Input::Raft(failure));
     assert_prefix(
         &node.read(client),
         "E G - member public:1 did not take over",
@@ -221,7 +221,8 @@ fn raft_leader_refuses_learners_and_reports_failures() {
 #[test]
 fn request_fails_during_a_membership_change() {
     let mut node = leader();
-    let [first, second] = [(); 2].map(|()| node.connect());
+    let first = node.connect();
+    let second = node.connect();
 
     assert_eq!(node.request(first, "G add node:3"), "");
     assert_prefix(&node.request(second, "G handoff node:1"), "E G - busy ");

@@ -9,6 +9,14 @@ use crate::{Config, Input, Node, Output, SocketId};
 use fairlock_protocol::Millis;
 use std::collections::BTreeMap;
 
+/// The default `reconnect_grace`, in milliseconds.
+pub(super) const RECONNECT_GRACE: u64 = 500;
+/// The default `failure_timeout`, in milliseconds.
+pub(super) const FAILURE_TIMEOUT: u64 = 1000;
+/// Enough milliseconds for a new [`Group`] to elect node 0 and to sync the standbys.
+pub(super) const STARTUP: u64 = 500;
+
+/// The driver's side of a connection.
 #[derive(Default)]
 pub(super) struct Socket {
     unsent: Vec<u8>,

@@ -57,7 +57,8 @@ fn own_forced_release_is_notified_after_the_attach_that_it_overtakes() {
 #[test]
 fn own_release_expiry_and_anonymous_holders_get_no_notification() {
     let mut server = Harness::start(|_| {});
-    let (first, second) = (hello(&mut server, ""), hello(&mut server, ""));
+    let first = hello(&mut server, "");
+    let second = hello(&mut server, "");
     let anonymous = server.connect();
 
     let token = server.acquire(anonymous, "A k 30 -");
@@ -69,13 +70,16 @@ fn own_release_expiry_and_anonymous_holders_get_no_notification() {
     server.acquire(first, "A k 1 -");
     server.advance(2000);
 
-    assert_eq!([first, second, anonymous].map(|s| server.read(s)), [""; 3]);
+    for client in [first, second, anonymous] {
+        assert_eq!(server.read(client), "");
+    }
 }
 
 #[test]
 fn notification_does_not_overtake_a_renewal() {
     let mut server = Harness::new(Config::default(), Durability::Fsync);
-    let (holder, other) = (hello(&mut server, ""), server.connect());
+    let holder = hello(&mut server, "");
+    let other = server.connect();
     let token = server.acquire(holder, "A k 30 -");
 
     server.stalled = Some(DiskQueue::Sync);
@@ -113,7 +117,7 @@ fn only_the_client_side_starts_the_disconnect_timer() {
         server.acquire(holder, "A k 30 - release_after_disconnect=2");
 
         end(&mut server, holder);
-        server.advance(1999);
+        server.advance(2000 - 1);
         assert_eq!(server.node.status().stats.held, 1, "{index}");
         server.advance(1);
         assert_eq!(server.node.status().stats.held, held, "{index}");

@@ -1,6 +1,6 @@
 //! The incidents that a node records: forced releases, failed logins, refusals and split brains.
 
-use super::harness::{Harness, Pair, assert_prefix};
+use super::harness::{Harness, Pair, STARTUP, assert_prefix};
 use crate::acl::{Credential, Permission, User};
 use crate::incidents::IncidentFilter;
 use crate::journal::DiskQueue;
@@ -48,13 +48,10 @@ fn history(server: &Harness) -> Vec<String> {
     let incidents = server.node.incidents();
     let latest = incidents.latest(&IncidentFilter::default(), usize::MAX);
     let lines = latest.into_iter().rev().skip(1).map(|(_, incident)| {
+        let key = incident.key.as_ref().map(|key| key.bytes().to_vec());
         let fields = [
             Some(incident.kind.as_str().to_owned()),
-            incident
-                .key
-                .as_ref()
-                .map(|key| key.bytes().to_vec())
-                .map(text),
+            key.map(text),
             incident.client.as_deref().map(describe),
             incident.by.as_deref().map(describe),
             incident.reason.as_deref().map(str::to_owned),
@@ -68,7 +65,8 @@ fn history(server: &Harness) -> Vec<String> {
 fn forced_releases_name_both_clients() {
     let mut server = start(Credential::Password);
     let app = login(&mut server, "worker", "app:pw");
-    let [cron, operator] = ["cron", "operator"].map(|name| login(&mut server, name, "root"));
+    let cron = login(&mut server, "cron", "root");
+    let operator = login(&mut server, "operator", "root");
 
     // The operator sends each request, for a key that `holder` has just acquired.
     for (holder, request) in [
@@ -81,9 +79,11 @@ fn forced_releases_name_both_clients() {
         (cron, "D app4 TOKEN 30"),
         (app, "D app5 TOKEN 30"),
     ] {
-        let token = server.acquire(holder, &format!("A {} 30 -", &request[2..6]));
+        let opcode = &request[..1];
+        let key = request.split(' ').nth(1).expect("a key");
+        let token = server.acquire(holder, &format!("A {key} 30 -"));
         let reply = server.request(operator, &request.replace("TOKEN", &token.to_string()));
-        assert_prefix(&reply, &request[..7]);
+        assert_prefix(&reply, &format!("{opcode} {key} "));
     }
     let expected = [
         "forced_release app1 /cron /operator",
@@ -216,7 +216,7 @@ fn pause_does_not_hide_a_split_brain() {
 #[test]
 fn earlier_pause_does_not_hide_a_split_brain() {
     let mut pair = Pair::new(|config| config.cluster.timing.preempt = false);
-    pair.run(500);
+    pair.run(STARTUP);
     let operator = pair.nodes[0].connect();
     pair.nodes[0].request(operator, "G handoff b:1");
     pair.run(500);

@@ -1,6 +1,6 @@
 //! Shared locks and semaphores across restarts and changes of the active node.
 
-use super::harness::{Harness, Pair, assert_prefix};
+use super::harness::{Harness, Pair, STARTUP, assert_prefix};
 use crate::journal::{self, JournalConfig};
 use crate::{Config, Input, Node};
 
@@ -79,7 +79,7 @@ fn survive_restart() {
 fn survive_handoff_and_failover() {
     for graceful in [true, false] {
         let mut pair = Pair::new(|_| {});
-        pair.run(500);
+        pair.run(STARTUP);
         let first = populate(&mut pair.nodes[0]);
         pair.run(50);
 

@@ -1,6 +1,6 @@
 //! The age of terms, and their renewal while a peer is absent (Fencing tokens 3).
 
-use super::harness::{Group, Harness, Pair};
+use super::harness::{Group, Harness, Pair, STARTUP};
 use crate::Config;
 use crate::journal::{DiskQueue, Durability};
 use fairlock_protocol::Role;
@@ -31,12 +31,13 @@ fn slowly_written_term_is_used_for_up_to_30_seconds() {
 #[test]
 fn tokens_overtake_those_of_an_absent_peer() {
     let mut pair = Pair::new(|_| {});
-    pair.run(500);
+    pair.run(STARTUP);
     let [old, new] = &mut pair.nodes;
     let first = grant(old);
 
     // Node 1 takes over much later by the wall clock, while node 0 is cut off.
-    (old.now.wall, new.now.wall) = (1000, 1000);
+    old.now.wall = 1000;
+    new.now.wall = 1000;
     new.advance(2000);
     let fence = grant(new);
 
@@ -65,7 +66,7 @@ fn tokens_overtake_those_of_an_absent_peer() {
 #[test]
 fn renewal_changes_no_lock_or_lease() {
     let mut pair = Pair::new(|_| {});
-    pair.run(500);
+    pair.run(STARTUP);
     let server = &mut pair.nodes[0];
     let client = server.connect();
     server.acquire(client, "A held 600 -\nA held 600 0");
@@ -82,7 +83,7 @@ fn renewal_changes_no_lock_or_lease() {
 #[test]
 fn side_with_live_holders_outranks_one_that_clients_have_left() {
     let mut pair = Pair::new(|_| {});
-    pair.run(500);
+    pair.run(STARTUP);
     let [left, used] = &mut pair.nodes;
     used.advance(2000);
     let holder = used.connect();
@@ -98,14 +99,15 @@ fn side_with_live_holders_outranks_one_that_clients_have_left() {
     used.advance(31_000);
     used.now.wall = 1001;
     used.request(holder, &format!("K leader {token} 600"));
-    assert_eq!([left, used].map(|it| it.node.status().term), [1000, 1001]);
+    assert_eq!(left.node.status().term, 1000);
+    assert_eq!(used.node.status().term, 1001);
 }
 
 /// The peer may have lost its disk, and with it the term that it used.
 #[test]
 fn term_is_renewed_once_after_a_peer_returns_even_on_a_slow_disk() {
     let mut group = Group::<3>::new(|_| {});
-    group.run(500);
+    group.run(STARTUP);
     let first = grant(&mut group.nodes[0]);
 
     // Node 2 is absent briefly, and a renewal is due 30 s later.
