@@ -8,6 +8,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 fn errors_truncate_long_arguments() {
     let long = "k\u{e9}".repeat(2000) + "/end";
     let option = format!("--{long}");
+
     for (args, needle) in [
         (&["inspect", &long][..], "key must be at most 512 bytes"),
         (&["locks", "--prefix", &long], "prefix must be at most"),
@@ -21,6 +22,7 @@ fn errors_truncate_long_arguments() {
         assert!(outcome.err.contains(needle), "{outcome:?}");
         assert!(outcome.err.contains("k\u{e9}k"), "{outcome:?}");
         assert!(outcome.err.contains("/end"), "{outcome:?}");
+        // The argument alone has over 4,000 characters.
         assert!(outcome.err.chars().count() < 300, "{outcome:?}");
     }
 }
@@ -56,6 +58,8 @@ fn rejects_invalid_arguments() {
         invalid(&["acquire", "--wait", time, "k"], "--wait");
         invalid(&["run", "--wait", time, "k", "--", "true"], "--wait");
     }
+
+    // Keys.
     for command in ["acquire", "inspect", "waiters"] {
         invalid(&[command, ""], "KEY");
         invalid(&[command, &long_key], "KEY");
@@ -63,6 +67,8 @@ fn rejects_invalid_arguments() {
         invalid(&[command, "k", "extra"], "extra");
         invalid(&[command, "--frobnicate", "k"], "--frobnicate");
     }
+
+    // Tokens, which range from 1 to 2^63 - 1.
     for token in [
         "0",
         "-1",
@@ -76,6 +82,8 @@ fn rejects_invalid_arguments() {
         invalid(&["release", "k", token], "TOKEN");
         invalid(&["renew", "k", token], "TOKEN");
     }
+
+    // `release`.
     invalid(&["release", "k"], "TOKEN");
     invalid(&["release", "k"], "release --force KEY");
     invalid(&["release"], "KEY");
@@ -85,6 +93,8 @@ fn rejects_invalid_arguments() {
     invalid(&["release", "--force", "--user", "a", "k"], "--user");
     invalid(&["release", "--force", "--yes", "k"], "--yes");
     invalid(&["release", "--force", "--prefix", "", "--yes"], "--prefix");
+
+    // Options of an acquire, and of the connection.
     invalid(&["acquire", "-n", "-w", "1", "k"], "--no-wait");
     invalid(&["acquire", "--min-hold", "-1", "k"], "--min-hold");
     invalid(&["acquire", "--name", "", "k"], "name");
@@ -96,6 +106,8 @@ fn rejects_invalid_arguments() {
         &["status", "--servers=fairlock://a", "--tls"],
         "fairlocks://",
     );
+
+    // `run`.
     invalid(&["run", "k"], "<KEY> -- <COMMAND>");
     for line in ["run k true", "run k df -h", "run k ssh host -- true"] {
         let args: Vec<_> = line.split(' ').collect();
@@ -123,9 +135,13 @@ fn rejects_invalid_arguments() {
         &["run", "--lost-code", "-1", "k", "--", "true"],
         "--lost-code",
     );
+
+    // Queries.
     invalid(&["locks", "--prefix", &long_key], "--prefix");
     invalid(&["locks", "k"], "k");
     invalid(&["status", "--frobnicate"], "--frobnicate");
+
+    // `bench`.
     invalid(&["bench", "--connections", "0"], "--connections");
     invalid(&["bench", "--connections", "-1"], "--connections");
     invalid(&["bench", "--key-bytes", "19"], "--key-bytes");
@@ -134,6 +150,8 @@ fn rejects_invalid_arguments() {
     invalid(&["bench", "--seconds", "0"], "--seconds");
     invalid(&["bench", "--seconds", "NaN"], "--seconds");
     invalid(&["bench", "--seconds", "100000"], "--seconds");
+
+    // Addresses and secrets.
     invalid(
         &["acquire", "--servers", "not an address:x", "k"],
         "not an address",
@@ -154,10 +172,14 @@ fn rejects_invalid_arguments() {
     }
     invalid(&["member", "add", "7422"], "expected HOST:PORT");
     invalid(&["member", "remove", "node"], "expected HOST:PORT");
+
+    // Unknown commands and options.
     invalid(&["frobnicate"], "frobnicate");
     invalid(&["acquier", "k"], "acquire");
     invalid(&["--frobnicate"], "--frobnicate");
     invalid(&["--secret", "x"], "--secret");
+
+    // Settings of the server.
     for value in ["-1", "NaN", "inf", "0", "1e300", "abc", ""] {
         invalid(&["--max-lease", value], "--max-lease");
         invalid(&["serve", "--max-connections", value], "--max-connections");
@@ -169,6 +191,7 @@ fn rejects_invalid_arguments() {
     invalid(&["--ephemeral=perhaps"], "--ephemeral");
     invalid(&["--ephemeral", "--data-dir", "/tmp/x"], "--ephemeral");
     invalid(&["--config", "/no/such/file.toml"], "/no/such/file.toml");
+
     for (args, needle) in table {
         let outcome = outcome(fairlock(&args));
         assert_eq!(outcome.code, 64, "{args:?}: {outcome:?}");
@@ -220,6 +243,8 @@ fn setting_errors_name_their_source() {
         );
         assert_eq!(outcome.err.lines().count(), 1, "{text}: {outcome:?}");
     }
+
+    // A setting from the environment is named by its variable.
     let mut command = fairlock(["--ephemeral"]);
     command.env("FAIRLOCK_MAX_MEMORY", "many");
     let outcome = outcome(command);
@@ -255,6 +280,7 @@ fn errors_name_the_env_variable() {
     ] {
         let mut command = fairlock(args);
         command.env(variable, value);
+
         let outcome = outcome(command);
         assert_eq!(outcome.code, 64, "{outcome:?}");
         assert!(
@@ -268,7 +294,7 @@ fn errors_name_the_env_variable() {
     }
 }
 
-/// Exit code 69 shows that parsing succeeded and the command tried to connect.
+/// Failing to reach the server shows that parsing succeeded.
 #[test]
 fn accepts_non_utf8_keys() {
     let key = OsString::from_vec(vec![0xFF, b'\n', 0x01]);
@@ -297,6 +323,7 @@ fn prints_help_and_version() {
             outcome.out
         );
     }
+
     let version = outcome(fairlock(["--version"]));
     assert_eq!(
         version.out,

@@ -13,6 +13,7 @@ fn bench_runs_all_workloads_and_cleans_up() {
     let server = Server::start();
     let outcome = server.run(&["bench", "--seconds", "0.2", "--count", "2000", "--json"]);
     assert_eq!(outcome.code, 0, "{outcome:?}");
+
     let report: Value = serde_json::from_str(&outcome.out).expect("JSON");
     let workloads = report["workloads"].as_array().expect("workloads");
     let names: Vec<&str> = workloads
@@ -31,6 +32,7 @@ fn bench_runs_all_workloads_and_cleans_up() {
             "expiry"
         ]
     );
+
     for workload in workloads {
         assert!(
             workload["pairs"].as_u64().is_some_and(|pairs| pairs > 0),
@@ -40,6 +42,7 @@ fn bench_runs_all_workloads_and_cleans_up() {
         if workload["name"] == "held" {
             continue;
         }
+
         let latency = |name: &str| workload["latency_us"][name].as_f64().expect("a latency");
         // The delay is measured from the grant's arrival, which can be late on a busy host.
         let may_be_zero = workload["name"] == "expiry";
@@ -58,8 +61,10 @@ fn bench_runs_all_workloads_and_cleans_up() {
         "unfair distribution: {fairness}"
     );
     assert_eq!(workloads[6]["early_expiries"], 0);
+
     let sizes: Vec<_> = workloads[4..].iter().map(|row| &row["pairs"]).collect();
     assert_eq!(sizes, [2000, 2000, 2000]);
+
     let list: Value = serde_json::from_str(&server.run(&["locks", "--json"]).out).expect("JSON");
     assert_eq!(list["count"], 0);
 }
@@ -78,6 +83,7 @@ fn bench_sends_client_id_unique_tags_and_pings() {
     let hello = receive();
     assert!(hello.contains(" id="), "{hello}");
     send("H 1 role=active node=a:1 active=a:1 peers=a:1 server=0.1.0");
+
     let mut tags = BTreeSet::new();
     for reply in ["A k 1", "R k ok", "A k 2", "R k ok"] {
         let request = receive();
@@ -85,6 +91,8 @@ fn bench_sends_client_id_unique_tags_and_pings() {
         assert!(tag.len() == 19 && tags.insert(tag.to_owned()), "{request}");
         send(&format!("{reply} #{tag}"));
     }
+
+    // While the next acquire has no reply, a ping keeps the connection alive.
     assert!(receive().starts_with("A "));
     assert_eq!(receive(), "P");
 }
@@ -102,6 +110,7 @@ fn bench_measures_memory() {
         "--json",
     ]);
     assert_eq!(outcome.code, 0, "{outcome:?}");
+
     let report: Value = serde_json::from_str(&outcome.out).expect("JSON");
     for workload in report["workloads"].as_array().expect("workloads") {
         let bytes = workload["bytes_per_entry"].as_f64().expect("a number");
@@ -124,6 +133,7 @@ fn bench_warns_about_cpu_noise() {
         busy.store(false, std::sync::atomic::Ordering::Relaxed);
         outcome
     });
+
     assert_eq!(outcome.code, 0, "{outcome:?}");
     assert!(
         outcome
@@ -146,6 +156,7 @@ fn bench_runs_custom_workload() {
         "50",
     ]);
     assert_eq!(outcome.code, 0, "{outcome:?}");
+
     let line = outcome.out.lines().nth(1).expect("one workload");
     let cells: Vec<&str> = line.split_whitespace().collect();
     assert_eq!(cells[..3], ["custom", "20", "50"], "{outcome:?}");
@@ -167,6 +178,7 @@ fn bench_reports_unsustained_rate() {
     let outcome = server.run(&["bench", "--rate=1000000000", "--seconds=1"]);
     assert_eq!(outcome.code, 0, "{outcome:?}");
     assert!(outcome.out.contains("rate not sustained"), "{outcome:?}");
+
     // Every start was planned for the first instant, so the latency is the time since then.
     let row = outcome.out.lines().nth(1).expect("one workload");
     let max = row.split_whitespace().nth(8).expect("the maximum");
@@ -192,9 +204,11 @@ fn interrupted_bench_prints_results() {
             serde_json::from_str(&server.run(&["locks", "--json"]).out).expect("JSON");
         list["locks"][0]["key"].as_str().map(str::len) == Some(45)
     });
+
     bench.signal(Signal::INT);
     let outcome = bench.wait();
     assert_eq!(outcome.code, 130, "{outcome:?}");
+
     let report: Value = serde_json::from_str(&outcome.out).expect("JSON");
     assert_eq!(report["interrupted"], true);
     assert_eq!(report["workloads"].as_array().map(Vec::len), Some(1));
@@ -206,6 +220,7 @@ fn bench_releases_its_locks_after_a_hangup() {
     let bench = Process::start(server.fairlock(["bench", "--workload=held", "--count=100000"]));
     let holds_locks = || server.run(&["locks"]).out.contains("bench:");
     fairlock_test_support::eventually("the benchmark holds a lock", holds_locks);
+
     bench.signal(Signal::HUP);
     bench.wait();
     assert!(!holds_locks());
@@ -222,6 +237,7 @@ fn refused_bench_releases_its_locks() {
         let server = Server::start_with(&["--max-memory=1MiB"], &[]);
         let mut command = server.fairlock(["bench", "--count=10000"]);
         command.args(options.split(' '));
+
         let outcome = outcome(command);
         assert_eq!(outcome.code, 77, "{options}: {outcome:?}");
         // `expiry` leaves its short leases to expire.
@@ -233,6 +249,7 @@ fn refused_bench_releases_its_locks() {
 
 #[test]
 fn failed_bench_prints_earlier_results() {
+    // The `held` workload needs a lease of 10 minutes, so the server refuses it.
     let server = Server::start_with(&["--max-lease=5m"], &[]);
     let outcome = server.run(&[
         "bench",
@@ -265,11 +282,13 @@ fn bench_times_out_on_paused_server() {
 
 #[test]
 fn demo_completes_all_steps() {
+    // The demo starts its own servers, and must ignore the client settings in the environment.
     let mut command = fairlock(["demo", "--fast"]);
     command.env("FAIRLOCK_SERVERS", "127.0.0.1:1");
     command.env("FAIRLOCK_TLS", "true");
     let outcome = outcome(command);
     assert_eq!((outcome.code, outcome.err.as_str()), (0, ""), "{outcome:?}");
+
     let mut rest = outcome.out.as_str();
     for needle in [
         "Started a server",

@@ -27,16 +27,20 @@ fn run(cluster: &Cluster, args: &[&str]) -> String {
 #[test]
 fn status_fails_on_two_active_nodes() {
     let mut cluster = Cluster::start(3);
+
     // With only itself in `peers`, a former standby keeps its cluster ID and becomes active.
     cluster.stop(2);
     let address = &cluster.servers()[2];
     let mut stray = fairlock(["--peers", address, "--node", address, "--data-dir"]);
     stray.arg(cluster.data_dir(2));
     let _stray = Node::spawn(stray);
+
     eventually("status reports a split brain", || {
         let status = outcome(fairlock(["status", "--servers", &cluster.list()]));
         status.code == 1 && status.err.contains("split brain: multiple active nodes")
     });
+
+    // A closed pipe does not hide the failure.
     let mut unread = fairlock(["status", "--servers", &cluster.list()]);
     unread.stdout(closed_pipe());
     assert_eq!(outcome(unread).code, 1);
@@ -45,6 +49,7 @@ fn status_fails_on_two_active_nodes() {
 #[test]
 fn bulk_release_includes_outranked_grants() {
     let mut cluster = Cluster::stopped(2, &["--discovery-timeout=0.5"]);
+
     // Each node grants the key while the other one is down.
     for index in [1, 0] {
         cluster.start_node(index);
@@ -57,10 +62,12 @@ fn bulk_release_includes_outranked_grants() {
             cluster.node(1).pause();
         }
     }
+
     cluster.node(1).resume();
     eventually("the conflict", || {
         run(&cluster, &["inspect", "job"]).contains("outranked")
     });
+
     let released = run(&cluster, &["release", "--force", "--prefix=j", "--yes"]);
     assert_eq!(released, "released 2 of 2 locks");
 }
@@ -75,6 +82,8 @@ fn status_and_log_name_a_node_that_cannot_be_dialed() {
             cluster.until_synced(0);
             cluster.stop(2);
         }
+
+        // Node 2 listens on another port than the one in `peers`.
         let mut misplaced = cluster.command(2);
         misplaced.args(["--listen", "127.0.0.1:0"]);
         let misplaced = Node::spawn(misplaced);
@@ -85,11 +94,13 @@ fn status_and_log_name_a_node_that_cannot_be_dialed() {
             "{} cannot connect to {} (connection refused)",
             servers[0], servers[2]
         );
+
         cluster.until_logged(0, &expected);
         eventually("status reports the dial", || {
             let status = status();
             status.code == 1 && status.err.contains(&expected)
         });
+
         drop(misplaced);
         cluster.start_node(2);
         eventually("the report ends", || status().code == 0);
@@ -101,12 +112,14 @@ fn shared_advertise_fails_status_and_handoff() {
     for mode in ["--cluster-mode=priority", "--cluster-mode=raft"] {
         let mut cluster = Cluster::stopped(2, &[mode, "--advertise=127.0.0.1:1"]);
         (0..2).for_each(|index| cluster.start_node(index));
+
         let servers = format!("--servers={}", cluster.list());
         cluster.until_logged(0, "both advertise 127.0.0.1:1");
         eventually("status reports the address", || {
             let status = outcome(fairlock(["status", &servers]));
             status.code == 1 && status.err.contains("both advertise 127.0.0.1:1")
         });
+
         cluster.until(0, |status| status.contains("standbys=127.0.0.1:1"));
         let handoff = outcome(fairlock(["handoff", "127.0.0.1:1", &servers]));
         assert!(handoff.err.contains("is ambiguous"), "{handoff:?}");
@@ -119,12 +132,14 @@ fn shared_advertise_hides_no_split_brain_after_a_restart() {
     (0..2).for_each(|index| cluster.start_node(index));
     cluster.until(0, |status| status.contains("standbys=127.0.0.1:1"));
     (0..2).for_each(|index| cluster.kill(index));
+
     // On other ports, the nodes never learn each other's `advertise`.
     let nodes = [0, 1].map(|index| {
         let mut command = cluster.command(index);
         command.arg("--listen=127.0.0.1:0");
         Node::spawn(command)
     });
+
     let servers = format!("--servers={},{}", nodes[0].address(), nodes[1].address());
     eventually("status reports the split brain", || {
         let status = outcome(fairlock(["status", &servers]));
@@ -137,6 +152,7 @@ fn status_and_run_report_a_node_that_rejects_the_login() {
     let healthy = Server::start();
     let rejecting = Server::start_with(&[], &[("FAIRLOCK_SECRET", "other")]);
     let servers = format!("--servers={},{}", healthy.address, rejecting.address);
+
     let status = outcome(fairlock(["status", &servers]));
     assert_eq!(status.code, 1, "{status:?}");
     assert!(status.err.contains(&rejecting.address), "{status:?}");
@@ -153,6 +169,7 @@ fn status_accepts_a_busy_node() {
     let busy = Node::ephemeral(&["--max-connections=1"]);
     let mut occupant = busy.connect();
     occupant.expect_no_reply();
+
     let servers = format!("--servers={},{}", healthy.address, busy.address());
     let status = outcome(fairlock(["status", &servers]));
     assert!(
@@ -169,12 +186,14 @@ fn status_fails_unless_the_active_node_answers() {
         unreachable.args(["--advertise", "127.0.0.1:1"]);
         cluster.start_node_with(0, unreachable);
         (1..3).for_each(|index| cluster.start_node(index));
+
         let status = |servers: &str| outcome(fairlock(["status", "--servers", servers]));
         eventually("status reports the missing node", || {
             let status = status(&cluster.servers()[1]);
             let expected = "no active node answered; the other nodes follow 127.0.0.1:1";
             status.code == 1 && status.err.contains(expected)
         });
+
         eventually("status succeeds with the node's real address", || {
             status(&cluster.list()).code == 0
         });
@@ -216,6 +235,7 @@ fn rejects_invalid_peer_lists() {
         let mut command = fairlock(["serve", "--ephemeral"]);
         command.args(args.split(' '));
         let outcome = outcome(command);
+
         assert_eq!(
             (outcome.code, outcome.out.as_str()),
             (64, ""),
@@ -231,6 +251,7 @@ fn status_and_logs_show_failover() {
     let mut cluster = Cluster::start(3);
     let [first, second, third] = [0, 1, 2].map(|index| cluster.address(index).to_string());
     let token = run(&cluster, &["acquire", "--lease", "600", "k"]);
+
     let nodes = status_via(&cluster, 2);
     let servers: Vec<&Value> = nodes.iter().map(|node| &node["server"]).collect();
     assert_eq!(servers, [&first, &second, &third]);
@@ -238,6 +259,7 @@ fn status_and_logs_show_failover() {
     assert_eq!(roles, ["active", "standby", "standby"]);
     assert_eq!(nodes[2]["version"], env!("CARGO_PKG_VERSION"));
     assert_eq!(nodes[0]["term"], nodes[2]["term"], "{nodes:?}");
+
     cluster.until_logged(0, "role changed from=starting to=active term=");
     let follows = format!("from=starting to=standby active={first:?}");
     cluster.until_logged(2, &follows);
@@ -251,6 +273,7 @@ fn status_and_logs_show_failover() {
         (&nodes[1]["role"], &nodes[1]["held"]),
         (&"active".into(), &1.into())
     );
+
     for message in ["peer connection lost", "failover, this node is now active"] {
         let line = cluster.until_logged(1, &format!("WARN {message}"));
         assert!(line.contains(" peer=") || line.contains(" term="), "{line}");
@@ -259,6 +282,7 @@ fn status_and_logs_show_failover() {
     assert!(line.ends_with("reason=\"active node failed\""), "{line}");
     let follows = format!("from=standby to=standby active={second:?}");
     cluster.until_logged(2, &follows);
+
     let table = outcome(fairlock(["status", "--servers", &third]));
     let rows: Vec<Vec<&str>> = table
         .out
@@ -270,6 +294,7 @@ fn status_and_logs_show_failover() {
     let version = env!("CARGO_PKG_VERSION");
     assert_eq!(rows[2][..3], [&*second, "active", version], "{table:?}");
     assert_eq!(rows[2].last(), Some(&&*third), "{table:?}");
+
     run(&cluster, &["release", "k", &token]);
 }
 
@@ -286,7 +311,10 @@ fn rolling_restart_keeps_locks_and_queue() {
             (&node["role"], &node["waiting"]) == (&"active".into(), &1.into())
         });
     };
+
     wait_for_waiter(&cluster, 0);
+
+    // The standbys restart first. Then the active node hands off, and takes over again on its return.
     for index in [2, 1, 0] {
         cluster.stop(index);
         cluster.until_logged(index, "shutdown requested");
@@ -298,8 +326,10 @@ fn rolling_restart_keeps_locks_and_queue() {
         cluster.start_node(index);
         cluster.until_synced(0);
     }
+
     wait_for_waiter(&cluster, 0);
     assert!(!waiting.has_exited());
+
     run(&cluster, &["release", "k", &held]);
     let next: u64 = waiting.line().parse().expect("a token");
     assert!(next > held.parse().expect("a token"));
@@ -313,6 +343,7 @@ fn status_reports_paused_node() {
     cluster.node(2).pause();
     let nodes = status_via(&cluster, 0);
     cluster.node(2).resume();
+
     assert_eq!(nodes[0]["role"], "active");
     assert_eq!(nodes[2]["server"], last.as_str());
     assert!(
@@ -335,10 +366,12 @@ fn logs_peer_handshake_failures() {
                 connections.extend(connection.ok().filter(|_| stays_open));
             }
         });
+
         let own = free_address().to_string();
         let list = format!("{own},{other}");
         let args = ["--peers", &list, "--node", &own, "--ephemeral"];
         let mut process = Process::start(fairlock(args));
+
         let line = process.wait_for_stderr(expected);
         assert!(
             line.contains(&format!("cannot connect to peer peer={other}")),
@@ -380,8 +413,11 @@ fn raft_node_logs_rejection_during_outage() {
         command.args(["--data-dir", &dir.file(&index.to_string())]);
         Process::start(command)
     };
+
+    // The node has already logged that its peers are down when one of them rejects its secret.
     let mut node = start(1);
     node.wait_for_stderr("WARN cannot connect to peer");
+
     let _other = start(0);
     let line = node.wait_for_stderr("ERROR peer rejected this node");
     assert!(line.contains("cluster secret"), "{line}");

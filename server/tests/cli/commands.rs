@@ -35,6 +35,7 @@ fn locks_fits_a_terminal_but_not_a_pipe() {
     let key = "prod:tenant:5b1e7c52-9d0a-4f6e-8c3b-2a7d94e1f0c6:inventory:sku-1138";
     let (name, value) = ("checkout-api-7d9f8b6c5d-x2k4q:1", "celery task 5b1e");
     let token = server.run(&["acquire", "--name", name, "--value", value, key]);
+
     let piped = server.run(&["locks"]).out;
     for field in [key, name, token.out.trim(), value] {
         assert!(piped.lines().any(|line| line.contains(field)), "{piped}");
@@ -51,6 +52,8 @@ fn locks_fits_a_terminal_but_not_a_pipe() {
         let mut command = fairlock(["--servers", &server.address, "locks"]);
         command.stdout(terminal.slave.try_clone().expect("a descriptor"));
         assert!(command.status().expect("run").success());
+
+        // Read up to the lock's row, because the terminal stays open.
         let mut screen = String::new();
         for line in BufReader::new(File::from(terminal.master)).lines() {
             let line = line.expect("a line");
@@ -60,6 +63,7 @@ fn locks_fits_a_terminal_but_not_a_pipe() {
                 break;
             }
         }
+
         assert!(
             fields.iter().all(|field| screen.contains(field)),
             "{screen}"
@@ -71,6 +75,7 @@ fn locks_fits_a_terminal_but_not_a_pipe() {
 fn acquire_renew_release() {
     let server = Server::start();
     let token = server.acquire("order:42");
+    // A double cannot hold every integer of this size, so JSON must carry tokens as strings.
     assert!(
         token.parse::<u64>().is_ok_and(|token| token > 1 << 53),
         "{token}"
@@ -133,6 +138,7 @@ fn waiter_acquires_after_release() {
     let first = server.acquire("k");
     let waiting = Process::start(server.fairlock(["acquire", "k"]));
     eventually("the request is queued", || server.state("k") == (true, 1));
+
     assert_eq!(server.run(&["release", "k", &first]).code, 0);
     let outcome = waiting.wait();
     assert_eq!(outcome.code, 0, "{outcome:?}");
@@ -177,12 +183,14 @@ fn inspect_prints_text_and_json() {
         json(&server.run(&["inspect", "--json", "k"]).out),
         serde_json::json!({"held": false, "key": "k", "waiters": 0})
     );
+
     let token = server.acquire("k");
     let text = server.run(&["inspect", "k"]).out;
     assert!(
         text.starts_with("k is held\n") && text.contains(&token),
         "{text}"
     );
+
     let state = json(&server.run(&["inspect", "--json", "k"]).out);
     for field in [
         "held",
@@ -205,9 +213,11 @@ fn holder_that_has_exited_is_shown_as_disconnected() {
     eventually("the server has seen the close", || {
         json(&server.run(&["inspect", "--json", "k"]).out)["state"] == "disconnected"
     });
+
     let text = server.run(&["inspect", "k"]).out;
     assert!(text.contains("disconnected\nexpires  in "), "{text}");
     assert!(server.run(&["locks"]).out.contains(" disconnected "));
+
     let error = server.run(&["acquire", "-n", "k"]).err;
     assert!(
         error.contains("(disconnected; its lease ends in "),
@@ -224,9 +234,11 @@ fn released_lock_with_min_hold_is_not_shown_as_live() {
             .code,
         0
     );
+
     let state = json(&server.run(&["inspect", "--json", "k"]).out);
     assert_eq!(state["held"], true);
     assert_eq!(state["state"], "released");
+
     let text = server.run(&["inspect", "k"]).out;
     assert!(
         text.contains("released; min_hold keeps the key for 59m"),
@@ -239,6 +251,7 @@ fn released_lock_with_min_hold_is_not_shown_as_live() {
 fn waiters_are_listed_in_order() {
     let server = Server::start();
     assert_eq!(server.run(&["waiters", "k"]).out, "no waiters for k\n");
+
     server.acquire("k");
     let mut waiting = Vec::new();
     for count in 1..=3 {
@@ -247,6 +260,7 @@ fn waiters_are_listed_in_order() {
             server.state("k") == (true, count)
         });
     }
+
     let queue = json(&server.run(&["waiters", "--json", "k"]).out);
     assert_eq!(queue["count"], 3);
     assert_eq!(queue["key"], "k");
@@ -259,6 +273,7 @@ fn waiters_are_listed_in_order() {
             "{row}"
         );
     }
+
     let table = server.run(&["waiters", "k"]).out;
     assert_eq!(table.lines().count(), 4, "{table}");
 }
@@ -274,6 +289,7 @@ fn locks_escapes_binary_keys() {
             .collect::<String>(),
         r#"{"locks":[],"count":0}"#
     );
+
     for key in [
         &b"a/plain"[..],
         b"a/with blank",
@@ -285,6 +301,7 @@ fn locks_escapes_binary_keys() {
         command.arg(OsStr::from_bytes(key));
         assert_eq!(outcome(command).code, 0);
     }
+
     let list = json(&server.run(&["locks", "--json"]).out);
     assert_eq!(list["count"], 5);
     let rows = list["locks"].as_array().expect("rows");
@@ -304,6 +321,7 @@ fn locks_escapes_binary_keys() {
         );
     }
     assert!(!table.contains('\u{1b}'));
+
     assert_eq!(
         json(&server.run(&["locks", "--json", "--prefix", "-"]).out)["count"],
         0
@@ -316,6 +334,7 @@ fn suggests_decoded_key() {
     server.acquire("key with spaces");
     server.acquire("line\nend");
     server.acquire("100%");
+
     for (arguments, code, suggestion) in [
         (
             &["inspect", "key%20with%20spaces"][..],
@@ -336,9 +355,11 @@ fn suggests_decoded_key() {
         let warnings = format!("looks percent-encoded; did you mean {suggestion}?\n");
         assert!(output.err.contains(&warnings), "{output:?}");
     }
+
     for silent in ["key%20without", "100%", "key with spaces"] {
         assert_eq!(server.run(&["inspect", silent]).err, "", "{silent}");
     }
+
     let held = server.run(&["inspect", "key with spaces"]).out;
     assert!(held.starts_with("'key with spaces' is held\n"), "{held}");
 }
@@ -359,6 +380,7 @@ fn locks_paginates() {
         .take(2500)
         .collect::<Result<_, _>>()
         .expect("acquire");
+
     let list = json(&server.run(&["locks", "--json"]).out);
     let keys: Vec<&str> = list["locks"]
         .as_array()
@@ -383,9 +405,11 @@ fn status_shows_down_nodes() {
         (&Value::from("active"), &Value::from(1)),
         "{status}"
     );
+
     let both = format!("{},127.0.0.1:1", server.address);
     let table = outcome(fairlock(["status", "--servers", &both]));
     assert_eq!(table.code, 0, "{table:?}");
+    // A header, two nodes, the cluster mode and the cluster ID.
     assert_eq!(table.out.lines().count(), 5, "{table:?}");
     assert!(
         table.out.contains("active") && table.out.contains("down"),
@@ -399,6 +423,8 @@ fn status_distinguishes_rejection_from_outage() {
     let protected = Server::start_with(&[], &[("FAIRLOCK_SECRET", "open sesame")]);
     let both = format!("{},{}", open.address, protected.address);
     let table = outcome(fairlock(["status", "--servers", &both]));
+
+    // The second word of each line: the header, two nodes, the cluster mode and the cluster ID.
     let roles = table.out.lines().map(|row| row.split_whitespace().nth(1));
     assert!(
         roles.eq(["ROLE", "active", "error", "mode:", "ID:"].map(Some)),
@@ -419,12 +445,14 @@ fn status_lists_all_errors() {
 fn status_fails_on_two_clusters() {
     let (one, other) = (Server::start(), Server::start());
     let both = format!("{},{}", one.address, other.address);
+
     for more in [&[][..], &["--json"]] {
         let output = outcome(fairlock([&["status", "--servers", &both], more].concat()));
         assert_eq!(output.code, 1, "{output:?}");
         assert!(output.out.contains(&one.address), "{output:?}");
         let begin = "fairlock: the servers belong to different clusters";
         assert!(output.err.starts_with(begin), "{output:?}");
+
         for server in [&one, &other] {
             let status = json(&outcome(server.fairlock(["status", "--json"])).out);
             let id = status["nodes"][0]["cluster_id"].as_str().unwrap();
@@ -433,6 +461,7 @@ fn status_fails_on_two_clusters() {
             assert!(output.err.contains(&named), "{output:?}");
         }
     }
+
     let alone = outcome(fairlock(["status", "--servers", &one.address]));
     assert_eq!((alone.code, alone.err.as_str()), (0, ""), "{alone:?}");
 }
@@ -461,12 +490,14 @@ fn unreachable_server_exits_69() {
         &["bench"],
         &["run", "k", "--", "true"],
     ];
+
     // Each command retries for seconds, so they run concurrently.
     let processes = commands.map(|args| {
         let mut command = fairlock(args);
         command.env("FAIRLOCK_SERVERS", "127.0.0.1:1");
         (args, Process::start(command))
     });
+
     for (args, process) in processes {
         let outcome = process.wait();
         assert_eq!(
@@ -484,8 +515,10 @@ fn warns_about_client_env_typos() {
     let mut command = server.fairlock(["inspect", "k"]);
     command
         .env("FAIRLOCK_SERVER", "127.0.0.1:1")
+        // Kubernetes sets such variables for a service named fairlock. They cause no warning.
         .env("FAIRLOCK_PORT_7420_TCP", "tcp://10.0.0.1:7420")
         .env("FAIRLOCK_SECRET_FILES", "x");
+
     let outcome = outcome(command);
     assert_eq!(outcome.code, 0, "{outcome:?}");
     let warnings: Vec<&str> = outcome.err.lines().collect();
@@ -509,6 +542,8 @@ fn authenticates_with_shared_secret() {
         command.envs(environment.iter().copied());
         outcome(command)
     };
+
+    // Every command is refused without the right secret.
     for args in [
         &["acquire", "--no-wait", "k"][..],
         &["inspect", "k"],
@@ -533,6 +568,8 @@ fn authenticates_with_shared_secret() {
             assert!(outcome.err.contains(hint), "{args:?}: {outcome:?}");
         }
     }
+
+    // The variable takes precedence over the file that the environment names.
     for environment in [
         &[("FAIRLOCK_SECRET", "open sesame")][..],
         &[("FAIRLOCK_SECRET_FILE", &right)],
@@ -544,6 +581,7 @@ fn authenticates_with_shared_secret() {
         let outcome = with(environment, &["status"]);
         assert_eq!(outcome.code, 0, "{environment:?}: {outcome:?}");
     }
+
     for file in ["", &right, &wrong] {
         let environment = [
             ("FAIRLOCK_SECRET", "open barley"),

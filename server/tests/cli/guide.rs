@@ -13,11 +13,14 @@ fn examples_run() {
     let bin_dir = binary.parent().expect("parent directory").display();
     let path = format!("{bin_dir}:{}", std::env::var("PATH").expect("PATH"));
     let dir = TempDir::new("guide");
+
     let blocks: Vec<_> = GUIDE.split("```sh\n").skip(1).collect();
     assert!(!blocks.is_empty());
+
     for block in blocks {
         let (script, _) = block.split_once("```").expect("closing fence");
         let server = Server::start();
+
         let mut command = clean_command("bash", ["-euo", "pipefail", "-c", script]);
         command
             .current_dir(dir.path())
@@ -25,6 +28,7 @@ fn examples_run() {
             .env("FAIRLOCK_SERVERS", &server.address);
         let output = outcome(command);
         assert_eq!(output.code, 0, "{script}{output:?}");
+
         let expected: Vec<_> = script
             .lines()
             .filter_map(|line| line.strip_prefix("#> "))

@@ -7,7 +7,11 @@ use fairlock_test_support::{
 use std::process::Stdio;
 use std::time::Instant;
 
+/// An interactive bash, in which the function `f` runs the binary.
 struct Shell {
+    ///
+    /// Tests wait for text that the shell computes, such as `shell-$((1+1))`, so that the echo of the
+    /// input cannot match.
     process: Process,
 }
 

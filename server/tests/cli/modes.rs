@@ -13,6 +13,8 @@ fn semaphore_lists_holders_and_weights() {
     let server = Server::start();
     let acquire =
         |limit, weight| server.run(&["acquire", "-n", "--limit", limit, "--weight", weight, "k"]);
+
+    // The two holders have a total weight of 3, so no further request fits, and some are invalid.
     let tokens = [acquire("2", "1").out, acquire("4", "2").out];
     let refused = [("3", "1"), ("4", "2"), ("0", "1"), ("4", "0"), ("4", "5")];
     assert_eq!(
@@ -21,6 +23,7 @@ fn semaphore_lists_holders_and_weights() {
     );
     assert_eq!(server.run(&["acquire", "--weight", "1", "k"]).code, 64);
     assert_eq!(server.run(&["acquire", "k"]).code, 77);
+
     let state = inspect(&server, "k");
     assert_eq!([&state["weight"], &state["held_weight"]], [1, 3]);
     assert!(server.run(&["inspect", "k"]).out.contains("2 of 4"));
@@ -51,6 +54,7 @@ fn losing_one_key_stops_command() {
     let tokens = run.line();
     let (b, a) = tokens.trim().split_once(' ').expect("two tokens");
     assert_eq!(inspect(&server, "a")["token"], a);
+
     assert_eq!(server.run(&["release", "b", b]).code, 0);
     assert_eq!(run.status().code(), Some(74));
     assert_eq!(server.state("a"), (false, 0));
@@ -71,6 +75,7 @@ fn candidate_outlasts_outage() {
     command.args(["e", "value", "--", "echo", "elected"]);
     let mut candidate = Process::start(command);
     candidate.wait_for_stderr("still retrying");
+
     let _server = Process::start(fairlock(["--listen", &address, "--ephemeral"]));
     assert_eq!(candidate.line(), "elected");
 }
@@ -79,15 +84,20 @@ fn candidate_outlasts_outage() {
 fn leader_watch_follows_election() {
     let server = Server::start();
     assert_eq!(server.run(&["leader", "e"]).code, 1);
+
     let mut watch = Process::start(server.fairlock(["leader", "--watch", "e"]));
     assert_eq!(watch.line().trim(), "");
+
     let leader = Process::start(server.fairlock(["elect", "e", "node one", "--", "sleep", "60"]));
     assert_eq!(watch.line().trim(), "node one");
+
     leader.signal(rustix::process::Signal::TERM);
     assert_eq!(watch.line().trim(), "");
+
     let token = server.run(&["acquire", "e"]).out;
     assert_eq!(server.run(&["leader", "e"]).code, 1, "a lock is no leader");
     assert_eq!(server.run(&["release", "e", token.trim()]).code, 0);
+
     let mut candidate = RawClient::connect(&server.address);
     candidate.request("A e 30 0 campaign=1");
     assert_eq!(watch.line().trim(), "-", "a leader without a value");

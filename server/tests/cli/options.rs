@@ -17,8 +17,11 @@ fn min_hold_runs_job_once() {
     let job = "run -n -E 0 --min-hold 1h k -- echo ran";
     assert_eq!(expect(&server, job, 0), "ran\n");
     assert_eq!(expect(&server, job, 0), "");
+
     expect(&server, "release --force k", 0);
     assert!(expect(&server, "release --force k", 74).ends_with("lock k is not held\n"));
+
+    // The key is free after the minimum hold time, long before the lease would end.
     expect(&server, "run --lease 1h --min-hold 200ms k -- true", 0);
     expect(&server, "acquire k", 0);
 }
@@ -37,6 +40,7 @@ fn min_hold_survives_restart() {
             .line()
             .trim_end()
             .replace("listening on ", "--servers=");
+
         let job = outcome(fairlock([
             &servers,
             "run",
@@ -100,6 +104,7 @@ fn applies_name_and_namespace() {
     let server = Server::start();
     expect(&server, "--namespace app: acquire --name deployer job", 0);
     assert!(expect(&server, "inspect app:job", 0).contains("deployer"));
+
     server.acquire("other");
     let mut command = server.fairlock(["locks"]);
     command.env("FAIRLOCK_NAMESPACE", "app:");
@@ -108,6 +113,7 @@ fn applies_name_and_namespace() {
         listed.contains("job") && !listed.contains("app:") && !listed.contains("other"),
         "{listed}"
     );
+
     expect(&server, "release --force --namespace app: job", 0);
 }
 
@@ -135,6 +141,7 @@ fn short_help_omits_uncommon_options() {
         ("run", "--servers", "--ca-file"),
     ] {
         let [short, long] = ["-h", "--help"].map(|flag| outcome(fairlock([command, flag])).out);
+
         assert!(short.lines().count() <= 40, "{short}");
         assert!(
             short.contains(common) && !short.contains(uncommon),

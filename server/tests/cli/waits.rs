@@ -8,6 +8,7 @@ use std::time::Duration;
 fn failed_acquire_names_holder() {
     let server = Server::start();
     server.run(&["--name", "worker-7", "acquire", "k"]);
+
     for (option, expected) in [
         (
             "-n",
@@ -31,11 +32,13 @@ fn unlimited_wait_names_holder_without_a_terminal() {
     let start = |line: &str| Process::start(server.fairlock(line.split(' ')));
     let quiet = ["run --wait=1h k -- true", "elect k value -- true"].map(start);
     let unlimited = ["run k -- true", "acquire k"].map(start);
-    // The notice comes later than the timeout of `wait_for_stderr`.
+
+    // The notice comes after 40 s, which is longer than the timeout of `wait_for_stderr`.
     std::thread::sleep(Duration::from_secs(38));
     for mut command in unlimited {
         command.wait_for_stderr(r#"held by "worker-7""#);
     }
+
     server.run(&["release", "--force", "k"]);
     for command in quiet {
         assert_eq!(command.wait().err, "");
