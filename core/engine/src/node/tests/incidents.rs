@@ -36,8 +36,9 @@ fn login(server: &mut Harness, name: &str, auth: &str) -> SocketId {
     client
 }
 
-/// Each line has the kind, the key, the clients as `user/name`, and the reason.
+/// Describes the incidents, oldest first, and omits the first: the node's first role.
 ///
+/// Each line has the kind, the key, the clients as `user/name`, and the reason.
 fn history(server: &Harness) -> Vec<String> {
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("UTF-8");
     let describe = |owner: &Owner| {
@@ -85,6 +86,7 @@ fn forced_releases_name_both_clients() {
         let reply = server.request(operator, &request.replace("TOKEN", &token.to_string()));
         assert_prefix(&reply, &format!("{opcode} {key} "));
     }
+
     let expected = [
         "forced_release app1 /cron /operator",
         "forced_release app2 app/worker /operator",
@@ -97,13 +99,18 @@ fn forced_releases_name_both_clients() {
 fn failed_logins_name_only_known_users() {
     for credential in [Credential::Password, Credential::Hash] {
         let mut server = start(credential);
+
+        // An unknown user name is not recorded, because it may be a misplaced password.
         for auth in ["app:wrong", "pw:app", "rot"] {
             login(&mut server, "worker", auth);
         }
+
         let client = server.connect();
         server.request(client, "A root 30 -");
+
         login(&mut server, "worker", "app:pw");
         server.input(Input::UsersReloaded(Vec::new()));
+
         let expected = [
             "login_failed app/worker wrong or missing secret",
             "login_failed /worker wrong or missing secret",
@@ -120,13 +127,18 @@ fn refusals_name_the_client() {
     let mut server = start(Credential::Password);
     let holder = login(&mut server, "cron", "root");
     server.acquire(holder, "A app1 600 -");
+
+    // One acquire is denied at once, and the other when its user loses the permission.
     let app = login(&mut server, "worker", "app:pw");
     server.request(app, "A payroll 30 -\nA app1 30 0");
     let credential = Credential::Password(Secret::new("pw"));
     let restricted = User::new("app".to_owned(), vec![credential], &[], None);
     server.input(Input::UsersReloaded(vec![restricted]));
+
+    // A client with an ID is subject to the idle timeout.
     login(&mut server, "frozen", &format!("root id={:032}", 1));
     server.advance(300_000);
+
     let expected = [
         "denied payroll app/worker no permission to lock this key",
         "denied app1 app/worker no permission to lock this key",
@@ -139,17 +151,21 @@ fn refusals_name_the_client() {
 fn both_sides_record_a_split_brain_but_not_a_handoff() {
     let mut pair = Pair::new(|_| {});
     pair.run(5000);
+
     pair.isolate(0);
     pair.run(5000);
     pair.blocked.clear();
+
     // The winner is frozen until it has written its next term.
     pair.nodes[0].stalled = Some(DiskQueue::Term);
     pair.run(500);
     pair.nodes[0].resume_disk();
     pair.run(5000);
+
     pair.nodes[0].input(Input::Shutdown);
     pair.run(5000);
     assert_eq!(pair.nodes[1].node.role(), Role::Active);
+
     let [winner, loser] = pair.nodes.each_ref().map(history);
     for changes in [&winner, &loser] {
         let splits = changes.iter().filter(|line| *line == "split_brain");
@@ -168,12 +184,15 @@ fn split_brains(pair: &Pair) -> [u64; 2] {
 fn later_promotion_that_stays_active_records_the_split_brain() {
     let mut pair = Pair::new(|_| {});
     pair.run(5000);
+
+    // The operator hands off to node 1, and repeats the request there.
     for node in [0, 1] {
         let operator = pair.nodes[node].connect();
         pair.nodes[node].request(operator, "G handoff b:1");
         pair.run(500);
     }
     assert_eq!(pair.nodes[1].node.role(), Role::Active);
+
     pair.isolate(0);
     pair.run(5000);
     pair.blocked.clear();
@@ -185,10 +204,13 @@ fn later_promotion_that_stays_active_records_the_split_brain() {
 fn pause_is_no_split_brain() {
     let mut pair = Pair::new(|_| {});
     pair.run(5000);
+
+    // Node 1 takes over while node 0 is paused, so the two never serve at the same time.
     for _ in 0..5000 {
         pair.nodes[1].advance(1);
     }
     assert_eq!(pair.nodes[1].node.role(), Role::Active);
+
     pair.nodes[0].now = pair.nodes[1].now;
     pair.nodes[0].input(Input::Timeout);
     pair.run(10_000);
@@ -203,11 +225,14 @@ fn pause_does_not_hide_a_split_brain() {
     pair.run(5000);
     pair.isolate(0);
     pair.run(5000);
+
+    // Both nodes have served. Node 0 then pauses for more than half the failure timeout.
     for _ in 0..700 {
         pair.nodes[1].advance(1);
     }
     pair.nodes[0].now = pair.nodes[1].now;
     pair.nodes[0].input(Input::Timeout);
+
     pair.blocked.clear();
     pair.run(10_000);
     assert_eq!(split_brains(&pair), [1, 1]);
@@ -217,11 +242,14 @@ fn pause_does_not_hide_a_split_brain() {
 fn earlier_pause_does_not_hide_a_split_brain() {
     let mut pair = Pair::new(|config| config.cluster.timing.preempt = false);
     pair.run(STARTUP);
+
     let operator = pair.nodes[0].connect();
     pair.nodes[0].request(operator, "G handoff b:1");
     pair.run(500);
+
     pair.nodes[1].pause(600);
     pair.run(500);
+
     pair.isolate(0);
     pair.run(2000);
     pair.blocked.clear();
@@ -240,6 +268,7 @@ fn conflict_names_both_clients_and_notifies_the_loser() {
         let client = login(server, name, &format!("- id={node:032}"));
         (client, server.acquire(client, "A k 600 -"))
     });
+
     pair.blocked.clear();
     pair.run(2000);
     let replies = pair.nodes[0].read(loser);

@@ -11,12 +11,14 @@ fn reports_successor_and_expiry() {
     let first = server.acquire(client, "A k 1 0 value=a campaign=1");
     assert_eq!(server.read(observer), format!("O k {first} - value=a #2"));
 
+    // Neither a queued candidate nor a renewal is a change of leader.
     server.request(observer, &format!("O k {first} #3"));
     server.request(
         client,
         &format!("A k 1 0 min_hold=60 campaign=1\nK k {first} 5"),
     );
     assert_eq!(server.read(observer), "");
+
     server.request(client, &format!("R k {first}"));
     let second = first + 1;
     assert_eq!(server.read(observer), format!("O k {second} - #3"));
@@ -25,6 +27,7 @@ fn reports_successor_and_expiry() {
         format!("O k {second} - #4")
     );
 
+    // The lease of 1 s expires.
     server.request(observer, &format!("O k {second} #5"));
     server.advance(1000);
     assert_eq!(server.read(observer), "O k - #5");
@@ -43,9 +46,13 @@ fn answers_only_outdated_observers() {
     let mut server = Harness::start(|_| {});
     let client = server.connect();
     let token = server.acquire(client, "A k 1 0 campaign=1");
+
+    // These observers are more than one step notifies.
     for tag in 1..=600 {
         server.request(client, &format!("O k {token} #{tag}"));
     }
+
+    // The last observer already knows that there is no leader, and a reader is none.
     let replies = server.request(
         client,
         &format!("R k {token}\nO k - #0\nA k 1 0 mode=shared"),
@@ -58,12 +65,17 @@ fn answers_only_outdated_observers() {
 fn cancel_retry_and_disconnect() {
     let mut server = Harness::start(|_| {});
     let [client, observer, closed] = [(); 3].map(|()| server.connect());
+
+    // Three observers end: by a disconnect, by a retry and by a cancellation.
     server.request(closed, "O k - #1");
     server.input(Input::Closed(closed));
     let lines = "O k - #1\nO k - #1.1\nO k - #2\nC k #2.1";
     assert_eq!(server.request(observer, lines), "C k ok #2.1");
+
+    // Another connection cannot cancel the remaining one.
     assert_eq!(server.request(client, "C k #1"), "C k none #1");
     assert_eq!(server.node.status().stats.observers, 1);
+
     let token = server.acquire(client, "A k 1 0 campaign=1");
     assert_eq!(server.read(observer), format!("O k {token} - #1.1"));
 }
@@ -82,9 +94,11 @@ fn handoff_redirects_observers() {
     let mut pair = Pair::new(|_| {});
     pair.run(500);
     let observer = pair.nodes[0].connect();
+    // These observers are more than one step redirects.
     for tag in 0..600 {
         pair.nodes[0].request(observer, &format!("O k - #{tag}"));
     }
+
     pair.nodes[0].input(Input::Shutdown);
     pair.run(500);
     assert_eq!(
@@ -99,10 +113,13 @@ fn merge_notifies_and_redirects() {
     pair.run(500);
     pair.isolate(0);
     pair.run(4000);
+
+    // Each side of the split brain has an observer, and only node 1 has a leader.
     let [a, b] = pair.nodes.each_mut().map(Harness::connect);
     let token = pair.nodes[1].acquire(b, "A k 60 0 value=b campaign=1");
     assert_eq!(pair.nodes[0].request(a, "O k - #1"), "");
     assert_eq!(pair.nodes[1].request(b, &format!("O k {token} #1")), "");
+
     pair.blocked.clear();
     pair.run(4000);
     assert_eq!(pair.nodes[0].read(a), format!("O k {token} - value=b #1"));
