@@ -7,11 +7,7 @@ use fairlock_test_support::{
 use std::process::Stdio;
 use std::time::Instant;
 
-/// An interactive bash, in which the function `f` runs the binary.
 struct Shell {
-    ///
-    /// Tests wait for text that the shell computes, such as `shell-$((1+1))`, so that the echo of the
-    /// input cannot match.
     process: Process,
 }
 
@@ -29,6 +25,8 @@ impl Shell {
         let mut shell = Shell {
             process: Process::start(command),
         };
+
+        // The shell computes the marker, so that the echo of the input cannot match it.
         shell.send("set +o emacs; stty -echo; echo shell-$((1+1))\n");
         shell.expect_line("shell-2");
         shell.send(&format!(
@@ -64,6 +62,7 @@ impl Shell {
     fn suspend_command(&mut self) {
         let line = self.expect_line("ready-");
         let (_, command) = line.trim_end().rsplit_once('-').expect("a pid");
+
         self.send("\x1a");
         self.expect_line("Stopped");
         // Bash waits only for `run`. Until the command stops too, it can read input meant for bash.
@@ -78,16 +77,22 @@ fn ctrl_c_reaches_command_once() {
     if skip_without("script") {
         return;
     }
+
     let server = Server::start();
     let mut shell = Shell::start(&server);
+
     shell.send("f run k -- sh -c 'trap \"echo hit; n=x\\$n\" INT; echo ready-now; while [ \"$n\" = \"\" ]; do sleep 0.01; done; sleep 0.3; echo count-$n; exit 7'\n");
     shell.expect_line("ready-now");
+
     shell.send("\x03");
     shell.expect_line("hit");
     let count = shell.expect_line("count-");
     assert_eq!(count.trim_end(), "count-x");
+
     shell.send("echo code-$?\n");
     shell.expect_line("code-130");
+
+    // The interrupt did not end the shell.
     shell.send("echo alive-$((2+2))\n");
     shell.expect_line("alive-4");
 }
@@ -97,9 +102,11 @@ fn ctrl_c_ends_calling_script() {
     if skip_without("script") {
         return;
     }
+
     let server = Server::start();
     server.acquire("held");
     let binary = env!("CARGO_BIN_EXE_fairlock");
+
     for arguments in [
         "run held -- true",
         "acquire held",
@@ -116,6 +123,7 @@ fn ctrl_c_ends_calling_script() {
         } else {
             shell.expect_line("ready-now");
         }
+
         shell.send("\x03");
         shell.send("echo code-$?\n");
         let line = shell.expect_any(&["next-step", "code-"]);
@@ -130,8 +138,10 @@ fn pipeline_keeps_terminal() {
     if skip_without("script") {
         return;
     }
+
     let server = Server::start();
     let mut shell = Shell::start(&server);
+
     shell.send("f run k -- yes | sh -c 'read y; echo ask-me; read answer </dev/tty; echo answer-$answer'\n");
     shell.expect_line("ask-me");
     shell.send("here\n");
@@ -143,6 +153,7 @@ fn session_leader_forwards_hangup() {
     if skip_without("script") {
         return;
     }
+
     let server = Server::start();
     let binary = env!("CARGO_BIN_EXE_fairlock");
     let line = format!("exec {binary} run --lease 600 k -- sh -c 'echo ready; exec sleep 600'");
@@ -152,6 +163,7 @@ fn session_leader_forwards_hangup() {
         .env("FAIRLOCK_SERVERS", &server.address);
     let mut terminal = Process::start(command);
     assert_eq!(terminal.line().trim_end(), "ready");
+
     drop(terminal);
     eventually("the lock is released", || server.state("k") == (false, 0));
 }
@@ -161,8 +173,10 @@ fn long_wait_reports_holder() {
     if skip_without("script") {
         return;
     }
+
     let server = Server::start();
     server.acquire("two words");
+
     for command in ["run 'two words' -- true", "acquire 'two words'"] {
         let mut shell = Shell::start(&server);
         shell.send(&format!("f {command}\n"));
@@ -171,6 +185,7 @@ fn long_wait_reports_holder() {
             line.contains("fairlock: waiting for lock 'two words' at position 1, held by "),
             "{line}"
         );
+
         shell.send("\x03");
         shell.send("echo code-$?\n");
         shell.expect_line("code-130");
@@ -182,8 +197,10 @@ fn command_can_read_terminal() {
     if skip_without("script") {
         return;
     }
+
     let server = Server::start();
     let mut shell = Shell::start(&server);
+
     shell.send("f run k -- sh -c 'echo ask-me; read answer </dev/tty; echo answer-$answer'; echo code-$?\n");
     shell.expect_line("ask-me");
     shell.send("forty-two\n");
@@ -196,18 +213,23 @@ fn suspends_and_resumes_command() {
     if skip_without("script") {
         return;
     }
+
     let server = Server::start();
     let mut shell = Shell::start(&server);
+
     shell.send("f run k -- sh -c 'echo ready-$$; read line; echo line-$line; exit 3'\n");
     shell.suspend_command();
+
     shell.send("echo shell-$((3+3)); jobs\n");
     shell.expect_line("shell-6");
     shell.expect_line("Stopped");
     assert_eq!(server.state("k"), (true, 0));
+
     shell.send("fg\n");
     shell.expect_line("fairlock");
     shell.send("typed\n");
     shell.expect_line("line-typed");
+
     shell.send("echo code-$?\n");
     shell.expect_line("code-3");
     assert_eq!(server.state("k"), (false, 0));
@@ -218,16 +240,21 @@ fn suspends_and_resumes_wait() {
     if skip_without("script") {
         return;
     }
+
     let server = Server::start();
     let token = server.acquire("k");
     let mut shell = Shell::start(&server);
+
     shell.send("f run k -- echo it-ran\n");
     eventually("the request is queued", || server.state("k") == (true, 1));
+
     shell.send("\x1a");
     shell.expect_line("Stopped");
+
     shell.send("fg\n");
     shell.expect_line("fairlock");
     eventually("the request is queued", || server.state("k") == (true, 1));
+
     assert_eq!(server.run(&["release", "k", &token]).code, 0);
     shell.expect_line("it-ran");
 }
@@ -237,13 +264,16 @@ fn expiry_kills_suspended_command() {
     if skip_without("script") {
         return;
     }
+
     let server = Server::start();
     let mut shell = Shell::start(&server);
+
     shell.send(
         "f run --lease 1 k -- sh -c 'echo ready-$$; read line; echo it-wrote'; echo code-$?\n",
     );
     shell.suspend_command();
     eventually("the lease expires", || server.state("k") == (false, 0));
+
     shell.send("fg; echo code-$?\n");
     shell.send("typed\n");
     let line = shell.expect_any(&["code-74", "it-wrote"]);
@@ -255,15 +285,19 @@ fn nested_runs_share_terminal() {
     if skip_without("script") {
         return;
     }
+
     let server = Server::start();
     let mut shell = Shell::start(&server);
     let binary = env!("CARGO_BIN_EXE_fairlock");
+
     shell.send(&format!(
         "f run outer -- sh -c '{binary} run inner -- sh -c \"echo ask-me; read a </dev/tty; echo inner-\\$a\"; echo ask-too; read b </dev/tty; echo outer-$b'\n"
     ));
+
     shell.expect_line("ask-me");
     shell.send("one\n");
     shell.expect_line("inner-one");
+
     shell.expect_line("ask-too");
     shell.send("two\n");
     shell.expect_line("outer-two");
@@ -274,10 +308,13 @@ fn background_read_stops_until_fg() {
     if skip_without("script") {
         return;
     }
+
     let server = Server::start();
     let mut shell = Shell::start(&server);
+
     shell.send("f run k -- sh -c 'read line </dev/tty; echo line-$line' &\n");
     eventually("the lock is held", || server.state("k") == (true, 0));
+
     eventually("the shell lists it as stopped", || {
         shell.send("jobs; echo listed-$((1+2))\n");
         let mut stopped = false;
@@ -289,6 +326,7 @@ fn background_read_stops_until_fg() {
             }
         }
     });
+
     shell.send("fg\n");
     shell.expect_line("run");
     shell.send("typed\n");
@@ -300,9 +338,11 @@ fn returns_terminal_to_script() {
     if skip_without("script") {
         return;
     }
+
     let server = Server::start();
     let mut shell = Shell::start(&server);
     let binary = env!("CARGO_BIN_EXE_fairlock");
+
     shell.send(&format!(
         "sh -c '{binary} run k -- true; echo ask-me; read answer </dev/tty; echo answer-$answer'\n"
     ));

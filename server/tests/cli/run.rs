@@ -39,6 +39,7 @@ fn exports_key_and_token() {
         format!("echo $FAIRLOCK_KEY $FAIRLOCK_TOKEN; {binary} inspect --json \"$FAIRLOCK_KEY\"");
     let outcome = server.run(&["run", "a key", "--", "sh", "-c", &text]);
     assert_eq!(outcome.code, 0, "{outcome:?}");
+
     let mut lines = outcome.out.lines();
     let token = lines
         .next()
@@ -58,6 +59,7 @@ fn command_inherits_stdin() {
     let mut command = server.fairlock(["run", "k", "--", "cat"]);
     command.stdin(Stdio::piped());
     let mut process = Process::start(command);
+
     process.input("through\n");
     process.close_input();
     let outcome = process.wait();
@@ -69,6 +71,7 @@ fn spawn_failure_releases_lock() {
     let dir = TempDir::new("not-executable");
     let file = dir.write("file", "no program");
     let server = Server::start();
+
     for (command, code) in [
         ("/no/such/command", 127),
         ("no-such-command-at-all", 127),
@@ -87,6 +90,7 @@ fn spawn_failure_releases_lock() {
 fn failed_set_is_released_before_exit() {
     let server = Server::start();
     server.run(&["acquire", "--lease=1h", "z"]);
+
     // An exit that does not wait loses the releases only in some runs.
     for round in 0..10 {
         let mut command = server.fairlock(["run", "-n", "--lease=1h", "z"]);
@@ -94,6 +98,7 @@ fn failed_set_is_released_before_exit() {
         command.args(["--", "true"]);
         assert_eq!(outcome(command).code, 75);
     }
+
     eventually("the releases", || {
         !server.run(&["locks"]).out.contains("file:")
     });
@@ -103,10 +108,12 @@ fn failed_set_is_released_before_exit() {
 fn forwards_signal_from_its_job() {
     let server = Server::start();
     // `timeout` leaves the process group of `run`, even if the tests have a terminal.
+    // The command reads the pid of `run` from its input, and signals it.
     let text = "read run; timeout 100 sh -c \"kill $run; exec sleep 100\" & wait";
     let mut command = server.fairlock(script(text));
     command.stdin(Stdio::piped());
     let mut process = Process::start(command);
+
     process.input(&format!("{}\n", process.pid().as_raw_pid()));
     assert_eq!(process.wait().code, -15);
 }
@@ -115,6 +122,7 @@ fn forwards_signal_from_its_job() {
 fn timeout_code_is_configurable() {
     let server = Server::start();
     server.acquire("k");
+
     for (option, value) in [("--no-wait", None), ("--wait", Some("0.5"))] {
         for (code, custom) in [(75, None), (3, Some("3")), (0, Some("0"))] {
             let mut args = vec!["run", option];
@@ -122,6 +130,7 @@ fn timeout_code_is_configurable() {
             args.extend(custom.iter().flat_map(|custom| ["--timeout-code", custom]));
             args.extend(["k", "--", "echo", "it ran"]);
             let outcome = server.run(&args);
+
             assert_eq!(
                 (outcome.code, outcome.out.as_str()),
                 (code, ""),
@@ -143,6 +152,7 @@ fn commands_run_in_fifo_order() {
     let log = dir.file("log");
     let server = Server::start();
     let held = server.acquire("k");
+
     let mut waiting = Vec::new();
     for number in 1..=5 {
         let text = format!("echo begin {number} >>{log}; echo end {number} >>{log}");
@@ -151,10 +161,12 @@ fn commands_run_in_fifo_order() {
             server.state("k") == (true, number)
         });
     }
+
     assert_eq!(server.run(&["release", "k", &held]).code, 0);
     for process in waiting {
         assert_eq!(process.wait().code, 0);
     }
+
     let expected: String = (1..=5)
         .map(|number| format!("begin {number}\nend {number}\n"))
         .collect();
@@ -177,6 +189,7 @@ fn forwards_signals() {
         );
         let mut process = Process::start(server.fairlock(script(&text)));
         assert_eq!(process.line(), "ready");
+
         process.signal(signal);
         let outcome = process.wait();
         assert_eq!(
@@ -200,10 +213,12 @@ fn signal_reaches_workers_only_after_the_command_exits() {
     );
     let mut process = Process::start(server.fairlock(script(&text)));
     assert_eq!(process.line(), "ready");
+
     for signal in [Signal::TERM, Signal::USR1] {
         process.signal(signal);
         assert_eq!(process.line(), "supervisor");
     }
+
     dir.write("gate", "");
     let outcome = process.wait();
     let result = (outcome.code, outcome.out.as_str());
@@ -216,6 +231,7 @@ fn close_spares_background_processes_after_a_signal() {
     let text = "sleep 600 >/dev/null 2>&1 & echo $!; wait";
     let mut process = Process::start(server.fairlock(["run", "-o", "k", "--", "sh", "-c", text]));
     let service = pid_of(&process.line());
+
     process.signal(Signal::TERM);
     assert_eq!(process.wait().code, -15);
     assert!(is_alive(service));
@@ -241,11 +257,13 @@ fn group_signal_reaches_the_command_once() {
     );
     let mut process = start_service(&server, &script(&text));
     assert_eq!(process.line(), "ready");
+
     kill_process_group(process.pid(), Signal::TERM).expect("send signal");
     assert_eq!(process.line(), "TERM");
     // A copy of the first signal would be forwarded before this one.
     process.signal(Signal::USR1);
     assert_eq!(process.line(), "USR1");
+
     dir.write("gate", "");
     let outcome = process.wait();
     assert_eq!((outcome.out.as_str(), outcome.err.as_str()), ("", ""));
@@ -257,6 +275,7 @@ fn sigint_stops_a_script_without_a_terminal() {
     let text = "sh -c 'echo ready; exec sleep 600'; echo next step";
     let mut process = start_service(&server, &["run", "k", "--", "bash", "-c", text]);
     assert_eq!(process.line(), "ready");
+
     kill_process_group(process.pid(), Signal::INT).expect("send signal");
     let outcome = process.wait();
     assert_eq!((outcome.code, outcome.out.as_str()), (-2, ""));
@@ -278,19 +297,26 @@ fn sigint_reaches_each_process_once_without_a_terminal() {
          env --default-signal=INT sh {worker} & \
          timeout 600 sh -c 'echo $PPID; exec sleep 600' & wait"
     );
+
     let mut command = clean_command("setsid", [env!("CARGO_BIN_EXE_fairlock")]);
     command.args(script(&text)).stdin(Stdio::piped());
     command.env("FAIRLOCK_SERVERS", &server.address);
     let mut process = Process::start(command);
+
+    // The two lines arrive in either order. The pid sorts first.
     let mut lines = [process.line(), process.line()];
     lines.sort();
     assert_eq!(lines[1], "ready");
     let outside = pid_of(&lines[0]);
+
+    // The worker is interrupted at once, but the other group only after the command has exited.
     process.signal(Signal::INT);
     assert_eq!(process.line(), "INT");
     assert!(is_alive(outside));
+
     process.input("exit\n");
     eventually("the other group is interrupted", || !is_alive(outside));
+
     process.signal(Signal::TERM);
     let outcome = process.wait();
     assert_eq!((outcome.code, outcome.out.as_str()), (3, "TERM\n"));
@@ -313,9 +339,11 @@ fn documented_trap_forwards_the_signal_and_the_exit_code() {
     // The worker and its parent each report that their trap is set.
     let snippet = snippet.replacen("wait $pid", "echo ready; wait $pid", 1);
     let text = format!("set -e; {worker}\n{snippet}");
+
     let server = Server::start();
     let mut process = Process::start(server.fairlock(script(&text)));
     assert_eq!([process.line(), process.line()], ["ready"; 2]);
+
     process.signal(Signal::TERM);
     let outcome = process.wait();
     assert_eq!((outcome.code, outcome.out.as_str()), (7, "stopped\n"));
@@ -329,13 +357,16 @@ fn documented_unit_stops_the_command_through_run() {
     let setting = |name| unit.lines().find_map(|line| line.strip_prefix(name));
     assert_eq!(setting("KillMode="), Some("mixed"));
     assert_eq!(setting("After="), Some("network.target fairlock.service"));
+
     let command = setting("ExecStart=/usr/local/bin/fairlock ").expect("a command");
     let (options, _) = command.split_once(" -- ").expect("a program");
     let text = "trap 'echo cleaned; exit' TERM; echo ready; while :; do sleep 0.01; done";
     let arguments = Vec::from_iter(options.split(' ').chain(["--", "sh", "-c", text]));
+
     let server = Server::start();
     let mut process = start_service(&server, &arguments);
     assert_eq!(process.line(), "ready");
+
     process.signal(Signal::TERM);
     assert_eq!(process.wait().out, "cleaned\n");
     assert_eq!(server.state("worker"), (false, 0));
@@ -350,10 +381,12 @@ fn ignored_signal_keeps_lock() {
         format!("trap '' TERM; echo ready; while ! [ -e {gate} ]; do sleep 0.01; done; exit 6");
     let mut process = Process::start(server.fairlock(script(&text)));
     assert_eq!(process.line(), "ready");
+
     process.signal(Signal::TERM);
     process.signal(Signal::TERM);
     assert_eq!(server.state("k"), (true, 0));
     assert!(!process.has_exited());
+
     dir.write("gate", "");
     assert_eq!(process.wait().code, 6);
 }
@@ -362,6 +395,7 @@ fn ignored_signal_keeps_lock() {
 fn signal_cancels_wait() {
     let server = Server::start();
     let token = server.acquire("k");
+
     for (signal, code) in [
         (Signal::INT, -2),
         (Signal::TERM, -15),
@@ -371,6 +405,8 @@ fn signal_cancels_wait() {
     ] {
         let process = Process::start(server.fairlock(script("echo it ran")));
         eventually("the request is queued", || server.state("k") == (true, 1));
+
+        // SIGWINCH does not end the wait.
         process.signal(Signal::WINCH);
         process.signal(signal);
         let outcome = process.wait();
@@ -381,6 +417,7 @@ fn signal_cancels_wait() {
         );
         assert_eq!(server.state("k"), (true, 0));
     }
+
     assert_eq!(server.run(&["release", "k", &token]).code, 0);
 }
 
@@ -393,10 +430,12 @@ fn background_process_delays_release() {
         format!("(while ! [ -e {gate} ]; do sleep 0.01; done) >/dev/null 2>&1 & echo $$; exit 5");
     let mut process = Process::start(server.fairlock(script(&text)));
     let leader = pid_of(&process.line());
+
     eventually("the command exits", || !is_alive(leader));
     let note = process.wait_for_stderr("command exited");
     assert!(note.contains("holding the lock"), "{note}");
     assert_eq!(server.state("k"), (true, 0));
+
     dir.write("gate", "");
     assert_eq!(process.wait().code, 5);
     assert_eq!(server.state("k"), (false, 0));
@@ -412,9 +451,11 @@ fn does_not_wait_for_new_session() {
          echo free > {gate}.done' >/dev/null 2>&1 </dev/null & \
          while ! [ -e {gate}.ready ]; do sleep 0.01; done"
     );
+
     let outcome = server.run(&script(&text));
     assert_eq!((outcome.code, outcome.err.as_str()), (0, ""));
     assert_eq!(server.state("k"), (false, 0));
+
     dir.write("gate", "");
     eventually("the process in the new session finishes", || {
         dir.path().join("gate.done").exists()
@@ -428,6 +469,7 @@ fn close_leaves_background_process_running() {
     let outcome = server.run(&["run", "--close", "k", "--", "sh", "-c", text]);
     assert_eq!((outcome.code, outcome.err.as_str()), (5, ""));
     assert_eq!(server.state("k"), (false, 0));
+
     let service = pid_of(&outcome.out);
     assert!(is_alive(service));
     kill_process(service, Signal::KILL).expect("send signal");
@@ -443,6 +485,7 @@ fn start_tree(server: &Server) -> (Process, Pid, [Pid; 3]) {
     let mut process = Process::start(command);
     let [watchdog, members @ ..] = [(); 4].map(|()| pid_of(&process.line()));
     assert!(members.into_iter().all(is_alive));
+
     // It leaves the group just after starting the command.
     eventually("the watchdog has its own session", || {
         leads_session(watchdog)
@@ -454,6 +497,7 @@ fn start_tree(server: &Server) -> (Process, Pid, [Pid; 3]) {
 fn sigterm_reaches_whole_job() {
     let server = Server::start();
     let (process, _, members) = start_tree(&server);
+
     process.signal(Signal::TERM);
     assert_eq!(process.wait().code, -15);
     assert!(!members.into_iter().any(is_alive));
@@ -464,6 +508,7 @@ fn sigkill_kills_whole_job() {
     let server = Server::start();
     for kill in [kill_process, kill_process_group] {
         let (process, watchdog, members) = start_tree(&server);
+
         kill(process.pid(), Signal::KILL).expect("send signal");
         eventually("the watchdog exits", || !is_alive(watchdog));
         assert!(!members.into_iter().any(is_alive));
@@ -475,6 +520,7 @@ fn sigkill_kills_whole_job() {
 fn killing_watchdog_kills_whole_job() {
     let server = Server::start();
     let (mut process, watchdog, members) = start_tree(&server);
+
     kill_process(watchdog, Signal::KILL).expect("send signal");
     assert_eq!(process.status().code(), Some(137));
     assert!(!members.into_iter().any(is_alive));
@@ -491,6 +537,7 @@ fn killing_watchdog_spares_inherited_children() {
     command.env("FAIRLOCK_SERVERS", &server.address);
     let mut process = Process::start(command);
     let [inherited, watchdog] = [(); 2].map(|()| pid_of(&process.line()));
+
     kill_process(watchdog, Signal::KILL).expect("send signal");
     assert_eq!(process.status().code(), Some(137));
     assert!(is_alive(inherited));
@@ -500,10 +547,13 @@ fn killing_watchdog_spares_inherited_children() {
 #[test]
 fn keeps_lock_while_processes_cannot_be_listed() {
     use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
+
     let server = Server::start();
     let mut process =
         Process::start(server.fairlock(script("echo $PPID; echo $$; sleep 600 & echo $!; wait")));
     let [watchdog, command, child] = [(); 3].map(|()| pid_of(&process.line()));
+
+    // Without file descriptors, the watchdog cannot read `/proc`.
     let no_files = Rlimit {
         current: Some(0),
         ..getrlimit(Resource::Nofile)
@@ -512,6 +562,7 @@ fn keeps_lock_while_processes_cannot_be_listed() {
     kill_process(command, Signal::KILL).expect("send signal");
     process.wait_for_stderr("holding the lock");
     assert_eq!(server.state("k"), (true, 0));
+
     prlimit(Some(watchdog), Resource::Nofile, limit).expect("set limit");
     kill_process(child, Signal::KILL).expect("send signal");
     assert_eq!(process.status().code(), Some(137));
@@ -523,6 +574,8 @@ fn command_dies_with_run_and_watchdog() {
     let mut process =
         Process::start(server.fairlock(script("echo $PPID; echo $$; exec sleep 600")));
     let [watchdog, command] = [(); 2].map(|()| pid_of(&process.line()));
+
+    // A stopped `run` cannot react to the death of the watchdog.
     process.signal(Signal::STOP);
     kill_process(watchdog, Signal::KILL).expect("send signal");
     eventually("the command exits", || !is_alive(command));
@@ -534,6 +587,7 @@ fn signal_reaches_processes_that_are_being_forked() {
     let text = "for i in $(seq 300); do sleep 600 & [ $i = 20 ] && echo ready; done; wait";
     let mut process = Process::start(server.fairlock(script(text)));
     assert_eq!(process.line(), "ready");
+
     process.signal(Signal::TERM);
     // A process that missed the signal would keep `run` waiting.
     assert_eq!(process.wait().code, -15);
@@ -546,6 +600,7 @@ fn command_cannot_leave_job() {
     let mut process =
         Process::start(server.fairlock(["run", "k", "--", "setsid", "sh", "-c", text]));
     let child = pid_of(&process.line());
+
     process.signal(Signal::TERM);
     assert_eq!(process.status().signal(), Some(15));
     assert!(!is_alive(child));
@@ -558,6 +613,7 @@ fn killing_run_kills_child_in_another_session() {
     let text = "setsid sh -c 'echo $$; exec sleep 600' & wait";
     let mut process = Process::start(server.fairlock(["run", "k", "--", "sh", "-c", text]));
     let child = pid_of(&process.line());
+
     process.signal(Signal::KILL);
     eventually("the child is killed", || !is_alive(child));
 }
@@ -568,6 +624,7 @@ fn sigterm_stops_child_in_another_session() {
     let text = "setsid sh -c 'echo $$; exec sleep 60' & wait";
     let mut process = Process::start(server.fairlock(script(text)));
     let child = pid_of(&process.line());
+
     process.signal(Signal::TERM);
     assert_eq!(process.status().signal(), Some(15));
     assert!(!is_alive(child));
@@ -581,6 +638,7 @@ fn sigterm_stops_daemon_of_tool_in_script() {
     command.env("TOOL", "setsid sh -c 'echo $$; exec sleep 600' & wait");
     let mut process = Process::start(command);
     let daemon = pid_of(&process.line());
+
     process.signal(Signal::TERM);
     assert_eq!(process.status().signal(), Some(15));
     assert!(!is_alive(daemon));
@@ -593,6 +651,7 @@ fn reload_by_sighup_leaves_daemon_outside_job() {
         "trap exit=1 HUP; setsid sh -c 'echo $$; exec sleep 60' & until [ $exit ]; do :; done";
     let mut process = Process::start(server.fairlock(script(text)));
     let daemon = pid_of(&process.line());
+
     process.signal(Signal::HUP);
     assert_eq!(process.status().code(), Some(0));
     assert!(is_alive(daemon));
@@ -604,6 +663,7 @@ fn reload_by_sighup_leaves_daemon_outside_job() {
 fn parent_does_not_see_its_child_paused() {
     let server = Server::start();
     let text = r#"bash -c 'set -m; trap : TERM; sh -c "echo; exec sleep 60"; echo $?' & wait"#;
+    // The race is rare. Each round must report SIGTERM (143), and not a stop.
     for _ in 0..50 {
         let mut process = Process::start(server.fairlock(script(text)));
         process.line();
@@ -615,6 +675,7 @@ fn parent_does_not_see_its_child_paused() {
 #[test]
 fn nested_run_forwards_signal_once() {
     let server = Server::start();
+    // The command appends an `x` to `n` for each SIGTERM, and allows time for a duplicate.
     let text = "trap 'n=x$n' TERM; echo $PPID; until [ $n ]; do :; done; sleep 0.5; echo $n";
     let binary = env!("CARGO_BIN_EXE_fairlock");
     let mut command = server.fairlock(["run", "outer", "--", binary]);
@@ -624,6 +685,7 @@ fn nested_run_forwards_signal_once() {
     eventually("the watchdog has its own session", || {
         leads_session(watchdog)
     });
+
     process.signal(Signal::TERM);
     assert_eq!(process.wait().out, "x\n");
 }
@@ -652,6 +714,7 @@ fn ignored_signals_stay_ignored() {
     let text = format!("trap '' HUP; exec {binary} run k -- sh -c 'kill -HUP $$; echo alive'");
     let mut command = clean_command("sh", ["-c", &text]);
     command.env("FAIRLOCK_SERVERS", &server.address);
+
     let outcome = outcome(command);
     assert_eq!(
         (outcome.code, outcome.out.as_str()),
@@ -672,6 +735,7 @@ fn works_with_sigchld_ignored() {
         ],
     );
     command.env("FAIRLOCK_SERVERS", &server.address);
+
     let outcome = outcome(command);
     assert_eq!(outcome.code, 8, "{outcome:?}");
 }
@@ -710,6 +774,7 @@ fn wait_limits_the_deadlock_check_during_an_outage() {
     nested
         .env("FAIRLOCK_KEY", "outer")
         .env("FAIRLOCK_TOKENS", "1");
+
     server.process().kill();
     assert_eq!(outcome(nested).code, 69);
 }
@@ -719,6 +784,7 @@ fn deadlock_check_does_not_use_up_the_wait() {
     let server = Server::start();
     assert_eq!(server.run(&["acquire", "--lease=1h", "k"]).code, 0);
     let binary = env!("CARGO_BIN_EXE_fairlock");
+
     for inner in ["run --wait=2 k -- true", "acquire --wait=2 k"] {
         let script = format!("{binary} {inner}");
         let nested = server.run(&["run", "outer", "--", "sh", "-c", &script]);
@@ -747,6 +813,7 @@ fn detects_self_deadlock() {
         server.run(&["run", "k", "--", "sh", "-c", &text])
     };
     let indirect = format!("run a -- {binary} run b -- {binary} acquire k");
+
     for inner in [
         "run k -- true",
         "run --wait 1h k -- true",
@@ -761,10 +828,14 @@ fn detects_self_deadlock() {
             "{refused:?}"
         );
     }
+
+    // A request that does not wait cannot deadlock.
     for inner in ["run --no-wait k -- true", "acquire --no-wait k"] {
         let timed_out = inside(inner);
         assert_eq!(timed_out.out, "75\n", "{timed_out:?}");
     }
+
+    // Permits deadlock only if the enclosing commands leave too few of them.
     let permit = format!("run --limit 2 gpu -- {binary}");
     assert_eq!(inside(&format!("{permit} {permit} status")).code, 0);
     let refused = inside(&format!("{permit} {permit} {permit} status"));
@@ -773,6 +844,8 @@ fn detects_self_deadlock() {
     assert_eq!(refused.out, "64\n", "{refused:?}");
     let raised = inside(&format!("{permit} run --limit 3 --weight 2 gpu -- true"));
     assert_eq!(raised.out, "0\n", "{raised:?}");
+
+    // An inherited token that holds nothing is no deadlock.
     let mut other = server.fairlock(["run", "k", "--", "true"]);
     other.env("FAIRLOCK_KEY", "k").env("FAIRLOCK_TOKEN", "1");
     assert_eq!(outcome(other).code, 0);

@@ -39,6 +39,7 @@ fn killed_run_frees_its_key_after_the_disconnect_delay() {
     let server = Server::start();
     let options = ["--lease", "1h", "--release-after-disconnect", "2"];
     let (process, leader) = start(&server, &options, IGNORES_SIGTERM);
+
     let killed_at = Instant::now();
     process.signal(Signal::KILL);
     assert_eq!(server.run(&["acquire", "--wait", "20", "k"]).code, 0);
@@ -52,6 +53,7 @@ fn paused_run_relies_on_its_lock_only_for_the_disconnect_delay() {
     let server = Server::start();
     let options = ["--lease", "1h", "--release-after-disconnect", "2"];
     let (mut process, _) = start(&server, &options, HANDLES_SIGTERM);
+
     process.signal(Signal::STOP);
     assert_eq!(process.line(), "terminated");
     process.signal(Signal::CONT);
@@ -67,6 +69,7 @@ fn forced_release_stops_command() {
         (&["--lease", "3", "--lost-code", "7"], 7),
     ] {
         let (process, leader) = start(&server, options, HANDLES_SIGTERM);
+
         assert_eq!(server.run(&["release", "k", &token(&server)]).code, 0);
         let outcome = process.wait();
         assert_eq!(
@@ -83,6 +86,7 @@ fn forced_release_stops_command() {
 fn escalates_to_sigkill() {
     let server = Server::start();
     let (process, leader) = start(&server, &["--lease", "3"], IGNORES_SIGTERM);
+
     assert_eq!(server.run(&["release", "k", &token(&server)]).code, 0);
     let outcome = process.wait();
     assert_eq!(outcome.code, 74, "{outcome:?}");
@@ -95,6 +99,7 @@ fn loss_stops_a_child_in_another_session() {
     for child in [HANDLES_SIGTERM, IGNORES_SIGTERM] {
         let script = format!("setsid sh -c \"{}\" & wait", child.replace('$', "\\$"));
         let (mut process, child) = start(&server, &["--lease", "3"], &script);
+
         assert_eq!(server.run(&["release", "k", &token(&server)]).code, 0);
         assert_eq!(process.status().code(), Some(74));
         assert!(!is_alive(child));
@@ -106,6 +111,7 @@ fn waits_for_the_release_after_a_loss() {
     let server = Server::start();
     let options = ["--lease", "1h", "--release-after-disconnect", "1"];
     let (mut process, leader) = start(&server, &options, HANDLES_SIGTERM);
+
     server.signal(Signal::KILL);
     eventually("the job is stopped", || !is_alive(leader));
     process.wait_for_stderr("cannot release the lost lock");
@@ -129,11 +135,13 @@ fn on_lost_ignore_keeps_running() {
     let server = Server::start();
     let script = format!("echo $$; while ! [ -e {gate} ]; do sleep 0.01; done; exit 5");
     let (mut process, leader) = start(&server, &["--lease", "1", "--on-lost", "ignore"], &script);
+
     assert_eq!(server.run(&["release", "k", &token(&server)]).code, 0);
     process.wait_for_stderr("continues without the lock");
     // Outlast the lease to check that the watchdog does not fire either.
     std::thread::sleep(Duration::from_millis(1500));
     assert!(is_alive(leader));
+
     dir.write("gate", "");
     assert_eq!(process.wait().code, 5);
 }
@@ -147,6 +155,7 @@ fn lease_is_a_limit_without_keep_alive() {
         &["--lease", "1", "--no-keep-alive"],
         HANDLES_SIGTERM,
     );
+
     let outcome = process.wait();
     assert_eq!(
         (outcome.code, outcome.out.as_str()),
@@ -158,6 +167,8 @@ fn lease_is_a_limit_without_keep_alive() {
         "stopped before the last eighth of the lease"
     );
     assert!(!is_alive(leader));
+
+    // A lease that is too short to renew is accepted without renewals.
     let done = server.run(&[
         "run",
         "--lease",
@@ -175,11 +186,13 @@ fn paused_server_stops_command_in_time() {
     let server = Server::start();
     for (script, lease) in SCRIPTS_AND_LEASES {
         let (process, leader) = start(&server, &["--lease", &lease.to_string()], script);
+
         server.signal(Signal::STOP);
         let paused = Instant::now();
         eventually("the command exits", || !is_alive(leader));
         let elapsed = paused.elapsed();
         server.signal(Signal::CONT);
+
         let outcome = process.wait();
         assert_eq!(outcome.code, 74, "{outcome:?}");
         // The lease was last renewed before the pause, so it expires within a lease of it.
@@ -194,6 +207,7 @@ fn paused_server_stops_command_in_time() {
 #[test]
 fn wait_on_paused_server_is_bounded() {
     let server = Server::start();
+    // `--wait` bounds the wait.
     server.signal(Signal::STOP);
     let started = Instant::now();
     let outcome = server.run(&["run", "--wait", "0.5", "k", "--", "echo", "it ran"]);
@@ -206,14 +220,17 @@ fn wait_on_paused_server_is_bounded() {
     );
     server.signal(Signal::CONT);
 
+    // A signal ends an unlimited wait, although its cancellation gets no reply.
     server.acquire("k");
     let waiting = Process::start(server.fairlock(["run", "k", "--", "echo", "it ran"]));
     eventually("the request is queued", || server.state("k") == (true, 1));
+
     server.signal(Signal::STOP);
     let started = Instant::now();
     waiting.signal(Signal::INT);
     let outcome = waiting.wait();
     server.signal(Signal::CONT);
+
     assert_eq!(
         (outcome.code, outcome.out.as_str()),
         (-2, ""),
@@ -232,10 +249,12 @@ fn watchdog_covers_paused_run() {
     let server = Server::start();
     for (script, lease) in SCRIPTS_AND_LEASES {
         let (process, leader) = start(&server, &["--lease", &lease.to_string()], script);
+
         process.signal(Signal::STOP);
         let stopped = Instant::now();
         eventually("the command exits", || !is_alive(leader));
         let elapsed = stopped.elapsed();
+
         process.signal(Signal::CONT);
         let outcome = process.wait();
         assert_eq!(outcome.code, 74, "{outcome:?}");
@@ -255,10 +274,12 @@ fn watchdog_covers_paused_process_group() {
         IGNORES_SIGTERM.replace("$$", "\\$\\$")
     );
     let (mut process, first) = start(&server, &["--lease", "2"], &script);
+    // The pids of the watchdog and of the inner shell arrive in either order.
     let pids = [first, pid(process.line().parse().expect("pid"))];
     eventually("the watchdog has its own session", || {
         pids.into_iter().any(leads_session)
     });
+
     kill_process_group(process.pid(), Signal::STOP).expect("send signal");
     eventually("the job and the watchdog exit", || {
         !pids.into_iter().any(is_alive)
@@ -271,6 +292,7 @@ fn watchdog_covers_paused_process_group() {
 fn paused_watchdog_is_resumed() {
     let server = Server::start();
     let (process, watchdog) = start(&server, &["--lease", "3"], "echo $PPID; exec sleep 600");
+
     kill_process(watchdog, Signal::STOP).expect("send signal");
     assert_eq!(server.run(&["release", "--force", "k"]).code, 0);
     assert_eq!(process.wait().code, 74);
@@ -281,6 +303,7 @@ fn loss_stops_background_process_despite_close() {
     let server = Server::start();
     let script = "(trap '' TERM; exec sh -c 'echo $$; exec sleep 600') & wait";
     let (mut process, child) = start(&server, &["--lease", "3", "--close"], script);
+
     assert_eq!(server.run(&["release", "--force", "k"]).code, 0);
     assert_eq!(process.status().code(), Some(74));
     assert!(!is_alive(child));
@@ -289,16 +312,20 @@ fn loss_stops_background_process_despite_close() {
 #[test]
 fn blocked_stderr_delays_neither_sigterm_nor_exit() {
     let server = Server::start();
+
+    // Fill the socket, so that every write to it blocks.
     let (mut stderr, _unread) = UnixStream::pair().expect("socket pair");
     stderr.set_nonblocking(true).expect("set mode");
     while stderr.write(&[0; 1024]).is_ok() {}
     stderr.set_nonblocking(false).expect("set mode");
+
     // `run` prints a notice about the background process before a renewal detects the loss.
     let script = format!("({HANDLES_SIGTERM}) 2>/dev/null &");
     let mut command = server.fairlock(["run", "--lease", "9", "k", "--", "sh", "-c", &script]);
     command.stderr(OwnedFd::from(stderr));
     let mut process = Process::start(command);
     process.line();
+
     assert_eq!(server.run(&["release", "--force", "k"]).code, 0);
     let released = Instant::now();
     assert_eq!(process.line(), "terminated");
@@ -314,9 +341,11 @@ fn survives_short_pause() {
     let server = Server::start();
     let script = format!("echo $$; while ! [ -e {gate} ]; do sleep 0.01; done; exit 5");
     let (process, leader) = start(&server, &["--lease", "20"], &script);
+
     process.signal(Signal::STOP);
     std::thread::sleep(Duration::from_millis(200));
     process.signal(Signal::CONT);
+
     assert!(is_alive(leader));
     dir.write("gate", "");
     let outcome = process.wait();
@@ -327,6 +356,7 @@ fn survives_short_pause() {
 fn stopped_command_receives_sigterm() {
     let server = Server::start();
     let (process, leader) = start(&server, &["--lease", "3"], HANDLES_SIGTERM);
+
     kill_process(leader, Signal::STOP).expect("send signal");
     assert_eq!(server.run(&["release", "k", &token(&server)]).code, 0);
     let outcome = process.wait();
@@ -341,6 +371,7 @@ fn stopped_command_receives_sigterm() {
 fn server_crash_stops_command() {
     let server = Server::start();
     let (process, leader) = start(&server, &["--lease", "2"], HANDLES_SIGTERM);
+
     drop(server);
     let outcome = process.wait();
     assert_eq!(outcome.code, 74, "{outcome:?}");
