@@ -45,6 +45,7 @@ func TestInvalidArguments(t *testing.T) {
 	acquire := func(options ...fairlock.Option) error { return client.Do(ctx, "k", nothing, options...) }
 	second := func(_ any, err error) error { return err }
 	third := func(_, _ any, err error) error { return err }
+
 	for want, err := range map[string]error{
 		"key must be 1 to 512 bytes":          client.Do(ctx, "", nothing),
 		"must have 1 to 1024 keys":            client.DoAll(ctx, nil, nothing),
@@ -62,6 +63,7 @@ func TestInvalidArguments(t *testing.T) {
 	} {
 		wantText(t, wantError(t, err, fairlock.ErrInvalidArgument), want)
 	}
+
 	// The options of a failed call do not apply to the next one.
 	wantError(t, acquire(fairlock.Option{}), nil)
 	// A zero Wait is unset.
@@ -76,10 +78,12 @@ func TestZeroClientUsesEnvironment(t *testing.T) {
 	t.Setenv("FAIRLOCK_CA_FILE", c.file)
 	t.Setenv("FAIRLOCK_SERVER_NAME", "localhost")
 	t.Setenv("FAIRLOCK_SECRET_FILE", secret)
+
 	var client fairlock.Client
 	defer client.Close()
 	wantError(t, client.Do(t.Context(), "k", nothing), nil)
 
+	// The Config takes precedence over the environment.
 	err := newClient(t, fairlock.Config{Secret: "wrong"}).Connect(t.Context())
 	wantEqual(t, wantError(t, err, fairlock.ErrRefused).Code, "auth")
 }
@@ -87,12 +91,15 @@ func TestZeroClientUsesEnvironment(t *testing.T) {
 func TestPrintedClientShowsNoSecret(t *testing.T) {
 	t.Setenv("API_KEY", "hunter2")
 	address := newMock(t).addr
+
 	for _, config := range []fairlock.Config{
-		{Servers: address, Secret: "hunter2"}, {Servers: "fairlock://user:hunter2@" + address},
+		{Servers: address, Secret: "hunter2"},
+		{Servers: "fairlock://user:hunter2@" + address},
 	} {
 		client := newClient(t, config)
 		client.Close()
 		client.AwaitStop()
+
 		for _, verb := range []string{"%v", "%+v", "%#v", "%s"} {
 			// In an unexported field, fmt would bypass a String method.
 			for _, value := range []any{client, struct{ client *fairlock.Client }{client}} {
@@ -107,6 +114,7 @@ func TestPrintedClientShowsNoSecret(t *testing.T) {
 func TestPrintedConfigShowsNoSecret(t *testing.T) {
 	t.Parallel()
 	identity := &tls.Config{Certificates: []tls.Certificate{{PrivateKey: "hunter2"}}}
+
 	for _, config := range []fairlock.Config{
 		{Servers: "lock-a", Secret: "hunter2"},
 		{Servers: "fairlock://user:p@hunter2@lock-a"},
@@ -119,6 +127,7 @@ func TestPrintedConfigShowsNoSecret(t *testing.T) {
 			}
 			slog.New(slog.NewTextHandler(&out, nil)).Info("start", "config", value)
 			wantEqual(t, strings.Count(out.String(), "lock-a"), 5)
+
 			slog.New(slog.NewJSONHandler(&out, nil)).Info("start", "config", value)
 			if strings.Contains(out.String(), "hunter2") {
 				t.Errorf("%T shows the secret:\n%s", value, &out)
@@ -137,12 +146,15 @@ func TestDialFunctionAndTLSConfig(t *testing.T) {
 	config := fairlock.Config{
 		Servers: "localhost", TLS: &tls.Config{RootCAs: roots}, RetryFor: -1,
 		DialContext: func(_ context.Context, network, address string) (net.Conn, error) {
+			// The function receives the unresolved name, with the default port.
 			if address != "localhost:7420" {
 				return nil, errors.New(address)
 			}
 			return net.Dial(network, server.addr)
 		},
 	}
+
+	// The server requires a client certificate.
 	wantError(t, newClient(t, config).Connect(t.Context()), fairlock.ErrConnectionFailed)
 	config.CertFile, config.KeyFile = identity.file, identity.keyFile
 	wantError(t, newClient(t, config).Connect(t.Context()), nil)
@@ -160,6 +172,7 @@ func TestDeadlineTellsContentionFromOutage(t *testing.T) {
 	client := newClient(t, fairlock.Config{Servers: server.Addr, RetryFor: time.Hour})
 	token := must(client.Acquire(t.Context(), "k", fairlock.Lease(time.Hour))).Detach()
 
+	// While the key is held, the deadline ends the call as a timeout, whatever the options.
 	for _, option := range []fairlock.Option{{}, fairlock.Wait(time.Hour), fairlock.Deadline(time.Now().Add(time.Hour))} {
 		var timeout *fairlock.Error
 		// On a busy machine, the server's reply can miss the grace period.
@@ -174,6 +187,7 @@ func TestDeadlineTellsContentionFromOutage(t *testing.T) {
 	}
 	awaitWaiters(t, client, "k", 0)
 
+	// During an outage, it ends the call as a connection failure.
 	server.Kill()
 	err := doWithin(client, time.Second, "k")
 	wantError(t, err, context.DeadlineExceeded, fairlock.ErrConnectionFailed)
@@ -181,6 +195,7 @@ func TestDeadlineTellsContentionFromOutage(t *testing.T) {
 	_, ok := errors.AsType[*net.OpError](err)
 	wantEqual(t, ok, true)
 
+	// So does a cancellation.
 	ctx, cancel := context.WithCancel(t.Context())
 	waiter := acquireLater(ctx, client, "k")
 	eventually(t, func() bool { return client.Tracked() == 1 })
@@ -192,6 +207,7 @@ func TestDeadlineWithoutReplyIsNotContention(t *testing.T) {
 	t.Parallel()
 	client := newClient(t, fairlock.Config{Servers: newMock(t).addr})
 	must(0, client.Connect(t.Context()))
+
 	err := doWithin(client, 100*time.Millisecond, "k")
 	wantError(t, err, context.DeadlineExceeded)
 	wantEqual(t, errors.Is(err, fairlock.ErrWaitTimeout), false)
@@ -201,6 +217,7 @@ func TestDistantDeadlineChangesNothing(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)
 	wantError(t, doWithin(client, 1<<62, "k"), nil)
+
 	must(client.Acquire(t.Context(), "k")).Detach()
 	err := doWithin(client, time.Hour, "k", fairlock.Wait(10*time.Millisecond))
 	wantError(t, err, fairlock.ErrWaitTimeout)
@@ -209,8 +226,10 @@ func TestDistantDeadlineChangesNothing(t *testing.T) {
 
 func TestConnectTimeoutIsNotTheCallersDeadline(t *testing.T) {
 	t.Parallel()
+	// A listener that never accepts stalls the TLS handshake.
 	silent := "fairlocks://" + listen(t, "127.0.0.1:0").Addr().String()
 	client := newClient(t, fairlock.Config{Servers: silent, ConnectTimeout: 500 * time.Millisecond, RetryFor: -1})
+
 	err := client.Connect(t.Context())
 	wantError(t, err, fairlock.ErrConnectionFailed)
 	wantEqual(t, errors.Is(err, context.DeadlineExceeded), false)
@@ -222,6 +241,7 @@ func TestRefusalByRemoteAddressMentionsLoopback(t *testing.T) {
 		return net.Dial(network, "127.0.0.1:1")
 	}
 	client := newClient(t, fairlock.Config{Servers: "locks.example", DialContext: dialClosedPort, RetryFor: -1})
+
 	wantText(t, client.Connect(t.Context()), "listens only on loopback")
 }
 
@@ -230,15 +250,19 @@ func TestContextBoundsOnlyTheWait(t *testing.T) {
 	client := fairlocktest.NewClient(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	lock := must(client.Acquire(ctx, "k", fairlock.Lease(3*time.Second), fairlock.KeepAlive()))
+
+	// Cancellation ends a wait.
 	waiter := acquireLater(ctx, client, "k")
 	awaitWaiters(t, client, "k", 1)
 	cancel()
 	wantEqual(t, receive(t, waiter), context.Canceled)
 
+	// It prevents an acquire, even of a free key.
 	_, err := client.Acquire(ctx, "free")
 	wantEqual(t, err, context.Canceled)
 	wantEqual(t, must(client.Locked(t.Context(), "free")), false)
 
+	// The lock is still renewed, so it outlasts its lease of 3 s. It can also be released.
 	wantError(t, client.Do(t.Context(), "k", nothing, fairlock.Wait(3500*time.Millisecond)), fairlock.ErrWaitTimeout)
 	wantError(t, lock.Release(ctx), nil)
 	wantEqual(t, must(client.Locked(t.Context(), "k")), false)
@@ -247,11 +271,13 @@ func TestContextBoundsOnlyTheWait(t *testing.T) {
 func TestGoroutinesExcludeEachOtherWhileSomeCancel(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)
+
 	var workers sync.WaitGroup
 	var lastToken uint64
 	for worker := range 16 {
 		workers.Go(func() {
 			for range 30 {
+				// The timeouts range from 16 µs to 0.5 s, so that some calls give up and some succeed.
 				ctx, cancel := context.WithTimeout(t.Context(), time.Microsecond<<(worker+4))
 				err := client.Do(ctx, "k", func(_ context.Context, lock *fairlock.Lock) error {
 					previous := lastToken
@@ -270,6 +296,8 @@ func TestGoroutinesExcludeEachOtherWhileSomeCancel(t *testing.T) {
 		})
 	}
 	workers.Wait()
+
+	// No call that gave up has left a grant or a request behind.
 	wantError(t, client.Do(t.Context(), "k", nothing, fairlock.Wait(timeout)), nil)
 	wantEqual(t, client.Tracked(), 0)
 }
@@ -277,6 +305,7 @@ func TestGoroutinesExcludeEachOtherWhileSomeCancel(t *testing.T) {
 func TestWaitersNeedNoThreads(t *testing.T) {
 	client := fairlocktest.NewClient(t)
 	lock := must(client.Acquire(t.Context(), "k"))
+
 	ctx, cancel := context.WithCancel(t.Context())
 	var waiters sync.WaitGroup
 	threadsWith := func(from, to int) int {
@@ -292,6 +321,7 @@ func TestWaitersNeedNoThreads(t *testing.T) {
 	if many > few+runtime.GOMAXPROCS(0)+2 {
 		t.Fail()
 	}
+
 	cancel()
 	waiters.Wait()
 	wantError(t, lock.Release(t.Context()), nil)
@@ -315,6 +345,8 @@ func TestPanicInSession(t *testing.T) {
 	t.Parallel()
 	logs := make(recorder, 100)
 	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Logger: logs.logger(slog.LevelError)})
+
+	// A panic ends the session's locks and waits.
 	var waiter <-chan error
 	err := client.Do(t.Context(), "k", func(ctx context.Context, lock *fairlock.Lock) error {
 		waiter = acquireLater(t.Context(), client, "k")
@@ -328,8 +360,11 @@ func TestPanicInSession(t *testing.T) {
 	wantEqual(t, wantError(t, err, fairlock.ErrLockLost).Reason, fairlock.LostUnconfirmed)
 	wantError(t, receive(t, waiter), fairlock.ErrConnectionFailed)
 	logs.await(t, "session_failed")
+
+	// The client remains usable.
 	wantError(t, client.Do(t.Context(), "other", nothing), nil)
 
+	// A panic during a call becomes the error of that call.
 	wantText(t, client.Panic(), "index out of bounds")
 	client.Close()
 	wantError(t, client.Do(t.Context(), "other", nothing), fairlock.ErrClosed)
@@ -339,8 +374,10 @@ func TestLogRecords(t *testing.T) {
 	t.Parallel()
 	logs := make(recorder, 100)
 	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Logger: logs.logger(slog.LevelDebug)})
+
 	lock := must(client.Acquire(t.Context(), "k"))
 	wantText(t, logs.await(t, "acquire"), fmt.Sprintf("key=k token=%d outcome=granted duration=", lock.Token()))
+
 	must(client.ForceRelease(t.Context(), "k"))
 	wantText(t, logs.await(t, "lock_lost"), "level=WARN")
 	wantError(t, lock.Release(t.Context()), fairlock.ErrLockLost)
@@ -348,16 +385,21 @@ func TestLogRecords(t *testing.T) {
 
 func TestBlockedLoggerDelaysNothing(t *testing.T) {
 	t.Parallel()
+	// Without a buffer, the logger blocks on its first record.
 	logs := make(recorder)
 	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Logger: logs.logger(slog.LevelDebug)})
 	lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(3*time.Second), fairlock.KeepAlive()))
+
+	// Each round logs an acquire and a release, and the queue holds maxQueuedRecords (1,024).
 	for range 300 {
 		must(0, client.Do(t.Context(), "other", nothing))
 	}
 	wantError(t, client.Do(t.Context(), "k", nothing, fairlock.Wait(3500*time.Millisecond)), fairlock.ErrWaitTimeout)
 	wantError(t, lock.Err(), nil)
+
 	must(client.ForceRelease(t.Context(), "k"))
 	wantError(t, receive(t, background(client.Close)), nil)
+
 	logs.await(t, "lock_lost")
 	logs.await(t, "log_dropped")
 }
@@ -376,6 +418,7 @@ func TestCloseLogsHeldKeysBeforeItReturns(t *testing.T) {
 	var logs slowWriter
 	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Logger: slog.New(slog.NewTextHandler(&logs, nil))})
 	lock := must(client.Acquire(t.Context(), "k"))
+
 	client.Close()
 	wantText(t, logs.last.Load(), "event=locks_held")
 	wantError(t, lock.Release(t.Context()), nil)
@@ -437,6 +480,7 @@ func TestLoggedResultsShowKeyAndValue(t *testing.T) {
 		var text, structured strings.Builder
 		slog.New(slog.NewTextHandler(&text, nil)).Info("query", "result", test.result)
 		slog.New(slog.NewJSONHandler(&structured, nil)).Info("query", "result", test.result)
+
 		for _, want := range test.want {
 			wantText(t, test.result, want)
 			wantText(t, &text, want)

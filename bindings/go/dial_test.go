@@ -15,6 +15,8 @@ func TestSlowLookupLeavesHalfOfReconnectGrace(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
+		// Every lookup but the first hangs.
 		lookups := 0
 		d.lookup = func(ctx context.Context, _ string) ([]netip.Addr, error) {
 			if lookups++; lookups > 1 {
@@ -22,6 +24,7 @@ func TestSlowLookupLeavesHalfOfReconnectGrace(t *testing.T) {
 			}
 			return []netip.Addr{netip.IPv6Loopback()}, nil
 		}
+
 		start := time.Now()
 		// A search through a load balancer dials several times in a row.
 		for range 4 {
@@ -29,6 +32,8 @@ func TestSlowLookupLeavesHalfOfReconnectGrace(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
+		// The default reconnect_grace is 500 ms.
 		if got, want := time.Since(start), 250*time.Millisecond; got != want {
 			t.Errorf("the lookups took %v, want %v", got, want)
 		}
@@ -41,12 +46,15 @@ func TestDialFollowsSlowLookupToNewAddress(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
+		// Each lookup is slow, and returns a new address: first 192.0.2.1, and then 192.0.2.2.
 		ip := netip.MustParseAddr("192.0.2.0")
 		d.lookup = func(context.Context, string) ([]netip.Addr, error) {
 			time.Sleep(2 * staleLookupDelay)
 			ip = ip.Next()
 			return []netip.Addr{ip}, nil
 		}
+		// The first address never answers.
 		d.custom = func(ctx context.Context, _, address string) (net.Conn, error) {
 			if address == "192.0.2.1:1" {
 				<-ctx.Done()
@@ -55,11 +63,15 @@ func TestDialFollowsSlowLookupToNewAddress(t *testing.T) {
 			socket, _ := net.Pipe()
 			return socket, nil
 		}
+
+		// Cache the first address.
 		ctx, cancel := context.WithTimeout(t.Context(), d.timeout)
 		defer cancel()
 		if _, err := d.resolve(ctx, "locks.test"); err != nil {
 			t.Fatal(err)
 		}
+
+		// The dial starts with the cached address, and moves on when its own lookup returns.
 		socket, err := d.dialHost(ctx, "locks.test", "1", 0)
 		if err != nil {
 			t.Fatal(err)

@@ -29,10 +29,12 @@ func TestConnectsWhileSecretFileHangs(t *testing.T) {
 		Servers: server.addr, SecretFile: path, Logger: logs.logger(slog.LevelWarn),
 	})
 	eventually(t, func() bool { return len(server.hellos) == 2 })
+
 	// Opening a pipe blocks until it has a writer.
 	must(0, os.Remove(path))
 	must(0, syscall.Mkfifo(path, 0o600))
 	defer writeFile(t, path, "")
+
 	server.reconnect(t)
 	wantText(t, receive(t, server.hellos).fields, "auth=old")
 	wantText(t, logs.await(t, "reload_failed"), "timed out")
@@ -43,11 +45,15 @@ func TestPipeIsReadOnceWhileOtherFilesReload(t *testing.T) {
 	old, current := newCertificate(t), newCertificate(t)
 	server := serveMock(tls.NewListener(listen(t, "127.0.0.1:0"),
 		&tls.Config{Certificates: []tls.Certificate{current.Certificate}}))
+
+	// The key comes from a pipe, as with a shell's process substitution.
 	reader, writer, err := os.Pipe()
 	must(0, err)
 	defer reader.Close()
 	must(writer.Write(must(os.ReadFile(current.keyFile))))
 	writer.Close()
+
+	// Neither client trusts the server yet.
 	config := fairlock.Config{
 		Servers: server.addr, TLS: &tls.Config{ServerName: "localhost"}, CAFile: old.file,
 		CertFile: current.file, KeyFile: fmt.Sprint("/dev/fd/", reader.Fd()),
@@ -55,6 +61,7 @@ func TestPipeIsReadOnceWhileOtherFilesReload(t *testing.T) {
 	newClient(t, config)
 	newClient(t, config)
 
+	// Once the CA file is replaced, each client opens its two connections.
 	writeFile(t, old.file, current.pem)
 	for range 4 {
 		receive(t, server.hellos)

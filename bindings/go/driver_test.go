@@ -32,13 +32,16 @@ func TestRepliesPrecedeTimeoutsAfterPause(t *testing.T) {
 		config.Servers = server.addr
 		client := newClient(t, config)
 		must(0, client.Connect(t.Context()))
+
 		acquired := background(func() error {
 			_, err := client.Acquire(t.Context(), "k", fairlock.Wait(200*time.Millisecond))
 			return err
 		})
 		request := receive(t, server.requests)
+
 		client.Pause(func() {
 			// The timer gets in line for the session before the reader does.
+			// The pause exceeds the wait of 200 ms, plus the second that the core allows for a reply.
 			time.Sleep(1500 * time.Millisecond)
 			request.reply("100")
 			time.Sleep(50 * time.Millisecond)
@@ -60,6 +63,7 @@ func whileBusy(f func()) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	var done atomic.Bool
 	defer done.Store(true)
+	// On one processor, each of these runs for a time slice of at least 10 ms.
 	for range 150 {
 		go func() {
 			for !done.Load() {
@@ -82,6 +86,7 @@ func TestBusyProcessKeepsConnections(t *testing.T) {
 		defer lock.Release(t.Context())
 		locks = append(locks, lock)
 	}
+
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	whileBusy(func() {
@@ -89,6 +94,7 @@ func TestBusyProcessKeepsConnections(t *testing.T) {
 			wantError(t, lock.Renew(ctx), nil)
 		}
 	})
+
 	for _, lock := range locks {
 		// Another round trip lets the logger catch up.
 		wantError(t, lock.Renew(ctx), nil)
@@ -104,10 +110,13 @@ func TestCallersDoNotQueueAtMutex(t *testing.T) {
 	client := fairlocktest.NewClient(t)
 	var group sync.WaitGroup
 	defer group.Wait()
+
 	client.Pause(func() {
 		for range callers {
 			group.Go(func() { client.Connect(t.Context()) })
 		}
+
+		// One caller waits for the mutex, and the others wait for the semaphore.
 		queued := regexp.MustCompile(`\[chan send]:\n.*\(\*session\)\.enter`)
 		buffer := make([]byte, 1<<20)
 		eventually(t, func() bool {
@@ -131,9 +140,11 @@ func TestLeaseEndsDuringSuspend(t *testing.T) {
 	client := newClient(t, fairlock.Config{Servers: server.addr, ConnectTimeout: time.Hour})
 	go func() { receive(t, server.requests).reply("100") }()
 	lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(time.Hour)))
+
 	// Let the timers of the call expire. The next one is for a ping, 5 s after the grant.
 	time.Sleep(1200 * time.Millisecond)
 	client.Suspend(time.Hour)
+
 	select {
 	case <-lock.Context().Done():
 		wantEqual(t, wantError(t, lock.Err(), fairlock.ErrLockLost).Reason, fairlock.LostExpired)
@@ -167,9 +178,11 @@ func TestRotatesPastPausedServer(t *testing.T) {
 	_, port, _ := net.SplitHostPort(server.addr)
 	// The kernel completes connections that nobody accepts.
 	listen(t, "127.0.0.2:"+port)
+
 	fairlock.SetLookup(t, func(context.Context, string) ([]netip.Addr, error) {
 		return addresses("127.0.0.2", "127.0.0.1", "::1"), nil
 	})
+
 	client := newClient(t, fairlock.Config{
 		Servers: "locks.test:" + port, ConnectTimeout: time.Second, RetryFor: timeout,
 	})
@@ -194,9 +207,11 @@ func TestUsesLastLookup(t *testing.T) {
 				outage(ctx)
 				return nil, errors.New("no name server")
 			})
+
 			client := newClient(t, fairlock.Config{Servers: "locks.test:" + port})
 			must(0, client.Connect(t.Context()))
 			eventually(t, func() bool { return len(server.hellos) == 2 })
+
 			isDown.Store(true)
 			server.reconnect(t)
 			receive(t, server.hellos)
@@ -228,11 +243,15 @@ func TestReloadsTLSFiles(t *testing.T) {
 	client := newClient(t, fairlock.Config{
 		Servers: server.addr, CAFile: old.file, TLS: &tls.Config{ServerName: "localhost"}, RetryFor: -1,
 	})
+
+	// The client does not trust the server until its CA file is replaced.
 	_, ok := errors.AsType[*tls.CertificateVerificationError](client.Connect(t.Context()))
 	wantEqual(t, ok, true)
 
 	writeFile(t, old.file, current.pem)
 	eventually(t, func() bool { return len(server.hellos) == 2 })
+
+	// It keeps the last valid contents.
 	writeFile(t, old.file, "half a file")
 	server.reconnect(t)
 	receive(t, server.hellos)
@@ -245,6 +264,7 @@ func TestWarnsOfTLSMismatchOnly(t *testing.T) {
 		config := &tls.Config{Certificates: []tls.Certificate{c.Certificate}, ClientAuth: auth}
 		return serveMock(tls.NewListener(listen(t, "127.0.0.1:0"), config)).addr
 	}
+
 	// A proxy does this while its server is down.
 	closing := listen(t, "127.0.0.1:0")
 	go func() {
@@ -252,10 +272,11 @@ func TestWarnsOfTLSMismatchOnly(t *testing.T) {
 			conn.Close()
 		}
 	}()
+
 	for address, level := range map[string]string{
-		serve(other, tls.NoClientCert):           "WARN",
-		serve(trusted, tls.RequireAnyClientCert): "WARN",
-		fairlocktest.Start(t).Addr:               "WARN",
+		serve(other, tls.NoClientCert):           "WARN", // an untrusted certificate
+		serve(trusted, tls.RequireAnyClientCert): "WARN", // no client certificate
+		fairlocktest.Start(t).Addr:               "WARN", // a server without TLS
 		closing.Addr().String():                  "DEBUG",
 	} {
 		logs := make(recorder, 100)
@@ -271,6 +292,8 @@ func TestResetsSilentConnection(t *testing.T) {
 	t.Parallel()
 	listener := listen(t, "127.0.0.1:0")
 	newClient(t, fairlock.Config{Servers: listener.Addr().String()})
+
+	// The client gives up on a handshake that gets no reply.
 	_, err := io.ReadAll(must(listener.Accept()))
 	wantError(t, err, syscall.ECONNRESET)
 }

@@ -57,6 +57,7 @@ func (c tracedClient) wantOutcome(t *testing.T, want fairlock.Outcome) span {
 func TestTraceEndsBeforeTheLockedWork(t *testing.T) {
 	t.Parallel()
 	client := newTracedClient(t, fairlock.Config{Namespace: t.Name()})
+
 	for mode, options := range map[fairlock.Mode][]fairlock.Option{
 		fairlock.ModeExclusive: nil,
 		fairlock.ModeShared:    {fairlock.Shared(), fairlock.Lease(time.Hour)},
@@ -86,11 +87,13 @@ func TestTraceHasTheOutcomeOfTheRecord(t *testing.T) {
 	wantEqual(t, client.wantOutcome(t, fairlock.OutcomeGranted).Token, lock.Token())
 	wantError(t, lock.Release(ctx), nil)
 
+	// A try and a deadline that has passed do not wait, so neither is a timeout.
 	client.TryAcquireAll(ctx, []string{"k", "a"})
 	wantEqual(t, client.wantOutcome(t, fairlock.OutcomeNotAcquired).Key, "a")
 	client.Acquire(ctx, "k", fairlock.Deadline(time.Now()))
 	wantEqual(t, client.wantOutcome(t, fairlock.OutcomeNotAcquired).Holder, "")
 
+	// A span starts with the first key, and ends with the key that caused the timeout.
 	_, err := client.AcquireAll(ctx, []string{"k", "a"}, fairlock.Wait(time.Second))
 	s := client.wantOutcome(t, fairlock.OutcomeTimeout)
 	wantEqual(t, s.startKey, "a")
@@ -98,7 +101,8 @@ func TestTraceHasTheOutcomeOfTheRecord(t *testing.T) {
 		Key: "k", Outcome: fairlock.OutcomeTimeout, Holder: "holder", Err: err,
 	})
 
-	// On a busy machine, the server's reply can miss the grace period.
+	// The context's deadline is a timeout too. On a busy machine, the server's reply can miss the
+	// grace period.
 	eventually(t, func() bool {
 		doWithin(client.Client, 200*time.Millisecond, "k")
 		outcome := client.ended(t).Outcome
@@ -106,6 +110,7 @@ func TestTraceHasTheOutcomeOfTheRecord(t *testing.T) {
 		return outcome == fairlock.OutcomeTimeout
 	})
 
+	// The caller cancels a wait.
 	awaitWaiters(t, holder, "k", 0)
 	cancellable, cancel := context.WithCancel(ctx)
 	done := acquireLater(cancellable, client.Client, "k")
@@ -114,6 +119,7 @@ func TestTraceHasTheOutcomeOfTheRecord(t *testing.T) {
 	receive(t, done)
 	client.wantOutcome(t, fairlock.OutcomeCancelled)
 
+	// Closing the client cancels a wait, and any later call.
 	awaitWaiters(t, holder, "k", 0)
 	done = acquireLater(ctx, client.Client, "k")
 	awaitWaiters(t, holder, "k", 1)
@@ -123,10 +129,12 @@ func TestTraceHasTheOutcomeOfTheRecord(t *testing.T) {
 	client.Acquire(ctx, "k")
 	wantEqual(t, client.ended(t).Outcome, fairlock.OutcomeCancelled)
 
+	// An outage is a failure, unless the caller cancels first.
 	server.Kill()
 	client = newTracedClient(t, config)
 	client.Acquire(ctx, "k", fairlock.Wait(300*time.Millisecond))
 	wantError(t, client.wantOutcome(t, fairlock.OutcomeFailed).Err, fairlock.ErrConnectionFailed)
+
 	cancellable, cancel = context.WithCancel(ctx)
 	time.AfterFunc(time.Second, cancel)
 	_, err = client.Acquire(cancellable, "k")
@@ -141,6 +149,7 @@ func TestCampaignsAttachAndEmptySetsAreNotTraced(t *testing.T) {
 	token := must(client.Election("e").Campaign(ctx, "me")).Detach()
 	wantError(t, must(client.Attach(ctx, "e", token)).Release(ctx), nil)
 	wantError(t, client.DoAll(ctx, nil, nothing), fairlock.ErrInvalidArgument)
+
 	wantEqual(t, len(client.spans), 0)
 }
 
@@ -160,10 +169,12 @@ func TestPanicInTraceDoesNotAffectTheLock(t *testing.T) {
 			return nil
 		},
 	})
+
 	for _, key := range []string{"no end", "start", "end"} {
 		wantError(t, client.Do(t.Context(), key, nothing), nil)
 		wantEqual(t, must(client.Locked(t.Context(), key)), false)
 	}
+
 	wantText(t, logs.await(t, "trace_failed"), "at the start")
 	wantText(t, logs.await(t, "trace_failed"), "at the end")
 }

@@ -19,6 +19,7 @@ func TestExamplesPrintExpectedOutput(t *testing.T) {
 		t.Fatal("no expected output")
 	}
 	t.Setenv("FAIRLOCK_SERVERS", fairlocktest.Start(t).Addr)
+
 	for _, file := range files {
 		name := strings.TrimSuffix(filepath.Base(file), ".txt")
 		t.Run(name, func(t *testing.T) {
@@ -26,9 +27,11 @@ func TestExamplesPrintExpectedOutput(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			cmd := exec.Command("go", "run", "./"+name)
 			cmd.Stderr = t.Output()
 			output, err := cmd.Output()
+
 			got := regexp.MustCompile(`token \d+`).ReplaceAllString(string(output), "token N")
 			if err != nil || got != string(want) {
 				t.Errorf("got %v and:\n%s\nwant:\n%s", err, got, want)
@@ -44,6 +47,8 @@ func TestLeaderCampaignsAgainAndResignsOnInterrupt(t *testing.T) {
 	if output, err := exec.Command("go", "build", "-o", program, "./leader_election").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, output)
 	}
+
+	// start runs a candidate, and returns a function that checks its next line of output.
 	start := func(name string) (*exec.Cmd, func(string)) {
 		cmd := exec.CommandContext(t.Context(), program, name)
 		stdout, _ := cmd.StdoutPipe()
@@ -58,9 +63,12 @@ func TestLeaderCampaignsAgainAndResignsOnInterrupt(t *testing.T) {
 			}
 		}
 	}
+
 	alpha, expectAlpha := start("alpha")
 	expectAlpha("alpha is a candidate")
 	expectAlpha("alpha is the leader")
+
+	// A deposed leader pauses for a second, and then campaigns again.
 	deposed := time.Now()
 	if _, err := server.NewClient(t).ForceRelease(t.Context(), "leader"); err != nil {
 		t.Fatal(err)
@@ -70,6 +78,8 @@ func TestLeaderCampaignsAgainAndResignsOnInterrupt(t *testing.T) {
 	if time.Since(deposed) < time.Second {
 		t.Error("campaigned without a pause")
 	}
+
+	// An interrupted leader hands over, and exits successfully.
 	_, expectBeta := start("beta")
 	expectBeta("beta is a candidate")
 	alpha.Process.Signal(os.Interrupt)

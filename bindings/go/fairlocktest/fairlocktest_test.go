@@ -45,7 +45,9 @@ func TestExplainsFailures(t *testing.T) {
 			t.Errorf("got %q, want it to contain %q", got, want)
 		}
 	}
+
 	check("did not start", "--no-such-flag")
+
 	t.Setenv("FAIRLOCK_BIN", "")
 	t.Setenv("PATH", "")
 	check("cargo install")

@@ -11,19 +11,23 @@ import (
 )
 
 func TestServerDiesWithTestProcess(t *testing.T) {
+	// The test runs itself in a child process, which exits without running its cleanups.
 	if os.Getenv("CRASH") != "" {
 		server := Start(t)
 		fmt.Println(server.Addr, server.cmd.Process.Pid)
 		os.Exit(1)
 	}
+
 	child := exec.Command(os.Args[0], "-test.run", t.Name())
 	child.Env = append(os.Environ(), "CRASH=1")
 	output, _ := child.Output()
+
 	var address string
 	var pid int
 	if _, err := fmt.Sscan(string(output), &address, &pid); err != nil {
 		t.Fatalf("%v in %q", err, output)
 	}
+
 	for start := time.Now(); time.Since(start) < 20*time.Second; time.Sleep(5 * time.Millisecond) {
 		socket, err := net.Dial("tcp", address)
 		if err != nil {
@@ -31,6 +35,7 @@ func TestServerDiesWithTestProcess(t *testing.T) {
 		}
 		socket.Close()
 	}
+
 	syscall.Kill(pid, syscall.SIGKILL)
 	t.Fatal("the server is still running")
 }

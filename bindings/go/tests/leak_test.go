@@ -33,6 +33,7 @@ func TestCloseLeavesNoGoroutines(t *testing.T) {
 	check(t, err)
 	lock.Detach()
 	holder.Close()
+
 	hang := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		<-ctx.Done()
 		return nil, ctx.Err()
@@ -50,6 +51,8 @@ func TestCloseLeavesNoGoroutines(t *testing.T) {
 			client, err := fairlock.New(config)
 			check(t, err)
 			defer client.Close()
+
+			// One call is still pending at the close, and the other has timed out.
 			go client.Acquire(context.Background(), "k")
 			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 			defer cancel()
@@ -80,6 +83,7 @@ func TestLastLockEndsClosedClient(t *testing.T) {
 			client := server.NewClient(t)
 			lock, err := client.Acquire(ctx, name, fairlock.Lease(3*time.Second), fairlock.KeepAlive())
 			check(t, err)
+
 			client.Close()
 			check(t, lock.Renew(ctx))
 			end(lock)

@@ -18,6 +18,7 @@ func schedule(t *testing.T, name string, runs chan<- string, option gocron.Sched
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	task := gocron.NewTask(func() {
 		select {
 		case runs <- name:
@@ -27,6 +28,7 @@ func schedule(t *testing.T, name string, runs chan<- string, option gocron.Sched
 	if _, err = scheduler.NewJob(gocron.DurationJob(10*time.Millisecond), task, gocron.WithName("job")); err != nil {
 		t.Fatal(err)
 	}
+
 	scheduler.Start()
 	t.Cleanup(func() { scheduler.Shutdown() })
 }
@@ -36,6 +38,7 @@ func TestLockerRunsJobOnce(t *testing.T) {
 	for _, name := range []string{"a", "b"} {
 		schedule(t, name, runs, gocron.WithDistributedLocker(Locker{server.NewClient(t), time.Hour}))
 	}
+
 	<-runs
 	select {
 	case name := <-runs:
@@ -56,15 +59,20 @@ func TestLockerGivesUpWithinMinHold(t *testing.T) {
 func TestLockerLogsErrorsButNotContention(t *testing.T) {
 	server := fairlocktest.Start(t)
 	locker := Locker{server.NewClient(t), time.Hour}
+
 	var output strings.Builder
 	original := log.Writer()
 	log.SetOutput(&output)
+
+	// The second attempt finds the key held.
 	for range 2 {
 		locker.Lock(t.Context(), "contended")
 	}
+
 	server.Kill()
 	_, err := Locker{server.NewClient(t), 200 * time.Millisecond}.Lock(t.Context(), "report")
 	log.SetOutput(original)
+
 	logged := output.String()
 	if !strings.Contains(logged, "job=report") || strings.Contains(logged, "job=contended") {
 		t.Fatalf("logged %q, want only the job that failed with %v", logged, err)
@@ -79,6 +87,7 @@ func TestElectorFollowsLeadership(t *testing.T) {
 		go elector.Run(t.Context(), election, name)
 		schedule(t, name, runs, gocron.WithDistributedElector(&elector))
 	}
+
 	admin, ctx := server.NewClient(t), context.Background()
 	leader := <-runs
 	// The second change shows that a deposed leader campaigns again.
@@ -88,10 +97,12 @@ func TestElectorFollowsLeadership(t *testing.T) {
 				t.Fatalf("%s ran a job while %s was the leader", name, leader)
 			}
 		}
+
 		if _, err := admin.ForceRelease(ctx, "cron"); err != nil {
 			t.Fatal(err)
 		}
 		for <-runs == leader {
+			// Wait for the successor's first job.
 		}
 		// The old leader may start a job before it learns of the loss.
 		for range 10 {

@@ -18,6 +18,8 @@ func TestCancellationStopsBetweenOrders(t *testing.T) {
 	for _, locker := range []Locker{fakeLocker{}, ClientLocker{fairlocktest.NewClient(t)}} {
 		ctx, cancel := context.WithCancel(t.Context())
 		var shipped []string
+
+		// The caller cancels during the first order, which must still be completed.
 		err := Ship(ctx, locker, []string{"a", "b"}, func(ctx context.Context, order string, _ uint64) error {
 			cancel()
 			if ctx.Err() == nil {
@@ -25,6 +27,7 @@ func TestCancellationStopsBetweenOrders(t *testing.T) {
 			}
 			return ctx.Err()
 		})
+
 		if err != context.Canceled || !slices.Equal(shipped, []string{"a"}) {
 			t.Errorf("%T: shipped %q, and got %v", locker, shipped, err)
 		}

@@ -78,6 +78,7 @@ func (f *fixture) awaitCounts(t *testing.T, want map[string]uint64) {
 func (f *fixture) points(t *testing.T) map[string]metricdata.HistogramDataPoint[float64] {
 	var data metricdata.ResourceMetrics
 	check(t, f.metrics.Collect(t.Context(), &data))
+
 	points := make(map[string]metricdata.HistogramDataPoint[float64])
 	for _, scope := range data.ScopeMetrics {
 		if scope.Scope.Name != "fairlock" {
@@ -105,12 +106,14 @@ func wantSpan(t *testing.T, span sdktrace.ReadOnlySpan, status codes.Code, attri
 func TestConcurrentRequestsHaveTheirOwnSpans(t *testing.T) {
 	const requests = 20
 	f := start(t)
+
 	var count atomic.Int64
 	var tokens sync.Map
 	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		err := f.client.Do(r.Context(), "counter", func(ctx context.Context, lock *fairlock.Lock) error {
 			// The request's span must still be current.
 			tokens.Store(trace.SpanContextFromContext(ctx).SpanID(), lock.Token())
+			// Without the lock, this would lose updates.
 			read := count.Load()
 			time.Sleep(time.Millisecond)
 			count.Store(read + 1)
@@ -156,6 +159,7 @@ func TestConcurrentRequestsHaveTheirOwnSpans(t *testing.T) {
 	if waits != requests || count.Load() != requests {
 		t.Errorf("got %d spans and %d updates, want %d", waits, count.Load(), requests)
 	}
+
 	f.awaitCounts(t, map[string]uint64{
 		"fairlock.client.wait outcome=granted":  requests,
 		"fairlock.client.hold outcome=released": requests,
@@ -164,9 +168,12 @@ func TestConcurrentRequestsHaveTheirOwnSpans(t *testing.T) {
 
 func TestTimeoutIsAnErrorAndOnlyWarningsAreLogged(t *testing.T) {
 	ctx, f := t.Context(), start(t)
+	// Attributes must be valid UTF-8, and this key is not.
 	const key = "k\xff"
+
 	lock, err := f.client.Acquire(ctx, key)
 	check(t, err)
+
 	f.client.TryAcquire(ctx, key, fairlock.Shared())
 	f.client.Acquire(ctx, key, fairlock.Wait(200*time.Millisecond))
 	spans := f.spans.Ended()
