@@ -263,11 +263,12 @@ fn conflict_names_both_clients_and_notifies_the_loser() {
     pair.run(5000);
     pair.isolate(0);
     pair.run(5000);
-    let [(loser, token), _] = [(0, "first"), (1, "second")].map(|(node, name)| {
-        let server = &mut pair.nodes[node];
-        let client = login(server, name, &format!("- id={node:032}"));
-        (client, server.acquire(client, "A k 600 -"))
-    });
+
+    // Both sides grant the key. Node 1 has the higher term, and therefore the higher token.
+    let loser = login(&mut pair.nodes[0], "first", &format!("- id={:032}", 0));
+    let token = pair.nodes[0].acquire(loser, "A k 600 -");
+    let winner = login(&mut pair.nodes[1], "second", &format!("- id={:032}", 1));
+    pair.nodes[1].acquire(winner, "A k 600 -");
 
     pair.blocked.clear();
     pair.run(2000);

@@ -1,12 +1,13 @@
 //! Requests that wait for a change of leader.
 
-use super::harness::{Harness, Pair, assert_prefix};
+use super::harness::{Harness, Pair, STARTUP, assert_prefix};
 use crate::Input;
 
 #[test]
 fn reports_successor_and_expiry() {
     let mut server = Harness::start(|_| {});
-    let (client, observer) = (server.connect(), server.connect());
+    let client = server.connect();
+    let observer = server.connect();
     assert_eq!(server.request(observer, "O k #1\nO k - #2"), "O k - #1");
     let first = server.acquire(client, "A k 1 0 value=a campaign=1");
     assert_eq!(server.read(observer), format!("O k {first} - value=a #2"));
@@ -53,10 +54,8 @@ fn answers_only_outdated_observers() {
     }
 
     // The last observer already knows that there is no leader, and a reader is none.
-    let replies = server.request(
-        client,
-        &format!("R k {token}\nO k - #0\nA k 1 0 mode=shared"),
-    );
+    let lines = format!("R k {token}\nO k - #0\nA k 1 0 mode=shared");
+    let replies = server.request(client, &lines);
     assert_eq!(replies.matches("O k - #").count(), 600);
     assert_eq!(server.node.status().stats.observers, 1);
 }
@@ -64,7 +63,9 @@ fn answers_only_outdated_observers() {
 #[test]
 fn cancel_retry_and_disconnect() {
     let mut server = Harness::start(|_| {});
-    let [client, observer, closed] = [(); 3].map(|()| server.connect());
+    let client = server.connect();
+    let observer = server.connect();
+    let closed = server.connect();
 
     // Three observers end: by a disconnect, by a retry and by a cancellation.
     server.request(closed, "O k - #1");
@@ -92,7 +93,7 @@ fn shutdown_fails_observers() {
 #[test]
 fn handoff_redirects_observers() {
     let mut pair = Pair::new(|_| {});
-    pair.run(500);
+    pair.run(STARTUP);
     let observer = pair.nodes[0].connect();
     // These observers are more than one step redirects.
     for tag in 0..600 {
@@ -101,16 +102,14 @@ fn handoff_redirects_observers() {
 
     pair.nodes[0].input(Input::Shutdown);
     pair.run(500);
-    assert_eq!(
-        pair.nodes[0].read(observer).matches("M O k b:1 #").count(),
-        600
-    );
+    let replies = pair.nodes[0].read(observer);
+    assert_eq!(replies.matches("M O k b:1 #").count(), 600);
 }
 
 #[test]
 fn merge_notifies_and_redirects() {
     let mut pair = Pair::new(|_| {});
-    pair.run(500);
+    pair.run(STARTUP);
     pair.isolate(0);
     pair.run(4000);
 
