@@ -31,6 +31,7 @@ fn steps(
         server.node.handle(server.now, input);
         server.drain_outputs();
         steps.push(work(server));
+
         let timeout = server.node.poll_timeout();
         next = timeout
             .filter(|&time| time <= server.now.time)
@@ -39,10 +40,12 @@ fn steps(
     steps
 }
 
+/// Measures the work of a step as the number of replies to `client`.
 fn replies(client: SocketId) -> impl FnMut(&mut Harness) -> usize {
     move |server| server.read(client).lines().count()
 }
 
+/// Asserts that the `steps` do `total` work, and none of them more than `limit`.
 #[track_caller]
 fn assert_spread(steps: &[usize], total: usize, limit: usize) {
     assert_eq!(steps.iter().sum::<usize>(), total, "{steps:?}");
@@ -54,6 +57,7 @@ fn closing_observers() {
     let mut server = Harness::start(|_| {});
     let client = server.connect();
     fill(&mut server, client, |n| format!("O k{n} - #{n}"));
+
     let mut left = ITEMS;
     let removed = steps(&mut server, Input::Closed(client), |server| {
         let observers = server.node.status().stats.observers as usize;
@@ -67,6 +71,7 @@ fn notifying_observers() {
     let mut server = Harness::start(|_| {});
     let (socket, observer) = (server.connect(), server.connect());
     fill(&mut server, observer, |n| format!("O k - #{n}"));
+
     let data = b"A k 30 - campaign=1\n";
     let sent = steps(
         &mut server,
@@ -84,10 +89,12 @@ fn withdrawing_permissions() {
     };
     let mut server = Harness::start(|config| config.users = Some(user(&Permission::ALL)));
     let client = server.connect();
+
     server.request(client, "H 1 auth=app:pw\nA k 30 - mode=shared\nA k 30 0");
     // Denying the writer first would grant the key to these.
     fill(&mut server, client, |_| "A k 30 0 mode=shared".into());
     fill(&mut server, client, |n| format!("O free - #{n}"));
+
     let denied = steps(&mut server, Input::UsersReloaded(user(&[])), |server| {
         server.read(client).matches(" denied ").count()
     });
@@ -99,6 +106,7 @@ fn stepping_down() {
     let mut server = leader();
     let (holder, client) = (server.connect(), server.connect());
     server.request(holder, "A k 30 -");
+
     fill(&mut server, client, |n| format!("O free - #{n}"));
     for _ in 0..ITEMS / 100 {
         server.request(client, &["A k 30 0"; 100].join("\n"));
@@ -106,6 +114,7 @@ fn stepping_down() {
             commit(&mut server);
         }
     }
+
     let sent = steps(
         &mut server,
         Input::Raft(RaftEvent::SteppedDown),
@@ -121,6 +130,7 @@ fn releasing_delayed_replies() {
     fill(&mut server, observer, |n| format!("O k - #{n}"));
     server.request(client, "A k 30 - campaign=1");
     commit(&mut server);
+
     let sent = steps(
         &mut server,
         Input::Raft(RaftEvent::Committed),
@@ -135,12 +145,14 @@ fn releasing_delayed_grants() {
     let mut server = Harness::new(Config::default(), Durability::Fsync);
     server.advance(0);
     server.stalled = Some(DiskQueue::Sync);
+
     // A single connection would be backpressured, and resuming it causes further steps.
     let clients = [(); ITEMS / 100].map(|()| server.connect());
     for client in clients {
         let lines = ["A k 30 - mode=shared"; 100].join("\n");
         assert_eq!(server.request(client, &lines), "");
     }
+
     let grants = |server: &mut Harness| clients.iter().map(|&client| replies(client)(server)).sum();
     let mut sent = Vec::new();
     while let Some(fsync) = server.disk.finish(DiskQueue::Sync) {
@@ -154,9 +166,12 @@ fn revoking_unsent_grants() {
     let mut server = Harness::start(|_| {});
     let (holder, client) = (server.connect(), server.connect());
     let token = server.acquire(holder, "A k 30 -");
+
+    // Many readers are granted the key while their socket is blocked.
     fill(&mut server, client, |_| "A k 30 0 mode=shared".into());
     server.set_window(client, Some(0));
     server.request(holder, &format!("R k {token}"));
+
     assert!(steps(&mut server, Input::Closed(client), |_| 0).len() >= ITEMS / 256);
     server.advance(500);
     assert_eq!(server.node.status().stats.undelivered, ITEMS as u64);
@@ -164,12 +179,15 @@ fn revoking_unsent_grants() {
 
 #[test]
 fn leases_expire_after_a_pause_under_load() {
-    // Rounds of 600 ms each look like another pause.
+    // Expiry waits for up to 100 ms after a pause, but always for one whole round. Rounds of
+    // 600 ms each look like another pause.
     for (round, limit) in [(10, 11), (600, 2)] {
         let mut server = Harness::start(|_| {});
         let socket = server.connect();
         server.acquire(socket, "A k 1 -");
         server.now.time = server.now.time.after(Millis(2000));
+
+        // Input arrives in every round, so the node never catches up.
         for _ in 0..limit {
             assert_eq!(server.node.status().stats.held, 1);
             let data = b"P\n";
@@ -190,9 +208,12 @@ fn pause_is_detected_during_batched_work() {
     let (holder, client) = (server.connect(), server.connect());
     let token = server.acquire(holder, "A k 1 -");
     fill(&mut server, client, |_| "A k 30 0".into());
+
+    // The lease ends during a pause, while the node is still removing the client's waiters.
     server.node.handle(server.now, Input::Closed(client));
     server.now.time = server.now.time.after(Millis(2000));
     server.node.handle(server.now, Input::Timeout);
+
     assert_eq!(server.request(holder, &format!("K k {token} 5")), "K k ok");
 }
 
@@ -202,17 +223,23 @@ fn uncommitted_records_stop_only_their_connection() {
     let mut fsync = Harness::new(Config::default(), Durability::Fsync);
     fsync.advance(0);
     fsync.stalled = Some(DiskQueue::Sync);
+
     for mut server in [fsync, leader()] {
         let (flooder, other) = (server.connect(), server.connect());
         let name = "n".repeat(128);
         server.request(flooder, &format!("{HELLO} name={name}\nA k 30 -"));
+
+        // The connection stops soon after 256 KiB of records, each of which holds the name.
         server.request(flooder, &["A k 9 0 #1"; ITEMS].join("\n"));
         let executed = server.counters().lines as usize;
         assert!(executed * name.len() < 300 << 10, "{executed}");
         assert_eq!(server.node.read_capacity(flooder), 0);
 
+        // Other connections are unaffected.
         server.request(other, "A other 30 -");
         assert_eq!(server.node.status().stats.held, 2);
+
+        // The flood continues once its records are durable.
         server.resume_disk();
         while !server.raft.is_empty() {
             assert!(commit(&mut server).len() < 400 << 10);
