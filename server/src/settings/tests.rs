@@ -36,6 +36,7 @@ fn debug_redacts_values() {
 #[test]
 fn sample_matches_defaults() {
     assert_eq!(file(SAMPLE).as_ref(), Ok(&Settings::default()));
+
     // The sample's assignments are commented out.
     let uncommented: String = SAMPLE
         .lines()
@@ -47,8 +48,10 @@ fn sample_matches_defaults() {
             format!("{}\n", assignment.unwrap_or(line))
         })
         .collect();
+
     let values =
         parse_file(Path::new("fairlock.sample.toml"), &uncommented).expect("the sample is right");
+
     let defaults = Settings::default();
     let public = SETTINGS.iter().filter(|setting| !setting.hidden);
     for setting in public.clone() {
@@ -63,6 +66,7 @@ fn sample_matches_defaults() {
             assert_eq!(copy.show(setting.name), Some(default), "{}", setting.name);
         }
     }
+
     assert_eq!(values.len(), public.count());
 }
 
@@ -104,6 +108,8 @@ fn file_errors_include_location() {
     ] {
         assert_eq!(file(text), Err(expected.to_owned()));
     }
+
+    // Only a value that lacks its quotes gets the hint.
     for (text, expect_hint) in [
         ("listen = 127.0.0.1:7450", true),
         ("data_dir = /var/lib/fairlock", true),
@@ -116,6 +122,8 @@ fn file_errors_include_location() {
         let has_hint = message.ends_with("; strings must be quoted");
         assert_eq!(has_hint, expect_hint, "{text}: {message}");
     }
+
+    // Errors from the validation of values have a location too.
     for text in [
         "max_lease = nan",
         "max_lease = inf",
@@ -177,6 +185,7 @@ fn reports_overrides_without_values() {
         at(SettingSource::Environment, "max_connections", "1"),
         at(SettingSource::Environment, "secret_file", "x"),
     ]);
+
     assert_eq!(
         lines,
         [
@@ -194,12 +203,14 @@ fn precedence_between_alternatives() {
     ])
     .expect("the argument wins");
     assert!(settings.ephemeral && settings.data_dir.is_none());
+
     let settings = merge(vec![
         at(SettingSource::Environment, "ephemeral", "true"),
         at(SettingSource::Argument, "data_dir", "/somewhere"),
     ])
     .expect("the argument wins");
     assert!(!settings.ephemeral && settings.data_dir.is_some());
+
     let failure = merge(vec![
         at(SettingSource::Argument, "data_dir", "/somewhere"),
         at(SettingSource::Argument, "ephemeral", "true"),

@@ -71,11 +71,13 @@ fn address_passwords_are_redacted() {
             &["serve", "--ephemeral", "--peers", address],
             &["serve", "--ephemeral", "--node", address],
         ];
+
         for args in cases {
             let output = outcome(fairlock(*args));
             assert!(!format!("{output:?}").contains(NEEDLE), "{output:?}");
             assert_eq!(output.code, 64, "{output:?}");
         }
+
         // A URL is valid in the environment, but its servers are unreachable.
         let failure = if address.contains("://") { 69 } else { 64 };
         for (args, code) in [
@@ -98,6 +100,7 @@ fn address_passwords_are_redacted() {
 fn secrets_are_never_printed() {
     let dir = TempDir::new("hidden");
     let mut transcript = Transcript::default();
+
     let mut hash = fairlock(["hash-secret"]);
     hash.stdin(Stdio::piped());
     let mut process = Process::start(hash);
@@ -105,6 +108,8 @@ fn secrets_are_never_printed() {
     process.close_input();
     let hash = process.wait().out;
     transcript.add("hash-secret", hash.as_str());
+
+    // Two nodes, with secrets in each kind of file and in a misspelled variable.
     let users = |secret: &str| {
         format!(
             "[[user]]\nname = \"plain\"\nsecret = \"{secret}\"\nkey_prefixes = [\"k\"]\n\
@@ -131,6 +136,7 @@ fn secrets_are_never_printed() {
         "--log-level",
         "info",
     ];
+
     let logs = [dir.file("log-1"), dir.file("log-2")];
     let start = |node: &str, log: &str| {
         let mut command = fairlock(arguments);
@@ -156,6 +162,8 @@ fn secrets_are_never_printed() {
     eventually("the server is active", || {
         outcome(client("needle-server", &["inspect", "k"])).code == 0
     });
+
+    // Accepted and refused commands.
     for (secret, arguments, code) in [
         ("needle-server", &["run", "k", "--", "true"][..], 0),
         ("needle-server", &["status"], 0),
@@ -173,6 +181,8 @@ fn secrets_are_never_printed() {
             "{secret} {arguments:?}"
         );
     }
+
+    // Invalid hellos.
     for line in [
         "H 1 auth=needle-wrong",
         "H 1 auth=plain:needle-wrong",
@@ -190,12 +200,16 @@ fn secrets_are_never_printed() {
         assert!(reply.starts_with('E'), "{line}: {reply}");
         transcript.add("reply", reply);
     }
+
+    // Peer handshakes with a client's secret.
     for secret in ["plain:needle-plain", "needle-server"] {
         let fields = format!("mode=priority node={two} to={one} incarnation=1 list={list}");
         let reply = fairlock_test_support::RawClient::connect(&one).peer_handshake(secret, &fields);
         assert!(reply.starts_with("E ? - auth "), "{reply}");
         transcript.add("reply", reply);
     }
+
+    // Failed reloads. The first file has lost its beginning, with the table header.
     let broken = [
         &users("needle-plain")[10..],
         "secret = needle",
@@ -208,17 +222,21 @@ fn secrets_are_never_printed() {
             log(0).matches("reload failed").count() > index
         });
     }
+
+    // The process list, and the remaining output of both nodes.
     for process in [&server, &standby] {
         let proc_dir = format!("/proc/{}", process.pid().as_raw_nonzero());
         let arguments = std::fs::read(format!("{proc_dir}/cmdline")).expect("read cmdline");
         transcript.add("process list", String::from_utf8_lossy(&arguments));
     }
+
     for process in [server, standby] {
         process.signal(Signal::TERM);
         let end = process.wait();
         assert_eq!(end.code, 0, "{end:?}");
         transcript.add("server", end.out);
     }
+
     for index in [0, 1] {
         assert!(log(index).contains("FAIRLOCK_SECRE;"), "{}", log(index));
         transcript.add("log", log(index));
@@ -238,10 +256,12 @@ fn secrets_are_never_printed() {
         let code = transcript.run("config", fairlock(["--config", &config, "--ephemeral"]));
         assert_eq!(code, 64, "{text}");
     }
+
     let mut help = fairlock(["serve", "--help"]);
     help.env("FAIRLOCK_SECRET", "needle")
         .env("FAIRLOCK_CLUSTER_SECRET", "needle");
     assert_eq!(transcript.run("help", help), 0);
+
     for (source, text) in &transcript.0 {
         let found = text.lines().find(|line| line.contains(NEEDLE));
         assert_eq!(found, None, "shown by: {source}");
@@ -258,11 +278,13 @@ fn variables_are_trimmed_like_files() {
         command
     };
     let node = fairlock_test_support::Node::spawn(serve("sesame \n"));
+
     for (secret, code) in [("sesame ", 0), ("\nsesame \r\nnext\n", 0), ("sesame\n", 77)] {
         let mut locks = fairlock(["locks", "--servers", &node.address().to_string()]);
         locks.env("FAIRLOCK_SECRET", secret);
         assert_eq!(outcome(locks).code, code, "{secret:?}");
     }
+
     for (secret, error) in [("\n", "512"), ("a\nb", "FAIRLOCK_SECRET_FILE")] {
         let result = outcome(serve(secret));
         assert!(

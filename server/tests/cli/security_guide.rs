@@ -20,6 +20,7 @@ pub(crate) fn code_blocks(heading: &str, language: &str) -> Vec<&'static str> {
 
 /// Finds ten free ports below the ephemeral range that differ only in their last digit.
 fn free_port_prefix() -> String {
+    // The ports are between 20000 and 31999. Concurrent runs start at different ones.
     (2000 + std::process::id() % 1000..3200)
         .map(|prefix| format!("127.0.0.1:{prefix}"))
         .find(|prefix| (0..10).all(|digit| TcpListener::bind(format!("{prefix}{digit}")).is_ok()))
@@ -31,6 +32,7 @@ fn examples_run() {
     if skip_without("openssl") || skip_without("curl") {
         return;
     }
+
     let dir = TempDir::new("security-guide");
     dir.write(
         "users.toml",
@@ -40,6 +42,7 @@ fn examples_run() {
         .parent()
         .expect("parent directory");
     let ports = free_port_prefix();
+
     // One node can grant locks alone, so also check that the nodes have connected to each other.
     let two_standbys = |credentials| {
         format!(
@@ -47,6 +50,7 @@ fn examples_run() {
             tr -d ' \n' | grep -q '"standbys":\["[^"]*","'"#
         )
     };
+
     for (heading, ready, expected) in [
         ("Shared secret", "true".to_owned(), "acquired"),
         ("Users and permissions", "true".to_owned(), "acquired"),
@@ -58,6 +62,7 @@ fn examples_run() {
         ),
         ("Admin page", "true".to_owned(), "# TYPE fairlock_"),
     ] {
+        // The last block is the client's command, which is retried until the servers are up.
         let mut blocks = code_blocks(heading, "sh");
         let client = blocks.pop().expect("client command");
         let setup = blocks.concat();
@@ -67,6 +72,7 @@ fn examples_run() {
             {setup}
             until {ready} && {client} do ((SECONDS < 30)); sleep 0.1; done"#
         );
+
         let mut command = clean_command("bash", ["-ec", &script.replace("127.0.0.1:742", &ports)]);
         command
             .current_dir(dir.path())

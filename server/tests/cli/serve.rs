@@ -20,6 +20,7 @@ fn prints_address_and_working_example() {
         address.starts_with("127.0.0.1:") && !address.ends_with(":0"),
         "{address}"
     );
+
     let hint = server.line();
     let command = hint
         .strip_prefix("try it: fairlock ")
@@ -31,6 +32,7 @@ fn prints_address_and_working_example() {
         (0, "I hold the lock\n"),
         "{tried:?}"
     );
+
     server.signal(Signal::TERM);
     assert_eq!(server.wait().code, 0);
 }
@@ -43,10 +45,12 @@ fn signals_shut_down_gracefully() {
         client.acquire("A k 30 5");
         client.send_line("A k 30 0 #1");
         client.expect_no_reply();
+
         server.signal(signal);
         let reply = client.read_line();
         assert!(reply.starts_with("E A k unavailable #1 "), "{reply}");
         client.expect_eof();
+
         drop(client);
         let outcome = server.process().wait();
         assert_eq!(outcome.code, 0, "{outcome:?}");
@@ -58,10 +62,12 @@ fn second_signal_does_not_abort_shutdown() {
     let server = Server::start_with(&["--drain-timeout", "60"], &[]);
     let mut client = RawClient::connect(&server.address);
     client.leave_replies_unread();
+
     let mut process = server.process();
     process.signal(Signal::TERM);
     process.wait_for_stderr("leaving");
     process.signal(Signal::INT);
+
     drop(client);
     let outcome = process.wait();
     assert_eq!(outcome.code, 0, "{outcome:?}");
@@ -78,6 +84,7 @@ fn survives_closed_stderr() {
     let line = process.line();
     let address = line.strip_prefix("listening on ").expect("address line");
     drop(reader);
+
     let request = |line: &[u8]| {
         let mut client = TcpStream::connect(address).expect("connect");
         client.set_read_timeout(Some(TIMEOUT)).expect("set timeout");
@@ -86,8 +93,10 @@ fn survives_closed_stderr() {
         client.read_exact(&mut reply).expect("read reply");
         reply
     };
+
     assert_eq!(request(b"H 1 seen=9223372036854775807\n"), *b"H");
     assert_eq!(request(b"A a 1000 -\n"), *b"A");
+
     process.signal(Signal::TERM);
     assert_eq!(process.wait().code, 0);
 }
@@ -110,8 +119,11 @@ fn data_dir_is_exclusive_and_persistent() {
         assert_eq!(outcome.code, 0, "{outcome:?}");
         outcome.out.trim_end().parse::<u64>().expect("a token")
     };
+
     let (mut first, address) = start();
     let token = acquire(&address, "a");
+
+    // A second server cannot use the directory.
     let assert_fails = |expected: &str| {
         let failed = outcome(fairlock(["--listen", "127.0.0.1:0", "--data-dir", &data]));
         assert_eq!((failed.code, failed.out.as_str()), (1, ""), "{failed:?}");
@@ -119,6 +131,8 @@ fn data_dir_is_exclusive_and_persistent() {
         assert!(failed.err.contains(expected), "{failed:?}");
     };
     assert_fails("in use by process ");
+
+    // The lock survives a crash, and tokens keep increasing.
     first.signal(Signal::KILL);
     first.status();
     let (mut second, address) = start();
@@ -131,6 +145,8 @@ fn data_dir_is_exclusive_and_persistent() {
     ]));
     assert_eq!(held.code, 75, "{held:?}");
     assert!(acquire(&address, "b") > token);
+
+    // A corrupt file is named in the error.
     second.kill();
     assert_fails(&dir.write("data/term", ""));
 }
@@ -143,6 +159,7 @@ fn data_dir_defaults_to_xdg_state() {
         .env_remove("STATE_DIRECTORY")
         .env("XDG_STATE_HOME", dir.path())
         .env("HOME", "/nonexistent");
+
     let mut server = Process::start(command);
     assert!(server.line().starts_with("listening on "));
     assert!(dir.path().join("fairlock").is_dir());
@@ -165,10 +182,12 @@ fn node_with_a_new_address_refuses_its_default_data_dir() {
                 .env("XDG_STATE_HOME", dir.path());
             command
         };
+
         cluster.start_node_with(0, serve(&listen.to_string()));
         cluster.start_node(1);
         cluster.until_synced(0);
         cluster.kill(0);
+
         let refused = outcome(serve(&format!("localhost:{}", listen.port())));
         assert_ne!(refused.code, 0, "{refused:?}");
         for text in [&listen.to_string(), "`fairlock recover --help`"] {
@@ -205,6 +224,7 @@ fn journal_sync_uses_default_data_dir() {
         server.signal(Signal::TERM);
         assert_eq!(server.wait().code, 0);
     }
+
     let refused = outcome(fairlock(["--ephemeral", "--journal-sync", "batch"]));
     assert_eq!(refused.code, 64, "{refused:?}");
     assert!(refused.err.contains("requires `data_dir`"), "{refused:?}");
@@ -253,6 +273,7 @@ fn logs_overridden_settings() {
     let mut command = fairlock(["--config", &file, "--ephemeral"]);
     command.env("FAIRLOCK_LISTEN", "127.0.0.1:0");
     let mut server = Process::start(command);
+
     let line = server.wait_for_stderr(" overrides ");
     assert!(
         line.ends_with(&format!("FAIRLOCK_LISTEN overrides {file}, line 2: listen")),
@@ -271,6 +292,7 @@ fn escapes_server_error_text() {
             let _ = socket.read(&mut [0; 256]);
         }
     });
+
     for arguments in [&["inspect", "k"][..], &["status"], &["acquire", "k"]] {
         let mut command = fairlock(arguments);
         command.env("FAIRLOCK_SERVERS", &address);
@@ -320,6 +342,7 @@ fn flags_override_env_and_file() {
         ]))
         .code
     };
+
     assert_eq!(lease_of(&[], &[], "5"), 0);
     assert_eq!(lease_of(&[], &[], "6"), 64);
     assert_eq!(lease_of(&[("FAIRLOCK_MAX_LEASE", "6")], &[], "6"), 0);
@@ -340,11 +363,13 @@ fn warns_about_server_env_typos() {
         .env("FAIRLOCK_MAX_CONNECTION", "5")
         .env("FAIRLOCK_PORT_7420_TCP", "tcp://10.0.0.1:7420");
     let mut server = Process::start(command);
+
     let warning = server.wait_for_stderr("FAIRLOCK_MAX_CONNECTION;");
     assert!(
         warning.contains("did you mean FAIRLOCK_MAX_CONNECTIONS"),
         "{warning}"
     );
+
     server.signal(Signal::TERM);
     let rest = server.wait();
     assert!(!rest.err.contains("FAIRLOCK_PORT"), "{rest:?}");

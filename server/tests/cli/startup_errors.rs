@@ -34,6 +34,7 @@ fn invalid_config_fails_without_creating_data() {
         "broken.pem",
         "-----BEGIN CERTIFICATE-----\nnonsense!\n-----END CERTIFICATE-----\n",
     );
+
     let config = |name: &str, text: &str| dir.write(name, text);
     let unknown = config("unknown.toml", "max_lease = 5\n\nmax_leese = 5\n");
     let wrong_type = config("type.toml", "max_lease = 5\nmax_connections = \"many\"\n");
@@ -62,11 +63,13 @@ fn invalid_config_fails_without_creating_data() {
         "[[user]]\nname = \"a\"\nsecret_hash = \"sesame\"\n",
     );
     let users_good = users("users-good", good);
+
     let secret_empty = dir.write("secret-empty", "\n");
     let secret_long = dir.write("secret-long", &"x".repeat(513));
 
     let running = Server::start();
     let cases = [
+        // TLS files.
         case(
             1,
             ["--tls-cert", &broken, "--tls-key", &server_key],
@@ -88,6 +91,7 @@ fn invalid_config_fails_without_creating_data() {
             [&missing, "No such file"],
         ),
         case(64, ["--tls-cert", &server], ["--tls-cert", "tls_key"]),
+        // The configuration file.
         case(
             64,
             ["--config", &unknown],
@@ -112,12 +116,14 @@ fn invalid_config_fails_without_creating_data() {
         case(64, ["--config", &not_text], [&not_text, "UTF-8"]),
         case(64, ["--config", &missing], [&missing, "No such file"]),
         case(64, ["--config", &directory], [&directory, "directory"]),
+        // Flags.
         case(64, ["--max-leese", "5"], ["--max-leese", "'--max-lease'"]),
         case(
             64,
             ["--max-connections", "many"],
             ["--max-connections", "an integer"],
         ),
+        // The users file.
         case(
             64,
             [
@@ -181,6 +187,7 @@ fn invalid_config_fails_without_creating_data() {
             ["--users-file", &users_hash],
             [&users_hash, "line 3", "fairlock hash-secret"],
         ),
+        // Secret files.
         case(
             1,
             ["--secret-file", &secret_empty],
@@ -203,6 +210,7 @@ fn invalid_config_fails_without_creating_data() {
             ],
             ["secret file", &missing, "No such file"],
         ),
+        // Listen addresses.
         case(
             1,
             ["--listen", &running.address],
@@ -214,6 +222,7 @@ fn invalid_config_fails_without_creating_data() {
             ["listen", "0.0.0.0:0", "secret"],
         ),
     ];
+
     for case in cases {
         let has_flag = |name: &str| case.arguments.iter().any(|argument| argument == name);
         let mut command = fairlock(["serve"]);
@@ -222,9 +231,11 @@ fn invalid_config_fails_without_creating_data() {
             command.args(["--listen", "127.0.0.1:0"]);
         }
         command.args(["--data-dir", &data]).args(&case.arguments);
+
         let outcome = outcome(command);
         assert_eq!(outcome.code, case.code, "{:?}: {outcome:?}", case.arguments);
         assert_eq!(outcome.out, "", "{outcome:?}");
+
         let (_, message) = outcome
             .err
             .rsplit_once("fairlock: ")
@@ -236,6 +247,7 @@ fn invalid_config_fails_without_creating_data() {
                 case.arguments
             );
         }
+
         assert!(!outcome.err.contains("sesame"), "{outcome:?}");
         assert!(!Path::new(&data).exists(), "{:?}", case.arguments);
     }

@@ -22,6 +22,7 @@ fn exposed_node_warns_of_missing_protection() {
     let dir = certificate_dir("tls-exposed");
     std::fs::write(dir.file("secret"), "open sesame").unwrap();
     let tls = "--tls-cert server.pem --tls-key server.key";
+
     for (options, missing) in [
         ("127.0.0.1:0", None),
         ("0.0.0.0:0 --insecure", Some("TLS or authentication")),
@@ -38,6 +39,7 @@ fn exposed_node_warns_of_missing_protection() {
         let mut node = Process::start(command);
         node.line_after("listening on ");
         node.signal(Signal::TERM);
+
         let log = node.wait().err;
         let warnings = log.split("beyond loopback without ").skip(1);
         let reported = Vec::from_iter(warnings.filter_map(|text| text.split(',').next()));
@@ -52,6 +54,7 @@ fn status_reports_a_node_that_fails_tls() {
     let [ca, certificate, key] =
         ["ca.pem", "elsewhere.pem", "elsewhere.key"].map(|name| dir.file(name));
     let misnamed = Server::start_with(&["--tls-cert", &certificate, "--tls-key", &key], &[]);
+
     for (node, reason) in [
         (misnamed, "connect by a name in the certificate"),
         (Server::start(), "does not use TLS"),
@@ -71,6 +74,7 @@ fn tls_error_has_no_connectivity_hint() {
     let dir = certificate_dir("tls-advice");
     let server = start(&dir, &[]);
     let other = dir.file("other-ca.pem");
+
     let refused = server.run(&["locks", "--ca-file", &other]);
     assert_eq!(refused.code, 69, "{refused:?}");
     assert!(
@@ -98,6 +102,7 @@ fn reads_tls_flags_and_env() {
     let clients = dir.file("ca.pem");
     let server = start(&dir, &["--tls-client-ca", &clients]);
     let [ca, certificate, key] = ["ca.pem", "client.pem", "client.key"].map(|name| dir.file(name));
+
     let arguments = [
         "--ca-file",
         &ca,
@@ -111,6 +116,7 @@ fn reads_tls_flags_and_env() {
     run.extend(["k", "--", "echo", "held"]);
     let held = server.run(&run);
     assert_eq!((held.code, held.out.as_str()), (0, "held\n"), "{held:?}");
+
     let mut bench = vec!["bench", "--seconds", "0.2", "--connections", "2", "--json"];
     bench.extend(arguments);
     assert_eq!(server.run(&bench).code, 0);
@@ -128,9 +134,11 @@ fn reads_tls_flags_and_env() {
         without.err.contains("requires a client certificate"),
         "{without:?}"
     );
+
     let plain = server.run(&["status"]);
     assert_eq!(plain.code, 77, "{plain:?}");
     assert!(plain.err.contains("this port requires TLS"), "{plain:?}");
+
     let wrong = server.run(&["status", "--ca-file", "/no/such.pem"]);
     assert_eq!(wrong.code, 64, "{wrong:?}");
     assert!(wrong.err.contains("/no/such.pem"), "{wrong:?}");
@@ -142,6 +150,7 @@ fn sighup_reloads_certificates() {
     let server = start(&dir, &[]);
     let status = |ca: &str| server.run(&["status", "--ca-file", &dir.file(ca)]).code;
     assert_eq!(status("ca.pem"), 0);
+
     for end in ["pem", "key"] {
         let (from, to) = (format!("stranger.{end}"), format!("server.{end}"));
         std::fs::copy(dir.file(&from), dir.file(&to)).expect("copied");
@@ -152,11 +161,14 @@ fn sighup_reloads_certificates() {
     });
     let mut process = server.process();
     process.wait_for_stderr("reloaded file setting=tls_cert");
+
+    // An invalid file is reported, and does not stop the server.
     std::fs::write(dir.file("server.pem"), "nonsense").expect("written");
     process.signal(Signal::HUP);
     let line = process.wait_for_stderr("reload failed");
     assert!(line.contains("server.pem: no certificate found"), "{line}");
     assert!(line.contains("keeping the previous contents"), "{line}");
+
     process.signal(Signal::TERM);
     assert_eq!(process.wait().code, 0);
 }
@@ -173,6 +185,7 @@ fn url_scheme_selects_tls() {
     let dir = certificate_dir("tls-url");
     let server = start(&dir, &[]);
     let url = format!("fairlocks://{}", server.address);
+
     for command in ["status", "locks"] {
         let trusted = server.run(&[command, "--servers", &url, "--ca-file", &dir.file("ca.pem")]);
         assert_eq!(trusted.code, 0, "{trusted:?}");

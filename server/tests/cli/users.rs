@@ -14,6 +14,7 @@ use std::io::{Read, Write};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+/// Returns an entry of a users file. All arguments but `name` are TOML.
 fn user(name: &str, secret: &str, keys: &str, permissions: &str) -> String {
     format!(
         "[[user]]\nname = \"{name}\"\n{secret}\nkey_prefixes = [{keys}]\npermissions = [{permissions}]\n"
@@ -42,6 +43,7 @@ fn locks_are_listed_and_released_by_user() {
     let entry = |name| user(name, &format!("secret = \"{name}\""), "\"\"", "\"lock\"");
     let file = dir.write("users.toml", &(entry("a") + &entry("b")));
     let server = Server::start_with(&["--users-file", &file], &[("FAIRLOCK_SECRET", "root")]);
+
     let run = |secret, line: &str| {
         let arguments: Vec<_> = line.split(' ').collect();
         let outcome = as_user(&server, secret, &arguments);
@@ -57,10 +59,12 @@ fn locks_are_listed_and_released_by_user() {
         });
         rows.collect()
     };
+
     run("a:a", "acquire --lease 1h --min-hold 1h x:job");
     run("a:a", "acquire --lease 1h --shared x:doc");
     run("b:b", "acquire --lease 1h --shared x:doc");
     run("b:b", "acquire --lease 1h y:job");
+
     let mut waiter = server.fairlock(["acquire", "y:job"]);
     waiter.env("FAIRLOCK_SECRET", "a:a");
     let _waiter = Process::start(waiter);
@@ -72,20 +76,25 @@ fn locks_are_listed_and_released_by_user() {
 
     assert_eq!(table("locks"), ["x:doc a", "x:job a", "y:job b"]);
     assert_eq!(table("locks --user a"), ["x:doc a", "x:job a"]);
+
+    // Without `--yes`, the command only lists the locks that it would release.
     assert_eq!(
         table("release --force --prefix x:"),
         ["x:doc a", "x:doc b", "x:job a"]
     );
+
     assert_eq!(
         run("root", "release --force --user a --yes"),
         "released 2 of 2 locks\n"
     );
     assert_eq!(table("locks"), ["x:doc b", "y:job b"]);
+
     assert_eq!(
         run("root", "release --force --user b --prefix x: --yes"),
         "released 1 of 1 locks\n"
     );
     assert_eq!(table("locks"), ["y:job b"]);
+
     let nothing = as_user(&server, "root", &["release", "--force", "--user", "a"]);
     assert_eq!(nothing.code, 74, "{nothing:?}");
 }
@@ -124,6 +133,7 @@ fn documented_users_file_works() {
         code_blocks("Users and permissions", "toml")[0],
     );
     let server = Server::start_with(&["--users-file", &file], &[]);
+
     let billing = "billing:open sesame";
     let on_call = "on-call:correct horse battery staple";
     for (secret, arguments, code) in [
@@ -144,6 +154,8 @@ fn documented_users_file_works() {
     ] {
         let outcome = as_user(&server, secret, arguments);
         assert_eq!(outcome.code, code, "{secret} {arguments:?}: {outcome:?}");
+
+        // If the login is right, the refusal must be about a permission.
         if code == 77 && !secret.ends_with("open") && secret.contains(':') {
             assert!(
                 outcome.err.contains("denied: no permission to"),
@@ -151,6 +163,8 @@ fn documented_users_file_works() {
             );
         }
     }
+
+    // A token can be renewed by its user, and released by a user with the permission.
     let acquired = as_user(&server, billing, &["acquire", "order:42"]);
     let token = acquired.out.trim();
     let other = as_user(&server, billing, &["renew", "order:42", token]);
@@ -158,6 +172,7 @@ fn documented_users_file_works() {
     let released = as_user(&server, on_call, &["release", "order:42", token]);
     assert_eq!(released.code, 0, "{released:?}");
     assert_eq!(server.run(&["status"]).code, 77, "without a secret");
+
     let line = server.process().wait_for_stderr("lock released by force");
     assert!(
         line.contains(" user=\"billing\"") && line.contains(" by_user=\"on-call\""),
@@ -171,6 +186,7 @@ fn users_file_allows_public_listener() {
     let file = dir.write("users.toml", &user("a", "secret = \"x\"", "\"\"", ""));
     let mut command = fairlock(["--listen", "0.0.0.0:0", "--ephemeral"]);
     assert_eq!(outcome(command).code, 64);
+
     command = fairlock([
         "--listen",
         "0.0.0.0:0",
@@ -189,6 +205,7 @@ fn sighup_reloads_users() {
     let file = dir.write("users.toml", &user("a", "secret = \"x\"", "\"\"", all));
     let server = Server::start_with(&["--users-file", &file], &[]);
     assert_eq!(as_user(&server, "a:x", &["inspect", "k"]).code, 0);
+
     let hashed = hash("y\n");
     assert_eq!(hashed.code, 0, "{hashed:?}");
     dir.write("users.toml", &user("a", hashed.out.trim(), "\"\"", all));
@@ -197,6 +214,8 @@ fn sighup_reloads_users() {
         as_user(&server, "a:y", &["inspect", "k"]).code == 0
     });
     assert_eq!(as_user(&server, "a:x", &["inspect", "k"]).code, 77);
+
+    // An invalid file leaves the previous users in effect.
     dir.write("users.toml", "\n[[user]]\nnam = \"a\"\n");
     server.signal(Signal::HUP);
     let address = server.address.clone();
@@ -219,6 +238,7 @@ fn reload_refuses_user_whose_login_is_the_shared_secret() {
     let dir = TempDir::new("users-shared");
     let file = dir.write("users.toml", &user("a", "secret = \"x\"", "\"\"", ""));
     let server = Server::start_with(&["--users-file", &file], &[("FAIRLOCK_SECRET", "b:y")]);
+
     dir.write(
         "users.toml",
         &user("b", hash("y\n").out.trim(), "\"b\"", ""),
@@ -257,6 +277,7 @@ fn queries_require_permission() {
     let locks = client(&server, "locks:x");
     let lock = locks.acquire("a:k").block().expect("permitted");
     let (inspector, lister) = (client(&server, "looks:y"), client(&server, "lists:z"));
+
     for (name, client, key) in [
         ("locks", &locks, "a:k"),
         ("looks", &inspector, "b:k"),
@@ -265,6 +286,7 @@ fn queries_require_permission() {
         assert_denied(name, client.inspect(key).block());
         assert_denied(name, client.waiters(key, 10).block());
     }
+
     for client in [&locks, &inspector] {
         assert_denied("locks", client.locks("", None, 10).block());
     }
@@ -272,6 +294,7 @@ fn queries_require_permission() {
         "acquire",
         inspector.acquire("a:k").block().map(|lock| lock.token()),
     );
+
     assert_eq!(
         inspector
             .waiters("a:k", 10)
@@ -300,6 +323,8 @@ fn reload_cancels_only_denied_waiters() {
     let a = |keys: &str| user("a", "secret = \"y\"", keys, "\"lock\"") + &root;
     let file = dir.write("users.toml", &a("\"old:\", \"both:\""));
     let server = Server::start_with(&["--users-file", &file], &[]);
+
+    // User `a` holds one key, and waits for two that root holds.
     let root = client(&server, "root:x");
     let held = ["old:k", "both:k"].map(|key| root.acquire(key).block().expect("permitted"));
     let a_client = client(&server, "a:y");
@@ -308,6 +333,7 @@ fn reload_cancels_only_denied_waiters() {
         .lease(Duration::from_secs(600))
         .keep_alive();
     let renewed = renewed.block().expect("permitted");
+
     let waiting = ["old:k", "both:k"].map(|key| {
         let client = a_client.clone();
         std::thread::spawn(move || client.acquire(key).block())
@@ -317,6 +343,8 @@ fn reload_cancels_only_denied_waiters() {
             .iter()
             .all(|key| root.waiters(key, 1).block().expect("permitted").count == 1)
     });
+
+    // The reload replaces the prefix `old:` by `new:`.
     dir.write("users.toml", &a("\"both:\", \"new:\""));
     server.signal(Signal::HUP);
     let [lost, allowed] = waiting;
@@ -324,11 +352,14 @@ fn reload_cancels_only_denied_waiters() {
         "revoked prefix",
         lost.join().expect("no panic").map(|lock| lock.token()),
     );
+
     assert!(!allowed.is_finished());
     let [_, both] = held;
     assert!(both.release().block().expect("release"));
     let lock = allowed.join().expect("no panic").expect("still queued");
     assert!(lock.release().block().expect("release"));
+
+    // New requests follow the new prefixes, and the held lock is unaffected.
     assert!(
         a_client
             .acquire("new:k")
@@ -338,12 +369,14 @@ fn reload_cancels_only_denied_waiters() {
             .block()
             .expect("release")
     );
+
     assert_denied(
         "revoked prefix",
         a_client.try_acquire("old:other").block().map(|_| ()),
     );
     renewed.renew().block().expect("held lock");
     assert!(renewed.is_held());
+
     let mut process = server.process();
     process.wait_for_stderr("connections_updated=");
 }
@@ -357,6 +390,7 @@ fn revoked_user_is_disconnected() {
         + &root;
     let file = dir.write("users.toml", &text);
     let server = Server::start_with(&["--users-file", &file], &[]);
+
     let root_client = client(&server, "root:x");
     let held = root_client.acquire("k").block().expect("permitted");
     let waiting = ["a:y", "b:v"].map(|secret| {
@@ -371,6 +405,8 @@ fn revoked_user_is_disconnected() {
             .count
             == 2
     });
+
+    // User `a` is removed, and the password of `b` changes.
     dir.write(
         "users.toml",
         &(user("b", "secret = \"z\"", "\"\"", "\"lock\"") + &root),
@@ -389,12 +425,14 @@ fn revoked_user_is_disconnected() {
 #[test]
 fn warns_about_world_readable_secrets() {
     use std::os::unix::fs::PermissionsExt;
+
     let dir = TempDir::new("users-mode");
     let users = dir.write("users.toml", &user("a", "secret = \"x\"", "\"\"", ""));
     let secret = dir.write("secret", "y\n");
     let config = dir.write("config.toml", "cluster_secret = \"z\"\n");
     fairlock_test_support::certificates::write_all(dir.path());
     let [certificate, key] = ["server.pem", "server.key"].map(|name| dir.file(name));
+
     let start = |mode: u32| {
         for file in [&users, &secret, &config, &key] {
             let permissions = std::fs::Permissions::from_mode(mode);
@@ -410,6 +448,7 @@ fn warns_about_world_readable_secrets() {
         process.signal(Signal::TERM);
         process.wait().err
     };
+
     let log = start(0o644);
     for file in [&users, &secret, &config, &key] {
         let lines: Vec<&str> = log.lines().filter(|line| line.contains(file)).collect();
@@ -418,6 +457,7 @@ fn warns_about_world_readable_secrets() {
             "{log}"
         );
     }
+
     assert!(!start(0o640).contains(" mode="));
 }
 
@@ -427,6 +467,7 @@ fn warns_about_wildcard_prefix() {
     let text = user("starry", "secret = \"x\"", "\"order:*\"", "")
         + &user("plain", "secret = \"y\"", "\"order:\"", "");
     let users = dir.write("users.toml", &text);
+
     let process = Server::start_with(&["--users-file", &users], &[]).process();
     process.signal(Signal::TERM);
     let log = process.wait().err;
@@ -454,6 +495,7 @@ fn hash_secret_reads_stdin() {
         );
         assert!(!hashed.out.contains(secret));
     }
+
     for input in ["", "\n", &"x".repeat(600)] {
         let refused = hash(input);
         assert_eq!(
@@ -462,14 +504,17 @@ fn hash_secret_reads_stdin() {
             "{refused:?}"
         );
     }
+
     assert_eq!(outcome(fairlock(["hash-secret", "sesame"])).code, 64);
 }
 
 #[test]
 fn hash_secret_prompts_without_echo() {
     for (first, second, code) in [
+        // Backspace deletes a character, and Ctrl+U the whole line.
         ("sesamx\x7fe\n", "wrong\x15sesame\n", 0),
         ("sesame\n", "sesamE\n", 64),
+        // Ctrl+C.
         ("ses\x03", "", 130),
     ] {
         let terminal = openpty(None, None).expect("a terminal");
@@ -477,6 +522,7 @@ fn hash_secret_prompts_without_echo() {
         let mut command = clean_command(env!("CARGO_BIN_EXE_fairlock"), ["hash-secret"]);
         command.stdin(copy()).stderr(copy());
         let process = Process::start(command);
+
         let mut master = File::from(terminal.master);
         let mut seen = String::new();
         for (prompt, typed) in [("Password: ", first), ("Confirm password: ", second)] {
@@ -492,12 +538,14 @@ fn hash_secret_prompts_without_echo() {
             }
             master.write_all(typed.as_bytes()).expect("write");
         }
+
         let outcome = process.wait();
         assert_eq!(outcome.code, code, "{outcome:?} {seen}");
         assert_eq!(
             outcome.out.starts_with("secret_hash = \"$argon2id$"),
             code == 0
         );
+
         let mut rest = [0; 1024];
         let count = master.read(&mut rest).expect("read output");
         seen.push_str(&String::from_utf8_lossy(&rest[..count]));
