@@ -50,7 +50,7 @@ fn sample_matches_defaults() {
         .collect();
 
     let values =
-        parse_file(Path::new("fairlock.sample.toml"), &uncommented).expect("the sample is right");
+        parse_file(Path::new("fairlock.sample.toml"), &uncommented).expect("a valid sample");
 
     let defaults = Settings::default();
     let public = SETTINGS.iter().filter(|setting| !setting.hidden);
@@ -62,7 +62,7 @@ fn sample_matches_defaults() {
         if let Some(default) = defaults.show(setting.name) {
             let mut copy = Settings::default();
             copy.set(setting.name, &shown.text)
-                .expect("a default is right");
+                .expect("a valid default");
             assert_eq!(copy.show(setting.name), Some(default), "{}", setting.name);
         }
     }
@@ -158,15 +158,11 @@ fn precedence() {
         at(in_file(), "max_lease", "1"),
         at(in_file(), "drain_timeout", "1"),
     ])
-    .expect("they go together");
-    assert_eq!(
-        (
-            settings.max_connections,
-            settings.max_lease.as_secs(),
-            settings.drain_timeout.as_secs()
-        ),
-        (3, 2, 1)
-    );
+    .expect("no conflict");
+
+    assert_eq!(settings.max_connections, 3);
+    assert_eq!(settings.max_lease.as_secs(), 2);
+    assert_eq!(settings.drain_timeout.as_secs(), 1);
 }
 
 #[test]
@@ -215,7 +211,7 @@ fn precedence_between_alternatives() {
         at(SettingSource::Argument, "data_dir", "/somewhere"),
         at(SettingSource::Argument, "ephemeral", "true"),
     ])
-    .expect_err("nobody wins");
+    .expect_err("two arguments conflict");
     assert!(
         failure.message.starts_with("--ephemeral is `true`: "),
         "{}",

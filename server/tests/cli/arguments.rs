@@ -1,5 +1,6 @@
 //! Invalid arguments: exit code 64, an error on stderr and nothing on stdout.
 
+use fairlock::__internal::protocol::limits::KEY_BYTES;
 use fairlock_test_support::{TempDir, fairlock, outcome};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -29,7 +30,13 @@ fn errors_truncate_long_arguments() {
 
 #[test]
 fn rejects_invalid_arguments() {
-    let long_key = "k".repeat(513);
+    // Each row has the arguments, and text that the error must contain.
+    let mut table: Vec<(Vec<String>, &str)> = Vec::new();
+    let mut invalid = |args: &[&str], needle: &'static str| {
+        table.push((args.iter().map(|word| (*word).to_owned()).collect(), needle));
+    };
+
+    // Durations, which range from 1 ms to 365 days.
     let times = [
         "NaN",
         "nan",
@@ -45,10 +52,6 @@ fn rejects_invalid_arguments() {
         "abc",
         "1x",
     ];
-    let mut table: Vec<(Vec<String>, &str)> = Vec::new();
-    let mut invalid = |args: &[&str], needle: &'static str| {
-        table.push((args.iter().map(|word| (*word).to_owned()).collect(), needle));
-    };
     for time in times.into_iter().chain(["0", "0.0"]) {
         invalid(&["acquire", "--lease", time, "k"], "--lease");
         invalid(&["run", "--lease", time, "k", "--", "true"], "--lease");
@@ -60,6 +63,7 @@ fn rejects_invalid_arguments() {
     }
 
     // Keys.
+    let long_key = "k".repeat(KEY_BYTES + 1);
     for command in ["acquire", "inspect", "waiters"] {
         invalid(&[command, ""], "KEY");
         invalid(&[command, &long_key], "KEY");
@@ -283,14 +287,9 @@ fn errors_name_the_env_variable() {
 
         let outcome = outcome(command);
         assert_eq!(outcome.code, 64, "{outcome:?}");
-        assert!(
-            outcome
-                .err
-                .lines()
-                .next()
-                .is_some_and(|line| line.contains(expected) && !line.contains("--")),
-            "{outcome:?}"
-        );
+        let first_line = outcome.err.lines().next().expect("an error");
+        assert!(first_line.contains(expected), "{outcome:?}");
+        assert!(!first_line.contains("--"), "{outcome:?}");
     }
 }
 

@@ -7,6 +7,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 #[test]
 fn bench_runs_all_workloads_and_cleans_up() {
@@ -39,6 +40,7 @@ fn bench_runs_all_workloads_and_cleans_up() {
             "{workload}"
         );
         assert!(workload["noise"]["reliable"].is_boolean());
+        // This workload measures no latency.
         if workload["name"] == "held" {
             continue;
         }
@@ -52,18 +54,23 @@ fn bench_runs_all_workloads_and_cleans_up() {
             "{workload}"
         );
     }
-    let fairness = &workloads[3]["fairness"];
+
+    let named = |name: &str| {
+        let found = workloads.iter().find(|row| row["name"] == name);
+        found.expect("a workload")
+    };
+    let fairness = &named("hot-key")["fairness"];
+    let grants = |name: &str| fairness[name].as_u64().expect("a number");
     assert_eq!(fairness["workers"], 16);
-    let grants =
-        ["min_grants", "max_grants"].map(|name| fairness[name].as_u64().expect("a number"));
     assert!(
-        grants[1] - grants[0] <= 1,
+        grants("max_grants") - grants("min_grants") <= 1,
         "unfair distribution: {fairness}"
     );
-    assert_eq!(workloads[6]["early_expiries"], 0);
+    assert_eq!(named("expiry")["early_expiries"], 0);
 
-    let sizes: Vec<_> = workloads[4..].iter().map(|row| &row["pairs"]).collect();
-    assert_eq!(sizes, [2000, 2000, 2000]);
+    for name in ["held", "queue", "expiry"] {
+        assert_eq!(named(name)["pairs"], 2000, "{name}");
+    }
 
     let list: Value = serde_json::from_str(&server.run(&["locks", "--json"]).out).expect("JSON");
     assert_eq!(list["count"], 0);
@@ -88,7 +95,10 @@ fn bench_sends_client_id_unique_tags_and_pings() {
     for reply in ["A k 1", "R k ok", "A k 2", "R k ok"] {
         let request = receive();
         let (_, tag) = request.split_once('#').expect("a tag");
-        assert!(tag.len() == 19 && tags.insert(tag.to_owned()), "{request}");
+        // Most of a real client's random tags have 19 digits too.
+        assert_eq!(tag.len(), 19, "{request}");
+        let is_new = tags.insert(tag.to_owned());
+        assert!(is_new, "{request}");
         send(&format!("{reply} #{tag}"));
     }
 
@@ -122,15 +132,15 @@ fn bench_measures_memory() {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn bench_warns_about_cpu_noise() {
     let server = Server::start();
-    let busy = std::sync::atomic::AtomicBool::new(true);
+    let busy = AtomicBool::new(true);
     let outcome = std::thread::scope(|scope| {
         scope.spawn(|| {
-            while busy.load(std::sync::atomic::Ordering::Relaxed) {
+            while busy.load(Ordering::Relaxed) {
                 std::hint::spin_loop();
             }
         });
         let outcome = server.run(&["bench", "--workload", "single", "--seconds", "1"]);
-        busy.store(false, std::sync::atomic::Ordering::Relaxed);
+        busy.store(false, Ordering::Relaxed);
         outcome
     });
 

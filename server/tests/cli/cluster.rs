@@ -76,7 +76,9 @@ fn bulk_release_includes_outranked_grants() {
 fn status_and_log_name_a_node_that_cannot_be_dialed() {
     for (mode, is_new) in [("priority", false), ("raft", false), ("raft", true)] {
         let mut cluster = Cluster::stopped(3, &["--cluster-mode", mode]);
-        (0..2).for_each(|index| cluster.start_node(index));
+        for index in 0..2 {
+            cluster.start_node(index);
+        }
         if !is_new {
             cluster.start_node(2);
             cluster.until_synced(0);
@@ -111,7 +113,9 @@ fn status_and_log_name_a_node_that_cannot_be_dialed() {
 fn shared_advertise_fails_status_and_handoff() {
     for mode in ["--cluster-mode=priority", "--cluster-mode=raft"] {
         let mut cluster = Cluster::stopped(2, &[mode, "--advertise=127.0.0.1:1"]);
-        (0..2).for_each(|index| cluster.start_node(index));
+        for index in 0..2 {
+            cluster.start_node(index);
+        }
 
         let servers = format!("--servers={}", cluster.list());
         cluster.until_logged(0, "both advertise 127.0.0.1:1");
@@ -129,9 +133,13 @@ fn shared_advertise_fails_status_and_handoff() {
 #[test]
 fn shared_advertise_hides_no_split_brain_after_a_restart() {
     let mut cluster = Cluster::stopped(2, &["--advertise=127.0.0.1:1"]);
-    (0..2).for_each(|index| cluster.start_node(index));
+    for index in 0..2 {
+        cluster.start_node(index);
+    }
     cluster.until(0, |status| status.contains("standbys=127.0.0.1:1"));
-    (0..2).for_each(|index| cluster.kill(index));
+    for index in 0..2 {
+        cluster.kill(index);
+    }
 
     // On other ports, the nodes never learn each other's `advertise`.
     let nodes = [0, 1].map(|index| {
@@ -185,7 +193,9 @@ fn status_fails_unless_the_active_node_answers() {
         let mut unreachable = cluster.command(0);
         unreachable.args(["--advertise", "127.0.0.1:1"]);
         cluster.start_node_with(0, unreachable);
-        (1..3).for_each(|index| cluster.start_node(index));
+        for index in 1..3 {
+            cluster.start_node(index);
+        }
 
         let status = |servers: &str| outcome(fairlock(["status", "--servers", servers]));
         eventually("status reports the missing node", || {
@@ -249,7 +259,9 @@ fn rejects_invalid_peer_lists() {
 #[test]
 fn status_and_logs_show_failover() {
     let mut cluster = Cluster::start(3);
-    let [first, second, third] = [0, 1, 2].map(|index| cluster.address(index).to_string());
+    let first = cluster.address(0).to_string();
+    let second = cluster.address(1).to_string();
+    let third = cluster.address(2).to_string();
     let token = run(&cluster, &["acquire", "--lease", "600", "k"]);
 
     let nodes = status_via(&cluster, 2);
@@ -269,10 +281,8 @@ fn status_and_logs_show_failover() {
     let nodes = status_via(&cluster, 2);
     let down = serde_json::json!({"server": first, "error": "connection refused"});
     assert_eq!(nodes[0], down);
-    assert_eq!(
-        (&nodes[1]["role"], &nodes[1]["held"]),
-        (&"active".into(), &1.into())
-    );
+    assert_eq!(nodes[1]["role"], "active");
+    assert_eq!(nodes[1]["held"], 1);
 
     for message in ["peer connection lost", "failover, this node is now active"] {
         let line = cluster.until_logged(1, &format!("WARN {message}"));
@@ -308,13 +318,13 @@ fn rolling_restart_keeps_locks_and_queue() {
     let wait_for_waiter = |cluster: &Cluster, active: usize| {
         eventually("the request is queued", || {
             let node = &status_via(cluster, active)[active];
-            (&node["role"], &node["waiting"]) == (&"active".into(), &1.into())
+            node["role"] == "active" && node["waiting"] == 1
         });
     };
 
     wait_for_waiter(&cluster, 0);
 
-    // The standbys restart first. Then the active node hands off, and takes over again on its return.
+    // The standbys restart first. The active node hands off, and takes over again on its return.
     for index in [2, 1, 0] {
         cluster.stop(index);
         cluster.until_logged(index, "shutdown requested");
@@ -389,7 +399,9 @@ fn status_watch_forgets_removed_peers() {
     let mut rows = || watch.line().matches("\"server\":").count();
     assert_eq!(rows(), 3);
 
-    (0..3).for_each(|index| cluster.kill(index));
+    for index in 0..3 {
+        cluster.kill(index);
+    }
     let _alone = Process::start(fairlock(["--listen", &first, "--ephemeral"]));
     eventually("only the remaining node is listed", || rows() == 1);
 }

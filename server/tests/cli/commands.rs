@@ -1,6 +1,7 @@
 //! The output and exit codes of the client commands.
 
 use crate::support::{Server, closed_pipe};
+use fairlock::__internal::protocol::limits::VALUE_BYTES;
 use fairlock_test_support::{Process, TempDir, eventually, fairlock, outcome};
 use nix::pty::{Winsize, openpty};
 use rustix::process::Signal;
@@ -25,7 +26,7 @@ fn acquire_and_run_publish_a_value() {
     let listed = server.run(&["run", "--value=note", "l", "--", binary, "locks"]);
     assert!(listed.out.ends_with("  note\n"), "{listed:?}");
 
-    let long = "v".repeat(513);
+    let long = "v".repeat(VALUE_BYTES + 1);
     assert_eq!(server.run(&["acquire", "--value", &long, "m"]).code, 64);
 }
 
@@ -33,7 +34,8 @@ fn acquire_and_run_publish_a_value() {
 fn locks_fits_a_terminal_but_not_a_pipe() {
     let server = Server::start();
     let key = "prod:tenant:5b1e7c52-9d0a-4f6e-8c3b-2a7d94e1f0c6:inventory:sku-1138";
-    let (name, value) = ("checkout-api-7d9f8b6c5d-x2k4q:1", "celery task 5b1e");
+    let name = "checkout-api-7d9f8b6c5d-x2k4q:1";
+    let value = "celery task 5b1e";
     let token = server.run(&["acquire", "--name", name, "--value", value, key]);
 
     let piped = server.run(&["locks"]).out;
@@ -142,9 +144,9 @@ fn waiter_acquires_after_release() {
     assert_eq!(server.run(&["release", "k", &first]).code, 0);
     let outcome = waiting.wait();
     assert_eq!(outcome.code, 0, "{outcome:?}");
-    let tokens = [first.as_str(), outcome.out.trim_end()]
-        .map(|token| token.parse::<u64>().expect("a token"));
-    assert!(tokens[1] > tokens[0]);
+    let first: u64 = first.parse().expect("a token");
+    let second: u64 = outcome.out.trim_end().parse().expect("a token");
+    assert!(second > first);
 }
 
 #[test]
@@ -228,12 +230,8 @@ fn holder_that_has_exited_is_shown_as_disconnected() {
 #[test]
 fn released_lock_with_min_hold_is_not_shown_as_live() {
     let server = Server::start();
-    assert_eq!(
-        server
-            .run(&["run", "--min-hold", "1h", "k", "--", "true"])
-            .code,
-        0
-    );
+    let run = server.run(&["run", "--min-hold", "1h", "k", "--", "true"]);
+    assert_eq!(run.code, 0);
 
     let state = json(&server.run(&["inspect", "--json", "k"]).out);
     assert_eq!(state["held"], true);
@@ -275,20 +273,19 @@ fn waiters_are_listed_in_order() {
     }
 
     let table = server.run(&["waiters", "k"]).out;
-    assert_eq!(table.lines().count(), 4, "{table}");
+    assert_eq!(
+        table.lines().count(),
+        1 + 3,
+        "a header and the rows: {table}"
+    );
 }
 
 #[test]
 fn locks_escapes_binary_keys() {
     let server = Server::start();
-    assert_eq!(
-        server
-            .run(&["locks", "--json"])
-            .out
-            .split_whitespace()
-            .collect::<String>(),
-        r#"{"locks":[],"count":0}"#
-    );
+    let empty = server.run(&["locks", "--json"]).out;
+    let empty: String = empty.split_whitespace().collect();
+    assert_eq!(empty, r#"{"locks":[],"count":0}"#);
 
     for key in [
         &b"a/plain"[..],
@@ -306,14 +303,18 @@ fn locks_escapes_binary_keys() {
     assert_eq!(list["count"], 5);
     let rows = list["locks"].as_array().expect("rows");
     let has = |field: &str, value: &str| rows.iter().any(|row| row[field] == value);
-    assert!(
-        has("key", "a/with blank") && has("key", "a/\u{1b}[31m\n") && has("key", "b/caf\u{e9}")
-    );
+    assert!(has("key", "a/with blank"));
+    assert!(has("key", "a/\u{1b}[31m\n"));
+    assert!(has("key", "b/caf\u{e9}"));
     assert!(has("key_hex", "612fff"));
     assert!(rows.iter().all(|row| row["token"].is_string()));
 
     let table = server.run(&["locks", "--prefix", "a/"]).out;
-    assert_eq!(table.lines().count(), 5, "{table}");
+    assert_eq!(
+        table.lines().count(),
+        1 + 4,
+        "a header and the rows: {table}"
+    );
     for shown in ["a/plain", "'a/with blank'", "a/%1B[31m%0A", "a/%FF"] {
         assert!(
             table.lines().any(|line| line.starts_with(shown)),
@@ -366,10 +367,13 @@ fn suggests_decoded_key() {
 
 #[test]
 fn locks_paginates() {
+    // Several pages of locks.
+    const COUNT: usize = 2500;
+
     let server = Server::start();
     let client = fairlock::Client::new(server.address.as_str()).expect("an address");
     let (sender, granted) = std::sync::mpsc::channel();
-    for number in 0..2500 {
+    for number in 0..COUNT {
         let sender = sender.clone();
         client.acquire(format!("key-{number}")).submit(move |lock| {
             sender.send(lock).expect("send result");
@@ -377,7 +381,7 @@ fn locks_paginates() {
     }
     let locks: Vec<_> = granted
         .iter()
-        .take(2500)
+        .take(COUNT)
         .collect::<Result<_, _>>()
         .expect("acquire");
 
@@ -389,8 +393,11 @@ fn locks_paginates() {
         .filter_map(|row| row["key"].as_str())
         .collect();
     assert!(keys.is_sorted_by(|a, b| a < b));
-    assert_eq!((list["count"].as_u64(), keys.len()), (Some(2500), 2500));
-    assert_eq!(server.run(&["locks"]).out.lines().count(), 2501);
+    assert_eq!(list["count"], COUNT);
+    assert_eq!(keys.len(), COUNT);
+
+    // The table also has a header.
+    assert_eq!(server.run(&["locks"]).out.lines().count(), COUNT + 1);
     drop(locks);
 }
 
@@ -443,7 +450,8 @@ fn status_lists_all_errors() {
 
 #[test]
 fn status_fails_on_two_clusters() {
-    let (one, other) = (Server::start(), Server::start());
+    let one = Server::start();
+    let other = Server::start();
     let both = format!("{},{}", one.address, other.address);
 
     for more in [&[][..], &["--json"]] {

@@ -7,6 +7,10 @@ use fairlock_test_support::{
 use std::process::Stdio;
 use std::time::Instant;
 
+const CTRL_C: &str = "\x03";
+const CTRL_Z: &str = "\x1a";
+
+/// An interactive bash, in which the function `f` runs the binary.
 struct Shell {
     process: Process,
 }
@@ -63,7 +67,7 @@ impl Shell {
         let line = self.expect_line("ready-");
         let (_, command) = line.trim_end().rsplit_once('-').expect("a pid");
 
-        self.send("\x1a");
+        self.send(CTRL_Z);
         self.expect_line("Stopped");
         // Bash waits only for `run`. Until the command stops too, it can read input meant for bash.
         eventually("the command stops", || {
@@ -81,10 +85,14 @@ fn ctrl_c_reaches_command_once() {
     let server = Server::start();
     let mut shell = Shell::start(&server);
 
-    shell.send("f run k -- sh -c 'trap \"echo hit; n=x\\$n\" INT; echo ready-now; while [ \"$n\" = \"\" ]; do sleep 0.01; done; sleep 0.3; echo count-$n; exit 7'\n");
+    // The command appends an `x` to `n` for each SIGINT, and allows time for a duplicate to arrive.
+    shell.send(
+        "f run k -- sh -c 'trap \"echo hit; n=x\\$n\" INT; echo ready-now; \
+         while [ \"$n\" = \"\" ]; do sleep 0.01; done; sleep 0.3; echo count-$n; exit 7'\n",
+    );
     shell.expect_line("ready-now");
 
-    shell.send("\x03");
+    shell.send(CTRL_C);
     shell.expect_line("hit");
     let count = shell.expect_line("count-");
     assert_eq!(count.trim_end(), "count-x");
@@ -124,7 +132,7 @@ fn ctrl_c_ends_calling_script() {
             shell.expect_line("ready-now");
         }
 
-        shell.send("\x03");
+        shell.send(CTRL_C);
         shell.send("echo code-$?\n");
         let line = shell.expect_any(&["next-step", "code-"]);
         assert!(line.contains("code-130"), "{arguments}: {line}");
@@ -142,7 +150,10 @@ fn pipeline_keeps_terminal() {
     let server = Server::start();
     let mut shell = Shell::start(&server);
 
-    shell.send("f run k -- yes | sh -c 'read y; echo ask-me; read answer </dev/tty; echo answer-$answer'\n");
+    shell.send(
+        "f run k -- yes | \
+         sh -c 'read y; echo ask-me; read answer </dev/tty; echo answer-$answer'\n",
+    );
     shell.expect_line("ask-me");
     shell.send("here\n");
     shell.expect_line("answer-here");
@@ -186,7 +197,7 @@ fn long_wait_reports_holder() {
             "{line}"
         );
 
-        shell.send("\x03");
+        shell.send(CTRL_C);
         shell.send("echo code-$?\n");
         shell.expect_line("code-130");
     }
@@ -201,7 +212,10 @@ fn command_can_read_terminal() {
     let server = Server::start();
     let mut shell = Shell::start(&server);
 
-    shell.send("f run k -- sh -c 'echo ask-me; read answer </dev/tty; echo answer-$answer'; echo code-$?\n");
+    shell.send(
+        "f run k -- sh -c 'echo ask-me; read answer </dev/tty; echo answer-$answer'; \
+         echo code-$?\n",
+    );
     shell.expect_line("ask-me");
     shell.send("forty-two\n");
     shell.expect_line("answer-forty-two");
@@ -248,7 +262,7 @@ fn suspends_and_resumes_wait() {
     shell.send("f run k -- echo it-ran\n");
     eventually("the request is queued", || server.state("k") == (true, 1));
 
-    shell.send("\x1a");
+    shell.send(CTRL_Z);
     shell.expect_line("Stopped");
 
     shell.send("fg\n");
@@ -291,7 +305,9 @@ fn nested_runs_share_terminal() {
     let binary = env!("CARGO_BIN_EXE_fairlock");
 
     shell.send(&format!(
-        "f run outer -- sh -c '{binary} run inner -- sh -c \"echo ask-me; read a </dev/tty; echo inner-\\$a\"; echo ask-too; read b </dev/tty; echo outer-$b'\n"
+        "f run outer -- sh -c '\
+         {binary} run inner -- sh -c \"echo ask-me; read a </dev/tty; echo inner-\\$a\"; \
+         echo ask-too; read b </dev/tty; echo outer-$b'\n"
     ));
 
     shell.expect_line("ask-me");

@@ -1,7 +1,7 @@
 //! Shared locks, semaphores, lock sets and elections.
 
 use crate::support::Server;
-use fairlock_test_support::{Process, RawClient, fairlock, free_address, wait_for};
+use fairlock_test_support::{Process, RawClient, eventually, fairlock, free_address};
 use serde_json::Value;
 
 fn inspect(server: &Server, key: &str) -> Value {
@@ -14,7 +14,7 @@ fn semaphore_lists_holders_and_weights() {
     let acquire =
         |limit, weight| server.run(&["acquire", "-n", "--limit", limit, "--weight", weight, "k"]);
 
-    // The two holders have a total weight of 3, so no further request fits, and some are invalid.
+    // The two holders have a total weight of 3, so none of these fits. The last three are invalid.
     let tokens = [acquire("2", "1").out, acquire("4", "2").out];
     let refused = [("3", "1"), ("4", "2"), ("0", "1"), ("4", "0"), ("4", "5")];
     assert_eq!(
@@ -38,7 +38,7 @@ fn semaphore_lists_holders_and_weights() {
     assert!(server.run(&["locks"]).out.contains("permit(3/2)"));
 
     let _waiter = Process::start(server.fairlock(["acquire", "--limit=5", "--weight=3", "k"]));
-    wait_for("a waiter", || (server.state("k").1 == 1).then_some(()));
+    eventually("a waiter", || server.state("k").1 == 1);
     assert!(server.run(&["waiters", "k"]).out.contains("permit(3 of 5)"));
     let queue = server.run(&["waiters", "--json", "k"]).out;
     let waiter = &serde_json::from_str::<Value>(&queue).expect("JSON")["waiters"][0];

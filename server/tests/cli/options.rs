@@ -140,7 +140,8 @@ fn short_help_omits_uncommon_options() {
         ("serve", "--peers", "--max-connections"),
         ("run", "--servers", "--ca-file"),
     ] {
-        let [short, long] = ["-h", "--help"].map(|flag| outcome(fairlock([command, flag])).out);
+        let short = outcome(fairlock([command, "-h"])).out;
+        let long = outcome(fairlock([command, "--help"])).out;
 
         assert!(short.lines().count() <= 40, "{short}");
         assert!(

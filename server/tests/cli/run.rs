@@ -483,7 +483,9 @@ fn start_tree(server: &Server) -> (Process, Pid, [Pid; 3]) {
     let mut command = server.fairlock(script(text));
     command.process_group(0);
     let mut process = Process::start(command);
-    let [watchdog, members @ ..] = [(); 4].map(|()| pid_of(&process.line()));
+    let mut next_pid = || pid_of(&process.line());
+    let watchdog = next_pid();
+    let members = [next_pid(), next_pid(), next_pid()];
     assert!(members.into_iter().all(is_alive));
 
     // It leaves the group just after starting the command.
@@ -536,7 +538,8 @@ fn killing_watchdog_spares_inherited_children() {
     let mut command = clean_command("sh", ["-c", &text]);
     command.env("FAIRLOCK_SERVERS", &server.address);
     let mut process = Process::start(command);
-    let [inherited, watchdog] = [(); 2].map(|()| pid_of(&process.line()));
+    let inherited = pid_of(&process.line());
+    let watchdog = pid_of(&process.line());
 
     kill_process(watchdog, Signal::KILL).expect("send signal");
     assert_eq!(process.status().code(), Some(137));
@@ -551,7 +554,9 @@ fn keeps_lock_while_processes_cannot_be_listed() {
     let server = Server::start();
     let mut process =
         Process::start(server.fairlock(script("echo $PPID; echo $$; sleep 600 & echo $!; wait")));
-    let [watchdog, command, child] = [(); 3].map(|()| pid_of(&process.line()));
+    let watchdog = pid_of(&process.line());
+    let command = pid_of(&process.line());
+    let child = pid_of(&process.line());
 
     // Without file descriptors, the watchdog cannot read `/proc`.
     let no_files = Rlimit {
@@ -573,7 +578,8 @@ fn command_dies_with_run_and_watchdog() {
     let server = Server::start();
     let mut process =
         Process::start(server.fairlock(script("echo $PPID; echo $$; exec sleep 600")));
-    let [watchdog, command] = [(); 2].map(|()| pid_of(&process.line()));
+    let watchdog = pid_of(&process.line());
+    let command = pid_of(&process.line());
 
     // A stopped `run` cannot react to the death of the watchdog.
     process.signal(Signal::STOP);
@@ -693,17 +699,10 @@ fn nested_run_forwards_signal_once() {
 #[test]
 fn renews_lease() {
     let server = Server::start();
-    let token = server.run(&[
-        "run",
-        "--lease",
-        "3",
-        "k",
-        "--",
-        "sh",
-        "-c",
-        "sleep 4.5; echo $FAIRLOCK_TOKEN",
-    ]);
-    assert_eq!((token.code, token.err.as_str()), (0, ""), "{token:?}");
+    // The command outlasts the lease by half.
+    let text = "sleep 4.5; echo $FAIRLOCK_TOKEN";
+    let outcome = server.run(&["run", "--lease", "3", "k", "--", "sh", "-c", text]);
+    assert_eq!((outcome.code, outcome.err.as_str()), (0, ""), "{outcome:?}");
     assert_eq!(server.state("k"), (false, 0));
 }
 
@@ -727,13 +726,8 @@ fn ignored_signals_stay_ignored() {
 fn works_with_sigchld_ignored() {
     let server = Server::start();
     let binary = env!("CARGO_BIN_EXE_fairlock");
-    let mut command = clean_command(
-        "bash",
-        [
-            "-c",
-            &format!("trap '' CHLD; exec {binary} run k -- sh -c 'exit 8'"),
-        ],
-    );
+    let text = format!("trap '' CHLD; exec {binary} run k -- sh -c 'exit 8'");
+    let mut command = clean_command("bash", ["-c", &text]);
     command.env("FAIRLOCK_SERVERS", &server.address);
 
     let outcome = outcome(command);
@@ -757,7 +751,8 @@ fn locks_can_be_nested() {
     let server = Server::start();
     let binary = env!("CARGO_BIN_EXE_fairlock");
     let text = format!(
-        "echo $FAIRLOCK_KEY; {binary} run inner -- sh -c 'echo $FAIRLOCK_KEY; exit 4'; echo $? $FAIRLOCK_KEY"
+        "echo $FAIRLOCK_KEY; {binary} run inner -- sh -c 'echo $FAIRLOCK_KEY; exit 4'; \
+         echo $? $FAIRLOCK_KEY"
     );
     let outcome = server.run(&["run", "outer", "--", "sh", "-c", &text]);
     assert_eq!(
@@ -797,10 +792,8 @@ fn self_deadlock_frees_the_other_keys() {
     let server = Server::start();
     let binary = env!("CARGO_BIN_EXE_fairlock");
     let script = format!("{binary} run --min-hold=1h --lease=1h a --also k -- true");
-    assert_eq!(
-        server.run(&["run", "k", "--", "sh", "-c", &script]).code,
-        64
-    );
+    let refused = server.run(&["run", "k", "--", "sh", "-c", &script]);
+    assert_eq!(refused.code, 64);
     assert_eq!(server.state("a"), (false, 0));
 }
 

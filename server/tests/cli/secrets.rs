@@ -119,7 +119,8 @@ fn secrets_are_never_printed() {
     let users_file = dir.write("users.toml", &users("needle-plain"));
     let peers_secret = dir.write("cluster", "needle-cluster\n");
     let config = dir.write("fairlock.toml", "secret = \"needle-server\"\n");
-    let [one, two] = [(); 2].map(|()| free_address().to_string());
+    let one = free_address().to_string();
+    let two = free_address().to_string();
     let list = format!("{one},{two}");
     let arguments = [
         "--config",

@@ -148,7 +148,8 @@ fn data_dir_is_exclusive_and_persistent() {
 
     // A corrupt file is named in the error.
     second.kill();
-    assert_fails(&dir.write("data/term", ""));
+    let term_file = dir.write("data/term", "");
+    assert_fails(&term_file);
 }
 
 #[test]
@@ -172,7 +173,8 @@ fn node_with_a_new_address_refuses_its_default_data_dir() {
     for mode in ["--cluster-mode=priority", "--cluster-mode=raft"] {
         let dir = TempDir::new("new-address");
         let mut cluster = Cluster::stopped(2, &[mode]);
-        let (listen, peer) = (cluster.address(0), cluster.address(1));
+        let listen = cluster.address(0);
+        let peer = cluster.address(1);
         let serve = |node: &str| {
             let mut command = fairlock([mode, "--node", node]);
             command
@@ -326,7 +328,8 @@ fn flags_override_env_and_file() {
         "fairlock.toml",
         "listen = \"127.0.0.1:0\"\nephemeral = true\nmax_lease = 5\n",
     );
-    let lease_of = |environment: &[(&str, &str)], arguments: &[&str], lease: &str| {
+    // Returns the exit code of an acquire with `lease`, on a new server.
+    let acquire = |environment: &[(&str, &str)], arguments: &[&str], lease: &str| {
         let mut command = fairlock(["--config", &file]);
         command.args(arguments).envs(environment.iter().copied());
         let mut server = Process::start(command);
@@ -343,17 +346,18 @@ fn flags_override_env_and_file() {
         .code
     };
 
-    assert_eq!(lease_of(&[], &[], "5"), 0);
-    assert_eq!(lease_of(&[], &[], "6"), 64);
-    assert_eq!(lease_of(&[("FAIRLOCK_MAX_LEASE", "6")], &[], "6"), 0);
-    assert_eq!(
-        lease_of(&[("FAIRLOCK_MAX_LEASE", "6")], &["--max-lease", "7"], "7"),
-        0
-    );
-    assert_eq!(
-        lease_of(&[("FAIRLOCK_MAX_LEASE", "9")], &["--max-lease", "7"], "8"),
-        64
-    );
+    // The file allows 5 s.
+    assert_eq!(acquire(&[], &[], "5"), 0);
+    assert_eq!(acquire(&[], &[], "6"), 64);
+
+    // The environment overrides the file.
+    let six = [("FAIRLOCK_MAX_LEASE", "6")];
+    assert_eq!(acquire(&six, &[], "6"), 0);
+
+    // The flag overrides the environment, in both directions.
+    let nine = [("FAIRLOCK_MAX_LEASE", "9")];
+    assert_eq!(acquire(&six, &["--max-lease", "7"], "7"), 0);
+    assert_eq!(acquire(&nine, &["--max-lease", "7"], "8"), 64);
 }
 
 #[test]

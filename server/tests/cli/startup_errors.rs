@@ -1,6 +1,7 @@
 //! Invalid configuration: the server does not start, and reports the file, line and reason.
 
 use crate::support::Server;
+use fairlock::__internal::protocol::limits::SECRET_BYTES;
 use fairlock_test_support::{TempDir, certificates, fairlock, outcome};
 use std::path::Path;
 
@@ -28,8 +29,14 @@ fn invalid_config_fails_without_creating_data() {
     let dir = TempDir::new("bad-input");
     certificates::write_all(dir.path());
     let file = |name: &str| dir.file(name);
-    let [server, server_key, client_key] = ["server.pem", "server.key", "client.key"].map(file);
-    let [expired, expired_key] = ["expired.pem", "expired.key"].map(file);
+    let missing = file("missing");
+    let directory = dir.path().to_str().expect("text").to_owned();
+
+    let server = file("server.pem");
+    let server_key = file("server.key");
+    let client_key = file("client.key");
+    let expired = file("expired.pem");
+    let expired_key = file("expired.key");
     let broken = dir.write(
         "broken.pem",
         "-----BEGIN CERTIFICATE-----\nnonsense!\n-----END CERTIFICATE-----\n",
@@ -43,11 +50,9 @@ fn invalid_config_fails_without_creating_data() {
     let twice = config("twice.toml", "max_connections = 5\nmax_connections = 6\n");
     let not_text = file("not-text.toml");
     std::fs::write(&not_text, [0xFF, 0xFE]).expect("written");
-    let missing = file("missing");
-    let directory = dir.path().to_str().expect("text").to_owned();
 
     let good = "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkey_prefixes = [\"\"]\n";
-    let b = good.replace("\"a\"", "\"b\"");
+    let same_secret = good.replace("\"a\"", "\"b\"");
     let users = |name: &str, text: &str| dir.write(name, text);
     let users_toml = users("users-toml", "[[user]]\nname = \"a\nsecret = \"sesame\"\n");
     let users_unquoted = users(
@@ -57,7 +62,7 @@ fn invalid_config_fails_without_creating_data() {
     let users_key = users("users-key", &format!("{good}right = [\"lock\"]\n"));
     let users_right = users("users-right", &format!("{good}permissions = [\"lok\"]\n"));
     let users_name = users("users-name", &format!("{good}\n{good}"));
-    let users_secret = users("users-secret", &format!("{good}\n{b}"));
+    let users_secret = users("users-secret", &format!("{good}\n{same_secret}"));
     let users_hash = users(
         "users-hash",
         "[[user]]\nname = \"a\"\nsecret_hash = \"sesame\"\n",
@@ -65,7 +70,7 @@ fn invalid_config_fails_without_creating_data() {
     let users_good = users("users-good", good);
 
     let secret_empty = dir.write("secret-empty", "\n");
-    let secret_long = dir.write("secret-long", &"x".repeat(513));
+    let secret_long = dir.write("secret-long", &"x".repeat(SECRET_BYTES + 1));
 
     let running = Server::start();
     let cases = [

@@ -11,7 +11,8 @@ fn certificate_dir(name: &str) -> TempDir {
 }
 
 fn start(dir: &TempDir, extra_args: &[&str]) -> Server {
-    let [certificate, key] = ["server.pem", "server.key"].map(|name| dir.file(name));
+    let certificate = dir.file("server.pem");
+    let key = dir.file("server.key");
     let mut arguments = vec!["--tls-cert", &certificate, "--tls-key", &key];
     arguments.extend(extra_args);
     Server::start_with(&arguments, &[])
@@ -51,8 +52,9 @@ fn exposed_node_warns_of_missing_protection() {
 fn status_reports_a_node_that_fails_tls() {
     let dir = certificate_dir("tls-status");
     let healthy = start(&dir, &[]);
-    let [ca, certificate, key] =
-        ["ca.pem", "elsewhere.pem", "elsewhere.key"].map(|name| dir.file(name));
+    let ca = dir.file("ca.pem");
+    let certificate = dir.file("elsewhere.pem");
+    let key = dir.file("elsewhere.key");
     let misnamed = Server::start_with(&["--tls-cert", &certificate, "--tls-key", &key], &[]);
 
     for (node, reason) in [
@@ -99,9 +101,10 @@ fn outdated_ca_file_is_explained() {
 #[test]
 fn reads_tls_flags_and_env() {
     let dir = certificate_dir("tls-commands");
-    let clients = dir.file("ca.pem");
-    let server = start(&dir, &["--tls-client-ca", &clients]);
-    let [ca, certificate, key] = ["ca.pem", "client.pem", "client.key"].map(|name| dir.file(name));
+    let ca = dir.file("ca.pem");
+    let certificate = dir.file("client.pem");
+    let key = dir.file("client.key");
+    let server = start(&dir, &["--tls-client-ca", &ca]);
 
     let arguments = [
         "--ca-file",
@@ -151,10 +154,8 @@ fn sighup_reloads_certificates() {
     let status = |ca: &str| server.run(&["status", "--ca-file", &dir.file(ca)]).code;
     assert_eq!(status("ca.pem"), 0);
 
-    for end in ["pem", "key"] {
-        let (from, to) = (format!("stranger.{end}"), format!("server.{end}"));
-        std::fs::copy(dir.file(&from), dir.file(&to)).expect("copied");
-    }
+    std::fs::copy(dir.file("stranger.pem"), dir.file("server.pem")).expect("copied");
+    std::fs::copy(dir.file("stranger.key"), dir.file("server.key")).expect("copied");
     server.signal(Signal::HUP);
     eventually("the new certificate is used", || {
         status("other-ca.pem") == 0

@@ -276,7 +276,8 @@ fn queries_require_permission() {
     let server = Server::start_with(&["--users-file", &file], &[]);
     let locks = client(&server, "locks:x");
     let lock = locks.acquire("a:k").block().expect("permitted");
-    let (inspector, lister) = (client(&server, "looks:y"), client(&server, "lists:z"));
+    let inspector = client(&server, "looks:y");
+    let lister = client(&server, "lists:z");
 
     for (name, client, key) in [
         ("locks", &locks, "a:k"),
@@ -295,24 +296,11 @@ fn queries_require_permission() {
         inspector.acquire("a:k").block().map(|lock| lock.token()),
     );
 
-    assert_eq!(
-        inspector
-            .waiters("a:k", 10)
-            .block()
-            .expect("permitted")
-            .count,
-        0
-    );
+    let queue = inspector.waiters("a:k", 10).block().expect("permitted");
+    assert_eq!(queue.count, 0);
     assert!(inspector.inspect("a:k").block().is_ok());
-    assert_eq!(
-        lister
-            .locks("", None, 10)
-            .block()
-            .expect("permitted")
-            .locks
-            .len(),
-        1
-    );
+    let page = lister.locks("", None, 10).block().expect("permitted");
+    assert_eq!(page.locks.len(), 1);
     assert!(lock.release().block().expect("release"));
 }
 
@@ -360,15 +348,9 @@ fn reload_cancels_only_denied_waiters() {
     assert!(lock.release().block().expect("release"));
 
     // New requests follow the new prefixes, and the held lock is unaffected.
-    assert!(
-        a_client
-            .acquire("new:k")
-            .block()
-            .expect("permitted after reload")
-            .release()
-            .block()
-            .expect("release")
-    );
+    let lock = a_client.acquire("new:k").block();
+    let lock = lock.expect("permitted after reload");
+    assert!(lock.release().block().expect("release"));
 
     assert_denied(
         "revoked prefix",
@@ -398,12 +380,8 @@ fn revoked_user_is_disconnected() {
         std::thread::spawn(move || client.acquire("k").block().map(|lock| lock.token()))
     });
     eventually("both requests are queued", || {
-        root_client
-            .waiters("k", 1)
-            .block()
-            .expect("permitted")
-            .count
-            == 2
+        let queue = root_client.waiters("k", 1).block().expect("permitted");
+        queue.count == 2
     });
 
     // User `a` is removed, and the password of `b` changes.
@@ -431,7 +409,8 @@ fn warns_about_world_readable_secrets() {
     let secret = dir.write("secret", "y\n");
     let config = dir.write("config.toml", "cluster_secret = \"z\"\n");
     fairlock_test_support::certificates::write_all(dir.path());
-    let [certificate, key] = ["server.pem", "server.key"].map(|name| dir.file(name));
+    let certificate = dir.file("server.pem");
+    let key = dir.file("server.key");
 
     let start = |mode: u32| {
         for file in [&users, &secret, &config, &key] {
@@ -471,11 +450,12 @@ fn warns_about_wildcard_prefix() {
     let process = Server::start_with(&["--users-file", &users], &[]).process();
     process.signal(Signal::TERM);
     let log = process.wait().err;
+
     let lines: Vec<&str> = log.lines().filter(|line| line.contains("`*`")).collect();
-    assert!(
-        matches!(lines[..], [line] if line.contains("WARN") && line.contains("user=\"starry\"") && line.contains("order:*")),
-        "{log}"
-    );
+    assert_eq!(lines.len(), 1, "{log}");
+    for text in ["WARN", "user=\"starry\"", "order:*"] {
+        assert!(lines[0].contains(text), "{log}");
+    }
 }
 
 #[test]

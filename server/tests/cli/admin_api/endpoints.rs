@@ -8,11 +8,10 @@ use serde_json::{Value, json};
 fn counters_match_requests() {
     let server = AdminServer::single();
     let before = server.scrape();
-    let (mut one, mut two) = (server.client(), server.client());
-    assert!(
-        one.request("H 1 id=00000000000000000000000000000001 name=worker")
-            .starts_with("H 1 ")
-    );
+    let mut one = server.client();
+    let mut two = server.client();
+    let hello = one.request("H 1 id=00000000000000000000000000000001 name=worker");
+    assert!(hello.starts_with("H 1 "));
 
     // One acquire is granted, one finds the key held, one times out, and one waits for the release.
     let token = hold(&mut one, b"k");
@@ -36,7 +35,8 @@ fn counters_match_requests() {
     assert!(one.request("I k").starts_with("I k held"));
     assert!(one.request("W k 5").starts_with("W k 0"));
     one.send_line("L - 5");
-    assert!(one.read_line().starts_with("l ") && one.read_line().starts_with("L "));
+    assert!(one.read_line().starts_with("l "));
+    assert!(one.read_line().starts_with("L "));
     assert_eq!(one.request("P"), "P");
     assert!(one.request("S").starts_with("S "));
     assert!(one.request("X").starts_with("E ? - syntax"));
@@ -123,10 +123,9 @@ fn counters_match_requests() {
     let status = server.json("/status.json");
     assert_eq!(status["node"], server.address.as_str());
     assert_eq!(status["active"], server.address.as_str());
-    assert_eq!(
-        (&status["held"], &status["waiting"], &status["connections"]),
-        (&json!(1), &json!(0), &json!(2))
-    );
+    assert_eq!(status["held"], 1);
+    assert_eq!(status["waiting"], 0);
+    assert_eq!(status["connections"], 2);
     assert_eq!(
         status["totals"]["requests"]["acquire"],
         json!({"ok": 3, "timeout": 1, "held": 1, "error": 1})
@@ -138,8 +137,8 @@ fn counters_match_requests() {
 
     eventually("the ended waits are listed", || {
         let row = &server.json("/status.json")["contended_keys"][0];
-        (row["key"] == "k" && row["grants"] == 1 && row["failed_waits"] == 1)
-            && row["waited"].as_f64() >= Some(0.05)
+        let is_counted = row["key"] == "k" && row["grants"] == 1 && row["failed_waits"] == 1;
+        is_counted && row["waited"].as_f64() >= Some(0.05)
     });
     assert_eq!(status["nodes"], json!([]), "no peers");
     assert_eq!(status["histograms"]["wait"]["count"], 3);
@@ -353,11 +352,8 @@ fn bytes_of(row: &Value) -> Vec<u8> {
 fn binary_keys_round_trip() {
     let server = AdminServer::single();
     let mut client = server.client();
-    assert!(
-        client
-            .request("H 1 name=</script>\"'<b>%0A")
-            .starts_with("H 1 ")
-    );
+    let hello = client.request("H 1 name=</script>\"'<b>%0A");
+    assert!(hello.starts_with("H 1 "));
 
     // The list shows every key with its token, and the client's name unchanged.
     let mut tokens: Vec<(Vec<u8>, String)> = hostile()

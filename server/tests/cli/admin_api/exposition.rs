@@ -231,7 +231,11 @@ fn check_labels(labels: &str) {
 
 #[test]
 fn parser_rejects_malformed_input() {
-    let right = "# HELP a_seconds How long it took.\n# TYPE a_seconds gauge\n# UNIT a_seconds seconds\na_seconds{b=\"c\\\"\"} 1\n# EOF\n";
+    let right = "# HELP a_seconds How long it took.\n\
+                 # TYPE a_seconds gauge\n\
+                 # UNIT a_seconds seconds\n\
+                 a_seconds{b=\"c\\\"\"} 1\n\
+                 # EOF\n";
     Scrape::read(right);
 
     // Each replacement breaks one rule.

@@ -41,7 +41,8 @@ fn json_log_has_tokens_as_strings() {
 #[test]
 fn incidents_are_filtered_and_paged() {
     let server = AdminServer::single();
-    let (mut holder, mut operator) = (server.client(), server.client());
+    let mut holder = server.client();
+    let mut operator = server.client();
     for key in ["a", "ab", "b"] {
         let token = hold(&mut holder, key.as_bytes());
         operator.send(format!("R {key} {token} force=1\n").as_bytes());
@@ -93,10 +94,11 @@ fn warns_before_the_certificate_expires() {
     let dir = TempDir::new("expiring");
     let options = certificates::CertOptions {
         // An hour and a half, which the warning rounds down.
-        lifetime: Some(std::time::Duration::from_secs(5400)),
+        lifetime: Some(std::time::Duration::from_secs(90 * 60)),
         ..Default::default()
     };
-    let [certificate, key] = ["server.pem", "server.key"].map(|name| dir.file(name));
+    let certificate = dir.file("server.pem");
+    let key = dir.file("server.key");
     certificates::Authority::new("ca").issue(options, certificate.as_ref(), key.as_ref());
 
     let arguments = [

@@ -73,11 +73,8 @@ fn idle_timeout() {
     let server = AdminServer::limited("idle_timeout", "0.1");
     let mut anonymous = server.client();
     let mut silent = server.client();
-    assert!(
-        silent
-            .request(&format!("H 1 id={:032x}", 1))
-            .starts_with("H 1 ")
-    );
+    let hello = silent.request(&format!("H 1 id={:032x}", 1));
+    assert!(hello.starts_with("H 1 "));
 
     silent.expect_eof();
     server.assert_reached_once("idle_timeout");
@@ -104,7 +101,8 @@ fn wait_for_close(mut socket: TcpStream) {
 
 fn with_tls(dir: &TempDir, more: &[&str]) -> AdminServer {
     certificates::write_all(dir.path());
-    let [certificate, key] = ["server.pem", "server.key"].map(|name| dir.file(name));
+    let certificate = dir.file("server.pem");
+    let key = dir.file("server.key");
     let tls = ["--tls-cert", &certificate, "--tls-key", &key];
     AdminServer::start(&[&["--admin", "127.0.0.1:0"], &tls[..], more].concat(), &[])
 }
@@ -113,9 +111,12 @@ fn with_tls(dir: &TempDir, more: &[&str]) -> AdminServer {
 /// otherwise evict the second handshake.
 #[test]
 fn stalled_handshakes_do_not_block_clients() {
+    const MAX_HANDSHAKES: u32 = 10;
+    const ROUNDS: u32 = 5;
+
     fairlock_test_support::allow_open_files(1024);
     let dir = TempDir::new("limit-stalled");
-    let server = with_tls(&dir, &["--max-handshakes", "10"]);
+    let server = with_tls(&dir, &["--max-handshakes", &MAX_HANDSHAKES.to_string()]);
     let client = || {
         let client = Client::builder()
             .servers(&server.address)
@@ -132,11 +133,13 @@ fn stalled_handshakes_do_not_block_clients() {
 
     let early = client().expect("connect");
     all_open(1);
-    let (mut longest, mut sockets) = (Duration::ZERO, Vec::new());
+
     let pair = |client: &Client| -> Result<(), Error> {
         client.acquire("k").block()?.release().block().map(|_| ())
     };
-    for round in 0..5 {
+    let mut longest = Duration::ZERO;
+    let mut sockets = Vec::new();
+    for round in 0..ROUNDS {
         sockets.extend((0..100).map(|_| stalled(&server)));
 
         let begin = Instant::now();
@@ -168,7 +171,9 @@ fn stalled_handshakes_do_not_block_clients() {
         ))
     };
     assert_eq!(dropped("max_handshakes") + dropped("tls_error"), many);
-    assert!(dropped("max_handshakes") >= many - 5.0 * 10.0 - 10.0);
+    // Only the handshakes that fit within the limit can escape eviction.
+    let max_spared = f64::from((ROUNDS + 1) * MAX_HANDSHAKES);
+    assert!(dropped("max_handshakes") >= many - max_spared);
     assert_eq!(
         dropped("max_handshakes"),
         scrape.value("fairlock_limits_reached_total{limit=\"max_handshakes\"}")

@@ -17,7 +17,9 @@ pub(super) fn start(dir: &TempDir, peers: &[String], index: usize) -> AdminServe
 fn shows_members_and_quorum() {
     let dir = TempDir::new("raft");
     let names = [(); 3].map(|()| free_address().to_string());
-    let [first, second, third] = [0, 1, 2].map(|index| start(&dir, &names[..=index.max(1)], index));
+    let first = start(&dir, &names[..2], 0);
+    let second = start(&dir, &names[..2], 1);
+    let third = start(&dir, &names, 2);
     let run = |line: &str| outcome(fairlock(line.split(' ').chain(["--servers", &names[0]])));
     let gauge = |name: &str| first.scrape().samples[&format!("fairlock_raft_{name}")];
 
@@ -43,8 +45,10 @@ fn shows_members_and_quorum() {
     let versions = [0, 1, 2].map(|index| &status["nodes"][index]["version"]);
     assert_eq!(versions, [env!("CARGO_PKG_VERSION"); 3]);
     assert_eq!(["has_quorum", "voters"].map(gauge), [1.0, 3.0]);
-    assert!(gauge("leader_changes_total") >= 1.0 && gauge("commit_seconds_count") >= 1.0);
-    assert!(gauge("fsync_seconds_count") > 0.0 && gauge("fsync_seconds_sum") > 0.0);
+    assert!(gauge("leader_changes_total") >= 1.0);
+    assert!(gauge("commit_seconds_count") >= 1.0);
+    assert!(gauge("fsync_seconds_count") > 0.0);
+    assert!(gauge("fsync_seconds_sum") > 0.0);
 
     assert_eq!(run(&format!("member remove {}", names[2])).code, 0);
     eventually("the removed node to be told", || {

@@ -40,37 +40,41 @@ fn label(text: &str) -> (&str, &str, &str) {
 
 /// Whether the selector matches, ignoring labels that Prometheus adds.
 fn has(scrape: &Scrape, (name, labels): &Selector<'_>) -> bool {
-    let families = &scrape.families;
-    let exists = ["", "_total", "_bucket", "_sum", "_count"]
-        .iter()
-        .any(|suffix| {
-            let family = name
-                .strip_suffix(suffix)
-                .and_then(|name| families.get(name));
-            family.is_some_and(|family| match *suffix {
-                "" => family.kind == "gauge",
-                "_total" => family.kind == "counter",
-                _ => family.kind == "histogram",
-            })
-        });
     let mut labels = labels
         .iter()
         .filter(|(label, ..)| *label != "job" && *label != "instance");
-    exists
-        && labels.all(|(label, operator, values)| {
-            let values = values
-                .split('|')
-                .filter(|_| operator.ends_with('~') || !values.contains('|'));
-            let mut values = values.peekable();
-            values.peek().is_some()
-                && values.all(|value| {
-                    let label = format!("{label}=\"{value}\"");
-                    let mut samples = scrape.samples.keys();
-                    samples.any(|sample| {
-                        sample.starts_with(&format!("{name}{{")) && sample.contains(&label)
-                    })
-                })
-        })
+    has_family(scrape, name) && labels.all(|label| has_label(scrape, name, *label))
+}
+
+/// Whether `name` is that of a family, with a suffix that suits the family's type.
+fn has_family(scrape: &Scrape, name: &str) -> bool {
+    let suffixes = [
+        ("", "gauge"),
+        ("_total", "counter"),
+        ("_bucket", "histogram"),
+        ("_sum", "histogram"),
+        ("_count", "histogram"),
+    ];
+    suffixes.into_iter().any(|(suffix, kind)| {
+        name.strip_suffix(suffix)
+            .and_then(|family| scrape.families.get(family))
+            .is_some_and(|family| family.kind == kind)
+    })
+}
+
+/// Whether the series `name` has a sample for each of the label's alternative values.
+fn has_label(scrape: &Scrape, name: &str, (label, operator, values): (&str, &str, &str)) -> bool {
+    // Only a regular expression can have alternatives.
+    if values.contains('|') && !operator.ends_with('~') {
+        return false;
+    }
+
+    let prefix = format!("{name}{{");
+    values.split('|').all(|value| {
+        let pair = format!("{label}=\"{value}\"");
+        let mut samples = scrape.samples.keys();
+        samples.any(|sample| sample.starts_with(&prefix) && sample.contains(&pair))
+    })
 }
 
 #[test]
@@ -78,7 +82,8 @@ fn documented_metrics_exist() {
     // Some series exist only with TLS, or only in Raft mode.
     let dir = TempDir::new("rules");
     certificates::write_all(dir.path());
-    let [certificate, key] = ["server.pem", "server.key"].map(|name| dir.file(name));
+    let certificate = dir.file("server.pem");
+    let key = dir.file("server.key");
     let tls = [
         "--tls-cert",
         &certificate,
@@ -99,9 +104,10 @@ fn documented_metrics_exist() {
 
     let rules = include_str!("../../../../packaging/helm/files/prometheus-rules.yaml");
     let operations = include_str!("../../../../docs/operations.md");
-    for (text, min) in [(rules, 20), (operations, 20)] {
+    for text in [rules, operations] {
         let selectors = series(text);
-        assert!(selectors.len() >= min, "only {selectors:?}");
+        // Finding few selectors would mean that the extraction is broken.
+        assert!(selectors.len() >= 20, "only {selectors:?}");
         for one in &selectors {
             assert!(
                 [&scrape, &raft, &tls].iter().any(|scrape| has(scrape, one)),
