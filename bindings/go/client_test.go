@@ -22,11 +22,14 @@ import (
 	"fairlock.example/fairlock/fairlocktest"
 )
 
+// overACentury exceeds every limit on a duration.
+const overACentury time.Duration = 1 << 62
+
 func TestInvalidConfig(t *testing.T) {
 	for want, config := range map[string]fairlock.Config{
 		"invalid server address":                    {Servers: "a:b"},
 		"ConnectTimeout must not be negative":       {ConnectTimeout: -1},
-		"RetryFor must be at most 1 year":           {RetryFor: 1 << 62},
+		"RetryFor must be at most 1 year":           {RetryFor: overACentury},
 		"name must be 1 to 128 bytes":               {Name: strings.Repeat("x", 129)},
 		"SecretFile are mutually exclusive":         {Secret: "a", SecretFile: "b"},
 		"cannot read secret file":                   {SecretFile: "missing"},
@@ -41,8 +44,10 @@ func TestInvalidConfig(t *testing.T) {
 
 func TestInvalidArguments(t *testing.T) {
 	t.Parallel()
-	client, ctx := fairlocktest.NewClient(t), t.Context()
+	client := fairlocktest.NewClient(t)
+	ctx := t.Context()
 	acquire := func(options ...fairlock.Option) error { return client.Do(ctx, "k", nothing, options...) }
+	// These select the error from the results of a call.
 	second := func(_ any, err error) error { return err }
 	third := func(_, _ any, err error) error { return err }
 
@@ -71,11 +76,11 @@ func TestInvalidArguments(t *testing.T) {
 }
 
 func TestZeroClientUsesEnvironment(t *testing.T) {
-	c := newCertificate(t)
-	secret := writeFile(t, c.file+".secret", "a-long-enough-secret")
-	server := fairlocktest.Start(t, "--tls-cert", c.file, "--tls-key", c.keyFile, "--secret-file", secret)
+	cert := newCertificate(t)
+	secret := writeFile(t, cert.file+".secret", "a-long-enough-secret")
+	server := fairlocktest.Start(t, "--tls-cert", cert.file, "--tls-key", cert.keyFile, "--secret-file", secret)
 	t.Setenv("FAIRLOCK_SERVERS", "fairlocks://"+server.Addr)
-	t.Setenv("FAIRLOCK_CA_FILE", c.file)
+	t.Setenv("FAIRLOCK_CA_FILE", cert.file)
 	t.Setenv("FAIRLOCK_SERVER_NAME", "localhost")
 	t.Setenv("FAIRLOCK_SECRET_FILE", secret)
 
@@ -113,6 +118,7 @@ func TestPrintedClientShowsNoSecret(t *testing.T) {
 
 func TestPrintedConfigShowsNoSecret(t *testing.T) {
 	t.Parallel()
+	verbs := []string{"%v", "%+v", "%#v", "%s"}
 	identity := &tls.Config{Certificates: []tls.Certificate{{PrivateKey: "hunter2"}}}
 
 	for _, config := range []fairlock.Config{
@@ -122,11 +128,12 @@ func TestPrintedConfigShowsNoSecret(t *testing.T) {
 	} {
 		for _, value := range []any{config, &config, struct{ Locks fairlock.Config }{config}} {
 			var out strings.Builder
-			for _, verb := range []string{"%v", "%+v", "%#v", "%s"} {
+			for _, verb := range verbs {
 				fmt.Fprintf(&out, verb+"\n", value)
 			}
 			slog.New(slog.NewTextHandler(&out, nil)).Info("start", "config", value)
-			wantEqual(t, strings.Count(out.String(), "lock-a"), 5)
+			// The address appears once for each verb, and once in the log record.
+			wantEqual(t, strings.Count(out.String(), "lock-a"), len(verbs)+1)
 
 			slog.New(slog.NewJSONHandler(&out, nil)).Info("start", "config", value)
 			if strings.Contains(out.String(), "hunter2") {
@@ -138,11 +145,14 @@ func TestPrintedConfigShowsNoSecret(t *testing.T) {
 
 func TestDialFunctionAndTLSConfig(t *testing.T) {
 	t.Parallel()
-	c, identity, roots := newCertificate(t), newCertificate(t), x509.NewCertPool()
-	roots.AddCert(c.Leaf)
+	serverCert := newCertificate(t)
+	clientCert := newCertificate(t)
 	server := serveMock(tls.NewListener(listen(t, "127.0.0.1:0"), &tls.Config{
-		Certificates: []tls.Certificate{c.Certificate}, ClientAuth: tls.RequireAnyClientCert,
+		Certificates: []tls.Certificate{serverCert.Certificate}, ClientAuth: tls.RequireAnyClientCert,
 	}))
+
+	roots := x509.NewCertPool()
+	roots.AddCert(serverCert.Leaf)
 	config := fairlock.Config{
 		Servers: "localhost", TLS: &tls.Config{RootCAs: roots}, RetryFor: -1,
 		DialContext: func(_ context.Context, network, address string) (net.Conn, error) {
@@ -156,7 +166,9 @@ func TestDialFunctionAndTLSConfig(t *testing.T) {
 
 	// The server requires a client certificate.
 	wantError(t, newClient(t, config).Connect(t.Context()), fairlock.ErrConnectionFailed)
-	config.CertFile, config.KeyFile = identity.file, identity.keyFile
+
+	config.CertFile = clientCert.file
+	config.KeyFile = clientCert.keyFile
 	wantError(t, newClient(t, config).Connect(t.Context()), nil)
 }
 
@@ -206,7 +218,7 @@ func TestDeadlineTellsContentionFromOutage(t *testing.T) {
 func TestDeadlineWithoutReplyIsNotContention(t *testing.T) {
 	t.Parallel()
 	client := newClient(t, fairlock.Config{Servers: newMock(t).addr})
-	must(0, client.Connect(t.Context()))
+	mustSucceed(client.Connect(t.Context()))
 
 	err := doWithin(client, 100*time.Millisecond, "k")
 	wantError(t, err, context.DeadlineExceeded)
@@ -216,7 +228,7 @@ func TestDeadlineWithoutReplyIsNotContention(t *testing.T) {
 func TestDistantDeadlineChangesNothing(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)
-	wantError(t, doWithin(client, 1<<62, "k"), nil)
+	wantError(t, doWithin(client, overACentury, "k"), nil)
 
 	must(client.Acquire(t.Context(), "k")).Detach()
 	err := doWithin(client, time.Hour, "k", fairlock.Wait(10*time.Millisecond))
@@ -308,14 +320,17 @@ func TestWaitersNeedNoThreads(t *testing.T) {
 
 	ctx, cancel := context.WithCancel(t.Context())
 	var waiters sync.WaitGroup
-	threadsWith := func(from, to int) int {
-		for range to - from {
+	queued := 0
+	threadsWith := func(count int) int {
+		for ; queued < count; queued++ {
 			waiters.Go(func() { client.Do(ctx, "k", nothing) })
 		}
-		awaitWaiters(t, client, "k", to)
+		awaitWaiters(t, client, "k", count)
 		return pprof.Lookup("threadcreate").Count()
 	}
-	few, many := threadsWith(0, 10), threadsWith(10, 2_000)
+
+	few := threadsWith(10)
+	many := threadsWith(2_000)
 	t.Logf("threads: %d with 10 waiters, %d with 2,000", few, many)
 	// The runtime starts threads for idle processors and system calls as it sees fit.
 	if many > few+runtime.GOMAXPROCS(0)+2 {
@@ -329,14 +344,19 @@ func TestWaitersNeedNoThreads(t *testing.T) {
 
 func TestMemoryIsReused(t *testing.T) {
 	t.Parallel()
+	const wasmPageBytes = 64 << 10
 	client := fairlocktest.NewClient(t)
-	size := func() int {
+	// The keys of one round would fill several pages if they leaked.
+	sizeAfterRound := func() int {
 		for i := range 500 {
-			must(0, client.Do(t.Context(), fmt.Sprint(strings.Repeat("k", 500), i), nothing))
+			mustSucceed(client.Do(t.Context(), fmt.Sprint(strings.Repeat("k", 500), i), nothing))
 		}
 		return client.MemoryBytes()
 	}
-	if first, second := size(), size(); second > first+1<<16 {
+
+	first := sizeAfterRound()
+	second := sizeAfterRound()
+	if second > first+wasmPageBytes {
 		t.Fatalf("memory grew from %d to %d bytes", first, second)
 	}
 }
@@ -390,10 +410,12 @@ func TestBlockedLoggerDelaysNothing(t *testing.T) {
 	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Logger: logs.logger(slog.LevelDebug)})
 	lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(3*time.Second), fairlock.KeepAlive()))
 
-	// Each round logs an acquire and a release, and the queue holds maxQueuedRecords (1,024).
+	// Each round logs an acquire and a release, which overflows the queue's 512 debug records.
 	for range 300 {
-		must(0, client.Do(t.Context(), "other", nothing))
+		mustSucceed(client.Do(t.Context(), "other", nothing))
 	}
+
+	// The lock is still renewed, so it outlasts its lease of 3 s.
 	wantError(t, client.Do(t.Context(), "k", nothing, fairlock.Wait(3500*time.Millisecond)), fairlock.ErrWaitTimeout)
 	wantError(t, lock.Err(), nil)
 
@@ -426,7 +448,8 @@ func TestCloseLogsHeldKeysBeforeItReturns(t *testing.T) {
 
 func TestQueries(t *testing.T) {
 	t.Parallel()
-	server, ctx := fairlocktest.Start(t), t.Context()
+	server := fairlocktest.Start(t)
+	ctx := t.Context()
 	client := newClient(t, fairlock.Config{Servers: server.Addr, Name: "worker", Namespace: "app:"})
 	lock := must(client.Acquire(ctx, "gpu", fairlock.Limit(5), fairlock.Weight(3), fairlock.Lease(time.Hour)))
 	acquireLater(ctx, client, "gpu", fairlock.Limit(6), fairlock.Weight(4))
@@ -436,9 +459,13 @@ func TestQueries(t *testing.T) {
 	wantError(t, err, nil)
 	wantEqual(t, count, 1)
 	holder := holders[0]
-	wantEqual(t, holder.Age < time.Minute && holder.Remaining > 59*time.Minute, true)
+	wantEqual(t, holder.Age < time.Minute, true)
+	wantEqual(t, holder.Remaining > 59*time.Minute, true)
 	wantText(t, holder.Address, "127.0.0.1:")
-	holder.Age, holder.Remaining, holder.Address = 0, 0, ""
+	// Clear the fields that vary between runs.
+	holder.Age = 0
+	holder.Remaining = 0
+	holder.Address = ""
 	wantEqual(t, holder, fairlock.Holder{
 		Key: "gpu", Token: lock.Token(), Mode: fairlock.ModePermit, Limit: 5, Weight: 3, State: "held",
 		Holders: 1, HeldWeight: 3, Waiters: 1, Name: "worker",
@@ -449,12 +476,17 @@ func TestQueries(t *testing.T) {
 	wantEqual(t, count, 1)
 	waiter := waiters[0]
 	wantText(t, waiter.Address, "127.0.0.1:")
-	waiter.Waited, waiter.Address = 0, ""
+	waiter.Waited = 0
+	waiter.Address = ""
 	wantEqual(t, waiter, fairlock.Waiter{Position: 1, Mode: fairlock.ModePermit, Limit: 6, Weight: 4, Name: "worker"})
 
 	status := must(client.Status(ctx))
-	wantEqual(t, status.Role+" "+status.Node, "active "+server.Addr)
-	wantEqual(t, [...]int{status.Held, status.Waiting, len(status.Standbys)}, [...]int{1, 1, 0})
+	wantEqual(t, status.Role, "active")
+	wantEqual(t, status.Node, server.Addr)
+	wantEqual(t, status.Held, 1)
+	wantEqual(t, status.Waiting, 1)
+	wantEqual(t, len(status.Standbys), 0)
+	// The upper half of a token is the term.
 	wantEqual(t, uint64(status.Term), lock.Token()>>32)
 
 	token := lock.Detach()
@@ -493,12 +525,16 @@ func TestLoggedResultsShowKeyAndValue(t *testing.T) {
 func TestLocksPages(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)
-	var want, got []string
+
+	// A page has 1,000 rows.
+	var want []string
 	for i := range 1010 {
 		want = append(want, fmt.Sprintf("order:%04d", i))
 	}
 	must(client.Acquire(t.Context(), "other")).Detach()
 	must(client.AcquireAll(t.Context(), want, fairlock.Lease(time.Hour))).Detach()
+
+	var got []string
 	for holder, err := range client.Locks(t.Context(), "order:") {
 		got = append(got, must(holder, err).Key)
 	}

@@ -19,7 +19,8 @@ func TestSlowLookupLeavesHalfOfReconnectGrace(t *testing.T) {
 		// Every lookup but the first hangs.
 		lookups := 0
 		d.lookup = func(ctx context.Context, _ string) ([]netip.Addr, error) {
-			if lookups++; lookups > 1 {
+			lookups++
+			if lookups > 1 {
 				<-ctx.Done()
 			}
 			return []netip.Addr{netip.IPv6Loopback()}, nil

@@ -16,23 +16,27 @@ func TestLeaseClockIsUptime(t *testing.T) {
 	before := fairlock.LeaseClock()
 	var uptime float64
 	must(fmt.Sscan(string(must(os.ReadFile("/proc/uptime"))), &uptime))
-	if after := fairlock.LeaseClock(); uptime < before.Seconds()-1 || uptime > after.Seconds()+1 {
+	after := fairlock.LeaseClock()
+
+	// Allow a second for rounding.
+	if uptime < before.Seconds()-1 || uptime > after.Seconds()+1 {
 		t.Fatalf("the clock reads %v after an uptime of %v s", after, uptime)
 	}
 }
 
 func TestConnectsWhileSecretFileHangs(t *testing.T) {
 	t.Parallel()
-	server, logs := newMock(t), make(recorder, 100)
+	server := newMock(t)
+	logs := make(recorder, 100)
 	path := writeFile(t, filepath.Join(t.TempDir(), "secret"), "old")
 	newClient(t, fairlock.Config{
 		Servers: server.addr, SecretFile: path, Logger: logs.logger(slog.LevelWarn),
 	})
-	eventually(t, func() bool { return len(server.hellos) == 2 })
+	server.awaitConnections(t)
 
 	// Opening a pipe blocks until it has a writer.
-	must(0, os.Remove(path))
-	must(0, syscall.Mkfifo(path, 0o600))
+	mustSucceed(os.Remove(path))
+	mustSucceed(syscall.Mkfifo(path, 0o600))
 	defer writeFile(t, path, "")
 
 	server.reconnect(t)
@@ -42,13 +46,14 @@ func TestConnectsWhileSecretFileHangs(t *testing.T) {
 
 func TestPipeIsReadOnceWhileOtherFilesReload(t *testing.T) {
 	t.Parallel()
-	old, current := newCertificate(t), newCertificate(t)
+	old := newCertificate(t)
+	current := newCertificate(t)
 	server := serveMock(tls.NewListener(listen(t, "127.0.0.1:0"),
 		&tls.Config{Certificates: []tls.Certificate{current.Certificate}}))
 
 	// The key comes from a pipe, as with a shell's process substitution.
 	reader, writer, err := os.Pipe()
-	must(0, err)
+	mustSucceed(err)
 	defer reader.Close()
 	must(writer.Write(must(os.ReadFile(current.keyFile))))
 	writer.Close()

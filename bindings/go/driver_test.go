@@ -31,7 +31,7 @@ func TestRepliesPrecedeTimeoutsAfterPause(t *testing.T) {
 		server := newMock(t)
 		config.Servers = server.addr
 		client := newClient(t, config)
-		must(0, client.Connect(t.Context()))
+		mustSucceed(client.Connect(t.Context()))
 
 		acquired := background(func() error {
 			_, err := client.Acquire(t.Context(), "k", fairlock.Wait(200*time.Millisecond))
@@ -43,7 +43,7 @@ func TestRepliesPrecedeTimeoutsAfterPause(t *testing.T) {
 			// The timer gets in line for the session before the reader does.
 			// The pause exceeds the wait of 200 ms, plus the second that the core allows for a reply.
 			time.Sleep(1500 * time.Millisecond)
-			request.reply("100")
+			request.grant()
 			time.Sleep(50 * time.Millisecond)
 		})
 		wantError(t, receive(t, acquired), nil)
@@ -74,12 +74,15 @@ func whileBusy(f func()) {
 }
 
 func TestBusyProcessKeepsConnections(t *testing.T) {
-	c := newCertificate(t)
-	plain, secure := fairlocktest.Start(t), fairlocktest.Start(t, "--tls-cert", c.file, "--tls-key", c.keyFile)
+	cert := newCertificate(t)
+	plain := fairlocktest.Start(t)
+	secure := fairlocktest.Start(t, "--tls-cert", cert.file, "--tls-key", cert.keyFile)
+
 	var locks []*fairlock.Lock
 	logs := make(recorder, 100)
 	for _, config := range []fairlock.Config{
-		{Servers: plain.Addr}, {Servers: secure.Addr, CAFile: c.file, TLS: &tls.Config{ServerName: "localhost"}},
+		{Servers: plain.Addr},
+		{Servers: secure.Addr, CAFile: cert.file, TLS: &tls.Config{ServerName: "localhost"}},
 	} {
 		config.Logger = logs.logger(slog.LevelWarn)
 		lock := must(newClient(t, config).Acquire(t.Context(), "k", fairlock.Lease(time.Hour)))
@@ -130,7 +133,10 @@ func TestLossIsReportedWhileTimeoutsWait(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)
 	lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(time.Second)))
-	defer client.StallReads()()
+
+	// Timeouts wait until the connections have been read.
+	resume := client.StallReads()
+	defer resume()
 	receive(t, lock.Context().Done())
 }
 
@@ -138,7 +144,7 @@ func TestLeaseEndsDuringSuspend(t *testing.T) {
 	t.Parallel()
 	server := newMock(t)
 	client := newClient(t, fairlock.Config{Servers: server.addr, ConnectTimeout: time.Hour})
-	go func() { receive(t, server.requests).reply("100") }()
+	go func() { receive(t, server.requests).grant() }()
 	lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(time.Hour)))
 
 	// Let the timers of the call expire. The next one is for a ping, 5 s after the grant.
@@ -209,8 +215,8 @@ func TestUsesLastLookup(t *testing.T) {
 			})
 
 			client := newClient(t, fairlock.Config{Servers: "locks.test:" + port})
-			must(0, client.Connect(t.Context()))
-			eventually(t, func() bool { return len(server.hellos) == 2 })
+			mustSucceed(client.Connect(t.Context()))
+			server.awaitConnections(t)
 
 			isDown.Store(true)
 			server.reconnect(t)
@@ -222,13 +228,18 @@ func TestUsesLastLookup(t *testing.T) {
 
 func TestReloadsSecretFile(t *testing.T) {
 	t.Parallel()
-	server, logs := newMock(t), make(recorder, 100)
+	server := newMock(t)
+	logs := make(recorder, 100)
 	path := writeFile(t, filepath.Join(t.TempDir(), "secret"), "old\n\nolder\n")
 	newClient(t, fairlock.Config{Servers: server.addr, SecretFile: path, Logger: logs.logger(slog.LevelWarn)})
+
+	// Each step replaces the file, and closes the connections that used its previous contents.
 	for _, step := range []struct{ want, next string }{
-		{"auth=old", "new\n"}, {"auth=new", "# invalid\n"}, {"auth=new", ""},
+		{want: "auth=old", next: "new\n"},
+		{want: "auth=new", next: "# invalid\n"},
+		{want: "auth=new", next: ""}, // The client has kept the last valid secret.
 	} {
-		eventually(t, func() bool { return len(server.hellos) == 2 })
+		server.awaitConnections(t)
 		writeFile(t, path, step.next)
 		wantText(t, server.reconnect(t), step.want)
 	}
@@ -237,7 +248,8 @@ func TestReloadsSecretFile(t *testing.T) {
 
 func TestReloadsTLSFiles(t *testing.T) {
 	t.Parallel()
-	old, current := newCertificate(t), newCertificate(t)
+	old := newCertificate(t)
+	current := newCertificate(t)
 	config := &tls.Config{Certificates: []tls.Certificate{current.Certificate}}
 	server := serveMock(tls.NewListener(listen(t, "127.0.0.1:0"), config))
 	client := newClient(t, fairlock.Config{
@@ -249,7 +261,7 @@ func TestReloadsTLSFiles(t *testing.T) {
 	wantEqual(t, ok, true)
 
 	writeFile(t, old.file, current.pem)
-	eventually(t, func() bool { return len(server.hellos) == 2 })
+	server.awaitConnections(t)
 
 	// It keeps the last valid contents.
 	writeFile(t, old.file, "half a file")
@@ -259,7 +271,8 @@ func TestReloadsTLSFiles(t *testing.T) {
 
 func TestWarnsOfTLSMismatchOnly(t *testing.T) {
 	t.Parallel()
-	trusted, other := newCertificate(t), newCertificate(t)
+	trusted := newCertificate(t)
+	other := newCertificate(t)
 	serve := func(c certificate, auth tls.ClientAuthType) string {
 		config := &tls.Config{Certificates: []tls.Certificate{c.Certificate}, ClientAuth: auth}
 		return serveMock(tls.NewListener(listen(t, "127.0.0.1:0"), config)).addr
@@ -303,9 +316,13 @@ func TestClientIDsDiffer(t *testing.T) {
 	id := func() string {
 		server := newMock(t)
 		newClient(t, fairlock.Config{Servers: server.addr})
+		// The ID follows the command and the protocol version.
 		return receive(t, server.hellos).fields[2]
 	}
-	if first := id(); !strings.HasPrefix(first, "id=") || first == id() {
+
+	first := id()
+	second := id()
+	if !strings.HasPrefix(first, "id=") || first == second {
 		t.Fatalf("two clients have the ID %q", first)
 	}
 }
@@ -314,7 +331,7 @@ func TestIdleClientReseedsTags(t *testing.T) {
 	t.Parallel()
 	server := newMock(t)
 	client := newClient(t, fairlock.Config{Servers: server.addr})
-	tag := func() int64 {
+	nextTag := func() int64 {
 		done := background(func() error {
 			_, err := client.Release(t.Context(), "k", 1)
 			return err
@@ -322,9 +339,14 @@ func TestIdleClientReseedsTags(t *testing.T) {
 		request := receive(t, server.requests)
 		request.reply("ok")
 		wantError(t, receive(t, done), nil)
-		return must(strconv.ParseInt(request.tag()[1:], 10, 64))
+		digits := request.tag()[1:] // without the sigil
+		return must(strconv.ParseInt(digits, 10, 64))
 	}
-	if step := -tag() + tag(); step > 0 && step < 100 {
+
+	// Without reseeding, the second tag would closely follow the first.
+	first := nextTag()
+	second := nextTag()
+	if step := second - first; step > 0 && step < 100 {
 		t.Fatalf("the tag advanced by %d", step)
 	}
 }

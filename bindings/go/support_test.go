@@ -51,10 +51,15 @@ func (tb *mainTB) Cleanup(f func())               { tb.cleanups = append(tb.clea
 
 // must returns v, or ends the tests.
 func must[T any](v T, err error) T {
+	mustSucceed(err)
+	return v
+}
+
+// mustSucceed ends the tests if err is not nil.
+func mustSucceed(err error) {
 	if err != nil {
 		panic(err)
 	}
-	return v
 }
 
 // wantError fails the test unless err matches all targets. It returns the error's details, if any.
@@ -179,6 +184,9 @@ func (r request) tag() string { return r.fields[len(r.fields)-1] }
 
 func (r request) reply(text string) { fmt.Fprintln(r, r.fields[0], r.fields[1], text, r.tag()) }
 
+// grant replies to an acquire with an arbitrary token.
+func (r request) grant() { r.reply("100") }
+
 func listen(t *testing.T, address string) net.Listener {
 	listener := must(net.Listen("tcp", address))
 	t.Cleanup(func() { listener.Close() })
@@ -222,6 +230,12 @@ func (m *mock) serve(conn net.Conn) {
 			m.requests <- r
 		}
 	}
+}
+
+// awaitConnections waits until a client has opened both of its connections.
+func (m *mock) awaitConnections(t *testing.T) {
+	t.Helper()
+	eventually(t, func() bool { return len(m.hellos) == 2 })
 }
 
 // reconnect waits for both connections of a client, closes them, and returns one of the hellos.

@@ -77,7 +77,8 @@ func TestTraceEndsBeforeTheLockedWork(t *testing.T) {
 
 func TestTraceHasTheOutcomeOfTheRecord(t *testing.T) {
 	t.Parallel()
-	ctx, server := t.Context(), fairlocktest.Start(t)
+	ctx := t.Context()
+	server := fairlocktest.Start(t)
 	holder := newClient(t, fairlock.Config{Servers: server.Addr, Name: "holder"})
 	must(holder.Acquire(ctx, "k", fairlock.Lease(time.Hour))).Detach()
 	config := fairlock.Config{Servers: server.Addr, RetryFor: time.Hour}
@@ -144,7 +145,9 @@ func TestTraceHasTheOutcomeOfTheRecord(t *testing.T) {
 
 func TestCampaignsAttachAndEmptySetsAreNotTraced(t *testing.T) {
 	t.Parallel()
-	ctx, client := t.Context(), newTracedClient(t, fairlock.Config{Namespace: t.Name()})
+	ctx := t.Context()
+	client := newTracedClient(t, fairlock.Config{Namespace: t.Name()})
+
 	wantError(t, client.Election("e").Lead(ctx, "me", nothing), nil)
 	token := must(client.Election("e").Campaign(ctx, "me")).Detach()
 	wantError(t, must(client.Attach(ctx, "e", token)).Release(ctx), nil)

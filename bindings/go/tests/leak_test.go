@@ -26,8 +26,9 @@ func TestCloseLeavesNoGoroutines(t *testing.T) {
 	silent, err := net.Listen("tcp", "127.0.0.1:0")
 	check(t, err)
 	defer silent.Close()
+
 	server := fairlocktest.Start(t)
-	running, holder := server.Addr, server.NewClient(t)
+	holder := server.NewClient(t)
 	// The key is taken, so the clients below close with waiters but no lock.
 	lock, err := holder.Acquire(t.Context(), "k", fairlock.Lease(time.Hour))
 	check(t, err)
@@ -39,15 +40,16 @@ func TestCloseLeavesNoGoroutines(t *testing.T) {
 		return nil, ctx.Err()
 	}
 	for name, config := range map[string]fairlock.Config{
-		"host name":   {Servers: strings.Replace(running, "127.0.0.1", "localhost", 1)},
+		"host name":   {Servers: strings.Replace(server.Addr, "127.0.0.1", "localhost", 1)},
 		"refused":     {Servers: "127.0.0.1:1"},
 		"silent":      {Servers: silent.Addr().String()},
 		"silent TLS":  {Servers: "fairlocks://" + silent.Addr().String()},
-		"hanging TCP": {Servers: running, DialContext: hang},
+		"hanging TCP": {Servers: server.Addr, DialContext: hang},
 	} {
 		t.Run(name, func(t *testing.T) {
 			defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
-			config.Logger, config.ConnectTimeout = slog.New(slog.DiscardHandler), time.Hour
+			config.Logger = slog.New(slog.DiscardHandler)
+			config.ConnectTimeout = time.Hour
 			client, err := fairlock.New(config)
 			check(t, err)
 			defer client.Close()
@@ -62,7 +64,8 @@ func TestCloseLeavesNoGoroutines(t *testing.T) {
 }
 
 func TestLastLockEndsClosedClient(t *testing.T) {
-	server, ctx := fairlocktest.Start(t), t.Context()
+	server := fairlocktest.Start(t)
+	ctx := t.Context()
 	for name, end := range map[string]func(*fairlock.Lock){
 		"released": func(lock *fairlock.Lock) { check(t, lock.Release(ctx)) },
 		"detached": func(lock *fairlock.Lock) { lock.Detach() },
