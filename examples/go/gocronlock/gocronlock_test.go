@@ -34,7 +34,8 @@ func schedule(t *testing.T, name string, runs chan<- string, option gocron.Sched
 }
 
 func TestLockerRunsJobOnce(t *testing.T) {
-	server, runs := fairlocktest.Start(t), make(chan string, 10)
+	server := fairlocktest.Start(t)
+	runs := make(chan string, 10)
 	for _, name := range []string{"a", "b"} {
 		schedule(t, name, runs, gocron.WithDistributedLocker(Locker{server.NewClient(t), time.Hour}))
 	}
@@ -80,7 +81,8 @@ func TestLockerLogsErrorsButNotContention(t *testing.T) {
 }
 
 func TestElectorFollowsLeadership(t *testing.T) {
-	server, runs := fairlocktest.Start(t), make(chan string)
+	server := fairlocktest.Start(t)
+	runs := make(chan string)
 	for _, name := range []string{"a", "b"} {
 		var elector Elector
 		election := server.NewClient(t).Election("cron")
@@ -88,7 +90,9 @@ func TestElectorFollowsLeadership(t *testing.T) {
 		schedule(t, name, runs, gocron.WithDistributedElector(&elector))
 	}
 
-	admin, ctx := server.NewClient(t), context.Background()
+	admin := server.NewClient(t)
+	ctx := context.Background()
+	successor := map[string]string{"a": "b", "b": "a"}
 	leader := <-runs
 	// The second change shows that a deposed leader campaigns again.
 	for range 2 {
@@ -108,6 +112,6 @@ func TestElectorFollowsLeadership(t *testing.T) {
 		for range 10 {
 			<-runs
 		}
-		leader = map[string]string{"a": "b", "b": "a"}[leader]
+		leader = successor[leader]
 	}
 }

@@ -167,7 +167,8 @@ func TestConcurrentRequestsHaveTheirOwnSpans(t *testing.T) {
 }
 
 func TestTimeoutIsAnErrorAndOnlyWarningsAreLogged(t *testing.T) {
-	ctx, f := t.Context(), start(t)
+	ctx := t.Context()
+	f := start(t)
 	// Attributes must be valid UTF-8, and this key is not.
 	const key = "k\xff"
 
