@@ -1,6 +1,6 @@
 //! Bounds on the work of one step, and backpressure. Work is counted, never timed.
 
-use super::harness::Harness;
+use super::harness::{Harness, RECONNECT_GRACE};
 use super::raft::{commit, leader};
 use crate::acl::{Credential, Permission, User};
 use crate::journal::{DiskQueue, Durability};
@@ -9,7 +9,15 @@ use crate::secret::Secret;
 use crate::{Config, Input, SocketId};
 use fairlock_protocol::Millis;
 
+/// The size of each test's backlog, which is more than one step may process.
 const ITEMS: usize = 6000;
+/// The most requests that a sweep over the connections processes in one step.
+const SWEEP_LIMIT: usize = 512;
+/// The most delayed replies that the gate releases in one step.
+const GATE_LIMIT: usize = 4096;
+/// The most unsent grants that a closed connection revokes in one step.
+const REVOCATION_LIMIT: usize = 256;
+
 const HELLO: &str = "H 1 id=11111111111111111111111111111111";
 
 /// Sends `ITEMS` requests that get no reply.
@@ -26,7 +34,8 @@ fn steps(
     input: Input<'_>,
     mut work: impl FnMut(&mut Harness) -> usize,
 ) -> Vec<usize> {
-    let (mut next, mut steps) = (Some(input), Vec::new());
+    let mut next = Some(input);
+    let mut steps = Vec::new();
     while let Some(input) = next {
         server.node.handle(server.now, input);
         server.drain_outputs();
@@ -63,13 +72,14 @@ fn closing_observers() {
         let observers = server.node.status().stats.observers as usize;
         std::mem::replace(&mut left, observers) - observers
     });
-    assert_spread(&removed, ITEMS, 512);
+    assert_spread(&removed, ITEMS, SWEEP_LIMIT);
 }
 
 #[test]
 fn notifying_observers() {
     let mut server = Harness::start(|_| {});
-    let (socket, observer) = (server.connect(), server.connect());
+    let socket = server.connect();
+    let observer = server.connect();
     fill(&mut server, observer, |n| format!("O k - #{n}"));
 
     let data = b"A k 30 - campaign=1\n";
@@ -78,7 +88,7 @@ fn notifying_observers() {
         Input::Received { socket, data },
         replies(observer),
     );
-    assert_spread(&sent, ITEMS, 512);
+    assert_spread(&sent, ITEMS, SWEEP_LIMIT);
 }
 
 #[test]
@@ -98,13 +108,14 @@ fn withdrawing_permissions() {
     let denied = steps(&mut server, Input::UsersReloaded(user(&[])), |server| {
         server.read(client).matches(" denied ").count()
     });
-    assert_spread(&denied, 2 * ITEMS + 1, 512);
+    assert_spread(&denied, 2 * ITEMS + 1, SWEEP_LIMIT);
 }
 
 #[test]
 fn stepping_down() {
     let mut server = leader();
-    let (holder, client) = (server.connect(), server.connect());
+    let holder = server.connect();
+    let client = server.connect();
     server.request(holder, "A k 30 -");
 
     fill(&mut server, client, |n| format!("O free - #{n}"));
@@ -120,13 +131,14 @@ fn stepping_down() {
         Input::Raft(RaftEvent::SteppedDown),
         replies(client),
     );
-    assert_spread(&sent, 2 * ITEMS, 512);
+    assert_spread(&sent, 2 * ITEMS, SWEEP_LIMIT);
 }
 
 #[test]
 fn releasing_delayed_replies() {
     let mut server = leader();
-    let (client, observer) = (server.connect(), server.connect());
+    let client = server.connect();
+    let observer = server.connect();
     fill(&mut server, observer, |n| format!("O k - #{n}"));
     server.request(client, "A k 30 - campaign=1");
     commit(&mut server);
@@ -136,7 +148,7 @@ fn releasing_delayed_replies() {
         Input::Raft(RaftEvent::Committed),
         replies(observer),
     );
-    assert_spread(&sent, ITEMS, 4096);
+    assert_spread(&sent, ITEMS, GATE_LIMIT);
 }
 
 /// Outside Raft mode, grants wait in a lane of their own.
@@ -158,13 +170,14 @@ fn releasing_delayed_grants() {
     while let Some(fsync) = server.disk.finish(DiskQueue::Sync) {
         sent.extend(steps(&mut server, Input::Disk(fsync), grants));
     }
-    assert_spread(&sent, ITEMS, 4096);
+    assert_spread(&sent, ITEMS, GATE_LIMIT);
 }
 
 #[test]
 fn revoking_unsent_grants() {
     let mut server = Harness::start(|_| {});
-    let (holder, client) = (server.connect(), server.connect());
+    let holder = server.connect();
+    let client = server.connect();
     let token = server.acquire(holder, "A k 30 -");
 
     // Many readers are granted the key while their socket is blocked.
@@ -172,8 +185,10 @@ fn revoking_unsent_grants() {
     server.set_window(client, Some(0));
     server.request(holder, &format!("R k {token}"));
 
-    assert!(steps(&mut server, Input::Closed(client), |_| 0).len() >= ITEMS / 256);
-    server.advance(500);
+    let step_count = steps(&mut server, Input::Closed(client), |_| 0).len();
+    assert!(step_count >= ITEMS / REVOCATION_LIMIT);
+
+    server.advance(RECONNECT_GRACE);
     assert_eq!(server.node.status().stats.undelivered, ITEMS as u64);
 }
 
@@ -181,14 +196,14 @@ fn revoking_unsent_grants() {
 fn leases_expire_after_a_pause_under_load() {
     // Expiry waits for up to 100 ms after a pause, but always for one whole round. Rounds of
     // 600 ms each look like another pause.
-    for (round, limit) in [(10, 11), (600, 2)] {
+    for (round_millis, rounds) in [(10, 11), (600, 2)] {
         let mut server = Harness::start(|_| {});
         let socket = server.connect();
         server.acquire(socket, "A k 1 -");
         server.now.time = server.now.time.after(Millis(2000));
 
         // Input arrives in every round, so the node never catches up.
-        for _ in 0..limit {
+        for _ in 0..rounds {
             assert_eq!(server.node.status().stats.held, 1);
             let data = b"P\n";
             server
@@ -196,7 +211,7 @@ fn leases_expire_after_a_pause_under_load() {
                 .handle(server.now, Input::Received { socket, data });
             server.node.handle(server.now, Input::Timeout);
             server.drain_outputs();
-            server.now.time = server.now.time.after(Millis(round));
+            server.now.time = server.now.time.after(Millis(round_millis));
         }
         assert_eq!(server.node.status().stats.held, 0);
     }
@@ -205,7 +220,8 @@ fn leases_expire_after_a_pause_under_load() {
 #[test]
 fn pause_is_detected_during_batched_work() {
     let mut server = Harness::start(|_| {});
-    let (holder, client) = (server.connect(), server.connect());
+    let holder = server.connect();
+    let client = server.connect();
     let token = server.acquire(holder, "A k 1 -");
     fill(&mut server, client, |_| "A k 30 0".into());
 
@@ -225,7 +241,8 @@ fn uncommitted_records_stop_only_their_connection() {
     fsync.stalled = Some(DiskQueue::Sync);
 
     for mut server in [fsync, leader()] {
-        let (flooder, other) = (server.connect(), server.connect());
+        let flooder = server.connect();
+        let other = server.connect();
         let name = "n".repeat(128);
         server.request(flooder, &format!("{HELLO} name={name}\nA k 30 -"));
 
