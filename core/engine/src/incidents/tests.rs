@@ -3,6 +3,7 @@ use crate::record::UserId;
 use IncidentKind::{Denied, Expired, ForcedRelease, LoginFailed};
 use fairlock_protocol::NameRef;
 
+/// Returns an incident of a client that has no user.
 fn incident(kind: IncidentKind, key: &str, name: &str, address: &str) -> Incident {
     let name = NameRef::parse(name.as_bytes()).expect("a name");
     Incident {
@@ -24,6 +25,7 @@ fn of_user(kind: IncidentKind, user: &str, n: usize) -> Incident {
     }
 }
 
+/// Returns the number of incidents in the history whose key starts with `prefix`.
 fn count(incidents: &Incidents, prefix: &str) -> usize {
     let filter = IncidentFilter {
         prefix: Some(prefix.into()),
@@ -32,6 +34,7 @@ fn count(incidents: &Incidents, prefix: &str) -> usize {
     incidents.latest(&filter, usize::MAX).len()
 }
 
+/// Returns the number of log lines that were omitted since the last summary.
 fn omitted(incidents: &Incidents, kind: IncidentKind) -> u64 {
     incidents.kinds[kind as usize].omitted
 }
@@ -44,6 +47,8 @@ fn keeps_the_latest_of_many_sources() {
         let name = format!("app-{}", n.min(CAPACITY + 450));
         incidents.record(incident(Expired, "k", &name, "a:1"));
     }
+
+    // IDs start at 1, and the first 500 incidents were displaced.
     let kept = incidents.latest(&IncidentFilter::default(), usize::MAX);
     assert!(kept.iter().map(|(id, _)| *id).eq((501..=10_500).rev()));
     assert_eq!(incidents.kinds[0].sources.len(), CAPACITY - 49);
@@ -52,6 +57,7 @@ fn keeps_the_latest_of_many_sources() {
 #[test]
 fn flood_displaces_only_itself() {
     type Flood = fn(usize) -> Incident;
+    // Each flood has one source: a user, a client name, a host, or all failed logins.
     let floods: [Flood; 5] = [
         |n| of_user(Expired, "flood", n),
         |n| of_user(Denied, "flood", n),
@@ -59,6 +65,8 @@ fn flood_displaces_only_itself() {
         |n| incident(Denied, "flood", &format!("name-{n}"), &format!("b:{n}")),
         |n| incident(LoginFailed, "flood", "app", &format!("host-{n}:1")),
     ];
+
+    // A quiet client has two incidents before each of three floods.
     for flood in floods {
         let mut incidents = Incidents::new(1);
         for _ in 0..3 {
@@ -69,6 +77,7 @@ fn flood_displaces_only_itself() {
             }
             (0..CAPACITY).for_each(|n| incidents.record(flood(n)));
         }
+
         assert_eq!(count(&incidents, "quiet"), 6);
         assert_eq!(count(&incidents, "flood"), CAPACITY - 6);
         assert!(omitted(&incidents, flood(0).kind) >= 3 * CAPACITY as u64 - 100);
@@ -80,10 +89,12 @@ fn logs_every_forced_release_and_summarizes_the_rest() {
     let mut incidents = Incidents::new(1);
     (0..2000).for_each(|_| incidents.record(incident(ForcedRelease, "k", "app", "a:1")));
     assert_eq!(incidents.poll_timeout(), None);
+
     (0..2000).for_each(|_| incidents.record(incident(Expired, "k", "app", "a:1")));
     let due = incidents.poll_timeout().expect("a summary");
     incidents.handle_timeout(Time(due.0 - 1));
     assert_eq!(omitted(&incidents, Expired), 1900);
+
     incidents.handle_timeout(due);
     assert_eq!(omitted(&incidents, Expired), 0);
     assert_eq!(incidents.poll_timeout(), None);

@@ -9,6 +9,7 @@ const SNAPSHOT: FileId = FileId::Snapshot(1);
 fn populate(durability: Durability, entries: u32) -> (Harness, BTreeMap<usize, Position>) {
     let mut node = Harness::with_keys(durability, 5);
     node.journal.persist_term(18_000_000);
+
     let mut ends = BTreeMap::from([(node.disk.files()[&SEGMENT].len(), node.position)]);
     for key in 0..entries {
         node.toggle(key);
@@ -18,6 +19,7 @@ fn populate(durability: Durability, entries: u32) -> (Harness, BTreeMap<usize, P
     (node, ends)
 }
 
+/// Recovers from a copy of the node's files after `edit`. An error must name the edited file.
 fn recover_edited(
     node: &Harness,
     file: FileId,
@@ -34,6 +36,7 @@ fn truncation_is_tolerated_only_after_the_snapshot() {
     let (node, ends) = populate(Durability::Write, 8);
     for (file, bytes) in node.disk.files() {
         for len in 0..bytes.len() {
+            // A truncated segment recovers its last complete entry. Other files must be whole.
             let expected = ends.range(..=len).next_back().filter(|_| file == SEGMENT);
             let result = recover_edited(&node, file, |bytes| bytes.truncate(len));
             assert_eq!(
@@ -50,6 +53,7 @@ fn truncation_is_tolerated_only_after_the_snapshot() {
 fn bit_flip_is_tolerated_only_in_the_last_frame() {
     let (node, ends) = populate(Durability::Write, 8);
     let (last_frame, previous) = ends.into_iter().nth_back(1).unwrap();
+
     for (file, bytes) in node.disk.files() {
         for bit in 0..bytes.len() * 8 {
             let expected = (file == SEGMENT && bit / 8 >= last_frame).then_some(previous);
@@ -96,10 +100,12 @@ fn zeroed_sector_is_tolerated_only_if_unsynced() {
 #[test]
 fn missing_file_is_rejected() {
     let mut node = Harness::with_keys(Durability::Write, 5);
+    // The restart writes a second snapshot and segment.
     node.restart();
     node.settle();
     node.promote();
     node.settle();
+
     for file in [FileId::Segment(2), FileId::Snapshot(2)] {
         let mut files = node.disk.files();
         files.remove(&file).unwrap();
@@ -141,6 +147,7 @@ fn other_node_is_rejected() {
         "a single node can join a cluster"
     );
     node.settle();
+
     let files = node.disk.files();
     for other in [None, Some("b:1".to_owned())] {
         node.config.node = other;
@@ -158,6 +165,7 @@ fn only_a_term_or_an_entry_counts_as_state() {
         assert_eq!(node.restart(), Position::default());
         node.settle();
         assert!(holds_no_state(None, &node.disk.files()));
+
         change(&mut node);
         node.settle();
         assert!(!holds_no_state(None, &node.disk.files()));
@@ -167,6 +175,8 @@ fn only_a_term_or_an_entry_counts_as_state() {
 #[test]
 fn wall_clock_affects_ages_but_not_leases() {
     let node = Harness::with_keys(Durability::Write, 1);
+
+    // The wall clock counts whole seconds, so only 60 s are certain to have passed in 61 ticks.
     for (wall, age) in [(START.wall + 61, 60_000), (START.wall - 500, 0), (0, 0)] {
         let now = Now { wall, ..START };
         let table = recover(node.config.clone(), now, &node.disk.files())

@@ -12,6 +12,7 @@ fn run_all(durability: Durability, faults: &[Fault]) {
     }
 }
 
+/// A random sequence of operations, and the replies that clients have received for them.
 struct Workload {
     node: Harness,
     rng: Rng,
@@ -83,8 +84,10 @@ impl Workload {
         }
     }
 
+    /// Performs one random action. The ranges are percentages.
     fn step(&mut self, faults: &[Fault]) {
         let (node, rng) = (&mut self.node, &mut self.rng);
+
         match rng.u8(..100) {
             0 => node.replace(rng.u32(..8)),
             1 | 2 => {
@@ -96,6 +99,7 @@ impl Workload {
             }
             3 => node.disk.set_fault(rng.choice(faults).copied()),
             4..=8 => node.disk.set_fault(None),
+            // This exceeds the journal's retry delay of 5 s.
             9..=12 => node.now.time = node.now.time.after(Millis(6000)),
             13..=35 => node.toggle(rng.u32(..12)),
             _ => {
@@ -121,12 +125,14 @@ impl Workload {
             };
             node.history.contains_key(&position).then_some(position)
         };
+
         self.grants_ended &= node.journal.is_failed();
         if self.grants_ended {
             self.synced = Position::default();
         } else if node.journal.durability() == Durability::Fsync {
             self.synced = at(node.journal.synced_index()).unwrap_or(self.synced);
         }
+
         if node.journal.rejects_grants() {
             self.written = self.synced;
         } else if let Some(position) = at(node.journal.written_index()) {
@@ -135,6 +141,7 @@ impl Workload {
         }
     }
 
+    /// Checks that a recovery after SIGKILL has lost nothing that was acknowledged.
     fn check_kill(&self, recovered: Position) {
         let discarded = self.may_be_empty && recovered == Position::default();
         let written = if self.node.journal.rejects_grants() {
@@ -142,6 +149,7 @@ impl Workload {
         } else {
             self.written
         };
+
         assert!(recovered >= self.synced);
         assert!(
             recovered >= written || discarded,
@@ -185,6 +193,8 @@ fn compaction_survives_power_loss_at_every_step() {
         let mut node = Harness::before_compaction(durability);
         let compacted = node.position.index;
         let mut keys = (0..12).cycle();
+
+        // Each round advances the compaction by one file operation per queue.
         loop {
             node.run(&[]);
             let is_replaced = !node.disk.files().contains_key(&FileId::Segment(1));
@@ -193,6 +203,7 @@ fn compaction_survives_power_loss_at_every_step() {
                 _ if is_replaced => compacted,
                 _ => 0,
             };
+
             for seed in 0..200 {
                 let mut disk = node.disk.clone();
                 disk.power_loss(seed);
@@ -205,6 +216,7 @@ fn compaction_survives_power_loss_at_every_step() {
             if is_replaced {
                 break;
             }
+
             // The snapshot overlaps these entries.
             node.toggle(keys.next().unwrap());
             node.run(&[]);
@@ -222,21 +234,26 @@ fn interrupted_starts_leave_few_snapshots() {
     for durability in [Durability::Write, Durability::Fsync] {
         let mut node = Harness::with_keys(durability, 5);
         let mut synced = node.position;
+
         for start in 0..35 {
             assert_eq!(node.restart(), node.position);
             node.promote();
             node.toggle(100 + start);
             node.run(&[]);
+            // Every fifth start is that of a standby, which receives a new table.
+
             let is_standby = start % 5 == 4;
             if is_standby {
                 node.replace(4);
             }
+
             // Each start is killed at another point, and always before its snapshot's rename.
             for _ in 0..if is_standby { 10 } else { start % 7 * 2 } {
                 node.run(&[]);
                 if let Some(completion) = node.disk.step(DiskQueue::Sync) {
                     node.journal.complete(node.now, completion);
                 }
+
                 // Such a grant depends on the temporary snapshot of an earlier start.
                 if durability == Durability::Fsync
                     && node.journal.synced_index() == node.position.index
@@ -245,6 +262,7 @@ fn interrupted_starts_leave_few_snapshots() {
                 }
                 assert!((0..20).all(|seed| node.after_power_loss(seed) >= synced));
             }
+
             node.run(&[DiskQueue::Snapshot]);
             let files = node.disk.files().into_keys();
             let snapshots = files.filter(|file| !matches!(file, FileId::Segment(_)));
@@ -260,11 +278,13 @@ fn pruning_snapshots_delays_no_reply() {
         node.restart();
         node.promote();
         node.toggle(100 + start);
+
         while let Some(job) = node.poll_job() {
             let is_fsync = |operation: &_| matches!(operation, FileOperation::Sync(_));
             assert!(job.queue != DiskQueue::Inline || !job.operations.iter().any(is_fsync));
             node.submit(job);
         }
+
         assert_eq!(node.journal.written_index(), node.position.index);
         node.run(&[DiskQueue::Snapshot]);
     }
@@ -276,8 +296,11 @@ fn term_write_is_atomic_and_durable() {
     let mut node = Harness::with_keys(Durability::Write, 0);
     node.journal.persist_term(7);
     node.settle();
+
     node.journal.persist_term(8);
     node.run(&[]);
+
+    // A power loss leaves either term, and the new one once its write is complete.
     while node.disk.is_busy(DiskQueue::Term) {
         let done = node.disk.step(DiskQueue::Term).is_some();
         for seed in 0..50 {
@@ -294,13 +317,16 @@ fn term_write_is_atomic_and_durable() {
 #[test]
 fn pruning_that_times_out_and_then_fails_is_one_failure() {
     let mut node = Harness::with_keys(Durability::Fsync, 5);
+    // Interrupted starts leave temporary snapshots to prune.
     for _ in 0..3 {
         node.restart();
         node.promote();
         node.run(&[DiskQueue::Snapshot]);
     }
+
     node.expire_timer();
     node.run(&[]);
+
     node.disk.set_fault(Some(Fault::SyncFails));
     let completion = node.disk.finish(DiskQueue::Sync).unwrap();
     node.journal.complete(node.now, completion);

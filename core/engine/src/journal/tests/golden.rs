@@ -81,6 +81,7 @@ fn history() -> [Vec<Record>; 2] {
     let (client, user) = (ClientId([2; 16]), owner().user);
     let request = |number| RequestId { client, number };
     let release = StaleRelease::new(key("gone").as_ref(), user, true).sent_by(None);
+
     let snapshot = vec![
         Record::Seeded { seed: 0x5EED },
         Record::TermStarted { term: TERM },
@@ -98,6 +99,7 @@ fn history() -> [Vec<Record>; 2] {
         Record::ReleaseRemembered { token: token(20), release },
         Record::ReleaseRemembered { token: token(21), release },
     ];
+
     let (job, lease) = (key("job"), Millis(50_000));
     let changes = vec![
         Record::LeasesRestarted { age: Millis(0) },
@@ -114,6 +116,7 @@ fn history() -> [Vec<Record>; 2] {
         Record::Elapsed { micros: 600 },
         Record::Outranked { key: key("doc"), token: token(3) },
     ];
+
     [snapshot, changes]
 }
 
@@ -133,23 +136,28 @@ fn position(index: u64) -> Position {
     }
 }
 
+/// Returns a data directory with a snapshot at index 40, and a segment with one more entry.
 fn create_directory() -> Tree {
     let [records, changes] = history();
     let mut engine = Engine::new(EngineConfig::default(), 1);
     engine.apply(START.time, &encode(&records)).unwrap();
+
     let mut snapshot = encode_header(Some(NODE), position(40));
     let mut segment = snapshot.clone();
+
     // With the smallest chunks, the shard of every key is part of the file.
     let (mut cursor, index, wall) = (SnapshotCursor::default(), 40, WALL);
     while let Some(chunk) = cursor.next_chunk(engine.table(), START.time, 1) {
         JournalFrame::Chunk { index, wall }.encode(&chunk, &mut snapshot);
     }
+
     let entry = JournalFrame::Entry {
         position: position(41),
         wall,
         synced: 39,
     };
     entry.encode(&encode(&changes), &mut segment);
+
     let mut tree = Tree::from([
         (FileId::Term.to_string(), encode_term(TERM + 1)),
         (format!("journal/{}", FileId::Snapshot(2)), snapshot),
@@ -159,17 +167,20 @@ fn create_directory() -> Tree {
     tree
 }
 
+/// Recovers a directory of [`create_directory`], and returns its table as records.
 fn recover_directory(tree: &Tree) -> Vec<Record> {
     let files = tree.iter().filter(|(name, _)| *name != EXPECTED);
     let files = files.map(|(name, bytes)| match name.strip_prefix("journal/") {
         Some(name) => (FileId::parse(name).unwrap(), bytes.clone()),
         None => (FileId::Term, bytes.clone()),
     });
+
     let config = JournalConfig {
         node: Some(NODE.to_owned()),
         ..config(Durability::Write)
     };
     let recovered = recover(config, START, &files.collect()).unwrap();
+
     assert_eq!(recovered.term, Some(TERM + 1));
     assert_eq!(recovered.position, position(41));
     assert_eq!((recovered.table.held(), recovered.table.waiting()), (3, 1));

@@ -34,6 +34,7 @@ fn grants(table: &LockTable) -> BTreeMap<Token, Key> {
         .collect()
 }
 
+/// A journal, its disk, and the engine whose records it stores.
 struct Harness {
     config: JournalConfig,
     now: Now,
@@ -187,6 +188,7 @@ impl Harness {
         }
     }
 
+    /// Runs until there is no more work on any queue.
     fn settle(&mut self) {
         self.run(&DiskQueue::BACKGROUND);
     }
@@ -204,10 +206,12 @@ impl Harness {
         Ok(recovered.position)
     }
 
+    /// Returns the position that the node would recover if it were killed now.
     fn after_kill(&self) -> Position {
         self.recover(&self.disk.files()).unwrap()
     }
 
+    /// Returns the position that the node would recover after a power loss now.
     fn after_power_loss(&self, seed: u64) -> Position {
         let mut disk = self.disk.clone();
         disk.power_loss(seed);

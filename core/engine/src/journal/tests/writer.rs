@@ -7,6 +7,7 @@ fn first_start_needs_no_background_work() {
     let mut node = Harness::new(config(Durability::Write));
     node.toggle(0);
     assert_eq!(node.journal.written_index(), 0);
+
     node.run(&[]);
     assert_eq!(node.journal.synced_index(), node.position.index);
     assert_eq!(node.after_kill(), node.position);
@@ -16,8 +17,10 @@ fn first_start_needs_no_background_work() {
 fn entries_share_one_write() {
     let mut node = Harness::with_keys(Durability::Write, 0);
     (0..10).for_each(|key| node.toggle(key));
+
     let job = node.poll_job().unwrap();
     assert!(matches!(job.operations[..], [FileOperation::Append(..)]));
+
     node.submit(job);
     assert_eq!(node.journal.written_index(), node.position.index);
     assert_eq!(node.poll_job(), None);
@@ -27,9 +30,12 @@ fn entries_share_one_write() {
 fn replacement_needs_no_fsync() {
     let mut node = Harness::with_keys(Durability::Write, 20);
     let old = node.position;
+
+    // The old table is recovered until the new snapshot is written.
     node.replace(10);
     node.run(&[]);
     assert_eq!((node.journal.written_index(), node.after_kill()), (0, old));
+
     node.run(&[DiskQueue::Snapshot]);
     assert_eq!(node.journal.written_index(), node.position.index);
     assert_eq!(node.after_kill(), node.position);
@@ -41,6 +47,7 @@ fn compaction_bounds_disk_usage() {
         compaction_bytes: 1000,
         ..config(Durability::Write)
     });
+
     for step in 0..500 {
         node.toggle(step % 5);
         node.settle();
@@ -55,6 +62,7 @@ fn first_grant_on_slow_disk(interrupted_starts: usize) -> Millis {
         node.restart();
         node.run(&[]);
     }
+
     let started = node.now.time;
     node.promote();
     node.journal.request_sync(node.position.index);
@@ -67,6 +75,7 @@ fn first_grant_on_slow_disk(interrupted_starts: usize) -> Millis {
         node.run(&[]);
         assert!(node.journal.is_healthy());
     }
+
     for seed in 0..20 {
         assert_eq!(node.after_power_loss(seed), node.position);
     }
@@ -88,9 +97,12 @@ fn failed_compaction_keeps_the_journal() {
     let mut node = Harness::with_keys(Durability::Fsync, 5);
     node.restart();
     node.run(&[]);
+
+    // The disk is full while the compaction that follows the restart writes its snapshot.
     node.disk.set_fault(Some(Fault::Full));
     node.settle();
     node.disk.set_fault(None);
+
     node.promote();
     node.toggle(9);
     node.settle();
@@ -125,6 +137,7 @@ fn persistent_errors_block_no_replies_and_leak_no_files() {
             let mut node = Harness::with_keys(durability, 5);
             node.disk.set_fault(Some(fault));
             node.replace(5);
+
             for key in 0..20 {
                 node.toggle(key);
                 node.settle();
@@ -145,6 +158,8 @@ fn node_that_rejects_grants_frees_its_journal_once_no_key_is_held() {
     let mut node = Harness::with_keys(Durability::Fsync, 1);
     let acknowledged = node.position;
     node.disk.set_fault(Some(Fault::Full));
+
+    // While the first key is held, failed retries keep the journal that has its grant.
     for _ in 0..2 {
         node.toggle(9);
         node.settle();
@@ -152,6 +167,7 @@ fn node_that_rejects_grants_frees_its_journal_once_no_key_is_held() {
         node.settle();
         assert_eq!(node.after_power_loss(0), acknowledged);
     }
+
     node.toggle(0);
     node.settle();
     assert!(node.journal.rejects_grants());
@@ -172,6 +188,7 @@ fn transient_error_keeps_the_journal_of_an_empty_table() {
     let acknowledged = node.position;
     node.disk.set_fault(Some(Fault::Full));
     node.toggle(0);
+
     node.settle();
     assert!(node.journal.rejects_grants());
     assert_eq!(node.after_kill(), acknowledged);
@@ -190,12 +207,14 @@ fn start_on_full_disk_keeps_the_journal() {
 #[test]
 fn stalled_fsync_rejects_grants_until_it_ends() {
     let mut node = Harness::with_keys(Durability::Fsync, 5);
+
     node.toggle(9);
     node.run(&[]);
     assert_eq!(node.expire_timer(), Millis(10_000));
     node.run(&[]);
     assert!(node.journal.rejects_grants());
     assert_eq!(node.journal.synced_index(), node.position.index - 1);
+
     node.settle();
     assert!(node.journal.is_healthy());
     assert_eq!(node.journal.synced_index(), node.position.index);
@@ -208,6 +227,7 @@ fn close_gives_up_on_stalled_fsync() {
     node.journal.close();
     node.run(&[]);
     assert!(!node.journal.is_closed());
+
     node.expire_timer();
     node.run(&[]);
     assert!(node.journal.is_closed());
@@ -225,6 +245,8 @@ fn failed_close_keeps_what_a_kill_keeps() {
             node.journal.close();
             node.run(&[]);
             assert_eq!(node.after_kill(), node.position);
+
+            // The final fsync either fails or stalls.
             node.disk.set_fault(fault);
             if fault.is_none() {
                 node.expire_timer();
@@ -246,6 +268,7 @@ fn term_write_bypasses_stalled_snapshot_and_never_decreases() {
         node.run(&[DiskQueue::Term]);
         assert_eq!(node.journal.poll_term(), Some((term, Ok(()))));
     }
+
     node.disk.set_fault(Some(Fault::Full));
     node.journal.persist_term(9);
     node.run(&[DiskQueue::Term]);
@@ -264,6 +287,7 @@ fn ephemeral_node_emits_no_jobs() {
     node.replace(3);
     node.toggle(0);
     node.journal.persist_term(5);
+
     assert_eq!(node.poll_job(), None);
     assert_eq!(node.journal.poll_term(), Some((5, Ok(()))));
     assert_eq!(node.journal.synced_index(), node.position.index);
@@ -274,9 +298,11 @@ fn entry_appended_during_a_write_is_not_reported_as_written() {
     let mut node = Harness::with_keys(Durability::Write, 0);
     node.toggle(0);
     let (job, written) = (node.poll_job().unwrap(), node.position);
+
     node.toggle(1);
     node.submit(job);
     assert_eq!(node.journal.written_index(), written.index);
+
     node.run(&[]);
     assert_eq!(node.journal.written_index(), node.position.index);
 }
@@ -292,6 +318,7 @@ fn entries_appended_during_inline_jobs_are_recovered() {
         if replaced {
             node.replace(3);
         }
+
         for key in 0..20 {
             node.toggle(key);
             let job = node.poll_job().unwrap();
@@ -323,6 +350,7 @@ fn compaction_does_not_fsync_the_segment_that_it_deletes() {
             node.journal.complete(node.now, completion);
         }
     }
+
     assert_eq!(synced, [FileId::Segment(2), FileId::TempSnapshot(2)]);
     assert_eq!(node.after_power_loss(0), node.position);
 }
@@ -333,6 +361,7 @@ fn close_during_a_compaction_fsyncs_both_segments() {
     node.run(&[DiskQueue::Snapshot]);
     node.toggle(0);
     node.run(&[DiskQueue::Sync]);
+
     node.journal.close();
     node.run(&[DiskQueue::Sync]);
     assert!(node.journal.is_closed());
@@ -348,6 +377,8 @@ fn recovery_of_empty_table_does_not_extend_later_grants() {
         time: START.time.after(Millis(1000 * u64::from(seconds))),
         wall: START.wall + seconds,
     };
+
+    // A standby restarts with an empty table, and then receives a grant that is 50 s old.
     let (granted, restarted) = (after(10).time, after(60));
     let recovered = recover(active.config, restarted, &active.disk.files()).unwrap();
     let mut standby = Engine::new(EngineConfig::default(), 1);

@@ -1,4 +1,4 @@
-//! The stored peer handshakes, and frames of priority mode.
+//! The stored samples of peer handshakes, and of the frames of priority mode.
 
 use super::*;
 use crate::cluster::auth::{HandshakeStep, InboundHandshake, OutboundHandshake};
@@ -24,6 +24,7 @@ fn position(index: u64) -> Position {
 fn frames_are_unchanged() {
     use HandoffStep::{Abort, Commit, Done, Offer, Ready};
     use NodeState::{Active, Candidate, Leaving, Standby, Starting, Suspended};
+
     let mut samples = Samples::default();
     let (round, from, to, end) = (9, NodeId(2), NodeId(3), position(40));
     samples.add_enum("NodeState", [Starting, Standby, Candidate, Active, Suspended, Leaving]);
@@ -78,13 +79,16 @@ fn frames_are_unchanged() {
         Frame::Ack { round, position: end },
         Frame::Merge { from, to, message: MergeMessage::Done { round } },
     ];
+
     let mut stream = Vec::new();
     frames.iter().for_each(|frame| frame.encode(&mut stream));
     samples.add_bytes("stream", &stream);
+
     let mut input = BytesMut::from(&stream[..]);
     for frame in &frames {
         assert_eq!(Frame::decode(&mut input, MAX_CONTROL_FRAME), Ok(Some(frame.clone())));
     }
+
     samples.add_enum("Frame", frames);
     samples.check("priority-messages.txt");
 }
@@ -99,6 +103,7 @@ fn exchange(request: &PeerHandshake<'_>, verdict: HandshakeVerdict) -> [Vec<u8>;
     let Ok(HandshakeStep::Send(proof)) = dialer.receive(&challenge) else {
         panic!("no proof")
     };
+
     let verified = listener.verify(&secrets, proof.trim_ascii_end()).unwrap();
     assert_eq!(PeerHandshake::parse(verified.request), Some(*request));
     let answer = verified.answer(&verdict);
@@ -112,6 +117,7 @@ fn handshakes_are_unchanged() {
     let config = ClusterConfig::default();
     let priority = config.handshake("127.0.0.1:7420,b:2", "b:2", 17, true);
     let raft = PeerHandshake::raft("a:1", "b:2");
+
     for highest in FORMATS.lowest..=FORMATS.highest {
         for (request, standing, outcome) in [
             (priority, Standing::Active, Ok(highest)),
@@ -132,5 +138,6 @@ fn handshakes_are_unchanged() {
             samples.add_bytes("handshake", &lines.concat());
         }
     }
+
     samples.check("handshakes.txt");
 }

@@ -115,6 +115,7 @@ fn key(name: &str) -> Key {
     Key::new(name.as_bytes()).unwrap()
 }
 
+/// Sends everything in `outbox`, and returns it as frames.
 fn drain(outbox: &mut Outbox) -> Vec<Frame> {
     let mut bytes = BytesMut::from(outbox.take().unwrap_or_default());
     outbox.sent(bytes.len());

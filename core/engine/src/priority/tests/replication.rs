@@ -1,13 +1,17 @@
+//! Replication from the active node to one standby, by log entries and by snapshots.
+
 use super::*;
 
 const CHUNK_BYTES: usize = 128 << 10;
 
+/// An active node and a standby, with the state that each keeps for the other.
 struct Pair {
     active: Host,
     standby: Host,
     progress: StandbyProgress,
     replica: LocalReplica,
     outbox: Outbox,
+    /// The number of snapshots that the standby has installed.
     snapshots: usize,
 }
 
@@ -17,6 +21,7 @@ impl Pair {
         Self::connect(active, standby, replica)
     }
 
+    /// Lets the standby request a sync, as on a new connection.
     fn connect(active: Host, mut standby: Host, mut replica: LocalReplica) -> Self {
         let mut outbox = Outbox::default();
         replica.follow(standby.now, NodeId(active.id));
@@ -24,6 +29,7 @@ impl Pair {
         let [Frame::SyncRequest(request)] = drain(&mut outbox)[..] else {
             panic!("no request")
         };
+
         let progress = StandbyProgress::start(request, &active.log, &mut outbox);
         Self {
             active,
@@ -49,6 +55,7 @@ impl Pair {
         self.standby.sleep(millis);
         self.progress
             .send(&self.active.cx(), &mut self.outbox, false, CHUNK_BYTES);
+
         let cx = &mut self.standby.cx();
         for frame in drain(&mut self.outbox) {
             match frame {
@@ -61,6 +68,7 @@ impl Pair {
                 _ => panic!("{frame:?}"),
             }
         }
+
         self.replica.send(cx, &mut self.outbox);
         if let [Frame::Ack { round, position }] = drain(&mut self.outbox)[..] {
             self.progress.acknowledge(round, position);
@@ -78,6 +86,7 @@ impl Pair {
 fn backlog_resync_keeps_deadlines() {
     let mut pair = Pair::synced();
     pair.active.acquire("missed");
+
     let mut pair = Pair::connect(pair.active, pair.standby, pair.replica);
     pair.step(5000);
     pair.assert_equal();
@@ -89,6 +98,7 @@ fn former_active_resumes_after_handoff() {
     let mut pair = Pair::synced();
     pair.active.engine.demote();
     pair.standby.promote(2);
+
     let mut pair = Pair::connect(pair.standby, pair.active, pair.replica);
     pair.step(1);
     pair.assert_equal();
@@ -99,9 +109,12 @@ fn former_active_resumes_after_handoff() {
 fn table_survives_until_snapshot_is_complete() {
     let mut pair = Pair::synced();
     let before = (pair.standby.log.last(), pair.standby.tokens());
+
+    // These grants exceed the backlog, and make a table of several chunks.
     for n in 0..3000 {
         pair.active.acquire(&format!("{n:0200}"));
     }
+
     let mut steps = 0;
     while pair.snapshots == 0 {
         assert_eq!((pair.standby.log.last(), pair.standby.tokens()), before);
@@ -110,6 +123,7 @@ fn table_survives_until_snapshot_is_complete() {
         pair.step(1);
         steps += 1;
     }
+
     assert!(steps > 3, "the snapshot must have several chunks");
     pair.assert_equal();
 }
@@ -126,6 +140,7 @@ fn recovered_locks_are_replaced() {
 #[test]
 fn invalid_entry_forces_snapshot() {
     let mut pair = Pair::synced();
+
     let (now, previous) = (pair.active.now, pair.active.log.last());
     let entry = LogEntry {
         position: Position {
@@ -135,8 +150,10 @@ fn invalid_entry_forces_snapshot() {
         payload: vec![0xff].into(),
     };
     let append = frame::Append::new(now, previous, &(now, entry));
+
     assert!(pair.replica.append(&mut pair.standby.cx(), append).is_err());
     assert!(!pair.replica.is_synced());
+
     let mut pair = Pair::connect(pair.active, pair.standby, pair.replica);
     pair.step(1);
     assert_eq!(pair.snapshots, 1);
@@ -146,6 +163,7 @@ fn invalid_entry_forces_snapshot() {
 fn catch_up_skips_duplicates() {
     let mut pair = Pair::synced();
     pair.active.acquire("missed");
+
     pair.outbox
         .push_catch_up(pair.active.now, &pair.active.log, Position::default());
     for frame in drain(&mut pair.outbox) {
@@ -167,12 +185,14 @@ fn entry_from_another_peer_does_not_complete_a_sync() {
         old.active.acquire("unreplicated");
         let (mut standby, mut replica) = (old.standby, old.replica);
         let position = standby.log.last();
+
         replica.step_down(Time(0), true);
         replica.follow(standby.now, NodeId(2));
         replica.send(&standby.cx(), &mut old.outbox);
         let [Frame::SyncRequest(request)] = drain(&mut old.outbox)[..] else {
             panic!("no request")
         };
+
         let start = frame::SyncStart {
             round: request.round,
             last: Position {
@@ -183,9 +203,13 @@ fn entry_from_another_peer_does_not_complete_a_sync() {
             snapshot: false,
             in_history: true,
         };
+        // The old node's entry has the index that the sync waits for. It arrives either after
+        // the start of the sync, or before it.
+
         if started {
             replica.start(&standby.cx(), start, "active:2");
         }
+
         old.outbox
             .push_catch_up(old.active.now, &old.active.log, position);
         for frame in drain(&mut old.outbox) {
@@ -197,6 +221,7 @@ fn entry_from_another_peer_does_not_complete_a_sync() {
         if !started {
             replica.start(&standby.cx(), start, "active:2");
         }
+
         assert_eq!(standby.log.last(), old.active.log.last());
         assert!(!replica.is_synced());
     }
@@ -206,6 +231,8 @@ fn entry_from_another_peer_does_not_complete_a_sync() {
 fn acknowledgement_from_before_a_snapshot_is_ignored() {
     let mut pair = Pair::synced();
     let late = pair.standby.log.last();
+
+    // These grants exceed the backlog. The active node sends a whole snapshot, unacknowledged.
     for n in 0..3000 {
         pair.active.acquire(&format!("{n:0200}"));
     }
@@ -215,9 +242,11 @@ fn acknowledgement_from_before_a_snapshot_is_ignored() {
             .send(&pair.active.cx(), &mut pair.outbox, false, CHUNK_BYTES);
         drain(&mut pair.outbox);
     }
+
     let round = pair.progress.round();
     pair.progress.acknowledge(round, late);
     assert!(!pair.progress.is_synced());
+
     pair.progress.acknowledge(round, pair.active.log.last());
     assert!(pair.progress.is_synced());
 }
@@ -229,6 +258,7 @@ fn lagging_standby_counts_after_catching_up() {
     let index = pair.active.log.last().index;
     pair.progress.mark_lagging(index, &pair.active.log);
     assert_eq!(pair.progress.counted_index(), None);
+
     pair.step(replica::ACK_INTERVAL.0);
     assert_eq!(pair.progress.counted_index(), Some(index));
 }
@@ -237,6 +267,7 @@ fn lagging_standby_counts_after_catching_up() {
 fn entries_are_batched_unless_urgent() {
     let mut pair = Pair::synced();
     pair.active.acquire("next");
+
     let cx = pair.active.cx();
     pair.progress
         .send(&cx, &mut pair.outbox, false, CHUNK_BYTES);
@@ -245,6 +276,7 @@ fn entries_are_batched_unless_urgent() {
         pair.progress.poll_timeout(),
         Some(cx.now.time.after(Millis(1)))
     );
+
     pair.progress.send(&cx, &mut pair.outbox, true, CHUNK_BYTES);
     assert!(matches!(drain(&mut pair.outbox)[..], [Frame::Append(_)]));
 }
@@ -252,9 +284,11 @@ fn entries_are_batched_unless_urgent() {
 #[test]
 fn full_outbox_pauses_replication() {
     let mut pair = Pair::synced();
+    // A chunk of 4 MiB fills the window.
     pair.outbox
         .push(&Frame::SnapshotChunk(vec![0; 4 << 20].into()));
     pair.active.acquire("next");
+
     let unsent = pair.outbox.unsent();
     pair.progress
         .send(&pair.active.cx(), &mut pair.outbox, true, CHUNK_BYTES);
@@ -269,6 +303,8 @@ fn merge_is_pipelined_up_to_a_window() {
         loser.acquire(&format!("k{n}"));
     }
     let mut sender = merge::MergeSender::new(&loser.cx(), Vec::new(), false);
+    // Sends parts of one record each until the window is full, and returns their number.
+
     let mut burst = |sender: &mut merge::MergeSender| {
         let mut parts = 0;
         while sender.next_send() <= loser.now.after(Millis(1)) {
@@ -278,6 +314,7 @@ fn merge_is_pipelined_up_to_a_window() {
         }
         parts
     };
+
     assert_eq!(burst(&mut sender), 32);
     assert!(sender.acknowledge(10) && !sender.acknowledge(10) && !sender.acknowledge(33));
     assert_eq!(burst(&mut sender), 10);

@@ -1,6 +1,9 @@
+//! How a node without peers advances its term.
+
 use super::*;
 use crate::locks::term_of;
 
+/// Returns a node that has restarted with term 4 on disk, and serves in term 5.
 fn start(first_counter: u32) -> (Priority, Host) {
     let mut host = Host::new(0);
     let config = ClusterConfig {
@@ -15,13 +18,16 @@ fn start(first_counter: u32) -> (Priority, Host) {
         false,
         &mut host.cx(),
     );
+
     assert_eq!(term_writes(&mut cluster, &mut host), [5]);
     assert_eq!(cluster.mode(), ServingMode::Defer);
+
     cluster.handle(&mut host.cx(), ClusterInput::TermWritten(5));
     assert_eq!(cluster.mode(), ServingMode::Serve);
     (cluster, host)
 }
 
+/// Runs the cluster's timers, and returns the terms that it asks to persist.
 fn term_writes(cluster: &mut Priority, host: &mut Host) -> Vec<u32> {
     cluster.tick(&mut host.cx());
     cluster.flush(&mut host.cx());
@@ -33,6 +39,7 @@ fn term_writes(cluster: &mut Priority, host: &mut Host) -> Vec<u32> {
         .collect()
 }
 
+/// A client's report of a token from `term`, which is in a token's upper 32 bits.
 fn seen(term: u64) -> ClusterInput<'static> {
     seen_token(term << 32)
 }
@@ -54,12 +61,15 @@ fn idle_node_has_no_timer() {
 #[test]
 fn clients_advance_term_once_per_second() {
     let (mut cluster, mut host) = start(0);
+
     cluster.handle(&mut host.cx(), seen(10));
     assert_eq!(cluster.mode(), ServingMode::Freeze);
     assert_eq!(term_writes(&mut cluster, &mut host), [11]);
+
     cluster.handle(&mut host.cx(), ClusterInput::TermWritten(11));
     // Journals are ranked by position, so it must reflect the new term.
     assert_eq!(host.log.last().term, 11);
+
     cluster.handle(&mut host.cx(), seen(20));
     assert_eq!(cluster.mode(), ServingMode::Serve);
     host.sleep(1000);
@@ -75,8 +85,10 @@ fn higher_token_of_same_term_advances_term() {
         let issued = host.acquire("a").get();
         cluster.handle(&mut host.cx(), seen_token(issued));
         assert!(term_writes(&mut cluster, &mut host).is_empty());
+
         cluster.handle(&mut host.cx(), seen_token(issued + lead));
         assert_eq!(cluster.mode(), ServingMode::Freeze);
+
         for term in term_writes(&mut cluster, &mut host) {
             cluster.handle(&mut host.cx(), ClusterInput::TermWritten(term));
         }
@@ -90,8 +102,10 @@ fn token_of_term_being_written_advances_term_again() {
     let reported = (11 << 32) + 100;
     cluster.handle(&mut host.cx(), seen(10));
     assert_eq!(term_writes(&mut cluster, &mut host), [11]);
+
     cluster.handle(&mut host.cx(), seen_token(reported));
     cluster.handle(&mut host.cx(), ClusterInput::TermWritten(11));
+
     host.sleep(1000);
     for term in term_writes(&mut cluster, &mut host) {
         cluster.handle(&mut host.cx(), ClusterInput::TermWritten(term));
@@ -110,23 +124,29 @@ fn implausible_term_is_ignored() {
 
 #[test]
 fn half_used_term_is_replaced_while_serving() {
+    // The counter in a token has 28 bits, so four grants use half of this term.
     let (mut cluster, mut host) = start((1 << 28) - 7);
     for name in ["a", "b", "c", "d"] {
         assert!(term_writes(&mut cluster, &mut host).is_empty());
         host.acquire(name);
     }
     assert_eq!(term_writes(&mut cluster, &mut host), [6]);
+
     cluster.handle(&mut host.cx(), ClusterInput::TermFailed(6));
     assert!(term_writes(&mut cluster, &mut host).is_empty());
+
     // The node tests its disk with the persisted term before it tries again.
     host.sleep(1000);
     assert_eq!(term_writes(&mut cluster, &mut host), [5]);
     cluster.handle(&mut host.cx(), ClusterInput::TermWritten(5));
     assert_eq!(term_writes(&mut cluster, &mut host), [6]);
+
+    // It keeps granting in the old term until the new one is written.
     assert_eq!(cluster.mode(), ServingMode::Serve);
     assert_eq!(term_of(host.acquire("e")), 5);
     cluster.handle(&mut host.cx(), ClusterInput::TermWritten(6));
     assert_eq!(term_of(host.acquire("f")), 6);
+
     host.sleep(1000);
     assert!(term_writes(&mut cluster, &mut host).is_empty());
     assert_eq!(cluster.mode(), ServingMode::Serve);
