@@ -17,6 +17,7 @@ fn replies_are_matched_by_tag() {
             (1, "A k 30 1 #3".to_owned()),
         ]
     );
+
     h.reply(1, "T k #3");
     assert_eq!(h.error(second), ErrorKind::WaitTimeout);
     h.reply(1, "A k 9 #1");
@@ -34,6 +35,8 @@ fn try_acquire_reports_not_acquired() {
         h.result(call),
         Some(Ok(CallOutcome::NotAcquired(_)))
     ));
+
+    // Nothing is left to retry or to cancel.
     h.advance(20 * SECOND);
     let all = h.all_lines();
     assert!(all.iter().all(|(_, line)| line.starts_with('P')), "{all:?}");
@@ -44,12 +47,14 @@ fn disconnect_retries_on_next_connection() {
     let mut h = Harness::impatient(&["a:1", "b:1", "c:1"]);
     let call = h.acquire("k", wait_ms(5000));
     assert_eq!(h.line(1), "A k 30 5 #1");
+
     h.advance(1500 * MS);
     h.disconnect(1);
     assert_eq!(h.line(2), "A k 30 3.5 #1.1", "remaining wait");
     h.disconnect(2);
     assert_eq!(h.line(0), "A k 30 3.5 #1.2");
     h.disconnect(0);
+
     assert_eq!(
         h.error(call),
         ErrorKind::ConnectionFailed,
@@ -63,6 +68,7 @@ fn error_lists_each_address() {
     h.accept(0);
     h.refuse(1);
     let call = h.acquire("k", wait_ms(20_000));
+
     h.disconnect(0);
     let broken = h.now;
     let error = loop {
@@ -77,6 +83,7 @@ fn error_lists_each_address() {
         assert!(h.now < broken + 7 * SECOND, "call did not complete");
         h.advance(10 * MS);
     };
+
     let text = error.to_string();
     assert!(text.contains("a:1: connection re"), "{text}");
     assert!(text.contains("b:1: connection refused"), "{text}");
@@ -86,6 +93,7 @@ fn error_lists_each_address() {
 fn only_unavailable_is_retried() {
     let mut h = Harness::impatient(&["a:1", "b:1"]);
     let call = h.acquire("k", Wait::Forever);
+
     let line = h.line(1);
     h.reply(
         1,
@@ -94,6 +102,8 @@ fn only_unavailable_is_retried() {
     assert_eq!(h.line(0), "A k 30 0 #1", "same attempt number");
     h.reply(0, "E A k unavailable #1 no node is active");
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
+
+    // Other errors end the call at once.
     for code in ["denied", "busy", "internal", "quota"] {
         let call = h.acquire("k", Wait::Forever);
         let (index, line) = h.all_lines().pop().expect("sent");
@@ -103,6 +113,7 @@ fn only_unavailable_is_retried() {
         };
         assert_eq!(h.error(call), kind);
     }
+
     for code in ["lease", "wait", "key"] {
         let call = h.acquire("k", Wait::Forever);
         let (index, line) = h.all_lines().pop().expect("sent");
@@ -124,10 +135,12 @@ fn endure(mut h: Harness, mut fail: impl FnMut(&mut Harness, PoolSlot, &str)) ->
         for (slot, ping) in pings {
             h.reply(slot, &ping);
         }
+
         h.advance(800 * MS);
         for (slot, request) in requests {
             fail(&mut h, slot, &request);
         }
+
         if let Some(result) = h.result(call) {
             assert_eq!(
                 *result.expect_err("failed").kind(),
@@ -155,6 +168,7 @@ fn pong_from_other_node_does_not_end_outage() {
     let mut h = Harness::new(&["a:1", "b:1"]);
     h.accept_as(0, "standby", "x:1", "-");
     h.accept_as(1, "standby", "x:1", "-");
+
     let lasted = endure(h, |h, slot, _| {
         h.disconnect(slot);
         h.accept_as(slot, "standby", "x:1", "-");
@@ -167,6 +181,7 @@ fn pong_from_other_node_does_not_end_outage() {
     });
     h.accept_as(0, "active", "a:1", "a:1,b:1");
     h.accept_as(1, "active", "a:1", "a:1,b:1");
+
     let lasted = endure(h, |h, slot, request| {
         h.reply(slot, &format!("E A k unavailable {} none", tag(request)));
     });
@@ -184,6 +199,7 @@ fn slowly_detected_failure_is_not_final() {
     h.advance(1900 * MS);
     h.disconnect(0);
     h.advance(20 * MS);
+
     assert_eq!(h.result(call), None);
     assert!(h.lines(1).contains(&"A k 30 0 #1.2".to_owned()));
 }
@@ -194,8 +210,10 @@ fn waits_for_connection() {
     let call = h.acquire("k", wait_ms(10_000));
     h.refuse(0);
     h.refuse(1);
+
     h.advance(3_300 * MS);
     assert_eq!(h.result(call), None);
+
     h.accept(0);
     let line = h.line(0);
     assert_eq!(
@@ -225,8 +243,10 @@ fn wait_expires_without_connection() {
     let call = h.acquire("k", wait_ms(500));
     h.refuse(0);
     h.refuse(1);
+
     h.advance(500 * MS - 1);
     assert_eq!(h.result(call), None);
+
     h.advance(1);
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
     assert!(h.session.cx.router.is_empty());
@@ -239,6 +259,8 @@ fn remaining_wait_is_rounded_up() {
     h.accept_as(1, "standby", "a:1", "a:1,b:1");
     h.acquire("k", wait_ms(10));
     assert_eq!(h.line(0), "A k 30 0.01 #1");
+
+    // 1.7 ms of the wait are left.
     h.advance(8 * MS + 300);
     h.disconnect(0);
     assert_eq!(h.line(1), "A k 30 0.002 #1.1");
@@ -248,10 +270,12 @@ fn remaining_wait_is_rounded_up() {
 fn rejection_by_all_fails_immediately() {
     let mut h = Harness::new(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
+
     for index in [0, 1] {
         h.connect(index);
         h.reply(index, "E H - auth wrong secret");
     }
+
     assert_eq!(
         h.error(call),
         ErrorKind::Refused {
@@ -265,11 +289,13 @@ fn revocation_fails_a_call_only_if_new_connections_are_rejected() {
     for rotated in [true, false] {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.acquire("k", Wait::Forever);
+
         h.session.set_secret(b"new");
         for index in [0, 1] {
             h.reply(index, "E ? - auth credentials revoked");
         }
         assert_eq!(h.result(call), None);
+
         if rotated {
             assert!(h.accept(0).contains(" auth=new"));
             h.advance(SECOND / 2);
@@ -292,6 +318,7 @@ fn local_timeout_cancels_request() {
     let call = h.acquire("k", wait_ms(500));
     let (index, line) = h.all_lines().pop().expect("sent");
     assert_eq!(line, "A k 30 0.5 #1");
+
     h.advance_alive(1500 * MS - 1);
     assert_eq!(h.result(call), None);
     h.advance(1);
@@ -299,6 +326,7 @@ fn local_timeout_cancels_request() {
     let cancels = h.all_lines();
     assert_eq!(cancels.len(), 1);
     assert_eq!(cancels[0].1, "C k #1.1");
+
     // The cancel is retransmitted until it is answered.
     h.advance(200 * MS);
     let (other, line) = h.all_lines().pop().expect("a retransmission");
@@ -311,17 +339,21 @@ fn local_timeout_cancels_request() {
         !all.iter().any(|(_, line)| line.starts_with('C')),
         "{all:?}"
     );
+
     // A late grant is released.
     h.reply(index, "A k 9 #1");
     let (_, line) = h.all_lines().pop().expect("a release");
     assert!(line.starts_with("R k 9 #"), "{line}");
 }
 
+/// A wait of `0` would be unlimited.
 #[test]
 fn remaining_wait_is_never_zero() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", wait_ms(500));
     let (index, _) = h.all_lines().pop().expect("sent");
+
+    // The wait is over, but the client still tries to get a reply.
     h.advance(600 * MS);
     h.disconnect(index);
     assert_eq!(h.line(1 - index), "A k 30 0.001 #1.1");
@@ -334,11 +366,14 @@ fn timeout_cancels_lost_attempt() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", wait_ms(1000));
     let (index, _) = h.all_lines().pop().expect("sent");
+
     h.disconnect(index);
     let (index, line) = h.all_lines().pop().expect("sent again");
     assert_eq!(line, "A k 30 1 #1.1");
     h.reply(index, "T k #1.1");
     assert_eq!(h.error(call), ErrorKind::WaitTimeout);
+
+    // The first attempt may still be queued.
     let (_, line) = h.all_lines().pop().expect("a cancel");
     assert_eq!(line, "C k #1.2");
 }
@@ -350,6 +385,7 @@ fn retry_for_extends_attempts() {
     });
     h.accept_all();
     let call = h.acquire("k", Wait::Forever);
+
     let begin = h.now;
     let mut attempts = 0;
     while h.now < begin + 10 * SECOND - MS {
@@ -365,6 +401,8 @@ fn retry_for_extends_attempts() {
         h.advance(MS);
     }
     assert!((50..200).contains(&attempts), "{attempts} attempts");
+
+    // The first failure after `retry_for` is final.
     h.advance(200 * MS);
     let (index, line) = h.all_lines().remove(0);
     h.reply(index, &format!("E A k unavailable {} none", tag(&line)));
@@ -376,14 +414,17 @@ fn cancel_releases_racing_grant() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
     let (index, _) = h.all_lines().pop().expect("sent");
+
     h.cancel(call);
     assert_eq!(h.error(call), ErrorKind::Cancelled);
     assert_eq!(h.line(index), "C k #1", "same connection and attempt");
+
     // The grant was already in flight.
     h.reply(index, "A k 9 #1");
     assert!(h.line(index).starts_with("R k 9 #"));
     h.reply(index, "C k ok #1");
     h.reply(index, "R k stale #2");
+
     h.advance(4 * SECOND);
     assert!(h.all_lines().is_empty());
     assert!(h.session.cx.router.is_empty());
@@ -394,8 +435,10 @@ fn resent_cancel_uses_next_attempt() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
     let (index, _) = h.all_lines().pop().expect("sent");
+
     h.cancel(call);
     h.disconnect(index);
+
     h.advance(200 * MS);
     let (other, line) = h.all_lines().pop().expect("a retransmission");
     assert_eq!(line, "C k #1.1");
@@ -409,6 +452,7 @@ fn unsent_call_needs_no_cancel() {
     let call = h.acquire("k", Wait::Forever);
     h.cancel(call);
     assert_eq!(h.error(call), ErrorKind::Cancelled);
+
     h.accept_all();
     assert!(h.all_lines().is_empty());
     assert_eq!(h.session.in_flight(), 0);
@@ -436,6 +480,7 @@ fn failed_calls_leak_nothing() {
         }
         assert!(h.result(call).is_some());
     }
+
     let session = &h.session;
     assert_eq!(session.in_flight() + session.lock_count(), 0);
     assert!(session.cx.router.is_empty() && session.cx.scheduler.awaiting_connection().is_empty());
@@ -517,6 +562,7 @@ fn timeout_message_names_key_and_wait() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("my job", wait_ms(300));
     h.reply(1, "T my%20job #1");
+
     let error = h.result(call).expect("completed").expect_err("timed out");
     assert_eq!(
         error.to_string(),
@@ -535,6 +581,7 @@ fn full_server_is_retried() {
         }
         h.advance(10 * MS);
     }
+
     let code = ErrorCode::Busy;
     assert_eq!(h.error(call), ErrorKind::Refused { code });
     assert!(h.now >= began + 3 * SECOND);
@@ -545,8 +592,10 @@ fn wait_that_ends_without_active_node_is_no_timeout() {
     let mut h = Harness::new(&["a:1", "b:1"]);
     h.accept_as(0, "active", "a:1", "a:1,b:1");
     h.accept_as(1, "standby", "a:1", "a:1,b:1");
+
     let call = h.acquire("k", wait_ms(2000));
     h.disconnect(0);
+
     h.advance_alive(2 * SECOND);
     h.reply(1, "E A k unavailable #1.1 no quorum");
     h.advance(0);
@@ -562,6 +611,7 @@ fn timeout_message_describes_holder() {
         slot,
         "T k position=2 token=7 remaining=4 waiters=1 name=w%0A7 address=b:1 holders=3 age=12.34 user=app state=released #1",
     );
+
     assert_eq!(
         h.result(call).unwrap().unwrap_err().to_string(),
         "timed out after 0.3s waiting for lock \"k\" at position 2, held by \"w\\n7\" (user app) at \
@@ -593,12 +643,15 @@ fn error_names_retry_for_if_it_cut_the_wait_short() {
     ] {
         let mut h = Harness::new(&["a:1"]);
         let call = h.acquire("k", wait);
+
+        // Refuse every dial for 5 s, which is longer than `retry_for`.
         for _ in 0..100 {
             for slot in Vec::from_iter(h.sockets.keys().copied()) {
                 h.refuse(slot);
             }
             h.advance(50 * MS);
         }
+
         let error = h.result(call).expect("a result").expect_err("no server");
         assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
         assert_eq!(error.to_string().contains("retry_for"), is_named, "{error}");

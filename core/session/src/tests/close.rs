@@ -10,15 +10,20 @@ fn close_fails_calls_that_name_no_lock() {
     let key = Key::new(b"k").expect("a key");
     let query = h.submit(Command::Inspect { key });
     h.all_lines();
+
     let closing = [h.submit(Command::Close), h.submit(Command::Close)];
     assert_eq!(h.error(waiting), ErrorKind::Closed);
     assert_eq!(h.error(query), ErrorKind::Closed);
     let late = h.acquire("late", Wait::Forever);
     assert_eq!(h.error(late), ErrorKind::Closed);
+
+    // Closing waits for the reply to the cancellation of the acquire.
     assert_eq!(closing.map(|call| h.result(call)), [None, None]);
     answer(&mut h, "C waiting ok");
     assert!(h.finished && h.sockets.is_empty());
     assert_eq!(h.session.poll_timeout(), None);
+
+    // Closing is idempotent.
     for call in [closing[0], closing[1], h.submit(Command::Close)] {
         assert_eq!(h.result(call), Some(Ok(CallOutcome::Done)));
     }
@@ -29,6 +34,7 @@ fn close_times_out() {
     let mut h = Harness::connected(&["a:1"]);
     h.acquire("k", Wait::Forever);
     let closing = h.submit(Command::Close);
+
     h.advance(SECOND - 1);
     assert_eq!(h.result(closing), None);
     h.advance(1);
@@ -40,6 +46,7 @@ fn close_times_out() {
 fn drain_waits_for_releases() {
     let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("held", 60_000, false);
+
     h.session.drop_lock(grant.lock, h.now);
     h.session.drain(h.now);
     h.pump();
@@ -58,6 +65,7 @@ fn drain_waits_for_releases() {
 fn close_before_connect_is_immediate() {
     let mut h = Harness::new(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
+
     let closing = h.submit(Command::Close);
     assert_eq!(h.error(call), ErrorKind::Closed);
     assert_eq!(h.result(closing), Some(Ok(CallOutcome::Done)));
@@ -69,10 +77,13 @@ fn lost_lock_keeps_closed_session_for_the_rest_of_its_lease() {
     for is_released in [true, false] {
         let mut h = Harness::connected(&["a:1"]);
         let lock = h.hold("k", 8_000, false).lock;
+
+        // Skip to the last eighth of the lease without running any timer.
         h.now += 7 * SECOND;
         h.submit(Command::Close);
         assert_eq!(h.lost, [(lock, LostReason::Expired)]);
         assert!(h.all_lines().is_empty() && !h.finished);
+
         if is_released {
             h.submit(Command::ReleaseLock { lock });
             answer(&mut h, "R k ok");
@@ -80,6 +91,7 @@ fn lost_lock_keeps_closed_session_for_the_rest_of_its_lease() {
             h.advance(SECOND);
         }
         assert!(h.finished);
+
         h.submit(Command::ReleaseLock { lock });
         assert_eq!(h.session.poll_timeout(), None);
     }
@@ -100,6 +112,7 @@ fn close_holding(h: &mut Harness, target: fn(Key) -> Target) -> LockId {
     lock
 }
 
+/// Returns a command that acquires `k` with a renewed lease of 3 s.
 fn renewed(target: fn(Key) -> Target) -> Command {
     let options = AcquireOptions {
         lease: Some(Duration::from_secs(3)),
@@ -122,6 +135,7 @@ fn answer(h: &mut Harness, reply: &str) {
 fn lock_outlives_close() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = hold_renewed(&mut h, Target::Key);
+
     let closing = h.submit(Command::Close);
     assert_eq!(h.result(closing), Some(Ok(CallOutcome::Done)));
     let warning = h.logs.last().expect("a warning");
@@ -130,16 +144,22 @@ fn lock_outlives_close() {
         ("locks_held", LogLevel::Warn)
     );
     assert!(warning.message.ends_with(r#": "k""#), "{}", warning.message);
+
     let late = h.acquire("late", Wait::Forever);
     assert_eq!(h.error(late), ErrorKind::Closed);
+
+    // The lock is still renewed, both automatically and on request.
     for _ in 0..4 {
         h.advance(SECOND);
         answer(&mut h, "K k ok");
     }
+
     let renewal = h.submit(Command::RenewLock { lock, lease: None });
     h.submit(Command::Close);
     answer(&mut h, "K k ok");
     assert_eq!(h.result(renewal), Some(Ok(CallOutcome::Done)));
+
+    // Its release ends the session.
     let exit = h.submit(Command::FinishLock { lock });
     assert!(!h.finished);
     answer(&mut h, "R k ok");
@@ -153,8 +173,11 @@ fn close_does_not_fail_the_exit_of_a_scope() {
     let lock = h.hold("k", 30_000, true).lock;
     let exit = h.submit(Command::FinishLock { lock });
     let closing = h.submit(Command::Close);
+
     h.advance(SECOND);
     assert_eq!(h.result(closing), Some(Ok(CallOutcome::Done)));
+
+    // The release is never answered, which is no error at the end of a scope.
     h.advance(4 * SECOND);
     assert_eq!(h.result(exit), Some(Ok(CallOutcome::Done)));
     assert!(h.finished);
@@ -164,16 +187,20 @@ fn close_does_not_fail_the_exit_of_a_scope() {
 fn close_tells_a_leader_to_stop_but_keeps_its_key() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = close_holding(&mut h, Target::Campaign);
+
     let reason = LostReason::Closed;
     assert_eq!(h.lost, [(lock, reason)]);
     assert!(!h.status(lock).held);
     let wait = h.submit(Command::WaitLost { lock });
     let loss = Error::lost(reason, b"k");
     assert_eq!(h.result(wait), Some(Ok(CallOutcome::Ended(Some(loss)))));
+
+    // The key stays renewed until the leader has stopped working.
     for _ in 0..4 {
         h.advance(SECOND);
         answer(&mut h, "K k ok");
     }
+
     let exit = h.submit(Command::FinishLock { lock });
     assert_eq!(h.result(exit), None, "waits for the release");
     answer(&mut h, "R k ok");
@@ -188,11 +215,13 @@ fn close_waits_for_resignation() {
         let mut h = Harness::connected(&["a:1"]);
         let lock = hold_renewed(&mut h, Target::Campaign);
         let closing = h.submit(Command::Close);
+
         h.advance(SECOND - 1);
         if resigns {
             h.submit(Command::ReleaseLock { lock });
         }
         assert_eq!(h.result(closing), None);
+
         match resigns {
             true => answer(&mut h, "R k ok"),
             false => h.advance(1),
@@ -212,8 +241,11 @@ fn collected_lock_expires_after_close() {
         }
         assert_eq!(h.session.handle_collected(lock, h.now), is_collected_first);
         h.submit(Command::Close);
+
+        // The lease of 3 s runs out without a renewal.
         h.advance(2 * SECOND);
         assert!(h.all_lines().is_empty() && !h.finished);
+
         h.advance(SECOND);
         assert_eq!(h.lost, [(lock, LostReason::Expired)]);
         assert!(h.finished && h.session.lock_count() == 0);
@@ -226,8 +258,10 @@ fn exit_completes_releases_and_leaves_held_locks() {
     hold_renewed(&mut h, Target::Campaign);
     let lock = h.hold("released", 30_000, true).lock;
     h.submit(Command::ReleaseLock { lock });
+
     let exit = h.submit(Command::Exit);
     assert_eq!(h.result(exit), None);
+
     answer(&mut h, "R released ok");
     assert_eq!(h.result(exit), Some(Ok(CallOutcome::Done)));
     assert!(h.finished && h.lost.is_empty());
@@ -244,6 +278,7 @@ fn exit_names_held_locks_unless_close_has() {
         if state != "open" {
             h.session.drain(h.now);
         }
+
         h.submit(Command::Exit);
         let warnings = h.logs.iter().filter(|log| log.event == "locks_held");
         let [warning] = Vec::from_iter(warnings).try_into().expect(state);
@@ -253,12 +288,14 @@ fn exit_names_held_locks_unless_close_has() {
 
 #[test]
 fn closed_session_ends_however_its_last_lock_does() {
+    // The lock is detached.
     let mut h = Harness::connected(&["a:1"]);
     let lock = close_holding(&mut h, Target::Key);
     h.session.detach_lock(lock, h.now);
     h.pump();
     assert!(h.finished);
 
+    // The lock is dropped.
     let mut h = Harness::connected(&["a:1"]);
     let lock = close_holding(&mut h, Target::Campaign);
     h.session.drop_lock(lock, h.now);
@@ -266,6 +303,7 @@ fn closed_session_ends_however_its_last_lock_does() {
     answer(&mut h, "R k ok");
     assert!(h.finished);
 
+    // The lock is lost, and then released.
     let mut h = Harness::connected(&["a:1"]);
     let lock = close_holding(&mut h, Target::Key);
     h.advance(SECOND);

@@ -6,10 +6,12 @@ const ABC: [&str; 3] = ["a:1", "b:1", "c:1"];
 const PEERS: &str = "a:1,b:1,c:1";
 
 impl Harness {
+    /// Sends a hello with the cluster ID `id`, after opening the socket if necessary.
     fn hello(&mut self, slot: PoolSlot, role: &str, peers: &str, id: u64) {
         if !self.sockets[&slot].connected {
             self.connect(slot);
         }
+
         let node = &self.sockets[&slot].address;
         let fields = format!("peers={peers} server=0 cluster={id:016x}");
         self.reply(
@@ -27,6 +29,8 @@ impl Harness {
 fn independent_servers_receive_no_request() {
     let mut h = Harness::new(&ABC);
     let call = h.acquire("k", Wait::Forever);
+
+    // Each server has its own cluster ID. They keep answering for longer than `retry_for`.
     for _ in 0..40 {
         for slot in h.sockets.keys().copied().collect::<Vec<_>>() {
             h.hello(slot, "active", ABC[slot], slot as u64);
@@ -34,6 +38,7 @@ fn independent_servers_receive_no_request() {
         }
         h.advance(100 * MS);
     }
+
     let error = h.result(call).unwrap().unwrap_err();
     assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
     for (id, address) in ABC.iter().enumerate() {
@@ -49,6 +54,7 @@ fn dead_address_delays_first_call_by_200_ms() {
     let mut h = Harness::new(&["a:1", "b:1"]);
     h.acquire("k", Wait::Forever);
     h.hello(0, "active", "a:1,b:1", 1);
+
     h.advance(199 * MS);
     assert_eq!(h.all_lines(), []);
     h.advance(MS);
@@ -57,10 +63,12 @@ fn dead_address_delays_first_call_by_200_ms() {
 
 #[test]
 fn short_wait_outlasts_the_choice() {
+    // A wait that ends during the choice is sent as the shortest possible one.
     for (wait, sent) in [(50, "0.001"), (200, "0.001"), (1000, "0.8")] {
         let mut h = Harness::new(&["a:1", "b:1"]);
         let call = h.acquire("k", Wait::For(Millis(wait)));
         h.hello(0, "active", "a:1,b:1", 1);
+
         h.advance(200 * MS);
         assert!(h.result(call).is_none());
         assert_eq!(h.line(0).split(' ').nth(3), Some(sent));
@@ -73,6 +81,7 @@ fn single_node_waits_briefly_for_the_others() {
     h.acquire("k", Wait::Forever);
     h.hello(0, "active", "a:1", 1);
     h.reply(0, "N x:1");
+
     h.advance(199 * MS);
     assert_eq!((h.all_lines(), h.sockets.len()), (vec![], 2));
     h.advance(MS);
@@ -84,6 +93,7 @@ fn first_answer_redials_the_other_addresses() {
     let mut h = Harness::new(&["a:1", "b:1"]);
     h.refuse(1);
     h.advance(SECOND);
+
     h.hello(0, "active", "a:1", 1);
     h.acquire("k", Wait::Forever);
     h.hello(1, "active", "b:1", 2);
@@ -93,9 +103,11 @@ fn first_answer_redials_the_other_addresses() {
 #[test]
 fn refused_server_does_not_change_routing() {
     let mut h = Harness::new(&ABC);
+    // The third server is outvoted by the other two.
     h.hello(2, "active", "c:1,x:1,y:1", 2);
     h.hello(0, "standby", PEERS, 1);
     h.hello(1, "active", PEERS, 1);
+
     for key in ["k", "l", "m"] {
         h.acquire(key, Wait::Forever);
     }
@@ -110,6 +122,8 @@ fn grant_after_a_foreign_id_is_discarded() {
     h.accept(1);
     let call = h.acquire("k", Wait::Forever);
     let request = h.line(1);
+
+    // The grant arrives in the same read as a hello from another cluster.
     let hello = "H 1 role=active node=b:1 active=b:1 peers=b:1 server=0 cluster=0000000000000002";
     h.reply(1, &format!("{hello}\nA k 100 {}", tag(&request)));
     assert!(h.result(call).is_none());
@@ -121,10 +135,12 @@ fn new_id_on_an_open_connection_verifies_locks() {
     let mut h = Harness::new(&["a:1"]);
     h.hello(0, "active", "a:1", 1);
     let held = h.hold("k", 30_000, false);
+
     h.hello(0, "active", "a:1", 2);
     assert_eq!(h.count_logs("cluster_changed"), 1);
     let verification = h.line(0);
     assert!(verification.starts_with("K k 100 0.001 "));
+
     h.reply(0, &format!("K k stale {}", tag(&verification)));
     assert_eq!(h.lost, [(held.lock, LostReason::Taken)]);
 }
@@ -135,6 +151,8 @@ fn grant_commits_the_client_to_a_single_node() {
     h.refuse(1);
     h.hello(0, "active", "a:1", 1);
     h.hold("k", 30_000, false);
+
+    // Another single node starts later.
     h.advance(4 * SECOND);
     h.hello(1, "active", "b:1", 2);
     h.acquire("l", Wait::Forever);
@@ -149,9 +167,12 @@ fn outvoted_client_moves_its_requests() {
     h.hello(0, "active", "a:1", 2);
     h.hold("k", 30_000, false);
     h.acquire("l", Wait::Forever);
+
+    // The other two servers turn out to be a cluster with another ID.
     h.advance(4 * SECOND);
     h.hello(1, "standby", PEERS, 1);
     h.hello(2, "active", PEERS, 1);
+
     let lines = h.lines(2);
     assert!(
         lines.iter().any(|line| line.starts_with("A l ")),

@@ -15,8 +15,10 @@ fn leaving_node_is_not_redialed_immediately() {
     let mut h = Harness::connected(&["a:1", "b:1"]);
     h.disconnect(0);
     h.accept_as(0, "leaving", "b:1", "a:1,b:1");
+
     h.disconnect(0);
     assert!(!h.sockets.contains_key(&0), "no immediate reconnect");
+
     h.advance(2_700 * MS - 1);
     assert!(!h.sockets.contains_key(&0));
     h.advance(600 * MS + 1);
@@ -40,10 +42,12 @@ fn hello_carries_identity_and_highest_token() {
     let mut h = Harness::with(&["a:1"], |config| config.secret = Some(b"x y".to_vec()));
     let id = "07".repeat(16);
     assert_eq!(h.accept(0), format!("H 1 id={id} name=me auth=x%20y"));
+
     let call = h.acquire("k", Wait::Forever);
     let line = h.line(0);
     h.reply(0, &format!("A k 77 {}", tag(&line)));
     h.grant(call);
+
     assert_eq!(
         h.accept(1),
         format!("H 1 id={id} name=me seen=77 auth=x%20y")
@@ -58,6 +62,7 @@ fn idle_connection_is_pinged_then_dropped() {
     h.advance(1);
     let ping = h.line(0);
     assert!(ping.starts_with("P #"), "{ping}");
+
     // Any byte counts as a response, even a partial line.
     let id = h.sockets[&0].id;
     h.advance(2 * SECOND);
@@ -66,6 +71,8 @@ fn idle_connection_is_pinged_then_dropped() {
     let again = h.line(0);
     assert_eq!(h.sockets[&0].id, id, "still the same connection");
     assert!(again.starts_with("P #") && again != ping, "{again}");
+
+    // The last byte arrived 3 s ago.
     h.advance(7 * SECOND - 1);
     assert_eq!(h.sockets[&0].id, id, "silent for less than 10 s");
     h.advance(1);
@@ -81,14 +88,20 @@ fn request_moves_to_connection_that_answers_first() {
         h.acquire("k", wait);
         let (index, _) = h.all_lines().pop().expect("sent");
         let id = h.sockets[&index].id;
+
+        // The request is unanswered, so the client pings its connection.
         h.advance(SECOND - 1);
         assert_eq!(h.all_lines(), []);
         h.advance(1);
         assert_eq!(h.line(index), "P #2");
+
+        // The ping is unanswered too, so it pings the other connection.
         h.advance(SECOND - 1);
         assert_eq!(h.all_lines(), []);
         h.advance(1);
         assert_eq!(h.all_lines(), [(1 - index, "P #3".to_owned())]);
+
+        // The pong moves the request, and closes no connection.
         h.reply(1 - index, "P #3");
         assert!(h.line(1 - index).ends_with(" #1.1"));
         assert_eq!((h.sockets[&index].id, h.dials.len()), (id, 2));
@@ -103,6 +116,8 @@ fn request_moves_from_silent_standby_to_another() {
     }
     h.acquire("k", Wait::Forever);
     assert_eq!(h.line(1), "A k 30 0 #1");
+
+    // The connection stalls, and the client pings the other standby.
     h.advance(2 * SECOND);
     let ping = h.lines(0).pop().expect("a ping");
     h.reply(0, &ping);
@@ -117,6 +132,7 @@ fn pings_when_only_sending() {
         h.acquire("k", Wait::Forever);
         h.advance(200 * MS);
     }
+
     let all = h.all_lines();
     assert!(
         all.iter().any(|(_, line)| line.starts_with("P #")),
@@ -130,6 +146,7 @@ fn round_robin_skips_down_connections() {
     h.accept(0);
     h.accept(2);
     h.refuse(1);
+
     let mut sent = Vec::new();
     for key in ["k", "l", "m", "n"] {
         h.acquire(key, Wait::Forever);
@@ -144,6 +161,7 @@ fn reconnects_immediately_then_with_jitter() {
     h.advance(2 * SECOND);
     h.dials.clear();
     let start = h.now;
+
     h.disconnect(0);
     for _ in 0..4 {
         h.refuse(0);
@@ -151,6 +169,7 @@ fn reconnects_immediately_then_with_jitter() {
             h.advance(MS);
         }
     }
+
     let dials = h.dials.iter().filter(|(_, index)| *index == 0);
     let times: Vec<Micros> = dials.map(|(at, _)| *at - start).collect();
     assert_eq!(times[0], 0);
@@ -165,6 +184,7 @@ fn flapping_connection_backs_off() {
     let mut h = Harness::connected(&["a:1"]);
     h.dials.clear();
     h.disconnect(0);
+
     let start = h.now;
     while h.now < start + 10 * SECOND {
         if h.sockets.get(&0).is_some_and(|socket| !socket.connected) {
@@ -173,6 +193,7 @@ fn flapping_connection_backs_off() {
         }
         h.advance(MS);
     }
+
     assert!((2..20).contains(&h.dials.len()), "{}", h.dials.len());
 }
 
@@ -181,6 +202,7 @@ fn handshake_times_out() {
     let mut h = Harness::new(&["a:1"]);
     let id = h.sockets[&0].id;
     h.connect(0);
+
     h.advance(3 * SECOND - 1);
     assert_eq!(h.sockets[&0].id, id);
     h.advance(1);
@@ -203,6 +225,7 @@ fn protocol_error_drops_connection() {
         let call = h.acquire("k", Wait::Forever);
         let (index, line) = h.all_lines().pop().expect("sent");
         assert_eq!(line, "A k 30 0 #1");
+
         let id = h.sockets[&index].id;
         h.reply(index, garbage);
         assert_ne!(h.sockets[&index].id, id, "{garbage}");
@@ -210,12 +233,14 @@ fn protocol_error_drops_connection() {
         let (_, line) = h.all_lines().pop().expect("sent again");
         assert_eq!(line, "A k 30 0 #1.1");
     }
+
     // An overlong line.
     let mut h = Harness::connected(&["a:1"]);
     let id = h.sockets[&0].id;
     h.session.handle_bytes(id, &[b'x'; 5000], h.now);
     h.pump();
     assert_ne!(h.sockets[&0].id, id);
+
     // An invalid reply to the hello.
     let mut h = Harness::new(&["a:1"]);
     h.connect(0);
@@ -227,11 +252,14 @@ fn protocol_error_drops_connection() {
 fn reassembles_fragmented_replies() {
     let mut h = Harness::connected(&["a:1", "b:1"]);
     let calls: Vec<CallId> = (0..4).map(|_| h.acquire("k", Wait::Forever)).collect();
+
     let mut replies = BTreeMap::<PoolSlot, String>::new();
     for (index, line) in h.all_lines() {
         let reply = format!("A k 5{} {}\r\n", tag(&line).len(), tag(&line));
         replies.entry(index).or_default().push_str(&reply);
     }
+
+    // Deliver the replies one byte at a time.
     for (index, bytes) in replies {
         let id = h.sockets[&index].id;
         for byte in bytes.as_bytes() {
@@ -239,6 +267,7 @@ fn reassembles_fragmented_replies() {
         }
     }
     h.pump();
+
     for call in calls {
         h.grant(call);
     }
@@ -256,10 +285,12 @@ fn tls_failure_omits_server_hint() {
     ] {
         let mut h = Harness::new(&["a:1", "b:1"]);
         let call = h.acquire("k", Wait::Forever);
+
         h.refuse(0);
         let id = h.sockets[&1].id;
         h.session.handle_disconnected(id, failure, h.now);
         h.pump();
+
         h.advance(3 * SECOND);
         let Some(Err(error)) = h.result(call) else {
             panic!("there is no server");
@@ -276,6 +307,7 @@ fn tls_failure_omits_server_hint() {
 
 #[test]
 fn only_refusal_by_remote_address_mentions_loopback() {
+    // The kind of an error counts even if its message is localized.
     let translated = io::Error::new(io::ErrorKind::ConnectionRefused, "Verbindung verweigert");
     let refused = io_error("connect: connection refused");
     let dns_refused = ConnectionError::unresolved(io::Error::other("connection refused"));
@@ -292,10 +324,12 @@ fn only_refusal_by_remote_address_mentions_loopback() {
     ] {
         let mut h = Harness::new(&["127.0.0.1:1", address]);
         let call = h.acquire("k", Wait::Forever);
+
         h.refuse(0);
         let id = h.sockets[&1].id;
         h.session.handle_disconnected(id, failure.clone(), h.now);
         h.pump();
+
         h.advance(3 * SECOND);
         let Some(Err(error)) = h.result(call) else {
             panic!("there is no server");
@@ -313,8 +347,10 @@ fn request_stays_at_node_that_hello_names_as_active() {
         let call = h.acquire("k", Wait::Forever);
         h.accept_as(0, "standby", "-", "a:1,b:1");
         assert_eq!(h.line(0), "A k 30 0 #1");
+
         h.accept_as(1, role, "a:1", "a:1,b:1");
         assert_eq!(h.all_lines(), [], "{role}");
+
         h.reply(0, "A k 100 #1");
         h.grant(call);
     }
@@ -327,9 +363,12 @@ fn grant_to_resent_request_is_released_only_if_another_token_follows() {
         let call = h.acquire("k", Wait::Forever);
         h.accept_as(0, "standby", "-", "a:1,b:1");
         h.accept_as(1, "standby", "c:1", "a:1,b:1");
+        // The request goes to the first standby, and again to the one that knows an active node.
         assert_eq!(h.all_lines().len(), 2);
+
         h.reply(0, "A k 100 #1");
         assert_eq!(h.all_lines(), []);
+
         h.reply(1, &format!("A k {token} #1.1"));
         assert_eq!(h.grant(call).token.get(), token);
         let released = h
@@ -347,6 +386,7 @@ fn request_leaves_node_without_active_node() {
         h.acquire("k", Wait::Forever);
         h.accept_as(0, "standby", "-", "a:1,b:1");
         assert_eq!(h.line(0), "A k 30 0 #1");
+
         let active = if role == "active" { "b:1" } else { "c:1" };
         h.accept_as(1, role, active, "a:1,b:1");
         assert_eq!(h.line(1), "A k 30 0 #1.1", "{role}");

@@ -10,17 +10,20 @@ fn request(h: &mut Harness, lease_ms: u64) -> (CallId, PoolSlot, String) {
     if let Command::Acquire { options, .. } = &mut command {
         options.release_after_disconnect = Some(Millis(800));
     }
+
     let call = h.submit(command);
     let (slot, line) = h.all_lines().pop().expect("an acquire");
     (call, slot, line)
 }
 
+/// Holds `k` with the option. Returns the lock and the slot on which it was granted.
 fn hold(h: &mut Harness) -> (LockId, PoolSlot) {
     let (call, slot, line) = request(h, 30_000);
     h.reply(slot, &format!("A k 100 {}", tag(&line)));
     (h.grant(call).lock, slot)
 }
 
+/// Takes a renewal with the option. Returns its slot and the reply that confirms it.
 #[track_caller]
 fn renewal(h: &mut Harness) -> (PoolSlot, String) {
     let (slot, line) = h.all_lines().pop().expect("a renewal");
@@ -38,8 +41,11 @@ fn only_a_request_sent_after_the_disconnect_confirms_the_lock() {
     h.submit(Command::RenewLock { lock, lease: None });
     let (other, earlier) = renewal(&mut h);
     assert_ne!(other, slot);
+
+    // The reply arrives after the disconnect, but its request was sent before.
     h.disconnect(slot);
     h.reply(other, &earlier);
+
     h.advance(700 * MS - 1);
     assert_eq!(h.status(lock).remaining, 100 * MS + 1);
     h.advance(1);
@@ -56,6 +62,7 @@ fn second_disconnect_counts_from_the_first_unless_that_was_confirmed() {
         if confirmed {
             h.reply(other, &reply);
         }
+
         h.advance(400 * MS);
         h.disconnect(other);
         h.advance(if confirmed { 700 * MS } else { 300 * MS } - 1);
@@ -69,6 +76,7 @@ fn second_disconnect_counts_from_the_first_unless_that_was_confirmed() {
 fn connection_that_never_used_the_option_does_not_matter() {
     let mut h = Harness::connected(&["a:1"]);
     let (lock, slot) = hold(&mut h);
+
     h.disconnect(1 - slot);
     h.advance(SECOND);
     assert_eq!(h.status(lock).remaining, 800 * MS);
@@ -78,14 +86,18 @@ fn connection_that_never_used_the_option_does_not_matter() {
 fn reconnects_eagerly() {
     let mut h = Harness::connected(&["a:1"]);
     let (lock, _) = hold(&mut h);
+
     for slot in 0..2 {
         h.disconnect(slot);
         h.refuse(slot);
     }
+
+    // The client redials long before the usual interval has passed.
     h.advance(300 * MS);
     h.accept_all();
     let (slot, reply) = renewal(&mut h);
     h.reply(slot, &reply);
+
     h.advance(SECOND);
     assert!(h.status(lock).held);
 }
@@ -107,10 +119,12 @@ fn cancelled_renewal_does_not_replace_the_verification() {
     let (lock, slot) = hold(&mut h);
     let call = h.submit(Command::RenewLock { lock, lease: None });
     renewal(&mut h);
+
     h.reply(slot, "N a:1");
     h.cancel(call);
     assert_eq!(h.error(call), ErrorKind::Cancelled);
     h.all_lines();
+
     h.advance(SECOND);
     let verification = format!("K k 100 0.001 {OPTION} ");
     let lines = h.all_lines();
@@ -126,14 +140,18 @@ fn cancelled_renewal_does_not_replace_the_verification() {
 fn delayed_grant_needs_a_confirmation_from_after_the_disconnect() {
     let mut h = Harness::connected(&["a:1"]);
     let (call, slot, line) = request(&mut h, 8000);
+
+    // The grant arrives after more than an eighth of its lease, so the client confirms it.
     h.advance(1500 * MS);
     assert_eq!(h.line(slot), "P #2");
     h.reply(slot, &format!("A k 100 {}", tag(&line)));
     let (other, earlier) = renewal(&mut h);
     assert_ne!(other, slot);
+
     h.disconnect(slot);
     h.reply(other, &earlier);
     assert!(h.result(call).is_none());
+
     let (other, later) = renewal(&mut h);
     h.reply(other, &later);
     h.grant(call);
@@ -143,13 +161,16 @@ fn delayed_grant_needs_a_confirmation_from_after_the_disconnect() {
 fn close_waits_until_detach_has_turned_the_option_off() {
     let mut h = Harness::connected(&["a:1"]);
     let (lock, _) = hold(&mut h);
+
     h.session.detach_lock(lock, h.now);
     h.submit(Command::Close);
     h.all_lines();
+
     h.advance(200 * MS);
     let (slot, line) = h.all_lines().pop().expect("a retransmission");
     assert!(line.starts_with("K k 100 0.001 release_after_disconnect=0 #"));
     assert!(!h.finished);
+
     h.reply(slot, &format!("K k ok {}", tag(&line)));
     assert!(h.finished);
 }
@@ -160,8 +181,11 @@ fn notification_is_not_answered_by_an_earlier_request() {
     let (lock, slot) = hold(&mut h);
     h.reply(slot, "N a:1");
     let (verified_on, earlier) = renewal(&mut h);
+
     h.reply(slot, "! ended k 100");
     let (slot, later) = renewal(&mut h);
+
+    // The reply to the earlier verification must not clear the doubt.
     h.reply(verified_on, &earlier);
     h.reply(slot, &later.replace("ok", "stale"));
     assert_eq!(h.lost, [(lock, LostReason::Taken)]);

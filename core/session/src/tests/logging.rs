@@ -30,6 +30,7 @@ fn logs_disconnect_failover_and_lost_lock() {
         ]
     );
 
+    // The loss is due after seven eighths of the lease.
     h.advance(900 * MS);
     let lost = h.logs.pop().unwrap();
     assert_eq!((lost.level, lost.event), (LogLevel::Warn, "lock_lost"));
@@ -45,6 +46,7 @@ fn warnings_about_standby(fail: impl Fn(&mut Harness)) -> Vec<String> {
         fail(&mut h);
         h.advance_alive(4 * SECOND);
     }
+
     let warnings = h.logs.drain(..).filter(|log| log.level == LogLevel::Warn);
     warnings.map(|log| log.message).collect()
 }
@@ -57,6 +59,7 @@ fn standby_that_rejects_the_login_warns_once() {
             h.reply(1, &format!("E H - {code} no"));
         })
     };
+
     let expected = "cannot connect: server rejected the connection: auth: no (server b:1)";
     assert_eq!(reject("auth"), [expected]);
     assert_eq!(reject("busy"), [""; 0]);
@@ -82,10 +85,12 @@ fn drop_logs_lock_that_was_taken() {
     for (reply, warnings) in [("ok", 0), ("stale", 1)] {
         let mut h = Harness::connected(&["a:1"]);
         let lock = h.hold("k", 60_000, false).lock;
+
         h.session.drop_lock(lock, h.now);
         h.pump();
         let (slot, line) = h.all_lines().pop().unwrap();
         h.reply(slot, &format!("R k {reply} {}", tag(&line)));
+
         let logs = h.logs.iter().filter(|log| log.level == LogLevel::Warn);
         assert_eq!(logs.count(), warnings);
     }
@@ -101,6 +106,7 @@ fn self_waits_after(h: &mut Harness, seconds: u64) -> usize {
             }
         }
     }
+
     let logs = h.logs.drain(..).filter(|log| log.event == "self_wait");
     logs.inspect(|log| assert!(log.message.contains(r#"(key "k")"#)))
         .count()
@@ -113,11 +119,16 @@ fn wait_for_own_lock_warns_once_a_minute() {
     for key in ["k", "k", "other"] {
         h.acquire(key, Wait::Forever);
     }
+
+    // The warning is due after 5 s, and covers both waiters.
     assert_eq!(self_waits_after(&mut h, 4), 0);
     assert_eq!(self_waits_after(&mut h, 1), 1);
+
+    // Another wait is not reported within the next minute.
     h.hold("second", 600_000, false);
     h.acquire("second", Wait::Forever);
     assert_eq!(self_waits_after(&mut h, 55), 0);
+
     h.acquire("k", Wait::Forever);
     assert_eq!(self_waits_after(&mut h, 5), 1);
 }
@@ -126,10 +137,12 @@ fn wait_for_own_lock_warns_once_a_minute() {
 fn campaign_for_own_key_does_not_warn() {
     let mut h = Harness::connected(&["a:1"]);
     h.hold("k", 600_000, false);
+
     let Command::Acquire { key, options } = acquire("k", 30_000, Wait::Forever) else {
         unreachable!()
     };
     h.submit(Command::Campaign { key, options });
+
     assert_eq!(h.all_lines()[0].1, "A k 30 0 campaign=1 #2");
     assert_eq!(self_waits_after(&mut h, 20), 0);
 }
@@ -142,9 +155,11 @@ fn wait_for_permit_does_not_warn() {
         options.mode =
             fairlock_protocol::Mode::Permit(fairlock_protocol::Permits::new(1, 1).unwrap());
     }
+
     h.submit(command.clone());
     let (slot, line) = h.all_lines().pop().unwrap();
     h.reply(slot, &format!("A k 1 {}", tag(&line)));
+
     h.submit(command);
     assert_eq!(self_waits_after(&mut h, 10), 0);
 }
@@ -159,6 +174,7 @@ fn holder_checks(h: &mut Harness, seconds: u64, states: &[&str]) -> Vec<u64> {
             let ["B", key, "100", "quiet=1", tag] = line.split(' ').collect::<Vec<_>>()[..] else {
                 continue;
             };
+
             times.push(second);
             for state in states {
                 let row = format!("b {key} 7 22 1 {state} b:1 age=8 state={state} {tag}");
@@ -180,10 +196,13 @@ fn wait_for_disconnected_holder_warns_once_a_minute() {
     let mut h = Harness::connected(&["a:1"]);
     h.acquire("k", Wait::Forever);
     let states = ["held", "disconnected", "disconnected"];
+
     assert_eq!(holder_checks(&mut h, 79, &states), [5]);
     let warning = "waiting for a lock held by \"disconnected\" at b:1 for 8.0s (disconnected; its \
                    lease ends in 22.0s) (key \"k\")";
     assert_eq!(warnings(&mut h), [warning]);
+
+    // The check after 80 s is the first that may warn again.
     assert_eq!(holder_checks(&mut h, 1, &states), [1]);
     assert_eq!(warnings(&mut h), [warning]);
 }
@@ -194,8 +213,10 @@ fn wait_is_quiet_until_the_holder_disconnects() {
     for states in [&["held"][..], &["released"], &[]] {
         let mut h = Harness::connected(&["a:1"]);
         h.acquire("k", Wait::Forever);
+        // The holders are checked after 5 s, and whenever the wait has doubled.
         assert_eq!(holder_checks(&mut h, 39, states), [5, 10, 20]);
         assert_eq!(warnings(&mut h), [""; 0]);
+
         holder_checks(&mut h, 1, &["disconnected"]);
         assert_eq!(warnings(&mut h).len(), 1);
     }
@@ -212,9 +233,12 @@ fn unlimited_wait_warns_once() {
     ] {
         let mut h = Harness::connected(&["a:1"]);
         h.acquire("k", Wait::Forever);
+
         holder_checks(&mut h, 40, states);
         let warning = format!(r#"still waiting after 40s for a lock{holder} (key "k")"#);
         assert_eq!(warnings(&mut h), [warning]);
+
+        // The next check is 160 s into the wait, when a warning is allowed again.
         assert_eq!(holder_checks(&mut h, 120, states), [120]);
         assert_eq!(warnings(&mut h), [""; 0]);
     }
@@ -227,6 +251,8 @@ fn quiet_wait_does_not_take_the_check_of_a_long_wait() {
     for key in 0..100 {
         h.acquire(&format!("k{key}"), Wait::Forever);
     }
+
+    // At 40 s, the bounded wait checks first, and then one of the unlimited waits.
     assert_eq!(holder_checks(&mut h, 45, &["held"]), [5, 10, 20, 40, 40]);
     assert_eq!(warnings(&mut h).len(), 1);
 }
@@ -237,6 +263,8 @@ fn rate_limit_postpones_the_warning_of_a_long_wait() {
     h.hold("k", 600_000, false);
     h.acquire("k", Wait::Forever);
     assert_eq!(self_waits_after(&mut h, 5), 1);
+
+    // The wait becomes long at 40 s. The next check that may warn is at 80 s.
     assert_eq!(holder_checks(&mut h, 75, &["held"]), [75]);
     let events: Vec<_> = h.logs.iter().map(|log| log.event).collect();
     assert_eq!(events, ["long_wait"]);
@@ -270,12 +298,15 @@ fn campaign_warns_of_a_disconnected_leader() {
 #[test]
 fn many_waiters_check_holders_once_a_second() {
     let mut h = Harness::connected(&["a:1"]);
+    // Start 900 waits in ten batches, which takes 2 s.
     for key in 0..900 {
         h.acquire(&format!("k{key}"), Wait::Forever);
         if key % 90 == 89 {
             h.advance_alive(200 * MS);
         }
     }
+
+    // The checks are 5 s and 6 s after the first batch.
     assert_eq!(holder_checks(&mut h, 7, &["held"]), [3, 4]);
 }
 
@@ -292,9 +323,11 @@ fn holder_check_that_fails_or_comes_too_late_is_ignored() {
         h.advance_alive(5 * SECOND);
         let (slot, line) = h.all_lines().pop().unwrap();
         assert_eq!(line, format!("B k 100 quiet=1 {}", tag(&line)));
+
         for reply in replies {
             h.reply(slot, &reply.replace("#2", tag(&line)));
         }
+
         h.advance_alive(5 * SECOND);
         assert_eq!(h.all_lines(), []);
         assert_eq!(h.session.in_flight(), waiting);
@@ -330,6 +363,7 @@ fn logs_the_wait_of_an_acquire_that_fails() {
         };
         options.log = true;
         let call = h.submit(Command::Acquire { key, options });
+
         let (slot, line) = h.all_lines().pop().unwrap();
         h.advance(50 * MS);
         match reply {
@@ -337,6 +371,7 @@ fn logs_the_wait_of_an_acquire_that_fails() {
             Some(error) => h.reply(slot, &format!("{error} {} text", tag(&line))),
             None => h.cancel(call),
         }
+
         assert_eq!(h.timings(), [format!("acquire k {outcome} 0 50ms")]);
     }
 }

@@ -1,4 +1,25 @@
 //! Tests of the session against scripted servers, in virtual time.
+//!
+//! The tests play the servers, in the text protocol of `docs/protocol.md`. Most need only these
+//! lines, in which times are in seconds:
+//!
+//! | Line                 | Meaning                                                        |
+//! |----------------------|----------------------------------------------------------------|
+//! | `A key lease wait`   | Acquire. A wait of `0` is unlimited, and `-` does not wait.    |
+//! | `A key token`        | The grant. `T key` is the reply if the wait ends without one.  |
+//! | `K key token lease`  | Renew. With a lease of `0.001`, this only verifies the lock.   |
+//! | `R key token`        | Release. Like a renewal, it is answered with `ok` or `stale`.  |
+//! | `C key`              | Cancel an acquire.                                             |
+//! | `P`                  | A ping, and its reply.                                         |
+//! | `M opcode key node`  | A redirect to the active node.                                 |
+//! | `N node`             | A notification that the named node has become active.          |
+//! | `E opcode key code`  | An error.                                                      |
+//!
+//! A reply repeats the tag of its request: `#3` for the third request, and `#3.1` for its first
+//! retry.
+//!
+//! Connections are identified by their slots. The configured addresses have the first slots, in
+//! order, and a single address has slots 0 and 1. Discovered nodes follow.
 
 mod acquire;
 mod close;
@@ -39,11 +60,13 @@ struct Harness {
     session: Session,
     now: Timestamp,
     sockets: BTreeMap<PoolSlot, Socket>,
+    /// The result of each completed call, until the test takes it.
     results: BTreeMap<CallId, Option<Result<CallOutcome, Error>>>,
     lost: Vec<(LockId, LostReason)>,
     /// The time and slot of each connection attempt.
     dials: Vec<(Timestamp, PoolSlot)>,
     logs: Vec<crate::LogRecord>,
+    /// The number of connections that the session has reset.
     resets: u32,
     finished: bool,
 }
@@ -71,10 +94,12 @@ struct Snapshot {
 }
 
 impl Harness {
+    /// Creates a session that is still dialing `servers`.
     fn new(servers: &[&str]) -> Harness {
         Harness::with(servers, |_| {})
     }
 
+    /// Like `new`, with changes to the configuration.
     fn with(servers: &[&str], configure: impl FnOnce(&mut SessionConfig)) -> Harness {
         let mut config = default_config(servers);
         configure(&mut config);
@@ -178,6 +203,7 @@ impl Harness {
         }
     }
 
+    /// Fails the slot's connection attempt, unless it has already succeeded.
     fn refuse(&mut self, slot: PoolSlot) {
         let socket = &self.sockets[&slot];
         if !socket.connected {
@@ -187,6 +213,7 @@ impl Harness {
         }
     }
 
+    /// Breaks the slot's connection.
     fn disconnect(&mut self, slot: PoolSlot) {
         let id = self.sockets[&slot].id;
         self.session
@@ -212,6 +239,7 @@ impl Harness {
         hello
     }
 
+    /// Completes the handshake as a single node, and returns the client's hello.
     fn accept(&mut self, slot: PoolSlot) -> String {
         let node = self.sockets[&slot].address.clone();
         self.accept_as(slot, "active", &node, &node)
@@ -240,6 +268,7 @@ impl Harness {
         lines.remove(0)
     }
 
+    /// Takes the unread requests of a connection.
     fn lines(&mut self, slot: PoolSlot) -> Vec<String> {
         match self.sockets.get_mut(&slot) {
             Some(socket) => std::mem::take(&mut socket.lines),
@@ -267,6 +296,7 @@ impl Harness {
         self.pump();
     }
 
+    /// Starts to acquire `key` with a lease of 30 s.
     fn acquire(&mut self, key: &str, wait: Wait) -> CallId {
         self.submit(acquire(key, 30_000, wait))
     }
@@ -276,6 +306,7 @@ impl Harness {
         self.results.get_mut(&call)?.take()
     }
 
+    /// Takes the result of a call, which must have acquired a lock.
     #[track_caller]
     fn grant(&mut self, call: CallId) -> Grant {
         match self.result(call) {
@@ -284,6 +315,7 @@ impl Harness {
         }
     }
 
+    /// Takes the result of a call, which must have failed.
     #[track_caller]
     fn error(&mut self, call: CallId) -> ErrorKind {
         match self.result(call) {

@@ -1,4 +1,4 @@
-//! Queries during a failover.
+//! Queries: decoding their replies, and retrying them during a failover.
 
 use super::*;
 
@@ -49,6 +49,7 @@ fn tagged(line: &str, request: &str) -> String {
     }
 }
 
+/// Replies to `request` with `row`, unless that is empty, and then with `end`.
 fn answer(h: &mut Harness, index: PoolSlot, request: &str, row: &str, end: &str) {
     if !row.is_empty() {
         h.reply(index, &tagged(row, request));
@@ -60,12 +61,14 @@ fn answer(h: &mut Harness, index: PoolSlot, request: &str, row: &str, end: &str)
 fn superseded_reply_is_ignored() {
     for whole in [false, true] {
         for (command, row, first_end, end) in queries() {
+            // The expected result is that of an undisturbed query.
             let mut baseline = pair();
             let call = baseline.submit(command.clone());
             let request = baseline.line(0);
             answer(&mut baseline, 0, &request, row, end);
             let expected = baseline.result(call).expect("an answer");
 
+            // The first node sends a row, and the query then moves to the second node.
             let mut h = pair();
             let call = h.submit(command);
             let first = h.line(0);
@@ -74,9 +77,12 @@ fn superseded_reply_is_ignored() {
             }
             h.reply(1, "N b:1");
             let second = h.line(1);
+
+            // The first node finishes its reply, or sends the whole reply again.
             let row_of_first = if whole { row } else { "" };
             answer(&mut h, 0, &first, row_of_first, first_end);
             assert_eq!(h.result(call), None, "{first}");
+
             answer(&mut h, 1, &second, row, end);
             assert_eq!(h.result(call), Some(expected), "{second}");
             assert!(h.session.cx.router.is_empty() && h.session.in_flight() == 0);
@@ -92,6 +98,7 @@ fn superseded_error_is_ignored() {
         let first = h.line(0);
         h.reply(1, "N b:1");
         let second = h.line(1);
+
         let opcode = &first[..1];
         let refusal = match opcode {
             "S" => "E S - denied no".to_owned(),
@@ -99,6 +106,7 @@ fn superseded_error_is_ignored() {
         };
         h.reply(0, &refusal);
         assert_eq!(h.result(call), None, "{first}");
+
         answer(&mut h, 1, &second, row, end);
         assert!(h.result(call).expect("an answer").is_ok());
     }
@@ -112,6 +120,7 @@ fn lost_attempt_leaks_no_tag() {
         h.line(0);
         h.reply(1, "N b:1");
         let second = h.line(1);
+
         h.disconnect(0);
         answer(&mut h, 1, &second, row, end);
         assert!(h.result(call).expect("an answer").is_ok());
