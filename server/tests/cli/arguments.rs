@@ -1,5 +1,6 @@
 //! Invalid arguments: exit code 64, an error on stderr and nothing on stdout.
 
+use crate::exit;
 use fairlock::__internal::protocol::limits::KEY_BYTES;
 use fairlock_test_support::{TempDir, fairlock, outcome};
 use std::ffi::{OsStr, OsString};
@@ -19,7 +20,7 @@ fn errors_truncate_long_arguments() {
         (&[&long], "unrecognized"),
     ] {
         let outcome = outcome(fairlock(args));
-        assert_eq!(outcome.code, 64, "{outcome:?}");
+        assert_eq!(outcome.code, exit::USAGE, "{outcome:?}");
         assert!(outcome.err.contains(needle), "{outcome:?}");
         assert!(outcome.err.contains("k\u{e9}k"), "{outcome:?}");
         assert!(outcome.err.contains("/end"), "{outcome:?}");
@@ -198,7 +199,7 @@ fn rejects_invalid_arguments() {
 
     for (args, needle) in table {
         let outcome = outcome(fairlock(&args));
-        assert_eq!(outcome.code, 64, "{args:?}: {outcome:?}");
+        assert_eq!(outcome.code, exit::USAGE, "{args:?}: {outcome:?}");
         assert_eq!(outcome.out, "", "{args:?}");
         assert!(
             outcome.err.contains(needle),
@@ -240,7 +241,7 @@ fn setting_errors_name_their_source() {
     ] {
         let file = dir.write("wrong.toml", text);
         let outcome = outcome(fairlock(["--config", &file]));
-        assert_eq!(outcome.code, 64, "{text}: {outcome:?}");
+        assert_eq!(outcome.code, exit::USAGE, "{text}: {outcome:?}");
         assert!(
             outcome.err.contains(&format!("{file}, {expected}")),
             "{text}: {outcome:?}"
@@ -252,7 +253,7 @@ fn setting_errors_name_their_source() {
     let mut command = fairlock(["--ephemeral"]);
     command.env("FAIRLOCK_MAX_MEMORY", "many");
     let outcome = outcome(command);
-    assert_eq!(outcome.code, 64);
+    assert_eq!(outcome.code, exit::USAGE);
     assert!(
         outcome.err.contains("FAIRLOCK_MAX_MEMORY is `many`: "),
         "{outcome:?}"
@@ -286,7 +287,7 @@ fn errors_name_the_env_variable() {
         command.env(variable, value);
 
         let outcome = outcome(command);
-        assert_eq!(outcome.code, 64, "{outcome:?}");
+        assert_eq!(outcome.code, exit::USAGE, "{outcome:?}");
         let first_line = outcome.err.lines().next().expect("an error");
         assert!(first_line.contains(expected), "{outcome:?}");
         assert!(!first_line.contains("--"), "{outcome:?}");
@@ -299,7 +300,7 @@ fn accepts_non_utf8_keys() {
     let key = OsString::from_vec(vec![0xFF, b'\n', 0x01]);
     let mut command = fairlock(["inspect", "--servers", "127.0.0.1:1"]);
     command.arg(key);
-    assert_eq!(outcome(command).code, 69);
+    assert_eq!(outcome(command).code, exit::UNREACHABLE);
 }
 
 #[test]
@@ -337,5 +338,5 @@ fn ignores_empty_and_run_variables() {
         .env("FAIRLOCK_KEY", "a")
         .env("FAIRLOCK_TOKEN", "x")
         .env("FAIRLOCK_SECRET_FILE", "");
-    assert_eq!(outcome(command).code, 69);
+    assert_eq!(outcome(command).code, exit::UNREACHABLE);
 }

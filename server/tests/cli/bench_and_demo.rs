@@ -1,5 +1,6 @@
 //! `fairlock bench` and `fairlock demo`.
 
+use crate::exit;
 use crate::support::{Server, closed_pipe};
 use fairlock_test_support::{Process, fairlock, outcome};
 use rustix::process::Signal;
@@ -217,7 +218,7 @@ fn interrupted_bench_prints_results() {
 
     bench.signal(Signal::INT);
     let outcome = bench.wait();
-    assert_eq!(outcome.code, 130, "{outcome:?}");
+    assert_eq!(outcome.code, exit::because_of(Signal::INT), "{outcome:?}");
 
     let report: Value = serde_json::from_str(&outcome.out).expect("JSON");
     assert_eq!(report["interrupted"], true);
@@ -249,7 +250,7 @@ fn refused_bench_releases_its_locks() {
         command.args(options.split(' '));
 
         let outcome = outcome(command);
-        assert_eq!(outcome.code, 77, "{options}: {outcome:?}");
+        assert_eq!(outcome.code, exit::REFUSED, "{options}: {outcome:?}");
         // `expiry` leaves its short leases to expire.
         fairlock_test_support::eventually(options, || {
             !server.run(&["locks"]).out.contains("bench:")
@@ -267,7 +268,7 @@ fn failed_bench_prints_earlier_results() {
         "--workload=single",
         "--workload=held",
     ]);
-    assert_eq!(outcome.code, 77, "{outcome:?}");
+    assert_eq!(outcome.code, exit::REFUSED, "{outcome:?}");
     assert!(outcome.out.contains("single"), "{outcome:?}");
 }
 
@@ -278,7 +279,7 @@ fn broken_pipe_does_not_hide_a_failed_bench() {
     command.args(["--workload=single", "--workload=held"]);
     command.stdout(closed_pipe());
     let outcome = outcome(command);
-    assert_eq!(outcome.code, 77, "{outcome:?}");
+    assert_eq!(outcome.code, exit::REFUSED, "{outcome:?}");
 }
 
 #[test]
@@ -287,7 +288,7 @@ fn bench_times_out_on_paused_server() {
     server.signal(Signal::STOP);
     let outcome = server.run(&["bench", "--seconds", "0.2"]);
     server.signal(Signal::CONT);
-    assert_eq!(outcome.code, 69, "{outcome:?}");
+    assert_eq!(outcome.code, exit::UNREACHABLE, "{outcome:?}");
 }
 
 #[test]

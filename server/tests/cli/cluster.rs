@@ -1,5 +1,6 @@
 //! Cluster configuration, status, failover and rolling restarts.
 
+use crate::exit;
 use crate::support::{Server, closed_pipe};
 use fairlock_test_support::{
     Cluster, Node, Process, TempDir, eventually, fairlock, free_address, outcome,
@@ -37,13 +38,13 @@ fn status_fails_on_two_active_nodes() {
 
     eventually("status reports a split brain", || {
         let status = outcome(fairlock(["status", "--servers", &cluster.list()]));
-        status.code == 1 && status.err.contains("split brain: multiple active nodes")
+        status.code == exit::FAILED && status.err.contains("split brain: multiple active nodes")
     });
 
     // A closed pipe does not hide the failure.
     let mut unread = fairlock(["status", "--servers", &cluster.list()]);
     unread.stdout(closed_pipe());
-    assert_eq!(outcome(unread).code, 1);
+    assert_eq!(outcome(unread).code, exit::FAILED);
 }
 
 #[test]
@@ -100,7 +101,7 @@ fn status_and_log_name_a_node_that_cannot_be_dialed() {
         cluster.until_logged(0, &expected);
         eventually("status reports the dial", || {
             let status = status();
-            status.code == 1 && status.err.contains(&expected)
+            status.code == exit::FAILED && status.err.contains(&expected)
         });
 
         drop(misplaced);
@@ -121,7 +122,7 @@ fn shared_advertise_fails_status_and_handoff() {
         cluster.until_logged(0, "both advertise 127.0.0.1:1");
         eventually("status reports the address", || {
             let status = outcome(fairlock(["status", &servers]));
-            status.code == 1 && status.err.contains("both advertise 127.0.0.1:1")
+            status.code == exit::FAILED && status.err.contains("both advertise 127.0.0.1:1")
         });
 
         cluster.until(0, |status| status.contains("standbys=127.0.0.1:1"));
@@ -151,7 +152,7 @@ fn shared_advertise_hides_no_split_brain_after_a_restart() {
     let servers = format!("--servers={},{}", nodes[0].address(), nodes[1].address());
     eventually("status reports the split brain", || {
         let status = outcome(fairlock(["status", &servers]));
-        status.code == 1 && status.err.contains("split brain: multiple active nodes")
+        status.code == exit::FAILED && status.err.contains("split brain: multiple active nodes")
     });
 }
 
@@ -162,7 +163,7 @@ fn status_and_run_report_a_node_that_rejects_the_login() {
     let servers = format!("--servers={},{}", healthy.address, rejecting.address);
 
     let status = outcome(fairlock(["status", &servers]));
-    assert_eq!(status.code, 1, "{status:?}");
+    assert_eq!(status.code, exit::FAILED, "{status:?}");
     assert!(status.err.contains(&rejecting.address), "{status:?}");
 
     let mut run = Process::start(fairlock(["run", &servers, "k", "--", "sleep", "60"]));
@@ -201,7 +202,7 @@ fn status_fails_unless_the_active_node_answers() {
         eventually("status reports the missing node", || {
             let status = status(&cluster.servers()[1]);
             let expected = "no active node answered; the other nodes follow 127.0.0.1:1";
-            status.code == 1 && status.err.contains(expected)
+            status.code == exit::FAILED && status.err.contains(expected)
         });
 
         eventually("status succeeds with the node's real address", || {
@@ -248,7 +249,7 @@ fn rejects_invalid_peer_lists() {
 
         assert_eq!(
             (outcome.code, outcome.out.as_str()),
-            (64, ""),
+            (exit::USAGE, ""),
             "{outcome:?}"
         );
         assert_eq!(outcome.err.lines().count(), 1, "{outcome:?}");

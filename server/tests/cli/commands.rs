@@ -1,5 +1,6 @@
 //! The output and exit codes of the client commands.
 
+use crate::exit;
 use crate::support::{Server, closed_pipe};
 use fairlock::__internal::protocol::limits::VALUE_BYTES;
 use fairlock_test_support::{Process, TempDir, eventually, fairlock, outcome};
@@ -27,7 +28,10 @@ fn acquire_and_run_publish_a_value() {
     assert!(listed.out.ends_with("  note\n"), "{listed:?}");
 
     let long = "v".repeat(VALUE_BYTES + 1);
-    assert_eq!(server.run(&["acquire", "--value", &long, "m"]).code, 64);
+    assert_eq!(
+        server.run(&["acquire", "--value", &long, "m"]).code,
+        exit::USAGE
+    );
 }
 
 #[test]
@@ -107,7 +111,7 @@ fn acquire_renew_release() {
 
     for command in ["release", "renew"] {
         let stale = server.run(&[command, "order:42", &token]);
-        assert_eq!(stale.code, 74, "{stale:?}");
+        assert_eq!(stale.code, exit::LOST, "{stale:?}");
         assert!(
             stale.err.contains(&token) && stale.err.contains("order:42"),
             "{stale:?}"
@@ -126,7 +130,7 @@ fn acquire_fails_on_held_lock() {
         let outcome = server.run(args);
         assert_eq!(
             (outcome.code, outcome.out.as_str()),
-            (75, ""),
+            (exit::NOT_ACQUIRED, ""),
             "{args:?}: {outcome:?}"
         );
         assert_eq!(outcome.err.lines().count(), 1, "{args:?}: {outcome:?}");
@@ -153,7 +157,11 @@ fn waiter_acquires_after_release() {
 fn signal_cancels_acquire() {
     let server = Server::start();
     server.acquire("k");
-    for (signal, code) in [(Signal::INT, -2), (Signal::TERM, -15), (Signal::HUP, 129)] {
+    for (signal, code) in [
+        (Signal::INT, exit::killed_by(Signal::INT)),
+        (Signal::TERM, exit::killed_by(Signal::TERM)),
+        (Signal::HUP, exit::because_of(Signal::HUP)),
+    ] {
         let waiting = Process::start(server.fairlock(["acquire", "k"]));
         eventually("the request is queued", || server.state("k") == (true, 1));
         waiting.signal(signal);
@@ -173,7 +181,7 @@ fn acquire_releases_on_output_error() {
     let mut command = server.fairlock(["acquire", "--min-hold=1h", "k"]);
     command.stdout(full);
     let outcome = outcome(command);
-    assert_eq!(outcome.code, 1, "{outcome:?}");
+    assert_eq!(outcome.code, exit::FAILED, "{outcome:?}");
     assert_eq!(server.state("k"), (false, 0));
 }
 
@@ -345,7 +353,7 @@ fn suggests_decoded_key() {
         (&["waiters", "key%20with%20spaces"], 0, "'key with spaces'"),
         (
             &["release", "key%20with%20spaces", "1"],
-            74,
+            exit::LOST,
             "'key with spaces'",
         ),
         (&["inspect", "line%0Aend"], 0, "$'line\\012end'"),
@@ -442,7 +450,7 @@ fn status_distinguishes_rejection_from_outage() {
 #[test]
 fn status_lists_all_errors() {
     let output = outcome(fairlock(["status", "--servers", "127.0.0.1:1,127.0.0.1:2"]));
-    assert_eq!(output.code, 69, "{output:?}");
+    assert_eq!(output.code, exit::UNREACHABLE, "{output:?}");
     for server in ["127.0.0.1:1: ", "127.0.0.1:2: "] {
         assert_eq!(output.err.matches(server).count(), 1, "{output:?}");
     }
@@ -456,7 +464,7 @@ fn status_fails_on_two_clusters() {
 
     for more in [&[][..], &["--json"]] {
         let output = outcome(fairlock([&["status", "--servers", &both], more].concat()));
-        assert_eq!(output.code, 1, "{output:?}");
+        assert_eq!(output.code, exit::FAILED, "{output:?}");
         assert!(output.out.contains(&one.address), "{output:?}");
         let begin = "fairlock: the servers belong to different clusters";
         assert!(output.err.starts_with(begin), "{output:?}");
@@ -482,7 +490,7 @@ fn status_watches_until_interrupted() {
         assert_eq!(json(&watching.line())["nodes"][0]["role"], "active");
     }
     watching.signal(Signal::INT);
-    assert_eq!(watching.wait().code, -2);
+    assert_eq!(watching.wait().code, exit::killed_by(Signal::INT));
 }
 
 #[test]
@@ -510,7 +518,7 @@ fn unreachable_server_exits_69() {
         let outcome = process.wait();
         assert_eq!(
             (outcome.code, outcome.out.as_str()),
-            (69, ""),
+            (exit::UNREACHABLE, ""),
             "{args:?}: {outcome:?}"
         );
         assert_eq!(outcome.err.lines().count(), 1, "{args:?}: {outcome:?}");
@@ -568,7 +576,7 @@ fn authenticates_with_shared_secret() {
             let outcome = with(environment, args);
             assert_eq!(
                 (outcome.code, outcome.out.as_str()),
-                (77, ""),
+                (exit::REFUSED, ""),
                 "{args:?}: {outcome:?}"
             );
             assert!(!outcome.err.contains("barley"), "{args:?}: {outcome:?}");
@@ -616,7 +624,7 @@ fn broken_pipe_is_not_an_error() {
 #[test]
 fn broken_pipe_does_not_hide_a_missing_leader() {
     let server = Server::start();
-    for (option, code) in [("--json", 1), ("--watch", 0)] {
+    for (option, code) in [("--json", exit::FAILED), ("--watch", 0)] {
         let mut command = server.fairlock(["leader", option, "e"]);
         command.stdout(closed_pipe());
         assert_eq!(outcome(command).code, code, "{option}");

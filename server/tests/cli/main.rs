@@ -5,6 +5,8 @@ mod arguments;
 mod bench_and_demo;
 mod cluster;
 mod commands;
+#[cfg_attr(not(target_os = "linux"), allow(dead_code))]
+mod exit;
 mod guide;
 #[cfg(target_os = "linux")]
 mod job_control;

@@ -1,5 +1,6 @@
 //! Shared locks, semaphores, lock sets and elections.
 
+use crate::exit;
 use crate::support::Server;
 use fairlock_test_support::{Process, RawClient, eventually, fairlock, free_address};
 use serde_json::Value;
@@ -19,10 +20,19 @@ fn semaphore_lists_holders_and_weights() {
     let refused = [("3", "1"), ("4", "2"), ("0", "1"), ("4", "0"), ("4", "5")];
     assert_eq!(
         refused.map(|(limit, weight)| acquire(limit, weight).code),
-        [75, 75, 64, 64, 64]
+        [
+            exit::NOT_ACQUIRED,
+            exit::NOT_ACQUIRED,
+            exit::USAGE,
+            exit::USAGE,
+            exit::USAGE
+        ]
     );
-    assert_eq!(server.run(&["acquire", "--weight", "1", "k"]).code, 64);
-    assert_eq!(server.run(&["acquire", "k"]).code, 77);
+    assert_eq!(
+        server.run(&["acquire", "--weight", "1", "k"]).code,
+        exit::USAGE
+    );
+    assert_eq!(server.run(&["acquire", "k"]).code, exit::REFUSED);
 
     let state = inspect(&server, "k");
     assert_eq!([&state["weight"], &state["held_weight"]], [1, 3]);
@@ -56,7 +66,7 @@ fn losing_one_key_stops_command() {
     assert_eq!(inspect(&server, "a")["token"], a);
 
     assert_eq!(server.run(&["release", "b", b]).code, 0);
-    assert_eq!(run.status().code(), Some(74));
+    assert_eq!(run.status().code(), Some(exit::LOST));
     assert_eq!(server.state("a"), (false, 0));
 }
 
@@ -65,7 +75,7 @@ fn nested_upgrade_is_a_deadlock() {
     let server = Server::start();
     let binary = env!("CARGO_BIN_EXE_fairlock");
     let outcome = server.run(&["run", "-s", "a", "--also=b", "--", binary, "acquire", "b"]);
-    assert_eq!(outcome.code, 64, "{outcome:?}");
+    assert_eq!(outcome.code, exit::USAGE, "{outcome:?}");
 }
 
 #[test]
@@ -83,7 +93,7 @@ fn candidate_outlasts_outage() {
 #[test]
 fn leader_watch_follows_election() {
     let server = Server::start();
-    assert_eq!(server.run(&["leader", "e"]).code, 1);
+    assert_eq!(server.run(&["leader", "e"]).code, exit::FAILED);
 
     let mut watch = Process::start(server.fairlock(["leader", "--watch", "e"]));
     assert_eq!(watch.line().trim(), "");
@@ -95,7 +105,11 @@ fn leader_watch_follows_election() {
     assert_eq!(watch.line().trim(), "");
 
     let token = server.run(&["acquire", "e"]).out;
-    assert_eq!(server.run(&["leader", "e"]).code, 1, "a lock is no leader");
+    assert_eq!(
+        server.run(&["leader", "e"]).code,
+        exit::FAILED,
+        "a lock is no leader"
+    );
     assert_eq!(server.run(&["release", "e", token.trim()]).code, 0);
 
     let mut candidate = RawClient::connect(&server.address);

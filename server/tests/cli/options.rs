@@ -1,5 +1,6 @@
 //! Hold times, flock(1) options, connection options and the short help.
 
+use crate::exit;
 use crate::support::Server;
 use fairlock_test_support::{Process, TempDir, fairlock, outcome};
 
@@ -19,7 +20,7 @@ fn min_hold_runs_job_once() {
     assert_eq!(expect(&server, job, 0), "");
 
     expect(&server, "release --force k", 0);
-    assert!(expect(&server, "release --force k", 74).ends_with("lock k is not held\n"));
+    assert!(expect(&server, "release --force k", exit::LOST).ends_with("lock k is not held\n"));
 
     // The key is free after the minimum hold time, long before the lease would end.
     expect(&server, "run --lease 1h --min-hold 200ms k -- true", 0);
@@ -30,7 +31,7 @@ fn min_hold_runs_job_once() {
 fn min_hold_survives_restart() {
     let dir = TempDir::new("min-hold");
     // The first restart reads a segment, and the second one a snapshot if it was completed.
-    for code in [0, 75, 75] {
+    for code in [0, exit::NOT_ACQUIRED, exit::NOT_ACQUIRED] {
         let mut server = Process::start(fairlock([
             "--listen=127.0.0.1:0",
             "--data-dir",
@@ -76,7 +77,7 @@ fn max_hold_stops_command() {
     let output = expect(
         &Server::start(),
         "run --lease 3s --max-hold 100ms k -- sleep 600",
-        74,
+        exit::LOST,
     );
     assert!(output.contains("lost lock k"), "{output}");
 }
@@ -86,12 +87,15 @@ fn accepts_flock_options() {
     let server = Server::start();
     server.acquire("k");
     for (line, code) in [
-        ("run -n k -- true", 75),
+        ("run -n k -- true", exit::NOT_ACQUIRED),
         ("run -nE1 k -- true", 1),
         ("run -w 500ms -E 0 k -- false", 0),
         ("run --nonblock --conflict-exit-code 4 k -- true", 4),
-        ("run --exclusive --timeout 0.1 k -- true", 75),
-        ("run -xo --nb k -- true", 75),
+        (
+            "run --exclusive --timeout 0.1 k -- true",
+            exit::NOT_ACQUIRED,
+        ),
+        ("run -xo --nb k -- true", exit::NOT_ACQUIRED),
         ("acquire -w 0.5 -E 9 k", 9),
         ("acquire -n -E 0 k", 0),
     ] {
@@ -121,7 +125,7 @@ fn applies_name_and_namespace() {
 fn url_in_environment_carries_secret() {
     let server = Server::start_with(&[], &[("FAIRLOCK_SECRET", "open/sesame")]);
     for line in ["status", "locks", "bench --workload single --seconds 50ms"] {
-        for (secret, code) in [("open%2Fsesame", 0), ("wrong-sesame", 77)] {
+        for (secret, code) in [("open%2Fsesame", 0), ("wrong-sesame", exit::REFUSED)] {
             let mut command = fairlock(line.split(' '));
             command.env(
                 "FAIRLOCK_SERVERS",

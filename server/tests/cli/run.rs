@@ -1,5 +1,6 @@
 //! `fairlock run`: environment, signals, release and exit codes. See `run_lost` for lock loss.
 
+use crate::exit;
 use crate::support::{Server, leads_session};
 use fairlock_test_support::{Process, TempDir, clean_command, eventually, is_alive, outcome, pid};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
@@ -22,8 +23,8 @@ fn propagates_exit_code_and_releases() {
         ("exit 0", 0),
         ("exit 3", 3),
         ("exit 255", 255),
-        ("kill -TERM $$", 143),
-        ("kill -KILL $$", 137),
+        ("kill -TERM $$", exit::because_of(Signal::TERM)),
+        ("kill -KILL $$", exit::because_of(Signal::KILL)),
     ] {
         let outcome = server.run(&script(text));
         assert_eq!((outcome.code, outcome.err.as_str()), (code, ""), "{text}");
@@ -73,10 +74,10 @@ fn spawn_failure_releases_lock() {
     let server = Server::start();
 
     for (command, code) in [
-        ("/no/such/command", 127),
-        ("no-such-command-at-all", 127),
-        (file.as_str(), 126),
-        ("/", 126),
+        ("/no/such/command", exit::NOT_FOUND),
+        ("no-such-command-at-all", exit::NOT_FOUND),
+        (file.as_str(), exit::NOT_EXECUTABLE),
+        ("/", exit::NOT_EXECUTABLE),
     ] {
         let outcome = server.run(&["run", "--min-hold=1h", "k", "--", command]);
         assert_eq!(outcome.code, code, "{outcome:?}");
@@ -96,7 +97,7 @@ fn failed_set_is_released_before_exit() {
         let mut command = server.fairlock(["run", "-n", "--lease=1h", "z"]);
         command.args((0..900).map(|number| format!("--also=file:{round}:{number:0400}")));
         command.args(["--", "true"]);
-        assert_eq!(outcome(command).code, 75);
+        assert_eq!(outcome(command).code, exit::NOT_ACQUIRED);
     }
 
     eventually("the releases", || {
@@ -115,7 +116,7 @@ fn forwards_signal_from_its_job() {
     let mut process = Process::start(command);
 
     process.input(&format!("{}\n", process.pid().as_raw_pid()));
-    assert_eq!(process.wait().code, -15);
+    assert_eq!(process.wait().code, exit::killed_by(Signal::TERM));
 }
 
 #[test]
@@ -124,7 +125,7 @@ fn timeout_code_is_configurable() {
     server.acquire("k");
 
     for (option, value) in [("--no-wait", None), ("--wait", Some("0.5"))] {
-        for (code, custom) in [(75, None), (3, Some("3")), (0, Some("0"))] {
+        for (code, custom) in [(exit::NOT_ACQUIRED, None), (3, Some("3")), (0, Some("0"))] {
             let mut args = vec!["run", option];
             args.extend(value);
             args.extend(custom.iter().flat_map(|custom| ["--timeout-code", custom]));
@@ -233,7 +234,7 @@ fn close_spares_background_processes_after_a_signal() {
     let service = pid_of(&process.line());
 
     process.signal(Signal::TERM);
-    assert_eq!(process.wait().code, -15);
+    assert_eq!(process.wait().code, exit::killed_by(Signal::TERM));
     assert!(is_alive(service));
     kill_process(service, Signal::KILL).expect("send signal");
 }
@@ -278,7 +279,10 @@ fn sigint_stops_a_script_without_a_terminal() {
 
     kill_process_group(process.pid(), Signal::INT).expect("send signal");
     let outcome = process.wait();
-    assert_eq!((outcome.code, outcome.out.as_str()), (-2, ""));
+    assert_eq!(
+        (outcome.code, outcome.out.as_str()),
+        (exit::killed_by(Signal::INT), "")
+    );
     assert_eq!(server.state("k"), (false, 0));
 }
 
@@ -397,11 +401,11 @@ fn signal_cancels_wait() {
     let token = server.acquire("k");
 
     for (signal, code) in [
-        (Signal::INT, -2),
-        (Signal::TERM, -15),
-        (Signal::HUP, 129),
-        (Signal::QUIT, 131),
-        (Signal::USR1, 138),
+        (Signal::INT, exit::killed_by(Signal::INT)),
+        (Signal::TERM, exit::killed_by(Signal::TERM)),
+        (Signal::HUP, exit::because_of(Signal::HUP)),
+        (Signal::QUIT, exit::because_of(Signal::QUIT)),
+        (Signal::USR1, exit::because_of(Signal::USR1)),
     ] {
         let process = Process::start(server.fairlock(script("echo it ran")));
         eventually("the request is queued", || server.state("k") == (true, 1));
@@ -501,7 +505,7 @@ fn sigterm_reaches_whole_job() {
     let (process, _, members) = start_tree(&server);
 
     process.signal(Signal::TERM);
-    assert_eq!(process.wait().code, -15);
+    assert_eq!(process.wait().code, exit::killed_by(Signal::TERM));
     assert!(!members.into_iter().any(is_alive));
 }
 
@@ -524,7 +528,10 @@ fn killing_watchdog_kills_whole_job() {
     let (mut process, watchdog, members) = start_tree(&server);
 
     kill_process(watchdog, Signal::KILL).expect("send signal");
-    assert_eq!(process.status().code(), Some(137));
+    assert_eq!(
+        process.status().code(),
+        Some(exit::because_of(Signal::KILL))
+    );
     assert!(!members.into_iter().any(is_alive));
     assert_eq!(server.state("k"), (false, 0));
 }
@@ -542,7 +549,10 @@ fn killing_watchdog_spares_inherited_children() {
     let watchdog = pid_of(&process.line());
 
     kill_process(watchdog, Signal::KILL).expect("send signal");
-    assert_eq!(process.status().code(), Some(137));
+    assert_eq!(
+        process.status().code(),
+        Some(exit::because_of(Signal::KILL))
+    );
     assert!(is_alive(inherited));
     kill_process(inherited, Signal::KILL).expect("send signal");
 }
@@ -570,7 +580,10 @@ fn keeps_lock_while_processes_cannot_be_listed() {
 
     prlimit(Some(watchdog), Resource::Nofile, limit).expect("set limit");
     kill_process(child, Signal::KILL).expect("send signal");
-    assert_eq!(process.status().code(), Some(137));
+    assert_eq!(
+        process.status().code(),
+        Some(exit::because_of(Signal::KILL))
+    );
 }
 
 #[test]
@@ -596,7 +609,7 @@ fn signal_reaches_processes_that_are_being_forked() {
 
     process.signal(Signal::TERM);
     // A process that missed the signal would keep `run` waiting.
-    assert_eq!(process.wait().code, -15);
+    assert_eq!(process.wait().code, exit::killed_by(Signal::TERM));
 }
 
 #[test]
@@ -608,7 +621,7 @@ fn command_cannot_leave_job() {
     let child = pid_of(&process.line());
 
     process.signal(Signal::TERM);
-    assert_eq!(process.status().signal(), Some(15));
+    assert_eq!(process.status().signal(), Some(Signal::TERM.as_raw()));
     assert!(!is_alive(child));
 }
 
@@ -632,7 +645,7 @@ fn sigterm_stops_child_in_another_session() {
     let child = pid_of(&process.line());
 
     process.signal(Signal::TERM);
-    assert_eq!(process.status().signal(), Some(15));
+    assert_eq!(process.status().signal(), Some(Signal::TERM.as_raw()));
     assert!(!is_alive(child));
 }
 
@@ -646,7 +659,7 @@ fn sigterm_stops_daemon_of_tool_in_script() {
     let daemon = pid_of(&process.line());
 
     process.signal(Signal::TERM);
-    assert_eq!(process.status().signal(), Some(15));
+    assert_eq!(process.status().signal(), Some(Signal::TERM.as_raw()));
     assert!(!is_alive(daemon));
 }
 
@@ -771,7 +784,7 @@ fn wait_limits_the_deadlock_check_during_an_outage() {
         .env("FAIRLOCK_TOKENS", "1");
 
     server.process().kill();
-    assert_eq!(outcome(nested).code, 69);
+    assert_eq!(outcome(nested).code, exit::UNREACHABLE);
 }
 
 #[test]
@@ -793,7 +806,7 @@ fn self_deadlock_frees_the_other_keys() {
     let binary = env!("CARGO_BIN_EXE_fairlock");
     let script = format!("{binary} run --min-hold=1h --lease=1h a --also k -- true");
     let refused = server.run(&["run", "k", "--", "sh", "-c", &script]);
-    assert_eq!(refused.code, 64);
+    assert_eq!(refused.code, exit::USAGE);
     assert_eq!(server.state("a"), (false, 0));
 }
 
@@ -848,5 +861,5 @@ fn detects_self_deadlock() {
 fn rejects_lease_above_server_limit() {
     let server = Server::start_with(&["--max-lease", "5"], &[]);
     let outcome = server.run(&["run", "--lease", "6", "k", "--", "true"]);
-    assert_eq!(outcome.code, 64, "{outcome:?}");
+    assert_eq!(outcome.code, exit::USAGE, "{outcome:?}");
 }

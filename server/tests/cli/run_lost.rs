@@ -1,6 +1,7 @@
 //! `fairlock run` stops its command when the lock is lost, even if the server, the command or `run`
 //! itself is paused.
 
+use crate::exit;
 use crate::support::{Server, leads_session};
 use fairlock_test_support::{Process, TempDir, eventually, is_alive, pid};
 use rustix::process::{Signal, kill_process, kill_process_group};
@@ -57,7 +58,7 @@ fn paused_run_relies_on_its_lock_only_for_the_disconnect_delay() {
     process.signal(Signal::STOP);
     assert_eq!(process.line(), "terminated");
     process.signal(Signal::CONT);
-    assert_eq!(process.wait().code, 74);
+    assert_eq!(process.wait().code, exit::LOST);
 }
 
 #[test]
@@ -65,7 +66,7 @@ fn forced_release_stops_command() {
     let server = Server::start();
     for (options, code) in [
         // No renewal is due, so only the server's notification can stop this one.
-        (&["--lease", "1h"][..], 74),
+        (&["--lease", "1h"][..], exit::LOST),
         (&["--lease", "3", "--lost-code", "7"], 7),
     ] {
         let (process, leader) = start(&server, options, HANDLES_SIGTERM);
@@ -89,7 +90,7 @@ fn escalates_to_sigkill() {
 
     assert_eq!(server.run(&["release", "k", &token(&server)]).code, 0);
     let outcome = process.wait();
-    assert_eq!(outcome.code, 74, "{outcome:?}");
+    assert_eq!(outcome.code, exit::LOST, "{outcome:?}");
     assert!(!is_alive(leader));
 }
 
@@ -101,7 +102,7 @@ fn loss_stops_a_child_in_another_session() {
         let (mut process, child) = start(&server, &["--lease", "3"], &script);
 
         assert_eq!(server.run(&["release", "k", &token(&server)]).code, 0);
-        assert_eq!(process.status().code(), Some(74));
+        assert_eq!(process.status().code(), Some(exit::LOST));
         assert!(!is_alive(child));
     }
 }
@@ -115,7 +116,7 @@ fn waits_for_the_release_after_a_loss() {
     server.signal(Signal::KILL);
     eventually("the job is stopped", || !is_alive(leader));
     process.wait_for_stderr("cannot release the lost lock");
-    assert_eq!(process.wait().code, 74);
+    assert_eq!(process.wait().code, exit::LOST);
 }
 
 #[test]
@@ -159,7 +160,7 @@ fn lease_is_a_limit_without_keep_alive() {
     let outcome = process.wait();
     assert_eq!(
         (outcome.code, outcome.out.as_str()),
-        (74, "terminated\n"),
+        (exit::LOST, "terminated\n"),
         "{outcome:?}"
     );
     assert!(
@@ -194,7 +195,7 @@ fn paused_server_stops_command_in_time() {
         server.signal(Signal::CONT);
 
         let outcome = process.wait();
-        assert_eq!(outcome.code, 74, "{outcome:?}");
+        assert_eq!(outcome.code, exit::LOST, "{outcome:?}");
         // The lease was last renewed before the pause, so it expires within a lease of it.
         assert!(
             elapsed < Duration::from_secs(lease),
@@ -211,7 +212,7 @@ fn wait_on_paused_server_is_bounded() {
     server.signal(Signal::STOP);
     let started = Instant::now();
     let outcome = server.run(&["run", "--wait", "0.5", "k", "--", "echo", "it ran"]);
-    assert_eq!(outcome.code, 69, "{outcome:?}");
+    assert_eq!(outcome.code, exit::UNREACHABLE, "{outcome:?}");
     assert_eq!(outcome.out, "");
     assert!(
         started.elapsed() < Duration::from_secs(10),
@@ -233,7 +234,7 @@ fn wait_on_paused_server_is_bounded() {
 
     assert_eq!(
         (outcome.code, outcome.out.as_str()),
-        (-2, ""),
+        (exit::killed_by(Signal::INT), ""),
         "{outcome:?}"
     );
     assert!(
@@ -257,7 +258,7 @@ fn watchdog_covers_paused_run() {
 
         process.signal(Signal::CONT);
         let outcome = process.wait();
-        assert_eq!(outcome.code, 74, "{outcome:?}");
+        assert_eq!(outcome.code, exit::LOST, "{outcome:?}");
         assert!(
             elapsed < Duration::from_secs(lease),
             "the command lived for {elapsed:?}"
@@ -285,7 +286,7 @@ fn watchdog_covers_paused_process_group() {
         !pids.into_iter().any(is_alive)
     });
     process.signal(Signal::CONT);
-    assert_eq!(process.wait().code, 74);
+    assert_eq!(process.wait().code, exit::LOST);
 }
 
 #[test]
@@ -295,7 +296,7 @@ fn paused_watchdog_is_resumed() {
 
     kill_process(watchdog, Signal::STOP).expect("send signal");
     assert_eq!(server.run(&["release", "--force", "k"]).code, 0);
-    assert_eq!(process.wait().code, 74);
+    assert_eq!(process.wait().code, exit::LOST);
 }
 
 #[test]
@@ -305,7 +306,7 @@ fn loss_stops_background_process_despite_close() {
     let (mut process, child) = start(&server, &["--lease", "3", "--close"], script);
 
     assert_eq!(server.run(&["release", "--force", "k"]).code, 0);
-    assert_eq!(process.status().code(), Some(74));
+    assert_eq!(process.status().code(), Some(exit::LOST));
     assert!(!is_alive(child));
 }
 
@@ -331,7 +332,7 @@ fn blocked_stderr_delays_neither_sigterm_nor_exit() {
     assert_eq!(process.line(), "terminated");
     // Without help from `run`, the watchdog would act after 7/8 of the lease.
     assert!(released.elapsed() < Duration::from_secs(7));
-    assert_eq!(process.status().code(), Some(74));
+    assert_eq!(process.status().code(), Some(exit::LOST));
 }
 
 #[test]
@@ -362,7 +363,7 @@ fn stopped_command_receives_sigterm() {
     let outcome = process.wait();
     assert_eq!(
         (outcome.code, outcome.out.as_str()),
-        (74, "terminated\n"),
+        (exit::LOST, "terminated\n"),
         "{outcome:?}"
     );
 }
@@ -374,7 +375,7 @@ fn server_crash_stops_command() {
 
     drop(server);
     let outcome = process.wait();
-    assert_eq!(outcome.code, 74, "{outcome:?}");
+    assert_eq!(outcome.code, exit::LOST, "{outcome:?}");
     assert!(!is_alive(leader));
 }
 
@@ -386,6 +387,6 @@ fn reports_loss_detected_at_release() {
         env!("CARGO_BIN_EXE_fairlock")
     );
     let outcome = server.run(&["run", "k", "--", "sh", "-c", &script]);
-    assert_eq!(outcome.code, 74, "{outcome:?}");
+    assert_eq!(outcome.code, exit::LOST, "{outcome:?}");
     assert!(outcome.err.contains("lost lock k"), "{outcome:?}");
 }

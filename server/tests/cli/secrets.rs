@@ -1,5 +1,6 @@
 //! No secret, valid or not, may appear in output, logs, replies or the process list.
 
+use crate::exit;
 use fairlock_test_support::{
     Process, TIMEOUT, TempDir, eventually, fairlock, free_address, outcome,
 };
@@ -75,11 +76,15 @@ fn address_passwords_are_redacted() {
         for args in cases {
             let output = outcome(fairlock(*args));
             assert!(!format!("{output:?}").contains(NEEDLE), "{output:?}");
-            assert_eq!(output.code, 64, "{output:?}");
+            assert_eq!(output.code, exit::USAGE, "{output:?}");
         }
 
         // A URL is valid in the environment, but its servers are unreachable.
-        let failure = if address.contains("://") { 69 } else { 64 };
+        let failure = if address.contains("://") {
+            exit::UNREACHABLE
+        } else {
+            exit::USAGE
+        };
         for (args, code) in [
             ("status --json", failure),
             ("bench", failure),
@@ -169,11 +174,11 @@ fn secrets_are_never_printed() {
         ("needle-server", &["run", "k", "--", "true"][..], 0),
         ("needle-server", &["status"], 0),
         ("plain:needle-plain", &["acquire", "k"], 0),
-        ("plain:needle-plain", &["acquire", "x"], 77),
+        ("plain:needle-plain", &["acquire", "x"], exit::REFUSED),
         ("hashed:needle-hashed", &["inspect", "k"], 0),
-        ("hashed:needle-wrong", &["inspect", "k"], 77),
-        ("needle-cluster", &["inspect", "k"], 77),
-        ("needle", &["status"], 77),
+        ("hashed:needle-wrong", &["inspect", "k"], exit::REFUSED),
+        ("needle-cluster", &["inspect", "k"], exit::REFUSED),
+        ("needle", &["status"], exit::REFUSED),
     ] {
         let command = client(secret, arguments);
         assert_eq!(
@@ -255,7 +260,7 @@ fn secrets_are_never_printed() {
     ] {
         let config = dir.write("broken.toml", text);
         let code = transcript.run("config", fairlock(["--config", &config, "--ephemeral"]));
-        assert_eq!(code, 64, "{text}");
+        assert_eq!(code, exit::USAGE, "{text}");
     }
 
     let mut help = fairlock(["serve", "--help"]);
@@ -280,7 +285,11 @@ fn variables_are_trimmed_like_files() {
     };
     let node = fairlock_test_support::Node::spawn(serve("sesame \n"));
 
-    for (secret, code) in [("sesame ", 0), ("\nsesame \r\nnext\n", 0), ("sesame\n", 77)] {
+    for (secret, code) in [
+        ("sesame ", 0),
+        ("\nsesame \r\nnext\n", 0),
+        ("sesame\n", exit::REFUSED),
+    ] {
         let mut locks = fairlock(["locks", "--servers", &node.address().to_string()]);
         locks.env("FAIRLOCK_SECRET", secret);
         assert_eq!(outcome(locks).code, code, "{secret:?}");
@@ -289,7 +298,7 @@ fn variables_are_trimmed_like_files() {
     for (secret, error) in [("\n", "512"), ("a\nb", "FAIRLOCK_SECRET_FILE")] {
         let result = outcome(serve(secret));
         assert!(
-            result.code == 64 && result.err.contains(error),
+            result.code == exit::USAGE && result.err.contains(error),
             "{result:?}"
         );
     }

@@ -1,5 +1,6 @@
 //! Startup, configuration and shutdown of `fairlock serve`.
 
+use crate::exit;
 use crate::support::Server;
 use fairlock_test_support::{Cluster, Process, RawClient, TIMEOUT, TempDir, fairlock, outcome};
 use rustix::process::Signal;
@@ -126,7 +127,11 @@ fn data_dir_is_exclusive_and_persistent() {
     // A second server cannot use the directory.
     let assert_fails = |expected: &str| {
         let failed = outcome(fairlock(["--listen", "127.0.0.1:0", "--data-dir", &data]));
-        assert_eq!((failed.code, failed.out.as_str()), (1, ""), "{failed:?}");
+        assert_eq!(
+            (failed.code, failed.out.as_str()),
+            (exit::FAILED, ""),
+            "{failed:?}"
+        );
         assert!(failed.err.contains(&data), "{failed:?}");
         assert!(failed.err.contains(expected), "{failed:?}");
     };
@@ -143,7 +148,7 @@ fn data_dir_is_exclusive_and_persistent() {
         &address,
         "a",
     ]));
-    assert_eq!(held.code, 75, "{held:?}");
+    assert_eq!(held.code, exit::NOT_ACQUIRED, "{held:?}");
     assert!(acquire(&address, "b") > token);
 
     // A corrupt file is named in the error.
@@ -228,7 +233,7 @@ fn journal_sync_uses_default_data_dir() {
     }
 
     let refused = outcome(fairlock(["--ephemeral", "--journal-sync", "batch"]));
-    assert_eq!(refused.code, 64, "{refused:?}");
+    assert_eq!(refused.code, exit::USAGE, "{refused:?}");
     assert!(refused.err.contains("requires `data_dir`"), "{refused:?}");
 }
 
@@ -242,7 +247,7 @@ fn dns_failure_is_not_a_usage_error() {
             flag,
             "no-such-host.invalid:7420",
         ]));
-        assert_eq!(outcome.code, 1, "{outcome:?}");
+        assert_eq!(outcome.code, exit::FAILED, "{outcome:?}");
         let prefix = "fairlock: cannot resolve no-such-host.invalid:7420";
         assert!(outcome.err.starts_with(prefix), "{outcome:?}");
     }
@@ -258,7 +263,7 @@ fn rejects_empty_secret() {
         let mut command = fairlock(["--listen", "127.0.0.1:0", "--ephemeral"]);
         command.env(name, "");
         let outcome = outcome(command);
-        assert_eq!(outcome.code, 64, "{name}: {outcome:?}");
+        assert_eq!(outcome.code, exit::USAGE, "{name}: {outcome:?}");
         assert!(
             outcome
                 .err
@@ -317,7 +322,7 @@ fn reports_unwritable_data_dir() {
         "--data-dir",
         &format!("{file}/data"),
     ]));
-    assert_eq!(outcome.code, 1, "{outcome:?}");
+    assert_eq!(outcome.code, exit::FAILED, "{outcome:?}");
     assert!(outcome.err.contains(&format!("{file}/data")), "{outcome:?}");
 }
 
@@ -348,7 +353,7 @@ fn flags_override_env_and_file() {
 
     // The file allows 5 s.
     assert_eq!(acquire(&[], &[], "5"), 0);
-    assert_eq!(acquire(&[], &[], "6"), 64);
+    assert_eq!(acquire(&[], &[], "6"), exit::USAGE);
 
     // The environment overrides the file.
     let six = [("FAIRLOCK_MAX_LEASE", "6")];
@@ -357,7 +362,7 @@ fn flags_override_env_and_file() {
     // The flag overrides the environment, in both directions.
     let nine = [("FAIRLOCK_MAX_LEASE", "9")];
     assert_eq!(acquire(&six, &["--max-lease", "7"], "7"), 0);
-    assert_eq!(acquire(&nine, &["--max-lease", "7"], "8"), 64);
+    assert_eq!(acquire(&nine, &["--max-lease", "7"], "8"), exit::USAGE);
 }
 
 #[test]

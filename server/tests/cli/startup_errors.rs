@@ -1,5 +1,6 @@
 //! Invalid configuration: the server does not start, and reports the file, line and reason.
 
+use crate::exit;
 use crate::support::Server;
 use fairlock::__internal::protocol::limits::SECRET_BYTES;
 use fairlock_test_support::{TempDir, certificates, fairlock, outcome};
@@ -76,29 +77,33 @@ fn invalid_config_fails_without_creating_data() {
     let cases = [
         // TLS files.
         case(
-            1,
+            exit::FAILED,
             ["--tls-cert", &broken, "--tls-key", &server_key],
             ["TLS file", &broken, "malformed PEM file"],
         ),
         case(
-            1,
+            exit::FAILED,
             ["--tls-cert", &server, "--tls-key", &client_key],
             [&client_key, "does not match", &server],
         ),
         case(
-            1,
+            exit::FAILED,
             ["--tls-cert", &expired, "--tls-key", &expired_key],
             [&expired, "invalid certificate: expired"],
         ),
         case(
-            1,
+            exit::FAILED,
             ["--tls-cert", &missing, "--tls-key", &server_key],
             [&missing, "No such file"],
         ),
-        case(64, ["--tls-cert", &server], ["--tls-cert", "tls_key"]),
+        case(
+            exit::USAGE,
+            ["--tls-cert", &server],
+            ["--tls-cert", "tls_key"],
+        ),
         // The configuration file.
         case(
-            64,
+            exit::USAGE,
             ["--config", &unknown],
             [
                 &unknown,
@@ -107,30 +112,46 @@ fn invalid_config_fails_without_creating_data() {
             ],
         ),
         case(
-            64,
+            exit::USAGE,
             ["--config", &wrong_type],
             [&wrong_type, "line 2", "an integer, without quotes"],
         ),
-        case(64, ["--config", &no_toml], [&no_toml, "line 2"]),
+        case(exit::USAGE, ["--config", &no_toml], [&no_toml, "line 2"]),
         case(
-            64,
+            exit::USAGE,
             ["--config", &out_of_range],
             [&out_of_range, "line 2", "between 1 and"],
         ),
-        case(64, ["--config", &twice], [&twice, "line 2", "duplicate"]),
-        case(64, ["--config", &not_text], [&not_text, "UTF-8"]),
-        case(64, ["--config", &missing], [&missing, "No such file"]),
-        case(64, ["--config", &directory], [&directory, "directory"]),
-        // Flags.
-        case(64, ["--max-leese", "5"], ["--max-leese", "'--max-lease'"]),
         case(
-            64,
+            exit::USAGE,
+            ["--config", &twice],
+            [&twice, "line 2", "duplicate"],
+        ),
+        case(exit::USAGE, ["--config", &not_text], [&not_text, "UTF-8"]),
+        case(
+            exit::USAGE,
+            ["--config", &missing],
+            [&missing, "No such file"],
+        ),
+        case(
+            exit::USAGE,
+            ["--config", &directory],
+            [&directory, "directory"],
+        ),
+        // Flags.
+        case(
+            exit::USAGE,
+            ["--max-leese", "5"],
+            ["--max-leese", "'--max-lease'"],
+        ),
+        case(
+            exit::USAGE,
             ["--max-connections", "many"],
             ["--max-connections", "an integer"],
         ),
         // The users file.
         case(
-            64,
+            exit::USAGE,
             [
                 "--users-file",
                 &users_good,
@@ -142,33 +163,37 @@ fn invalid_config_fails_without_creating_data() {
             ["--users-file", "cluster_secret_file"],
         ),
         case(
-            1,
+            exit::FAILED,
             ["--users-file", &missing],
             ["users file", &missing, "No such file"],
         ),
         case(
-            1,
+            exit::FAILED,
             ["--users-file", &directory],
             ["users file", &directory, "directory"],
         ),
         case(
-            1,
+            exit::FAILED,
             ["--users-file", &not_text],
             ["users file", &not_text, "UTF-8"],
         ),
-        case(1, ["--users-file", &users_toml], [&users_toml, "line 2"]),
         case(
-            1,
+            exit::FAILED,
+            ["--users-file", &users_toml],
+            [&users_toml, "line 2"],
+        ),
+        case(
+            exit::FAILED,
             ["--users-file", &users_unquoted],
             [&users_unquoted, "line 3"],
         ),
         case(
-            1,
+            exit::FAILED,
             ["--users-file", &users_key],
             [&users_key, "line 5", "unknown field `right`"],
         ),
         case(
-            1,
+            exit::FAILED,
             ["--users-file", &users_right],
             [
                 &users_right,
@@ -178,33 +203,33 @@ fn invalid_config_fails_without_creating_data() {
             ],
         ),
         case(
-            1,
+            exit::FAILED,
             ["--users-file", &users_name],
             [&users_name, "line 7", "duplicate user a"],
         ),
         case(
-            1,
+            exit::FAILED,
             ["--users-file", &users_secret],
             [&users_secret, "line 8", "user b", "same secret as user a"],
         ),
         case(
-            1,
+            exit::FAILED,
             ["--users-file", &users_hash],
             [&users_hash, "line 3", "fairlock hash-secret"],
         ),
         // Secret files.
         case(
-            1,
+            exit::FAILED,
             ["--secret-file", &secret_empty],
             ["secret file", &secret_empty, "between 1 and 512"],
         ),
         case(
-            1,
+            exit::FAILED,
             ["--secret-file", &secret_long],
             ["secret file", &secret_long, "between 1 and 512"],
         ),
         case(
-            1,
+            exit::FAILED,
             [
                 "--cluster-secret-file",
                 &missing,
@@ -217,12 +242,12 @@ fn invalid_config_fails_without_creating_data() {
         ),
         // Listen addresses.
         case(
-            1,
+            exit::FAILED,
             ["--listen", &running.address],
             [&running.address, "in use"],
         ),
         case(
-            64,
+            exit::USAGE,
             ["--listen", "0.0.0.0:0"],
             ["listen", "0.0.0.0:0", "secret"],
         ),

@@ -1,5 +1,6 @@
 //! TLS options and certificate reloading.
 
+use crate::exit;
 use crate::support::Server;
 use fairlock_test_support::{Process, TempDir, certificates, eventually, fairlock, outcome};
 use rustix::process::Signal;
@@ -64,7 +65,7 @@ fn status_reports_a_node_that_fails_tls() {
         let servers = format!("--servers={},{}", healthy.address, node.address);
         let status = outcome(fairlock(["status", &servers, "--ca-file", &ca]));
         assert!(
-            status.code == 1 && status.err.contains(reason),
+            status.code == exit::FAILED && status.err.contains(reason),
             "{status:?}"
         );
         assert!(status.out.contains(" error "), "{status:?}");
@@ -78,7 +79,7 @@ fn tls_error_has_no_connectivity_hint() {
     let other = dir.file("other-ca.pem");
 
     let refused = server.run(&["locks", "--ca-file", &other]);
-    assert_eq!(refused.code, 69, "{refused:?}");
+    assert_eq!(refused.code, exit::UNREACHABLE, "{refused:?}");
     assert!(
         refused.err.contains("certificate")
             && !refused.err.contains("check that the server is running"),
@@ -132,18 +133,18 @@ fn reads_tls_flags_and_env() {
     assert_eq!(status.code, 0, "{status:?}");
 
     let without = server.run(&["status", "--ca-file", &ca]);
-    assert_eq!(without.code, 69, "{without:?}");
+    assert_eq!(without.code, exit::UNREACHABLE, "{without:?}");
     assert!(
         without.err.contains("requires a client certificate"),
         "{without:?}"
     );
 
     let plain = server.run(&["status"]);
-    assert_eq!(plain.code, 77, "{plain:?}");
+    assert_eq!(plain.code, exit::REFUSED, "{plain:?}");
     assert!(plain.err.contains("this port requires TLS"), "{plain:?}");
 
     let wrong = server.run(&["status", "--ca-file", "/no/such.pem"]);
-    assert_eq!(wrong.code, 64, "{wrong:?}");
+    assert_eq!(wrong.code, exit::USAGE, "{wrong:?}");
     assert!(wrong.err.contains("/no/such.pem"), "{wrong:?}");
 }
 

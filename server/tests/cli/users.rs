@@ -1,5 +1,6 @@
 //! Users and permissions, `hash-secret` and reloading, tested through the binary.
 
+use crate::exit;
 use crate::security_guide::code_blocks;
 use crate::support::{Server, closed_pipe};
 use fairlock::__internal::Block;
@@ -96,7 +97,7 @@ fn locks_are_listed_and_released_by_user() {
     assert_eq!(table("locks"), ["y:job b"]);
 
     let nothing = as_user(&server, "root", &["release", "--force", "--user", "a"]);
-    assert_eq!(nothing.code, 74, "{nothing:?}");
+    assert_eq!(nothing.code, exit::LOST, "{nothing:?}");
 }
 
 #[test]
@@ -115,7 +116,7 @@ fn broken_pipe_does_not_hide_a_denied_bulk_release() {
         outcome(command)
     };
     let denied = release("a:a");
-    assert_eq!(denied.code, 77, "{denied:?}");
+    assert_eq!(denied.code, exit::REFUSED, "{denied:?}");
     assert!(
         denied.err.contains("no permission to release"),
         "{denied:?}"
@@ -138,25 +139,25 @@ fn documented_users_file_works() {
     let on_call = "on-call:correct horse battery staple";
     for (secret, arguments, code) in [
         (billing, &["run", "order:42", "--", "true"][..], 0),
-        (billing, &["run", "report", "--", "true"], 77),
+        (billing, &["run", "report", "--", "true"], exit::REFUSED),
         (billing, &["inspect", "order:42"], 0),
-        (billing, &["locks"], 77),
+        (billing, &["locks"], exit::REFUSED),
         (billing, &["status"], 0),
         (on_call, &["locks"], 0),
         (on_call, &["waiters", "order:42"], 0),
         (billing, &["waiters", "order:42"], 0),
-        (billing, &["waiters", "report"], 77),
-        (billing, &["inspect", "report"], 77),
-        (on_call, &["run", "order:42", "--", "true"], 77),
+        (billing, &["waiters", "report"], exit::REFUSED),
+        (billing, &["inspect", "report"], exit::REFUSED),
+        (on_call, &["run", "order:42", "--", "true"], exit::REFUSED),
         // A wrong password is hashed every time, and `status` allows only 1 s for a handshake.
-        ("billing:open", &["inspect", "order:42"], 77),
-        ("open sesame", &["status"], 77),
+        ("billing:open", &["inspect", "order:42"], exit::REFUSED),
+        ("open sesame", &["status"], exit::REFUSED),
     ] {
         let outcome = as_user(&server, secret, arguments);
         assert_eq!(outcome.code, code, "{secret} {arguments:?}: {outcome:?}");
 
         // If the login is right, the refusal must be about a permission.
-        if code == 77 && !secret.ends_with("open") && secret.contains(':') {
+        if code == exit::REFUSED && !secret.ends_with("open") && secret.contains(':') {
             assert!(
                 outcome.err.contains("denied: no permission to"),
                 "{outcome:?}"
@@ -171,7 +172,11 @@ fn documented_users_file_works() {
     assert_eq!(other.code, 0, "another client of the same user: {other:?}");
     let released = as_user(&server, on_call, &["release", "order:42", token]);
     assert_eq!(released.code, 0, "{released:?}");
-    assert_eq!(server.run(&["status"]).code, 77, "without a secret");
+    assert_eq!(
+        server.run(&["status"]).code,
+        exit::REFUSED,
+        "without a secret"
+    );
 
     let line = server.process().wait_for_stderr("lock released by force");
     assert!(
@@ -185,7 +190,7 @@ fn users_file_allows_public_listener() {
     let dir = TempDir::new("users-beyond");
     let file = dir.write("users.toml", &user("a", "secret = \"x\"", "\"\"", ""));
     let mut command = fairlock(["--listen", "0.0.0.0:0", "--ephemeral"]);
-    assert_eq!(outcome(command).code, 64);
+    assert_eq!(outcome(command).code, exit::USAGE);
 
     command = fairlock([
         "--listen",
@@ -213,7 +218,10 @@ fn sighup_reloads_users() {
     eventually("the new secret is accepted", || {
         as_user(&server, "a:y", &["inspect", "k"]).code == 0
     });
-    assert_eq!(as_user(&server, "a:x", &["inspect", "k"]).code, 77);
+    assert_eq!(
+        as_user(&server, "a:x", &["inspect", "k"]).code,
+        exit::REFUSED
+    );
 
     // An invalid file leaves the previous users in effect.
     dir.write("users.toml", "\n[[user]]\nnam = \"a\"\n");
@@ -480,12 +488,15 @@ fn hash_secret_reads_stdin() {
         let refused = hash(input);
         assert_eq!(
             (refused.code, refused.out.as_str()),
-            (64, ""),
+            (exit::USAGE, ""),
             "{refused:?}"
         );
     }
 
-    assert_eq!(outcome(fairlock(["hash-secret", "sesame"])).code, 64);
+    assert_eq!(
+        outcome(fairlock(["hash-secret", "sesame"])).code,
+        exit::USAGE
+    );
 }
 
 #[test]
@@ -493,9 +504,9 @@ fn hash_secret_prompts_without_echo() {
     for (first, second, code) in [
         // Backspace deletes a character, and Ctrl+U the whole line.
         ("sesamx\x7fe\n", "wrong\x15sesame\n", 0),
-        ("sesame\n", "sesamE\n", 64),
+        ("sesame\n", "sesamE\n", exit::USAGE),
         // Ctrl+C.
-        ("ses\x03", "", 130),
+        ("ses\x03", "", exit::because_of(Signal::INT)),
     ] {
         let terminal = openpty(None, None).expect("a terminal");
         let copy = || terminal.slave.try_clone().expect("a descriptor");

@@ -1,5 +1,6 @@
 //! How a failed or long acquire is explained.
 
+use crate::exit;
 use crate::support::Server;
 use fairlock_test_support::Process;
 use std::time::Duration;
@@ -20,7 +21,7 @@ fn failed_acquire_names_holder() {
         ),
     ] {
         let outcome = server.run(&["run", option, "k", "--", "true"]);
-        assert_eq!(outcome.code, 75);
+        assert_eq!(outcome.code, exit::NOT_ACQUIRED);
         assert!(outcome.err.contains(expected), "{}", outcome.err);
     }
 }

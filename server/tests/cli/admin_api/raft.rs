@@ -1,6 +1,7 @@
 //! Raft mode through `member`, `status` and the admin endpoint.
 
 use super::AdminServer;
+use crate::exit;
 use fairlock_test_support::{Process, TempDir, eventually, fairlock, free_address, outcome};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -26,8 +27,11 @@ fn shows_members_and_quorum() {
     // The first two nodes form the cluster. The third is not a member yet.
     eventually("a leader", || first.get("/readyz").status == 200);
     assert_eq!(third.get("/readyz").status, 503);
-    assert_eq!(run("member add").code, 64);
-    assert_eq!(run(&format!("member remove {}", names[2])).code, 77);
+    assert_eq!(run("member add").code, exit::USAGE);
+    assert_eq!(
+        run(&format!("member remove {}", names[2])).code,
+        exit::REFUSED
+    );
 
     let added = run(&format!("member add --json {}", names[2]));
     let added: Value = serde_json::from_str(&added.out).expect(&added.err);
@@ -68,12 +72,12 @@ fn shows_members_and_quorum() {
 
     let status = run("status");
     assert!(
-        status.code == 1 && status.err.contains("no quorum"),
+        status.code == exit::FAILED && status.err.contains("no quorum"),
         "{status:?}"
     );
     let list = run("member list");
     assert!(
-        list.code == 69 && list.err.contains("no quorum"),
+        list.code == exit::UNREACHABLE && list.err.contains("no quorum"),
         "{list:?}"
     );
     assert!(list.err.contains("fairlock recover"), "{list:?}");
