@@ -45,6 +45,7 @@ class AcquireTracerTest extends Fixture {
   /** Checks the next span, and that the next acquire record has the same outcome. */
   private void assertEnded(Result expected) throws InterruptedException {
     assertEquals(expected, spans.take().result);
+
     LogRecord record;
     do {
       record = records.take();
@@ -61,10 +62,13 @@ class AcquireTracerTest extends Fixture {
     try (var lock = traced.tryLock("k", DEFAULTS.limit(2)).orElseThrow()) {
       assertGranted("k", Mode.PERMIT, lock.token());
     }
+
     // The order of these keys in UTF-16 is the opposite.
     try (var lock = traced.lockAll(List.of("\uD83D\uDD12", "\uFF21"))) {
       assertGranted("\uFF21", Mode.EXCLUSIVE, lock.tokenFor("\uFF21"));
     }
+
+    // Reentering a lock sends no request.
     FencedLock reader = traced.readWriteLock("k").readLock();
     reader.lock();
     reader.lock();
@@ -72,6 +76,7 @@ class AcquireTracerTest extends Fixture {
     reader.unlock();
     reader.unlock();
 
+    // Campaigns, attaching and invalid calls have no span, which noOtherSpanHasEnded checks.
     traced.election("e").campaign("me").close();
     traced.attach("k", other.lock("k").detach()).close();
     assertThrows(IllegalArgumentException.class, () -> traced.lockAll(List.of()));
@@ -89,6 +94,7 @@ class AcquireTracerTest extends Fixture {
                   assertEquals(1, spans.size());
                   return CompletableFuture.completedFuture(lock.token());
                 });
+
     held.close();
     assertGranted("k", Mode.EXCLUSIVE, token.get());
   }
@@ -98,8 +104,10 @@ class AcquireTracerTest extends Fixture {
     try (var held = other.lock("k")) {
       traced.tryLock("k");
       assertEnded("k", "not_acquired");
+
       traced.async().tryLockAll(List.of("k", "a")).get();
       assertEnded("a", "not_acquired");
+
       traced.reentrantLock("k").tryLock(0, MILLISECONDS);
       assertEnded("k", "not_acquired");
 
@@ -108,6 +116,7 @@ class AcquireTracerTest extends Fixture {
           assertThrows(
               WaitTimeoutException.class, () -> traced.lockAll(List.of("k", "a"), briefly));
       assertEnded(new Result("k", "timeout", null, "other", timeout));
+
       timeout = assertFails(WaitTimeoutException.class, traced.async().lock("k", briefly));
       assertEnded(new Result("k", "timeout", null, "other", timeout));
     }
@@ -116,6 +125,7 @@ class AcquireTracerTest extends Fixture {
   @Test
   void outageIsAFailure() throws Exception {
     server.kill();
+
     var briefly = DEFAULTS.maxWait(Duration.ofMillis(300));
     var outage = assertThrows(ConnectionFailedException.class, () -> traced.lock("k", briefly));
     assertEnded(new Result("k", "failed", null, null, outage));
@@ -124,23 +134,27 @@ class AcquireTracerTest extends Fixture {
   @Test
   void cancellationEndsTheSpan() throws Exception {
     try (var held = other.lock("k")) {
+      // An interrupt of a blocking call.
       var task = new Task<>(() -> traced.lock("k"));
       awaitWaiters("k", 1);
       task.thread.interrupt();
       assertEnded("k", "cancelled");
 
+      // The cancellation of a scope.
       awaitWaiters("k", 0);
       var scope = traced.async().withLock("k", CompletableFuture::completedFuture);
       awaitWaiters("k", 1);
       scope.cancel(false);
       assertEnded("k", "cancelled");
 
+      // The timeout of a future.
       awaitWaiters("k", 0);
       var future = traced.async().lock("k");
       awaitWaiters("k", 1);
       assertFails(TimeoutException.class, future.orTimeout(1, MILLISECONDS));
       assertEnded("k", "cancelled");
 
+      // The close of the client.
       awaitWaiters("k", 0);
       traced.async().lock("k");
       awaitWaiters("k", 1);
@@ -160,6 +174,7 @@ class AcquireTracerTest extends Fixture {
             throw new NoClassDefFoundError("expected by the test");
           };
         };
+
     try (var client = builder().tracer(failing).build()) {
       for (String key : List.of("start", "end")) {
         client.lock(key).close();

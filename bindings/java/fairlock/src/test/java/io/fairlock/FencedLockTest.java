@@ -24,6 +24,7 @@ class FencedLockTest extends Fixture {
   void defaultWeightIsTheSameModeAsOne() {
     FencedLock outer = client.reentrantLock("k", DEFAULTS.limit(3));
     FencedLock inner = client.reentrantLock("k", DEFAULTS.limit(3).weight(1));
+
     outer.lock();
     assertTrue(inner.tryLock());
     inner.unlock();
@@ -34,11 +35,14 @@ class FencedLockTest extends Fixture {
   void instancesShareTheHoldOfAThread() {
     lock.lock();
     long token = lock.token();
+
     assertTrue(client.reentrantLock("k").tryLock());
     assertEquals(2, lock.getHoldCount());
     assertEquals(token, lock.token());
+
     lock.unlock();
     assertTrue(other.locked("k"));
+
     lock.unlock();
     assertFalse(other.locked("k"));
     assertThrows(IllegalMonitorStateException.class, lock::unlock);
@@ -47,15 +51,18 @@ class FencedLockTest extends Fixture {
   @Test
   void fenceSqlIsThatOfTheThreadsExclusiveGrant() throws Exception {
     assertThrows(IllegalMonitorStateException.class, () -> lock.fenceSql("mysql"));
+
     lock.lock();
     FenceSql sql = lock.fenceSql("mysql");
     assertTrue(sql.table().startsWith("CREATE TABLE fairlock_fence"));
     assertTrue(sql.claim().startsWith("INSERT") && sql.claim().contains("" + lock.token()));
     assertTrue(sql.check().contains("fencing token " + lock.token()));
     assertNotNull(sql.reset());
+
     assertNull(lock.fenceSql("postgresql").reset());
     assertThrows(IllegalArgumentException.class, () -> lock.fenceSql("h2"));
     lock.unlock();
+
     try (var reader = client.lock("k", DEFAULTS.shared())) {
       assertThrows(IllegalArgumentException.class, () -> reader.fenceSql("mysql"));
     }
@@ -65,6 +72,7 @@ class FencedLockTest extends Fixture {
   void lockOfAnElectionCampaigns() throws Exception {
     FencedLock leader = client.election("k").asLock("alpha", DEFAULTS);
     FencedLock follower = other.election("k").asLock("beta", DEFAULTS);
+
     assertTrue(leader.tryLock());
     assertFalse(follower.tryLock());
     assertFalse(follower.tryLock(1, TimeUnit.MILLISECONDS));
@@ -87,15 +95,19 @@ class FencedLockTest extends Fixture {
             outages.add(record.message());
           }
         };
+
     try (var candidate = FairlockClient.builder().servers(address).onLog(listener).build()) {
       FencedLock leader = candidate.election("k").asLock("alpha", DEFAULTS);
       for (int outage = 0; outage < 2; outage++) {
+        // Several attempts fail, and only the first is logged.
         for (int attempt = 0; attempt < 3; attempt++) {
           assertThrows(
               ConnectionFailedException.class, () -> leader.tryLock(50, TimeUnit.MILLISECONDS));
         }
         String message = outages.take();
         assertTrue(message.contains(address), message);
+
+        // A successful attempt ends the outage.
         try (var started = Server.builder().listen(address).start()) {
           assertTrue(leader.tryLock(30, TimeUnit.SECONDS));
           leader.unlock();
@@ -129,6 +141,7 @@ class FencedLockTest extends Fixture {
         assertFalse(lock.tryLock(millis, TimeUnit.MILLISECONDS));
       }
     }
+
     for (long days : new long[] {0, 365, Long.MAX_VALUE}) {
       assertTrue(lock.tryLock(days, TimeUnit.DAYS));
       lock.unlock();
@@ -138,6 +151,7 @@ class FencedLockTest extends Fixture {
   @Test
   void holdHasAMode() {
     FencedLock reader = client.readWriteLock("k").readLock();
+    // Each of the two modes is held in turn.
     for (var pair : List.of(List.of(reader, lock), List.of(lock, reader))) {
       FencedLock held = pair.get(0);
       FencedLock free = pair.get(1);
@@ -148,6 +162,7 @@ class FencedLockTest extends Fixture {
       assertEquals(held == lock ? Mode.EXCLUSIVE : Mode.SHARED, other.inspect("k").holder().mode());
       held.unlock();
     }
+
     assertThrows(
         IllegalArgumentException.class, () -> client.readWriteLock("k", DEFAULTS.shared()));
   }
@@ -155,13 +170,16 @@ class FencedLockTest extends Fixture {
   @Test
   void writerThatReadsStaysExclusiveUntilBothEnd() {
     FencedReadWriteLock both = client.readWriteLock("k");
+    // The two locks are unlocked in either order.
     for (FencedLock first : List.of(both.readLock(), both.writeLock())) {
       FencedLock last = first == both.readLock() ? both.writeLock() : both.readLock();
       both.writeLock().lock();
       assertTrue(both.readLock().tryLock());
+
       first.unlock();
       assertEquals(List.of(0, 1), List.of(first.getHoldCount(), last.getHoldCount()));
       assertFalse(other.readWriteLock("k").readLock().tryLock());
+
       last.unlock();
       assertFalse(other.locked("k"));
     }
@@ -177,6 +195,7 @@ class FencedLockTest extends Fixture {
             lost -> assertThrows(LockLostException.class, lost::lock),
             lost -> assertThrows(LockLostException.class, lost::token),
             lost -> assertThrows(LockLostException.class, lost::unlock));
+
     for (Consumer<FencedLock> learn : ways) {
       FencedLock lost = lockTwiceAndLose();
       learn.accept(lost);
@@ -193,6 +212,8 @@ class FencedLockTest extends Fixture {
     for (Runnable body : bodies) {
       lockWithStaleToken();
       body.run();
+
+      // A caller that guards its unlock with this check would skip it, so the check frees the key.
       assertFalse(lock.isHeldByCurrentThread());
       other.lock("k", DEFAULTS.maxWait(Duration.ofSeconds(20))).close();
       assertThrows(LockLostException.class, lock::unlock);
@@ -220,6 +241,8 @@ class FencedLockTest extends Fixture {
   void everyOutstandingUnlockReportsTheLoss() throws Exception {
     FencedLock lost = lockTwiceAndLose();
     assertThrows(LockLostException.class, lock::tryLock);
+
+    // The thread locked twice, so only a third unlock is unbalanced.
     assertThrows(LockLostException.class, lost::unlock);
     assertThrows(LockLostException.class, lost::unlock);
     assertThrows(IllegalMonitorStateException.class, lost::unlock);
@@ -230,8 +253,11 @@ class FencedLockTest extends Fixture {
     LockOptions brief = DEFAULTS.lease(Duration.ofSeconds(1));
     FencedLock kept = client.reentrantLock("k", brief);
     kept.lock();
+
     var task = new Task<>(() -> client.reentrantLock("abandoned", brief).tryLock());
     assertTrue(task.get());
+
+    // Once the lease has expired, nothing refers to the thread whose instance is gone.
     var thread = new WeakReference<>(task.thread);
     task = null;
     awaitCollection(thread);
@@ -259,6 +285,7 @@ class FencedLockTest extends Fixture {
               return Thread.interrupted();
             });
     awaitWaiters("k", 1);
+
     var yielding =
         new Task<>(
             () -> {
@@ -266,10 +293,12 @@ class FencedLockTest extends Fixture {
               return null;
             });
     awaitWaiters("k", 2);
+
     stubborn.thread.interrupt();
     yielding.thread.interrupt();
     assertFails(InterruptedException.class, yielding);
     awaitWaiters("k", 1);
+
     held.close();
     assertTrue(stubborn.get());
   }
@@ -281,6 +310,7 @@ class FencedLockTest extends Fixture {
     var reference = new WeakReference<>(temporary);
     temporary = null;
     awaitCollection(reference);
+
     client.close();
     assertTrue(lock.isHeldByCurrentThread());
     lock.unlock();

@@ -82,6 +82,7 @@ class PackedJarIT extends Fixture {
   void keyWithAnEmojiExcludesAPythonClient() throws Exception {
     String python = System.getenv("FAIRLOCK_TEST_PYTHON");
     Assumptions.assumeTrue(python != null, "needs FAIRLOCK_TEST_PYTHON");
+
     String script = "import fairlock; print(fairlock.Client().try_acquire('\\U0001F512'))";
     Process holder = start(HoldLock.class);
     assertEquals("held", holder.inputReader().readLine());
@@ -113,11 +114,13 @@ class PackedJarIT extends Fixture {
   void exitSendsTheReleasesOfShutdownHooksAndNoOthers(String how) throws Exception {
     Process exiting = start(ShutdownHook.class, "-Dhow=" + how);
     assertEquals("held", exiting.inputReader().readLine());
+
     if (how.equals("signal")) {
       exiting.toHandle().destroy();
     }
     assertEquals("locked in the hook", exiting.inputReader().readLine());
     assertEquals(2, client.status().held());
+
     String output = remainingOutput(exiting);
     assertTrue(output.matches("fairlock: .* stay held .*: \"main\"\n"), output);
     assertEquals(List.of(true, false), List.of(client.locked("main"), client.locked("hook")));
@@ -213,6 +216,7 @@ class PackedJarIT extends Fixture {
     builder.environment().put("FAIRLOCK_SERVERS", server.address());
     // The JVM would print it.
     builder.environment().remove("JAVA_TOOL_OPTIONS");
+
     Process process = builder.start();
     processes.add(process);
     return process;
@@ -228,6 +232,7 @@ class PackedJarIT extends Fixture {
   private static String remainingOutput(Process process) throws Exception {
     process.getOutputStream().close();
     process.waitFor();
+
     var output = new StringBuilder();
     process.inputReader().lines().forEach(line -> output.append(line).append('\n'));
     return output.toString();

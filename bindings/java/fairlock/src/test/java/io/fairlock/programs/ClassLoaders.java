@@ -14,6 +14,7 @@ public final class ClassLoaders {
     System.setProperty("java.util.logging.config.file", "/dev/null");
     AutoCloseable staying = deploy("staying");
     AutoCloseable leaving = deploy("leaving");
+
     var loader = new WeakReference<>(leaving.getClass().getClassLoader());
     leaving.close();
     leaving = null;
@@ -21,6 +22,7 @@ public final class ClassLoaders {
       System.gc();
       Thread.sleep(50);
     }
+
     // A redeployment gets a new copy of the library, and the other application keeps its lock.
     deploy("leaving").close();
     staying.close();

@@ -10,9 +10,11 @@ public final class SafepointPause {
   private static volatile long sink;
 
   public static void main(String[] arguments) throws Exception {
+    // Call the loop often enough for the JIT to compile it.
     for (int i = 0; i < 20_000; i++) {
       sink = spin(100);
     }
+
     var options = LockOptions.defaults().lease(Duration.ofSeconds(1)).keepAlive(true);
     try (var client = FairlockClient.builder().build();
         var lock = client.lock("paused", options)) {
@@ -21,6 +23,7 @@ public final class SafepointPause {
       for (long millis; (millis = pause(rounds)) <= 3000; ) {
         rounds = Math.toIntExact(rounds * Math.min(4, 3600 / Math.max(1, millis) + 1));
       }
+
       lock.renew();
       System.out.println("held after a pause of over 3 s");
     }
@@ -37,11 +40,14 @@ public final class SafepointPause {
             });
     spinner.start();
     started.await();
+
     // The loop cannot announce that it has begun, because a call would be a safepoint.
     Thread.sleep(50);
+
     long start = System.nanoTime();
     System.gc();
     long millis = (System.nanoTime() - start) / 1_000_000;
+
     spinner.join();
     return millis;
   }

@@ -8,6 +8,7 @@ public final class ShutdownHook {
   public static void main(String[] arguments) throws Exception {
     var client = FairlockClient.builder().build();
     var lock = client.lock("main");
+
     var hook =
         new FutureTask<>(
             () -> {
@@ -18,6 +19,7 @@ public final class ShutdownHook {
               return second.releaseAsync();
             });
     Runtime.getRuntime().addShutdownHook(new Thread(hook));
+
     System.out.println("held");
     switch (System.getProperty("how")) {
       case "exit" -> System.exit(0);

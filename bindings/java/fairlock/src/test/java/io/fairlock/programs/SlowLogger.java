@@ -10,14 +10,17 @@ import java.util.function.Consumer;
 public final class SlowLogger {
   public static void main(String[] arguments) throws Exception {
     System.setProperty("java.util.logging.config.file", "/dev/null");
+
     var logging = new Semaphore(0);
     Consumer<LogRecord> listener =
         record -> {
           if (record.message().contains("stay held")) {
             logging.release();
+            // Block forever.
             new Semaphore(0).acquireUninterruptibly();
           }
         };
+
     var client = FairlockClient.builder().onLog(listener).build();
     var lock = client.lock("main");
     client.close();

@@ -33,6 +33,7 @@ public final class ThreadLimit {
     } catch (OutOfMemoryError expected) {
       limitAddressSpace("unlimited");
     }
+
     try (var client = FairlockClient.builder().build()) {
       client.lock("key").close();
     }
@@ -43,11 +44,13 @@ public final class ThreadLimit {
     var options = LockOptions.defaults().lease(Duration.ofSeconds(1)).onLost(lost::complete);
     try (var client = FairlockClient.builder().build()) {
       client.locked("key");
+
       denyThreads();
       var locked = client.async().locked("key");
       var lock = client.lock("key", options);
       // This waits until the first lease has expired.
       client.lock("key").close();
+
       limitAddressSpace("unlimited");
       locked.get(20, SECONDS);
       lost.get(20, SECONDS);

@@ -15,6 +15,7 @@ public final class VirtualThreads {
     // The tests are compiled for Java 17.
     var threads =
         (ExecutorService) Executors.class.getMethod("newVirtualThreadPerTaskExecutor").invoke(null);
+
     try (var client = FairlockClient.builder().build()) {
       var tasks = new ArrayList<Future<?>>();
       try (var first = client.lock("k")) {
@@ -27,11 +28,13 @@ public final class VirtualThreads {
                     }
                   }));
         }
+
         // A thread that pinned the carrier would keep the others from joining the queue.
         while (client.inspect("k").waiters() < COUNT) {
           Thread.sleep(20);
         }
       }
+
       for (Future<?> task : tasks) {
         task.get();
       }
