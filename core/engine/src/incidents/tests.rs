@@ -3,6 +3,9 @@ use crate::record::UserId;
 use IncidentKind::{Denied, Expired, ForcedRelease, LoginFailed};
 use fairlock_protocol::NameRef;
 
+/// The number of incidents about holders that one source may log at once.
+const LOG_BURST: u64 = 100;
+
 /// Returns an incident of a client that has no user.
 fn incident(kind: IncidentKind, key: &str, name: &str, address: &str) -> Incident {
     let name = NameRef::parse(name.as_bytes()).expect("a name");
@@ -15,7 +18,8 @@ fn incident(kind: IncidentKind, key: &str, name: &str, address: &str) -> Inciden
 
 /// Returns an incident of a user's lock, whose client has a new name and host each time.
 fn of_user(kind: IncidentKind, user: &str, n: usize) -> Incident {
-    let (name, address) = (format!("name-{n}"), format!("host-{n}:1"));
+    let name = format!("name-{n}");
+    let address = format!("host-{n}:1");
     let name = NameRef::parse(name.as_bytes()).expect("a name");
     let login = std::num::NonZeroU64::new(user.len() as u64).map(|id| (UserId(id), user));
     Incident {
@@ -50,14 +54,15 @@ fn keeps_the_latest_of_many_sources() {
 
     // IDs start at 1, and the first 500 incidents were displaced.
     let kept = incidents.latest(&IncidentFilter::default(), usize::MAX);
-    assert!(kept.iter().map(|(id, _)| *id).eq((501..=10_500).rev()));
-    assert_eq!(incidents.kinds[0].sources.len(), CAPACITY - 49);
+    let ids = kept.iter().map(|(id, _)| *id);
+    assert!(ids.eq((501..=CAPACITY as u64 + 500).rev()));
+    assert_eq!(incidents.kinds[0].sources.len(), CAPACITY - 50 + 1);
 }
 
 #[test]
 fn flood_displaces_only_itself() {
     type Flood = fn(usize) -> Incident;
-    // Each flood has one source: a user, a client name, a host, or all failed logins.
+    // Floods from one user, one client name or one host, and failed logins from many hosts.
     let floods: [Flood; 5] = [
         |n| of_user(Expired, "flood", n),
         |n| of_user(Denied, "flood", n),
@@ -80,7 +85,7 @@ fn flood_displaces_only_itself() {
 
         assert_eq!(count(&incidents, "quiet"), 6);
         assert_eq!(count(&incidents, "flood"), CAPACITY - 6);
-        assert!(omitted(&incidents, flood(0).kind) >= 3 * CAPACITY as u64 - 100);
+        assert!(omitted(&incidents, flood(0).kind) >= 3 * CAPACITY as u64 - LOG_BURST);
     }
 }
 
@@ -93,7 +98,7 @@ fn logs_every_forced_release_and_summarizes_the_rest() {
     (0..2000).for_each(|_| incidents.record(incident(Expired, "k", "app", "a:1")));
     let due = incidents.poll_timeout().expect("a summary");
     incidents.handle_timeout(Time(due.0 - 1));
-    assert_eq!(omitted(&incidents, Expired), 1900);
+    assert_eq!(omitted(&incidents, Expired), 2000 - LOG_BURST);
 
     incidents.handle_timeout(due);
     assert_eq!(omitted(&incidents, Expired), 0);
@@ -102,7 +107,7 @@ fn logs_every_forced_release_and_summarizes_the_rest() {
 
 #[test]
 fn limits_forced_releases_only_of_a_users_own_locks() {
-    for (releaser, expected) in [("holder", 1900), ("admin", 0)] {
+    for (releaser, expected) in [("holder", 2000 - LOG_BURST), ("admin", 0)] {
         let mut incidents = Incidents::new(1);
         for n in 0..2000 {
             incidents.record(Incident {

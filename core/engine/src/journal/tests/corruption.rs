@@ -1,6 +1,7 @@
 //! Recovery from damaged and foreign files.
 
 use super::*;
+use crate::journal::format::SECTOR_BYTES;
 
 const SEGMENT: FileId = FileId::Segment(1);
 const SNAPSHOT: FileId = FileId::Snapshot(1);
@@ -67,6 +68,8 @@ fn bit_flip_is_tolerated_only_in_the_last_frame() {
 fn error_names_file_and_offset() {
     let (node, ends) = populate(Durability::Write, 8);
     let offset = *ends.keys().nth(3).unwrap();
+
+    // Damage the body of a frame in the middle of the segment, past its header of 12 bytes.
     let error = recover_edited(&node, SEGMENT, |bytes| bytes[offset + 15] ^= 1).unwrap_err();
     let reason = "invalid data followed by valid records";
     assert_eq!(
@@ -86,14 +89,16 @@ fn trailing_zeros_are_ignored() {
 
 #[test]
 fn zeroed_sector_is_tolerated_only_if_unsynced() {
-    let erase = |bytes: &mut Vec<u8>| bytes[512..1024].fill(0);
+    let erase_second_sector = |bytes: &mut Vec<u8>| bytes[SECTOR_BYTES..2 * SECTOR_BYTES].fill(0);
+
+    // Without fsyncs, a power loss can leave such a hole. The log then ends before it.
     let (node, ends) = populate(Durability::Write, 40);
-    assert_eq!(
-        recover_edited(&node, SEGMENT, erase),
-        Ok(*ends.range(..=512).next_back().unwrap().1)
-    );
+    let (_, &before_hole) = ends.range(..=SECTOR_BYTES).next_back().unwrap();
+    let result = recover_edited(&node, SEGMENT, erase_second_sector);
+    assert_eq!(result, Ok(before_hole));
+
     let (node, _) = populate(Durability::Fsync, 40);
-    let error = recover_edited(&node, SEGMENT, erase).unwrap_err();
+    let error = recover_edited(&node, SEGMENT, erase_second_sector).unwrap_err();
     assert!(error.to_string().ends_with("fsynced records are missing"));
 }
 
@@ -179,9 +184,8 @@ fn wall_clock_affects_ages_but_not_leases() {
     // The wall clock counts whole seconds, so only 60 s are certain to have passed in 61 ticks.
     for (wall, age) in [(START.wall + 61, 60_000), (START.wall - 500, 0), (0, 0)] {
         let now = Now { wall, ..START };
-        let table = recover(node.config.clone(), now, &node.disk.files())
-            .unwrap()
-            .table;
+        let recovered = recover(node.config.clone(), now, &node.disk.files()).unwrap();
+        let table = recovered.table;
         let grant = table.grants(now.time).next().unwrap();
         assert_eq!((grant.remaining, grant.age), (LEASE, Millis(age)));
     }

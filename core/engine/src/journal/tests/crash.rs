@@ -45,28 +45,15 @@ impl Workload {
         for _ in 0..STEPS {
             self.step(faults);
             while let Some(job) = self.node.poll_job() {
-                if self.node.journal.rejects_grants()
-                    && matches!(
-                        job.operations[..],
-                        [FileOperation::Rename(_, FileId::Discarded(_))]
-                    )
-                {
-                    assert_eq!(self.node.engine.table().held(), 0);
-                    self.grants_ended = true;
-                    self.acknowledge();
-                }
-                let mut torn = self.node.disk.clone();
-                torn.kill_during(job.clone(), self.rng.u64(..));
-                self.may_be_empty |= self.node.journal.is_failed();
-                self.check_kill(self.node.recover(&torn.files()).unwrap());
-                self.node.submit(job);
-                self.acknowledge();
+                self.run_job(job);
             }
             self.acknowledge();
+
             self.check_kill(self.node.after_kill());
             assert!(self.node.after_power_loss(self.rng.u64(..)) >= self.synced);
         }
 
+        // The journal recovers once the faults end.
         let mut node = self.node;
         node.disk.set_fault(None);
         node.settle();
@@ -75,18 +62,42 @@ impl Workload {
             node.settle();
         }
         assert!(node.journal.is_healthy());
+
         node.journal.close();
         node.settle();
         assert!(node.journal.is_closed());
         assert_eq!(node.after_power_loss(0), node.position);
         if faults.is_empty() {
+            // One snapshot and one segment are left.
             assert_eq!(node.disk.files().len(), 2);
         }
     }
 
+    /// Checks recovery from a kill in the middle of `job`, and then submits it.
+    fn run_job(&mut self, job: DiskJob) {
+        let discards_journal = matches!(
+            job.operations[..],
+            [FileOperation::Rename(_, FileId::Discarded(_))]
+        );
+        if self.node.journal.rejects_grants() && discards_journal {
+            assert_eq!(self.node.engine.table().held(), 0);
+            self.grants_ended = true;
+            self.acknowledge();
+        }
+
+        let mut torn = self.node.disk.clone();
+        torn.kill_during(job.clone(), self.rng.u64(..));
+        self.may_be_empty |= self.node.journal.is_failed();
+        self.check_kill(self.node.recover(&torn.files()).unwrap());
+
+        self.node.submit(job);
+        self.acknowledge();
+    }
+
     /// Performs one random action. The ranges are percentages.
     fn step(&mut self, faults: &[Fault]) {
-        let (node, rng) = (&mut self.node, &mut self.rng);
+        let node = &mut self.node;
+        let rng = &mut self.rng;
 
         match rng.u8(..100) {
             0 => node.replace(rng.u32(..8)),
@@ -248,7 +259,8 @@ fn interrupted_starts_leave_few_snapshots() {
             }
 
             // Each start is killed at another point, and always before its snapshot's rename.
-            for _ in 0..if is_standby { 10 } else { start % 7 * 2 } {
+            let operations = if is_standby { 10 } else { start % 7 * 2 };
+            for _ in 0..operations {
                 node.run(&[]);
                 if let Some(completion) = node.disk.step(DiskQueue::Sync) {
                     node.journal.complete(node.now, completion);
@@ -306,9 +318,8 @@ fn term_write_is_atomic_and_durable() {
         for seed in 0..50 {
             let mut disk = node.disk.clone();
             disk.power_loss(seed);
-            let term = recover(node.config.clone(), START, &disk.files())
-                .unwrap()
-                .term;
+            let recovered = recover(node.config.clone(), START, &disk.files()).unwrap();
+            let term = recovered.term;
             assert!(term == Some(8) || (term == Some(7) && !done), "{term:?}");
         }
     }

@@ -30,8 +30,9 @@ fn token(counter: u64) -> Token {
 fn owner() -> Arc<Owner> {
     let password = Credential::Password(Secret::new("secret"));
     let user = User::new("billing".to_owned(), vec![password], &[], None);
-    let (client, name) = (user.scope(ClientId([1; 16])), b"worker%201");
-    let (login, name) = ((user.id(), user.name()), NameRef::parse(name).unwrap());
+    let client = user.scope(ClientId([1; 16]));
+    let login = (user.id(), user.name());
+    let name = NameRef::parse(b"worker%201").unwrap();
     Arc::new(Owner::new(Some(client), Some(login), name, "10.0.0.1:2").with_serial(3))
 }
 
@@ -78,7 +79,8 @@ fn modes() -> [Mode; 3] {
 #[rustfmt::skip]
 fn history() -> [Vec<Record>; 2] {
     let [exclusive, shared, permit] = modes();
-    let (client, user) = (ClientId([2; 16]), owner().user);
+    let client = ClientId([2; 16]);
+    let user = owner().user;
     let request = |number| RequestId { client, number };
     let release = StaleRelease::new(key("gone").as_ref(), user, true).sent_by(None);
 
@@ -100,7 +102,8 @@ fn history() -> [Vec<Record>; 2] {
         Record::ReleaseRemembered { token: token(21), release },
     ];
 
-    let (job, lease) = (key("job"), Millis(50_000));
+    let job = key("job");
+    let lease = Millis(50_000);
     let changes = vec![
         Record::LeasesRestarted { age: Millis(0) },
         Record::Released { key: job.clone(), token: token(1) },
@@ -146,7 +149,9 @@ fn create_directory() -> Tree {
     let mut segment = snapshot.clone();
 
     // With the smallest chunks, the shard of every key is part of the file.
-    let (mut cursor, index, wall) = (SnapshotCursor::default(), 40, WALL);
+    let mut cursor = SnapshotCursor::default();
+    let index = 40;
+    let wall = WALL;
     while let Some(chunk) = cursor.next_chunk(engine.table(), START.time, 1) {
         JournalFrame::Chunk { index, wall }.encode(&chunk, &mut snapshot);
     }
@@ -202,16 +207,18 @@ fn records_are_unchanged() {
     samples.add_enum("Record", history().concat());
     samples.add_enum("Mode", modes());
     samples.add_enum("EndReason", [EndReason::Released, EndReason::Expired]);
-    let (position, wall, index, synced) = (position(2), WALL, 3, 4);
+
+    let header = JournalFrame::Header { base: position(2) };
     let entry = JournalFrame::Entry {
-        position,
-        wall,
-        synced,
+        position: position(2),
+        wall: WALL,
+        synced: 4,
     };
-    let header = JournalFrame::Header { base: position };
-    samples.add_enum(
-        "Frame",
-        [header, entry, JournalFrame::Chunk { index, wall }],
-    );
+    let chunk = JournalFrame::Chunk {
+        index: 3,
+        wall: WALL,
+    };
+    samples.add_enum("Frame", [header, entry, chunk]);
+
     samples.check("records.txt");
 }

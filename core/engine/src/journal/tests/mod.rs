@@ -195,7 +195,8 @@ impl Harness {
 
     /// Advances to the journal's timeout, and returns how far away that was.
     fn expire_timer(&mut self) -> Millis {
-        let before = std::mem::replace(&mut self.now.time, self.journal.poll_timeout().unwrap());
+        let before = self.now.time;
+        self.now.time = self.journal.poll_timeout().unwrap();
         self.now.time.since(before)
     }
 

@@ -2,6 +2,11 @@
 
 use super::*;
 
+/// The time after which the journal counts a pending job as failed.
+const STALL_TIMEOUT: Millis = Millis(10_000);
+/// The time between a failed job and its retry.
+const RETRY_DELAY: Millis = Millis(5000);
+
 #[test]
 fn first_start_needs_no_background_work() {
     let mut node = Harness::new(config(Durability::Write));
@@ -34,7 +39,8 @@ fn replacement_needs_no_fsync() {
     // The old table is recovered until the new snapshot is written.
     node.replace(10);
     node.run(&[]);
-    assert_eq!((node.journal.written_index(), node.after_kill()), (0, old));
+    assert_eq!(node.journal.written_index(), 0);
+    assert_eq!(node.after_kill(), old);
 
     node.run(&[DiskQueue::Snapshot]);
     assert_eq!(node.journal.written_index(), node.position.index);
@@ -51,7 +57,8 @@ fn compaction_bounds_disk_usage() {
     for step in 0..500 {
         node.toggle(step % 5);
         node.settle();
-        assert!(node.disk.files().values().map(Vec::len).sum::<usize>() < 2000);
+        let bytes: usize = node.disk.files().values().map(Vec::len).sum();
+        assert!(bytes < 2000);
     }
 }
 
@@ -84,7 +91,7 @@ fn first_grant_on_slow_disk(interrupted_starts: usize) -> Millis {
 
 #[test]
 fn slow_fsyncs_do_not_add_up_to_a_stall() {
-    assert!(first_grant_on_slow_disk(0) > Millis(10_000));
+    assert!(first_grant_on_slow_disk(0) > STALL_TIMEOUT);
 }
 
 #[test]
@@ -106,10 +113,8 @@ fn failed_compaction_keeps_the_journal() {
     node.promote();
     node.toggle(9);
     node.settle();
-    assert_eq!(
-        (node.journal.errors(), node.journal.is_healthy()),
-        (1, true)
-    );
+    assert_eq!(node.journal.errors(), 1);
+    assert!(node.journal.is_healthy());
     assert_eq!(node.after_power_loss(0), node.position);
 }
 
@@ -119,12 +124,13 @@ fn write_error_discards_the_journal_until_retry() {
     node.disk.set_fault(Some(Fault::Full));
     node.toggle(9);
     node.settle();
-    assert!(node.journal.is_failed() && !node.journal.rejects_grants());
+    assert!(node.journal.is_failed());
+    assert!(!node.journal.rejects_grants());
     assert_eq!(node.journal.synced_index(), node.position.index);
     assert!(node.disk.files().is_empty());
 
     node.disk.set_fault(None);
-    assert_eq!(node.expire_timer(), Millis(5000));
+    assert_eq!(node.expire_timer(), RETRY_DELAY);
     node.settle();
     assert!(node.journal.is_healthy());
     assert_eq!(node.after_kill(), node.position);
@@ -210,7 +216,7 @@ fn stalled_fsync_rejects_grants_until_it_ends() {
 
     node.toggle(9);
     node.run(&[]);
-    assert_eq!(node.expire_timer(), Millis(10_000));
+    assert_eq!(node.expire_timer(), STALL_TIMEOUT);
     node.run(&[]);
     assert!(node.journal.rejects_grants());
     assert_eq!(node.journal.synced_index(), node.position.index - 1);
@@ -252,7 +258,8 @@ fn failed_close_keeps_what_a_kill_keeps() {
                 node.expire_timer();
             }
             node.settle();
-            assert!(node.journal.is_failed() && node.journal.is_closed());
+            assert!(node.journal.is_failed());
+            assert!(node.journal.is_closed());
             assert_eq!(node.after_kill(), node.position);
         }
     }
@@ -273,12 +280,9 @@ fn term_write_bypasses_stalled_snapshot_and_never_decreases() {
     node.journal.persist_term(9);
     node.run(&[DiskQueue::Term]);
     assert!(matches!(node.journal.poll_term(), Some((9, Err(_)))));
-    assert_eq!(
-        recover(node.config, START, &node.disk.files())
-            .unwrap()
-            .term,
-        Some(9)
-    );
+
+    let recovered = recover(node.config, START, &node.disk.files()).unwrap();
+    assert_eq!(recovered.term, Some(9));
 }
 
 #[test]
@@ -297,7 +301,8 @@ fn ephemeral_node_emits_no_jobs() {
 fn entry_appended_during_a_write_is_not_reported_as_written() {
     let mut node = Harness::with_keys(Durability::Write, 0);
     node.toggle(0);
-    let (job, written) = (node.poll_job().unwrap(), node.position);
+    let job = node.poll_job().unwrap();
+    let written = node.position;
 
     node.toggle(1);
     node.submit(job);
@@ -334,17 +339,16 @@ fn entries_appended_during_inline_jobs_are_recovered() {
 #[test]
 fn compaction_does_not_fsync_the_segment_that_it_deletes() {
     let mut node = Harness::before_compaction(Durability::Write);
+
     let mut synced = Vec::new();
     while let Some(job) = node.poll_job() {
+        for operation in &job.operations {
+            if let FileOperation::Sync(file) = operation {
+                synced.push(*file);
+            }
+        }
+
         let queue = job.queue;
-        synced.extend(
-            job.operations
-                .iter()
-                .filter_map(|operation| match operation {
-                    FileOperation::Sync(file) => Some(*file),
-                    _ => None,
-                }),
-        );
         node.submit(job);
         if let Some(completion) = node.disk.finish(queue) {
             node.journal.complete(node.now, completion);
@@ -379,7 +383,8 @@ fn recovery_of_empty_table_does_not_extend_later_grants() {
     };
 
     // A standby restarts with an empty table, and then receives a grant that is 50 s old.
-    let (granted, restarted) = (after(10).time, after(60));
+    let granted = after(10).time;
+    let restarted = after(60);
     let recovered = recover(active.config, restarted, &active.disk.files()).unwrap();
     let mut standby = Engine::new(EngineConfig::default(), 1);
     standby.install(recovered.table);

@@ -26,7 +26,10 @@ fn frames_are_unchanged() {
     use NodeState::{Active, Candidate, Leaving, Standby, Starting, Suspended};
 
     let mut samples = Samples::default();
-    let (round, from, to, end) = (9, NodeId(2), NodeId(3), position(40));
+    let round = 9;
+    let from = NodeId(2);
+    let to = NodeId(3);
+    let end = position(40);
     samples.add_enum("NodeState", [Starting, Standby, Candidate, Active, Suspended, Leaving]);
     samples.add_enum("HandoffStep", [Offer, Ready, Commit(end), Done, Abort]);
 
@@ -56,7 +59,8 @@ fn frames_are_unchanged() {
     ]);
 
     let request = SyncRequest { round, position: end, snapshot: true, has_grants: false, split_brain: true };
-    let (payload, coverage) = (Bytes::from("records"), MergeCoverage::Changes);
+    let payload = Bytes::from("records");
+    let coverage = MergeCoverage::Changes;
     samples.add_enum("MergeCoverage", [MergeCoverage::Partial, coverage, MergeCoverage::Table]);
     samples.add_enum("MergeMessage", [
         MergeMessage::Offer(request),

@@ -3,6 +3,8 @@
 use super::*;
 
 const CHUNK_BYTES: usize = 128 << 10;
+/// The number of parts that a merge may send without an acknowledgement.
+const MERGE_WINDOW: u64 = 32;
 
 /// An active node and a standby, with the state that each keeps for the other.
 struct Pair {
@@ -62,8 +64,8 @@ impl Pair {
                 Frame::SyncStart(start) => self.replica.start(cx, start, "active:1"),
                 Frame::Append(append) => drop(self.replica.append(cx, append).unwrap()),
                 Frame::SnapshotChunk(chunk) => {
-                    self.snapshots +=
-                        usize::from(self.replica.load_chunk(cx, &chunk).unwrap().is_some())
+                    let installed = self.replica.load_chunk(cx, &chunk).unwrap();
+                    self.snapshots += usize::from(installed.is_some());
                 }
                 _ => panic!("{frame:?}"),
             }
@@ -118,7 +120,8 @@ fn table_survives_until_snapshot_is_complete() {
     let mut steps = 0;
     while pair.snapshots == 0 {
         assert_eq!((pair.standby.log.last(), pair.standby.tokens()), before);
-        assert!(pair.replica.is_synced() && steps < 100);
+        assert!(pair.replica.is_synced());
+        assert!(steps < 100);
         pair.active.acquire(&format!("during{steps}"));
         pair.step(1);
         steps += 1;
@@ -141,7 +144,8 @@ fn recovered_locks_are_replaced() {
 fn invalid_entry_forces_snapshot() {
     let mut pair = Pair::synced();
 
-    let (now, previous) = (pair.active.now, pair.active.log.last());
+    let now = pair.active.now;
+    let previous = pair.active.log.last();
     let entry = LogEntry {
         position: Position {
             index: previous.index + 1,
@@ -183,7 +187,8 @@ fn entry_from_another_peer_does_not_complete_a_sync() {
         // The standby shares the first node's history, which the second node's branches off.
         let mut old = Pair::synced();
         old.active.acquire("unreplicated");
-        let (mut standby, mut replica) = (old.standby, old.replica);
+        let mut standby = old.standby;
+        let mut replica = old.replica;
         let position = standby.log.last();
 
         replica.step_down(Time(0), true);
@@ -315,7 +320,11 @@ fn merge_is_pipelined_up_to_a_window() {
         parts
     };
 
-    assert_eq!(burst(&mut sender), 32);
-    assert!(sender.acknowledge(10) && !sender.acknowledge(10) && !sender.acknowledge(33));
+    assert_eq!(burst(&mut sender), MERGE_WINDOW);
+
+    // A repeated acknowledgement is no progress, and neither is one of an unsent part.
+    assert!(sender.acknowledge(10));
+    assert!(!sender.acknowledge(10));
+    assert!(!sender.acknowledge(MERGE_WINDOW + 1));
     assert_eq!(burst(&mut sender), 10);
 }

@@ -3,6 +3,9 @@
 use super::*;
 use crate::locks::term_of;
 
+/// The milliseconds between two term advances for clients, and between retries of a failed disk.
+const INTERVAL: u64 = 1000;
+
 /// Returns a node that has restarted with term 4 on disk, and serves in term 5.
 fn start(first_counter: u32) -> (Priority, Host) {
     let mut host = Host::new(0);
@@ -72,7 +75,7 @@ fn clients_advance_term_once_per_second() {
 
     cluster.handle(&mut host.cx(), seen(20));
     assert_eq!(cluster.mode(), ServingMode::Serve);
-    host.sleep(1000);
+    host.sleep(INTERVAL);
     assert_eq!(term_writes(&mut cluster, &mut host), [21]);
 }
 
@@ -106,7 +109,7 @@ fn token_of_term_being_written_advances_term_again() {
     cluster.handle(&mut host.cx(), seen_token(reported));
     cluster.handle(&mut host.cx(), ClusterInput::TermWritten(11));
 
-    host.sleep(1000);
+    host.sleep(INTERVAL);
     for term in term_writes(&mut cluster, &mut host) {
         cluster.handle(&mut host.cx(), ClusterInput::TermWritten(term));
     }
@@ -115,10 +118,13 @@ fn token_of_term_being_written_advances_term_again() {
 
 #[test]
 fn implausible_term_is_ignored() {
+    const YEAR: u64 = 365 * 24 * 60 * 60;
     let (mut cluster, mut host) = start(0);
-    cluster.handle(&mut host.cx(), seen(31_536_005));
+
+    // Terms count seconds. Without a wall clock, the limit is a year after the term on disk, 4.
+    cluster.handle(&mut host.cx(), seen(4 + YEAR + 1));
     assert_eq!(cluster.mode(), ServingMode::Serve);
-    cluster.handle(&mut host.cx(), seen(31_536_004));
+    cluster.handle(&mut host.cx(), seen(4 + YEAR));
     assert_eq!(cluster.mode(), ServingMode::Freeze);
 }
 
@@ -136,7 +142,7 @@ fn half_used_term_is_replaced_while_serving() {
     assert!(term_writes(&mut cluster, &mut host).is_empty());
 
     // The node tests its disk with the persisted term before it tries again.
-    host.sleep(1000);
+    host.sleep(INTERVAL);
     assert_eq!(term_writes(&mut cluster, &mut host), [5]);
     cluster.handle(&mut host.cx(), ClusterInput::TermWritten(5));
     assert_eq!(term_writes(&mut cluster, &mut host), [6]);
@@ -147,7 +153,7 @@ fn half_used_term_is_replaced_while_serving() {
     cluster.handle(&mut host.cx(), ClusterInput::TermWritten(6));
     assert_eq!(term_of(host.acquire("f")), 6);
 
-    host.sleep(1000);
+    host.sleep(INTERVAL);
     assert!(term_writes(&mut cluster, &mut host).is_empty());
     assert_eq!(cluster.mode(), ServingMode::Serve);
 }
