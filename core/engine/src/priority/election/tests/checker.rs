@@ -33,6 +33,7 @@ impl Budget {
         }
     }
 
+    /// Allows each of the `actions` to occur `each` times.
     pub(super) fn node(mut self, each: u8, actions: &[NodeAction]) -> Self {
         for action in actions {
             self.node[*action as usize] = each + extra_faults();
@@ -40,6 +41,7 @@ impl Budget {
         self
     }
 
+    /// Allows each of the `faults` to occur `each` times.
     pub(super) fn link(mut self, each: u8, faults: &[LinkFault]) -> Self {
         for fault in faults {
             self.link[*fault as usize] = each + extra_faults();
@@ -60,6 +62,7 @@ impl Budget {
         }
     }
 
+    /// Returns the budget that is left after `step`, or `None` if it does not allow the step.
     fn spend(mut self, step: Step) -> Option<Self> {
         self.faults = self.faults.checked_sub(step.is_fault().into())?;
         if let Some(counter) = self.counter(step) {

@@ -18,6 +18,7 @@ fn random_walks(allowed: fn(Step) -> bool) {
         println!("seed {seed}");
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut s = Scenario::converged(rng.usize(2..=5));
+
         for _ in 0..40 {
             let mut steps = optional_steps(&s.world);
             steps.retain(|step| allowed(*step));
@@ -26,6 +27,7 @@ fn random_walks(allowed: fn(Step) -> bool) {
                 s.run(rng.u64(..3000));
             }
         }
+
         s.assert_converges();
     }
 }
@@ -43,10 +45,12 @@ fn crash_needs_no_timeout() {
 
 #[test]
 fn aborted_handshakes_are_retried_quickly() {
+    // Each aborted handshake doubles the delay before the next, from a few milliseconds.
     let mut s = Scenario::converged(3);
     s.world.link_mut(1, 0).state.dial_error = Some(LinkEvent::HandshakeAborted);
     s.node(Crash, 0);
     s.run(10);
+
     s.world.link_mut(1, 0).state.dial_error = None;
     assert_eq!(s.until_serving(1), 5);
 }
@@ -72,13 +76,16 @@ fn synced_standby_beats_rebooted_active() {
 #[test]
 fn rebooted_peer_gets_its_own_failure_timeout() {
     let mut s = Scenario::converged(2);
+    // Node 0 crashes unnoticed, and restarts before the failure timeout has elapsed.
     s.link(Partition, 0, 1);
     s.node(Crash, 0);
     s.run(700);
     s.step(Step::Heal);
+
     // Node 1 reaches the new process, which may have newer entries, but receives no heartbeat.
     s.world.link_mut(0, 1).state.dial_error = Some(LinkEvent::Rejected);
     s.node(Start, 0);
+
     let elapsed = s.until_serving(1);
     assert!((1000..=1250).contains(&elapsed), "{elapsed} ms");
 }
@@ -93,6 +100,7 @@ fn crash_loop_delays_failover_only_once() {
         if refused_at_first {
             inject(&mut s, LinkEvent::Refused);
         }
+
         // New processes answer every dial, but none of them sends a heartbeat.
         for incarnation in 1..=3 {
             inject(&mut s, LinkEvent::OutboundClosed);
@@ -108,6 +116,7 @@ fn witness_prevents_failover() {
     let mut s = Scenario::converged(3);
     s.link(Partition, 0, 1);
     s.always(10_000, |s| s.mode(1) == ServingMode::Redirect(id(0)));
+
     s.node(Crash, 0);
     assert_eq!(s.until_serving(1), 0);
 }
@@ -124,15 +133,20 @@ fn witness_counts_across_reconnect() {
 #[test]
 fn witness_overrides_old_incarnation() {
     let mut s = Scenario::converged(3);
+
+    // Node 1 loses contact with node 0, and cannot take over because its disk fails.
     s.link(Partition, 0, 1);
     s.node(FailDisk, 1);
     s.inject(1, ElectionEvent::TermFailed(1));
     s.run(3000);
+
+    // Node 0 returns as a new process, which node 1 knows of only through node 2.
     s.reboot(0);
     s.until_serving(2);
     s.until_serving(0);
     s.run(100);
     assert_eq!(s.mode(1), ServingMode::Redirect(id(0)));
+
     s.step(Step::RepairDisk(1));
     s.always(3000, |s| s.world.serving() == [0]);
 }
@@ -150,6 +164,7 @@ fn restarted_peer_is_not_assumed_active() {
 fn candidate_fetches_missed_entries() {
     let mut s = lagging_standby();
     let missed = s.election(0).replica().position;
+
     s.node(Crash, 0);
     s.until_serving(1);
     assert_eq!(s.promotions().len(), 2);
@@ -161,9 +176,12 @@ fn waits_for_merge_if_catch_up_times_out() {
     let mut s = lagging_standby();
     s.node(Crash, 0);
     s.until(|s| s.election(1).node_state() == NodeState::Candidate);
+
+    // Node 2 stops before it has sent the missed entry.
     s.node(Pause, 2);
     s.always(400, |s| s.world.serving().is_empty());
     assert!(s.is_active(1));
+
     s.step(Step::Resume(2));
     assert!(s.until_serving(1) <= 250);
 }
@@ -171,9 +189,11 @@ fn waits_for_merge_if_catch_up_times_out() {
 #[test]
 fn standby_behind_backlog_loses() {
     let mut s = lagging_standby();
+    // Node 2 trims its backlog, so node 1 cannot fetch the missed entry.
     let node = s.world.node_mut(2);
     node.log = vec![node.last()];
     s.run(500);
+
     s.node(Crash, 0);
     s.run(0);
     assert_eq!(s.world.serving(), [2]);
@@ -184,6 +204,7 @@ fn standby_in_older_term_loses() {
     let mut s = lagging_standby();
     s.inject(0, ElectionEvent::TermSeen(1000));
     s.run(500);
+
     s.node(Crash, 0);
     s.run(0);
     assert_eq!(s.world.serving(), [2]);
@@ -196,12 +217,16 @@ fn skips_node_with_bad_disk() {
         s.world.hosts[1].disk = disk;
         s.node(Crash, 0);
         assert_eq!(s.until_serving(2), delay);
+
+        // The failure is reported once, and no writes pile up behind a hung one.
         s.run(5000);
         assert_eq!(
             s.count(|effect| matches!(effect, Effect::Notice(Notice::TermWriteFailed(_)))),
             1
         );
         assert_eq!(s.world.node_mut(1).writes.len(), pending_writes);
+
+        // The node tests its disk once per second.
         s.step(Step::RepairDisk(1));
         assert!(s.until_serving(1) <= 1000);
     }
@@ -238,6 +263,7 @@ fn synced_standby_beats_newer_journal() {
     s.node(Crash, 0);
     s.reboot(2);
     s.step(Step::Heal);
+
     assert!(s.until(|s| !s.world.serving().is_empty()) <= 1000);
     assert_eq!(s.promotions()[1..], [(1, PromotionReason::Failover)]);
 }

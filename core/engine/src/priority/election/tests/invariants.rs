@@ -14,6 +14,7 @@ macro_rules! ensure {
     };
 }
 
+/// Checks the transition from `before` to `after`, and describes the first violation.
 pub(super) fn check(before: &World, step: Step, after: &World) -> Result<(), String> {
     for new in &after.new_terms {
         check_term(before, after, new)?;
@@ -29,6 +30,7 @@ pub(super) fn check(before: &World, step: Step, after: &World) -> Result<(), Str
         serving.len() <= 1 || after.split_allowed,
         "nodes {serving:?} serve at the same time"
     );
+
     for (index, node) in after.up() {
         ensure!(
             !(node.is_serving() && node.election.is_excluded()),
@@ -58,6 +60,7 @@ fn check_term(before: &World, after: &World, new: &NewTerm) -> Result<(), String
         term > before.hosts[node].served_term,
         "node {node} reuses term {term}"
     );
+
     let known = new.received_term.max(new.replica.position.term);
     ensure!(
         term > known,
@@ -137,6 +140,7 @@ fn check_no_witness(before: &World, after: &World, new: &NewTerm) -> Result<(), 
     if matches!(new.reason, None | Some(PromotionReason::Handoff)) {
         return Ok(());
     }
+
     let open = |from, to| {
         let state = before.link(from, to).state;
         !state.is_faulty() && state.connection.is_some()
@@ -148,12 +152,14 @@ fn check_no_witness(before: &World, after: &World, new: &NewTerm) -> Result<(), 
         let ServingMode::Redirect(active) = peer.election.mode() else {
             continue;
         };
+
         let active = active.index();
         let sees_active = before.node(active).is_some_and(Node::is_serving)
             && drained(active, witness)
             && drained(witness, active);
         let reachable =
             before.view(node, witness).is_some() && drained(witness, node) && open(node, witness);
+
         ensure!(
             !(sees_active && reachable),
             "node {node} takes over while {witness} reaches {active}"

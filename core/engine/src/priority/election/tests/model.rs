@@ -126,6 +126,7 @@ fn split_brain_across_a_standby() {
     }
     world.apply(Step::Heal);
     world.apply(Step::Link(Partition, 0, 1));
+
     let budget = Budget::faults(1)
         .node(1, &[Crash, Shutdown])
         .link(1, &[Reset, Lose]);
@@ -150,10 +151,12 @@ fn exclusion_of_a_new_node() {
     };
     let mut world = World::new(2, timing);
     world.journals = true;
+
     world.apply(Step::Node(Start, 0));
     while world.serving().is_empty() {
         world.apply(world.ready_steps()[0]);
     }
+
     world.apply(Step::Node(Misconfigure, 1));
     world.apply(Step::Node(Start, 1));
 

@@ -7,6 +7,7 @@ fn replaced_node_steps_down() {
     let mut s = Scenario::converged(3);
     s.node(Pause, 0);
     s.run(2000);
+
     s.step(Step::Resume(0));
     s.always(100, |s| s.mode(0) != ServingMode::Serve && s.is_active(1));
     assert_eq!(s.mode(0), ServingMode::Redirect(id(1)));
@@ -20,8 +21,10 @@ fn steps_down_despite_higher_term() {
     s.link(Partition, 0, 1);
     s.inject(0, ElectionEvent::TermSeen(1000));
     s.run(0);
+
     s.node(Pause, 0);
     s.run(2000);
+
     s.step(Step::Heal);
     s.step(Step::Resume(0));
     s.always(100, |s| s.is_active(1));
@@ -33,6 +36,7 @@ fn steps_down_even_if_replacement_fails() {
     let mut s = Scenario::converged(3);
     s.node(Pause, 0);
     s.run(2000);
+
     s.node(Pause, 1);
     s.step(Step::Resume(0));
     s.always(2500, |s| s.mode(0) != ServingMode::Serve);
@@ -44,6 +48,7 @@ fn resumes_once_peers_reply() {
     let mut s = Scenario::converged(3);
     s.node(Pause, 0);
     s.run(600);
+
     s.step(Step::Resume(0));
     assert_eq!(s.mode(0), ServingMode::Freeze);
     assert_eq!(s.until_serving(0), 0);
@@ -55,6 +60,8 @@ fn pause_delays_the_end_of_discovery_by_one_timeout() {
     let mut s = Scenario::new(2);
     s.node(Isolate, 1);
     s.node(Start, 1);
+
+    // The discovery timeout of 30 s ends during the second pause.
     for _ in 0..2 {
         s.run(12_000);
         s.node(Pause, 1);
@@ -70,9 +77,12 @@ fn earlier_refusal_is_discarded() {
     s.node(Start, 0);
     s.until(|s| s.election(0).node_state() == NodeState::Candidate);
     s.node(Pause, 0);
+
+    // Node 1 refused the dial before the pause, but has since started and taken over.
     s.node(Start, 1);
     s.until_serving(1);
     s.run(1000);
+
     s.link(Reset, 0, 1);
     s.step(Step::Resume(0));
     s.always(500, |s| s.world.serving() == [1]);
@@ -83,6 +93,7 @@ fn standby_delays_failover() {
     let mut s = Scenario::converged(2);
     s.node(Pause, 1);
     s.run(2000);
+
     s.node(Crash, 0);
     s.step(Step::Resume(1));
     assert_eq!(s.until_serving(1), 1000);
@@ -93,10 +104,12 @@ fn probes_peers_that_were_down() {
     let mut s = Scenario::converged(2);
     s.node(Crash, 1);
     s.run(1000);
+
     s.node(Pause, 0);
     s.node(Start, 1);
     s.until_serving(1);
     s.run(1000);
+
     s.link(Reset, 0, 1);
     s.step(Step::Resume(0));
     s.always(500, |s| s.world.serving() == [1]);
@@ -121,9 +134,11 @@ fn yields_to_standby_of_paused_replacement() {
     s.node(Pause, 0);
     s.run(2000);
     let newest = s.election(1).replica().position;
+
     s.node(Pause, 1);
     // Node 2 gives up on node 1 before node 0 does.
     s.run(500);
+
     s.step(Step::Resume(0));
     s.until_serving(2);
     assert!(s.world.node_mut(2).log.contains(&newest));
@@ -136,10 +151,12 @@ fn yields_to_restarted_replacement() {
         s.world.journals = true;
         s.node(Pause, 0);
         s.run(2000);
+
         s.reboot(1);
         s.step(Step::Resume(0));
         s.until(|s| s.mode(0) != ServingMode::Freeze);
         assert!(!s.is_active(0));
+
         if survives {
             s.assert_converges();
             assert_eq!(s.promotions()[2], (1, PromotionReason::Restart));
@@ -157,19 +174,23 @@ fn term_advance_does_not_hide_newer_replica() {
     s.node(Isolate, 0);
     s.inject(0, ElectionEvent::TermSeen(1000));
     s.node(Pause, 0);
+
     s.run(2000);
     let newest = s.election(1).replica().position;
     s.node(Pause, 1);
     s.run(500);
+
     s.step(Step::Heal);
     // Only node 2 can tell node 0 that it was replaced.
     s.link(Reset, 0, 1);
     s.link(Partition, 0, 1);
+
     s.step(Step::Resume(0));
     s.step(Step::FinishWrite(0));
     s.until(|s| !s.is_active(0) || s.mode(0) == ServingMode::Serve);
     assert!(!s.is_active(0), "{}", s.world);
     assert_eq!(s.term_advances(), 0);
+
     s.until_serving(2);
     assert!(s.world.node_mut(2).log.contains(&newest));
 }
@@ -179,18 +200,22 @@ fn term_advance_does_not_hide_newer_replica() {
 fn term_write_during_the_check_does_not_hide_newer_replica() {
     let mut s = Scenario::split(3);
     let newest = s.election(1).replica().position;
+
     s.inject(0, ElectionEvent::TermSeen(1000));
     s.node(Pause, 0);
     s.node(Pause, 1);
     s.run(600);
+
     s.step(Step::Heal);
     // Only node 2 can tell node 0 that it was replaced.
     s.link(Reset, 0, 1);
     s.link(Partition, 0, 1);
+
     s.step(Step::Resume(0));
     s.step(Step::FinishWrite(0));
     s.until(|s| !s.is_active(0) || s.mode(0) == ServingMode::Serve);
     assert!(!s.is_active(0), "{}", s.world);
+
     s.until_serving(2);
     assert!(s.world.node_mut(2).log.contains(&newest));
 }
@@ -201,6 +226,7 @@ fn term_advance_is_repeated_after_the_check() {
     s.inject(0, ElectionEvent::TermSeen(1000));
     s.node(Pause, 0);
     s.run(600);
+
     s.step(Step::Resume(0));
     s.step(Step::FinishWrite(0));
     assert_eq!(s.until_serving(0), 0);

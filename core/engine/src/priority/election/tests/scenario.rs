@@ -50,6 +50,7 @@ impl Scenario {
         scenario
     }
 
+    /// Applies one step, and checks the invariants.
     pub(super) fn step(&mut self, step: Step) {
         let before = self.world.clone();
         self.world.apply(step);
@@ -67,6 +68,7 @@ impl Scenario {
         self.step(Step::Link(fault, from, to));
     }
 
+    /// Passes an event to a node, without checking the invariants.
     pub(super) fn inject(&mut self, node: usize, event: ElectionEvent) {
         self.world.inject(node, event);
         self.collect_effects();
@@ -88,6 +90,7 @@ impl Scenario {
         self.node(Start, node);
     }
 
+    /// Runs for `millis`. With 0, it completes the I/O in flight, which takes no time.
     pub(super) fn run(&mut self, millis: u64) {
         self.try_until(millis, |_| false);
     }
@@ -131,6 +134,7 @@ impl Scenario {
         });
     }
 
+    /// Ends all faults, and runs until the highest-priority node serves and the others are synced.
     #[track_caller]
     pub(super) fn assert_converges(&mut self) {
         self.world.end_faults();
@@ -165,6 +169,7 @@ impl Scenario {
         self.count(|effect| matches!(effect, Effect::AdvanceTerm(_)))
     }
 
+    /// Returns the node and the reason of each promotion so far, including the initial one.
     pub(super) fn promotions(&self) -> Vec<(usize, PromotionReason)> {
         self.effects
             .iter()

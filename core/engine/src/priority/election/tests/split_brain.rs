@@ -6,10 +6,12 @@ use super::scenario::*;
 fn lower_priority_steps_down() {
     let mut s = Scenario::split(3);
     let highest = s.term(0).max(s.term(1));
+
     s.step(Step::Heal);
     s.run(250);
     assert_eq!(s.world.serving(), [0]);
     assert!(s.term(0) > highest);
+
     s.run(1000);
     assert_eq!(s.term_advances(), 1);
     s.assert_converges();
@@ -23,6 +25,7 @@ fn winner_leaves_a_term_that_both_have_used() {
     s.until(|s| s.world.serving() == [0, 1]);
     let shared = s.term(0);
     assert_eq!(s.term(1), shared);
+
     s.assert_converges();
     assert!(s.term(0) > shared);
 }
@@ -31,10 +34,12 @@ fn winner_leaves_a_term_that_both_have_used() {
 fn winner_freezes_until_term_is_persisted() {
     let mut s = Scenario::split(2);
     s.world.hosts[0].disk = Disk::Hung;
+
     s.step(Step::Heal);
     s.run(100);
     assert_eq!(s.mode(0), ServingMode::Freeze);
     assert_eq!(s.mode(1), ServingMode::Redirect(id(0)));
+
     s.step(Step::RepairDisk(0));
     assert_eq!(s.until_serving(0), 0);
 }
@@ -53,10 +58,12 @@ fn bridged(size: usize) -> Scenario {
 fn steps_down_for_rival_behind_standby() {
     let mut s = bridged(3);
     let highest = s.term(0).max(s.term(1));
+
     assert!(s.until_serving(0) <= 250);
     s.run(500);
     let term = s.term(0);
     assert!(term > highest);
+
     s.always(20_000, |s| {
         let redirects = [1, 2].map(|node| s.mode(node)) == [ServingMode::Redirect(id(0)); 2];
         redirects && s.world.serving() == [0] && s.term(0) == term
@@ -68,8 +75,10 @@ fn steps_down_for_rival_behind_standby() {
 #[test]
 fn losers_standby_does_not_take_over() {
     let mut s = bridged(4);
+
     s.link(Partition, 2, 3);
     let promotions = s.promotions();
+
     s.run(20_000);
     assert_eq!((s.world.serving(), s.promotions()), (vec![0], promotions));
     assert_eq!(s.mode(3), ServingMode::Redirect(id(0)));
@@ -87,6 +96,8 @@ fn outdated_report_demotes_no_node() {
     s.until(|s| s.world.serving() == [0, 1]);
     s.node(Crash, 0);
     s.run(5000);
+
+    // The replayed heartbeat names node 0, which is long gone, as active.
     for _ in 0..30 {
         s.inject_heartbeat(2, 1, report);
         s.always(100, |s| s.world.serving() == [1]);
@@ -99,6 +110,7 @@ fn rivals_without_a_path_stop_advancing() {
     s.until(|s| s.world.link(1, 2).state.connection.is_some());
     s.link(Block, 2, 1);
     s.run(2000);
+
     let terms = (s.term(0), s.term(1));
     assert!(terms.0 > terms.1);
     s.always(5000, |s| s.world.serving() == [0, 1]);
@@ -110,6 +122,7 @@ fn only_heartbeat_revives_peer() {
     let mut s = Scenario::split(2);
     let (round, position, now) = (1, s.election(0).replica().position, s.world.now);
     s.world.node_mut(1).election.record_activity(now, id(0));
+
     let steps = [
         HandoffStep::Offer,
         HandoffStep::Ready,
@@ -122,6 +135,7 @@ fn only_heartbeat_revives_peer() {
         ElectionMessage::Probe { round },
         ElectionMessage::Reply { round },
     ];
+
     for message in steps
         .map(|step| ElectionMessage::Handoff { round, step })
         .into_iter()
@@ -138,6 +152,7 @@ fn stays_active_if_rival_restarts() {
     let mut s = Scenario::split(2);
     s.inject_heartbeat(0, 1, s.election(0).heartbeat());
     assert_eq!(s.mode(1), ServingMode::Freeze);
+
     s.reboot(0);
     s.step(Step::Heal);
     s.always(500, |s| s.is_active(1));
@@ -147,6 +162,7 @@ fn stays_active_if_rival_restarts() {
 #[test]
 fn steps_down_if_probe_times_out() {
     let mut s = Scenario::split(2);
+    // Further heartbeats do not extend the probe's wait of one failure timeout.
     for _ in 0..10 {
         s.inject_heartbeat(0, 1, s.election(0).heartbeat());
         assert_eq!(s.mode(1), ServingMode::Freeze);
@@ -161,6 +177,7 @@ fn stale_heartbeats_demote_only_one() {
     let stale = s.election(0).heartbeat();
     s.node(Pause, 0);
     s.run(2000);
+
     s.inject_heartbeat(0, 1, stale);
     s.step(Step::Resume(0));
     s.run(100);
@@ -177,6 +194,7 @@ fn replacement_stays_active_if_the_paused_node_missed_its_heartbeats() {
     let stale = s.election(0).heartbeat();
     s.node(Pause, 0);
     s.run(2000);
+
     s.world.link_mut(1, 0).packets.clear();
     s.inject_heartbeat(0, 1, stale);
     s.step(Step::Resume(0));

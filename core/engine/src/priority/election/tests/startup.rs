@@ -50,6 +50,8 @@ fn newest_journal_wins() {
     s.world.journals = true;
     s.node(Pause, 0);
     s.until_serving(1);
+
+    // After a full outage, the node with the older journal starts first.
     s.node(Crash, 0);
     s.node(Crash, 1);
     s.node(Start, 0);
@@ -67,6 +69,8 @@ fn waits_for_newer_journal_of_leaving_peer() {
     s.run(0);
     s.node(Grant, 0);
     s.node(Shutdown, 0);
+
+    // Node 1 lacks the grant, so it waits until node 0 returns.
     s.node(Start, 1);
     s.always(20_000, |s| s.world.serving().is_empty());
     s.node(Start, 0);
@@ -82,8 +86,10 @@ fn returning_client_ends_wait_after_an_interrupted_renewal() {
     s.node(Crash, 1);
     s.node(Crash, 0);
     s.node(Isolate, 1);
+
     s.world.hosts[0].term += 1;
     s.node(Start, 0);
+
     let now = s.world.now;
     let node = s.world.node_mut(0);
     node.election.record_returning_client(now);
@@ -105,10 +111,12 @@ fn returning_client_ends_wait_unless_a_peer_knows_newer_state() {
         s.node(Crash, 0);
         s.node(Isolate, 1);
         s.node(Start, 0);
+
         let mut replica = s.election(0).replica();
         let (now, term) = (s.world.now, replica.position.term);
         let node = s.world.node_mut(0);
         node.election.record_returning_client(now);
+
         // The peer's last heartbeat arrives just before a reset, so its state may have changed.
         replica.position.index += more_entries;
         let heartbeat = Heartbeat {
@@ -121,6 +129,7 @@ fn returning_client_ends_wait_unless_a_peer_knows_newer_state() {
         };
         s.inject_heartbeat(1, 0, heartbeat);
         s.inject(0, ElectionEvent::Link(id(1), LinkEvent::InboundClosed));
+
         assert_eq!(s.until_serving(0), expected);
     }
 }
@@ -131,8 +140,10 @@ fn waits_while_rejected() {
     reject_each_other(&mut s, 0, 1);
     s.node(Start, 1);
     s.until_serving(1);
+
     s.node(Start, 0);
     s.always(60_000, |s| s.world.serving() == [1]);
+
     s.node(Crash, 1);
     assert_eq!(s.until_serving(0), 0);
 }
@@ -145,6 +156,7 @@ fn each_rejection_restarts_the_wait() {
     reject_each_other(&mut s, 0, 1);
     s.node(Start, 1);
     s.run(60_000);
+
     s.node(Crash, 0);
     let waited = s.until_serving(1);
     assert!((29_000..=30_000).contains(&waited), "{waited}");
@@ -155,11 +167,13 @@ fn one_rejecting_node_blocks_startup() {
     let mut s = Scenario::new(3);
     reject_each_other(&mut s, 0, 2);
     reject_each_other(&mut s, 1, 2);
+
     // Drop the first dials, so that none is refused.
     (0..3).for_each(|node| s.node(Isolate, node));
     (0..3).for_each(|node| s.node(Start, node));
     s.step(Step::Heal);
     s.always(60_000, |s| s.world.serving().is_empty());
+
     s.node(Crash, 2);
     assert_eq!(s.until_serving(0), 0);
 }
@@ -178,6 +192,7 @@ fn rejection_does_not_block_synced_standby() {
 fn does_not_redirect_to_unlisted_node() {
     let mut s = Scenario::new(2);
     s.node(Start, 1);
+
     let heartbeat = Heartbeat {
         incarnation: 99,
         state: NodeState::Standby,
@@ -185,6 +200,7 @@ fn does_not_redirect_to_unlisted_node() {
         ..Heartbeat::default()
     };
     s.inject_heartbeat(0, 1, heartbeat);
+
     assert_eq!(s.election(1).node_state(), NodeState::Standby);
     assert_eq!(s.mode(1), ServingMode::Defer);
     assert_eq!(s.election(1).active(), None);
@@ -197,6 +213,7 @@ fn empty_node_waits_for_journals() {
     (0..3).for_each(|node| s.node(Crash, node));
     s.node(StartWiped, 2);
     s.run(2000);
+
     s.node(Start, 0);
     s.node(Start, 1);
     s.assert_converges();
@@ -208,5 +225,6 @@ fn empty_node_serves_alone_after_discovery() {
     let mut s = Scenario::new(3);
     s.world.journals = true;
     s.node(Start, 2);
+    // A new node waits only three failure timeouts for peers that refuse connections.
     assert_eq!(s.until_serving(2), 3000);
 }

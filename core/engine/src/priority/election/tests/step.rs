@@ -7,10 +7,13 @@ pub(super) enum Step {
     Deliver(usize, usize),
     /// The oldest term write completes or fails.
     FinishWrite(usize),
+    /// The node's timers fire.
     Tick(usize),
     /// The clock jumps to the next deadline.
     AdvanceTime,
+    /// A leaving node's last client has disconnected.
     Drained(usize),
+    /// A paused node continues.
     Resume(usize),
     RepairDisk(usize),
     /// All partitions, stalls and configuration conflicts end.
@@ -24,6 +27,7 @@ pub(super) enum NodeAction {
     /// The active node appends an entry.
     Grant,
     Start,
+    /// The node starts with an empty disk.
     StartWiped,
     Crash,
     Shutdown,

@@ -34,6 +34,7 @@ fn term_of_own_standby_is_overtaken() {
 fn term_of_a_rivals_standby_only_bounds_the_next_term() {
     let mut s = reported_by_standby(1, 1000);
     assert_eq!(s.term_advances(), 0);
+
     s.inject(0, ElectionEvent::LowOnTokens(true));
     s.run(0);
     assert_eq!(s.term(0), 1001);
@@ -44,6 +45,7 @@ fn excluded_node_starts_a_term_when_it_resumes() {
     let mut s = Scenario::converged(1);
     s.inject(0, ElectionEvent::Excluded(true));
     s.always(1000, |s| s.world.serving().is_empty());
+
     let term = s.term(0);
     s.inject(0, ElectionEvent::Excluded(false));
     assert_eq!(s.until_serving(0), 0);
@@ -58,6 +60,8 @@ fn reported_terms_are_rate_limited() {
         s.run(100);
         assert_eq!(s.mode(0), ServingMode::Serve);
     }
+
+    // About 11 s pass in all, and the node advances its term at most once per second.
     s.run(1000);
     assert!(s.term_advances() <= 12);
     assert!(s.term(0) > 2000);
@@ -69,6 +73,7 @@ fn promotion_exceeds_reported_term() {
     s.node(Crash, 0);
     s.inject(1, ElectionEvent::TermReported(1000));
     s.until(|s| s.election(1).node_state() == NodeState::Candidate);
+
     s.inject(1, ElectionEvent::TermReported(2000));
     s.until(|s| s.is_active(1));
     assert!(s.term(1) > 2000);
@@ -87,11 +92,13 @@ fn exhausted_terms_prevent_promotion() {
 fn failover_exceeds_a_term_started_for_more_tokens() {
     let mut s = Scenario::converged(2);
     let first = s.term(0);
+
     s.inject(0, ElectionEvent::LowOnTokens(true));
     s.always(0, |s| s.world.serving() == [0]);
     s.inject(0, ElectionEvent::LowOnTokens(false));
     s.always(3000, |s| s.world.serving() == [0]);
     assert_eq!((s.term(0), s.term_advances()), (first + 1, 1));
+
     s.node(Crash, 0);
     s.until_serving(1);
     assert!(s.term(1) > first + 1);
@@ -132,7 +139,8 @@ fn term_far_behind_the_wall_clock_is_not_used() {
     s.world.hosts[0].disk = Disk::Failing;
     s.node(Start, 0);
     s.run(500);
-    // The node tests its disk by writing term 1.
+
+    // The node tests its disk by writing term 1, while the model's wall clock reads 100.
     s.step(Step::RepairDisk(0));
     s.until_serving(0);
     assert!(s.term(0) >= 100);
