@@ -167,6 +167,7 @@ class FakeServer:
                 for line in lines:
                     fields = line.decode().split()
                     self.lines.append(line.decode().rstrip())
+
                     reply = self.respond(fields)
                     if reply is None:
                         reply = self.default_reply(fields)
@@ -176,6 +177,7 @@ class FakeServer:
                 return
 
     def default_reply(self, fields: list[str]) -> str:
+        """Reply to a handshake (H), a ping (P) or a cancellation (C)."""
         match fields:
             case ["H", *_]:
                 node = self.address

@@ -114,6 +114,7 @@ def test_invalid_key(idle_server: FakeServer, key: Any, error: type[Exception]) 
     for call in calls:
         with pytest.raises(error):
             call(key)
+
     with pytest.raises(error), client.lock(key):
         pass
     with pytest.raises(error):
@@ -150,6 +151,8 @@ def test_invalid_acquire_option(
         client.acquire("key", **options)
     with pytest.raises(error), client.lock("key", **options):
         pass
+
+    # try_acquire() does not have these two options.
     with pytest.raises(TypeError if options.keys() & {"wait", "deadline"} else error):
         client.try_acquire("key", **options)
 
@@ -315,6 +318,7 @@ def test_redis_names_have_hints(client: Any) -> None:
     for call, options, replacement in cases:
         with pytest.raises(TypeError, match=f"use {replacement}"):
             call("key", **options)
+
     scope = client.lock("key")
     with scope as lock:
         for target in scope, lock:
@@ -328,6 +332,7 @@ def test_scope_attribute_error_has_hint(idle_server: FakeServer) -> None:
             AttributeError, match=r"'LockScope' .* use `with client\.lock.*client\.acquire"
         ):
             getattr(fairlock.Client(idle_server.address).lock("key"), name)
+
         with pytest.raises(
             AttributeError,
             match=r"'AsyncLockScope' .* use `async with client\.lock.*await client\.acquire",
@@ -365,6 +370,7 @@ def test_duration_types(client: fairlock.Client) -> None:
     for wait in (None, math.inf, timedelta(seconds=5)):
         with client.lock("key", wait=wait, lease=timedelta(minutes=5)) as lock:
             assert lock.lease == 300
+
     with client.lock("key", wait=0, lease=30):
         pass
     with client.lock("key", wait=5, lease=86400, keep_alive=True, max_hold=3):

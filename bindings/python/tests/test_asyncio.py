@@ -58,6 +58,7 @@ async def eventually(condition: Callable[[], Coroutine[Any, Any, object]]) -> No
 
 
 def timeout(limit: float = 20) -> Any:
+    """Like `asyncio.timeout()`, but without a limit on Python 3.10, which lacks it."""
     if sys.version_info >= (3, 11):
         return asyncio.timeout(limit)
 
@@ -86,6 +87,7 @@ def test_lock_lifecycle(run_loop: Any, address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
             await client.connect()
+
             async with client.lock("order:42", lease=600, wait=60) as lock:
                 assert isinstance(lock, fairlock.AsyncLock)
                 assert (lock.key, lock.lease, lock.held) == ("order:42", 600, True)
@@ -94,12 +96,15 @@ def test_lock_lifecycle(run_loop: Any, address: str) -> None:
                 assert state.held and state.token == lock.token
                 assert await client.try_acquire("order:42") is None
                 assert f"<fairlock.AsyncLock 'order:42' token {lock.token} held>" == repr(lock)
+
             assert not lock.held
             assert not (await client.inspect("order:42")).held
+
             async with await client.acquire("order:42") as lock:
                 await lock.renew(60)
-                assert lock.lease == 30 < lock.remaining
+                assert lock.lease == 30 < lock.remaining  # `lease` is still the default.
             assert await lock.release() is True
+
             lock_or_none = await client.try_acquire("order:42")
             assert lock_or_none is not None
             assert await client.renew("order:42", lock_or_none.token, 70) is True
@@ -115,11 +120,14 @@ def test_admin_queries(address: str) -> None:
             lock = await client.acquire(b"\xff")
             waiting = asyncio.create_task(client.acquire(b"\xff"))
             await eventually(lambda: has_state(client, b"\xff", waiters=1))
+
             waiters = await client.waiters(b"\xff", limit=5)
             assert (waiters.count, waiters.first[0].name) == (1, "me")
+
             page = await client.locks(b"\xff")
             assert [(held.key_bytes, held.token) for held in page.locks] == [(b"\xff", lock.token)]
             assert (await client.status()).waiting == 1
+
             waiting.cancel()
 
     asyncio.run(main())
@@ -137,11 +145,13 @@ def test_scope_releases_on_exception(run_loop: Any, address: str) -> None:
                 async with client.lock("key"):
                     1 / 0  # noqa: B018
             assert await has_state(client, "key", held=False)
+
             scope = client.lock("key")
             for _ in range(2):
                 async with scope:
                     with pytest.raises(fairlock.WouldDeadlock):
                         await scope.__aenter__()
+
             with pytest.raises(RuntimeError, match="not been entered"):
                 await scope.__aexit__(None, None, None)
 
@@ -172,6 +182,7 @@ def test_cancelled_acquires_leave_no_state(
                     await lock.release()
                 if held and number % 3 == 2:
                     await held.release()
+
             await eventually(lambda: has_state(async_client, "key", held=False, waiters=0))
 
     run_loop(main())
@@ -185,12 +196,14 @@ def test_cancel_after_grant_releases(address: str, client: fairlock.Client) -> N
         async with fairlock.AsyncClient(address) as async_client:
             task = asyncio.create_task(async_client.acquire("key"))
             await asyncio.sleep(0)
+
             # Block the loop until the grant is queued, then cancel just after it is dispatched.
             until(lambda: client.inspect("key").held)
             time.sleep(0.05)
             asyncio.get_running_loop().call_soon(
                 lambda: asyncio.get_running_loop().call_soon(task.cancel)
             )
+
             try:
                 lock = await task
             except asyncio.CancelledError as error:
@@ -210,6 +223,7 @@ def test_wait_for(run_loop: Any, address: str) -> None:
                 with pytest.raises((asyncio.TimeoutError, TimeoutError)):
                     await asyncio.wait_for(client.acquire("key"), 0.05)
                 await eventually(lambda: has_state(client, "key", waiters=0))
+
             lock = await asyncio.wait_for(client.acquire("key"), 20)
             await lock.release()
 
@@ -228,6 +242,7 @@ def test_cancelled_scope_releases(run_loop: Any, address: str) -> None:
 
             task = asyncio.create_task(work())
             await entered.wait()
+
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
@@ -242,6 +257,7 @@ def test_cancelled_release_continues(run_loop: Any, address: str) -> None:
             lock = await client.acquire("key")
             task = asyncio.create_task(lock.release())
             await asyncio.sleep(0)
+
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
@@ -294,6 +310,7 @@ def test_collected_loop_cancels_its_calls(address: str, client: fairlock.Client)
     loop = use()
     gc.collect()
     assert loop() is None
+
     until(lambda: client.inspect("key").waiters == 0)
     held.release()
 
@@ -301,14 +318,18 @@ def test_collected_loop_cancels_its_calls(address: str, client: fairlock.Client)
 def test_grant_for_closed_loop_is_released(address: str, client: fairlock.Client) -> None:
     async_client = fairlock.AsyncClient(address)
     held = client.acquire("key")
+
     loop = asyncio.new_event_loop()
     task = loop.create_task(async_client.acquire("key"))
     while not client.inspect("key").waiters:
         loop.run_until_complete(asyncio.sleep(0.002))
+
     loop.close()
     held.release()
     with client.lock("key", wait=20):
         pass
+
+    # Destroy the pending task without a warning.
     task._log_destroy_pending = False  # type: ignore[attr-defined]
     del task
     gc.collect()
@@ -333,6 +354,7 @@ def queued_task(
     task._log_destroy_pending = False  # type: ignore[attr-defined]
     while not loop.run_until_complete(client.inspect("key")).waiters:
         pass
+
     try:
         yield task, locks
     finally:
@@ -385,6 +407,8 @@ def test_grant_that_closed_loop_keeps_is_a_deadlock(
     blocker = client.acquire("key")
     with queued_task(address, loop) as (task, _):
         blocker.release()
+
+        # The grant reaches the task's future or stays in the dispatcher, but the task never runs.
         dispatcher = get_dispatcher(loop) if kept_by == "dispatcher" else None
         while not dispatcher and not task._fut_waiter.done():  # type: ignore[attr-defined]
             loop.stop()
@@ -422,7 +446,6 @@ def test_blocking_scope_in_a_loop_callback(run_loop: Any, client: fairlock.Clien
 
 
 def test_client_outlives_its_first_loop(run_loop: Any, address: str) -> None:
-
     async def make() -> fairlock.AsyncClient:
         client = fairlock.AsyncClient(address)
         async with client.lock("key"):
@@ -474,12 +497,15 @@ def test_corked_release_is_sent_while_loop_blocks(
             thread = threading.Thread(target=wait, daemon=True)
             thread.start()
             await eventually(lambda: has_state(async_client, "key", waiters=1))
+
+            # cork() buffers this thread's requests. The coroutine's first step submits the release.
             _native.cork()
             release = lock.release()
             release.send(None)
             # This blocks the loop. After 5 s, a ping would flush the release anyway.
             assert acquired.wait(3)
             thread.join()
+
             release.close()
             _native.uncork()
 
@@ -503,6 +529,7 @@ def test_threads_with_own_loops_share_client(address: str) -> None:
         thread.start()
     for thread in threads:
         thread.join()
+
     assert counter == 200
 
 
@@ -515,15 +542,19 @@ def test_wait_lost(run_loop: Any, address: str) -> None:
             reasons: list[str] = []
             lock = await client.acquire("key", on_lost=reasons.append)
             waiting = [asyncio.create_task(lock.wait_lost()) for _ in range(3)]
+
+            # Cancelling some waits must not affect the others.
             for _ in range(3):
                 with pytest.raises((asyncio.TimeoutError, TimeoutError)):
                     await asyncio.wait_for(lock.wait_lost(), 0.01)
+
             await operator.release("key", lock.token)
             assert await asyncio.gather(*waiting) == ["taken"] * 3
             assert await lock.wait_lost() == "taken"
             assert reasons == ["taken"]
             assert await lock.release() is False
 
+            # A release also ends the wait, but is not a loss.
             lock = await client.acquire("key", on_lost=reasons.append)
             waiter = asyncio.create_task(lock.wait_lost())
             await asyncio.sleep(0)
@@ -551,11 +582,13 @@ def test_wait_lost_on_several_loops(address: str, lost: bool) -> None:
     with fairlock.Client(address) as operator:
         client = fairlock.AsyncClient(address)
         lock = on(loops[0], client.acquire("key")).result(20)
+
         waiting = []
         for loop in [*loops, *loops]:
             waiting.append(on(loop, lock.wait_lost()))
             # Tasks start in order, so the wait has begun once this returns.
             on(loop, noop()).result(20)
+
         if lost:
             assert operator.release("key", lock.token)
             # The renewal fails whether or not the server's notification has arrived.
@@ -563,10 +596,12 @@ def test_wait_lost_on_several_loops(address: str, lost: bool) -> None:
                 on(loops[2], lock.renew()).result(20)
         else:
             assert on(loops[2], lock.release()).result(20) is True
+
         expected = "taken" if lost else "released"
         assert [waiter.result(20) for waiter in waiting] == [expected] * 6
         assert on(loops[1], lock.wait_lost()).result(20) == expected
         on(loops[0], client.close()).result(20)
+
     for loop, thread in zip(loops, threads, strict=True):
         loop.call_soon_threadsafe(loop.stop)
         thread.join(20)
@@ -585,9 +620,11 @@ def test_on_lost_runs_on_loop(address: str) -> None:
 
         loop = asyncio.get_running_loop()
         request = contextvars.ContextVar[int]("request")
+
         async with fairlock.AsyncClient(address) as client:
             await client.connect()
             request.set(42)
+
             lock = await client.acquire("key", lease=SHORT_LEASE, on_lost=on_lost)
             await called.wait()
             assert not lock.held
@@ -603,6 +640,7 @@ def test_on_lost_exception_does_not_stall_batch(run_loop: Any, address: str) -> 
         reported: list[type] = []
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(lambda _, context: reported.append(type(context["exception"])))
+
         async with timeout(), fairlock.AsyncClient(address) as client:
             locks = [
                 await client.acquire(f"key:{n}", lease=SHORT_LEASE, on_lost=fail) for n in range(3)
@@ -611,6 +649,7 @@ def test_on_lost_exception_does_not_stall_batch(run_loop: Any, address: str) -> 
             await asyncio.sleep(0)
             # Block the loop so that all results arrive in one batch.
             until(lambda: all(lock.lost_reason for lock in locks))
+
             assert await waiters == ["expired"] * 3
         assert reported == [ArithmeticError] * 3
 
@@ -631,7 +670,7 @@ def test_keep_alive_while_loop_blocks(address: str, client: fairlock.Client) -> 
     async def main() -> None:
         async with fairlock.AsyncClient(address) as async_client:
             async with async_client.lock("key", lease=3, keep_alive=True) as lock:
-                time.sleep(4.5)
+                time.sleep(4.5)  # Longer than the lease.
                 assert lock.held
                 assert client.inspect("key").token == lock.token
 
@@ -651,11 +690,12 @@ def test_keep_alive_after_first_loop_stops(address: str) -> None:
 
     async def main(client: fairlock.AsyncClient) -> None:
         async with client, client.lock("key", lease=3, keep_alive=True) as lock:
-            deadline = time.monotonic() + 4.5
+            deadline = time.monotonic() + 4.5  # Longer than the lease.
             attempts = []
             while time.monotonic() < deadline:
                 attempts.append(asyncio.create_task(client.try_acquire("key")))
                 await asyncio.sleep(0.01)
+
             completed = sum(task.done() for task in attempts)
             assert lock.held
             # The most recent calls may still be in flight.
@@ -681,6 +721,8 @@ def test_discarded_lock_stays_held(address: str) -> None:
 
 
 def test_cancelled_attach_keeps_lock(address: str, client: fairlock.Client) -> None:
+    """The task is cancelled after each of its first steps, on a separate key each time."""
+
     async def main() -> None:
         async with fairlock.AsyncClient(address) as async_client:
             for steps in range(5):
@@ -690,12 +732,15 @@ def test_cancelled_attach_keeps_lock(address: str, client: fairlock.Client) -> N
                 for _ in range(steps):
                     await asyncio.sleep(0)
                     client.status()  # Blocks the loop while the reply arrives.
+
                 task.cancel()
                 await asyncio.wait([task])
                 if not task.cancelled():
                     task.result().detach()
+
             async with await async_client.attach("own", client.acquire("own").detach()):
                 assert await async_client.locked("own")
+
         # Closing would have released any lock that the client still managed.
         assert {lock.key for lock in client.locks().locks} == {f"key:{n}" for n in range(5)}
 

@@ -31,6 +31,7 @@ def test_lock_lifecycle(client: fairlock.Client, other: fairlock.Client) -> None
         state = other.inspect("order:42")
         assert state.held and state.token == lock.token and state.name == "test client"
         assert other.try_acquire("order:42") is None
+
     assert not lock.held
     assert lock.remaining == 0
     assert not other.inspect("order:42").held
@@ -46,6 +47,7 @@ def test_release_result(client: fairlock.Client, other: fairlock.Client) -> None
     lock = client.acquire("key")
     assert lock.release() is True
     assert lock.release() is True
+
     lock = client.acquire("key")
     assert other.release("key", lock.token) is True
     assert lock.release() is False
@@ -68,6 +70,7 @@ def test_keys_are_text_and_bytes(client: fairlock.Client) -> None:
                 client.acquire(key, blocking=False)
             for result in lock, client.holders(key).first[0], error.value:
                 assert (result.key, result.key_bytes) == (exact.decode(errors="replace"), exact)
+
     with client.lock("same") as lock:
         assert client.inspect(b"same").token == lock.token
 
@@ -85,6 +88,7 @@ def test_scope_is_reusable_but_not_reentrant(client: fairlock.Client) -> None:
         with scope:
             with pytest.raises(fairlock.WouldDeadlock):
                 scope.__enter__()
+
     with pytest.raises(RuntimeError, match="not been entered"):
         scope.__exit__(None, None, None)
 
@@ -94,8 +98,11 @@ def test_discarded_lock_stays_held(address: str, other: fairlock.Client) -> None
     with pytest.warns(RuntimeWarning, match="a lock was discarded") as caught:
         fairlock.Client(address).acquire("key", lease=3, keep_alive=True, on_lost=reasons.append)
     assert caught[0].filename == __file__
+
+    # The wait outlasts the lease, so the discarded lock is still being renewed.
     with pytest.raises(fairlock.WaitTimeout):
         other.acquire("key", wait=3.2)
+
     assert other.force_release("key")
     until(lambda: reasons == ["taken"])
 
@@ -112,6 +119,7 @@ def test_asynchronous_exception_ends_wait(client: fairlock.Client, other: fairlo
         thread = ctypes.c_ulong(pool.submit(threading.get_ident).result())
         waiting = pool.submit(client.acquire, "key", wait=60)
         until(lambda: other.inspect("key").waiters == 1)
+
         ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, ctypes.py_object(ZeroDivisionError))
         assert isinstance(waiting.exception(20), ZeroDivisionError)
         until(lambda: other.inspect("key").waiters == 0)
@@ -120,9 +128,11 @@ def test_asynchronous_exception_ends_wait(client: fairlock.Client, other: fairlo
 def test_detach_and_attach(client: fairlock.Client, other: fairlock.Client) -> None:
     token = client.acquire("key").detach()
     client.close()
+
     with other.attach("key", token, lease=60) as lock:
         lock.check()
         assert lock.token > token and lock.remaining > 40
+
     assert not other.locked("key") and not other.force_release("key")
     with pytest.raises(ValueError):
         lock.check()
@@ -171,8 +181,10 @@ def test_loss_is_logged(client: fairlock.Client, caplog: pytest.LogCaptureFixtur
 def test_renew(client: fairlock.Client) -> None:
     lock = client.acquire("key", lease=50)
     lock.renew(600)
-    assert lock.lease == 50
+    assert lock.lease == 50  # Only this renewal is longer.
     assert lock.remaining > 500
+
+    # A renewal with the shorter lease does not shorten the remaining time.
     lock.renew()
     remaining = client.inspect("key").remaining
     assert remaining is not None and remaining > 500
@@ -183,6 +195,7 @@ def test_try_acquire(client: fairlock.Client, other: fairlock.Client) -> None:
     lock = client.try_acquire("key", lease=600)
     assert lock is not None and lock.lease == 600
     assert other.try_acquire("key") is None
+
     lock.release()
     with other.try_acquire("key") or pytest.fail("the key is free"):
         pass
@@ -190,12 +203,14 @@ def test_try_acquire(client: fairlock.Client, other: fairlock.Client) -> None:
 
 def test_deadline(client: fairlock.Client, other: fairlock.Client) -> None:
     assert client.acquire("key", deadline=math.inf).release()
+
     with client.lock("key", deadline=time.monotonic() - 1):
         for seconds in (-1, 0.0001, 0.2):
             deadline = time.monotonic() + seconds
             with pytest.raises(fairlock.WaitTimeout):
                 other.acquire("key", deadline=deadline)
             assert time.monotonic() >= deadline
+
         # Not rounded down to 0, which means no limit.
         with pytest.raises(fairlock.WaitTimeout):
             other.acquire("key", wait=1e-12)
@@ -221,14 +236,18 @@ def test_results_convert_to_json(client: fairlock.Client) -> None:
         assert to_json(client.holders("café"))["first"][0]["key"] == "café"
         assert to_json(client.waiters("café"))["count"] == 0
         assert to_json(client.status())["role"] == "active"
+
         pages = [to_json(client.locks(limit=1))]
         while pages[-1]["next"] is not None:
             pages.append(to_json(client.locks(after=pages[-1]["next"], limit=1)))
         assert all(page["next"].isascii() for page in pages[:-1])
         with pytest.raises(ValueError, match="after must be the cursor of a page, got 'café'"):
             client.locks(after="café")
+
         keys = [lock["key"] for page in pages for lock in page["locks"]]
         assert sorted(keys) == ["café", "\ufffd", "\ufffd"]
+
+        # JSON loses the binary key and value, but pickling keeps them.
         binary = pickle.loads(pickle.dumps(client.holders(b"\xff").first[0]))
         assert (binary.key_bytes, binary.value_bytes) == (b"\xff", b"\xfd")
 
@@ -241,6 +260,7 @@ def test_pickling(address: str, other: fairlock.Client) -> None:
         assert other.inspect("app:key").name == "original"
         with pytest.raises(TypeError, match="detach"):
             pickle.dumps(lock)
+
     assert type(pickle.loads(pickle.dumps(fairlock.AsyncClient(address)))) is fairlock.AsyncClient
     assert type(pickle.loads(pickle.dumps(client.lock(str)))) is fairlock.LockScope
 
@@ -255,6 +275,7 @@ def test_admin_queries(client: fairlock.Client, other: fairlock.Client) -> None:
     waiters = client.waiters("job:0")
     assert waiters.count == 1
     assert [(waiter.position, waiter.name) for waiter in waiters.first] == [(1, "other client")]
+
     page = client.locks("job:")
     assert sorted((lock.key, lock.token, lock.waiters) for lock in page.locks) == [
         (lock.key, lock.token, int(lock.key == "job:0")) for lock in locks
@@ -273,6 +294,7 @@ def test_admin_queries(client: fairlock.Client, other: fairlock.Client) -> None:
 
     status = client.status()
     assert (status.role, status.held, status.waiting) == ("active", 4, 1)
+
     assert client.renew("job:1", locks[1].token, 90) is True
     assert client.release("job:0", locks[0].token) is True
     assert client.release("job:0", locks[0].token) is False
@@ -286,11 +308,15 @@ def test_on_lost_is_called_once(client: fairlock.Client, other: fairlock.Client)
     expired = client.acquire("short", lease=SHORT_LEASE, on_lost=reasons.append)
     until(lambda: reasons == ["expired"])
     assert not expired.held and expired.lost_reason == "expired"
+
+    # The renewal fails whether or not the server's notification has arrived.
     other.release("key", taken.token)
     with pytest.raises(fairlock.LockLost) as error:
         taken.renew()
     assert error.value.reason == "taken"
     until(lambda: len(reasons) == 2)
+
+    # Neither a release nor closing the client calls it.
     client.acquire("key", on_lost=reasons.append).release()
     client.close()
     time.sleep(0.05)
@@ -299,12 +325,14 @@ def test_on_lost_is_called_once(client: fairlock.Client, other: fairlock.Client)
 
 def test_on_lost_has_application_signal_mask(client: fairlock.Client) -> None:
     """The I/O thread blocks all signals. A callback's subprocesses must not inherit that mask."""
+
     masks: SimpleQueue[Any] = SimpleQueue()
     lock = client.acquire(
         "key",
         lease=SHORT_LEASE,
         on_lost=lambda reason: masks.put(signal.pthread_sigmask(signal.SIG_BLOCK, ())),
     )
+
     assert masks.get(timeout=20) == signal.pthread_sigmask(signal.SIG_BLOCK, ())
     assert not lock.held
 
@@ -342,6 +370,7 @@ def test_on_lost_exception_is_reported(
     lock = client.acquire("key", lease=SHORT_LEASE, on_lost=fail)
     until(lambda: reported == [ArithmeticError])
     assert lock.release() is False
+
     with client.lock("key"):
         pass
 
@@ -393,10 +422,12 @@ def test_debug_level_enables_lock_records(
         return [vars(r) for r in caplog.records if vars(r).get("fairlock_key") == "timed"]
 
     scope = client.lock("timed")
+    # The level changes after this acquire, so only the second block is logged.
     with scope:
         caplog.set_level(logging.DEBUG, "fairlock")
     with scope as lock:
         time.sleep(0.05)
+
     until(lambda: len(records()) >= 2)
     assert [
         (r["fairlock_event"], r["fairlock_outcome"], r["fairlock_token"]) for r in records()
@@ -427,10 +458,13 @@ def test_callbacks_share_one_thread(address: str) -> None:
     assert (callback_threads(), reasons) == (1, [])
     resume.set()
     until(lambda: reasons == ["taken"] * 100)
+
+    # Another client uses the same thread.
     with fairlock.Client(address) as second:
         lock = second.acquire("key", on_lost=on_lost)
         second.force_release("key")
         until(lambda: len(reasons) == 101)
+
     assert callback_threads() == 1
     assert lock.lost_reason == "taken"
 
@@ -475,6 +509,7 @@ def test_default_row_limit(fake_server: Any) -> None:
         client.waiters("key")
         client.locks()
     asyncio.run(query())
+
     requests = [line.rsplit(" ", 1)[0] for line in server.lines if line[0] in "WL"]
     assert requests == ["W key 1000", "L - 1000"] * 2
 
@@ -522,7 +557,7 @@ def test_on_lost_can_use_client(client: fairlock.Client) -> None:
 def test_keep_alive_while_gil_is_held(client: fairlock.Client, other: fairlock.Client) -> None:
     reasons: list[str] = []
     with client.lock("key", lease=3, keep_alive=True, on_lost=reasons.append) as lock:
-        deadline = time.monotonic() + 4.5
+        deadline = time.monotonic() + 4.5  # Longer than the lease.
         while time.monotonic() < deadline:
             # sum() holds the GIL for the whole call.
             sum(range(1_000_000))
@@ -559,6 +594,7 @@ def test_threads_share_client(client: fairlock.Client) -> None:
         thread.start()
     for thread in threads:
         thread.join()
+
     assert counter == 400
 
 
@@ -568,6 +604,7 @@ def test_waiting_releases_gil(client: fairlock.Client, other: fairlock.Client) -
     thread = threading.Thread(target=lambda: acquired.append(client.acquire("key")), daemon=True)
     thread.start()
     until(lambda: other.inspect("key").waiters == 1)
+
     lock.release()
     thread.join()
     assert acquired[0].token > lock.token
@@ -582,5 +619,6 @@ def test_repr(client: fairlock.Client, fairlock_server: fairlock.Server) -> None
     assert repr(lock) == f"<fairlock.Lock 'key' token {lock.token} held>"
     lock.release()
     assert "not held" in repr(lock)
+
     assert fairlock_server.address in repr(client)
     assert fairlock_server.address in repr(fairlock_server)

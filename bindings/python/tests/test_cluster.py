@@ -31,6 +31,7 @@ class BackgroundAcquire:
 def test_lock_and_queue_survive_failover(fairlock_cluster: Cluster, method: str) -> None:
     first = fairlock_cluster.active()
     assert first == fairlock_cluster.addresses[0]
+
     with (
         fairlock.Client(fairlock_cluster.addresses) as client,
         fairlock.Client(fairlock_cluster.addresses[2]) as other,
@@ -41,15 +42,18 @@ def test_lock_and_queue_survive_failover(fairlock_cluster: Cluster, method: str)
         assert status.version == fairlock.__version__
         assert status.cluster_id is not None and len(status.cluster_id) == 16
         assert status.cluster_id == other.status().cluster_id
+
         lock = client.acquire("order:42")
         waiting = BackgroundAcquire(other, "order:42")
         until(lambda: client.waiters("order:42").count == 1)
         fairlock_cluster.settle()
+
         getattr(fairlock_cluster, method)(first)
         assert fairlock_cluster.settle() == fairlock_cluster.addresses[1]
         assert lock.held
         assert client.inspect("order:42").token == lock.token
         assert waiting.lock is None
+
         assert lock.release()
         assert waiting.granted().token > lock.token
 
@@ -58,8 +62,10 @@ def test_restarted_node_preempts() -> None:
     with Cluster(2, failover_grace=5) as cluster, fairlock.Client(cluster.addresses) as client:
         first, second = cluster.addresses
         lock = client.acquire("order:42")
+
         cluster.stop(first)
         assert cluster.active() == second
+
         cluster.start(first)
         until(lambda: cluster.settle() == first)
         assert lock.release()
@@ -71,9 +77,11 @@ def test_cluster_accepts_a_secret_and_a_data_dir(tmp_path: Path) -> None:
         fairlock.Client(cluster.addresses, secret="sesame") as client,
     ):
         token = client.acquire("key", lease=600).detach()
+
         for step in cluster.stop, cluster.start:
             for address in reversed(cluster.addresses):
                 step(address)
+
         cluster.settle()
         assert client.inspect("key").token == token
 
@@ -86,6 +94,7 @@ def test_cluster_ignores_the_environment(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_cluster_logs_in_as_a_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # The Argon2 hash of "open sesame".
     digest = "tSnFE53Ja1y5T/yiEkeNZw$xasvPHOCg0mi8a94rDeU4vVO6CenRPXjmZfzTIXg1+k"
     users = tmp_path / "users.toml"
     users.write_text(f"""
@@ -95,6 +104,7 @@ def test_cluster_logs_in_as_a_user(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         key_prefixes = [""]
         permissions = ["inspect"]
     """)
+
     monkeypatch.setenv("FAIRLOCK_SECRET", "billing:open sesame")
     with Cluster(2, users_file=users, cluster_secret="s" * 16) as cluster:
         assert cluster.active() == cluster.addresses[0]
@@ -103,6 +113,7 @@ def test_cluster_logs_in_as_a_user(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 def test_free_addresses_are_unique_and_closed() -> None:
     addresses = {fairlock.Server.free_address() for _ in range(20)}
     assert len(addresses) == 20
+
     with (
         fairlock.Client(addresses.pop(), retry_for=0) as client,
         pytest.raises(fairlock.ConnectionFailed),

@@ -33,12 +33,14 @@ def test_closing_a_copy_does_not_fail_the_others(client: fairlock.Client) -> Non
     with ThreadPoolExecutor() as pool, client.lock("key") as blocker:
         acquire = pool.submit(waiting.acquire, "key")
         until(lambda: client.inspect("key").waiters == 1)
+
         with closed.lock("own") as lock:
             closed.close()
             closed.close()
             lock.renew()
         with pytest.raises(fairlock.ClientClosed):
             closed.locked("key")
+
         blocker.release()
         assert acquire.result().release()
 
@@ -48,9 +50,11 @@ def test_closing_the_last_copy_fails_pending_calls(client: fairlock.Client) -> N
     with ThreadPoolExecutor() as pool, client.lock("key"):
         acquire = pool.submit(last.acquire, "key", wait=30)
         until(lambda: client.inspect("key").waiters == 1)
+
         first.close()
         last.close()
         assert isinstance(acquire.exception(), fairlock.ClientClosed)
+
     assert not copy_of(last).locked("key")
 
 
@@ -100,6 +104,7 @@ def test_copy_reads_files_in_the_current_directory(
     for secret in "right", "wrong":
         (tmp_path / secret).mkdir()
         (tmp_path / secret / "login").write_text(secret)
+
     with fairlock.Server(secret="right") as server:
         monkeypatch.chdir(tmp_path / "right")
         if secret_file is None:
@@ -107,6 +112,7 @@ def test_copy_reads_files_in_the_current_directory(
         original = fairlock.Client(server.address, secret_file=secret_file)
         with original, copy_of(original) as earlier:
             assert not earlier.locked("key")
+
             monkeypatch.chdir(tmp_path / "wrong")
             with copy_of(original) as later, pytest.raises(fairlock.Refused):
                 later.locked("key")

@@ -59,6 +59,7 @@ def test_wait_timeout(client: fairlock.Client, address: str) -> None:
 def test_connection_failed_lists_addresses() -> None:
     with socket.create_server(("127.0.0.1", 0)) as closed:
         port = closed.getsockname()[1]
+
     start_time = time.monotonic()
     for error in raised_by(lambda client: client.acquire("key"), f"127.0.0.1:{port}", retry_for=0):
         assert type(error) is fairlock.ConnectionFailed and isinstance(error, ConnectionError)
@@ -84,6 +85,7 @@ def test_authentication() -> None:
         ):
             assert type(error) is fairlock.Refused and error.code == "auth"
             assert "guess" not in str(error) and "sesame" not in str(error)
+
         secrets: list[str | bytes] = ["open sesame", b"open sesame"]
         for secret in secrets:
             with fairlock.Client(server.address, secret=secret) as client, client.lock("key"):
@@ -102,6 +104,7 @@ def test_lock_lost(client: fairlock.Client, other: fairlock.Client, address: str
     with pytest.raises(fairlock.LockLost) as error:
         lock.renew()
     assert error.value.reason == "taken"
+
     restored = pickle.loads(pickle.dumps(error.value))
     assert restored.key == "key"
     assert (restored.reason, str(restored)) == ("taken", str(error.value))
@@ -130,6 +133,7 @@ def test_failed_release_at_exit_is_logged(
 def test_client_closed(address: str) -> None:
     client = fairlock.Client(address)
     client.close()
+
     calls: list[Callable[[], object]] = [
         client.connect,
         client.status,
@@ -147,9 +151,11 @@ def test_client_closed(address: str) -> None:
         async with fairlock.AsyncClient(address) as other:
             while not (await other.inspect("key")).waiters:
                 await asyncio.sleep(0.005)
+
             await client.close()
             with pytest.raises(fairlock.ClientClosed):
                 await waiting
+
             assert await held.release()
             state = await other.inspect("key")
             assert (state.held, state.waiters) == (False, 0)
@@ -158,6 +164,7 @@ def test_client_closed(address: str) -> None:
 
 
 def test_server_error(fairlock_server: fairlock.Server) -> None:
+    """The address is already in use."""
     with pytest.raises(fairlock.ServerError):
         fairlock.Server(fairlock_server.address)
 
@@ -183,6 +190,7 @@ def test_exception_hierarchy(name: str, bases: tuple[type, ...]) -> None:
     assert issubclass(error, (fairlock.Error, *bases)) and all(
         issubclass(error, base) for base in bases
     )
+
     original = error("text")
     restored = pickle.loads(pickle.dumps(original))
     assert type(restored) is error and str(restored) == "text"

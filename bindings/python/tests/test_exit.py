@@ -24,7 +24,8 @@ def on_lost(reason):
     time.sleep(0.03)
 """
 
-# Scripts, keyed by the state in which they exit.
+# Scripts, keyed by the state in which they exit. Their argument is a key of their own, and the
+# test holds the key "blocked".
 SCENARIOS = {
     "idle": "client = fairlock.Client(); client.connect()",
     "never connected": "client = fairlock.Client()",
@@ -168,10 +169,13 @@ def test_exit_is_prompt_and_clean(address: str, client: fairlock.Client, scenari
 # Runs a script and prints the time from its last statement to its exit.
 TIMED = """
 import subprocess, sys, time
+
 script = {script!r} + "\\nprint(end='x', flush=True)"
 flags = [flag for option in sys.warnoptions for flag in ("-W", option)]
 command = [sys.executable, *flags, "-c", script, *sys.argv[1:]]
 process = subprocess.Popen(command, stdout=subprocess.PIPE)
+
+# The script prints one byte after its last statement.
 process.stdout.read(1)
 start_time = time.monotonic()
 code = process.wait(20)
@@ -203,6 +207,7 @@ client = fairlock.Client()
 lock = client.acquire("acquired")
 client.acquire("discarded", keep_alive=True)
 client.lock("entered").__enter__()
+
 entered = threading.Event()
 def work():
     with client.lock("running"):
@@ -212,9 +217,11 @@ threading.Thread(target=work, daemon=True).start()
 entered.wait()
 """
     result = run(PREAMBLE + source, address, strict=False)
+
     assert "RuntimeWarning: a lock was discarded" in result.stderr
     held = {lock.key for lock in client.locks().locks}
     assert held == {"acquired", "discarded", "entered", "running"}
+
     (warning,) = re.findall("^fairlock: .* stay held .*", result.stderr, re.MULTILINE)
     assert set(re.findall('"(.*?)"', warning)) == held
 
@@ -244,6 +251,7 @@ asyncio.run(main())
 """
     server = fake_server(respond)
     assert run(PREAMBLE + source, server.address).returncode == 0
+
     # The server never replies, so only a process that waits repeats its request.
     until(lambda: sum(line.startswith("R key 7") for line in server.lines) > 1)
 
@@ -255,6 +263,8 @@ held = client.acquire("key")
 task = loop.create_task(fairlock.AsyncClient().acquire("key", min_hold=600))
 task._log_destroy_pending = False
 while not client.inspect("key").waiters: loop.run_until_complete(asyncio.sleep(0.002))
+
+# The grant arrives while the loop is stopped. Its `min_hold` must not keep the key locked.
 held.release()
 assert client.locked("key")
 """
@@ -271,6 +281,7 @@ def test_sigterm_ends_blocked_process(address: str, client: fairlock.Client) -> 
     with client.lock("key"):
         process = start("import fairlock; fairlock.Client().acquire('key')", address)
         until(lambda: client.inspect("key").waiters == 1)
+
         process.send_signal(signal.SIGTERM)
         assert process.wait(20) == -signal.SIGTERM
         process.communicate()
@@ -285,9 +296,11 @@ def test_failing_log_filter_drops_only_its_own_record(address: str) -> None:
             finished.wait()  # The other records form one batch.
             seen.put(record.fairlock_event)
             raise LookupError
+
         logging.getLogger("fairlock").setLevel(logging.DEBUG)
         logging.getLogger("fairlock").addFilter(fail)
         threading.excepthook = lambda _: None
+
         client = fairlock.Client()
         for _ in range(5): client.acquire("key").release()
         finished.set()

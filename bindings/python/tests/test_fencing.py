@@ -18,10 +18,12 @@ def test_stale_holder_cannot_write(client: fairlock.Client, other: fairlock.Clie
         db.execute("CREATE TABLE writers (name text)")
         expired = client.acquire("key", lease=SHORT_LEASE)
         db.execute(expired.fence_sql("sqlite").table)
+
         with other.lock("key") as successor, fenced(db, successor):
             db.execute("INSERT INTO writers VALUES ('successor')")
         with pytest.raises(fairlock.StaleToken), fenced(db, expired):
             db.execute("INSERT INTO writers VALUES ('expired')")
+
         assert db.execute("SELECT name FROM writers").fetchall() == [("successor",)]
 
 
@@ -33,6 +35,7 @@ def test_fence_sql_rejects_a_stale_holder(client: fairlock.Client, other: fairlo
             db.execute(statement)
         with pytest.raises(sqlite3.Error, match="stale fencing token"):
             db.execute(expired.check)
+
         assert current.reset is None and lock.fence_sql("mariadb").reset
         with pytest.raises(ValueError, match="dialect"):
             lock.fence_sql("oracle")  # type: ignore[arg-type]
@@ -51,9 +54,11 @@ def test_failed_rollback_closes_the_connection(
     failures: list[type[BaseException]] = []
     with closing(Connection(":memory:", isolation_level=None)) as db, client.lock("key") as lock:
         db.execute(lock.fence_sql("sqlite").table)
+
         with pytest.raises((LookupError, KeyboardInterrupt)), fenced(db, lock):
             failures.append(failure)
             raise LookupError
+
         with pytest.raises(sqlite3.ProgrammingError, match="closed"):
             db.execute("CREATE TABLE never_committed (name text)")
 
@@ -65,6 +70,7 @@ def test_failed_rollback_invalidates_sqlalchemys_connection(client: fairlock.Cli
     engine = sqlalchemy.create_engine("sqlite://", poolclass=sqlalchemy.NullPool)
     with engine.connect() as db, client.lock("key") as lock:
         db.connection.execute(lock.fence_sql("sqlite").table)
+
         with pytest.raises(sqlite3.DatabaseError), fairlock.sqlalchemy.fenced(db, lock):
             db.connection.set_authorizer(deny_rollback)
             db.commit()

@@ -40,6 +40,8 @@ with scope:
     with green.Timeout(0.05, False):
         client.acquire("key")
     until(lambda: client.inspect("key").waiters == 0)
+
+# A timeout of up to 1 ms interrupts the scope at various points, and must not leak the lock.
 for number in range(50):
     with green.Timeout(number / 50000, False), scope: pass
 client.acquire("key", wait=10).release()
@@ -56,6 +58,7 @@ with client.lock("b", shared=True):
     until(lambda: client.inspect("b").waiters == 1)
     waiter.kill()
     until(lambda: not client.locked("a"))
+
 election, leaders = client.election("leader"), []
 def observe():
     for leader in election.observe(): leaders.append(leader and leader.value)
@@ -97,6 +100,7 @@ def test_waits_yield(address: str, library: str, patched: str) -> None:
     }
     result = run(setup[patched] + SCENARIO, address, strict=False)
     assert (result.returncode, result.stdout) == (0, "done\n"), result.stderr
+
     # On Python 3.15, gevent's own fork hook fails if a thread started before the patch.
     gevent_errors = result.stderr.count("_ThreadHandle._set_done() takes no keyword arguments")
     assert result.stderr.count("Traceback") == gevent_errors, result.stderr
@@ -158,6 +162,7 @@ lost, logged = [], []
 logging.getLogger("fairlock").addFilter(lambda record: logged.append(record.fairlock_key))
 locks = [client.acquire("main", on_lost=lost.append)]
 locks.append(in_pool(lambda: client.acquire("pool", on_lost=lost.append)))
+
 for lock in locks: fairlock.Client().force_release(lock.key)
 while len(lost) < 2 or not {"main", "pool"} <= set(logged): green.sleep(0.002)
 print(*lost)

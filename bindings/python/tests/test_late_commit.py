@@ -115,6 +115,7 @@ def test_reports_each_block_of_a_transaction(client: Client, db: Session, report
                     WRITES["text"](db)
 
     asyncio.run(main())
+
     with client.lock("still held"):
         WRITES["text"](db)
         assert reports() == expected
@@ -126,6 +127,7 @@ def test_reports_decorated_functions(client: Client, db: Session, reports: Repor
 
     client.lock("key")(increment)(db)
     asyncio.run(client.lock("key")(write)())
+
     lines = increment.__code__.co_firstlineno, write.__code__.co_firstlineno
     assert reports() == [f"lock 'key' ({__file__}:{line})" for line in lines]
 
@@ -167,6 +169,7 @@ def test_autocommit_needs_a_flush(
         increment(db)
         if flushes:
             db.flush()
+
     db.add(Meter())
     assert reports() == ([] if flushes else [expected])
 
@@ -230,6 +233,7 @@ def test_keeps_no_lock_after_a_rollback(client: Client, db: Session) -> None:
     with client.lock("key"):
         lock = weakref.ref(fairlock.current_lock())
         increment(db)
+
     db.rollback()
     gc.collect()
     assert lock() is None

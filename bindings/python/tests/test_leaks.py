@@ -91,17 +91,20 @@ def test_clients_close_their_sockets(address: str) -> None:
     long_lived = fairlock.Client(address)
     long_lived.connect()
     open_before = descriptors()
+
     for _ in range(20):
         clients = [fairlock.Client(address) for _ in range(5)]
         for client in clients:
             with client.lock("key"):
                 pass
         assert threads() == 1
+
         for client in clients[:3]:
             client.close()
         # The other two are garbage collected.
         del client, clients
         gc.collect()
+
     until(lambda: descriptors() <= open_before)
     long_lived.close()
 
@@ -109,10 +112,12 @@ def test_clients_close_their_sockets(address: str) -> None:
 def test_clients_share_one_thread(address: str) -> None:
     fairlock.Client(address).close()  # Starts the callback thread.
     before = threading.active_count()
+
     clients = [fairlock.Client(address) for _ in range(20)]
     for client in clients:
         client.connect()
     assert threading.active_count() == before
     assert threads() == 1
+
     for client in clients:
         client.close()

@@ -16,26 +16,32 @@ def test_readers_share_a_key(client: fairlock.Client, other: fairlock.Client) ->
         state, [row] = client.inspect("k"), client.locks().locks
         assert (state.mode, state.limit, state.holders) == ("shared", None, 2)
         assert (row.mode, row.limit, row.holders) == ("shared", None, 2)
+
         assert [held.token for held in client.holders("k").first] == [first.token, second.token]
         holders = client.holders("k", limit=1)
         assert (holders.count, len(holders.first)) == (2, 1)
+
     assert (client.inspect("k").mode, client.inspect("k").holders) == (None, 0)
 
 
 def test_semaphore(client: fairlock.Client, other: fairlock.Client) -> None:
     with ThreadPoolExecutor() as pool:
+        # The two holders have a total weight of 4.
         with client.semaphore("k", 2), other.semaphore("k", 4, weight=3):
             assert other.try_acquire("k", limit=4) is None
             with pytest.raises(fairlock.Refused) as refused:
                 other.acquire("k")
             assert (refused.value.code, refused.value.key) == ("conflict", "k")
+
             third = pool.submit(other.acquire, "k", limit=4, weight=3)
             until(lambda: client.inspect("k").waiters)
             state = client.inspect("k")
             assert (state.holders, state.held_weight) == (2, 4)
             assert (state.mode, state.limit, state.weight) == ("permit", 2, 1)
+
             waiter = client.waiters("k").first[0]
             assert (waiter.mode, waiter.limit, waiter.weight) == ("permit", 4, 3)
+
         assert third.result().release()
 
 
@@ -46,8 +52,12 @@ def test_lock_set(client: fairlock.Client, other: fairlock.Client) -> None:
         assert locks.token_for("c") == locks.token_for(b"c") == other.inspect("c").token
         with pytest.raises(KeyError):
             locks.token_for("a")
+
+        # A failed attempt does not keep "a", which was free.
         assert other.try_acquire_all(["a", "b"]) is None
         until(lambda: not client.locked("a"))
+
+    # Losing any key loses the set.
     with pytest.raises(fairlock.LockLost), scope:
         other.force_release("c")
     assert not other.locks().locks
@@ -64,10 +74,12 @@ def test_lock_set_decorator(client: fairlock.Client) -> None:
 def test_reentry_needs_compatible_mode(client: fairlock.Client) -> None:
     modes: list[dict[str, Any]] = [{}, {"shared": True}, {"limit": 2}, {"limit": 3}]
     modes.append({"limit": 3, "weight": 2})
+
     for outer in modes:
         with client.acquire("k", **outer) as lock:
             for inner in modes:
                 scope = client.lock("k", reentrant=True, **inner)
+                # An exclusive lock also covers a shared one.
                 if inner == outer or (outer, inner) == ({}, {"shared": True}):
                     with scope as nested:
                         assert nested is lock
@@ -80,6 +92,7 @@ def test_reentry_needs_same_keys(client: fairlock.Client) -> None:
     with client.lock_all(["b", "c"]) as locks:
         with client.lock_all(["c", "b"], reentrant=True) as nested, client.lock_all(["a", "d"]):
             assert nested is locks
+
         for scope in client.lock("c", reentrant=True), client.lock_all(["a", "c"], reentrant=True):
             with pytest.raises(fairlock.WouldDeadlock, match="overlapping") as error, scope:
                 pass
@@ -116,6 +129,7 @@ def test_election(client: fairlock.Client, other: fairlock.Client) -> None:
             leader = fairlock.Leader(text, lock.token, "test client")
             assert next(leaders) == election.leader() == leader
             assert (other.inspect("k").value, other.inspect("k").value_bytes) == (text, exact)
+
             assert lock.resign() and lock.wait_lost(timeout=1) == "released"
             assert next(leaders) is None
 
@@ -130,11 +144,14 @@ def test_asyncio(address: str) -> None:
                 with pytest.raises(fairlock.WouldDeadlock):
                     async with client.lock("b", reentrant=True):
                         pass
+
             async with client.semaphore("gpu", limit=4):
                 assert (await client.inspect("gpu")).limit == 4
+
             election = client.election("k")
             leaders = election.observe()
             assert await anext(leaders) is None
+
             change = asyncio.ensure_future(anext(leaders))
             async with election.campaign("me") as lock:
                 leader = await change

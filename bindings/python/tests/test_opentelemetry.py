@@ -33,6 +33,8 @@ pytestmark = pytest.mark.slow
 
 
 class Sdk:
+    """An OpenTelemetry SDK that keeps its spans and metrics in memory."""
+
     def __init__(self) -> None:
         self.exporter, self.reader = InMemorySpanExporter(), InMemoryMetricReader()
         self.tracers = TracerProvider(shutdown_on_exit=False)
@@ -65,6 +67,7 @@ def sdk(client: fairlock.Client, caplog: pytest.LogCaptureFixture) -> Iterator[S
     sdk.instrument()
     yield sdk
     uninstrument()
+
     # The next test must not receive the remaining records.
     with caplog.at_level(logging.DEBUG, "fairlock"):
         with fairlock.Client(client._core.servers) as last, last.lock("last"):
@@ -83,14 +86,18 @@ def test_blocking_forms(sdk: Sdk, address: str) -> None:
             client.acquire_all(["d", "c"]),
             client.try_acquire_all([b"f", b"e\xff"]),
         ]
+
         with client.semaphore("g", 2) as permit, client.lock_all(["i", "h"]) as both:
             assert len(sdk.spans()) == 6 and trace.get_current_span() is request
+            # Reentries and campaigns create no span.
             with client.lock_all(["h", "i"], reentrant=True), client.election("x").campaign("me"):
                 pass
         locks += permit, both, client.lock("j")(fairlock.current_lock)()
+
         client.attach("a", locks[0].detach()).release()
         for lock in locks:
             lock.release()
+
     check_forms(sdk, locks, request)
 
 
@@ -105,8 +112,10 @@ def test_asyncio_forms(sdk: Sdk, address: str) -> None:
             await client.acquire_all(["d", "c"]),
             await client.try_acquire_all([b"f", b"e\xff"]),
         ]
+
         async with client.semaphore("g", 2) as permit, client.lock_all(["i", "h"]) as both:
             assert len(sdk.spans()) == 6 and trace.get_current_span() is request
+            # Reentries and campaigns create no span.
             async with client.lock_all(["h", "i"], reentrant=True):
                 async with client.election("x").campaign("me"):
                     pass
@@ -123,6 +132,7 @@ def test_asyncio_forms(sdk: Sdk, address: str) -> None:
 
 
 def check_forms(sdk: Sdk, locks: list[Any], request: trace.Span) -> None:
+    """Check that each lock has one span, which is a child of `request`."""
     keys = ["a", "b", "c", "e\ufffd", "g", "h", "j"]
     for span, key, lock in zip(sdk.spans(), keys, locks, strict=True):
         assert dict(span.attributes) == {
@@ -136,6 +146,7 @@ def check_forms(sdk: Sdk, locks: list[Any], request: trace.Span) -> None:
 
 
 def interrupt(client: fairlock.Client, error: BaseException) -> None:
+    """Wait for "key" until a signal handler raises `error`."""
     previous = signal.signal(signal.SIGUSR1, mock.Mock(side_effect=error))
     try:
         when_waiting(client, lambda: signal.raise_signal(signal.SIGUSR1))
@@ -146,6 +157,7 @@ def interrupt(client: fairlock.Client, error: BaseException) -> None:
 
 
 def when_waiting(client: fairlock.Client, action: Callable[[], object]) -> None:
+    """Acquire "key", and run `action` on another thread once the call is queued."""
     with ThreadPoolExecutor(1) as pool:
         pool.submit(until, lambda: client.inspect("key").waiters)
         pool.submit(action)
@@ -167,6 +179,7 @@ def unreachable(_: object) -> None:
         client.acquire("key")
 
 
+# The expected outcome of each way to fail while another client holds "key".
 CASES: dict[str, tuple[str, Callable[[fairlock.Client], object]]] = {
     "try": ("not_acquired", lambda client: client.try_acquire("key")),
     "non-blocking": ("not_acquired", lambda client: client.acquire("key", blocking=False)),
@@ -194,11 +207,13 @@ def test_span_and_histogram_agree(
             acquire(client)
         until(lambda: other.inspect("key").waiters == 0)
     assert not other.locked("key")
+
     [span] = sdk.spans()
     assert sdk.attributes("outcome") == [outcome] and sdk.attributes("key") == ["key"]
     assert sdk.attributes("token") == [None]
     assert sdk.attributes("holder") == ["other client" if outcome == "timeout" else None]
     assert span.status.is_ok == (outcome not in ("timeout", "failed"))
+
     until(lambda: sdk.counts("fairlock.client.wait"))
     assert sdk.counts("fairlock.client.wait") == {outcome: 1}
 
@@ -210,11 +225,14 @@ def test_histograms_do_not_change_the_log(
     caplog.set_level(level)
     caplog.handler.setLevel(logging.NOTSET)
     sdk.instrument()  # A second call counts nothing twice.
+
     with client.lock("measured"):
         time.sleep(0.05)
+
     # Locks that earlier tests left held may expire meanwhile, and their clients still log.
     until(lambda: sdk.counts("fairlock.client.hold").get("released") == 1)
     assert sdk.counts("fairlock.client.wait") == {"granted": 1} and len(sdk.spans()) == 1
+
     hold = sdk.metrics()["fairlock.client.hold"]
     [point] = [p for p in hold.data.data_points if p.attributes == {"outcome": "released"}]
     assert hold.unit == "s" and 0.05 <= point.sum < 30
@@ -244,6 +262,7 @@ def test_uninstrument_ends_only_open_spans(sdk: Sdk, client: fairlock.Client) ->
 
 
 def use_lock(client: fairlock.Client, is_async: bool) -> object:
+    """Run a decorated function that returns True."""
     if is_async:
         return asyncio.run(client.lock("key")(asyncio.sleep)(0, True))
     return client.lock("key")(lambda: True)()
@@ -277,6 +296,7 @@ def test_failing_meter_loses_no_log_record(
     meters = mock.Mock()
     meters.get_meter().create_histogram().record.side_effect = RuntimeError
     instrument(meter_provider=meters)
+
     with pytest.raises(fairlock.LockLost), client.lock("key"):
         client.force_release("key")
     until(lambda: "lock lost" in caplog.text and "cannot record the telemetry" in caplog.text)
@@ -341,6 +361,7 @@ def test_launcher_finds_the_entry_point(address: str, disabled: str, spans: int)
         "OTEL_PYTHON_DISABLED_INSTRUMENTATIONS": disabled,
         "OTEL_TRACES_EXPORTER": "console",
     }
+
     command = [str(launcher), sys.executable, "-c", script]
     output = subprocess.check_output(command, env={**os.environ, **environment}, text=True)
     assert output.count('"fairlock.acquire"') == spans
@@ -353,6 +374,7 @@ def request(number):
     parent = trace.NonRecordingSpan(trace.SpanContext(1, number, False, trace.TraceFlags(1)))
     with trace.use_span(parent), gevent.Timeout(0.2 if number == 1 else None, False):
         client.acquire("key").release()
+
 with client.lock("key"):
     greenlets = [gevent.spawn(request, number) for number in (1, 2)]
     greenlets[0].join()
@@ -371,11 +393,13 @@ def record(*_):
     with mutex:
         entered.set()
         time.sleep(0.3)
+
 meters = mock.Mock()
 meters.get_meter().create_histogram().record = record
 fairlock.opentelemetry.instrument(meter_provider=meters)
 lock = client.acquire("parent")
 entered.wait()
+
 if os.fork() == 0:
     entered = threading.Event()
     with client.lock("child"):
@@ -395,11 +419,13 @@ entered = threading.Event()
 def record(*_):
     entered.set()
     threading.Event().wait()
+
 meters = mock.Mock()
 meters.get_meter().create_histogram().record = record
 fairlock.opentelemetry.instrument(meter_provider=meters)
 lock = client.acquire("parent")
 entered.wait()
+
 if os.fork() == 0:
     os._exit(0)
 print(os.wait()[1])

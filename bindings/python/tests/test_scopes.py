@@ -53,6 +53,9 @@ def test_renews_without_lease(client: fairlock.Client) -> None:
             client.acquire("forgotten")
         with pytest.warns(RuntimeWarning, match="is still being renewed"):
             client.acquire("kept", keep_alive=True)
+
+        # A lock is renewed after a third of its default lease of 30 s. Once that has happened,
+        # the others have about 20 s left.
         until(lambda: (client.inspect("kept").remaining or 0) > explicit.remaining + 5)
         assert min(default.remaining, acquired.remaining) > 25
         assert max(explicit.remaining, disabled.remaining) < 21
@@ -65,6 +68,7 @@ def test_close_ends_a_leaders_loop(client: fairlock.Client, other: fairlock.Clie
             client.close()
             assert leadership.wait_lost() == "closed"
             assert other.locked("key")
+
     other.acquire("key", wait=20).release()
 
 
@@ -118,13 +122,18 @@ async def test_exit_reports_loss_of_unnamed_lock(scope: Any, other: fairlock.Cli
 async def test_exit_can_ignore_loss(scope: Any, other: fairlock.Client) -> None:
     async with scope("key", raise_on_lost=False):
         assert other.force_release("key")
+
+    # Another exception takes precedence.
     with pytest.raises(ArithmeticError):
         async with scope("key"):
             assert other.force_release("key")
             raise ArithmeticError
+
+    # An explicit release reports the loss, so the exit does not report it again.
     async with scope("key") as lock:
         assert other.force_release("key")
         assert await resolve(lock.release()) is False
+
     async with scope("key", lease=SHORT_LEASE) as lock:
         await resolve(lock.wait_lost())
         assert await resolve(lock.release()) is False
@@ -150,6 +159,7 @@ async def test_min_hold(scope: Any, other: fairlock.Client) -> None:
     async with scope("key", min_hold=600):
         pass
     assert other.locked("key")
+
     assert other.force_release("key")
     assert not other.locked("key")
 
@@ -161,6 +171,7 @@ async def test_nesting_raises(scope: Any, other: fairlock.Client) -> None:
             async with scope(b"key"):
                 pass
         assert error.value.key == "key" and outer.held
+
         await resolve(outer.release())
         async with scope("key") as inner:
             assert inner.token > outer.token
@@ -183,6 +194,7 @@ async def test_reentrant_loss(scope: Any, other: fairlock.Client) -> None:
                 other.force_release("key")
                 with contextlib.suppress(fairlock.LockLost):
                     await resolve(lock.renew())
+
         with pytest.raises(fairlock.LockLost):
             async with scope("key", reentrant=True):
                 pytest.fail("reentered a lost lock")
@@ -211,6 +223,8 @@ def test_child_task_or_thread_does_not_reenter(client: fairlock.Client) -> None:
 async def test_task_does_not_reenter_at_a_finished_tasks_address(
     scope: Any, other: fairlock.Client
 ) -> None:
+    """CPython reuses addresses, so `id()` cannot identify the task that owns a block."""
+
     async def begin_block(key: str) -> tuple[int, contextvars.Context]:
         await stack.enter_async_context(scope(key))
         return id(asyncio.current_task()), contextvars.copy_context()
@@ -229,6 +243,7 @@ async def test_task_does_not_reenter_at_a_finished_tasks_address(
             key = f"key:{attempt}"
             address, context = await asyncio.create_task(begin_block(key))
             await asyncio.sleep(0)  # The loop refers to the task until this step ends.
+
             tasks = [context.run(asyncio.create_task, enter_if_at(address, key)) for _ in range(50)]
             if any(await asyncio.gather(*tasks)):
                 return
@@ -253,6 +268,7 @@ def test_open_block_does_not_keep_its_task_alive(client: fairlock.Client) -> Non
 
 @pytest.mark.parametrize("loser_exits_first", [True, False])
 def test_shared_scope_exits_own_lock(client: fairlock.Client, loser_exits_first: bool) -> None:
+    """Two threads share a scope, and the first loses its lock to the second."""
     scope = client.lock("key")
     with ThreadPoolExecutor(1) as thread:
         with pytest.raises(fairlock.LockLost), scope:
@@ -302,13 +318,16 @@ def test_decorator_misuse(client: fairlock.Client) -> None:
 
     with pytest.raises(TypeError, match="generator"):
         client.lock("key")(generator)
+
     wrap = functools.wraps(generator)
     for lazy in (contextlib.contextmanager(generator), wrap(lambda: generator())):
         with pytest.raises(TypeError, match="generator"):
             client.lock("key")(lazy)()
     assert client.lock("key")(wrap(lambda: list(generator())))() == [None]
+
     with pytest.raises(TypeError, match="coroutine"):
         client.lock("key")(lambda: asyncio.sleep(0))().close()
+
     with pytest.raises(TypeError, match="decorator"), client.lock(lambda: "key"):
         pass
 
@@ -331,10 +350,12 @@ def test_entry_needs_held_lock(client: fairlock.Client, address: str, end: str) 
     async def main() -> None:
         error = fairlock.LockLost if end == "lose" else ValueError
         lease = SHORT_LEASE if end == "lose" else 30
+
         lock = client.acquire("blocking", lease=lease)
         await end_lock(lock)
         with pytest.raises(error), lock:
             pytest.fail("ran without the lock")
+
         async with fairlock.AsyncClient(address) as async_client:
             async_lock = await async_client.acquire("asyncio", lease=lease)
             await end_lock(async_lock)
@@ -347,6 +368,7 @@ def test_entry_needs_held_lock(client: fairlock.Client, address: str, end: str) 
 
 @both
 async def test_interrupted_entry_ends_min_hold(scope: Any, other: fairlock.Client) -> None:
+    """The interrupt arrives after the grant, while the scope registers `on_lost`."""
     with mock.patch("fairlock._base.BaseLock._listen", side_effect=KeyboardInterrupt):
         with pytest.raises(KeyboardInterrupt):
             async with scope("key", min_hold=600, on_lost=print):
@@ -366,6 +388,7 @@ def test_entry_fails_if_grant_was_lost(address: str, other: fairlock.Client) -> 
                 task = asyncio.create_task(work())
                 while not (await client.inspect("key")).waiters:
                     pass
+
             other.acquire("key").release()  # Blocks the loop until the task's lease has expired.
             with pytest.raises(fairlock.LockLost):
                 await task
@@ -407,10 +430,13 @@ def test_blocking_scope_cannot_wait_for_task(client: fairlock.Client, holder: st
 
         task = asyncio.create_task(hold() if holder == "blocking" else scope(work)())
         await entered.wait()
+
         with pytest.raises(fairlock.WouldDeadlock, match="event loop"), scope:
             pass
+
         done.set()
         await task
+
         with scope as outer, scope as inner:
             assert inner is outer
 
@@ -418,12 +444,14 @@ def test_blocking_scope_cannot_wait_for_task(client: fairlock.Client, holder: st
 
 
 def test_ambiguous_exit_raises(client: fairlock.Client) -> None:
+    """In a new context, an exit cannot tell which of two open blocks it belongs to."""
     scope = client.semaphore("key", 2)
     with scope as own:
         moved = contextvars.Context().run(scope.__enter__)
         with pytest.raises(RuntimeError, match="2 open blocks"):
             contextvars.Context().run(scope.__exit__, None, None, None)
         assert own.held and moved.held
+
     assert moved.held and not own.held
     scope.__exit__(None, None, None)
     assert not client.locked("key")
@@ -440,6 +468,7 @@ def test_exit_spares_inherited_block(address: str) -> None:
 
             abandoned = generator()
             await asyncio.ensure_future(anext(abandoned))
+
             async with scope as own:
                 # This is how asyncio finalizes a generator, in whichever task collects it.
                 with pytest.raises(RuntimeError, match="2 open blocks"):
@@ -471,9 +500,11 @@ def test_decorator_rejects_deferred_result(client: fairlock.Client) -> None:
         for deferred in (generator(), async_generator(), asyncio.sleep(0)):
             with pytest.raises(TypeError, match="without the lock"):
                 await identity(deferred)
+
         assert await identity(task) is task
         await asyncio.wait([task])
         assert task.cancelled() and not client.locked("key")
+
         assert list(decorated(iter([1]))) == [1]
 
     asyncio.run(main())
@@ -496,6 +527,8 @@ def test_nested_campaign_does_not_advise_reentry(client: fairlock.Client) -> Non
 def test_second_client_does_not_freeze_a_task(
     address: str, client: fairlock.Client, state: str, mode: Any
 ) -> None:
+    """A blocking call must not wait for a task of the event loop that it would block."""
+
     async def main() -> None:
         entered, done = asyncio.Event(), asyncio.Event()
 
@@ -509,15 +542,18 @@ def test_second_client_does_not_freeze_a_task(
             task = asyncio.create_task(hold())
             while not (await tasks.inspect("key")).waiters:
                 pass
+
             if state == "held":
                 await blocker.release()
                 await entered.wait()
+
             with pytest.raises(fairlock.WouldDeadlock, match="loop"), client.lock("key", **mode):
                 pass
             with pytest.raises(fairlock.WaitTimeout), client.lock("key", blocking=False, **mode):
                 pass
             with fairlock.Client(address, namespace="other:") as other, other.lock("key"):
                 pass
+
             await blocker.release()
             done.set()
             await task

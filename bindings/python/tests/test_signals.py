@@ -30,10 +30,12 @@ def test_sigint_cancels_acquire(address: str, client: fairlock.Client, options: 
         process = start(ACQUIRE, address, options)
         expect_line(process, "ready")
         until(lambda: client.inspect("key").waiters == 1)
+
         process.send_signal(signal.SIGINT)
         expect_line(process, "interrupted")
         expect_line(process, "still usable")
         until(lambda: client.inspect("key").waiters == 0)
+
     assert not client.inspect("key").held
     out, error = process.communicate(input="")
     assert (out, error, process.returncode) == ("", "", 0)
@@ -54,6 +56,7 @@ def test_sigint_while_connecting() -> None:
     expect_line(process, "ready")
     # Without a server, nothing indicates that the call has started.
     time.sleep(0.3)
+
     process.send_signal(signal.SIGINT)
     expect_line(process, "interrupted")
     assert process.communicate(timeout=20) == ("", "")
@@ -72,9 +75,11 @@ def test_handler_without_exception_keeps_waiting(address: str, client: fairlock.
         address,
     )
     until(lambda: client.inspect("key").waiters == 1)
+
     process.send_signal(signal.SIGUSR1)
     expect_line(process, "handled")
     assert client.inspect("key").waiters == 1
+
     lock.release()
     expect_line(process, "acquired")
     assert process.wait(20) == 0
@@ -90,12 +95,14 @@ def test_sigint_races_with_grant(address: str, client: fairlock.Client) -> None:
         client.connect()
         interrupts = 0
         main = threading.main_thread().ident
+
         while interrupts < 100:
-            delay = (interrupts % 50) / 50000
+            delay = (interrupts % 50) / 50000  # From 0 to 1 ms, in steps of 20 microseconds.
             def interrupt():
                 time.sleep(delay)
                 signal.pthread_kill(main, signal.SIGINT)
             timer = threading.Thread(target=interrupt)
+
             try:
                 try:
                     timer.start()
@@ -123,6 +130,7 @@ def test_interrupted_scope_releases_referenced_lock(address: str) -> None:
         signal.signal(signal.SIGALRM, signal.default_int_handler)
         scope = fairlock.Client().lock("key", wait=20)
         with scope as lock: pass
+
         for n in range(1000):
             try:
                 signal.setitimer(signal.ITIMER_REAL, (n + 1) / 1e6)
@@ -169,6 +177,7 @@ def test_sigint_in_asyncio_run(address: str, client: fairlock.Client) -> None:
             address,
         )
         until(lambda: client.inspect("key").waiters == 1)
+
         process.send_signal(signal.SIGINT)
         expect_line(process, "interrupted")
         assert process.wait(20) == 0

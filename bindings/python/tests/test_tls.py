@@ -18,6 +18,7 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("certificates")
     authority = trustme.CA()
     authority.cert_pem.write_to_path(str(directory / "ca.pem"))
+
     hosts = "localhost", "127.0.0.1"
     certificates = {
         "server": authority.issue_cert(*hosts),
@@ -25,6 +26,7 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Path:
         "expired": authority.issue_cert(*hosts, not_after=datetime(2001, 1, 1)),
         "stranger": trustme.CA().issue_cert(*hosts),
     }
+
     for name, certificate in certificates.items():
         certificate.cert_chain_pems[0].write_to_path(str(directory / f"{name}.pem"))
         certificate.private_key_pem.write_to_path(str(directory / f"{name}.key"))
@@ -58,6 +60,7 @@ def test_mutual_tls(files: Path) -> None:
         identity = {"cert_file": files / "client.pem", "key_file": files / "client.key"}
         with fairlock.Client(server.address, ca_file=files / "ca.pem", **identity) as client:  # type: ignore[arg-type]
             client.acquire("k").release()
+
         with (
             fairlock.Client(server.address, ca_file=files / "ca.pem", retry_for=0) as client,
             pytest.raises(fairlock.ConnectionFailed, match="requires a client certificate"),
@@ -78,6 +81,7 @@ def test_untrusted_or_plaintext_server(files: Path) -> None:
         pytest.raises(fairlock.ConnectionFailed, match="not signed by a trusted CA"),
     ):
         client.connect()
+
     with (
         fairlock.Server() as plain,
         fairlock.Client(plain.address, ca_file=files / "ca.pem", retry_for=0) as client,
@@ -114,6 +118,7 @@ def test_handshake_timeout(files: Path) -> None:
         silent.bind(("127.0.0.1", 0))
         silent.listen()
         address = "{}:{}".format(*silent.getsockname())
+
         with (
             fairlock.Client(address, ca_file=files / "ca.pem", connect_timeout=0.5) as client,
             pytest.raises(fairlock.ConnectionFailed, match="timed out"),
