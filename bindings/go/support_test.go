@@ -25,6 +25,9 @@ import (
 
 const timeout = 20 * time.Second
 
+// overACentury exceeds every limit on a duration.
+const overACentury time.Duration = 1 << 62
+
 // TestMain starts the server of the examples.
 func TestMain(m *testing.M) {
 	slog.SetDefault(slog.New(slog.DiscardHandler))
@@ -123,6 +126,13 @@ func acquireLater(
 	ctx context.Context, c *fairlock.Client, key string, options ...fairlock.Option,
 ) <-chan error {
 	return background(func() error { return c.Do(ctx, key, nothing, options...) })
+}
+
+// doWithin acquires and releases key, with a context that times out after limit.
+func doWithin(c *fairlock.Client, limit time.Duration, key string, options ...fairlock.Option) error {
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	defer cancel()
+	return c.Do(ctx, key, nothing, options...)
 }
 
 func nothing(context.Context, *fairlock.Lock) error { return nil }

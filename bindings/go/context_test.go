@@ -1,0 +1,104 @@
+package fairlock_test
+
+import (
+	"context"
+	"errors"
+	"net"
+	"testing"
+	"time"
+
+	"fairlock.example/fairlock"
+	"fairlock.example/fairlock/fairlocktest"
+)
+
+func TestDeadlineTellsContentionFromOutage(t *testing.T) {
+	t.Parallel()
+	server := fairlocktest.Start(t)
+	client := newClient(t, fairlock.Config{Servers: server.Addr, RetryFor: time.Hour})
+	token := must(client.Acquire(t.Context(), "k", fairlock.Lease(time.Hour))).Detach()
+
+	// While the key is held, the deadline ends the call as a timeout, whatever the options.
+	for _, option := range []fairlock.Option{{}, fairlock.Wait(time.Hour), fairlock.Deadline(time.Now().Add(time.Hour))} {
+		var timeout *fairlock.Error
+		// On a busy machine, the server's reply can miss the grace period.
+		eventually(t, func() bool {
+			err := doWithin(client, 100*time.Millisecond, "k", option)
+			timeout = wantError(t, err, context.DeadlineExceeded)
+			wantEqual(t, errors.Is(err, fairlock.ErrConnectionFailed), false)
+			return errors.Is(err, fairlock.ErrWaitTimeout)
+		})
+		wantEqual(t, timeout.Key, "k")
+		wantEqual(t, timeout.Holder.Token, token)
+	}
+	awaitWaiters(t, client, "k", 0)
+
+	// During an outage, it ends the call as a connection failure.
+	server.Kill()
+	err := doWithin(client, time.Second, "k")
+	wantError(t, err, context.DeadlineExceeded, fairlock.ErrConnectionFailed)
+	wantEqual(t, errors.Is(err, fairlock.ErrWaitTimeout), false)
+	_, ok := errors.AsType[*net.OpError](err)
+	wantEqual(t, ok, true)
+
+	// So does a cancellation.
+	ctx, cancel := context.WithCancel(t.Context())
+	waiter := acquireLater(ctx, client, "k")
+	eventually(t, func() bool { return client.Tracked() == 1 })
+	cancel()
+	wantError(t, receive(t, waiter), context.Canceled, fairlock.ErrConnectionFailed)
+}
+
+func TestDeadlineWithoutReplyIsNotContention(t *testing.T) {
+	t.Parallel()
+	client := newClient(t, fairlock.Config{Servers: newMock(t).addr})
+	mustSucceed(client.Connect(t.Context()))
+
+	err := doWithin(client, 100*time.Millisecond, "k")
+	wantError(t, err, context.DeadlineExceeded)
+	wantEqual(t, errors.Is(err, fairlock.ErrWaitTimeout), false)
+}
+
+func TestDistantDeadlineChangesNothing(t *testing.T) {
+	t.Parallel()
+	client := fairlocktest.NewClient(t)
+	wantError(t, doWithin(client, overACentury, "k"), nil)
+
+	must(client.Acquire(t.Context(), "k")).Detach()
+	err := doWithin(client, time.Hour, "k", fairlock.Wait(10*time.Millisecond))
+	wantError(t, err, fairlock.ErrWaitTimeout)
+	wantEqual(t, errors.Is(err, context.DeadlineExceeded), false)
+}
+
+func TestConnectTimeoutIsNotTheCallersDeadline(t *testing.T) {
+	t.Parallel()
+	// A listener that never accepts stalls the TLS handshake.
+	silent := "fairlocks://" + listen(t, "127.0.0.1:0").Addr().String()
+	client := newClient(t, fairlock.Config{Servers: silent, ConnectTimeout: 500 * time.Millisecond, RetryFor: -1})
+
+	err := client.Connect(t.Context())
+	wantError(t, err, fairlock.ErrConnectionFailed)
+	wantEqual(t, errors.Is(err, context.DeadlineExceeded), false)
+}
+
+func TestContextBoundsOnlyTheWait(t *testing.T) {
+	t.Parallel()
+	client := fairlocktest.NewClient(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	lock := must(client.Acquire(ctx, "k", fairlock.Lease(3*time.Second), fairlock.KeepAlive()))
+
+	// Cancellation ends a wait.
+	waiter := acquireLater(ctx, client, "k")
+	awaitWaiters(t, client, "k", 1)
+	cancel()
+	wantEqual(t, receive(t, waiter), context.Canceled)
+
+	// It prevents an acquire, even of a free key.
+	_, err := client.Acquire(ctx, "free")
+	wantEqual(t, err, context.Canceled)
+	wantEqual(t, must(client.Locked(t.Context(), "free")), false)
+
+	// The lock is still renewed, so it outlasts its lease of 3 s. It can also be released.
+	wantError(t, client.Do(t.Context(), "k", nothing, fairlock.Wait(3500*time.Millisecond)), fairlock.ErrWaitTimeout)
+	wantError(t, lock.Release(ctx), nil)
+	wantEqual(t, must(client.Locked(t.Context(), "k")), false)
+}

@@ -1,0 +1,96 @@
+package fairlock_test
+
+import (
+	"context"
+	"iter"
+	"testing"
+	"time"
+
+	"fairlock.example/fairlock"
+	"fairlock.example/fairlock/fairlocktest"
+)
+
+func TestElection(t *testing.T) {
+	t.Parallel()
+	server := fairlocktest.Start(t)
+	ctx := t.Context()
+	client := newClient(t, fairlock.Config{Servers: server.Addr, Name: "alpha"})
+	observer := server.NewClient(t)
+
+	next, stop := iter.Pull2(observer.Election("e").Observe(ctx))
+	defer stop()
+	observe := func() *fairlock.Leader {
+		leader, err, _ := next()
+		return must(leader, err)
+	}
+	wantEqual(t, observe(), nil)
+
+	err := client.Election("e").Lead(ctx, "10.0.0.5:80", func(ctx context.Context, lock *fairlock.Lock) error {
+		want := fairlock.Leader{Value: "10.0.0.5:80", Token: lock.Token(), Name: "alpha"}
+		wantEqual(t, *observe(), want)
+
+		// Closing the client ends the context, but the leader resigns only when the body returns.
+		client.Close()
+		receive(t, ctx.Done())
+		wantEqual(t, *must(observer.Election("e").Leader(t.Context())), want)
+		return nil
+	})
+	wantEqual(t, wantError(t, err, fairlock.ErrLockLost).Reason, fairlock.LostClosed)
+	wantEqual(t, observe(), nil)
+
+	// Closing the observer ends its sequence with an error.
+	observer.Close()
+	_, err, _ = next()
+	wantError(t, err, fairlock.ErrClosed)
+	_, _, more := next()
+	wantEqual(t, more, false)
+}
+
+func TestLeadEndsWithCaller(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithCancel(t.Context())
+	err := fairlocktest.NewClient(t).Election("e").Lead(ctx, "", func(ctx context.Context, _ *fairlock.Lock) error {
+		cancel()
+		return ctx.Err()
+	})
+	wantEqual(t, err, context.Canceled)
+}
+
+func TestLeadThatRacesWithCloseResigns(t *testing.T) {
+	t.Parallel()
+	server := fairlocktest.Start(t)
+	client := server.NewClient(t)
+
+	ctx := &hookContext{Context: t.Context(), hook: func() { client.Close() }}
+	err := client.Election("e").Lead(ctx, "", func(context.Context, *fairlock.Lock) error { panic("the body ran") })
+	wantEqual(t, wantError(t, err, fairlock.ErrLockLost).Reason, fairlock.LostClosed)
+	wantEqual(t, must(server.NewClient(t).Locked(t.Context(), "e")), false)
+}
+
+func TestEveryCloseWaitsForLeadToResign(t *testing.T) {
+	t.Parallel()
+	server := fairlocktest.Start(t)
+	client := server.NewClient(t)
+	other := server.NewClient(t)
+
+	leading := make(chan struct{})
+	go client.Election("e").Lead(t.Context(), "", func(ctx context.Context, _ *fairlock.Lock) error {
+		close(leading)
+		<-ctx.Done()
+		time.Sleep(100 * time.Millisecond) // The work takes a moment to stop.
+		return nil
+	})
+	receive(t, leading)
+
+	const closers = 3
+	held := make(chan bool)
+	for range closers {
+		go func() {
+			client.Close()
+			held <- must(other.Locked(context.Background(), "e"))
+		}()
+	}
+	for range closers {
+		wantEqual(t, receive(t, held), false)
+	}
+}

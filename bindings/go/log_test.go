@@ -1,0 +1,68 @@
+package fairlock_test
+
+import (
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"fairlock.example/fairlock"
+	"fairlock.example/fairlock/fairlocktest"
+)
+
+func TestLogRecords(t *testing.T) {
+	t.Parallel()
+	logs := make(recorder, 100)
+	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Logger: logs.logger(slog.LevelDebug)})
+
+	lock := must(client.Acquire(t.Context(), "k"))
+	wantText(t, logs.await(t, "acquire"), fmt.Sprintf("key=k token=%d outcome=granted duration=", lock.Token()))
+
+	must(client.ForceRelease(t.Context(), "k"))
+	wantText(t, logs.await(t, "lock_lost"), "level=WARN")
+	wantError(t, lock.Release(t.Context()), fairlock.ErrLockLost)
+}
+
+func TestBlockedLoggerDelaysNothing(t *testing.T) {
+	t.Parallel()
+	// Without a buffer, the logger blocks on its first record.
+	logs := make(recorder)
+	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Logger: logs.logger(slog.LevelDebug)})
+	lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(3*time.Second), fairlock.KeepAlive()))
+
+	// Each round logs an acquire and a release, which overflows the queue's 512 debug records.
+	for range 300 {
+		mustSucceed(client.Do(t.Context(), "other", nothing))
+	}
+
+	// The lock is still renewed, so it outlasts its lease of 3 s.
+	wantError(t, client.Do(t.Context(), "k", nothing, fairlock.Wait(3500*time.Millisecond)), fairlock.ErrWaitTimeout)
+	wantError(t, lock.Err(), nil)
+
+	must(client.ForceRelease(t.Context(), "k"))
+	wantError(t, receive(t, background(client.Close)), nil)
+
+	logs.await(t, "lock_lost")
+	logs.await(t, "log_dropped")
+}
+
+// A slowWriter keeps the last line that it was given.
+type slowWriter struct{ last atomic.Value }
+
+func (w *slowWriter) Write(line []byte) (int, error) {
+	time.Sleep(10 * time.Millisecond)
+	w.last.Store(string(line))
+	return len(line), nil
+}
+
+func TestCloseLogsHeldKeysBeforeItReturns(t *testing.T) {
+	t.Parallel()
+	var logs slowWriter
+	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Logger: slog.New(slog.NewTextHandler(&logs, nil))})
+	lock := must(client.Acquire(t.Context(), "k"))
+
+	client.Close()
+	wantText(t, logs.last.Load(), "event=locks_held")
+	wantError(t, lock.Release(t.Context()), nil)
+}

@@ -1,0 +1,110 @@
+package fairlock_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"fairlock.example/fairlock"
+	"fairlock.example/fairlock/fairlocktest"
+)
+
+func TestQueries(t *testing.T) {
+	t.Parallel()
+	server := fairlocktest.Start(t)
+	ctx := t.Context()
+	client := newClient(t, fairlock.Config{Servers: server.Addr, Name: "worker", Namespace: "app:"})
+	lock := must(client.Acquire(ctx, "gpu", fairlock.Limit(5), fairlock.Weight(3), fairlock.Lease(time.Hour)))
+	acquireLater(ctx, client, "gpu", fairlock.Limit(6), fairlock.Weight(4))
+	awaitWaiters(t, client, "gpu", 1)
+
+	holders, count, err := client.Holders(ctx, "gpu", 10)
+	wantError(t, err, nil)
+	wantEqual(t, count, 1)
+	holder := holders[0]
+	wantEqual(t, holder.Age < time.Minute, true)
+	wantEqual(t, holder.Remaining > 59*time.Minute, true)
+	wantText(t, holder.Address, "127.0.0.1:")
+	// Clear the fields that vary between runs.
+	holder.Age = 0
+	holder.Remaining = 0
+	holder.Address = ""
+	wantEqual(t, holder, fairlock.Holder{
+		Key: "gpu", Token: lock.Token(), Mode: fairlock.ModePermit, Limit: 5, Weight: 3, State: "held",
+		Holders: 1, HeldWeight: 3, Waiters: 1, Name: "worker",
+	})
+
+	waiters, count, err := client.Waiters(ctx, "gpu", 10)
+	wantError(t, err, nil)
+	wantEqual(t, count, 1)
+	waiter := waiters[0]
+	wantText(t, waiter.Address, "127.0.0.1:")
+	waiter.Waited = 0
+	waiter.Address = ""
+	wantEqual(t, waiter, fairlock.Waiter{Position: 1, Mode: fairlock.ModePermit, Limit: 6, Weight: 4, Name: "worker"})
+
+	status := must(client.Status(ctx))
+	wantEqual(t, status.Role, "active")
+	wantEqual(t, status.Node, server.Addr)
+	wantEqual(t, status.Held, 1)
+	wantEqual(t, status.Waiting, 1)
+	wantEqual(t, len(status.Standbys), 0)
+	// The upper half of a token is the term.
+	wantEqual(t, uint64(status.Term), lock.Token()>>32)
+
+	token := lock.Detach()
+	wantEqual(t, must(client.Renew(ctx, "gpu", token, time.Hour)), true)
+	wantEqual(t, must(client.Release(ctx, "gpu", token)), true)
+	wantEqual(t, must(client.Renew(ctx, "gpu", token, time.Hour)), false)
+}
+
+func TestLoggedResultsShowKeyAndValue(t *testing.T) {
+	t.Parallel()
+	holder := fairlock.Holder{Key: "scheduler", Value: "10.0.0.5:80"}
+	for _, test := range []struct {
+		result any
+		want   []string
+	}{
+		{holder, []string{holder.Key, holder.Value}},
+		{fairlock.KeyState{Holder: &holder, Waiters: 42}, []string{holder.Key, holder.Value, "42"}},
+		{fairlock.KeyState{Waiters: 42}, []string{"42"}},
+		{&fairlock.Leader{Value: holder.Value}, []string{holder.Value}},
+		{[]fairlock.Waiter{{Name: "worker"}}, []string{"worker"}},
+		{&fairlock.Status{Node: "lock-a:7420"}, []string{"lock-a:7420"}},
+	} {
+		var text, structured strings.Builder
+		slog.New(slog.NewTextHandler(&text, nil)).Info("query", "result", test.result)
+		slog.New(slog.NewJSONHandler(&structured, nil)).Info("query", "result", test.result)
+
+		for _, want := range test.want {
+			wantText(t, test.result, want)
+			wantText(t, &text, want)
+			wantText(t, &structured, want)
+			wantText(t, string(must(json.Marshal(test.result))), want)
+		}
+	}
+}
+
+func TestLocksPages(t *testing.T) {
+	t.Parallel()
+	client := fairlocktest.NewClient(t)
+
+	// A page has 1,000 rows.
+	var want []string
+	for i := range 1010 {
+		want = append(want, fmt.Sprintf("order:%04d", i))
+	}
+	must(client.Acquire(t.Context(), "other")).Detach()
+	must(client.AcquireAll(t.Context(), want, fairlock.Lease(time.Hour))).Detach()
+
+	var got []string
+	for holder, err := range client.Locks(t.Context(), "order:") {
+		got = append(got, must(holder, err).Key)
+	}
+	slices.Sort(got)
+	wantEqual(t, slices.Equal(got, want), true)
+}
