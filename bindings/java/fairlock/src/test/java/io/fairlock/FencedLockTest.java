@@ -11,7 +11,6 @@ import java.lang.ref.WeakReference;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Executors;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
@@ -55,7 +54,8 @@ class FencedLockTest extends Fixture {
     lock.lock();
     FenceSql sql = lock.fenceSql("mysql");
     assertTrue(sql.table().startsWith("CREATE TABLE fairlock_fence"));
-    assertTrue(sql.claim().startsWith("INSERT") && sql.claim().contains("" + lock.token()));
+    assertTrue(sql.claim().startsWith("INSERT"));
+    assertTrue(sql.claim().contains(Long.toString(lock.token())));
     assertTrue(sql.check().contains("fencing token " + lock.token()));
     assertNotNull(sql.reset());
 
@@ -120,8 +120,16 @@ class FencedLockTest extends Fixture {
   @Test
   void anotherThreadNeitherEntersNorUnlocks() throws Exception {
     lock.lock();
-    assertFalse(new Task<>(() -> lock.tryLock() || lock.isHeldByCurrentThread()).get());
+
+    var intruder =
+        new Task<>(
+            () -> {
+              assertFalse(lock.tryLock());
+              return lock.isHeldByCurrentThread();
+            });
+    assertFalse(intruder.get());
     assertFails(IllegalMonitorStateException.class, new Task<>(Executors.callable(lock::unlock)));
+
     lock.unlock();
   }
 
@@ -177,7 +185,8 @@ class FencedLockTest extends Fixture {
       assertTrue(both.readLock().tryLock());
 
       first.unlock();
-      assertEquals(List.of(0, 1), List.of(first.getHoldCount(), last.getHoldCount()));
+      assertEquals(0, first.getHoldCount());
+      assertEquals(1, last.getHoldCount());
       assertFalse(other.readWriteLock("k").readLock().tryLock());
 
       last.unlock();
@@ -187,7 +196,7 @@ class FencedLockTest extends Fixture {
 
   @Test
   void threadLocksAgainOnceItHasLearnedOfALoss() throws Exception {
-    List<Consumer<FencedLock>> ways =
+    List<Consumer<FencedLock>> waysToLearn =
         List.of(
             lost -> assertFalse(lost.isHeldByCurrentThread()),
             lost -> assertEquals(0, lost.getHoldCount()),
@@ -196,7 +205,7 @@ class FencedLockTest extends Fixture {
             lost -> assertThrows(LockLostException.class, lost::token),
             lost -> assertThrows(LockLostException.class, lost::unlock));
 
-    for (Consumer<FencedLock> learn : ways) {
+    for (Consumer<FencedLock> learn : waysToLearn) {
       FencedLock lost = lockTwiceAndLose();
       learn.accept(lost);
       assertTrue(lost.tryLock());

@@ -1,6 +1,7 @@
 package io.fairlock;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.fairlock.programs.ClassLoaders;
@@ -56,9 +57,9 @@ class PackedJarIT extends Fixture {
   void libraryIsDeletedOnceItIsLoaded() throws Exception {
     Process holder = start(HoldLock.class, "-Dfairlock.native.dir=" + directory);
     assertEquals("held", holder.inputReader().readLine());
-    assertTrue(
-        Files.readString(Path.of("/proc/" + holder.pid() + "/maps"))
-            .contains(directory.toString()));
+
+    String mappings = Files.readString(Path.of("/proc/" + holder.pid() + "/maps"));
+    assertTrue(mappings.contains(directory.toString()));
     assertEquals(0, directory.toFile().list().length);
     assertEquals("", finish(holder));
   }
@@ -99,9 +100,10 @@ class PackedJarIT extends Fixture {
 
     String temporary = "-Djava.io.tmpdir=" + noexec;
     assertLoadFails(start(HoldLock.class, temporary), noexec.toString());
-    assertEquals(
-        "held\n",
-        finish(start(HoldLock.class, temporary, "-Dfairlock.native.path=" + extractLibrary())));
+
+    // The remedy that the message suggests works.
+    Process holder = start(HoldLock.class, temporary, "-Dfairlock.native.path=" + extractLibrary());
+    assertEquals("held\n", finish(holder));
   }
 
   @Test
@@ -123,7 +125,8 @@ class PackedJarIT extends Fixture {
 
     String output = remainingOutput(exiting);
     assertTrue(output.matches("fairlock: .* stay held .*: \"main\"\n"), output);
-    assertEquals(List.of(true, false), List.of(client.locked("main"), client.locked("hook")));
+    assertTrue(client.locked("main"));
+    assertFalse(client.locked("hook"));
   }
 
   @Test

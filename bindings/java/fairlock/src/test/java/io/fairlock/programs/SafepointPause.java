@@ -7,6 +7,7 @@ import java.util.concurrent.CountDownLatch;
 
 /** Holds a lock while a garbage collection stops every Java thread for three leases. */
 public final class SafepointPause {
+  private static final long LEASE_MILLIS = 1000;
   private static volatile long sink;
 
   public static void main(String[] arguments) throws Exception {
@@ -15,13 +16,17 @@ public final class SafepointPause {
       sink = spin(100);
     }
 
-    var options = LockOptions.defaults().lease(Duration.ofSeconds(1)).keepAlive(true);
+    var options = LockOptions.defaults().lease(Duration.ofMillis(LEASE_MILLIS)).keepAlive(true);
     try (var client = FairlockClient.builder().build();
         var lock = client.lock("paused", options)) {
       // The speed of the loop is unknown, so it grows until the pause is long enough.
       int rounds = 100_000_000;
-      for (long millis; (millis = pause(rounds)) <= 3000; ) {
-        rounds = Math.toIntExact(rounds * Math.min(4, 3600 / Math.max(1, millis) + 1));
+      long millis = pause(rounds);
+      while (millis <= 3 * LEASE_MILLIS) {
+        // Aim a fifth above three leases, but grow at most fourfold at a time.
+        long factor = Math.min(4, 3600 / Math.max(1, millis) + 1);
+        rounds = Math.toIntExact(rounds * factor);
+        millis = pause(rounds);
       }
 
       lock.renew();

@@ -16,6 +16,12 @@ import java.util.concurrent.CompletableFuture;
  * this needs {@code -Xss1g}, and limits the address space instead.
  */
 public final class ThreadLimit {
+  /** The index of {@code vsize} in {@code /proc/self/stat}. */
+  private static final int VSIZE_FIELD = 22;
+
+  /** Less than one stack of 1 GiB. */
+  private static final int HEADROOM_BYTES = 900 << 20;
+
   public static void main(String[] arguments) throws Exception {
     System.setProperty("java.util.logging.config.file", "/dev/null");
     if (Boolean.getBoolean("firstCall")) {
@@ -61,8 +67,8 @@ public final class ThreadLimit {
   /** Leaves room for allocations, but not for another stack. */
   private static void denyThreads() throws Exception {
     String stat = Files.readString(Path.of("/proc/self/stat"));
-    long virtualBytes = Long.parseLong(stat.split(" ")[22]);
-    limitAddressSpace(Long.toString(virtualBytes + (900 << 20)));
+    long virtualBytes = Long.parseLong(stat.split(" ")[VSIZE_FIELD]);
+    limitAddressSpace(Long.toString(virtualBytes + HEADROOM_BYTES));
   }
 
   private static void limitAddressSpace(String bytes) throws Exception {
