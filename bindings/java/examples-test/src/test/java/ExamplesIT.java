@@ -43,11 +43,14 @@ class ExamplesIT {
     try (var client = FairlockClient.builder().servers(server.address()).build()) {
       assertEquals("alpha is a candidate", leader.inputReader().readLine());
       assertEquals("alpha is the leader", leader.inputReader().readLine());
+
+      // A deposed leader pauses for a second, and then campaigns again.
       long deposed = System.nanoTime();
       client.forceRelease("leader");
       assertEquals("alpha steps down", leader.inputReader().readLine());
       assertEquals("alpha is the leader", leader.inputReader().readLine());
       assertTrue(System.nanoTime() - deposed > 900_000_000, "campaigned without a pause");
+
       leader.toHandle().destroy();
       assertEquals("alpha steps down", leader.inputReader().readLine());
       assertTrue(leader.waitFor(60, TimeUnit.SECONDS));
@@ -75,6 +78,7 @@ class ExamplesIT {
         examples += unindent(Files.readString(file));
       }
     }
+
     var statements = new StringBuilder();
     String readme = Files.readString(ROOT.resolve("bindings/java/README.md"));
     // tests/docs/test_guides.py runs the named examples.
@@ -84,6 +88,7 @@ class ExamplesIT {
         statements.append("{\n").append(block.group(1)).append("}\n");
       }
     }
+
     String program =
         """
         import io.fairlock.*;
@@ -106,6 +111,7 @@ class ExamplesIT {
         """;
     Path source =
         Files.writeString(directory.resolve("Readme.java"), program.formatted(statements));
+
     String classPath = System.getProperty("java.class.path");
     String database = directory.resolve("readme.db").toString();
     String schema = Files.readString(ROOT.resolve("examples/recipes/accounts.sql"));
@@ -114,6 +120,7 @@ class ExamplesIT {
   }
 
   void checkExample(Path source) throws Exception {
+    // The output of FooBar.java is in foo_bar.txt.
     String name = source.getFileName().toString().replace(".java", ".txt");
     String expected = name.replaceAll("(?<=.)(?=[A-Z])", "_").toLowerCase(Locale.ROOT);
     assertEquals(
@@ -139,6 +146,7 @@ class ExamplesIT {
     Path errors = directory.resolve("errors");
     Process process =
         command(arguments).redirectOutput(output.toFile()).redirectError(errors.toFile()).start();
+
     try {
       boolean succeeded = process.waitFor(60, TimeUnit.SECONDS) && process.exitValue() == 0;
       assertTrue(succeeded, Files.readString(output) + Files.readString(errors));

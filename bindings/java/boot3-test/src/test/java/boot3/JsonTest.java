@@ -44,6 +44,7 @@ class JsonTest {
     String key = "\"key\":\"scheduler\"";
     String value = "\"value\":\"10.0.0.5:80\"";
     var election = client.election("scheduler");
+
     try (var leadership = election.campaign("10.0.0.5:80")) {
       assertJsonHas(election.leader().orElseThrow(), value);
       assertJsonHas(client.inspect("scheduler"), key, value);

@@ -41,6 +41,7 @@ class StarterTest {
 
       var health = context.getBean(HealthEndpoint.class);
       assertEquals(Status.UP, health.healthForPath("fairlock").getStatus());
+
       server.kill();
       assertEquals(Status.DOWN, health.healthForPath("fairlock").getStatus());
     }

@@ -67,6 +67,7 @@ class DepositsTest {
     db.update("INSERT INTO accounts VALUES (2, 10)");
     // A transfer commits its claim, and then its writes.
     afterCommit(2, () -> client.forceRelease("account:1"));
+
     context.getBean(Transfers.class).transfer(2, 1, 3);
     assertEquals(3, deposits.deposit(1, 0));
     assertEquals(7, deposits.deposit(2, 0));
@@ -81,6 +82,7 @@ class DepositsTest {
     }
   }
 
+  /** Runs {@code action} after the given commit, counting from 1. */
   void afterCommit(int number, Runnable action) {
     var commits = new AtomicInteger();
     var listener =

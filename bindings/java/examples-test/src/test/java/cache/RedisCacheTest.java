@@ -71,6 +71,7 @@ class RedisCacheTest {
     }
 
     awaitReply("PONG", "PING");
+    // Writes stay paused until a test resumes them, because ten minutes exceed its timeout.
     assertEquals("OK", send("CLIENT", "PAUSE", "600000", "WRITE"));
   }
 

@@ -41,6 +41,7 @@ class TestTransactionTest {
     var account = new TransactionsTest.Account();
     entities.persist(account);
     Runnable deposit = () -> entities.find(TransactionsTest.Account.class, account.id).balance++;
+
     orders.runInTransaction(deposit);
     orders.supportTransaction(() -> orders.runInTransaction(deposit));
     assertEquals(2, account.balance);

@@ -155,6 +155,8 @@ class TracingTest {
     String port = context.getEnvironment().getProperty("local.server.port");
     var request = HttpRequest.newBuilder(URI.create("http://127.0.0.1:" + port)).build();
     var http = HttpClient.newHttpClient();
+
+    // Holding the key makes all requests wait at the same time.
     var gate = other.lock("counter");
     var responses =
         Stream.generate(() -> http.sendAsync(request, BodyHandlers.ofString()))
@@ -167,6 +169,7 @@ class TracingTest {
     List<String[]> replies = responses.stream().map(r -> r.join().body().split(" ")).toList();
     assertEquals(REQUESTS, replies.stream().map(reply -> reply[2]).distinct().count());
 
+    // The span of each request is the parent of one acquire, which has that request's token.
     Map<String, SpanData> byParent =
         acquireSpans().stream().collect(toMap(SpanData::getParentSpanId, span -> span));
     assertEquals(replies.stream().map(reply -> reply[0]).collect(toSet()), byParent.keySet());
@@ -183,6 +186,8 @@ class TracingTest {
       Thread.sleep(10);
     }
     assertEquals(REQUESTS, timerCount("fairlock.client.wait"));
+
+    // The timer has the two configured buckets, and tracing adds no meters of its own.
     var waits = context.getBean(MeterRegistry.class).get("fairlock.client.wait").timer();
     assertEquals(2, waits.takeSnapshot().histogramCounts().length);
     assertEquals(
@@ -198,6 +203,7 @@ class TracingTest {
   void timeoutIsAnErrorButATryOrACancellationIsNot() throws Exception {
     var client = context.getBean(FairlockClient.class);
     var briefly = LockOptions.defaults().maxWait(Duration.ofSeconds(1));
+
     var parent = Observation.start("job", context.getBean(ObservationRegistry.class));
     String parentId;
     try (var scope = parent.openScope();
@@ -211,6 +217,7 @@ class TracingTest {
     parent.stop();
 
     List<SpanData> spans = acquireSpans();
+    // The fourth span is the grant, whose token varies.
     assertEquals(
         List.of(
             Map.of("key", "k", "mode", "shared", "outcome", "not_acquired"),

@@ -59,12 +59,14 @@ class FairlockLockProviderTest {
     var outcomes = new ArrayList<String>();
     var builder = FairlockClient.builder().servers(server.address());
     builder.tracer((key, mode) -> result -> outcomes.add(key + " " + result.outcome()));
+
     try (var traced = builder.build()) {
       var provider = new FairlockLockProvider(traced);
       SimpleLock lock = provider.lock(job(ofHours(1), ZERO)).orElseThrow();
       provider.lock(job(ofHours(1), ZERO));
       lock.unlock();
     }
+
     assertEquals(List.of("job granted", "job not_acquired"), outcomes);
   }
 
@@ -94,7 +96,9 @@ class FairlockLockProviderTest {
             lost.countDown();
           }
         });
+
     try (var observed = builder.build()) {
+      // The client reports a loss after seven eighths of the lease, which leaves a second here.
       SimpleLock lock = new FairlockLockProvider(observed).lock(job(ofMillis(8000), ZERO)).get();
       lost.await();
       lock.extend(ofHours(1), ZERO).orElseThrow().unlock();
@@ -111,6 +115,7 @@ class FairlockLockProviderTest {
   @Test
   void lockExpiresAfterLockAtMostForAndCannotBeExtended() throws Exception {
     SimpleLock lock = lock(ofMillis(1000), ZERO);
+    // This waits until the lease has expired.
     try (var next = other.lock("job")) {
       assertTrue(lock.extend(ofHours(1), ZERO).isEmpty());
     }
@@ -123,6 +128,7 @@ class FairlockLockProviderTest {
       other.forceRelease("job");
       try (var next = other.lock("job")) {
         lock.unlock();
+        // This would throw if the unlock had released the next grant.
         next.renew();
       }
     }
@@ -148,8 +154,10 @@ class FairlockLockProviderTest {
 
   @Test
   void lockGrantedWithinAMillisecondUnlocksAfterClose() {
+    // ShedLock truncates its clock to milliseconds, so it is behind this time of creation.
     Instant created = Instant.now().truncatedTo(ChronoUnit.MILLIS).plusNanos(500_000);
     ClockProvider.setClock(Clock.fixed(created, ZoneOffset.UTC));
+
     try {
       var job = new LockConfiguration(created, "job", ofHours(1), ofMinutes(10));
       SimpleLock lock = provider.lock(job).orElseThrow();
@@ -165,12 +173,17 @@ class FairlockLockProviderTest {
   void unlockArrivesAfterAnOutage(@TempDir Path directory) throws Exception {
     String address = Server.freeAddress();
     var durable = Server.builder().listen(address).dataDir(directory);
+
     try (var patient = FairlockClient.builder().servers(address).retryFor(ofMinutes(1)).build()) {
       SimpleLock lock;
       try (var first = durable.start()) {
         lock = new FairlockLockProvider(patient).lock(job(ofHours(1), ofMinutes(10))).get();
       }
+
+      // The server is down, so the unlock fails, but the client keeps sending it.
       assertThrows(LockException.class, lock::unlock);
+
+      // Once it arrives, only lockAtLeastFor remains of the hour.
       try (var second = durable.start()) {
         while (patient.inspect("job").holder().remaining().toMinutes() > 10) {
           Thread.sleep(10);
@@ -181,6 +194,7 @@ class FairlockLockProviderTest {
 
   @Test
   void lockAtMostForAboveMaxLeaseIsRejected() {
+    // The server's max_lease is 24 hours by default.
     assertThrows(IllegalArgumentException.class, () -> lock(ofHours(25), ZERO));
   }
 
@@ -196,6 +210,7 @@ class FairlockLockProviderTest {
     return new LockConfiguration(Instant.now(), "job", atMost, atLeast);
   }
 
+  /** Checks the remaining lease, rounded to the nearest minute. */
   void assertMinutesLeft(long minutes) {
     assertEquals(minutes, other.inspect("job").holder().remaining().plusSeconds(30).toMinutes());
   }

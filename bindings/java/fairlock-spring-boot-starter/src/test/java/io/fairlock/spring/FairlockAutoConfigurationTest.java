@@ -63,6 +63,7 @@ class FairlockAutoConfigurationTest {
         assertEquals("shop-1", other.inspect("shop:order").holder().name());
       }
     }
+
     assertThrows(ClientClosedException.class, client::status);
   }
 
@@ -70,6 +71,7 @@ class FairlockAutoConfigurationTest {
   void secretComesFromAPropertyOrAFile(@TempDir Path directory) throws Exception {
     String secret = "correct-horse-battery";
     Path file = Files.writeString(directory.resolve("secret"), secret);
+
     try (var secured = Server.builder().listen("127.0.0.1:0").set("secret", secret).start()) {
       for (String property : List.of("fairlock.secret=" + secret, "fairlock.secret-file=" + file)) {
         try (var context = application(secured.address(), property).run()) {
@@ -83,6 +85,7 @@ class FairlockAutoConfigurationTest {
   /** Spring splits the URL at its commas, which leaves the scheme on the first address only. */
   @Test
   void urlSelectsTlsForEveryServer() throws Exception {
+    // The first byte that a TLS client sends is the type of its record.
     int tlsHandshake = 22;
     try (var first = new ServerSocket(0);
         var second = new ServerSocket(0)) {
@@ -127,6 +130,7 @@ class FairlockAutoConfigurationTest {
       command.environment().put("FAIRLOCK_SECRET", "correct-horse-battery\n");
       command.environment().put("FAIRLOCK_SECRET_FILE", "./no//such/file");
       command.environment().put("FAIRLOCK_CA_FILE", "/no/such/file");
+
       Process process = command.redirectErrorStream(true).start();
       List<String> output = process.inputReader().lines().toList();
       assertEquals(0, process.waitFor(), String.join("\n", output));
@@ -138,6 +142,7 @@ class FairlockAutoConfigurationTest {
     var command = Connect.command();
     command.command().addAll(1, List.of("-Dfairlock.tls=true", "-Dfairlock.cert-file=/no/cert"));
     command.environment().put("FAIRLOCK_KEY_FILE", "/no/key");
+
     Process process = command.redirectErrorStream(true).start();
     String output = String.join("\n", process.inputReader().lines().toList());
     // The client opens the files only if it has both paths.
@@ -170,6 +175,7 @@ class FairlockAutoConfigurationTest {
     try (var context =
         application(address, "fairlock.retry-for=0", "fairlock.connect-timeout=500ms").run()) {
       assertEquals(Status.DOWN, health(context));
+
       try (var started = Server.builder().listen(address).start()) {
         await(() -> health(context).equals(Status.UP));
       }
@@ -180,6 +186,7 @@ class FairlockAutoConfigurationTest {
   void healthIsDownWithoutAnActiveNode() throws Exception {
     String address = Server.freeAddress();
     try (var silentPeer = new ServerSocket(0)) {
+      // The node keeps starting while it waits for its peer.
       var peers = List.of("127.0.0.1:" + silentPeer.getLocalPort(), address);
       try (var node =
               Server.builder().cluster(peers, address).set("discovery_timeout", "60").start();
@@ -206,7 +213,10 @@ class FairlockAutoConfigurationTest {
       try (var lock = client.lock("order")) {
         assertThrows(WaitTimeoutException.class, () -> client.lock("order", briefly));
       }
+
       var registry = context.getBean(MeterRegistry.class);
+
+      // The wait and the hold both lasted about as long as maxWait.
       assertEquals(1, timer(registry, "fairlock.client.wait", "granted").count());
       assertTrue(timer(registry, "fairlock.client.wait", "timeout").totalTime(MILLISECONDS) >= 190);
       Timer hold = timer(registry, "fairlock.client.hold", "released");

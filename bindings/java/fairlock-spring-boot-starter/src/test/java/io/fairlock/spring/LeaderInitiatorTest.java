@@ -76,6 +76,7 @@ class LeaderInitiatorTest {
     leader.initiator.start();
     assertEquals("granted", leader.events.take());
     assertEquals("host", admin.election("leader").leader().orElseThrow().value());
+
     follower.initiator.start();
     await(() -> admin.inspect("leader").waiters() == 1);
   }

@@ -41,6 +41,7 @@ class OptionalModulesTest {
         Stream.of(System.getProperty("java.class.path").split(File.pathSeparator))
             .filter(path -> !new File(path).getName().matches("spring-(" + modules + ")-.*"))
             .collect(joining(File.pathSeparator));
+
     String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
     Path output = directory.resolve("output");
     Process process =
@@ -48,6 +49,7 @@ class OptionalModulesTest {
             .redirectErrorStream(true)
             .redirectOutput(output.toFile())
             .start();
+
     try {
       assertEquals(0, process.waitFor(), Files.readString(output));
     } finally {
