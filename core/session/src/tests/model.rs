@@ -7,6 +7,7 @@ use std::collections::HashMap;
 /// The server's identifier of a connection.
 pub(super) type SocketId = u64;
 
+/// How long a disconnected waiter keeps its place.
 const RECONNECT_GRACE: Micros = 500 * MS;
 
 #[derive(Default)]
@@ -17,6 +18,7 @@ pub(super) struct Model {
     last_token: u64,
     /// The client of each connection.
     pub(super) clients: BTreeMap<SocketId, usize>,
+    /// The replies that have not been sent yet.
     pub(super) replies: Vec<(SocketId, String)>,
 }
 
@@ -38,7 +40,9 @@ struct Waiter {
     client: usize,
     tag: Tag,
     lease: Millis,
+    /// When the wait ends, if it is limited.
     until: Option<Timestamp>,
+    /// `None` while the waiter is disconnected, which it has been since `detached_at`.
     socket: Option<SocketId>,
     detached_at: Timestamp,
 }
@@ -71,6 +75,7 @@ impl Model {
         self.replies.push((socket, text));
     }
 
+    /// Closes a connection. Its waiters stay queued for `RECONNECT_GRACE`.
     pub(super) fn close(&mut self, socket: SocketId, now: Timestamp) {
         self.clients.remove(&socket);
         for lock in self.keys.values_mut() {
@@ -97,6 +102,7 @@ impl Model {
         }
     }
 
+    /// Executes one request.
     pub(super) fn handle(&mut self, socket: SocketId, text: &str, now: Timestamp) {
         let Some(client) = self.clients.get(&socket).copied() else {
             return;
@@ -124,6 +130,7 @@ impl Model {
                 if ok {
                     lock.holder = None;
                 }
+
                 self.serve(&key.bytes(), now);
                 self.reply(socket, &Reply::Released { key, ok, tag });
             }
@@ -140,6 +147,7 @@ impl Model {
                 if let Some(holder) = holder {
                     holder.expires_at = holder.expires_at.max(now + lease.0 * MS);
                 }
+
                 self.reply(socket, &Reply::Renewed { key, ok, tag });
             }
             Request::Cancel { key, tag } => {
@@ -183,6 +191,7 @@ impl Model {
         tag: Tag,
         now: Timestamp,
     ) {
+        // An attempt that a later one or a cancel has overtaken is dropped.
         let seen = self.attempts.entry((client, tag.number)).or_default();
         if tag.attempt < *seen {
             return;

@@ -20,6 +20,7 @@ fn submit_all(h: &mut Harness) {
     h.acquire("k", Wait::No);
 }
 
+/// Takes a connection's unread requests, and returns the first letter of each.
 fn opcodes(h: &mut Harness, slot: PoolSlot) -> String {
     h.lines(slot).iter().map(|line| &line[..1]).collect()
 }
@@ -29,6 +30,7 @@ fn one_key_uses_one_connection() {
     let mut h = Harness::connected(&["a:1"]);
     submit_all(&mut h);
     assert_eq!(opcodes(&mut h, 1), "AKIRA");
+
     h.acquire("other", Wait::Forever);
     assert_eq!(opcodes(&mut h, 0), "A");
 }
@@ -37,10 +39,12 @@ fn one_key_uses_one_connection() {
 fn retries_keep_call_order() {
     let mut h = Harness::connected(&["a:1", "b:1", "c:1"]);
     submit_all(&mut h);
+
     h.disconnect(1);
     assert_eq!(opcodes(&mut h, 2), "AKIRA");
     h.disconnect(2);
     assert_eq!(opcodes(&mut h, 0), "AKIRA");
+
     h.reply(0, "N b:1");
     h.accept(1);
     assert_eq!(opcodes(&mut h, 1), "AKIRA");
@@ -51,12 +55,15 @@ fn new_call_does_not_overtake_redirect() {
     let mut h = Harness::new(&["a:1", "b:1"]);
     h.accept_as(1, "standby", "a:1", "a:1,b:1");
     h.acquire("k", Wait::Forever);
+
+    // The active node connects, but the key stays on the standby while a request is pending there.
     h.accept(0);
     h.acquire("k", Wait::Forever);
     h.reply(1, "M A k a:1 #1");
     h.acquire("k", Wait::Forever);
     h.reply(1, "M A k a:1 #2");
     h.reply(1, "M A k a:1 #3");
+
     h.acquire("k", Wait::Forever);
     assert_eq!(h.lines(0), [1, 2, 3, 4].map(|n| format!("A k 30 0 #{n}")));
 }
@@ -67,6 +74,8 @@ fn retransmission_does_not_move_key() {
     let lock = h.hold("k", 30_000, false).lock;
     h.acquire("k", Wait::Forever);
     h.submit(Command::ReleaseLock { lock });
+
+    // Only the copy of the release takes the other connection.
     h.advance(200 * MS);
     h.acquire("k", Wait::Forever);
     assert_eq!(opcodes(&mut h, 0), "ARA");

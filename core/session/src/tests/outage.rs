@@ -19,6 +19,7 @@ fn serve(h: &mut Harness, is_up: impl Fn(Timestamp) -> bool, until: Timestamp) {
                 (true, true) => {}
             }
         }
+
         if up {
             for (index, line) in h.all_lines() {
                 let fields: Vec<&str> = line.split(' ').collect();
@@ -32,6 +33,7 @@ fn serve(h: &mut Harness, is_up: impl Fn(Timestamp) -> bool, until: Timestamp) {
                 }
             }
         }
+
         h.advance(MS);
     }
 }
@@ -46,6 +48,8 @@ fn keep_alive_survives_short_restart() {
             let mut h = Harness::with(&["a:1"], |config| config.seed = seed);
             h.accept_all();
             h.hold("k", lease, true);
+
+            // The server is down for 50 ms. The seeds spread that over one interval of renewal.
             let gone = h.now + seed * lease * MS / 150;
             let until = gone + 2 * lease * MS;
             serve(&mut h, |now| !(gone..gone + 50 * MS).contains(&now), until);
@@ -53,6 +57,7 @@ fn keep_alive_survives_short_restart() {
         }
         lost.push((lease, times));
     }
+
     assert!(
         lost.iter().all(|(_, times)| *times == 0),
         "lost of 50: {lost:?}"
@@ -66,13 +71,16 @@ fn release_survives_two_restarts() {
         let mut h = Harness::with(&["a:1"], |config| config.seed = seed);
         h.accept_all();
         let grant = h.hold("k", 60_000, false);
+
         let begin = h.now;
         let call = h.submit(Command::ReleaseLock { lock: grant.lock });
+        // The second outage covers the time of the regular reconnect.
         let down =
             |now| now < begin + 50 * MS || (begin + 2_600 * MS..begin + 3_350 * MS).contains(&now);
         serve(&mut h, |now| !down(now), begin + 6 * SECOND);
         failed += usize::from(h.result(call) != Some(Ok(CallOutcome::Confirmed)));
     }
+
     assert_eq!(failed, 0, "failed releases out of 50");
 }
 
@@ -92,9 +100,11 @@ fn waiting_call_finds_starting_server() {
                 config.seed = seed;
                 config.retry_for = Duration::from_millis(retry_for);
             });
+
             let up_at = h.now + outage * MS;
             let call = h.submit(Command::Connect);
             serve(&mut h, |now| now >= up_at, up_at + delay * MS);
+
             let result = h.result(call);
             assert_eq!(
                 result,
@@ -115,8 +125,10 @@ fn call_survives_crash_behind_load_balancer() {
         h.connect(index);
         h.reply(index, &hello("n0:1"));
     }
+
     let call = h.acquire("k", Wait::Forever);
     h.advance(SECOND);
+
     // The node crashes, and the load balancer switches to the next one.
     for index in [1, 0] {
         h.disconnect(index);
@@ -124,6 +136,7 @@ fn call_survives_crash_behind_load_balancer() {
     h.advance(20 * MS);
     h.connect(1);
     h.reply(1, &hello("n1:1"));
+
     assert_eq!(h.result(call), None);
     assert!(h.line(1).starts_with("A k 30 0 #1."));
 }
@@ -135,6 +148,7 @@ fn full_session_accepts_release_and_close() {
     for _ in 0..crate::session::MAX_IN_FLIGHT {
         h.acquire("k", Wait::Forever);
     }
+
     let releasing = h.submit(Command::ReleaseLock { lock: grant.lock });
     let closing = h.submit(Command::Close);
     assert_eq!((h.result(releasing), h.result(closing)), (None, None));

@@ -42,6 +42,7 @@ fn every_kind_of_release_arrives_after_outage() {
     let dropped = h.hold("b", 3_600_000, false).lock;
     let lost = h.hold("c", 1_000, true).lock;
     let waiting = h.acquire("d", Wait::Forever);
+
     stay_down(&mut h, SECOND);
     assert_eq!(h.lost, [(lost, LostReason::Unconfirmed)]);
 
@@ -51,6 +52,7 @@ fn every_kind_of_release_arrives_after_outage() {
     h.cancel(waiting);
     let (key, token, force) = (Key::new(b"e").expect("a key"), token(7), true);
     h.submit(Command::Release { key, token, force });
+
     stay_down(&mut h, 60 * SECOND);
     assert_eq!(h.error(release), ErrorKind::ReleaseUnconfirmed);
     assert_eq!(h.session.in_flight(), 0);
@@ -60,6 +62,8 @@ fn every_kind_of_release_arrives_after_outage() {
         confirm_all(&mut h, slot),
         ["C d", "R a 100", "R b 100", "R c 100", "R e 7 force=1"]
     );
+
+    // The overdue release has ended the lock, so a repeated one is no loss.
     let again = h.submit(Command::ReleaseLock { lock: released });
     let line = h.line(slot);
     h.reply(slot, &format!("R a stale {}", tag(&line)));
@@ -73,6 +77,8 @@ fn unavailable_node_receives_one_overdue_release_at_a_time() {
     for lock in ["a", "b", "c"].map(|key| h.hold(key, 3_600_000, false).lock) {
         h.session.drop_lock(lock, h.now);
     }
+
+    // The releases become overdue after 25 rounds, when their timeout has passed.
     for round in 0..100 {
         h.advance(200 * MS);
         let mut releases = 0;
@@ -89,8 +95,10 @@ fn unavailable_node_receives_one_overdue_release_at_a_time() {
         }
         assert!(round <= 25 || releases == 1, "{releases} in round {round}");
     }
+
     let failures = h.logs.iter().filter(|log| log.event == "release_failed");
     assert_eq!(failures.count(), 3);
+
     h.advance(200 * MS);
     assert_eq!(confirm_all(&mut h, 0), ["R a 100", "R b 100", "R c 100"]);
 }
@@ -101,8 +109,10 @@ fn overdue_release_does_not_keep_a_closed_session() {
     let lock = h.hold("k", 3_600_000, false).lock;
     h.submit(Command::ReleaseLock { lock });
     stay_down(&mut h, 6 * SECOND);
+
     h.submit(Command::Close);
     assert!(h.finished);
+
     let again = h.submit(Command::ReleaseLock { lock });
     assert_eq!(h.error(again), ErrorKind::Closed);
 }

@@ -17,9 +17,11 @@ const CLIENTS: usize = 3;
 const LINGER: Micros = 16 * SECOND;
 const KEYS: [&str; 2] = ["k", "l"];
 
+/// A xorshift generator.
 struct Rng(u64);
 
 impl Rng {
+    /// Returns a number below `bound`.
     fn below(&mut self, bound: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -38,12 +40,14 @@ struct Path {
     client: usize,
     id: PoolConnectionId,
     socket: SocketId,
+    /// The lines to the server, each with its time of arrival.
     up: VecDeque<(Timestamp, String)>,
+    /// The lines to the client, each with its time of arrival.
     down: VecDeque<(Timestamp, String)>,
     stalled_until: Timestamp,
-    /// The client has server_closed its end. Lines in transit may still reach the server.
+    /// The client has closed its end. Lines in transit may still reach the server.
     client_closed: bool,
-    /// The server has server_closed its end.
+    /// The server has closed its end.
     server_closed: bool,
 }
 
@@ -65,18 +69,26 @@ struct Simulation {
     now: Timestamp,
     rng: Rng,
     model: Model,
+    /// Like the other vectors of clients' state, this has one entry for each client.
     sessions: Vec<Session>,
+    /// The calls that have not completed.
     calls: Vec<BTreeSet<CallId>>,
+    /// The acquires among them.
     acquires: Vec<Vec<CallId>>,
     /// The deadline of each acquire with a limited wait.
     deadlines: BTreeMap<(usize, CallId), Timestamp>,
+    /// The locks that have a handle, each with its token and key.
     locks: Vec<Vec<(LockId, Token, &'static str)>>,
+    /// The dials in progress, each with the time at which it completes and its client.
     connecting: Vec<(Timestamp, usize, PoolConnectionId)>,
     paths: Vec<Path>,
     last_socket: SocketId,
     lost: Vec<(usize, LockId)>,
+    /// When the server is up again.
     down_until: Timestamp,
+    /// Whether faults and calls are still being injected.
     faults: bool,
+    /// The number of locks acquired so far.
     granted: u32,
     /// The server knows each session by its index here, so a replacement is a new client.
     lifecycles: Vec<Lifecycle>,
@@ -106,6 +118,7 @@ impl Simulation {
             lifecycles: Vec::new(),
             delivered: BTreeSet::new(),
         };
+
         (0..CLIENTS).for_each(|_| sim.add_client());
         sim
     }
@@ -119,6 +132,7 @@ impl Simulation {
             seed: self.seed + nth as u64,
             ..default_config(&["a:1"])
         };
+
         self.sessions.push(Session::new(config, self.now));
         self.calls.push(BTreeSet::new());
         self.acquires.push(Vec::new());
@@ -158,6 +172,7 @@ impl Simulation {
             session.handle_collected(lock, self.now);
             return lifecycle.collected.push(lock);
         }
+
         lifecycle.owed.insert(token);
         self.delivered.remove(&token);
         match way % 4 {
@@ -169,15 +184,19 @@ impl Simulation {
         self.sessions[client].drop_lock(lock, self.now);
     }
 
+    /// Advances the simulation by 1 ms, and checks its invariants.
     fn step(&mut self) {
         self.now += MS;
+
         if self.faults {
             self.inject_faults();
         }
+
         self.connect();
         self.deliver();
         self.model.advance(self.now);
         self.route_replies();
+
         for client in self.running() {
             self.sessions[client].handle_timeout(self.now);
             self.pump(client);
@@ -192,6 +211,7 @@ impl Simulation {
         if self.now >= self.down_until && self.rng.once_in(if is_holding { 200 } else { 8000 }) {
             self.restart();
         }
+
         for index in 0..self.paths.len() {
             if self.rng.once_in(400) {
                 self.break_path(index);
@@ -199,6 +219,7 @@ impl Simulation {
                 self.paths[index].stalled_until = self.now + self.rng.below(3000) * MS;
             }
         }
+
         for client in self.running() {
             if self.rng.once_in(10_000) {
                 self.close(client);
@@ -240,6 +261,7 @@ impl Simulation {
         }
     }
 
+    /// Starts an acquire or a campaign with random options.
     fn acquire(&mut self, client: usize) {
         let key = KEYS[self.rng.below(2) as usize];
         let wait = match self.rng.below(4) {
@@ -247,6 +269,7 @@ impl Simulation {
             1 => Wait::Forever,
             _ => wait_ms(1 + self.rng.below(2000)),
         };
+
         let key = Key::new(key.as_bytes()).expect("a key");
         let options = AcquireRequest {
             mode: Default::default(),
@@ -262,10 +285,12 @@ impl Simulation {
             max_hold: None,
             log: false,
         };
+
         let command = match self.rng.once_in(4) {
             true => Command::Campaign { key, options },
             false => Command::Acquire { key, options },
         };
+
         let call = self.submit(client, command);
         self.acquires[client].push(call);
         if let Wait::For(time) = wait {
@@ -275,12 +300,14 @@ impl Simulation {
         }
     }
 
+    /// Breaks a connection in one of three ways.
     fn break_path(&mut self, index: usize) {
         let kind = self.rng.below(3);
         let path = &mut self.paths[index];
         if path.client_closed || path.server_closed {
             return;
         }
+
         let (client, id) = (path.client, path.id);
         match kind {
             // Both ends notice immediately.
@@ -300,11 +327,13 @@ impl Simulation {
                 self.model.close(path.socket, self.now);
             }
         }
+
         let error = io_error("reset");
         self.sessions[client].handle_disconnected(id, error, self.now);
         self.pump(client);
     }
 
+    /// Handles a session's events, and puts its requests on their paths.
     fn pump(&mut self, client: usize) {
         self.sessions[client].check_invariants();
         while let Some(event) = self.sessions[client].poll_event() {
@@ -335,6 +364,7 @@ impl Simulation {
                 }
             }
         }
+
         for path in self
             .paths
             .iter_mut()
@@ -356,6 +386,7 @@ impl Simulation {
         assert!(self.calls[client].remove(&call), "completed twice");
         self.acquires[client].retain(|other| *other != call);
         self.deadlines.remove(&(client, call));
+
         if let Ok(CallOutcome::Acquired {
             lock,
             key: held,
@@ -371,12 +402,14 @@ impl Simulation {
         }
     }
 
+    /// Completes, refuses or drops the dials that are due.
     fn connect(&mut self) {
         let now = self.now;
         let ready: Vec<_> = self
             .connecting
             .extract_if(.., |(at, ..)| *at <= now)
             .collect();
+
         for (_, client, id) in ready {
             if now < self.down_until && self.rng.once_in(2) {
                 // The SYN is dropped.
@@ -398,6 +431,7 @@ impl Simulation {
                 });
                 self.sessions[client].handle_connected(id, now);
             }
+
             self.pump(client);
         }
     }
@@ -432,6 +466,7 @@ impl Simulation {
                     break;
                 }
             }
+
             let path = &mut self.paths[index];
             if path.client_closed && !path.server_closed && path.up.is_empty() {
                 path.server_closed = true;
@@ -447,10 +482,12 @@ impl Simulation {
                 self.pump(client);
             }
         }
+
         self.paths
             .retain(|path| !(path.client_closed && path.server_closed));
     }
 
+    /// Puts the server's replies on their paths, with random delays that preserve their order.
     fn route_replies(&mut self) {
         for (socket, text) in std::mem::take(&mut self.model.replies) {
             let at = self.now + self.rng.below(4) * MS;
@@ -461,10 +498,12 @@ impl Simulation {
         }
     }
 
+    /// Checks the invariants that hold after every step.
     fn check(&mut self) {
         for (call, end) in &self.deadlines {
             assert!(self.now <= *end, "wait exceeded: {call:?}");
         }
+
         for client in self.running() {
             let lifecycle = &mut self.lifecycles[client];
             if !lifecycle.is_closed || !self.locks[client].is_empty() {
@@ -475,6 +514,7 @@ impl Simulation {
                 !is_lingering,
                 "a closed session without locks did not finish"
             );
+
             for (lock, token, key) in &self.locks[client] {
                 // Unlike its status, this includes a campaign that has been notified of the close.
                 if self.sessions[client].is_held(*lock, self.now) {
@@ -486,6 +526,7 @@ impl Simulation {
                     );
                 }
             }
+
             let mut entries = self.model.entries(client);
             let count = entries.len();
             entries.sort();
@@ -501,6 +542,7 @@ impl Simulation {
         for path in &mut self.paths {
             path.stalled_until = Timestamp::ZERO;
         }
+
         // Let clients reconnect and the leases of unconfirmed releases expire.
         for _ in 0..9_000 {
             self.step();

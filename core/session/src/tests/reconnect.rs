@@ -28,24 +28,28 @@ fn commands() -> [Command; 6] {
 /// Five nodes, and a round-robin load balancer at `lb:1`.
 #[derive(Default)]
 struct Cluster {
+    /// The index of the active node in `NODES`.
     active: usize,
     /// Nodes that know no active node. They defer requests, or reject them with `fail_fast`.
     minority: Vec<usize>,
     /// Nodes whose own addresses drop connection attempts, or refuse them with `fail_fast`.
     blocked: Vec<usize>,
     fail_fast: bool,
+    /// The number of connections through the load balancer so far.
     balanced: usize,
     /// The node of each connection. Requests on other connections are dropped.
     nodes: BTreeMap<PoolConnectionId, usize>,
 }
 
 impl Cluster {
+    /// Creates a client, and runs until it has connected.
     fn client(&mut self, servers: &[&str]) -> Harness {
         let mut h = Harness::new(servers);
         self.run(&mut h, 50 * MS);
         h
     }
 
+    /// Accepts the client's dials and answers its requests for `time`.
     fn run(&mut self, h: &mut Harness, time: Micros) {
         for _ in 0..time / (10 * MS) {
             for slot in h.sockets.keys().copied().collect::<Vec<_>>() {
@@ -53,16 +57,19 @@ impl Cluster {
                     self.accept(h, slot);
                 }
             }
+
             for (slot, line) in h.all_lines() {
                 let node = self.nodes.get(&h.sockets[&slot].id);
                 if let Some(reply) = node.and_then(|node| self.reply(*node, &line)) {
                     h.reply(slot, &reply);
                 }
             }
+
             h.advance(10 * MS);
         }
     }
 
+    /// Handles a dial, either of a node's own address or of the load balancer.
     fn accept(&mut self, h: &mut Harness, slot: PoolSlot) {
         let socket = &h.sockets[&slot];
         let node = match NODES.iter().position(|node| *node == socket.address) {
@@ -75,6 +82,7 @@ impl Cluster {
             }
         };
         self.nodes.insert(socket.id, node);
+
         let (role, active) = match node {
             _ if node == self.active => ("active", NODES[node]),
             _ if self.minority.contains(&node) => ("standby", "-"),
@@ -88,6 +96,7 @@ impl Cluster {
         );
     }
 
+    /// Returns the reply of `node` to a request, unless it defers the request.
     fn reply(&self, node: usize, line: &str) -> Option<String> {
         let (opcode, tag) = (&line[..1], tag(line));
         Some(match opcode {
@@ -108,6 +117,7 @@ impl Cluster {
         })
     }
 
+    /// Checks that `call` succeeds within a second.
     #[track_caller]
     fn assert_succeeds(&mut self, h: &mut Harness, call: CallId) {
         self.run(h, SECOND);
@@ -121,6 +131,7 @@ fn call_survives_closed_connections() {
     for command in commands() {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.submit(command);
+
         h.disconnect(1);
         h.disconnect(0);
         Cluster::default().assert_succeeds(&mut h, call);
@@ -131,6 +142,7 @@ fn call_survives_closed_connections() {
 fn call_after_pause_replaces_connections() {
     for command in commands() {
         let mut h = Harness::connected(&["a:1"]);
+        // The process is paused for longer than the server's idle timeout.
         h.now += 20 * SECOND;
         let call = h.submit(command);
         Cluster::default().assert_succeeds(&mut h, call);
@@ -150,15 +162,20 @@ fn call_leaves_silent_connection() {
             acquire("k", 30_000, Wait::No),
             acquire("k", 30_000, Wait::Forever),
         ] {
+            // The load balancer leads to node 1 first.
             let mut cluster = Cluster {
                 active: if servers == ["lb:1"] { 1 } else { 0 },
                 ..Cluster::default()
             };
             let mut h = Harness::with(servers, |config| config.follow_redirects = follow);
             cluster.run(&mut h, 50 * MS);
+
             let call = h.submit(command);
+            // The connection with the request falls silent.
             let used = h.sockets.values().find(|socket| !socket.lines.is_empty());
             cluster.nodes.remove(&used.expect("a request").id);
+
+            // The client detects the stall after 2 s.
             cluster.run(&mut h, 2500 * MS);
             h.grant(call);
         }
@@ -172,8 +189,10 @@ fn call_replaces_silent_connections() {
         for seeds in [1, 3] {
             let mut cluster = Cluster::default();
             let mut h = cluster.client(&NODES[..seeds]);
+
             (cluster.active, cluster.blocked) = (active, blocked.clone());
             cluster.nodes.clear();
+
             let call = h.acquire("k", Wait::No);
             cluster.run(&mut h, 3500 * MS);
             h.grant(call);
@@ -185,8 +204,10 @@ fn call_replaces_silent_connections() {
 fn call_leaves_silent_node_for_one_that_announced_nothing() {
     let mut cluster = Cluster::default();
     let mut h = cluster.client(&NODES[..2]);
+
     (cluster.active, cluster.blocked) = (1, vec![0]);
     cluster.nodes.retain(|_, node| *node != 0);
+
     let call = h.acquire("k", Wait::No);
     cluster.run(&mut h, 2500 * MS);
     h.grant(call);
@@ -198,6 +219,7 @@ fn short_wait_ends_backoff() {
     h.refuse(0);
     h.refuse(1);
     h.advance(SECOND);
+
     let call = h.acquire("k", wait_ms(500));
     Cluster::default().assert_succeeds(&mut h, call);
 }
@@ -206,12 +228,17 @@ fn short_wait_ends_backoff() {
 fn call_ends_backoff_of_discovered_address() {
     let mut cluster = Cluster::default();
     let mut h = cluster.client(&NODES[..1]);
+
+    // Every node goes down.
     (cluster.blocked, cluster.fail_fast) = ((0..5).collect(), true);
     for slot in h.sockets.keys().copied().collect::<Vec<_>>() {
         h.disconnect(slot);
     }
+
     let call = h.acquire("k", Wait::Forever);
     cluster.run(&mut h, SECOND);
+
+    // Only the last node, which the client has discovered, comes back.
     (cluster.active, cluster.blocked) = (4, (0..4).collect());
     cluster.assert_succeeds(&mut h, call);
 }
@@ -227,6 +254,7 @@ fn redials_load_balancer() {
                 ..Cluster::default()
             };
             let mut h = Harness::with(&["lb:1"], |config| config.follow_redirects = follow);
+
             let call = h.submit(command);
             cluster.assert_succeeds(&mut h, call);
             assert_eq!(cluster.balanced, 5, "stops at the active node");
@@ -244,6 +272,7 @@ fn standbys_alone_are_connection_error() {
                 ..Cluster::default()
             };
             let mut h = cluster.client(&NODES[..3]);
+
             let call = h.acquire("k", wait);
             cluster.run(&mut h, 30 * SECOND);
             assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
@@ -258,6 +287,7 @@ fn calls_leave_minority() {
         for command in commands() {
             let mut cluster = Cluster::default();
             let mut h = cluster.client(&NODES[..seeds]);
+
             (cluster.active, cluster.minority, cluster.fail_fast) = (4, vec![0, 1], true);
             let call = h.submit(command);
             cluster.assert_succeeds(&mut h, call);
@@ -271,6 +301,7 @@ fn keep_alive_leaves_minority() {
         let mut cluster = Cluster::default();
         let mut h = cluster.client(&NODES[..seeds]);
         h.hold("k", 1000, true);
+
         (cluster.active, cluster.minority, cluster.fail_fast) = (4, vec![0, 1], fail_fast);
         cluster.run(&mut h, 20 * SECOND);
         assert_eq!(h.lost, [], "{seeds} seeds, fail_fast: {fail_fast}");
@@ -287,6 +318,7 @@ fn keep_alive_behind_load_balancer_leaves_minority() {
     };
     let mut h = cluster.client(&["lb:1"]);
     h.hold("k", 3000, true);
+
     (cluster.active, cluster.minority) = (4, vec![1, 2]);
     cluster.run(&mut h, 20 * SECOND);
     assert_eq!(h.lost, []);
@@ -297,16 +329,19 @@ fn waiter_survives_quick_failovers() {
     for crash in [true, false] {
         let mut h = Cluster::default().client(&NODES[..2]);
         let call = h.acquire("k", Wait::Forever);
+
         for round in 0..30 {
             let (old, new) = (round % 2, 1 - round % 2);
             let line = h.lines(old).pop().expect("the request");
             h.advance(SECOND - MS);
+
             if crash {
                 h.disconnect(old);
                 h.accept_as(old, "standby", NODES[new], "a:1,b:1");
             } else {
                 h.reply(old, &format!("M A k {} {}", NODES[new], tag(&line)));
             }
+
             h.reply(new, &format!("N {}", NODES[new]));
             assert_eq!(h.result(call), None, "round {round}");
         }
@@ -318,6 +353,7 @@ fn reconnect(h: &mut Harness) -> (PoolSlot, String) {
     h.disconnect(0);
     h.disconnect(1);
     h.accept_all();
+
     let [(slot, line)] = &h.all_lines()[..] else {
         panic!("expected one request");
     };
@@ -331,11 +367,13 @@ fn only_stale_verification_loses_lock() {
     let lock = h.hold("k", 30_000, false).lock;
     h.advance(SECOND);
     let before = h.status(lock);
+
     for reply in ["K k ok #", "E K k denied # no permission"] {
         let (slot, tag) = reconnect(&mut h);
         h.reply(slot, &reply.replace('#', &tag));
         assert_eq!(h.status(lock), before);
     }
+
     let (slot, tag) = reconnect(&mut h);
     h.reply(slot, &format!("K k stale {tag}"));
     assert_eq!(h.lost, [(lock, LostReason::Taken)]);
@@ -347,6 +385,7 @@ fn new_active_node_verifies_locks() {
         let mut h = Cluster::default().client(&NODES[..2]);
         h.hold("k", 30_000, false);
         h.acquire("l", Wait::Forever);
+
         h.reply(0, notice);
         h.accept(2);
         assert_eq!(h.lines(2)[1..], ["K k 100 0.001 #3"]);
@@ -359,6 +398,7 @@ fn second_active_node_gets_no_requests() {
     h.accept_as(1, "active", "b:1", "a:1,b:1");
     h.advance(SECOND / 2);
     h.hold("k", 600_000, false);
+
     h.accept_as(0, "active", "a:1", "a:1,b:1");
     for key in ["l", "m"] {
         h.acquire(key, Wait::Forever);
@@ -376,6 +416,7 @@ fn loss_of_active_node_verifies_locks_on_another() {
 
 #[test]
 fn verification_restores_renewals() {
+    // The verification asks for the rest of the renewal, or for a full lease if one is longer.
     for (keep_alive, renewal, expected) in [
         (false, 600_000, "598"),
         (false, 30_000, "28"),
@@ -388,6 +429,7 @@ fn verification_restores_renewals() {
         h.submit(Command::RenewLock { lock, lease });
         let (slot, line) = h.all_lines().pop().expect("a renewal");
         h.reply(slot, &format!("K k ok {}", tag(&line)));
+
         h.advance(2 * SECOND);
         h.reply(0, "! ended k 100");
         let (slot, line) = h.all_lines().pop().expect("a verification");
@@ -413,11 +455,14 @@ fn stale_lock_is_released_only_by_its_holder() {
     for event in events {
         let mut h = Harness::connected(&["a:1"]);
         let lock = h.hold("k", 30_000, true).lock;
+
         h.reply(0, "! ended k 100");
         let (slot, line) = h.all_lines().pop().expect("a verification");
         h.reply(slot, &format!("K k stale {}", tag(&line)));
         assert_eq!(h.lost, [(lock, LostReason::Taken)]);
+
         event(&mut h, lock);
+        // Nothing is sent, even after the lease of 30 s has ended.
         for _ in 0..40 {
             assert_eq!(h.all_lines(), []);
             h.advance_alive(SECOND);
@@ -433,7 +478,9 @@ fn verification_does_not_affect_timers() {
     ] {
         let mut h = Harness::connected(&["a:1"]);
         let lock = h.hold("k", 1000, keep_alive).lock;
+
         reconnect(&mut h);
+        // The loss is due after seven eighths of the lease.
         h.advance(875 * MS);
         assert_eq!(h.lost, [(lock, reason)]);
         assert_eq!(h.session.in_flight(), 0);
@@ -444,6 +491,7 @@ fn verification_does_not_affect_timers() {
 fn refused_verification_does_not_hide_a_notification() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold("k", 30_000, false).lock;
+
     h.reply(0, "! ended k 100");
     for code in ["busy", "denied"] {
         assert_eq!(h.lost, []);

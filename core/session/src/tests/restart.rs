@@ -27,6 +27,7 @@ impl Harness {
             assert!(self.now < from + 4 * SECOND, "no reconnect");
             self.advance(10 * MS);
         }
+
         let index = *self.sockets.keys().next().expect("a connection");
         self.accept(index);
         (index, self.line(index))
@@ -35,10 +36,12 @@ impl Harness {
 
 #[test]
 fn call_survives_restart() {
+    // The server crashes, completes one more handshake while leaving, or rejects its waiters.
     for (leaves, refuses) in [(false, false), (true, false), (false, true)] {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.acquire("k", wait_ms(20_000));
         h.advance(SECOND);
+
         if refuses {
             // A graceful shutdown rejects waiters before it closes the connections.
             while let Some((index, line)) = h.all_lines().pop() {
@@ -46,6 +49,7 @@ fn call_survives_restart() {
                 h.reply(index, &refusal);
             }
         }
+
         // The request is retried on the second connection before that breaks too.
         h.disconnect(1);
         h.disconnect(0);
@@ -54,6 +58,7 @@ fn call_survives_restart() {
             h.advance(MS);
             h.disconnect(0);
         }
+
         let broken = h.now;
         for index in [0, 1] {
             if h.sockets.contains_key(&index) {
@@ -65,6 +70,7 @@ fn call_survives_restart() {
             assert_eq!(h.result(call), None, "{leaves} {refuses}");
             h.advance(10 * MS);
         }
+
         let index = *h.sockets.keys().next().expect("a connection");
         h.accept(index);
         let line = h.line(index);
@@ -82,7 +88,9 @@ fn call_survives_repeated_restarts() {
     for (restarts, uptime) in [(20, SECOND), (5, 8 * SECOND)] {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.acquire("k", Wait::Forever);
+
         for restart in 0..restarts {
+            // The server is up, and the request waits in its queue.
             let mut queued_on = 0;
             let until = h.now + uptime;
             while h.now < until {
@@ -96,6 +104,7 @@ fn call_survives_repeated_restarts() {
                 }
                 h.advance(100 * MS);
             }
+
             h.disconnect(queued_on);
             if uptime > 5 * SECOND {
                 // The stopping server completes one more handshake.
@@ -106,6 +115,7 @@ fn call_survives_repeated_restarts() {
                     h.disconnect(slot);
                 }
             }
+
             h.refuse_all();
             assert_eq!(h.result(call), None, "restart {restart} of {restarts}");
         }
@@ -116,6 +126,7 @@ fn call_survives_repeated_restarts() {
 fn call_fails_if_server_stays_down() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
+
     h.disconnect(1);
     h.disconnect(0);
     let broken = h.now;
@@ -131,6 +142,7 @@ fn call_fails_if_server_stays_down() {
         assert!(h.now < broken + 7 * SECOND, "call did not complete");
         h.advance(10 * MS);
     };
+
     assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
     assert!(h.now >= broken + 3 * SECOND, "retry_for");
     assert!(error.to_string().contains("connection refused"), "{error}");
@@ -140,6 +152,7 @@ fn call_fails_if_server_stays_down() {
 fn call_fails_during_crash_loop() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
+
     let began = h.now;
     let mut down_until = began;
     let error = loop {
@@ -147,6 +160,8 @@ fn call_fails_during_crash_loop() {
             break result.expect_err("never granted");
         }
         assert!(h.now < began + 20 * SECOND, "call did not complete");
+
+        // The server crashes 100 ms after each handshake, and restarts 500 ms later.
         for index in [0, 1] {
             match h.sockets.get(&index) {
                 Some(socket) if socket.connected => {
@@ -162,6 +177,7 @@ fn call_fails_during_crash_loop() {
         }
         h.advance(100 * MS);
     };
+
     assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
     assert!(h.now >= began + 3 * SECOND, "retry_for");
 }
@@ -173,14 +189,18 @@ fn campaign_outlasts_outage() {
     };
     let mut h = Harness::connected(&["a:1"]);
     let call = h.submit(Command::Campaign { key, options });
+
+    // The outage lasts for a minute.
     h.disconnect_all();
     for _ in 0..600 {
         h.refuse_all();
         h.advance(100 * MS);
     }
     h.refuse_all();
+
     let outages = h.logs.iter().filter(|record| record.event == "outage");
     assert_eq!(outages.count(), 1);
+
     let (slot, line) = h.line_after_reconnect();
     h.reply(slot, &format!("A k 7 {}", tag(&line)));
     assert_eq!(h.grant(call).token, token(7));
@@ -188,18 +208,22 @@ fn campaign_outlasts_outage() {
 
 #[test]
 fn wait_expiring_in_outage_is_connection_error() {
+    // The server is down.
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", wait_ms(2000));
     h.advance(SECOND);
     h.disconnect_all();
     h.refuse_all();
+
     h.advance(SECOND - 1);
     assert_eq!(h.result(call), None);
     h.advance(1);
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
 
+    // The server declines every attempt.
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", wait_ms(100));
+
     for _ in 0..150 {
         for (index, line) in h.all_lines() {
             if line.starts_with('A') {
@@ -208,6 +232,7 @@ fn wait_expiring_in_outage_is_connection_error() {
         }
         h.advance(MS);
     }
+
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
     assert!(h.session.cx.router.is_empty());
 }
@@ -217,9 +242,11 @@ fn falls_back_to_discovered_node() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
     let (index, line) = h.all_lines().pop().expect("sent");
+
     h.reply(index, &format!("M A k b:1 {}", tag(&line)));
     h.accept(2);
     assert_eq!(h.line(2), "A k 30 0 #1");
+
     // The request moves back to the first node, which then crashes.
     h.reply(0, "N a:1");
     assert!(h.lines(2).is_empty());
@@ -228,6 +255,7 @@ fn falls_back_to_discovered_node() {
     h.disconnect(1 - index);
     h.refuse_all();
     h.advance(20 * MS);
+
     let line = h.lines(2).remove(0);
     assert!(line.starts_with("A k 30 0 #1."), "{line}");
     h.reply(2, &format!("A k 7 {}", tag(&line)));
@@ -239,6 +267,7 @@ fn retry_for_expires_on_time() {
     let mut h = Harness::with(&["a:1"], |config| config.retry_for = Duration::from_secs(1));
     h.accept_all();
     let call = h.acquire("k", Wait::Forever);
+
     h.disconnect_all();
     h.advance(SECOND - 1);
     assert_eq!(h.result(call), None);
@@ -255,8 +284,10 @@ fn try_acquire_and_query_survive_restart() {
     ] {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.submit(command);
+
         h.disconnect_all();
         h.refuse_all();
+
         let (index, line) = h.line_after_reconnect();
         if line.starts_with('A') {
             assert!(line.starts_with("A k 30 - #1."), "{line}");
@@ -273,8 +304,10 @@ fn cancel_during_outage_is_sent_later() {
     for close in [false, true] {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.acquire("k", Wait::Forever);
+
         h.disconnect_all();
         h.refuse(0);
+
         if close {
             h.submit(Command::Close);
             assert_eq!(h.error(call), ErrorKind::Closed);
@@ -282,8 +315,10 @@ fn cancel_during_outage_is_sent_later() {
             h.cancel(call);
             assert_eq!(h.error(call), ErrorKind::Cancelled);
         }
+
         h.accept(1);
         assert_eq!(h.line(1), "C k #1.2");
+
         h.reply(1, "C k ok #1.2");
         h.advance(4 * SECOND);
         assert!(h.session.cx.router.is_empty() && h.session.in_flight() == 0);
@@ -298,6 +333,7 @@ fn call_survives_restart_of_last_node() {
         h.refuse_all();
         let call = h.acquire("k", Wait::Forever);
         assert_eq!(h.line(0), "A k 30 0 #1");
+
         h.advance(SECOND);
         h.disconnect(0);
         // The immediate reconnect fails.
@@ -311,6 +347,7 @@ fn call_survives_restart_of_last_node() {
             }
             assert_eq!(h.result(call), None, "seed {seed}");
         }
+
         h.accept(0);
         assert_eq!(h.line(0), "A k 30 0 #1.1");
     }

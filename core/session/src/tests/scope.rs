@@ -6,6 +6,8 @@ use super::*;
 fn expiry_fails_scope() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold("k", 1_000, false).lock;
+
+    // The lock is lost after seven eighths of its lease.
     h.advance(900 * MS);
     let call = h.submit(Command::FinishLock { lock });
     let reason = LostReason::Expired;
@@ -27,6 +29,7 @@ fn release_in_body_suppresses_loss() {
 fn unconfirmed_release_only_logs() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold("k", 1_000, false).lock;
+
     let call = h.submit(Command::FinishLock { lock });
     h.advance(6 * SECOND);
     assert_eq!(h.result(call), Some(Ok(CallOutcome::Done)));
@@ -38,11 +41,14 @@ fn forced_release_retries_same_token() {
     let mut h = Harness::connected(&["a:1"]);
     let key = Key::new(b"k").unwrap();
     let call = h.submit(Command::ForceRelease { key });
+    // The client looks up the holder, and then releases its token.
+
     let (slot, line) = h.all_lines().remove(0);
     h.reply(
         slot,
         &format!("b k 7 10 0 - h:1 age=1 {0}\nB k 1 {0}", tag(&line)),
     );
+
     h.advance(200 * MS);
     let lines = h.all_lines();
     assert_eq!(lines.len(), 2);
@@ -51,6 +57,7 @@ fn forced_release_retries_same_token() {
             .iter()
             .all(|(_, line)| line.starts_with("R k 7 force=1"))
     );
+
     h.reply(lines[1].0, &format!("R k ok {}", tag(&lines[1].1)));
     assert_eq!(h.result(call), Some(Ok(CallOutcome::Confirmed)));
 }

@@ -26,12 +26,14 @@ impl Harness {
         found.expect(prefix)
     }
 
+    /// Takes the unread request that starts with `prefix`, and answers it with `reply`.
     #[track_caller]
     fn respond(&mut self, prefix: &str, reply: &str) {
         let (slot, line) = self.request(prefix);
         self.reply(slot, &format!("{reply} {}", tag(&line)));
     }
 
+    /// Acquires the set, with token 1 for `a` and token 2 for `b`.
     fn hold_set(&mut self) -> LockId {
         let call = self.acquire_set();
         self.respond("A a", "A a 1");
@@ -57,6 +59,7 @@ fn stale_token_names_its_key_and_blames_a_successor_only_after_a_loss() {
         let mut h = Harness::connected(&["a:1"]);
         let lock = h.hold_set();
         h.now += elapsed;
+
         let error = h.fail_fence(lock, message).unwrap_err();
         assert_eq!(error.kind(), &ErrorKind::StaleToken);
         assert_eq!(error.key_bytes(), Some(&b"b"[..]));
@@ -69,6 +72,7 @@ fn stale_token_loses_the_lock_and_leaves_the_release_to_the_application() {
     let mut h = Harness::connected(&["a:1"]);
     let Grant { lock, token } = h.hold("k", 30_000, true);
     let wait = h.submit(Command::WaitLost { lock });
+
     assert_eq!(h.fail_fence(lock, "connection reset"), Ok(None));
     assert!(h.status(lock).held);
 
@@ -77,12 +81,14 @@ fn stale_token_loses_the_lock_and_leaves_the_release_to_the_application() {
         assert_eq!(result.unwrap_err().kind(), &ErrorKind::StaleToken);
         assert_eq!(h.lost, [(lock, LostReason::Taken)]);
     }
+
     let loss = h.session.loss(lock).unwrap();
     assert!(loss.to_string().contains("fenced transaction"), "{loss}");
     assert_eq!(h.result(wait), Some(Ok(CallOutcome::Ended(Some(loss)))));
 
     h.advance_alive(20 * SECOND);
     assert_eq!((h.all_lines(), h.session.in_flight()), (vec![], 0));
+
     h.submit(Command::ReleaseLock { lock });
     h.request("R k");
 }
@@ -91,10 +97,12 @@ fn stale_token_loses_the_lock_and_leaves_the_release_to_the_application() {
 fn stale_token_of_one_key_loses_set() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold_set();
+
     h.fail_fence(lock, "stale fencing token 2").unwrap_err();
     let finish = h.submit(Command::FinishLock { lock });
     h.respond("R a 1", "R a ok");
     h.respond("R b 2", "R b ok");
+
     let loss = h.result(finish).unwrap().unwrap_err();
     assert_eq!(loss.lost_reason(), Some(LostReason::Taken));
     assert_eq!(loss.key_bytes(), Some(&b"b"[..]));
@@ -104,8 +112,11 @@ fn stale_token_of_one_key_loses_set() {
 fn renews_earlier_keys_and_rolls_back() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire_set();
+
     h.advance(250 * MS);
     h.respond("A a 3 4 ", "A a 1");
+
+    // While the call waits for `b`, it renews `a` after a third of the lease.
     h.advance(750 * MS);
     h.respond("K a 1 3 ", "K a ok");
     h.respond("A b 3 3.75 ", "T b");
@@ -114,6 +125,7 @@ fn renews_earlier_keys_and_rolls_back() {
         (error.kind(), error.key_bytes()),
         (&ErrorKind::WaitTimeout, Some(&b"b"[..]))
     );
+
     h.respond("R a 1", "R a ok");
     assert_eq!((h.session.lock_count(), h.session.in_flight()), (0, 0));
 }
@@ -123,6 +135,7 @@ fn loss_while_waiting_fails_set() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire_set();
     h.respond("A a", "A a 1");
+
     h.advance(SECOND);
     h.respond("K a", "K a stale");
     assert!(matches!(h.error(call), ErrorKind::LockLost { .. }));
@@ -133,10 +146,12 @@ fn loss_while_waiting_fails_set() {
 fn losing_one_key_loses_set() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold_set();
+
     let renew = h.submit(Command::RenewLock { lock, lease: None });
     h.respond("K b 2", "K b stale");
     assert!(matches!(h.error(renew), ErrorKind::LockLost { .. }));
     assert_eq!(h.status(lock).lost, Some(LostReason::Taken));
+
     h.submit(Command::Close);
     h.submit(Command::ReleaseLock { lock });
     h.request("R a 1");
@@ -148,6 +163,7 @@ fn log_names_the_key_that_was_lost() {
     let lock = h.hold_set();
     h.submit(Command::RenewLock { lock, lease: None });
     h.respond("K b 2", "K b stale");
+
     let losses = h.logs.iter().filter(|log| log.event == "lock_lost");
     let keys: Vec<_> = losses.map(|log| log.key.as_deref()).collect();
     assert_eq!(keys, [Some(&b"b"[..])]);
@@ -160,6 +176,7 @@ fn release_of_taken_set_waits_for_every_key() {
         let lock = h.hold_set();
         h.reply(0, "! ended a 1");
         h.respond("K a 1", "K a stale");
+
         let (release, expected) = match is_scope {
             true => (
                 Command::FinishLock { lock },
@@ -167,6 +184,7 @@ fn release_of_taken_set_waits_for_every_key() {
             ),
             false => (Command::ReleaseLock { lock }, Ok(CallOutcome::Stale)),
         };
+
         let call = h.submit(release);
         h.respond("R a 1", "R a stale");
         assert_eq!(h.result(call), None);
@@ -181,6 +199,7 @@ fn unconfirmed_release_of_taken_set_reports_the_loss() {
     let lock = h.hold_set();
     h.reply(0, "! ended a 1");
     h.respond("K a 1", "K a stale");
+
     let call = h.submit(Command::ReleaseLock { lock });
     h.advance(5 * SECOND);
     assert_eq!(h.result(call), Some(Ok(CallOutcome::Stale)));
@@ -191,6 +210,7 @@ fn release_waits_for_every_key() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold_set();
     let release = h.submit(Command::ReleaseLock { lock });
+
     h.respond("R a 1", "R a ok");
     assert_eq!(h.result(release), None);
     h.respond("R b 2", "R b stale");
@@ -202,13 +222,16 @@ fn observer_survives_outage() {
     let mut h = Harness::connected(&["a:1"]);
     let (key, known) = (Key::new(b"e").unwrap(), Some(token(7)));
     let call = h.submit(Command::Observe { key, known });
+
     h.advance(600 * SECOND);
     assert_eq!(h.result(call), None);
+
     while h.sockets.is_empty() {
         h.advance(MS);
     }
     h.accept_all();
     let (slot, line) = h.request("O e 7");
+
     h.cancel(call);
     assert_eq!(h.line(slot), format!("C e {}", tag(&line)));
 }
@@ -227,6 +250,7 @@ fn each_logged_key_has_one_acquire_and_one_release() {
             h.respond("K b", "K b stale");
         }),
     ];
+
     for (outcome, end) in ends {
         let mut h = Harness::connected(&["a:1"]);
         let Command::Acquire { key, mut options } = acquire("a", 30_000, Wait::Forever) else {
@@ -235,14 +259,17 @@ fn each_logged_key_has_one_acquire_and_one_release() {
         options.log = true;
         let keys = vec![key, Key::new(b"b").unwrap()];
         let call = h.submit(Command::AcquireAll { keys, options });
+
         h.advance(10 * MS);
         h.respond("A a", "A a 1");
         h.advance(20 * MS);
         h.respond("A b", "A b 2");
         let lock = h.grant(call).lock;
+
         h.advance(100 * MS);
         end(&mut h, lock);
         h.submit(Command::Close);
+
         assert_eq!(
             h.timings(),
             [

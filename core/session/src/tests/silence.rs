@@ -4,6 +4,7 @@ use super::*;
 use crate::ErrorExt;
 use std::collections::VecDeque;
 
+/// Creates a session that is still dialing, with this `retry_for`.
 fn retrying_for(millis: u64) -> Harness {
     let retry_for = Duration::from_millis(millis);
     Harness::with(&["a:1"], |config| config.retry_for = retry_for)
@@ -26,6 +27,7 @@ fn frozen_server_is_not_contention() {
     for wait in [1, 500, 2000, 5000, 20_000] {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.acquire("k", wait_ms(wait));
+
         let (error, elapsed) = failure(&mut h, call);
         assert_eq!(error.kind(), &ErrorKind::ConnectionFailed, "{wait}");
         // The connection is closed after 10 s, and `retry_for` follows.
@@ -41,6 +43,7 @@ fn frozen_server_fails_attach_and_query_after_five_seconds() {
         let call = h.submit(command);
         let (error, elapsed) = failure(&mut h, call);
         assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
+        // The connection stalls after 2 s, and `retry_for` follows.
         assert_eq!(elapsed, 5 * SECOND);
     }
 }
@@ -52,6 +55,7 @@ fn error_does_not_understate_silence() {
         let mut h = retrying_for(retry_for);
         h.accept_all();
         let call = h.acquire("k", Wait::Forever);
+
         let message = failure(&mut h, call).0.to_string();
         if let Some((_, rest)) = message.split_once("no response for ") {
             let silence: f64 = rest.split('s').next().unwrap().parse().unwrap();
@@ -77,6 +81,7 @@ fn run_slowly(h: &mut Harness, round_trip: Micros, time: Micros) -> Vec<String> 
             };
             replies.push((h.now + round_trip, h.sockets[&slot].id, reply));
         }
+
         h.advance(50 * MS);
         let now = h.now;
         for (_, id, reply) in replies.extract_if(.., |(due, ..)| *due <= now) {
@@ -101,13 +106,17 @@ fn slow_path_costs_neither_position_nor_lock() {
             };
             h.accept_as(1, role, "a:1", &servers.join(","));
             let established = [0, 1].map(|slot| h.sockets[&slot].id);
+
             h.hold("held", 30_000, true);
             let calls = ["k", "l"].map(|key| h.acquire(key, Wait::Forever));
+
             let requests = run_slowly(&mut h, round_trip * MS, 60 * SECOND);
             assert_eq!(requests.len(), 2, "nothing is resent: {requests:?}");
             assert_eq!(calls.map(|call| h.result(call)), [None, None]);
             assert_eq!([0, 1].map(|slot| h.sockets[&slot].id), established);
             assert_eq!(h.lost, []);
+
+            // Apart from the first two dials, each server gets at most one per reconnect interval.
             let one_per_server_and_interval = servers.len() * 60 / 3;
             assert!(h.dials[2..].len() <= one_per_server_and_interval);
         }
@@ -130,9 +139,11 @@ fn waiter_outlasts_pause_of_server() {
         let mut h = Harness::impatient(&["a:1"]);
         let call = h.acquire("k", Wait::Forever);
         h.advance_alive(queued_for * MS);
+
         h.advance(3500 * MS);
         assert_eq!((h.result(call), h.resets), (None, 0));
         assert_eq!(h.dials.len(), 3, "one spare connection");
+
         h.accept_all();
         // Either connection may answer first.
         h.advance_alive(20 * SECOND);
@@ -176,11 +187,13 @@ fn run_with_slow_commits(h: &mut Harness, call: CallId, commit_time: Micros) -> 
             let queue = queues.entry(slot).or_default();
             queue.push_back((h.now + delay, reply));
         }
+
         for (&slot, queue) in &mut queues {
             while queue.front().is_some_and(|(due, _)| *due <= h.now) {
                 h.reply(slot, &queue.pop_front().expect("a reply").1);
             }
         }
+
         if let Some(result) = h.result(call) {
             result.expect("a success");
             return h.now - start;
@@ -205,6 +218,7 @@ fn slow_commits_do_not_move_a_request_forever() {
                 force: false,
             },
         ];
+
         for command in commands {
             let mut h = Harness::connected(&["a:1"]);
             let call = h.submit(command);
@@ -219,10 +233,13 @@ fn probe_does_not_shorten_the_time_of_a_call() {
     let mut h = Harness::connected(&["a:1"]);
     h.acquire("first", Wait::No);
     h.advance(1900 * MS);
+
     // The first connection is about to stall, and the client then pings the second one at once.
     let call = h.acquire("second", Wait::No);
+    // The call still gets 2 s to detect a stall, and then `retry_for`.
     h.advance(4900 * MS);
     assert_eq!(h.result(call), None);
+
     h.advance(100 * MS);
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
 }
@@ -233,6 +250,7 @@ fn silent_hosts_are_not_called_connected() {
         let mut h = Harness::new(&["a:1", "b:1"]);
         h.accept_as(0, "active", "a:1", "a:1,b:1");
         h.accept_as(1, "standby", "a:1", "a:1,b:1");
+
         let call = h.acquire("k", wait_ms(wait));
         let message = failure(&mut h, call).0.to_string();
         let details = format!("a:1: no reply; b:1: {standby}");
@@ -247,6 +265,7 @@ fn late_grant_on_stalled_connection_is_no_second_grant() {
         let call = moved_call(&mut h);
         h.reply(0, "A k 100 #1.1");
         let lock = h.grant(call).lock;
+
         if end == "detach" {
             h.session.detach_lock(lock, h.now);
         } else if end == "exit" {
@@ -255,6 +274,7 @@ fn late_grant_on_stalled_connection_is_no_second_grant() {
             h.submit(Command::Exit);
             h.all_lines();
         }
+
         h.reply(1, "A k 100 #1");
         assert_eq!(h.all_lines(), [], "{end}");
     }
@@ -264,10 +284,12 @@ fn late_grant_on_stalled_connection_is_no_second_grant() {
 fn grant_to_several_attempts_is_released_once() {
     let mut h = Harness::connected(&["a:1"]);
     let call = moved_call(&mut h);
+
     // After this delay, the grant needs a confirmation.
     h.now += 4 * SECOND;
     h.reply(1, "A k 100 #1");
     h.reply(0, "A k 100 #1.1");
+
     h.cancel(call);
     let mut releases = h.all_lines();
     releases.retain(|(_, line)| line.starts_with("R k 100 "));
@@ -280,11 +302,14 @@ fn grants_after_cancel_share_a_pending_release() {
     let call = moved_call(&mut h);
     h.cancel(call);
     h.all_lines();
+
     h.reply(0, "A k 100 #1.1");
     let release = h.line(0);
     assert!(release.starts_with("R k 100 "), "{release}");
+
     h.reply(1, "A k 100 #1");
     assert_eq!(h.all_lines(), []);
+
     // A node that sends the grant after the release may still have it.
     h.reply(0, &format!("R k ok {}", tag(&release)));
     h.reply(1, "A k 100 #1");
@@ -297,13 +322,17 @@ fn spare_connection_to_same_node_is_no_failover() {
     for slot in [0, 1] {
         h.accept_as(slot, "starting", "-", "a:1");
     }
+
     let call = h.acquire("k", Wait::Forever);
+    // The connection stalls, and the client dials a spare one in slot 2.
     h.advance(3 * SECOND);
     h.accept(2);
     let ping = h.line(2);
     h.reply(2, &ping);
+
     h.reply(1, "A k 100 #1");
     assert_eq!(h.lines(2), ["A k 30 0 #1.1"], "the grant is not released");
+
     h.reply(2, "A k 100 #1.1");
     h.grant(call);
 }
@@ -314,8 +343,10 @@ fn refused_spare_connection_is_redialed_after_backoff() {
     h.acquire("k", Wait::Forever);
     h.advance(3 * SECOND);
     h.refuse(2);
+
     h.advance(2_700 * MS - 1);
     assert!(!h.sockets.contains_key(&2));
+
     h.advance(600 * MS + 1);
     h.accept(2);
     let ping = h.line(2);
@@ -331,12 +362,15 @@ fn spare_connection_stays_open_for_release_after_disconnect() {
         options.release_after_disconnect = Some(Millis(100));
     }
     let call = h.submit(command);
+
+    // The grant arrives on a spare connection. Closing that would start the option's timer.
     h.advance(3 * SECOND);
     h.accept(2);
     let ping = h.line(2);
     h.reply(2, &ping);
     h.reply(2, "A k 100 #1.1");
     h.grant(call);
+
     h.advance_alive(20 * SECOND);
     assert_eq!(h.lost, []);
 }
@@ -360,6 +394,7 @@ fn pause_of_idle_process_causes_no_warning() {
             if waits {
                 h.acquire("k", Wait::Forever);
             }
+
             h.now += pause * SECOND;
             if calls_first {
                 h.acquire("l", Wait::Forever);
@@ -369,6 +404,7 @@ fn pause_of_idle_process_causes_no_warning() {
                 h.disconnect(0);
                 h.disconnect(1);
             }
+
             h.advance(MS);
             let warned = h.logs.iter().any(|log| log.level == crate::LogLevel::Warn);
             assert_eq!(warned, warns && (is_closed || waits), "{:?}", h.logs);
@@ -381,6 +417,7 @@ fn waiter_outlasts_own_pause() {
     let mut h = Harness::connected(&["a:1"]);
     h.acquire("k", Wait::Forever);
     h.all_lines();
+
     h.now += 3500 * MS;
     h.advance_alive(3 * SECOND);
     // The wait is long enough for a check of the holders, but the acquire is not resent.
@@ -390,10 +427,12 @@ fn waiter_outlasts_own_pause() {
 
 #[test]
 fn retry_for_bounds_try_after_one_attempt_per_connection() {
+    // The first connection stalls after 2 s. The call then lasts for `retry_for`, or at least 1 s.
     for (retry_for, expected) in [(0, 3000), (500, 3000), (2000, 4000), (3000, 5000)] {
         let mut h = retrying_for(retry_for);
         h.accept_all();
         let call = h.acquire("k", Wait::No);
+
         h.advance(2 * SECOND);
         assert_eq!(h.line(0), "P #3", "the other connection is tried");
         let (error, elapsed) = failure(&mut h, call);
@@ -417,10 +456,12 @@ fn silent_dial_is_repeated_while_slow_handshake_continues() {
         let mut h = retrying_for(0);
         let (start, first) = (h.now, h.sockets[&0].id);
         let call = h.acquire("k", wait);
+
         h.advance(SECOND);
         assert_eq!(h.dials[2..], [(start + SECOND, 1)]);
         h.advance(SECOND);
         assert_eq!(h.sockets[&0].id, first);
+
         h.accept(slot);
         let line = h.line(slot);
         h.reply(slot, &format!("A k 100 {}", tag(&line)));
@@ -430,6 +471,7 @@ fn silent_dial_is_repeated_while_slow_handshake_continues() {
 
 #[test]
 fn silent_dial_does_not_use_up_retry_for_of_waiter() {
+    // The dial times out after 3 s. Only then does a waiter's `retry_for` start.
     for (wait, expected) in [(Wait::No, 3 * SECOND), (wait_ms(20_000), 6 * SECOND)] {
         let mut h = Harness::new(&["a:1"]);
         let call = h.acquire("k", wait);
@@ -453,9 +495,11 @@ fn refused_dial_does_not_extend_retry_for() {
 fn shortest_wait_on_new_client_gets_free_key() {
     let mut h = Harness::new(&["a:1"]);
     let call = h.acquire("k", wait_ms(1));
+
     h.advance(50 * MS);
     h.accept_as(0, "standby", "b:1", "a:1,b:1");
     assert_eq!(h.line(0), "A k 30 0.001 #1");
+
     h.reply(0, "M A k b:1 #1");
     h.advance(50 * MS);
     h.accept(2);
@@ -470,6 +514,7 @@ fn outage_is_reported_only_when_known() {
     assert_eq!(h.session.outage(), None, "the dials have just started");
     h.refuse(0);
     assert_eq!(h.session.outage(), None);
+
     h.accept_as(1, "standby", "b:1", "a:1");
     h.disconnect(1);
     let outage = h.session.outage().expect("both connections have failed");
@@ -484,10 +529,12 @@ fn outage_is_reported_only_when_known() {
 fn outage_lasts_from_detection_until_active_node_answers() {
     let mut h = Harness::connected(&["a:1"]);
     h.acquire("k", Wait::Forever);
+
     h.advance(2 * SECOND - 1);
     assert_eq!(h.session.outage(), None);
     h.advance(1);
     assert!(h.session.outage().is_some());
+
     h.advance_alive(MS);
     assert_eq!(h.session.outage(), None);
 }
@@ -497,6 +544,8 @@ fn lease_shorter_than_round_trip_is_named() {
     for wait in [Wait::No, wait_ms(100), Wait::Forever] {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.submit(acquire("k", 2, wait));
+
+        // Every grant has expired by the time that its confirmation arrives, 5 ms later.
         for token in 100..2000 {
             let lines = h.all_lines();
             h.advance(5 * MS);
@@ -509,6 +558,7 @@ fn lease_shorter_than_round_trip_is_named() {
                 h.reply(slot, &reply);
             }
         }
+
         let (error, _) = failure(&mut h, call);
         assert_eq!(error.lost_reason(), Some(LostReason::Expired), "{error}");
         assert!(error.to_string().contains("lease of 0.002s"), "{error}");
@@ -521,8 +571,10 @@ fn replacing_a_silent_connection_verifies_locks() {
     h.accept_as(0, "active", "a:1", "a:1,b:1");
     h.accept_as(1, "standby", "a:1", "a:1,b:1");
     let lock = h.hold("k", 600_000, false).lock;
+
     // The first connection loses `! ended`. This call makes the client dial a spare.
     h.acquire("other", Wait::Forever);
+    // Run for 11 s, which is longer than the silence after which a connection is closed.
     for _ in 0..110 {
         h.advance(100 * MS);
         if h.sockets.get(&2).is_some_and(|spare| !spare.connected) {
@@ -536,5 +588,6 @@ fn replacing_a_silent_connection_verifies_locks() {
             }
         }
     }
+
     assert_eq!(h.lost, [(lock, LostReason::Taken)]);
 }

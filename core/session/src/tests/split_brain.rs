@@ -78,6 +78,7 @@ fn stays_with_node_that_answers() {
         h.hold("held", 60_000, false);
         h.acquire("k", Wait::Forever);
         h.line(0);
+
         h.reply(announcer, "N b:1");
         h.advance_alive(20 * SECOND);
         assert_eq!(h.lines(1), [""; 0]);
@@ -89,10 +90,13 @@ fn stays_with_node_that_answers() {
 fn leaves_node_that_misses_prompt_ping() {
     let mut h = healthy();
     h.acquire("k", Wait::Forever);
+    // The node has been silent for longer than `TAKEOVER_SILENCE`, so only the ping is left.
     h.advance(800 * MS);
+
     h.reply(1, "N b:1");
     h.advance_answering(&[1], 240 * MS);
     assert_eq!(h.lines(1), [""; 0]);
+
     // A second announcement does not extend the time.
     h.reply(2, "N b:1");
     h.advance_answering(&[1], 20 * MS);
@@ -102,6 +106,7 @@ fn leaves_node_that_misses_prompt_ping() {
 
 #[test]
 fn leaves_node_that_fails_later() {
+    // The node steps down, redirects, declines, falls silent, or crashes.
     let failures: [fn(&mut Harness, &str); 5] = [
         |h, _| h.reply(0, "N b:1"),
         |h, tag| h.reply(0, &format!("M A k b:1 {tag}")),
@@ -115,10 +120,12 @@ fn leaves_node_that_fails_later() {
             h.refuse(0);
         },
     ];
+
     for (case, fail) in failures.into_iter().enumerate() {
         let mut h = split();
         h.acquire("k", Wait::Forever);
         let line = h.line(0);
+
         fail(&mut h, tag(&line));
         assert!(h.line(1).starts_with("A k "), "case {case}");
         assert_eq!((h.next_route(), h.logged_failovers()), (1, 1));
@@ -129,10 +136,12 @@ fn leaves_node_that_fails_later() {
 fn stays_with_node_that_reconnects_promptly() {
     let mut h = split();
     h.acquire("k", Wait::Forever);
+
     h.disconnect(0);
     h.advance_answering(&[1], 100 * MS);
     h.greet(0, "a:1", "");
     h.advance_alive(SECOND);
+
     assert!(h.line(0).starts_with("A k "));
     assert_eq!(h.all_lines(), []);
 }
@@ -144,6 +153,7 @@ fn does_not_wait_for_node_that_has_failed_to_reconnect() {
     h.refuse(0);
     h.advance_alive(3_300 * MS);
     assert!(h.sockets.contains_key(&0), "the next dial has started");
+
     h.reply(1, "N b:1");
     assert_eq!((h.next_route(), h.logged_failovers()), (1, 1));
 }
@@ -164,6 +174,7 @@ fn failure_of_cancelled_acquire_does_not_move_client() {
     let mut h = split();
     let call = h.acquire("k", Wait::Forever);
     let line = h.line(0);
+
     h.cancel(call);
     h.reply(
         0,
@@ -184,11 +195,13 @@ fn pause_of_client_is_no_missed_ping() {
 
 #[test]
 fn slow_path_gets_more_time() {
+    // The handshake shows a round trip of 1.5 s.
     let mut h = Harness::new(&NODES[..2]);
     h.connect(0);
     h.advance(1_500 * MS);
     h.send_hello(0, "a:1", "");
     h.greet(1, "a:1", "");
+
     h.reply(1, "N b:1");
     h.advance_answering(&[1], 2 * SECOND);
     h.advance_alive(5 * SECOND);
@@ -212,10 +225,13 @@ fn announcement_after_a_correction_restarts_the_ping_timeout() {
     let mut h = healthy();
     h.reply(1, "N b:1");
     h.reply(1, "N a:1");
+
+    // The silence counts from the second announcement.
     h.advance(600 * MS);
     h.reply(1, "N b:1");
     h.advance_answering(&[1], 740 * MS);
     assert_eq!(h.logged_failovers(), 0);
+
     h.advance_answering(&[1], 20 * MS);
     assert_eq!(h.logged_failovers(), 1);
 }
@@ -226,6 +242,7 @@ fn new_client_chooses_node_that_has_been_active_longer() {
         for older in [0, 1] {
             let mut h = Harness::new(&NODES);
             h.acquire("k", Wait::Forever);
+
             for slot in order {
                 h.advance(10 * MS);
                 match slot {
@@ -234,6 +251,7 @@ fn new_client_chooses_node_that_has_been_active_longer() {
                     _ => h.greet(slot, NODES[slot], "active_for=2"),
                 }
             }
+
             h.advance_alive(SECOND);
             assert_eq!(h.all_lines(), [(older, "A k 30 0 #1".into())], "{order:?}");
             assert_eq!(h.logged_failovers(), 0);
@@ -246,6 +264,7 @@ fn new_client_waits_for_silent_node_only_if_its_peer_misses_it() {
     for (fields, wait) in [("", 0), ("active_for=2", 200 * MS)] {
         let mut h = Harness::new(&NODES);
         h.acquire("k", Wait::Forever);
+
         h.greet(1, "b:1", fields);
         h.greet(2, "b:1", "");
         assert_eq!(h.sockets[&1].lines.is_empty(), wait > 0);
@@ -260,6 +279,7 @@ fn running_client_ignores_older_node() {
     h.greet(1, "b:1", "active_for=2");
     h.advance(SECOND);
     h.hold("k", 60_000, false);
+
     h.greet(0, "a:1", "active_for=86400");
     h.advance_alive(SECOND);
     assert_eq!((h.next_route(), h.logged_failovers()), (1, 0));
@@ -271,9 +291,11 @@ fn first_redirect_is_no_failover() {
     h.greet(1, "a:1", "");
     h.greet(2, "a:1", "");
     h.advance(SECOND);
+
     h.acquire("k", Wait::Forever);
     let (slot, _) = h.all_lines().pop().expect("an acquire");
     h.reply(slot, "M A k a:1 #1");
+
     h.greet(0, "a:1", "");
     assert_eq!((h.next_route(), h.logged_failovers()), (0, 0));
 }
@@ -284,9 +306,11 @@ fn reset_does_not_return_client_to_previous_node() {
     h.reply(1, "N b:1");
     h.advance_answering(&[1], SECOND);
     h.advance_alive(SECOND);
+
     h.hold("k", 60_000, false);
     h.disconnect(1);
     assert_eq!(h.all_lines(), []);
+
     h.greet(1, "b:1", "");
     assert!(h.line(1).starts_with("K k 100 "));
 }
@@ -296,10 +320,13 @@ fn hello_replaces_suspect_node_for_good() {
     let mut h = healthy();
     h.acquire("k", Wait::Forever);
     h.advance_alive(2 * SECOND);
+
     h.disconnect(1);
     h.reply(0, "E A k unavailable #1 no active node");
     h.greet(1, "b:1", "");
     h.reply(0, "R earlier ok #99");
+
+    // The previous node's sign of life does not bring the client back.
     assert_eq!([h.next_route(), h.next_route()], [1, 1]);
 }
 
@@ -307,6 +334,7 @@ fn hello_replaces_suspect_node_for_good() {
 fn new_client_waits_beyond_a_majority_of_standbys() {
     let mut h = Harness::new(&["a:1", "b:1", "c:1", "d:1", "e:1"]);
     h.acquire("k", Wait::Forever);
+
     for slot in 2..5 {
         h.greet(slot, "b:1", "");
     }
@@ -319,6 +347,7 @@ fn new_client_waits_beyond_a_majority_of_standbys() {
 fn brief_stall_at_announcement_does_not_move_client() {
     let mut h = healthy();
     h.advance_alive(3 * SECOND);
+
     h.reply(1, "N b:1");
     h.advance_answering(&[1], 700 * MS);
     h.advance_alive(SECOND);
@@ -338,6 +367,7 @@ fn node_that_declines_during_merge_keeps_client_for_two_seconds() {
     let mut h = split();
     let start = h.now;
     h.acquire("k", Wait::No);
+
     while h.logged_failovers() == 0 {
         assert!(h.now - start < 2_500 * MS);
         h.advance_alive(100 * MS);
@@ -348,6 +378,7 @@ fn node_that_declines_during_merge_keeps_client_for_two_seconds() {
             );
         }
     }
+
     assert!(h.now - start >= 2 * SECOND);
 }
 
@@ -357,9 +388,12 @@ fn late_reply_during_outage_of_standby_does_not_move_client() {
     h.greet(0, "a:1", "");
     h.greet(1, "a:1", "");
     let lock = h.hold("k", 60_000, false).lock;
+
+    // The standby has been silent for long enough to stall.
     h.advance_answering(&[0], 7 * SECOND);
     h.submit(Command::ReleaseLock { lock });
     h.advance(300 * MS);
+
     h.reply(1, "N b:1");
     assert_eq!((h.next_route(), h.logged_failovers()), (0, 0));
 }
@@ -370,11 +404,13 @@ fn queries_do_not_keep_client_on_node_that_declines_grants() {
     let mut h = split();
     let start = h.now;
     h.acquire("k", Wait::Forever);
+
     while h.logged_failovers() == 0 {
         assert!(h.now - start < 2_500 * MS);
         let key = Key::new(b"other").expect("a key");
         h.submit(Command::Inspect { key });
         h.advance_alive(100 * MS);
+
         for line in h.lines(0) {
             let reply = match line.starts_with('I') {
                 true => format!("I other free 0 {}", tag(&line)),
@@ -390,8 +426,10 @@ fn declines_of_previous_node_do_not_count_against_the_next() {
     let mut h = split();
     h.acquire("k", Wait::Forever);
     let line = h.line(0);
+
     h.advance_alive(2 * SECOND);
     h.reply(0, &format!("E A k unavailable {} failed", tag(&line)));
+
     let line = h.line(1);
     h.reply(1, &format!("E A k unavailable {} merging", tag(&line)));
     assert!(h.line(1).starts_with("A k "));
@@ -412,11 +450,13 @@ fn answer_renewal_on_both_sides(h: &mut Harness) {
 fn former_node_cannot_verify_lock() {
     let mut h = healthy();
     let lock = h.hold("k", 60_000, false).lock;
+
     h.disconnect(0);
     h.disconnect(1);
     h.disconnect(2);
     h.greet(0, "a:1", "");
     h.greet(1, "a:1", "");
+
     answer_renewal_on_both_sides(&mut h);
     assert_eq!(h.lost, [(lock, LostReason::Taken)]);
 }
@@ -426,8 +466,11 @@ fn former_node_cannot_confirm_grant() {
     let mut h = healthy();
     let call = h.submit(acquire("k", 900, Wait::Forever));
     let request = h.line(0);
+
+    // The grant is delayed, so the client confirms it with a renewal.
     h.advance(800 * MS);
     h.reply(0, &format!("A k 100 {}", tag(&request)));
+
     answer_renewal_on_both_sides(&mut h);
     assert_eq!(h.result(call), None);
 }
