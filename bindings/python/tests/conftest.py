@@ -35,6 +35,8 @@ logging.getLogger("asyncio").addFilter(lambda record: not record.msg.startswith(
 SHORT_LEASE = 0.5
 # Shorter than the default lease, so that an expiry cannot hide a leaked lock.
 SCRIPT_TIMEOUT = 28
+# Bounds a wait that should end promptly. It is generous, because the machine may be busy.
+TIMEOUT = 20
 
 _scripts: "list[subprocess.Popen[str]]" = []
 
@@ -66,7 +68,7 @@ def other(address: str) -> Iterator[fairlock.Client]:
         yield client
 
 
-def until(condition: Callable[[], object], timeout: float = 20) -> None:
+def until(condition: Callable[[], object], timeout: float = TIMEOUT) -> None:
     """Poll until `condition` is true."""
     deadline = time.monotonic() + timeout
     while not condition():
@@ -117,7 +119,8 @@ def kill(process: "subprocess.Popen[str]") -> str:
     with contextlib.suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGKILL)
 
-    assert process.stdout is not None and process.stderr is not None
+    assert process.stdout is not None
+    assert process.stderr is not None
     if process.stdout.closed or process.stderr.closed:
         return ""
     return "".join(process.communicate())

@@ -12,6 +12,10 @@ import pytest
 import fairlock
 from conftest import FakeServer
 
+MAX_KEY_BYTES = 512
+MAX_NAME_BYTES = 128
+MAX_ROWS = 100_000
+
 
 @pytest.fixture
 def idle_server(fake_server: Any) -> Iterator[FakeServer]:
@@ -28,9 +32,9 @@ async def _never_awaited(reason: str) -> None:
 INVALID_KEYS = [
     ("", ValueError),
     (b"", ValueError),
-    ("k" * 513, ValueError),
-    ("\u00e9" * 257, ValueError),
-    ("\ud800", ValueError),
+    ("k" * (MAX_KEY_BYTES + 1), ValueError),
+    ("\u00e9" * (MAX_KEY_BYTES // 2 + 1), ValueError),  # Two bytes each.
+    ("\ud800", ValueError),  # A lone surrogate.
     (None, TypeError),
     (42, TypeError),
     (["key"], TypeError),
@@ -86,7 +90,7 @@ INVALID_CLIENTS: list[tuple[dict[str, Any], type[Exception]]] = [
     ({"servers": 7420}, TypeError),
     ({"servers": [7420]}, TypeError),
     ({"name": ""}, ValueError),
-    ({"name": "x" * 129}, ValueError),
+    ({"name": "x" * (MAX_NAME_BYTES + 1)}, ValueError),
     ({"name": 1}, TypeError),
     ({"secret": ""}, ValueError),
     ({"secret": 1}, TypeError),
@@ -185,7 +189,7 @@ def test_invalid_token(idle_server: FakeServer, token: int) -> None:
         client.release("key", "1")  # type: ignore[arg-type]
 
 
-@pytest.mark.parametrize("limit", [0, 100_001, -1])
+@pytest.mark.parametrize("limit", [0, MAX_ROWS + 1, -1])
 def test_invalid_limit(idle_server: FakeServer, limit: int) -> None:
     client = fairlock.Client(idle_server.address)
     with pytest.raises(ValueError):
@@ -410,9 +414,10 @@ def test_client_signatures_match() -> None:
         blocking = inspect.signature(getattr(fairlock.Client, name))
         asynchronous = inspect.signature(getattr(fairlock.AsyncClient, name))
         assert list(blocking.parameters.values()) == list(asynchronous.parameters.values()), name
-    assert [p for p in inspect.signature(fairlock.Client).parameters] == [
-        p for p in inspect.signature(fairlock.AsyncClient).parameters
-    ]
+
+    blocking_options = inspect.signature(fairlock.Client).parameters
+    asynchronous_options = inspect.signature(fairlock.AsyncClient).parameters
+    assert list(blocking_options) == list(asynchronous_options)
 
 
 def test_attributes_are_read_only(client: fairlock.Client) -> None:

@@ -17,7 +17,7 @@ import pytest
 import uvloop
 
 import fairlock
-from conftest import SHORT_LEASE, run, until
+from conftest import SHORT_LEASE, TIMEOUT, run, until
 from fairlock import _native
 from fairlock._event_loop import _LoopDispatcher, get_dispatcher
 
@@ -57,7 +57,7 @@ async def eventually(condition: Callable[[], Coroutine[Any, Any, object]]) -> No
             await asyncio.sleep(0.002)
 
 
-def timeout(limit: float = 20) -> Any:
+def timeout(limit: float = TIMEOUT) -> Any:
     """Like `asyncio.timeout()`, but without a limit on Python 3.10, which lacks it."""
     if sys.version_info >= (3, 11):
         return asyncio.timeout(limit)
@@ -93,7 +93,8 @@ def test_lock_lifecycle(run_loop: Any, address: str) -> None:
                 assert (lock.key, lock.lease, lock.held) == ("order:42", 600, True)
                 assert 500 < lock.remaining <= 600
                 state = await client.inspect("order:42")
-                assert state.held and state.token == lock.token
+                assert state.held
+                assert state.token == lock.token
                 assert await client.try_acquire("order:42") is None
                 assert f"<fairlock.AsyncLock 'order:42' token {lock.token} held>" == repr(lock)
 
@@ -167,12 +168,17 @@ def test_cancelled_acquires_leave_no_state(
     async def main() -> None:
         async with fairlock.AsyncClient(address) as async_client:
             for number in range(300):
-                held = await async_client.acquire("key") if number % 3 else None
+                # The periods 3 and 7 are coprime, so every blocker meets every delay.
+                blocker = ["none", "released before", "released after"][number % 3]
+                steps = number % 7
+
+                held = None if blocker == "none" else await async_client.acquire("key")
                 task = asyncio.create_task(async_client.acquire("key"))
-                for _ in range(number % 7):
+                for _ in range(steps):
                     await asyncio.sleep(0)
-                if held and number % 3 == 1:
+                if held and blocker == "released before":
                     await held.release()
+
                 task.cancel()
                 try:
                     lock = await task
@@ -180,7 +186,7 @@ def test_cancelled_acquires_leave_no_state(
                     pass
                 else:
                     await lock.release()
-                if held and number % 3 == 2:
+                if held and blocker == "released after":
                     await held.release()
 
             await eventually(lambda: has_state(async_client, "key", held=False, waiters=0))
@@ -224,7 +230,7 @@ def test_wait_for(run_loop: Any, address: str) -> None:
                     await asyncio.wait_for(client.acquire("key"), 0.05)
                 await eventually(lambda: has_state(client, "key", waiters=0))
 
-            lock = await asyncio.wait_for(client.acquire("key"), 20)
+            lock = await asyncio.wait_for(client.acquire("key"), TIMEOUT)
             await lock.release()
 
     run_loop(main())
@@ -290,7 +296,10 @@ def test_closed_loops_leak_no_descriptors(address: str) -> None:
         asyncio.run(main())
         gc.collect()
         counts.append(len(os.listdir("/proc/self/fd")))
-    assert counts[1:] == counts[1:2] * (len(counts) - 1)
+
+    # The first loop may open descriptors that the client keeps.
+    _, baseline, *later = counts
+    assert later == [baseline] * len(later)
     asyncio.run(client.close())
 
 
@@ -326,7 +335,7 @@ def test_grant_for_closed_loop_is_released(address: str, client: fairlock.Client
 
     loop.close()
     held.release()
-    with client.lock("key", wait=20):
+    with client.lock("key", wait=TIMEOUT):
         pass
 
     # Destroy the pending task without a warning.
@@ -459,7 +468,7 @@ def test_client_outlives_its_first_loop(run_loop: Any, address: str) -> None:
 
     client = run_loop(make())
     for _ in range(2):
-        run_loop(asyncio.wait_for(use(), 20))
+        run_loop(asyncio.wait_for(use(), TIMEOUT))
     run_loop(client.close())
 
 
@@ -475,7 +484,7 @@ def test_signal_handler_that_raises_loses_no_wakeup(
         asyncio.get_running_loop().set_exception_handler(lambda *_: None)
         monkeypatch.setattr(_LoopDispatcher, "read_wakeup", read_and_raise)
         client = fairlock.AsyncClient(address)
-        assert not await asyncio.wait_for(client.locked("key"), 20)
+        assert not await asyncio.wait_for(client.locked("key"), TIMEOUT)
         await client.close()
 
     asyncio.run(main())
@@ -514,23 +523,28 @@ def test_corked_release_is_sent_while_loop_blocks(
 
 def test_threads_with_own_loops_share_client(address: str) -> None:
     client = fairlock.AsyncClient(address)
+    thread_count = 4
+    increments = 50
     counter = 0
 
     async def main() -> None:
         nonlocal counter
-        for _ in range(50):
+        for _ in range(increments):
             async with client.lock("counter"):
                 before = counter
                 await asyncio.sleep(0)
                 counter = before + 1
 
-    threads = [threading.Thread(target=lambda: asyncio.run(main()), daemon=True) for _ in range(4)]
+    threads = [
+        threading.Thread(target=lambda: asyncio.run(main()), daemon=True)
+        for _ in range(thread_count)
+    ]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
 
-    assert counter == 200
+    assert counter == thread_count * increments
 
 
 def test_wait_lost(run_loop: Any, address: str) -> None:
@@ -560,7 +574,8 @@ def test_wait_lost(run_loop: Any, address: str) -> None:
             await asyncio.sleep(0)
             await lock.release()
             assert await waiter == "released"
-            assert await lock.wait_lost() == "released" and lock.lost_reason is None
+            assert await lock.wait_lost() == "released"
+            assert lock.lost_reason is None
             assert reasons == ["taken"]
 
     run_loop(main())
@@ -581,30 +596,30 @@ def test_wait_lost_on_several_loops(address: str, lost: bool) -> None:
 
     with fairlock.Client(address) as operator:
         client = fairlock.AsyncClient(address)
-        lock = on(loops[0], client.acquire("key")).result(20)
+        lock = on(loops[0], client.acquire("key")).result(TIMEOUT)
 
         waiting = []
         for loop in [*loops, *loops]:
             waiting.append(on(loop, lock.wait_lost()))
             # Tasks start in order, so the wait has begun once this returns.
-            on(loop, noop()).result(20)
+            on(loop, noop()).result(TIMEOUT)
 
         if lost:
             assert operator.release("key", lock.token)
             # The renewal fails whether or not the server's notification has arrived.
             with pytest.raises(fairlock.LockLost):
-                on(loops[2], lock.renew()).result(20)
+                on(loops[2], lock.renew()).result(TIMEOUT)
         else:
-            assert on(loops[2], lock.release()).result(20) is True
+            assert on(loops[2], lock.release()).result(TIMEOUT) is True
 
         expected = "taken" if lost else "released"
-        assert [waiter.result(20) for waiter in waiting] == [expected] * 6
-        assert on(loops[1], lock.wait_lost()).result(20) == expected
-        on(loops[0], client.close()).result(20)
+        assert [waiter.result(TIMEOUT) for waiter in waiting] == [expected] * len(waiting)
+        assert on(loops[1], lock.wait_lost()).result(TIMEOUT) == expected
+        on(loops[0], client.close()).result(TIMEOUT)
 
     for loop, thread in zip(loops, threads, strict=True):
         loop.call_soon_threadsafe(loop.stop)
-        thread.join(20)
+        thread.join(TIMEOUT)
         loop.close()
 
 
@@ -614,7 +629,8 @@ def test_on_lost_runs_on_loop(address: str) -> None:
         thread = threading.get_ident()
 
         def on_lost(reason: str) -> None:
-            assert asyncio.get_running_loop() is loop and threading.get_ident() == thread
+            assert asyncio.get_running_loop() is loop
+            assert threading.get_ident() == thread
             assert request.get() == 42
             called.set()
 
@@ -727,7 +743,8 @@ def test_cancelled_attach_keeps_lock(address: str, client: fairlock.Client) -> N
         async with fairlock.AsyncClient(address) as async_client:
             for steps in range(5):
                 key = f"key:{steps}"
-                token = (await async_client.acquire(key)).detach()
+                lock = await async_client.acquire(key)
+                token = lock.detach()
                 task = asyncio.create_task(async_client.attach(key, token))
                 for _ in range(steps):
                     await asyncio.sleep(0)
@@ -738,7 +755,8 @@ def test_cancelled_attach_keeps_lock(address: str, client: fairlock.Client) -> N
                 if not task.cancelled():
                     task.result().detach()
 
-            async with await async_client.attach("own", client.acquire("own").detach()):
+            own_token = client.acquire("own").detach()
+            async with await async_client.attach("own", own_token):
                 assert await async_client.locked("own")
 
         # Closing would have released any lock that the client still managed.
@@ -758,8 +776,12 @@ def test_unawaited_call_sends_nothing(address: str, client: fairlock.Client) -> 
 
 
 def test_asyncio_is_imported_lazily() -> None:
-    result = run(
-        "import sys, fairlock; print('asyncio' in sys.modules); "
-        "fairlock.AsyncClient; print('asyncio' in sys.modules)"
-    )
+    source = """
+        import sys, fairlock
+
+        print("asyncio" in sys.modules)
+        fairlock.AsyncClient
+        print("asyncio" in sys.modules)
+    """
+    result = run(source)
     assert result.stdout.split() == ["False", "True"], result.stderr

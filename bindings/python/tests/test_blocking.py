@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 
 import fairlock
-from conftest import SHORT_LEASE, run, until
+from conftest import SHORT_LEASE, TIMEOUT, run, until
 
 
 def test_lock_lifecycle(client: fairlock.Client, other: fairlock.Client) -> None:
@@ -29,7 +29,9 @@ def test_lock_lifecycle(client: fairlock.Client, other: fairlock.Client) -> None
         assert (lock.key, lock.lease, lock.held, lock.lost_reason) == ("order:42", 600, True, None)
         assert 500 < lock.remaining <= 600
         state = other.inspect("order:42")
-        assert state.held and state.token == lock.token and state.name == "test client"
+        assert state.held
+        assert state.token == lock.token
+        assert state.name == "test client"
         assert other.try_acquire("order:42") is None
 
     assert not lock.held
@@ -62,7 +64,8 @@ def test_release_from_another_thread(client: fairlock.Client, other: fairlock.Cl
 
 
 def test_keys_are_text_and_bytes(client: fairlock.Client) -> None:
-    keys: list[str | bytes] = ["a", "ключ ☃", "with space\n%", b"a", b"\x00\xff", "k" * 512]
+    longest = "k" * 512
+    keys: list[str | bytes] = ["a", "ключ ☃", "with space\n%", b"a", b"\x00\xff", longest]
     for key in keys:
         with client.lock(key) as lock:
             exact = key.encode() if isinstance(key, str) else key
@@ -121,7 +124,7 @@ def test_asynchronous_exception_ends_wait(client: fairlock.Client, other: fairlo
         until(lambda: other.inspect("key").waiters == 1)
 
         ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, ctypes.py_object(ZeroDivisionError))
-        assert isinstance(waiting.exception(20), ZeroDivisionError)
+        assert isinstance(waiting.exception(TIMEOUT), ZeroDivisionError)
         until(lambda: other.inspect("key").waiters == 0)
 
 
@@ -131,9 +134,11 @@ def test_detach_and_attach(client: fairlock.Client, other: fairlock.Client) -> N
 
     with other.attach("key", token, lease=60) as lock:
         lock.check()
-        assert lock.token > token and lock.remaining > 40
+        assert lock.token > token
+        assert lock.remaining > 40
 
-    assert not other.locked("key") and not other.force_release("key")
+    assert not other.locked("key")
+    assert not other.force_release("key")
     with pytest.raises(ValueError):
         lock.check()
     with pytest.raises(fairlock.LockLost):
@@ -142,7 +147,8 @@ def test_detach_and_attach(client: fairlock.Client, other: fairlock.Client) -> N
 
 def test_namespace(address: str, other: fairlock.Client) -> None:
     with fairlock.Client(address, namespace="app:") as client, client.lock("key") as lock:
-        assert other.locked("app:key") and not other.locked("key")
+        assert other.locked("app:key")
+        assert not other.locked("key")
         assert [held.key for held in client.locks().locks] == [lock.key] == ["key"]
         assert repr(client) == f"<fairlock.Client {address} namespace 'app:'>"
 
@@ -187,13 +193,15 @@ def test_renew(client: fairlock.Client) -> None:
     # A renewal with the shorter lease does not shorten the remaining time.
     lock.renew()
     remaining = client.inspect("key").remaining
-    assert remaining is not None and remaining > 500
+    assert remaining is not None
+    assert remaining > 500
     lock.release()
 
 
 def test_try_acquire(client: fairlock.Client, other: fairlock.Client) -> None:
     lock = client.try_acquire("key", lease=600)
-    assert lock is not None and lock.lease == 600
+    assert lock is not None
+    assert lock.lease == 600
     assert other.try_acquire("key") is None
 
     lock.release()
@@ -256,7 +264,8 @@ def test_pickling(address: str, other: fairlock.Client) -> None:
     client = fairlock.Client(address, namespace="app:", name="original")
     copy, scope = pickle.loads(pickle.dumps((client, client.lock("key", lease=600))))
     with copy, scope as lock:
-        assert copy.locked("key") and lock.lease == 600
+        assert copy.locked("key")
+        assert lock.lease == 600
         assert other.inspect("app:key").name == "original"
         with pytest.raises(TypeError, match="detach"):
             pickle.dumps(lock)
@@ -290,7 +299,8 @@ def test_admin_queries(client: fairlock.Client, other: fairlock.Client) -> None:
         if page.next is None:
             break
         after = page.next
-    assert len(keys) == 4 and set(keys) == {b"job:0", b"job:1", b"job:2", b"\xff"}
+    assert len(keys) == 4
+    assert set(keys) == {b"job:0", b"job:1", b"job:2", b"\xff"}
 
     status = client.status()
     assert (status.role, status.held, status.waiting) == ("active", 4, 1)
@@ -307,7 +317,8 @@ def test_on_lost_is_called_once(client: fairlock.Client, other: fairlock.Client)
     taken = client.acquire("key", lease=30, on_lost=reasons.append)
     expired = client.acquire("short", lease=SHORT_LEASE, on_lost=reasons.append)
     until(lambda: reasons == ["expired"])
-    assert not expired.held and expired.lost_reason == "expired"
+    assert not expired.held
+    assert expired.lost_reason == "expired"
 
     # The renewal fails whether or not the server's notification has arrived.
     other.release("key", taken.token)
@@ -333,7 +344,7 @@ def test_on_lost_has_application_signal_mask(client: fairlock.Client) -> None:
         on_lost=lambda reason: masks.put(signal.pthread_sigmask(signal.SIG_BLOCK, ())),
     )
 
-    assert masks.get(timeout=20) == signal.pthread_sigmask(signal.SIG_BLOCK, ())
+    assert masks.get(timeout=TIMEOUT) == signal.pthread_sigmask(signal.SIG_BLOCK, ())
     assert not lock.held
 
 
@@ -379,8 +390,9 @@ def test_on_lost_exit_is_reported(client: fairlock.Client, monkeypatch: pytest.M
     reported: SimpleQueue[Any] = SimpleQueue()
     monkeypatch.setattr("threading.excepthook", reported.put)
     client.acquire("key", lease=SHORT_LEASE, on_lost=sys.exit)
-    error = reported.get(timeout=20).exc_value
-    assert isinstance(error, RuntimeError) and isinstance(error.__cause__, SystemExit)
+    error = reported.get(timeout=TIMEOUT).exc_value
+    assert isinstance(error, RuntimeError)
+    assert isinstance(error.__cause__, SystemExit)
 
 
 def test_on_lost_has_callers_context(client: fairlock.Client) -> None:
@@ -393,23 +405,26 @@ def test_on_lost_has_callers_context(client: fairlock.Client) -> None:
         raise_on_lost=False,
     ) as lock:
         client.force_release("key")
-        assert seen.get(timeout=20) == (42, lock)
+        assert seen.get(timeout=TIMEOUT) == (42, lock)
 
 
 def test_blocked_log_handler_does_not_delay_on_lost(client: fairlock.Client) -> None:
-    blocked, resume, lost = threading.Event(), threading.Event(), threading.Event()
+    blocked = threading.Event()
+    resume = threading.Event()
+    lost = threading.Event()
 
     class Handler(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
             blocked.set()
             resume.wait()
 
-    logging.getLogger("fairlock").addHandler(handler := Handler())
+    handler = Handler()
+    logging.getLogger("fairlock").addHandler(handler)
     try:
         client.acquire("first", lease=SHORT_LEASE)
-        assert blocked.wait(20)
+        assert blocked.wait(TIMEOUT)
         client.acquire("second", lease=SHORT_LEASE, on_lost=lambda _: lost.set())
-        assert lost.wait(20)
+        assert lost.wait(TIMEOUT)
     finally:
         logging.getLogger("fairlock").removeHandler(handler)
         resume.set()
@@ -429,9 +444,8 @@ def test_debug_level_enables_lock_records(
         time.sleep(0.05)
 
     until(lambda: len(records()) >= 2)
-    assert [
-        (r["fairlock_event"], r["fairlock_outcome"], r["fairlock_token"]) for r in records()
-    ] == [
+    events = [(r["fairlock_event"], r["fairlock_outcome"], r["fairlock_token"]) for r in records()]
+    assert events == [
         ("acquire", "granted", lock.token),
         ("release", "released", lock.token),
     ]
@@ -442,28 +456,33 @@ def test_callbacks_share_one_thread(address: str) -> None:
     def callback_threads() -> int:
         return [thread.name for thread in threading.enumerate()].count("fairlock-callbacks")
 
+    count = 100
     reasons: list[str] = []
-    first, resume = threading.Event(), threading.Event()
+    first = threading.Event()
+    resume = threading.Event()
 
     def on_lost(reason: str) -> None:
         first.set()
         assert resume.wait(120)
         reasons.append(reason)
 
+    # The first callback blocks, and the others wait for it instead of starting threads.
     client = fairlock.Client(address)
-    locks = [client.acquire(f"key:{n}", on_lost=on_lost) for n in range(100)]
-    assert all(client.force_release(lock.key) for lock in locks)
-    assert first.wait(20)
+    locks = [client.acquire(f"key:{n}", on_lost=on_lost) for n in range(count)]
+    for lock in locks:
+        assert client.force_release(lock.key)
+    assert first.wait(TIMEOUT)
     until(lambda: all(lock.lost_reason == "taken" for lock in locks))
     assert (callback_threads(), reasons) == (1, [])
+
     resume.set()
-    until(lambda: reasons == ["taken"] * 100)
+    until(lambda: reasons == ["taken"] * count)
 
     # Another client uses the same thread.
     with fairlock.Client(address) as second:
         lock = second.acquire("key", on_lost=on_lost)
         second.force_release("key")
-        until(lambda: len(reasons) == 101)
+        until(lambda: len(reasons) == count + 1)
 
     assert callback_threads() == 1
     assert lock.lost_reason == "taken"
@@ -472,33 +491,41 @@ def test_callbacks_share_one_thread(address: str) -> None:
 @pytest.mark.skipif(sys.platform != "linux", reason="needs RLIMIT_AS and /proc")
 def test_on_lost_when_threads_are_exhausted(address: str) -> None:
     source = """
-    import resource, time
-    import fairlock
+        import resource, time
+        import fairlock
 
-    reasons = []
-    client = fairlock.Client()
-    locks = [client.acquire(f"key:{n}", on_lost=reasons.append) for n in range(3)]
-    with open("/proc/self/statm") as statm:
-        pages = int(statm.read().split()[0])
-    # Leave too little address space for another thread stack.
-    resource.setrlimit(resource.RLIMIT_AS, (pages * resource.getpagesize() + (1 << 20),) * 2)
-    for lock in locks:
-        client.force_release(lock.key)
-    deadline = time.monotonic() + 20
-    while len(reasons) < 3:
-        assert time.monotonic() < deadline, reasons
-        time.sleep(0.01)
-    assert reasons == ["taken"] * 3, reasons
-    print("done")
+        reasons = []
+        client = fairlock.Client()
+        locks = [client.acquire(f"key:{n}", on_lost=reasons.append) for n in range(3)]
+
+        # Leave 1 MiB of address space, which is too little for another thread stack.
+        with open("/proc/self/statm") as statm:
+            pages = int(statm.read().split()[0])
+        limit = pages * resource.getpagesize() + (1 << 20)
+        resource.setrlimit(resource.RLIMIT_AS, (limit, limit))
+
+        for lock in locks:
+            client.force_release(lock.key)
+        deadline = time.monotonic() + 20
+        while len(reasons) < 3:
+            assert time.monotonic() < deadline, reasons
+            time.sleep(0.01)
+        assert reasons == ["taken"] * 3, reasons
+        print("done")
     """
     result = run(source, address)
     assert (result.returncode, result.stdout) == (0, "done\n"), result.stderr
 
 
 def test_default_row_limit(fake_server: Any) -> None:
-    server = fake_server(
-        lambda fields: " ".join([*fields[:2], "0", fields[-1]]) if fields[0] in "WL" else None
-    )
+    def list_nothing(fields: list[str]) -> str | None:
+        """Reply with no rows to a request for waiters (W) or locks (L)."""
+        if fields[0] not in "WL":
+            return None
+        command, key, *_, tag = fields
+        return f"{command} {key} 0 {tag}"
+
+    server = fake_server(list_nothing)
 
     async def query() -> None:
         async with fairlock.AsyncClient(server.address) as client:
@@ -578,24 +605,26 @@ def test_on_lost_is_collected_after_loss(client: fairlock.Client) -> None:
 
 
 def test_threads_share_client(client: fairlock.Client) -> None:
+    thread_count = 8
+    increments = 50
     counter = 0
     scope = client.lock("counter")
 
     def work() -> None:
         nonlocal counter
-        for _ in range(50):
+        for _ in range(increments):
             with scope:
                 before = counter
                 time.sleep(0)
                 counter = before + 1
 
-    threads = [threading.Thread(target=work, daemon=True) for _ in range(8)]
+    threads = [threading.Thread(target=work, daemon=True) for _ in range(thread_count)]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
 
-    assert counter == 400
+    assert counter == thread_count * increments
 
 
 def test_waiting_releases_gil(client: fairlock.Client, other: fairlock.Client) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import fairlock
-from conftest import until
+from conftest import TIMEOUT, until
 from fairlock.testing import Cluster
 
 
@@ -22,7 +22,7 @@ class BackgroundAcquire:
         self.lock = client.acquire(key, wait=60)
 
     def granted(self) -> fairlock.Lock:
-        self.thread.join(20)
+        self.thread.join(TIMEOUT)
         assert self.lock is not None
         return self.lock
 
@@ -40,7 +40,8 @@ def test_lock_and_queue_survive_failover(fairlock_cluster: Cluster, method: str)
         assert status.peers == fairlock_cluster.addresses
         assert (status.voters, status.preemption_suspended, status.problem) == (None, False, None)
         assert status.version == fairlock.__version__
-        assert status.cluster_id is not None and len(status.cluster_id) == 16
+        assert status.cluster_id is not None
+        assert len(status.cluster_id) == 16
         assert status.cluster_id == other.status().cluster_id
 
         lock = client.acquire("order:42")
@@ -78,9 +79,10 @@ def test_cluster_accepts_a_secret_and_a_data_dir(tmp_path: Path) -> None:
     ):
         token = client.acquire("key", lease=600).detach()
 
-        for step in cluster.stop, cluster.start:
-            for address in reversed(cluster.addresses):
-                step(address)
+        for address in reversed(cluster.addresses):
+            cluster.stop(address)
+        for address in reversed(cluster.addresses):
+            cluster.start(address)
 
         cluster.settle()
         assert client.inspect("key").token == token

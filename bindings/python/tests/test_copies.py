@@ -13,6 +13,9 @@ from conftest import until
 
 T = TypeVar("T")
 
+# A client with a single address opens two connections to it.
+CONNECTIONS = 2
+
 
 def copy_of(original: T) -> T:
     copy: T = pickle.loads(pickle.dumps(original))
@@ -20,16 +23,20 @@ def copy_of(original: T) -> T:
 
 
 def test_copies_share_connections_until_collected(client: fairlock.Client) -> None:
-    until(lambda: client.status().connections == 2)
+    until(lambda: client.status().connections == CONNECTIONS)
+
+    # All copies together count as one more client.
     copies = [copy_of(client) for _ in range(20)]
     assert not any(copy.locked("key") for copy in copies)
-    assert client.status().connections <= 4
+    assert client.status().connections <= 2 * CONNECTIONS
+
     del copies
-    until(lambda: client.status().connections == 2)
+    until(lambda: client.status().connections == CONNECTIONS)
 
 
 def test_closing_a_copy_does_not_fail_the_others(client: fairlock.Client) -> None:
-    closed, waiting = copy_of(client), copy_of(client)
+    closed = copy_of(client)
+    waiting = copy_of(client)
     with ThreadPoolExecutor() as pool, client.lock("key") as blocker:
         acquire = pool.submit(waiting.acquire, "key")
         until(lambda: client.inspect("key").waiters == 1)
@@ -46,7 +53,8 @@ def test_closing_a_copy_does_not_fail_the_others(client: fairlock.Client) -> Non
 
 
 def test_closing_the_last_copy_fails_pending_calls(client: fairlock.Client) -> None:
-    first, last = copy_of(client), copy_of(client)
+    first = copy_of(client)
+    last = copy_of(client)
     with ThreadPoolExecutor() as pool, client.lock("key"):
         acquire = pool.submit(last.acquire, "key", wait=30)
         until(lambda: client.inspect("key").waiters == 1)

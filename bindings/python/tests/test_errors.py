@@ -38,10 +38,14 @@ def raised_by(call: Call, *servers: str, **options: Any) -> list[BaseException]:
 
 
 def refusing(code: str) -> Responder:
+    """Return a responder that refuses every acquire (A) with the error `code`."""
+
     def respond(fields: list[str]) -> str | None:
-        return (
-            f"E A {fields[1]} {code} {fields[-1]} because of {code}" if fields[0] == "A" else None
-        )
+        if fields[0] != "A":
+            return None
+        key = fields[1]
+        tag = fields[-1]
+        return f"E A {key} {code} {tag} because of {code}"
 
     return respond
 
@@ -50,9 +54,12 @@ def test_wait_timeout(client: fairlock.Client, address: str) -> None:
     with client.lock("key"):
         start_time = time.monotonic()
         for error in raised_by(lambda client: client.acquire("key", wait=0.2), address):
-            assert type(error) is fairlock.WaitTimeout and isinstance(error, TimeoutError)
+            assert type(error) is fairlock.WaitTimeout
+            assert isinstance(error, TimeoutError)
             assert error.is_retryable
-        assert time.monotonic() - start_time >= 0.4
+
+        # Each of the two clients has waited.
+        assert time.monotonic() - start_time >= 2 * 0.2
         assert client.inspect("key").waiters == 0
 
 
@@ -62,7 +69,8 @@ def test_connection_failed_lists_addresses() -> None:
 
     start_time = time.monotonic()
     for error in raised_by(lambda client: client.acquire("key"), f"127.0.0.1:{port}", retry_for=0):
-        assert type(error) is fairlock.ConnectionFailed and isinstance(error, ConnectionError)
+        assert type(error) is fairlock.ConnectionFailed
+        assert isinstance(error, ConnectionError)
         assert f"127.0.0.1:{port}" in str(error)
     for error in raised_by(lambda client: client.connect(), f"127.0.0.1:{port}", retry_for=0):
         assert type(error) is fairlock.ConnectionFailed
@@ -73,7 +81,8 @@ def test_connection_failed_lists_addresses() -> None:
 def test_refused(fake_server: MakeServer, code: str) -> None:
     server = fake_server(refusing(code))
     for error in raised_by(lambda client: client.acquire("key"), server.address):
-        assert type(error) is fairlock.Refused and error.code == code
+        assert type(error) is fairlock.Refused
+        assert error.code == code
         assert f"because of {code}" in str(error)
         assert error.is_retryable == (code == "busy")
 
@@ -83,8 +92,10 @@ def test_authentication() -> None:
         for error in raised_by(
             lambda client: client.acquire("key"), server.address, secret="guess"
         ):
-            assert type(error) is fairlock.Refused and error.code == "auth"
-            assert "guess" not in str(error) and "sesame" not in str(error)
+            assert type(error) is fairlock.Refused
+            assert error.code == "auth"
+            assert "guess" not in str(error)
+            assert "sesame" not in str(error)
 
         secrets: list[str | bytes] = ["open sesame", b"open sesame"]
         for secret in secrets:
@@ -124,7 +135,10 @@ def test_lock_lost(client: fairlock.Client, other: fairlock.Client, address: str
 def test_failed_release_at_exit_is_logged(
     fake_server: MakeServer, caplog: pytest.LogCaptureFixture
 ) -> None:
-    server = fake_server(lambda fields: f"A silent 77 {fields[-1]}" if fields[0] == "A" else None)
+    def grant_but_never_release(fields: list[str]) -> str | None:
+        return f"A silent 77 {fields[-1]}" if fields[0] == "A" else None
+
+    server = fake_server(grant_but_never_release)
     with fairlock.Client(server.address).lock("silent"):
         pass
     until(lambda: any("release" in text and "silent" in text for text in caplog.messages))
@@ -187,13 +201,13 @@ def test_server_error(fairlock_server: fairlock.Server) -> None:
 )
 def test_exception_hierarchy(name: str, bases: tuple[type, ...]) -> None:
     error = getattr(fairlock, name)
-    assert issubclass(error, (fairlock.Error, *bases)) and all(
-        issubclass(error, base) for base in bases
-    )
+    assert issubclass(error, (fairlock.Error, *bases))
+    assert all(issubclass(error, base) for base in bases)
 
     original = error("text")
     restored = pickle.loads(pickle.dumps(original))
-    assert type(restored) is error and str(restored) == "text"
+    assert type(restored) is error
+    assert str(restored) == "text"
 
 
 def test_attributes_survive_pickling() -> None:
@@ -212,15 +226,12 @@ def test_attributes_survive_rays_wrapper(client: fairlock.Client, other: fairloc
 
     error = TaskError()
     assert (error.key, error.key_bytes, error.position) == ("key", b"key", 1)
-    assert error.is_retryable and error.holder is not None
+    assert error.is_retryable
+    assert error.holder is not None
 
 
 def test_constructed_error_has_default_attributes() -> None:
     error = fairlock.WaitTimeout("text")
-    assert (error.is_retryable, error.key, error.holder, error.position) == (
-        False,
-        None,
-        None,
-        None,
-    )
+    assert error.is_retryable is False
+    assert (error.key, error.holder, error.position) == (None, None, None)
     assert not hasattr(fairlock.LockLost(), "position")

@@ -5,165 +5,186 @@ import re
 import signal
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from subprocess import CompletedProcess
+from textwrap import dedent
 
 import pytest
 
 import fairlock
-from conftest import FakeServer, run, start, until
+from conftest import TIMEOUT, FakeServer, run, start, until
 
 PREAMBLE = "import asyncio, os, sys, threading, time, fairlock\n"
 
 # A finalizer that releases the GIL, so that daemon threads wake up during shutdown.
 SLOW_SHUTDOWN = """
 class Slow:
-    def __del__(self, sleep=time.sleep): sleep(0.1)
+    def __del__(self, sleep=time.sleep):
+        sleep(0.1)
+
 sys.slow = Slow()
 started = threading.Event()
+
 def on_lost(reason):
     started.set()
     time.sleep(0.03)
 """
 
+
+def with_slow_shutdown(source: str) -> str:
+    return SLOW_SHUTDOWN + dedent(source)
+
+
 # Scripts, keyed by the state in which they exit. Their argument is a key of their own, and the
 # test holds the key "blocked".
 SCENARIOS = {
-    "idle": "client = fairlock.Client(); client.connect()",
+    "idle": """
+        client = fairlock.Client()
+        client.connect()
+    """,
     "never connected": "client = fairlock.Client()",
-    "holding": "client = fairlock.Client(); lock = client.acquire(sys.argv[1])",
+    "holding": """
+        client = fairlock.Client()
+        lock = client.acquire(sys.argv[1])
+    """,
     "holding with keep-alive": """
-client = fairlock.Client()
-lock = client.acquire(sys.argv[1], keep_alive=True)
-""",
+        client = fairlock.Client()
+        lock = client.acquire(sys.argv[1], keep_alive=True)
+    """,
     "holding with on_lost": """
-client = fairlock.Client()
-lock = client.acquire(sys.argv[1], on_lost=print)
-""",
-    "inside a scope": "scope = fairlock.Client().lock(sys.argv[1]); lock = scope.__enter__()",
+        client = fairlock.Client()
+        lock = client.acquire(sys.argv[1], on_lost=print)
+    """,
+    "inside a scope": """
+        scope = fairlock.Client().lock(sys.argv[1])
+        lock = scope.__enter__()
+    """,
     "held by a cycle": """
-class Box: pass
-box = Box(); box.box = box; box.lock = fairlock.Client().acquire(sys.argv[1])
-""",
+        class Box:
+            pass
+
+        box = Box()
+        box.box = box
+        box.lock = fairlock.Client().acquire(sys.argv[1])
+    """,
     "waiting in a daemon thread": """
-client = fairlock.Client()
-threading.Thread(target=client.acquire, args=("blocked",), daemon=True).start()
-while not client.inspect("blocked").waiters: time.sleep(0.002)
-""",
+        client = fairlock.Client()
+        threading.Thread(target=client.acquire, args=("blocked",), daemon=True).start()
+        while not client.inspect("blocked").waiters:
+            time.sleep(0.002)
+    """,
     "working in daemon threads": """
-client = fairlock.Client()
-def work():
-    while True:
-        with client.lock(sys.argv[1]): pass
-for _ in range(3): threading.Thread(target=work, daemon=True).start()
-time.sleep(0.02)
-""",
+        client = fairlock.Client()
+
+        def work():
+            while True:
+                with client.lock(sys.argv[1]):
+                    pass
+
+        for _ in range(3):
+            threading.Thread(target=work, daemon=True).start()
+        time.sleep(0.02)
+    """,
     "sys.exit in a scope": "with fairlock.Client().lock(sys.argv[1]): sys.exit(0)",
     "os._exit in a scope": "with fairlock.Client().lock(sys.argv[1]): os._exit(0)",
     "asyncio, holding": """
-async def main():
-    global lock
-    lock = await fairlock.AsyncClient().acquire(sys.argv[1])
-asyncio.run(main())
-""",
+        async def main():
+            global lock
+            lock = await fairlock.AsyncClient().acquire(sys.argv[1])
+
+        asyncio.run(main())
+    """,
     "asyncio, waiting": """
-async def main():
-    client = fairlock.AsyncClient()
-    task = asyncio.create_task(client.acquire("blocked"))
-    while not (await client.inspect("blocked")).waiters: await asyncio.sleep(0.002)
-asyncio.run(main())
-""",
+        async def main():
+            client = fairlock.AsyncClient()
+            task = asyncio.create_task(client.acquire("blocked"))
+            while not (await client.inspect("blocked")).waiters:
+                await asyncio.sleep(0.002)
+
+        asyncio.run(main())
+    """,
     "asyncio, closed loop with a pending task": """
-loop = asyncio.new_event_loop()
-client = fairlock.AsyncClient()
-async def main():
-    global task
-    task = asyncio.ensure_future(client.acquire("blocked"))
-    while not (await client.inspect("blocked")).waiters: await asyncio.sleep(0.002)
-loop.run_until_complete(main())
-task._log_destroy_pending = False
-loop.close()
-""",
+        loop = asyncio.new_event_loop()
+        client = fairlock.AsyncClient()
+
+        async def main():
+            global task
+            task = asyncio.ensure_future(client.acquire("blocked"))
+            while not (await client.inspect("blocked")).waiters:
+                await asyncio.sleep(0.002)
+
+        loop.run_until_complete(main())
+        task._log_destroy_pending = False
+        loop.close()
+    """,
     # The interpreter shuts down while these callbacks have released the GIL.
-    "inside on_lost": SLOW_SHUTDOWN
-    + """
-client = fairlock.Client()
-locks = [client.acquire(f"{sys.argv[1]}:{n}", lease=0.5, on_lost=on_lost) for n in range(9)]
-started.wait()
-""",
-    "inside on_lost on an event loop": SLOW_SHUTDOWN
-    + """
-async def main():
-    client = fairlock.AsyncClient()
-    keys = [f"{sys.argv[1]}:{n}" for n in range(9)]
-    locks = [await client.acquire(key, lease=0.5, on_lost=on_lost) for key in keys]
-    await asyncio.sleep(60)
-threading.Thread(target=lambda: asyncio.run(main()), daemon=True).start()
-started.wait()
-""",
-    "resolving a future": SLOW_SHUTDOWN
-    + """
-class Loop(asyncio.SelectorEventLoop):
-    def call_soon(self, callback, *arguments, context=None):
-        time.sleep(0.001)
-        return super().call_soon(callback, *arguments, context=context)
-async def main():
-    client = fairlock.AsyncClient()
-    while True:
-        async with client.lock(sys.argv[1]): started.set()
-threading.Thread(target=lambda: Loop().run_until_complete(main()), daemon=True).start()
-started.wait()
-""",
-    "looking up the current task": SLOW_SHUTDOWN
-    + """
-def stall(frame, event, argument):
-    while frame.f_code.co_name == "current_task": on_lost(None)
-async def main():
-    scope = fairlock.AsyncClient().lock(sys.argv[1])
-    sys.setprofile(stall)
-    async with scope: pass
-    started.set()
-threading.Thread(target=lambda: asyncio.run(main()), daemon=True).start()
-started.wait()
-""",
+    "inside on_lost": with_slow_shutdown("""
+        client = fairlock.Client()
+        locks = [client.acquire(f"{sys.argv[1]}:{n}", lease=0.5, on_lost=on_lost) for n in range(9)]
+        started.wait()
+    """),
+    "inside on_lost on an event loop": with_slow_shutdown("""
+        async def main():
+            client = fairlock.AsyncClient()
+            keys = [f"{sys.argv[1]}:{n}" for n in range(9)]
+            locks = [await client.acquire(key, lease=0.5, on_lost=on_lost) for key in keys]
+            await asyncio.sleep(60)
+
+        threading.Thread(target=lambda: asyncio.run(main()), daemon=True).start()
+        started.wait()
+    """),
+    "resolving a future": with_slow_shutdown("""
+        class Loop(asyncio.SelectorEventLoop):
+            def call_soon(self, callback, *arguments, context=None):
+                time.sleep(0.001)
+                return super().call_soon(callback, *arguments, context=context)
+
+        async def main():
+            client = fairlock.AsyncClient()
+            while True:
+                async with client.lock(sys.argv[1]):
+                    started.set()
+
+        threading.Thread(target=lambda: Loop().run_until_complete(main()), daemon=True).start()
+        started.wait()
+    """),
+    "looking up the current task": with_slow_shutdown("""
+        def stall(frame, event, argument):
+            while frame.f_code.co_name == "current_task":
+                on_lost(None)
+
+        async def main():
+            scope = fairlock.AsyncClient().lock(sys.argv[1])
+            sys.setprofile(stall)
+            async with scope:
+                pass
+            started.set()
+
+        threading.Thread(target=lambda: asyncio.run(main()), daemon=True).start()
+        started.wait()
+    """),
     "a running server": """
-server = fairlock.Server()
-client = fairlock.Client(server.address)
-lock = client.acquire("key")
-""",
-    "inside wait_lost": SLOW_SHUTDOWN
-    + """
-lock = fairlock.Client().acquire(sys.argv[1])
-threading.Thread(target=lock.wait_lost, daemon=True).start()
-time.sleep(0.05)
-""",
-    "converting an argument": SLOW_SHUTDOWN
-    + """
-class Lease:
-    def __float__(self):
-        while True: on_lost(None)
-threading.Thread(target=lambda: fairlock.Client().acquire("k", lease=Lease()), daemon=True).start()
-started.wait()
-""",
+        server = fairlock.Server()
+        client = fairlock.Client(server.address)
+        lock = client.acquire("key")
+    """,
+    "inside wait_lost": with_slow_shutdown("""
+        lock = fairlock.Client().acquire(sys.argv[1])
+        threading.Thread(target=lock.wait_lost, daemon=True).start()
+        time.sleep(0.05)
+    """),
+    "converting an argument": with_slow_shutdown("""
+        class Lease:
+            def __float__(self):
+                while True:
+                    on_lost(None)
+
+        def acquire():
+            fairlock.Client().acquire("k", lease=Lease())
+
+        threading.Thread(target=acquire, daemon=True).start()
+        started.wait()
+    """),
 }
-
-
-def unexpected(stderr: str) -> list[str]:
-    """Return the lines that report neither an expired lock nor the locks that are held at exit."""
-    return [line for line in stderr.splitlines() if not re.search("lost.*expired|stay held", line)]
-
-
-@pytest.mark.parametrize("scenario", SCENARIOS)
-def test_exit_is_prompt_and_clean(address: str, client: fairlock.Client, scenario: str) -> None:
-    count = int(os.environ.get("FAIRLOCK_TEST_EXITS", "60")) // len(SCENARIOS) + 1
-    script = TIMED.format(script=PREAMBLE + SCENARIOS[scenario])
-    durations = []
-    with client.lock("blocked", lease=600), ThreadPoolExecutor(2) as pool:
-        for result in pool.map(
-            lambda number: run(script, address, f"key:{number}", strict=not number), range(count)
-        ):
-            assert (result.returncode, unexpected(result.stderr)) == (0, [])
-            durations.append(float(result.stdout))
-    # The exit timeout is 1 s. The median tolerates outliers on a busy machine.
-    assert sorted(durations)[len(durations) // 2] < 1, durations
 
 
 # Runs a script and prints the time from its last statement to its exit.
@@ -185,14 +206,41 @@ sys.exit(code)
 """
 
 
+def unexpected(stderr: str) -> list[str]:
+    """Return the lines that report neither an expired lock nor the locks that are held at exit."""
+    return [line for line in stderr.splitlines() if not re.search("lost.*expired|stay held", line)]
+
+
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_exit_is_prompt_and_clean(address: str, client: fairlock.Client, scenario: str) -> None:
+    runs = int(os.environ.get("FAIRLOCK_TEST_EXITS", "60")) // len(SCENARIOS) + 1
+    script = TIMED.format(script=PREAMBLE + dedent(SCENARIOS[scenario]))
+
+    def run_script(number: int) -> CompletedProcess[str]:
+        return run(script, address, f"key:{number}", strict=number == 0)
+
+    durations = []
+    with client.lock("blocked", lease=600), ThreadPoolExecutor(2) as pool:
+        for result in pool.map(run_script, range(runs)):
+            assert (result.returncode, unexpected(result.stderr)) == (0, [])
+            durations.append(float(result.stdout))
+
+    # The exit timeout is 1 s. The median tolerates outliers on a busy machine.
+    assert sorted(durations)[len(durations) // 2] < 1, durations
+
+
 def test_exit_during_endless_callback(address: str) -> None:
     """If Rust invoked the callback, this would abort the process in a release build."""
     source = """
         import threading, time, fairlock
+
         running = threading.Event()
+
         def on_lost(reason):
             running.set()
-            while True: time.sleep(0.001)
+            while True:
+                time.sleep(0.001)
+
         lock = fairlock.Client().acquire("key", lease=0.5, on_lost=on_lost)
         running.wait()
     """
@@ -203,20 +251,22 @@ def test_exit_during_endless_callback(address: str) -> None:
 
 def test_exit_releases_no_lock(address: str, client: fairlock.Client) -> None:
     source = """
-client = fairlock.Client()
-lock = client.acquire("acquired")
-client.acquire("discarded", keep_alive=True)
-client.lock("entered").__enter__()
+        client = fairlock.Client()
+        lock = client.acquire("acquired")
+        client.acquire("discarded", keep_alive=True)
+        client.lock("entered").__enter__()
 
-entered = threading.Event()
-def work():
-    with client.lock("running"):
-        entered.set()
-        time.sleep(60)
-threading.Thread(target=work, daemon=True).start()
-entered.wait()
-"""
-    result = run(PREAMBLE + source, address, strict=False)
+        entered = threading.Event()
+
+        def work():
+            with client.lock("running"):
+                entered.set()
+                time.sleep(60)
+
+        threading.Thread(target=work, daemon=True).start()
+        entered.wait()
+    """
+    result = run(PREAMBLE + dedent(source), address, strict=False)
 
     assert "RuntimeWarning: a lock was discarded" in result.stderr
     held = {lock.key for lock in client.locks().locks}
@@ -229,8 +279,10 @@ entered.wait()
 def test_exit_handler_can_release(address: str, client: fairlock.Client) -> None:
     source = """
         import atexit
+
         atexit.register(lambda: print(lock.release()))  # Runs after any handler of the package.
         import fairlock
+
         lock = fairlock.Client().acquire("key")
     """
     result = run(source, address)
@@ -239,18 +291,19 @@ def test_exit_handler_can_release(address: str, client: fairlock.Client) -> None
 
 
 def test_exit_finishes_a_started_release(fake_server: Callable[..., FakeServer]) -> None:
-    def respond(fields: list[str]) -> str | None:
+    def grant_but_never_release(fields: list[str]) -> str | None:
         return f"A {fields[1]} 7 {fields[-1]}" if fields[0] == "A" else None
 
     source = """
-async def main():
-    lock = await fairlock.AsyncClient().acquire("key")
-    release = asyncio.create_task(lock.release())
-    await asyncio.sleep(0)
-asyncio.run(main())
-"""
-    server = fake_server(respond)
-    assert run(PREAMBLE + source, server.address).returncode == 0
+        async def main():
+            lock = await fairlock.AsyncClient().acquire("key")
+            release = asyncio.create_task(lock.release())
+            await asyncio.sleep(0)
+
+        asyncio.run(main())
+    """
+    server = fake_server(grant_but_never_release)
+    assert run(PREAMBLE + dedent(source), server.address).returncode == 0
 
     # The server never replies, so only a process that waits repeats its request.
     until(lambda: sum(line.startswith("R key 7") for line in server.lines) > 1)
@@ -258,23 +311,28 @@ asyncio.run(main())
 
 def test_exit_undoes_an_undelivered_grant(address: str, client: fairlock.Client) -> None:
     source = """
-loop, client = asyncio.new_event_loop(), fairlock.Client()
-held = client.acquire("key")
-task = loop.create_task(fairlock.AsyncClient().acquire("key", min_hold=600))
-task._log_destroy_pending = False
-while not client.inspect("key").waiters: loop.run_until_complete(asyncio.sleep(0.002))
+        loop = asyncio.new_event_loop()
+        client = fairlock.Client()
+        held = client.acquire("key")
+        task = loop.create_task(fairlock.AsyncClient().acquire("key", min_hold=600))
+        task._log_destroy_pending = False
+        while not client.inspect("key").waiters:
+            loop.run_until_complete(asyncio.sleep(0.002))
 
-# The grant arrives while the loop is stopped. Its `min_hold` must not keep the key locked.
-held.release()
-assert client.locked("key")
-"""
-    assert run(PREAMBLE + source, address, strict=False).returncode == 0
+        # The grant arrives while the loop is stopped. Its `min_hold` must not keep the key locked.
+        held.release()
+        assert client.locked("key")
+    """
+    assert run(PREAMBLE + dedent(source), address, strict=False).returncode == 0
     assert not client.locked("key")
 
 
 def test_exit_flushes_log(address: str) -> None:
-    source = "lock = fairlock.Client().acquire('key', lease=0.5); lock.wait_lost()"
-    assert "expired" in run(PREAMBLE + source, address).stderr
+    source = """
+        lock = fairlock.Client().acquire("key", lease=0.5)
+        lock.wait_lost()
+    """
+    assert "expired" in run(PREAMBLE + dedent(source), address).stderr
 
 
 def test_sigterm_ends_blocked_process(address: str, client: fairlock.Client) -> None:
@@ -283,7 +341,7 @@ def test_sigterm_ends_blocked_process(address: str, client: fairlock.Client) -> 
         until(lambda: client.inspect("key").waiters == 1)
 
         process.send_signal(signal.SIGTERM)
-        assert process.wait(20) == -signal.SIGTERM
+        assert process.wait(TIMEOUT) == -signal.SIGTERM
         process.communicate()
         until(lambda: client.inspect("key").waiters == 0)
 
@@ -291,7 +349,10 @@ def test_sigterm_ends_blocked_process(address: str, client: fairlock.Client) -> 
 def test_failing_log_filter_drops_only_its_own_record(address: str) -> None:
     script = """
         import fairlock, logging, queue, threading
-        seen, finished = queue.Queue(), threading.Event()
+
+        seen = queue.Queue()
+        finished = threading.Event()
+
         def fail(record):
             finished.wait()  # The other records form one batch.
             seen.put(record.fairlock_event)
@@ -302,9 +363,11 @@ def test_failing_log_filter_drops_only_its_own_record(address: str) -> None:
         threading.excepthook = lambda _: None
 
         client = fairlock.Client()
-        for _ in range(5): client.acquire("key").release()
+        for _ in range(5):
+            client.acquire("key").release()
         finished.set()
         for _ in range(5):
-            while seen.get() != "release": pass
+            while seen.get() != "release":
+                pass
     """
     assert run(script, address).returncode == 0

@@ -36,7 +36,8 @@ def test_fence_sql_rejects_a_stale_holder(client: fairlock.Client, other: fairlo
         with pytest.raises(sqlite3.Error, match="stale fencing token"):
             db.execute(expired.check)
 
-        assert current.reset is None and lock.fence_sql("mariadb").reset
+        assert current.reset is None
+        assert lock.fence_sql("mariadb").reset
         with pytest.raises(ValueError, match="dialect"):
             lock.fence_sql("oracle")  # type: ignore[arg-type]
 

@@ -5,27 +5,44 @@ import pytest
 from conftest import run
 
 PATCH = {
-    "gevent": "import gevent as green, gevent.monkey; gevent.monkey.patch_all()\n",
-    "eventlet": "import eventlet as green; green.monkey_patch()\n",
+    "gevent": """
+import gevent as green
+import gevent.monkey
+gevent.monkey.patch_all()
+""",
+    "eventlet": """
+import eventlet as green
+green.monkey_patch()
+""",
 }
-CLIENT = "import fairlock; client = fairlock.Client(); client.acquire('warm-up').release()\n"
+CLIENT = """
+import fairlock
+
+client = fairlock.Client()
+client.acquire("warm-up").release()
+"""
 
 SCENARIO = """
 import logging, os, queue, time
 
 def until(condition):
-    while not condition(): green.sleep(0.002)
+    while not condition():
+        green.sleep(0.002)
 
 # Greenlets wait for each other, and do not count as nested.
-scope, order = client.lock("key", reentrant=True), []
+scope = client.lock("key", reentrant=True)
+order = []
+
 def work(number):
     with scope, scope:
         order.append(number)
         green.sleep(0.001)
         order.append(number)
-for number in range(5): green.spawn(work, number)
-until(lambda: len(order) == 10)
-assert order[::2] == order[1::2], order
+
+for number in range(5):
+    green.spawn(work, number)
+until(lambda: len(order) == 2 * 5)
+assert order[::2] == order[1::2], order  # Each number appears twice in a row.
 
 # Scope exit yields.
 with scope:
@@ -43,7 +60,8 @@ with scope:
 
 # A timeout of up to 1 ms interrupts the scope at various points, and must not leak the lock.
 for number in range(50):
-    with green.Timeout(number / 50000, False), scope: pass
+    with green.Timeout(number / 50000, False), scope:
+        pass
 client.acquire("key", wait=10).release()
 
 # wait_lost() yields.
@@ -59,9 +77,13 @@ with client.lock("b", shared=True):
     waiter.kill()
     until(lambda: not client.locked("a"))
 
-election, leaders = client.election("leader"), []
+election = client.election("leader")
+leaders = []
+
 def observe():
-    for leader in election.observe(): leaders.append(leader and leader.value)
+    for leader in election.observe():
+        leaders.append(leader and leader.value)
+
 observer = green.spawn(observe)
 until(lambda: leaders)
 with election.campaign("me"):
@@ -71,20 +93,24 @@ with election.campaign("me"):
 # Callbacks can use the client, and losses are logged, also after a fork.
 logged = []
 logging.getLogger("fairlock").addFilter(lambda record: logged.append(record.fairlock_key))
+
 def lose(key):
     seen = []
     lock = client.acquire(key, lease=0.5, on_lost=lambda _: seen.append(client.status()))
     assert lock.wait_lost() == "expired"
     until(lambda: seen and key in logged)
+
 if (pid := os.fork()) == 0:
-    if green.__name__ == "eventlet": green.hubs.use_hub()  # As gunicorn does.
+    if green.__name__ == "eventlet":
+        green.hubs.use_hub()  # As gunicorn does.
     lose("child")
     os._exit(0)
 lose("parent")
 assert os.waitpid(pid, 0)[1] == 0
 
 # An idle client does not keep the hub running.
-if green.__name__ == "gevent": assert green.wait(timeout=10)
+if green.__name__ == "gevent":
+    assert green.wait(timeout=10)
 print("done")
 """
 
@@ -137,6 +163,7 @@ async def main():
     async with fairlock.AsyncClient() as client, client.lock("key"):
         # Windows' proactor loop makes this check.
         print(isinstance(get_dispatcher(asyncio.get_running_loop()).wakeup_rx, socket.socket))
+
 asyncio.run(main())
 """
 
@@ -158,13 +185,16 @@ import fairlock, logging, sys
 client = in_pool(fairlock.Client) if sys.argv[1] == "pool" else fairlock.Client()
 in_pool(lambda: client.acquire("first", on_lost=print).release())
 
-lost, logged = [], []
+lost = []
+logged = []
 logging.getLogger("fairlock").addFilter(lambda record: logged.append(record.fairlock_key))
 locks = [client.acquire("main", on_lost=lost.append)]
 locks.append(in_pool(lambda: client.acquire("pool", on_lost=lost.append)))
 
-for lock in locks: fairlock.Client().force_release(lock.key)
-while len(lost) < 2 or not {"main", "pool"} <= set(logged): green.sleep(0.002)
+for lock in locks:
+    fairlock.Client().force_release(lock.key)
+while len(lost) < 2 or not {"main", "pool"} <= set(logged):
+    green.sleep(0.002)
 print(*lost)
 """
 
@@ -181,11 +211,15 @@ ONLY_POOL_THREADS = """
 import fairlock
 from gevent.threadpool import ThreadPool
 
-client, lost = ThreadPool(1).apply(fairlock.Client), []
+client = ThreadPool(1).apply(fairlock.Client)
+lost = []
+
 def job():
     lock = client.acquire("key", on_lost=lost.append)
     client.force_release(lock.key)
-    while not lost: green.sleep(0.002)
+    while not lost:
+        green.sleep(0.002)
+
 ThreadPool(1).apply(job)
 print(*lost)
 """
@@ -199,12 +233,15 @@ def test_idle_pool_thread_silences_no_loss_in_another(address: str) -> None:
 
 BLOCKING_POOL_JOB = """
 client.connect()
-lost, logged = [], []
+lost = []
+logged = []
 logging.getLogger("fairlock").addFilter(lambda record: logged.append(record.fairlock_key))
 
 def job():
     lock = client.acquire("key", lease=0.5, on_lost=lost.append)
-    while not lost or "key" not in logged: native_sleep(0.002)
+    while not lost or "key" not in logged:
+        native_sleep(0.002)
+
 in_pool(job)
 print(*lost)
 """
@@ -213,10 +250,9 @@ print(*lost)
 @pytest.mark.parametrize("library", PATCH)
 @pytest.mark.slow
 def test_connect_moves_callbacks_to_the_main_hub(address: str, library: str) -> None:
-    before_patch = "import logging; from time import sleep as native_sleep\n" + CLIENT
-    result = run(
-        before_patch + PATCH[library] + POOL[library] + BLOCKING_POOL_JOB, address, strict=False
-    )
+    before_patch = "import logging\nfrom time import sleep as native_sleep\n" + CLIENT
+    source = before_patch + PATCH[library] + POOL[library] + BLOCKING_POOL_JOB
+    result = run(source, address, strict=False)
     assert (result.returncode, result.stdout) == (0, "expired\n"), result.stderr
 
 

@@ -133,9 +133,11 @@ def test_reports_decorated_functions(client: Client, db: Session, reports: Repor
 
 
 def test_reports_at_most_100_places(client: Client, db: Session, reports: Reports) -> None:
-    names = {"client": client, "db": db, "write": WRITES["text"]}
-    exec("with client.lock('key'): write(db)\n" * 101, names)
-    assert len(reports()) == 100
+    max_places = 100
+    # Each line of the source is a place of its own.
+    source = "with client.lock('key'): write(db)\n" * (max_places + 1)
+    exec(source, {"client": client, "db": db, "write": WRITES["text"]})
+    assert len(reports()) == max_places
 
 
 @pytest.mark.parametrize("end", [Session.commit, Session.rollback])

@@ -11,7 +11,10 @@ from collections.abc import Callable
 import fairlock
 from conftest import until
 
+# The number of acquire-release pairs, which a test divides among its rounds.
 PAIRS = int(os.environ.get("FAIRLOCK_TEST_PAIRS", "20000"))
+ROUNDS = 4
+MAX_GROWTH = 4 << 20  # In bytes.
 
 
 def rss() -> int:
@@ -32,59 +35,61 @@ def descriptors() -> int:
     return len(os.listdir("/proc/self/fd"))
 
 
-def rss_growth(work: Callable[[], object], rounds: int = 4) -> int:
+def rss_growth(work: Callable[[], object]) -> int:
     """Return the RSS growth in bytes, ignoring the first rounds, which warm up caches."""
     sizes = []
-    for _ in range(rounds):
+    for _ in range(ROUNDS):
         work()
         gc.collect()
         sizes.append(rss())
-    return sizes[-1] - sizes[rounds // 2 - 1]
+    return sizes[-1] - sizes[ROUNDS // 2 - 1]
 
 
 def test_acquire_release_memory(client: fairlock.Client) -> None:
     def work() -> None:
-        for number in range(PAIRS // 4):
+        for number in range(PAIRS // ROUNDS):
             with client.lock(f"key:{number}", on_lost=print):
                 pass
 
-    assert rss_growth(work) < 4 << 20
+    assert rss_growth(work) < MAX_GROWTH
 
 
 def test_failed_try_acquire_memory(client: fairlock.Client, other: fairlock.Client) -> None:
     with other.lock("key"):
 
         def work() -> None:
-            for _ in range(PAIRS // 4):
+            for _ in range(PAIRS // ROUNDS):
                 assert client.try_acquire("key") is None
 
-        assert rss_growth(work) < 4 << 20
+        assert rss_growth(work) < MAX_GROWTH
 
 
 def test_asyncio_memory(address: str) -> None:
+    workers = 64
+
     async def pairs(client: fairlock.AsyncClient, worker: int) -> None:
-        for number in range(PAIRS // 64 // 4):
+        for number in range(PAIRS // workers // ROUNDS):
             async with client.lock(f"key:{worker}:{number}", on_lost=print):
                 pass
 
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
-            await asyncio.gather(*(pairs(client, worker) for worker in range(64)))
+            await asyncio.gather(*(pairs(client, worker) for worker in range(workers)))
 
-    assert rss_growth(lambda: asyncio.run(main())) < 4 << 20
+    assert rss_growth(lambda: asyncio.run(main())) < MAX_GROWTH
 
 
 def test_cancelled_calls_memory(address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client, client.lock("key") as lock:
-            for _ in range(PAIRS // 40):
+            for _ in range(PAIRS // ROUNDS // 10):
                 for call in [client.acquire("key"), lock.wait_lost()]:
                     task = asyncio.ensure_future(call)
                     await asyncio.sleep(0)
                     task.cancel()
                     await asyncio.wait([task])
 
-    assert rss_growth(lambda: asyncio.run(main())) < 4 << 20
+    assert rss_growth(lambda: asyncio.run(main())) < MAX_GROWTH
 
 
 def test_clients_close_their_sockets(address: str) -> None:

@@ -9,11 +9,15 @@ import pytest
 import fairlock
 from conftest import until
 
+MAX_VALUE_BYTES = 512
+
 
 def test_readers_share_a_key(client: fairlock.Client, other: fairlock.Client) -> None:
     with client.lock("k", shared=True) as first, other.acquire("k", shared=True) as second:
         assert other.try_acquire("k") is None
-        state, [row] = client.inspect("k"), client.locks().locks
+
+        state = client.inspect("k")
+        [row] = client.locks().locks
         assert (state.mode, state.limit, state.holders) == ("shared", None, 2)
         assert (row.mode, row.limit, row.holders) == ("shared", None, 2)
 
@@ -72,8 +76,13 @@ def test_lock_set_decorator(client: fairlock.Client) -> None:
 
 
 def test_reentry_needs_compatible_mode(client: fairlock.Client) -> None:
-    modes: list[dict[str, Any]] = [{}, {"shared": True}, {"limit": 2}, {"limit": 3}]
-    modes.append({"limit": 3, "weight": 2})
+    modes: list[dict[str, Any]] = [
+        {},
+        {"shared": True},
+        {"limit": 2},
+        {"limit": 3},
+        {"limit": 3, "weight": 2},
+    ]
 
     for outer in modes:
         with client.acquire("k", **outer) as lock:
@@ -113,7 +122,7 @@ def test_reentry_needs_same_keys(client: fairlock.Client) -> None:
         (lambda c: c.lock(("a", "b")), TypeError, "key"),
         (lambda c: c.lock_all([]), ValueError, "key"),
         (lambda c: c.lock_all("ab"), TypeError, "list of keys"),
-        (lambda c: c.election("k").campaign("x" * 513), ValueError, "value"),
+        (lambda c: c.election("k").campaign("x" * (MAX_VALUE_BYTES + 1)), ValueError, "value"),
     ],
 )
 def test_invalid_arguments(client: fairlock.Client, scope: Any, error: Any, message: str) -> None:
@@ -122,7 +131,8 @@ def test_invalid_arguments(client: fairlock.Client, scope: Any, error: Any, mess
 
 
 def test_election(client: fairlock.Client, other: fairlock.Client) -> None:
-    election, leaders = client.election("k"), other.election("k").observe()
+    election = client.election("k")
+    leaders = other.election("k").observe()
     assert next(leaders) is None
     for text, exact in ("host:80", b"host:80"), ("\ufffd", b"\xff"):
         with election.campaign(exact) as lock:
@@ -130,7 +140,8 @@ def test_election(client: fairlock.Client, other: fairlock.Client) -> None:
             assert next(leaders) == election.leader() == leader
             assert (other.inspect("k").value, other.inspect("k").value_bytes) == (text, exact)
 
-            assert lock.resign() and lock.wait_lost(timeout=1) == "released"
+            assert lock.resign()
+            assert lock.wait_lost(timeout=1) == "released"
             assert next(leaders) is None
 
 
@@ -139,7 +150,9 @@ def test_asyncio(address: str) -> None:
         async with fairlock.AsyncClient(address) as client:
             async with client.lock_all(["b", "a"], shared=True) as locks:
                 assert (await client.holders("b")).first[0].token == locks.token_for("b")
-                assert await (await client.acquire_all(["a", "b"], shared=True)).release()
+
+                readers = await client.acquire_all(["a", "b"], shared=True)
+                assert await readers.release()
                 assert await client.try_acquire_all(["a", "b"]) is None
                 with pytest.raises(fairlock.WouldDeadlock):
                     async with client.lock("b", reentrant=True):
@@ -155,7 +168,8 @@ def test_asyncio(address: str) -> None:
             change = asyncio.ensure_future(anext(leaders))
             async with election.campaign("me") as lock:
                 leader = await change
-                assert leader and (leader.value, leader.token) == ("me", lock.token)
+                assert leader
+                assert (leader.value, leader.token) == ("me", lock.token)
                 assert await lock.resign()
                 assert await election.leader() is None
 

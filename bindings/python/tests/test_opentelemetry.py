@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
+from textwrap import dedent
 from typing import Any
 from unittest import mock
 
@@ -36,7 +37,8 @@ class Sdk:
     """An OpenTelemetry SDK that keeps its spans and metrics in memory."""
 
     def __init__(self) -> None:
-        self.exporter, self.reader = InMemorySpanExporter(), InMemoryMetricReader()
+        self.exporter = InMemorySpanExporter()
+        self.reader = InMemoryMetricReader()
         self.tracers = TracerProvider(shutdown_on_exit=False)
         self.tracers.add_span_processor(SimpleSpanProcessor(self.exporter))
         self.meters = MeterProvider([self.reader], shutdown_on_exit=False)
@@ -56,7 +58,9 @@ class Sdk:
         return {m.name: m for m in data.resource_metrics[0].scope_metrics[0].metrics}
 
     def counts(self, name: str) -> dict[str, int]:
-        points = metric.data.data_points if (metric := self.metrics().get(name)) else []
+        """Return the number of measurements in a histogram, by outcome."""
+        metric = self.metrics().get(name)
+        points = metric.data.data_points if metric else []
         return {point.attributes["outcome"]: point.count for point in points}
 
 
@@ -88,11 +92,13 @@ def test_blocking_forms(sdk: Sdk, address: str) -> None:
         ]
 
         with client.semaphore("g", 2) as permit, client.lock_all(["i", "h"]) as both:
-            assert len(sdk.spans()) == 6 and trace.get_current_span() is request
+            assert len(sdk.spans()) == 6
+            assert trace.get_current_span() is request
             # Reentries and campaigns create no span.
             with client.lock_all(["h", "i"], reentrant=True), client.election("x").campaign("me"):
                 pass
-        locks += permit, both, client.lock("j")(fairlock.current_lock)()
+        decorated = client.lock("j")(fairlock.current_lock)
+        locks += permit, both, decorated()
 
         client.attach("a", locks[0].detach()).release()
         for lock in locks:
@@ -114,13 +120,17 @@ def test_asyncio_forms(sdk: Sdk, address: str) -> None:
         ]
 
         async with client.semaphore("g", 2) as permit, client.lock_all(["i", "h"]) as both:
-            assert len(sdk.spans()) == 6 and trace.get_current_span() is request
+            assert len(sdk.spans()) == 6
+            assert trace.get_current_span() is request
             # Reentries and campaigns create no span.
             async with client.lock_all(["h", "i"], reentrant=True):
                 async with client.election("x").campaign("me"):
                     pass
-        locks += permit, both, await client.lock("j")(current_lock)()
-        await (await client.attach("a", locks[0].detach())).release()
+        decorated = client.lock("j")(current_lock)
+        locks += permit, both, await decorated()
+
+        attached = await client.attach("a", locks[0].detach())
+        await attached.release()
         for lock in locks:
             await lock.release()
         await client.close()
@@ -209,7 +219,8 @@ def test_span_and_histogram_agree(
     assert not other.locked("key")
 
     [span] = sdk.spans()
-    assert sdk.attributes("outcome") == [outcome] and sdk.attributes("key") == ["key"]
+    assert sdk.attributes("outcome") == [outcome]
+    assert sdk.attributes("key") == ["key"]
     assert sdk.attributes("token") == [None]
     assert sdk.attributes("holder") == ["other client" if outcome == "timeout" else None]
     assert span.status.is_ok == (outcome not in ("timeout", "failed"))
@@ -231,11 +242,13 @@ def test_histograms_do_not_change_the_log(
 
     # Locks that earlier tests left held may expire meanwhile, and their clients still log.
     until(lambda: sdk.counts("fairlock.client.hold").get("released") == 1)
-    assert sdk.counts("fairlock.client.wait") == {"granted": 1} and len(sdk.spans()) == 1
+    assert sdk.counts("fairlock.client.wait") == {"granted": 1}
+    assert len(sdk.spans()) == 1
 
     hold = sdk.metrics()["fairlock.client.hold"]
     [point] = [p for p in hold.data.data_points if p.attributes == {"outcome": "released"}]
-    assert hold.unit == "s" and 0.05 <= point.sum < 30
+    assert hold.unit == "s"
+    assert 0.05 <= point.sum < 30
     assert point.explicit_bounds[:2] == (0.001, 0.005)
 
     def events() -> list[str]:
@@ -287,7 +300,8 @@ def test_exception_in_a_processor_reaches_the_caller_and_leaks_no_lock(
 def test_failing_exporter_is_harmless(sdk: Sdk, client: fairlock.Client, is_async: bool) -> None:
     with mock.patch.object(sdk.exporter, "export", side_effect=RuntimeError) as export:
         assert use_lock(client, is_async)
-    assert export.called and not client.locked("key")
+    assert export.called
+    assert not client.locked("key")
 
 
 def test_failing_meter_loses_no_log_record(
@@ -301,6 +315,18 @@ def test_failing_meter_loses_no_log_record(
         client.force_release("key")
     until(lambda: "lock lost" in caplog.text and "cannot record the telemetry" in caplog.text)
 
+
+PATCH_GEVENT = """
+import gevent.monkey
+
+gevent.monkey.patch_all()
+"""
+
+IGNORE_FORK_WARNING = """
+import warnings
+
+warnings.simplefilter("ignore", DeprecationWarning)
+"""
 
 SETUP = """
 import os, threading, time
@@ -343,11 +369,12 @@ def output_of(script: str, address: str) -> list[str]:
 
 def test_sdk_can_start_later(address: str) -> None:
     script = """
-start_sdk()
-with client.lock("key"): pass
-print(wait_for_holds(1).explicit_bounds[0])
-"""
-    assert output_of(SETUP + script, address) == ["granted in None", "0.001"]
+        start_sdk()
+        with client.lock("key"):
+            pass
+        print(wait_for_holds(1).explicit_bounds[0])
+    """
+    assert output_of(SETUP + dedent(script), address) == ["granted in None", "0.001"]
 
 
 @pytest.mark.parametrize(("disabled", "spans"), [("", 1), ("fairlock", 0)])
@@ -369,70 +396,76 @@ def test_launcher_finds_the_entry_point(address: str, disabled: str, spans: int)
 
 def test_greenlets_have_their_own_parents(address: str) -> None:
     script = """
-start_sdk()
-def request(number):
-    parent = trace.NonRecordingSpan(trace.SpanContext(1, number, False, trace.TraceFlags(1)))
-    with trace.use_span(parent), gevent.Timeout(0.2 if number == 1 else None, False):
-        client.acquire("key").release()
+        start_sdk()
 
-with client.lock("key"):
-    greenlets = [gevent.spawn(request, number) for number in (1, 2)]
-    greenlets[0].join()
-gevent.joinall(greenlets)
-wait_for_holds(2)
-"""
-    lines = output_of("import gevent.monkey; gevent.monkey.patch_all()" + SETUP + script, address)
+        def request(number):
+            parent = trace.NonRecordingSpan(
+                trace.SpanContext(1, number, False, trace.TraceFlags(1))
+            )
+            with trace.use_span(parent), gevent.Timeout(0.2 if number == 1 else None, False):
+                client.acquire("key").release()
+
+        with client.lock("key"):
+            greenlets = [gevent.spawn(request, number) for number in (1, 2)]
+            greenlets[0].join()
+        gevent.joinall(greenlets)
+        wait_for_holds(2)
+    """
+    lines = output_of(PATCH_GEVENT + SETUP + dedent(script), address)
     assert lines == ["granted in None", "cancelled in 1", "granted in 2"]
 
 
 def test_fork_during_a_measurement(address: str) -> None:
     script = """
-from unittest import mock
-mutex, entered = threading.Lock(), threading.Event()  # The SDK has such a mutex.
-def record(*_):
-    with mutex:
-        entered.set()
-        time.sleep(0.3)
+        from unittest import mock
 
-meters = mock.Mock()
-meters.get_meter().create_histogram().record = record
-fairlock.opentelemetry.instrument(meter_provider=meters)
-lock = client.acquire("parent")
-entered.wait()
+        mutex = threading.Lock()  # The SDK has such a mutex.
+        entered = threading.Event()
 
-if os.fork() == 0:
-    entered = threading.Event()
-    with client.lock("child"):
-        print(entered.wait(10))
-else:
-    os.wait()
-    lock.release()
-"""
-    ignore_fork_warning = "import warnings; warnings.simplefilter('ignore', DeprecationWarning)"
-    assert output_of(ignore_fork_warning + SETUP + script, address) == ["True"]
+        def record(*_):
+            with mutex:
+                entered.set()
+                time.sleep(0.3)
+
+        meters = mock.Mock()
+        meters.get_meter().create_histogram().record = record
+        fairlock.opentelemetry.instrument(meter_provider=meters)
+        lock = client.acquire("parent")
+        entered.wait()
+
+        if os.fork() == 0:
+            entered = threading.Event()
+            with client.lock("child"):
+                print(entered.wait(10))
+        else:
+            os.wait()
+            lock.release()
+    """
+    assert output_of(IGNORE_FORK_WARNING + SETUP + dedent(script), address) == ["True"]
 
 
 def test_blocked_histogram_stops_neither_a_fork_nor_the_exit(address: str) -> None:
     script = """
-from unittest import mock
-entered = threading.Event()
-def record(*_):
-    entered.set()
-    threading.Event().wait()
+        from unittest import mock
 
-meters = mock.Mock()
-meters.get_meter().create_histogram().record = record
-fairlock.opentelemetry.instrument(meter_provider=meters)
-lock = client.acquire("parent")
-entered.wait()
+        entered = threading.Event()
 
-if os.fork() == 0:
-    os._exit(0)
-print(os.wait()[1])
-lock.release()
-"""
-    ignore_fork_warning = "import warnings; warnings.simplefilter('ignore', DeprecationWarning)"
-    assert output_of(ignore_fork_warning + SETUP + script, address) == ["0"]
+        def record(*_):
+            entered.set()
+            threading.Event().wait()
+
+        meters = mock.Mock()
+        meters.get_meter().create_histogram().record = record
+        fairlock.opentelemetry.instrument(meter_provider=meters)
+        lock = client.acquire("parent")
+        entered.wait()
+
+        if os.fork() == 0:
+            os._exit(0)
+        print(os.wait()[1])
+        lock.release()
+    """
+    assert output_of(IGNORE_FORK_WARNING + SETUP + dedent(script), address) == ["0"]
 
 
 def test_acquire_by_an_exporter_is_not_traced(sdk: Sdk, client: fairlock.Client) -> None:
@@ -456,5 +489,10 @@ def test_private_suppression_key_is_optional(
 
 
 def test_package_does_not_import_opentelemetry() -> None:
-    script = "import sys, fairlock; fairlock.AsyncClient; print('opentelemetry' in sys.modules)"
+    script = """
+        import sys, fairlock
+
+        fairlock.AsyncClient
+        print("opentelemetry" in sys.modules)
+    """
     assert output_of(script, "") == ["False"]

@@ -15,7 +15,7 @@ from unittest import mock
 import pytest
 
 import fairlock
-from conftest import SHORT_LEASE, until
+from conftest import SHORT_LEASE, TIMEOUT, until
 
 
 def both(test: Callable[[Any, fairlock.Client], Coroutine[Any, Any, None]]) -> Any:
@@ -69,7 +69,7 @@ def test_close_ends_a_leaders_loop(client: fairlock.Client, other: fairlock.Clie
             assert leadership.wait_lost() == "closed"
             assert other.locked("key")
 
-    other.acquire("key", wait=20).release()
+    other.acquire("key", wait=TIMEOUT).release()
 
 
 def test_misuse_gets_a_hint(client: Any) -> None:
@@ -170,7 +170,8 @@ async def test_nesting_raises(scope: Any, other: fairlock.Client) -> None:
         with pytest.raises(fairlock.WouldDeadlock) as error:
             async with scope(b"key"):
                 pass
-        assert error.value.key == "key" and outer.held
+        assert error.value.key == "key"
+        assert outer.held
 
         await resolve(outer.release())
         async with scope("key") as inner:
@@ -261,7 +262,8 @@ def test_open_block_does_not_keep_its_task_alive(client: fairlock.Client) -> Non
         task = weakref.ref(asyncio.create_task(hold(entered)))
         await entered.wait()
         gc.collect()
-        assert task() is None and not client.locked("key")
+        assert task() is None
+        assert not client.locked("key")
 
     asyncio.run(main())
 
@@ -309,7 +311,8 @@ def test_decorator(
 
     assert scope(holds)(order=1)
     asyncio.run(main())
-    assert ship.__name__ == "ship" and other.locks().locks == []
+    assert ship.__name__ == "ship"
+    assert other.locks().locks == []
 
 
 def test_decorator_misuse(client: fairlock.Client) -> None:
@@ -373,7 +376,7 @@ async def test_interrupted_entry_ends_min_hold(scope: Any, other: fairlock.Clien
         with pytest.raises(KeyboardInterrupt):
             async with scope("key", min_hold=600, on_lost=print):
                 pytest.fail("ran after the interrupt")
-    other.acquire("key", wait=20).release()
+    other.acquire("key", wait=TIMEOUT).release()
 
 
 def test_entry_fails_if_grant_was_lost(address: str, other: fairlock.Client) -> None:
@@ -418,7 +421,8 @@ def test_blocking_scope_cannot_wait_for_task(client: fairlock.Client, holder: st
     scope = client.lock("key", reentrant=True)
 
     async def main() -> None:
-        entered, done = asyncio.Event(), asyncio.Event()
+        entered = asyncio.Event()
+        done = asyncio.Event()
 
         async def work() -> None:
             entered.set()
@@ -450,9 +454,11 @@ def test_ambiguous_exit_raises(client: fairlock.Client) -> None:
         moved = contextvars.Context().run(scope.__enter__)
         with pytest.raises(RuntimeError, match="2 open blocks"):
             contextvars.Context().run(scope.__exit__, None, None, None)
-        assert own.held and moved.held
+        assert own.held
+        assert moved.held
 
-    assert moved.held and not own.held
+    assert moved.held
+    assert not own.held
     scope.__exit__(None, None, None)
     assert not client.locked("key")
 
@@ -503,7 +509,8 @@ def test_decorator_rejects_deferred_result(client: fairlock.Client) -> None:
 
         assert await identity(task) is task
         await asyncio.wait([task])
-        assert task.cancelled() and not client.locked("key")
+        assert task.cancelled()
+        assert not client.locked("key")
 
         assert list(decorated(iter([1]))) == [1]
 
@@ -530,7 +537,8 @@ def test_second_client_does_not_freeze_a_task(
     """A blocking call must not wait for a task of the event loop that it would block."""
 
     async def main() -> None:
-        entered, done = asyncio.Event(), asyncio.Event()
+        entered = asyncio.Event()
+        done = asyncio.Event()
 
         async def hold() -> None:
             async with tasks.lock("key", **mode):

@@ -6,21 +6,22 @@ import time
 import pytest
 
 import fairlock
-from conftest import expect_line, run, start, until
+from conftest import TIMEOUT, expect_line, run, start, until
 
 ACQUIRE = """
-    import sys, time, fairlock
-    client = fairlock.Client(name="interrupted")
-    client.connect()
-    print("ready", flush=True)
-    try:
-        with client.lock("key", **eval(sys.argv[1])):
-            print("acquired", flush=True)
-    except KeyboardInterrupt:
-        print("interrupted", flush=True)
-        with client.lock("another key"):
-            print("still usable", flush=True)
-    sys.stdin.read()
+import sys, time, fairlock
+
+client = fairlock.Client(name="interrupted")
+client.connect()
+print("ready", flush=True)
+try:
+    with client.lock("key", **eval(sys.argv[1])):
+        print("acquired", flush=True)
+except KeyboardInterrupt:
+    print("interrupted", flush=True)
+    with client.lock("another key"):
+        print("still usable", flush=True)
+sys.stdin.read()
 """
 
 
@@ -42,38 +43,37 @@ def test_sigint_cancels_acquire(address: str, client: fairlock.Client, options: 
 
 
 def test_sigint_while_connecting() -> None:
-    process = start(
-        """
+    source = """
         import fairlock
+
         client = fairlock.Client("127.0.0.1:1", retry_for=60)
         try:
             print("ready", flush=True)  # The signal can arrive before this call returns.
             client.acquire("key", wait=60)
         except KeyboardInterrupt:
             print("interrupted", flush=True)
-        """
-    )
+    """
+    process = start(source)
     expect_line(process, "ready")
     # Without a server, nothing indicates that the call has started.
     time.sleep(0.3)
 
     process.send_signal(signal.SIGINT)
     expect_line(process, "interrupted")
-    assert process.communicate(timeout=20) == ("", "")
+    assert process.communicate(timeout=TIMEOUT) == ("", "")
     assert process.returncode == 0
 
 
 def test_handler_without_exception_keeps_waiting(address: str, client: fairlock.Client) -> None:
-    lock = client.acquire("key")
-    process = start(
-        """
+    source = """
         import signal, fairlock
+
         signal.signal(signal.SIGUSR1, lambda *_: print("handled", flush=True))
         with fairlock.Client().lock("key"):
             print("acquired", flush=True)
-        """,
-        address,
-    )
+    """
+    lock = client.acquire("key")
+    process = start(source, address)
     until(lambda: client.inspect("key").waiters == 1)
 
     process.send_signal(signal.SIGUSR1)
@@ -82,15 +82,15 @@ def test_handler_without_exception_keeps_waiting(address: str, client: fairlock.
 
     lock.release()
     expect_line(process, "acquired")
-    assert process.wait(20) == 0
+    assert process.wait(TIMEOUT) == 0
     process.communicate()
 
 
 def test_sigint_races_with_grant(address: str, client: fairlock.Client) -> None:
     """The lock must be released wherever the `with` statement is interrupted."""
-    process = start(
-        """
+    source = """
         import os, signal, sys, threading, time, fairlock
+
         client = fairlock.Client()
         client.connect()
         interrupts = 0
@@ -98,9 +98,11 @@ def test_sigint_races_with_grant(address: str, client: fairlock.Client) -> None:
 
         while interrupts < 100:
             delay = (interrupts % 50) / 50000  # From 0 to 1 ms, in steps of 20 microseconds.
+
             def interrupt():
                 time.sleep(delay)
                 signal.pthread_kill(main, signal.SIGINT)
+
             timer = threading.Thread(target=interrupt)
 
             try:
@@ -114,9 +116,8 @@ def test_sigint_races_with_grant(address: str, client: fairlock.Client) -> None:
             except KeyboardInterrupt:
                 interrupts += 1
         print(interrupts, flush=True)
-        """,
-        address,
-    )
+    """
+    process = start(source, address)
     out, error = process.communicate(timeout=120)
     assert (out, error, process.returncode) == ("100\n", "", 0)
     until(lambda: not client.inspect("key").held)
@@ -127,15 +128,18 @@ def test_interrupted_scope_releases_referenced_lock(address: str) -> None:
     """The variables outlive the statement, so garbage collection cannot hide a missed release."""
     source = """
         import signal, fairlock
+
         signal.signal(signal.SIGALRM, signal.default_int_handler)
         scope = fairlock.Client().lock("key", wait=20)
-        with scope as lock: pass
+        with scope as lock:
+            pass
 
-        for n in range(1000):
+        for microseconds in range(1, 1001):
             try:
-                signal.setitimer(signal.ITIMER_REAL, (n + 1) / 1e6)
+                signal.setitimer(signal.ITIMER_REAL, microseconds / 1e6)
                 while True:
-                    with scope as lock: pass
+                    with scope as lock:
+                        pass
             except KeyboardInterrupt:
                 assert not lock.held
     """
@@ -146,6 +150,7 @@ def test_interrupted_scope_releases_referenced_lock(address: str) -> None:
 def test_signal_interrupts_wait_lost(address: str) -> None:
     source = """
         import signal, fairlock
+
         signal.signal(signal.SIGALRM, signal.default_int_handler)
         lock = fairlock.Client().acquire("key", lease=600)
         try:
@@ -158,28 +163,28 @@ def test_signal_interrupts_wait_lost(address: str) -> None:
 
 
 def test_sigint_in_asyncio_run(address: str, client: fairlock.Client) -> None:
+    source = """
+        import asyncio, signal, fairlock
+
+        async def main():
+            # asyncio.run() misses a signal that arrives just before the loop starts to wait,
+            # unless the loop has a wakeup descriptor. Any handler gives it one.
+            asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, print)
+            async with fairlock.AsyncClient() as client:
+                async with client.lock("key"):
+                    pass
+
+        try:
+            asyncio.run(main())
+        except KeyboardInterrupt:
+            print("interrupted", flush=True)
+    """
     with client.lock("key"):
-        process = start(
-            """
-            import asyncio, signal, fairlock
-            async def main():
-                # asyncio.run() misses a signal that arrives just before the loop starts to wait,
-                # unless the loop has a wakeup descriptor. Any handler gives it one.
-                asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, print)
-                async with fairlock.AsyncClient() as client:
-                    async with client.lock("key"):
-                        pass
-            try:
-                asyncio.run(main())
-            except KeyboardInterrupt:
-                print("interrupted", flush=True)
-            """,
-            address,
-        )
+        process = start(source, address)
         until(lambda: client.inspect("key").waiters == 1)
 
         process.send_signal(signal.SIGINT)
         expect_line(process, "interrupted")
-        assert process.wait(20) == 0
+        assert process.wait(TIMEOUT) == 0
         assert process.communicate() == ("", "")
         assert client.inspect("key").waiters == 0

@@ -69,7 +69,9 @@ def test_mutual_tls(files: Path) -> None:
 
 
 def test_cluster_with_mutual_tls(files: Path) -> None:
-    cert, key, ca = files / "server.pem", files / "server.key", files / "ca.pem"
+    cert = files / "server.pem"
+    key = files / "server.key"
+    ca = files / "ca.pem"
     with Cluster(2, tls_cert=cert, tls_key=key, tls_client_ca=ca, secret="s" * 16) as cluster:
         assert cluster.active() == cluster.addresses[0]
 
