@@ -45,21 +45,21 @@ fn crash_needs_no_timeout() {
 
 #[test]
 fn aborted_handshakes_are_retried_quickly() {
-    // Each aborted handshake doubles the delay before the next, from a few milliseconds.
     let mut s = Scenario::converged(3);
     s.world.link_mut(1, 0).state.dial_error = Some(LinkEvent::HandshakeAborted);
     s.node(Crash, 0);
     s.run(10);
 
+    // The delay doubles with each attempt, so the redials come 1, 3, 7 and 15 ms after the crash.
     s.world.link_mut(1, 0).state.dial_error = None;
-    assert_eq!(s.until_serving(1), 5);
+    assert_eq!(s.until_serving(1), 15 - 10);
 }
 
 #[test]
 fn silence_takes_failure_timeout() {
     let mut s = Scenario::converged(3);
     s.node(Pause, 0);
-    assert_eq!(s.until_serving(1), 1000);
+    assert_eq!(s.until_serving(1), FAILURE_TIMEOUT);
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn synced_standby_beats_rebooted_active() {
         let mut s = Scenario::converged(3);
         s.world.journals = journals;
         s.reboot(0);
-        assert!(s.until_serving(1) <= 250);
+        assert!(s.until_serving(1) <= HEARTBEAT_INTERVAL);
         assert_eq!(s.promotions().len(), 2);
     }
 }
@@ -87,7 +87,8 @@ fn rebooted_peer_gets_its_own_failure_timeout() {
     s.node(Start, 0);
 
     let elapsed = s.until_serving(1);
-    assert!((1000..=1250).contains(&elapsed), "{elapsed} ms");
+    let expected = FAILURE_TIMEOUT..=FAILURE_TIMEOUT + HEARTBEAT_INTERVAL;
+    assert!(expected.contains(&elapsed), "{elapsed} ms");
 }
 
 #[test]
@@ -183,7 +184,7 @@ fn waits_for_merge_if_catch_up_times_out() {
     assert!(s.is_active(1));
 
     s.step(Step::Resume(2));
-    assert!(s.until_serving(1) <= 250);
+    assert!(s.until_serving(1) <= HEARTBEAT_INTERVAL);
 }
 
 #[test]
@@ -202,7 +203,7 @@ fn standby_behind_backlog_loses() {
 #[test]
 fn standby_in_older_term_loses() {
     let mut s = lagging_standby();
-    s.inject(0, ElectionEvent::TermSeen(1000));
+    s.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
     s.run(500);
 
     s.node(Crash, 0);
@@ -212,7 +213,8 @@ fn standby_in_older_term_loses() {
 
 #[test]
 fn skips_node_with_bad_disk() {
-    for (disk, delay, pending_writes) in [(Disk::Failing, 0, 0), (Disk::Hung, 1000, 1)] {
+    let cases = [(Disk::Failing, 0, 0), (Disk::Hung, FAILURE_TIMEOUT, 1)];
+    for (disk, delay, pending_writes) in cases {
         let mut s = Scenario::converged(3);
         s.world.hosts[1].disk = disk;
         s.node(Crash, 0);
@@ -220,10 +222,8 @@ fn skips_node_with_bad_disk() {
 
         // The failure is reported once, and no writes pile up behind a hung one.
         s.run(5000);
-        assert_eq!(
-            s.count(|effect| matches!(effect, Effect::Notice(Notice::TermWriteFailed(_)))),
-            1
-        );
+        let failures = s.count(|e| matches!(e, Effect::Notice(Notice::TermWriteFailed(_))));
+        assert_eq!(failures, 1);
         assert_eq!(s.world.node_mut(1).writes.len(), pending_writes);
 
         // The node tests its disk once per second.
@@ -264,6 +264,7 @@ fn synced_standby_beats_newer_journal() {
     s.reboot(2);
     s.step(Step::Heal);
 
-    assert!(s.until(|s| !s.world.serving().is_empty()) <= 1000);
+    let elapsed = s.until(|s| !s.world.serving().is_empty());
+    assert!(elapsed <= FAILURE_TIMEOUT);
     assert_eq!(s.promotions()[1..], [(1, PromotionReason::Failover)]);
 }

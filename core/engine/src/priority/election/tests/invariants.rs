@@ -90,6 +90,7 @@ fn check_term(before: &World, after: &World, new: &NewTerm) -> Result<(), String
 /// A handoff loses no entry, and an unsynced node never beats a synced one.
 fn check_replica(before: &World, after: &World, new: &NewTerm) -> Result<(), String> {
     let NewTerm { node, replica, .. } = *new;
+
     if new.reason == Some(PromotionReason::Handoff) {
         let predecessor = before
             .node(replica.position.node.into())
@@ -105,6 +106,8 @@ fn check_replica(before: &World, after: &World, new: &NewTerm) -> Result<(), Str
                 peer.election.node_state(),
                 NodeState::Standby | NodeState::Candidate
             );
+
+            // A peer counts only if the promoted node had its latest heartbeat.
             let known = after.link(other, node).packets.is_empty()
                 && before
                     .view(node, other)
@@ -115,6 +118,7 @@ fn check_replica(before: &World, after: &World, new: &NewTerm) -> Result<(), Str
             );
         }
     }
+
     Ok(())
 }
 

@@ -181,12 +181,8 @@ fn restart_without_wall_clock() {
         let mut world = converged();
         world.wall_clocks = false;
         world.journals = journals;
-        check(
-            &world,
-            Budget::faults(3)
-                .node(3, &[Crash])
-                .node(1, &[Start])
-                .reorderings(0),
-        );
+
+        let budget = Budget::faults(3).node(3, &[Crash]).node(1, &[Start]);
+        check(&world, budget.reorderings(0));
     }
 }

@@ -2,11 +2,17 @@
 
 use super::scenario::*;
 
+/// Long enough for a standby to take over.
+const LONG_PAUSE: u64 = 2 * FAILURE_TIMEOUT;
+/// Long enough for the node to notice, which takes half the failure timeout, but not for a
+/// failover.
+const SHORT_PAUSE: u64 = 600;
+
 #[test]
 fn replaced_node_steps_down() {
     let mut s = Scenario::converged(3);
     s.node(Pause, 0);
-    s.run(2000);
+    s.run(LONG_PAUSE);
 
     s.step(Step::Resume(0));
     s.always(100, |s| s.mode(0) != ServingMode::Serve && s.is_active(1));
@@ -19,11 +25,11 @@ fn replaced_node_steps_down() {
 fn steps_down_despite_higher_term() {
     let mut s = Scenario::converged(2);
     s.link(Partition, 0, 1);
-    s.inject(0, ElectionEvent::TermSeen(1000));
+    s.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
     s.run(0);
 
     s.node(Pause, 0);
-    s.run(2000);
+    s.run(LONG_PAUSE);
 
     s.step(Step::Heal);
     s.step(Step::Resume(0));
@@ -35,7 +41,7 @@ fn steps_down_despite_higher_term() {
 fn steps_down_even_if_replacement_fails() {
     let mut s = Scenario::converged(3);
     s.node(Pause, 0);
-    s.run(2000);
+    s.run(LONG_PAUSE);
 
     s.node(Pause, 1);
     s.step(Step::Resume(0));
@@ -47,7 +53,7 @@ fn steps_down_even_if_replacement_fails() {
 fn resumes_once_peers_reply() {
     let mut s = Scenario::converged(3);
     s.node(Pause, 0);
-    s.run(600);
+    s.run(SHORT_PAUSE);
 
     s.step(Step::Resume(0));
     assert_eq!(s.mode(0), ServingMode::Freeze);
@@ -68,7 +74,7 @@ fn pause_delays_the_end_of_discovery_by_one_timeout() {
         s.run(5000);
         s.step(Step::Resume(1));
     }
-    assert_eq!(s.until_serving(1), 1000);
+    assert_eq!(s.until_serving(1), FAILURE_TIMEOUT);
 }
 
 #[test]
@@ -92,11 +98,11 @@ fn earlier_refusal_is_discarded() {
 fn standby_delays_failover() {
     let mut s = Scenario::converged(2);
     s.node(Pause, 1);
-    s.run(2000);
+    s.run(LONG_PAUSE);
 
     s.node(Crash, 0);
     s.step(Step::Resume(1));
-    assert_eq!(s.until_serving(1), 1000);
+    assert_eq!(s.until_serving(1), FAILURE_TIMEOUT);
 }
 
 #[test]
@@ -121,7 +127,7 @@ fn does_not_revive_failed_peer() {
     for node in [1, 2] {
         s.inject(node, ElectionEvent::PauseDetected);
         assert_eq!(s.world.view(node, 0), None);
-        s.always(1100, |s| {
+        s.always(FAILURE_TIMEOUT + 100, |s| {
             s.is_active(1) && s.mode(2) == ServingMode::Redirect(id(1))
         });
         assert_eq!(s.world.serving(), [0, 1]);
@@ -132,7 +138,7 @@ fn does_not_revive_failed_peer() {
 fn yields_to_standby_of_paused_replacement() {
     let mut s = Scenario::converged(3);
     s.node(Pause, 0);
-    s.run(2000);
+    s.run(LONG_PAUSE);
     let newest = s.election(1).replica().position;
 
     s.node(Pause, 1);
@@ -150,7 +156,7 @@ fn yields_to_restarted_replacement() {
         let mut s = Scenario::converged(2);
         s.world.journals = true;
         s.node(Pause, 0);
-        s.run(2000);
+        s.run(LONG_PAUSE);
 
         s.reboot(1);
         s.step(Step::Resume(0));
@@ -172,10 +178,10 @@ fn yields_to_restarted_replacement() {
 fn term_advance_does_not_hide_newer_replica() {
     let mut s = Scenario::converged(3);
     s.node(Isolate, 0);
-    s.inject(0, ElectionEvent::TermSeen(1000));
+    s.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
     s.node(Pause, 0);
 
-    s.run(2000);
+    s.run(LONG_PAUSE);
     let newest = s.election(1).replica().position;
     s.node(Pause, 1);
     s.run(500);
@@ -201,10 +207,10 @@ fn term_write_during_the_check_does_not_hide_newer_replica() {
     let mut s = Scenario::split(3);
     let newest = s.election(1).replica().position;
 
-    s.inject(0, ElectionEvent::TermSeen(1000));
+    s.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
     s.node(Pause, 0);
     s.node(Pause, 1);
-    s.run(600);
+    s.run(SHORT_PAUSE);
 
     s.step(Step::Heal);
     // Only node 2 can tell node 0 that it was replaced.
@@ -223,12 +229,12 @@ fn term_write_during_the_check_does_not_hide_newer_replica() {
 #[test]
 fn term_advance_is_repeated_after_the_check() {
     let mut s = Scenario::converged(2);
-    s.inject(0, ElectionEvent::TermSeen(1000));
+    s.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
     s.node(Pause, 0);
-    s.run(600);
+    s.run(SHORT_PAUSE);
 
     s.step(Step::Resume(0));
     s.step(Step::FinishWrite(0));
     assert_eq!(s.until_serving(0), 0);
-    assert!(s.term(0) > 1000);
+    assert!(s.term(0) > HIGH_TERM);
 }

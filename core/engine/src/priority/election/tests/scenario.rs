@@ -14,6 +14,18 @@ pub(super) use crate::priority::election::{
 pub(super) use crate::priority::message::{ElectionMessage, HandoffStep, Heartbeat, NodeState};
 use fairlock_protocol::Millis;
 
+// The durations of `Timing::default()`.
+pub(super) const HEARTBEAT_INTERVAL: u64 = 250;
+pub(super) const FAILURE_TIMEOUT: u64 = 1000;
+pub(super) const DISCOVERY_TIMEOUT: u64 = 30_000;
+pub(super) const PREEMPT_DELAY: u64 = 2000;
+pub(super) const PREEMPT_RESET: u64 = 600_000;
+pub(super) const DRAIN_TIMEOUT: u64 = 2000;
+
+/// A term far above those that the nodes reach by themselves.
+pub(super) const HIGH_TERM: u32 = 1000;
+
+/// A [`World`], and the effects that its nodes have had so far.
 pub(super) struct Scenario {
     pub(super) world: World,
     effects: Vec<(usize, Effect)>,

@@ -8,7 +8,7 @@ fn lower_priority_steps_down() {
     let highest = s.term(0).max(s.term(1));
 
     s.step(Step::Heal);
-    s.run(250);
+    s.run(HEARTBEAT_INTERVAL);
     assert_eq!(s.world.serving(), [0]);
     assert!(s.term(0) > highest);
 
@@ -59,7 +59,7 @@ fn steps_down_for_rival_behind_standby() {
     let mut s = bridged(3);
     let highest = s.term(0).max(s.term(1));
 
-    assert!(s.until_serving(0) <= 250);
+    assert!(s.until_serving(0) <= HEARTBEAT_INTERVAL);
     s.run(500);
     let term = s.term(0);
     assert!(term > highest);
@@ -80,12 +80,13 @@ fn losers_standby_does_not_take_over() {
     let promotions = s.promotions();
 
     s.run(20_000);
-    assert_eq!((s.world.serving(), s.promotions()), (vec![0], promotions));
+    assert_eq!(s.world.serving(), [0]);
+    assert_eq!(s.promotions(), promotions);
     assert_eq!(s.mode(3), ServingMode::Redirect(id(0)));
 
     // The forwarded report does not outlive the active node.
     s.node(Crash, 0);
-    assert!(s.until(|s| s.is_active(2)) < 250);
+    assert!(s.until(|s| s.is_active(2)) < HEARTBEAT_INTERVAL);
 }
 
 #[test]
@@ -120,7 +121,9 @@ fn rivals_without_a_path_stop_advancing() {
 #[test]
 fn only_heartbeat_revives_peer() {
     let mut s = Scenario::split(2);
-    let (round, position, now) = (1, s.election(0).replica().position, s.world.now);
+    let round = 1;
+    let position = s.election(0).replica().position;
+    let now = s.world.now;
     s.world.node_mut(1).election.record_activity(now, id(0));
 
     let steps = [
@@ -136,11 +139,8 @@ fn only_heartbeat_revives_peer() {
         ElectionMessage::Reply { round },
     ];
 
-    for message in steps
-        .map(|step| ElectionMessage::Handoff { round, step })
-        .into_iter()
-        .chain(others)
-    {
+    let handoffs = steps.map(|step| ElectionMessage::Handoff { round, step });
+    for message in handoffs.into_iter().chain(others) {
         s.inject(1, ElectionEvent::Received(id(0), message));
         assert_eq!(s.world.view(1, 0), None, "{message:?}");
         s.always(100, |s| s.world.serving() == [0, 1]);
@@ -163,7 +163,7 @@ fn stays_active_if_rival_restarts() {
 fn steps_down_if_probe_times_out() {
     let mut s = Scenario::split(2);
     // Further heartbeats do not extend the probe's wait of one failure timeout.
-    for _ in 0..10 {
+    for _ in 0..FAILURE_TIMEOUT / 100 {
         s.inject_heartbeat(0, 1, s.election(0).heartbeat());
         assert_eq!(s.mode(1), ServingMode::Freeze);
         s.run(100);
@@ -181,10 +181,8 @@ fn stale_heartbeats_demote_only_one() {
     s.inject_heartbeat(0, 1, stale);
     s.step(Step::Resume(0));
     s.run(100);
-    assert_eq!(
-        s.count(|effect| matches!(effect, Effect::StepDown { .. })),
-        1
-    );
+    let step_downs = s.count(|effect| matches!(effect, Effect::StepDown { .. }));
+    assert_eq!(step_downs, 1);
     assert_eq!(s.world.serving().len(), 1);
 }
 

@@ -2,6 +2,9 @@
 
 use super::scenario::*;
 
+/// The wait for absent peers once a client has returned.
+const RESTART_GRACE: u64 = 5000;
+
 fn reject_each_other(s: &mut Scenario, a: usize, b: usize) {
     for (from, to) in [(a, b), (b, a)] {
         s.world.link_mut(from, to).state.dial_error = Some(LinkEvent::Rejected);
@@ -32,9 +35,12 @@ fn waits_for_silent_peer() {
     s.node(Isolate, 1);
     s.node(Start, 1);
     s.run(1000);
+
+    let remaining = DISCOVERY_TIMEOUT - 1000;
     let (peers, end) = s.election(1).discovery().expect("waiting");
-    assert!(peers.contains(id(0)) && end.since(s.world.now).0 == 29_000);
-    assert_eq!(s.until_serving(1), 29_000);
+    assert!(peers.contains(id(0)));
+    assert_eq!(end.since(s.world.now).0, remaining);
+    assert_eq!(s.until_serving(1), remaining);
 }
 
 #[test]
@@ -93,17 +99,17 @@ fn returning_client_ends_wait_after_an_interrupted_renewal() {
     let now = s.world.now;
     let node = s.world.node_mut(0);
     node.election.record_returning_client(now);
-    assert_eq!(s.until_serving(0), 5000);
+    assert_eq!(s.until_serving(0), RESTART_GRACE);
 }
 
 #[test]
 fn returning_client_ends_wait_unless_a_peer_knows_newer_state() {
     for (more_terms, more_entries, recovered, expected) in [
-        (0, 0, false, 5000),
-        (1, 0, false, 30_000),
-        (0, 1, false, 30_000),
+        (0, 0, false, RESTART_GRACE),
+        (1, 0, false, DISCOVERY_TIMEOUT),
+        (0, 1, false, DISCOVERY_TIMEOUT),
         // The peer has restarted after persisting a term for a handoff.
-        (1, 0, true, 5000),
+        (1, 0, true, RESTART_GRACE),
     ] {
         let mut s = Scenario::converged(2);
         s.world.journals = true;
@@ -113,7 +119,8 @@ fn returning_client_ends_wait_unless_a_peer_knows_newer_state() {
         s.node(Start, 0);
 
         let mut replica = s.election(0).replica();
-        let (now, term) = (s.world.now, replica.position.term);
+        let now = s.world.now;
+        let term = replica.position.term;
         let node = s.world.node_mut(0);
         node.election.record_returning_client(now);
 
@@ -142,7 +149,7 @@ fn waits_while_rejected() {
     s.until_serving(1);
 
     s.node(Start, 0);
-    s.always(60_000, |s| s.world.serving() == [1]);
+    s.always(2 * DISCOVERY_TIMEOUT, |s| s.world.serving() == [1]);
 
     s.node(Crash, 1);
     assert_eq!(s.until_serving(0), 0);
@@ -155,11 +162,12 @@ fn each_rejection_restarts_the_wait() {
     s.node(Crash, 1);
     reject_each_other(&mut s, 0, 1);
     s.node(Start, 1);
-    s.run(60_000);
+    s.run(2 * DISCOVERY_TIMEOUT);
 
     s.node(Crash, 0);
     let waited = s.until_serving(1);
-    assert!((29_000..=30_000).contains(&waited), "{waited}");
+    let expected = DISCOVERY_TIMEOUT - FAILURE_TIMEOUT..=DISCOVERY_TIMEOUT;
+    assert!(expected.contains(&waited), "{waited}");
 }
 
 #[test]
@@ -172,7 +180,7 @@ fn one_rejecting_node_blocks_startup() {
     (0..3).for_each(|node| s.node(Isolate, node));
     (0..3).for_each(|node| s.node(Start, node));
     s.step(Step::Heal);
-    s.always(60_000, |s| s.world.serving().is_empty());
+    s.always(2 * DISCOVERY_TIMEOUT, |s| s.world.serving().is_empty());
 
     s.node(Crash, 2);
     assert_eq!(s.until_serving(0), 0);
@@ -184,8 +192,8 @@ fn rejection_does_not_block_synced_standby() {
     reject_each_other(&mut s, 0, 1);
     s.node(Crash, 0);
     s.node(Start, 0);
-    assert_eq!(s.until_serving(1), 1000);
-    s.always(60_000, |s| s.world.serving() == [1]);
+    assert_eq!(s.until_serving(1), FAILURE_TIMEOUT);
+    s.always(2 * DISCOVERY_TIMEOUT, |s| s.world.serving() == [1]);
 }
 
 #[test]
@@ -226,5 +234,5 @@ fn empty_node_serves_alone_after_discovery() {
     s.world.journals = true;
     s.node(Start, 2);
     // A new node waits only three failure timeouts for peers that refuse connections.
-    assert_eq!(s.until_serving(2), 3000);
+    assert_eq!(s.until_serving(2), 3 * FAILURE_TIMEOUT);
 }

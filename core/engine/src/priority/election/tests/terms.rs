@@ -5,10 +5,10 @@ use super::scenario::*;
 #[test]
 fn overtaken_term_is_skipped() {
     let mut s = Scenario::converged(1);
-    s.inject(0, ElectionEvent::TermSeen(1000));
-    s.inject(0, ElectionEvent::TermSeen(1001));
+    s.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
+    s.inject(0, ElectionEvent::TermSeen(HIGH_TERM + 1));
     s.until_serving(0);
-    assert_eq!(s.term(0), 1002);
+    assert_eq!(s.term(0), HIGH_TERM + 2);
 }
 
 /// Node 0 is active, and node 2 has reported `term` to it as a standby of `active`.
@@ -26,18 +26,18 @@ fn reported_by_standby(active: usize, term: u32) -> Scenario {
 
 #[test]
 fn term_of_own_standby_is_overtaken() {
-    let s = reported_by_standby(0, 1000);
-    assert_eq!(s.term(0), 1001);
+    let s = reported_by_standby(0, HIGH_TERM);
+    assert_eq!(s.term(0), HIGH_TERM + 1);
 }
 
 #[test]
 fn term_of_a_rivals_standby_only_bounds_the_next_term() {
-    let mut s = reported_by_standby(1, 1000);
+    let mut s = reported_by_standby(1, HIGH_TERM);
     assert_eq!(s.term_advances(), 0);
 
     s.inject(0, ElectionEvent::LowOnTokens(true));
     s.run(0);
-    assert_eq!(s.term(0), 1001);
+    assert_eq!(s.term(0), HIGH_TERM + 1);
 }
 
 #[test]
@@ -120,8 +120,10 @@ fn late_write_completes_a_start_and_an_advance() {
     let mut s = Scenario::new(1);
     s.node(Start, 0);
     write_slowly(&mut s, 0, |s| s.world.serving() == [0]);
-    s.inject(0, ElectionEvent::TermSeen(1000));
-    write_slowly(&mut s, 0, |s| s.world.serving() == [0] && s.term(0) == 1001);
+    s.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
+    write_slowly(&mut s, 0, |s| {
+        s.world.serving() == [0] && s.term(0) == HIGH_TERM + 1
+    });
 }
 
 #[test]
