@@ -10,165 +10,167 @@ const SHORT_PAUSE: u64 = 600;
 
 #[test]
 fn replaced_node_steps_down() {
-    let mut s = Scenario::converged(3);
-    s.node(Pause, 0);
-    s.run(LONG_PAUSE);
+    let mut sim = Scenario::converged(3);
+    sim.node(Pause, 0);
+    sim.run(LONG_PAUSE);
 
-    s.step(Step::Resume(0));
-    s.always(100, |s| s.mode(0) != ServingMode::Serve && s.is_active(1));
-    assert_eq!(s.mode(0), ServingMode::Redirect(id(1)));
-    assert_eq!(s.world.serving(), [1]);
-    s.assert_converges();
+    sim.step(Step::Resume(0));
+    sim.always(100, |sim| {
+        sim.mode(0) != ServingMode::Serve && sim.is_active(1)
+    });
+    assert_eq!(sim.mode(0), ServingMode::Redirect(id(1)));
+    assert_eq!(sim.world.serving(), [1]);
+    sim.assert_converges();
 }
 
 #[test]
 fn steps_down_despite_higher_term() {
-    let mut s = Scenario::converged(2);
-    s.link(Partition, 0, 1);
-    s.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
-    s.run(0);
+    let mut sim = Scenario::converged(2);
+    sim.link(Partition, 0, 1);
+    sim.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
+    sim.run(0);
 
-    s.node(Pause, 0);
-    s.run(LONG_PAUSE);
+    sim.node(Pause, 0);
+    sim.run(LONG_PAUSE);
 
-    s.step(Step::Heal);
-    s.step(Step::Resume(0));
-    s.always(100, |s| s.is_active(1));
-    assert_eq!(s.mode(0), ServingMode::Redirect(id(1)));
+    sim.step(Step::Heal);
+    sim.step(Step::Resume(0));
+    sim.always(100, |sim| sim.is_active(1));
+    assert_eq!(sim.mode(0), ServingMode::Redirect(id(1)));
 }
 
 #[test]
 fn steps_down_even_if_replacement_fails() {
-    let mut s = Scenario::converged(3);
-    s.node(Pause, 0);
-    s.run(LONG_PAUSE);
+    let mut sim = Scenario::converged(3);
+    sim.node(Pause, 0);
+    sim.run(LONG_PAUSE);
 
-    s.node(Pause, 1);
-    s.step(Step::Resume(0));
-    s.always(2500, |s| s.mode(0) != ServingMode::Serve);
-    assert_eq!(s.world.serving(), [2]);
+    sim.node(Pause, 1);
+    sim.step(Step::Resume(0));
+    sim.always(2500, |sim| sim.mode(0) != ServingMode::Serve);
+    assert_eq!(sim.world.serving(), [2]);
 }
 
 #[test]
 fn resumes_once_peers_reply() {
-    let mut s = Scenario::converged(3);
-    s.node(Pause, 0);
-    s.run(SHORT_PAUSE);
+    let mut sim = Scenario::converged(3);
+    sim.node(Pause, 0);
+    sim.run(SHORT_PAUSE);
 
-    s.step(Step::Resume(0));
-    assert_eq!(s.mode(0), ServingMode::Freeze);
-    assert_eq!(s.until_serving(0), 0);
-    assert_eq!(s.promotions().len(), 1);
+    sim.step(Step::Resume(0));
+    assert_eq!(sim.mode(0), ServingMode::Freeze);
+    assert_eq!(sim.until_serving(0), 0);
+    assert_eq!(sim.promotions().len(), 1);
 }
 
 #[test]
 fn pause_delays_the_end_of_discovery_by_one_timeout() {
-    let mut s = Scenario::new(2);
-    s.node(Isolate, 1);
-    s.node(Start, 1);
+    let mut sim = Scenario::new(2);
+    sim.node(Isolate, 1);
+    sim.node(Start, 1);
 
     // The discovery timeout of 30 s ends during the second pause.
     for _ in 0..2 {
-        s.run(12_000);
-        s.node(Pause, 1);
-        s.run(5000);
-        s.step(Step::Resume(1));
+        sim.run(12_000);
+        sim.node(Pause, 1);
+        sim.run(5000);
+        sim.step(Step::Resume(1));
     }
-    assert_eq!(s.until_serving(1), FAILURE_TIMEOUT);
+    assert_eq!(sim.until_serving(1), FAILURE_TIMEOUT);
 }
 
 #[test]
 fn earlier_refusal_is_discarded() {
-    let mut s = Scenario::new(2);
-    s.node(Start, 0);
-    s.until(|s| s.election(0).node_state() == NodeState::Candidate);
-    s.node(Pause, 0);
+    let mut sim = Scenario::new(2);
+    sim.node(Start, 0);
+    sim.until(|sim| sim.election(0).node_state() == NodeState::Candidate);
+    sim.node(Pause, 0);
 
     // Node 1 refused the dial before the pause, but has since started and taken over.
-    s.node(Start, 1);
-    s.until_serving(1);
-    s.run(1000);
+    sim.node(Start, 1);
+    sim.until_serving(1);
+    sim.run(1000);
 
-    s.link(Reset, 0, 1);
-    s.step(Step::Resume(0));
-    s.always(500, |s| s.world.serving() == [1]);
+    sim.link(Reset, 0, 1);
+    sim.step(Step::Resume(0));
+    sim.always(500, |sim| sim.world.serving() == [1]);
 }
 
 #[test]
 fn standby_delays_failover() {
-    let mut s = Scenario::converged(2);
-    s.node(Pause, 1);
-    s.run(LONG_PAUSE);
+    let mut sim = Scenario::converged(2);
+    sim.node(Pause, 1);
+    sim.run(LONG_PAUSE);
 
-    s.node(Crash, 0);
-    s.step(Step::Resume(1));
-    assert_eq!(s.until_serving(1), FAILURE_TIMEOUT);
+    sim.node(Crash, 0);
+    sim.step(Step::Resume(1));
+    assert_eq!(sim.until_serving(1), FAILURE_TIMEOUT);
 }
 
 #[test]
 fn probes_peers_that_were_down() {
-    let mut s = Scenario::converged(2);
-    s.node(Crash, 1);
-    s.run(1000);
+    let mut sim = Scenario::converged(2);
+    sim.node(Crash, 1);
+    sim.run(1000);
 
-    s.node(Pause, 0);
-    s.node(Start, 1);
-    s.until_serving(1);
-    s.run(1000);
+    sim.node(Pause, 0);
+    sim.node(Start, 1);
+    sim.until_serving(1);
+    sim.run(1000);
 
-    s.link(Reset, 0, 1);
-    s.step(Step::Resume(0));
-    s.always(500, |s| s.world.serving() == [1]);
+    sim.link(Reset, 0, 1);
+    sim.step(Step::Resume(0));
+    sim.always(500, |sim| sim.world.serving() == [1]);
 }
 
 #[test]
 fn does_not_revive_failed_peer() {
-    let mut s = Scenario::split(3);
+    let mut sim = Scenario::split(3);
     for node in [1, 2] {
-        s.inject(node, ElectionEvent::PauseDetected);
-        assert_eq!(s.world.view(node, 0), None);
-        s.always(FAILURE_TIMEOUT + 100, |s| {
-            s.is_active(1) && s.mode(2) == ServingMode::Redirect(id(1))
+        sim.inject(node, ElectionEvent::PauseDetected);
+        assert_eq!(sim.world.view(node, 0), None);
+        sim.always(FAILURE_TIMEOUT + 100, |sim| {
+            sim.is_active(1) && sim.mode(2) == ServingMode::Redirect(id(1))
         });
-        assert_eq!(s.world.serving(), [0, 1]);
+        assert_eq!(sim.world.serving(), [0, 1]);
     }
 }
 
 #[test]
 fn yields_to_standby_of_paused_replacement() {
-    let mut s = Scenario::converged(3);
-    s.node(Pause, 0);
-    s.run(LONG_PAUSE);
-    let newest = s.election(1).replica().position;
+    let mut sim = Scenario::converged(3);
+    sim.node(Pause, 0);
+    sim.run(LONG_PAUSE);
+    let newest = sim.election(1).replica().position;
 
-    s.node(Pause, 1);
+    sim.node(Pause, 1);
     // Node 2 gives up on node 1 before node 0 does.
-    s.run(500);
+    sim.run(500);
 
-    s.step(Step::Resume(0));
-    s.until_serving(2);
-    assert!(s.world.node_mut(2).log.contains(&newest));
+    sim.step(Step::Resume(0));
+    sim.until_serving(2);
+    assert!(sim.world.node_mut(2).log.contains(&newest));
 }
 
 #[test]
 fn yields_to_restarted_replacement() {
     for survives in [true, false] {
-        let mut s = Scenario::converged(2);
-        s.world.journals = true;
-        s.node(Pause, 0);
-        s.run(LONG_PAUSE);
+        let mut sim = Scenario::converged(2);
+        sim.world.journals = true;
+        sim.node(Pause, 0);
+        sim.run(LONG_PAUSE);
 
-        s.reboot(1);
-        s.step(Step::Resume(0));
-        s.until(|s| s.mode(0) != ServingMode::Freeze);
-        assert!(!s.is_active(0));
+        sim.reboot(1);
+        sim.step(Step::Resume(0));
+        sim.until(|sim| sim.mode(0) != ServingMode::Freeze);
+        assert!(!sim.is_active(0));
 
         if survives {
-            s.assert_converges();
-            assert_eq!(s.promotions()[2], (1, PromotionReason::Restart));
+            sim.assert_converges();
+            assert_eq!(sim.promotions()[2], (1, PromotionReason::Restart));
         } else {
-            s.node(Crash, 1);
-            assert!(s.until_serving(0) <= 3000);
+            sim.node(Crash, 1);
+            assert!(sim.until_serving(0) <= 3000);
         }
     }
 }
@@ -176,65 +178,65 @@ fn yields_to_restarted_replacement() {
 /// The write times out during the pause, so its completion starts no term.
 #[test]
 fn term_advance_does_not_hide_newer_replica() {
-    let mut s = Scenario::converged(3);
-    s.node(Isolate, 0);
-    s.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
-    s.node(Pause, 0);
+    let mut sim = Scenario::converged(3);
+    sim.node(Isolate, 0);
+    sim.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
+    sim.node(Pause, 0);
 
-    s.run(LONG_PAUSE);
-    let newest = s.election(1).replica().position;
-    s.node(Pause, 1);
-    s.run(500);
+    sim.run(LONG_PAUSE);
+    let newest = sim.election(1).replica().position;
+    sim.node(Pause, 1);
+    sim.run(500);
 
-    s.step(Step::Heal);
+    sim.step(Step::Heal);
     // Only node 2 can tell node 0 that it was replaced.
-    s.link(Reset, 0, 1);
-    s.link(Partition, 0, 1);
+    sim.link(Reset, 0, 1);
+    sim.link(Partition, 0, 1);
 
-    s.step(Step::Resume(0));
-    s.step(Step::FinishWrite(0));
-    s.until(|s| !s.is_active(0) || s.mode(0) == ServingMode::Serve);
-    assert!(!s.is_active(0), "{}", s.world);
-    assert_eq!(s.term_advances(), 0);
+    sim.step(Step::Resume(0));
+    sim.step(Step::FinishWrite(0));
+    sim.until(|sim| !sim.is_active(0) || sim.mode(0) == ServingMode::Serve);
+    assert!(!sim.is_active(0), "{}", sim.world);
+    assert_eq!(sim.term_advances(), 0);
 
-    s.until_serving(2);
-    assert!(s.world.node_mut(2).log.contains(&newest));
+    sim.until_serving(2);
+    assert!(sim.world.node_mut(2).log.contains(&newest));
 }
 
 /// The pause is too short for the write to time out, so it completes during the leadership check.
 #[test]
 fn term_write_during_the_check_does_not_hide_newer_replica() {
-    let mut s = Scenario::split(3);
-    let newest = s.election(1).replica().position;
+    let mut sim = Scenario::split(3);
+    let newest = sim.election(1).replica().position;
 
-    s.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
-    s.node(Pause, 0);
-    s.node(Pause, 1);
-    s.run(SHORT_PAUSE);
+    sim.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
+    sim.node(Pause, 0);
+    sim.node(Pause, 1);
+    sim.run(SHORT_PAUSE);
 
-    s.step(Step::Heal);
+    sim.step(Step::Heal);
     // Only node 2 can tell node 0 that it was replaced.
-    s.link(Reset, 0, 1);
-    s.link(Partition, 0, 1);
+    sim.link(Reset, 0, 1);
+    sim.link(Partition, 0, 1);
 
-    s.step(Step::Resume(0));
-    s.step(Step::FinishWrite(0));
-    s.until(|s| !s.is_active(0) || s.mode(0) == ServingMode::Serve);
-    assert!(!s.is_active(0), "{}", s.world);
+    sim.step(Step::Resume(0));
+    sim.step(Step::FinishWrite(0));
+    sim.until(|sim| !sim.is_active(0) || sim.mode(0) == ServingMode::Serve);
+    assert!(!sim.is_active(0), "{}", sim.world);
 
-    s.until_serving(2);
-    assert!(s.world.node_mut(2).log.contains(&newest));
+    sim.until_serving(2);
+    assert!(sim.world.node_mut(2).log.contains(&newest));
 }
 
 #[test]
 fn term_advance_is_repeated_after_the_check() {
-    let mut s = Scenario::converged(2);
-    s.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
-    s.node(Pause, 0);
-    s.run(SHORT_PAUSE);
+    let mut sim = Scenario::converged(2);
+    sim.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
+    sim.node(Pause, 0);
+    sim.run(SHORT_PAUSE);
 
-    s.step(Step::Resume(0));
-    s.step(Step::FinishWrite(0));
-    assert_eq!(s.until_serving(0), 0);
-    assert!(s.term(0) > HIGH_TERM);
+    sim.step(Step::Resume(0));
+    sim.step(Step::FinishWrite(0));
+    assert_eq!(sim.until_serving(0), 0);
+    assert!(sim.term(0) > HIGH_TERM);
 }

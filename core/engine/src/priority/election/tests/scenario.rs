@@ -110,7 +110,7 @@ impl Scenario {
     /// Runs for `millis` and asserts `condition` after every step.
     #[track_caller]
     pub(super) fn always(&mut self, millis: u64, condition: impl Fn(&Self) -> bool) {
-        let violated = self.try_until(millis, |s| !condition(s));
+        let violated = self.try_until(millis, |sim| !condition(sim));
         assert!(!violated, "condition violated in\n{}", self.world);
     }
 
@@ -129,7 +129,7 @@ impl Scenario {
     /// Runs until only `node` serves, and returns the elapsed time.
     #[track_caller]
     pub(super) fn until_serving(&mut self, node: usize) -> u64 {
-        self.until(|s| s.world.serving() == [node])
+        self.until(|sim| sim.world.serving() == [node])
     }
 
     /// Runs until a matching handoff message is the next packet on a link.
@@ -140,7 +140,7 @@ impl Scenario {
         to: usize,
         wanted: fn(HandoffStep) -> bool,
     ) {
-        self.until(|s| match s.world.link(from, to).packets.first() {
+        self.until(|sim| match sim.world.link(from, to).packets.first() {
             Some((_, Packet::Election(ElectionMessage::Handoff { step, .. }))) => wanted(*step),
             _ => false,
         });
@@ -150,7 +150,7 @@ impl Scenario {
     #[track_caller]
     pub(super) fn assert_converges(&mut self) {
         self.world.end_faults();
-        self.until(|s| s.world.has_converged());
+        self.until(|sim| sim.world.has_converged());
     }
 
     pub(super) fn election(&self, node: usize) -> &PriorityElection {

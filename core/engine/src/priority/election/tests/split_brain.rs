@@ -4,127 +4,127 @@ use super::scenario::*;
 
 #[test]
 fn lower_priority_steps_down() {
-    let mut s = Scenario::split(3);
-    let highest = s.term(0).max(s.term(1));
+    let mut sim = Scenario::split(3);
+    let highest = sim.term(0).max(sim.term(1));
 
-    s.step(Step::Heal);
-    s.run(HEARTBEAT_INTERVAL);
-    assert_eq!(s.world.serving(), [0]);
-    assert!(s.term(0) > highest);
+    sim.step(Step::Heal);
+    sim.run(HEARTBEAT_INTERVAL);
+    assert_eq!(sim.world.serving(), [0]);
+    assert!(sim.term(0) > highest);
 
-    s.run(1000);
-    assert_eq!(s.term_advances(), 1);
-    s.assert_converges();
+    sim.run(1000);
+    assert_eq!(sim.term_advances(), 1);
+    sim.assert_converges();
 }
 
 #[test]
 fn winner_leaves_a_term_that_both_have_used() {
-    let mut s = Scenario::new(2);
-    s.node(Isolate, 0);
-    (0..2).for_each(|node| s.node(Start, node));
-    s.until(|s| s.world.serving() == [0, 1]);
-    let shared = s.term(0);
-    assert_eq!(s.term(1), shared);
+    let mut sim = Scenario::new(2);
+    sim.node(Isolate, 0);
+    (0..2).for_each(|node| sim.node(Start, node));
+    sim.until(|sim| sim.world.serving() == [0, 1]);
+    let shared = sim.term(0);
+    assert_eq!(sim.term(1), shared);
 
-    s.assert_converges();
-    assert!(s.term(0) > shared);
+    sim.assert_converges();
+    assert!(sim.term(0) > shared);
 }
 
 #[test]
 fn winner_freezes_until_term_is_persisted() {
-    let mut s = Scenario::split(2);
-    s.world.hosts[0].disk = Disk::Hung;
+    let mut sim = Scenario::split(2);
+    sim.world.hosts[0].disk = Disk::Hung;
 
-    s.step(Step::Heal);
-    s.run(100);
-    assert_eq!(s.mode(0), ServingMode::Freeze);
-    assert_eq!(s.mode(1), ServingMode::Redirect(id(0)));
+    sim.step(Step::Heal);
+    sim.run(100);
+    assert_eq!(sim.mode(0), ServingMode::Freeze);
+    assert_eq!(sim.mode(1), ServingMode::Redirect(id(0)));
 
-    s.step(Step::RepairDisk(0));
-    assert_eq!(s.until_serving(0), 0);
+    sim.step(Step::RepairDisk(0));
+    assert_eq!(sim.until_serving(0), 0);
 }
 
 /// Nodes 0 and 1 are active, and node 2 has just been connected to both.
 fn bridged(size: usize) -> Scenario {
-    let mut s = Scenario::split(size);
-    s.step(Step::Heal);
+    let mut sim = Scenario::split(size);
+    sim.step(Step::Heal);
     for other in (1..size).filter(|other| *other != 2) {
-        s.link(Partition, 0, other);
+        sim.link(Partition, 0, other);
     }
-    s
+    sim
 }
 
 #[test]
 fn steps_down_for_rival_behind_standby() {
-    let mut s = bridged(3);
-    let highest = s.term(0).max(s.term(1));
+    let mut sim = bridged(3);
+    let highest = sim.term(0).max(sim.term(1));
 
-    assert!(s.until_serving(0) <= HEARTBEAT_INTERVAL);
-    s.run(500);
-    let term = s.term(0);
+    assert!(sim.until_serving(0) <= HEARTBEAT_INTERVAL);
+    sim.run(500);
+    let term = sim.term(0);
     assert!(term > highest);
 
-    s.always(20_000, |s| {
-        let redirects = [1, 2].map(|node| s.mode(node)) == [ServingMode::Redirect(id(0)); 2];
-        redirects && s.world.serving() == [0] && s.term(0) == term
+    sim.always(20_000, |sim| {
+        let redirects = [1, 2].map(|node| sim.mode(node)) == [ServingMode::Redirect(id(0)); 2];
+        redirects && sim.world.serving() == [0] && sim.term(0) == term
     });
-    assert_eq!(s.election(1).relay(), Some(id(2)));
-    s.assert_converges();
+    assert_eq!(sim.election(1).relay(), Some(id(2)));
+    sim.assert_converges();
 }
 
 #[test]
 fn losers_standby_does_not_take_over() {
-    let mut s = bridged(4);
+    let mut sim = bridged(4);
 
-    s.link(Partition, 2, 3);
-    let promotions = s.promotions();
+    sim.link(Partition, 2, 3);
+    let promotions = sim.promotions();
 
-    s.run(20_000);
-    assert_eq!(s.world.serving(), [0]);
-    assert_eq!(s.promotions(), promotions);
-    assert_eq!(s.mode(3), ServingMode::Redirect(id(0)));
+    sim.run(20_000);
+    assert_eq!(sim.world.serving(), [0]);
+    assert_eq!(sim.promotions(), promotions);
+    assert_eq!(sim.mode(3), ServingMode::Redirect(id(0)));
 
     // The forwarded report does not outlive the active node.
-    s.node(Crash, 0);
-    assert!(s.until(|s| s.is_active(2)) < HEARTBEAT_INTERVAL);
+    sim.node(Crash, 0);
+    assert!(sim.until(|sim| sim.is_active(2)) < HEARTBEAT_INTERVAL);
 }
 
 #[test]
 fn outdated_report_demotes_no_node() {
-    let mut s = Scenario::converged(3);
-    let report = s.election(2).heartbeat();
-    s.node(Isolate, 0);
-    s.until(|s| s.world.serving() == [0, 1]);
-    s.node(Crash, 0);
-    s.run(5000);
+    let mut sim = Scenario::converged(3);
+    let report = sim.election(2).heartbeat();
+    sim.node(Isolate, 0);
+    sim.until(|sim| sim.world.serving() == [0, 1]);
+    sim.node(Crash, 0);
+    sim.run(5000);
 
     // The replayed heartbeat names node 0, which is long gone, as active.
     for _ in 0..30 {
-        s.inject_heartbeat(2, 1, report);
-        s.always(100, |s| s.world.serving() == [1]);
+        sim.inject_heartbeat(2, 1, report);
+        sim.always(100, |sim| sim.world.serving() == [1]);
     }
 }
 
 #[test]
 fn rivals_without_a_path_stop_advancing() {
-    let mut s = bridged(3);
-    s.until(|s| s.world.link(1, 2).state.connection.is_some());
-    s.link(Block, 2, 1);
-    s.run(2000);
+    let mut sim = bridged(3);
+    sim.until(|sim| sim.world.link(1, 2).state.connection.is_some());
+    sim.link(Block, 2, 1);
+    sim.run(2000);
 
-    let terms = (s.term(0), s.term(1));
+    let terms = (sim.term(0), sim.term(1));
     assert!(terms.0 > terms.1);
-    s.always(5000, |s| s.world.serving() == [0, 1]);
-    assert_eq!((s.term(0), s.term(1)), terms);
+    sim.always(5000, |sim| sim.world.serving() == [0, 1]);
+    assert_eq!((sim.term(0), sim.term(1)), terms);
 }
 
 #[test]
 fn only_heartbeat_revives_peer() {
-    let mut s = Scenario::split(2);
+    let mut sim = Scenario::split(2);
     let round = 1;
-    let position = s.election(0).replica().position;
-    let now = s.world.now;
-    s.world.node_mut(1).election.record_activity(now, id(0));
+    let position = sim.election(0).replica().position;
+    let now = sim.world.now;
+    sim.world.node_mut(1).election.record_activity(now, id(0));
 
     let steps = [
         HandoffStep::Offer,
@@ -141,61 +141,61 @@ fn only_heartbeat_revives_peer() {
 
     let handoffs = steps.map(|step| ElectionMessage::Handoff { round, step });
     for message in handoffs.into_iter().chain(others) {
-        s.inject(1, ElectionEvent::Received(id(0), message));
-        assert_eq!(s.world.view(1, 0), None, "{message:?}");
-        s.always(100, |s| s.world.serving() == [0, 1]);
+        sim.inject(1, ElectionEvent::Received(id(0), message));
+        assert_eq!(sim.world.view(1, 0), None, "{message:?}");
+        sim.always(100, |sim| sim.world.serving() == [0, 1]);
     }
 }
 
 #[test]
 fn stays_active_if_rival_restarts() {
-    let mut s = Scenario::split(2);
-    s.inject_heartbeat(0, 1, s.election(0).heartbeat());
-    assert_eq!(s.mode(1), ServingMode::Freeze);
+    let mut sim = Scenario::split(2);
+    sim.inject_heartbeat(0, 1, sim.election(0).heartbeat());
+    assert_eq!(sim.mode(1), ServingMode::Freeze);
 
-    s.reboot(0);
-    s.step(Step::Heal);
-    s.always(500, |s| s.is_active(1));
-    assert_eq!(s.world.serving(), [1]);
+    sim.reboot(0);
+    sim.step(Step::Heal);
+    sim.always(500, |sim| sim.is_active(1));
+    assert_eq!(sim.world.serving(), [1]);
 }
 
 #[test]
 fn steps_down_if_probe_times_out() {
-    let mut s = Scenario::split(2);
+    let mut sim = Scenario::split(2);
     // Further heartbeats do not extend the probe's wait of one failure timeout.
     for _ in 0..FAILURE_TIMEOUT / 100 {
-        s.inject_heartbeat(0, 1, s.election(0).heartbeat());
-        assert_eq!(s.mode(1), ServingMode::Freeze);
-        s.run(100);
+        sim.inject_heartbeat(0, 1, sim.election(0).heartbeat());
+        assert_eq!(sim.mode(1), ServingMode::Freeze);
+        sim.run(100);
     }
-    assert_eq!(s.mode(1), ServingMode::Redirect(id(0)));
+    assert_eq!(sim.mode(1), ServingMode::Redirect(id(0)));
 }
 
 #[test]
 fn stale_heartbeats_demote_only_one() {
-    let mut s = Scenario::converged(2);
-    let stale = s.election(0).heartbeat();
-    s.node(Pause, 0);
-    s.run(2000);
+    let mut sim = Scenario::converged(2);
+    let stale = sim.election(0).heartbeat();
+    sim.node(Pause, 0);
+    sim.run(2000);
 
-    s.inject_heartbeat(0, 1, stale);
-    s.step(Step::Resume(0));
-    s.run(100);
-    let step_downs = s.count(|effect| matches!(effect, Effect::StepDown { .. }));
+    sim.inject_heartbeat(0, 1, stale);
+    sim.step(Step::Resume(0));
+    sim.run(100);
+    let step_downs = sim.count(|effect| matches!(effect, Effect::StepDown { .. }));
     assert_eq!(step_downs, 1);
-    assert_eq!(s.world.serving().len(), 1);
+    assert_eq!(sim.world.serving().len(), 1);
 }
 
 #[test]
 fn replacement_stays_active_if_the_paused_node_missed_its_heartbeats() {
-    let mut s = Scenario::converged(2);
-    let stale = s.election(0).heartbeat();
-    s.node(Pause, 0);
-    s.run(2000);
+    let mut sim = Scenario::converged(2);
+    let stale = sim.election(0).heartbeat();
+    sim.node(Pause, 0);
+    sim.run(2000);
 
-    s.world.link_mut(1, 0).packets.clear();
-    s.inject_heartbeat(0, 1, stale);
-    s.step(Step::Resume(0));
-    s.always(100, |s| s.is_active(1));
-    assert_eq!(s.mode(0), ServingMode::Redirect(id(1)));
+    sim.world.link_mut(1, 0).packets.clear();
+    sim.inject_heartbeat(0, 1, stale);
+    sim.step(Step::Resume(0));
+    sim.always(100, |sim| sim.is_active(1));
+    assert_eq!(sim.mode(0), ServingMode::Redirect(id(1)));
 }

@@ -5,101 +5,101 @@ use super::scenario::*;
 /// The wait for absent peers once a client has returned.
 const RESTART_GRACE: u64 = 5000;
 
-fn reject_each_other(s: &mut Scenario, a: usize, b: usize) {
+fn reject_each_other(sim: &mut Scenario, a: usize, b: usize) {
     for (from, to) in [(a, b), (b, a)] {
-        s.world.link_mut(from, to).state.dial_error = Some(LinkEvent::Rejected);
+        sim.world.link_mut(from, to).state.dial_error = Some(LinkEvent::Rejected);
     }
 }
 
 #[test]
 fn single_node_serves_after_term_write() {
-    let mut s = Scenario::new(1);
-    s.node(Start, 0);
-    assert_eq!(s.mode(0), ServingMode::Defer);
-    s.step(Step::FinishWrite(0));
-    assert_eq!(s.mode(0), ServingMode::Serve);
+    let mut sim = Scenario::new(1);
+    sim.node(Start, 0);
+    assert_eq!(sim.mode(0), ServingMode::Defer);
+    sim.step(Step::FinishWrite(0));
+    assert_eq!(sim.mode(0), ServingMode::Serve);
 }
 
 #[test]
 fn highest_priority_wins() {
-    let mut s = Scenario::new(3);
-    (0..3).for_each(|node| s.node(Start, node));
-    assert_eq!(s.until_serving(0), 0);
-    s.run(5000);
-    assert_eq!(s.promotions(), [(0, PromotionReason::Start)]);
+    let mut sim = Scenario::new(3);
+    (0..3).for_each(|node| sim.node(Start, node));
+    assert_eq!(sim.until_serving(0), 0);
+    sim.run(5000);
+    assert_eq!(sim.promotions(), [(0, PromotionReason::Start)]);
 }
 
 #[test]
 fn waits_for_silent_peer() {
-    let mut s = Scenario::new(2);
-    s.node(Isolate, 1);
-    s.node(Start, 1);
-    s.run(1000);
+    let mut sim = Scenario::new(2);
+    sim.node(Isolate, 1);
+    sim.node(Start, 1);
+    sim.run(1000);
 
     let remaining = DISCOVERY_TIMEOUT - 1000;
-    let (peers, end) = s.election(1).discovery().expect("waiting");
+    let (peers, end) = sim.election(1).discovery().expect("waiting");
     assert!(peers.contains(id(0)));
-    assert_eq!(end.since(s.world.now).0, remaining);
-    assert_eq!(s.until_serving(1), remaining);
+    assert_eq!(end.since(sim.world.now).0, remaining);
+    assert_eq!(sim.until_serving(1), remaining);
 }
 
 #[test]
 fn does_not_wait_for_refusing_peers() {
-    let mut s = Scenario::new(3);
-    s.node(Start, 2);
-    assert_eq!(s.until_serving(2), 0);
+    let mut sim = Scenario::new(3);
+    sim.node(Start, 2);
+    assert_eq!(sim.until_serving(2), 0);
 }
 
 #[test]
 fn newest_journal_wins() {
-    let mut s = Scenario::converged(2);
-    s.world.journals = true;
-    s.node(Pause, 0);
-    s.until_serving(1);
+    let mut sim = Scenario::converged(2);
+    sim.world.journals = true;
+    sim.node(Pause, 0);
+    sim.until_serving(1);
 
     // After a full outage, the node with the older journal starts first.
-    s.node(Crash, 0);
-    s.node(Crash, 1);
-    s.node(Start, 0);
-    s.run(2000);
-    s.node(Start, 1);
-    s.until_serving(1);
-    assert_eq!(s.promotions()[2..], [(1, PromotionReason::Restart)]);
+    sim.node(Crash, 0);
+    sim.node(Crash, 1);
+    sim.node(Start, 0);
+    sim.run(2000);
+    sim.node(Start, 1);
+    sim.until_serving(1);
+    assert_eq!(sim.promotions()[2..], [(1, PromotionReason::Restart)]);
 }
 
 #[test]
 fn waits_for_newer_journal_of_leaving_peer() {
-    let mut s = Scenario::converged(2);
-    s.world.journals = true;
-    s.node(Crash, 1);
-    s.run(0);
-    s.node(Grant, 0);
-    s.node(Shutdown, 0);
+    let mut sim = Scenario::converged(2);
+    sim.world.journals = true;
+    sim.node(Crash, 1);
+    sim.run(0);
+    sim.node(Grant, 0);
+    sim.node(Shutdown, 0);
 
     // Node 1 lacks the grant, so it waits until node 0 returns.
-    s.node(Start, 1);
-    s.always(20_000, |s| s.world.serving().is_empty());
-    s.node(Start, 0);
-    s.assert_converges();
-    assert_eq!(s.promotions()[1..], [(0, PromotionReason::Restart)]);
+    sim.node(Start, 1);
+    sim.always(20_000, |sim| sim.world.serving().is_empty());
+    sim.node(Start, 0);
+    sim.assert_converges();
+    assert_eq!(sim.promotions()[1..], [(0, PromotionReason::Restart)]);
 }
 
 /// A node that stops during a renewal has persisted a term that it never used.
 #[test]
 fn returning_client_ends_wait_after_an_interrupted_renewal() {
-    let mut s = Scenario::converged(2);
-    s.world.journals = true;
-    s.node(Crash, 1);
-    s.node(Crash, 0);
-    s.node(Isolate, 1);
+    let mut sim = Scenario::converged(2);
+    sim.world.journals = true;
+    sim.node(Crash, 1);
+    sim.node(Crash, 0);
+    sim.node(Isolate, 1);
 
-    s.world.hosts[0].term += 1;
-    s.node(Start, 0);
+    sim.world.hosts[0].term += 1;
+    sim.node(Start, 0);
 
-    let now = s.world.now;
-    let node = s.world.node_mut(0);
+    let now = sim.world.now;
+    let node = sim.world.node_mut(0);
     node.election.record_returning_client(now);
-    assert_eq!(s.until_serving(0), RESTART_GRACE);
+    assert_eq!(sim.until_serving(0), RESTART_GRACE);
 }
 
 #[test]
@@ -111,17 +111,17 @@ fn returning_client_ends_wait_unless_a_peer_knows_newer_state() {
         // The peer has restarted after persisting a term for a handoff.
         (1, 0, true, RESTART_GRACE),
     ] {
-        let mut s = Scenario::converged(2);
-        s.world.journals = true;
-        s.node(Crash, 1);
-        s.node(Crash, 0);
-        s.node(Isolate, 1);
-        s.node(Start, 0);
+        let mut sim = Scenario::converged(2);
+        sim.world.journals = true;
+        sim.node(Crash, 1);
+        sim.node(Crash, 0);
+        sim.node(Isolate, 1);
+        sim.node(Start, 0);
 
-        let mut replica = s.election(0).replica();
-        let now = s.world.now;
+        let mut replica = sim.election(0).replica();
+        let now = sim.world.now;
         let term = replica.position.term;
-        let node = s.world.node_mut(0);
+        let node = sim.world.node_mut(0);
         node.election.record_returning_client(now);
 
         // The peer's last heartbeat arrives just before a reset, so its state may have changed.
@@ -134,72 +134,72 @@ fn returning_client_ends_wait_unless_a_peer_knows_newer_state() {
             recovered,
             ..Heartbeat::default()
         };
-        s.inject_heartbeat(1, 0, heartbeat);
-        s.inject(0, ElectionEvent::Link(id(1), LinkEvent::InboundClosed));
+        sim.inject_heartbeat(1, 0, heartbeat);
+        sim.inject(0, ElectionEvent::Link(id(1), LinkEvent::InboundClosed));
 
-        assert_eq!(s.until_serving(0), expected);
+        assert_eq!(sim.until_serving(0), expected);
     }
 }
 
 #[test]
 fn waits_while_rejected() {
-    let mut s = Scenario::new(2);
-    reject_each_other(&mut s, 0, 1);
-    s.node(Start, 1);
-    s.until_serving(1);
+    let mut sim = Scenario::new(2);
+    reject_each_other(&mut sim, 0, 1);
+    sim.node(Start, 1);
+    sim.until_serving(1);
 
-    s.node(Start, 0);
-    s.always(2 * DISCOVERY_TIMEOUT, |s| s.world.serving() == [1]);
+    sim.node(Start, 0);
+    sim.always(2 * DISCOVERY_TIMEOUT, |sim| sim.world.serving() == [1]);
 
-    s.node(Crash, 1);
-    assert_eq!(s.until_serving(0), 0);
+    sim.node(Crash, 1);
+    assert_eq!(sim.until_serving(0), 0);
 }
 
 #[test]
 fn each_rejection_restarts_the_wait() {
-    let mut s = Scenario::converged(2);
-    s.world.journals = true;
-    s.node(Crash, 1);
-    reject_each_other(&mut s, 0, 1);
-    s.node(Start, 1);
-    s.run(2 * DISCOVERY_TIMEOUT);
+    let mut sim = Scenario::converged(2);
+    sim.world.journals = true;
+    sim.node(Crash, 1);
+    reject_each_other(&mut sim, 0, 1);
+    sim.node(Start, 1);
+    sim.run(2 * DISCOVERY_TIMEOUT);
 
-    s.node(Crash, 0);
-    let waited = s.until_serving(1);
+    sim.node(Crash, 0);
+    let waited = sim.until_serving(1);
     let expected = DISCOVERY_TIMEOUT - FAILURE_TIMEOUT..=DISCOVERY_TIMEOUT;
     assert!(expected.contains(&waited), "{waited}");
 }
 
 #[test]
 fn one_rejecting_node_blocks_startup() {
-    let mut s = Scenario::new(3);
-    reject_each_other(&mut s, 0, 2);
-    reject_each_other(&mut s, 1, 2);
+    let mut sim = Scenario::new(3);
+    reject_each_other(&mut sim, 0, 2);
+    reject_each_other(&mut sim, 1, 2);
 
     // Drop the first dials, so that none is refused.
-    (0..3).for_each(|node| s.node(Isolate, node));
-    (0..3).for_each(|node| s.node(Start, node));
-    s.step(Step::Heal);
-    s.always(2 * DISCOVERY_TIMEOUT, |s| s.world.serving().is_empty());
+    (0..3).for_each(|node| sim.node(Isolate, node));
+    (0..3).for_each(|node| sim.node(Start, node));
+    sim.step(Step::Heal);
+    sim.always(2 * DISCOVERY_TIMEOUT, |sim| sim.world.serving().is_empty());
 
-    s.node(Crash, 2);
-    assert_eq!(s.until_serving(0), 0);
+    sim.node(Crash, 2);
+    assert_eq!(sim.until_serving(0), 0);
 }
 
 #[test]
 fn rejection_does_not_block_synced_standby() {
-    let mut s = Scenario::converged(2);
-    reject_each_other(&mut s, 0, 1);
-    s.node(Crash, 0);
-    s.node(Start, 0);
-    assert_eq!(s.until_serving(1), FAILURE_TIMEOUT);
-    s.always(2 * DISCOVERY_TIMEOUT, |s| s.world.serving() == [1]);
+    let mut sim = Scenario::converged(2);
+    reject_each_other(&mut sim, 0, 1);
+    sim.node(Crash, 0);
+    sim.node(Start, 0);
+    assert_eq!(sim.until_serving(1), FAILURE_TIMEOUT);
+    sim.always(2 * DISCOVERY_TIMEOUT, |sim| sim.world.serving() == [1]);
 }
 
 #[test]
 fn does_not_redirect_to_unlisted_node() {
-    let mut s = Scenario::new(2);
-    s.node(Start, 1);
+    let mut sim = Scenario::new(2);
+    sim.node(Start, 1);
 
     let heartbeat = Heartbeat {
         incarnation: 99,
@@ -207,32 +207,32 @@ fn does_not_redirect_to_unlisted_node() {
         active: Some((id(7), 1)),
         ..Heartbeat::default()
     };
-    s.inject_heartbeat(0, 1, heartbeat);
+    sim.inject_heartbeat(0, 1, heartbeat);
 
-    assert_eq!(s.election(1).node_state(), NodeState::Standby);
-    assert_eq!(s.mode(1), ServingMode::Defer);
-    assert_eq!(s.election(1).active(), None);
+    assert_eq!(sim.election(1).node_state(), NodeState::Standby);
+    assert_eq!(sim.mode(1), ServingMode::Defer);
+    assert_eq!(sim.election(1).active(), None);
 }
 
 #[test]
 fn empty_node_waits_for_journals() {
-    let mut s = Scenario::converged(3);
-    s.world.journals = true;
-    (0..3).for_each(|node| s.node(Crash, node));
-    s.node(StartWiped, 2);
-    s.run(2000);
+    let mut sim = Scenario::converged(3);
+    sim.world.journals = true;
+    (0..3).for_each(|node| sim.node(Crash, node));
+    sim.node(StartWiped, 2);
+    sim.run(2000);
 
-    s.node(Start, 0);
-    s.node(Start, 1);
-    s.assert_converges();
-    assert_eq!(s.promotions()[1..], [(0, PromotionReason::Restart)]);
+    sim.node(Start, 0);
+    sim.node(Start, 1);
+    sim.assert_converges();
+    assert_eq!(sim.promotions()[1..], [(0, PromotionReason::Restart)]);
 }
 
 #[test]
 fn empty_node_serves_alone_after_discovery() {
-    let mut s = Scenario::new(3);
-    s.world.journals = true;
-    s.node(Start, 2);
+    let mut sim = Scenario::new(3);
+    sim.world.journals = true;
+    sim.node(Start, 2);
     // A new node waits only three failure timeouts for peers that refuse connections.
-    assert_eq!(s.until_serving(2), 3 * FAILURE_TIMEOUT);
+    assert_eq!(sim.until_serving(2), 3 * FAILURE_TIMEOUT);
 }
