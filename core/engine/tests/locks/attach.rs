@@ -2,6 +2,7 @@
 
 use crate::fixture::*;
 
+/// Attaches to a grant of `k`, with a lease of 1 s.
 fn attach(f: &mut Fixture, from: ConnectionId, token: Token, tag: Option<Tag>) -> Option<Token> {
     let result = f
         .engine
@@ -15,12 +16,15 @@ fn only_one_attach_succeeds() {
     let (mut f, [a, b, c]) = setup();
     let old = f.hold(a, "k");
     f.queue(a, "k", None);
+
     let new = attach(&mut f, b, old.token, tag(1, 0)).unwrap();
     assert!(new > old.token);
+
     assert_eq!(attach(&mut f, c, old.token, tag(1, 0)), None);
     assert_eq!(attach(&mut f, b, old.token, tag(2, 0)), None);
     assert!(!f.renew("k", old, LEASE) && !f.release("k", old));
     assert_eq!(f.standby().contents(), f.contents());
+
     // The waiter was not served in between, and the new lease applies.
     f.expect_grant_after(1000, a);
 }
@@ -31,12 +35,15 @@ fn retry_returns_new_token_and_renews() {
     let old = f.hold(a, "k").token;
     let new = attach(&mut f, b, old, tag(1, 0));
     f.advance(900);
+
+    // The retry reaches either the same node or its successor.
     let mut successor = f.standby();
     successor.promote(Leases::Exact);
     for f in [&mut f, &mut successor] {
         let b = f.connect(2);
         assert_eq!(attach(f, b, old, tag(1, 1)), new);
         assert_eq!(f.row("k").remaining, Millis(1000));
+
         f.advance(1000);
         assert_eq!(attach(f, b, old, tag(1, 2)), None, "never takes a free key");
     }
@@ -57,12 +64,16 @@ fn keeps_mode_value_and_min_hold() {
     );
     f.queue(a, "k", None);
     f.advance(4000);
+
     let new = attach(&mut f, b, old.token, None).unwrap();
     let row = f.row("k");
     assert_eq!((row.mode, row.owner.user), (Mode::Shared, user(2)));
     assert_eq!(row.value.unwrap().decode(), b"v");
+
     f.release_holder("k");
     assert_eq!(attach(&mut f, b, new, None), None, "the grant is retained");
+
+    // The minimum hold time still counts from the original grant.
     f.expect_grant_after(6000, a);
 }
 
@@ -72,6 +83,7 @@ fn merge_does_not_restore_old_token() {
     let old = f.hold(a, "k").token;
     let copy = f.engine.table().grant(f.now, key("k"), old).unwrap();
     attach(&mut f, b, old, tag(1, 0)).unwrap();
+
     f.merge(&copy);
     assert_eq!(f.row("k").holders, 1);
 }
@@ -83,6 +95,7 @@ fn only_winner_of_conflict_can_be_attached() {
     f.merge(&winner);
     f.engine.advance_term(f.now, term(2)).unwrap();
     f.advance(0);
+
     assert_eq!(attach(&mut f, b, loser, tag(1, 0)), None);
     let new = attach(&mut f, b, winner.token, tag(2, 0)).unwrap();
     assert_eq!(attach(&mut f, b, winner.token, tag(2, 1)), Some(new));
@@ -95,6 +108,7 @@ fn attach_during_conflict_scan_leaves_one_holder() {
     let (lower, higher) = (f.hold(a, "k").token, foreign(3, "k", 5));
     f.merge(&higher);
     f.engine.advance_term(f.now, term(2)).unwrap();
+
     // The scan has passed the higher token.
     f.handle_timeout(4);
     attach(&mut f, b, lower, tag(1, 0)).unwrap();
@@ -112,6 +126,7 @@ fn leader_stays_the_leader() {
     let result = f
         .engine
         .acquire(f.now, a, key("k"), options, Wait::No, None);
+
     let new = attach(&mut f, b, granted(result).token, None);
     let standby = f.standby();
     let leader = standby.engine.table().leader(key("k"));
@@ -129,11 +144,15 @@ fn retry_ends_one_grant_although_attaches_reuse_its_tag() {
         };
         granted(f.engine.acquire(f.now, a, key("k"), options, Wait::No, tag))
     };
+
+    // Ten holders get the same tag, and then a lease of 1 s that runs out.
     for _ in 0..10 {
         let old = acquire(&mut f, None).token;
         attach(&mut f, a, old, tag(1, 0)).unwrap();
     }
     f.advance(2000);
+
+    // The retry replaces one of the retained grants with a new one.
     acquire(&mut f, tag(1, 0));
     assert_eq!(f.row("k").holders, 10);
 }

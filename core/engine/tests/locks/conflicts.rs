@@ -37,6 +37,7 @@ fn conflict(f: &mut Fixture, connection: ConnectionId) -> (GrantId, Grant) {
 #[test]
 fn higher_token_wins() {
     let one_of = |limit| permit(1, limit);
+    // The modes in token order, and whether each holder stays valid.
     let cases: &[(&[Mode], &[bool])] = &[
         (&[Exclusive; 3], &[false, false, true]),
         (&[Shared, Shared], &[true, true]),
@@ -54,6 +55,7 @@ fn higher_token_wins() {
         (&[Exclusive, one_of(2)], &[false, true]),
         (&[one_of(2), Shared], &[false, true]),
     ];
+
     for (modes, expected) in cases {
         let (mut f, []) = setup();
         merge_all(&mut f, modes);
@@ -73,6 +75,7 @@ fn request_is_not_its_own_rival() {
                 ..foreign(3, "k", counter)
             });
         }
+
         f.advance(0);
         assert_eq!(valid(&f), [true, true]);
     }
@@ -89,18 +92,22 @@ fn ended_grant_is_no_rival() {
         remaining: Millis(10),
         ..foreign(3, "k", 5)
     };
+
     for higher in [retained, expired] {
         let (mut f, []) = setup();
         let leader = Grant {
             campaign: true,
             ..foreign(2, "k", 1)
         };
+
+        // The higher grant has ended by the time that the conflict is resolved.
         f.engine.set_paused(true);
         f.merge(&leader);
         f.merge(&higher);
         f.advance(10);
         f.engine.set_paused(false);
         f.advance(1);
+
         let observed = f.engine.table().leader(key("k"));
         assert_eq!(observed.map(|leader| leader.token), Some(leader.token));
     }
@@ -112,6 +119,8 @@ fn loser_is_reported_once_and_stays_stale() {
     let (loser, winner) = conflict(&mut f, a);
     let by = winner.owner.clone();
     assert_eq!(f.ended(), [(loser.token, EndCause::Outranked { by })]);
+
+    // A merge brings a copy from before the conflict, and the winner releases.
     let copy = f.engine.table().grant(f.now, key("k"), loser.token);
     f.merge(&Grant {
         outranked: false,
@@ -127,6 +136,7 @@ fn loser_is_reported_once_and_stays_stale() {
         .attach(f.now, b, key("k"), loser.token, lease, None);
     assert_eq!(attached, Ok(None));
     assert!(!f.renew("k", loser, LEASE));
+
     let mut standby = f.standby();
     standby.promote(Leases::Restart);
     assert!(!standby.renew("k", loser, LEASE));
@@ -136,6 +146,7 @@ fn loser_is_reported_once_and_stays_stale() {
 fn released_grant_is_no_rival_before_the_merge_removes_it() {
     let (mut f, []) = setup();
     merge_all(&mut f, &[Exclusive, Exclusive]);
+
     let last = foreign(3, "k", 2).token;
     let tombstone = Record::TokensReleased { first: last, last };
     f.engine.merge(f.now, tombstone);
@@ -161,14 +172,17 @@ fn loser_blocks_waiters_until_it_releases_or_expires() {
         let (mut f, [a, b]) = setup();
         let (loser, winner) = conflict(&mut f, a);
         f.queue(b, "k", None);
+
         assert!(f.engine.release(f.now, CLOSED, key("k"), winner.token));
         assert_eq!(f.completions(), []);
+
         if releases {
             assert!(!f.release("k", loser));
             f.expect_grant(b);
         } else {
             f.expect_grant_after(LEASE, b);
         }
+
         let ended = f.ended().into_iter().filter(|ended| ended.0 == loser.token);
         assert_eq!(ended.count(), 1);
     }
@@ -182,6 +196,7 @@ fn retry_does_not_receive_outranked_grant() {
     f.merge(&winner);
     f.engine.advance_term(f.now, term(2)).unwrap();
     f.advance(0);
+
     f.engine.release(f.now, CLOSED, key("k"), winner.token);
     assert_ne!(granted(f.request(a, "k", tag(1, 1))).token, loser.token);
 }
@@ -202,9 +217,11 @@ fn many_losers_take_many_steps() {
     let mut modes = vec![Shared; 100];
     modes.push(Exclusive);
     merge_all(&mut f, &modes);
+
     assert!(f.handle_timeout(20));
     let first = f.ended().len();
     assert!((1..20).contains(&first), "{first}");
+
     f.advance(0);
     assert_eq!(first + f.ended().len(), 100);
 }

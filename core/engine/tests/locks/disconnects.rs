@@ -11,6 +11,7 @@ fn options(delay: u64) -> GrantOptions {
     }
 }
 
+/// Acquires `name`, with a tag that is derived from the name.
 fn request(
     f: &mut Fixture,
     from: ConnectionId,
@@ -36,6 +37,7 @@ fn held() -> (Fixture, ConnectionId, GrantId, ConnectionId) {
     (f, holder, grant, waiter)
 }
 
+/// Changes the grant's delay, as a renewal does. A delay of 0 turns the option off.
 fn renew(f: &mut Fixture, from: ConnectionId, grant: GrantId, delay: u64) {
     f.engine
         .set_release_after_disconnect(from, key("k"), grant.token, Millis(delay));
@@ -45,12 +47,15 @@ fn renew(f: &mut Fixture, from: ConnectionId, grant: GrantId, delay: u64) {
 fn timer_starts_with_the_last_connection_and_stops_when_the_client_returns() {
     let (mut f, first, grant, waiter) = held();
     let second = f.connect(1);
+
     f.disconnect(first, &[]);
     f.advance(2 * DELAY);
+
     f.disconnect(second, &[]);
     f.advance(DELAY - 1);
     let third = f.connect(1);
     f.advance(2 * DELAY);
+
     f.disconnect(third, &[]);
     f.expect_grant_after(DELAY, waiter);
     assert_eq!(f.ended(), [(grant.token, EndCause::Disconnected)]);
@@ -81,12 +86,15 @@ fn timeout_of_a_replaced_connection_does_not_disable_the_option() {
 #[test]
 fn other_clients_cannot_affect_the_timer() {
     let (mut f, holder, grant, waiter) = held();
+
+    // The impostor has the holder's client ID, but not its user.
     let impostor = f.engine.connect("host:9");
     let client = Some(ClientId([1; 16]));
     assert!(f.engine.hello(impostor, client, None, NameRef::NONE));
     for (from, delay) in [(impostor, 0), (impostor, 1), (waiter, 0), (waiter, 1)] {
         renew(&mut f, from, grant, delay);
     }
+
     f.disconnect(holder, &[]);
     f.expect_grant_after(DELAY, waiter);
 }
@@ -106,6 +114,7 @@ fn attach_and_demotion_drop_the_option() {
         let (mut f, [holder, waiter]) = setup();
         let token = granted(request(&mut f, holder, "k", options(DELAY))).token;
         f.disconnect(holder, &[]);
+
         if attach {
             let lease = Millis(LEASE);
             let attached = f.engine.attach(f.now, waiter, key("k"), token, lease, None);
@@ -114,6 +123,7 @@ fn attach_and_demotion_drop_the_option() {
             f.engine.demote();
             f.promote(Leases::Exact);
         }
+
         f.queue(waiter, "k", None);
         f.expect_grant_after(LEASE, waiter);
     }
@@ -129,8 +139,10 @@ fn waiter_keeps_the_option_and_min_hold_applies() {
     };
     assert_eq!(request(&mut f, b, "k", options), Queued);
     f.queue(a, "k", None);
+
     f.release_holder("k");
     let grant = f.expect_grant(b);
+
     f.disconnect(b, &[]);
     f.advance(DELAY);
     assert!(!f.renew("k", grant, LEASE));
@@ -143,6 +155,8 @@ fn mass_expiry_does_not_delay_the_timer() {
     f.request_many(a, 1000);
     let engine = &mut f.engine;
     granted(engine.acquire(f.now, b, key("job"), options(DELAY), Wait::No, None));
+
+    // The timer becomes due together with the 1000 leases.
     f.advance(LEASE - DELAY);
     f.disconnect(b, &[]);
     f.now = f.now.after(Millis(DELAY));
@@ -153,15 +167,18 @@ fn mass_expiry_does_not_delay_the_timer() {
 #[test]
 fn many_grants_end_in_batches_after_their_own_delays() {
     let (mut f, [a]) = setup();
+    // A third of the grants lack the option, and the others have one of two delays.
     for index in 0..3000 {
         let options = options([0, DELAY, 2 * DELAY][index % 3]);
         let engine = &mut f.engine;
         granted(engine.acquire(f.now, a, key(&index.to_string()), options, Wait::No, None));
     }
+
     f.disconnect(a, &[]);
     f.now = f.now.after(Millis(DELAY));
     assert!(f.handle_timeout(100));
     assert!((2900..3000).contains(&f.engine.stats().held));
+
     for held in [2000, 1000] {
         f.advance(DELAY - 1);
         assert_eq!(f.engine.stats().held, held);

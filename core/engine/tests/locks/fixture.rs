@@ -10,8 +10,11 @@ pub(crate) use fairlock_protocol::{
     ClientId, GrantState, Key, KeyRef, Millis, Mode, NameRef, Tag, Token, Value, Wait,
 };
 
+/// The lease of a request that names none. All durations are in milliseconds.
 pub(crate) const LEASE: u64 = 30_000;
+/// The default `reconnect_grace`.
 pub(crate) const GRACE: u64 = 500;
+/// How long waiters keep their positions after a promotion.
 pub(crate) const FAILOVER_GRACE: u64 = 2000;
 /// The sender of a request for which the sender does not matter.
 pub(crate) const CLOSED: ConnectionId = ConnectionId {
@@ -19,7 +22,7 @@ pub(crate) const CLOSED: ConnectionId = ConnectionId {
     generation: 0,
 };
 
-/// Checks the invariants after each operation. Durations are in milliseconds.
+/// An engine and its clock. Most operations check the invariants afterwards.
 pub(crate) struct Fixture {
     pub(crate) engine: Engine,
     pub(crate) now: Time,
@@ -76,6 +79,7 @@ impl Fixture {
         self.engine.table().to_records(self.now)
     }
 
+    /// Opens a connection for a client, whose ID and user are derived from its number.
     pub(crate) fn connect(&mut self, client: u8) -> ConnectionId {
         let connection = self.engine.connect(&format!("host:{client}"));
         let id = ClientId([client; 16]);
@@ -84,6 +88,7 @@ impl Fixture {
         connection
     }
 
+    /// Closes a connection, on which the grants in `unsent` were never delivered.
     pub(crate) fn disconnect(&mut self, connection: ConnectionId, unsent: &[GrantId]) {
         let owner = self
             .engine
@@ -123,11 +128,13 @@ impl Fixture {
         self.acquire(from, name, LEASE, Wait::No, None)
     }
 
+    /// Acquires a key that must be free.
     #[track_caller]
     pub(crate) fn hold(&mut self, from: ConnectionId, name: &str) -> GrantId {
         granted(self.try_acquire(from, name))
     }
 
+    /// Acquires a key for which the request must wait.
     #[track_caller]
     pub(crate) fn queue(&mut self, from: ConnectionId, name: &str, tag: Option<Tag>) {
         assert_eq!(self.request(from, name, tag), Queued);
@@ -197,6 +204,7 @@ impl Fixture {
         self.now = end;
     }
 
+    /// Runs the timers that are due, and returns whether `budget` left some of their work undone.
     pub(crate) fn handle_timeout(&mut self, budget: usize) -> bool {
         let more = self.engine.handle_timeout(self.now, budget);
         self.checked(more)
@@ -207,12 +215,14 @@ impl Fixture {
         self.engine.table().inspect(self.now, key(name)).unwrap()
     }
 
+    /// Takes the outcomes of the waits that have ended.
     pub(crate) fn completions(&mut self) -> Vec<(ConnectionId, WaitOutcome)> {
         std::iter::from_fn(|| self.engine.poll_completion())
             .map(|done| (done.connection, done.outcome))
             .collect()
     }
 
+    /// Takes the reports of the grants that have ended.
     pub(crate) fn ended(&mut self) -> Vec<(Token, EndCause)> {
         std::iter::from_fn(|| self.engine.poll_ended_grant())
             .map(|ended| (ended.token, ended.cause))
@@ -256,6 +266,7 @@ pub(crate) fn key(name: &str) -> KeyRef<'_> {
     KeyRef::parse(name.as_bytes()).unwrap()
 }
 
+/// Returns the tag of an attempt of request `number`. Retries have the same number.
 pub(crate) fn tag(number: u64, attempt: u32) -> Option<Tag> {
     Some(Tag { number, attempt })
 }

@@ -20,6 +20,7 @@ fn hands_over_in_fifo_order() {
     for waiter in [d, b, c] {
         f.queue(waiter, "k", tag(1, 0));
     }
+
     for waiter in [d, b, c] {
         assert!(f.release("k", grant));
         assert_eq!(f.try_acquire(a, "k"), WouldBlock);
@@ -27,6 +28,7 @@ fn hands_over_in_fifo_order() {
         assert!(next.token > grant.token);
         grant = next;
     }
+
     assert!(f.release("k", grant));
     f.assert_empty();
 }
@@ -34,12 +36,17 @@ fn hands_over_in_fifo_order() {
 #[test]
 fn lease_never_expires_early() {
     let (mut f, [a, b]) = setup();
+
+    // The clock counts microseconds, and timers milliseconds. The lease starts between two ticks.
     f.now.0 += 1;
     granted(f.acquire(a, "k", 7, Wait::No, None));
     f.queue(b, "k", None);
+
+    // One microsecond before the lease of 7 ms ends.
     f.now.0 += 6999;
     f.handle_timeout(100);
     assert_eq!(f.completions(), []);
+
     f.now.0 += 1000;
     f.handle_timeout(100);
     f.expect_grant(b);
@@ -51,9 +58,11 @@ fn stale_tokens_have_no_effect() {
     let expired = f.hold(a, "k");
     f.advance(LEASE);
     assert!(!f.renew("k", expired, LEASE));
+
     let released = f.hold(a, "k");
     assert!(f.release("k", released));
     let (current, other_key) = (f.hold(a, "k"), f.hold(a, "other"));
+
     for stale in [expired, released, other_key] {
         assert!(!f.release("k", stale) && !f.renew("k", stale, LEASE));
     }
@@ -65,8 +74,10 @@ fn renewal_never_shortens() {
     let (mut f, [a]) = setup();
     let grant = f.hold(a, "k");
     assert!(f.renew("k", grant, 1));
+
     f.advance(LEASE - 1);
     assert!(f.renew("k", grant, 5000));
+
     f.advance(4000);
     assert_eq!(f.row("k").remaining, Millis(1000));
     f.advance(1000);
@@ -80,6 +91,7 @@ fn wait_has_one_outcome() {
         granted(f.acquire(a, "k", lease, Wait::No, None));
         f.acquire(b, "k", LEASE, wait(limit), None);
         f.advance(2 * LEASE);
+
         match f.completions()[..] {
             [(_, WaitOutcome::Granted(_))] => assert!(lease <= limit),
             [(_, WaitOutcome::TimedOut)] => assert!(limit <= lease),
@@ -95,6 +107,7 @@ fn unlimited_wait_lasts_years() {
     let (mut f, [a, b]) = setup();
     let grant = f.hold(a, "k");
     f.queue(b, "k", None);
+
     for _ in 0..3 {
         assert!(f.renew("k", grant, YEAR));
         f.advance(YEAR - 1);
@@ -108,6 +121,7 @@ fn later_waiter_times_out_first() {
     f.hold(a, "k");
     f.acquire(b, "k", LEASE, wait(200), None);
     f.acquire(c, "k", LEASE, wait(100), None);
+
     f.advance(150);
     assert_eq!(f.completions(), [(c, WaitOutcome::TimedOut)]);
     f.release_holder("k");
@@ -118,11 +132,13 @@ fn later_waiter_times_out_first() {
 fn failed_requests_leave_no_state() {
     let (mut f, [a, b]) = setup();
     f.hold(a, "k");
+
     f.acquire(b, "k", LEASE, Wait::No, tag(1, 0));
     f.acquire(b, "k", LEASE, wait(1), tag(2, 0));
     f.queue(b, "k", tag(3, 0));
     assert!(f.cancel(b, "k", tag(3, 0)));
     assert!(!f.cancel(b, "k", tag(4, 0)));
+
     f.advance(1);
     f.completions();
     f.release_holder("k");
@@ -144,6 +160,7 @@ fn mass_expiry_does_not_delay_other_users() {
         f.advance(LEASE - 1);
         f.now = f.now.after(Millis(2));
 
+        // The other user's requests are served long before the flood has been processed.
         assert!(f.handle_timeout(50));
         assert!(f.renew("renewed", renewed, LEASE));
         assert!(f.handle_timeout(50));
@@ -153,6 +170,7 @@ fn mass_expiry_does_not_delay_other_users() {
             [(_, WaitOutcome::Granted(_))]
         ));
 
+        // The flooder keeps only its long lease, if it has one.
         f.advance(1);
         let stats = f.engine.stats();
         assert_eq!(
@@ -167,6 +185,8 @@ fn mass_expiry_respects_budget() {
     let (mut f, [a, b]) = setup();
     f.request_many(a, 10_000);
     f.request_many(b, 10_000);
+
+    // Each of the 10,000 expirations grants its key to a waiter.
     f.advance(LEASE - 1);
     f.now.0 += 1000;
     for call in 1..=100 {

@@ -9,12 +9,14 @@ fn limited<const N: usize>() -> (Fixture, [ConnectionId; N]) {
     setup_with(|config| config.max_memory = MAX_MEMORY)
 }
 
+/// Remembers a release from `sender` of the unknown token with this `counter`.
 fn stale_release(f: &mut Fixture, sender: u8, counter: u64) {
     let release = StaleRelease::new(key("k"), None, false).sent_by(user(sender));
     let token = foreign(sender, "k", counter).token;
     f.engine.remember_release(f.now, token, release);
 }
 
+/// Returns the counters of the tokens whose releases are remembered.
 fn stale_counters(f: &Fixture) -> Vec<u64> {
     let counter = |record| match record {
         Record::ReleaseRemembered { token, .. } => Some(token.get() & 0xffff),
@@ -31,6 +33,7 @@ fn only_new_requests_are_rejected() {
     f.queue(b, "k", tag(2, 0));
     f.request_many(a, 1000);
     let full = f.engine.stats();
+    // The last request that was admitted may exceed the limit by its own charge.
     assert!((MAX_MEMORY..MAX_MEMORY + 1400).contains(&full.memory_used));
 
     f.engine.take_records();
@@ -44,17 +47,20 @@ fn only_new_requests_are_rejected() {
     // A merge exceeds the limit, so the node stays full while the requests below end.
     f.merge(&foreign(3, "merged", 200));
     let [a, b] = [1, 2].map(|client| f.connect(client));
+
     assert_eq!(f.request(a, "k", tag(1, 1)), Granted(held));
     f.queue(b, "k", tag(1, 1));
     assert!(f.renew("k", held, LEASE));
     let (token, lease) = (f.row("k0").token, Millis(LEASE));
     let attached = f.engine.attach(f.now, b, key("k0"), token, lease, None);
     assert!(matches!(attached, Ok(Some(_))));
+
     assert!(f.release("k", held));
     f.expect_grant(b);
     assert!(f.engine.stats().memory_used >= MAX_MEMORY);
     assert!(f.cancel(b, "k", tag(2, 0)));
 
+    // Every lease and every deduplication entry expires.
     f.advance(1_000_000);
     assert_eq!(f.engine.stats().memory_used, 0);
     f.hold(a, "new");
@@ -83,6 +89,7 @@ fn replication_and_merges_exceed_the_limit() {
     let ((mut large, [a]), (mut small, [b])) = (setup(), limited());
     large.request_many(a, 1000);
     (1..=100).for_each(|counter| stale_release(&mut large, 1, counter));
+
     small.engine.install(LockTable::default());
     large.replicate_to(&mut small);
     assert_eq!(small.contents(), large.contents());
@@ -106,12 +113,16 @@ fn replication_and_merges_exceed_the_limit() {
 fn dedup_evicts_oldest_of_largest_user() {
     let (mut f, [a, flooder]) = limited();
     f.cancel(a, "k", tag(1, 1));
+
+    // Request 1 is refreshed once the table is full, so requests 2 to 6 are the oldest.
     for number in (1..=15).chain([1]).chain(16..=20) {
         f.cancel(flooder, "k", tag(number, 1));
     }
     let stats = f.engine.stats();
     assert_eq!((stats.dedup_entries, stats.dedup_evictions), (16, 5));
     assert_eq!(f.standby().contents(), f.contents());
+
+    // A request whose entry is left has its older attempt dropped.
     assert_eq!(f.request(a, "k", tag(1, 0)), StaleRetry);
     let dropped = [1, 2, 6, 7].map(|n| f.request(flooder, "k", tag(n, 0)) == StaleRetry);
     assert_eq!(dropped, [true, false, false, true]);
@@ -121,9 +132,11 @@ fn dedup_evicts_oldest_of_largest_user() {
 fn tombstones_evict_oldest_of_largest_user() {
     let (mut f, []) = limited();
     stale_release(&mut f, 1, 200);
+    // The counters descend, so the last 15 to arrive are 15 to 1.
     for counter in (1..=100).rev() {
         stale_release(&mut f, 2, counter);
     }
+
     assert_eq!(stale_counters(&f), Vec::from_iter((1..=15).chain([200])));
     assert_eq!(f.standby().contents(), f.contents());
 }

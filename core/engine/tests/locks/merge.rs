@@ -7,9 +7,11 @@ fn key_stays_held_until_both_grants_end() {
     let (mut f, [a, b]) = setup();
     let (own, theirs) = (f.hold(a, "k"), foreign(3, "k", 5));
     f.queue(b, "k", None);
+
     f.merge(&theirs);
     assert_eq!((f.row("k").token, f.row("k").holders), (own.token, 2));
     assert_eq!(f.standby().contents(), f.contents());
+
     f.engine.advance_term(f.now, term(2)).unwrap();
     assert!(f.release("k", own));
     f.expect_grant_after(theirs.remaining.0, b);
@@ -17,11 +19,13 @@ fn key_stays_held_until_both_grants_end() {
 
 #[test]
 fn same_request_keeps_latest_attempt() {
+    // The own grant is attempt 1. `expected` tells whether it and the merged grant remain.
     for (attempt, expected) in [(0, [true, false]), (1, [true, true]), (2, [false, true])] {
         let (mut f, [a]) = setup();
         let own = granted(f.request(a, "k", tag(1, 1)));
         let mut theirs = foreign(1, "k", 5);
         theirs.tag = tag(1, attempt);
+
         f.merge(&theirs);
         let holds = |token| f.engine.table().grant_id(key("k"), token).is_some();
         assert_eq!([own.token, theirs.token].map(holds), expected);
@@ -45,6 +49,7 @@ fn same_token_keeps_later_attempt() {
     let (mut f, [a]) = setup();
     let token = granted(f.request(a, "k", tag(1, 1))).token;
     let copy = |f: &Fixture| f.engine.table().grant(f.now, key("k"), token).unwrap();
+
     for (attempt, expected) in [(0, 1), (2, 2)] {
         let mut theirs = copy(&f);
         theirs.tag = tag(1, attempt);
@@ -64,6 +69,7 @@ fn retry_waits_for_other_holder() {
         }
         f.queue(b, "k", tag(1, 1));
         f.merge(&theirs);
+
         assert_eq!(f.completions(), []);
         assert!(f.release("k", own));
         assert_ne!(f.expect_grant(b).token, theirs.token);
@@ -75,9 +81,11 @@ fn grant_replaces_superseded_waiter() {
     let (mut f, [a, b]) = setup();
     f.hold(a, "k");
     f.queue(b, "k", tag(1, 0));
+
     let mut theirs = foreign(2, "k", 5);
     theirs.tag = tag(1, 1);
     f.merge(&theirs);
+
     assert_eq!(f.completions(), []);
     assert!(f.engine.table().grant_id(key("k"), theirs.token).is_some());
     assert_eq!(f.row("k").waiters, 0);
@@ -90,6 +98,7 @@ fn superseded_waiter_gets_no_grant() {
     let held = f.hold(a, "k");
     f.queue(b, "k", tag(1, 0));
     f.queue(c, "k", tag(1, 0));
+
     let later_attempt = Record::DedupInserted {
         request: RequestId {
             client: ClientId([2; 16]),
@@ -100,6 +109,7 @@ fn superseded_waiter_gets_no_grant() {
         age: Millis(0),
     };
     f.engine.merge(f.now, later_attempt);
+
     assert!(f.release("k", held));
     f.expect_grant(c);
     assert_eq!(f.row("k").waiters, 0);
@@ -110,9 +120,11 @@ fn only_release_leaves_tombstone() {
     let (mut f, [a]) = setup();
     let [released, expired] = ["released", "expired"].map(|name| f.hold(a, name));
     let copies: Vec<_> = f.engine.table().grants(f.now).collect();
+
     f.release("released", released);
     f.advance(LEASE);
     copies.iter().for_each(|grant| f.merge(grant));
+
     assert_eq!(f.engine.stats().held, 1);
     assert_eq!(f.row("expired").token, expired.token);
 }
@@ -123,6 +135,8 @@ fn merged_release_waits_while_paused() {
     let [first, last] = ["k", "other"].map(|name| f.hold(a, name).token);
     f.queue(b, "k", None);
     f.engine.set_paused(true);
+
+    // The sweep of the table takes two steps, and the key is granted only after the pause.
     f.engine
         .merge(f.now, Record::TokensReleased { first, last });
     assert_eq!(f.engine.finish_merge(f.now, 0, 1), Some(1));
@@ -130,6 +144,7 @@ fn merged_release_waits_while_paused() {
     assert_eq!(f.engine.finish_merge(f.now, 1, 2), None);
     f.advance(1);
     assert_eq!(f.engine.stats().held, 0);
+
     f.engine.set_paused(false);
     f.advance(0);
     f.expect_grant(b);
@@ -149,6 +164,7 @@ fn release_must_match_key_and_user() {
             if grant_first {
                 f.merge(&grant);
             }
+
             let release = StaleRelease::new(key(name), only_user, false);
             f.engine.remember_release(f.now, grant.token, release);
             f.merge(&grant);
@@ -163,6 +179,7 @@ fn release_of_unissued_token_is_ignored() {
     let next = Token::new(f.hold(a, "first").token.get() + 1).unwrap();
     let release = StaleRelease::new(key("k"), None, false);
     f.engine.remember_release(f.now, next, release);
+
     f.hold(a, "k");
     f.merge(&foreign(2, "other", 1));
     assert_eq!(f.row("k").token, next);

@@ -5,6 +5,7 @@ use crate::fixture::*;
 const MIN_HOLD: u64 = 10_000;
 const SHORT_LEASE: u64 = 1000;
 
+/// Sends an attempt of the client's request 1 for `k`, with `MIN_HOLD`.
 fn request(f: &mut Fixture, from: ConnectionId, lease: u64, attempt: u32) -> AcquireResult {
     let options = GrantOptions {
         lease: Millis(lease),
@@ -35,6 +36,7 @@ fn release_retains_key() {
     f.advance(100);
     assert!(f.release("k", grant));
     assert!(!f.release("k", grant) && !f.renew("k", grant, LEASE));
+
     assert_eq!(f.row("k").remaining, Millis(MIN_HOLD - 100));
     f.expect_grant_after(MIN_HOLD - 100, b);
     let stats = f.engine.stats();
@@ -46,6 +48,7 @@ fn expiry_retains_key() {
     let (mut f, [_, b], grant) = contended(SHORT_LEASE);
     f.advance(SHORT_LEASE);
     assert!(!f.renew("k", grant, LEASE) && !f.release("k", grant));
+
     f.expect_grant_after(MIN_HOLD - SHORT_LEASE, b);
     let stats = f.engine.stats();
     assert_eq!((stats.released, stats.expired), (0, 1));
@@ -65,6 +68,7 @@ fn counts_from_grant() {
     f.hold(b, "k");
     assert_eq!(request(&mut f, a, LEASE, 0), Queued);
     f.expect_grant_after(LEASE, a);
+
     f.advance(100);
     let grant = granted(request(&mut f, a, LEASE, 1));
     assert!(f.release("k", grant));
@@ -115,6 +119,7 @@ fn released_grant_ignores_late_attempts() {
         let (mut f, [a, b], grant) = contended(SHORT_LEASE);
         f.advance(delay);
         assert_eq!(f.release("k", grant), delay == 0);
+
         assert!(!f.cancel(a, "k", tag(1, 1)));
         assert_eq!(request(&mut f, a, LEASE, 2), Queued);
         f.disconnect(a, &[grant]);
@@ -130,9 +135,11 @@ fn survives_failover_and_handoff() {
             if released {
                 f.release("k", grant);
             }
+
             let mut standby = f.standby();
             standby.advance(100);
             standby.promote(leases);
+
             assert_eq!(standby.release("k", grant), !released);
             let c = standby.connect(3);
             standby.queue(c, "k", None);
@@ -148,6 +155,7 @@ fn survives_snapshot() {
     assert_eq!(request(&mut f, b, LEASE, 0), Queued);
     f.advance(100);
     f.release("k", grant);
+
     let chunk = SnapshotCursor::default().next_chunk(f.engine.table(), f.now, usize::MAX);
 
     // The clock of the new node reads less than the age of the grant.
@@ -157,6 +165,7 @@ fn survives_snapshot() {
     f.engine.install(loader.finish().unwrap());
     f.completions();
     f.promote(Leases::Restart);
+
     assert!(!f.renew("k", grant, LEASE));
     assert_eq!(request(&mut f, b, LEASE, 1), Queued);
     f.expect_grant_after(MIN_HOLD - 100, b);
@@ -174,6 +183,8 @@ fn merge_prefers_release_then_lease() {
         remaining: Millis(retained.map_or(LEASE, |_| MIN_HOLD)),
         ..foreign(1, "k", 5)
     };
+
+    // `None` is a grant within its lease.
     for (winner, loser) in [(released, None), (released, expired), (None, expired)] {
         for order in [[winner, loser], [loser, winner]] {
             let (mut f, []) = setup();
@@ -181,6 +192,7 @@ fn merge_prefers_release_then_lease() {
                 f.merge(&copy(retained));
             }
             f.engine.check_invariants();
+
             let grants: Vec<_> = f.standby().engine.table().grants(f.now).collect();
             assert_eq!(grants, [copy(winner)], "{order:?}");
         }
@@ -193,6 +205,7 @@ fn remembered_release_retains_unless_forced() {
         let (mut f, []) = setup();
         let mut grant = foreign(1, "k", 5);
         grant.min_hold = Millis(MIN_HOLD);
+
         let release = StaleRelease::new(key("k"), None, force);
         f.engine.remember_release(f.now, grant.token, release);
         f.merge(&grant);

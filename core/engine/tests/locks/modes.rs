@@ -26,6 +26,7 @@ fn request(f: &mut Fixture, from: ConnectionId, mode: Mode, tag: Option<Tag>) ->
     result
 }
 
+/// Returns the connections that have been granted a key since the last call.
 fn recipients(f: &mut Fixture) -> Vec<ConnectionId> {
     let grants = f
         .completions()
@@ -47,16 +48,19 @@ fn readers_do_not_overtake_writer() {
     ] {
         assert_eq!(request(&mut f, from, mode, None), Queued);
     }
+
     f.release("k", readers[1]);
     assert_eq!(f.completions(), []);
     f.release("k", readers[0]);
     let writer = f.expect_grant(c);
+
     f.release("k", writer);
     assert_eq!(recipients(&mut f), [d, a]);
 }
 
 #[test]
 fn departing_head_unblocks_the_queue() {
+    // The head cancels, times out, disconnects or is denied.
     let departures: [fn(&mut Fixture, ConnectionId); 4] = [
         |f, writer| assert!(f.cancel(writer, "k", tag(1, 1))),
         |f, _| f.advance(1000),
@@ -91,9 +95,11 @@ fn disconnected_reader_keeps_its_turn() {
     let writer = f.hold(b, "k");
     request(&mut f, a, Shared, tag(1, 0));
     request(&mut f, b, Shared, None);
+
     f.disconnect(a, &[]);
     f.release("k", writer);
     assert_eq!(f.completions(), []);
+
     let a = f.connect(1);
     let first = granted(request(&mut f, a, Shared, tag(1, 1)));
     assert!(f.expect_grant(b).token > first.token);
@@ -108,10 +114,12 @@ fn light_requests_do_not_overtake_heavy_one() {
     for (from, weight) in [(b, 1), (a, 2), (b, 1)] {
         assert_eq!(request(&mut f, from, permits(weight, 3), None), Queued);
     }
+
     f.release("k", held[0]);
     assert_eq!(f.completions(), []);
     f.release("k", held[1]);
     let all = f.expect_grant(heavy);
+
     f.release("k", all);
     assert_eq!(recipients(&mut f), [b, a]);
 }
@@ -123,6 +131,7 @@ fn each_request_has_its_own_limit() {
     let raised = granted(request(&mut f, a, permits(3, 4), None));
     assert_eq!(request(&mut f, b, permit(2), None), Queued);
     assert_eq!(request(&mut f, a, permit(8), None), Queued);
+
     f.release("k", raised);
     assert_eq!(recipients(&mut f), [b, a]);
 }
@@ -132,6 +141,7 @@ fn retry_and_attach_do_not_check_the_limit_again() {
     let (mut f, [a, b]) = setup();
     let old = granted(request(&mut f, a, permits(2, 2), tag(1, 0)));
     granted(request(&mut f, b, permits(6, 8), None));
+
     assert_eq!(request(&mut f, a, permits(2, 2), tag(1, 1)), Granted(old));
     let attached = f
         .engine
@@ -151,6 +161,7 @@ fn higher_limit_does_not_hide_merge_over_lower_limit() {
         mode: permit(1),
         ..foreign(3, "k", 5)
     });
+
     assert_eq!(request(&mut f, a, permit(8), tag(2, 1)), high);
     assert_eq!(request(&mut f, a, permit(1), tag(1, 1)), Queued);
     assert!(!f.engine.table().holds(first));
@@ -162,6 +173,7 @@ fn held_weight_does_not_overflow() {
     let mode = permits(u32::MAX, u32::MAX);
     granted(request(&mut f, a, mode, None));
     assert_eq!(request(&mut f, a, permit(u32::MAX), None), Queued);
+
     f.merge(&Grant {
         mode,
         ..foreign(3, "k", 5)
@@ -172,6 +184,7 @@ fn held_weight_does_not_overflow() {
 
 #[test]
 fn conflict_changes_nothing() {
+    // Number 1 makes the second request a retry of the first, and number 2 a new request.
     for (used, other, number) in [
         (permit(2), permit(3), 1),
         (permit(2), permits(2, 2), 1),
@@ -182,11 +195,13 @@ fn conflict_changes_nothing() {
         let (mut f, [a]) = setup();
         let grant = granted(request(&mut f, a, used, tag(1, 0)));
         f.engine.take_records();
+
         assert_eq!(
             request(&mut f, a, other, tag(number, 1)),
             Rejected(RejectReason::Conflict(used))
         );
         assert!(!f.engine.has_records());
+
         f.release("k", grant);
         granted(request(&mut f, a, other, None));
     }
@@ -204,6 +219,7 @@ fn retained_permit_counts() {
             .acquire(f.now, a, key("k"), options, Wait::No, tag(1, 0)),
     );
     granted(request(&mut f, a, permit(3), tag(2, 0)));
+
     f.release("k", first);
     request(&mut f, b, permit(3), None);
     f.expect_grant_after(100, b);
@@ -217,6 +233,7 @@ fn merge_over_limit_blocks_grants() {
         mode: permit(2),
         ..foreign(3, "k", 5)
     });
+
     request(&mut f, b, permit(2), None);
     f.release("k", own[0]);
     assert_eq!(f.completions(), []);
@@ -230,6 +247,7 @@ fn merged_mode_blocks_grants() {
         let (mut f, [a, b]) = setup();
         f.engine.advance_term(f.now, term(2)).unwrap();
         request(&mut f, a, own, None);
+
         let theirs = Grant {
             mode,
             ..foreign(3, "k", 5)
@@ -242,6 +260,7 @@ fn merged_mode_blocks_grants() {
 
 #[test]
 fn retry_needs_compatible_holders() {
+    // The mode of the own grant, that of the merged one, and whether they can coexist.
     for (own, mode, compatible) in [
         (Shared, Shared, true),
         (permit(2), permit(2), true),
@@ -258,6 +277,7 @@ fn retry_needs_compatible_holders() {
             mode,
             ..foreign(3, "k", 5)
         });
+
         let expected = if compatible { first } else { Queued };
         assert_eq!(request(&mut f, a, own, tag(1, 1)), expected);
     }
@@ -273,20 +293,25 @@ fn keys_take_turns_granting_readers() {
                 .acquire(f.now, from, key(name), options(Shared), Wait::Forever, None);
         }
     }
+
+    // The first key grants a whole batch at once, and the second only one reader.
     f.release_holder("j");
     f.release_holder("k");
     assert_eq!(recipients(&mut f).len(), 11);
     assert_eq!(request(&mut f, b, Shared, None), Queued);
+
     for next in [a, b, a, b, b] {
         f.handle_timeout(1000);
         assert_eq!(recipients(&mut f), [next; 10]);
     }
+    // Both keys have 30 readers, and one came later.
     assert_eq!(f.engine.stats().holders.shared, 61);
 }
 
 #[test]
 fn snapshot_keeps_modes_and_values() {
     let (mut f, [a]) = setup();
+    // Two holders and a waiter, each with its own value and tag.
     for value in [b"1", b"2", b"3"] {
         let options = GrantOptions {
             value: Value::new(value).ok(),
@@ -301,11 +326,13 @@ fn snapshot_keeps_modes_and_values() {
             tag(value[0].into(), 0),
         );
     }
+
     let chunk = SnapshotCursor::default().next_chunk(f.engine.table(), f.now, usize::MAX);
     let mut loader = SnapshotLoader::default();
     loader.load_chunk(f.now, 1, &chunk.unwrap()).unwrap();
     f.engine.install(loader.finish().unwrap());
     f.promote(Leases::Restart);
+
     f.release_holder("k");
     granted(request(&mut f, a, permit(2), tag(b'3'.into(), 1)));
     let rows = f.engine.table().holders(f.now, key("k"), None);

@@ -26,22 +26,26 @@ fn promotion_restarts_or_keeps_leases() {
         old.hold(a, "k");
         let mut new = old.standby();
         old.engine.demote();
+
         new.advance(LEASE - 1000);
         new.promote(leases);
         new.replicate_to(&mut old);
         assert_eq!(old.contents(), new.contents());
+
         let b = new.connect(2);
         new.queue(b, "k", None);
         new.expect_grant_after(remaining, b);
     }
 }
 
+/// A renewal that does not extend the lease must not replace the duration that a restart uses.
 #[test]
 fn verification_keeps_lease_duration() {
     let (mut old, [a]) = setup();
     let grant = old.hold(a, "k");
     old.advance(LEASE - 2);
     assert!(old.renew("k", grant, 1));
+
     let mut new = old.standby();
     new.promote(Leases::Restart);
     assert_eq!(new.row("k").remaining, Millis(LEASE));
@@ -52,10 +56,12 @@ fn restarted_lease_survives_a_short_renewal_and_a_snapshot() {
     let (mut old, [a]) = setup();
     let grant = old.hold(a, "k");
     let mut new = old.standby();
+
     new.advance(LEASE - 1000);
     new.promote(Leases::Restart);
     new.advance(2000);
     assert!(new.renew("k", grant, 1));
+
     let (mut cursor, mut loader) = (SnapshotCursor::default(), SnapshotLoader::default());
     while let Some(chunk) = cursor.next_chunk(new.engine.table(), new.now, 1) {
         loader.load_chunk(new.now, 0, &chunk).unwrap();
@@ -82,9 +88,13 @@ fn promotion_gives_waiters_a_grace() {
     f.queue(a, "k", tag(1, 0));
     f.queue(b, "k", tag(1, 0));
     f.cancel(b, "other", tag(9, 3));
+
+    // The waiter without a tag cannot be retried, so it is dropped.
     let mut f = f.standby();
     f.promote(Leases::Restart);
     assert_eq!(f.row("k").waiters, 2);
+
+    // Only `b` returns, and it waits until the grace of `a` has ended.
     let b = f.connect(2);
     assert_eq!(f.request(b, "other", tag(9, 2)), StaleRetry);
     f.queue(b, "k", tag(1, 1));
@@ -100,11 +110,13 @@ fn demotion_redirects_and_keeps_table() {
     f.queue(c, "k", None);
     f.release_holder("k");
     let standby = f.standby();
+
     f.engine.demote();
     assert_eq!(
         f.completions(),
         [b, c].map(|to| (to, WaitOutcome::Redirected))
     );
+
     f.disconnect(c, &[]);
     assert_eq!(f.contents(), standby.contents());
     assert_eq!(f.engine.poll_timeout(), None);
@@ -116,9 +128,11 @@ fn install_keeps_connections() {
     let (mut f, [a, b]) = setup();
     let grant = f.hold(a, "k");
     f.queue(b, "k", None);
+
     f.engine.install(LockTable::default());
     assert_eq!(f.completions(), [(b, WaitOutcome::Redirected)]);
     assert!(!f.engine.has_records() && !f.engine.table().holds(grant));
+
     f.promote(Leases::Restart);
     f.hold(b, "k");
     assert_eq!(f.row("k").owner.user, user(2));
@@ -130,11 +144,13 @@ fn pause_postpones_records() {
     let grant = f.hold(a, "k");
     f.queue(b, "k", None);
     f.engine.take_records();
+
     f.engine.set_paused(true);
     f.disconnect(b, &[]);
     f.advance(LEASE);
     assert!(!f.handle_timeout(100) && f.engine.restart_lease(f.now, grant));
     assert!(!f.engine.has_records());
+
     f.engine.set_paused(false);
     f.advance(0);
     f.assert_empty();
@@ -146,10 +162,12 @@ fn restarted_lease_is_replicated() {
     let grant = f.hold(a, "k");
     let mut standby = f.standby();
     assert!(f.engine.restart_lease(f.now, grant) && !f.engine.has_records());
+
     f.advance(1000);
     assert!(f.engine.restart_lease(f.now, grant));
     f.replicate_to(&mut standby);
     assert_eq!(standby.row("k").remaining, Millis(LEASE));
+
     f.release_holder("k");
     f.hold(a, "k");
     assert!(!f.engine.restart_lease(f.now, grant));
@@ -161,6 +179,8 @@ fn inconsistent_records_are_rejected() {
     f.hold(a, "k");
     f.queue(b, "k", tag(1, 0));
     let mut standby = f.standby();
+
+    // Duplicates of the holder and the waiter, and records about things that do not exist.
     let Grant {
         token,
         owner,
@@ -203,6 +223,7 @@ fn inconsistent_records_are_rejected() {
             lease,
         },
     ]);
+
     for record in records {
         let mut payload = Vec::new();
         record.encode(&mut payload);
@@ -223,11 +244,13 @@ fn fields_cannot_inject_lines() {
         ..foreign(1, "k", 1)
     })
     .encode(&mut payload);
+    // Decodes the record after replacing the first occurrence of `byte` with a newline.
     let with_newline = |byte| {
         let mut damaged = payload.clone();
         *damaged.iter_mut().find(|b| **b == byte).unwrap() = b'\n';
         decode(&damaged).next().unwrap()
     };
+
     // Keys and names are stored unescaped, and escaped for replies. Addresses are never escaped.
     let [Ok(Record::Granted(in_key)), Ok(Record::Granted(in_name))] =
         [b'k', b'n'].map(with_newline)
@@ -244,9 +267,11 @@ fn promotion_is_batched() {
     let (mut old, [a]) = setup();
     old.request_many(a, 1000);
     old.request_many(a, 1000);
+
     let mut new = old.standby();
     new.advance(LEASE - 1);
     new.promote(Leases::Restart);
+
     // Every lease has restarted at once, but the waiters that cannot be retried leave in batches.
     assert_eq!(new.row("k999").remaining, Millis(LEASE));
     let mut waiting = 1000;
@@ -256,6 +281,7 @@ fn promotion_is_batched() {
         waiting = left;
     }
     assert!(waiting <= 200 && new.engine.stats().waiting == 0);
+
     new.advance(LEASE - 1);
     assert_eq!(new.engine.stats().held, 1000);
     new.advance(1);
@@ -267,6 +293,7 @@ fn restart_does_not_extend_later_grants() {
     let (mut f, []) = setup();
     f.merge(&foreign(1, "k", 1));
     assert_eq!(f.row("k").remaining, Millis(20_000));
+
     f.engine.demote();
     f.promote(Leases::Restart);
     assert_eq!(f.row("k").remaining, Millis(LEASE));
@@ -280,6 +307,7 @@ fn redirects_are_batched_while_table_changes() {
         old.queue(a, "k", tag(number, 0));
     }
     let mut new = old.standby();
+
     let mut numbers = Vec::new();
     let mut drain = |f: &mut Fixture| {
         let batch = Vec::from_iter(std::iter::from_fn(|| f.engine.poll_completion()));
@@ -292,8 +320,10 @@ fn redirects_are_batched_while_table_changes() {
             numbers.push(done.tag.unwrap().number);
         }
     };
+
     old.engine.demote();
     drain(&mut old);
+
     // A waiter's slot is reused, and then the table is replaced.
     new.promote(Leases::Exact);
     let a = new.connect(1);
@@ -306,6 +336,8 @@ fn redirects_are_batched_while_table_changes() {
         old.engine.redirect_waiters();
         drain(&mut old);
     }
+
+    // Each waiter is redirected once. The cancelled one comes early, before its slot is reused.
     let expected = (0..10).chain([50]).chain(10..50).chain(51..100);
     assert_eq!(numbers, Vec::from_iter(expected));
 }

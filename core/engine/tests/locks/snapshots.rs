@@ -57,13 +57,16 @@ struct Item {
 fn history(rng: &mut Rng) -> (Fixture, Vec<Item>) {
     let (mut f, mut clients) = setup_with(|config| config.dedup_retention = Millis(1000));
     let (mut cursor, mut items) = (SnapshotCursor::default(), Vec::new());
+    // The snapshot starts at this log index.
     let (start, mut index) = (rng.u64(..60), 0);
+
     while !cursor.is_done() || rng.bool() {
         f.now = f.now.after(Millis(rng.u64(..100)));
         f.handle_timeout(100);
         for _ in 0..rng.u8(..8) {
             mutate(&mut f, &mut clients, rng);
         }
+
         if let Some(bytes) = f.engine.take_records() {
             index += 1;
             items.push(Item {
@@ -73,6 +76,7 @@ fn history(rng: &mut Rng) -> (Fixture, Vec<Item>) {
                 bytes,
             });
         }
+
         if index >= start
             && let Some(bytes) = cursor.next_chunk(f.engine.table(), f.now, rng.usize(..200))
         {
@@ -144,6 +148,7 @@ fn chunks_end_within_a_key() {
         };
         assert!(chunk.len() < 700, "{}", chunk.len());
         loader.load_chunk(f.now, index, &chunk).unwrap();
+
         // Waiters and holders leave on both sides of the cursor. Without the writer, which is
         // cancelled while the cursor is in the queue, the other waiters become holders.
         f.cancel(
@@ -161,6 +166,7 @@ fn chunks_end_within_a_key() {
         f.completions();
         f.handle_timeout(100);
     }
+
     assert_eq!(f.row("k").waiters, 0);
     assert_eq!(loader.finish().unwrap().to_records(f.now), f.contents());
 }
@@ -185,11 +191,13 @@ fn missing_parts_are_detected() {
     let first = items.iter().position(|item| item.is_chunk).unwrap();
     let last = items.iter().rposition(|item| item.is_chunk).unwrap();
     assert!(last > first + 4);
+
     for position in first..=last {
         let missing = items.remove(position);
         assert_eq!(load(&items).err(), Some(RecordError::IncompleteSnapshot));
         items.insert(position, missing);
     }
+
     items.retain(|item| item.is_chunk);
     assert_eq!(load(&items).err(), Some(RecordError::IncompleteSnapshot));
 }
@@ -199,15 +207,18 @@ fn missing_parts_are_detected() {
 fn damaged_input_never_panics() {
     let mut rng = Rng::with_seed(1);
     let (mut accepted, mut rejected) = (0, 0);
+
     for _ in 0..RUNS {
         let (mut f, mut items) = history(&mut rng);
         let mut clients = [1, 2, 3].map(|client| f.connect(client));
         for _ in 0..10 {
+            // Flip one bit in the later half of the history.
             let victim = rng.usize(items.len() / 2..items.len());
             let original = items[victim].bytes.clone();
             let mut damaged = original.to_vec();
             damaged[rng.usize(..original.len())] ^= 1 << rng.u8(..8);
             items[victim].bytes = damaged.into();
+
             if let Ok(table) = load(&items) {
                 accepted += 1;
                 f.engine.install(table);
@@ -220,6 +231,7 @@ fn damaged_input_never_panics() {
             items[victim].bytes = original;
         }
     }
+
     assert!(accepted > 0 && rejected > 0);
 }
 
@@ -232,6 +244,7 @@ fn format_is_stable() {
     for number in 0..20 {
         f.cancel(a, "k0", tag(number, 1));
     }
+
     let chunk = SnapshotCursor::default().next_chunk(f.engine.table(), f.now, usize::MAX);
     assert_eq!(crc32fast::hash(&chunk.unwrap()), 1_342_870_006);
 }

@@ -4,11 +4,13 @@ use crate::fixture::*;
 use fairlock_protocol::Prefix;
 use std::collections::BTreeSet;
 
+/// Lists all keys in steps of up to `limit` rows, and pauses the cursor after some of the steps.
 fn list(f: &Fixture, prefix: &str, after: Option<&Key>, limit: usize) -> Vec<Key> {
     let mut cursor = ListCursor::new(
         Prefix::from_encoded(prefix.as_bytes()),
         after.map(Key::as_ref),
     );
+
     let mut keys = Vec::new();
     loop {
         let before = keys.len();
@@ -31,6 +33,7 @@ fn inspect_describes_holder() {
     let grant = f.hold(a, "k");
     f.queue(b, "k", None);
     f.advance(10_000);
+
     let row = f.row("k");
     assert_eq!(
         (row.key, row.token, row.waiters),
@@ -52,6 +55,7 @@ fn listing_and_inspection_describe_oldest_holder() {
         let engine = &mut f.engine;
         granted(engine.acquire(f.now, client, key("k"), options, Wait::No, None)).token
     });
+
     let (mut cursor, mut rows) = (ListCursor::new(Prefix::ALL, None), Vec::new());
     while cursor.next_rows(f.engine.table(), f.now, 1, |row| {
         rows.push((row.token, row.holders))
@@ -67,6 +71,8 @@ fn queue_cursor_survives_departures() {
         f.request(client, "k", tag(1, 0));
         f.advance(100);
     }
+
+    // The position of each waiter, and the time for which it has waited.
     let rows = |f: &Fixture, after| -> Vec<_> {
         let rows = f.engine.table().waiters(f.now, key("k"), after);
         rows.map(|row| (row.position, row.waited.0)).collect()
@@ -79,6 +85,8 @@ fn queue_cursor_survives_departures() {
         .nth(1)
         .map(|row| row.cursor);
     assert_eq!(rows(&f, second), [(3, 200), (4, 100)]);
+
+    // The cursor stays valid when its own waiter leaves, and when later ones do.
     assert!(f.cancel(clients[2], "k", tag(1, 0)));
     assert_eq!(rows(&f, second), [(3, 200), (4, 100)]);
     f.release_holder("k");
@@ -95,14 +103,17 @@ fn paging_resumes_after_failover() {
         (all.len(), BTreeSet::from_iter(&all).len()),
         (20_000, 20_000)
     );
+
     let mut f = f.standby();
     f.promote(Leases::Restart);
     for index in [0, 77, 12_345, 19_999] {
         assert_eq!(list(&f, "", Some(&all[index]), 33), all[index + 1..]);
     }
+
     let matching = all.iter().filter(|key| key.encoded().starts_with(b"k1"));
     assert!(matching.eq(&list(&f, "k1", None, 7)));
     assert_eq!(list(&f, "none", None, 7), []);
+    // A listing can also resume after a key that does not exist.
     assert!(all.ends_with(&list(&f, "", Some(&key("free").to_key()), 100)));
 }
 
@@ -112,6 +123,7 @@ fn paging_tolerates_changes() {
     let (mut f, [a]) = setup();
     f.request_many(a, 1000);
     let mut unseen = BTreeSet::from_iter(list(&f, "", None, 100));
+
     let mut cursor = ListCursor::new(Prefix::ALL, None);
     for step in 0.. {
         let more = cursor.next_rows(f.engine.table(), f.now, 3, |row| {
@@ -121,6 +133,7 @@ fn paging_tolerates_changes() {
         if !more {
             break;
         }
+
         let name = format!("k{step}");
         f.release_holder(&name);
         unseen.remove(name.as_bytes());
@@ -136,11 +149,14 @@ fn top_keys_are_found_incrementally() {
     for (name, length) in [("k9999", 3), ("k5000", 2), ("k1", 5), ("k8", 1)] {
         (0..length).for_each(|_| f.queue(a, name, None));
     }
+
+    // A step scans 4096 slots, so a round takes three.
     let mut scan = TopKeysScan::default();
     for rounds in [0, 0, 1, 1] {
         scan.step(f.engine.table());
         assert_eq!(scan.rounds(), rounds);
     }
+
     f.release_holder("k1");
     let queues =
         [("k1", 4), ("k9999", 3), ("k5000", 2)].map(|(name, length)| (key(name).to_key(), length));
@@ -162,11 +178,13 @@ fn oldest_wait_omits_campaigns() {
     f.hold(a, "k");
     f.engine
         .acquire(f.now, b, key("election"), campaign, Wait::Forever, None);
+
     for name in ["k", "election"] {
         f.advance(1000);
         f.queue(b, name, None);
     }
     f.advance(1000);
+
     let mut scan = TopKeysScan::default();
     scan.step(f.engine.table());
     assert_eq!(scan.oldest_wait(f.engine.table(), f.now), Millis(2000));
@@ -187,6 +205,7 @@ fn longest_queues_omit_healthy_elections() {
             .acquire(f.now, b, key(name), campaign.clone(), Wait::Forever, None);
     }
     f.queue(b, "mixed", None);
+
     let mut scan = TopKeysScan::default();
     scan.step(f.engine.table());
     let queues = ["blocked", "mixed"].map(|name| (key(name).to_key(), 1));
@@ -205,6 +224,7 @@ fn counters_and_histograms() {
     f.release("k", grant);
     f.advance(LEASE);
     f.hold(a, "other");
+
     let expected = EngineStats {
         held: 1,
         holders: HolderCounts {
@@ -213,6 +233,7 @@ fn counters_and_histograms() {
         },
         keys: 1,
         connections: 2,
+        // One request of 1344 bytes, and three copies of its key.
         memory_used: 1359,
         max_memory: 4 << 30,
         granted: 3,
@@ -224,6 +245,8 @@ fn counters_and_histograms() {
         ..EngineStats::default()
     };
     assert_eq!(f.engine.stats(), expected);
+
+    // One wait of 15 s, and holds of 15 s and 30 s.
     let (waits, holds) = (f.engine.wait_times(), f.engine.hold_times());
     assert_eq!((waits.count(), waits.sum()), (1, 15.0));
     assert_eq!((holds.count(), holds.sum()), (2, 45.0));
