@@ -20,24 +20,33 @@ fn is_free(client: &Client, key: &str) -> bool {
 fn acquires_in_every_call_style() {
     let server = server();
     let client = client(&server);
+
+    // Blocking.
     let start = Instant::now();
     let lock = client.acquire("a").block().unwrap();
     assert_eq!(lock.key_bytes(), b"a");
     assert!(lock.is_held() && lock.remaining() + start.elapsed() > Duration::from_secs(25));
     let first = lock.token();
     assert!(client.try_acquire("a").block().unwrap().is_none());
+
     assert_eq!(lock.release().block(), Ok(true));
     assert!(!lock.is_held());
     assert_eq!(lock.release().block(), Ok(true), "released already");
+
+    // As a future.
     let lock = pollster::block_on(async { client.acquire("a").await }).unwrap();
     assert!(lock.token() > first);
     assert_eq!(pollster::block_on(async { lock.release().await }), Ok(true));
+
+    // With a callback.
     let (tx, done) = mpsc::channel();
     let _cancel = client.acquire("a b%").submit(move |result| {
         tx.send(result).unwrap();
     });
     let lock = done.recv_timeout(TIMEOUT).unwrap().unwrap();
     assert_eq!(lock.key_bytes(), b"a b%");
+
+    // Dropping the lock releases it.
     drop(lock);
     drop(client.acquire("a b%").wait(TIMEOUT).block().unwrap());
 }
@@ -47,6 +56,7 @@ fn accepts_binary_keys() {
     let server = server();
     let client = client(&server);
     let long = [0xFF; 512];
+
     for key in [
         &b"\0"[..],
         b" \n\r\x7f%",
@@ -68,6 +78,7 @@ fn accepts_binary_keys() {
 #[test]
 fn validates_arguments_locally() {
     let client = Client::new("127.0.0.1:1").unwrap();
+
     let bad = |result: Result<Lock, fairlock::Error>| {
         let error = result.unwrap_err();
         assert_eq!(error.kind(), &ErrorKind::InvalidArgument, "{error}");
@@ -81,6 +92,7 @@ fn validates_arguments_locally() {
     bad(client.acquire("k").lease(second / 2).keep_alive().block());
     bad(client.acquire("k").lease(second).max_hold(second).block());
     bad(client.acquire("k").max_hold(Duration::ZERO).block());
+
     let kind = |error: fairlock::Error| error.kind().clone();
     assert_eq!(
         client.waiters("k", 0).block().map_err(kind),
@@ -113,6 +125,7 @@ fn rejects_lease_above_server_limit() {
         .start_blocking()
         .unwrap();
     let client = client(&server);
+
     let error = client
         .acquire("k")
         .lease(Duration::from_secs(61))
@@ -129,6 +142,7 @@ fn connection_error_lists_addresses() {
         .unwrap();
     let error = client.acquire("k").block().unwrap_err();
     assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
+
     let text = error.to_string();
     for part in [
         "127.0.0.1:1: connection refused",
@@ -139,6 +153,8 @@ fn connection_error_lists_addresses() {
     }
 }
 
+/// Cancellations race with grants. The delays sweep from 0 to 400 µs, and in every other round
+/// another client holds the key.
 #[test]
 fn cancellation_never_leaks_locks() {
     let server = server();
@@ -148,6 +164,8 @@ fn cancellation_never_leaks_locks() {
         .enable_time()
         .build()
         .unwrap();
+
+    // Cancel by dropping the future.
     for round in 0..300_u64 {
         let held = (round % 2 == 0).then(|| other.acquire("k").wait(TIMEOUT).block().unwrap());
         let time = Duration::from_micros(round * 7 % 400);
@@ -158,6 +176,8 @@ fn cancellation_never_leaks_locks() {
         drop(held);
     }
     eventually("a free key", || is_free(&other, "k"));
+
+    // Cancel through the handle of a callback. Doing so twice is harmless.
     for round in 0..300_u64 {
         let held = (round % 2 == 0).then(|| other.acquire("k").wait(TIMEOUT).block().unwrap());
         let (tx, done) = mpsc::channel();
@@ -165,11 +185,13 @@ fn cancellation_never_leaks_locks() {
             tx.send(result.map(drop).map_err(|error| error.kind().clone()))
                 .unwrap();
         });
+
         if round % 3 != 0 {
             std::thread::sleep(Duration::from_micros(round * 11 % 400));
         }
         pending.cancel();
         pending.cancel();
+
         let result = done.recv_timeout(TIMEOUT).unwrap();
         assert!(
             matches!(result, Ok(()) | Err(ErrorKind::Cancelled)),
@@ -186,6 +208,7 @@ fn blocking_call_is_interruptible() {
     let server = server();
     let client = client(&server);
     let held = client.acquire("k").block().unwrap();
+
     let mut checks = 0;
     let start = Instant::now();
     let result = client
@@ -194,16 +217,20 @@ fn blocking_call_is_interruptible() {
             checks += 1;
             checks < 40
         });
+
     let error = result.unwrap_err();
     assert_eq!((error.kind(), checks), (&ErrorKind::Cancelled, 40));
     assert!(start.elapsed() < TIMEOUT);
     eventually("an empty queue", || waiters(&client, "k") == 0);
+
+    // A panic in the check cancels the request too.
     let panics = std::panic::catch_unwind(|| {
         let _ = client
             .acquire("k")
             .block_interruptible(Duration::from_millis(1), || panic!("intentional panic"));
     });
     assert!(panics.is_err());
+
     drop(held);
     eventually("a free key", || is_free(&client, "k"));
 }
@@ -214,6 +241,7 @@ fn threads_exclude_each_other() {
     let client = client(&server);
     let inside = AtomicU32::new(0);
     let last = std::sync::Mutex::new(0);
+
     std::thread::scope(|scope| {
         for _ in 0..8 {
             scope.spawn(|| {
@@ -246,6 +274,8 @@ fn renews_while_executor_is_blocked() {
             .keep_alive()
             .await
             .unwrap();
+
+        // This blocks the executor's only thread for longer than the lease.
         std::thread::sleep(Duration::from_secs(5));
         assert!(lock.is_held());
         assert_eq!(lock.release().await, Ok(true));
@@ -272,6 +302,8 @@ fn reports_each_loss_once() {
         .block()
         .unwrap()
     };
+
+    // Each key is named after the way in which its lock ends.
     let expired = acquire("expired", false);
     let taken = acquire("taken", true);
     let released = acquire("released", true);
@@ -280,6 +312,7 @@ fn reports_each_loss_once() {
     let campaign =
         campaign.on_lost(move |reason| reported.lock().unwrap().push(("closed", reason)));
     let closed = campaign.block().unwrap();
+
     let waiting = std::thread::spawn(move || {
         let reason = expired.wait_lost().block().unwrap();
         assert!(!expired.is_held() && expired.remaining().is_zero());
@@ -293,16 +326,21 @@ fn reports_each_loss_once() {
         );
         reason
     });
+
     assert_eq!(operator.release("taken", taken.token()).block(), Ok(true));
     assert_eq!(released.release().block(), Ok(true));
     assert_eq!(waiting.join().unwrap(), LockEnd::Lost(LostReason::Expired));
     eventually("the forced release", || taken.lost_reason().is_some());
     assert_eq!(taken.release().block(), Ok(false));
+
+    // Closing the client loses the lock, but leaves the key held until it is released.
     client.close().block().unwrap();
     assert_eq!(closed.lost_reason(), Some(LostReason::Closed));
     assert!(!is_free(&operator, "closed"));
     assert_eq!(closed.release().block(), Ok(false));
     assert!(is_free(&operator, "closed"));
+
+    // A callback that is added after the loss runs too.
     let (late, late_rx) = mpsc::channel();
     closed.on_lost(move |reason| late.send(reason).unwrap());
     assert_eq!(
@@ -310,6 +348,7 @@ fn reports_each_loss_once() {
         Ok(LostReason::Closed),
         "at once"
     );
+
     let mut losses = losses.lock().unwrap().clone();
     losses.sort_by_key(|(key, _)| *key);
     assert_eq!(
@@ -331,6 +370,7 @@ fn assert_finishes(what: &str, run: impl FnOnce() + Send + 'static) {
     assert_eq!(end.recv_timeout(TIMEOUT), Ok(()), "{what}");
 }
 
+/// Dropping such a callback releases its lock, which must not deadlock inside the client.
 #[test]
 fn callback_may_own_lock() {
     let server = server();
@@ -360,6 +400,7 @@ fn callback_may_own_lock() {
     assert_finishes("a lock that is detached drops its callback", move || {
         left.detach();
     });
+
     drop(hold("inner"));
     drop(blocked);
 }
@@ -370,9 +411,11 @@ fn dropped_lost_future_frees_waker() {
     impl std::task::Wake for Count {
         fn wake(self: Arc<Count>) {}
     }
+
     let server = server();
     let lock = client(&server).acquire("k").block().unwrap();
     let count = Arc::new(Count);
+
     for _ in 0..100 {
         let waker = std::task::Waker::from(count.clone());
         let mut context = std::task::Context::from_waker(&waker);
@@ -389,6 +432,7 @@ fn close_fails_pending_calls() {
     let server = server();
     let client = client(&server);
     let lock = client.acquire("k").block().unwrap();
+
     let (tx, done) = mpsc::channel();
     let _cancel = client.acquire("k").submit(move |result| {
         tx.send(result.map(drop)).unwrap();
@@ -399,6 +443,7 @@ fn close_fails_pending_calls() {
     };
     let other = Client::new(server.address().to_string()).unwrap();
     eventually("two waiters", || waiters(&other, "k") == 2);
+
     client.close().block().unwrap();
     for result in [done.recv_timeout(TIMEOUT).unwrap(), blocked.join().unwrap()] {
         assert_eq!(result.unwrap_err().kind(), &ErrorKind::Closed);
@@ -407,7 +452,10 @@ fn close_fails_pending_calls() {
         client.acquire("k").block().unwrap_err().kind(),
         &ErrorKind::Closed
     );
+
+    // Closing is idempotent.
     client.close().block().unwrap();
+
     drop(lock);
     eventually("a free key", || is_free(&other, "k"));
 }
@@ -418,6 +466,7 @@ fn closes_with_last_reference() {
     let observer = client(&server);
     let connections = || observer.status().block().unwrap().connections;
     let before = connections();
+
     for _ in 0..20 {
         let client = crate::support::client(&server);
         let lock = client.acquire("k").wait(TIMEOUT).block().unwrap();
@@ -425,6 +474,7 @@ fn closes_with_last_reference() {
         assert!(lock.is_held(), "the lock keeps its client alive");
         drop(lock);
     }
+
     eventually("a free key", || is_free(&observer, "k"));
     eventually("the connections to close", || connections() <= before + 1);
 }
@@ -433,12 +483,15 @@ fn closes_with_last_reference() {
 fn drop_order_is_irrelevant() {
     let server = server();
     let observer = client(&server);
+
     for round in 0..100_u64 {
         let client = crate::support::client(&server);
         let pending = client.acquire("k").submit(|_| {});
         let waiting = client.acquire("k");
         let future = waiting.into_future();
         let closing = client.close().into_future();
+
+        // The delay sweeps from 0 to 500 µs. Each round drops another value first.
         std::thread::sleep(Duration::from_micros(round * 17 % 500));
         match round % 4 {
             0 => drop(future),
@@ -456,16 +509,19 @@ fn detached_lock_stays_held() {
     let client = client(&server);
     let token = client.acquire("k").block().unwrap().detach();
     drop(client);
+
     let other = crate::support::client(&server);
     std::thread::sleep(Duration::from_millis(50));
     let KeyState::Held(held) = other.inspect("k").block().unwrap() else {
         panic!("it was released");
     };
     assert_eq!(held.token, token);
+
     assert_eq!(
         other.renew("k", token, Duration::from_secs(60)).block(),
         Ok(true)
     );
+
     assert_eq!(other.release("k", token).block(), Ok(true));
     assert_eq!(other.release("k", token).block(), Ok(false));
     assert_eq!(
@@ -547,6 +603,7 @@ fn locks_are_must_use() {
 #[test]
 fn debug_output_shows_no_secret() {
     const SECRET: &str = "hunter2";
+
     let mut settings = fairlock::server::Settings::default();
     for name in ["secret", "admin_secret", "cluster_secret"] {
         settings.set(name, SECRET).unwrap();
@@ -554,6 +611,7 @@ fn debug_output_shows_no_secret() {
     let builder = Server::builder().listen("127.0.0.1:0").secret(SECRET);
     let server = builder.clone().start_blocking().unwrap();
     let mut text = format!("{settings:?} {builder:?} {server:?}");
+
     let address = server.address().to_string();
     for builder in [
         Client::builder().servers(&address).secret(SECRET),
@@ -565,6 +623,7 @@ fn debug_output_shows_no_secret() {
         text += &format!("{builder:?} {client:?} {acquire:?} {call:?} {election:?}");
         text += &format!("{:?}", acquire.block().unwrap());
     }
+
     let bytes = format!("{:?}", SECRET.as_bytes());
     assert!(!text.contains(SECRET) && !text.contains(&bytes), "{text}");
 }
@@ -574,6 +633,7 @@ async fn attached_scope_sets_the_lease_and_releases() -> Result<(), fairlock::Er
     let server = server();
     let owner = Client::connect(server.address().to_string()).await?;
     let token = owner.acquire("k").await?.detach();
+
     let other = Client::connect(server.address().to_string()).await?;
     let lease = Duration::from_secs(3600);
     let attach = other.attach("k", token).lease(lease);

@@ -22,6 +22,7 @@ fn unpolled_future_delays_no_other_call() {
     let server = server();
     let client = client(&server);
     for round in 0..20 {
+        // Start acquires, and wait for their wake-ups without polling them again.
         let woken = Arc::new(Woken::default());
         let waker = Waker::from(woken.clone());
         let mut context = Context::from_waker(&waker);
@@ -39,6 +40,8 @@ fn unpolled_future_delays_no_other_call() {
             assert!(start.elapsed() < TIMEOUT, "timed out waiting for grants");
             std::hint::spin_loop();
         }
+
+        // Other calls complete meanwhile.
         let (tx, done) = mpsc::channel();
         for index in 0..3 {
             let tx = tx.clone();
@@ -49,6 +52,7 @@ fn unpolled_future_delays_no_other_call() {
             let lock = done.recv_timeout(TIMEOUT).unwrap();
             drop(lock.unwrap());
         }
+
         for mut future in futures {
             match future.as_mut().poll(&mut context) {
                 Poll::Ready(lock) => drop(lock.unwrap()),
@@ -65,6 +69,8 @@ fn concurrent_futures_complete() {
     let woken = Arc::new(Woken::default());
     let waker = Waker::from(woken.clone());
     let mut context = Context::from_waker(&waker);
+
+    // There are fewer keys than tasks, so some tasks wait for each other.
     let mut futures: Vec<_> = (0..100)
         .map(|index| {
             let client = client.clone();
@@ -76,6 +82,7 @@ fn concurrent_futures_complete() {
             })
         })
         .collect();
+
     while !futures.is_empty() {
         let wakeups = woken.0.load(Ordering::SeqCst);
         futures.retain_mut(|future| pin!(future).poll(&mut context).is_pending());
@@ -91,6 +98,7 @@ fn cork_expires_without_uncork() {
     let server = server();
     let client = client(&server);
     let (tx, rx) = mpsc::channel();
+
     fairlock::__internal::cork();
     client
         .acquire("k")

@@ -7,12 +7,14 @@ use fairlock_test_support::TIMEOUT;
 use std::cell::Cell;
 use std::sync::mpsc::{Sender, channel};
 
+/// Enough to overflow the small stack if each retry nested in the previous one.
 const ATTEMPTS: u32 = 20_000;
 
 thread_local! {
     static INSIDE: Cell<bool> = const { Cell::new(false) };
 }
 
+/// Acquires `key`, and retries from the callback. Sends the last attempt's error to `done`.
 fn request(client: Client, key: &'static str, attempts: u32, over: Sender<ErrorKind>) {
     let again = client.clone();
     let _cancel = client.acquire(key).submit(move |result| {
@@ -43,10 +45,13 @@ fn retry_on_small_stack(client: &Client, key: &'static str) -> ErrorKind {
 fn retrying_callback_does_not_recurse() {
     let server = server();
     let client = client(&server);
+
+    // Both kinds of error are known without a round trip.
     assert_eq!(
         retry_on_small_stack(&client, ""),
         ErrorKind::InvalidArgument
     );
+
     client.close().block().unwrap();
     assert_eq!(retry_on_small_stack(&client, "k"), ErrorKind::Closed);
 }
@@ -56,6 +61,7 @@ fn panicking_callback_is_contained() {
     let server = server();
     let client = client(&server);
     client.acquire("k").submit(|_| panic!("intentional panic"));
+
     for _ in 0..3 {
         let (tx, rx) = channel();
         client

@@ -22,8 +22,10 @@ fn scope_reports_loss_unless_body_fails() {
             result
         }))
     };
+
     let error = run(Ok(())).unwrap_err();
     assert_eq!((error.kind(), error.key_bytes()), (&TAKEN, Some(&b"k"[..])));
+
     let failure = Error::new(ErrorKind::StaleToken, "body");
     assert_eq!(run(Err(failure.clone())), Err(failure));
     assert_eq!(client.force_release("k").block(), Ok(false));
@@ -38,6 +40,7 @@ fn scope_renews_only_without_lease() {
         client.with_lock("k", |a| a.max_hold(TIMEOUT), |lock| lock.check()),
         Ok(())
     );
+
     let result = client.with_lock(
         "k",
         |a| a.lease(TIMEOUT).max_hold(TIMEOUT),
@@ -71,11 +74,13 @@ fn dropped_attach_leaves_grant() {
     let server = server();
     let client = client(&server);
     let token = client.acquire("k").block().unwrap().detach();
+
     let mut attach = Box::pin(client.attach("k", token).into_future());
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     if let std::task::Poll::Ready(lock) = attach.as_mut().poll(&mut context) {
         lock.unwrap().detach();
     }
+
     // Calls for one key complete in order, so the lock has reached the future.
     assert_eq!(client.locked("k").block(), Ok(true));
     drop(attach);
@@ -108,12 +113,15 @@ fn scope_does_not_start_with_lost_lock() {
     let (lost, was_lost) = std::sync::mpsc::channel();
     let acquire = client.acquire("k").lease(Duration::from_millis(300));
     let acquire = acquire.on_lost(move |_| lost.send(()).unwrap());
+
     let mut scope =
         Box::pin(acquire.run(async |_| -> Result<(), fairlock::Error> {
             panic!("the body ran without the lock")
         }));
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     assert!(scope.as_mut().poll(&mut context).is_pending());
+
+    // The lock is granted and expires before the scope is polled again.
     drop(blocker);
     was_lost.recv().unwrap();
     let error = pollster::block_on(scope).unwrap_err();
@@ -129,6 +137,7 @@ fn past_deadline_makes_one_attempt() {
         .deadline(Instant::now())
         .block()
         .unwrap();
+
     for delay in [0, 200] {
         let deadline = Instant::now() + Duration::from_millis(delay);
         let error = client.acquire("k").deadline(deadline).block().unwrap_err();
@@ -148,6 +157,7 @@ fn namespace_is_hidden_from_results() {
         .on_log(move |record| drop(record.key.clone().map(|key| sender.send(key))))
         .build()
         .unwrap();
+
     let _others = ["k", "app:"].map(|key| plain.acquire(key).block().unwrap());
     let lock = client.acquire("k").block().unwrap();
     assert_eq!(lock.key_bytes(), b"k");
@@ -167,6 +177,8 @@ fn namespace_is_hidden_from_results() {
         Some(&b"k"[..])
     );
     assert_eq!(logged_keys.recv_timeout(TIMEOUT).unwrap(), b"k");
+
+    // The namespace takes 4 of a key's 512 bytes.
     for key in [&b""[..], &[b'x'; 509]] {
         let error = client.acquire(key).block().unwrap_err();
         assert!(error.to_string().contains("1 to 508 bytes"), "{error}");
@@ -180,6 +192,7 @@ fn collected_lock_lasts_until_exit() {
     let builder = Client::builder().servers(server.address().to_string());
     let holder = builder.group(&group).build().unwrap();
     let (lost, was_lost) = mpsc::channel();
+
     for key in ["taken", "k"] {
         let acquire = holder.acquire(key).lease(10 * TIMEOUT).keep_alive();
         let acquire = acquire.release_after_disconnect(Duration::from_millis(100));
@@ -193,6 +206,7 @@ fn collected_lock_lasts_until_exit() {
     assert_eq!(client.force_release("taken").block(), Ok(true));
     assert_eq!(was_lost.recv_timeout(TIMEOUT), Ok(LostReason::Taken));
     assert_eq!(client.locked("k").block(), Ok(true));
+
     group.exit();
     eventually("the release after the disconnect", || {
         client.locked("k").block() == Ok(false)
@@ -205,17 +219,20 @@ fn body_that_never_starts_keeps_no_min_hold() {
     let client = client(&server);
     let mut other = RawClient::connect(server.address());
     let token = other.acquire("A k 600 0");
+
     let run = client
         .acquire("k")
         .lease(Duration::from_secs(1))
         .min_hold(Duration::from_secs(600))
         .run(async |_| Ok::<_, Error>(()));
+
     // The task sends its request, and is not polled again until the lease has expired.
     let mut run = std::pin::pin!(run);
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     assert!(run.as_mut().poll(&mut context).is_pending());
     other.request(&format!("R k {token}"));
     until(&mut other, "I k", |reply| reply.contains("state=expired"));
+
     pollster::block_on(run).unwrap_err();
     other.acquire("A k 30 0");
 }

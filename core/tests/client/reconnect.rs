@@ -9,9 +9,11 @@ use std::time::Duration;
 #[test]
 fn long_wait_survives_repeated_disconnects() {
     const RETRY_FOR: Duration = Duration::from_secs(3);
+
     let server = server();
     let holder = client(&server);
     let held = holder.acquire("k").keep_alive().block().unwrap();
+
     let proxy = Proxy::start(server.address());
     let waiter = Client::builder()
         .servers(proxy.address().to_string())
@@ -19,6 +21,7 @@ fn long_wait_survives_repeated_disconnects() {
         .retry_for(RETRY_FOR)
         .build()
         .unwrap();
+
     let (sender, result) = std::sync::mpsc::channel();
     let _call = waiter
         .acquire("k")
@@ -31,6 +34,7 @@ fn long_wait_survives_repeated_disconnects() {
     // If both failures counted as one outage, the second would exhaust `retry_for`.
     result.recv_timeout(RETRY_FOR + RETRY_FOR / 10).unwrap_err();
     assert!(proxy.disconnect() > 0);
+
     assert!(held.release().block().unwrap());
     let lock = result.recv_timeout(TIMEOUT).unwrap().unwrap();
     assert!(lock.token() > held.token());

@@ -45,6 +45,7 @@ fn scripted() -> (SocketAddr, Lines) {
 fn detects_eof_that_arrives_with_data() {
     let (address, lines) = scripted();
     let client = Client::new(address.to_string()).unwrap();
+
     // Block the driver in a callback, so that it sees the data and the EOF in one event.
     let (resume, wait) = channel::<()>();
     let (busy, busy_rx) = channel();
@@ -57,13 +58,18 @@ fn detects_eof_that_arrives_with_data() {
     std::thread::sleep(Duration::from_millis(100));
     writeln!(stream, "I x free 0 {tag}").unwrap();
     busy_rx.recv_timeout(TIMEOUT).unwrap();
+
     let _acquire = client.acquire("k").submit(|_| ());
     let (mut stream, line) = lines.recv_timeout(TIMEOUT).unwrap();
     assert!(line.starts_with("A k 30 0 #"), "{line}");
+
+    // Send an unrelated reply and the EOF, and leave both time to arrive.
     writeln!(stream, "P #999").unwrap();
     stream.shutdown(std::net::Shutdown::Write).unwrap();
     std::thread::sleep(Duration::from_millis(100));
     resume.send(()).unwrap();
+
+    // The client retries on a new connection, sooner than its next ping (5 s) would fail.
     let (_, again) = lines.recv_timeout(Duration::from_secs(4)).unwrap();
     assert_eq!(again, format!("{line}.1"));
 }
@@ -96,12 +102,14 @@ fn errors_and_log_records_escape_server_text() {
             let _ = writeln!(stream, "E H - auth go \x1b[2J\u{9b}\u{202e}away");
         }
     });
+
     let (sender, messages) = channel();
     let client = Client::builder()
         .servers(address)
         .on_log(move |record| drop(sender.send(record.message.clone())))
         .build()
         .unwrap();
+
     let error = pollster::block_on(client.inspect("k").into_future()).unwrap_err();
     let mut messages = std::iter::repeat_with(|| messages.recv_timeout(TIMEOUT).unwrap());
     let logged = messages.find(|message| message.contains("away")).unwrap();

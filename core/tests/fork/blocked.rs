@@ -45,12 +45,14 @@ fn blocked_callbacks_do_not_stop_renewals() {
         let client = logging_client(&server, move |_| drop(Hang(log.clone())));
         let lock = client.acquire("k").lease(LEASE).keep_alive();
         let lock = lock.block().unwrap();
+
         // Each kind of callback starts although the previous kinds are blocked.
         blocked.recv_timeout(TIMEOUT).unwrap();
         client.inspect("k").submit(|_| drop(Hang(done)));
         blocked.recv_timeout(TIMEOUT).unwrap();
         lose(&client, "lost", |_| drop(Hang(lost)));
         blocked.recv_timeout(TIMEOUT).unwrap();
+
         sleep(LEASE);
         assert!(lock.is_held());
         client.close().block().unwrap();
@@ -64,11 +66,13 @@ fn blocked_destructor_does_not_stop_io() {
     forked(|| {
         let client = client(&server);
         let _lock = client.acquire("k").block().unwrap();
+
         let (tx, blocked) = channel();
         let hang = Hang(tx);
         // The I/O thread receives the timeout, and has no further use for the callback.
         let acquire = client.acquire("k").wait(Duration::from_millis(20));
         acquire.on_lost(|_| drop(hang)).submit(drop);
+
         blocked.recv_timeout(TIMEOUT).unwrap();
         assert_eq!(client.locked("k").block(), Ok(true));
     });
@@ -80,10 +84,12 @@ fn callbacks_may_make_blocking_calls() {
     forked(|| {
         let client = client(&server);
         let (tx, results) = channel();
+
         let (inner, done) = (client.clone(), tx.clone());
         let locked = move |_| done.send(inner.locked("k").block().map(drop)).unwrap();
         client.inspect("k").submit(locked);
         assert_eq!(results.recv_timeout(TIMEOUT), Ok(Ok(())));
+
         let lock = client.acquire("k").block().unwrap();
         assert_eq!(client.force_release("k").block(), Ok(true));
         lock.renew().block().unwrap_err();
@@ -96,6 +102,7 @@ fn callbacks_may_make_blocking_calls() {
 fn dropped_log_records_are_reported() {
     let server = server();
     forked(|| {
+        // The logger blocks until the gate opens.
         let gate = Arc::new(Mutex::new(()));
         let closed_gate = gate.lock().unwrap();
         let (tx, records) = channel();
@@ -104,6 +111,7 @@ fn dropped_log_records_are_reported() {
             drop(inner.lock());
             drop(tx.send(record.clone()));
         });
+
         // One at a time, the round trips would take too long on a loaded machine.
         std::thread::scope(|scope| {
             for key in (0..22).map(|number| number.to_string()) {
@@ -111,6 +119,7 @@ fn dropped_log_records_are_reported() {
                 scope.spawn(move || (0..50).for_each(|_| lose(client, &key, drop)));
             }
         });
+
         drop(closed_gate);
         let (mut logged, mut dropped) = (0, 0);
         eventually("every loss to be logged or counted", || {
@@ -145,6 +154,7 @@ fn close_and_exit_deliver_log_records() {
                     (&writer).write_all(b"!").unwrap();
                 }
             });
+
             lose(&client, "lost", drop);
             if !close {
                 std::process::exit(0);
@@ -152,6 +162,8 @@ fn close_and_exit_deliver_log_records() {
             // `forked` then exits without running exit handlers.
             client.close().block().unwrap();
         });
+
+        // The child has exited. Unless it delivered the record, this byte comes first.
         (&writer).write_all(b".").unwrap();
         let mut first = [0];
         reader.read_exact(&mut first).unwrap();
@@ -172,10 +184,13 @@ fn debug_records_leave_room_for_warnings() {
             _ = sender.send(record.event);
         });
         let client = builder.build().unwrap();
+
+        // Each round logs an acquire and a release, which together exceed `MAX_QUEUED_LOGS`.
         for _ in 0..600 {
             drop(client.acquire("k").block().unwrap());
         }
         lose(&client, "lost", drop);
+
         drop(closed);
         let mut seen = Vec::new();
         while seen.last() != Some(&"lock_lost") {
@@ -205,11 +220,13 @@ fn tracing_enables_acquire_and_release_events() {
         let (server, output) = (server(), Output::default());
         let client = client(&server);
         let early = client.acquire("early").block().unwrap();
+
         let writer = output.clone();
         tracing_subscriber::fmt()
             .with_max_level(tracing::Level::DEBUG)
             .with_writer(move || writer.clone())
             .init();
+
         drop(early);
         let token = client.acquire("k").block().unwrap().token();
         let logged = |text: &str| output.0.lock().unwrap().contains(text);
@@ -228,6 +245,7 @@ fn blocked_subscriber_does_not_stop_the_server() {
         let subscriber = tracing_subscriber::fmt().with_writer(writer);
         // Writes fail once the test has closed the pipe.
         subscriber.log_internal_errors(false).init();
+
         let server = Server::builder().listen("127.0.0.1:0").start_blocking();
         let server = server.unwrap();
         let [mut holder, mut breaker] = [(); 2].map(|()| RawClient::connect(server.address()));
@@ -239,6 +257,7 @@ fn blocked_subscriber_does_not_stop_the_server() {
             breaker.send(String::from_iter(releases).as_bytes());
             (0..100).for_each(|_| assert_eq!(breaker.read_line(), "R k ok"));
         }
+
         let mut lines = BufReader::new(reader).lines().map(Result::unwrap);
         assert!(lines.any(|line| line.contains("released by force key=\"k\" token=")));
         assert!(lines.any(|line| line.contains("log lines were dropped")));

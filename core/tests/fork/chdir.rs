@@ -14,6 +14,7 @@ fn server_keeps_its_files_after_chdir() {
             .secret_file("secret")
             .start_blocking()
             .unwrap();
+
         set_current_dir("/").unwrap();
         dir.write("secret", "new");
         server.reload();

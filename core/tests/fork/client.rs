@@ -34,6 +34,7 @@ fn inherited_client_works_in_child() {
         .build()
         .unwrap();
     let lock = hold(&client, "parents");
+
     forked(|| {
         let mine = hold(&client, "childs");
         assert!(client.try_acquire("parents").block().unwrap().is_none());
@@ -41,6 +42,7 @@ fn inherited_client_works_in_child() {
         let mine = pollster::block_on(async { client.acquire("childs").await }).unwrap();
         drop(mine);
     });
+
     assert!(lock.is_held());
     assert!(is_held(&client, "parents"));
     assert_eq!(lock.release().block(), Ok(true));
@@ -63,6 +65,7 @@ fn default_name_has_own_pid() {
     let client = client(&server);
     let parent = std::process::id();
     assert!(holder(&client).ends_with(&format!(":{parent}")));
+
     forked(|| {
         let child = std::process::id();
         assert_ne!(child, parent);
@@ -76,12 +79,14 @@ fn new_client_works_in_child() {
     let address = server.address().to_string();
     let parents = Client::new(address.as_str()).unwrap();
     drop(hold(&parents, "warm"));
+
     forked(|| {
         let client = Client::new(address.as_str()).unwrap();
         let lock = hold(&client, "childs");
         assert_eq!(lock.release().block(), Ok(true));
         client.close().block().unwrap();
     });
+
     drop(hold(&parents, "childs"));
 }
 
@@ -97,6 +102,7 @@ fn child_cannot_use_parent_locks() {
         .block()
         .unwrap();
     let mut lock = Some(lock);
+
     forked(|| {
         let lock = lock.take().unwrap();
         assert!(!lock.is_held());
@@ -107,6 +113,8 @@ fn child_cannot_use_parent_locks() {
         drop(lock);
         drop(client.clone());
     });
+
+    // Outlast the lease, which only the parent's renewals can extend.
     std::thread::sleep(Duration::from_secs(4));
     let lock = lock.unwrap();
     assert!(lock.is_held(), "renewal stopped in the parent");
@@ -119,6 +127,7 @@ fn forks_under_load() {
     let server = server();
     let client = client(&server);
     let (started, stop) = (Barrier::new(4), AtomicBool::new(false));
+
     std::thread::scope(|scope| {
         let _stop = OnDrop(|| stop.store(true, Relaxed));
         for index in 0..3 {
@@ -132,6 +141,7 @@ fn forks_under_load() {
                 }
             });
         }
+
         // A fork while a thread is starting can hang the child in the standard library.
         started.wait();
         for _ in 0..30 {
@@ -147,6 +157,7 @@ fn forks_under_load() {
 fn fork_in_callback_steals_no_replies() {
     let server = server();
     let client = client(&server);
+
     let (tx, children) = mpsc::channel();
     let _cancel = client.inspect("k").submit(move |_| {
         // SAFETY: the child only returns from this callback.
@@ -157,6 +168,7 @@ fn fork_in_callback_steals_no_replies() {
         }
     });
     let child = children.recv_timeout(TIMEOUT).unwrap();
+
     for index in 0..200 {
         let (tx, answers) = mpsc::channel();
         let _cancel = client
@@ -165,6 +177,7 @@ fn fork_in_callback_steals_no_replies() {
         let answer = answers.recv_timeout(Duration::from_secs(5));
         assert_eq!(answer, Ok(true), "the child consumed the reply");
     }
+
     assert_exits_cleanly(child);
 }
 
@@ -188,6 +201,7 @@ fn pending_calls_do_not_delay_exit() {
     let server = server();
     let observer = Client::new(server.address().to_string()).unwrap();
     let held = hold(&observer, "k");
+
     let start = Instant::now();
     forked(|| {
         let client = client(&server);
@@ -198,9 +212,12 @@ fn pending_calls_do_not_delay_exit() {
         while queue_length(&client, "k") < 2 {
             std::thread::sleep(Duration::from_millis(1));
         }
+
+        // Exit with a renewed lock and two waiting calls.
         std::mem::forget(kept);
         std::process::exit(0);
     });
+
     assert!(start.elapsed() < TIMEOUT, "exit was delayed");
     let start = Instant::now();
     while queue_length(&observer, "k") > 0 {
@@ -221,12 +238,14 @@ fn dropped_lock_is_released_before_exit() {
     // An exit with unread replies resets the connections. Without the proxy, the server would
     // discard any releases that it has received but not yet executed (Clients 12).
     let proxy = Proxy::start(server.address());
+
     forked(|| {
         let client = Client::new(proxy.address().to_string()).unwrap();
         let locks: Vec<_> = (0..20).map(|n| hold(&client, &n.to_string())).collect();
         drop(locks);
         std::mem::forget(client);
     });
+
     eventually("the releases", || {
         observer.status().block().unwrap().held == 0
     });
@@ -239,6 +258,7 @@ fn child_closes_inherited_sockets() {
 
     let server = server();
     let _client = client(&server);
+
     let is_connected = |fd| {
         // SAFETY: only used for `getpeername`, which fails harmlessly on a closed descriptor.
         let fd = unsafe { BorrowedFd::borrow_raw(fd) };
@@ -258,6 +278,7 @@ fn daemon_keeps_its_descriptors() {
     if !fairlock_test_support::can_reserve_ports() {
         return fairlock_test_support::skip("only Linux lets a child bind a reserved port");
     }
+
     let server = server();
     // A host name makes the child use the resolver's threads.
     let address = format!("localhost:{}", server.address().port());
@@ -265,6 +286,7 @@ fn daemon_keeps_its_descriptors() {
     let reserved = fairlock::Server::free_address().unwrap();
     let lock = hold(&client, "parent");
     let mut inherited = Some((server, client, lock));
+
     forked(|| {
         let (server, client, lock) = inherited.take().unwrap();
         for fd in 3..1024 {
@@ -284,6 +306,7 @@ fn daemon_keeps_its_descriptors() {
         server.reload();
         drop((server, own_server, lock));
 
+        // The library has neither read from nor written to any of the new sockets.
         for mut socket in sockets() {
             socket.set_nonblocking(true).unwrap();
             assert_eq!(socket.read(&mut [0; 16]).unwrap(), 1);
@@ -324,11 +347,13 @@ fn child_does_not_keep_server_open() {
             libc::_exit(0);
         }
     }
+
     // SAFETY: system calls with valid arguments.
     let _kill = OnDrop(|| unsafe {
         libc::kill(child, libc::SIGKILL);
         libc::waitpid(child, std::ptr::null_mut(), 0);
     });
+    // The pipe closes once the child has returned from `fork`.
     assert_eq!(started.read(&mut [0]).unwrap(), 0);
 
     server.kill().unwrap();

@@ -13,6 +13,7 @@ fn unreadable_file_is_not_reported_as_damaged() {
     unprivileged(|| {
         let dir = TempDir::new("unreadable");
         set_permissions(dir.write("term", ""), Permissions::from_mode(0o000)).unwrap();
+
         let mut settings = Settings::default();
         settings.data_dir = Some(dir.path().to_owned());
         let error = Server::builder()

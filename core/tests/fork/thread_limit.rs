@@ -50,6 +50,7 @@ fn client_resolves_a_name_after_the_limit_ends() {
     unprivileged(|| {
         let server = server_with(|_| {});
         let _keeps_io_thread = crate::support::client(&server);
+
         let client = without_threads(|| {
             let client = Client::new(format!("localhost:{}", server.address().port())).unwrap();
             let wait = std::time::Duration::from_millis(500);
@@ -60,6 +61,7 @@ fn client_resolves_a_name_after_the_limit_ends() {
             );
             client
         });
+
         client.connected().block().unwrap();
     });
 }
@@ -71,6 +73,7 @@ fn client_connects_with_the_previous_secret() {
         let secret = dir.write("secret", "sesame");
         let server = server_with(|settings| settings.secret_file = Some(secret.clone().into()));
         let _keeps_io_thread = Client::new(server.address()).unwrap();
+
         without_threads(|| {
             let builder = Client::builder().servers(server.address());
             let client = builder.secret_file(secret).build().unwrap();
@@ -90,6 +93,7 @@ fn server_reloads_after_the_limit_ends() {
         let dir = TempDir::new("thread-limit");
         let secret = dir.write("secret", "old");
         let server = server_with(|settings| settings.secret_file = Some(secret.into()));
+
         without_threads(|| {
             server.reload();
             eventually("the reload fails", || {
@@ -98,6 +102,7 @@ fn server_reloads_after_the_limit_ends() {
             });
             assert!(accepts(&server, "old"));
         });
+
         dir.write("secret", "new");
         server.reload();
         eventually("the new secret", || accepts(&server, "new"));
@@ -112,6 +117,7 @@ fn server_checks_a_password() {
         let user = format!("[[user]]\nname = 'a'\nsecret_hash = '{hash}'\nkey_prefixes = []");
         let users = dir.write("users", &user);
         let server = server_with(|settings| settings.users_file = Some(users.into()));
+
         assert!(without_threads(|| accepts(&server, "a:sesame")));
     });
 }

@@ -10,6 +10,7 @@ fn parent_and_child_keep_working() {
     #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
     let provider = rustls::crypto::ring::default_provider();
     provider.install_default().unwrap();
+
     let dir = TempDir::new("tls");
     certificates::write_all(dir.path());
     let server = Server::builder()
@@ -22,6 +23,7 @@ fn parent_and_child_keep_working() {
         .ca_file(dir.join("ca.pem"))
         .build()
         .unwrap();
+
     let lock = client.acquire("parents").block().unwrap();
     for round in 0..10 {
         forked(|| {
@@ -31,8 +33,10 @@ fn parent_and_child_keep_working() {
             assert!(parents.unwrap().is_none());
             assert_eq!(own.release().block(), Ok(true));
         });
+        // The child has not disturbed the parent's TLS session.
         let mine = client.acquire("between").wait(TIMEOUT).block();
         assert_eq!(mine.unwrap().release().block(), Ok(true));
     }
+
     assert_eq!(lock.release().block(), Ok(true));
 }

@@ -11,6 +11,7 @@ fn refused(change: impl FnOnce(&mut Settings)) -> SettingError {
 fn defaults_round_trip() {
     let defaults = Settings::default();
     defaults.check().expect("valid settings");
+
     let mut copy = Settings::default();
     for setting in SETTINGS {
         if let Some(text) = defaults.show(setting.name) {
@@ -18,11 +19,13 @@ fn defaults_round_trip() {
         }
         assert!(!setting.help.trim().is_empty());
     }
+
     assert_eq!(copy, defaults);
 }
 
 #[test]
 fn timers_follow_failure_timeout() {
+    // The heartbeat interval, preempt delay, discovery timeout and failover wait, in ms.
     let timers = |settings: &Settings| {
         let timing = settings.timing();
         let (heartbeat, wait) = (timing.heartbeat_interval, timing.failover_wait_timeout());
@@ -34,15 +37,21 @@ fn timers_follow_failure_timeout() {
         ]
         .map(|millis| millis.0)
     };
+
+    // All but the discovery timeout are multiples of the failure timeout: 1/4, 2 and 5.
     let mut settings = Settings::default();
     settings.set("failure_timeout", "4").expect("valid setting");
     assert_eq!(timers(&settings), [1000, 8000, 30_000, 20_000]);
+
     settings
         .set("discovery_timeout", "1m")
         .expect("valid setting");
     assert_eq!(timers(&settings), [1000, 8000, 60_000, 20_000]);
+
     let mut settings = Settings::default();
     assert_eq!(timers(&settings), [250, 2000, 30_000, 5000]);
+
+    // With TLS, the preempt delay is at least `RECONNECT_WINDOW`.
     settings.set("tls_cert", "node.pem").expect("valid setting");
     assert_eq!(timers(&settings), [250, 4000, 30_000, 5000]);
 }
@@ -56,19 +65,23 @@ fn public_admin_requires_secret() {
         "{}",
         error.expected
     );
+
     // The client secret does not protect the admin endpoint.
     let error = refused(|settings| {
         settings.admin = Some("0.0.0.0:0".to_owned());
         settings.secret = Some(Secret::new("x"));
     });
     assert_eq!(error.name, "admin");
+
     let error = refused(|settings| {
         settings.admin_secret = Some(Secret::new("x"));
         settings.admin_secret_file = Some("y".into());
     });
     assert_eq!(error.name, "admin_secret_file");
+
     let error = refused(|settings| settings.admin = Some("nowhere".to_owned()));
     assert_eq!(error.name, "admin");
+
     let mut settings = Settings::default();
     assert!(settings.admin_addresses().is_ok_and(|none| none.is_empty()));
     settings.admin = Some("0.0.0.0:0".to_owned());
@@ -89,11 +102,13 @@ fn parses_values() {
     ] {
         settings.set(name, text).expect(name);
     }
+
     assert_eq!(settings.listen_address(), "[::1]:0");
     assert_eq!(settings.max_lease, Duration::from_millis(500));
     assert_eq!(settings.max_output_buffer, ByteSize(1 << 20));
     assert_eq!(settings.busy_poll, 50);
     assert!(settings.insecure);
+
     settings.check().expect("valid settings");
     assert_eq!(settings.show("secret"), None);
     assert!(!format!("{settings:?}").contains("sesame"));
@@ -215,6 +230,7 @@ fn rejects_invalid_cluster() {
             s.cluster_secret_file = Some("x".into());
         }),
     ];
+
     let good = Settings {
         peers: Some("127.0.0.1:1,b:1,-,c:1".into()),
         node: Some("127.0.0.1:1".into()),
@@ -222,6 +238,7 @@ fn rejects_invalid_cluster() {
     };
     good.check().expect("valid settings");
     assert_eq!(good.listen_address(), "127.0.0.1:1");
+
     for (name, reason, mutate) in cases {
         let mut settings = good.clone();
         mutate(&mut settings);
@@ -256,6 +273,7 @@ fn check_does_not_resolve_names() {
         ..Settings::default()
     };
     settings.check().expect("valid settings");
+
     for (found, name) in [
         (settings.listen_addresses(), "listen"),
         (settings.admin_addresses(), "admin"),
@@ -265,6 +283,7 @@ fn check_does_not_resolve_names() {
             other => panic!("{other:?}"),
         }
     }
+
     // A port conflict is detected without resolving the name.
     let error = refused(|settings| {
         settings.listen = Some("same.example:7420".into());
@@ -300,6 +319,7 @@ fn client_credentials_do_not_authenticate_peers() {
             };
             let error = settings.check().expect_err("no cluster secret");
             assert!(error.expected.contains("cluster_secret"), "{error}");
+
             settings.cluster_secret = Some(Secret::new("x"));
             settings.check().expect("valid settings");
         }
