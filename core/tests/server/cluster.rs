@@ -24,6 +24,7 @@ fn connect_with_id(address: SocketAddr, digit: char) -> RawClient {
 fn standbys_redirect_to_first_node() {
     let cluster = Cluster::running(Priority, 3);
     let first = cluster.addresses[0];
+
     for index in [1, 2] {
         let mut peer = RawClient::connect(cluster.addresses[index]);
         let hello = peer.request("H 1");
@@ -31,6 +32,7 @@ fn standbys_redirect_to_first_node() {
         let list = cluster.list();
         let expected = format!("H 1 role=standby node={address} active={first} peers={list} ");
         assert!(hello.starts_with(&expected), "{hello}");
+
         for (line, expected) in [
             ("A k 30 5 #1", format!("M A k {first} #1")),
             ("A k 30 -", format!("M A k {first}")),
@@ -45,6 +47,7 @@ fn standbys_redirect_to_first_node() {
             assert_eq!(peer.request(line), expected);
         }
     }
+
     token(&RawClient::connect(first).request("A k 30 5"));
 }
 
@@ -58,11 +61,14 @@ fn shutdown_hands_off_locks_and_queues() {
     let held = token(&holder.request("A k 30 5 #1"));
     waiter.send_line("A k 30 0 #1");
     waiter.expect_no_reply();
+
+    // The waiter is redirected, and the clients of both nodes learn of the new active node.
     cluster.stop(0);
     assert_eq!(waiter.read_line(), format!("M A k {second} #1"));
     assert_eq!(waiter.read_line(), format!("N {second}"));
     waiter.expect_eof();
     assert_eq!(watcher.read_line(), format!("N {second}"));
+
     let mut waiter = connect_with_id(second, 'b');
     waiter.send_line("A k 30 0 #1");
     let mut holder = connect_with_id(second, 'a');
@@ -83,6 +89,7 @@ fn client_survives_handoff_and_failover() {
         Some(builder.start_blocking().expect("start the server"))
     };
     let mut nodes: Vec<Option<Server>> = peers.iter().map(start).collect();
+
     let cluster = Client::new(&peers).expect("a client");
     let wait_for_standbys = |count: usize| {
         let started = Instant::now();
@@ -104,6 +111,7 @@ fn client_survives_handoff_and_failover() {
         }
     };
     wait_for_standbys(2);
+
     let lock = cluster.acquire("k").block().expect("acquire");
     let next = |client: &Client| {
         let (sender, granted) = mpsc::channel();
@@ -112,12 +120,14 @@ fn client_survives_handoff_and_failover() {
             .submit(move |lock| drop(sender.send(lock)));
         granted
     };
+
     let [second, third] = [(); 2].map(|()| Client::new(&peers).expect("a client"));
     let second = (next(&second), second);
     while cluster.waiters("k", 1).block().expect("reply").count < 1 {}
     let third = (next(&third), third);
     while cluster.waiters("k", 1).block().expect("reply").count < 2 {}
 
+    // A handoff.
     nodes[0]
         .take()
         .expect("node is running")
@@ -133,6 +143,7 @@ fn client_survives_handoff_and_failover() {
     let granted = granted.expect("first waiter's grant");
     assert!(granted.token() > lock.token());
 
+    // A failover.
     nodes[1]
         .take()
         .expect("node is running")
@@ -154,6 +165,7 @@ fn free_address_is_reserved_for_its_node() {
     for (index, address) in addresses.iter().enumerate() {
         assert!(!addresses[..index].contains(address));
     }
+
     if fairlock_test_support::can_reserve_ports() {
         for address in addresses {
             let refused = TcpStream::connect(address).expect_err("no listener");
@@ -162,6 +174,8 @@ fn free_address_is_reserved_for_its_node() {
     } else {
         fairlock_test_support::skip("only Linux refuses connections to a reserved port");
     }
+
+    // The address stays usable after its server has stopped.
     for _ in 0..2 {
         let server = Server::builder().listen(addresses[0].to_string());
         let server = server.start_blocking().expect("start the server");
@@ -175,14 +189,17 @@ fn free_address_is_reserved_for_its_node() {
 fn returning_node_preempts_with_all_locks() {
     let mut cluster = Cluster::running(Priority, 2);
     let held = token(&connect_with_id(cluster.addresses[0], 'a').request("A k 30 5 #1"));
+
     cluster.stop(0);
     cluster.wait_for(1, "role=active");
     let mut client = connect_with_id(cluster.addresses[1], 'a');
     let reply = client.request("I k");
     assert!(reply.starts_with(&format!("I k held {held} ")), "{reply}");
+
     cluster.start_node(0, |_| {});
     assert_eq!(client.read_line(), format!("N {}", cluster.addresses[0]));
     cluster.until_synced(0);
+
     let mut client = connect_with_id(cluster.addresses[0], 'a');
     assert_eq!(client.request(&format!("K k {held} 30 #2")), "K k ok #2");
     let next = token(&client.request("A other 30 5 #3"));
@@ -197,16 +214,21 @@ fn requests_are_deferred_during_discovery() {
     cluster.start_node(1, |settings| {
         settings.discovery_timeout = Duration::from_secs(3);
     });
+
     let mut client = connect_with_id(cluster.addresses[1], 'a');
     client.send_line("A k 30 5 #1");
     client.send_line("A k 30 0.001 #2");
     client.send_line("L - 10 #3");
     client.send_line("P #4");
     client.send_line("A k 30 - #5");
+
+    // Only the ping and the requests that cannot wait get a reply during discovery.
     assert_eq!(client.read_line(), "P #4");
     assert!(client.read_line().starts_with("E A k unavailable #2 "));
     let refused = client.read_line();
     assert!(refused.starts_with("E A k unavailable #5 "), "{refused}");
+
+    // The new hello is followed by the grant, the row and end of the list, and a notification.
     assert!(client.read_line().starts_with("H 1 role=active"));
     let rest: Vec<String> = (0..4).map(|_| client.read_line()).collect();
     token(&rest[0]);
@@ -224,11 +246,13 @@ fn deferred_lists_keep_their_order() {
         settings.discovery_timeout = Duration::from_secs(3);
     });
     let mut client = RawClient::connect(cluster.addresses[1]);
+
     let lists = 1500;
     let mut lines = "A one 30 5\nA two 30 5\nP\n".to_owned();
     (0..lists).for_each(|number| lines += &format!("L - {}\n", 1 + number % 2));
     client.send(lines.as_bytes());
     assert_eq!(client.read_line(), "P", "pings are not deferred");
+
     let mut counts = Vec::new();
     while counts.len() < lists {
         let reply = client.read_line();
@@ -246,11 +270,13 @@ fn shutdown_during_discovery_rejects_requests() {
     // A peer that accepts connections but never replies.
     let _silent = TcpListener::bind(cluster.addresses[0]).expect("bind");
     cluster.start_node(1, |_| {});
+
     let mut client = connect_with_id(cluster.addresses[1], 'a');
     client.send_line("R k 5 #1");
     client.send_line("I k #2");
     client.send_line("P #3");
     assert_eq!(client.read_line(), "P #3");
+
     cluster.stop(1);
     for start in ["E R k unavailable #1 ", "E I k unavailable #2 "] {
         let reply = client.read_line();
@@ -264,14 +290,18 @@ fn incompatible_peers_are_rejected() {
     let cluster = Cluster::running(Priority, 2);
     let (first, second) = (cluster.addresses[0], cluster.addresses[1]);
     let list = cluster.list();
+
+    // Malformed handshakes.
     for line in ["J", "J 4", "J nonce=1"] {
         let reply = RawClient::connect(first).request(line);
         assert!(reply.starts_with("E ? - syntax"), "{line}: {reply}");
     }
+
     let request = format!("mode=priority node={second} list={list} public={second} to={first}");
     let duplicate = format!("{request} incarnation=1");
     let handshake = |address, fields: &str| RawClient::connect(address).peer_handshake("", fields);
     assert!(handshake(first, &request).starts_with("E ? - syntax"));
+
     // The first occurrence of a field counts.
     for (change, expected) in [
         ("versions=98-99", "unsupported"),
@@ -282,18 +312,25 @@ fn incompatible_peers_are_rejected() {
         let reply = handshake(first, &format!("{change} {duplicate}"));
         assert!(field(&reply, "error").contains(expected), "{reply}");
     }
+
     // The real peer's rejection reveals its incarnation.
     let reply = handshake(second, &duplicate);
     let request = format!("{request} incarnation={}", field(&reply, "incarnation"));
+
+    // An impostor is admitted with it, but is dropped for a frame of an impossible length.
     let mut impostor = RawClient::connect(first);
     let answer = impostor.peer_handshake("", &request);
     assert!(answer.contains(" version="), "{answer}");
     impostor.send(&u32::MAX.to_le_bytes());
     impostor.expect_eof();
+
+    // A single node accepts no peers.
     let single = Server::builder().listen("127.0.0.1:0").start_blocking();
     let single = single.expect("start the server");
     let reply = handshake(single.address(), &duplicate);
     assert!(reply.contains("has%20no%20peers"), "{reply}");
+
+    // The cluster is unharmed.
     cluster.until_synced(0);
     token(&RawClient::connect(first).request("A k 30 5"));
 }
@@ -302,11 +339,13 @@ fn incompatible_peers_are_rejected() {
 fn name_of_running_node_fails_startup() {
     let mut cluster = Cluster::planned(Priority, 2);
     cluster.start_node(0, |_| {});
+
     let mut settings = Settings::default();
     settings.ephemeral = true;
     settings.listen = Some("127.0.0.1:0".into());
     settings.node = Some(cluster.addresses[0].to_string());
     settings.peers = Some(cluster.list());
+
     let error = Server::builder()
         .settings(settings)
         .start_blocking()
@@ -325,6 +364,7 @@ fn loopback_listener_with_remote_peer_fails() {
     settings.node = Some("localhost:1".into());
     // TCP sends nothing to a multicast address, even if the server were to start.
     settings.peers = Some("localhost:1,224.0.0.1:1".into());
+
     let error = Server::builder()
         .settings(settings)
         .start_blocking()
@@ -344,6 +384,7 @@ fn connection_flood_does_not_block_peers() {
     let address = cluster.addresses[0];
     let mut admitted: Vec<RawClient> = (0..2).map(|_| RawClient::connect(address)).collect();
     admitted.iter_mut().for_each(RawClient::expect_no_reply);
+
     for _ in 0..20 {
         let silent: Vec<RawClient> = (0..200).map(|_| RawClient::connect(address)).collect();
         let started = Instant::now();
@@ -375,6 +416,8 @@ fn only_authenticated_peers_exceed_the_limit() {
         peer.send(prefix.as_bytes());
         peer
     };
+
+    // A connection that only starts a peer handshake is not admitted.
     let partial: Vec<RawClient> = (0..20).map(|_| connect("J ")).collect();
     for peer in partial {
         let mut reply = String::new();
@@ -387,11 +430,13 @@ fn only_authenticated_peers_exceed_the_limit() {
         }
     }
     assert!(admitted[0].request("S").contains(" connections=2 "));
+
     let handshake = format!(
         "mode=priority node={} list={} public=a:1 to={address} incarnation=1",
         cluster.addresses[1],
         cluster.list()
     );
+
     // The handshake deadline above the limit is short, so retry on a busy machine.
     let eventually = |secret: &str, expected: &str| {
         (0..20).any(|_| {
@@ -404,6 +449,7 @@ fn only_authenticated_peers_exceed_the_limit() {
         "E ? - auth wrong or missing cluster secret"
     ));
     assert!(eventually("open sesame", " version="));
+
     admitted.iter_mut().for_each(RawClient::expect_no_reply);
 }
 
@@ -416,11 +462,13 @@ fn grants_with_synchronous_standby() {
     let mut cluster = Cluster::planned(Priority, 2);
     (0..2).for_each(|index| cluster.start_node(index, one_sync_standby));
     cluster.until_synced(0);
+
     let mut client = connect_with_id(cluster.addresses[0], 'a');
     let tokens: Vec<u64> = (0..100)
         .map(|number| token(&client.request(&format!("A k{number} 30 5 #{number}"))))
         .collect();
     assert!(tokens.is_sorted());
+
     // A waiter's grant waits for the standby as well.
     let mut waiter = connect_with_id(cluster.addresses[0], 'b');
     waiter.send_line("A k0 30 0 #1");
@@ -430,6 +478,7 @@ fn grants_with_synchronous_standby() {
         "R k0 ok #900"
     );
     token(&waiter.read_line());
+
     // A retry gets the same token.
     assert_eq!(
         client.request("A k1 30 5 #1.1"),
@@ -442,9 +491,11 @@ fn grants_without_enough_standbys() {
     let mut cluster = Cluster::planned(Priority, 2);
     cluster.start_node(0, one_sync_standby);
     cluster.wait_for(0, "role=active");
+
     let mut client = connect_with_id(cluster.addresses[0], 'a');
     token(&client.request("A k 30 5 #1"));
     assert!(client.request("I k").starts_with("I k held"));
+
     cluster.start_node(1, one_sync_standby);
     cluster.until_synced(0);
     token(&client.request("A other 30 5 #2"));
@@ -459,10 +510,13 @@ fn standby_restart_does_not_block_grants() {
     });
     cluster.start_node(1, one_sync_standby);
     cluster.until_synced(0);
+
     let mut client = connect_with_id(cluster.addresses[0], 'a');
     token(&client.request("A first 30 5 #1"));
+
     cluster.stop(1);
     token(&client.request("A second 30 5 #2"));
+
     cluster.start_node(1, one_sync_standby);
     cluster.until_synced(0);
     token(&client.request("A third 30 5 #3"));

@@ -14,9 +14,11 @@ fn half_close_delivers_pending_replies() {
     let mut client = RawClient::connect(server.address());
     client.send(b"A k 30 5\nP #1\nA k 30 0\nhalf a li");
     client.shutdown_write();
+
     token(&client.read_line());
     assert_eq!(client.read_line(), "P #1");
     client.expect_eof();
+
     let mut other = RawClient::connect(server.address());
     // The lock outlives the connection, but the waiter does not.
     until_waiting(&mut other, "k", 0);
@@ -28,6 +30,8 @@ fn slow_consumer_is_disconnected() {
     let server = server_with(|settings| settings.max_output_buffer = ByteSize(64 << 10));
     let mut holder = RawClient::connect(server.address());
     let mut slow = RawClient::with_small_buffers(server.address());
+
+    // The holder takes every key, and the slow client queues for each. Long keys make long grants.
     let pad = "k".repeat(480);
     let count = 2000;
     let acquires = String::from_iter((0..count).map(|key| format!("A {pad}{key} 3600 0\n")));
@@ -38,6 +42,7 @@ fn slow_consumer_is_disconnected() {
     until(&mut holder, "S", |reply| {
         reply.contains(&format!(" waiting={count} "))
     });
+
     // Each release grants a key to the slow client, until its output buffer overflows.
     let mut bystander = RawClient::connect(server.address());
     for block in releases.chunks(200) {
@@ -47,9 +52,11 @@ fn slow_consumer_is_disconnected() {
         }
         bystander.expect_no_reply();
     }
+
     until(&mut holder, "S", |reply| reply.contains(" connections=2 "));
     let node = view(&server).status().expect("server running");
     assert_eq!(node.counters.limit(Limit::OutputBuffer), 1);
+
     // The server closes the connection and revokes the unsent grants.
     let started = Instant::now();
     let mut sink = vec![0; 128 << 10];
@@ -75,12 +82,14 @@ fn backpressure_loses_no_replies() {
     let mut client = RawClient::with_small_buffers(server.address());
     let key = "k".repeat(500);
     let held = client.acquire(&format!("A {key} 3600 5"));
+
     let mut writer = client.socket().try_clone().expect("clone socket");
     let count = 3000;
     let sender = std::thread::spawn(move || {
         let lines = format!("I {key}\n").repeat(count);
         std::io::Write::write_all(&mut writer, lines.as_bytes()).expect("write");
     });
+
     // Other clients are served while backpressure blocks the sender.
     let mut other = RawClient::connect(server.address());
     for _ in 0..50 {
@@ -88,6 +97,7 @@ fn backpressure_loses_no_replies() {
         std::thread::sleep(Duration::from_millis(10));
         other.expect_no_reply();
     }
+
     for _ in 0..count {
         assert!(client.read_line().contains(&format!(" held {held} ")));
     }
@@ -99,12 +109,16 @@ fn idle_timeout_requires_client_id() {
     // Long enough that a busy machine does not delay a ping past it.
     let idle_timeout = Duration::from_secs(3);
     let server = server_with(|settings| settings.idle_timeout = idle_timeout);
+
     let mut anonymous = RawClient::connect(server.address());
     anonymous.expect_no_reply();
+
     // Start before the hello, so that the measured time is never too short.
     let started = Instant::now();
     let mut silent = RawClient::with_id(server.address(), 'a');
     let mut alive = RawClient::with_id(server.address(), 'b');
+
+    // One client pings for twice the timeout.
     let mut writer = alive.socket().try_clone().expect("clone socket");
     let pings = std::thread::spawn(move || {
         for _ in 0..30 {
@@ -112,10 +126,12 @@ fn idle_timeout_requires_client_id() {
             std::io::Write::write_all(&mut writer, b"P\n").expect("write");
         }
     });
+
     silent.expect_eof();
     assert!(started.elapsed() >= idle_timeout);
     let node = view(&server).status().expect("server running");
     assert_eq!(node.counters.limit(Limit::IdleTimeout), 1);
+
     pings.join().expect("sender thread");
     for _ in 0..30 {
         assert_eq!(alive.read_line(), "P");
@@ -132,6 +148,7 @@ fn excess_connection_is_rejected() {
     for client in &mut clients {
         client.expect_no_reply();
     }
+
     let mut fourth = RawClient::connect(server.address());
     let reply = fourth.read_line();
     assert!(
@@ -141,6 +158,7 @@ fn excess_connection_is_rejected() {
     fourth.expect_eof();
     let node = view(&server).status().expect("server running");
     assert_eq!(node.counters.limit(Limit::Connections), 1);
+
     clients.pop();
     until(&mut clients[0], "S", |reply| {
         reply.contains(" connections=2 ")
@@ -154,17 +172,22 @@ fn full_server_evicts_silent_connections() {
     let connect = || RawClient::connect(server.address());
     let mut established = connect();
     established.expect_no_reply();
+
     let (mut silent, mut partial) = (connect(), connect());
     partial.send(b"P #1");
+
     // Four sockets may exceed the limit. Each further one evicts the oldest that has sent no line.
     let mut late: Vec<RawClient> = (0..6).map(|_| connect()).collect();
     silent.expect_eof();
     partial.expect_eof();
+
+    // The evictions have made room for two clients, but not for a third.
     late[4].expect_no_reply();
     late[5].expect_no_reply();
     let reply = late[0].request("P");
     assert!(reply.starts_with("E ? - busy max_connections "), "{reply}");
     established.expect_no_reply();
+
     let node = view(&server).status().expect("server running");
     assert_eq!(node.counters.limit(Limit::Connections), 3);
 }
@@ -174,6 +197,7 @@ fn connection_churn_leaves_no_waiters() {
     fairlock_test_support::allow_open_files(4096);
     let server = server();
     let mut watcher = RawClient::connect(server.address());
+
     for _ in 0..2 {
         let mut clients: Vec<RawClient> = (0..1000)
             .map(|_| RawClient::connect(server.address()))
@@ -184,13 +208,17 @@ fn connection_churn_leaves_no_waiters() {
         for client in &mut clients {
             token(&client.read_line());
         }
+        // The clients and the watcher.
         until(&mut watcher, "S", |reply| {
             reply.contains(" connections=1001 ")
         });
+
         drop(clients);
         until(&mut watcher, "S", |reply| {
             reply.contains(" connections=1 ") && reply.contains(" waiting=0 ")
         });
+
+        // Release everything for the next round.
         let reply = watcher.request("I shared");
         if let Some(held) = reply.strip_prefix("I shared held ") {
             let token = held.split(' ').next().expect("a token");

@@ -14,12 +14,14 @@ fn shutdown_rejects_waiters() {
     client.expect_no_reply();
     let mut idle = RawClient::connect(server.address());
     idle.expect_no_reply();
+
     let started = Instant::now();
     let stopping = std::thread::spawn(move || server.stop_blocking());
     let reply = client.read_line();
     assert!(reply.starts_with("E A k unavailable #1 "), "{reply}");
     client.expect_eof();
     idle.expect_eof();
+
     drop((client, idle));
     stopping
         .join()
@@ -35,6 +37,7 @@ fn shutdown_times_out_slow_consumer() {
     });
     let mut client = RawClient::connect(server.address());
     client.leave_replies_unread();
+
     let started = Instant::now();
     server.stop_blocking().expect("graceful shutdown");
     assert!(started.elapsed() < TIMEOUT);
@@ -62,6 +65,7 @@ fn default_address_is_a_free_port() {
 fn address_in_use_error() {
     let server = server();
     let address = server.address();
+
     let error = Server::builder()
         .listen(address.to_string())
         .start_blocking()
@@ -81,6 +85,7 @@ fn async_start_and_stop() {
             .start()
             .await
             .expect("start");
+
         let address = server.address();
         RawClient::connect(address).expect_no_reply();
         server.stop().await.expect("stop");
@@ -101,6 +106,7 @@ fn secret_file_is_trimmed_and_validated() {
             .starts_with("H 1 ")
     );
     drop(server);
+
     for content in ["", "\n"] {
         std::fs::write(&path, content).expect("write file");
         let builder = Server::builder().listen("127.0.0.1:0").secret_file(&path);
@@ -110,6 +116,7 @@ fn secret_file_is_trimmed_and_validated() {
             "{error}"
         );
     }
+
     std::fs::remove_file(&path).expect("remove file");
     let builder = Server::builder().listen("127.0.0.1:0").secret_file(&path);
     let error = builder.start_blocking().expect_err("no file");

@@ -58,6 +58,8 @@ fn pages_cover_every_key_once() {
     for _ in 0..1000 {
         token(&client.read_line());
     }
+
+    // The page size does not divide the number of keys, so the last page is partial.
     let mut seen = BTreeSet::new();
     let mut after = String::new();
     loop {
@@ -87,13 +89,16 @@ fn long_list_reaches_slow_reader() {
             token(&client.read_line());
         }
     }
+
     // Each listing is much larger than the socket buffers and the output buffer.
     let mut reader = RawClient::with_small_buffers(server.address());
     reader.send(b"L - 100000 #1\nP #2\nL - 100000 #3\nL x 100000\n");
+
     // Other clients are served while the reader is stalled.
     for _ in 0..50 {
         client.expect_no_reply();
     }
+
     let mut rows = 0;
     for last in ["L - 3000 #1", "P #2", "L - 3000 #3", "L x 3000"] {
         loop {
@@ -113,6 +118,7 @@ fn waiters_are_listed_in_order() {
     let server = server();
     let mut client = RawClient::connect(server.address());
     client.acquire("A k 30 5");
+
     let mut waiters = Vec::new();
     for number in 1..=5 {
         let mut waiter = RawClient::connect(server.address());
@@ -121,6 +127,8 @@ fn waiters_are_listed_in_order() {
         until_waiting(&mut client, "k", number);
         waiters.push(waiter);
     }
+
+    // Only three rows are requested, but the last line counts all waiters.
     client.send_line("W k 3 #9");
     for number in 1..=3 {
         let reply = client.read_line();
@@ -139,6 +147,7 @@ fn long_queue_is_listed_completely() {
     let server = server();
     let mut client = RawClient::connect(server.address());
     client.acquire("A k 3600 5");
+
     let count = 5000;
     let mut waiter = RawClient::connect(server.address());
     let lines: String = (0..count)
@@ -146,6 +155,7 @@ fn long_queue_is_listed_completely() {
         .collect();
     waiter.send(lines.as_bytes());
     until_waiting(&mut client, "k", count);
+
     client.send_line("W k 100000");
     for number in 1..=count {
         let reply = client.read_line();
@@ -166,9 +176,11 @@ fn list_completes_after_half_close() {
     for _ in 0..count {
         token(&client.read_line());
     }
+
     let mut reader = RawClient::connect(server.address());
     reader.send_line("L - 100000");
     reader.shutdown_write();
+
     for _ in 0..count {
         assert!(reader.read_line().starts_with("l "));
     }

@@ -25,6 +25,7 @@ fn tokens_increase_across_restarts() {
         assert!(token >> 32 > last >> 32, "{token} after {last}");
         last = client.acquire(&format!("A l{round} 30 5"));
         drop(client);
+
         if round % 2 == 0 {
             server.kill().expect("kill server");
         } else {
@@ -42,6 +43,7 @@ fn cluster_id_lasts_as_long_as_the_data_directory() {
         server.stop_blocking().expect("stop server");
         id
     };
+
     let first = id();
     assert_eq!(id(), first);
     fs::remove_dir_all(dir.path()).expect("remove data directory");
@@ -66,6 +68,7 @@ fn corrupt_term_file_is_rejected() {
     let path = dir.join("term");
     let good = fs::read_to_string(&path).expect("read term file");
     assert!(good.starts_with("fairlock term file"), "{good}");
+
     let mut flipped = good.clone().into_bytes();
     flipped[good.len() / 2] ^= 1;
     let flipped = String::from_utf8(flipped).expect("ASCII");
@@ -88,6 +91,8 @@ fn corrupt_term_file_is_rejected() {
         );
         assert_eq!(fs::read_to_string(&path).expect("read file"), content);
     }
+
+    // The server starts once the file is repaired, but not if it is unreadable.
     fs::write(&path, good).expect("write file");
     drop(start(dir.path()).expect("start after the repair"));
     fs::remove_file(&path).expect("remove file");
@@ -102,6 +107,7 @@ fn corrupt_term_file_is_rejected() {
 #[test]
 fn data_dir_is_private() {
     use std::os::unix::fs::PermissionsExt;
+
     let parent = TempDir::new("private");
     let _server = start(&parent.join("data")).expect("start the server");
     for name in ["data", "data/journal"] {
@@ -114,6 +120,7 @@ fn data_dir_is_private() {
 fn data_dir_is_exclusive() {
     let dir = TempDir::new("shared");
     let first = start(dir.path()).expect("start server");
+
     let before = fs::read(dir.join("term")).expect("read term file");
     let error = start(dir.path()).expect_err("in use");
     assert!(matches!(error, ServerError::DataDirInUse { .. }), "{error}");
@@ -127,6 +134,7 @@ fn data_dir_is_exclusive() {
         "{error}"
     );
     assert_eq!(fs::read(dir.join("term")).expect("read file"), before);
+
     drop(first);
     drop(start(dir.path()).expect("start after unlock"));
 }
@@ -145,11 +153,13 @@ fn seen_token_advances_term() {
     let server = server();
     let mut client = RawClient::connect(server.address());
     let token_now = client.acquire("A k 30 5");
+
     let seen = token_now + (1000 << 32);
     let mut other = RawClient::connect(server.address());
     other.send(format!("H 1 seen={seen}\nA l 30 5\n").as_bytes());
     assert!(other.read_line().starts_with("H 1 "));
     assert!(token(&other.read_line()) > seen);
+
     // A term more than a year ahead of the wall clock is ignored.
     let implausible = token_now + (40_000_000 << 32);
     let mut forger = RawClient::connect(server.address());
@@ -164,6 +174,8 @@ fn term_advances_are_rate_limited() {
     let server = start(dir.path()).expect("start server");
     let mut client = RawClient::connect(server.address());
     let first = client.acquire("A k 30 5");
+
+    // 200 clients report ever higher terms, up to 2,000 ahead.
     let started = Instant::now();
     let mut terms = BTreeSet::new();
     for step in 1..=200 {
@@ -186,6 +198,7 @@ fn term_advances_are_rate_limited() {
         terms.len() as u64 <= started.elapsed().as_secs() + 2,
         "{terms:?}"
     );
+
     let text = fs::read_to_string(dir.join("term")).expect("read term file");
     assert!(text.contains(&format!("\nterm {last}\n")), "{text}");
 }

@@ -32,6 +32,7 @@ fn invalid_file_keeps_its_contents_and_holds_back_no_other() {
         settings.secret_file = Some(secret.into());
         settings.users_file = Some(users.into());
     });
+
     for (name, contents, expected) in [
         ("secret", "", "between 1 and 512"),
         ("secret", "old\n\na:of-a", "login of user a"),
@@ -42,6 +43,8 @@ fn invalid_file_keeps_its_contents_and_holds_back_no_other() {
         assert_reload_fails(&server, expected);
         assert!(accepts(&server, "old") && accepts(&server, "a:of-a"));
     }
+
+    // The users file is still invalid.
     dir.write("secret", "new");
     server.reload();
     eventually("the new secret", || accepts(&server, "new"));
@@ -58,12 +61,14 @@ fn hung_file_holds_back_no_other() {
         settings.secret_file = Some((&secret).into());
         settings.users_file = Some(users.into());
     });
+
     // Opening a FIFO blocks like a hung file system.
     let fifo = dir.file("fifo");
     let created = std::process::Command::new("mkfifo").arg(&fifo).status();
     assert!(created.expect("run mkfifo").success());
     std::fs::remove_file(&secret).expect("remove file");
     std::os::unix::fs::symlink(&fifo, &secret).expect("create link");
+
     dir.write("users", &user("b", "", ""));
     assert_reload_fails(&server, "timed out reading");
     eventually("the new user", || accepts(&server, "b:of-b"));

@@ -58,12 +58,14 @@ fn wait_active(address: SocketAddr, with_standby: bool) {
 fn assert_alice_owns(address: SocketAddr, held: u64) {
     assert_eq!(request(address, "mallory", '1', "A k 60 - #1"), "T k #1");
     assert_eq!(request(address, "mallory", '1', "C k #1"), "C k none #1");
+
     // A retry sets the owner again, so check the recovered owner first.
     assert_eq!(
         request(address, "alice", '2', &format!("K k {held} 60")),
         "K k ok"
     );
     assert_eq!(token(&request(address, "alice", '1', "A k 60 - #1")), held);
+
     for line in [format!("K k {held} 60"), format!("R k {held}")] {
         let reply = request(address, "mallory", '1', &line);
         assert!(reply.contains(" denied "), "{reply}");
@@ -78,13 +80,18 @@ fn client_ids_are_scoped_to_users() {
     let server = users.server(None);
     let mut alice = login(server.address(), "alice", '1');
     let mut mallory = login(server.address(), "mallory", '1');
+
     // A shared deduplication entry would drop Alice's first attempt as a stale retry.
     assert_eq!(mallory.request("C k #1.9"), "C k none #1.9");
+
     let held = alice.acquire("A k 60 - #1");
     alice.send_line("A k 60 0 #2");
     alice.expect_no_reply();
+
+    // Mallory can neither take over nor cancel Alice's waiting request.
     assert_eq!(mallory.request("A k 60 - #2"), "T k #2");
     assert_eq!(mallory.request("C k #2"), "C k none #2");
+
     request(server.address(), "alice", '1', &format!("R k {held}"));
     assert!(token(&alice.read_line()) > held);
 }
@@ -98,6 +105,7 @@ fn ownership_survives_restart() {
             settings.data_dir = Some(data.path().to_owned());
         })
     };
+
     let server = start();
     let held = token(&request(server.address(), "alice", '1', "A k 60 - #1"));
     server.stop_blocking().expect("clean shutdown");
@@ -109,10 +117,12 @@ fn ownership_survives_handoff() {
     let (users, data) = (users_file("handoff"), TempDir::new("handoff"));
     let mut cluster = Cluster::planned(Priority, 2);
     let (first, second) = (cluster.addresses[0], cluster.addresses[1]);
+
     start_with_users(&mut cluster, 0, &users, &data);
     start_with_users(&mut cluster, 1, &users, &data);
     wait_active(first, true);
     let held = token(&request(first, "alice", '1', "A k 60 - #1"));
+
     cluster.stop(0);
     wait_active(second, false);
     assert_alice_owns(second, held);
@@ -128,7 +138,9 @@ fn seen_requires_unrestricted_credentials() {
     ] {
         let server = users.server(Some("shared"));
         let mut alice = login(server.address(), "alice", '1');
+        // A day ahead: the upper half of a token is its term, which follows the clock's seconds.
         let seen = alice.acquire("A before 60 -") + (86_400 << 32);
+
         let reply =
             RawClient::connect(server.address()).request(&format!("H 1 seen={seen} auth={auth}"));
         assert!(reply.starts_with("H 1 "), "{reply}");
@@ -158,6 +170,7 @@ fn malformed_first_line_closes_connection() {
         "\0\x01",
         &long,
     ];
+
     for line in others {
         assert_closes(RawClient::connect(server.address()), line);
     }
@@ -167,6 +180,7 @@ fn malformed_first_line_closes_connection() {
             &format!("{method} / HTTP/1.1"),
         );
     }
+
     assert_eq!(
         RawClient::connect(server.address()).request("I injected"),
         "I injected free 0"

@@ -108,6 +108,7 @@ fn random_clients_leave_no_state() {
     let clients: Vec<_> = (0..16)
         .map(|number| thread::spawn(move || run_client(address, number)))
         .collect();
+
     let mut owners: HashMap<u64, String> = HashMap::new();
     let mut count = 0;
     for client in clients {
@@ -119,6 +120,7 @@ fn random_clients_leave_no_state() {
     }
     println!("{count} grants received");
     assert!(count > 100);
+
     let mut watcher = RawClient::connect(address);
     until(&mut watcher, "S", |reply| {
         reply.contains(" held=0 waiting=0 connections=1 ")

@@ -36,6 +36,7 @@ impl UsersFile {
     }
 }
 
+/// Returns an entry of a users file, with the password `of-{name}`. The lists are TOML.
 pub(crate) fn user(name: &str, keys: &str, permissions: &str) -> String {
     format!(
         "[[user]]\nname = \"{name}\"\nsecret = \"of-{name}\"\nkey_prefixes = [{keys}]\npermissions = [{permissions}]\n"
@@ -63,6 +64,7 @@ fn permission_matrix() {
         + &user("root", "\"\"", all);
     let file = UsersFile::new("permissions", &text);
     let server = file.server(Some("plain"));
+
     let requests = [
         ('A', "A {k} 30 -"),
         ('A', "A {k} 600.5 0.001 #1"),
@@ -74,6 +76,9 @@ fn permission_matrix() {
         ('P', "P"),
         ('S', "S"),
     ];
+
+    // The opcodes that each user may send for a key inside and outside its prefix. Pings and
+    // status requests are always allowed.
     for (name, inside_prefix, outside_prefix) in [
         ("lock", "ARKC", "C"),
         ("inspect", "CIW", "C"),
@@ -89,6 +94,7 @@ fn permission_matrix() {
             for (opcode, request) in requests.into_iter().chain([('L', "L {k} 5")]) {
                 let line = request.replace("{k}", key);
                 let reply = client.request(&line);
+
                 let denied = reply.starts_with(&format!("E {opcode} {key} denied "));
                 let allowed = opcodes.contains(opcode) || "PS".contains(opcode);
                 assert_eq!(denied, !allowed, "{name}: {line}: {reply}");
@@ -96,6 +102,7 @@ fn permission_matrix() {
                 if line.ends_with("#1") && denied {
                     assert!(reply.contains(" denied #1 "), "{reply}");
                 }
+
                 if let Some(token) = reply.strip_prefix(&format!("A {key} ")) {
                     let token = token.trim_end_matches(" #1");
                     assert_eq!(
@@ -106,6 +113,8 @@ fn permission_matrix() {
             }
         }
     }
+
+    // The shared secret allows everything.
     let mut client = RawClient::connect(server.address());
     client.request("H 1 auth=plain");
     assert!(client.request("A anything 30 -").starts_with("A anything "));
@@ -120,6 +129,7 @@ fn grants_belong_to_users() {
     let server = file.server(None);
     let mut holder = hello(&server, "a", '1');
     let token = holder.acquire("A k 30 - #1");
+
     let mut other = hello(&server, "b", '2');
     let (release, renew) = (format!("R k {token}"), format!("K k {token} 60"));
     for line in [&release, &renew] {
@@ -130,6 +140,7 @@ fn grants_belong_to_users() {
             "{reply}"
         );
     }
+
     let mut same_user = hello(&server, "a", '3');
     assert_eq!(same_user.request(&renew), "K k ok");
     assert_eq!(same_user.request(&release), "R k ok");
@@ -158,10 +169,12 @@ fn list_is_filtered_by_key_prefixes() {
         + &user("root", "\"\"", "\"lock\"");
     let file = UsersFile::new("list", &text);
     let server = file.server(None);
+
     let mut root = hello(&server, "root", '1');
     for key in ["a:1", "a:2", "b:1", "c:1", "a%20:", "a"] {
         root.acquire(&format!("A {key} 30 -"));
     }
+
     for (name, prefix, keys) in [
         ("some", "-", &["a:1", "a:2", "b:1"][..]),
         ("some", "a", &["a:1", "a:2"]),
@@ -193,6 +206,8 @@ fn pipelined_requests_wait_for_auth() {
         &(text + &user("root", "\"\"", "\"inspect\", \"lock\"")),
     );
     let server = file.server(None);
+
+    // After a wrong secret, none of the requests is executed.
     let pipelined = "A k 30 - #1\nA l 30 - #2\nP #3\n";
     for wrong in ["h:wrong", "nobody:of-h", "root:of-h"] {
         let mut client = RawClient::connect(server.address());
@@ -202,6 +217,8 @@ fn pipelined_requests_wait_for_auth() {
     }
     let mut root = hello(&server, "root", '1');
     assert_eq!(root.request("I k"), "I k free 0");
+
+    // After the right one they all are, even if the hello arrives in two parts.
     for (head, rest) in [("H 1 auth=h:", "of-h\n"), ("", "H 1 auth=h:of-h\n")] {
         let mut client = RawClient::connect(server.address());
         client.send(head.as_bytes());
@@ -221,6 +238,7 @@ fn pipelined_requests_wait_for_auth() {
             );
         }
     }
+
     let mut silent = RawClient::connect(server.address());
     assert!(silent.request("A k 30 -").starts_with("E A k auth "));
     silent.expect_eof();
@@ -242,6 +260,7 @@ fn password_flood_spares_cached_users() {
     let text = format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkey_prefixes = [\"\"]\n");
     let file = UsersFile::new("flood", &(text + &user("root", "\"\"", "\"lock\"")));
     let server = file.server(None);
+
     let timed_login = |started: Instant| {
         let mut client = RawClient::connect(server.address());
         let reply = client.request("H 1 auth=h:of-h");
@@ -252,16 +271,19 @@ fn password_flood_spares_cached_users() {
         "first hello of a user with a hash: {:?}",
         timed_login(Instant::now())
     );
+
     // A full listen backlog delays a connection, and the queue must not drain meanwhile.
     let mut flood = Vec::from_iter((0..400).map(|_| RawClient::connect(server.address())));
     for (number, client) in flood.iter_mut().enumerate() {
         client.send_line(&format!("H 1 auth=h:{number}"));
     }
+
     // The node may read the connections in any order.
     let index = wait_for("a busy reply", || flood.iter().position(has_busy_reply));
     let mut refused = flood.remove(index);
     refused.read_line();
     refused.expect_eof();
+
     let node = view(&server).status().expect("server running");
     let busy = node
         .counters
@@ -270,12 +292,17 @@ fn password_flood_spares_cached_users() {
     let busy = busy.expect("busy counter").1;
     assert!(busy > 0);
     assert_eq!(node.counters.limit(Limit::AuthQueue), busy);
+
+    // The cached password and a plain one still work.
     println!(
         "the next one, under a flood: {:?}",
         timed_login(Instant::now())
     );
+
     let mut root = hello(&server, "root", '1');
     root.acquire("A k 30 -");
+
+    // The flood's other passwords are checked, and rejected.
     let mut replies = flood.iter_mut().map(RawClient::read_line);
     let checked = replies.find(|reply| !reply.starts_with("E H - busy "));
     assert_eq!(checked.unwrap(), "E H - auth wrong or missing secret");
@@ -287,6 +314,8 @@ fn reload_restricts_open_connections() {
     let root = user("root", "\"\"", all);
     let file = UsersFile::new("less", &(user("a", "\"k\", \"l\"", "\"lock\"") + &root));
     let server = file.server(None);
+
+    // User `a` holds `k` and `l`, and waits for `k2` and `l2`.
     let mut root_client = hello(&server, "root", '3');
     let k2 = root_client.acquire("A k2 30 -");
     let l2 = root_client.acquire("A l2 30 -");
@@ -298,10 +327,12 @@ fn reload_restricts_open_connections() {
     until(&mut root_client, "I k2", waits);
     until(&mut root_client, "I l2", waits);
 
+    // After an invalid file, `a` loses the prefix `k` and gains the permission to inspect.
     file.write("[[user]]\nname = \"a\"\n");
     server.reload();
     file.write(&(user("a", "\"l\"", "\"lock\", \"inspect\"") + &root));
     server.reload();
+
     assert_eq!(
         a.read_line(),
         "E A k2 denied #3 no permission to lock this key"
@@ -309,12 +340,14 @@ fn reload_restricts_open_connections() {
     until(&mut root_client, "I k2", |reply| {
         reply.split(' ').nth(5) == Some("0")
     });
+
     assert_eq!(root_client.request(&format!("R l2 {l2}")), "R l2 ok");
     let granted = a.read_line();
     assert!(
         granted.starts_with("A l2 ") && granted.ends_with(" #4"),
         "the permitted waiter stays queued: {granted}"
     );
+
     assert!(a.request("A k 30 -").starts_with("E A k denied "));
     assert!(
         a.request("I l").starts_with("I l held "),
@@ -348,6 +381,7 @@ fn revoked_user_keeps_locks_but_not_waiters() {
     let before = a.clone() + &user("removed", "\"\"", "\"lock\"") + &root;
     let file = UsersFile::new("removed", &before);
     let server = file.server(None);
+
     let mut root_client = hello(&server, "root", '3');
     let mut clients = [("a", '1'), ("removed", '2')].map(|(name, digit)| {
         let mut client = hello(&server, name, digit);
@@ -361,12 +395,15 @@ fn revoked_user_keeps_locks_but_not_waiters() {
     until(&mut root_client, "I k", |reply| {
         reply.split(' ').nth(5) == Some("2")
     });
+
+    // The password of `a` changes, and the other user is removed.
     file.write(&(a.replace("of-a", "another") + &root));
     server.reload();
     for (_, client, _) in &mut clients {
         assert!(client.read_line().starts_with("E ? - auth "));
         client.expect_eof();
     }
+
     until(&mut root_client, "I k", |reply| {
         reply.split(' ').nth(5) == Some("0")
     });
@@ -377,6 +414,8 @@ fn revoked_user_keeps_locks_but_not_waiters() {
             "{held}"
         );
     }
+
+    // The old passwords fail, and the new one gives `a` access to its lock.
     for auth in ["removed:of-removed", "a:of-a"] {
         let mut client = RawClient::connect(server.address());
         assert_eq!(
@@ -400,6 +439,7 @@ fn revocation_applies_to_blocked_client() {
     let removed = user("removed", "\"\"", "\"lock\", \"inspect\"");
     let file = UsersFile::new("unread", &(removed + &root));
     let server = file.server(None);
+
     let mut root_client = hello(&server, "root", '3');
     let token = root_client.acquire("A k 30 -");
     let mut removed = RawClient::connect(server.address());
@@ -411,6 +451,7 @@ fn revocation_applies_to_blocked_client() {
     removed.send_line("A k 30 0");
     let waiting = |count: &'static str| move |reply: &str| reply.split(' ').nth(5) == Some(count);
     until(&mut root_client, "I k", waiting("1"));
+
     let lines = "S\n".repeat(1 << 10);
     removed
         .socket()
@@ -427,6 +468,7 @@ fn revocation_applies_to_blocked_client() {
             root_client.expect_no_reply();
         }
     }
+
     file.write(&root);
     server.reload();
     until(&mut root_client, "I k", waiting("0"));
@@ -442,10 +484,14 @@ fn users_file_is_watched() {
     let server = file.server(None);
     let mut a = hello(&server, "a", '1');
     a.acquire("A k 30 -");
+
+    // An invalid file changes nothing.
     file.write("nonsense");
     server.reload();
     let mut second = hello(&server, "a", '2');
     second.expect_no_reply();
+
+    // A valid one takes effect without a request to reload it.
     file.write(&(user("a", "\"\"", "\"lock\"") + &user("b", "\"\"", "\"lock\"")));
     let started = Instant::now();
     loop {
@@ -464,9 +510,12 @@ fn removing_last_user_takes_effect() {
     let file = UsersFile::new("last", &user("a", "\"\"", "\"lock\""));
     let server = file.server(None);
     let mut a = hello(&server, "a", '1');
+
     file.write("# nobody\n");
     server.reload();
     assert!(a.read_line().starts_with("E ? - auth "));
+
+    // Neither this server nor a new one admits anybody.
     for server in [server, file.server(None)] {
         for line in ["H 1 auth=a:of-a", "H 1"] {
             let reply = RawClient::connect(server.address()).request(line);
