@@ -49,7 +49,8 @@ class ExamplesIT {
       client.forceRelease("leader");
       assertEquals("alpha steps down", leader.inputReader().readLine());
       assertEquals("alpha is the leader", leader.inputReader().readLine());
-      assertTrue(System.nanoTime() - deposed > 900_000_000, "campaigned without a pause");
+      long pauseMillis = TimeUnit.NANOSECONDS.toMillis(System.nanoTime() - deposed);
+      assertTrue(pauseMillis >= 900, "campaigned without a pause");
 
       leader.toHandle().destroy();
       assertEquals("alpha steps down", leader.inputReader().readLine());
@@ -83,7 +84,8 @@ class ExamplesIT {
     String readme = Files.readString(ROOT.resolve("bindings/java/README.md"));
     // tests/docs/test_guides.py runs the named examples.
     readme = readme.replaceAll("(?s)<!-- test: example \\w+ -->\n```.*?```", "");
-    for (var block = Pattern.compile("(?s)```java\n(.*?)```").matcher(readme); block.find(); ) {
+    var block = Pattern.compile("(?s)```java\n(.*?)```").matcher(readme);
+    while (block.find()) {
       if (!examples.contains(unindent(block.group(1)))) {
         statements.append("{\n").append(block.group(1)).append("}\n");
       }

@@ -52,6 +52,14 @@ import org.springframework.web.bind.annotation.RestController;
 class TracingTest {
   private static final int REQUESTS = 20;
 
+  /** The fields of a response from {@link Counter}. */
+  private record Reply(String spanId, String token, String count) {
+    static Reply parse(String body) {
+      String[] fields = body.split(" ");
+      return new Reply(fields[0], fields[1], fields[2]);
+    }
+  }
+
   @EnableAutoConfiguration
   @Import({Counter.class, Exporter.class, LowCardinalityKeys.class})
   static class Application {}
@@ -166,18 +174,22 @@ class TracingTest {
       Thread.sleep(10);
     }
     gate.close();
-    List<String[]> replies = responses.stream().map(r -> r.join().body().split(" ")).toList();
-    assertEquals(REQUESTS, replies.stream().map(reply -> reply[2]).distinct().count());
+
+    // No update was lost.
+    List<Reply> replies =
+        responses.stream().map(response -> Reply.parse(response.join().body())).toList();
+    assertEquals(REQUESTS, replies.stream().map(Reply::count).distinct().count());
 
     // The span of each request is the parent of one acquire, which has that request's token.
     Map<String, SpanData> byParent =
         acquireSpans().stream().collect(toMap(SpanData::getParentSpanId, span -> span));
-    assertEquals(replies.stream().map(reply -> reply[0]).collect(toSet()), byParent.keySet());
+    assertEquals(replies.stream().map(Reply::spanId).collect(toSet()), byParent.keySet());
     assertEquals(REQUESTS, byParent.size());
-    for (String[] reply : replies) {
-      SpanData span = byParent.get(reply[0]);
+    for (Reply reply : replies) {
+      SpanData span = byParent.get(reply.spanId());
       assertEquals(
-          Map.of("key", "counter", "mode", "exclusive", "outcome", "granted", "token", reply[1]),
+          Map.of(
+              "key", "counter", "mode", "exclusive", "outcome", "granted", "token", reply.token()),
           attributes(span));
       assertEquals(SpanKind.INTERNAL, span.getKind());
     }
