@@ -11,6 +11,7 @@ driver_command() { # language, suite (default: conformance)
     local suite=${2:-conformance} build=$CARGO_TARGET_DIR/debug
     local sources=$ROOT/tests/$suite/drivers out=$CARGO_TARGET_DIR/$suite python mode=sync
     mkdir -p "$out"
+
     case $1 in
     rust) echo "$build/$suite-driver" ;;
     go)

@@ -88,6 +88,7 @@ public final class Driver {
   public static void main(String[] arguments) throws Exception {
     useAsync = arguments[0].equals("async");
     warmUp();
+
     var out = new PrintStream(System.out, true, UTF_8);
     var input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
     var runs = new HashMap<String, Driver>();
@@ -135,6 +136,7 @@ public final class Driver {
     if (command.split(" ")[0].equals("exit")) {
       System.exit(0);
     }
+
     String[] words = command.split(" ", -1);
     var operation = new Operation(words);
     Optional<String> unknown = unknownOption(words);
@@ -142,10 +144,12 @@ public final class Driver {
       operation.report("unknown option " + unknown.get());
       return null;
     }
+
     if (operation.verb.equals("cancel")) {
       Optional.ofNullable(pending.get(operation.name)).ifPresent(Operation::cancel);
       return null;
     }
+
     pending.put(operation.name, operation);
     operation.start();
     while (operation.isAlive() && operation.getState() != Thread.State.WAITING) {
@@ -154,6 +158,7 @@ public final class Driver {
     return operation;
   }
 
+  /** Returns the first word after the verb, the operation and its operands that is no option. */
   private static Optional<String> unknownOption(String[] words) {
     List<String> known = words[0].equals("open") ? CLIENT_OPTIONS : CALL_OPTIONS;
     int operands =
@@ -164,6 +169,7 @@ public final class Driver {
         .findFirst();
   }
 
+  /** One command, which runs on its own thread. */
   private final class Operation extends Thread {
     final String verb;
     final String name;
@@ -179,6 +185,7 @@ public final class Driver {
       setDaemon(true);
       verb = words[0];
       name = words[1];
+
       for (String word : Arrays.asList(words).subList(2, words.length)) {
         String[] option = word.split("=", 2);
         if (option.length == 2) {
@@ -197,6 +204,7 @@ public final class Driver {
       } catch (Exception e) {
         result = "error " + describe(e instanceof ExecutionException ? e.getCause() : e);
       }
+
       pending.remove(name, this);
       report(result);
       reported.complete(null);
@@ -234,11 +242,13 @@ public final class Driver {
         client = builder().build();
         return "open";
       }
+
       AsyncClient async = client == null ? null : client.async();
       String first = flags.isEmpty() ? "" : flags.get(0);
       String key = decode(first);
       LockHandle lock = locks.get(first);
       LockOptions with = lockOptions();
+
       switch (verb) {
         case "acquire":
           return granted(waiting(() -> client.lock(key, with), () -> async.lock(key, with)));
@@ -309,6 +319,7 @@ public final class Driver {
       }
     }
 
+    /** Makes a call that has no value, and returns {@code result}. */
     String run(String result, Runnable blocking, Supplier<CompletableFuture<?>> async)
         throws Exception {
       if (useAsync || flags.contains("cancellable")) {
@@ -333,12 +344,14 @@ public final class Driver {
                     entered.complete(lock);
                     return body;
                   });
+
       scope.whenComplete(
           (done, failure) -> {
             if (failure != null) {
               entered.completeExceptionally(failure);
             }
           });
+
       scopes.put(
           name,
           () -> {
@@ -416,6 +429,7 @@ public final class Driver {
     return Duration.ofNanos(Math.round(Double.parseDouble(text) * 1e6));
   }
 
+  /** Decodes percent escapes. */
   private static String decode(String text) {
     byte[] encoded = text.getBytes(UTF_8);
     var decoded = new ByteArrayOutputStream();
@@ -430,6 +444,7 @@ public final class Driver {
     return decoded.toString(UTF_8);
   }
 
+  /** Percent-encodes spaces, control characters and the percent sign. */
   private static String encode(String text) {
     var encoded = new StringBuilder();
     for (char c : text.toCharArray()) {
@@ -457,6 +472,7 @@ public final class Driver {
           .formatted(
               holder.key(), holder.name(), holder.age().toMillis(), timeout.position().orElse(0));
     }
+
     return Map.<Class<?>, String>of(
             ScopeException.class, "scope",
             WaitTimeoutException.class, "wait_timeout",

@@ -37,6 +37,7 @@ struct operation {
     fairlock_cancel_token *token;
 };
 
+/* The state of one scenario run. */
 struct context {
     char run_id[24];
     /* The key whose warnings are reported. */
@@ -120,6 +121,7 @@ static size_t decode(char *text) {
     return (size_t)(to - text);
 }
 
+/* Percent-encodes spaces, control characters and the percent sign. */
 static void encode(const char *key, size_t length, char *to) {
     for (size_t at = 0; at < length; at++) {
         unsigned char byte = (unsigned char)key[at];
@@ -160,6 +162,7 @@ static struct operation *get_operation(struct context *context, const char *name
     for (int at = 0; at < context->count; at++) {
         if (strcmp(context->operations[at].name, name) == 0) found = &context->operations[at];
     }
+
     if (found == NULL && context->count < MAX_OPERATIONS) {
         found = &context->operations[context->count++];
         found->context = context;
@@ -188,6 +191,7 @@ static void acquired(void *data, fairlock_status status, fairlock_lock *lock) {
         char encoded[3 * 512 + 1], text[sizeof encoded + 40];
         encode(key, length, encoded);
         snprintf(text, sizeof text, "granted %s %llu", encoded, (unsigned long long)fairlock_lock_token(lock));
+
         pthread_mutex_lock(&mutex);
         operation->lock = lock;
         pthread_mutex_unlock(&mutex);
@@ -250,6 +254,7 @@ static void observe(const struct command *command) {
             snprintf(text, sizeof text, "leader %llu %s", (unsigned long long)token, encoded);
         }
         fairlock_result_free(result);
+
         report(command->operation, text);
         if (is(command, "leader")) return;
         status = fairlock_observe(client, command->words[2], FAIRLOCK_NUL_TERMINATED, token, &result);
@@ -268,18 +273,22 @@ static void acquire(struct command *command) {
     options.min_hold_ms = milliseconds(command, "min_hold", 0);
     options.release_after_disconnect_ms = milliseconds(command, "release_after_disconnect", 0);
     options.shared = has_flag(command, "shared");
+
     if (option(command, "limit") != NULL) options.limit = strtoull(option(command, "limit"), NULL, 10);
     if (option(command, "weight") != NULL) options.weight = strtoull(option(command, "weight"), NULL, 10);
     if (option(command, "deadline") != NULL) options.deadline_ms = fairlock_now_ms() + milliseconds(command, "deadline", 0);
+
     char *note = (char *)option(command, "value");
     if (note != NULL) options.value_length = decode(note);
     options.value = note;
+
     options.on_lost = on_lost;
     options.on_lost_data = operation;
     int cancellable = is_asynchronous(command);
     char *key = command->words[2];
     size_t length = decode(key);
     fairlock_client *client = command->context->client;
+
     fairlock_lock *lock = NULL;
     fairlock_status status;
     if (is(command, "acquire_all")) {
@@ -289,6 +298,7 @@ static void acquire(struct command *command) {
         for (char *word = strtok_r(key, ",", &rest); word != NULL; word = strtok_r(NULL, ",", &rest)) {
             keys[count++] = word;
         }
+
         if (cancellable) {
             fairlock_acquire_all_async(client, keys, NULL, count, &options, acquired, operation);
             return;
@@ -327,17 +337,20 @@ static void open_client(struct command *command) {
     options.name = name;
     options.secret = secret;
     options.ca_file = option(command, "ca_file");
+
     options.connect_timeout_ms = milliseconds(command, "connect_timeout", 0);
     options.retry_for_ms = (int64_t)milliseconds(command, "retry_for", 0);
     if (option(command, "retry_for") != NULL && options.retry_for_ms == 0) options.retry_for_ms = FAIRLOCK_NO_RETRY;
     if (listed != NULL && strcmp(listed, "listed") == 0) options.follow_redirects = FAIRLOCK_FOLLOW_LISTED;
     options.key_namespace = option(command, "namespace");
+
     const char *log_key = option(command, "log");
     if (log_key != NULL) {
         snprintf(command->context->log_key, sizeof command->context->log_key, "%s", log_key);
         options.on_log = report_log;
         options.on_log_data = command->context;
     }
+
     const char *prefix = option(command, "url_prefix");
     char servers[1024];
     snprintf(servers, sizeof servers, "%s%s", prefix != NULL ? prefix : "", option(command, "servers"));
@@ -350,6 +363,7 @@ static void execute(struct command *command) {
     struct operation *operation = command->operation;
     char text[64];
     fairlock_use_cancel_token(operation->token);
+
     const char *unknown = unknown_option(command);
     if (unknown != NULL) {
         snprintf(text, sizeof text, "unknown option %s", unknown);
@@ -415,6 +429,7 @@ static void *execute_on_thread(void *data) {
     execute(command);
     free(command->line);
     free(command);
+
     pthread_mutex_lock(&mutex);
     context->blocking--;
     pthread_mutex_unlock(&mutex);
@@ -432,6 +447,7 @@ static void end(struct context *context) {
     fairlock_client *client = context->blocking == 0 ? context->client : NULL;
     context->client = NULL;
     pthread_mutex_unlock(&mutex);
+
     /* A client stops reconnecting once it is closed and holds no lock. */
     for (int at = 0; at < context->count; at++) {
         pthread_mutex_lock(&mutex);
@@ -439,6 +455,7 @@ static void end(struct context *context) {
         pthread_mutex_unlock(&mutex);
         if (lock != NULL) fairlock_lock_detach(fairlock_lock_retain(lock));
     }
+
     /* Closing can block for a second, so use a thread. */
     pthread_t thread;
     if (client != NULL && pthread_create(&thread, NULL, close_on_thread, client) == 0) pthread_detach(thread);
@@ -490,6 +507,7 @@ int main(void) {
         free(command->line);
         free(command);
     }
+
     free(line);
     return 0;
 }

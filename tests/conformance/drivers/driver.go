@@ -38,6 +38,7 @@ type run struct {
 	locks, cancels, scopes sync.Map
 }
 
+// A command is a parsed line, without its run ID.
 type command struct {
 	verb, op  string
 	arguments []string
@@ -69,6 +70,7 @@ func (l keyLog) Handle(_ context.Context, record slog.Record) error {
 	for attr := range record.Attrs {
 		attrs[attr.Key] = attr.Value.String()
 	}
+
 	if attrs["key"] == l.key {
 		l.run.report("log", attrs["event"]+" "+strings.TrimPrefix(record.Message, "fairlock: "))
 	}
@@ -78,6 +80,7 @@ func (l keyLog) Handle(_ context.Context, record slog.Record) error {
 func main() {
 	// Scenarios lose locks on purpose.
 	slog.SetDefault(slog.New(slog.DiscardHandler))
+
 	runs := map[string]*run{}
 	fmt.Println("ready")
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
@@ -116,6 +119,7 @@ func (r *run) end() {
 	}
 }
 
+// unknownOption returns the first word after the verb's operands that is not an option, or "".
 func unknownOption(verb string, words []string) string {
 	operands, known := 1, callOptions
 	switch verb {
@@ -124,6 +128,7 @@ func unknownOption(verb string, words []string) string {
 	case "attach", "campaign", "token":
 		operands = 2
 	}
+
 	for at, word := range words {
 		if at >= operands && word != "" && !slices.Contains(known, strings.SplitAfter(word, "=")[0]) {
 			return word
@@ -196,8 +201,10 @@ func (r *run) start(c command) {
 		cancel.(context.CancelFunc)()
 		return
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	r.cancels.Store(c.op, cancel)
+
 	started := make(chan struct{})
 	proceed := sync.OnceFunc(func() { close(started) })
 	go func() {
@@ -213,6 +220,7 @@ func (r *run) start(c command) {
 	<-started
 }
 
+// execute runs a command, and returns the text to report unless the error is not nil.
 func (r *run) execute(ctx startContext, c command) (string, error) {
 	options := c.lockOptions()
 	granted := func(lock *fairlock.Lock, err error) (string, error) {
@@ -222,6 +230,7 @@ func (r *run) execute(ctx startContext, c command) (string, error) {
 		r.granted(c.op, lock)
 		return "", nil
 	}
+
 	switch c.verb {
 	case "open":
 		return "open", r.open(c)
@@ -259,10 +268,12 @@ func (r *run) execute(ctx startContext, c command) (string, error) {
 		ctx.started()
 		return "closed", r.client.Close()
 	}
+
 	lock, _ := r.locks.Load(c.arguments[0])
 	return r.executeOn(ctx, lock.(*fairlock.Lock), c)
 }
 
+// executeOn is like execute, for the commands that refer to a lock.
 func (r *run) executeOn(ctx startContext, lock *fairlock.Lock, c command) (string, error) {
 	switch c.verb {
 	case "check":
@@ -321,11 +332,13 @@ func (r *run) open(c command) (err error) {
 		ListedOnly:     c.options["follow_redirects"] == "listed",
 	}
 	if c.options["retry_for"] == "0" {
+		// Zero would select the default.
 		config.RetryFor = -1
 	}
 	if c.has("log") {
 		config.Logger = slog.New(keyLog{slog.DiscardHandler, r, c.options["log"]})
 	}
+
 	r.client, err = fairlock.New(config)
 	return err
 }
@@ -354,6 +367,7 @@ func (r *run) enterScope(ctx context.Context, c command) (string, error) {
 		<-exit
 		return nil
 	}, c.lockOptions()...)
+
 	if !entered {
 		return "", err
 	}
@@ -391,6 +405,7 @@ func formatError(err error) string {
 		return fmt.Sprintf("error wait_timeout %s %s %d %d",
 			holder.Key, holder.Name, holder.Age.Milliseconds(), details.Position)
 	}
+
 	for kind, name := range map[error]string{
 		fairlock.ErrWaitTimeout:        "wait_timeout",
 		fairlock.ErrConnectionFailed:   "connection_failed",

@@ -45,6 +45,7 @@ const CALL_OPTIONS = [
   'cancellable',
 ]
 
+/** Returns the first word after the verb's operands that is not an option. */
 function unknownOption(verb, words) {
   const known = verb === 'open' ? CLIENT_OPTIONS : CALL_OPTIONS
   const operands = { open: 0, attach: 2, campaign: 2, token: 2 }[verb] ?? 1
@@ -76,6 +77,7 @@ function key(encoded) {
   return Buffer.from(text).equals(bytes) ? text : bytes
 }
 
+/** Percent-encodes spaces, control characters and the percent sign. */
 function encode(key) {
   const escaped = []
   for (const byte of Buffer.from(key)) {
@@ -108,6 +110,7 @@ function formatError(error) {
   return `error ${error?.name} ${error?.message}`
 }
 
+/** The state of one scenario run. */
 class Context {
   client = null
   locks = new Map()
@@ -205,6 +208,7 @@ class Context {
   async call(verb, op, flags, options, signal) {
     const [first, second] = flags
     const lockOptions = this.lockOptions(op, flags, options, signal)
+
     switch (verb) {
       case 'open':
         return this.open(options)
@@ -279,8 +283,10 @@ class Context {
 
   async execute(verb, op, words) {
     if (verb === 'cancel') return this.aborts.get(op)?.abort()
+
     const unknown = unknownOption(verb, words)
     if (unknown) return this.report(op, `unknown option ${unknown}`)
+
     const flags = words.filter((word) => !word.includes('='))
     const options = Object.fromEntries(
       words
@@ -290,6 +296,7 @@ class Context {
           return [word.slice(0, at), word.slice(at + 1)]
         }),
     )
+
     const abort = new AbortController()
     this.aborts.set(op, abort)
     try {
@@ -302,6 +309,7 @@ class Context {
 
 const contexts = new Map()
 report('ready')
+
 for await (const line of createInterface({ input: process.stdin })) {
   const [runId, verb, op, ...words] = line.split(' ')
   if (verb === 'exit') process.exit(0)
@@ -312,6 +320,7 @@ for await (const line of createInterface({ input: process.stdin })) {
     contexts.delete(runId)
     continue
   }
+
   if (!contexts.has(runId)) contexts.set(runId, new Context(runId))
   contexts.get(runId).execute(verb, op, words)
 }

@@ -114,6 +114,7 @@ class Command:
         given: dict[str, Any] = {
             name: value for name, value in options.items() if value is not None
         }
+
         if (deadline := self.seconds("deadline")) is not None:
             given["deadline"] = time.monotonic() + deadline
         if "keep_alive" in self.arguments:
@@ -178,6 +179,7 @@ class Context:
                 )
             case _:
                 scope = self.client.lock(command.key, **options)
+
         self.scopes[command.op] = scope
         return getattr(scope, enter)()
 
@@ -250,6 +252,7 @@ def format_error(error: BaseException) -> str:
             return f"error lock_lost {error.reason}"
         case KeyboardInterrupt() | asyncio.CancelledError():
             return "error cancelled"
+
     names = {
         fairlock.WaitTimeout: "wait_timeout",
         fairlock.ConnectionFailed: "connection_failed",
@@ -346,6 +349,7 @@ def run_sync() -> None:
                 main_queue.put((context, command))
             elif not context.execute_immediate(command):
                 threading.Thread(target=sync_call, args=(context, command), daemon=True).start()
+
         # Exit without waiting for blocked calls.
         os._exit(0)
 
@@ -431,6 +435,7 @@ async def run_asyncio() -> None:
 
     threading.Thread(target=read, daemon=True).start()
     contexts: dict[str, Context] = {}
+
     while (line := await lines.get()) is not None:
         command = Command(line)
         context = contexts.setdefault(command.run_id, Context(command.run_id))

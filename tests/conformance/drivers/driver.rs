@@ -60,6 +60,7 @@ struct Command<'a> {
 fn main() {
     let mut contexts: HashMap<String, Context> = HashMap::new();
     report("ready");
+
     for line in std::io::stdin().lock().lines().map_while(Result::ok) {
         let mut words = line.split(' ');
         let run_id = words.next().unwrap_or_default().to_owned();
@@ -68,6 +69,7 @@ fn main() {
             op: words.next().unwrap_or_default(),
             arguments: words.collect(),
         };
+
         if command.verb == "end" {
             // Close the client so that it stops reconnecting.
             if let Some(client) = contexts.remove(&run_id).and_then(|context| context.client) {
@@ -75,6 +77,7 @@ fn main() {
             }
             continue;
         }
+
         let context = contexts.entry(run_id.clone()).or_insert_with(|| Context {
             run_id,
             ..Context::default()
@@ -89,6 +92,7 @@ impl Context {
         if let Some(word) = command.unknown_option() {
             return report(&format!("unknown option {word}"));
         }
+
         match command.verb {
             "open" => self.open(command),
             "acquire" | "acquire_all" | "attach" | "campaign" | "enter_scope" => {
@@ -153,6 +157,7 @@ impl Context {
                 self.run(command.op, observe, |()| String::new());
             }
             "fail_scope" => {
+                // A scope that returns early drops its lock.
                 let scope = |_lock: Arc<Lock>| -> Result<(), &'static str> { Err("scope") };
                 if let Err(error) = scope(self.take(command)) {
                     report(&format!("error {error}"));
@@ -173,6 +178,7 @@ impl Context {
         let mut builder = Client::builder()
             .servers(servers.concat())
             .namespace(command.option("namespace").unwrap_or_default());
+
         if let Some(name) = command.option("name") {
             builder = builder.name(decode(name));
         }
@@ -191,6 +197,7 @@ impl Context {
         if command.option("follow_redirects") == Some("listed") {
             builder = builder.follow_redirects(FollowRedirects::Listed);
         }
+
         if let Some(key) = command.option("log").map(decode) {
             let report = self.reporter("log");
             builder = builder.on_log(move |record| {
@@ -199,6 +206,7 @@ impl Context {
                 }
             });
         }
+
         let report = self.reporter(command.op);
         match builder.build() {
             Ok(client) => {
@@ -217,6 +225,7 @@ impl Context {
             "campaign" => client.election(key).campaign(decode(command.arguments[1])),
             _ => client.acquire(key),
         };
+
         if let Some(wait) = command.time("wait") {
             acquire = acquire.wait(wait);
         }
@@ -226,6 +235,7 @@ impl Context {
         self.run_acquire(acquire, command);
     }
 
+    /// Applies the options that all kinds of acquire share, and runs the call.
     fn run_acquire<T: Into<Option<Lock>> + Send + 'static>(
         &mut self,
         mut acquire: Acquire<T>,
@@ -246,6 +256,7 @@ impl Context {
         if let Some(time) = command.time("max_hold") {
             acquire = acquire.max_hold(time);
         }
+
         if command.has_flag("shared") {
             acquire = acquire.shared();
         }
@@ -258,6 +269,7 @@ impl Context {
         if let Some(value) = command.option("value") {
             acquire = acquire.value(decode(value));
         }
+
         let acquire = acquire.on_lost(self.loss_reporter(command.op));
         let granted = self.granted(command.op);
         self.run(command.op, acquire, move |lock| granted(lock.into()));
@@ -284,6 +296,7 @@ impl Context {
                 None => report("error cancelled"),
             }
         });
+
         if let Ok(call) = receiver.recv() {
             self.calls.insert(op.to_owned(), call);
         }
@@ -316,6 +329,7 @@ impl Context {
         move |reason| report(&format!("lost {reason}"))
     }
 
+    /// Returns a function that stores the lock of `op`, and formats the result.
     fn granted(&self, op: &str) -> impl FnOnce(Option<Lock>) -> String + Send + use<> {
         let (locks, op) = (self.locks.clone(), op.to_owned());
         move |lock| match lock {
@@ -373,6 +387,7 @@ impl Command<'_> {
         token.expect("valid token")
     }
 
+    /// Returns the first word after the verb's operands that is not an option.
     fn unknown_option(&self) -> Option<&str> {
         let (operands, known) = match self.verb {
             "open" => (0, CLIENT_OPTIONS),
@@ -442,9 +457,11 @@ fn format_error(error: &Error) -> String {
         ErrorKind::Cancelled => "cancelled",
         other => return format!("error {other:?}"),
     };
+
     format!("error {kind}")
 }
 
+/// Decodes percent escapes.
 fn decode(text: &str) -> Vec<u8> {
     let mut out = Vec::new();
     let mut bytes = text.bytes();
@@ -464,6 +481,7 @@ fn decode(text: &str) -> Vec<u8> {
     out
 }
 
+/// Percent-encodes spaces, control characters and the percent sign.
 fn encode(key: &[u8]) -> String {
     let mut out = Vec::new();
     for byte in key {
