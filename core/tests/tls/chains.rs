@@ -27,10 +27,12 @@ fn with_chain(subjects: &[&str]) -> Fixture {
         let [certificate, key] = fixture.identity(name);
         authority.issue(CertOptions::default(), &certificate, &key);
     };
+
     let mut authority = Authority::new("root");
     authority.write(&fixture.dir.join("ca.pem"));
     issue(&authority, "server");
     for subject in subjects {
+        // The second argument is the year of expiry.
         authority = authority.intermediate(subject, 4096);
     }
     issue(&authority, "chain");
@@ -42,6 +44,7 @@ fn accepts_a_chain_at_the_limits() {
     let fixture = with_chain(&["a", "a", "b", "c"]);
     let builder = fixture.builder("chain");
     let server = start(builder.tls_client_ca(fixture.dir.join("ca.pem"))).unwrap();
+
     let [certificate, key] = fixture.identity("chain");
     let client = fixture
         .options(&server)
@@ -56,6 +59,7 @@ fn client_rejects_an_excessive_chain() {
         let fixture = with_chain(subjects);
         let client = Client::builder().servers(fixture.foreign_server("chain"));
         let error = refused(client.ca_file(fixture.dir.join("ca.pem")));
+
         let expected = format!("invalid server certificate: the chain has {expected}");
         assert!(error.to_string().contains(&expected), "{error}");
     }
@@ -69,6 +73,7 @@ fn server_rejects_an_excessive_chain() {
             let builder = fixture.builder("server").tls_client_auth(auth);
             let server = start(builder.tls_client_ca(fixture.dir.join("ca.pem"))).unwrap();
             let mut stream = fixture.dial(&server, "ca.pem", Some("chain")).unwrap();
+
             let sent = stream.write_all(b"P\n");
             let error = sent.and_then(|()| stream.read(&mut [0])).unwrap_err();
             assert!(error.to_string().contains("CertificateUnknown"), "{error}");
@@ -83,6 +88,7 @@ fn own_excessive_chain_fails_at_startup() {
         let [certificate, key] = fixture.identity("chain");
         let client = fixture.options(&fixture.server());
         let client = client.cert_file(certificate).key_file(key).build();
+
         for error in [
             start(fixture.builder("chain")).unwrap_err().to_string(),
             client.unwrap_err().to_string(),

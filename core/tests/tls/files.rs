@@ -23,28 +23,35 @@ fn server_rejects_invalid_identity() {
     let fixture = Fixture::new();
     let [certificate, key] = fixture.identity("server");
     let broken = fixture.dir.join("broken.pem");
+    // Checks that startup fails with an error about `file`.
     let check = |certificate: &Path, key: &Path, file: &Path, expected: &str| {
         let (path, problem) = startup_error(certificate, key);
         assert_eq!(path, file, "{problem}");
         assert!(problem.contains(expected), "{problem}");
     };
+
     check(&broken, &key, &broken, "No such file");
     fs::write(&broken, "hello").unwrap();
     check(&broken, &key, &broken, "no certificate found");
     check(&certificate, &broken, &broken, "no private key found");
+
     let cut = fs::read_to_string(&certificate).unwrap();
     fs::write(&broken, &cut[..cut.len() / 2]).unwrap();
     check(&broken, &key, &broken, "malformed PEM file");
+
     let half = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
     fs::write(&broken, half).unwrap();
     check(&broken, &key, &broken, "malformed certificate");
+
     let encrypted =
         "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
     fs::write(&broken, encrypted).unwrap();
     check(&certificate, &broken, &broken, "private key is encrypted");
+
     let half = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";
     fs::write(&broken, half).unwrap();
     check(&certificate, &broken, &broken, "invalid private key");
+
     let [_, other_key] = fixture.identity("stranger");
     check(
         &certificate,
@@ -52,10 +59,13 @@ fn server_rejects_invalid_identity() {
         &other_key,
         "private key does not match the certificate in",
     );
+
     let [expired, expired_key] = fixture.identity("expired");
     check(&expired, &expired_key, &expired, "certificate: expired ");
+
     let ca = fixture.dir.join("ca.pem");
     check(&ca, &key, &ca, "found a CA certificate");
+
     let [client, client_key] = fixture.identity("client");
     check(&client, &client_key, &client, "wrong extended key usage");
 }
@@ -69,6 +79,7 @@ fn server_rejects_invalid_ca() {
         panic!("it started");
     };
     assert_eq!(path, none);
+
     let mut settings = Settings::default();
     settings.listen = Some("127.0.0.1:0".into());
     settings.tls_ca = Some(none.clone());
@@ -90,6 +101,7 @@ fn accepts_certificate_chain() {
     let mut chain = fs::read(&certificate).unwrap();
     chain.extend(fs::read(&between).unwrap());
     fs::write(&certificate, chain).unwrap();
+
     let server = start(fixture.builder("server")).unwrap();
     fixture.client(&server).connected().block().unwrap();
     let _ = key;
@@ -102,6 +114,7 @@ fn rejects_incomplete_settings() {
         change(&mut settings);
         settings.check().unwrap_err().name
     };
+
     assert_eq!(refused(&|s| s.tls_cert = Some("x".into())), "tls_cert");
     assert_eq!(refused(&|s| s.tls_key = Some("x".into())), "tls_key");
     assert_eq!(
@@ -109,6 +122,7 @@ fn rejects_incomplete_settings() {
         "tls_client_ca"
     );
     assert_eq!(refused(&|s| s.tls_ca = Some("x".into())), "tls_ca");
+
     for auth in [ClientAuth::Optional, ClientAuth::Required] {
         assert_eq!(
             refused(&|s| s.tls_client_auth = Some(auth)),
@@ -151,12 +165,14 @@ fn client_rejects_invalid_files() {
             assert!(error.to_string().contains(expected), "{error}");
         }
     };
+
     let base = || Client::builder().servers("localhost:1");
     refused(base().ca_file(file("no.pem")), &["no.pem", "No such file"]);
     refused(
         base().ca_file(file("client.key")),
         &["client.key", "no certificate"],
     );
+
     let ca = || base().ca_file(file("ca.pem"));
     refused(
         ca().cert_file(file("client.pem")),
@@ -166,6 +182,7 @@ fn client_rejects_invalid_files() {
         ca().key_file(file("client.key")),
         &["key_file", "cert_file"],
     );
+
     let mixed = ca()
         .cert_file(file("client.pem"))
         .key_file(file("server.key"));
@@ -174,6 +191,7 @@ fn client_rejects_invalid_files() {
         .cert_file(file("expired.pem"))
         .key_file(file("expired.key"));
     refused(late, &["expired.pem", "certificate: expired "]);
+
     refused(ca().server_name("not a name"), &["server_name"]);
     refused(ca().tls(false), &["ca_file", "tls"]);
 }
@@ -189,6 +207,7 @@ fn server_only_certificate_is_no_client_identity() {
         ..CertOptions::default()
     };
     ca.issue(options, &pem, &key);
+
     let builder = fixture.builder("server").tls_client_ca(&ca_file);
     let server = start(builder).unwrap();
     let client = fixture.options(&server).cert_file(&pem).key_file(&key);
@@ -213,6 +232,7 @@ B2FTuburHGYLUC29MuwwDhr+TJkvmggBs+dqoF5+Hvw5zzs+aoK5AXWqHc2rblJg
 0XBjwPAbN20sAiAI3zQGt+N//qI1rnn/kOMddx9aR5WPla+KjhevP64w6Q==
 -----END CERTIFICATE-----
 ";
+
     let fixture = Fixture::new();
     let ca = fs::read_to_string(fixture.dir.join("ca.pem")).unwrap();
     fixture.dir.write("ca.pem", &(ca + VERSION_1));

@@ -11,7 +11,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-/// A connection that the server closes sooner than this has not merely timed out.
+/// A connection that the server closes sooner than this has not merely reached the timeout of 5 s.
 const EARLIEST_TIMEOUT: Duration = Duration::from_millis(4500);
 
 #[test]
@@ -24,15 +24,20 @@ fn handshake_limit_evicts_oldest() {
     settings.max_handshakes = 3;
     settings.max_connections = 5;
     let server = start(Server::builder().settings(settings)).unwrap();
+
     let stalled = |_| {
         let mut socket = TcpStream::connect(server.address()).unwrap();
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+        // The first two bytes of a handshake record.
         socket.write_all(&[0x16, 3]).unwrap();
         socket
     };
+
     let begin = Instant::now();
     let mut first: Vec<TcpStream> = (0..3).map(stalled).collect();
     let mut fourth = stalled(3);
+
+    // The fourth handshake evicts the first, and only that one.
     let ends = |socket: &mut TcpStream| match socket.read(&mut [0; 10]) {
         Ok(count) => assert_eq!(count, 0),
         Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset),
@@ -44,6 +49,8 @@ fn handshake_limit_evicts_oldest() {
         let error = socket.read(&mut [0; 10]).unwrap_err();
         assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock);
     }
+
+    // A flood does not keep a real client out.
     let _flood: Vec<TcpStream> = (0..200).map(stalled).collect();
     let mut peer = fixture.peer(&server, "ca.pem").unwrap();
     assert!(peer.request("A k 30 5").starts_with("A k "));
@@ -57,6 +64,7 @@ fn answered_handshakes_are_not_evicted_and_block_no_others() {
     settings.max_handshakes = 2;
     let [certificate, key] = fixture.identity("server");
     let server = start(Server::builder().settings(settings).tls(certificate, key)).unwrap();
+
     let slow: Vec<_> = (0..5).map(|_| fixture.answered(&server)).collect();
     for stream in slow {
         assert_eq!(RawClient::over(stream).request("P"), "P");
@@ -74,6 +82,7 @@ fn rejects_unknown_ca() {
     let error = refused(fixture.options(&server));
     assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
     assert_message(&error, "not signed by a trusted CA");
+
     let stranger = Client::builder()
         .servers(server.address().to_string())
         .ca_file(fixture.dir.join("other-ca.pem"));
@@ -88,6 +97,7 @@ fn verifies_host_name() {
         &refused(fixture.options(&server)),
         "valid for db.example, not for 127.0.0.1",
     );
+
     let expected = fixture.options(&server).server_name("db.example");
     expected.build().unwrap().connected().block().unwrap();
 }
@@ -126,11 +136,13 @@ fn client_auth_modes() {
     for identity in [None, good, wrong] {
         connects(&off, identity).unwrap();
     }
+
     let optional = with(ClientAuth::Optional);
     connects(&optional, None).unwrap();
     connects(&optional, good).unwrap();
     let error = connects(&optional, wrong).unwrap_err();
     assert_message(&error, "the server rejected the client certificate");
+
     let required = with(ClientAuth::Required);
     connects(&required, good).unwrap();
     assert_message(
@@ -141,6 +153,7 @@ fn client_auth_modes() {
         &connects(&required, wrong).unwrap_err(),
         "the server rejected the client certificate",
     );
+
     let by_default = fixture
         .builder("server")
         .tls_client_ca(fixture.dir.join("ca.pem"));
@@ -156,6 +169,7 @@ fn detects_plaintext_server() {
     let plain = plain.unwrap();
     let error = refused(fixture.options(&plain));
     assert_message(&error, "the server does not use TLS on this port");
+
     let client = Client::new(plain.address().to_string()).unwrap();
     client.connected().block().unwrap();
 }
@@ -166,12 +180,14 @@ fn detects_plaintext_client() {
     let server = fixture.server();
     let error = refused(Client::builder().servers(server.address().to_string()));
     assert_message(&error, "this port requires TLS");
+
     let mut socket = TcpStream::connect(server.address()).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket.write_all(b"A k 30 5\n").unwrap();
     let mut answer = String::new();
     socket.read_to_string(&mut answer).unwrap();
     assert_eq!(answer, "E ? - syntax this port requires TLS\n");
+
     fixture.client(&server).connected().block().unwrap();
 }
 
@@ -189,11 +205,14 @@ fn time_until_closed(mut socket: TcpStream, begin: Instant) -> Duration {
 fn stalled_handshake_times_out() {
     let fixture = Fixture::new();
     let server = fixture.server();
+    // Connections stall before, at the start of and within the ClientHello. One more stalls after
+    // the server's answer.
     let beginnings = [
         &b""[..],
         b"\x16",
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
     ];
+
     // Start before connecting, so that the measured time is never too short.
     let begin = Instant::now();
     let stalled = beginnings.map(|beginning| {
@@ -206,10 +225,12 @@ fn stalled_handshake_times_out() {
     });
     let answered = fixture.answered(&server).sock;
     let answered = std::thread::spawn(move || time_until_closed(answered, begin));
+
     for thread in stalled.into_iter().chain([answered]) {
         let after = thread.join().unwrap();
         assert!(after >= EARLIEST_TIMEOUT, "{after:?}");
     }
+
     fixture.client(&server).connected().block().unwrap();
 }
 
@@ -217,11 +238,13 @@ fn stalled_handshake_times_out() {
 fn malformed_handshake_closes_connection() {
     let fixture = Fixture::new();
     let server = fixture.server();
+
     let begin = Instant::now();
     let mut socket = TcpStream::connect(server.address()).unwrap();
     socket
         .write_all(b"\x16\x03\x01\x00\x05hello, hello, hello")
         .unwrap();
+
     let after = time_until_closed(socket, begin);
     assert!(after < EARLIEST_TIMEOUT, "{after:?}");
     fixture.client(&server).connected().block().unwrap();
@@ -236,11 +259,13 @@ fn client_displaces_stalled_handshake() {
     let [certificate, key] = fixture.identity("server");
     let server = Server::builder().settings(settings).tls(certificate, key);
     let server = start(server).unwrap();
+
     // Four sockets may exceed the limit.
     let mut silent: Vec<TcpStream> = (0..7)
         .map(|_| TcpStream::connect(server.address()).unwrap())
         .collect();
     fixture.peer(&server, "ca.pem").unwrap().expect_no_reply();
+
     silent[0].set_read_timeout(Some(TIMEOUT)).unwrap();
     assert_eq!(silent[0].read(&mut [0]).unwrap(), 0);
     let status = view(&server).status().unwrap();
@@ -269,6 +294,7 @@ fn reports_eof_during_handshake() {
             let _ = socket.read(&mut [0; 4096]);
         }
     });
+
     let client = Client::builder()
         .servers(address)
         .ca_file(fixture.dir.join("ca.pem"));

@@ -36,6 +36,7 @@ fn node_with(
     settings.ephemeral = settings.data_dir.is_none();
     settings.cluster_secret = Some(Secret::new("sixteen-byte-key"));
     settings.failure_timeout = FAILURE_TIMEOUT;
+
     let [certificate, key] = fixture.identity(identity);
     Server::builder()
         .settings(settings)
@@ -63,6 +64,7 @@ fn replicates_and_hands_off() {
     let addresses = addresses();
     let [first, second] =
         [0, 1].map(|own| node_with(Settings::default(), &fixture, &addresses, own, "server"));
+
     let client = client(&fixture, &addresses.join(","), "ca.pem");
     let lock = client.acquire("k").block().unwrap();
     let direct = self::client(&fixture, &addresses[0], "ca.pem");
@@ -70,6 +72,7 @@ fn replicates_and_hands_off() {
         let status = direct.status().block().unwrap();
         status.standbys == [addresses[1].clone()]
     });
+
     first.stop_blocking().unwrap();
     eventually(
         "the handoff",
@@ -89,15 +92,20 @@ fn untrusted_peer_does_not_serve() {
                 if status.role == Role::Active && status.standbys.is_empty())
         });
     };
+
     let first = node(&fixture, &addresses, 0, "server");
     let first_client = client(&fixture, &addresses[0], "ca.pem");
     serves_alone(&first_client);
+
+    // Even after the time for an election, the second node grants nothing.
     let _second = node(&fixture, &addresses, 1, "stranger");
     let second_client = client(&fixture, &addresses[1], "other-ca.pem");
     let election = FAILURE_TIMEOUT + 3 * DISCOVERY;
     let asked = second_client.acquire("k").wait(election).block();
     assert!(asked.is_err(), "both nodes grant");
     serves_alone(&first_client);
+
+    // It takes over once the first has stopped.
     first.stop_blocking().unwrap();
     serves_alone(&second_client);
 }
@@ -111,6 +119,7 @@ fn refuses_to_reload_a_certificate_that_peers_would_reject() {
         let files = view(&node).reload_status().into_iter();
         Vec::from_iter(files.filter_map(|(_, file)| file.error))
     };
+
     let [certificate, key] = fixture.identity("server");
     let authority = Authority::new("new ca");
     authority.write(&fixture.dir.join("new-ca.pem"));
@@ -122,9 +131,13 @@ fn refuses_to_reload_a_certificate_that_peers_would_reject() {
         });
         assert!(fixture.peer(&node, "ca.pem").is_ok());
     };
+
+    // The nodes do not trust the new CA yet.
     issue(CertOptions::default());
     node.reload();
     assert_refused("peers would reject");
+
+    // They trust it now, but the certificate has the wrong name.
     issue(CertOptions {
         names: vec!["elsewhere".into()],
         ..CertOptions::default()
@@ -133,6 +146,7 @@ fn refuses_to_reload_a_certificate_that_peers_would_reject() {
         .dir
         .write("ca.pem", &(read("ca.pem") + &read("new-ca.pem")));
     assert_refused("elsewhere");
+
     issue(CertOptions::default());
     eventually("the reload", || errors().is_empty());
     assert!(fixture.peer(&node, "new-ca.pem").is_ok());
@@ -183,6 +197,7 @@ fn refuses_a_short_peer_secret() {
         let builder = Server::builder().settings(settings).tls(certificate, key);
         builder.start_blocking()
     };
+
     let assert_refused = |error: String, source: &str| {
         for part in [source, "at least 16 bytes", "openssl rand -hex 32"] {
             assert!(
@@ -191,10 +206,13 @@ fn refuses_a_short_peer_secret() {
             );
         }
     };
+
     let refusal = |configure: &dyn Fn(&mut Settings)| start(configure).unwrap_err().to_string();
     let short = || Some(Secret::new("fifteen-bytes-1"));
     assert_refused(refusal(&|s| s.secret = short()), "secret");
     assert_refused(refusal(&|s| s.cluster_secret = short()), "cluster_secret");
+
+    // Every secret in a file must be long enough.
     let both = "sixteen-byte-key\n\nfifteen-bytes-1";
     let file = fixture.dir.write("peer-secrets", both);
     let use_file = |s: &mut Settings| {
@@ -204,6 +222,7 @@ fn refuses_a_short_peer_secret() {
     };
     assert_refused(refusal(&use_file), "peer-secrets");
 
+    // A reload is checked too.
     fixture.dir.write("peer-secrets", "sixteen-byte-key");
     let node = start(&use_file).unwrap();
     fixture.dir.write("peer-secrets", both);
@@ -227,6 +246,7 @@ fn raft_commits() {
         settings.data_dir = Some(fixture.dir.join(&format!("node-{own}")));
         node_with(settings, &fixture, &addresses, own, "server")
     });
+
     let client = client(&fixture, &addresses.join(","), "ca.pem");
     let lock = client.acquire("k").block().unwrap();
     assert_eq!(lock.release().block(), Ok(true));

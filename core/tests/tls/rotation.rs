@@ -8,6 +8,7 @@ use fairlock_test_support::certificates::{Authority, CertOptions};
 use fairlock_test_support::{TIMEOUT, eventually};
 use std::fs;
 
+/// Replaces each file atomically.
 fn replace_identity(fixture: &Fixture, from: &str, to: &str) {
     for (from, to) in fixture.identity(from).iter().zip(fixture.identity(to)) {
         let sibling = to.with_extension("new");
@@ -68,8 +69,10 @@ fn reload_keeps_open_connections() {
     let server = fixture.server();
     let watch = Watch::new(&fixture, &server);
     assert!(trusts(&fixture, &server, "ca.pem") && !trusts(&fixture, &server, "other-ca.pem"));
+
     replace_identity(&fixture, "stranger", "server");
     server.reload();
+
     eventually("the new certificate", || {
         trusts(&fixture, &server, "other-ca.pem")
     });
@@ -83,6 +86,7 @@ fn reports_certificate_expiry() {
     let server = fixture.server();
     let end = || view(&server).certificate_expiry();
     assert_eq!(end(), Some(67_090_118_400), "the year 4096");
+
     let [certificate, key] = fixture.identity("server");
     let options = CertOptions {
         expiry_year: 2040,
@@ -91,6 +95,8 @@ fn reports_certificate_expiry() {
     Authority::new("another").issue(options, &certificate, &key);
     server.reload();
     eventually("the new certificate", || end() == Some(2_208_988_800));
+
+    // An intermediate that expires earlier limits the chain.
     let issuer = Authority::new("root").intermediate("issuer", 2039);
     issuer.issue(CertOptions::default(), &certificate, &key);
     server.reload();
@@ -102,6 +108,7 @@ fn reloads_changed_files() {
     let fixture = Fixture::new();
     let server = fixture.server();
     let watch = Watch::new(&fixture, &server);
+
     replace_identity(&fixture, "stranger", "server");
     eventually("the new certificate", || {
         trusts(&fixture, &server, "other-ca.pem")
@@ -115,6 +122,7 @@ fn invalid_files_keep_old_config() {
     let server = fixture.server();
     let [certificate, key] = fixture.identity("server");
     let good = (fs::read(&certificate).unwrap(), fs::read(&key).unwrap());
+
     let bad: [&dyn Fn(); 5] = [
         &|| fs::write(&certificate, "no certificate").unwrap(),
         &|| fs::remove_file(&certificate).unwrap(),
@@ -125,17 +133,20 @@ fn invalid_files_keep_old_config() {
         },
         &|| fs::remove_file(&key).unwrap(),
     ];
+
     let is_valid = || view(&server).reload_status()[0].1.error.is_none();
     for spoil in bad {
         spoil();
         server.reload();
         eventually("the error", || !is_valid());
         assert!(trusts(&fixture, &server, "ca.pem"), "the old one stays");
+
         fs::write(&certificate, &good.0).unwrap();
         fs::write(&key, &good.1).unwrap();
         server.reload();
         eventually("the restored files", is_valid);
     }
+
     replace_identity(&fixture, "stranger", "server");
     server.reload();
     eventually("the new certificate", || {
@@ -149,6 +160,7 @@ fn reloads_client_ca() {
     let clients = fixture.dir.join("clients.pem");
     fs::copy(fixture.dir.join("ca.pem"), &clients).unwrap();
     let server = start(fixture.builder("server").tls_client_ca(&clients)).unwrap();
+
     let connects = |identity: &str| {
         let [certificate, key] = fixture.identity(identity);
         let options = fixture
@@ -157,7 +169,9 @@ fn reloads_client_ca() {
             .key_file(key);
         options.build().unwrap().connected().block().is_ok()
     };
+
     assert!(connects("client"));
+
     fs::copy(fixture.dir.join("other-ca.pem"), &clients).unwrap();
     server.reload();
     eventually("the new CA", || connects("stranger"));
@@ -174,10 +188,14 @@ fn client_reloads_on_reconnect() {
     let client = Client::builder().servers(&address).ca_file(&trusted);
     let client = client.build().unwrap();
     client.connected().block().unwrap();
+
+    // While its CA file is invalid, the client keeps the previous contents.
     server.stop_blocking().unwrap();
     fs::write(&trusted, "no certificate").unwrap();
     let again = start(fixture.builder("server").listen(&address)).unwrap();
     eventually("a connection", || client.inspect("k").block().is_ok());
+
+    // It trusts a new CA without being told to reload.
     again.stop_blocking().unwrap();
     fs::copy(fixture.dir.join("other-ca.pem"), &trusted).unwrap();
     let _other = start(fixture.builder("stranger").listen(&address)).unwrap();
@@ -224,6 +242,7 @@ fn pipe_is_read_once_while_other_files_reload() {
         writer.write_all(contents).unwrap();
         (format!("/dev/fd/{}", reader.as_raw_fd()), reader)
     };
+
     let fixture = Fixture::new();
     let [certificate, key] = fixture.identity("server");
     let (key, _key_pipe) = pipe(&fs::read(key).unwrap());
@@ -231,6 +250,7 @@ fn pipe_is_read_once_while_other_files_reload() {
     let trusted = fixture.dir.join("other-ca.pem");
     let builder = fixture.builder("server").tls(certificate, key);
     let server = start(builder.tls_client_ca(&trusted).secret_file(&secret)).unwrap();
+
     fs::copy(fixture.dir.join("ca.pem"), trusted).unwrap();
     server.reload();
     let [certificate, key] = fixture.identity("client");

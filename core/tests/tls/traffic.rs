@@ -38,6 +38,8 @@ fn pipelines_requests() {
             done.fetch_add(1, Ordering::SeqCst);
         });
     }
+
+    // Each grant has its own timeout, so a slow machine need only make progress.
     for count in 1..=MANY {
         eventually("the next grant", || done.load(Ordering::SeqCst) >= count);
     }
@@ -60,6 +62,8 @@ fn slow_reader_gets_every_reply() {
     for number in 0..MANY {
         assert_eq!(peer.read_line(), format!("I {key} free 0 #{number}"));
     }
+
+    // Hold 3,000 long keys.
     for block in 0..30 {
         for number in 0..100 {
             peer.send_line(&format!("A {}{block}-{number} 3600 -", "y".repeat(500)));
@@ -68,6 +72,8 @@ fn slow_reader_gets_every_reply() {
             token(&peer.read_line());
         }
     }
+
+    // Several lists of them fill the buffers before the reader starts.
     let lists: String = (0..8).map(|_| "L - 3000\n").collect();
     peer.send(lists.as_bytes());
     std::thread::sleep(Duration::from_millis(300));
@@ -88,6 +94,7 @@ fn receives_large_reply() {
         let key = format!("{}{number}", "k".repeat(400));
         client.acquire(key).lease(LEASE).block().unwrap().detach();
     }
+
     for _ in 0..50 {
         let page = client.locks("", None, 1000).block().unwrap();
         assert_eq!(page.locks.len(), 200);
@@ -99,11 +106,13 @@ fn mixes_blocking_calls_and_callbacks() {
     let fixture = Fixture::new();
     let server = fixture.server();
     let client = fixture.client(&server);
+
     std::thread::scope(|scope| {
         for thread in 0..8 {
             let client = &client;
             scope.spawn(move || {
                 for round in 0..60 {
+                    // Every other round contends for the key that all threads share.
                     let key = if round % 2 == 0 { 99 } else { thread };
                     let lock = client.acquire(format!("k{key}")).wait(TIMEOUT);
                     let lock = if round % 3 == 0 {
@@ -116,6 +125,7 @@ fn mixes_blocking_calls_and_callbacks() {
             });
         }
     });
+
     let state = client.inspect("k99").block().unwrap();
     assert_eq!(state, KeyState::Free { waiters: 0 });
 }
@@ -131,6 +141,7 @@ fn shutdown_sends_close_notify() {
     eventually("the waiter", || {
         client.waiters("k", 1).block().unwrap().count == 1
     });
+
     server.stop_blocking().unwrap();
     assert!(peer.read_line().starts_with("E A k unavailable"));
     peer.expect_eof();
