@@ -17,7 +17,7 @@ fn reported_by_standby(active: usize, term: u32) -> Scenario {
     let heartbeat = Heartbeat {
         term,
         active: Some((id(active), sim.election(active).incarnation())),
-        ..s.election(2).heartbeat()
+        ..sim.election(2).heartbeat()
     };
     sim.inject_heartbeat(2, 0, heartbeat);
     sim.run(1000);
