@@ -4,9 +4,8 @@ use crate::fixture::*;
 
 /// Attaches to a grant of `k`, with a lease of 1 s.
 fn attach(f: &mut Fixture, from: ConnectionId, token: Token, tag: Option<Tag>) -> Option<Token> {
-    let result = f
-        .engine
-        .attach(f.now, from, key("k"), token, Millis(1000), tag);
+    let lease = Millis(1000);
+    let result = f.engine.attach(f.now, from, key("k"), token, lease, tag);
     f.engine.check_invariants();
     result.unwrap()
 }
@@ -22,7 +21,8 @@ fn only_one_attach_succeeds() {
 
     assert_eq!(attach(&mut f, c, old.token, tag(1, 0)), None);
     assert_eq!(attach(&mut f, b, old.token, tag(2, 0)), None);
-    assert!(!f.renew("k", old, LEASE) && !f.release("k", old));
+    assert!(!f.renew("k", old, LEASE));
+    assert!(!f.release("k", old));
     assert_eq!(f.standby().contents(), f.contents());
 
     // The waiter was not served in between, and the new lease applies.
@@ -58,10 +58,7 @@ fn keeps_mode_value_and_min_hold() {
         value: Some(Value::new(b"v").unwrap()),
         ..Millis(LEASE).into()
     };
-    let old = granted(
-        f.engine
-            .acquire(f.now, a, key("k"), options, Wait::No, None),
-    );
+    let old = granted(f.submit(a, "k", options, Wait::No, None));
     f.queue(a, "k", None);
     f.advance(4000);
 
@@ -74,7 +71,7 @@ fn keeps_mode_value_and_min_hold() {
     assert_eq!(attach(&mut f, b, new, None), None, "the grant is retained");
 
     // The minimum hold time still counts from the original grant.
-    f.expect_grant_after(6000, a);
+    f.expect_grant_after(10_000 - 4000, a);
 }
 
 #[test]
@@ -91,7 +88,8 @@ fn merge_does_not_restore_old_token() {
 #[test]
 fn only_winner_of_conflict_can_be_attached() {
     let (mut f, [a, b]) = setup();
-    let (loser, winner) = (f.hold(a, "k").token, foreign(3, "k", 5));
+    let loser = f.hold(a, "k").token;
+    let winner = foreign(3, "k", 5);
     f.merge(&winner);
     f.engine.advance_term(f.now, term(2)).unwrap();
     f.advance(0);
@@ -105,7 +103,8 @@ fn only_winner_of_conflict_can_be_attached() {
 #[test]
 fn attach_during_conflict_scan_leaves_one_holder() {
     let (mut f, [a, b]) = setup();
-    let (lower, higher) = (f.hold(a, "k").token, foreign(3, "k", 5));
+    let lower = f.hold(a, "k").token;
+    let higher = foreign(3, "k", 5);
     f.merge(&higher);
     f.engine.advance_term(f.now, term(2)).unwrap();
 
@@ -123,9 +122,7 @@ fn leader_stays_the_leader() {
         campaign: true,
         ..Millis(LEASE).into()
     };
-    let result = f
-        .engine
-        .acquire(f.now, a, key("k"), options, Wait::No, None);
+    let result = f.submit(a, "k", options, Wait::No, None);
 
     let new = attach(&mut f, b, granted(result).token, None);
     let standby = f.standby();
@@ -142,7 +139,7 @@ fn retry_ends_one_grant_although_attaches_reuse_its_tag() {
             mode: Mode::Shared,
             ..Millis(LEASE).into()
         };
-        granted(f.engine.acquire(f.now, a, key("k"), options, Wait::No, tag))
+        granted(f.submit(a, "k", options, Wait::No, tag))
     };
 
     // Ten holders get the same tag, and then a lease of 1 s that runs out.

@@ -27,7 +27,8 @@ fn valid(f: &Fixture) -> Vec<bool> {
 
 /// Returns a loser of client 1, and the winner that was merged.
 fn conflict(f: &mut Fixture, connection: ConnectionId) -> (GrantId, Grant) {
-    let (loser, winner) = (f.hold(connection, "k"), foreign(3, "k", 5));
+    let loser = f.hold(connection, "k");
+    let winner = foreign(3, "k", 5);
     f.merge(&winner);
     f.engine.advance_term(f.now, term(2)).unwrap();
     f.advance(0);
@@ -130,11 +131,7 @@ fn loser_is_reported_once_and_stays_stale() {
     f.advance(0);
     assert_eq!(f.ended(), []);
 
-    let lease = Millis(LEASE);
-    let attached = f
-        .engine
-        .attach(f.now, b, key("k"), loser.token, lease, None);
-    assert_eq!(attached, Ok(None));
+    assert_eq!(f.attach(b, "k", loser.token), None);
     assert!(!f.renew("k", loser, LEASE));
 
     let mut standby = f.standby();

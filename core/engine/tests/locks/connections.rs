@@ -8,7 +8,8 @@ fn grant_outlives_connection() {
     let grant = f.hold(a, "k");
     f.disconnect(a, &[]);
     f.advance(LEASE - 1);
-    assert!(f.renew("k", grant, LEASE) && f.release("k", grant));
+    assert!(f.renew("k", grant, LEASE));
+    assert!(f.release("k", grant));
 }
 
 #[test]

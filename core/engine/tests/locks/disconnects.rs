@@ -19,14 +19,7 @@ fn request(
     options: GrantOptions,
 ) -> AcquireResult {
     let number = name.bytes().map(u64::from).sum();
-    f.engine.acquire(
-        f.now,
-        from,
-        key(name),
-        options,
-        Wait::Forever,
-        tag(number, 0),
-    )
+    f.submit(from, name, options, Wait::Forever, tag(number, 0))
 }
 
 /// Returns client 1's connection and grant of `k`, and a connection that waits for the key.
@@ -116,9 +109,7 @@ fn attach_and_demotion_drop_the_option() {
         f.disconnect(holder, &[]);
 
         if attach {
-            let lease = Millis(LEASE);
-            let attached = f.engine.attach(f.now, waiter, key("k"), token, lease, None);
-            assert!(attached.unwrap().is_some());
+            assert!(f.attach(waiter, "k", token).is_some());
         } else {
             f.engine.demote();
             f.promote(Leases::Exact);
@@ -153,8 +144,7 @@ fn waiter_keeps_the_option_and_min_hold_applies() {
 fn mass_expiry_does_not_delay_the_timer() {
     let (mut f, [a, b]) = setup();
     f.request_many(a, 1000);
-    let engine = &mut f.engine;
-    granted(engine.acquire(f.now, b, key("job"), options(DELAY), Wait::No, None));
+    granted(f.submit(b, "job", options(DELAY), Wait::No, None));
 
     // The timer becomes due together with the 1000 leases.
     f.advance(LEASE - DELAY);
@@ -170,8 +160,7 @@ fn many_grants_end_in_batches_after_their_own_delays() {
     // A third of the grants lack the option, and the others have one of two delays.
     for index in 0..3000 {
         let options = options([0, DELAY, 2 * DELAY][index % 3]);
-        let engine = &mut f.engine;
-        granted(engine.acquire(f.now, a, key(&index.to_string()), options, Wait::No, None));
+        granted(f.submit(a, &index.to_string(), options, Wait::No, None));
     }
 
     f.disconnect(a, &[]);

@@ -108,10 +108,31 @@ impl Fixture {
         wait: Wait,
         tag: Option<Tag>,
     ) -> AcquireResult {
+        let result = self.submit(from, name, Millis(lease), wait, tag);
+        self.checked(result)
+    }
+
+    /// Acquires with any options. It does not check the invariants, so it also suits large tables.
+    pub(crate) fn submit(
+        &mut self,
+        from: ConnectionId,
+        name: &str,
+        options: impl Into<GrantOptions>,
+        wait: Wait,
+        tag: Option<Tag>,
+    ) -> AcquireResult {
+        self.engine
+            .acquire(self.now, from, key(name), options, wait, tag)
+    }
+
+    /// Attaches to a grant with the default lease, and returns its new token unless it is stale.
+    #[track_caller]
+    pub(crate) fn attach(&mut self, from: ConnectionId, name: &str, token: Token) -> Option<Token> {
+        let lease = Millis(LEASE);
         let result = self
             .engine
-            .acquire(self.now, from, key(name), Millis(lease), wait, tag);
-        self.checked(result)
+            .attach(self.now, from, key(name), token, lease, None);
+        result.unwrap()
     }
 
     /// Acquires with the default lease and an unlimited wait.
@@ -143,14 +164,7 @@ impl Fixture {
     /// Requests the keys `k0`, `k1` and so on.
     pub(crate) fn request_many(&mut self, from: ConnectionId, count: usize) {
         for name in (0..count).map(|number| format!("k{number}")) {
-            self.engine.acquire(
-                self.now,
-                from,
-                key(&name),
-                Millis(LEASE),
-                Wait::Forever,
-                None,
-            );
+            self.submit(from, &name, Millis(LEASE), Wait::Forever, None);
         }
     }
 

@@ -27,7 +27,12 @@ fn seeds(target: &str) -> impl Iterator<Item = Vec<u8>> {
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn line_seeds() {
-    assert!(seeds("line").inspect(|data| line::check(data)).count() > 0);
+    let mut count = 0;
+    for data in seeds("line") {
+        line::check(&data);
+        count += 1;
+    }
+    assert!(count > 0);
 }
 
 #[test]

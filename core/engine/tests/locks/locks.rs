@@ -43,7 +43,7 @@ fn lease_never_expires_early() {
     f.queue(b, "k", None);
 
     // One microsecond before the lease of 7 ms ends.
-    f.now.0 += 6999;
+    f.now.0 += 7000 - 1;
     f.handle_timeout(100);
     assert_eq!(f.completions(), []);
 
@@ -61,10 +61,12 @@ fn stale_tokens_have_no_effect() {
 
     let released = f.hold(a, "k");
     assert!(f.release("k", released));
-    let (current, other_key) = (f.hold(a, "k"), f.hold(a, "other"));
+    let current = f.hold(a, "k");
+    let other_key = f.hold(a, "other");
 
     for stale in [expired, released, other_key] {
-        assert!(!f.release("k", stale) && !f.renew("k", stale, LEASE));
+        assert!(!f.release("k", stale));
+        assert!(!f.renew("k", stale, LEASE));
     }
     assert_eq!(f.row("k").token, current.token);
 }
@@ -103,7 +105,7 @@ fn wait_has_one_outcome() {
 
 #[test]
 fn unlimited_wait_lasts_years() {
-    const YEAR: u64 = 31_536_000_000;
+    const YEAR: u64 = 365 * 24 * 60 * 60 * 1000;
     let (mut f, [a, b]) = setup();
     let grant = f.hold(a, "k");
     f.queue(b, "k", None);
@@ -149,11 +151,15 @@ fn failed_requests_leave_no_state() {
 fn mass_expiry_does_not_delay_other_users() {
     for flood_of_waits in [false, true] {
         let (mut f, [flooder, holder, waiter]) = setup();
+
+        // One user has 2000 leases, or as many waits for one key, that all end after `LEASE`.
         let lease = if flood_of_waits { 2 * LEASE } else { LEASE };
-        for name in (0..2000).map(|number| format!("k{}", number * u32::from(!flood_of_waits))) {
-            f.engine
-                .acquire(f.now, flooder, key(&name), Millis(lease), wait(LEASE), None);
+        for number in 0..2000 {
+            let name = format!("k{}", if flood_of_waits { 0 } else { number });
+            f.submit(flooder, &name, Millis(lease), wait(LEASE), None);
         }
+
+        // Another user's leases end a millisecond later, and all timers are then due at once.
         granted(f.acquire(holder, "job", LEASE + 1, Wait::No, None));
         let renewed = granted(f.acquire(holder, "renewed", LEASE + 1, Wait::No, None));
         f.queue(waiter, "job", None);
@@ -173,10 +179,8 @@ fn mass_expiry_does_not_delay_other_users() {
         // The flooder keeps only its long lease, if it has one.
         f.advance(1);
         let stats = f.engine.stats();
-        assert_eq!(
-            (stats.held, stats.waiting),
-            (2 + u64::from(flood_of_waits), 0)
-        );
+        assert_eq!(stats.held, 2 + u64::from(flood_of_waits));
+        assert_eq!(stats.waiting, 0);
     }
 }
 
@@ -188,7 +192,7 @@ fn mass_expiry_respects_budget() {
 
     // Each of the 10,000 expirations grants its key to a waiter.
     f.advance(LEASE - 1);
-    f.now.0 += 1000;
+    f.now = f.now.after(Millis(1));
     for call in 1..=100 {
         assert_eq!(f.engine.handle_timeout(f.now, 100), call < 100);
         assert_eq!(f.completions().len(), 100);

@@ -46,14 +46,14 @@ fn only_new_requests_are_rejected() {
 
     // A merge exceeds the limit, so the node stays full while the requests below end.
     f.merge(&foreign(3, "merged", 200));
-    let [a, b] = [1, 2].map(|client| f.connect(client));
+    let a = f.connect(1);
+    let b = f.connect(2);
 
     assert_eq!(f.request(a, "k", tag(1, 1)), Granted(held));
     f.queue(b, "k", tag(1, 1));
     assert!(f.renew("k", held, LEASE));
-    let (token, lease) = (f.row("k0").token, Millis(LEASE));
-    let attached = f.engine.attach(f.now, b, key("k0"), token, lease, None);
-    assert!(matches!(attached, Ok(Some(_))));
+    let token = f.row("k0").token;
+    assert!(f.attach(b, "k0", token).is_some());
 
     assert!(f.release("k", held));
     f.expect_grant(b);
@@ -76,17 +76,17 @@ fn retry_and_attach_from_new_connections_add_no_charge() {
     f.hold(a, "unchanged");
     let before = f.engine.stats().memory_used;
 
-    let [b, c] = [1, 2].map(|client| f.connect(client));
+    let b = f.connect(1);
+    let c = f.connect(2);
     assert_eq!(f.request(b, "retried", tag(1, 1)), Granted(retried));
-    let engine = &mut f.engine;
-    let attached = engine.attach(f.now, c, key("attached"), token, Millis(LEASE), None);
-    assert!(matches!(attached, Ok(Some(_))));
+    assert!(f.attach(c, "attached", token).is_some());
     assert_eq!(f.engine.stats().memory_used, before);
 }
 
 #[test]
 fn replication_and_merges_exceed_the_limit() {
-    let ((mut large, [a]), (mut small, [b])) = (setup(), limited());
+    let (mut large, [a]) = setup();
+    let (mut small, [b]) = limited();
     large.request_many(a, 1000);
     (1..=100).for_each(|counter| stale_release(&mut large, 1, counter));
 

@@ -5,7 +5,8 @@ use crate::fixture::*;
 #[test]
 fn key_stays_held_until_both_grants_end() {
     let (mut f, [a, b]) = setup();
-    let (own, theirs) = (f.hold(a, "k"), foreign(3, "k", 5));
+    let own = f.hold(a, "k");
+    let theirs = foreign(3, "k", 5);
     f.queue(b, "k", None);
 
     f.merge(&theirs);
@@ -63,7 +64,8 @@ fn same_token_keeps_later_attempt() {
 fn retry_waits_for_other_holder() {
     for merge_first in [false, true] {
         let (mut f, [a, b]) = setup();
-        let (own, theirs) = (f.hold(a, "k"), foreign(2, "k", 5));
+        let own = f.hold(a, "k");
+        let theirs = foreign(2, "k", 5);
         if merge_first {
             f.merge(&theirs);
         }
@@ -118,7 +120,8 @@ fn superseded_waiter_gets_no_grant() {
 #[test]
 fn only_release_leaves_tombstone() {
     let (mut f, [a]) = setup();
-    let [released, expired] = ["released", "expired"].map(|name| f.hold(a, name));
+    let released = f.hold(a, "released");
+    let expired = f.hold(a, "expired");
     let copies: Vec<_> = f.engine.table().grants(f.now).collect();
 
     f.release("released", released);
@@ -132,7 +135,8 @@ fn only_release_leaves_tombstone() {
 #[test]
 fn merged_release_waits_while_paused() {
     let (mut f, [a, b]) = setup();
-    let [first, last] = ["k", "other"].map(|name| f.hold(a, name).token);
+    let first = f.hold(a, "k").token;
+    let last = f.hold(a, "other").token;
     f.queue(b, "k", None);
     f.engine.set_paused(true);
 

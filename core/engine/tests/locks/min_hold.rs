@@ -12,14 +12,7 @@ fn request(f: &mut Fixture, from: ConnectionId, lease: u64, attempt: u32) -> Acq
         min_hold: Millis(MIN_HOLD),
         ..GrantOptions::default()
     };
-    f.engine.acquire(
-        f.now,
-        from,
-        key("k"),
-        options,
-        Wait::Forever,
-        tag(1, attempt),
-    )
+    f.submit(from, "k", options, Wait::Forever, tag(1, attempt))
 }
 
 /// Returns a fixture in which the first connection holds `k` and the second waits for it.
@@ -35,7 +28,8 @@ fn release_retains_key() {
     let (mut f, [_, b], grant) = contended(LEASE);
     f.advance(100);
     assert!(f.release("k", grant));
-    assert!(!f.release("k", grant) && !f.renew("k", grant, LEASE));
+    assert!(!f.release("k", grant));
+    assert!(!f.renew("k", grant, LEASE));
 
     assert_eq!(f.row("k").remaining, Millis(MIN_HOLD - 100));
     f.expect_grant_after(MIN_HOLD - 100, b);
@@ -47,7 +41,8 @@ fn release_retains_key() {
 fn expiry_retains_key() {
     let (mut f, [_, b], grant) = contended(SHORT_LEASE);
     f.advance(SHORT_LEASE);
-    assert!(!f.renew("k", grant, LEASE) && !f.release("k", grant));
+    assert!(!f.renew("k", grant, LEASE));
+    assert!(!f.release("k", grant));
 
     f.expect_grant_after(MIN_HOLD - SHORT_LEASE, b);
     let stats = f.engine.stats();
@@ -175,7 +170,8 @@ fn survives_snapshot() {
 
 #[test]
 fn merge_prefers_release_then_lease() {
-    let (released, expired) = (Some(EndReason::Released), Some(EndReason::Expired));
+    let released = Some(EndReason::Released);
+    let expired = Some(EndReason::Expired);
     let copy = |retained| Grant {
         retained,
         tag: tag(1, 0).filter(|_| retained != released),

@@ -19,20 +19,16 @@ fn options(mode: Mode) -> GrantOptions {
 }
 
 fn request(f: &mut Fixture, from: ConnectionId, mode: Mode, tag: Option<Tag>) -> AcquireResult {
-    let result = f
-        .engine
-        .acquire(f.now, from, key("k"), options(mode), Wait::Forever, tag);
+    let result = f.submit(from, "k", options(mode), Wait::Forever, tag);
     f.engine.check_invariants();
     result
 }
 
 /// Returns the connections that have been granted a key since the last call.
 fn recipients(f: &mut Fixture) -> Vec<ConnectionId> {
-    let grants = f
-        .completions()
-        .into_iter()
-        .filter(|(_, outcome)| matches!(outcome, WaitOutcome::Granted(_)));
-    grants.map(|(to, _)| to).collect()
+    let mut completions = f.completions();
+    completions.retain(|(_, outcome)| matches!(outcome, WaitOutcome::Granted(_)));
+    completions.into_iter().map(|(to, _)| to).collect()
 }
 
 #[test]
@@ -70,22 +66,17 @@ fn departing_head_unblocks_the_queue() {
         },
         |f, writer| _ = f.deny(writer, |_| false),
     ];
-    let modes = [(Shared, Exclusive), (permit(3), permits(3, 3))];
-    for (depart, (light, heavy)) in departures.iter().flat_map(|f| modes.map(|pair| (f, pair))) {
-        let (mut f, [a, b, writer]) = setup();
-        request(&mut f, a, light, None);
-        f.engine.acquire(
-            f.now,
-            writer,
-            key("k"),
-            options(heavy),
-            wait(1000),
-            tag(1, 0),
-        );
-        request(&mut f, b, light, None);
-        request(&mut f, a, light, None);
-        depart(&mut f, writer);
-        assert_eq!(recipients(&mut f), [b, a]);
+    for depart in departures {
+        for (light, heavy) in [(Shared, Exclusive), (permit(3), permits(3, 3))] {
+            let (mut f, [a, b, writer]) = setup();
+            request(&mut f, a, light, None);
+            f.submit(writer, "k", options(heavy), wait(1000), tag(1, 0));
+            request(&mut f, b, light, None);
+            request(&mut f, a, light, None);
+
+            depart(&mut f, writer);
+            assert_eq!(recipients(&mut f), [b, a]);
+        }
     }
 }
 
@@ -143,12 +134,11 @@ fn retry_and_attach_do_not_check_the_limit_again() {
     granted(request(&mut f, b, permits(6, 8), None));
 
     assert_eq!(request(&mut f, a, permits(2, 2), tag(1, 1)), Granted(old));
-    let attached = f
-        .engine
-        .attach(f.now, b, key("k"), old.token, Millis(LEASE), None);
+
+    let attached = f.attach(b, "k", old.token);
     let holders = f.engine.table().holders(f.now, key("k"), None);
     let row = holders.last().unwrap();
-    assert_eq!(attached, Ok(Some(row.token)));
+    assert_eq!(attached, Some(row.token));
     assert_eq!((row.mode, row.held_weight), (permits(2, 2), 8));
 }
 
@@ -214,10 +204,7 @@ fn retained_permit_counts() {
         min_hold: Millis(100),
         ..options(permits(2, 3))
     };
-    let first = granted(
-        f.engine
-            .acquire(f.now, a, key("k"), options, Wait::No, tag(1, 0)),
-    );
+    let first = granted(f.submit(a, "k", options, Wait::No, tag(1, 0)));
     granted(request(&mut f, a, permit(3), tag(2, 0)));
 
     f.release("k", first);
@@ -289,8 +276,7 @@ fn keys_take_turns_granting_readers() {
     for (from, name) in [(a, "j"), (b, "k")] {
         f.hold(from, name);
         for _ in 0..30 {
-            f.engine
-                .acquire(f.now, from, key(name), options(Shared), Wait::Forever, None);
+            f.submit(from, name, options(Shared), Wait::Forever, None);
         }
     }
 
@@ -317,14 +303,7 @@ fn snapshot_keeps_modes_and_values() {
             value: Value::new(value).ok(),
             ..options(permit(2))
         };
-        f.engine.acquire(
-            f.now,
-            a,
-            key("k"),
-            options,
-            Wait::Forever,
-            tag(value[0].into(), 0),
-        );
+        f.submit(a, "k", options, Wait::Forever, tag(value[0].into(), 0));
     }
 
     let chunk = SnapshotCursor::default().next_chunk(f.engine.table(), f.now, usize::MAX);

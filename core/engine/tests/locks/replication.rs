@@ -6,17 +6,21 @@ use crate::fixture::*;
 fn standby_is_passive() {
     let (mut f, [a]) = setup();
     let grant = granted(f.request(a, "k", tag(1, 0)));
-    let mut s = f.standby();
-    let a = s.connect(1);
-    assert!(matches!(s.try_acquire(a, "other"), Rejected(_)));
-    assert!(!s.release("k", grant) && !s.renew("k", grant, LEASE));
-    assert!(!s.cancel(a, "k", tag(1, 1)));
-    s.merge(&foreign(2, "other", 1));
-    s.disconnect(a, &[grant]);
-    s.advance(2 * LEASE);
-    assert!(!s.engine.has_records());
-    assert_eq!((s.engine.stats().held, s.engine.stats().granted), (1, 0));
-    assert_eq!(s.row("k").owner.user, user(1));
+
+    let mut standby = f.standby();
+    let a = standby.connect(1);
+    assert!(matches!(standby.try_acquire(a, "other"), Rejected(_)));
+    assert!(!standby.release("k", grant));
+    assert!(!standby.renew("k", grant, LEASE));
+    assert!(!standby.cancel(a, "k", tag(1, 1)));
+    standby.merge(&foreign(2, "other", 1));
+    standby.disconnect(a, &[grant]);
+    standby.advance(2 * LEASE);
+
+    assert!(!standby.engine.has_records());
+    assert_eq!(standby.engine.stats().held, 1);
+    assert_eq!(standby.engine.stats().granted, 0);
+    assert_eq!(standby.row("k").owner.user, user(1));
 }
 
 #[test]
@@ -62,7 +66,8 @@ fn restarted_lease_survives_a_short_renewal_and_a_snapshot() {
     new.advance(2000);
     assert!(new.renew("k", grant, 1));
 
-    let (mut cursor, mut loader) = (SnapshotCursor::default(), SnapshotLoader::default());
+    let mut cursor = SnapshotCursor::default();
+    let mut loader = SnapshotLoader::default();
     while let Some(chunk) = cursor.next_chunk(new.engine.table(), new.now, 1) {
         loader.load_chunk(new.now, 0, &chunk).unwrap();
     }
@@ -131,7 +136,8 @@ fn install_keeps_connections() {
 
     f.engine.install(LockTable::default());
     assert_eq!(f.completions(), [(b, WaitOutcome::Redirected)]);
-    assert!(!f.engine.has_records() && !f.engine.table().holds(grant));
+    assert!(!f.engine.has_records());
+    assert!(!f.engine.table().holds(grant));
 
     f.promote(Leases::Restart);
     f.hold(b, "k");
@@ -148,7 +154,8 @@ fn pause_postpones_records() {
     f.engine.set_paused(true);
     f.disconnect(b, &[]);
     f.advance(LEASE);
-    assert!(!f.handle_timeout(100) && f.engine.restart_lease(f.now, grant));
+    assert!(!f.handle_timeout(100));
+    assert!(f.engine.restart_lease(f.now, grant));
     assert!(!f.engine.has_records());
 
     f.engine.set_paused(false);
@@ -161,7 +168,8 @@ fn restarted_lease_is_replicated() {
     let (mut f, [a]) = setup();
     let grant = f.hold(a, "k");
     let mut standby = f.standby();
-    assert!(f.engine.restart_lease(f.now, grant) && !f.engine.has_records());
+    assert!(f.engine.restart_lease(f.now, grant));
+    assert!(!f.engine.has_records());
 
     f.advance(1000);
     assert!(f.engine.restart_lease(f.now, grant));
@@ -187,7 +195,8 @@ fn inconsistent_records_are_rejected() {
         lease,
         ..
     } = foreign(3, "k", 1);
-    let (k, waiter) = (|| key("k").to_key(), WaiterId(1));
+    let k = || key("k").to_key();
+    let waiter = WaiterId(1);
     let mut records = f.contents();
     records.retain(|record| matches!(record, Record::Granted(_) | Record::Enqueued(_)));
     records.extend([
@@ -238,12 +247,13 @@ fn inconsistent_records_are_rejected() {
 fn fields_cannot_inject_lines() {
     let name = NameRef::parse(b"n").unwrap();
     let owner = Owner::new(None, None, name, "far:1").into();
-    let mut payload = Vec::new();
-    Record::Granted(Grant {
+    let record = Record::Granted(Grant {
         owner,
         ..foreign(1, "k", 1)
-    })
-    .encode(&mut payload);
+    });
+    let mut payload = Vec::new();
+    record.encode(&mut payload);
+
     // Decodes the record after replacing the first occurrence of `byte` with a newline.
     let with_newline = |byte| {
         let mut damaged = payload.clone();
@@ -280,7 +290,8 @@ fn promotion_is_batched() {
         assert!(waiting - left <= 200);
         waiting = left;
     }
-    assert!(waiting <= 200 && new.engine.stats().waiting == 0);
+    assert!(waiting <= 200);
+    assert!(new.engine.stats().waiting == 0);
 
     new.advance(LEASE - 1);
     assert_eq!(new.engine.stats().held, 1000);

@@ -2,6 +2,9 @@
 
 use crate::fixture::*;
 
+/// The default `dedup_retention`.
+const DEDUP_RETENTION: u64 = 600_000;
+
 #[test]
 fn retry_returns_grant_and_renews() {
     let (mut f, [a]) = setup();
@@ -33,7 +36,7 @@ fn dedup_entry_expires() {
     f.request(a, "k", tag(1, 1));
     f.release_holder("k");
 
-    f.advance(599_999);
+    f.advance(DEDUP_RETENTION - 1);
     assert_eq!(f.request(a, "k", tag(1, 0)), StaleRetry);
 
     f.advance(1);

@@ -8,25 +8,25 @@ const RUNS: u64 = 200;
 
 /// Performs a random operation. Together, the operations produce every kind of record.
 fn mutate(f: &mut Fixture, clients: &mut [ConnectionId; 3], rng: &mut Rng) {
-    let (index, name) = (
-        rng.usize(..3),
-        &format!("k{}", rng.u8(..20).min(rng.u8(..20))),
-    );
-    let (from, client) = (clients[index], index as u8 + 1);
-    let (tag, lease) = (tag(rng.u64(..6), rng.u32(..4)), rng.u64(1..5000));
-    let holder = f
-        .engine
-        .table()
-        .inspect(f.now, key(name))
-        .map(|row| row.token);
+    // Keys with low numbers are more likely, so that some have queues.
+    let index = rng.usize(..3);
+    let name = &format!("k{}", rng.u8(..20).min(rng.u8(..20)));
+    let from = clients[index];
+    let client = index as u8 + 1;
+    let tag = tag(rng.u64(..6), rng.u32(..4));
+    let lease = rng.u64(1..5000);
+    let row = f.engine.table().inspect(f.now, key(name));
+    let holder = row.map(|row| row.token);
+
     match (rng.u8(..30), holder) {
         (0, _) => {
             f.engine.demote();
-            f.promote(if rng.bool() {
+            let leases = if rng.bool() {
                 Leases::Restart
             } else {
                 Leases::Exact
-            });
+            };
+            f.promote(leases);
         }
         (1, _) => {
             f.disconnect(from, &[]);
@@ -56,9 +56,11 @@ struct Item {
 /// Takes a snapshot under load. Returns the chunks and the whole log, in order of creation.
 fn history(rng: &mut Rng) -> (Fixture, Vec<Item>) {
     let (mut f, mut clients) = setup_with(|config| config.dedup_retention = Millis(1000));
-    let (mut cursor, mut items) = (SnapshotCursor::default(), Vec::new());
+    let mut cursor = SnapshotCursor::default();
+    let mut items = Vec::new();
     // The snapshot starts at this log index.
-    let (start, mut index) = (rng.u64(..60), 0);
+    let start = rng.u64(..60);
+    let mut index = 0;
 
     while !cursor.is_done() || rng.bool() {
         f.now = f.now.after(Millis(rng.u64(..100)));
@@ -123,26 +125,28 @@ fn snapshot_and_log_reproduce_table() {
 
 #[test]
 fn chunks_end_within_a_key() {
+    const WRITER: u64 = 500;
+
+    // 500 readers hold the key, and another 500 wait behind a writer.
     let (mut f, [a]) = setup();
-    let mode = |mode| GrantOptions {
-        mode,
-        ..Millis(LEASE).into()
-    };
-    for number in 0..1001 {
-        let options = mode(if number == 500 {
-            Mode::Exclusive
-        } else {
-            Mode::Shared
-        });
-        f.engine
-            .acquire(f.now, a, key("k"), options, Wait::Forever, tag(number, 0));
+    for number in 0..=1000 {
+        let mode = match number {
+            WRITER => Mode::Exclusive,
+            _ => Mode::Shared,
+        };
+        let options = GrantOptions {
+            mode,
+            ..Millis(LEASE).into()
+        };
+        f.submit(a, "k", options, Wait::Forever, tag(number, 0));
     }
-    let (mut cursor, mut loader) = (SnapshotCursor::default(), SnapshotLoader::default());
+
+    let mut cursor = SnapshotCursor::default();
+    let mut loader = SnapshotLoader::default();
     let mut rng = Rng::with_seed(1);
     for index in 1.. {
-        loader
-            .apply(f.now, index, &f.engine.take_records().unwrap_or_default())
-            .unwrap();
+        let records = f.engine.take_records().unwrap_or_default();
+        loader.apply(f.now, index, &records).unwrap();
         let Some(chunk) = cursor.next_chunk(f.engine.table(), f.now, 500) else {
             break;
         };
@@ -151,18 +155,11 @@ fn chunks_end_within_a_key() {
 
         // Waiters and holders leave on both sides of the cursor. Without the writer, which is
         // cancelled while the cursor is in the queue, the other waiters become holders.
-        f.cancel(
-            a,
-            "k",
-            tag(
-                if index == 20 {
-                    500
-                } else {
-                    rng.u64(..500) * 2 + 1
-                },
-                0,
-            ),
-        );
+        let number = match index {
+            20 => WRITER,
+            _ => rng.u64(..500) * 2 + 1,
+        };
+        f.cancel(a, "k", tag(number, 0));
         f.completions();
         f.handle_timeout(100);
     }
@@ -175,13 +172,12 @@ fn chunks_end_within_a_key() {
 fn snapshot_can_precede_seed() {
     let (mut f, [a]) = setup();
     f.hold(a, "k");
+
     let mut loader = SnapshotLoader::default();
-    loader
-        .load_chunk(f.now, 0, &first_chunk(&LockTable::default()))
-        .unwrap();
-    loader
-        .apply(f.now, 1, &f.engine.take_records().unwrap())
-        .unwrap();
+    let chunk = first_chunk(&LockTable::default());
+    loader.load_chunk(f.now, 0, &chunk).unwrap();
+    let records = f.engine.take_records().unwrap();
+    loader.apply(f.now, 1, &records).unwrap();
     assert_eq!(loader.finish().unwrap().to_records(f.now), f.contents());
 }
 
@@ -206,7 +202,8 @@ fn missing_parts_are_detected() {
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn damaged_input_never_panics() {
     let mut rng = Rng::with_seed(1);
-    let (mut accepted, mut rejected) = (0, 0);
+    let mut accepted = 0;
+    let mut rejected = 0;
 
     for _ in 0..RUNS {
         let (mut f, mut items) = history(&mut rng);
@@ -232,7 +229,8 @@ fn damaged_input_never_panics() {
         }
     }
 
-    assert!(accepted > 0 && rejected > 0);
+    assert!(accepted > 0);
+    assert!(rejected > 0);
 }
 
 /// Covers the encoding, the hash function and the sharding, which all nodes and disks must share.

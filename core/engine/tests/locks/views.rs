@@ -52,14 +52,17 @@ fn listing_and_inspection_describe_oldest_holder() {
             mode: Mode::Shared,
             ..Millis(LEASE).into()
         };
-        let engine = &mut f.engine;
-        granted(engine.acquire(f.now, client, key("k"), options, Wait::No, None)).token
+        granted(f.submit(client, "k", options, Wait::No, None)).token
     });
 
-    let (mut cursor, mut rows) = (ListCursor::new(Prefix::ALL, None), Vec::new());
-    while cursor.next_rows(f.engine.table(), f.now, 1, |row| {
-        rows.push((row.token, row.holders))
-    }) {}
+    let mut cursor = ListCursor::new(Prefix::ALL, None);
+    let mut rows = Vec::new();
+    let mut more = true;
+    while more {
+        more = cursor.next_rows(f.engine.table(), f.now, 1, |row| {
+            rows.push((row.token, row.holders))
+        });
+    }
     assert_eq!(rows, [(oldest, 2)]);
     assert_eq!(f.row("k").token, oldest);
 }
@@ -78,12 +81,9 @@ fn queue_cursor_survives_departures() {
         rows.map(|row| (row.position, row.waited.0)).collect()
     };
     assert_eq!(rows(&f, None), [(1, 400), (2, 300), (3, 200), (4, 100)]);
-    let second = f
-        .engine
-        .table()
-        .waiters(f.now, key("k"), None)
-        .nth(1)
-        .map(|row| row.cursor);
+
+    let row = f.engine.table().waiters(f.now, key("k"), None).nth(1);
+    let second = row.map(|row| row.cursor);
     assert_eq!(rows(&f, second), [(3, 200), (4, 100)]);
 
     // The cursor stays valid when its own waiter leaves, and when later ones do.
@@ -99,10 +99,8 @@ fn paging_resumes_after_failover() {
     let (mut f, [a]) = setup();
     f.request_many(a, 20_000);
     let all = list(&f, "", None, 100);
-    assert_eq!(
-        (all.len(), BTreeSet::from_iter(&all).len()),
-        (20_000, 20_000)
-    );
+    assert_eq!(all.len(), 20_000);
+    assert_eq!(BTreeSet::from_iter(&all).len(), 20_000);
 
     let mut f = f.standby();
     f.promote(Leases::Restart);
@@ -176,8 +174,7 @@ fn oldest_wait_omits_campaigns() {
     };
     f.hold(a, "election");
     f.hold(a, "k");
-    f.engine
-        .acquire(f.now, b, key("election"), campaign, Wait::Forever, None);
+    f.submit(b, "election", campaign, Wait::Forever, None);
 
     for name in ["k", "election"] {
         f.advance(1000);
@@ -201,8 +198,7 @@ fn longest_queues_omit_healthy_elections() {
     };
     f.hold(a, "blocked");
     for name in ["blocked", "healthy", "healthy", "mixed"] {
-        f.engine
-            .acquire(f.now, b, key(name), campaign.clone(), Wait::Forever, None);
+        f.submit(b, name, campaign.clone(), Wait::Forever, None);
     }
     f.queue(b, "mixed", None);
 
@@ -234,7 +230,7 @@ fn counters_and_histograms() {
         keys: 1,
         connections: 2,
         // One request of 1344 bytes, and three copies of its key.
-        memory_used: 1359,
+        memory_used: 1344 + 3 * 5,
         max_memory: 4 << 30,
         granted: 3,
         waiter_grants: 1,
@@ -247,7 +243,8 @@ fn counters_and_histograms() {
     assert_eq!(f.engine.stats(), expected);
 
     // One wait of 15 s, and holds of 15 s and 30 s.
-    let (waits, holds) = (f.engine.wait_times(), f.engine.hold_times());
+    let waits = f.engine.wait_times();
+    let holds = f.engine.hold_times();
     assert_eq!((waits.count(), waits.sum()), (1, 15.0));
     assert_eq!((holds.count(), holds.sum()), (2, 45.0));
 }
