@@ -3,153 +3,167 @@
 use crate::fixture::*;
 
 /// Attaches to a grant of `k`, with a lease of 1 s.
-fn attach(f: &mut Fixture, from: ConnectionId, token: Token, tag: Option<Tag>) -> Option<Token> {
+fn attach(node: &mut Fixture, from: ConnectionId, token: Token, tag: Option<Tag>) -> Option<Token> {
     let lease = Millis(1000);
-    let result = f.engine.attach(f.now, from, key("k"), token, lease, tag);
-    f.engine.check_invariants();
+    let result = node
+        .engine
+        .attach(node.now, from, key("k"), token, lease, tag);
+    node.engine.check_invariants();
     result.unwrap()
 }
 
 #[test]
 fn only_one_attach_succeeds() {
-    let (mut f, [a, b, c]) = setup();
-    let old = f.hold(a, "k");
-    f.queue(a, "k", None);
+    let (mut node, [a, b, c]) = setup();
+    let old = node.hold(a, "k");
+    node.queue(a, "k", None);
 
-    let new = attach(&mut f, b, old.token, tag(1, 0)).unwrap();
+    let new = attach(&mut node, b, old.token, tag(1, 0)).unwrap();
     assert!(new > old.token);
 
-    assert_eq!(attach(&mut f, c, old.token, tag(1, 0)), None);
-    assert_eq!(attach(&mut f, b, old.token, tag(2, 0)), None);
-    assert!(!f.renew("k", old, LEASE));
-    assert!(!f.release("k", old));
-    assert_eq!(f.standby().contents(), f.contents());
+    assert_eq!(attach(&mut node, c, old.token, tag(1, 0)), None);
+    assert_eq!(attach(&mut node, b, old.token, tag(2, 0)), None);
+    assert!(!node.renew("k", old, LEASE));
+    assert!(!node.release("k", old));
+    assert_eq!(node.standby().contents(), node.contents());
 
     // The waiter was not served in between, and the new lease applies.
-    f.expect_grant_after(1000, a);
+    node.expect_grant_after(1000, a);
 }
 
 #[test]
 fn retry_returns_new_token_and_renews() {
-    let (mut f, [a, b]) = setup();
-    let old = f.hold(a, "k").token;
-    let new = attach(&mut f, b, old, tag(1, 0));
-    f.advance(900);
+    let (mut node, [a, b]) = setup();
+    let old = node.hold(a, "k").token;
+    let new = attach(&mut node, b, old, tag(1, 0));
+    node.advance(900);
 
     // The retry reaches either the same node or its successor.
-    let mut successor = f.standby();
+    let mut successor = node.standby();
     successor.promote(Leases::Exact);
-    for f in [&mut f, &mut successor] {
-        let b = f.connect(2);
-        assert_eq!(attach(f, b, old, tag(1, 1)), new);
-        assert_eq!(f.row("k").remaining, Millis(1000));
+    for node in [&mut node, &mut successor] {
+        let b = node.connect(2);
+        assert_eq!(attach(node, b, old, tag(1, 1)), new);
+        assert_eq!(node.row("k").remaining, Millis(1000));
 
-        f.advance(1000);
-        assert_eq!(attach(f, b, old, tag(1, 2)), None, "never takes a free key");
+        node.advance(1000);
+        assert_eq!(
+            attach(node, b, old, tag(1, 2)),
+            None,
+            "never takes a free key"
+        );
     }
 }
 
 #[test]
 fn keeps_mode_value_and_min_hold() {
-    let (mut f, [a, b]) = setup();
+    let (mut node, [a, b]) = setup();
     let options = GrantOptions {
         min_hold: Millis(10_000),
         mode: Mode::Shared,
         value: Some(Value::new(b"v").unwrap()),
         ..Millis(LEASE).into()
     };
-    let old = granted(f.submit(a, "k", options, Wait::No, None));
-    f.queue(a, "k", None);
-    f.advance(4000);
+    let old = granted(node.submit(a, "k", options, Wait::No, None));
+    node.queue(a, "k", None);
+    node.advance(4000);
 
-    let new = attach(&mut f, b, old.token, None).unwrap();
-    let row = f.row("k");
+    let new = attach(&mut node, b, old.token, None).unwrap();
+    let row = node.row("k");
     assert_eq!((row.mode, row.owner.user), (Mode::Shared, user(2)));
     assert_eq!(row.value.unwrap().decode(), b"v");
 
-    f.release_holder("k");
-    assert_eq!(attach(&mut f, b, new, None), None, "the grant is retained");
+    node.release_holder("k");
+    assert_eq!(
+        attach(&mut node, b, new, None),
+        None,
+        "the grant is retained"
+    );
 
     // The minimum hold time still counts from the original grant.
-    f.expect_grant_after(10_000 - 4000, a);
+    node.expect_grant_after(10_000 - 4000, a);
 }
 
 #[test]
 fn merge_does_not_restore_old_token() {
-    let (mut f, [a, b]) = setup();
-    let old = f.hold(a, "k").token;
-    let copy = f.engine.table().grant(f.now, key("k"), old).unwrap();
-    attach(&mut f, b, old, tag(1, 0)).unwrap();
+    let (mut node, [a, b]) = setup();
+    let old = node.hold(a, "k").token;
+    let copy = node.engine.table().grant(node.now, key("k"), old).unwrap();
+    attach(&mut node, b, old, tag(1, 0)).unwrap();
 
-    f.merge(&copy);
-    assert_eq!(f.row("k").holders, 1);
+    node.merge(&copy);
+    assert_eq!(node.row("k").holders, 1);
 }
 
 #[test]
 fn only_winner_of_conflict_can_be_attached() {
-    let (mut f, [a, b]) = setup();
-    let loser = f.hold(a, "k").token;
+    let (mut node, [a, b]) = setup();
+    let loser = node.hold(a, "k").token;
     let winner = foreign(3, "k", 5);
-    f.merge(&winner);
-    f.engine.advance_term(f.now, term(2)).unwrap();
-    f.advance(0);
+    node.merge(&winner);
+    node.engine.advance_term(node.now, term(2)).unwrap();
+    node.advance(0);
 
-    assert_eq!(attach(&mut f, b, loser, tag(1, 0)), None);
-    let new = attach(&mut f, b, winner.token, tag(2, 0)).unwrap();
-    assert_eq!(attach(&mut f, b, winner.token, tag(2, 1)), Some(new));
-    assert_eq!(f.row("k").token, new);
+    assert_eq!(attach(&mut node, b, loser, tag(1, 0)), None);
+    let new = attach(&mut node, b, winner.token, tag(2, 0)).unwrap();
+    assert_eq!(attach(&mut node, b, winner.token, tag(2, 1)), Some(new));
+    assert_eq!(node.row("k").token, new);
 }
 
 #[test]
 fn attach_during_conflict_scan_leaves_one_holder() {
-    let (mut f, [a, b]) = setup();
-    let lower = f.hold(a, "k").token;
+    let (mut node, [a, b]) = setup();
+    let lower = node.hold(a, "k").token;
     let higher = foreign(3, "k", 5);
-    f.merge(&higher);
-    f.engine.advance_term(f.now, term(2)).unwrap();
+    node.merge(&higher);
+    node.engine.advance_term(node.now, term(2)).unwrap();
 
     // The scan has passed the higher token.
-    f.handle_timeout(4);
-    attach(&mut f, b, lower, tag(1, 0)).unwrap();
-    f.advance(0);
-    assert!(!f.engine.renew(f.now, key("k"), higher.token, Millis(1)));
+    node.handle_timeout(4);
+    attach(&mut node, b, lower, tag(1, 0)).unwrap();
+    node.advance(0);
+    assert!(
+        !node
+            .engine
+            .renew(node.now, key("k"), higher.token, Millis(1))
+    );
 }
 
 #[test]
 fn leader_stays_the_leader() {
-    let (mut f, [a, b]) = setup();
+    let (mut node, [a, b]) = setup();
     let options = GrantOptions {
         campaign: true,
         ..Millis(LEASE).into()
     };
-    let result = f.submit(a, "k", options, Wait::No, None);
+    let result = node.submit(a, "k", options, Wait::No, None);
 
-    let new = attach(&mut f, b, granted(result).token, None);
-    let standby = f.standby();
+    let new = attach(&mut node, b, granted(result).token, None);
+    let standby = node.standby();
     let leader = standby.engine.table().leader(key("k"));
     assert_eq!(leader.map(|leader| leader.token), new);
 }
 
 #[test]
 fn retry_ends_one_grant_although_attaches_reuse_its_tag() {
-    let (mut f, [a]) = setup();
-    let acquire = |f: &mut Fixture, tag| {
+    let (mut node, [a]) = setup();
+    let acquire = |node: &mut Fixture, tag| {
         let options = GrantOptions {
             min_hold: Millis(10_000),
             mode: Mode::Shared,
             ..Millis(LEASE).into()
         };
-        granted(f.submit(a, "k", options, Wait::No, tag))
+        granted(node.submit(a, "k", options, Wait::No, tag))
     };
 
     // Ten holders get the same tag, and then a lease of 1 s that runs out.
     for _ in 0..10 {
-        let old = acquire(&mut f, None).token;
-        attach(&mut f, a, old, tag(1, 0)).unwrap();
+        let old = acquire(&mut node, None).token;
+        attach(&mut node, a, old, tag(1, 0)).unwrap();
     }
-    f.advance(2000);
+    node.advance(2000);
 
     // The retry replaces one of the retained grants with a new one.
-    acquire(&mut f, tag(1, 0));
-    assert_eq!(f.row("k").holders, 10);
+    acquire(&mut node, tag(1, 0));
+    assert_eq!(node.row("k").holders, 10);
 }

@@ -9,9 +9,9 @@ fn permit(weight: u32, limit: u32) -> Mode {
 }
 
 /// Merges grants of `k` with rising tokens. They are different requests of one client.
-fn merge_all(f: &mut Fixture, modes: &[Mode]) {
+fn merge_all(node: &mut Fixture, modes: &[Mode]) {
     for (&mode, number) in modes.iter().zip(1..) {
-        f.merge(&Grant {
+        node.merge(&Grant {
             mode,
             tag: tag(number, 0),
             ..foreign(3, "k", number)
@@ -20,18 +20,18 @@ fn merge_all(f: &mut Fixture, modes: &[Mode]) {
 }
 
 /// Returns whether each holder of `k` is valid, in token order.
-fn valid(f: &Fixture) -> Vec<bool> {
-    let holders = f.engine.table().holders(f.now, key("k"), None);
+fn valid(node: &Fixture) -> Vec<bool> {
+    let holders = node.engine.table().holders(node.now, key("k"), None);
     holders.map(|row| row.state == GrantState::Held).collect()
 }
 
 /// Returns a loser of client 1, and the winner that was merged.
-fn conflict(f: &mut Fixture, connection: ConnectionId) -> (GrantId, Grant) {
-    let loser = f.hold(connection, "k");
+fn conflict(node: &mut Fixture, connection: ConnectionId) -> (GrantId, Grant) {
+    let loser = node.hold(connection, "k");
     let winner = foreign(3, "k", 5);
-    f.merge(&winner);
-    f.engine.advance_term(f.now, term(2)).unwrap();
-    f.advance(0);
+    node.merge(&winner);
+    node.engine.advance_term(node.now, term(2)).unwrap();
+    node.advance(0);
     (loser, winner)
 }
 
@@ -58,27 +58,27 @@ fn higher_token_wins() {
     ];
 
     for (modes, expected) in cases {
-        let (mut f, []) = setup();
-        merge_all(&mut f, modes);
-        f.advance(0);
-        assert_eq!(valid(&f), *expected, "{modes:?}");
-        assert_eq!(f.standby().contents(), f.contents());
+        let (mut node, []) = setup();
+        merge_all(&mut node, modes);
+        node.advance(0);
+        assert_eq!(valid(&node), *expected, "{modes:?}");
+        assert_eq!(node.standby().contents(), node.contents());
     }
 }
 
 #[test]
 fn request_is_not_its_own_rival() {
     for mode in [Exclusive, permit(1, 1)] {
-        let (mut f, []) = setup();
+        let (mut node, []) = setup();
         for counter in [1, 2] {
-            f.merge(&Grant {
+            node.merge(&Grant {
                 mode,
                 ..foreign(3, "k", counter)
             });
         }
 
-        f.advance(0);
-        assert_eq!(valid(&f), [true, true]);
+        node.advance(0);
+        assert_eq!(valid(&node), [true, true]);
     }
 }
 
@@ -95,114 +95,124 @@ fn ended_grant_is_no_rival() {
     };
 
     for higher in [retained, expired] {
-        let (mut f, []) = setup();
+        let (mut node, []) = setup();
         let leader = Grant {
             campaign: true,
             ..foreign(2, "k", 1)
         };
 
         // The higher grant has ended by the time that the conflict is resolved.
-        f.engine.set_paused(true);
-        f.merge(&leader);
-        f.merge(&higher);
-        f.advance(10);
-        f.engine.set_paused(false);
-        f.advance(1);
+        node.engine.set_paused(true);
+        node.merge(&leader);
+        node.merge(&higher);
+        node.advance(10);
+        node.engine.set_paused(false);
+        node.advance(1);
 
-        let observed = f.engine.table().leader(key("k"));
+        let observed = node.engine.table().leader(key("k"));
         assert_eq!(observed.map(|leader| leader.token), Some(leader.token));
     }
 }
 
 #[test]
 fn loser_is_reported_once_and_stays_stale() {
-    let (mut f, [a, b]) = setup();
-    let (loser, winner) = conflict(&mut f, a);
+    let (mut node, [a, b]) = setup();
+    let (loser, winner) = conflict(&mut node, a);
     let by = winner.owner.clone();
-    assert_eq!(f.ended(), [(loser.token, EndCause::Outranked { by })]);
+    assert_eq!(node.ended(), [(loser.token, EndCause::Outranked { by })]);
 
     // A merge brings a copy from before the conflict, and the winner releases.
-    let copy = f.engine.table().grant(f.now, key("k"), loser.token);
-    f.merge(&Grant {
+    let copy = node.engine.table().grant(node.now, key("k"), loser.token);
+    node.merge(&Grant {
         outranked: false,
         ..copy.unwrap()
     });
-    assert!(f.engine.release(f.now, CLOSED, key("k"), winner.token));
-    f.advance(0);
-    assert_eq!(f.ended(), []);
+    assert!(
+        node.engine
+            .release(node.now, CLOSED, key("k"), winner.token)
+    );
+    node.advance(0);
+    assert_eq!(node.ended(), []);
 
-    assert_eq!(f.attach(b, "k", loser.token), None);
-    assert!(!f.renew("k", loser, LEASE));
+    assert_eq!(node.attach(b, "k", loser.token), None);
+    assert!(!node.renew("k", loser, LEASE));
 
-    let mut standby = f.standby();
+    let mut standby = node.standby();
     standby.promote(Leases::Restart);
     assert!(!standby.renew("k", loser, LEASE));
 }
 
 #[test]
 fn released_grant_is_no_rival_before_the_merge_removes_it() {
-    let (mut f, []) = setup();
-    merge_all(&mut f, &[Exclusive, Exclusive]);
+    let (mut node, []) = setup();
+    merge_all(&mut node, &[Exclusive, Exclusive]);
 
     let last = foreign(3, "k", 2).token;
     let tombstone = Record::TokensReleased { first: last, last };
-    f.engine.merge(f.now, tombstone);
-    f.advance(0);
-    assert_eq!(f.ended(), []);
+    node.engine.merge(node.now, tombstone);
+    node.advance(0);
+    assert_eq!(node.ended(), []);
 }
 
 #[test]
 fn merged_copy_outranks_own() {
-    let (mut f, []) = setup();
+    let (mut node, []) = setup();
     for outranked in [false, true] {
-        f.merge(&Grant {
+        node.merge(&Grant {
             outranked,
             ..foreign(3, "k", 1)
         });
     }
-    assert_eq!(valid(&f), [false]);
+    assert_eq!(valid(&node), [false]);
 }
 
 #[test]
 fn loser_blocks_waiters_until_it_releases_or_expires() {
     for releases in [false, true] {
-        let (mut f, [a, b]) = setup();
-        let (loser, winner) = conflict(&mut f, a);
-        f.queue(b, "k", None);
+        let (mut node, [a, b]) = setup();
+        let (loser, winner) = conflict(&mut node, a);
+        node.queue(b, "k", None);
 
-        assert!(f.engine.release(f.now, CLOSED, key("k"), winner.token));
-        assert_eq!(f.completions(), []);
+        assert!(
+            node.engine
+                .release(node.now, CLOSED, key("k"), winner.token)
+        );
+        assert_eq!(node.completions(), []);
 
         if releases {
-            assert!(!f.release("k", loser));
-            f.expect_grant(b);
+            assert!(!node.release("k", loser));
+            node.expect_grant(b);
         } else {
-            f.expect_grant_after(LEASE, b);
+            node.expect_grant_after(LEASE, b);
         }
 
-        let ended = f.ended().into_iter().filter(|ended| ended.0 == loser.token);
+        let ended = node
+            .ended()
+            .into_iter()
+            .filter(|ended| ended.0 == loser.token);
         assert_eq!(ended.count(), 1);
     }
 }
 
 #[test]
 fn retry_does_not_receive_outranked_grant() {
-    let (mut f, [a]) = setup();
-    let loser = granted(f.request(a, "k", tag(1, 0)));
+    let (mut node, [a]) = setup();
+    let loser = granted(node.request(a, "k", tag(1, 0)));
     let winner = foreign(3, "k", 5);
-    f.merge(&winner);
-    f.engine.advance_term(f.now, term(2)).unwrap();
-    f.advance(0);
+    node.merge(&winner);
+    node.engine.advance_term(node.now, term(2)).unwrap();
+    node.advance(0);
 
-    f.engine.release(f.now, CLOSED, key("k"), winner.token);
-    assert_ne!(granted(f.request(a, "k", tag(1, 1))).token, loser.token);
+    node.engine
+        .release(node.now, CLOSED, key("k"), winner.token);
+    assert_ne!(granted(node.request(a, "k", tag(1, 1))).token, loser.token);
 }
 
 #[test]
 fn successor_resolves_unfinished_merge() {
-    let (mut f, []) = setup();
-    merge_all(&mut f, &[Exclusive, Exclusive]);
-    let mut standby = f.standby();
+    let (mut node, []) = setup();
+    merge_all(&mut node, &[Exclusive, Exclusive]);
+    let mut standby = node.standby();
     standby.promote(Leases::Restart);
     standby.advance(0);
     assert_eq!(valid(&standby), [false, true]);
@@ -210,15 +220,15 @@ fn successor_resolves_unfinished_merge() {
 
 #[test]
 fn many_losers_take_many_steps() {
-    let (mut f, []) = setup();
+    let (mut node, []) = setup();
     let mut modes = vec![Shared; 100];
     modes.push(Exclusive);
-    merge_all(&mut f, &modes);
+    merge_all(&mut node, &modes);
 
-    assert!(f.handle_timeout(20));
-    let first = f.ended().len();
+    assert!(node.handle_timeout(20));
+    let first = node.ended().len();
     assert!((1..20).contains(&first), "{first}");
 
-    f.advance(0);
-    assert_eq!(first + f.ended().len(), 100);
+    node.advance(0);
+    assert_eq!(first + node.ended().len(), 100);
 }

@@ -10,77 +10,77 @@ fn limited<const N: usize>() -> (Fixture, [ConnectionId; N]) {
 }
 
 /// Remembers a release from `sender` of the unknown token with this `counter`.
-fn stale_release(f: &mut Fixture, sender: u8, counter: u64) {
+fn stale_release(node: &mut Fixture, sender: u8, counter: u64) {
     let release = StaleRelease::new(key("k"), None, false).sent_by(user(sender));
     let token = foreign(sender, "k", counter).token;
-    f.engine.remember_release(f.now, token, release);
+    node.engine.remember_release(node.now, token, release);
 }
 
 /// Returns the counters of the tokens whose releases are remembered.
-fn stale_counters(f: &Fixture) -> Vec<u64> {
+fn stale_counters(node: &Fixture) -> Vec<u64> {
     let counter = |record| match record {
         Record::ReleaseRemembered { token, .. } => Some(token.get() & 0xffff),
         _ => None,
     };
-    f.contents().into_iter().filter_map(counter).collect()
+    node.contents().into_iter().filter_map(counter).collect()
 }
 
 #[test]
 fn only_new_requests_are_rejected() {
-    let (mut f, [a, b]) = limited();
-    let held = granted(f.request(a, "k", tag(1, 0)));
-    f.queue(b, "k", tag(1, 0));
-    f.queue(b, "k", tag(2, 0));
-    f.request_many(a, 1000);
-    let full = f.engine.stats();
+    let (mut node, [a, b]) = limited();
+    let held = granted(node.request(a, "k", tag(1, 0)));
+    node.queue(b, "k", tag(1, 0));
+    node.queue(b, "k", tag(2, 0));
+    node.request_many(a, 1000);
+    let full = node.engine.stats();
     // The last request that was admitted may exceed the limit by its own charge.
     assert!((MAX_MEMORY..MAX_MEMORY + 1400).contains(&full.memory_used));
 
-    f.engine.take_records();
+    node.engine.take_records();
     for name in ["k", "new"] {
         let busy = Rejected(RejectReason::MaxMemory(MAX_MEMORY));
-        assert_eq!(f.request(b, name, None), busy);
+        assert_eq!(node.request(b, name, None), busy);
     }
-    assert_eq!(f.try_acquire(b, "k"), WouldBlock);
-    assert!(!f.engine.has_records());
+    assert_eq!(node.try_acquire(b, "k"), WouldBlock);
+    assert!(!node.engine.has_records());
 
     // A merge exceeds the limit, so the node stays full while the requests below end.
-    f.merge(&foreign(3, "merged", 200));
-    let a = f.connect(1);
-    let b = f.connect(2);
+    node.merge(&foreign(3, "merged", 200));
+    let a = node.connect(1);
+    let b = node.connect(2);
 
-    assert_eq!(f.request(a, "k", tag(1, 1)), Granted(held));
-    f.queue(b, "k", tag(1, 1));
-    assert!(f.renew("k", held, LEASE));
-    let token = f.row("k0").token;
-    assert!(f.attach(b, "k0", token).is_some());
+    assert_eq!(node.request(a, "k", tag(1, 1)), Granted(held));
+    node.queue(b, "k", tag(1, 1));
+    assert!(node.renew("k", held, LEASE));
+    let token = node.row("k0").token;
+    assert!(node.attach(b, "k0", token).is_some());
 
-    assert!(f.release("k", held));
-    f.expect_grant(b);
-    assert!(f.engine.stats().memory_used >= MAX_MEMORY);
-    assert!(f.cancel(b, "k", tag(2, 0)));
+    assert!(node.release("k", held));
+    node.expect_grant(b);
+    assert!(node.engine.stats().memory_used >= MAX_MEMORY);
+    assert!(node.cancel(b, "k", tag(2, 0)));
 
     // Every lease and every deduplication entry expires.
-    f.advance(1_000_000);
-    assert_eq!(f.engine.stats().memory_used, 0);
-    f.hold(a, "new");
+    node.advance(1_000_000);
+    assert_eq!(node.engine.stats().memory_used, 0);
+    node.hold(a, "new");
 }
 
 /// Neither can be refused, so a user could otherwise exceed its limit.
 #[test]
 fn retry_and_attach_from_new_connections_add_no_charge() {
-    let (mut f, [a]) = limited();
-    let retried = granted(f.request(a, "retried", tag(1, 0)));
-    f.hold(a, "attached");
-    let token = f.row("attached").token;
-    f.hold(a, "unchanged");
-    let before = f.engine.stats().memory_used;
+    let (mut node, [a]) = limited();
+    let retried = granted(node.request(a, "retried", tag(1, 0)));
+    node.hold(a, "attached");
+    let token = node.row("attached").token;
+    node.hold(a, "unchanged");
+    let before = node.engine.stats().memory_used;
 
-    let b = f.connect(1);
-    let c = f.connect(2);
-    assert_eq!(f.request(b, "retried", tag(1, 1)), Granted(retried));
-    assert!(f.attach(c, "attached", token).is_some());
-    assert_eq!(f.engine.stats().memory_used, before);
+    let b = node.connect(1);
+    let c = node.connect(2);
+    assert_eq!(node.request(b, "retried", tag(1, 1)), Granted(retried));
+    assert!(node.attach(c, "attached", token).is_some());
+    assert_eq!(node.engine.stats().memory_used, before);
 }
 
 #[test]
@@ -111,41 +111,41 @@ fn replication_and_merges_exceed_the_limit() {
 
 #[test]
 fn dedup_evicts_oldest_of_largest_user() {
-    let (mut f, [a, flooder]) = limited();
-    f.cancel(a, "k", tag(1, 1));
+    let (mut node, [a, flooder]) = limited();
+    node.cancel(a, "k", tag(1, 1));
 
     // Request 1 is refreshed once the table is full, so requests 2 to 6 are the oldest.
     for number in (1..=15).chain([1]).chain(16..=20) {
-        f.cancel(flooder, "k", tag(number, 1));
+        node.cancel(flooder, "k", tag(number, 1));
     }
-    let stats = f.engine.stats();
+    let stats = node.engine.stats();
     assert_eq!((stats.dedup_entries, stats.dedup_evictions), (16, 5));
-    assert_eq!(f.standby().contents(), f.contents());
+    assert_eq!(node.standby().contents(), node.contents());
 
     // A request whose entry is left has its older attempt dropped.
-    assert_eq!(f.request(a, "k", tag(1, 0)), StaleRetry);
-    let dropped = [1, 2, 6, 7].map(|n| f.request(flooder, "k", tag(n, 0)) == StaleRetry);
+    assert_eq!(node.request(a, "k", tag(1, 0)), StaleRetry);
+    let dropped = [1, 2, 6, 7].map(|n| node.request(flooder, "k", tag(n, 0)) == StaleRetry);
     assert_eq!(dropped, [true, false, false, true]);
 }
 
 #[test]
 fn tombstones_evict_oldest_of_largest_user() {
-    let (mut f, []) = limited();
-    stale_release(&mut f, 1, 200);
+    let (mut node, []) = limited();
+    stale_release(&mut node, 1, 200);
     // The counters descend, so the last 15 to arrive are 15 to 1.
     for counter in (1..=100).rev() {
-        stale_release(&mut f, 2, counter);
+        stale_release(&mut node, 2, counter);
     }
 
-    assert_eq!(stale_counters(&f), Vec::from_iter((1..=15).chain([200])));
-    assert_eq!(f.standby().contents(), f.contents());
+    assert_eq!(stale_counters(&node), Vec::from_iter((1..=15).chain([200])));
+    assert_eq!(node.standby().contents(), node.contents());
 }
 
 #[test]
 fn tombstones_are_bounded_whatever_the_budget() {
-    let (mut f, []) = setup_with(|config| config.max_memory = 1 << 40);
+    let (mut node, []) = setup_with(|config| config.max_memory = 1 << 40);
     for counter in 1..=100_010 {
-        stale_release(&mut f, 1, counter);
+        stale_release(&mut node, 1, counter);
     }
-    assert_eq!(stale_counters(&f).len(), 100_000);
+    assert_eq!(stale_counters(&node).len(), 100_000);
 }

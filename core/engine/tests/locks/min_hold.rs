@@ -6,119 +6,124 @@ const MIN_HOLD: u64 = 10_000;
 const SHORT_LEASE: u64 = 1000;
 
 /// Sends an attempt of the client's request 1 for `k`, with `MIN_HOLD`.
-fn request(f: &mut Fixture, from: ConnectionId, lease: u64, attempt: u32) -> AcquireResult {
+fn request(node: &mut Fixture, from: ConnectionId, lease: u64, attempt: u32) -> AcquireResult {
     let options = GrantOptions {
         lease: Millis(lease),
         min_hold: Millis(MIN_HOLD),
         ..GrantOptions::default()
     };
-    f.submit(from, "k", options, Wait::Forever, tag(1, attempt))
+    node.submit(from, "k", options, Wait::Forever, tag(1, attempt))
 }
 
 /// Returns a fixture in which the first connection holds `k` and the second waits for it.
 fn contended(lease: u64) -> (Fixture, [ConnectionId; 2], GrantId) {
-    let (mut f, [a, b]) = setup();
-    let grant = granted(request(&mut f, a, lease, 0));
-    f.queue(b, "k", None);
-    (f, [a, b], grant)
+    let (mut node, [a, b]) = setup();
+    let grant = granted(request(&mut node, a, lease, 0));
+    node.queue(b, "k", None);
+    (node, [a, b], grant)
 }
 
 #[test]
 fn release_retains_key() {
-    let (mut f, [_, b], grant) = contended(LEASE);
-    f.advance(100);
-    assert!(f.release("k", grant));
-    assert!(!f.release("k", grant));
-    assert!(!f.renew("k", grant, LEASE));
+    let (mut node, [_, b], grant) = contended(LEASE);
+    node.advance(100);
+    assert!(node.release("k", grant));
+    assert!(!node.release("k", grant));
+    assert!(!node.renew("k", grant, LEASE));
 
-    assert_eq!(f.row("k").remaining, Millis(MIN_HOLD - 100));
-    f.expect_grant_after(MIN_HOLD - 100, b);
-    let stats = f.engine.stats();
+    assert_eq!(node.row("k").remaining, Millis(MIN_HOLD - 100));
+    node.expect_grant_after(MIN_HOLD - 100, b);
+    let stats = node.engine.stats();
     assert_eq!((stats.released, stats.expired), (1, 0));
 }
 
 #[test]
 fn expiry_retains_key() {
-    let (mut f, [_, b], grant) = contended(SHORT_LEASE);
-    f.advance(SHORT_LEASE);
-    assert!(!f.renew("k", grant, LEASE));
-    assert!(!f.release("k", grant));
+    let (mut node, [_, b], grant) = contended(SHORT_LEASE);
+    node.advance(SHORT_LEASE);
+    assert!(!node.renew("k", grant, LEASE));
+    assert!(!node.release("k", grant));
 
-    f.expect_grant_after(MIN_HOLD - SHORT_LEASE, b);
-    let stats = f.engine.stats();
+    node.expect_grant_after(MIN_HOLD - SHORT_LEASE, b);
+    let stats = node.engine.stats();
     assert_eq!((stats.released, stats.expired), (0, 1));
 }
 
 #[test]
 fn late_release_frees_key() {
-    let (mut f, [_, b], grant) = contended(LEASE);
-    f.advance(MIN_HOLD);
-    assert!(f.release("k", grant));
-    f.expect_grant(b);
+    let (mut node, [_, b], grant) = contended(LEASE);
+    node.advance(MIN_HOLD);
+    assert!(node.release("k", grant));
+    node.expect_grant(b);
 }
 
 #[test]
 fn counts_from_grant() {
-    let (mut f, [a, b]) = setup();
-    f.hold(b, "k");
-    assert_eq!(request(&mut f, a, LEASE, 0), Queued);
-    f.expect_grant_after(LEASE, a);
+    let (mut node, [a, b]) = setup();
+    node.hold(b, "k");
+    assert_eq!(request(&mut node, a, LEASE, 0), Queued);
+    node.expect_grant_after(LEASE, a);
 
-    f.advance(100);
-    let grant = granted(request(&mut f, a, LEASE, 1));
-    assert!(f.release("k", grant));
-    assert_eq!(f.row("k").remaining, Millis(MIN_HOLD - 100));
+    node.advance(100);
+    let grant = granted(request(&mut node, a, LEASE, 1));
+    assert!(node.release("k", grant));
+    assert_eq!(node.row("k").remaining, Millis(MIN_HOLD - 100));
 }
 
 #[test]
 fn force_cancel_and_revocation_free_key() {
     let endings: [fn(&mut Fixture, ConnectionId, GrantId); 3] = [
-        |f, _, grant| assert!(f.engine.force_release(f.now, CLOSED, key("k"), grant.token)),
-        |f, a, _| assert!(f.cancel(a, "k", tag(1, 1))),
-        |f, a, grant| {
-            f.disconnect(a, &[grant]);
-            f.advance(GRACE);
+        |node, _, grant| {
+            assert!(
+                node.engine
+                    .force_release(node.now, CLOSED, key("k"), grant.token)
+            )
+        },
+        |node, a, _| assert!(node.cancel(a, "k", tag(1, 1))),
+        |node, a, grant| {
+            node.disconnect(a, &[grant]);
+            node.advance(GRACE);
         },
     ];
     for end in endings {
         for delay in [0, SHORT_LEASE - 1, SHORT_LEASE] {
-            let (mut f, [a, b], grant) = contended(SHORT_LEASE);
-            f.advance(delay);
-            end(&mut f, a, grant);
-            f.expect_grant(b);
+            let (mut node, [a, b], grant) = contended(SHORT_LEASE);
+            node.advance(delay);
+            end(&mut node, a, grant);
+            node.expect_grant(b);
         }
     }
 }
 
 #[test]
 fn retry_after_expiry_is_a_new_request() {
-    let (mut f, [a, b], _) = contended(SHORT_LEASE);
-    f.advance(SHORT_LEASE);
-    assert_eq!(request(&mut f, a, LEASE, 1), Queued);
-    f.expect_grant(b);
+    let (mut node, [a, b], _) = contended(SHORT_LEASE);
+    node.advance(SHORT_LEASE);
+    assert_eq!(request(&mut node, a, LEASE, 1), Queued);
+    node.expect_grant(b);
 }
 
 #[test]
 fn reply_delayed_past_expiry_frees_key() {
-    let (mut f, [_, b], grant) = contended(SHORT_LEASE);
-    f.advance(SHORT_LEASE);
-    assert!(!f.engine.restart_lease(f.now, grant));
-    f.advance(1);
-    f.expect_grant(b);
+    let (mut node, [_, b], grant) = contended(SHORT_LEASE);
+    node.advance(SHORT_LEASE);
+    assert!(!node.engine.restart_lease(node.now, grant));
+    node.advance(1);
+    node.expect_grant(b);
 }
 
 /// After a failover, a client repeats its release and then cancels its request (Clients 10).
 #[test]
 fn released_grant_ignores_late_attempts() {
     for delay in [0, SHORT_LEASE] {
-        let (mut f, [a, b], grant) = contended(SHORT_LEASE);
-        f.advance(delay);
-        assert_eq!(f.release("k", grant), delay == 0);
+        let (mut node, [a, b], grant) = contended(SHORT_LEASE);
+        node.advance(delay);
+        assert_eq!(node.release("k", grant), delay == 0);
 
-        assert!(!f.cancel(a, "k", tag(1, 1)));
-        assert_eq!(request(&mut f, a, LEASE, 2), Queued);
-        f.disconnect(a, &[grant]);
-        f.expect_grant_after(MIN_HOLD - delay, b);
+        assert!(!node.cancel(a, "k", tag(1, 1)));
+        assert_eq!(request(&mut node, a, LEASE, 2), Queued);
+        node.disconnect(a, &[grant]);
+        node.expect_grant_after(MIN_HOLD - delay, b);
     }
 }
 
@@ -126,12 +131,12 @@ fn released_grant_ignores_late_attempts() {
 fn survives_failover_and_handoff() {
     for leases in [Leases::Restart, Leases::Exact] {
         for released in [false, true] {
-            let (mut f, _, grant) = contended(LEASE);
+            let (mut node, _, grant) = contended(LEASE);
             if released {
-                f.release("k", grant);
+                node.release("k", grant);
             }
 
-            let mut standby = f.standby();
+            let mut standby = node.standby();
             standby.advance(100);
             standby.promote(leases);
 
@@ -145,27 +150,27 @@ fn survives_failover_and_handoff() {
 
 #[test]
 fn survives_snapshot() {
-    let (mut f, [a, b]) = setup();
-    let grant = granted(request(&mut f, a, LEASE, 0));
-    assert_eq!(request(&mut f, b, LEASE, 0), Queued);
-    f.advance(100);
-    f.release("k", grant);
+    let (mut node, [a, b]) = setup();
+    let grant = granted(request(&mut node, a, LEASE, 0));
+    assert_eq!(request(&mut node, b, LEASE, 0), Queued);
+    node.advance(100);
+    node.release("k", grant);
 
-    let chunk = SnapshotCursor::default().next_chunk(f.engine.table(), f.now, usize::MAX);
+    let chunk = SnapshotCursor::default().next_chunk(node.engine.table(), node.now, usize::MAX);
 
     // The clock of the new node reads less than the age of the grant.
-    f.now = Time(0);
+    node.now = Time(0);
     let mut loader = SnapshotLoader::default();
-    loader.load_chunk(f.now, 1, &chunk.unwrap()).unwrap();
-    f.engine.install(loader.finish().unwrap());
-    f.completions();
-    f.promote(Leases::Restart);
+    loader.load_chunk(node.now, 1, &chunk.unwrap()).unwrap();
+    node.engine.install(loader.finish().unwrap());
+    node.completions();
+    node.promote(Leases::Restart);
 
-    assert!(!f.renew("k", grant, LEASE));
-    assert_eq!(request(&mut f, b, LEASE, 1), Queued);
-    f.expect_grant_after(MIN_HOLD - 100, b);
-    f.release_holder("k");
-    assert_eq!(f.row("k").remaining, Millis(MIN_HOLD));
+    assert!(!node.renew("k", grant, LEASE));
+    assert_eq!(request(&mut node, b, LEASE, 1), Queued);
+    node.expect_grant_after(MIN_HOLD - 100, b);
+    node.release_holder("k");
+    assert_eq!(node.row("k").remaining, Millis(MIN_HOLD));
 }
 
 #[test]
@@ -183,13 +188,13 @@ fn merge_prefers_release_then_lease() {
     // `None` is a grant within its lease.
     for (winner, loser) in [(released, None), (released, expired), (None, expired)] {
         for order in [[winner, loser], [loser, winner]] {
-            let (mut f, []) = setup();
+            let (mut node, []) = setup();
             for retained in order {
-                f.merge(&copy(retained));
+                node.merge(&copy(retained));
             }
-            f.engine.check_invariants();
+            node.engine.check_invariants();
 
-            let grants: Vec<_> = f.standby().engine.table().grants(f.now).collect();
+            let grants: Vec<_> = node.standby().engine.table().grants(node.now).collect();
             assert_eq!(grants, [copy(winner)], "{order:?}");
         }
     }
@@ -198,14 +203,14 @@ fn merge_prefers_release_then_lease() {
 #[test]
 fn remembered_release_retains_unless_forced() {
     for (force, expected) in [(false, Some(Some(EndReason::Released))), (true, None)] {
-        let (mut f, []) = setup();
+        let (mut node, []) = setup();
         let mut grant = foreign(1, "k", 5);
         grant.min_hold = Millis(MIN_HOLD);
 
         let release = StaleRelease::new(key("k"), None, force);
-        f.engine.remember_release(f.now, grant.token, release);
-        f.merge(&grant);
-        let merged = f.engine.table().grants(f.now).next();
+        node.engine.remember_release(node.now, grant.token, release);
+        node.merge(&grant);
+        let merged = node.engine.table().grants(node.now).next();
         assert_eq!(merged.map(|grant| grant.retained), expected);
     }
 }

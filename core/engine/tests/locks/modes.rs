@@ -18,23 +18,23 @@ fn options(mode: Mode) -> GrantOptions {
     }
 }
 
-fn request(f: &mut Fixture, from: ConnectionId, mode: Mode, tag: Option<Tag>) -> AcquireResult {
-    let result = f.submit(from, "k", options(mode), Wait::Forever, tag);
-    f.engine.check_invariants();
+fn request(node: &mut Fixture, from: ConnectionId, mode: Mode, tag: Option<Tag>) -> AcquireResult {
+    let result = node.submit(from, "k", options(mode), Wait::Forever, tag);
+    node.engine.check_invariants();
     result
 }
 
 /// Returns the connections that have been granted a key since the last call.
-fn recipients(f: &mut Fixture) -> Vec<ConnectionId> {
-    let mut completions = f.completions();
+fn recipients(node: &mut Fixture) -> Vec<ConnectionId> {
+    let mut completions = node.completions();
     completions.retain(|(_, outcome)| matches!(outcome, WaitOutcome::Granted(_)));
     completions.into_iter().map(|(to, _)| to).collect()
 }
 
 #[test]
 fn readers_do_not_overtake_writer() {
-    let (mut f, [a, b, c, d]) = setup();
-    let readers = [a, b].map(|from| granted(request(&mut f, from, Shared, None)));
+    let (mut node, [a, b, c, d]) = setup();
+    let readers = [a, b].map(|from| granted(request(&mut node, from, Shared, None)));
     for (from, mode) in [
         (c, Exclusive),
         (d, Shared),
@@ -42,101 +42,104 @@ fn readers_do_not_overtake_writer() {
         (b, Exclusive),
         (c, Shared),
     ] {
-        assert_eq!(request(&mut f, from, mode, None), Queued);
+        assert_eq!(request(&mut node, from, mode, None), Queued);
     }
 
-    f.release("k", readers[1]);
-    assert_eq!(f.completions(), []);
-    f.release("k", readers[0]);
-    let writer = f.expect_grant(c);
+    node.release("k", readers[1]);
+    assert_eq!(node.completions(), []);
+    node.release("k", readers[0]);
+    let writer = node.expect_grant(c);
 
-    f.release("k", writer);
-    assert_eq!(recipients(&mut f), [d, a]);
+    node.release("k", writer);
+    assert_eq!(recipients(&mut node), [d, a]);
 }
 
 #[test]
 fn departing_head_unblocks_the_queue() {
     // The head cancels, times out, disconnects or is denied.
     let departures: [fn(&mut Fixture, ConnectionId); 4] = [
-        |f, writer| assert!(f.cancel(writer, "k", tag(1, 1))),
-        |f, _| f.advance(1000),
-        |f, writer| {
-            f.disconnect(writer, &[]);
-            f.advance(GRACE);
+        |node, writer| assert!(node.cancel(writer, "k", tag(1, 1))),
+        |node, _| node.advance(1000),
+        |node, writer| {
+            node.disconnect(writer, &[]);
+            node.advance(GRACE);
         },
-        |f, writer| _ = f.deny(writer, |_| false),
+        |node, writer| _ = node.deny(writer, |_| false),
     ];
     for depart in departures {
         for (light, heavy) in [(Shared, Exclusive), (permit(3), permits(3, 3))] {
-            let (mut f, [a, b, writer]) = setup();
-            request(&mut f, a, light, None);
-            f.submit(writer, "k", options(heavy), wait(1000), tag(1, 0));
-            request(&mut f, b, light, None);
-            request(&mut f, a, light, None);
+            let (mut node, [a, b, writer]) = setup();
+            request(&mut node, a, light, None);
+            node.submit(writer, "k", options(heavy), wait(1000), tag(1, 0));
+            request(&mut node, b, light, None);
+            request(&mut node, a, light, None);
 
-            depart(&mut f, writer);
-            assert_eq!(recipients(&mut f), [b, a]);
+            depart(&mut node, writer);
+            assert_eq!(recipients(&mut node), [b, a]);
         }
     }
 }
 
 #[test]
 fn disconnected_reader_keeps_its_turn() {
-    let (mut f, [a, b]) = setup();
-    let writer = f.hold(b, "k");
-    request(&mut f, a, Shared, tag(1, 0));
-    request(&mut f, b, Shared, None);
+    let (mut node, [a, b]) = setup();
+    let writer = node.hold(b, "k");
+    request(&mut node, a, Shared, tag(1, 0));
+    request(&mut node, b, Shared, None);
 
-    f.disconnect(a, &[]);
-    f.release("k", writer);
-    assert_eq!(f.completions(), []);
+    node.disconnect(a, &[]);
+    node.release("k", writer);
+    assert_eq!(node.completions(), []);
 
-    let a = f.connect(1);
-    let first = granted(request(&mut f, a, Shared, tag(1, 1)));
-    assert!(f.expect_grant(b).token > first.token);
-    assert_eq!(request(&mut f, a, Shared, tag(1, 2)), Granted(first));
+    let a = node.connect(1);
+    let first = granted(request(&mut node, a, Shared, tag(1, 1)));
+    assert!(node.expect_grant(b).token > first.token);
+    assert_eq!(request(&mut node, a, Shared, tag(1, 2)), Granted(first));
 }
 
 #[test]
 fn light_requests_do_not_overtake_heavy_one() {
-    let (mut f, [a, heavy, b]) = setup();
-    let held = [a, a].map(|from| granted(request(&mut f, from, permit(3), None)));
-    assert_eq!(request(&mut f, heavy, permits(3, 3), None), Queued);
+    let (mut node, [a, heavy, b]) = setup();
+    let held = [a, a].map(|from| granted(request(&mut node, from, permit(3), None)));
+    assert_eq!(request(&mut node, heavy, permits(3, 3), None), Queued);
     for (from, weight) in [(b, 1), (a, 2), (b, 1)] {
-        assert_eq!(request(&mut f, from, permits(weight, 3), None), Queued);
+        assert_eq!(request(&mut node, from, permits(weight, 3), None), Queued);
     }
 
-    f.release("k", held[0]);
-    assert_eq!(f.completions(), []);
-    f.release("k", held[1]);
-    let all = f.expect_grant(heavy);
+    node.release("k", held[0]);
+    assert_eq!(node.completions(), []);
+    node.release("k", held[1]);
+    let all = node.expect_grant(heavy);
 
-    f.release("k", all);
-    assert_eq!(recipients(&mut f), [b, a]);
+    node.release("k", all);
+    assert_eq!(recipients(&mut node), [b, a]);
 }
 
 #[test]
 fn each_request_has_its_own_limit() {
-    let (mut f, [a, b]) = setup();
-    granted(request(&mut f, a, permit(1), None));
-    let raised = granted(request(&mut f, a, permits(3, 4), None));
-    assert_eq!(request(&mut f, b, permit(2), None), Queued);
-    assert_eq!(request(&mut f, a, permit(8), None), Queued);
+    let (mut node, [a, b]) = setup();
+    granted(request(&mut node, a, permit(1), None));
+    let raised = granted(request(&mut node, a, permits(3, 4), None));
+    assert_eq!(request(&mut node, b, permit(2), None), Queued);
+    assert_eq!(request(&mut node, a, permit(8), None), Queued);
 
-    f.release("k", raised);
-    assert_eq!(recipients(&mut f), [b, a]);
+    node.release("k", raised);
+    assert_eq!(recipients(&mut node), [b, a]);
 }
 
 #[test]
 fn retry_and_attach_do_not_check_the_limit_again() {
-    let (mut f, [a, b]) = setup();
-    let old = granted(request(&mut f, a, permits(2, 2), tag(1, 0)));
-    granted(request(&mut f, b, permits(6, 8), None));
+    let (mut node, [a, b]) = setup();
+    let old = granted(request(&mut node, a, permits(2, 2), tag(1, 0)));
+    granted(request(&mut node, b, permits(6, 8), None));
 
-    assert_eq!(request(&mut f, a, permits(2, 2), tag(1, 1)), Granted(old));
+    assert_eq!(
+        request(&mut node, a, permits(2, 2), tag(1, 1)),
+        Granted(old)
+    );
 
-    let attached = f.attach(b, "k", old.token);
-    let holders = f.engine.table().holders(f.now, key("k"), None);
+    let attached = node.attach(b, "k", old.token);
+    let holders = node.engine.table().holders(node.now, key("k"), None);
     let row = holders.last().unwrap();
     assert_eq!(attached, Some(row.token));
     assert_eq!((row.mode, row.held_weight), (permits(2, 2), 8));
@@ -144,31 +147,31 @@ fn retry_and_attach_do_not_check_the_limit_again() {
 
 #[test]
 fn higher_limit_does_not_hide_merge_over_lower_limit() {
-    let (mut f, [a]) = setup();
-    let first = granted(request(&mut f, a, permit(1), tag(1, 0)));
-    let high = request(&mut f, a, permit(8), tag(2, 0));
-    f.merge(&Grant {
+    let (mut node, [a]) = setup();
+    let first = granted(request(&mut node, a, permit(1), tag(1, 0)));
+    let high = request(&mut node, a, permit(8), tag(2, 0));
+    node.merge(&Grant {
         mode: permit(1),
         ..foreign(3, "k", 5)
     });
 
-    assert_eq!(request(&mut f, a, permit(8), tag(2, 1)), high);
-    assert_eq!(request(&mut f, a, permit(1), tag(1, 1)), Queued);
-    assert!(!f.engine.table().holds(first));
+    assert_eq!(request(&mut node, a, permit(8), tag(2, 1)), high);
+    assert_eq!(request(&mut node, a, permit(1), tag(1, 1)), Queued);
+    assert!(!node.engine.table().holds(first));
 }
 
 #[test]
 fn held_weight_does_not_overflow() {
-    let (mut f, [a]) = setup();
+    let (mut node, [a]) = setup();
     let mode = permits(u32::MAX, u32::MAX);
-    granted(request(&mut f, a, mode, None));
-    assert_eq!(request(&mut f, a, permit(u32::MAX), None), Queued);
+    granted(request(&mut node, a, mode, None));
+    assert_eq!(request(&mut node, a, permit(u32::MAX), None), Queued);
 
-    f.merge(&Grant {
+    node.merge(&Grant {
         mode,
         ..foreign(3, "k", 5)
     });
-    let row = f.engine.table().inspect(f.now, key("k")).unwrap();
+    let row = node.engine.table().inspect(node.now, key("k")).unwrap();
     assert_eq!(row.held_weight, 2 * u64::from(u32::MAX));
 }
 
@@ -182,66 +185,66 @@ fn conflict_changes_nothing() {
         (Shared, permit(2), 2),
         (Shared, Exclusive, 1),
     ] {
-        let (mut f, [a]) = setup();
-        let grant = granted(request(&mut f, a, used, tag(1, 0)));
-        f.engine.take_records();
+        let (mut node, [a]) = setup();
+        let grant = granted(request(&mut node, a, used, tag(1, 0)));
+        node.engine.take_records();
 
         assert_eq!(
-            request(&mut f, a, other, tag(number, 1)),
+            request(&mut node, a, other, tag(number, 1)),
             Rejected(RejectReason::Conflict(used))
         );
-        assert!(!f.engine.has_records());
+        assert!(!node.engine.has_records());
 
-        f.release("k", grant);
-        granted(request(&mut f, a, other, None));
+        node.release("k", grant);
+        granted(request(&mut node, a, other, None));
     }
 }
 
 #[test]
 fn retained_permit_counts() {
-    let (mut f, [a, b]) = setup();
+    let (mut node, [a, b]) = setup();
     let options = GrantOptions {
         min_hold: Millis(100),
         ..options(permits(2, 3))
     };
-    let first = granted(f.submit(a, "k", options, Wait::No, tag(1, 0)));
-    granted(request(&mut f, a, permit(3), tag(2, 0)));
+    let first = granted(node.submit(a, "k", options, Wait::No, tag(1, 0)));
+    granted(request(&mut node, a, permit(3), tag(2, 0)));
 
-    f.release("k", first);
-    request(&mut f, b, permit(3), None);
-    f.expect_grant_after(100, b);
+    node.release("k", first);
+    request(&mut node, b, permit(3), None);
+    node.expect_grant_after(100, b);
 }
 
 #[test]
 fn merge_over_limit_blocks_grants() {
-    let (mut f, [a, b]) = setup();
-    let own = [a, a].map(|from| granted(request(&mut f, from, permit(2), None)));
-    f.merge(&Grant {
+    let (mut node, [a, b]) = setup();
+    let own = [a, a].map(|from| granted(request(&mut node, from, permit(2), None)));
+    node.merge(&Grant {
         mode: permit(2),
         ..foreign(3, "k", 5)
     });
 
-    request(&mut f, b, permit(2), None);
-    f.release("k", own[0]);
-    assert_eq!(f.completions(), []);
-    f.release("k", own[1]);
-    f.expect_grant(b);
+    request(&mut node, b, permit(2), None);
+    node.release("k", own[0]);
+    assert_eq!(node.completions(), []);
+    node.release("k", own[1]);
+    node.expect_grant(b);
 }
 
 #[test]
 fn merged_mode_blocks_grants() {
     for (own, mode) in [(Shared, Exclusive), (permit(5), permits(4, 6))] {
-        let (mut f, [a, b]) = setup();
-        f.engine.advance_term(f.now, term(2)).unwrap();
-        request(&mut f, a, own, None);
+        let (mut node, [a, b]) = setup();
+        node.engine.advance_term(node.now, term(2)).unwrap();
+        request(&mut node, a, own, None);
 
         let theirs = Grant {
             mode,
             ..foreign(3, "k", 5)
         };
-        f.merge(&theirs);
-        assert_eq!(request(&mut f, b, own, None), Queued);
-        f.expect_grant_after(theirs.remaining.0, b);
+        node.merge(&theirs);
+        assert_eq!(request(&mut node, b, own, None), Queued);
+        node.expect_grant_after(theirs.remaining.0, b);
     }
 }
 
@@ -258,62 +261,62 @@ fn retry_needs_compatible_holders() {
         (Shared, Exclusive, false),
         (Exclusive, Shared, false),
     ] {
-        let (mut f, [a]) = setup();
-        let first = request(&mut f, a, own, tag(1, 0));
-        f.merge(&Grant {
+        let (mut node, [a]) = setup();
+        let first = request(&mut node, a, own, tag(1, 0));
+        node.merge(&Grant {
             mode,
             ..foreign(3, "k", 5)
         });
 
         let expected = if compatible { first } else { Queued };
-        assert_eq!(request(&mut f, a, own, tag(1, 1)), expected);
+        assert_eq!(request(&mut node, a, own, tag(1, 1)), expected);
     }
 }
 
 #[test]
 fn keys_take_turns_granting_readers() {
-    let (mut f, [a, b]) = setup_with(|config| config.cleanup_batch_size = 10);
+    let (mut node, [a, b]) = setup_with(|config| config.cleanup_batch_size = 10);
     for (from, name) in [(a, "j"), (b, "k")] {
-        f.hold(from, name);
+        node.hold(from, name);
         for _ in 0..30 {
-            f.submit(from, name, options(Shared), Wait::Forever, None);
+            node.submit(from, name, options(Shared), Wait::Forever, None);
         }
     }
 
     // The first key grants a whole batch at once, and the second only one reader.
-    f.release_holder("j");
-    f.release_holder("k");
-    assert_eq!(recipients(&mut f).len(), 11);
-    assert_eq!(request(&mut f, b, Shared, None), Queued);
+    node.release_holder("j");
+    node.release_holder("k");
+    assert_eq!(recipients(&mut node).len(), 11);
+    assert_eq!(request(&mut node, b, Shared, None), Queued);
 
     for next in [a, b, a, b, b] {
-        f.handle_timeout(1000);
-        assert_eq!(recipients(&mut f), [next; 10]);
+        node.handle_timeout(1000);
+        assert_eq!(recipients(&mut node), [next; 10]);
     }
     // Both keys have 30 readers, and one came later.
-    assert_eq!(f.engine.stats().holders.shared, 61);
+    assert_eq!(node.engine.stats().holders.shared, 61);
 }
 
 #[test]
 fn snapshot_keeps_modes_and_values() {
-    let (mut f, [a]) = setup();
+    let (mut node, [a]) = setup();
     // Two holders and a waiter, each with its own value and tag.
     for value in [b"1", b"2", b"3"] {
         let options = GrantOptions {
             value: Value::new(value).ok(),
             ..options(permit(2))
         };
-        f.submit(a, "k", options, Wait::Forever, tag(value[0].into(), 0));
+        node.submit(a, "k", options, Wait::Forever, tag(value[0].into(), 0));
     }
 
-    let chunk = SnapshotCursor::default().next_chunk(f.engine.table(), f.now, usize::MAX);
+    let chunk = SnapshotCursor::default().next_chunk(node.engine.table(), node.now, usize::MAX);
     let mut loader = SnapshotLoader::default();
-    loader.load_chunk(f.now, 1, &chunk.unwrap()).unwrap();
-    f.engine.install(loader.finish().unwrap());
-    f.promote(Leases::Restart);
+    loader.load_chunk(node.now, 1, &chunk.unwrap()).unwrap();
+    node.engine.install(loader.finish().unwrap());
+    node.promote(Leases::Restart);
 
-    f.release_holder("k");
-    granted(request(&mut f, a, permit(2), tag(b'3'.into(), 1)));
-    let rows = f.engine.table().holders(f.now, key("k"), None);
+    node.release_holder("k");
+    granted(request(&mut node, a, permit(2), tag(b'3'.into(), 1)));
+    let rows = node.engine.table().holders(node.now, key("k"), None);
     assert!(rows.map(|row| row.value.unwrap().decode()).eq([b"2", b"3"]));
 }

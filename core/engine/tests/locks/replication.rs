@@ -4,10 +4,10 @@ use crate::fixture::*;
 
 #[test]
 fn standby_is_passive() {
-    let (mut f, [a]) = setup();
-    let grant = granted(f.request(a, "k", tag(1, 0)));
+    let (mut node, [a]) = setup();
+    let grant = granted(node.request(a, "k", tag(1, 0)));
 
-    let mut standby = f.standby();
+    let mut standby = node.standby();
     let a = standby.connect(1);
     assert!(matches!(standby.try_acquire(a, "other"), Rejected(_)));
     assert!(!standby.release("k", grant));
@@ -78,115 +78,115 @@ fn restarted_lease_survives_a_short_renewal_and_a_snapshot() {
 
 #[test]
 fn restart_also_extends_merged_grants() {
-    let (mut f, []) = setup();
-    f.promote(Leases::Restart);
-    f.advance(1000);
-    f.merge(&foreign(2, "k", 1));
-    assert_eq!(f.row("k").remaining, Millis(LEASE - 1000));
+    let (mut node, []) = setup();
+    node.promote(Leases::Restart);
+    node.advance(1000);
+    node.merge(&foreign(2, "k", 1));
+    assert_eq!(node.row("k").remaining, Millis(LEASE - 1000));
 }
 
 #[test]
 fn promotion_gives_waiters_a_grace() {
-    let (mut f, [a, b]) = setup();
-    f.hold(a, "k");
-    f.queue(a, "k", None);
-    f.queue(a, "k", tag(1, 0));
-    f.queue(b, "k", tag(1, 0));
-    f.cancel(b, "other", tag(9, 3));
+    let (mut node, [a, b]) = setup();
+    node.hold(a, "k");
+    node.queue(a, "k", None);
+    node.queue(a, "k", tag(1, 0));
+    node.queue(b, "k", tag(1, 0));
+    node.cancel(b, "other", tag(9, 3));
 
     // The waiter without a tag cannot be retried, so it is dropped.
-    let mut f = f.standby();
-    f.promote(Leases::Restart);
-    assert_eq!(f.row("k").waiters, 2);
+    let mut node = node.standby();
+    node.promote(Leases::Restart);
+    assert_eq!(node.row("k").waiters, 2);
 
     // Only `b` returns, and it waits until the grace of `a` has ended.
-    let b = f.connect(2);
-    assert_eq!(f.request(b, "other", tag(9, 2)), StaleRetry);
-    f.queue(b, "k", tag(1, 1));
-    f.release_holder("k");
-    f.expect_grant_after(FAILOVER_GRACE, b);
+    let b = node.connect(2);
+    assert_eq!(node.request(b, "other", tag(9, 2)), StaleRetry);
+    node.queue(b, "k", tag(1, 1));
+    node.release_holder("k");
+    node.expect_grant_after(FAILOVER_GRACE, b);
 }
 
 #[test]
 fn demotion_redirects_and_keeps_table() {
-    let (mut f, [a, b, c]) = setup();
-    f.hold(a, "k");
-    f.queue(b, "k", None);
-    f.queue(c, "k", None);
-    f.release_holder("k");
-    let standby = f.standby();
+    let (mut node, [a, b, c]) = setup();
+    node.hold(a, "k");
+    node.queue(b, "k", None);
+    node.queue(c, "k", None);
+    node.release_holder("k");
+    let standby = node.standby();
 
-    f.engine.demote();
+    node.engine.demote();
     assert_eq!(
-        f.completions(),
+        node.completions(),
         [b, c].map(|to| (to, WaitOutcome::Redirected))
     );
 
-    f.disconnect(c, &[]);
-    assert_eq!(f.contents(), standby.contents());
-    assert_eq!(f.engine.poll_timeout(), None);
-    assert!(!f.engine.has_records());
+    node.disconnect(c, &[]);
+    assert_eq!(node.contents(), standby.contents());
+    assert_eq!(node.engine.poll_timeout(), None);
+    assert!(!node.engine.has_records());
 }
 
 #[test]
 fn install_keeps_connections() {
-    let (mut f, [a, b]) = setup();
-    let grant = f.hold(a, "k");
-    f.queue(b, "k", None);
+    let (mut node, [a, b]) = setup();
+    let grant = node.hold(a, "k");
+    node.queue(b, "k", None);
 
-    f.engine.install(LockTable::default());
-    assert_eq!(f.completions(), [(b, WaitOutcome::Redirected)]);
-    assert!(!f.engine.has_records());
-    assert!(!f.engine.table().holds(grant));
+    node.engine.install(LockTable::default());
+    assert_eq!(node.completions(), [(b, WaitOutcome::Redirected)]);
+    assert!(!node.engine.has_records());
+    assert!(!node.engine.table().holds(grant));
 
-    f.promote(Leases::Restart);
-    f.hold(b, "k");
-    assert_eq!(f.row("k").owner.user, user(2));
+    node.promote(Leases::Restart);
+    node.hold(b, "k");
+    assert_eq!(node.row("k").owner.user, user(2));
 }
 
 #[test]
 fn pause_postpones_records() {
-    let (mut f, [a, b]) = setup();
-    let grant = f.hold(a, "k");
-    f.queue(b, "k", None);
-    f.engine.take_records();
+    let (mut node, [a, b]) = setup();
+    let grant = node.hold(a, "k");
+    node.queue(b, "k", None);
+    node.engine.take_records();
 
-    f.engine.set_paused(true);
-    f.disconnect(b, &[]);
-    f.advance(LEASE);
-    assert!(!f.handle_timeout(100));
-    assert!(f.engine.restart_lease(f.now, grant));
-    assert!(!f.engine.has_records());
+    node.engine.set_paused(true);
+    node.disconnect(b, &[]);
+    node.advance(LEASE);
+    assert!(!node.handle_timeout(100));
+    assert!(node.engine.restart_lease(node.now, grant));
+    assert!(!node.engine.has_records());
 
-    f.engine.set_paused(false);
-    f.advance(0);
-    f.assert_empty();
+    node.engine.set_paused(false);
+    node.advance(0);
+    node.assert_empty();
 }
 
 #[test]
 fn restarted_lease_is_replicated() {
-    let (mut f, [a]) = setup();
-    let grant = f.hold(a, "k");
-    let mut standby = f.standby();
-    assert!(f.engine.restart_lease(f.now, grant));
-    assert!(!f.engine.has_records());
+    let (mut node, [a]) = setup();
+    let grant = node.hold(a, "k");
+    let mut standby = node.standby();
+    assert!(node.engine.restart_lease(node.now, grant));
+    assert!(!node.engine.has_records());
 
-    f.advance(1000);
-    assert!(f.engine.restart_lease(f.now, grant));
-    f.replicate_to(&mut standby);
+    node.advance(1000);
+    assert!(node.engine.restart_lease(node.now, grant));
+    node.replicate_to(&mut standby);
     assert_eq!(standby.row("k").remaining, Millis(LEASE));
 
-    f.release_holder("k");
-    f.hold(a, "k");
-    assert!(!f.engine.restart_lease(f.now, grant));
+    node.release_holder("k");
+    node.hold(a, "k");
+    assert!(!node.engine.restart_lease(node.now, grant));
 }
 
 #[test]
 fn inconsistent_records_are_rejected() {
-    let (mut f, [a, b]) = setup();
-    f.hold(a, "k");
-    f.queue(b, "k", tag(1, 0));
-    let mut standby = f.standby();
+    let (mut node, [a, b]) = setup();
+    node.hold(a, "k");
+    node.queue(b, "k", tag(1, 0));
+    let mut standby = node.standby();
 
     // Duplicates of the holder and the waiter, and records about things that do not exist.
     let Grant {
@@ -197,7 +197,7 @@ fn inconsistent_records_are_rejected() {
     } = foreign(3, "k", 1);
     let k = || key("k").to_key();
     let waiter = WaiterId(1);
-    let mut records = f.contents();
+    let mut records = node.contents();
     records.retain(|record| matches!(record, Record::Granted(_) | Record::Enqueued(_)));
     records.extend([
         Record::Seeded { seed: 99 },
@@ -236,9 +236,9 @@ fn inconsistent_records_are_rejected() {
     for record in records {
         let mut payload = Vec::new();
         record.encode(&mut payload);
-        let result = standby.engine.apply(f.now, &payload);
+        let result = standby.engine.apply(node.now, &payload);
         assert_eq!(result, Err(RecordError::Inconsistent), "{record:?}");
-        assert_eq!(standby.contents(), f.contents());
+        assert_eq!(standby.contents(), node.contents());
         standby.engine.check_invariants();
     }
 }
@@ -301,13 +301,13 @@ fn promotion_is_batched() {
 
 #[test]
 fn restart_does_not_extend_later_grants() {
-    let (mut f, []) = setup();
-    f.merge(&foreign(1, "k", 1));
-    assert_eq!(f.row("k").remaining, Millis(20_000));
+    let (mut node, []) = setup();
+    node.merge(&foreign(1, "k", 1));
+    assert_eq!(node.row("k").remaining, Millis(20_000));
 
-    f.engine.demote();
-    f.promote(Leases::Restart);
-    assert_eq!(f.row("k").remaining, Millis(LEASE));
+    node.engine.demote();
+    node.promote(Leases::Restart);
+    assert_eq!(node.row("k").remaining, Millis(LEASE));
 }
 
 #[test]
@@ -320,8 +320,8 @@ fn redirects_are_batched_while_table_changes() {
     let mut new = old.standby();
 
     let mut numbers = Vec::new();
-    let mut drain = |f: &mut Fixture| {
-        let batch = Vec::from_iter(std::iter::from_fn(|| f.engine.poll_completion()));
+    let mut drain = |node: &mut Fixture| {
+        let batch = Vec::from_iter(std::iter::from_fn(|| node.engine.poll_completion()));
         assert!(batch.len() <= 10);
         for done in batch {
             assert_eq!(

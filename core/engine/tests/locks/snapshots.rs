@@ -7,7 +7,7 @@ use fastrand::Rng;
 const RUNS: u64 = 200;
 
 /// Performs a random operation. Together, the operations produce every kind of record.
-fn mutate(f: &mut Fixture, clients: &mut [ConnectionId; 3], rng: &mut Rng) {
+fn mutate(node: &mut Fixture, clients: &mut [ConnectionId; 3], rng: &mut Rng) {
     // Keys with low numbers are more likely, so that some have queues.
     let index = rng.usize(..3);
     let name = &format!("k{}", rng.u8(..20).min(rng.u8(..20)));
@@ -15,33 +15,33 @@ fn mutate(f: &mut Fixture, clients: &mut [ConnectionId; 3], rng: &mut Rng) {
     let client = index as u8 + 1;
     let tag = tag(rng.u64(..6), rng.u32(..4));
     let lease = rng.u64(1..5000);
-    let row = f.engine.table().inspect(f.now, key(name));
+    let row = node.engine.table().inspect(node.now, key(name));
     let holder = row.map(|row| row.token);
 
     match (rng.u8(..30), holder) {
         (0, _) => {
-            f.engine.demote();
+            node.engine.demote();
             let leases = if rng.bool() {
                 Leases::Restart
             } else {
                 Leases::Exact
             };
-            f.promote(leases);
+            node.promote(leases);
         }
         (1, _) => {
-            f.disconnect(from, &[]);
-            clients[index] = f.connect(client);
+            node.disconnect(from, &[]);
+            clients[index] = node.connect(client);
         }
-        (2, _) => f.merge(&foreign(client, name, rng.u64(1..5))),
-        (3..=5, _) => _ = f.cancel(from, name, tag),
-        (6..=9, Some(token)) => _ = f.engine.release(f.now, CLOSED, key(name), token),
+        (2, _) => node.merge(&foreign(client, name, rng.u64(1..5))),
+        (3..=5, _) => _ = node.cancel(from, name, tag),
+        (6..=9, Some(token)) => _ = node.engine.release(node.now, CLOSED, key(name), token),
         (10..=12, Some(token)) => {
-            let is_valid = f.row(name).state == GrantState::Held;
-            let renewed = f.engine.renew(f.now, key(name), token, Millis(lease));
+            let is_valid = node.row(name).state == GrantState::Held;
+            let renewed = node.engine.renew(node.now, key(name), token, Millis(lease));
             assert_eq!(renewed, is_valid);
         }
-        (13..=15, _) => _ = f.request(from, name, None),
-        _ => _ = f.acquire(from, name, lease, wait(rng.u64(1..5000)), tag),
+        (13..=15, _) => _ = node.request(from, name, None),
+        _ => _ = node.acquire(from, name, lease, wait(rng.u64(1..5000)), tag),
     }
 }
 
@@ -55,7 +55,7 @@ struct Item {
 
 /// Takes a snapshot under load. Returns the chunks and the whole log, in order of creation.
 fn history(rng: &mut Rng) -> (Fixture, Vec<Item>) {
-    let (mut f, mut clients) = setup_with(|config| config.dedup_retention = Millis(1000));
+    let (mut node, mut clients) = setup_with(|config| config.dedup_retention = Millis(1000));
     let mut cursor = SnapshotCursor::default();
     let mut items = Vec::new();
     // The snapshot starts at this log index.
@@ -63,34 +63,34 @@ fn history(rng: &mut Rng) -> (Fixture, Vec<Item>) {
     let mut index = 0;
 
     while !cursor.is_done() || rng.bool() {
-        f.now = f.now.after(Millis(rng.u64(..100)));
-        f.handle_timeout(100);
+        node.now = node.now.after(Millis(rng.u64(..100)));
+        node.handle_timeout(100);
         for _ in 0..rng.u8(..8) {
-            mutate(&mut f, &mut clients, rng);
+            mutate(&mut node, &mut clients, rng);
         }
 
-        if let Some(bytes) = f.engine.take_records() {
+        if let Some(bytes) = node.engine.take_records() {
             index += 1;
             items.push(Item {
                 is_chunk: false,
-                time: f.now,
+                time: node.now,
                 index,
                 bytes,
             });
         }
 
         if index >= start
-            && let Some(bytes) = cursor.next_chunk(f.engine.table(), f.now, rng.usize(..200))
+            && let Some(bytes) = cursor.next_chunk(node.engine.table(), node.now, rng.usize(..200))
         {
             items.push(Item {
                 is_chunk: true,
-                time: f.now,
+                time: node.now,
                 index,
                 bytes,
             });
         }
     }
-    (f, items)
+    (node, items)
 }
 
 fn load(items: &[Item]) -> Result<LockTable, RecordError> {
@@ -115,11 +115,11 @@ fn first_chunk(table: &LockTable) -> Bytes {
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn snapshot_and_log_reproduce_table() {
     for seed in fairlock_test_seeds::seeds(0..RUNS) {
-        let (f, items) = history(&mut Rng::with_seed(seed));
+        let (node, items) = history(&mut Rng::with_seed(seed));
         let table = load(&items).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         table.check_invariants();
-        assert_eq!(table.to_records(f.now), f.contents(), "seed {seed}");
-        assert_eq!(table.highest_token(), f.engine.table().highest_token());
+        assert_eq!(table.to_records(node.now), node.contents(), "seed {seed}");
+        assert_eq!(table.highest_token(), node.engine.table().highest_token());
     }
 }
 
@@ -128,7 +128,7 @@ fn chunks_end_within_a_key() {
     const WRITER: u64 = 500;
 
     // 500 readers hold the key, and another 500 wait behind a writer.
-    let (mut f, [a]) = setup();
+    let (mut node, [a]) = setup();
     for number in 0..=1000 {
         let mode = match number {
             WRITER => Mode::Exclusive,
@@ -138,20 +138,20 @@ fn chunks_end_within_a_key() {
             mode,
             ..Millis(LEASE).into()
         };
-        f.submit(a, "k", options, Wait::Forever, tag(number, 0));
+        node.submit(a, "k", options, Wait::Forever, tag(number, 0));
     }
 
     let mut cursor = SnapshotCursor::default();
     let mut loader = SnapshotLoader::default();
     let mut rng = Rng::with_seed(1);
     for index in 1.. {
-        let records = f.engine.take_records().unwrap_or_default();
-        loader.apply(f.now, index, &records).unwrap();
-        let Some(chunk) = cursor.next_chunk(f.engine.table(), f.now, 500) else {
+        let records = node.engine.take_records().unwrap_or_default();
+        loader.apply(node.now, index, &records).unwrap();
+        let Some(chunk) = cursor.next_chunk(node.engine.table(), node.now, 500) else {
             break;
         };
         assert!(chunk.len() < 700, "{}", chunk.len());
-        loader.load_chunk(f.now, index, &chunk).unwrap();
+        loader.load_chunk(node.now, index, &chunk).unwrap();
 
         // Waiters and holders leave on both sides of the cursor. Without the writer, which is
         // cancelled while the cursor is in the queue, the other waiters become holders.
@@ -159,26 +159,32 @@ fn chunks_end_within_a_key() {
             20 => WRITER,
             _ => rng.u64(..500) * 2 + 1,
         };
-        f.cancel(a, "k", tag(number, 0));
-        f.completions();
-        f.handle_timeout(100);
+        node.cancel(a, "k", tag(number, 0));
+        node.completions();
+        node.handle_timeout(100);
     }
 
-    assert_eq!(f.row("k").waiters, 0);
-    assert_eq!(loader.finish().unwrap().to_records(f.now), f.contents());
+    assert_eq!(node.row("k").waiters, 0);
+    assert_eq!(
+        loader.finish().unwrap().to_records(node.now),
+        node.contents()
+    );
 }
 
 #[test]
 fn snapshot_can_precede_seed() {
-    let (mut f, [a]) = setup();
-    f.hold(a, "k");
+    let (mut node, [a]) = setup();
+    node.hold(a, "k");
 
     let mut loader = SnapshotLoader::default();
     let chunk = first_chunk(&LockTable::default());
-    loader.load_chunk(f.now, 0, &chunk).unwrap();
-    let records = f.engine.take_records().unwrap();
-    loader.apply(f.now, 1, &records).unwrap();
-    assert_eq!(loader.finish().unwrap().to_records(f.now), f.contents());
+    loader.load_chunk(node.now, 0, &chunk).unwrap();
+    let records = node.engine.take_records().unwrap();
+    loader.apply(node.now, 1, &records).unwrap();
+    assert_eq!(
+        loader.finish().unwrap().to_records(node.now),
+        node.contents()
+    );
 }
 
 #[test]
@@ -206,8 +212,8 @@ fn damaged_input_never_panics() {
     let mut rejected = 0;
 
     for _ in 0..RUNS {
-        let (mut f, mut items) = history(&mut rng);
-        let mut clients = [1, 2, 3].map(|client| f.connect(client));
+        let (mut node, mut items) = history(&mut rng);
+        let mut clients = [1, 2, 3].map(|client| node.connect(client));
         for _ in 0..10 {
             // Flip one bit in the later half of the history.
             let victim = rng.usize(items.len() / 2..items.len());
@@ -218,10 +224,10 @@ fn damaged_input_never_panics() {
 
             if let Ok(table) = load(&items) {
                 accepted += 1;
-                f.engine.install(table);
-                f.promote(Leases::Restart);
-                mutate(&mut f, &mut clients, &mut rng);
-                f.advance(LEASE);
+                node.engine.install(table);
+                node.promote(Leases::Restart);
+                mutate(&mut node, &mut clients, &mut rng);
+                node.advance(LEASE);
             } else {
                 rejected += 1;
             }
@@ -236,13 +242,13 @@ fn damaged_input_never_panics() {
 /// Covers the encoding, the hash function and the sharding, which all nodes and disks must share.
 #[test]
 fn format_is_stable() {
-    let (mut f, [a, b]) = setup();
-    f.request_many(a, 20);
-    f.request_many(b, 20);
+    let (mut node, [a, b]) = setup();
+    node.request_many(a, 20);
+    node.request_many(b, 20);
     for number in 0..20 {
-        f.cancel(a, "k0", tag(number, 1));
+        node.cancel(a, "k0", tag(number, 1));
     }
 
-    let chunk = SnapshotCursor::default().next_chunk(f.engine.table(), f.now, usize::MAX);
+    let chunk = SnapshotCursor::default().next_chunk(node.engine.table(), node.now, usize::MAX);
     assert_eq!(crc32fast::hash(&chunk.unwrap()), 1_342_870_006);
 }
