@@ -79,6 +79,8 @@ fn requests_round_trip() {
     ] {
         assert_eq!(reencode(line.as_bytes()), line);
     }
+
+    // The longest keys, plain and escaped, and a key that is not UTF-8.
     let longest = [b"I ", LONG_KEY].concat();
     assert_eq!(reencode(&longest), text(&longest));
     let escaped = [b"I ".to_vec(), b"%00".repeat(limits::KEY_BYTES)].concat();
@@ -105,6 +107,7 @@ fn equivalent_forms_are_normalized() {
 
 #[test]
 fn malformed_requests_are_rejected() {
+    // Each request, and its error reply up to the description.
     for (line, expected) in [
         // Unknown opcodes.
         ("", "E ? - syntax"),
@@ -257,6 +260,7 @@ fn malformed_requests_are_rejected() {
         let got = reencode(line.as_bytes());
         let (head, tail) = got.split_at(expected.len().min(got.len()));
         assert_eq!(head, expected, "{line:?} got {got:?}");
+
         assert!(
             tail.starts_with(' ') && !tail.starts_with(" #") && tail.len() > 2,
             "{line:?} got {got:?}: expected a trailing description"
@@ -270,6 +274,7 @@ fn malformed_requests_are_rejected() {
     }
 }
 
+/// Well-formed replies in their canonical encoding.
 const REPLIES: &[&str] = &[
     "A order:42 123695058124800001",
     "A order:42 123695058124800001 #7.1",
@@ -414,6 +419,7 @@ fn unknown_reply_fields_are_ignored() {
             None => line.rfind(" #"),
         };
         let (known, rest) = line.split_at(end.unwrap_or(line.len()));
+
         let newer = format!("{known} retry_after=1.5 v2=#=%20 empty={rest}");
         let parsed = Reply::parse(newer.as_bytes());
         assert_eq!(parsed, Reply::parse(line.as_bytes()), "{newer}");
@@ -441,11 +447,14 @@ fn key_encoding_is_canonical() {
     for byte in 0..=255u8 {
         let key = Key::new(&[byte]).expect("one byte is a key");
         assert_eq!(key.bytes(), [byte]);
+
         let field = key.encoded();
         let parsed = KeyRef::parse(&field).expect("the encoding is valid");
         assert_eq!((parsed, parsed.to_key()), (key.as_ref(), key.clone()));
         assert_eq!(parsed.to_key().bytes(), [byte]);
         assert_eq!(parsed.encoded(), field);
+
+        // Of the escaped and the bare form, only one is valid.
         let escaped = format!("%{byte:02X}");
         let bare = [byte];
         let other: &[u8] = if *field == bare {
@@ -458,12 +467,14 @@ fn key_encoding_is_canonical() {
             "{byte:#04x} has a second encoding: {other:?}"
         );
     }
+
     assert_eq!(Key::new(b""), Err(EscapeError::Empty));
     assert_eq!(Key::new(&[0; 513]), Err(EscapeError::TooLong));
 }
 
 #[test]
 fn inline_and_heap_keys_agree() {
+    // Keys of up to 22 bytes are stored inline.
     for length in [1, 22, 23, 24, 25, 512] {
         let bytes = vec![b'k'; length];
         let key = Key::new(&bytes).expect("a key");
@@ -485,12 +496,14 @@ fn dash_denotes_no_name_or_prefix() {
         let back = NameRef::parse(&out).expect("a name").decode();
         assert_eq!(back.unwrap_or_default(), name.as_bytes());
     }
+
     let mut long = Vec::new();
     NameRef::encode(&[b' '; 200], &mut long);
     assert!(
         NameRef::parse(&long).is_ok(),
         "long names must be truncated"
     );
+
     for (start, field) in [("", "-"), ("-", "%2D"), ("order:", "order:")] {
         let prefix = Prefix::from_encoded(start.as_bytes());
         assert_eq!(text(prefix.field()), field);
@@ -515,6 +528,7 @@ fn line_framing() {
     fn line(line: &[u8], consumed: usize) -> Result<Option<(&[u8], usize)>, LineTooLong> {
         Ok(Some((line, consumed)))
     }
+
     assert_eq!(split_line(b""), Ok(None));
     assert_eq!(split_line(b"P"), Ok(None));
     assert_eq!(split_line(b"P\r"), Ok(None));
@@ -522,6 +536,8 @@ fn line_framing() {
     assert_eq!(split_line(b"P\r\nS"), line(b"P", 3));
     assert_eq!(split_line(b"P\r\r\n"), line(b"P\r", 4));
     assert_eq!(split_line(b"\n"), line(b"", 1));
+
+    // The limit includes the newline.
     let mut longest = vec![b'x'; limits::LINE_BYTES - 1];
     assert_eq!(split_line(&longest), Ok(None));
     longest.push(b'\n');
@@ -549,15 +565,19 @@ fn durations_round_trip() {
             Some(Millis(millis)),
             "{field}"
         );
+
         let mut out = Vec::new();
         Millis(millis).encode(&mut out);
         assert_eq!(text(&out), field);
     }
+
+    // This is 2⁶⁴ ms.
     assert_eq!(
         Millis::parse(b"18446744073709551.616"),
         None,
         "does not wrap"
     );
+
     assert_eq!(
         Millis::at_least(std::time::Duration::from_micros(1)),
         Millis(1)
@@ -570,6 +590,7 @@ fn codes_round_trip() {
     for code in ErrorCode::ALL {
         assert_eq!(ErrorCode::parse(code.as_str()), Some(code));
     }
+
     for letter in 0..=255u8 {
         match Opcode::from_byte(letter) {
             Some(opcode) => assert_eq!(opcode.as_byte(), letter),
@@ -700,6 +721,7 @@ fn take_line_consumes_complete_lines() {
     assert_eq!(take_line(&mut buffer), Ok(Some("S".into())));
     assert_eq!(take_line(&mut buffer), Ok(None));
     assert_eq!(buffer, "I k");
+
     buffer.resize(limits::LINE_BYTES, b'k');
     assert_eq!(take_line(&mut buffer), Err(LineTooLong));
 }
@@ -719,6 +741,7 @@ fn longest_row_fits_in_a_line() {
     let options = format!("{weights} value={value} {grant} #{long}.{int}");
     let holder = format!("token={long} remaining={int}.001 waiters={long} name={name}");
     let line = format!("T {key} position={int} {holder} address={address} {options}");
+
     assert!(Reply::parse(line.as_bytes()).is_some());
     assert!(line.len() < limits::LINE_BYTES);
 }
