@@ -266,11 +266,13 @@ fn malformed_requests_are_rejected() {
             "{line:?} got {got:?}: expected a trailing description"
         );
     }
-    for (count, op) in [(limits::KEY_BYTES + 1, "I"), (limits::KEY_BYTES + 1, "R")] {
-        let line = format!("{op} {} 1", "k".repeat(count));
-        assert!(reencode(line.as_bytes()).starts_with(&format!("E {op} - key ")));
-        let line = format!("{op} {} 1", "%00".repeat(count));
-        assert!(reencode(line.as_bytes()).starts_with(&format!("E {op} - key ")));
+
+    // Keys that are one byte too long, plain and escaped.
+    for opcode in ["I", "R"] {
+        for byte in ["k", "%00"] {
+            let line = format!("{opcode} {} 1", byte.repeat(limits::KEY_BYTES + 1));
+            assert!(reencode(line.as_bytes()).starts_with(&format!("E {opcode} - key ")));
+        }
     }
 }
 
@@ -436,7 +438,8 @@ fn unknown_informative_values_read_as_known_ones() {
         ("g a:1 7 follower * 0", "lagging"),
         ("H 1 role=* node=a:1 active=- peers=- server=1", "starting"),
     ] {
-        let [newer, known] = ["novel", known].map(|value| line.replace('*', value));
+        let newer = line.replace('*', "novel");
+        let known = line.replace('*', known);
         let expected = Reply::parse(known.as_bytes()).expect(&known);
         assert_eq!(Reply::parse(newer.as_bytes()), Some(expected), "{newer}");
     }
@@ -450,7 +453,8 @@ fn key_encoding_is_canonical() {
 
         let field = key.encoded();
         let parsed = KeyRef::parse(&field).expect("the encoding is valid");
-        assert_eq!((parsed, parsed.to_key()), (key.as_ref(), key.clone()));
+        assert_eq!(parsed, key.as_ref());
+        assert_eq!(parsed.to_key(), key);
         assert_eq!(parsed.to_key().bytes(), [byte]);
         assert_eq!(parsed.encoded(), field);
 
@@ -469,16 +473,20 @@ fn key_encoding_is_canonical() {
     }
 
     assert_eq!(Key::new(b""), Err(EscapeError::Empty));
-    assert_eq!(Key::new(&[0; 513]), Err(EscapeError::TooLong));
+    assert_eq!(
+        Key::new(&[0; limits::KEY_BYTES + 1]),
+        Err(EscapeError::TooLong)
+    );
 }
 
 #[test]
 fn inline_and_heap_keys_agree() {
     // Keys of up to 22 bytes are stored inline.
-    for length in [1, 22, 23, 24, 25, 512] {
+    for length in [1, 22, 23, 24, 25, limits::KEY_BYTES] {
         let bytes = vec![b'k'; length];
         let key = Key::new(&bytes).expect("a key");
-        assert_eq!((&*key.encoded(), key.bytes()), (&bytes[..], &bytes[..]));
+        assert_eq!(*key.encoded(), *bytes);
+        assert_eq!(key.bytes(), bytes);
         assert_eq!(key, key.clone());
         assert_eq!(
             key.cmp(&Key::new(b"j").expect("a key")),
@@ -517,7 +525,9 @@ fn dash_denotes_no_name_or_prefix() {
 #[test]
 fn user_names_are_bounded_and_need_no_escaping() {
     let longest = "u".repeat(limits::USER_BYTES);
-    assert!(is_user_name("café") && is_user_name(&longest));
+    assert!(is_user_name("café"));
+    assert!(is_user_name(&longest));
+
     for name in ["", "a b", "a\u{a0}b", "a:b", "a\x1b", &(longest + "u")] {
         assert!(!is_user_name(name), "{name:?}");
     }
@@ -611,105 +621,101 @@ impl Random {
     }
 }
 
+/// The words from which the random lines are made.
+const WORDS: &[&[u8]] = &[
+    b"A",
+    b"R",
+    b"K",
+    b"C",
+    b"I",
+    b"W",
+    b"L",
+    b"H",
+    b"P",
+    b"S",
+    b"B",
+    b"O",
+    b"b",
+    b"mode=shared",
+    b"limit=2",
+    b"weight=2",
+    b"value=v",
+    b"T",
+    b"M",
+    b"N",
+    b"E",
+    b"l",
+    b"w",
+    b"1",
+    b"0",
+    b"-",
+    b"k",
+    b"%20",
+    b"%2D",
+    b"#7",
+    b"#7.1",
+    b"30",
+    b"0.5",
+    b"ok",
+    b"stale",
+    b"held",
+    b"free",
+    b"a:1",
+    b"id=",
+    b"after=k",
+    b"syntax",
+    b"",
+    b"\xFF",
+    b"role=active",
+    b"node=a:1",
+    b"active=-",
+    b"peers=-",
+    b"server=1",
+];
+
+/// Returns up to seven words. In one line of four, one byte is replaced by a random one.
+fn random_line(random: &mut Random) -> Vec<u8> {
+    let count = 1 + random.below(7);
+    let words = (0..count).map(|_| WORDS[random.below(WORDS.len())]);
+    let mut line = words.collect::<Vec<_>>().join(&b' ');
+
+    if random.below(4) == 0 && !line.is_empty() {
+        let at = random.below(line.len());
+        line[at] = random.below(256) as u8;
+    }
+    line
+}
+
+/// Returns the line that `encode` writes, without its newline.
+fn encoded(encode: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+    let mut out = Vec::new();
+    encode(&mut out);
+    out.pop();
+    out
+}
+
 #[test]
 fn random_lines_round_trip() {
-    const WORDS: &[&[u8]] = &[
-        b"A",
-        b"R",
-        b"K",
-        b"C",
-        b"I",
-        b"W",
-        b"L",
-        b"H",
-        b"P",
-        b"S",
-        b"B",
-        b"O",
-        b"b",
-        b"mode=shared",
-        b"limit=2",
-        b"weight=2",
-        b"value=v",
-        b"T",
-        b"M",
-        b"N",
-        b"E",
-        b"l",
-        b"w",
-        b"1",
-        b"0",
-        b"-",
-        b"k",
-        b"%20",
-        b"%2D",
-        b"#7",
-        b"#7.1",
-        b"30",
-        b"0.5",
-        b"ok",
-        b"stale",
-        b"held",
-        b"free",
-        b"a:1",
-        b"id=",
-        b"after=k",
-        b"syntax",
-        b"",
-        b"\xFF",
-        b"role=active",
-        b"node=a:1",
-        b"active=-",
-        b"peers=-",
-        b"server=1",
-    ];
     let mut random = Random(0x5EED);
     for step in 0..200_000 {
-        let count = 1 + random.below(7);
-        let mut line = Vec::new();
-        for index in 0..count {
-            if index > 0 {
-                line.push(b' ');
-            }
-            line.extend_from_slice(WORDS[random.below(WORDS.len())]);
-        }
-        if random.below(4) == 0 && !line.is_empty() {
-            let at = random.below(line.len());
-            line[at] = random.below(256) as u8;
-        }
-        let mut out = Vec::new();
+        let line = random_line(&mut random);
+        let context = || format!("step {step}: {:?}", text(&line));
+
+        // A request survives encoding, and so does the error reply to a malformed one.
         match Request::parse(&line) {
             Ok(request) => {
-                request.encode(&mut out);
-                out.pop();
-                assert_eq!(
-                    Request::parse(&out),
-                    Ok(request),
-                    "step {step}: {:?}",
-                    text(&line)
-                );
+                let out = encoded(|out| request.encode(out));
+                assert_eq!(Request::parse(&out), Ok(request), "{}", context());
             }
             Err(error) => {
-                Reply::from(error).encode(&mut out);
-                out.pop();
-                assert_eq!(
-                    Reply::parse(&out),
-                    Some(error.into()),
-                    "step {step}: {:?}",
-                    text(&line)
-                );
+                let out = encoded(|out| Reply::from(error).encode(out));
+                assert_eq!(Reply::parse(&out), Some(error.into()), "{}", context());
             }
         }
+
         if let Some(reply) = Reply::parse(&line) {
-            let mut out = Vec::new();
-            reply.encode(&mut out);
-            out.pop();
-            assert_eq!(
-                Reply::parse(&out),
-                Some(reply),
-                "step {step}: {:?}",
-                text(&line)
-            );
+            let out = encoded(|out| reply.encode(out));
+            assert_eq!(Reply::parse(&out), Some(reply), "{}", context());
         }
     }
 }
@@ -732,10 +738,16 @@ fn longest_row_fits_in_a_line() {
         Value::new(&[0; limits::VALUE_BYTES + 1]),
         Err(EscapeError::TooLong)
     );
-    let [key, name, value] =
-        [limits::KEY_BYTES, limits::NAME_BYTES, limits::VALUE_BYTES].map(|len| "%00".repeat(len));
-    let (address, long, int) = ("a".repeat(limits::ADDRESS_BYTES), i64::MAX, u32::MAX);
+
+    // Every field has its greatest length, and every byte that can be escaped is.
+    let key = "%00".repeat(limits::KEY_BYTES);
+    let name = "%00".repeat(limits::NAME_BYTES);
+    let value = "%00".repeat(limits::VALUE_BYTES);
+    let address = "a".repeat(limits::ADDRESS_BYTES);
     let user = "u".repeat(limits::USER_BYTES);
+    let long = i64::MAX;
+    let int = u32::MAX;
+
     let grant = format!("age={int}.001 user={user} state=disconnected");
     let weights = format!("limit={int} weight={int} holders={int} held_weight={long}");
     let options = format!("{weights} value={value} {grant} #{long}.{int}");
