@@ -2,6 +2,7 @@
 
 use crate::support::{client, server};
 use fairlock::__internal::Block;
+use fairlock::__internal::protocol::limits::{KEY_BYTES, ROWS_MAX};
 use fairlock::{Client, ErrorKind, KeyState, Lock, LockEnd, LostReason, Server, Token};
 use fairlock_test_support::{TIMEOUT, eventually};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -25,7 +26,9 @@ fn acquires_in_every_call_style() {
     let start = Instant::now();
     let lock = client.acquire("a").block().unwrap();
     assert_eq!(lock.key_bytes(), b"a");
-    assert!(lock.is_held() && lock.remaining() + start.elapsed() > Duration::from_secs(25));
+    assert!(lock.is_held());
+    // The default lease is 30 s, less the client's safety margin.
+    assert!(lock.remaining() + start.elapsed() > Duration::from_secs(25));
     let first = lock.token();
     assert!(client.try_acquire("a").block().unwrap().is_none());
 
@@ -55,7 +58,7 @@ fn acquires_in_every_call_style() {
 fn accepts_binary_keys() {
     let server = server();
     let client = client(&server);
-    let long = [0xFF; 512];
+    let long = [0xFF; KEY_BYTES];
 
     for key in [
         &b"\0"[..],
@@ -85,7 +88,7 @@ fn validates_arguments_locally() {
     };
     let second = Duration::from_secs(1);
     bad(client.acquire("").block());
-    bad(client.acquire([b'x'; 513]).block());
+    bad(client.acquire([b'x'; KEY_BYTES + 1]).block());
     bad(client.acquire("k").lease(Duration::ZERO).block());
     bad(client.acquire("k").lease(Duration::MAX).block());
     bad(client.acquire("k").wait(Duration::MAX / 2).block());
@@ -99,7 +102,7 @@ fn validates_arguments_locally() {
         Err(ErrorKind::InvalidArgument)
     );
     assert_eq!(
-        client.locks("", None, 100_001).block().map_err(kind),
+        client.locks("", None, ROWS_MAX + 1).block().map_err(kind),
         Err(ErrorKind::InvalidArgument)
     );
     let token = Token::new(1).unwrap();
@@ -294,13 +297,12 @@ fn reports_each_loss_once() {
             .acquire(key)
             .lease(Duration::from_secs(3))
             .on_lost(move |reason| losses.lock().unwrap().push((key, reason)));
-        if keep_alive {
+        let acquire = if keep_alive {
             acquire.keep_alive()
         } else {
             acquire
-        }
-        .block()
-        .unwrap()
+        };
+        acquire.block().unwrap()
     };
 
     // Each key is named after the way in which its lock ends.
@@ -376,11 +378,14 @@ fn callback_may_own_lock() {
     let server = server();
     let client = client(&server);
     let hold = |key: &str| client.acquire(key).wait(TIMEOUT).block().unwrap();
-    let (outer, inner) = (hold("outer"), hold("inner"));
+
+    let outer = hold("outer");
+    let inner = hold("inner");
     outer.on_lost(move |_| drop(inner));
     assert_finishes("a lock is dropped with its callback", move || drop(outer));
 
-    let (blocked, inner) = (hold("blocked"), hold("inner"));
+    let blocked = hold("blocked");
+    let inner = hold("inner");
     let acquire = client.acquire("blocked").on_lost(move |_| drop(inner));
     assert_finishes("a future is dropped with its callback", move || {
         let mut future = std::pin::pin!(acquire.into_future());
@@ -395,7 +400,8 @@ fn callback_may_own_lock() {
         acquire.block().unwrap_err();
     });
 
-    let (left, inner) = (hold("left"), hold("inner"));
+    let left = hold("left");
+    let inner = hold("inner");
     left.on_lost(move |_| drop(inner));
     assert_finishes("a lock that is detached drops its callback", move || {
         left.detach();
@@ -422,6 +428,7 @@ fn dropped_lost_future_frees_waker() {
         let mut lost = std::pin::pin!(lock.wait_lost().into_future());
         assert!(lost.as_mut().poll(&mut context).is_pending());
         assert!(lost.as_mut().poll(&mut context).is_pending());
+        // The references are `count`, `waker`, and one copy in the future.
         assert_eq!(Arc::strong_count(&count), 3, "one for this future");
     }
     assert_eq!(Arc::strong_count(&count), 1);
@@ -618,7 +625,8 @@ fn debug_output_shows_no_secret() {
         Client::builder().servers(format!("fairlock://{SECRET}@{address}")),
     ] {
         let client = builder.clone().build().unwrap();
-        let (acquire, call) = (client.acquire("k"), client.status());
+        let acquire = client.acquire("k");
+        let call = client.status();
         let election = client.election("k");
         text += &format!("{builder:?} {client:?} {acquire:?} {call:?} {election:?}");
         text += &format!("{:?}", acquire.block().unwrap());

@@ -23,7 +23,8 @@ fn acquires_all_keys_or_none() {
 #[test]
 fn another_client_uses_a_lock_by_its_token() {
     let server = server();
-    let [owner, other] = [(); 2].map(|()| Client::from(client(&server)));
+    let owner = Client::from(client(&server));
+    let other = Client::from(client(&server));
     let token = owner.acquire("k").unwrap().detach();
     assert_eq!(other.renew("k", token, HOUR), Ok(true));
 

@@ -15,15 +15,15 @@ thread_local! {
 }
 
 /// Acquires `key`, and retries from the callback. Sends the last attempt's error to `done`.
-fn request(client: Client, key: &'static str, attempts: u32, over: Sender<ErrorKind>) {
+fn request(client: Client, key: &'static str, attempts: u32, done: Sender<ErrorKind>) {
     let again = client.clone();
     let _cancel = client.acquire(key).submit(move |result| {
         assert!(!INSIDE.replace(true), "inside another callback");
         let error = result.unwrap_err();
         if attempts > 1 {
-            request(again, key, attempts - 1, over);
+            request(again, key, attempts - 1, done);
         } else {
-            over.send(error.kind().clone()).unwrap();
+            done.send(error.kind().clone()).unwrap();
         }
         INSIDE.set(false);
     });
@@ -31,14 +31,14 @@ fn request(client: Client, key: &'static str, attempts: u32, over: Sender<ErrorK
 
 fn retry_on_small_stack(client: &Client, key: &'static str) -> ErrorKind {
     let client = client.clone();
-    let (over, over_rx) = channel();
+    let (done, last_error) = channel();
     std::thread::Builder::new()
         .stack_size(256 * 1024)
-        .spawn(move || request(client, key, ATTEMPTS, over))
+        .spawn(move || request(client, key, ATTEMPTS, done))
         .unwrap()
         .join()
         .unwrap();
-    over_rx.recv_timeout(TIMEOUT).unwrap()
+    last_error.recv_timeout(TIMEOUT).unwrap()
 }
 
 #[test]

@@ -37,13 +37,17 @@ fn scope_renews_only_without_lease() {
     let client = blocking::Client::from(client(&server));
     // `max_hold` is valid only with renewal.
     assert_eq!(
-        client.with_lock("k", |a| a.max_hold(TIMEOUT), |lock| lock.check()),
+        client.with_lock(
+            "k",
+            |acquire| acquire.max_hold(TIMEOUT),
+            |lock| lock.check()
+        ),
         Ok(())
     );
 
     let result = client.with_lock(
         "k",
-        |a| a.lease(TIMEOUT).max_hold(TIMEOUT),
+        |acquire| acquire.lease(TIMEOUT).max_hold(TIMEOUT),
         |lock| lock.check(),
     );
     assert_eq!(result.unwrap_err().kind(), &ErrorKind::InvalidArgument);
@@ -53,7 +57,9 @@ fn scope_renews_only_without_lease() {
 #[test]
 fn attaches_detached_lock() {
     let server = server();
-    let (first, second) = (client(&server), client(&server));
+    let first = client(&server);
+    let second = client(&server);
+
     let original = first.acquire("k").block().unwrap();
     let token = original.detach();
     assert!(original.check().is_err());
@@ -154,7 +160,11 @@ fn namespace_is_hidden_from_results() {
     let client = Client::builder()
         .servers(format!("fairlock://{}", server.address()))
         .namespace("app:")
-        .on_log(move |record| drop(record.key.clone().map(|key| sender.send(key))))
+        .on_log(move |record| {
+            if let Some(key) = record.key.clone() {
+                let _ = sender.send(key);
+            }
+        })
         .build()
         .unwrap();
 
@@ -196,7 +206,8 @@ fn collected_lock_lasts_until_exit() {
     for key in ["taken", "k"] {
         let acquire = holder.acquire(key).lease(10 * TIMEOUT).keep_alive();
         let acquire = acquire.release_after_disconnect(Duration::from_millis(100));
-        let (lock, lost) = (acquire.block().unwrap(), lost.clone());
+        let lock = acquire.block().unwrap();
+        let lost = lost.clone();
         lock.on_lost(move |reason| lost.send(reason).unwrap());
         assert!(lock.handle_collected().is_some());
     }

@@ -25,7 +25,8 @@ fn scripted() -> (SocketAddr, Lines) {
                 for line in reader.lines().map_while(Result::ok) {
                     if line.starts_with('H') {
                         let hello = format!(
-                            "H 1 role=active node={address} active={address} peers={address} server=0\n"
+                            "H 1 role=active node={address} active={address} \
+                             peers={address} server=0\n"
                         );
                         stream.write_all(hello.as_bytes()).unwrap();
                     } else {
@@ -79,7 +80,7 @@ fn detects_eof_that_arrives_with_data() {
 fn idle_client_does_not_continue_its_tags() {
     let (address, lines) = scripted();
     let client = Client::new(address.to_string()).unwrap();
-    let [first, second] = [(); 2].map(|()| {
+    let next_tag = || {
         let (sender, result) = channel();
         let acquire = client.try_acquire("k");
         let _call = acquire.submit(move |result| drop(sender.send(result)));
@@ -88,7 +89,10 @@ fn idle_client_does_not_continue_its_tags() {
         writeln!(stream, "T k #{tag}").unwrap();
         assert!(result.recv_timeout(TIMEOUT).unwrap().unwrap().is_none());
         tag
-    });
+    };
+
+    let first = next_tag();
+    let second = next_tag();
     assert!(first.abs_diff(second) > 1000, "{first}, {second}");
 }
 

@@ -12,6 +12,9 @@ use std::time::Duration;
 
 const LEASE: Duration = Duration::from_secs(3);
 
+/// The capacity of the client's log queue.
+const MAX_QUEUED_LOGS: u32 = 1024;
+
 /// Blocks forever when it is dropped, after reporting that.
 struct Hang(Sender<()>);
 
@@ -41,7 +44,9 @@ fn blocked_callbacks_do_not_stop_renewals() {
     let server = server();
     forked(|| {
         let (tx, blocked) = channel();
-        let [log, lost, done] = [tx.clone(), tx.clone(), tx];
+        let log = tx.clone();
+        let lost = tx.clone();
+        let done = tx;
         let client = logging_client(&server, move |_| drop(Hang(log.clone())));
         let lock = client.acquire("k").lease(LEASE).keep_alive();
         let lock = lock.block().unwrap();
@@ -85,7 +90,8 @@ fn callbacks_may_make_blocking_calls() {
         let client = client(&server);
         let (tx, results) = channel();
 
-        let (inner, done) = (client.clone(), tx.clone());
+        let inner = client.clone();
+        let done = tx.clone();
         let locked = move |_| done.send(inner.locked("k").block().map(drop)).unwrap();
         client.inspect("k").submit(locked);
         assert_eq!(results.recv_timeout(TIMEOUT), Ok(Ok(())));
@@ -100,6 +106,10 @@ fn callbacks_may_make_blocking_calls() {
 
 #[test]
 fn dropped_log_records_are_reported() {
+    // More losses than the queue can hold.
+    const THREADS: u32 = 22;
+    const LOSSES_PER_THREAD: u32 = 50;
+
     let server = server();
     forked(|| {
         // The logger blocks until the gate opens.
@@ -114,30 +124,31 @@ fn dropped_log_records_are_reported() {
 
         // One at a time, the round trips would take too long on a loaded machine.
         std::thread::scope(|scope| {
-            for key in (0..22).map(|number| number.to_string()) {
+            for key in (0..THREADS).map(|number| number.to_string()) {
                 let client = &client;
-                scope.spawn(move || (0..50).for_each(|_| lose(client, &key, drop)));
+                scope.spawn(move || {
+                    for _ in 0..LOSSES_PER_THREAD {
+                        lose(client, &key, drop);
+                    }
+                });
             }
         });
 
         drop(closed_gate);
-        let (mut logged, mut dropped) = (0, 0);
+        let mut logged = 0;
+        let mut dropped = 0;
         eventually("every loss to be logged or counted", || {
             for record in records.try_iter() {
                 logged += u32::from(record.event == "lock_lost");
                 if record.event == "log_dropped" {
-                    dropped += record
-                        .message
-                        .split(' ')
-                        .nth(1)
-                        .unwrap()
-                        .parse::<u32>()
-                        .unwrap();
+                    // The count is the second word of the message.
+                    let count = record.message.split(' ').nth(1).unwrap();
+                    dropped += count.parse::<u32>().unwrap();
                 }
             }
-            logged + dropped >= 1100
+            logged + dropped >= THREADS * LOSSES_PER_THREAD
         });
-        assert!(logged <= 1024, "the queue is unbounded");
+        assert!(logged <= MAX_QUEUED_LOGS, "the queue is unbounded");
     });
 }
 
@@ -175,7 +186,8 @@ fn close_and_exit_deliver_log_records() {
 fn debug_records_leave_room_for_warnings() {
     forked(|| {
         let server = server();
-        let (gate, (sender, events)) = (Arc::new(Mutex::new(())), channel());
+        let gate = Arc::new(Mutex::new(()));
+        let (sender, events) = channel();
         let closed = gate.lock().unwrap();
         let logger_gate = gate.clone();
         let builder = Client::builder().servers(server.address().to_string());
@@ -217,7 +229,8 @@ fn tracing_enables_acquire_and_release_events() {
     }
 
     forked(|| {
-        let (server, output) = (server(), Output::default());
+        let server = server();
+        let output = Output::default();
         let client = client(&server);
         let early = client.acquire("early").block().unwrap();
 
@@ -231,8 +244,9 @@ fn tracing_enables_acquire_and_release_events() {
         let token = client.acquire("k").block().unwrap().token();
         let logged = |text: &str| output.0.lock().unwrap().contains(text);
         let fields = |event| format!("event=\"{event}\" key=\"k\" token={token} seconds=");
-        fairlock_test_support::wait_for("a release", || logged(&fields("release")).then_some(()));
-        assert!(logged(&fields("acquire")) && logged("outcome=\"granted\""));
+        eventually("a release", || logged(&fields("release")));
+        assert!(logged(&fields("acquire")));
+        assert!(logged("outcome=\"granted\""));
         assert!(!logged("event=\"release\" key=\"early\""));
     });
 }
@@ -248,14 +262,18 @@ fn blocked_subscriber_does_not_stop_the_server() {
 
         let server = Server::builder().listen("127.0.0.1:0").start_blocking();
         let server = server.unwrap();
-        let [mut holder, mut breaker] = [(); 2].map(|()| RawClient::connect(server.address()));
+        let mut holder = RawClient::connect(server.address());
+        let mut breaker = RawClient::connect(server.address());
+
         // Each release logs a line, and together they exceed the pipe and the queue.
         for _ in 0..30 {
             holder.send("A k 60 - mode=shared\n".repeat(100).as_bytes());
             let releases =
                 (0..100).map(|_| format!("R k {} force=1\n", token(&holder.read_line())));
             breaker.send(String::from_iter(releases).as_bytes());
-            (0..100).for_each(|_| assert_eq!(breaker.read_line(), "R k ok"));
+            for _ in 0..100 {
+                assert_eq!(breaker.read_line(), "R k ok");
+            }
         }
 
         let mut lines = BufReader::new(reader).lines().map(Result::unwrap);

@@ -126,12 +126,16 @@ fn child_cannot_use_parent_locks() {
 fn forks_under_load() {
     let server = server();
     let client = client(&server);
-    let (started, stop) = (Barrier::new(4), AtomicBool::new(false));
+    // Three threads and this one.
+    let started = Barrier::new(4);
+    let stop = AtomicBool::new(false);
 
     std::thread::scope(|scope| {
         let _stop = OnDrop(|| stop.store(true, Relaxed));
         for index in 0..3 {
-            let (client, started, stop) = (&client, &started, &stop);
+            let client = &client;
+            let started = &started;
+            let stop = &stop;
             scope.spawn(move || {
                 started.wait();
                 let key = format!("load:{index}");

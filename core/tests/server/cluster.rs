@@ -54,7 +54,8 @@ fn standbys_redirect_to_first_node() {
 #[test]
 fn shutdown_hands_off_locks_and_queues() {
     let mut cluster = Cluster::running(Priority, 3);
-    let (first, second) = (cluster.addresses[0], cluster.addresses[1]);
+    let first = cluster.addresses[0];
+    let second = cluster.addresses[1];
     let mut holder = connect_with_id(first, 'a');
     let mut waiter = connect_with_id(first, 'b');
     let mut watcher = connect_with_id(second, 'c');
@@ -100,8 +101,9 @@ fn client_survives_handoff_and_failover() {
                 let one = one.retry_for(Duration::ZERO).build();
                 one.and_then(|one| one.status().block()).ok()
             });
-            if statuses.any(|status| status.role == Role::Active && status.standbys.len() == count)
-            {
+            let is_ready = statuses
+                .any(|status| status.role == Role::Active && status.standbys.len() == count);
+            if is_ready {
                 return;
             }
             assert!(
@@ -113,7 +115,7 @@ fn client_survives_handoff_and_failover() {
     wait_for_standbys(2);
 
     let lock = cluster.acquire("k").block().expect("acquire");
-    let next = |client: &Client| {
+    let enqueue = |client: &Client| {
         let (sender, granted) = mpsc::channel();
         client
             .acquire("k")
@@ -121,10 +123,11 @@ fn client_survives_handoff_and_failover() {
         granted
     };
 
-    let [second, third] = [(); 2].map(|()| Client::new(&peers).expect("a client"));
-    let second = (next(&second), second);
+    let second = Client::new(&peers).expect("a client");
+    let third = Client::new(&peers).expect("a client");
+    let second_grant = enqueue(&second);
     while cluster.waiters("k", 1).block().expect("reply").count < 1 {}
-    let third = (next(&third), third);
+    let third_grant = enqueue(&third);
     while cluster.waiters("k", 1).block().expect("reply").count < 2 {}
 
     // A handoff.
@@ -136,8 +139,7 @@ fn client_survives_handoff_and_failover() {
     wait_for_standbys(1);
     assert!(lock.is_held());
     assert!(lock.release().block().expect("reply"), "lock was lost");
-    let granted = second
-        .0
+    let granted = second_grant
         .recv_timeout(TIMEOUT)
         .expect("grant before the timeout");
     let granted = granted.expect("first waiter's grant");
@@ -150,8 +152,7 @@ fn client_survives_handoff_and_failover() {
         .kill()
         .expect("kill the server");
     assert!(granted.release().block().expect("reply"), "lock was lost");
-    let last = third
-        .0
+    let last = third_grant
         .recv_timeout(TIMEOUT)
         .expect("grant before the timeout");
     let last = last.expect("second waiter's grant");
@@ -249,7 +250,10 @@ fn deferred_lists_keep_their_order() {
 
     let lists = 1500;
     let mut lines = "A one 30 5\nA two 30 5\nP\n".to_owned();
-    (0..lists).for_each(|number| lines += &format!("L - {}\n", 1 + number % 2));
+    // The limits alternate between 1 and 2, so each reply's count reveals its request.
+    for number in 0..lists {
+        lines += &format!("L - {}\n", 1 + number % 2);
+    }
     client.send(lines.as_bytes());
     assert_eq!(client.read_line(), "P", "pings are not deferred");
 
@@ -288,7 +292,8 @@ fn shutdown_during_discovery_rejects_requests() {
 #[test]
 fn incompatible_peers_are_rejected() {
     let cluster = Cluster::running(Priority, 2);
-    let (first, second) = (cluster.addresses[0], cluster.addresses[1]);
+    let first = cluster.addresses[0];
+    let second = cluster.addresses[1];
     let list = cluster.list();
 
     // Malformed handshakes.
@@ -438,17 +443,17 @@ fn only_authenticated_peers_exceed_the_limit() {
     );
 
     // The handshake deadline above the limit is short, so retry on a busy machine.
-    let eventually = |secret: &str, expected: &str| {
+    let is_answered_with = |secret: &str, expected: &str| {
         (0..20).any(|_| {
             let reply = connect("").peer_handshake(secret, &handshake);
             reply.contains(expected)
         })
     };
-    assert!(eventually(
+    assert!(is_answered_with(
         "wrong",
         "E ? - auth wrong or missing cluster secret"
     ));
-    assert!(eventually("open sesame", " version="));
+    assert!(is_answered_with("open sesame", " version="));
 
     admitted.iter_mut().for_each(RawClient::expect_no_reply);
 }
@@ -460,7 +465,8 @@ fn one_sync_standby(settings: &mut Settings) {
 #[test]
 fn grants_with_synchronous_standby() {
     let mut cluster = Cluster::planned(Priority, 2);
-    (0..2).for_each(|index| cluster.start_node(index, one_sync_standby));
+    cluster.start_node(0, one_sync_standby);
+    cluster.start_node(1, one_sync_standby);
     cluster.until_synced(0);
 
     let mut client = connect_with_id(cluster.addresses[0], 'a');

@@ -4,7 +4,7 @@ use crate::nodes::{server, server_with};
 use fairlock::__internal::engine::metrics::Limit;
 use fairlock::__internal::server::view;
 use fairlock::server::ByteSize;
-use fairlock_test_support::{RawClient, TIMEOUT, token, until, until_waiting};
+use fairlock_test_support::{RawClient, TIMEOUT, field, token, until, until_waiting};
 use std::io::Read;
 use std::time::{Duration, Instant};
 
@@ -65,11 +65,7 @@ fn slow_consumer_is_disconnected() {
     }
     until(&mut holder, "S", |reply| reply.contains(" waiting=0 "));
     let reply = holder.request("S");
-    let held: usize = reply
-        .split(' ')
-        .find_map(|field| field.strip_prefix("held="))
-        .and_then(|held| held.parse().ok())
-        .expect("a number");
+    let held: usize = field(&reply, "held").parse().expect("a number");
     assert!(
         held < count * 9 / 10,
         "unsent grants are still held: {reply}"
@@ -173,7 +169,8 @@ fn full_server_evicts_silent_connections() {
     let mut established = connect();
     established.expect_no_reply();
 
-    let (mut silent, mut partial) = (connect(), connect());
+    let mut silent = connect();
+    let mut partial = connect();
     partial.send(b"P #1");
 
     // Four sockets may exceed the limit. Each further one evicts the oldest that has sent no line.

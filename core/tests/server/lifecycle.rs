@@ -56,7 +56,8 @@ fn drop_frees_address() {
 
 #[test]
 fn default_address_is_a_free_port() {
-    let [first, second] = [(); 2].map(|()| fairlock::Server::builder().start_blocking().unwrap());
+    let first = Server::builder().start_blocking().unwrap();
+    let second = Server::builder().start_blocking().unwrap();
     assert!(first.address().ip().is_loopback());
     assert_ne!(first.address(), second.address());
 }
@@ -100,11 +101,8 @@ fn secret_file_is_trimmed_and_validated() {
     std::fs::write(&path, "sesame\r\n").expect("write file");
     let file = path.clone();
     let server = server_with(move |settings| settings.secret_file = Some(file));
-    assert!(
-        RawClient::connect(server.address())
-            .request("H 1 auth=sesame")
-            .starts_with("H 1 ")
-    );
+    let reply = RawClient::connect(server.address()).request("H 1 auth=sesame");
+    assert!(reply.starts_with("H 1 "));
     drop(server);
 
     for content in ["", "\n"] {

@@ -33,14 +33,12 @@ fn list_filters_by_prefix() {
     for key in ["a", "ab", "abc", "b", "-", "-x", "%20"] {
         client.acquire(&format!("A {key} 30 5"));
     }
-    let set = |keys: Vec<String>| keys.into_iter().collect::<BTreeSet<_>>();
-    let of = |keys: &[&str]| {
-        keys.iter()
-            .map(|key| (*key).to_owned())
-            .collect::<BTreeSet<_>>()
-    };
-    assert_eq!(set(rows(&mut client, "L ab 100")), of(&["ab", "abc"]));
-    assert_eq!(set(rows(&mut client, "L %2D 100")), of(&["-", "-x"]));
+
+    let listed = |client: &mut RawClient, line| BTreeSet::from_iter(rows(client, line));
+    let keys = |keys: [&str; 2]| BTreeSet::from(keys.map(str::to_owned));
+    assert_eq!(listed(&mut client, "L ab 100"), keys(["ab", "abc"]));
+    // A plain `-` would be the empty prefix.
+    assert_eq!(listed(&mut client, "L %2D 100"), keys(["-", "-x"]));
     assert_eq!(rows(&mut client, "L - 100").len(), 7);
     assert_eq!(rows(&mut client, "L - 2").len(), 2);
     assert_eq!(rows(&mut client, "L zzz 2").len(), 0);
@@ -133,7 +131,8 @@ fn waiters_are_listed_in_order() {
     for number in 1..=3 {
         let reply = client.read_line();
         let fields: Vec<&str> = reply.split(' ').collect();
-        let (position, name) = (number.to_string(), format!("n{number}"));
+        let position = number.to_string();
+        let name = format!("n{number}");
         let address = waiters[number - 1].local().to_string();
         assert_eq!(fields[..3], ["w", "k", &position]);
         assert!(fields[3].parse::<f64>().is_ok(), "{reply}");

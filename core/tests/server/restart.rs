@@ -8,6 +8,13 @@ use std::fs;
 use std::path::Path;
 use std::time::Instant;
 
+/// A token's term is in its upper half.
+const TERM_SHIFT: u32 = 32;
+
+fn term(token: u64) -> u64 {
+    token >> TERM_SHIFT
+}
+
 fn start(dir: &Path) -> Result<Server, ServerError> {
     let builder = Server::builder().listen("127.0.0.1:0");
     builder.data_dir(dir).start_blocking()
@@ -22,7 +29,7 @@ fn tokens_increase_across_restarts() {
         let server = start(dir.path()).expect("start server");
         let mut client = RawClient::connect(server.address());
         let token = client.acquire(&format!("A k{round} 30 5"));
-        assert!(token >> 32 > last >> 32, "{token} after {last}");
+        assert!(term(token) > term(last), "{token} after {last}");
         last = client.acquire(&format!("A l{round} 30 5"));
         drop(client);
 
@@ -154,14 +161,14 @@ fn seen_token_advances_term() {
     let mut client = RawClient::connect(server.address());
     let token_now = client.acquire("A k 30 5");
 
-    let seen = token_now + (1000 << 32);
+    let seen = token_now + (1000 << TERM_SHIFT);
     let mut other = RawClient::connect(server.address());
     other.send(format!("H 1 seen={seen}\nA l 30 5\n").as_bytes());
     assert!(other.read_line().starts_with("H 1 "));
     assert!(token(&other.read_line()) > seen);
 
     // A term more than a year ahead of the wall clock is ignored.
-    let implausible = token_now + (40_000_000 << 32);
+    let implausible = token_now + (40_000_000 << TERM_SHIFT);
     let mut forger = RawClient::connect(server.address());
     forger.send(format!("H 1 seen={implausible}\nA m 30 5\n").as_bytes());
     assert!(forger.read_line().starts_with("H 1 "));
@@ -180,20 +187,25 @@ fn term_advances_are_rate_limited() {
     let mut terms = BTreeSet::new();
     for step in 1..=200 {
         let mut other = RawClient::connect(server.address());
-        other.request(&format!("H 1 seen={}", first + ((step * 10) << 32)));
-        terms.insert(other.acquire(&format!("A l{step} 30 5")) >> 32);
+        let seen = first + ((step * 10) << TERM_SHIFT);
+        other.request(&format!("H 1 seen={seen}"));
+        terms.insert(term(other.acquire(&format!("A l{step} 30 5"))));
     }
-    let last = (first >> 32) + 2001;
+
+    // The server ends up just above the highest of them.
+    let last = term(first) + 2001;
     let deadline = Instant::now() + TIMEOUT;
     for number in 0.. {
-        let term = client.acquire(&format!("A m{number} 30 5")) >> 32;
+        let term = term(client.acquire(&format!("A m{number} 30 5")));
         terms.insert(term);
         if term == last {
             break;
         }
         assert!(Instant::now() < deadline, "{term} instead of {last}");
     }
-    terms.remove(&(first >> 32));
+
+    // It got there in about one advance per second.
+    terms.remove(&term(first));
     assert!(
         terms.len() as u64 <= started.elapsed().as_secs() + 2,
         "{terms:?}"

@@ -41,7 +41,8 @@ fn invalid_file_keeps_its_contents_and_holds_back_no_other() {
     ] {
         dir.write(name, contents);
         assert_reload_fails(&server, expected);
-        assert!(accepts(&server, "old") && accepts(&server, "a:of-a"));
+        assert!(accepts(&server, "old"));
+        assert!(accepts(&server, "a:of-a"));
     }
 
     // The users file is still invalid.
@@ -72,7 +73,8 @@ fn hung_file_holds_back_no_other() {
     dir.write("users", &user("b", "", ""));
     assert_reload_fails(&server, "timed out reading");
     eventually("the new user", || accepts(&server, "b:of-b"));
-    assert!(accepts(&server, "old") && !accepts(&server, "a:of-a"));
+    assert!(accepts(&server, "old"));
+    assert!(!accepts(&server, "a:of-a"));
 
     // The hung read ends, and finds that the file has changed.
     std::fs::rename(dir.write("next", "new"), &secret).expect("replace file");
@@ -108,7 +110,8 @@ fn file_that_becomes_a_pipe_is_read_once() {
 #[test]
 fn client_reads_its_file_for_each_connection() {
     let dir = TempDir::new("secret-files");
-    let (own, theirs) = (dir.write("client", "one\n\nx"), dir.write("server", "one"));
+    let own = dir.write("client", "one\n\nx");
+    let theirs = dir.write("server", "one");
     let server = server_with(|settings| settings.secret_file = Some(theirs.into()));
     let (sender, logs) = mpsc::channel();
     let client = Client::builder()

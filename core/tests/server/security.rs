@@ -98,7 +98,8 @@ fn client_ids_are_scoped_to_users() {
 
 #[test]
 fn ownership_survives_restart() {
-    let (users, data) = (users_file("restart"), TempDir::new("ownership"));
+    let users = users_file("restart");
+    let data = TempDir::new("ownership");
     let start = || {
         server_with(|settings| {
             settings.users_file = Some(users.path());
@@ -114,9 +115,11 @@ fn ownership_survives_restart() {
 
 #[test]
 fn ownership_survives_handoff() {
-    let (users, data) = (users_file("handoff"), TempDir::new("handoff"));
+    let users = users_file("handoff");
+    let data = TempDir::new("handoff");
     let mut cluster = Cluster::planned(Priority, 2);
-    let (first, second) = (cluster.addresses[0], cluster.addresses[1]);
+    let first = cluster.addresses[0];
+    let second = cluster.addresses[1];
 
     start_with_users(&mut cluster, 0, &users, &data);
     start_with_users(&mut cluster, 1, &users, &data);

@@ -20,85 +20,120 @@ impl Random {
     }
 }
 
-/// Runs one client. Returns each token that it received, with an identifier of the request.
-fn run_client(address: SocketAddr, number: u64) -> Vec<(u64, String)> {
-    let mut random = Random(number + 1);
-    let mut grants = Vec::new();
-    let mut tag = 0;
-    let mut held: HashMap<String, u64> = HashMap::new();
-    for _ in 0..30 {
-        let mut client = RawClient::connect(address);
-        let has_id = random.below(3) > 0;
-        if has_id {
-            client.request(&format!("H 1 id={number:032x} name=storm"));
+/// A client that makes several connections, one after another.
+struct RandomClient {
+    number: u64,
+    random: Random,
+    last_tag: u64,
+    /// The last token received for each key. Its lease may have expired.
+    held: HashMap<String, u64>,
+    /// Each token received, with an identifier of its request.
+    grants: Vec<(u64, String)>,
+}
+
+impl RandomClient {
+    /// Runs one client, and returns its grants.
+    fn run(address: SocketAddr, number: u64) -> Vec<(u64, String)> {
+        let mut client = RandomClient {
+            number,
+            random: Random(number + 1),
+            last_tag: 0,
+            held: HashMap::new(),
+            grants: Vec::new(),
+        };
+        for _ in 0..30 {
+            client.use_connection(RawClient::connect(address));
         }
+        client.grants
+    }
+
+    fn use_connection(&mut self, mut connection: RawClient) {
+        let has_id = self.random.below(3) > 0;
+        if has_id {
+            connection.request(&format!("H 1 id={:032x} name=storm", self.number));
+        }
+
         let mut lines = String::new();
         let mut unanswered = BTreeSet::new();
-        for _ in 0..random.below(60) {
-            let key = format!("k{}", random.below(8));
-            match random.below(10) {
-                0..=3 => {
-                    tag += 1;
-                    let lease = ["0.02", "0.05", "0.2"][random.below(3) as usize];
-                    let wait = ["-", "0.01", "0.05", "0.2"][random.below(4) as usize];
-                    lines.push_str(&format!("A {key} {lease} {wait} #{tag}\n"));
-                    unanswered.insert(format!("#{tag}"));
-                }
-                4 if tag > 0 => {
-                    let retried = 1 + random.below(tag);
-                    let attempt = 1 + random.below(3);
-                    lines.push_str(&format!("A {key} 0.05 0.05 #{retried}.{attempt}\n"));
-                }
-                5 => {
-                    let cancelled = 1 + random.below(tag + 1);
-                    lines.push_str(&format!("C {key} #{cancelled}\n"));
-                }
-                6 => lines.push_str(&format!("I {key}\nW {key} 3\nL - 5\n")),
-                7 => {
-                    let token = held.get(&key).copied().unwrap_or(1);
-                    lines.push_str(&format!("K {key} {token} 0.05\n"));
-                }
-                _ => {
-                    let token = held.remove(&key).unwrap_or(1);
-                    lines.push_str(&format!("R {key} {token}\n"));
-                }
-            }
+        for _ in 0..self.random.below(60) {
+            lines += &self.next_request(&mut unanswered);
         }
-        client.send(lines.as_bytes());
-        if random.below(4) == 0 {
+        connection.send(lines.as_bytes());
+
+        if self.random.below(4) == 0 {
             // Disconnect with replies in flight.
-            continue;
+            return;
         }
+
         while !unanswered.is_empty() {
-            let reply = client.read_line();
-            let fields: Vec<&str> = reply.split(' ').collect();
-            let tag = fields
-                .last()
-                .and_then(|tag| tag.split('.').next())
-                .unwrap_or_default();
-            if matches!(fields[0], "A" | "T") || (fields[0] == "C" && fields[2] == "ok") {
-                unanswered.remove(tag);
-            }
-            match fields[0] {
-                "A" => {
-                    let token = fields[2].parse().expect("a token");
-                    let request_id = if has_id {
-                        format!("{number}{tag}")
-                    } else {
-                        format!("{token}")
-                    };
-                    grants.push((token, request_id));
-                    held.insert(fields[1].to_owned(), token);
-                }
-                "E" => panic!("{reply}"),
-                _ => {}
-            }
+            self.handle_reply(&connection.read_line(), has_id, &mut unanswered);
         }
-        if random.below(3) == 0 {
-            client.shutdown_write();
+        if self.random.below(3) == 0 {
+            connection.shutdown_write();
         }
     }
-    grants
+
+    /// Returns a random request. The tag of a new acquire is added to `unanswered`.
+    fn next_request(&mut self, unanswered: &mut BTreeSet<String>) -> String {
+        let random = &mut self.random;
+        let key = format!("k{}", random.below(8));
+        match random.below(10) {
+            0..=3 => {
+                self.last_tag += 1;
+                let tag = self.last_tag;
+                let lease = ["0.02", "0.05", "0.2"][random.below(3) as usize];
+                let wait = ["-", "0.01", "0.05", "0.2"][random.below(4) as usize];
+                unanswered.insert(format!("#{tag}"));
+                format!("A {key} {lease} {wait} #{tag}\n")
+            }
+            4 if self.last_tag > 0 => {
+                let retried = 1 + random.below(self.last_tag);
+                let attempt = 1 + random.below(3);
+                format!("A {key} 0.05 0.05 #{retried}.{attempt}\n")
+            }
+            5 => {
+                let cancelled = 1 + random.below(self.last_tag + 1);
+                format!("C {key} #{cancelled}\n")
+            }
+            6 => format!("I {key}\nW {key} 3\nL - 5\n"),
+            7 => {
+                let token = self.held.get(&key).copied().unwrap_or(1);
+                format!("K {key} {token} 0.05\n")
+            }
+            _ => {
+                let token = self.held.remove(&key).unwrap_or(1);
+                format!("R {key} {token}\n")
+            }
+        }
+    }
+
+    fn handle_reply(&mut self, reply: &str, has_id: bool, unanswered: &mut BTreeSet<String>) {
+        let fields: Vec<&str> = reply.split(' ').collect();
+        let tag = fields
+            .last()
+            .and_then(|tag| tag.split('.').next())
+            .unwrap_or_default();
+
+        match fields[..] {
+            ["A", key, token, ..] => {
+                unanswered.remove(tag);
+                let token = token.parse().expect("a token");
+                // Without a client ID, a tag does not identify a request.
+                let request_id = if has_id {
+                    format!("{}{tag}", self.number)
+                } else {
+                    format!("{token}")
+                };
+                self.grants.push((token, request_id));
+                self.held.insert(key.to_owned(), token);
+            }
+            ["T", ..] | ["C", _, "ok", ..] => {
+                unanswered.remove(tag);
+            }
+            ["E", ..] => panic!("{reply}"),
+            _ => {}
+        }
+    }
 }
 
 #[test]
@@ -106,7 +141,7 @@ fn random_clients_leave_no_state() {
     let server = server_with(|settings| settings.reconnect_grace = Duration::from_millis(50));
     let address = server.address();
     let clients: Vec<_> = (0..16)
-        .map(|number| thread::spawn(move || run_client(address, number)))
+        .map(|number| thread::spawn(move || RandomClient::run(address, number)))
         .collect();
 
     let mut owners: HashMap<u64, String> = HashMap::new();

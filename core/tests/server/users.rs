@@ -39,7 +39,8 @@ impl UsersFile {
 /// Returns an entry of a users file, with the password `of-{name}`. The lists are TOML.
 pub(crate) fn user(name: &str, keys: &str, permissions: &str) -> String {
     format!(
-        "[[user]]\nname = \"{name}\"\nsecret = \"of-{name}\"\nkey_prefixes = [{keys}]\npermissions = [{permissions}]\n"
+        "[[user]]\nname = \"{name}\"\nsecret = \"of-{name}\"\n\
+         key_prefixes = [{keys}]\npermissions = [{permissions}]\n"
     )
 }
 
@@ -49,6 +50,13 @@ fn hello(server: &Server, name: &str, digit: char) -> RawClient {
     let reply = client.request(&format!("H 1 id={id} name={name} auth={name}:of-{name}"));
     assert!(reply.starts_with("H 1 role=active"), "{reply}");
     client
+}
+
+/// Waits until the held `key` has `count` waiters. Unlike `until_waiting`, it requires a holder.
+fn until_queued(client: &mut RawClient, key: &str, count: &str) {
+    until(client, &format!("I {key}"), |reply| {
+        reply.split(' ').nth(5) == Some(count)
+    });
 }
 
 #[test]
@@ -131,7 +139,8 @@ fn grants_belong_to_users() {
     let token = holder.acquire("A k 30 - #1");
 
     let mut other = hello(&server, "b", '2');
-    let (release, renew) = (format!("R k {token}"), format!("K k {token} 60"));
+    let release = format!("R k {token}");
+    let renew = format!("K k {token} 60");
     for line in [&release, &renew] {
         let opcode = &line[..1];
         let reply = other.request(line);
@@ -246,7 +255,8 @@ fn pipelined_requests_wait_for_auth() {
 
 /// Neither waits for the reply nor consumes it.
 fn has_busy_reply(client: &RawClient) -> bool {
-    let (socket, mut reply) = (client.socket(), [0; 16]);
+    let socket = client.socket();
+    let mut reply = [0; 16];
     socket.set_nonblocking(true).expect("set mode");
     let len = socket.peek(&mut reply).unwrap_or(0);
     socket.set_nonblocking(false).expect("set mode");
@@ -320,12 +330,12 @@ fn reload_restricts_open_connections() {
     let k2 = root_client.acquire("A k2 30 -");
     let l2 = root_client.acquire("A l2 30 -");
     let mut a = hello(&server, "a", '1');
-    let (k, l) = (a.acquire("A k 30 - #1"), a.acquire("A l 30 - #2"));
+    let k = a.acquire("A k 30 - #1");
+    let l = a.acquire("A l 30 - #2");
     a.send_line("A k2 30 0 #3");
     a.send_line("A l2 30 0 #4");
-    let waits = |reply: &str| reply.split(' ').nth(5) == Some("1");
-    until(&mut root_client, "I k2", waits);
-    until(&mut root_client, "I l2", waits);
+    until_queued(&mut root_client, "k2", "1");
+    until_queued(&mut root_client, "l2", "1");
 
     // After an invalid file, `a` loses the prefix `k` and gains the permission to inspect.
     file.write("[[user]]\nname = \"a\"\n");
@@ -337,9 +347,7 @@ fn reload_restricts_open_connections() {
         a.read_line(),
         "E A k2 denied #3 no permission to lock this key"
     );
-    until(&mut root_client, "I k2", |reply| {
-        reply.split(' ').nth(5) == Some("0")
-    });
+    until_queued(&mut root_client, "k2", "0");
 
     assert_eq!(root_client.request(&format!("R l2 {l2}")), "R l2 ok");
     let granted = a.read_line();
@@ -392,9 +400,7 @@ fn revoked_user_keeps_locks_but_not_waiters() {
     for (_, client, _) in &mut clients {
         client.send_line("A k 30 0 #2");
     }
-    until(&mut root_client, "I k", |reply| {
-        reply.split(' ').nth(5) == Some("2")
-    });
+    until_queued(&mut root_client, "k", "2");
 
     // The password of `a` changes, and the other user is removed.
     file.write(&(a.replace("of-a", "another") + &root));
@@ -404,9 +410,7 @@ fn revoked_user_keeps_locks_but_not_waiters() {
         client.expect_eof();
     }
 
-    until(&mut root_client, "I k", |reply| {
-        reply.split(' ').nth(5) == Some("0")
-    });
+    until_queued(&mut root_client, "k", "0");
     for (name, _, token) in &clients {
         let held = root_client.request(&format!("I of-{name}"));
         assert!(
@@ -425,11 +429,9 @@ fn revoked_user_keeps_locks_but_not_waiters() {
     }
     let mut a = RawClient::connect(server.address());
     let id = "1".repeat(32);
-    assert!(
-        a.request(&format!("H 1 id={id} auth=a:another"))
-            .starts_with("H 1 ")
-    );
-    let token = &clients[0].2;
+    let reply = a.request(&format!("H 1 id={id} auth=a:another"));
+    assert!(reply.starts_with("H 1 "));
+    let (_, _, token) = &clients[0];
     assert_eq!(a.request(&format!("R of-a {token}")), "R of-a ok");
 }
 
@@ -443,14 +445,10 @@ fn revocation_applies_to_blocked_client() {
     let mut root_client = hello(&server, "root", '3');
     let token = root_client.acquire("A k 30 -");
     let mut removed = RawClient::connect(server.address());
-    assert!(
-        removed
-            .request("H 1 auth=removed:of-removed")
-            .starts_with("H 1 ")
-    );
+    let reply = removed.request("H 1 auth=removed:of-removed");
+    assert!(reply.starts_with("H 1 "));
     removed.send_line("A k 30 0");
-    let waiting = |count: &'static str| move |reply: &str| reply.split(' ').nth(5) == Some(count);
-    until(&mut root_client, "I k", waiting("1"));
+    until_queued(&mut root_client, "k", "1");
 
     let lines = "S\n".repeat(1 << 10);
     removed
@@ -471,7 +469,7 @@ fn revocation_applies_to_blocked_client() {
 
     file.write(&root);
     server.reload();
-    until(&mut root_client, "I k", waiting("0"));
+    until_queued(&mut root_client, "k", "0");
     assert_eq!(root_client.request(&format!("R k {token}")), "R k ok");
     assert_eq!(root_client.request("I k"), "I k free 0");
     let node = view(&server).status().expect("server running");

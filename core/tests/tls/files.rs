@@ -4,7 +4,7 @@ use crate::support::{Fixture, start};
 use fairlock::__internal::Block;
 use fairlock::server::{ClientAuth, Settings};
 use fairlock::{Client, ErrorKind, Server, ServerError};
-use fairlock_test_support::certificates::{Authority, CertOptions};
+use fairlock_test_support::certificates::{Authority, CertOptions, ExtendedKeyUsagePurpose};
 use std::fs;
 use std::path::Path;
 
@@ -35,12 +35,12 @@ fn server_rejects_invalid_identity() {
     check(&broken, &key, &broken, "no certificate found");
     check(&certificate, &broken, &broken, "no private key found");
 
-    let cut = fs::read_to_string(&certificate).unwrap();
-    fs::write(&broken, &cut[..cut.len() / 2]).unwrap();
+    let whole = fs::read_to_string(&certificate).unwrap();
+    fs::write(&broken, &whole[..whole.len() / 2]).unwrap();
     check(&broken, &key, &broken, "malformed PEM file");
 
-    let half = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
-    fs::write(&broken, half).unwrap();
+    let garbage = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+    fs::write(&broken, garbage).unwrap();
     check(&broken, &key, &broken, "malformed certificate");
 
     let encrypted =
@@ -48,8 +48,8 @@ fn server_rejects_invalid_identity() {
     fs::write(&broken, encrypted).unwrap();
     check(&certificate, &broken, &broken, "private key is encrypted");
 
-    let half = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";
-    fs::write(&broken, half).unwrap();
+    let garbage = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";
+    fs::write(&broken, garbage).unwrap();
     check(&certificate, &broken, &broken, "invalid private key");
 
     let [_, other_key] = fixture.identity("stranger");
@@ -94,7 +94,7 @@ fn server_rejects_invalid_ca() {
 #[test]
 fn accepts_certificate_chain() {
     let fixture = Fixture::new();
-    let [certificate, key] = fixture.identity("server");
+    let [certificate, _] = fixture.identity("server");
     let extra = Authority::new("between");
     let between = fixture.dir.join("between.pem");
     extra.write(&between);
@@ -104,7 +104,6 @@ fn accepts_certificate_chain() {
 
     let server = start(fixture.builder("server")).unwrap();
     fixture.client(&server).connected().block().unwrap();
-    let _ = key;
 }
 
 #[test]
@@ -187,10 +186,10 @@ fn client_rejects_invalid_files() {
         .cert_file(file("client.pem"))
         .key_file(file("server.key"));
     refused(mixed, &["server.key", "does not match", "client.pem"]);
-    let late = ca()
+    let expired = ca()
         .cert_file(file("expired.pem"))
         .key_file(file("expired.key"));
-    refused(late, &["expired.pem", "certificate: expired "]);
+    refused(expired, &["expired.pem", "certificate: expired "]);
 
     refused(ca().server_name("not a name"), &["server_name"]);
     refused(ca().tls(false), &["ca_file", "tls"]);
@@ -200,10 +199,12 @@ fn client_rejects_invalid_files() {
 fn server_only_certificate_is_no_client_identity() {
     let fixture = Fixture::new();
     let ca = Authority::new("ca of servers");
-    let [ca_file, pem, key] = ["s-ca.pem", "s.pem", "s.key"].map(|name| fixture.dir.join(name));
+    let ca_file = fixture.dir.join("s-ca.pem");
     ca.write(&ca_file);
+
+    let [pem, key] = fixture.identity("s");
     let options = CertOptions {
-        purposes: vec![fairlock_test_support::certificates::ExtendedKeyUsagePurpose::ServerAuth],
+        purposes: vec![ExtendedKeyUsagePurpose::ServerAuth],
         ..CertOptions::default()
     };
     ca.issue(options, &pem, &key);

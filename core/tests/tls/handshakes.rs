@@ -20,7 +20,8 @@ fn handshake_limit_evicts_oldest() {
     let [certificate, key] = fixture.identity("server");
     let mut settings = fairlock::server::Settings::default();
     settings.listen = Some("127.0.0.1:0".to_owned());
-    (settings.tls_cert, settings.tls_key) = (Some(certificate), Some(key));
+    settings.tls_cert = Some(certificate);
+    settings.tls_key = Some(key);
     settings.max_handshakes = 3;
     settings.max_connections = 5;
     let server = start(Server::builder().settings(settings)).unwrap();
@@ -38,11 +39,10 @@ fn handshake_limit_evicts_oldest() {
     let mut fourth = stalled(3);
 
     // The fourth handshake evicts the first, and only that one.
-    let ends = |socket: &mut TcpStream| match socket.read(&mut [0; 10]) {
+    match first[0].read(&mut [0; 10]) {
         Ok(count) => assert_eq!(count, 0),
         Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset),
-    };
-    ends(&mut first[0]);
+    }
     assert!(begin.elapsed() < EARLIEST_TIMEOUT);
     for socket in first[1..].iter_mut().chain([&mut fourth]) {
         socket.set_nonblocking(true).unwrap();

@@ -18,6 +18,7 @@ fn addresses() -> [String; 2] {
     [(); 2].map(|()| Server::free_address().unwrap().to_string())
 }
 
+/// Starts the node at index `own` with a short discovery.
 fn node(fixture: &Fixture, addresses: &[String; 2], own: usize, identity: &str) -> Server {
     let mut settings = Settings::default();
     settings.discovery_timeout = DISCOVERY;
@@ -62,8 +63,8 @@ fn client(fixture: &Fixture, address: &str, ca: &str) -> Client {
 fn replicates_and_hands_off() {
     let fixture = Fixture::new();
     let addresses = addresses();
-    let [first, second] =
-        [0, 1].map(|own| node_with(Settings::default(), &fixture, &addresses, own, "server"));
+    let first = node_with(Settings::default(), &fixture, &addresses, 0, "server");
+    let second = node_with(Settings::default(), &fixture, &addresses, 1, "server");
 
     let client = client(&fixture, &addresses.join(","), "ca.pem");
     let lock = client.acquire("k").block().unwrap();
@@ -185,7 +186,8 @@ fn reloads_a_certificate_without_reopening_a_piped_ca() {
 
 #[test]
 fn refuses_a_short_peer_secret() {
-    let (fixture, addresses) = (Fixture::new(), addresses());
+    let fixture = Fixture::new();
+    let addresses = addresses();
     let start = |configure: &dyn Fn(&mut Settings)| {
         let mut settings = Settings::default();
         settings.peers = Some(addresses.join(","));
@@ -239,7 +241,8 @@ fn refuses_a_short_peer_secret() {
 
 #[test]
 fn raft_commits() {
-    let (fixture, addresses) = (Fixture::new(), addresses());
+    let fixture = Fixture::new();
+    let addresses = addresses();
     let _nodes = [0, 1].map(|own| {
         let mut settings = Settings::default();
         settings.cluster_mode = fairlock::server::ClusterMode::Raft;

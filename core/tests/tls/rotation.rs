@@ -21,42 +21,37 @@ fn trusts(fixture: &Fixture, server: &Server, ca: &str) -> bool {
     fixture.peer(server, ca).is_ok()
 }
 
-struct Watch {
-    holder: Client,
+/// A held lock and a waiting request, which a reload must not disturb.
+struct Bystander {
+    _client: Client,
     lock: fairlock::Lock,
     waiting: std::sync::mpsc::Receiver<fairlock::Lock>,
-    connections: u64,
 }
 
-impl Watch {
-    fn new(fixture: &Fixture, server: &Server) -> Watch {
-        let holder = fixture.client(server);
-        let lock = holder.acquire("watched").block().unwrap();
+impl Bystander {
+    fn new(fixture: &Fixture, server: &Server) -> Bystander {
+        let client = fixture.client(server);
+        let lock = client.acquire("watched").block().unwrap();
         let (tx, waiting) = std::sync::mpsc::channel();
-        let _cancel = holder.acquire("watched").wait(TIMEOUT).submit(move |lock| {
+        let _cancel = client.acquire("watched").wait(TIMEOUT).submit(move |lock| {
             let _ = tx.send(lock.unwrap());
         });
+
         eventually("the waiter", || {
-            holder.waiters("watched", 1).block().unwrap().count == 1
+            client.waiters("watched", 1).block().unwrap().count == 1
         });
-        let mut watch = Watch {
-            holder,
+        eventually("both connections", || {
+            client.status().block().unwrap().connections == 2
+        });
+
+        Bystander {
+            _client: client,
             lock,
             waiting,
-            connections: 0,
-        };
-        eventually("both connections", || {
-            watch.connections = watch.connections();
-            watch.connections == 2
-        });
-        watch
+        }
     }
 
-    fn connections(&self) -> u64 {
-        self.holder.status().block().unwrap().connections
-    }
-
-    fn end(self) {
+    fn assert_undisturbed(self) {
         assert_eq!(self.lock.release().block(), Ok(true));
         let lock = self.waiting.recv_timeout(TIMEOUT).unwrap();
         assert_eq!(lock.release().block(), Ok(true));
@@ -67,8 +62,9 @@ impl Watch {
 fn reload_keeps_open_connections() {
     let fixture = Fixture::new();
     let server = fixture.server();
-    let watch = Watch::new(&fixture, &server);
-    assert!(trusts(&fixture, &server, "ca.pem") && !trusts(&fixture, &server, "other-ca.pem"));
+    let bystander = Bystander::new(&fixture, &server);
+    assert!(trusts(&fixture, &server, "ca.pem"));
+    assert!(!trusts(&fixture, &server, "other-ca.pem"));
 
     replace_identity(&fixture, "stranger", "server");
     server.reload();
@@ -77,15 +73,20 @@ fn reload_keeps_open_connections() {
         trusts(&fixture, &server, "other-ca.pem")
     });
     assert!(!trusts(&fixture, &server, "ca.pem"));
-    watch.end();
+    bystander.assert_undisturbed();
 }
 
 #[test]
 fn reports_certificate_expiry() {
+    // The start of each year, in Unix time.
+    const YEAR_2039: u64 = 2_177_452_800;
+    const YEAR_2040: u64 = 2_208_988_800;
+    const YEAR_4096: u64 = 67_090_118_400;
+
     let fixture = Fixture::new();
     let server = fixture.server();
     let end = || view(&server).certificate_expiry();
-    assert_eq!(end(), Some(67_090_118_400), "the year 4096");
+    assert_eq!(end(), Some(YEAR_4096));
 
     let [certificate, key] = fixture.identity("server");
     let options = CertOptions {
@@ -94,26 +95,26 @@ fn reports_certificate_expiry() {
     };
     Authority::new("another").issue(options, &certificate, &key);
     server.reload();
-    eventually("the new certificate", || end() == Some(2_208_988_800));
+    eventually("the new certificate", || end() == Some(YEAR_2040));
 
     // An intermediate that expires earlier limits the chain.
     let issuer = Authority::new("root").intermediate("issuer", 2039);
     issuer.issue(CertOptions::default(), &certificate, &key);
     server.reload();
-    eventually("the intermediate", || end() == Some(2_177_452_800));
+    eventually("the intermediate", || end() == Some(YEAR_2039));
 }
 
 #[test]
 fn reloads_changed_files() {
     let fixture = Fixture::new();
     let server = fixture.server();
-    let watch = Watch::new(&fixture, &server);
+    let bystander = Bystander::new(&fixture, &server);
 
     replace_identity(&fixture, "stranger", "server");
     eventually("the new certificate", || {
         trusts(&fixture, &server, "other-ca.pem")
     });
-    watch.end();
+    bystander.assert_undisturbed();
 }
 
 #[test]
@@ -121,7 +122,8 @@ fn invalid_files_keep_old_config() {
     let fixture = Fixture::new();
     let server = fixture.server();
     let [certificate, key] = fixture.identity("server");
-    let good = (fs::read(&certificate).unwrap(), fs::read(&key).unwrap());
+    let good_certificate = fs::read(&certificate).unwrap();
+    let good_key = fs::read(&key).unwrap();
 
     let bad: [&dyn Fn(); 5] = [
         &|| fs::write(&certificate, "no certificate").unwrap(),
@@ -141,8 +143,8 @@ fn invalid_files_keep_old_config() {
         eventually("the error", || !is_valid());
         assert!(trusts(&fixture, &server, "ca.pem"), "the old one stays");
 
-        fs::write(&certificate, &good.0).unwrap();
-        fs::write(&key, &good.1).unwrap();
+        fs::write(&certificate, &good_certificate).unwrap();
+        fs::write(&key, &good_key).unwrap();
         server.reload();
         eventually("the restored files", is_valid);
     }
@@ -213,16 +215,12 @@ fn hung_reload_does_not_block_client() {
     // Opening a FIFO blocks like a hung file system.
     let ca = fixture.dir.join("ca.pem");
     std::fs::remove_file(&ca).unwrap();
-    assert!(
-        std::process::Command::new("mkfifo")
-            .arg(ca)
-            .status()
-            .unwrap()
-            .success()
-    );
+    let created = std::process::Command::new("mkfifo").arg(ca).status();
+    assert!(created.unwrap().success());
+
     let address = server.address().to_string();
     server.kill().unwrap();
-    let _server = crate::support::start(fixture.builder("server").listen(address)).unwrap();
+    let _server = start(fixture.builder("server").listen(address)).unwrap();
     eventually("a connection", || {
         client
             .inspect("k")

@@ -25,11 +25,13 @@ fn accepts_dns_and_ip_names() {
 
 #[test]
 fn pipelines_requests() {
+    const MANY: u32 = 5000;
+
     let fixture = Fixture::new();
     let server = fixture.server();
     let client = fixture.client(&server);
+
     let done = Arc::new(AtomicU32::new(0));
-    const MANY: u32 = 5000;
     for number in 0..MANY {
         let done = done.clone();
         let key = format!("{}{number}", "k".repeat(400));
@@ -49,11 +51,14 @@ fn pipelines_requests() {
 
 #[test]
 fn slow_reader_gets_every_reply() {
+    const MANY: usize = 4000;
+
     let fixture = Fixture::new();
     let server = fixture.server();
     let mut peer = fixture.peer(&server, "ca.pem").unwrap();
+
+    // Many small replies, which are read only after every request has been sent.
     let key = "x".repeat(500);
-    const MANY: usize = 4000;
     let mut requests = String::new();
     for number in 0..MANY {
         requests.push_str(&format!("I {key} #{number}\n"));

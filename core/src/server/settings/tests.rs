@@ -1,5 +1,6 @@
 use super::*;
 use crate::server::error::ServerError;
+use fairlock_protocol::limits::SECRET_BYTES;
 
 fn refused(change: impl FnOnce(&mut Settings)) -> SettingError {
     let mut settings = Settings::default();
@@ -28,12 +29,11 @@ fn timers_follow_failure_timeout() {
     // The heartbeat interval, preempt delay, discovery timeout and failover wait, in ms.
     let timers = |settings: &Settings| {
         let timing = settings.timing();
-        let (heartbeat, wait) = (timing.heartbeat_interval, timing.failover_wait_timeout());
         [
-            heartbeat,
+            timing.heartbeat_interval,
             timing.preempt_delay,
             timing.discovery_timeout,
-            wait,
+            timing.failover_wait_timeout(),
         ]
         .map(|millis| millis.0)
     };
@@ -165,7 +165,7 @@ fn rejects_invalid_settings() {
         ("secret", refused(|s| s.secret = Some(Secret::new("")))),
         (
             "secret",
-            refused(|s| s.secret = Some(Secret::new([b'x'; 513]))),
+            refused(|s| s.secret = Some(Secret::new([b'x'; SECRET_BYTES + 1]))),
         ),
         (
             "ephemeral",
