@@ -1,9 +1,11 @@
 //! Handoffs at shutdown and on request.
 
 use super::harness::{Group, Harness, STARTUP, assert_prefix};
+use super::network::Network;
 use super::raft::leader;
 use crate::Input;
 use crate::cluster::HandoffError;
+use crate::journal::DiskQueue;
 use crate::raft::{MemberStatus, RaftEvent, RaftRequest, RaftStatus};
 use fairlock_protocol::{MemberRole, Role};
 
@@ -226,4 +228,19 @@ fn request_fails_during_a_membership_change() {
 
     assert_eq!(node.request(first, "G add node:3"), "");
     assert_prefix(&node.request(second, "G handoff node:1"), "E G - busy ");
+}
+
+#[test]
+fn shutdown_retries_successor_of_earlier_failed_handoff() {
+    let mut network = Network::cluster("abc", "abc");
+    network.host('b').stalled = Some(DiskQueue::Term);
+    let client = network.host('a').connect();
+    network.host('a').request(client, "G handoff b:1");
+    network.run(3000);
+    assert!(network.host('a').read(client).contains("did not take over"));
+
+    network.host('b').resume_disk();
+    network.run(10_000);
+    network.stop('a');
+    assert_eq!(network.serving(), "b");
 }

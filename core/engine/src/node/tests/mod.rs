@@ -3,11 +3,13 @@
 mod acl;
 mod connections;
 mod contention;
+mod deferred;
 mod discovery;
 mod gate;
 mod handoff;
 mod harness;
 mod holders;
+mod identity;
 mod incidents;
 mod merge;
 mod modes;

@@ -2,7 +2,7 @@
 
 use super::harness::{Group, Harness, Pair, STARTUP};
 use crate::Config;
-use crate::journal::{DiskQueue, Durability};
+use crate::journal::{DiskQueue, Durability, Fault};
 use fairlock_protocol::Role;
 
 /// Returns the term of a new grant.
@@ -128,4 +128,13 @@ fn term_is_renewed_once_after_a_peer_returns_even_on_a_slow_disk() {
     for _ in 0..2 {
         assert_eq!(grant(&mut group.nodes[0]), first + 1);
     }
+}
+
+#[test]
+fn unwritable_first_term_is_fatal() {
+    let mut server = Harness::new(Config::default(), Durability::Write);
+    server.disk.set_fault(Some(Fault::ReadOnly));
+    server.advance(0);
+    assert!(matches!(server.exit, Some(Err(_))));
+    assert_eq!(server.node.poll_timeout(), None);
 }
