@@ -93,14 +93,18 @@ public final class Driver {
     var input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
     var runs = new HashMap<String, Driver>();
     out.println("ready");
-    for (String line; (line = input.readLine()) != null; ) {
+    String line;
+    while ((line = input.readLine()) != null) {
       String[] words = line.split(" ", 2);
+      String runId = words[0];
+      String command = words[1];
+
       Driver run =
-          runs.computeIfAbsent(words[0], id -> new Driver(text -> out.println(id + " " + text)));
-      if (words[1].equals("end")) {
-        runs.remove(words[0]).end();
+          runs.computeIfAbsent(runId, id -> new Driver(text -> out.println(id + " " + text)));
+      if (command.equals("end")) {
+        runs.remove(runId).end();
       } else {
-        run.start(words[1]);
+        run.start(command);
       }
     }
   }
@@ -158,7 +162,7 @@ public final class Driver {
     return operation;
   }
 
-  /** Returns the first word after the verb, the operation and its operands that is no option. */
+  /** Returns the first word after the command's operands that is not an option. */
   private static Optional<String> unknownOption(String[] words) {
     List<String> known = words[0].equals("open") ? CLIENT_OPTIONS : CALL_OPTIONS;
     int operands =
@@ -403,8 +407,13 @@ public final class Driver {
       LockOptions with =
           LockOptions.defaults()
               .onLost(reason -> reported.thenRun(() -> report("lost " + describe(reason))));
-      with = flags.contains("keep_alive") ? with.keepAlive(true) : with;
-      with = flags.contains("shared") ? with.shared() : with;
+      if (flags.contains("keep_alive")) {
+        with = with.keepAlive(true);
+      }
+      if (flags.contains("shared")) {
+        with = with.shared();
+      }
+
       for (Map.Entry<String, String> option : options.entrySet()) {
         String value = option.getValue();
         with =

@@ -16,7 +16,14 @@
 #include <string.h>
 #include <unistd.h>
 
-enum { MAX_OPERATIONS = 32, MAX_WORDS = 24 };
+enum {
+    MAX_OPERATIONS = 32,
+    MAX_WORDS = 24,
+    /* A key or value has at most 512 bytes, and an escape has three. */
+    ENCODED_SIZE = 3 * 512 + 1,
+    /* Adds room for a word and a token. */
+    RESULT_SIZE = ENCODED_SIZE + 40
+};
 
 static const char *const CLIENT_OPTIONS[] = {
     "servers=", "url_prefix=", "namespace=", "name=", "secret=", "ca_file=",
@@ -102,7 +109,7 @@ static void report_status(const struct operation *operation, fairlock_status sta
     }
 }
 
-static int digit(char c) {
+static int hex_digit(char c) {
     return c <= '9' ? c - '0' : c - 'A' + 10;
 }
 
@@ -111,7 +118,7 @@ static size_t decode(char *text) {
     char *to = text;
     for (const char *from = text; *from != 0; from++) {
         if (*from == '%') {
-            *to++ = (char)(digit(from[1]) << 4 | digit(from[2]));
+            *to++ = (char)(hex_digit(from[1]) << 4 | hex_digit(from[2]));
             from += 2;
         } else {
             *to++ = *from;
@@ -188,7 +195,8 @@ static void acquired(void *data, fairlock_status status, fairlock_lock *lock) {
     } else {
         size_t length;
         const char *key = fairlock_lock_key(lock, &length);
-        char encoded[3 * 512 + 1], text[sizeof encoded + 40];
+        char encoded[ENCODED_SIZE];
+        char text[RESULT_SIZE];
         encode(key, length, encoded);
         snprintf(text, sizeof text, "granted %s %llu", encoded, (unsigned long long)fairlock_lock_token(lock));
 
@@ -205,22 +213,33 @@ static void released(struct operation *operation, fairlock_status status) {
     else report_status(operation, status);
 }
 
-/* Returns the lock that the command refers to. `take` adds a reference for the caller. */
-static fairlock_lock *get_lock(const struct command *command, int take) {
+/* Returns the lock that the command refers to. */
+static fairlock_lock *get_lock(const struct command *command) {
     struct operation *owner = get_operation(command->context, command->words[2]);
     pthread_mutex_lock(&mutex);
     fairlock_lock *lock = owner->lock;
     pthread_mutex_unlock(&mutex);
-    return take ? fairlock_lock_retain(lock) : lock;
+    return lock;
+}
+
+/* Like get_lock(), but adds a reference, for a call that consumes one. */
+static fairlock_lock *retain_lock(const struct command *command) {
+    return fairlock_lock_retain(get_lock(command));
 }
 
 static int is(const struct command *command, const char *verb) {
     return strcmp(command->words[0], verb) == 0;
 }
 
+static int operand_count(const struct command *command) {
+    if (is(command, "open")) return 0;
+    if (is(command, "attach") || is(command, "campaign") || is(command, "token")) return 2;
+    return 1;
+}
+
+/* Returns the first word after the operands that is not an option, or NULL. */
 static const char *unknown_option(const struct command *command) {
-    int operands = is(command, "open") ? 0 : is(command, "attach") || is(command, "campaign") || is(command, "token") ? 2 : 1;
-    for (int at = 2 + operands; at < command->count; at++) {
+    for (int at = 2 + operand_count(command); at < command->count; at++) {
         const char *word = command->words[at];
         const char *const *known = is(command, "open") ? CLIENT_OPTIONS : CALL_OPTIONS;
         /* The length includes the `=` of an option, or the terminator of a flag. */
@@ -246,7 +265,8 @@ static void observe(const struct command *command) {
     fairlock_result *result;
     fairlock_status status = fairlock_get_leader(client, command->words[2], FAIRLOCK_NUL_TERMINATED, &result);
     while (status == FAIRLOCK_OK) {
-        char encoded[3 * 512 + 1], text[sizeof encoded + 40] = "leader none";
+        char encoded[ENCODED_SIZE];
+        char text[RESULT_SIZE] = "leader none";
         const fairlock_leader *leader = fairlock_result_leader(result);
         uint64_t token = leader != NULL ? leader->token : 0;
         if (leader != NULL) {
@@ -262,9 +282,7 @@ static void observe(const struct command *command) {
     report_status(command->operation, status);
 }
 
-static void acquire(struct command *command) {
-    int is_try = is(command, "try");
-    struct operation *operation = command->operation;
+static fairlock_options lock_options(const struct command *command) {
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     options.lease_ms = milliseconds(command, "lease", 0);
     options.wait_ms = milliseconds(command, "wait", 0);
@@ -283,7 +301,14 @@ static void acquire(struct command *command) {
     options.value = note;
 
     options.on_lost = on_lost;
-    options.on_lost_data = operation;
+    options.on_lost_data = command->operation;
+    return options;
+}
+
+static void acquire(struct command *command) {
+    struct operation *operation = command->operation;
+    fairlock_options options = lock_options(command);
+    int is_try = is(command, "try");
     int cancellable = is_asynchronous(command);
     char *key = command->words[2];
     size_t length = decode(key);
@@ -305,18 +330,22 @@ static void acquire(struct command *command) {
         }
         status = fairlock_acquire_all(client, keys, NULL, count, &options, &lock);
     } else if (is(command, "attach")) {
-        status = fairlock_attach(client, key, length, strtoull(command->words[3], NULL, 10), &options, &lock);
+        uint64_t token = strtoull(command->words[3], NULL, 10);
+        status = fairlock_attach(client, key, length, token, &options, &lock);
     } else if (is(command, "campaign")) {
         char *value = command->words[3];
-        fairlock_campaign_async(client, key, length, value, decode(value), &options, acquired, operation);
+        size_t value_length = decode(value);
+        fairlock_campaign_async(client, key, length, value, value_length, &options, acquired, operation);
         return;
     } else if (cancellable) {
         status = is_try ? fairlock_try_acquire_async(client, key, length, &options, acquired, operation)
                         : fairlock_acquire_async(client, key, length, &options, acquired, operation);
         if (status != FAIRLOCK_OK) report_status(operation, status);
         return;
+    } else if (is_try) {
+        status = fairlock_try_acquire(client, key, length, &options, &lock);
     } else {
-        status = (is_try ? fairlock_try_acquire : fairlock_acquire)(client, key, length, &options, &lock);
+        status = fairlock_acquire(client, key, length, &options, &lock);
     }
     acquired(operation, status, lock);
 }
@@ -329,7 +358,7 @@ static void report_log(void *data, const fairlock_log_record *record) {
 
 static void open_client(struct command *command) {
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
-    const char *listed = option(command, "follow_redirects");
+
     char *name = (char *)option(command, "name");
     char *secret = (char *)option(command, "secret");
     if (name != NULL) decode(name);
@@ -341,7 +370,8 @@ static void open_client(struct command *command) {
     options.connect_timeout_ms = milliseconds(command, "connect_timeout", 0);
     options.retry_for_ms = (int64_t)milliseconds(command, "retry_for", 0);
     if (option(command, "retry_for") != NULL && options.retry_for_ms == 0) options.retry_for_ms = FAIRLOCK_NO_RETRY;
-    if (listed != NULL && strcmp(listed, "listed") == 0) options.follow_redirects = FAIRLOCK_FOLLOW_LISTED;
+    const char *redirects = option(command, "follow_redirects");
+    if (redirects != NULL && strcmp(redirects, "listed") == 0) options.follow_redirects = FAIRLOCK_FOLLOW_LISTED;
     options.key_namespace = option(command, "namespace");
 
     const char *log_key = option(command, "log");
@@ -356,6 +386,12 @@ static void open_client(struct command *command) {
     snprintf(servers, sizeof servers, "%s%s", prefix != NULL ? prefix : "", option(command, "servers"));
     fairlock_status status = fairlock_client_open(servers, &options, &command->context->client);
     report_result(command->operation, status, "open");
+}
+
+static void report_token(const struct operation *operation, uint64_t token) {
+    char text[32];
+    snprintf(text, sizeof text, "token %" PRIu64, token);
+    report(operation, text);
 }
 
 /* Executes one command. May block. */
@@ -376,40 +412,43 @@ static void execute(struct command *command) {
     } else if (is(command, "leader") || is(command, "observe")) {
         observe(command);
     } else if (is(command, "check")) {
-        report_result(operation, fairlock_lock_check(get_lock(command, 0)), "passed");
-    } else if (is(command, "detach") || is(command, "token")) {
-        uint64_t token = is(command, "detach")
-                             ? fairlock_lock_detach(get_lock(command, 1))
-                             : fairlock_lock_token_for(get_lock(command, 0), command->words[3], FAIRLOCK_NUL_TERMINATED);
-        snprintf(text, sizeof text, "token %llu", (unsigned long long)token);
-        report(operation, text);
-    } else if (is(command, "locked") || is(command, "force_release")) {
-        int result;
-        fairlock_status status = (is(command, "locked") ? fairlock_locked : fairlock_force_release)(
-            command->context->client, command->words[2], FAIRLOCK_NUL_TERMINATED, &result);
-        snprintf(text, sizeof text, "%s %s", is(command, "locked") ? "locked" : "released", result ? "true" : "false");
-        report_result(operation, status, text);
+        report_result(operation, fairlock_lock_check(get_lock(command)), "passed");
+    } else if (is(command, "detach")) {
+        report_token(operation, fairlock_lock_detach(retain_lock(command)));
+    } else if (is(command, "token")) {
+        const char *key = command->words[3];
+        report_token(operation, fairlock_lock_token_for(get_lock(command), key, FAIRLOCK_NUL_TERMINATED));
+    } else if (is(command, "locked")) {
+        int locked = 0;
+        fairlock_status status =
+            fairlock_locked(command->context->client, command->words[2], FAIRLOCK_NUL_TERMINATED, &locked);
+        report_result(operation, status, locked ? "locked true" : "locked false");
+    } else if (is(command, "force_release")) {
+        int was_held = 0;
+        fairlock_status status =
+            fairlock_force_release(command->context->client, command->words[2], FAIRLOCK_NUL_TERMINATED, &was_held);
+        report_result(operation, status, was_held ? "released true" : "released false");
     } else if (is(command, "release")) {
-        released(operation, fairlock_release(get_lock(command, 1)));
+        released(operation, fairlock_release(retain_lock(command)));
     } else if (is(command, "renew")) {
-        fairlock_status status = fairlock_lock_renew(get_lock(command, 0), milliseconds(command, "lease", 0));
+        fairlock_status status = fairlock_lock_renew(get_lock(command), milliseconds(command, "lease", 0));
         report_result(operation, status, "renewed");
     } else if (is(command, "wait_lost")) {
         fairlock_lost_reason reason = FAIRLOCK_LOST_RELEASED;
-        fairlock_status status = fairlock_lock_wait_lost(get_lock(command, 0), 0, &reason);
+        fairlock_status status = fairlock_lock_wait_lost(get_lock(command), 0, &reason);
         snprintf(text, sizeof text, "ended %s", fairlock_lost_reason_string(reason));
         report_result(operation, status, text);
     } else if (is(command, "remaining")) {
-        uint64_t remaining = fairlock_lock_remaining_ms(get_lock(command, 0));
+        uint64_t remaining = fairlock_lock_remaining_ms(get_lock(command));
         snprintf(text, sizeof text, "remaining %llu", (unsigned long long)remaining);
         report(operation, text);
     } else if (is(command, "held")) {
-        report(operation, fairlock_lock_held(get_lock(command, 0)) ? "held true" : "held false");
+        report(operation, fairlock_lock_held(get_lock(command)) ? "held true" : "held false");
     } else if (is(command, "exit_scope")) {
-        report_result(operation, fairlock_release(get_lock(command, 1)), "exited");
+        report_result(operation, fairlock_release(retain_lock(command)), "exited");
     } else if (is(command, "fail_scope")) {
         /* C has no scopes. Cleanup code ignores the release status and keeps the first error. */
-        fairlock_release(get_lock(command, 1));
+        fairlock_release(retain_lock(command));
         report(operation, "error scope");
     } else if (is(command, "close")) {
         pthread_mutex_lock(&mutex);
@@ -461,49 +500,67 @@ static void end(struct context *context) {
     if (client != NULL && pthread_create(&thread, NULL, close_on_thread, client) == 0) pthread_detach(thread);
 }
 
+/* Splits a copy of the line into the command's words, and returns its run ID. */
+static const char *parse(const char *line, struct command *command) {
+    command->line = strdup(line);
+    char *rest = NULL;
+    const char *run_id = strtok_r(command->line, " \n", &rest);
+
+    char *word = strtok_r(NULL, " \n", &rest);
+    while (word != NULL && command->count < MAX_WORDS) {
+        command->words[command->count++] = word;
+        word = strtok_r(NULL, " \n", &rest);
+    }
+    return run_id;
+}
+
+/* Finds the context of a run in the list, or adds one. */
+static struct context *get_context(struct context **contexts, const char *run_id) {
+    for (struct context *context = *contexts; context != NULL; context = context->next) {
+        if (strcmp(context->run_id, run_id) == 0) return context;
+    }
+
+    struct context *context = calloc(1, sizeof *context);
+    snprintf(context->run_id, sizeof context->run_id, "%s", run_id);
+    context->next = *contexts;
+    *contexts = context;
+    return context;
+}
+
 int main(void) {
+    setvbuf(stdout, NULL, _IOLBF, 1 << 16);
+    puts("ready");
+
     struct context *contexts = NULL;
     char *line = NULL;
     size_t size = 0;
-    setvbuf(stdout, NULL, _IOLBF, 1 << 16);
-    puts("ready");
     while (getline(&line, &size, stdin) > 0) {
         struct command *command = calloc(1, sizeof *command);
-        command->line = strdup(line);
-        char *rest = NULL;
-        char *run_id = strtok_r(command->line, " \n", &rest);
-        for (char *word = strtok_r(NULL, " \n", &rest); word != NULL && command->count < MAX_WORDS;
-             word = strtok_r(NULL, " \n", &rest)) {
-            command->words[command->count++] = word;
-        }
-        struct context *context = contexts;
-        while (context != NULL && strcmp(context->run_id, run_id) != 0) context = context->next;
-        if (context == NULL) {
-            context = calloc(1, sizeof *context);
-            snprintf(context->run_id, sizeof context->run_id, "%s", run_id);
-            context->next = contexts;
-            contexts = context;
-        }
+        const char *run_id = parse(line, command);
+        struct context *context = get_context(&contexts, run_id);
         command->context = context;
-        const char *verb = command->words[0];
-        if (strcmp(verb, "exit") == 0) exit(0);
-        if (strcmp(verb, "end") == 0) {
+
+        if (is(command, "exit")) exit(0);
+        if (is(command, "end")) {
             end(context);
         } else {
             command->operation = get_operation(context, command->words[1]);
         }
-        int blocks = strcmp(verb, "end") != 0 && strcmp(verb, "cancel") != 0 && strcmp(verb, "open") != 0 &&
-                     !is_asynchronous(command);
-        pthread_t thread;
+
+        /* A command that may block gets a thread, which also frees it. */
+        int blocks =
+            !is(command, "end") && !is(command, "cancel") && !is(command, "open") && !is_asynchronous(command);
         pthread_mutex_lock(&mutex);
         context->blocking += blocks;
         pthread_mutex_unlock(&mutex);
+        pthread_t thread;
         if (blocks && pthread_create(&thread, NULL, execute_on_thread, command) == 0) {
             pthread_detach(thread);
             continue;
         }
-        if (strcmp(verb, "cancel") == 0) fairlock_cancel(command->operation->token);
-        else if (strcmp(verb, "end") != 0) execute(command);
+
+        if (is(command, "cancel")) fairlock_cancel(command->operation->token);
+        else if (!is(command, "end")) execute(command);
         free(command->line);
         free(command);
     }

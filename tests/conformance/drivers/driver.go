@@ -34,8 +34,11 @@ var callOptions = []string{
 type run struct {
 	id     string
 	client *fairlock.Client
-	// By operation: the *fairlock.Lock, the context.CancelFunc, and the func() error that ends a scope.
-	locks, cancels, scopes sync.Map
+
+	// These maps have the operation's name as their key.
+	locks   sync.Map // *fairlock.Lock
+	cancels sync.Map // context.CancelFunc
+	scopes  sync.Map // the func() error that ends a scope
 }
 
 // A command is a parsed line, without its run ID.
@@ -83,27 +86,32 @@ func main() {
 
 	runs := map[string]*run{}
 	fmt.Println("ready")
-	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+
+	lines := bufio.NewScanner(os.Stdin)
+	for lines.Scan() {
+		// A line is "run_id verb op argument...".
 		words := strings.Split(lines.Text(), " ")
-		if words[1] == "exit" {
+		id := words[0]
+		verb := words[1]
+		if verb == "exit" {
 			os.Exit(0)
 		}
-		r := runs[words[0]]
+
+		r := runs[id]
 		if r == nil {
-			r = &run{id: words[0]}
-			runs[r.id] = r
+			r = &run{id: id}
+			runs[id] = r
 		}
-		if words[1] != "end" {
-			if word := unknownOption(words[1], words[3:]); word != "" {
-				r.report(words[2], "unknown option "+word)
-			} else {
-				r.start(parse(words[1:]))
+
+		if verb == "end" {
+			delete(runs, id)
+			if r.client != nil {
+				go r.end()
 			}
-			continue
-		}
-		delete(runs, r.id)
-		if r.client != nil {
-			go r.end()
+		} else if word := unknownOption(verb, words[3:]); word != "" {
+			r.report(words[2], "unknown option "+word)
+		} else {
+			r.start(parse(words[1:]))
 		}
 	}
 }
@@ -121,10 +129,12 @@ func (r *run) end() {
 
 // unknownOption returns the first word after the verb's operands that is not an option, or "".
 func unknownOption(verb string, words []string) string {
-	operands, known := 1, callOptions
+	operands := 1
+	known := callOptions
 	switch verb {
 	case "open":
-		operands, known = 0, clientOptions
+		operands = 0
+		known = clientOptions
 	case "attach", "campaign", "token":
 		operands = 2
 	}
@@ -355,7 +365,8 @@ func (r *run) granted(op string, lock *fairlock.Lock) {
 
 // enterScope reports the grant from within Do, whose result belongs to exit_scope.
 func (r *run) enterScope(ctx context.Context, c command) (string, error) {
-	exit, exited := make(chan struct{}), make(chan error)
+	exit := make(chan struct{})
+	exited := make(chan error)
 	entered := false
 	err := r.client.Do(ctx, c.key(), func(_ context.Context, lock *fairlock.Lock) error {
 		entered = true

@@ -56,11 +56,13 @@ class ScopeError extends Error {}
 
 const report = (line) => process.stdout.write(`${line}\n`)
 
+const PERCENT = 0x25
+
 function decode(encoded) {
   const bytes = []
   const raw = Buffer.from(encoded)
   for (let at = 0; at < raw.length; at++) {
-    if (raw[at] === 0x25) {
+    if (raw[at] === PERCENT) {
       bytes.push(parseInt(raw.toString('latin1', at + 1, at + 3), 16))
       at += 2
     } else {
@@ -81,7 +83,7 @@ function key(encoded) {
 function encode(key) {
   const escaped = []
   for (const byte of Buffer.from(key)) {
-    if (byte <= 0x20 || byte === 0x25 || byte === 0x7f) {
+    if (byte <= 0x20 || byte === PERCENT || byte === 0x7f) {
       escaped.push(...Buffer.from(`%${byte.toString(16).toUpperCase().padStart(2, '0')}`))
     } else {
       escaped.push(byte)
@@ -244,15 +246,17 @@ class Context {
       case 'leader':
         return formatLeader(await this.client.election(key(first)).leader())
       case 'observe':
-        for await (const leader of this.client.election(key(first)).observe())
+        for await (const leader of this.client.election(key(first)).observe()) {
           this.report(op, formatLeader(leader))
+        }
         return 'unreachable'
       case 'release': {
         // A release cannot be cancelled, so just stop waiting for it.
         const aborted = new Promise((resolve, reject) => {
           signal.addEventListener('abort', () => reject(signal.reason), { once: true })
         })
-        return `released ${await Promise.race([this.locks.get(first).release(), aborted])}`
+        const released = await Promise.race([this.locks.get(first).release(), aborted])
+        return `released ${released}`
       }
       case 'renew':
         await this.locks
@@ -265,9 +269,12 @@ class Context {
         return `remaining ${Math.floor(this.locks.get(first).remainingMs)}`
       case 'held':
         return `held ${this.locks.get(first).held}`
-      case 'exit_scope':
-        await (this.scopes.get(first)?.() ?? this.scope(this.take(first), () => {}))
+      case 'exit_scope': {
+        const exit = this.scopes.get(first)
+        if (exit) await exit()
+        else await this.scope(this.take(first), () => {})
         return 'exited'
+      }
       case 'fail_scope':
         await this.scope(this.take(first), () => {
           throw new ScopeError('scope')

@@ -148,9 +148,14 @@ class Context:
 
     def granted(self, op: str, lock: Any) -> None:
         self.locks[op] = lock
-        self.report(
-            op, "none" if lock is None else f"granted {encode(lock.key_bytes)} {lock.token}"
-        )
+        if lock is None:
+            self.report(op, "none")
+        else:
+            self.report(op, f"granted {encode(lock.key_bytes)} {lock.token}")
+
+    def lock(self, command: Command) -> Any:
+        """Returns the lock that the command's first argument names."""
+        return self.locks[command.arguments[0]]
 
     def end(self) -> None:
         """Stops renewing the run's locks, which would keep its closed client connected."""
@@ -186,20 +191,19 @@ class Context:
     def execute_immediate(self, command: Command) -> bool:
         """Executes a non-blocking command. Returns False for any other command."""
         if command.verb == "remaining":
-            remaining = self.locks[command.arguments[0]].remaining
+            remaining = self.lock(command).remaining
             self.report(command.op, f"remaining {int(remaining * 1000)}")
         elif command.verb == "held":
-            self.report(command.op, f"held {format_bool(self.locks[command.arguments[0]].held)}")
+            self.report(command.op, f"held {format_bool(self.lock(command).held)}")
         elif command.verb == "detach":
-            self.report(command.op, f"token {self.locks[command.arguments[0]].detach()}")
+            token = self.lock(command).detach()
+            self.report(command.op, f"token {token}")
         elif command.verb == "token":
-            self.report(
-                command.op,
-                f"token {self.locks[command.arguments[0]].token_for(command.arguments[1])}",
-            )
+            token = self.lock(command).token_for(command.arguments[1])
+            self.report(command.op, f"token {token}")
         elif command.verb == "check":
             try:
-                self.locks[command.arguments[0]].check()
+                self.lock(command).check()
                 self.report(command.op, "passed")
             except Exception as error:
                 self.report(command.op, format_error(error))
@@ -234,8 +238,9 @@ def decode(encoded: str) -> str | bytes:
 
 
 def encode(raw: bytes) -> str:
+    """Percent-encodes spaces, control characters and the percent sign."""
     escaped = (
-        b"%%%02X" % byte if byte <= 0x20 or byte in (0x25, 0x7F) else bytes([byte]) for byte in raw
+        b"%%%02X" % byte if byte <= 0x20 or byte in b"%\x7f" else bytes([byte]) for byte in raw
     )
     return b"".join(escaped).decode(errors="replace")
 
@@ -282,13 +287,14 @@ def sync_call(context: Context, command: Command) -> None:
             case "acquire" | "try" | "acquire_all" | "attach" | "campaign" | "enter_scope":
                 context.granted(op, context.acquire(command, "__enter__"))
             case "locked":
-                context.report(op, f"locked {format_bool(context.client.locked(command.key))}")
+                locked = context.client.locked(command.key)
+                context.report(op, f"locked {format_bool(locked)}")
             case "force_release":
-                context.report(
-                    op, f"released {format_bool(context.client.force_release(command.key))}"
-                )
+                released = context.client.force_release(command.key)
+                context.report(op, f"released {format_bool(released)}")
             case "leader":
-                context.report(op, format_leader(context.client.election(command.key).leader()))
+                leader = context.client.election(command.key).leader()
+                context.report(op, format_leader(leader))
             case "observe":
                 for leader in context.client.election(command.key).observe():
                     context.report(op, format_leader(leader))
@@ -296,12 +302,13 @@ def sync_call(context: Context, command: Command) -> None:
                 context.scopes.pop(command.arguments[0]).__exit__(None, None, None)
                 context.report(op, "exited")
             case "release":
-                released = context.locks[command.arguments[0]].release()
+                released = context.lock(command).release()
                 context.report(op, f"released {format_bool(released)}")
             case "wait_lost":
-                context.report(op, f"ended {context.locks[command.arguments[0]].wait_lost()}")
+                reason = context.lock(command).wait_lost()
+                context.report(op, f"ended {reason}")
             case "renew":
-                context.locks[command.arguments[0]].renew(command.seconds("lease"))
+                context.lock(command).renew(command.seconds("lease"))
                 context.report(op, "renewed")
             case "exit_scope":
                 with context.locks.pop(command.arguments[0]):
@@ -379,17 +386,14 @@ async def async_call(context: Context, command: Command) -> None:
             case "acquire" | "try" | "acquire_all" | "attach" | "campaign" | "enter_scope":
                 context.granted(op, await context.acquire(command, "__aenter__"))
             case "locked":
-                context.report(
-                    op, f"locked {format_bool(await context.client.locked(command.key))}"
-                )
+                locked = await context.client.locked(command.key)
+                context.report(op, f"locked {format_bool(locked)}")
             case "force_release":
-                context.report(
-                    op, f"released {format_bool(await context.client.force_release(command.key))}"
-                )
+                released = await context.client.force_release(command.key)
+                context.report(op, f"released {format_bool(released)}")
             case "leader":
-                context.report(
-                    op, format_leader(await context.client.election(command.key).leader())
-                )
+                leader = await context.client.election(command.key).leader()
+                context.report(op, format_leader(leader))
             case "observe":
                 async for leader in context.client.election(command.key).observe():
                     context.report(op, format_leader(leader))
@@ -397,12 +401,13 @@ async def async_call(context: Context, command: Command) -> None:
                 await context.scopes.pop(command.arguments[0]).__aexit__(None, None, None)
                 context.report(op, "exited")
             case "release":
-                released = await context.locks[command.arguments[0]].release()
+                released = await context.lock(command).release()
                 context.report(op, f"released {format_bool(released)}")
             case "wait_lost":
-                context.report(op, f"ended {await context.locks[command.arguments[0]].wait_lost()}")
+                reason = await context.lock(command).wait_lost()
+                context.report(op, f"ended {reason}")
             case "renew":
-                await context.locks[command.arguments[0]].renew(command.seconds("lease"))
+                await context.lock(command).renew(command.seconds("lease"))
                 context.report(op, "renewed")
             case "exit_scope":
                 async with context.locks.pop(command.arguments[0]):

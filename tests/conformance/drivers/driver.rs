@@ -120,17 +120,20 @@ impl Context {
                 let call = self.lock(command).wait_lost();
                 self.run(command.op, call, |end| format!("ended {end}"));
             }
-            "remaining" => report(&format!(
-                "remaining {}",
-                self.lock(command).remaining().as_millis()
-            )),
+            "remaining" => {
+                let remaining = self.lock(command).remaining();
+                report(&format!("remaining {}", remaining.as_millis()));
+            }
             "held" => report(&format!("held {}", self.lock(command).is_held())),
             "exit_scope" => {
                 let finish = self.take(command).finish();
                 self.run(command.op, finish, |()| "exited".to_owned());
             }
             "check" => report(&format_check(self.lock(command).check())),
-            "detach" => report(&format!("token {}", self.lock(command).detach())),
+            "detach" => {
+                let token = self.lock(command).detach();
+                report(&format!("token {token}"));
+            }
             "token" => {
                 let token = self.lock(command).token_for(command.arguments[1]);
                 report(&format!("token {}", token.expect("a key of the set")));
@@ -173,10 +176,10 @@ impl Context {
     }
 
     fn open(&mut self, command: &Command<'_>) {
-        let servers =
-            ["url_prefix", "servers"].map(|name| command.option(name).unwrap_or_default());
+        let prefix = command.option("url_prefix").unwrap_or_default();
+        let servers = command.option("servers").unwrap_or_default();
         let mut builder = Client::builder()
-            .servers(servers.concat())
+            .servers(format!("{prefix}{servers}"))
             .namespace(command.option("namespace").unwrap_or_default());
 
         if let Some(name) = command.option("name") {
@@ -218,7 +221,8 @@ impl Context {
     }
 
     fn acquire(&mut self, command: &Command<'_>) {
-        let (client, key) = (self.client(), command.key());
+        let client = self.client();
+        let key = command.key();
         let mut acquire = match command.verb {
             "acquire_all" => client.acquire_all(command.arguments[0].split(',').map(decode)),
             "attach" => client.attach(key, command.token()).into_acquire(),
@@ -331,7 +335,8 @@ impl Context {
 
     /// Returns a function that stores the lock of `op`, and formats the result.
     fn granted(&self, op: &str) -> impl FnOnce(Option<Lock>) -> String + Send + use<> {
-        let (locks, op) = (self.locks.clone(), op.to_owned());
+        let locks = self.locks.clone();
+        let op = op.to_owned();
         move |lock| match lock {
             Some(lock) => {
                 let text = format!("granted {} {}", encode(lock.key_bytes()), lock.token());
@@ -438,7 +443,8 @@ fn format_error(error: &Error) -> String {
             None => "wait_timeout",
             Some(holder) => {
                 let name = String::from_utf8_lossy(holder.name.as_deref().unwrap_or_default());
-                let (age, position) = (holder.age.as_millis(), error.position().unwrap_or(0));
+                let age = holder.age.as_millis();
+                let position = error.position().unwrap_or(0);
                 return format!(
                     "error wait_timeout {} {name} {age} {position}",
                     holder.key()
