@@ -307,9 +307,11 @@ mod tests {
         assert!(matches("A k 30 0", "A k 30 0", bindings));
         assert!(!matches("A k 30 0", "A k 30", bindings));
         assert!(!matches("A k 30", "A k 30 0", bindings));
+
         assert!(matches("A k 30 4.5..5", "A k 30 4.831", bindings));
         assert!(!matches("A k 30 4.5..5", "A k 30 5.1", bindings));
         assert!(!matches("A k 30 4.5..5", "A k 30 -", bindings));
+
         assert!(matches("H 1 ...", "H 1 id=x name=y", bindings));
         assert!(matches("K k 1 *", "K k 1 30", bindings));
     }
@@ -317,13 +319,19 @@ mod tests {
     #[test]
     fn tags_bind_uniquely() {
         let bindings = &mut Bindings::default();
+
+        // `#1` binds to 7. After that, it matches no other number, and no other variable matches 7.
         assert!(matches("A k #1", "A k #7", bindings));
         assert!(matches("A k #1.1", "A k #7.1", bindings));
         assert!(!matches("A k #1.1", "A k #7.2", bindings));
         assert!(!matches("A k #1", "A k #8", bindings));
         assert!(!matches("A k #2", "A k #7", bindings));
+
+        // `?` matches any attempt, or any tag.
         assert!(matches("A k #2.?", "A k #8.3", bindings));
         assert!(matches("R k #?", "R k #9", bindings));
+
+        // Replies use the bound values.
         assert_eq!(bindings.substitute("A k 1 #1").as_deref(), Ok("A k 1 #7"));
         assert_eq!(
             bindings.substitute("A k 1 #1.4\nT k #2.?\n").as_deref(),
@@ -334,8 +342,11 @@ mod tests {
             bindings.substitute("R k ok #raw77").as_deref(),
             Ok("R k ok #77")
         );
+
+        // `#-` is a key rather than a variable.
         assert_eq!(bindings.substitute("A #- 1 #1").as_deref(), Ok("A #- 1 #7"));
         assert!(matches("A #- #1", "A #- #7", bindings));
+
         assert!(bindings.substitute("R k ok #5").is_err());
         assert_eq!(bindings.normalize("A k #8.3"), "A k #2.3");
     }
@@ -347,6 +358,7 @@ mod tests {
             "0123456789abcdef0123456789abcdef",
             "f123456789abcdef0123456789abcdef",
         );
+
         assert!(!matches("H 1 id=<id>", "H 1 id=12", bindings));
         assert!(matches("H 1 id=<id>", &format!("H 1 id={one}"), bindings));
         assert!(matches("H 1 id=<id>", &format!("H 1 id={one}"), bindings));

@@ -438,6 +438,8 @@ fn reusable_socket() -> io::Result<Socket> {
     Ok(socket)
 }
 
+/// Makes the connection end with a TCP reset.
+///
 /// With a zero linger time, closing sends RST. The shutdown wakes the reader thread, which then
 /// drops the last handle.
 fn reset(stream: &TcpStream) {

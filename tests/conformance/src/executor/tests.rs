@@ -41,6 +41,7 @@ impl FakeDriver {
     fn recv(&self) -> String {
         let stream = self.stream.lock().expect("mutex poisoned");
         let mut stream = stream.as_ref().expect("connected");
+
         let mut line = Vec::new();
         let mut byte = [0];
         while stream.read(&mut byte).expect("read reply") == 1 && byte[0] != b'\n' {
@@ -60,6 +61,7 @@ impl Driver for FakeDriver {
 
     fn send(&self, _: u64, command: &str) {
         let words: Vec<&str> = command.split(' ').collect();
+
         match words.as_slice() {
             ["open", op, servers, ..] => {
                 let address = servers.trim_start_matches("servers=");

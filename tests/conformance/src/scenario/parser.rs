@@ -38,6 +38,7 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Scenario>, String> {
         }
 
         if content == "skip-bindings" {
+            // The Rust and Go clients are not bindings of the native library.
             let bindings = LANGUAGES
                 .into_iter()
                 .filter(|name| !["rust", "go"].contains(name));
@@ -147,6 +148,7 @@ fn step(line: usize, content: &str) -> Result<Step, String> {
 fn action(text: &str) -> Result<Action, String> {
     let (subject, rest) = text.split_once(' ').unwrap_or((text, ""));
     let words: Vec<String> = rest.split_whitespace().map(str::to_owned).collect();
+
     match subject {
         "node" => {
             let (name, settings) = words.split_first().ok_or("node needs a name")?;
@@ -367,6 +369,7 @@ mod tests {
                     +200ms expect 1 granted k 100\n+2.7s..3.3s a connects\nquiet 1.5s\ndo 1 cancel\n";
         let scenarios = parse("f", text).expect("valid scenario");
         assert_eq!(scenarios.len(), 1);
+
         let scenario = &scenarios[0];
         assert_eq!(
             (scenario.name.as_str(), scenario.covers.as_str()),
