@@ -22,6 +22,7 @@ struct Inode {
 }
 
 impl Inode {
+    /// Returns the synced data, followed by none, some or all of the data appended since.
     fn after_power_loss(&self, rng: &mut Rng) -> Vec<u8> {
         let start = self.synced.len();
         let mut data = self.data.clone();
@@ -42,11 +43,14 @@ impl Inode {
 #[derive(Default)]
 struct State {
     inodes: Vec<Inode>,
+    /// The index of each file's inode.
     names: BTreeMap<String, usize>,
     synced_names: BTreeMap<String, usize>,
     /// The number of operations after which all others fail.
     remaining: Option<usize>,
+    /// See [`MemoryDisk::fail_fsync`].
     failing_file: Option<&'static str>,
+    /// See [`MemoryDisk::fail_create`].
     uncreatable_file: Option<&'static str>,
     fsync_time: Duration,
     fsync_time_changed: Arc<Notify>,
@@ -56,6 +60,7 @@ struct State {
 pub(super) struct MemoryDisk(Arc<Mutex<State>>);
 
 impl MemoryDisk {
+    /// Returns a disk on which `files` are fsynced.
     pub(super) fn with_files(files: Contents) -> Arc<Self> {
         let mut state = State::default();
         for (name, data) in files {
@@ -67,6 +72,7 @@ impl MemoryDisk {
         Arc::new(Self(Arc::new(state.into())))
     }
 
+    /// Returns the current contents, whether or not they are fsynced.
     pub(super) fn files(&self) -> Contents {
         let state = lock(&self.0);
         let names = state.names.iter();
@@ -122,6 +128,7 @@ impl MemoryDisk {
         Self::with_files(files)
     }
 
+    /// Runs one write operation, unless the limit of `stop_after` has been reached.
     fn execute<T>(&self, operation: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
         let mut state = lock(&self.0);
         if let Some(remaining) = &mut state.remaining {

@@ -63,6 +63,7 @@ impl Acknowledgement {
         let PeerMessage::Call(_, call) = decode(request)? else {
             return Ok(None);
         };
+
         Ok(match *call {
             RaftCall::Vote(_) => {
                 let response = VoteResponse::<Types>::from(decode::<wire::VoteResponse>(response)?);
@@ -93,6 +94,7 @@ impl Acknowledgement {
         })
     }
 
+    /// Fails unless `disk` contains everything that was acknowledged.
     fn check(&self, disk: &Durable) -> io::Result<()> {
         let missing = match self.entries.iter().find(|id| !disk.has_entry(**id)) {
             Some(id) => format!("entry {id}"),
@@ -130,6 +132,7 @@ impl CheckedStream {
         }
     }
 
+    /// Checks a response, together with the request that precedes it.
     fn check(&mut self, response: &[u8]) -> io::Result<()> {
         let request = mem::take(&mut self.request);
         let Ok((request, [])) = decode_frame(&request) else {

@@ -77,6 +77,7 @@ fn commands() -> [LogCommand; 2] {
     [LogCommand::Begin, LogCommand::Append { epoch, data }]
 }
 
+/// Entries 10 to 13, with every type of payload.
 fn entries() -> Vec<Entry> {
     let payloads = [EntryPayload::Blank, EntryPayload::Membership(members())];
     assert_eq!(support::variant_count::<wire::WirePayload>(), 3);
@@ -96,6 +97,8 @@ fn writes() -> Vec<Write> {
         Write::Vote(vote().into()),
         Write::Purge(log_id(9).into()),
     ];
+    // Entry 14 is written, and then truncated.
+
     let (log_id, payload) = (log_id(14), EntryPayload::Blank);
     let entries = entries().into_iter().chain([Entry { log_id, payload }]);
     writes.extend(entries.map(|entry| Write::Entry(entry.into(), WRITTEN)));
@@ -103,10 +106,12 @@ fn writes() -> Vec<Write> {
     writes
 }
 
+/// Creates the files of a node that has a log and a snapshot.
 fn create_directory() -> Tree {
     let disk = Arc::<MemoryDisk>::default();
     let mut storage = Storage::open_disk(disk.clone(), NODE, 21).unwrap();
     storage.writer.append(&writes()).unwrap();
+
     let mut engine = Engine::new(EngineConfig::default(), 1);
     let records = [
         Record::Seeded { seed: 0x5EED },
@@ -114,6 +119,7 @@ fn create_directory() -> Tree {
         Record::TermStarted { term: 7 },
     ];
     engine.apply(NOW, &payload(&records)).unwrap();
+
     let mut cursor = SnapshotCursor::default();
     let chunks = std::iter::from_fn(|| cursor.next_chunk(engine.table(), NOW, 1)).collect();
     let (meta, snapshot) = (meta(), SnapshotData { epoch: 2, chunks });
@@ -129,9 +135,11 @@ fn data_directories_are_recovered() {
         let (log, (_, stored)) = (storage.log, storage.machine.snapshot.unwrap());
         assert_eq!((log.vote, log.purged), (Some(vote()), Some(log_id(9))));
         assert_eq!((stored.meta, stored.snapshot.epoch), (meta(), 2));
+
         let recovered = Vec::from_iter(log.entries.into_values().map(|stored| stored.entry));
         assert_eq!(format!("{recovered:?}"), format!("{:?}", entries()));
 
+        // The engine can load the snapshot, and apply the last entry to it.
         let mut loader = SnapshotLoader::default();
         for chunk in &stored.snapshot.chunks {
             loader.load_chunk(NOW, 0, chunk).unwrap();
@@ -158,6 +166,7 @@ fn messages_and_records_are_unchanged() {
         SnapshotRecord::End { meta: meta().into(), epoch: 2, written: WRITTEN },
     ]);
 
+    // The requests.
     let append = AppendEntriesRequest { vote, prev_log_id: Some(log_id(9)), leader_commit: last, entries: entries() };
     let request = |is_transfer: bool| VoteRequest { vote, last_log_id: last, leadership_transfer_from: is_transfer.then_some(vote) };
     samples.add_enum("Call", [
@@ -168,6 +177,7 @@ fn messages_and_records_are_unchanged() {
         RaftCall::SnapshotChunk { index: 1, data },
         RaftCall::SnapshotEnd { vote: wire_vote(), meta: meta().into(), epoch: 2, count: 5 },
     ]);
+
     let advertise = || "public:21".to_owned();
     let header = Header { cluster: CLUSTER, from: 21, to: 22, advertise: advertise() };
     let report = ProbeReport {
@@ -186,6 +196,8 @@ fn messages_and_records_are_unchanged() {
         PeerMessage::Probe(Probe { padding: vec![0; 3], report: report.clone() }),
     ]);
 
+
+    // The responses.
     samples.add("Report", report);
     samples.add("Identity", NodeIdentity {
         id: 21,
@@ -195,6 +207,7 @@ fn messages_and_records_are_unchanged() {
         peers: vec![NODE.to_owned(), "b:2".to_owned()],
         unavailable: true,
     });
+
     samples.add_enum("AppendResponse", [
         AppendResponse::Success,
         AppendResponse::Conflict,
@@ -206,5 +219,6 @@ fn messages_and_records_are_unchanged() {
         TransferError::VoteChanged { expected: wire_vote(), actual: Vote::new(5, 23).into() },
         TransferError::LogNotFlushed { expected: wire_last(), actual: None },
     ]);
+
     samples.check("raft-messages.txt");
 }

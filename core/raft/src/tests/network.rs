@@ -51,6 +51,7 @@ async fn call_times_out_only_without_progress() {
     let response = call_over_slow_link(200_000, u64::MAX).await.unwrap();
     assert_eq!(decode::<usize>(&response).unwrap(), 200_000);
 
+    // The link stalls after 5 s.
     let start = Instant::now();
     let error = call_over_slow_link(200_000, 5000).await.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::TimedOut);
@@ -72,7 +73,9 @@ async fn commit_notice_is_sent_only_if_no_entries_follow() {
             entries: vec![entry(1, LogCommand::Begin); count],
         }
     });
+
     let sent = skip_commit_notices(Box::pin(requests)).map(|request| request.entries.len());
+    // A request without entries is dropped if another is ready to follow it.
     assert_eq!(sent.collect::<Vec<_>>().await, [1, 2, 0, 3, 0]);
 }
 
@@ -82,12 +85,15 @@ async fn damaged_frame_is_never_delivered() {
     connection(sender).write(b"payload").await.unwrap();
     let mut frame = Vec::new();
     receiver.read_to_end(&mut frame).await.unwrap();
+
     let deliver = async |frame: &[u8]| {
         let (mut sender, receiver) = duplex(100);
         sender.write_all(frame).await.unwrap();
         connection(receiver).read().await
     };
+
     assert_eq!(deliver(&frame).await.unwrap(), b"payload");
+
     for bit in 0..frame.len() * 8 {
         let mut frame = frame.clone();
         frame[bit / 8] ^= 1 << (bit % 8);
@@ -100,6 +106,7 @@ fn delayed_transfer_does_not_override_the_lease_of_a_later_leader() {
     let (leader, later_leader) = (Vote::new_committed(1, 1), Vote::new_committed(2, 2));
     let mut request = VoteRequest::new(Vote::new(2, 3), None);
     request.leadership_transfer_from = Some(leader);
+
     let received = |vote| wire::VoteRequest::from(request.clone()).into_request(vote);
     assert_eq!(received(leader), request);
     assert_eq!(received(later_leader).leadership_transfer_from, None);
@@ -126,13 +133,17 @@ fn entries_have_a_fixed_encoding() {
             },
         ],
     };
+
     let bytes = encode(&wire::AppendRequest::from(request.clone()));
     let expected: [&[u8]; 3] = [
+        // The vote, the previous log ID, no committed ID, and the number of entries.
         &[2, 3, 1, 1, 1, 1, 4, 0, 2],
+        // Each entry has its log ID and its payload: first `Begin`, and then the membership.
         &[1, 1, 5, 1, 0],
         &[1, 1, 6, 2, 1, 1, 7, 1, 7, 1, b'a', 1, b'b', 9],
     ];
     assert_eq!(bytes, expected.concat());
+
     let decoded = AppendEntriesRequest::from(decode::<wire::AppendRequest>(&bytes).unwrap());
     assert_eq!(format!("{decoded:?}"), format!("{request:?}"));
 }
@@ -147,6 +158,7 @@ fn probe_and_its_response_may_gain_last_fields() {
         Call,
         Probe(Vec<u8>, LaterReport),
     }
+
     let report = ProbeReport {
         id: 21,
         advertise: "public:21".to_owned(),
@@ -164,6 +176,7 @@ fn probe_and_its_response_may_gain_last_fields() {
         report: report.clone(),
     }));
 
+    // This release ignores the fields that it does not know.
     let later: LaterReport = (report.clone(), true, 300);
     let decoded: ProbeReport = decode(&encode(&later)).unwrap();
     assert_eq!(encode(&decoded), response);

@@ -42,6 +42,7 @@ async fn begin_snapshot_transfer(world: &mut World) {
                 .is_some_and(|last| last.index > missing)
         })
         .await;
+
     world.nodes[0].app.idle = true;
     lock(&world.network).chunks_sent = 0;
     world.start(2);
@@ -90,9 +91,11 @@ fn cut_power_throughout(begin: impl AsyncFn(&mut World), has_ended: impl Fn(&Wor
             begin(&mut world).await;
             world.run_for(fsyncs * FSYNC_MILLIS).await;
             let ended = has_ended(&world);
+
             // Otherwise every write would end at the same point.
             world.rng.seed(fsyncs);
             world.cut_power(victims.clone()).await;
+
             for index in 0..3 {
                 world.nodes[index].app.idle = false;
                 world.start(index);
@@ -100,6 +103,7 @@ fn cut_power_throughout(begin: impl AsyncFn(&mut World), has_ended: impl Fn(&Wor
             await_recovery(&mut world).await;
             ended
         };
+
         let fsyncs = (0..100).find(|fsyncs| simulate(run(*fsyncs)));
         assert!(
             fsyncs.expect("the operation ends") > 1,
@@ -208,6 +212,7 @@ async fn accepts_leader(node: &RaftNode, term: u64, id: u64) -> bool {
     node.raft.append_entries(heartbeat).await.unwrap().is_ok()
 }
 
+/// A node fsyncs its vote for a candidate, but defers the mark that this candidate has won.
 #[tokio::test(start_paused = true)]
 async fn losing_the_deferred_mark_is_safe_for_a_voter() {
     let disk = empty_files();
@@ -217,17 +222,20 @@ async fn losing_the_deferred_mark_is_safe_for_a_voter() {
         Durable::read(&disk).unwrap().log.vote,
         Some(Vote::new(5, 5))
     );
+
     for term in 4..=6 {
         for id in 4..=6 {
             // The node accepts the winner, and otherwise only votes that the mark would not reject.
             let mark = Vote::new_committed(5, 5);
             let expected = (term, id) == (5, 5) || Vote::new(term, id) > mark;
+
             let node = start_alone(disk.synced_copy()).await;
             assert_eq!(
                 accepts_candidate(&node, term, id).await,
                 expected,
                 "{term}, {id}"
             );
+
             let node = start_alone(disk.synced_copy()).await;
             assert_eq!(
                 accepts_leader(&node, term, id).await,
@@ -246,16 +254,19 @@ async fn losing_the_deferred_mark_is_safe_for_the_winner() {
     let status = &world.nodes[0].app.status;
     let term = status.term + 1;
     let vote = Some(Vote::new(term, status.members[1].id));
+
     world.request(0, RaftRequest::Leave);
     world
         .until(|world| durable(world, 1).log.vote == vote)
         .await;
+
     // Node 1 commits through its followers, but stores neither the mark nor its own entries.
     world.nodes[1]
         .files
         .set_fsync_time(Duration::from_secs(3600));
     world.commit(2).await;
     assert_eq!(world.leader(), Some(1));
+
     let disk = world.nodes[1].files.synced_copy();
     world.cut_power(0..3).await;
     world.nodes[1].files = disk;

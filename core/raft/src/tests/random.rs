@@ -85,6 +85,7 @@ async fn run(seed: u64) -> u64 {
     let size = [3, 4, 5][seed as usize % 3];
     let mut world = World::running(size, seed).await;
     end_strain(&mut world);
+
     for _ in 0..FAULTS {
         inject(&mut world).await;
         // Short pauses put the next fault inside an election, a handoff or a membership change.
@@ -92,6 +93,7 @@ async fn run(seed: u64) -> u64 {
         let millis = world.rng.u64(..limit);
         world.run_for(millis).await;
     }
+
     // Slow disks and overload delay an election, but do not prevent it.
     end_faults(&mut world);
     world.commit(3).await;
@@ -100,6 +102,7 @@ async fn run(seed: u64) -> u64 {
     world.digest()
 }
 
+/// Injects one random fault. A fault that needs a leader ends all faults if there is none.
 async fn inject(world: &mut World) {
     let size = world.nodes.len();
     let (node, other) = (world.rng.usize(..size), world.rng.usize(..size));
@@ -107,6 +110,7 @@ async fn inject(world: &mut World) {
     let victim = leader.filter(|_| world.rng.bool()).unwrap_or(node);
     let fault = CHOICES[usize::from(world.rng.u8(..CHOICES.len() as u8))];
     println!("{fault:?}: node {node}, other {other}, leader {leader:?}, victim {victim}");
+
     match (fault, leader) {
         (CutPower, _) => {
             world.cut_power([victim]).await;
@@ -152,6 +156,7 @@ async fn inject(world: &mut World) {
     }
 }
 
+/// Slows down the disks of random nodes, and overloads random nodes.
 fn strain(world: &mut World) {
     // The shares of the nodes that are affected, in thirds.
     let (slow, overloaded) = (world.rng.u8(..=3), world.rng.u8(..=3));
@@ -160,6 +165,7 @@ fn strain(world: &mut World) {
             true => world.rng.u64(..=MAX_FSYNC_MILLIS),
             false => healthy_fsync_millis(world),
         };
+
         let is_overloaded = world.rng.u8(..3) < overloaded;
         println!("node {index}: fsyncs take {millis} ms, overloaded: {is_overloaded}");
         let time = Duration::from_millis(millis);
@@ -204,13 +210,16 @@ fn outsider(world: &World, leader: usize) -> Option<usize> {
 /// Once all faults have ended, the cluster commits again, and every node can become a voter.
 async fn repair(world: &mut World) {
     end_strain(world);
+
     // Lets the requests of the last faults finish.
     world.run_for(6000).await;
+
     for _ in 0..5 * world.nodes.len() {
         let length = world.committed.len();
         world
             .until(|world| world.committed.len() > length && world.leader().is_some())
             .await;
+
         let leader = world.leader().unwrap();
         let Some(node) = outsider(world, leader) else {
             break;
@@ -219,6 +228,7 @@ async fn repair(world: &mut World) {
         let add = MembershipChange::Add(node.to_string());
         let _ = world.change(leader, add).await;
     }
+
     world
         .until(|world| {
             let is_ready = |member: &&MemberStatus| member.is_voter() && member.is_synced();

@@ -26,6 +26,7 @@ fn snapshot(index: u64) -> Snapshot {
     }
 }
 
+/// Returns the recovered state as text, for comparisons.
 fn describe(storage: &Storage) -> String {
     let (id, log) = (storage.id, &storage.log);
     let entries = Vec::from_iter(log.entries.values().map(|stored| &stored.entry));
@@ -49,21 +50,26 @@ fn run(disk: &Arc<MemoryDisk>, mut completed: impl FnMut(&Storage)) -> io::Resul
             .for_each(|write| storage.log.apply(write));
         storage.writer.append(writes)
     };
+
     for start in [0, 4] {
         let mut storage = recover(disk)?;
         completed(&storage);
+
         let vote = Write::Vote(Vote::new(start, 1).into());
         let entries = (start..start + 5).map(|index| Write::entry(entry(index, LogCommand::Begin)));
         for writes in [vec![vote], entries.collect()] {
             append(&mut storage, &writes)?;
             completed(&storage);
         }
+
+        // Compact: write a snapshot, and then purge the log.
         write_snapshot(&storage.files, &snapshot(start + 2))?;
         storage.machine.snapshot = Some((tokio::time::Instant::now(), snapshot(start + 2)));
         completed(&storage);
         storage.log.apply(Write::Purge(log_id(start + 1).into()));
         storage.writer.replace(&storage.log.to_writes())?;
         completed(&storage);
+
         for write in [
             Write::Cluster(ClusterIdentity::new(7)),
             Write::Truncate(start + 4),
@@ -75,12 +81,14 @@ fn run(disk: &Arc<MemoryDisk>, mut completed: impl FnMut(&Storage)) -> io::Resul
     Ok(())
 }
 
+/// Returns the files at the end of `run`.
 fn used_files() -> Contents {
     let disk = Arc::default();
     run(&disk, |_| ()).unwrap();
     disk.files()
 }
 
+/// Checks that recovery fails with an error about the file `name`, and changes nothing.
 #[track_caller]
 fn assert_refused(files: Contents, name: &str) {
     let disk = MemoryDisk::with_files(files.clone());
@@ -101,6 +109,7 @@ fn recovers_state() {
         "belongs to node a, not b; check `node` and `data_dir`, or see `fairlock recover --help` \
          if all nodes have new addresses"
     );
+
     // Recovery rewrites the log, so the second pass reads another file.
     for _ in 0..2 {
         let storage = Storage::open_disk(disk.clone(), "a", 2).unwrap();
@@ -118,8 +127,10 @@ fn recovers_state() {
 
 #[test]
 fn crash_at_every_step_keeps_completed_writes() {
+    // The state after each step of an uninterrupted run.
     let mut states = Vec::new();
     run(&Arc::default(), |storage| states.push(describe(storage))).unwrap();
+
     let mut rng = fastrand::Rng::with_seed(0);
     for operations in 0.. {
         let (disk, mut steps) = (Arc::<MemoryDisk>::default(), 0usize);
@@ -127,12 +138,15 @@ fn crash_at_every_step_keeps_completed_writes() {
         if run(&disk, |_| steps += 1).is_ok() {
             return assert!(operations > 80, "{operations}");
         }
+
+        // Whether the process or the power fails, the interrupted step is either done or not.
         disk.stop_after(None);
         let power_losses = Vec::from_iter((0..30).map(|_| disk.after_power_loss(&mut rng)));
         for disk in power_losses.into_iter().chain([disk]) {
             let state = describe(&recover(&disk).unwrap());
             let allowed = &states[steps.saturating_sub(1)..=steps];
             assert!(allowed.contains(&state), "after {operations}: {state}");
+
             // The node acts on what it has recovered, so that must be durable, too.
             let again = recover(&disk.after_power_loss(&mut rng)).unwrap();
             assert_eq!(describe(&again), state);
@@ -144,12 +158,15 @@ fn crash_at_every_step_keeps_completed_writes() {
 fn damage_to_any_byte_is_refused() {
     let files = used_files();
     assert_eq!(Vec::from_iter(files.keys()), [LOG, SNAPSHOT, SYNCED]);
+
     for (name, bytes) in &files {
         let check = |bytes: Vec<u8>| {
             let mut files = files.clone();
             files.insert(name.clone(), bytes);
             assert_refused(files, name);
         };
+
+        // At each offset, truncate the file, flip each bit, and zero the rest.
         for offset in 0..bytes.len() {
             check(bytes[..offset].to_vec());
             for bit in 0..8 {
@@ -157,6 +174,7 @@ fn damage_to_any_byte_is_refused() {
                 flipped[offset] ^= 1 << bit;
                 check(flipped);
             }
+
             let mut zeroed = bytes.clone();
             zeroed[offset..].fill(0);
             if zeroed != *bytes {
@@ -171,6 +189,7 @@ fn newer_format_is_not_reported_as_damage() {
     for name in [LOG, SNAPSHOT, SYNCED] {
         let mut files = used_files();
         files.insert(name.to_owned(), b"fairlock raft, version 99\n".to_vec());
+
         let error = recover(&MemoryDisk::with_files(files.clone())).err();
         let error = error.unwrap().to_string();
         assert!(error.contains("unsupported format version 99"), "{error}");
@@ -183,6 +202,7 @@ fn newer_format_is_not_reported_as_damage() {
 fn missing_files_are_refused() {
     let unused = Arc::default();
     recover(&unused).unwrap();
+
     for files in [unused.files(), used_files()] {
         for names in [
             &[LOG][..],
@@ -203,6 +223,8 @@ fn missing_files_are_refused() {
 fn outdated_files_are_refused() {
     let (disk, mut versions) = (Arc::<MemoryDisk>::default(), Vec::new());
     run(&disk, |_| versions.push(disk.files())).unwrap();
+
+    // Version 5 is from between the two compactions.
     for name in [LOG, SNAPSHOT] {
         let mut files = disk.files();
         files.insert(name.to_owned(), versions[5][name].clone());
@@ -215,12 +237,15 @@ fn later_frame_reveals_damage_after_power_loss() {
     let disk = Arc::<MemoryDisk>::default();
     let mut storage = recover(&disk).unwrap();
     let before = disk.files();
+
     for cluster in [1, 2] {
         storage
             .writer
             .append(&[Write::Cluster(ClusterIdentity::new(cluster))])
             .unwrap();
     }
+
+    // The record of the synced length is outdated, and the first new frame is damaged.
     let mut files = disk.files();
     files.insert(SYNCED.to_owned(), before[SYNCED].clone());
     files.get_mut(LOG).unwrap()[before[LOG].len()] ^= 1;

@@ -35,6 +35,7 @@ async fn await_stable_leader(world: &mut World, event: &str) -> usize {
     world.until(|world| world.leader().is_some()).await;
     println!("{event}: a leader after {:?}", start.elapsed());
     assert!(start.elapsed().as_secs() < 30);
+
     // Leaves time for a preemption.
     world.run_for(15_000).await;
     let leader = world.leader().expect(event);
@@ -68,6 +69,7 @@ async fn cluster_forms_fails_over_and_restarts() {
         }
         (0..disks.len()).for_each(|index| world.start(index));
         await_stable_leader(&mut world, "restart").await;
+
         for index in 0..disks.len() {
             world.kill(index).await;
         }
@@ -99,6 +101,7 @@ async fn leader_commits_through_followers_while_its_write_hangs() {
     let mut world = slow_cluster(0).await;
     let epoch = world.nodes[0].app.epoch;
     let forever = Duration::from_secs(3600);
+
     world.nodes[0].files.set_fsync_time(forever);
     world.commit(3).await;
     assert_eq!(world.nodes[0].app.epoch, epoch);
@@ -109,12 +112,14 @@ async fn slow_node_is_the_last_choice_of_successor() {
     let mut world = slow_cluster(0).await;
     world.nodes[1].files.set_fsync_time(Duration::from_secs(2));
     world.commit(3).await;
+
     // Without new entries, the slow node catches up.
     world.nodes[0].app.idle = true;
     world.run_for(3000).await;
     world
         .until(|world| world.nodes[0].app.status.members[1].is_synced())
         .await;
+
     world.request(0, RaftRequest::Leave);
     // Sooner than the election that would follow a failed handoff.
     world.run_for(900).await;
@@ -151,6 +156,7 @@ async fn stopping_leader_hands_off_to_a_slow_node() {
 #[tokio::test(start_paused = true)]
 async fn members_change() {
     let mut world = slow_cluster(2000).await;
+
     world.add_node();
     world.nodes[3].files.set_fsync_time(Duration::from_secs(2));
     world.start(3);
@@ -159,6 +165,7 @@ async fn members_change() {
     world
         .until(|world| world.nodes[0].app.status.voters() == 4)
         .await;
+
     let remove = MembershipChange::Remove("1".into());
     world.change(0, remove).await.unwrap();
 }
@@ -167,14 +174,18 @@ async fn members_change() {
 async fn new_member_is_listed_only_once_committed() {
     let mut world = slow_cluster(2000).await;
     let members = |world: &World| world.nodes[0].app.status.members.len();
+
     // A proposal in flight would delay the start of the change.
     world.nodes[0].app.idle = true;
     world.run_for(5000).await;
+
     world.add_node();
     world.start(3);
     world.request(0, RaftRequest::Change(MembershipChange::Add("3".into())));
+    // That is less than one fsync.
     world.run_for(1500).await;
     assert_eq!(members(&world), 3);
+
     world.until(|world| members(world) == 4).await;
 }
 
@@ -182,14 +193,17 @@ async fn new_member_is_listed_only_once_committed() {
 async fn probes_continue_while_a_vote_hangs() {
     let mut world = slow_cluster(0).await;
     let forever = Duration::from_secs(3600);
+
     // Node 2 sends no probes, so it is reachable only while it answers them.
     world.kill(2).await;
     lock(&world.network).dial_times.insert(2, forever);
     world.start(2);
     world.run_for(1000).await;
+
     world.nodes[2].files.set_fsync_time(forever);
     world.request(0, RaftRequest::Leave);
     world.until(|world| world.leader() == Some(1)).await;
+
     for _ in 0..40 {
         world.run_for(100).await;
         assert!(world.nodes[1].app.status.members[2].is_reachable);
@@ -200,15 +214,19 @@ async fn probes_continue_while_a_vote_hangs() {
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn snapshot_is_sent_once_however_long_its_write_takes() {
     let mut world = World::running(3, 0).await;
+
     world.kill(2).await;
     world.commit(50).await;
     world.nodes[0].app.idle = true;
     world.run_for(5000).await;
+
     world.nodes[2].files.set_fsync_time(Duration::from_secs(70));
     world.start(2);
     world.run_for(10_000).await;
     let chunks_sent = lock(&world.network).chunks_sent;
     assert!(chunks_sent > 0);
+
+    // Wait for 120 s, in steps that are shorter than the world's deadline.
     for _ in 0..3 {
         world.run_for(40_000).await;
     }

@@ -12,6 +12,7 @@ fn recover(world: &mut World, index: usize, term: u32) -> Vec<u64> {
     let before = old.files();
     let survivor = Survivor::read_disk(old.clone()).unwrap();
     assert_eq!(old.files(), before);
+
     let chunks = TestHost::default().compact(&survivor.history).unwrap();
     let files = world.nodes[index].files.clone();
     let storage = Storage::open_disk(files, &survivor.address, world.rng.u64(..)).unwrap();
@@ -34,6 +35,7 @@ async fn any_member_can_start_a_new_cluster() {
     // A leader with an uncommitted entry, a lagging follower, and a learner.
     for survivor in [0, 2, 3] {
         let mut world = World::running(3, survivor as u64).await;
+
         // A member that cannot dial is never promoted.
         lock(&world.network)
             .dial_times
@@ -45,6 +47,8 @@ async fn any_member_can_start_a_new_cluster() {
             .await
             .unwrap();
         world.until(|w| w.nodes[3].app.list.len() > 30).await;
+
+        // Node 2 falls behind, and then the leader proposes an entry that it cannot commit.
         world.isolate(2);
         world.run_for(3000).await;
         world.isolate(0);
@@ -52,6 +56,7 @@ async fn any_member_can_start_a_new_cluster() {
         let status = world.nodes[survivor].app.status.clone();
         assert!(status.snapshot_index > 0 && !status.members[3].is_voter());
         let known = world.nodes[survivor].app.list.clone();
+
         kill_all(&mut world).await;
         lock(&world.network).dial_times.clear();
 
@@ -62,9 +67,12 @@ async fn any_member_can_start_a_new_cluster() {
             2 => assert!(list.len() < world.committed.len()),
             _ => {}
         }
+
+        // The survivor leads alone, and a node with an empty disk joins it.
         world.committed = list;
         world.start(survivor);
         world.settle(survivor, 1).await;
+
         world.nodes[1].files = empty_files();
         world.start(1);
         let add = MembershipChange::Add("1".into());
@@ -79,8 +87,11 @@ async fn only_the_latest_recovery_keeps_running() {
     for order in [[0, 1], [1, 0]] {
         let mut world = World::running(3, 1).await;
         kill_all(&mut world).await;
+
+        // Node 1 is recovered with the higher term.
         recover(&mut world, 0, 100);
         recover(&mut world, 1, 101);
+
         world.isolate(0);
         for index in order {
             // The world expects a single history, so neither may be extended.
@@ -88,6 +99,7 @@ async fn only_the_latest_recovery_keeps_running() {
             world.start(index);
             world.run_for(3000).await;
         }
+
         world.heal();
         let error = world.failure(0).await.to_string();
         assert!(error.contains("with that of 1;"), "{error}");
