@@ -1,0 +1,168 @@
+//! Authentication, the `Host` check and security headers.
+
+use super::AdminServer;
+use super::http::{Response, exchange, get, request};
+use crate::exit;
+use fairlock_test_support::{TempDir, fairlock, outcome};
+
+#[test]
+fn public_address_requires_secret() {
+    let serve = |more: &[&str]| {
+        let mut command = fairlock([
+            "--listen",
+            "127.0.0.1:0",
+            "--ephemeral",
+            "--admin",
+            "0.0.0.0:0",
+        ]);
+        command.args(more);
+        outcome(command)
+    };
+
+    let refused = serve(&[]);
+    assert_eq!(refused.code, exit::USAGE, "{refused:?}");
+    assert!(
+        refused
+            .err
+            .contains("--admin is `0.0.0.0:0`: a non-loopback address requires authentication"),
+        "{refused:?}"
+    );
+
+    let missing = serve(&["--admin-secret-file", "/nowhere/secret"]);
+    assert_eq!(missing.code, exit::FAILED, "{missing:?}");
+    assert!(missing.err.contains("/nowhere/secret"), "{missing:?}");
+
+    let dir = TempDir::new("admin-secret");
+    let file = dir.write("secret", "open sesame\n");
+    let server = AdminServer::start(&["--admin", "0.0.0.0:0", "--admin-secret-file", &file], &[]);
+    let port = server.admin.rsplit(':').next().expect("a port");
+    let address = format!("127.0.0.1:{port}");
+
+    assert_eq!(get(&address, "/status.json").status, 401);
+    let bearer = request(
+        &address,
+        "GET",
+        "/status.json",
+        &["Authorization: Bearer open sesame"],
+    );
+    assert_eq!(bearer.status, 200, "{bearer:?}");
+}
+
+#[test]
+fn only_probes_skip_authentication() {
+    let server = AdminServer::start(
+        &["--admin", "127.0.0.1:0"],
+        &[("FAIRLOCK_ADMIN_SECRET", "s3same")],
+    );
+    for path in [
+        "/",
+        "/metrics",
+        "/status.json",
+        "/locks.json",
+        "/waiters.json?key=a",
+        "/nowhere",
+    ] {
+        let response = server.get(path);
+        assert_eq!(response.status, 401, "{path}");
+        assert!(
+            response
+                .header("www-authenticate")
+                .is_some_and(|request| request.starts_with("Basic ")),
+            "{path}"
+        );
+
+        let wrong = request(&server.admin, "GET", path, &["Authorization: Bearer s3sam"]);
+        assert_eq!(wrong.status, 401, "{path}");
+    }
+
+    for path in ["/healthz", "/readyz"] {
+        assert_eq!(server.get(path).status, 200, "{path}");
+    }
+
+    // The Basic credentials are `x:s3same`.
+    for line in [
+        "Authorization: Basic eDpzM3NhbWU=",
+        "Authorization: Bearer s3same",
+    ] {
+        for path in ["/", "/metrics", "/status.json"] {
+            let response = request(&server.admin, "GET", path, &[line]);
+            assert_eq!(response.status, 200, "{path}");
+            assert!(!response.text().contains("s3same"), "{path}");
+        }
+    }
+}
+
+/// The `Host` check protects the port against DNS rebinding.
+#[test]
+fn rejects_unknown_host() {
+    let server = AdminServer::single();
+    let with_host = |host: &str| {
+        exchange(
+            &server.admin,
+            &format!("GET /status.json HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"),
+        )
+        .status
+    };
+
+    assert_eq!(with_host("localhost:1"), 200);
+    assert_eq!(with_host("rebound.example"), 421);
+    assert_eq!(
+        exchange(&server.admin, "GET / HTTP/1.0\r\n\r\n").status,
+        421
+    );
+}
+
+#[test]
+fn security_headers() {
+    let server = AdminServer::single();
+    for path in [
+        "/",
+        "/status.json",
+        "/metrics",
+        "/readyz",
+        "/nowhere",
+        "/locks.json?limit=no",
+    ] {
+        let response = server.get(path);
+        assert_eq!(response.header("cache-control"), Some("no-store"), "{path}");
+        assert_eq!(
+            response.header("x-content-type-options"),
+            Some("nosniff"),
+            "{path}"
+        );
+
+        let policy = response
+            .header("content-security-policy")
+            .expect("a policy");
+        assert!(
+            policy.starts_with("default-src 'none'; "),
+            "{path}: {policy}"
+        );
+        assert!(
+            policy.contains("frame-ancestors 'none'") && !policy.contains("unsafe"),
+            "{path}: {policy}"
+        );
+    }
+
+    // Checks that the page uses the nonce in its policy, and returns that nonce.
+    let nonce = |response: &Response| {
+        let policy = response
+            .header("content-security-policy")
+            .expect("a policy");
+        let (_, rest) = policy.split_once("script-src 'nonce-").expect("a nonce");
+        let nonce = rest.split_once('\'').expect("its end").0.to_owned();
+
+        let attribute = format!("nonce=\"{nonce}\"");
+        let uses = response.text().matches(&attribute).count();
+        assert_eq!(uses, 2, "the style and the script");
+
+        assert!(!response.text().contains("{{nonce}}"));
+        nonce
+    };
+
+    assert_ne!(
+        nonce(&server.get("/")),
+        nonce(&server.get("/")),
+        "nonce is not reused"
+    );
+}

@@ -1,0 +1,135 @@
+//! `acquire`, `renew` and `release`.
+
+use super::json;
+use crate::exit;
+use crate::support::Server;
+use fairlock::__internal::protocol::limits::VALUE_BYTES;
+use fairlock_test_support::{Process, eventually, outcome};
+use rustix::process::Signal;
+use serde_json::Value;
+
+#[test]
+fn acquire_renew_release() {
+    let server = Server::start();
+    let token = server.acquire("order:42");
+    // A double cannot hold every integer of this size, so JSON must carry tokens as strings.
+    assert!(
+        token.parse::<u64>().is_ok_and(|token| token > 1 << 53),
+        "{token}"
+    );
+    assert_eq!(server.state("order:42"), (true, 0));
+
+    let renewed = server.run(&["renew", "--lease", "100", "order:42", &token]);
+    assert_eq!(
+        (renewed.code, renewed.out.as_str(), renewed.err.as_str()),
+        (0, "", "")
+    );
+    let state = json(&server.run(&["inspect", "--json", "order:42"]).out);
+    assert!(
+        state["remaining"]
+            .as_f64()
+            .is_some_and(|remaining| remaining > 90.0),
+        "{state}"
+    );
+    assert_eq!(state["token"], Value::String(token.clone()));
+
+    let released = server.run(&["release", "order:42", &token]);
+    assert_eq!(
+        (released.code, released.out.as_str(), released.err.as_str()),
+        (0, "", "")
+    );
+    assert_eq!(server.state("order:42"), (false, 0));
+
+    for command in ["release", "renew"] {
+        let stale = server.run(&[command, "order:42", &token]);
+        assert_eq!(stale.code, exit::LOST, "{stale:?}");
+        assert!(
+            stale.err.contains(&token) && stale.err.contains("order:42"),
+            "{stale:?}"
+        );
+    }
+}
+
+#[test]
+fn acquire_and_run_publish_a_value() {
+    let server = Server::start();
+    assert_eq!(server.run(&["acquire", "--value", "job 7", "k"]).code, 0);
+    let state = json(&server.run(&["inspect", "--json", "k"]).out);
+    assert_eq!(state["value"], "job 7");
+
+    let binary = env!("CARGO_BIN_EXE_fairlock");
+    let listed = server.run(&["run", "--value=note", "l", "--", binary, "locks"]);
+    assert!(listed.out.ends_with("  note\n"), "{listed:?}");
+
+    let long = "v".repeat(VALUE_BYTES + 1);
+    assert_eq!(
+        server.run(&["acquire", "--value", &long, "m"]).code,
+        exit::USAGE
+    );
+}
+
+#[test]
+fn acquire_fails_on_held_lock() {
+    let server = Server::start();
+    server.acquire("k");
+    for args in [
+        &["acquire", "--no-wait", "k"][..],
+        &["acquire", "--wait", "0.5", "k"],
+    ] {
+        let outcome = server.run(args);
+        assert_eq!(
+            (outcome.code, outcome.out.as_str()),
+            (exit::NOT_ACQUIRED, ""),
+            "{args:?}: {outcome:?}"
+        );
+        assert_eq!(outcome.err.lines().count(), 1, "{args:?}: {outcome:?}");
+    }
+    assert_eq!(server.state("k"), (true, 0));
+}
+
+#[test]
+fn waiter_acquires_after_release() {
+    let server = Server::start();
+    let first = server.acquire("k");
+    let waiting = Process::start(server.fairlock(["acquire", "k"]));
+    eventually("the request is queued", || server.state("k") == (true, 1));
+
+    assert_eq!(server.run(&["release", "k", &first]).code, 0);
+    let outcome = waiting.wait();
+    assert_eq!(outcome.code, 0, "{outcome:?}");
+    let first: u64 = first.parse().expect("a token");
+    let second: u64 = outcome.out.trim_end().parse().expect("a token");
+    assert!(second > first);
+}
+
+#[test]
+fn signal_cancels_acquire() {
+    let server = Server::start();
+    server.acquire("k");
+    for (signal, code) in [
+        (Signal::INT, exit::killed_by(Signal::INT)),
+        (Signal::TERM, exit::killed_by(Signal::TERM)),
+        (Signal::HUP, exit::because_of(Signal::HUP)),
+    ] {
+        let waiting = Process::start(server.fairlock(["acquire", "k"]));
+        eventually("the request is queued", || server.state("k") == (true, 1));
+        waiting.signal(signal);
+        assert_eq!(waiting.wait().code, code);
+        assert_eq!(server.state("k"), (true, 0));
+    }
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
+fn acquire_releases_on_output_error() {
+    let server = Server::start();
+    let full = std::fs::OpenOptions::new()
+        .write(true)
+        .open("/dev/full")
+        .expect("open /dev/full");
+    let mut command = server.fairlock(["acquire", "--min-hold=1h", "k"]);
+    command.stdout(full);
+    let outcome = outcome(command);
+    assert_eq!(outcome.code, exit::FAILED, "{outcome:?}");
+    assert_eq!(server.state("k"), (false, 0));
+}

@@ -1,0 +1,169 @@
+//! The command's environment, its exit code, and the release of the lock.
+
+use super::script;
+use crate::exit;
+use crate::support::Server;
+use fairlock_test_support::{Process, TempDir, eventually, outcome};
+use rustix::process::Signal;
+use std::process::Stdio;
+
+#[test]
+fn propagates_exit_code_and_releases() {
+    let server = Server::start();
+    for (text, code) in [
+        ("exit 0", 0),
+        ("exit 3", 3),
+        ("exit 255", 255),
+        ("kill -TERM $$", exit::because_of(Signal::TERM)),
+        ("kill -KILL $$", exit::because_of(Signal::KILL)),
+    ] {
+        let outcome = server.run(&script(text));
+        assert_eq!((outcome.code, outcome.err.as_str()), (code, ""), "{text}");
+        assert_eq!(server.state("k"), (false, 0), "{text}");
+    }
+}
+
+#[test]
+fn exports_key_and_token() {
+    let server = Server::start();
+    let binary = env!("CARGO_BIN_EXE_fairlock");
+    let text =
+        format!("echo $FAIRLOCK_KEY $FAIRLOCK_TOKEN; {binary} inspect --json \"$FAIRLOCK_KEY\"");
+    let outcome = server.run(&["run", "a key", "--", "sh", "-c", &text]);
+    assert_eq!(outcome.code, 0, "{outcome:?}");
+
+    let mut lines = outcome.out.lines();
+    let token = lines
+        .next()
+        .and_then(|line| line.strip_prefix("a key "))
+        .expect("key and token");
+    let state: serde_json::Value =
+        serde_json::from_str(lines.next().expect("the state")).expect("JSON");
+    assert_eq!(
+        (&state["state"], &state["token"]),
+        (&"held".into(), &token.into())
+    );
+}
+
+#[test]
+fn command_inherits_stdin() {
+    let server = Server::start();
+    let mut command = server.fairlock(["run", "k", "--", "cat"]);
+    command.stdin(Stdio::piped());
+    let mut process = Process::start(command);
+
+    process.input("through\n");
+    process.close_input();
+    let outcome = process.wait();
+    assert_eq!((outcome.code, outcome.out.as_str()), (0, "through\n"));
+}
+
+#[test]
+fn spawn_failure_releases_lock() {
+    let dir = TempDir::new("not-executable");
+    let file = dir.write("file", "no program");
+    let server = Server::start();
+
+    for (command, code) in [
+        ("/no/such/command", exit::NOT_FOUND),
+        ("no-such-command-at-all", exit::NOT_FOUND),
+        (file.as_str(), exit::NOT_EXECUTABLE),
+        ("/", exit::NOT_EXECUTABLE),
+    ] {
+        let outcome = server.run(&["run", "--min-hold=1h", "k", "--", command]);
+        assert_eq!(outcome.code, code, "{outcome:?}");
+        assert!(outcome.err.contains(command), "{outcome:?}");
+        assert_eq!(outcome.err.lines().count(), 1, "{outcome:?}");
+        assert_eq!(server.state("k"), (false, 0), "{command}");
+    }
+}
+
+#[test]
+fn failed_set_is_released_before_exit() {
+    let server = Server::start();
+    server.run(&["acquire", "--lease=1h", "z"]);
+
+    // An exit that does not wait loses the releases only in some runs.
+    for round in 0..10 {
+        let mut command = server.fairlock(["run", "-n", "--lease=1h", "z"]);
+        command.args((0..900).map(|number| format!("--also=file:{round}:{number:0400}")));
+        command.args(["--", "true"]);
+        assert_eq!(outcome(command).code, exit::NOT_ACQUIRED);
+    }
+
+    eventually("the releases", || {
+        !server.run(&["locks"]).out.contains("file:")
+    });
+}
+
+#[test]
+fn timeout_code_is_configurable() {
+    let server = Server::start();
+    server.acquire("k");
+
+    for (option, value) in [("--no-wait", None), ("--wait", Some("0.5"))] {
+        for (code, custom) in [(exit::NOT_ACQUIRED, None), (3, Some("3")), (0, Some("0"))] {
+            let mut args = vec!["run", option];
+            args.extend(value);
+            args.extend(custom.iter().flat_map(|custom| ["--timeout-code", custom]));
+            args.extend(["k", "--", "echo", "it ran"]);
+            let outcome = server.run(&args);
+
+            assert_eq!(
+                (outcome.code, outcome.out.as_str()),
+                (code, ""),
+                "{args:?}: {outcome:?}"
+            );
+            assert_eq!(
+                outcome.err.lines().count(),
+                usize::from(code != 0),
+                "{outcome:?}"
+            );
+        }
+    }
+    assert_eq!(server.state("k"), (true, 0));
+}
+
+#[test]
+fn commands_run_in_fifo_order() {
+    let dir = TempDir::new("order");
+    let log = dir.file("log");
+    let server = Server::start();
+    let held = server.acquire("k");
+
+    let mut waiting = Vec::new();
+    for number in 1..=5 {
+        let text = format!("echo begin {number} >>{log}; echo end {number} >>{log}");
+        waiting.push(Process::start(server.fairlock(script(&text))));
+        eventually("the request is queued", || {
+            server.state("k") == (true, number)
+        });
+    }
+
+    assert_eq!(server.run(&["release", "k", &held]).code, 0);
+    for process in waiting {
+        assert_eq!(process.wait().code, 0);
+    }
+
+    let expected: String = (1..=5)
+        .map(|number| format!("begin {number}\nend {number}\n"))
+        .collect();
+    assert_eq!(std::fs::read_to_string(&log).expect("read log"), expected);
+}
+
+#[test]
+fn renews_lease() {
+    let server = Server::start();
+    // The command outlasts the lease by half.
+    let text = "sleep 4.5; echo $FAIRLOCK_TOKEN";
+    let outcome = server.run(&["run", "--lease", "3", "k", "--", "sh", "-c", text]);
+    assert_eq!((outcome.code, outcome.err.as_str()), (0, ""), "{outcome:?}");
+    assert_eq!(server.state("k"), (false, 0));
+}
+
+#[test]
+fn rejects_lease_above_server_limit() {
+    let server = Server::start_with(&["--max-lease", "5"], &[]);
+    let outcome = server.run(&["run", "--lease", "6", "k", "--", "true"]);
+    assert_eq!(outcome.code, exit::USAGE, "{outcome:?}");
+}

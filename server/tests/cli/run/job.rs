@@ -1,0 +1,299 @@
+//! Which processes belong to the job, and how they end with `run` or its watchdog.
+
+use super::{pid_of, script};
+use crate::exit;
+use crate::support::{Server, leads_session};
+use fairlock_test_support::{Process, TempDir, clean_command, eventually, is_alive, outcome};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+
+#[test]
+fn close_spares_background_processes_after_a_signal() {
+    let server = Server::start();
+    let text = "sleep 600 >/dev/null 2>&1 & echo $!; wait";
+    let mut process = Process::start(server.fairlock(["run", "-o", "k", "--", "sh", "-c", text]));
+    let service = pid_of(&process.line());
+
+    process.signal(Signal::TERM);
+    assert_eq!(process.wait().code, exit::killed_by(Signal::TERM));
+    assert!(is_alive(service));
+    kill_process(service, Signal::KILL).expect("send signal");
+}
+
+#[test]
+fn background_process_delays_release() {
+    let dir = TempDir::new("left-behind");
+    let gate = dir.file("gate");
+    let server = Server::start();
+    let text =
+        format!("(while ! [ -e {gate} ]; do sleep 0.01; done) >/dev/null 2>&1 & echo $$; exit 5");
+    let mut process = Process::start(server.fairlock(script(&text)));
+    let leader = pid_of(&process.line());
+
+    eventually("the command exits", || !is_alive(leader));
+    let note = process.wait_for_stderr("command exited");
+    assert!(note.contains("holding the lock"), "{note}");
+    assert_eq!(server.state("k"), (true, 0));
+
+    dir.write("gate", "");
+    assert_eq!(process.wait().code, 5);
+    assert_eq!(server.state("k"), (false, 0));
+}
+
+#[test]
+fn does_not_wait_for_new_session() {
+    let dir = TempDir::new("session");
+    let gate = dir.file("gate");
+    let server = Server::start();
+    let text = format!(
+        "setsid sh -c ': > {gate}.ready; while ! [ -e {gate} ]; do sleep 0.01; done; \
+         echo free > {gate}.done' >/dev/null 2>&1 </dev/null & \
+         while ! [ -e {gate}.ready ]; do sleep 0.01; done"
+    );
+
+    let outcome = server.run(&script(&text));
+    assert_eq!((outcome.code, outcome.err.as_str()), (0, ""));
+    assert_eq!(server.state("k"), (false, 0));
+
+    dir.write("gate", "");
+    eventually("the process in the new session finishes", || {
+        dir.path().join("gate.done").exists()
+    });
+}
+
+#[test]
+fn close_leaves_background_process_running() {
+    let server = Server::start();
+    let text = "sleep 600 >/dev/null 2>&1 & echo $!; exit 5";
+    let outcome = server.run(&["run", "--close", "k", "--", "sh", "-c", text]);
+    assert_eq!((outcome.code, outcome.err.as_str()), (5, ""));
+    assert_eq!(server.state("k"), (false, 0));
+
+    let service = pid_of(&outcome.out);
+    assert!(is_alive(service));
+    kill_process(service, Signal::KILL).expect("send signal");
+}
+
+/// Starts a job with an orphan and with a process in another process group. Returns `run`, the
+/// watchdog and the members, beginning with the command.
+fn start_tree(server: &Server) -> (Process, Pid, [Pid; 3]) {
+    let text = "echo $PPID; echo $$; (sleep 600 & echo $!); \
+                timeout 600 sh -c 'echo $$; exec sleep 600'; exit";
+    let mut command = server.fairlock(script(text));
+    command.process_group(0);
+    let mut process = Process::start(command);
+    let mut next_pid = || pid_of(&process.line());
+    let watchdog = next_pid();
+    let members = [next_pid(), next_pid(), next_pid()];
+    assert!(members.into_iter().all(is_alive));
+
+    // It leaves the group just after starting the command.
+    eventually("the watchdog has its own session", || {
+        leads_session(watchdog)
+    });
+    (process, watchdog, members)
+}
+
+#[test]
+fn sigterm_reaches_whole_job() {
+    let server = Server::start();
+    let (process, _, members) = start_tree(&server);
+
+    process.signal(Signal::TERM);
+    assert_eq!(process.wait().code, exit::killed_by(Signal::TERM));
+    assert!(!members.into_iter().any(is_alive));
+}
+
+#[test]
+fn sigkill_kills_whole_job() {
+    let server = Server::start();
+    for kill in [kill_process, kill_process_group] {
+        let (process, watchdog, members) = start_tree(&server);
+
+        kill(process.pid(), Signal::KILL).expect("send signal");
+        eventually("the watchdog exits", || !is_alive(watchdog));
+        assert!(!members.into_iter().any(is_alive));
+        assert_eq!(server.run(&["release", "--force", "k"]).code, 0);
+    }
+}
+
+#[test]
+fn killing_watchdog_kills_whole_job() {
+    let server = Server::start();
+    let (mut process, watchdog, members) = start_tree(&server);
+
+    kill_process(watchdog, Signal::KILL).expect("send signal");
+    assert_eq!(
+        process.status().code(),
+        Some(exit::because_of(Signal::KILL))
+    );
+    assert!(!members.into_iter().any(is_alive));
+    assert_eq!(server.state("k"), (false, 0));
+}
+
+#[test]
+fn killing_watchdog_spares_inherited_children() {
+    let server = Server::start();
+    let binary = env!("CARGO_BIN_EXE_fairlock");
+    let text =
+        format!("sleep 600 & echo $!; exec {binary} run k -- sh -c 'echo $PPID; exec sleep 600'");
+    let mut command = clean_command("sh", ["-c", &text]);
+    command.env("FAIRLOCK_SERVERS", &server.address);
+    let mut process = Process::start(command);
+    let inherited = pid_of(&process.line());
+    let watchdog = pid_of(&process.line());
+
+    kill_process(watchdog, Signal::KILL).expect("send signal");
+    assert_eq!(
+        process.status().code(),
+        Some(exit::because_of(Signal::KILL))
+    );
+    assert!(is_alive(inherited));
+    kill_process(inherited, Signal::KILL).expect("send signal");
+}
+
+#[test]
+fn keeps_lock_while_processes_cannot_be_listed() {
+    use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
+
+    let server = Server::start();
+    let mut process =
+        Process::start(server.fairlock(script("echo $PPID; echo $$; sleep 600 & echo $!; wait")));
+    let watchdog = pid_of(&process.line());
+    let command = pid_of(&process.line());
+    let child = pid_of(&process.line());
+
+    // Without file descriptors, the watchdog cannot read `/proc`.
+    let no_files = Rlimit {
+        current: Some(0),
+        ..getrlimit(Resource::Nofile)
+    };
+    let limit = prlimit(Some(watchdog), Resource::Nofile, no_files).expect("set limit");
+    kill_process(command, Signal::KILL).expect("send signal");
+    process.wait_for_stderr("holding the lock");
+    assert_eq!(server.state("k"), (true, 0));
+
+    prlimit(Some(watchdog), Resource::Nofile, limit).expect("set limit");
+    kill_process(child, Signal::KILL).expect("send signal");
+    assert_eq!(
+        process.status().code(),
+        Some(exit::because_of(Signal::KILL))
+    );
+}
+
+#[test]
+fn command_dies_with_run_and_watchdog() {
+    let server = Server::start();
+    let mut process =
+        Process::start(server.fairlock(script("echo $PPID; echo $$; exec sleep 600")));
+    let watchdog = pid_of(&process.line());
+    let command = pid_of(&process.line());
+
+    // A stopped `run` cannot react to the death of the watchdog.
+    process.signal(Signal::STOP);
+    kill_process(watchdog, Signal::KILL).expect("send signal");
+    eventually("the command exits", || !is_alive(command));
+}
+
+#[test]
+fn signal_reaches_processes_that_are_being_forked() {
+    let server = Server::start();
+    let text = "for i in $(seq 300); do sleep 600 & [ $i = 20 ] && echo ready; done; wait";
+    let mut process = Process::start(server.fairlock(script(text)));
+    assert_eq!(process.line(), "ready");
+
+    process.signal(Signal::TERM);
+    // A process that missed the signal would keep `run` waiting.
+    assert_eq!(process.wait().code, exit::killed_by(Signal::TERM));
+}
+
+#[test]
+fn command_cannot_leave_job() {
+    let server = Server::start();
+    let text = "sleep 600 & echo $!; wait";
+    let mut process =
+        Process::start(server.fairlock(["run", "k", "--", "setsid", "sh", "-c", text]));
+    let child = pid_of(&process.line());
+
+    process.signal(Signal::TERM);
+    assert_eq!(process.status().signal(), Some(Signal::TERM.as_raw()));
+    assert!(!is_alive(child));
+}
+
+#[test]
+fn killing_run_kills_child_in_another_session() {
+    let server = Server::start();
+    // This is how `su -c` runs its command.
+    let text = "setsid sh -c 'echo $$; exec sleep 600' & wait";
+    let mut process = Process::start(server.fairlock(["run", "k", "--", "sh", "-c", text]));
+    let child = pid_of(&process.line());
+
+    process.signal(Signal::KILL);
+    eventually("the child is killed", || !is_alive(child));
+}
+
+#[test]
+fn sigterm_stops_child_in_another_session() {
+    let server = Server::start();
+    let text = "setsid sh -c 'echo $$; exec sleep 60' & wait";
+    let mut process = Process::start(server.fairlock(script(text)));
+    let child = pid_of(&process.line());
+
+    process.signal(Signal::TERM);
+    assert_eq!(process.status().signal(), Some(Signal::TERM.as_raw()));
+    assert!(!is_alive(child));
+}
+
+/// A build tool such as Gradle starts its daemon like this, and forwards no signal to it.
+#[test]
+fn sigterm_stops_daemon_of_tool_in_script() {
+    let server = Server::start();
+    let mut command = server.fairlock(script(r#"sh -c "$TOOL" & wait"#));
+    command.env("TOOL", "setsid sh -c 'echo $$; exec sleep 600' & wait");
+    let mut process = Process::start(command);
+    let daemon = pid_of(&process.line());
+
+    process.signal(Signal::TERM);
+    assert_eq!(process.status().signal(), Some(Signal::TERM.as_raw()));
+    assert!(!is_alive(daemon));
+}
+
+#[test]
+fn reload_by_sighup_leaves_daemon_outside_job() {
+    let server = Server::start();
+    let text =
+        "trap exit=1 HUP; setsid sh -c 'echo $$; exec sleep 60' & until [ $exit ]; do :; done";
+    let mut process = Process::start(server.fairlock(script(text)));
+    let daemon = pid_of(&process.line());
+
+    process.signal(Signal::HUP);
+    assert_eq!(process.status().code(), Some(0));
+    assert!(is_alive(daemon));
+    kill_process(daemon, Signal::KILL).expect("kill");
+}
+
+/// `su` and `runuser` suspend themselves when they see that their child has stopped.
+#[test]
+fn parent_does_not_see_its_child_paused() {
+    let server = Server::start();
+    let text = r#"bash -c 'set -m; trap : TERM; sh -c "echo; exec sleep 60"; echo $?' & wait"#;
+    // The race is rare. Each round must report SIGTERM (143), and not a stop.
+    for _ in 0..50 {
+        let mut process = Process::start(server.fairlock(script(text)));
+        process.line();
+        process.signal(Signal::TERM);
+        assert_eq!(process.wait().out, "143\n");
+    }
+}
+
+#[test]
+fn watchdog_does_not_hold_stdout() {
+    let server = Server::start();
+    let binary = env!("CARGO_BIN_EXE_fairlock");
+    let mut command = clean_command(
+        "sh",
+        ["-c", &format!("echo \"<$({binary} run k -- echo inner)>\"")],
+    );
+    command.env("FAIRLOCK_SERVERS", &server.address);
+    assert_eq!(outcome(command).out, "<inner>\n");
+}

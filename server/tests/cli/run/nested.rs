@@ -1,0 +1,123 @@
+//! A `run` within a `run`, and the detection of deadlocks between them.
+
+use super::{pid_of, script};
+use crate::exit;
+use crate::support::{Server, leads_session};
+use fairlock_test_support::{Process, eventually, outcome};
+use rustix::process::Signal;
+
+#[test]
+fn locks_can_be_nested() {
+    let server = Server::start();
+    let binary = env!("CARGO_BIN_EXE_fairlock");
+    let text = format!(
+        "echo $FAIRLOCK_KEY; {binary} run inner -- sh -c 'echo $FAIRLOCK_KEY; exit 4'; \
+         echo $? $FAIRLOCK_KEY"
+    );
+    let outcome = server.run(&["run", "outer", "--", "sh", "-c", &text]);
+    assert_eq!(
+        (outcome.code, outcome.out.as_str()),
+        (0, "outer\ninner\n4 outer\n"),
+        "{outcome:?}"
+    );
+}
+
+#[test]
+fn nested_run_forwards_signal_once() {
+    let server = Server::start();
+    // The command appends an `x` to `n` for each SIGTERM, and allows time for a duplicate.
+    let text = "trap 'n=x$n' TERM; echo $PPID; until [ $n ]; do :; done; sleep 0.5; echo $n";
+    let binary = env!("CARGO_BIN_EXE_fairlock");
+    let mut command = server.fairlock(["run", "outer", "--", binary]);
+    command.args(script(text));
+    let mut process = Process::start(command);
+    let watchdog = pid_of(&process.line());
+    eventually("the watchdog has its own session", || {
+        leads_session(watchdog)
+    });
+
+    process.signal(Signal::TERM);
+    assert_eq!(process.wait().out, "x\n");
+}
+
+#[test]
+fn detects_self_deadlock() {
+    let server = Server::start();
+    let binary = env!("CARGO_BIN_EXE_fairlock");
+    let inside = |inner: &str| {
+        let text = format!("{binary} {inner}; echo $?");
+        server.run(&["run", "k", "--", "sh", "-c", &text])
+    };
+    let indirect = format!("run a -- {binary} run b -- {binary} acquire k");
+
+    for inner in [
+        "run k -- true",
+        "run --wait 1h k -- true",
+        "acquire k",
+        "acquire --wait 1h k",
+        &indirect,
+    ] {
+        let refused = inside(inner);
+        assert_eq!(refused.out, "64\n", "{refused:?}");
+        assert!(
+            refused.err.contains("deadlock: an enclosing"),
+            "{refused:?}"
+        );
+    }
+
+    // A request that does not wait cannot deadlock.
+    for inner in ["run --no-wait k -- true", "acquire --no-wait k"] {
+        let timed_out = inside(inner);
+        assert_eq!(timed_out.out, "75\n", "{timed_out:?}");
+    }
+
+    // Permits deadlock only if the enclosing commands leave too few of them.
+    let permit = format!("run --limit 2 gpu -- {binary}");
+    assert_eq!(inside(&format!("{permit} {permit} status")).code, 0);
+    let refused = inside(&format!("{permit} {permit} {permit} status"));
+    assert_eq!(refused.out, "64\n", "{refused:?}");
+    let refused = inside(&format!("{permit} run --limit 2 --weight 2 gpu -- true"));
+    assert_eq!(refused.out, "64\n", "{refused:?}");
+    let raised = inside(&format!("{permit} run --limit 3 --weight 2 gpu -- true"));
+    assert_eq!(raised.out, "0\n", "{raised:?}");
+
+    // An inherited token that holds nothing is no deadlock.
+    let mut other = server.fairlock(["run", "k", "--", "true"]);
+    other.env("FAIRLOCK_KEY", "k").env("FAIRLOCK_TOKEN", "1");
+    assert_eq!(outcome(other).code, 0);
+}
+
+#[test]
+fn self_deadlock_frees_the_other_keys() {
+    let server = Server::start();
+    let binary = env!("CARGO_BIN_EXE_fairlock");
+    let script = format!("{binary} run --min-hold=1h --lease=1h a --also k -- true");
+    let refused = server.run(&["run", "k", "--", "sh", "-c", &script]);
+    assert_eq!(refused.code, exit::USAGE);
+    assert_eq!(server.state("a"), (false, 0));
+}
+
+#[test]
+fn deadlock_check_does_not_use_up_the_wait() {
+    let server = Server::start();
+    assert_eq!(server.run(&["acquire", "--lease=1h", "k"]).code, 0);
+    let binary = env!("CARGO_BIN_EXE_fairlock");
+
+    for inner in ["run --wait=2 k -- true", "acquire --wait=2 k"] {
+        let script = format!("{binary} {inner}");
+        let nested = server.run(&["run", "outer", "--", "sh", "-c", &script]);
+        assert!(nested.err.contains("timed out after 2s"), "{nested:?}");
+    }
+}
+
+#[test]
+fn wait_limits_the_deadlock_check_during_an_outage() {
+    let server = Server::start();
+    let mut nested = server.fairlock(["run", "--wait=0.2", "--retry-for=1h", "k", "--", "true"]);
+    nested
+        .env("FAIRLOCK_KEY", "outer")
+        .env("FAIRLOCK_TOKENS", "1");
+
+    server.process().kill();
+    assert_eq!(outcome(nested).code, exit::UNREACHABLE);
+}
