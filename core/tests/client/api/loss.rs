@@ -1,0 +1,166 @@
+//! How the end of a lock is reported: `on_lost` and `wait_lost`.
+
+use super::{assert_finishes, is_free};
+use crate::support::{client, server};
+use fairlock::__internal::Block;
+use fairlock::{Client, ErrorKind, LockEnd, LostReason};
+use fairlock_test_support::{TIMEOUT, eventually};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+#[test]
+fn reports_each_loss_once() {
+    let server = server();
+    let client = client(&server);
+    let operator = Client::new(server.address().to_string()).unwrap();
+    let losses = Arc::new(std::sync::Mutex::new(Vec::new()));
+    let acquire = |key: &'static str, keep_alive: bool| {
+        let losses = losses.clone();
+        let acquire = client
+            .acquire(key)
+            .lease(Duration::from_secs(3))
+            .on_lost(move |reason| losses.lock().unwrap().push((key, reason)));
+        let acquire = if keep_alive {
+            acquire.keep_alive()
+        } else {
+            acquire
+        };
+        acquire.block().unwrap()
+    };
+
+    // Each key is named after the way in which its lock ends.
+    let expired = acquire("expired", false);
+    let taken = acquire("taken", true);
+    let released = acquire("released", true);
+    let reported = losses.clone();
+    let campaign = client.election("closed").campaign("v");
+    let campaign =
+        campaign.on_lost(move |reason| reported.lock().unwrap().push(("closed", reason)));
+    let closed = campaign.block().unwrap();
+
+    let waiting = std::thread::spawn(move || {
+        let reason = expired.wait_lost().block().unwrap();
+        assert!(!expired.is_held() && expired.remaining().is_zero());
+        assert_eq!(expired.release().block(), Ok(false));
+        let error = expired.renew().block().unwrap_err();
+        assert_eq!(
+            error.kind(),
+            &ErrorKind::LockLost {
+                reason: LostReason::Expired
+            }
+        );
+        reason
+    });
+
+    assert_eq!(operator.release("taken", taken.token()).block(), Ok(true));
+    assert_eq!(released.release().block(), Ok(true));
+    assert_eq!(waiting.join().unwrap(), LockEnd::Lost(LostReason::Expired));
+    eventually("the forced release", || taken.lost_reason().is_some());
+    assert_eq!(taken.release().block(), Ok(false));
+
+    // Closing the client loses the lock, but leaves the key held until it is released.
+    client.close().block().unwrap();
+    assert_eq!(closed.lost_reason(), Some(LostReason::Closed));
+    assert!(!is_free(&operator, "closed"));
+    assert_eq!(closed.release().block(), Ok(false));
+    assert!(is_free(&operator, "closed"));
+
+    // A callback that is added after the loss runs too.
+    let (late, late_rx) = mpsc::channel();
+    closed.on_lost(move |reason| late.send(reason).unwrap());
+    assert_eq!(
+        late_rx.recv_timeout(TIMEOUT),
+        Ok(LostReason::Closed),
+        "at once"
+    );
+
+    let mut losses = losses.lock().unwrap().clone();
+    losses.sort_by_key(|(key, _)| *key);
+    assert_eq!(
+        losses,
+        [
+            ("closed", LostReason::Closed),
+            ("expired", LostReason::Expired),
+            ("taken", LostReason::Taken),
+        ]
+    );
+}
+
+/// Dropping such a callback releases its lock, which must not deadlock inside the client.
+#[test]
+fn callback_may_own_lock() {
+    let server = server();
+    let client = client(&server);
+    let hold = |key: &str| client.acquire(key).wait(TIMEOUT).block().unwrap();
+
+    let outer = hold("outer");
+    let inner = hold("inner");
+    outer.on_lost(move |_| drop(inner));
+    assert_finishes("a lock is dropped with its callback", move || drop(outer));
+
+    let blocked = hold("blocked");
+    let inner = hold("inner");
+    let acquire = client.acquire("blocked").on_lost(move |_| drop(inner));
+    assert_finishes("a future is dropped with its callback", move || {
+        let mut future = std::pin::pin!(acquire.into_future());
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        assert!(future.as_mut().poll(&mut context).is_pending());
+    });
+
+    let inner = hold("inner");
+    let acquire = client.acquire("blocked").wait(Duration::from_millis(20));
+    let acquire = acquire.on_lost(move |_| drop(inner));
+    assert_finishes("an acquire without success drops its callback", move || {
+        acquire.block().unwrap_err();
+    });
+
+    let left = hold("left");
+    let inner = hold("inner");
+    left.on_lost(move |_| drop(inner));
+    assert_finishes("a lock that is detached drops its callback", move || {
+        left.detach();
+    });
+
+    drop(hold("inner"));
+    drop(blocked);
+}
+
+#[test]
+fn dropped_lost_future_frees_waker() {
+    struct Count;
+    impl std::task::Wake for Count {
+        fn wake(self: Arc<Count>) {}
+    }
+
+    let server = server();
+    let lock = client(&server).acquire("k").block().unwrap();
+    let count = Arc::new(Count);
+
+    for _ in 0..100 {
+        let waker = std::task::Waker::from(count.clone());
+        let mut context = std::task::Context::from_waker(&waker);
+        let mut lost = std::pin::pin!(lock.wait_lost().into_future());
+        assert!(lost.as_mut().poll(&mut context).is_pending());
+        assert!(lost.as_mut().poll(&mut context).is_pending());
+        // The references are `count`, `waker`, and one copy in the future.
+        assert_eq!(Arc::strong_count(&count), 3, "one for this future");
+    }
+    assert_eq!(Arc::strong_count(&count), 1);
+}
+
+#[test]
+fn wait_lost_resolves_after_release() {
+    assert_finishes("wait_lost() did not resolve", || {
+        let server = server();
+        let lock = client(&server).acquire("k").block().unwrap();
+        let results = pollster::block_on(async { tokio::join!(lock.wait_lost(), lock.release()) });
+        assert_eq!(results, (Ok(LockEnd::Released), Ok(true)));
+        assert_eq!(lock.wait_lost().block(), Ok(LockEnd::Released));
+
+        let lock = fairlock::blocking::Lock::from(client(&server).acquire("k").block().unwrap());
+        assert_eq!(lock.wait_lost(Duration::ZERO), Ok(None));
+        let waiting = fairlock::Lock::wait_lost(&lock);
+        drop(lock);
+        assert_eq!(waiting.block(), Ok(LockEnd::Released));
+    });
+}

@@ -1,0 +1,162 @@
+//! A node's address, and the requests that arrive during discovery.
+
+use super::connect_with_id;
+use crate::nodes::Cluster;
+use fairlock::Server;
+use fairlock::server::ClusterMode::Priority;
+use fairlock::server::Settings;
+use fairlock_test_support::{RawClient, token};
+use std::io::ErrorKind;
+use std::net::{TcpListener, TcpStream};
+use std::time::Duration;
+
+#[test]
+fn free_address_is_reserved_for_its_node() {
+    fairlock_test_support::allow_open_files(4096);
+    let addresses = [(); 100].map(|()| Server::free_address().expect("a free address"));
+    for (index, address) in addresses.iter().enumerate() {
+        assert!(!addresses[..index].contains(address));
+    }
+
+    if fairlock_test_support::can_reserve_ports() {
+        for address in addresses {
+            let refused = TcpStream::connect(address).expect_err("no listener");
+            assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
+        }
+    } else {
+        fairlock_test_support::skip("only Linux refuses connections to a reserved port");
+    }
+
+    // The address stays usable after its server has stopped.
+    for _ in 0..2 {
+        let server = Server::builder().listen(addresses[0].to_string());
+        let server = server.start_blocking().expect("start the server");
+        assert_eq!(server.address(), addresses[0]);
+        token(&RawClient::connect(addresses[0]).request("A k 30 5"));
+        server.kill().expect("kill the server");
+    }
+}
+
+#[test]
+fn name_of_running_node_fails_startup() {
+    let mut cluster = Cluster::planned(Priority, 2);
+    cluster.start_node(0, |_| {});
+
+    let mut settings = Settings::default();
+    settings.ephemeral = true;
+    settings.listen = Some("127.0.0.1:0".into());
+    settings.node = Some(cluster.addresses[0].to_string());
+    settings.peers = Some(cluster.list());
+
+    let error = Server::builder()
+        .settings(settings)
+        .start_blocking()
+        .expect_err("duplicate name");
+    assert!(
+        error.to_string().contains("another server is running"),
+        "{error}"
+    );
+}
+
+#[test]
+fn loopback_listener_with_remote_peer_fails() {
+    let mut settings = Settings::default();
+    settings.ephemeral = true;
+    settings.listen = Some("localhost:0".into());
+    settings.node = Some("localhost:1".into());
+    // TCP sends nothing to a multicast address, even if the server were to start.
+    settings.peers = Some("localhost:1,224.0.0.1:1".into());
+
+    let error = Server::builder()
+        .settings(settings)
+        .start_blocking()
+        .expect_err("unreachable node");
+    assert!(
+        error
+            .to_string()
+            .contains("cannot reach the loopback address"),
+        "{error}"
+    );
+}
+
+#[test]
+fn requests_are_deferred_during_discovery() {
+    let mut cluster = Cluster::planned(Priority, 2);
+    // A peer that accepts connections but never replies.
+    let _silent = TcpListener::bind(cluster.addresses[0]).expect("bind");
+    cluster.start_node(1, |settings| {
+        settings.discovery_timeout = Duration::from_secs(3);
+    });
+
+    let mut client = connect_with_id(cluster.addresses[1], 'a');
+    client.send_line("A k 30 5 #1");
+    client.send_line("A k 30 0.001 #2");
+    client.send_line("L - 10 #3");
+    client.send_line("P #4");
+    client.send_line("A k 30 - #5");
+
+    // Only the ping and the requests that cannot wait get a reply during discovery.
+    assert_eq!(client.read_line(), "P #4");
+    assert!(client.read_line().starts_with("E A k unavailable #2 "));
+    let refused = client.read_line();
+    assert!(refused.starts_with("E A k unavailable #5 "), "{refused}");
+
+    // The new hello is followed by the grant, the row and end of the list, and a notification.
+    assert!(client.read_line().starts_with("H 1 role=active"));
+    let rest: Vec<String> = (0..4).map(|_| client.read_line()).collect();
+    token(&rest[0]);
+    let own = cluster.addresses[1];
+    assert!(rest.contains(&format!("N {own}")), "{rest:?}");
+    assert!(rest.contains(&"L - 1 #3".to_owned()), "{rest:?}");
+}
+
+#[test]
+fn deferred_lists_keep_their_order() {
+    let mut cluster = Cluster::planned(Priority, 2);
+    // A peer that accepts connections but never replies.
+    let _silent = TcpListener::bind(cluster.addresses[0]).expect("bind");
+    cluster.start_node(1, |settings| {
+        settings.discovery_timeout = Duration::from_secs(3);
+    });
+    let mut client = RawClient::connect(cluster.addresses[1]);
+
+    let lists = 1500;
+    let mut lines = "A one 30 5\nA two 30 5\nP\n".to_owned();
+    // The limits alternate between 1 and 2, so each reply's count reveals its request.
+    for number in 0..lists {
+        lines += &format!("L - {}\n", 1 + number % 2);
+    }
+    client.send(lines.as_bytes());
+    assert_eq!(client.read_line(), "P", "pings are not deferred");
+
+    let mut counts = Vec::new();
+    while counts.len() < lists {
+        let reply = client.read_line();
+        if let Some(count) = reply.strip_prefix("L - ") {
+            counts.push(count.to_owned());
+        }
+    }
+    let expected = ["1", "2"].into_iter().cycle();
+    assert!(counts.iter().eq(expected.take(lists)), "{counts:?}");
+}
+
+#[test]
+fn shutdown_during_discovery_rejects_requests() {
+    let mut cluster = Cluster::planned(Priority, 2);
+    // A peer that accepts connections but never replies.
+    let _silent = TcpListener::bind(cluster.addresses[0]).expect("bind");
+    cluster.start_node(1, |_| {});
+
+    let mut client = connect_with_id(cluster.addresses[1], 'a');
+    client.send_line("R k 5 #1");
+    client.send_line("I k #2");
+    client.send_line("P #3");
+    assert_eq!(client.read_line(), "P #3");
+
+    cluster.stop(1);
+    for start in ["E R k unavailable #1 ", "E I k unavailable #2 "] {
+        let reply = client.read_line();
+        assert!(reply.starts_with(start), "{reply}");
+    }
+    client.expect_eof();
+}

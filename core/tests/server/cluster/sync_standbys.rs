@@ -1,0 +1,78 @@
+//! Grants that wait for a standby.
+
+use super::connect_with_id;
+use crate::nodes::Cluster;
+use fairlock::server::ClusterMode::Priority;
+use fairlock::server::Settings;
+use fairlock_test_support::token;
+use std::time::Duration;
+
+fn one_sync_standby(settings: &mut Settings) {
+    settings.sync_standbys = 1;
+}
+
+#[test]
+fn grants_with_synchronous_standby() {
+    let mut cluster = Cluster::planned(Priority, 2);
+    cluster.start_node(0, one_sync_standby);
+    cluster.start_node(1, one_sync_standby);
+    cluster.until_synced(0);
+
+    let mut client = connect_with_id(cluster.addresses[0], 'a');
+    let tokens: Vec<u64> = (0..100)
+        .map(|number| token(&client.request(&format!("A k{number} 30 5 #{number}"))))
+        .collect();
+    assert!(tokens.is_sorted());
+
+    // A waiter's grant waits for the standby as well.
+    let mut waiter = connect_with_id(cluster.addresses[0], 'b');
+    waiter.send_line("A k0 30 0 #1");
+    waiter.expect_no_reply();
+    assert_eq!(
+        client.request(&format!("R k0 {} #900", tokens[0])),
+        "R k0 ok #900"
+    );
+    token(&waiter.read_line());
+
+    // A retry gets the same token.
+    assert_eq!(
+        client.request("A k1 30 5 #1.1"),
+        format!("A k1 {} #1.1", tokens[1])
+    );
+}
+
+#[test]
+fn grants_without_enough_standbys() {
+    let mut cluster = Cluster::planned(Priority, 2);
+    cluster.start_node(0, one_sync_standby);
+    cluster.wait_for(0, "role=active");
+
+    let mut client = connect_with_id(cluster.addresses[0], 'a');
+    token(&client.request("A k 30 5 #1"));
+    assert!(client.request("I k").starts_with("I k held"));
+
+    cluster.start_node(1, one_sync_standby);
+    cluster.until_synced(0);
+    token(&client.request("A other 30 5 #2"));
+}
+
+#[test]
+fn standby_restart_does_not_block_grants() {
+    let mut cluster = Cluster::planned(Priority, 2);
+    cluster.start_node(0, |settings| {
+        one_sync_standby(settings);
+        settings.failure_timeout = Duration::from_millis(800);
+    });
+    cluster.start_node(1, one_sync_standby);
+    cluster.until_synced(0);
+
+    let mut client = connect_with_id(cluster.addresses[0], 'a');
+    token(&client.request("A first 30 5 #1"));
+
+    cluster.stop(1);
+    token(&client.request("A second 30 5 #2"));
+
+    cluster.start_node(1, one_sync_standby);
+    cluster.until_synced(0);
+    token(&client.request("A third 30 5 #3"));
+}
