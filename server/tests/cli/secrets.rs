@@ -118,7 +118,8 @@ fn secrets_are_never_printed() {
     let users = |secret: &str| {
         format!(
             "[[user]]\nname = \"plain\"\nsecret = \"{secret}\"\nkey_prefixes = [\"k\"]\n\
-             [[user]]\nname = \"hashed\"\n{hash}key_prefixes = [\"\"]\npermissions = [\"inspect\"]\n"
+             [[user]]\nname = \"hashed\"\n{hash}\
+             key_prefixes = [\"\"]\npermissions = [\"inspect\"]\n"
         )
     };
     let users_file = dir.write("users.toml", &users("needle-plain"));

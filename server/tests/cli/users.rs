@@ -18,7 +18,8 @@ use std::time::{Duration, Instant};
 /// Returns an entry of a users file. All arguments but `name` are TOML.
 fn user(name: &str, secret: &str, keys: &str, permissions: &str) -> String {
     format!(
-        "[[user]]\nname = \"{name}\"\n{secret}\nkey_prefixes = [{keys}]\npermissions = [{permissions}]\n"
+        "[[user]]\nname = \"{name}\"\n{secret}\n\
+         key_prefixes = [{keys}]\npermissions = [{permissions}]\n"
     )
 }
 
