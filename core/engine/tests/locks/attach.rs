@@ -122,11 +122,10 @@ fn attach_during_conflict_scan_leaves_one_holder() {
     node.handle_timeout(4);
     attach(&mut node, b, lower, tag(1, 0)).unwrap();
     node.advance(0);
-    assert!(
-        !node
-            .engine
-            .renew(node.now, key("k"), higher.token, Millis(1))
-    );
+    let renewed = node
+        .engine
+        .renew(node.now, key("k"), higher.token, Millis(1));
+    assert!(!renewed);
 }
 
 #[test]

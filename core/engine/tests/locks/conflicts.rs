@@ -127,10 +127,10 @@ fn loser_is_reported_once_and_stays_stale() {
         outranked: false,
         ..copy.unwrap()
     });
-    assert!(
-        node.engine
-            .release(node.now, CLOSED, key("k"), winner.token)
-    );
+    let released = node
+        .engine
+        .release(node.now, CLOSED, key("k"), winner.token);
+    assert!(released);
     node.advance(0);
     assert_eq!(node.ended(), []);
 
@@ -173,10 +173,10 @@ fn loser_blocks_waiters_until_it_releases_or_expires() {
         let (loser, winner) = conflict(&mut node, a);
         node.queue(b, "k", None);
 
-        assert!(
-            node.engine
-                .release(node.now, CLOSED, key("k"), winner.token)
-        );
+        let released = node
+            .engine
+            .release(node.now, CLOSED, key("k"), winner.token);
+        assert!(released);
         assert_eq!(node.completions(), []);
 
         if releases {

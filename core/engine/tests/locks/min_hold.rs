@@ -85,6 +85,7 @@ fn force_cancel_and_revocation_free_key() {
             node.advance(GRACE);
         },
     ];
+
     for end in endings {
         for delay in [0, SHORT_LEASE - 1, SHORT_LEASE] {
             let (mut node, [a, b], grant) = contended(SHORT_LEASE);

@@ -86,7 +86,7 @@ fn queue_cursor_survives_departures() {
     let second = row.map(|row| row.cursor);
     assert_eq!(rows(&node, second), [(3, 200), (4, 100)]);
 
-    // The cursor stays valid when its own waiter leaves, and when later ones do.
+    // The cursor stays valid when its own waiter leaves, and when others do.
     assert!(node.cancel(clients[2], "k", tag(1, 0)));
     assert_eq!(rows(&node, second), [(3, 200), (4, 100)]);
     node.release_holder("k");

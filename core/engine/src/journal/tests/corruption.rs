@@ -181,7 +181,7 @@ fn only_a_term_or_an_entry_counts_as_state() {
 fn wall_clock_affects_ages_but_not_leases() {
     let node = Harness::with_keys(Durability::Write, 1);
 
-    // The wall clock counts whole seconds, so only 60 s are certain to have passed in 61 ticks.
+    // The wall clock counts whole seconds, so a difference of 61 proves an age of only 60 s.
     for (wall, age) in [(START.wall + 61, 60_000), (START.wall - 500, 0), (0, 0)] {
         let now = Now { wall, ..START };
         let recovered = recover(node.config.clone(), now, &node.disk.files()).unwrap();

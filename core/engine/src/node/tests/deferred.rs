@@ -7,6 +7,9 @@ use fairlock_protocol::{Millis, Role};
 
 #[test]
 fn deferred_requests_keep_their_order() {
+    const WAIT: u64 = 1000;
+    const DEFERRAL: u64 = 600;
+
     let mut server = Harness::new(Config::default(), Durability::Write);
     server.stalled = Some(DiskQueue::Term);
     let second = server.connect();
@@ -19,14 +22,16 @@ fn deferred_requests_keep_their_order() {
     assert_eq!(server.request(first, "A k 30 0\nP"), "P");
     server.request(second, "A k 30 1\nL x 1\nW x 1");
 
-    // The node becomes active 600 ms into the second client's wait of 1 s.
-    server.advance(600);
+    // The node becomes active partway through the second client's wait.
+    server.advance(DEFERRAL);
     server.resume_disk();
     assert_prefix(&server.read(first), "A k ");
 
     // The time for which the request was deferred counts towards that wait.
-    server.advance(1000 - 600 - 1);
+    server.advance(WAIT - DEFERRAL - 1);
     assert_eq!(server.read(second), "L x 0\nW x 0");
+
+    // Step just past the deadline.
     server.advance(2);
     assert_eq!(server.read(second), "T k");
 }

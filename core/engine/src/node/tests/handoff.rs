@@ -28,7 +28,7 @@ fn shutdown_keeps_lease_deadlines() {
     let mut group = start();
     request(&mut group, 0, "A k 2 -", 1000);
 
-    // The node shuts down halfway through the lease, which then has 10 ms left.
+    // Shut down halfway through the lease, and inspect it 10 ms before and after its end.
     group.nodes[0].input(Input::Shutdown);
     group.run(990);
     assert_prefix(&request(&mut group, 1, "I k", 20), "I k held ");

@@ -1,8 +1,9 @@
 //! The cluster ID and the time in the active role, by which clients choose between nodes.
 
-use super::harness::{Group, Harness, Pair, assert_prefix};
+use super::harness::{Group, Harness, Pair, STARTUP, assert_prefix};
 use super::merge::{SETTLE, request, start};
-use crate::journal::Durability;
+use crate::Config;
+use crate::journal::{DiskQueue, Durability};
 use fairlock_protocol::Role;
 
 fn cluster_id(server: &mut Harness) -> Option<String> {
@@ -49,7 +50,7 @@ fn new_cluster_id_precedes_deferred_grant() {
     let hello = pair.nodes[0].request(client, "H 1\nA k 30 0");
     assert!(!hello.contains("cluster="), "{hello}");
 
-    pair.run(500);
+    pair.run(STARTUP);
     let id = cluster_id(&mut pair.nodes[0]).unwrap();
     let replies = pair.nodes[0].read(client);
     let (_, rest) = replies.split_once(&format!(" cluster={id} ")).unwrap();
@@ -58,8 +59,8 @@ fn new_cluster_id_precedes_deferred_grant() {
 
 #[test]
 fn single_node_has_cluster_id_before_promotion() {
-    let mut server = Harness::new(crate::Config::default(), Durability::Write);
-    server.stalled = Some(crate::journal::DiskQueue::Term);
+    let mut server = Harness::new(Config::default(), Durability::Write);
+    server.stalled = Some(DiskQueue::Term);
     let id = cluster_id(&mut server);
     assert_eq!(server.node.role(), Role::Starting);
     assert!(id.is_some());
