@@ -1,7 +1,7 @@
 package shop;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
-import static shop.TransactionsTest.assertRefusedInTransaction;
+import static shop.ShopFixture.assertRefusedInTransaction;
 
 import io.fairlock.Server;
 import jakarta.persistence.EntityManager;
@@ -19,7 +19,7 @@ import org.springframework.test.context.junit.jupiter.SpringJUnitConfig;
 import org.springframework.transaction.annotation.Transactional;
 
 /** Calls locked methods as an application's {@code @Transactional} test does. */
-@SpringJUnitConfig(TransactionsTest.Application.class)
+@SpringJUnitConfig(ShopFixture.Application.class)
 @DirtiesContext
 @Transactional
 @Timeout(120)
@@ -27,7 +27,7 @@ class TestTransactionTest {
   @TempDir static Path directory;
   @AutoClose static final Server server = Server.builder().listen("127.0.0.1:0").start();
 
-  @Autowired TransactionsTest.Orders orders;
+  @Autowired ShopFixture.Orders orders;
   @PersistenceContext EntityManager entities;
 
   @DynamicPropertySource
@@ -38,9 +38,9 @@ class TestTransactionTest {
 
   @Test
   void lockedJoinsTheTransactionOfATest() {
-    var account = new TransactionsTest.Account();
+    var account = new ShopFixture.Account();
     entities.persist(account);
-    Runnable deposit = () -> entities.find(TransactionsTest.Account.class, account.id).balance++;
+    Runnable deposit = () -> entities.find(ShopFixture.Account.class, account.id).balance++;
 
     orders.runInTransaction(deposit);
     orders.supportTransaction(() -> orders.runInTransaction(deposit));

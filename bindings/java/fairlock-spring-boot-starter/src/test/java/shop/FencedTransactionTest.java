@@ -1,0 +1,235 @@
+package shop;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import io.fairlock.FencedTransaction;
+import io.fairlock.StaleTokenException;
+import io.fairlock.spring.CurrentLock;
+import io.fairlock.spring.FencedTransactionTemplate;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.List;
+import java.util.function.Supplier;
+import org.aopalliance.intercept.MethodInterceptor;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.function.Executable;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+import org.springframework.aop.framework.ProxyFactory;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DelegatingDataSource;
+import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.jdbc.datasource.SingleConnectionDataSource;
+import org.springframework.jdbc.datasource.TransactionAwareDataSourceProxy;
+import org.springframework.jdbc.support.JdbcTransactionManager;
+import org.springframework.transaction.support.TransactionCallback;
+import org.springframework.transaction.support.TransactionTemplate;
+
+/**
+ * Tests fenced transactions, with Spring and with plain JDBC. tests/fencing has the other hazards.
+ */
+class FencedTransactionTest extends ShopFixture {
+  /** The control shows the hazard: an unrelated transaction flushes the change. */
+  @ParameterizedTest
+  @ValueSource(booleans = {true, false})
+  void openInViewWritesOutsideATransactionSoTheFenceRefusesIt(boolean fence) {
+    try (var lock = client.tryLock("account:1").orElseThrow()) {
+      Runnable request =
+          () -> {
+            TransactionCallback<Account> load = status -> account();
+            Account account = fence ? fenced.execute(lock, load) : plain.execute(load);
+            account.balance++;
+            plain.executeWithoutResult(status -> {});
+          };
+
+      if (fence) {
+        assertRefused(() -> openInView(factory, request));
+      } else {
+        openInView(factory, request);
+      }
+    }
+    assertEquals(fence ? 0 : 1, balance());
+  }
+
+  @Test
+  void entityFromOneFencedTransactionIsSavedInAnother() {
+    try (var lock = client.tryLock("account:1").orElseThrow()) {
+      Account account = fenced.execute(lock, status -> account());
+      account.balance++;
+      fenced.execute(lock, status -> entities.merge(account));
+    }
+    assertEquals(1, balance());
+  }
+
+  @Test
+  void grantClaimsEachDatabaseOfARoutingDataSource() throws Exception {
+    var routing = new DelegatingDataSource();
+    var template =
+        new FencedTransactionTemplate(new TransactionTemplate(new JdbcTransactionManager(routing)));
+
+    try (var lock = client.lock("order:1")) {
+      for (String shard : List.of("first.db", "second.db")) {
+        routing.setTargetDataSource(
+            new DriverManagerDataSource("jdbc:sqlite:" + directory.resolve(shard)));
+        new JdbcTemplate(routing).execute(lock.fenceSql("sqlite").table());
+        assertEquals(shard, template.execute(lock, status -> shard));
+      }
+    }
+  }
+
+  @Test
+  void jdbcFenceDoesNotCommitATransactionThatTheDataSourceLendsOut() throws Exception {
+    var lending = new TransactionAwareDataSourceProxy(db.getDataSource());
+
+    try (var lock = client.lock("order:1")) {
+      plain.executeWithoutResult(
+          status -> {
+            db.update("UPDATE Account SET balance = 1");
+            assertThrows(
+                IllegalArgumentException.class,
+                () -> FencedTransaction.of(lock).execute(lending, same -> 1));
+            status.setRollbackOnly();
+          });
+    }
+    assertEquals(0, balance());
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"commit", "rollback", "autocommit"})
+  void jdbcBodyCannotEndTheTransaction(String call) throws Exception {
+    FencedTransaction.Body<Integer> body =
+        connection -> {
+          // These two calls do not end the transaction, so they are allowed.
+          connection.rollback(connection.setSavepoint());
+          connection.setAutoCommit(false);
+
+          // The body catches the error, and the transaction must fail nevertheless.
+          try (var statement = connection.createStatement()) {
+            statement.execute("UPDATE Account SET balance = 1");
+            assertEndedEarly(
+                () -> {
+                  switch (call) {
+                    case "commit" -> connection.commit();
+                    case "rollback" -> connection.rollback();
+                    default -> connection.setAutoCommit(true);
+                  }
+                });
+            return statement.executeUpdate("UPDATE Account SET balance = 2");
+          }
+        };
+
+    try (var lock = client.lock("order:1")) {
+      assertEndedEarly(() -> FencedTransaction.of(lock).execute(db.getDataSource(), body));
+    }
+    assertEquals(0, balance());
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void failedRollbackClosesTheConnection(boolean spring) throws Exception {
+    try (var lock = client.lock("order:1");
+        var connection = db.getDataSource().getConnection()) {
+      Connection failing = withFailingRollback(connection);
+      var source = new SingleConnectionDataSource(failing, true);
+      Supplier<Object> body =
+          () -> {
+            new JdbcTemplate(source).update("UPDATE Account SET balance = 1");
+            throw new ArithmeticException();
+          };
+      var template = new TransactionTemplate(new JdbcTransactionManager(source));
+
+      assertThrows(
+          RuntimeException.class,
+          spring
+              ? () -> new FencedTransactionTemplate(template).execute(lock, status -> body.get())
+              : () -> FencedTransaction.of(lock).execute(failing, same -> body.get()));
+      assertEquals(0, balance());
+      assertTrue(connection.isClosed());
+    }
+  }
+
+  static Connection withFailingRollback(Connection connection) {
+    MethodInterceptor interceptor =
+        call -> {
+          if (call.getMethod().getName().equals("rollback")) {
+            throw new SQLException("timed out");
+          }
+          return call.proceed();
+        };
+    var proxies = new ProxyFactory(Connection.class, interceptor);
+    proxies.setTarget(connection);
+    return (Connection) proxies.getProxy();
+  }
+
+  @Test
+  void jdbcFenceNestsOnlyForAnotherDatabase() throws Exception {
+
+    var other = new DriverManagerDataSource("jdbc:sqlite:" + directory.resolve("other.db"));
+    try (var lock = client.lock("order:1");
+        var second = db.getDataSource().getConnection()) {
+      new JdbcTemplate(other).execute(lock.fenceSql("sqlite").table());
+      var jdbc = FencedTransaction.of(lock);
+
+      // The outer and the innermost transaction use one database, and the middle one another.
+      FencedTransaction.Body<Exception> nested =
+          connection ->
+              assertThrows(IllegalArgumentException.class, () -> jdbc.execute(second, same -> 1));
+      var error = jdbc.execute(db.getDataSource(), outer -> jdbc.execute(other, nested));
+      assertTrue(error.getMessage().contains("nested"));
+    }
+  }
+
+  @Test
+  void fenceIsRefusedInEveryCallbackOfACompletedTransaction() throws Exception {
+    try (var lock = client.lock("order:1")) {
+      Executable fence = () -> fenced.execute(lock, status -> 1);
+      runInTwoCallbacks(() -> assertThrows(IllegalArgumentException.class, fence));
+    }
+  }
+
+  @Test
+  void staleHolderFlushesNothing() {
+    Runnable body =
+        () -> {
+          Account account = fenced.execute(CurrentLock.get("order:1"), status -> account());
+          // Another holder claims the fence.
+          db.update("UPDATE fairlock_fence SET token = token + 1");
+          account.balance++;
+          fenced.execute(CurrentLock.get("order:1"), status -> entities.merge(account));
+        };
+
+    var error = assertThrows(StaleTokenException.class, () -> orders.run(1, body));
+    assertEquals("order:1", error.key().orElseThrow());
+    assertEquals(0, balance());
+  }
+
+  @Test
+  void fenceRefusesAnOpenTransactionAndAReleasedLock() throws Exception {
+    var lock = client.lock("order:1");
+    var jdbc = FencedTransaction.of(lock);
+
+    try (lock;
+        var connection = db.getDataSource().getConnection()) {
+      // A transaction of Spring is open.
+      assertThrows(
+          IllegalArgumentException.class,
+          () -> plain.execute(outer -> fenced.execute(lock, status -> 1)));
+
+      // A connection is accepted only in autocommit mode, which is restored afterwards.
+      assertEquals(1, jdbc.<Integer>execute(connection, same -> 1));
+      assertTrue(connection.getAutoCommit());
+      connection.setAutoCommit(false);
+      assertThrows(IllegalArgumentException.class, () -> jdbc.execute(connection, same -> 1));
+    }
+
+    // The lock has been released.
+    assertThrows(IllegalArgumentException.class, () -> jdbc.execute(db.getDataSource(), same -> 1));
+  }
+
+  static void assertEndedEarly(Executable call) {
+    var error = assertThrows(IllegalStateException.class, call);
+    assertTrue(error.getMessage().contains("ended early"));
+  }
+}

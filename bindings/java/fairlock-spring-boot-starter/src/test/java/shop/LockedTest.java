@@ -1,0 +1,139 @@
+package shop;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNotEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.junit.jupiter.api.Assertions.fail;
+
+import io.fairlock.LockLostException;
+import io.fairlock.WaitTimeoutException;
+import io.fairlock.spring.CurrentLock;
+import io.fairlock.spring.Locked;
+import jakarta.persistence.Id;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.function.Executable;
+
+/** Tests how {@link Locked} chooses, acquires, holds and loses its key. */
+class LockedTest extends ShopFixture {
+  @Test
+  void lockedIsReentrantAndRestoresTheCurrentLock() {
+    orders.run(
+        1,
+        () -> {
+          long token = CurrentLock.get("order:1").token();
+          orders.run(1, () -> assertEquals(2, CurrentLock.get("order:1").getHoldCount()));
+
+          // A nested lock on another key has its own grant, and leaves the outer one visible.
+          orders.run(2, () -> assertNotEquals(token, CurrentLock.get("order:2").token()));
+          orders.run(2, () -> assertEquals(token, CurrentLock.get("order:1").token()));
+
+          assertThrows(IllegalStateException.class, () -> CurrentLock.get("order:2"));
+          assertEquals(token, CurrentLock.get("order:1").token());
+          assertTrue(client.locked("order:1"));
+        });
+
+    assertFalse(client.locked("order:1"));
+    assertThrows(IllegalStateException.class, () -> CurrentLock.get("order:1"));
+  }
+
+  @Test
+  void selfCallGetsNoLockOfAnotherKey() {
+    Runnable fence = () -> CurrentLock.get("order:1");
+    String message =
+        assertThrows(IllegalStateException.class, () -> orders.runInBatch(1, fence)).getMessage();
+    for (String part : List.of("\"order:1\"", "\"batch\"", "same bean")) {
+      assertTrue(message.contains(part), message);
+    }
+
+    // The self-call is safe if an enclosing method holds its key.
+    orders.run(1, () -> orders.runInBatch(1, fence));
+  }
+
+  @Test
+  void currentLockBelongsToOneThread() {
+    Runnable fence =
+        () -> assertThrows(IllegalStateException.class, () -> CurrentLock.get("order:1"));
+    orders.run(1, () -> CompletableFuture.runAsync(fence).join());
+  }
+
+  @Test
+  void lockedReleasesAfterAnException() {
+    assertThrows(ArithmeticException.class, () -> orders.run(1, () -> Math.floorDiv(1, 0)));
+    assertFalse(client.locked("order:1"));
+  }
+
+  @Test
+  void lockedWaitEndsWithATimeoutOrAnInterrupt() throws Exception {
+    try (var lock = client.lock("order:1")) {
+      var timeout = assertThrows(WaitTimeoutException.class, () -> orders.run(1, () -> {}));
+      assertEquals("order:1", timeout.key().orElseThrow());
+      assertEquals(lock.token(), timeout.holder().orElseThrow().token());
+      assertEquals(1, timeout.position().orElseThrow());
+
+      Thread.currentThread().interrupt();
+      assertThrows(IllegalStateException.class, () -> orders.runIgnoringLoss(() -> {}));
+      assertTrue(Thread.interrupted());
+    }
+  }
+
+  @Test
+  void lockedRunsOnTheThreadOfAsync() throws Exception {
+    var holds = new CompletableFuture<Integer>();
+    try (var lock = client.lock("order:1")) {
+      orders.runLater(() -> holds.complete(client.reentrantLock("order:1").getHoldCount()));
+    }
+    assertEquals(1, holds.get());
+    client.lock("order:1").close();
+  }
+
+  @Test
+  void lossThrowsUnlessTurnedOff() {
+    assertThrows(LockLostException.class, () -> orders.run(1, this::loseTheLock));
+    orders.runIgnoringLoss(this::loseTheLock);
+  }
+
+  @Test
+  void nestedCallGetsNoNewGrantAfterALoss() {
+    orders.runIgnoringLoss(
+        () -> {
+          orders.runIgnoringLoss(this::loseTheLock);
+          Runnable save = () -> orders.runIgnoringLoss(() -> fail("got a new grant"));
+          assertThrows(LockLostException.class, save::run);
+          orders.run(2, () -> assertThrows(LockLostException.class, save::run));
+        });
+
+    orders.run(1, () -> {});
+  }
+
+  @Test
+  void unknownVariableIsNotAKey() {
+    assertThrows(IllegalArgumentException.class, () -> orders.misspelled(1));
+  }
+
+  @Test
+  void collectionIsNotAKey() {
+    for (Object ids : List.of(List.of(1, 2), new long[] {1, 2}, new Account[] {new Account()})) {
+      for (Executable call :
+          List.<Executable>of(() -> orders.bare(ids), () -> orders.prefixed(ids))) {
+        String message = assertThrows(IllegalArgumentException.class, call).getMessage();
+        assertTrue(message.contains("lockAll"), message);
+      }
+    }
+
+    orders.bare(1);
+    orders.prefixed(1);
+  }
+
+  @Test
+  void identityIsNotAKey() {
+    assertThrows(IllegalArgumentException.class, () -> orders.bare(new Account()));
+    assertThrows(IllegalArgumentException.class, () -> orders.prefixed(new Account()));
+
+    record Id(long value) {}
+    orders.prefixed(new Id(1));
+  }
+}

@@ -1,0 +1,265 @@
+package shop;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import io.fairlock.FairlockClient;
+import io.fairlock.Server;
+import io.fairlock.spring.FencedTransactionTemplate;
+import io.fairlock.spring.Locked;
+import jakarta.persistence.Entity;
+import jakarta.persistence.EntityManager;
+import jakarta.persistence.EntityManagerFactory;
+import jakarta.persistence.Id;
+import java.nio.file.Path;
+import java.util.Map;
+import java.util.concurrent.atomic.AtomicInteger;
+import javax.sql.DataSource;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.function.Executable;
+import org.junit.jupiter.api.io.TempDir;
+import org.springframework.beans.factory.annotation.Value;
+import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
+import org.springframework.boot.builder.SpringApplicationBuilder;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Import;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.orm.jpa.EntityManagerHolder;
+import org.springframework.orm.jpa.JpaTransactionManager;
+import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
+import org.springframework.orm.jpa.SharedEntityManagerCreator;
+import org.springframework.orm.jpa.persistenceunit.PersistenceManagedTypes;
+import org.springframework.orm.jpa.vendor.HibernateJpaVendorAdapter;
+import org.springframework.scheduling.annotation.Async;
+import org.springframework.scheduling.annotation.EnableAsync;
+import org.springframework.transaction.annotation.Propagation;
+import org.springframework.transaction.annotation.Transactional;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionTemplate;
+
+/**
+ * Gives each test class a server, and a JPA application with an SQLite database. The tests run on
+ * Spring Boot 4 and, in boot3-test, on 3.
+ */
+@Timeout(120)
+abstract class ShopFixture {
+  @TempDir static Path directory;
+  static Server server;
+  static ConfigurableApplicationContext context;
+
+  final FairlockClient client = context.getBean(FairlockClient.class);
+  final Orders orders = context.getBean(Orders.class);
+  final TransactionTemplate plain = context.getBean(TransactionTemplate.class);
+  final FencedTransactionTemplate fenced = context.getBean(FencedTransactionTemplate.class);
+  final JdbcTemplate db = new JdbcTemplate(context.getBean(DataSource.class));
+  final EntityManagerFactory factory = context.getBean(EntityManagerFactory.class);
+  final EntityManager entities = SharedEntityManagerCreator.createSharedEntityManager(factory);
+
+  @Entity(name = "Account")
+  public static class Account {
+    @Id long id;
+    long balance;
+  }
+
+  static class Orders {
+    @Locked(key = "'order:' + #id", maxWait = "200ms")
+    public void run(long id, Runnable body) {
+      body.run();
+    }
+
+    @Locked(key = "'batch'")
+    public void runInBatch(long id, Runnable body) {
+      run(id, body);
+    }
+
+    @Locked(key = "'order:1'", throwOnLost = false)
+    public void runIgnoringLoss(Runnable body) {
+      body.run();
+    }
+
+    @Transactional
+    @Locked(key = "'order:1'")
+    public void runInTransaction(Runnable body) {
+      body.run();
+    }
+
+    @Transactional
+    @Locked(key = "'order:1'", throwOnLost = false)
+    public void runInTransactionIgnoringLoss(Runnable body) {
+      body.run();
+    }
+
+    @Transactional(propagation = Propagation.REQUIRES_NEW)
+    @Locked(key = "'order:1'")
+    public void runInNewTransaction(Runnable body) {
+      body.run();
+    }
+
+    @Transactional(propagation = Propagation.SUPPORTS)
+    public void supportTransaction(Runnable body) {
+      body.run();
+    }
+
+    @Transactional(propagation = Propagation.NOT_SUPPORTED)
+    public void suspendTransaction(Runnable body) {
+      body.run();
+    }
+
+    @Async
+    @Locked(key = "'order:1'")
+    public void runLater(Runnable body) {
+      body.run();
+    }
+
+    @Locked(key = "'order:' + #di")
+    public void misspelled(long id) {}
+
+    @Locked(key = "#ids")
+    public void bare(Object ids) {}
+
+    @Locked(key = "'order:' + #ids")
+    public void prefixed(Object ids) {}
+  }
+
+  @EnableAsync
+  @EnableAutoConfiguration
+  @Import(Orders.class)
+  static class Application {
+    @Bean
+    DataSource dataSource(@Value("${url}") String url) {
+      return new DriverManagerDataSource(url);
+    }
+
+    @Bean
+    LocalContainerEntityManagerFactoryBean entityManagerFactory(DataSource dataSource) {
+      var factory = new LocalContainerEntityManagerFactoryBean();
+      factory.setDataSource(dataSource);
+      factory.setJpaVendorAdapter(new HibernateJpaVendorAdapter());
+      factory.setManagedTypes(PersistenceManagedTypes.of(Account.class.getName()));
+      factory.setJpaPropertyMap(Map.of("hibernate.hbm2ddl.auto", "create"));
+      return factory;
+    }
+
+    @Bean
+    JpaTransactionManager transactionManager(EntityManagerFactory factory) {
+      return new JpaTransactionManager(factory);
+    }
+  }
+
+  static ConfigurableApplicationContext run(String database, Class<?>... configurations) {
+    return new SpringApplicationBuilder(Application.class)
+        .sources(configurations)
+        .run(
+            "--url=jdbc:sqlite:" + directory.resolve(database),
+            "--fairlock.servers=" + server.address(),
+            "--spring.main.banner-mode=off",
+            "--logging.level.root=off",
+            "--logging.level.io.fairlock=warn");
+  }
+
+  @BeforeAll
+  static void start() {
+    server = Server.builder().listen("127.0.0.1:0").start();
+    context = run("shop.db");
+    try (var lock = context.getBean(FairlockClient.class).tryLock("any").orElseThrow()) {
+      new JdbcTemplate(context.getBean(DataSource.class)).execute(lock.fenceSql("sqlite").table());
+    }
+  }
+
+  @AfterAll
+  static void stop() {
+    context.close();
+    server.close();
+  }
+
+  @BeforeEach
+  void reset() {
+    db.update("DELETE FROM fairlock_fence");
+    db.update("REPLACE INTO Account (id, balance) VALUES (1, 0)");
+  }
+
+  void runInTwoCallbacks(Runnable action) {
+    runInTwoCallbacks(plain, action);
+  }
+
+  /** The first callback also runs a transaction, which changes the state that the second sees. */
+  void runInTwoCallbacks(TransactionTemplate transactions, Runnable action) {
+    var separate = new TransactionTemplate(transactions.getTransactionManager());
+    separate.setPropagationBehavior(TransactionTemplate.PROPAGATION_REQUIRES_NEW);
+    var completed = new AtomicInteger();
+    Runnable callback =
+        () -> {
+          action.run();
+          separate.executeWithoutResult(status -> completed.incrementAndGet());
+        };
+
+    transactions.executeWithoutResult(
+        status -> {
+          account();
+          afterCompletion(callback);
+          afterCompletion(callback);
+        });
+    assertEquals(2, completed.get(), "Spring caught an error in a callback");
+  }
+
+  /** Runs {@code action} when Spring would run a {@code @TransactionalEventListener}. */
+  static void afterCompletion(Runnable action) {
+    TransactionSynchronizationManager.registerSynchronization(
+        new TransactionSynchronization() {
+          @Override
+          public void afterCompletion(int status) {
+            action.run();
+          }
+        });
+  }
+
+  static void assertRefused(Executable call) {
+    var error = assertThrows(IllegalStateException.class, call);
+    assertTrue(error.getMessage().contains("spring.jpa.open-in-view=false"));
+  }
+
+  static String assertRefusedInTransaction(Executable call) {
+    String message = assertThrows(IllegalStateException.class, call).getMessage();
+    assertTrue(message.contains("inside a transaction"), message);
+    return message;
+  }
+
+  Account account() {
+    return entities.find(Account.class, 1L);
+  }
+
+  long balance() {
+    return db.queryForObject("SELECT balance FROM Account", Long.class);
+  }
+
+  void loseTheLock() {
+    loseTheLock(client);
+  }
+
+  /** Takes the key away, and waits until this thread's lock reports the loss. */
+  static void loseTheLock(FairlockClient client) {
+    assertTrue(client.forceRelease("order:1"));
+    while (client.reentrantLock("order:1").isHeldByCurrentThread()) {
+      assertFalse(Thread.interrupted(), "timed out waiting for the loss");
+      Thread.yield();
+    }
+  }
+
+  /** Does what Spring's OpenEntityManagerInViewInterceptor does around a request. */
+  static void openInView(EntityManagerFactory factory, Runnable request) {
+    try (EntityManager entities = factory.createEntityManager()) {
+      TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(entities));
+      request.run();
+    } finally {
+      TransactionSynchronizationManager.unbindResource(factory);
+    }
+  }
+}

@@ -1,0 +1,108 @@
+package shop;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import io.fairlock.FairlockClient;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.logging.Logger;
+import org.junit.jupiter.api.Test;
+import org.springframework.transaction.support.TransactionTemplate;
+
+/** Tests the warnings about locks that are acquired where they could lose updates. */
+class WarningsTest extends ShopFixture {
+  /** The starter's limit on warnings. */
+  static final int MAX_WARNINGS = 100;
+
+  @Test
+  void warnsOnceOfEachHazard() {
+    var warnings = new ArrayList<String>();
+    var logger = Logger.getLogger("io.fairlock");
+    try (var fresh = run("fresh.db")) {
+      recordWarnings(logger, warnings);
+      Runnable lock = () -> fresh.getBean(FairlockClient.class).tryLock("key").get().close();
+
+      // These uses are safe.
+      lock.run();
+      fresh.getBean(Orders.class).runInTransaction(() -> {});
+      openInView(factory, lock);
+      assertEquals(List.of(), warnings);
+
+      // Each of the two hazards occurs twice.
+      for (int i = 0; i < 2; i++) {
+        fresh.getBean(TransactionTemplate.class).executeWithoutResult(status -> lock.run());
+        openInView(
+            factory,
+            () -> {
+              account();
+              lock.run();
+            });
+      }
+    } finally {
+      logger.setFilter(null);
+    }
+
+    assertEquals(2, warnings.size());
+    assertTrue(warnings.get(0).contains("@Locked"));
+    assertTrue(warnings.get(1).contains("spring.jpa.open-in-view=false"));
+  }
+
+  @Test
+  void warnsOnceForEachPlaceUpToALimit() {
+    var warnings = new ArrayList<String>();
+    var logger = Logger.getLogger("io.fairlock");
+    try (var fresh = run("places.db")) {
+      recordWarnings(logger, warnings);
+      var client = fresh.getBean(FairlockClient.class);
+      var transactions = fresh.getBean(TransactionTemplate.class);
+
+      // These are two places, whatever the keys.
+      for (String key : List.of("a", "b", "c")) {
+        transactions.executeWithoutResult(
+            status -> {
+              client.tryLock("cache:" + key).get().close();
+              client.tryLock("account:" + key).get().close();
+            });
+      }
+      assertEquals(2, warnings.size());
+
+      // Many @Transactional methods can lock through one line of a utility.
+      for (int i = 0; i < MAX_WARNINGS + 10; i++) {
+        transactions.setName("method" + i);
+        transactions.executeWithoutResult(status -> client.tryLock("key").get().close());
+      }
+      assertEquals(MAX_WARNINGS, warnings.size());
+    } finally {
+      logger.setFilter(null);
+    }
+  }
+
+  @Test
+  void warnsOfALockAfterTheCommit() {
+    var warnings = new ArrayList<String>();
+    var logger = Logger.getLogger("io.fairlock");
+    try (var fresh = run("callback.db")) {
+      recordWarnings(logger, warnings);
+      Runnable lock = () -> fresh.getBean(FairlockClient.class).tryLock("key").get().close();
+      var transactions = fresh.getBean(TransactionTemplate.class);
+      transactions.executeWithoutResult(status -> afterCompletion(lock));
+    } finally {
+      logger.setFilter(null);
+    }
+
+    assertEquals(1, warnings.size());
+    assertTrue(warnings.get(0).contains("REQUIRES_NEW"));
+  }
+
+  /** Collects the messages that come with a stack trace, and keeps all records out of the log. */
+  static void recordWarnings(Logger logger, List<String> warnings) {
+    logger.setFilter(
+        record -> {
+          if (record.getThrown() != null) {
+            warnings.add(record.getMessage());
+          }
+          return false;
+        });
+  }
+}

@@ -1,0 +1,74 @@
+package io.fairlock;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNotNull;
+
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.function.Consumer;
+import org.junit.jupiter.api.Test;
+
+/** Tests the records that a log listener receives. */
+class LogTest extends Fixture {
+  @Test
+  void logReportsWaitAndHoldTimes() throws Exception {
+    var records = new LinkedBlockingQueue<LogRecord>();
+    Consumer<LogRecord> listener =
+        record -> {
+          if (record.outcome() != null) {
+            records.add(record);
+          }
+        };
+    FairlockClient logging = builder().logLocks(true).onLog(listener).build();
+
+    try (var lock = logging.lock("k")) {
+      LogRecord acquire = records.take();
+      assertEquals("acquire", acquire.event());
+      assertEquals("granted", acquire.outcome());
+      assertEquals(lock.token(), acquire.token());
+
+      // The release is logged even though the client is closed by then.
+      logging.close();
+    }
+
+    LogRecord release = records.take();
+    assertEquals("release", release.event());
+    assertEquals("released", release.outcome());
+    assertEquals("k", release.key());
+    assertEquals(System.Logger.Level.DEBUG, release.level());
+    assertNotNull(release.duration());
+  }
+
+  @Test
+  void blockedLoggerDelaysNeitherCallsNorLosses() throws Exception {
+    var unblock = new CompletableFuture<Void>();
+    var dropped = new CountDownLatch(1);
+    Consumer<LogRecord> listener =
+        record -> {
+          unblock.join();
+          if (record.event().equals("log_dropped")) {
+            dropped.countDown();
+          }
+        };
+
+    try (var logging = builder().logLocks(true).onLog(listener).build()) {
+      // Each round logs two records, which overflows the queue of 1,024.
+      for (int i = 0; i < 600; i++) {
+        logging.lock("k").close();
+      }
+
+      var lost = new CompletableFuture<LostReason>();
+      LockHandle lock = logging.lock("k", DEFAULTS.onLost(lost::complete));
+      other.forceRelease("k");
+      assertEquals(LostReason.TAKEN, lost.get());
+      assertFalse(lock.release());
+
+      unblock.complete(null);
+      dropped.await();
+    } finally {
+      unblock.complete(null);
+    }
+  }
+}

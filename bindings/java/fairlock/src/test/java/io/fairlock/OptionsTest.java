@@ -1,0 +1,85 @@
+package io.fairlock;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNotEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.nio.file.Path;
+import java.time.Duration;
+import java.time.temporal.ChronoUnit;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.Callable;
+import java.util.function.Consumer;
+import org.junit.jupiter.api.Test;
+
+/** Tests how options are validated, compared and printed. */
+class OptionsTest extends Fixture {
+  @Test
+  void invalidArgumentsNameTheJavaOption() {
+    Map<String, Callable<?>> calls =
+        Map.of(
+            "unpaired surrogate", () -> client.tryLock("a\ud83d"),
+            "lease must not be negative", () -> DEFAULTS.lease(Duration.ofSeconds(-1)),
+            "maxHold requires keepAlive",
+                () -> client.lock("k", DEFAULTS.keepAlive(false).maxHold(Duration.ofSeconds(1))),
+            "maxWait and deadlineNanoTime do not apply",
+                () -> client.tryLock("k", DEFAULTS.maxWait(Duration.ofSeconds(1))),
+            "maxWait and deadlineNanoTime cannot",
+                () -> client.lock("k", DEFAULTS.deadlineNanoTime(0).maxWait(Duration.ofSeconds(1))),
+            "maxWait must be", () -> client.lock("k", DEFAULTS.maxWait(Duration.ofDays(400))),
+            "limit must be positive", () -> client.lock("k", DEFAULTS.limit(-1)),
+            "token must be positive", () -> client.release("k", -1),
+            "certFile", () -> builder().certFile(Path.of("client.pem")).build(),
+            "no_such_setting", () -> Server.builder().set("no_such_setting", "1").start());
+
+    calls.forEach(
+        (expected, call) -> {
+          String message = assertThrows(IllegalArgumentException.class, call::call).getMessage();
+          assertTrue(message.contains(expected), message);
+        });
+  }
+
+  @Test
+  void optionsAreValues() {
+    Consumer<LostReason> listener = reason -> {};
+    LockOptions options = DEFAULTS.limit(2).deadlineNanoTime(7).onLost(listener);
+    LockOptions same = DEFAULTS.onLost(listener).deadlineNanoTime(7).limit(2);
+    assertEquals(options, same);
+    assertEquals(options.hashCode(), same.hashCode());
+
+    assertNotEquals(options, options.limit(3));
+    assertNotEquals(options, options.deadlineNanoTime(8));
+    assertNotEquals(options, options.onLost(reason -> {}));
+
+    assertEquals(
+        "LockOptions{deadlineNanoTime=7, limit=2}",
+        DEFAULTS.limit(2).deadlineNanoTime(7).toString());
+    assertEquals("LockOptions{lease=PT5S}", DEFAULTS.lease(Duration.ofSeconds(5)).toString());
+  }
+
+  @Test
+  void printingShowsNoSecret() {
+    String secret = "correct-horse-battery";
+    var serverBuilder = Server.builder().listen("127.0.0.1:0").set("secret", secret);
+    try (var secured = serverBuilder.start()) {
+      String url = "fairlock://:" + secret + "@" + secured.address();
+      // The secret is given as an option, and then within a URL.
+      for (var builder : List.of(builder().secret(secret), builder().servers(url))) {
+        try (var built = builder.build()) {
+          String printed =
+              List.of(serverBuilder, secured, builder, built, built.async()).toString();
+          assertFalse(printed.contains(secret), printed);
+        }
+      }
+    }
+  }
+
+  @Test
+  void foreverIsAValidWait() throws Exception {
+    LockHandle lock = client.lock("k", DEFAULTS.maxWait(ChronoUnit.FOREVER.getDuration()));
+    assertTrue(lock.release());
+  }
+}
