@@ -354,10 +354,8 @@ mod tests {
     #[test]
     fn client_id_binds_once() {
         let bindings = &mut Bindings::default();
-        let (one, two) = (
-            "0123456789abcdef0123456789abcdef",
-            "f123456789abcdef0123456789abcdef",
-        );
+        let one = "0123456789abcdef0123456789abcdef";
+        let two = "f123456789abcdef0123456789abcdef";
 
         assert!(!matches("H 1 id=<id>", "H 1 id=12", bindings));
         assert!(matches("H 1 id=<id>", &format!("H 1 id={one}"), bindings));

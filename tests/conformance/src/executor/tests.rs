@@ -31,11 +31,43 @@ impl FakeDriver {
             .expect("receiver is alive");
     }
 
+    /// Connects and sends a handshake. A failure becomes the result of operation 1.
+    fn connect(&self, address: &str) {
+        match TcpStream::connect(address) {
+            Ok(stream) => {
+                *self.stream.lock().expect("mutex poisoned") = Some(stream);
+                self.write("H 1 id=0123456789abcdef0123456789abcdef name=conformance");
+            }
+            Err(error) => self.report("1", &format!("{:?}", error.kind())),
+        }
+    }
+
     fn write(&self, line: &str) {
         let stream = self.stream.lock().expect("mutex poisoned");
         let mut stream = stream.as_ref().expect("connected");
         // Some tests reset the connection on purpose.
         let _ = stream.write_all(format!("{line}\n").as_bytes());
+    }
+
+    fn write_later(&self, line: &str, delay: Duration) {
+        let stream = self.stream.lock().expect("mutex poisoned");
+        let stream = stream.as_ref().expect("connected");
+        let mut stream = stream.try_clone().expect("clone socket");
+
+        let line = format!("{line}\n");
+        thread::spawn(move || {
+            thread::sleep(delay);
+            stream.write_all(line.as_bytes())
+        });
+    }
+
+    /// Closes the connection with a zero linger time, which sends RST.
+    fn reset(&self) {
+        let stream = self.stream.lock().expect("mutex poisoned").take();
+        let stream = stream.expect("connected");
+        socket2::SockRef::from(&stream)
+            .set_linger(Some(Duration::ZERO))
+            .expect("set SO_LINGER");
     }
 
     fn recv(&self) -> String {
@@ -64,39 +96,15 @@ impl Driver for FakeDriver {
 
         match words.as_slice() {
             ["open", op, servers, ..] => {
-                let address = servers.trim_start_matches("servers=");
-                match TcpStream::connect(address) {
-                    Ok(stream) => {
-                        *self.stream.lock().expect("mutex poisoned") = Some(stream);
-                        self.write("H 1 id=0123456789abcdef0123456789abcdef name=conformance");
-                    }
-                    Err(error) => self.report("1", &format!("{:?}", error.kind())),
-                }
+                self.connect(servers.trim_start_matches("servers="));
                 self.report(op, "open");
             }
             ["send", _, line] => self.write(&line.replace('_', " ")),
             ["report", op, text] => self.report(op, text),
             ["recv", op] => self.report(op, &self.recv()),
-            ["send_after", _, ms, line] => {
-                let stream = self.stream.lock().expect("mutex poisoned");
-                let stream = stream.as_ref().expect("connected").try_clone();
-                let mut stream = stream.expect("clone socket");
-                let time = Duration::from_millis(ms.parse().expect("a number"));
-                let line = format!("{line}\n");
-                thread::spawn(move || {
-                    thread::sleep(time);
-                    stream.write_all(line.as_bytes())
-                });
-            }
-            ["wait", _, ms] => thread::sleep(Duration::from_millis(ms.parse().expect("a number"))),
-            ["reset", _] => {
-                let stream = self.stream.lock().expect("mutex poisoned").take();
-                let stream = stream.expect("connected");
-                let socket = socket2::SockRef::from(&stream);
-                socket
-                    .set_linger(Some(Duration::ZERO))
-                    .expect("set SO_LINGER");
-            }
+            ["send_after", _, ms, line] => self.write_later(line, milliseconds(ms)),
+            ["wait", _, ms] => thread::sleep(milliseconds(ms)),
+            ["reset", _] => self.reset(),
             _ => {}
         }
     }
@@ -104,81 +112,155 @@ impl Driver for FakeDriver {
     fn detach(&self, _: u64) {}
 }
 
-fn outcome(steps: &str) -> Outcome {
+fn milliseconds(text: &str) -> Duration {
+    Duration::from_millis(text.parse().expect("a number"))
+}
+
+/// How long after its time window an event is still accepted.
+const SLACK: Duration = Duration::from_millis(150);
+
+fn run(steps: &str) -> Outcome {
     let text = format!("== it\ncovers Clients\n{steps}");
     let scenarios = scenario::parse("test", &text).expect("valid scenario");
-    let slack = Duration::from_millis(150);
-    execute(&scenarios[0], &FakeDriver::default(), 1, slack)
+    execute(&scenarios[0], &FakeDriver::default(), 1, SLACK)
 }
 
-/// Runs the steps and returns the failure, if any, as `(step, reason, late)`.
-fn run(steps: &str) -> Option<(usize, String, bool)> {
-    let failure = outcome(steps).failure;
-    failure.map(|failure| (failure.step, failure.reason, failure.late))
+#[track_caller]
+fn assert_passes(steps: &str) {
+    let failure = run(steps).failure;
+    assert!(failure.is_none(), "{failure:?}");
 }
 
-fn expect_failure(steps: &str) -> (usize, String, bool) {
-    run(steps).expect("scenario should fail")
+/// Returns the failure of a scenario, whose steps are numbered from 0.
+#[track_caller]
+fn expect_failure(steps: &str) -> Failure {
+    run(steps).failure.expect("scenario should fail")
 }
 
 #[test]
 fn matching_scenario_passes() {
-    let steps = "node a\nclient a nowait\ndo 1 send A_k_30_4.9_#7\na.x < A k 30 4.5..5 #one\na.x > A k 9 #one\n\
-                 do 2 recv\nexpect 2 H ...\ndo 3 recv\nexpect 3 A k 9 #one\ndo 4 reset\na.x reset by client\n\
-                 do 5 report done\nexpect 5 done\na accepted 1\nquiet 50ms";
-    assert_eq!(run(steps), None);
+    assert_passes(
+        "node a
+         client a nowait
+         do 1 send A_k_30_4.9_#7
+         a.x < A k 30 4.5..5 #one
+         a.x > A k 9 #one
+         do 2 recv
+         expect 2 H ...
+         do 3 recv
+         expect 3 A k 9 #one
+         do 4 reset
+         a.x reset by client
+         do 5 report done
+         expect 5 done
+         a accepted 1
+         quiet 50ms",
+    );
 }
 
 #[test]
 fn manual_handshake() {
-    let steps = "node a hello=manual\nclient a nowait\na.x < H 1 id=<id> name=conformance\na.x > E H - auth no\n\
-                 do 1 recv\nexpect 1 E H - auth no";
-    assert_eq!(run(steps), None);
+    assert_passes(
+        "node a hello=manual
+         client a nowait
+         a.x < H 1 id=<id> name=conformance
+         a.x > E H - auth no
+         do 1 recv
+         expect 1 E H - auth no",
+    );
 }
 
 #[test]
 fn unexpected_request_fails() {
-    let setup = "node a\nclient a nowait\ndo 1 send R_k_5_#1\na.x < R k 5 #r\ndo 2 send R_k_5_#2\n";
-    let (step, reason, late) = expect_failure(&format!("{setup}a.x < R k 5 #r"));
-    assert_eq!((step, late), (5, false));
-    assert_eq!(reason, "unexpected event: < R k 5 #2");
+    // The second request has another tag, and `#r` is bound to that of the first.
+    let failure = expect_failure(
+        "node a
+         client a nowait
+         do 1 send R_k_5_#1
+         a.x < R k 5 #r
+         do 2 send R_k_5_#2
+         a.x < R k 5 #r",
+    );
+
+    assert_eq!(failure.step, 5);
+    assert!(!failure.late);
+    assert_eq!(failure.reason, "unexpected event: < R k 5 #2");
 }
 
 #[test]
 fn unexpected_result_fails() {
-    let (step, reason, _) =
-        expect_failure("node a\nclient a nowait\ndo 1 report none\nexpect 1 granted *");
-    assert_eq!(step, 3);
-    assert_eq!(reason, "unexpected result: none");
+    let failure = expect_failure(
+        "node a
+         client a nowait
+         do 1 report none
+         expect 1 granted *",
+    );
+
+    assert_eq!(failure.step, 3);
+    assert_eq!(failure.reason, "unexpected result: none");
 }
 
 #[test]
 fn early_event_fails() {
-    let (step, reason, late) = expect_failure("node a\nclient a nowait\ndo 1 send A\n+60s a.x < A");
-    assert_eq!((step, late), (3, false));
-    assert!(reason.starts_with("arrived too early"), "{reason}");
+    let early = expect_failure(
+        "node a
+         client a nowait
+         do 1 send A
+         +60s a.x < A",
+    );
+
+    assert_eq!(early.step, 3);
+    assert!(!early.late);
+    assert!(early.reason.starts_with("arrived too early"), "{early:?}");
 }
 
 #[test]
 fn late_differs_from_missing() {
-    let (step, reason, late) =
-        expect_failure("node a\nclient a nowait\ndo 1 send_after 400 A\n+10ms a.x < A");
-    assert_eq!((step, late), (3, true));
-    assert!(reason.starts_with("arrived too late"), "{reason}");
-    let (step, reason, late) =
-        expect_failure("node a\nclient a nowait\ndo 1 report x\n+10ms a.x < A");
-    assert_eq!((step, late), (3, false));
-    assert!(reason.starts_with("no matching request"), "{reason}");
+    // 400 ms exceeds the window of 10 ms plus `SLACK`.
+    let delayed = expect_failure(
+        "node a
+         client a nowait
+         do 1 send_after 400 A
+         +10ms a.x < A",
+    );
+    assert_eq!(delayed.step, 3);
+    assert!(delayed.late);
+    assert!(
+        delayed.reason.starts_with("arrived too late"),
+        "{delayed:?}"
+    );
+
+    let missing = expect_failure(
+        "node a
+         client a nowait
+         do 1 report x
+         +10ms a.x < A",
+    );
+    assert_eq!(missing.step, 3);
+    assert!(!missing.late);
+    assert!(
+        missing.reason.starts_with("no matching request"),
+        "{missing:?}"
+    );
 }
 
 #[test]
 fn only_a_delay_makes_a_failure_inconclusive() {
-    let missing = outcome("+10ms expect 1 granted");
-    assert!(missing.failure.is_some() && !missing.lagged);
+    // Waiting for an event that never comes is not a delay.
+    let missing = run("+10ms expect 1 granted");
+    assert!(missing.failure.is_some());
+    assert!(!missing.lagged);
     assert!(!missing.is_inconclusive(false));
 
-    let mut wrong = outcome("do 1 wait 100\ndo 2 report none\nexpect 2 granted");
-    assert!(wrong.lagged && wrong.is_inconclusive(true));
+    // The first step takes 100 ms, which exceeds `EARLY_TOLERANCE`.
+    let steps = "do 1 wait 100
+                 do 2 report none
+                 expect 2 granted";
+    let mut wrong = run(steps);
+    assert!(wrong.lagged);
+    assert!(wrong.is_inconclusive(true));
+
+    // Starvation does not explain a crash.
     wrong.driver_exited = true;
     assert!(!wrong.is_inconclusive(true));
 }
@@ -186,36 +268,65 @@ fn only_a_delay_makes_a_failure_inconclusive() {
 #[test]
 fn unconsumed_event_fails() {
     // Waiting for the second request ensures that the first has arrived.
-    let (step, reason, _) =
-        expect_failure("node a\nclient a nowait\ndo 1 send A_k\ndo 2 send R_k\na.x <~ R k");
-    assert_eq!(step, 5);
-    assert!(reason.contains("a.x < A k"), "{reason}");
+    let failure = expect_failure(
+        "node a
+         client a nowait
+         do 1 send A_k
+         do 2 send R_k
+         a.x <~ R k",
+    );
+
+    // The failure comes after the last step.
+    assert_eq!(failure.step, 5);
+    assert!(failure.reason.contains("a.x < A k"), "{failure:?}");
 }
 
 #[test]
 fn closed_listener_refuses_and_reopens() {
-    assert_eq!(
-        run("node a listener=closed\nclient a nowait\nexpect 1 ConnectionRefused"),
-        None
+    assert_passes(
+        "node a listener=closed
+         client a nowait
+         expect 1 ConnectionRefused",
     );
-    let again = "node a\nnode a listener=closed\nnode a listener=open\nclient a nowait\ndo 2 send A\na.x < A";
-    assert_eq!(run(again), None);
+
+    assert_passes(
+        "node a
+         node a listener=closed
+         node a listener=open
+         client a nowait
+         do 2 send A
+         a.x < A",
+    );
 }
 
 #[test]
 fn reset_connection_is_counted() {
-    assert_eq!(
-        run(
-            "node a listener=reset\nclient a nowait\na connects\na no connect for 50ms\na accepted 1"
-        ),
-        None
+    assert_passes(
+        "node a listener=reset
+         client a nowait
+         a connects
+         a no connect for 50ms
+         a accepted 1",
     );
 }
 
 #[test]
 fn automatic_replies() {
-    let steps = "node a auto=R:stale,A:redirect:{a},K:ignore\nclient a nowait\ndo 1 recv\nexpect 1 H ...\n\
-                 do 2 send R_k_5_#7\ndo 3 recv\nexpect 3 R k stale #7\ndo 4 send A_k_30_0_#8\ndo 5 recv\n\
-                 expect 5 M A k * #8\ndo 6 send K_k_5_30_#9\ndo 7 send P\ndo 8 recv\nexpect 8 P";
-    assert_eq!(run(steps), None);
+    // The renewal is ignored, so the reply to the ping comes next.
+    assert_passes(
+        "node a auto=R:stale,A:redirect:{a},K:ignore
+         client a nowait
+         do 1 recv
+         expect 1 H ...
+         do 2 send R_k_5_#7
+         do 3 recv
+         expect 3 R k stale #7
+         do 4 send A_k_30_0_#8
+         do 5 recv
+         expect 5 M A k * #8
+         do 6 send K_k_5_30_#9
+         do 7 send P
+         do 8 recv
+         expect 8 P",
+    );
 }

@@ -38,7 +38,7 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Scenario>, String> {
         }
 
         if content == "skip-bindings" {
-            // The Rust and Go clients are not bindings of the native library.
+            // Rust and Go drive the session themselves. The others share Rust's driver.
             let bindings = LANGUAGES
                 .into_iter()
                 .filter(|name| !["rust", "go"].contains(name));
@@ -364,39 +364,53 @@ mod tests {
 
     #[test]
     fn parses_scenario() {
-        let text = "== release-repeats\ncovers Clients\n# comment\nnode a pings=manual\nclient a nowait lease=2\n\
-                    do 1 acquire k wait=5\na.x < A k 30 4.5..5 #1\n  a.x > A k 100 #1\n\
-                    +200ms expect 1 granted k 100\n+2.7s..3.3s a connects\nquiet 1.5s\ndo 1 cancel\n";
+        let text = "== release-repeats
+                    covers Clients
+                    # comment
+                    node a pings=manual
+                    client a nowait lease=2
+                    do 1 acquire k wait=5
+                    a.x < A k 30 4.5..5 #1
+                      a.x > A k 100 #1
+                    +200ms expect 1 granted k 100
+                    +2.7s..3.3s a connects
+                    quiet 1.5s
+                    do 1 cancel\n";
         let scenarios = parse("f", text).expect("valid scenario");
         assert_eq!(scenarios.len(), 1);
 
         let scenario = &scenarios[0];
-        assert_eq!(
-            (scenario.name.as_str(), scenario.covers.as_str()),
-            ("release-repeats", "Clients")
-        );
+        assert_eq!(scenario.name, "release-repeats");
+        assert_eq!(scenario.covers, "Clients");
         assert_eq!(scenario.steps.len(), 9);
         assert!(scenario.interrupts());
         assert_eq!(
             scenario.estimated_duration,
             Duration::from_millis(200 + 2700 + 1500)
         );
+
+        let connects = &scenario.steps[6];
         assert_eq!(
-            scenario.steps[6].when,
+            connects.when,
             Some(Window {
                 from: Duration::from_millis(2700),
                 to: Duration::from_millis(3300)
             })
         );
+
+        // The last step cancels the acquire.
+        let acquire = &scenario.steps[2];
         assert!(matches!(
-            &scenario.steps[2].action,
+            &acquire.action,
             Action::Do {
                 cancellable: true,
                 ..
             }
         ));
+
+        let reply = &scenario.steps[4];
         assert!(matches!(
-            &scenario.steps[4].action,
+            &reply.action,
             Action::Send { bytes, .. } if bytes == "A k 100 #1\n"
         ));
     }
