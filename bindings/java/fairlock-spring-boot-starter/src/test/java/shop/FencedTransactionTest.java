@@ -165,8 +165,8 @@ class FencedTransactionTest extends ShopFixture {
 
   @Test
   void jdbcFenceNestsOnlyForAnotherDatabase() throws Exception {
-
     var other = new DriverManagerDataSource("jdbc:sqlite:" + directory.resolve("other.db"));
+
     try (var lock = client.lock("order:1");
         var second = db.getDataSource().getConnection()) {
       new JdbcTemplate(other).execute(lock.fenceSql("sqlite").table());
