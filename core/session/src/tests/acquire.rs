@@ -28,9 +28,9 @@ fn replies_are_matched_by_tag() {
 fn try_acquire_reports_not_acquired() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::No);
-    let (index, line) = h.all_lines().pop().expect("sent");
+    let (slot, line) = h.all_lines().pop().expect("sent");
     assert_eq!(line, "A k 30 - #1");
-    h.reply(index, "T k #1");
+    h.reply(slot, "T k #1");
     assert!(matches!(
         h.result(call),
         Some(Ok(CallOutcome::NotAcquired(_)))
@@ -72,9 +72,9 @@ fn error_lists_each_address() {
     h.disconnect(0);
     let broken = h.now;
     let error = loop {
-        for index in [0, 1] {
-            if h.sockets.contains_key(&index) {
-                h.refuse(index);
+        for slot in [0, 1] {
+            if h.sockets.contains_key(&slot) {
+                h.refuse(slot);
             }
         }
         if let Some(result) = h.result(call) {
@@ -106,8 +106,8 @@ fn only_unavailable_is_retried() {
     // Other errors end the call at once.
     for code in ["denied", "busy", "internal", "quota"] {
         let call = h.acquire("k", Wait::Forever);
-        let (index, line) = h.all_lines().pop().expect("sent");
-        h.reply(index, &format!("E A k {code} {} because", tag(&line)));
+        let (slot, line) = h.all_lines().pop().expect("sent");
+        h.reply(slot, &format!("E A k {code} {} because", tag(&line)));
         let kind = ErrorKind::Refused {
             code: ErrorCode::parse(code).unwrap_or(ErrorCode::Unknown),
         };
@@ -116,8 +116,8 @@ fn only_unavailable_is_retried() {
 
     for code in ["lease", "wait", "key"] {
         let call = h.acquire("k", Wait::Forever);
-        let (index, line) = h.all_lines().pop().expect("sent");
-        h.reply(index, &format!("E A k {code} {} because", tag(&line)));
+        let (slot, line) = h.all_lines().pop().expect("sent");
+        h.reply(slot, &format!("E A k {code} {} because", tag(&line)));
         assert_eq!(h.error(call), ErrorKind::InvalidArgument);
     }
 }
@@ -125,7 +125,8 @@ fn only_unavailable_is_retried() {
 /// Ends each attempt of a waiting call with `fail`, a second after answering the ping that follows
 /// it. Returns how long the call lasts, unless that exceeds a minute.
 fn endure(mut h: Harness, mut fail: impl FnMut(&mut Harness, PoolSlot, &str)) -> Option<Micros> {
-    let (call, began) = (h.acquire("k", Wait::Forever), h.now);
+    let call = h.acquire("k", Wait::Forever);
+    let began = h.now;
     while h.now < began + 60 * SECOND {
         h.advance(200 * MS);
         let (pings, requests): (Vec<_>, _) = h
@@ -271,9 +272,9 @@ fn rejection_by_all_fails_immediately() {
     let mut h = Harness::new(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
 
-    for index in [0, 1] {
-        h.connect(index);
-        h.reply(index, "E H - auth wrong secret");
+    for slot in [0, 1] {
+        h.connect(slot);
+        h.reply(slot, "E H - auth wrong secret");
     }
 
     assert_eq!(
@@ -291,8 +292,8 @@ fn revocation_fails_a_call_only_if_new_connections_are_rejected() {
         let call = h.acquire("k", Wait::Forever);
 
         h.session.set_secret(b"new");
-        for index in [0, 1] {
-            h.reply(index, "E ? - auth credentials revoked");
+        for slot in [0, 1] {
+            h.reply(slot, "E ? - auth credentials revoked");
         }
         assert_eq!(h.result(call), None);
 
@@ -301,9 +302,9 @@ fn revocation_fails_a_call_only_if_new_connections_are_rejected() {
             h.advance(SECOND / 2);
             assert!(h.lines(0).iter().any(|line| line.starts_with("A k ")));
         } else {
-            for index in [0, 1] {
-                h.connect(index);
-                h.reply(index, "E H - auth wrong secret");
+            for slot in [0, 1] {
+                h.connect(slot);
+                h.reply(slot, "E H - auth wrong secret");
             }
             h.advance(SECOND / 2);
             let code = ErrorCode::Auth;
@@ -316,10 +317,10 @@ fn revocation_fails_a_call_only_if_new_connections_are_rejected() {
 fn local_timeout_cancels_request() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", wait_ms(500));
-    let (index, line) = h.all_lines().pop().expect("sent");
+    let (slot, line) = h.all_lines().pop().expect("sent");
     assert_eq!(line, "A k 30 0.5 #1");
 
-    h.advance_alive(1500 * MS - 1);
+    h.advance_alive(500 * MS + REPLY_GRACE - 1);
     assert_eq!(h.result(call), None);
     h.advance(1);
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
@@ -328,7 +329,7 @@ fn local_timeout_cancels_request() {
     assert_eq!(cancels[0].1, "C k #1.1");
 
     // The cancel is retransmitted until it is answered.
-    h.advance(200 * MS);
+    h.advance(RETRANSMIT_INTERVAL);
     let (other, line) = h.all_lines().pop().expect("a retransmission");
     assert_eq!(line, "C k #1.1");
     assert_ne!(other, cancels[0].0, "over another connection");
@@ -341,7 +342,7 @@ fn local_timeout_cancels_request() {
     );
 
     // A late grant is released.
-    h.reply(index, "A k 9 #1");
+    h.reply(slot, "A k 9 #1");
     let (_, line) = h.all_lines().pop().expect("a release");
     assert!(line.starts_with("R k 9 #"), "{line}");
 }
@@ -351,13 +352,13 @@ fn local_timeout_cancels_request() {
 fn remaining_wait_is_never_zero() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", wait_ms(500));
-    let (index, _) = h.all_lines().pop().expect("sent");
+    let (slot, _) = h.all_lines().pop().expect("sent");
 
     // The wait is over, but the client still tries to get a reply.
     h.advance(600 * MS);
-    h.disconnect(index);
-    assert_eq!(h.line(1 - index), "A k 30 0.001 #1.1");
-    h.reply(1 - index, "T k #1.1");
+    h.disconnect(slot);
+    assert_eq!(h.line(1 - slot), "A k 30 0.001 #1.1");
+    h.reply(1 - slot, "T k #1.1");
     assert_eq!(h.error(call), ErrorKind::WaitTimeout);
 }
 
@@ -365,12 +366,12 @@ fn remaining_wait_is_never_zero() {
 fn timeout_cancels_lost_attempt() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", wait_ms(1000));
-    let (index, _) = h.all_lines().pop().expect("sent");
+    let (slot, _) = h.all_lines().pop().expect("sent");
 
-    h.disconnect(index);
-    let (index, line) = h.all_lines().pop().expect("sent again");
+    h.disconnect(slot);
+    let (slot, line) = h.all_lines().pop().expect("sent again");
     assert_eq!(line, "A k 30 1 #1.1");
-    h.reply(index, "T k #1.1");
+    h.reply(slot, "T k #1.1");
     assert_eq!(h.error(call), ErrorKind::WaitTimeout);
 
     // The first attempt may still be queued.
@@ -389,12 +390,12 @@ fn retry_for_extends_attempts() {
     let begin = h.now;
     let mut attempts = 0;
     while h.now < begin + 10 * SECOND - MS {
-        for (index, line) in h.all_lines() {
+        for (slot, line) in h.all_lines() {
             if line.starts_with('A') {
                 attempts += 1;
-                h.reply(index, &format!("E A k unavailable {} none", tag(&line)));
+                h.reply(slot, &format!("E A k unavailable {} none", tag(&line)));
             } else {
-                h.reply(index, &line);
+                h.reply(slot, &line);
             }
         }
         assert_eq!(h.result(call), None);
@@ -403,9 +404,9 @@ fn retry_for_extends_attempts() {
     assert!((50..200).contains(&attempts), "{attempts} attempts");
 
     // The first failure after `retry_for` is final.
-    h.advance(200 * MS);
-    let (index, line) = h.all_lines().remove(0);
-    h.reply(index, &format!("E A k unavailable {} none", tag(&line)));
+    h.advance(MAX_BACKOFF);
+    let (slot, line) = h.all_lines().remove(0);
+    h.reply(slot, &format!("E A k unavailable {} none", tag(&line)));
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
 }
 
@@ -413,17 +414,17 @@ fn retry_for_extends_attempts() {
 fn cancel_releases_racing_grant() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
-    let (index, _) = h.all_lines().pop().expect("sent");
+    let (slot, _) = h.all_lines().pop().expect("sent");
 
     h.cancel(call);
     assert_eq!(h.error(call), ErrorKind::Cancelled);
-    assert_eq!(h.line(index), "C k #1", "same connection and attempt");
+    assert_eq!(h.line(slot), "C k #1", "same connection and attempt");
 
     // The grant was already in flight.
-    h.reply(index, "A k 9 #1");
-    assert!(h.line(index).starts_with("R k 9 #"));
-    h.reply(index, "C k ok #1");
-    h.reply(index, "R k stale #2");
+    h.reply(slot, "A k 9 #1");
+    assert!(h.line(slot).starts_with("R k 9 #"));
+    h.reply(slot, "C k ok #1");
+    h.reply(slot, "R k stale #2");
 
     h.advance(4 * SECOND);
     assert!(h.all_lines().is_empty());
@@ -434,12 +435,12 @@ fn cancel_releases_racing_grant() {
 fn resent_cancel_uses_next_attempt() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
-    let (index, _) = h.all_lines().pop().expect("sent");
+    let (slot, _) = h.all_lines().pop().expect("sent");
 
     h.cancel(call);
-    h.disconnect(index);
+    h.disconnect(slot);
 
-    h.advance(200 * MS);
+    h.advance(RETRANSMIT_INTERVAL);
     let (other, line) = h.all_lines().pop().expect("a retransmission");
     assert_eq!(line, "C k #1.1");
     h.reply(other, "C k ok #1.1");
@@ -468,22 +469,24 @@ fn failed_calls_leak_nothing() {
             wait_ms(50)
         };
         let call = h.acquire("k", wait);
-        let (index, line) = h.all_lines().pop().expect("sent");
+        let (slot, line) = h.all_lines().pop().expect("sent");
         match round % 3 {
-            0 => h.reply(index, &format!("T k {}", tag(&line))),
+            0 => h.reply(slot, &format!("T k {}", tag(&line))),
             1 => {
                 h.cancel(call);
-                let cancel = h.line(index);
-                h.reply(index, &format!("C k ok {}", tag(&cancel)));
+                let cancel = h.line(slot);
+                h.reply(slot, &format!("C k ok {}", tag(&cancel)));
             }
-            _ => h.reply(index, &format!("E A k busy {} full", tag(&line))),
+            _ => h.reply(slot, &format!("E A k busy {} full", tag(&line))),
         }
         assert!(h.result(call).is_some());
     }
 
     let session = &h.session;
-    assert_eq!(session.in_flight() + session.lock_count(), 0);
-    assert!(session.cx.router.is_empty() && session.cx.scheduler.awaiting_connection().is_empty());
+    assert_eq!(session.in_flight(), 0);
+    assert_eq!(session.lock_count(), 0);
+    assert!(session.cx.router.is_empty());
+    assert!(session.cx.scheduler.awaiting_connection().is_empty());
     assert!(session.cx.scheduler.next_deadline().is_none());
 }
 
@@ -503,9 +506,9 @@ fn queries_decode_replies() {
     let mut h = Harness::connected(&["a:1"]);
     let key = Key::new(b"k").expect("a key");
     let call = h.submit(Command::Inspect { key: key.clone() });
-    let (index, line) = h.all_lines().pop().expect("sent");
+    let (slot, line) = h.all_lines().pop().expect("sent");
     h.reply(
-        index,
+        slot,
         &format!("I k held 5 1.5 2 me%20too 10.0.0.1:5 age=3 {}", tag(&line)),
     );
     let Some(Ok(CallOutcome::Key(state))) = h.result(call) else {
@@ -518,9 +521,9 @@ fn queries_decode_replies() {
     assert_eq!(held.remaining, Duration::from_millis(1500));
 
     let call = h.submit(Command::Waiters { key, limit: 2 });
-    let (index, line) = h.all_lines().pop().expect("sent");
-    h.reply(index, &format!("w k 1 3.25 - 10.0.0.2:7 {}", tag(&line)));
-    h.reply(index, &format!("W k 9 {}", tag(&line)));
+    let (slot, line) = h.all_lines().pop().expect("sent");
+    h.reply(slot, &format!("w k 1 3.25 - 10.0.0.2:7 {}", tag(&line)));
+    h.reply(slot, &format!("W k 9 {}", tag(&line)));
     let Some(Ok(CallOutcome::Waiters(waiters))) = h.result(call) else {
         panic!("no waiters");
     };
@@ -531,23 +534,23 @@ fn queries_decode_replies() {
         after: None,
         limit: 1,
     });
-    let (index, line) = h.all_lines().pop().expect("sent");
+    let (slot, line) = h.all_lines().pop().expect("sent");
     assert!(line.starts_with("L - 1 #"), "{line}");
     h.reply(
-        index,
+        slot,
         &format!("l k 5 1 0 - 10.0.0.1:5 age=3 {}", tag(&line)),
     );
-    h.reply(index, &format!("L - 1 {}", tag(&line)));
+    h.reply(slot, &format!("L - 1 {}", tag(&line)));
     let Some(Ok(CallOutcome::Locks(page))) = h.result(call) else {
         panic!("no page");
     };
     assert_eq!(page.next.as_deref(), Some(&b"k"[..]));
 
     let call = h.submit(Command::Status);
-    let (index, line) = h.all_lines().pop().expect("sent");
+    let (slot, line) = h.all_lines().pop().expect("sent");
     assert_eq!(line, "S");
     h.reply(
-        index,
+        slot,
         "S role=active node=a:1 active=a:1 term=3 held=1 waiting=2 connections=3 standbys=- server=0.1.0",
     );
     let Some(Ok(CallOutcome::Status(status))) = h.result(call) else {
@@ -573,9 +576,11 @@ fn timeout_message_names_key_and_wait() {
 #[test]
 fn full_server_is_retried() {
     let mut h = Harness::new(&["a:1"]);
-    let (call, began) = (h.acquire("k", Wait::Forever), h.now);
+    let call = h.acquire("k", Wait::Forever);
+    let began = h.now;
+
     while !h.results.contains_key(&call) {
-        for slot in h.sockets.keys().copied().collect::<Vec<_>>() {
+        for slot in h.slots() {
             h.connect(slot);
             h.reply(slot, "E ? - busy max_connections reached");
         }
@@ -584,7 +589,7 @@ fn full_server_is_retried() {
 
     let code = ErrorCode::Busy;
     assert_eq!(h.error(call), ErrorKind::Refused { code });
-    assert!(h.now >= began + 3 * SECOND);
+    assert!(h.now >= began + RETRY_FOR);
 }
 
 #[test]
@@ -619,6 +624,7 @@ fn timeout_message_describes_holder() {
     );
 }
 
+/// Processes that are restored from one memory snapshot have the same client ID.
 #[test]
 fn clones_of_a_session_use_different_tags() {
     let tags = [0, 1 << 40, u64::MAX].map(|entropy| {
@@ -646,7 +652,7 @@ fn error_names_retry_for_if_it_cut_the_wait_short() {
 
         // Refuse every dial for 5 s, which is longer than `retry_for`.
         for _ in 0..100 {
-            for slot in Vec::from_iter(h.sockets.keys().copied()) {
+            for slot in h.slots() {
                 h.refuse(slot);
             }
             h.advance(50 * MS);

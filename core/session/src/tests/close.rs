@@ -24,7 +24,8 @@ fn close_fails_calls_that_name_no_lock() {
     assert_eq!(h.session.poll_timeout(), None);
 
     // Closing is idempotent.
-    for call in [closing[0], closing[1], h.submit(Command::Close)] {
+    let repeated = h.submit(Command::Close);
+    for call in [closing[0], closing[1], repeated] {
         assert_eq!(h.result(call), Some(Ok(CallOutcome::Done)));
     }
 }
@@ -35,7 +36,7 @@ fn close_times_out() {
     h.acquire("k", Wait::Forever);
     let closing = h.submit(Command::Close);
 
-    h.advance(SECOND - 1);
+    h.advance(CLOSE_TIMEOUT - 1);
     assert_eq!(h.result(closing), None);
     h.advance(1);
     assert_eq!(h.result(closing), Some(Ok(CallOutcome::Done)));
@@ -51,8 +52,8 @@ fn drain_waits_for_releases() {
     h.session.drain(h.now);
     h.pump();
     assert!(!h.finished);
-    let (index, line) = h.all_lines().pop().expect("a release");
-    h.reply(index, &format!("R held ok {}", tag(&line)));
+    let (slot, line) = h.all_lines().pop().expect("a release");
+    h.reply(slot, &format!("R held ok {}", tag(&line)));
     assert!(h.finished && h.sockets.is_empty());
 
     let mut h = Harness::connected(&["a:1"]);
@@ -174,11 +175,11 @@ fn close_does_not_fail_the_exit_of_a_scope() {
     let exit = h.submit(Command::FinishLock { lock });
     let closing = h.submit(Command::Close);
 
-    h.advance(SECOND);
+    h.advance(CLOSE_TIMEOUT);
     assert_eq!(h.result(closing), Some(Ok(CallOutcome::Done)));
 
     // The release is never answered, which is no error at the end of a scope.
-    h.advance(4 * SECOND);
+    h.advance(RETRANSMIT_TIMEOUT - CLOSE_TIMEOUT);
     assert_eq!(h.result(exit), Some(Ok(CallOutcome::Done)));
     assert!(h.finished);
 }
@@ -216,15 +217,16 @@ fn close_waits_for_resignation() {
         let lock = hold_renewed(&mut h, Target::Campaign);
         let closing = h.submit(Command::Close);
 
-        h.advance(SECOND - 1);
+        h.advance(CLOSE_TIMEOUT - 1);
         if resigns {
             h.submit(Command::ReleaseLock { lock });
         }
         assert_eq!(h.result(closing), None);
 
-        match resigns {
-            true => answer(&mut h, "R k ok"),
-            false => h.advance(1),
+        if resigns {
+            answer(&mut h, "R k ok");
+        } else {
+            h.advance(1);
         }
         assert_eq!(h.result(closing), Some(Ok(CallOutcome::Done)));
         assert_eq!(h.finished, resigns);
@@ -239,7 +241,8 @@ fn collected_lock_expires_after_close() {
         if !is_collected_first {
             h.submit(Command::Close);
         }
-        assert_eq!(h.session.handle_collected(lock, h.now), is_collected_first);
+        let is_still_renewed = h.session.handle_collected(lock, h.now);
+        assert_eq!(is_still_renewed, is_collected_first);
         h.submit(Command::Close);
 
         // The lease of 3 s runs out without a renewal.

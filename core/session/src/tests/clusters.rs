@@ -32,7 +32,7 @@ fn independent_servers_receive_no_request() {
 
     // Each server has its own cluster ID. They keep answering for longer than `retry_for`.
     for _ in 0..40 {
-        for slot in h.sockets.keys().copied().collect::<Vec<_>>() {
+        for slot in h.slots() {
             h.hello(slot, "active", ABC[slot], slot as u64);
             assert_eq!(h.all_lines(), []);
         }
@@ -55,7 +55,7 @@ fn dead_address_delays_first_call_by_200_ms() {
     h.acquire("k", Wait::Forever);
     h.hello(0, "active", "a:1,b:1", 1);
 
-    h.advance(199 * MS);
+    h.advance(BRIEF_WAIT - MS);
     assert_eq!(h.all_lines(), []);
     h.advance(MS);
     assert!(h.line(0).starts_with("A k "));
@@ -69,7 +69,7 @@ fn short_wait_outlasts_the_choice() {
         let call = h.acquire("k", Wait::For(Millis(wait)));
         h.hello(0, "active", "a:1,b:1", 1);
 
-        h.advance(200 * MS);
+        h.advance(BRIEF_WAIT);
         assert!(h.result(call).is_none());
         assert_eq!(h.line(0).split(' ').nth(3), Some(sent));
     }
@@ -82,8 +82,9 @@ fn single_node_waits_briefly_for_the_others() {
     h.hello(0, "active", "a:1", 1);
     h.reply(0, "N x:1");
 
-    h.advance(199 * MS);
-    assert_eq!((h.all_lines(), h.sockets.len()), (vec![], 2));
+    h.advance(BRIEF_WAIT - MS);
+    assert_eq!(h.all_lines(), []);
+    assert_eq!(h.sockets.len(), 2);
     h.advance(MS);
     assert!(h.line(0).starts_with("A k "));
 }
@@ -97,7 +98,8 @@ fn first_answer_redials_the_other_addresses() {
     h.hello(0, "active", "a:1", 1);
     h.acquire("k", Wait::Forever);
     h.hello(1, "active", "b:1", 2);
-    assert_eq!((h.all_lines(), h.count_logs("connected")), (vec![], 0));
+    assert_eq!(h.all_lines(), []);
+    assert_eq!(h.count_logs("connected"), 0);
 }
 
 #[test]

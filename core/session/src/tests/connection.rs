@@ -19,9 +19,9 @@ fn leaving_node_is_not_redialed_immediately() {
     h.disconnect(0);
     assert!(!h.sockets.contains_key(&0), "no immediate reconnect");
 
-    h.advance(2_700 * MS - 1);
+    h.advance(EARLIEST_RECONNECT - 1);
     assert!(!h.sockets.contains_key(&0));
-    h.advance(600 * MS + 1);
+    h.advance(LATEST_RECONNECT - EARLIEST_RECONNECT + 1);
     assert!(h.sockets.contains_key(&0), "reconnects after backoff");
 }
 
@@ -57,7 +57,7 @@ fn hello_carries_identity_and_highest_token() {
 #[test]
 fn idle_connection_is_pinged_then_dropped() {
     let mut h = Harness::connected(&["a:1"]);
-    h.advance(5 * SECOND - 1);
+    h.advance(PING_INTERVAL - 1);
     assert!(h.all_lines().is_empty());
     h.advance(1);
     let ping = h.line(0);
@@ -73,7 +73,7 @@ fn idle_connection_is_pinged_then_dropped() {
     assert!(again.starts_with("P #") && again != ping, "{again}");
 
     // The last byte arrived 3 s ago.
-    h.advance(7 * SECOND - 1);
+    h.advance(SILENCE_TIMEOUT - 3 * SECOND - 1);
     assert_eq!(h.sockets[&0].id, id, "silent for less than 10 s");
     h.advance(1);
     assert_ne!(h.sockets[&0].id, id, "dropped and reconnected");
@@ -86,25 +86,27 @@ fn request_moves_to_connection_that_answers_first() {
         let mut h = Harness::connected(&["a:1"]);
         h.advance(SECOND / 2);
         h.acquire("k", wait);
-        let (index, _) = h.all_lines().pop().expect("sent");
-        let id = h.sockets[&index].id;
+        let (slot, _) = h.all_lines().pop().expect("sent");
+        let id = h.sockets[&slot].id;
+        let other = 1 - slot;
 
         // The request is unanswered, so the client pings its connection.
-        h.advance(SECOND - 1);
+        h.advance(BUSY_PING_INTERVAL - 1);
         assert_eq!(h.all_lines(), []);
         h.advance(1);
-        assert_eq!(h.line(index), "P #2");
+        assert_eq!(h.line(slot), "P #2");
 
         // The ping is unanswered too, so it pings the other connection.
-        h.advance(SECOND - 1);
+        h.advance(STALL_DELAY - 1);
         assert_eq!(h.all_lines(), []);
         h.advance(1);
-        assert_eq!(h.all_lines(), [(1 - index, "P #3".to_owned())]);
+        assert_eq!(h.all_lines(), [(other, "P #3".to_owned())]);
 
         // The pong moves the request, and closes no connection.
-        h.reply(1 - index, "P #3");
-        assert!(h.line(1 - index).ends_with(" #1.1"));
-        assert_eq!((h.sockets[&index].id, h.dials.len()), (id, 2));
+        h.reply(other, "P #3");
+        assert!(h.line(other).ends_with(" #1.1"));
+        assert_eq!(h.sockets[&slot].id, id);
+        assert_eq!(h.dials.len(), 2);
     }
 }
 
@@ -118,7 +120,7 @@ fn request_moves_from_silent_standby_to_another() {
     assert_eq!(h.line(1), "A k 30 0 #1");
 
     // The connection stalls, and the client pings the other standby.
-    h.advance(2 * SECOND);
+    h.advance(BUSY_PING_INTERVAL + STALL_DELAY);
     let ping = h.lines(0).pop().expect("a ping");
     h.reply(0, &ping);
     assert_eq!(h.line(0), "A k 30 0 #1.1");
@@ -150,7 +152,7 @@ fn round_robin_skips_down_connections() {
     let mut sent = Vec::new();
     for key in ["k", "l", "m", "n"] {
         h.acquire(key, Wait::Forever);
-        sent.extend(h.all_lines().into_iter().map(|(index, _)| index));
+        sent.extend(h.all_lines().into_iter().map(|(slot, _)| slot));
     }
     assert_eq!(sent, [2, 0, 2, 0]);
 }
@@ -170,12 +172,15 @@ fn reconnects_immediately_then_with_jitter() {
         }
     }
 
-    let dials = h.dials.iter().filter(|(_, index)| *index == 0);
+    let dials = h.dials.iter().filter(|(_, slot)| *slot == 0);
     let times: Vec<Micros> = dials.map(|(at, _)| *at - start).collect();
     assert_eq!(times[0], 0);
     for pair in times.windows(2) {
         let gap = pair[1] - pair[0];
-        assert!((2_700 * MS..=3_300 * MS).contains(&gap), "{gap}");
+        assert!(
+            (EARLIEST_RECONNECT..=LATEST_RECONNECT).contains(&gap),
+            "{gap}"
+        );
     }
 }
 
@@ -203,7 +208,7 @@ fn handshake_times_out() {
     let id = h.sockets[&0].id;
     h.connect(0);
 
-    h.advance(3 * SECOND - 1);
+    h.advance(CONNECT_TIMEOUT - 1);
     assert_eq!(h.sockets[&0].id, id);
     h.advance(1);
     assert_ne!(h.sockets.get(&0).map(|socket| socket.id), Some(id));
@@ -215,7 +220,8 @@ fn longer_connect_timeout_allows_slow_handshake() {
     let mut h = Harness::with(&["a:1"], |config| config.connect_timeout = timeout);
     h.advance(5 * SECOND);
     h.accept_all();
-    assert_eq!((h.sockets.len(), h.resets), (2, 0));
+    assert_eq!(h.sockets.len(), 2);
+    assert_eq!(h.resets, 0);
 }
 
 #[test]
@@ -223,12 +229,12 @@ fn protocol_error_drops_connection() {
     for garbage in ["hello", "A k", "K k ok", "A k x #1", "A other 5 #1"] {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.acquire("k", Wait::Forever);
-        let (index, line) = h.all_lines().pop().expect("sent");
+        let (slot, line) = h.all_lines().pop().expect("sent");
         assert_eq!(line, "A k 30 0 #1");
 
-        let id = h.sockets[&index].id;
-        h.reply(index, garbage);
-        assert_ne!(h.sockets[&index].id, id, "{garbage}");
+        let id = h.sockets[&slot].id;
+        h.reply(slot, garbage);
+        assert_ne!(h.sockets[&slot].id, id, "{garbage}");
         assert_eq!(h.result(call), None, "retried after {garbage}");
         let (_, line) = h.all_lines().pop().expect("sent again");
         assert_eq!(line, "A k 30 0 #1.1");
@@ -254,14 +260,14 @@ fn reassembles_fragmented_replies() {
     let calls: Vec<CallId> = (0..4).map(|_| h.acquire("k", Wait::Forever)).collect();
 
     let mut replies = BTreeMap::<PoolSlot, String>::new();
-    for (index, line) in h.all_lines() {
+    for (slot, line) in h.all_lines() {
         let reply = format!("A k 5{} {}\r\n", tag(&line).len(), tag(&line));
-        replies.entry(index).or_default().push_str(&reply);
+        replies.entry(slot).or_default().push_str(&reply);
     }
 
     // Deliver the replies one byte at a time.
-    for (index, bytes) in replies {
-        let id = h.sockets[&index].id;
+    for (slot, bytes) in replies {
+        let id = h.sockets[&slot].id;
         for byte in bytes.as_bytes() {
             h.session.handle_bytes(id, &[*byte], h.now);
         }
@@ -291,7 +297,7 @@ fn tls_failure_omits_server_hint() {
         h.session.handle_disconnected(id, failure, h.now);
         h.pump();
 
-        h.advance(3 * SECOND);
+        h.advance(RETRY_FOR);
         let Some(Err(error)) = h.result(call) else {
             panic!("there is no server");
         };
@@ -330,7 +336,7 @@ fn only_refusal_by_remote_address_mentions_loopback() {
         h.session.handle_disconnected(id, failure.clone(), h.now);
         h.pump();
 
-        h.advance(3 * SECOND);
+        h.advance(RETRY_FOR);
         let Some(Err(error)) = h.result(call) else {
             panic!("there is no server");
         };

@@ -3,12 +3,16 @@
 use super::*;
 
 const OPTION: &str = "release_after_disconnect=0.8";
+/// The value of the option.
+const DELAY: Micros = 800 * MS;
+/// The time from a disconnect until the lock is reported lost, an eighth ahead of the server.
+const LOST_AFTER: Micros = DELAY - DELAY / 8;
 
 /// Sends an acquire with the option, and returns its call, slot and line.
 fn request(h: &mut Harness, lease_ms: u64) -> (CallId, PoolSlot, String) {
     let mut command = acquire("k", lease_ms, Wait::Forever);
     if let Command::Acquire { options, .. } = &mut command {
-        options.release_after_disconnect = Some(Millis(800));
+        options.release_after_disconnect = Some(Millis(DELAY / MS));
     }
 
     let call = h.submit(command);
@@ -46,8 +50,8 @@ fn only_a_request_sent_after_the_disconnect_confirms_the_lock() {
     h.disconnect(slot);
     h.reply(other, &earlier);
 
-    h.advance(700 * MS - 1);
-    assert_eq!(h.status(lock).remaining, 100 * MS + 1);
+    h.advance(LOST_AFTER - 1);
+    assert_eq!(h.status(lock).remaining, DELAY - LOST_AFTER + 1);
     h.advance(1);
     assert_eq!(h.lost, [(lock, LostReason::Unconfirmed)]);
 }
@@ -63,9 +67,16 @@ fn second_disconnect_counts_from_the_first_unless_that_was_confirmed() {
             h.reply(other, &reply);
         }
 
-        h.advance(400 * MS);
+        let between = 400 * MS;
+        h.advance(between);
         h.disconnect(other);
-        h.advance(if confirmed { 700 * MS } else { 300 * MS } - 1);
+
+        let left = if confirmed {
+            LOST_AFTER
+        } else {
+            LOST_AFTER - between
+        };
+        h.advance(left - 1);
         assert_eq!(h.lost, []);
         h.advance(1);
         assert_eq!(h.lost.len(), 1);
@@ -79,7 +90,7 @@ fn connection_that_never_used_the_option_does_not_matter() {
 
     h.disconnect(1 - slot);
     h.advance(SECOND);
-    assert_eq!(h.status(lock).remaining, 800 * MS);
+    assert_eq!(h.status(lock).remaining, DELAY);
 }
 
 #[test]
@@ -125,7 +136,7 @@ fn cancelled_renewal_does_not_replace_the_verification() {
     assert_eq!(h.error(call), ErrorKind::Cancelled);
     h.all_lines();
 
-    h.advance(SECOND);
+    h.advance(VERIFY_INTERVAL);
     let verification = format!("K k 100 0.001 {OPTION} ");
     let lines = h.all_lines();
     assert!(
@@ -166,7 +177,7 @@ fn close_waits_until_detach_has_turned_the_option_off() {
     h.submit(Command::Close);
     h.all_lines();
 
-    h.advance(200 * MS);
+    h.advance(RETRANSMIT_INTERVAL);
     let (slot, line) = h.all_lines().pop().expect("a retransmission");
     assert!(line.starts_with("K k 100 0.001 release_after_disconnect=0 #"));
     assert!(!h.finished);

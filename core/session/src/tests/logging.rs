@@ -143,7 +143,8 @@ fn campaign_for_own_key_does_not_warn() {
     };
     h.submit(Command::Campaign { key, options });
 
-    assert_eq!(h.all_lines()[0].1, "A k 30 0 campaign=1 #2");
+    let (_, request) = &h.all_lines()[0];
+    assert_eq!(request, "A k 30 0 campaign=1 #2");
     assert_eq!(self_waits_after(&mut h, 20), 0);
 }
 
@@ -320,7 +321,7 @@ fn holder_check_that_fails_or_comes_too_late_is_ignored() {
     ] {
         let mut h = Harness::connected(&["a:1"]);
         h.acquire("k", wait_ms(10_000));
-        h.advance_alive(5 * SECOND);
+        h.advance_alive(WAIT_WARNING);
         let (slot, line) = h.all_lines().pop().unwrap();
         assert_eq!(line, format!("B k 100 quiet=1 {}", tag(&line)));
 
@@ -328,7 +329,7 @@ fn holder_check_that_fails_or_comes_too_late_is_ignored() {
             h.reply(slot, &reply.replace("#2", tag(&line)));
         }
 
-        h.advance_alive(5 * SECOND);
+        h.advance_alive(HOLDER_CHECK_TIMEOUT);
         assert_eq!(h.all_lines(), []);
         assert_eq!(h.session.in_flight(), waiting);
         assert_eq!(warnings(&mut h), [""; 0]);
@@ -341,7 +342,8 @@ impl Harness {
         let describe = |record: &crate::LogRecord| {
             let (outcome, duration) = record.outcome.zip(record.duration)?;
             assert_eq!(record.level, LogLevel::Debug);
-            let (event, key) = (record.event, record.key.as_ref()?.escape_ascii());
+            let event = record.event;
+            let key = record.key.as_ref()?.escape_ascii();
             let token = record.token.map_or(0, Token::get);
             Some(format!("{event} {key} {outcome} {token} {duration:?}"))
         };

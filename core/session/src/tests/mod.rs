@@ -47,6 +47,7 @@ mod split_brain;
 use super::time::{MILLISECOND as MS, SECOND, from_duration};
 use super::*;
 use crate::Address;
+use crate::durations::*;
 use crate::error::ErrorKind;
 use crate::io::PoolSlot;
 use crate::types::{FollowRedirects, KeyState};
@@ -54,6 +55,15 @@ use fairlock_protocol::{ClientId, ErrorCode, Key, Millis, Token, Wait};
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
+
+/// The harness's `retry_for`, which is the default.
+const RETRY_FOR: Micros = 3 * SECOND;
+/// The harness's `connect_timeout`.
+const CONNECT_TIMEOUT: Micros = 3 * SECOND;
+/// The shortest time until the next attempt to connect, given the jitter.
+const EARLIEST_RECONNECT: Micros = RECONNECT_INTERVAL * 9 / 10;
+/// The longest time until the next attempt to connect, given the jitter.
+const LATEST_RECONNECT: Micros = RECONNECT_INTERVAL * 11 / 10;
 
 /// Drives a session and records its output.
 struct Harness {
@@ -193,7 +203,7 @@ impl Harness {
         let until = self.now + time;
         while self.now < until {
             self.advance((until - self.now).min(10 * MS));
-            for slot in self.sockets.keys().copied().collect::<Vec<_>>() {
+            for slot in self.slots() {
                 let lines = &mut self.sockets.get_mut(&slot).expect("open").lines;
                 let pings: Vec<_> = lines.extract_if(.., |line| line.starts_with('P')).collect();
                 for ping in &pings {
@@ -201,6 +211,11 @@ impl Harness {
                 }
             }
         }
+    }
+
+    /// Returns the slots that have a connection or a connection attempt.
+    fn slots(&self) -> Vec<PoolSlot> {
+        self.sockets.keys().copied().collect()
     }
 
     /// Fails the slot's connection attempt, unless it has already succeeded.
@@ -246,7 +261,7 @@ impl Harness {
     }
 
     fn accept_all(&mut self) {
-        for slot in self.sockets.keys().copied().collect::<Vec<_>>() {
+        for slot in self.slots() {
             if !self.sockets[&slot].connected {
                 self.accept(slot);
             }
@@ -357,7 +372,7 @@ fn default_config(servers: &[&str]) -> SessionConfig {
         name: b"me".to_vec(),
         secret: None,
         servers: servers.iter().map(parse).collect(),
-        connect_timeout: Duration::from_secs(3),
+        connect_timeout: Duration::from_micros(CONNECT_TIMEOUT),
         retry_for: crate::config::DEFAULT_RETRY_FOR,
         namespace: Namespace::default(),
         supports_tls: true,
@@ -407,6 +422,11 @@ fn attach(key: &str, number: u64) -> Command {
 /// Returns the tag of a request, including the `#`.
 fn tag(line: &str) -> &str {
     line.rsplit(' ').next().expect("a field")
+}
+
+/// Returns the first two fields of a request, with which its replies start.
+fn opcode_and_key(line: &str) -> String {
+    Vec::from_iter(line.split(' ').take(2)).join(" ")
 }
 
 fn token(number: u64) -> Token {

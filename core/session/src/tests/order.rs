@@ -4,7 +4,10 @@ use super::*;
 
 /// Submits one call of each kind for the key `k`.
 fn submit_all(h: &mut Harness) {
-    let (key, token, lease) = (|| Key::new(b"k").expect("a key"), token(7), Millis(1000));
+    let key = || Key::new(b"k").expect("a key");
+    let token = token(7);
+    let lease = Millis(1000);
+
     h.acquire("k", Wait::Forever);
     h.submit(Command::Renew {
         key: key(),
@@ -76,7 +79,7 @@ fn retransmission_does_not_move_key() {
     h.submit(Command::ReleaseLock { lock });
 
     // Only the copy of the release takes the other connection.
-    h.advance(200 * MS);
+    h.advance(RETRANSMIT_INTERVAL);
     h.acquire("k", Wait::Forever);
     assert_eq!(opcodes(&mut h, 0), "ARA");
     assert_eq!(opcodes(&mut h, 1), "R");

@@ -6,30 +6,32 @@ use super::*;
 fn serve(h: &mut Harness, is_up: impl Fn(Timestamp) -> bool, until: Timestamp) {
     while h.now < until {
         let up = is_up(h.now);
-        for index in h.sockets.keys().copied().collect::<Vec<_>>() {
-            let Some(socket) = h.sockets.get(&index) else {
+        for slot in h.slots() {
+            let Some(socket) = h.sockets.get(&slot) else {
                 continue;
             };
             match (socket.connected, up) {
-                (true, false) => h.disconnect(index),
-                (false, false) => h.refuse(index),
+                (true, false) => h.disconnect(slot),
+                (false, false) => h.refuse(slot),
                 (false, true) => {
-                    h.accept(index);
+                    h.accept(slot);
                 }
                 (true, true) => {}
             }
         }
 
         if up {
-            for (index, line) in h.all_lines() {
+            for (slot, line) in h.all_lines() {
                 let fields: Vec<&str> = line.split(' ').collect();
                 let reply = match fields[0] {
-                    "K" | "R" | "C" => format!("{} {} ok {}", fields[0], fields[1], tag(&line)),
+                    opcode @ ("K" | "R" | "C") => {
+                        format!("{opcode} {} ok {}", fields[1], tag(&line))
+                    }
                     "P" => line.clone(),
                     other => panic!("{other}"),
                 };
-                if h.sockets.contains_key(&index) {
-                    h.reply(index, &reply);
+                if h.sockets.contains_key(&slot) {
+                    h.reply(slot, &reply);
                 }
             }
         }
@@ -43,23 +45,27 @@ fn serve(h: &mut Harness, is_up: impl Fn(Timestamp) -> bool, until: Timestamp) {
 fn keep_alive_survives_short_restart() {
     let mut lost = Vec::new();
     for lease in [1_000, 2_000, 3_000, 4_000, 5_000, 6_000] {
-        let mut times = 0;
+        let mut losses = 0;
         for seed in 0..50 {
             let mut h = Harness::with(&["a:1"], |config| config.seed = seed);
             h.accept_all();
             h.hold("k", lease, true);
 
             // The server is down for 50 ms. The seeds spread that over one interval of renewal.
-            let gone = h.now + seed * lease * MS / 150;
-            let until = gone + 2 * lease * MS;
-            serve(&mut h, |now| !(gone..gone + 50 * MS).contains(&now), until);
-            times += usize::from(!h.lost.is_empty());
+            let down_at = h.now + seed * lease * MS / (3 * 50);
+            let outage = down_at..down_at + 50 * MS;
+            serve(
+                &mut h,
+                |now| !outage.contains(&now),
+                down_at + 2 * lease * MS,
+            );
+            losses += usize::from(!h.lost.is_empty());
         }
-        lost.push((lease, times));
+        lost.push((lease, losses));
     }
 
     assert!(
-        lost.iter().all(|(_, times)| *times == 0),
+        lost.iter().all(|(_, losses)| *losses == 0),
         "lost of 50: {lost:?}"
     );
 }
@@ -75,9 +81,10 @@ fn release_survives_two_restarts() {
         let begin = h.now;
         let call = h.submit(Command::ReleaseLock { lock: grant.lock });
         // The second outage covers the time of the regular reconnect.
-        let down =
-            |now| now < begin + 50 * MS || (begin + 2_600 * MS..begin + 3_350 * MS).contains(&now);
-        serve(&mut h, |now| !down(now), begin + 6 * SECOND);
+        let second_outage =
+            begin + EARLIEST_RECONNECT - 100 * MS..begin + LATEST_RECONNECT + 50 * MS;
+        let is_down = |now| now < begin + 50 * MS || second_outage.contains(&now);
+        serve(&mut h, |now| !is_down(now), begin + 6 * SECOND);
         failed += usize::from(h.result(call) != Some(Ok(CallOutcome::Confirmed)));
     }
 
@@ -121,19 +128,19 @@ fn call_survives_crash_behind_load_balancer() {
         format!("H 1 role=active node={node} active={node} peers=n0:1,n1:1,n2:1 server=0")
     };
     let mut h = Harness::new(&["svc:1"]);
-    for index in [0, 1] {
-        h.connect(index);
-        h.reply(index, &hello("n0:1"));
+    for slot in [0, 1] {
+        h.connect(slot);
+        h.reply(slot, &hello("n0:1"));
     }
 
     let call = h.acquire("k", Wait::Forever);
     h.advance(SECOND);
 
     // The node crashes, and the load balancer switches to the next one.
-    for index in [1, 0] {
-        h.disconnect(index);
+    for slot in [1, 0] {
+        h.disconnect(slot);
     }
-    h.advance(20 * MS);
+    h.advance(BACKOFF_STEP);
     h.connect(1);
     h.reply(1, &hello("n1:1"));
 
@@ -151,5 +158,6 @@ fn full_session_accepts_release_and_close() {
 
     let releasing = h.submit(Command::ReleaseLock { lock: grant.lock });
     let closing = h.submit(Command::Close);
-    assert_eq!((h.result(releasing), h.result(closing)), (None, None));
+    assert_eq!(h.result(releasing), None);
+    assert_eq!(h.result(closing), None);
 }

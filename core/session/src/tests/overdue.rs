@@ -5,7 +5,7 @@ use super::*;
 /// Refuses every connection for `time`.
 fn stay_down(h: &mut Harness, time: Micros) {
     for _ in 0..time / (10 * MS) {
-        for slot in Vec::from_iter(h.sockets.keys().copied()) {
+        for slot in h.slots() {
             h.disconnect(slot);
         }
         h.advance(10 * MS);
@@ -25,12 +25,19 @@ fn come_back(h: &mut Harness) -> PoolSlot {
 /// Confirms releases and cancels until none is left, and returns them without their tags.
 fn confirm_all(h: &mut Harness, slot: PoolSlot) -> Vec<String> {
     let mut requests = Vec::new();
-    while let lines @ [_, ..] = &h.lines(slot)[..] {
+    loop {
+        let lines = h.lines(slot);
+        if lines.is_empty() {
+            break;
+        }
+
         for line in lines {
-            h.reply(slot, &format!("{} ok {}", &line[..3], tag(line)));
-            requests.push(line[..line.len() - tag(line).len() - 1].to_owned());
+            let (request, tag) = line.rsplit_once(' ').expect("a tag");
+            h.reply(slot, &format!("{} ok {tag}", opcode_and_key(&line)));
+            requests.push(request.to_owned());
         }
     }
+
     requests.sort();
     requests
 }
@@ -50,8 +57,11 @@ fn every_kind_of_release_arrives_after_outage() {
     h.session.drop_lock(dropped, h.now);
     h.submit(Command::FinishLock { lock: lost });
     h.cancel(waiting);
-    let (key, token, force) = (Key::new(b"e").expect("a key"), token(7), true);
-    h.submit(Command::Release { key, token, force });
+    h.submit(Command::Release {
+        key: Key::new(b"e").expect("a key"),
+        token: token(7),
+        force: true,
+    });
 
     stay_down(&mut h, 60 * SECOND);
     assert_eq!(h.error(release), ErrorKind::ReleaseUnconfirmed);
@@ -80,15 +90,13 @@ fn unavailable_node_receives_one_overdue_release_at_a_time() {
 
     // The releases become overdue after 25 rounds, when their timeout has passed.
     for round in 0..100 {
-        h.advance(200 * MS);
+        h.advance(RETRANSMIT_INTERVAL);
         let mut releases = 0;
         for line in h.lines(0) {
             if line.starts_with('R') {
                 releases += 1;
-                h.reply(
-                    0,
-                    &format!("E {} unavailable {} no", &line[..3], tag(&line)),
-                );
+                let request = opcode_and_key(&line);
+                h.reply(0, &format!("E {request} unavailable {} no", tag(&line)));
             } else {
                 h.reply(0, &line);
             }
@@ -99,7 +107,7 @@ fn unavailable_node_receives_one_overdue_release_at_a_time() {
     let failures = h.logs.iter().filter(|log| log.event == "release_failed");
     assert_eq!(failures.count(), 3);
 
-    h.advance(200 * MS);
+    h.advance(RETRANSMIT_INTERVAL);
     assert_eq!(confirm_all(&mut h, 0), ["R a 100", "R b 100", "R c 100"]);
 }
 
@@ -108,7 +116,7 @@ fn overdue_release_does_not_keep_a_closed_session() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold("k", 3_600_000, false).lock;
     h.submit(Command::ReleaseLock { lock });
-    stay_down(&mut h, 6 * SECOND);
+    stay_down(&mut h, RETRANSMIT_TIMEOUT + SECOND);
 
     h.submit(Command::Close);
     assert!(h.finished);

@@ -43,18 +43,19 @@ const STATUS_OF_B: &str = "S role=active node=b:1 active=b:1 term=2 held=0 waiti
 
 /// Appends the request's tag, except to a status reply.
 fn tagged(line: &str, request: &str) -> String {
-    match line.starts_with('S') {
-        true => line.to_owned(),
-        false => format!("{line} {}", tag(request)),
+    if line.starts_with('S') {
+        line.to_owned()
+    } else {
+        format!("{line} {}", tag(request))
     }
 }
 
 /// Replies to `request` with `row`, unless that is empty, and then with `end`.
-fn answer(h: &mut Harness, index: PoolSlot, request: &str, row: &str, end: &str) {
+fn answer(h: &mut Harness, slot: PoolSlot, request: &str, row: &str, end: &str) {
     if !row.is_empty() {
-        h.reply(index, &tagged(row, request));
+        h.reply(slot, &tagged(row, request));
     }
-    h.reply(index, &tagged(end, request));
+    h.reply(slot, &tagged(end, request));
 }
 
 #[test]
@@ -85,7 +86,8 @@ fn superseded_reply_is_ignored() {
 
             answer(&mut h, 1, &second, row, end);
             assert_eq!(h.result(call), Some(expected), "{second}");
-            assert!(h.session.cx.router.is_empty() && h.session.in_flight() == 0);
+            assert!(h.session.cx.router.is_empty());
+            assert_eq!(h.session.in_flight(), 0);
         }
     }
 }

@@ -64,6 +64,31 @@ struct Lifecycle {
     collected: Vec<LockId>,
 }
 
+/// A way in which an application gives up the handle of a lock.
+#[derive(Clone, Copy, PartialEq)]
+enum Ending {
+    Collect,
+    Discard,
+    Release,
+    Finish,
+    Drop,
+}
+
+impl Ending {
+    fn random(rng: &mut Rng) -> Ending {
+        // A collected lock blocks its key for long, so that is rare.
+        match rng.below(40) {
+            0 => Ending::Collect,
+            number => match number % 4 {
+                0 => Ending::Discard,
+                1 => Ending::Release,
+                2 => Ending::Finish,
+                _ => Ending::Drop,
+            },
+        }
+    }
+}
+
 struct Simulation {
     seed: u64,
     now: Timestamp,
@@ -119,7 +144,9 @@ impl Simulation {
             delivered: BTreeSet::new(),
         };
 
-        (0..CLIENTS).for_each(|_| sim.add_client());
+        for _ in 0..CLIENTS {
+            sim.add_client();
+        }
         sim
     }
 
@@ -164,24 +191,36 @@ impl Simulation {
         }
     }
 
-    /// Gives up the handle of a client's oldest lock, in one of the possible ways.
-    fn end_lock(&mut self, client: usize, way: u64) {
+    /// Gives up the handle of a client's oldest lock.
+    fn end_lock(&mut self, client: usize, ending: Ending) {
         let (lock, token, _) = self.locks[client].remove(0);
-        let (session, lifecycle) = (&mut self.sessions[client], &mut self.lifecycles[client]);
-        if way == 0 {
-            session.handle_collected(lock, self.now);
-            return lifecycle.collected.push(lock);
+        if ending != Ending::Collect {
+            self.lifecycles[client].owed.insert(token);
+            self.delivered.remove(&token);
         }
 
-        lifecycle.owed.insert(token);
-        self.delivered.remove(&token);
-        match way % 4 {
-            0 => return session.discard_lock(lock, self.now),
-            1 => _ = self.submit(client, Command::ReleaseLock { lock }),
-            2 => _ = self.submit(client, Command::FinishLock { lock }),
-            _ => {}
+        match ending {
+            Ending::Collect => {
+                self.sessions[client].handle_collected(lock, self.now);
+                self.lifecycles[client].collected.push(lock);
+            }
+            Ending::Discard => self.sessions[client].discard_lock(lock, self.now),
+            Ending::Release => {
+                self.submit(client, Command::ReleaseLock { lock });
+                self.sessions[client].drop_lock(lock, self.now);
+            }
+            Ending::Finish => {
+                self.submit(client, Command::FinishLock { lock });
+                self.sessions[client].drop_lock(lock, self.now);
+            }
+            Ending::Drop => self.sessions[client].drop_lock(lock, self.now),
         }
-        self.sessions[client].drop_lock(lock, self.now);
+    }
+
+    fn run(&mut self, time: Micros) {
+        for _ in 0..time / MS {
+            self.step();
+        }
     }
 
     /// Advances the simulation by 1 ms, and checks its invariants.
@@ -208,7 +247,8 @@ impl Simulation {
     fn inject_faults(&mut self) {
         // Locks are held only briefly, so few outages would otherwise delay a release.
         let is_holding = self.locks.iter().any(|locks| !locks.is_empty());
-        if self.now >= self.down_until && self.rng.once_in(if is_holding { 200 } else { 8000 }) {
+        let mean_uptime_ms = if is_holding { 200 } else { 8000 };
+        if self.now >= self.down_until && self.rng.once_in(mean_uptime_ms) {
             self.restart();
         }
 
@@ -234,9 +274,8 @@ impl Simulation {
                 self.sessions[client].check_invariants();
             }
             if self.rng.once_in(15) && !self.locks[client].is_empty() {
-                // A collected lock blocks its key for long, so that is rare.
-                let way = self.rng.below(40);
-                self.end_lock(client, way);
+                let ending = Ending::random(&mut self.rng);
+                self.end_lock(client, ending);
                 self.sessions[client].check_invariants();
             }
             self.pump(client);
@@ -286,16 +325,17 @@ impl Simulation {
             log: false,
         };
 
-        let command = match self.rng.once_in(4) {
-            true => Command::Campaign { key, options },
-            false => Command::Acquire { key, options },
+        let command = if self.rng.once_in(4) {
+            Command::Campaign { key, options }
+        } else {
+            Command::Acquire { key, options }
         };
 
         let call = self.submit(client, command);
         self.acquires[client].push(call);
         if let Wait::For(time) = wait {
             // Allow for the reply grace period and one clock tick.
-            let end = self.now + time.0 * MS + SECOND + MS;
+            let end = self.now + time.0 * MS + REPLY_GRACE + MS;
             self.deadlines.insert((client, call), end);
         }
     }
@@ -308,7 +348,8 @@ impl Simulation {
             return;
         }
 
-        let (client, id) = (path.client, path.id);
+        let client = path.client;
+        let id = path.id;
         match kind {
             // Both ends notice immediately.
             0 => {
@@ -436,55 +477,66 @@ impl Simulation {
         }
     }
 
+    /// Delivers the lines that are due, and removes the paths that both ends have closed.
     fn deliver(&mut self) {
-        let now = self.now;
         for index in 0..self.paths.len() {
-            loop {
-                let path = &mut self.paths[index];
-                if path.stalled_until > now {
-                    break;
-                }
-                if !path.server_closed && path.up.front().is_some_and(|(at, _)| *at <= now) {
-                    let (_, text) = path.up.pop_front().expect("a line");
-                    if text.starts_with('H') {
-                        let hello = "H 1 role=active node=a:1 active=a:1 peers=a:1 server=0\n";
-                        path.down.push_back((now + MS, hello.to_owned()));
-                    } else {
-                        if let Some(token) = released_token(&text) {
-                            self.lifecycles[path.client].owed.remove(&token);
-                        }
-                        self.model.handle(path.socket, &text, now);
-                        self.route_replies();
-                    }
-                } else if !path.client_closed && path.down.front().is_some_and(|(at, _)| *at <= now)
-                {
-                    let (_, text) = path.down.pop_front().expect("a line");
-                    let (client, id) = (path.client, path.id);
-                    self.sessions[client].handle_bytes(id, text.as_bytes(), now);
-                    self.pump(client);
-                } else {
-                    break;
-                }
-            }
-
-            let path = &mut self.paths[index];
-            if path.client_closed && !path.server_closed && path.up.is_empty() {
-                path.server_closed = true;
-                self.model.close(path.socket, now);
-            } else if path.server_closed
-                && !path.client_closed
-                && path.down.is_empty()
-                && path.stalled_until <= now
-            {
-                path.client_closed = true;
-                let (client, id) = (path.client, path.id);
-                self.sessions[client].handle_disconnected(id, io_error("ended"), now);
-                self.pump(client);
-            }
+            while self.deliver_line(index) {}
+            self.propagate_close(index);
         }
-
         self.paths
             .retain(|path| !(path.client_closed && path.server_closed));
+    }
+
+    /// Delivers one line on a path, in either direction. Returns whether one was due.
+    fn deliver_line(&mut self, index: usize) -> bool {
+        let now = self.now;
+        let path = &mut self.paths[index];
+        if path.stalled_until > now {
+            return false;
+        }
+
+        if !path.server_closed && path.up.front().is_some_and(|(at, _)| *at <= now) {
+            let (_, text) = path.up.pop_front().expect("a line");
+            if text.starts_with('H') {
+                let hello = "H 1 role=active node=a:1 active=a:1 peers=a:1 server=0\n";
+                path.down.push_back((now + MS, hello.to_owned()));
+            } else {
+                if let Some(token) = released_token(&text) {
+                    self.lifecycles[path.client].owed.remove(&token);
+                }
+                self.model.handle(path.socket, &text, now);
+                self.route_replies();
+            }
+            return true;
+        }
+
+        if !path.client_closed && path.down.front().is_some_and(|(at, _)| *at <= now) {
+            let (_, text) = path.down.pop_front().expect("a line");
+            let client = path.client;
+            self.sessions[client].handle_bytes(path.id, text.as_bytes(), now);
+            self.pump(client);
+            return true;
+        }
+        false
+    }
+
+    /// Lets one end of a path notice that the other has closed, after the last line in transit.
+    fn propagate_close(&mut self, index: usize) {
+        let now = self.now;
+        let path = &mut self.paths[index];
+        if path.client_closed && !path.server_closed && path.up.is_empty() {
+            path.server_closed = true;
+            self.model.close(path.socket, now);
+        } else if path.server_closed
+            && !path.client_closed
+            && path.down.is_empty()
+            && path.stalled_until <= now
+        {
+            path.client_closed = true;
+            let client = path.client;
+            self.sessions[client].handle_disconnected(path.id, io_error("ended"), now);
+            self.pump(client);
+        }
     }
 
     /// Puts the server's replies on their paths, with random delays that preserve their order.
@@ -544,12 +596,32 @@ impl Simulation {
         }
 
         // Let clients reconnect and the leases of unconfirmed releases expire.
-        for _ in 0..9_000 {
-            self.step();
-        }
+        self.run(9 * SECOND);
+        self.check_agreement();
+
+        self.abandon_calls_and_locks();
+        self.run(100 * MS);
         for client in self.running() {
-            let (session, lifecycle) = (&self.sessions[client], &self.lifecycles[client]);
+            let entries = self.model.entries(client).len();
+            let collected = self.lifecycles[client].collected.len();
+            assert!(entries <= collected, "leaked on the server");
+            // Only closing ends a collected lock that has `keep_alive`.
+            if self.sessions[client].lock_count() > 0 {
+                self.close(client);
+            }
+        }
+
+        self.run(LINGER + MS);
+        self.check_no_leaks();
+    }
+
+    /// Checks that the server has each client's requests and grants, and no others.
+    fn check_agreement(&self) {
+        for client in self.running() {
+            let session = &self.sessions[client];
+            let lifecycle = &self.lifecycles[client];
             assert!(lifecycle.owed.is_empty(), "a release did not arrive");
+
             let handles = self.locks[client].iter().map(|(lock, ..)| lock);
             let locks = handles.chain(&lifecycle.collected);
             let held = locks
@@ -564,35 +636,28 @@ impl Simulation {
                 "{entries} server entries, expected {known} to {at_most}"
             );
         }
+    }
+
+    /// Cancels every acquire and drops every lock.
+    fn abandon_calls_and_locks(&mut self) {
         for client in 0..self.sessions.len() {
             for call in self.acquires[client].clone() {
                 self.sessions[client].cancel(call, self.now);
                 self.sessions[client].check_invariants();
             }
             while !self.locks[client].is_empty() {
-                self.end_lock(client, 3);
+                self.end_lock(client, Ending::Drop);
                 self.sessions[client].check_invariants();
             }
             self.pump(client);
         }
-        for _ in 0..100 {
-            self.step();
-        }
-        for client in self.running() {
-            let (session, lifecycle) = (&self.sessions[client], &self.lifecycles[client]);
-            let entries = self.model.entries(client).len();
-            assert!(entries <= lifecycle.collected.len(), "leaked on the server");
-            // Only closing ends a collected lock that has `keep_alive`.
-            if session.lock_count() > 0 {
-                self.close(client);
-            }
-        }
-        for _ in 0..=LINGER / MS {
-            self.step();
-        }
+    }
+
+    fn check_no_leaks(&self) {
         assert!(self.calls.iter().all(BTreeSet::is_empty), "a call hangs");
         for session in &self.sessions {
-            assert_eq!(session.in_flight() + session.lock_count(), 0);
+            assert_eq!(session.in_flight(), 0);
+            assert_eq!(session.lock_count(), 0);
             assert!(session.cx.router.is_empty());
             assert!(session.cx.locks.next_deadline().is_none());
             assert!(session.cx.scheduler.next_deadline().is_none());
@@ -617,9 +682,7 @@ fn invariants_hold_under_network_faults() {
     for seed in fairlock_test_seeds::seeds(1..25) {
         let ended = std::panic::catch_unwind(|| {
             let mut sim = Simulation::new(seed);
-            for _ in 0..30_000 {
-                sim.step();
-            }
+            sim.run(30 * SECOND);
             sim.end();
             sim.granted
         });

@@ -6,7 +6,9 @@ const NODES: [&str; 5] = ["a:1", "b:1", "c:1", "d:1", "e:1"];
 
 /// Returns one command of each kind.
 fn commands() -> [Command; 6] {
-    let (key, token, lease) = (|| Key::new(b"k").expect("a key"), token(7), Millis(1000));
+    let key = || Key::new(b"k").expect("a key");
+    let token = token(7);
+    let lease = Millis(1000);
     [
         acquire("k", 30_000, Wait::No),
         acquire("k", 30_000, wait_ms(900)),
@@ -52,7 +54,7 @@ impl Cluster {
     /// Accepts the client's dials and answers its requests for `time`.
     fn run(&mut self, h: &mut Harness, time: Micros) {
         for _ in 0..time / (10 * MS) {
-            for slot in h.sockets.keys().copied().collect::<Vec<_>>() {
+            for slot in h.slots() {
                 if !h.sockets[&slot].connected {
                     self.accept(h, slot);
                 }
@@ -88,17 +90,17 @@ impl Cluster {
             _ if self.minority.contains(&node) => ("standby", "-"),
             _ => ("standby", NODES[self.active]),
         };
-        let (node, peers) = (NODES[node], NODES.join(","));
+        let node = NODES[node];
+        let peers = NODES.join(",");
+        let hello = format!("H 1 role={role} node={node} active={active} peers={peers} server=0");
         h.connect(slot);
-        h.reply(
-            slot,
-            &format!("H 1 role={role} node={node} active={active} peers={peers} server=0"),
-        );
+        h.reply(slot, &hello);
     }
 
     /// Returns the reply of `node` to a request, unless it defers the request.
     fn reply(&self, node: usize, line: &str) -> Option<String> {
-        let (opcode, tag) = (&line[..1], tag(line));
+        let opcode = &line[..1];
+        let tag = tag(line);
         Some(match opcode {
             "P" => line.to_owned(),
             "S" => format!(
@@ -190,7 +192,8 @@ fn call_replaces_silent_connections() {
             let mut cluster = Cluster::default();
             let mut h = cluster.client(&NODES[..seeds]);
 
-            (cluster.active, cluster.blocked) = (active, blocked.clone());
+            cluster.active = active;
+            cluster.blocked = blocked.clone();
             cluster.nodes.clear();
 
             let call = h.acquire("k", Wait::No);
@@ -205,7 +208,8 @@ fn call_leaves_silent_node_for_one_that_announced_nothing() {
     let mut cluster = Cluster::default();
     let mut h = cluster.client(&NODES[..2]);
 
-    (cluster.active, cluster.blocked) = (1, vec![0]);
+    cluster.active = 1;
+    cluster.blocked = vec![0];
     cluster.nodes.retain(|_, node| *node != 0);
 
     let call = h.acquire("k", Wait::No);
@@ -230,8 +234,9 @@ fn call_ends_backoff_of_discovered_address() {
     let mut h = cluster.client(&NODES[..1]);
 
     // Every node goes down.
-    (cluster.blocked, cluster.fail_fast) = ((0..5).collect(), true);
-    for slot in h.sockets.keys().copied().collect::<Vec<_>>() {
+    cluster.blocked = (0..5).collect();
+    cluster.fail_fast = true;
+    for slot in h.slots() {
         h.disconnect(slot);
     }
 
@@ -239,7 +244,8 @@ fn call_ends_backoff_of_discovered_address() {
     cluster.run(&mut h, SECOND);
 
     // Only the last node, which the client has discovered, comes back.
-    (cluster.active, cluster.blocked) = (4, (0..4).collect());
+    cluster.active = 4;
+    cluster.blocked = (0..4).collect();
     cluster.assert_succeeds(&mut h, call);
 }
 
@@ -288,7 +294,10 @@ fn calls_leave_minority() {
             let mut cluster = Cluster::default();
             let mut h = cluster.client(&NODES[..seeds]);
 
-            (cluster.active, cluster.minority, cluster.fail_fast) = (4, vec![0, 1], true);
+            cluster.active = 4;
+            cluster.minority = vec![0, 1];
+            cluster.fail_fast = true;
+
             let call = h.submit(command);
             cluster.assert_succeeds(&mut h, call);
         }
@@ -302,7 +311,10 @@ fn keep_alive_leaves_minority() {
         let mut h = cluster.client(&NODES[..seeds]);
         h.hold("k", 1000, true);
 
-        (cluster.active, cluster.minority, cluster.fail_fast) = (4, vec![0, 1], fail_fast);
+        cluster.active = 4;
+        cluster.minority = vec![0, 1];
+        cluster.fail_fast = fail_fast;
+
         cluster.run(&mut h, 20 * SECOND);
         assert_eq!(h.lost, [], "{seeds} seeds, fail_fast: {fail_fast}");
     }
@@ -319,7 +331,8 @@ fn keep_alive_behind_load_balancer_leaves_minority() {
     let mut h = cluster.client(&["lb:1"]);
     h.hold("k", 3000, true);
 
-    (cluster.active, cluster.minority) = (4, vec![1, 2]);
+    cluster.active = 4;
+    cluster.minority = vec![1, 2];
     cluster.run(&mut h, 20 * SECOND);
     assert_eq!(h.lost, []);
 }
@@ -331,7 +344,8 @@ fn waiter_survives_quick_failovers() {
         let call = h.acquire("k", Wait::Forever);
 
         for round in 0..30 {
-            let (old, new) = (round % 2, 1 - round % 2);
+            let old = round % 2;
+            let new = 1 - old;
             let line = h.lines(old).pop().expect("the request");
             h.advance(SECOND - MS);
 
@@ -437,7 +451,7 @@ fn verification_restores_renewals() {
 
         // A lower `max_lease` must not hide the loss.
         h.reply(slot, &format!("E K k lease {} too long", tag(&line)));
-        h.advance(SECOND);
+        h.advance(VERIFY_INTERVAL);
         let (_, line) = h.all_lines().pop().expect("a verification");
         assert!(line.starts_with("K k 100 0.001 #"), "{line}");
         assert_eq!(h.status(lock).remaining, 27 * SECOND, "no extension");
@@ -448,9 +462,15 @@ fn verification_restores_renewals() {
 fn stale_lock_is_released_only_by_its_holder() {
     let events: [fn(&mut Harness, LockId); 4] = [
         |_, _| {},
-        |h, _| _ = h.submit(Command::Close),
-        |h, _| _ = h.submit(Command::Exit),
-        |h, lock| _ = h.session.handle_collected(lock, h.now),
+        |h, _| {
+            h.submit(Command::Close);
+        },
+        |h, _| {
+            h.submit(Command::Exit);
+        },
+        |h, lock| {
+            h.session.handle_collected(lock, h.now);
+        },
     ];
     for event in events {
         let mut h = Harness::connected(&["a:1"]);
@@ -497,7 +517,7 @@ fn refused_verification_does_not_hide_a_notification() {
         assert_eq!(h.lost, []);
         let (slot, line) = h.all_lines().pop().expect("a verification");
         h.reply(slot, &format!("E K k {code} {} no", tag(&line)));
-        h.advance(SECOND);
+        h.advance(VERIFY_INTERVAL);
     }
     assert_eq!(h.lost, [(lock, LostReason::Taken)]);
 }

@@ -5,32 +5,32 @@ use super::*;
 impl Harness {
     /// Refuses all pending connection attempts.
     fn refuse_all(&mut self) {
-        for index in self.sockets.keys().copied().collect::<Vec<_>>() {
-            if !self.sockets[&index].connected {
-                self.refuse(index);
+        for slot in self.slots() {
+            if !self.sockets[&slot].connected {
+                self.refuse(slot);
             }
         }
     }
 
     fn disconnect_all(&mut self) {
         // The request is on connection 1 and is retried on 0 before that breaks too.
-        for index in [1, 0] {
-            self.disconnect(index);
+        for slot in [1, 0] {
+            self.disconnect(slot);
         }
     }
 
     /// Accepts the next connection attempt and returns the request sent on it.
     fn line_after_reconnect(&mut self) -> (PoolSlot, String) {
         let from = self.now;
-        self.advance(20 * MS);
+        self.advance(BACKOFF_STEP);
         while self.sockets.is_empty() {
             assert!(self.now < from + 4 * SECOND, "no reconnect");
             self.advance(10 * MS);
         }
 
-        let index = *self.sockets.keys().next().expect("a connection");
-        self.accept(index);
-        (index, self.line(index))
+        let slot = *self.sockets.keys().next().expect("a connection");
+        self.accept(slot);
+        (slot, self.line(slot))
     }
 }
 
@@ -44,9 +44,9 @@ fn call_survives_restart() {
 
         if refuses {
             // A graceful shutdown rejects waiters before it closes the connections.
-            while let Some((index, line)) = h.all_lines().pop() {
+            while let Some((slot, line)) = h.all_lines().pop() {
                 let refusal = format!("E A k unavailable {} this node is stopping", tag(&line));
-                h.reply(index, &refusal);
+                h.reply(slot, &refusal);
             }
         }
 
@@ -60,9 +60,9 @@ fn call_survives_restart() {
         }
 
         let broken = h.now;
-        for index in [0, 1] {
-            if h.sockets.contains_key(&index) {
-                h.refuse(index);
+        for slot in [0, 1] {
+            if h.sockets.contains_key(&slot) {
+                h.refuse(slot);
             }
         }
         while h.sockets.is_empty() {
@@ -71,14 +71,14 @@ fn call_survives_restart() {
             h.advance(10 * MS);
         }
 
-        let index = *h.sockets.keys().next().expect("a connection");
-        h.accept(index);
-        let line = h.line(index);
+        let slot = *h.sockets.keys().next().expect("a connection");
+        h.accept(slot);
+        let line = h.line(slot);
         assert!(
             line.starts_with("A k 30 ") && line.contains(" #1"),
             "same tag: {line}"
         );
-        h.reply(index, &format!("A k 7 {}", tag(&line)));
+        h.reply(slot, &format!("A k 7 {}", tag(&line)));
         assert_eq!(h.grant(call).token, token(7));
     }
 }
@@ -131,9 +131,9 @@ fn call_fails_if_server_stays_down() {
     h.disconnect(0);
     let broken = h.now;
     let error = loop {
-        for index in [0, 1] {
-            if h.sockets.contains_key(&index) {
-                h.refuse(index);
+        for slot in [0, 1] {
+            if h.sockets.contains_key(&slot) {
+                h.refuse(slot);
             }
         }
         if let Some(result) = h.result(call) {
@@ -144,7 +144,7 @@ fn call_fails_if_server_stays_down() {
     };
 
     assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
-    assert!(h.now >= broken + 3 * SECOND, "retry_for");
+    assert!(h.now >= broken + RETRY_FOR);
     assert!(error.to_string().contains("connection refused"), "{error}");
 }
 
@@ -162,15 +162,15 @@ fn call_fails_during_crash_loop() {
         assert!(h.now < began + 20 * SECOND, "call did not complete");
 
         // The server crashes 100 ms after each handshake, and restarts 500 ms later.
-        for index in [0, 1] {
-            match h.sockets.get(&index) {
+        for slot in [0, 1] {
+            match h.sockets.get(&slot) {
                 Some(socket) if socket.connected => {
-                    h.disconnect(index);
+                    h.disconnect(slot);
                     down_until = h.now + 500 * MS;
                 }
-                Some(_) if h.now < down_until => h.refuse(index),
+                Some(_) if h.now < down_until => h.refuse(slot),
                 Some(_) => {
-                    h.accept(index);
+                    h.accept(slot);
                 }
                 None => {}
             }
@@ -179,7 +179,7 @@ fn call_fails_during_crash_loop() {
     };
 
     assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
-    assert!(h.now >= began + 3 * SECOND, "retry_for");
+    assert!(h.now >= began + RETRY_FOR);
 }
 
 #[test]
@@ -225,9 +225,9 @@ fn wait_expiring_in_outage_is_connection_error() {
     let call = h.acquire("k", wait_ms(100));
 
     for _ in 0..150 {
-        for (index, line) in h.all_lines() {
+        for (slot, line) in h.all_lines() {
             if line.starts_with('A') {
-                h.reply(index, &format!("E A k unavailable {} none", tag(&line)));
+                h.reply(slot, &format!("E A k unavailable {} none", tag(&line)));
             }
         }
         h.advance(MS);
@@ -241,20 +241,20 @@ fn wait_expiring_in_outage_is_connection_error() {
 fn falls_back_to_discovered_node() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
-    let (index, line) = h.all_lines().pop().expect("sent");
+    let (slot, line) = h.all_lines().pop().expect("sent");
 
-    h.reply(index, &format!("M A k b:1 {}", tag(&line)));
+    h.reply(slot, &format!("M A k b:1 {}", tag(&line)));
     h.accept(2);
     assert_eq!(h.line(2), "A k 30 0 #1");
 
     // The request moves back to the first node, which then crashes.
     h.reply(0, "N a:1");
     assert!(h.lines(2).is_empty());
-    let (index, _) = h.all_lines().pop().expect("a retry");
-    h.disconnect(index);
-    h.disconnect(1 - index);
+    let (slot, _) = h.all_lines().pop().expect("a retry");
+    h.disconnect(slot);
+    h.disconnect(1 - slot);
     h.refuse_all();
-    h.advance(20 * MS);
+    h.advance(BACKOFF_STEP);
 
     let line = h.lines(2).remove(0);
     assert!(line.starts_with("A k 30 0 #1."), "{line}");
@@ -277,23 +277,20 @@ fn retry_for_expires_on_time() {
 
 #[test]
 fn try_acquire_and_query_survive_restart() {
-    let key = || Key::new(b"k").expect("a key");
-    for command in [
-        acquire("k", 30_000, Wait::No),
-        Command::Inspect { key: key() },
-    ] {
+    let key = Key::new(b"k").expect("a key");
+    for command in [acquire("k", 30_000, Wait::No), Command::Inspect { key }] {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.submit(command);
 
         h.disconnect_all();
         h.refuse_all();
 
-        let (index, line) = h.line_after_reconnect();
+        let (slot, line) = h.line_after_reconnect();
         if line.starts_with('A') {
             assert!(line.starts_with("A k 30 - #1."), "{line}");
-            h.reply(index, &format!("T k {}", tag(&line)));
+            h.reply(slot, &format!("T k {}", tag(&line)));
         } else {
-            h.reply(index, &format!("I k free 0 {}", tag(&line)));
+            h.reply(slot, &format!("I k free 0 {}", tag(&line)));
         }
         assert!(h.result(call).is_some_and(|result| result.is_ok()));
     }
@@ -321,7 +318,8 @@ fn cancel_during_outage_is_sent_later() {
 
         h.reply(1, "C k ok #1.2");
         h.advance(4 * SECOND);
-        assert!(h.session.cx.router.is_empty() && h.session.in_flight() == 0);
+        assert!(h.session.cx.router.is_empty());
+        assert_eq!(h.session.in_flight(), 0);
     }
 }
 
@@ -340,9 +338,9 @@ fn call_survives_restart_of_last_node() {
         h.refuse(0);
         while !h.sockets.contains_key(&0) {
             h.advance(10 * MS);
-            for index in [1, 2] {
-                if h.sockets.contains_key(&index) {
-                    h.refuse(index);
+            for slot in [1, 2] {
+                if h.sockets.contains_key(&slot) {
+                    h.refuse(slot);
                 }
             }
             assert_eq!(h.result(call), None, "seed {seed}");

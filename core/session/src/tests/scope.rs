@@ -12,7 +12,8 @@ fn expiry_fails_scope() {
     let call = h.submit(Command::FinishLock { lock });
     let reason = LostReason::Expired;
     assert_eq!(h.error(call), ErrorKind::LockLost { reason });
-    assert!(h.all_lines()[0].1.starts_with("R k 100"));
+    let (_, release) = &h.all_lines()[0];
+    assert!(release.starts_with("R k 100"));
 }
 
 #[test]
@@ -31,7 +32,7 @@ fn unconfirmed_release_only_logs() {
     let lock = h.hold("k", 1_000, false).lock;
 
     let call = h.submit(Command::FinishLock { lock });
-    h.advance(6 * SECOND);
+    h.advance(RETRANSMIT_TIMEOUT + SECOND);
     assert_eq!(h.result(call), Some(Ok(CallOutcome::Done)));
     assert!(h.logs.iter().any(|record| record.event == "release_failed"));
 }
@@ -49,7 +50,7 @@ fn forced_release_retries_same_token() {
         &format!("b k 7 10 0 - h:1 age=1 {0}\nB k 1 {0}", tag(&line)),
     );
 
-    h.advance(200 * MS);
+    h.advance(RETRANSMIT_INTERVAL);
     let lines = h.all_lines();
     assert_eq!(lines.len(), 2);
     assert!(
@@ -58,7 +59,8 @@ fn forced_release_retries_same_token() {
             .all(|(_, line)| line.starts_with("R k 7 force=1"))
     );
 
-    h.reply(lines[1].0, &format!("R k ok {}", tag(&lines[1].1)));
+    let (slot, retransmission) = &lines[1];
+    h.reply(*slot, &format!("R k ok {}", tag(retransmission)));
     assert_eq!(h.result(call), Some(Ok(CallOutcome::Confirmed)));
 }
 

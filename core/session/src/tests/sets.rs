@@ -87,7 +87,8 @@ fn stale_token_loses_the_lock_and_leaves_the_release_to_the_application() {
     assert_eq!(h.result(wait), Some(Ok(CallOutcome::Ended(Some(loss)))));
 
     h.advance_alive(20 * SECOND);
-    assert_eq!((h.all_lines(), h.session.in_flight()), (vec![], 0));
+    assert_eq!(h.all_lines(), []);
+    assert_eq!(h.session.in_flight(), 0);
 
     h.submit(Command::ReleaseLock { lock });
     h.request("R k");
@@ -121,13 +122,12 @@ fn renews_earlier_keys_and_rolls_back() {
     h.respond("K a 1 3 ", "K a ok");
     h.respond("A b 3 3.75 ", "T b");
     let error = h.result(call).unwrap().unwrap_err();
-    assert_eq!(
-        (error.kind(), error.key_bytes()),
-        (&ErrorKind::WaitTimeout, Some(&b"b"[..]))
-    );
+    assert_eq!(error.kind(), &ErrorKind::WaitTimeout);
+    assert_eq!(error.key_bytes(), Some(&b"b"[..]));
 
     h.respond("R a 1", "R a ok");
-    assert_eq!((h.session.lock_count(), h.session.in_flight()), (0, 0));
+    assert_eq!(h.session.lock_count(), 0);
+    assert_eq!(h.session.in_flight(), 0);
 }
 
 #[test]
@@ -177,12 +177,11 @@ fn release_of_taken_set_waits_for_every_key() {
         h.reply(0, "! ended a 1");
         h.respond("K a 1", "K a stale");
 
-        let (release, expected) = match is_scope {
-            true => (
-                Command::FinishLock { lock },
-                Err(h.session.loss(lock).unwrap()),
-            ),
-            false => (Command::ReleaseLock { lock }, Ok(CallOutcome::Stale)),
+        let (release, expected) = if is_scope {
+            let loss = h.session.loss(lock).unwrap();
+            (Command::FinishLock { lock }, Err(loss))
+        } else {
+            (Command::ReleaseLock { lock }, Ok(CallOutcome::Stale))
         };
 
         let call = h.submit(release);
@@ -201,7 +200,7 @@ fn unconfirmed_release_of_taken_set_reports_the_loss() {
     h.respond("K a 1", "K a stale");
 
     let call = h.submit(Command::ReleaseLock { lock });
-    h.advance(5 * SECOND);
+    h.advance(RETRANSMIT_TIMEOUT);
     assert_eq!(h.result(call), Some(Ok(CallOutcome::Stale)));
 }
 
@@ -220,8 +219,10 @@ fn release_waits_for_every_key() {
 #[test]
 fn observer_survives_outage() {
     let mut h = Harness::connected(&["a:1"]);
-    let (key, known) = (Key::new(b"e").unwrap(), Some(token(7)));
-    let call = h.submit(Command::Observe { key, known });
+    let call = h.submit(Command::Observe {
+        key: Key::new(b"e").unwrap(),
+        known: Some(token(7)),
+    });
 
     h.advance(600 * SECOND);
     assert_eq!(h.result(call), None);
@@ -241,7 +242,7 @@ fn each_logged_key_has_one_acquire_and_one_release() {
     type End = fn(&mut Harness, LockId);
     let ends: [(&str, End); 4] = [
         ("released", |h, lock| {
-            _ = h.submit(Command::ReleaseLock { lock })
+            h.submit(Command::ReleaseLock { lock });
         }),
         ("released", |h, lock| h.session.drop_lock(lock, h.now)),
         ("detached", |h, lock| h.session.detach_lock(lock, h.now)),

@@ -30,8 +30,10 @@ fn frozen_server_is_not_contention() {
 
         let (error, elapsed) = failure(&mut h, call);
         assert_eq!(error.kind(), &ErrorKind::ConnectionFailed, "{wait}");
-        // The connection is closed after 10 s, and `retry_for` follows.
-        assert_eq!(elapsed, (wait * MS + SECOND).min(13 * SECOND));
+
+        // The call ends after its wait, or when the connection is closed and `retry_for` follows.
+        let end_of_wait = wait * MS + REPLY_GRACE;
+        assert_eq!(elapsed, end_of_wait.min(SILENCE_TIMEOUT + RETRY_FOR));
     }
 }
 
@@ -56,7 +58,8 @@ fn error_does_not_understate_silence() {
         h.accept_all();
         let call = h.acquire("k", Wait::Forever);
 
-        let message = failure(&mut h, call).0.to_string();
+        let (error, _) = failure(&mut h, call);
+        let message = error.to_string();
         if let Some((_, rest)) = message.split_once("no response for ") {
             let silence: f64 = rest.split('s').next().unwrap().parse().unwrap();
             assert!(silence >= 10.0, "{message}");
@@ -67,7 +70,9 @@ fn error_does_not_understate_silence() {
 /// Runs for `time` on a path that delays the replies to pings and renewals by `round_trip`, and on
 /// which no dial succeeds. Returns the other requests.
 fn run_slowly(h: &mut Harness, round_trip: Micros, time: Micros) -> Vec<String> {
-    let (until, mut replies, mut others) = (h.now + time, Vec::new(), Vec::new());
+    let until = h.now + time;
+    let mut replies = Vec::new();
+    let mut others = Vec::new();
     while h.now < until {
         for (slot, line) in h.all_lines() {
             let reply = match &line[..1] {
@@ -117,8 +122,8 @@ fn slow_path_costs_neither_position_nor_lock() {
             assert_eq!(h.lost, []);
 
             // Apart from the first two dials, each server gets at most one per reconnect interval.
-            let one_per_server_and_interval = servers.len() * 60 / 3;
-            assert!(h.dials[2..].len() <= one_per_server_and_interval);
+            let intervals = (60 * SECOND / RECONNECT_INTERVAL) as usize;
+            assert!(h.dials[2..].len() <= servers.len() * intervals);
         }
     }
 }
@@ -141,13 +146,15 @@ fn waiter_outlasts_pause_of_server() {
         h.advance_alive(queued_for * MS);
 
         h.advance(3500 * MS);
-        assert_eq!((h.result(call), h.resets), (None, 0));
+        assert_eq!(h.result(call), None);
+        assert_eq!(h.resets, 0);
         assert_eq!(h.dials.len(), 3, "one spare connection");
 
         h.accept_all();
         // Either connection may answer first.
         h.advance_alive(20 * SECOND);
-        assert_eq!((h.result(call), h.resets), (None, 0));
+        assert_eq!(h.result(call), None);
+        assert_eq!(h.resets, 0);
         assert_eq!(h.sockets.len(), 2, "the spare connection is closed");
     }
 }
@@ -162,7 +169,7 @@ fn idle_client_does_not_dial_slow_server() {
 /// Returns a call whose first attempt is on the stalled connection 1, and its second on 0.
 fn moved_call(h: &mut Harness) -> CallId {
     let call = h.acquire("k", Wait::Forever);
-    h.advance(2 * SECOND);
+    h.advance(BUSY_PING_INTERVAL + STALL_DELAY);
     h.all_lines();
     h.reply(0, "P #3");
     assert_eq!(h.line(0), "A k 30 0 #1.1");
@@ -172,7 +179,8 @@ fn moved_call(h: &mut Harness) -> CallId {
 /// Runs a call against a Raft leader that needs `commit_time` for each result, and whose pongs wait
 /// behind the results on their connection. Returns how long the call took to succeed.
 fn run_with_slow_commits(h: &mut Harness, call: CallId, commit_time: Micros) -> Micros {
-    let (start, mut queues) = (h.now, BTreeMap::<_, VecDeque<_>>::new());
+    let start = h.now;
+    let mut queues = BTreeMap::<_, VecDeque<_>>::new();
     loop {
         h.accept_all();
         for (slot, line) in h.all_lines() {
@@ -190,7 +198,8 @@ fn run_with_slow_commits(h: &mut Harness, call: CallId, commit_time: Micros) -> 
 
         for (&slot, queue) in &mut queues {
             while queue.front().is_some_and(|(due, _)| *due <= h.now) {
-                h.reply(slot, &queue.pop_front().expect("a reply").1);
+                let (_, reply) = queue.pop_front().expect("a reply");
+                h.reply(slot, &reply);
             }
         }
 
@@ -222,8 +231,9 @@ fn slow_commits_do_not_move_a_request_forever() {
         for command in commands {
             let mut h = Harness::connected(&["a:1"]);
             let call = h.submit(command);
+            let elapsed = run_with_slow_commits(&mut h, call, commit_time);
             // The first attempt, the last one, and the renewal of a grant that was delayed.
-            assert!(run_with_slow_commits(&mut h, call, commit_time) <= 3 * commit_time);
+            assert!(elapsed <= 3 * commit_time);
         }
     }
 }
@@ -252,7 +262,8 @@ fn silent_hosts_are_not_called_connected() {
         h.accept_as(1, "standby", "a:1", "a:1,b:1");
 
         let call = h.acquire("k", wait_ms(wait));
-        let message = failure(&mut h, call).0.to_string();
+        let (error, _) = failure(&mut h, call);
+        let message = error.to_string();
         let details = format!("a:1: no reply; b:1: {standby}");
         assert!(message.ends_with(&details), "{message}");
     }
@@ -344,10 +355,10 @@ fn refused_spare_connection_is_redialed_after_backoff() {
     h.advance(3 * SECOND);
     h.refuse(2);
 
-    h.advance(2_700 * MS - 1);
+    h.advance(EARLIEST_RECONNECT - 1);
     assert!(!h.sockets.contains_key(&2));
 
-    h.advance(600 * MS + 1);
+    h.advance(LATEST_RECONNECT - EARLIEST_RECONNECT + 1);
     h.accept(2);
     let ping = h.line(2);
     h.reply(2, &ping);
@@ -422,7 +433,8 @@ fn waiter_outlasts_own_pause() {
     h.advance_alive(3 * SECOND);
     // The wait is long enough for a check of the holders, but the acquire is not resent.
     let holder_check = (1, "B k 100 quiet=1 #5".to_owned());
-    assert_eq!((h.resets, h.all_lines()), (0, vec![holder_check]));
+    assert_eq!(h.resets, 0);
+    assert_eq!(h.all_lines(), [holder_check]);
 }
 
 #[test]
@@ -454,11 +466,12 @@ fn try_waits_for_slow_server_that_answers_pings() {
 fn silent_dial_is_repeated_while_slow_handshake_continues() {
     for (slot, wait) in [(0, Wait::No), (1, Wait::No), (1, Wait::Forever)] {
         let mut h = retrying_for(0);
-        let (start, first) = (h.now, h.sockets[&0].id);
+        let start = h.now;
+        let first = h.sockets[&0].id;
         let call = h.acquire("k", wait);
 
-        h.advance(SECOND);
-        assert_eq!(h.dials[2..], [(start + SECOND, 1)]);
+        h.advance(SILENT_DIAL);
+        assert_eq!(h.dials[2..], [(start + SILENT_DIAL, 1)]);
         h.advance(SECOND);
         assert_eq!(h.sockets[&0].id, first);
 
@@ -472,7 +485,10 @@ fn silent_dial_is_repeated_while_slow_handshake_continues() {
 #[test]
 fn silent_dial_does_not_use_up_retry_for_of_waiter() {
     // The dial times out after 3 s. Only then does a waiter's `retry_for` start.
-    for (wait, expected) in [(Wait::No, 3 * SECOND), (wait_ms(20_000), 6 * SECOND)] {
+    for (wait, expected) in [
+        (Wait::No, RETRY_FOR),
+        (wait_ms(20_000), CONNECT_TIMEOUT + RETRY_FOR),
+    ] {
         let mut h = Harness::new(&["a:1"]);
         let call = h.acquire("k", wait);
         let (error, elapsed) = failure(&mut h, call);
@@ -488,7 +504,9 @@ fn refused_dial_does_not_extend_retry_for() {
     h.advance(100 * MS);
     h.refuse(0);
     h.refuse(1);
-    assert_eq!(failure(&mut h, call).1, 400 * MS);
+
+    let (_, elapsed) = failure(&mut h, call);
+    assert_eq!(elapsed, 400 * MS, "the rest of `retry_for`");
 }
 
 #[test]
@@ -530,7 +548,7 @@ fn outage_lasts_from_detection_until_active_node_answers() {
     let mut h = Harness::connected(&["a:1"]);
     h.acquire("k", Wait::Forever);
 
-    h.advance(2 * SECOND - 1);
+    h.advance(BUSY_PING_INTERVAL + STALL_DELAY - 1);
     assert_eq!(h.session.outage(), None);
     h.advance(1);
     assert!(h.session.outage().is_some());

@@ -82,7 +82,8 @@ fn stays_with_node_that_answers() {
         h.reply(announcer, "N b:1");
         h.advance_alive(20 * SECOND);
         assert_eq!(h.lines(1), [""; 0]);
-        assert_eq!((h.next_route(), h.logged_failovers()), (0, 0));
+        assert_eq!(h.next_route(), 0);
+        assert_eq!(h.logged_failovers(), 0);
     }
 }
 
@@ -94,7 +95,7 @@ fn leaves_node_that_misses_prompt_ping() {
     h.advance(800 * MS);
 
     h.reply(1, "N b:1");
-    h.advance_answering(&[1], 240 * MS);
+    h.advance_answering(&[1], PROMPT_PING_TIMEOUT - 10 * MS);
     assert_eq!(h.lines(1), [""; 0]);
 
     // A second announcement does not extend the time.
@@ -111,7 +112,7 @@ fn leaves_node_that_fails_later() {
         |h, _| h.reply(0, "N b:1"),
         |h, tag| h.reply(0, &format!("M A k b:1 {tag}")),
         |h, tag| {
-            h.advance_alive(2 * SECOND);
+            h.advance_alive(DECLINE_TIMEOUT);
             h.reply(0, &format!("E A k unavailable {tag} no active node"));
         },
         |h, _| h.advance_answering(&[1], 2_300 * MS),
@@ -128,7 +129,8 @@ fn leaves_node_that_fails_later() {
 
         fail(&mut h, tag(&line));
         assert!(h.line(1).starts_with("A k "), "case {case}");
-        assert_eq!((h.next_route(), h.logged_failovers()), (1, 1));
+        assert_eq!(h.next_route(), 1);
+        assert_eq!(h.logged_failovers(), 1);
     }
 }
 
@@ -151,11 +153,12 @@ fn does_not_wait_for_node_that_has_failed_to_reconnect() {
     let mut h = healthy();
     h.disconnect(0);
     h.refuse(0);
-    h.advance_alive(3_300 * MS);
+    h.advance_alive(LATEST_RECONNECT);
     assert!(h.sockets.contains_key(&0), "the next dial has started");
 
     h.reply(1, "N b:1");
-    assert_eq!((h.next_route(), h.logged_failovers()), (1, 1));
+    assert_eq!(h.next_route(), 1);
+    assert_eq!(h.logged_failovers(), 1);
 }
 
 #[test]
@@ -181,7 +184,8 @@ fn failure_of_cancelled_acquire_does_not_move_client() {
         &format!("E A k unavailable {} lease expired", tag(&line)),
     );
     h.advance_alive(10 * MS);
-    assert_eq!((h.next_route(), h.logged_failovers()), (0, 0));
+    assert_eq!(h.next_route(), 0);
+    assert_eq!(h.logged_failovers(), 0);
 }
 
 #[test]
@@ -229,7 +233,7 @@ fn announcement_after_a_correction_restarts_the_ping_timeout() {
     // The silence counts from the second announcement.
     h.advance(600 * MS);
     h.reply(1, "N b:1");
-    h.advance_answering(&[1], 740 * MS);
+    h.advance_answering(&[1], TAKEOVER_SILENCE - 10 * MS);
     assert_eq!(h.logged_failovers(), 0);
 
     h.advance_answering(&[1], 20 * MS);
@@ -261,7 +265,7 @@ fn new_client_chooses_node_that_has_been_active_longer() {
 
 #[test]
 fn new_client_waits_for_silent_node_only_if_its_peer_misses_it() {
-    for (fields, wait) in [("", 0), ("active_for=2", 200 * MS)] {
+    for (fields, wait) in [("", 0), ("active_for=2", BRIEF_WAIT)] {
         let mut h = Harness::new(&NODES);
         h.acquire("k", Wait::Forever);
 
@@ -282,7 +286,8 @@ fn running_client_ignores_older_node() {
 
     h.greet(0, "a:1", "active_for=86400");
     h.advance_alive(SECOND);
-    assert_eq!((h.next_route(), h.logged_failovers()), (1, 0));
+    assert_eq!(h.next_route(), 1);
+    assert_eq!(h.logged_failovers(), 0);
 }
 
 #[test]
@@ -297,7 +302,8 @@ fn first_redirect_is_no_failover() {
     h.reply(slot, "M A k a:1 #1");
 
     h.greet(0, "a:1", "");
-    assert_eq!((h.next_route(), h.logged_failovers()), (0, 0));
+    assert_eq!(h.next_route(), 0);
+    assert_eq!(h.logged_failovers(), 0);
 }
 
 #[test]
@@ -319,15 +325,16 @@ fn reset_does_not_return_client_to_previous_node() {
 fn hello_replaces_suspect_node_for_good() {
     let mut h = healthy();
     h.acquire("k", Wait::Forever);
-    h.advance_alive(2 * SECOND);
+    h.advance_alive(DECLINE_TIMEOUT);
 
     h.disconnect(1);
     h.reply(0, "E A k unavailable #1 no active node");
     h.greet(1, "b:1", "");
-    h.reply(0, "R earlier ok #99");
 
-    // The previous node's sign of life does not bring the client back.
-    assert_eq!([h.next_route(), h.next_route()], [1, 1]);
+    // A sign of life from the previous node does not bring the client back.
+    h.reply(0, "R earlier ok #99");
+    assert_eq!(h.next_route(), 1);
+    assert_eq!(h.next_route(), 1);
 }
 
 #[test]
@@ -349,7 +356,7 @@ fn brief_stall_at_announcement_does_not_move_client() {
     h.advance_alive(3 * SECOND);
 
     h.reply(1, "N b:1");
-    h.advance_answering(&[1], 700 * MS);
+    h.advance_answering(&[1], TAKEOVER_SILENCE - 50 * MS);
     h.advance_alive(SECOND);
     assert_eq!(h.next_route(), 0);
 }
@@ -369,7 +376,7 @@ fn node_that_declines_during_merge_keeps_client_for_two_seconds() {
     h.acquire("k", Wait::No);
 
     while h.logged_failovers() == 0 {
-        assert!(h.now - start < 2_500 * MS);
+        assert!(h.now - start < DECLINE_TIMEOUT + 500 * MS);
         h.advance_alive(100 * MS);
         for line in h.lines(0) {
             h.reply(
@@ -379,7 +386,7 @@ fn node_that_declines_during_merge_keeps_client_for_two_seconds() {
         }
     }
 
-    assert!(h.now - start >= 2 * SECOND);
+    assert!(h.now - start >= DECLINE_TIMEOUT);
 }
 
 #[test]
@@ -395,7 +402,8 @@ fn late_reply_during_outage_of_standby_does_not_move_client() {
     h.advance(300 * MS);
 
     h.reply(1, "N b:1");
-    assert_eq!((h.next_route(), h.logged_failovers()), (0, 0));
+    assert_eq!(h.next_route(), 0);
+    assert_eq!(h.logged_failovers(), 0);
 }
 
 /// A node whose journal has failed still answers queries.
@@ -406,15 +414,16 @@ fn queries_do_not_keep_client_on_node_that_declines_grants() {
     h.acquire("k", Wait::Forever);
 
     while h.logged_failovers() == 0 {
-        assert!(h.now - start < 2_500 * MS);
+        assert!(h.now - start < DECLINE_TIMEOUT + 500 * MS);
         let key = Key::new(b"other").expect("a key");
         h.submit(Command::Inspect { key });
         h.advance_alive(100 * MS);
 
         for line in h.lines(0) {
-            let reply = match line.starts_with('I') {
-                true => format!("I other free 0 {}", tag(&line)),
-                false => format!("E A k unavailable {} journal write failed", tag(&line)),
+            let reply = if line.starts_with('I') {
+                format!("I other free 0 {}", tag(&line))
+            } else {
+                format!("E A k unavailable {} journal write failed", tag(&line))
             };
             h.reply(0, &reply);
         }
@@ -427,7 +436,7 @@ fn declines_of_previous_node_do_not_count_against_the_next() {
     h.acquire("k", Wait::Forever);
     let line = h.line(0);
 
-    h.advance_alive(2 * SECOND);
+    h.advance_alive(DECLINE_TIMEOUT);
     h.reply(0, &format!("E A k unavailable {} failed", tag(&line)));
 
     let line = h.line(1);
