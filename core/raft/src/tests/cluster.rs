@@ -1,4 +1,4 @@
-use super::world::{Packet, World, empty_files};
+use super::world::{FOREVER, Packet, World, empty_files};
 use crate::types::lock;
 use fairlock_engine::cluster::ChangeError;
 use fairlock_engine::raft::{MembershipChange, RaftRequest};
@@ -26,7 +26,9 @@ async fn bootstrap_needs_every_peer() {
 #[tokio::test(start_paused = true)]
 async fn dial_failure_is_reported_only_while_the_peer_runs() {
     let mut world = World::running(3, 0).await;
-    world.nodes.iter_mut().for_each(|node| node.app.idle = true);
+    for node in &mut world.nodes {
+        node.app.idle = true;
+    }
     let count = |world: &World| world.nodes[0].app.status.dial_failures.len();
 
     // A peer that is down is expected to be unreachable.
@@ -200,7 +202,8 @@ async fn leader_that_cannot_commit_resigns() {
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn stalled_leader_is_replaced() {
-    for (seed, idle) in (0..4).zip([false, true].into_iter().cycle()) {
+    for seed in 0..4 {
+        let idle = seed % 2 == 1;
         let mut world = World::running(3, seed).await;
         world.nodes[0].app.idle = idle;
         world.run_for(1000).await;
@@ -268,8 +271,7 @@ async fn reported_voter_can_replace_the_leader() {
 
         world.add_node();
         world.start(2);
-        let add = MembershipChange::Add("2".into());
-        world.change(0, add).await.unwrap();
+        world.add(0, 2).await.unwrap();
         assert_eq!(world.nodes[0].app.status.members.len(), 3);
 
         world
@@ -286,13 +288,10 @@ async fn restart_without_a_quorum_reports_the_latest_voters() {
     let mut world = World::running(3, 0).await;
     world.add_node();
     world.start(3);
-    let add = MembershipChange::Add("3".into());
-    world.change(0, add).await.unwrap();
+    world.add(0, 3).await.unwrap();
     world.settle(0, 4).await;
 
-    for index in 0..4 {
-        world.kill(index).await;
-    }
+    world.kill_all().await;
     world.start(0);
     world.start(1);
     world.run_for(5_000).await;
@@ -326,8 +325,7 @@ async fn unfit_leader_hands_off() {
 async fn hanging_fsync_is_a_fault() {
     let mut world = World::running(1, 0).await;
 
-    let forever = Duration::from_secs(3600);
-    world.nodes[0].files.set_fsync_time(forever);
+    world.nodes[0].files.set_fsync_time(FOREVER);
     world.run_for(2000).await;
     let fault = world.nodes[0].app.status.fault;
     world.nodes[0].files.set_fsync_time(Duration::ZERO);
@@ -357,7 +355,9 @@ async fn leader_with_slow_disk_hands_off_until_it_recovers() {
     }
 
     // The fault ends even if nothing is proposed.
-    world.nodes.iter_mut().for_each(|node| node.app.idle = true);
+    for node in &mut world.nodes {
+        node.app.idle = true;
+    }
     world.run_for(4000).await;
     world.nodes[0].files.set_fsync_time(Duration::ZERO);
     world
@@ -368,7 +368,8 @@ async fn leader_with_slow_disk_hands_off_until_it_recovers() {
 #[tokio::test(start_paused = true)]
 async fn slow_leader_stays_if_the_majority_needs_it() {
     let mut world = World::running(3, 0).await;
-    let (epoch, length) = (world.nodes[0].app.epoch, world.committed.len());
+    let epoch = world.nodes[0].app.epoch;
+    let length = world.committed.len();
 
     world.kill(2).await;
     let slow = Duration::from_millis(2500);
@@ -411,19 +412,13 @@ async fn removed_follower_is_notified() {
 
         // A retry succeeds, too.
         for _ in 0..2 {
-            world
-                .change(0, MembershipChange::Remove("3".into()))
-                .await
-                .unwrap();
+            world.remove(0, 3).await.unwrap();
         }
 
         world.start(3);
         world.until(is_notified).await;
 
-        world
-            .change(0, MembershipChange::Add("3".into()))
-            .await
-            .unwrap();
+        world.add(0, 3).await.unwrap();
         world.settle(0, 4).await;
         assert!(!world.nodes[3].app.status.needs_membership);
     }
@@ -555,8 +550,7 @@ async fn stale_transfer_does_not_delay_a_failover() {
 async fn leader_whose_dials_hang_hands_off() {
     let mut world = World::running(3, 0).await;
     world.run_for(1000).await;
-    let forever = Duration::from_secs(3600);
-    lock(&world.network).dial_times.insert(0, forever);
+    lock(&world.network).dial_times.insert(0, FOREVER);
 
     world.request(0, RaftRequest::Leave);
     let start = Instant::now();
@@ -653,7 +647,8 @@ async fn leader_changes_during_snapshot() {
             .until(|world| lock(&world.network).chunks_sent >= chunks)
             .await;
         assert!(world.nodes[2].app.status.snapshot_index < 30);
-        assert!(!world.nodes[2].app.status.synced && world.nodes[1].app.status.synced);
+        assert!(!world.nodes[2].app.status.synced);
+        assert!(world.nodes[1].app.status.synced);
 
         world.isolate(0);
         world.settle(1, 2).await;
@@ -697,10 +692,7 @@ async fn lost_disk_cannot_vote_until_added() {
     world.settle(1, 2).await;
     assert_eq!(world.nodes[0].app.status.members, []);
 
-    world
-        .change(1, MembershipChange::Add("0".into()))
-        .await
-        .unwrap();
+    world.add(1, 0).await.unwrap();
     world.settle(0, 3).await;
     assert_eq!(world.nodes[0].app.status.members.len(), 3);
 }
@@ -715,7 +707,8 @@ async fn removed_leader_without_successor_begins_no_epoch() {
         world.run_for(1000).await;
 
         let app = &world.nodes[0].app;
-        let (epochs, index) = (app.epochs, app.status.commit_index);
+        let epochs = app.epochs;
+        let index = app.status.commit_index;
 
         world.request(0, RaftRequest::Change(MembershipChange::Remove("0".into())));
         world
@@ -726,7 +719,8 @@ async fn removed_leader_without_successor_begins_no_epoch() {
         world.run_for(3000).await;
 
         let app = &world.nodes[0].app;
-        assert_eq!((app.epoch, app.epochs), (None, epochs));
+        assert_eq!(app.epoch, None);
+        assert_eq!(app.epochs, epochs);
     }
 }
 
@@ -739,27 +733,18 @@ async fn grows_and_shrinks() {
         world.start(index);
         // A retry succeeds, too.
         for _ in 0..2 {
-            world
-                .change(0, MembershipChange::Add(index.to_string()))
-                .await
-                .unwrap();
+            world.add(0, index).await.unwrap();
         }
         world.settle(0, index + 1).await;
     }
 
     // Each leader removes itself, until one node is left.
     for index in 0..2 {
-        world
-            .change(index, MembershipChange::Remove(index.to_string()))
-            .await
-            .unwrap();
+        world.remove(index, index).await.unwrap();
         world.settle(index + 1, 2 - index).await;
     }
 
-    assert_refused(
-        world.change(2, MembershipChange::Remove("2".into())).await,
-        "quorum",
-    );
+    assert_refused(world.remove(2, 2).await, "quorum");
 }
 
 /// Adds a node that does not apply its log, and so cannot catch up.
@@ -768,8 +753,7 @@ async fn add_busy_node(world: &mut World) -> Result<(), ChangeError> {
     world.add_node();
     world.start(index);
     world.nodes[index].app.busy = true;
-    let add = MembershipChange::Add(index.to_string());
-    world.change(0, add).await
+    world.add(0, index).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -817,16 +801,9 @@ async fn refuses_unsafe_changes() {
     storage.writer.append(&[cluster]).unwrap();
     world.start(3);
 
-    for (change, text) in [
-        (
-            MembershipChange::Remove("1".into()),
-            "would lose the quorum",
-        ),
-        (MembershipChange::Add("9".into()), "cannot reach"),
-        (MembershipChange::Add("3".into()), "another cluster"),
-    ] {
-        assert_refused(world.change(0, change).await, text);
-    }
+    assert_refused(world.remove(0, 1).await, "would lose the quorum");
+    assert_refused(world.add(0, 9).await, "cannot reach");
+    assert_refused(world.add(0, 3).await, "another cluster");
 }
 
 #[tokio::test(start_paused = true)]

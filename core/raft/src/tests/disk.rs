@@ -75,10 +75,11 @@ impl MemoryDisk {
     /// Returns the current contents, whether or not they are fsynced.
     pub(super) fn files(&self) -> Contents {
         let state = lock(&self.0);
-        let names = state.names.iter();
-        let file =
-            |(name, inode): (&String, &usize)| (name.clone(), state.inodes[*inode].data.clone());
-        names.map(file).collect()
+        let mut files = Contents::new();
+        for (name, &inode) in &state.names {
+            files.insert(name.clone(), state.inodes[inode].data.clone());
+        }
+        files
     }
 
     /// Makes the fsyncs of a file and its replacements fail.
@@ -118,7 +119,8 @@ impl MemoryDisk {
         let mut files = Contents::new();
         for name in state.names.keys().chain(state.synced_names.keys()) {
             // Each directory entry independently has its current or its synced state.
-            match [&state.names, &state.synced_names][rng.usize(..2)].get(name) {
+            let names = [&state.names, &state.synced_names][rng.usize(..2)];
+            match names.get(name) {
                 Some(inode) => {
                     files.insert(name.clone(), state.inodes[*inode].after_power_loss(rng))
                 }

@@ -76,7 +76,8 @@ impl Acknowledgement {
             RaftCall::Append(request) => {
                 let request = AppendEntriesRequest::<Types>::from(request);
                 let appended = request.entries.iter().map(|entry| entry.log_id);
-                matches!(decode(response)?, wire::AppendResponse::Success).then(|| Self {
+                let response: wire::AppendResponse = decode(response)?;
+                matches!(response, wire::AppendResponse::Success).then(|| Self {
                     kind: "an append",
                     vote: request.vote,
                     entries: appended.chain(request.prev_log_id).collect(),
@@ -84,7 +85,8 @@ impl Acknowledgement {
             }
             RaftCall::SnapshotEnd { vote, meta, .. } => {
                 let vote = Vote::from(vote);
-                (vote == Vote::from(decode::<wire::WireVote>(response)?)).then(|| Self {
+                let stored = Vote::from(decode::<wire::WireVote>(response)?);
+                (vote == stored).then(|| Self {
                     kind: "a snapshot",
                     vote,
                     entries: Vec::from_iter(SnapshotMeta::from(meta).last_log_id),

@@ -33,8 +33,11 @@ const CLUSTER: ClusterIdentity = ClusterIdentity {
 };
 
 fn log_id(index: u64) -> LogId {
-    let (term, node_id) = (3, 21);
-    LogId::new(LeaderId { term, node_id }, index)
+    let leader = LeaderId {
+        term: 3,
+        node_id: 21,
+    };
+    LogId::new(leader, index)
 }
 
 fn vote() -> Vote {
@@ -62,9 +65,9 @@ fn meta() -> SnapshotMeta {
 
 fn payload(records: &[Record]) -> Bytes {
     let mut payload = Vec::new();
-    records
-        .iter()
-        .for_each(|record| record.encode(&mut payload));
+    for record in records {
+        record.encode(&mut payload);
+    }
     payload.into()
 }
 
@@ -73,8 +76,11 @@ fn commands() -> [LogCommand; 2] {
         Record::Elapsed { micros: 5 },
         Record::TermStarted { term: 8 },
     ];
-    let (epoch, data) = (12, payload(&records));
-    [LogCommand::Begin, LogCommand::Append { epoch, data }]
+    let append = LogCommand::Append {
+        epoch: 12,
+        data: payload(&records),
+    };
+    [LogCommand::Begin, append]
 }
 
 /// Entries 10 to 13, with every type of payload.
@@ -90,17 +96,22 @@ fn entries() -> Vec<Entry> {
 
 /// A log with every type of record. It ends with `entries`.
 fn writes() -> Vec<Write> {
-    let (id, address) = (21, NODE.to_owned());
     let mut writes = vec![
-        Write::Owner { id, address },
+        Write::Owner {
+            id: 21,
+            address: NODE.to_owned(),
+        },
         Write::Cluster(CLUSTER),
         Write::Vote(vote().into()),
         Write::Purge(log_id(9).into()),
     ];
-    // Entry 14 is written, and then truncated.
 
-    let (log_id, payload) = (log_id(14), EntryPayload::Blank);
-    let entries = entries().into_iter().chain([Entry { log_id, payload }]);
+    // Entry 14 is written, and then truncated.
+    let truncated = Entry {
+        log_id: log_id(14),
+        payload: EntryPayload::Blank,
+    };
+    let entries = entries().into_iter().chain([truncated]);
     writes.extend(entries.map(|entry| Write::Entry(entry.into(), WRITTEN)));
     writes.push(Write::Truncate(14));
     writes
@@ -122,8 +133,11 @@ fn create_directory() -> Tree {
 
     let mut cursor = SnapshotCursor::default();
     let chunks = std::iter::from_fn(|| cursor.next_chunk(engine.table(), NOW, 1)).collect();
-    let (meta, snapshot) = (meta(), SnapshotData { epoch: 2, chunks });
-    write_snapshot(&storage.files, &Snapshot { meta, snapshot }).unwrap();
+    let snapshot = Snapshot {
+        meta: meta(),
+        snapshot: SnapshotData { epoch: 2, chunks },
+    };
+    write_snapshot(&storage.files, &snapshot).unwrap();
     disk.files()
 }
 
@@ -131,11 +145,16 @@ fn create_directory() -> Tree {
 fn data_directories_are_recovered() {
     for tree in support::directories("raft-data/raft", create_directory) {
         let storage = Storage::open_disk(MemoryDisk::with_files(tree), NODE, 1).unwrap();
-        assert_eq!((storage.id, storage.cluster), (21, Some(CLUSTER)));
-        let (log, (_, stored)) = (storage.log, storage.machine.snapshot.unwrap());
-        assert_eq!((log.vote, log.purged), (Some(vote()), Some(log_id(9))));
-        assert_eq!((stored.meta, stored.snapshot.epoch), (meta(), 2));
+        assert_eq!(storage.id, 21);
+        assert_eq!(storage.cluster, Some(CLUSTER));
 
+        let (_, stored) = storage.machine.snapshot.unwrap();
+        assert_eq!(stored.meta, meta());
+        assert_eq!(stored.snapshot.epoch, 2);
+
+        let log = storage.log;
+        assert_eq!(log.vote, Some(vote()));
+        assert_eq!(log.purged, Some(log_id(9)));
         let recovered = Vec::from_iter(log.entries.into_values().map(|stored| stored.entry));
         assert_eq!(format!("{recovered:?}"), format!("{:?}", entries()));
 
@@ -153,33 +172,66 @@ fn data_directories_are_recovered() {
 }
 
 #[test]
-#[rustfmt::skip]
 fn messages_and_records_are_unchanged() {
     use wire::{AppendResponse, TransferError};
+
+    let vote = vote();
+    let last = Some(log_id(13));
+    let data = Bytes::from("chunk");
+    let wire_vote = || wire::WireVote::from(vote);
     let mut samples = Samples::default();
-    let (vote, last, data) = (vote(), Some(log_id(13)), Bytes::from("chunk"));
-    let (wire_vote, wire_last) = (|| wire::WireVote::from(vote), || last.map(wire::WireLogId::from));
+
+    // The records of the log and of the snapshot.
     samples.add_enum("Command", commands());
     samples.add_enum("Write", writes());
-    samples.add_enum("SnapshotRecord", [
-        SnapshotRecord::Chunk(data.clone()),
-        SnapshotRecord::End { meta: meta().into(), epoch: 2, written: WRITTEN },
-    ]);
+    samples.add_enum(
+        "SnapshotRecord",
+        [
+            SnapshotRecord::Chunk(data.clone()),
+            SnapshotRecord::End {
+                meta: meta().into(),
+                epoch: 2,
+                written: WRITTEN,
+            },
+        ],
+    );
 
     // The requests.
-    let append = AppendEntriesRequest { vote, prev_log_id: Some(log_id(9)), leader_commit: last, entries: entries() };
-    let request = |is_transfer: bool| VoteRequest { vote, last_log_id: last, leadership_transfer_from: is_transfer.then_some(vote) };
-    samples.add_enum("Call", [
-        RaftCall::Append(append.into()),
-        RaftCall::PreVote(request(false).into()),
-        RaftCall::Vote(request(true).into()),
-        RaftCall::Transfer(TransferLeaderRequest::new(vote, 23, last).into()),
-        RaftCall::SnapshotChunk { index: 1, data },
-        RaftCall::SnapshotEnd { vote: wire_vote(), meta: meta().into(), epoch: 2, count: 5 },
-    ]);
+    let append = AppendEntriesRequest {
+        vote,
+        prev_log_id: Some(log_id(9)),
+        leader_commit: last,
+        entries: entries(),
+    };
+    let request = |is_transfer: bool| VoteRequest {
+        vote,
+        last_log_id: last,
+        leadership_transfer_from: is_transfer.then_some(vote),
+    };
+    samples.add_enum(
+        "Call",
+        [
+            RaftCall::Append(append.into()),
+            RaftCall::PreVote(request(false).into()),
+            RaftCall::Vote(request(true).into()),
+            RaftCall::Transfer(TransferLeaderRequest::new(vote, 23, last).into()),
+            RaftCall::SnapshotChunk { index: 1, data },
+            RaftCall::SnapshotEnd {
+                vote: wire_vote(),
+                meta: meta().into(),
+                epoch: 2,
+                count: 5,
+            },
+        ],
+    );
 
     let advertise = || "public:21".to_owned();
-    let header = Header { cluster: CLUSTER, from: 21, to: 22, advertise: advertise() };
+    let header = Header {
+        cluster: CLUSTER,
+        from: 21,
+        to: 22,
+        advertise: advertise(),
+    };
     let report = ProbeReport {
         id: 21,
         advertise: advertise(),
@@ -190,35 +242,59 @@ fn messages_and_records_are_unchanged() {
         applied: true,
         cluster: Some(CLUSTER),
     };
-    samples.add_enum("Message", [
-        PeerMessage::Identify,
-        PeerMessage::Call(header, Box::new(RaftCall::Vote(request(false).into()))),
-        PeerMessage::Probe(Probe { padding: vec![0; 3], report: report.clone() }),
-    ]);
-
+    samples.add_enum(
+        "Message",
+        [
+            PeerMessage::Identify,
+            PeerMessage::Call(header, Box::new(RaftCall::Vote(request(false).into()))),
+            PeerMessage::Probe(Probe {
+                padding: vec![0; 3],
+                report: report.clone(),
+            }),
+        ],
+    );
 
     // The responses.
     samples.add("Report", report);
-    samples.add("Identity", NodeIdentity {
-        id: 21,
-        cluster: Some(CLUSTER),
-        address: NODE.to_owned(),
-        advertise: advertise(),
-        peers: vec![NODE.to_owned(), "b:2".to_owned()],
-        unavailable: true,
-    });
+    samples.add(
+        "Identity",
+        NodeIdentity {
+            id: 21,
+            cluster: Some(CLUSTER),
+            address: NODE.to_owned(),
+            advertise: advertise(),
+            peers: vec![NODE.to_owned(), "b:2".to_owned()],
+            unavailable: true,
+        },
+    );
 
-    samples.add_enum("AppendResponse", [
-        AppendResponse::Success,
-        AppendResponse::Conflict,
-        AppendResponse::HigherVote(wire_vote()),
-    ]);
-    let response = VoteResponse { vote, last_log_id: last, vote_granted: true };
+    samples.add_enum(
+        "AppendResponse",
+        [
+            AppendResponse::Success,
+            AppendResponse::Conflict,
+            AppendResponse::HigherVote(wire_vote()),
+        ],
+    );
+    let response = VoteResponse {
+        vote,
+        last_log_id: last,
+        vote_granted: true,
+    };
     samples.add("VoteResponse", wire::VoteResponse::from(response));
-    samples.add_enum("TransferError", [
-        TransferError::VoteChanged { expected: wire_vote(), actual: Vote::new(5, 23).into() },
-        TransferError::LogNotFlushed { expected: wire_last(), actual: None },
-    ]);
+    samples.add_enum(
+        "TransferError",
+        [
+            TransferError::VoteChanged {
+                expected: wire_vote(),
+                actual: Vote::new(5, 23).into(),
+            },
+            TransferError::LogNotFlushed {
+                expected: last.map(wire::WireLogId::from),
+                actual: None,
+            },
+        ],
+    );
 
     samples.check("raft-messages.txt");
 }

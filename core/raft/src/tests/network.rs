@@ -103,7 +103,8 @@ async fn damaged_frame_is_never_delivered() {
 
 #[test]
 fn delayed_transfer_does_not_override_the_lease_of_a_later_leader() {
-    let (leader, later_leader) = (Vote::new_committed(1, 1), Vote::new_committed(2, 2));
+    let leader = Vote::new_committed(1, 1);
+    let later_leader = Vote::new_committed(2, 2);
     let mut request = VoteRequest::new(Vote::new(2, 3), None);
     request.leadership_transfer_from = Some(leader);
 

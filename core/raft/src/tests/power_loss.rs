@@ -2,7 +2,7 @@
 
 use super::disk::MemoryDisk;
 use super::durability::Durable;
-use super::world::{Node, TestHost, World, empty_files, simulate};
+use super::world::{FOREVER, Node, TestHost, World, empty_files, simulate};
 use crate::Storage;
 use crate::node::RaftNode;
 use crate::types::{Vote, lock};
@@ -34,14 +34,11 @@ async fn begin_snapshot_transfer(world: &mut World) {
     world.kill(2).await;
     world.commit(3).await;
     let missing = world.nodes[0].app.status.commit_index;
-    world
-        .until(|world| {
-            durable(world, 0)
-                .log
-                .purged
-                .is_some_and(|last| last.index > missing)
-        })
-        .await;
+    let is_purged = |world: &World| {
+        let purged = durable(world, 0).log.purged;
+        purged.is_some_and(|last| last.index > missing)
+    };
+    world.until(is_purged).await;
 
     world.nodes[0].app.idle = true;
     lock(&world.network).chunks_sent = 0;
@@ -54,6 +51,8 @@ async fn begin_snapshot_transfer(world: &mut World) {
 fn has_caught_up(world: &World) -> bool {
     world.nodes[2].app.list == world.committed
 }
+
+// In the next three tests, the world checks each acknowledgement. See `durability.rs`.
 
 #[tokio::test(start_paused = true)]
 async fn acknowledged_vote_is_durable() {
@@ -69,7 +68,7 @@ async fn acknowledged_append_is_durable() {
         let mut world = cluster(size).await;
         world.commit(5).await;
         world.cut_power(0..size).await;
-        (0..size).for_each(|index| world.start(index));
+        world.start_all();
         world.commit(1).await;
     }
 }
@@ -147,10 +146,7 @@ fn during_handoff() {
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn during_addition_of_member() {
     let begin = async |world: &mut World| {
-        world
-            .change(0, MembershipChange::Remove("2".into()))
-            .await
-            .unwrap();
+        world.remove(0, 2).await.unwrap();
         world.request(0, RaftRequest::Change(MembershipChange::Add("2".into())));
     };
     cut_power_throughout(begin, |world| world.nodes[0].app.status.voters() == 3);
@@ -191,7 +187,8 @@ fn during_compaction_and_purge() {
 async fn start_alone(disk: Arc<MemoryDisk>) -> RaftNode {
     let config = World::new(1, 0).config(0);
     let storage = Storage::open_disk(disk, &config.address, 1).unwrap();
-    let (host, updates) = (Arc::new(TestHost::default()), mpsc::channel(1).0);
+    let host = Arc::new(TestHost::default());
+    let (updates, _) = mpsc::channel(1);
     RaftNode::start(config, storage, host, updates)
         .await
         .unwrap()
@@ -217,7 +214,8 @@ async fn accepts_leader(node: &RaftNode, term: u64, id: u64) -> bool {
 async fn losing_the_deferred_mark_is_safe_for_a_voter() {
     let disk = empty_files();
     let node = start_alone(disk.clone()).await;
-    assert!(accepts_candidate(&node, 5, 5).await && accepts_leader(&node, 5, 5).await);
+    assert!(accepts_candidate(&node, 5, 5).await);
+    assert!(accepts_leader(&node, 5, 5).await);
     assert_eq!(
         Durable::read(&disk).unwrap().log.vote,
         Some(Vote::new(5, 5))
@@ -230,18 +228,12 @@ async fn losing_the_deferred_mark_is_safe_for_a_voter() {
             let expected = (term, id) == (5, 5) || Vote::new(term, id) > mark;
 
             let node = start_alone(disk.synced_copy()).await;
-            assert_eq!(
-                accepts_candidate(&node, term, id).await,
-                expected,
-                "{term}, {id}"
-            );
+            let accepted = accepts_candidate(&node, term, id).await;
+            assert_eq!(accepted, expected, "{term}, {id}");
 
             let node = start_alone(disk.synced_copy()).await;
-            assert_eq!(
-                accepts_leader(&node, term, id).await,
-                expected,
-                "{term}, {id}"
-            );
+            let accepted = accepts_leader(&node, term, id).await;
+            assert_eq!(accepted, expected, "{term}, {id}");
         }
     }
 }
@@ -261,9 +253,7 @@ async fn losing_the_deferred_mark_is_safe_for_the_winner() {
         .await;
 
     // Node 1 commits through its followers, but stores neither the mark nor its own entries.
-    world.nodes[1]
-        .files
-        .set_fsync_time(Duration::from_secs(3600));
+    world.nodes[1].files.set_fsync_time(FOREVER);
     world.commit(2).await;
     assert_eq!(world.leader(), Some(1));
 

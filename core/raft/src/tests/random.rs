@@ -76,7 +76,8 @@ fn seeds_replay_exactly() {
         println!("FAIRLOCK_SEED={seed}");
         let digest = simulate(run(seed));
         assert_eq!(simulate(run(seed)), digest, "seed {seed} did not replay");
-        assert_ne!(previous.replace(digest), Some(digest));
+        assert_ne!(previous, Some(digest), "two seeds had the same run");
+        previous = Some(digest);
     }
 }
 
@@ -105,7 +106,8 @@ async fn run(seed: u64) -> u64 {
 /// Injects one random fault. A fault that needs a leader ends all faults if there is none.
 async fn inject(world: &mut World) {
     let size = world.nodes.len();
-    let (node, other) = (world.rng.usize(..size), world.rng.usize(..size));
+    let node = world.rng.usize(..size);
+    let other = world.rng.usize(..size);
     let leader = world.leader();
     let victim = leader.filter(|_| world.rng.bool()).unwrap_or(node);
     let fault = CHOICES[usize::from(world.rng.u8(..CHOICES.len() as u8))];
@@ -118,7 +120,7 @@ async fn inject(world: &mut World) {
         }
         (CutAllPower, _) => {
             world.cut_power(0..size).await;
-            (0..size).for_each(|index| world.start(index));
+            world.start_all();
         }
         (Kill, _) => world.kill(victim).await,
         (Restart, _) => {
@@ -159,11 +161,14 @@ async fn inject(world: &mut World) {
 /// Slows down the disks of random nodes, and overloads random nodes.
 fn strain(world: &mut World) {
     // The shares of the nodes that are affected, in thirds.
-    let (slow, overloaded) = (world.rng.u8(..=3), world.rng.u8(..=3));
+    let slow = world.rng.u8(..=3);
+    let overloaded = world.rng.u8(..=3);
+
     for index in 0..world.nodes.len() {
-        let millis = match world.rng.u8(..3) < slow {
-            true => world.rng.u64(..=MAX_FSYNC_MILLIS),
-            false => healthy_fsync_millis(world),
+        let millis = if world.rng.u8(..3) < slow {
+            world.rng.u64(..=MAX_FSYNC_MILLIS)
+        } else {
+            healthy_fsync_millis(world)
         };
 
         let is_overloaded = world.rng.u8(..3) < overloaded;
@@ -225,19 +230,17 @@ async fn repair(world: &mut World) {
             break;
         };
         // A preemption can interrupt it.
-        let add = MembershipChange::Add(node.to_string());
-        let _ = world.change(leader, add).await;
+        let _ = world.add(leader, node).await;
     }
 
-    world
-        .until(|world| {
-            let is_ready = |member: &&MemberStatus| member.is_voter() && member.is_synced();
-            world.leader().is_some_and(|leader| {
-                let members = world.nodes[leader].app.status.members.iter();
-                members.filter(is_ready).count() == world.nodes.len()
-            })
+    let is_ready = |member: &&MemberStatus| member.is_voter() && member.is_synced();
+    let all_are_ready = |world: &World| {
+        world.leader().is_some_and(|leader| {
+            let members = world.nodes[leader].app.status.members.iter();
+            members.filter(is_ready).count() == world.nodes.len()
         })
-        .await;
+    };
+    world.until(all_are_ready).await;
 }
 
 /// As soon as the leader reports all voters, the others can do without it, even under strain.

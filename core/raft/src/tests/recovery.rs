@@ -28,13 +28,14 @@ fn snapshot(index: u64) -> Snapshot {
 
 /// Returns the recovered state as text, for comparisons.
 fn describe(storage: &Storage) -> String {
-    let (id, log) = (storage.id, &storage.log);
+    let id = storage.id;
+    let log = &storage.log;
     let entries = Vec::from_iter(log.entries.values().map(|stored| &stored.entry));
     let snapshot = storage
         .machine
         .snapshot
         .as_ref()
-        .map(|(_, it)| (&it.meta, &it.snapshot));
+        .map(|(_, stored)| (&stored.meta, &stored.snapshot));
     format!(
         "{id} {:?} {:?} {entries:?} {snapshot:?}",
         log.vote, log.purged
@@ -44,10 +45,9 @@ fn describe(storage: &Storage) -> String {
 /// Runs a node's life with a restart and two compactions. Reports the state after each step.
 fn run(disk: &Arc<MemoryDisk>, mut completed: impl FnMut(&Storage)) -> io::Result<()> {
     let append = |storage: &mut Storage, writes: &[Write]| {
-        writes
-            .iter()
-            .cloned()
-            .for_each(|write| storage.log.apply(write));
+        for write in writes {
+            storage.log.apply(write.clone());
+        }
         storage.writer.append(writes)
     };
 
@@ -113,10 +113,8 @@ fn recovers_state() {
     // Recovery rewrites the log, so the second pass reads another file.
     for _ in 0..2 {
         let storage = Storage::open_disk(disk.clone(), "a", 2).unwrap();
-        assert_eq!(
-            (storage.id, storage.cluster),
-            (1, Some(ClusterIdentity::new(7)))
-        );
+        assert_eq!(storage.id, 1);
+        assert_eq!(storage.cluster, Some(ClusterIdentity::new(7)));
         assert_eq!(storage.log.vote, Some(Vote::new(4, 1)));
         assert_eq!(storage.log.purged, Some(log_id(5)));
         assert_eq!(Vec::from_iter(storage.log.entries.into_keys()), [6, 7]);
@@ -133,10 +131,12 @@ fn crash_at_every_step_keeps_completed_writes() {
 
     let mut rng = fastrand::Rng::with_seed(0);
     for operations in 0.. {
-        let (disk, mut steps) = (Arc::<MemoryDisk>::default(), 0usize);
+        let disk = Arc::<MemoryDisk>::default();
+        let mut steps: usize = 0;
         disk.stop_after(Some(operations));
         if run(&disk, |_| steps += 1).is_ok() {
-            return assert!(operations > 80, "{operations}");
+            assert!(operations > 80, "{operations}");
+            return;
         }
 
         // Whether the process or the power fails, the interrupted step is either done or not.
@@ -221,7 +221,8 @@ fn missing_files_are_refused() {
 
 #[test]
 fn outdated_files_are_refused() {
-    let (disk, mut versions) = (Arc::<MemoryDisk>::default(), Vec::new());
+    let disk = Arc::<MemoryDisk>::default();
+    let mut versions = Vec::new();
     run(&disk, |_| versions.push(disk.files())).unwrap();
 
     // Version 5 is from between the two compactions.

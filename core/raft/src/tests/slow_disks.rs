@@ -1,6 +1,6 @@
 //! Clusters whose disks are slow but work.
 
-use super::world::World;
+use super::world::{FOREVER, World};
 use crate::types::lock;
 use fairlock_engine::raft::{MembershipChange, RaftRequest};
 use std::time::Duration;
@@ -64,15 +64,11 @@ async fn cluster_forms_fails_over_and_restarts() {
         world.kill(leader).await;
         await_stable_leader(&mut world, "graceful stop").await;
 
-        for index in 0..disks.len() {
-            world.kill(index).await;
-        }
-        (0..disks.len()).for_each(|index| world.start(index));
+        world.kill_all().await;
+        world.start_all();
         await_stable_leader(&mut world, "restart").await;
 
-        for index in 0..disks.len() {
-            world.kill(index).await;
-        }
+        world.kill_all().await;
     }
 }
 
@@ -89,7 +85,9 @@ async fn slow_cluster(millis: u64) -> World {
 #[tokio::test(start_paused = true)]
 async fn leader_stays_if_every_disk_is_slow() {
     let mut world = slow_cluster(2000).await;
-    let (epoch, start) = (world.nodes[0].app.epoch, Instant::now());
+    let epoch = world.nodes[0].app.epoch;
+
+    let start = Instant::now();
     world.commit(10).await;
     assert_eq!(world.nodes[0].app.epoch, epoch);
     // Each commit waits for one fsync.
@@ -100,9 +98,8 @@ async fn leader_stays_if_every_disk_is_slow() {
 async fn leader_commits_through_followers_while_its_write_hangs() {
     let mut world = slow_cluster(0).await;
     let epoch = world.nodes[0].app.epoch;
-    let forever = Duration::from_secs(3600);
 
-    world.nodes[0].files.set_fsync_time(forever);
+    world.nodes[0].files.set_fsync_time(FOREVER);
     world.commit(3).await;
     assert_eq!(world.nodes[0].app.epoch, epoch);
 }
@@ -160,14 +157,12 @@ async fn members_change() {
     world.add_node();
     world.nodes[3].files.set_fsync_time(Duration::from_secs(2));
     world.start(3);
-    let add = MembershipChange::Add("3".into());
-    world.change(0, add).await.unwrap();
+    world.add(0, 3).await.unwrap();
     world
         .until(|world| world.nodes[0].app.status.voters() == 4)
         .await;
 
-    let remove = MembershipChange::Remove("1".into());
-    world.change(0, remove).await.unwrap();
+    world.remove(0, 1).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -192,15 +187,14 @@ async fn new_member_is_listed_only_once_committed() {
 #[tokio::test(start_paused = true)]
 async fn probes_continue_while_a_vote_hangs() {
     let mut world = slow_cluster(0).await;
-    let forever = Duration::from_secs(3600);
 
     // Node 2 sends no probes, so it is reachable only while it answers them.
     world.kill(2).await;
-    lock(&world.network).dial_times.insert(2, forever);
+    lock(&world.network).dial_times.insert(2, FOREVER);
     world.start(2);
     world.run_for(1000).await;
 
-    world.nodes[2].files.set_fsync_time(forever);
+    world.nodes[2].files.set_fsync_time(FOREVER);
     world.request(0, RaftRequest::Leave);
     world.until(|world| world.leader() == Some(1)).await;
 

@@ -1,10 +1,8 @@
 //! New clusters from the files of one member.
 
-use super::world::{TestHost, World, empty_files, restore};
+use super::world::{FOREVER, TestHost, World, empty_files, restore};
 use crate::types::lock;
 use crate::{Host, Storage, Survivor};
-use fairlock_engine::raft::MembershipChange;
-use std::time::Duration;
 
 /// Replaces a stopped node's files with those of a new cluster, and returns its state.
 fn recover(world: &mut World, index: usize, term: u32) -> Vec<u64> {
@@ -22,13 +20,6 @@ fn recover(world: &mut World, index: usize, term: u32) -> Vec<u64> {
     restore(&survivor.history)
 }
 
-async fn kill_all(world: &mut World) {
-    for index in 0..world.nodes.len() {
-        world.kill(index).await;
-    }
-    world.heal();
-}
-
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn any_member_can_start_a_new_cluster() {
@@ -37,16 +28,13 @@ async fn any_member_can_start_a_new_cluster() {
         let mut world = World::running(3, survivor as u64).await;
 
         // A member that cannot dial is never promoted.
-        lock(&world.network)
-            .dial_times
-            .insert(3, Duration::from_secs(3600));
+        lock(&world.network).dial_times.insert(3, FOREVER);
         world.add_node();
         world.start(3);
+        world.add(0, 3).await.unwrap();
         world
-            .change(0, MembershipChange::Add("3".into()))
-            .await
-            .unwrap();
-        world.until(|w| w.nodes[3].app.list.len() > 30).await;
+            .until(|world| world.nodes[3].app.list.len() > 30)
+            .await;
 
         // Node 2 falls behind, and then the leader proposes an entry that it cannot commit.
         world.isolate(2);
@@ -54,10 +42,12 @@ async fn any_member_can_start_a_new_cluster() {
         world.isolate(0);
         world.run_for(300).await;
         let status = world.nodes[survivor].app.status.clone();
-        assert!(status.snapshot_index > 0 && !status.members[3].is_voter());
+        assert!(status.snapshot_index > 0);
+        assert!(!status.members[3].is_voter());
         let known = world.nodes[survivor].app.list.clone();
 
-        kill_all(&mut world).await;
+        world.kill_all().await;
+        world.heal();
         lock(&world.network).dial_times.clear();
 
         let list = recover(&mut world, survivor, 100);
@@ -75,8 +65,7 @@ async fn any_member_can_start_a_new_cluster() {
 
         world.nodes[1].files = empty_files();
         world.start(1);
-        let add = MembershipChange::Add("1".into());
-        world.change(survivor, add).await.unwrap();
+        world.add(survivor, 1).await.unwrap();
         world.settle(survivor, 2).await;
         assert_eq!(world.nodes[1].app.status.cluster_id, status.cluster_id);
     }
@@ -86,7 +75,8 @@ async fn any_member_can_start_a_new_cluster() {
 async fn only_the_latest_recovery_keeps_running() {
     for order in [[0, 1], [1, 0]] {
         let mut world = World::running(3, 1).await;
-        kill_all(&mut world).await;
+        world.kill_all().await;
+        world.heal();
 
         // Node 1 is recovered with the higher term.
         recover(&mut world, 0, 100);
