@@ -1,4 +1,4 @@
-//! Connecting, pings, reconnects and reply framing.
+//! Single connections: dials and their errors, pings, reconnects and reply framing.
 
 use super::*;
 
@@ -342,59 +342,5 @@ fn only_refusal_by_remote_address_mentions_loopback() {
         };
         let text = error.to_string();
         assert_eq!(text.contains("only on loopback"), has_hint, "{text}");
-    }
-}
-
-#[test]
-fn request_stays_at_node_that_hello_names_as_active() {
-    // The hello comes from a follower, or from the new leader on its other connection.
-    for (servers, role) in [(&["a:1", "b:1"][..], "standby"), (&["a:1"], "active")] {
-        let mut h = Harness::new(servers);
-        let call = h.acquire("k", Wait::Forever);
-        h.accept_as(0, "standby", "-", "a:1,b:1");
-        assert_eq!(h.line(0), "A k 30 0 #1");
-
-        h.accept_as(1, role, "a:1", "a:1,b:1");
-        assert_eq!(h.all_lines(), [], "{role}");
-
-        h.reply(0, "A k 100 #1");
-        h.grant(call);
-    }
-}
-
-#[test]
-fn grant_to_resent_request_is_released_only_if_another_token_follows() {
-    for token in [100, 200] {
-        let mut h = Harness::new(&["a:1", "b:1"]);
-        let call = h.acquire("k", Wait::Forever);
-        h.accept_as(0, "standby", "-", "a:1,b:1");
-        h.accept_as(1, "standby", "c:1", "a:1,b:1");
-        // The request goes to the first standby, and again to the one that knows an active node.
-        assert_eq!(h.all_lines().len(), 2);
-
-        h.reply(0, "A k 100 #1");
-        assert_eq!(h.all_lines(), []);
-
-        h.reply(1, &format!("A k {token} #1.1"));
-        assert_eq!(h.grant(call).token.get(), token);
-        let released = h
-            .all_lines()
-            .iter()
-            .any(|(_, line)| line.starts_with("R k 100 "));
-        assert_eq!(released, token != 100);
-    }
-}
-
-#[test]
-fn request_leaves_node_without_active_node() {
-    for role in ["active", "standby"] {
-        let mut h = Harness::new(&["a:1", "b:1"]);
-        h.acquire("k", Wait::Forever);
-        h.accept_as(0, "standby", "-", "a:1,b:1");
-        assert_eq!(h.line(0), "A k 30 0 #1");
-
-        let active = if role == "active" { "b:1" } else { "c:1" };
-        h.accept_as(1, role, active, "a:1,b:1");
-        assert_eq!(h.line(1), "A k 30 0 #1.1", "{role}");
     }
 }

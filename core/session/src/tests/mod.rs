@@ -22,13 +22,18 @@
 //! order, and a single address has slots 0 and 1. Discovered nodes follow.
 
 mod acquire;
+mod attach;
 mod close;
 mod clusters;
+mod confirmation;
 mod connection;
+mod decline;
 mod disconnect;
+mod discovery;
 mod failover;
 mod lease;
 mod logging;
+mod min_hold;
 mod model;
 mod order;
 mod outage;
@@ -36,13 +41,16 @@ mod overdue;
 mod query;
 mod random;
 mod reconnect;
+mod redirect;
 mod release;
+mod replay;
 mod restart;
 mod scope;
 mod search;
 mod sets;
 mod silence;
 mod split_brain;
+mod verification;
 
 use super::time::{MILLISECOND as MS, SECOND, from_duration};
 use super::*;

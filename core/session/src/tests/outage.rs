@@ -1,4 +1,4 @@
-//! Locks and releases during short outages and overload.
+//! Locks and calls during outages and overload.
 
 use super::*;
 
@@ -160,4 +160,25 @@ fn full_session_accepts_release_and_close() {
     let closing = h.submit(Command::Close);
     assert_eq!(h.result(releasing), None);
     assert_eq!(h.result(closing), None);
+}
+
+#[test]
+fn observer_survives_outage() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.submit(Command::Observe {
+        key: Key::new(b"e").unwrap(),
+        known: Some(token(7)),
+    });
+
+    h.advance(600 * SECOND);
+    assert_eq!(h.result(call), None);
+
+    while h.sockets.is_empty() {
+        h.advance(MS);
+    }
+    h.accept_all();
+    let (slot, line) = h.request("O e 7");
+
+    h.cancel(call);
+    assert_eq!(h.line(slot), format!("C e {}", tag(&line)));
 }

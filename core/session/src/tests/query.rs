@@ -39,6 +39,7 @@ fn queries() -> [(Command, &'static str, &'static str, &'static str); 4] {
 }
 
 const STATUS_OF_A: &str = "S role=active node=a:1 active=a:1 term=1 held=0 waiting=0 connections=1 standbys=b:1 server=0.1.0";
+
 const STATUS_OF_B: &str = "S role=active node=b:1 active=b:1 term=2 held=0 waiting=0 connections=1 standbys=- server=0.1.0";
 
 /// Appends the request's tag, except to a status reply.
@@ -128,4 +129,63 @@ fn lost_attempt_leaks_no_tag() {
         assert!(h.result(call).expect("an answer").is_ok());
         assert!(h.session.cx.router.is_empty());
     }
+}
+
+#[test]
+fn queries_decode_replies() {
+    let mut h = Harness::connected(&["a:1"]);
+    let key = Key::new(b"k").expect("a key");
+    let call = h.submit(Command::Inspect { key: key.clone() });
+    let (slot, line) = h.all_lines().pop().expect("sent");
+    h.reply(
+        slot,
+        &format!("I k held 5 1.5 2 me%20too 10.0.0.1:5 age=3 {}", tag(&line)),
+    );
+    let Some(Ok(CallOutcome::Key(state))) = h.result(call) else {
+        panic!("no state");
+    };
+    let KeyState::Held(held) = state else {
+        panic!("free");
+    };
+    assert_eq!((held.waiters, held.name), (2, Some(b"me too".to_vec())));
+    assert_eq!(held.remaining, Duration::from_millis(1500));
+
+    let call = h.submit(Command::Waiters { key, limit: 2 });
+    let (slot, line) = h.all_lines().pop().expect("sent");
+    h.reply(slot, &format!("w k 1 3.25 - 10.0.0.2:7 {}", tag(&line)));
+    h.reply(slot, &format!("W k 9 {}", tag(&line)));
+    let Some(Ok(CallOutcome::Waiters(waiters))) = h.result(call) else {
+        panic!("no waiters");
+    };
+    assert_eq!((waiters.count, waiters.first.len()), (9, 1));
+
+    let call = h.submit(Command::Locks {
+        prefix: None,
+        after: None,
+        limit: 1,
+    });
+    let (slot, line) = h.all_lines().pop().expect("sent");
+    assert!(line.starts_with("L - 1 #"), "{line}");
+    h.reply(
+        slot,
+        &format!("l k 5 1 0 - 10.0.0.1:5 age=3 {}", tag(&line)),
+    );
+    h.reply(slot, &format!("L - 1 {}", tag(&line)));
+    let Some(Ok(CallOutcome::Locks(page))) = h.result(call) else {
+        panic!("no page");
+    };
+    assert_eq!(page.next.as_deref(), Some(&b"k"[..]));
+
+    let call = h.submit(Command::Status);
+    let (slot, line) = h.all_lines().pop().expect("sent");
+    assert_eq!(line, "S");
+    h.reply(
+        slot,
+        "S role=active node=a:1 active=a:1 term=3 held=1 waiting=2 connections=3 standbys=- server=0.1.0",
+    );
+    let Some(Ok(CallOutcome::Status(status))) = h.result(call) else {
+        panic!("no status");
+    };
+    assert_eq!((status.term, status.held), (3, 1));
+    assert_eq!(status.peers, ["a:1"]);
 }

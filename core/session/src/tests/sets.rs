@@ -1,4 +1,4 @@
-//! Lock sets and observers.
+//! Lock sets, and the errors of fenced transactions.
 
 use super::*;
 use crate::ErrorExt;
@@ -15,7 +15,7 @@ impl Harness {
 
     /// Takes the unread request that starts with `prefix`.
     #[track_caller]
-    fn request(&mut self, prefix: &str) -> (PoolSlot, String) {
+    pub(super) fn request(&mut self, prefix: &str) -> (PoolSlot, String) {
         let found = self.sockets.iter_mut().find_map(|(slot, socket)| {
             let index = socket
                 .lines
@@ -214,27 +214,6 @@ fn release_waits_for_every_key() {
     assert_eq!(h.result(release), None);
     h.respond("R b 2", "R b stale");
     assert_eq!(h.result(release), Some(Ok(CallOutcome::Stale)));
-}
-
-#[test]
-fn observer_survives_outage() {
-    let mut h = Harness::connected(&["a:1"]);
-    let call = h.submit(Command::Observe {
-        key: Key::new(b"e").unwrap(),
-        known: Some(token(7)),
-    });
-
-    h.advance(600 * SECOND);
-    assert_eq!(h.result(call), None);
-
-    while h.sockets.is_empty() {
-        h.advance(MS);
-    }
-    h.accept_all();
-    let (slot, line) = h.request("O e 7");
-
-    h.cancel(call);
-    assert_eq!(h.line(slot), format!("C e {}", tag(&line)));
 }
 
 #[test]

@@ -1,0 +1,123 @@
+//! A delayed grant is confirmed by a renewal before the acquire returns it (Leases 8).
+
+use super::lease::idle;
+use super::*;
+
+#[test]
+fn delayed_grant_is_confirmed() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.submit(acquire("k", 8_000, Wait::Forever));
+    let (slot, line) = h.all_lines().pop().expect("sent");
+
+    // Just over an eighth of the lease passes.
+    h.advance(1001 * MS);
+    assert_eq!(h.line(slot), "P #2");
+    h.reply(slot, &format!("A k 100 {}", tag(&line)));
+    assert_eq!(h.result(call), None);
+
+    let (slot, line) = h.all_lines().pop().expect("a renewal");
+    assert!(line.starts_with("K k 100 8 #"), "{line}");
+    h.advance(100 * MS);
+    h.reply(slot, &format!("K k ok {}", tag(&line)));
+    let grant = h.grant(call);
+    assert_eq!(h.status(grant.lock).remaining, 7_900 * MS);
+
+    // Exactly seven eighths of the lease needs no confirmation.
+    let call = h.submit(acquire("k", 8_000, Wait::Forever));
+    let (slot, line) = h.all_lines().pop().expect("sent");
+    h.advance(SECOND);
+    h.reply(slot, &format!("A k 101 {}", tag(&line)));
+    h.grant(call);
+}
+
+/// Delays a grant and returns the renewal that confirms it.
+fn confirming(h: &mut Harness, lease: u64, wait: Wait) -> (CallId, PoolSlot, String) {
+    let call = h.submit(acquire("k", lease, wait));
+    let (slot, line) = h.all_lines().pop().expect("sent");
+    // Without a step in between, no pong can refresh the lease.
+    h.now += lease * MS / 4;
+    h.reply(slot, &format!("A k 100 {}", tag(&line)));
+    let (slot, line) = h.all_lines().pop().expect("a renewal");
+    (call, slot, line)
+}
+
+#[test]
+fn confirmation_is_retransmitted() {
+    let mut h = Harness::connected(&["a:1"]);
+    let (call, first, _) = confirming(&mut h, 1200, Wait::Forever);
+
+    // It is resent after each twelfth of the lease.
+    h.advance(100 * MS);
+    let (second, line) = h.all_lines().pop().expect("a retransmission");
+    assert_ne!(first, second);
+    h.reply(second, &format!("E K k unavailable {} none", tag(&line)));
+
+    h.advance(100 * MS);
+    let (slot, line) = h.all_lines().pop().expect("a retransmission");
+    h.reply(slot, &format!("K k ok {}", tag(&line)));
+    let grant = h.grant(call);
+    assert_eq!(h.status(grant.lock).remaining, 1200 * MS);
+}
+
+#[test]
+fn stale_confirmation_restarts_acquire() {
+    let mut h = Harness::connected(&["a:1"]);
+    let (call, slot, line) = confirming(&mut h, 1200, wait_ms(5000));
+
+    h.reply(slot, &format!("K k stale {}", tag(&line)));
+    // The delayed grant has used 0.3 s of the wait.
+    let (slot, line) = h.all_lines().pop().expect("a new acquire");
+    assert!(
+        line.starts_with("A k 1.2 4.7 #") && tag(&line) != "#1",
+        "{line}"
+    );
+
+    h.reply(slot, &format!("A k 200 {}", tag(&line)));
+    assert_eq!(h.grant(call).token, token(200));
+}
+
+#[test]
+fn unconfirmed_grant_is_released() {
+    let mut h = Harness::connected(&["a:1"]);
+    let (call, ..) = confirming(&mut h, 1200, wait_ms(5000));
+
+    let lines = idle(&mut h, 1200 * MS);
+    let released = lines.iter().any(|(_, line)| line.starts_with("R k 100 #"));
+    assert!(released, "{lines:?}");
+
+    // The delay of 0.3 s and the lease of 1.2 s have used 1.5 s of the wait.
+    let (_, line) = lines.last().expect("a new attempt");
+    assert!(
+        line.starts_with("A k 1.2 3.5 #") && tag(line) != "#1",
+        "{line}"
+    );
+    assert_eq!(h.result(call), None);
+}
+
+#[test]
+fn cancel_releases_unconfirmed_grant() {
+    let mut h = Harness::connected(&["a:1"]);
+    let (call, ..) = confirming(&mut h, 1200, Wait::Forever);
+
+    h.cancel(call);
+    assert_eq!(h.error(call), ErrorKind::Cancelled);
+
+    let (slot, line) = h.all_lines().pop().expect("a release");
+    assert!(line.starts_with("R k 100 #"), "{line}");
+    h.reply(slot, &format!("R k ok {}", tag(&line)));
+    assert_eq!(h.session.in_flight(), 0);
+}
+
+#[test]
+fn wait_expires_during_confirmation() {
+    let mut h = Harness::connected(&["a:1"]);
+    let (call, ..) = confirming(&mut h, 12_000, wait_ms(3500));
+
+    // The grant was delayed by 3 s. That leaves 0.5 s of the wait, and then the grace.
+    idle(&mut h, 500 * MS + REPLY_GRACE - MS);
+    assert_eq!(h.result(call), None);
+
+    let lines = idle(&mut h, 2 * MS);
+    assert_eq!(h.error(call), ErrorKind::WaitTimeout);
+    assert!(lines.iter().any(|(_, line)| line.starts_with("R k 100 #")));
+}

@@ -1,0 +1,92 @@
+//! Nodes that defer a request, and then decline it as `unavailable`.
+
+use super::*;
+
+/// Plays an active node that defers each acquire for 1 ms, answers pings meanwhile, and then
+/// replies `unavailable`. Returns the number of acquires.
+fn defer_and_decline(h: &mut Harness, millis: u64) -> usize {
+    let mut count = 0;
+    for _ in 0..millis {
+        h.advance_alive(MS);
+        for (slot, line) in h.all_lines() {
+            if line.starts_with('A') {
+                count += 1;
+                h.reply(slot, &format!("E A k unavailable {} deferred", tag(&line)));
+            }
+        }
+    }
+    count
+}
+
+#[test]
+fn pong_does_not_end_backoff_of_a_deferred_request() {
+    for wait in [wait_ms(50), Wait::No, Wait::Forever] {
+        let mut h = Harness::connected(&["a:1"]);
+        let call = h.acquire("k", wait);
+
+        let count = defer_and_decline(&mut h, 800);
+        assert!(count <= 12, "{wait:?} was sent {count} times");
+
+        h.advance_alive(MAX_BACKOFF);
+        let (slot, line) = h.all_lines().pop().expect("a retry");
+        h.reply(slot, &format!("A k 100 {}", tag(&line)));
+        h.grant(call);
+    }
+}
+
+#[test]
+fn deferred_try_acquire_fails_after_retry_for() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.acquire("k", Wait::No);
+
+    // Stop just short of `retry_for`.
+    defer_and_decline(&mut h, RETRY_FOR / MS - 100);
+    assert!(h.result(call).is_none());
+
+    defer_and_decline(&mut h, 1000);
+    let error = h.result(call).expect("a result").unwrap_err();
+    assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
+}
+
+#[test]
+fn discovered_connection_adds_an_attempt_only_if_established() {
+    for (is_established, attempts) in [(false, 2), (true, 3)] {
+        let mut h = Harness::with(&["a:1"], |config| config.retry_for = Duration::ZERO);
+        for slot in [0, 1] {
+            h.accept_as(slot, "active", "a:1", "a:1,b:1");
+        }
+        if is_established {
+            h.accept_as(2, "standby", "a:1", "a:1,b:1");
+        } else {
+            h.refuse(2);
+        }
+
+        let call = h.acquire("k", Wait::No);
+        assert_eq!(defer_and_decline(&mut h, 100), attempts);
+        assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
+    }
+}
+
+#[test]
+fn queued_waiter_gets_full_retry_for_after_earlier_declines() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.acquire("k", Wait::Forever);
+    defer_and_decline(&mut h, 500);
+    h.advance_alive(4 * SECOND);
+
+    // The request has been queued for a while. Now every attempt is declined.
+    let declined_at = h.now;
+    while h.result(call).is_none() {
+        assert!(h.now < declined_at + 4 * SECOND, "still retrying");
+        for (slot, line) in h.all_lines() {
+            if line.starts_with('A') {
+                h.reply(slot, &format!("E A k unavailable {} failed", tag(&line)));
+            } else if line.starts_with('P') {
+                h.reply(slot, &line);
+            }
+        }
+        h.advance(MS);
+    }
+
+    assert!(h.now >= declined_at + RETRY_FOR);
+}

@@ -1,0 +1,293 @@
+//! Connections to nodes that the client has learned of from a hello or a redirect.
+
+use super::*;
+
+/// A client whose only address leads to the active node of a cluster.
+fn load_balanced() -> Harness {
+    let mut h = Harness::new(&["svc:1"]);
+    for slot in [0, 1] {
+        h.connect(slot);
+        h.reply(slot, &cluster_hello("active", "n0:1"));
+    }
+    h
+}
+
+fn cluster_hello(role: &str, node: &str) -> String {
+    format!("H 1 role={role} node={node} active=n0:1 peers=n0:1,n1:1,n2:1 server=0")
+}
+
+/// Completes a handshake with `node`, which claims to be active.
+fn accept_active(h: &mut Harness, slot: PoolSlot, node: &str, peers: &str) {
+    h.connect(slot);
+    let hello = format!("H 1 role=active node={node} active={node} peers={peers} server=0");
+    h.reply(slot, &hello);
+}
+
+/// Returns the addresses of all open connections.
+fn addresses(h: &Harness) -> Vec<&str> {
+    h.sockets.values().map(|socket| &*socket.address).collect()
+}
+
+/// Advances time while only the active node is reachable.
+fn refuse_standbys(h: &mut Harness, time: Micros) {
+    let until = h.now + time;
+    while h.now < until {
+        for slot in [2, 3] {
+            if h.sockets.contains_key(&slot) {
+                h.refuse(slot);
+            }
+        }
+        h.advance(10 * MS);
+        for (slot, line) in h.all_lines() {
+            h.reply(slot, &line);
+        }
+    }
+}
+
+#[test]
+fn peers_are_dialed_when_seeds_are_down() {
+    let mut h = Harness::new(&["a:1"]);
+    h.accept_as(0, "active", "a:1", "a:1,y:1,z:1");
+    h.accept_as(1, "active", "a:1", "a:1,y:1,z:1");
+    let call = h.acquire("k", Wait::Forever);
+    h.all_lines();
+
+    h.disconnect(0);
+    h.disconnect(1);
+    h.refuse(0);
+    h.refuse(1);
+    assert_eq!(addresses(&h), ["y:1", "z:1"]);
+    assert_eq!(h.result(call), None);
+
+    h.accept_as(2, "active", "y:1", "a:1,y:1,z:1");
+    assert_eq!(h.line(2), "A k 30 0 #1.1");
+    h.reply(2, "A k 100 #1.1");
+    h.grant(call);
+}
+
+#[test]
+fn discovered_standby_announces_failover() {
+    let mut h = load_balanced();
+    assert_eq!(addresses(&h), ["svc:1", "svc:1", "n1:1"]);
+    h.connect(2);
+    h.reply(2, &cluster_hello("standby", "n1:1"));
+
+    let waiting = h.acquire("k", Wait::Forever);
+    assert!(h.lines(2).is_empty(), "sent to the active node");
+
+    h.advance(SECOND);
+    h.reply(2, "N n1:1");
+    let lines = h.lines(2);
+    assert_eq!(lines, ["A k 30 0 #1.1"]);
+    h.reply(2, "A k 200 #1.1");
+    h.grant(waiting);
+}
+
+#[test]
+fn keeps_one_standby_connection() {
+    let mut h = load_balanced();
+    h.refuse(2);
+    assert_eq!(addresses(&h), ["svc:1", "svc:1", "n2:1"]);
+    h.connect(3);
+    h.reply(3, &cluster_hello("standby", "n2:1"));
+
+    h.dials.clear();
+    for _ in 0..100 {
+        h.advance(SECOND);
+        for (slot, line) in h.all_lines() {
+            h.reply(slot, &line);
+        }
+    }
+    assert_eq!(addresses(&h), ["svc:1", "svc:1", "n2:1"]);
+    assert_eq!(h.dials, [], "no reconnects");
+
+    // With all standbys down, reconnects back off.
+    h.disconnect(3);
+    refuse_standbys(&mut h, 100 * SECOND);
+    let dials = h.dials.len();
+    assert!((8..=14).contains(&dials), "{:?}", h.dials);
+}
+
+#[test]
+fn seed_outage_ends_standby_backoff() {
+    let mut h = load_balanced();
+    refuse_standbys(&mut h, 60 * SECOND);
+
+    h.dials.clear();
+    h.disconnect(0);
+    h.refuse(0);
+    h.disconnect(1);
+    h.refuse(1);
+    let tried: Vec<PoolSlot> = h.dials.iter().map(|(_, slot)| *slot).collect();
+    assert!(tried.contains(&2) && tried.contains(&3), "{tried:?}");
+}
+
+#[test]
+fn listed_mode_does_not_dial_peers() {
+    let mut h = Harness::with(&["svc:1"], |config| {
+        config.follow_redirects = FollowRedirects::Listed
+    });
+    for slot in [0, 1] {
+        h.connect(slot);
+        h.reply(slot, &cluster_hello("active", "n0:1"));
+    }
+    assert_eq!(addresses(&h), ["svc:1", "svc:1"]);
+}
+
+#[test]
+fn unused_discovered_connection_is_closed() {
+    let mut h = Harness::connected(&["a:1"]);
+    h.acquire("k", Wait::No);
+    let (slot, line) = h.all_lines().pop().expect("sent");
+    h.reply(slot, &format!("M A k z:9 {}", tag(&line)));
+
+    // The discovered node redirects back, and the call ends at the configured address.
+    h.accept_as(2, "active", "z:9", "a:1");
+    let line = h.line(2);
+    h.reply(2, &format!("M A k a:1 {}", tag(&line)));
+
+    h.advance(SECOND);
+    let (slot, line) = h.all_lines().pop().expect("a retry");
+    h.reply(slot, &format!("T k {}", tag(&line)));
+
+    for _ in 0..20 {
+        h.advance(SECOND);
+        for (slot, line) in h.all_lines() {
+            h.reply(slot, &line);
+        }
+    }
+
+    assert!(!h.sockets.contains_key(&2));
+    assert_eq!(h.sockets.len(), 2);
+}
+
+#[test]
+fn waiters_leave_unavailable_node_behind_load_balancer() {
+    let mut h = load_balanced();
+    let lock = h.hold("held", 30_000, false).lock;
+    h.acquire("a", Wait::Forever);
+    h.acquire("b", Wait::Forever);
+    let waiters = [h.line(0), h.line(1)];
+
+    let sockets = |h: &Harness| [0, 1].map(|slot| h.sockets[&slot].id);
+    let before = sockets(&h);
+
+    // The node declines a renewal, so the client searches through the load balancer.
+    h.submit(Command::RenewLock { lock, lease: None });
+    let (slot, line) = h.all_lines().pop().expect("a renewal");
+    h.reply(
+        slot,
+        &format!("E K held unavailable {} no quorum", tag(&line)),
+    );
+    h.advance(100 * MS);
+
+    assert_eq!(sockets(&h), before, "the search closes nothing");
+    let (_, spare) = *h.dials.last().expect("a dial");
+    assert_eq!(h.sockets[&spare].address, "svc:1");
+
+    accept_active(&mut h, spare, "n1:1", "n0:1,n1:1,n2:1");
+    let resent = h.lines(spare);
+    for waiter in waiters {
+        assert!(resent.contains(&format!("{waiter}.1")), "{resent:?}");
+    }
+}
+
+#[test]
+fn node_behind_dead_balancer_is_dialed() {
+    let mut h = load_balanced();
+    for slot in [0, 1] {
+        h.disconnect(slot);
+        h.refuse(slot);
+    }
+    assert!(addresses(&h).contains(&"n0:1"), "{:?}", addresses(&h));
+}
+
+#[test]
+fn unreachable_advertised_address_is_dialed_rarely() {
+    let mut h = Harness::new(&["svc:1"]);
+    for _ in 0..2 {
+        accept_active(&mut h, 0, "n0:1", "n0:1");
+        accept_active(&mut h, 1, "n0:1", "n0:1");
+
+        // Let the backoff reach its limit of 30 s, and then count the dials of one minute.
+        refuse_standbys(&mut h, 60 * SECOND);
+        h.dials.clear();
+        refuse_standbys(&mut h, 60 * SECOND);
+        assert!(h.dials.len() <= 3, "{:?}", h.dials);
+
+        // While its address is down, the client tries the advertised one.
+        for slot in [0, 1] {
+            h.disconnect(slot);
+            h.refuse(slot);
+        }
+        h.advance(LATEST_RECONNECT + 100 * MS);
+    }
+}
+
+#[test]
+fn single_node_with_new_address_is_no_later_failover() {
+    let mut h = Harness::new(&["svc:1"]);
+    for node in ["n0:1", "n1:1"] {
+        accept_active(&mut h, 0, node, node);
+        accept_active(&mut h, 1, node, node);
+        h.disconnect(0);
+        h.disconnect(1);
+    }
+
+    h.logs.clear();
+    h.refuse(1);
+    h.refuse(0);
+    h.advance(LATEST_RECONNECT + 100 * MS);
+    accept_active(&mut h, 0, "n1:1", "n1:1");
+    assert!(h.logs.iter().all(|record| record.event != "failover"));
+}
+
+#[test]
+fn old_decline_does_not_close_busy_connection() {
+    let mut h = load_balanced();
+    for key in ["a", "b"] {
+        h.acquire(key, Wait::Forever);
+    }
+
+    // The node declines both requests during an election, which it then wins.
+    for (slot, line) in h.all_lines() {
+        let key = line.split(' ').nth(1).expect("a key");
+        h.reply(
+            slot,
+            &format!("E A {key} unavailable {} election", tag(&line)),
+        );
+    }
+
+    h.reply(0, "N n0:1");
+    h.advance_alive(4 * SECOND);
+    h.all_lines();
+
+    let lock = h.hold("held", 60_000, false).lock;
+    let sockets = |h: &Harness| [0, 1].map(|slot| h.sockets[&slot].id);
+    let before = sockets(&h);
+
+    // This release is only slow.
+    h.submit(Command::ReleaseLock { lock });
+    h.advance_alive(500 * MS);
+    assert_eq!(sockets(&h), before);
+}
+
+#[test]
+fn only_connection_to_the_active_node_stays_open() {
+    let mut h = Harness::new(&["n1:1"]);
+    let peers = "n0:1,n1:1";
+    for slot in [0, 1] {
+        h.accept_as(slot, "standby", "n0:1", peers);
+        h.disconnect(slot);
+    }
+
+    // The client finds the active node while its own address is down, so no redirect names it.
+    h.accept_as(2, "active", "n0:1", peers);
+    for slot in [0, 1] {
+        h.accept_as(slot, "standby", "n0:1", peers);
+    }
+
+    h.hold("k", 60_000, false);
+    h.advance_alive(20 * SECOND);
+    assert_eq!(addresses(&h), ["n1:1", "n1:1", "n0:1"]);
+}

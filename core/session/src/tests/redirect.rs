@@ -1,0 +1,348 @@
+//! Redirects (`M`): following them, and giving up if they lead to no active node.
+
+use super::failover::cluster;
+use super::*;
+
+#[test]
+fn redirect_is_followed_and_remembered() {
+    let mut h = cluster();
+    let call = h.acquire("k", wait_ms(5000));
+    assert_eq!(h.line(1), "A k 30 5 #1");
+
+    h.advance(100 * MS);
+    h.reply(1, "M A k a:1 #1");
+    assert_eq!(h.line(0), "A k 30 4.9 #1");
+    h.reply(0, "A k 100 #1");
+    h.grant(call);
+
+    // Later calls go straight to the active node.
+    for _ in 0..5 {
+        h.acquire("x", Wait::Forever);
+        h.line(0);
+    }
+}
+
+#[test]
+fn redirect_opens_new_connection() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.acquire("k", wait_ms(5000));
+    let (slot, _) = h.all_lines().pop().expect("sent");
+
+    h.reply(slot, "M A k z:9 #1");
+    assert_eq!(h.sockets[&2].address, "z:9");
+    h.advance(50 * MS);
+    h.accept(2);
+    assert_eq!(h.line(2), "A k 30 4.95 #1");
+
+    h.reply(2, "A k 100 #1");
+    h.grant(call);
+}
+
+#[test]
+fn acquire_that_ends_after_a_redirect_is_cancelled() {
+    for is_cancelled in [true, false] {
+        let mut h = Harness::connected(&["a:1"]);
+        let call = h.acquire("k", wait_ms(100));
+        let (slot, _) = h.all_lines().pop().expect("sent");
+        h.reply(slot, "M A k z:9 #1");
+
+        if is_cancelled {
+            h.cancel(call);
+        } else {
+            h.advance_alive(100 * MS + REPLY_GRACE);
+        }
+        h.error(call);
+
+        h.accept(2);
+        assert_eq!(h.line(2), "C k #1.1");
+    }
+}
+
+#[test]
+fn only_requests_that_the_active_node_had_need_a_cancel() {
+    let mut h = Harness::connected(&["a:1"]);
+    let early = ["k", "l"].map(|key| h.acquire(key, Wait::Forever));
+
+    let redirect = |h: &mut Harness| {
+        for (slot, line) in h.all_lines() {
+            h.reply(
+                slot,
+                &format!("M {} z:9 {}", opcode_and_key(&line), tag(&line)),
+            );
+        }
+    };
+
+    // The early calls reach a node that was active, which redirects them to an unreachable one.
+    redirect(&mut h);
+    h.refuse(2);
+
+    let late = h.acquire("m", Wait::Forever);
+    // The late call tries both connections, and neither leads to the active node any more.
+    redirect(&mut h);
+    redirect(&mut h);
+    assert_eq!(h.all_lines(), []);
+
+    h.cancel(late);
+    assert_eq!(h.session.in_flight(), 2);
+    for call in early {
+        h.cancel(call);
+    }
+    assert_eq!(h.session.in_flight(), 2, "each has become a cancel");
+}
+
+#[test]
+fn result_after_a_redirect_needs_no_cancel() {
+    let mut h = cluster();
+    h.acquire("k", Wait::No);
+    h.line(1);
+    h.reply(1, "M A k a:1 #1");
+    h.line(0);
+    h.reply(0, "T k #1");
+    assert_eq!(h.session.in_flight(), 0);
+}
+
+#[test]
+fn advertised_address_reuses_connection() {
+    let mut h = Harness::new(&["localhost:1"]);
+    h.accept_as(0, "standby", "-", "10.0.0.1:1");
+    h.connect(1);
+    h.reply(
+        1,
+        "H 1 role=active node=10.0.0.1:1 active=10.0.0.1:1 peers=10.0.0.1:1 server=0",
+    );
+
+    h.acquire("k", Wait::Forever);
+    let (slot, line) = h.all_lines().pop().expect("sent");
+    h.reply(slot, &format!("M A k 10.0.0.1:1 {}", tag(&line)));
+    assert_eq!(h.sockets.len(), 2, "no third connection to the same node");
+    assert_eq!(h.line(1), line);
+}
+
+#[test]
+fn listed_mode_ignores_unlisted_redirect() {
+    let mut h = Harness::with(&["a:1", "b:1"], |config| {
+        config.retry_for = Duration::ZERO;
+        config.follow_redirects = FollowRedirects::Listed
+    });
+    h.accept_all();
+
+    let call = h.acquire("k", Wait::Forever);
+    let begin = h.now;
+    let mut attempts = 0;
+    loop {
+        for (slot, line) in h.all_lines() {
+            if line.starts_with('A') {
+                attempts += 1;
+                h.reply(slot, &format!("M A k z:9 {}", tag(&line)));
+            } else {
+                h.reply(slot, &line);
+            }
+        }
+
+        assert_eq!(h.sockets.len(), 2, "no new connection");
+        if let Some(result) = h.result(call) {
+            let error = result.expect_err("no active node");
+            assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
+            assert!(error.to_string().contains("z:9"), "{error}");
+            break;
+        }
+
+        h.advance(MS);
+        assert!(h.now < begin + 10 * SECOND);
+    }
+
+    assert_eq!(
+        attempts,
+        2 * 9,
+        "two attempts, each a request and eight redirects"
+    );
+}
+
+#[test]
+fn forbidden_redirect_demotes_sender() {
+    let mut h = Harness::with(&["a:1", "b:1"], |config| {
+        config.follow_redirects = FollowRedirects::Listed
+    });
+    h.accept_as(0, "active", "a:1", "a:1");
+    h.accept_as(1, "standby", "a:1", "a:1");
+
+    h.acquire("k", Wait::Forever);
+    let line = h.line(0);
+
+    h.reply(0, &format!("M A k z:9 {}", tag(&line)));
+    h.advance(BACKOFF_STEP);
+    assert!(h.line(1).starts_with('A'), "retried on the other node");
+}
+
+#[test]
+fn redirect_loop_is_bounded() {
+    let mut h = Harness::impatient(&["a:1", "b:1"]);
+    let call = h.acquire("k", Wait::Forever);
+
+    let begin = h.now;
+    let mut times = Vec::new();
+    while h.result(call).is_none() {
+        while let Some((slot, line)) = h
+            .all_lines()
+            .into_iter()
+            .find(|(_, line)| line.starts_with('A'))
+        {
+            times.push((h.now - begin) / MS);
+            let other = ["b:1", "a:1"][slot];
+            h.reply(slot, &format!("M A k {other} {}", tag(&line)));
+        }
+
+        h.advance(MS);
+        assert!(h.now < begin + 10 * SECOND);
+    }
+
+    // Two redirects are followed at once, and then the backoff starts.
+    assert_eq!(times[..4], [0, 0, 0, BACKOFF_STEP / MS], "{times:?}");
+    assert_eq!(
+        times.len(),
+        2 * 9,
+        "two attempts, each a request and eight redirects"
+    );
+}
+
+#[test]
+fn redirect_to_unreachable_node_backs_off() {
+    let mut h = cluster();
+    h.reply(1, "N a:1");
+    let call = h.acquire("k", Wait::Forever);
+    h.line(0);
+    h.disconnect(0);
+    h.refuse(0);
+
+    let begin = h.now;
+    let mut times = Vec::new();
+    while h.now < begin + RETRY_FOR - 100 * MS {
+        for (slot, line) in h.all_lines() {
+            if line.starts_with('A') {
+                assert_eq!(line, "A k 30 0 #1.1");
+                times.push((h.now - begin) / MS);
+                h.reply(slot, &format!("M A k a:1 {}", tag(&line)));
+            } else {
+                h.reply(slot, &line);
+            }
+        }
+
+        if h.sockets.contains_key(&0) {
+            h.refuse(0);
+        }
+        h.advance(MS);
+        assert_eq!(h.result(call), None);
+    }
+
+    assert_eq!(
+        times[..2],
+        [0, 1],
+        "no delay until every connection was attempted"
+    );
+    // The later gaps grow from `BACKOFF_STEP` to `MAX_BACKOFF`, within a few steps of this loop.
+    let mut gaps = times[1..].windows(2).map(|pair| pair[1] - pair[0]);
+    assert!(gaps.all(|gap| (18..=205).contains(&gap)), "{times:?}");
+
+    // The standby becomes active.
+    h.advance(250 * MS);
+    let (slot, line) = h
+        .all_lines()
+        .into_iter()
+        .rfind(|(_, line)| line.starts_with('A'))
+        .expect("a request");
+    h.reply(slot, &format!("A k 100 {}", tag(&line)));
+    h.grant(call);
+}
+
+#[test]
+fn unreachable_redirects_fail_after_retry_for() {
+    let mut h = Harness::connected(&["a:1", "b:1"]);
+    h.disconnect(1);
+    h.refuse(1);
+
+    let call = h.acquire("k", Wait::Forever);
+    let begin = h.now;
+    while h.result(call).is_none() {
+        for (slot, line) in h.all_lines() {
+            if line.starts_with('A') {
+                h.reply(slot, &format!("M A k b:1 {}", tag(&line)));
+            } else {
+                h.reply(slot, &line);
+            }
+        }
+
+        if h.sockets.contains_key(&1) {
+            h.refuse(1);
+        }
+        h.advance(MS);
+        assert!(h.now < begin + 10 * SECOND, "call did not complete");
+    }
+
+    let elapsed = h.now - begin;
+    assert!((RETRY_FOR..RETRY_FOR + 250 * MS).contains(&elapsed));
+}
+
+#[test]
+fn handoff_to_unreachable_node_fails_despite_preemption() {
+    let mut h = Harness::connected(&["a:1", "b:1"]);
+    h.disconnect(1);
+    h.refuse(1);
+
+    let change = fairlock_protocol::MemberChange::Handoff("b:1".to_owned());
+    let call = h.submit(Command::Members(Some(change)));
+
+    // Each step takes 1 ms. Node `a:1` redirects the handoff, and keeps announcing itself.
+    for step in 1..5000 {
+        if let Some(result) = h.result(call) {
+            let error = result.expect_err("never confirmed");
+            assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
+            assert!(step > RETRY_FOR / MS, "{error}");
+            assert!(error.to_string().contains("b:1: "), "{error}");
+            return;
+        }
+
+        for (slot, line) in h.all_lines() {
+            if line.starts_with('G') {
+                h.reply(slot, &format!("M G - b:1 {}", tag(&line)));
+            } else {
+                h.reply(slot, &line);
+            }
+        }
+
+        if step % 2000 == 0 {
+            h.reply(0, "N a:1");
+        }
+        if h.sockets.contains_key(&1) {
+            h.refuse(1);
+        }
+        h.advance(MS);
+    }
+    panic!("the call did not complete");
+}
+
+#[test]
+fn accepted_request_resets_redirect_count() {
+    let mut h = Harness::connected(&["a:1", "b:1"]);
+    let call = h.acquire("k", Wait::Forever);
+    let (mut slot, mut line) = h.all_lines().pop().expect("an acquire");
+
+    // Far more redirects than a request may follow in a row, with a long wait after each.
+    for _ in 0..40 {
+        let other = ["b:1", "a:1"][slot];
+        h.reply(slot, &format!("M A k {other} {}", tag(&line)));
+        (slot, line) = h.all_lines().pop().expect("an immediate retry");
+        assert!(line.starts_with('A'), "{line}");
+
+        let until = h.now + 7 * SECOND;
+        while h.now < until {
+            h.advance(MS);
+            for (slot, ping) in h.all_lines() {
+                h.reply(slot, &ping);
+            }
+        }
+        assert_eq!(h.result(call), None);
+    }
+
+    h.reply(slot, &format!("A k 100 {}", tag(&line)));
+    h.grant(call);
+}

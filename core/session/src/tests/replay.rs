@@ -1,0 +1,328 @@
+//! Replays of recent releases on a new active node, which may not have received them.
+
+use super::release::release;
+use super::*;
+
+/// Starts to release `k` on the active node `a:1`, whose standby is `b:1`.
+fn releasing_on_cluster() -> Harness {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.accept_as(0, "active", "a:1", "a:1,b:1");
+    h.accept_as(1, "standby", "a:1", "a:1,b:1");
+    h.reply(1, "N a:1");
+    let grant = h.hold("k", 60_000, false);
+    release(&mut h, grant.lock);
+    h
+}
+
+/// Like `releasing_on_cluster`, with the release confirmed.
+fn released_on_cluster() -> Harness {
+    let mut h = releasing_on_cluster();
+    let line = h.line(0);
+    h.reply(0, &format!("R k ok {}", tag(&line)));
+    h
+}
+
+#[test]
+fn failover_replays_only_recent_releases() {
+    for (passed, expected) in [(SECOND, 1), (11 * SECOND, 0)] {
+        let mut h = released_on_cluster();
+
+        h.advance_alive(passed);
+        h.all_lines();
+
+        h.reply(1, "N b:1");
+        let again = h
+            .lines(1)
+            .iter()
+            .filter(|line| line.starts_with("R k 100"))
+            .count();
+        assert_eq!(again, expected);
+    }
+}
+
+#[test]
+fn replays_after_disconnect() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.accept_as(0, "starting", "-", "a:1,b:1");
+    h.accept_as(1, "standby", "a:1", "a:1,b:1");
+
+    // The first request discovers the active node.
+    let call = h.acquire("k", Wait::Forever);
+    let line = h.line(1);
+    h.reply(1, &format!("M A k a:1 {}", tag(&line)));
+    let line = h.line(0);
+    h.reply(0, &format!("A k 100 {}", tag(&line)));
+    let grant = h.grant(call);
+
+    let call = release(&mut h, grant.lock);
+    let line = h.line(0);
+    h.reply(0, &format!("R k ok {}", tag(&line)));
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Confirmed)));
+
+    // The node fails within the replay window, so the standby receives the release too.
+    h.advance(SECOND);
+    h.all_lines();
+    h.disconnect(0);
+    let line = h.line(1);
+    assert!(line.starts_with("R k 100 #"), "{line}");
+    h.reply(1, &format!("R k stale {}", tag(&line)));
+
+    // The queued request may have been replicated without its grant.
+    let cancel = h.line(1);
+    assert_eq!(cancel, "C k #1.1");
+    h.reply(1, "C k ok #1.1");
+
+    h.advance(4 * SECOND);
+    let all = h.all_lines();
+    assert!(
+        !all.iter().any(|(_, line)| line.starts_with(['R', 'C'])),
+        "once: {all:?}"
+    );
+}
+
+#[test]
+fn second_address_of_a_single_node_causes_no_replay() {
+    let mut h = Harness::connected(&["a:1", "b:1"]);
+    let grant = h.hold("k", 60_000, false);
+    release(&mut h, grant.lock);
+    let (slot, line) = h.all_lines().pop().expect("a release");
+    h.reply(slot, &format!("R k ok {}", tag(&line)));
+
+    // The other connection breaks and returns.
+    h.disconnect(1 - slot);
+    h.advance_alive(SECOND);
+    h.accept_all();
+
+    assert_eq!(h.sockets.len(), 2);
+    assert_eq!(h.all_lines(), []);
+}
+
+/// A standby could only redirect the replays to the node that has confirmed them.
+#[test]
+fn failed_redial_causes_no_replay_until_another_node_is_active() {
+    let mut h = Harness::new(&["a:1", "a:1", "b:1"]);
+    h.accept_as(0, "active", "a:1", "a:1,b:1");
+    h.accept_as(1, "active", "a:1", "a:1,b:1");
+    h.accept_as(2, "standby", "a:1", "a:1,b:1");
+    h.reply(2, "N a:1");
+
+    let grant = h.hold("k", 60_000, false);
+    release(&mut h, grant.lock);
+    let (slot, line) = h.all_lines().pop().expect("a release");
+    h.reply(slot, &format!("R k ok {}", tag(&line)));
+
+    // Both connections to A break, and then both redials fail.
+    h.disconnect(0);
+    h.disconnect(1);
+    h.refuse(0);
+    h.refuse(1);
+    assert_eq!(h.all_lines(), []);
+
+    h.reply(2, "N b:1");
+    assert!(h.line(2).starts_with("R k 100 #"));
+}
+
+#[test]
+fn verification_after_a_redirect_waits_for_no_replay() {
+    let mut h = released_on_cluster();
+    h.hold("held", 60_000, false);
+    h.acquire("other", Wait::Forever);
+    let acquire = h.line(0);
+    h.reply(0, &format!("M A other b:1 {}", tag(&acquire)));
+
+    let lines = h.lines(1);
+    let first = lines.iter().find(|line| line.starts_with(['K', 'R']));
+    assert!(first.is_some_and(|line| line.starts_with("K held ")));
+}
+
+#[test]
+fn slow_failover_replays_release() {
+    let mut h = released_on_cluster();
+    h.advance(8 * SECOND);
+    h.all_lines();
+    h.reply(1, "N b:1");
+    assert!(h.line(1).starts_with("R k 100 #"));
+}
+
+/// Data from the previous node would otherwise show that it has had time to replicate the release.
+#[test]
+fn late_reply_during_a_failover_drops_no_replay() {
+    let mut h = released_on_cluster();
+    h.advance(2 * SECOND);
+    h.reply(1, "N c:1");
+
+    // The replay window of 3 s ends while the client is dialing the new node.
+    h.advance(1500 * MS);
+    h.reply(0, "P");
+    h.session.handle_timeout(h.now);
+
+    h.accept_as(2, "active", "c:1", "a:1,b:1,c:1");
+    assert!(h.line(2).starts_with("R k 100 #"));
+}
+
+#[test]
+fn replayed_release_expires_behind_a_later_one() {
+    let release_on_b = |h: &mut Harness, key: &str| {
+        let grant = h.hold(key, 60_000, false);
+        release(h, grant.lock);
+        let line = h.line(1);
+        h.reply(1, &format!("R {key} ok {}", tag(&line)));
+    };
+
+    // The new node confirms another release before the replay.
+    let mut h = released_on_cluster();
+    h.advance(2 * SECOND);
+
+    h.reply(1, "N b:1");
+    let replay = h.line(1);
+    release_on_b(&mut h, "second");
+    h.reply(1, &format!("R k ok {}", tag(&replay)));
+
+    h.advance(2 * SECOND);
+    release_on_b(&mut h, "third");
+    h.reply(0, "N a:1");
+    let lines = h.lines(0);
+    let keys = Vec::from_iter(lines.iter().filter_map(|line| line.split(' ').nth(1)));
+    assert_eq!(keys, ["second", "third"]);
+}
+
+#[test]
+fn second_failover_replays_release_again() {
+    let mut h = released_on_cluster();
+
+    for (slot, node) in [(1, "b:1"), (0, "a:1")] {
+        h.advance(SECOND);
+        h.reply(slot, &format!("N {node}"));
+        let line = h.line(slot);
+        assert!(line.starts_with("R k 100 #"), "{line}");
+        h.reply(slot, &format!("R k ok {}", tag(&line)));
+    }
+
+    // A replay does not restart the replay window of 3 s.
+    h.advance(1_200 * MS);
+    h.reply(0, "P");
+    h.session.handle_timeout(h.now);
+    h.reply(1, "N b:1");
+    assert!(h.all_lines().is_empty());
+}
+
+#[test]
+fn redirected_replay_is_repeated_on_the_node_that_redirected_it() {
+    let mut h = released_on_cluster();
+    h.advance(SECOND);
+
+    h.disconnect(0);
+    let line = h.line(1);
+    h.reply(1, &format!("M R k a:1 {}", tag(&line)));
+
+    h.accept_as(0, "active", "a:1", "a:1,b:1");
+    let line = h.line(0);
+    h.reply(0, &format!("R k ok {}", tag(&line)));
+
+    h.reply(1, "N b:1");
+    assert!(h.line(1).starts_with("R k 100 #"));
+}
+
+#[test]
+fn failover_during_stale_wait_replays_release() {
+    let mut h = Harness::new(&["a:1", "a:1", "b:1"]);
+    h.accept_as(0, "active", "a:1", "a:1,b:1");
+    h.accept_as(1, "active", "a:1", "a:1,b:1");
+    h.accept_as(2, "standby", "a:1", "a:1,b:1");
+    let grant = h.hold("k", 60_000, false);
+    let call = release(&mut h, grant.lock);
+    let (slot, line) = h.all_lines().pop().expect("a release");
+
+    h.advance(RETRANSMIT_INTERVAL + 50 * MS);
+    h.reply(slot, &format!("R k stale {}", tag(&line)));
+    h.all_lines();
+    assert_eq!(h.result(call), None);
+
+    h.reply(2, "N b:1");
+    assert!(h.lines(2).iter().any(|line| line.starts_with("R k 100 ")));
+}
+
+#[test]
+fn release_with_many_stale_replies_is_replayed_once() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.accept_as(0, "active", "a:1", "a:1,b:1");
+    h.accept_as(1, "standby", "a:1", "a:1,b:1");
+    let grant = h.hold("k", 60_000, false);
+    release(&mut h, grant.lock);
+
+    h.advance_alive(900 * MS);
+    let releases = h.lines(0);
+    assert!(releases.len() > 1);
+    for line in releases {
+        h.reply(0, &format!("R k stale {}", tag(&line)));
+    }
+    h.all_lines();
+
+    h.reply(1, "N b:1");
+    let replays = h.lines(1).into_iter().filter(|line| line.starts_with('R'));
+    assert_eq!(replays.count(), 1);
+}
+
+#[test]
+fn ok_after_stale_restarts_the_replay_window() {
+    let mut h = Harness::new(&["a:1"]);
+    for slot in [0, 1] {
+        h.accept_as(slot, "active", "a:1", "a:1,b:1");
+    }
+    let grant = h.hold("k", 60_000, false);
+    release(&mut h, grant.lock);
+
+    h.advance(RETRANSMIT_INTERVAL + 50 * MS);
+    let first = h.line(0);
+    let second = h.line(1);
+
+    h.reply(0, &format!("R k stale {}", tag(&first)));
+    h.advance(200 * MS);
+    h.reply(1, &format!("R k ok {}", tag(&second)));
+
+    // Fail over within the replay window of the `ok`, but after that of the `stale`.
+    h.accept_as(2, "standby", "a:1", "a:1,b:1");
+    h.advance_alive(REPLAY_WINDOW - 100 * MS);
+    h.all_lines();
+    h.reply(2, "N b:1");
+    assert!(h.lines(2).iter().any(|line| line.starts_with("R k 100 ")));
+}
+
+#[test]
+fn reply_to_earlier_cancel_does_not_date_a_grant() {
+    let mut h = releasing_on_cluster();
+
+    // The release is stale, so the client cancels the acquire as well.
+    h.advance(RETRANSMIT_INTERVAL);
+    for (slot, line) in h.all_lines() {
+        h.reply(slot, &format!("R k stale {}", tag(&line)));
+    }
+    let cancel = h.line(1);
+    assert_eq!(cancel, "C k #1.1");
+
+    // After a failover, the release is replayed and the cancel is retransmitted.
+    h.reply(1, "N b:1");
+    let replay = h.line(1);
+    h.disconnect(0);
+    h.advance(RETRANSMIT_INTERVAL);
+    assert!(h.lines(1).contains(&cancel), "a retransmission");
+
+    let call = h.submit(acquire("other", 4_000, Wait::Forever));
+    let request = h.line(1);
+    h.advance(600 * MS);
+
+    // The replayed release starts a new cancel, which receives the reply to the retransmission.
+    h.reply(1, "C k none #1.1");
+    h.reply(1, &format!("R k stale {}", tag(&replay)));
+    h.reply(1, "C k none #1.1");
+    h.all_lines();
+
+    // The lease of 4 s still counts from the request, 600 ms ago.
+    h.reply(1, &format!("A other 101 {}", tag(&request)));
+    assert_eq!(
+        h.result(call),
+        None,
+        "over an eighth of the lease has passed"
+    );
+    assert!(h.line(1).starts_with("K other 101 4 #"));
+}

@@ -1,0 +1,206 @@
+//! Verifying held locks after a reconnect, a failover or a notification (Clients 15).
+
+use super::reconnect::{Cluster, NODES};
+use super::*;
+
+/// Reconnects, and returns the slot and the tag of the verification.
+fn reconnect(h: &mut Harness) -> (PoolSlot, String) {
+    h.disconnect(0);
+    h.disconnect(1);
+    h.accept_all();
+
+    let [(slot, line)] = &h.all_lines()[..] else {
+        panic!("expected one request");
+    };
+    assert!(line.starts_with("K k 100 0.001 #"), "{line}");
+    (*slot, tag(line).to_owned())
+}
+
+#[test]
+fn only_stale_verification_loses_lock() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold("k", 30_000, false).lock;
+    h.advance(SECOND);
+    let before = h.status(lock);
+
+    for reply in ["K k ok #", "E K k denied # no permission"] {
+        let (slot, tag) = reconnect(&mut h);
+        h.reply(slot, &reply.replace('#', &tag));
+        assert_eq!(h.status(lock), before);
+    }
+
+    let (slot, tag) = reconnect(&mut h);
+    h.reply(slot, &format!("K k stale {tag}"));
+    assert_eq!(h.lost, [(lock, LostReason::Taken)]);
+}
+
+#[test]
+fn new_active_node_verifies_locks() {
+    for notice in ["N c:1", "M A l c:1 #2"] {
+        let mut h = Cluster::default().client(&NODES[..2]);
+        h.hold("k", 30_000, false);
+        h.acquire("l", Wait::Forever);
+
+        h.reply(0, notice);
+        h.accept(2);
+        assert_eq!(h.lines(2)[1..], ["K k 100 0.001 #3"]);
+    }
+}
+
+#[test]
+fn loss_of_active_node_verifies_locks_on_another() {
+    let mut h = Cluster::default().client(&NODES[..2]);
+    h.hold("k", 600_000, false);
+    h.disconnect(0);
+    assert_eq!(h.lines(1), ["K k 100 0.001 #2"]);
+}
+
+#[test]
+fn verification_restores_renewals() {
+    // The verification asks for the rest of the renewal, or for a full lease if one is longer.
+    for (keep_alive, renewal, expected) in [
+        (false, 600_000, "598"),
+        (false, 30_000, "28"),
+        (true, 600_000, "598"),
+        (true, 30_000, "30"),
+    ] {
+        let mut h = Harness::connected(&["a:1"]);
+        let lock = h.hold("k", 30_000, keep_alive).lock;
+        let lease = Some(Millis(renewal));
+        h.submit(Command::RenewLock { lock, lease });
+        let (slot, line) = h.all_lines().pop().expect("a renewal");
+        h.reply(slot, &format!("K k ok {}", tag(&line)));
+
+        h.advance(2 * SECOND);
+        h.reply(0, "! ended k 100");
+        let (slot, line) = h.all_lines().pop().expect("a verification");
+        assert!(line.starts_with(&format!("K k 100 {expected} #")), "{line}");
+
+        // A lower `max_lease` must not hide the loss.
+        h.reply(slot, &format!("E K k lease {} too long", tag(&line)));
+        h.advance(VERIFY_INTERVAL);
+        let (_, line) = h.all_lines().pop().expect("a verification");
+        assert!(line.starts_with("K k 100 0.001 #"), "{line}");
+        assert_eq!(h.status(lock).remaining, 27 * SECOND, "no extension");
+    }
+}
+
+#[test]
+fn stale_lock_is_released_only_by_its_holder() {
+    let events: [fn(&mut Harness, LockId); 4] = [
+        |_, _| {},
+        |h, _| {
+            h.submit(Command::Close);
+        },
+        |h, _| {
+            h.submit(Command::Exit);
+        },
+        |h, lock| {
+            h.session.handle_collected(lock, h.now);
+        },
+    ];
+    for event in events {
+        let mut h = Harness::connected(&["a:1"]);
+        let lock = h.hold("k", 30_000, true).lock;
+
+        h.reply(0, "! ended k 100");
+        let (slot, line) = h.all_lines().pop().expect("a verification");
+        h.reply(slot, &format!("K k stale {}", tag(&line)));
+        assert_eq!(h.lost, [(lock, LostReason::Taken)]);
+
+        event(&mut h, lock);
+        // Nothing is sent, even after the lease of 30 s has ended.
+        for _ in 0..40 {
+            assert_eq!(h.all_lines(), []);
+            h.advance_alive(SECOND);
+        }
+    }
+}
+
+#[test]
+fn verification_does_not_affect_timers() {
+    for (keep_alive, reason) in [
+        (false, LostReason::Expired),
+        (true, LostReason::Unconfirmed),
+    ] {
+        let mut h = Harness::connected(&["a:1"]);
+        let lock = h.hold("k", 1000, keep_alive).lock;
+
+        reconnect(&mut h);
+        // The loss is due after seven eighths of the lease.
+        h.advance(875 * MS);
+        assert_eq!(h.lost, [(lock, reason)]);
+        assert_eq!(h.session.in_flight(), 0);
+    }
+}
+
+#[test]
+fn refused_verification_does_not_hide_a_notification() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold("k", 30_000, false).lock;
+
+    h.reply(0, "! ended k 100");
+    for code in ["busy", "denied"] {
+        assert_eq!(h.lost, []);
+        let (slot, line) = h.all_lines().pop().expect("a verification");
+        h.reply(slot, &format!("E K k {code} {} no", tag(&line)));
+        h.advance(VERIFY_INTERVAL);
+    }
+    assert_eq!(h.lost, [(lock, LostReason::Taken)]);
+}
+
+#[test]
+fn lock_is_verified_once_if_one_of_two_seeds_cannot_reconnect() {
+    let mut h = Harness::connected(&["a:1"]);
+    h.hold("k", 30_000, false);
+
+    h.disconnect(0);
+    h.refuse(0);
+    let line = h.line(1);
+    assert!(line.starts_with("K k 100 "), "{line}");
+    h.reply(1, &format!("K k ok {}", tag(&line)));
+
+    h.advance_alive(4 * SECOND);
+    h.refuse(0);
+    assert_eq!(h.all_lines(), []);
+}
+
+#[test]
+fn reconnect_verifies_locks_of_a_node_that_was_not_active_in_its_hello() {
+    let mut h = Harness::new(&["a:1"]);
+    for slot in [0, 1] {
+        h.accept_as(slot, "starting", "-", "a:1");
+    }
+    h.hold("k", 600_000, false);
+
+    for slot in [0, 1] {
+        h.disconnect(slot);
+    }
+    h.accept_all();
+    let lines = h.all_lines();
+    assert!(lines.iter().any(|(_, line)| line.starts_with("K k 100 ")));
+}
+
+#[test]
+fn reconnect_verifies_locks_after_an_unlisted_node_was_active() {
+    let mut h = Harness::with(&["a:1"], |config| {
+        config.follow_redirects = FollowRedirects::Listed
+    });
+    for slot in [0, 1] {
+        h.accept_as(slot, "active", "a:1", "a:1,b:1");
+    }
+    h.hold("k", 600_000, false);
+
+    for slot in [0, 1] {
+        h.reply(slot, "N b:1");
+    }
+    for slot in [0, 1] {
+        h.disconnect(slot);
+    }
+
+    for slot in [0, 1] {
+        h.accept_as(slot, "active", "a:1", "a:1,b:1");
+    }
+    let lines = h.all_lines();
+    assert!(lines.iter().any(|(_, line)| line.starts_with("K k 100 ")));
+}
