@@ -1,0 +1,66 @@
+//! Followers that catch up through the log or a snapshot.
+
+use crate::tests::world::World;
+use crate::types::lock;
+
+#[tokio::test(start_paused = true)]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
+async fn follower_is_not_synced_until_it_has_applied_the_log() {
+    let mut world = World::running(3, 0).await;
+    world.kill(0).await;
+    world.settle(1, 2).await;
+    let epoch = world.nodes[1].app.epoch;
+
+    world.start(0);
+    world.nodes[0].app.busy = true;
+    world.run_for(10_000).await;
+    assert_eq!(world.nodes[1].app.epoch, epoch);
+    assert!(!world.nodes[1].app.status.members[0].is_synced());
+
+    world.nodes[0].app.busy = false;
+    world.settle(0, 3).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
+async fn leader_changes_during_snapshot() {
+    for seed in 0..3 {
+        let mut world = World::running(3, seed).await;
+
+        // Node 2 misses so many entries that it needs a snapshot.
+        world.kill(2).await;
+        world
+            .until(|world| world.nodes[1].app.status.snapshot_index > 40)
+            .await;
+
+        // Interrupt the transfer after a few chunks.
+        world.start(2);
+        let chunks = lock(&world.network).chunks_sent + world.rng.usize(1..8);
+        world
+            .until(|world| lock(&world.network).chunks_sent >= chunks)
+            .await;
+        assert!(world.nodes[2].app.status.snapshot_index < 30);
+        assert!(!world.nodes[2].app.status.synced);
+        assert!(world.nodes[1].app.status.synced);
+
+        world.isolate(0);
+        world.settle(1, 2).await;
+
+        world.heal();
+        world.settle(0, 3).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
+async fn large_entry_crosses_slow_link() {
+    for seed in 0..3 {
+        // The links carry 80 to 400 kB/s.
+        let mut world = World::running(3, seed).await;
+
+        let epoch = world.nodes[0].app.epoch;
+        world.nodes[0].app.padding = 400_000;
+        world.settle(0, 3).await;
+        assert_eq!(world.nodes[0].app.epoch, epoch);
+    }
+}
