@@ -2,6 +2,8 @@
 
 import contextlib
 import os
+import pathlib
+import re
 import signal
 import socket
 import subprocess
@@ -10,6 +12,7 @@ import textwrap
 import threading
 import time
 from collections.abc import Callable, Iterator
+from typing import Any
 
 import pytest
 
@@ -37,6 +40,13 @@ SHORT_LEASE = 0.5
 SCRIPT_TIMEOUT = 28
 # Bounds a wait that should end promptly. It is generous, because the machine may be busy.
 TIMEOUT = 20
+
+PACKAGE = pathlib.Path(__file__).parent.parent
+ROOT = PACKAGE.parent.parent
+EXAMPLES = ROOT / "examples" / "python"
+
+# Interpreter flags that turn warnings into errors.
+STRICT = ["-X", "dev", "-W", "error"]
 
 _scripts: "list[subprocess.Popen[str]]" = []
 
@@ -96,7 +106,7 @@ def start(
     source: str, address: str = "", *arguments: str, strict: bool = True
 ) -> "subprocess.Popen[str]":
     """Like `run`, but return the running process. It is killed when the test ends."""
-    flags = ["-X", "dev", "-W", "error"] if strict else ["-X", "faulthandler"]
+    flags = STRICT if strict else ["-X", "faulthandler"]
     source = textwrap.dedent(source)
     if strict and "asyncio" in source:
         source = _IGNORE_SLOW_STEPS + source
@@ -132,6 +142,23 @@ def expect_line(process: "subprocess.Popen[str]", line: str) -> None:
     actual = process.stdout.readline().rstrip("\n")
     if actual != line:
         pytest.fail(f"expected {line!r}, got {actual!r}\n{kill(process)}")
+
+
+def run_python(*command: str | os.PathLike[str], **options: Any) -> str:
+    """Run the interpreter, check that it succeeds, and return its output."""
+    result = subprocess.run(
+        [sys.executable, *command], capture_output=True, text=True, timeout=300, **options
+    )
+    assert result.returncode == 0, result.stdout + result.stderr
+    return str(result.stdout)
+
+
+def snippets(page: pathlib.Path) -> list[str]:
+    """Return the Python blocks, except the named examples, which tests/docs/test_guides.py runs."""
+    blocks = re.findall(
+        r"(<!-- test: example \w+ -->\n)?```python\n(.*?)```", page.read_text(), re.S
+    )
+    return [code for name, code in blocks if not name]
 
 
 class FakeServer:

@@ -1,7 +1,6 @@
-"""Argument validation. Invalid calls must fail before a request is sent."""
+"""Argument validation. Invalid calls must fail before a request is sent, with a helpful message."""
 
 import asyncio
-import inspect
 import math
 from collections.abc import Awaitable, Callable, Iterator
 from datetime import timedelta
@@ -189,6 +188,11 @@ def test_invalid_token(idle_server: FakeServer, token: int) -> None:
         client.release("key", "1")  # type: ignore[arg-type]
 
 
+def test_bool_is_not_a_token(idle_server: FakeServer) -> None:
+    with pytest.raises(TypeError, match=r"token must be int, not bool \(True\)"):
+        fairlock.Client(idle_server.address).release("key", True)
+
+
 @pytest.mark.parametrize("limit", [0, MAX_ROWS + 1, -1])
 def test_invalid_limit(idle_server: FakeServer, limit: int) -> None:
     client = fairlock.Client(idle_server.address)
@@ -210,6 +214,17 @@ def test_invalid_limit(idle_server: FakeServer, limit: int) -> None:
 def test_invalid_server_setting(settings: dict[str, Any], error: type[Exception]) -> None:
     with pytest.raises(error):
         fairlock.Server(**settings)
+
+
+def test_duration_types(client: fairlock.Client) -> None:
+    for wait in (None, math.inf, timedelta(seconds=5)):
+        with client.lock("key", wait=wait, lease=timedelta(minutes=5)) as lock:
+            assert lock.lease == 300
+
+    with client.lock("key", wait=0, lease=30):
+        pass
+    with client.lock("key", wait=5, lease=86400, keep_alive=True, max_hold=3):
+        pass
 
 
 INVALID_ARGUMENTS: list[tuple[Callable[[fairlock.Client], object], type[Exception], str]] = [
@@ -344,94 +359,8 @@ def test_scope_attribute_error_has_hint(idle_server: FakeServer) -> None:
             getattr(fairlock.AsyncClient(idle_server.address).lock("key"), name)
 
 
-@pytest.mark.parametrize(
-    ("variable", "named"),
-    [("FAIRLOCK_TLS", "FAIRLOCK_TLS"), ("FAIRLOCK_SERVER", "FAIRLOCK_SERVERS")],
-)
-def test_invalid_environment_is_rejected(
-    variable: str, named: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.delenv("FAIRLOCK_SERVERS", raising=False)
-    monkeypatch.setenv(variable, "perhaps")
-    for client in [fairlock.Client, fairlock.AsyncClient]:
-        with pytest.raises(ValueError, match=named):
-            client()
-
-
-@pytest.mark.parametrize(
-    "url", ["fairlock://user:hunter2@host:port", "user:hunter2@host", "user:hunter2,x@host:7420"]
-)
-def test_password_in_address_is_redacted(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("FAIRLOCK_SERVERS", url)
-    for client in [fairlock.Client, fairlock.AsyncClient]:
-        for servers in (url, ["localhost", url], None):
-            with pytest.raises(ValueError) as caught:
-                client(servers)
-            assert "hunter2" not in str(caught.value)
-
-
-def test_duration_types(client: fairlock.Client) -> None:
-    for wait in (None, math.inf, timedelta(seconds=5)):
-        with client.lock("key", wait=wait, lease=timedelta(minutes=5)) as lock:
-            assert lock.lease == 300
-
-    with client.lock("key", wait=0, lease=30):
-        pass
-    with client.lock("key", wait=5, lease=86400, keep_alive=True, max_hold=3):
-        pass
-
-
-def test_servers_from_environment(
-    fairlock_server: fairlock.Server, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("FAIRLOCK_SERVERS", fairlock_server.address)
-    with fairlock.Client() as client, client.lock("key"):
-        pass
-
-
-def test_client_signatures_match() -> None:
-    for name in [
-        "acquire",
-        "try_acquire",
-        "lock",
-        "attach",
-        "semaphore",
-        "lock_all",
-        "acquire_all",
-        "try_acquire_all",
-        "election",
-        "holders",
-        "locked",
-        "force_release",
-        "release",
-        "renew",
-        "inspect",
-        "waiters",
-        "locks",
-        "status",
-        "close",
-    ]:
-        blocking = inspect.signature(getattr(fairlock.Client, name))
-        asynchronous = inspect.signature(getattr(fairlock.AsyncClient, name))
-        assert list(blocking.parameters.values()) == list(asynchronous.parameters.values()), name
-
-    blocking_options = inspect.signature(fairlock.Client).parameters
-    asynchronous_options = inspect.signature(fairlock.AsyncClient).parameters
-    assert list(blocking_options) == list(asynchronous_options)
-
-
-def test_attributes_are_read_only(client: fairlock.Client) -> None:
-    with client.lock("key") as lock, pytest.raises(AttributeError):
-        lock.token = 1  # type: ignore[misc]
-
-
 def test_campaign_attribute_error_has_hint(idle_server: FakeServer) -> None:
     for client_type, prefix in [(fairlock.Client, ""), (fairlock.AsyncClient, "async ")]:
         client: Any = client_type(idle_server.address)
         with pytest.raises(AttributeError, match=rf"`{prefix}with election\.campaign.* as lead"):
             client.election("key").campaign("").resign()
-
-
-def test_bool_is_not_a_token(idle_server: FakeServer) -> None:
-    with pytest.raises(TypeError, match=r"token must be int, not bool \(True\)"):
-        fairlock.Client(idle_server.address).release("key", True)

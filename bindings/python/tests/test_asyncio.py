@@ -1,10 +1,11 @@
-"""The asyncio client: operations, cancellation and event loop lifetimes."""
+"""The asyncio client: operations, cancellation, lost locks and event loop lifetimes."""
 
 import asyncio
 import concurrent.futures
 import contextlib
 import contextvars
 import gc
+import inspect
 import os
 import sys
 import threading
@@ -51,12 +52,6 @@ def run_loop(request: pytest.FixtureRequest) -> Callable[[Coroutine[Any, Any, An
     return run_on_new_loop
 
 
-async def eventually(condition: Callable[[], Coroutine[Any, Any, object]]) -> None:
-    async with timeout():
-        while not await condition():
-            await asyncio.sleep(0.002)
-
-
 def timeout(limit: float = TIMEOUT) -> Any:
     """Like `asyncio.timeout()`, but without a limit on Python 3.10, which lacks it."""
     if sys.version_info >= (3, 11):
@@ -69,18 +64,18 @@ def timeout(limit: float = TIMEOUT) -> Any:
     return NoLimit()
 
 
-def test_plain_with_suggests_async_with(address: str) -> None:
-    scope: Any = fairlock.AsyncClient(address).lock("k")
-    with pytest.raises(TypeError, match=r"use `async with client\.lock"), scope:
-        pass
+async def eventually(condition: Callable[[], Coroutine[Any, Any, object]]) -> None:
+    async with timeout():
+        while not await condition():
+            await asyncio.sleep(0.002)
 
 
-def test_other_frameworks_get_advice(address: str) -> None:
-    """Like trio, runs the coroutines without an asyncio event loop."""
-    client = fairlock.AsyncClient(address)
-    for coroutine in client.lock("key").__aenter__(), client.status():
-        with pytest.raises(RuntimeError, match="only asyncio"):
-            coroutine.send(None)
+async def has_state(client: fairlock.AsyncClient, key: str | bytes, **expected: object) -> bool:
+    state = await client.inspect(key)
+    return all(getattr(state, name) == value for name, value in expected.items())
+
+
+# Operations
 
 
 def test_lock_lifecycle(run_loop: Any, address: str) -> None:
@@ -134,11 +129,6 @@ def test_admin_queries(address: str) -> None:
     asyncio.run(main())
 
 
-async def has_state(client: fairlock.AsyncClient, key: str | bytes, **expected: object) -> bool:
-    state = await client.inspect(key)
-    return all(getattr(state, name) == value for name, value in expected.items())
-
-
 def test_scope_releases_on_exception(run_loop: Any, address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
@@ -157,6 +147,98 @@ def test_scope_releases_on_exception(run_loop: Any, address: str) -> None:
                 await scope.__aexit__(None, None, None)
 
     run_loop(main())
+
+
+def test_plain_with_suggests_async_with(address: str) -> None:
+    scope: Any = fairlock.AsyncClient(address).lock("k")
+    with pytest.raises(TypeError, match=r"use `async with client\.lock"), scope:
+        pass
+
+
+def test_other_frameworks_get_advice(address: str) -> None:
+    """Like trio, runs the coroutines without an asyncio event loop."""
+    client = fairlock.AsyncClient(address)
+    for coroutine in client.lock("key").__aenter__(), client.status():
+        with pytest.raises(RuntimeError, match="only asyncio"):
+            coroutine.send(None)
+
+
+def test_client_creates_no_tasks(run_loop: Any, address: str) -> None:
+    """Applications cancel or await `all_tasks()` at shutdown."""
+
+    async def main() -> None:
+        async with fairlock.AsyncClient(address) as client, client.lock("key"):
+            assert asyncio.all_tasks() == {asyncio.current_task()}
+
+    run_loop(main())
+
+
+def test_discarded_lock_stays_held(address: str) -> None:
+    async def main() -> None:
+        async with fairlock.AsyncClient(address) as client:
+            with pytest.warns(RuntimeWarning, match="discarded"):
+                await client.try_acquire("key")
+            with pytest.raises(fairlock.WaitTimeout):
+                await client.acquire("key", wait=0.1)
+            assert await client.force_release("key")
+
+    asyncio.run(main())
+
+
+def test_unawaited_call_sends_nothing(address: str, client: fairlock.Client) -> None:
+    async def main() -> None:
+        async_client = fairlock.AsyncClient(address)
+        async_client.acquire("key").close()
+        await async_client.close()
+
+    asyncio.run(main())
+    assert not client.inspect("key").held
+
+
+def test_asyncio_is_imported_lazily() -> None:
+    source = """
+        import sys, fairlock
+
+        print("asyncio" in sys.modules)
+        fairlock.AsyncClient
+        print("asyncio" in sys.modules)
+    """
+    result = run(source)
+    assert result.stdout.split() == ["False", "True"], result.stderr
+
+
+def test_client_signatures_match() -> None:
+    for name in [
+        "acquire",
+        "try_acquire",
+        "lock",
+        "attach",
+        "semaphore",
+        "lock_all",
+        "acquire_all",
+        "try_acquire_all",
+        "election",
+        "holders",
+        "locked",
+        "force_release",
+        "release",
+        "renew",
+        "inspect",
+        "waiters",
+        "locks",
+        "status",
+        "close",
+    ]:
+        blocking = inspect.signature(getattr(fairlock.Client, name))
+        asynchronous = inspect.signature(getattr(fairlock.AsyncClient, name))
+        assert list(blocking.parameters.values()) == list(asynchronous.parameters.values()), name
+
+    blocking_options = inspect.signature(fairlock.Client).parameters
+    asynchronous_options = inspect.signature(fairlock.AsyncClient).parameters
+    assert list(blocking_options) == list(asynchronous_options)
+
+
+# Cancellation
 
 
 @pytest.mark.slow
@@ -222,20 +304,6 @@ def test_cancel_after_grant_releases(address: str, client: fairlock.Client) -> N
         asyncio.run(main())
 
 
-def test_wait_for(run_loop: Any, address: str) -> None:
-    async def main() -> None:
-        async with fairlock.AsyncClient(address) as client:
-            async with client.lock("key"):
-                with pytest.raises((asyncio.TimeoutError, TimeoutError)):
-                    await asyncio.wait_for(client.acquire("key"), 0.05)
-                await eventually(lambda: has_state(client, "key", waiters=0))
-
-            lock = await asyncio.wait_for(client.acquire("key"), TIMEOUT)
-            await lock.release()
-
-    run_loop(main())
-
-
 def test_cancelled_scope_releases(run_loop: Any, address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
@@ -270,6 +338,180 @@ def test_cancelled_release_continues(run_loop: Any, address: str) -> None:
             await eventually(lambda: has_state(client, "key", held=False))
 
     run_loop(main())
+
+
+def test_cancelled_attach_keeps_lock(address: str, client: fairlock.Client) -> None:
+    """The task is cancelled after each of its first steps, on a separate key each time."""
+
+    async def main() -> None:
+        async with fairlock.AsyncClient(address) as async_client:
+            for steps in range(5):
+                key = f"key:{steps}"
+                lock = await async_client.acquire(key)
+                token = lock.detach()
+                task = asyncio.create_task(async_client.attach(key, token))
+                for _ in range(steps):
+                    await asyncio.sleep(0)
+                    client.status()  # Blocks the loop while the reply arrives.
+
+                task.cancel()
+                await asyncio.wait([task])
+                if not task.cancelled():
+                    task.result().detach()
+
+            own_token = client.acquire("own").detach()
+            async with await async_client.attach("own", own_token):
+                assert await async_client.locked("own")
+
+        # Closing would have released any lock that the client still managed.
+        assert {lock.key for lock in client.locks().locks} == {f"key:{n}" for n in range(5)}
+
+    asyncio.run(main())
+
+
+def test_wait_for(run_loop: Any, address: str) -> None:
+    async def main() -> None:
+        async with fairlock.AsyncClient(address) as client:
+            async with client.lock("key"):
+                with pytest.raises((asyncio.TimeoutError, TimeoutError)):
+                    await asyncio.wait_for(client.acquire("key"), 0.05)
+                await eventually(lambda: has_state(client, "key", waiters=0))
+
+            lock = await asyncio.wait_for(client.acquire("key"), TIMEOUT)
+            await lock.release()
+
+    run_loop(main())
+
+
+# Lost locks
+
+
+def test_wait_lost(run_loop: Any, address: str) -> None:
+    async def main() -> None:
+        async with (
+            fairlock.AsyncClient(address) as client,
+            fairlock.AsyncClient(address) as operator,
+        ):
+            reasons: list[str] = []
+            lock = await client.acquire("key", on_lost=reasons.append)
+            waiting = [asyncio.create_task(lock.wait_lost()) for _ in range(3)]
+
+            # Cancelling some waits must not affect the others.
+            for _ in range(3):
+                with pytest.raises((asyncio.TimeoutError, TimeoutError)):
+                    await asyncio.wait_for(lock.wait_lost(), 0.01)
+
+            await operator.release("key", lock.token)
+            assert await asyncio.gather(*waiting) == ["taken"] * 3
+            assert await lock.wait_lost() == "taken"
+            assert reasons == ["taken"]
+            assert await lock.release() is False
+
+            # A release also ends the wait, but is not a loss.
+            lock = await client.acquire("key", on_lost=reasons.append)
+            waiter = asyncio.create_task(lock.wait_lost())
+            await asyncio.sleep(0)
+            await lock.release()
+            assert await waiter == "released"
+            assert await lock.wait_lost() == "released"
+            assert lock.lost_reason is None
+            assert reasons == ["taken"]
+
+    run_loop(main())
+
+
+@pytest.mark.parametrize("lost", [True, False])
+def test_wait_lost_on_several_loops(address: str, lost: bool) -> None:
+    loops = [asyncio.new_event_loop() for _ in range(3)]
+    threads = [threading.Thread(target=loop.run_forever, daemon=True) for loop in loops]
+    for thread in threads:
+        thread.start()
+
+    def on(loop: asyncio.AbstractEventLoop, work: Any) -> "concurrent.futures.Future[Any]":
+        return asyncio.run_coroutine_threadsafe(work, loop)
+
+    async def noop() -> None:
+        pass
+
+    with fairlock.Client(address) as operator:
+        client = fairlock.AsyncClient(address)
+        lock = on(loops[0], client.acquire("key")).result(TIMEOUT)
+
+        waiting = []
+        for loop in [*loops, *loops]:
+            waiting.append(on(loop, lock.wait_lost()))
+            # Tasks start in order, so the wait has begun once this returns.
+            on(loop, noop()).result(TIMEOUT)
+
+        if lost:
+            assert operator.release("key", lock.token)
+            # The renewal fails whether or not the server's notification has arrived.
+            with pytest.raises(fairlock.LockLost):
+                on(loops[2], lock.renew()).result(TIMEOUT)
+        else:
+            assert on(loops[2], lock.release()).result(TIMEOUT) is True
+
+        expected = "taken" if lost else "released"
+        assert [waiter.result(TIMEOUT) for waiter in waiting] == [expected] * len(waiting)
+        assert on(loops[1], lock.wait_lost()).result(TIMEOUT) == expected
+        on(loops[0], client.close()).result(TIMEOUT)
+
+    for loop, thread in zip(loops, threads, strict=True):
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join(TIMEOUT)
+        loop.close()
+
+
+def test_on_lost_runs_on_loop(address: str) -> None:
+    async def main() -> None:
+        called = asyncio.Event()
+        thread = threading.get_ident()
+
+        def on_lost(reason: str) -> None:
+            assert asyncio.get_running_loop() is loop
+            assert threading.get_ident() == thread
+            assert request.get() == 42
+            called.set()
+
+        loop = asyncio.get_running_loop()
+        request = contextvars.ContextVar[int]("request")
+
+        async with fairlock.AsyncClient(address) as client:
+            await client.connect()
+            request.set(42)
+
+            lock = await client.acquire("key", lease=SHORT_LEASE, on_lost=on_lost)
+            await called.wait()
+            assert not lock.held
+
+    asyncio.run(main())
+
+
+def test_on_lost_exception_does_not_stall_batch(run_loop: Any, address: str) -> None:
+    def fail(reason: str) -> None:
+        raise ArithmeticError(reason)
+
+    async def main() -> None:
+        reported: list[type] = []
+        loop = asyncio.get_running_loop()
+        loop.set_exception_handler(lambda _, context: reported.append(type(context["exception"])))
+
+        async with timeout(), fairlock.AsyncClient(address) as client:
+            locks = [
+                await client.acquire(f"key:{n}", lease=SHORT_LEASE, on_lost=fail) for n in range(3)
+            ]
+            waiters = asyncio.gather(*(lock.wait_lost() for lock in locks))
+            await asyncio.sleep(0)
+            # Block the loop so that all results arrive in one batch.
+            until(lambda: all(lock.lost_reason for lock in locks))
+
+            assert await waiters == ["expired"] * 3
+        assert reported == [ArithmeticError] * 3
+
+    run_loop(main())
+
+
+# Event loops that block, stop or close
 
 
 def test_closed_loops_leak_no_descriptors(address: str) -> None:
@@ -430,6 +672,81 @@ def test_grant_that_closed_loop_keeps_is_a_deadlock(
         del dispatcher  # Releases its grant while the client is still open.
 
 
+def test_client_outlives_its_first_loop(run_loop: Any, address: str) -> None:
+    async def make() -> fairlock.AsyncClient:
+        client = fairlock.AsyncClient(address)
+        async with client.lock("key"):
+            return client
+
+    async def use() -> None:
+        # After a missed wake-up, each call would hang, or wait a second or more for a ping.
+        for _ in range(20):
+            async with client.lock("key"):
+                pass
+
+    client = run_loop(make())
+    for _ in range(2):
+        run_loop(asyncio.wait_for(use(), TIMEOUT))
+    run_loop(client.close())
+
+
+def test_keep_alive_after_first_loop_stops(address: str) -> None:
+    first = asyncio.new_event_loop()
+
+    async def connect() -> fairlock.AsyncClient:
+        client = fairlock.AsyncClient(address)
+        await client.connect()
+        for _ in range(20):
+            async with client.lock("other"):
+                pass
+        return client
+
+    async def main(client: fairlock.AsyncClient) -> None:
+        async with client, client.lock("key", lease=3, keep_alive=True) as lock:
+            deadline = time.monotonic() + 4.5  # Longer than the lease.
+            attempts = []
+            while time.monotonic() < deadline:
+                attempts.append(asyncio.create_task(client.try_acquire("key")))
+                await asyncio.sleep(0.01)
+
+            completed = sum(task.done() for task in attempts)
+            assert lock.held
+            # The most recent calls may still be in flight.
+            assert completed > len(attempts) / 2
+            async with timeout():
+                assert await asyncio.gather(*attempts) == [None] * len(attempts)
+
+    client = first.run_until_complete(connect())
+    asyncio.run(main(client))
+    first.close()
+
+
+def test_threads_with_own_loops_share_client(address: str) -> None:
+    client = fairlock.AsyncClient(address)
+    thread_count = 4
+    increments = 50
+    counter = 0
+
+    async def main() -> None:
+        nonlocal counter
+        for _ in range(increments):
+            async with client.lock("counter"):
+                before = counter
+                await asyncio.sleep(0)
+                counter = before + 1
+
+    threads = [
+        threading.Thread(target=lambda: asyncio.run(main()), daemon=True)
+        for _ in range(thread_count)
+    ]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+
+    assert counter == thread_count * increments
+
+
 def test_blocking_scope_in_a_loop_callback(run_loop: Any, client: fairlock.Client) -> None:
     scope = client.lock("key", reentrant=True)
 
@@ -452,24 +769,6 @@ def test_blocking_scope_in_a_loop_callback(run_loop: Any, client: fairlock.Clien
             await call_back()
 
     run_loop(main())
-
-
-def test_client_outlives_its_first_loop(run_loop: Any, address: str) -> None:
-    async def make() -> fairlock.AsyncClient:
-        client = fairlock.AsyncClient(address)
-        async with client.lock("key"):
-            return client
-
-    async def use() -> None:
-        # After a missed wake-up, each call would hang, or wait a second or more for a ping.
-        for _ in range(20):
-            async with client.lock("key"):
-                pass
-
-    client = run_loop(make())
-    for _ in range(2):
-        run_loop(asyncio.wait_for(use(), TIMEOUT))
-    run_loop(client.close())
 
 
 def test_signal_handler_that_raises_loses_no_wakeup(
@@ -521,167 +820,6 @@ def test_corked_release_is_sent_while_loop_blocks(
     run_loop(main())
 
 
-def test_threads_with_own_loops_share_client(address: str) -> None:
-    client = fairlock.AsyncClient(address)
-    thread_count = 4
-    increments = 50
-    counter = 0
-
-    async def main() -> None:
-        nonlocal counter
-        for _ in range(increments):
-            async with client.lock("counter"):
-                before = counter
-                await asyncio.sleep(0)
-                counter = before + 1
-
-    threads = [
-        threading.Thread(target=lambda: asyncio.run(main()), daemon=True)
-        for _ in range(thread_count)
-    ]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-
-    assert counter == thread_count * increments
-
-
-def test_wait_lost(run_loop: Any, address: str) -> None:
-    async def main() -> None:
-        async with (
-            fairlock.AsyncClient(address) as client,
-            fairlock.AsyncClient(address) as operator,
-        ):
-            reasons: list[str] = []
-            lock = await client.acquire("key", on_lost=reasons.append)
-            waiting = [asyncio.create_task(lock.wait_lost()) for _ in range(3)]
-
-            # Cancelling some waits must not affect the others.
-            for _ in range(3):
-                with pytest.raises((asyncio.TimeoutError, TimeoutError)):
-                    await asyncio.wait_for(lock.wait_lost(), 0.01)
-
-            await operator.release("key", lock.token)
-            assert await asyncio.gather(*waiting) == ["taken"] * 3
-            assert await lock.wait_lost() == "taken"
-            assert reasons == ["taken"]
-            assert await lock.release() is False
-
-            # A release also ends the wait, but is not a loss.
-            lock = await client.acquire("key", on_lost=reasons.append)
-            waiter = asyncio.create_task(lock.wait_lost())
-            await asyncio.sleep(0)
-            await lock.release()
-            assert await waiter == "released"
-            assert await lock.wait_lost() == "released"
-            assert lock.lost_reason is None
-            assert reasons == ["taken"]
-
-    run_loop(main())
-
-
-@pytest.mark.parametrize("lost", [True, False])
-def test_wait_lost_on_several_loops(address: str, lost: bool) -> None:
-    loops = [asyncio.new_event_loop() for _ in range(3)]
-    threads = [threading.Thread(target=loop.run_forever, daemon=True) for loop in loops]
-    for thread in threads:
-        thread.start()
-
-    def on(loop: asyncio.AbstractEventLoop, work: Any) -> "concurrent.futures.Future[Any]":
-        return asyncio.run_coroutine_threadsafe(work, loop)
-
-    async def noop() -> None:
-        pass
-
-    with fairlock.Client(address) as operator:
-        client = fairlock.AsyncClient(address)
-        lock = on(loops[0], client.acquire("key")).result(TIMEOUT)
-
-        waiting = []
-        for loop in [*loops, *loops]:
-            waiting.append(on(loop, lock.wait_lost()))
-            # Tasks start in order, so the wait has begun once this returns.
-            on(loop, noop()).result(TIMEOUT)
-
-        if lost:
-            assert operator.release("key", lock.token)
-            # The renewal fails whether or not the server's notification has arrived.
-            with pytest.raises(fairlock.LockLost):
-                on(loops[2], lock.renew()).result(TIMEOUT)
-        else:
-            assert on(loops[2], lock.release()).result(TIMEOUT) is True
-
-        expected = "taken" if lost else "released"
-        assert [waiter.result(TIMEOUT) for waiter in waiting] == [expected] * len(waiting)
-        assert on(loops[1], lock.wait_lost()).result(TIMEOUT) == expected
-        on(loops[0], client.close()).result(TIMEOUT)
-
-    for loop, thread in zip(loops, threads, strict=True):
-        loop.call_soon_threadsafe(loop.stop)
-        thread.join(TIMEOUT)
-        loop.close()
-
-
-def test_on_lost_runs_on_loop(address: str) -> None:
-    async def main() -> None:
-        called = asyncio.Event()
-        thread = threading.get_ident()
-
-        def on_lost(reason: str) -> None:
-            assert asyncio.get_running_loop() is loop
-            assert threading.get_ident() == thread
-            assert request.get() == 42
-            called.set()
-
-        loop = asyncio.get_running_loop()
-        request = contextvars.ContextVar[int]("request")
-
-        async with fairlock.AsyncClient(address) as client:
-            await client.connect()
-            request.set(42)
-
-            lock = await client.acquire("key", lease=SHORT_LEASE, on_lost=on_lost)
-            await called.wait()
-            assert not lock.held
-
-    asyncio.run(main())
-
-
-def test_on_lost_exception_does_not_stall_batch(run_loop: Any, address: str) -> None:
-    def fail(reason: str) -> None:
-        raise ArithmeticError(reason)
-
-    async def main() -> None:
-        reported: list[type] = []
-        loop = asyncio.get_running_loop()
-        loop.set_exception_handler(lambda _, context: reported.append(type(context["exception"])))
-
-        async with timeout(), fairlock.AsyncClient(address) as client:
-            locks = [
-                await client.acquire(f"key:{n}", lease=SHORT_LEASE, on_lost=fail) for n in range(3)
-            ]
-            waiters = asyncio.gather(*(lock.wait_lost() for lock in locks))
-            await asyncio.sleep(0)
-            # Block the loop so that all results arrive in one batch.
-            until(lambda: all(lock.lost_reason for lock in locks))
-
-            assert await waiters == ["expired"] * 3
-        assert reported == [ArithmeticError] * 3
-
-    run_loop(main())
-
-
-def test_client_creates_no_tasks(run_loop: Any, address: str) -> None:
-    """Applications cancel or await `all_tasks()` at shutdown."""
-
-    async def main() -> None:
-        async with fairlock.AsyncClient(address) as client, client.lock("key"):
-            assert asyncio.all_tasks() == {asyncio.current_task()}
-
-    run_loop(main())
-
-
 def test_keep_alive_while_loop_blocks(address: str, client: fairlock.Client) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as async_client:
@@ -691,97 +829,3 @@ def test_keep_alive_while_loop_blocks(address: str, client: fairlock.Client) -> 
                 assert client.inspect("key").token == lock.token
 
     asyncio.run(main())
-
-
-def test_keep_alive_after_first_loop_stops(address: str) -> None:
-    first = asyncio.new_event_loop()
-
-    async def connect() -> fairlock.AsyncClient:
-        client = fairlock.AsyncClient(address)
-        await client.connect()
-        for _ in range(20):
-            async with client.lock("other"):
-                pass
-        return client
-
-    async def main(client: fairlock.AsyncClient) -> None:
-        async with client, client.lock("key", lease=3, keep_alive=True) as lock:
-            deadline = time.monotonic() + 4.5  # Longer than the lease.
-            attempts = []
-            while time.monotonic() < deadline:
-                attempts.append(asyncio.create_task(client.try_acquire("key")))
-                await asyncio.sleep(0.01)
-
-            completed = sum(task.done() for task in attempts)
-            assert lock.held
-            # The most recent calls may still be in flight.
-            assert completed > len(attempts) / 2
-            async with timeout():
-                assert await asyncio.gather(*attempts) == [None] * len(attempts)
-
-    client = first.run_until_complete(connect())
-    asyncio.run(main(client))
-    first.close()
-
-
-def test_discarded_lock_stays_held(address: str) -> None:
-    async def main() -> None:
-        async with fairlock.AsyncClient(address) as client:
-            with pytest.warns(RuntimeWarning, match="discarded"):
-                await client.try_acquire("key")
-            with pytest.raises(fairlock.WaitTimeout):
-                await client.acquire("key", wait=0.1)
-            assert await client.force_release("key")
-
-    asyncio.run(main())
-
-
-def test_cancelled_attach_keeps_lock(address: str, client: fairlock.Client) -> None:
-    """The task is cancelled after each of its first steps, on a separate key each time."""
-
-    async def main() -> None:
-        async with fairlock.AsyncClient(address) as async_client:
-            for steps in range(5):
-                key = f"key:{steps}"
-                lock = await async_client.acquire(key)
-                token = lock.detach()
-                task = asyncio.create_task(async_client.attach(key, token))
-                for _ in range(steps):
-                    await asyncio.sleep(0)
-                    client.status()  # Blocks the loop while the reply arrives.
-
-                task.cancel()
-                await asyncio.wait([task])
-                if not task.cancelled():
-                    task.result().detach()
-
-            own_token = client.acquire("own").detach()
-            async with await async_client.attach("own", own_token):
-                assert await async_client.locked("own")
-
-        # Closing would have released any lock that the client still managed.
-        assert {lock.key for lock in client.locks().locks} == {f"key:{n}" for n in range(5)}
-
-    asyncio.run(main())
-
-
-def test_unawaited_call_sends_nothing(address: str, client: fairlock.Client) -> None:
-    async def main() -> None:
-        async_client = fairlock.AsyncClient(address)
-        async_client.acquire("key").close()
-        await async_client.close()
-
-    asyncio.run(main())
-    assert not client.inspect("key").held
-
-
-def test_asyncio_is_imported_lazily() -> None:
-    source = """
-        import sys, fairlock
-
-        print("asyncio" in sys.modules)
-        fairlock.AsyncClient
-        print("asyncio" in sys.modules)
-    """
-    result = run(source)
-    assert result.stdout.split() == ["False", "True"], result.stderr

@@ -22,6 +22,20 @@ def copy_of(original: T) -> T:
     return copy
 
 
+def test_pickling(address: str, other: fairlock.Client) -> None:
+    client = fairlock.Client(address, namespace="app:", name="original")
+    copy, scope = pickle.loads(pickle.dumps((client, client.lock("key", lease=600))))
+    with copy, scope as lock:
+        assert copy.locked("key")
+        assert lock.lease == 600
+        assert other.inspect("app:key").name == "original"
+        with pytest.raises(TypeError, match="detach"):
+            pickle.dumps(lock)
+
+    assert type(pickle.loads(pickle.dumps(fairlock.AsyncClient(address)))) is fairlock.AsyncClient
+    assert type(pickle.loads(pickle.dumps(client.lock(str)))) is fairlock.LockScope
+
+
 def test_copies_share_connections_until_collected(client: fairlock.Client) -> None:
     until(lambda: client.status().connections == CONNECTIONS)
 

@@ -18,7 +18,7 @@ def test_free_threaded_wheel(tmp_path):
     pinned = (project / "requirements.txt").read_text().splitlines()
     tools = [line for line in pinned if line.startswith(("pytest", "uvloop"))]
     run(sys.executable, "-m", "pip", "--python", python, "install", *tools)
-    modules = "asyncio", "blocking", "fork", "scopes"
+    modules = "asyncio", "blocking", "fork", "loss", "scopes"
     tests = [project / f"tests/test_{name}.py" for name in modules]
     environment = {**os.environ, "PYTHON_GIL": "0"}
     run(python, "-B", "-m", "pytest", "-pno:cacheprovider", "-k", "thread", *tests, env=environment)

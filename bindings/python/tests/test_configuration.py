@@ -1,0 +1,70 @@
+"""A client's addresses, secret and namespace."""
+
+import pickle
+
+import pytest
+
+import fairlock
+
+
+def test_namespace(address: str, other: fairlock.Client) -> None:
+    with fairlock.Client(address, namespace="app:") as client, client.lock("key") as lock:
+        assert other.locked("app:key")
+        assert not other.locked("key")
+        assert [held.key for held in client.locks().locks] == [lock.key] == ["key"]
+        assert repr(client) == f"<fairlock.Client {address} namespace 'app:'>"
+
+
+def test_url() -> None:
+    with (
+        fairlock.Server(secret="hunter2") as server,
+        fairlock.Client(f"fairlock://hunter2@{server.address}") as client,
+        client.lock("key"),
+    ):
+        assert repr(client) == f"<fairlock.Client {server.address}>"
+        assert "hunter2" not in repr(server)
+
+
+@pytest.mark.parametrize("in_url", [True, False])
+def test_secret_is_not_shown(address: str, in_url: bool) -> None:
+    servers = f"fairlock://user:hunter2@{address}" if in_url else address
+    for kind in (fairlock.Client, fairlock.AsyncClient):
+        client = kind(servers, secret=None if in_url else "hunter2")
+        for value in (client, client.lock("key"), client.election("key")):
+            with pytest.raises(TypeError, match="secret_file") as caught:
+                pickle.dumps(value)
+            assert "hunter2" not in f"{value} {value!r} {caught.value!r}"
+
+
+def test_servers_from_environment(
+    fairlock_server: fairlock.Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("FAIRLOCK_SERVERS", fairlock_server.address)
+    with fairlock.Client() as client, client.lock("key"):
+        pass
+
+
+@pytest.mark.parametrize(
+    ("variable", "named"),
+    [("FAIRLOCK_TLS", "FAIRLOCK_TLS"), ("FAIRLOCK_SERVER", "FAIRLOCK_SERVERS")],
+)
+def test_invalid_environment_is_rejected(
+    variable: str, named: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("FAIRLOCK_SERVERS", raising=False)
+    monkeypatch.setenv(variable, "perhaps")
+    for client in [fairlock.Client, fairlock.AsyncClient]:
+        with pytest.raises(ValueError, match=named):
+            client()
+
+
+@pytest.mark.parametrize(
+    "url", ["fairlock://user:hunter2@host:port", "user:hunter2@host", "user:hunter2,x@host:7420"]
+)
+def test_password_in_address_is_redacted(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("FAIRLOCK_SERVERS", url)
+    for client in [fairlock.Client, fairlock.AsyncClient]:
+        for servers in (url, ["localhost", url], None):
+            with pytest.raises(ValueError) as caught:
+                client(servers)
+            assert "hunter2" not in str(caught.value)

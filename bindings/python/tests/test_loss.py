@@ -1,0 +1,239 @@
+"""How the blocking client reports a lost lock: `on_lost` and `wait_lost()`."""
+
+import contextvars
+import logging
+import signal
+import sys
+import threading
+import time
+import weakref
+from queue import SimpleQueue
+from typing import Any
+
+import pytest
+
+import fairlock
+from conftest import SHORT_LEASE, TIMEOUT, run, until
+
+
+def test_on_lost_is_called_once(client: fairlock.Client, other: fairlock.Client) -> None:
+    reasons: list[str] = []
+    taken = client.acquire("key", lease=30, on_lost=reasons.append)
+    expired = client.acquire("short", lease=SHORT_LEASE, on_lost=reasons.append)
+    until(lambda: reasons == ["expired"])
+    assert not expired.held
+    assert expired.lost_reason == "expired"
+
+    # The renewal fails whether or not the server's notification has arrived.
+    other.release("key", taken.token)
+    with pytest.raises(fairlock.LockLost) as error:
+        taken.renew()
+    assert error.value.reason == "taken"
+    until(lambda: len(reasons) == 2)
+
+    # Neither a release nor closing the client calls it.
+    client.acquire("key", on_lost=reasons.append).release()
+    client.close()
+    time.sleep(0.05)
+    assert reasons == ["expired", "taken"]
+
+
+def test_on_lost_has_application_signal_mask(client: fairlock.Client) -> None:
+    """The I/O thread blocks all signals. A callback's subprocesses must not inherit that mask."""
+
+    masks: SimpleQueue[Any] = SimpleQueue()
+    lock = client.acquire(
+        "key",
+        lease=SHORT_LEASE,
+        on_lost=lambda reason: masks.put(signal.pthread_sigmask(signal.SIG_BLOCK, ())),
+    )
+
+    assert masks.get(timeout=TIMEOUT) == signal.pthread_sigmask(signal.SIG_BLOCK, ())
+    assert not lock.held
+
+
+def test_on_lost_is_not_called_after_release(client: fairlock.Client) -> None:
+    reasons: list[str] = []
+    with client.lock("key", lease=2, on_lost=reasons.append):
+        pass
+    # Callbacks run in order, and this lease ends later.
+    client.acquire("later", lease=2, on_lost=lambda _: reasons.append("later"))
+    until(lambda: "later" in reasons)
+    assert reasons == ["later"]
+
+
+def test_on_lost_exception_is_reported(
+    client: fairlock.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reported: list[object] = []
+    monkeypatch.setattr("threading.excepthook", lambda args: reported.append(args.exc_type))
+
+    def fail(reason: str) -> None:
+        raise ArithmeticError(reason)
+
+    lock = client.acquire("key", lease=SHORT_LEASE, on_lost=fail)
+    until(lambda: reported == [ArithmeticError])
+    assert lock.release() is False
+
+    with client.lock("key"):
+        pass
+
+
+def test_on_lost_exit_is_reported(client: fairlock.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    reported: SimpleQueue[Any] = SimpleQueue()
+    monkeypatch.setattr("threading.excepthook", reported.put)
+    client.acquire("key", lease=SHORT_LEASE, on_lost=sys.exit)
+    error = reported.get(timeout=TIMEOUT).exc_value
+    assert isinstance(error, RuntimeError)
+    assert isinstance(error.__cause__, SystemExit)
+
+
+def test_on_lost_has_callers_context(client: fairlock.Client) -> None:
+    request = contextvars.ContextVar[int]("request")
+    seen: SimpleQueue[object] = SimpleQueue()
+    request.set(42)
+    with client.lock(
+        "key",
+        on_lost=lambda _: seen.put((request.get(), fairlock.current_lock())),
+        raise_on_lost=False,
+    ) as lock:
+        client.force_release("key")
+        assert seen.get(timeout=TIMEOUT) == (42, lock)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs RLIMIT_AS and /proc")
+def test_on_lost_when_threads_are_exhausted(address: str) -> None:
+    source = """
+        import resource, time
+        import fairlock
+
+        reasons = []
+        client = fairlock.Client()
+        locks = [client.acquire(f"key:{n}", on_lost=reasons.append) for n in range(3)]
+
+        # Leave 1 MiB of address space, which is too little for another thread stack.
+        with open("/proc/self/statm") as statm:
+            pages = int(statm.read().split()[0])
+        limit = pages * resource.getpagesize() + (1 << 20)
+        resource.setrlimit(resource.RLIMIT_AS, (limit, limit))
+
+        for lock in locks:
+            client.force_release(lock.key)
+        deadline = time.monotonic() + 20
+        while len(reasons) < 3:
+            assert time.monotonic() < deadline, reasons
+            time.sleep(0.01)
+        assert reasons == ["taken"] * 3, reasons
+        print("done")
+    """
+    result = run(source, address)
+    assert (result.returncode, result.stdout) == (0, "done\n"), result.stderr
+
+
+def test_on_lost_in_scope_without_variable(client: fairlock.Client) -> None:
+    reasons: list[str] = []
+    with client.lock("key", lease=SHORT_LEASE, on_lost=reasons.append, raise_on_lost=False):
+        until(lambda: reasons == ["expired"])
+
+
+def test_on_lost_can_use_client(client: fairlock.Client) -> None:
+    acquired: list[fairlock.Lock] = []
+    lock = client.acquire(
+        "key", lease=SHORT_LEASE, on_lost=lambda _: acquired.append(client.acquire("key"))
+    )
+    until(lambda: acquired)
+    assert acquired[0].token > lock.token
+
+
+def test_on_lost_is_collected_after_loss(client: fairlock.Client) -> None:
+    class Work:
+        def __init__(self) -> None:
+            self.lock = client.acquire("key", lease=SHORT_LEASE, on_lost=self.stop)
+
+        def stop(self, reason: str) -> None: ...
+
+    reference = weakref.ref(Work())
+    until(lambda: reference() is None)
+
+
+def test_blocked_log_handler_does_not_delay_on_lost(client: fairlock.Client) -> None:
+    blocked = threading.Event()
+    resume = threading.Event()
+    lost = threading.Event()
+
+    class Handler(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            blocked.set()
+            resume.wait()
+
+    handler = Handler()
+    logging.getLogger("fairlock").addHandler(handler)
+    try:
+        client.acquire("first", lease=SHORT_LEASE)
+        assert blocked.wait(TIMEOUT)
+        client.acquire("second", lease=SHORT_LEASE, on_lost=lambda _: lost.set())
+        assert lost.wait(TIMEOUT)
+    finally:
+        logging.getLogger("fairlock").removeHandler(handler)
+        resume.set()
+
+
+def test_callbacks_share_one_thread(address: str) -> None:
+    def callback_threads() -> int:
+        return [thread.name for thread in threading.enumerate()].count("fairlock-callbacks")
+
+    count = 100
+    reasons: list[str] = []
+    first = threading.Event()
+    resume = threading.Event()
+
+    def on_lost(reason: str) -> None:
+        first.set()
+        assert resume.wait(120)
+        reasons.append(reason)
+
+    # The first callback blocks, and the others wait for it instead of starting threads.
+    client = fairlock.Client(address)
+    locks = [client.acquire(f"key:{n}", on_lost=on_lost) for n in range(count)]
+    for lock in locks:
+        assert client.force_release(lock.key)
+    assert first.wait(TIMEOUT)
+    until(lambda: all(lock.lost_reason == "taken" for lock in locks))
+    assert (callback_threads(), reasons) == (1, [])
+
+    resume.set()
+    until(lambda: reasons == ["taken"] * count)
+
+    # Another client uses the same thread.
+    with fairlock.Client(address) as second:
+        lock = second.acquire("key", on_lost=on_lost)
+        second.force_release("key")
+        until(lambda: len(reasons) == count + 1)
+
+    assert callback_threads() == 1
+    assert lock.lost_reason == "taken"
+
+
+def test_wait_lost_returns_reason(client: fairlock.Client) -> None:
+    lock = client.acquire("key", lease=SHORT_LEASE)
+    assert lock.wait_lost() == "expired"
+    assert lock.wait_lost(0) == lock.lost_reason == "expired"
+
+
+def test_wait_lost_timeout(client: fairlock.Client) -> None:
+    with client.lock("key") as lock:
+        assert lock.wait_lost(0) is None
+        start_time = time.monotonic()
+        assert lock.wait_lost(timeout=0.25) is None
+        assert time.monotonic() - start_time >= 0.25
+        assert lock.held
+
+
+def test_wait_lost_ends_on_release(client: fairlock.Client) -> None:
+    lock = client.acquire("key", lease=600)
+    timer = threading.Timer(0.1, lock.release)
+    timer.start()
+    assert lock.wait_lost() == "released"
+    assert not lock.held
+    timer.join()
+    assert lock.wait_lost(0) == "released"

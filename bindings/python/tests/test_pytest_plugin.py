@@ -1,0 +1,76 @@
+"""The pytest plugin, in projects of its own."""
+
+import os
+import pathlib
+import subprocess
+import sys
+from textwrap import dedent
+
+import pytest
+
+import fairlock
+from conftest import PACKAGE, STRICT, run, run_python, snippets
+
+TESTS = [code for code in snippets(PACKAGE / "README.md") if code.startswith("def test_")]
+
+
+@pytest.mark.slow
+def test_pytest_plugin(tmp_path: pathlib.Path) -> None:
+    """Runs the README's tests, which use the plugin's fixtures."""
+    (tmp_path / "test_user.py").write_text("\n".join(["import fairlock", *TESTS]))
+    out = run_python(
+        *STRICT, "-m", "pytest", "-q", "-p", "no:cacheprovider", tmp_path, cwd=tmp_path
+    )
+    count = "".join(TESTS).count("def test_")
+    assert f"{count} passed" in out
+
+
+@pytest.mark.slow
+def test_pytest_isolation(tmp_path: pathlib.Path, client: fairlock.Client, address: str) -> None:
+    """With `fairlock_isolate`, tests use their own server, and leave no locks to the next test."""
+    (tmp_path / "pytest.ini").write_text("[pytest]\nfairlock_isolate = true")
+    conftest = """
+        import atexit, fairlock, os
+
+        os.environ.setdefault("FAIRLOCK_TLS", "true")  # As load_dotenv() does.
+        client = fairlock.Client(retry_for=0)
+        atexit.register(client.status)
+    """
+    (tmp_path / "conftest.py").write_text(dedent(conftest))
+
+    test_user = """
+        import pytest, threading
+        from conftest import client
+
+        @pytest.fixture(scope="module")
+        def long_lived():
+            with client.lock("long-lived") as lock:
+                yield lock
+
+        @pytest.mark.parametrize("attempt", range(2))
+        def test(long_lived, attempt):
+            long_lived.renew()
+            client.acquire("key", lease=600, blocking=False).detach()
+            threading.Thread(target=lambda: client.acquire("key", lease=600).detach()).start()
+            while not client.inspect("key").waiters:
+                pass
+    """
+    (tmp_path / "test_user.py").write_text(dedent(test_user))
+
+    environment = {**os.environ, "FAIRLOCK_SERVERS": address, "FAIRLOCK_TLS": "true"}
+    command = [sys.executable, "-m", "pytest"]
+    result = subprocess.run(command, capture_output=True, text=True, cwd=tmp_path, env=environment)
+    assert (result.returncode, result.stderr) == (0, "")
+    assert "2 passed in" in result.stdout
+    assert not client.locked("key")
+
+
+def test_pytest_plugin_loads_without_the_names_of_pytest_7() -> None:
+    source = """
+        import pytest
+
+        del pytest.Config, pytest.Parser
+        import fairlock.pytest_plugin
+    """
+    result = run(source)
+    assert result.returncode == 0, result.stderr

@@ -1,0 +1,111 @@
+"""Queries about locks and waiters, and the records that they return."""
+
+import asyncio
+import dataclasses
+import json
+import pickle
+import threading
+from typing import Any
+
+import pytest
+
+import fairlock
+from conftest import until
+
+
+def test_admin_queries(client: fairlock.Client, other: fairlock.Client) -> None:
+    locks = [client.acquire(f"job:{number}") for number in range(3)]
+    binary = client.acquire(b"\xff")
+    waiting = threading.Thread(target=lambda: other.acquire("job:0").release(), daemon=True)
+    waiting.start()
+    until(lambda: client.inspect("job:0").waiters == 1)
+
+    waiters = client.waiters("job:0")
+    assert waiters.count == 1
+    assert [(waiter.position, waiter.name) for waiter in waiters.first] == [(1, "other client")]
+
+    page = client.locks("job:")
+    assert sorted((lock.key, lock.token, lock.waiters) for lock in page.locks) == [
+        (lock.key, lock.token, int(lock.key == "job:0")) for lock in locks
+    ]
+    assert page.next is None
+
+    keys: list[object] = []
+    after: str | None = None
+    while True:
+        page = client.locks(after=after, limit=1)
+        keys += [lock.key_bytes for lock in page.locks]
+        if page.next is None:
+            break
+        after = page.next
+    assert len(keys) == 4
+    assert set(keys) == {b"job:0", b"job:1", b"job:2", b"\xff"}
+
+    status = client.status()
+    assert (status.role, status.held, status.waiting) == ("active", 4, 1)
+
+    assert client.renew("job:1", locks[1].token, 90) is True
+    assert client.release("job:0", locks[0].token) is True
+    assert client.release("job:0", locks[0].token) is False
+    waiting.join()
+    binary.release()
+
+
+def test_default_row_limit(fake_server: Any) -> None:
+    def list_nothing(fields: list[str]) -> str | None:
+        """Reply with no rows to a request for waiters (W) or locks (L)."""
+        if fields[0] not in "WL":
+            return None
+        command, key, *_, tag = fields
+        return f"{command} {key} 0 {tag}"
+
+    server = fake_server(list_nothing)
+
+    async def query() -> None:
+        async with fairlock.AsyncClient(server.address) as client:
+            await client.waiters("key")
+            await client.locks()
+
+    with fairlock.Client(server.address) as client:
+        client.waiters("key")
+        client.locks()
+    asyncio.run(query())
+
+    requests = [line.rsplit(" ", 1)[0] for line in server.lines if line[0] in "WL"]
+    assert requests == ["W key 1000", "L - 1000"] * 2
+
+
+def test_results_are_frozen(client: fairlock.Client) -> None:
+    state: Any = client.inspect("key")
+    with pytest.raises(dataclasses.FrozenInstanceError):
+        state.held = True
+    with pytest.raises(TypeError):
+        iter(state)
+    assert pickle.loads(pickle.dumps(state)) == state
+
+
+def test_results_convert_to_json(client: fairlock.Client) -> None:
+    def to_json(result: Any) -> Any:
+        return json.loads(json.dumps(dataclasses.asdict(result)))
+
+    election = client.election("café")
+    with election.campaign("a:80"), client.lock(b"\xfe"), client.lock(b"\xff", value=b"\xfd"):
+        assert to_json(election.leader())["value"] == "a:80"
+        assert to_json(client.inspect("café"))["value"] == "a:80"
+        assert to_json(client.holders("café"))["first"][0]["key"] == "café"
+        assert to_json(client.waiters("café"))["count"] == 0
+        assert to_json(client.status())["role"] == "active"
+
+        pages = [to_json(client.locks(limit=1))]
+        while pages[-1]["next"] is not None:
+            pages.append(to_json(client.locks(after=pages[-1]["next"], limit=1)))
+        assert all(page["next"].isascii() for page in pages[:-1])
+        with pytest.raises(ValueError, match="after must be the cursor of a page, got 'café'"):
+            client.locks(after="café")
+
+        keys = [lock["key"] for page in pages for lock in page["locks"]]
+        assert sorted(keys) == ["café", "\ufffd", "\ufffd"]
+
+        # JSON loses the binary key and value, but pickling keeps them.
+        binary = pickle.loads(pickle.dumps(client.holders(b"\xff").first[0]))
+        assert (binary.key_bytes, binary.value_bytes) == (b"\xff", b"\xfd")
