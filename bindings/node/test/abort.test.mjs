@@ -24,6 +24,7 @@ test('an aborted signal sends nothing', async (t) => {
   const client = newClient(t, mock)
   const reason = new Error('cancelled')
   const signal = AbortSignal.abort(reason)
+
   for (const call of [
     () => client.acquire('k', { signal }),
     () => client.tryAcquire('k', { signal }),
@@ -33,7 +34,9 @@ test('an aborted signal sends nothing', async (t) => {
   ]) {
     assert.equal(await rejection(call()), reason)
   }
+
   await sleep(50)
+  // The server received only hellos and pings.
   assert.deepEqual(
     mock.lines.filter((line) => !/^[HP] ?/.test(line)),
     [],
@@ -45,15 +48,18 @@ test('abort while waiting leaves the queue', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const lock = await client.acquire(key)
+
   const controller = new AbortController()
   const waiting = rejection(client.acquire(key, { signal: controller.signal }))
   await eventually(async () => (await waiterCount(client, key)) === 1)
   assert.equal(listeners(controller.signal), 1)
+
   controller.abort()
   const error = await waiting
   assert.equal(error, controller.signal.reason)
   assert.equal(error.name, 'AbortError')
   assert.equal(listeners(controller.signal), 0)
+
   await eventually(async () => (await waiterCount(client, key)) === 0)
   assert.equal(await lock.release(), true)
   assert.equal((await client.inspect(key)).held, false)
@@ -63,16 +69,19 @@ test('accepts a polyfilled signal', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const lock = await client.acquire(key)
+
   class Signal extends EventTarget {
     aborted = false
   }
   const signal = new Signal()
   const waiting = rejection(client.acquire(key, { signal }))
   await eventually(async () => (await waiterCount(client, key)) === 1)
+
   signal.aborted = true
   signal.dispatchEvent(new Event('abort'))
   assert.equal((await waiting).name, 'AbortError')
   assert.equal((await rejection(client.status({ signal }))).name, 'AbortError')
+
   assert.equal(await lock.release(), true)
 })
 
@@ -95,9 +104,11 @@ test('AbortSignal.timeout and AbortSignal.any', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const lock = await client.acquire(key)
+
   // Node 20 can collect a timeout signal that only `any` refers to.
   const timeout = AbortSignal.timeout(30)
   const signal = AbortSignal.any([timeout, new AbortController().signal])
+
   const error = await rejection(client.acquire(key, { signal }))
   assert.equal(error.name, 'TimeoutError')
   assert.equal(error, timeout.reason)
@@ -108,6 +119,7 @@ test('AbortSignal.timeout and AbortSignal.any', async (t) => {
 test('abort immediately after the call', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
+
   for (let round = 0; round < 20; round++) {
     const controller = new AbortController()
     const call = rejection(client.acquire(key, { signal: controller.signal }))
@@ -134,6 +146,7 @@ test('abort racing with the grant leaks no lock', async (t) => {
         outcomes.reason++
       },
     )
+
     const released = lock.release()
     // Vary whether the grant arrives before, with or after the abort.
     const deadline = performance.now() + (round % 10) / 10
@@ -141,9 +154,11 @@ test('abort racing with the grant leaks no lock', async (t) => {
     if (round % 3 === 0) setImmediate(() => controller.abort())
     else if (round % 3 === 1) released.then(() => controller.abort())
     else controller.abort()
+
     await Promise.all([next, released])
     assert.equal(listeners(controller.signal), 0)
   }
+
   assert.equal(outcomes.lock + outcomes.reason, 100)
   const state = await eventually(async () => {
     const state = await client.inspect(key)
@@ -157,6 +172,7 @@ test('abort after the grant has no effect', async (t) => {
   const controller = new AbortController()
   const lock = await client.acquire(newKey(), { signal: controller.signal })
   assert.equal(listeners(controller.signal), 0)
+
   controller.abort()
   await sleep(20)
   assert.equal(lock.held, true)
@@ -169,9 +185,11 @@ test('a loss aborts an acquire that is granted in the same batch', async (t) => 
   const outer = await client.acquire(newKey(), { leaseMs: SHORT_LEASE_MS })
   const key = newKey()
   const inner = rejection(client.acquire(key, { signal: outer.lostSignal, leaseMs: 600_000 }))
+
   // Block the event loop until the grant and the loss are both queued.
   while (outer.held) block(10)
   block(100)
+
   assert.equal(await inner, outer.lostSignal.reason)
   await eventually(async () => !(await client.locked(key)))
 })
@@ -183,9 +201,11 @@ test('mass abort leaves no waiters', async (t) => {
   const controllers = Array.from({ length: 300 }, () => new AbortController())
   const calls = controllers.map(({ signal }) => rejection(client.acquire(key, { signal })))
   await eventually(async () => (await waiterCount(client, key)) === 300)
+
   for (const controller of controllers) controller.abort()
   await Promise.all(calls)
   await eventually(async () => (await waiterCount(client, key)) === 0)
+
   assert.equal(await lock.release(), true)
   const state = await client.inspect(key)
   assert.deepEqual([state.held, state.waiters], [false, 0])
@@ -196,6 +216,7 @@ test('a shared signal causes no leak warning', async (t) => {
   const warnings = []
   const onWarning = (warning) => warnings.push(warning)
   process.on('warning', onWarning)
+
   const key = newKey()
   const lock = await client.acquire(key)
   const controller = new AbortController()
@@ -203,22 +224,26 @@ test('a shared signal causes no leak warning', async (t) => {
     rejection(client.acquire(key, { signal: controller.signal })),
   )
   await eventually(async () => (await waiterCount(client, key)) === 50)
+
   controller.abort('shutdown')
   assert.deepEqual(await Promise.all(calls), Array(50).fill('shutdown'))
   await eventually(async () => (await waiterCount(client, key)) === 0)
   await lock.release()
+
   process.off('warning', onWarning)
   assert.deepEqual(warnings, [])
   assert.equal(listeners(controller.signal), 0)
 })
 
 test('renewals and queries can be aborted', async (t) => {
+  // This server replies only to acquires and releases.
   const silent = await mockServer(t, ([opcode, key], reply) => {
     if (opcode === 'A') reply(`A ${key} 77`)
     if (opcode === 'R') reply(`R ${key} ok`)
   })
   const client = newClient(t, silent)
   const lock = await client.acquire('k')
+
   for (const call of [
     (signal) => lock.renew({ signal }),
     (signal) => client.inspect('k', { signal }),

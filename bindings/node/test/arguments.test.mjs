@@ -108,11 +108,13 @@ function* invalidAcquires(client) {
     yield ['TypeError', 'withLock body', () => client.withLock('k', {}, body)]
 }
 
+/** Like `invalidAcquires`, for the other methods. */
 function* invalidAdminCalls(client) {
   const tokens = {
     RangeError: [0n, -1n, 2n ** 63n, 2n ** 64n + 1n, -(2n ** 64n), '', '0', '1.0'],
     TypeError: [1, null, undefined, {}],
   }
+
   for (const [kind, keys] of Object.entries(badKeys)) {
     for (const key of keys) {
       yield [kind, 'inspect', () => client.inspect(key)]
@@ -123,6 +125,7 @@ function* invalidAdminCalls(client) {
         yield [kind, 'locks', () => client.locks({ prefix: key })]
     }
   }
+
   for (const [kind, values] of Object.entries(tokens)) {
     for (const token of values) {
       yield [kind, 'release token', () => client.release('k', token)]
@@ -130,12 +133,14 @@ function* invalidAdminCalls(client) {
       yield [kind, 'renew token', () => client.renew('k', token, { leaseMs: 1 })]
     }
   }
+
   for (const leaseMs of [...invalidDurations, 0])
     yield ['RangeError', 'renew leaseMs', () => client.renew('k', 1n, { leaseMs })]
   for (const limit of [0, -1, 1.5, NaN, Infinity, 1e9]) {
     yield ['RangeError', `waiters limit ${limit}`, () => client.waiters('k', { limit })]
     yield ['RangeError', `locks limit ${limit}`, () => client.locks({ limit })]
   }
+
   yield ['TypeError', 'renew without a lease', () => client.renew('k', 1n)]
   yield ['TypeError', 'acquireAll key', () => client.acquireAll('k')]
   yield ['TypeError', 'acquireAll keys', () => client.acquireAll(['k', 1])]
@@ -150,6 +155,7 @@ async function assertRejects(kind, label, call) {
   assert.doesNotThrow(() => {
     promise = call()
   }, `${label} throws instead of rejecting`)
+
   const error = await rejection(promise)
   assert.equal(error.name, kind, `${label}: ${error.stack}`)
   assert.equal(
@@ -163,8 +169,11 @@ async function assertRejects(kind, label, call) {
 test('invalid arguments reject before sending', async (t) => {
   const mock = await mockServer(t, () => {})
   const client = newClient(t, mock)
+
   for (const [kind, label, call] of [...invalidAcquires(client), ...invalidAdminCalls(client)])
     await assertRejects(kind, label, call)
+
+  // The server received only hellos and pings.
   assert.deepEqual(
     mock.lines.filter((line) => !/^[HP] ?/.test(line)),
     [],
@@ -210,6 +219,7 @@ test('invalid client options throw', () => {
       ...invalidDurations.map((retryForMs) => ({ retryForMs })),
     ],
   }
+
   for (const [name, values] of Object.entries(table)) {
     for (const value of values) {
       assert.throws(
@@ -252,6 +262,7 @@ test('messages use JavaScript names and units', async (t) => {
     ],
     [() => Server.start({ xyz: 60 }), /unknown option "xyz"; expected one of .*\bmaxLeaseMs\b/],
   ]
+
   for (const [call, expected] of table) assert.match((await rejection(call())).message, expected)
 })
 
@@ -261,13 +272,16 @@ test('misplaced options are rejected', async (t) => {
     name: 'TypeError',
     message: /new Client\(\{ servers, \.\.\. \}\)/,
   })
+
   const connectError = await rejection(Client.connect('127.0.0.1:1', { secret: 'x' }))
   assert.equal(connectError.name, 'TypeError')
   assert.match(connectError.message, /Client\.connect\(\{ servers, \.\.\. \}\)/)
+
   const releaseError = await rejection(
     client.release('k', 1n, { signal: AbortSignal.timeout(1000) }),
   )
   assert.equal(releaseError.name, 'TypeError')
+
   for (const [variable, message] of [
     ['FAIRLOCK_TLS', /FAIRLOCK_TLS/],
     ['FAIRLOCK_SERVER', /FAIRLOCK_SERVERS/],
@@ -307,6 +321,7 @@ test('invalid server options are rejected', async () => {
       { ephemeral: true, dataDir: '/tmp/x' },
     ],
   }
+
   for (const [name, values] of Object.entries(table)) {
     for (const value of values) {
       const error = await rejection(Server.start(value))
@@ -348,6 +363,7 @@ test('keys are compared as bytes', async (t) => {
     Uint8Array.of(0xc3),
     'x'.repeat(512),
   ]
+
   const held = []
   for (const key of unusualKeys) {
     const lock = await client.tryAcquire(key)
@@ -356,6 +372,7 @@ test('keys are compared as bytes', async (t) => {
     assert.equal(lock.key, Buffer.from(key).toString())
     held.push(lock)
   }
+
   assert.equal(await client.tryAcquire(Buffer.from('\u00e4')), null)
   assert.equal(await client.tryAcquire(Buffer.from('🔒')), null)
   const seen = new Map(
@@ -366,6 +383,7 @@ test('keys are compared as bytes', async (t) => {
   )
   for (const lock of held)
     assert.equal(seen.get(Buffer.from(lock.keyBytes).toString('hex')), lock.token)
+
   for (const lock of held) assert.equal(await lock.release(), true)
 })
 
@@ -373,6 +391,7 @@ test('ignores undefined options and copies binary keys', async (t) => {
   const client = newClient(t, await startServer())
   const bytes = Buffer.from(newKey())
   const text = bytes.toString()
+
   const promise = client.acquire(bytes, {
     leaseMs: undefined,
     waitMs: undefined,
@@ -382,9 +401,10 @@ test('ignores undefined options and copies binary keys', async (t) => {
     signal: undefined,
   })
   bytes.fill(0)
+
   const lock = await promise
   assert.equal(lock.key, text)
-  assert.equal(lock.leaseMs, 30_000)
+  assert.equal(lock.leaseMs, 30_000) // The default.
   assert.equal((await client.inspect(text)).token, lock.token)
   await lock.release()
 })
@@ -420,6 +440,7 @@ test('binary keys and values are reported as text and as bytes', async (t) => {
   const bytes = Uint8Array.of(0x61, 0xff)
   const election = client.election(bytes)
   await election.campaign(bytes)
+
   const [held] = (await client.locks()).locks
   for (const { value, valueBytes } of [held, await election.leader(), await client.inspect(bytes)])
     assert.deepEqual([value, valueBytes], ['a\ufffd', bytes])
@@ -513,6 +534,7 @@ test('type errors show the value unless it may be a secret', async (t) => {
   })
   await assert.rejects(client.release('k', 7), /token must be .*, got number \(7\)$/)
   await assert.rejects(Server.start({ maxConnections: '7' }), /maxConnections must be .*7/)
+
   for (const call of [
     async () => new Client({ secret: 314159 }),
     async () => new Client({ servers: [new URL('fairlock://:314159@a')] }),
@@ -531,6 +553,7 @@ test('methods that return a lock reject a function', async (t) => {
   const client = newClient(t, await startServer(t))
   const key = newKey()
   const body = () => assert.fail('the function must not run')
+
   for (const method of [
     (...rest) => client.acquire(key, ...rest),
     (...rest) => client.acquireAll([key], ...rest),
@@ -543,5 +566,6 @@ test('methods that return a lock reject a function', async (t) => {
       await assert.rejects(method(...rest), { name: 'TypeError', message: /use withLock/ })
     }
   }
+
   assert.equal(await client.locked(key), false)
 })

@@ -11,6 +11,7 @@ async function startCluster(t, size, options) {
   const nodes = new Map()
   for (const node of peers) nodes.set(node, await Server.start({ peers, node, ...options }))
   t.after(() => Promise.all([...nodes.values()].map((node) => node.kill())))
+
   await waitForActive(peers[0], size - 1)
   return nodes
 }
@@ -31,19 +32,24 @@ for (const method of ['stop', 'kill']) {
     const peers = [...nodes.keys()]
     const client = newClient(t, peers)
     const other = newClient(t, peers[2])
+
     const lock = await client.acquire('order:42')
     assert.deepEqual((await client.status()).peers, peers)
+
     let granted = false
     const next = other.acquire('order:42').finally(() => {
       granted = true
     })
     await eventually(async () => (await waiterCount(client, 'order:42')) === 1)
+
     await waitForActive(peers[0], 2)
     await nodes.get(peers[0])[method]()
     await waitForActive(peers[1], 1)
+
     assert.ok(lock.held)
     assert.equal(await waiterCount(client, 'order:42'), 1)
     assert.equal(granted, false)
+
     assert.equal(await lock.release(), true)
     const later = await next
     assert.ok(later.token > lock.token)
@@ -54,6 +60,7 @@ for (const method of ['stop', 'kill']) {
 test('freeAddress returns distinct unused addresses', async () => {
   const addresses = new Set(Array.from({ length: 20 }, () => Server.freeAddress()))
   assert.equal(addresses.size, 20)
+
   const client = new Client({ servers: [...addresses][0], retryForMs: 0 })
   await assert.rejects(client.status(), { code: 'ERR_CONNECTION_FAILED' })
   await client.close()

@@ -8,14 +8,17 @@ import { eventually, mockServer, newClient, newKey, rejection, startServer } fro
 const { FairlockError, Server } = fairlock
 const server = await startServer()
 
+/** Checks what all errors have in common. `reason` is the server's code for a `Refused`. */
 function assertError(error, name, code, reason) {
   assert.equal(error.name, name, String(error.stack))
   assert.equal(error.code, code)
   assert.ok(error instanceof fairlock[name], `instance of ${name}`)
   assert.ok(error instanceof FairlockError && error instanceof Error)
   assert.equal(name === 'Refused' ? error.serverCode : error.reason, reason)
+
   const retryable = ['WaitTimeout', 'ConnectionFailed', 'ReleaseUnconfirmed'].includes(name)
   assert.equal(error.isRetryable, retryable || reason === 'busy')
+
   assert.ok(error.message.length > 10, error.message)
   assert.ok(error.stack.startsWith(`${name}: `), error.stack)
 }
@@ -24,11 +27,13 @@ test('WaitTimeout after waitMs', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const lock = await client.acquire(key)
+
   const start = performance.now()
   const error = await rejection(client.acquire(key, { waitMs: 50 }))
   assertError(error, 'WaitTimeout', 'ERR_WAIT_TIMEOUT')
   assert.ok(error.message.includes(key), error.message)
-  assert.ok(performance.now() - start >= 49, 'never early')
+  assert.ok(performance.now() - start >= 49, 'never early') // Allows 1 ms for rounding.
+
   assert.equal((await client.inspect(key)).waiters, 0)
   assert.equal(await lock.release(), true)
 })
@@ -36,6 +41,7 @@ test('WaitTimeout after waitMs', async (t) => {
 test('ConnectionFailed lists each address', async (t) => {
   const dead = [Server.freeAddress(), Server.freeAddress()]
   const client = newClient(t, dead, { retryForMs: 0 })
+
   for (const call of [
     () => client.acquire('k'),
     () => client.tryAcquire('k'),
@@ -63,6 +69,7 @@ test('Refused carries known and unknown codes', async (t) => {
   const mock = await mockServer(t, ([opcode, key], _reply, socket, tag) =>
     socket.write(`E ${opcode} ${key} ${reason}${tag} because\n`),
   )
+
   const client = newClient(t, mock)
   for (reason of ['denied', 'busy', 'internal', 'quota']) {
     assertError(await rejection(client.acquire('k')), 'Refused', 'ERR_REFUSED', reason)
@@ -74,6 +81,7 @@ test('Refused for a wrong secret', async (t) => {
   const secured = await startServer({ secret: 'sesame' })
   const unauthenticated = newClient(t, secured, { secret: 'wrong' })
   assertError(await rejection(unauthenticated.acquire(newKey())), 'Refused', 'ERR_REFUSED', 'auth')
+
   const authenticated = newClient(t, secured, { secret: 'sesame' })
   await (await authenticated.acquire(newKey())).release()
   const bytes = newClient(t, secured, { secret: Buffer.from('sesame') })
@@ -113,11 +121,13 @@ test('ClientClosed for pending and later calls', async (t) => {
   const lock = await other.acquire(key)
   const waiting = rejection(client.acquire(key))
   await eventually(async () => (await other.inspect(key)).waiters === 1)
+
   await client.close()
   assertError(await waiting, 'ClientClosed', 'ERR_CLOSED')
   assertError(await rejection(client.acquire(key)), 'ClientClosed', 'ERR_CLOSED')
   assertError(await rejection(client.tryAcquire(key)), 'ClientClosed', 'ERR_CLOSED')
   assertError(await rejection(client.inspect(key)), 'ClientClosed', 'ERR_CLOSED')
+
   await client.close()
   await eventually(async () => (await other.inspect(key)).waiters === 0)
   await lock.release()

@@ -12,6 +12,8 @@ import { newClient, packageDir, runScript, startServer } from './helpers.mjs'
 const run = promisify(execFile)
 const server = await startServer()
 const examples = path.join(packageDir, '../../examples/node')
+
+// Copy the examples to a project in which `fairlock` resolves to this package.
 const dir = fs.mkdtempSync(path.join(os.tmpdir(), 'fairlock-examples-'))
 after(() => fs.rmSync(dir, { recursive: true }))
 fs.cpSync(examples, dir, { recursive: true, filter: (file) => !file.includes('node_modules') })
@@ -45,6 +47,7 @@ test('README snippets run and exit', async () => {
   const blocks = readme.matchAll(/(?<!test: example \w+ -->\n)```js\n(.*?)```/gs)
   const samples = [...blocks].map(([, code]) => code)
   assert.ok(samples.length > 0)
+
   const env = { ...process.env, FAIRLOCK_SERVERS: server.address }
   for (const sample of samples) {
     fs.writeFileSync(path.join(dir, 'sample.mjs'), sample)
@@ -65,6 +68,7 @@ test('a client uses only the variables that were set before it was created', asy
     const client = new Client()
     process.env.FAIRLOCK_NAMESPACE = 'shop:'
     console.log(await client.locked('job') ? 'held' : 'free')`
+
   const env = { FAIRLOCK_SERVERS: server.address }
   assert.equal((await runScript(source, { env })).output, 'free\n')
   assert.equal((await runScript(source, { env, args: [`--env-file=${file}`] })).output, 'held\n')

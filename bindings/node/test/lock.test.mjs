@@ -29,6 +29,7 @@ const collectGarbage = runInNewContext('gc')
 test('acquire, inspect, release', async (t) => {
   const client = newClient(t, server, { name: 'the tester' })
   const key = newKey()
+
   const lock = await client.acquire(key, { leaseMs: 600_000 })
   assert.ok(lock instanceof Lock)
   assert.equal(lock.key, key)
@@ -36,6 +37,7 @@ test('acquire, inspect, release', async (t) => {
   assert.equal(lock.leaseMs, 600_000)
   assert.ok(lock.remainingMs > 500_000 && lock.remainingMs <= 600_000)
   assert.equal(lock.held, true)
+
   const state = await client.inspect(key)
   assert.deepEqual(
     { ...state, ageMs: 0, remainingMs: 0, address: '' },
@@ -59,7 +61,9 @@ test('acquire, inspect, release', async (t) => {
     },
   )
   assert.ok(state.remainingMs > 500_000 && state.remainingMs <= 600_000)
+  // The two times may be rounded separately.
   assert.ok(Math.abs(state.ageMs + state.remainingMs - 600_000) <= 2)
+
   assert.equal(await lock.release(), true)
   assert.equal(lock.held, false)
   assert.equal(lock.remainingMs, 0)
@@ -98,6 +102,8 @@ test('a released lock retains its properties', async (t) => {
     await Promise.all([first.release(), first.release(), other.release(), renewed.release()]),
     [true, true, true, true],
   )
+
+  // Nothing that is done with the released locks may affect these newer ones.
   const later = await Promise.all(Array.from({ length: 5 }, () => client.acquire(newKey())))
   assert.equal(await first.release(), true)
   assert.equal((await rejection(first.renew())).name, 'RangeError')
@@ -111,6 +117,7 @@ test('a released lock retains its properties', async (t) => {
   assert.throws(() => first.check(), { name: 'RangeError', message: /released/ })
   assert.equal(first.detach(), token)
   await first[Symbol.asyncDispose]()
+
   for (const lock of later) assert.equal(lock.held, true)
   for (const lock of later) assert.equal(await lock.release(), true)
 })
@@ -120,6 +127,7 @@ test('a released set retains its keys and tokens, byte for byte', async (t) => {
   const [text, bytes] = ['\u00e9', Uint8Array.of(0xe9)]
   const set = await client.acquireAll([bytes, text])
   const tokens = [(await client.inspect(text)).token, (await client.inspect(bytes)).token]
+
   assert.equal(await set.release(), true)
   assert.deepEqual([set.keys, set.keyBytes], [[text, '\ufffd'], Uint8Array.of(0xc3, 0xa9)])
   assert.deepEqual([set.tokenFor(text), set.tokenFor(bytes)], tokens)
@@ -133,6 +141,7 @@ test('a large batch of grants', async (t) => {
   )
   const tokens = new Set(locks.map((lock) => lock.token))
   assert.equal(tokens.size, 1_000)
+
   const states = await Promise.all(locks.map((lock) => client.inspect(lock.key)))
   assert.deepEqual(
     states.map((state) => state.token),
@@ -155,6 +164,7 @@ test('util.inspect omits secrets', async (t) => {
   const plain = newClient(t, server)
   const lock = await plain.acquire('order:42')
   assert.equal(inspect(lock), `Lock { key: 'order:42', token: ${lock.token}n, held: true }`)
+
   await lock.release()
   assert.equal(inspect(lock), `Lock { key: 'order:42', token: ${lock.token}n, held: false }`)
   assert.equal(inspect(client), `Client { servers: [ '${server.address}' ], name: 'me' }`)
@@ -169,6 +179,7 @@ test('waiters are served in FIFO order', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const first = await client.acquire(key)
+
   const order = []
   const calls = []
   for (let position = 1; position <= 10; position++) {
@@ -179,6 +190,7 @@ test('waiters are served in FIFO order', async (t) => {
     )
     await eventually(async () => (await waiterCount(client, key)) === position)
   }
+
   const queue = await client.waiters(key, { limit: 3 })
   assert.equal(queue.count, 10)
   assert.deepEqual(
@@ -186,6 +198,7 @@ test('waiters are served in FIFO order', async (t) => {
     [1, 2, 3],
   )
   assert.ok(queue.first[0].waitedMs >= queue.first[2].waitedMs)
+
   await first.release()
   await Promise.all(calls)
   assert.deepEqual(order, [1, 2, 3, 4, 5, 6, 7, 8, 9, 10])
@@ -196,9 +209,11 @@ test('listings default to 1000 rows', async (t) => {
     if (opcode === 'W' || opcode === 'L') reply(`${opcode} ${key} 0`)
   })
   const client = newClient(t, mock)
+
   await client.waiters('k')
   await client.waiters('k', { limit: 5 })
   await client.locks()
+
   const requests = mock.lines
     .filter((line) => 'WL'.includes(line[0]))
     .map((line) => line.replace(/ #.*/, ''))
@@ -212,6 +227,7 @@ test('tryAcquire returns null for a held key', async (t) => {
   assert.equal(await client.tryAcquire(key), null)
   assert.equal(await newClient(t, server).tryAcquire(key), null)
   assert.equal(await waiterCount(client, key), 0)
+
   await lock.release()
   await (await client.tryAcquire(key)).release()
 })
@@ -219,6 +235,7 @@ test('tryAcquire returns null for a held key', async (t) => {
 test('withLock releases and propagates the result', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
+
   assert.equal(
     await client.withLock(key, async (lock) => {
       assert.equal(lock.held, true)
@@ -228,6 +245,7 @@ test('withLock releases and propagates the result', async (t) => {
   )
   assert.equal(await client.withLock(key, { leaseMs: 600_000 }, () => 'sync'), 'sync')
   assert.equal(await client.withLock(key, undefined, () => null), null)
+
   const oops = new Error('oops')
   assert.equal(
     await rejection(
@@ -254,6 +272,7 @@ test('withLock releases and propagates the result', async (t) => {
     ),
     oops,
   )
+
   assert.equal(
     await client.withLock(key, async (lock) => {
       await lock.release()
@@ -271,6 +290,7 @@ test('Symbol.asyncDispose releases and closes', async () => {
   await lock[Symbol.asyncDispose]()
   assert.equal((await client.inspect(key)).held, false)
   await lock[Symbol.asyncDispose]()
+
   await client[Symbol.asyncDispose]()
   assert.equal((await rejection(client.acquire(key))).code, 'ERR_CLOSED')
 })
@@ -278,6 +298,7 @@ test('Symbol.asyncDispose releases and closes', async () => {
 test('Client.connect waits for a connection', async (t) => {
   const client = await Client.connect([server.address, server.address])
   t.after(() => client.close())
+
   assert.equal((await client.status()).role, 'active')
   const status = await client.status()
   assert.equal(status.node, server.address)
@@ -294,6 +315,7 @@ test('list, renew and release by token', async (t) => {
   const prefix = `${newKey()}/`
   const locks = []
   for (let index = 0; index < 7; index++) locks.push(await holder.acquire(`${prefix}${index}`))
+
   const seen = []
   let after
   do {
@@ -306,9 +328,12 @@ test('list, renew and release by token', async (t) => {
     seen.map((lock) => [lock.key, lock.token, lock.name]).sort(),
     locks.map((lock) => [lock.key, lock.token, 'holder']).sort(),
   )
+
   for (const { key, token } of seen)
     assert.equal(await operator.renew(key, token, { leaseMs: 60_000 }), true)
   for (const { key, token } of seen) assert.equal(await operator.release(key, token), true)
+
+  // The tokens are no longer valid.
   assert.equal(await operator.release(seen[0].key, seen[0].token), false)
   assert.equal(await operator.renew(seen[0].key, seen[0].token, { leaseMs: 1 }), false)
   for (const lock of locks) assert.equal(await lock.release(), false)
@@ -319,12 +344,15 @@ test('renew extends the lease', async (t) => {
   const lock = await client.acquire(newKey(), { leaseMs: 20_000 })
   await sleep(100)
   assert.ok(lock.remainingMs <= 19_900)
+
   const start = performance.now()
   await lock.renew()
   // The new lease counts from the request, however late the reply is.
   assert.ok(lock.remainingMs + (performance.now() - start) > 19_950)
+
   await lock.renew({ leaseMs: 600_000 })
   assert.ok(lock.remainingMs > 500_000)
+
   for (const leaseMs of [0, -1, NaN])
     assert.equal((await rejection(lock.renew({ leaseMs }))).name, 'RangeError')
   assert.equal((await rejection(lock.renew({ lease: 1 }))).name, 'TypeError')
@@ -342,6 +370,7 @@ test('an expired lock is not held at the next grant, and is reported once', asyn
   })
   const next = client.acquire(key)
   lock.lostSignal.addEventListener('abort', () => events.push('signal'))
+
   const second = await next
   assert.equal(lock.held, false)
   await eventually(() => lock.lostSignal.aborted)
@@ -349,6 +378,7 @@ test('an expired lock is not held at the next grant, and is reported once', asyn
   assert.equal(lock.lostSignal.reason.key, key)
   assert.throws(() => lock.lostSignal.throwIfAborted(), LockLost)
   assert.deepEqual(events.slice(1), ['signal'])
+
   assert.equal(await lock.release(), false)
   assert.equal(await second.release(), true)
   await sleep(50)
@@ -367,6 +397,7 @@ test('waitLost tells a loss from a release, and can be aborted', async (t) => {
     const signal = AbortSignal.timeout(1)
     await assert.rejects(lock.waitLost({ signal }), { name: 'TimeoutError' })
     assert.equal(lock.held, true)
+
     await end(lock)
     assert.deepEqual([await waiting, await lock.waitLost()], [expected, expected])
   }
@@ -444,6 +475,7 @@ test('fairlock:locks reports the acquires that start while it has a subscriber',
   const onLog = (record) => record.key === key && records.push(record)
   subscribe('fairlock:locks', onLog)
   t.after(() => unsubscribe('fairlock:locks', onLog))
+
   await client.tryAcquire(key)
   const attached = await client.attach(key, early.detach())
   await sleep(60)
@@ -470,10 +502,12 @@ test('onLost runs after acquire resolves', async (t) => {
       leaseMs: SHORT_LEASE_MS,
       onLost: (reason) => events.push([reason, lock.held]),
     })
+
   const granted = acquire()
   // Block the event loop until the lease has expired.
   block(2 * SHORT_LEASE_MS)
   const lock = await granted
+
   await eventually(() => events.length > 0)
   assert.deepEqual(events, [['expired', false]])
   assert.equal(lock.lostSignal.reason.reason, 'expired')
@@ -494,8 +528,10 @@ test('close warns about a held lock, which stays usable', async (t) => {
   const onWarning = ({ code, message }) => message.includes(lock.key) && warnings.push(code)
   process.on('warning', onWarning)
   t.after(() => process.off('warning', onWarning))
+
   await client.close()
   await eventually(() => warnings.includes('FAIRLOCK_LOCKS_HELD'))
+
   await lock.renew()
   await lock[Symbol.asyncDispose]()
   assert.deepEqual([lock.lostSignal.aborted, await other.locked(lock.key)], [false, false])
@@ -504,10 +540,12 @@ test('close warns about a held lock, which stays usable', async (t) => {
 test('close tells a leader to resign', async (t) => {
   const [client, other] = [newClient(t, server), newClient(t, server)]
   const lock = await client.election(newKey()).campaign('me')
+
   const closing = client.close()
   assert.equal(await lock.waitLost(), 'closed')
   assert.equal(lock.lostSignal.reason.reason, 'closed')
   assert.equal(await other.locked(lock.key), true)
+
   await Promise.all([lock.resign(), closing])
   assert.equal(await other.locked(lock.key), false)
 })
@@ -518,6 +556,7 @@ test('a released lock is never lost', async (t) => {
   const lock = await client.acquire(newKey(), { leaseMs: 2_000, onLost: () => events.push('lost') })
   const { lostSignal } = lock
   await lock.release()
+
   // This lease ends after the first one would have.
   const later = await client.acquire(newKey(), { leaseMs: 2_000 })
   await later.waitLost()
@@ -532,10 +571,12 @@ test('keepAlive survives a blocked event loop', async (t) => {
   const lock = await client.acquire(key, { leaseMs: 3_000, keepAlive: true })
   const { lostSignal } = lock
   const waiting = other.acquire(key)
-  block(4_500)
+
+  block(4_500) // Longer than the lease.
   assert.equal(lock.held, true)
   await sleep(20)
   assert.equal(lostSignal.aborted, false)
+
   assert.equal(await lock.release(), true)
   await (await waiting).release()
 })
@@ -545,12 +586,14 @@ test('keepAlive survives a blocked loop that starts calls', async (t) => {
   const key = newKey()
   // Warm up the connections.
   for (let round = 0; round < 20; round++) await client.withLock(newKey(), () => {})
+
   const lock = await client.acquire(key, { leaseMs: 3_000, keepAlive: true })
   const attempts = []
   for (const start = performance.now(); performance.now() - start < 4_500;) {
     attempts.push(client.tryAcquire(key))
     block(10)
   }
+
   assert.equal(lock.held, true)
   assert.deepEqual(new Set(await Promise.all(attempts)), new Set([null]))
   assert.equal(await lock.release(), true)
@@ -596,11 +639,13 @@ test('GC of a released lock affects no other lock', async (t) => {
     await lock.release()
   }
   await Promise.all(Array.from({ length: 10 }, use))
+
   const later = await Promise.all(Array.from({ length: 10 }, () => client.acquire(newKey())))
   for (let round = 0; round < 5; round++) {
     collectGarbage()
     await sleep(5)
   }
+
   for (const lock of later) assert.equal((await client.inspect(lock.key)).token, lock.token)
   for (const lock of later) assert.equal(await lock.release(), true)
 })
@@ -625,10 +670,12 @@ test('a pending call keeps its client alive', async (t) => {
     collectGarbage()
     return (await waiterCount(client, key)) === 1
   })
+
   for (let round = 0; round < 5; round++) {
     collectGarbage()
     await sleep(5)
   }
+
   await lock.release()
   await (await waiting).release()
 })
@@ -639,6 +686,7 @@ test('an error in onLost is an uncaught exception', async (t) => {
   const onUncaught = (error) => thrown.push(error.message)
   process.setUncaughtExceptionCaptureCallback(onUncaught)
   t.after(() => process.setUncaughtExceptionCaptureCallback(null))
+
   await client
     .acquire(newKey(), {
       leaseMs: SHORT_LEASE_MS,
@@ -647,6 +695,7 @@ test('an error in onLost is an uncaught exception', async (t) => {
       },
     })
     .then((lock) => eventually(() => lock.lostSignal.aborted))
+
   await eventually(() => thrown.length > 0)
   assert.deepEqual(thrown, ['mine'])
   assert.equal(await client.withLock(newKey(), () => 1), 1)
@@ -662,9 +711,11 @@ test('onLost can start new calls', async (t) => {
         for (let index = 0; index < 5; index++) started.push(client.tryAcquire(newKey()))
       },
     })
+
     // Blocking the event loop puts the loss and these results in one batch.
     const calls = Array.from({ length: 5 }, () => client.inspect(newKey()))
     block(SHORT_LEASE_MS)
+
     for (const state of await Promise.all(calls)) assert.equal(state.held, false)
     await eventually(() => started.length === 5)
     for (const granted of await Promise.all(started)) assert.equal(await granted.release(), true)
@@ -689,16 +740,20 @@ test('a stream of results does not starve timers', async (t) => {
 test('fenceSql returns only the public statements', async (t) => {
   const client = newClient(t, server)
   const lock = await client.acquire(newKey())
+
   const sql = lock.fenceSql('postgresql')
   assert.deepEqual(Object.keys(sql), ['table', 'claim', 'check', 'reset'])
   assert.match(sql.table, /^CREATE TABLE fairlock_fence/)
   for (const statement of [sql.claim, sql.check]) assert.ok(statement.includes(lock.token))
   assert.equal(sql.reset, undefined)
   assert.match(lock.fenceSql('mariadb').reset, /wait_timeout/)
+
   assert.throws(() => lock.fenceSql('oracle'), /^RangeError.*dialect must be/)
   assert.throws(() => lock.fenceSql(), /^TypeError.*dialect must be/)
+
   await lock.release()
   assert.throws(() => lock.fenceSql('sqlite'), /^RangeError.*released/)
+
   await client.withLock(newKey(), { shared: true }, (shared) => {
     assert.throws(() => shared.fenceSql('sqlite'), RangeError)
   })

@@ -35,6 +35,7 @@ async function assertNoLeak(t, work, tolerance) {
   assert.ok(minGrowth < tolerance, `grew by at least ${Math.round(minGrowth / 1024)} KiB each time`)
 }
 
+/** Calls `task` with each index below `count`, with `concurrency` calls in flight. */
 async function repeat(count, task, concurrency = 64) {
   let next = 0
   await Promise.all(
@@ -63,15 +64,18 @@ test('finished calls are not promoted to the old generation', async (t) => {
   const client = newClient(t, server)
   const prefix = newKey()
   const work = () => repeat(pairs, (index) => client.withLock(`${prefix}/${index}`, () => {}))
+
   await work()
   // This promotes the package's tables, as happens in any long-running process.
   collectGarbage()
   collectGarbage()
+
   const profiler = new GCProfiler()
   profiler.start()
   await work()
   const scavenges = profiler.stop().statistics.filter(({ gcType }) => gcType === 'Scavenge')
   assert.notEqual(scavenges.length, 0)
+
   const oldBytes = ({ heapSpaceStatistics }) =>
     heapSpaceStatistics.find(({ spaceName }) => spaceName === 'old_space').spaceUsedSize
   const promoted = scavenges.reduce((sum, s) => sum + oldBytes(s.afterGC) - oldBytes(s.beforeGC), 0)

@@ -26,9 +26,12 @@ test('readers share a key but do not overtake a writer', async (t) => {
 test('a semaphore counts weights against the limit of each request', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
+
   const permits = await Promise.all([1, 2, 3].map(() => client.tryAcquire(key, { limit: 2 })))
   assert.deepEqual(permits.map(Boolean), [true, true, false])
+  // This request's own limit has room for its weight: 1 + 1 + 3.
   await client.acquire(key, { limit: 5, weight: 3 })
+
   await assert.rejects(client.acquire(key), {
     name: 'Refused',
     serverCode: 'conflict',
@@ -37,11 +40,14 @@ test('a semaphore counts weights against the limit of each request', async (t) =
     await assert.rejects(client.acquire(key, options), RangeError)
   }
   await assert.rejects(client.acquire(key, { limit: 2, weight: 1.5 }), /^RangeError.*weight/)
+
   const { mode, limit, weight, holders, heldWeight } = await client.inspect(key)
   assert.deepEqual([mode, limit, weight, holders, heldWeight], ['permit', 2, 1, 3, 5])
+
   const waiting = client.acquire(key, { limit: 4, weight: 2 })
   const [waiter] = (await client.waiters(key)).first
   assert.deepEqual([waiter.limit, waiter.weight], [4, 2])
+
   assert.equal(await client.forceRelease(key), true)
   await (await waiting).release()
   assert.equal(await client.locked(key), false)
@@ -59,8 +65,10 @@ test('a lock set is released as a whole', async (t) => {
     name: 'LockLost',
     key: 'b',
   })
+
   await client.withLock('b', async () => assert.equal(await client.tryAcquireAll(['a', 'b']), null))
   assert.equal(await client.locked('a'), false)
+
   await assert.rejects(client.acquireAll([]), /1 to 1024 keys, got 0/)
 })
 
@@ -75,6 +83,7 @@ test('an observer follows the leader', async (t) => {
 
   const [value, first] = await Promise.all([next(), election.campaign('first')])
   assert.equal(value, 'first')
+
   const second = election.campaign('second')
   await eventually(() => waiterCount(client, key))
   assert.deepEqual(await Promise.all([next(), first.resign()]), ['second', true])

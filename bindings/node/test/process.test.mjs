@@ -148,6 +148,7 @@ test('a pending acquire prevents exit', async (t) => {
   await eventually(async () => (await waiterCount(client, key)) === 1)
   await sleep(300)
   assert.equal(await waiterCount(client, key), 1)
+
   await lock.release()
   await running
 })
@@ -243,6 +244,7 @@ test('child processes inherit no locks', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const lock = await client.acquire(key)
+
   const result = await runScript(`
     import { fork } from 'node:child_process'
     import { once } from 'node:events'
@@ -253,6 +255,7 @@ test('child processes inherit no locks', async (t) => {
     cluster.setupPrimary({ exec: './fixtures/try-acquire.mjs', execArgv: [], args: ['${server.address}', '${key}'] })
     const [other] = await once(cluster.fork(), 'exit')
     console.log(code, other, lock.held, await lock.release())`)
+
   assert.equal(result.output, 'locked\nlocked\n0 0 true true\n', result.errors)
   assert.equal(await lock.release(), true)
 })

@@ -17,11 +17,14 @@ test('starts on a free port, serves, stops', async () => {
     maxOutputBuffer: '1MiB',
   })
   assert.match(server.address, /^127\.0\.0\.1:\d+$/)
+
   const client = new Client({ servers: server.address, retryForMs: 0 })
   assert.equal(await client.withLock(newKey(), () => 5), 5)
   await client.close()
+
   await Promise.all([server.stop(), server.stop()])
   await server.stop()
+
   const late = new Client({ servers: server.address, retryForMs: 0 })
   await assert.rejects(late.status(), { code: 'ERR_CONNECTION_FAILED' })
   await late.close()
@@ -38,6 +41,7 @@ test('Symbol.asyncDispose stops the server', async () => {
 test('tokens increase across restarts', async (t) => {
   const dataDir = fs.mkdtempSync(path.join(os.tmpdir(), 'fairlock-test-'))
   t.after(() => fs.rmSync(dataDir, { recursive: true }))
+
   let last = 0n
   for (let round = 0; round < 3; round++) {
     const server = await Server.start({ listen: '127.0.0.1:0', dataDir })
@@ -46,6 +50,8 @@ test('tokens increase across restarts', async (t) => {
       assert.ok(lock.token > last)
       last = lock.token
     })
+
+    // The running server has locked the directory.
     await assert.rejects(Server.start({ listen: '127.0.0.1:0', dataDir }), { code: 'ERR_SERVER' })
     await client.close()
     await server.stop()

@@ -12,6 +12,7 @@ import { newClient, rejection } from './helpers.mjs'
 let dir
 const file = (name) => path.join(dir, name)
 const identity = (name) => ({ tlsCert: file(`${name}.pem`), tlsKey: file(`${name}.key`) })
+
 before(() => {
   dir = fs.mkdtempSync(path.join(os.tmpdir(), 'fairlock-tls-'))
   execFileSync(process.env.FAIRLOCK_TEST_CERTIFICATES, [dir])
@@ -29,10 +30,12 @@ test('locks over TLS', async (t) => {
     caFile: file('ca.pem'),
     serverName: 'localhost',
   })
+
   await client.withLock('order:42', async (lock) => {
     assert.ok(lock.token > 0n)
     assert.equal(await client.tryAcquire('order:42'), null)
   })
+
   const locks = await Promise.all(
     Array.from({ length: 300 }, (_, number) => client.acquire(`key ${number}`)),
   )
@@ -46,12 +49,14 @@ test('mutual TLS', async (t) => {
     tlsClientAuth: 'required',
   })
   const caFile = file('ca.pem')
+
   const known = newClient(t, server, {
     caFile,
     certFile: file('client.pem'),
     keyFile: file('client.key'),
   })
   await (await known.acquire('k')).release()
+
   const error = await rejection(Client.connect({ servers: server.address, caFile, retryForMs: 0 }))
   assert.equal(error.code, 'ERR_CONNECTION_FAILED')
   assert.match(error.message, /requires a client certificate; set certFile and keyFile/)
@@ -62,9 +67,11 @@ test('handshake failures are explained', async (t) => {
   const untrusted = await startServer(t, identity('stranger'))
   let error = await rejection(Client.connect({ servers: untrusted.address, caFile, retryForMs: 0 }))
   assert.match(error.message, /not signed by a trusted CA/)
+
   const plain = await startServer(t, {})
   error = await rejection(Client.connect({ servers: plain.address, caFile, retryForMs: 0 }))
   assert.match(error.message, /does not use TLS/)
+
   error = await rejection(Client.connect({ servers: untrusted.address, tls: false }))
   assert.equal(error.code, 'ERR_REFUSED')
   assert.match(error.message, /this port \w+ TLS.*caFile/)
@@ -80,6 +87,7 @@ test('errors name the invalid file', async () => {
     /keyFile/,
   )
   assert.throws(() => new Client({ tls: 'yes' }), TypeError)
+
   const error = await rejection(Server.start({ listen: '127.0.0.1:0', ...identity('expired') }))
   assert.match(error.message, /expired\.pem: .*expired .* ago/)
 })

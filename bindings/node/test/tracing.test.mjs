@@ -35,6 +35,7 @@ function collectRecords(t) {
 test('every form of acquire is traced once, but no campaign or attach', async (t) => {
   const client = newClient(t, server, { namespace: `${newKey()}:` })
   const ended = collect(t)
+
   const locks = [
     await client.acquire('a'),
     await client.tryAcquire('b', { shared: true }),
@@ -45,9 +46,11 @@ test('every form of acquire is traced once, but no campaign or attach', async (t
     await client.withLock('f', (lock) => lock),
     await client.withLockAll(['h', 'g'], (lock) => lock),
   ]
+
   await (await client.election('leader').campaign('me')).resign()
   await (await client.attach('a', locks[0].detach())).release()
   await Promise.all(locks.map((lock) => lock.release()))
+
   assert.deepEqual(
     ended.map(({ key, mode }) => `${key} ${mode}`),
     ['a exclusive', 'b shared', 'c\ufffd permit', '\uff21 exclusive'].concat(
@@ -65,6 +68,8 @@ test('the outcome is that of the acquire record', async (t) => {
   const key = newKey()
   const held = await newClient(t, server).acquire(key)
   const [ended, records] = [collect(t), collectRecords(t)]
+
+  /** Starts an acquire, and runs `action` once it is queued. */
   async function interrupt(caller, action, options) {
     const acquire = rejection(caller.acquire(key, options))
     await eventually(async () => (await waiterCount(client, key)) === 1)
@@ -72,10 +77,12 @@ test('the outcome is that of the acquire record', async (t) => {
     await acquire
     await eventually(async () => (await waiterCount(client, key)) === 0)
   }
+
   const abort = (reason) => {
     const controller = new AbortController()
     return interrupt(client, () => controller.abort(reason), { signal: controller.signal })
   }
+
   const closing = newClient(t, server)
   const unreachable = newClient(t, '127.0.0.1:1', { retryForMs: 0 })
   const cases = [
@@ -90,6 +97,7 @@ test('the outcome is that of the acquire record', async (t) => {
     ['failed', () => rejection(client.acquire(key, { limit: 2 }))],
     ['failed', () => rejection(unreachable.acquire(key))],
   ]
+
   for (const [outcome, acquire] of cases) {
     await acquire()
     await eventually(() => records.length > 0)
@@ -98,6 +106,7 @@ test('the outcome is that of the acquire record', async (t) => {
       assert.deepEqual(summary, [[key, outcome]], String(acquire))
     }
   }
+
   // These fail before they have a record.
   await rejection(closing.acquire(key))
   await rejection(client.acquire(key, { signal: AbortSignal.abort() }))
@@ -115,6 +124,7 @@ test("the trace starts in the caller's context, and does not enclose the body", 
   channel.start.bindStore(storage, () => `acquire in ${storage.getStore()}`)
   t.after(() => channel.start.unbindStore(storage))
   subscribe(t, { asyncEnd: () => events.push(storage.getStore()) })
+
   const body = () => events.push(`body in ${storage.getStore()}`)
   await storage.run('request', () => client.withLock(newKey(), body))
   assert.deepEqual(events, ['acquire in request', 'body in request'])
@@ -140,10 +150,12 @@ test('tracing does not change errors', async (t) => {
     () => client.tryAcquire('key', null),
     () => client.acquire('key', { signal: 1 }),
   ]
+
   const errors = () => Promise.all(calls.map((call) => rejection(call())))
   const untraced = await errors()
   const ended = collect(t)
   assert.deepEqual(await errors(), untraced)
+
   await client.withLock(newKey(), async function caller({ key }) {
     try {
       await client.acquire(key, { waitMs: 1 })
@@ -174,6 +186,7 @@ test('the records of locks keep up with a busy client', async (t) => {
   async function work(key) {
     for (let i = 0; i < 50; i++) await client.withLock(key, () => {})
   }
+
   await Promise.all(Array.from({ length: 50 }, () => work(newKey())))
   await client.close()
   assert.equal(records.length, 2 * 50 * 50)
@@ -183,11 +196,15 @@ test('a burst of records is kept, and a larger one causes a warning', async () =
   const source = `
     const { subscribe } = await import('node:diagnostics_channel')
     const { Client } = await import(${JSON.stringify(new URL('../index.mjs', import.meta.url))})
+
     let records = 0
     subscribe('fairlock:locks', () => records++)
     process.removeAllListeners('warning').on('warning', ({ code }) => console.log(code))
+
     let lastKey = 0
     const keys = () => Array.from({ length: 20 }, () => 'burst-' + lastKey++)
+
+    // A round locks 1000 keys, in 50 sets of 20. Each key has two records.
     for (const thousands of [1, 6]) {
       const client = new Client()
       const locks = []
@@ -195,11 +212,13 @@ test('a burst of records is kept, and a larger one causes a warning', async () =
       const acquire = () => client.acquireAll(keys(), { leaseMs: 600_000 })
       for (let round = 0; round < thousands; round++)
         locks.push(...(await Promise.all(Array.from({ length: 50 }, acquire))))
+
       // These records all arise before the event loop can publish one.
       for (const lock of locks) lock.detach()
       await client.close()
       if (thousands === 1) console.log(records)
     }`
+
   const env = { FAIRLOCK_SERVERS: server.address }
   const { output } = await runScript(source, { env, timeoutMs: 300_000 })
   assert.equal(output, '2000\nFAIRLOCK_LOG_DROPPED\n')

@@ -15,6 +15,7 @@ const run = promisify(execFile)
 const tools = path.join(packageDir, 'tools')
 
 test('the fixture passes tsc --strict', async (t) => {
+  // Create a project that has the package and the types that it refers to.
   const dir = fs.mkdtempSync(path.join(os.tmpdir(), 'fairlock-types-'))
   t.after(() => fs.rmSync(dir, { recursive: true }))
   fs.mkdirSync(path.join(dir, 'node_modules'))
@@ -26,9 +27,11 @@ test('the fixture passes tsc --strict', async (t) => {
       'dir',
     )
   }
+
   const program = fs.readFileSync(path.join(packageDir, 'test/fixtures/types.ts'), 'utf8')
   fs.writeFileSync(path.join(dir, 'module.mts'), program)
   fs.writeFileSync(path.join(dir, 'common.cts'), program)
+
   const options = [
     '--strict',
     '--exactOptionalPropertyTypes',
@@ -43,6 +46,7 @@ test('the fixture passes tsc --strict', async (t) => {
     '--skipLibCheck',
     'false',
   ]
+
   const { stdout, code } = await run(
     process.execPath,
     [path.join(tools, 'node_modules/typescript/bin/tsc'), ...options, 'module.mts', 'common.cts'],
@@ -56,6 +60,7 @@ test('types, ESM and CommonJS export the same names', () => {
   const common = createRequire(import.meta.url)('..')
   const types = fs.readFileSync(path.join(packageDir, 'index.d.ts'), 'utf8')
   const classes = [...types.matchAll(/^export class (\w+)/gm)].map((match) => match[1]).sort()
+
   assert.deepEqual(Object.keys(common).sort(), classes)
   assert.deepEqual(Object.keys(fairlock).sort(), classes)
   for (const name of classes)
@@ -66,10 +71,12 @@ test('declared members match the classes', () => {
   const types = fs.readFileSync(path.join(packageDir, 'index.d.ts'), 'utf8')
   for (const name of ['Client', 'Lock', 'Election', 'Server']) {
     const body = new RegExp(`^export class ${name}\\b[^]*?^}`, 'm').exec(types)[0]
+
     const declared = new Set(
       [...body.matchAll(/^ {2}(?:readonly )?(\w+)[ :<(]/gm)].map((match) => match[1]),
     )
     for (const word of ['static', 'private', 'constructor']) declared.delete(word)
+
     const actual = Object.getOwnPropertyNames(fairlock[name].prototype).filter(
       (member) => member !== 'constructor',
     )

@@ -10,6 +10,7 @@ import { eventually, newClient, newKey, packageDir, startServer, waiterCount } f
 const server = await startServer()
 const rounds = Number(process.env.FAIRLOCK_TEST_WORKERS ?? 100)
 
+/** Runs `code` in a worker, as the body of an async function that can use `client`. */
 function startWorker(code, workerData = {}) {
   const worker = new Worker(
     `
@@ -105,6 +106,7 @@ test('termination cancels a pending acquire', async (t) => {
   )
   await once(worker, 'message')
   await eventually(async () => (await waiterCount(client, key)) === 1)
+
   await worker.terminate()
   await eventually(async () => (await waiterCount(client, key)) === 0)
   assert.equal(await lock.release(), true)
@@ -117,6 +119,7 @@ test('termination undoes a grant that a blocked worker never received', async (t
   const code = `client.acquire(workerData.key, { minHoldMs: 60_000 }); for (;;);`
   const worker = startWorker(code, { key })
   await eventually(() => client.locked(key))
+
   await worker.terminate()
   await eventually(async () => !(await client.locked(key)))
 })
@@ -149,6 +152,7 @@ test(`${rounds} workers exit at different stages`, async (t) => {
     client.acquire(workerData.hot, { signal: controller.signal }).catch(() => {})
     setImmediate(() => controller.abort())`,
   ]
+
   await client.withLock(hot, { keepAlive: true }, async () => {
     let next = 0
     await Promise.all(
@@ -176,6 +180,7 @@ test('termination under load leaves no lock that is renewed', async (t) => {
     await client.status()
     for (let index = 0; index < 64; index++) loop(workerData.prefix + index)
     setTimeout(() => parentPort.postMessage('busy'), 10)`
+
   for (let round = 0; round < 20; round++) {
     const worker = startWorker(source, { prefix: `${prefix}${round}/` })
     await once(worker, 'message')
