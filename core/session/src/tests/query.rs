@@ -39,7 +39,6 @@ fn queries() -> [(Command, &'static str, &'static str, &'static str); 4] {
 }
 
 const STATUS_OF_A: &str = "S role=active node=a:1 active=a:1 term=1 held=0 waiting=0 connections=1 standbys=b:1 server=0.1.0";
-
 const STATUS_OF_B: &str = "S role=active node=b:1 active=b:1 term=2 held=0 waiting=0 connections=1 standbys=- server=0.1.0";
 
 /// Appends the request's tag, except to a status reply.

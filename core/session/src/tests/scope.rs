@@ -42,8 +42,8 @@ fn forced_release_retries_same_token() {
     let mut h = Harness::connected(&["a:1"]);
     let key = Key::new(b"k").unwrap();
     let call = h.submit(Command::ForceRelease { key });
-    // The client looks up the holder, and then releases its token.
 
+    // The client looks up the holder, and then releases its token.
     let (slot, line) = h.all_lines().remove(0);
     h.reply(
         slot,
