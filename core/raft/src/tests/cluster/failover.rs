@@ -85,9 +85,9 @@ async fn node_that_cannot_dial_is_unhealthy_and_never_chosen() {
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn leader_that_cannot_commit_resigns() {
-    // Probes detect the first limit, but not the second.
-    // Each filter comes with the seconds within which the leader must resign.
-    let filters: [fn(Packet) -> bool; 2] = [|packet| packet.len > 1000, |packet| packet.len > 3000];
+    // Probes detect the first filter, but not the second. The leader must resign within 8 s and
+    // 14 s, respectively.
+    let filters: [fn(Packet) -> bool; 2] = [Packet::is_large, Packet::is_huge];
     for (filter, limit) in filters.into_iter().zip([8, 14]) {
         let mut world = World::running(3, 0).await;
 
@@ -152,7 +152,7 @@ async fn resigned_leader_resumes_if_no_other_can_win() {
     let mut world = World::running(2, 0).await;
 
     // The leader's next entry is too large to pass.
-    lock(&world.network).filter = Some(|packet| packet.len > 3000);
+    lock(&world.network).filter = Some(Packet::is_huge);
     world.nodes[0].app.padding = 10_000;
     world.until(|world| world.leader().is_none()).await;
 
@@ -208,6 +208,7 @@ async fn overloaded_node_leads_only_if_no_other_can() {
     world.start(0);
     world.settle(0, 3).await;
 
+    // If both survivors are overloaded, one of them still leads.
     world.request(1, RaftRequest::Overloaded(true));
     world.request(2, RaftRequest::Overloaded(true));
     world.kill(0).await;

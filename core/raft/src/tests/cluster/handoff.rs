@@ -1,6 +1,6 @@
 //! Handoffs and preemption, and the choice of a successor.
 
-use crate::tests::world::{FOREVER, World};
+use crate::tests::world::{FOREVER, Packet, World};
 use crate::types::lock;
 use fairlock_engine::raft::RaftRequest;
 use std::time::Duration;
@@ -65,7 +65,7 @@ async fn first_node_that_keeps_failing_stops_preempting() {
 async fn failed_handoffs_back_off_across_leaders() {
     let mut world = World::running(3, 0).await;
     // Probes pass, but vote requests do not.
-    lock(&world.network).filter = Some(|packet| packet.is_request && packet.len < 1000);
+    lock(&world.network).filter = Some(Packet::is_small_request);
 
     // Count the epochs that begin within 90 s.
     let mut leaders = 0;
@@ -88,9 +88,10 @@ async fn failed_handoffs_back_off_across_leaders() {
 async fn unfit_leader_hands_off() {
     let mut world = World::running(3, 0).await;
     // Small entries still commit.
-    lock(&world.network).filter = Some(|packet| packet.len > 1000);
+    lock(&world.network).filter = Some(Packet::is_large);
+
     world.settle(1, 2).await;
-    assert_eq!(world.nodes[0].app.resets, 1);
+    assert_eq!(world.nodes[0].app.resets, 1, "no reset since the start");
 }
 
 #[tokio::test(start_paused = true)]
@@ -103,7 +104,7 @@ async fn handoff_skips_leaving_node() {
     assert_eq!(world.nodes[0].app.status.leader.as_deref(), Some("2"));
 
     world.settle(2, 3).await;
-    assert_eq!(world.nodes[0].app.resets, 1);
+    assert_eq!(world.nodes[0].app.resets, 1, "no reset since the start");
 }
 
 #[tokio::test(start_paused = true)]
@@ -130,6 +131,7 @@ async fn overloaded_node_is_the_last_choice_of_successor() {
         world.run_for(1000).await;
 
         world.request(0, RaftRequest::Leave);
+        // Sooner than the election that would follow a failed handoff.
         world.run_for(900).await;
         let leader = world.nodes[0].app.status.leader.as_deref();
         assert_eq!(leader, Some(successor));
@@ -190,8 +192,8 @@ async fn stale_transfer_does_not_delay_a_failover() {
     let term = world.nodes[2].app.status.term;
     world.kill(1).await;
     world.run_for(900).await;
-    // Node 2 receives the transfer shortly before its election is due.
 
+    // Node 2 receives the transfer shortly before its election is due.
     world.heal();
     world.run_for(950).await;
     assert!(world.nodes[2].app.status.term > term);
@@ -215,6 +217,7 @@ async fn leader_whose_dials_hang_hands_off() {
 async fn chosen_leader_is_not_preempted_until_another_leads() {
     let mut world = World::running(3, 0).await;
 
+    // A successful handoff ends the leader's epoch. One to the leader itself returns at once.
     assert_eq!(world.hand_off(2).await, None);
     world.until(|world| world.leader() == Some(2)).await;
     assert_eq!(world.hand_off(2).await, Some(Ok(())));
@@ -247,7 +250,7 @@ async fn requested_handoff_reports_unready_and_failed_targets() {
     assert_eq!(world.hand_off(1).await, Some(Ok(())));
 
     // Probes pass, but vote requests do not.
-    lock(&world.network).filter = Some(|packet| packet.is_request && packet.len < 1000);
+    lock(&world.network).filter = Some(Packet::is_small_request);
     assert_eq!(world.hand_off(0).await, Some(Err(Failed)));
     world.until(|world| world.leader() > Some(0)).await;
 }
