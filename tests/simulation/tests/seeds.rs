@@ -9,8 +9,8 @@ use std::ops::ControlFlow;
 /// One in this many new seeds may have an unexplained loss. See "Losses" in the README.
 const SEEDS_PER_LOSS: usize = 1000;
 
-/// The fixed seeds that reach a known limitation of priority mode, each with its reason and a part of
-/// its violation. They may have an unexplained loss, but must pass every other check.
+/// The fixed seeds that reach a known limitation of priority mode, each with its reason and a part
+/// of its violation. They may have an unexplained loss, but must pass every other check.
 const KNOWN_LIMITATIONS: &[(Faults, u64, &str)] = &[
     // A standby that has missed a release merges first, so the released grant outranks a holder.
     (Faults::Mixed, 993, "was outranked without a rival"),
@@ -70,6 +70,7 @@ fn known_limitations(mode: ClusterMode, faults: Faults) -> BTreeMap<u64, &'stati
         .collect()
 }
 
+/// Runs the seeds of one combination. `flags` selects it in the command that replays a failure.
 fn search(mode: ClusterMode, faults: Faults, flags: &str) {
     let default_seeds = match faults {
         Faults::Mixed => 0..2500,
@@ -79,6 +80,7 @@ fn search(mode: ClusterMode, faults: Faults, flags: &str) {
     };
     let seeds = fairlock_test_seeds::seeds(default_seeds.clone());
 
+    // Only seeds beyond the fixed ones may have unlisted losses.
     let is_new = seeds.start >= default_seeds.end;
     let max_losses = match (mode, faults) {
         (ClusterMode::Priority, Faults::Mixed | Faults::Tokens | Faults::Dials) if is_new => {
@@ -86,6 +88,7 @@ fn search(mode: ClusterMode, faults: Faults, flags: &str) {
         }
         _ => 0,
     };
+
     let listed = known_limitations(mode, faults);
     let is_listed = |seed: u64| listed.contains_key(&seed);
     let unlisted_failures = |report: &Report| {
@@ -108,6 +111,7 @@ fn search(mode: ClusterMode, faults: Faults, flags: &str) {
             is_listed(seed) || failed.len() <= max_losses,
             "{failure}\nfailed seeds: {failed:?}"
         );
+
         // The first run ended at the violation, so it could hide others.
         if let Err(violation) = run_seed_accepting_losses(mode, faults, seed).result {
             panic!("{violation}\nfirst violation: {failure}");
@@ -141,6 +145,7 @@ fn runs_are_deterministic() {
     let mut digests = BTreeSet::new();
     for mode in [ClusterMode::Priority, ClusterMode::Raft] {
         for seed in 0..32 {
+            // Spread the seeds over all kinds of search.
             let faults = match seed % 8 {
                 0 | 4 => Faults::Ordinary,
                 1 => Faults::Balancer,
@@ -148,6 +153,7 @@ fn runs_are_deterministic() {
                 3 if mode == ClusterMode::Priority => Faults::Dials,
                 _ => Faults::Mixed,
             };
+
             let digest = run_seed(mode, faults, seed).digest;
             assert_eq!(
                 run_seed(mode, faults, seed).digest,
