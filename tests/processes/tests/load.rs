@@ -19,6 +19,8 @@ fn serves_5000_connections() {
     });
     let per_connection = (node.rss() - idle) / 5001;
     println!("{per_connection} bytes for an idle connection");
+
+    // Each client holds a key of its own, and all but one wait for a common key.
     for (number, client) in clients.iter_mut().enumerate() {
         client.send_line(&format!("A k{number} 60 5\nA shared 60 0"));
     }
@@ -29,6 +31,7 @@ fn serves_5000_connections() {
     let per_connection = (node.rss() - idle) / 5001;
     println!("{per_connection} bytes for a connection that holds one key and waits for another");
     assert!(per_connection < 4096);
+
     drop(clients);
     until(&mut monitor, "S", |reply| reply.contains(" connections=1 "));
 }
@@ -37,6 +40,7 @@ fn serves_5000_connections() {
 fn releases_memory_of_200k_keys() {
     let node = Node::ephemeral(&[]);
     let mut client = node.connect();
+    // Returns the memory in use while all keys are held.
     let mut fill_and_release = || {
         let mut releases = Vec::new();
         for block in 0..200 {
@@ -44,6 +48,7 @@ fn releases_memory_of_200k_keys() {
                 .map(|number| format!("A key-{block:04}-{number:010} 600 5\n"))
                 .collect();
             client.send(lines.as_bytes());
+
             let mut release = String::new();
             for number in 0..1000 {
                 let token = token(&client.read_line());
@@ -51,6 +56,7 @@ fn releases_memory_of_200k_keys() {
             }
             releases.push(release);
         }
+
         let full = node.anonymous_rss();
         for release in releases {
             client.send(release.as_bytes());
@@ -60,6 +66,7 @@ fn releases_memory_of_200k_keys() {
         }
         full
     };
+
     let before = node.anonymous_rss();
     let full = fill_and_release();
     let after = node.anonymous_rss();
@@ -67,10 +74,12 @@ fn releases_memory_of_200k_keys() {
         "{} bytes per key; RSS {before} before, {full} at peak, {after} after",
         (full - before) / 200_000
     );
+
     let again = fill_and_release();
     let after_second = node.anonymous_rss();
     println!("second round: {again} at peak, {after_second} after");
     let mib = 1 << 20;
+
     assert!(after < before + 8 * mib, "{after} after {before}");
     assert!(
         after_second < after + 2 * mib,
@@ -91,8 +100,9 @@ fn survives_descriptor_exhaustion() {
     let node = Node::spawn(command);
     let mut first = node.connect();
     first.acquire("A k 600 5");
-    let mut others: Vec<RawClient> = (0..100).map(|_| node.connect()).collect();
+
     // Excess connections must neither affect the first one nor cause a busy loop.
+    let mut others: Vec<RawClient> = (0..100).map(|_| node.connect()).collect();
     for _ in 0..100 {
         first.expect_no_reply();
     }
@@ -102,6 +112,7 @@ fn survives_descriptor_exhaustion() {
     let (used, elapsed) = (node.cpu_time() - before, started.elapsed());
     println!("{used:?} of CPU time in {elapsed:?}");
     assert!(used < elapsed / 5, "{used:?} in {elapsed:?}");
+
     let reply = first.request("S");
     let accepted: usize = reply
         .split(' ')
@@ -110,6 +121,7 @@ fn survives_descriptor_exhaustion() {
         .expect("a number");
     println!("{accepted} connections with 40 descriptors");
     assert!((10..40).contains(&accepted), "{reply}");
+
     // The server accepts again once descriptors are free.
     others.clear();
     until(&mut first, "S", |reply| reply.contains(" connections=1 "));

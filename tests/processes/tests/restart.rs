@@ -61,10 +61,12 @@ impl Setup {
     fn start_logged(&self, arguments: &[&str]) -> Node {
         let server = self.command();
         let mut command = Command::new("sh");
+
         // The log goes through a pipe, to which the limit does not apply.
         let (mut reader, writer) = std::io::pipe().expect("create pipe");
         let mut log = fs::File::create(self.dir.join("log")).expect("create log");
         std::thread::spawn(move || std::io::copy(&mut reader, &mut log));
+
         command
             .args(["-c", "trap '' XFSZ; exec \"$0\" \"$@\""])
             .arg(server.get_program())
@@ -89,6 +91,7 @@ impl Setup {
             let paths = paths.into_iter().filter(|path| !path.ends_with("lock"));
             paths.map(|path| (fs::read(&path).ok(), path)).collect()
         };
+
         let before = contents();
         let output = outcome(self.command());
         assert_ne!(output.code, 0);
@@ -109,6 +112,7 @@ impl Setup {
     }
 }
 
+/// Returns the sorted entries of `directory`, or none if it does not exist.
 fn list(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let mut paths: Vec<_> = entries.map(|entry| entry.path()).collect();
@@ -116,6 +120,7 @@ fn list(directory: &Path) -> Vec<PathBuf> {
     paths
 }
 
+/// Sets or removes the limit on the size of the files that `node` writes.
 fn limit_file_size(node: &Node, bytes: Option<u64>) {
     let limit = Rlimit {
         current: bytes,
@@ -137,12 +142,16 @@ fn kill_under_load_loses_nothing() {
     let servers = [setup.address.clone()];
     let retry_for = Duration::from_secs(30);
     let load = Load::start_with_retry(&servers, 3, 4, retry_for);
+
+    // Ten waiters queue behind a holder.
     let line = LockQueue::hold_with_retry(&servers, "line", Duration::from_secs(20), retry_for);
     for position in 1..=10 {
         // The client has two connections, so wait for each request to be queued.
         line.enqueue(1);
         until_waiting(&mut node.connect(), "line", position);
     }
+
+    // Kill and restart the node five times.
     let mut crashes = Vec::new();
     for _ in 0..5 {
         load.recorder().wait_for_grants_per_client(3, 50);
@@ -151,13 +160,16 @@ fn kill_under_load_loses_nothing() {
         node = setup.start();
     }
     load.recorder().wait_for_grants_per_client(3, 50);
+
     // These waiters were queued before the first kill, so their order must be exact.
     check(&line.finish(), &[]).assert_valid(10);
+
     let mut history = load.finish();
     // Calls with a short wait can fail while the node is down.
     history.retain(|attempt| {
         !matches!(&attempt.outcome, Outcome::Failed(text) if text.starts_with("ConnectionFailed"))
     });
+
     let report = check(&history, &crashes);
     // The only permitted anomaly: a request in flight during a kill is retried behind others.
     let tolerated: Vec<_> = report.tolerated.keys().copied().collect();
@@ -177,6 +189,8 @@ fn compaction_under_load_keeps_locks() {
     let mut waiter = RawClient::with_id(node.address(), '2');
     waiter.send_line("A held 600 0 #1");
     until_waiting(&mut holder, "held", 1);
+
+    // Long keys fill the journal quickly.
     let mut client = node.connect();
     let pad = "k".repeat(480);
     let started = Instant::now();
@@ -187,15 +201,19 @@ fn compaction_under_load_keeps_locks() {
             .map(|number| format!("A {pad}-{number} 600 5\n"))
             .collect();
         client.send(lines.as_bytes());
+
         let mut release = String::new();
         for number in 0..1000 {
             let token = token(&client.read_line());
             release.push_str(&format!("R {pad}-{number} {token}\n"));
         }
+
         client.send(release.as_bytes());
         (0..1000).for_each(|_| assert!(client.read_line().ends_with(" ok")));
+        // Keep the holder's connection from becoming idle.
         holder.request("P");
     }
+
     let last = client.acquire("A last 600 5");
     node.kill();
     node = setup.start();
@@ -210,6 +228,8 @@ fn compaction_under_load_keeps_locks() {
             .request("I last")
             .starts_with(&format!("I last held {last} "))
     );
+
+    // The waiter retries its request, and is granted the lock next.
     let mut waiter = RawClient::with_id(node.address(), '2');
     waiter.send_line("A held 600 0 #1.2");
     assert_eq!(client.request(&format!("R held {held}")), "R held ok");
@@ -226,11 +246,14 @@ fn waiters_keep_positions_within_grace() {
         let mut waiter = RawClient::with_id(node.address(), digit);
         waiter.send_line("A k 600 0 #1");
         until_waiting(&mut holder, "k", position + 1);
+        // Keep the connection open until the kill.
         std::mem::forget(waiter);
     }
+
     node.signal(Signal::KILL);
     node.status();
     node = setup.start();
+
     // The waiters retry in reverse order, and the first one never does.
     let mut third = RawClient::with_id(node.address(), '3');
     third.send_line("A k 600 0 #1.2");
@@ -238,6 +261,8 @@ fn waiters_keep_positions_within_grace() {
     second.send_line("A k 600 0 #1.2");
     let mut client = node.connect();
     until_waiting(&mut client, "k", 3);
+
+    // The queue can be listed while the first waiter's grace runs out.
     until(&mut client, "W k 10", |reply| {
         reply == "W k 2" || reply.starts_with("w k 1")
     });
@@ -247,6 +272,8 @@ fn waiters_keep_positions_within_grace() {
     }
     assert!((2..=3).contains(&rows));
     until_waiting(&mut client, "k", 2);
+
+    // The other two are granted in their original order.
     assert_eq!(client.request(&format!("R k {held}")), "R k ok");
     let next = token(&second.read_line());
     assert_eq!(client.request(&format!("R k {next}")), "R k ok");
@@ -262,17 +289,23 @@ fn graceful_stop_keeps_locks_and_queues() {
     let mut waiter = RawClient::with_id(node.address(), '2');
     waiter.send_line("A k 600 0 #1");
     until_waiting(&mut holder, "k", 1);
+
     node.signal(Signal::INT);
     assert!(waiter.read_line().starts_with("E A k unavailable #1"));
     drop((holder, waiter));
     assert!(node.status().success());
+
+    // After the restart, a new waiter arrives before the old one retries.
     let node = setup.start();
     let mut late = RawClient::with_id(node.address(), '3');
     late.send_line("A k 600 0 #1");
     let mut client = node.connect();
     until_waiting(&mut client, "k", 2);
+
     let mut waiter = RawClient::with_id(node.address(), '2');
     waiter.send_line("A k 600 0 #1.2");
+
+    // The old waiter is still first.
     assert_eq!(client.request(&format!("R k {held}")), "R k ok");
     token(&waiter.read_line());
     late.expect_no_reply();
@@ -282,6 +315,7 @@ fn http_get(admin: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(admin).expect("connect");
     let request = format!("GET {path} HTTP/1.0\r\nhost: {admin}\r\n\r\n");
     stream.write_all(request.as_bytes()).expect("send request");
+
     let mut response = String::new();
     stream.read_to_string(&mut response).expect("read response");
     assert!(
@@ -299,6 +333,8 @@ fn full_disk_discards_journal_until_repaired() {
     let mut client = node.connect();
     let before = client.acquire("A before 600 5");
     setup.segment();
+
+    // With a full disk, the node discards its journal and keeps serving.
     limit_file_size(&node, Some(10));
     for number in 0..100 {
         let token = client.acquire(&format!("A key-{number} 600 5"));
@@ -311,6 +347,8 @@ fn full_disk_discards_journal_until_repaired() {
         list(&setup.journal()).is_empty().then_some(())
     });
     assert_eq!(setup.wait_logged("journal write failed"), 1);
+
+    // It reports the problem, but stays ready and healthy.
     let metrics = http_get(&admin, "/metrics");
     assert!(
         metrics.contains("\nfairlock_journal_healthy 0\n"),
@@ -324,6 +362,7 @@ fn full_disk_discards_journal_until_repaired() {
         !metrics.contains("\nfairlock_journal_errors_total 0\n"),
         "{metrics}"
     );
+
     let ready = http_get(&admin, "/readyz");
     assert!(
         ready.contains("ready: active, but journal writes are failing"),
@@ -331,16 +370,21 @@ fn full_disk_discards_journal_until_repaired() {
     );
     assert!(http_get(&admin, "/healthz").ends_with("ok\n"));
     assert!(client.request("S").contains(" problem=journal"));
+
     let after = client.acquire("A after 600 5");
+
+    // After the repair, the journal also covers the locks from the outage.
     limit_file_size(&node, None);
     setup.wait_logged("journal writes resumed");
     assert!(!client.request("S").contains(" problem="));
     assert!(http_get(&admin, "/metrics").contains("\nfairlock_journal_healthy 1\n"));
     assert!(http_get(&admin, "/readyz").ends_with("ready: active\n"));
     let last = client.acquire("A last 600 5");
+
     node.kill();
     let node = setup.start();
     let mut client = node.connect();
+
     for (key, token) in [("before", before), ("after", after), ("last", last)] {
         let reply = client.request(&format!("I {key}"));
         assert!(
@@ -411,8 +455,11 @@ fn torn_write_is_discarded() {
     let held = client.acquire("A k 600 5");
     client.acquire("A torn 600 5");
     node.kill();
+
+    // Cut off the end of the last record.
     let bytes = fs::read(&segment).expect("read segment");
     fs::write(&segment, &bytes[..bytes.len() - 5]).expect("write segment");
+
     let node = setup.start_logged(&[]);
     let mut client = node.connect();
     assert_reply(&mut client, "I k", &format!("I k held {held} "));
@@ -430,9 +477,11 @@ fn corrupt_journal_is_rejected() {
         client.acquire(&format!("A k{number} 600 5"));
     }
     node.kill();
+
     let valid = fs::read(&segment).expect("read segment");
     let mut damaged = valid.clone();
     damaged[valid.len() / 2] ^= 1;
+
     for (bytes, reason) in [
         (&damaged[..], "followed by valid records"),
         (b"", "invalid journal header"),
@@ -442,6 +491,8 @@ fn corrupt_journal_is_rejected() {
         let error = setup.start_error();
         assert!(error.contains(reason), "{error}");
     }
+
+    // The refusals left the other files usable.
     fs::write(&segment, valid).expect("write segment");
     assert_reply(&mut setup.start().connect(), "I k19", "I k19 held ");
 }
@@ -454,6 +505,7 @@ fn newer_data_is_rejected_and_left_unchanged() {
     let term = setup.dir.join("term");
     let segment = setup.segment();
     node.kill();
+
     for (file, kind) in [(&segment, "journal"), (&term, "term file")] {
         let valid = fs::read(file).expect("read file");
         fs::write(file, format!("fairlock {kind}, version 99\n")).expect("write file");
@@ -462,6 +514,7 @@ fn newer_data_is_rejected_and_left_unchanged() {
         assert!(error.trim_end().ends_with("that wrote them"), "{error}");
         fs::write(file, valid).expect("write file");
     }
+
     assert_reply(&mut setup.start().connect(), "I k", "I k held ");
 }
 
@@ -472,12 +525,14 @@ fn other_nodes_journal_is_rejected() {
     RawClient::connect(cluster.address(0)).acquire("A k 600 5");
     cluster.kill(0);
     fs::rename(cluster.data_dir(0).join("journal"), setup.journal()).expect("move journal");
+
     let error = setup.start_error();
     assert!(error.contains(&cluster.address(0).to_string()), "{error}");
 }
 
 #[test]
 fn paging_continues_across_restarts() {
+    // Returns the keys in one page of a listing.
     let page = |node: &Node, request: &str| -> Vec<String> {
         let mut client = node.connect();
         client.send_line(request);
@@ -493,14 +548,17 @@ fn paging_continues_across_restarts() {
         })
         .collect()
     };
+
     let setup = Setup::new("restart-paging", &[]);
     let mut node = setup.start();
     let mut client = node.connect();
     for number in 0..300 {
         client.acquire(&format!("A k{number} 600 5"));
     }
+
     let all = page(&node, "L - 1000");
     let mut paged = page(&node, "L - 100");
+
     // The first restart reads the keys from the segment, and the second from a snapshot.
     for last in [99, 199] {
         setup.segment();
@@ -508,6 +566,7 @@ fn paging_continues_across_restarts() {
         node = setup.start();
         paged.extend(page(&node, &format!("L - 100 after={}", paged[last])));
     }
+
     assert_eq!(paged, all);
 }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 const MAX_DELAY: Duration = Duration::from_secs(2);
 
+/// Prints the delays, and asserts that all are below `MAX_DELAY`.
 fn report(label: &str, mut delays: Vec<Duration>) {
     delays.sort();
     let worst = delays.last().copied().expect("at least one sample");
@@ -22,6 +23,7 @@ fn waits_never_time_out_early() {
     let mut holder = node.connect();
     holder.acquire("A k 60 5");
     let mut client = node.connect();
+
     let mut delays = Vec::new();
     for wait_ms in (1..60).map(|step| step * 3) {
         let wait = Duration::from_millis(wait_ms);
@@ -30,6 +32,7 @@ fn waits_never_time_out_early() {
         let waited = started.elapsed();
         delays.push(waited.checked_sub(wait).expect("no early timeout"));
     }
+
     report("waits", delays);
 }
 
@@ -38,12 +41,14 @@ fn leases_never_expire_early() {
     let node = Node::ephemeral(&[]);
     let mut holder = node.connect();
     let mut waiter = node.connect();
+
     let mut delays = Vec::new();
     for lease_ms in (1..60).map(|step| step * 3) {
         let lease = Duration::from_millis(lease_ms);
         let key = format!("k{lease_ms}");
         let started = Instant::now();
         holder.acquire(&format!("A {key} 0.{lease_ms:03} 5"));
+
         let granted = Instant::now();
         waiter.acquire(&format!("A {key} 60 0"));
         assert!(
@@ -52,6 +57,7 @@ fn leases_never_expire_early() {
         );
         delays.push(granted.elapsed().saturating_sub(lease));
     }
+
     report("leases", delays);
 }
 
@@ -61,6 +67,8 @@ fn mass_expiry_grants_all_waiters() {
     let count = 10_000;
     let mut holder = node.connect();
     let mut waiter = node.connect();
+
+    // Every key gets a holder with a short lease, and a waiter.
     let started = Instant::now();
     for block in 0..count / 100 {
         let lines: String = (0..100)
@@ -75,10 +83,13 @@ fn mass_expiry_grants_all_waiters() {
             .collect();
         waiter.send(lines.as_bytes());
     }
+
     let mut bystander = node.connect();
     let mut slowest = Duration::ZERO;
     let first = token(&waiter.read_line());
     assert!(started.elapsed() >= Duration::from_millis(1500));
+
+    // The node stays responsive while the other leases expire.
     let receiver = std::thread::spawn(move || {
         for _ in 1..count {
             token(&waiter.read_line());
@@ -90,6 +101,7 @@ fn mass_expiry_grants_all_waiters() {
         slowest = slowest.max(started.elapsed());
     }
     receiver.join().expect("waiter thread");
+
     println!("maximum bystander latency after token {first}: {slowest:?}");
     assert!(slowest < MAX_DELAY);
 }
@@ -103,11 +115,13 @@ fn renewal_during_pause_counts() {
     let held = holder.acquire("A k 1 5");
     waiter.send_line("A k 60 30");
     until(&mut holder, "S", |reply| reply.contains(" waiting=1 "));
+
     node.pause();
     holder.send_line(&format!("K k {held} 60"));
-    // Let the lease deadline pass during the pause.
+    // Let the lease of 1 s run out during the pause.
     std::thread::sleep(Duration::from_millis(1800));
     node.resume();
+
     assert_eq!(holder.read_line(), "K k ok");
     waiter.expect_no_reply();
 }
@@ -116,10 +130,13 @@ fn renewal_during_pause_counts() {
 fn ping_during_pause_prevents_idle_timeout() {
     let node = Node::ephemeral(&["--idle-timeout", "1"]);
     let mut client = RawClient::with_id(node.address(), 'a');
+
     node.pause();
     client.send_line("P #1");
+    // Let the idle timeout of 1 s pass during the pause.
     std::thread::sleep(Duration::from_millis(1500));
     node.resume();
+
     assert_eq!(client.read_line(), "P #1");
     assert_eq!(client.request("P #2"), "P #2");
 }
@@ -137,6 +154,7 @@ fn idle_node_uses_no_cpu() {
             token(&client.read_line());
         }
     }
+
     // Retry until any background work from the requests has finished.
     let started = Instant::now();
     loop {
@@ -144,6 +162,7 @@ fn idle_node_uses_no_cpu() {
         std::thread::sleep(Duration::from_secs(1));
         let used = node.cpu_time() - before;
         println!("{used:?} in a second with 100,000 held keys");
+
         if used <= Duration::from_millis(10) {
             break;
         }

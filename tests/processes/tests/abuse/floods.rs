@@ -7,12 +7,14 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-/// Repeats `action` on two threads for three seconds, and checks latency and memory.
+/// Repeats `action` on two threads for three seconds, and checks latency and memory. Each call of
+/// `action` receives a unique number.
 fn flood(label: &str, node: &Node, action: impl Fn(usize) + Sync) {
     // Warm up, to exclude one-time allocations.
     action(usize::MAX);
     let before = node.rss();
     let bystander = Bystander::start(node);
+
     let stop = Instant::now() + Duration::from_secs(3);
     let mut peak = before;
     let count: usize = std::thread::scope(|scope| {
@@ -29,17 +31,21 @@ fn flood(label: &str, node: &Node, action: impl Fn(usize) + Sync) {
                 })
             })
             .collect();
+
         while Instant::now() < stop {
             peak = peak.max(node.rss());
             std::thread::sleep(Duration::from_millis(20));
         }
+
         let counts = flooding.into_iter().map(|thread| thread.join());
         counts.map(|count| count.expect("flooding thread")).sum()
     });
     println!("{label}: {count} times");
+
     let latencies = bystander.finish(label);
     assert!(latencies.p99 < MAX_P99, "{latencies:?}");
     assert!(peak < before + 32 * MIB, "{peak} after {before}");
+
     let mut monitor = node.connect();
     until(&mut monitor, "S", |reply| reply.contains(" connections=1 "));
     assert_memory_released(node, label, before, peak, 8 * MIB);
@@ -82,6 +88,7 @@ fn repeated_hellos() {
 fn random_bytes() {
     let node = Node::ephemeral(&[]);
     flood("garbage", &node, |number| {
+        // 64 KiB from a xorshift generator, whose seed must not be zero.
         let mut state = number as u64 | 1;
         let bytes: Vec<u8> = (0..64 << 10)
             .map(|_| {
@@ -91,6 +98,7 @@ fn random_bytes() {
                 (state >> 32) as u8
             })
             .collect();
+
         let socket = TcpStream::connect(node.address()).expect("connect");
         let mut reader = socket.try_clone().expect("clone socket");
         let reading = std::thread::spawn(move || {
@@ -98,6 +106,7 @@ fn random_bytes() {
             // An overlong line can cause a connection reset.
             let _ = reader.read_to_end(&mut rest);
         });
+
         // A valid first line keeps the connection open.
         let _ = (&socket).write_all(b"P\n");
         let _ = (&socket).write_all(&bytes);
@@ -110,6 +119,7 @@ fn random_bytes() {
 #[test]
 fn increasing_seen_terms() {
     let node = Node::ephemeral(&[]);
+    // The upper 32 bits of a token are its term.
     let term = node.connect().acquire("A k 1 5") >> 32;
     flood("higher terms", &node, |number| {
         let mut client = RawClient::connect(node.address());

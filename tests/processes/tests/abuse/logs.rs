@@ -11,6 +11,7 @@ use std::time::Instant;
 /// A cluster whose other node never runs.
 const PEERS: &str = "127.0.0.1:1,127.0.0.1:2";
 
+/// Each forced release logs one line.
 const FORCED_RELEASES: u64 = 10_000;
 
 /// A node whose log goes to a file.
@@ -29,6 +30,7 @@ impl LoggedNode {
             .args(["--peers", PEERS, "--node", "127.0.0.1:1"])
             .args(arguments)
             .stderr(log);
+
         let node = Node::spawn(command);
         until(&mut node.connect(), "S", |reply| {
             reply.starts_with("S role=active ")
@@ -57,6 +59,7 @@ fn abuse(node: &Node, count: usize) {
         let mut response = Vec::new();
         let _ = socket.read_to_end(&mut response);
     };
+
     // TLS on a plaintext port, then invalid peer handshakes, one with terminal escapes.
     repeat(count, || {
         send(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03")
@@ -68,11 +71,13 @@ fn abuse(node: &Node, count: usize) {
     };
     repeat(count, || handshake("node=\x1b[31m\rroot list=a:1"));
     repeat(count, || handshake("node=a:1 list=a:1,b:1"));
+
     // A peer impostor that disconnects at once, then an implausible term.
     repeat(count, || {
         handshake(&format!("node=127.0.0.1:2 list={PEERS},a:1"))
     });
     repeat(count, || send(b"H 1 seen=9223372036854775807\n"));
+
     // Client errors that should not be logged.
     repeat(count, || {
         send(b"P\nA \xff\x1b]0;x\x07 30 5\nnonsense\n\0\n")
@@ -86,20 +91,25 @@ fn abuse(node: &Node, count: usize) {
 fn logs_are_rate_limited_and_escaped() {
     let logged = LoggedNode::start("short", &["--max-connections", "50"]);
     abuse(&logged.node, 300);
+
     // Exceed `max_connections`.
     let many: Vec<TcpStream> = (0..300)
         .map(|_| TcpStream::connect(logged.node.address()).expect("connect"))
         .collect();
     drop(many);
+
+    // The log is written asynchronously.
     let started = Instant::now();
     while !logged.log().contains("max_connections") {
         assert!(started.elapsed() < TIMEOUT);
     }
+
     let log = logged.log();
     println!("{log}");
     let lines = log.lines().count();
     println!("{lines} lines for 3,000 abusive connections");
     assert!(lines <= 40, "{log}");
+
     for expected in [
         "TLS handshake failed",
         "rejected peer connection",
@@ -107,6 +117,7 @@ fn logs_are_rate_limited_and_escaped() {
     ] {
         assert!(log.contains(expected), "{expected} is missing: {log}");
     }
+
     let control = log.chars().find(|c| c.is_control() && *c != '\n');
     assert_eq!(control, None, "{log:?}");
 }
@@ -120,6 +131,7 @@ fn json_logs_are_valid() {
         "S",
         |reply| reply.contains(" connections=1 "),
     );
+
     let log = logged.log();
     let mut events = Vec::new();
     for line in log.lines() {
@@ -130,12 +142,14 @@ fn json_logs_are_valid() {
         }
         events.push(event);
     }
+
     assert!(
         events
             .iter()
             .any(|event| event["message"] == "role changed" && event["to"] == "active"),
         "{events:?}"
     );
+
     assert!(
         events
             .iter()
@@ -153,13 +167,14 @@ fn log_level_filters_events() {
     assert!(log.lines().all(|line| line.contains(" ERROR ")), "{log}");
 }
 
-/// Starts a node whose log is a pipe, and logs more than fits in that and in the queue.
+/// Starts a node that logs to a pipe, and makes it log more than the pipe and its queue can hold.
 fn node_with_full_log() -> (Node, PipeReader) {
     let (reader, writer) = std::io::pipe().expect("a pipe");
     let mut command = serve();
     command.args(["--ephemeral", "--listen", "127.0.0.1:0"]);
     command.stderr(writer);
     let node = Node::spawn_with_metrics(command);
+
     let (mut holder, mut breaker) = (node.connect(), node.connect());
     for _ in 0..FORCED_RELEASES {
         let token = holder.acquire("A k 60 -");
@@ -173,16 +188,20 @@ fn unread_log_drops_and_counts_lines() {
     let (mut node, log) = node_with_full_log();
     let dropped = node.metric("fairlock_log_lines_dropped_total");
     assert!(dropped > 0);
+
+    // Once the pipe is read, the log accounts for every line that it dropped.
     let reader = std::thread::spawn(|| std::io::read_to_string(log).expect("read log"));
     node.signal(Signal::TERM);
     assert!(node.status().success());
     let log = reader.join().expect("the reader");
+
     let counts = log.lines().filter_map(|line| {
         let (_, count) = line.split_once("log lines were dropped count=")?;
         count.parse::<u64>().ok()
     });
     let reported: u64 = counts.sum();
     let written = log.matches("released by force").count() as u64;
+
     assert!(reported >= dropped);
     assert_eq!(written + reported, FORCED_RELEASES);
 }

@@ -5,6 +5,7 @@ use fairlock_processes::bystander::Bystander;
 use fairlock_test_support::{Node, RawClient};
 use std::time::{Duration, Instant};
 
+/// The number of queued requests.
 const DEPTH: usize = 100_000;
 
 /// Checks that the waiter behind those requests is granted next, and no sooner than `grace`.
@@ -13,6 +14,8 @@ fn deep_queue(label: &str, hello: &str, grace: Duration) {
     let mut holder = node.connect();
     let held = holder.acquire("A k 600 5");
     let before = node.rss();
+
+    // One connection fills the queue, and another waits behind it.
     let mut deep = node.connect();
     if !hello.is_empty() {
         deep.request(hello);
@@ -28,17 +31,23 @@ fn deep_queue(label: &str, hello: &str, grace: Duration) {
     last.send_line("A k 600 0 #1");
     while status(&mut holder, "waiting") <= DEPTH as u64 {}
     let peak = node.rss();
+
     let bystander = Bystander::start(&node);
     std::thread::sleep(Duration::from_millis(100));
+
+    // Only the holder, the last waiter and the bystander stay connected.
     let started = Instant::now();
     drop(deep);
     while status(&mut holder, "connections") > 3 {}
+
+    // The release skips all the abandoned requests.
     let waiter_grants = || node.metric("fairlock_waiter_grants_total");
     let waiter_grants_before = waiter_grants();
     assert_eq!(holder.request(&format!("R k {held}")), "R k ok");
     let next = fairlock_test_support::token(&last.read_line());
     let took = started.elapsed();
     println!("{label}: next waiter granted after {took:?}");
+
     assert!(next > held);
     assert_eq!(
         waiter_grants(),
@@ -46,6 +55,7 @@ fn deep_queue(label: &str, hello: &str, grace: Duration) {
         "a disconnected waiter was granted"
     );
     assert!(took >= grace, "{took:?}");
+
     while status(&mut holder, "waiting") > 0 {}
     let latencies = bystander.finish(label);
     assert!(latencies.p99 < MAX_P99);

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 fn unread_replies_are_bounded() {
     // Few enough to finish before the 10 s TCP timeout, whose disconnects are not counted.
     const READERS: usize = 16;
+
     let node = Node::with_metrics(&[
         "--max-output-buffer",
         "256KiB",
@@ -19,13 +20,17 @@ fn unread_replies_are_bounded() {
         "512KiB",
     ]);
     let mut monitor = node.connect();
+
     // A long name makes long replies to short requests.
     monitor.request(&format!("H 1 name={}", "%01".repeat(128)));
     monitor.acquire("A k 600 5");
+
     let readers: Vec<TcpStream> = (0..READERS).map(|_| connect_small_buffer(&node)).collect();
     while status(&mut monitor, "connections") <= READERS as u64 {}
     let before = node.rss();
     let bystander = Bystander::start(&node);
+
+    // Pipeline requests without reading, until the server disconnects clients.
     let lines = "I k\n".repeat(20_000);
     let mut peak = before;
     for mut reader in &readers {
@@ -38,19 +43,23 @@ fn unread_replies_are_bounded() {
         std::thread::sleep(Duration::from_millis(20));
         peak = peak.max(node.rss());
     }
+
     let latencies = bystander.finish("unread replies");
     let remaining = status(&mut monitor, "connections");
     println!("{remaining} connections are left");
+
+    // Every disconnect is counted exactly once. The monitor is the only other connection.
     let counted =
         || node.limit_hits("max_output_buffer") + node.limit_hits("max_output_buffer_total");
-    // Every disconnect is counted exactly once.
     let started = Instant::now();
     while READERS as u64 + 1 - status(&mut monitor, "connections") != counted() {
         assert!(started.elapsed() < TIMEOUT, "{} were counted", counted());
     }
+
     assert!(peak < before + 12 * MIB, "{peak} after {before}");
     assert!(latencies.p99 < MAX_P99);
     assert!((2..=READERS as u64).contains(&remaining));
+
     drop(readers);
     assert_memory_released(&node, "unread replies", before, peak, 4 * MIB);
 }
@@ -64,6 +73,7 @@ fn flooding_clients_do_not_starve_others() {
         socket.set_nonblocking(true).expect("set socket option");
     }
     while status(&mut monitor, "connections") < 1001 {}
+
     let before = node.rss();
     let bystander = Bystander::start(&node);
     let lines = "S\n".repeat(32 << 10);
@@ -76,10 +86,12 @@ fn flooding_clients_do_not_starve_others() {
         }
         peak = peak.max(node.rss());
     }
+
     let latencies = bystander.finish("flooding clients");
     // Each of a pair's two requests waits for one turn of every other connection.
     assert!(latencies.p99 < Duration::from_secs(2));
     assert!(peak < before + 400 * MIB, "{peak} after {before}");
+
     drop(readers);
     assert_memory_released(&node, "flooding clients", before, peak, 16 * MIB);
 }
@@ -113,6 +125,8 @@ fn unread_grants_are_bounded() {
         slow.push(socket);
     }
     while status(&mut holder, "waiting") < (clients * keys) as u64 {}
+
+    // Each release queues a grant for one of those clients.
     let before = node.rss();
     let bystander = Bystander::start(&node);
     let mut peak = before;
@@ -123,9 +137,11 @@ fn unread_grants_are_bounded() {
         }
         peak = peak.max(node.rss());
     }
+
     let latencies = bystander.finish("unread grants");
     assert!(latencies.p99 < MAX_P99);
     assert!(peak < before + 24 * MIB, "{peak} after {before}");
+
     drop(slow);
     assert_memory_released(&node, "unread grants", before, peak, 8 * MIB);
 }
@@ -143,6 +159,8 @@ fn large_listings_do_not_block() {
             fairlock_test_support::token(&holder.read_line());
         }
     }
+
+    // Four clients list all 50,000 keys in a loop.
     let before = node.rss();
     let bystander = Bystander::start(&node);
     let stop = Instant::now() + Duration::from_secs(3);
@@ -160,16 +178,19 @@ fn large_listings_do_not_block() {
             })
         })
         .collect();
+
     let mut peak = before;
     while Instant::now() < stop {
         peak = peak.max(node.rss());
         std::thread::sleep(Duration::from_millis(20));
     }
+
     let lists: usize = readers
         .into_iter()
         .map(|reader| reader.join().expect("listing thread"))
         .sum();
     println!("{lists} lists of 50,000 rows");
+
     let latencies = bystander.finish("lists in a loop");
     assert!(latencies.p99 < MAX_P99);
     assert!(peak < before + 16 * MIB);

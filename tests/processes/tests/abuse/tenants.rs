@@ -23,15 +23,19 @@ key_prefixes = ["o"]
 permissions = ["lock"]
 "#;
 
+/// The number of connections in each flood.
 const CONNECTIONS: usize = 4;
-/// A flood lasts until the node has executed `LINES` requests of each connection, and the other user
-/// has then completed this many more rounds of calls.
+
+/// A flood lasts until the node has executed `LINES` requests of each connection, and the other
+/// user has then completed this many more rounds of calls.
 const ROUNDS: usize = 5;
 const LINES: usize = 1000;
 const LINES_PER_WRITE: usize = 250;
+
 /// Limits a flood in case the other user gets no answer.
 const MAX_WRITES: usize = 4000;
 
+/// Connects as `user`, with the client ID `id`, and reports `seen` as the highest token so far.
 fn login(address: SocketAddr, user: &str, id: usize, seen: u64) -> RawClient {
     let mut client = RawClient::connect(address);
     // The name is part of most records, so a long one amplifies a request.
@@ -50,6 +54,7 @@ fn flood(client: &RawClient, template: &str) {
         let mut lines: String = numbers
             .map(|n| template.replace("{n}", &n.to_string()) + "\n")
             .collect();
+        // The reply to this ping tells `read_replies` that `LINES` requests were executed.
         if (write + 1) * LINES_PER_WRITE == LINES {
             lines.push_str("P #0\n");
         }
@@ -107,6 +112,7 @@ fn floods_delay_only_the_flooder(mode: &str) {
         .concat(),
     );
     (0..3).for_each(|index| cluster.start_node(index));
+
     // Use new connections, because older ones are notified when the cluster has formed.
     let address = wait_for("two synced standbys", || {
         (0..3).map(|index| cluster.address(index)).find(|&address| {
@@ -116,11 +122,12 @@ fn floods_delay_only_the_flooder(mode: &str) {
                 && field(&status, "standbys").contains(',')
         })
     });
+
     let mut other = login(address, "other", 1, 1);
     let status = other.request("S");
     let held = other.acquire("A o-held 30 5");
 
-    // From an unrestricted user, this would start a new term.
+    // From an unrestricted user, a token from 1,000 terms ahead would start a new term.
     let seen = held + (1000 << 32);
     let own = login(address, "flooder", 2, seen).acquire("A f 3600 5");
     let (long, stale) = ("f".repeat(500), own - 1);
@@ -142,17 +149,21 @@ fn floods_delay_only_the_flooder(mode: &str) {
         "L f-none 1".to_owned(),
         "H 1\nP\nS\nG list\n?".to_owned(),
     ];
+
     for (kind, template) in templates.iter().enumerate() {
         let label = &template[..template.len().min(20)];
+        // Each connection has its own client ID, above those in use so far.
         let ids = (0..CONNECTIONS).map(|connection| 10 + kind * CONNECTIONS + connection);
         let flooders = Vec::from_iter(ids.map(|id| login(address, "flooder", id, seen)));
         let executed = AtomicUsize::new(0);
+
         thread::scope(|scope| {
             let _stop = StopOnDrop(&flooders);
             for client in &flooders {
                 scope.spawn(|| flood(client, template));
                 scope.spawn(|| read_replies(client, &executed));
             }
+
             let mut rounds = 0;
             while rounds < ROUNDS {
                 rounds += usize::from(executed.load(Relaxed) == CONNECTIONS);
@@ -169,11 +180,14 @@ fn floods_delay_only_the_flooder(mode: &str) {
                 );
             }
         });
+
+        // The flood caused no failover and no new term.
         let after = other.request("S");
         for name in ["role", "term"] {
             assert_eq!(field(&after, name), field(&status, name), "{label}");
         }
     }
+
     let rss = (0..3).map(|index| cluster.node(index).rss()).max();
     assert!(rss < Some(256 * crate::MIB), "{rss:?}");
 }

@@ -13,9 +13,12 @@ fn slow_writers_are_cheap() {
     let mut monitor = node.connect();
     let mut writers: Vec<TcpStream> = (0..1000).map(|_| connect_small_buffer(&node)).collect();
     while status(&mut monitor, "connections") < 1001 {}
+
     let before = node.rss();
     let used = node.cpu_time();
     let bystander = Bystander::start(&node);
+
+    // Each writer sends one byte every 300 ms, and never finishes its line.
     let line = b"A a-key-that-takes-its-time 30 5 #1";
     let mut peak = before;
     for byte in line.iter().take(10) {
@@ -30,9 +33,11 @@ fn slow_writers_are_cheap() {
         "{:?} of CPU time for 10,000 single-byte writes",
         node.cpu_time() - used
     );
+
     let latencies = bystander.finish("slow writers");
     assert!(latencies.p99 < MAX_P99);
     assert!(peak < before + 8 * MIB);
+
     drop(writers);
     assert_memory_released(&node, "slow writers", before, peak, 4 * MIB);
 }
@@ -42,6 +47,7 @@ fn overlong_lines_are_dropped() {
     let node = Node::with_metrics(&[]);
     let before = node.rss();
     let bystander = Bystander::start(&node);
+
     let overlong = vec![b'A'; 64 << 10];
     let mut peak = before;
     for _ in 0..20 {
@@ -51,6 +57,7 @@ fn overlong_lines_are_dropped() {
             let _ = socket.write_all(&overlong);
         }
         peak = peak.max(node.rss());
+
         for socket in &mut sockets {
             let mut response = Vec::new();
             // Closing with unread input causes a reset, which can discard the error reply.
@@ -58,8 +65,10 @@ fn overlong_lines_are_dropped() {
             assert!(response.is_empty() || response.starts_with(b"E ? - toolong "));
         }
     }
+
     let series = "fairlock_connections_dropped_total{reason=\"line_too_long\"}";
     assert_eq!(node.metric(series), 2000);
+
     let latencies = bystander.finish("overlong lines");
     assert!(latencies.p99 < MAX_P99);
     assert!(peak < before + 16 * MIB);
@@ -72,6 +81,7 @@ fn partial_lines_use_proportional_memory() {
     let mut monitor = node.connect();
     let partial = vec![b'A'; 4000];
     let mut before = node.rss();
+
     // The first round includes one-time costs, such as paging in code.
     for slack in [3, 1] {
         let mut sockets: Vec<TcpStream> = (0..2000).map(|_| connect_small_buffer(&node)).collect();
@@ -80,12 +90,14 @@ fn partial_lines_use_proportional_memory() {
         }
         while status(&mut monitor, "connections") < 2001 {}
         monitor.expect_no_reply();
+
         let peak = node.rss();
         println!(
             "{} bytes per partial line of 4000 bytes",
             (peak - before) / 2000
         );
         assert!(peak < before + 2000 * 8192 + MIB);
+
         drop(sockets);
         until(&mut monitor, "S", |reply| reply.contains(" connections=1 "));
         assert_memory_released(&node, "partial lines", before, peak, slack * MIB);
@@ -102,18 +114,23 @@ fn unauthenticated_connections_time_out() {
     let mut monitor = RawClient::connect(node.address());
     monitor.request("H 1 auth=sesame");
     let before = node.rss();
+
     let mut good = RawClient::connect(node.address());
     good.request("H 1 auth=sesame");
     let bystander = Bystander::with_client(good);
     let silent: Vec<TcpStream> = (0..3000).map(|_| connect_small_buffer(&node)).collect();
     let peak = node.rss();
+
+    // Only the monitor and the bystander stay connected.
     let started = Instant::now();
     until(&mut monitor, "S", |reply| reply.contains(" connections=2 "));
     println!("all were closed after {:?}", started.elapsed());
     assert!(started.elapsed() < TIMEOUT / 2);
     assert_eq!(node.limit_hits("handshake_timeout"), 3000);
+
     let latencies = bystander.finish("silent connections");
     assert!(latencies.p99 < MAX_P99);
+
     drop(silent);
     // The incident history keeps an entry for each timeout, which pins about 1 KiB of the heap.
     let slack = 4 * MIB + 3000 * 1024;
@@ -140,6 +157,7 @@ fn silent_connections_are_evicted_when_full() {
         .iter_mut()
         .chain(&mut late)
         .for_each(RawClient::expect_no_reply);
+
     let latencies = bystander.finish("silence without a secret");
     assert!(latencies.p99 < MAX_P99);
     drop(silent);
