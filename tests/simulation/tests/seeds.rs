@@ -97,9 +97,10 @@ fn search(mode: ClusterMode, faults: Faults, flags: &str) {
     };
 
     let report = run_seeds(mode, faults, seeds.clone(), None, |_, report| {
-        match unlisted_failures(report).len() > max_losses {
-            true => ControlFlow::Break(()),
-            false => ControlFlow::Continue(()),
+        if unlisted_failures(report).len() > max_losses {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
         }
     });
 
@@ -155,11 +156,8 @@ fn runs_are_deterministic() {
             };
 
             let digest = run_seed(mode, faults, seed).digest;
-            assert_eq!(
-                run_seed(mode, faults, seed).digest,
-                digest,
-                "{mode:?} {seed}"
-            );
+            let repeated = run_seed(mode, faults, seed).digest;
+            assert_eq!(repeated, digest, "{mode:?} {seed}");
             assert!(digests.insert(digest), "{mode:?} {seed} repeats a run");
         }
     }
