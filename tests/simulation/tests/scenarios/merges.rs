@@ -1,0 +1,259 @@
+//! Split brains, and what the merge of two sides keeps (Clustering 13 to 19).
+
+use crate::{
+    Result, acquire, cut_link, heal, heal_link, held, held_on, isolate, pair, release, renew,
+    split, start, token, user,
+};
+use fairlock_engine::acl::Permission;
+use fairlock_engine::config::Secret;
+use fairlock_simulation::{Crash, DiskState, Fault, Host, MS, Micros, Plan, SECOND, World};
+
+/// Runs for `duration`, and checks that a node never serves without the only lock.
+fn assert_served_with_lock(world: &mut World, duration: Micros) -> Result {
+    /// Shorter than the latency of any packet.
+    const STEP: Micros = MS / 20;
+
+    for _ in 0..duration / STEP {
+        world.run_for(STEP)?;
+        for node in world.serving() {
+            assert_eq!(held_on(world, node), 1, "node {node} is serving");
+        }
+    }
+
+    assert_eq!(world.serving().len(), 1);
+    Ok(())
+}
+
+#[test]
+fn release_on_either_side_survives_merge() -> Result {
+    // With `None`, the grant is replicated before the split.
+    for granted_on in [None, Some(0), Some(1)] {
+        for released_on in [0, 1] {
+            let world = &mut pair()?;
+            if granted_on.is_some() {
+                split(world)?;
+            }
+            let token = acquire(world, granted_on.unwrap_or(0))?;
+            if granted_on.is_none() {
+                world.run_for(SECOND)?;
+                split(world)?;
+            }
+
+            release(world, released_on, token)?;
+            heal(world)?;
+
+            assert_eq!(
+                held(world),
+                [0, 0],
+                "granted on {granted_on:?}, released on {released_on}"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// A known limitation: the active node resolves a conflict without waiting for further merges.
+#[test]
+fn released_grant_outranks_if_an_outdated_copy_merges_first() -> Result {
+    let world = &mut start(Plan::scripted(3))?;
+    cut_link(world, 0, 2);
+    split(world)?;
+
+    // Node 2 replicates a grant of node 1, but not its release.
+    let released = acquire(world, 1)?;
+    world.run_for(SECOND)?;
+    cut_link(world, 1, 2);
+    assert_eq!(release(world, 1, released)?, "R key ok");
+
+    // Node 0 grants the key too, and then merges with node 2 before node 1.
+    let holder = acquire(world, 0)?;
+    heal_link(world, 0, 2);
+    world.run_for(5 * SECOND)?;
+    heal(world)?;
+
+    for token in [released, holder] {
+        assert_eq!(renew(world, 0, token, 60)?, "K key stale");
+    }
+    Ok(())
+}
+
+#[test]
+fn split_brain_ends_through_a_standby() -> Result {
+    let world = &mut start(Plan::scripted(3))?;
+    cut_link(world, 1, 2);
+    split(world)?;
+    let token = acquire(world, 1)?;
+
+    // Nodes 0 and 1 still cannot reach each other, but node 2 reaches both.
+    heal_link(world, 1, 2);
+    world.run_for(3 * SECOND)?;
+    assert_served_with_lock(world, 10 * SECOND)?;
+
+    // Node 1 has stepped down, and node 0 has its grant.
+    let redirect = release(world, 1, token)?;
+    assert!(redirect.starts_with("M R key "), "{redirect}");
+    assert_eq!(release(world, 0, token)?, "R key ok");
+
+    heal(world)?;
+    assert_eq!(held(world), [0, 0]);
+    Ok(())
+}
+
+/// A stale release leaves a tombstone (Clustering 14), which must not let a user end a grant that
+/// it could not have released directly.
+#[test]
+fn remembered_release_needs_key_and_permission() -> Result {
+    let mut plan = Plan::scripted(2);
+    plan.config.users = Some(vec![
+        user("owner", &[Permission::Lock]),
+        user("other", &[Permission::Lock]),
+        user("admin", &Permission::ALL),
+    ]);
+    plan.config.cluster_secrets = vec![Secret::new("peers")];
+
+    // The releasing user, the key that it names, and the number of grants after the merge.
+    let cases = [
+        ("owner", "key", 0),
+        ("admin", "key", 0),
+        ("other", "key", 1),
+        ("admin", "wrong", 1),
+    ];
+    for (user, key, remaining) in cases {
+        for node in [0, 1] {
+            let world = &mut start(plan.clone())?;
+            split(world)?;
+
+            let token = token(&world.request(node, "H 1 auth=owner:pw\nA key 60 -")?);
+            let other_side = 1 - node;
+            let request = format!("H 1 auth={user}:pw\nR {key} {token}");
+            let reply = world.request(other_side, &request)?;
+            assert_eq!(reply, format!("R {key} stale"));
+
+            heal(world)?;
+            assert_eq!(
+                held(world),
+                [remaining; 2],
+                "{user} released {key}, granted on {node}"
+            );
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn merge_does_not_give_held_key_to_waiter() -> Result {
+    let world = &mut pair()?;
+    split(world)?;
+    let holder = acquire(world, 0)?;
+
+    let request = format!("H 1 id={:032x}\nA key 60 0 #1", 1);
+    let waiter = world.connect(0);
+    world.send(waiter, &request);
+    world.receive(waiter, SECOND)?.expect("a hello");
+
+    // The client has followed a redirect with the same attempt, and has not seen this grant.
+    let unseen = world.request(1, &request)?;
+    assert!(unseen.starts_with("A key "), "{unseen}");
+
+    heal(world)?;
+    assert_eq!(world.receive(waiter, MS)?, None, "granted a held key");
+
+    release(world, 0, holder)?;
+    let grant = world.receive(waiter, SECOND)?.expect("a grant");
+    assert!(grant.starts_with("A key "), "{grant}");
+    Ok(())
+}
+
+/// A release that arrives with a merge frees the key for a waiter, whose token must exceed those of
+/// the other side.
+#[test]
+fn merged_release_waits_for_new_term() -> Result {
+    let world = &mut pair()?;
+    let first = acquire(world, 0)?;
+    let waiter = world.connect(0);
+    world.send(waiter, "A key 60 0");
+    world.run_for(SECOND)?;
+
+    split(world)?;
+    release(world, 1, first)?;
+    let other = acquire(world, 1)?;
+    release(world, 1, other)?;
+
+    // Node 0 cannot start its next term while its disk is stalled.
+    world.inject(Fault::Disk(0, DiskState::Stalled));
+    world.inject(Fault::Heal);
+    assert_eq!(world.receive(waiter, 900 * MS)?, None);
+    assert!(world.serving().is_empty());
+
+    world.inject(Fault::Disk(0, DiskState::Healthy));
+    let grant = world.receive(waiter, SECOND)?.expect("a grant");
+    assert!(token(&grant) > other);
+    Ok(())
+}
+
+#[test]
+fn node_with_newer_journal_waits_for_merge() -> Result {
+    let world = &mut start(Plan::scripted(3))?;
+    isolate(world, 1, [0, 2]);
+    world.run_for(3 * SECOND)?;
+    world.inject(Fault::Crash(1, Crash::Kill));
+    acquire(world, 0)?;
+    world.run_for(SECOND)?;
+
+    // Node 1 has the highest term, but only node 2 has the lock.
+    world.inject(Fault::Crash(0, Crash::PowerLoss));
+    world.inject(Fault::Heal);
+    world.inject(Fault::Start(1));
+    assert_served_with_lock(world, 3 * SECOND)
+}
+
+#[test]
+fn resumed_node_waits_for_merge() -> Result {
+    let world = &mut pair()?;
+
+    // Node 1 takes over, and node 0 returns as its standby.
+    world.inject(Fault::Crash(0, Crash::Kill));
+    world.run_for(2 * SECOND)?;
+    world.inject(Fault::Start(0));
+    world.run_for(SECOND)?;
+
+    // Node 1 would step down if it learned of the failover (Clustering 15).
+    world.inject(Fault::Cut(Host::Node(0), Host::Node(1)));
+    world.inject(Fault::Pause(1, 3 * SECOND));
+    world.run_for(2 * SECOND)?;
+    assert_eq!(world.serving(), [0]);
+
+    // Node 1 resumes while node 0 is paused.
+    world.inject(Fault::Pause(0, 4 * SECOND));
+    world.run_for(3 * SECOND)?;
+
+    // Node 0 has the higher priority and was promoted later, but only node 1 has the lock.
+    assert_eq!(world.serving(), [1]);
+    acquire(world, 1)?;
+    world.inject(Fault::Heal);
+    assert_served_with_lock(world, 3 * SECOND)
+}
+
+#[test]
+fn contradictory_list_stops_serving_after_partition() -> Result {
+    for nodes in 2..=4 {
+        for rotation in 1..nodes {
+            let world = &mut start(Plan::scripted(nodes))?;
+            let last = nodes - 1;
+
+            // The last node restarts behind a partition, with its `peers` in another order.
+            world.inject(Fault::Crash(last, Crash::Kill));
+            for node in 0..last {
+                cut_link(world, node, last);
+            }
+            world.inject(Fault::StartMisconfigured(last, rotation));
+            world.run_for(5 * SECOND)?;
+            assert_eq!(world.serving(), [0, last]);
+
+            heal(world)?;
+            world.run_for(10 * SECOND)?;
+            acquire(world, 0)?;
+        }
+    }
+    Ok(())
+}

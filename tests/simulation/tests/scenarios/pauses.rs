@@ -1,0 +1,63 @@
+//! Nodes that are paused for longer than `failure_timeout` (Clustering 6 and 15).
+
+use crate::{Result, acquire, held, pair, start};
+use fairlock_simulation::{Crash, Fault, Host, MS, Plan, SECOND, World};
+
+#[test]
+fn frozen_standby_is_not_synced() -> Result {
+    let world = &mut start(Plan::scripted(3))?;
+    // Returns node 0's list of synced standbys, and whether it reports node 1 as synced.
+    let synced = |world: &World| {
+        let node = world.node(0).expect("running");
+        let priority = node.cluster().priority().expect("priority mode");
+        let views = priority.nodes(node.engine(), node.log());
+        (priority.standby_list(), views[1].synced)
+    };
+    assert_eq!(synced(world), ("n1:1,n2:1".to_owned(), true));
+
+    world.inject(Fault::Pause(1, 5 * SECOND));
+    world.run_for(2 * SECOND)?;
+    assert_eq!(synced(world), ("n2:1".to_owned(), false));
+
+    world.run_for(5 * SECOND)?;
+    assert_eq!(synced(world), ("n1:1,n2:1".to_owned(), true));
+    Ok(())
+}
+
+#[test]
+fn unreplicated_grant_survives_pause() -> Result {
+    let world = &mut pair()?;
+    world.inject(Fault::Crash(1, Crash::Kill));
+    acquire(world, 0)?;
+
+    // Node 1 returns without the grant, and takes over from the paused node.
+    world.inject(Fault::Pause(0, 5 * SECOND));
+    world.inject(Fault::Start(1));
+    world.run_for(4 * SECOND)?;
+    assert_eq!(world.serving(), [1]);
+    assert_eq!(held(world), [1, 0]);
+
+    // Node 0 resumes and merges.
+    world.run_for(2 * SECOND)?;
+    assert_eq!(held(world), [1, 1]);
+    Ok(())
+}
+
+#[test]
+fn grant_that_only_another_standby_has_survives_pause() -> Result {
+    let world = &mut start(Plan::scripted(3))?;
+    world.inject(Fault::Cut(Host::Node(0), Host::Node(1)));
+    acquire(world, 0)?;
+    world.run_for(100 * MS)?;
+
+    // Only nodes 0 and 2 have the grant, and both are paused. Node 0 resumes first.
+    world.inject(Fault::Pause(2, 20 * SECOND));
+    world.inject(Fault::Pause(0, 5 * SECOND));
+    world.run_for(4 * SECOND)?;
+    assert_eq!(held(world), [1, 0]);
+
+    world.inject(Fault::Heal);
+    world.run_for(3 * SECOND)?;
+    assert_eq!(held(world), [1, 1]);
+    Ok(())
+}

@@ -1,0 +1,47 @@
+//! Seeds that a search has found. Each one once failed a check.
+
+use crate::Result;
+use fairlock_simulation::{ClusterMode, Faults, run_seed};
+
+/// The random run behind `restarts::grant_lost_with_power_returns_with_a_late_peer`.
+#[test]
+fn grant_lost_with_power_in_ordinary_operations() -> Result {
+    run_seed(ClusterMode::Priority, Faults::Ordinary, 20270103001501).result
+}
+
+/// Two clocks drift apart while the cluster settles, and a handoff follows.
+#[test]
+fn drift_before_the_first_check_makes_no_lease_late() -> Result {
+    run_seed(ClusterMode::Priority, Faults::Dials, 20270105001889).result
+}
+
+/// A paused leader resumes, steps down and leads again before it handles a closed connection. The
+/// leader in between has delivered that connection's unsent grant, which must not be revoked.
+#[test]
+fn grant_that_another_leader_has_delivered_is_kept() -> Result {
+    run_seed(ClusterMode::Raft, Faults::Balancer, 20270105001220).result
+}
+
+/// The health check falls into a handoff, so the balancer omits the new leader for a second.
+#[test]
+fn node_that_the_balancer_hides_gives_no_service() -> Result {
+    run_seed(ClusterMode::Raft, Faults::Balancer, 20270105008612).result
+}
+
+/// The active node is killed, and a client waits 0.75 s for its direct dial, which is dropped.
+#[test]
+fn exit_behind_dropped_dials_is_an_outage() -> Result {
+    run_seed(ClusterMode::Priority, Faults::Balancer, 20270105005187).result
+}
+
+/// A node is still stopping when all are started, and the next fault needs it as the survivor.
+#[test]
+fn closed_node_is_judged_beside_a_healthy_survivor() -> Result {
+    run_seed(ClusterMode::Priority, Faults::Dials, 20270105010702).result
+}
+
+/// Forced releases end both grants of an acquire without `retry_for` before they are replicated.
+#[test]
+fn forced_releases_may_use_up_the_attempts() -> Result {
+    run_seed(ClusterMode::Priority, Faults::Tokens, 20270105019338).result
+}

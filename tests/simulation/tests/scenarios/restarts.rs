@@ -1,0 +1,175 @@
+//! What a restarted node recovers, and how long it waits for its peers (Clustering 3).
+
+use crate::{
+    HIGH_TERM, Result, acquire, current_term, held, held_on, release, renew, start, token, user,
+    with_journal_sync,
+};
+use fairlock_engine::acl::Permission;
+use fairlock_engine::config::Secret;
+use fairlock_protocol::Millis;
+use fairlock_simulation::{Crash, Fault, Host, MS, Plan, SECOND, World};
+
+/// The default `discovery_timeout` (Clustering 3).
+const DISCOVERY_SECONDS: u64 = 30;
+/// How long a starting node still waits for its peers once a client has returned (Clustering 3).
+const RETURNING_CLIENT_SECONDS: u64 = 5;
+
+/// Returns a pair with the default `discovery_timeout`, and the token of its only lock. Clients log
+/// in as the restricted user `app` or as `admin`.
+fn pair_with_users() -> Result<(World, u64)> {
+    let mut plan = Plan::scripted(2);
+    let users = vec![
+        user("app", &[Permission::Lock]),
+        user("admin", &Permission::ALL),
+    ];
+    plan.config.users = Some(users);
+    plan.config.cluster_secrets = vec![Secret::new("peers")];
+    plan.config.cluster.timing.discovery_timeout = Millis(DISCOVERY_SECONDS * 1000);
+
+    let mut world = start(plan)?;
+    let token = token(&world.request(0, "H 1 auth=app:pw\nA key 600 5")?);
+    world.run_for(SECOND)?;
+    Ok((world, token.get()))
+}
+
+/// Starts `node`, sends it a hello with each of the `fields`, and returns after how many whole
+/// seconds it serves.
+fn seconds_until_serving(world: &mut World, node: usize, fields: &[String]) -> Result<u64> {
+    world.inject(Fault::Start(node));
+    let started_at = world.now();
+    for fields in fields {
+        world.request(node, &format!("H 1 {fields}"))?;
+    }
+
+    while world.serving().is_empty() {
+        world.run_for(100 * MS)?;
+    }
+    Ok((world.now() - started_at) / SECOND)
+}
+
+#[test]
+fn synced_renewal_survives_power_loss() -> Result {
+    let world = &mut with_journal_sync(1)?;
+
+    // Unsynced data survives some power losses.
+    for _ in 0..10 {
+        let token = token(&world.request(0, "A key 1 -")?);
+        assert_eq!(renew(world, 0, token, 60)?, "K key ok");
+
+        world.inject(Fault::Crash(0, Crash::PowerLoss));
+        world.inject(Fault::Start(0));
+        // Without the renewal, the lease of 1 s would have ended by then.
+        world.run_for(2 * SECOND)?;
+        assert_eq!(release(world, 0, token)?, "R key ok");
+    }
+    Ok(())
+}
+
+#[test]
+fn reboot_just_before_failover_causes_no_split_brain() -> Result {
+    // The downtimes, in milliseconds, surround the `failure_timeout` of 1 s.
+    for downtime in (500..1100).step_by(20) {
+        let world = &mut with_journal_sync(2)?;
+
+        // Only node 0's journal gets this grant, so its next process has the newest state.
+        world.inject(Fault::Cut(Host::Node(0), Host::Node(1)));
+        acquire(world, 0)?;
+
+        world.inject(Fault::Crash(0, Crash::PowerLoss));
+        world.run_for(downtime * MS)?;
+        world.inject(Fault::Heal);
+        world.inject(Fault::Start(0));
+
+        // Check every millisecond, because the checkers would excuse a split brain after the cut.
+        for _ in 0..2000 {
+            world.run_for(MS)?;
+            assert!(world.serving().len() < 2, "down for {downtime} ms");
+        }
+        assert_eq!(world.serving().len(), 1);
+    }
+    Ok(())
+}
+
+#[test]
+fn returning_client_ends_discovery_unless_it_reports_a_later_term() -> Result {
+    // The tokens that the clients report, and how long the node then waits for its peer.
+    const HELD: Option<u64> = None;
+    const LATER: Option<u64> = Some((HIGH_TERM as u64) << 32);
+    let cases: [(&[Option<u64>], u64); 3] = [
+        (&[], DISCOVERY_SECONDS),
+        (&[HELD], RETURNING_CLIENT_SECONDS),
+        (&[HELD, LATER, HELD], DISCOVERY_SECONDS),
+    ];
+
+    for user in ["app", "admin"] {
+        for (tokens, expected) in cases {
+            let (world, held) = &mut pair_with_users()?;
+            world.inject(Fault::Crash(1, Crash::PowerLoss));
+            world.inject(Fault::Crash(0, Crash::Kill));
+
+            let mut hellos = vec![format!("auth={user}:pw")];
+            let seen = tokens.iter().map(|token| token.unwrap_or(*held));
+            hellos.extend(seen.map(|token| format!("seen={token} auth={user}:pw")));
+            assert_eq!(seconds_until_serving(world, 0, &hellos)?, expected);
+
+            // Only an unrestricted user can raise the term.
+            let raises_term = user == "admin" && tokens.contains(&LATER);
+            assert_eq!(current_term(world, 0) > HIGH_TERM, raises_term);
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn returning_client_does_not_end_wait_for_last_active_node() -> Result {
+    let (world, held) = &mut pair_with_users()?;
+    world.inject(Fault::Crash(1, Crash::Kill));
+    world.inject(Fault::Crash(0, Crash::Kill));
+
+    // Node 0 wrote the last entry of node 1, so it may have newer state.
+    let hello = format!("seen={held} auth=app:pw");
+    let waited = seconds_until_serving(world, 1, &[hello])?;
+    assert_eq!(waited, DISCOVERY_SECONDS);
+    Ok(())
+}
+
+/// Node 0 loses a grant with power, and restarts while only the journal of node 1 has it.
+#[test]
+fn grant_lost_with_power_returns_with_a_late_peer() -> Result {
+    const NEW_LOCKS: usize = 20;
+    // The pair starts with one lock.
+    const ALL_LOCKS: usize = NEW_LOCKS + 1;
+
+    for fails_over in [false, true] {
+        let (world, _) = &mut pair_with_users()?;
+        let mut last = 0;
+        for key in 0..NEW_LOCKS {
+            let reply = world.request(0, &format!("H 1 auth=app:pw\nA {key} 600 5"))?;
+            last = token(&reply).get();
+        }
+        world.run_for(SECOND)?;
+
+        world.inject(Fault::Crash(0, Crash::PowerLoss));
+        if fails_over {
+            world.run_for(3 * SECOND)?;
+            assert_eq!(world.serving(), [1]);
+        }
+        world.inject(Fault::Stop(1));
+        world.run_for(5 * SECOND)?;
+
+        world.inject(Fault::Start(0));
+        // The journal has lost the end of the term, but not its start.
+        let recovered = held_on(world, 0);
+        assert!((1..ALL_LOCKS).contains(&recovered), "{recovered}");
+
+        // The client's token keeps node 0 waiting until the network of node 1 comes up after 20 s.
+        world.inject(Fault::Boot(1, 20 * SECOND));
+        world.request(0, &format!("H 1 seen={last} auth=app:pw"))?;
+        world.run_for(19 * SECOND)?;
+        assert!(world.serving().is_empty());
+
+        world.run_for(6 * SECOND)?;
+        assert_eq!(held(world), [ALL_LOCKS; 2]);
+    }
+    Ok(())
+}
