@@ -1,4 +1,7 @@
 //! The random fault schedule. It looks at the nodes only to aim its faults.
+//!
+//! Many faults are chosen by a `match` on a random roll. The width of an arm's range is its weight.
+//! If its fault does not apply, for example because no node is stopped, a later arm gets the roll.
 
 mod balancer;
 mod dials;
@@ -95,6 +98,8 @@ impl<'a> Nemesis<'a> {
                 Profile::Balancer => self.fault_behind_balancer()?,
                 Profile::Dials => self.blocked_dials()?,
             }
+
+            // Only in chaos does the next fault come before the cluster has recovered.
             match profile {
                 Profile::Chaos if one_in(&mut self.rng, 4) => self.wait_round_trips()?,
                 Profile::Chaos => self.wait(0..max_gap)?,
@@ -165,6 +170,7 @@ impl<'a> Nemesis<'a> {
 
         for _ in 0..self.rng.u8(2..16) {
             self.ordinary_operation()?;
+            // Zero stands for a pause of a few round trips.
             match pick(&mut self.rng, &[0, 0, 300 * MS, 1500 * MS, 5 * SECOND]) {
                 0 => self.wait_round_trips()?,
                 longest => self.wait(0..longest)?,
