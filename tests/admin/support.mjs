@@ -5,6 +5,7 @@ import { createInterface } from 'node:readline'
 import { text } from 'node:stream/consumers'
 
 export class Server {
+  // Starts `fairlock serve`, without a data directory unless the options name one.
   static async start(options, environment = {}) {
     const server = new Server()
     if (!options.includes('--data-dir')) options = ['--ephemeral', ...options]
@@ -14,6 +15,8 @@ export class Server {
     })
     const log = text(server.process.stderr)
     server.exited = new Promise((resolve) => server.process.once('exit', resolve))
+
+    // The server prints its two addresses once it is listening.
     const lines = createInterface({ input: server.process.stdout })[Symbol.asyncIterator]()
     const after = async (begin) => {
       const { value } = await lines.next()
@@ -23,6 +26,7 @@ export class Server {
     }
     server.address = await after('listening on ')
     server.admin = await after('admin on ')
+
     const scheme = options.includes('--admin-tls') ? 'https' : 'http'
     server.page = `${scheme}://${server.admin}/`
     return server
@@ -42,6 +46,7 @@ export class Client {
     // receive() reports a closed connection as undefined.
     client.socket.on('error', () => {})
     client.lines = createInterface({ input: client.socket })[Symbol.asyncIterator]()
+
     await client.request(`H 1 name=${encode(Buffer.from(name))}${auth ? ` auth=${auth}` : ''}`)
     return client
   }
@@ -59,12 +64,14 @@ export class Client {
     return this.receive()
   }
 
+  // Acquires a free key, and returns the token. The lease is in seconds.
   async acquire(key, lease = 600) {
     const reply = await this.request(`A ${encode(key)} ${lease} -`)
     if (!reply.startsWith('A ')) throw new Error(reply)
     return reply.split(' ').pop()
   }
 
+  // Joins the key's queue, with no limit on the wait.
   enqueue(key) {
     this.send(`A ${encode(key)} 600 0`)
   }

@@ -87,6 +87,7 @@ def extract(packages, pattern, member, destination):
     if len(matches) != 1:
         sys.exit(f"expected one {pattern} in {packages}, found {len(matches)}")
     [package] = matches
+
     with tempfile.TemporaryDirectory() as contents:
         if package.is_file():
             shutil.unpack_archive(package, contents, "zip" if package.suffix == ".whl" else None)
@@ -108,10 +109,12 @@ def build_working_tree(directory, languages, packages):
     build = Build(directory)
     directory.mkdir(parents=True)
     copy_binary("fairlock", build.server)
+
     if "python" in languages:
         package = build.python_path / "fairlock"
         shutil.copytree(ROOT / "bindings/python/python/fairlock", package)
         copy_binary("libfairlock_python.so", package / "_native.abi3.so")
+
     if "node" in languages:
         package = build.node_path / "fairlock"
         shutil.copytree(ROOT / "bindings/node/lib", package / "lib")
@@ -119,13 +122,16 @@ def build_working_tree(directory, languages, packages):
             shutil.copy(ROOT / "bindings/node" / name, package)
         (package / "build").mkdir()
         copy_binary("libfairlock_node.so", package / "build/fairlock.node")
+
     if "go" in languages:
         subprocess.run([ROOT / "bindings/go/generate.sh"], check=True)
         command = ["go", "build", "-buildvcs=false", "-o", build.go_client]
         subprocess.run(command, cwd=CLIENTS / "go", check=True)
+
     if "java" in languages:
         copy_binary(build.java_library.name, build.java_library)
         sources = (ROOT / "bindings/java/fairlock/src/main/java/io").rglob("*.java")
         options = ["-proc:none", "-cp", java_libraries(), "-d", build.java_path]
         subprocess.run(["javac", *options, *sources, CLIENTS / "java/Client.java"], check=True)
+
     return build

@@ -67,15 +67,18 @@ def parse_arguments():
     options.sections = options.sections or list(SECTIONS)
     for name in set(options.sections) - set(SECTIONS):
         parser.error(f"unknown section {name!r}")
+
     for name, full, quick in [("rounds", 5, 1), ("seconds", 1, 0.05)]:
         if getattr(options, name) is None:
             setattr(options, name, quick if options.quick else full)
         elif not getattr(options, name) > 0:
             parser.error(f"--{name} must be positive")
+
     if options.build and options.packages:
         parser.error("--build and --packages exclude each other")
     if options.save and options.save.exists():
         parser.error(f"{options.save} already exists")
+
     if not options.save and not {"clients", "network", "contention"} & set(options.sections):
         options.languages = []
     for language in options.languages:
@@ -87,6 +90,7 @@ def parse_arguments():
         # A baseline is left out of the rows for which it has no client.
         if options.build and not Build(options.build).has(language):
             parser.error(f"{options.build} has no {language} client")
+
     for directory in filter(None, [options.build, options.baseline]):
         if not Build(directory).server.exists():
             parser.error(f"{Build(directory).server} does not exist")
@@ -94,6 +98,8 @@ def parse_arguments():
 
 
 def describe(bench):
+    """Returns a line with the machine's cores, the programs' versions and the sample sizes."""
+
     def version(command):
         return re.search(r"\d+(\.\d+)+", subprocess.check_output(command, text=True))[0]
 
@@ -107,6 +113,7 @@ def describe(bench):
         commands["Go"] = ["go", "version"]
     if "java" in bench.languages:
         commands["Java"] = ["java", "--version"]
+
     versions = ", ".join(f"{name} {version(command)}" for name, command in commands.items())
     return f"Cores: {len(CORES)}. {versions}. Rounds: {bench.rounds} of {bench.seconds} s."
 
@@ -130,6 +137,7 @@ def run_section(bench, name):
     print(f"\n## {SECTIONS[name].__doc__}")
     if not bench.quick and (load := background_load()) > MAX_BACKGROUND_LOAD:
         print(f"\n**Unreliable: other processes used {load:.0%} of a core.**")
+
     start = time.monotonic()
     try:
         for block in SECTIONS[name](bench):
@@ -146,11 +154,13 @@ def main():
     if options.save:
         build_working_tree(options.save, options.languages, options.packages)
         return 0
+
     sys.stdout.reconfigure(line_buffering=True)
     # Unwinding stops the servers.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     _, open_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (open_files, open_files))
+
     Path(os.environ["CARGO_TARGET_DIR"]).mkdir(parents=True, exist_ok=True)
 
     with tempfile.TemporaryDirectory("-bench") as scratch:
@@ -162,6 +172,7 @@ def main():
         if options.baseline:
             builds["Baseline"] = Build(options.baseline)
         generator = options.generator or build_generator()
+
         bench = Bench(
             builds, generator, options.languages, options.rounds, options.seconds, options.quick
         )

@@ -38,6 +38,7 @@ class Bench:
     quick: bool
 
     def size(self, count):
+        """Scales a count down for a quick run."""
         return max(count // 1000, 1) if self.quick else count
 
     def interleave(self, label, subjects, take_sample):
@@ -59,6 +60,7 @@ class Bench:
         command = [self.generator, "run", system.protocol, address, workload]
         for name, value in {"seconds": self.seconds, **options}.items():
             command += ["--" + name.replace("_", "-"), value]
+
         with spawn(command, core, stdout=subprocess.PIPE, text=True) as generator:
 
             def counters_at_next_line():
@@ -71,6 +73,7 @@ class Bench:
         if generator.returncode != 0:
             raise BenchmarkError(f"the workload {workload} failed against {server.args[0]}")
         settle(system.processes)
+
         sample = json.loads(output)
         seconds, server_cpu, generator_cpu = (b - a for a, b in zip(start, stop, strict=True))
         return sample | {

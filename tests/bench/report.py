@@ -64,13 +64,19 @@ def waits_chart(groups):
         ]
 
     bold, caption = ' font-weight="bold"', ' text-anchor="middle" font-size="11" fill="#4b5563"'
+
+    # The title and the legend.
     title = "Wait for a key that eight clients hold for 1 ms each (logarithmic scale)"
     lines = [text(16, 22, title, bold), *mark(48, left + 20, left + 100, left + 180, "#9ca3af")]
     for index, label in enumerate(["median", "p99", "longest"]):
         lines.append(text(left + 20 + 80 * index, 63, label, caption))
+
+    # The axis and its grid.
     for power, label in enumerate(["10 µs", "100 µs", "1 ms", "10 ms", "100 ms", "1 s", "10 s"], 1):
         lines.append(f'<path d="M{x(10**power)} {top - 14}V{bottom}" stroke="#e5e7eb"/>')
         lines.append(text(x(10**power), bottom + 12, label, caption))
+
+    # A row for each lock.
     y = top
     for heading, group in groups.items():
         lines.append(text(16, y, heading, bold))
@@ -80,6 +86,7 @@ def waits_chart(groups):
             lines.append(text(x(waits[-1]) + 10, y, duration(waits[-1])))
             y += step
         y += 12
+
     height = bottom + 30
     lines = [f'<rect width="{width}" height="{height}" fill="#fff"/>', *lines]
     return (

@@ -106,6 +106,7 @@ def server(bench):
     peers = {"Redis": Redis(), "Redis with AOF": RedisAof()}
     default, polling = fairlocks(bench), fairlocks(bench, "--busy-poll", "150")
     rows, cpu_rows = [], []
+
     with running(default), running(polling), running(peers):
         for label, ours, workload in [
             ("1 connection", default, "single"),
@@ -118,6 +119,7 @@ def server(bench):
             samples = results.pop("fairlock")
             cells = {f"To {n}": ratio_with_range(samples.ratios(s)) for n, s in results.items()}
             rows.append({"Workload": label, "fairlock": number(samples.median("rate"))} | cells)
+
     yield table(rows)
     yield table(cpu_rows)
 
@@ -141,6 +143,7 @@ def latency(bench):
         with system:
             if not system.log_files:
                 return load(system, rate=rate)
+
             # The log reaches its limit near the middle of the run.
             size = COMPACTION_BYTES - int(0.6 * seconds * rate * MIN_PAIR_BYTES)
             fill_log(bench, system, bench.size(size))
@@ -162,9 +165,11 @@ def latency(bench):
     for rate in [5000, 10_000, 20_000]:
         results = bench.interleave(rate, systems, partial(through_compaction, rate=rate))
         add_rows(f"{rate:,}", results, "Redis with AOF")
+
     with running(raft_clusters(bench)) as systems:
         results = bench.interleave("Raft", systems, partial(load, rate=1000, core=None))
     add_rows("1,000, Raft mode", results, "etcd")
+
     yield table(rows)
     yield table(ratio_rows)
 
@@ -198,6 +203,7 @@ def raft(bench):
             results = bench.interleave(f"Raft {label}", systems, sample)
             rate_rows.append({"Workload": label} | rates(results) | ratios(bench, results, "etcd"))
             cpu_rows.append({"CPU use: leader / load generator": label} | cpu_use(results))
+
     yield table(rate_rows)
     yield table(cpu_rows)
 
@@ -227,11 +233,14 @@ def memory(bench):
     # Hash tables grow in steps, so the cost of a key depends on their number.
     for keys in map(bench.size, [300_000, 700_000, 1_000_000]):
         add_row("held", f"Memory per lock, with {keys:,} keys", size, {"Redis": Redis}, count=keys)
+
     waiters, leases = map(bench.size, [10_000, 100_000])
     add_row("queue", "Memory per waiter on a shared connection", size, count=waiters)
     label = "Memory per waiter with its own connection"
     add_row("queue", label, size, count=waiters, connections=waiters)
+
     add_row("expiry", f"Delay when {leases:,} leases expire together", delay, count=leases)
+
     yield table(rows)
 
 
@@ -248,6 +257,7 @@ def libraries(bench, language, peers, raft=False, processes=1, delay=0):
     for peer in peers:
         label, server = PEERS[peer]
         subjects[label] = bench.builds["fairlock"], peer, server(**layout)
+
     with ExitStack() as stack:
 
         def start(build, library, system):
@@ -268,6 +278,7 @@ def compare_clients(bench, language, peers, workloads, **options):
         for workers in subjects.values():
             workers.pairs(64, warm_up)
             workers.pairs(1, warm_up / 4)
+
         for label, tasks in workloads.items():
             results = bench.interleave(label, subjects, lambda w: w.pairs(tasks, bench.seconds))
             ours = {name: results[name] for name in bench.builds if name in results}
@@ -291,6 +302,7 @@ def clients(bench):
     comparisons = []
     for language, peers, one, many in REDIS_CLIENTS:
         comparisons += compare_clients(bench, language, peers, {one: 1, many: 64})
+
     # ZooKeeper acknowledges a lock once a majority has it on disk, and so does only Raft mode.
     workloads = {"Java in Raft mode, one thread": 1, "Java in Raft mode, 64 threads": 64}
     comparisons += compare_clients(bench, "java", ["curator"], workloads, raft=True)
@@ -326,6 +338,7 @@ def contention(bench):
     rows, waits = [], {}
     # A wait can hardly be longer than its round, and the unfair locks starve a client for seconds.
     seconds = 3 * bench.seconds
+
     for language, heading, peers in [
         ("python", "Python", ["postgresql", "python-redis-lock", "redis-py"]),
         ("node", "Node.js", ["redis-semaphore"]),
@@ -334,6 +347,7 @@ def contention(bench):
     ]:
         if language not in bench.languages:
             continue
+
         # Eight JVMs would spend the run compiling, so one JVM has all the clients.
         processes = 1 if language == "java" else CONTENDERS
         with libraries(bench, language, peers, processes=processes) as subjects:
@@ -345,6 +359,7 @@ def contention(bench):
             results = bench.interleave(
                 f"{heading} contention", subjects, lambda w: w.contend(seconds)
             )
+
         for name, samples in results.items():
             p50, p99, longest = (
                 samples.median("p50"),
@@ -368,6 +383,7 @@ def contention(bench):
     image = waits_chart(waits)
     if not bench.quick and bench.languages == list(LANGUAGES):
         WAITS_CHART.write_text(image)
+
     yield f"![The median, p99 and longest wait for each lock of the table]({WAITS_CHART.name})"
     yield table(rows)
     yield (

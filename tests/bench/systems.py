@@ -38,6 +38,7 @@ def cpu_seconds(process):
 
 def settle(processes):
     """Waits for background work, such as a compaction, that would slow the next measurement."""
+    # Idle means less than a fifth of a core over 30 ms. Give up after about 15 s.
     for _ in range(500):
         before = sum(map(cpu_seconds, processes))
         time.sleep(0.03)
@@ -86,11 +87,13 @@ class System:
     def __enter__(self):
         self.processes = []
         self.directory = Path(tempfile.mkdtemp("-bench", dir=self.parent_directory))
+
         # etcd needs a second address for its peers, and ZooKeeper also a third.
         addresses = free_addresses(3 * self.size)
         self.addresses, self.peer_addresses, self.election_addresses = (
             addresses[kind::3] for kind in range(3)
         )
+
         try:
             for index in range(self.size):
                 with open(self.directory / f"log-{index}", "w") as log:
@@ -231,6 +234,7 @@ class ZooKeeper(System):
             "initLimit": 10,
             "syncLimit": 5,
         }
+
         for n, address in enumerate(self.peer_addresses):
             settings[f"server.{n}"] = f"{address}:{self.election_addresses[n].split(':')[1]}"
         config = data / "zoo.cfg"
@@ -272,6 +276,7 @@ class PostgreSQL(System):
         ]
         options = {"cwd": self.directory, "user": self.user, "stdout": subprocess.DEVNULL}
         subprocess.run(initdb, check=True, **options)
+
         port = self.addresses[index].split(":")[1]
         return [self.program("postgres"), "-D", "data", "-h", HOST, "-p", port, "-k", ""]
 

@@ -59,6 +59,7 @@ def driver(language):
 
 
 def run(server, *command):
+    """Run a driver, which must succeed. Return the server's counts of requests."""
     environment = os.environ | {"FAIRLOCK_SERVERS": server.address}
     status = subprocess.run(map(str, command), env=environment, timeout=TIMEOUT).returncode
     requests = server.requests()
@@ -75,6 +76,7 @@ def test_lock_survives_100_busy_threads_on_one_core(language, driver, server):
     # takes turns with the other goroutines, and a round of them takes about 2 s.
     lease = DEFAULT_LEASE if language == "go" else 6
     core = min(os.sched_getaffinity(0))
+
     requests = run(server, "taskset", "--cpu-list", core, *driver, "spin", lease)
     assert any("renew" in labels for labels in requests)
 
@@ -82,6 +84,6 @@ def test_lock_survives_100_busy_threads_on_one_core(language, driver, server):
 # The blocking APIs would need 30,000 threads.
 @pytest.mark.parametrize("language", ["rust", "python-asyncio", "node", "go", "java-async", "c"])
 def test_burst_sends_at_most_twice_the_requests_needed_and_costs_no_lock(driver, server):
-    needed = 2 * PAIRS
+    needed = 2 * PAIRS  # An acquire and a release for each key.
     requests = run(server, *driver, "burst", 10)
     assert needed <= sum(requests.values()) <= 2 * needed

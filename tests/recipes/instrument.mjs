@@ -9,6 +9,7 @@ import { NodeTracerProvider } from '@opentelemetry/sdk-trace-node'
 import { Client } from 'fairlock'
 import { instrument, uninstrument } from 'fairlock/opentelemetry'
 
+// Returns an SDK's providers, the keys of its ended spans, and the counts of its histograms.
 function newSdk() {
   const keys = []
   const processor = { onStart() {}, onEnd: (span) => keys.push(span.attributes['fairlock.key']) }
@@ -17,6 +18,7 @@ function newSdk() {
     tracerProvider: new NodeTracerProvider({ spanProcessors: [processor] }),
     meterProvider: new MeterProvider({ readers: [reader] }),
   }
+
   async function counts() {
     const { resourceMetrics } = await reader.collect()
     return resourceMetrics.scopeMetrics[0].metrics.map((each) => each.dataPoints[0].value.count)
@@ -48,8 +50,9 @@ assert.deepEqual([second.keys, await second.counts()], [['given'], [1, 1]])
 // Open spans still end, and then no subscriber remains.
 const open = [useLock('open'), useLock('open')]
 uninstrument()
-uninstrument()
+uninstrument() // A second call does nothing.
 await Promise.all([...open, useLock('untraced')])
 assert.deepEqual(second.keys, ['given', 'open', 'open'])
+
 const channels = ['start', 'asyncEnd'].map((event) => `tracing:fairlock:acquire:${event}`)
 assert.deepEqual([...channels, 'fairlock:locks'].filter(hasSubscribers), [])

@@ -43,10 +43,12 @@ urlopen = build_opener(ProxyHandler({})).open
 
 
 def eventually(probe):
+    """Poll until `probe` returns a true value, and return it. A server may still be starting."""
     return wait_for(probe, timeout=60, ignore=(OSError, psycopg.OperationalError))
 
 
 def spawn_python(sandbox, arguments):
+    """Run `python -m ARGUMENTS` in the sandbox, where it can import the recipes."""
     sandbox.env["PYTHONPATH"] = RECIPE_MODULES
     return sandbox.spawn(sys.executable, "-B", "-m", *sandbox.map_ports(arguments).split())
 
@@ -59,6 +61,7 @@ def install_node_packages(sandbox):
     for name in "express", "pg", "@opentelemetry":
         (modules / name).symlink_to(Path(os.environ["RECIPE_NODE_MODULES"], name))
     # Node.js resolves the link, so fairlock would not find its peer dependency beside it.
+
     sandbox.env["NODE_PATH"] = str(modules)
     addon = Path(os.environ["FAIRLOCK_BIN"]).with_name("libfairlock_node.so")
     sandbox.env["FAIRLOCK_NODE_ADDON"] = str(shutil.copy(addon, sandbox.home / "fairlock.node"))
@@ -118,9 +121,11 @@ def test_cron_job_runs_once(sandbox, client):
     job = sandbox.home / "make-report"
     job.write_text("#!/bin/sh\necho report\n")
     job.chmod(0o755)
+
     crontab = sandbox.map_ports((RECIPES / "cron/crontab").read_text())
     crontab = crontab.replace("/usr/local/bin", str(sandbox.home))
     *variables, entry = crontab.replace("locks.example.com", "127.0.0.1").splitlines()
+
     # cron passes on almost nothing but the crontab's own variables.
     env = {"PATH": "/usr/bin:/bin"} | dict(line.split("=") for line in variables)
 
@@ -128,6 +133,7 @@ def test_cron_job_runs_once(sandbox, client):
         command = entry.split(maxsplit=5)[5]
         return subprocess.check_output(command, shell=True, env=env, stderr=subprocess.STDOUT)
 
+    # Three hosts start the job at once, and a fourth after it has finished.
     with ThreadPoolExecutor(3) as pool:
         assert sorted(pool.map(run, range(3))) == [b"", b"", b"report\n"]
     assert run("late") == b""
@@ -154,16 +160,19 @@ def test_job_runs_or_skips(sandbox, client, language):
     else:
         sandbox.env["PYTHONPATH"] = RECIPE_MODULES
         command = [sys.executable, "-B", "-c", PYTHON_JOB]
+
+    # Of three concurrent processes, two skip the job and exit.
     jobs = [sandbox.spawn(*command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) for _ in "abc"]
     eventually(lambda: [job.poll() for job in jobs].count(0) == 2)
 
-    # Only a renewal moves the expiry.
+    # The job's lease is renewed while it runs. Only a renewal moves the expiry.
     def expiry():
         return time.monotonic() + (client.inspect("report").remaining or 0)
 
     first = expiry()
     eventually(lambda: expiry() > first + 5 or not client.locked("report"))
     assert client.locked("report")
+
     outputs = sorted(job.communicate()[0] for job in jobs)
     assert outputs == ["skipped report\nfalse\n"] * 2 + ["true\n"]
     assert not client.locked("report")
@@ -180,9 +189,11 @@ def test_retry_of_failed_message_is_handled_once(handle_once):
     handle = Mock(side_effect=[OSError, None, None])
     with pytest.raises(OSError):
         handle_once("1", handle)
+
     assert handle_once("1", handle)
     assert not handle_once("1", handle)
     assert handle.call_count == 2
+
     assert handle_once("2", handle)
 
 
@@ -213,6 +224,7 @@ def test_concurrent_duplicates_wait_for_the_outcome(client, handle_once):
 
         with pytest.raises(OSError):
             handle_once("1", fail_once_duplicates_wait)
+
     assert sorted(duplicate.result() for duplicate in duplicates) == [False, False, True]
     assert handle.call_count == 1
 
@@ -221,6 +233,7 @@ def test_retry_of_message_is_handled_after_a_crash(sandbox, client, handle_once)
     sandbox.env["PYTHONPATH"] = RECIPE_MODULES
     program = "import duplicates, os; duplicates.handle_once('1', lambda: os._exit(9))"
     assert sandbox.spawn(sys.executable, "-B", "-c", program).wait() == 9
+
     with ThreadPoolExecutor(1) as pool:
         retry = pool.submit(handle_once, "1", Mock())
         # The retry waits for the crashed process's lease, which this cuts short.
@@ -272,6 +285,7 @@ def test_rate_limit(sandbox, client, monkeypatch):
 
     with rate_limit.client, ThreadPoolExecutor(15) as pool:
         times = sorted(pool.map(call, range(30)))
+
     assert all(elapsed > index // 10 - 0.01 for index, elapsed in enumerate(times))
     assert times[-1] < 10
 
@@ -292,10 +306,12 @@ def test_shield_holds_the_lock_until_the_work_ends(sandbox, client, monkeypatch,
         async with shield.client:
             caller = asyncio.create_task(shield.run_shielded("report", work))
             await started.wait()
+
             caller.cancel()
             await asyncio.wait([caller])
             assert caller.cancelled()
             assert await shield.client.locked("report") == shielded
+
             finish.set()
             await asyncio.gather(*shield.running, return_exceptions=True)
             assert not await shield.client.locked("report")
@@ -384,10 +400,13 @@ def test_sigterm_ends_busy_keep_alive_connection(sandbox, client, db, deposit):
     connection = HTTPConnection(sandbox.map_ports("127.0.0.1:7430"))
     with closing(connection), client.lock("account:1") as lock:
         headers = {"Content-Type": "application/json"}
+
         connection.request("POST", "/accounts/1/deposit", b'{"amount": 1}', headers)
         eventually(lambda: client.inspect("account:1").waiters == 1)
         deposit.process.terminate()
         lock.release()
+
+        # The server closes the connection although the client keeps sending requests.
         with pytest.raises(ConnectionError):
             for _ in range(100):
                 connection.getresponse().read()
@@ -408,6 +427,7 @@ SELECT pg_advisory_lock(1);
 @each_framework
 def test_commit_precedes_release_and_succeeds_after_a_loss(client, db, deposit):
     db.execute(DELAY_COMMIT)
+
     with ThreadPoolExecutor(1) as pool:
         balance = pool.submit(deposit, 1)
         try:
@@ -514,6 +534,7 @@ def busy():
 def test_uwsgi_stops_gracefully_with_the_setting_of_the_guide(sandbox, client):
     guide = (RECIPES.parents[1] / "bindings/python/README.md").read_text()
     [setting] = re.findall(r"`(hook-master-start = .+?)`", guide)
+
     (sandbox.home / "uwsgi.ini").write_text(f"[uwsgi]\n{setting}\n")
     (sandbox.home / "uwsgi_app.py").write_text(UWSGI_BUSY_APP)
     sandbox.env["PYTHONPATH"] = RECIPE_MODULES
@@ -550,10 +571,12 @@ uvicorn.run(recipe.app, port={sandbox.ports[7430]})
     sandbox.env["PYTHONPATH"] = RECIPE_MODULES
     process = sandbox.spawn(sys.executable, "-B", "-c", program, stderr=subprocess.PIPE)
     eventually(lambda: sandbox.connect(7430))
+
     for account in 1, 2:
         url = sandbox.map_ports(f"http://127.0.0.1:7430/accounts/{account}/{action}")
         urlopen(Request(url, b'{"amount": 1}', {"Content-Type": "application/json"})).close()
     eventually(lambda: db.execute("SELECT sum(balance) FROM accounts").fetchone() == (balance,))
+
     process.kill()
     log = process.communicate()[1]
     assert log.count("released before SQLAlchemy committed") == log.count(f"{name}.py:") == warnings
@@ -613,6 +636,7 @@ def test_celery_with_retry_and_redelivery(sandbox, client, tasks):
 
     results = {name: tasks.request_export(name) for name in ("acme", "error", "crash")}
     assert tasks.request_export("acme") is None
+
     (sandbox.home / "faulty.py").write_text(FAULTY_WORKER)
     spawn_python(sandbox, "celery --app faulty worker --concurrency 2")
 
@@ -636,9 +660,11 @@ def test_celery_releases_a_revoked_task(sandbox, client, tasks):
     spawn_python(sandbox, "celery --app tasks worker -c 1 --queues other --without-mingle")
     control = tasks.app.control
     eventually(lambda: control.ping(limit=1))
+
     result = tasks.request_export("acme")
     assert control.revoke(result.id, reply=True, timeout=30, limit=1)
     control.add_consumer("celery")
+
     eventually(lambda: result.state == "REVOKED")
     client.acquire("export:acme", wait=10).release()
 
@@ -654,6 +680,7 @@ def test_celery_worker_logs_a_wrong_address(sandbox, tasks, capfd):
     result = tasks.request_export("acme")
     address = sandbox.env["FAIRLOCK_SERVERS"] = sandbox.map_ports("127.0.0.1:7439")
     spawn_python(sandbox, "celery --app tasks worker -c 1 --without-mingle")
+
     eventually(lambda: result.state == "RETRY")
     # Celery stores the state before it sends the signal.
     eventually(lambda: address in capfd.readouterr().err)
@@ -678,9 +705,12 @@ def test_leader_is_replaced_soon_after_an_outage(sandbox):
         eventually(election.leader)
         spawn_python(sandbox, "leader new")
         eventually(lambda: client.inspect("scheduler").waiters == 1)
+
+        # The leader loses its lease during the outage, and exits.
         server.terminate()
         server.wait()
         assert old.wait() == 1
+
         # The server restores the grant of the process that has exited, with a whole lease.
         sandbox.serve()
         wait_for(lambda: (leader := election.leader()) and leader.value == "new", timeout=20)
@@ -693,6 +723,7 @@ def test_leader_resigns_on_sigterm(sandbox, client):
     standby = spawn_python(sandbox, "leader standby")
     spawn_python(sandbox, "leader new")
     eventually(lambda: client.inspect("scheduler").waiters == 2)
+
     for process in standby, old:
         process.terminate()
         assert process.wait() == 0
@@ -731,10 +762,15 @@ def test_web_leader_campaigns_again_and_resigns_at_shutdown(sandbox, client, ser
 
     (sandbox.home / "asgi_leader.py").write_text(ASGI_LEADER)
     first = spawn_python(sandbox, LEADING_SERVERS[server])
+
+    # The first server leads, and the second is a standby.
     eventually(lambda: client.locked("scheduler"))
     name = leader()
+
     second = spawn_python(sandbox, LEADING_SERVERS[server])
     await_standby()
+
+    # Both campaign again after losing the lock, so the leadership returns to the first.
     for _ in first, second:
         client.force_release("scheduler")
         await_standby()
@@ -744,6 +780,7 @@ def test_web_leader_campaigns_again_and_resigns_at_shutdown(sandbox, client, ser
     first.terminate()
     first.wait()
     assert leader() != name
+
     second.terminate()
     # uvicorn ends by the signal, which skips atexit.
     assert second.wait() == (-signal.SIGTERM if server == "uvicorn" else 0)
@@ -847,19 +884,27 @@ def test_election_example(sandbox, client, language):
         return process.stdout.read()
 
     alpha, beta, gamma = start("alpha", 0), start("beta", 1), start("gamma", 2)
+
+    # A candidate can leave without ever leading.
     assert stop(gamma) == ""
     assert alpha.stdout.readline() == "alpha is the leader\n"
+
+    # A deposed leader steps down, and campaigns again.
     client.force_release("leader")
     assert alpha.stdout.readline() == "alpha steps down\n"
     assert beta.stdout.readline() == "beta is the leader\n"
+
+    # A leader resigns when it is stopped.
     assert stop(beta) == "beta steps down\n"
     assert alpha.stdout.readline() == "alpha is the leader\n"
+
     if language != "c":  # That example pauses before each step of its work instead.
         deposed = time.monotonic()
         client.force_release("leader")
         assert alpha.stdout.readline() == "alpha steps down\n"
         assert alpha.stdout.readline() == "alpha is the leader\n"
         assert time.monotonic() - deposed > 0.9, "campaigned without a pause"
+
     assert stop(alpha) == "alpha steps down\n"
     assert not client.locked("leader")
 
@@ -913,6 +958,7 @@ def test_haproxy_keeps_raft_node_without_leader(sandbox):
     for node in start_backends(sandbox, "--cluster-mode raft")[1:]:
         node.kill()
     eventually(lambda: not is_ready(sandbox, 1))
+
     wait_for_log = start_haproxy(sandbox)
     # HAProxy staggers its first checks in the order of the servers.
     wait_for_log("fairlock/c is DOWN")
@@ -927,12 +973,14 @@ def test_holder_behind_haproxy_returns_to_restarted_node(sandbox, is_service):
     nodes = start_backends(sandbox, options, reachable=is_service)
     check = "/readyz" if is_service else "/healthz"
     wait_for_log = start_haproxy(sandbox, lambda recipe: recipe.replace("/healthz", check))
+
     with fairlock.Client(sandbox.env["FAIRLOCK_SERVERS"]) as client:
         lock = client.acquire("job", lease=600)
         for node in reversed(nodes):
             node.terminate()
             node.wait()
         wait_for_log("has no server available")
+
         start_backend(sandbox, 1, options, reachable=is_service)
         eventually(lambda: is_ready(sandbox, 1))
         assert lock.release()
@@ -943,6 +991,7 @@ def test_haproxy_across_failover(sandbox):
     start_haproxy(sandbox)
     clients = [fairlock.Client(sandbox.env["FAIRLOCK_SERVERS"]) for _ in range(9)]
     locks = [client.acquire(f"job:{n}", lease=120) for n, client in enumerate(clients)]
+
     nodes[0].kill()
     for client, lock in zip(clients, locks, strict=True):
         with client:
@@ -984,6 +1033,7 @@ def test_migration_loses_updates_only_if_it_skips_a_step(redis, versions, pair, 
 def test_migration_timeout_leaves_no_lock(client, redis, versions, holder, error, wait):
     with versions[holder](), ThreadPoolExecutor(1) as pool, pytest.raises(error):
         pool.submit(versions["both"](wait)(Mock())).result()
+
     assert not client.locked("counter") and not redis.exists("counter")
 
 
@@ -997,6 +1047,8 @@ def test_migration_has_one_wait_limit(client, redis, versions, monkeypatch):
         assert not redis.exists("counter")
         holder.release()
         entered.result()
+
+    # Redis gets only what remains of the 60 s after the sleep.
     assert 0 < redis.lock.call_args.kwargs["blocking_timeout"] < 59.5
 
 
@@ -1005,11 +1057,13 @@ def test_migration_notices_a_loss_during_the_second_wait(client, redis, versions
     with ThreadPoolExecutor(1) as pool:
         with versions["old"]():
             entered = pool.submit(versions["both"]()(work))
+            # A second SET shows that the new thread has the first lock, and waits for Redis.
             eventually(lambda: redis.info("commandstats")["cmdstat_set"]["calls"] > 1)
             client.force_release("counter")
             eventually(lambda: "lock lost" in caplog.text)
         with pytest.raises(fairlock.LockLost):
             entered.result()
+
     assert not work.called and not redis.exists("counter")
 
 
@@ -1050,6 +1104,7 @@ def test_python_requests_have_their_own_spans(sandbox, client, monkeypatch):
     server = uvicorn.Server(
         uvicorn.Config(telemetry.app, port=sandbox.ports[7430], log_config=None)
     )
+
     with telemetry.client, ThreadPoolExecutor(1) as pool:
         pool.submit(server.run)
         try:
@@ -1058,14 +1113,18 @@ def test_python_requests_have_their_own_spans(sandbox, client, monkeypatch):
             server.should_exit = True
     assert sorted(counts) == list(range(1, 21))
 
+    # Each wait is a child of its request's span.
     spans = {span.context.span_id: span for span in exporter.get_finished_spans()}
     waits = [span for span in spans.values() if span.name == "fairlock.acquire" and span.parent]
     assert all(
         spans[wait.parent.span_id].context.trace_id == wait.context.trace_id for wait in waits
     )
+
     # Tokens increase with each grant, so they identify the request that each span belongs to.
     waits.sort(key=lambda wait: int(wait.attributes["fairlock.token"]))
     assert [counts[wait.context.trace_id - 1] for wait in waits] == list(range(1, 21))
+
+    # All the waits overlapped.
     assert max(wait.start_time for wait in waits) < min(wait.end_time for wait in waits)
 
 
@@ -1076,12 +1135,17 @@ def test_node_requests_have_their_own_spans(sandbox, client, failing):
     app = shutil.copy(Path(__file__).with_name("traced_app.mjs"), sandbox.home)
     pipes = dict(stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
     process = sandbox.spawn("node", app, str(sandbox.ports[7430]), failing, **pipes)
+
     counts = visit_concurrently(sandbox, client, ["/home"] * 20)
     assert sorted(counts) == list(range(1, 21))
+
+    # Closing its input makes the application fail to acquire `held` three times, and report.
     with client.lock("held"):
         output, errors = process.communicate()
         holder = client.holders("held").first[0].name
     assert (process.returncode, errors) == (0, "") and not client.locked("visits:home")
+
+    # A failure of the SDK is logged, and has not affected any request.
     report = json.loads(output)
     assert (report["errors"] > 0) == (failing != "nothing")
     if failing != "nothing":
@@ -1090,6 +1154,8 @@ def test_node_requests_have_their_own_spans(sandbox, client, failing):
     *waits, tried, timeout, aborted = [
         s for s in report["spans"] if s["name"] == "fairlock.acquire"
     ]
+
+    # Each wait is a child of its request's span, and the tokens follow the order of the visits.
     requests = {span["trace"]: span["id"] for span in report["spans"] if span["name"] == "request"}
     assert all(wait["parent"] == requests[wait["trace"]] for wait in waits)
     waits.sort(key=lambda wait: int(wait["attributes"]["fairlock.token"]))
@@ -1103,6 +1169,7 @@ def test_node_requests_have_their_own_spans(sandbox, client, failing):
     assert summary(timeout) == held | {"outcome": "timeout", "holder": holder}
     assert summary(aborted) == held | {"outcome": "cancelled"}
     assert [span["isError"] for span in (waits[0], tried, timeout, aborted)] == [0, 0, 1, 0]
+
     points = {(p["name"], p["attributes"]["outcome"]): p for p in report["points"]}
     assert {name: point["count"] for name, point in points.items()} == {
         ("fairlock.client.wait", "granted"): 20,
@@ -1111,6 +1178,8 @@ def test_node_requests_have_their_own_spans(sandbox, client, failing):
         ("fairlock.client.wait", "cancelled"): 1,
         ("fairlock.client.hold", "released"): 20,
     }
+
+    # A visit holds the lock for about 10 ms, and the unit is seconds.
     hold = points["fairlock.client.hold", "released"]
     assert 0.005 < hold["min"] < 1 and hold["buckets"]["boundaries"][0] == 0.001
 

@@ -31,6 +31,7 @@ const processor = {
 new NodeTracerProvider({ spanProcessors: [processor] }).register()
 
 const reader = new (class extends MetricReader {})()
+
 const attributesProcessors = [{ process: (attributes) => (failIf('record'), attributes) }]
 const views = failing === 'record' ? [{ instrumentName: '*', attributesProcessors }] : []
 metrics.setGlobalMeterProvider(new MeterProvider({ readers: [reader], views }))
@@ -38,6 +39,7 @@ metrics.setGlobalMeterProvider(new MeterProvider({ readers: [reader], views }))
 const client = new Client()
 
 let visits = 0
+// Loses updates unless its callers exclude each other.
 async function visit() {
   const count = visits + 1
   await sleep(10)
@@ -55,6 +57,7 @@ const server = app.listen(port)
 await text(process.stdin)
 server.close().closeAllConnections()
 
+// The test now holds this key. Cause the outcomes `not_acquired`, `timeout` and `cancelled`.
 await client.tryAcquire('held')
 await client.acquire('held', { waitMs: 50 }).catch(() => {})
 await client.acquire('held', { signal: AbortSignal.timeout(50) }).catch(() => {})

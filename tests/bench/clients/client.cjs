@@ -43,8 +43,10 @@ const prefix = `bench:${process.pid.toString(16).padStart(6, '0')}`
 // Starts at eight digits, so that all keys have 20 bytes.
 let nextKey = 10_000_000
 
+// Times each wait if the tasks contend, and otherwise each pair of an acquire and a release.
 async function measure(acquire, contend, tasks, seconds) {
   const start = performance.now()
+
   async function work() {
     const micros = []
     let before = performance.now()
@@ -53,12 +55,14 @@ async function measure(acquire, contend, tasks, seconds) {
       const granted = contend && performance.now()
       if (contend) await sleep(1)
       if (!(await lock.release())) throw new Error('a lock was not held')
+
       const now = performance.now()
       micros.push(Math.round(((contend ? granted : now) - before) * 1000))
       before = now
     } while (before - start < seconds * 1000)
     return micros
   }
+
   const micros = await Promise.all(Array.from({ length: tasks }, work))
   console.log(String((performance.now() - start) / 1000))
   console.log(JSON.stringify(micros))

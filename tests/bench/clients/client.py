@@ -85,6 +85,7 @@ async def asyncio_pairs(end):
 loop = asyncio.new_event_loop()
 for line in sys.stdin:
     workload, tasks, seconds = line.split()
+
     began = perf_counter()
     end = began + float(seconds)
     if tasks == "1":
@@ -92,5 +93,6 @@ for line in sys.stdin:
     else:
         running = [loop.create_task(asyncio_pairs(end)) for _ in range(int(tasks))]
         results = loop.run_until_complete(asyncio.gather(*running))
+
     print(perf_counter() - began, flush=True)
     print(json.dumps([[round(s * 1e6) for s in result] for result in results]), flush=True)

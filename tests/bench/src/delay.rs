@@ -16,6 +16,7 @@ pub(crate) fn serve(address: &str, server: &str, delay: Duration) -> io::Result<
         let (client, server) = (client?, TcpStream::connect(server)?);
         client.set_nodelay(true)?;
         server.set_nodelay(true)?;
+
         delay_requests(client.try_clone()?, server.try_clone()?, delay);
         thread::spawn(move || {
             let _ = io::copy(&mut &server, &mut &client);
@@ -37,6 +38,7 @@ fn delay_requests(mut client: TcpStream, mut server: TcpStream, delay: Duration)
             }
         }
     });
+
     thread::spawn(move || {
         for (due, chunk) in receiver {
             thread::sleep(due.saturating_duration_since(Instant::now()));

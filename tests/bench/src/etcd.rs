@@ -46,6 +46,7 @@ impl Etcd {
             "/etcdserverpb.Lease/LeaseGrant",
             &request.0,
         );
+
         let (_, response) = channel.recv().await?;
         Ok(Etcd {
             channel,
@@ -64,11 +65,17 @@ impl Etcd {
     /// Creates the entry unless it exists, and reads the oldest one.
     fn transaction(&self, key: &Key) -> Message {
         let entry = self.entry(key);
+
+        // A `Compare`: the target (2) of the key (3) equals this create revision (5).
         let absent = Message::default()
             .number(2, COMPARE_CREATE_REVISION)
             .bytes(3, &entry)
             .number(5, 0);
+
+        // A `PutRequest` with a key (1) and a lease (3).
         let put = Message::default().bytes(1, &entry).number(3, self.lease);
+
+        // Two `RangeRequest`s: key (1), range end (2), limit (3), sort order (5) and target (6).
         let get = Message::default().bytes(1, &entry);
         let get_oldest = Message::default()
             .bytes(1, &[key.bytes(), b"/"].concat())
@@ -76,6 +83,8 @@ impl Etcd {
             .number(3, 1)
             .number(5, ASCENDING)
             .number(6, BY_CREATE_REVISION);
+
+        // A `TxnRequest`: the condition (1), and the operations on success (2) and failure (3).
         let operation = |kind, request: &Message| Message::default().bytes(kind, &request.0).0;
         Message::default()
             .bytes(1, &absent.0)
@@ -117,6 +126,7 @@ impl LockConnection for Etcd {
             self.channel
                 .call(granted, "/v3lockpb.Lock/Lock", &request.0);
         }
+
         let (reply, response) = self.channel.recv().await?;
         self.releasing = false;
         // Only a success has this field: `succeeded`, the lock's `key`, or the number `deleted`.

@@ -58,8 +58,9 @@ impl<T> Channel<T> {
 
     pub(crate) fn call(&mut self, call: T, path: &'static str, message: &[u8]) {
         let id = self.next_stream_id;
-        self.next_stream_id += 2;
+        self.next_stream_id += 2; // A client's streams have odd numbers.
         self.calls.insert(id, call);
+
         let mut payload = Vec::new();
         for header in [
             (":method", "POST"),
@@ -72,8 +73,9 @@ impl<T> Channel<T> {
             self.encode_header(header, &mut payload);
         }
         self.send_frame(HEADERS, END_HEADERS, id, &payload);
+
         payload.clear();
-        payload.put_u8(0);
+        payload.put_u8(0); // Not compressed.
         payload.put_u32(message.len() as u32);
         payload.put_slice(message);
         self.send_frame(DATA, END_STREAM, id, &payload);
@@ -109,6 +111,7 @@ impl<T> Channel<T> {
             block.put_u8(0x80 | (NEWEST_HEADER + age as u8));
             return;
         }
+
         self.headers.insert(0, header);
         block.put_u8(0x40);
         for text in [header.0, header.1] {

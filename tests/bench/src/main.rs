@@ -113,6 +113,7 @@ async fn run(options: &Options) -> Result<(), Failure> {
         secret,
         dialer,
     };
+
     let defaults = Workload::from(options.workload);
     let workload = Workload {
         connections: options.connections.unwrap_or(defaults.connections),
@@ -121,6 +122,7 @@ async fn run(options: &Options) -> Result<(), Failure> {
         rate: options.rate,
         ..defaults
     };
+
     // Created before connecting, so that the memory per waiter includes its connection.
     let server = Process::listening_on(&options.address);
     let shared = Rc::new(WorkloadState::new(workload, server));
@@ -131,12 +133,14 @@ async fn run(options: &Options) -> Result<(), Failure> {
         Protocol::Redis => spawn(workload, &shared, || Redis::open(target)).await,
         Protocol::Etcd => spawn(workload, &shared, || Etcd::open(target, contended)).await,
     }?;
+
     shared.last_reply.set(Instant::now());
     Load { shared, tasks }.measure(&workload, options).await
 }
 
 type Tasks = JoinSet<Result<(), Failure>>;
 
+/// Opens all the connections, and then starts a task on each.
 async fn spawn<C: LockConnection + 'static>(
     workload: Workload,
     shared: &Rc<WorkloadState>,
@@ -146,6 +150,7 @@ async fn spawn<C: LockConnection + 'static>(
     for _ in 0..workload.connections {
         connections.push(open().await?);
     }
+
     let mut tasks = Tasks::new();
     for (index, connection) in connections.into_iter().enumerate() {
         let mut task = LoadTask {
@@ -176,6 +181,7 @@ impl Load {
             self.run_for(duration.min(WARM_UP)).await?;
             self.shared.stats.replace(Measurements::new());
         }
+
         println!("start");
         let start = Instant::now();
         if let Some(pairs) = options.pairs {
@@ -189,6 +195,7 @@ impl Load {
         self.shared.stop();
         let seconds = start.elapsed().as_secs_f64();
         println!("stop");
+
         // The last requests face less competition, so they would flatter the percentiles.
         let latency = self.shared.stats.borrow().latency.clone();
         self.run_until(|_| false).await?;

@@ -31,6 +31,7 @@ public final class Driver {
           while (System.nanoTime() - end < 0) {}
           return null;
         };
+
     var pool = Executors.newFixedThreadPool(100);
     pool.invokeAll(Collections.nCopies(100, task));
     pool.shutdown();

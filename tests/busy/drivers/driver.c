@@ -64,6 +64,7 @@ static void burst(fairlock_client *client)
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     options.lease_ms = 3600000;
     sem_init(&released, 0, 0);
+
     for (int i = 0; i < PAIRS; i++)
         check(fairlock_acquire_async(client, &i, sizeof i, &options, on_acquire, &released));
     for (int i = 0; i < PAIRS; i++)
@@ -81,10 +82,12 @@ int main(int argc, char **argv)
     fairlock_lock *lock;
     check(fairlock_client_open(NULL, NULL, &client));
     check(fairlock_acquire(client, "held", FAIRLOCK_NUL_TERMINATED, &options, &lock));
+
     if (strcmp(argv[1], "spin") == 0)
         spin(lease);
     else
         burst(client);
+
     check(fairlock_release(lock));
     fairlock_client_close(client);
     return 0;

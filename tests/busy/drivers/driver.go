@@ -42,6 +42,7 @@ func main() {
 	check(err)
 	client, err := fairlock.New(fairlock.Config{})
 	check(err)
+
 	work := func(ctx context.Context, _ *fairlock.Lock) error {
 		if os.Args[1] == "spin" {
 			spin(lease)

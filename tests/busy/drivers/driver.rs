@@ -33,8 +33,10 @@ async fn burst(client: &Client) -> Result<(), Error> {
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let arguments: Vec<String> = env::args().collect();
     let lease = Duration::from_secs(arguments[2].parse()?);
+
     let client = Client::new(env::var("FAIRLOCK_SERVERS")?.as_str())?;
     let lock = client.acquire("held").lease(lease).keep_alive().await?;
+
     if arguments[1] == "spin" {
         spin(lease);
     } else {

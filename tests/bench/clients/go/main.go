@@ -85,6 +85,7 @@ func main() {
 	}
 }
 
+// measure repeats step in concurrent tasks, and prints the elapsed time and each step's result.
 func measure(step func() time.Duration, tasks int, seconds float64) {
 	micros := make([][]int64, tasks)
 	start := time.Now()
@@ -99,6 +100,7 @@ func measure(step func() time.Duration, tasks int, seconds float64) {
 		})
 	}
 	group.Wait()
+
 	fmt.Println(time.Since(start).Seconds())
 	check(json.NewEncoder(os.Stdout).Encode(micros))
 }

@@ -37,12 +37,14 @@ final class Client {
               failure.printStackTrace();
               System.exit(1);
             });
+
     List<Locker> clients = new ArrayList<>();
     ExecutorService threads = Executors.newCachedThreadPool();
     for (var input = new Scanner(System.in); input.hasNext(); ) {
       boolean contend = input.next().equals("contend");
       int tasks = Integer.parseInt(input.next());
       double seconds = Double.parseDouble(input.next());
+
       // Redisson queues the threads of one client locally, so contenders must not share one.
       while (clients.size() < (contend ? tasks : 1)) {
         clients.add(connect(arguments[0], arguments[1]));
@@ -63,6 +65,7 @@ final class Client {
       }
       var results = threads.invokeAll(work);
       System.out.println((System.nanoTime() - start) / 1e9);
+
       List<String> lists = new ArrayList<>();
       for (var result : results) {
         lists.add(Arrays.toString(result.get().toArray()));
