@@ -18,6 +18,7 @@ static void stall(FILE *out, char op, const char *key, const char *tag)
         event_signal(&requests);
 }
 
+/* The blocking calls that a token can cancel. */
 enum {
     ACQUIRE,
     TRY_ACQUIRE,
@@ -40,6 +41,7 @@ static fairlock_status call(int which, fairlock_lock *held)
     const char *const keys[] = {"k", "l"};
     fairlock_lock *lock;
     fairlock_result *result;
+
     switch (which) {
     case ACQUIRE: return fairlock_acquire(client, KEY("k"), NULL, &lock);
     case TRY_ACQUIRE: return fairlock_try_acquire(client, KEY("k"), NULL, &lock);
@@ -73,11 +75,14 @@ static void cancel_pending_call(void *which)
     mock_start(&server, stall);
     client = open_client_at(server.address);
     OK(fairlock_acquire(client, KEY("held"), NULL, &held));
+
     token = fairlock_cancel_token_new();
     CHECK(fairlock_use_cancel_token(token) == NULL);
     pthread_create(&thread, NULL, cancel_after_request, NULL);
     CHECK_STATUS(FAIRLOCK_CANCELLED, call(*(int *)which, held));
     pthread_join(thread, NULL);
+
+    /* The token stays cancelled. */
     CHECK_STATUS(FAIRLOCK_CANCELLED, call(*(int *)which, held));
 }
 
@@ -88,6 +93,7 @@ static void token_cancels_every_request(void)
         in_child(cancel_pending_call, &which);
 }
 
+/* Waits for the loss of `lock`, or for the key "k" if `lock` is NULL. */
 static void *wait_with_token(void *lock)
 {
     fairlock_lock *none;
@@ -157,16 +163,19 @@ static void *use_library_while_cancelled(void *finished)
     int locked;
 
     CHECK(pthread_cancel(pthread_self()) == 0);
+
     options.secret_file = "/no/such/file";
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_client_open(NULL, &options, &none));
     OK(fairlock_server_reserve_address(address, sizeof address));
     OK(fairlock_server_start(address, NULL, &server));
     client = open_client(server);
+
     OK(fairlock_acquire(client, KEY("a"), NULL, &lock));
     OK(fairlock_lock_renew(lock, 0));
     CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_lock_wait_lost(lock, 1, NULL));
     OK(fairlock_locked(client, KEY("a"), &locked));
     OK(fairlock_release(lock));
+
     OK(fairlock_acquire(client, KEY("b"), NULL, &lock));
     fairlock_lock_free(lock);
     OK(fairlock_acquire(client, KEY("c"), NULL, &lock));
@@ -183,6 +192,7 @@ static void *use_library_while_cancelled(void *finished)
     OK(fairlock_release(lock));
     fairlock_client_close(open_client(server));
     OK(fairlock_server_stop(server));
+
     *(pid_t *)finished = child;
     pthread_testcancel();
     return NULL;
@@ -194,8 +204,10 @@ static void pthread_cancel_is_postponed(void)
     pid_t child = 0;
     void *result;
     int status;
+
     pthread_create(&thread, NULL, use_library_while_cancelled, &child);
     pthread_join(thread, &result);
+
     CHECK(result == PTHREAD_CANCELED && child > 0);
     CHECK(waitpid(child, &status, 0) == child && status == 0);
 }

@@ -21,9 +21,11 @@ static int is_active(const char *address, int standbys)
     fairlock_client *client;
     fairlock_result *result;
     int active = 0;
+
     OK(fairlock_client_open(address, &options, &client));
     if (fairlock_client_status(client, &result) == FAIRLOCK_OK) {
         const fairlock_node_status *node = fairlock_result_node(result);
+        /* Count the items of the comma-separated list. */
         int count = node->standbys[0] != '\0';
         for (const char *c = node->standbys; *c != '\0'; c++)
             count += *c == ',';
@@ -52,6 +54,7 @@ static void start_cluster(struct cluster *cluster)
             strcat(cluster->list, ",");
         strcat(cluster->list, cluster->addresses[i]);
     }
+
     for (int i = 0; i < NODES; i++) {
         /* Long timeouts prevent spurious failovers under valgrind. */
         const char *const settings[] = {
@@ -100,6 +103,7 @@ static void check_failover(fairlock_status (*stop)(fairlock_server *))
     CHECK(fairlock_lock_held(lock) == 1);
     CHECK(queue_length(client, KEY("order:42")) == 1);
     CHECK(event_count(&granted.event) == 0);
+
     OK(fairlock_release(lock));
     event_wait(&granted.event, 1);
     CHECK(fairlock_lock_token(granted.lock) > token);
@@ -134,6 +138,7 @@ static void invalid_cluster_settings(void)
         CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_start(NULL, cases[i], &server));
         CHECK(server == NULL);
     }
+
     char small[8];
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_reserve_address(small, sizeof small));
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_reserve_address(NULL, 64));

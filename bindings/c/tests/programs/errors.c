@@ -14,6 +14,7 @@ static void wait_timeout(void)
     fairlock_lock *lock, *none = (fairlock_lock *)client;
 
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
+
     options.wait_ms = 50;
     double started = seconds_now();
     CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_acquire(client, KEY("k"), &options, &none));
@@ -21,6 +22,7 @@ static void wait_timeout(void)
     CHECK(none == NULL);
     CHECK(strlen(fairlock_last_error()) > 0);
     CHECK_STR("", fairlock_last_code());
+
     OK(fairlock_release(lock));
     CHECK(queue_length(client, KEY("k")) == 0 && is_free(client, KEY("k")));
 
@@ -45,11 +47,13 @@ static void connection_failed(void)
     unused_address(address, sizeof address);
     options.retry_for_ms = FAIRLOCK_NO_RETRY;
     OK(fairlock_client_open(address, &options, &client));
+
     double started = seconds_now();
     CHECK_STATUS(FAIRLOCK_CONNECTION_FAILED, fairlock_acquire(client, KEY("k"), NULL, &lock));
     CHECK(lock == NULL);
     CHECK(seconds_now() - started < TIMEOUT_SECONDS);
     CHECK(strstr(fairlock_last_error(), address) != NULL);
+
     CHECK_STATUS(FAIRLOCK_CONNECTION_FAILED, fairlock_client_wait_connected(client));
     fairlock_client_close(client);
 }
@@ -75,6 +79,8 @@ static void refused(void)
         CHECK_STR(codes[i], fairlock_last_code());
         CHECK(strstr(fairlock_last_error(), "injected error") != NULL);
     }
+
+    /* A lease that the server rejects is the caller's mistake. */
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("lease"), NULL, &lock));
     fairlock_client_close(client);
     mock_stop(&server);
@@ -130,10 +136,12 @@ static void lock_lost(void)
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
     CHECK(fairlock_last_lost_reason() == FAIRLOCK_LOST_TAKEN);
     CHECK_STR("", fairlock_last_code());
+
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_lock_renew(lock, 0));
     CHECK(!fairlock_lock_held(lock));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
+
     fairlock_client_close(client);
     mock_stop(&server);
 }
@@ -156,10 +164,12 @@ static void closed(void)
     OK(fairlock_acquire(holder, KEY("k"), NULL, &lock));
     pthread_create(&thread, NULL, closed_while_waiting, client);
     wait_for_queue(holder, KEY("k"), 1);
+
     fairlock_client_close(client);
     pthread_join(thread, NULL);
     wait_for_queue(holder, KEY("k"), 0);
     OK(fairlock_release(lock));
+
     fairlock_client_close(holder);
     OK(fairlock_server_stop(server));
 }
@@ -167,10 +177,12 @@ static void closed(void)
 static void server_error(void)
 {
     fairlock_server *server = start_server(), *second = server;
+
     CHECK_STATUS(FAIRLOCK_SERVER_ERROR,
                  fairlock_server_start(fairlock_server_address(server), NULL, &second));
     CHECK(second == NULL);
     CHECK(strstr(fairlock_last_error(), fairlock_server_address(server)) != NULL);
+
     OK(fairlock_server_stop(server));
 }
 
@@ -189,8 +201,10 @@ static void server_settings(void)
     CHECK(strstr(fairlock_last_error(), "colour") != NULL);
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_start(NULL, invalid, &server));
     CHECK(strstr(fairlock_last_error(), "max_lease") != NULL);
+
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_start(NULL, none, &server));
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_start("nonsense", NULL, &server));
+
     OK(fairlock_server_start(NULL, empty, &server));
     OK(fairlock_server_stop(server));
 
@@ -198,11 +212,13 @@ static void server_settings(void)
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     OK(fairlock_server_start(NULL, short_lease, &server));
     client = open_client(server);
+
     options.lease_ms = 61000;
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("k"), &options, &lock));
     options.lease_ms = 60000;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
     OK(fairlock_release(lock));
+
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
@@ -273,6 +289,7 @@ static void null_arguments(void)
     CHECK(result == NULL);
     INVALID(fairlock_inspect(client, NULL, 1, &result));
     INVALID(fairlock_inspect(client, KEY("k"), NULL));
+
     INVALID(fairlock_waiters(NULL, KEY("k"), 1, &result));
     INVALID(fairlock_waiters(client, NULL, 1, 1, &result));
     INVALID(fairlock_waiters(client, KEY("k"), 1, NULL));
@@ -282,17 +299,20 @@ static void null_arguments(void)
     INVALID(fairlock_locks(client, NULL, 0, NULL, 0, 100001, &result));
     INVALID(fairlock_client_status(NULL, &result));
     INVALID(fairlock_client_status(client, NULL));
+
     CHECK(fairlock_result_lock(NULL, 0) == NULL);
     CHECK(fairlock_result_waiter(NULL, 0) == NULL);
     CHECK(fairlock_result_count(NULL) == 0);
     CHECK(fairlock_result_node(NULL) == NULL);
     CHECK(fairlock_result_leader(NULL) == NULL);
     CHECK(fairlock_result_next(NULL, &length) == NULL);
+
     OK(fairlock_locks(client, NULL, 0, NULL, 0, 10, &result));
     CHECK(fairlock_result_next(result, NULL) == NULL);
     CHECK(fairlock_result_next(result, &length) == NULL && length == 0);
     fairlock_result_free(result);
     fairlock_result_free(NULL);
+
     INVALID(fairlock_release_token(NULL, KEY("k"), 1));
     INVALID(fairlock_release_token(client, NULL, 1, 1));
     INVALID(fairlock_release_token(client, KEY("k"), 0));
@@ -359,15 +379,19 @@ static void invalid_options(void)
     memset(&zero, 0, sizeof zero);
     INVALID(fairlock_acquire(client, KEY("k"), &zero, &lock));
     CHECK(strstr(fairlock_last_error(), "size") != NULL);
+
+    /* A struct from a newer header is accepted only while its unknown fields are zero. */
     struct {
         fairlock_options known;
         uint64_t new_field;
     } newer = {FAIRLOCK_OPTIONS_INIT, 0};
+
     newer.known.size = sizeof newer;
     OK(fairlock_acquire(client, KEY("k"), &newer.known, &lock));
     OK(fairlock_release(lock));
     newer.new_field = 1;
     INVALID(fairlock_acquire(client, KEY("k"), &newer.known, &lock));
+
     newer.known.size = SIZE_MAX;
     INVALID(fairlock_acquire(client, KEY("k"), &newer.known, &lock));
 
@@ -376,25 +400,31 @@ static void invalid_options(void)
     INVALID(fairlock_client_open(address, &options, &none));
     CHECK(none == NULL);
     options.connect_timeout_ms = 1000;
+
     options.retry_for_ms = INT64_MAX;
     INVALID(fairlock_client_open(address, &options, &none));
     options.retry_for_ms = -2;
     INVALID(fairlock_client_open(address, &options, &none));
     options.retry_for_ms = 0;
+
     options.follow_redirects = 7;
     INVALID(fairlock_client_open(address, &options, &none));
     options.follow_redirects = FAIRLOCK_FOLLOW_LISTED;
+
     options.name = "";
     INVALID(fairlock_client_open(address, &options, &none));
     options.name = "\xff";
     INVALID(fairlock_client_open(address, &options, &none));
     options.name = NULL;
+
     options.secret_file = "/no/such/file";
     INVALID(fairlock_client_open(address, &options, &none));
     CHECK(strstr(fairlock_last_error(), "/no/such/file") != NULL);
     options.secret_file = NULL;
+
     options.size = 1;
     INVALID(fairlock_client_open(address, &options, &none));
+
     INVALID(fairlock_client_open("not an address", NULL, &none));
     INVALID(fairlock_client_open("\xff", NULL, &none));
     INVALID(fairlock_client_open("a:99999", NULL, &none));
@@ -416,6 +446,7 @@ static void zero_selects_defaults(void)
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
     CHECK(fairlock_lock_lease_ms(lock) == 30000);
     OK(fairlock_release(lock));
+
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
@@ -471,10 +502,12 @@ static void servers_from_env(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client;
+
     CHECK(setenv("FAIRLOCK_SERVERS", fairlock_server_address(server), 1) == 0);
     OK(fairlock_client_open(NULL, NULL, &client));
     OK(fairlock_client_wait_connected(client));
     CHECK(unsetenv("FAIRLOCK_SERVERS") == 0);
+
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
@@ -482,10 +515,12 @@ static void servers_from_env(void)
 static void invalid_env(void)
 {
     fairlock_client *none;
+
     CHECK(setenv("FAIRLOCK_TLS", "perhaps", 1) == 0);
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_client_open("127.0.0.1:1", NULL, &none));
     CHECK(strstr(fairlock_last_error(), "FAIRLOCK_TLS") != NULL);
     CHECK(unsetenv("FAIRLOCK_TLS") == 0);
+
     CHECK(setenv("FAIRLOCK_SERVER", "127.0.0.1:1", 1) == 0);
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_client_open(NULL, NULL, &none));
     CHECK(strstr(fairlock_last_error(), "FAIRLOCK_SERVERS") != NULL);
@@ -524,6 +559,7 @@ static void no_sigpipe(void)
     address.sin_family = AF_INET;
     address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
     address.sin_port = htons((uint16_t)atoi(colon + 1));
+
     for (int i = 0; i < 20; i++) {
         struct linger reset = {1, 0};
         int fd = socket(AF_INET, SOCK_STREAM, 0);
@@ -532,6 +568,7 @@ static void no_sigpipe(void)
         CHECK(write(fd, requests, sizeof requests - 1) > 0);
         close(fd);
     }
+
     client = open_client(server);
     OK(fairlock_client_wait_connected(client));
     fairlock_client_close(client);
@@ -581,6 +618,7 @@ static void status_strings(void)
     };
     for (size_t i = 0; i < sizeof names / sizeof *names; i++)
         CHECK_STR(names[i].name, fairlock_status_string(names[i].status));
+
     CHECK_STR("expired", fairlock_lost_reason_string(FAIRLOCK_LOST_EXPIRED));
     CHECK_STR("taken", fairlock_lost_reason_string(FAIRLOCK_LOST_TAKEN));
     CHECK_STR("unconfirmed", fairlock_lost_reason_string(FAIRLOCK_LOST_UNCONFIRMED));
@@ -588,6 +626,7 @@ static void status_strings(void)
     CHECK_STR("released", fairlock_lost_reason_string(FAIRLOCK_LOST_RELEASED));
     CHECK_STR("none", fairlock_lost_reason_string(FAIRLOCK_LOST_NONE));
     CHECK_STR("unknown", fairlock_lost_reason_string(99));
+
     CHECK_STR(FAIRLOCK_VERSION, fairlock_version());
 }
 
@@ -612,6 +651,7 @@ static void expect_line(struct capture capture, const char *pattern)
         if (poll(&output, 1, 30000) != 1 || read(output.fd, next, 1) != 1 || *next == '\n')
             break;
     }
+
     CHECK(dup2(capture.original, STDERR_FILENO) >= 0 && close(capture.original) == 0);
     CHECK(close(capture.pipe[0]) == 0 && close(capture.pipe[1]) == 0);
     CHECK(fnmatch(pattern, line, 0) == 0);
@@ -661,9 +701,11 @@ static void rejected_login_is_reported_on_stderr(void)
     static const char *const settings[] = {"secret", "right", NULL};
     fairlock_server *server;
     OK(fairlock_server_start(NULL, settings, &server));
+
     struct capture capture = capture_stderr();
     fairlock_client *client = open_client_at(fairlock_server_address(server));
     expect_line(capture, "*wrong or missing secret*");
+
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }

@@ -46,6 +46,7 @@ static void use_locks(void)
     CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_lock_wait_lost(lock, 1, NULL));
     OK(fairlock_renew_token(client, KEY("k"), fairlock_lock_token(lock), 1000));
     OK(fairlock_release_token(client, KEY("k"), fairlock_lock_detach(lock)));
+
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     OK(fairlock_release(lock));
 }
@@ -56,8 +57,11 @@ static void use_callbacks(void)
     fairlock_cancel_token *cancel = acquire_cancellable(client, KEY("held"), on_cancelled, &callbacks);
     OK(fairlock_cancel(cancel));
     fairlock_cancel_token_free(cancel);
+
     OK(fairlock_try_acquire_async(client, KEY("k"), NULL, on_acquire, &callbacks));
     OK(fairlock_lock_renew_async(held, 0, on_done, &callbacks));
+
+    /* One callback each for the cancellation, the release and the renewal. */
     event_wait(&callbacks, before + 3);
 }
 
@@ -68,9 +72,11 @@ static void use_queries(void)
     OK(fairlock_waiters(client, KEY("k"), 1, &result));
     CHECK(fairlock_result_waiter(result, 0) == NULL && fairlock_result_count(result) == 0);
     fairlock_result_free(result);
+
     OK(fairlock_locks(client, NULL, 0, NULL, 0, 10, &result));
     CHECK(fairlock_result_lock(result, 0) != NULL && fairlock_result_next(result, &length) == NULL);
     fairlock_result_free(result);
+
     OK(fairlock_client_status(client, &result));
     CHECK(fairlock_result_node(result)->held == 1);
     fairlock_result_free(result);
@@ -82,6 +88,7 @@ static void use_new_server(void)
     fairlock_server *new_server;
     OK(fairlock_server_reserve_address(address, sizeof address));
     OK(fairlock_server_start(address, NULL, &new_server));
+
     fairlock_client *new_client = open_client(new_server);
     OK(fairlock_client_wait_connected(new_client));
     fairlock_client_close(new_client);
@@ -135,15 +142,18 @@ static void cleanup(void)
 
     int before = event_count(&callbacks);
     fairlock_client *observer = open_client(server);
+
     OK(fairlock_campaign(client, KEY("leader"), KEY("me"), NULL, &leadership));
     OK(fairlock_lock_on_lost(leadership, on_lost, &callbacks));
     fairlock_client_close(client);
     /* A failure in close would have replaced the last error. */
     CHECK(strstr(fairlock_last_error(), "NULL") != NULL);
+
     event_wait(&callbacks, before + 1);
     CHECK(is_free(observer, KEY("leader")));
     OK(fairlock_release(held));
     CHECK(is_free(observer, KEY("held")));
+
     fairlock_client_close(observer);
     OK(fairlock_server_stop(server));
 

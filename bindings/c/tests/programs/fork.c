@@ -20,6 +20,7 @@ static void count_completion(void *data, fairlock_status status, fairlock_lock *
     event_signal(&fixture->completed);
 }
 
+/* Leaves the parent with a lock on "parent", and a second request queued for it. */
 static void setup(struct fixture *fixture)
 {
     struct event initial = EVENT_INIT;
@@ -28,6 +29,7 @@ static void setup(struct fixture *fixture)
              fairlock_server_address(fixture->server));
     fixture->client = open_client(fixture->server);
     fixture->completed = initial;
+
     OK(fairlock_acquire(fixture->client, KEY("parent"), NULL, &fixture->lock));
     fixture->pending = acquire_cancellable(fixture->client, KEY("parent"), count_completion, fixture);
     wait_for_queue(fixture->client, KEY("parent"), 1);
@@ -39,6 +41,7 @@ static void teardown(struct fixture *fixture)
     CHECK(fairlock_lock_held(fixture->lock));
     CHECK(queue_length(fixture->client, KEY("parent")) == 1);
     CHECK(event_count(&fixture->completed) == 0);
+
     OK(fairlock_release(fixture->lock));
     event_wait(&fixture->completed, 1);
     fairlock_cancel_token_free(fixture->pending);
@@ -75,6 +78,7 @@ static void use_inherited_client(void *data)
     CHECK_STATUS(FAIRLOCK_WOULD_BLOCK, fairlock_try_acquire(fixture->client, KEY("parent"), NULL, &none));
     CHECK(none == NULL);
     OK(fairlock_release(lock));
+
     OK(fairlock_acquire_async(fixture->client, KEY("child"), NULL, count_completion, fixture));
     event_wait(&fixture->completed, 1);
     fairlock_client_close(fixture->client);
@@ -98,6 +102,7 @@ static void use_inherited_handles(void *data)
     CHECK(fairlock_lock_remaining_ms(fixture->lock) == 0);
     CHECK_STATUS(FAIRLOCK_FORKED, fairlock_lock_renew(fixture->lock, 0));
     CHECK_STATUS(FAIRLOCK_FORKED, fairlock_lock_wait_lost(fixture->lock, 0, NULL));
+
     OK(fairlock_cancel(fixture->pending));
     fairlock_cancel_token_free(fixture->pending);
     CHECK_STATUS(FAIRLOCK_FORKED, fairlock_release(fixture->lock));
@@ -168,19 +173,24 @@ static void fork_under_load(void)
     struct fixture fixture;
     struct event initial = EVENT_INIT;
     pthread_t threads[2];
+
     fixture.server = start_server();
     snprintf(fixture.address, sizeof fixture.address, "%s",
              fairlock_server_address(fixture.server));
     fixture.client = open_client(fixture.server);
     fixture.completed = initial;
     OK(fairlock_acquire(fixture.client, KEY("parent"), NULL, &fixture.lock));
+
     for (int i = 0; i < 2; i++)
         pthread_create(&threads[i], NULL, generate_load, &fixture);
     for (int i = 0; i < 20; i++)
         in_child(use_new_client, &fixture);
+
+    /* This stops the load. */
     event_signal(&fixture.completed);
     for (int i = 0; i < 2; i++)
         pthread_join(threads[i], NULL);
+
     CHECK(fairlock_lock_held(fixture.lock));
     OK(fairlock_release(fixture.lock));
     fairlock_client_close(fixture.client);
@@ -196,6 +206,7 @@ static void fork_and_return(void *data, fairlock_status status, fairlock_lock *l
 {
     struct fork_state *fork_state = data;
     CHECK_STATUS(FAIRLOCK_OK, status);
+
     fflush(stdout);
     pid_t child = fork();
     CHECK(child >= 0);
@@ -204,6 +215,7 @@ static void fork_and_return(void *data, fairlock_status status, fairlock_lock *l
         CHECK_STATUS(FAIRLOCK_FORKED, fairlock_release(lock));
         return;
     }
+
     OK(fairlock_release(lock));
     fork_state->child = child;
     event_signal(&fork_state->forked);
@@ -224,14 +236,18 @@ static void fork_in_callback(void)
     fairlock_client *client = open_client(server);
     struct fork_state fork_state = {EVENT_INIT, EVENT_INIT, 0};
     int result;
+
     OK(fairlock_acquire_async(client, KEY("k"), NULL, fork_and_return, &fork_state));
     event_wait(&fork_state.forked, 1);
+
     for (int i = 1; i <= 100; i++) {
         OK(fairlock_acquire_async(client, KEY("k"), NULL, release_on_acquire, &fork_state));
         event_wait(&fork_state.completed, i);
     }
+
     CHECK(waitpid(fork_state.child, &result, 0) == fork_state.child);
     CHECK(WIFEXITED(result) && WEXITSTATUS(result) == 0);
+
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }

@@ -20,6 +20,7 @@ static void acquire_and_release(void)
     CHECK(fairlock_lock_remaining_ms(lock) > 20000);
     CHECK(fairlock_lock_remaining_ms(lock) <= 30000);
     CHECK(fairlock_lock_held(lock) == 1);
+
     OK(fairlock_release(lock));
     CHECK(is_free(client, KEY("order:42")));
 
@@ -69,9 +70,11 @@ static void try_acquire(void)
     CHECK(lock != NULL);
     CHECK_STATUS(FAIRLOCK_WOULD_BLOCK, fairlock_try_acquire(client, KEY("k"), NULL, &second));
     CHECK_STR("k", fairlock_last_holder()->key);
+
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_try_acquire(NULL, KEY("k"), NULL, &second));
     CHECK(fairlock_last_holder() == NULL);
     CHECK(second == NULL);
+
     OK(fairlock_release(second));
     OK(fairlock_release(lock));
 
@@ -96,6 +99,7 @@ static void deadline(void)
     CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_acquire(client, KEY("k"), &options, &none));
     CHECK(fairlock_now_ms() >= options.deadline_ms);
 
+    /* A deadline suits neither try_acquire nor `wait_ms`, and must be in range. */
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_try_acquire(client, KEY("k"), &options, &none));
     options.wait_ms = 1;
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("k"), &options, &none));
@@ -130,6 +134,7 @@ static void wait_lost(void)
     pthread_create(&thread, NULL, wait_until_released, fairlock_lock_retain(lock));
     CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_lock_wait_lost(lock, 20, &reason));
     CHECK(reason == FAIRLOCK_LOST_NONE);
+
     OK(fairlock_release(lock));
     pthread_join(thread, NULL);
 
@@ -152,8 +157,10 @@ static void last_reference_releases(void)
 
     options.keep_alive = 1;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
+    /* Freeing one of two references leaves the lock held. */
     fairlock_lock_free(fairlock_lock_retain(lock));
     OK(fairlock_lock_renew(lock, 0));
+
     fairlock_lock_free(lock);
     wait_until_free(client, KEY("k"));
 
@@ -172,9 +179,11 @@ static void manual_renewal(void)
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
     OK(fairlock_lock_renew(lock, 0));
     CHECK(fairlock_lock_remaining_ms(lock) <= 20000);
+
     OK(fairlock_lock_renew(lock, 50000));
     CHECK(fairlock_lock_remaining_ms(lock) > 30000);
     CHECK(fairlock_lock_lease_ms(lock) == 20000);
+
     /* A renewal never shortens the lease. */
     OK(fairlock_lock_renew(lock, 1000));
     CHECK(fairlock_lock_remaining_ms(lock) > 30000);
@@ -269,9 +278,11 @@ static void on_lost_is_replaceable(void)
     event_wait(&second.event, 1);
     while (fairlock_lock_held(cleared))
         sleep_ms(1);
+
     CHECK(event_count(&first.event) == 0);
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(cleared));
+
     fairlock_client_close(client);
     CHECK(event_count(&first.event) == 0 && event_count(&second.event) == 1);
     CHECK(event_count(&never.event) == 0);
@@ -288,12 +299,15 @@ static void lock_outlives_client(void)
         fairlock_client *client = open_client(server);
         fairlock_lock *lock;
         OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
+
         double started = seconds_now();
         fairlock_client_close(client);
         elapsed = seconds_now() - started;
+
         OK(fairlock_lock_renew(lock, 0));
         OK(fairlock_release(lock));
     }
+
     CHECK(elapsed < 1);
     OK(fairlock_server_stop(server));
 }
@@ -325,6 +339,7 @@ static void detach(void)
     CHECK(fairlock_lock_detach(lock) == token);
     CHECK_STATUS(FAIRLOCK_WOULD_BLOCK, fairlock_try_acquire(client, KEY("k"), NULL, &none));
     CHECK(none == NULL);
+
     OK(fairlock_release_token(client, KEY("k"), token));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release_token(client, KEY("k"), token));
 
@@ -348,11 +363,13 @@ static void value_is_published(void)
     fairlock_lock *lock;
     fairlock_result *result;
 
+    /* A length needs a value, and a value needs a length. */
     options.value_length = 3;
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("k"), &options, &lock));
     options.value = "a\0b";
     options.value_length = 0;
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("k"), &options, &lock));
+
     options.value_length = 3;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
     OK(fairlock_inspect(client, KEY("k"), &result));
@@ -360,6 +377,7 @@ static void value_is_published(void)
     CHECK(held->value_length == 3 && memcmp(held->value, "a\0b", 4) == 0);
     fairlock_result_free(result);
     OK(fairlock_release(lock));
+
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
@@ -386,6 +404,7 @@ static void queries(void)
     wait_for_queue(client, KEY("page:0"), 1);
 
     OK(fairlock_inspect(client, KEY("page:0"), &result));
+
     const fairlock_held_lock *held = fairlock_result_lock(result, 0);
     CHECK(held != NULL && fairlock_result_lock(result, 1) == NULL);
     CHECK_STR("page:0", held->key);
@@ -396,10 +415,12 @@ static void queries(void)
     CHECK(held->value == NULL && held->value_length == 0);
     CHECK_STR("operator", held->name);
     CHECK(strncmp(held->address, "127.0.0.1:", 10) == 0);
+
     CHECK(fairlock_result_waiter(result, 0) == NULL && fairlock_result_node(result) == NULL);
     fairlock_result_free(result);
 
     OK(fairlock_waiters(client, KEY("page:0"), 0, &result));
+
     const fairlock_waiter *first = fairlock_result_waiter(result, 0);
     CHECK(first != NULL && fairlock_result_waiter(result, 1) == NULL);
     CHECK(first->position == 1 && first->waited_ms < TIMEOUT_SECONDS * 1000);
@@ -419,6 +440,7 @@ static void queries(void)
         }
         pages += 1;
         CHECK(pages <= LOCKS);
+
         const void *next = fairlock_result_next(result, &after_length);
         if (next != NULL)
             memcpy(after, next, after_length);
@@ -429,6 +451,7 @@ static void queries(void)
     CHECK(seen == LOCKS && pages >= 3);
 
     OK(fairlock_client_status(client, &result));
+
     const fairlock_node_status *node = fairlock_result_node(result);
     CHECK(node != NULL && node->held == LOCKS && node->waiting == 1 && node->connections >= 1);
     CHECK_STR("active", node->role);
@@ -475,13 +498,16 @@ static void logs_acquire_and_release(void)
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
     fairlock_client *client;
     fairlock_lock *lock;
+
     options.on_log = count_timings;
     options.on_log_data = &logged;
     options.log_locks = 1;
     OK(fairlock_client_open(fairlock_server_address(server), &options, &client));
+
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     OK(fairlock_release(lock));
     event_wait(&logged, 2);
+
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
@@ -523,15 +549,18 @@ static void min_hold(void)
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     options.min_hold_ms = TIMEOUT_SECONDS * 1000;
     fairlock_lock *lock;
+
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
     OK(fairlock_release(lock));
 
+    /* The key is still locked in the first round, whose forced release frees it. */
     for (int expected = 1; expected >= 0; expected--) {
         int locked, released;
         OK(fairlock_locked(client, KEY("k"), &locked));
         OK(fairlock_force_release(client, KEY("k"), &released));
         CHECK(locked == expected && released == expected);
     }
+
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
@@ -544,6 +573,8 @@ static void permits_in_a_set(void)
     const size_t lengths[] = {1, FAIRLOCK_NUL_TERMINATED};
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     fairlock_lock *set, *permit, *none;
+
+    /* These values would be valid if they were truncated to 32 bits. */
     options.limit = ((uint64_t)1 << 32) + 2;
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("b"), &options, &none));
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire_all(client, keys, NULL, 0, NULL, &none));
@@ -552,9 +583,11 @@ static void permits_in_a_set(void)
     options.weight = ((uint64_t)1 << 32) + 2;
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("b"), &options, &none));
 
+    /* The set is "a" and "b". Two permits of weight 2 leave no room for a third on "b". */
     options.weight = 2;
     OK(fairlock_acquire_all(client, keys, lengths, 2, &options, &set));
     OK(fairlock_acquire(client, KEY("b"), &options, &permit));
+
     CHECK_STATUS(FAIRLOCK_WOULD_BLOCK,
                  fairlock_try_acquire_all(client, keys, lengths, 2, &options, &none));
     CHECK_STATUS(FAIRLOCK_REFUSED, fairlock_acquire(client, KEY("b"), NULL, &none));
@@ -569,9 +602,11 @@ static void permits_in_a_set(void)
     CHECK(first->weight == 2 && first->held_weight == 4);
     fairlock_result_free(result);
 
+
     OK(fairlock_release(set));
     OK(fairlock_release(permit));
     CHECK(is_free(client, KEY("a")) && is_free(client, KEY("b")));
+
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
@@ -589,10 +624,12 @@ static void election(void)
     fairlock_client *client = open_client(server);
     struct event elected = EVENT_INIT;
     OK(fairlock_observe_async(client, KEY("e"), 0, on_leader, &elected));
+
     fairlock_lock *lock;
     fairlock_options shared = FAIRLOCK_OPTIONS_INIT;
     shared.shared = 1;
     CHECK(fairlock_campaign(client, KEY("e"), KEY("v"), &shared, &lock) == FAIRLOCK_INVALID_ARGUMENT);
+
     OK(fairlock_campaign(client, KEY("e"), KEY("10.0.0.5"), NULL, &lock));
     event_wait(&elected, 1);
 
@@ -600,9 +637,11 @@ static void election(void)
     OK(fairlock_get_leader(client, KEY("e"), &first));
     const fairlock_leader *leader = fairlock_result_leader(first);
     CHECK(leader->token == fairlock_lock_token(lock) && leader->value_length == 8);
+
     OK(fairlock_resign(lock));
     OK(fairlock_observe(client, KEY("e"), leader->token, &second));
     CHECK(fairlock_result_leader(second) == NULL);
+
     fairlock_result_free(first);
     fairlock_result_free(second);
     fairlock_client_close(client);
@@ -615,16 +654,19 @@ static void fence_sql_outlives_its_lock(void)
     fairlock_client *client = open_client(server);
     fairlock_lock *lock;
     fairlock_fence_sql *unknown, *mysql, *sqlite;
+
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_lock_fence_sql(lock, "oracle", &unknown));
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_lock_fence_sql(lock, NULL, &unknown));
     CHECK(unknown == NULL);
+
     OK(fairlock_lock_fence_sql(lock, "mysql", &mysql));
     OK(fairlock_lock_fence_sql(lock, "sqlite", &sqlite));
     OK(fairlock_release(lock));
 
     CHECK(strstr(mysql->table, "CREATE TABLE") && strstr(mysql->claim, "x'6b'"));
     CHECK(strstr(mysql->check, "FOR UPDATE") && mysql->reset != NULL && sqlite->reset == NULL);
+
     fairlock_fence_sql_free(mysql);
     fairlock_fence_sql_free(sqlite);
     fairlock_fence_sql_free(NULL);

@@ -105,6 +105,7 @@ void scope_exit_releases()
 {
     Server server = start();
     Client client = open(server);
+
     {
         Lock lock = acquire(client, "order:42");
         CHECK(fairlock_lock_token(lock.get()) != 0);
@@ -117,6 +118,7 @@ void exception_releases()
 {
     Server server = start();
     Client client = open(server);
+
     try {
         Lock lock = acquire(client, "order:42");
         throw std::logic_error("task failed");
@@ -131,6 +133,7 @@ void status_as_exception()
     Server server = start();
     Client client = open(server);
     Lock lock = acquire(client, "k");
+
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     options.wait_ms = 20;
     try {
@@ -146,11 +149,13 @@ void lambda_callback()
 {
     Server server = start();
     Client client = open(server);
+
     std::promise<Lock> promise;
     acquire_async(client, std::string("a\0b", 3), [&](fairlock_status status, Lock lock) {
         CHECK_STATUS(FAIRLOCK_OK, status);
         promise.set_value(std::move(lock));
     });
+
     Lock lock = promise.get_future().get();
     std::size_t length = 0;
     const char *key = fairlock_lock_key(lock.get(), &length);
@@ -162,6 +167,7 @@ void cancel_frees_lambda()
     Server server = start();
     Client client = open(server);
     Lock lock = acquire(client, "k");
+
     CancelToken token(fairlock_cancel_token_new());
     fairlock_cancel_token *previous = fairlock_use_cancel_token(token.get());
     std::atomic<int> cancelled{0};
@@ -171,6 +177,7 @@ void cancel_frees_lambda()
             cancelled++;
         });
     fairlock_use_cancel_token(previous);
+
     throw_unless_ok(fairlock_cancel(token.get()));
     client.reset(); // Waits for all callbacks.
     CHECK(cancelled == 50);
@@ -180,6 +187,7 @@ void mutual_exclusion()
 {
     Server server = start();
     Client client = open(server);
+
     long counter = 0;
     std::vector<std::thread> threads;
     for (int i = 0; i < 4; i++)

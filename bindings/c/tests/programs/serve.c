@@ -10,8 +10,10 @@ int main(void)
         fprintf(stderr, "%s\n", fairlock_last_error());
         return 1;
     }
+
     printf("%s\n", fairlock_server_address(server));
     fflush(stdout);
+
     while (getchar() != EOF) {
     }
     return fairlock_server_stop(server) == FAIRLOCK_OK ? 0 : 1;

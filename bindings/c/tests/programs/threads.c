@@ -17,6 +17,7 @@ static void *increment(void *data)
         fairlock_lock *lock;
         OK(fairlock_acquire(shared->client, KEY("counter"), NULL, &lock));
         long seen = shared->counter;
+        /* Widen the window in which a second holder would lose an update. */
         if (i % 8 == 0)
             sleep_ms(1);
         shared->counter = seen + 1;
@@ -79,6 +80,7 @@ static void *lock_mutex(void *data)
     return NULL;
 }
 
+/* Two threads share an output variable. The waiter must not clear it while the holder needs it. */
 static void waiter_keeps_output_until_it_returns(void)
 {
     fairlock_server *server = start_server();
@@ -89,6 +91,7 @@ static void waiter_keeps_output_until_it_returns(void)
     pthread_create(&thread, NULL, lock_mutex, &mutex);
     wait_for_queue(mutex.client, KEY("k"), 1);
     CHECK(mutex.held != NULL);
+
     OK(fairlock_release(mutex.held));
     pthread_join(thread, NULL);
     OK(fairlock_release(mutex.held));
@@ -135,6 +138,8 @@ static void *open_and_close(void *server)
         fairlock_client *client = open_client(server);
         fairlock_lock *lock;
         OK(fairlock_acquire(client, KEY("short"), NULL, &lock));
+
+        /* Release before the close in even rounds, and after it in odd rounds. */
         if (i % 2 == 0)
             OK(fairlock_release(lock));
         fairlock_client_close(client);
@@ -152,6 +157,7 @@ static void concurrent_open_close(void)
         pthread_create(&threads[i], NULL, open_and_close, server);
     for (int i = 0; i < 4; i++)
         pthread_join(threads[i], NULL);
+
     OK(fairlock_server_stop(server));
 }
 

@@ -56,14 +56,17 @@ static void acquire_over_tls(void)
     options.server_name = "localhost";
     /* Under valgrind, the process's first handshake can exceed the server's limit of 5 s. */
     options.retry_for_ms = TIMEOUT_SECONDS * 1000;
+
     fairlock_client *client;
     fairlock_lock *lock;
     OK(fairlock_client_open(fairlock_server_address(server), &options, &client));
+
     for (int i = 0; i < 50; i++) {
         OK(fairlock_acquire(client, KEY("order:42"), NULL, &lock));
         CHECK(fairlock_lock_token(lock) > 0);
         OK(fairlock_release(lock));
     }
+
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
@@ -76,6 +79,7 @@ static void mutual_tls(void)
     options.cert_file = cert_path("client.pem");
     options.key_file = cert_path("client.key");
     OK(try_connect(server, options, NULL));
+
     options = options_with_ca(cert_path("ca.pem"));
     CHECK(try_connect(server, options, "") == FAIRLOCK_CONNECTION_FAILED);
     OK(fairlock_server_stop(server));
@@ -88,10 +92,12 @@ static void handshake_errors(void)
     fairlock_client_options options = options_with_ca(cert_path("ca.pem"));
     CHECK(try_connect(untrusted, options, "not signed by a trusted CA") ==
           FAIRLOCK_CONNECTION_FAILED);
+
     options = options_with_ca(NULL);
     options.tls = FAIRLOCK_TLS_OFF;
     CHECK(try_connect(untrusted, options, "this port requires TLS") == FAIRLOCK_REFUSED);
     OK(fairlock_server_stop(untrusted));
+
     fairlock_server *plain = start_server();
     options = options_with_ca(cert_path("ca.pem"));
     CHECK(try_connect(plain, options, "does not use TLS") == FAIRLOCK_CONNECTION_FAILED);
@@ -104,10 +110,12 @@ static void invalid_tls_options(void)
     fairlock_client_options options = options_with_ca(cert_path("no-such.pem"));
     CHECK(fairlock_client_open("localhost", &options, &client) == FAIRLOCK_INVALID_ARGUMENT);
     CHECK(strstr(fairlock_last_error(), "no-such.pem") != NULL);
+
     options = options_with_ca(NULL);
     options.tls = 7;
     CHECK(fairlock_client_open("localhost", &options, &client) == FAIRLOCK_INVALID_ARGUMENT);
     CHECK(strstr(fairlock_last_error(), "invalid tls value 7") != NULL);
+
     fairlock_server *server;
     const char *const settings[] = {"tls_cert", cert_path("expired.pem"),
                                     "tls_key", cert_path("expired.key"), NULL};
