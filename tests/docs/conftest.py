@@ -30,6 +30,7 @@ class Block(NamedTuple):
 
 
 def blocks(page):
+    """Yield the code blocks of a page."""
     text = (ROOT / page).read_text()
     for match in CODE_BLOCK.finditer(text):
         line = text.count("\n", 0, match.start()) + 1
@@ -37,6 +38,7 @@ def blocks(page):
 
 
 def wait_until(probe, pattern):
+    """Call `probe` until its text matches `pattern`."""
     deadline = time.monotonic() + TIMEOUT
     while True:
         output = probe()
@@ -85,6 +87,7 @@ class Sandbox:
         return process
 
     def serve(self, arguments="--listen 127.0.0.1:7420"):
+        """Start a node, and wait until it listens."""
         arguments = self.map_ports(arguments).split()
         server = self.spawn("fairlock", "serve", *arguments, stdout=subprocess.PIPE)
         assert "listening on" in server.stdout.readline()

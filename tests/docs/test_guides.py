@@ -33,6 +33,7 @@ pytestmark = pytest.mark.timeout(1200)
 
 
 def examples(*pages):
+    """Return the code of these pages' named examples, by name."""
     return {b.argument: b.code for page in pages for b in blocks(page) if b.directive == "example"}
 
 
@@ -47,6 +48,7 @@ class Cluster:
         self.shell("cp credentials/ca.pem ca.pem; cp credentials/login secret")
 
     def localize(self, text):
+        """Replace the guide's hosts, ports and paths with those of the sandbox."""
         text = re.sub(r"(?<=:)742[09]\b", lambda port: self.sandbox.map_ports(port[0]), text)
         replacements = {
             **HOSTS,
@@ -81,6 +83,7 @@ class Cluster:
                 stack.callback(shutil.rmtree, data, ignore_errors=True)
                 stack.callback(node.wait)
                 stack.callback(node.kill)
+
             probe = "fairlock status && echo healthy || true"
             wait_until(lambda: self.shell(probe), r"(?s)(:\d+ +(active|standby) .*){3}healthy")
             yield
@@ -102,6 +105,7 @@ def start_report(request, cluster):
     directory = cluster.sandbox.home / request.param
     directory.mkdir()
     (directory / name).write_text(cluster.localize(template.substitute(examples(*pages))))
+
     build = [ROOT / "tests/docs/build-example", name]
     command = subprocess.check_output(build, cwd=directory, text=True).splitlines()
     return lambda pages: cluster.sandbox.spawn(*command, str(pages), **PIPES)
@@ -114,6 +118,8 @@ def output_of(process):
 
 
 def wait_for_renewal(fairlock, key, lease):
+    """Wait until the grant extends clearly beyond its first lease, which is in seconds."""
+
     def state():
         grant = json.loads(fairlock(f"inspect --json {key}"))
         assert grant["remaining"] <= lease + 1
@@ -165,7 +171,9 @@ def test_short_lease_is_renewed_until_the_lock_is_lost(cluster, start_report):
     with cluster.running():
         report = start_report(pages=10_000)
         assert report.stdout.readline() == "page 0\n"
+
         wait_for_renewal(cluster.fairlock, "report", lease=10)
+
         cluster.fairlock("release --force report")
         assert "lost the lock;" in output_of(report)
 
@@ -176,10 +184,14 @@ def test_script_that_locks_itself_is_renewed_and_skips_a_second_run(sandbox):
 
     sandbox.serve()
     script = sandbox.home / "job.sh"
+    # The appended `cat` keeps the script running until its input closes.
     script.write_text(examples("docs/migration.md")["script"] + "cat\n")
     script.chmod(0o755)
+
     first = sandbox.spawn("./job.sh", stdin=subprocess.PIPE, **PIPES)
     assert "working" in first.stdout.readline()
     wait_for_renewal(fairlock, "job", lease=30)
+
     assert "working" not in output_of(sandbox.spawn("./job.sh", stdin=subprocess.PIPE, **PIPES))
+
     output_of(first)

@@ -39,6 +39,7 @@ def steps(page, *names):
 
 
 def listing(name):
+    """Return the one block of docs/deployment.md that has this name."""
     [code] = [block.code for block in blocks("docs/deployment.md") if block.argument == name]
     return code
 
@@ -68,9 +69,11 @@ class Site:
         )
         self.cleanup.enter_context(machine)
         self.cleanup.callback(self.power_off, machine)
+
         machine.stdin.writelines(f"{address} {host}\n" for host, address in ADDRESSES.items())
         machine.stdin.close()
         assert machine.stdout.readline() == "booted\n"
+
         self.machines[name] = machine
         (self.home / name).write_text(str(machine.pid))
 
@@ -84,6 +87,7 @@ class Site:
             if name in self.machines:
                 self.run(f"ip link delete {name}")
                 self.power_off(self.machines[name])
+
             self.boot(name, "--pid", "--fork", "--kill-child")
             mac = f"02:00:00:00:01:{NAMES.index(name):02}"
             self.run(f"""
@@ -110,6 +114,7 @@ class Site:
             print(host, self.run(f"ssh root@{host} cat /run/fairlock.log || true"), sep="\n")
 
     def monitor(self):
+        """Add a host that runs Prometheus, configured as in the guide."""
         self.add("monitor")
         self.run(f"""
             ssh root@monitor 'systemd-sysusers --inline "u prometheus"'
@@ -136,6 +141,7 @@ class Site:
         return int(self.run(f"ssh root@app 'cd /var/lib && {command}'").split()[-1])
 
     def hold(self):
+        """Acquire a lock that should survive the test's procedure, and return its token."""
         return int(self.run("fairlock acquire held --lease 1h --retry-for 30"))
 
     def renew(self, token):
@@ -183,6 +189,7 @@ def site(archive, tmp_path):
         site.add("lock-a", "lock-b", "lock-c")
         cleanup.callback(site.print_logs)
         site.run(steps("deployment", "credentials", "start"))
+
         # The pages assume that lock-a is active. It takes the role if another node was elected.
         wait_until(lambda: site.run("fairlock status || true"), r"lock-a:7420 +active")
         yield site
@@ -270,15 +277,18 @@ def test_replace_node(site, mode):
         site.run(steps("runbooks/change-mode", "to-priority"))
     token = site.hold()
 
-    # Maintenance, and then a new disk.
+    # Maintenance keeps the node's data.
     maintenance = ["priority"] if mode == "priority" else ["raft", "raft-return"]
     site.run(steps(page, *maintenance))
     site.check(token)
+
+    # A new disk loses it.
     new_disk = ["priority"] if mode == "priority" else ["raft", "raft-add", "raft-return"]
     erase = "ssh root@lock-a 'rm -r /var/lib/fairlock/*'"
     site.run(steps(page, *new_disk).replace("# Do the work.", erase))
     site.check(token)
 
+    # Another host takes the place of lock-c.
     site.add("lock-d")
     site.run(steps(page, f"{mode}-address"))
     site.check(token, ["lock-a", "lock-b", "lock-d"])
@@ -286,7 +296,7 @@ def test_replace_node(site, mode):
 
 def test_lost_majority(site):
     token = site.hold()
-    site.add("lock-b", "lock-c")
+    site.add("lock-b", "lock-c")  # Empty hosts replace two of the three.
     site.run(steps("runbooks/lost-majority", "recover"))
     site.check(token)
 

@@ -23,10 +23,12 @@ GUIDES = {
 
 
 def prose(path):
+    """Return a page's text without its code blocks."""
     return CODE_BLOCK.sub("", path.read_text())
 
 
 def links(path):
+    """Return the targets of a page's inline links and link definitions."""
     text = re.sub(r"`[^`\n]*`", "code", prose(path))
     return re.findall(r"\]\(([^)\s]+)", text) + re.findall(r"^\[[^]^]+\]: (\S+)", text, re.M)
 
@@ -83,8 +85,10 @@ def test_cited_pages_and_sections_exist():
     citation = re.compile(
         r'((?:"[A-Z][^"]*",? (?:and |under |in ))*)`?(docs/[\w/-]+\.md)`?(, "[A-Z][^"]*")?'
     )
+
     broken, sections = [], 0
     for source in subprocess.check_output(command, cwd=ROOT, text=True).splitlines():
+        # Join the lines of comments, because a citation may wrap.
         text = re.sub(r"\s*\n\s*(//[/!]?|\*|#)? *", " ", (ROOT / source).read_text())
         for before, page, after in citation.findall(text):
             if not (ROOT / page).is_file():
@@ -95,6 +99,7 @@ def test_cited_pages_and_sections_exist():
                 anchor = section.lower().replace("'", "").replace(" ", "-")
                 if not resolves(ROOT / page, "#" + anchor):
                     broken.append((source, page, section))
+
     assert sections and not broken
 
 
@@ -148,6 +153,7 @@ class TestBook:
 
     def test_api_references(self, book):
         references = re.findall(r'href="(api/[^"]+)"', (book / "api.html").read_text())
+        # A text from each reference, in the order of the links.
         names = [
             'id="AsyncLock.token"',
             "Client.html",
@@ -156,8 +162,11 @@ class TestBook:
             "struct.Server.html",
             "fairlock_acquire",
         ]
+
         for reference, name in zip(references, names, strict=True):
             assert name in (book / reference).read_text()
+
+        # The references' links back to the guides resolve.
         for language in ("python", "node", "rust"):
             cited = {
                 page.parent / target

@@ -37,6 +37,8 @@ def test_transcript(sandbox, block):
         if line == "(the active node shuts down)":
             active.terminate()
             continue
+
+        # `a> text` is a request on connection a, and `a< text` is a reply.
         name, direction, text = re.fullmatch(r"(\w)([<>]) (.+)", line).groups()
         connection = connections[name]
         if direction == "<":
@@ -52,7 +54,9 @@ def test_transcript(sandbox, block):
         else:
             connection.write(TOKEN.sub(lambda token: tokens[token[0]], text).encode() + b"\n")
 
+    # The issued tokens are distinct, and in the same order as the documented ones.
     issued = [int(tokens[documented]) for documented in sorted(tokens)]
     assert issued == sorted(set(issued))
+
     # The documented tokens must be ones that a server could issue (Fencing tokens 1).
     assert all(float(documented) == int(documented) for documented in tokens)

@@ -55,6 +55,8 @@ EXAMPLES = {
     "sql": "examples/*/*.sql",
     "text": "examples/expected/*.txt",
 }
+
+# The README's one `text` block is the demo's output, which has its own test.
 EXCERPTS = [b for page in PAGES for b in blocks(page) if b.language not in ("sh", "transcript")]
 [DEMO_OUTPUT] = [b for b in blocks("README.md") if b.language == "text"]
 EXCERPTS.remove(DEMO_OUTPUT)
@@ -96,6 +98,7 @@ def test_shell(sandbox, page):
         )
         shell.stdin.write(f"{{\n{sandbox.map_ports(code)}}} </dev/null\necho END OF BLOCK\n")
         shell.stdin.flush()
+
         output = ""
         while (line := shell.stdout.readline()) != "END OF BLOCK\n":
             assert line, f"the shell exited:\n{output}"

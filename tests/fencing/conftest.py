@@ -68,6 +68,7 @@ def pytest_generate_tests(metafunc):
 
 
 def pytest_collection_modifyitems(items):
+    """Run the tests that need a worker last, so that the workers can be built meanwhile."""
     items.sort(key=lambda item: "workers" in item.fixturenames)
 
 
@@ -206,6 +207,7 @@ def worker_command(name):
 
 @pytest.fixture(scope="session")
 def running():
+    """The workers that have been started, by name and database."""
     workers = {}
     yield workers
     for worker in workers.values():

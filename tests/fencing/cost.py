@@ -29,6 +29,7 @@ class Relay:
         listener = socket.create_server(("127.0.0.1", 0))
         target, port = urlsplit(database.url).port, listener.getsockname()[1]
         threading.Thread(target=self.run, args=(listener, target), daemon=True).start()
+
         remote = copy.copy(database)
         remote.url, remote.port = database.url.replace(f":{target}/", f":{port}/"), port
         self.connection = remote.connect()
@@ -81,6 +82,7 @@ for kind in DATABASES.values():
         client = cleanup.enter_context(fairlock.Client(address))
         database, name = kind(cleanup, fsync=True), kind.__name__
         report(name, *measure(database.admin, client))
+
         if database.dialect != "sqlite":
             relay = Relay(database)
             cleanup.callback(relay.connection.close)

@@ -30,9 +30,11 @@ test('a client is passed to the body and stays usable', async (t) => {
   assert.ok(
     (await fenced(db, lock, (inner) => insert(inner).then(() => inner))) instanceof pg.Client,
   )
+
   const failure = new Error('failure')
   const fail = () => insert(db).then(() => Promise.reject(failure))
   await assert.rejects(fenced(db, lock, fail), failure)
+
   await fenced(db, lock, insert)
   assert.equal(await count(), 2)
   assert.equal(db.listenerCount('error'), 0)
@@ -45,6 +47,7 @@ test('a branch that outlives the body cannot write', async () => {
     branch.catch(() => {})
     throw new Error('failure')
   }
+
   await assert.rejects(fenced(pool, lock, body), /failure/)
   await assert.rejects(branch, /has ended/)
   assert.equal(await count(), 0)
@@ -54,8 +57,10 @@ test('an open transaction is refused and left as it is', async (t) => {
   const db = await connect(t)
   await db.query('BEGIN')
   await insert(db)
+
   await assert.rejects(fenced(db, lock, unreachable), /^RangeError.*open transaction/)
   assert.equal(await count(), 0)
+
   await db.query('COMMIT')
   assert.equal(await count(), 1)
 })
@@ -77,6 +82,7 @@ test('a nested call on the same pool is refused until the body ends', async (t) 
   // Without the refusal, the nested call would wait for the only connection.
   const single = new pg.Pool({ connectionString, max: 1, connectionTimeoutMillis: 5000 })
   t.after(() => single.end())
+
   let later
   const outer = fenced(single, lock, async () => {
     await assert.rejects(fenced(single, lock, unreachable), /^RangeError.*nested/)
@@ -84,6 +90,7 @@ test('a nested call on the same pool is refused until the body ends', async (t) 
   })
   await outer
   await later
+
   assert.equal(await count(), 1)
 })
 
@@ -155,10 +162,12 @@ test('the isolation level is an option', async (t) => {
   const db = await connect(t)
   const show = async () => (await db.query('SHOW transaction_isolation')).rows[0]
   await db.query("SET default_transaction_isolation = 'repeatable read'")
+
   for (const isolation of ['read committed', 'serializable', undefined]) {
     const row = await fenced(db, lock, { isolation }, show)
     assert.equal(row.transaction_isolation, isolation ?? 'repeatable read')
   }
+
   await assert.rejects(fenced(db, lock, { isolation: 'none; --' }, unreachable), RangeError)
 })
 
@@ -168,7 +177,9 @@ test('the idle limit is reported, and does not crash the process', async (t) => 
   // `events.once` would add an error listener.
   const event = (db, name) => new Promise((resolve) => db.once(name, resolve))
   const idleUntil = (name) => (db) => event(db, name).then(() => insert(db))
+
   await assert.rejects(fenced(pool, short, idleUntil('end')), { code: '25P03' })
+
   // Here the socket closes, with a second error event, after `fenced` has returned.
   const db = await connect(t)
   const ended = event(db, 'end')
@@ -180,6 +191,7 @@ test('a pool keeps its connection unless it is broken', async () => {
   const divide = (db) => db.query('SELECT 1 / 0')
   await assert.rejects(fenced(pool, lock, divide), { code: '22012' })
   assert.equal(pool.idleCount, 1)
+
   const terminate = (db) => db.query('SELECT pg_terminate_backend(pg_backend_pid())')
   await assert.rejects(fenced(pool, lock, terminate), { code: '57P01' })
   assert.equal(pool.totalCount, 0)
@@ -192,6 +204,7 @@ test('a connection that cannot roll back leaves the pool', async (t) => {
     db.connectionParameters.query_timeout = 50
     return db.query('SELECT pg_sleep(2)')
   }
+
   await assert.rejects(fenced(impatient, lock, hang), /timeout/)
   assert.equal(impatient.totalCount, 0)
 })
@@ -202,7 +215,9 @@ test('a client that cannot roll back is closed', async (t) => {
     db.connectionParameters.query_timeout = 50
     return db.query('SELECT pg_sleep(2)')
   }
+
   await assert.rejects(fenced(db, lock, hang), /timeout/)
+
   db.connectionParameters.query_timeout = 0
   await assert.rejects(insert(db), /not queryable/)
 })
@@ -239,9 +254,11 @@ test('invalid arguments are refused', async () => {
   const [released, detached] = [await client.acquire('released'), await client.acquire('detached')]
   await released.release()
   detached.detach()
+
   for (const ended of [released, detached]) {
     await assert.rejects(fenced(pool, ended, unreachable), /^RangeError.*released or detached/)
   }
+
   await assert.rejects(fenced(pool, lock.token, unreachable), /^TypeError.*must be a Lock/)
   await assert.rejects(fenced(lock, pool, unreachable), /^TypeError.*Pool or Client/)
   await assert.rejects(fenced(pool, lock), /^TypeError.*must be a function/)

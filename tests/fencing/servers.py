@@ -114,6 +114,7 @@ class Database:
         return {"deposits": deposits, "lost": deposits - self.sql("SELECT balance FROM account")}
 
     def fence(self):
+        """Return the stored token of each key."""
         rows = self.admin.rows("SELECT name, token FROM fairlock_fence")
         return {bytes(name).decode(): token for name, token in rows}
 
@@ -145,6 +146,7 @@ class PostgreSQL(Database):
         return connection
 
     def limit(self, seconds):
+        """Return the value of `show_limit` for an idle limit of this length."""
         return f"{seconds}s"
 
     def has_waiters(self, count=1):

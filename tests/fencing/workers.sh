@@ -24,9 +24,11 @@ worker_command() { # worker
         esac
         # Prisma would download its migration engine, which is not on npm and is not needed.
         modules=$(npm_config_ignore_scripts=true node_tools "fencing${1#node}" "${packages[@]}") || return
+
         # An ES module finds only the packages beside it.
         mkdir -p "$directory" && ln -sfn "$modules" "$directory/node_modules" &&
             cp "$ROOT"/examples/fencing/*.mjs "$directory" || return
+
         if [ "$1" = node-prisma ]; then
             cat "$sources/header.prisma" "$ROOT/examples/fencing/schema.prisma" >"$directory/schema.prisma" &&
                 CHECKPOINT_DISABLE=1 PRISMA_SCHEMA_ENGINE_BINARY=/bin/true \
@@ -41,6 +43,7 @@ worker_command() { # worker
             mvn --batch-mode --quiet --file "$sources/pom.xml" -Dmdep.outputFile="$jars" \
                 -Dmdep.regenerateFile org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath >&2 ||
             return
+
         # javac is much faster than Maven.
         javac -J-XX:TieredStopAtLevel=1 -encoding UTF-8 -proc:none -d "$out/$1" -cp "$(<"$jars")" \
             "$java"/fairlock/src/main/java/io/fairlock/*.java "$sources/Worker.java" \

@@ -35,6 +35,8 @@ class Worker {
   TransactionStatus transaction;
   LockHandle lock;
   CompletableFuture<String> lockEnd;
+
+  /** The reply to `cancel`, which another thread prints while the commit may be blocked. */
   CompletableFuture<Void> cancellation;
 
   static class Rollback extends RuntimeException {}
@@ -53,6 +55,7 @@ class Worker {
     pool = new HikariDataSource();
     new HikariConfig(properties).copyStateTo(pool);
     plain = new TransactionTemplate(new JdbcTransactionManager(pool));
+
     String scheme = url.getScheme().replace("mysql", "mariadb");
     pool.setJdbcUrl(
         scheme.equals("sqlite")
@@ -65,6 +68,7 @@ class Worker {
   public static void main(String[] args) {
     var worker = new Worker(args[0].equals("spring"), URI.create(args[1]));
     System.out.println("ready");
+
     while (worker.input.hasNextLine()) {
       String line = worker.input.nextLine();
       String reply = reply(() -> worker.run(line));

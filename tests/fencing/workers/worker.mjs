@@ -25,6 +25,7 @@ const stacks = {
       isStale: (error) => error instanceof StaleToken,
     }
   },
+
   async 'node-prisma'() {
     const { fence } = await import(`${directory}/prisma.mjs`)
     const db = new (require('./client').PrismaClient)({
@@ -36,6 +37,7 @@ const stacks = {
     const query = (db, text) => db.$queryRawUnsafe(text)
     return { db, fence, plain: (body) => db.$transaction(body), query, isStale: isStaleMessage }
   },
+
   async 'node-drizzle'() {
     const { createPool, fairlockFence, fence } = await import(`${directory}/drizzle.mjs`)
     const db = require('drizzle-orm/node-postgres').drizzle(createPool(poolOptions))
@@ -44,6 +46,7 @@ const stacks = {
     const isStale = ({ cause }) => cause !== undefined && isStaleMessage(cause)
     return { db, fence, plain: (body) => db.transaction(body), query, isStale }
   },
+
   async 'node-knex'() {
     const isMysql = poolOptions.connectionString.startsWith('mysql')
     const { fence } = await import(`${directory}/${isMysql ? 'knex-mysql' : 'knex'}.mjs`)
@@ -85,6 +88,7 @@ async function plainTransaction(pool, body) {
   }
 }
 
+/** Ends the open body, with an error if one is given. Returns the promise of the helper. */
 function leave(error) {
   const { resolve, reject, finished } = open
   open = undefined
@@ -105,10 +109,13 @@ const commands = {
     lockEnd = lock.waitLost()
     return lock.token
   },
+
   lost: () => lockEnd,
+
   async release() {
     await lock.release()
   },
+
   async begin(mode) {
     const run = mode === 'plain' ? stack.plain : (runFenced ??= await stack.fence(stack.db, lock))
     await new Promise((entered, failed) => {
@@ -121,6 +128,7 @@ const commands = {
       finished.catch(failed)
     })
   },
+
   async sql(text) {
     try {
       const [row = {}] = await stack.query(open?.db ?? stack.db, text)
@@ -131,22 +139,27 @@ const commands = {
       throw error
     }
   },
+
   /** Runs a statement until it fails, like a branch of `Promise.all` that outlives the body. */
   repeat(text) {
     const { db } = open
     const next = () => stack.query(db, text).then(next, () => {})
     next()
   },
+
   commit: () => leave(),
+
   /** Knex also lets the body commit. */
   async commit_in_body() {
     await open.db.commit()
     await leave()
   },
+
   rollback: () =>
     leave(rollbackError).catch((error) => {
       if (error !== rollbackError) throw error
     }),
+
   async cancel() {
     await Promise.race([leave(), sleep(100)])
     await lock.release()

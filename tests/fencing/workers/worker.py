@@ -114,6 +114,7 @@ class Django(Blocking):
             database = {"NAME": url.path[1:], **address}
         engine = f"django.db.backends.{url.scheme.replace('sqlite', 'sqlite3')}"
         settings.configure(DATABASES={"default": {"ENGINE": engine, **database}})
+
         self.db = db
         self.fenced = lambda lock: fenced(db.connection, lock)
         self.plain = lambda: db.transaction.atomic()
@@ -134,6 +135,7 @@ def engine_arguments(url, drivers):
 
 
 def session_value(session, statement):
+    """Run a statement in the session's transaction, or else in one of its own."""
     with contextlib.nullcontext() if session.in_transaction() else session.begin():
         result = session.connection().exec_driver_sql(statement)
         return result.scalar() if result.returns_rows else None
@@ -259,6 +261,7 @@ class Worker:
     async def run(self, line):
         if self.cancelled:
             await asyncio.gather(self.cancelled, return_exceptions=True)
+
         command, _, arguments = line.strip().partition(" ")
         try:
             value = await getattr(self, command)(arguments)

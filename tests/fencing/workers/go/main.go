@@ -57,6 +57,7 @@ func must[T any](value T, err error) T {
 	return value
 }
 
+// acquire takes the arguments of the command lock: the keys, the lease and an optional mode.
 func (w *worker) acquire(words []string) (token string, err error) {
 	lease, err := time.ParseDuration(words[1] + "ms")
 	if err != nil {
@@ -66,6 +67,7 @@ func (w *worker) acquire(words []string) (token string, err error) {
 	if len(words) > 2 {
 		options = append(options, fairlock.Shared())
 	}
+
 	w.lock, err = w.client.AcquireAll(context.Background(), strings.Split(words[0], ","), options...)
 	if err != nil {
 		return "", err
@@ -80,6 +82,7 @@ func (w *worker) release() error {
 	return nil
 }
 
+// begin starts a transaction, and returns once its function runs or it has failed.
 func (w *worker) begin(isPlain bool) error {
 	ctx, cancel := context.WithCancel(context.Background())
 	t := &transaction{cancel: cancel, leave: make(chan error), finished: make(chan error, 1)}
@@ -87,6 +90,7 @@ func (w *worker) begin(isPlain bool) error {
 	if isPlain {
 		lock = nil
 	}
+
 	entered := make(chan queryFunc)
 	go func() {
 		defer cancel()
@@ -95,6 +99,7 @@ func (w *worker) begin(isPlain bool) error {
 			return <-t.leave
 		})
 	}()
+
 	select {
 	case t.query = <-entered:
 		w.open = t
@@ -104,6 +109,7 @@ func (w *worker) begin(isPlain bool) error {
 	}
 }
 
+// leave makes the open transaction's function return err.
 func (w *worker) leave(err error) *transaction {
 	t := w.open
 	w.open = nil

@@ -55,6 +55,7 @@ func (s *pgxStack) transact(ctx context.Context, lock *fairlock.Lock, fn func(qu
 	if lock == nil {
 		return pgx.BeginFunc(ctx, s.pool, body)
 	}
+
 	claim := func() (pgxfence.Fenced, error) { return pgxfence.Claim(ctx, s.pool, lock) }
 	if err := s.claimOnce(lock, claim); err != nil {
 		return err
@@ -87,6 +88,7 @@ func (s *gormStack) transact(ctx context.Context, lock *fairlock.Lock, fn func(q
 	if lock == nil {
 		return s.db.WithContext(ctx).Transaction(body)
 	}
+
 	claim := func() (gormfence.Fenced, error) { return gormfence.Claim(ctx, s.db, lock) }
 	if err := s.claimOnce(lock, claim); err != nil {
 		return err

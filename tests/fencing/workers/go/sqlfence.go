@@ -33,6 +33,7 @@ func openSQL(address string) sqlStack {
 	return sqlStack{db, dialect}
 }
 
+// scan returns the first column of a row, or the empty string if there is no row.
 func scan(row interface{ Scan(...any) error }) (value string, err error) {
 	if err := row.Scan(&value); !errors.Is(err, sql.ErrNoRows) {
 		return value, err
@@ -49,6 +50,7 @@ func (s sqlStack) transact(ctx context.Context, lock *fairlock.Lock, fn func(que
 	if lock != nil {
 		return s.dialect.Do(ctx, s.db, lock, nil, body)
 	}
+
 	tx, err := s.db.BeginTx(ctx, nil)
 	if err != nil {
 		return err

@@ -46,6 +46,7 @@ func setUp(t *testing.T) *fixture {
 	return f
 }
 
+// setUpOnly is like setUp, but skips the test on databases of other dialects.
 func setUpOnly(t *testing.T, dialect sqlfence.Dialect) *fixture {
 	f := setUp(t)
 	if f.dialect != dialect {
@@ -76,6 +77,7 @@ func TestCancellationAndPanicRollBackAndRestoreTheLimit(t *testing.T) {
 		state = "SELECT concat(count(*), ' ', @@SESSION.wait_timeout) FROM ledger"
 	}
 	before := f.sql(state)
+
 	for want, interrupt := range map[any]func(cancel func()){
 		context.Canceled: func(cancel func()) { cancel() },
 		"panic":          func(func()) { panic("panic") },
@@ -103,6 +105,7 @@ func TestCancellationAndPanicRollBackAndRestoreTheLimit(t *testing.T) {
 func TestFailedResetDiscardsTheConnection(t *testing.T) {
 	f := setUpOnly(t, sqlfence.MySQL)
 	err := f.do(func(ctx context.Context, tx *sql.Tx) error {
+		// The helper restores autocommit from this variable, and 7 is not a valid value.
 		_, err := tx.ExecContext(ctx, "SET @fairlock_autocommit = 7")
 		return err
 	})
@@ -142,12 +145,14 @@ func TestCancellationEndsTheWaitForASilentServer(t *testing.T) {
 	if !isMySQL {
 		t.Skip("needs MySQL")
 	}
+
 	for _, statement := range []string{"START TRANSACTION", "ROLLBACK", "SET SESSION"} {
 		// The name is sent as the namespace, so it must not match.
 		t.Run(strings.ToLower(statement), func(t *testing.T) {
 			f := setUp(t)
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
+
 			config := mysql.NewConfig()
 			config.User = "root"
 			config.Addr, config.DBName, _ = strings.Cut(address, "/")
@@ -162,9 +167,11 @@ func TestCancellationEndsTheWaitForASilentServer(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			fail := func(context.Context, *sql.Tx) error { return errRollback }
 			finished := make(chan error, 1)
 			go func() { finished <- f.dialect.Do(ctx, sql.OpenDB(connector), f.lock, nil, fail) }()
+
 			select {
 			case err := <-finished:
 				if ctx.Err() == nil {
@@ -187,10 +194,13 @@ func TestStaleTokenEndsALeadershipAndKeepsTheConnection(t *testing.T) {
 		f.sql(fmt.Sprint("UPDATE fairlock_fence SET token = token + 1 WHERE token = ", lock.Token()))
 		return f.dialect.Do(ctx, f.db, lock, nil, nothing)
 	}
+
 	err := f.client.Election("leader").Lead(t.Context(), "name", lead)
 	if !errors.Is(err, fairlock.ErrStaleToken) || !errors.Is(err, fairlock.ErrLockLost) {
 		t.Errorf("got %v, want a stale token and a loss", err)
 	}
+
+	// Only the original connection has the temporary table.
 	f.sql("SELECT count(*) FROM same_connection")
 }
 
@@ -199,8 +209,10 @@ func TestStaleTokenNamesTheKey(t *testing.T) {
 	if err := f.do(nothing); err != nil {
 		t.Fatal(err)
 	}
+
 	token, _ := f.lock.TokenFor("b")
 	f.sql(fmt.Sprint("UPDATE fairlock_fence SET token = token + 1 WHERE token = ", token))
+
 	err := f.do(nothing)
 	if stale, ok := errors.AsType[*fairlock.Error](err); !ok || stale.Key != "b" {
 		t.Errorf("got %#v", err)
@@ -213,11 +225,13 @@ func TestNestedCallAndReleasedLockAreRefused(t *testing.T) {
 	defer otherDB.Close()
 	otherLock := must(f.client.Acquire(t.Context(), "c"))
 	defer otherLock.Release(t.Context())
+
 	nest := func(db *sql.DB, lock *fairlock.Lock) error {
 		return f.do(func(ctx context.Context, _ *sql.Tx) error {
 			return f.dialect.Do(ctx, db, lock, nil, nothing)
 		})
 	}
+
 	sameDB, sameLock := nest(f.db, otherLock), nest(otherDB, f.lock)
 	f.release()
 	for _, err := range []error{sameDB, sameLock, f.do(nothing)} {
@@ -234,6 +248,7 @@ func TestContextThatOutlivesItsTransactionIsNotNested(t *testing.T) {
 		later = context.WithoutCancel(ctx)
 		return nil
 	})
+
 	if err := errors.Join(err, f.dialect.Do(later, f.db, f.lock, nil, nothing)); err != nil {
 		t.Error(err)
 	}
@@ -262,11 +277,13 @@ func TestEachDatabaseIsClaimedWithoutPreparing(t *testing.T) {
 	defer other.Close()
 	other.SetMaxOpenConns(1)
 	must(other.Exec(must(f.lock.FenceSQL(fairlock.PostgreSQL)).Table))
+
 	for _, db := range []*sql.DB{f.db, other} {
 		if err := f.dialect.Do(t.Context(), db, f.lock, nil, nothing); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	query := "SELECT statement FROM pg_prepared_statements WHERE statement ~ 'fairlock[_]fence'"
 	if statement := must(scan(other.QueryRow(query))); statement != "" {
 		t.Errorf("pgx has prepared %s", statement)
@@ -280,12 +297,14 @@ func TestGORMModelMatchesTheTable(t *testing.T) {
 	if err := db.AutoMigrate(&gormfence.FairlockFence{}); err != nil {
 		t.Fatal(err)
 	}
+
 	columns := `SELECT string_agg(concat_ws(' ', column_name, data_type, is_nullable, column_default),
 		', ' ORDER BY column_name) FROM information_schema.columns
 		WHERE table_name = 'fairlock_fence' AND table_schema = `
 	if got, want := f.sql(columns+"'models'"), f.sql(columns+"'public'"); got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
+
 	// The claim needs the primary key. Unlike the worker, this test runs without PrepareStmt.
 	fenced, err := gormfence.Claim(t.Context(), db, f.lock)
 	if err == nil {
@@ -323,6 +342,7 @@ func TestAccountsExampleReportsWhetherItCommitted(t *testing.T) {
 	f.sql("CREATE TEMPORARY TABLE accounts AS SELECT 1 AS id, 100 AS balance")
 	loseLock := func() { must(f.client.ForceRelease(t.Context(), "account:1")) }
 	overtake := func() { f.sql("UPDATE fairlock_fence SET token = token + 1") }
+
 	for _, step := range []struct {
 		meanwhile func()
 		err       error

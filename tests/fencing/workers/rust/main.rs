@@ -76,6 +76,7 @@ async fn main() -> Result<()> {
         fence: None,
         transaction: None,
     };
+
     println!("ready");
     for line in std::io::stdin().lines() {
         match worker.run(&line?).await.map_err(|error| error.to_string()) {
