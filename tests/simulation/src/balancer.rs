@@ -31,6 +31,7 @@ pub(crate) enum Advertised {
     Forbidden,
 }
 
+/// Chooses the node for each dial of a client.
 #[derive(Clone, Debug)]
 pub(crate) struct Balancer {
     kind: Kind,
@@ -96,6 +97,7 @@ impl Balancer {
             hosts.rotate_left(rotation.checked_rem(self.backends.len())?);
             return hosts.into_iter().find(|host| network.is_listening(*host));
         }
+
         if self.kind == Kind::Proxy {
             hosts.retain(|host| network.is_listening(*host));
         }

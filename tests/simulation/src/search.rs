@@ -38,6 +38,7 @@ pub fn run_seeds(
     let seeds = Mutex::new(seeds);
     let report = Mutex::new(Report::default());
     let next_seed = || seeds.lock().expect("not poisoned").next();
+
     let work = || {
         while let Some(seed) = next_seed() {
             let run = run_seed(mode, faults, seed);

@@ -17,6 +17,7 @@ pub(crate) fn enter(now: Micros, host: Host) {
     CURRENT.set((now, host));
 }
 
+/// Starts each line with the simulated time and the current host.
 struct Stamp;
 
 impl FormatTime for Stamp {

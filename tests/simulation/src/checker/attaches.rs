@@ -27,6 +27,7 @@ impl Detached {
     }
 }
 
+/// The attaches of the run, by the token that they replace.
 #[derive(Default)]
 pub(super) struct Attaches(BTreeMap<Token, Detached>);
 

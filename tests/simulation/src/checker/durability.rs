@@ -29,6 +29,7 @@ enum Status {
     InDoubt,
 }
 
+/// What is known about the copies of one grant.
 struct Grant {
     sent_at: Micros,
     /// When a node last proved that it had the grant.
@@ -232,12 +233,14 @@ impl Durability {
         self.grants.remove(&token);
     }
 
+    /// Removes the copies that a fault destroys, and ends the guarantees that depended on them.
     pub(super) fn fault(&mut self, now: Micros, event: FaultEvent, model: &Model) {
         for (token, grant) in &mut self.grants {
             let mut exit = |node: usize, crash| {
                 grant.copies[node] &=
                     model.journal_survives(now, node, crash, grant.fsynced_by == Some(node));
             };
+
             match event {
                 FaultEvent::Stopped(node) => exit(node, Crash::Kill),
                 FaultEvent::Crashed(node, crash) => {
@@ -262,12 +265,14 @@ impl Durability {
         }
     }
 
+    /// Counts every running node as having a copy, once a settled cluster has had time to replicate.
     pub(super) fn tick(&mut self, now: Micros, model: &Model) {
         for (token, grant) in &mut self.grants {
             if !model.is_settled() {
                 grant.reassess(now, *token, model);
                 continue;
             }
+
             if now >= grant.confirmed_at + model.replication_lag() {
                 for (has_copy, node) in grant.copies.iter_mut().zip(model.nodes()) {
                     *has_copy |= node.running;

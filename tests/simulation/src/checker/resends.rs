@@ -4,6 +4,7 @@ use crate::time::{Micros, SECOND};
 use fairlock_protocol::{Request, Token};
 use std::collections::BTreeMap;
 
+/// The limit for a release, a cancellation or an observation.
 const MAX_PER_SECOND: u32 = 60;
 /// The renewal of a very short lease is resent every 25 ms (Leases 7), and each may follow a
 /// redirect. Concurrent renewals of one lock for the same duration also count as one request.
@@ -59,6 +60,7 @@ impl Resends {
     }
 }
 
+/// Returns the identity of a complete request, unless its kind is not counted.
 fn identify(line: &[u8]) -> Option<Identity> {
     match Request::parse(line.strip_suffix(b"\n")?).ok()? {
         Request::Acquire { tag, .. } | Request::Attach { tag, .. } => {

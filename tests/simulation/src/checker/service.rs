@@ -18,6 +18,7 @@ const MIN_SILENCE: Micros = 750 * MS;
 /// How long a slow path may delay a message: until a silent connection is replaced (Clients 4).
 const SLOW_PATH_DELAY: Micros = 16 * SECOND;
 
+/// The service that one client has had.
 #[derive(Clone, Default)]
 struct Client {
     /// The start of the current outage.

@@ -23,6 +23,7 @@ struct Process {
     lost_term_file: bool,
 }
 
+/// The latest extension of a grant.
 #[derive(Default)]
 struct Lease {
     /// The latest expiry that a renewal has set, or else when the acquire was read.
@@ -85,6 +86,7 @@ impl Survivors {
         if position == process.recovered {
             return;
         }
+
         let is_own_term = usize::from(position.node) == node;
         let lost_term_file = process.lost_term_file;
 

@@ -39,6 +39,7 @@ impl Tokens {
         }
     }
 
+    /// Records which guarantees of order and uniqueness a fault ends.
     pub(super) fn fault(&mut self, now: Micros, event: FaultEvent, model: &Model) {
         if !Self::terms_are_shared(now, model) {
             self.floor.cluster = None;
@@ -53,6 +54,7 @@ impl Tokens {
             FaultEvent::WallClockStepped(node) => (node, 0),
             _ => return,
         };
+
         let term = self.floor.by_node[node].map_or(0, term_of);
         if self.lost_term_file[node] && wall <= term {
             self.reusable_term[node] = term;
@@ -63,6 +65,7 @@ impl Tokens {
         self.requests.entry(id).or_insert((now, self.floor));
     }
 
+    /// Records the owner of a token, and checks that it had no other.
     pub(super) fn check_unique(
         &mut self,
         id: AcquireId,
@@ -81,6 +84,7 @@ impl Tokens {
         }
     }
 
+    /// Raises the floors, and checks the token against those that applied when its request was read.
     pub(super) fn check_order(
         &mut self,
         now: Micros,

@@ -1,5 +1,5 @@
 //! Faults behind a load balancer. The checkers excuse any client whose route is broken, so each
-//! fault has an expectation of its own (Clients 4 and 16).
+//! fault has a time limit of its own (Clients 4 and 16). The README lists the limits.
 
 use super::{GRANT_TIME, Nemesis, Result, all_hold_free_keys};
 use crate::coverage::Case;
@@ -41,6 +41,7 @@ impl Nemesis<'_> {
                         self.world.inject(Fault::Elect((active + 1) % self.nodes));
                     }
                 }
+
                 self.await_successor(active)?;
                 self.expect_grants(3 * SECOND, "after its node froze")?;
                 self.world.hit(Case::ServedAfterFreeze);
@@ -61,6 +62,8 @@ impl Nemesis<'_> {
         self.world.run_for(12 * SECOND)
     }
 
+    /// Isolates the active node from its peers, and checks that a reset moves no client to the other
+    /// side.
     fn reset_during_split_brain(&mut self, active: usize) -> Result {
         let peers = (0..self.nodes).filter(|node| *node != active);
         for peer in peers.map(Host::Node) {

@@ -43,6 +43,7 @@ impl Nemesis<'_> {
         let firewall = self.firewall();
         self.block(&dials, firewall);
         self.world.inject(Fault::Start(closed));
+
         // The wait for the peers may end before or after the next fault.
         let waited = self.rng.u64(..self.longest_discovery());
         self.expect_not_serving(closed, waited)?;
@@ -93,11 +94,13 @@ impl Nemesis<'_> {
             1 => self.dials_from(node),
             _ => self.random_dials(),
         };
+
         if one_in(&mut self.rng, 5) {
             self.heal_behind_firewall(&dials)?;
         } else {
             self.install_firewall(&dials);
         }
+
         self.wait_scaled(0..6 * SECOND)?;
 
         for _ in 0..self.rng.u8(..3) {
@@ -185,6 +188,7 @@ impl Nemesis<'_> {
         }
     }
 
+    /// Restarts or pauses nodes, requests a handoff, or breaks a connection.
     fn operate_with_blocked_dials(&mut self) -> Result {
         let node = self.target();
         let roll = self.rng.u8(..10);

@@ -29,6 +29,7 @@ const GRANT_TIME: Micros = 15 * SECOND;
 /// from the fsyncs of its start.
 const RESTART_TIME: Micros = 10 * SECOND;
 
+/// The pause of a single node that its clients must tolerate like a slow path.
 /// The slow paths of an episode that also cuts them for a while.
 const PATHS_WITH_GAPS: &[Path] = &[path(0, 0, 0), path(300, 0, 0), path(300, 900, 0)];
 /// The slow paths of any other episode.
@@ -278,6 +279,7 @@ impl<'a> Nemesis<'a> {
         }
     }
 
+    /// Starts, stops, crashes, reboots or overloads a node, or requests a handoff.
     fn ordinary_operation(&mut self) -> Result {
         let node = self.target();
         let roll = self.rng.u8(..16);
@@ -316,6 +318,7 @@ impl<'a> Nemesis<'a> {
         Ok(())
     }
 
+    /// Injects one fault. While a node is down, it is usually started again.
     fn single_fault(&mut self) -> Result {
         let node = self.target();
         let stopped = self.stopped_node();
@@ -403,20 +406,25 @@ impl<'a> Nemesis<'a> {
         let ascending = self.rng.bool();
 
         // Keep only the links that heal before `meanwhile` runs.
+        // `max_gap` limits the wait before each of them, and `last_gap` the wait before the rest.
         let mut max_gap = 1;
         let mut last_gap = 0..2500 * MS;
         let serving: Vec<_> = self.world.serving().into_iter().map(Host::Node).collect();
         match self.rng.u8(..4) {
+            // The active nodes meet only through a standby at first.
             3 if serving.len() > 1 && self.nodes > serving.len() => {
                 self.world.hit(Case::RivalsBridged);
                 links.retain(|(from, to)| !(serving.contains(from) && serving.contains(to)));
                 last_gap = 0..12 * SECOND;
             }
+            // All links heal at once.
             0 => {
                 self.world.inject(Fault::Heal);
                 links.clear();
             }
+            // One direction heals first.
             1 => links.retain(|(from, to)| (from < to) == ascending),
+            // Some links heal one at a time, within 3 s in total.
             _ => {
                 links.truncate(self.rng.usize(..=links.len()));
                 max_gap = 3 * SECOND / (links.len() as u64 + 1);
@@ -485,6 +493,7 @@ impl<'a> Nemesis<'a> {
         Ok(())
     }
 
+    /// Injects one fault into a partitioned or merging cluster.
     fn disrupt(&mut self) -> Result {
         let node = self.target();
         let roll = self.rng.u8(..12);
@@ -664,10 +673,12 @@ impl<'a> Nemesis<'a> {
         Ok(())
     }
 
+    /// Injects any fault or repair, whatever state the cluster is in.
     fn any_fault(&mut self) -> Result {
         let node = self.target();
         let stopped = self.stopped_node();
         let rng = &mut self.rng;
+
         let client = Host::Client(rng.usize(..self.world.plan().clients));
         let other = Host::Node(rng.usize(..self.nodes));
         let mut link = [Host::Node(node), pick(rng, &[client, other])];
@@ -751,6 +762,7 @@ impl<'a> Nemesis<'a> {
             }
         }
 
+        // The partition affects either no clients or all of them.
         let clients = pick(&mut self.rng, &[0, self.world.plan().clients]);
         for client in (0..clients).map(Host::Client) {
             let symmetric = self.rng.bool();
@@ -830,7 +842,7 @@ impl<'a> Nemesis<'a> {
         }
     }
 
-    /// Waits until all guarantees apply again.
+    /// Waits until all guarantees apply again, but only for a limited time.
     fn settle(&mut self) -> Result {
         let start = self.world.now();
         let limit = match self.world.plan().profile {

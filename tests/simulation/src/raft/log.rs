@@ -7,6 +7,7 @@ use fairlock_engine::locks::{LockTable, SnapshotCursor, SnapshotLoader};
 use fairlock_engine::raft::RaftEvent;
 use fairlock_engine::time::Time;
 
+/// Small, so that snapshots have several chunks.
 const CHUNK_BYTES: usize = 512;
 
 /// What consensus has decided. There is only one, so the model cannot disagree with itself.
@@ -168,6 +169,7 @@ impl LogCopy {
         times.zip(log.batches[from..self.applied].iter().cloned())
     }
 
+    /// Builds a table from the snapshot and the applied batches.
     fn restore(&self, log: &Log) -> LockTable {
         let mut loader = SnapshotLoader::default();
         for chunk in &self.snapshot {
@@ -175,6 +177,7 @@ impl LogCopy {
                 .load_chunk(self.snapshot_time, 0, chunk)
                 .expect("a valid snapshot");
         }
+
         for (index, (time, data)) in (1..).zip(self.batches(log, self.snapshot_index)) {
             loader.apply(time, index, &data).expect("a valid batch");
         }

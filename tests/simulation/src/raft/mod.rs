@@ -82,6 +82,7 @@ impl RaftModel {
         Some(self.log.replay(copy.delivered()?))
     }
 
+    /// Applies a fault or a repair to the replicas.
     pub(crate) fn fault(&mut self, now: Micros, event: FaultEvent) {
         if self.replicas.is_empty() {
             return;
@@ -90,10 +91,13 @@ impl RaftModel {
         self.now = now;
         match event {
             FaultEvent::Started { node, .. } => {
+                // In half of the starts, the wall clock has jumped ahead.
                 let distance = self.rng.u64(..2 * SECOND);
                 let clock_step = if self.rng.bool() { distance } else { 0 };
                 self.replicas[node].copy.restart(clock_step);
+
                 self.follow(node, None);
+                // A new cluster holds its first election early.
                 if now == 0 {
                     self.replicas[node].thread.timer = self.rng.u64(..300 * MS);
                 }
@@ -199,6 +203,7 @@ impl RaftModel {
             .unwrap_or((NEVER, 0))
     }
 
+    /// Runs the Raft thread of `node`.
     pub(crate) fn step(&mut self, now: Micros, network: &Network, node: usize) {
         self.now = now;
         // This comes first, so a leader that was paused can learn of a commit after its deposal.
@@ -309,6 +314,7 @@ impl RaftModel {
         self.send(node, RaftEvent::HandoffEnded(result));
     }
 
+    /// Sends an entry to the followers.
     fn start_write(&mut self, network: &Network, node: usize) {
         let due = self.now + self.delay(network, node) + self.replicas[node].fsync_time;
         let thread = &mut self.replicas[node].thread;
@@ -346,6 +352,7 @@ impl RaftModel {
         let replica = &mut self.replicas[node];
         replica.thread.write = None;
         replica.copy.apply_until(replica.time(self.now), index);
+
         if phase == Phase::Beginning {
             replica.thread.phase = Phase::Leading(epoch);
             replica.thread.requested = None;
@@ -400,6 +407,7 @@ impl RaftModel {
         acknowledgements >= self.plan.quorum()
     }
 
+    /// Brings a follower's copy of the log up to that of the leader.
     fn catch_up(&mut self, follower: usize, leader: usize) {
         let [to, from] = self
             .replicas
@@ -426,6 +434,7 @@ impl RaftModel {
             .filter(|peer| forced || self.view(*peer).leader.is_none())
             .collect();
         self.rng.shuffle(&mut voters);
+        // The candidate votes for itself.
         voters.truncate(self.plan.quorum() - 1);
         if voters.len() + 1 < self.plan.quorum() || (leaving && !forced) {
             return;
@@ -483,6 +492,7 @@ impl RaftModel {
         })
     }
 
+    /// Steps down, and asks `successor` to start an election if it is reachable.
     fn transfer(&mut self, network: &Network, node: usize, successor: usize) {
         self.follow(node, None);
         if self.extra_delay(network, node, successor).is_some() {
@@ -517,6 +527,7 @@ impl RaftModel {
         }
     }
 
+    /// Returns what `node` currently believes about the cluster.
     fn view(&self, node: usize) -> View {
         let Replica { term, thread, .. } = &self.replicas[node];
         let followers = thread.peers.unwrap_or_default().map(|progress| {

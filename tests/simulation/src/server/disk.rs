@@ -44,6 +44,7 @@ impl Disk {
         has_changed
     }
 
+    /// Replaces the contents. A fault of the disk remains.
     pub(super) fn replace(&mut self, replacement: Replacement) {
         self.contents = match replacement {
             Replacement::Empty => MemoryDisk::default(),

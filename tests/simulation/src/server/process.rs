@@ -13,6 +13,7 @@ use fairlock_engine::{Input, Node, Output, SocketId};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+/// A node that produces more outputs than this in one step is in an endless loop.
 const MAX_OUTPUTS_PER_STEP: usize = 100_000;
 
 /// How a process has ended.
@@ -21,6 +22,7 @@ pub(super) enum Exit {
     Crashed(Crash),
 }
 
+/// A connection of the node.
 struct Stream {
     id: SocketId,
     dialing: bool,
@@ -123,6 +125,7 @@ impl Process {
                 return Ok(());
             };
 
+            // A pending crash counts down the outputs, and tears the one at which it happens.
             match &mut self.crash {
                 Some((crash, 0)) => {
                     if let Output::Disk(job) = output {
@@ -134,6 +137,7 @@ impl Process {
                 Some((_, outputs)) => *outputs -= 1,
                 None => {}
             }
+
             self.execute(cx, now, disk, output)?;
         }
         panic!("node {} never runs out of outputs", self.index);
@@ -174,16 +178,19 @@ impl Process {
                 let socket = cx.network.connect(cx.now, host, resolve(&address));
                 self.register(socket, Stream::dialing(id));
             }
+
             Output::Disk(job) => {
                 cx.coverage.add(Case::Compaction, self.is_compaction(&job));
                 if let Some(completion) = disk.submit(cx, job) {
                     self.node.handle(now, Input::Disk(completion));
                 }
             }
+
             Output::CheckPassword(_) => unreachable!("no user has a password hash"),
             Output::Raft(request) => cx.raft.submit(cx.now, &cx.network, self.index, request),
             Output::RaftPeer(_) => unreachable!("the model of the log has no connections"),
             Output::RaftSecret { .. } | Output::Free(_) => {}
+
             Output::StopListening => cx.network.stop_listening(host),
             Output::Stopped => return Err(Exit::Stopped),
             Output::Fatal(error) => {
@@ -200,6 +207,7 @@ impl Process {
         }
     }
 
+    /// Accepts the connection if it is new, and feeds the node as much as it can read.
     fn read(&mut self, cx: &mut Context, now: Now, socket: Socket) {
         if !self.streams.contains_key(&socket) && cx.network.read(socket) == Some(Packet::Syn) {
             let address = SocketAddr::from(([10, 0, 0, 1], 1));
@@ -267,6 +275,7 @@ impl Process {
         self.streams.insert(socket, stream);
     }
 
+    /// Closes a socket, and notifies the node with `report`.
     fn close(&mut self, cx: &mut Context, now: Now, id: SocketId, report: Input<'_>) {
         if let Some(socket) = self.sockets.remove(&id) {
             self.streams.remove(&socket);
