@@ -98,14 +98,18 @@ static void *wait_with_token(void *lock)
 {
     fairlock_lock *none;
     fairlock_use_cancel_token(token);
-    CHECK_STATUS(FAIRLOCK_CANCELLED, lock != NULL ? fairlock_lock_wait_lost(lock, 0, NULL)
-                                                  : fairlock_acquire(client, KEY("k"), NULL, &none));
+    if (lock != NULL)
+        CHECK_STATUS(FAIRLOCK_CANCELLED, fairlock_lock_wait_lost(lock, 0, NULL));
+    else
+        CHECK_STATUS(FAIRLOCK_CANCELLED, fairlock_acquire(client, KEY("k"), NULL, &none));
     return NULL;
 }
 
 static void unexpected(void *data, fairlock_status status, fairlock_lock *lock)
 {
-    (void)data, (void)status, (void)lock;
+    (void)data;
+    (void)status;
+    (void)lock;
     CHECK(!"unexpected callback");
 }
 
@@ -122,17 +126,22 @@ static void freeing_a_token_deselects_it(void)
 static void token_affects_only_its_threads(void)
 {
     fairlock_server *server = start_server();
-    fairlock_lock *lock, *none;
-    pthread_t threads[3];
+    fairlock_lock *lock;
+    fairlock_lock *none;
+    enum { THREADS = 3 };
+    pthread_t threads[THREADS];
 
     client = open_client(server);
     token = fairlock_cancel_token_new();
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
-    for (int i = 0; i < 3; i++)
+
+    /* The first thread waits for a loss, and the others queue for the key. */
+    for (int i = 0; i < THREADS; i++)
         pthread_create(&threads[i], NULL, wait_with_token, i == 0 ? lock : NULL);
-    wait_for_queue(client, KEY("k"), 2);
+    wait_for_queue(client, KEY("k"), THREADS - 1);
+
     OK(fairlock_cancel(token));
-    for (int i = 0; i < 3; i++)
+    for (int i = 0; i < THREADS; i++)
         pthread_join(threads[i], NULL);
     wait_for_queue(client, KEY("k"), 0);
 
@@ -183,8 +192,10 @@ static void *use_library_while_cancelled(void *finished)
 
     /* The library's fork handler closes descriptors. */
     pid_t child = fork();
-    if (child == 0)
-        execlp("true", "true", (char *)NULL), _exit(1);
+    if (child == 0) {
+        execlp("true", "true", (char *)NULL);
+        _exit(1);
+    }
 
     /* Releasing the last handle waits for the background threads. */
     OK(fairlock_acquire(client, KEY("d"), NULL, &lock));
@@ -208,8 +219,10 @@ static void pthread_cancel_is_postponed(void)
     pthread_create(&thread, NULL, use_library_while_cancelled, &child);
     pthread_join(thread, &result);
 
-    CHECK(result == PTHREAD_CANCELED && child > 0);
-    CHECK(waitpid(child, &status, 0) == child && status == 0);
+    CHECK(result == PTHREAD_CANCELED);
+    CHECK(child > 0);
+    CHECK(waitpid(child, &status, 0) == child);
+    CHECK(status == 0);
 }
 
 int main(int argc, char **argv)

@@ -11,7 +11,8 @@ static void wait_timeout(void)
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-    fairlock_lock *lock, *none = (fairlock_lock *)client;
+    fairlock_lock *lock;
+    fairlock_lock *none = (fairlock_lock *)client; /* Not NULL, so that the call must reset it. */
 
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
 
@@ -24,7 +25,8 @@ static void wait_timeout(void)
     CHECK_STR("", fairlock_last_code());
 
     OK(fairlock_release(lock));
-    CHECK(queue_length(client, KEY("k")) == 0 && is_free(client, KEY("k")));
+    CHECK(queue_length(client, KEY("k")) == 0);
+    CHECK(is_free(client, KEY("k")));
 
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
@@ -96,7 +98,7 @@ static void wrong_secret(void)
 
     OK(fairlock_server_start(NULL, settings, &server));
     options.secret = "right";
-    options.connect_timeout_ms = TIMEOUT_SECONDS * 1000;
+    options.connect_timeout_ms = TIMEOUT_MS;
     OK(fairlock_client_open(fairlock_server_address(server), &options, &client));
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     OK(fairlock_release(lock));
@@ -157,7 +159,8 @@ static void *closed_while_waiting(void *client)
 static void closed(void)
 {
     fairlock_server *server = start_server();
-    fairlock_client *client = open_client(server), *holder = open_client(server);
+    fairlock_client *client = open_client(server);
+    fairlock_client *holder = open_client(server);
     fairlock_lock *lock;
     pthread_t thread;
 
@@ -176,7 +179,8 @@ static void closed(void)
 
 static void server_error(void)
 {
-    fairlock_server *server = start_server(), *second = server;
+    fairlock_server *server = start_server();
+    fairlock_server *second = server; /* Not NULL, so that the call must reset it. */
 
     CHECK_STATUS(FAIRLOCK_SERVER_ERROR,
                  fairlock_server_start(fairlock_server_address(server), NULL, &second));
@@ -213,7 +217,7 @@ static void server_settings(void)
     OK(fairlock_server_start(NULL, short_lease, &server));
     client = open_client(server);
 
-    options.lease_ms = 61000;
+    options.lease_ms = 61000; /* `max_lease` is in seconds. */
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("k"), &options, &lock));
     options.lease_ms = 60000;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
@@ -225,25 +229,31 @@ static void server_settings(void)
 
 static void unexpected_acquire(void *data, fairlock_status status, fairlock_lock *lock)
 {
-    (void)data, (void)status, (void)lock;
+    (void)data;
+    (void)status;
+    (void)lock;
     CHECK(!"unexpected callback");
 }
 
 static void unexpected_done(void *data, fairlock_status status)
 {
-    (void)data, (void)status;
+    (void)data;
+    (void)status;
     CHECK(!"unexpected callback");
 }
 
 #define INVALID(call) CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, call)
+#define MAX_ROWS 100000
 
 static void null_arguments(void)
 {
     fairlock_server *server = start_server();
-    fairlock_client *client = open_client(server), *no_client = client;
-    fairlock_lock *lock, *none;
+    fairlock_client *client = open_client(server);
+    fairlock_client *no_client = client;
+    fairlock_lock *lock;
+    fairlock_lock *none;
     fairlock_result *result;
-    size_t length = 99;
+    size_t length = 99; /* Not 0, so that a call must reset it. */
     OK(fairlock_acquire(client, KEY("held"), NULL, &lock));
 
     INVALID(fairlock_client_open("127.0.0.1:1", NULL, NULL));
@@ -268,7 +278,8 @@ static void null_arguments(void)
     INVALID(fairlock_cancel(NULL));
     fairlock_cancel_token_free(NULL);
 
-    CHECK(fairlock_lock_key(NULL, &length) == NULL && length == 0);
+    CHECK(fairlock_lock_key(NULL, &length) == NULL);
+    CHECK(length == 0);
     CHECK(fairlock_lock_key(NULL, NULL) == NULL);
     CHECK(fairlock_lock_token(NULL) == 0);
     CHECK(fairlock_lock_lease_ms(NULL) == 0);
@@ -296,7 +307,7 @@ static void null_arguments(void)
     INVALID(fairlock_locks(NULL, NULL, 0, NULL, 0, 1, &result));
     INVALID(fairlock_locks(client, NULL, 1, NULL, 0, 1, &result));
     INVALID(fairlock_locks(client, NULL, 0, NULL, 0, 1, NULL));
-    INVALID(fairlock_locks(client, NULL, 0, NULL, 0, 100001, &result));
+    INVALID(fairlock_locks(client, NULL, 0, NULL, 0, MAX_ROWS + 1, &result));
     INVALID(fairlock_client_status(NULL, &result));
     INVALID(fairlock_client_status(client, NULL));
 
@@ -309,7 +320,8 @@ static void null_arguments(void)
 
     OK(fairlock_locks(client, NULL, 0, NULL, 0, 10, &result));
     CHECK(fairlock_result_next(result, NULL) == NULL);
-    CHECK(fairlock_result_next(result, &length) == NULL && length == 0);
+    CHECK(fairlock_result_next(result, &length) == NULL);
+    CHECK(length == 0);
     fairlock_result_free(result);
     fairlock_result_free(NULL);
 
@@ -331,50 +343,62 @@ static void null_arguments(void)
     OK(fairlock_server_stop(server));
 }
 
-static void invalid_options(void)
+static void check_invalid_keys(fairlock_client *client)
 {
-    fairlock_server *server = start_server();
-    fairlock_client *client = open_client(server), *none;
-    const char *address = fairlock_server_address(server);
     fairlock_lock *lock;
-    char too_long[513];
+    char too_long[MAX_KEY_BYTES + 1];
     memset(too_long, 'x', sizeof too_long);
 
     INVALID(fairlock_acquire(client, "", 0, NULL, &lock));
     INVALID(fairlock_acquire(client, too_long, sizeof too_long, NULL, &lock));
     INVALID(fairlock_acquire(client, "k", SIZE_MAX - 1, NULL, &lock));
+}
 
+static void check_invalid_durations(fairlock_client *client)
+{
     static const struct {
-        uint64_t lease_ms, wait_ms, max_hold_ms;
+        uint64_t lease_ms;
+        uint64_t wait_ms;
+        uint64_t max_hold_ms;
         int keep_alive;
+        const char *message;
     } invalid[] = {
-        {UINT64_MAX, 0, 0, 0},
-        {999, 0, 0, 1},
-        {30000, UINT64_MAX, 0, 0},
-        {30000, 31536000001u, 0, 0},
-        {30000, 0, UINT64_MAX, 0},
-        {30000, 0, 1000, 0},
+        {.lease_ms = UINT64_MAX,
+         .message = "lease_ms must be between 1 ms and 1 year, got 18446744073709551615"},
+        {.lease_ms = 999,
+         .keep_alive = 1,
+         .message = "lease_ms must be at least 1 s with keep_alive, got 999"},
+        {.lease_ms = 30000,
+         .wait_ms = UINT64_MAX,
+         .message = "wait_ms must be 0 (no limit) or between 1 ms and 1 year, "
+                    "got 18446744073709551615"},
+        {.lease_ms = 30000,
+         .wait_ms = 31536000001u,
+         .message = "wait_ms must be 0 (no limit) or between 1 ms and 1 year, got 31536000001"},
+        {.lease_ms = 30000,
+         .max_hold_ms = UINT64_MAX,
+         .message = "max_hold_ms must be between 1 ms and 1 year, got 18446744073709551615"},
+        {.lease_ms = 30000, .max_hold_ms = 1000, .message = "max_hold requires keep_alive"},
     };
-    static const char *const messages[] = {
-        "lease_ms must be between 1 ms and 1 year, got 18446744073709551615",
-        "lease_ms must be at least 1 s with keep_alive, got 999",
-        "wait_ms must be 0 (no limit) or between 1 ms and 1 year, got 18446744073709551615",
-        "wait_ms must be 0 (no limit) or between 1 ms and 1 year, got 31536000001",
-        "max_hold_ms must be between 1 ms and 1 year, got 18446744073709551615",
-        "max_hold requires keep_alive",
-    };
+
     for (size_t i = 0; i < sizeof invalid / sizeof *invalid; i++) {
         fairlock_options options = FAIRLOCK_OPTIONS_INIT;
         options.lease_ms = invalid[i].lease_ms;
         options.wait_ms = invalid[i].wait_ms;
         options.max_hold_ms = invalid[i].max_hold_ms;
         options.keep_alive = invalid[i].keep_alive;
-        INVALID(fairlock_acquire(client, KEY("k"), &options, &lock));
-        CHECK_STR(messages[i], fairlock_last_error());
-        CHECK(lock == NULL && strlen(fairlock_last_error()) > 0);
-    }
 
-    /* A zeroed struct, then a struct from a newer header. */
+        fairlock_lock *lock;
+        INVALID(fairlock_acquire(client, KEY("k"), &options, &lock));
+        CHECK_STR(invalid[i].message, fairlock_last_error());
+        CHECK(lock == NULL);
+        CHECK(strlen(fairlock_last_error()) > 0);
+    }
+}
+
+static void check_struct_sizes(fairlock_client *client)
+{
+    fairlock_lock *lock;
     fairlock_options zero;
     memset(&zero, 0, sizeof zero);
     INVALID(fairlock_acquire(client, KEY("k"), &zero, &lock));
@@ -385,17 +409,23 @@ static void invalid_options(void)
         fairlock_options known;
         uint64_t new_field;
     } newer = {FAIRLOCK_OPTIONS_INIT, 0};
-
     newer.known.size = sizeof newer;
     OK(fairlock_acquire(client, KEY("k"), &newer.known, &lock));
     OK(fairlock_release(lock));
+
     newer.new_field = 1;
     INVALID(fairlock_acquire(client, KEY("k"), &newer.known, &lock));
 
     newer.known.size = SIZE_MAX;
     INVALID(fairlock_acquire(client, KEY("k"), &newer.known, &lock));
+}
 
+static void check_invalid_client_options(const char *address)
+{
+    fairlock_client *none;
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
+
+    /* Only one option is invalid at a time. */
     options.connect_timeout_ms = UINT64_MAX;
     INVALID(fairlock_client_open(address, &options, &none));
     CHECK(none == NULL);
@@ -428,6 +458,17 @@ static void invalid_options(void)
     INVALID(fairlock_client_open("not an address", NULL, &none));
     INVALID(fairlock_client_open("\xff", NULL, &none));
     INVALID(fairlock_client_open("a:99999", NULL, &none));
+}
+
+static void invalid_options(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client = open_client(server);
+
+    check_invalid_keys(client);
+    check_invalid_durations(client);
+    check_struct_sizes(client);
+    check_invalid_client_options(fairlock_server_address(server));
 
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
@@ -444,7 +485,7 @@ static void zero_selects_defaults(void)
 
     OK(fairlock_client_open(fairlock_server_address(server), &client_options, &client));
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
-    CHECK(fairlock_lock_lease_ms(lock) == 30000);
+    CHECK(fairlock_lock_lease_ms(lock) == DEFAULT_LEASE_MS);
     OK(fairlock_release(lock));
 
     fairlock_client_close(client);
@@ -462,7 +503,7 @@ static void older_options(void)
     fairlock_client_options client_options = FAIRLOCK_CLIENT_OPTIONS_INIT;
     client_options.size = offsetof(fairlock_client_options, server_name);
     client_options.server_name = "\xff";
-    client_options.connect_timeout_ms = TIMEOUT_SECONDS * 1000;
+    client_options.connect_timeout_ms = TIMEOUT_MS;
     OK(fairlock_client_open(fairlock_server_address(server), &client_options, &client));
 
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
@@ -486,8 +527,10 @@ static void older_options(void)
 static void password_is_not_echoed(void)
 {
     static const char *const addresses[] = {
-        "user:hunter2@host:7420",          "fairlock://user:hunter2@host/0",
-        "a:7420,user:hunter2,more@b:7420", "host:7420?password=hunter2",
+        "user:hunter2@host:7420",
+        "fairlock://user:hunter2@host/0",
+        "a:7420,user:hunter2,more@b:7420",
+        "host:7420?password=hunter2",
         "user:hunter2\xff@host",
     };
     for (size_t i = 0; i < sizeof addresses / sizeof *addresses; i++) {
@@ -561,7 +604,8 @@ static void no_sigpipe(void)
     address.sin_port = htons((uint16_t)atoi(colon + 1));
 
     for (int i = 0; i < 20; i++) {
-        struct linger reset = {1, 0};
+        /* Closing with a linger time of zero sends a reset. */
+        struct linger reset = {.l_onoff = 1, .l_linger = 0};
         int fd = socket(AF_INET, SOCK_STREAM, 0);
         CHECK(connect(fd, (struct sockaddr *)&address, sizeof address) == 0);
         CHECK(setsockopt(fd, SOL_SOCKET, SO_LINGER, &reset, sizeof reset) == 0);
@@ -632,13 +676,15 @@ static void status_strings(void)
 
 /* Redirects stderr to a pipe. */
 struct capture {
-    int original, pipe[2];
+    int original;
+    int pipe[2];
 };
 
 static struct capture capture_stderr(void)
 {
     struct capture capture = {.original = dup(STDERR_FILENO)};
-    CHECK(pipe(capture.pipe) == 0 && dup2(capture.pipe[1], STDERR_FILENO) >= 0);
+    CHECK(pipe(capture.pipe) == 0);
+    CHECK(dup2(capture.pipe[1], STDERR_FILENO) >= 0);
     return capture;
 }
 
@@ -647,13 +693,18 @@ static void expect_line(struct capture capture, const char *pattern)
 {
     char line[512] = "";
     struct pollfd output = {.fd = capture.pipe[0], .events = POLLIN};
+    const int timeout_ms = 30000;
     for (char *next = line; next < line + sizeof line - 1; next++) {
-        if (poll(&output, 1, 30000) != 1 || read(output.fd, next, 1) != 1 || *next == '\n')
+        if (poll(&output, 1, timeout_ms) != 1)
+            break;
+        if (read(output.fd, next, 1) != 1 || *next == '\n')
             break;
     }
 
-    CHECK(dup2(capture.original, STDERR_FILENO) >= 0 && close(capture.original) == 0);
-    CHECK(close(capture.pipe[0]) == 0 && close(capture.pipe[1]) == 0);
+    CHECK(dup2(capture.original, STDERR_FILENO) >= 0);
+    CHECK(close(capture.original) == 0);
+    CHECK(close(capture.pipe[0]) == 0);
+    CHECK(close(capture.pipe[1]) == 0);
     CHECK(fnmatch(pattern, line, 0) == 0);
 }
 
@@ -677,7 +728,7 @@ static void disconnected_holder_is_reported_on_stderr(void)
     fairlock_server *server = start_server();
     fairlock_client *holder = open_client(server);
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-    options.lease_ms = TIMEOUT_SECONDS * 1000;
+    options.lease_ms = TIMEOUT_MS;
     fairlock_lock *lock;
     OK(fairlock_acquire(holder, KEY("orphan"), &options, &lock));
     fairlock_lock_detach(lock);

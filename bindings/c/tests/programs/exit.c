@@ -5,7 +5,8 @@
 
 static fairlock_server *server;
 static fairlock_client *client;
-static fairlock_lock *held, *leadership;
+static fairlock_lock *held;
+static fairlock_lock *leadership;
 static struct event callbacks = EVENT_INIT;
 
 static void on_done(void *data, fairlock_status status)
@@ -22,7 +23,8 @@ static void on_acquire(void *data, fairlock_status status, fairlock_lock *lock)
 
 static void on_cancelled(void *data, fairlock_status status, fairlock_lock *lock)
 {
-    CHECK(status == FAIRLOCK_CANCELLED && lock == NULL);
+    CHECK(status == FAIRLOCK_CANCELLED);
+    CHECK(lock == NULL);
     CHECK_STR("operation cancelled", fairlock_last_error());
     OK(fairlock_lock_renew(held, 0));
     event_signal(data);
@@ -41,7 +43,8 @@ static void use_locks(void)
     OK(fairlock_try_acquire(client, KEY("k"), NULL, &lock));
     CHECK_STR("k", fairlock_lock_key(lock, NULL));
     CHECK(fairlock_lock_held(lock));
-    CHECK(fairlock_lock_remaining_ms(lock) > 0 && fairlock_lock_lease_ms(lock) > 0);
+    CHECK(fairlock_lock_remaining_ms(lock) > 0);
+    CHECK(fairlock_lock_lease_ms(lock) > 0);
     OK(fairlock_lock_renew(lock, 0));
     CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_lock_wait_lost(lock, 1, NULL));
     OK(fairlock_renew_token(client, KEY("k"), fairlock_lock_token(lock), 1000));
@@ -54,7 +57,8 @@ static void use_locks(void)
 static void use_callbacks(void)
 {
     int before = event_count(&callbacks);
-    fairlock_cancel_token *cancel = acquire_cancellable(client, KEY("held"), on_cancelled, &callbacks);
+    fairlock_cancel_token *cancel =
+        acquire_cancellable(client, KEY("held"), on_cancelled, &callbacks);
     OK(fairlock_cancel(cancel));
     fairlock_cancel_token_free(cancel);
 
@@ -70,11 +74,13 @@ static void use_queries(void)
     fairlock_result *result;
     size_t length;
     OK(fairlock_waiters(client, KEY("k"), 1, &result));
-    CHECK(fairlock_result_waiter(result, 0) == NULL && fairlock_result_count(result) == 0);
+    CHECK(fairlock_result_waiter(result, 0) == NULL);
+    CHECK(fairlock_result_count(result) == 0);
     fairlock_result_free(result);
 
     OK(fairlock_locks(client, NULL, 0, NULL, 0, 10, &result));
-    CHECK(fairlock_result_lock(result, 0) != NULL && fairlock_result_next(result, &length) == NULL);
+    CHECK(fairlock_result_lock(result, 0) != NULL);
+    CHECK(fairlock_result_next(result, &length) == NULL);
     fairlock_result_free(result);
 
     OK(fairlock_client_status(client, &result));
@@ -100,12 +106,12 @@ static void use_secret_file(void)
     char path[] = "/tmp/fairlock-secret-XXXXXX";
     int file = mkstemp(path);
     CHECK(file >= 0);
-    CHECK(write(file, "sesame", 6) == 6);
+    CHECK(write(file, "sesame", strlen("sesame")) == (ssize_t)strlen("sesame"));
     CHECK(close(file) == 0);
 
     fairlock_client *new_client;
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
-    options.connect_timeout_ms = TIMEOUT_SECONDS * 1000;
+    options.connect_timeout_ms = TIMEOUT_MS;
     options.secret_file = path;
     OK(fairlock_client_open(fairlock_server_address(server), &options, &new_client));
     OK(fairlock_client_wait_connected(new_client));

@@ -31,7 +31,8 @@ static void setup(struct fixture *fixture)
     fixture->completed = initial;
 
     OK(fairlock_acquire(fixture->client, KEY("parent"), NULL, &fixture->lock));
-    fixture->pending = acquire_cancellable(fixture->client, KEY("parent"), count_completion, fixture);
+    fixture->pending =
+        acquire_cancellable(fixture->client, KEY("parent"), count_completion, fixture);
     wait_for_queue(fixture->client, KEY("parent"), 1);
 }
 
@@ -54,7 +55,8 @@ static void use_new_client(void *data)
 {
     struct fixture *fixture = data;
     fairlock_client *client = open_client_at(fixture->address);
-    fairlock_lock *lock, *none;
+    fairlock_lock *lock;
+    fairlock_lock *none;
     OK(fairlock_acquire(client, KEY("child"), NULL, &lock));
     CHECK_STATUS(FAIRLOCK_WOULD_BLOCK, fairlock_try_acquire(client, KEY("parent"), NULL, &none));
     CHECK(none == NULL);
@@ -73,9 +75,11 @@ static void child_opens_client(void)
 static void use_inherited_client(void *data)
 {
     struct fixture *fixture = data;
-    fairlock_lock *lock, *none;
+    fairlock_lock *lock;
+    fairlock_lock *none;
     OK(fairlock_acquire(fixture->client, KEY("child"), NULL, &lock));
-    CHECK_STATUS(FAIRLOCK_WOULD_BLOCK, fairlock_try_acquire(fixture->client, KEY("parent"), NULL, &none));
+    CHECK_STATUS(FAIRLOCK_WOULD_BLOCK,
+                 fairlock_try_acquire(fixture->client, KEY("parent"), NULL, &none));
     CHECK(none == NULL);
     OK(fairlock_release(lock));
 
@@ -121,7 +125,7 @@ static void child_cannot_use_locks(void)
 
 static void daemonize(void *data)
 {
-    for (int fd = 3; fd < 1024; fd++)
+    for (int fd = STDERR_FILENO + 1; fd < 1024; fd++)
         close(fd);
     use_inherited_client(data);
 }
@@ -172,7 +176,8 @@ static void fork_under_load(void)
 {
     struct fixture fixture;
     struct event initial = EVENT_INIT;
-    pthread_t threads[2];
+    enum { THREADS = 2 };
+    pthread_t threads[THREADS];
 
     fixture.server = start_server();
     snprintf(fixture.address, sizeof fixture.address, "%s",
@@ -181,14 +186,14 @@ static void fork_under_load(void)
     fixture.completed = initial;
     OK(fairlock_acquire(fixture.client, KEY("parent"), NULL, &fixture.lock));
 
-    for (int i = 0; i < 2; i++)
+    for (int i = 0; i < THREADS; i++)
         pthread_create(&threads[i], NULL, generate_load, &fixture);
     for (int i = 0; i < 20; i++)
         in_child(use_new_client, &fixture);
 
     /* This stops the load. */
     event_signal(&fixture.completed);
-    for (int i = 0; i < 2; i++)
+    for (int i = 0; i < THREADS; i++)
         pthread_join(threads[i], NULL);
 
     CHECK(fairlock_lock_held(fixture.lock));
@@ -198,7 +203,8 @@ static void fork_under_load(void)
 }
 
 struct fork_state {
-    struct event forked, completed;
+    struct event forked;
+    struct event completed;
     pid_t child;
 };
 
@@ -246,7 +252,8 @@ static void fork_in_callback(void)
     }
 
     CHECK(waitpid(fork_state.child, &result, 0) == fork_state.child);
-    CHECK(WIFEXITED(result) && WEXITSTATUS(result) == 0);
+    CHECK(WIFEXITED(result));
+    CHECK(WEXITSTATUS(result) == 0);
 
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));

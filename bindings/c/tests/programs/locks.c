@@ -8,17 +8,18 @@ static void acquire_and_release(void)
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
     fairlock_lock *lock;
-    size_t length = 99;
+    size_t length = 99; /* Any wrong value, which the call must overwrite. */
 
     OK(fairlock_client_wait_connected(client));
     OK(fairlock_acquire(client, KEY("order:42"), NULL, &lock));
     CHECK_STR("order:42", fairlock_lock_key(lock, &length));
-    CHECK(length == 8);
+    CHECK(length == strlen("order:42"));
     CHECK_STR("order:42", fairlock_lock_key(lock, NULL));
-    CHECK(fairlock_lock_token(lock) > 0 && fairlock_lock_token(lock) < (uint64_t)1 << 63);
-    CHECK(fairlock_lock_lease_ms(lock) == 30000);
-    CHECK(fairlock_lock_remaining_ms(lock) > 20000);
-    CHECK(fairlock_lock_remaining_ms(lock) <= 30000);
+    CHECK(fairlock_lock_token(lock) > 0);
+    CHECK(fairlock_lock_token(lock) < (uint64_t)1 << 63);
+    CHECK(fairlock_lock_lease_ms(lock) == DEFAULT_LEASE_MS);
+    CHECK(fairlock_lock_remaining_ms(lock) > DEFAULT_LEASE_MS - 10000);
+    CHECK(fairlock_lock_remaining_ms(lock) <= DEFAULT_LEASE_MS);
     CHECK(fairlock_lock_held(lock) == 1);
 
     OK(fairlock_release(lock));
@@ -32,14 +33,19 @@ static void binary_keys(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
-    static const char nul[] = "a\0b", line[] = "a\nb %", latin[] = "\xff\xfe";
-    char longest[512];
+    char longest[MAX_KEY_BYTES];
     memset(longest, 'x', sizeof longest);
     const struct {
         const char *key;
         size_t length;
     } keys[] = {
-        {nul, 3}, {nul, 1}, {line, 5}, {latin, 2}, {longest, 512}, {longest, 511}, {"\0", 1},
+        {KEY("a\0b")},
+        {"a\0b", 1},
+        {KEY("a\nb %")},
+        {KEY("\xff\xfe")},
+        {longest, sizeof longest},
+        {longest, sizeof longest - 1},
+        {KEY("\0")},
     };
     enum { KEYS = sizeof keys / sizeof *keys };
     fairlock_lock *locks[KEYS];
@@ -50,7 +56,8 @@ static void binary_keys(void)
         OK(fairlock_try_acquire(client, keys[i].key, keys[i].length, NULL, &locks[i]));
         CHECK(locks[i] != NULL);
         const char *key = fairlock_lock_key(locks[i], &length);
-        CHECK(length == keys[i].length && memcmp(key, keys[i].key, length) == 0);
+        CHECK(length == keys[i].length);
+        CHECK(memcmp(key, keys[i].key, length) == 0);
         CHECK(key[length] == '\0');
     }
     for (int i = 0; i < KEYS; i++)
@@ -64,7 +71,8 @@ static void try_acquire(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
-    fairlock_lock *lock, *second = (fairlock_lock *)client;
+    fairlock_lock *lock;
+    fairlock_lock *second = (fairlock_lock *)client; /* Not NULL, so that a call must reset it. */
 
     OK(fairlock_try_acquire(client, KEY("k"), NULL, &lock));
     CHECK(lock != NULL);
@@ -87,7 +95,8 @@ static void deadline(void)
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-    fairlock_lock *lock, *none;
+    fairlock_lock *lock;
+    fairlock_lock *none;
     int64_t overdrawn_budget = -1000000000000;
 
     /* A past deadline makes one attempt. */
@@ -100,7 +109,8 @@ static void deadline(void)
     CHECK(fairlock_now_ms() >= options.deadline_ms);
 
     /* A deadline suits neither try_acquire nor `wait_ms`, and must be in range. */
-    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_try_acquire(client, KEY("k"), &options, &none));
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT,
+                 fairlock_try_acquire(client, KEY("k"), &options, &none));
     options.wait_ms = 1;
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("k"), &options, &none));
     options.wait_ms = 0;
@@ -116,7 +126,8 @@ static void *wait_until_released(void *lock)
 {
     fairlock_lost_reason reason;
     OK(fairlock_lock_wait_lost(lock, 0, &reason));
-    CHECK(reason == FAIRLOCK_LOST_RELEASED && !fairlock_lock_held(lock));
+    CHECK(reason == FAIRLOCK_LOST_RELEASED);
+    CHECK(!fairlock_lock_held(lock));
     fairlock_lock_free(lock);
     return NULL;
 }
@@ -140,7 +151,7 @@ static void wait_lost(void)
 
     options.lease_ms = SHORT_LEASE_MS;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
-    OK(fairlock_lock_wait_lost(lock, TIMEOUT_SECONDS * 1000, &reason));
+    OK(fairlock_lock_wait_lost(lock, TIMEOUT_MS, &reason));
     CHECK(reason == FAIRLOCK_LOST_EXPIRED);
     fairlock_lock_free(lock);
 
@@ -215,7 +226,9 @@ static void on_lost_runs_once(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
-    struct loss taken = {EVENT_INIT, 0}, expired = {EVENT_INIT, 0}, late = {EVENT_INIT, 0};
+    struct loss taken = {EVENT_INIT, 0};
+    struct loss expired = {EVENT_INIT, 0};
+    struct loss late = {EVENT_INIT, 0};
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     fairlock_lock *lock;
 
@@ -236,7 +249,8 @@ static void on_lost_runs_once(void)
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_lock_renew(lock, 0));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
     CHECK(fairlock_last_lost_reason() == FAIRLOCK_LOST_EXPIRED);
-    CHECK(event_count(&expired.event) == 1 && event_count(&late.event) == 1);
+    CHECK(event_count(&expired.event) == 1);
+    CHECK(event_count(&late.event) == 1);
 
     /* A release by token is reported at once. No renewal is due before the test times out. */
     options.lease_ms = 600000;
@@ -258,9 +272,13 @@ static void on_lost_is_replaceable(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
-    struct loss first = {EVENT_INIT, 0}, second = {EVENT_INIT, 0}, never = {EVENT_INIT, 0};
+    struct loss first = {EVENT_INIT, 0};
+    struct loss second = {EVENT_INIT, 0};
+    struct loss never = {EVENT_INIT, 0};
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-    fairlock_lock *lock, *released, *cleared;
+    fairlock_lock *lock;
+    fairlock_lock *released;
+    fairlock_lock *cleared;
 
     /* Long enough for a busy machine to replace the callbacks first. */
     options.lease_ms = 3000;
@@ -284,7 +302,8 @@ static void on_lost_is_replaceable(void)
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(cleared));
 
     fairlock_client_close(client);
-    CHECK(event_count(&first.event) == 0 && event_count(&second.event) == 1);
+    CHECK(event_count(&first.event) == 0);
+    CHECK(event_count(&second.event) == 1);
     CHECK(event_count(&never.event) == 0);
     OK(fairlock_server_stop(server));
 }
@@ -316,14 +335,14 @@ static void lock_outlives_client(void)
 static void last_free_releases_after_close(void)
 {
     fairlock_server *server = start_server();
-    fairlock_client *client = open_client(server);
-    fairlock_lock *lock;
 
+    /* The second client can acquire the key only if the first free has released it. */
     for (int round = 0; round < 2; round++) {
+        fairlock_client *client = open_client(server);
+        fairlock_lock *lock;
         OK(fairlock_try_acquire(client, KEY("k"), NULL, &lock));
         fairlock_client_close(client);
         fairlock_lock_free(lock);
-        client = round == 0 ? open_client(server) : NULL;
     }
     OK(fairlock_server_stop(server));
 }
@@ -332,7 +351,8 @@ static void detach(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
-    fairlock_lock *lock, *none;
+    fairlock_lock *lock;
+    fairlock_lock *none;
 
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     uint64_t token = fairlock_lock_token(lock);
@@ -345,14 +365,6 @@ static void detach(void)
 
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
-}
-
-static void *wait_for_lock(void *data)
-{
-    fairlock_lock *lock;
-    OK(fairlock_acquire(data, KEY("page:0"), NULL, &lock));
-    OK(fairlock_release(lock));
-    return NULL;
 }
 
 static void value_is_published(void)
@@ -374,7 +386,8 @@ static void value_is_published(void)
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
     OK(fairlock_inspect(client, KEY("k"), &result));
     const fairlock_held_lock *held = fairlock_result_lock(result, 0);
-    CHECK(held->value_length == 3 && memcmp(held->value, "a\0b", 4) == 0);
+    CHECK(held->value_length == 3);
+    CHECK(memcmp(held->value, "a\0b", sizeof "a\0b") == 0); /* Includes a terminator. */
     fairlock_result_free(result);
     OK(fairlock_release(lock));
 
@@ -382,56 +395,67 @@ static void value_is_published(void)
     OK(fairlock_server_stop(server));
 }
 
-static void queries(void)
+/* queries() holds the keys "page:0" to "page:4", and queues one waiter for the first. */
+enum { LOCKS = 5, PAGE = 2 };
+
+static void *wait_for_lock(void *client)
 {
-    fairlock_server *server = start_server();
-    fairlock_client *client;
-    fairlock_client_options named = FAIRLOCK_CLIENT_OPTIONS_INIT;
-    named.name = "operator";
-    named.connect_timeout_ms = TIMEOUT_SECONDS * 1000;
-    OK(fairlock_client_open(fairlock_server_address(server), &named, &client));
+    fairlock_lock *lock;
+    OK(fairlock_acquire(client, KEY("page:0"), NULL, &lock));
+    OK(fairlock_release(lock));
+    return NULL;
+}
 
-    enum { LOCKS = 5, PAGE = 2 };
-    fairlock_lock *locks[LOCKS];
+static void check_inspect(fairlock_client *client, uint64_t token)
+{
     fairlock_result *result;
-    for (int i = 0; i < LOCKS; i++) {
-        char key[] = "page:0";
-        key[5] = (char)('0' + i);
-        OK(fairlock_acquire(client, key, 6, NULL, &locks[i]));
-    }
-    pthread_t waiter;
-    pthread_create(&waiter, NULL, wait_for_lock, client);
-    wait_for_queue(client, KEY("page:0"), 1);
-
     OK(fairlock_inspect(client, KEY("page:0"), &result));
 
     const fairlock_held_lock *held = fairlock_result_lock(result, 0);
-    CHECK(held != NULL && fairlock_result_lock(result, 1) == NULL);
+    CHECK(held != NULL);
+    CHECK(fairlock_result_lock(result, 1) == NULL);
     CHECK_STR("page:0", held->key);
-    CHECK(held->key_length == 6 && held->token == fairlock_lock_token(locks[0]));
-    CHECK(held->remaining_ms > 20000 && held->waiters == 1);
-    CHECK(held->age_ms < 10000 && held->user == NULL);
+    CHECK(held->key_length == strlen("page:0"));
+    CHECK(held->token == token);
+    CHECK(held->remaining_ms > DEFAULT_LEASE_MS - 10000);
+    CHECK(held->waiters == 1);
+    CHECK(held->age_ms < 10000);
+    CHECK(held->user == NULL);
     CHECK_STR("held", held->state);
-    CHECK(held->value == NULL && held->value_length == 0);
+    CHECK(held->value == NULL);
+    CHECK(held->value_length == 0);
     CHECK_STR("operator", held->name);
-    CHECK(strncmp(held->address, "127.0.0.1:", 10) == 0);
+    CHECK(strncmp(held->address, "127.0.0.1:", strlen("127.0.0.1:")) == 0);
 
-    CHECK(fairlock_result_waiter(result, 0) == NULL && fairlock_result_node(result) == NULL);
+    CHECK(fairlock_result_waiter(result, 0) == NULL);
+    CHECK(fairlock_result_node(result) == NULL);
     fairlock_result_free(result);
+}
 
+static void check_waiters(fairlock_client *client)
+{
+    fairlock_result *result;
     OK(fairlock_waiters(client, KEY("page:0"), 0, &result));
 
     const fairlock_waiter *first = fairlock_result_waiter(result, 0);
-    CHECK(first != NULL && fairlock_result_waiter(result, 1) == NULL);
-    CHECK(first->position == 1 && first->waited_ms < TIMEOUT_SECONDS * 1000);
+    CHECK(first != NULL);
+    CHECK(fairlock_result_waiter(result, 1) == NULL);
+    CHECK(first->position == 1);
+    CHECK(first->waited_ms < TIMEOUT_MS);
     CHECK_STR("operator", first->name);
     CHECK(fairlock_result_count(result) == 1);
     fairlock_result_free(result);
+}
 
-    int seen = 0, pages = 0;
+static void check_pagination(fairlock_client *client)
+{
+    int seen = 0;
+    int pages = 0;
     char after[512];
     size_t after_length = 0;
+
     do {
+        fairlock_result *result;
         OK(fairlock_locks(client, KEY("page:"), pages == 0 ? NULL : after, after_length, PAGE,
                           &result));
         for (size_t i = 0; fairlock_result_lock(result, i) != NULL; i++) {
@@ -448,20 +472,57 @@ static void queries(void)
             after_length = 0;
         fairlock_result_free(result);
     } while (after_length > 0);
-    CHECK(seen == LOCKS && pages >= 3);
 
+    CHECK(seen == LOCKS);
+    CHECK(pages >= (LOCKS + PAGE - 1) / PAGE);
+}
+
+static void check_node_status(fairlock_client *client, const fairlock_server *server)
+{
+    fairlock_result *result;
     OK(fairlock_client_status(client, &result));
 
     const fairlock_node_status *node = fairlock_result_node(result);
-    CHECK(node != NULL && node->held == LOCKS && node->waiting == 1 && node->connections >= 1);
+    CHECK(node != NULL);
+    CHECK(node->held == LOCKS);
+    CHECK(node->waiting == 1);
+    CHECK(node->connections >= 1);
     CHECK_STR("active", node->role);
     CHECK_STR(fairlock_server_address(server), node->node);
     CHECK_STR(FAIRLOCK_VERSION, node->version);
     CHECK_STR("", node->standbys);
     CHECK_STR(node->node, node->peers);
-    CHECK(node->voters == 0 && !node->preemption_suspended && node->problem == NULL);
-    CHECK(node->cluster_id != NULL && strlen(node->cluster_id) == 16);
+    CHECK(node->voters == 0);
+    CHECK(!node->preemption_suspended);
+    CHECK(node->problem == NULL);
+    CHECK(node->cluster_id != NULL);
+    CHECK(strlen(node->cluster_id) == 16);
     fairlock_result_free(result);
+}
+
+static void queries(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client;
+    fairlock_client_options named = FAIRLOCK_CLIENT_OPTIONS_INIT;
+    named.name = "operator";
+    named.connect_timeout_ms = TIMEOUT_MS;
+    OK(fairlock_client_open(fairlock_server_address(server), &named, &client));
+
+    fairlock_lock *locks[LOCKS];
+    for (int i = 0; i < LOCKS; i++) {
+        char key[32];
+        snprintf(key, sizeof key, "page:%d", i);
+        OK(fairlock_acquire(client, key, strlen(key), NULL, &locks[i]));
+    }
+    pthread_t waiter;
+    pthread_create(&waiter, NULL, wait_for_lock, client);
+    wait_for_queue(client, KEY("page:0"), 1);
+
+    check_inspect(client, fairlock_lock_token(locks[0]));
+    check_waiters(client);
+    check_pagination(client);
+    check_node_status(client, server);
 
     for (int i = 0; i < LOCKS; i++)
         OK(fairlock_release(locks[i]));
@@ -474,7 +535,8 @@ static void count_lost_locks(void *data, const fairlock_log_record *record)
 {
     CHECK_STR("", record->outcome);
     if (strcmp(record->event, "lock_lost") == 0) {
-        CHECK(record->level == FAIRLOCK_LOG_WARN && strstr(record->message, "app:k") != NULL);
+        CHECK(record->level == FAIRLOCK_LOG_WARN);
+        CHECK(strstr(record->message, "app:k") != NULL);
         CHECK_STR("k", record->key);
         event_signal(data);
     }
@@ -485,7 +547,9 @@ static void count_timings(void *data, const fairlock_log_record *record)
     if (record->key != NULL) {
         int is_acquire = strcmp(record->event, "acquire") == 0;
         CHECK_STR(is_acquire ? "granted" : "released", record->outcome);
-        CHECK(record->level == FAIRLOCK_LOG_DEBUG && record->key_length == 1 && record->token != 0);
+        CHECK(record->level == FAIRLOCK_LOG_DEBUG);
+        CHECK(record->key_length == 1);
+        CHECK(record->token != 0);
         CHECK(!is_acquire || record->duration_ms > 0);
         event_signal(data);
     }
@@ -515,7 +579,8 @@ static void logs_acquire_and_release(void)
 static void attach_in_namespace(void)
 {
     fairlock_server *server = start_server();
-    fairlock_client *plain = open_client(server), *client;
+    fairlock_client *plain = open_client(server);
+    fairlock_client *client;
     struct event logged = EVENT_INIT;
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
     options.key_namespace = "app:";
@@ -547,7 +612,7 @@ static void min_hold(void)
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-    options.min_hold_ms = TIMEOUT_SECONDS * 1000;
+    options.min_hold_ms = TIMEOUT_MS;
     fairlock_lock *lock;
 
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
@@ -555,10 +620,12 @@ static void min_hold(void)
 
     /* The key is still locked in the first round, whose forced release frees it. */
     for (int expected = 1; expected >= 0; expected--) {
-        int locked, released;
+        int locked;
+        int released;
         OK(fairlock_locked(client, KEY("k"), &locked));
         OK(fairlock_force_release(client, KEY("k"), &released));
-        CHECK(locked == expected && released == expected);
+        CHECK(locked == expected);
+        CHECK(released == expected);
     }
 
     fairlock_client_close(client);
@@ -572,12 +639,15 @@ static void permits_in_a_set(void)
     const char *const keys[] = {"bx", "a"};
     const size_t lengths[] = {1, FAIRLOCK_NUL_TERMINATED};
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-    fairlock_lock *set, *permit, *none;
+    fairlock_lock *set;
+    fairlock_lock *permit;
+    fairlock_lock *none;
 
     /* These values would be valid if they were truncated to 32 bits. */
     options.limit = ((uint64_t)1 << 32) + 2;
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("b"), &options, &none));
-    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire_all(client, keys, NULL, 0, NULL, &none));
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT,
+                 fairlock_acquire_all(client, keys, NULL, 0, NULL, &none));
 
     options.limit = 5;
     options.weight = ((uint64_t)1 << 32) + 2;
@@ -595,17 +665,22 @@ static void permits_in_a_set(void)
 
     fairlock_result *result;
     OK(fairlock_holders(client, KEY("b"), 1, &result));
-    CHECK(fairlock_result_count(result) == 2 && fairlock_result_lock(result, 1) == NULL);
+    CHECK(fairlock_result_count(result) == 2);
+    CHECK(fairlock_result_lock(result, 1) == NULL);
     const fairlock_held_lock *first = fairlock_result_lock(result, 0);
     CHECK(first->token == fairlock_lock_token_for(set, KEY("b")));
-    CHECK(first->mode == FAIRLOCK_PERMIT && first->limit == 5 && first->holders == 2);
-    CHECK(first->weight == 2 && first->held_weight == 4);
+    CHECK(first->mode == FAIRLOCK_PERMIT);
+    CHECK(first->limit == 5);
+    CHECK(first->holders == 2);
+    CHECK(first->weight == 2);
+    CHECK(first->held_weight == 4);
     fairlock_result_free(result);
 
 
     OK(fairlock_release(set));
     OK(fairlock_release(permit));
-    CHECK(is_free(client, KEY("a")) && is_free(client, KEY("b")));
+    CHECK(is_free(client, KEY("a")));
+    CHECK(is_free(client, KEY("b")));
 
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
@@ -628,15 +703,18 @@ static void election(void)
     fairlock_lock *lock;
     fairlock_options shared = FAIRLOCK_OPTIONS_INIT;
     shared.shared = 1;
-    CHECK(fairlock_campaign(client, KEY("e"), KEY("v"), &shared, &lock) == FAIRLOCK_INVALID_ARGUMENT);
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT,
+                 fairlock_campaign(client, KEY("e"), KEY("v"), &shared, &lock));
 
     OK(fairlock_campaign(client, KEY("e"), KEY("10.0.0.5"), NULL, &lock));
     event_wait(&elected, 1);
 
-    fairlock_result *first, *second;
+    fairlock_result *first;
+    fairlock_result *second;
     OK(fairlock_get_leader(client, KEY("e"), &first));
     const fairlock_leader *leader = fairlock_result_leader(first);
-    CHECK(leader->token == fairlock_lock_token(lock) && leader->value_length == 8);
+    CHECK(leader->token == fairlock_lock_token(lock));
+    CHECK(leader->value_length == strlen("10.0.0.5"));
 
     OK(fairlock_resign(lock));
     OK(fairlock_observe(client, KEY("e"), leader->token, &second));
@@ -653,7 +731,9 @@ static void fence_sql_outlives_its_lock(void)
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
     fairlock_lock *lock;
-    fairlock_fence_sql *unknown, *mysql, *sqlite;
+    fairlock_fence_sql *unknown;
+    fairlock_fence_sql *mysql;
+    fairlock_fence_sql *sqlite;
 
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_lock_fence_sql(lock, "oracle", &unknown));
@@ -664,8 +744,11 @@ static void fence_sql_outlives_its_lock(void)
     OK(fairlock_lock_fence_sql(lock, "sqlite", &sqlite));
     OK(fairlock_release(lock));
 
-    CHECK(strstr(mysql->table, "CREATE TABLE") && strstr(mysql->claim, "x'6b'"));
-    CHECK(strstr(mysql->check, "FOR UPDATE") && mysql->reset != NULL && sqlite->reset == NULL);
+    CHECK(strstr(mysql->table, "CREATE TABLE"));
+    CHECK(strstr(mysql->claim, "x'6b'")); /* "k" in hexadecimal. */
+    CHECK(strstr(mysql->check, "FOR UPDATE"));
+    CHECK(mysql->reset != NULL);
+    CHECK(sqlite->reset == NULL);
 
     fairlock_fence_sql_free(mysql);
     fairlock_fence_sql_free(sqlite);

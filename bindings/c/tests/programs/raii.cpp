@@ -171,7 +171,8 @@ void cancel_frees_lambda()
     CancelToken token(fairlock_cancel_token_new());
     fairlock_cancel_token *previous = fairlock_use_cancel_token(token.get());
     std::atomic<int> cancelled{0};
-    for (int i = 0; i < 50; i++)
+    const int calls = 50;
+    for (int i = 0; i < calls; i++)
         acquire_async(client, "k", [&](fairlock_status status, Lock) {
             CHECK_STATUS(FAIRLOCK_CANCELLED, status);
             cancelled++;
@@ -180,7 +181,7 @@ void cancel_frees_lambda()
 
     throw_unless_ok(fairlock_cancel(token.get()));
     client.reset(); // Waits for all callbacks.
-    CHECK(cancelled == 50);
+    CHECK(cancelled == calls);
 }
 
 void mutual_exclusion()
@@ -188,18 +189,21 @@ void mutual_exclusion()
     Server server = start();
     Client client = open(server);
 
+    const int thread_count = 4;
+    const int increments = 25;
     long counter = 0;
     std::vector<std::thread> threads;
-    for (int i = 0; i < 4; i++)
+    for (int i = 0; i < thread_count; i++)
         threads.emplace_back([&] {
-            for (int j = 0; j < 25; j++) {
+            for (int j = 0; j < increments; j++) {
                 Lock lock = acquire(client, "counter");
                 counter++;
             }
         });
+
     for (std::thread &thread : threads)
         thread.join();
-    CHECK(counter == 100);
+    CHECK(counter == thread_count * increments);
 }
 
 } // namespace
@@ -207,9 +211,12 @@ void mutual_exclusion()
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
-        TEST(scope_exit_releases), TEST(exception_releases),
-        TEST(status_as_exception), TEST(lambda_callback),
-        TEST(cancel_frees_lambda), TEST(mutual_exclusion),
+        TEST(scope_exit_releases),
+        TEST(exception_releases),
+        TEST(status_as_exception),
+        TEST(lambda_callback),
+        TEST(cancel_frees_lambda),
+        TEST(mutual_exclusion),
         {NULL, NULL},
     };
     return run_tests(tests, argc, argv);

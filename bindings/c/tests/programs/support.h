@@ -16,6 +16,11 @@
 
 /* Long enough for valgrind on a loaded machine. */
 #define TIMEOUT_SECONDS 60
+#define TIMEOUT_MS (TIMEOUT_SECONDS * 1000)
+
+/* The library's defaults and limits. */
+#define DEFAULT_LEASE_MS 30000
+#define MAX_KEY_BYTES 512
 
 /* For tests that wait for an expiry. A lease must exceed a round trip, even on a busy machine. */
 #define SHORT_LEASE_MS 500

@@ -119,12 +119,13 @@ static void shared_lock_handle(void)
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
     fairlock_lock *lock;
-    pthread_t threads[4];
+    enum { READERS = 4 };
+    pthread_t threads[READERS];
 
     OK(fairlock_acquire(client, KEY("shared"), NULL, &lock));
-    for (int i = 0; i < 4; i++)
+    for (int i = 0; i < READERS; i++)
         pthread_create(&threads[i], NULL, read_lock, lock);
-    for (int i = 0; i < 4; i++)
+    for (int i = 0; i < READERS; i++)
         pthread_join(threads[i], NULL);
     OK(fairlock_release(lock));
 
@@ -152,10 +153,12 @@ static void *open_and_close(void *server)
 static void concurrent_open_close(void)
 {
     fairlock_server *server = start_server();
-    pthread_t threads[4];
-    for (int i = 0; i < 4; i++)
+    enum { OPENERS = 4 };
+    pthread_t threads[OPENERS];
+
+    for (int i = 0; i < OPENERS; i++)
         pthread_create(&threads[i], NULL, open_and_close, server);
-    for (int i = 0; i < 4; i++)
+    for (int i = 0; i < OPENERS; i++)
         pthread_join(threads[i], NULL);
 
     OK(fairlock_server_stop(server));

@@ -3,12 +3,15 @@
 #define _XOPEN_SOURCE 700
 #include "support.h"
 
-/* The result is valid until the eighth next call. */
+/* The result stays valid for the next BUFFERS - 1 calls. */
 static const char *cert_path(const char *name)
 {
-    static char paths[8][1024];
+    enum { BUFFERS = 8 };
+    static char paths[BUFFERS][1024];
     static int next;
-    char *path = paths[next++ % 8];
+    char *path = paths[next];
+    next = (next + 1) % BUFFERS;
+
     const char *directory = getenv("FAIRLOCK_TEST_CERTIFICATES");
     CHECK(directory != NULL);
     CHECK(snprintf(path, sizeof paths[0], "%s/%s", directory, name) < (int)sizeof paths[0]);
@@ -19,8 +22,13 @@ static fairlock_server *start_tls_server(const char *certificate, const char *ke
                                          const char *client_ca)
 {
     fairlock_server *server;
+    /* Without a client CA, the list ends after the key. */
     const char *const settings[] = {
-        "tls_cert", certificate, "tls_key", key, client_ca ? "tls_client_ca" : NULL, client_ca, NULL};
+        "tls_cert", certificate,
+        "tls_key", key,
+        client_ca ? "tls_client_ca" : NULL, client_ca,
+        NULL,
+    };
     OK(fairlock_server_start(NULL, settings, &server));
     return server;
 }
@@ -44,7 +52,7 @@ static fairlock_client_options options_with_ca(const char *ca)
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
     options.ca_file = ca;
     /* Valgrind starts slowly. */
-    options.connect_timeout_ms = TIMEOUT_SECONDS * 1000;
+    options.connect_timeout_ms = TIMEOUT_MS;
     return options;
 }
 
@@ -55,7 +63,7 @@ static void acquire_over_tls(void)
     fairlock_client_options options = options_with_ca(cert_path("ca.pem"));
     options.server_name = "localhost";
     /* Under valgrind, the process's first handshake can exceed the server's limit of 5 s. */
-    options.retry_for_ms = TIMEOUT_SECONDS * 1000;
+    options.retry_for_ms = TIMEOUT_MS;
 
     fairlock_client *client;
     fairlock_lock *lock;
@@ -126,8 +134,11 @@ static void invalid_tls_options(void)
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
-        TEST(acquire_over_tls),    TEST(mutual_tls), TEST(handshake_errors),
-        TEST(invalid_tls_options), {NULL, NULL},
+        TEST(acquire_over_tls),
+        TEST(mutual_tls),
+        TEST(handshake_errors),
+        TEST(invalid_tls_options),
+        {NULL, NULL},
     };
     return run_tests(tests, argc, argv);
 }
