@@ -13,7 +13,7 @@ import {
   SHORT_LEASE_MS,
   sleep,
   startServer,
-  waiterCount,
+  waitForWaiters,
 } from './helpers.mjs'
 
 const server = await startServer()
@@ -51,7 +51,7 @@ test('abort while waiting leaves the queue', async (t) => {
 
   const controller = new AbortController()
   const waiting = rejection(client.acquire(key, { signal: controller.signal }))
-  await eventually(async () => (await waiterCount(client, key)) === 1)
+  await waitForWaiters(client, key, 1)
   assert.equal(listeners(controller.signal), 1)
 
   controller.abort()
@@ -60,7 +60,7 @@ test('abort while waiting leaves the queue', async (t) => {
   assert.equal(error.name, 'AbortError')
   assert.equal(listeners(controller.signal), 0)
 
-  await eventually(async () => (await waiterCount(client, key)) === 0)
+  await waitForWaiters(client, key, 0)
   assert.equal(await lock.release(), true)
   assert.equal((await client.inspect(key)).held, false)
 })
@@ -75,7 +75,7 @@ test('accepts a polyfilled signal', async (t) => {
   }
   const signal = new Signal()
   const waiting = rejection(client.acquire(key, { signal }))
-  await eventually(async () => (await waiterCount(client, key)) === 1)
+  await waitForWaiters(client, key, 1)
 
   signal.aborted = true
   signal.dispatchEvent(new Event('abort'))
@@ -92,10 +92,10 @@ test('rejects with any abort reason', async (t) => {
   for (const reason of ['text', 7, null, false]) {
     const controller = new AbortController()
     const waiting = rejection(client.acquire(key, { signal: controller.signal }))
-    await eventually(async () => (await waiterCount(client, key)) === 1)
+    await waitForWaiters(client, key, 1)
     controller.abort(reason)
     assert.equal(await waiting, reason)
-    await eventually(async () => (await waiterCount(client, key)) === 0)
+    await waitForWaiters(client, key, 0)
   }
   await lock.release()
 })
@@ -112,7 +112,7 @@ test('AbortSignal.timeout and AbortSignal.any', async (t) => {
   const error = await rejection(client.acquire(key, { signal }))
   assert.equal(error.name, 'TimeoutError')
   assert.equal(error, timeout.reason)
-  await eventually(async () => (await waiterCount(client, key)) === 0)
+  await waitForWaiters(client, key, 0)
   await lock.release()
 })
 
@@ -132,8 +132,9 @@ test('abort immediately after the call', async (t) => {
 test('abort racing with the grant leaks no lock', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
+  const rounds = 100
   const outcomes = { lock: 0, reason: 0 }
-  for (let round = 0; round < 100; round++) {
+  for (let round = 0; round < rounds; round++) {
     const lock = await client.acquire(key)
     const controller = new AbortController()
     const next = client.acquire(key, { signal: controller.signal }).then(
@@ -148,9 +149,9 @@ test('abort racing with the grant leaks no lock', async (t) => {
     )
 
     const released = lock.release()
-    // Vary whether the grant arrives before, with or after the abort.
+    // Vary whether the grant arrives before, with or after the abort. The spin takes up to 0.9 ms.
     const deadline = performance.now() + (round % 10) / 10
-    while (performance.now() < deadline);
+    while (performance.now() < deadline) continue
     if (round % 3 === 0) setImmediate(() => controller.abort())
     else if (round % 3 === 1) released.then(() => controller.abort())
     else controller.abort()
@@ -159,7 +160,7 @@ test('abort racing with the grant leaks no lock', async (t) => {
     assert.equal(listeners(controller.signal), 0)
   }
 
-  assert.equal(outcomes.lock + outcomes.reason, 100)
+  assert.equal(outcomes.lock + outcomes.reason, rounds)
   const state = await eventually(async () => {
     const state = await client.inspect(key)
     return !state.held && state
@@ -200,11 +201,11 @@ test('mass abort leaves no waiters', async (t) => {
   const lock = await client.acquire(key)
   const controllers = Array.from({ length: 300 }, () => new AbortController())
   const calls = controllers.map(({ signal }) => rejection(client.acquire(key, { signal })))
-  await eventually(async () => (await waiterCount(client, key)) === 300)
+  await waitForWaiters(client, key, controllers.length)
 
   for (const controller of controllers) controller.abort()
   await Promise.all(calls)
-  await eventually(async () => (await waiterCount(client, key)) === 0)
+  await waitForWaiters(client, key, 0)
 
   assert.equal(await lock.release(), true)
   const state = await client.inspect(key)
@@ -223,11 +224,11 @@ test('a shared signal causes no leak warning', async (t) => {
   const calls = Array.from({ length: 50 }, () =>
     rejection(client.acquire(key, { signal: controller.signal })),
   )
-  await eventually(async () => (await waiterCount(client, key)) === 50)
+  await waitForWaiters(client, key, calls.length)
 
   controller.abort('shutdown')
-  assert.deepEqual(await Promise.all(calls), Array(50).fill('shutdown'))
-  await eventually(async () => (await waiterCount(client, key)) === 0)
+  assert.deepEqual(await Promise.all(calls), Array(calls.length).fill('shutdown'))
+  await waitForWaiters(client, key, 0)
   await lock.release()
 
   process.off('warning', onWarning)

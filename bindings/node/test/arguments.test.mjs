@@ -6,18 +6,24 @@ import { inspect } from 'node:util'
 import { Client, Lock, Server } from '../index.mjs'
 import { mockServer, newClient, newKey, rejection, startServer } from './helpers.mjs'
 
+const MAX_KEY_BYTES = 512
+const MAX_NAME_BYTES = 128
+const MAX_SECRET_BYTES = 512
+const OVER_A_YEAR_MS = 366 * 24 * 60 * 60 * 1_000
+
 const invalidDurations = [NaN, -1, -0.001, Infinity, -Infinity, 1e300, Number.MAX_VALUE]
 const nonNumbers = ['1', 1n, true, null, {}, [], () => {}, Symbol('x')]
 const badKeys = {
   RangeError: [
     '',
-    'x'.repeat(513),
-    'ä'.repeat(257),
+    'x'.repeat(MAX_KEY_BYTES + 1),
+    'ä'.repeat(MAX_KEY_BYTES / 2 + 1), // Two bytes each.
+    // Lone surrogates.
     '\ud800',
     'a\udc00b',
     'x\ud83d',
     new Uint8Array(0),
-    new Uint8Array(513),
+    new Uint8Array(MAX_KEY_BYTES + 1),
   ],
   TypeError: [
     undefined,
@@ -34,78 +40,70 @@ const badKeys = {
   ],
 }
 
+/** Yields the arguments that the acquiring method `name` rejects, as `[kind, key, options]`. */
+function* invalidAcquireArguments(name) {
+  const outOfRange = (options) => ['RangeError', 'k', options]
+  const wrongType = (options) => ['TypeError', 'k', options]
+
+  for (const [kind, keys] of Object.entries(badKeys)) {
+    for (const key of keys) yield [kind, key, {}]
+  }
+
+  // Durations.
+  for (const leaseMs of [...invalidDurations, 0, OVER_A_YEAR_MS]) yield outOfRange({ leaseMs })
+  for (const maxHoldMs of [...invalidDurations, 0]) yield outOfRange({ maxHoldMs, keepAlive: true })
+  yield outOfRange({ keepAlive: true, leaseMs: 999 }) // `keepAlive` needs at least 1 s.
+  for (const value of nonNumbers) {
+    yield wrongType({ leaseMs: value })
+    yield wrongType({ maxHoldMs: value })
+  }
+  yield outOfRange({ leaseMs: 5_000, maxHoldMs: 1_000 }) // `maxHoldMs` needs `keepAlive`.
+  for (const minHoldMs of invalidDurations) yield outOfRange({ minHoldMs })
+
+  // Other options.
+  for (const keepAlive of [1, 'yes', null]) yield wrongType({ keepAlive })
+  for (const onLost of [1, 'f', null, {}]) yield wrongType({ onLost })
+  const incompleteSignal = { aborted: false, throwIfAborted() {}, addEventListener() {} }
+  for (const signal of [1, 'abort', null, {}, new AbortController(), incompleteSignal]) {
+    yield wrongType({ signal })
+  }
+
+  // Options that are not an object, or that have an unknown name.
+  if (name !== 'withLock') {
+    for (const options of [null, 1, 'lease', [], () => {}]) yield wrongType(options)
+  }
+  for (const option of ['lease', 'LeaseMs', 'wait', 'timeout', '__proto__x', 'toString']) {
+    yield wrongType({ [option]: 1 })
+  }
+
+  // Waits.
+  if (name === 'tryAcquire') {
+    yield outOfRange({ waitMs: 1 })
+  } else {
+    const invalidWaits = invalidDurations.filter((ms) => ms !== Infinity)
+    for (const waitMs of [...invalidWaits, OVER_A_YEAR_MS]) yield outOfRange({ waitMs })
+    for (const deadline of [NaN, Date.now(), 1e300]) yield outOfRange({ deadline })
+    for (const waitMs of nonNumbers) yield wrongType({ waitMs })
+  }
+}
+
+/** Yields invalid calls as `[kind, label, call]`, where `kind` names the expected error. */
 function* invalidAcquires(client) {
-  for (const [name, method] of [
-    ['acquire', (...a) => client.acquire(...a)],
-    ['tryAcquire', (...a) => client.tryAcquire(...a)],
-    [
-      'withLock',
-      (key, options) => client.withLock(key, options, () => assert.fail('the body must not run')),
-    ],
-  ]) {
-    for (const [kind, keys] of Object.entries(badKeys)) {
-      for (const key of keys) yield [kind, `${name} key`, () => method(key, {})]
-    }
-    for (const leaseMs of [...invalidDurations, 0, 366 * 86_400_000])
-      yield ['RangeError', `${name} leaseMs ${leaseMs}`, () => method('k', { leaseMs })]
-    for (const maxHoldMs of [...invalidDurations, 0])
-      yield [
-        'RangeError',
-        `${name} maxHoldMs ${maxHoldMs}`,
-        () => method('k', { maxHoldMs, keepAlive: true }),
-      ]
-    yield [
-      'RangeError',
-      `${name} keepAlive with a short lease`,
-      () => method('k', { keepAlive: true, leaseMs: 999 }),
-    ]
-    for (const value of nonNumbers) {
-      yield ['TypeError', `${name} leaseMs ${String(value)}`, () => method('k', { leaseMs: value })]
-      yield [
-        'TypeError',
-        `${name} maxHoldMs ${String(value)}`,
-        () => method('k', { maxHoldMs: value }),
-      ]
-    }
-    yield [
-      'RangeError',
-      `${name} maxHoldMs without keepAlive`,
-      () => method('k', { leaseMs: 5_000, maxHoldMs: 1_000 }),
-    ]
-    for (const minHoldMs of invalidDurations)
-      yield ['RangeError', `${name} minHoldMs ${minHoldMs}`, () => method('k', { minHoldMs })]
-    for (const keepAlive of [1, 'yes', null])
-      yield ['TypeError', `${name} keepAlive`, () => method('k', { keepAlive })]
-    for (const onLost of [1, 'f', null, {}])
-      yield ['TypeError', `${name} onLost`, () => method('k', { onLost })]
-    for (const signal of [
-      1,
-      'abort',
-      null,
-      {},
-      new AbortController(),
-      { aborted: false, throwIfAborted() {}, addEventListener() {} },
-    ])
-      yield ['TypeError', `${name} signal`, () => method('k', { signal })]
-    for (const options of [null, 1, 'lease', [], () => {}]) {
-      if (name !== 'withLock') yield ['TypeError', `${name} options`, () => method('k', options)]
-    }
-    for (const option of ['lease', 'LeaseMs', 'wait', 'timeout', '__proto__x', 'toString']) {
-      yield ['TypeError', `${name} option ${option}`, () => method('k', { [option]: 1 })]
-    }
-    if (name === 'tryAcquire')
-      yield ['RangeError', 'tryAcquire waitMs', () => method('k', { waitMs: 1 })]
-    else {
-      for (const waitMs of [...invalidDurations.filter((ms) => ms !== Infinity), 366 * 86_400_000])
-        yield ['RangeError', `${name} waitMs ${waitMs}`, () => method('k', { waitMs })]
-      for (const deadline of [NaN, Date.now(), 1e300])
-        yield ['RangeError', `${name} deadline ${deadline}`, () => method('k', { deadline })]
-      for (const value of nonNumbers)
-        yield ['TypeError', `${name} waitMs ${String(value)}`, () => method('k', { waitMs: value })]
+  const methods = {
+    acquire: (key, options) => client.acquire(key, options),
+    tryAcquire: (key, options) => client.tryAcquire(key, options),
+    withLock: (key, options) =>
+      client.withLock(key, options, () => assert.fail('the body must not run')),
+  }
+  for (const [name, method] of Object.entries(methods)) {
+    for (const [kind, key, options] of invalidAcquireArguments(name)) {
+      yield [kind, `${name}(${inspect(key)}, ${inspect(options)})`, () => method(key, options)]
     }
   }
-  for (const body of [undefined, null, 1, {}])
+
+  for (const body of [undefined, null, 1, {}]) {
     yield ['TypeError', 'withLock body', () => client.withLock('k', {}, body)]
+  }
 }
 
 /** Like `invalidAcquires`, for the other methods. */
@@ -208,10 +206,10 @@ test('invalid client options throw', () => {
       ['a:1', ''],
       { servers: '\ud800' },
       { name: '' },
-      { name: 'x'.repeat(129) },
+      { name: 'x'.repeat(MAX_NAME_BYTES + 1) },
       { name: '\udc00' },
       { secret: '' },
-      { secret: 'x'.repeat(513) },
+      { secret: 'x'.repeat(MAX_SECRET_BYTES + 1) },
       { secretFile: '/no/such/file' },
       { secret: 'a', secretFile: 'b' },
       { followRedirects: 'none' },
@@ -222,11 +220,7 @@ test('invalid client options throw', () => {
 
   for (const [name, values] of Object.entries(table)) {
     for (const value of values) {
-      assert.throws(
-        () => new Client(value),
-        (error) => error.name === name || assert.fail(`${JSON.stringify(value)}: ${error.stack}`),
-        name,
-      )
+      assert.throws(() => new Client(value), { name }, `${name} for ${inspect(value)}`)
     }
   }
 })
@@ -240,7 +234,7 @@ test('messages use JavaScript names and units', async (t) => {
       /^leaseMs must be at least 1 s with keepAlive, got 999$/,
     ],
     [
-      () => client.acquire('k', { waitMs: 366 * 86_400_000 }),
+      () => client.acquire('k', { waitMs: OVER_A_YEAR_MS }),
       /^waitMs must be 0 \(no limit\) or .*, got 31622400000$/,
     ],
     [() => client.acquire('k', { maxHoldMs: 0, keepAlive: true }), /^maxHoldMs must be .*, got 0$/],
@@ -361,7 +355,7 @@ test('keys are compared as bytes', async (t) => {
     'KEY',
     Uint8Array.of(0xff, 0xfe),
     Uint8Array.of(0xc3),
-    'x'.repeat(512),
+    'x'.repeat(MAX_KEY_BYTES),
   ]
 
   const held = []
@@ -375,14 +369,11 @@ test('keys are compared as bytes', async (t) => {
 
   assert.equal(await client.tryAcquire(Buffer.from('\u00e4')), null)
   assert.equal(await client.tryAcquire(Buffer.from('🔒')), null)
-  const seen = new Map(
-    (await client.locks()).locks.map((lock) => [
-      Buffer.from(lock.keyBytes).toString('hex'),
-      lock.token,
-    ]),
-  )
-  for (const lock of held)
-    assert.equal(seen.get(Buffer.from(lock.keyBytes).toString('hex')), lock.token)
+
+  const hex = (lock) => Buffer.from(lock.keyBytes).toString('hex')
+  const { locks } = await client.locks()
+  const tokens = new Map(locks.map((lock) => [hex(lock), lock.token]))
+  for (const lock of held) assert.equal(tokens.get(hex(lock)), lock.token)
 
   for (const lock of held) assert.equal(await lock.release(), true)
 })
@@ -411,14 +402,17 @@ test('ignores undefined options and copies binary keys', async (t) => {
 
 test('string and binary keys match at any length', async (t) => {
   const client = newClient(t, await startServer())
+  // With letters of 1 to 4 bytes, most of these lengths give about 64, 128, 256 or 512 bytes.
+  const lengths = [
+    1, 20, 60, 61, 62, 63, 64, 65, 82, 83, 84, 85, 86, 125, 126, 127, 128, 129, 245, 250, 251, 252,
+    253, 255, 256, 257, 511, 512,
+  ]
   for (const letter of ['k', 'é', '字', '😀']) {
-    for (const length of [
-      1, 20, 60, 61, 62, 63, 64, 65, 82, 83, 84, 85, 86, 125, 126, 127, 128, 129, 245, 250, 251,
-      252, 253, 255, 256, 257, 511, 512,
-    ]) {
+    for (const length of lengths) {
       const text = letter.repeat(length)
       const bytes = new TextEncoder().encode(text)
-      if (bytes.length > 512) continue
+      if (bytes.length > MAX_KEY_BYTES) continue
+
       const lock = await client.acquire(text)
       assert.equal((await client.inspect(bytes)).token, lock.token)
       await lock.release()
@@ -442,10 +436,16 @@ test('binary keys and values are reported as text and as bytes', async (t) => {
   await election.campaign(bytes)
 
   const [held] = (await client.locks()).locks
-  for (const { value, valueBytes } of [held, await election.leader(), await client.inspect(bytes)])
+  const leader = await election.leader()
+  const state = await client.inspect(bytes)
+  for (const { value, valueBytes } of [held, leader, state]) {
     assert.deepEqual([value, valueBytes], ['a\ufffd', bytes])
-  for (const { key, keyBytes } of [held, await rejection(client.acquire(bytes, { deadline: 0 }))])
+  }
+
+  const error = await rejection(client.acquire(bytes, { deadline: 0 }))
+  for (const { key, keyBytes } of [held, error]) {
     assert.deepEqual([key, keyBytes], ['a\ufffd', bytes])
+  }
 })
 
 test('withLock explains swapped arguments', async (t) => {
@@ -550,7 +550,7 @@ test('type errors show the value unless it may be a secret', async (t) => {
 })
 
 test('methods that return a lock reject a function', async (t) => {
-  const client = newClient(t, await startServer(t))
+  const client = newClient(t, await startServer())
   const key = newKey()
   const body = () => assert.fail('the function must not run')
 

@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict'
 import test from 'node:test'
 import { Client, Server } from '../index.mjs'
-import { eventually, newClient, waiterCount } from './helpers.mjs'
+import { eventually, newClient, waiterCount, waitForWaiters } from './helpers.mjs'
 
 /** Starts a cluster and returns its servers by address, highest priority first. */
 async function startCluster(t, size, options) {
@@ -40,7 +40,7 @@ for (const method of ['stop', 'kill']) {
     const next = other.acquire('order:42').finally(() => {
       granted = true
     })
-    await eventually(async () => (await waiterCount(client, 'order:42')) === 1)
+    await waitForWaiters(client, 'order:42', 1)
 
     await waitForActive(peers[0], 2)
     await nodes.get(peers[0])[method]()

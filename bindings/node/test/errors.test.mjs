@@ -3,7 +3,14 @@
 import assert from 'node:assert/strict'
 import test from 'node:test'
 import * as fairlock from '../index.mjs'
-import { eventually, mockServer, newClient, newKey, rejection, startServer } from './helpers.mjs'
+import {
+  mockServer,
+  newClient,
+  newKey,
+  rejection,
+  startServer,
+  waitForWaiters,
+} from './helpers.mjs'
 
 const { FairlockError, Server } = fairlock
 const server = await startServer()
@@ -56,11 +63,9 @@ test('ConnectionFailed lists each address', async (t) => {
     // Each call waits for a new connection attempt, which starts early for a waiting call.
     assert.ok(performance.now() - start < 5_000)
   }
-  assertError(
-    await rejection(fairlock.Client.connect({ servers: dead, retryForMs: 0 })),
-    'ConnectionFailed',
-    'ERR_CONNECTION_FAILED',
-  )
+
+  const error = await rejection(fairlock.Client.connect({ servers: dead, retryForMs: 0 }))
+  assertError(error, 'ConnectionFailed', 'ERR_CONNECTION_FAILED')
 })
 
 test('Refused carries known and unknown codes', async (t) => {
@@ -82,10 +87,10 @@ test('Refused for a wrong secret', async (t) => {
   const unauthenticated = newClient(t, secured, { secret: 'wrong' })
   assertError(await rejection(unauthenticated.acquire(newKey())), 'Refused', 'ERR_REFUSED', 'auth')
 
-  const authenticated = newClient(t, secured, { secret: 'sesame' })
-  await (await authenticated.acquire(newKey())).release()
-  const bytes = newClient(t, secured, { secret: Buffer.from('sesame') })
-  await (await bytes.acquire(newKey())).release()
+  for (const secret of ['sesame', Buffer.from('sesame')]) {
+    const lock = await newClient(t, secured, { secret }).acquire(newKey())
+    await lock.release()
+  }
 })
 
 test('RangeError above the maximum lease', async (t) => {
@@ -120,7 +125,7 @@ test('ClientClosed for pending and later calls', async (t) => {
   const key = newKey()
   const lock = await other.acquire(key)
   const waiting = rejection(client.acquire(key))
-  await eventually(async () => (await other.inspect(key)).waiters === 1)
+  await waitForWaiters(other, key, 1)
 
   await client.close()
   assertError(await waiting, 'ClientClosed', 'ERR_CLOSED')
@@ -129,16 +134,13 @@ test('ClientClosed for pending and later calls', async (t) => {
   assertError(await rejection(client.inspect(key)), 'ClientClosed', 'ERR_CLOSED')
 
   await client.close()
-  await eventually(async () => (await other.inspect(key)).waiters === 0)
+  await waitForWaiters(other, key, 0)
   await lock.release()
 })
 
 test('ServerError for an address in use', async () => {
-  assertError(
-    await rejection(Server.start({ listen: server.address })),
-    'ServerError',
-    'ERR_SERVER',
-  )
+  const error = await rejection(Server.start({ listen: server.address }))
+  assertError(error, 'ServerError', 'ERR_SERVER')
 })
 
 test('validation errors have the caller in their stack', async (t) => {

@@ -20,25 +20,18 @@ fs.cpSync(examples, dir, { recursive: true, filter: (file) => !file.includes('no
 fs.mkdirSync(path.join(dir, 'node_modules'))
 fs.symlinkSync(packageDir, path.join(dir, 'node_modules/fairlock'), 'dir')
 
+// The expected output of each example, by file name.
 const expectedDir = path.join(examples, '../expected')
-const outputs = Object.fromEntries(
-  fs
-    .readdirSync(expectedDir)
-    .map((name) => [
-      name.replace('.txt', '.mjs'),
-      fs.readFileSync(path.join(expectedDir, name), 'utf8'),
-    ]),
-)
+const outputs = {}
+for (const name of fs.readdirSync(expectedDir)) {
+  outputs[name.replace('.txt', '.mjs')] = fs.readFileSync(path.join(expectedDir, name), 'utf8')
+}
 
 test('every example has expected output', () => {
-  assert.deepEqual(
-    fs
-      .readdirSync(examples)
-      .filter((name) => name.endsWith('.mjs'))
-      .sort(),
-    // `tests/run recipes` runs the election, which does not end by itself.
-    [...Object.keys(outputs), 'leader_election.mjs'].sort(),
-  )
+  const names = fs.readdirSync(examples).filter((name) => name.endsWith('.mjs'))
+  // `tests/run recipes` runs the election, which does not end by itself.
+  const expected = [...Object.keys(outputs), 'leader_election.mjs']
+  assert.deepEqual(names.sort(), expected.sort())
 })
 
 test('README snippets run and exit', async () => {

@@ -2,6 +2,7 @@
 
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
+import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { once } from 'node:events'
 import net from 'node:net'
 import path from 'node:path'
@@ -56,6 +57,18 @@ export async function eventually(condition, label = String(condition), timeoutMs
 }
 
 export const waiterCount = async (client, key) => (await client.inspect(key)).waiters
+
+/** Waits until exactly `count` requests are queued for `key`. */
+export async function waitForWaiters(client, key, count) {
+  const hasCount = async () => (await waiterCount(client, key)) === count
+  await eventually(hasCount, `${key} has ${count} waiters`)
+}
+
+/** Calls `listener` with the records of a diagnostics channel until the test ends. */
+export function subscribeDuring(t, channel, listener) {
+  subscribe(channel, listener)
+  t.after(() => unsubscribe(channel, listener))
+}
 
 /** Asserts that `promise` rejects, and returns the reason. */
 export async function rejection(promise) {

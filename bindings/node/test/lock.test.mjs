@@ -2,7 +2,6 @@
 
 import assert from 'node:assert/strict'
 import { AsyncLocalStorage } from 'node:async_hooks'
-import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import test from 'node:test'
 import { setImmediate } from 'node:timers/promises'
 import { inspect } from 'node:util'
@@ -19,7 +18,9 @@ import {
   SHORT_LEASE_MS,
   sleep,
   startServer,
+  subscribeDuring,
   waiterCount,
+  waitForWaiters,
 } from './helpers.mjs'
 
 const server = await startServer()
@@ -95,13 +96,13 @@ test('a released lock retains its properties', async (t) => {
   const renewed = await client.acquire(newKey())
   await renewed.renew({ leaseMs: 40_000 })
   const leases = [first, other, renewed].map((lock) => lock.leaseMs)
+  // The default lease is 30 s, and a renewal does not change the property.
   assert.deepEqual(leases, [30_000, 20_000, 30_000])
   const { token } = first
+
   // Release `first` twice concurrently, and again below.
-  assert.deepEqual(
-    await Promise.all([first.release(), first.release(), other.release(), renewed.release()]),
-    [true, true, true, true],
-  )
+  const releases = [first.release(), first.release(), other.release(), renewed.release()]
+  assert.deepEqual(await Promise.all(releases), [true, true, true, true])
 
   // Nothing that is done with the released locks may affect these newer ones.
   const later = await Promise.all(Array.from({ length: 5 }, () => client.acquire(newKey())))
@@ -124,7 +125,8 @@ test('a released lock retains its properties', async (t) => {
 
 test('a released set retains its keys and tokens, byte for byte', async (t) => {
   const client = newClient(t, server, { namespace: `${newKey()}:` })
-  const [text, bytes] = ['\u00e9', Uint8Array.of(0xe9)]
+  const text = '\u00e9'
+  const bytes = Uint8Array.of(0xe9) // The same letter in Latin-1, which is invalid UTF-8.
   const set = await client.acquireAll([bytes, text])
   const tokens = [(await client.inspect(text)).token, (await client.inspect(bytes)).token]
 
@@ -136,18 +138,22 @@ test('a released set retains its keys and tokens, byte for byte', async (t) => {
 test('a large batch of grants', async (t) => {
   const client = newClient(t, server)
   const prefix = newKey()
+  const count = 1_000
+
   const locks = await Promise.all(
-    Array.from({ length: 1_000 }, (_, index) => client.acquire(`${prefix}/${index}`)),
+    Array.from({ length: count }, (_, index) => client.acquire(`${prefix}/${index}`)),
   )
   const tokens = new Set(locks.map((lock) => lock.token))
-  assert.equal(tokens.size, 1_000)
+  assert.equal(tokens.size, count)
 
   const states = await Promise.all(locks.map((lock) => client.inspect(lock.key)))
   assert.deepEqual(
     states.map((state) => state.token),
     [...tokens],
   )
-  assert.deepEqual(new Set(await Promise.all(locks.map((lock) => lock.release()))), new Set([true]))
+
+  const results = await Promise.all(locks.map((lock) => lock.release()))
+  assert.deepEqual(new Set(results), new Set([true]))
 })
 
 test('renew during release is rejected', async (t) => {
@@ -188,7 +194,7 @@ test('waiters are served in FIFO order', async (t) => {
         order.push(position)
       }),
     )
-    await eventually(async () => (await waiterCount(client, key)) === position)
+    await waitForWaiters(client, key, position)
   }
 
   const queue = await client.waiters(key, { limit: 3 })
@@ -229,57 +235,43 @@ test('tryAcquire returns null for a held key', async (t) => {
   assert.equal(await waiterCount(client, key), 0)
 
   await lock.release()
-  await (await client.tryAcquire(key)).release()
+  const next = await client.tryAcquire(key)
+  await next.release()
 })
 
 test('withLock releases and propagates the result', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
 
-  assert.equal(
-    await client.withLock(key, async (lock) => {
-      assert.equal(lock.held, true)
-      return 7
-    }),
-    7,
-  )
+  const result = await client.withLock(key, async (lock) => {
+    assert.equal(lock.held, true)
+    return 7
+  })
+  assert.equal(result, 7)
   assert.equal(await client.withLock(key, { leaseMs: 600_000 }, () => 'sync'), 'sync')
   assert.equal(await client.withLock(key, undefined, () => null), null)
 
   const oops = new Error('oops')
-  assert.equal(
-    await rejection(
-      client.withLock(key, async () => {
-        throw oops
-      }),
-    ),
-    oops,
-  )
-  assert.equal(
-    await rejection(
-      client.withLock(key, () => {
-        throw oops
-      }),
-    ),
-    oops,
-  )
-  assert.equal(
-    await rejection(
-      client.withLock(key, async (lock) => {
-        await client.release(key, lock.token)
-        throw oops
-      }),
-    ),
-    oops,
-  )
+  const failingBodies = [
+    async () => {
+      throw oops
+    },
+    () => {
+      throw oops
+    },
+    // The body's error takes precedence over the loss.
+    async (lock) => {
+      await client.release(key, lock.token)
+      throw oops
+    },
+  ]
+  for (const body of failingBodies) assert.equal(await rejection(client.withLock(key, body)), oops)
 
-  assert.equal(
-    await client.withLock(key, async (lock) => {
-      await lock.release()
-      return 1
-    }),
-    1,
-  )
+  const afterEarlyRelease = await client.withLock(key, async (lock) => {
+    await lock.release()
+    return 1
+  })
+  assert.equal(afterEarlyRelease, 1)
   assert.equal((await client.inspect(key)).held, false)
 })
 
@@ -343,12 +335,13 @@ test('renew extends the lease', async (t) => {
   const client = newClient(t, server)
   const lock = await client.acquire(newKey(), { leaseMs: 20_000 })
   await sleep(100)
-  assert.ok(lock.remainingMs <= 19_900)
+  assert.ok(lock.remainingMs <= 20_000 - 100)
 
   const start = performance.now()
   await lock.renew()
   // The new lease counts from the request, however late the reply is.
-  assert.ok(lock.remainingMs + (performance.now() - start) > 19_950)
+  const toleranceMs = 50
+  assert.ok(lock.remainingMs + (performance.now() - start) > 20_000 - toleranceMs)
 
   await lock.renew({ leaseMs: 600_000 })
   assert.ok(lock.remainingMs > 500_000)
@@ -405,23 +398,22 @@ test('waitLost tells a loss from a release, and can be aborted', async (t) => {
 
 test('a loss is reported before its log record, in the context of the acquire', async (t) => {
   const client = newClient(t, server)
-  const [key, storage, events] = [newKey(), new AsyncLocalStorage(), []]
-  const onLog = (record) => record.key === key && events.push(record.event)
-  subscribe('fairlock', onLog)
-  t.after(() => unsubscribe('fairlock', onLog))
+  const key = newKey()
+  const storage = new AsyncLocalStorage()
+  const events = []
+  subscribeDuring(t, 'fairlock', (record) => {
+    if (record.key === key) events.push(record.event)
+  })
   const onLost = () => events.push(storage.getStore())
   const lock = await storage.run('request', () => client.acquire(key, { onLost }))
   const waiting = lock.waitLost().then((end) => events.push(end))
-  await Promise.all([client.forceRelease(key).then(() => rejection(lock.renew())), waiting])
+
+  const losing = client.forceRelease(key).then(() => rejection(lock.renew()))
+  await Promise.all([losing, waiting])
+
   await eventually(() => events.length === 3)
   assert.deepEqual(events, ['request', 'taken', 'lock_lost'])
 })
-
-/** Calls `listener` with the records of a diagnostics channel until the test ends. */
-function subscribeDuring(t, channel, listener) {
-  subscribe(channel, listener)
-  t.after(() => unsubscribe(channel, listener))
-}
 
 test('a loss is reported before its log record while earlier records are published', async (t) => {
   const client = newClient(t, server)
@@ -470,27 +462,35 @@ test('a loss is reported before its log record while fairlock:locks has a subscr
 })
 
 test('fairlock:locks reports the acquires that start while it has a subscriber', async (t) => {
-  const [client, key, records] = [newClient(t, server), newKey(), []]
+  const client = newClient(t, server)
+  const key = newKey()
+  const records = []
   const early = await client.acquire(key)
-  const onLog = (record) => record.key === key && records.push(record)
-  subscribe('fairlock:locks', onLog)
-  t.after(() => unsubscribe('fairlock:locks', onLog))
+  subscribeDuring(t, 'fairlock:locks', (record) => {
+    if (record.key === key) records.push(record)
+  })
 
   await client.tryAcquire(key)
   const attached = await client.attach(key, early.detach())
   await sleep(60)
   await attached.release()
   await client.withLock(key, () => {})
-  await (await client.election(key).campaign('v')).resign()
-  await eventually(() => records.length >= 7)
+  const leadership = await client.election(key).campaign('v')
+  await leadership.resign()
+
+  // The failed attempt has one record. The attach, the scope and the campaign have two each.
   const cycle = ['acquire granted', 'release released']
+  const expected = ['acquire not_acquired', ...cycle, ...cycle, ...cycle]
+  await eventually(() => records.length >= expected.length)
   assert.deepEqual(
     records.map(({ event, outcome }) => `${event} ${outcome}`),
-    ['acquire not_acquired', ...cycle, ...cycle, ...cycle],
+    expected,
   )
-  assert.deepEqual([records[0].token, records[2].token], [undefined, attached.token])
-  assert.ok(records[2].durationMs >= 50 && records[2].durationMs < 50_000)
-  assert.equal(JSON.parse(JSON.stringify(records[2])).token, String(attached.token))
+
+  const [attempt, , release] = records
+  assert.deepEqual([attempt.token, release.token], [undefined, attached.token])
+  assert.ok(release.durationMs >= 50 && release.durationMs < 50_000)
+  assert.equal(JSON.parse(JSON.stringify(release)).token, String(attached.token))
 })
 
 test('onLost runs after acquire resolves', async (t) => {
@@ -522,10 +522,13 @@ test('lostSignal reflects an earlier loss', async (t) => {
 })
 
 test('close warns about a held lock, which stays usable', async (t) => {
-  const [client, other] = [newClient(t, server), newClient(t, server)]
+  const client = newClient(t, server)
+  const other = newClient(t, server)
   const lock = await client.acquire(newKey())
   const warnings = []
-  const onWarning = ({ code, message }) => message.includes(lock.key) && warnings.push(code)
+  const onWarning = ({ code, message }) => {
+    if (message.includes(lock.key)) warnings.push(code)
+  }
   process.on('warning', onWarning)
   t.after(() => process.off('warning', onWarning))
 
@@ -538,7 +541,8 @@ test('close warns about a held lock, which stays usable', async (t) => {
 })
 
 test('close tells a leader to resign', async (t) => {
-  const [client, other] = [newClient(t, server), newClient(t, server)]
+  const client = newClient(t, server)
+  const other = newClient(t, server)
   const lock = await client.election(newKey()).campaign('me')
 
   const closing = client.close()
@@ -578,7 +582,8 @@ test('keepAlive survives a blocked event loop', async (t) => {
   assert.equal(lostSignal.aborted, false)
 
   assert.equal(await lock.release(), true)
-  await (await waiting).release()
+  const next = await waiting
+  await next.release()
 })
 
 test('keepAlive survives a blocked loop that starts calls', async (t) => {
@@ -589,7 +594,8 @@ test('keepAlive survives a blocked loop that starts calls', async (t) => {
 
   const lock = await client.acquire(key, { leaseMs: 3_000, keepAlive: true })
   const attempts = []
-  for (const start = performance.now(); performance.now() - start < 4_500;) {
+  const end = performance.now() + 4_500 // Longer than the lease.
+  while (performance.now() < end) {
     attempts.push(client.tryAcquire(key))
     block(10)
   }
@@ -599,16 +605,29 @@ test('keepAlive survives a blocked loop that starts calls', async (t) => {
   assert.equal(await lock.release(), true)
 })
 
+/** Collects garbage until `condition` is true. */
+function collectGarbageUntil(condition) {
+  return eventually(() => {
+    collectGarbage()
+    return condition()
+  }, String(condition))
+}
+
 test('GC keeps a lock and its listeners, and warns', async (t) => {
   const key = newKey()
   const events = []
-  const onLog = (record) => record.key === key && events.push(record.event)
-  subscribe('fairlock', onLog)
-  t.after(() => unsubscribe('fairlock', onLog))
+  subscribeDuring(t, 'fairlock', (record) => {
+    if (record.key === key) events.push(record.event)
+  })
   let lost
-  const options = { leaseMs: 3_000, keepAlive: true, onLost: (reason) => (lost = reason) }
+  const onLost = (reason) => {
+    lost = reason
+  }
+
+  // `then` drops the lock, to which this function would otherwise keep a reference.
+  const options = { leaseMs: 3_000, keepAlive: true, onLost }
   await new Client(server.address).acquire(key, options).then(() => {})
-  await eventually(() => (collectGarbage(), events.length > 0))
+  await collectGarbageUntil(() => events.length > 0)
 
   // Only a renewal can detect the forced release.
   assert.equal(await newClient(t, server).forceRelease(key), true)
@@ -620,13 +639,13 @@ test('GC keeps a lock and its listeners, and warns', async (t) => {
 test('GC stops the default renewal', async (t) => {
   const key = newKey()
   const messages = []
-  const onLog = (record) => record.key === key && messages.push(record.message)
-  subscribe('fairlock', onLog)
-  t.after(() => unsubscribe('fairlock', onLog))
-  await newClient(t, server)
-    .acquire(key)
-    .then(() => {})
-  await eventually(() => (collectGarbage(), messages.length > 0))
+  subscribeDuring(t, 'fairlock', (record) => {
+    if (record.key === key) messages.push(record.message)
+  })
+
+  const client = newClient(t, server)
+  await client.acquire(key).then(() => {})
+  await collectGarbageUntil(() => messages.length > 0)
   assert.match(messages[0], /is not being renewed/)
 })
 
@@ -651,8 +670,12 @@ test('GC of a released lock affects no other lock', async (t) => {
 })
 
 test('a held lock keeps its client alive', async () => {
-  const lock = await (async () =>
-    new Client(server.address).acquire(newKey(), { leaseMs: 3_000, keepAlive: true }))()
+  // Only the lock refers to the client.
+  const acquire = async () =>
+    new Client(server.address).acquire(newKey(), { leaseMs: 3_000, keepAlive: true })
+  const lock = await acquire()
+
+  // Together, the rounds take longer than the lease.
   for (let round = 0; round < 5; round++) {
     collectGarbage()
     await sleep(750)
@@ -665,11 +688,11 @@ test('a pending call keeps its client alive', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const lock = await client.acquire(key)
-  const waiting = (() => new Client(server.address).acquire(key))()
-  await eventually(async () => {
-    collectGarbage()
-    return (await waiterCount(client, key)) === 1
-  })
+
+  // Only the call refers to its client.
+  const acquire = () => new Client(server.address).acquire(key)
+  const waiting = acquire()
+  await collectGarbageUntil(async () => (await waiterCount(client, key)) === 1)
 
   for (let round = 0; round < 5; round++) {
     collectGarbage()
@@ -677,7 +700,8 @@ test('a pending call keeps its client alive', async (t) => {
   }
 
   await lock.release()
-  await (await waiting).release()
+  const next = await waiting
+  await next.release()
 })
 
 test('an error in onLost is an uncaught exception', async (t) => {
@@ -687,14 +711,11 @@ test('an error in onLost is an uncaught exception', async (t) => {
   process.setUncaughtExceptionCaptureCallback(onUncaught)
   t.after(() => process.setUncaughtExceptionCaptureCallback(null))
 
-  await client
-    .acquire(newKey(), {
-      leaseMs: SHORT_LEASE_MS,
-      onLost: () => {
-        throw new Error('mine')
-      },
-    })
-    .then((lock) => eventually(() => lock.lostSignal.aborted))
+  const onLost = () => {
+    throw new Error('mine')
+  }
+  const lock = await client.acquire(newKey(), { leaseMs: SHORT_LEASE_MS, onLost })
+  await eventually(() => lock.lostSignal.aborted)
 
   await eventually(() => thrown.length > 0)
   assert.deepEqual(thrown, ['mine'])
@@ -727,7 +748,10 @@ test('a stream of results does not starve timers', async (t) => {
   const client = newClient(t, server)
   await client.status()
   let fired = false
-  setTimeout(() => (fired = true), 50)
+  setTimeout(() => {
+    fired = true
+  }, 50)
+
   for (let calls = 0; !fired; calls++) {
     assert.ok(calls < 50, 'the timer did not fire')
     const status = client.status()

@@ -5,10 +5,20 @@ import assert from 'node:assert/strict'
 import test from 'node:test'
 import { GCProfiler, setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
-import { eventually, newClient, newKey, rejection, startServer, waiterCount } from './helpers.mjs'
+import { Client } from '../index.mjs'
+import {
+  eventually,
+  newClient,
+  newKey,
+  rejection,
+  startServer,
+  waitForWaiters,
+} from './helpers.mjs'
 
 const server = await startServer()
 const pairs = Number(process.env.FAIRLOCK_TEST_PAIRS ?? 20_000)
+const TOLERANCE_BYTES = 3 << 20
+
 setFlagsFromString('--expose-gc')
 const collectGarbage = runInNewContext('gc')
 
@@ -20,19 +30,23 @@ async function residentBytes() {
   return process.memoryUsage().rss
 }
 
-async function assertNoLeak(t, work, tolerance) {
+async function assertNoLeak(t, work) {
+  // Warm up.
   await work()
   await work()
+
   let before = await residentBytes()
   let minGrowth = Infinity
-  for (let round = 0; round < 4 && minGrowth >= tolerance; round++) {
+  for (let round = 0; round < 4 && minGrowth >= TOLERANCE_BYTES; round++) {
     await work()
     const after = await residentBytes()
     t.diagnostic(`${Math.round(before / 1024)} KiB, then ${Math.round(after / 1024)} KiB`)
     minGrowth = Math.min(minGrowth, after - before)
     before = after
   }
-  assert.ok(minGrowth < tolerance, `grew by at least ${Math.round(minGrowth / 1024)} KiB each time`)
+
+  const message = `grew by at least ${Math.round(minGrowth / 1024)} KiB each time`
+  assert.ok(minGrowth < TOLERANCE_BYTES, message)
 }
 
 /** Calls `task` with each index below `count`, with `concurrency` calls in flight. */
@@ -48,16 +62,14 @@ async function repeat(count, task, concurrency = 64) {
 test(`${pairs} acquire-release pairs per round`, async (t) => {
   const client = newClient(t, server)
   const prefix = newKey()
-  await assertNoLeak(
-    t,
-    () =>
-      repeat(pairs, async (index) => {
-        const lock = await client.acquire(`${prefix}/${index}`)
-        if (index % 7 === 0) lock.lostSignal.addEventListener('abort', () => lock)
-        await lock.release()
-      }),
-    3 << 20,
-  )
+  async function acquireAndRelease(index) {
+    const lock = await client.acquire(`${prefix}/${index}`)
+    // Some locks have a listener that refers back to them.
+    if (index % 7 === 0) lock.lostSignal.addEventListener('abort', () => lock)
+    await lock.release()
+  }
+
+  await assertNoLeak(t, () => repeat(pairs, acquireAndRelease))
 })
 
 test('finished calls are not promoted to the old generation', async (t) => {
@@ -78,48 +90,44 @@ test('finished calls are not promoted to the old generation', async (t) => {
 
   const oldBytes = ({ heapSpaceStatistics }) =>
     heapSpaceStatistics.find(({ spaceName }) => spaceName === 'old_space').spaceUsedSize
-  const promoted = scavenges.reduce((sum, s) => sum + oldBytes(s.afterGC) - oldBytes(s.beforeGC), 0)
-  assert.ok(promoted / pairs < 70, `promoted ${promoted / pairs} bytes per pair`)
+  let promoted = 0
+  for (const { beforeGC, afterGC } of scavenges) promoted += oldBytes(afterGC) - oldBytes(beforeGC)
+  const maxBytesPerPair = 70
+  assert.ok(promoted / pairs < maxBytesPerPair, `promoted ${promoted / pairs} bytes per pair`)
 })
 
 test('aborted and timed-out acquires with one long-lived signal', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const forever = new AbortController()
+  async function failToAcquire(index) {
+    // Node 20 can collect an `AbortSignal.timeout` that only `any` refers to.
+    const timeout = new AbortController()
+    setTimeout(() => timeout.abort(), 1)
+    const signal = AbortSignal.any([forever.signal, timeout.signal])
+
+    // Odd calls are aborted, and even calls time out.
+    const options = index % 2 ? { signal } : { waitMs: 1, signal: forever.signal }
+    await rejection(client.acquire(key, options))
+  }
+
   await client.withLock(key, { keepAlive: true }, async () => {
-    await assertNoLeak(
-      t,
-      () =>
-        repeat(600, async (index) => {
-          // Node 20 can collect an `AbortSignal.timeout` that only `any` refers to.
-          const timeout = new AbortController()
-          setTimeout(() => timeout.abort(), 1)
-          const signal = AbortSignal.any([forever.signal, timeout.signal])
-          await rejection(
-            client.acquire(key, index % 2 ? { signal } : { waitMs: 1, signal: forever.signal }),
-          )
-        }),
-      3 << 20,
-    )
-    await eventually(async () => (await waiterCount(client, key)) === 0)
+    await assertNoLeak(t, () => repeat(600, failToAcquire))
+    await waitForWaiters(client, key, 0)
   })
 })
 
 test('creating and closing clients', async (t) => {
-  await assertNoLeak(
-    t,
-    () =>
-      repeat(
-        150,
-        async () => {
-          const client = newClient({ after() {} }, server)
-          await client.withLock(newKey(), () => {})
-          await client.close()
-        },
-        8,
-      ),
-    3 << 20,
-  )
+  async function useClient() {
+    // `newClient` would keep a reference to the client until the test ends.
+    const client = new Client({ servers: server.address })
+    await client.withLock(newKey(), () => {})
+    await client.close()
+  }
+  const concurrency = 8
+  await assertNoLeak(t, () => repeat(150, useClient, concurrency))
+
+  // The server has closed their connections too.
   const client = newClient(t, server)
   await eventually(async () => (await client.status()).connections < 10)
 })

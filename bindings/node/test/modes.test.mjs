@@ -49,7 +49,8 @@ test('a semaphore counts weights against the limit of each request', async (t) =
   assert.deepEqual([waiter.limit, waiter.weight], [4, 2])
 
   assert.equal(await client.forceRelease(key), true)
-  await (await waiting).release()
+  const granted = await waiting
+  await granted.release()
   assert.equal(await client.locked(key), false)
 })
 
@@ -78,6 +79,7 @@ test('an observer follows the leader', async (t) => {
   const election = client.election(key)
   const stop = new AbortController()
   const observer = election.observe({ signal: stop.signal })
+  // Resolves with the value of the next leader, or undefined if there is none.
   const next = async () => (await observer.next()).value?.value
   assert.equal(await next(), undefined)
 

@@ -3,7 +3,6 @@
 import assert from 'node:assert/strict'
 import test from 'node:test'
 import {
-  eventually,
   newClient,
   newKey,
   runScript,
@@ -11,6 +10,7 @@ import {
   sleep,
   startServer,
   waiterCount,
+  waitForWaiters,
 } from './helpers.mjs'
 
 const server = await startServer()
@@ -21,6 +21,7 @@ const client = new Client('${server.address}')
 
 const HELD_WARNING = /^FairlockWarning: .* stay held .*\n$/
 
+/** Runs a script, and checks that it exits by itself with status 0 and the given output. */
 async function assertCleanExit(code, { output = '', errors = /^$/, ...options } = {}) {
   const result = await runScript(code, options)
   assert.match(result.errors, errors)
@@ -31,27 +32,35 @@ async function assertCleanExit(code, { output = '', errors = /^$/, ...options } 
 }
 
 test('the addon loads lazily', async () => {
-  await assertCleanExit(
-    `
+  const source = `
     import * as fairlock from '../index.mjs'
     import fs from 'node:fs'
+
     const loaded = () => fs.readFileSync('/proc/self/maps', 'utf8').includes('fairlock.')
-    console.log(Object.keys(fairlock).length > 10, loaded(), (fairlock.Server.freeAddress(), loaded()))`,
-    { output: 'true false true\n' },
-  )
+    const hasExports = Object.keys(fairlock).length > 10
+    const loadedByImport = loaded()
+    fairlock.Server.freeAddress()
+    console.log(hasExports, loadedByImport, loaded())
+  `
+  await assertCleanExit(source, { output: 'true false true\n' })
 })
 
 test('a failed load causes one error, which names the setting of Next.js', async () => {
-  await assertCleanExit(
-    `import { Client } from '../index.mjs'
-    try { new Client() } catch (error) { console.log(/serverExternalPackages/.test(error.message)) }`,
-    { env: { FAIRLOCK_NODE_ADDON: 'missing.node' }, output: 'true\n' },
-  )
+  const source = `
+    import { Client } from '../index.mjs'
+
+    try {
+      new Client()
+    } catch (error) {
+      console.log(/serverExternalPackages/.test(error.message))
+    }
+  `
+  await assertCleanExit(source, { env: { FAIRLOCK_NODE_ADDON: 'missing.node' }, output: 'true\n' })
 })
 
 test('an idle client allows exit', async () => {
   await assertCleanExit(`${prelude} await client.withLock('${newKey()}', () => {})`)
-  await assertCleanExit(`${prelude}`)
+  await assertCleanExit(prelude)
   await assertCleanExit(`import { Client } from '../index.mjs'; new Client('127.0.0.1:1')`)
 })
 
@@ -63,7 +72,9 @@ test('a held lock neither prevents exit nor is released by it, and causes a warn
       const lock = await client.acquire('${key}', { keepAlive: true })
       lock.lostSignal
       process.on('exit', () => console.log(lock.held))
-      ${ending}`)
+      ${ending}
+    `)
+
     assert.deepEqual([output, signal, await client.locked(key)], ['true\n', null, true], ending)
     const warnings = errors.match(/FairlockWarning: .* stay held .*/g)
     assert.deepEqual(
@@ -79,60 +90,76 @@ test('exit finishes releases and undoes undelivered grants', async (t) => {
   const prefix = `${newKey()}/`
   await assertCleanExit(`${prelude}
     const locks = await Promise.all([...'abcdefgh'].map((key) => client.acquire('${prefix}' + key)))
+
+    // Block the event loop, so that this grant arrives but is not delivered.
     client.acquire('${prefix}undelivered', { minHoldMs: 60_000 })
     Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 200)
+
     for (const lock of locks) lock.release()
-    process.exit()`)
+    process.exit()
+  `)
   assert.deepEqual((await client.locks({ prefix })).locks, [])
 })
 
 test('waitLost prevents exit', async () => {
-  await assertCleanExit(
-    `${prelude} const lock = await client.acquire('${newKey()}')
+  const source = `${prelude}
+    const lock = await client.acquire('${newKey()}')
     setTimeout(() => lock.release(), 100).unref()
-    console.log(await lock.waitLost())`,
-    { output: 'released\n' },
-  )
+    console.log(await lock.waitLost())
+  `
+  await assertCleanExit(source, { output: 'released\n' })
 })
 
 test('log subscribers do not inherit the context of the first client', async () => {
-  await assertCleanExit(
-    `import { AsyncLocalStorage } from 'node:async_hooks'
+  const source = `
+    import { AsyncLocalStorage } from 'node:async_hooks'
     import { subscribe } from 'node:diagnostics_channel'
     import { Client } from '../index.mjs'
+
     const storage = new AsyncLocalStorage()
     storage.run('request', () => new Client('${server.address}'))
+
+    // The timer keeps the process alive until the first record arrives.
     const timer = setTimeout(() => {}, 20_000)
     const store = new Promise((resolve) => subscribe('fairlock', () => resolve(storage.getStore())))
-    console.log(await store.finally(() => clearTimeout(timer)))`,
-    { output: 'undefined\n' },
-  )
+    console.log(await store.finally(() => clearTimeout(timer)))
+  `
+  await assertCleanExit(source, { output: 'undefined\n' })
 })
 
 test('a loss that is found at exit causes a warning', async () => {
-  const { errors } = await runScript(`${prelude} const lock = await client.acquire('${newKey()}')
+  const { errors } = await runScript(`${prelude}
+    const lock = await client.acquire('${newKey()}')
     await client.forceRelease(lock.key)
     lock[Symbol.asyncDispose]()
-    process.exit()`)
+    process.exit()
+  `)
   assert.match(errors, /FairlockWarning: lock lost/)
 })
 
 test('a node that rejects the login causes a warning', async () => {
-  const { errors } = await runScript(`import { createServer } from 'node:net'
+  const { errors } = await runScript(`
+    import { createServer } from 'node:net'
     import { Client } from '../index.mjs'
+
     const node = createServer((socket) => socket.on('error', () => {}).end('E H - auth no\\n'))
     await new Promise((resolve) => node.listen(0, '127.0.0.1', resolve))
+
     const client = new Client({ servers: '127.0.0.1:' + node.address().port })
     await client.acquire('k').catch(() => {})
-    process.exit()`)
+    process.exit()
+  `)
   assert.match(errors, /FairlockWarning: cannot connect: .*auth/)
 })
 
 test('a campaign that reaches no server causes a warning', async () => {
-  const { errors } = await runScript(`import { Client } from '../index.mjs'
+  const { errors } = await runScript(`
+    import { Client } from '../index.mjs'
+
     const client = new Client({ servers: '127.0.0.1:1', retryForMs: 100 })
     process.once('warning', () => client.close())
-    await client.election('leader').campaign('me').catch(() => {})`)
+    await client.election('leader').campaign('me').catch(() => {})
+  `)
   assert.match(errors, /FairlockWarning: cannot reach .*127\.0\.0\.1:1/)
 })
 
@@ -140,12 +167,15 @@ test('a pending acquire prevents exit', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const lock = await client.acquire(key)
-  const running = assertCleanExit(
-    `${prelude} client.acquire('${key}').then(async (lock) => { console.log('acquired')
-    await lock.release() })`,
-    { output: 'acquired\n' },
-  )
-  await eventually(async () => (await waiterCount(client, key)) === 1)
+  const source = `${prelude}
+    client.acquire('${key}').then(async (lock) => {
+      console.log('acquired')
+      await lock.release()
+    })
+  `
+
+  const running = assertCleanExit(source, { output: 'acquired\n' })
+  await waitForWaiters(client, key, 1)
   await sleep(300)
   assert.equal(await waiterCount(client, key), 1)
 
@@ -156,37 +186,40 @@ test('a pending acquire prevents exit', async (t) => {
 test('an aborted acquire allows exit', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
+  const source = `${prelude}
+    const signal = AbortSignal.timeout(50)
+    client.acquire('${key}', { signal }).catch((error) => console.log(error.name))
+    setTimeout(() => {}, 100)
+  `
+
   await client.withLock(key, { keepAlive: true }, async () => {
-    await assertCleanExit(
-      `${prelude} client.acquire('${key}', { signal: AbortSignal.timeout(50) }).catch((error) => console.log(error.name))
-      setTimeout(() => {}, 100)`,
-      { output: 'TimeoutError\n' },
-    )
-    await eventually(async () => (await waiterCount(client, key)) === 0)
+    await assertCleanExit(source, { output: 'TimeoutError\n' })
+    await waitForWaiters(client, key, 0)
   })
 })
 
 test('process.exit is not delayed', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
+  const source = `${prelude}
+    const server = await Server.start({ listen: '127.0.0.1:0' })
+    const lock = await client.acquire('${newKey()}', { keepAlive: true })
+    client.acquire('${key}')
+    setTimeout(() => process.exit(0), 50)
+  `
+
   await client.withLock(key, { keepAlive: true }, async () => {
-    await assertCleanExit(
-      `${prelude} const server = await Server.start({ listen: '127.0.0.1:0' })
-      const lock = await client.acquire('${newKey()}', { keepAlive: true })
-      client.acquire('${key}')
-      setTimeout(() => process.exit(0), 50)`,
-      { errors: HELD_WARNING },
-    )
-    await eventually(async () => (await waiterCount(client, key)) === 0)
+    await assertCleanExit(source, { errors: HELD_WARNING })
+    await waitForWaiters(client, key, 0)
   })
 })
 
 test('an uncaught error is reported normally', async () => {
-  const result = await runScript(
-    `${prelude} await client.acquire('${newKey()}')
+  const result = await runScript(`${prelude}
+    await client.acquire('${newKey()}')
     client.acquire('${newKey()}')
-    throw new Error('application error')`,
-  )
+    throw new Error('application error')
+  `)
   assert.equal(result.code, 1)
   assert.match(result.errors, /application error/)
 })
@@ -196,46 +229,62 @@ test('a lost lock causes a warning, but no unhandled rejection', async () => {
     const lock = await client.acquire('${newKey()}', { leaseMs: ${SHORT_LEASE_MS} })
     const { lostSignal } = lock
     while (!lostSignal.aborted) await new Promise((resolve) => setTimeout(resolve, 5))
-    await client.close()`)
+    await client.close()
+  `)
   assert.equal(result.code, 0)
   assert.match(result.errors, /FairlockWarning: lock lost: the lease expired/)
 })
 
 test('a server prevents exit until stop or unref', async () => {
-  await assertCleanExit(
-    `import { Server } from '../index.mjs'
+  const stopped = `
+    import { Server } from '../index.mjs'
+
     const server = await Server.start({ listen: '127.0.0.1:0' })
-    setTimeout(() => { console.log('stopping'); server.stop() }, 200).unref()`,
-    { output: 'stopping\n' },
-  )
-  await assertCleanExit(
-    `import { Server } from '../index.mjs'
+    setTimeout(() => {
+      console.log('stopping')
+      server.stop()
+    }, 200).unref()
+  `
+  await assertCleanExit(stopped, { output: 'stopping\n' })
+
+  await assertCleanExit(`
+    import { Server } from '../index.mjs'
+
     const server = await Server.start({ listen: '127.0.0.1:0' })
-    server.unref()`,
-  )
+    server.unref()
+  `)
 })
 
 test('short scripts exit cleanly', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
+  const scripts = () => [
+    { source: `globalThis.lock = await client.acquire('${newKey()}')`, errors: HELD_WARNING },
+    {
+      source: `
+        client.acquire('${key}')
+        process.exitCode = 0
+        setImmediate(() => process.exit())
+      `,
+    },
+    { source: `await client.acquire('${key}', { waitMs: 20 }).catch(() => {})` },
+    { source: `client.acquire('${key}', { signal: AbortSignal.timeout(20) }).catch(() => {})` },
+    {
+      source: `
+        client.close()
+        client.acquire('b').catch(() => {})
+      `,
+    },
+  ]
+
   await client.withLock(key, { keepAlive: true }, async () => {
-    const scripts = [
-      `globalThis.lock = await client.acquire('a')`,
-      `client.acquire('${key}'); process.exitCode = 0; setImmediate(() => process.exit())`,
-      `await client.acquire('${key}', { waitMs: 20 }).catch(() => {})`,
-      `client.acquire('${key}', { signal: AbortSignal.timeout(20) }).catch(() => {})`,
-      `client.close(); client.acquire('b').catch(() => {})`,
-    ]
     const elapsed = []
-    for (let round = 0; round < 15; round++)
-      elapsed.push(
-        (
-          await assertCleanExit(
-            `${prelude} ${scripts[round % scripts.length].replace("'a'", `'${newKey()}'`)}`,
-            { errors: round % scripts.length === 0 ? HELD_WARNING : /^$/ },
-          )
-        ).ms,
-      )
+    for (let round = 0; round < 3; round++) {
+      for (const { source, errors } of scripts()) {
+        const { ms } = await assertCleanExit(prelude + source, { errors })
+        elapsed.push(ms)
+      }
+    }
     t.diagnostic(`slowest of ${elapsed.length}: ${Math.round(Math.max(...elapsed))} ms`)
   })
 })
@@ -251,23 +300,32 @@ test('child processes inherit no locks', async (t) => {
     import cluster from 'node:cluster'
     ${prelude}
     const lock = await client.acquire('${newKey()}')
-    const [code] = await once(fork('./fixtures/try-acquire.mjs', ['${server.address}', '${key}'], { execArgv: [] }), 'exit')
-    cluster.setupPrimary({ exec: './fixtures/try-acquire.mjs', execArgv: [], args: ['${server.address}', '${key}'] })
-    const [other] = await once(cluster.fork(), 'exit')
-    console.log(code, other, lock.held, await lock.release())`)
+    const exec = './fixtures/try-acquire.mjs'
+    const args = ['${server.address}', '${key}']
+
+    const [childCode] = await once(fork(exec, args, { execArgv: [] }), 'exit')
+    cluster.setupPrimary({ exec, execArgv: [], args })
+    const [workerCode] = await once(cluster.fork(), 'exit')
+
+    console.log(childCode, workerCode, lock.held, await lock.release())
+  `)
 
   assert.equal(result.output, 'locked\nlocked\n0 0 true true\n', result.errors)
   assert.equal(await lock.release(), true)
 })
 
 test('GC does not stop a running server', async () => {
-  await assertCleanExit(
-    `import { setTimeout } from 'node:timers/promises'
+  const source = `
+    import { setTimeout } from 'node:timers/promises'
     import { Client, Server } from '../index.mjs'
+
+    // Only the address outlives this function.
     const start = async () => (await Server.start({ listen: '127.0.0.1:0' })).unref().address
     const address = await start()
     for (let round = 0; round < 3; round++) await setTimeout(10).then(() => gc())
-    console.log((await new Client(address).status()).role)`,
-    { args: ['--expose-gc'], output: 'active\n' },
-  )
+
+    const { role } = await new Client(address).status()
+    console.log(role)
+  `
+  await assertCleanExit(source, { args: ['--expose-gc'], output: 'active\n' })
 })

@@ -55,7 +55,8 @@ test('mutual TLS', async (t) => {
     certFile: file('client.pem'),
     keyFile: file('client.key'),
   })
-  await (await known.acquire('k')).release()
+  const lock = await known.acquire('k')
+  await lock.release()
 
   const error = await rejection(Client.connect({ servers: server.address, caFile, retryForMs: 0 }))
   assert.equal(error.code, 'ERR_CONNECTION_FAILED')

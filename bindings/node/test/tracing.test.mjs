@@ -5,9 +5,17 @@ import { AsyncLocalStorage } from 'node:async_hooks'
 import diagnostics from 'node:diagnostics_channel'
 import test from 'node:test'
 import { LockLost, WaitTimeout } from '../index.mjs'
-import * as helpers from './helpers.mjs'
+import {
+  eventually,
+  newClient,
+  newKey,
+  rejection,
+  runScript,
+  startServer,
+  subscribeDuring,
+  waitForWaiters,
+} from './helpers.mjs'
 
-const { eventually, newClient, newKey, rejection, runScript, startServer, waiterCount } = helpers
 const server = await startServer()
 const channel = diagnostics.tracingChannel('fairlock:acquire')
 
@@ -26,9 +34,7 @@ function collect(t) {
 /** Returns an array that receives the records of `fairlock:locks`. */
 function collectRecords(t) {
   const records = []
-  const listener = (record) => records.push(record)
-  diagnostics.subscribe('fairlock:locks', listener)
-  t.after(() => diagnostics.unsubscribe('fairlock:locks', listener))
+  subscribeDuring(t, 'fairlock:locks', (record) => records.push(record))
   return records
 }
 
@@ -47,15 +53,23 @@ test('every form of acquire is traced once, but no campaign or attach', async (t
     await client.withLockAll(['h', 'g'], (lock) => lock),
   ]
 
-  await (await client.election('leader').campaign('me')).resign()
-  await (await client.attach('a', locks[0].detach())).release()
+  const leadership = await client.election('leader').campaign('me')
+  await leadership.resign()
+  const attached = await client.attach('a', locks[0].detach())
+  await attached.release()
   await Promise.all(locks.map((lock) => lock.release()))
 
   assert.deepEqual(
     ended.map(({ key, mode }) => `${key} ${mode}`),
-    ['a exclusive', 'b shared', 'c\ufffd permit', '\uff21 exclusive'].concat(
-      ['d', 'f', 'g'].map((key) => `${key} exclusive`),
-    ),
+    [
+      'a exclusive',
+      'b shared',
+      'c\ufffd permit',
+      '\uff21 exclusive',
+      'd exclusive',
+      'f exclusive',
+      'g exclusive',
+    ],
   )
   for (const [index, { key, outcome, result }] of ended.entries()) {
     assert.equal(result, locks[index])
@@ -67,15 +81,16 @@ test('the outcome is that of the acquire record', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const held = await newClient(t, server).acquire(key)
-  const [ended, records] = [collect(t), collectRecords(t)]
+  const ended = collect(t)
+  const records = collectRecords(t)
 
   /** Starts an acquire, and runs `action` once it is queued. */
   async function interrupt(caller, action, options) {
     const acquire = rejection(caller.acquire(key, options))
-    await eventually(async () => (await waiterCount(client, key)) === 1)
+    await waitForWaiters(client, key, 1)
     await action()
     await acquire
-    await eventually(async () => (await waiterCount(client, key)) === 0)
+    await waitForWaiters(client, key, 0)
   }
 
   const abort = (reason) => {
@@ -170,11 +185,16 @@ test('a subscriber that throws neither fails the acquire nor leaks the lock', as
   const source = `
     import { tracingChannel } from 'node:diagnostics_channel'
     import { Client } from '../index.mjs'
-    const fail = (message) => () => { throw new Error(message) }
+
+    const fail = (message) => () => {
+      throw new Error(message)
+    }
     process.on('uncaughtException', (error) => console.log(error.message))
     tracingChannel('fairlock:acquire').subscribe({ start: fail('start'), asyncEnd: fail('end') })
+
     const client = new Client()
-    console.log(await client.withLock('throws', (lock) => lock.held), await client.locked('throws'))
+    const held = await client.withLock('throws', (lock) => lock.held)
+    console.log(held, await client.locked('throws'))
   `
   const { output, code } = await runScript(source, { env: { FAIRLOCK_SERVERS: server.address } })
   assert.deepEqual([output, code], ['start\nend\ntrue false\n', 0])
@@ -183,13 +203,17 @@ test('a subscriber that throws neither fails the acquire nor leaks the lock', as
 test('the records of locks keep up with a busy client', async (t) => {
   const client = newClient(t, server)
   const records = collectRecords(t)
+  const workers = 50
+  const rounds = 50
   async function work(key) {
-    for (let i = 0; i < 50; i++) await client.withLock(key, () => {})
+    for (let round = 0; round < rounds; round++) await client.withLock(key, () => {})
   }
 
-  await Promise.all(Array.from({ length: 50 }, () => work(newKey())))
+  await Promise.all(Array.from({ length: workers }, () => work(newKey())))
   await client.close()
-  assert.equal(records.length, 2 * 50 * 50)
+
+  // One record for each acquire, and one for each release.
+  assert.equal(records.length, 2 * workers * rounds)
 })
 
 test('a burst of records is kept, and a larger one causes a warning', async () => {
@@ -217,7 +241,8 @@ test('a burst of records is kept, and a larger one causes a warning', async () =
       for (const lock of locks) lock.detach()
       await client.close()
       if (thousands === 1) console.log(records)
-    }`
+    }
+  `
 
   const env = { FAIRLOCK_SERVERS: server.address }
   const { output } = await runScript(source, { env, timeoutMs: 300_000 })

@@ -5,21 +5,31 @@ import { once } from 'node:events'
 import { readdirSync } from 'node:fs'
 import test from 'node:test'
 import { Worker } from 'node:worker_threads'
-import { eventually, newClient, newKey, packageDir, startServer, waiterCount } from './helpers.mjs'
+import {
+  eventually,
+  newClient,
+  newKey,
+  packageDir,
+  startServer,
+  waitForWaiters,
+} from './helpers.mjs'
 
 const server = await startServer()
 const rounds = Number(process.env.FAIRLOCK_TEST_WORKERS ?? 100)
 
 /** Runs `code` in a worker, as the body of an async function that can use `client`. */
 function startWorker(code, workerData = {}) {
-  const worker = new Worker(
-    `
+  const source = `
     const { parentPort, workerData } = require('node:worker_threads')
     const { Client } = require(${JSON.stringify(packageDir)})
+
     const client = new Client(${JSON.stringify(server.address)})
-    ;(async () => { ${code} })()`,
-    { eval: true, workerData },
-  )
+    async function main() {
+      ${code}
+    }
+    main()
+  `
+  const worker = new Worker(source, { eval: true, workerData })
   worker.on('error', (error) => {
     throw error
   })
@@ -29,21 +39,29 @@ function startWorker(code, workerData = {}) {
 test('a client reads the process.env of its worker', async () => {
   const worker = startWorker(`
     process.env.FAIRLOCK_SERVERS = 'worker.example:1'
-    parentPort.postMessage(new Client().toJSON().servers)`)
+    parentPort.postMessage(new Client().toJSON().servers)
+  `)
   assert.deepEqual(await once(worker, 'message'), [['worker.example:1']])
 })
 
 test('only the resource of napi-rs looks like an open handle to jest', async () => {
-  const worker = new Worker(
-    `
+  const source = `
+    const { createHook } = require('node:async_hooks')
+    const { parentPort } = require('node:worker_threads')
+
     const types = []
-    const init = (id, type, trigger, resource) => resource.hasRef || types.push(type)
-    const hook = require('node:async_hooks').createHook({ init }).enable()
-    new (require(${JSON.stringify(packageDir)}).Client)(${JSON.stringify(server.address)})
+    function init(id, type, trigger, resource) {
+      if (!resource.hasRef) types.push(type)
+    }
+
+    const hook = createHook({ init }).enable()
+    const { Client } = require(${JSON.stringify(packageDir)})
+    new Client(${JSON.stringify(server.address)})
     hook.disable()
-    require('node:worker_threads').parentPort.postMessage(types)`,
-    { eval: true },
-  )
+    parentPort.postMessage(types)
+  `
+  const worker = new Worker(source, { eval: true })
+
   const [types] = await once(worker, 'message')
   const reported = types.filter((type) => !['CustomGC', 'PROMISE', 'TickObject'].includes(type))
   assert.deepEqual(reported, ['napi_rs_threadsafe_function'])
@@ -52,34 +70,49 @@ test('only the resource of napi-rs looks like an open handle to jest', async () 
 test('workers exclude each other', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
-  const counter = new Int32Array(new SharedArrayBuffer(8))
-  const workers = Array.from({ length: 4 }, () =>
-    startWorker(
-      `
-    for (let round = 0; round < 50; round++) await client.withLock(workerData.key, async () => {
-      if (Atomics.add(workerData.counter, 1, 1) !== 0) throw new Error('mutual exclusion violated')
-      await new Promise(setImmediate)
-      workerData.counter[0]++
-      Atomics.sub(workerData.counter, 1, 1)
-    })`,
-      { key, counter },
-    ),
+  const workerCount = 4
+  const increments = 50
+  const counter = new Int32Array(new SharedArrayBuffer(4))
+  const holders = new Int32Array(new SharedArrayBuffer(4))
+  const code = `
+    const { key, counter, holders } = workerData
+    for (let round = 0; round < ${increments}; round++) {
+      await client.withLock(key, async () => {
+        if (Atomics.add(holders, 0, 1) !== 0) throw new Error('mutual exclusion violated')
+        await new Promise(setImmediate)
+        counter[0]++
+        Atomics.sub(holders, 0, 1)
+      })
+    }
+  `
+  const workers = Array.from({ length: workerCount }, () =>
+    startWorker(code, { key, counter, holders }),
   )
   const exits = workers.map((worker) => once(worker, 'exit'))
-  for (let round = 0; round < 50; round++)
+
+  // The main thread competes too.
+  for (let round = 0; round < increments; round++) {
     await client.withLock(key, () => {
       counter[0]++
     })
-  for (const [code] of await Promise.all(exits)) assert.equal(code, 0)
-  assert.equal(counter[0], 250)
+  }
+
+  for (const [exitCode] of await Promise.all(exits)) assert.equal(exitCode, 0)
+  assert.equal(counter[0], (workerCount + 1) * increments)
 })
 
 test('the end of a worker releases no lock', async (t) => {
   const client = newClient(t, server)
   for (const ending of ['', 'process.exit()']) {
-    const [key, held] = [newKey(), new Int32Array(new SharedArrayBuffer(4))]
-    const code = `const lock = await client.acquire(workerData.key)
-      process.on('exit', () => (workerData.held[0] = lock.held)); ${ending}`
+    const key = newKey()
+    const held = new Int32Array(new SharedArrayBuffer(4))
+    const code = `
+      const lock = await client.acquire(workerData.key)
+      process.on('exit', () => {
+        workerData.held[0] = lock.held
+      })
+      ${ending}
+    `
     await once(startWorker(code, { key, held }), 'exit')
     assert.deepEqual([held[0], await client.locked(key)], [1, true], ending)
   }
@@ -89,8 +122,10 @@ test('the end of a worker stops renewal and closes its connections', async (t) =
   const client = newClient(t, server)
   for (const options of [{ leaseMs: 3_000, keepAlive: true }, { releaseAfterDisconnectMs: 100 }]) {
     const key = newKey()
-    const code = `globalThis.lock = await client.acquire(workerData.key, workerData.options)
-      lock.lostSignal`
+    const code = `
+      globalThis.lock = await client.acquire(workerData.key, workerData.options)
+      lock.lostSignal
+    `
     assert.deepEqual(await once(startWorker(code, { key, options }), 'exit'), [0])
     await eventually(async () => !(await client.locked(key)))
   }
@@ -100,15 +135,16 @@ test('termination cancels a pending acquire', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const lock = await client.acquire(key)
-  const worker = startWorker(
-    `parentPort.postMessage('waiting'); await client.acquire(workerData.key)`,
-    { key },
-  )
+  const code = `
+    parentPort.postMessage('waiting')
+    await client.acquire(workerData.key)
+  `
+  const worker = startWorker(code, { key })
   await once(worker, 'message')
-  await eventually(async () => (await waiterCount(client, key)) === 1)
+  await waitForWaiters(client, key, 1)
 
   await worker.terminate()
-  await eventually(async () => (await waiterCount(client, key)) === 0)
+  await waitForWaiters(client, key, 0)
   assert.equal(await lock.release(), true)
   assert.equal((await client.inspect(key)).held, false)
 })
@@ -116,7 +152,10 @@ test('termination cancels a pending acquire', async (t) => {
 test('termination undoes a grant that a blocked worker never received', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
-  const code = `client.acquire(workerData.key, { minHoldMs: 60_000 }); for (;;);`
+  const code = `
+    client.acquire(workerData.key, { minHoldMs: 60_000 })
+    for (;;) {}
+  `
   const worker = startWorker(code, { key })
   await eventually(() => client.locked(key))
 
@@ -126,17 +165,17 @@ test('termination undoes a grant that a blocked worker never received', async (t
 
 test('workers leak no file descriptors', async () => {
   const openFiles = () => readdirSync('/proc/self/fd').length
-  const runWorker = () =>
-    once(
-      startWorker('await client.acquire(workerData.key, { keepAlive: true })', {
-        key: newKey(),
-      }),
-      'exit',
-    )
+  const code = 'await client.acquire(workerData.key, { keepAlive: true })'
+  const runWorker = () => once(startWorker(code, { key: newKey() }), 'exit')
+
+  // The first workers may open descriptors that the process keeps.
   for (let round = 0; round < 3; round++) await runWorker()
   const before = openFiles()
-  for (let round = 0; round < 10; round++) await runWorker()
-  await eventually(() => openFiles() < before + 5)
+
+  // A leak of one descriptor for each worker would exceed the tolerance.
+  const workers = 10
+  for (let round = 0; round < workers; round++) await runWorker()
+  await eventually(() => openFiles() < before + workers / 2)
 })
 
 test(`${rounds} workers exit at different stages`, async (t) => {
@@ -144,29 +183,33 @@ test(`${rounds} workers exit at different stages`, async (t) => {
   const hot = newKey()
   const scripts = [
     `await client.withLock(workerData.key, () => {})`,
-    `globalThis.lock = await client.acquire(workerData.key); lock.lostSignal`,
-    `client.acquire(workerData.hot); parentPort.postMessage('terminate me')`,
-    `client.acquire(workerData.key); process.exit()`,
+    `globalThis.lock = await client.acquire(workerData.key)
+    lock.lostSignal`,
+    `client.acquire(workerData.hot)
+    parentPort.postMessage('terminate me')`,
+    `client.acquire(workerData.key)
+    process.exit()`,
     `client.close()`,
     `const controller = new AbortController()
     client.acquire(workerData.hot, { signal: controller.signal }).catch(() => {})
     setImmediate(() => controller.abort())`,
   ]
 
+  let started = 0
+  async function runWorkers() {
+    while (started < rounds) {
+      const script = scripts[started % scripts.length]
+      started++
+      const worker = startWorker(script, { key: newKey(), hot })
+      const exit = once(worker, 'exit')
+      worker.once('message', () => worker.terminate())
+      await exit
+    }
+  }
+
   await client.withLock(hot, { keepAlive: true }, async () => {
-    let next = 0
-    await Promise.all(
-      Array.from({ length: 4 }, async () => {
-        while (next < rounds) {
-          const index = next++ % scripts.length
-          const worker = startWorker(scripts[index], { key: newKey(), hot })
-          const exit = once(worker, 'exit')
-          worker.once('message', () => worker.terminate())
-          await exit
-        }
-      }),
-    )
-    await eventually(async () => (await waiterCount(client, hot)) === 0)
+    await Promise.all(Array.from({ length: 4 }, runWorkers))
+    await waitForWaiters(client, hot, 0)
   })
   assert.equal((await client.status()).waiting, 0)
 })
@@ -176,10 +219,14 @@ test('termination under load leaves no lock that is renewed', async (t) => {
   const prefix = `${newKey()}/`
   const source = `
     const options = { leaseMs: 5_000, keepAlive: true }
-    const loop = async (key) => { for (;;) await client.withLock(key, options, (lock) => lock.lostSignal) }
+    async function loop(key) {
+      for (;;) await client.withLock(key, options, (lock) => lock.lostSignal)
+    }
+
     await client.status()
     for (let index = 0; index < 64; index++) loop(workerData.prefix + index)
-    setTimeout(() => parentPort.postMessage('busy'), 10)`
+    setTimeout(() => parentPort.postMessage('busy'), 10)
+  `
 
   for (let round = 0; round < 20; round++) {
     const worker = startWorker(source, { prefix: `${prefix}${round}/` })
