@@ -1,23 +1,24 @@
 //! Behaviour at scale and at resource limits.
 
-use fairlock_test_support::{Node, RawClient, allow_open_files, binary, token, until};
+use fairlock_test_support::{Node, RawClient, allow_open_files, binary, field, token, until};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 #[test]
 fn serves_5000_connections() {
+    const CLIENTS: u64 = 5000;
+    /// The clients and the monitor.
+    const CONNECTIONS: u64 = CLIENTS + 1;
+
     allow_open_files(12_000);
     let node = Node::ephemeral(&[]);
     let idle = node.rss();
-    let mut clients: Vec<RawClient> = Vec::new();
-    for _ in 0..5000 {
-        clients.push(node.connect());
-    }
+
+    let mut clients: Vec<RawClient> = (0..CLIENTS).map(|_| node.connect()).collect();
     let mut monitor = node.connect();
-    until(&mut monitor, "S", |reply| {
-        reply.contains(" connections=5001 ")
-    });
-    let per_connection = (node.rss() - idle) / 5001;
+    let all_connected = format!(" connections={CONNECTIONS} ");
+    until(&mut monitor, "S", |reply| reply.contains(&all_connected));
+    let per_connection = (node.rss() - idle) / CONNECTIONS;
     println!("{per_connection} bytes for an idle connection");
 
     // Each client holds a key of its own, and all but one wait for a common key.
@@ -27,8 +28,10 @@ fn serves_5000_connections() {
     for client in &mut clients {
         token(&client.read_line());
     }
-    until(&mut monitor, "S", |reply| reply.contains(" waiting=4999 "));
-    let per_connection = (node.rss() - idle) / 5001;
+    let all_queued = format!(" waiting={} ", CLIENTS - 1);
+    until(&mut monitor, "S", |reply| reply.contains(&all_queued));
+
+    let per_connection = (node.rss() - idle) / CONNECTIONS;
     println!("{per_connection} bytes for a connection that holds one key and waits for another");
     assert!(per_connection < 4096);
 
@@ -38,19 +41,23 @@ fn serves_5000_connections() {
 
 #[test]
 fn releases_memory_of_200k_keys() {
+    const BLOCKS: u64 = 200;
+    const KEYS_PER_BLOCK: u64 = 1000;
+    const MIB: u64 = 1 << 20;
+
     let node = Node::ephemeral(&[]);
     let mut client = node.connect();
     // Returns the memory in use while all keys are held.
     let mut fill_and_release = || {
         let mut releases = Vec::new();
-        for block in 0..200 {
-            let lines: String = (0..1000)
+        for block in 0..BLOCKS {
+            let lines: String = (0..KEYS_PER_BLOCK)
                 .map(|number| format!("A key-{block:04}-{number:010} 600 5\n"))
                 .collect();
             client.send(lines.as_bytes());
 
             let mut release = String::new();
-            for number in 0..1000 {
+            for number in 0..KEYS_PER_BLOCK {
                 let token = token(&client.read_line());
                 release.push_str(&format!("R key-{block:04}-{number:010} {token}\n"));
             }
@@ -60,7 +67,7 @@ fn releases_memory_of_200k_keys() {
         let full = node.anonymous_rss();
         for release in releases {
             client.send(release.as_bytes());
-            for _ in 0..1000 {
+            for _ in 0..KEYS_PER_BLOCK {
                 assert!(client.read_line().ends_with(" ok"));
             }
         }
@@ -72,17 +79,16 @@ fn releases_memory_of_200k_keys() {
     let after = node.anonymous_rss();
     println!(
         "{} bytes per key; RSS {before} before, {full} at peak, {after} after",
-        (full - before) / 200_000
+        (full - before) / (BLOCKS * KEYS_PER_BLOCK)
     );
 
     let again = fill_and_release();
     let after_second = node.anonymous_rss();
     println!("second round: {again} at peak, {after_second} after");
-    let mib = 1 << 20;
 
-    assert!(after < before + 8 * mib, "{after} after {before}");
+    assert!(after < before + 8 * MIB, "{after} after {before}");
     assert!(
-        after_second < after + 2 * mib,
+        after_second < after + 2 * MIB,
         "{after_second} after {after}"
     );
 }
@@ -109,16 +115,13 @@ fn survives_descriptor_exhaustion() {
     let before = node.cpu_time();
     let started = Instant::now();
     std::thread::sleep(Duration::from_secs(1));
-    let (used, elapsed) = (node.cpu_time() - before, started.elapsed());
+    let used = node.cpu_time() - before;
+    let elapsed = started.elapsed();
     println!("{used:?} of CPU time in {elapsed:?}");
     assert!(used < elapsed / 5, "{used:?} in {elapsed:?}");
 
     let reply = first.request("S");
-    let accepted: usize = reply
-        .split(' ')
-        .find_map(|field| field.strip_prefix("connections="))
-        .and_then(|count| count.parse().ok())
-        .expect("a number");
+    let accepted: usize = field(&reply, "connections").parse().expect("a number");
     println!("{accepted} connections with 40 descriptors");
     assert!((10..40).contains(&accepted), "{reply}");
 

@@ -14,6 +14,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+/// A file size limit that every write to the journal exceeds.
+const FULL_DISK: Option<u64> = Some(10);
+
 /// A node that can be restarted at the same address.
 struct Setup {
     dir: TempDir,
@@ -218,16 +221,8 @@ fn compaction_under_load_keeps_locks() {
     node.kill();
     node = setup.start();
     let mut client = node.connect();
-    assert!(
-        client
-            .request("I held")
-            .starts_with(&format!("I held held {held} "))
-    );
-    assert!(
-        client
-            .request("I last")
-            .starts_with(&format!("I last held {last} "))
-    );
+    assert_reply(&mut client, "I held", &format!("I held held {held} "));
+    assert_reply(&mut client, "I last", &format!("I last held {last} "));
 
     // The waiter retries its request, and is granted the lock next.
     let mut waiter = RawClient::with_id(node.address(), '2');
@@ -335,7 +330,7 @@ fn full_disk_discards_journal_until_repaired() {
     setup.segment();
 
     // With a full disk, the node discards its journal and keeps serving.
-    limit_file_size(&node, Some(10));
+    limit_file_size(&node, FULL_DISK);
     for number in 0..100 {
         let token = client.acquire(&format!("A key-{number} 600 5"));
         assert_eq!(
@@ -386,10 +381,10 @@ fn full_disk_discards_journal_until_repaired() {
     let mut client = node.connect();
 
     for (key, token) in [("before", before), ("after", after), ("last", last)] {
-        let reply = client.request(&format!("I {key}"));
-        assert!(
-            reply.starts_with(&format!("I {key} held {token} ")),
-            "{reply}"
+        assert_reply(
+            &mut client,
+            &format!("I {key}"),
+            &format!("I {key} held {token} "),
         );
     }
 }
@@ -398,14 +393,15 @@ fn full_disk_discards_journal_until_repaired() {
 fn full_disk_rejects_grants_in_batch_mode() {
     let setup = Setup::new("restart-full-batch", &["--journal-sync", "batch"]);
     let mut node = setup.start_logged(&[]);
-    let (mut client, mut waiter) = (node.connect(), node.connect());
+    let mut client = node.connect();
+    let mut waiter = node.connect();
     let before = client.acquire("A before 600 5");
     let released = client.acquire("A released 600 5");
     waiter.send_line("A released 600 0");
     until_waiting(&mut client, "released", 1);
     setup.segment();
 
-    limit_file_size(&node, Some(10));
+    limit_file_size(&node, FULL_DISK);
     // The first grant is already in the table when its write fails.
     assert_reply(&mut client, "A first 600 5", "E A first unavailable");
     assert_reply(&mut client, "A second 600 5", "E A second unavailable");
@@ -432,7 +428,7 @@ fn full_disk_rejects_grants_in_batch_mode() {
     let after = client.acquire("A after 600 5");
 
     // A restart during a failure keeps every acknowledged grant.
-    limit_file_size(&node, Some(10));
+    limit_file_size(&node, FULL_DISK);
     assert_reply(
         &mut client,
         &format!("K after {after} 900"),
@@ -537,14 +533,9 @@ fn paging_continues_across_restarts() {
         let mut client = node.connect();
         client.send_line(request);
         std::iter::from_fn(|| {
-            Some(
-                client
-                    .read_line()
-                    .strip_prefix("l ")?
-                    .split(' ')
-                    .next()?
-                    .to_owned(),
-            )
+            let line = client.read_line();
+            let key = line.strip_prefix("l ")?.split(' ').next()?;
+            Some(key.to_owned())
         })
         .collect()
     };
@@ -560,11 +551,13 @@ fn paging_continues_across_restarts() {
     let mut paged = page(&node, "L - 100");
 
     // The first restart reads the keys from the segment, and the second from a snapshot.
-    for last in [99, 199] {
+    for listed in [100, 200] {
         setup.segment();
         node.kill();
         node = setup.start();
-        paged.extend(page(&node, &format!("L - 100 after={}", paged[last])));
+
+        let last = &paged[listed - 1];
+        paged.extend(page(&node, &format!("L - 100 after={last}")));
     }
 
     assert_eq!(paged, all);
@@ -572,15 +565,22 @@ fn paging_continues_across_restarts() {
 
 #[test]
 fn advanced_term_survives_kill() {
+    /// The distance between tokens of consecutive terms.
+    const TERM: u64 = 1 << 32;
+
     let dir = TempDir::new("raise");
     let mut last = 0_u64;
     for round in 0..5 {
         let mut node = Node::with_data_dir(dir.path());
+
+        // A token from 1,000 terms ahead makes the node advance its term.
         let mut client = node.connect();
-        let reply = client.request(&format!("H 1 seen={}", last.max(1 << 32) + (1000 << 32)));
+        let seen = last.max(TERM) + 1000 * TERM;
+        let reply = client.request(&format!("H 1 seen={seen}"));
         assert!(reply.starts_with("H 1 "), "{reply}");
+
         let token = client.acquire(&format!("A k{round} 30 5"));
-        assert!(token > last + (999 << 32), "{token} after {last}");
+        assert!(token > last + 999 * TERM, "{token} after {last}");
         last = token;
         node.kill();
     }

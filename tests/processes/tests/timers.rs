@@ -63,22 +63,26 @@ fn leases_never_expire_early() {
 
 #[test]
 fn mass_expiry_grants_all_waiters() {
+    const KEYS: usize = 10_000;
+    const KEYS_PER_BLOCK: usize = 100;
+    const LEASE: Duration = Duration::from_millis(1500);
+
     let node = Node::ephemeral(&[]);
-    let count = 10_000;
     let mut holder = node.connect();
     let mut waiter = node.connect();
 
     // Every key gets a holder with a short lease, and a waiter.
     let started = Instant::now();
-    for block in 0..count / 100 {
-        let lines: String = (0..100)
-            .map(|number| format!("A {block}.{number} 1.5 5\n"))
+    for block in 0..KEYS / KEYS_PER_BLOCK {
+        let lines: String = (0..KEYS_PER_BLOCK)
+            .map(|number| format!("A {block}.{number} {} 5\n", LEASE.as_secs_f64()))
             .collect();
         holder.send(lines.as_bytes());
-        for _ in 0..100 {
+        for _ in 0..KEYS_PER_BLOCK {
             token(&holder.read_line());
         }
-        let lines: String = (0..100)
+
+        let lines: String = (0..KEYS_PER_BLOCK)
             .map(|number| format!("A {block}.{number} 60 0\n"))
             .collect();
         waiter.send(lines.as_bytes());
@@ -87,11 +91,11 @@ fn mass_expiry_grants_all_waiters() {
     let mut bystander = node.connect();
     let mut slowest = Duration::ZERO;
     let first = token(&waiter.read_line());
-    assert!(started.elapsed() >= Duration::from_millis(1500));
+    assert!(started.elapsed() >= LEASE);
 
     // The node stays responsive while the other leases expire.
     let receiver = std::thread::spawn(move || {
-        for _ in 1..count {
+        for _ in 1..KEYS {
             token(&waiter.read_line());
         }
     });

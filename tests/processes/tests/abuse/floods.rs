@@ -2,6 +2,7 @@
 
 use crate::{MAX_P99, MIB, assert_memory_released};
 use fairlock_processes::bystander::Bystander;
+use fairlock_protocol::limits::NAME_BYTES;
 use fairlock_test_support::{Node, RawClient, until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -64,7 +65,7 @@ fn unique_client_ids() {
     let node = Node::ephemeral(&[]);
     flood("hellos", &node, |number| {
         let mut client = RawClient::connect(node.address());
-        let name = "n".repeat(128);
+        let name = "n".repeat(NAME_BYTES);
         let reply = client.request(&format!("H 1 id={number:032x} name={name}"));
         assert!(reply.starts_with("H 1 role=active "), "{reply}");
     });
@@ -72,13 +73,17 @@ fn unique_client_ids() {
 
 #[test]
 fn repeated_hellos() {
+    const HELLOS: usize = 1000;
+
     let node = Node::ephemeral(&[]);
     flood("late hellos", &node, |number| {
         let mut client = RawClient::connect(node.address());
         let hello = format!("H 1 id={number:032x}\n");
-        client.send(hello.repeat(1000).as_bytes());
+        client.send(hello.repeat(HELLOS).as_bytes());
+
+        // Only the first hello of a connection is valid.
         assert!(client.read_line().starts_with("H 1 "));
-        for _ in 1..1000 {
+        for _ in 1..HELLOS {
             assert!(client.read_line().starts_with("E H - syntax "));
         }
     });

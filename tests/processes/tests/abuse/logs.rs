@@ -82,7 +82,7 @@ fn abuse(node: &Node, count: usize) {
     repeat(count, || {
         send(b"P\nA \xff\x1b]0;x\x07 30 5\nnonsense\n\0\n")
     });
-    repeat(count, || send(&[b'x'; 5000]));
+    repeat(count, || send(&[b'x'; 5000])); // Exceeds the line limit.
     repeat(count, || send(b"H 1 name=%1B[2J%0A\nA k%0A 30 5\n"));
     repeat(count, || send(b""));
 }
@@ -175,7 +175,8 @@ fn node_with_full_log() -> (Node, PipeReader) {
     command.stderr(writer);
     let node = Node::spawn_with_metrics(command);
 
-    let (mut holder, mut breaker) = (node.connect(), node.connect());
+    let mut holder = node.connect();
+    let mut breaker = node.connect();
     for _ in 0..FORCED_RELEASES {
         let token = holder.acquire("A k 60 -");
         assert_eq!(breaker.request(&format!("R k {token} force=1")), "R k ok");

@@ -8,6 +8,9 @@ use std::time::{Duration, Instant};
 /// The number of queued requests.
 const DEPTH: usize = 100_000;
 
+/// The number of requests in each write.
+const BATCH: usize = 1000;
+
 /// Checks that the waiter behind those requests is granted next, and no sooner than `grace`.
 fn deep_queue(label: &str, hello: &str, grace: Duration) {
     let node = Node::with_metrics(&[]);
@@ -20,9 +23,9 @@ fn deep_queue(label: &str, hello: &str, grace: Duration) {
     if !hello.is_empty() {
         deep.request(hello);
     }
-    for block in 0..DEPTH / 1000 {
-        let lines: String = (0..1000)
-            .map(|number| format!("A k 600 0 #{}\n", block * 1000 + number + 1))
+    for batch in 0..DEPTH / BATCH {
+        let lines: String = (0..BATCH)
+            .map(|number| format!("A k 600 0 #{}\n", batch * BATCH + number + 1))
             .collect();
         deep.send(lines.as_bytes());
     }

@@ -2,7 +2,8 @@
 
 use crate::{MAX_P99, MIB, assert_memory_released, connect_small_buffer, status};
 use fairlock_processes::bystander::Bystander;
-use fairlock_test_support::{Node, TIMEOUT};
+use fairlock_protocol::limits::NAME_BYTES;
+use fairlock_test_support::{Node, TIMEOUT, token};
 use std::io::Write;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -22,7 +23,7 @@ fn unread_replies_are_bounded() {
     let mut monitor = node.connect();
 
     // A long name makes long replies to short requests.
-    monitor.request(&format!("H 1 name={}", "%01".repeat(128)));
+    monitor.request(&format!("H 1 name={}", "%01".repeat(NAME_BYTES)));
     monitor.acquire("A k 600 5");
 
     let readers: Vec<TcpStream> = (0..READERS).map(|_| connect_small_buffer(&node)).collect();
@@ -66,13 +67,15 @@ fn unread_replies_are_bounded() {
 
 #[test]
 fn flooding_clients_do_not_starve_others() {
+    const READERS: u64 = 1000;
+
     let node = Node::ephemeral(&[]);
     let mut monitor = node.connect();
-    let mut readers: Vec<TcpStream> = (0..1000).map(|_| connect_small_buffer(&node)).collect();
+    let mut readers: Vec<TcpStream> = (0..READERS).map(|_| connect_small_buffer(&node)).collect();
     for socket in &readers {
         socket.set_nonblocking(true).expect("set socket option");
     }
-    while status(&mut monitor, "connections") < 1001 {}
+    while status(&mut monitor, "connections") <= READERS {}
 
     let before = node.rss();
     let bystander = Bystander::start(&node);
@@ -99,32 +102,39 @@ fn flooding_clients_do_not_starve_others() {
 /// Grants to waiters are asynchronous, so backpressure on input cannot limit them.
 #[test]
 fn unread_grants_are_bounded() {
+    const CLIENTS: usize = 100;
+    const KEYS_PER_CLIENT: usize = 1000;
+
     let node = Node::ephemeral(&["--max-output-buffer-total", "8MiB"]);
     let mut holder = node.connect();
+    // Long keys make long grants.
     let pad = "k".repeat(480);
-    let (clients, keys) = (100, 1000);
     let key = |client: usize, number: usize| format!("{pad}-{client}-{number}");
+
+    // The holder acquires every key, and clients that never read wait for them.
     let mut releases: Vec<String> = Vec::new();
     let mut slow = Vec::new();
-    for client in 0..clients {
-        let lines: String = (0..keys)
+    for client in 0..CLIENTS {
+        let lines: String = (0..KEYS_PER_CLIENT)
             .map(|number| format!("A {} 600 5\n", key(client, number)))
             .collect();
         holder.send(lines.as_bytes());
+
         let mut release = String::new();
-        for number in 0..keys {
-            let held = fairlock_test_support::token(&holder.read_line());
+        for number in 0..KEYS_PER_CLIENT {
+            let held = token(&holder.read_line());
             release.push_str(&format!("R {} {held}\n", key(client, number)));
         }
         releases.push(release);
+
         let mut socket = connect_small_buffer(&node);
-        let lines: String = (0..keys)
+        let lines: String = (0..KEYS_PER_CLIENT)
             .map(|number| format!("A {} 600 0\n", key(client, number)))
             .collect();
         socket.write_all(lines.as_bytes()).expect("send request");
         slow.push(socket);
     }
-    while status(&mut holder, "waiting") < (clients * keys) as u64 {}
+    while status(&mut holder, "waiting") < (CLIENTS * KEYS_PER_CLIENT) as u64 {}
 
     // Each release queues a grant for one of those clients.
     let before = node.rss();
@@ -132,7 +142,7 @@ fn unread_grants_are_bounded() {
     let mut peak = before;
     for release in releases {
         holder.send(release.as_bytes());
-        for _ in 0..keys {
+        for _ in 0..KEYS_PER_CLIENT {
             assert!(holder.read_line().ends_with(" ok"));
         }
         peak = peak.max(node.rss());
@@ -156,7 +166,7 @@ fn large_listings_do_not_block() {
             .collect();
         holder.send(lines.as_bytes());
         for _ in 0..1000 {
-            fairlock_test_support::token(&holder.read_line());
+            token(&holder.read_line());
         }
     }
 

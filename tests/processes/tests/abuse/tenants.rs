@@ -91,26 +91,21 @@ impl Drop for StopOnDrop<'_> {
 
 fn floods_delay_only_the_flooder(mode: &str) {
     let dir = TempDir::new("users");
-    let (users, secret) = (dir.join("users.toml"), dir.join("cluster-secret"));
-    std::fs::write(&users, USERS).expect("write users");
-    std::fs::write(&secret, "0123456789abcdef0123456789abcdef").expect("write secret");
-    let [users, secret] = [&users, &secret].map(|path| path.to_str().expect("UTF-8 path"));
-    let mut cluster = Cluster::stopped(
-        3,
-        &[
-            &[
-                "--cluster-mode",
-                mode,
-                "--users-file",
-                users,
-                "--cluster-secret-file",
-                secret,
-            ][..],
-            // The flood and three debug builds may share one core with other tests.
-            &["--failure-timeout", "5", "--preempt=false"],
-        ]
-        .concat(),
-    );
+    let users = dir.write("users.toml", USERS);
+    let secret = dir.write("cluster-secret", "0123456789abcdef0123456789abcdef");
+    let arguments = [
+        "--cluster-mode",
+        mode,
+        "--users-file",
+        &users,
+        "--cluster-secret-file",
+        &secret,
+        // The flood and three debug builds may share one core with other tests.
+        "--failure-timeout",
+        "5",
+        "--preempt=false",
+    ];
+    let mut cluster = Cluster::stopped(3, &arguments);
     (0..3).for_each(|index| cluster.start_node(index));
 
     // Use new connections, because older ones are notified when the cluster has formed.
@@ -130,7 +125,9 @@ fn floods_delay_only_the_flooder(mode: &str) {
     // From an unrestricted user, a token from 1,000 terms ahead would start a new term.
     let seen = held + (1000 << 32);
     let own = login(address, "flooder", 2, seen).acquire("A f 3600 5");
-    let (long, stale) = ("f".repeat(500), own - 1);
+
+    let long = "f".repeat(500);
+    let stale = own - 1;
     let templates = [
         "A f 9 0 #1".to_owned(),
         "A f 9 0 #{n}".to_owned(),
@@ -166,18 +163,16 @@ fn floods_delay_only_the_flooder(mode: &str) {
 
             let mut rounds = 0;
             while rounds < ROUNDS {
-                rounds += usize::from(executed.load(Relaxed) == CONNECTIONS);
-                assert_eq!(
-                    other.request(&format!("K o-held {held} 30")),
-                    "K o-held ok",
-                    "{label}"
-                );
+                if executed.load(Relaxed) == CONNECTIONS {
+                    rounds += 1;
+                }
+
+                let renewal = other.request(&format!("K o-held {held} 30"));
+                assert_eq!(renewal, "K o-held ok", "{label}");
+
                 let granted = token(&other.request("A o 30 -"));
-                assert_eq!(
-                    other.request(&format!("R o {granted}")),
-                    "R o ok",
-                    "{label}"
-                );
+                let release = other.request(&format!("R o {granted}"));
+                assert_eq!(release, "R o ok", "{label}");
             }
         });
 

@@ -9,10 +9,12 @@ use std::time::{Duration, Instant};
 
 #[test]
 fn slow_writers_are_cheap() {
+    const WRITERS: u64 = 1000;
+
     let node = Node::ephemeral(&[]);
     let mut monitor = node.connect();
-    let mut writers: Vec<TcpStream> = (0..1000).map(|_| connect_small_buffer(&node)).collect();
-    while status(&mut monitor, "connections") < 1001 {}
+    let mut writers: Vec<TcpStream> = (0..WRITERS).map(|_| connect_small_buffer(&node)).collect();
+    while status(&mut monitor, "connections") <= WRITERS {}
 
     let before = node.rss();
     let used = node.cpu_time();
@@ -44,14 +46,18 @@ fn slow_writers_are_cheap() {
 
 #[test]
 fn overlong_lines_are_dropped() {
+    const ROUNDS: u64 = 20;
+    const CLIENTS: u64 = 100;
+
     let node = Node::with_metrics(&[]);
     let before = node.rss();
     let bystander = Bystander::start(&node);
 
     let overlong = vec![b'A'; 64 << 10];
     let mut peak = before;
-    for _ in 0..20 {
-        let mut sockets: Vec<TcpStream> = (0..100).map(|_| connect_small_buffer(&node)).collect();
+    for _ in 0..ROUNDS {
+        let mut sockets: Vec<TcpStream> =
+            (0..CLIENTS).map(|_| connect_small_buffer(&node)).collect();
         for socket in &mut sockets {
             // The server may close the connection during the write.
             let _ = socket.write_all(&overlong);
@@ -67,7 +73,7 @@ fn overlong_lines_are_dropped() {
     }
 
     let series = "fairlock_connections_dropped_total{reason=\"line_too_long\"}";
-    assert_eq!(node.metric(series), 2000);
+    assert_eq!(node.metric(series), ROUNDS * CLIENTS);
 
     let latencies = bystander.finish("overlong lines");
     assert!(latencies.p99 < MAX_P99);
@@ -77,36 +83,42 @@ fn overlong_lines_are_dropped() {
 
 #[test]
 fn partial_lines_use_proportional_memory() {
+    const CLIENTS: u64 = 2000;
+    /// Just below the limit of 4,096 bytes for a line.
+    const PARTIAL_BYTES: usize = 4000;
+    const MAX_BYTES_PER_CLIENT: u64 = 8192;
+
     let node = Node::ephemeral(&[]);
     let mut monitor = node.connect();
-    let partial = vec![b'A'; 4000];
+    let partial = vec![b'A'; PARTIAL_BYTES];
     let mut before = node.rss();
 
     // The first round includes one-time costs, such as paging in code.
-    for slack in [3, 1] {
-        let mut sockets: Vec<TcpStream> = (0..2000).map(|_| connect_small_buffer(&node)).collect();
+    for slack in [3 * MIB, MIB] {
+        let mut sockets: Vec<TcpStream> =
+            (0..CLIENTS).map(|_| connect_small_buffer(&node)).collect();
         for socket in &mut sockets {
             socket.write_all(&partial).expect("send request");
         }
-        while status(&mut monitor, "connections") < 2001 {}
+        while status(&mut monitor, "connections") <= CLIENTS {}
         monitor.expect_no_reply();
 
         let peak = node.rss();
-        println!(
-            "{} bytes per partial line of 4000 bytes",
-            (peak - before) / 2000
-        );
-        assert!(peak < before + 2000 * 8192 + MIB);
+        let per_client = (peak - before) / CLIENTS;
+        println!("{per_client} bytes per partial line of {PARTIAL_BYTES} bytes");
+        assert!(peak < before + CLIENTS * MAX_BYTES_PER_CLIENT + MIB);
 
         drop(sockets);
         until(&mut monitor, "S", |reply| reply.contains(" connections=1 "));
-        assert_memory_released(&node, "partial lines", before, peak, slack * MIB);
+        assert_memory_released(&node, "partial lines", before, peak, slack);
         before = node.rss();
     }
 }
 
 #[test]
 fn unauthenticated_connections_time_out() {
+    const SILENT: u64 = 3000;
+
     let mut command = serve();
     command.args(["--ephemeral", "--listen", "127.0.0.1:0"]);
     command.env("FAIRLOCK_SECRET", "sesame");
@@ -118,7 +130,7 @@ fn unauthenticated_connections_time_out() {
     let mut good = RawClient::connect(node.address());
     good.request("H 1 auth=sesame");
     let bystander = Bystander::with_client(good);
-    let silent: Vec<TcpStream> = (0..3000).map(|_| connect_small_buffer(&node)).collect();
+    let silent: Vec<TcpStream> = (0..SILENT).map(|_| connect_small_buffer(&node)).collect();
     let peak = node.rss();
 
     // Only the monitor and the bystander stay connected.
@@ -126,33 +138,43 @@ fn unauthenticated_connections_time_out() {
     until(&mut monitor, "S", |reply| reply.contains(" connections=2 "));
     println!("all were closed after {:?}", started.elapsed());
     assert!(started.elapsed() < TIMEOUT / 2);
-    assert_eq!(node.limit_hits("handshake_timeout"), 3000);
+    assert_eq!(node.limit_hits("handshake_timeout"), SILENT);
 
     let latencies = bystander.finish("silent connections");
     assert!(latencies.p99 < MAX_P99);
 
     drop(silent);
     // The incident history keeps an entry for each timeout, which pins about 1 KiB of the heap.
-    let slack = 4 * MIB + 3000 * 1024;
+    let slack = 4 * MIB + SILENT * 1024;
     assert_memory_released(&node, "silent connections", before, peak, slack);
 }
 
 /// Without a secret, a connection that has sent nothing is evicted only if its socket is needed.
 #[test]
 fn silent_connections_are_evicted_when_full() {
-    let node = Node::with_metrics(&["--max-connections", "500"]);
+    const LIMIT: u64 = 500;
+    const EARLY: u64 = 10;
+    const LATE: u64 = 50;
+    /// The number of sockets that the server keeps above its limit.
+    const MAX_EXCESS: u64 = 4;
+
+    let node = Node::with_metrics(&["--max-connections", &LIMIT.to_string()]);
     let mut monitor = node.connect();
     monitor.expect_no_reply();
     let bystander = Bystander::start(&node);
-    let mut early: Vec<RawClient> = (0..10).map(|_| node.connect()).collect();
+    let mut early: Vec<RawClient> = (0..EARLY).map(|_| node.connect()).collect();
     early.iter_mut().for_each(RawClient::expect_no_reply);
-    let silent: Vec<TcpStream> = (0..488).map(|_| connect_small_buffer(&node)).collect();
-    while status(&mut monitor, "connections") < 500 {}
+
+    // Silent connections fill the slots left by the monitor, the bystander and the early clients.
+    let free = LIMIT - 2 - EARLY;
+    let silent: Vec<TcpStream> = (0..free).map(|_| connect_small_buffer(&node)).collect();
+    while status(&mut monitor, "connections") < LIMIT {}
     assert_eq!(node.limit_hits("max_connections"), 0, "evicted too early");
-    let mut late: Vec<RawClient> = (0..50).map(|_| node.connect()).collect();
+
+    // Late clients displace silent connections, but no client that has sent a request.
+    let mut late: Vec<RawClient> = (0..LATE).map(|_| node.connect()).collect();
     late.iter_mut().for_each(RawClient::expect_no_reply);
-    // Four sockets may exceed the limit.
-    assert!(node.limit_hits("max_connections") >= 46);
+    assert!(node.limit_hits("max_connections") >= LATE - MAX_EXCESS);
     early
         .iter_mut()
         .chain(&mut late)
