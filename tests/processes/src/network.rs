@@ -30,7 +30,8 @@ impl Network {
     #[must_use]
     pub fn create(size: usize) -> Option<Network> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
-        // Tests run in parallel, so derive the name and the subnet from the process ID.
+        // Tests run in parallel, so derive the name and the subnet from the process ID. The subnets
+        // range from 10.180.0.0/24 to 10.239.249.0/24.
         let number = std::process::id() * 8 + NEXT.fetch_add(1, Ordering::Relaxed);
         let network = Network {
             name: format!("flk{}", number % 1_000_000),

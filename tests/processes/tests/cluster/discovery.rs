@@ -18,6 +18,8 @@ fn waiter_fails_over_to_discovered_node() {
     let cluster = Cluster::start(3);
     let other = Client::new(cluster.servers()).expect("addresses");
     let held = other.acquire("k").block().expect("free");
+
+    // The waiter knows only the address of node 0.
     let client = Client::new(cluster.address(0).to_string()).expect("an address");
     let (sender, granted) = mpsc::channel();
     let _waiting = client.acquire("k").submit(move |result| {
@@ -25,10 +27,12 @@ fn waiter_fails_over_to_discovered_node() {
     });
     cluster.until(0, |status| field(status, "waiting") == "1");
     cluster.until(1, |status| field(status, "waiting") == "1");
+
     cluster.node(0).pause();
     let paused_at = Instant::now();
     assert!(held.release().block().expect("release after failover"));
     let lock = granted.recv_timeout(TIMEOUT).expect("grant after failover");
+
     let took = paused_at.elapsed();
     println!("granted by another node after {took:?}");
     assert!(took < IDLE_TIMEOUT, "{took:?}");
@@ -45,17 +49,20 @@ fn new_client_skips_paused_address() {
         let script = "mount --bind \"$0\" /etc/hosts && exec \"$@\"";
         clean_command("unshare", ["--mount", "sh", "-c", script, &hosts, program])
     };
+
     if !with_hosts_file("true")
         .status()
         .is_ok_and(|status| status.success())
     {
         return skip("multi-address host name: replacing /etc/hosts needs root");
     }
+
     let port = free_address().port();
     let addresses = [1, 2, 3].map(|host| SocketAddr::from(([127, 0, 0, host], port)));
     let mut cluster = Cluster::at(addresses.to_vec(), &[], |_| Vec::new());
     (0..3).for_each(|index| cluster.start_node(index));
     cluster.until_synced(0);
+
     cluster.node(0).pause();
     let server = format!("cluster:{port}");
     let mut command = with_hosts_file(binary().to_str().expect("UTF-8 path"));

@@ -11,6 +11,7 @@ use std::process::Command;
 struct Disk(PathBuf);
 
 impl Disk {
+    /// Mounts the disk at `path`. Without the privileges, records a skip and returns `None`.
     fn mount(path: &Path) -> Option<Disk> {
         fs::create_dir_all(path).expect("create mount point");
         let mount = Command::new("mount")
@@ -21,9 +22,11 @@ impl Disk {
             skip("full and read-only disks: mounting needs root");
             return None;
         }
+
         Some(Disk(path.to_owned()))
     }
 
+    /// Grows a file until a write fails.
     fn fill(&self) {
         let file = self.0.join("filler");
         while fs::read(&file).is_ok_and(|bytes| bytes.len() < 1 << 20) || !file.exists() {
@@ -67,10 +70,12 @@ fn check_failover(inject_fault: impl Fn(&Disk), repair: impl Fn(&Disk)) {
     let Some(disk) = Disk::mount(&cluster.data_dir(1)) else {
         return;
     };
+
     // On the small disk, the node would make room for its term by discarding its journal.
     let journal = cluster.data_dir(1).with_extension("journal");
     fs::create_dir(&journal).expect("create journal directory");
     std::os::unix::fs::symlink(journal, disk.0.join("journal")).expect("link journal");
+
     for index in 0..3 {
         cluster.start_node(index);
     }
@@ -78,6 +83,8 @@ fn check_failover(inject_fault: impl Fn(&Disk), repair: impl Fn(&Disk)) {
     let servers = cluster.servers();
     let load = Load::start(&servers, 2, 4);
     load.recorder().wait_for_grants(100);
+
+    // Node 1 is next in priority, but cannot persist a new term.
     inject_fault(&disk);
     let crash = FaultWindow::crash(0, now());
     cluster.kill(0);
@@ -85,6 +92,7 @@ fn check_failover(inject_fault: impl Fn(&Disk), repair: impl Fn(&Disk)) {
     cluster.until_logged(1, "cannot persist term");
     load.recorder().wait_for_grants(200);
     assert_eq!(field(&cluster.status(1), "role"), "standby");
+
     // Once node 1 can write again, it preempts node 2.
     repair(&disk);
     cluster.until_synced(1);
@@ -108,6 +116,7 @@ fn handoff_command_skips_node_that_cannot_write_its_term() {
     cluster.until_synced(0);
     // A directory in place of the temporary file fails the write, and needs no root.
     fs::create_dir(cluster.data_dir(1).join("term.tmp")).expect("create directory");
+
     let servers = cluster.servers();
     let handoff = outcome(fairlock(["handoff", "--servers", &servers[0]]));
     assert_eq!(handoff.code, 0, "{handoff:?}");

@@ -25,6 +25,7 @@ fn clients_survive_active_crash(mode: Mode) {
     let queue = mode.hold(&servers, "queue", LEASE);
     queue.enqueue(20);
     load.recorder().wait_for_grants(300);
+
     let mut crashes = Vec::new();
     for index in [0, 1] {
         crashes.push(FaultWindow::crash(index, now()));
@@ -32,6 +33,7 @@ fn clients_survive_active_crash(mode: Mode) {
         cluster.until(index + 1, |status| field(status, "role") == "active");
         load.recorder().wait_for_grants(300);
     }
+
     let mut history = queue.finish();
     history.extend(load.finish());
     check(&history, mode.excuses(&crashes)).assert_valid(500);
@@ -42,6 +44,7 @@ fn standby_crashes_do_not_affect_clients(mode: Mode) {
     let servers = cluster.servers();
     let load = mode.load(&servers, 3, 4);
     load.recorder().wait_for_grants(100);
+
     for index in [1, 2] {
         cluster.kill(index);
         load.recorder().wait_for_grants(200);
@@ -50,6 +53,7 @@ fn standby_crashes_do_not_affect_clients(mode: Mode) {
         cluster.start_node(index);
         load.recorder().wait_for_grants(200);
     }
+
     cluster.until_synced(0);
     check(&load.finish(), &[]).assert_valid(500);
 }
@@ -61,21 +65,25 @@ fn paused_active_is_replaced(mode: Mode) {
     let queue = mode.hold(&servers, "queue", LEASE);
     queue.enqueue(20);
     load.recorder().wait_for_grants(300);
+
     let paused_at = now();
     cluster.node(0).pause();
     cluster.until(1, |status| field(status, "role") == "active");
     let promoted_at = now();
     println!("failover took {} ms", (promoted_at - paused_at) / 1_000_000);
     load.recorder().wait_for_grants(300);
+
     cluster.node(0).resume();
     if mode == Mode::Priority {
         cluster.until_logged(0, "process was paused");
         cluster.until_logged(0, "WARN replaced during a pause, stepping down");
     }
     load.recorder().wait_for_grants(100);
+
     // Node 0 preempts its replacement.
     cluster.until_synced(0);
     load.recorder().wait_for_grants(100);
+
     let mut history = queue.finish();
     history.extend(load.finish());
     check(&history, mode.excuses(&[FaultWindow::crash(0, paused_at)])).assert_valid(500);
@@ -87,6 +95,7 @@ fn short_pause_causes_no_failover(mode: Mode) {
     let servers = cluster.servers();
     let load = mode.load(&servers, 2, 4);
     load.recorder().wait_for_grants(100);
+
     let term = field(&cluster.status(0), "term").to_owned();
     for _ in 0..3 {
         let started = Instant::now();
@@ -96,6 +105,7 @@ fn short_pause_causes_no_failover(mode: Mode) {
         println!("paused for {:?}", started.elapsed());
         load.recorder().wait_for_grants(100);
     }
+
     assert_eq!(field(&cluster.status(1), "role"), "standby");
     assert_eq!(field(&cluster.status(0), "term"), term);
     check(&load.finish(), &[]).assert_valid(400);
@@ -111,6 +121,8 @@ fn recovers_from_full_outage(mode: Mode) {
         .build()
         .expect("valid addresses");
     client.status().block().expect("server is reachable");
+
+    // The acquire starts while no node is running.
     for index in 0..3 {
         cluster.kill(index);
     }
@@ -118,6 +130,7 @@ fn recovers_from_full_outage(mode: Mode) {
     client.acquire("k").submit(move |result| {
         let _ = send.send(result);
     });
+
     // Start the nodes out of priority order.
     for index in [2, 0, 1] {
         cluster.start_node(index);
@@ -126,6 +139,7 @@ fn recovers_from_full_outage(mode: Mode) {
         .recv_timeout(3 * TIMEOUT)
         .expect("acquire completes");
     let lock = lock.expect("acquire succeeds");
+
     assert!(lock.token().get() > before);
     cluster.until_synced(0);
     assert!(lock.release().block().expect("release succeeds"));
@@ -135,6 +149,8 @@ fn paused_standby_uses_bounded_memory(mode: Mode) {
     let cluster = mode.start(3, &[]);
     let mut client = cluster.node(0).connect();
     cluster.node(2).pause();
+
+    // Generate traffic that node 2 cannot receive, and keep one lock from each batch.
     let before = cluster.node(0).rss();
     let (mut peak, mut pairs) = (0, 0_u64);
     let lines: String = (0..1000)
@@ -148,17 +164,21 @@ fn paused_standby_uses_bounded_memory(mode: Mode) {
         for number in 0..1000 {
             releases.push_str(&format!("R busy-{number} {}\n", token(&client.read_line())));
         }
+
         client.send(releases.as_bytes());
         for _ in 0..1000 {
             assert!(client.read_line().ends_with(" ok"));
         }
+
         pairs += 1000;
         retained.push(token(&client.request(&format!("A kept-{pairs} 600 5"))));
         peak = peak.max(cluster.node(0).rss());
     }
+
     let grown = peak.saturating_sub(before) >> 20;
     println!("the active node grew by {grown} MiB over {pairs} pairs");
     assert!(grown < 96, "the replication backlog is unbounded");
+
     cluster.node(2).resume();
     cluster.until_synced(0);
     // The standby must have every lock that was granted during its pause.
@@ -171,12 +191,15 @@ fn flapping_standby_catches_up(mode: Mode) {
     let cluster = mode.start(3, &[]);
     let servers = cluster.servers();
     let load = mode.load(&servers, 2, 8);
+
+    // Each pause is a quarter of the default failure timeout.
     for _ in 0..10 {
         cluster.node(1).pause();
         std::thread::sleep(Duration::from_millis(250));
         cluster.node(1).resume();
         std::thread::sleep(Duration::from_millis(50));
     }
+
     load.recorder().wait_for_grants(100);
     cluster.until_synced(0);
     check(&load.finish(), &[]).assert_valid(300);

@@ -1,4 +1,5 @@
-//! Graceful shutdown, preemption and `fairlock handoff`, which must cause no client errors or anomalies.
+//! Graceful shutdown, preemption and `fairlock handoff`, which must cause no client errors or
+//! anomalies.
 
 use crate::Mode;
 use fairlock_processes::history::check;
@@ -23,6 +24,7 @@ fn shutdown_preserves_locks_and_queues(mode: Mode) {
     let queue = LockQueue::hold(&servers, "queue", LEASE);
     queue.enqueue(20);
     load.recorder().wait_for_grants(300);
+
     for index in [0, 1] {
         let took = cluster.stop(index);
         println!("node {index} stopped in {took:?}");
@@ -30,6 +32,7 @@ fn shutdown_preserves_locks_and_queues(mode: Mode) {
         load.recorder().wait_for_grants(300);
         cluster.until(index + 1, |status| field(status, "role") == "active");
     }
+
     let mut history = queue.finish();
     history.extend(load.finish());
     check(&history, &[]).assert_valid(500);
@@ -41,6 +44,7 @@ fn rolling_restart_does_not_affect_clients(mode: Mode) {
     let load = Load::start(&servers, 3, 4).with_python(&servers);
     let queue = LockQueue::hold(&servers, "queue", LEASE);
     queue.enqueue(10);
+
     for index in [2, 1, 0] {
         load.recorder().wait_for_grants(150);
         cluster.stop(index);
@@ -51,6 +55,7 @@ fn rolling_restart_does_not_affect_clients(mode: Mode) {
         cluster.until_synced(0);
     }
     load.recorder().wait_for_grants(150);
+
     let mut history = queue.finish();
     history.extend(load.finish());
     check(&history, &[]).assert_valid(800);
@@ -61,13 +66,16 @@ fn higher_priority_node_preempts(mode: Mode) {
     let servers = cluster.servers();
     cluster.stop(0);
     cluster.until_synced(1);
+
     let load = Load::start(&servers, 3, 4);
     let queue = LockQueue::hold(&servers, "queue", LEASE);
     queue.enqueue(20);
     load.recorder().wait_for_grants(200);
+
     cluster.start_node(0);
     cluster.until_synced(0);
     load.recorder().wait_for_grants(200);
+
     let mut history = queue.finish();
     history.extend(load.finish());
     check(&history, &[]).assert_valid(400);
@@ -77,11 +85,13 @@ fn preemption_can_be_disabled(mode: Mode) {
     let mut cluster = mode.start(mode.size_to_survive(1), &["--preempt=false"]);
     cluster.stop(0);
     cluster.until_synced(1);
+
     cluster.start_node(0);
     cluster.until_synced(1);
-    // Longer than the preemption delay.
+    // Longer than the preemption delay, which is 2 s by default.
     std::thread::sleep(Duration::from_secs(3));
     cluster.until_synced(1);
+
     cluster.stop(1);
     cluster.until(0, |status| field(status, "role") == "active");
 }
@@ -91,6 +101,7 @@ fn command_moves_the_role(mode: Mode) {
     let servers = cluster.servers();
     let load = Load::start(&servers, 3, 4);
     let queue = LockQueue::hold(&servers, "queue", LEASE);
+
     let run = |arguments: &[&str]| {
         let mut command = fairlock(arguments);
         command.args(["--servers", &servers[1]]);
@@ -98,17 +109,23 @@ fn command_moves_the_role(mode: Mode) {
         assert_eq!(outcome.code, 0, "{arguments:?}: {outcome:?}");
         outcome.out
     };
+
+    // Each round gives the command's argument, if any, and the node that is active afterwards.
     for (target, active) in [(None, 1), (Some(2), 2), (Some(2), 2), (None, 0)] {
         queue.enqueue(5);
         load.recorder().wait_for_grants(100);
+
         let mut arguments = vec!["handoff"];
         arguments.extend(target.map(|index: usize| servers[index].as_str()));
         assert_eq!(run(&arguments), format!("{} is active\n", servers[active]));
         assert_eq!(field(&cluster.status(active), "role"), "active");
+
+        // Otherwise node 0 would take the role back.
         let suspended = run(&["status"]).contains("preemption: suspended");
         assert_eq!(suspended, active != 0);
         cluster.until_synced(active);
     }
+
     let mut history = queue.finish();
     history.extend(load.finish());
     check(&history, &[]).assert_valid(400);

@@ -9,6 +9,7 @@ fn independent_servers_grant_nothing() {
     let nodes = [(); 3].map(|()| Node::ephemeral(&[]));
     let addresses = Vec::from_iter(nodes.iter().map(|node| node.address().to_string()));
     let clients = [(); 2].map(|()| Client::new(addresses.clone()).expect("addresses"));
+
     let (sender, results) = std::sync::mpsc::channel();
     let mut calls = Vec::new();
     for (client, key) in clients
@@ -19,6 +20,7 @@ fn independent_servers_grant_nothing() {
         let report = move |result| drop(sender.send(result));
         calls.push(client.acquire(format!("job{key}")).submit(report));
     }
+
     for result in results.iter().take(calls.len()) {
         let error = result.expect_err("no cluster to use");
         assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
@@ -39,6 +41,8 @@ fn survivor_without_its_disk_serves_old_and_new_clients() {
         .release()
         .block()
         .expect("release");
+
+    // Node 2 restarts alone and empty, so it forms a cluster with a new ID.
     (0..3).for_each(|index| cluster.kill(index));
     std::fs::remove_dir_all(cluster.data_dir(2)).expect("remove data directory");
     cluster.start_node(2);

@@ -1,4 +1,4 @@
-//! Recovery from the journals after all nodes have stopped.
+//! Recovery from the journals after all nodes have stopped, and failures to fsync them.
 
 use crate::Mode;
 use fairlock_test_support::{Cluster, RawClient, TIMEOUT, field, skip, until};
@@ -10,7 +10,7 @@ use std::time::Instant;
 
 const SECOND_SNAPSHOT: &str = "journal/0000000002.snapshot.tmp";
 
-/// Waits until one of `nodes` is active.
+/// Waits until one of `nodes` is active, and returns its index.
 fn active(cluster: &Cluster, nodes: &[usize]) -> usize {
     let started = Instant::now();
     loop {
@@ -47,17 +47,21 @@ fn newest_journal_wins_in_any_start_order() {
         until(&mut RawClient::connect(cluster.address(1)), "S", |status| {
             field(status, "held") == "2"
         });
+
+        // Node 1 takes over, so the journal of node 0 misses these changes.
         cluster.kill(0);
         cluster.until_synced_among(1, |index| index == 2);
         let mut client = RawClient::connect(cluster.address(1));
         let new = client.acquire("A new 600 5");
         assert_eq!(client.request(&format!("R ended {ended}")), "R ended ok");
+
         // Kill the standby first, so that it cannot take over and start a higher term.
         cluster.kill(2);
         cluster.kill(1);
         for index in order {
             cluster.start_node(index);
         }
+
         let mut client = RawClient::connect(cluster.address(active(&cluster, &[0, 1, 2])));
         for (key, token) in [("old", old), ("new", new)] {
             assert_held(&mut client, key, token);
@@ -81,10 +85,12 @@ fn first_grants_survive_immediate_kill() {
             client.request(&format!("R released {released}")),
             "R released ok"
         );
+
         cluster.kill(0);
         // Node 1 may have taken over without the last entries, so its journal is removed.
         cluster.kill(1);
         std::fs::remove_dir_all(cluster.data_dir(1)).expect("remove directory");
+
         cluster.start_node(0);
         cluster.start_node(1);
         let mut client = RawClient::connect(cluster.address(active(&cluster, &[0, 1])));
@@ -101,6 +107,7 @@ fn delay_rename(cluster: &Cluster, index: usize) -> Option<Child> {
     attach_strace(cluster, index, &[delay, "-P", path.to_str()?])
 }
 
+/// Attaches strace to a node. Returns `None` if that is not possible.
 fn attach_strace(cluster: &Cluster, index: usize, arguments: &[&str]) -> Option<Child> {
     let mut strace = Command::new("strace")
         .args(["-f", "-o", "/dev/null"])
@@ -112,6 +119,7 @@ fn attach_strace(cluster: &Cluster, index: usize, arguments: &[&str]) -> Option<
         .stderr(Stdio::piped())
         .spawn()
         .ok()?;
+
     let mut stderr = BufReader::new(strace.stderr.take().expect("piped stderr"));
     let mut line = String::new();
     stderr.read_line(&mut line).expect("read stderr");
@@ -122,6 +130,7 @@ fn attach_strace(cluster: &Cluster, index: usize, arguments: &[&str]) -> Option<
             .expect("stop strace");
         return None;
     }
+
     // Drain the pipe so that strace does not block.
     std::thread::spawn(move || stderr.read_to_string(&mut String::new()));
     Some(strace)
@@ -136,10 +145,12 @@ fn grants_survive_kill_before_snapshot_rename() {
     cluster.node(1).pause();
     cluster.start_node(0);
     active(&cluster, &[0]);
+
     let released = RawClient::connect(cluster.address(0)).acquire("A released 600 5");
     let Some(mut strace) = delay_rename(&cluster, 1) else {
         return skip("delayed snapshot rename: needs strace");
     };
+
     cluster.node(1).resume();
     cluster.until_synced(0);
     let mut client = RawClient::connect(cluster.address(0));
@@ -147,6 +158,8 @@ fn grants_survive_kill_before_snapshot_rename() {
     until(&mut RawClient::connect(cluster.address(1)), "S", |status| {
         field(status, "held") == "2"
     });
+
+    // Node 1 takes over while the rename of its snapshot is still blocked.
     cluster.kill(0);
     cluster.until(1, |status| field(status, "role") == "active");
     let mut client = RawClient::connect(cluster.address(1));
@@ -155,6 +168,7 @@ fn grants_survive_kill_before_snapshot_rename() {
         client.request(&format!("R released {released}")),
         "R released ok"
     );
+
     // The process cannot exit until strace detaches.
     cluster.node(1).signal(Signal::KILL);
     strace
@@ -163,6 +177,8 @@ fn grants_survive_kill_before_snapshot_rename() {
         .expect("stop strace");
     cluster.kill(1);
     assert!(cluster.data_dir(1).join(SECOND_SNAPSHOT).exists());
+
+    // The grants from before and after the failover are recovered, in either start order.
     for order in [[0, 1], [1, 0]] {
         for index in order {
             cluster.start_node(index);
@@ -171,6 +187,7 @@ fn grants_survive_kill_before_snapshot_rename() {
         assert_held(&mut client, "replicated", replicated);
         assert_held(&mut client, "held", held);
         assert!(client.request("I released").starts_with("I released free "));
+
         for index in order {
             cluster.kill(index);
         }
@@ -185,14 +202,20 @@ fn tokens_increase_despite_late_journal() {
     until(&mut RawClient::connect(cluster.address(1)), "S", |status| {
         field(status, "held") == "1"
     });
+
+    // Only the journal of node 0 has this grant.
     cluster.kill(1);
     let newest = client.acquire("A newest 600 5");
     cluster.kill(0);
+
+    // Node 1 restarts alone, and must still issue higher tokens.
     cluster.start_node(1);
     cluster.until(1, |status| field(status, "role") == "active");
     let mut client = RawClient::connect(cluster.address(1));
     let first = client.acquire("A first 600 5");
     assert!(first > newest, "{first} after {newest}");
+
+    // So must node 0, once it has rejoined and taken over.
     cluster.start_node(0);
     cluster.until_synced(0);
     let mut client = RawClient::connect(cluster.address(0));
@@ -207,13 +230,17 @@ fn late_journal_is_replaced_with_warning() {
     cluster.kill(1);
     RawClient::connect(cluster.address(0)).acquire("A k 600 5");
     cluster.kill(0);
+
+    // Node 1 becomes active without the lock, before node 0 returns with it.
     cluster.start_node(1);
     active(&cluster, &[1]);
+
     cluster.start_node(0);
     cluster.until_logged(
         0,
         "WARN replacing recovered locks with the active node's state held=1",
     );
+
     cluster.until_synced(0);
     let reply = RawClient::connect(cluster.address(0)).request("I k");
     assert!(reply.starts_with("I k free "), "{reply}");
@@ -228,6 +255,7 @@ fn failed_fsync_prevents_grant_with_batch() {
     let Some(mut strace) = attach_strace(&cluster, 0, &["--inject=fdatasync:error=EIO"]) else {
         return skip("failed fsync: needs strace");
     };
+
     let reply = client.request("A k 600 5");
     drop(cluster);
     strace.wait().expect("strace ends with the node");
@@ -240,8 +268,10 @@ fn failed_fsync_stops_raft_node() {
     if !probe.is_ok_and(|status| status.success()) {
         return skip("failed fsync: needs strace");
     }
+
     let mut cluster = Mode::Raft.start(2, &[]);
     cluster.kill(1);
+
     // A start replaces the log, with one call for the file and one for the directory.
     for call in ["fdatasync", "fsync"] {
         let inject = format!("--inject={call}:error=EIO");

@@ -12,9 +12,11 @@ fn debug_log_explains_a_failover(mode: Mode) {
     std::fs::write(&path, "needle-secret").expect("write secret");
     let secret = format!("--cluster-secret-file={}", path.display());
     let mut cluster = mode.start(3, &[&secret, "--log-level=debug"]);
+
     cluster.kill(0);
     cluster.until(1, |status| field(status, "role") == "active");
     cluster.until_synced(1);
+
     let mut client = RawClient::connect(cluster.address(1));
     client.request("H 1 name=worker%0A%1B auth=needle-password");
     assert!(
@@ -30,6 +32,7 @@ fn debug_log_explains_a_failover(mode: Mode) {
         client.request(&format!("R key {token}"));
         std::thread::sleep(Duration::from_millis(10));
     }
+
     let log = cluster.log(1);
     let added: Vec<_> = log.lines().skip(before).collect();
     assert!(added.len() < 30, "{added:#?}");
@@ -41,6 +44,8 @@ fn debug_log_explains_a_failover(mode: Mode) {
     for event in [own, &["peer status changed", "connection accepted"]].concat() {
         assert!(log.contains(event), "{event:?} is missing: {log}");
     }
+
+    // Secrets and the client's control characters never reach the log.
     assert!(!log.contains("needle"), "{log}");
     assert!(
         !log.contains(|c: char| c.is_control() && c != '\n'),

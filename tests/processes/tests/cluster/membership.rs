@@ -43,6 +43,8 @@ fn rejects_wrong_cluster_secret() {
     cluster.start_node(1);
     cluster.until_synced(0);
     let held = token(&RawClient::connect(cluster.address(0)).request("A k 600 5"));
+
+    // Node 2 starts with the wrong secret, and is rejected.
     let mut command = cluster.command(2);
     command.arg("--cluster-secret-file").arg(&wrong);
     let mut replaced = Command::new(command.get_program());
@@ -59,9 +61,13 @@ fn rejects_wrong_cluster_secret() {
     cluster.until_logged(0, "wrong or missing cluster secret");
     cluster.until_logged(2, "wrong or missing cluster secret");
     assert_stays_starting(&cluster, 2);
+
+    // The other nodes are unaffected.
     cluster.until_synced_among(0, |index| index != 2);
     let reply = RawClient::connect(cluster.address(0)).request("I k");
     assert!(reply.starts_with(&format!("I k held {held} ")), "{reply}");
+
+    // With the right secret, it joins.
     cluster.kill(2);
     cluster.start_node(2);
     cluster.until_synced(0);
@@ -73,6 +79,8 @@ fn rejects_conflicting_peer_lists() {
     cluster.start_node(0);
     cluster.start_node(1);
     cluster.until_synced(0);
+
+    // A node that lists the peers in another order is rejected.
     let servers = cluster.servers();
     let reordered = [&*servers[1], &*servers[0], &*servers[2]].join(",");
     let command = with_peers(&cluster.command(2), &reordered);
@@ -80,14 +88,17 @@ fn rejects_conflicting_peer_lists() {
     cluster.until_logged(2, "peer rejected this node");
     cluster.until_logged(0, "rejected peer connection");
     cluster.until_logged(2, "configuration conflict, not serving");
+
     let status = fairlock(["status", "--servers", &cluster.list()]);
     let output = outcome(status);
     let text = output.err;
     assert_eq!(output.code, 1, "{text}");
     assert!(text.contains("has a problem: rejected by peer"), "{text}");
+
     assert_stays_starting(&cluster, 2);
     cluster.until_synced_among(0, |index| index != 2);
     cluster.kill(2);
+
     // A list with an extra node at the end is accepted, and the difference is logged.
     let longer = format!("{},127.0.0.1:1", cluster.list());
     let command = with_peers(&cluster.command(2), &longer);
@@ -102,6 +113,8 @@ fn malformed_peer_traffic_is_harmless() {
     let cluster = Cluster::start(3);
     let term = field(&cluster.status(0), "term").to_owned();
     let held = token(&RawClient::connect(cluster.address(0)).request("A k 600 5"));
+
+    // Returns the handshake fields with which node `number` would connect to node `target`.
     let list = cluster.list();
     let handshake = |number: usize, target: usize| {
         let (node, to) = (cluster.address(number), cluster.address(target));
@@ -110,12 +123,15 @@ fn malformed_peer_traffic_is_harmless() {
         let reply = RawClient::connect(node).peer_handshake("", &format!("{fields} incarnation=1"));
         format!("{fields} incarnation={}", field(&reply, "incarnation"))
     };
+
     let mut random = 0x9E37_79B9_7F4A_7C15_u64;
     for round in 0..60 {
         let target = round % 3;
         let mut client = RawClient::connect(cluster.address(target));
         let mut socket = client.socket().try_clone().expect("clone socket");
         let mut bytes = Vec::new();
+
+        // The garbage follows nothing, a complete handshake or the start of one.
         match round % 4 {
             0 => {}
             // An impostor, which displaces the real peer's link.
@@ -125,24 +141,31 @@ fn malformed_peer_traffic_is_harmless() {
             }
             _ => bytes.extend(format!("J nonce={}\nJ ", "0".repeat(64)).bytes()),
         }
+
+        // Some impostors start with the largest possible frame length.
         if round % 8 == 1 {
             bytes.extend_from_slice(&u32::MAX.to_le_bytes());
         }
+        // Pseudo-random bytes from a linear congruential generator.
         for _ in 0..100 {
             random = random
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1);
             bytes.extend_from_slice(&random.to_le_bytes()[..1 + round % 8]);
         }
+
         // The node may close the connection during the write.
         let _ = socket.write_all(&bytes);
         let _ = socket.shutdown(std::net::Shutdown::Write);
         let _ = socket.read_to_end(&mut Vec::new());
     }
+
+    // The cluster has kept its term and its lock.
     cluster.until_synced(0);
     assert_eq!(field(&cluster.status(0), "term"), term);
     let reply = RawClient::connect(cluster.address(0)).request("I k");
     assert!(reply.starts_with(&format!("I k held {held} ")), "{reply}");
+
     for index in 0..3 {
         assert!(
             !cluster.log(index).contains("panic"),
@@ -156,6 +179,8 @@ fn malformed_peer_traffic_is_harmless() {
 fn idle_single_node_reports_no_pause() {
     let cluster = Cluster::start_with(1, &["--failure-timeout", "0.2"]);
     let mut client = RawClient::connect(cluster.address(0));
+
+    // Each idle period exceeds the failure timeout.
     for _ in 0..3 {
         assert!(client.request("S").starts_with("S "));
         std::thread::sleep(Duration::from_millis(300));

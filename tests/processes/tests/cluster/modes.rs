@@ -25,6 +25,8 @@ fn survive_faults(arguments: &[&str]) -> TestResult {
     let mut cluster = Cluster::start_with(3, arguments);
     let builder = Client::builder().servers(cluster.servers());
     let client = builder.retry_for(TIMEOUT).build()?;
+
+    // Two readers hold `doc`, and two holders have five permits of `gpu` between them.
     let reader = || client.try_acquire("doc").shared().lease(LEASE).block();
     let permits = |weight, limit| {
         let request = client.try_acquire("gpu").limit(limit).weight(weight);
@@ -32,8 +34,11 @@ fn survive_faults(arguments: &[&str]) -> TestResult {
     };
     let holders = [reader()?, reader()?, permits(2, 2)?, permits(3, 5)?];
     let holders = holders.map(|lock| lock.expect("granted"));
+
+    // `job` is released, but stays locked for its minimum hold time.
     let job = client.acquire("job").min_hold(LEASE).block()?;
     job.release().block()?;
+
     let election = client.election("scheduler");
     let mut lock = election.campaign("first").lease(LEASE).block()?;
     let leaders = observe(&client, "scheduler");
@@ -54,19 +59,24 @@ fn survive_faults(arguments: &[&str]) -> TestResult {
             cluster.until_synced(0);
         }),
     ];
+
     for (name, inject) in faults {
         inject(&mut cluster);
+
         for holder in &holders {
             holder.renew().block()?;
         }
         for key in ["doc", "job"] {
             assert!(client.try_acquire(key).block()?.is_none(), "{name}");
         }
+
+        // With five permits taken, a limit of six leaves room for only one.
         assert!(permits(2, 6)?.is_none(), "{name}");
         permits(1, 6)?.expect("a higher limit").release().block()?;
         let error = client.try_acquire("gpu").block().expect_err("not a permit");
         assert!(error.to_string().contains("conflict"), "{name}: {error}");
 
+        // The leader is unchanged, and the observer still sees its successor.
         let leader = election.leader().block()?.expect("a leader");
         assert_eq!(leader.token, lock.token(), "{name}");
         lock.resign().block()?;
@@ -77,6 +87,7 @@ fn survive_faults(arguments: &[&str]) -> TestResult {
             (lock.token(), name.into())
         );
     }
+
     Ok(client.close().block()?)
 }
 

@@ -12,6 +12,7 @@ use std::io::Read;
 use std::time::{Duration, Instant};
 
 const LEASE: Duration = Duration::from_secs(30);
+
 /// How long TCP may take to retransmit after a partition heals, in nanoseconds.
 const RETRANSMIT_DELAY: u64 = 5_000_000_000;
 
@@ -44,16 +45,19 @@ fn isolated_active_is_replaced(mode: Mode) {
     let queue = mode.hold(&servers, "queue", LEASE);
     queue.enqueue(10);
     load.recorder().wait_for_grants(200);
+
     let from = now();
     for other in [Node(1), Node(2), Clients] {
         network.partition(Node(0), other);
     }
     cluster.until(1, |status| field(status, "role") == "active");
     load.recorder().wait_for_grants(200);
+
     network.heal();
     cluster.until_synced(0);
     let windows = FaultWindow::partition(from, now() + RETRANSMIT_DELAY);
     load.recorder().wait_for_grants(200);
+
     let mut history = queue.finish();
     history.extend(load.finish());
     check(&history, mode.excuses(&windows)).assert_valid(500);
@@ -70,27 +74,35 @@ fn split_brain_merges_locks() {
     let before = LockQueue::hold(&servers, "before", LEASE);
     before.enqueue(5);
     load.recorder().wait_for_grants(200);
+
+    // Node 0 loses its peers but not its clients, so two nodes are active.
     let from = now();
     network.partition(Node(0), Node(1));
     network.partition(Node(0), Node(2));
     cluster.until(1, |status| field(status, "role") == "active");
     assert_eq!(field(&cluster.status(0), "role"), "active");
+
+    // Each side grants a lock that the other does not know.
     let on_first = LockQueue::hold(&servers[..1], "here", LEASE);
     let on_second = LockQueue::hold(&servers[1..2], "there", LEASE);
     on_first.enqueue(5);
     on_second.enqueue(5);
     before.enqueue(5);
     load.recorder().wait_for_grants(200);
+
     network.heal();
     cluster.until_synced(0);
     let windows = FaultWindow::partition(from, now() + RETRANSMIT_DELAY);
     load.recorder().wait_for_grants(200);
+
     let mut history = on_first.finish();
     history.extend(on_second.finish());
     history.extend(before.finish());
-    // These locks have no rivals, and their clients never had to leave a node.
+    // These locks have no rivals, and their clients never had to leave a node. The grants are
+    // those of the three holders and their 20 waiters.
     let split = FaultWindow::new(Effect::SplitBrain, from - SECOND, now());
     check(&history, &[split]).assert_valid(23);
+
     history.extend(load.finish());
     check(&history, &windows).assert_valid(500);
 }
@@ -104,17 +116,22 @@ fn healed_partition_leaves_one_leader() -> Result<(), fairlock::Error> {
     network.partition(Node(0), Node(1));
     network.partition(Node(0), Node(2));
     cluster.until(1, |status| field(status, "role") == "active");
+
+    // Each side elects a leader of its own.
     let campaign = |node: usize| {
         let election = Client::new(&cluster.servers()[node..=node])?.election("scheduler");
         election.campaign("candidate").map(|lock| (election, lock))
     };
     let ((election, loser), (_, winner)) = (campaign(0)?, campaign(1)?);
+
+    // The merge takes the leadership from one of them.
     network.heal();
     let end = loser.wait_lost(TIMEOUT)?;
     assert_eq!(end, Some(LockEnd::Lost(LostReason::Taken)));
     let leader = election.leader()?.map(|leader| leader.token);
     assert_eq!(leader, Some(winner.token()));
     assert!(winner.resign()?);
+
     // The loser may still be working, so it keeps the key until it resigns.
     let reply = RawClient::connect(cluster.address(0)).request("A scheduler 1 -");
     assert!(reply.starts_with("T scheduler"), "{reply}");
@@ -136,6 +153,8 @@ fn raft_minority_grants_nothing() {
     let before = Mode::Raft.hold(&servers, "before", LEASE);
     before.enqueue(5);
     load.recorder().wait_for_grants(200);
+
+    // Both sides receive a request for the same key, and only the majority grants it.
     let mut minority = RawClient::connect(cluster.address(0));
     network.partition(Node(0), Node(1));
     network.partition(Node(0), Node(2));
@@ -147,19 +166,24 @@ fn raft_minority_grants_nothing() {
         "I k",
         |reply| reply.contains("unavailable no quorum"),
     );
+
     // The former leader has refused the request, deferred it or closed the connection.
     minority.socket().set_nonblocking(true).expect("set mode");
     let mut reply = String::new();
     let _ = minority.socket().read_to_string(&mut reply);
     assert!(!reply.lines().any(|line| line.starts_with("A ")), "{reply}");
+
     before.enqueue(5);
     load.recorder().wait_for_grants(200);
+
+    // The majority's grant survives the repair.
     network.heal();
     cluster.until_synced(0);
     let release = format!("R contested {held}");
     let reply = RawClient::connect(cluster.address(0)).request(&release);
     assert_eq!(reply, "R contested ok");
     load.recorder().wait_for_grants(200);
+
     let mut history = before.finish();
     history.extend(load.finish());
     check(&history, &[]).assert_valid(500);
@@ -230,6 +254,8 @@ fn partial_partition_causes_no_failover(mode: Mode) {
     let servers = cluster.servers();
     let load = mode.load(&servers, 2, 4);
     let term = field(&cluster.status(0), "term").to_owned();
+
+    // Node 1 stops receiving heartbeats from node 0, but node 2 still does.
     for symmetric in [false, true] {
         load.recorder().wait_for_grants(100);
         if symmetric {
@@ -237,14 +263,17 @@ fn partial_partition_causes_no_failover(mode: Mode) {
         } else {
             network.block(Node(0), Node(1));
         }
+        // Three times the default failure timeout.
         let started = Instant::now();
         while started.elapsed() < Duration::from_secs(3) {
             assert_ne!(field(&cluster.status(1), "role"), "active");
             std::thread::sleep(Duration::from_millis(20));
         }
+
         network.heal();
         cluster.until_synced(0);
     }
+
     load.recorder().wait_for_grants(100);
     assert_eq!(field(&cluster.status(0), "term"), term);
     check(&load.finish(), &[]).assert_valid(300);
@@ -258,6 +287,7 @@ fn recovers_from_asymmetric_partitions(mode: Mode) {
     let servers = cluster.servers();
     let load = mode.load(&servers, 2, 4);
     load.recorder().wait_for_grants(100);
+
     let mut windows = Vec::new();
     for inbound in [true, false] {
         let from = now();
@@ -268,6 +298,8 @@ fn recovers_from_asymmetric_partitions(mode: Mode) {
                 network.block(Node(0), other);
             }
         }
+
+        // Twice the default failure timeout.
         std::thread::sleep(Duration::from_secs(2));
         load.recorder().wait_for_grants(50);
         network.heal();
@@ -275,6 +307,7 @@ fn recovers_from_asymmetric_partitions(mode: Mode) {
         windows.extend(FaultWindow::partition(from, now() + RETRANSMIT_DELAY));
         load.recorder().wait_for_grants(50);
     }
+
     check(&load.finish(), mode.excuses(&windows)).assert_valid(300);
 }
 
@@ -286,12 +319,15 @@ fn clients_recover_from_partition(mode: Mode) {
     let servers = cluster.servers();
     let load = mode.load(&servers, 2, 4);
     load.recorder().wait_for_grants(100);
+
     let term = field(&cluster.status(0), "term").to_owned();
+    // Only the clients lose the active node, so there must be no failover.
     network.partition(Node(0), Clients);
     std::thread::sleep(Duration::from_millis(1500));
     network.heal();
     load.recorder().wait_for_grants(200);
     cluster.until_synced(0);
+
     assert_eq!(field(&cluster.status(0), "term"), term);
     check(&load.finish(), &[]).assert_valid(300);
 }
@@ -304,14 +340,18 @@ fn tolerates_packet_loss(mode: Mode) {
     let servers = cluster.servers();
     let load = mode.load(&servers, 2, 4);
     load.recorder().wait_for_grants(50);
+
     let from = now();
+    // Every node loses 10% of its incoming packets.
     for index in 0..3 {
         network.drop_packets(index, 10);
     }
     std::thread::sleep(Duration::from_secs(4));
+
     network.heal();
     cluster.until_synced(0);
     let windows = FaultWindow::partition(from, now() + RETRANSMIT_DELAY);
     load.recorder().wait_for_grants(50);
+
     check(&load.finish(), mode.excuses(&windows)).assert_valid(100);
 }

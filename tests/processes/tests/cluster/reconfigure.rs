@@ -12,10 +12,14 @@ use std::time::Duration;
 use {Config::*, Expected::*};
 
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(4);
+
 /// Long enough for a peer to notice that a node has stopped.
 const DOWNTIME: Duration = Duration::from_millis(600);
+/// The exit code of `fairlock acquire` for a lock that is held.
+
 const NOT_ACQUIRED: i32 = 75;
 
+/// A configuration of the nodes.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Config {
     Plain,
@@ -27,6 +31,7 @@ enum Config {
     OtherMode,
 }
 
+/// The result of restarting a node with a new configuration.
 #[derive(Clone, Copy, Debug)]
 enum Expected {
     Kept,
@@ -105,6 +110,8 @@ fn try_changes(mode: Mode, size: usize) {
 fn try_change(mode: Mode, size: usize, old: Config, new: Config, expected: Expected) {
     let mut hosts = Hosts::start(mode, size, old);
     let last = size - 1;
+
+    // After a refusal, the old configuration still works.
     if let Refused(advice) = expected {
         hosts.cluster.stop(last);
         let refusal = outcome(hosts.serve(last, new));
@@ -112,16 +119,20 @@ fn try_change(mode: Mode, size: usize, old: Config, new: Config, expected: Expec
             refusal.code == 1 && refusal.err.contains(advice),
             "{refusal:?}"
         );
+
         hosts.start_node(last, old);
         hosts.acquire(old, "midway");
         hosts.assert_held(old);
         return;
     }
+
+    // The last node changes first, and a lock is acquired while the configurations differ.
     if size > 1 {
         hosts.restart(last, new);
     }
     hosts.acquire(old, "midway");
     hosts.outlast_discovery();
+
     for index in (0..last.max(1)).rev() {
         hosts.restart(index, new);
     }
@@ -133,9 +144,11 @@ in_both_modes!(undoing_a_change_keeps_locks);
 fn undoing_a_change_keeps_locks(mode: Mode) {
     let size = mode.size_to_survive(1);
     let mut hosts = Hosts::start(mode, size, SECRET);
+
     hosts.restart(size - 1, NEW_SECRET);
     hosts.acquire(SECRET, "midway");
     hosts.outlast_discovery();
+
     (0..size).for_each(|index| hosts.restart(index, SECRET));
     hosts.assert_held(SECRET);
 }
@@ -146,6 +159,7 @@ fn last_node_keeps_locks_if_it_lists_only_itself() {
     hosts.cluster.stop(0);
     hosts.acquire(Plain, "midway");
     hosts.cluster.stop(1);
+
     let node = hosts.cluster.address(1).to_string();
     let mut alone = hosts.serve(1, OtherSize);
     alone.args(["--node", &node, "--peers", &node]);
@@ -171,6 +185,7 @@ impl Hosts {
         dir.write("login", "app:password");
         let users = "[[user]]\nname = 'app'\nsecret = 'password'\nkey_prefixes = ['']";
         dir.write("users", users);
+
         let mut hosts = Self {
             cluster: Cluster::stopped(size, &[]),
             mode,
@@ -178,6 +193,7 @@ impl Hosts {
             dir,
         };
         (0..size).for_each(|index| hosts.start_node(index, config));
+
         let mut watch = Process::start(hosts.client(config, &["status", "--json", "--watch"]));
         eventually("synced standbys", || {
             let status: Value = serde_json::from_str(&watch.line()).expect("JSON");
@@ -185,6 +201,7 @@ impl Hosts {
             let standbys = first["standbys"].as_array().map(Vec::len);
             first["role"] == "active" && standbys == Some(size - 1)
         });
+
         hosts.acquire(config, "before");
         hosts
     }
@@ -196,6 +213,7 @@ impl Hosts {
         }
     }
 
+    /// Returns the command that starts a node with `config`.
     fn serve(&self, index: usize, config: Config) -> Command {
         let mut peers = self.addresses(config);
         let node = peers[index].clone();
@@ -204,11 +222,13 @@ impl Hosts {
             OtherSize => peers.clear(),
             _ => {}
         }
+
         let mode = match (config, self.mode) {
             (OtherMode, Mode::Priority) => Mode::Raft,
             (OtherMode, Mode::Raft) => Mode::Priority,
             (_, mode) => mode,
         };
+
         let mut command = fairlock(["serve", "--listen", &node]);
         command
             .arg(format!(
@@ -251,6 +271,7 @@ impl Hosts {
         }
     }
 
+    /// Returns a client command that can connect to nodes with `config`.
     fn client(&self, config: Config, arguments: &[&str]) -> Command {
         let mut command = fairlock(arguments);
         command
@@ -268,6 +289,7 @@ impl Hosts {
         assert_eq!(grant.code, 0, "{grant:?}");
     }
 
+    /// Asserts that the keys `before` and `midway` cannot be acquired again.
     fn assert_held(&self, config: Config) {
         for key in ["before", "midway"] {
             let code = wait_for("an active node", || {

@@ -15,8 +15,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const LEASE: Duration = Duration::from_secs(600);
+/// A node address on which nothing listens.
 const ADDRESS: &str = "127.0.0.1:1";
 
+/// Runs `fairlock recover` without `--yes`, which only reports what the directory holds.
 fn inspect(dir: &Path) -> Outcome {
     let mut command = fairlock(["recover", "--node", ADDRESS, "--data-dir"]);
     command.arg(dir);
@@ -36,6 +38,7 @@ fn recover(dir: &Path, node: &str) -> Outcome {
     result
 }
 
+/// Returns the rest of the line of output that starts with `name`.
 #[track_caller]
 fn row<'a>(result: &'a Outcome, name: &str) -> &'a str {
     let value = result.out.lines().find_map(|line| line.strip_prefix(name));
@@ -47,6 +50,7 @@ fn assert_fails(result: &Outcome, text: &str) {
     assert!(result.code > 0 && result.err.contains(text), "{result:?}");
 }
 
+/// Runs `fairlock member add` against the node `leader`.
 fn add(cluster: &Cluster, leader: usize, address: &str) -> Outcome {
     let server = &cluster.servers()[leader];
     outcome(fairlock(["member", "add", address, "--servers", server]))
@@ -63,6 +67,7 @@ fn grow(cluster: &mut Cluster, leader: usize) {
     cluster.until_synced(leader);
 }
 
+/// Acquires `count` keys, starting with `key0`.
 fn hold(cluster: &Cluster, count: usize) -> (Client, Vec<Lock>) {
     let builder = Client::builder().servers(cluster.servers());
     let client = builder.retry_for(TIMEOUT).build().expect("addresses");
@@ -110,6 +115,8 @@ fn two_lost_disks() {
     let mut cluster = Mode::Raft.start(3, &[]);
     let (client, locks) = hold(&cluster, 20);
     let status = cluster.until(2, |status| field(status, "held") == "20");
+
+    // The directory of a running node is refused.
     assert_fails(&inspect(&cluster.data_dir(2)), "in use");
     let refused = outcome(recover_command(&cluster.data_dir(2), ADDRESS));
     assert_fails(&refused, "in use");
@@ -127,6 +134,8 @@ fn two_lost_disks() {
         Vec::from_iter(words.filter_map(|word| word.parse::<u64>().ok()))
     };
     assert!(last_entry(2) < last_entry(1));
+
+    // Without the other disks, it has no quorum, and the commands suggest a recovery.
     for index in [0, 1] {
         fs::remove_dir_all(cluster.data_dir(index)).expect("destroy the disk");
     }
@@ -137,9 +146,12 @@ fn two_lost_disks() {
     assert_fails(&add(&cluster, 2, ADDRESS), "fairlock recover");
     cluster.kill(2);
 
+    // An inspection changes nothing.
     let before = files(&cluster.data_dir(2));
     assert_eq!(row(&inspect(&cluster.data_dir(2)), "held keys:"), "20");
     assert_eq!(files(&cluster.data_dir(2)), before);
+
+    // The recovery skips 3,600 terms, which covers the tokens that the survivor never saw.
     let result = recover(&cluster.data_dir(2), &cluster.servers()[2]);
     let floor = row(&result, "new tokens:    above").parse::<u64>();
     let floor = floor.expect("a token");
@@ -151,10 +163,14 @@ fn two_lost_disks() {
     let started = Instant::now();
     cluster.start_node(2);
     cluster.until(2, |status| field(status, "role") == "active");
+
+    // The lease has restarted. The fifth field of the reply is its remaining time.
     let reply = RawClient::connect(cluster.address(2)).request("I key0");
     let remaining = reply.split(' ').nth(4).and_then(|text| text.parse().ok());
     let remaining = Duration::from_secs_f64(remaining.expect("a duration"));
     assert!(remaining + started.elapsed() >= LEASE, "{reply}");
+
+    // The recovered node is the only member until the others are added.
     let handoff = outcome(fairlock(["handoff", "--servers", &cluster.servers()[2]]));
     assert_fails(&handoff, "a single node cannot hand off");
     for index in [0, 1] {
@@ -179,6 +195,7 @@ fn old_members_exit_instead_of_forming_a_quorum() {
     recover(&cluster.data_dir(0), &cluster.servers()[0]);
     cluster.start_node(0);
     let before = cluster.until(0, |status| field(status, "role") == "active");
+
     for process in [1, 2].map(|index| Process::start(cluster.command(index))) {
         let result = process.wait();
         assert_fails(
@@ -186,6 +203,7 @@ fn old_members_exit_instead_of_forming_a_quorum() {
             "empty data directory, then run `fairlock member add",
         );
     }
+
     cluster.until_logged(0, "rejected a node from before the recovery");
     assert_eq!(field(&cluster.status(0), "term"), field(&before, "term"));
 }
@@ -196,6 +214,8 @@ fn needless_recovery_leaves_the_running_cluster_alone(mode: Mode) {
     let mut cluster = mode.start(3, &[]);
     let (client, mut locks) = hold(&cluster, 1);
     cluster.until(2, |status| field(status, "held") == "1");
+
+    // Node 2 is recovered although the other two still serve.
     cluster.kill(2);
     recover(&cluster.data_dir(2), &cluster.servers()[2]);
     locks.push(client.acquire("newer").lease(LEASE).block().expect("free"));
@@ -220,16 +240,21 @@ fn needless_recovery_leaves_the_running_cluster_alone(mode: Mode) {
 #[test]
 fn priority_nodes_stop_beside_a_raft_leader() {
     let mut old = stopped_with_lock(Mode::Priority);
+
+    // Node 0 becomes a Raft cluster of its own.
     let addresses = (0..3).map(|index| old.address(index)).collect();
     let mut raft = Cluster::at(addresses, &[Mode::Raft.argument()], |_| Vec::new());
     fs::rename(old.data_dir(0), raft.data_dir(0)).expect("move the directory");
     recover(&raft.data_dir(0), &raft.servers()[0]);
     raft.start_node(0);
     raft.until(0, |status| field(status, "role") == "active");
+
+    // The other nodes restart in priority mode while the Raft leader is down.
     raft.kill(0);
     old.start_node(1);
     old.start_node(2);
     old.until_synced(1);
+
     raft.start_node(0);
     for index in [1, 2] {
         old.until(index, |status| {
@@ -243,6 +268,7 @@ fn new_addresses() {
     let mut old = stopped_with_lock(Mode::Raft);
     let mut new = Cluster::stopped(3, &[Mode::Raft.argument()]);
     fs::rename(old.data_dir(0), new.data_dir(0)).expect("move the directory");
+
     // A second recovery corrects the address.
     recover(&new.data_dir(0), ADDRESS);
     assert_fails(&outcome(new.command(0)), "belongs to node");
@@ -267,6 +293,8 @@ fn priority_cluster_becomes_raft_cluster() {
     let (client, locks) = hold(&old, 3);
     let id = field(&old.status(0), "cluster").to_owned();
     (0..3).rev().for_each(|index| old.kill(index));
+
+    // The directory cannot start in Raft mode until it is recovered.
     let addresses = (0..3).map(|index| old.address(index)).collect();
     let mut new = Cluster::at(addresses, &[Mode::Raft.argument()], |_| Vec::new());
     fs::rename(old.data_dir(0), new.data_dir(0)).expect("move the directory");
@@ -288,10 +316,13 @@ fn unusable_directories_are_left_alone() {
         assert_fails(&inspect(path), text);
         assert_fails(&outcome(recover_command(path, ADDRESS)), text);
     };
+
+    // A missing directory, and an empty one.
     refuse(&dir.join("typo"), "No such file");
     refuse(dir.path(), "no cluster state");
     assert_eq!(fs::read_dir(dir.path()).expect("list").count(), 0);
 
+    // A log with one flipped bit.
     let raft = cluster.data_dir(0).join("raft");
     let mut log = fs::read(raft.join("log")).expect("read");
     let middle = log.len() / 2;
@@ -312,16 +343,19 @@ fn mount_point_is_left_alone() {
         command.arg(&raft);
         command
     };
+
     let probe = with_mount_point().arg("true").status();
     if !probe.is_ok_and(|status| status.success()) {
         return skip("recovery of a mount point: needs user namespaces");
     }
+
     let before = files(&raft);
     let (mut command, recover) = (with_mount_point(), recover_command(&data, ADDRESS));
     command.arg(binary()).args(recover.get_args());
     assert_fails(&outcome(command), "mount point");
     assert_eq!(files(&raft), before);
     assert!(!data.join("recovering").exists());
+
     assert!(row(&inspect(&data), "last entry:").starts_with("Raft term "));
 }
 
@@ -330,11 +364,13 @@ fn root_leaves_the_files_to_their_owner() {
     if !rustix::process::geteuid().is_root() {
         return skip("recovery of another user's directory: needs root");
     }
+
     let dir = TempDir::new("recover");
     let data = dir.join("data");
     let mut node = Node::with_data_dir(&data);
     node.connect().acquire("A k 600 5");
     node.kill();
+
     let mut chown = Command::new("chown");
     let status = chown.args(["-R", "1234:5678"]).arg(&data).status();
     assert!(status.expect("run chown").success());
@@ -368,6 +404,7 @@ fn kill_at_every_step(source: &Path) -> usize {
             assert!(matches!(killed.code, 0 | -9), "{killed:?}");
             let had_finished = data.join("raft/previous").exists();
 
+            // The directory is either usable, or refused as interrupted.
             let found = inspect(&data);
             if found.code == 0 {
                 assert_eq!(row(&found, "held keys:"), "1", "{calls} {count}");
@@ -379,14 +416,19 @@ fn kill_at_every_step(source: &Path) -> usize {
                 assert_fails(&outcome(server), "was interrupted");
                 refusals += 1;
             }
+
+            // A second run completes the recovery.
             recover(&data, ADDRESS);
             assert_eq!(row(&inspect(&data), "held keys:"), "1", "{calls} {count}");
+
+            // It keeps a copy of every original file.
             let kept = Vec::from_iter(files(&data.join("raft/previous")).into_values());
             for (path, contents) in files(source) {
                 let is_new = path.parent() == Some(&source.join("recovering"));
                 let is_kept = is_new || path.ends_with("lock") || kept.contains(&contents);
                 assert!(is_kept, "{calls} {count}: {path:?}");
             }
+
             if had_finished {
                 break;
             }
@@ -402,9 +444,11 @@ fn kill_at_any_step_loses_nothing(mode: Mode) {
     if !probe.is_ok_and(|status| status.success()) {
         return skip("killed recovery: needs strace");
     }
+
     let cluster = stopped_with_lock(mode);
     let source = cluster.data_dir(0);
     assert!(kill_at_every_step(&source) > 0);
+
     if mode == Mode::Priority {
         // The second run can be killed too. This mode has several files to move back.
         let dir = TempDir::new("recover");

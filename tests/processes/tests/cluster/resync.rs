@@ -18,15 +18,18 @@ fn crash_right_after_handoff_loses_no_locks() {
             assert!(client.read_line().starts_with("A "));
         }
     }
+
     let complete = |status: &str| field(status, "held") == "50000";
     cluster.until(2, complete);
     cluster.node(0).signal(Signal::TERM);
+
     // Crash the successor as soon as the standby has resynced, or has dropped any lock to do so.
     let standby = cluster.address(2).to_string();
     cluster.until(1, |status| {
         !complete(&cluster.status(2)) || field(status, "standbys").contains(&standby)
     });
     cluster.kill(1);
+
     let status = cluster.until(2, |status| field(status, "role") == "active");
     assert!(complete(&status), "{status}");
 }
@@ -39,19 +42,25 @@ fn journal_from_losing_side_does_not_win() {
     let mut cluster = Cluster::at(network.addresses(), &["--insecure"], network.prefix());
     (0..3).for_each(|index| cluster.start_node(index));
     cluster.until_synced(0);
+
+    // During a split brain, nodes 1 and 2 grant a lock.
     network.partition(Node(0), Node(1));
     network.partition(Node(0), Node(2));
     cluster.until_synced_among(1, |index| index == 2);
     let merged = RawClient::connect(cluster.address(1)).acquire("A merged 600 5");
     cluster.until(2, |status| field(status, "held") == "1");
+
     // A graceful stop completes the journal, which ends in the term of the losing side.
     cluster.stop(2);
+
+    // Node 0 wins the merge, and grants another lock that node 2 never sees.
     network.heal();
     cluster.until(0, |status| field(status, "held") == "1");
     let later = RawClient::connect(cluster.address(0)).acquire("A later 600 5");
     cluster.kill(1);
     cluster.kill(0);
 
+    // After a full restart, both locks must be there.
     (0..3).for_each(|index| cluster.start_node(index));
     cluster.until_synced(0);
     let mut client = RawClient::connect(cluster.address(0));

@@ -17,10 +17,15 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
 const LEASE: Duration = Duration::from_secs(8);
+/// The two generations of credentials.
+
 const OLD: usize = 0;
 const NEW: usize = 1;
+
 /// The generations of credentials that a host accepts at each step. It presents the first.
 const STEPS: [&[usize]; 4] = [&[OLD], &[OLD, NEW], &[NEW, OLD], &[NEW]];
+/// The options of a node, and the names of their files.
+
 const NODE_FILES: [(&str, &str); 8] = [
     ("secret-file", "shared"),
     ("cluster-secret-file", "peers"),
@@ -58,6 +63,7 @@ impl Deployment {
         this
     }
 
+    /// Writes a directory with the credentials of each of the `STEPS`.
     fn write_steps(&self) {
         let authorities = ["old", "new"].map(Authority::new);
         let certificates = [OLD, NEW].map(|generation| {
@@ -65,21 +71,26 @@ impl Deployment {
             fs::read_to_string(self.dir.join("ca")).expect("read file")
         });
         let hashes = [OLD, NEW].map(|generation| hash(&format!("needle-{generation}")));
+
         for (step, generations) in STEPS.into_iter().enumerate() {
             let dir = self.dir.join(&format!("step{step}"));
             fs::create_dir(&dir).expect("create directory");
+
             let join = |part: &dyn Fn(usize) -> String| -> String {
                 generations.iter().copied().map(part).collect()
             };
             let write = |name, text| fs::write(dir.join(name), text).expect("write file");
+
             for name in ["shared", "peers", "admin"] {
                 write(name, join(&|n| format!("needle-{name}-secret-{n}\n")));
             }
             write("login", join(&|n| format!("app:needle-{n}\n\n")));
             write("ca", join(&|n| certificates[n].clone()));
+
             let hashes = join(&|n| format!("{},", hashes[n]));
             let user = "[[user]]\nname = 'app'\nkey_prefixes = ['']";
             write("users", format!("{user}\nsecret_hash = [{hashes}]"));
+
             let (cert, key) = (dir.join("cert"), dir.join("key"));
             authorities[generations[0]].issue(CertOptions::default(), &cert, &key);
         }
@@ -191,6 +202,7 @@ impl Deployment {
             let outcome = outcome(command);
             assert!(outcome.err.contains(expected), "{outcome:?}");
         }
+
         assert!(self.scrape(0, "needle-admin-secret-0").contains(" 401 "));
     }
 }
@@ -211,9 +223,12 @@ fn rotation_handoffs_and_restarts_do_not_affect_clients(mode: Mode) {
     for secret in ["shared", "login"] {
         load.add_client(&deployment.client(mode, secret), 2);
     }
+
+    // A holder and a `fairlock run` job keep their locks throughout.
     let holder = deployment.client(mode, "login");
     let lock = holder.acquire("renewed").lease(LEASE).keep_alive();
     let lock = lock.block().expect("acquire");
+
     let mut run = deployment.command(&["run", "job", "--", "sh", "-c", "echo started; cat"]);
     run.stdin(Stdio::piped());
     let mut job = Process::start(run);
@@ -227,10 +242,12 @@ fn rotation_handoffs_and_restarts_do_not_affect_clients(mode: Mode) {
             deployment.hand_off(target);
             load.recorder().wait_for_grants(20);
         }
+
         deployment.cluster.stop(restarted);
         load.recorder().wait_for_grants(20);
         deployment.start_node(restarted);
         deployment.until_ready();
+
         if step == 1 {
             // Makes the clients reconnect to node 0 while they still have their old secrets.
             deployment.hand_off(0);
@@ -240,15 +257,19 @@ fn rotation_handoffs_and_restarts_do_not_affect_clients(mode: Mode) {
                 deployment.metric(0, "fairlock_connections_open")[0] >= 4.0
             });
         }
+
         for node in (0..3).filter(|node| *node != restarted) {
             deployment.update_node(node, step);
             load.recorder().wait_for_grants(20);
         }
         deployment.install("client", step);
     }
+
     // The clients connected to node 0 with their old secrets, and it was active at the last step.
     let revoked = "fairlock_connections_dropped_total{reason=\"credentials_revoked\"}";
     assert!(deployment.metric(0, revoked)[0] >= 4.0);
+
+    // Outlast the holder's lease, so that it depends on renewals.
     deployment.until_ready();
     while started.elapsed() < LEASE {
         load.recorder().wait_for_grants(20);
@@ -260,6 +281,7 @@ fn rotation_handoffs_and_restarts_do_not_affect_clients(mode: Mode) {
     job.close_input();
     let job = job.wait();
     assert_eq!(job.code, 0, "{job:?}");
+
     for node in 0..3 {
         let log = deployment.cluster.log(node);
         assert!(!log.contains("needle"), "a secret was logged");
@@ -283,6 +305,8 @@ fn removed_secret_ends_raft_connections() {
             &format!("mode=raft node={from} to={to} incarnation=0"),
         )
     };
+
+    // An impostor connects with the leaked secret.
     let mut peer = RawClient::connect(to);
     let reply = handshake(&mut peer);
     assert!(reply.contains(" version="), "{reply}");
@@ -291,19 +315,24 @@ fn removed_secret_ends_raft_connections() {
     dir.write("secret", "leaked");
     cluster.node(0).signal(Signal::HUP);
     cluster.until_logged(0, "presents to its peers is missing");
+
     // So would presenting one that they have not seen.
     dir.write("secret", "mistyped\n\nold");
     cluster.node(0).signal(Signal::HUP);
     cluster.until_logged(0, "peers may not accept the new first line");
 
+    // Removing the leaked secret rejects new connections, and closes the impostor's.
     dir.write("secret", "old");
     cluster.node(0).signal(Signal::HUP);
     eventually("the revocation", || {
         handshake(&mut RawClient::connect(to)).starts_with("E ? - auth ")
     });
+
     // The start of a frame, which an open connection would acknowledge.
     peer.send(&[1]);
     peer.expect_eof();
+
+    // The cluster still serves.
     let acquire = fairlock(["acquire", "--servers", &cluster.list(), "k"]);
     assert_eq!(outcome(acquire).code, 0);
 }

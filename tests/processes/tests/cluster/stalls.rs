@@ -26,6 +26,7 @@ impl Stall {
             .find_map(|thread| thread.file_name().to_str()?.parse().ok())
             .map(Pid::from_raw)
             .expect("the event loop's thread");
+
         ptrace::seize(thread, ptrace::Options::empty()).expect("trace the thread");
         ptrace::interrupt(thread).expect("stop the thread");
         waitpid(thread, Some(WaitPidFlag::__WALL)).expect("wait for the stop");

@@ -38,6 +38,7 @@ impl Fleet {
     fn connect(dir: &TempDir, servers: &[String], node: &Node) -> Self {
         let established = Arc::new(AtomicUsize::new(0));
         let mut costs = Vec::new();
+
         let connect = |_| {
             let before = event_loop_time(node);
             let (established, address) = (established.clone(), node.address().to_string());
@@ -50,10 +51,12 @@ impl Fleet {
                 }
             });
             let client = builder.retry_for(TIMEOUT).build().expect("a client");
+
             client.connected().block().expect("connect");
             costs.push(event_loop_time(node) - before);
             client
         };
+
         // A client has two connections to a single address.
         let count = CONNECTIONS / if servers.len() == 1 { 2 } else { 1 };
         let clients = (0..count).map(connect).collect();
@@ -61,7 +64,9 @@ impl Fleet {
             established.load(Ordering::Relaxed) >= CONNECTIONS
         });
         established.store(0, Ordering::Relaxed);
-        // The sum would include the node's other work, which grows if the machine is slow.
+
+        // Extrapolate from the median. The sum would include the node's other work, which grows if
+        // the machine is slow.
         costs.sort();
         Self {
             clients,
@@ -83,10 +88,13 @@ impl Fleet {
                 return println!("{progress}, with {share:.3} of a core");
             }
             assert!(start.elapsed() < 2 * TIMEOUT, "only {progress}");
+
             let resumed_at = Instant::now();
             sleep(Duration::from_millis(5));
             node.signal(Signal::STOP);
             check();
+
+            // Keep the node stopped until its share of a core has paid for the time that it used.
             let before = std::mem::replace(&mut used, event_loop_time(node));
             let earned_in = (used - before).div_f64(share);
             sleep(
@@ -126,6 +134,7 @@ fn single_node_recovers() {
         command.args(&arguments);
         Node::spawn(command)
     };
+
     let mut node = start();
     let fleet = Fleet::connect(&dir, &[address.to_string()], &node);
     node.signal(Signal::TERM);
@@ -164,10 +173,12 @@ fn restarted_node_takes_over_after_the_storm(mode: Mode) {
     // A node that starts during the failover could win it, because the storm has not yet begun.
     locks[0].renew().block().expect("still held");
     cluster.start_node(0);
+
     fleet.throttle_until_restored(cluster.node(0), || {
         assert_eq!(promotions(&cluster), before, "took over during the storm");
     });
     assert!(cluster.log(0)[logged..].contains(OVERLOADED));
+
     eventually("node 0 to take over", || promotions(&cluster) > before);
     for lock in locks {
         lock.renew().block().expect("still held");
@@ -186,6 +197,7 @@ fn flood(targets: &[SocketAddr], hello: &[u8], is_done: impl Fn() -> bool) {
                 open.push_back(socket);
             }
         }
+        // Keep only the newest 200 sockets open.
         open.drain(..open.len().saturating_sub(200));
         sleep(Duration::from_millis(3));
     }
@@ -203,6 +215,8 @@ fn raft_elects_a_leader_during_a_flood() {
     let mut arguments: Vec<_> = tls.iter().map(String::as_str).collect();
     arguments.push(Mode::Raft.argument());
     let mut cluster = Cluster::stopped(3, &arguments);
+
+    // Record a ClientHello at the address of node 0.
     let listener = TcpListener::bind(cluster.address(0)).expect("listen");
     listener.set_nonblocking(true).expect("set socket option");
     (1..3).for_each(|index| cluster.start_node(index));
@@ -213,11 +227,13 @@ fn raft_elects_a_leader_during_a_flood() {
         Some(hello[..len].to_vec())
     });
     drop(listener);
+
     cluster.start_node(0);
     cluster.until_logged(0, "to=active");
     for index in 1..3 {
         cluster.until_logged(index, "to=standby");
     }
+
     // An election over open connections would need no handshake.
     cluster.kill(2);
     cluster.kill(0);

@@ -34,6 +34,7 @@ impl OldClient {
         command
     }
 
+    /// Runs a command, checks its exit code, and returns its output.
     #[track_caller]
     fn run(&self, line: &str, code: i32) -> String {
         let outcome = outcome(self.command(line));
@@ -54,9 +55,11 @@ impl OldClient {
     }
 }
 
+/// Starts a node with `program`, and checks that it reports that program's version.
 fn start_node(cluster: &mut Cluster, index: usize, program: &Path) {
     let command = clean_command(program, cluster.command(index).get_args());
     cluster.start_node_with(index, command);
+
     let version = outcome(clean_command(program, ["--version"])).out;
     let running = format!("fairlock {}\n", field(&cluster.status(index), "server"));
     assert_eq!(running, version);
@@ -76,12 +79,15 @@ fn upgrade_and_roll_back(mode: Mode) {
         program: old.clone(),
         servers: cluster.list(),
     };
+
     // It renews until its input ends, and fails if it has lost the lock.
     let mut holder = client.command("run --lease 6 renewed -- cat");
     holder.stdin(Stdio::piped());
     let mut holder = Process::start(holder);
     holder.input("started\n");
     assert_eq!(holder.line(), "started");
+
+    // The old client also acquires a key in a loop, until `tokens` is dropped.
     let tokens = Arc::new(Mutex::new(Vec::<u64>::new()));
     let stream = std::thread::spawn({
         let (client, tokens) = (client.clone(), Arc::downgrade(&tokens));
@@ -100,6 +106,7 @@ fn upgrade_and_roll_back(mode: Mode) {
             }
         }
     });
+
     let wait_for_both_clients = || {
         let count = || tokens.lock().expect("not poisoned").len();
         let before = count();
@@ -125,6 +132,7 @@ fn upgrade_and_roll_back(mode: Mode) {
     holder.close_input();
     let held = holder.wait();
     assert_eq!(held.code, 0, "{held:?}");
+
     let mut history = queue.finish();
     history.extend(load.finish());
     check(&history, &[]).assert_valid(1200);
