@@ -146,7 +146,7 @@ job() { # NAME COMMAND...
 for name in installed_files staged_install exported_symbols never_unloaded static_link readme; do
     job "$name" "$name"
 done
-for source in {locks,errors,callbacks,cancel,threads,fork,exit,tls,cluster}.c raii.cpp; do
+for source in {locks,errors,arguments,warnings,callbacks,cancel,threads,fork,exit,tls,cluster}.c raii.cpp; do
     job "${source%.*}" native "tests/programs/$source"
     job "${source%.*}-valgrind" memcheck "tests/programs/$source"
 done

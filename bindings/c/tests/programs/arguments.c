@@ -1,0 +1,400 @@
+/* Validation of arguments, option structs, server settings and the environment. */
+
+#define _XOPEN_SOURCE 700
+#include "support.h"
+
+#define INVALID(call) CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, call)
+#define MAX_ROWS 100000
+
+static void server_settings(void)
+{
+    fairlock_server *server;
+    fairlock_client *client;
+    fairlock_lock *lock;
+    static const char *const unknown[] = {"colour", "blue", NULL};
+    static const char *const invalid[] = {"max_lease", "-1", NULL};
+    static const char *const none[] = {"max_lease", NULL, NULL};
+    static const char *const empty[] = {NULL};
+    static const char *const short_lease[] = {"max_lease", "60", NULL};
+
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_start(NULL, unknown, &server));
+    CHECK(strstr(fairlock_last_error(), "colour") != NULL);
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_start(NULL, invalid, &server));
+    CHECK(strstr(fairlock_last_error(), "max_lease") != NULL);
+
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_start(NULL, none, &server));
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_start("nonsense", NULL, &server));
+
+    OK(fairlock_server_start(NULL, empty, &server));
+    OK(fairlock_server_stop(server));
+
+    /* Settings take effect. */
+    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+    OK(fairlock_server_start(NULL, short_lease, &server));
+    client = open_client(server);
+
+    options.lease_ms = 61000; /* `max_lease` is in seconds. */
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("k"), &options, &lock));
+    options.lease_ms = 60000;
+    OK(fairlock_acquire(client, KEY("k"), &options, &lock));
+    OK(fairlock_release(lock));
+
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+}
+
+static void unexpected_acquire(void *data, fairlock_status status, fairlock_lock *lock)
+{
+    (void)data;
+    (void)status;
+    (void)lock;
+    CHECK(!"unexpected callback");
+}
+
+static void unexpected_done(void *data, fairlock_status status)
+{
+    (void)data;
+    (void)status;
+    CHECK(!"unexpected callback");
+}
+
+static void null_arguments(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client = open_client(server);
+    fairlock_client *no_client = client;
+    fairlock_lock *lock;
+    fairlock_lock *none;
+    fairlock_result *result;
+    size_t length = 99; /* Not 0, so that a call must reset it. */
+    OK(fairlock_acquire(client, KEY("held"), NULL, &lock));
+
+    INVALID(fairlock_client_open("127.0.0.1:1", NULL, NULL));
+    INVALID(fairlock_client_open("", NULL, &no_client));
+    CHECK(no_client == NULL);
+    INVALID(fairlock_client_wait_connected(NULL));
+    fairlock_client_close(NULL);
+
+    INVALID(fairlock_acquire(NULL, KEY("k"), NULL, &none));
+    INVALID(fairlock_acquire(client, NULL, 1, NULL, &none));
+    INVALID(fairlock_acquire(client, NULL, 0, NULL, &none));
+    INVALID(fairlock_acquire(client, KEY("k"), NULL, NULL));
+    INVALID(fairlock_try_acquire(NULL, KEY("k"), NULL, &none));
+    INVALID(fairlock_try_acquire(client, NULL, 1, NULL, &none));
+    INVALID(fairlock_try_acquire(client, KEY("k"), NULL, NULL));
+    INVALID(fairlock_acquire_async(NULL, KEY("k"), NULL, unexpected_acquire, NULL));
+    INVALID(fairlock_acquire_async(client, NULL, 1, NULL, unexpected_acquire, NULL));
+    INVALID(fairlock_acquire_async(client, KEY("k"), NULL, NULL, NULL));
+    INVALID(fairlock_try_acquire_async(NULL, KEY("k"), NULL, unexpected_acquire, NULL));
+    INVALID(fairlock_try_acquire_async(client, NULL, 1, NULL, unexpected_acquire, NULL));
+    INVALID(fairlock_try_acquire_async(client, KEY("k"), NULL, NULL, NULL));
+    INVALID(fairlock_cancel(NULL));
+    fairlock_cancel_token_free(NULL);
+
+    CHECK(fairlock_lock_key(NULL, &length) == NULL);
+    CHECK(length == 0);
+    CHECK(fairlock_lock_key(NULL, NULL) == NULL);
+    CHECK(fairlock_lock_token(NULL) == 0);
+    CHECK(fairlock_lock_lease_ms(NULL) == 0);
+    CHECK(fairlock_lock_remaining_ms(NULL) == 0);
+    CHECK(fairlock_lock_held(NULL) == 0);
+    CHECK(fairlock_lock_detach(NULL) == 0);
+    INVALID(fairlock_lock_renew(NULL, 0));
+    INVALID(fairlock_lock_renew_async(NULL, 0, unexpected_done, NULL));
+    INVALID(fairlock_lock_renew_async(lock, 0, NULL, NULL));
+    INVALID(fairlock_lock_on_lost(NULL, NULL, NULL));
+    INVALID(fairlock_lock_wait_lost(NULL, 0, NULL));
+    CHECK(fairlock_lock_retain(NULL) == NULL);
+    fairlock_lock_free(NULL);
+    OK(fairlock_release(NULL));
+    INVALID(fairlock_release_async(NULL, unexpected_done, NULL));
+
+    INVALID(fairlock_inspect(NULL, KEY("k"), &result));
+    CHECK(result == NULL);
+    INVALID(fairlock_inspect(client, NULL, 1, &result));
+    INVALID(fairlock_inspect(client, KEY("k"), NULL));
+
+    INVALID(fairlock_waiters(NULL, KEY("k"), 1, &result));
+    INVALID(fairlock_waiters(client, NULL, 1, 1, &result));
+    INVALID(fairlock_waiters(client, KEY("k"), 1, NULL));
+    INVALID(fairlock_locks(NULL, NULL, 0, NULL, 0, 1, &result));
+    INVALID(fairlock_locks(client, NULL, 1, NULL, 0, 1, &result));
+    INVALID(fairlock_locks(client, NULL, 0, NULL, 0, 1, NULL));
+    INVALID(fairlock_locks(client, NULL, 0, NULL, 0, MAX_ROWS + 1, &result));
+    INVALID(fairlock_client_status(NULL, &result));
+    INVALID(fairlock_client_status(client, NULL));
+
+    CHECK(fairlock_result_lock(NULL, 0) == NULL);
+    CHECK(fairlock_result_waiter(NULL, 0) == NULL);
+    CHECK(fairlock_result_count(NULL) == 0);
+    CHECK(fairlock_result_node(NULL) == NULL);
+    CHECK(fairlock_result_leader(NULL) == NULL);
+    CHECK(fairlock_result_next(NULL, &length) == NULL);
+
+    OK(fairlock_locks(client, NULL, 0, NULL, 0, 10, &result));
+    CHECK(fairlock_result_next(result, NULL) == NULL);
+    CHECK(fairlock_result_next(result, &length) == NULL);
+    CHECK(length == 0);
+    fairlock_result_free(result);
+    fairlock_result_free(NULL);
+
+    INVALID(fairlock_release_token(NULL, KEY("k"), 1));
+    INVALID(fairlock_release_token(client, NULL, 1, 1));
+    INVALID(fairlock_release_token(client, KEY("k"), 0));
+    INVALID(fairlock_release_token(client, KEY("k"), UINT64_MAX));
+    INVALID(fairlock_renew_token(NULL, KEY("k"), 1, 1000));
+    INVALID(fairlock_renew_token(client, NULL, 1, 1, 1000));
+    INVALID(fairlock_renew_token(client, KEY("k"), 0, 1000));
+    INVALID(fairlock_renew_token(client, KEY("k"), 1, 0));
+
+    INVALID(fairlock_server_start(NULL, NULL, NULL));
+    CHECK(fairlock_server_address(NULL) == NULL);
+    OK(fairlock_server_stop(NULL));
+
+    OK(fairlock_release(lock));
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+}
+
+static void check_invalid_keys(fairlock_client *client)
+{
+    fairlock_lock *lock;
+    char too_long[MAX_KEY_BYTES + 1];
+    memset(too_long, 'x', sizeof too_long);
+
+    INVALID(fairlock_acquire(client, "", 0, NULL, &lock));
+    INVALID(fairlock_acquire(client, too_long, sizeof too_long, NULL, &lock));
+    INVALID(fairlock_acquire(client, "k", SIZE_MAX - 1, NULL, &lock));
+}
+
+static void check_invalid_durations(fairlock_client *client)
+{
+    static const struct {
+        uint64_t lease_ms;
+        uint64_t wait_ms;
+        uint64_t max_hold_ms;
+        int keep_alive;
+        const char *message;
+    } invalid[] = {
+        {.lease_ms = UINT64_MAX,
+         .message = "lease_ms must be between 1 ms and 1 year, got 18446744073709551615"},
+        {.lease_ms = 999,
+         .keep_alive = 1,
+         .message = "lease_ms must be at least 1 s with keep_alive, got 999"},
+        {.lease_ms = 30000,
+         .wait_ms = UINT64_MAX,
+         .message = "wait_ms must be 0 (no limit) or between 1 ms and 1 year, "
+                    "got 18446744073709551615"},
+        {.lease_ms = 30000,
+         .wait_ms = 31536000001u,
+         .message = "wait_ms must be 0 (no limit) or between 1 ms and 1 year, got 31536000001"},
+        {.lease_ms = 30000,
+         .max_hold_ms = UINT64_MAX,
+         .message = "max_hold_ms must be between 1 ms and 1 year, got 18446744073709551615"},
+        {.lease_ms = 30000, .max_hold_ms = 1000, .message = "max_hold requires keep_alive"},
+    };
+
+    for (size_t i = 0; i < sizeof invalid / sizeof *invalid; i++) {
+        fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+        options.lease_ms = invalid[i].lease_ms;
+        options.wait_ms = invalid[i].wait_ms;
+        options.max_hold_ms = invalid[i].max_hold_ms;
+        options.keep_alive = invalid[i].keep_alive;
+
+        fairlock_lock *lock;
+        INVALID(fairlock_acquire(client, KEY("k"), &options, &lock));
+        CHECK_STR(invalid[i].message, fairlock_last_error());
+        CHECK(lock == NULL);
+        CHECK(strlen(fairlock_last_error()) > 0);
+    }
+}
+
+static void check_struct_sizes(fairlock_client *client)
+{
+    fairlock_lock *lock;
+    fairlock_options zero;
+    memset(&zero, 0, sizeof zero);
+    INVALID(fairlock_acquire(client, KEY("k"), &zero, &lock));
+    CHECK(strstr(fairlock_last_error(), "size") != NULL);
+
+    /* A struct from a newer header is accepted only while its unknown fields are zero. */
+    struct {
+        fairlock_options known;
+        uint64_t new_field;
+    } newer = {FAIRLOCK_OPTIONS_INIT, 0};
+    newer.known.size = sizeof newer;
+    OK(fairlock_acquire(client, KEY("k"), &newer.known, &lock));
+    OK(fairlock_release(lock));
+
+    newer.new_field = 1;
+    INVALID(fairlock_acquire(client, KEY("k"), &newer.known, &lock));
+
+    newer.known.size = SIZE_MAX;
+    INVALID(fairlock_acquire(client, KEY("k"), &newer.known, &lock));
+}
+
+static void check_invalid_client_options(const char *address)
+{
+    fairlock_client *none;
+    fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
+
+    /* Only one option is invalid at a time. */
+    options.connect_timeout_ms = UINT64_MAX;
+    INVALID(fairlock_client_open(address, &options, &none));
+    CHECK(none == NULL);
+    options.connect_timeout_ms = 1000;
+
+    options.retry_for_ms = INT64_MAX;
+    INVALID(fairlock_client_open(address, &options, &none));
+    options.retry_for_ms = -2;
+    INVALID(fairlock_client_open(address, &options, &none));
+    options.retry_for_ms = 0;
+
+    options.follow_redirects = 7;
+    INVALID(fairlock_client_open(address, &options, &none));
+    options.follow_redirects = FAIRLOCK_FOLLOW_LISTED;
+
+    options.name = "";
+    INVALID(fairlock_client_open(address, &options, &none));
+    options.name = "\xff";
+    INVALID(fairlock_client_open(address, &options, &none));
+    options.name = NULL;
+
+    options.secret_file = "/no/such/file";
+    INVALID(fairlock_client_open(address, &options, &none));
+    CHECK(strstr(fairlock_last_error(), "/no/such/file") != NULL);
+    options.secret_file = NULL;
+
+    options.size = 1;
+    INVALID(fairlock_client_open(address, &options, &none));
+
+    INVALID(fairlock_client_open("not an address", NULL, &none));
+    INVALID(fairlock_client_open("\xff", NULL, &none));
+    INVALID(fairlock_client_open("a:99999", NULL, &none));
+}
+
+static void invalid_options(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client = open_client(server);
+
+    check_invalid_keys(client);
+    check_invalid_durations(client);
+    check_struct_sizes(client);
+    check_invalid_client_options(fairlock_server_address(server));
+
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+}
+
+/* Callers from other languages have no INIT macro. */
+static void zero_selects_defaults(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client_options client_options = {.size = sizeof client_options};
+    fairlock_options options = {.size = sizeof options};
+    fairlock_client *client;
+    fairlock_lock *lock;
+
+    OK(fairlock_client_open(fairlock_server_address(server), &client_options, &client));
+    OK(fairlock_acquire(client, KEY("k"), &options, &lock));
+    CHECK(fairlock_lock_lease_ms(lock) == DEFAULT_LEASE_MS);
+    OK(fairlock_release(lock));
+
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+}
+
+/* A program that was built before a field was added passes a shorter struct. */
+static void older_options(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client;
+    fairlock_lock *lock;
+
+    /* The fields beyond `size` are invalid, so reading them would fail the call. */
+    fairlock_client_options client_options = FAIRLOCK_CLIENT_OPTIONS_INIT;
+    client_options.size = offsetof(fairlock_client_options, server_name);
+    client_options.server_name = "\xff";
+    client_options.connect_timeout_ms = TIMEOUT_MS;
+    OK(fairlock_client_open(fairlock_server_address(server), &client_options, &client));
+
+    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+    options.size = offsetof(fairlock_options, max_hold_ms);
+    options.max_hold_ms = UINT64_MAX;
+    options.lease_ms = 45000;
+    OK(fairlock_acquire(client, KEY("k"), &options, &lock));
+    CHECK(fairlock_lock_lease_ms(lock) == 45000);
+    OK(fairlock_release(lock));
+
+    /* Reject a size that splits a field, and the size of a pointer. */
+    options.size -= 1;
+    INVALID(fairlock_acquire(client, KEY("k"), &options, &lock));
+    options.size = sizeof &options;
+    INVALID(fairlock_acquire(client, KEY("k"), &options, &lock));
+
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+}
+
+static void password_is_not_echoed(void)
+{
+    static const char *const addresses[] = {
+        "user:hunter2@host:7420",
+        "fairlock://user:hunter2@host/0",
+        "a:7420,user:hunter2,more@b:7420",
+        "host:7420?password=hunter2",
+        "user:hunter2\xff@host",
+    };
+    for (size_t i = 0; i < sizeof addresses / sizeof *addresses; i++) {
+        fairlock_client *client;
+        INVALID(fairlock_client_open(addresses[i], NULL, &client));
+        CHECK(strstr(fairlock_last_error(), "server") != NULL);
+        CHECK(strstr(fairlock_last_error(), "hunter2") == NULL);
+    }
+}
+
+static void servers_from_env(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client;
+
+    CHECK(setenv("FAIRLOCK_SERVERS", fairlock_server_address(server), 1) == 0);
+    OK(fairlock_client_open(NULL, NULL, &client));
+    OK(fairlock_client_wait_connected(client));
+    CHECK(unsetenv("FAIRLOCK_SERVERS") == 0);
+
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+}
+
+static void invalid_env(void)
+{
+    fairlock_client *none;
+
+    CHECK(setenv("FAIRLOCK_TLS", "perhaps", 1) == 0);
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_client_open("127.0.0.1:1", NULL, &none));
+    CHECK(strstr(fairlock_last_error(), "FAIRLOCK_TLS") != NULL);
+    CHECK(unsetenv("FAIRLOCK_TLS") == 0);
+
+    CHECK(setenv("FAIRLOCK_SERVER", "127.0.0.1:1", 1) == 0);
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_client_open(NULL, NULL, &none));
+    CHECK(strstr(fairlock_last_error(), "FAIRLOCK_SERVERS") != NULL);
+    CHECK(unsetenv("FAIRLOCK_SERVER") == 0);
+}
+
+int main(int argc, char **argv)
+{
+    static const struct test tests[] = {
+        TEST(server_settings),
+        TEST(null_arguments),
+        TEST(invalid_options),
+        TEST(zero_selects_defaults),
+        TEST(older_options),
+        TEST(password_is_not_echoed),
+        TEST(servers_from_env),
+        TEST(invalid_env),
+        {NULL, NULL},
+    };
+    return run_tests(tests, argc, argv);
+}
