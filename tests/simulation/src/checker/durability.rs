@@ -265,7 +265,7 @@ impl Durability {
         }
     }
 
-    /// Counts every running node as having a copy, once a settled cluster has had time to replicate.
+    /// Assumes a copy on every running node once a settled cluster has had time to replicate.
     pub(super) fn tick(&mut self, now: Micros, model: &Model) {
         for (token, grant) in &mut self.grants {
             if !model.is_settled() {

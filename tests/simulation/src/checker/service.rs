@@ -17,6 +17,8 @@ pub(super) const DETECTION_TIME: Micros = 3500 * MS;
 const MIN_SILENCE: Micros = 750 * MS;
 /// How long a slow path may delay a message: until a silent connection is replaced (Clients 4).
 const SLOW_PATH_DELAY: Micros = 16 * SECOND;
+/// How long after the repair of a link its packets may still await their retransmission.
+const RETRANSMIT_TIME: Micros = 500 * MS;
 
 /// The service that one client has had.
 #[derive(Clone, Default)]
@@ -124,9 +126,8 @@ impl Service {
         }
         client.reaches = reaches;
 
-        // Retransmissions end a moment after the link is repaired.
         let is_cut_off =
-            |node: &usize| client.cut_off_at[*node].is_some_and(|at| now < at + SECOND / 2);
+            |node: &usize| client.cut_off_at[*node].is_some_and(|at| now < at + RETRANSMIT_TIME);
         if !self.is_available || self.serving.iter().any(is_cut_off) {
             client.unserved_since.get_or_insert(now);
         } else if let Some(start) = client.unserved_since.take() {

@@ -84,7 +84,7 @@ impl Tokens {
         }
     }
 
-    /// Raises the floors, and checks the token against those that applied when its request was read.
+    /// Raises the floors, and checks the token against those of the time of its request.
     pub(super) fn check_order(
         &mut self,
         now: Micros,

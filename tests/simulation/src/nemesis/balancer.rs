@@ -21,7 +21,9 @@ impl Nemesis<'_> {
             return Ok(());
         };
 
-        match self.rng.u8(..if self.raft { 4 } else { 5 }) {
+        // The last fault is a split brain, which only priority mode has.
+        let kinds = if self.raft { 4 } else { 5 };
+        match self.rng.u8(..kinds) {
             0 => {
                 self.break_flows(Fault::Silence);
                 self.expect_grants(4 * SECOND, "after its flows went silent")?;
@@ -62,8 +64,8 @@ impl Nemesis<'_> {
         self.world.run_for(12 * SECOND)
     }
 
-    /// Isolates the active node from its peers, and checks that a reset moves no client to the other
-    /// side.
+    /// Isolates the active node from its peers, and checks that a reset moves no client to the
+    /// other side.
     fn reset_during_split_brain(&mut self, active: usize) -> Result {
         let peers = (0..self.nodes).filter(|node| *node != active);
         for peer in peers.map(Host::Node) {

@@ -10,6 +10,7 @@ use crate::fault::{Fault, Firewall};
 use crate::network::Host;
 use crate::plan::{one_in, pick};
 use crate::time::{MS, Micros, SECOND};
+use fairlock_engine::cluster::Timing;
 use std::ops::Range;
 
 /// The host that dials, and the node that it dials.
@@ -205,9 +206,7 @@ impl Nemesis<'_> {
                 self.restart_soon(node)?;
             }
             (6, _) => {
-                for node in self.shuffled_nodes() {
-                    self.crash(node)?;
-                }
+                self.crash_all()?;
                 self.start_all()?;
             }
             (7, _) => self.hand_off()?,
@@ -239,7 +238,8 @@ impl Nemesis<'_> {
     /// Waits for a random multiple of `failure_timeout`, given as the time with the default one.
     fn wait_scaled(&mut self, duration: Range<Micros>) -> Result {
         let timeout = self.world.plan().config.cluster.timing.failure_timeout;
-        let duration = self.rng.u64(duration) * timeout.0 / 1000;
+        let default = Timing::default().failure_timeout;
+        let duration = self.rng.u64(duration) * timeout.0 / default.0;
         self.world.run_for(duration)
     }
 }

@@ -28,8 +28,12 @@ const GRANT_TIME: Micros = 15 * SECOND;
 /// How long a node that restarts without its peers may take to serve its returning holders, apart
 /// from the fsyncs of its start.
 const RESTART_TIME: Micros = 10 * SECOND;
+/// How long the clients keep their full load while the nemesis waits for the cluster to settle.
+const FULL_LOAD_TIME: Micros = 2500 * MS;
 
 /// The pause of a single node that its clients must tolerate like a slow path.
+const TOLERATED_PAUSE: Micros = 3500 * MS;
+
 /// The slow paths of an episode that also cuts them for a while.
 const PATHS_WITH_GAPS: &[Path] = &[path(0, 0, 0), path(300, 0, 0), path(300, 900, 0)];
 /// The slow paths of any other episode.
@@ -540,68 +544,78 @@ impl<'a> Nemesis<'a> {
         Ok(())
     }
 
+    /// Crashes one or all nodes at a bad moment.
     fn outage(&mut self) -> Result {
         let node = self.target();
         match self.rng.u8(..8) {
-            // A crash during a partition.
-            0 | 1 if self.nodes > 1 => {
-                self.partition_for_a_while()?;
-                let node = self.rng.usize(..self.nodes);
-                self.crash(node)?;
-                self.heal(|_| Ok(()))
-            }
-            // A handoff that loses its quorum.
-            5 if self.raft => {
-                self.world.inject(Fault::Stop(node));
-                self.wait_round_trips()?;
-                self.depose()
-            }
-            // A handoff that ends with the election of a node that has just restarted.
-            6 if self.raft => {
-                self.world.inject(Fault::Stop(node));
-                self.wait_round_trips()?;
-                let next = self.rng.usize(..self.nodes);
-                self.world.inject(Fault::Crash(next, Crash::Kill));
-                self.world.inject(Fault::Start(next));
-                self.world.inject(Fault::Elect(next));
-                Ok(())
-            }
-            // A restart in which the clients return before the network between the nodes.
+            0 | 1 if self.nodes > 1 => self.crash_during_partition(),
+            2 => self.crash_during_handoff(node),
+            3 | 4 => self.crash_during_resync(node),
+            5 if self.raft => self.lose_quorum_during_handoff(node),
             5 if self.nodes > 1 && self.world.plan().has_default_discovery() => {
-                for node in self.shuffled_nodes() {
-                    self.crash(node)?;
-                }
-                self.partition();
-                self.start_all()?;
-                self.wait(4 * SECOND..9 * SECOND)?;
-                self.heal(|_| Ok(()))
+                self.restart_into_partition()
             }
-            // A crash during a handoff.
-            2 => {
-                let handoff = Fault::Handoff(node, self.rng.usize(..self.nodes));
-                let cause = pick(&mut self.rng, &[Fault::Stop(node), handoff]);
-                self.world.inject(cause);
-                self.wait_round_trips()?;
-                let next = self.target();
-                self.crash(next)
-            }
-            // A crash during a resync or a recovery.
-            3 | 4 => {
-                let restarted = self.stopped_node().unwrap_or(self.rng.usize(..self.nodes));
-                self.crash(restarted)?;
-                self.wait(0..SECOND)?;
-                self.world.inject(Fault::Start(restarted));
-                self.wait_round_trips()?;
-                self.crash(node)
-            }
-            // A restart of the whole cluster.
+            6 if self.raft => self.hand_off_to_restarted_node(node),
             _ => {
-                for node in self.shuffled_nodes() {
-                    self.crash(node)?;
-                }
+                self.crash_all()?;
                 self.start_all()
             }
         }
+    }
+
+    fn crash_during_partition(&mut self) -> Result {
+        self.partition_for_a_while()?;
+        let node = self.rng.usize(..self.nodes);
+        self.crash(node)?;
+        self.heal(|_| Ok(()))
+    }
+
+    fn crash_during_handoff(&mut self, node: usize) -> Result {
+        let handoff = Fault::Handoff(node, self.rng.usize(..self.nodes));
+        let cause = pick(&mut self.rng, &[Fault::Stop(node), handoff]);
+        self.world.inject(cause);
+        self.wait_round_trips()?;
+
+        let next = self.target();
+        self.crash(next)
+    }
+
+    /// Restarts any node, and crashes `node` during that node's recovery or resync.
+    fn crash_during_resync(&mut self, node: usize) -> Result {
+        let restarted = self.stopped_node().unwrap_or(self.rng.usize(..self.nodes));
+        self.crash(restarted)?;
+        self.wait(0..SECOND)?;
+        self.world.inject(Fault::Start(restarted));
+
+        self.wait_round_trips()?;
+        self.crash(node)
+    }
+
+    fn lose_quorum_during_handoff(&mut self, node: usize) -> Result {
+        self.world.inject(Fault::Stop(node));
+        self.wait_round_trips()?;
+        self.depose()
+    }
+
+    /// Restarts all nodes, so that the clients return before the network between the nodes.
+    fn restart_into_partition(&mut self) -> Result {
+        self.crash_all()?;
+        self.partition();
+        self.start_all()?;
+        self.wait(4 * SECOND..9 * SECOND)?;
+        self.heal(|_| Ok(()))
+    }
+
+    /// Stops `node`, and ends its handoff with the election of a node that has just restarted.
+    fn hand_off_to_restarted_node(&mut self, node: usize) -> Result {
+        self.world.inject(Fault::Stop(node));
+        self.wait_round_trips()?;
+
+        let next = self.rng.usize(..self.nodes);
+        self.world.inject(Fault::Crash(next, Crash::Kill));
+        self.world.inject(Fault::Start(next));
+        self.world.inject(Fault::Elect(next));
+        Ok(())
     }
 
     /// Delays the clients' requests in one of the ways that must cost no waiter its position.
@@ -617,8 +631,8 @@ impl<'a> Nemesis<'a> {
         let socket = self.rng.choice(sockets);
         match (roll, socket) {
             (0, _) if self.nodes == 1 => {
-                self.world.inject(Fault::Pause(0, 3500 * MS));
-                self.world.run_for(3500 * MS)
+                self.world.inject(Fault::Pause(0, TOLERATED_PAUSE));
+                self.world.run_for(TOLERATED_PAUSE)
             }
             (1, Some(socket)) => {
                 self.world.inject(Fault::Silence(socket));
@@ -731,6 +745,13 @@ impl<'a> Nemesis<'a> {
         }
 
         self.world.inject(Fault::Crash(node, crash));
+        Ok(())
+    }
+
+    fn crash_all(&mut self) -> Result {
+        for node in self.shuffled_nodes() {
+            self.crash(node)?;
+        }
         Ok(())
     }
 
@@ -857,8 +878,8 @@ impl<'a> Nemesis<'a> {
             if running.count() < self.world.plan().quorum() {
                 self.start_all()?;
             }
-            self.world
-                .set_light_load(self.world.now() > start + 2500 * MS);
+            let is_late = self.world.now() > start + FULL_LOAD_TIME;
+            self.world.set_light_load(is_late);
             self.world.run_for(100 * MS)?;
         }
 

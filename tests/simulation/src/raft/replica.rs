@@ -10,6 +10,11 @@ use fairlock_protocol::{ClusterId, MemberHealth, MemberRole};
 use fastrand::Rng;
 use std::collections::VecDeque;
 
+/// The longest delay of most events on their way to the node.
+const USUAL_DELAY: Micros = 200;
+/// The longest delay of a rebuilt table, and of any event while the node is busy.
+const LONG_DELAY: Micros = 40 * MS;
+
 /// One node's part in the model. All but `thread` outlives its process.
 pub(super) struct Replica {
     pub(super) clock: Clock,
@@ -96,7 +101,7 @@ impl Thread {
     /// Queues an event. A busy node receives it late, but always in order.
     pub(super) fn send(&mut self, now: Micros, rng: &mut Rng, event: RaftEvent) {
         let slow = matches!(event, RaftEvent::Reset(_)) || one_in(rng, 32);
-        let max_delay = if slow { 40 * MS } else { 200 };
+        let max_delay = if slow { LONG_DELAY } else { USUAL_DELAY };
         let delay = rng.u64(..max_delay);
         self.events.push_back((now + delay, event));
     }
