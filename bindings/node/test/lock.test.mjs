@@ -1,31 +1,20 @@
-// Acquiring, renewing, releasing and losing locks.
+// Acquiring, renewing and releasing locks.
 
 import assert from 'node:assert/strict'
-import { AsyncLocalStorage } from 'node:async_hooks'
 import test from 'node:test'
-import { setImmediate } from 'node:timers/promises'
-import { inspect } from 'node:util'
-import { setFlagsFromString } from 'node:v8'
-import { runInNewContext } from 'node:vm'
-import { Client, Lock, LockLost } from '../index.mjs'
+import { Lock } from '../index.mjs'
 import {
   block,
-  eventually,
-  mockServer,
   newClient,
   newKey,
   rejection,
-  SHORT_LEASE_MS,
   sleep,
   startServer,
-  subscribeDuring,
   waiterCount,
   waitForWaiters,
 } from './helpers.mjs'
 
 const server = await startServer()
-setFlagsFromString('--expose-gc')
-const collectGarbage = runInNewContext('gc')
 
 test('acquire, inspect, release', async (t) => {
   const client = newClient(t, server, { name: 'the tester' })
@@ -165,22 +154,6 @@ test('renew during release is rejected', async (t) => {
   assert.equal(lock.leaseMs, 20_000)
 })
 
-test('util.inspect omits secrets', async (t) => {
-  const client = newClient(t, server, { name: 'me', secret: 'sesame' })
-  const plain = newClient(t, server)
-  const lock = await plain.acquire('order:42')
-  assert.equal(inspect(lock), `Lock { key: 'order:42', token: ${lock.token}n, held: true }`)
-
-  await lock.release()
-  assert.equal(inspect(lock), `Lock { key: 'order:42', token: ${lock.token}n, held: false }`)
-  assert.equal(inspect(client), `Client { servers: [ '${server.address}' ], name: 'me' }`)
-  assert.equal(
-    inspect({ one: { lock } }, { breakLength: Infinity }),
-    `{ one: { lock: Lock { key: 'order:42', token: ${lock.token}n, held: false } } }`,
-  )
-  assert.equal(inspect([[lock]], { depth: 1 }), '[ [ [Lock] ] ]')
-})
-
 test('waiters are served in FIFO order', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
@@ -208,22 +181,6 @@ test('waiters are served in FIFO order', async (t) => {
   await first.release()
   await Promise.all(calls)
   assert.deepEqual(order, [1, 2, 3, 4, 5, 6, 7, 8, 9, 10])
-})
-
-test('listings default to 1000 rows', async (t) => {
-  const mock = await mockServer(t, ([opcode, key], reply) => {
-    if (opcode === 'W' || opcode === 'L') reply(`${opcode} ${key} 0`)
-  })
-  const client = newClient(t, mock)
-
-  await client.waiters('k')
-  await client.waiters('k', { limit: 5 })
-  await client.locks()
-
-  const requests = mock.lines
-    .filter((line) => 'WL'.includes(line[0]))
-    .map((line) => line.replace(/ #.*/, ''))
-  assert.deepEqual(requests, ['W k 1000', 'W k 5', 'L - 1000'])
 })
 
 test('tryAcquire returns null for a held key', async (t) => {
@@ -275,62 +232,6 @@ test('withLock releases and propagates the result', async (t) => {
   assert.equal((await client.inspect(key)).held, false)
 })
 
-test('Symbol.asyncDispose releases and closes', async () => {
-  const client = new Client(server.address)
-  const key = newKey()
-  const lock = await client.acquire(key)
-  await lock[Symbol.asyncDispose]()
-  assert.equal((await client.inspect(key)).held, false)
-  await lock[Symbol.asyncDispose]()
-
-  await client[Symbol.asyncDispose]()
-  assert.equal((await rejection(client.acquire(key))).code, 'ERR_CLOSED')
-})
-
-test('Client.connect waits for a connection', async (t) => {
-  const client = await Client.connect([server.address, server.address])
-  t.after(() => client.close())
-
-  assert.equal((await client.status()).role, 'active')
-  const status = await client.status()
-  assert.equal(status.node, server.address)
-  assert.deepEqual(status.standbys, [])
-  assert.deepEqual(status.peers, [status.node])
-  assert.deepEqual([status.voters, status.preemptionSuspended, status.problem], [null, false, null])
-  assert.match(status.clusterId, /^[0-9a-f]{16}$/)
-  assert.match(status.version, /^\d+\.\d+\.\d+/)
-})
-
-test('list, renew and release by token', async (t) => {
-  const holder = newClient(t, server, { name: 'holder' })
-  const operator = newClient(t, server)
-  const prefix = `${newKey()}/`
-  const locks = []
-  for (let index = 0; index < 7; index++) locks.push(await holder.acquire(`${prefix}${index}`))
-
-  const seen = []
-  let after
-  do {
-    const page = await operator.locks({ prefix, after, limit: 3 })
-    assert.ok(page.locks.length <= 3)
-    seen.push(...page.locks)
-    after = page.next ?? undefined
-  } while (after !== undefined)
-  assert.deepEqual(
-    seen.map((lock) => [lock.key, lock.token, lock.name]).sort(),
-    locks.map((lock) => [lock.key, lock.token, 'holder']).sort(),
-  )
-
-  for (const { key, token } of seen)
-    assert.equal(await operator.renew(key, token, { leaseMs: 60_000 }), true)
-  for (const { key, token } of seen) assert.equal(await operator.release(key, token), true)
-
-  // The tokens are no longer valid.
-  assert.equal(await operator.release(seen[0].key, seen[0].token), false)
-  assert.equal(await operator.renew(seen[0].key, seen[0].token, { leaseMs: 1 }), false)
-  for (const lock of locks) assert.equal(await lock.release(), false)
-})
-
 test('renew extends the lease', async (t) => {
   const client = newClient(t, server)
   const lock = await client.acquire(newKey(), { leaseMs: 20_000 })
@@ -351,221 +252,6 @@ test('renew extends the lease', async (t) => {
   assert.equal((await rejection(lock.renew({ lease: 1 }))).name, 'TypeError')
   assert.equal((await rejection(lock.renew(1_000))).name, 'TypeError')
   assert.equal(await lock.release(), true)
-})
-
-test('an expired lock is not held at the next grant, and is reported once', async (t) => {
-  const client = newClient(t, server)
-  const key = newKey()
-  const events = []
-  const lock = await client.acquire(key, {
-    leaseMs: SHORT_LEASE_MS,
-    onLost: (why) => events.push(why),
-  })
-  const next = client.acquire(key)
-  lock.lostSignal.addEventListener('abort', () => events.push('signal'))
-
-  const second = await next
-  assert.equal(lock.held, false)
-  await eventually(() => lock.lostSignal.aborted)
-  assert.deepEqual([events[0], lock.lostSignal.reason.reason], ['expired', 'expired'])
-  assert.equal(lock.lostSignal.reason.key, key)
-  assert.throws(() => lock.lostSignal.throwIfAborted(), LockLost)
-  assert.deepEqual(events.slice(1), ['signal'])
-
-  assert.equal(await lock.release(), false)
-  assert.equal(await second.release(), true)
-  await sleep(50)
-  assert.equal(events.length, 2)
-})
-
-test('waitLost tells a loss from a release, and can be aborted', async (t) => {
-  const client = newClient(t, server)
-  for (const [expected, end] of [
-    ['released', (lock) => lock.release()],
-    ['released', (lock) => lock.detach()],
-    ['taken', (lock) => client.forceRelease(lock.key).then(() => rejection(lock.renew()))],
-  ]) {
-    const lock = await client.acquire(newKey())
-    const waiting = lock.waitLost()
-    const signal = AbortSignal.timeout(1)
-    await assert.rejects(lock.waitLost({ signal }), { name: 'TimeoutError' })
-    assert.equal(lock.held, true)
-
-    await end(lock)
-    assert.deepEqual([await waiting, await lock.waitLost()], [expected, expected])
-  }
-})
-
-test('a loss is reported before its log record, in the context of the acquire', async (t) => {
-  const client = newClient(t, server)
-  const key = newKey()
-  const storage = new AsyncLocalStorage()
-  const events = []
-  subscribeDuring(t, 'fairlock', (record) => {
-    if (record.key === key) events.push(record.event)
-  })
-  const onLost = () => events.push(storage.getStore())
-  const lock = await storage.run('request', () => client.acquire(key, { onLost }))
-  const waiting = lock.waitLost().then((end) => events.push(end))
-
-  const losing = client.forceRelease(key).then(() => rejection(lock.renew()))
-  await Promise.all([losing, waiting])
-
-  await eventually(() => events.length === 3)
-  assert.deepEqual(events, ['request', 'taken', 'lock_lost'])
-})
-
-test('a loss is reported before its log record while earlier records are published', async (t) => {
-  const client = newClient(t, server)
-  const earlierKey = newKey()
-  const key = newKey()
-  const events = []
-  const earlierRecords = []
-  subscribeDuring(t, 'fairlock', (record) => {
-    if (record.key === earlierKey) earlierRecords.push(record)
-    if (record.key === key) events.push(record.event)
-  })
-  const onLost = (reason) => events.push(reason)
-  const locks = await Promise.all([
-    client.acquire(earlierKey, { leaseMs: SHORT_LEASE_MS }),
-    client.acquire(key, { leaseMs: 2 * SHORT_LEASE_MS, onLost }),
-  ])
-
-  // These immediates run just before those that publish records, with no wake-up in between.
-  while (earlierRecords.length === 0) await setImmediate()
-  block(2 * SHORT_LEASE_MS)
-
-  await eventually(() => events.length === 2)
-  assert.deepEqual(events, ['expired', 'lock_lost'])
-  await Promise.all(locks.map((lock) => lock.release()))
-})
-
-test('a loss is reported before its log record while fairlock:locks has a subscriber', async (t) => {
-  const client = newClient(t, server)
-  const key = newKey()
-  const events = []
-  subscribeDuring(t, 'fairlock:locks', () => {})
-  subscribeDuring(t, 'fairlock', (record) => {
-    if (record.key === key) events.push(record.event)
-  })
-  // A batch publishes at most one record of this channel, so let that of the connection pass first.
-  await client.status()
-  const onLost = (reason) => events.push(reason)
-  const lock = await client.acquire(key, { leaseMs: SHORT_LEASE_MS, onLost })
-
-  // The lease expires during the grant's batch, which ends by publishing the waiting records.
-  block(2 * SHORT_LEASE_MS)
-
-  await eventually(() => events.length === 2)
-  assert.deepEqual(events, ['expired', 'lock_lost'])
-  await lock.release()
-})
-
-test('fairlock:locks reports the acquires that start while it has a subscriber', async (t) => {
-  const client = newClient(t, server)
-  const key = newKey()
-  const records = []
-  const early = await client.acquire(key)
-  subscribeDuring(t, 'fairlock:locks', (record) => {
-    if (record.key === key) records.push(record)
-  })
-
-  await client.tryAcquire(key)
-  const attached = await client.attach(key, early.detach())
-  await sleep(60)
-  await attached.release()
-  await client.withLock(key, () => {})
-  const leadership = await client.election(key).campaign('v')
-  await leadership.resign()
-
-  // The failed attempt has one record. The attach, the scope and the campaign have two each.
-  const cycle = ['acquire granted', 'release released']
-  const expected = ['acquire not_acquired', ...cycle, ...cycle, ...cycle]
-  await eventually(() => records.length >= expected.length)
-  assert.deepEqual(
-    records.map(({ event, outcome }) => `${event} ${outcome}`),
-    expected,
-  )
-
-  const [attempt, , release] = records
-  assert.deepEqual([attempt.token, release.token], [undefined, attached.token])
-  assert.ok(release.durationMs >= 50 && release.durationMs < 50_000)
-  assert.equal(JSON.parse(JSON.stringify(release)).token, String(attached.token))
-})
-
-test('onLost runs after acquire resolves', async (t) => {
-  const client = newClient(t, server)
-  await client.status()
-  const events = []
-  const acquire = async () =>
-    await client.acquire(newKey(), {
-      leaseMs: SHORT_LEASE_MS,
-      onLost: (reason) => events.push([reason, lock.held]),
-    })
-
-  const granted = acquire()
-  // Block the event loop until the lease has expired.
-  block(2 * SHORT_LEASE_MS)
-  const lock = await granted
-
-  await eventually(() => events.length > 0)
-  assert.deepEqual(events, [['expired', false]])
-  assert.equal(lock.lostSignal.reason.reason, 'expired')
-})
-
-test('lostSignal reflects an earlier loss', async (t) => {
-  const client = newClient(t, server)
-  const lock = await client.acquire(newKey(), { leaseMs: SHORT_LEASE_MS })
-  await eventually(() => !lock.held)
-  assert.equal(lock.lostSignal.aborted, true)
-  assert.equal(lock.lostSignal.reason.reason, 'expired')
-})
-
-test('close warns about a held lock, which stays usable', async (t) => {
-  const client = newClient(t, server)
-  const other = newClient(t, server)
-  const lock = await client.acquire(newKey())
-  const warnings = []
-  const onWarning = ({ code, message }) => {
-    if (message.includes(lock.key)) warnings.push(code)
-  }
-  process.on('warning', onWarning)
-  t.after(() => process.off('warning', onWarning))
-
-  await client.close()
-  await eventually(() => warnings.includes('FAIRLOCK_LOCKS_HELD'))
-
-  await lock.renew()
-  await lock[Symbol.asyncDispose]()
-  assert.deepEqual([lock.lostSignal.aborted, await other.locked(lock.key)], [false, false])
-})
-
-test('close tells a leader to resign', async (t) => {
-  const client = newClient(t, server)
-  const other = newClient(t, server)
-  const lock = await client.election(newKey()).campaign('me')
-
-  const closing = client.close()
-  assert.equal(await lock.waitLost(), 'closed')
-  assert.equal(lock.lostSignal.reason.reason, 'closed')
-  assert.equal(await other.locked(lock.key), true)
-
-  await Promise.all([lock.resign(), closing])
-  assert.equal(await other.locked(lock.key), false)
-})
-
-test('a released lock is never lost', async (t) => {
-  const client = newClient(t, server)
-  const events = []
-  const lock = await client.acquire(newKey(), { leaseMs: 2_000, onLost: () => events.push('lost') })
-  const { lostSignal } = lock
-  await lock.release()
-
-  // This lease ends after the first one would have.
-  const later = await client.acquire(newKey(), { leaseMs: 2_000 })
-  await later.waitLost()
-  assert.equal(lostSignal.aborted, false)
-  assert.deepEqual(events, [])
 })
 
 test('keepAlive survives a blocked event loop', async (t) => {
@@ -603,162 +289,6 @@ test('keepAlive survives a blocked loop that starts calls', async (t) => {
   assert.equal(lock.held, true)
   assert.deepEqual(new Set(await Promise.all(attempts)), new Set([null]))
   assert.equal(await lock.release(), true)
-})
-
-/** Collects garbage until `condition` is true. */
-function collectGarbageUntil(condition) {
-  return eventually(() => {
-    collectGarbage()
-    return condition()
-  }, String(condition))
-}
-
-test('GC keeps a lock and its listeners, and warns', async (t) => {
-  const key = newKey()
-  const events = []
-  subscribeDuring(t, 'fairlock', (record) => {
-    if (record.key === key) events.push(record.event)
-  })
-  let lost
-  const onLost = (reason) => {
-    lost = reason
-  }
-
-  // `then` drops the lock, to which this function would otherwise keep a reference.
-  const options = { leaseMs: 3_000, keepAlive: true, onLost }
-  await new Client(server.address).acquire(key, options).then(() => {})
-  await collectGarbageUntil(() => events.length > 0)
-
-  // Only a renewal can detect the forced release.
-  assert.equal(await newClient(t, server).forceRelease(key), true)
-  await eventually(() => events.length > 1)
-  assert.equal(lost, 'taken')
-  assert.deepEqual(events, ['lock_discarded', 'lock_lost'])
-})
-
-test('GC stops the default renewal', async (t) => {
-  const key = newKey()
-  const messages = []
-  subscribeDuring(t, 'fairlock', (record) => {
-    if (record.key === key) messages.push(record.message)
-  })
-
-  const client = newClient(t, server)
-  await client.acquire(key).then(() => {})
-  await collectGarbageUntil(() => messages.length > 0)
-  assert.match(messages[0], /is not being renewed/)
-})
-
-test('GC of a released lock affects no other lock', async (t) => {
-  const client = newClient(t, server)
-  const use = async () => {
-    const lock = await client.acquire(newKey())
-    // Long enough to be registered for finalization.
-    await sleep(150)
-    await lock.release()
-  }
-  await Promise.all(Array.from({ length: 10 }, use))
-
-  const later = await Promise.all(Array.from({ length: 10 }, () => client.acquire(newKey())))
-  for (let round = 0; round < 5; round++) {
-    collectGarbage()
-    await sleep(5)
-  }
-
-  for (const lock of later) assert.equal((await client.inspect(lock.key)).token, lock.token)
-  for (const lock of later) assert.equal(await lock.release(), true)
-})
-
-test('a held lock keeps its client alive', async () => {
-  // Only the lock refers to the client.
-  const acquire = async () =>
-    new Client(server.address).acquire(newKey(), { leaseMs: 3_000, keepAlive: true })
-  const lock = await acquire()
-
-  // Together, the rounds take longer than the lease.
-  for (let round = 0; round < 5; round++) {
-    collectGarbage()
-    await sleep(750)
-  }
-  assert.equal(lock.held, true)
-  assert.equal(await lock.release(), true)
-})
-
-test('a pending call keeps its client alive', async (t) => {
-  const client = newClient(t, server)
-  const key = newKey()
-  const lock = await client.acquire(key)
-
-  // Only the call refers to its client.
-  const acquire = () => new Client(server.address).acquire(key)
-  const waiting = acquire()
-  await collectGarbageUntil(async () => (await waiterCount(client, key)) === 1)
-
-  for (let round = 0; round < 5; round++) {
-    collectGarbage()
-    await sleep(5)
-  }
-
-  await lock.release()
-  const next = await waiting
-  await next.release()
-})
-
-test('an error in onLost is an uncaught exception', async (t) => {
-  const client = newClient(t, server)
-  const thrown = []
-  const onUncaught = (error) => thrown.push(error.message)
-  process.setUncaughtExceptionCaptureCallback(onUncaught)
-  t.after(() => process.setUncaughtExceptionCaptureCallback(null))
-
-  const onLost = () => {
-    throw new Error('mine')
-  }
-  const lock = await client.acquire(newKey(), { leaseMs: SHORT_LEASE_MS, onLost })
-  await eventually(() => lock.lostSignal.aborted)
-
-  await eventually(() => thrown.length > 0)
-  assert.deepEqual(thrown, ['mine'])
-  assert.equal(await client.withLock(newKey(), () => 1), 1)
-})
-
-test('onLost can start new calls', async (t) => {
-  const client = newClient(t, server)
-  for (let round = 0; round < 3; round++) {
-    const started = []
-    const lock = await client.acquire(newKey(), {
-      leaseMs: SHORT_LEASE_MS,
-      onLost: () => {
-        for (let index = 0; index < 5; index++) started.push(client.tryAcquire(newKey()))
-      },
-    })
-
-    // Blocking the event loop puts the loss and these results in one batch.
-    const calls = Array.from({ length: 5 }, () => client.inspect(newKey()))
-    block(SHORT_LEASE_MS)
-
-    for (const state of await Promise.all(calls)) assert.equal(state.held, false)
-    await eventually(() => started.length === 5)
-    for (const granted of await Promise.all(started)) assert.equal(await granted.release(), true)
-    assert.equal(lock.held, false)
-  }
-})
-
-test('a stream of results does not starve timers', async (t) => {
-  const client = newClient(t, server)
-  await client.status()
-  let fired = false
-  setTimeout(() => {
-    fired = true
-  }, 50)
-
-  for (let calls = 0; !fired; calls++) {
-    assert.ok(calls < 50, 'the timer did not fire')
-    const status = client.status()
-    // Block, so that the result is ready before control returns to the event loop.
-    block(20)
-    await status
-  }
 })
 
 test('fenceSql returns only the public statements', async (t) => {

@@ -11,6 +11,7 @@ import {
   newKey,
   rejection,
   runScript,
+  sleep,
   startServer,
   subscribeDuring,
   waitForWaiters,
@@ -247,4 +248,36 @@ test('a burst of records is kept, and a larger one causes a warning', async () =
   const env = { FAIRLOCK_SERVERS: server.address }
   const { output } = await runScript(source, { env, timeoutMs: 300_000 })
   assert.equal(output, '2000\nFAIRLOCK_LOG_DROPPED\n')
+})
+
+test('fairlock:locks reports the acquires that start while it has a subscriber', async (t) => {
+  const client = newClient(t, server)
+  const key = newKey()
+  const records = []
+  const early = await client.acquire(key)
+  subscribeDuring(t, 'fairlock:locks', (record) => {
+    if (record.key === key) records.push(record)
+  })
+
+  await client.tryAcquire(key)
+  const attached = await client.attach(key, early.detach())
+  await sleep(60)
+  await attached.release()
+  await client.withLock(key, () => {})
+  const leadership = await client.election(key).campaign('v')
+  await leadership.resign()
+
+  // The failed attempt has one record. The attach, the scope and the campaign have two each.
+  const cycle = ['acquire granted', 'release released']
+  const expected = ['acquire not_acquired', ...cycle, ...cycle, ...cycle]
+  await eventually(() => records.length >= expected.length)
+  assert.deepEqual(
+    records.map(({ event, outcome }) => `${event} ${outcome}`),
+    expected,
+  )
+
+  const [attempt, , release] = records
+  assert.deepEqual([attempt.token, release.token], [undefined, attached.token])
+  assert.ok(release.durationMs >= 50 && release.durationMs < 50_000)
+  assert.equal(JSON.parse(JSON.stringify(release)).token, String(attached.token))
 })

@@ -1,0 +1,138 @@
+// Connecting, closing, and the calls that need no `Lock`.
+
+import assert from 'node:assert/strict'
+import test from 'node:test'
+import { Client } from '../index.mjs'
+import {
+  block,
+  eventually,
+  mockServer,
+  newClient,
+  newKey,
+  rejection,
+  startServer,
+} from './helpers.mjs'
+
+const server = await startServer()
+
+test('Client.connect waits for a connection', async (t) => {
+  const client = await Client.connect([server.address, server.address])
+  t.after(() => client.close())
+
+  assert.equal((await client.status()).role, 'active')
+  const status = await client.status()
+  assert.equal(status.node, server.address)
+  assert.deepEqual(status.standbys, [])
+  assert.deepEqual(status.peers, [status.node])
+  assert.deepEqual([status.voters, status.preemptionSuspended, status.problem], [null, false, null])
+  assert.match(status.clusterId, /^[0-9a-f]{16}$/)
+  assert.match(status.version, /^\d+\.\d+\.\d+/)
+})
+
+test('Symbol.asyncDispose releases and closes', async () => {
+  const client = new Client(server.address)
+  const key = newKey()
+  const lock = await client.acquire(key)
+  await lock[Symbol.asyncDispose]()
+  assert.equal((await client.inspect(key)).held, false)
+  await lock[Symbol.asyncDispose]()
+
+  await client[Symbol.asyncDispose]()
+  assert.equal((await rejection(client.acquire(key))).code, 'ERR_CLOSED')
+})
+
+test('close warns about a held lock, which stays usable', async (t) => {
+  const client = newClient(t, server)
+  const other = newClient(t, server)
+  const lock = await client.acquire(newKey())
+  const warnings = []
+  const onWarning = ({ code, message }) => {
+    if (message.includes(lock.key)) warnings.push(code)
+  }
+  process.on('warning', onWarning)
+  t.after(() => process.off('warning', onWarning))
+
+  await client.close()
+  await eventually(() => warnings.includes('FAIRLOCK_LOCKS_HELD'))
+
+  await lock.renew()
+  await lock[Symbol.asyncDispose]()
+  assert.deepEqual([lock.lostSignal.aborted, await other.locked(lock.key)], [false, false])
+})
+
+test('close tells a leader to resign', async (t) => {
+  const client = newClient(t, server)
+  const other = newClient(t, server)
+  const lock = await client.election(newKey()).campaign('me')
+
+  const closing = client.close()
+  assert.equal(await lock.waitLost(), 'closed')
+  assert.equal(lock.lostSignal.reason.reason, 'closed')
+  assert.equal(await other.locked(lock.key), true)
+
+  await Promise.all([lock.resign(), closing])
+  assert.equal(await other.locked(lock.key), false)
+})
+
+test('listings default to 1000 rows', async (t) => {
+  const mock = await mockServer(t, ([opcode, key], reply) => {
+    if (opcode === 'W' || opcode === 'L') reply(`${opcode} ${key} 0`)
+  })
+  const client = newClient(t, mock)
+
+  await client.waiters('k')
+  await client.waiters('k', { limit: 5 })
+  await client.locks()
+
+  const requests = mock.lines
+    .filter((line) => 'WL'.includes(line[0]))
+    .map((line) => line.replace(/ #.*/, ''))
+  assert.deepEqual(requests, ['W k 1000', 'W k 5', 'L - 1000'])
+})
+
+test('list, renew and release by token', async (t) => {
+  const holder = newClient(t, server, { name: 'holder' })
+  const operator = newClient(t, server)
+  const prefix = `${newKey()}/`
+  const locks = []
+  for (let index = 0; index < 7; index++) locks.push(await holder.acquire(`${prefix}${index}`))
+
+  const seen = []
+  let after
+  do {
+    const page = await operator.locks({ prefix, after, limit: 3 })
+    assert.ok(page.locks.length <= 3)
+    seen.push(...page.locks)
+    after = page.next ?? undefined
+  } while (after !== undefined)
+  assert.deepEqual(
+    seen.map((lock) => [lock.key, lock.token, lock.name]).sort(),
+    locks.map((lock) => [lock.key, lock.token, 'holder']).sort(),
+  )
+
+  for (const { key, token } of seen)
+    assert.equal(await operator.renew(key, token, { leaseMs: 60_000 }), true)
+  for (const { key, token } of seen) assert.equal(await operator.release(key, token), true)
+
+  // The tokens are no longer valid.
+  assert.equal(await operator.release(seen[0].key, seen[0].token), false)
+  assert.equal(await operator.renew(seen[0].key, seen[0].token, { leaseMs: 1 }), false)
+  for (const lock of locks) assert.equal(await lock.release(), false)
+})
+
+test('a stream of results does not starve timers', async (t) => {
+  const client = newClient(t, server)
+  await client.status()
+  let fired = false
+  setTimeout(() => {
+    fired = true
+  }, 50)
+
+  for (let calls = 0; !fired; calls++) {
+    assert.ok(calls < 50, 'the timer did not fire')
+    const status = client.status()
+    // Block, so that the result is ready before control returns to the event loop.
+    block(20)
+    await status
+  }
+})

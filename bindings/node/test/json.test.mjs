@@ -1,0 +1,81 @@
+// Converting objects to JSON and printing them, which must not reveal a secret.
+
+import assert from 'node:assert/strict'
+import test from 'node:test'
+import { inspect } from 'node:util'
+import { newClient, newKey, rejection, startServer } from './helpers.mjs'
+
+const server = await startServer()
+const roundTrip = (value) => JSON.parse(JSON.stringify(value))
+
+test('a lock can be passed as JSON', async (t) => {
+  const client = newClient(t, server)
+  const { key, token } = await client.withLock(newKey(), (lock) => {
+    lock.detach()
+    return roundTrip(lock)
+  })
+  assert.equal(roundTrip(await client.inspect(key)).token, token)
+  assert.equal(roundTrip(await client.locks({ prefix: key })).locks[0].token, token)
+
+  const attached = await client.attach(key, token)
+  assert.equal(await attached.release(), true)
+
+  const error = roundTrip(await rejection(client.attach(key, token)))
+  assert.deepEqual([error.name, error.reason, error.key], ['LockLost', 'taken', key])
+  await assert.rejects(client.attach(key, '0x1'), /token must be a decimal integer, got "0x1"/)
+})
+
+test('the cursor of a page survives JSON', async (t) => {
+  const client = newClient(t, server, { namespace: `${newKey()}:` })
+  await client.withLockAll(['a', 'b'], async () => {
+    const first = roundTrip(await client.locks({ limit: 1 }))
+    const second = await client.locks({ after: first.next })
+    assert.deepEqual([...first.locks, ...second.locks].map(({ key }) => key).sort(), ['a', 'b'])
+  })
+})
+
+test('a URL authenticates and its secret is not shown', async (t) => {
+  const { address } = await startServer({ secret: 'hunter2/hunter2/hunter2' })
+  const client = newClient(t, `fairlock://:hunter2%2Fhunter2%2Fhunter2@${address}`, {
+    namespace: 'app:',
+  })
+  assert.equal(await client.locked('k'), false)
+  assert.deepEqual(roundTrip(client), { servers: [address], namespace: 'app:' })
+  assert.doesNotMatch(inspect(client), /hunter2/)
+})
+
+test('printing an object shows no secret', async (t) => {
+  const secret = 'hunter2-hunter2-hunter2'
+  const server = await startServer({ secret })
+  const { address } = server
+
+  const everything = { showHidden: true, getters: true, depth: null }
+  const values = [server]
+  for (const client of [
+    newClient(t, address, { secret }),
+    newClient(t, `fairlock://${secret}@${address}`),
+  ]) {
+    values.push(client, client.election('e'), await client.acquire(newKey()))
+  }
+
+  for (const value of values) {
+    const raw = inspect(value, { ...everything, customInspect: false })
+    assert.doesNotMatch(inspect(value, everything) + raw + JSON.stringify(value), /hunter2/)
+  }
+})
+
+test('util.inspect omits secrets', async (t) => {
+  const client = newClient(t, server, { name: 'me', secret: 'sesame' })
+  const plain = newClient(t, server)
+  const lock = await plain.acquire('order:42')
+  assert.equal(inspect(lock), `Lock { key: 'order:42', token: ${lock.token}n, held: true }`)
+
+  await lock.release()
+  assert.equal(inspect(lock), `Lock { key: 'order:42', token: ${lock.token}n, held: false }`)
+  assert.equal(inspect(client), `Client { servers: [ '${server.address}' ], name: 'me' }`)
+  assert.equal(
+    inspect({ one: { lock } }, { breakLength: Infinity }),
+    `{ one: { lock: Lock { key: 'order:42', token: ${lock.token}n, held: false } } }`,
+  )
+  assert.equal(inspect([[lock]], { depth: 1 }), '[ [ [Lock] ] ]')
+})

@@ -1,0 +1,210 @@
+// How a lost lock is reported: `onLost`, `lostSignal` and `waitLost`.
+
+import assert from 'node:assert/strict'
+import { AsyncLocalStorage } from 'node:async_hooks'
+import test from 'node:test'
+import { setImmediate } from 'node:timers/promises'
+import { LockLost } from '../index.mjs'
+import {
+  block,
+  eventually,
+  newClient,
+  newKey,
+  rejection,
+  SHORT_LEASE_MS,
+  sleep,
+  startServer,
+  subscribeDuring,
+} from './helpers.mjs'
+
+const server = await startServer()
+
+test('an expired lock is not held at the next grant, and is reported once', async (t) => {
+  const client = newClient(t, server)
+  const key = newKey()
+  const events = []
+  const lock = await client.acquire(key, {
+    leaseMs: SHORT_LEASE_MS,
+    onLost: (why) => events.push(why),
+  })
+  const next = client.acquire(key)
+  lock.lostSignal.addEventListener('abort', () => events.push('signal'))
+
+  const second = await next
+  assert.equal(lock.held, false)
+  await eventually(() => lock.lostSignal.aborted)
+  assert.deepEqual([events[0], lock.lostSignal.reason.reason], ['expired', 'expired'])
+  assert.equal(lock.lostSignal.reason.key, key)
+  assert.throws(() => lock.lostSignal.throwIfAborted(), LockLost)
+  assert.deepEqual(events.slice(1), ['signal'])
+
+  assert.equal(await lock.release(), false)
+  assert.equal(await second.release(), true)
+  await sleep(50)
+  assert.equal(events.length, 2)
+})
+
+test('a released lock is never lost', async (t) => {
+  const client = newClient(t, server)
+  const events = []
+  const lock = await client.acquire(newKey(), { leaseMs: 2_000, onLost: () => events.push('lost') })
+  const { lostSignal } = lock
+  await lock.release()
+
+  // This lease ends after the first one would have.
+  const later = await client.acquire(newKey(), { leaseMs: 2_000 })
+  await later.waitLost()
+  assert.equal(lostSignal.aborted, false)
+  assert.deepEqual(events, [])
+})
+
+test('lostSignal reflects an earlier loss', async (t) => {
+  const client = newClient(t, server)
+  const lock = await client.acquire(newKey(), { leaseMs: SHORT_LEASE_MS })
+  await eventually(() => !lock.held)
+  assert.equal(lock.lostSignal.aborted, true)
+  assert.equal(lock.lostSignal.reason.reason, 'expired')
+})
+
+test('waitLost tells a loss from a release, and can be aborted', async (t) => {
+  const client = newClient(t, server)
+  for (const [expected, end] of [
+    ['released', (lock) => lock.release()],
+    ['released', (lock) => lock.detach()],
+    ['taken', (lock) => client.forceRelease(lock.key).then(() => rejection(lock.renew()))],
+  ]) {
+    const lock = await client.acquire(newKey())
+    const waiting = lock.waitLost()
+    const signal = AbortSignal.timeout(1)
+    await assert.rejects(lock.waitLost({ signal }), { name: 'TimeoutError' })
+    assert.equal(lock.held, true)
+
+    await end(lock)
+    assert.deepEqual([await waiting, await lock.waitLost()], [expected, expected])
+  }
+})
+
+test('a loss is reported before its log record, in the context of the acquire', async (t) => {
+  const client = newClient(t, server)
+  const key = newKey()
+  const storage = new AsyncLocalStorage()
+  const events = []
+  subscribeDuring(t, 'fairlock', (record) => {
+    if (record.key === key) events.push(record.event)
+  })
+  const onLost = () => events.push(storage.getStore())
+  const lock = await storage.run('request', () => client.acquire(key, { onLost }))
+  const waiting = lock.waitLost().then((end) => events.push(end))
+
+  const losing = client.forceRelease(key).then(() => rejection(lock.renew()))
+  await Promise.all([losing, waiting])
+
+  await eventually(() => events.length === 3)
+  assert.deepEqual(events, ['request', 'taken', 'lock_lost'])
+})
+
+test('a loss is reported before its log record while earlier records are published', async (t) => {
+  const client = newClient(t, server)
+  const earlierKey = newKey()
+  const key = newKey()
+  const events = []
+  const earlierRecords = []
+  subscribeDuring(t, 'fairlock', (record) => {
+    if (record.key === earlierKey) earlierRecords.push(record)
+    if (record.key === key) events.push(record.event)
+  })
+  const onLost = (reason) => events.push(reason)
+  const locks = await Promise.all([
+    client.acquire(earlierKey, { leaseMs: SHORT_LEASE_MS }),
+    client.acquire(key, { leaseMs: 2 * SHORT_LEASE_MS, onLost }),
+  ])
+
+  // These immediates run just before those that publish records, with no wake-up in between.
+  while (earlierRecords.length === 0) await setImmediate()
+  block(2 * SHORT_LEASE_MS)
+
+  await eventually(() => events.length === 2)
+  assert.deepEqual(events, ['expired', 'lock_lost'])
+  await Promise.all(locks.map((lock) => lock.release()))
+})
+
+test('a loss is reported before its log record while fairlock:locks has a subscriber', async (t) => {
+  const client = newClient(t, server)
+  const key = newKey()
+  const events = []
+  subscribeDuring(t, 'fairlock:locks', () => {})
+  subscribeDuring(t, 'fairlock', (record) => {
+    if (record.key === key) events.push(record.event)
+  })
+  // A batch publishes at most one record of this channel, so let that of the connection pass first.
+  await client.status()
+  const onLost = (reason) => events.push(reason)
+  const lock = await client.acquire(key, { leaseMs: SHORT_LEASE_MS, onLost })
+
+  // The lease expires during the grant's batch, which ends by publishing the waiting records.
+  block(2 * SHORT_LEASE_MS)
+
+  await eventually(() => events.length === 2)
+  assert.deepEqual(events, ['expired', 'lock_lost'])
+  await lock.release()
+})
+
+test('onLost runs after acquire resolves', async (t) => {
+  const client = newClient(t, server)
+  await client.status()
+  const events = []
+  const acquire = async () =>
+    await client.acquire(newKey(), {
+      leaseMs: SHORT_LEASE_MS,
+      onLost: (reason) => events.push([reason, lock.held]),
+    })
+
+  const granted = acquire()
+  // Block the event loop until the lease has expired.
+  block(2 * SHORT_LEASE_MS)
+  const lock = await granted
+
+  await eventually(() => events.length > 0)
+  assert.deepEqual(events, [['expired', false]])
+  assert.equal(lock.lostSignal.reason.reason, 'expired')
+})
+
+test('onLost can start new calls', async (t) => {
+  const client = newClient(t, server)
+  for (let round = 0; round < 3; round++) {
+    const started = []
+    const lock = await client.acquire(newKey(), {
+      leaseMs: SHORT_LEASE_MS,
+      onLost: () => {
+        for (let index = 0; index < 5; index++) started.push(client.tryAcquire(newKey()))
+      },
+    })
+
+    // Blocking the event loop puts the loss and these results in one batch.
+    const calls = Array.from({ length: 5 }, () => client.inspect(newKey()))
+    block(SHORT_LEASE_MS)
+
+    for (const state of await Promise.all(calls)) assert.equal(state.held, false)
+    await eventually(() => started.length === 5)
+    for (const granted of await Promise.all(started)) assert.equal(await granted.release(), true)
+    assert.equal(lock.held, false)
+  }
+})
+
+test('an error in onLost is an uncaught exception', async (t) => {
+  const client = newClient(t, server)
+  const thrown = []
+  const onUncaught = (error) => thrown.push(error.message)
+  process.setUncaughtExceptionCaptureCallback(onUncaught)
+  t.after(() => process.setUncaughtExceptionCaptureCallback(null))
+
+  const onLost = () => {
+    throw new Error('mine')
+  }
+  const lock = await client.acquire(newKey(), { leaseMs: SHORT_LEASE_MS, onLost })
+  await eventually(() => lock.lostSignal.aborted)
+
+  await eventually(() => thrown.length > 0)
+  assert.deepEqual(thrown, ['mine'])
+  assert.equal(await client.withLock(newKey(), () => 1), 1)
+})
