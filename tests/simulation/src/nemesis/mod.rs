@@ -5,17 +5,19 @@
 
 mod balancer;
 mod dials;
+mod ordinary;
+mod outages;
+mod slow_paths;
 
 use crate::checker::{Property, Violation};
 use crate::coverage::Case;
 use crate::fault::{Crash, DiskState, Fault};
-use crate::network::{Host, Path};
+use crate::network::Host;
 use crate::plan::{Profile, one_in, pick};
 use crate::run::check_fenced_work;
 use crate::time::{MS, Micros, SECOND};
 use crate::workload::is_long;
 use crate::world::World;
-use fairlock_engine::journal::Durability;
 use fairlock_engine::journal::Fault::{Full, ReadOnly, SyncFails};
 use fairlock_engine::time::Time;
 use fastrand::Rng;
@@ -25,35 +27,8 @@ type Result = std::result::Result<(), Violation>;
 
 /// How long a settled cluster may take to grant a free key, even if every fsync takes 2 s.
 const GRANT_TIME: Micros = 15 * SECOND;
-/// How long a node that restarts without its peers may take to serve its returning holders, apart
-/// from the fsyncs of its start.
-const RESTART_TIME: Micros = 10 * SECOND;
 /// How long the clients keep their full load while the nemesis waits for the cluster to settle.
 const FULL_LOAD_TIME: Micros = 2500 * MS;
-
-/// The pause of a single node that its clients must tolerate like a slow path.
-const TOLERATED_PAUSE: Micros = 3500 * MS;
-
-/// The slow paths of an episode that also cuts them for a while.
-const PATHS_WITH_GAPS: &[Path] = &[path(0, 0, 0), path(300, 0, 0), path(300, 900, 0)];
-/// The slow paths of any other episode.
-const PATHS_WITHOUT_GAPS: &[Path] = &[
-    path(80, 0, 5),
-    path(600, 0, 2),
-    path(600, 600, 10),
-    path(300, 2200, 0),
-    path(1100, 0, 0),
-    path(1800, 0, 2),
-    path(2500, 0, 0),
-];
-
-const fn path(round_trip_ms: u64, jitter_ms: u64, loss_percent: u8) -> Path {
-    Path {
-        round_trip: round_trip_ms * MS,
-        jitter: jitter_ms * MS,
-        loss: loss_percent,
-    }
-}
 
 /// Chooses and injects the faults of one run.
 pub(crate) struct Nemesis<'a> {
@@ -155,98 +130,6 @@ impl<'a> Nemesis<'a> {
         Ok(())
     }
 
-    /// Does what operators and their hosts do, in any order and without waiting for the cluster.
-    fn ordinary_operations(&mut self) -> Result {
-        let slows_disks = one_in(&mut self.rng, 3);
-        if slows_disks {
-            // Some faults appear only near the limit, so a third of these runs use it.
-            let slowest = self.rng.u64(100 * MS..3 * SECOND).min(2 * SECOND);
-            self.slowest_fsync = slowest;
-            for node in 0..self.nodes {
-                let other = self.rng.u64(..slowest);
-                let time = pick(&mut self.rng, &[0, other, slowest, slowest]);
-                self.world.inject(Fault::SlowDisk(node, time));
-            }
-        }
-
-        if self.world.checker().is_settled() && (slows_disks || one_in(&mut self.rng, 4)) {
-            self.hold_free_key()?;
-        }
-
-        for _ in 0..self.rng.u8(2..16) {
-            self.ordinary_operation()?;
-            // Zero stands for a pause of a few round trips.
-            match pick(&mut self.rng, &[0, 0, 300 * MS, 1500 * MS, 5 * SECOND]) {
-                0 => self.wait_round_trips()?,
-                longest => self.wait(0..longest)?,
-            }
-        }
-
-        if !one_in(&mut self.rng, 8) {
-            self.start_all()?;
-        }
-        Ok(())
-    }
-
-    /// Checks that a client gets a free key in time, and sometimes that it keeps the lock through
-    /// a restart of the active node while the other nodes are down.
-    fn hold_free_key(&mut self) -> Result {
-        let client = self.rng.usize(..self.world.plan().clients);
-        let key = format!("free{}", self.world.now());
-        let holds = |world: &mut World| world.workload(client).holds_free_key();
-        self.world.workload(client).hold_free_key(&key);
-
-        // A preemption may still be due, and starts the request again.
-        while !holds(self.world) {
-            let serving = self.world.serving();
-            let ends = |world: &mut World| holds(world) || world.serving() != serving;
-            self.expect_within(GRANT_TIME, &format!("{key} was not granted"), ends)?;
-        }
-        self.world.hit(Case::FreeKeyGranted);
-
-        if self.world.plan().journal.durability != Durability::Ephemeral && self.rng.bool() {
-            self.restart_alone()?;
-            self.expect_within(0, &format!("{key} was lost in a restart"), holds)?;
-        }
-        self.world.workload(client).release_free_key();
-        Ok(())
-    }
-
-    /// Stops the standbys and then restarts the active node (Clustering 3).
-    fn restart_alone(&mut self) -> Result {
-        let [active] = self.world.serving()[..] else {
-            return Ok(());
-        };
-
-        for node in (0..self.nodes).filter(|node| *node != active) {
-            let crash = Fault::Crash(node, self.crash_kind());
-            let fault = pick(&mut self.rng, &[Fault::Stop(node), crash]);
-            self.world.inject(fault);
-        }
-        self.wait(3 * SECOND..5 * SECOND)?;
-
-        // A preemption may have been in progress.
-        if self.world.serving() != [active] {
-            return Ok(());
-        }
-
-        self.world.hit(Case::RestartedAlone);
-        let faults = [Fault::Stop(active), Fault::Crash(active, Crash::Kill)];
-        self.world.inject(pick(&mut self.rng, &faults));
-        while self.world.node(active).is_some() {
-            self.world.run_for(100 * MS)?;
-        }
-
-        self.wait(0..SECOND)?;
-        self.world.inject(Fault::Start(active));
-
-        let limit = RESTART_TIME + 2 * self.slowest_fsync;
-        let serves = |world: &mut World| world.serving() == [active];
-        self.expect_within(limit, "the restarted node did not serve", serves)?;
-        // The holders verify their locks.
-        self.world.run_for(SECOND)
-    }
-
     /// Runs until `condition` holds, and reports `problem` if that takes longer than `limit`.
     fn expect_within(
         &mut self,
@@ -281,45 +164,6 @@ impl<'a> Nemesis<'a> {
         for client in 0..self.world.plan().clients {
             self.world.workload(client).release_free_key();
         }
-    }
-
-    /// Starts, stops, crashes, reboots or overloads a node, or requests a handoff.
-    fn ordinary_operation(&mut self) -> Result {
-        let node = self.target();
-        let roll = self.rng.u8(..16);
-        let stopped = self.stopped_node();
-
-        let fault = match (roll, stopped) {
-            (..4, Some(stopped)) => Fault::Start(stopped),
-            (4..6, Some(stopped)) => Fault::Boot(stopped, self.rng.u64(..=20 * SECOND)),
-            // A restart that does not wait for the previous node to sync.
-            (6..9, Some(stopped)) => {
-                self.world.hit(Case::StopDuringStart);
-                let mut faults = [Fault::Start(stopped), Fault::Stop(node)];
-                self.rng.shuffle(&mut faults);
-                self.world.inject(faults[0]);
-                self.wait_round_trips()?;
-                faults[1]
-            }
-            (..3 | 9..11, _) => Fault::Stop(node),
-            (..6 | 11, _) => return self.crash(node),
-            // A reboot that may be over before the peers notice it.
-            (6 | 12, _) => {
-                self.world.inject(Fault::Crash(node, Crash::PowerLoss));
-                self.wait(0..1500 * MS)?;
-                Fault::Start(node)
-            }
-            (7 | 13, _) => Fault::Overload(node, !one_in(&mut self.rng, 3)),
-            // A busy client reads its replies from both nodes of a handoff in any order.
-            _ => {
-                let client = self.rng.usize(..self.world.plan().clients);
-                self.world.inject(Fault::PauseClient(client, 400 * MS));
-                self.wait(0..300 * MS)?;
-                return self.hand_off();
-            }
-        };
-        self.world.inject(fault);
-        Ok(())
     }
 
     /// Injects one fault. While a node is down, it is usually started again.
@@ -541,149 +385,6 @@ impl<'a> Nemesis<'a> {
                 self.break_connection()?;
             }
         }
-        Ok(())
-    }
-
-    /// Crashes one or all nodes at a bad moment.
-    fn outage(&mut self) -> Result {
-        let node = self.target();
-        match self.rng.u8(..8) {
-            0 | 1 if self.nodes > 1 => self.crash_during_partition(),
-            2 => self.crash_during_handoff(node),
-            3 | 4 => self.crash_during_resync(node),
-            5 if self.raft => self.lose_quorum_during_handoff(node),
-            5 if self.nodes > 1 && self.world.plan().has_default_discovery() => {
-                self.restart_into_partition()
-            }
-            6 if self.raft => self.hand_off_to_restarted_node(node),
-            _ => {
-                self.crash_all()?;
-                self.start_all()
-            }
-        }
-    }
-
-    fn crash_during_partition(&mut self) -> Result {
-        self.partition_for_a_while()?;
-        let node = self.rng.usize(..self.nodes);
-        self.crash(node)?;
-        self.heal(|_| Ok(()))
-    }
-
-    fn crash_during_handoff(&mut self, node: usize) -> Result {
-        let handoff = Fault::Handoff(node, self.rng.usize(..self.nodes));
-        let cause = pick(&mut self.rng, &[Fault::Stop(node), handoff]);
-        self.world.inject(cause);
-        self.wait_round_trips()?;
-
-        let next = self.target();
-        self.crash(next)
-    }
-
-    /// Restarts any node, and crashes `node` during that node's recovery or resync.
-    fn crash_during_resync(&mut self, node: usize) -> Result {
-        let restarted = self.stopped_node().unwrap_or(self.rng.usize(..self.nodes));
-        self.crash(restarted)?;
-        self.wait(0..SECOND)?;
-        self.world.inject(Fault::Start(restarted));
-
-        self.wait_round_trips()?;
-        self.crash(node)
-    }
-
-    fn lose_quorum_during_handoff(&mut self, node: usize) -> Result {
-        self.world.inject(Fault::Stop(node));
-        self.wait_round_trips()?;
-        self.depose()
-    }
-
-    /// Restarts all nodes, so that the clients return before the network between the nodes.
-    fn restart_into_partition(&mut self) -> Result {
-        self.crash_all()?;
-        self.partition();
-        self.start_all()?;
-        self.wait(4 * SECOND..9 * SECOND)?;
-        self.heal(|_| Ok(()))
-    }
-
-    /// Stops `node`, and ends its handoff with the election of a node that has just restarted.
-    fn hand_off_to_restarted_node(&mut self, node: usize) -> Result {
-        self.world.inject(Fault::Stop(node));
-        self.wait_round_trips()?;
-
-        let next = self.rng.usize(..self.nodes);
-        self.world.inject(Fault::Crash(next, Crash::Kill));
-        self.world.inject(Fault::Start(next));
-        self.world.inject(Fault::Elect(next));
-        Ok(())
-    }
-
-    /// Delays the clients' requests in one of the ways that must cost no waiter its position.
-    fn slow_episode(&mut self) -> Result {
-        // A slow path may allow no new connection, so let the clients find the active node first.
-        self.wait(2 * SECOND..3 * SECOND)?;
-
-        let network = self.world.network();
-        let mut sockets = network.open_sockets();
-        sockets.retain(|socket| network.is_client_end(*socket));
-
-        let roll = self.rng.u8(..8);
-        let socket = self.rng.choice(sockets);
-        match (roll, socket) {
-            (0, _) if self.nodes == 1 => {
-                self.world.inject(Fault::Pause(0, TOLERATED_PAUSE));
-                self.world.run_for(TOLERATED_PAUSE)
-            }
-            (1, Some(socket)) => {
-                self.world.inject(Fault::Silence(socket));
-                self.world.run_for(12 * SECOND)
-            }
-            // The requests arrive after they have been retried, completed or cancelled.
-            (2 | 3, Some(socket)) => {
-                let duration = self.rng.u64(2 * SECOND..8 * SECOND);
-                self.world.inject(Fault::Stall(socket, duration));
-                self.world.run_for(duration)
-            }
-            _ => self.slow_paths(),
-        }
-    }
-
-    /// Slows down about half of the clients, so that the others could overtake them. Sometimes
-    /// their paths also have gaps.
-    fn slow_paths(&mut self) -> Result {
-        let clients = 0..self.world.plan().clients.div_ceil(2);
-        let has_gaps = one_in(&mut self.rng, 3);
-
-        let paths = if has_gaps {
-            PATHS_WITH_GAPS
-        } else {
-            PATHS_WITHOUT_GAPS
-        };
-        for client in clients.clone() {
-            let path = pick(&mut self.rng, paths);
-            self.world.inject(Fault::SlowPath(client, path));
-        }
-
-        let mut links = Vec::new();
-        if has_gaps {
-            for client in clients.map(Host::Client) {
-                for node in (0..self.nodes).map(Host::Node) {
-                    links.extend([(client, node), (node, client)]);
-                }
-            }
-        }
-
-        for _ in 0..self.rng.u8(1..=3) {
-            for &(from, to) in &links {
-                self.world.inject(Fault::Cut(from, to));
-            }
-            self.wait(SECOND..4 * SECOND)?;
-            for &(from, to) in &links {
-                self.world.inject(Fault::HealLink(from, to));
-            }
-            self.wait(2 * SECOND..5 * SECOND)?;
-        }
-        self.world.inject(Fault::Heal);
         Ok(())
     }
 

@@ -1,0 +1,418 @@
+//! Passes the requests and replies of client connections to the checker of each property.
+
+use super::fifo::{FAILOVER_GRACE, RECONNECT_GRACE};
+use super::replies::{Blocker, Pending};
+use super::{Checker, Property, has};
+use crate::coverage::Case;
+use crate::history::{Connection, Hold, Traffic};
+use crate::plan::LONG_LEASE;
+use crate::time::{MS, Micros};
+use crate::workload::CANDIDATE;
+use fairlock_engine::Node;
+use fairlock_engine::cluster::ServingState;
+use fairlock_engine::locks::node_of;
+use fairlock_engine::log::Position;
+use fairlock_engine::time::Time;
+use fairlock_protocol::{KeyRef, LeaderRef, Millis, Mode, Opcode, Reply, Token, ValueRef};
+
+/// The duration of a renewal that only changes an option.
+const SHORTEST_RENEWAL: Millis = Millis(1);
+
+impl Checker {
+    /// Records the requests that a client has added to a send buffer.
+    pub(crate) fn sent(&mut self, now: Micros, client: usize, data: &[u8]) {
+        let result = self.resends.sent(now, client, data);
+        self.check(now, Property::Backoff, result);
+    }
+
+    /// Checks the activity at `node`'s end of a client connection.
+    pub(crate) fn traffic(
+        &mut self,
+        now: Micros,
+        connection: Connection,
+        traffic: Traffic<'_>,
+        node: &Node,
+    ) {
+        match traffic {
+            Traffic::Read(data) => self.read(now, connection, data, node),
+            Traffic::Written(data) => self.written(now, connection, data, node),
+            Traffic::WriteBlocked | Traffic::Closed => {
+                tracing::debug!("{:?} {traffic:?}", connection.socket);
+                self.record_pending_renewals(now);
+                let closed = matches!(traffic, Traffic::Closed);
+                self.replies.mark_backpressured(connection, closed);
+                self.fifo
+                    .disconnect_all(now, RECONNECT_GRACE, |other| other == connection);
+            }
+        }
+    }
+
+    /// Checks and records the requests that `node` has read.
+    fn read(&mut self, now: Micros, connection: Connection, data: &[u8], node: &Node) {
+        let blocker = |key: KeyRef<'_>, mode, id| {
+            let hold = self
+                .holders
+                .working(now)
+                .filter(|hold| hold.key.as_ref() == key && has(node, hold))
+                .filter(|hold| mode == Mode::Exclusive || hold.mode == Mode::Exclusive)
+                .find(|hold| self.tokens.owner(hold.token) != Some(id))?;
+            Some(Blocker {
+                token: hold.token,
+                expirations: node.engine().stats().expired,
+            })
+        };
+
+        let deferred = node.serving_state() != ServingState::Serving;
+        for request in self.replies.read(now, connection, data, deferred, blocker) {
+            self.request(now, connection, request, node);
+        }
+    }
+
+    /// Checks and records a request that `node` has read.
+    fn request(&mut self, now: Micros, connection: Connection, request: Pending, node: &Node) {
+        self.losses.requested(request);
+        self.expiries.requested(now, request);
+        if request.deferred && node.serving_state() != ServingState::Redirecting {
+            self.service.interrupted(now, request.node);
+        }
+
+        if request.opcode == Opcode::Release {
+            if let Some(token) = request.token {
+                self.release_read(now, token);
+            }
+
+            // A client cannot tell which of two active nodes will remain.
+            let is_sole_active = self.model.is_raft() || !self.model.allowed().split_brain;
+            let is_target = request
+                .token
+                .is_some_and(|token| self.targets.contains(token));
+            if !request.deferred && is_sole_active && !is_target {
+                let result = self.calls.check_release(request, node.engine().table());
+                self.check(now, Property::KeepsGrant, result);
+            }
+        }
+
+        if let Some(acquire) = request.acquire {
+            self.tokens.requested(now, acquire.id);
+            if request.opcode == Opcode::Acquire {
+                self.fifo.requested(connection, request, acquire);
+            }
+        }
+    }
+
+    /// Checks a release that a node has read.
+    fn release_read(&mut self, now: Micros, token: Token) {
+        self.targets.mark_delivered(token);
+        self.unsent_releases.retain(|hold| hold.token != token);
+
+        let hold = self.holders.working(now).find(|hold| hold.token == token);
+        if let Some(hold) = hold
+            && !self.tokens.may_repeat(token)
+        {
+            let message = format!("{hold:?} was released although its holder did not ask");
+            self.fail(now, Property::Releases, message);
+        }
+    }
+
+    /// Checks and records the replies that `node` has written.
+    fn written(&mut self, now: Micros, connection: Connection, data: &[u8], node: &Node) {
+        let lines = data.split(|byte| *byte == b'\n');
+        for line in lines.filter(|line| !line.is_empty()) {
+            tracing::debug!("{:?} < {}", connection.socket, line.escape_ascii());
+            let reply = Reply::parse(line).expect("a valid reply");
+            if let Reply::HolderRow { holder, tag } = reply
+                && self.replies.forces(connection, tag)
+            {
+                self.listed(now, holder.key, holder.token, node);
+            }
+
+            match self.replies.reply(now, connection, &reply) {
+                Ok(Some(request)) => self.reply(now, request, reply, node),
+                Ok(None) => {}
+                Err(message) => self.fail(now, Property::Replies, message),
+            }
+        }
+    }
+
+    /// Records a holder that `node` has listed for a forced release.
+    fn listed(&mut self, now: Micros, key: KeyRef<'_>, token: Token, node: &Node) {
+        self.coverage.hit(Case::ForcedRelease);
+        match node.engine().table().grant(Time(0), key, token) {
+            Some(grant) => self.force_out(now, grant),
+            None => self.target(now, token),
+        }
+    }
+
+    /// Checks and records the reply that completes `request`.
+    fn reply(&mut self, now: Micros, request: Pending, reply: Reply<'_>, node: &Node) {
+        let position = node.log().last();
+        self.losses.scan(now, request.node, node.engine().table());
+        if request.opcode == Opcode::Renew {
+            self.losses.waited(now, request);
+        }
+
+        match reply {
+            Reply::Granted { key, token, .. } => self.granted(now, request, key, token, node),
+            Reply::Attached {
+                token: Some(token), ..
+            } => self.attached(now, request, token, position),
+            Reply::Attached { token: None, .. } => self.losses.attach_refused(request),
+            Reply::Released { .. } => self.ended(now, request, position),
+            Reply::Observed { key, leader, .. } => {
+                self.check_outranked(now, request.node, node);
+                self.observed(now, request, key, leader)
+            }
+            Reply::Free { key, .. } => self.denied(now, request, |hold| hold.key.as_ref() == key),
+            Reply::Renewed { ok: false, key, .. } => self.stale(now, request, key, node),
+            Reply::Renewed { .. } => self.renewed(now, request, position),
+            Reply::TimedOut {
+                key,
+                position,
+                holder,
+                ..
+            } => {
+                self.coverage.hit(Case::WaitTimeout);
+                // The reply names no holder while the key is reserved for a waiter (Locks 8), which
+                // may have claimed it before the reply was written.
+                let table = node.engine().table();
+                let is_in_use = table.queue_length(key) + table.holder_count(key) > 0;
+                if let Some(acquire) = request.acquire
+                    && (position.is_some() || holder.is_some() || is_in_use)
+                {
+                    self.calls.found_busy(acquire.lease);
+                }
+            }
+            Reply::Cancelled { found, .. } => self.coverage.add(Case::Cancel, found),
+            Reply::Redirect {
+                opcode, address, ..
+            } => {
+                self.losses.redirected(now, request, address);
+                self.coverage.hit(Case::Redirect);
+                self.coverage.add(
+                    Case::ObserverRedirected,
+                    opcode == Opcode::Observe && !request.deferred,
+                );
+            }
+            Reply::Error {
+                code: "unavailable",
+                ..
+            } => {
+                self.coverage.hit(Case::Unavailable);
+                if node.serving_state() != ServingState::Serving {
+                    self.service.interrupted(now, request.node);
+                }
+            }
+            // Only a new holder, waiter or observer counts towards a quota (Limits 8).
+            Reply::Error { code: "busy", .. }
+                if self.has_quota
+                    && (request.opcode == Opcode::Acquire || request.known.is_some()) =>
+            {
+                self.coverage.hit(Case::QuotaReached)
+            }
+            Reply::Members { .. } => self.coverage.hit(Case::HandoffConfirmed),
+            Reply::Error { .. } if request.opcode == Opcode::Members => {
+                self.coverage.hit(Case::HandoffRefused)
+            }
+            Reply::Error { .. } => {
+                self.fail(now, Property::Replies, format!("unexpected {reply:?}"))
+            }
+            _ => {}
+        }
+
+        if let Some(acquire) = request.acquire {
+            self.fifo.disconnect(now, acquire.id, FAILOVER_GRACE);
+        }
+    }
+
+    /// Checks and records a refused renewal.
+    fn stale(&mut self, now: Micros, request: Pending, key: KeyRef<'_>, node: &Node) {
+        self.coverage.hit(Case::StaleReply);
+        let token = request.token.expect("a renewal");
+        self.endings.record(now, token);
+        self.calls.found_stale(token);
+
+        self.check_outranked(now, request.node, node);
+        self.losses.denied(request.node, token);
+        self.denied(now, request, |hold| {
+            hold.key.as_ref() == key && Some(hold.token) == request.token
+        });
+    }
+
+    fn renewed(&mut self, now: Micros, request: Pending, position: Position) {
+        self.coverage.hit(Case::Renewal);
+        let token = request.token.expect("a renewal");
+        self.check_not_ended(now, token, request.read_at);
+
+        let duration = request.renewal.expect("a renewal");
+        self.losses.confirmed(now, request, token, duration);
+        self.expiries.renewed(now, token, duration);
+
+        // Every copy of a long lease outlasts the run, whether or not it has this renewal.
+        if duration > SHORTEST_RENEWAL && duration.0 < LONG_LEASE.0 / 2 {
+            let until = request.read_at + duration.0 * MS;
+            self.survivors.extended(token, until, position);
+            self.grants
+                .renewed(now, request.node, token, duration, &self.model);
+        }
+    }
+
+    /// Checks and records a grant.
+    fn granted(
+        &mut self,
+        now: Micros,
+        request: Pending,
+        key: KeyRef<'_>,
+        token: Token,
+        node: &Node,
+    ) {
+        let Some(acquire) = request.acquire else {
+            return;
+        };
+        self.calls.granted(now, acquire.lease, token);
+
+        let holder = |token| {
+            self.holders
+                .working(now)
+                .find(|hold| hold.token == token && hold.key.as_ref() == key)
+        };
+        // The blocker may have expired here, and returned in a merge while the reply was delayed.
+        let blocker = acquire.blocker.filter(|blocker| {
+            usize::from(node_of(token)) != request.node
+                || blocker.expirations == node.engine().stats().expired
+        });
+        if let Some(other) = blocker.and_then(|blocker| holder(blocker.token))
+            && has(node, other)
+            && holder(token).is_none()
+        {
+            let message = format!("node {} sent {token} despite {other:?}", request.node);
+            self.fail(now, Property::GrantsOnlyFreeKeys, message);
+        }
+
+        let is_new = self.issued(now, request, token, node.log().last());
+        self.coverage.hit(if is_new {
+            Case::Grant
+        } else {
+            Case::RepeatedGrant
+        });
+
+        let result = self.fifo.granted(
+            key.to_key(),
+            token,
+            acquire.id,
+            request,
+            &self.model,
+            &mut self.coverage,
+        );
+        self.check(now, Property::Fifo, result);
+    }
+
+    fn attached(&mut self, now: Micros, request: Pending, token: Token, position: Position) {
+        let acquire = request.acquire.expect("an attach");
+        let old = request.token.expect("an attach");
+        self.targets.mark_delivered(old);
+
+        let is_new = self.issued(now, request, token, position);
+        self.coverage.hit(if is_new {
+            Case::Attached
+        } else {
+            Case::AttachRetried
+        });
+
+        // The client counts the new lease from its request, so the commit has used up part of it.
+        let for_new_token = Pending {
+            token: Some(token),
+            ..request
+        };
+        self.losses.waited(now, for_new_token);
+
+        self.ended(now, request, position);
+        let result = self.attaches.succeeded(acquire.id, old, token, &self.model);
+        self.check(now, Property::Attach, result);
+    }
+
+    /// Checks and records the token in a reply. Returns false if it had been sent before.
+    fn issued(&mut self, now: Micros, request: Pending, token: Token, position: Position) -> bool {
+        let acquire = request.acquire.expect("an acquire or attach");
+
+        let unique = self
+            .tokens
+            .check_unique(acquire.id, token, &mut self.coverage);
+        let ordered =
+            self.tokens
+                .check_order(now, acquire.id, token, &self.model, &mut self.coverage);
+        self.check(now, Property::TokenUniqueness, unique);
+        self.check(now, Property::TokenOrder, ordered);
+        self.check_not_ended(now, token, request.read_at);
+
+        self.survivors.extended(token, request.read_at, position);
+        self.losses.confirmed(now, request, token, acquire.lease);
+
+        let is_new = self
+            .grants
+            .granted(now, request.node, token, acquire, &self.model);
+        if is_new {
+            self.expiries
+                .granted(now, token, acquire.lease, &self.model);
+        } else {
+            self.expiries.renewed(now, token, acquire.lease);
+        }
+        is_new
+    }
+
+    /// Records a reply that confirms the end of the grant that `request` names.
+    fn ended(&mut self, now: Micros, request: Pending, position: Position) {
+        let token = request.token.expect("a release or attach");
+        self.losses.released(now, request.node, token);
+        self.survivors.released(token, position);
+        self.endings.record(now, token);
+    }
+
+    /// Checks the leader that an observer receives.
+    fn observed(
+        &mut self,
+        now: Micros,
+        request: Pending,
+        key: KeyRef<'_>,
+        leader: Option<LeaderRef<'_>>,
+    ) {
+        let token = leader.map(|leader| leader.token);
+        if request.known == Some(token) {
+            self.fail(now, Property::Observers, format!("{token:?} is no change"));
+        }
+
+        self.denied(now, request, |hold| {
+            hold.key.as_ref() == key && Some(hold.token) > token
+        });
+        if let Some(known) = request.known.flatten()
+            && self.model.is_raft()
+        {
+            self.endings.record(now, known);
+        }
+
+        let Some(leader) = leader else {
+            self.coverage.hit(Case::VacancyObserved);
+            return;
+        };
+        self.coverage.hit(Case::LeaderObserved);
+        self.check_not_ended(now, leader.token, request.read_at);
+        if leader.value.map(ValueRef::decode).as_deref() != Some(CANDIDATE) {
+            self.fail(
+                now,
+                Property::Observers,
+                format!("wrong value in {leader:?}"),
+            );
+        }
+    }
+
+    /// Checks a reply that shows that the node lacks the `denied` holds.
+    fn denied(&mut self, now: Micros, request: Pending, denied: impl Fn(&Hold) -> bool) {
+        let result = self.holders.check_denial(
+            now,
+            request.read_at,
+            |hold| denied(hold) && !self.outranked.contains_key(&hold.token),
+            &self.grants,
+            &mut self.coverage,
+        );
+        self.check(now, Property::Durability, result);
+    }
+}
