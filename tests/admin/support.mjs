@@ -18,14 +18,14 @@ export class Server {
 
     // The server prints its two addresses once it is listening.
     const lines = createInterface({ input: server.process.stdout })[Symbol.asyncIterator]()
-    const after = async (begin) => {
+    const readAddress = async (prefix) => {
       const { value } = await lines.next()
       if (value === undefined) throw new Error(`the server exited:\n${await log}`)
-      if (!value.startsWith(begin)) throw new Error(`${value} does not begin with ${begin}`)
-      return value.slice(begin.length)
+      if (!value.startsWith(prefix)) throw new Error(`${value} does not begin with ${prefix}`)
+      return value.slice(prefix.length)
     }
-    server.address = await after('listening on ')
-    server.admin = await after('admin on ')
+    server.address = await readAddress('listening on ')
+    server.admin = await readAddress('admin on ')
 
     const scheme = options.includes('--admin-tls') ? 'https' : 'http'
     server.page = `${scheme}://${server.admin}/`

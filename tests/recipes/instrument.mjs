@@ -44,8 +44,10 @@ await useLock('global')
 const second = newSdk()
 createRequire(import.meta.url)('fairlock/opentelemetry').instrument(second.providers)
 await useLock('given')
-assert.deepEqual([first.keys, await first.counts()], [['global'], [1, 1]])
-assert.deepEqual([second.keys, await second.counts()], [['given'], [1, 1]])
+assert.deepEqual(first.keys, ['global'])
+assert.deepEqual(await first.counts(), [1, 1])
+assert.deepEqual(second.keys, ['given'])
+assert.deepEqual(await second.counts(), [1, 1])
 
 // Open spans still end, and then no subscriber remains.
 const open = [useLock('open'), useLock('open')]

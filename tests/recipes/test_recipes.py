@@ -130,7 +130,7 @@ def test_cron_job_runs_once(sandbox, client):
     env = {"PATH": "/usr/bin:/bin"} | dict(line.split("=") for line in variables)
 
     def run(_):
-        command = entry.split(maxsplit=5)[5]
+        command = entry.split(maxsplit=5)[5]  # It follows the five fields of the schedule.
         return subprocess.check_output(command, shell=True, env=env, stderr=subprocess.STDOUT)
 
     # Three hosts start the job at once, and a fourth after it has finished.
@@ -162,7 +162,8 @@ def test_job_runs_or_skips(sandbox, client, language):
         command = [sys.executable, "-B", "-c", PYTHON_JOB]
 
     # Of three concurrent processes, two skip the job and exit.
-    jobs = [sandbox.spawn(*command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) for _ in "abc"]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    jobs = [sandbox.spawn(*command, **pipes) for _ in range(3)]
     eventually(lambda: [job.poll() for job in jobs].count(0) == 2)
 
     # The job's lease is renewed while it runs. Only a renewal moves the expiry.
@@ -286,6 +287,7 @@ def test_rate_limit(sandbox, client, monkeypatch):
     with rate_limit.client, ThreadPoolExecutor(15) as pool:
         times = sorted(pool.map(call, range(30)))
 
+    # The recipe allows 10 calls per second, so each group of ten starts a second later.
     assert all(elapsed > index // 10 - 0.01 for index, elapsed in enumerate(times))
     assert times[-1] < 10
 
@@ -297,7 +299,8 @@ def test_shield_holds_the_lock_until_the_work_ends(sandbox, client, monkeypatch,
         monkeypatch.setattr(asyncio, "shield", lambda task: task)
 
     async def main():
-        started, finish = asyncio.Event(), asyncio.Event()
+        started = asyncio.Event()
+        finish = asyncio.Event()
 
         async def work():
             started.set()
@@ -652,7 +655,8 @@ def test_celery_with_retry_and_redelivery(sandbox, client, tasks):
     for name, result in results.items():
         assert result.get(timeout=60) == f"exported {name}"
         assert not client.locked(f"export:{name}")
-    assert (len(runs("acme")), len(runs("crash"))) == (1, 2)
+    assert len(runs("acme")) == 1
+    assert len(runs("crash")) == 2
 
 
 def test_celery_releases_a_revoked_task(sandbox, client, tasks):
@@ -678,7 +682,8 @@ def test_celery_releases_a_task_that_cannot_be_queued(client, tasks, monkeypatch
 
 def test_celery_worker_logs_a_wrong_address(sandbox, tasks, capfd):
     result = tasks.request_export("acme")
-    address = sandbox.env["FAIRLOCK_SERVERS"] = sandbox.map_ports("127.0.0.1:7439")
+    address = sandbox.map_ports("127.0.0.1:7439")
+    sandbox.env["FAIRLOCK_SERVERS"] = address
     spawn_python(sandbox, "celery --app tasks worker -c 1 --without-mingle")
 
     eventually(lambda: result.state == "RETRY")
@@ -713,7 +718,12 @@ def test_leader_is_replaced_soon_after_an_outage(sandbox):
 
         # The server restores the grant of the process that has exited, with a whole lease.
         sandbox.serve()
-        wait_for(lambda: (leader := election.leader()) and leader.value == "new", timeout=20)
+
+        def new_process_leads():
+            leader = election.leader()
+            return leader and leader.value == "new"
+
+        wait_for(new_process_leads, timeout=20)
 
 
 def test_leader_resigns_on_sigterm(sandbox, client):
@@ -874,7 +884,12 @@ def test_election_example(sandbox, client, language):
 
     def start(name, waiters):
         process = sandbox.spawn(*command, name, stdout=subprocess.PIPE)
-        eventually(lambda: (key := client.inspect("leader")).held and key.waiters == waiters)
+
+        def has_joined():
+            state = client.inspect("leader")
+            return state.held and state.waiters == waiters
+
+        eventually(has_joined)
         assert process.stdout.readline() == f"{name} is a candidate\n"
         return process
 
@@ -883,7 +898,9 @@ def test_election_example(sandbox, client, language):
         assert process.wait() == 0
         return process.stdout.read()
 
-    alpha, beta, gamma = start("alpha", 0), start("beta", 1), start("gamma", 2)
+    alpha = start("alpha", waiters=0)
+    beta = start("beta", waiters=1)
+    gamma = start("gamma", waiters=2)
 
     # A candidate can leave without ever leading.
     assert stop(gamma) == ""
@@ -945,7 +962,8 @@ def start_backends(sandbox, options, *, reachable=False):
 
 def start_haproxy(sandbox, edit=lambda recipe: recipe):
     """Start HAProxy, and return a function that waits until it has logged a text."""
-    config, log = sandbox.home / "haproxy.cfg", sandbox.home / "haproxy.log"
+    config = sandbox.home / "haproxy.cfg"
+    log = sandbox.home / "haproxy.log"
     config.write_text(sandbox.map_ports(edit((RECIPES / "haproxy/haproxy.cfg").read_text())))
     with log.open("w") as stderr:
         sandbox.spawn("haproxy", "-db", "-n", "200", "-f", config, stderr=stderr)
@@ -1034,7 +1052,8 @@ def test_migration_timeout_leaves_no_lock(client, redis, versions, holder, error
     with versions[holder](), ThreadPoolExecutor(1) as pool, pytest.raises(error):
         pool.submit(versions["both"](wait)(Mock())).result()
 
-    assert not client.locked("counter") and not redis.exists("counter")
+    assert not client.locked("counter")
+    assert not redis.exists("counter")
 
 
 def test_migration_has_one_wait_limit(client, redis, versions, monkeypatch):
@@ -1064,7 +1083,8 @@ def test_migration_notices_a_loss_during_the_second_wait(client, redis, versions
         with pytest.raises(fairlock.LockLost):
             entered.result()
 
-    assert not work.called and not redis.exists("counter")
+    assert not work.called
+    assert not redis.exists("counter")
 
 
 def test_migration_frees_the_key_of_a_hung_worker(client, redis):
@@ -1098,7 +1118,8 @@ def visit_concurrently(sandbox, client, paths):
 def test_python_requests_have_their_own_spans(sandbox, client, monkeypatch):
     telemetry = import_recipe("telemetry", sandbox, monkeypatch)
     sandbox.cleanup.callback(fairlock.opentelemetry.uninstrument)
-    exporter, provider = InMemorySpanExporter(), TracerProvider()
+    exporter = InMemorySpanExporter()
+    provider = TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     trace.set_tracer_provider(provider)
     server = uvicorn.Server(
@@ -1143,7 +1164,8 @@ def test_node_requests_have_their_own_spans(sandbox, client, failing):
     with client.lock("held"):
         output, errors = process.communicate()
         holder = client.holders("held").first[0].name
-    assert (process.returncode, errors) == (0, "") and not client.locked("visits:home")
+    assert (process.returncode, errors) == (0, "")
+    assert not client.locked("visits:home")
 
     # A failure of the SDK is logged, and has not affected any request.
     report = json.loads(output)
@@ -1151,9 +1173,8 @@ def test_node_requests_have_their_own_spans(sandbox, client, failing):
     if failing != "nothing":
         return
 
-    *waits, tried, timeout, aborted = [
-        s for s in report["spans"] if s["name"] == "fairlock.acquire"
-    ]
+    acquires = [span for span in report["spans"] if span["name"] == "fairlock.acquire"]
+    *waits, tried, timeout, aborted = acquires
 
     # Each wait is a child of its request's span, and the tokens follow the order of the visits.
     requests = {span["trace"]: span["id"] for span in report["spans"] if span["name"] == "request"}
@@ -1168,7 +1189,8 @@ def test_node_requests_have_their_own_spans(sandbox, client, failing):
     assert summary(tried) == held | {"outcome": "not_acquired"}
     assert summary(timeout) == held | {"outcome": "timeout", "holder": holder}
     assert summary(aborted) == held | {"outcome": "cancelled"}
-    assert [span["isError"] for span in (waits[0], tried, timeout, aborted)] == [0, 0, 1, 0]
+    errors = [span["isError"] for span in (waits[0], tried, timeout, aborted)]
+    assert errors == [False, False, True, False]
 
     points = {(p["name"], p["attributes"]["outcome"]): p for p in report["points"]}
     assert {name: point["count"] for name, point in points.items()} == {
@@ -1181,7 +1203,8 @@ def test_node_requests_have_their_own_spans(sandbox, client, failing):
 
     # A visit holds the lock for about 10 ms, and the unit is seconds.
     hold = points["fairlock.client.hold", "released"]
-    assert 0.005 < hold["min"] < 1 and hold["buckets"]["boundaries"][0] == 0.001
+    assert 0.005 < hold["min"] < 1
+    assert hold["buckets"]["boundaries"][0] == 0.001
 
 
 def test_node_instrumentation_starts_and_stops(sandbox, client):

@@ -32,7 +32,12 @@ new NodeTracerProvider({ spanProcessors: [processor] }).register()
 
 const reader = new (class extends MetricReader {})()
 
-const attributesProcessors = [{ process: (attributes) => (failIf('record'), attributes) }]
+function failToRecord(attributes) {
+  failIf('record')
+  return attributes
+}
+
+const attributesProcessors = [{ process: failToRecord }]
 const views = failing === 'record' ? [{ instrumentName: '*', attributesProcessors }] : []
 metrics.setGlobalMeterProvider(new MeterProvider({ readers: [reader], views }))
 
@@ -43,7 +48,8 @@ let visits = 0
 async function visit() {
   const count = visits + 1
   await sleep(10)
-  return (visits = count)
+  visits = count
+  return count
 }
 
 const app = express().post('/:page', (request, response) => {

@@ -10,6 +10,9 @@ import java.util.concurrent.Executors;
 
 /** The Java driver. See ../test_busy.py for the workloads, which also determine the API. */
 public final class Driver {
+  private static final int THREADS = 100;
+  private static final int PAIRS = 30_000;
+
   public static void main(String[] arguments) throws Exception {
     var lease = Duration.ofSeconds(Long.parseLong(arguments[2]));
     try (var client = FairlockClient.builder().build();
@@ -32,14 +35,14 @@ public final class Driver {
           return null;
         };
 
-    var pool = Executors.newFixedThreadPool(100);
-    pool.invokeAll(Collections.nCopies(100, task));
+    var pool = Executors.newFixedThreadPool(THREADS);
+    pool.invokeAll(Collections.nCopies(THREADS, task));
     pool.shutdown();
   }
 
   private static void burst(FairlockClient client) {
     var options = LockOptions.defaults().lease(Duration.ofHours(1));
-    var pairs = new CompletableFuture<?>[30_000];
+    var pairs = new CompletableFuture<?>[PAIRS];
     Arrays.setAll(
         pairs,
         key ->

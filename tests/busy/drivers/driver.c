@@ -9,7 +9,7 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { THREADS = 100, PAIRS = 30000 };
+enum { THREADS = 100, PAIRS = 30000, HOUR_MS = 3600 * 1000 };
 
 static sem_t released;
 
@@ -62,7 +62,7 @@ static void on_acquire(void *data, fairlock_status status, fairlock_lock *lock)
 static void burst(fairlock_client *client)
 {
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-    options.lease_ms = 3600000;
+    options.lease_ms = HOUR_MS;
     sem_init(&released, 0, 0);
 
     for (int i = 0; i < PAIRS; i++)

@@ -13,10 +13,15 @@ import (
 	"fairlock.example/fairlock"
 )
 
+const (
+	goroutines = 100
+	pairs      = 30_000
+)
+
 func spin(duration time.Duration) {
 	var group sync.WaitGroup
 	end := time.Now().Add(duration)
-	for range 100 {
+	for range goroutines {
 		group.Go(func() {
 			for sum := [32]byte{}; time.Now().Before(end); {
 				sum = sha256.Sum256(sum[:])
@@ -29,7 +34,7 @@ func spin(duration time.Duration) {
 func burst(ctx context.Context, client *fairlock.Client) {
 	var group sync.WaitGroup
 	nothing := func(context.Context, *fairlock.Lock) error { return nil }
-	for key := range 30_000 {
+	for key := range pairs {
 		group.Go(func() {
 			check(client.Do(ctx, strconv.Itoa(key), nothing, fairlock.Lease(time.Hour)))
 		})

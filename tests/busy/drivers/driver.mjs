@@ -2,19 +2,25 @@
 
 import { Client } from '../../../bindings/node/index.mjs'
 
+const TASKS = 100
+const PAIRS = 30_000
+const HOUR_MS = 3_600_000
+
 const workload = process.argv[2]
 const leaseMs = 1000 * Number(process.argv[3])
 const client = new Client()
 
+// The tasks run one after another, so together they compute for the length of the lease.
 async function spin() {
-  const end = performance.now() + leaseMs / 100
+  const end = performance.now() + leaseMs / TASKS
   while (performance.now() < end);
 }
 
-const pair = (_, key) => client.withLock(String(key), { leaseMs: 3_600_000 }, () => {})
+const pair = (_, key) => client.withLock(String(key), { leaseMs: HOUR_MS }, () => {})
 
-await client.withLock('held', { leaseMs, keepAlive: true }, () =>
-  Promise.all(
-    workload === 'spin' ? Array.from({ length: 100 }, spin) : Array.from({ length: 30_000 }, pair),
-  ),
-)
+function startTasks() {
+  if (workload === 'spin') return Array.from({ length: TASKS }, spin)
+  return Array.from({ length: PAIRS }, pair)
+}
+
+await client.withLock('held', { leaseMs, keepAlive: true }, () => Promise.all(startTasks()))

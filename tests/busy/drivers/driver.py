@@ -7,7 +7,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import fairlock
 
-api, workload, lease = sys.argv[1], sys.argv[2], int(sys.argv[3])
+TASKS = 100
+PAIRS = 30_000
+
+api = sys.argv[1]
+workload = sys.argv[2]
+lease = int(sys.argv[3])
 
 
 def compute(seconds):
@@ -23,13 +28,14 @@ def with_threads():
 
     with fairlock.Client() as client, client.lock("held", lease=lease, keep_alive=True):
         end = time.monotonic() + 1 + lease
-        with ThreadPoolExecutor(100) as pool:
-            list(pool.map(spin, range(100)))
+        with ThreadPoolExecutor(TASKS) as pool:
+            list(pool.map(spin, range(TASKS)))
 
 
 async def with_asyncio():
     async def spin():
-        compute(lease / 100)
+        # The tasks run one after another, so together they compute for the length of the lease.
+        compute(lease / TASKS)
 
     async def pair(key):
         async with client.lock(str(key), lease=3600):
@@ -37,9 +43,9 @@ async def with_asyncio():
 
     async with fairlock.AsyncClient() as client, client.lock("held", lease=lease, keep_alive=True):
         if workload == "spin":
-            await asyncio.gather(*(spin() for _ in range(100)))
+            await asyncio.gather(*(spin() for _ in range(TASKS)))
         else:
-            await asyncio.gather(*map(pair, range(30_000)))
+            await asyncio.gather(*map(pair, range(PAIRS)))
 
 
 if api == "sync":

@@ -5,13 +5,15 @@ use std::time::{Duration, Instant};
 use std::{env, thread};
 use tokio::task::JoinSet;
 
+const THREADS: usize = 100;
+const PAIRS: usize = 30_000;
 const HOUR: Duration = Duration::from_secs(3600);
 
 fn spin(duration: Duration) {
     let delay = Duration::from_secs(1);
     let end = Instant::now() + delay + duration;
     thread::scope(|scope| {
-        for _ in 0..100 {
+        for _ in 0..THREADS {
             scope.spawn(|| {
                 thread::sleep(delay);
                 while Instant::now() < end {}
@@ -22,7 +24,7 @@ fn spin(duration: Duration) {
 
 async fn burst(client: &Client) -> Result<(), Error> {
     let mut pairs = JoinSet::new();
-    for key in 0..30_000 {
+    for key in 0..PAIRS {
         let acquire = client.acquire(key.to_string()).lease(HOUR);
         pairs.spawn(async { acquire.await?.finish().await });
     }
