@@ -54,8 +54,13 @@ class Build:
         return self.directory / "libfairlock_java.so"
 
     def has(self, language):
-        paths = [self.python_path, self.node_path, self.go_client, self.java_path]
-        return dict(zip(LANGUAGES, paths, strict=True))[language].exists()
+        paths = {
+            "python": self.python_path,
+            "node": self.node_path,
+            "go": self.go_client,
+            "java": self.java_path,
+        }
+        return paths[language].exists()
 
 
 def cargo_build(*packages):
@@ -71,7 +76,8 @@ def build_generator():
 
 def java_libraries():
     """Downloads Redisson, Curator and ZooKeeper if necessary, and returns their class path."""
-    pom, directory = CLIENTS / "java/pom.xml", Path(os.environ["CACHE"], "bench-java")
+    pom = CLIENTS / "java/pom.xml"
+    directory = Path(os.environ["CACHE"], "bench-java")
     installed = directory / "pom.xml"
     if not installed.exists() or installed.read_text() != pom.read_text():
         shutil.rmtree(directory, ignore_errors=True)

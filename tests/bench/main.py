@@ -124,12 +124,14 @@ def background_load():
     def idle_seconds():
         lines = (line.split() for line in Path("/proc/stat").read_text().splitlines())
         cores = {f"cpu{core}" for core in CORES}
+        # The columns `idle` and `iowait`.
         ticks = sum(int(line[4]) + int(line[5]) for line in lines if line[0] in cores)
         return ticks / os.sysconf("SC_CLK_TCK")
 
+    interval = 0.5
     before = idle_seconds()
-    time.sleep(0.5)
-    return len(CORES) - (idle_seconds() - before) / 0.5
+    time.sleep(interval)
+    return len(CORES) - (idle_seconds() - before) / interval
 
 
 def run_section(bench, name):

@@ -67,7 +67,9 @@ class Bench:
                 generator.stdout.readline()
                 return time.monotonic(), cpu_seconds(server), cpu_seconds(generator)
 
-            start, stop = counters_at_next_line(), counters_at_next_line()
+            # The generator prints a line before and after its measurement.
+            start = counters_at_next_line()
+            stop = counters_at_next_line()
             rss = proc_field(server, "status", "VmRSS") * 1024 if server.poll() is None else 0
             output = generator.stdout.read()
         if generator.returncode != 0:

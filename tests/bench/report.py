@@ -15,7 +15,9 @@ def number(value, digits=3):
 
 def with_range(values, show=number):
     """Formats the median, followed by the lowest and the highest value if they differ."""
-    middle, low, high = (show(function(values)) for function in [median, min, max])
+    middle = show(median(values))
+    low = show(min(values))
+    high = show(max(values))
     return middle if low == high else f"{middle} ({low}–{high})"
 
 
@@ -28,8 +30,11 @@ def percent(fraction):
 
 
 def duration(micros):
-    scale, unit = (1, "µs") if micros < 1e3 else (1e3, "ms") if micros < 1e6 else (1e6, "s")
-    return f"{number(micros / scale, 2)} {unit}"
+    if micros < 1e3:
+        return f"{number(micros, 2)} µs"
+    if micros < 1e6:
+        return f"{number(micros / 1e3, 2)} ms"
+    return f"{number(micros / 1e6, 2)} s"
 
 
 def mebibytes(size):
@@ -46,8 +51,14 @@ def table(rows):
 
 def waits_chart(groups):
     """Returns an SVG image of waits. Each group maps names to p50, p99 and maximum microseconds."""
-    width, left, decade, top, step = 736, 264, 68, 92, 22
-    bottom = top + sum(step * len(group) + 12 for group in groups.values()) - 20
+    # All lengths are in pixels.
+    width = 736
+    left = 264  # The position of 10 µs, where the axis starts.
+    decade = 68  # The length of a factor of ten.
+    top = 92
+    step = 22  # The height of a row.
+    gap = 12  # The space between two groups.
+    bottom = top + sum(step * len(group) + gap for group in groups.values()) - 20
 
     def x(micros):
         return round(left + decade * math.log10(max(micros, 10) / 10))
@@ -63,7 +74,8 @@ def waits_chart(groups):
             f'<circle cx="{p50}" cy="{y}" r="5" fill="#fff" {line}/>',
         ]
 
-    bold, caption = ' font-weight="bold"', ' text-anchor="middle" font-size="11" fill="#4b5563"'
+    bold = ' font-weight="bold"'
+    caption = ' text-anchor="middle" font-size="11" fill="#4b5563"'
 
     # The title and the legend.
     title = "Wait for a key that eight clients hold for 1 ms each (logarithmic scale)"
@@ -85,7 +97,7 @@ def waits_chart(groups):
             lines += mark(y, *map(x, waits), "#2563eb" if name == "fairlock" else "#9ca3af")
             lines.append(text(x(waits[-1]) + 10, y, duration(waits[-1])))
             y += step
-        y += 12
+        y += gap
 
     height = bottom + 30
     lines = [f'<rect width="{width}" height="{height}" fill="#fff"/>', *lines]

@@ -62,7 +62,8 @@ THREE_NODES = {"size": 3, "cores": [None] * 3}
 # fairlock compacts its journal at this size, and Redis rewrites its append-only file.
 COMPACTION_BYTES = 64 << 20
 # A pair adds between these numbers of bytes to either file.
-MIN_PAIR_BYTES, MAX_PAIR_BYTES = 125, 200
+MIN_PAIR_BYTES = 125
+MAX_PAIR_BYTES = 200
 
 
 @contextmanager
@@ -104,8 +105,10 @@ def cpu_use(results):
 def server(bench):
     """Server throughput"""
     peers = {"Redis": Redis(), "Redis with AOF": RedisAof()}
-    default, polling = fairlocks(bench), fairlocks(bench, "--busy-poll", "150")
-    rows, cpu_rows = [], []
+    default = fairlocks(bench)
+    polling = fairlocks(bench, "--busy-poll", "150")
+    rows = []
+    cpu_rows = []
 
     with running(default), running(polling), running(peers):
         for label, ours, workload in [
@@ -137,7 +140,8 @@ def latency(bench):
     seconds = 5 * bench.seconds
     # With pipelines this deep, a stalled server does not delay the sending of requests.
     load = partial(bench.load, workload="connections", depth=64, seconds=seconds)
-    rows, ratio_rows = [], []
+    rows = []
+    ratio_rows = []
 
     def through_compaction(system, rate):
         with system:
@@ -154,7 +158,8 @@ def latency(bench):
 
     def add_rows(label, results, peer):
         metrics = {"p50": "p50", "p99": "p99", "p99.9": "p999", "CPU per pair": "cpu_per_pair"}
-        ours, theirs = results["fairlock"], results[peer]
+        ours = results["fairlock"]
+        theirs = results[peer]
         for name, samples in results.items():
             row = {"Rate": label, "System": name, "Achieved": number(samples.median("rate"))}
             rows.append(row | {h: duration(samples.median(m)) for h, m in metrics.items()})
@@ -196,10 +201,12 @@ def instructions(bench):
 
 def raft(bench):
     """Raft mode"""
-    rate_rows, cpu_rows = [], []
+    rate_rows = []
+    cpu_rows = []
     with running(raft_clusters(bench)) as systems:
         for workload in ["single", "connections", "pipelined", "hot-key"]:
-            label, sample = f"`{workload}`", partial(bench.load, workload=workload, core=None)
+            label = f"`{workload}`"
+            sample = partial(bench.load, workload=workload, core=None)
             results = bench.interleave(f"Raft {label}", systems, sample)
             rate_rows.append({"Workload": label} | rates(results) | ratios(bench, results, "etcd"))
             cpu_rows.append({"CPU use: leader / load generator": label} | cpu_use(results))
@@ -234,11 +241,12 @@ def memory(bench):
     for keys in map(bench.size, [300_000, 700_000, 1_000_000]):
         add_row("held", f"Memory per lock, with {keys:,} keys", size, {"Redis": Redis}, count=keys)
 
-    waiters, leases = map(bench.size, [10_000, 100_000])
+    waiters = bench.size(10_000)
     add_row("queue", "Memory per waiter on a shared connection", size, count=waiters)
     label = "Memory per waiter with its own connection"
     add_row("queue", label, size, count=waiters, connections=waiters)
 
+    leases = bench.size(100_000)
     add_row("expiry", f"Delay when {leases:,} leases expire together", delay, count=leases)
 
     yield table(rows)
@@ -313,7 +321,8 @@ def network(bench):
     """Clients with added round-trip time"""
 
     def round_trip(proxy):
-        direct, delayed = (bench.load(s, "single", core=None)["p50"] for s in [proxy.server, proxy])
+        direct = bench.load(proxy.server, "single", core=None)["p50"]
+        delayed = bench.load(proxy, "single", core=None)["p50"]
         return {"added": delayed - direct}
 
     servers = fairlocks(bench, cores=[None]) | {"Redis": Redis(cores=[None])}
@@ -335,7 +344,8 @@ def network(bench):
 
 def contention(bench):
     """Contention"""
-    rows, waits = [], {}
+    rows = []
+    waits = {}
     # A wait can hardly be longer than its round, and the unfair locks starve a client for seconds.
     seconds = 3 * bench.seconds
 
@@ -361,11 +371,9 @@ def contention(bench):
             )
 
         for name, samples in results.items():
-            p50, p99, longest = (
-                samples.median("p50"),
-                samples.median("p99"),
-                max(samples.values("max")),
-            )
+            p50 = samples.median("p50")
+            p99 = samples.median("p99")
+            longest = max(samples.values("max"))
             if name != "Baseline":
                 waits.setdefault(heading, {})[name.replace("`", "")] = p50, p99, longest
             rows.append(

@@ -19,7 +19,8 @@ START_TIMEOUT = 60
 ENVIRONMENT = {k: v for k, v in os.environ.items() if not k.startswith(("FAIRLOCK_", "ETCD_"))}
 CORES = sorted(os.sched_getaffinity(0))
 # The first core handles most interrupts, so the server gets the last.
-SERVER_CORE, LOAD_CORE = CORES[-1], CORES[0]
+SERVER_CORE = CORES[-1]
+LOAD_CORE = CORES[0]
 
 
 class BenchmarkError(Exception):
@@ -76,7 +77,8 @@ class System:
     parent_directory = os.environ["CARGO_TARGET_DIR"]
 
     def __init__(self, size=1, cores=(SERVER_CORE,)):
-        self.size, self.cores = size, cores
+        self.size = size
+        self.cores = cores
 
     def command(self, index):
         raise NotImplementedError
@@ -90,9 +92,9 @@ class System:
 
         # etcd needs a second address for its peers, and ZooKeeper also a third.
         addresses = free_addresses(3 * self.size)
-        self.addresses, self.peer_addresses, self.election_addresses = (
-            addresses[kind::3] for kind in range(3)
-        )
+        self.addresses = addresses[0::3]
+        self.peer_addresses = addresses[1::3]
+        self.election_addresses = addresses[2::3]
 
         try:
             for index in range(self.size):
@@ -143,7 +145,8 @@ class Fairlock(System):
 
     def __init__(self, build, *arguments, **options):
         super().__init__(**options)
-        self.build, self.arguments = build, arguments
+        self.build = build
+        self.arguments = arguments
 
     def command(self, index):
         address = self.addresses[index]
@@ -204,7 +207,8 @@ class Etcd(System):
     protocol = "etcd"
 
     def command(self, index):
-        client, peer = f"http://{self.addresses[index]}", f"http://{self.peer_addresses[index]}"
+        client = f"http://{self.addresses[index]}"
+        peer = f"http://{self.peer_addresses[index]}"
         cluster = (f"n{n}=http://{address}" for n, address in enumerate(self.peer_addresses))
         return [
             *("etcd", "--name", f"n{index}", "--initial-cluster", ",".join(cluster)),
@@ -290,7 +294,9 @@ class Proxy(System):
 
     def __init__(self, generator, server, micros):
         super().__init__(cores=[None])
-        self.generator, self.server, self.micros = generator, server, micros
+        self.generator = generator
+        self.server = server
+        self.micros = micros
         self.protocol = server.protocol
 
     def command(self, index):

@@ -26,8 +26,11 @@ class Workers:
     """Processes that use one library. As a context manager, it starts and stops them."""
 
     def __init__(self, build, language, library, system, count=1):
-        self.build, self.language, self.library = build, language, library
-        self.system, self.count = system, count
+        self.build = build
+        self.language = language
+        self.library = library
+        self.system = system
+        self.count = count
         self.processes = []
 
     def command(self):

@@ -56,7 +56,8 @@ LEASE = {"lease" if library == "fairlock" else "timeout": 30}
 
 
 def contend(end):
-    lock, waits = connect(blocking=True), []
+    lock = connect(blocking=True)
+    waits = []
     while (start := perf_counter()) < end or not waits:
         with lock("contended"):
             waits.append(perf_counter() - start)
@@ -65,7 +66,8 @@ def contend(end):
 
 
 def blocking_pairs(end):
-    lock, durations = connect(blocking=True), []
+    lock = connect(blocking=True)
+    durations = []
     while (start := perf_counter()) < end or not durations:
         with lock(next(keys), **LEASE):
             pass
@@ -74,7 +76,8 @@ def blocking_pairs(end):
 
 
 async def asyncio_pairs(end):
-    lock, durations = connect(blocking=False), []
+    lock = connect(blocking=False)
+    durations = []
     while (start := perf_counter()) < end or not durations:
         async with lock(next(keys), **LEASE):
             pass

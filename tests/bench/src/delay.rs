@@ -13,7 +13,8 @@ const MAX_CHUNKS: usize = 1024;
 /// Forwards connections to `server`. Requests take the whole `delay`, and replies none.
 pub(crate) fn serve(address: &str, server: &str, delay: Duration) -> io::Result<()> {
     for client in TcpListener::bind(address)?.incoming() {
-        let (client, server) = (client?, TcpStream::connect(server)?);
+        let client = client?;
+        let server = TcpStream::connect(server)?;
         client.set_nodelay(true)?;
         server.set_nodelay(true)?;
 

@@ -25,6 +25,10 @@ const COMPARE_CREATE_REVISION: u64 = 1;
 const ASCENDING: u64 = 1;
 /// `RangeRequest.SortTarget.CREATE`
 const BY_CREATE_REVISION: u64 = 2;
+/// `RequestOp.request_range`
+const RANGE: u64 = 1;
+/// `RequestOp.request_put`
+const PUT: u64 = 2;
 
 pub(crate) struct Etcd {
     channel: Channel<LockReply>,
@@ -88,10 +92,10 @@ impl Etcd {
         let operation = |kind, request: &Message| Message::default().bytes(kind, &request.0).0;
         Message::default()
             .bytes(1, &absent.0)
-            .bytes(2, &operation(2, &put))
-            .bytes(2, &operation(1, &get_oldest))
-            .bytes(3, &operation(1, &get))
-            .bytes(3, &operation(1, &get_oldest))
+            .bytes(2, &operation(PUT, &put))
+            .bytes(2, &operation(RANGE, &get_oldest))
+            .bytes(3, &operation(RANGE, &get))
+            .bytes(3, &operation(RANGE, &get_oldest))
     }
 }
 
@@ -163,7 +167,8 @@ impl Message {
 /// Returns the value of a numeric field, or the length of a length-delimited one.
 fn field(mut message: &[u8], number: u64) -> Option<u64> {
     loop {
-        let (tag, value) = (take_varint(&mut message)?, take_varint(&mut message)?);
+        let tag = take_varint(&mut message)?;
+        let value = take_varint(&mut message)?;
         if tag >> 3 == number {
             return Some(value);
         }

@@ -18,6 +18,10 @@ const MESSAGE_HEADER_BYTES: usize = 5;
 const RECEIVE_WINDOW: u32 = 1 << 30;
 /// The index of the newest entry in HPACK's dynamic table (RFC 7541).
 const NEWEST_HEADER: u8 = 62;
+/// Marks an HPACK field that refers to a table entry.
+const INDEXED: u8 = 0x80;
+/// Starts an HPACK field whose name and value follow, and are added to the dynamic table.
+const LITERAL_WITH_INDEXING: u8 = 0x40;
 
 // Frame types.
 const DATA: u8 = 0;
@@ -108,12 +112,12 @@ impl<T> Channel<T> {
     /// Sends each header in full only once, as real clients do, because that is cheaper to decode.
     fn encode_header(&mut self, header: (&'static str, &'static str), block: &mut Vec<u8>) {
         if let Some(age) = self.headers.iter().position(|known| *known == header) {
-            block.put_u8(0x80 | (NEWEST_HEADER + age as u8));
+            block.put_u8(INDEXED | (NEWEST_HEADER + age as u8));
             return;
         }
 
         self.headers.insert(0, header);
-        block.put_u8(0x40);
+        block.put_u8(LITERAL_WITH_INDEXING);
         for text in [header.0, header.1] {
             block.put_u8(text.len() as u8);
             block.put_slice(text.as_bytes());
@@ -134,7 +138,9 @@ impl<T> Channel<T> {
             let input = &mut self.stream.input;
             if let Some(mut header) = input.get(..FRAME_HEADER_BYTES) {
                 let length = header.get_uint(3) as usize;
-                let (kind, flags, id) = (header.get_u8(), header.get_u8(), header.get_u32());
+                let kind = header.get_u8();
+                let flags = header.get_u8();
+                let id = header.get_u32();
                 if input.len() >= FRAME_HEADER_BYTES + length {
                     input.advance(FRAME_HEADER_BYTES);
                     return Ok((kind, flags, id, input.split_to(length)));
