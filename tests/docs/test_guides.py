@@ -150,7 +150,8 @@ def test_status_looks_as_in_the_guide(cluster):
 def test_report_is_written(cluster, start_report):
     with cluster.running():
         output = output_of(start_report(pages=2))
-        assert output.startswith("page 0\npage 1\n") and "lost the lock" not in output
+        assert output.startswith("page 0\npage 1\n")
+        assert "lost the lock" not in output
         assert json.loads(cluster.fairlock("locks --json"))["count"] == 0
 
 
@@ -158,12 +159,14 @@ def test_busy_key(cluster, start_report):
     with cluster.running():
         cluster.fairlock("acquire report --lease 600")
         output = output_of(start_report(pages=2))
-        assert "the key is busy;" in output and "page 0" not in output
+        assert "the key is busy;" in output
+        assert "page 0" not in output
 
 
 def test_outage(start_report):
     output = output_of(start_report(pages=2))
-    assert "cannot connect;" in output and "page 0" not in output
+    assert "cannot connect;" in output
+    assert "page 0" not in output
     assert re.search(r"nothing was written: \w", output), "the cause may be a mistake in TLS"
 
 
@@ -192,6 +195,7 @@ def test_script_that_locks_itself_is_renewed_and_skips_a_second_run(sandbox):
     assert "working" in first.stdout.readline()
     wait_for_renewal(fairlock, "job", lease=30)
 
-    assert "working" not in output_of(sandbox.spawn("./job.sh", stdin=subprocess.PIPE, **PIPES))
+    second = sandbox.spawn("./job.sh", stdin=subprocess.PIPE, **PIPES)
+    assert "working" not in output_of(second)
 
     output_of(first)

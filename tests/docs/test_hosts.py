@@ -218,7 +218,9 @@ def test_walk_through(site, client):
     assert "denied" in site.run(denied)
 
     site.run(steps("deployment", "failover"))
-    assert site.report(client) >> 32 > first >> 32, "the failover has started a new term"
+    # A token's term lies above its low 32 bits.
+    second = site.report(client)
+    assert second >> 32 > first >> 32, "the failover has started a new term"
 
 
 def test_upgrade(site):

@@ -86,7 +86,8 @@ def test_cited_pages_and_sections_exist():
         r'((?:"[A-Z][^"]*",? (?:and |under |in ))*)`?(docs/[\w/-]+\.md)`?(, "[A-Z][^"]*")?'
     )
 
-    broken, sections = [], 0
+    broken = []
+    sections = 0
     for source in subprocess.check_output(command, cwd=ROOT, text=True).splitlines():
         # Join the lines of comments, because a citation may wrap.
         text = re.sub(r"\s*\n\s*(//[/!]?|\*|#)? *", " ", (ROOT / source).read_text())
@@ -100,7 +101,8 @@ def test_cited_pages_and_sections_exist():
                 if not resolves(ROOT / page, "#" + anchor):
                     broken.append((source, page, section))
 
-    assert sections and not broken
+    assert sections > 0
+    assert not broken
 
 
 def test_guarantees_name_existing_suites_and_mutants():
@@ -125,7 +127,8 @@ def book(tmp_path_factory):
     directory = tmp_path_factory.mktemp("book")
     command = [ROOT / "packaging/build-docs", directory]
     result = subprocess.run(command, capture_output=True, text=True)
-    assert result.returncode == 0 and "WARN" not in result.stderr, result.stderr
+    assert result.returncode == 0, result.stderr
+    assert "WARN" not in result.stderr, result.stderr
     return directory
 
 
@@ -173,7 +176,8 @@ class TestBook:
                 for page in book.glob(f"api/{language}/**/*.html")
                 for target in re.findall(r'href="([^"]+)">docs/', page.read_text())
             }
-            assert cited and all(target.is_file() for target in cited), language
+            assert cited, language
+            assert all(target.is_file() for target in cited), language
 
 
 @pytest.mark.parametrize(

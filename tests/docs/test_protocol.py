@@ -24,6 +24,15 @@ def start_cluster(sandbox):
     return active
 
 
+def reply_pattern(text):
+    """Turn a documented reply into a regular expression, with a group for each token.
+
+    An ellipsis stands for the rest of a word, or at the end for the rest of the line.
+    """
+    pattern = TOKEN.sub(r"(\\d+)", re.escape(text))
+    return re.sub("…$", ".+", pattern).replace("…", r"\S+") + "\n"
+
+
 @pytest.mark.parametrize("block", TRANSCRIPTS, ids=lambda block: block.location)
 def test_transcript(sandbox, block):
     if block.directive == "secret":
@@ -43,9 +52,7 @@ def test_transcript(sandbox, block):
         connection = connections[name]
         if direction == "<":
             reply = connection.readline().decode() or "(closed)\n"
-            pattern = TOKEN.sub(r"(\\d+)", re.escape(text))
-            pattern = re.sub("…$", ".+", pattern).replace("…", r"\S+")
-            match = re.fullmatch(pattern + "\n", reply)
+            match = re.fullmatch(reply_pattern(text), reply)
             assert match, f"expected {line!r}, received {reply!r}"
             for documented, issued in zip(TOKEN.findall(text), match.groups(), strict=True):
                 assert tokens.setdefault(documented, issued) == issued, line

@@ -70,6 +70,10 @@ def shell_blocks(page):
     ]
 
 
+def mask_tokens(text):
+    return re.sub(r"token \d+", "token N", text)
+
+
 @pytest.mark.parametrize("block", EXCERPTS, ids=lambda block: block.location)
 def test_excerpt(block):
     # The source may indent all lines by the same amount.
@@ -121,14 +125,13 @@ def test_rust_example(sandbox, name):
     program = Path(os.environ["CARGO_TARGET_DIR"], "debug", name)
     output = subprocess.check_output(program, env=sandbox.env, text=True, timeout=TIMEOUT)
     expected = (ROOT / f"examples/expected/{name}.txt").read_text()
-    assert re.sub(r"token \d+", "token N", output) == expected
+    assert mask_tokens(output) == expected
 
 
 def test_demo_prints_what_the_readme_shows(sandbox):
     command = [os.environ["FAIRLOCK_BIN"], "demo", "--fast"]
     output = subprocess.check_output(command, env=sandbox.env, text=True, timeout=TIMEOUT)
-    shown, printed = (re.sub(r"token \d+", "token N", text) for text in (DEMO_OUTPUT.code, output))
-    assert shown in printed
+    assert mask_tokens(DEMO_OUTPUT.code) in mask_tokens(output)
 
 
 def test_shielded_scope_outlives_its_caller(sandbox):

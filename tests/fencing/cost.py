@@ -27,11 +27,13 @@ class Relay:
     def __init__(self, database):
         self.trips = 0
         listener = socket.create_server(("127.0.0.1", 0))
-        target, port = urlsplit(database.url).port, listener.getsockname()[1]
+        target = urlsplit(database.url).port
+        port = listener.getsockname()[1]
         threading.Thread(target=self.run, args=(listener, target), daemon=True).start()
 
         remote = copy.copy(database)
-        remote.url, remote.port = database.url.replace(f":{target}/", f":{port}/"), port
+        remote.url = database.url.replace(f":{target}/", f":{port}/")
+        remote.port = port
         self.connection = remote.connect()
 
     def run(self, listener, port):
@@ -44,7 +46,8 @@ class Relay:
                     if source is near:
                         self.trips += 1
                         time.sleep(DELAY)
-                    (far if source is near else near).sendall(data)
+                    destination = far if source is near else near
+                    destination.sendall(data)
 
 
 def measure(connection, client, clock=time.perf_counter, count=ROUNDS):
@@ -80,7 +83,8 @@ for kind in DATABASES.values():
     with contextlib.ExitStack() as cleanup:
         address = start_nodes(cleanup, 2)[0]
         client = cleanup.enter_context(fairlock.Client(address))
-        database, name = kind(cleanup, fsync=True), kind.__name__
+        database = kind(cleanup, fsync=True)
+        name = kind.__name__
         report(name, *measure(database.admin, client))
 
         if database.dialect != "sqlite":

@@ -6,6 +6,12 @@ import test, { after, beforeEach } from 'node:test'
 import { Client, StaleToken } from '../../bindings/node/index.mjs'
 import { fenced } from '../../bindings/node/pg.mjs'
 
+// PostgreSQL's error codes.
+const DIVISION_BY_ZERO = '22012'
+const IDLE_IN_TRANSACTION_TIMEOUT = '25P03'
+const UNDEFINED_TABLE = '42P01'
+const ADMIN_SHUTDOWN = '57P01'
+
 const pg = createRequire(import.meta.url)('pg')
 const connectionString = process.argv.at(-1)
 const pool = new pg.Pool({ connectionString, max: 1 })
@@ -27,9 +33,9 @@ async function connect(t) {
 
 test('a client is passed to the body and stays usable', async (t) => {
   const db = await connect(t)
-  assert.ok(
-    (await fenced(db, lock, (inner) => insert(inner).then(() => inner))) instanceof pg.Client,
-  )
+  const insertAndReturnClient = (inner) => insert(inner).then(() => inner)
+  const passed = await fenced(db, lock, insertAndReturnClient)
+  assert.ok(passed instanceof pg.Client)
 
   const failure = new Error('failure')
   const fail = () => insert(db).then(() => Promise.reject(failure))
@@ -74,7 +80,7 @@ test('a BEGIN that is still running counts as an open transaction', async (t) =>
 
 test('an aborted transaction is refused', async (t) => {
   const db = await connect(t)
-  await assert.rejects(db.query('BEGIN; SELECT 1 / 0'), { code: '22012' })
+  await assert.rejects(db.query('BEGIN; SELECT 1 / 0'), { code: DIVISION_BY_ZERO })
   await assert.rejects(fenced(db, lock, unreachable), /^RangeError.*open transaction/)
 })
 
@@ -130,7 +136,7 @@ test('a chained transaction is not committed', async () => {
 test('a body can roll back to a savepoint', async () => {
   await fenced(pool, lock, async (db) => {
     await db.query('SAVEPOINT attempt')
-    await assert.rejects(db.query('SELECT 1 / 0'), { code: '22012' })
+    await assert.rejects(db.query('SELECT 1 / 0'), { code: DIVISION_BY_ZERO })
     await db.query('ROLLBACK TO attempt')
     await insert(db)
   })
@@ -178,22 +184,22 @@ test('the idle limit is reported, and does not crash the process', async (t) => 
   const event = (db, name) => new Promise((resolve) => db.once(name, resolve))
   const idleUntil = (name) => (db) => event(db, name).then(() => insert(db))
 
-  await assert.rejects(fenced(pool, short, idleUntil('end')), { code: '25P03' })
+  await assert.rejects(fenced(pool, short, idleUntil('end')), { code: IDLE_IN_TRANSACTION_TIMEOUT })
 
   // Here the socket closes, with a second error event, after `fenced` has returned.
   const db = await connect(t)
   const ended = event(db, 'end')
-  await assert.rejects(fenced(db, short, idleUntil('error')), { code: '25P03' })
+  await assert.rejects(fenced(db, short, idleUntil('error')), { code: IDLE_IN_TRANSACTION_TIMEOUT })
   await ended
 })
 
 test('a pool keeps its connection unless it is broken', async () => {
   const divide = (db) => db.query('SELECT 1 / 0')
-  await assert.rejects(fenced(pool, lock, divide), { code: '22012' })
+  await assert.rejects(fenced(pool, lock, divide), { code: DIVISION_BY_ZERO })
   assert.equal(pool.idleCount, 1)
 
   const terminate = (db) => db.query('SELECT pg_terminate_backend(pg_backend_pid())')
-  await assert.rejects(fenced(pool, lock, terminate), { code: '57P01' })
+  await assert.rejects(fenced(pool, lock, terminate), { code: ADMIN_SHUTDOWN })
   assert.equal(pool.totalCount, 0)
 })
 
@@ -240,7 +246,8 @@ test('StaleToken has the key of a set that was claimed, without the namespace', 
 test('the error for a missing table has a cause', async (t) => {
   const db = await connect(t)
   await db.query('SET search_path = pg_catalog')
-  await assert.rejects(fenced(db, lock, unreachable), (error) => error.cause.code === '42P01')
+  const hasCause = (error) => error.cause.code === UNDEFINED_TABLE
+  await assert.rejects(fenced(db, lock, unreachable), hasCause)
 })
 
 test('the error for an ORM points to fenceSql', async () => {
@@ -251,7 +258,8 @@ test('the error for an ORM points to fenceSql', async () => {
 })
 
 test('invalid arguments are refused', async () => {
-  const [released, detached] = [await client.acquire('released'), await client.acquire('detached')]
+  const released = await client.acquire('released')
+  const detached = await client.acquire('detached')
   await released.release()
   detached.detach()
 

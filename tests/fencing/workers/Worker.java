@@ -176,8 +176,11 @@ class Worker {
 
   static String sql(Connection connection, String line) throws SQLException {
     try (var statement = connection.createStatement()) {
-      var rows = statement.execute(line.substring(4)) ? statement.getResultSet() : null;
-      return rows != null && rows.next() ? rows.getString(1) : "";
+      if (!statement.execute(line.substring("sql ".length()))) {
+        return "";
+      }
+      var rows = statement.getResultSet();
+      return rows.next() ? rows.getString(1) : "";
     }
   }
 }

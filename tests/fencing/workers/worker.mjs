@@ -117,7 +117,10 @@ const commands = {
   },
 
   async begin(mode) {
-    const run = mode === 'plain' ? stack.plain : (runFenced ??= await stack.fence(stack.db, lock))
+    if (mode !== 'plain') runFenced ??= await stack.fence(stack.db, lock)
+    const run = mode === 'plain' ? stack.plain : runFenced
+
+    // Answer once the body runs. It stays open until `leave`.
     await new Promise((entered, failed) => {
       const body = (db) =>
         new Promise((resolve, reject) => {

@@ -50,7 +50,8 @@ class Blocking(Helper):
 class DbApi(Blocking):
     def __init__(self, url):
         super().__init__()
-        self.url, self.connection = url, None
+        self.url = url
+        self.connection = None
 
     def connect(self):
         """Replace a connection that the server has closed, as a pool would."""
@@ -189,7 +190,8 @@ class Asyncpg:
 
         self.claim = claim
         self.pool = asyncpg.create_pool(url.geturl(), min_size=0, max_size=1)
-        self.lock = self.connection = None
+        self.lock = None
+        self.connection = None
 
     def is_stale(self, error):
         return "stale fencing token" in str(error)
@@ -222,7 +224,9 @@ class Worker:
     def __init__(self, database):
         self.database = database
         self.client = fairlock.AsyncClient()
-        self.held = self.end = self.cancelled = None
+        self.held = None
+        self.end = None  # The task that waits for the loss of `held`.
+        self.cancelled = None  # The commit that `cancel` has interrupted.
 
     async def lock(self, arguments):
         keys, lease_ms, *shared = arguments.split()

@@ -26,7 +26,8 @@ func (r *recipe[Fenced]) claimOnce(lock *fairlock.Lock, claim func() (Fenced, er
 	}
 	fenced, err := claim()
 	if err == nil {
-		r.lock, r.fenced = lock, fenced
+		r.lock = lock
+		r.fenced = fenced
 	}
 	return err
 }

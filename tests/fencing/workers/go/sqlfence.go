@@ -18,19 +18,22 @@ type sqlStack struct {
 	dialect sqlfence.Dialect
 }
 
+// openSQL opens a pool of one connection to the database at a URL.
 func openSQL(address string) sqlStack {
-	u := must(url.Parse(address))
-	driver, source, dialect := "postgres", address+"?sslmode=disable", sqlfence.PostgreSQL
-	switch u.Scheme {
-	case "mysql":
-		driver, dialect = "mysql", sqlfence.MySQL
-		source = fmt.Sprintf("%s@tcp(%s)%s", u.User, u.Host, u.Path)
-	case "sqlite":
-		driver, source, dialect = "sqlite3", u.Path+"?_busy_timeout=60000", sqlfence.SQLite
+	open := func(driver, source string, dialect sqlfence.Dialect) sqlStack {
+		db := must(sql.Open(driver, source))
+		db.SetMaxOpenConns(1)
+		return sqlStack{db, dialect}
 	}
-	db := must(sql.Open(driver, source))
-	db.SetMaxOpenConns(1)
-	return sqlStack{db, dialect}
+
+	switch u := must(url.Parse(address)); u.Scheme {
+	case "mysql":
+		return open("mysql", fmt.Sprintf("%s@tcp(%s)%s", u.User, u.Host, u.Path), sqlfence.MySQL)
+	case "sqlite":
+		return open("sqlite3", u.Path+"?_busy_timeout=60000", sqlfence.SQLite)
+	default:
+		return open("postgres", address+"?sslmode=disable", sqlfence.PostgreSQL)
+	}
 }
 
 // scan returns the first column of a row, or the empty string if there is no row.

@@ -232,9 +232,12 @@ func TestNestedCallAndReleasedLockAreRefused(t *testing.T) {
 		})
 	}
 
-	sameDB, sameLock := nest(f.db, otherLock), nest(otherDB, f.lock)
+	sameDB := nest(f.db, otherLock)
+	sameLock := nest(otherDB, f.lock)
 	f.release()
-	for _, err := range []error{sameDB, sameLock, f.do(nothing)} {
+	released := f.do(nothing)
+
+	for _, err := range []error{sameDB, sameLock, released} {
 		if !errors.Is(err, fairlock.ErrInvalidArgument) {
 			t.Errorf("got %v", err)
 		}
@@ -328,7 +331,8 @@ func TestOptionsSetTheIsolationLevel(t *testing.T) {
 }
 
 func TestIgnoredErrorFailsTheCommit(t *testing.T) {
-	err := setUpOnly(t, sqlfence.PostgreSQL).do(func(_ context.Context, tx *sql.Tx) error {
+	f := setUpOnly(t, sqlfence.PostgreSQL)
+	err := f.do(func(_ context.Context, tx *sql.Tx) error {
 		tx.Exec("SELECT 1 / 0")
 		return nil
 	})
@@ -347,7 +351,12 @@ func TestAccountsExampleReportsWhetherItCommitted(t *testing.T) {
 		meanwhile func()
 		err       error
 		balance   string
-	}{{func() {}, nil, "200"}, {loseLock, nil, "400"}, {overtake, fairlock.ErrStaleToken, "400"}} {
+	}{
+		{meanwhile: func() {}, balance: "200"},
+		// Losing the lock does not prevent the commit. Only a higher token does.
+		{meanwhile: loseLock, balance: "400"},
+		{meanwhile: overtake, err: fairlock.ErrStaleToken, balance: "400"},
+	} {
 		err := accounts.Update(t.Context(), &f.client, f.db, 1, func(balance int64) int64 {
 			step.meanwhile()
 			return 2 * balance
