@@ -70,7 +70,8 @@ fn paused_active_is_replaced(mode: Mode) {
     cluster.node(0).pause();
     cluster.until(1, |status| field(status, "role") == "active");
     let promoted_at = now();
-    println!("failover took {} ms", (promoted_at - paused_at) / 1_000_000);
+    let took = Duration::from_nanos(promoted_at - paused_at);
+    println!("failover took {} ms", took.as_millis());
     load.recorder().wait_for_grants(300);
 
     cluster.node(0).resume();
@@ -114,7 +115,7 @@ fn short_pause_causes_no_failover(mode: Mode) {
 fn recovers_from_full_outage(mode: Mode) {
     let mut cluster = mode.start(3, &[]);
     let servers = cluster.servers();
-    let before = token(&RawClient::connect(cluster.address(0)).request("A k 0.05 5"));
+    let before = RawClient::connect(cluster.address(0)).acquire("A k 0.05 5");
     let client = fairlock::Client::builder()
         .servers(servers)
         .retry_for(Duration::from_secs(60))
@@ -146,14 +147,17 @@ fn recovers_from_full_outage(mode: Mode) {
 }
 
 fn paused_standby_uses_bounded_memory(mode: Mode) {
+    const BATCH: u64 = 1000;
+
     let cluster = mode.start(3, &[]);
     let mut client = cluster.node(0).connect();
     cluster.node(2).pause();
 
     // Generate traffic that node 2 cannot receive, and keep one lock from each batch.
     let before = cluster.node(0).rss();
-    let (mut peak, mut pairs) = (0, 0_u64);
-    let lines: String = (0..1000)
+    let mut peak = 0;
+    let mut pairs = 0;
+    let lines: String = (0..BATCH)
         .map(|number| format!("A busy-{number} 60 5\n"))
         .collect();
     let started = Instant::now();
@@ -161,23 +165,24 @@ fn paused_standby_uses_bounded_memory(mode: Mode) {
     while started.elapsed() < Duration::from_secs(4) {
         client.send(lines.as_bytes());
         let mut releases = String::new();
-        for number in 0..1000 {
-            releases.push_str(&format!("R busy-{number} {}\n", token(&client.read_line())));
+        for number in 0..BATCH {
+            let held = token(&client.read_line());
+            releases.push_str(&format!("R busy-{number} {held}\n"));
         }
 
         client.send(releases.as_bytes());
-        for _ in 0..1000 {
+        for _ in 0..BATCH {
             assert!(client.read_line().ends_with(" ok"));
         }
 
-        pairs += 1000;
-        retained.push(token(&client.request(&format!("A kept-{pairs} 600 5"))));
+        pairs += BATCH;
+        retained.push(client.acquire(&format!("A kept-{pairs} 600 5")));
         peak = peak.max(cluster.node(0).rss());
     }
 
-    let grown = peak.saturating_sub(before) >> 20;
-    println!("the active node grew by {grown} MiB over {pairs} pairs");
-    assert!(grown < 96, "the replication backlog is unbounded");
+    let grown_mib = peak.saturating_sub(before) >> 20;
+    println!("the active node grew by {grown_mib} MiB over {pairs} pairs");
+    assert!(grown_mib < 96, "the replication backlog is unbounded");
 
     cluster.node(2).resume();
     cluster.until_synced(0);

@@ -12,13 +12,12 @@ fn independent_servers_grant_nothing() {
 
     let (sender, results) = std::sync::mpsc::channel();
     let mut calls = Vec::new();
-    for (client, key) in clients
-        .iter()
-        .flat_map(|c| (0..20).map(move |key| (c, key)))
-    {
-        let sender = sender.clone();
-        let report = move |result| drop(sender.send(result));
-        calls.push(client.acquire(format!("job{key}")).submit(report));
+    for client in &clients {
+        for key in 0..20 {
+            let sender = sender.clone();
+            let report = move |result| drop(sender.send(result));
+            calls.push(client.acquire(format!("job{key}")).submit(report));
+        }
     }
 
     for result in results.iter().take(calls.len()) {
@@ -35,12 +34,8 @@ fn survivor_without_its_disk_serves_old_and_new_clients() {
     let mut cluster = Cluster::start(3);
     let id = field(&cluster.status(2), "cluster").to_owned();
     let old = Client::new(cluster.servers()).expect("addresses");
-    old.acquire("k")
-        .block()
-        .expect("free")
-        .release()
-        .block()
-        .expect("release");
+    let lock = old.acquire("k").block().expect("free");
+    lock.release().block().expect("release");
 
     // Node 2 restarts alone and empty, so it forms a cluster with a new ID.
     (0..3).for_each(|index| cluster.kill(index));
@@ -51,10 +46,6 @@ fn survivor_without_its_disk_serves_old_and_new_clients() {
 
     let _held = old.acquire("l").block().expect("the survivor serves");
     let new = Client::new(cluster.servers()).expect("addresses");
-    assert!(
-        new.try_acquire("l")
-            .block()
-            .expect("the survivor serves")
-            .is_none()
-    );
+    let second = new.try_acquire("l").block().expect("the survivor serves");
+    assert!(second.is_none());
 }

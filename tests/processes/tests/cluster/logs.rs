@@ -19,11 +19,8 @@ fn debug_log_explains_a_failover(mode: Mode) {
 
     let mut client = RawClient::connect(cluster.address(1));
     client.request("H 1 name=worker%0A%1B auth=needle-password");
-    assert!(
-        cluster
-            .until_logged(1, "client identified")
-            .contains("worker")
-    );
+    let identified = cluster.until_logged(1, "client identified");
+    assert!(identified.contains("worker"));
 
     // Heartbeats, requests and the dials of the failed node add no line each.
     let before = cluster.log(1).lines().count();
@@ -37,11 +34,11 @@ fn debug_log_explains_a_failover(mode: Mode) {
     let added: Vec<_> = log.lines().skip(before).collect();
     assert!(added.len() < 30, "{added:#?}");
 
-    let own: &[&str] = match mode {
+    let mode_events: &[&str] = match mode {
         Mode::Priority => &["persisting term", "replica is synced", "standby accepted"],
         Mode::Raft => &["epoch began", " openraft::"],
     };
-    for event in [own, &["peer status changed", "connection accepted"]].concat() {
+    for event in [mode_events, &["peer status changed", "connection accepted"]].concat() {
         assert!(log.contains(event), "{event:?} is missing: {log}");
     }
 

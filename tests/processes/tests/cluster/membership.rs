@@ -1,20 +1,19 @@
 //! Peer authentication and validation of peer lists.
 
 use fairlock_test_support::{Cluster, RawClient, TempDir, fairlock, field, outcome, token};
-use std::fs;
 use std::io::{Read, Write};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Returns `command` with a different `--peers` value.
-fn with_peers(command: &Command, list: &str) -> Command {
+/// Returns `command` with a different value for `option`.
+fn with_option(command: &Command, option: &str, value: &str) -> Command {
     let mut changed = Command::new(command.get_program());
     let mut arguments = command.get_args();
     while let Some(argument) = arguments.next() {
         changed.arg(argument);
-        if argument == "--peers" {
+        if argument == option {
             arguments.next();
-            changed.arg(list);
+            changed.arg(value);
         }
     }
     changed
@@ -33,11 +32,14 @@ fn assert_stays_starting(cluster: &Cluster, index: usize) {
 #[test]
 fn rejects_wrong_cluster_secret() {
     let dir = TempDir::new("secrets");
-    let (right, wrong) = (dir.join("right"), dir.join("wrong"));
-    fs::write(&right, "open sesame\n").expect("a file");
-    fs::write(&wrong, "open says me\n").expect("a file");
-    let right = right.to_str().expect("UTF-8 path");
-    let secret = ["--cluster-secret-file", right, "--discovery-timeout", "0.5"];
+    let right = dir.write("right", "open sesame\n");
+    let wrong = dir.write("wrong", "open says me\n");
+    let secret = [
+        "--cluster-secret-file",
+        &right,
+        "--discovery-timeout",
+        "0.5",
+    ];
     let mut cluster = Cluster::stopped(3, &secret);
     cluster.start_node(0);
     cluster.start_node(1);
@@ -45,19 +47,8 @@ fn rejects_wrong_cluster_secret() {
     let held = token(&RawClient::connect(cluster.address(0)).request("A k 600 5"));
 
     // Node 2 starts with the wrong secret, and is rejected.
-    let mut command = cluster.command(2);
-    command.arg("--cluster-secret-file").arg(&wrong);
-    let mut replaced = Command::new(command.get_program());
-    let arguments: Vec<_> = command.get_args().map(ToOwned::to_owned).collect();
-    // Remove the correct secret.
-    let index = arguments
-        .iter()
-        .position(|argument| argument == "--cluster-secret-file");
-    let index = index.expect("argument is present");
-    replaced
-        .args(&arguments[..index])
-        .args(&arguments[index + 2..]);
-    cluster.start_node_with(2, replaced);
+    let command = with_option(&cluster.command(2), "--cluster-secret-file", &wrong);
+    cluster.start_node_with(2, command);
     cluster.until_logged(0, "wrong or missing cluster secret");
     cluster.until_logged(2, "wrong or missing cluster secret");
     assert_stays_starting(&cluster, 2);
@@ -83,7 +74,7 @@ fn rejects_conflicting_peer_lists() {
     // A node that lists the peers in another order is rejected.
     let servers = cluster.servers();
     let reordered = [&*servers[1], &*servers[0], &*servers[2]].join(",");
-    let command = with_peers(&cluster.command(2), &reordered);
+    let command = with_option(&cluster.command(2), "--peers", &reordered);
     cluster.start_node_with(2, command);
     cluster.until_logged(2, "peer rejected this node");
     cluster.until_logged(0, "rejected peer connection");
@@ -101,7 +92,7 @@ fn rejects_conflicting_peer_lists() {
 
     // A list with an extra node at the end is accepted, and the difference is logged.
     let longer = format!("{},127.0.0.1:1", cluster.list());
-    let command = with_peers(&cluster.command(2), &longer);
+    let command = with_option(&cluster.command(2), "--peers", &longer);
     cluster.start_node_with(2, command);
     cluster.until_logged(0, "peer lists differ");
     assert!(cluster.log(0).contains(&longer));
@@ -117,7 +108,8 @@ fn malformed_peer_traffic_is_harmless() {
     // Returns the handshake fields with which node `number` would connect to node `target`.
     let list = cluster.list();
     let handshake = |number: usize, target: usize| {
-        let (node, to) = (cluster.address(number), cluster.address(target));
+        let node = cluster.address(number);
+        let to = cluster.address(target);
         let fields = format!("mode=priority node={node} list={list} public={node} to={to}");
         // The real peer's rejection reveals its incarnation.
         let reply = RawClient::connect(node).peer_handshake("", &format!("{fields} incarnation=1"));
@@ -167,11 +159,8 @@ fn malformed_peer_traffic_is_harmless() {
     assert!(reply.starts_with(&format!("I k held {held} ")), "{reply}");
 
     for index in 0..3 {
-        assert!(
-            !cluster.log(index).contains("panic"),
-            "{}",
-            cluster.log(index)
-        );
+        let log = cluster.log(index);
+        assert!(!log.contains("panic"), "{log}");
     }
 }
 
@@ -185,9 +174,7 @@ fn idle_single_node_reports_no_pause() {
         assert!(client.request("S").starts_with("S "));
         std::thread::sleep(Duration::from_millis(300));
     }
-    assert!(
-        !cluster.log(0).contains("process was paused"),
-        "{}",
-        cluster.log(0)
-    );
+
+    let log = cluster.log(0);
+    assert!(!log.contains("process was paused"), "{log}");
 }

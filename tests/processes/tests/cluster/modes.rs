@@ -72,7 +72,8 @@ fn survive_faults(arguments: &[&str]) -> TestResult {
 
         // With five permits taken, a limit of six leaves room for only one.
         assert!(permits(2, 6)?.is_none(), "{name}");
-        permits(1, 6)?.expect("a higher limit").release().block()?;
+        let permit = permits(1, 6)?.expect("a higher limit");
+        permit.release().block()?;
         let error = client.try_acquire("gpu").block().expect_err("not a permit");
         assert!(error.to_string().contains("conflict"), "{name}: {error}");
 
@@ -82,10 +83,8 @@ fn survive_faults(arguments: &[&str]) -> TestResult {
         lock.resign().block()?;
         lock = election.campaign(name).lease(LEASE).block()?;
         let leader = leaders.recv_timeout(TIMEOUT)?;
-        assert_eq!(
-            (leader.token, leader.value_bytes),
-            (lock.token(), name.into())
-        );
+        assert_eq!(leader.token, lock.token());
+        assert_eq!(leader.value_bytes, name.as_bytes());
     }
 
     Ok(client.close().block()?)

@@ -122,7 +122,8 @@ fn healed_partition_leaves_one_leader() -> Result<(), fairlock::Error> {
         let election = Client::new(&cluster.servers()[node..=node])?.election("scheduler");
         election.campaign("candidate").map(|lock| (election, lock))
     };
-    let ((election, loser), (_, winner)) = (campaign(0)?, campaign(1)?);
+    let (election, loser) = campaign(0)?;
+    let (_, winner) = campaign(1)?;
 
     // The merge takes the leadership from one of them.
     network.heal();

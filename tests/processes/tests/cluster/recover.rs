@@ -17,6 +17,10 @@ use std::time::{Duration, Instant};
 const LEASE: Duration = Duration::from_secs(600);
 /// A node address on which nothing listens.
 const ADDRESS: &str = "127.0.0.1:1";
+/// The distance between tokens of consecutive terms.
+const TERM: u64 = 1 << 32;
+/// The `Outcome::code` of a process that received SIGKILL.
+const KILLED: i32 = -9;
 
 /// Runs `fairlock recover` without `--yes`, which only reports what the directory holds.
 fn inspect(dir: &Path) -> Outcome {
@@ -89,9 +93,11 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut all = BTreeMap::new();
     for entry in fs::read_dir(dir).expect("list") {
         let path = entry.expect("list").path();
-        match path.is_dir() {
-            true => all.extend(files(&path)),
-            false => drop(all.insert(path.clone(), fs::read(path).expect("read"))),
+        if path.is_dir() {
+            all.extend(files(&path));
+        } else {
+            let contents = fs::read(&path).expect("read");
+            all.insert(path, contents);
         }
     }
     all
@@ -155,7 +161,7 @@ fn two_lost_disks() {
     let result = recover(&cluster.data_dir(2), &cluster.servers()[2]);
     let floor = row(&result, "new tokens:    above").parse::<u64>();
     let floor = floor.expect("a token");
-    assert!(floor > unseen.get() + (3500 << 32));
+    assert!(floor > unseen.get() + 3500 * TERM);
 
     // Empty nodes that start first must not form a cluster of their own.
     cluster.start_node(0);
@@ -184,7 +190,8 @@ fn two_lost_disks() {
     // The new members have the locks too.
     cluster.kill(2);
     assert_held(&client, &locks);
-    assert!(client.acquire("next").block().expect("free").token().get() > floor);
+    let next = client.acquire("next").block().expect("free").token();
+    assert!(next.get() > floor);
     let id = field(&status, "cluster");
     assert_eq!(field(&cluster.status(0), "cluster"), id);
 }
@@ -306,12 +313,14 @@ fn priority_cluster_becomes_raft_cluster() {
     assert_eq!(field(&new.status(0), "cluster"), id);
     new.kill(0);
     assert_held(&client, &locks);
-    assert!(client.acquire("next").block().expect("free").token() > locks[2].token());
+    let next = client.acquire("next").block().expect("free").token();
+    assert!(next > locks[2].token());
 }
 
 #[test]
 fn unusable_directories_are_left_alone() {
-    let (cluster, dir) = (stopped_with_lock(Mode::Raft), TempDir::new("recover"));
+    let cluster = stopped_with_lock(Mode::Raft);
+    let dir = TempDir::new("recover");
     let refuse = |path: &Path, text| {
         assert_fails(&inspect(path), text);
         assert_fails(&outcome(recover_command(path, ADDRESS)), text);
@@ -336,7 +345,8 @@ fn unusable_directories_are_left_alone() {
 #[test]
 fn mount_point_is_left_alone() {
     let cluster = stopped_with_lock(Mode::Raft);
-    let (data, raft) = (cluster.data_dir(0), cluster.data_dir(0).join("raft"));
+    let data = cluster.data_dir(0);
+    let raft = data.join("raft");
     let with_mount_point = || {
         let script = r#"mount --bind "$0" "$0" && exec "$@""#;
         let mut command = clean_command("unshare", ["-rm", "sh", "-c", script]);
@@ -350,7 +360,8 @@ fn mount_point_is_left_alone() {
     }
 
     let before = files(&raft);
-    let (mut command, recover) = (with_mount_point(), recover_command(&data, ADDRESS));
+    let recover = recover_command(&data, ADDRESS);
+    let mut command = with_mount_point();
     command.arg(binary()).args(recover.get_args());
     assert_fails(&outcome(command), "mount point");
     assert_eq!(files(&raft), before);
@@ -401,7 +412,7 @@ fn kill_at_every_step(source: &Path) -> usize {
             let data = dir.join("data");
             copy(source, &data);
             let killed = kill_at(&data, calls, count);
-            assert!(matches!(killed.code, 0 | -9), "{killed:?}");
+            assert!(matches!(killed.code, 0 | KILLED), "{killed:?}");
             let had_finished = data.join("raft/previous").exists();
 
             // The directory is either usable, or refused as interrupted.
@@ -455,7 +466,7 @@ fn kill_at_any_step_loses_nothing(mode: Mode) {
         let is_half_moved = |count| {
             let data = dir.join(&format!("{count}"));
             copy(&source, &data);
-            assert_eq!(kill_at(&data, "rename", count).code, -9);
+            assert_eq!(kill_at(&data, "rename", count).code, KILLED);
             (!data.join("journal").exists()).then_some(data)
         };
         let half_moved = (1..).find_map(is_half_moved);

@@ -7,19 +7,22 @@ use rustix::process::Signal;
 
 #[test]
 fn crash_right_after_handoff_loses_no_locks() {
+    const KEYS: usize = 50_000;
+    const BATCH: usize = 1000;
+
     let mut cluster = Cluster::start(3);
     let mut client = RawClient::connect(cluster.address(0));
-    for batch in 0..50 {
-        let requests: String = (0..1000)
+    for batch in 0..KEYS / BATCH {
+        let requests: String = (0..BATCH)
             .map(|n| format!("A k{batch}.{n} 600 -\n"))
             .collect();
         client.send(requests.as_bytes());
-        for _ in 0..1000 {
+        for _ in 0..BATCH {
             assert!(client.read_line().starts_with("A "));
         }
     }
 
-    let complete = |status: &str| field(status, "held") == "50000";
+    let complete = |status: &str| field(status, "held") == KEYS.to_string();
     cluster.until(2, complete);
     cluster.node(0).signal(Signal::TERM);
 

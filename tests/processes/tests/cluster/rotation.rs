@@ -37,6 +37,13 @@ const NODE_FILES: [(&str, &str); 8] = [
     ("tls-client-ca", "ca"),
 ];
 
+/// The number of `NODE_FILES` that have their own load time in the metrics. `tls_cert` includes
+/// `tls_key` and `tls_client_ca`.
+const LOADED_SERIES: usize = 6;
+
+/// The two clients of the load, the holder and the job.
+const CLIENTS: f64 = 4.0;
+
 in_both_modes!(rotation_handoffs_and_restarts_do_not_affect_clients);
 
 /// A cluster with mutual TLS. Each host has a symbolic link to the files of its current step.
@@ -91,7 +98,8 @@ impl Deployment {
             let user = "[[user]]\nname = 'app'\nkey_prefixes = ['']";
             write("users", format!("{user}\nsecret_hash = [{hashes}]"));
 
-            let (cert, key) = (dir.join("cert"), dir.join("key"));
+            let cert = dir.join("cert");
+            let key = dir.join("key");
             authorities[generations[0]].issue(CertOptions::default(), &cert, &key);
         }
     }
@@ -119,7 +127,7 @@ impl Deployment {
         self.cluster.node(node).signal(Signal::HUP);
         eventually("the reload", || {
             let times = self.metric(node, "fairlock_file_loaded_timestamp_seconds");
-            times.len() == 6 && times.iter().all(|time| *time >= since.as_secs_f64())
+            times.len() == LOADED_SERIES && times.iter().all(|time| *time >= since.as_secs_f64())
         });
     }
 
@@ -254,7 +262,7 @@ fn rotation_handoffs_and_restarts_do_not_affect_clients(mode: Mode) {
             load.recorder().wait_for_grants(20);
             // The grants say nothing about the holder and the job, which are mostly idle.
             eventually("all clients to reconnect", || {
-                deployment.metric(0, "fairlock_connections_open")[0] >= 4.0
+                deployment.metric(0, "fairlock_connections_open")[0] >= CLIENTS
             });
         }
 
@@ -267,7 +275,7 @@ fn rotation_handoffs_and_restarts_do_not_affect_clients(mode: Mode) {
 
     // The clients connected to node 0 with their old secrets, and it was active at the last step.
     let revoked = "fairlock_connections_dropped_total{reason=\"credentials_revoked\"}";
-    assert!(deployment.metric(0, revoked)[0] >= 4.0);
+    assert!(deployment.metric(0, revoked)[0] >= CLIENTS);
 
     // Outlast the holder's lease, so that it depends on renewals.
     deployment.until_ready();
@@ -298,7 +306,8 @@ fn removed_secret_ends_raft_connections() {
     let dir = TempDir::new("rotation");
     let file = dir.write("secret", "old\n\nleaked");
     let cluster = Mode::Raft.start(3, &["--cluster-secret-file", &file]);
-    let [to, from] = [0, 1].map(|node| cluster.address(node));
+    let to = cluster.address(0);
+    let from = cluster.address(1);
     let handshake = |peer: &mut RawClient| {
         peer.peer_handshake(
             "leaked",

@@ -41,7 +41,8 @@ impl Fleet {
 
         let connect = |_| {
             let before = event_loop_time(node);
-            let (established, address) = (established.clone(), node.address().to_string());
+            let established = established.clone();
+            let address = node.address().to_string();
             let builder = Client::builder().servers(servers.to_vec());
             let builder = builder.ca_file(dir.join("rsa.pem")).on_log(move |record| {
                 if matches!(record.event, "connected" | "reconnected")
@@ -58,7 +59,11 @@ impl Fleet {
         };
 
         // A client has two connections to a single address.
-        let count = CONNECTIONS / if servers.len() == 1 { 2 } else { 1 };
+        let count = if servers.len() == 1 {
+            CONNECTIONS / 2
+        } else {
+            CONNECTIONS
+        };
         let clients = (0..count).map(connect).collect();
         eventually("all connections", || {
             established.load(Ordering::Relaxed) >= CONNECTIONS
@@ -97,11 +102,8 @@ impl Fleet {
             // Keep the node stopped until its share of a core has paid for the time that it used.
             let before = std::mem::replace(&mut used, event_loop_time(node));
             let earned_in = (used - before).div_f64(share);
-            sleep(
-                earned_in
-                    .saturating_sub(resumed_at.elapsed())
-                    .min(MAX_PAUSE),
-            );
+            let pause = earned_in.saturating_sub(resumed_at.elapsed());
+            sleep(pause.min(MAX_PAUSE));
             node.signal(Signal::CONT);
         }
     }
@@ -109,7 +111,8 @@ impl Fleet {
 
 /// A large key makes a handshake expensive in any build, so that few clients are enough.
 fn tls_arguments(dir: &TempDir, bits: u32) -> Vec<String> {
-    let (certificate, key) = (dir.file("rsa.pem"), dir.file("rsa.key"));
+    let certificate = dir.file("rsa.pem");
+    let key = dir.file("rsa.key");
     certificates::write_rsa(bits, certificate.as_ref(), key.as_ref());
     vec![
         format!("--tls-cert={certificate}"),
@@ -154,22 +157,19 @@ fn restarted_node_takes_over_after_the_storm(mode: Mode) {
     (0..3).for_each(|index| cluster.start_node(index));
     let promotions = |cluster: &Cluster| cluster.log(0).matches("to=active").count();
     eventually("node 0 to become active", || promotions(&cluster) > 0);
+
     let fleet = Fleet::connect(&dir, &cluster.servers()[..2], cluster.node(0));
-    let acquires = fleet
-        .clients
-        .iter()
-        .take(20)
-        .enumerate()
-        .map(|(key, client)| {
-            let acquire = client
-                .acquire(key.to_string())
-                .lease(Duration::from_secs(30));
-            acquire.keep_alive().block().expect("free")
-        });
-    let locks: Vec<Lock> = acquires.collect();
+    let mut locks: Vec<Lock> = Vec::new();
+    for (key, client) in fleet.clients.iter().take(20).enumerate() {
+        let acquire = client
+            .acquire(key.to_string())
+            .lease(Duration::from_secs(30));
+        locks.push(acquire.keep_alive().block().expect("free"));
+    }
 
     cluster.stop(0);
-    let (before, logged) = (promotions(&cluster), cluster.log(0).len());
+    let before = promotions(&cluster);
+    let logged = cluster.log(0).len();
     // A node that starts during the failover could win it, because the storm has not yet begun.
     locks[0].renew().block().expect("still held");
     cluster.start_node(0);

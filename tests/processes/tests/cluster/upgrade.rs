@@ -8,6 +8,9 @@ use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+/// The exit code of `fairlock acquire` for a lock that is held.
+const NOT_ACQUIRED: i32 = 75;
+
 #[test]
 #[ignore = "needs another build; use `tests/run upgrade`"]
 fn priority() {
@@ -47,7 +50,7 @@ impl OldClient {
         for line in ["inspect queue", "waiters queue", "locks", "status"] {
             self.run(line, 0);
         }
-        let timeout = self.run("acquire --no-wait queue", 75);
+        let timeout = self.run("acquire --no-wait queue", NOT_ACQUIRED);
         assert!(timeout.contains("127.0.0.1:"), "{timeout}");
         if mode == Mode::Raft {
             self.run("member list", 0);
@@ -90,16 +93,14 @@ fn upgrade_and_roll_back(mode: Mode) {
     // The old client also acquires a key in a loop, until `tokens` is dropped.
     let tokens = Arc::new(Mutex::new(Vec::<u64>::new()));
     let stream = std::thread::spawn({
-        let (client, tokens) = (client.clone(), Arc::downgrade(&tokens));
+        let client = client.clone();
+        let tokens = Arc::downgrade(&tokens);
         move || {
             while let Some(tokens) = tokens.upgrade() {
                 let output = client.run("run stream -- printenv FAIRLOCK_TOKEN", 0);
-                let token = output
-                    .lines()
-                    .next()
-                    .expect("a line")
-                    .parse()
-                    .expect(&output);
+                let line = output.lines().next().expect("a line");
+                let token = line.parse().expect(&output);
+
                 let mut tokens = tokens.lock().expect("not poisoned");
                 assert!(tokens.last() < Some(&token), "{token} after {tokens:?}");
                 tokens.push(token);
