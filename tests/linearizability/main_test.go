@@ -17,6 +17,7 @@ func sequential(calls ...call) []call {
 	return calls
 }
 
+// op returns a call of method m with the argument token, whose result is k with resultToken.
 func op(m method, token uint64, k kind, resultToken uint64) call {
 	return call{Method: m, Token: token, Result: result{k, resultToken}}
 }

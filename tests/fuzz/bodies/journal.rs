@@ -15,11 +15,13 @@ pub(crate) fn check(data: &[u8]) -> Option<usize> {
     for offset in 0..data.len() {
         repair_checksum(&mut repaired[offset..]);
     }
+
     check_files(&repaired);
     check_files(data)
 }
 
-/// Lets mutated frames reach the decoders.
+/// If `frame` starts with a complete frame, corrects its checksum. This lets mutated frames reach
+/// the decoders.
 fn repair_checksum(frame: &mut [u8]) -> Option<()> {
     let len = u32::from_le_bytes(*frame.strip_prefix(FRAME_MARKER)?.first_chunk()?);
     let checksum = crc32fast::hash(frame.get(12..)?.get(..len as usize)?);
@@ -34,11 +36,13 @@ fn check_files(data: &[u8]) -> Option<usize> {
     if !snapshot.is_empty() {
         files.insert(FileId::Snapshot(1), snapshot.to_vec());
     }
+
     let now = Now {
         time: Time(1 << 40),
         wall: 0,
     };
     let recovered = recover(JournalConfig::default(), now, &files).ok()?;
+
     let mut engine = Engine::new(EngineConfig::default(), 1);
     engine.install(recovered.table);
     engine.check_invariants();

@@ -25,6 +25,7 @@ pub(crate) fn check(data: &[u8]) {
             }
         }
     }
+
     check_line(rest);
     check_peer_handshake(data);
     if let Ok(key) = Key::new(data) {
@@ -45,6 +46,7 @@ fn check_line(line: &[u8]) {
             assert_eq!(Reply::parse(strip_terminator(&out)), Some(error.into()));
         }
     }
+
     if let Some(reply) = Reply::parse(line) {
         out.clear();
         reply.encode(&mut out);
@@ -56,6 +58,7 @@ fn check_line(line: &[u8]) {
 fn check_peer_handshake(data: &[u8]) {
     let (secret, request) = (Secret::new("sesame"), PeerHandshake::raft("a:1", "b:1"));
     let (mut handshake, _) = OutboundHandshake::start(Some(secret), [0; 32], &request);
+
     for line in data.split_inclusive(|byte| *byte == b'\n') {
         match handshake.receive(line) {
             Ok(HandshakeStep::Done(verdict)) => panic!("accepted {verdict}"),

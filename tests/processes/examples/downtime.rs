@@ -63,6 +63,7 @@ fn main() {
         })
     };
     let rounds = number("--rounds", 20);
+
     let results = Results {
         rounds,
         kill: downtime(rounds, Cluster::kill),
@@ -73,6 +74,7 @@ fn main() {
         pause_waiter: percentiles((0..rounds).map(|_| waiter_downtime()).collect()),
         load_average: std::fs::read_to_string("/proc/loadavg").unwrap_or_default(),
     };
+
     if arguments.iter().any(|argument| argument == "--json") {
         let text = serde_json::to_string_pretty(&results);
         println!("{}", text.expect("serialize results"));
@@ -88,6 +90,7 @@ fn print_results(results: &Results) {
             percentiles.p50, percentiles.p99, percentiles.max, percentiles.count
         );
     };
+
     for (label, downtime) in [
         ("kill -9", &results.kill),
         ("SIGINT", &results.stop),
@@ -104,6 +107,7 @@ fn print_results(results: &Results) {
             downtime.errors,
         );
     }
+
     line(
         "SIGSTOP: waiter on the paused node",
         &results.pause_waiter,
@@ -124,6 +128,7 @@ impl Clients {
         let stop: Arc<AtomicBool> = Arc::default();
         let errors: Arc<AtomicUsize> = Arc::default();
         let threads = (0..CLIENTS).map(|number| {
+            // Give each client a different first server.
             let mut servers = servers.to_vec();
             let shift = number % servers.len();
             servers.rotate_left(shift);
@@ -148,6 +153,7 @@ impl Clients {
                 granted
             })
         });
+
         Clients {
             threads: threads.collect(),
             stop,
@@ -155,6 +161,7 @@ impl Clients {
         }
     }
 
+    /// Stops the clients. Returns the times of each client's grants, and the number of errors.
     fn finish(self) -> (Vec<Vec<Timestamp>>, usize) {
         self.stop.store(true, Ordering::Relaxed);
         let threads = self.threads.into_iter();
@@ -163,15 +170,18 @@ impl Clients {
     }
 }
 
+/// Injects `fault` into the active node of a new cluster, `rounds` times.
 fn downtime(rounds: usize, fault: impl Fn(&mut Cluster, usize)) -> Downtime {
     let (mut each, mut all, mut errors) = (Vec::new(), Vec::new(), 0);
     for _ in 0..rounds {
         let mut cluster = start_cluster();
         let clients = Clients::start(&cluster.servers());
         std::thread::sleep(Duration::from_millis(300));
+
         let from = now();
         fault(&mut cluster, 0);
         std::thread::sleep(OBSERVATION_TIME);
+
         let (granted, failed) = clients.finish();
         errors += failed;
         each.extend(granted.iter().map(|times| longest_gap(times, from)));
@@ -179,6 +189,7 @@ fn downtime(rounds: usize, fault: impl Fn(&mut Cluster, usize)) -> Downtime {
         together.sort_unstable();
         all.push(longest_gap(&together, from));
     }
+
     Downtime {
         per_client: percentiles(each),
         overall: percentiles(all),
@@ -200,6 +211,7 @@ fn waiter_downtime() -> f64 {
     let holder = Client::new(cluster.servers()).expect("valid addresses");
     let waiter = Client::new(cluster.servers()).expect("valid addresses");
     let lock = holder.acquire("k").block().expect("server is reachable");
+
     let granted_at: Arc<Mutex<Option<Timestamp>>> = Arc::default();
     let (send, receive) = std::sync::mpsc::channel();
     let shared = granted_at.clone();
@@ -207,15 +219,18 @@ fn waiter_downtime() -> f64 {
         *shared.lock().expect("mutex is not poisoned") = Some(now());
         let _ = send.send(result);
     });
+
     let mut monitor = RawClient::connect(cluster.address(0));
     fairlock_test_support::until_waiting(&mut monitor, "k", 1);
     // Let the waiter replicate.
     std::thread::sleep(Duration::from_millis(100));
+
     let from = now();
     cluster.node(0).pause();
     lock.release().block().expect("release after failover");
     let waited = receive.recv().expect("the callback is called");
     drop(waited.expect("grant after failover"));
+
     let granted_at = granted_at.lock().expect("mutex is not poisoned");
     (granted_at.expect("grant time") - from) as f64 / 1e6
 }

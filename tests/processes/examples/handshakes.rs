@@ -16,12 +16,16 @@ use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 const ROUNDS: usize = 3;
-/// Each has two connections.
+
+/// The number of clients, each of which has two connections.
 const CLIENTS: u64 = 100;
+
 const FLOOD_TIME: Duration = Duration::from_secs(3);
+
 /// The flood closes a dial after this many later ones. That exceeds the listener's backlog, which
 /// a node accepts in less time than a client waits.
 const OPEN_DIALS: usize = 6000;
+
 /// A dial that finds the backlog full would otherwise stop the flood for a second.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(2);
 
@@ -29,12 +33,14 @@ fn main() {
     allow_open_files(8192);
     let dir = TempDir::new("handshakes");
     certificates::write_all(dir.path());
+
     measure(
         "P-256",
         &dir.file("ca.pem"),
         &dir.file("server.pem"),
         &dir.file("server.key"),
     );
+
     for bits in [2048, 4096] {
         let (certificate, key) = (dir.file("rsa.pem"), dir.file("rsa.key"));
         certificates::write_rsa(bits, certificate.as_ref(), key.as_ref());
@@ -46,15 +52,19 @@ fn measure(name: &str, ca: &str, certificate: &str, key: &str) {
     let arguments = ["--tls-cert", certificate, "--tls-key", key];
     let start = || Node::with_metrics(&arguments);
     let hello = client_hello(ca);
+
     let rounds = [(); ROUNDS].map(|()| {
         let (answers, dials) = flood(&start(), &hello);
         [connect(&start(), ca), answers, dials]
     });
+
+    // Take the median of each rate.
     let [connections, answers, dials] = std::array::from_fn(|column| {
         let mut rates = rounds.map(|rates| rates[column]);
         rates.sort_by(f64::total_cmp);
         rates[ROUNDS / 2]
     });
+
     println!(
         "{name}: {connections:.0} connections/s; {answers:.0} answers/s to {dials:.0} dials/s"
     );
@@ -73,6 +83,7 @@ fn connect(node: &Node, ca: &str) -> f64 {
     eventually("all connections", || {
         node.metric("fairlock_connections_open") == 2 * CLIENTS
     });
+
     (2 * CLIENTS) as f64 / (event_loop_time(node) - before).as_secs_f64()
 }
 
@@ -91,6 +102,7 @@ fn flood(node: &Node, hello: &[u8]) -> (f64, f64) {
         let Ok(mut socket) = TcpStream::connect_timeout(&node.address(), DIAL_TIMEOUT) else {
             continue;
         };
+
         // The node may already have closed the socket.
         let _ = socket.write_all(hello);
         open.push_back(socket);
@@ -99,6 +111,8 @@ fn flood(node: &Node, hello: &[u8]) -> (f64, f64) {
             answers += u32::from(open.pop_front().is_some_and(is_answered));
         }
     }
+
+    // Stop the node, so that it answers no more dials while the open ones are counted.
     node.pause();
     let seconds = (event_loop_time(node) - before).as_secs_f64();
     answers += open
@@ -106,6 +120,7 @@ fn flood(node: &Node, hello: &[u8]) -> (f64, f64) {
         .map(is_answered)
         .map(u32::from)
         .sum::<u32>();
+
     (f64::from(answers) / seconds, f64::from(dials) / seconds)
 }
 
@@ -114,6 +129,7 @@ fn client_hello(ca: &str) -> Vec<u8> {
     let listener = TcpListener::bind("127.0.0.1:0").expect("listen");
     let builder = Client::builder().servers(listener.local_addr().expect("an address"));
     let _client = builder.ca_file(ca).build().expect("a client");
+
     let (mut socket, _) = listener.accept().expect("accept");
     let mut hello = vec![0; 4096];
     let len = socket.read(&mut hello).expect("read");

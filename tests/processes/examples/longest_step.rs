@@ -4,8 +4,8 @@
 //! cargo run --release -p fairlock-processes --example longest_step -- [ITEMS] [KEY_BYTES]
 //! ```
 //!
-//! It drives nodes without I/O, in virtual time. A step is one input and all the output that follows
-//! it. The defaults are a million items and 36-byte keys. It fails if a step exceeds 50 ms.
+//! It drives nodes without I/O, in virtual time. A step is one input and all the output that
+//! follows it. The defaults are a million items and 36-byte keys. It fails if a step exceeds 50 ms.
 
 use fairlock_engine::acl::{Credential, Permission, User};
 use fairlock_engine::cluster::{DialError, Membership};
@@ -25,8 +25,10 @@ use std::mem::take;
 use std::process::ExitCode;
 use std::time::Duration;
 
+/// The longest acceptable step.
 const BOUND: Duration = Duration::from_millis(50);
 const ADDRESSES: [&str; 2] = ["a:1", "b:1"];
+/// The virtual time that passes in each round.
 const ROUND_MICROS: u64 = 500;
 /// A slow disk, so that Raft batches fill up.
 const ROUNDS_PER_COMMIT: u64 = 40;
@@ -52,9 +54,11 @@ struct Server {
 }
 
 impl Server {
+    /// Handles one input and all the output that follows it, and records the CPU time.
     fn step(&mut self, now: Now, input: Input<'_>) {
         let start = cpu_time();
         self.node.handle(now, input);
+
         while let Some(output) = self.node.poll_output(now) {
             let input = match output {
                 Output::Send { socket, data } => {
@@ -74,6 +78,7 @@ impl Server {
             };
             self.node.handle(now, input);
         }
+
         self.longest = self.longest.max(cpu_time() - start);
     }
 
@@ -94,6 +99,7 @@ impl Server {
                 self.step(now, Input::Received { socket, data });
             }
         }
+
         if self
             .node
             .poll_timeout()
@@ -137,6 +143,7 @@ impl World {
             replies: 0,
             longest: Duration::ZERO,
         };
+
         world.start(0);
         if raft {
             world.start(1);
@@ -156,6 +163,7 @@ impl World {
         };
         config.engine.max_memory = u64::MAX;
         config.cluster.membership = Membership::new(ADDRESSES, ADDRESSES[index]).expect("valid");
+
         let journal = JournalConfig {
             durability: if self.raft {
                 Durability::Ephemeral
@@ -166,6 +174,7 @@ impl World {
         };
         let recovered =
             journal::recover(journal, self.now, &FileContents::new()).expect("no files");
+
         let mut entropy = [0; 32];
         fastrand::fill(&mut entropy);
         self.servers[index] = Some(Server {
@@ -200,6 +209,7 @@ impl World {
         self.server(index).node.engine().stats()
     }
 
+    /// Returns the number of holders, waiters and observers on a node.
     fn requests(&mut self, index: usize) -> usize {
         let stats = self.stats(index);
         (stats.holders.total() + stats.waiting + stats.observers) as usize
@@ -220,15 +230,18 @@ impl World {
         let hello = format!("H 1 id={:032x} auth=app:pw", fastrand::u128(..));
         let lines = [hello].into_iter().chain(lines);
         let bytes = lines.flat_map(|line| (line + "\n").into_bytes()).collect();
+
         let now = self.now;
         let socket = self.server(index).accept(now);
         self.server(index).inbound.insert(socket, bytes);
         socket
     }
 
+    /// Advances the time, and lets each node run once. Raft batches wait unless `commit` is set.
     fn round(&mut self, commit: bool) {
         self.now.time.0 += ROUND_MICROS;
         let now = self.now;
+
         for index in 0..2 {
             let Some(server) = &mut self.servers[index] else {
                 continue;
@@ -237,6 +250,7 @@ impl World {
             for output in take(&mut server.pending) {
                 self.complete(index, output, commit);
             }
+
             for (socket, bytes) in take(&mut self.server(index).outbound) {
                 match self
                     .links
@@ -288,6 +302,7 @@ impl World {
         for round in 0..10_000_000 {
             self.round(round % ROUNDS_PER_COMMIT == 0);
             reached = reached || done(self);
+
             let busy = self.servers.iter().flatten().any(|server| {
                 !server.pending.is_empty()
                     || server.inbound.values().any(|bytes| bytes.len() > 1000)
@@ -310,6 +325,7 @@ impl World {
             .max()
             .unwrap_or_default();
         self.longest = self.longest.max(longest);
+
         let mode = if self.raft { "Raft" } else { "priority" };
         let millis = longest.as_secs_f64() * 1000.0;
         println!("| {mode} | {items} | {operation} | {millis:.1} |");
@@ -333,9 +349,11 @@ fn measure(
         world.run(|world| world.requests(index) >= before + count);
         socket
     };
+
     let client = fill(&mut world, 0);
     world.report(items, "create", |_| true);
 
+    // The hello and each of the three listings get at least one line.
     let expected = world.replies + 4;
     let listings = [
         "L none 1".to_owned(),
@@ -405,11 +423,13 @@ fn measure_special(raft: bool, count: usize, key: &str) -> Duration {
         world.run(|world| world.is_synced(1));
         world.partitioned = true;
         world.run(|world| world.is_active(1));
+
         world.send(
             1,
             (0..count).map(|n| format!("A {n}{key} {LEASE_SECONDS} -")),
         );
         world.run(|world| world.requests(1) == 2 * count);
+
         world.partitioned = false;
         world.report("locks", "merge after a split brain", |world| {
             world.is_synced(1)
@@ -424,8 +444,10 @@ fn main() -> ExitCode {
         let text = std::env::args().nth(index);
         text.map_or(default, |text| text.parse().expect("a number"))
     };
+
     let (count, width): (usize, usize) = (argument(1, 1_000_000), argument(2, 36));
     let (key, lease) = (&"k".repeat(width.min(500)), LEASE_SECONDS);
+
     let kinds: [(&str, &dyn Fn(usize) -> String); 4] = [
         ("locks", &|n| format!("A {n:0width$} {lease} - #{n}")),
         ("holders of one key", &|n| {
@@ -436,6 +458,7 @@ fn main() -> ExitCode {
         }),
         ("observers", &|n| format!("O {n:0width$} - #{n}")),
     ];
+
     println!("| Mode | {count} items | Operation | Longest step (ms) |\n|---|---|---|---|");
     let mut longest = Duration::ZERO;
     for raft in [false, true] {
@@ -444,6 +467,7 @@ fn main() -> ExitCode {
         }
         longest = longest.max(measure_special(raft, count, key));
     }
+
     println!("\nlongest step: {longest:.1?}, bound: {BOUND:?}");
     ExitCode::from(u8::from(longest > BOUND))
 }

@@ -18,7 +18,9 @@ use std::time::{Duration, Instant};
 
 const MIB: u64 = 1 << 20;
 const NODES: usize = 3;
+/// The number of requests in each write.
 const BATCH: usize = 200;
+/// The bound for a node's size after all requests are cancelled.
 const MAX_IDLE_MIB: u64 = 64;
 const SYNC_TIMEOUT: Duration = Duration::from_secs(300);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(40);
@@ -77,11 +79,14 @@ impl Workload {
     }
 }
 
+/// One measurement of a workload.
 struct Run {
     cluster: Cluster,
     client: RawClient,
     workload: Workload,
+    /// The number of distinct requests that have been sent.
     count: usize,
+    /// The attempt number in the requests' tags, which is 0 before the first retry.
     attempt: u32,
 }
 
@@ -108,9 +113,11 @@ impl Run {
             attempt => format!(".{attempt}"),
         };
         let line = |number| format!("{} #{}{attempt}\n", line(self.workload, number), number + 1);
+
         // Waiters and observers get no reply, so another request marks the end of the batch.
         let lines = numbers.map(line).collect::<String>() + "I end\n";
         self.client.send(lines.as_bytes());
+
         let mut busy = false;
         loop {
             match self.client.read_line() {
@@ -121,6 +128,7 @@ impl Run {
         }
     }
 
+    /// Sends new requests until the server rejects one.
     fn fill(&mut self) {
         while !self.send(self.count..self.count + BATCH, Workload::request) {
             self.count += BATCH;
@@ -128,6 +136,7 @@ impl Run {
         self.count += BATCH;
     }
 
+    /// Sends `line` for every request again, `rounds` times.
     fn repeat(&mut self, rounds: u32, line: fn(Workload, usize) -> String) {
         for _ in 0..rounds {
             self.attempt += 1;
@@ -151,6 +160,7 @@ impl Run {
         }
     }
 
+    /// Returns the highest peak size of any node.
     fn peak(&self) -> u64 {
         let peaks = (0..NODES).map(|index| self.cluster.node(index).peak_rss());
         peaks.max().unwrap_or(0)
@@ -205,6 +215,7 @@ fn main() -> ExitCode {
     let options = Options::parse();
     let max_memory = options.max_memory * MIB;
     let mut result = ExitCode::SUCCESS;
+
     println!("mode      workload   requests  serving  syncing  recovery  idle (MiB)");
     for mode in &options.modes {
         let bound = if mode == "raft" { 3.0 } else { 2.0 };
@@ -214,16 +225,19 @@ fn main() -> ExitCode {
                 .measure_peaks()
                 .map(|peak| peak as f64 / max_memory as f64);
             let ([serving, syncing, recovery], idle) = (ratios, run.measure_idle());
+
             println!(
                 "{mode:<9} {:<10} {:>8} {serving:>8.2} {syncing:>8.2} {recovery:>9.2} {:>11}",
                 format!("{workload:?}").to_lowercase(),
                 run.count,
                 idle / MIB,
             );
+
             if ratios.iter().any(|&ratio| ratio > bound) || idle > MAX_IDLE_MIB * MIB {
                 result = ExitCode::FAILURE;
             }
         }
     }
+
     result
 }

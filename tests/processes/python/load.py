@@ -62,6 +62,7 @@ class Attempt:
 
 
 def random_request() -> tuple[str | None, float | None]:
+    """Return a key and a wait, which are `None` for the worker's own key and for a try-acquire."""
     key = f"shared-{random.randrange(3)}" if random.random() < 0.5 else None
     return key, random.choice([None, 0.01, 20.0, 0.0, 0.0, 0.0])
 
@@ -71,6 +72,7 @@ def run_thread(client: fairlock.Client, own_key: str, stop: threading.Event, his
         key, wait = random_request()
         key = key or own_key
         attempt = Attempt(1_000_001, key, wait)
+
         try:
             lock = (
                 client.try_acquire(key, lease=LEASE)
@@ -81,6 +83,7 @@ def run_thread(client: fairlock.Client, own_key: str, stop: threading.Event, his
         except fairlock.Error as error:
             attempt.failed(error)
             lock = None
+
         if lock is not None:
             time.sleep(random.random() / 1000)
             attempt.start_release()
@@ -88,6 +91,7 @@ def run_thread(client: fairlock.Client, own_key: str, stop: threading.Event, his
                 attempt.released(lock.release())
             except fairlock.Error as error:
                 attempt.release_failed(error)
+
         history.append(attempt.row)
         time.sleep(random.random() / 500)
 
@@ -99,6 +103,7 @@ async def run_task(
         key, wait = random_request()
         key = key or own_key
         attempt = Attempt(1_000_002, key, wait)
+
         try:
             if wait is None:
                 lock = await client.try_acquire(key, lease=LEASE)
@@ -108,6 +113,7 @@ async def run_task(
         except fairlock.Error as error:
             attempt.failed(error)
             lock = None
+
         if lock is not None:
             await asyncio.sleep(random.random() / 1000)
             attempt.start_release()
@@ -115,6 +121,7 @@ async def run_task(
                 attempt.released(await lock.release())
             except fairlock.Error as error:
                 attempt.release_failed(error)
+
         history.append(attempt.row)
         await asyncio.sleep(random.random() / 500)
 
@@ -133,9 +140,11 @@ def main() -> None:
     servers, retry_for = sys.argv[1].split(","), float(sys.argv[2])
     stop = threading.Event()
     history: list = []
+
     client = fairlock.Client(servers, retry_for=retry_for)
     # A short wait would fail if it expired before the first connection was established.
     client.connect()
+
     threads = [
         threading.Thread(target=run_thread, args=(client, f"own-thread-{number}", stop, history))
         for number in range(THREADS)
@@ -144,12 +153,15 @@ def main() -> None:
     threads.append(threading.Thread(target=asyncio.run, args=(tasks,)))
     for thread in threads:
         thread.start()
+
     print("working", flush=True)
     sys.stdin.readline()
+
     stop.set()
     for thread in threads:
         thread.join()
     client.close()
+
     for row in history:
         print(json.dumps(row))
 

@@ -779,6 +779,7 @@ mod tests {
     const NO_WITNESS: &str = "loss without a witness";
     const OVERLAP: &str = "overlapping holders";
 
+    /// A grant to client 1 and its release. The times are in nanoseconds after `START`.
     fn grant(key: &str, token: u64, invoked: u64, returned: u64, released: u64) -> Attempt {
         Attempt {
             invoked: START + invoked,
@@ -807,6 +808,7 @@ mod tests {
             grant("a", 2, 1, 3, 4),
             grant("b", 3, 0, 9, 10),
         ];
+
         let report = check(&history, &[]);
         assert_eq!(report.violations, Vec::<String>::new());
         assert_eq!((report.calls, report.grants, report.longest_gap), (3, 3, 6));
@@ -820,6 +822,7 @@ mod tests {
             change(&mut attempt);
             attempt
         };
+
         let cases: [(&str, Vec<Attempt>); 11] = [
             (
                 "duplicate token",
@@ -887,6 +890,7 @@ mod tests {
                 })],
             ),
         ];
+
         for (rule, history) in cases {
             assert_eq!(violated_rules(&history, &[]), [rule]);
         }
@@ -894,13 +898,16 @@ mod tests {
 
     #[test]
     fn tolerates_only_expected_anomalies() {
+        // A crash excuses an overlap, but only within its window.
         let two = [grant("a", 1, 0, 1, 5), grant("a", 2, 0, 3, 6)];
         assert_eq!(
             violated_rules(&two, &[FaultWindow::crash(0, START)]),
             [""; 0]
         );
+
         let far = FaultWindow::crash(0, START + 2 * SECOND);
         assert_eq!(violated_rules(&two, &[far]), ["overlapping holders"]);
+
         let regression = [grant("a", 2, 0, 1, 2), {
             let mut later = grant("a", 1, 3, 4, 5);
             later.client = 2;
@@ -916,6 +923,7 @@ mod tests {
         );
     }
 
+    /// A window for all clients. Its times are in seconds after `START`.
     fn window(effect: Effect, from: u64, to: u64) -> FaultWindow {
         FaultWindow::new(effect, at(from), at(to))
     }
@@ -944,6 +952,7 @@ mod tests {
         }
     }
 
+    /// Makes the client of `hold` learn at `second` that it has lost the lock.
     fn lose(mut hold: Attempt, reason: &str, second: u64) -> Attempt {
         hold.lost = Some((at(second), reason.into()));
         let lease = hold.lease.as_mut().expect("a lease");
@@ -965,6 +974,7 @@ mod tests {
         ]
     }
 
+    /// Asserts that the history is valid, and that `witness` explains a loss in it.
     #[track_caller]
     fn assert_witness(history: &[Attempt], windows: &[FaultWindow], witness: &str) {
         let report = check(history, windows);
@@ -983,9 +993,11 @@ mod tests {
             let history: Vec<_> = modes.iter().zip(1..).map(hold).collect();
             violated_rules(&history, &[]).len()
         };
+
         assert_eq!(overlaps(&[Shared; 3]), 0);
         assert_eq!(overlaps(&[Shared, Exclusive]), 1);
         assert_eq!(overlaps(&[Exclusive, Shared]), 1);
+
         let permits = |weight, limit| Permit { weight, limit };
         assert_eq!(overlaps(&[permits(1, 2); 2]), 0);
         assert_eq!(overlaps(&[permits(1, 2); 3]), 1);
@@ -1009,6 +1021,7 @@ mod tests {
             wrote: Some(1),
             ..grant
         });
+
         assert_eq!(
             violated_rules(&history, &FaultWindow::partition(START, START + 9)),
             ["duplicate token", "lost update"]
@@ -1022,6 +1035,7 @@ mod tests {
             hold(2, 2, 1, [12, 12, 25]),
         ];
         assert_witness(&history, &division(), "lost to a rival");
+
         assert_eq!(
             violated_rules(&history, &[window(Effect::Outage, 10, 20)]),
             [NO_WITNESS, "token regression", OVERLAP]
@@ -1039,6 +1053,7 @@ mod tests {
             ]
             .map(|effect| window(effect, 10, 20))
         };
+
         assert_eq!(violated_rules(&history, &offline(1)), [NO_WITNESS]);
         assert_eq!(violated_rules(&history, &division()), [NO_WITNESS]);
         assert_witness(&history, &offline(0), "lost with its node");
@@ -1062,10 +1077,16 @@ mod tests {
                 hold(3, 3, 0, [30, 30, 31]),
             ]
         };
+
+        // A waiter that was granted after the merge, in term 3, is no rival.
         let successor = hold(2, 3, 0, [5, 21, 22]);
         assert_eq!(violated_rules(&with(successor), &division()), [NO_WITNESS]);
+
+        // One whose grant from the other side, in term 2, arrived late is a rival.
         let delayed = hold(2, 2, 1, [5, 21, 22]);
         assert_witness(&with(delayed), &division(), "lost to a rival");
+
+        // A waiter that gave up explains the loss only if its client changed sides.
         let cancelled = Attempt {
             invoked: at(5),
             returned: at(15),
@@ -1087,6 +1108,8 @@ mod tests {
                 hold(3, 3, 0, [15, 26, 27]),
             ]
         };
+
+        // The next holder is granted at second 26.
         assert_witness(&released_at(25), &division(), "lost to a rival");
         assert_eq!(violated_rules(&released_at(30), &division()), [OVERLAP]);
     }
@@ -1100,6 +1123,7 @@ mod tests {
             ..contested.clone()
         };
         let history = [contested, other, hold(2, 2, 1, [12, 12, 22])];
+
         assert_eq!(check(&history, &division()).tolerated["lost to a rival"], 2);
     }
 
@@ -1111,6 +1135,8 @@ mod tests {
                 hold(2, 2, 1, [12, 12, 40]),
             ]
         };
+
+        // The repair is at second 20, and `RECOVERY` is 10 s.
         assert_witness(&told_at(30), &division(), "lost to a rival");
         assert_eq!(
             violated_rules(&told_at(31), &division()),
@@ -1125,6 +1151,7 @@ mod tests {
             hold(1, 3, 0, [22, 22, 23]),
         ];
         let changed_sides = |from| vec![window(Effect::ChangedSides(at(19)), from, 20)];
+
         for windows in [
             division(),
             vec![FaultWindow::crash(0, at(20))],
@@ -1132,6 +1159,8 @@ mod tests {
         ] {
             assert_eq!(violated_rules(&history, &windows), [NO_WITNESS, OVERLAP]);
         }
+
+        // Only this window is longer than half of the lease, so that a renewal was due in it.
         assert_witness(&history, &changed_sides(5), "lost with its node");
     }
 
@@ -1143,9 +1172,13 @@ mod tests {
                 hold(2, 1, 0, [5, 21, 22]),
             ]
         };
+
+        // Half of the lease is 7.5 s. This outage has lasted 8 s by second 20.
         let long = window(Effect::Outage, 12, 25);
         assert_witness(&expired_at(20), &[long], "lost without service");
         assert_eq!(violated_rules(&expired_at(22), &[long]), [OVERLAP]);
+
+        // A shorter outage is no witness, and neither is another client's.
         let elsewhere = FaultWindow {
             client: Some(2),
             ..long

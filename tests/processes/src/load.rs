@@ -212,6 +212,8 @@ struct Worker {
 impl Worker {
     fn run(mut self, stop: &AtomicBool) {
         while !stop.load(Ordering::Relaxed) {
+            // A tenth of the calls are try-acquires, a tenth have a short wait, three tenths have a
+            // long one, and the rest wait without limit.
             let kind = self.rng.u64(..10);
             let key = match self.rng.u64(..2) {
                 0 => self.own_key.clone(),

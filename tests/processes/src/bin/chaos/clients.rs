@@ -50,6 +50,7 @@ struct State {
 }
 
 impl State {
+    /// Handles a client's message, and returns the reply.
     fn handle(&mut self, message: Message) -> Option<u64> {
         match message {
             Message::Record(attempt) => {

@@ -82,6 +82,7 @@ fn parse_guest(text: &str) -> Result<(String, String), &'static str> {
 
 fn main() {
     let options = Options::parse();
+    // A panic in any thread ends the run, with Rust's usual exit code for a panic.
     std::panic::set_hook(Box::new(|panic| {
         eprintln!("{panic}");
         exit(101);

@@ -285,6 +285,7 @@ impl Nemesis {
             active = self.active_nodes();
         }
         let prefer_active = target == Target::Active || self.rng.u8(..3) > 0;
+        // Running nodes come first, and among them any preferred active ones.
         nodes.sort_by_key(|node| {
             (
                 !self.is_running(*node),

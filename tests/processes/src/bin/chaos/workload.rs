@@ -54,7 +54,7 @@ const GUEST_WORKERS: [Workload; 4] = [
     Workload::Set,
 ];
 
-/// Its UTF-8 has four bytes for the last character, which JNI's own encoding would change.
+/// The last character takes four bytes in UTF-8, and JNI's modified UTF-8 would change them.
 const COUNTER_KEY: &str = "counter-\u{1f512}";
 
 /// Returns the number of workers that report progress. Long holds do not, as they may time out.
