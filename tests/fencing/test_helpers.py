@@ -17,6 +17,7 @@ with_idle_limit = pytest.mark.dialects("postgresql", "mysql")
 
 
 def refused_if(fenced):
+    """Expect a stale token, except in a control."""
     return pytest.raises(Stale) if fenced else contextlib.nullcontext()
 
 
@@ -24,10 +25,12 @@ def overtake(slow, balance, fast, key, fenced):
     """`slow` has read the balance. `fast` acquires the key and reads it too, then both write."""
     fast.lock(key)
     newer = fast.load(fenced)
+
     # The successor has only read so far, which must be enough.
     with refused_if(fenced):
         slow.save(balance, fenced)
     fast.save(newer, fenced)
+
     fast.release()
     slow.release()
 
@@ -37,6 +40,7 @@ def test_pause_past_the_lease(db, worker, reference, key, fenced):
     worker.lock(key, lease=0.2)
     balance = worker.load(fenced)
     overtake(worker, balance, reference(), key, fenced)
+
     if fenced:
         worker.deposit(key)
     assert db.totals() == {"deposits": 2, "lost": 0 if fenced else 1}
@@ -47,10 +51,12 @@ def test_forced_release(db, worker, reference, key, force_release, fenced):
     for slow, fast in (worker, reference()), (reference(), worker):
         slow.lock(key)
         balance = slow.load(fenced)
+
         assert force_release(key)
         overtake(slow, balance, fast, key, fenced)
         if fenced:
             slow.deposit(key)
+
     assert db.totals() == {"deposits": 4, "lost": 0 if fenced else 2}
 
 
@@ -59,11 +65,13 @@ def test_split_brain_on_the_lower_side(db, worker, reference, nodes, key, fenced
     higher = reference(client=nodes[2].client)
     worker.lock(key)
     overtake(worker, worker.load(fenced), higher, key, fenced)
+
     # A new grant does not help this side, but the other side makes progress.
     worker.lock(key)
     with refused_if(fenced):
         worker.load(fenced)
     worker.release()
+
     if fenced:
         higher.deposit(key)
     assert db.totals() == {"deposits": 2, "lost": 0 if fenced else 1}
@@ -74,9 +82,11 @@ def test_split_brain_on_the_higher_side(db, worker, reference, nodes, key, fence
     lower = reference(client=nodes[0].client)
     token = int(worker.lock(key))
     balance = worker.load(fenced)
+
     assert lower.lock(key) < token
     with refused_if(fenced):
         lower.save(lower.load(fenced), fenced)
+
     worker.save(balance, fenced)
     worker.release()
     assert db.totals() == ({"deposits": 1, "lost": 0} if fenced else {"deposits": 2, "lost": 1})
@@ -92,6 +102,7 @@ def test_successor_waits_for_an_open_transaction(
         slow.begin(fenced)
         slow.write(slow.read())
         fast.read()
+
         assert force_release(key)
         fast.lock(key)
         if fenced:
@@ -105,8 +116,10 @@ def test_successor_waits_for_an_open_transaction(
             balance = fast.read()
             slow.commit()
             fast.save(balance, fenced)
+
         fast.release()
         slow.release()
+
     assert db.totals() == {"deposits": 4, "lost": 0 if fenced else 2}
 
 
@@ -117,6 +130,7 @@ def test_disconnect_during_a_slow_commit(db, worker, reference, key, commit_gate
     worker.lock(key)
     worker.begin()
     worker.write(worker.read())
+
     successor = reference()
     with commit_gate():
         worker.cancel()
@@ -125,9 +139,12 @@ def test_disconnect_during_a_slow_commit(db, worker, reference, key, commit_gate
         # On MariaDB, the gate blocks the successor too.
         if db.dialect == "postgresql":
             wait_for(lambda: loaded.done() or db.has_waiters(2))
+
     successor.save(loaded.result())
     successor.release()
+
     worker.deposit(key)
+    # The cancelled commit may or may not have been stored.
     assert db.totals() in ({"deposits": 2, "lost": 0}, {"deposits": 3, "lost": 0})
     assert worker.sql(db.show_limit) == limit
 
@@ -137,10 +154,13 @@ def test_pause_inside_a_transaction_blocks_for_one_lease(db, worker, reference, 
     worker.lock(key, lease=1)
     worker.begin()
     worker.write(0)
+
+    # The rival's claim waits until the idle limit ends the worker's transaction.
     reference().deposit(key)
     with pytest.raises(WorkerError):
         worker.commit()
     worker.release()
+
     worker.deposit(key)
     assert db.totals() == {"deposits": 2, "lost": 0}
 
@@ -150,13 +170,17 @@ def test_rollback_keeps_the_claim_and_allows_a_retry(db, worker, reference, key,
     earlier.lock(key)
     balance = earlier.load()
     assert force_release(key)
+
+    # The worker's first transaction claims the key, and then rolls back.
     worker.lock(key)
     worker.begin()
     worker.write(worker.read())
     worker.rollback()
     assert db.totals()["deposits"] == 0
+
     with pytest.raises(Stale):
         earlier.save(balance)
+
     worker.save(worker.load())
     worker.release()
     assert db.totals() == {"deposits": 1, "lost": 0}
@@ -169,9 +193,12 @@ def test_writes_after_a_swallowed_deadlock_are_rolled_back(
     worker.lock(key)
     worker.begin()
     balance = worker.read()
+
+    # The deadlock ends the transaction, so nothing holds back a successor any more.
     deadlock(worker.sql)
     assert force_release(key)
     reference().deposit(key)
+
     worker.write(balance)
     with pytest.raises(WorkerError, match="ended early"):
         worker.commit()
@@ -185,6 +212,7 @@ def test_error_after_ddl_names_it(db, worker, key):
     worker.begin()
     worker.sql("TRUNCATE ledger")
     worker.write(0)
+
     with pytest.raises(WorkerError, match="TRUNCATE or other DDL"):
         worker.commit()
     worker.release()
@@ -195,12 +223,14 @@ def test_error_after_ddl_names_it(db, worker, key):
 def test_ending_the_transaction_in_the_body_is_an_error(db, worker, key, statement):
     worker.lock(key)
     worker.begin()
+
     # A helper may notice at any of these steps.
     with pytest.raises(WorkerError, match="ended early"):
         worker.sql(statement)
         worker.sql("BEGIN")
         worker.write(0)
         worker.commit()
+
     worker.release()
     worker.deposit(key)
     assert db.totals() == {"deposits": 1, "lost": 0}
@@ -210,9 +240,11 @@ def test_grant_claims_only_once(db, worker, reference, key, force_release):
     """A second claim would readmit the holder after its successor's row was pruned."""
     worker.lock(key)
     balance = worker.load()
+
     assert force_release(key)
     reference().deposit(key)
     db.sql("DELETE FROM fairlock_fence")
+
     with pytest.raises(Stale):
         worker.save(balance)
     worker.release()
@@ -221,8 +253,9 @@ def test_grant_claims_only_once(db, worker, reference, key, force_release):
 
 def test_stale_token_of_a_held_lock_suggests_another_server(db, worker, reference, key):
     foreign = reference()
-    foreign.assume(key, 1 << 62)
+    foreign.assume(key, 1 << 62)  # Higher than any token of this cluster.
     foreign.load()
+
     worker.lock(key)
     with pytest.raises(Stale, match="stale fencing token .* tokens from another server"):
         worker.begin()
@@ -232,11 +265,14 @@ def test_stale_token_of_a_held_lock_suggests_another_server(db, worker, referenc
 def test_stale_token_loses_the_lock_but_keeps_the_key(db, worker, client, key):
     worker.lock(key)
     worker.load()
+
     db.sql("UPDATE fairlock_fence SET token = token + 1")
     with pytest.raises(Stale):
         worker.begin()
     assert worker.call("lost").lower() == "taken"
     assert client.locked(NAMESPACE + key)
+
+    # The stale token does not release the key. The holder still has to.
     worker.release()
     wait_for(lambda: not client.locked(NAMESPACE + key))
 
@@ -247,11 +283,13 @@ def test_claim_that_times_out_explains_the_wait(db, worker, reference, key, forc
     stuck.lock(key)
     stuck.begin()
     assert force_release(key)
+
     setting = "lock_timeout" if db.dialect == "postgresql" else "innodb_lock_wait_timeout"
     worker.sql(f"SET SESSION {setting} = 1")
     worker.lock(key)
     with pytest.raises(WorkerError, match="another holder's open transaction"):
         worker.begin()
+
     worker.sql(f"SET SESSION {setting} = DEFAULT")
     stuck.commit()
     worker.save(worker.load())
@@ -263,6 +301,8 @@ def test_round_trips(db, worker, key):
     """An ordinary transaction with this body has four statements."""
     db.sql("CREATE EXTENSION IF NOT EXISTS pg_stat_statements")
     worker.lock(key)
+
+    # The first transaction also claims the key.
     for limit in 7, 6:
         db.sql("SELECT pg_stat_statements_reset()")
         worker.begin()
@@ -276,6 +316,7 @@ def test_round_trips(db, worker, key):
 def test_lost_lock_without_a_successor_commits(db, worker, key, force_release):
     worker.lock(key)
     balance = worker.load()
+
     assert force_release(key)
     worker.save(balance)
     worker.release()
@@ -286,16 +327,21 @@ def test_lost_lock_without_a_successor_commits(db, worker, key, force_release):
 def test_idle_limit_is_the_lease_and_does_not_leak(db, worker, key):
     before = worker.sql(db.show_limit)
     worker.lock(key, lease=44.2)
+
+    # The limit is rounded up to whole seconds, and ends with the transaction.
     for leave in worker.commit, worker.rollback:
         worker.begin()
         assert worker.sql(db.show_limit) == str(db.limit(45))
         leave()
         assert worker.sql(db.show_limit) == before
+
+    # A failed check does not leave it behind either.
     db.sql("UPDATE fairlock_fence SET token = token + 1")
     with pytest.raises(Stale):
         worker.begin()
     assert worker.sql(db.show_limit) == before
     worker.release()
+
     # The connection is in autocommit mode again.
     worker.write(0)
     assert db.totals() == {"deposits": 1, "lost": 0}
@@ -306,8 +352,10 @@ def test_missing_table_error_has_the_statement(db, worker, key, without_table):
     worker.lock(key)
     with pytest.raises(WorkerError, match=re.escape(table)):
         worker.begin()
+
     if db.dialect != "sqlite":
         assert worker.sql(db.show_limit) == str(db.sql(db.show_limit))
+
     db.sql(table)
     worker.save(worker.load())
     worker.release()
@@ -319,10 +367,12 @@ def test_table_without_a_unique_name_is_refused(db, worker, key, without_table):
     db.sql(table.replace(" PRIMARY KEY", ""))
     if db.dialect == "mysql":
         worker.deposit(key)
+
     worker.lock(key)
     with pytest.raises(WorkerError, match=f"not unique.*{re.escape(table)}"):
         worker.load()
     worker.release()
+
     db.sql("DROP TABLE fairlock_fence")
     db.sql(table)
     # An SQLite connection keeps the old schema until it runs a statement.
@@ -344,8 +394,10 @@ def test_every_key_of_a_set_is_fenced(db, worker, reference, key, force_release)
         worker.lock(",".join(keys))
         balance = worker.load()
         assert db.fence().keys() == {NAMESPACE + name for name in keys}
+
         assert force_release(taken)
         overtake(worker, balance, reference(), taken, fenced=True)
+
     assert db.totals() == {"deposits": 2, "lost": 0}
 
 
@@ -364,6 +416,8 @@ def test_two_languages_fence_each_other(db, language, worker, workers, key, forc
     for slow, fast in (worker, other), (other, worker):
         slow.lock(key)
         balance = slow.load()
+
         assert force_release(key)
         overtake(slow, balance, fast, key, fenced=True)
+
     assert db.totals() == {"deposits": 2, "lost": 0}

@@ -54,6 +54,7 @@ def test_c_example(server, tmp_path):
     output = subprocess.check_output([program, database], env=env, text=True)
     expected = Path("examples/expected/protected_resource.txt").read_text()
     assert re.sub(r"token \d+", "token N", output) == expected
+
     token = int(re.findall(r"token (\d+)", output)[-1])
     with contextlib.closing(sqlite3.connect(database)) as connection:
         rows = connection.execute("SELECT name, token FROM fairlock_fence").fetchall()
@@ -65,8 +66,10 @@ def test_jdbc_refuses_an_open_transaction(db, workers, key):
     worker = workers("java-jdbc")
     worker.lock(key)
     worker.sql("BEGIN")
+
     with pytest.raises(WorkerError, match="inside an open transaction"):
         worker.begin()
+
     worker.sql("ROLLBACK")
     worker.save(worker.load())
     worker.release()
@@ -79,6 +82,7 @@ def test_java_reports_the_rollback_after_a_swallowed_error(db, workers, name, ke
     worker.lock(key)
     worker.begin()
     worker.write(0)
+
     with pytest.raises(WorkerError):
         worker.sql("SELECT 1 / 0")
     with pytest.raises(WorkerError, match="aborted"):
@@ -91,8 +95,10 @@ def test_spring_allows_rollback_only_after_an_error(db, workers, key):
     worker = workers("java-spring")
     worker.lock(key)
     worker.begin()
+
     with pytest.raises(WorkerError):
         worker.sql("SELECT 1 / 0")
+
     worker.call("rollback-only")
     worker.commit()
     worker.release()
@@ -105,8 +111,10 @@ def test_java_refuses_a_nested_call(db, workers, name, key):
     worker = workers(name)
     worker.lock(key)
     worker.begin()
+
     with pytest.raises(WorkerError, match="nested|inside an open transaction"):
         worker.begin()
+
     worker.write(0)
     worker.commit()
     worker.release()
@@ -120,11 +128,13 @@ def test_java_with_hikari_without_autocommit(db, workers, running, name, key):
     workers(name)
     query = "SELECT balance FROM account"
     settings = ["schema public", f"connectionInitSql {query}", f"connectionTestQuery {query}"]
+
     # Other tests need a worker with the ordinary pool.
     with contextlib.closing(running.pop((name, db))) as worker:
         for setting in ["poolName plain", *settings]:
             worker.call(f"pool {setting}")
             worker.deposit(key)
+
     assert db.totals() == {"deposits": 4, "lost": 0}
 
 
@@ -133,8 +143,10 @@ def test_spring_keeps_the_idle_limit_until_the_commit(db, workers, key):
     worker = workers("java-spring")
     worker.lock(key, lease=45)
     worker.begin()
+
     worker.call("pause-before-commit")
     limit = worker.sql(db.show_limit)
     worker.commit()
     worker.release()
+
     assert limit == "45"

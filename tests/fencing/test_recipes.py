@@ -27,8 +27,10 @@ def each(recipes):
 def test_pause_between_transactions(db, worker, reference, key, force_release, fenced):
     worker.lock(key)
     balance = worker.load(fenced)
+
     assert force_release(key)
     overtake(worker, balance, reference(), key, fenced)
+
     assert db.totals() == ({"deposits": 1, "lost": 0} if fenced else {"deposits": 2, "lost": 1})
 
 
@@ -39,6 +41,7 @@ def test_pause_inside_a_transaction(db, worker, reference, key, fenced):
     worker.lock(key, lease=2)
     worker.begin(fenced)
     balance = worker.read()
+
     reference().deposit(key, fenced)
     if fenced:
         with pytest.raises(WorkerError):
@@ -51,6 +54,7 @@ def test_pause_inside_a_transaction(db, worker, reference, key, fenced):
         worker.write(balance)
         worker.commit()
         worker.release()
+
     assert db.totals() == {"deposits": 2, "lost": 0 if fenced else 1}
 
 
@@ -61,8 +65,10 @@ def test_recipe_and_helper_fence_each_other(db, worker, workers, key, force_rele
     for slow, fast in (worker, helper), (helper, worker):
         slow.lock(key)
         balance = slow.load()
+
         assert force_release(key)
         overtake(slow, balance, fast, key, fenced=True)
+
     assert db.totals() == {"deposits": 2, "lost": 0}
 
 
@@ -70,6 +76,7 @@ def test_recipe_and_helper_fence_each_other(db, worker, workers, key, force_rele
 def test_grants_leave_no_prepared_statements(db, worker, key):
     for _ in range(3):
         worker.deposit(key)
+
     query = "SELECT count(*) FROM pg_prepared_statements WHERE statement ~ 'fairlock[_]fence'"
     assert worker.sql(query) == "0"
 
@@ -90,11 +97,13 @@ def test_idle_limit_lasts_until_the_commit(db, worker, key, commit_gate, backgro
     worker.lock(key, lease=45)
     worker.begin()
     worker.write(0)
+
     with commit_gate():
         committed = background(worker.commit)
         limit = wait_for(lambda: db.sql(query))
     committed.result()
     worker.release()
+
     assert limit == "45"
 
 
@@ -103,8 +112,10 @@ def test_query_that_outlives_a_failed_body_is_rolled_back(db, worker, key):
     worker.lock(key)
     worker.begin()
     worker.call("repeat INSERT INTO ledger VALUES (1)")
+
     worker.rollback()
     worker.release()
+
     assert db.totals()["deposits"] == 0
 
 
@@ -113,10 +124,12 @@ def test_query_behind_a_deadlock_is_rolled_back(db, worker, key):
     """In `Promise.all`, it is sent before the body learns of the deadlock."""
     worker.lock(key)
     worker.begin()
+
     worker.call("sql ROLLBACK")  # What the server does to the victim of a deadlock.
     worker.call("sql INSERT INTO ledger VALUES (1)")
     worker.rollback()
     worker.release()
+
     assert db.totals()["deposits"] == 0
     assert worker.call("sql SELECT @@autocommit") == "1"
 
@@ -132,10 +145,13 @@ def test_writes_after_the_transaction_has_ended_are_rolled_back(
     worker.begin()
     balance = worker.read()
     worker.call(f"sql {statement}")
+
     assert force_release(key)
     reference().deposit(key)
+
     worker.write(balance)
     with pytest.raises(WorkerError, match="SAVEPOINT fenced does not exist"):
         worker.call(commit)
+
     worker.release()
     assert db.totals() == {"deposits": 1, "lost": 0}

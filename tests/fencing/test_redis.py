@@ -35,6 +35,7 @@ def tokens(client, key):
 def test_former_holder_cannot_overwrite_a_deposit(redis, client, key):
     paused = client.acquire(key, lease=60)
     balance = int(fenced(redis, paused.token, "HGET", key, "balance") or 0)
+
     assert client.force_release(key)
     with client.lock(key) as successor:
         deposit(redis, successor.token, key, 10)

@@ -30,13 +30,17 @@ def test_claim_rejects_earlier_holders(db, reference, isolation, key):
     slow, fast = reference(isolation), reference(isolation)
     slow.assume(key, 1)
     fast.assume(key, 2)
+
     balance = slow.load()
     newer = fast.load()
     with pytest.raises(Stale):
         slow.save(balance)
+
+    # Repeating the earlier claim does not lower the stored token.
     slow.sql(slow.fence.claim)
     with pytest.raises(Stale):
         slow.save(balance)
+
     fast.save(newer)
     assert db.totals() == {"deposits": 1, "lost": 0}
 
@@ -46,12 +50,15 @@ def test_claim_waits_for_an_open_transaction(db, reference, isolation, key, back
     slow, fast = reference(isolation), reference(isolation)
     slow.assume(key, 1)
     fast.assume(key, 2)
+
     slow.begin()
     balance = slow.read()
+
     loaded = background(fast.load)
     wait_for(lambda: loaded.done() or db.has_waiters())
     slow.write(balance)
     slow.commit()
+
     fast.save(loaded.result())
     assert db.totals() == {"deposits": 2, "lost": 0}
 
@@ -80,6 +87,7 @@ def test_table_without_a_unique_name_fails_closed(db, without_table, reference, 
     slow, fast = reference(isolation), reference(isolation)
     slow.assume(key, 1)
     fast.assume(key, 2)
+
     with pytest.raises(ERRORS, match="ON CONFLICT|more than 1 row"):
         balance = slow.load()
         fast.claim_once()
@@ -97,9 +105,11 @@ def test_check_fails_outside_a_transaction(db, reference, key):
 
 
 def test_largest_set_with_hostile_keys(db, reference, client):
+    # A set has at most 1,024 keys, of at most 512 bytes each.
     keys = [b"%4d'); DROP TABLE ledger; --\\?%%s:\0\xff" % n for n in range(1024)]
     keys = [key.ljust(512) for key in keys]
     holder = reference()
+
     with client.lock_all(keys) as lock:
         holder.fence = lock.fence_sql(db.dialect)
         holder.save(holder.load())
@@ -107,6 +117,7 @@ def test_largest_set_with_hostile_keys(db, reference, client):
         assert {bytes(name): token for name, token in rows} == {
             key: lock.token_for(key) for key in keys
         }
+
         db.sql("UPDATE fairlock_fence SET token = token + 1 WHERE name = ?", keys[-1])
         with pytest.raises(Stale):
             holder.load()
@@ -120,6 +131,7 @@ def test_other_keys_are_not_blocked(db, reference, key, background):
     holder = reference()
     holder.lock(key)
     holder.begin()
+
     for neighbour in f"{key}:after", f"0{key}":
         background(reference().deposit, neighbour).result(timeout=30)
     holder.commit()
@@ -130,9 +142,11 @@ def test_grants_leave_no_trace_in_pg_stat_statements(db, reference, key):
     db.sql("CREATE EXTENSION IF NOT EXISTS pg_stat_statements")
     db.sql("SELECT pg_stat_statements_reset()")
     holder = reference()
+
     for number in range(1, 20):
         holder.lock(f"{key}:{number}", lease=number * 100)
         holder.load()
+
     statements = db.admin.rows("SELECT query, calls FROM pg_stat_statements")
     assert [calls for query, calls in statements if "fairlock_fence" in query] == [19, 19]
 
@@ -145,11 +159,13 @@ def test_stricter_idle_limit_is_kept(db, reference, key):
         holder.sql("SET tcp_user_timeout = '40s'")
     else:
         holder.sql("SET SESSION wait_timeout = 50")
+
     holder.lock(key, lease=3600)
     holder.begin()
     assert holder.sql(db.show_limit) == db.limit(50)
     if db.dialect == "postgresql":
         assert holder.sql("SHOW tcp_user_timeout") == "40000"
+
     holder.commit()
     assert holder.sql(db.show_limit) == db.limit(50)
 
@@ -158,10 +174,12 @@ def test_stricter_idle_limit_is_kept(db, reference, key):
 def test_reset_undoes_any_number_of_checks(db, reference, key):
     holder = reference()
     before = holder.sql(db.show_limit)
+
     holder.lock(key, lease=45)
     holder.begin()
     holder.sql(holder.fence.check)
     assert holder.sql(db.show_limit) == 45
+
     holder.commit()
     holder.sql(holder.fence.reset)
     assert holder.sql(db.show_limit) == before
@@ -172,14 +190,17 @@ def test_claim_gives_up_behind_a_holder_in_copy(db, reference, key):
     paused, successor = reference(), reference()
     paused.lock(key, lease=1)
     paused.begin()
+
     # These make the kernel end the connection if the holder's host is gone.
     assert (
         paused.sql("SHOW tcp_keepalives_idle") == paused.sql("SHOW tcp_keepalives_interval") == "1"
     )
+
     with paused.connection.raw.cursor().copy("COPY ledger FROM STDIN"):
         successor.lock(key, lease=1)
         with pytest.raises(psycopg.errors.LockNotAvailable, match="fairlock_fence"):
             successor.load()
+
     paused.rollback()
     assert successor.sql("SHOW lock_timeout") == "0"
     successor.save(successor.load())
@@ -189,6 +210,7 @@ def test_claim_gives_up_behind_a_holder_in_copy(db, reference, key):
 def test_documented_privileges_are_enough(db, reference, key):
     db.sql("CREATE ROLE application")
     db.sql("GRANT SELECT, INSERT, UPDATE ON fairlock_fence TO application")
+
     holder = reference()
     holder.sql("SET ROLE application")
     holder.lock(key)
@@ -210,6 +232,7 @@ def test_pause_during_a_large_result_blocks_for_one_lease(db, reference, key, ba
     paused.write(0)
     query = b"SELECT repeat('x', 1000000) FROM generate_series(1, 1000)"
     paused.connection.raw.pgconn.send_query(query)
+
     successor = reference()
     background(successor.deposit, key).result(timeout=30)
     assert db.totals() == {"deposits": 1, "lost": 0}
@@ -235,8 +258,10 @@ def test_random_interleavings(db, reference, isolation, key, background, fenced)
                 holder.check()
             else:
                 holder.begin(fenced)
+
             result = body()
             pause()
+
             committed = rng.random() < 0.8
             holder.commit() if committed else holder.rollback()
             pause()
@@ -253,6 +278,7 @@ def test_random_interleavings(db, reference, isolation, key, background, fenced)
         for turn in range(index, 1_000_000, len(holders)):
             if len(commits) >= 30:
                 return
+
             # Tokens follow the clock only roughly, like those of two active nodes.
             clock = time.monotonic_ns() // 1_000_000 + rng.randrange(20)
             holder.assume(key, clock * 1_000_000 + turn)
@@ -265,12 +291,14 @@ def test_random_interleavings(db, reference, isolation, key, background, fenced)
             except ERRORS as error:
                 assert "serialize" in str(error) or "Deadlock" in str(error)
                 holder.rollback()
+
             # Without backoff, the holders would rarely let each other finish.
             backoff += 0.02
             time.sleep(rng.uniform(0, backoff))
 
     for done in [background(run, index) for index in range(len(holders))]:
         done.result()
+
     totals = db.totals()
     print(totals)
     assert totals["deposits"] == len(commits) >= 30
@@ -283,10 +311,12 @@ def test_control_read_before_the_lock_loses_an_update(db, reference, key):
     early = reference()
     early.begin(fenced=False)
     early.read()
+
     reference().deposit(key, fenced=False)
     early.lock(key)
     early.write(early.read())
     early.commit()
+
     assert db.totals() == {"deposits": 2, "lost": 1}
 
 
@@ -298,12 +328,14 @@ def test_control_disconnect_during_a_slow_commit_loses_an_update(
     slow.lock(key)
     slow.begin(fenced=False)
     slow.write(slow.read())
+
     with commit_gate():
         committed = background(slow.commit)
         slow.release()
         fast.lock(key)
         balance = fast.read()
     committed.result()
+
     fast.save(balance, fenced=False)
     assert db.totals() == {"deposits": 2, "lost": 1}
 
@@ -318,23 +350,30 @@ def test_row_lock_is_enough_within_one_transaction(db, reference, background):
 
     for done in [background(run, reference()) for _ in range(4)]:
         done.result()
+
     assert db.totals() == {"deposits": 80, "lost": 0}
 
 
 @pytest.mark.parametrize("cutoff", ["old", "recent"])
 def test_pruning_does_not_readmit_a_holder(db, reference, key, cutoff):
     assert PRUNE in GUIDE
+
     finished, slow, fast = reference(), reference(), reference()
+
     finished.assume("finished", 1)
     finished.load()
     slow.assume(key, 10)
     balance = slow.load()
     fast.assume(key, 11)
     fast.save(fast.load())
+
+    # The old cutoff removes only token 1, and the recent one also token 11.
     db.sql(PRUNE, 5 if cutoff == "old" else 12)
     assert NAMESPACE + "finished" not in db.fence()
+
     with pytest.raises(Stale):
         slow.save(balance)
+
     # Pruning the row of the current holder rejects that too.
     with pytest.raises(Stale) if cutoff == "recent" else contextlib.nullcontext():
         fast.load()
@@ -347,6 +386,7 @@ def test_emptying_the_table_admits_a_cluster_with_lower_tokens(db, reference, no
     moved.lock(key)
     with pytest.raises(Stale):
         moved.load()
+
     db.sql("DELETE FROM fairlock_fence")
     moved.release()
     moved.lock(key)
