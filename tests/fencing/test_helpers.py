@@ -64,7 +64,8 @@ def test_forced_release(db, worker, reference, key, force_release, fenced):
 def test_split_brain_on_the_lower_side(db, worker, reference, nodes, key, fenced):
     higher = reference(client=nodes[2].client)
     worker.lock(key)
-    overtake(worker, worker.load(fenced), higher, key, fenced)
+    balance = worker.load(fenced)
+    overtake(worker, balance, higher, key, fenced)
 
     # A new grant does not help this side, but the other side makes progress.
     worker.lock(key)

@@ -42,7 +42,8 @@ def test_go_sqlfence(db, server):
 
 
 def test_c_example(server, tmp_path):
-    program, database = tmp_path / "example", tmp_path / "example.db"
+    program = tmp_path / "example"
+    database = tmp_path / "example.db"
     build = Path(os.environ["FAIRLOCK_BIN"]).parent
     flags = "-std=c99 -Wall -Wextra -Werror -Ibindings/c/include"
     source = "examples/c/sqlite/protected_resource.c"

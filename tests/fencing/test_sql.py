@@ -27,7 +27,8 @@ SEED = int(os.environ.get("FAIRLOCK_SEED", "0").partition("..")[0])
 
 @each_level
 def test_claim_rejects_earlier_holders(db, reference, isolation, key):
-    slow, fast = reference(isolation), reference(isolation)
+    slow = reference(isolation)
+    fast = reference(isolation)
     slow.assume(key, 1)
     fast.assume(key, 2)
 
@@ -47,7 +48,8 @@ def test_claim_rejects_earlier_holders(db, reference, isolation, key):
 
 @each_level
 def test_claim_waits_for_an_open_transaction(db, reference, isolation, key, background):
-    slow, fast = reference(isolation), reference(isolation)
+    slow = reference(isolation)
+    fast = reference(isolation)
     slow.assume(key, 1)
     fast.assume(key, 2)
 
@@ -84,7 +86,8 @@ def test_check_fails_in_a_permissive_sql_mode(db, reference, key):
 @each_level
 def test_table_without_a_unique_name_fails_closed(db, without_table, reference, isolation, key):
     db.sql(table_sql(db.dialect).replace(" PRIMARY KEY", ""))
-    slow, fast = reference(isolation), reference(isolation)
+    slow = reference(isolation)
+    fast = reference(isolation)
     slow.assume(key, 1)
     fast.assume(key, 2)
 
@@ -143,12 +146,14 @@ def test_grants_leave_no_trace_in_pg_stat_statements(db, reference, key):
     db.sql("SELECT pg_stat_statements_reset()")
     holder = reference()
 
-    for number in range(1, 20):
+    grants = 19
+    for number in range(1, grants + 1):
         holder.lock(f"{key}:{number}", lease=number * 100)
         holder.load()
 
     statements = db.admin.rows("SELECT query, calls FROM pg_stat_statements")
-    assert [calls for query, calls in statements if "fairlock_fence" in query] == [19, 19]
+    # All the grants share one entry for the claim, and one for the check.
+    assert [calls for query, calls in statements if "fairlock_fence" in query] == [grants, grants]
 
 
 @pytest.mark.dialects("postgresql", "mysql")
@@ -187,14 +192,14 @@ def test_reset_undoes_any_number_of_checks(db, reference, key):
 
 @pytest.mark.dialects("postgresql")
 def test_claim_gives_up_behind_a_holder_in_copy(db, reference, key):
-    paused, successor = reference(), reference()
+    paused = reference()
+    successor = reference()
     paused.lock(key, lease=1)
     paused.begin()
 
     # These make the kernel end the connection if the holder's host is gone.
-    assert (
-        paused.sql("SHOW tcp_keepalives_idle") == paused.sql("SHOW tcp_keepalives_interval") == "1"
-    )
+    assert paused.sql("SHOW tcp_keepalives_idle") == "1"
+    assert paused.sql("SHOW tcp_keepalives_interval") == "1"
 
     with paused.connection.raw.cursor().copy("COPY ledger FROM STDIN"):
         successor.lock(key, lease=1)
@@ -246,6 +251,7 @@ def test_random_interleavings(db, reference, isolation, key, background, fenced)
     print(f"FAIRLOCK_SEED={SEED}")
     holders = [reference(isolation) for _ in range(4)]
     commits = []
+    enough_commits = 30
 
     def attempt(holder, rng):
         def pause():
@@ -263,20 +269,25 @@ def test_random_interleavings(db, reference, isolation, key, background, fenced)
             pause()
 
             committed = rng.random() < 0.8
-            holder.commit() if committed else holder.rollback()
+            if committed:
+                holder.commit()
+            else:
+                holder.rollback()
             pause()
             return result, committed
 
         # A value is also used if the transaction that read it was rolled back.
         balance, _ = transaction(holder.read)
-        while not transaction(lambda: holder.write(balance))[1]:
-            pass
+        committed = False
+        while not committed:
+            _, committed = transaction(lambda: holder.write(balance))
 
     def run(index):
-        holder, rng = holders[index], random.Random(f"{SEED} {index}")
+        holder = holders[index]
+        rng = random.Random(f"{SEED} {index}")
         backoff = 0
         for turn in range(index, 1_000_000, len(holders)):
-            if len(commits) >= 30:
+            if len(commits) >= enough_commits:
                 return
 
             # Tokens follow the clock only roughly, like those of two active nodes.
@@ -301,7 +312,7 @@ def test_random_interleavings(db, reference, isolation, key, background, fenced)
 
     totals = db.totals()
     print(totals)
-    assert totals["deposits"] == len(commits) >= 30
+    assert totals["deposits"] == len(commits) >= enough_commits
     assert (totals["lost"] == 0) == fenced
 
 
@@ -324,7 +335,8 @@ def test_control_read_before_the_lock_loses_an_update(db, reference, key):
 def test_control_disconnect_during_a_slow_commit_loses_an_update(
     db, reference, key, commit_gate, background
 ):
-    slow, fast = reference(), reference()
+    slow = reference()
+    fast = reference()
     slow.lock(key)
     slow.begin(fenced=False)
     slow.write(slow.read())
@@ -351,14 +363,16 @@ def test_row_lock_is_enough_within_one_transaction(db, reference, background):
     for done in [background(run, reference()) for _ in range(4)]:
         done.result()
 
-    assert db.totals() == {"deposits": 80, "lost": 0}
+    assert db.totals() == {"deposits": 4 * 20, "lost": 0}
 
 
 @pytest.mark.parametrize("cutoff", ["old", "recent"])
 def test_pruning_does_not_readmit_a_holder(db, reference, key, cutoff):
     assert PRUNE in GUIDE
 
-    finished, slow, fast = reference(), reference(), reference()
+    finished = reference()
+    slow = reference()
+    fast = reference()
 
     finished.assume("finished", 1)
     finished.load()
