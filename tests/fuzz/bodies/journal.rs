@@ -9,6 +9,10 @@ use fairlock_engine::time::{Now, Time};
 const FILE_MAGIC: &[u8] = b"fairlock journal";
 const FRAME_MARKER: &[u8] = &[0xFA, 0x1C, 0x10, 0xC5];
 
+/// A frame's header consists of the marker, the length and the checksum, with four bytes each.
+const CHECKSUM_OFFSET: usize = 8;
+const HEADER_BYTES: usize = 12;
+
 /// Returns the number of recovered locks, or `None` if the files were rejected.
 pub(crate) fn check(data: &[u8]) -> Option<usize> {
     let mut repaired = data.to_vec();
@@ -24,8 +28,8 @@ pub(crate) fn check(data: &[u8]) -> Option<usize> {
 /// the decoders.
 fn repair_checksum(frame: &mut [u8]) -> Option<()> {
     let len = u32::from_le_bytes(*frame.strip_prefix(FRAME_MARKER)?.first_chunk()?);
-    let checksum = crc32fast::hash(frame.get(12..)?.get(..len as usize)?);
-    frame[8..12].copy_from_slice(&checksum.to_le_bytes());
+    let checksum = crc32fast::hash(frame.get(HEADER_BYTES..)?.get(..len as usize)?);
+    frame[CHECKSUM_OFFSET..HEADER_BYTES].copy_from_slice(&checksum.to_le_bytes());
     Some(())
 }
 

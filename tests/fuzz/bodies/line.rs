@@ -56,7 +56,8 @@ fn check_line(line: &[u8]) {
 
 /// Checks that a listener without the secret never completes a handshake.
 fn check_peer_handshake(data: &[u8]) {
-    let (secret, request) = (Secret::new("sesame"), PeerHandshake::raft("a:1", "b:1"));
+    let secret = Secret::new("sesame");
+    let request = PeerHandshake::raft("a:1", "b:1");
     let (mut handshake, _) = OutboundHandshake::start(Some(secret), [0; 32], &request);
 
     for line in data.split_inclusive(|byte| *byte == b'\n') {

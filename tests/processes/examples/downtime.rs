@@ -132,7 +132,9 @@ impl Clients {
             let mut servers = servers.to_vec();
             let shift = number % servers.len();
             servers.rotate_left(shift);
-            let (stop, errors) = (stop.clone(), errors.clone());
+            let stop = stop.clone();
+            let errors = errors.clone();
+
             std::thread::spawn(move || {
                 let client = Client::new(servers).expect("valid addresses");
                 let mut granted = Vec::new();
@@ -172,7 +174,10 @@ impl Clients {
 
 /// Injects `fault` into the active node of a new cluster, `rounds` times.
 fn downtime(rounds: usize, fault: impl Fn(&mut Cluster, usize)) -> Downtime {
-    let (mut each, mut all, mut errors) = (Vec::new(), Vec::new(), 0);
+    let mut per_client = Vec::new();
+    let mut overall = Vec::new();
+    let mut errors = 0;
+
     for _ in 0..rounds {
         let mut cluster = start_cluster();
         let clients = Clients::start(&cluster.servers());
@@ -184,15 +189,15 @@ fn downtime(rounds: usize, fault: impl Fn(&mut Cluster, usize)) -> Downtime {
 
         let (granted, failed) = clients.finish();
         errors += failed;
-        each.extend(granted.iter().map(|times| longest_gap(times, from)));
+        per_client.extend(granted.iter().map(|times| longest_gap(times, from)));
         let mut together = granted.concat();
         together.sort_unstable();
-        all.push(longest_gap(&together, from));
+        overall.push(longest_gap(&together, from));
     }
 
     Downtime {
-        per_client: percentiles(each),
-        overall: percentiles(all),
+        per_client: percentiles(per_client),
+        overall: percentiles(overall),
         errors,
     }
 }

@@ -42,7 +42,8 @@ fn main() {
     );
 
     for bits in [2048, 4096] {
-        let (certificate, key) = (dir.file("rsa.pem"), dir.file("rsa.key"));
+        let certificate = dir.file("rsa.pem");
+        let key = dir.file("rsa.key");
         certificates::write_rsa(bits, certificate.as_ref(), key.as_ref());
         measure(&format!("RSA {bits}"), &certificate, &certificate, &key);
     }
@@ -96,8 +97,12 @@ fn flood(node: &Node, hello: &[u8]) -> (f64, f64) {
         socket.set_nonblocking(true).expect("set socket option");
         socket.peek(&mut [0]).is_ok_and(|len| len > 0)
     };
-    let (start, before) = (Instant::now(), event_loop_time(node));
-    let (mut open, mut answers, mut dials) = (VecDeque::new(), 0, 0);
+
+    let start = Instant::now();
+    let before = event_loop_time(node);
+    let mut open = VecDeque::new();
+    let mut answers = 0;
+    let mut dials = 0;
     while start.elapsed() < FLOOD_TIME {
         let Ok(mut socket) = TcpStream::connect_timeout(&node.address(), DIAL_TIMEOUT) else {
             continue;
@@ -115,11 +120,9 @@ fn flood(node: &Node, hello: &[u8]) -> (f64, f64) {
     // Stop the node, so that it answers no more dials while the open ones are counted.
     node.pause();
     let seconds = (event_loop_time(node) - before).as_secs_f64();
-    answers += open
-        .into_iter()
-        .map(is_answered)
-        .map(u32::from)
-        .sum::<u32>();
+    for socket in open {
+        answers += u32::from(is_answered(socket));
+    }
 
     (f64::from(answers) / seconds, f64::from(dials) / seconds)
 }

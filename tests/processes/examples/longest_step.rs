@@ -33,6 +33,8 @@ const ROUND_MICROS: u64 = 500;
 /// A slow disk, so that Raft batches fill up.
 const ROUNDS_PER_COMMIT: u64 = 40;
 const LEASE_SECONDS: u64 = 3600;
+/// How far the clock jumps to expire the leases: twice their length.
+const EXPIRY_JUMP: Millis = Millis(2 * 1000 * LEASE_SECONDS);
 
 fn cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("a positive time")
@@ -100,11 +102,8 @@ impl Server {
             }
         }
 
-        if self
-            .node
-            .poll_timeout()
-            .is_some_and(|time| time <= now.time)
-        {
+        let timeout = self.node.poll_timeout();
+        if timeout.is_some_and(|time| time <= now.time) {
             self.step(now, Input::Timeout);
         }
     }
@@ -115,13 +114,19 @@ fn completed(queue: DiskQueue) -> Input<'static> {
     Input::Disk(DiskCompletion { queue, result })
 }
 
+/// One direction of a connection between the nodes.
+struct Link {
+    sender: usize,
+    sender_socket: SocketId,
+    receiver_socket: SocketId,
+}
+
 /// Up to two nodes. In Raft mode, node 0 leads and node 1 applies its batches.
 struct World {
     raft: bool,
     now: Now,
     servers: [Option<Server>; 2],
-    /// The sending node and socket, and the receiving socket, of each direction of a peer link.
-    links: Vec<(usize, SocketId, SocketId)>,
+    links: Vec<Link>,
     partitioned: bool,
     /// The number of lines that clients have received.
     replies: usize,
@@ -189,9 +194,9 @@ impl World {
 
     fn kill(&mut self, index: usize) {
         self.servers[index] = None;
-        for (from, socket, _) in take(&mut self.links) {
-            if from != index {
-                self.input(from, Input::Closed(socket));
+        for link in take(&mut self.links) {
+            if link.sender != index {
+                self.input(link.sender, Input::Closed(link.sender_socket));
             }
         }
     }
@@ -252,27 +257,31 @@ impl World {
             }
 
             for (socket, bytes) in take(&mut self.server(index).outbound) {
-                match self
-                    .links
-                    .iter()
-                    .find(|link| (link.0, link.1) == (index, socket))
-                {
-                    Some(_) if self.partitioned => {}
-                    Some(&(.., far)) => self
-                        .server(1 - index)
-                        .inbound
-                        .entry(far)
-                        .or_default()
-                        .extend(bytes),
-                    None => self.replies += bytes.iter().filter(|&&byte| byte == b'\n').count(),
-                }
+                self.deliver(index, socket, bytes);
             }
+        }
+    }
+
+    /// Passes the bytes that a node sent to its peer, or counts them as replies to a client.
+    fn deliver(&mut self, index: usize, socket: SocketId, bytes: Vec<u8>) {
+        let is_match = |link: &&Link| link.sender == index && link.sender_socket == socket;
+        let Some(link) = self.links.iter().find(is_match) else {
+            self.replies += bytes.iter().filter(|&&byte| byte == b'\n').count();
+            return;
+        };
+
+        if !self.partitioned {
+            let far = link.receiver_socket;
+            let inbound = &mut self.server(1 - index).inbound;
+            inbound.entry(far).or_default().extend(bytes);
         }
     }
 
     /// Executes an output that a real driver passes to another thread.
     fn complete(&mut self, index: usize, output: Output, commit: bool) {
-        let (now, other) = (self.now, 1 - index);
+        let now = self.now;
+        let other = 1 - index;
+
         match output {
             Output::Disk(job) => self.input(index, completed(job.queue)),
             Output::Dial { socket, .. } if self.partitioned || self.servers[other].is_none() => {
@@ -281,8 +290,16 @@ impl World {
             }
             Output::Dial { socket, .. } => {
                 let far = self.server(other).accept(now);
-                self.links
-                    .extend([(index, socket, far), (other, far, socket)]);
+                self.links.push(Link {
+                    sender: index,
+                    sender_socket: socket,
+                    receiver_socket: far,
+                });
+                self.links.push(Link {
+                    sender: other,
+                    sender_socket: far,
+                    receiver_socket: socket,
+                });
                 self.input(index, Input::Connected(socket));
             }
             Output::Raft(RaftRequest::Propose { data, .. }) if commit => {
@@ -298,18 +315,28 @@ impl World {
 
     /// Runs until `done`, and then until the nodes have no work left.
     fn run(&mut self, mut done: impl FnMut(&mut Self) -> bool) {
-        let (mut reached, mut idle_rounds) = (false, 0);
-        for round in 0..10_000_000 {
+        const MAX_ROUNDS: u64 = 10_000_000;
+        /// The number of consecutive rounds without work that end the run.
+        const IDLE_ROUNDS: u32 = 10;
+        /// Less unread input than this, such as a heartbeat, does not count as work.
+        const IDLE_BYTES: usize = 1000;
+
+        let mut reached = false;
+        let mut idle_rounds = 0;
+        for round in 0..MAX_ROUNDS {
             self.round(round % ROUNDS_PER_COMMIT == 0);
             reached = reached || done(self);
 
             let busy = self.servers.iter().flatten().any(|server| {
                 !server.pending.is_empty()
-                    || server.inbound.values().any(|bytes| bytes.len() > 1000)
+                    || server
+                        .inbound
+                        .values()
+                        .any(|bytes| bytes.len() > IDLE_BYTES)
                     || server.node.poll_timeout() == Some(Time::IMMEDIATELY)
             });
             idle_rounds = if reached && !busy { idle_rounds + 1 } else { 0 };
-            if idle_rounds == 10 {
+            if idle_rounds == IDLE_ROUNDS {
                 return;
             }
         }
@@ -387,7 +414,7 @@ fn measure(
     world.report(items, "fail over", |world| world.is_active(1));
     assert!(world.requests(1) <= inherited);
 
-    world.now.time = world.now.time.after(Millis(2000 * LEASE_SECONDS));
+    world.now.time = world.now.time.after(EXPIRY_JUMP);
     world.report(items, "expire", |world| world.requests(1) == 0);
 
     fill(&mut world, 1);
@@ -413,7 +440,7 @@ fn measure_special(raft: bool, count: usize, key: &str) -> Duration {
         (0..count).map(|n| format!("A {key} {} 0 mode=shared #{n}", 4 * LEASE_SECONDS)),
     );
     world.run(|world| world.requests(0) == count + 1);
-    world.now.time = world.now.time.after(Millis(2000 * LEASE_SECONDS));
+    world.now.time = world.now.time.after(EXPIRY_JUMP);
     world.report("waiters for one key", "grant to all", |world| {
         world.stats(0).waiting == 0
     });
@@ -445,8 +472,11 @@ fn main() -> ExitCode {
         text.map_or(default, |text| text.parse().expect("a number"))
     };
 
-    let (count, width): (usize, usize) = (argument(1, 1_000_000), argument(2, 36));
-    let (key, lease) = (&"k".repeat(width.min(500)), LEASE_SECONDS);
+    let count: usize = argument(1, 1_000_000);
+    let width: usize = argument(2, 36);
+    // Leave room for a number in front of the key.
+    let key = &"k".repeat(width.min(500));
+    let lease = LEASE_SECONDS;
 
     let kinds: [(&str, &dyn Fn(usize) -> String); 4] = [
         ("locks", &|n| format!("A {n:0width$} {lease} - #{n}")),

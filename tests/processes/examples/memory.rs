@@ -11,6 +11,7 @@
 //! fails if a bound in "Sizing" in `docs/operations.md` is exceeded.
 
 use clap::{Parser, ValueEnum};
+use fairlock_protocol::limits::{KEY_BYTES, NAME_BYTES, VALUE_BYTES};
 use fairlock_test_support::{Cluster, RawClient, field};
 use std::ops::Range;
 use std::process::ExitCode;
@@ -60,7 +61,7 @@ impl Workload {
     fn key(self, number: usize) -> String {
         match self {
             Self::Small => format!("{number:08}"),
-            Self::Large | Self::Observers => format!("{number:08}{}", "k".repeat(504)),
+            Self::Large | Self::Observers => format!("{number:08}{}", "k".repeat(KEY_BYTES - 8)),
             Self::Waiters => format!("{:08}", number / 1000),
             Self::Shared => format!("{:08}", number / 2),
         }
@@ -71,7 +72,7 @@ impl Workload {
         let key = self.key(number);
         match self {
             Self::Small => format!("A {key} 86400 0"),
-            Self::Large => format!("A {key} 86400 0 value={}", "v".repeat(512)),
+            Self::Large => format!("A {key} 86400 0 value={}", "v".repeat(VALUE_BYTES)),
             Self::Waiters => format!("A {key} 86400 0 value=v"),
             Self::Shared => format!("A {key} 86400 0 mode=shared"),
             Self::Observers => format!("O {key} -"),
@@ -203,11 +204,9 @@ impl Run {
 
 fn connect(cluster: &Cluster) -> RawClient {
     let mut client = RawClient::connect(cluster.address(0));
-    client.request(&format!(
-        "H 1 id={} name={}",
-        "a".repeat(32),
-        "%20".repeat(128)
-    ));
+    let id = "a".repeat(32);
+    let name = "%20".repeat(NAME_BYTES);
+    client.request(&format!("H 1 id={id} name={name}"));
     client
 }
 
@@ -224,7 +223,8 @@ fn main() -> ExitCode {
             let ratios = run
                 .measure_peaks()
                 .map(|peak| peak as f64 / max_memory as f64);
-            let ([serving, syncing, recovery], idle) = (ratios, run.measure_idle());
+            let [serving, syncing, recovery] = ratios;
+            let idle = run.measure_idle();
 
             println!(
                 "{mode:<9} {:<10} {:>8} {serving:>8.2} {syncing:>8.2} {recovery:>9.2} {:>11}",

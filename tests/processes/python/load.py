@@ -16,6 +16,10 @@ LEASE = 20.0
 THREADS = 3
 TASKS = 6
 
+# The client IDs in the history, which are above those of the Rust clients.
+BLOCKING_CLIENT = 1_000_001
+ASYNC_CLIENT = 1_000_002
+
 
 class Attempt:
     """Records one call, in the format of `Attempt` in src/history.rs."""
@@ -71,14 +75,13 @@ def run_thread(client: fairlock.Client, own_key: str, stop: threading.Event, his
     while not stop.is_set():
         key, wait = random_request()
         key = key or own_key
-        attempt = Attempt(1_000_001, key, wait)
+        attempt = Attempt(BLOCKING_CLIENT, key, wait)
 
         try:
-            lock = (
-                client.try_acquire(key, lease=LEASE)
-                if wait is None
-                else client.acquire(key, lease=LEASE, wait=wait)
-            )
+            if wait is None:
+                lock = client.try_acquire(key, lease=LEASE)
+            else:
+                lock = client.acquire(key, lease=LEASE, wait=wait)
             attempt.completed(lock)
         except fairlock.Error as error:
             attempt.failed(error)
@@ -102,7 +105,7 @@ async def run_task(
     while not stop.is_set():
         key, wait = random_request()
         key = key or own_key
-        attempt = Attempt(1_000_002, key, wait)
+        attempt = Attempt(ASYNC_CLIENT, key, wait)
 
         try:
             if wait is None:
@@ -137,7 +140,8 @@ async def run_tasks(
 
 
 def main() -> None:
-    servers, retry_for = sys.argv[1].split(","), float(sys.argv[2])
+    servers = sys.argv[1].split(",")
+    retry_for = float(sys.argv[2])
     stop = threading.Event()
     history: list = []
 

@@ -795,6 +795,14 @@ mod tests {
         }
     }
 
+    /// Returns `attempt` as a call of client 2.
+    fn by_other_client(attempt: Attempt) -> Attempt {
+        Attempt {
+            client: 2,
+            ..attempt
+        }
+    }
+
     fn violated_rules(history: &[Attempt], windows: &[FaultWindow]) -> Vec<String> {
         let report = check(history, windows);
         let rule = |text: &String| text.split(':').next().unwrap_or_default().to_owned();
@@ -811,7 +819,10 @@ mod tests {
 
         let report = check(&history, &[]);
         assert_eq!(report.violations, Vec::<String>::new());
-        assert_eq!((report.calls, report.grants, report.longest_gap), (3, 3, 6));
+        assert_eq!(report.calls, 3);
+        assert_eq!(report.grants, 3);
+        // The grants returned at 1, 3 and 9.
+        assert_eq!(report.longest_gap, 6);
     }
 
     #[test]
@@ -834,11 +845,10 @@ mod tests {
             ),
             (
                 "token regression",
-                vec![grant("a", 2, 0, 1, 2), {
-                    let mut later = grant("a", 1, 3, 4, 5);
-                    later.client = 2;
-                    later
-                }],
+                vec![
+                    grant("a", 2, 0, 1, 2),
+                    by_other_client(grant("a", 1, 3, 4, 5)),
+                ],
             ),
             (
                 "FIFO violation",
@@ -908,11 +918,11 @@ mod tests {
         let far = FaultWindow::crash(0, START + 2 * SECOND);
         assert_eq!(violated_rules(&two, &[far]), ["overlapping holders"]);
 
-        let regression = [grant("a", 2, 0, 1, 2), {
-            let mut later = grant("a", 1, 3, 4, 5);
-            later.client = 2;
-            later
-        }];
+        // Only a split brain excuses a token regression.
+        let regression = [
+            grant("a", 2, 0, 1, 2),
+            by_other_client(grant("a", 1, 3, 4, 5)),
+        ];
         assert_eq!(
             violated_rules(&regression, &[FaultWindow::crash(0, START)]),
             ["token regression"]

@@ -15,8 +15,8 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Long enough for a peer to notice that a node has stopped.
 const DOWNTIME: Duration = Duration::from_millis(600);
-/// The exit code of `fairlock acquire` for a lock that is held.
 
+/// The exit code of `fairlock acquire` for a lock that is held.
 const NOT_ACQUIRED: i32 = 75;
 
 /// A configuration of the nodes.

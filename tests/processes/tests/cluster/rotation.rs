@@ -17,15 +17,15 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
 const LEASE: Duration = Duration::from_secs(8);
-/// The two generations of credentials.
 
+/// The two generations of credentials.
 const OLD: usize = 0;
 const NEW: usize = 1;
 
 /// The generations of credentials that a host accepts at each step. It presents the first.
 const STEPS: [&[usize]; 4] = [&[OLD], &[OLD, NEW], &[NEW, OLD], &[NEW]];
-/// The options of a node, and the names of their files.
 
+/// The options of a node, and the names of their files.
 const NODE_FILES: [(&str, &str); 8] = [
     ("secret-file", "shared"),
     ("cluster-secret-file", "peers"),
