@@ -573,6 +573,10 @@ fn advanced_term_survives_kill() {
     for round in 0..5 {
         let mut node = Node::with_data_dir(dir.path());
 
+        // No client has reported a token yet, so only the disk can supply the advanced term.
+        let first = node.connect().acquire(&format!("A first{round} 30 5"));
+        assert!(first > last, "{first} after {last}");
+
         // A token from 1,000 terms ahead makes the node advance its term.
         let mut client = node.connect();
         let seen = last.max(TERM) + 1000 * TERM;
