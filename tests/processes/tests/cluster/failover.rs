@@ -3,7 +3,7 @@
 use crate::Mode;
 use fairlock::__internal::Block;
 use fairlock_processes::history::{FaultWindow, check, now};
-use fairlock_test_support::{RawClient, TIMEOUT, field, token};
+use fairlock_test_support::{Cluster, RawClient, TIMEOUT, field, token};
 use std::time::{Duration, Instant};
 
 const LEASE: Duration = Duration::from_secs(20);
@@ -110,6 +110,21 @@ fn short_pause_causes_no_failover(mode: Mode) {
     assert_eq!(field(&cluster.status(1), "role"), "standby");
     assert_eq!(field(&cluster.status(0), "term"), term);
     check(&load.finish(), &[]).assert_valid(400);
+}
+
+#[test]
+fn idle_single_node_reports_no_pause() {
+    let cluster = Cluster::start_with(1, &["--failure-timeout", "0.2"]);
+    let mut client = RawClient::connect(cluster.address(0));
+
+    // Each idle period exceeds the failure timeout.
+    for _ in 0..3 {
+        assert!(client.request("S").starts_with("S "));
+        std::thread::sleep(Duration::from_millis(300));
+    }
+
+    let log = cluster.log(0);
+    assert!(!log.contains("process was paused"), "{log}");
 }
 
 fn recovers_from_full_outage(mode: Mode) {

@@ -163,18 +163,3 @@ fn malformed_peer_traffic_is_harmless() {
         assert!(!log.contains("panic"), "{log}");
     }
 }
-
-#[test]
-fn idle_single_node_reports_no_pause() {
-    let cluster = Cluster::start_with(1, &["--failure-timeout", "0.2"]);
-    let mut client = RawClient::connect(cluster.address(0));
-
-    // Each idle period exceeds the failure timeout.
-    for _ in 0..3 {
-        assert!(client.request("S").starts_with("S "));
-        std::thread::sleep(Duration::from_millis(300));
-    }
-
-    let log = cluster.log(0);
-    assert!(!log.contains("process was paused"), "{log}");
-}
