@@ -162,12 +162,22 @@ func historiesByKey(calls []call) map[string][]porcupine.Operation {
 	return histories
 }
 
-// checkCoverage rejects a history that is linearizable only because some method always failed.
+// checkCoverage rejects a history in which some method never succeeded. Errors and refusals are
+// nearly always linearizable, so they prove little.
 func checkCoverage(calls []call) error {
-	for _, m := range []method{acquire, try, inspect, renew, attach, release} {
-		completed := func(c call) bool { return c.Method == m && c.Result.Kind != failed }
-		if !slices.ContainsFunc(calls, completed) {
-			return fmt.Errorf("inconclusive: no call of %s has completed", m)
+	successes := map[method]kind{
+		acquire: granted,
+		try:     granted,
+		inspect: heldBy,
+		renew:   heldBy,
+		attach:  granted,
+		release: gone,
+	}
+
+	for m, success := range successes {
+		succeeded := func(c call) bool { return c.Method == m && c.Result.Kind == success }
+		if !slices.ContainsFunc(calls, succeeded) {
+			return fmt.Errorf("inconclusive: no call of %s has succeeded", m)
 		}
 	}
 	return nil

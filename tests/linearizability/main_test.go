@@ -129,10 +129,12 @@ func TestOrdersOnlyCallsThatDoNotOverlap(t *testing.T) {
 	}
 }
 
-func TestHistoryOfFailuresIsInconclusive(t *testing.T) {
-	history := valid()
-	history[3].Result = result{Kind: failed} // The only attach.
-	if checkCoverage(history) == nil {
-		t.Error("the history was accepted")
+func TestHistoryWithoutSuccessIsInconclusive(t *testing.T) {
+	for _, outcome := range []kind{failed, gone} {
+		history := valid()
+		history[3].Result = result{Kind: outcome} // The only attach.
+		if checkCoverage(history) == nil {
+			t.Errorf("a history whose only attach is %q was accepted", outcome)
+		}
 	}
 }
