@@ -26,6 +26,7 @@ EVERYTHING = {
 
 
 def template(values, *options, release="fairlock"):
+    """Run `helm template`, which may fail."""
     command = [
         require("helm"),
         "template",
@@ -51,6 +52,7 @@ def render(values, *options, **keywords):
 
 
 def selects(selector, resource):
+    """Return whether a label selector matches a resource."""
     return selector.items() <= resource["metadata"]["labels"].items()
 
 

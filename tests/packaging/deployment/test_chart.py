@@ -11,6 +11,7 @@ from conftest import BINARY, ROOT, require, succeed
 
 RAFT = {"mode": "raft"}
 RECOVER = RAFT | {"recover": {"pod": "fairlock-1"}}
+# Sets the values that EVERYTHING leaves at their defaults.
 CUSTOM = {
     "image": {"digest": "sha256:" + "0" * 64},
     "imagePullSecrets": [{"name": "registry"}],
@@ -48,6 +49,7 @@ def test_chart_is_valid(tmp_path):
         (tmp_path / "values.yaml").write_text(yaml.safe_dump(values))
         succeed(require("helm"), "lint", "--strict", CHART, "--values", tmp_path / "values.yaml")
         built_in += [item for item in render(values).values() if "coreos" not in item["apiVersion"]]
+
     (tmp_path / "all.yaml").write_text("---\n".join(map(yaml.safe_dump, built_in)))
     report = succeed("kubernetes-validate", "--strict", tmp_path / "all.yaml")
     assert report.count("passed") == len(built_in), report
@@ -65,6 +67,7 @@ def test_versions_match_binary():
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
     _, version = succeed(BINARY, "--version").split()
     assert chart["version"] == chart["appVersion"] == version
+
     repository = yaml.safe_load((CHART / "values.yaml").read_text())["image"]["repository"]
     assert container_of(render({}))["image"] == f"{repository}:{version}"
 
@@ -83,9 +86,11 @@ def test_documented_yaml_is_valid(tmp_path):
     )
     (client,) = [block for block in blocks if block.startswith("apiVersion:")]
     blocks.remove(client)
+
     assert blocks
     for block in blocks:
         render(yaml.safe_load(block))
+
     (tmp_path / "client.yaml").write_text(client)
     assert "passed" in succeed("kubernetes-validate", "--strict", tmp_path / "client.yaml")
     assert render({})["ConfigMap", "fairlock"]["data"]["servers"] in client
@@ -96,6 +101,7 @@ def test_common_labels_and_service_account():
     pods = [pod_of(resources), resources["Job", "fairlock-1-preview"]["spec"]["template"]]
     assert all(selects({"team": "c"}, item) for item in [*resources.values(), *pods])
     assert [pod["spec"]["serviceAccountName"] for pod in pods] == ["locks", "locks"]
+
     # Kubernetes refuses an upgrade that changes these.
     spec = resources["StatefulSet", "fairlock"]["spec"]
     assert "team" not in str([spec["selector"], spec["volumeClaimTemplates"]])
@@ -112,11 +118,13 @@ def test_selectors_match_only_the_servers_of_their_release():
     pod = pod_of(resources)
     other = render({}, release="other")["StatefulSet", "other-fairlock"]["spec"]["template"]
     job = resources["Job", "fairlock-1-preview"]["spec"]["template"]
+
     policy = resources["NetworkPolicy", "fairlock"]["spec"]
     (clients,) = policy["ingress"]
     (apart,) = pod_of(render({}))["spec"]["affinity"]["podAntiAffinity"][
         "requiredDuringSchedulingIgnoredDuringExecution"
     ]
+
     for selector in [
         resources["StatefulSet", "fairlock"]["spec"]["selector"]["matchLabels"],
         resources["PodDisruptionBudget", "fairlock"]["spec"]["selector"]["matchLabels"],
@@ -132,14 +140,20 @@ def test_selectors_match_only_the_servers_of_their_release():
 def test_defaults():
     resources = render({})
     ports = {port["name"]: port["containerPort"] for port in container_of(resources)["ports"]}
+
+    # Each Service exposes a port of the container under the same number.
     for (kind, _), item in resources.items():
         for port in item["spec"]["ports"] if kind == "Service" else []:
             assert ports[port["targetPort"]] == port["port"]
+
+    # Only the admin port is closed to other pods.
     rules = resources["NetworkPolicy", "fairlock"]["spec"]["ingress"]
     restricted = {port["port"]: "from" in rule for rule in rules for port in rule["ports"]}
     assert restricted == {ports["fairlock"]: False, ports["admin"]: True}
+
     assert resources["PodDisruptionBudget", "fairlock"]["spec"]["maxUnavailable"] == 1
     assert "cpu" not in container_of(resources)["resources"]["limits"]
+
     # The grace period must cover a handoff.
     _, shown = succeed(BINARY, "serve", "--help").split("--drain-timeout", 1)
     drain = float(re.search(r"\[default:\s+([\d.]+)\]", shown)[1])
@@ -149,6 +163,7 @@ def test_defaults():
 @pytest.mark.parametrize(
     ("values", "argument"),
     [
+        # The memory budget defaults to a quarter of the container's limit.
         ({"resources": {"limits": {"memory": "1.5Gi"}}}, f"--max-memory={384 << 20}"),
         ({"resources": {"limits": {"memory": "2G"}}}, "--max-memory=500000000"),
         ({"settings": {"max_memory": "300MiB"}}, f"--max-memory={300 << 20}"),
@@ -181,6 +196,7 @@ def test_alert_overrides():
         return {rule["alert"]: rule for group in spec["groups"] for rule in group["rules"]}
 
     rules = by_name(render(values)["PrometheusRule", "fairlock"]["spec"])
+
     source = by_name(yaml.safe_load((CHART / "files/prometheus-rules.yaml").read_text()))
     del source["FairlockLongQueue"]
     source["FairlockNodeDown"] |= overrides["FairlockNodeDown"]
@@ -268,11 +284,13 @@ IMAGE = {"image": {"tag": "next"}}
     ],
 )
 def test_upgrade_checks(before, ready, after, message):
+    """`ready` lists the ordinals of the ready pods. Without a message, the upgrade is allowed."""
     live = render(before) | {("Secret", "fairlock"): {"data": {"admin_secret": "YQ=="}}}
     for ordinal in range(live["StatefulSet", "fairlock"]["spec"]["replicas"]):
         live["Pod", f"fairlock-{ordinal}"] = {
             "status": {"conditions": [{"type": "Ready", "status": str(ordinal in ready)}]}
         }
+
     with api_server(live) as options:
         done = template(after, *options)
     assert (done.returncode != 0 and message in done.stderr) if message else done.returncode == 0, (

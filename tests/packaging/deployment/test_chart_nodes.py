@@ -38,6 +38,7 @@ def replace_volume(cluster, pod):
 
 def add_member(cluster, pod, through="fairlock-0"):
     assert cluster.probe(pod, "liveness") and not cluster.probe(pod, "readiness")
+
     cluster.exec("member", "add", cluster.address(pod), pod=through)
     cluster.wait_until_ready(pod)
 
@@ -51,6 +52,7 @@ def test_credentials_reach_running_pods(cluster, mode):
     }
     del cluster.secrets["fairlock-tls"]["ca.crt"]
     install(cluster, EVERYTHING | {"mode": mode, "tls": tls})
+
     assert (cluster.volume("fairlock-0") / "raft").is_dir() == (mode == "raft")
     assert cluster.exec_as("app:one", "acquire", "app:1") == 0
     assert cluster.exec_as("app:one", "acquire", "other") == 77
@@ -58,15 +60,18 @@ def test_credentials_reach_running_pods(cluster, mode):
     metrics = f"http://{cluster.address('fairlock-0', 'admin')}/metrics"
     assert status_of(metrics) == 401
 
+    # Changed Secrets take effect without a restart.
     users = cluster.secrets["fairlock-users"]
     users["users.toml"] = users["users.toml"].replace('"one"', '"two"')
     cluster.secrets["fairlock"] |= {"secret": "s1\n\ns2\n", "admin_secret": "a1\n\na2\n"}
     cluster.update_secrets()
+
     wait_for(
         lambda: cluster.exec_as("app:two", "run", "app:2", "--", "true") == 0, "the new password"
     )
     wait_for(lambda: cluster.exec_as("s2", "locks") == 0, "the new shared secret")
     wait_for(lambda: status_of(metrics, "a2") == 200, "the new admin secret")
+
     for pod in cluster.pods.values():
         # The server names a variable only to warn that it is misspelled or overrides a setting.
         assert not [line for line in pod.log if "FAIRLOCK_" in line or "all local users" in line]
@@ -78,6 +83,7 @@ def test_cold_start(cluster, mode):
     assert_held = install(cluster, values)
     for name in reversed(list(cluster.pods)):
         cluster.stop(name)
+
     # A pod that waits for its peers receives no clients, and is not restarted.
     cluster.start("fairlock-2")
     assert [cluster.probe("fairlock-2", kind) for kind in ["startup", "liveness", "readiness"]] == [
@@ -85,6 +91,7 @@ def test_cold_start(cluster, mode):
         True,
         False,
     ]
+
     cluster.apply(values)
     cluster.wait_until_ready()
     assert_held()
@@ -92,13 +99,20 @@ def test_cold_start(cluster, mode):
 
 def test_priority_mode_procedures(cluster):
     assert_held = install(cluster, EVERYTHING)
+
+    # Scale up. Only the new list of peers restarts the three pods.
     assert len(cluster.apply(EVERYTHING | {"peerCount": 4})) == 3
     assert cluster.apply(EVERYTHING | {"replicas": 4}) == []
     cluster.wait_until_ready()
+
+    # Replace a lost volume.
     replace_volume(cluster, "fairlock-0")
     cluster.wait_until_ready()
+
+    # Scale down, in the opposite order.
     assert cluster.apply(EVERYTHING | {"peerCount": 4}) == []
     assert len(cluster.apply(EVERYTHING)) == 3
+
     cluster.exec("handoff", cluster.address("fairlock-1"))
     assert_held()
 
@@ -112,12 +126,20 @@ def test_one_replica(cluster):
 def test_raft_mode_procedures(cluster):
     values = EVERYTHING | {"mode": "raft"}
     assert_held = install(cluster, values)
+
+    # Scale up, without a restart.
     assert cluster.apply(values | {"replicas": 4}) == []
     add_member(cluster, "fairlock-3")
+
+    # Replace a lost volume.
     replace_volume(cluster, "fairlock-1")
     add_member(cluster, "fairlock-1")
+
+    # Scale down, without a restart.
     cluster.exec("member", "remove", cluster.address("fairlock-3"))
     assert cluster.apply(values) == []
+
+    # A new setting restarts all three pods.
     assert len(cluster.apply(values | {"settings": {"max_lease": "2h"}})) == 3
     cluster.exec("handoff", cluster.address("fairlock-1"))
     assert_held()
@@ -133,6 +155,8 @@ def test_recover(cluster, mode, survivor):
         assert cluster.apply(EVERYTHING | {"replicas": 1, "peerCount": 3}) == []
     else:
         wait_for(lambda: held(cluster, survivor) == 1, "replication")
+
+    # Run the recovery job on the survivor's volume, first as a preview.
     values = EVERYTHING | {"mode": "raft"}
     for step, confirm in [("preview", False), ("recover", True)]:
         cluster.apply(values | {"recover": {"pod": survivor, "confirm": confirm}})
@@ -140,6 +164,8 @@ def test_recover(cluster, mode, survivor):
         job = cluster.resources["Job", f"{survivor}-{step}"]
         arguments, env = cluster.container(survivor, job["spec"]["template"]["spec"])
         assert ("Recovered" in succeed(BINARY, *arguments, env=env)) == confirm
+
+    # The other pods join with empty volumes.
     for pod in others:
         shutil.rmtree(cluster.volume(pod))
     cluster.apply(values)
@@ -150,6 +176,7 @@ def test_recover(cluster, mode, survivor):
 
 
 def held(cluster, pod):
+    """Return the number of locks in a pod's table."""
     nodes = json.loads(cluster.exec("status", "--json"))["nodes"]
     return next(node["held"] for node in nodes if node["server"] == cluster.address(pod))
 
@@ -169,6 +196,7 @@ class Prometheus:
             for port in service["spec"]["ports"]
             if port["name"] == endpoint["port"]
         ]
+
         names = {"sourceLabels": "source_labels", "targetLabel": "target_label"}
         credentials = endpoint["authorization"]["credentials"]
         scrape = {
@@ -206,6 +234,7 @@ class Prometheus:
                 {"global": intervals, "rule_files": [str(rules)], "scrape_configs": [scrape]}
             )
         )
+
         self.address = f"{loopback()}:9090"
         options = {
             "config.file": config,
@@ -244,12 +273,14 @@ class Prometheus:
         are the labels that a legend or an annotation takes from the result.
         """
         self.query(query)
+
         selector, grouping = r"(\w+)\{([^}]*)\}", r"\b(by|on) \(([^)]*)\)"
         # Any other word that is not a function is a metric without a selector for the job.
         rest = re.sub(
             rf"{selector}|{grouping}|\[\w+\]|\w+\(|\b(sum|max|and|or|unless)\b", " ", query
         )
         missing = set(re.findall(r"[a-z_]\w*", rest))
+
         labels = set()
         for metric, matchers in re.findall(selector, query):
             series = self.query(metric) if f'job="{job}"' in matchers else []
@@ -262,8 +293,10 @@ class Prometheus:
                 missing |= {
                     f"{metric}:{label}={value}" for value in values.split("|") if value not in found
                 }
+
         if missing:
             return missing
+
         for word, names in re.findall(grouping, query):
             names = set(names.split(", "))
             missing |= names - labels
@@ -299,6 +332,7 @@ def test_monitoring(cluster, mode):
     prometheus = Prometheus(cluster)
     # A rate needs two samples.
     wait_for(lambda: len(prometheus.query("rate(fairlock_grants_total[1m])")) == 3, "two scrapes")
+
     assert {one["instance"] for one in prometheus.query("up == 1")} == set(cluster.pods)
 
     dashboard = json.loads(
@@ -346,6 +380,7 @@ def test_monitoring(cluster, mode):
         }
 
     wait_for(lambda: not active(), "a healthy cluster without alerts")
+
     cluster.stop("fairlock-2")
     wait_for(
         lambda: active() >= {"FairlockNodeDown", "FairlockPeerDown"}, "alerts for a stopped pod"

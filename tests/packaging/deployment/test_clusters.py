@@ -62,9 +62,11 @@ def test_compose_is_valid():
     succeed("check-jsonschema", "--builtin-schema", "vendor.compose-spec", COMPOSE, COMPOSE_RAFT)
     compose = yaml.safe_load(COMPOSE.read_text())
     instructions, _ = dockerfile()
+
     [build] = [service["build"] for service in compose["services"].values() if "build" in service]
     assert (COMPOSE.parent / build["context"] / build["dockerfile"]).is_file()
     assert len({service["image"] for service in compose["services"].values()}) == 1
+
     for service in compose["services"].values():
         for volume in service["volumes"]:
             name, path = volume.split(":")
@@ -75,6 +77,7 @@ def test_compose_is_valid():
             assert service["environment"][variable] == f"/run/secrets/{name}"
             assert name in compose["secrets"]
         assert len(service["secrets"]) == 2, "client and cluster secrets are separate"
+
     volumes = [volume for service in compose["services"].values() for volume in service["volumes"]]
     assert len(set(volumes)) == len(volumes), "two nodes share a volume"
 
@@ -87,16 +90,19 @@ def test_compose_forms_cluster(tmp_path, start, raft):
         assert service["hostname"] == name
         address = loopback()
         hosts[name] = address
+
         published = service["ports"][0]
         host, _, container = published.rpartition(":")
         # Nodes must advertise the published port.
         assert service["environment"]["FAIRLOCK_ADVERTISE"] == host and container == "7420"
         hosts[host] = f"{address}:{container}"
+
         environments[name] = service["environment"]
         if raft:
             environments[name] |= yaml.safe_load(COMPOSE_RAFT.read_text())["services"][name][
                 "environment"
             ]
+
     known = start_cluster(
         tmp_path,
         start,
@@ -105,6 +111,7 @@ def test_compose_forms_cluster(tmp_path, start, raft):
         ["/run/secrets/fairlock_secret", "/run/secrets/fairlock_cluster_secret"],
     )
     assert (tmp_path / "node-1/raft").is_dir() == raft
+
     for name, service in compose["services"].items():
         kind, *health = service["healthcheck"]["test"]
         assert kind == "CMD" and health[0] == "/usr/bin/fairlock"
@@ -124,6 +131,7 @@ def test_not_ready_during_discovery(tmp_path, start):
         "FAIRLOCK_DATA_DIR": str(tmp_path),
         "FAIRLOCK_DISCOVERY_TIMEOUT": "5",
     }
+
     # An unresponsive peer keeps the node in discovery.
     with socket.create_server((one, 7420)):
         node = start(["serve"], env).wait_until_listening()

@@ -38,6 +38,7 @@ def test_pinned_base_and_non_root_user():
         for name, value in arguments.items():
             base = base.replace("${" + name + "}", value)
         assert base == "scratch" or re.search(r":\d+\.\d+\.\d+-[a-z-]+$", base), base
+
     instructions, _ = dockerfile()
     user = [rest for word, rest in instructions if word == "USER"][-1]
     assert re.fullmatch(r"[1-9]\d*:[1-9]\d*", user), user
@@ -81,6 +82,7 @@ def test_build_context(tmp_path):
         "ca.key",
     ]:
         assert not in_context(excluded, rules), excluded
+
     files = succeed(
         "git", "-C", ROOT, "ls-files", "--cached", "--others", "--exclude-standard"
     ).splitlines()
@@ -88,6 +90,7 @@ def test_build_context(tmp_path):
         if in_context(file, rules) and (ROOT / file).is_file():
             (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(ROOT / file, tmp_path / file)
+
     # The context must contain the workspace, its lock file and all included files.
     succeed("cargo", "tree", "--locked", "--offline", "--package", "fairlock-server", cwd=tmp_path)
     assert (tmp_path / "packaging/image-root.sh").stat().st_mode & 0o111
@@ -133,6 +136,8 @@ def test_failed_journal_fails_status_but_no_healthcheck(tmp_path, start, journal
     node = start(["serve", *options], {}).wait_until_listening()
     env = {"FAIRLOCK_SERVERS": address}
     succeed(BINARY, "acquire", "before", env=env)
+
+    # Limit the server's files to 10 bytes, so that its next write to the journal fails.
     resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (10, 10))
     run(BINARY, "acquire", "--no-wait", "after", env=env)
 
@@ -156,14 +161,17 @@ def test_image_serves_and_passes_healthcheck(image, start):
     node = start([], env, program=inside(image, *command)).wait_until_listening()
     succeed(*inside(image, *health), env=client_env)
     succeed(*inside(image, "/usr/bin/fairlock", "acquire", "k"), env=client_env)
+
     # Data goes to the volume and is owned by the image's user.
     volume = next(rest for word, rest in instructions if word == "VOLUME").strip('[]"')
     assert env["STATE_DIRECTORY"] == volume
-    assert (image / volume.strip("/") / "term").stat().st_uid == 10001
+    assert (image / volume.strip("/") / "term").stat().st_uid == 10001  # The Dockerfile's USER.
+
     # Host name resolution works with only the image's libraries.
     (image / "etc/hosts").write_text(f"{host} here.example\n")
     named = client_env | {"FAIRLOCK_SERVERS": "here.example:7420"}
     succeed(*inside(image, *health), env=named)
+
     assert node.stop() == 0
 
 
@@ -174,8 +182,10 @@ def container_example(language):
 
 def documented_docker_run():
     """Return the guide's command as a Compose service, and the variables that it passes."""
+    # A fake `docker` prints its arguments and its environment.
     script = 'docker() { echo "$@"; env -0; }\n' + container_example("sh")
     arguments, exported = succeed("bash", "-ec", script).split("\n", 1)
+
     parser = argparse.ArgumentParser()
     parser.add_argument("-d", action="store_true")
     parser.add_argument("--name")
@@ -184,6 +194,7 @@ def documented_docker_run():
     parser.add_argument("image")
     service = vars(parser.parse_args(arguments.removeprefix("run ").split()))
     del service["d"], service["name"]
+
     variables = dict(pair.split("=", 1) for pair in exported.split("\0") if pair)
     return service, {name: variables[name] for name in service["environment"]}
 
@@ -192,6 +203,7 @@ def test_documented_compose_service_matches_docker_run(tmp_path):
     file = tmp_path / "compose.yaml"
     file.write_text(container_example("yaml"))
     succeed("check-jsonschema", "--builtin-schema", "vendor.compose-spec", file)
+
     compose = yaml.safe_load(file.read_text())
     service, _ = documented_docker_run()
     assert compose["services"] == {"fairlock": service}
@@ -204,6 +216,7 @@ def test_documented_container_keeps_locks_across_a_restart(image, start):
     port = env["FAIRLOCK_LISTEN"].removeprefix("0.0.0.0:")
     assert service["ports"] == [f"127.0.0.1:7420:{port}"], "the clients' default address"
     assert service["volumes"] == [f"fairlock:{env['STATE_DIRECTORY']}"]
+
     address = f"{loopback()}:{port}"
     client_env = variables | {"FAIRLOCK_SERVERS": address}
     env |= client_env | {"FAIRLOCK_LISTEN": address}
@@ -213,6 +226,7 @@ def test_documented_container_keeps_locks_across_a_restart(image, start):
     succeed(*inside(image, *health_check()), env=env)
     assert "auth" in run(BINARY, "acquire", "--servers", address, "k").stderr
     token = succeed(BINARY, "acquire", "--lease", "1h", "k", env=client_env).strip()
+
     assert node.stop() == 0
     start([], env, program=inside(image, *command)).wait_until_listening()
     succeed(BINARY, "release", "k", token, env=client_env)
@@ -224,6 +238,7 @@ def test_image_requires_authentication(image):
     done = subprocess.run(
         inside(image, *command), env=clean_env(env), capture_output=True, text=True, timeout=30
     )
+
     assert done.returncode == 64
     assert "secret_file" in done.stderr and "insecure" in done.stderr
 
@@ -231,6 +246,7 @@ def test_image_requires_authentication(image):
 def test_image_is_minimal(image):
     names = {path.name for path in image.rglob("*") if path.is_file()}
     assert not names & {"sh", "bash", "dash", "busybox", "ls", "apt"}
+
     libraries = sum(
         path.stat().st_size
         for path in image.rglob("*")

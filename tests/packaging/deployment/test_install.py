@@ -29,6 +29,7 @@ def installed(tmp_path_factory):
 def test_installed_files(installed):
     program = installed / "usr/bin/fairlock"
     assert succeed(program, "--version") == succeed(BINARY, "--version")
+
     for path in [
         "usr/share/man/man1/fairlock.1",
         "usr/share/bash-completion/completions/fairlock",
@@ -44,6 +45,7 @@ def test_installed_files(installed):
     ]:
         mode = (installed / path).stat().st_mode & 0o777
         assert mode == 0o644, f"{path}: {mode:o}"
+
     unit = (installed / "usr/lib/systemd/system/fairlock.service").read_text()
     assert "ExecStart=/usr/bin/fairlock serve" in unit and "/usr/local" not in unit
 
@@ -69,12 +71,14 @@ def test_man_pages_cover_all_options(installed):
     directory = installed / "usr/share/man/man1"
     expected = {"fairlock.1", *(f"fairlock-{name}.1" for name in commands())}
     assert {path.name for path in directory.iterdir()} == expected
+
     for name in commands():
         page = (directory / f"fairlock-{name}.1").read_text().replace("\\-", "-")
         options = set(re.findall(r"^ +(?:-\w, )?(--[\w-]+)", succeed(BINARY, name, "--help"), re.M))
         assert options, name
         missing = {option for option in options if option not in page}
         assert not missing, f"{name}: {missing}"
+
     text = succeed(
         require("man"),
         "--local-file",
@@ -93,6 +97,7 @@ def test_man_pages_lint(installed):
         "warning",
         *sorted((installed / "usr/share/man/man1").iterdir()),
     )
+
     # The pages have no date, to keep builds reproducible.
     wrong = [
         line
@@ -166,6 +171,7 @@ def test_user_install_skips_system_files(tmp_path):
     (tools / "id").write_text("#!/bin/sh\necho 1000\n")
     (tools / "id").chmod(0o755)
     path = f"{tools}:{os.environ['PATH']}"
+
     for prefix, env in [
         (tmp_path / "home/.local", {"HOME": str(tmp_path / "home")}),
         (tmp_path / "opt", {"HOME": "/nonexistent", "PATH": path}),
@@ -191,9 +197,11 @@ def test_macos(tmp_path):
     ]:
         (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
         (tmp_path / name).chmod(0o755)
+
     root, path = tmp_path / "root", f"{tmp_path}:{os.environ['PATH']}"
     env = {"DESTDIR": str(root), "BINARY": str(BINARY), "PATH": path}
     succeed(PACKAGING / "install.sh", "/usr/local", env=env)
+
     assert (root / "usr/local/share/doc/fairlock/docs/semantics.md").exists()
     assert not (root / "usr/local/lib").exists() and not (root / "etc").exists()
 

@@ -20,6 +20,7 @@ def test_nothing_that_macos_loads_is_stripped(profile, package, target, monkeypa
     options = [f"--profile={profile}", package, f"--target={target}"]
     done = run("cargo", "build", "-Zunstable-options", "--unit-graph", *options, cwd=ROOT)
     assert done.returncode == 0, done.stderr
+
     units = json.loads(done.stdout)["units"]
     loaded = [unit for unit in units if {"proc-macro", "cdylib"} & set(unit["target"]["kind"])]
     assert {str(unit["profile"]["strip"]) for unit in loaded} == {"{'resolved': 'None'}"}

@@ -10,10 +10,12 @@ PASSES = 'echo "1 passed, 0 failed"'
 
 
 def run_stubs(directory, monkeypatch, suites, **stubs):
+    """Run a copy of tests/run, in which each keyword argument is the shell code of a suite."""
     script = (ROOT / "tests/run").read_text()
     functions = "".join(f"suite_{name}() {{ {body}; }}\n" for name, body in stubs.items())
     script = script.replace('cd "$(dirname "$0")/.."', f"cd {ROOT}")
     (directory / "run").write_text(script.replace("\nannounce\n", f"\n{functions}"))
+
     monkeypatch.setenv("CARGO_TARGET_DIR", str(directory))
     monkeypatch.setenv("BUILD", "no")
     return run("bash", directory / "run", *suites.split())
@@ -41,6 +43,7 @@ def test_failure_is_reported(tmp_path, monkeypatch, body):
     assert result.returncode == 1 and "broken: go\n" in result.stdout
 
 
+# The output of each test runner after a failure, with a placeholder for its message.
 REPORTS = {
     "nextest": "  Summary [1s] 2 tests run: 1 passed, 1 failed\n{}\nerror: test run failed",
     "cargo": "failures:\n{}\ntest result: FAILED. 1 passed; 1 failed",
@@ -57,6 +60,7 @@ def test_run_ends_with_the_failures(tmp_path, monkeypatch, runner):
     noise = "yes noise | head -n 200"
     body = f"{noise}; echo '{REPORTS[runner].format('the message')}'; {noise}"
     result = run_stubs(tmp_path, monkeypatch, "go style", go=body, style=PASSES)
+
     _, report = result.stdout.split("failures of go\n")
     for text in "the message", "/go.log", "tests/run go", "test.sh -run NAME":
         assert text in report
@@ -93,7 +97,10 @@ def test_macos_runs_the_portable_tests(tmp_path, monkeypatch, cargo, smoke, code
         (tmp_path / name).write_text(f"#!/bin/sh\n{body}\n")
         (tmp_path / name).chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+
     result = run_stubs(tmp_path, monkeypatch, "")
     assert result.returncode == code, result.stderr
     assert "not run: " in result.stdout and result.stdout.endswith(f"\n{total}\n")
+
+    # A suite that needs Linux is refused.
     assert run_stubs(tmp_path, monkeypatch, "go").returncode == 69

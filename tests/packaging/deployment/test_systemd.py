@@ -19,6 +19,7 @@ def settings(path):
 
 
 def value(name, path=UNIT):
+    """Return the last value that a unit assigns to a setting."""
     return [text for known, text in settings(path) if known == name][-1]
 
 
@@ -43,6 +44,7 @@ def test_unit_verifies(installed):
         env={"SYSTEMD_UNIT_PATH": f"{installed.parent}:"},
     )
     assert (done.returncode, done.stdout + done.stderr) == (0, "")
+
     broken = installed.parent / "broken.service"
     broken.write_text(installed.read_text().replace("RestartSec=3", "RestartSec=soon"))
     assert run("systemd-analyze", "verify", "--man=no", broken).stderr, (
@@ -71,11 +73,13 @@ def start_like_unit(tmp_path, start, program):
     (tmp_path / "etc/secret").write_text("open sesame\n")
     sample = PACKAGING.parent / "fairlock.sample.toml"
     (tmp_path / "etc/fairlock.toml").write_text(sample.read_text())
+
     substitutions = {
         "%S": str(tmp_path),
         "%d": str(tmp_path / "etc"),
         "/etc/fairlock/": f"{tmp_path}/etc/",
     }
+
     # As systemd does for a unit with a StateDirectory.
     env = {"STATE_DIRECTORY": f"{tmp_path}/{value('StateDirectory')}"}
     for path in [UNIT, SECRET]:
@@ -83,11 +87,13 @@ def start_like_unit(tmp_path, start, program):
             if name == "Environment":
                 key, _, text = text.partition("=")
                 env[key] = text
+
     arguments = value("ExecStart").split()[1:]
     for shown, real in substitutions.items():
         env = {key: text.replace(shown, real) for key, text in env.items()}
         arguments = [word.replace(shown, real) for word in arguments]
     env["FAIRLOCK_LISTEN"] = f"{loopback()}:7420"
+
     socket_path = str(tmp_path / "notify")
     notify = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     notify.bind(socket_path)
@@ -101,12 +107,15 @@ def test_start_reload_stop(tmp_path, start):
     assert value("Type") == "notify"
     assert notify.recv(100) == b"READY=1\n"
     node.wait_until_listening()
+
     client = {"FAIRLOCK_SERVERS": env["FAIRLOCK_LISTEN"]}
     assert run(BINARY, "status", env=client).returncode != 0, "the secret is required"
     succeed(BINARY, "status", env=client | {"FAIRLOCK_SECRET_FILE": env["FAIRLOCK_SECRET_FILE"]})
     assert (tmp_path / "fairlock/term").exists(), "data is in the state directory"
+
     node.process.send_signal(getattr(signal, "SIG" + re.search(r"-(\w+)", value("ExecReload"))[1]))
     succeed(BINARY, "status", env=client | {"FAIRLOCK_SECRET_FILE": env["FAIRLOCK_SECRET_FILE"]})
+
     node.process.send_signal(signal.SIGTERM)
     assert notify.recv(100) == b"STOPPING=1\n"
     assert node.process.wait(30) == 0
@@ -156,6 +165,7 @@ def allowed_calls():
 
 
 def expand(group):
+    """Return the system calls of a group such as `@system-service`, or the one named call."""
     if not group.startswith("@"):
         return {group}
     calls = set()
@@ -172,6 +182,8 @@ def test_syscall_filter_allows_server(tmp_path, start):
     program = [require("strace"), "-f", "-qq", "-o", trace, BINARY]
     if run(*program[:-1], "true").returncode != 0:
         skip("ptrace is not permitted")
+
+    # Trace a start, some requests, a reload and a shutdown.
     node, env, notify = start_like_unit(tmp_path, start, program)
     assert notify.recv(100) == b"READY=1\n"
     client = {
@@ -180,14 +192,16 @@ def test_syscall_filter_allows_server(tmp_path, start):
     }
     succeed(BINARY, "run", "k", "--", "true", env=client)
     succeed(BINARY, "bench", "--workload", "pipelined", "--seconds", "0.2", env=client)
+
     pid = int(trace.read_text().split()[0])
     os.kill(pid, signal.SIGHUP)
     succeed(BINARY, "acquire", "k", env=client)
     os.kill(pid, signal.SIGTERM)
     assert node.process.wait(40) == 0
+
     lines = trace.read_text().splitlines()
     called = {found[1] for line in lines if (found := re.match(r"\d+ +(\w+)\(", line))}
     assert len(called) > 20
     assert called - allowed_calls() == set()
-    # MemoryDenyWriteExecute
+    # MemoryDenyWriteExecute forbids memory that is both writable and executable.
     assert not [line for line in lines if "PROT_WRITE|PROT_EXEC" in line]

@@ -18,10 +18,13 @@ def test_placeholders_stop_publication(tmp_path):
         return run(PACKAGING / "check-placeholders", cwd=tmp_path)
 
     assert run(PACKAGING / "check-placeholders", cwd=tmp_path).returncode == 2, "no repository"
+
+    # RELEASING.md may name the placeholder, but no other file.
     succeed("git", "init", tmp_path)
     (tmp_path / "RELEASING.md").write_text(f"Replace {PLACEHOLDER}.\n")
     done = check(f"{PLACEHOLDER}/fairlock")
     assert (done.returncode, done.stdout) == (1, f"go.mod:1:module {PLACEHOLDER}/fairlock\n")
+
     assert check("fairlock.test/fairlock").returncode == 0
 
 
@@ -54,6 +57,7 @@ def test_only_the_approved_job_can_write():
             for step in job["steps"]:
                 if step.get("uses", "").startswith("actions/checkout@"):
                     assert step.get("with", {}).get("persist-credentials") is False, (path, name)
+
     assert writers == [("release.yml", "publish", "release")]
 
 

@@ -37,11 +37,13 @@ def build(directory, *arguments):
 
 
 def only(directory, pattern):
+    """Return the one path that matches a pattern."""
     (path,) = directory.glob(pattern)
     return path
 
 
 def unpack(archive, directory):
+    """Unpack an archive, and return its one top-level directory."""
     shutil.unpack_archive(archive, directory)
     return only(directory, "*")
 

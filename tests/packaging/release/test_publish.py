@@ -59,11 +59,13 @@ def write_checksums(dist):
 
 
 def write_image(archive, architecture):
+    """Write a container image of one layer, in the format of `docker save`."""
     run("tar", "-cf", "layer.tar", "-C", ROOT, "LICENSE-MIT")
     layer = "sha256:" + hashlib.sha256(Path("layer.tar").read_bytes()).hexdigest()
     rootfs = {"type": "layers", "diff_ids": [layer]}
     config = {"architecture": architecture, "os": "linux", "rootfs": rootfs}
     Path("config.json").write_text(json.dumps(config))
+
     manifest = {"Config": "config.json", "RepoTags": ["fairlock:test"], "Layers": ["layer.tar"]}
     Path("manifest.json").write_text(json.dumps([manifest]))
     run("tar", "-czf", archive, "manifest.json", "config.json", "layer.tar")
@@ -75,6 +77,7 @@ def assembled(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(tmp_path_factory.mktemp("assembled"))
         dist = Path(shutil.copytree(CLONE / "dist", "dist")).absolute()
+
         for name in ("", ".exe", "_node.dll"):
             Path(f"fairlock{name}").touch()
         for name in ("so", "dylib"):
@@ -82,10 +85,12 @@ def assembled(tmp_path_factory):
         for platform in PLATFORMS:
             if not (dist / f"fairlock-{platform}-{VERSION}.tgz").exists():
                 run("node", CLONE / "bindings/node/scripts/pack.js", dist, platform, ".")
+
         write_image(dist / f"fairlock-image-{VERSION}-x86_64.tar.gz", "amd64")
         write_image(dist / f"fairlock-image-{VERSION}-aarch64.tar.gz", "arm64")
         run("helm", "package", CLONE / "packaging/helm")
         shutil.move(f"fairlock-{VERSION}.tgz", dist / f"fairlock-chart-{VERSION}.tar.gz")
+
     write_checksums(dist)
     return dist
 
@@ -104,6 +109,7 @@ def home(assembled, empty_directory, tmp_path, monkeypatch):
     for name in list(os.environ):
         if name.upper().startswith(("CARGO_HOME", "NPM_", "PIP_", "TWINE_", "XDG_", "GNUPG")):
             monkeypatch.delenv(name)
+
     variables = {
         "CONTAINERS_STORAGE_CONF": tmp_path / "storage.conf",
         "HOME": tmp_path,
@@ -119,11 +125,13 @@ def home(assembled, empty_directory, tmp_path, monkeypatch):
     }
     for name, value in variables.items():
         monkeypatch.setenv(name, str(value))
+
     Path(".npmrc").write_text(f"registry={NPM}\n{NPM[5:]}/:_authToken=unused\naudit=false\n")
     Path(".gitconfig").write_text("[user]\nname = test\nemail = test@example.org\n")
     Path("storage.conf").write_text(
         f'[storage]\ndriver = "vfs"\ngraphroot = "{tmp_path}/graph"\nrunroot = "{tmp_path}/run"\n'
     )
+
     Path("uploads").touch()
     Path("crates").mkdir()
     Path("bin").mkdir()
@@ -131,6 +139,7 @@ def home(assembled, empty_directory, tmp_path, monkeypatch):
         Path("bin", name).write_text(f"#!/bin/sh{body}")
         Path("bin", name).chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}/bin:{Path(sys.executable).parent}", prepend=":")
+
     run("gpg", "--batch", "--passphrase=", "--quick-generate-key", "test@example.org", "ed25519")
     yield
     run("gpgconf", "--kill", "all")
@@ -150,19 +159,23 @@ def wait_for_port(port):
 def registries(home):
     request = "req -x509 -newkey rsa:2048 -nodes -keyout key.pem -out cert.pem -subj /CN=test"
     run("openssl", *request.split(), "-addext=subjectAltName=IP:127.0.0.1")
+
     http = {"addr": OCI, "tls": {"certificate": "cert.pem", "key": "key.pem"}}
     oci = {"version": "0.1", "storage": {"filesystem": {"rootdirectory": "oci"}}, "http": http}
     Path("oci.yaml").write_text(json.dumps(oci))
+
     packages = {"**": {"access": "$all", "publish": "$all"}}
     npm = {"storage": "npm", "max_body_size": "200mb", "packages": packages}
     Path("npm.yaml").write_text(json.dumps(npm))
     Path("pypi").mkdir()
+
     commands = {
         # Python's registry accepts an identical file again.
         8080: "pypi-server run -i 127.0.0.1 -a . -P . --overwrite --disable-fallback pypi",
         4873: "verdaccio --config npm.yaml --listen 127.0.0.1:4873",
         5000: "docker-registry serve oci.yaml",
     }
+
     with ExitStack() as stack:
         for command in commands.values():
             process = stack.enter_context(subprocess.Popen(command.split()))
@@ -177,6 +190,7 @@ def publish(*steps, code=0):
 
 
 def recorded():
+    """Return the uploads to the registries for Cargo and Maven, in order."""
     return Path("uploads").read_text().split()
 
 
@@ -190,9 +204,11 @@ def npm_time(name):
 
 
 def check_order_of_crates(dist, order):
+    """Check that every crate was uploaded, and after its dependencies."""
     assert sorted(f"{name}-{VERSION}" for name in order) == sorted(
         crate.stem for crate in dist.glob("*.crate")
     )
+
     for index, name in enumerate(order):
         stem = f"{name}-{VERSION}"
         manifest = run("tar", "-xzOf", dist / f"{stem}.crate", f"{stem}/Cargo.toml")
@@ -204,6 +220,7 @@ def check_bundle():
     with zipfile.ZipFile("bundle.zip") as bundle:
         bundle.extractall("bundle")
     assert os.listdir("bundle") == ["io"]
+
     files = [path for path in Path("bundle").rglob("*") if path.suffix in (".jar", ".pom")]
     assert len(files) == 13
     for file in files:
@@ -212,9 +229,11 @@ def check_bundle():
 
 
 def test_interrupted_release_continues(dist):
+    # The first attempt stops at the last crate.
     Path("refuse-fairlock-server").touch()
     publish(code=1)
     assert len(recorded()) == 5 and not (os.listdir("pypi") or go_tag())
+
     # As if the next attempt had stopped among the npm packages.
     run("npm", "publish", dist / f"fairlock-{PLATFORMS[1]}-{VERSION}.tgz")
 
@@ -223,20 +242,26 @@ def test_interrupted_release_continues(dist):
     shutil.rmtree("checkout")
     run("git", "clone", "origin.git", "checkout")
     assert "2 passed, 0 failed" in publish()
+
     *crates, jars = uploads = recorded()
     check_order_of_crates(dist, crates)
     assert jars == "jars"
     check_bundle()
+
+    # The main npm package comes after those of the platforms, on which it depends.
     assert set(os.listdir("pypi")) == {only(dist, "*.whl").name, f"fairlock-{VERSION}.tar.gz"}
     assert npm_time("fairlock") > max(npm_time(f"@fairlock%2f{name}") for name in PLATFORMS)
+
     manifests = json.loads(run("buildah", "manifest", "inspect", f"{IMAGE}:{VERSION}"))["manifests"]
     assert {entry["platform"]["architecture"] for entry in manifests} == {"amd64", "arm64"}
     chart = [f"oci://{OCI}/owner/charts/fairlock", "--version", VERSION]
     pods = run("helm", "template", "test", *chart, "--set=auth.existingSecret=test")
     assert f'image: "{IMAGE}:{VERSION}"' in pods
+
     tag, core = go_tag(), f"bindings/go/v{VERSION}:bindings/go/internal/core/core.go"
     run("git", "-C", "origin.git", "cat-file", "-e", core)
 
+    # A further attempt has nothing left to do.
     publish()
     assert (recorded(), go_tag()) == (uploads, tag)
 
@@ -262,6 +287,7 @@ def test_attestations_accompany_the_wheels(dist):
     for file in files:
         Path(f"{file}.publish.attestation").write_text("not JSON")
     assert "invalid JSON in attestation" in " ".join(publish("wheels", code=1).split())
+
     for file in files:
         Path(f"{file}.publish.attestation").write_text("{}")
     publish("wheels")

@@ -13,11 +13,13 @@ def test_free_threaded_wheel(tmp_path):
     wheel = only(build(tmp_path, "wheel-ft"), "*-cp314-cp314t-*.whl")
     python = check_pip_install("--no-index", wheel, interpreter=os.environ["RELEASE_FREE_THREADED"])
     assert run(python, "-c", "import fairlock, sys; print(sys._is_gil_enabled())") == "False\n"
+
     # Without the GIL, these tests call the client in parallel.
     project = ROOT / "bindings/python"
     pinned = (project / "requirements.txt").read_text().splitlines()
     tools = [line for line in pinned if line.startswith(("pytest", "uvloop"))]
     run(sys.executable, "-m", "pip", "--python", python, "install", *tools)
+
     modules = "asyncio", "blocking", "fork", "loss", "scopes"
     tests = [project / f"tests/test_{name}.py" for name in modules]
     environment = {**os.environ, "PYTHON_GIL": "0"}
@@ -27,6 +29,7 @@ def test_free_threaded_wheel(tmp_path):
 def test_static_server(tmp_path):
     build(tmp_path, "--target", MUSL, "server")
     server = unpack(only(tmp_path, "*.tar.gz"), tmp_path / "unpacked") / "fairlock"
+
     headers = run("readelf", "--program-headers", "--dynamic", server)
     assert "INTERP" not in headers and "NEEDED" not in headers
     run(sys.executable, SMOKE / "run.py", "--fairlock", server, "Server", "Run")
@@ -36,6 +39,7 @@ def test_c_library_for_musl(tmp_path, monkeypatch):
     build(tmp_path, "--target", MUSL, "c")
     prefix = unpack(only(tmp_path, "*.tar.gz"), tmp_path / "unpacked")
     monkeypatch.setenv("PKG_CONFIG_PATH", str(prefix / "lib/pkgconfig"))
+
     flags = run("pkg-config", "--cflags", "--libs", "fairlock").split()
     run("musl-gcc", SMOKE / "client.c", "-o", "client", *flags, f"-Wl,-rpath,{prefix}/lib")
     assert "ld-musl" in run("readelf", "--program-headers", "client")

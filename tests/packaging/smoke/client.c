@@ -18,13 +18,16 @@ int main(void)
     brief.wait_ms = 100;
 
     CHECK(fairlock_client_open(NULL, NULL, &client) == FAIRLOCK_OK);
+
     CHECK(fairlock_acquire(client, "smoke", 5, NULL, &first) == FAIRLOCK_OK);
     uint64_t token = fairlock_lock_token(first);
     CHECK(fairlock_acquire(client, "smoke", 5, &brief, &second) == FAIRLOCK_WAIT_TIMEOUT);
     CHECK(fairlock_release(first) == FAIRLOCK_OK);
+
     CHECK(fairlock_acquire(client, "smoke", 5, NULL, &second) == FAIRLOCK_OK);
     CHECK(fairlock_lock_token(second) > token);
     CHECK(fairlock_release(second) == FAIRLOCK_OK);
+
     fairlock_client_close(client);
     puts("ok");
     return 0;

@@ -11,6 +11,7 @@ async function contend(client) {
   const first = await client.acquire('smoke')
   const waiter = client.acquire('smoke')
   assert.equal(await client.tryAcquire('smoke'), null)
+
   assert.ok(await first.release())
   const second = await waiter
   assert.ok(second.token > first.token)
@@ -19,7 +20,9 @@ async function contend(client) {
 }
 
 await contend(new Client())
+
 const server = await Server.start()
 await contend(new Client(server.address))
 await server.stop()
+
 console.log('ok')

@@ -22,6 +22,7 @@ async def with_asyncio():
         first = await client.acquire("smoke")
         waiter = asyncio.ensure_future(client.acquire("smoke"))
         assert await client.try_acquire("smoke") is None
+
         assert await first.release()
         second = await waiter
         assert second.token > first.token

@@ -69,12 +69,14 @@ class Process(subprocess.Popen):
         return self.out.read_text("utf-8") + self.err.read_text("utf-8")
 
     def expect(self, pattern):
+        """Waits for output that matches `pattern`, and returns the match."""
         eventually(lambda: self.poll() is not None or re.search(pattern, self.output()))
         match = re.search(pattern, self.output())
         assert match, self.output()
         return match
 
     def finish(self, code=0):
+        """Waits for the exit, checks its code, and returns the standard output."""
         assert self.wait(TIMEOUT) == code, f"exit code {self.returncode}\n{self.output()}"
         return self.out.read_text("utf-8").strip()
 
@@ -124,11 +126,13 @@ class Server(Case):
     def test_journal_restart(self):
         server = self.serve("--journal-sync", "batch")
         token = self.cli("acquire", "--lease", "300", "k")
+
         for _ in range(2):
             server.crash()
             self.assertNotIn("ERROR", server.output())
             server = self.serve("--journal-sync", "batch", listen=self.address)
             self.assertEqual(self.inspect()["token"], token)
+
         self.cli("release", "k", token)
         self.assertGreater(int(self.cli("acquire", "k")), int(token))
 
@@ -141,8 +145,11 @@ class Server(Case):
             for n, node in enumerate(addresses)
         ]
         self.env["FAIRLOCK_SERVERS"] = peers
+
+        # Replication is asynchronous, so wait until both nodes have the lock.
         token = self.cli("acquire", "--retry-for", "30", "--lease", "300", "k")
         eventually(lambda: self.cli("status", "--json").count('"held":1') == 2)
+
         nodes[0].crash()
         self.assertGreater(int(self.cli("acquire", "--retry-for", "30", "other")), int(token))
         self.assertEqual(self.inspect()["token"], token)
@@ -150,6 +157,7 @@ class Server(Case):
 
     def test_port_and_data_dir_are_exclusive(self):
         self.serve()
+        # The first shares only the data directory, and the second only the port.
         for options in [["127.0.0.1:0"], [self.address, "--ephemeral"]]:
             second = self.start("serve", "--listen", *options)
             second.finish(1)
@@ -216,7 +224,9 @@ class Run(Case):
             # Only an emulator may lack them.
             self.assertIn("QEMU_LD_PREFIX", os.environ)
             return
+
         self.assertTrue(self.inspect()["held"])
+
         grandchild.close()
         run.finish()
         self.assertFalse(self.inspect()["held"])
@@ -236,6 +246,7 @@ class Run(Case):
         code = "import time\nprint('ready', flush=True)\nwhile True: time.sleep(0.1)"
         run = self.start("run", "k", "--", sys.executable, "-c", code)
         run.expect("ready")
+
         run.finish(run.interrupt())
         self.assertFalse(self.inspect()["held"])
 
@@ -243,6 +254,7 @@ class Run(Case):
         self.cli("acquire", "--lease", "300", "k")
         run = self.start("run", "k", "--", "not-reached")
         eventually(lambda: self.inspect()["waiters"] == 1)
+
         run.finish(run.interrupt())
         self.assertEqual(self.inspect()["waiters"], 0)
 
@@ -273,6 +285,7 @@ class Clients(Case):
             module = "_native.pyd" if WINDOWS else "_native.so"
             self.copy_library("fairlock_python", package / module)
             self.env["PYTHONPATH"] = str(package.parent)
+
         self.check(OPTIONS.python, HERE / "client.py")
 
     def test_node(self):
@@ -293,12 +306,14 @@ if __name__ == "__main__":
     parser.add_argument("--c", help="client.c, compiled")
     parser.add_argument("--python", help="the interpreter for client.py")
     parser.add_argument("--node", help="the runtime for client.mjs")
+
     OPTIONS, rest = parser.parse_known_args()
     if OPTIONS.build_dir:
         OPTIONS.fairlock = OPTIONS.build_dir / ("fairlock.exe" if WINDOWS else "fairlock")
     if WINDOWS:
         # The parent may have disabled Ctrl+C, and child processes would inherit that.
         ctypes.windll.kernel32.SetConsoleCtrlHandler(None, False)
+
     result = unittest.main(argv=[sys.argv[0], *rest], exit=False, verbosity=2).result
     failed = len(result.failures) + len(result.errors)
     print(f"{result.testsRun - len(result.skipped) - failed} passed, {failed} failed")
