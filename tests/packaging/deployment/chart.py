@@ -79,7 +79,11 @@ def api_server(resources):
         if version != "v1":
             entry = {"groupVersion": version, "version": "v1"}
             pages["/apis"]["groups"].append(
-                {"name": version[:-3], "versions": [entry], "preferredVersion": entry}
+                {
+                    "name": version.removesuffix("/v1"),
+                    "versions": [entry],
+                    "preferredVersion": entry,
+                }
             )
 
         types = [

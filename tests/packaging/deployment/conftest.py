@@ -26,6 +26,11 @@ BINARY = Path(os.environ["FAIRLOCK_BIN"])
 # Seconds; generous for slow machines.
 TIMEOUT = 40.0
 
+# Exit codes of `fairlock`, from server/src/exit.rs.
+EXIT_USAGE = 64
+EXIT_UNREACHABLE = 69
+EXIT_REFUSED = 77
+
 
 def clean_env(extra=None):
     """Return the environment without inherited FAIRLOCK_* variables, plus `extra`."""

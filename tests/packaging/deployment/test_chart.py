@@ -121,9 +121,8 @@ def test_selectors_match_only_the_servers_of_their_release():
 
     policy = resources["NetworkPolicy", "fairlock"]["spec"]
     (clients,) = policy["ingress"]
-    (apart,) = pod_of(render({}))["spec"]["affinity"]["podAntiAffinity"][
-        "requiredDuringSchedulingIgnoredDuringExecution"
-    ]
+    affinity = pod_of(render({}))["spec"]["affinity"]["podAntiAffinity"]
+    (apart,) = affinity["requiredDuringSchedulingIgnoredDuringExecution"]
 
     for selector in [
         resources["StatefulSet", "fairlock"]["spec"]["selector"]["matchLabels"],
@@ -146,7 +145,7 @@ def test_defaults():
         for port in item["spec"]["ports"] if kind == "Service" else []:
             assert ports[port["targetPort"]] == port["port"]
 
-    # Only the admin port is closed to other pods.
+    # Only the admin port restricts who may connect.
     rules = resources["NetworkPolicy", "fairlock"]["spec"]["ingress"]
     restricted = {port["port"]: "from" in rule for rule in rules for port in rule["ports"]}
     assert restricted == {ports["fairlock"]: False, ports["admin"]: True}
@@ -178,9 +177,8 @@ def test_defaults():
 )
 def test_settings(values, argument):
     name = argument.partition("=")[0]
-    assert [
-        word for word in container_of(render(values))["args"] if word.startswith(f"{name}=")
-    ] == [argument]
+    arguments = container_of(render(values))["args"]
+    assert [word for word in arguments if word.startswith(f"{name}=")] == [argument]
 
 
 def test_alert_overrides():
@@ -239,7 +237,8 @@ def test_alert_overrides():
 )
 def test_bad_values(values, message):
     done = template(values)
-    assert done.returncode != 0 and message in done.stderr, done.stderr
+    assert done.returncode != 0, done.stderr
+    assert message in done.stderr
 
 
 IMAGE = {"image": {"tag": "next"}}
@@ -293,6 +292,9 @@ def test_upgrade_checks(before, ready, after, message):
 
     with api_server(live) as options:
         done = template(after, *options)
-    assert (done.returncode != 0 and message in done.stderr) if message else done.returncode == 0, (
-        done.stderr
-    )
+
+    if message:
+        assert done.returncode != 0, done.stderr
+        assert message in done.stderr
+    else:
+        assert done.returncode == 0, done.stderr

@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from chart import EVERYTHING, Cluster, selects
-from conftest import BINARY, TIMEOUT, loopback, require, status_of, succeed
+from conftest import BINARY, EXIT_REFUSED, TIMEOUT, loopback, require, status_of, succeed
 from polling import wait_for
 
 BOTH_MODES = pytest.mark.parametrize("mode", ["priority", "raft"])
@@ -37,7 +37,8 @@ def replace_volume(cluster, pod):
 
 
 def add_member(cluster, pod, through="fairlock-0"):
-    assert cluster.probe(pod, "liveness") and not cluster.probe(pod, "readiness")
+    assert cluster.probe(pod, "liveness")
+    assert not cluster.probe(pod, "readiness")
 
     cluster.exec("member", "add", cluster.address(pod), pod=through)
     cluster.wait_until_ready(pod)
@@ -55,8 +56,8 @@ def test_credentials_reach_running_pods(cluster, mode):
 
     assert (cluster.volume("fairlock-0") / "raft").is_dir() == (mode == "raft")
     assert cluster.exec_as("app:one", "acquire", "app:1") == 0
-    assert cluster.exec_as("app:one", "acquire", "other") == 77
-    assert cluster.exec_as("cluster-secret-1", "acquire", "other") == 77
+    assert cluster.exec_as("app:one", "acquire", "other") == EXIT_REFUSED
+    assert cluster.exec_as("cluster-secret-1", "acquire", "other") == EXIT_REFUSED
     metrics = f"http://{cluster.address('fairlock-0', 'admin')}/metrics"
     assert status_of(metrics) == 401
 
@@ -86,11 +87,9 @@ def test_cold_start(cluster, mode):
 
     # A pod that waits for its peers receives no clients, and is not restarted.
     cluster.start("fairlock-2")
-    assert [cluster.probe("fairlock-2", kind) for kind in ["startup", "liveness", "readiness"]] == [
-        True,
-        True,
-        False,
-    ]
+    assert cluster.probe("fairlock-2", "startup")
+    assert cluster.probe("fairlock-2", "liveness")
+    assert not cluster.probe("fairlock-2", "readiness")
 
     cluster.apply(values)
     cluster.wait_until_ready()
@@ -274,7 +273,8 @@ class Prometheus:
         """
         self.query(query)
 
-        selector, grouping = r"(\w+)\{([^}]*)\}", r"\b(by|on) \(([^)]*)\)"
+        selector = r"(\w+)\{([^}]*)\}"
+        grouping = r"\b(by|on) \(([^)]*)\)"
         # Any other word that is not a function is a metric without a selector for the job.
         rest = re.sub(
             rf"{selector}|{grouping}|\[\w+\]|\w+\(|\b(sum|max|and|or|unless)\b", " ", query
@@ -319,7 +319,8 @@ def test_probes_and_prometheus_follow_admin_tls(cluster, mode):
     # Unlike TLS between the nodes, the setting can be enabled by a rolling update.
     assert len(cluster.apply(values | {"settings": {"admin_tls": True}})) == 3
     assert_held()
-    assert cluster.probe("fairlock-0", "startup") and cluster.probe("fairlock-0", "liveness")
+    assert cluster.probe("fairlock-0", "startup")
+    assert cluster.probe("fairlock-0", "liveness")
     assert status_of(f"http://{cluster.address('fairlock-0', 'admin')}/healthz") == 400
 
     prometheus = Prometheus(cluster)

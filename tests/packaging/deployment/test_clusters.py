@@ -27,35 +27,42 @@ def start_cluster(tmp_path, start, environments, hosts, secrets):
     """Start one node per environment and wait for the cluster to form.
 
     `hosts` maps names to local addresses. `secrets` lists secret paths, the client secret first.
+    Return each node's local environment, by its address.
     """
     files = {secret: tmp_path / secret.replace("/", "_") for secret in secrets}
     for secret, file in files.items():
         file.write_text(f"open {secret}\n")
-    secret_file = files[secrets[0]]
+
     instructions, image = dockerfile()
-    known = []
+    nodes = []
+    local_environments = {}
     for name, env in environments.items():
         data = tmp_path / name
         data.mkdir()
-        env = image | env
+
         # Substitute local addresses and paths for the container's.
+        env = image | env
         for host, address in hosts.items():
             env = {key: value.replace(host, address) for key, value in env.items()}
-        node = env["FAIRLOCK_NODE"]
-        env = {key: value.replace("0.0.0.0", node.split(":")[0]) for key, value in env.items()}
+        server = env["FAIRLOCK_NODE"]
+        env = {key: value.replace("0.0.0.0", server.split(":")[0]) for key, value in env.items()}
         env = {key: re.sub(r"^/data$", str(data), value) for key, value in env.items()}
         env = {key: str(files.get(value, value)) for key, value in env.items()}
-        known.append((node, env, start(command_of(instructions, "CMD"), env)))
-    for _, _, node in known:
+
+        local_environments[server] = env
+        nodes.append(start(command_of(instructions, "CMD"), env))
+    for node in nodes:
         node.wait_until_listening()
-    servers = [node for node, _, _ in known]
-    client = {"FAIRLOCK_SECRET_FILE": str(secret_file)}
+
+    servers = list(local_environments)
+    client = {"FAIRLOCK_SECRET_FILE": str(files[secrets[0]])}
     wait_for_cluster(servers, client)
     succeed(BINARY, "acquire", "k", env=client | {"FAIRLOCK_SERVERS": ",".join(servers)})
-    for _, _, node in known:
+
+    for node in nodes:
         # The server names a variable only to warn that it is misspelled.
         assert not [line for line in node.log if "FAIRLOCK_" in line], "".join(node.log)
-    return known
+    return local_environments
 
 
 def test_compose_is_valid():
@@ -85,7 +92,8 @@ def test_compose_is_valid():
 @BOTH_MODES
 def test_compose_forms_cluster(tmp_path, start, raft):
     compose = yaml.safe_load(COMPOSE.read_text())
-    environments, hosts = {}, {}
+    environments = {}
+    hosts = {}
     for name, service in compose["services"].items():
         assert service["hostname"] == name
         address = loopback()
@@ -94,36 +102,33 @@ def test_compose_forms_cluster(tmp_path, start, raft):
         published = service["ports"][0]
         host, _, container = published.rpartition(":")
         # Nodes must advertise the published port.
-        assert service["environment"]["FAIRLOCK_ADVERTISE"] == host and container == "7420"
+        assert service["environment"]["FAIRLOCK_ADVERTISE"] == host
+        assert container == "7420"
         hosts[host] = f"{address}:{container}"
 
         environments[name] = service["environment"]
         if raft:
-            environments[name] |= yaml.safe_load(COMPOSE_RAFT.read_text())["services"][name][
-                "environment"
-            ]
+            overrides = yaml.safe_load(COMPOSE_RAFT.read_text())["services"][name]
+            environments[name] |= overrides["environment"]
 
-    known = start_cluster(
-        tmp_path,
-        start,
-        environments,
-        hosts,
-        ["/run/secrets/fairlock_secret", "/run/secrets/fairlock_cluster_secret"],
-    )
+    secrets = ["/run/secrets/fairlock_secret", "/run/secrets/fairlock_cluster_secret"]
+    local_environments = start_cluster(tmp_path, start, environments, hosts, secrets)
     assert (tmp_path / "node-1/raft").is_dir() == raft
 
     for name, service in compose["services"].items():
         kind, *health = service["healthcheck"]["test"]
-        assert kind == "CMD" and health[0] == "/usr/bin/fairlock"
-        server = hosts[name] + ":7420"
-        env = next(env for node, env, _ in known if node == server)
+        assert kind == "CMD"
+        assert health[0] == "/usr/bin/fairlock"
+
+        env = local_environments[f"{hosts[name]}:7420"]
         # The check needs the active node, whose advertised address no container can reach.
         assert env["FAIRLOCK_SERVERS"] == env["FAIRLOCK_PEERS"]
         succeed(BINARY, *health[1:], env=env)
 
 
 def test_not_ready_during_discovery(tmp_path, start):
-    one, two = loopback(), loopback()
+    one = loopback()
+    two = loopback()
     env = {
         "FAIRLOCK_PEERS": f"{one}:7420,{two}:7420",
         "FAIRLOCK_NODE": f"{two}:7420",

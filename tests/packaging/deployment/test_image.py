@@ -13,6 +13,8 @@ import yaml
 
 from conftest import (
     BINARY,
+    EXIT_UNREACHABLE,
+    EXIT_USAGE,
     PACKAGING,
     ROOT,
     clean_env,
@@ -142,7 +144,9 @@ def test_failed_journal_fails_status_but_no_healthcheck(tmp_path, start, journal
     run(BINARY, "acquire", "--no-wait", "after", env=env)
 
     status = run(BINARY, "status", env=env)
-    assert status.returncode == 1 and "journal writes are failing" in status.stderr
+    assert status.returncode == 1
+    assert "journal writes are failing" in status.stderr
+
     succeed(BINARY, *health_check()[1:], env=env)
     for service in yaml.safe_load((PACKAGING / "compose.yaml").read_text())["services"].values():
         assert service["healthcheck"]["test"] == ["CMD", *health_check()]
@@ -157,7 +161,9 @@ def test_image_serves_and_passes_healthcheck(image, start):
     health = health_check()
     client_env = env | {"FAIRLOCK_SERVERS": f"{host}:7420"}
 
-    assert run(*inside(image, *health), env=client_env).returncode == 69, "no server yet"
+    before_start = run(*inside(image, *health), env=client_env)
+    assert before_start.returncode == EXIT_UNREACHABLE
+
     node = start([], env, program=inside(image, *command)).wait_until_listening()
     succeed(*inside(image, *health), env=client_env)
     succeed(*inside(image, "/usr/bin/fairlock", "acquire", "k"), env=client_env)
@@ -193,7 +199,8 @@ def documented_docker_run():
         parser.add_argument(flag, dest=key, action="append")
     parser.add_argument("image")
     service = vars(parser.parse_args(arguments.removeprefix("run ").split()))
-    del service["d"], service["name"]
+    del service["d"]
+    del service["name"]
 
     variables = dict(pair.split("=", 1) for pair in exported.split("\0") if pair)
     return service, {name: variables[name] for name in service["environment"]}
@@ -239,8 +246,9 @@ def test_image_requires_authentication(image):
         inside(image, *command), env=clean_env(env), capture_output=True, text=True, timeout=30
     )
 
-    assert done.returncode == 64
-    assert "secret_file" in done.stderr and "insecure" in done.stderr
+    assert done.returncode == EXIT_USAGE
+    assert "secret_file" in done.stderr
+    assert "insecure" in done.stderr
 
 
 def test_image_is_minimal(image):

@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from conftest import BINARY, PACKAGING, ROOT, require, run, succeed
+from conftest import BINARY, EXIT_USAGE, PACKAGING, ROOT, require, run, succeed
 
 
 def commands():
@@ -17,12 +17,15 @@ def commands():
     return [name for name in names if name != "help"]
 
 
+def install_to_usr(destination):
+    env = {"DESTDIR": str(destination), "BINARY": str(BINARY)}
+    succeed(PACKAGING / "install.sh", "/usr", env=env)
+
+
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory):
     directory = tmp_path_factory.mktemp("package")
-    succeed(
-        PACKAGING / "install.sh", "/usr", env={"DESTDIR": str(directory), "BINARY": str(BINARY)}
-    )
+    install_to_usr(directory)
     return directory
 
 
@@ -47,23 +50,20 @@ def test_installed_files(installed):
         assert mode == 0o644, f"{path}: {mode:o}"
 
     unit = (installed / "usr/lib/systemd/system/fairlock.service").read_text()
-    assert "ExecStart=/usr/bin/fairlock serve" in unit and "/usr/local" not in unit
+    assert "ExecStart=/usr/bin/fairlock serve" in unit
+    assert "/usr/local" not in unit
 
 
 def test_keeps_existing_configuration(installed):
     settings = installed / "etc/fairlock/fairlock.toml"
     settings.write_text("max_connections = 5\n")
-    succeed(
-        PACKAGING / "install.sh", "/usr", env={"DESTDIR": str(installed), "BINARY": str(BINARY)}
-    )
+    install_to_usr(installed)
     assert settings.read_text() == "max_connections = 5\n"
 
 
 def test_keeps_mode_of_existing_directory(installed):
     (installed / "usr/bin").chmod(0o775)
-    succeed(
-        PACKAGING / "install.sh", "/usr", env={"DESTDIR": str(installed), "BINARY": str(BINARY)}
-    )
+    install_to_usr(installed)
     assert (installed / "usr/bin").stat().st_mode & 0o777 == 0o775
 
 
@@ -86,7 +86,8 @@ def test_man_pages_cover_all_options(installed):
         directory / "fairlock-serve.1",
         env={"MANWIDTH": "100", "LC_ALL": "C.UTF-8"},
     )
-    assert "--data-dir" in text and "FAIRLOCK_DATA_DIR" in text
+    assert "--data-dir" in text
+    assert "FAIRLOCK_DATA_DIR" in text
 
 
 def test_man_pages_lint(installed):
@@ -158,9 +159,9 @@ def test_completions(installed, complete):
 
 def test_custom_prefix_prints_systemd_hint(tmp_path):
     env = {"DESTDIR": str(tmp_path), "BINARY": str(BINARY)}
-    assert "systemctl link /opt/fairlock/lib/systemd/system/fairlock.service" in succeed(
-        PACKAGING / "install.sh", "/opt/fairlock", env=env
-    )
+    output = succeed(PACKAGING / "install.sh", "/opt/fairlock", env=env)
+    assert "systemctl link /opt/fairlock/lib/systemd/system/fairlock.service" in output
+
     assert "systemctl link" not in succeed(PACKAGING / "install.sh", "/usr/local", env=env)
 
 
@@ -182,9 +183,8 @@ def test_user_install_skips_system_files(tmp_path):
             env={"DESTDIR": "", "BINARY": str(BINARY), **env},
         )
         assert f"installed to {prefix}, without the systemd unit" in output
-        assert (prefix / "bin/fairlock").exists() and (
-            prefix / "share/doc/fairlock/fairlock.sample.toml"
-        ).exists()
+        assert (prefix / "bin/fairlock").exists()
+        assert (prefix / "share/doc/fairlock/fairlock.sample.toml").exists()
         assert not (prefix / "lib").exists()
 
 
@@ -198,12 +198,14 @@ def test_macos(tmp_path):
         (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
         (tmp_path / name).chmod(0o755)
 
-    root, path = tmp_path / "root", f"{tmp_path}:{os.environ['PATH']}"
+    root = tmp_path / "root"
+    path = f"{tmp_path}:{os.environ['PATH']}"
     env = {"DESTDIR": str(root), "BINARY": str(BINARY), "PATH": path}
     succeed(PACKAGING / "install.sh", "/usr/local", env=env)
 
     assert (root / "usr/local/share/doc/fairlock/docs/semantics.md").exists()
-    assert not (root / "usr/local/lib").exists() and not (root / "etc").exists()
+    assert not (root / "usr/local/lib").exists()
+    assert not (root / "etc").exists()
 
 
 @pytest.mark.parametrize(
@@ -225,5 +227,6 @@ def test_rejects_invalid_prefix(tmp_path, arguments):
         env={"DESTDIR": str(tmp_path), "BINARY": str(BINARY)},
         cwd=tmp_path,
     )
-    assert (done.returncode, done.stdout) == (64, "") and "packaging/install.sh" in done.stderr
+    assert (done.returncode, done.stdout) == (EXIT_USAGE, "")
+    assert "packaging/install.sh" in done.stderr
     assert not list(tmp_path.iterdir())

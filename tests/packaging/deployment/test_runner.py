@@ -25,7 +25,9 @@ def test_passing_suites_are_listed(tmp_path, monkeypatch):
     result = run_stubs(tmp_path, monkeypatch, "style go", style=PASSES, go=PASSES)
     assert result.returncode == 0
     *_, style, go, total = result.stdout.splitlines()
-    assert (style.split()[0], go.split()[0], total) == ("style", "go", "2 passed, 0 failed")
+    assert style.split()[0] == "style"
+    assert go.split()[0] == "go"
+    assert total == "2 passed, 0 failed"
 
 
 @pytest.mark.parametrize(
@@ -40,7 +42,8 @@ def test_passing_suites_are_listed(tmp_path, monkeypatch):
 )
 def test_failure_is_reported(tmp_path, monkeypatch, body):
     result = run_stubs(tmp_path, monkeypatch, "style go", style=PASSES, go=body)
-    assert result.returncode == 1 and "broken: go\n" in result.stdout
+    assert result.returncode == 1
+    assert "broken: go\n" in result.stdout
 
 
 # The output of each test runner after a failure, with a placeholder for its message.
@@ -64,7 +67,8 @@ def test_run_ends_with_the_failures(tmp_path, monkeypatch, runner):
     _, report = result.stdout.split("failures of go\n")
     for text in "the message", "/go.log", "tests/run go", "test.sh -run NAME":
         assert text in report
-    assert "noise" not in report and report.endswith("\n2 passed, 1 failed\n")
+    assert "noise" not in report
+    assert report.endswith("\n2 passed, 1 failed\n")
 
 
 def test_failure_without_a_report_shows_the_end_of_the_log(tmp_path, monkeypatch):
@@ -80,7 +84,8 @@ def test_repeated_suite_does_not_hide_a_failure(tmp_path, monkeypatch):
 def test_skip_does_not_excuse_another_empty_suite(tmp_path, monkeypatch):
     skips = 'echo reason >>"$FAIRLOCK_SKIPPED"'
     result = run_stubs(tmp_path, monkeypatch, "go style", go=skips, style="true")
-    assert "1 reason\n" in result.stdout and "broken: style\n" in result.stdout
+    assert "1 reason\n" in result.stdout
+    assert "broken: style\n" in result.stdout
 
 
 @pytest.mark.parametrize(
@@ -100,7 +105,8 @@ def test_macos_runs_the_portable_tests(tmp_path, monkeypatch, cargo, smoke, code
 
     result = run_stubs(tmp_path, monkeypatch, "")
     assert result.returncode == code, result.stderr
-    assert "not run: " in result.stdout and result.stdout.endswith(f"\n{total}\n")
+    assert "not run: " in result.stdout
+    assert result.stdout.endswith(f"\n{total}\n")
 
     # A suite that needs Linux is refused.
     assert run_stubs(tmp_path, monkeypatch, "go").returncode == 69

@@ -47,9 +47,8 @@ def test_unit_verifies(installed):
 
     broken = installed.parent / "broken.service"
     broken.write_text(installed.read_text().replace("RestartSec=3", "RestartSec=soon"))
-    assert run("systemd-analyze", "verify", "--man=no", broken).stderr, (
-        "an invalid unit is reported"
-    )
+    done = run("systemd-analyze", "verify", "--man=no", broken)
+    assert done.stderr, "an invalid unit is reported"
 
 
 def test_security_score(installed):
@@ -64,7 +63,8 @@ def test_sysusers_creates_user():
     if not run("systemd-sysusers", "--version").stdout:
         skip("systemd-sysusers not found")
     made = run("systemd-sysusers", "--dry-run", PACKAGING / "systemd/sysusers.conf")
-    assert made.returncode == 0 and value("User") in made.stdout + made.stderr
+    assert made.returncode == 0
+    assert value("User") in made.stdout + made.stderr
 
 
 def start_like_unit(tmp_path, start, program):
@@ -109,12 +109,15 @@ def test_start_reload_stop(tmp_path, start):
     node.wait_until_listening()
 
     client = {"FAIRLOCK_SERVERS": env["FAIRLOCK_LISTEN"]}
+    with_secret = client | {"FAIRLOCK_SECRET_FILE": env["FAIRLOCK_SECRET_FILE"]}
     assert run(BINARY, "status", env=client).returncode != 0, "the secret is required"
-    succeed(BINARY, "status", env=client | {"FAIRLOCK_SECRET_FILE": env["FAIRLOCK_SECRET_FILE"]})
+    succeed(BINARY, "status", env=with_secret)
     assert (tmp_path / "fairlock/term").exists(), "data is in the state directory"
 
-    node.process.send_signal(getattr(signal, "SIG" + re.search(r"-(\w+)", value("ExecReload"))[1]))
-    succeed(BINARY, "status", env=client | {"FAIRLOCK_SECRET_FILE": env["FAIRLOCK_SECRET_FILE"]})
+    # The server survives the signal that `ExecReload` sends.
+    reload_signal = re.search(r"-(\w+)", value("ExecReload"))[1]
+    node.process.send_signal(getattr(signal, f"SIG{reload_signal}"))
+    succeed(BINARY, "status", env=with_secret)
 
     node.process.send_signal(signal.SIGTERM)
     assert notify.recv(100) == b"STOPPING=1\n"
@@ -138,16 +141,16 @@ def test_unit_sets_no_environment():
 def test_restarts_after_transient_errors():
     assert value("StartLimitIntervalSec") == "0"
     done = run(BINARY, "serve", "--ephemeral", "--listen", "no-such-host.invalid:7420")
-    assert done.returncode == 1 and "no-such-host.invalid" in done.stderr
+    assert done.returncode == 1
+    assert "no-such-host.invalid" in done.stderr
     assert value("Restart") == "on-failure"
 
 
 def test_no_restart_after_configuration_error(tmp_path):
     wrong = tmp_path / "wrong.toml"
     wrong.write_text("lisen = 1\n")
-    assert run(BINARY, "serve", "--config", wrong).returncode == int(
-        value("RestartPreventExitStatus")
-    )
+    done = run(BINARY, "serve", "--config", wrong)
+    assert done.returncode == int(value("RestartPreventExitStatus"))
 
 
 def allowed_calls():
@@ -201,7 +204,7 @@ def test_syscall_filter_allows_server(tmp_path, start):
 
     lines = trace.read_text().splitlines()
     called = {found[1] for line in lines if (found := re.match(r"\d+ +(\w+)\(", line))}
-    assert len(called) > 20
+    assert len(called) > 20, "the trace was parsed"
     assert called - allowed_calls() == set()
     # MemoryDenyWriteExecute forbids memory that is both writable and executable.
     assert not [line for line in lines if "PROT_WRITE|PROT_EXEC" in line]

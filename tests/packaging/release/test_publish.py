@@ -20,7 +20,9 @@ from conftest import ROOT, only, run
 
 CLONE = Path(os.environ["RELEASE_CLONE"])
 VERSION = re.search(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.M)[1]
-PYPI, NPM, OCI = "http://127.0.0.1:8080", "http://127.0.0.1:4873", "127.0.0.1:5000"
+PYPI = "http://127.0.0.1:8080"
+NPM = "http://127.0.0.1:4873"
+OCI = "127.0.0.1:5000"
 IMAGE = f"{OCI}/owner/fairlock"
 PLATFORMS = re.findall(r"@fairlock/([\w-]+)", (ROOT / "bindings/node/lib/native.js").read_text())
 
@@ -126,7 +128,8 @@ def home(assembled, empty_directory, tmp_path, monkeypatch):
     for name, value in variables.items():
         monkeypatch.setenv(name, str(value))
 
-    Path(".npmrc").write_text(f"registry={NPM}\n{NPM[5:]}/:_authToken=unused\naudit=false\n")
+    token = f"{NPM.removeprefix('http:')}/:_authToken=unused"
+    Path(".npmrc").write_text(f"registry={NPM}\n{token}\naudit=false\n")
     Path(".gitconfig").write_text("[user]\nname = test\nemail = test@example.org\n")
     Path("storage.conf").write_text(
         f'[storage]\ndriver = "vfs"\ngraphroot = "{tmp_path}/graph"\nrunroot = "{tmp_path}/run"\n'
@@ -222,7 +225,8 @@ def check_bundle():
     assert os.listdir("bundle") == ["io"]
 
     files = [path for path in Path("bundle").rglob("*") if path.suffix in (".jar", ".pom")]
-    assert len(files) == 13
+    # Three modules have a POM and three jars each, and their parent has a POM.
+    assert len(files) == 3 * 4 + 1
     for file in files:
         run("gpg", "--verify", f"{file}.asc", file)
         assert Path(f"{file}.sha1").read_text() == hashlib.sha1(file.read_bytes()).hexdigest()
@@ -232,7 +236,9 @@ def test_interrupted_release_continues(dist):
     # The first attempt stops at the last crate.
     Path("refuse-fairlock-server").touch()
     publish(code=1)
-    assert len(recorded()) == 5 and not (os.listdir("pypi") or go_tag())
+    assert len(recorded()) == 5
+    assert not os.listdir("pypi")
+    assert not go_tag()
 
     # As if the next attempt had stopped among the npm packages.
     run("npm", "publish", dist / f"fairlock-{PLATFORMS[1]}-{VERSION}.tgz")
@@ -243,7 +249,8 @@ def test_interrupted_release_continues(dist):
     run("git", "clone", "origin.git", "checkout")
     assert "2 passed, 0 failed" in publish()
 
-    *crates, jars = uploads = recorded()
+    uploads = recorded()
+    *crates, jars = uploads
     check_order_of_crates(dist, crates)
     assert jars == "jars"
     check_bundle()
@@ -258,12 +265,14 @@ def test_interrupted_release_continues(dist):
     pods = run("helm", "template", "test", *chart, "--set=auth.existingSecret=test")
     assert f'image: "{IMAGE}:{VERSION}"' in pods
 
-    tag, core = go_tag(), f"bindings/go/v{VERSION}:bindings/go/internal/core/core.go"
+    tag = go_tag()
+    core = f"bindings/go/v{VERSION}:bindings/go/internal/core/core.go"
     run("git", "-C", "origin.git", "cat-file", "-e", core)
 
     # A further attempt has nothing left to do.
     publish()
-    assert (recorded(), go_tag()) == (uploads, tag)
+    assert recorded() == uploads
+    assert go_tag() == tag
 
 
 def test_kubernetes_guide_ignores_a_later_chart(dist):
@@ -344,5 +353,9 @@ def test_failed_check_publishes_nothing(dist, fault):
     command, text = FAULTS[fault]
     run("sh", "-ec", command)
     assert text in run("sh", "-c", "! checkout/packaging/publish dist")
-    assert not (os.listdir("pypi") or list(Path().glob("npm/**/*.tgz")) or Path("oci").exists())
-    assert not (recorded() or go_tag())
+
+    assert not os.listdir("pypi")
+    assert not list(Path().glob("npm/**/*.tgz"))
+    assert not Path("oci").exists()
+    assert not recorded()
+    assert not go_tag()

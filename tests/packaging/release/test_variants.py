@@ -31,7 +31,8 @@ def test_static_server(tmp_path):
     server = unpack(only(tmp_path, "*.tar.gz"), tmp_path / "unpacked") / "fairlock"
 
     headers = run("readelf", "--program-headers", "--dynamic", server)
-    assert "INTERP" not in headers and "NEEDED" not in headers
+    assert "INTERP" not in headers
+    assert "NEEDED" not in headers
     run(sys.executable, SMOKE / "run.py", "--fairlock", server, "Server", "Run")
 
 

@@ -1,6 +1,9 @@
 /* Smoke test of the C library against the server in FAIRLOCK_SERVERS. */
 #include <fairlock.h>
 #include <stdio.h>
+#include <string.h>
+
+#define KEY "smoke"
 
 #define CHECK(condition)                                                                           \
     do {                                                                                           \
@@ -19,12 +22,12 @@ int main(void)
 
     CHECK(fairlock_client_open(NULL, NULL, &client) == FAIRLOCK_OK);
 
-    CHECK(fairlock_acquire(client, "smoke", 5, NULL, &first) == FAIRLOCK_OK);
+    CHECK(fairlock_acquire(client, KEY, strlen(KEY), NULL, &first) == FAIRLOCK_OK);
     uint64_t token = fairlock_lock_token(first);
-    CHECK(fairlock_acquire(client, "smoke", 5, &brief, &second) == FAIRLOCK_WAIT_TIMEOUT);
+    CHECK(fairlock_acquire(client, KEY, strlen(KEY), &brief, &second) == FAIRLOCK_WAIT_TIMEOUT);
     CHECK(fairlock_release(first) == FAIRLOCK_OK);
 
-    CHECK(fairlock_acquire(client, "smoke", 5, NULL, &second) == FAIRLOCK_OK);
+    CHECK(fairlock_acquire(client, KEY, strlen(KEY), NULL, &second) == FAIRLOCK_OK);
     CHECK(fairlock_lock_token(second) > token);
     CHECK(fairlock_release(second) == FAIRLOCK_OK);
 

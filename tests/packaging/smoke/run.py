@@ -6,6 +6,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -20,6 +21,11 @@ HERE = Path(__file__).absolute().parent
 BINDINGS = HERE.parents[2] / "bindings"
 WINDOWS = sys.platform == "win32"
 TIMEOUT = 60
+
+# Exit codes of `fairlock run`.
+EXIT_LOST = 74
+EXIT_NOT_FOUND = 127
+EXIT_CTRL_C = 130
 
 # A command for `fairlock run`. Its child connects to a port and lives until that connection closes.
 PROCESS_TREE = """
@@ -59,7 +65,8 @@ class Process(subprocess.Popen):
     """Writes its output to files in `logs`. On Windows, it has its own console."""
 
     def __init__(self, command, logs, **options):
-        self.out, self.err = logs / "out", logs / "err"
+        self.out = logs / "out"
+        self.err = logs / "err"
         if WINDOWS:
             options["creationflags"] = subprocess.CREATE_NO_WINDOW
         with self.out.open("w") as out, self.err.open("w") as err:
@@ -84,9 +91,9 @@ class Process(subprocess.Popen):
         """Sends Ctrl+C or SIGTERM, and returns the exit code that reports it."""
         if WINDOWS:
             subprocess.run([sys.executable, "-c", CTRL_C, str(self.pid)], check=True)
-            return 130
+            return EXIT_CTRL_C
         self.terminate()
-        return -15
+        return -signal.SIGTERM
 
     def crash(self):
         self.kill()
@@ -115,7 +122,8 @@ class Case(unittest.TestCase):
 
     def serve(self, *arguments, listen="127.0.0.1:0"):
         server = self.start("serve", "--listen", listen, *arguments)
-        self.address = self.env["FAIRLOCK_SERVERS"] = server.expect(r"listening on (\S+)\n")[1]
+        self.address = server.expect(r"listening on (\S+)\n")[1]
+        self.env["FAIRLOCK_SERVERS"] = self.address
         return server
 
     def inspect(self):
@@ -211,7 +219,7 @@ class Run(Case):
         self.assertFalse(self.inspect()["held"])
 
     def test_missing_command(self):
-        self.cli("run", "k", "--", "no-such-command", code=127)
+        self.cli("run", "k", "--", "no-such-command", code=EXIT_NOT_FOUND)
         self.assertFalse(self.inspect()["held"])
 
     def test_renews_lease(self):
@@ -235,7 +243,7 @@ class Run(Case):
         run, grandchild = self.start_tree("--lease", "3")
         self.server.crash()
         self.assert_exits(grandchild)
-        run.finish(74)
+        run.finish(EXIT_LOST)
 
     def test_kill_stops_descendants(self):
         run, grandchild = self.start_tree()
@@ -247,7 +255,8 @@ class Run(Case):
         run = self.start("run", "k", "--", sys.executable, "-c", code)
         run.expect("ready")
 
-        run.finish(run.interrupt())
+        expected_code = run.interrupt()
+        run.finish(expected_code)
         self.assertFalse(self.inspect()["held"])
 
     def test_interrupt_cancels_wait(self):
@@ -255,7 +264,8 @@ class Run(Case):
         run = self.start("run", "k", "--", "not-reached")
         eventually(lambda: self.inspect()["waiters"] == 1)
 
-        run.finish(run.interrupt())
+        expected_code = run.interrupt()
+        run.finish(expected_code)
         self.assertEqual(self.inspect()["waiters"], 0)
 
 
