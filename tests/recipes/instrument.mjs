@@ -1,4 +1,4 @@
-// Checks how fairlock/opentelemetry starts and stops, with the real SDK. Run by test_recipes.py.
+// Checks how fairlock/opentelemetry starts and stops, with the real SDK. Run by test_telemetry.py.
 
 import assert from 'node:assert/strict'
 import { hasSubscribers } from 'node:diagnostics_channel'

@@ -1,0 +1,118 @@
+"""Shared fixtures and helpers. The sandbox replaces ports 7420 to 7439 with free ones.
+
+The `run` script loads this module as a pytest plugin, because the name `conftest` belongs to that
+of tests/docs, which has the sandbox.
+"""
+
+import importlib
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from urllib.request import ProxyHandler, build_opener
+
+import psycopg
+import pytest
+from redis import Redis
+
+import accounts
+import fairlock
+from polling import wait_for
+
+RECIPES = Path(accounts.__file__).resolve().parents[1]
+RECIPE_MODULES = os.pathsep.join(str(path) for path in RECIPES.iterdir() if path.is_dir())
+urlopen = build_opener(ProxyHandler({})).open
+
+
+def eventually(probe):
+    """Poll until `probe` returns a true value, and return it. A server may still be starting."""
+    return wait_for(probe, timeout=60, ignore=(OSError, psycopg.OperationalError))
+
+
+def spawn_python(sandbox, arguments):
+    """Run `python -m ARGUMENTS` in the sandbox, where it can import the recipes."""
+    sandbox.env["PYTHONPATH"] = RECIPE_MODULES
+    return sandbox.spawn(sys.executable, "-B", "-m", *sandbox.map_ports(arguments).split())
+
+
+def install_node_packages(sandbox):
+    """Make fairlock, Express, pg and OpenTelemetry importable from the sandbox's home directory."""
+    modules = sandbox.home / "node_modules"
+    modules.mkdir()
+    (modules / "fairlock").symlink_to(RECIPES.parents[1] / "bindings/node")
+    for name in "express", "pg", "@opentelemetry":
+        (modules / name).symlink_to(Path(os.environ["RECIPE_NODE_MODULES"], name))
+    # Node.js resolves the link, so fairlock would not find its peer dependency beside it.
+
+    sandbox.env["NODE_PATH"] = str(modules)
+    addon = Path(os.environ["FAIRLOCK_BIN"]).with_name("libfairlock_node.so")
+    sandbox.env["FAIRLOCK_NODE_ADDON"] = str(shutil.copy(addon, sandbox.home / "fairlock.node"))
+
+
+def import_recipe(name, sandbox, monkeypatch):
+    """Import a recipe whose module-level client reads the sandbox's environment."""
+    for variable, value in sandbox.env.items():
+        monkeypatch.setenv(variable, value)
+    sys.modules.pop(name, None)
+    return importlib.import_module(name)
+
+
+@pytest.fixture
+def client(sandbox):
+    sandbox.serve()
+    with fairlock.Client(sandbox.env["FAIRLOCK_SERVERS"]) as client:
+        yield client
+
+
+@pytest.fixture(scope="session")
+def postgres():
+    """Start PostgreSQL on a Unix socket, and return its directory."""
+    pg_ctl = max(Path("/usr/lib/postgresql").glob("*/bin/pg_ctl"))
+    user = "postgres" if os.geteuid() == 0 else None  # PostgreSQL refuses to run as root.
+    with tempfile.TemporaryDirectory() as data:
+
+        def control(*arguments):
+            subprocess.run([pg_ctl, "-sD", data, *arguments], user=user, cwd=data, check=True)
+
+        shutil.chown(data, user or os.geteuid())
+        control("initdb", "-o", "--no-sync --auth=trust --username=postgres")
+        control("start", "-l", "log", "-o", f"-F -h '' -k {data}")
+        yield data
+        control("stop")
+
+
+@pytest.fixture
+def db(postgres, sandbox):
+    sandbox.env.update(PGHOST=postgres, PGUSER="postgres")
+    with psycopg.connect(host=postgres, user="postgres", autocommit=True) as db:
+        db.execute((RECIPES / "accounts.sql").read_text())
+        db.execute("INSERT INTO accounts (id) VALUES (1), (2)")
+        yield db
+        db.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
+
+
+@pytest.fixture
+def redis(sandbox):
+    sandbox.spawn("redis-server", "--bind", "127.0.0.1", "--port", sandbox.map_ports("7430"))
+    eventually(lambda: sandbox.connect(7430))
+    with Redis("127.0.0.1", sandbox.ports[7430]) as redis:
+        yield redis
+
+
+DJANGO_SETTINGS = """
+SECRET_KEY = "test"
+ALLOWED_HOSTS = ["*"]
+ROOT_URLCONF = "django_views"
+DATABASES = {
+    "default": {
+        "ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "ATOMIC_REQUESTS": True
+    },
+    "replica": {},  # Any read from it fails.
+}
+class Router:
+    def db_for_read(self, model, **hints):
+        return "replica"
+DATABASE_ROUTERS = [Router()]
+"""

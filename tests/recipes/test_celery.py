@@ -1,0 +1,105 @@
+"""The Celery recipe, with real workers and a Redis broker."""
+
+import subprocess
+import sys
+from unittest.mock import Mock
+
+import pytest
+
+from harness import RECIPE_MODULES, eventually, import_recipe, spawn_python
+
+# A worker whose first export for a customer fails in the way that the customer's name selects.
+FAULTY_WORKER = """
+import os, signal, tasks
+
+def write_export(customer, token, write=tasks.write_export):
+    with open(customer, "a") as tokens:
+        first = tokens.tell() == 0
+        print(token, file=tokens)
+    if first and customer == "error":
+        raise ConnectionResetError
+    if first and customer == "crash":
+        os.kill(os.getpid(), signal.SIGKILL)
+    return write(customer, token)
+
+app, tasks.write_export = tasks.app, write_export
+"""
+
+
+@pytest.fixture
+def tasks(sandbox, client, redis, monkeypatch):
+    """Import the Celery recipe."""
+    url = sandbox.map_ports("redis://127.0.0.1:7430")
+    sandbox.env.update(CELERY_BROKER_URL=url, CELERY_RESULT_BACKEND=url)
+    tasks = import_recipe("tasks", sandbox, monkeypatch)
+    with tasks.client:
+        yield tasks
+
+
+def test_celery_with_retry_and_redelivery(sandbox, client, tasks):
+    def runs(customer):
+        return [int(token) for token in (sandbox.home / customer).read_text().split()]
+
+    results = {name: tasks.request_export(name) for name in ("acme", "error", "crash")}
+    assert tasks.request_export("acme") is None
+
+    (sandbox.home / "faulty.py").write_text(FAULTY_WORKER)
+    spawn_python(sandbox, "celery --app faulty worker --concurrency 2")
+
+    # The key passes from the failed run to its retry, so a waiter gets it only after both.
+    with client.lock("export:error", wait=60):
+        assert len(runs("error")) == 2
+
+    # The redelivered task waits for the crashed worker's lease, which this cuts short.
+    eventually(lambda: results["crash"].state == "RETRY")
+    assert runs("crash") == [client.inspect("export:crash").token]
+    client.force_release("export:crash")
+
+    for name, result in results.items():
+        assert result.get(timeout=60) == f"exported {name}"
+        assert not client.locked(f"export:{name}")
+    assert len(runs("acme")) == 1
+    assert len(runs("crash")) == 2
+
+
+def test_celery_releases_a_revoked_task(sandbox, client, tasks):
+    # The worker consumes the task's queue only after it has received the revocation.
+    spawn_python(sandbox, "celery --app tasks worker -c 1 --queues other --without-mingle")
+    control = tasks.app.control
+    eventually(lambda: control.ping(limit=1))
+
+    result = tasks.request_export("acme")
+    assert control.revoke(result.id, reply=True, timeout=30, limit=1)
+    control.add_consumer("celery")
+
+    eventually(lambda: result.state == "REVOKED")
+    client.acquire("export:acme", wait=10).release()
+
+
+def test_celery_releases_a_task_that_cannot_be_queued(client, tasks, monkeypatch):
+    monkeypatch.setattr(tasks.export, "delay", Mock(side_effect=OSError))
+    with pytest.raises(OSError):
+        tasks.request_export("acme")
+    assert not client.locked("export:acme")
+
+
+def test_celery_worker_logs_a_wrong_address(sandbox, tasks, capfd):
+    result = tasks.request_export("acme")
+    address = sandbox.map_ports("127.0.0.1:7439")
+    sandbox.env["FAIRLOCK_SERVERS"] = address
+    spawn_python(sandbox, "celery --app tasks worker -c 1 --without-mingle")
+
+    eventually(lambda: result.state == "RETRY")
+    # Celery stores the state before it sends the signal.
+    eventually(lambda: address in capfd.readouterr().err)
+
+
+def test_eager_celery_task_logs_no_loss(sandbox, client):
+    sandbox.env["PYTHONPATH"] = RECIPE_MODULES
+    program = (
+        "import tasks, time; tasks.app.conf.task_always_eager = True; "
+        "print(tasks.request_export('acme').get()); time.sleep(0.2)"  # Logging is asynchronous.
+    )
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    process = sandbox.spawn(sys.executable, "-B", "-c", program, **pipes)
+    assert process.communicate() == ("exported acme\n", "")

@@ -1,0 +1,249 @@
+"""The recipes and examples for leader election."""
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+import fairlock
+from harness import DJANGO_SETTINGS, RECIPES, eventually, install_node_packages, spawn_python
+from polling import wait_for
+
+
+def test_leader_is_replaced_soon_after_an_outage(sandbox):
+    server = sandbox.serve()
+    with fairlock.Client(sandbox.env["FAIRLOCK_SERVERS"], retry_for=30) as client:
+        election = client.election("scheduler")
+        old = spawn_python(sandbox, "leader old")
+        eventually(election.leader)
+        spawn_python(sandbox, "leader new")
+        eventually(lambda: client.inspect("scheduler").waiters == 1)
+
+        # The leader loses its lease during the outage, and exits.
+        server.terminate()
+        server.wait()
+        assert old.wait() == 1
+
+        # The server restores the grant of the process that has exited, with a whole lease.
+        sandbox.serve()
+
+        def new_process_leads():
+            leader = election.leader()
+            return leader and leader.value == "new"
+
+        wait_for(new_process_leads, timeout=20)
+
+
+def test_leader_resigns_on_sigterm(sandbox, client):
+    election = client.election("scheduler")
+    old = spawn_python(sandbox, "leader old")
+    eventually(election.leader)
+    standby = spawn_python(sandbox, "leader standby")
+    spawn_python(sandbox, "leader new")
+    eventually(lambda: client.inspect("scheduler").waiters == 2)
+
+    for process in standby, old:
+        process.terminate()
+        assert process.wait() == 0
+    assert election.leader().value == "new"
+
+
+ASGI_LEADER = """
+import contextlib, threading, fairlock, fastapi, web_leader
+
+@contextlib.asynccontextmanager
+async def lifespan(app):
+    client = fairlock.Client()
+    election = client.election("scheduler")
+    threading.Thread(target=web_leader.lead, args=[election], daemon=True).start()
+    yield
+    client.close()
+
+app = fastapi.FastAPI(lifespan=lifespan)
+"""
+GUNICORN = f"gunicorn --config {RECIPES}/gunicorn/web_leader.py -b 127.0.0.1:0 web:app"
+LEADING_SERVERS = {
+    "gunicorn": GUNICORN,
+    "gunicorn-gevent": f"{GUNICORN} -k gevent",
+    "gunicorn-preload": f"{GUNICORN} --threads 2 --preload",
+    "uvicorn": "uvicorn asgi_leader:app --port 0",
+}
+
+
+@pytest.mark.parametrize("server", LEADING_SERVERS)
+def test_web_leader_campaigns_again_and_resigns_at_shutdown(sandbox, client, server):
+    def leader():
+        return client.election("scheduler").leader().value
+
+    def await_standby():
+        eventually(lambda: client.inspect("scheduler").waiters == 1)
+
+    (sandbox.home / "asgi_leader.py").write_text(ASGI_LEADER)
+    first = spawn_python(sandbox, LEADING_SERVERS[server])
+
+    # The first server leads, and the second is a standby.
+    eventually(lambda: client.locked("scheduler"))
+    name = leader()
+
+    second = spawn_python(sandbox, LEADING_SERVERS[server])
+    await_standby()
+
+    # Both campaign again after losing the lock, so the leadership returns to the first.
+    for _ in first, second:
+        client.force_release("scheduler")
+        await_standby()
+    assert leader() == name
+
+    # The lease has at least 6 s left when a process exits, so only a resignation passes this.
+    first.terminate()
+    first.wait()
+    assert leader() != name
+
+    second.terminate()
+    # uvicorn ends by the signal, which skips atexit.
+    assert second.wait() == (-signal.SIGTERM if server == "uvicorn" else 0)
+    assert not client.locked("scheduler")
+
+
+FAILING_LEADER = """
+import fairlock, web_leader
+from unittest.mock import Mock
+
+web_leader.schedule_jobs = Mock(side_effect=[OSError("database down"), SystemExit(0)])
+web_leader.lead(fairlock.Client().election("scheduler"))
+"""
+
+
+def test_web_leader_outlives_a_failed_job(sandbox, client):
+    (sandbox.home / "failing_leader.py").write_text(FAILING_LEADER)
+    assert spawn_python(sandbox, "failing_leader").wait() == 0
+
+
+FENCED_LEADER = """
+import sqlite3, sys, fairlock, web_leader
+from fairlock.dbapi import fenced
+
+db = sqlite3.connect(":memory:", isolation_level=None)
+tokens = set()
+
+def schedule_jobs():
+    lock = fairlock.current_lock()
+    if not tokens:
+        db.execute(lock.fence_sql("sqlite").table)
+        db.execute("INSERT INTO fairlock_fence VALUES (?, ?)", [b"scheduler", lock.token + 1])
+    if lock.token in tokens:
+        sys.exit("still leading with a stale token")
+    tokens.add(lock.token)
+    with fenced(db, lock):
+        sys.exit(0 if len(tokens) == 2 else "the fence accepted the first token")
+
+web_leader.schedule_jobs = schedule_jobs
+web_leader.lead(fairlock.Client().election("scheduler"))
+"""
+
+
+def test_web_leader_campaigns_again_after_a_stale_token(sandbox, client):
+    (sandbox.home / "fenced_leader.py").write_text(FENCED_LEADER)
+    assert spawn_python(sandbox, "fenced_leader").wait() == 0
+
+
+DJANGO_LEADER = """
+import sys, fairlock, web_leader
+from django.db import close_old_connections, connection
+
+statements = ["SELECT pg_terminate_backend(pg_backend_pid())", "SELECT 1"]
+
+def schedule_jobs():
+    if not statements:
+        sys.exit("both jobs failed")
+    statement = statements.pop(0)
+    close_old_connections()
+    connection.cursor().execute(statement)
+    sys.exit()
+
+web_leader.schedule_jobs = schedule_jobs
+web_leader.lead(fairlock.Client().election("scheduler"))
+"""
+
+
+def test_django_leader_replaces_a_broken_database_connection(sandbox, client, db):
+    (sandbox.home / "settings.py").write_text(DJANGO_SETTINGS)
+    (sandbox.home / "django_leader.py").write_text(DJANGO_LEADER)
+    sandbox.env["DJANGO_SETTINGS_MODULE"] = "settings"
+    assert spawn_python(sandbox, "django_leader").wait() == 0
+
+
+@pytest.mark.parametrize("language", ["c", "node", "python", "rust"])
+def test_election_example(sandbox, client, language):
+    source = RECIPES.parent / language / "leader_election"
+    bindings = RECIPES.parents[1] / "bindings"
+    build = Path(os.environ["FAIRLOCK_BIN"]).parent
+    if language == "c":
+        command = [sandbox.home / "example"]
+        flags = [f"-I{bindings}/c/include", "-pthread", "-ldl", "-lm", "-o", *command]
+        subprocess.run(["cc", f"{source}.c", build / "libfairlock_c.a", *flags], check=True)
+    elif language == "node":
+        install_node_packages(sandbox)
+        command = ["node", shutil.copy(f"{source}.mjs", sandbox.home)]
+    elif language == "python":
+        command = [sys.executable, f"{source}.py"]
+    else:
+        command = [build / "leader_election"]
+
+    def start(name, waiters):
+        process = sandbox.spawn(*command, name, stdout=subprocess.PIPE)
+
+        def has_joined():
+            state = client.inspect("leader")
+            return state.held and state.waiters == waiters
+
+        eventually(has_joined)
+        assert process.stdout.readline() == f"{name} is a candidate\n"
+        return process
+
+    def stop(process):
+        process.terminate()
+        assert process.wait() == 0
+        return process.stdout.read()
+
+    alpha = start("alpha", waiters=0)
+    beta = start("beta", waiters=1)
+    gamma = start("gamma", waiters=2)
+
+    # A candidate can leave without ever leading.
+    assert stop(gamma) == ""
+    assert alpha.stdout.readline() == "alpha is the leader\n"
+
+    # A deposed leader steps down, and campaigns again.
+    client.force_release("leader")
+    assert alpha.stdout.readline() == "alpha steps down\n"
+    assert beta.stdout.readline() == "beta is the leader\n"
+
+    # A leader resigns when it is stopped.
+    assert stop(beta) == "beta steps down\n"
+    assert alpha.stdout.readline() == "alpha is the leader\n"
+
+    if language != "c":  # That example pauses before each step of its work instead.
+        deposed = time.monotonic()
+        client.force_release("leader")
+        assert alpha.stdout.readline() == "alpha steps down\n"
+        assert alpha.stdout.readline() == "alpha is the leader\n"
+        assert time.monotonic() - deposed > 0.9, "campaigned without a pause"
+
+    assert stop(alpha) == "alpha steps down\n"
+    assert not client.locked("leader")
+
+
+def test_observer_prints_each_leader(sandbox, client):
+    observer = sandbox.spawn(
+        sys.executable, RECIPES / "elections/observer.py", stdout=subprocess.PIPE
+    )
+    assert observer.stdout.readline() == "no leader\n"
+    with client.election("scheduler").campaign("alpha"):
+        assert observer.stdout.readline() == "alpha is the leader\n"
+    assert observer.stdout.readline() == "no leader\n"

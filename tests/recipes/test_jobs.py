@@ -1,0 +1,73 @@
+"""The recipes that run a job once, or skip it while it is running."""
+
+import shutil
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from harness import RECIPE_MODULES, RECIPES, eventually, install_node_packages
+
+
+def test_cron_job_runs_once(sandbox, client):
+    job = sandbox.home / "make-report"
+    job.write_text("#!/bin/sh\necho report\n")
+    job.chmod(0o755)
+
+    crontab = sandbox.map_ports((RECIPES / "cron/crontab").read_text())
+    crontab = crontab.replace("/usr/local/bin", str(sandbox.home))
+    *variables, entry = crontab.replace("locks.example.com", "127.0.0.1").splitlines()
+
+    # cron passes on almost nothing but the crontab's own variables.
+    env = {"PATH": "/usr/bin:/bin"} | dict(line.split("=") for line in variables)
+
+    def run(_):
+        command = entry.split(maxsplit=5)[5]  # It follows the five fields of the schedule.
+        return subprocess.check_output(command, shell=True, env=env, stderr=subprocess.STDOUT)
+
+    # Three hosts start the job at once, and a fourth after it has finished.
+    with ThreadPoolExecutor(3) as pool:
+        assert sorted(pool.map(run, range(3))) == [b"", b"", b"report\n"]
+    assert run("late") == b""
+
+
+# Each program prints whether it ran a job that lasts until its standard input is closed.
+PYTHON_JOB = """
+import sys, jobs
+print(str(jobs.run_or_skip("report", lambda lock: sys.stdin.read())).lower())
+"""
+NODE_JOB = """
+import { text } from 'node:stream/consumers'
+import { runOrSkip } from './jobs.mjs'
+console.log(await runOrSkip('report', () => text(process.stdin)))
+"""
+
+
+@pytest.mark.parametrize("language", ["node", "python"])
+def test_job_runs_or_skips(sandbox, client, language):
+    if language == "node":
+        install_node_packages(sandbox)
+        shutil.copy(RECIPES / "jobs/jobs.mjs", sandbox.home)
+        command = ["node", "--input-type=module", "--eval", NODE_JOB]
+    else:
+        sandbox.env["PYTHONPATH"] = RECIPE_MODULES
+        command = [sys.executable, "-B", "-c", PYTHON_JOB]
+
+    # Of three concurrent processes, two skip the job and exit.
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    jobs = [sandbox.spawn(*command, **pipes) for _ in range(3)]
+    eventually(lambda: [job.poll() for job in jobs].count(0) == 2)
+
+    # The job's lease is renewed while it runs. Only a renewal moves the expiry.
+    def expiry():
+        return time.monotonic() + (client.inspect("report").remaining or 0)
+
+    first = expiry()
+    eventually(lambda: expiry() > first + 5 or not client.locked("report"))
+    assert client.locked("report")
+
+    outputs = sorted(job.communicate()[0] for job in jobs)
+    assert outputs == ["skipped report\nfalse\n"] * 2 + ["true\n"]
+    assert not client.locked("report")

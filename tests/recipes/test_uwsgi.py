@@ -1,0 +1,101 @@
+"""The Flask recipe under uWSGI, which forks and stops its workers in its own way."""
+
+import json
+import os
+import re
+import signal
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from harness import RECIPE_MODULES, RECIPES, eventually, urlopen
+
+# The Flask recipe, in an application that also takes a lock while it is imported.
+UWSGI_APP = """
+import logging, os, threading
+from web import app, client
+
+logging.basicConfig(filename="log", level=logging.DEBUG, format="%(process)d %(message)s")
+client.acquire("migrations").release()
+threads_at_import = threading.active_count()
+
+@app.get("/worker")
+def worker():
+    with client.lock("job", wait=30):
+        return {"pid": os.getpid(), "threads_at_import": threads_at_import}
+"""
+
+
+@pytest.mark.parametrize("options", ["--master", "", "--master --lazy-apps"])
+def test_uwsgi_workers_lock_and_log(sandbox, client, options):
+    (sandbox.home / "uwsgi_app.py").write_text(UWSGI_APP)
+    sandbox.env["PYTHONPATH"] = RECIPE_MODULES
+    uwsgi = Path(sys.executable).with_name("pyuwsgi")
+    arguments = f"{options} --http-socket 127.0.0.1:7430 --module uwsgi_app:app"
+    sandbox.spawn(sys.executable, "-B", uwsgi, *sandbox.map_ports(arguments).split())
+
+    def call_worker():
+        with urlopen(sandbox.map_ports("http://127.0.0.1:7430/worker"), timeout=60) as response:
+            return json.load(response)
+
+    def has_logged(worker):
+        lines = (sandbox.home / "log").read_text().splitlines()
+        return any(line.startswith(f"{worker['pid']} ") and "job" in line for line in lines)
+
+    first = eventually(call_worker)
+    eventually(lambda: has_logged(first))
+    if "--lazy-apps" not in options:
+        # A second thread at the fork hangs only a few workers in a hundred, so look for the thread.
+        assert first["threads_at_import"] == 1
+
+    if "--master" in options:
+        os.kill(first["pid"], signal.SIGKILL)
+        replacement = eventually(call_worker)
+        assert replacement["pid"] != first["pid"]
+        eventually(lambda: has_logged(replacement))
+
+    # Without `--master`, the process that has imported the application becomes the worker.
+    assert ("migrations" in (sandbox.home / "log").read_text()) == (options != "--master")
+
+
+# A request that stays busy under a lock until the file `finish` exists.
+UWSGI_BUSY_APP = """
+import os
+from web import app, client
+
+@app.get("/busy")
+def busy():
+    with client.lock("busy") as lock:
+        while not os.path.exists("finish"):
+            lock.check()
+    return "finished"
+"""
+
+
+def test_uwsgi_stops_gracefully_with_the_setting_of_the_guide(sandbox, client):
+    guide = (RECIPES.parents[1] / "bindings/python/README.md").read_text()
+    [setting] = re.findall(r"`(hook-master-start = .+?)`", guide)
+
+    (sandbox.home / "uwsgi.ini").write_text(f"[uwsgi]\n{setting}\n")
+    (sandbox.home / "uwsgi_app.py").write_text(UWSGI_BUSY_APP)
+    sandbox.env["PYTHONPATH"] = RECIPE_MODULES
+
+    uwsgi = Path(sys.executable).with_name("pyuwsgi")
+    arguments = "--ini uwsgi.ini --master --die-on-term --logto log --module uwsgi_app:app"
+    listen = ["--http-socket", sandbox.map_ports("127.0.0.1:7430")]
+    master = sandbox.spawn(sys.executable, "-B", uwsgi, *arguments.split(), *listen)
+    eventually(lambda: sandbox.connect(7430)).close()
+
+    # The signal arrives in the middle of a request, which still finishes and releases its lock.
+    with ThreadPoolExecutor() as pool:
+        response = pool.submit(urlopen, sandbox.map_ports("http://127.0.0.1:7430/busy"), timeout=60)
+        eventually(lambda: client.locked("busy"))
+        master.terminate()
+        eventually(lambda: re.search("graceful|killing", (sandbox.home / "log").read_text()))
+        (sandbox.home / "finish").touch()
+        assert response.result().read() == b"finished"
+
+    assert master.wait(60) == 0
+    assert not client.locked("busy")
