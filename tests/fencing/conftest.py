@@ -148,6 +148,19 @@ def key():
 
 
 @pytest.fixture
+def lock(client, key):
+    """A held lock, without a namespace."""
+    with client.lock(key, lease=45) as lock:
+        yield lock
+
+
+@pytest.fixture
+def autocommit():
+    """The mode of a Python driver's connection, unless the test parametrizes it."""
+    return False
+
+
+@pytest.fixture
 def force_release(client):
     return lambda key: client.force_release(NAMESPACE + key)
 

@@ -1,0 +1,284 @@
+"""`fairlock.django`, and the warning about a lock that is released inside `atomic()`."""
+
+import asyncio
+import contextlib
+import subprocess
+import sys
+import threading
+import warnings
+
+import django
+import pytest
+import sqlalchemy as sa
+from asgiref.sync import sync_to_async
+from django.conf import settings
+from django.db import connections, transaction
+from django.http import HttpResponse
+from django.test import Client, TestCase, override_settings
+from django.urls import path
+
+import fairlock
+import fairlock.django
+from holders import NAMESPACE
+from polling import wait_for
+from python_support import (
+    DUPLICATE,
+    ENTRY,
+    READ,
+    deposit,
+    only_postgresql,
+    query,
+    refused,
+    with_control,
+)
+
+
+@pytest.fixture
+def alias(db):
+    """Add the database to Django's settings, with ATOMIC_REQUESTS."""
+    if not settings.configured:
+        settings.configure(ALLOWED_HOSTS=["*"], SECRET_KEY="test")
+        django.setup()
+
+    if db.dialect == "sqlite":
+        database = {"ENGINE": "django.db.backends.sqlite3", "NAME": db.path}
+    else:
+        url = sa.make_url(db.url)
+        database = {"ENGINE": f"django.db.backends.{db.dialect}", "NAME": url.database}
+        database |= {"HOST": url.host, "PORT": url.port, "USER": url.username}
+    configured = connections.configure_settings({"default": database | {"ATOMIC_REQUESTS": True}})
+    connections.settings[db.dialect] = configured["default"]
+    yield db.dialect
+
+    connections[db.dialect].close()
+    del connections[db.dialect]
+    del connections.settings[db.dialect]
+
+
+def post(view):
+    with override_settings(ROOT_URLCONF=(path("", view),)):
+        return Client().post("/")
+
+
+@pytest.fixture
+def warned(monkeypatch):
+    """The list of warnings, as in a process that has issued none."""
+    monkeypatch.setattr("fairlock._atomic._warned", set())
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("ignore")
+        warnings.simplefilter("always", RuntimeWarning)
+        yield caught
+
+
+@only_postgresql
+@with_control
+def test_atomic_requests(db, alias, client, reference, key, warned, fenced):
+    successor = reference()
+    loads = []
+
+    def view(request):
+        with client.lock(NAMESPACE + key) as lock:
+            with fairlock.django.fenced(alias, lock) if fenced else transaction.atomic(alias):
+                deposit(connections[alias])
+        successor.lock(key)
+        loads.append(successor.load())
+        return HttpResponse()
+
+    if fenced:
+        with pytest.raises(ValueError, match="non_atomic_requests"):
+            post(view)
+        view = transaction.non_atomic_requests(alias)(view)
+    post(view)
+    successor.save(*loads)
+    successor.release()
+
+    assert db.totals() == {"deposits": 2, "lost": 0 if fenced else 1}
+
+    [warning] = warned
+    assert key in str(warning.message)
+    assert "non_atomic_requests" in str(warning.message)
+    assert warning.filename == __file__
+
+
+@pytest.mark.dialects("sqlite")
+@pytest.mark.parametrize("form", ["scope", "decorator", "with", "release"])
+def test_release_inside_atomic_warns_once(alias, client, key, warned, form):
+    for _ in range(2):
+        with transaction.atomic(alias):
+            if form == "decorator":
+                client.lock(key)(lambda: None)()
+            elif form == "release":
+                client.acquire(key).release()
+            else:
+                with client.lock(key) if form == "scope" else client.acquire(key):
+                    pass
+    assert len(warned) == 1
+
+
+@pytest.mark.dialects("sqlite")
+def test_each_place_inside_atomic_warns(alias, client, key, warned):
+    @client.lock(key)
+    @transaction.atomic(alias)
+    def refresh():
+        pass
+
+    @client.lock(key)
+    @transaction.atomic(alias)
+    def withdraw():
+        pass
+
+    # Django also calls all views from one line.
+    for view in [refresh, withdraw] * 2:
+        with transaction.atomic(alias), contextlib.ExitStack() as stack:
+            view()
+            stack.enter_context(client.lock(f"{key}:cache"))
+            stack.enter_context(client.lock(f"{key}:account"))
+
+    # One warning for each of the two views, and for each of the two locks in the stack.
+    assert [warning.filename for warning in warned] == [__file__] * 4
+    assert len({warning.lineno for warning in warned}) == 4
+
+
+@pytest.mark.dialects("sqlite")
+def test_warnings_of_generated_code_are_limited(alias, client, key, warned):
+    # Each template is a new place. A process warns about at most 100 places.
+    with transaction.atomic(alias):
+        for number in range(110):
+            exec(compile("client.acquire(key).release()", f"<template {number}>", "exec"))
+    assert len(warned) == 100
+
+
+@pytest.mark.dialects("sqlite")
+def test_correct_use_of_atomic_does_not_warn(alias, client, key, warned):
+    with client.lock(key):
+        assert not connections.all(initialized_only=True)
+        with transaction.atomic(alias), client.lock(key, reentrant=True):
+            pass
+
+    with transaction.atomic(alias), client.semaphore(f"{key}:permits", 2):
+        transaction.on_commit(client.acquire(key).release, alias)
+    assert not warned
+
+
+def test_lock_neither_imports_nor_configures_django(server):
+    program = f"""if True:
+        import sys, fairlock
+        client = fairlock.Client({server!r})
+        client.acquire("unconfigured").release()
+        assert "django" not in sys.modules
+        import django.db.backends.sqlite3.base
+        client.acquire("unconfigured").release()
+    """
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
+@only_postgresql
+@with_control
+def test_thread_outlives_a_cancelled_async_view(
+    db, alias, server, reference, key, background, fenced
+):
+    has_read = threading.Event()
+    resume = threading.Event()
+
+    def work(lock):
+        with contextlib.closing(connections[alias]) as connection:
+            with fairlock.django.fenced(alias, lock) if fenced else transaction.atomic(alias):
+                balance = query(connection, READ)
+                has_read.set()
+                resume.wait(60)
+                query(connection, f"UPDATE account SET balance = {balance + 1}")
+                query(connection, ENTRY)
+
+    async def view():
+        async with fairlock.AsyncClient(server) as client, client.lock(NAMESPACE + key) as lock:
+            await sync_to_async(work)(lock)
+
+    async def main():
+        task = asyncio.create_task(view())
+        assert await asyncio.to_thread(has_read.wait, 60)
+
+        # The cancellation releases the lock while the thread is still in its transaction.
+        successor = background(reference().deposit, key)
+        task.cancel()
+        await asyncio.wait([task])
+        wait_for(lambda: successor.done() or db.has_waiters())
+
+        resume.set()
+        successor.result()
+        await sync_to_async(lambda: None)()  # Runs after `work`, in the same thread.
+
+    asyncio.run(main())
+    assert db.totals() == {"deposits": 2, "lost": 0 if fenced else 1}
+
+
+def test_django_model_declares_the_table(db, alias, lock, without_table):
+    with override_settings(INSTALLED_APPS=["examples.fencing"]):
+        from examples.fencing.django_table import FairlockFence
+
+    assert FairlockFence.check(databases=[alias]) == []
+
+    with connections[alias].schema_editor() as editor:
+        editor.create_model(FairlockFence)
+
+    db.sql("INSERT INTO fairlock_fence VALUES (?, 1)", lock.key_bytes)
+    with fairlock.django.fenced(alias, lock):
+        assert FairlockFence.objects.using(alias).get().token == lock.token
+
+
+def test_django_refuses_manual_transactions(alias, lock):
+    transaction.set_autocommit(False, alias)
+    with refused(), fairlock.django.fenced(alias, lock):
+        pass
+
+
+@only_postgresql
+def test_django_reports_a_transaction_that_cannot_commit(db, alias, lock):
+    with pytest.raises(transaction.TransactionManagementError), fairlock.django.fenced(alias, lock):
+        transaction.set_rollback(True, alias)
+
+    with pytest.raises(django.db.Error, match="aborted"), fairlock.django.fenced(alias, lock):
+        with pytest.raises(django.db.IntegrityError):
+            query(connections[alias], DUPLICATE)
+
+
+@pytest.mark.dialects("mysql")
+def test_django_on_commit_callback_leaks_no_limit(db, alias, lock):
+    def callback():
+        with fairlock.django.fenced(alias, lock):
+            deposit(connections[alias])
+
+    with fairlock.django.fenced(alias, lock):
+        transaction.on_commit(callback, alias)
+
+    assert db.totals()["deposits"] == 1
+    assert query(connections[alias], db.show_limit) == db.sql(db.show_limit)
+
+
+def test_django_raises_the_error_of_an_on_commit_callback(db, alias, lock):
+    with pytest.raises(django.db.IntegrityError), fairlock.django.fenced(alias, lock):
+        deposit(connections[alias])
+        transaction.on_commit(lambda: query(connections[alias], DUPLICATE), alias)
+    assert db.totals()["deposits"] == 1
+
+
+def test_django_allows_the_transaction_of_a_test_case(db, alias, client, key, warned):
+    class Case(TestCase):
+        databases = {alias}
+
+        def runTest(self):
+            with client.lock(key) as lock, fairlock.django.fenced(alias, lock):
+                deposit(connections[alias])
+            assert query(connections[alias], READ) == 1
+            assert not warned
+
+            with transaction.atomic(alias), client.lock(key):
+                assert warned
+
+    Case.setUpClass()
+    try:
+        Case().debug()
+    finally:
+        Case.tearDownClass()
+        Case.doClassCleanups()
+
+    assert db.totals()["deposits"] == 0
