@@ -1,4 +1,4 @@
-//! The HTTP accept loop, with optional TLS and limits on connection count, lifetime and header size.
+//! The HTTP accept loop, with optional TLS, and limits on connections and their headers.
 
 use super::routes::{Authenticated, RemoteAddress};
 use axum::Router;
@@ -9,8 +9,9 @@ use fairlock::__internal::server::ServerView;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use std::cmp::Reverse;
 use std::collections::VecDeque;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -75,8 +76,11 @@ pub(super) async fn serve(listener: TcpListener, router: Router, view: ServerVie
             Some(config) => tokio::spawn(serve_tls(socket, config.into(), router)),
             None => tokio::spawn(serve_connection(socket, router)),
         };
-        let task = task.abort_handle();
-        connections.push_back(HttpConnection { task, activity });
+        connections.push_back(HttpConnection {
+            task: task.abort_handle(),
+            source: peer.ip(),
+            activity,
+        });
 
         // A new connection counts as idle until its request has been read. Let its task run now, so
         // that a burst of later connections does not evict a health check before it is served.
@@ -84,10 +88,21 @@ pub(super) async fn serve(listener: TcpListener, router: Router, view: ServerVie
     }
 }
 
-/// Closes the oldest idle connection, or the oldest overall if none is idle.
+/// Closes an idle connection, or the oldest overall if none is idle.
+///
+/// It takes the oldest one of the address with the most connections. A probe is idle throughout its
+/// TLS handshake, so by age alone, a client that keeps reconnecting would evict every probe.
 fn evict_one(connections: &mut VecDeque<HttpConnection>) {
-    let is_idle = |connection: &HttpConnection| connection.activity.is_idle(Instant::now());
-    let index = connections.iter().position(is_idle).unwrap_or(0);
+    let now = Instant::now();
+    let count_from = |source| {
+        let sources = connections.iter().map(|connection| connection.source);
+        sources.filter(|other| *other == source).count()
+    };
+
+    let index = (0..connections.len())
+        .filter(|&index| connections[index].activity.is_idle(now))
+        .min_by_key(|&index| Reverse(count_from(connections[index].source)))
+        .unwrap_or(0);
     if let Some(connection) = connections.remove(index) {
         connection.task.abort();
     }
@@ -96,6 +111,7 @@ fn evict_one(connections: &mut VecDeque<HttpConnection>) {
 /// The accept loop's handle to an open connection.
 struct HttpConnection {
     task: AbortHandle,
+    source: IpAddr,
     activity: Arc<Activity>,
 }
 

@@ -2,8 +2,9 @@
 
 use super::AdminServer;
 use super::http::{connect, exchange, read_response, request};
+use socket2::{Domain, Socket, Type};
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 
 /// The admin port's limit on connections.
 const MAX_CONNECTIONS: usize = 64;
@@ -102,6 +103,34 @@ fn connection_limit_evicts_oldest() {
     last.write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
         .expect("write");
     assert_eq!(read_response(&mut last).status, 200);
+}
+
+/// A probe is idle until its request arrives, which with TLS takes a round trip.
+#[test]
+fn flood_from_one_address_spares_a_probe_from_another() {
+    if std::net::TcpListener::bind("127.0.0.2:0").is_err() {
+        return fairlock_test_support::skip("a second client address needs 127.0.0.2");
+    }
+    let server = AdminServer::single();
+    let source: SocketAddr = "127.0.0.2:0".parse().unwrap();
+    let target: SocketAddr = server.admin.parse().unwrap();
+    let stranger = |_| {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        socket.bind(&source.into()).unwrap();
+        socket.connect(&target.into()).unwrap();
+        socket
+    };
+
+    // The probe has the oldest connection. The server accepts connections in order, so it has seen
+    // the whole flood once it answers a later one.
+    let mut probe = connect(&server.admin);
+    let _flood: Vec<Socket> = (0..MAX_CONNECTIONS).map(stranger).collect();
+    assert_eq!(server.get("/healthz").status, 200);
+
+    probe
+        .write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+        .expect("write");
+    assert_eq!(read_response(&mut probe).status, 200);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use super::AdminServer;
 use super::http::{connect, get};
+use crate::exit;
 use fairlock_test_support::{Process, TempDir, certificates, eventually, fairlock, outcome};
 use rustix::process::Signal;
 use rustls::pki_types::CertificateDer;
@@ -96,7 +97,7 @@ fn requires_a_certificate() {
     let dir = certificate_dir();
     let refused = outcome(command(&dir, "--admin 127.0.0.1:0 --admin-tls"));
 
-    assert_eq!(refused.code, 64, "{refused:?}");
+    assert_eq!(refused.code, exit::USAGE, "{refused:?}");
     for text in ["--admin-tls", "requires", "cert"] {
         assert!(refused.err.contains(text), "{refused:?}");
     }
