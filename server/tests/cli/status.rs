@@ -79,24 +79,26 @@ fn single_node_does_not_warn_of_partitions() {
 #[test]
 fn stopped_voter_does_not_count_as_synced() {
     // The leader lists a stopped follower for this long.
-    let mut cluster = start(&["--cluster-mode", "raft", "--failure-timeout", "3s"]);
+    let mut cluster = start(&["--cluster-mode", "raft", "--failure-timeout", "5s"]);
     until_status(&cluster, |status| status.out.contains("3 of 3 voters"));
 
     cluster.kill(standby(&cluster));
 
     let table = status(&cluster).out;
     assert!(table.contains(" down "), "{table}");
-    assert!(!table.contains("3 of 3 voters"), "{table}");
+    assert!(table.contains("2 of 3 voters synced"), "{table}");
+    assert!(table.contains("the leader lists 1 more"), "{table}");
 }
 
 #[test]
 fn names_the_cause_of_a_raft_rejection() {
     let mut cluster = start(&["--cluster-mode", "raft"]);
     let index = standby(&cluster);
-    let address = cluster.address(index);
+    let address = cluster.address(index).to_string();
     let problem = format!("{address} has a problem: {address} cannot connect to ");
 
     for keeps_data in [true, false] {
+        until_status(&cluster, |status| status.out.contains("3 of 3 voters"));
         cluster.stop(index);
         if !keeps_data {
             std::fs::remove_dir_all(cluster.data_dir(index)).unwrap();
