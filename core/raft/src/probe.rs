@@ -105,11 +105,8 @@ async fn probe_member(node: Arc<RaftNode>, id: u64, address: String) {
                 tracing::debug!(peer = address, error = failure.reason, "probe failed");
             }
 
-            let mut probes = lock(&node.probes);
-            match error.kind() {
-                io::ErrorKind::InvalidData => probes.mark_rejected(id, failure),
-                _ => probes.mark_failed(id, failure),
-            }
+            let is_rejected = error.kind() == io::ErrorKind::InvalidData;
+            lock(&node.probes).mark_failed(id, failure, is_rejected);
         }
 
         sleep(node.config().heartbeat_interval).await;

@@ -1,5 +1,6 @@
 //! What `status` and the log report about the cluster mode and about Raft nodes.
 
+use crate::exit;
 use fairlock_test_support::{Cluster, Outcome, Process, fairlock, outcome, wait_for};
 use rustix::process::Signal;
 
@@ -107,10 +108,17 @@ fn names_the_cause_of_a_raft_rejection() {
 
         let failed = until_status(&cluster, |status| status.err.contains(&problem));
         let warning = failed.err.lines().find(|line| line.contains(&problem));
-        assert_eq!(failed.code, 1);
+        assert_eq!(failed.code, exit::FAILED);
         assert!(warning.unwrap().contains("secret"), "{failed:?}");
 
-        // Every node withdraws its report once the secret is right.
+        // The leader drops the node after `failure_timeout`. By then, the healthy nodes' dials have
+        // been rejected too, but only the faulty node may raise an alert.
+        let lists_node = |row: &str| row.contains(" active ") && row.contains(&address);
+        let dropped = until_status(&cluster, |status| !status.out.lines().any(lists_node));
+        let reports = dropped.err.matches(" has a problem: ").count();
+        assert_eq!(reports, 1, "{dropped:?}");
+
+        // The node withdraws its report once the secret is right.
         cluster.stop(index);
         start_node(&mut cluster, index, "right");
         until_status(&cluster, |status| !status.err.contains("cannot connect"));

@@ -50,7 +50,7 @@ const RETAINED_BYTES: usize = 4 << 20;
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The fault that [`await_peer`] reports when a peer rejects this node.
-const REJECTED: &str = "a peer has rejected this node, whose log has the reason";
+const REJECTED: &str = "a peer has rejected this node";
 
 /// A message from the log's thread to the driver.
 enum Message {
