@@ -13,6 +13,7 @@ fn build_error() -> String {
 
 #[test]
 fn application_chooses_the_provider() {
+    // With a fallback provider, the build gets as far as reading the CA file.
     let expected = match cfg!(feature = "ring") {
         true => "missing.pem",
         false => "call `CryptoProvider::install_default` first, or enable fairlock's `ring`",
@@ -20,6 +21,7 @@ fn application_chooses_the_provider() {
     let error = build_error();
     assert!(error.contains(expected), "{error}");
 
+    // An installed provider takes precedence, as the error about this one shows.
     #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
     let unusable = CryptoProvider {
         cipher_suites: Vec::new(),

@@ -62,6 +62,7 @@ fn panicking_callback_is_contained() {
     let client = client(&server);
     client.acquire("k").submit(|_| panic!("intentional panic"));
 
+    // The panic has released the lock, and later callbacks still run.
     for _ in 0..3 {
         let (tx, rx) = channel();
         client

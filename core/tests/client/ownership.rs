@@ -83,6 +83,7 @@ fn dropped_attach_leaves_grant() {
 
     let mut attach = Box::pin(client.attach("k", token).into_future());
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    // A fast reply can complete the future during its first poll.
     if let std::task::Poll::Ready(lock) = attach.as_mut().poll(&mut context) {
         lock.unwrap().detach();
     }
@@ -138,12 +139,14 @@ fn scope_does_not_start_with_lost_lock() {
 fn past_deadline_makes_one_attempt() {
     let server = server();
     let client = client(&server);
+    // A free key is granted although the deadline has passed.
     let _lock = client
         .acquire("k")
         .deadline(Instant::now())
         .block()
         .unwrap();
 
+    // A held key times out, but not before the deadline.
     for delay in [0, 200] {
         let deadline = Instant::now() + Duration::from_millis(delay);
         let error = client.acquire("k").deadline(deadline).block().unwrap_err();
@@ -172,6 +175,7 @@ fn namespace_is_hidden_from_results() {
     let lock = client.acquire("k").block().unwrap();
     assert_eq!(lock.key_bytes(), b"k");
 
+    // The other client's `app:` is the empty key of the namespace. Its `k` is outside.
     let mut page = client.locks("", None, 1).block().unwrap();
     let mut keys = Vec::new();
     while let Some(after) = page.next {
@@ -245,5 +249,6 @@ fn body_that_never_starts_keeps_no_min_hold() {
     until(&mut other, "I k", |reply| reply.contains("state=expired"));
 
     pollster::block_on(run).unwrap_err();
+    // A remaining minimum hold would outlast the read timeout of this request.
     other.acquire("A k 30 0");
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 const LEASE: Duration = Duration::from_secs(3);
 
-/// The capacity of the client's log queue.
+/// The capacity of the process's log queue.
 const MAX_QUEUED_LOGS: u32 = 1024;
 
 /// Blocks forever when it is dropped, after reporting that.
@@ -58,6 +58,7 @@ fn blocked_callbacks_do_not_stop_renewals() {
         lose(&client, "lost", |_| drop(Hang(lost)));
         blocked.recv_timeout(TIMEOUT).unwrap();
 
+        // Only renewals can keep the lock for this long.
         sleep(LEASE);
         assert!(lock.is_held());
         client.close().block().unwrap();
@@ -265,7 +266,8 @@ fn blocked_subscriber_does_not_stop_the_server() {
         let mut holder = RawClient::connect(server.address());
         let mut breaker = RawClient::connect(server.address());
 
-        // Each release logs a line, and together they exceed the pipe and the queue.
+        // Each forced release logs a line. 3,000 lines overflow the pipe (64 KiB) and the queue
+        // (`MAX_QUEUED_LOGS`).
         for _ in 0..30 {
             holder.send("A k 60 - mode=shared\n".repeat(100).as_bytes());
             let releases =

@@ -173,6 +173,7 @@ fn fork_in_callback_steals_no_replies() {
     });
     let child = children.recv_timeout(TIMEOUT).unwrap();
 
+    // A child that still read from the parent's socket would win the race for some of the replies.
     for index in 0..200 {
         let (tx, answers) = mpsc::channel();
         let _cancel = client

@@ -8,6 +8,7 @@ use fairlock_test_support::TempDir;
 use std::fs::{Permissions, set_permissions};
 use std::os::unix::fs::PermissionsExt;
 
+/// `ServerError::TermFile` would advise the operator to delete an intact file.
 #[test]
 fn unreadable_file_is_not_reported_as_damaged() {
     unprivileged(|| {

@@ -66,6 +66,7 @@ fn client_resolves_a_name_after_the_limit_ends() {
     });
 }
 
+/// Without a thread to read the file again, the client uses the secret that `build` has read.
 #[test]
 fn client_connects_with_the_previous_secret() {
     unprivileged(|| {

@@ -31,7 +31,8 @@ fn slow_consumer_is_disconnected() {
     let mut holder = RawClient::connect(server.address());
     let mut slow = RawClient::with_small_buffers(server.address());
 
-    // The holder takes every key, and the slow client queues for each. Long keys make long grants.
+    // The holder takes every key, and the slow client queues for each. The grants amount to 1 MB,
+    // far more than the output buffer and the small socket buffers hold.
     let pad = "k".repeat(480);
     let count = 2000;
     let acquires = String::from_iter((0..count).map(|key| format!("A {pad}{key} 3600 0\n")));
@@ -64,6 +65,9 @@ fn slow_consumer_is_disconnected() {
         assert!(started.elapsed() < TIMEOUT);
     }
     until(&mut holder, "S", |reply| reply.contains(" waiting=0 "));
+
+    // The grants that reached the socket stay held. Their number depends on the kernel, so require
+    // only that a tenth of all grants were revoked.
     let reply = holder.request("S");
     let held: usize = field(&reply, "held").parse().expect("a number");
     assert!(
@@ -80,6 +84,7 @@ fn backpressure_loses_no_replies() {
     let held = client.acquire(&format!("A {key} 3600 5"));
 
     let mut writer = client.socket().try_clone().expect("clone socket");
+    // The replies amount to more than 1.5 MB, far above `max_output_buffer`.
     let count = 3000;
     let sender = std::thread::spawn(move || {
         let lines = format!("I {key}\n").repeat(count);
@@ -173,7 +178,8 @@ fn full_server_evicts_silent_connections() {
     let mut partial = connect();
     partial.send(b"P #1");
 
-    // Four sockets may exceed the limit. Each further one evicts the oldest that has sent no line.
+    // Four sockets may exceed the limit, so the last two of these six each evict the oldest
+    // connection that has sent no line.
     let mut late: Vec<RawClient> = (0..6).map(|_| connect()).collect();
     silent.expect_eof();
     partial.expect_eof();
@@ -185,6 +191,7 @@ fn full_server_evicts_silent_connections() {
     assert!(reply.starts_with("E ? - busy max_connections "), "{reply}");
     established.expect_no_reply();
 
+    // Two evictions and one rejection.
     let node = view(&server).status().expect("server running");
     assert_eq!(node.counters.limit(Limit::Connections), 3);
 }

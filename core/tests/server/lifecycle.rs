@@ -30,6 +30,7 @@ fn shutdown_rejects_waiters() {
     assert!(started.elapsed() < TIMEOUT);
 }
 
+/// A client that never reads its replies delays the shutdown only until `drain_timeout`.
 #[test]
 fn shutdown_times_out_slow_consumer() {
     let server = server_with(|settings| {

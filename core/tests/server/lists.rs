@@ -92,7 +92,8 @@ fn long_list_reaches_slow_reader() {
     let mut reader = RawClient::with_small_buffers(server.address());
     reader.send(b"L - 100000 #1\nP #2\nL - 100000 #3\nL x 100000\n");
 
-    // Other clients are served while the reader is stalled.
+    // Other clients are served while the reader is stalled. Each round trip also lets the server
+    // write more rows, until the buffers are full.
     for _ in 0..50 {
         client.expect_no_reply();
     }
@@ -147,6 +148,7 @@ fn long_queue_is_listed_completely() {
     let mut client = RawClient::connect(server.address());
     client.acquire("A k 3600 5");
 
+    // The server writes 64 rows per step, so the listing has to resume many times.
     let count = 5000;
     let mut waiter = RawClient::connect(server.address());
     let lines: String = (0..count)

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Instant;
 
-/// A token's term is in its upper half.
+/// A token's term is in its upper half. Terms follow the seconds of the wall clock.
 const TERM_SHIFT: u32 = 32;
 
 fn term(token: u64) -> u64 {
@@ -89,6 +89,7 @@ fn corrupt_term_file_is_rejected() {
         fs::write(&path, content).expect("write file");
         let error = start(dir.path()).expect_err("corrupt");
         assert!(matches!(error, ServerError::TermFile { .. }), "{error}");
+        // An older copy of the file would move the term backwards, so the error must not suggest one.
         assert!(!error.to_string().contains("restore"), "{error}");
         assert!(
             error
@@ -167,7 +168,7 @@ fn seen_token_advances_term() {
     assert!(other.read_line().starts_with("H 1 "));
     assert!(token(&other.read_line()) > seen);
 
-    // A term more than a year ahead of the wall clock is ignored.
+    // A term more than a year (31,536,000 s) ahead of the wall clock is ignored.
     let implausible = token_now + (40_000_000 << TERM_SHIFT);
     let mut forger = RawClient::connect(server.address());
     forger.send(format!("H 1 seen={implausible}\nA m 30 5\n").as_bytes());
@@ -182,7 +183,7 @@ fn term_advances_are_rate_limited() {
     let mut client = RawClient::connect(server.address());
     let first = client.acquire("A k 30 5");
 
-    // 200 clients report ever higher terms, up to 2,000 ahead.
+    // The clients report ever higher terms.
     let started = Instant::now();
     let mut terms = BTreeSet::new();
     for step in 1..=200 {
@@ -204,7 +205,8 @@ fn term_advances_are_rate_limited() {
         assert!(Instant::now() < deadline, "{term} instead of {last}");
     }
 
-    // It got there in about one advance per second.
+    // It advanced at most once per second. The bound adds one for the immediate first advance, and
+    // one because `as_secs` rounds down.
     terms.remove(&term(first));
     assert!(
         terms.len() as u64 <= started.elapsed().as_secs() + 2,

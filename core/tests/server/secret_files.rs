@@ -33,6 +33,7 @@ fn invalid_file_keeps_its_contents_and_holds_back_no_other() {
         settings.users_file = Some(users.into());
     });
 
+    // After each invalid change, the previous secret and the previous user still work.
     for (name, contents, expected) in [
         ("secret", "", "between 1 and 512"),
         ("secret", "old\n\na:of-a", "login of user a"),

@@ -161,6 +161,8 @@ fn assert_closes(mut peer: RawClient, line: &str) {
 #[test]
 fn malformed_first_line_closes_connection() {
     let server = server();
+
+    // Above the line limit of 4,096 bytes.
     let long = format!("POST /{} HTTP/1.1", "x".repeat(5000));
     let others = [
         "POST / HTTP/1.1",

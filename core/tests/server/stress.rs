@@ -156,6 +156,7 @@ fn random_clients_leave_no_state() {
     println!("{count} grants received");
     assert!(count > 100);
 
+    // All leases and waits are at most 0.2 s, so nothing may remain.
     let mut watcher = RawClient::connect(address);
     until(&mut watcher, "S", |reply| {
         reply.contains(" held=0 waiting=0 connections=1 ")

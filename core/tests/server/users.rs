@@ -282,6 +282,7 @@ fn password_flood_spares_cached_users() {
         timed_login(Instant::now())
     );
 
+    // The flood exceeds the 256 password checks that the server queues.
     // A full listen backlog delays a connection, and the queue must not drain meanwhile.
     let mut flood = Vec::from_iter((0..400).map(|_| RawClient::connect(server.address())));
     for (number, client) in flood.iter_mut().enumerate() {

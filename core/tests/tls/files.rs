@@ -1,4 +1,4 @@
-//! Errors for invalid certificate and key files.
+//! Which certificate files, key files and TLS settings are accepted, and the errors for the others.
 
 use crate::support::{Fixture, start};
 use fairlock::__internal::Block;

@@ -11,7 +11,8 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-/// A connection that the server closes sooner than this has not merely reached the timeout of 5 s.
+/// Just below the server's handshake timeout of 5 s. A connection that closes sooner has not merely
+/// timed out.
 const EARLIEST_TIMEOUT: Duration = Duration::from_millis(4500);
 
 #[test]
@@ -65,6 +66,7 @@ fn answered_handshakes_are_not_evicted_and_block_no_others() {
     let [certificate, key] = fixture.identity("server");
     let server = start(Server::builder().settings(settings).tls(certificate, key)).unwrap();
 
+    // More handshakes than `max_handshakes` wait for the client's next message.
     let slow: Vec<_> = (0..5).map(|_| fixture.answered(&server)).collect();
     for stream in slow {
         assert_eq!(RawClient::over(stream).request("P"), "P");
@@ -154,6 +156,7 @@ fn client_auth_modes() {
         "the server rejected the client certificate",
     );
 
+    // With a client CA, certificates are required by default.
     let by_default = fixture
         .builder("server")
         .tls_client_ca(fixture.dir.join("ca.pem"));
@@ -279,7 +282,8 @@ fn reports_handshake_timeout() {
     let client = Client::builder()
         .servers(listener.local_addr().unwrap())
         .ca_file(fixture.dir.join("ca.pem"))
-        // The precise error has a lead of a sixteenth of this, which must cover scheduling delays.
+        // The dialer reports the precise error after 15/16 of this time. The rest must cover
+        // scheduling delays, or the client reports a general timeout first.
         .connect_timeout(Duration::from_secs(10));
     assert_message(&refused(client), "TLS handshake timed out");
 }

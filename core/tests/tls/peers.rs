@@ -128,6 +128,7 @@ fn refuses_to_reload_a_certificate_that_peers_would_reject() {
     let assert_refused = |reason: &str| {
         eventually(reason, || {
             let errors = errors();
+            // The certificate file and the key file each report the error.
             errors.len() == 2 && errors.iter().all(|error| error.contains(reason))
         });
         assert!(fixture.peer(&node, "ca.pem").is_ok());

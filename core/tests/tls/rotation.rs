@@ -125,6 +125,7 @@ fn invalid_files_keep_old_config() {
     let good_certificate = fs::read(&certificate).unwrap();
     let good_key = fs::read(&key).unwrap();
 
+    // A malformed, a missing and an expired certificate, one for another key, and a missing key.
     let bad: [&dyn Fn(); 5] = [
         &|| fs::write(&certificate, "no certificate").unwrap(),
         &|| fs::remove_file(&certificate).unwrap(),
@@ -218,6 +219,7 @@ fn hung_reload_does_not_block_client() {
     let created = std::process::Command::new("mkfifo").arg(ca).status();
     assert!(created.unwrap().success());
 
+    // The reconnection starts a reload, which hangs. The client uses the previous contents.
     let address = server.address().to_string();
     server.kill().unwrap();
     let _server = start(fixture.builder("server").listen(address)).unwrap();

@@ -25,6 +25,7 @@ fn accepts_dns_and_ip_names() {
 
 #[test]
 fn pipelines_requests() {
+    // 2 MB of requests, which span many TLS records of at most 16 KiB.
     const MANY: u32 = 5000;
 
     let fixture = Fixture::new();
@@ -57,7 +58,7 @@ fn slow_reader_gets_every_reply() {
     let server = fixture.server();
     let mut peer = fixture.peer(&server, "ca.pem").unwrap();
 
-    // Many small replies, which are read only after every request has been sent.
+    // 2 MB of short replies, which are read only after every request has been sent.
     let key = "x".repeat(500);
     let mut requests = String::new();
     for number in 0..MANY {
@@ -95,6 +96,8 @@ fn receives_large_reply() {
     let fixture = Fixture::new();
     let server = fixture.server();
     let client = fixture.client(&server);
+
+    // A list of these keys exceeds 80 KB, several times the client's read buffer of 16 KiB.
     for number in 0..200 {
         let key = format!("{}{number}", "k".repeat(400));
         client.acquire(key).lease(LEASE).block().unwrap().detach();
@@ -149,6 +152,7 @@ fn shutdown_sends_close_notify() {
 
     server.stop_blocking().unwrap();
     assert!(peer.read_line().starts_with("E A k unavailable"));
+    // Without a `close_notify` alert, rustls would report an unexpected EOF as an error.
     peer.expect_eof();
     drop(lock);
 }

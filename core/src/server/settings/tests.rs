@@ -139,8 +139,10 @@ fn parse_error_names_setting_and_value() {
 #[test]
 fn rejects_invalid_settings() {
     for (name, error) in [
+        // A public address needs authentication.
         ("listen", refused(|s| s.listen = Some("0.0.0.0:0".into()))),
         ("listen", refused(|s| s.listen = Some("[::]:0".into()))),
+        // Malformed addresses.
         ("listen", refused(|s| s.listen = Some("localhost".into()))),
         ("listen", refused(|s| s.listen = Some("::1:7420".into()))),
         (
@@ -151,6 +153,7 @@ fn rejects_invalid_settings() {
             "advertise",
             refused(|s| s.advertise = Some("nowhere".into())),
         ),
+        // Both sizes must be at least 64 KiB, and `busy_poll` at most 1,000,000 µs.
         (
             "max_memory",
             refused(|s| s.max_memory = Some(ByteSize(256))),
@@ -167,6 +170,7 @@ fn rejects_invalid_settings() {
             "secret",
             refused(|s| s.secret = Some(Secret::new([b'x'; SECRET_BYTES + 1]))),
         ),
+        // Settings that exclude each other.
         (
             "ephemeral",
             refused(|s| {
@@ -190,6 +194,7 @@ type Change = fn(&mut Settings);
 
 #[test]
 fn rejects_invalid_cluster() {
+    // The setting that the error names, a part of its reason, and the change that spoils `good`.
     let cases: [(&str, &str, Change); 14] = [
         ("node", "must be one of `peers`", |s| {
             s.node = Some("d:1".into())

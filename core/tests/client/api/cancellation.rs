@@ -41,6 +41,7 @@ fn cancellation_never_leaks_locks() {
                 .unwrap();
         });
 
+        // Every third round cancels at once.
         if round % 3 != 0 {
             std::thread::sleep(Duration::from_micros(round * 11 % 400));
         }
@@ -90,6 +91,7 @@ fn blocking_call_is_interruptible() {
     eventually("a free key", || is_free(&client, "k"));
 }
 
+/// The check would deadlock if it ran while the client's state is locked.
 #[test]
 fn slow_interrupt_check_delays_no_other_call() {
     assert_finishes("a call was blocked", || {
@@ -152,6 +154,7 @@ fn closes_with_last_reference() {
     }
 
     eventually("a free key", || is_free(&observer, "k"));
+    // The observer itself may have opened a second connection.
     eventually("the connections to close", || connections() <= before + 1);
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 #[test]
 fn validates_arguments_locally() {
+    // Nothing listens here, so a request that was sent would fail with `ConnectionFailed`.
     let client = Client::new("127.0.0.1:1").unwrap();
 
     let bad = |result: Result<Lock, fairlock::Error>| {
@@ -20,6 +21,8 @@ fn validates_arguments_locally() {
     bad(client.acquire("k").lease(Duration::ZERO).block());
     bad(client.acquire("k").lease(Duration::MAX).block());
     bad(client.acquire("k").wait(Duration::MAX / 2).block());
+
+    // Renewal needs a lease of at least 1 s, and `max_hold` needs renewal.
     bad(client.acquire("k").lease(second / 2).keep_alive().block());
     bad(client.acquire("k").lease(second).max_hold(second).block());
     bad(client.acquire("k").max_hold(Duration::ZERO).block());

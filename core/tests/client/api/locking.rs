@@ -125,6 +125,7 @@ fn detached_lock_stays_held() {
     drop(client);
 
     let other = crate::support::client(&server);
+    // Leave a wrongly sent release time to arrive.
     std::thread::sleep(Duration::from_millis(50));
     let KeyState::Held(held) = other.inspect("k").block().unwrap() else {
         panic!("it was released");

@@ -24,9 +24,12 @@ fn incompatible_peers_are_rejected() {
     let request = format!("mode=priority node={second} list={list} public={second} to={first}");
     let duplicate = format!("{request} incarnation=1");
     let handshake = |address, fields: &str| RawClient::connect(address).peer_handshake("", fields);
+
+    // The incarnation is required.
     assert!(handshake(first, &request).starts_with("E ? - syntax"));
 
-    // The first occurrence of a field counts.
+    // The first occurrence of a field counts, so each change overrides the valid request. Even
+    // without a change, the incarnation is not that of the connected peer.
     for (change, expected) in [
         ("versions=98-99", "unsupported"),
         (&format!("list={second},{first}"), "incompatible"),
@@ -67,6 +70,7 @@ fn connection_flood_does_not_block_peers() {
     let mut admitted: Vec<RawClient> = (0..2).map(|_| RawClient::connect(address)).collect();
     admitted.iter_mut().for_each(RawClient::expect_no_reply);
 
+    // A cluster node keeps 64 sockets above its limit. Each flood is larger than that.
     for _ in 0..20 {
         let silent: Vec<RawClient> = (0..200).map(|_| RawClient::connect(address)).collect();
         let started = Instant::now();
@@ -119,7 +123,7 @@ fn only_authenticated_peers_exceed_the_limit() {
         cluster.list()
     );
 
-    // The handshake deadline above the limit is short, so retry on a busy machine.
+    // Above the limit, the handshake deadline is only 200 ms, so retry on a busy machine.
     let is_answered_with = |secret: &str, expected: &str| {
         (0..20).any(|_| {
             let reply = connect("").peer_handshake(secret, &handshake);

@@ -120,6 +120,7 @@ fn deferred_lists_keep_their_order() {
     });
     let mut client = RawClient::connect(cluster.addresses[1]);
 
+    // The node resumes at most 512 deferred requests per step, so these take several steps.
     let lists = 1500;
     let mut lines = "A one 30 5\nA two 30 5\nP\n".to_owned();
     // The limits alternate between 1 and 2, so each reply's count reveals its request.
