@@ -84,6 +84,7 @@ fn error_lists_each_address() {
         h.advance(10 * MS);
     };
 
+    // The last error of `a:1` is either the reset or a refusal.
     let text = error.to_string();
     assert!(text.contains("a:1: connection re"), "{text}");
     assert!(text.contains("b:1: connection refused"), "{text}");
@@ -122,8 +123,8 @@ fn only_unavailable_is_retried() {
     }
 }
 
-/// Ends each attempt of a waiting call with `fail`, a second after answering the ping that follows
-/// it. Returns how long the call lasts, unless that exceeds a minute.
+/// Ends each attempt of a waiting call with `fail` after a second, in which the ping that follows
+/// it is answered. Returns how long the call lasts, unless that exceeds a minute.
 fn endure(mut h: Harness, mut fail: impl FnMut(&mut Harness, PoolSlot, &str)) -> Option<Micros> {
     let call = h.acquire("k", Wait::Forever);
     let began = h.now;
@@ -153,6 +154,7 @@ fn endure(mut h: Harness, mut fail: impl FnMut(&mut Harness, PoolSlot, &str)) ->
     None
 }
 
+/// Every attempt fails, but each was accepted first, so `retry_for` keeps starting anew.
 #[test]
 fn pong_from_active_node_ends_outage() {
     for h in [Harness::connected(&["a:1"]), Harness::impatient(&["a:1"])] {
@@ -401,6 +403,7 @@ fn retry_for_extends_attempts() {
         assert_eq!(h.result(call), None);
         h.advance(MS);
     }
+    // The backoff soon reaches `MAX_BACKOFF`, which allows 50 attempts in 10 s.
     assert!((50..200).contains(&attempts), "{attempts} attempts");
 
     // The first failure after `retry_for` is final.
@@ -462,6 +465,7 @@ fn unsent_call_needs_no_cancel() {
 #[test]
 fn failed_calls_leak_nothing() {
     let mut h = Harness::connected(&["a:1"]);
+    // Both kinds of wait meet each of three endings: a timeout, a cancel and a refusal.
     for round in 0..10_000 {
         let wait = if round % 2 == 0 {
             Wait::No
@@ -577,6 +581,7 @@ fn clones_of_a_session_use_different_tags() {
         let (_, retry) = h.all_lines().pop().expect("a retry");
         tag(&retry).to_owned()
     });
+    // The first tag is a quarter of the entropy, plus one.
     assert_eq!(tags, ["#1.1", "#274877906945.1", "#4611686018427387904.1"]);
 }
 

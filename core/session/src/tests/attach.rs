@@ -48,6 +48,7 @@ fn own_lock_is_released_after_a_stale_attach() {
     assert!(line.starts_with("R k 100 "), "{line}");
 }
 
+/// A lock whose handle was only collected is left to expire.
 #[test]
 fn lock_dropped_during_its_attach_is_released_if_that_fails() {
     for is_dropped in [true, false] {

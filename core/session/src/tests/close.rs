@@ -89,6 +89,7 @@ fn lost_lock_keeps_closed_session_for_the_rest_of_its_lease() {
             h.submit(Command::ReleaseLock { lock });
             answer(&mut h, "R k ok");
         } else {
+            // The last eighth of the lease passes.
             h.advance(SECOND);
         }
         assert!(h.finished);

@@ -63,7 +63,8 @@ fn dead_address_delays_first_call_by_200_ms() {
 
 #[test]
 fn short_wait_outlasts_the_choice() {
-    // A wait that ends during the choice is sent as the shortest possible one.
+    // A wait that ends during the choice is sent as the shortest possible one. Of a longer wait,
+    // the choice uses up `BRIEF_WAIT`.
     for (wait, sent) in [(50, "0.001"), (200, "0.001"), (1000, "0.8")] {
         let mut h = Harness::new(&["a:1", "b:1"]);
         let call = h.acquire("k", Wait::For(Millis(wait)));
@@ -89,6 +90,7 @@ fn single_node_waits_briefly_for_the_others() {
     assert!(h.line(0).starts_with("A k "));
 }
 
+/// A server that was down may have started since, and then has a vote in the choice.
 #[test]
 fn first_answer_redials_the_other_addresses() {
     let mut h = Harness::new(&["a:1", "b:1"]);
@@ -154,7 +156,7 @@ fn grant_commits_the_client_to_a_single_node() {
     h.hello(0, "active", "a:1", 1);
     h.hold("k", 30_000, false);
 
-    // Another single node starts later.
+    // Another single node starts later, and is found by the next regular dial.
     h.advance(4 * SECOND);
     h.hello(1, "active", "b:1", 2);
     h.acquire("l", Wait::Forever);

@@ -129,7 +129,7 @@ fn request_moves_from_silent_standby_to_another() {
 #[test]
 fn pings_when_only_sending() {
     let mut h = Harness::connected(&["a:1"]);
-    // The client keeps sending requests and receives nothing.
+    // The client keeps sending requests for longer than `BUSY_PING_INTERVAL`, and receives nothing.
     for _ in 0..9 {
         h.acquire("k", Wait::Forever);
         h.advance(200 * MS);
@@ -199,6 +199,8 @@ fn flapping_connection_backs_off() {
         h.advance(MS);
     }
 
+    // Eight flaps are redialed at once, and later ones after `RECONNECT_INTERVAL`. Without that
+    // limit, there would be a dial in every millisecond.
     assert!((2..20).contains(&h.dials.len()), "{}", h.dials.len());
 }
 
@@ -240,7 +242,7 @@ fn protocol_error_drops_connection() {
         assert_eq!(line, "A k 30 0 #1.1");
     }
 
-    // An overlong line.
+    // A line that exceeds the limit of 4096 bytes.
     let mut h = Harness::connected(&["a:1"]);
     let id = h.sockets[&0].id;
     h.session.handle_bytes(id, &[b'x'; 5000], h.now);

@@ -24,6 +24,8 @@ fn pong_does_not_end_backoff_of_a_deferred_request() {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.acquire("k", wait);
 
+        // A backoff that grows by `BACKOFF_STEP` allows about ten attempts in 800 ms. Without one,
+        // there would be hundreds.
         let count = defer_and_decline(&mut h, 800);
         assert!(count <= 12, "{wait:?} was sent {count} times");
 

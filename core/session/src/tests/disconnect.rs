@@ -103,7 +103,7 @@ fn reconnects_eagerly() {
         h.refuse(slot);
     }
 
-    // The client redials long before the usual interval has passed.
+    // The client redials before `LOST_AFTER`, and so long before `RECONNECT_INTERVAL`.
     h.advance(300 * MS);
     h.accept_all();
     let (slot, reply) = renewal(&mut h);

@@ -101,7 +101,8 @@ fn keeps_one_standby_connection() {
     assert_eq!(addresses(&h), ["svc:1", "svc:1", "n2:1"]);
     assert_eq!(h.dials, [], "no reconnects");
 
-    // With all standbys down, reconnects back off.
+    // With both standbys down, each backoff doubles up to 30 s, which makes about five dials of
+    // each. At a fixed `RECONNECT_INTERVAL`, there would be over 30 of each.
     h.disconnect(3);
     refuse_standbys(&mut h, 100 * SECOND);
     let dials = h.dials.len();
@@ -150,6 +151,7 @@ fn unused_discovered_connection_is_closed() {
     let (slot, line) = h.all_lines().pop().expect("a retry");
     h.reply(slot, &format!("T k {}", tag(&line)));
 
+    // The client closes it when its next ping is due, after `PING_INTERVAL`.
     for _ in 0..20 {
         h.advance(SECOND);
         for (slot, line) in h.all_lines() {
@@ -224,6 +226,8 @@ fn unreachable_advertised_address_is_dialed_rarely() {
     }
 }
 
+/// A node without peers that restarts at another address is the same node. A later reconnect must
+/// not compare it with its old address and report a failover.
 #[test]
 fn single_node_with_new_address_is_no_later_failover() {
     let mut h = Harness::new(&["svc:1"]);
@@ -266,7 +270,7 @@ fn old_decline_does_not_close_busy_connection() {
     let sockets = |h: &Harness| [0, 1].map(|slot| h.sockets[&slot].id);
     let before = sockets(&h);
 
-    // This release is only slow.
+    // This release is only slow, and is retransmitted twice.
     h.submit(Command::ReleaseLock { lock });
     h.advance_alive(500 * MS);
     assert_eq!(sockets(&h), before);
@@ -287,6 +291,7 @@ fn only_connection_to_the_active_node_stays_open() {
         h.accept_as(slot, "standby", "n0:1", peers);
     }
 
+    // A connection that is not needed would be closed after `PING_INTERVAL`.
     h.hold("k", 60_000, false);
     h.advance_alive(20 * SECOND);
     assert_eq!(addresses(&h), ["n1:1", "n1:1", "n0:1"]);

@@ -203,7 +203,8 @@ fn wait_for_disconnected_holder_warns_once_a_minute() {
                    lease ends in 22.0s) (key \"k\")";
     assert_eq!(warnings(&mut h), [warning]);
 
-    // The check after 80 s is the first that may warn again.
+    // The checks at 10, 20 and 40 s are skipped, because a warning is allowed only once a minute.
+    // The check at 80 s is the first that may warn again.
     assert_eq!(holder_checks(&mut h, 1, &states), [1]);
     assert_eq!(warnings(&mut h), [warning]);
 }
@@ -235,6 +236,7 @@ fn unlimited_wait_warns_once() {
         let mut h = Harness::connected(&["a:1"]);
         h.acquire("k", Wait::Forever);
 
+        // An unlimited wait counts as long after 40 s.
         holder_checks(&mut h, 40, states);
         let warning = format!(r#"still waiting after 40s for a lock{holder} (key "k")"#);
         assert_eq!(warnings(&mut h), [warning]);
@@ -307,7 +309,7 @@ fn many_waiters_check_holders_once_a_second() {
         }
     }
 
-    // The checks are 5 s and 6 s after the first batch.
+    // The checks are 5 s and 6 s after the first batch, which was 2 s ago.
     assert_eq!(holder_checks(&mut h, 7, &["held"]), [3, 4]);
 }
 

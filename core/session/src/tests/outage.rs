@@ -94,7 +94,9 @@ fn release_survives_two_restarts() {
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn waiting_call_finds_starting_server() {
-    // The outage, `retry_for`, and the longest delay after the server has started.
+    // In milliseconds: the outage, `retry_for`, and the longest delay after the server has started.
+    // The client redials after a quarter of the outage so far, but after 100 ms at its start and
+    // near the end of `retry_for`. Each delay has a margin of 10 ms.
     for (outage, retry_for, delay) in [
         (10, 3_000, 110),
         (1_000, 3_000, 260),

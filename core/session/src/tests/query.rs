@@ -140,6 +140,7 @@ fn queries_decode_replies() {
         slot,
         &format!("I k held 5 1.5 2 me%20too 10.0.0.1:5 age=3 {}", tag(&line)),
     );
+
     let Some(Ok(CallOutcome::Key(state))) = h.result(call) else {
         panic!("no state");
     };
@@ -153,6 +154,7 @@ fn queries_decode_replies() {
     let (slot, line) = h.all_lines().pop().expect("sent");
     h.reply(slot, &format!("w k 1 3.25 - 10.0.0.2:7 {}", tag(&line)));
     h.reply(slot, &format!("W k 9 {}", tag(&line)));
+
     let Some(Ok(CallOutcome::Waiters(waiters))) = h.result(call) else {
         panic!("no waiters");
     };
@@ -170,6 +172,7 @@ fn queries_decode_replies() {
         &format!("l k 5 1 0 - 10.0.0.1:5 age=3 {}", tag(&line)),
     );
     h.reply(slot, &format!("L - 1 {}", tag(&line)));
+
     let Some(Ok(CallOutcome::Locks(page))) = h.result(call) else {
         panic!("no page");
     };
@@ -182,6 +185,7 @@ fn queries_decode_replies() {
         slot,
         "S role=active node=a:1 active=a:1 term=3 held=1 waiting=2 connections=3 standbys=- server=0.1.0",
     );
+
     let Some(Ok(CallOutcome::Status(status))) = h.result(call) else {
         panic!("no status");
     };

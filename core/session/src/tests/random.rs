@@ -13,7 +13,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 const CLIENTS: usize = 3;
 /// How long a closed session can outlive its last handle. A collected lock has the rest of its
-/// lease, which a renewal in flight can start once more.
+/// lease of at most 8 s, which a renewal in flight can start once more.
 const LINGER: Micros = 16 * SECOND;
 const KEYS: [&str; 2] = ["k", "l"];
 
@@ -595,7 +595,8 @@ impl Simulation {
             path.stalled_until = Timestamp::ZERO;
         }
 
-        // Let clients reconnect and the leases of unconfirmed releases expire.
+        // Let clients reconnect, and let the leases of unconfirmed releases expire, which are at
+        // most 8 s long.
         self.run(9 * SECOND);
         self.check_agreement();
 
@@ -689,5 +690,6 @@ fn invariants_hold_under_network_faults() {
         granted +=
             ended.unwrap_or_else(|_| panic!("seed {seed}; repeat it with FAIRLOCK_SEED={seed}"));
     }
+    // The invariants say little unless the clients have held locks.
     assert!(granted > 100, "only {granted} grants");
 }

@@ -4,7 +4,7 @@ use super::*;
 
 pub(super) const NODES: [&str; 5] = ["a:1", "b:1", "c:1", "d:1", "e:1"];
 
-/// Returns one command of each kind.
+/// Returns a sample of the calls that the client resends, all for the key `k`.
 fn commands() -> [Command; 6] {
     let key = || Key::new(b"k").expect("a key");
     let token = token(7);
@@ -217,6 +217,7 @@ fn call_leaves_silent_node_for_one_that_announced_nothing() {
     h.grant(call);
 }
 
+/// The regular redial, after `RECONNECT_INTERVAL`, would come too late for this call.
 #[test]
 fn short_wait_ends_backoff() {
     let mut h = Harness::new(&["a:1"]);
@@ -254,6 +255,7 @@ fn redials_load_balancer() {
     use FollowRedirects::{Any, Listed};
     for (fail_fast, follow) in [(true, Any), (false, Any), (true, Listed)] {
         for command in commands() {
+            // The balancer leads to the four standbys first, and no node can be dialed directly.
             let mut cluster = Cluster {
                 blocked: (0..5).collect(),
                 fail_fast,
@@ -271,6 +273,7 @@ fn redials_load_balancer() {
 #[test]
 fn standbys_alone_are_connection_error() {
     for fail_fast in [false, true] {
+        // One wait is shorter than `retry_for`, and the others are longer.
         for wait in [wait_ms(2000), wait_ms(5000), Wait::Forever] {
             let mut cluster = Cluster {
                 blocked: vec![0],
@@ -337,6 +340,7 @@ fn keep_alive_behind_load_balancer_leaves_minority() {
     assert_eq!(h.lost, []);
 }
 
+/// The failovers are a second apart and outlast `retry_for`, which each of them restarts.
 #[test]
 fn waiter_survives_quick_failovers() {
     for crash in [true, false] {

@@ -291,7 +291,8 @@ fn handoff_to_unreachable_node_fails_despite_preemption() {
     let change = fairlock_protocol::MemberChange::Handoff("b:1".to_owned());
     let call = h.submit(Command::Members(Some(change)));
 
-    // Each step takes 1 ms. Node `a:1` redirects the handoff, and keeps announcing itself.
+    // Each step takes 1 ms. Node `a:1` redirects the handoff, and announces itself every 2 s. That
+    // is within `retry_for`, so the call would never end if each announcement restarted it.
     for step in 1..5000 {
         if let Some(result) = h.result(call) {
             let error = result.expect_err("never confirmed");

@@ -140,6 +140,7 @@ fn slow_failover_replays_release() {
     let mut h = released_on_cluster();
     h.advance(8 * SECOND);
     h.all_lines();
+
     h.reply(1, "N b:1");
     assert!(h.line(1).starts_with("R k 100 #"));
 }
@@ -151,7 +152,7 @@ fn late_reply_during_a_failover_drops_no_replay() {
     h.advance(2 * SECOND);
     h.reply(1, "N c:1");
 
-    // The replay window of 3 s ends while the client is dialing the new node.
+    // The replay window ends while the client is dialing the new node.
     h.advance(1500 * MS);
     h.reply(0, "P");
     h.session.handle_timeout(h.now);
@@ -160,6 +161,8 @@ fn late_reply_during_a_failover_drops_no_replay() {
     assert!(h.line(2).starts_with("R k 100 #"));
 }
 
+/// A replayed release keeps its original time, but is recorded behind newer ones. It must still
+/// expire, or every later failover would replay it.
 #[test]
 fn replayed_release_expires_behind_a_later_one() {
     let release_on_b = |h: &mut Harness, key: &str| {
@@ -173,6 +176,7 @@ fn replayed_release_expires_behind_a_later_one() {
     let mut h = released_on_cluster();
     h.advance(2 * SECOND);
 
+    // The new node confirms another release before the replay of `k`.
     h.reply(1, "N b:1");
     let replay = h.line(1);
     release_on_b(&mut h, "second");
@@ -223,6 +227,7 @@ fn redirected_replay_is_repeated_on_the_node_that_redirected_it() {
     assert!(h.line(1).starts_with("R k 100 #"));
 }
 
+/// After a `stale`, a release waits for the replies to its later transmissions.
 #[test]
 fn failover_during_stale_wait_replays_release() {
     let mut h = Harness::new(&["a:1", "a:1", "b:1"]);
@@ -250,6 +255,7 @@ fn release_with_many_stale_replies_is_replayed_once() {
     let grant = h.hold("k", 60_000, false);
     release(&mut h, grant.lock);
 
+    // The release is retransmitted several times.
     h.advance_alive(900 * MS);
     let releases = h.lines(0);
     assert!(releases.len() > 1);
@@ -288,6 +294,9 @@ fn ok_after_stale_restarts_the_replay_window() {
     assert!(h.lines(2).iter().any(|line| line.starts_with("R k 100 ")));
 }
 
+/// A reply to a request that followed an acquire shows that the key had not been granted by then,
+/// and so moves the start of the lease. A cancel's reply may belong to an older copy with the same
+/// tag, and must not do that.
 #[test]
 fn reply_to_earlier_cancel_does_not_date_a_grant() {
     let mut h = releasing_on_cluster();

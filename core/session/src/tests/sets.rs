@@ -55,6 +55,7 @@ impl Harness {
 #[test]
 fn stale_token_names_its_key_and_blames_a_successor_only_after_a_loss() {
     let message = "22P02 invalid input syntax for type integer: \"stale fencing token 2\"";
+    // The lease of the set is 3 s, so the lock is lost in the second case.
     for (elapsed, cause) in [(0, "another server"), (4_000 * MS, "a later holder")] {
         let mut h = Harness::connected(&["a:1"]);
         let lock = h.hold_set();
@@ -250,6 +251,7 @@ fn each_logged_key_has_one_acquire_and_one_release() {
         end(&mut h, lock);
         h.submit(Command::Close);
 
+        // Both acquires are logged when the set is complete. Each hold counts from its own grant.
         assert_eq!(
             h.timings(),
             [

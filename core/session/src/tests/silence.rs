@@ -22,6 +22,7 @@ fn failure(h: &mut Harness, call: CallId) -> (Error, Micros) {
     }
 }
 
+/// `WaitTimeout` would tell the caller that someone else holds the key.
 #[test]
 fn frozen_server_is_not_contention() {
     for wait in [1, 500, 2000, 5000, 20_000] {
@@ -296,7 +297,7 @@ fn grant_to_several_attempts_is_released_once() {
     let mut h = Harness::connected(&["a:1"]);
     let call = moved_call(&mut h);
 
-    // After this delay, the grant needs a confirmation.
+    // More than an eighth of the 30 s lease passes, so the grant needs a confirmation.
     h.now += 4 * SECOND;
     h.reply(1, "A k 100 #1");
     h.reply(0, "A k 100 #1.1");
@@ -431,7 +432,7 @@ fn waiter_outlasts_own_pause() {
 
     h.now += 3500 * MS;
     h.advance_alive(3 * SECOND);
-    // The wait is long enough for a check of the holders, but the acquire is not resent.
+    // The wait has passed `WAIT_WARNING`, so the holders are checked. The acquire is not resent.
     let holder_check = (1, "B k 100 quiet=1 #5".to_owned());
     assert_eq!(h.resets, 0);
     assert_eq!(h.all_lines(), [holder_check]);
@@ -509,6 +510,7 @@ fn refused_dial_does_not_extend_retry_for() {
     assert_eq!(elapsed, 400 * MS, "the rest of `retry_for`");
 }
 
+/// The wait of 1 ms ends before any connection exists, but the call still asks the active node.
 #[test]
 fn shortest_wait_on_new_client_gets_free_key() {
     let mut h = Harness::new(&["a:1"]);
@@ -563,7 +565,8 @@ fn lease_shorter_than_round_trip_is_named() {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.submit(acquire("k", 2, wait));
 
-        // Every grant has expired by the time that its confirmation arrives, 5 ms later.
+        // The lease is 2 ms and the round trip 5 ms, so every grant has expired before it is
+        // confirmed. The server keeps this up for 9.5 s, which outlasts `retry_for`.
         for token in 100..2000 {
             let lines = h.all_lines();
             h.advance(5 * MS);

@@ -206,6 +206,7 @@ fn slow_path_gets_more_time() {
     h.send_hello(0, "a:1", "");
     h.greet(1, "a:1", "");
 
+    // The own node is silent for longer than `TAKEOVER_SILENCE`, but gets two round trips more.
     h.reply(1, "N b:1");
     h.advance_answering(&[1], 2 * SECOND);
     h.advance_alive(5 * SECOND);
@@ -365,6 +366,9 @@ fn brief_stall_at_announcement_does_not_move_client() {
 fn short_lease_is_renewed_at_rival_if_own_node_falls_silent() {
     let mut h = split();
     h.hold("k", 2_000, true);
+
+    // The renewal is due after 667 ms, and the rival takes over `TAKEOVER_SILENCE` later. The lock
+    // would be lost at 1750 ms, before the connection stalls.
     h.advance_answering(&[1], 1_500 * MS);
     assert!(h.lines(1).iter().any(|line| line.starts_with("K k 100 2 ")));
 }
@@ -476,7 +480,7 @@ fn former_node_cannot_confirm_grant() {
     let call = h.submit(acquire("k", 900, Wait::Forever));
     let request = h.line(0);
 
-    // The grant is delayed, so the client confirms it with a renewal.
+    // Over an eighth of the lease passes, so the client confirms the grant with a renewal.
     h.advance(800 * MS);
     h.reply(0, &format!("A k 100 {}", tag(&request)));
 

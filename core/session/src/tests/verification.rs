@@ -57,7 +57,8 @@ fn loss_of_active_node_verifies_locks_on_another() {
 
 #[test]
 fn verification_restores_renewals() {
-    // The verification asks for the rest of the renewal, or for a full lease if one is longer.
+    // 2 s after a renewal, the verification asks for the rest of it. With `keep_alive`, it asks for
+    // at least the full lease of 30 s.
     for (keep_alive, renewal, expected) in [
         (false, 600_000, "598"),
         (false, 30_000, "28"),
@@ -139,6 +140,7 @@ fn refused_verification_does_not_hide_a_notification() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold("k", 30_000, false).lock;
 
+    // The client retries after `busy`. After `denied`, it believes the notification.
     h.reply(0, "! ended k 100");
     for code in ["busy", "denied"] {
         assert_eq!(h.lost, []);
