@@ -103,7 +103,7 @@ fn cork_expires_without_uncork() {
     client
         .acquire("k")
         .submit(move |lock| tx.send(lock).unwrap());
-    // A cork lasts at most 2 ms.
-    // The timeout is below the ping interval (5 s), after which the request would be written anyway.
+    // A cork lasts at most 2 ms. The timeout is below the ping interval (5 s), after which the
+    // request would be written anyway.
     assert!(rx.recv_timeout(Duration::from_secs(2)).unwrap().is_ok());
 }

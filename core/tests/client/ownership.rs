@@ -136,7 +136,7 @@ fn scope_does_not_start_with_lost_lock() {
 }
 
 #[test]
-fn past_deadline_makes_one_attempt() {
+fn acquire_tries_once_and_waits_until_its_deadline() {
     let server = server();
     let client = client(&server);
     // A free key is granted although the deadline has passed.

@@ -93,7 +93,7 @@ fn idle_client_does_not_continue_its_tags() {
 
     let first = next_tag();
     let second = next_tag();
-    // Counting on would give the next number. Two random 62-bit numbers are practically never close.
+    // Counting on would give the next number. Random 62-bit numbers are practically never close.
     assert!(first.abs_diff(second) > 1000, "{first}, {second}");
 }
 

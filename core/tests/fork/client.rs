@@ -214,9 +214,7 @@ fn pending_calls_do_not_delay_exit() {
         let waiting = client.clone();
         std::thread::spawn(move || waiting.acquire("k").block());
         let _cancel = client.acquire("k").submit(|_| {});
-        while queue_length(&client, "k") < 2 {
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        eventually("two waiters", || queue_length(&client, "k") >= 2);
 
         // Exit with a renewed lock and two waiting calls.
         std::mem::forget(kept);
@@ -224,11 +222,7 @@ fn pending_calls_do_not_delay_exit() {
     });
 
     assert!(start.elapsed() < TIMEOUT, "exit was delayed");
-    let start = Instant::now();
-    while queue_length(&observer, "k") > 0 {
-        assert!(start.elapsed() < TIMEOUT, "waiters were not removed");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    eventually("an empty queue", || queue_length(&observer, "k") == 0);
     assert_eq!(held.release().block(), Ok(true));
 }
 

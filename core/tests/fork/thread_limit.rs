@@ -111,7 +111,7 @@ fn server_reloads_after_the_limit_ends() {
 }
 
 #[test]
-fn server_checks_a_password() {
+fn server_checks_a_password_without_a_new_thread() {
     unprivileged(|| {
         let dir = TempDir::new("thread-limit");
         let hash = hash_secret(b"sesame").unwrap();

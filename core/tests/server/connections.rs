@@ -107,6 +107,9 @@ fn backpressure_loses_no_replies() {
 
 #[test]
 fn idle_timeout_requires_client_id() {
+    const PINGS_PER_TIMEOUT: u32 = 15;
+    const PINGS: u32 = 2 * PINGS_PER_TIMEOUT;
+
     // Long enough that a busy machine does not delay a ping past it.
     let idle_timeout = Duration::from_secs(3);
     let server = server_with(|settings| settings.idle_timeout = idle_timeout);
@@ -122,8 +125,8 @@ fn idle_timeout_requires_client_id() {
     // One client pings for twice the timeout.
     let mut writer = alive.socket().try_clone().expect("clone socket");
     let pings = std::thread::spawn(move || {
-        for _ in 0..30 {
-            std::thread::sleep(idle_timeout / 15);
+        for _ in 0..PINGS {
+            std::thread::sleep(idle_timeout / PINGS_PER_TIMEOUT);
             std::io::Write::write_all(&mut writer, b"P\n").expect("write");
         }
     });
@@ -134,7 +137,7 @@ fn idle_timeout_requires_client_id() {
     assert_eq!(node.counters.limit(Limit::IdleTimeout), 1);
 
     pings.join().expect("sender thread");
-    for _ in 0..30 {
+    for _ in 0..PINGS {
         assert_eq!(alive.read_line(), "P");
     }
     anonymous.expect_no_reply();

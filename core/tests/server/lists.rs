@@ -5,6 +5,26 @@ use fairlock::server::ByteSize;
 use fairlock_test_support::{RawClient, token, until_waiting};
 use std::collections::BTreeSet;
 
+/// The largest row limit that a request may have.
+const ALL_ROWS: usize = 100_000;
+
+/// The length of a long key, without its number.
+const PADDING: usize = 400;
+
+/// Acquires `count` long keys, which all start with `x`.
+fn hold_long_keys(client: &mut RawClient, count: usize) {
+    let pad = "x".repeat(PADDING);
+    let acquires = Vec::from_iter((0..count).map(|key| format!("A {pad}{key} 3600 5\n")));
+
+    // Read the grants in between, so that they do not fill the buffers and block the sender.
+    for block in acquires.chunks(1000) {
+        client.send(block.concat().as_bytes());
+        for _ in block {
+            token(&client.read_line());
+        }
+    }
+}
+
 /// Sends a list request and returns the listed keys.
 fn rows(client: &mut RawClient, line: &str) -> Vec<String> {
     client.send_line(line);
@@ -76,21 +96,13 @@ fn long_list_reaches_slow_reader() {
     let server = server_with(|settings| settings.max_output_buffer = ByteSize(256 << 10));
     let mut client = RawClient::connect(server.address());
     let count = 3000;
-    let pad = "x".repeat(400);
-    for block in 0..count / 1000 {
-        let mut lines = String::new();
-        for number in 0..1000 {
-            lines.push_str(&format!("A {pad}{block}-{number} 3600 5\n"));
-        }
-        client.send(lines.as_bytes());
-        for _ in 0..1000 {
-            token(&client.read_line());
-        }
-    }
+    hold_long_keys(&mut client, count);
 
-    // Each listing is much larger than the socket buffers and the output buffer.
+    // Each listing exceeds 1.2 MB, far more than the socket buffers and the output buffer hold.
     let mut reader = RawClient::with_small_buffers(server.address());
-    reader.send(b"L - 100000 #1\nP #2\nL - 100000 #3\nL x 100000\n");
+    reader.send_line(&format!(
+        "L - {ALL_ROWS} #1\nP #2\nL - {ALL_ROWS} #3\nL x {ALL_ROWS}"
+    ));
 
     // Other clients are served while the reader is stalled. Each round trip also lets the server
     // write more rows, until the buffers are full.
@@ -157,7 +169,7 @@ fn long_queue_is_listed_completely() {
     waiter.send(lines.as_bytes());
     until_waiting(&mut client, "k", count);
 
-    client.send_line("W k 100000");
+    client.send_line(&format!("W k {ALL_ROWS}"));
     for number in 1..=count {
         let reply = client.read_line();
         assert!(reply.starts_with(&format!("w k {number} ")), "{reply}");
@@ -169,17 +181,13 @@ fn long_queue_is_listed_completely() {
 fn list_completes_after_half_close() {
     let server = server();
     let mut client = RawClient::connect(server.address());
+
+    // The server writes 64 rows per step, so it sees the end of the input long before the last row.
     let count = 5000;
-    let pad = "x".repeat(400);
-    for number in 0..count {
-        client.send_line(&format!("A {pad}{number} 3600 5"));
-    }
-    for _ in 0..count {
-        token(&client.read_line());
-    }
+    hold_long_keys(&mut client, count);
 
     let mut reader = RawClient::connect(server.address());
-    reader.send_line("L - 100000");
+    reader.send_line(&format!("L - {ALL_ROWS}"));
     reader.shutdown_write();
 
     for _ in 0..count {

@@ -89,7 +89,7 @@ fn corrupt_term_file_is_rejected() {
         fs::write(&path, content).expect("write file");
         let error = start(dir.path()).expect_err("corrupt");
         assert!(matches!(error, ServerError::TermFile { .. }), "{error}");
-        // An older copy of the file would move the term backwards, so the error must not suggest one.
+        // An older copy would move the term backwards, so the error must not suggest one.
         assert!(!error.to_string().contains("restore"), "{error}");
         assert!(
             error
@@ -157,7 +157,7 @@ fn unusable_data_dir_is_reported() {
 }
 
 #[test]
-fn seen_token_advances_term() {
+fn seen_token_advances_term_unless_implausible() {
     let server = server();
     let mut client = RawClient::connect(server.address());
     let token_now = client.acquire("A k 30 5");
@@ -178,6 +178,9 @@ fn seen_token_advances_term() {
 
 #[test]
 fn term_advances_are_rate_limited() {
+    const CLIENTS: u64 = 200;
+    const TERMS_PER_CLIENT: u64 = 10;
+
     let dir = TempDir::new("raise");
     let server = start(dir.path()).expect("start server");
     let mut client = RawClient::connect(server.address());
@@ -186,15 +189,15 @@ fn term_advances_are_rate_limited() {
     // The clients report ever higher terms.
     let started = Instant::now();
     let mut terms = BTreeSet::new();
-    for step in 1..=200 {
+    for step in 1..=CLIENTS {
         let mut other = RawClient::connect(server.address());
-        let seen = first + ((step * 10) << TERM_SHIFT);
+        let seen = first + ((step * TERMS_PER_CLIENT) << TERM_SHIFT);
         other.request(&format!("H 1 seen={seen}"));
         terms.insert(term(other.acquire(&format!("A l{step} 30 5"))));
     }
 
     // The server ends up just above the highest of them.
-    let last = term(first) + 2001;
+    let last = term(first) + CLIENTS * TERMS_PER_CLIENT + 1;
     let deadline = Instant::now() + TIMEOUT;
     for number in 0.. {
         let term = term(client.acquire(&format!("A m{number} 30 5")));

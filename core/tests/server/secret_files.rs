@@ -27,7 +27,7 @@ fn assert_reload_fails(server: &Server, expected: &str) {
 fn invalid_file_keeps_its_contents_and_holds_back_no_other() {
     let dir = TempDir::new("secret-files");
     let secret = dir.write("secret", "old");
-    let users = dir.write("users", &user("a", "", ""));
+    let users = dir.write("users", &user("a", &[], &[]));
     let server = server_with(|settings| {
         settings.secret_file = Some(secret.into());
         settings.users_file = Some(users.into());
@@ -58,7 +58,7 @@ fn invalid_file_keeps_its_contents_and_holds_back_no_other() {
 fn hung_file_holds_back_no_other() {
     let dir = TempDir::new("secret-files");
     let secret = dir.write("secret", "old");
-    let users = dir.write("users", &user("a", "", ""));
+    let users = dir.write("users", &user("a", &[], &[]));
     let server = server_with(|settings| {
         settings.secret_file = Some((&secret).into());
         settings.users_file = Some(users.into());
@@ -71,7 +71,7 @@ fn hung_file_holds_back_no_other() {
     std::fs::remove_file(&secret).expect("remove file");
     std::os::unix::fs::symlink(&fifo, &secret).expect("create link");
 
-    dir.write("users", &user("b", "", ""));
+    dir.write("users", &user("b", &[], &[]));
     assert_reload_fails(&server, "timed out reading");
     eventually("the new user", || accepts(&server, "b:of-b"));
     assert!(accepts(&server, "old"));

@@ -9,13 +9,16 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 fn users_file(test: &str) -> UsersFile {
-    let users = [
-        ("alice", r#""lock""#),
-        ("mallory", r#""lock""#),
-        ("operator", r#""release_others""#),
-        ("root", r#""lock", "inspect", "list", "release_others""#),
+    let entries = [
+        user("alice", &[""], &["lock"]),
+        user("mallory", &[""], &["lock"]),
+        user("operator", &[""], &["release_others"]),
+        user(
+            "root",
+            &[""],
+            &["lock", "inspect", "list", "release_others"],
+        ),
     ];
-    let entries = users.map(|(name, permissions)| user(name, r#""""#, permissions));
     UsersFile::new(test, &entries.concat())
 }
 
@@ -48,9 +51,15 @@ fn start_with_users(cluster: &mut Cluster, index: usize, users: &UsersFile, data
     });
 }
 
-fn wait_active(address: SocketAddr, with_standby: bool) {
+fn wait_active(address: SocketAddr) {
     until(&mut login(address, "root", '0'), "S", |status| {
-        status.contains("role=active") && !(with_standby && status.contains("standbys=-"))
+        status.contains("role=active")
+    });
+}
+
+fn wait_active_with_standby(address: SocketAddr) {
+    until(&mut login(address, "root", '0'), "S", |status| {
+        status.contains("role=active") && !status.contains("standbys=-")
     });
 }
 
@@ -123,11 +132,11 @@ fn ownership_survives_handoff() {
 
     start_with_users(&mut cluster, 0, &users, &data);
     start_with_users(&mut cluster, 1, &users, &data);
-    wait_active(first, true);
+    wait_active_with_standby(first);
     let held = token(&request(first, "alice", '1', "A k 60 - #1"));
 
     cluster.stop(0);
-    wait_active(second, false);
+    wait_active(second);
     assert_alice_owns(second, held);
 }
 

@@ -153,8 +153,9 @@ fn random_clients_leave_no_state() {
             assert_eq!(*owner, request_id, "token {token} was granted twice");
         }
     }
-    println!("{count} grants received");
-    assert!(count > 100);
+
+    // The clients send thousands of acquires. Few grants would mean that little was tested.
+    assert!(count > 100, "only {count} grants");
 
     // All leases and waits are at most 0.2 s, so nothing may remain.
     let mut watcher = RawClient::connect(address);

@@ -36,11 +36,11 @@ impl UsersFile {
     }
 }
 
-/// Returns an entry of a users file, with the password `of-{name}`. The lists are TOML.
-pub(crate) fn user(name: &str, keys: &str, permissions: &str) -> String {
+/// Returns an entry of a users file, with the password `of-{name}`.
+pub(crate) fn user(name: &str, key_prefixes: &[&str], permissions: &[&str]) -> String {
     format!(
         "[[user]]\nname = \"{name}\"\nsecret = \"of-{name}\"\n\
-         key_prefixes = [{keys}]\npermissions = [{permissions}]\n"
+         key_prefixes = {key_prefixes:?}\npermissions = {permissions:?}\n"
     )
 }
 
@@ -53,23 +53,24 @@ fn hello(server: &Server, name: &str, digit: char) -> RawClient {
 }
 
 /// Waits until the held `key` has `count` waiters. Unlike `until_waiting`, it requires a holder.
-fn until_queued(client: &mut RawClient, key: &str, count: &str) {
+fn until_queued(client: &mut RawClient, key: &str, count: usize) {
+    let count = count.to_string();
     until(client, &format!("I {key}"), |reply| {
-        reply.split(' ').nth(5) == Some(count)
+        reply.split(' ').nth(5) == Some(&count)
     });
 }
 
 #[test]
 fn permission_matrix() {
-    let all = "\"lock\", \"inspect\", \"list\", \"release_others\"";
-    let text = user("lock", "\"ci:\"", "\"lock\"")
-        + &user("inspect", "\"ci:\"", "\"inspect\"")
-        + &user("list", "\"ci:\"", "\"list\"")
-        + &user("operator", "\"ci:\"", "\"release_others\"")
-        + &user("nothing", "\"ci:\"", "")
-        + &user("no-key", "", all)
-        + &user("all", "\"ci:\"", all)
-        + &user("root", "\"\"", all);
+    let all = &["lock", "inspect", "list", "release_others"];
+    let text = user("lock", &["ci:"], &["lock"])
+        + &user("inspect", &["ci:"], &["inspect"])
+        + &user("list", &["ci:"], &["list"])
+        + &user("operator", &["ci:"], &["release_others"])
+        + &user("nothing", &["ci:"], &[])
+        + &user("no-key", &[], all)
+        + &user("all", &["ci:"], all)
+        + &user("root", &[""], all);
     let file = UsersFile::new("permissions", &text);
     let server = file.server(Some("plain"));
 
@@ -130,9 +131,9 @@ fn permission_matrix() {
 
 #[test]
 fn grants_belong_to_users() {
-    let text = user("a", "\"k\"", "\"lock\"")
-        + &user("b", "\"k\"", "\"lock\"")
-        + &user("operator", "\"k\"", "\"release_others\"");
+    let text = user("a", &["k"], &["lock"])
+        + &user("b", &["k"], &["lock"])
+        + &user("operator", &["k"], &["release_others"]);
     let file = UsersFile::new("others", &text);
     let server = file.server(None);
     let mut holder = hello(&server, "a", '1');
@@ -173,9 +174,9 @@ fn grants_belong_to_users() {
 
 #[test]
 fn list_is_filtered_by_key_prefixes() {
-    let text = user("some", "\"a:\", \"b:\"", "\"list\"")
-        + &user("none", "", "\"list\"")
-        + &user("root", "\"\"", "\"lock\"");
+    let text = user("some", &["a:", "b:"], &["list"])
+        + &user("none", &[], &["list"])
+        + &user("root", &[""], &["lock"]);
     let file = UsersFile::new("list", &text);
     let server = file.server(None);
 
@@ -212,7 +213,7 @@ fn pipelined_requests_wait_for_auth() {
     let text = format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkey_prefixes = [\"\"]\n");
     let file = UsersFile::new(
         "pipelined",
-        &(text + &user("root", "\"\"", "\"inspect\", \"lock\"")),
+        &(text + &user("root", &[""], &["inspect", "lock"])),
     );
     let server = file.server(None);
 
@@ -268,21 +269,18 @@ fn password_flood_spares_cached_users() {
     fairlock_test_support::allow_open_files(4096);
     let hash = hash_secret(b"of-h").expect("hash");
     let text = format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkey_prefixes = [\"\"]\n");
-    let file = UsersFile::new("flood", &(text + &user("root", "\"\"", "\"lock\"")));
+    let file = UsersFile::new("flood", &(text + &user("root", &[""], &["lock"])));
     let server = file.server(None);
 
-    let timed_login = |started: Instant| {
+    let log_in = || {
         let mut client = RawClient::connect(server.address());
         let reply = client.request("H 1 auth=h:of-h");
         assert!(reply.starts_with("H 1 role=active"), "{reply}");
-        started.elapsed()
     };
-    println!(
-        "first hello of a user with a hash: {:?}",
-        timed_login(Instant::now())
-    );
+    // The first login caches the password.
+    log_in();
 
-    // The flood exceeds the 256 password checks that the server queues.
+    // The flood far exceeds the 64 password checks that the server queues for one host.
     // A full listen backlog delays a connection, and the queue must not drain meanwhile.
     let mut flood = Vec::from_iter((0..400).map(|_| RawClient::connect(server.address())));
     for (number, client) in flood.iter_mut().enumerate() {
@@ -305,10 +303,7 @@ fn password_flood_spares_cached_users() {
     assert_eq!(node.counters.limit(Limit::AuthQueue), busy);
 
     // The cached password and a plain one still work.
-    println!(
-        "the next one, under a flood: {:?}",
-        timed_login(Instant::now())
-    );
+    log_in();
 
     let mut root = hello(&server, "root", '1');
     root.acquire("A k 30 -");
@@ -321,9 +316,9 @@ fn password_flood_spares_cached_users() {
 
 #[test]
 fn reload_restricts_open_connections() {
-    let all = "\"lock\", \"inspect\", \"list\"";
-    let root = user("root", "\"\"", all);
-    let file = UsersFile::new("less", &(user("a", "\"k\", \"l\"", "\"lock\"") + &root));
+    let all = &["lock", "inspect", "list"];
+    let root = user("root", &[""], all);
+    let file = UsersFile::new("less", &(user("a", &["k", "l"], &["lock"]) + &root));
     let server = file.server(None);
 
     // User `a` holds `k` and `l`, and waits for `k2` and `l2`.
@@ -335,20 +330,20 @@ fn reload_restricts_open_connections() {
     let l = a.acquire("A l 30 - #2");
     a.send_line("A k2 30 0 #3");
     a.send_line("A l2 30 0 #4");
-    until_queued(&mut root_client, "k2", "1");
-    until_queued(&mut root_client, "l2", "1");
+    until_queued(&mut root_client, "k2", 1);
+    until_queued(&mut root_client, "l2", 1);
 
     // After an invalid file, `a` loses the prefix `k` and gains the permission to inspect.
     file.write("[[user]]\nname = \"a\"\n");
     server.reload();
-    file.write(&(user("a", "\"l\"", "\"lock\", \"inspect\"") + &root));
+    file.write(&(user("a", &["l"], &["lock", "inspect"]) + &root));
     server.reload();
 
     assert_eq!(
         a.read_line(),
         "E A k2 denied #3 no permission to lock this key"
     );
-    until_queued(&mut root_client, "k2", "0");
+    until_queued(&mut root_client, "k2", 0);
 
     assert_eq!(root_client.request(&format!("R l2 {l2}")), "R l2 ok");
     let granted = a.read_line();
@@ -375,7 +370,7 @@ fn reload_restricts_open_connections() {
     assert_eq!(root_client.request(&format!("R k2 {k2}")), "R k2 ok");
 
     // A user with access to all keys can be restricted too.
-    file.write(&(user("a", "\"l\"", "\"lock\"") + &user("root", "\"l\"", all)));
+    file.write(&(user("a", &["l"], &["lock"]) + &user("root", &["l"], all)));
     server.reload();
     until(&mut root_client, "I k", |reply| {
         reply.starts_with("E I k denied ")
@@ -385,9 +380,9 @@ fn reload_restricts_open_connections() {
 
 #[test]
 fn revoked_user_keeps_locks_but_not_waiters() {
-    let root = user("root", "\"\"", "\"lock\", \"inspect\"");
-    let a = user("a", "\"\"", "\"lock\"");
-    let before = a.clone() + &user("removed", "\"\"", "\"lock\"") + &root;
+    let root = user("root", &[""], &["lock", "inspect"]);
+    let a = user("a", &[""], &["lock"]);
+    let before = a.clone() + &user("removed", &[""], &["lock"]) + &root;
     let file = UsersFile::new("removed", &before);
     let server = file.server(None);
 
@@ -401,7 +396,7 @@ fn revoked_user_keeps_locks_but_not_waiters() {
     for (_, client, _) in &mut clients {
         client.send_line("A k 30 0 #2");
     }
-    until_queued(&mut root_client, "k", "2");
+    until_queued(&mut root_client, "k", 2);
 
     // The password of `a` changes, and the other user is removed.
     file.write(&(a.replace("of-a", "another") + &root));
@@ -411,7 +406,7 @@ fn revoked_user_keeps_locks_but_not_waiters() {
         client.expect_eof();
     }
 
-    until_queued(&mut root_client, "k", "0");
+    until_queued(&mut root_client, "k", 0);
     for (name, _, token) in &clients {
         let held = root_client.request(&format!("I of-{name}"));
         assert!(
@@ -438,8 +433,8 @@ fn revoked_user_keeps_locks_but_not_waiters() {
 
 #[test]
 fn revocation_applies_to_blocked_client() {
-    let root = user("root", "\"\"", "\"lock\", \"inspect\"");
-    let removed = user("removed", "\"\"", "\"lock\", \"inspect\"");
+    let root = user("root", &[""], &["lock", "inspect"]);
+    let removed = user("removed", &[""], &["lock", "inspect"]);
     let file = UsersFile::new("unread", &(removed + &root));
     let server = file.server(None);
 
@@ -449,28 +444,31 @@ fn revocation_applies_to_blocked_client() {
     let reply = removed.request("H 1 auth=removed:of-removed");
     assert!(reply.starts_with("H 1 "));
     removed.send_line("A k 30 0");
-    until_queued(&mut root_client, "k", "1");
+    until_queued(&mut root_client, "k", 1);
 
     let lines = "S\n".repeat(1 << 10);
     removed
         .socket()
         .set_nonblocking(true)
         .expect("set socket option");
-    let mut full = 0;
-    while full < 100 {
-        // Write until backpressure has filled the socket buffers in both directions. Be quick,
-        // because the kernel closes a connection that is full for 10 s.
+
+    // Write until backpressure has filled the socket buffers in both directions, which many failed
+    // writes in a row indicate. Be quick, because the kernel closes a connection that is full for
+    // 10 s.
+    let mut failed_writes = 0;
+    while failed_writes < 100 {
         if removed.socket().write(lines.as_bytes()).is_ok() {
-            full = 0;
+            failed_writes = 0;
         } else {
-            full += 1;
+            failed_writes += 1;
+            // The round trip gives the server a chance to read more.
             root_client.expect_no_reply();
         }
     }
 
     file.write(&root);
     server.reload();
-    until_queued(&mut root_client, "k", "0");
+    until_queued(&mut root_client, "k", 0);
     assert_eq!(root_client.request(&format!("R k {token}")), "R k ok");
     assert_eq!(root_client.request("I k"), "I k free 0");
     let node = view(&server).status().expect("server running");
@@ -479,7 +477,7 @@ fn revocation_applies_to_blocked_client() {
 
 #[test]
 fn users_file_is_watched() {
-    let file = UsersFile::new("seen", &user("a", "\"\"", "\"lock\""));
+    let file = UsersFile::new("seen", &user("a", &[""], &["lock"]));
     let server = file.server(None);
     let mut a = hello(&server, "a", '1');
     a.acquire("A k 30 -");
@@ -491,7 +489,7 @@ fn users_file_is_watched() {
     second.expect_no_reply();
 
     // A valid one takes effect without a request to reload it.
-    file.write(&(user("a", "\"\"", "\"lock\"") + &user("b", "\"\"", "\"lock\"")));
+    file.write(&(user("a", &[""], &["lock"]) + &user("b", &[""], &["lock"])));
     let started = Instant::now();
     loop {
         let mut client = RawClient::connect(server.address());
@@ -506,7 +504,7 @@ fn users_file_is_watched() {
 
 #[test]
 fn removing_last_user_takes_effect() {
-    let file = UsersFile::new("last", &user("a", "\"\"", "\"lock\""));
+    let file = UsersFile::new("last", &user("a", &[""], &["lock"]));
     let server = file.server(None);
     let mut a = hello(&server, "a", '1');
 

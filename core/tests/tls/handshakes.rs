@@ -255,16 +255,20 @@ fn malformed_handshake_closes_connection() {
 
 #[test]
 fn client_displaces_stalled_handshake() {
+    const MAX_CONNECTIONS: u32 = 3;
+    /// The number of sockets that a server keeps above `max_connections`.
+    const EXCESS_SOCKETS: u32 = 4;
+
     let fixture = Fixture::new();
     let mut settings = fairlock::server::Settings::default();
     settings.listen = Some("127.0.0.1:0".into());
-    settings.max_connections = 3;
+    settings.max_connections = MAX_CONNECTIONS;
     let [certificate, key] = fixture.identity("server");
     let server = Server::builder().settings(settings).tls(certificate, key);
     let server = start(server).unwrap();
 
-    // Four sockets may exceed the limit.
-    let mut silent: Vec<TcpStream> = (0..7)
+    // Silent sockets take every place, so the client evicts the oldest of them.
+    let mut silent: Vec<TcpStream> = (0..MAX_CONNECTIONS + EXCESS_SOCKETS)
         .map(|_| TcpStream::connect(server.address()).unwrap())
         .collect();
     fixture.peer(&server, "ca.pem").unwrap().expect_no_reply();

@@ -241,7 +241,7 @@ fn refuses_a_short_peer_secret() {
 }
 
 #[test]
-fn raft_commits() {
+fn raft_cluster_commits_over_tls() {
     let fixture = Fixture::new();
     let addresses = addresses();
     let _nodes = [0, 1].map(|own| {

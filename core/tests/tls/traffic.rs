@@ -51,8 +51,12 @@ fn pipelines_requests() {
 }
 
 #[test]
-fn slow_reader_gets_every_reply() {
+fn slow_reader_gets_every_reply_and_row() {
     const MANY: usize = 4000;
+    const BLOCKS: usize = 30;
+    const KEYS_PER_BLOCK: usize = 100;
+    const KEYS: usize = BLOCKS * KEYS_PER_BLOCK;
+    const LISTS: usize = 8;
 
     let fixture = Fixture::new();
     let server = fixture.server();
@@ -69,25 +73,24 @@ fn slow_reader_gets_every_reply() {
         assert_eq!(peer.read_line(), format!("I {key} free 0 #{number}"));
     }
 
-    // Hold 3,000 long keys.
-    for block in 0..30 {
-        for number in 0..100 {
+    for block in 0..BLOCKS {
+        for number in 0..KEYS_PER_BLOCK {
             peer.send_line(&format!("A {}{block}-{number} 3600 -", "y".repeat(500)));
         }
-        for _ in 0..100 {
+        for _ in 0..KEYS_PER_BLOCK {
             token(&peer.read_line());
         }
     }
 
-    // Several lists of them fill the buffers before the reader starts.
-    let lists: String = (0..8).map(|_| "L - 3000\n").collect();
-    peer.send(lists.as_bytes());
+    // The lists amount to more than 12 MB, above the default `max_output_buffer` of 8 MiB. Nothing
+    // signals that the buffers are full, so leave the server time to fill them.
+    peer.send(format!("L - {KEYS}\n").repeat(LISTS).as_bytes());
     std::thread::sleep(Duration::from_millis(300));
-    for _ in 0..8 {
-        for _ in 0..3000 {
+    for _ in 0..LISTS {
+        for _ in 0..KEYS {
             assert!(peer.read_line().starts_with("l y"));
         }
-        assert_eq!(peer.read_line(), "L - 3000");
+        assert_eq!(peer.read_line(), format!("L - {KEYS}"));
     }
 }
 
@@ -110,7 +113,7 @@ fn receives_large_reply() {
 }
 
 #[test]
-fn mixes_blocking_calls_and_callbacks() {
+fn mixes_blocking_calls_and_futures() {
     let fixture = Fixture::new();
     let server = fixture.server();
     let client = fixture.client(&server);
@@ -121,8 +124,12 @@ fn mixes_blocking_calls_and_callbacks() {
             scope.spawn(move || {
                 for round in 0..60 {
                     // Every other round contends for the key that all threads share.
-                    let key = if round % 2 == 0 { 99 } else { thread };
-                    let lock = client.acquire(format!("k{key}")).wait(TIMEOUT);
+                    let key = if round % 2 == 0 {
+                        "shared".to_owned()
+                    } else {
+                        format!("k{thread}")
+                    };
+                    let lock = client.acquire(key).wait(TIMEOUT);
                     let lock = if round % 3 == 0 {
                         pollster::block_on(async { lock.await })
                     } else {
@@ -134,7 +141,7 @@ fn mixes_blocking_calls_and_callbacks() {
         }
     });
 
-    let state = client.inspect("k99").block().unwrap();
+    let state = client.inspect("shared").block().unwrap();
     assert_eq!(state, KeyState::Free { waiters: 0 });
 }
 

@@ -9,7 +9,7 @@ fn refused(change: impl FnOnce(&mut Settings)) -> SettingError {
 }
 
 #[test]
-fn defaults_round_trip() {
+fn defaults_round_trip_and_have_help() {
     let defaults = Settings::default();
     defaults.check().expect("valid settings");
 
@@ -73,15 +73,6 @@ fn public_admin_requires_secret() {
     });
     assert_eq!(error.name, "admin");
 
-    let error = refused(|settings| {
-        settings.admin_secret = Some(Secret::new("x"));
-        settings.admin_secret_file = Some("y".into());
-    });
-    assert_eq!(error.name, "admin_secret_file");
-
-    let error = refused(|settings| settings.admin = Some("nowhere".to_owned()));
-    assert_eq!(error.name, "admin");
-
     let mut settings = Settings::default();
     assert!(settings.admin_addresses().is_ok_and(|none| none.is_empty()));
     settings.admin = Some("0.0.0.0:0".to_owned());
@@ -90,7 +81,7 @@ fn public_admin_requires_secret() {
 }
 
 #[test]
-fn parses_values() {
+fn parses_values_and_hides_the_secret() {
     let mut settings = Settings::default();
     for (name, text) in [
         ("listen", "[::1]:0"),
@@ -153,6 +144,7 @@ fn rejects_invalid_settings() {
             "advertise",
             refused(|s| s.advertise = Some("nowhere".into())),
         ),
+        ("admin", refused(|s| s.admin = Some("nowhere".into()))),
         // Both sizes must be at least 64 KiB, and `busy_poll` at most 1,000,000 µs.
         (
             "max_memory",
@@ -183,6 +175,13 @@ fn rejects_invalid_settings() {
             refused(|s| {
                 s.secret = Some(Secret::new("x"));
                 s.secret_file = Some("x".into());
+            }),
+        ),
+        (
+            "admin_secret_file",
+            refused(|s| {
+                s.admin_secret = Some(Secret::new("x"));
+                s.admin_secret_file = Some("y".into());
             }),
         ),
     ] {

@@ -61,6 +61,8 @@ fn cancellation_never_leaks_locks() {
 
 #[test]
 fn blocking_call_is_interruptible() {
+    const CHECKS: u32 = 40;
+
     let server = server();
     let client = client(&server);
     let held = client.acquire("k").block().unwrap();
@@ -71,11 +73,12 @@ fn blocking_call_is_interruptible() {
         .acquire("k")
         .block_interruptible(Duration::from_millis(20), || {
             checks += 1;
-            checks < 40
+            checks < CHECKS
         });
 
     let error = result.unwrap_err();
-    assert_eq!((error.kind(), checks), (&ErrorKind::Cancelled, 40));
+    assert_eq!(error.kind(), &ErrorKind::Cancelled);
+    assert_eq!(checks, CHECKS);
     assert!(start.elapsed() < TIMEOUT);
     eventually("an empty queue", || waiters(&client, "k") == 0);
 
@@ -93,7 +96,7 @@ fn blocking_call_is_interruptible() {
 
 /// The check would deadlock if it ran while the client's state is locked.
 #[test]
-fn slow_interrupt_check_delays_no_other_call() {
+fn interrupt_check_may_call_the_client() {
     assert_finishes("a call was blocked", || {
         let server = server();
         let client = client(&server);

@@ -5,7 +5,7 @@ use crate::nodes::Cluster;
 use fairlock::__internal::Block;
 use fairlock::server::ClusterMode::Priority;
 use fairlock::{Client, FollowRedirects, Role, Server};
-use fairlock_test_support::{RawClient, TIMEOUT, token};
+use fairlock_test_support::{RawClient, TIMEOUT, eventually, token};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -114,10 +114,11 @@ fn client_survives_handoff_and_failover() {
 
     let second = Client::new(&peers).expect("a client");
     let third = Client::new(&peers).expect("a client");
+    let waiters = || cluster.waiters("k", 1).block().expect("reply").count;
     let second_grant = enqueue(&second);
-    while cluster.waiters("k", 1).block().expect("reply").count < 1 {}
+    eventually("the first waiter", || waiters() >= 1);
     let third_grant = enqueue(&third);
-    while cluster.waiters("k", 1).block().expect("reply").count < 2 {}
+    eventually("the second waiter", || waiters() >= 2);
 
     // A handoff.
     nodes[0]

@@ -6,7 +6,6 @@ use fairlock::server::ClusterMode::Priority;
 use fairlock::server::Secret;
 use fairlock_test_support::{RawClient, field, token};
 use std::io::{ErrorKind, Read};
-use std::time::Instant;
 
 #[test]
 fn incompatible_peers_are_rejected() {
@@ -73,7 +72,6 @@ fn connection_flood_does_not_block_peers() {
     // A cluster node keeps 64 sockets above its limit. Each flood is larger than that.
     for _ in 0..20 {
         let silent: Vec<RawClient> = (0..200).map(|_| RawClient::connect(address)).collect();
-        let started = Instant::now();
         let mut peer = RawClient::connect(address);
         let handshake = format!(
             "mode=priority node={} list={} public={} to={address} incarnation=1",
@@ -82,7 +80,6 @@ fn connection_flood_does_not_block_peers() {
             cluster.addresses[1]
         );
         assert!(peer.peer_handshake("", &handshake).contains(" version="));
-        println!("accepted after {:?}", started.elapsed());
         drop(silent);
     }
 }
