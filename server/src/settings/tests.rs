@@ -52,6 +52,7 @@ fn sample_matches_defaults() {
     let values =
         parse_file(Path::new("fairlock.sample.toml"), &uncommented).expect("a valid sample");
 
+    // Each public setting appears once, with its default if it has one.
     let defaults = Settings::default();
     let public = SETTINGS.iter().filter(|setting| !setting.hidden);
     for setting in public.clone() {
@@ -165,6 +166,7 @@ fn precedence() {
     assert_eq!(settings.drain_timeout.as_secs(), 1);
 }
 
+/// Only a value in the file that another source changes is reported, with the source that wins.
 #[test]
 fn reports_overrides_without_values() {
     let in_file = |line| SettingSource::File {
@@ -191,6 +193,7 @@ fn reports_overrides_without_values() {
     );
 }
 
+/// `data_dir` and `ephemeral` exclude each other.
 #[test]
 fn precedence_between_alternatives() {
     let settings = merge(vec![

@@ -1,4 +1,4 @@
-//! Invalid arguments: exit code 64, an error on stderr and nothing on stdout.
+//! Argument parsing. An invalid argument gives exit code 64, an error on stderr and no output.
 
 use crate::exit;
 use fairlock::__internal::protocol::limits::KEY_BYTES;
@@ -58,6 +58,7 @@ fn rejects_invalid_arguments() {
         invalid(&["run", "--lease", time, "k", "--", "true"], "--lease");
         invalid(&["renew", "--lease", time, "k", "1"], "--lease");
     }
+    // A wait of `0` is valid, but only in that spelling.
     for time in times.into_iter().chain(["0.0", "00"]) {
         invalid(&["acquire", "--wait", time, "k"], "--wait");
         invalid(&["run", "--wait", time, "k", "--", "true"], "--wait");
@@ -290,6 +291,7 @@ fn errors_name_the_env_variable() {
         assert_eq!(outcome.code, exit::USAGE, "{outcome:?}");
         let first_line = outcome.err.lines().next().expect("an error");
         assert!(first_line.contains(expected), "{outcome:?}");
+        // The user has not passed the equivalent flag, so the error must not name it.
         assert!(!first_line.contains("--"), "{outcome:?}");
     }
 }
@@ -331,6 +333,8 @@ fn prints_help_and_version() {
     );
 }
 
+/// `run` exports the key and the token to its command, which may call `fairlock` again. Failing to
+/// reach the server shows that parsing succeeded.
 #[test]
 fn ignores_empty_and_run_variables() {
     let mut command = fairlock(["status", "--servers", "127.0.0.1:1"]);

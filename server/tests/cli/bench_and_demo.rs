@@ -60,6 +60,7 @@ fn bench_runs_all_workloads_and_cleans_up() {
         let found = workloads.iter().find(|row| row["name"] == name);
         found.expect("a workload")
     };
+    // The workers of `hot-key` take turns, so their grants differ by at most one.
     let fairness = &named("hot-key")["fairness"];
     let grants = |name: &str| fairness[name].as_u64().expect("a number");
     assert_eq!(fairness["workers"], 16);
@@ -69,10 +70,12 @@ fn bench_runs_all_workloads_and_cleans_up() {
     );
     assert_eq!(named("expiry")["early_expiries"], 0);
 
+    // These workloads are sized by `--count`.
     for name in ["held", "queue", "expiry"] {
         assert_eq!(named(name)["pairs"], 2000, "{name}");
     }
 
+    // The benchmark leaves no lock behind.
     let list: Value = serde_json::from_str(&server.run(&["locks", "--json"]).out).expect("JSON");
     assert_eq!(list["count"], 0);
 }
@@ -125,6 +128,7 @@ fn bench_measures_memory() {
     let report: Value = serde_json::from_str(&outcome.out).expect("JSON");
     for workload in report["workloads"].as_array().expect("workloads") {
         let bytes = workload["bytes_per_entry"].as_f64().expect("a number");
+        // The wide range only tells a measurement from zero or from a wrong unit.
         assert!((20.0..1000.0).contains(&bytes), "{workload}");
     }
 }
@@ -180,6 +184,7 @@ fn bench_keeps_fixed_rate() {
     let outcome = server.run(&["bench", "--rate=200", "--seconds=1", "--json"]);
     let report: Value = serde_json::from_str(&outcome.out).expect("JSON");
     let rate = report["workloads"][0]["pairs_per_second"].as_f64();
+    // Starts are random, and a busy host delays some, so the rate is only roughly 200.
     assert!((100.0..280.0).contains(&rate.expect("a rate")), "{report}");
 }
 
@@ -245,6 +250,7 @@ fn refused_bench_releases_its_locks() {
         "--workload=expiry",
         "--connections=4 --depth=2000 --seconds=30",
     ] {
+        // Each workload needs more memory than this, so the server refuses it midway.
         let server = Server::start_with(&["--max-memory=1MiB"], &[]);
         let mut command = server.fairlock(["bench", "--count=10000"]);
         command.args(options.split(' '));

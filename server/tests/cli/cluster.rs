@@ -166,12 +166,16 @@ fn status_and_run_report_a_node_that_rejects_the_login() {
     assert_eq!(status.code, exit::FAILED, "{status:?}");
     assert!(status.err.contains(&rejecting.address), "{status:?}");
 
+    // `run` warns of the rejection, although the healthy node serves it.
     let mut run = Process::start(fairlock(["run", &servers, "k", "--", "sleep", "60"]));
     run.wait_for_stderr(&rejecting.address);
+
+    // If the rejection is the error, `run` does not report it a second time.
     let refused = rejecting.run(&["run", "k", "--", "true"]);
     assert_eq!(refused.err.lines().count(), 1, "{refused:?}");
 }
 
+/// A node at its connection limit is alive, so it must not fail a health check.
 #[test]
 fn status_accepts_a_busy_node() {
     let healthy = Server::start();
@@ -191,6 +195,7 @@ fn status_accepts_a_busy_node() {
 fn status_fails_unless_the_active_node_answers() {
     for mode in ["--cluster-mode=priority", "--cluster-mode=raft"] {
         let mut cluster = Cluster::stopped(3, &[mode]);
+        // The active node advertises an address on which nothing listens.
         let mut unreachable = cluster.command(0);
         unreachable.args(["--advertise", "127.0.0.1:1"]);
         cluster.start_node_with(0, unreachable);
@@ -213,6 +218,7 @@ fn status_fails_unless_the_active_node_answers() {
 
 #[test]
 fn rejects_invalid_peer_lists() {
+    // A cluster has at most 16 nodes.
     let many: Vec<String> = (1..=17).map(|port| format!("a:{port}")).collect();
     for (args, expected) in [
         (
@@ -265,6 +271,7 @@ fn status_and_logs_show_failover() {
     let third = cluster.address(2).to_string();
     let token = run(&cluster, &["acquire", "--lease", "600", "k"]);
 
+    // One standby's address suffices to list all nodes.
     let nodes = status_via(&cluster, 2);
     let servers: Vec<&Value> = nodes.iter().map(|node| &node["server"]).collect();
     assert_eq!(servers, [&first, &second, &third]);
@@ -277,6 +284,7 @@ fn status_and_logs_show_failover() {
     let follows = format!("from=starting to=standby active={first:?}");
     cluster.until_logged(2, &follows);
 
+    // After the failover, the first node is listed as down, and the second one has the lock.
     cluster.kill(0);
     cluster.until_synced(1);
     let nodes = status_via(&cluster, 2);
@@ -294,6 +302,7 @@ fn status_and_logs_show_failover() {
     let follows = format!("from=standby to=standby active={second:?}");
     cluster.until_logged(2, &follows);
 
+    // The table shows the same, with the third node as the remaining standby.
     let table = outcome(fairlock(["status", "--servers", &third]));
     let rows: Vec<Vec<&str>> = table
         .out
@@ -325,7 +334,7 @@ fn rolling_restart_keeps_locks_and_queue() {
 
     wait_for_waiter(&cluster, 0);
 
-    // The standbys restart first. The active node hands off, and takes over again on its return.
+    // The standbys restart first.
     for index in [2, 1, 0] {
         cluster.stop(index);
         cluster.until_logged(index, "shutdown requested");

@@ -97,6 +97,7 @@ fn ctrl_c_reaches_command_once() {
     let count = shell.expect_line("count-");
     assert_eq!(count.trim_end(), "count-x");
 
+    // `run` ends by SIGINT whatever the command's code, which the shell reports as 128 + 2.
     shell.send("echo code-$?\n");
     shell.expect_line("code-130");
 
@@ -141,6 +142,7 @@ fn ctrl_c_ends_calling_script() {
     }
 }
 
+/// `run` must not take the terminal from the other commands of its pipeline.
 #[test]
 fn pipeline_keeps_terminal() {
     if skip_without("script") {
@@ -159,6 +161,7 @@ fn pipeline_keeps_terminal() {
     shell.expect_line("answer-here");
 }
 
+/// As session leader, `run` is the only process that receives SIGHUP when the terminal closes.
 #[test]
 fn session_leader_forwards_hangup() {
     if skip_without("script") {
@@ -290,6 +293,7 @@ fn expiry_kills_suspended_command() {
 
     shell.send("fg; echo code-$?\n");
     shell.send("typed\n");
+    // 74 is the exit code for a lost lock.
     let line = shell.expect_any(&["code-74", "it-wrote"]);
     assert!(line.contains("code-74"), "{line}");
 }

@@ -70,6 +70,7 @@ fn losing_one_key_stops_command() {
     assert_eq!(server.state("a"), (false, 0));
 }
 
+/// The inner command requests a key exclusively that the outer one holds in shared mode.
 #[test]
 fn nested_upgrade_is_a_deadlock() {
     let server = Server::start();
@@ -96,6 +97,7 @@ fn leader_watch_follows_election() {
     assert_eq!(server.run(&["leader", "e"]).code, exit::FAILED);
 
     let mut watch = Process::start(server.fairlock(["leader", "--watch", "e"]));
+    // An empty line means that there is no leader.
     assert_eq!(watch.line().trim(), "");
 
     let leader = Process::start(server.fairlock(["elect", "e", "node one", "--", "sleep", "60"]));

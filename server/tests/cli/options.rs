@@ -17,6 +17,7 @@ fn min_hold_runs_job_once() {
     let server = Server::start();
     let job = "run -n -E 0 --min-hold 1h k -- echo ran";
     assert_eq!(expect(&server, job, 0), "ran\n");
+    // The minimum hold time keeps the key, so the second job is skipped.
     assert_eq!(expect(&server, job, 0), "");
 
     expect(&server, "release --force k", 0);
@@ -30,7 +31,8 @@ fn min_hold_runs_job_once() {
 #[test]
 fn min_hold_survives_restart() {
     let dir = TempDir::new("min-hold");
-    // The first restart reads a segment, and the second one a snapshot if it was completed.
+    // The job runs only on the first server. The first restart reads a segment, and the second one
+    // a snapshot if it was completed.
     for code in [0, exit::NOT_ACQUIRED, exit::NOT_ACQUIRED] {
         let mut server = Process::start(fairlock([
             "--listen=127.0.0.1:0",
@@ -99,6 +101,7 @@ fn accepts_flock_options() {
         ("acquire -w 0.5 -E 9 k", 9),
         ("acquire -n -E 0 k", 0),
     ] {
+        // A conflict is silent exactly if its exit code is 0.
         assert_eq!(expect(&server, line, code).is_empty(), code == 0, "{line}");
     }
 }
@@ -147,6 +150,7 @@ fn short_help_omits_uncommon_options() {
         let short = outcome(fairlock([command, "-h"])).out;
         let long = outcome(fairlock([command, "--help"])).out;
 
+        // The short help fits on a screen.
         assert!(short.lines().count() <= 40, "{short}");
         assert!(
             short.contains(common) && !short.contains(uncommon),

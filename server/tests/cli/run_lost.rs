@@ -17,9 +17,11 @@ const HANDLES_SIGTERM: &str =
 
 const IGNORES_SIGTERM: &str = "trap '' TERM; echo $$; while :; do sleep 0.01; done";
 
-/// Each script is stopped about 0.5 s before its lease ends, which covers scheduling delays.
+/// Scripts with their leases in seconds. SIGTERM comes about 1/8 of the lease before the expiry and
+/// SIGKILL 1/16, so each script has a margin of about 0.5 s for scheduling delays.
 const SCRIPTS_AND_LEASES: [(&str, u64); 2] = [(HANDLES_SIGTERM, 4), (IGNORES_SIGTERM, 8)];
 
+/// Runs `script` under lock `k`. Returns `run`, and the pid that the script prints first.
 fn start(server: &Server, options: &[&str], script: &str) -> (Process, rustix::process::Pid) {
     let mut command = server.fairlock(["run"]);
     command.args(options).args(["k", "--", "sh", "-c", script]);
@@ -163,13 +165,14 @@ fn lease_is_a_limit_without_keep_alive() {
         (exit::LOST, "terminated\n"),
         "{outcome:?}"
     );
+    // SIGTERM is due after 7/8 of the lease, which is 875 ms.
     assert!(
         started.elapsed() > Duration::from_millis(800),
         "stopped before the last eighth of the lease"
     );
     assert!(!is_alive(leader));
 
-    // A lease that is too short to renew is accepted without renewals.
+    // A lease below 1 s is too short to renew, but is accepted without renewals.
     let done = server.run(&[
         "run",
         "--lease",
@@ -320,7 +323,7 @@ fn blocked_stderr_delays_neither_sigterm_nor_exit() {
     while stderr.write(&[0; 1024]).is_ok() {}
     stderr.set_nonblocking(false).expect("set mode");
 
-    // `run` prints a notice about the background process before a renewal detects the loss.
+    // The command exits at once, and leaves the handler in the background.
     let script = format!("({HANDLES_SIGTERM}) 2>/dev/null &");
     let mut command = server.fairlock(["run", "--lease", "9", "k", "--", "sh", "-c", &script]);
     command.stderr(OwnedFd::from(stderr));
@@ -330,7 +333,7 @@ fn blocked_stderr_delays_neither_sigterm_nor_exit() {
     assert_eq!(server.run(&["release", "--force", "k"]).code, 0);
     let released = Instant::now();
     assert_eq!(process.line(), "terminated");
-    // Without help from `run`, the watchdog would act after 7/8 of the lease.
+    // Without help from `run`, the watchdog would act after 7/8 of the lease, or almost 8 s.
     assert!(released.elapsed() < Duration::from_secs(7));
     assert_eq!(process.status().code(), Some(exit::LOST));
 }

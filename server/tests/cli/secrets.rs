@@ -277,6 +277,7 @@ fn secrets_are_never_printed() {
     assert!(total > 5000, "only {total} bytes of output were checked");
 }
 
+/// Line breaks around a secret are dropped, and spaces are kept.
 #[test]
 fn variables_are_trimmed_like_files() {
     let serve = |secret| {
@@ -296,6 +297,7 @@ fn variables_are_trimmed_like_files() {
         assert_eq!(outcome(locks).code, code, "{secret:?}");
     }
 
+    // The server refuses a secret that is empty after trimming, or has several lines.
     for (secret, error) in [("\n", "512"), ("a\nb", "FAIRLOCK_SECRET_FILE")] {
         let result = outcome(serve(secret));
         assert!(

@@ -73,6 +73,7 @@ fn examples_run() {
             until {ready} && {client} do ((SECONDS < 30)); sleep 0.1; done"#
         );
 
+        // The examples use ports 7420 to 7429, which are replaced with free ones.
         let mut command = clean_command("bash", ["-ec", &script.replace("127.0.0.1:742", &ports)]);
         command
             .current_dir(dir.path())

@@ -173,6 +173,7 @@ fn data_dir_defaults_to_xdg_state() {
     assert_eq!(server.wait().code, 0);
 }
 
+/// Its state belongs to the old address, so the node must not silently start without it.
 #[test]
 fn node_with_a_new_address_refuses_its_default_data_dir() {
     for mode in ["--cluster-mode=priority", "--cluster-mode=raft"] {
@@ -203,6 +204,7 @@ fn node_with_a_new_address_refuses_its_default_data_dir() {
     }
 }
 
+/// `journal_sync` requires a data directory, and the default one must count.
 #[test]
 fn journal_sync_uses_default_data_dir() {
     let dir = TempDir::new("default-dir");
@@ -370,6 +372,7 @@ fn warns_about_server_env_typos() {
     let mut command = fairlock(["--listen", "127.0.0.1:0", "--ephemeral"]);
     command
         .env("FAIRLOCK_MAX_CONNECTION", "5")
+        // Kubernetes sets such variables for a service named fairlock. They cause no warning.
         .env("FAIRLOCK_PORT_7420_TCP", "tcp://10.0.0.1:7420");
     let mut server = Process::start(command);
 

@@ -72,6 +72,7 @@ fn status_reports_a_node_that_fails_tls() {
     }
 }
 
+/// The server has answered, so advice to check that it is running would mislead.
 #[test]
 fn tls_error_has_no_connectivity_hint() {
     let dir = certificate_dir("tls-advice");
@@ -132,6 +133,7 @@ fn reads_tls_flags_and_env() {
     let status = outcome(status);
     assert_eq!(status.code, 0, "{status:?}");
 
+    // No client certificate, no TLS at all, and a missing CA file.
     let without = server.run(&["status", "--ca-file", &ca]);
     assert_eq!(without.code, exit::UNREACHABLE, "{without:?}");
     assert!(

@@ -446,9 +446,11 @@ fn warns_about_world_readable_secrets() {
         );
     }
 
+    // Access by the group causes no warning.
     assert!(!start(0o640).contains(" mode="));
 }
 
+/// A prefix is literal, so a `*` in it is almost certainly a mistake.
 #[test]
 fn warns_about_wildcard_prefix() {
     let dir = TempDir::new("users-star");
@@ -485,6 +487,7 @@ fn hash_secret_reads_stdin() {
         assert!(!hashed.out.contains(secret));
     }
 
+    // An empty password is refused, and so is one above the limit of 510 bytes.
     for input in ["", "\n", &"x".repeat(600)] {
         let refused = hash(input);
         assert_eq!(
@@ -494,6 +497,7 @@ fn hash_secret_reads_stdin() {
         );
     }
 
+    // An argument would appear in the process list.
     assert_eq!(
         outcome(fairlock(["hash-secret", "sesame"])).code,
         exit::USAGE

@@ -31,6 +31,7 @@ fn unlimited_wait_names_holder_without_a_terminal() {
     let server = Server::start();
     server.run(&["--name", "worker-7", "acquire", "--lease=1h", "k"]);
     let start = |line: &str| Process::start(server.fairlock(line.split(' ')));
+    // A limited wait and a candidate get no notice.
     let quiet = ["run --wait=1h k -- true", "elect k value -- true"].map(start);
     let unlimited = ["run k -- true", "acquire k"].map(start);
 

@@ -105,6 +105,7 @@ fn rejects_unknown_host() {
     };
 
     assert_eq!(with_host("localhost:1"), 200);
+    // 421 is Misdirected Request. A request without a host gets it too.
     assert_eq!(with_host("rebound.example"), 421);
     assert_eq!(
         exchange(&server.admin, "GET / HTTP/1.0\r\n\r\n").status,

@@ -214,6 +214,7 @@ fn contended_keys_and_oldest_locks() {
             && keys(&status["oldest_locks"]) == ["old", "middle", "young"]
     });
 
+    // The lists cover all keys.
     assert_eq!(status["scan_complete"], true);
 
     // The contended keys are the second and third of the oldest locks.
@@ -232,13 +233,13 @@ fn contended_keys_and_oldest_locks() {
         (&json!(tokens[0]), &json!("holder one"))
     );
     assert!(oldest["age"].as_f64().is_some_and(|age| age > 0.0));
-    // `hold` takes a lease of 600 s.
     assert!(
         oldest["remaining"]
             .as_f64()
             .is_some_and(|left| left > 500.0 && left <= 600.0)
     );
 
+    // The waiters of one key are listed in order, and `count` ignores `limit`.
     let queue = server.json("/waiters.json?key=middle");
     assert_eq!(
         (&queue["key"], &queue["count"]),
@@ -261,6 +262,7 @@ fn contended_keys_and_oldest_locks() {
         json!([])
     );
 
+    // The metrics summarize the same lists.
     let scrape = server.scrape();
     assert_eq!(scrape.value("fairlock_longest_queue_requests"), 2.0);
     let oldest = scrape.value("fairlock_oldest_hold_seconds");

@@ -50,6 +50,7 @@ fn incidents_are_filtered_and_paged() {
     }
 
     // Incidents are listed newest first. The oldest is the node's role change, which has no key.
+    // IDs count from 1, so `ab` has ID 3. `next` is the last ID on a page that is not the last.
     for (query, keys, next) in [
         ("", json!(["b", "ab", "a", null]), Value::Null),
         ("limit=2", json!(["b", "ab"]), json!(3)),
@@ -81,7 +82,7 @@ fn stuck_lock_shows_in_metrics_but_leader_does_not() {
         server.json("/status.json")["oldest_locks"][0]["key"] == "stuck"
     });
 
-    // Two waits time out.
+    // Two waits time out, which makes a streak of failures.
     for _ in 0..2 {
         send_acquire(&mut client, b"stuck", "600 0.01");
         client.read_line();

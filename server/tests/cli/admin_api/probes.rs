@@ -52,6 +52,7 @@ fn probes_in_cluster() {
     let own = free();
     let mut starting = node(&format!("{first},{own}"), &own);
 
+    // The probe, the log and `status` give the same reason.
     assert_eq!(starting.get("/readyz").status, 503);
     let reason = format!("s more for {first}, which may be active");
     let logged = starting.process.wait_for_stderr("not serving yet");
@@ -134,6 +135,7 @@ fn metrics_report_a_peer_that_cannot_be_dialed() {
         AdminServer::from_process(Process::start(command))
     };
 
+    // The second node listens on another port than the one in `peers`.
     let healthy = start(&first, &first);
     let _misplaced = start(&second, "127.0.0.1:0");
     eventually("the gauge rises", || {

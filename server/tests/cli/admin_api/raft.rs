@@ -27,12 +27,15 @@ fn shows_members_and_quorum() {
     // The first two nodes form the cluster. The third is not a member yet.
     eventually("a leader", || first.get("/readyz").status == 200);
     assert_eq!(third.get("/readyz").status, 503);
+
+    // `add` needs an address, and `remove` needs a member.
     assert_eq!(run("member add").code, exit::USAGE);
     assert_eq!(
         run(&format!("member remove {}", names[2])).code,
         exit::REFUSED
     );
 
+    // The third node joins.
     let added = run(&format!("member add --json {}", names[2]));
     let added: Value = serde_json::from_str(&added.out).expect(&added.err);
     assert_eq!(added["members"][2]["role"], "follower");
@@ -44,6 +47,7 @@ fn shows_members_and_quorum() {
             .contains("raft: 3 of 3 voters synced, quorum 2")
     });
 
+    // The admin endpoints report the three voters.
     assert_eq!(second.json("/status.json")["raft"]["voters"], 3);
     let status = first.json("/status.json");
     let versions = [0, 1, 2].map(|index| &status["nodes"][index]["version"]);
@@ -54,6 +58,7 @@ fn shows_members_and_quorum() {
     assert!(gauge("fsync_seconds_count") > 0.0);
     assert!(gauge("fsync_seconds_sum") > 0.0);
 
+    // The third node leaves again.
     assert_eq!(run(&format!("member remove {}", names[2])).code, 0);
     eventually("the removed node to be told", || {
         let reason = &third.json("/status.json")["not_ready_reason"];

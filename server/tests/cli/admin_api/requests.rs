@@ -76,7 +76,7 @@ fn header_limits() {
     );
     assert_eq!(many.status, 431);
 
-    // The headers never end.
+    // The headers never end, so the server gives up after its limit of 10 s.
     let mut slow = connect(&server.admin);
     slow.write_all(b"GET /healthz HTTP/1.1\r\nHost:")
         .expect("write");
@@ -93,6 +93,7 @@ fn connection_limit_evicts_oldest() {
         .map(|_| connect(&server.admin))
         .collect();
 
+    // The port is full, so this request evicts a connection.
     assert_eq!(server.get("/healthz").status, 200);
     let mut byte = [0];
     let output = idle[0].read(&mut byte);

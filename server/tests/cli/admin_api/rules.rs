@@ -149,11 +149,13 @@ fn matcher_detects_missing_series() {
             true,
         ),
         ("rate(fairlock_wait_seconds_bucket[5m])", true),
+        // Unknown label values.
         ("fairlock_role{role=\"acting\"}", false),
         (
             "fairlock_limits_reached_total{limit=~\"max_memory|max_locks\"}",
             false,
         ),
+        // A counter and a histogram without their suffixes, and a truncated name.
         ("fairlock_limits_reached{limit=\"max_memory\"}", false),
         ("fairlock_wait_seconds", false),
         ("process_start_time", false),

@@ -11,6 +11,7 @@ fn disabled_by_default() {
     let mut plain = Server::start().process();
     assert!(plain.line().starts_with("try it: "), "no admin line");
 
+    // With `--admin`, the bound address is printed before that line.
     let mut server = AdminServer::single();
     assert!(!server.admin.ends_with(":0"), "{}", server.admin);
     assert!(server.process.line().starts_with("try it: "));

@@ -1,4 +1,4 @@
-//! `admin_tls`.
+//! The admin endpoint over TLS, which the `admin_tls` setting enables.
 
 use super::AdminServer;
 use super::http::{connect, get};
@@ -145,6 +145,8 @@ fn stalled_handshakes_block_neither_probes_nor_locks() {
     last.read_to_end(&mut Vec::new()).unwrap();
 }
 
+/// The warning is due if a public port takes a secret in plain text, although the node has a
+/// certificate that it could use.
 #[test]
 fn warns_once_of_an_unencrypted_secret() {
     let dir = certificate_dir();

@@ -24,6 +24,7 @@ fn acquire_renew_release() {
         (renewed.code, renewed.out.as_str(), renewed.err.as_str()),
         (0, "", "")
     );
+    // The renewal has replaced the default lease with one of 100 s.
     let state = json(&server.run(&["inspect", "--json", "order:42"]).out);
     assert!(
         state["remaining"]
@@ -119,6 +120,7 @@ fn signal_cancels_acquire() {
     }
 }
 
+/// Nobody has learned the token, so the key must be freed despite `--min-hold`.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
 fn acquire_releases_on_output_error() {

@@ -109,6 +109,7 @@ fn authenticates_with_shared_secret() {
         assert_eq!(outcome.code, 0, "{environment:?}: {outcome:?}");
     }
 
+    // The flag takes precedence over both variables.
     for file in ["", &right, &wrong] {
         let environment = [
             ("FAIRLOCK_SECRET", "open barley"),

@@ -23,6 +23,7 @@ fn locks_fits_a_terminal_but_not_a_pipe() {
         assert!(piped.lines().any(|line| line.contains(field)), "{piped}");
     }
 
+    // A narrow terminal keeps the whole key, and a wide one the name and the value too.
     for (columns, fields) in [(80, &[key][..]), (120, &[key, name, value])] {
         let size = Winsize {
             ws_col: columns,
@@ -199,6 +200,7 @@ fn locks_escapes_binary_keys() {
     }
     assert!(!table.contains('\u{1b}'));
 
+    // A prefix may start with a hyphen.
     assert_eq!(
         json(&server.run(&["locks", "--json", "--prefix", "-"]).out)["count"],
         0
@@ -233,6 +235,7 @@ fn suggests_decoded_key() {
         assert!(output.err.contains(&warnings), "{output:?}");
     }
 
+    // There is no hint if the decoded key is not held, or if the key itself is.
     for silent in ["key%20without", "100%", "key with spaces"] {
         assert_eq!(server.run(&["inspect", silent]).err, "", "{silent}");
     }
@@ -243,7 +246,7 @@ fn suggests_decoded_key() {
 
 #[test]
 fn locks_paginates() {
-    // Several pages of locks.
+    // The command fetches 1000 locks at a time, so the last page is partial.
     const COUNT: usize = 2500;
 
     let server = Server::start();
@@ -290,6 +293,7 @@ fn broken_pipe_is_not_an_error() {
 #[test]
 fn broken_pipe_does_not_hide_a_missing_leader() {
     let server = Server::start();
+    // A watch ends successfully when its reader has gone.
     for (option, code) in [("--json", exit::FAILED), ("--watch", 0)] {
         let mut command = server.fairlock(["leader", option, "e"]);
         command.stdout(closed_pipe());

@@ -83,7 +83,8 @@ fn failed_set_is_released_before_exit() {
     let server = Server::start();
     server.run(&["acquire", "--lease=1h", "z"]);
 
-    // An exit that does not wait loses the releases only in some runs.
+    // The set acquires `z` last, and so fails with many long keys to release. An exit that does not
+    // wait loses the releases only in some runs.
     for round in 0..10 {
         let mut command = server.fairlock(["run", "-n", "--lease=1h", "z"]);
         command.args((0..900).map(|number| format!("--also=file:{round}:{number:0400}")));
@@ -114,6 +115,7 @@ fn timeout_code_is_configurable() {
                 (code, ""),
                 "{args:?}: {outcome:?}"
             );
+            // With code 0, the timeout is no error and is not reported.
             assert_eq!(
                 outcome.err.lines().count(),
                 usize::from(code != 0),

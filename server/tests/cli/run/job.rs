@@ -131,6 +131,7 @@ fn killing_watchdog_kills_whole_job() {
     assert_eq!(server.state("k"), (false, 0));
 }
 
+/// The shell starts a child and then becomes `run`. That child is not part of the job.
 #[test]
 fn killing_watchdog_spares_inherited_children() {
     let server = Server::start();
@@ -198,6 +199,7 @@ fn command_dies_with_run_and_watchdog() {
 #[test]
 fn signal_reaches_processes_that_are_being_forked() {
     let server = Server::start();
+    // The signal arrives while most of the 300 processes are still to be forked.
     let text = "for i in $(seq 300); do sleep 600 & [ $i = 20 ] && echo ready; done; wait";
     let mut process = Process::start(server.fairlock(script(text)));
     assert_eq!(process.line(), "ready");
@@ -207,6 +209,7 @@ fn signal_reaches_processes_that_are_being_forked() {
     assert_eq!(process.wait().code, exit::killed_by(Signal::TERM));
 }
 
+/// `setsid` takes a descendant out of the job, but not the command itself.
 #[test]
 fn command_cannot_leave_job() {
     let server = Server::start();
@@ -258,6 +261,7 @@ fn sigterm_stops_daemon_of_tool_in_script() {
     assert!(!is_alive(daemon));
 }
 
+/// Unlike SIGTERM, SIGHUP does not pull a process in another session into the job.
 #[test]
 fn reload_by_sighup_leaves_daemon_outside_job() {
     let server = Server::start();
@@ -286,6 +290,7 @@ fn parent_does_not_see_its_child_paused() {
     }
 }
 
+/// A command substitution ends only when every process has closed the pipe.
 #[test]
 fn watchdog_does_not_hold_stdout() {
     let server = Server::start();

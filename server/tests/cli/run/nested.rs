@@ -50,6 +50,7 @@ fn detects_self_deadlock() {
     };
     let indirect = format!("run a -- {binary} run b -- {binary} acquire k");
 
+    // The script prints the inner exit code: 64 for a usage error, and 75 for a timeout.
     for inner in [
         "run k -- true",
         "run --wait 1h k -- true",

@@ -98,6 +98,7 @@ fn ignored_signal_keeps_lock() {
     assert_eq!(process.wait().code, 6);
 }
 
+/// As under `nohup`, the command inherits a signal that the caller of `run` ignores.
 #[test]
 fn ignored_signals_stay_ignored() {
     let server = Server::start();
@@ -114,6 +115,7 @@ fn ignored_signals_stay_ignored() {
     );
 }
 
+/// With SIGCHLD ignored, the kernel would discard the command's exit code.
 #[test]
 fn works_with_sigchld_ignored() {
     let server = Server::start();
@@ -257,6 +259,7 @@ fn sigint_reaches_each_process_once_without_a_terminal() {
     assert_eq!((outcome.code, outcome.out.as_str()), (3, "TERM\n"));
 }
 
+/// `setsid` forks if it leads a process group, which would lose the command's exit code.
 #[test]
 fn command_can_start_a_session_without_a_terminal() {
     let server = Server::start();
