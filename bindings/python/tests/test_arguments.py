@@ -205,7 +205,7 @@ def test_invalid_limit(idle_server: FakeServer, limit: int) -> None:
 @pytest.mark.parametrize(
     ("settings", "error"),
     [
-        ({"listen": "nonsense"}, (ValueError, fairlock.ServerError)),
+        ({"listen": "nonsense"}, ValueError),
         ({"max_lease": "long"}, ValueError),
         ({"max_connections": -1}, ValueError),
         ({"no_such_setting": 1}, TypeError),

@@ -208,27 +208,11 @@ def test_asyncio_is_imported_lazily() -> None:
 
 
 def test_client_signatures_match() -> None:
-    for name in [
-        "acquire",
-        "try_acquire",
-        "lock",
-        "attach",
-        "semaphore",
-        "lock_all",
-        "acquire_all",
-        "try_acquire_all",
-        "election",
-        "holders",
-        "locked",
-        "force_release",
-        "release",
-        "renew",
-        "inspect",
-        "waiters",
-        "locks",
-        "status",
-        "close",
-    ]:
+    methods = inspect.getmembers(fairlock.Client, inspect.isfunction)
+    public = [name for name, _ in methods if not name.startswith("_")]
+    assert "acquire" in public
+
+    for name in public:
         blocking = inspect.signature(getattr(fairlock.Client, name))
         asynchronous = inspect.signature(getattr(fairlock.AsyncClient, name))
         assert list(blocking.parameters.values()) == list(asynchronous.parameters.values()), name
@@ -292,13 +276,9 @@ def test_cancel_after_grant_releases(address: str, client: fairlock.Client) -> N
                 lambda: asyncio.get_running_loop().call_soon(task.cancel)
             )
 
-            try:
-                lock = await task
-            except asyncio.CancelledError as error:
-                await eventually(lambda: has_state(async_client, "key", held=False))
-                del error
-            else:
-                await lock.release()
+            with pytest.raises(asyncio.CancelledError) as _traceback:
+                await task
+            await eventually(lambda: has_state(async_client, "key", held=False))
 
     for _ in range(20):
         asyncio.run(main())

@@ -201,7 +201,7 @@ def test_server_error(fairlock_server: fairlock.Server) -> None:
 )
 def test_exception_hierarchy(name: str, bases: tuple[type, ...]) -> None:
     error = getattr(fairlock, name)
-    assert issubclass(error, (fairlock.Error, *bases))
+    assert issubclass(error, fairlock.Error)
     assert all(issubclass(error, base) for base in bases)
 
     original = error("text")

@@ -42,10 +42,15 @@ def test_fence_sql_rejects_a_stale_holder(client: fairlock.Client, other: fairlo
             lock.fence_sql("oracle")  # type: ignore[arg-type]
 
 
-@pytest.mark.parametrize("failure", [sqlite3.OperationalError, KeyboardInterrupt])
+@pytest.mark.parametrize(
+    ("failure", "raised"),
+    [(sqlite3.OperationalError, LookupError), (KeyboardInterrupt, KeyboardInterrupt)],
+)
 def test_failed_rollback_closes_the_connection(
-    client: fairlock.Client, failure: type[BaseException]
+    client: fairlock.Client, failure: type[BaseException], raised: type[BaseException]
 ) -> None:
+    """The block raises `LookupError`. Only an interrupt of the rollback replaces that error."""
+
     class Connection(sqlite3.Connection):
         def cursor(self, *args: Any) -> Any:
             if failures:
@@ -56,7 +61,7 @@ def test_failed_rollback_closes_the_connection(
     with closing(Connection(":memory:", isolation_level=None)) as db, client.lock("key") as lock:
         db.execute(lock.fence_sql("sqlite").table)
 
-        with pytest.raises((LookupError, KeyboardInterrupt)), fenced(db, lock):
+        with pytest.raises(raised), fenced(db, lock):
             failures.append(failure)
             raise LookupError
 
