@@ -18,16 +18,22 @@ static void stall(FILE *out, char op, const char *key, const char *tag)
         event_signal(&requests);
 }
 
-/* The blocking calls that a token can cancel. */
+/* The blocking calls that send a request. */
 enum {
     ACQUIRE,
     TRY_ACQUIRE,
     ACQUIRE_ALL,
+    TRY_ACQUIRE_ALL,
     ATTACH,
     CAMPAIGN,
     GET_LEADER,
     OBSERVE,
     INSPECT,
+    LOCKED,
+    HOLDERS,
+    WAITERS,
+    LOCKS,
+    STATUS,
     RENEW_TOKEN,
     RELEASE_TOKEN,
     FORCE_RELEASE,
@@ -41,16 +47,23 @@ static fairlock_status call(int which, fairlock_lock *held)
     const char *const keys[] = {"k", "l"};
     fairlock_lock *lock;
     fairlock_result *result;
+    int locked;
 
     switch (which) {
     case ACQUIRE: return fairlock_acquire(client, KEY("k"), NULL, &lock);
     case TRY_ACQUIRE: return fairlock_try_acquire(client, KEY("k"), NULL, &lock);
     case ACQUIRE_ALL: return fairlock_acquire_all(client, keys, NULL, 2, NULL, &lock);
+    case TRY_ACQUIRE_ALL: return fairlock_try_acquire_all(client, keys, NULL, 2, NULL, &lock);
     case ATTACH: return fairlock_attach(client, KEY("k"), 7, NULL, &lock);
     case CAMPAIGN: return fairlock_campaign(client, KEY("k"), KEY("v"), NULL, &lock);
     case GET_LEADER: return fairlock_get_leader(client, KEY("k"), &result);
     case OBSERVE: return fairlock_observe(client, KEY("k"), 0, &result);
     case INSPECT: return fairlock_inspect(client, KEY("k"), &result);
+    case LOCKED: return fairlock_locked(client, KEY("k"), &locked);
+    case HOLDERS: return fairlock_holders(client, KEY("k"), 1, &result);
+    case WAITERS: return fairlock_waiters(client, KEY("k"), 1, &result);
+    case LOCKS: return fairlock_locks(client, NULL, 0, NULL, 0, 1, &result);
+    case STATUS: return fairlock_client_status(client, &result);
     case RENEW_TOKEN: return fairlock_renew_token(client, KEY("k"), 7, 1000);
     case RELEASE_TOKEN: return fairlock_release_token(client, KEY("k"), 7);
     case FORCE_RELEASE: return fairlock_force_release(client, KEY("k"), NULL);

@@ -127,15 +127,20 @@ static void failover_after_crash(void)
 
 static void invalid_cluster_settings(void)
 {
-    static const char *const cases[][5] = {
-        {"peers", "a:1,b:1", "node", "c:1", NULL},
-        {"peers", "a:1,a:1", "node", "a:1", NULL},
-        {"peers", "a:1,b:1", NULL, NULL},
-        {"node", "a:1", NULL, NULL},
+    static const struct {
+        const char *settings[5];
+        const char *message;
+    } cases[] = {
+        {{"peers", "a:1,b:1", "node", "c:1", NULL}, "must be one of `peers`"},
+        {{"peers", "a:1,a:1", "node", "a:1", NULL}, "appears twice"},
+        {{"peers", "a:1,b:1", NULL}, "required when `peers` is set"},
+        {{"node", "a:1", NULL}, "requires `peers`"},
     };
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         fairlock_server *server;
-        CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_start(NULL, cases[i], &server));
+        CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT,
+                     fairlock_server_start(NULL, cases[i].settings, &server));
+        CHECK(strstr(fairlock_last_error(), cases[i].message) != NULL);
         CHECK(server == NULL);
     }
 

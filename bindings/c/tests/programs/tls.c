@@ -89,7 +89,8 @@ static void mutual_tls(void)
     OK(try_connect(server, options, NULL));
 
     options = options_with_ca(cert_path("ca.pem"));
-    CHECK(try_connect(server, options, "") == FAIRLOCK_CONNECTION_FAILED);
+    CHECK(try_connect(server, options, "requires a client certificate") ==
+          FAIRLOCK_CONNECTION_FAILED);
     OK(fairlock_server_stop(server));
 }
 
