@@ -176,7 +176,9 @@ fn pong_from_other_node_does_not_end_outage() {
         h.disconnect(slot);
         h.accept_as(slot, "standby", "x:1", "-");
     });
-    assert_eq!(lasted, Some(5 * SECOND));
+    // The outage starts after a second. A disconnect counts from the time of its request, so the
+    // call gets one more attempt after `retry_for`.
+    assert_eq!(lasted, Some(SECOND + RETRY_FOR + SECOND));
 
     // This node was active at the handshake, and has lost its quorum since.
     let mut h = Harness::with(&["a:1"], |config| {
@@ -188,7 +190,7 @@ fn pong_from_other_node_does_not_end_outage() {
     let lasted = endure(h, |h, slot, request| {
         h.reply(slot, &format!("E A k unavailable {} none", tag(request)));
     });
-    assert_eq!(lasted, Some(4 * SECOND));
+    assert_eq!(lasted, Some(SECOND + RETRY_FOR));
 }
 
 #[test]
@@ -199,9 +201,9 @@ fn slowly_detected_failure_is_not_final() {
     h.disconnect(1);
     h.accept(1);
     // The other connection is half-open, which takes longer than `retry_for` to detect.
-    h.advance(1900 * MS);
+    h.advance(STALL_AFTER - 100 * MS);
     h.disconnect(0);
-    h.advance(20 * MS);
+    h.advance(BACKOFF_STEP);
 
     assert_eq!(h.result(call), None);
     assert!(h.lines(1).contains(&"A k 30 0 #1.2".to_owned()));
@@ -214,6 +216,7 @@ fn waits_for_connection() {
     h.refuse(0);
     h.refuse(1);
 
+    // This leaves 6.7 s of the wait, and is within `retry_for`.
     h.advance(3_300 * MS);
     assert_eq!(h.result(call), None);
 

@@ -2,34 +2,68 @@
 
 use super::*;
 
+/// Starts to attach to the client's own lock. Returns the call, its slot and a refusal of it.
+fn start_attach(h: &mut Harness) -> (CallId, PoolSlot, String) {
+    let call = h.submit(attach("k", 100));
+    let (slot, line) = h.all_lines().pop().expect("an attach");
+    (
+        call,
+        slot,
+        format!("E D k denied {} no permission", tag(&line)),
+    )
+}
+
+#[track_caller]
+fn assert_released(h: &mut Harness) {
+    let (_, line) = h.all_lines().pop().expect("a release");
+    assert!(line.starts_with("R k 100 "), "{line}");
+}
+
 #[test]
 fn own_lock_is_released_after_its_attach_fails() {
-    for (is_refused, releases_first) in [(true, false), (true, true), (false, false)] {
-        let mut h = Harness::connected(&["a:1"]);
-        let lock = h.hold("k", 30_000, false).lock;
+    release_after_two_failed_attaches(refuse_attach);
+    release_after_two_failed_attaches(cancel_attach);
+    release_during_second_refused_attach();
+}
 
-        for is_last in [false, true] {
-            let call = h.submit(attach("k", 100));
-            let (slot, line) = h.all_lines().pop().expect("an attach");
-            if is_last && releases_first {
-                h.submit(Command::ReleaseLock { lock });
-            }
-            assert_eq!(h.all_lines(), [], "a release could overtake a retry");
-            if is_refused {
-                h.reply(slot, &format!("E D k denied {} no permission", tag(&line)));
-            } else {
-                h.cancel(call);
-            }
-            h.error(call);
-        }
+fn refuse_attach(h: &mut Harness) {
+    let (call, slot, refusal) = start_attach(h);
+    assert_eq!(h.all_lines(), []);
+    h.reply(slot, &refusal);
+    h.error(call);
+}
 
-        if !releases_first {
-            assert_eq!(h.all_lines(), []);
-            h.submit(Command::ReleaseLock { lock });
-        }
-        let (_, line) = h.all_lines().pop().expect("a release");
-        assert!(line.starts_with("R k 100 "), "{line}");
-    }
+fn cancel_attach(h: &mut Harness) {
+    let (call, ..) = start_attach(h);
+    assert_eq!(h.all_lines(), []);
+    h.cancel(call);
+    h.error(call);
+}
+
+fn release_after_two_failed_attaches(fail_attach: fn(&mut Harness)) {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold("k", 30_000, false).lock;
+
+    fail_attach(&mut h);
+    fail_attach(&mut h);
+    assert_eq!(h.all_lines(), []);
+
+    h.submit(Command::ReleaseLock { lock });
+    assert_released(&mut h);
+}
+
+fn release_during_second_refused_attach() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold("k", 30_000, false).lock;
+    refuse_attach(&mut h);
+
+    let (call, slot, refusal) = start_attach(&mut h);
+    h.submit(Command::ReleaseLock { lock });
+    assert_eq!(h.all_lines(), [], "a release could overtake a retry");
+
+    h.reply(slot, &refusal);
+    h.error(call);
+    assert_released(&mut h);
 }
 
 /// An outranked grant is stale for an attach, but blocks its key until it is released.
@@ -44,8 +78,7 @@ fn own_lock_is_released_after_a_stale_attach() {
     h.error(call);
 
     h.submit(Command::ReleaseLock { lock });
-    let (_, line) = h.all_lines().pop().expect("a release");
-    assert!(line.starts_with("R k 100 "), "{line}");
+    assert_released(&mut h);
 }
 
 /// A lock whose handle was only collected is left to expire.

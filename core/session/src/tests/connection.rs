@@ -120,7 +120,7 @@ fn request_moves_from_silent_standby_to_another() {
     assert_eq!(h.line(1), "A k 30 0 #1");
 
     // The connection stalls, and the client pings the other standby.
-    h.advance(BUSY_PING_INTERVAL + STALL_DELAY);
+    h.advance(STALL_AFTER);
     let ping = h.lines(0).pop().expect("a ping");
     h.reply(0, &ping);
     assert_eq!(h.line(0), "A k 30 0 #1.1");
@@ -218,9 +218,9 @@ fn handshake_times_out() {
 
 #[test]
 fn longer_connect_timeout_allows_slow_handshake() {
-    let timeout = Duration::from_secs(6);
+    let timeout = Duration::from_micros(2 * CONNECT_TIMEOUT);
     let mut h = Harness::with(&["a:1"], |config| config.connect_timeout = timeout);
-    h.advance(5 * SECOND);
+    h.advance(2 * CONNECT_TIMEOUT - SECOND);
     h.accept_all();
     assert_eq!(h.sockets.len(), 2);
     assert_eq!(h.resets, 0);

@@ -74,12 +74,12 @@ fn queued_waiter_gets_full_retry_for_after_earlier_declines() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
     defer_and_decline(&mut h, 500);
-    h.advance_alive(4 * SECOND);
+    h.advance_alive(RETRY_FOR + SECOND);
 
     // The request has been queued for a while. Now every attempt is declined.
     let declined_at = h.now;
     while h.result(call).is_none() {
-        assert!(h.now < declined_at + 4 * SECOND, "still retrying");
+        assert!(h.now < declined_at + RETRY_FOR + SECOND, "still retrying");
         for (slot, line) in h.all_lines() {
             if line.starts_with('A') {
                 h.reply(slot, &format!("E A k unavailable {} failed", tag(&line)));

@@ -94,7 +94,7 @@ fn connection_that_never_used_the_option_does_not_matter() {
 }
 
 #[test]
-fn reconnects_eagerly() {
+fn lock_survives_short_outage_because_client_redials_early() {
     let mut h = Harness::connected(&["a:1"]);
     let (lock, _) = hold(&mut h);
 

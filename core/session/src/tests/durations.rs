@@ -12,11 +12,14 @@ pub(super) const PING_INTERVAL: Micros = 5 * SECOND;
 pub(super) const BUSY_PING_INTERVAL: Micros = SECOND;
 pub(super) const STALL_DELAY: Micros = SECOND;
 pub(super) const SILENCE_TIMEOUT: Micros = 10 * SECOND;
+pub(super) const MAX_SILENCE: Micros = 15 * SECOND;
 
 pub(super) const BRIEF_WAIT: Micros = 200 * MS;
 pub(super) const PROMPT_PING_TIMEOUT: Micros = 250 * MS;
 pub(super) const TAKEOVER_SILENCE: Micros = 750 * MS;
 pub(super) const DECLINE_TIMEOUT: Micros = 2 * SECOND;
+
+pub(super) const SEARCH_ATTEMPT_DELAY: Micros = 250 * MS;
 
 pub(super) const BACKOFF_STEP: Micros = 20 * MS;
 pub(super) const MAX_BACKOFF: Micros = 200 * MS;

@@ -44,7 +44,7 @@ fn warnings_about_standby(fail: impl Fn(&mut Harness)) -> Vec<String> {
     h.accept_as(0, "active", "a:1", "a:1,b:1");
     for _ in 0..3 {
         fail(&mut h);
-        h.advance_alive(4 * SECOND);
+        h.advance_alive(RECONNECT_INTERVAL + SECOND);
     }
 
     let warnings = h.logs.drain(..).filter(|log| log.level == LogLevel::Warn);

@@ -73,6 +73,8 @@ const CONNECT_TIMEOUT: Micros = 3 * SECOND;
 const EARLIEST_RECONNECT: Micros = RECONNECT_INTERVAL * 9 / 10;
 /// The longest time until the next attempt to connect, given the jitter.
 const LATEST_RECONNECT: Micros = RECONNECT_INTERVAL * 11 / 10;
+/// The time from a request until its connection stalls, if nothing is received.
+const STALL_AFTER: Micros = BUSY_PING_INTERVAL + STALL_DELAY;
 
 /// Drives a session and records its output.
 struct Harness {

@@ -88,8 +88,9 @@ fn unavailable_node_receives_one_overdue_release_at_a_time() {
         h.session.drop_lock(lock, h.now);
     }
 
-    // The releases become overdue after 25 rounds, when their timeout has passed.
-    for round in 0..100 {
+    // The releases become overdue when their timeout has passed.
+    let rounds_until_overdue = RETRANSMIT_TIMEOUT / RETRANSMIT_INTERVAL;
+    for round in 0..4 * rounds_until_overdue {
         h.advance(RETRANSMIT_INTERVAL);
         let mut releases = 0;
         for line in h.lines(0) {
@@ -101,7 +102,9 @@ fn unavailable_node_receives_one_overdue_release_at_a_time() {
                 h.reply(0, &line);
             }
         }
-        assert!(round <= 25 || releases == 1, "{releases} in round {round}");
+        if round > rounds_until_overdue {
+            assert_eq!(releases, 1, "round {round}");
+        }
     }
 
     let failures = h.logs.iter().filter(|log| log.event == "release_failed");

@@ -14,27 +14,50 @@ fn key() -> Key {
     Key::new(b"k").expect("a key")
 }
 
-/// Each query with a row and two different final replies, all untagged.
-fn queries() -> [(Command, &'static str, &'static str, &'static str); 4] {
-    let locks = Command::Locks {
-        prefix: None,
-        after: None,
-        limit: 10,
-    };
-    let waiters = Command::Waiters {
-        key: key(),
-        limit: 10,
-    };
+/// A query and its replies, all untagged.
+struct Query {
+    command: Command,
+    /// A row that precedes the final reply. It is empty if the query has no rows.
+    row: &'static str,
+    /// The final reply of the node that the client leaves.
+    old_end: &'static str,
+    /// The final reply that the call should return.
+    end: &'static str,
+}
+
+fn queries() -> [Query; 4] {
     [
-        (
-            Command::Inspect { key: key() },
-            "",
-            "I k free 1",
-            "I k free 2",
-        ),
-        (waiters, "w k 1 0.5 me c:9", "W k 1", "W k 2"),
-        (locks, "l k 100 20 0 me c:9 age=1", "L - 1", "L - 2"),
-        (Command::Status, "", STATUS_OF_A, STATUS_OF_B),
+        Query {
+            command: Command::Inspect { key: key() },
+            row: "",
+            old_end: "I k free 1",
+            end: "I k free 2",
+        },
+        Query {
+            command: Command::Waiters {
+                key: key(),
+                limit: 10,
+            },
+            row: "w k 1 0.5 me c:9",
+            old_end: "W k 1",
+            end: "W k 2",
+        },
+        Query {
+            command: Command::Locks {
+                prefix: None,
+                after: None,
+                limit: 10,
+            },
+            row: "l k 100 20 0 me c:9 age=1",
+            old_end: "L - 1",
+            end: "L - 2",
+        },
+        Query {
+            command: Command::Status,
+            row: "",
+            old_end: STATUS_OF_A,
+            end: STATUS_OF_B,
+        },
     ]
 }
 
@@ -61,7 +84,14 @@ fn answer(h: &mut Harness, slot: PoolSlot, request: &str, row: &str, end: &str) 
 #[test]
 fn superseded_reply_is_ignored() {
     for whole in [false, true] {
-        for (command, row, first_end, end) in queries() {
+        for query in queries() {
+            let Query {
+                command,
+                row,
+                old_end,
+                end,
+            } = query;
+
             // The expected result is that of an undisturbed query.
             let mut baseline = pair();
             let call = baseline.submit(command.clone());
@@ -81,7 +111,7 @@ fn superseded_reply_is_ignored() {
 
             // The first node finishes its reply, or sends the whole reply again.
             let row_of_first = if whole { row } else { "" };
-            answer(&mut h, 0, &first, row_of_first, first_end);
+            answer(&mut h, 0, &first, row_of_first, old_end);
             assert_eq!(h.result(call), None, "{first}");
 
             answer(&mut h, 1, &second, row, end);
@@ -94,9 +124,9 @@ fn superseded_reply_is_ignored() {
 
 #[test]
 fn superseded_error_is_ignored() {
-    for (command, row, _, end) in queries() {
+    for query in queries() {
         let mut h = pair();
-        let call = h.submit(command);
+        let call = h.submit(query.command);
         let first = h.line(0);
         h.reply(1, "N b:1");
         let second = h.line(1);
@@ -109,22 +139,22 @@ fn superseded_error_is_ignored() {
         h.reply(0, &refusal);
         assert_eq!(h.result(call), None, "{first}");
 
-        answer(&mut h, 1, &second, row, end);
+        answer(&mut h, 1, &second, query.row, query.end);
         assert!(h.result(call).expect("an answer").is_ok());
     }
 }
 
 #[test]
 fn lost_attempt_leaks_no_tag() {
-    for (command, row, _, end) in queries() {
+    for query in queries() {
         let mut h = pair();
-        let call = h.submit(command);
+        let call = h.submit(query.command);
         h.line(0);
         h.reply(1, "N b:1");
         let second = h.line(1);
 
         h.disconnect(0);
-        answer(&mut h, 1, &second, row, end);
+        answer(&mut h, 1, &second, query.row, query.end);
         assert!(h.result(call).expect("an answer").is_ok());
         assert!(h.session.cx.router.is_empty());
     }
@@ -133,8 +163,14 @@ fn lost_attempt_leaks_no_tag() {
 #[test]
 fn queries_decode_replies() {
     let mut h = Harness::connected(&["a:1"]);
-    let key = Key::new(b"k").expect("a key");
-    let call = h.submit(Command::Inspect { key: key.clone() });
+    decodes_key_state(&mut h);
+    decodes_waiters(&mut h);
+    decodes_page_of_locks(&mut h);
+    decodes_status(&mut h);
+}
+
+fn decodes_key_state(h: &mut Harness) {
+    let call = h.submit(Command::Inspect { key: key() });
     let (slot, line) = h.all_lines().pop().expect("sent");
     h.reply(
         slot,
@@ -149,8 +185,13 @@ fn queries_decode_replies() {
     };
     assert_eq!((held.waiters, held.name), (2, Some(b"me too".to_vec())));
     assert_eq!(held.remaining, Duration::from_millis(1500));
+}
 
-    let call = h.submit(Command::Waiters { key, limit: 2 });
+fn decodes_waiters(h: &mut Harness) {
+    let call = h.submit(Command::Waiters {
+        key: key(),
+        limit: 2,
+    });
     let (slot, line) = h.all_lines().pop().expect("sent");
     h.reply(slot, &format!("w k 1 3.25 - 10.0.0.2:7 {}", tag(&line)));
     h.reply(slot, &format!("W k 9 {}", tag(&line)));
@@ -159,7 +200,9 @@ fn queries_decode_replies() {
         panic!("no waiters");
     };
     assert_eq!((waiters.count, waiters.first.len()), (9, 1));
+}
 
+fn decodes_page_of_locks(h: &mut Harness) {
     let call = h.submit(Command::Locks {
         prefix: None,
         after: None,
@@ -177,7 +220,9 @@ fn queries_decode_replies() {
         panic!("no page");
     };
     assert_eq!(page.next.as_deref(), Some(&b"k"[..]));
+}
 
+fn decodes_status(h: &mut Harness) {
     let call = h.submit(Command::Status);
     let (slot, line) = h.all_lines().pop().expect("sent");
     assert_eq!(line, "S");

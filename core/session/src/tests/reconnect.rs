@@ -145,7 +145,7 @@ fn call_after_pause_replaces_connections() {
     for command in commands() {
         let mut h = Harness::connected(&["a:1"]);
         // The process is paused for longer than the server's idle timeout.
-        h.now += 20 * SECOND;
+        h.now += MAX_SILENCE + 5 * SECOND;
         let call = h.submit(command);
         Cluster::default().assert_succeeds(&mut h, call);
     }
@@ -177,8 +177,7 @@ fn call_leaves_silent_connection() {
             let used = h.sockets.values().find(|socket| !socket.lines.is_empty());
             cluster.nodes.remove(&used.expect("a request").id);
 
-            // The client detects the stall after 2 s.
-            cluster.run(&mut h, 2500 * MS);
+            cluster.run(&mut h, STALL_AFTER + 500 * MS);
             h.grant(call);
         }
     }
@@ -197,7 +196,8 @@ fn call_replaces_silent_connections() {
             cluster.nodes.clear();
 
             let call = h.acquire("k", Wait::No);
-            cluster.run(&mut h, 3500 * MS);
+            // The call would give up after `STALL_AFTER + RETRY_FOR`.
+            cluster.run(&mut h, STALL_AFTER + RETRY_FOR / 2);
             h.grant(call);
         }
     }
@@ -213,7 +213,7 @@ fn call_leaves_silent_node_for_one_that_announced_nothing() {
     cluster.nodes.retain(|_, node| *node != 0);
 
     let call = h.acquire("k", Wait::No);
-    cluster.run(&mut h, 2500 * MS);
+    cluster.run(&mut h, STALL_AFTER + 500 * MS);
     h.grant(call);
 }
 
@@ -235,7 +235,7 @@ fn call_ends_backoff_of_discovered_address() {
     let mut h = cluster.client(&NODES[..1]);
 
     // Every node goes down.
-    cluster.blocked = (0..5).collect();
+    cluster.blocked = (0..NODES.len()).collect();
     cluster.fail_fast = true;
     for slot in h.slots() {
         h.disconnect(slot);

@@ -3,6 +3,9 @@
 use super::failover::cluster;
 use super::*;
 
+/// The transmissions of one attempt: the request, and the eight redirects that it may follow.
+const SENDS_PER_ATTEMPT: usize = 1 + 8;
+
 #[test]
 fn redirect_is_followed_and_remembered() {
     let mut h = cluster();
@@ -153,8 +156,8 @@ fn listed_mode_ignores_unlisted_redirect() {
 
     assert_eq!(
         attempts,
-        2 * 9,
-        "two attempts, each a request and eight redirects"
+        2 * SENDS_PER_ATTEMPT,
+        "one attempt per connection"
     );
 }
 
@@ -200,8 +203,8 @@ fn redirect_loop_is_bounded() {
     assert_eq!(times[..4], [0, 0, 0, BACKOFF_STEP / MS], "{times:?}");
     assert_eq!(
         times.len(),
-        2 * 9,
-        "two attempts, each a request and eight redirects"
+        2 * SENDS_PER_ATTEMPT,
+        "one attempt per connection"
     );
 }
 
@@ -241,10 +244,11 @@ fn redirect_to_unreachable_node_backs_off() {
     );
     // The later gaps grow from `BACKOFF_STEP` to `MAX_BACKOFF`, within a few steps of this loop.
     let mut gaps = times[1..].windows(2).map(|pair| pair[1] - pair[0]);
-    assert!(gaps.all(|gap| (18..=205).contains(&gap)), "{times:?}");
+    let expected = BACKOFF_STEP / MS - 2..=MAX_BACKOFF / MS + 5;
+    assert!(gaps.all(|gap| expected.contains(&gap)), "{times:?}");
 
     // The standby becomes active.
-    h.advance(250 * MS);
+    h.advance(MAX_BACKOFF + 50 * MS);
     let (slot, line) = h
         .all_lines()
         .into_iter()
@@ -278,8 +282,9 @@ fn unreachable_redirects_fail_after_retry_for() {
         assert!(h.now < begin + 10 * SECOND, "call did not complete");
     }
 
+    // The call fails with its first attempt after `retry_for`.
     let elapsed = h.now - begin;
-    assert!((RETRY_FOR..RETRY_FOR + 250 * MS).contains(&elapsed));
+    assert!((RETRY_FOR..RETRY_FOR + MAX_BACKOFF + 50 * MS).contains(&elapsed));
 }
 
 #[test]

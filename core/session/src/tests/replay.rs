@@ -24,7 +24,10 @@ fn released_on_cluster() -> Harness {
 
 #[test]
 fn failover_replays_only_recent_releases() {
-    for (passed, expected) in [(SECOND, 1), (11 * SECOND, 0)] {
+    // The idle connection is pinged after the replay window. Its pong shows that the node has
+    // lived long enough to replicate the release.
+    let after_pongs = 2 * PING_INTERVAL + SECOND;
+    for (passed, expected) in [(SECOND, 1), (after_pongs, 0)] {
         let mut h = released_on_cluster();
 
         h.advance_alive(passed);
@@ -135,10 +138,13 @@ fn verification_after_a_redirect_waits_for_no_replay() {
     assert!(first.is_some_and(|line| line.starts_with("K held ")));
 }
 
+/// Time alone does not end the replay window: the node may have failed right after its `ok`.
 #[test]
 fn slow_failover_replays_release() {
     let mut h = released_on_cluster();
-    h.advance(8 * SECOND);
+
+    // No ping is answered. The silence is too short to close the connections.
+    h.advance(REPLAY_WINDOW + PING_INTERVAL);
     h.all_lines();
 
     h.reply(1, "N b:1");
@@ -149,7 +155,7 @@ fn slow_failover_replays_release() {
 #[test]
 fn late_reply_during_a_failover_drops_no_replay() {
     let mut h = released_on_cluster();
-    h.advance(2 * SECOND);
+    h.advance(REPLAY_WINDOW - SECOND);
     h.reply(1, "N c:1");
 
     // The replay window ends while the client is dialing the new node.
@@ -172,9 +178,8 @@ fn replayed_release_expires_behind_a_later_one() {
         h.reply(1, &format!("R {key} ok {}", tag(&line)));
     };
 
-    // The new node confirms another release before the replay.
     let mut h = released_on_cluster();
-    h.advance(2 * SECOND);
+    h.advance(REPLAY_WINDOW * 2 / 3);
 
     // The new node confirms another release before the replay of `k`.
     h.reply(1, "N b:1");
@@ -182,7 +187,8 @@ fn replayed_release_expires_behind_a_later_one() {
     release_on_b(&mut h, "second");
     h.reply(1, &format!("R k ok {}", tag(&replay)));
 
-    h.advance(2 * SECOND);
+    // By the next failover, `k` is older than the replay window, and `second` is not.
+    h.advance(REPLAY_WINDOW * 2 / 3);
     release_on_b(&mut h, "third");
     h.reply(0, "N a:1");
     let lines = h.lines(0);
@@ -202,8 +208,8 @@ fn second_failover_replays_release_again() {
         h.reply(slot, &format!("R k ok {}", tag(&line)));
     }
 
-    // A replay does not restart the replay window of 3 s.
-    h.advance(1_200 * MS);
+    // A replay does not restart the replay window, of which 2 s have passed.
+    h.advance(REPLAY_WINDOW - 2 * SECOND + 200 * MS);
     h.reply(0, "P");
     h.session.handle_timeout(h.now);
     h.reply(1, "N b:1");

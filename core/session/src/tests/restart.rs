@@ -36,13 +36,20 @@ impl Harness {
 
 #[test]
 fn call_survives_restart() {
-    // The server crashes, completes one more handshake while leaving, or rejects its waiters.
-    for (leaves, refuses) in [(false, false), (true, false), (false, true)] {
+    #[derive(Clone, Copy, PartialEq, Debug)]
+    enum Stop {
+        Crash,
+        /// The server completes one more handshake while it is leaving.
+        LastHandshake,
+        RejectWaiters,
+    }
+
+    for stop in [Stop::Crash, Stop::LastHandshake, Stop::RejectWaiters] {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.acquire("k", wait_ms(20_000));
         h.advance(SECOND);
 
-        if refuses {
+        if stop == Stop::RejectWaiters {
             // A graceful shutdown rejects waiters before it closes the connections.
             while let Some((slot, line)) = h.all_lines().pop() {
                 let refusal = format!("E A k unavailable {} this node is stopping", tag(&line));
@@ -53,7 +60,7 @@ fn call_survives_restart() {
         // The request is retried on the second connection before that breaks too.
         h.disconnect(1);
         h.disconnect(0);
-        if leaves {
+        if stop == Stop::LastHandshake {
             h.accept_as(0, "leaving", "-", "a:1");
             h.advance(MS);
             h.disconnect(0);
@@ -67,7 +74,7 @@ fn call_survives_restart() {
         }
         while h.sockets.is_empty() {
             assert!(h.now < broken + 4 * SECOND, "no reconnect");
-            assert_eq!(h.result(call), None, "{leaves} {refuses}");
+            assert_eq!(h.result(call), None, "{stop:?}");
             h.advance(10 * MS);
         }
 
@@ -85,7 +92,8 @@ fn call_survives_restart() {
 
 #[test]
 fn call_survives_repeated_restarts() {
-    for (restarts, uptime) in [(20, SECOND), (5, 8 * SECOND)] {
+    // In both cases, the restarts together last much longer than `retry_for`.
+    for (restarts, uptime, greets_while_stopping) in [(20, SECOND, false), (5, 8 * SECOND, true)] {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.acquire("k", Wait::Forever);
 
@@ -106,8 +114,7 @@ fn call_survives_repeated_restarts() {
             }
 
             h.disconnect(queued_on);
-            if uptime > 5 * SECOND {
-                // The stopping server completes one more handshake.
+            if greets_while_stopping {
                 h.accept(queued_on);
             }
             for slot in [1 - queued_on, queued_on] {

@@ -46,8 +46,7 @@ fn frozen_server_fails_attach_and_query_after_five_seconds() {
         let call = h.submit(command);
         let (error, elapsed) = failure(&mut h, call);
         assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
-        // The connection stalls after 2 s, and `retry_for` follows.
-        assert_eq!(elapsed, 5 * SECOND);
+        assert_eq!(elapsed, STALL_AFTER + RETRY_FOR);
     }
 }
 
@@ -67,6 +66,9 @@ fn error_does_not_understate_silence() {
         }
     }
 }
+
+/// A round trip just below the longest that an idle connection survives.
+const SLOWEST_ROUND_TRIP: Micros = SILENCE_TIMEOUT - PING_INTERVAL - 500 * MS;
 
 /// Runs for `time` on a path that delays the replies to pings and renewals by `round_trip`, and on
 /// which no dial succeeds. Returns the other requests.
@@ -101,7 +103,12 @@ fn run_slowly(h: &mut Harness, round_trip: Micros, time: Micros) -> Vec<String> 
 
 #[test]
 fn slow_path_costs_neither_position_nor_lock() {
-    for round_trip in [1100, 2500, 4500] {
+    // Each of these makes every pong late, so the connections keep stalling.
+    for round_trip in [
+        STALL_DELAY + 100 * MS,
+        STALL_AFTER + 500 * MS,
+        SLOWEST_ROUND_TRIP,
+    ] {
         for servers in [&["a:1"][..], &["a:1", "b:1"]] {
             let mut h = Harness::new(servers);
             h.accept(0);
@@ -116,7 +123,7 @@ fn slow_path_costs_neither_position_nor_lock() {
             h.hold("held", 30_000, true);
             let calls = ["k", "l"].map(|key| h.acquire(key, Wait::Forever));
 
-            let requests = run_slowly(&mut h, round_trip * MS, 60 * SECOND);
+            let requests = run_slowly(&mut h, round_trip, 60 * SECOND);
             assert_eq!(requests.len(), 2, "nothing is resent: {requests:?}");
             assert_eq!(calls.map(|call| h.result(call)), [None, None]);
             assert_eq!([0, 1].map(|slot| h.sockets[&slot].id), established);
@@ -133,7 +140,9 @@ fn slow_path_costs_neither_position_nor_lock() {
 fn try_gets_late_reply() {
     let mut h = Harness::impatient(&["a:1"]);
     let call = h.acquire("k", Wait::No);
-    h.advance(2500 * MS);
+
+    // Even without `retry_for`, the call stays on a stalled connection for `STALL_DELAY`.
+    h.advance(STALL_AFTER + STALL_DELAY / 2);
     h.reply(1, "A k 100 #1");
     h.grant(call);
 }
@@ -146,7 +155,8 @@ fn waiter_outlasts_pause_of_server() {
         let call = h.acquire("k", Wait::Forever);
         h.advance_alive(queued_for * MS);
 
-        h.advance(3500 * MS);
+        // The pause would fail a call that may not wait, but is too short to close a connection.
+        h.advance(STALL_AFTER + STALL_DELAY + 500 * MS);
         assert_eq!(h.result(call), None);
         assert_eq!(h.resets, 0);
         assert_eq!(h.dials.len(), 3, "one spare connection");
@@ -163,14 +173,14 @@ fn waiter_outlasts_pause_of_server() {
 #[test]
 fn idle_client_does_not_dial_slow_server() {
     let mut h = Harness::connected(&["a:1"]);
-    run_slowly(&mut h, 4500 * MS, 60 * SECOND);
-    assert_eq!(h.dials.len(), 2);
+    run_slowly(&mut h, SLOWEST_ROUND_TRIP, 60 * SECOND);
+    assert_eq!(h.dials.len(), 2, "only the first two dials");
 }
 
 /// Returns a call whose first attempt is on the stalled connection 1, and its second on 0.
 fn moved_call(h: &mut Harness) -> CallId {
     let call = h.acquire("k", Wait::Forever);
-    h.advance(BUSY_PING_INTERVAL + STALL_DELAY);
+    h.advance(STALL_AFTER);
     h.all_lines();
     h.reply(0, "P #3");
     assert_eq!(h.line(0), "A k 30 0 #1.1");
@@ -215,7 +225,18 @@ fn run_with_slow_commits(h: &mut Harness, call: CallId, commit_time: Micros) -> 
 
 #[test]
 fn slow_commits_do_not_move_a_request_forever() {
-    for commit_time in [2500 * MS, 3500 * MS, 4 * SECOND, 4500 * MS] {
+    let commit_times = [
+        // The connection stalls before the result arrives.
+        STALL_AFTER + 500 * MS,
+        // The commit also outlasts `retry_for`.
+        RETRY_FOR + 500 * MS,
+        // More than an eighth of the 30 s lease passes, so a grant needs a confirmation.
+        4 * SECOND,
+        // A call that may not wait is about to give up.
+        STALL_AFTER + RETRY_FOR - 500 * MS,
+    ];
+
+    for commit_time in commit_times {
         let key = || Key::new(b"k").expect("a key");
         let commands = [
             acquire("k", 30_000, Wait::No),
@@ -243,12 +264,12 @@ fn slow_commits_do_not_move_a_request_forever() {
 fn probe_does_not_shorten_the_time_of_a_call() {
     let mut h = Harness::connected(&["a:1"]);
     h.acquire("first", Wait::No);
-    h.advance(1900 * MS);
+    h.advance(STALL_AFTER - 100 * MS);
 
     // The first connection is about to stall, and the client then pings the second one at once.
     let call = h.acquire("second", Wait::No);
-    // The call still gets 2 s to detect a stall, and then `retry_for`.
-    h.advance(4900 * MS);
+    // The call still gets its own time to detect a stall, and then `retry_for`.
+    h.advance(STALL_AFTER + RETRY_FOR - 100 * MS);
     assert_eq!(h.result(call), None);
 
     h.advance(100 * MS);
@@ -256,7 +277,9 @@ fn probe_does_not_shorten_the_time_of_a_call() {
 }
 
 #[test]
-fn silent_hosts_are_not_called_connected() {
+fn error_blames_role_of_standby_only_until_it_stalls() {
+    // The standby is pinged once the active node has stalled. Only the longer wait lasts until that
+    // ping is late too.
     for (wait, standby) in [(500, "not the active node"), (5000, "no reply")] {
         let mut h = Harness::new(&["a:1", "b:1"]);
         h.accept_as(0, "active", "a:1", "a:1,b:1");
@@ -337,7 +360,7 @@ fn spare_connection_to_same_node_is_no_failover() {
 
     let call = h.acquire("k", Wait::Forever);
     // The connection stalls, and the client dials a spare one in slot 2.
-    h.advance(3 * SECOND);
+    h.advance(STALL_AFTER + SECOND);
     h.accept(2);
     let ping = h.line(2);
     h.reply(2, &ping);
@@ -353,7 +376,9 @@ fn spare_connection_to_same_node_is_no_failover() {
 fn refused_spare_connection_is_redialed_after_backoff() {
     let mut h = Harness::connected(&["a:1"]);
     h.acquire("k", Wait::Forever);
-    h.advance(3 * SECOND);
+
+    // The connection stalls, and the client dials a spare one in slot 2.
+    h.advance(STALL_AFTER + SECOND);
     h.refuse(2);
 
     h.advance(EARLIEST_RECONNECT - 1);
@@ -376,7 +401,7 @@ fn spare_connection_stays_open_for_release_after_disconnect() {
     let call = h.submit(command);
 
     // The grant arrives on a spare connection. Closing that would start the option's timer.
-    h.advance(3 * SECOND);
+    h.advance(STALL_AFTER + SECOND);
     h.accept(2);
     let ping = h.line(2);
     h.reply(2, &ping);
@@ -396,32 +421,66 @@ fn cancel_covers_attempt_on_stalled_connection() {
     assert_eq!(h.all_lines(), [(0, "C k #1.2".to_owned())]);
 }
 
-#[test]
-fn pause_of_idle_process_causes_no_warning() {
-    // How long the process is paused, whether it has a waiter, and whether that is worth a warning.
-    for (pause, waits, warns) in [(20, false, false), (20, true, true), (3, false, true)] {
-        // The driver may read from the sockets before or after the next call, or see nothing.
-        for (calls_first, is_closed) in [(true, true), (false, true), (true, false)] {
-            let mut h = Harness::connected(&["a:1"]);
-            if waits {
-                h.acquire("k", Wait::Forever);
-            }
+/// What a process observes, in order, when it resumes after a pause.
+#[derive(Clone, Copy, Debug)]
+enum Resumption {
+    CallThenDisconnect,
+    Disconnect,
+    CallOnly,
+}
 
-            h.now += pause * SECOND;
-            if calls_first {
-                h.acquire("l", Wait::Forever);
-            }
-            if is_closed {
-                h.reply(0, "N a:1");
-                h.disconnect(0);
-                h.disconnect(1);
-            }
+/// Pauses and resumes the process, and returns whether the session has logged a warning.
+fn warns_after_pause(mut h: Harness, pause: Micros, resumption: Resumption) -> bool {
+    let disconnect = |h: &mut Harness| {
+        h.reply(0, "N a:1");
+        h.disconnect(0);
+        h.disconnect(1);
+    };
 
-            h.advance(MS);
-            let warned = h.logs.iter().any(|log| log.level == crate::LogLevel::Warn);
-            assert_eq!(warned, warns && (is_closed || waits), "{:?}", h.logs);
+    h.now += pause;
+    match resumption {
+        Resumption::CallThenDisconnect => {
+            h.acquire("l", Wait::Forever);
+            disconnect(&mut h);
+        }
+        Resumption::Disconnect => disconnect(&mut h),
+        Resumption::CallOnly => {
+            h.acquire("l", Wait::Forever);
         }
     }
+
+    h.advance(MS);
+    h.logs.iter().any(|log| log.level == LogLevel::Warn)
+}
+
+/// The server closes a connection after `MAX_SILENCE`, which costs an idle client nothing.
+#[test]
+fn lost_connection_warns_unless_idle_process_slept_past_the_idle_timeout() {
+    use Resumption::{CallOnly, CallThenDisconnect, Disconnect};
+    let long = MAX_SILENCE + 5 * SECOND;
+    let short = MAX_SILENCE / 5;
+    let idle = || Harness::connected(&["a:1"]);
+    let waiting = || {
+        let mut h = idle();
+        h.acquire("k", Wait::Forever);
+        h
+    };
+
+    for resumption in [CallThenDisconnect, Disconnect, CallOnly] {
+        assert!(
+            !warns_after_pause(idle(), long, resumption),
+            "{resumption:?}"
+        );
+        assert!(
+            warns_after_pause(waiting(), long, resumption),
+            "{resumption:?}"
+        );
+    }
+
+    // A short pause explains no disconnect, and causes none.
+    assert!(warns_after_pause(idle(), short, CallThenDisconnect));
+    assert!(warns_after_pause(idle(), short, Disconnect));
+    assert!(!warns_after_pause(idle(), short, CallOnly));
 }
 
 #[test]
@@ -430,8 +489,10 @@ fn waiter_outlasts_own_pause() {
     h.acquire("k", Wait::Forever);
     h.all_lines();
 
-    h.now += 3500 * MS;
+    // The pause is long enough for a stall, but no ping was sent that could be late.
+    h.now += STALL_AFTER + 1500 * MS;
     h.advance_alive(3 * SECOND);
+
     // The wait has passed `WAIT_WARNING`, so the holders are checked. The acquire is not resent.
     let holder_check = (1, "B k 100 quiet=1 #5".to_owned());
     assert_eq!(h.resets, 0);
@@ -440,17 +501,22 @@ fn waiter_outlasts_own_pause() {
 
 #[test]
 fn retry_for_bounds_try_after_one_attempt_per_connection() {
-    // The first connection stalls after 2 s. The call then lasts for `retry_for`, or at least 1 s.
-    for (retry_for, expected) in [(0, 3000), (500, 3000), (2000, 4000), (3000, 5000)] {
-        let mut h = retrying_for(retry_for);
+    // After the stall, the call lasts for `retry_for`, but at least for `STALL_DELAY`.
+    for (retry_for_ms, after_stall) in [
+        (0, STALL_DELAY),
+        (500, STALL_DELAY),
+        (2000, 2 * SECOND),
+        (3000, 3 * SECOND),
+    ] {
+        let mut h = retrying_for(retry_for_ms);
         h.accept_all();
         let call = h.acquire("k", Wait::No);
 
-        h.advance(2 * SECOND);
+        h.advance(STALL_AFTER);
         assert_eq!(h.line(0), "P #3", "the other connection is tried");
         let (error, elapsed) = failure(&mut h, call);
         assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
-        assert_eq!(2 * SECOND + elapsed, expected * MS);
+        assert_eq!(elapsed, after_stall);
     }
 }
 
@@ -458,6 +524,8 @@ fn retry_for_bounds_try_after_one_attempt_per_connection() {
 fn try_waits_for_slow_server_that_answers_pings() {
     let mut h = Harness::impatient(&["a:1"]);
     let call = h.acquire("k", Wait::No);
+
+    // Without the pongs, the call would fail after `STALL_AFTER + STALL_DELAY`.
     h.advance_alive(5 * SECOND);
     h.reply(1, "A k 100 #1");
     h.grant(call);
@@ -550,7 +618,7 @@ fn outage_lasts_from_detection_until_active_node_answers() {
     let mut h = Harness::connected(&["a:1"]);
     h.acquire("k", Wait::Forever);
 
-    h.advance(BUSY_PING_INTERVAL + STALL_DELAY - 1);
+    h.advance(STALL_AFTER - 1);
     assert_eq!(h.session.outage(), None);
     h.advance(1);
     assert!(h.session.outage().is_some());
@@ -595,8 +663,8 @@ fn replacing_a_silent_connection_verifies_locks() {
 
     // The first connection loses `! ended`. This call makes the client dial a spare.
     h.acquire("other", Wait::Forever);
-    // Run for 11 s, which is longer than the silence after which a connection is closed.
-    for _ in 0..110 {
+    let until = h.now + SILENCE_TIMEOUT + SECOND;
+    while h.now < until {
         h.advance(100 * MS);
         if h.sockets.get(&2).is_some_and(|spare| !spare.connected) {
             h.accept_as(2, "active", "a:1", "a:1,b:1");

@@ -92,7 +92,7 @@ fn leaves_node_that_misses_prompt_ping() {
     let mut h = healthy();
     h.acquire("k", Wait::Forever);
     // The node has been silent for longer than `TAKEOVER_SILENCE`, so only the ping is left.
-    h.advance(800 * MS);
+    h.advance(TAKEOVER_SILENCE + 50 * MS);
 
     h.reply(1, "N b:1");
     h.advance_answering(&[1], PROMPT_PING_TIMEOUT - 10 * MS);
@@ -115,7 +115,7 @@ fn leaves_node_that_fails_later() {
             h.advance_alive(DECLINE_TIMEOUT);
             h.reply(0, &format!("E A k unavailable {tag} no active node"));
         },
-        |h, _| h.advance_answering(&[1], 2_300 * MS),
+        |h, _| h.advance_answering(&[1], STALL_AFTER + PROMPT_PING_TIMEOUT + 50 * MS),
         |h, _| {
             h.disconnect(0);
             h.refuse(0);
@@ -166,7 +166,9 @@ fn late_reply_sends_nothing_to_other_nodes() {
     for mut h in [healthy(), split()] {
         let lock = h.hold("k", 60_000, false).lock;
         h.submit(Command::ReleaseLock { lock });
-        h.advance(900 * MS);
+
+        // The release is retransmitted several times, but the connection does not stall.
+        h.advance(BUSY_PING_INTERVAL - 100 * MS);
         assert!(h.all_lines().iter().all(|(slot, _)| *slot == 0));
         assert_eq!(h.next_route(), 0);
     }
@@ -401,9 +403,9 @@ fn late_reply_during_outage_of_standby_does_not_move_client() {
     let lock = h.hold("k", 60_000, false).lock;
 
     // The standby has been silent for long enough to stall.
-    h.advance_answering(&[0], 7 * SECOND);
+    h.advance_answering(&[0], PING_INTERVAL + STALL_DELAY + SECOND);
     h.submit(Command::ReleaseLock { lock });
-    h.advance(300 * MS);
+    h.advance(RETRANSMIT_INTERVAL + 100 * MS);
 
     h.reply(1, "N b:1");
     assert_eq!(h.next_route(), 0);

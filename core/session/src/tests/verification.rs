@@ -82,6 +82,8 @@ fn verification_restores_renewals() {
         h.advance(VERIFY_INTERVAL);
         let (_, line) = h.all_lines().pop().expect("a verification");
         assert!(line.starts_with("K k 100 0.001 #"), "{line}");
+
+        // Only the acquire's lease of 30 s counts now, of which 3 s have passed.
         assert_eq!(h.status(lock).remaining, 27 * SECOND, "no extension");
     }
 }
@@ -162,7 +164,8 @@ fn lock_is_verified_once_if_one_of_two_seeds_cannot_reconnect() {
     assert!(line.starts_with("K k 100 "), "{line}");
     h.reply(1, &format!("K k ok {}", tag(&line)));
 
-    h.advance_alive(4 * SECOND);
+    // The next regular dial fails too.
+    h.advance_alive(RECONNECT_INTERVAL + SECOND);
     h.refuse(0);
     assert_eq!(h.all_lines(), []);
 }
