@@ -248,7 +248,12 @@ fn body_that_never_starts_keeps_no_min_hold() {
     other.request(&format!("R k {token}"));
     until(&mut other, "I k", |reply| reply.contains("state=expired"));
 
-    pollster::block_on(run).unwrap_err();
+    let error = pollster::block_on(run).unwrap_err();
+    assert!(
+        matches!(error.kind(), ErrorKind::LockLost { .. }),
+        "{error}"
+    );
+
     // A remaining minimum hold would outlast the read timeout of this request.
     other.acquire("A k 30 0");
 }

@@ -25,6 +25,15 @@ fn hold_long_keys(client: &mut RawClient, count: usize) {
     }
 }
 
+/// Reads exactly `count` rows, followed by `last_line`.
+fn assert_listing(reader: &mut RawClient, count: usize, last_line: &str) {
+    for _ in 0..count {
+        let reply = reader.read_line();
+        assert!(reply.starts_with("l "), "{reply}");
+    }
+    assert_eq!(reader.read_line(), last_line);
+}
+
 /// Sends a list request and returns the listed keys.
 fn rows(client: &mut RawClient, line: &str) -> Vec<String> {
     client.send_line(line);
@@ -110,18 +119,11 @@ fn long_list_reaches_slow_reader() {
         client.expect_no_reply();
     }
 
-    let mut rows = 0;
-    for last in ["L - 3000 #1", "P #2", "L - 3000 #3", "L x 3000"] {
-        loop {
-            let reply = reader.read_line();
-            if reply == last {
-                break;
-            }
-            assert!(reply.starts_with("l "), "{reply}");
-            rows += 1;
-        }
-    }
-    assert_eq!(rows, 3 * count);
+    // Each reply is complete before the next one starts.
+    assert_listing(&mut reader, count, &format!("L - {count} #1"));
+    assert_eq!(reader.read_line(), "P #2");
+    assert_listing(&mut reader, count, &format!("L - {count} #3"));
+    assert_listing(&mut reader, count, &format!("L x {count}"));
 }
 
 #[test]
@@ -190,9 +192,6 @@ fn list_completes_after_half_close() {
     reader.send_line(&format!("L - {ALL_ROWS}"));
     reader.shutdown_write();
 
-    for _ in 0..count {
-        assert!(reader.read_line().starts_with("l "));
-    }
-    assert_eq!(reader.read_line(), format!("L - {count}"));
+    assert_listing(&mut reader, count, &format!("L - {count}"));
     reader.expect_eof();
 }

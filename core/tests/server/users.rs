@@ -5,10 +5,9 @@ use fairlock::__internal::engine::metrics::Limit;
 use fairlock::__internal::protocol::ErrorCode;
 use fairlock::__internal::server::{hash_secret, view};
 use fairlock::Server;
-use fairlock_test_support::{RawClient, TIMEOUT, TempDir, until, wait_for};
+use fairlock_test_support::{RawClient, TempDir, eventually, token, until, wait_for};
 use std::io::Write;
 use std::path::PathBuf;
-use std::time::Instant;
 
 /// A temporary users file, deleted on drop.
 pub(crate) struct UsersFile(TempDir);
@@ -52,12 +51,64 @@ fn hello(server: &Server, name: &str, digit: char) -> RawClient {
     client
 }
 
+/// Requests a reload, and waits until the server has rejected the file.
+fn reload_invalid_file(server: &Server) {
+    server.reload();
+    eventually("the reload to fail", || {
+        let files = view(server).reload_status();
+        files.iter().any(|(_, file)| file.error.is_some())
+    });
+}
+
 /// Waits until the held `key` has `count` waiters. Unlike `until_waiting`, it requires a holder.
 fn until_queued(client: &mut RawClient, key: &str, count: usize) {
     let count = count.to_string();
     until(client, &format!("I {key}"), |reply| {
         reply.split(' ').nth(5) == Some(&count)
     });
+}
+
+/// Sends every kind of request for the free `key` as the user `name`. Only the `allowed` opcodes
+/// and those that need no permission may pass.
+fn assert_permissions(server: &Server, name: &str, key: &str, allowed: &str) {
+    const NEED_NO_PERMISSION: &str = "CPS";
+
+    let mut client = hello(server, name, '1');
+    for line in [
+        format!("A {key} 30 -"),
+        format!("A {key} 600.5 0.001 #1"),
+        format!("R {key} 5"),
+        format!("K {key} 5 30"),
+        format!("D {key} 5 30"),
+        format!("C {key} #7"),
+        format!("I {key}"),
+        format!("W {key} 1"),
+        format!("B {key} 1"),
+        format!("O {key} #8"),
+        format!("L {key} 5"),
+        "G list".to_owned(),
+        "P".to_owned(),
+        "S".to_owned(),
+    ] {
+        let opcode = &line[..1];
+        let reply = client.request(&line);
+        let context = format!("{name}: {line}: {reply}");
+
+        if !allowed.contains(opcode) && !NEED_NO_PERMISSION.contains(opcode) {
+            let subject = if opcode == "G" { "-" } else { key };
+            let tag = line.find(" #").map_or("", |start| &line[start..]);
+            let denial = format!("E {opcode} {subject} denied{tag} ");
+            assert!(reply.starts_with(&denial), "{context}");
+        } else if opcode == "G" {
+            // The request is authorized, but only a Raft cluster has members.
+            assert!(reply.starts_with("E G - member "), "{context}");
+        } else if opcode == "A" {
+            let release = format!("R {key} {}", token(&reply));
+            assert_eq!(client.request(&release), format!("R {key} ok"));
+        } else {
+            assert!(!reply.starts_with('E'), "{context}");
+        }
+    }
 }
 
 #[test]
@@ -74,53 +125,20 @@ fn permission_matrix() {
     let file = UsersFile::new("permissions", &text);
     let server = file.server(Some("plain"));
 
-    let requests = [
-        ('A', "A {k} 30 -"),
-        ('A', "A {k} 600.5 0.001 #1"),
-        ('R', "R {k} 5"),
-        ('K', "K {k} 5 30"),
-        ('C', "C {k} #7"),
-        ('I', "I {k}"),
-        ('W', "W {k} 1"),
-        ('P', "P"),
-        ('S', "S"),
-    ];
-
-    // The opcodes that each user may send for a key inside and outside its prefix. Pings and
-    // status requests are always allowed.
+    // The opcodes that each user may send for a key inside and outside its prefix.
+    let every_opcode = "ARKDIWBOLG";
     for (name, inside_prefix, outside_prefix) in [
-        ("lock", "ARKC", "C"),
-        ("inspect", "CIW", "C"),
-        ("list", "CL", "CL"),
-        ("operator", "RKC", "C"),
-        ("nothing", "C", "C"),
-        ("no-key", "CL", "CL"),
-        ("all", "ARKCIWL", "CL"),
-        ("root", "ARKCIWL", "ARKCIWL"),
+        ("lock", "ARKD", ""),
+        ("inspect", "IWBO", ""),
+        ("list", "L", "L"),
+        ("operator", "RKD", ""),
+        ("nothing", "", ""),
+        ("no-key", "L", "L"),
+        ("all", "ARKDIWBOL", "L"),
+        ("root", every_opcode, every_opcode),
     ] {
-        for (key, opcodes) in [("ci:1", inside_prefix), ("c%20i:1", outside_prefix)] {
-            let mut client = hello(&server, name, '1');
-            for (opcode, request) in requests.into_iter().chain([('L', "L {k} 5")]) {
-                let line = request.replace("{k}", key);
-                let reply = client.request(&line);
-
-                let denied = reply.starts_with(&format!("E {opcode} {key} denied "));
-                let allowed = opcodes.contains(opcode) || "PS".contains(opcode);
-                assert_eq!(denied, !allowed, "{name}: {line}: {reply}");
-                assert_eq!(reply.starts_with('E'), denied, "{name}: {line}: {reply}");
-                if line.ends_with("#1") && denied {
-                    assert!(reply.contains(" denied #1 "), "{reply}");
-                }
-
-                if let Some(token) = reply.strip_prefix(&format!("A {key} ")) {
-                    let token = token.trim_end_matches(" #1");
-                    assert_eq!(
-                        client.request(&format!("R {key} {token}")),
-                        format!("R {key} ok")
-                    );
-                }
-            }
-        }
+        assert_permissions(&server, name, "ci:1", inside_prefix);
+        assert_permissions(&server, name, "c%20i:1", outside_prefix);
     }
 
     // The shared secret allows everything.
@@ -335,7 +353,7 @@ fn reload_restricts_open_connections() {
 
     // After an invalid file, `a` loses the prefix `k` and gains the permission to inspect.
     file.write("[[user]]\nname = \"a\"\n");
-    server.reload();
+    reload_invalid_file(&server);
     file.write(&(user("a", &["l"], &["lock", "inspect"]) + &root));
     server.reload();
 
@@ -484,21 +502,16 @@ fn users_file_is_watched() {
 
     // An invalid file changes nothing.
     file.write("nonsense");
-    server.reload();
+    reload_invalid_file(&server);
     let mut second = hello(&server, "a", '2');
     second.expect_no_reply();
 
     // A valid one takes effect without a request to reload it.
     file.write(&(user("a", &[""], &["lock"]) + &user("b", &[""], &["lock"])));
-    let started = Instant::now();
-    loop {
-        let mut client = RawClient::connect(server.address());
-        if client.request("H 1 auth=b:of-b").starts_with("H 1 ") {
-            break;
-        }
-        assert!(started.elapsed() < TIMEOUT, "the new user is still unknown");
-        std::thread::sleep(std::time::Duration::from_millis(50));
-    }
+    eventually("the new user", || {
+        let reply = RawClient::connect(server.address()).request("H 1 auth=b:of-b");
+        reply.starts_with("H 1 ")
+    });
     a.expect_no_reply();
 }
 

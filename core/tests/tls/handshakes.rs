@@ -161,7 +161,8 @@ fn client_auth_modes() {
         .builder("server")
         .tls_client_ca(fixture.dir.join("ca.pem"));
     let by_default = start(by_default).unwrap();
-    connects(&by_default, None).unwrap_err();
+    let error = connects(&by_default, None).unwrap_err();
+    assert_message(&error, "the server requires a client certificate");
     connects(&by_default, good).unwrap();
 }
 

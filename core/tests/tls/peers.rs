@@ -104,6 +104,8 @@ fn untrusted_peer_does_not_serve() {
     let election = FAILURE_TIMEOUT + 3 * DISCOVERY;
     let asked = second_client.acquire("k").wait(election).block();
     assert!(asked.is_err(), "both nodes grant");
+    // The cause is the node's role, and not the client's connection to it.
+    assert_eq!(second_client.status().block().unwrap().role, Role::Starting);
     serves_alone(&first_client);
 
     // It takes over once the first has stopped.

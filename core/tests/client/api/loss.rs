@@ -111,7 +111,7 @@ fn callback_may_own_lock() {
     let acquire = client.acquire("blocked").wait(Duration::from_millis(20));
     let acquire = acquire.on_lost(move |_| drop(inner));
     assert_finishes("an acquire without success drops its callback", move || {
-        acquire.block().unwrap_err();
+        assert_eq!(acquire.block().unwrap_err().kind(), &ErrorKind::WaitTimeout);
     });
 
     let left = hold("left");

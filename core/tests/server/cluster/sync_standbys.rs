@@ -4,35 +4,43 @@ use super::connect_with_id;
 use crate::nodes::Cluster;
 use fairlock::server::ClusterMode::Priority;
 use fairlock::server::Settings;
-use fairlock_test_support::token;
-use std::time::Duration;
+use fairlock_test_support::{TIMEOUT, token};
 
+/// A grant waits for a silent standby until `failure_timeout`. That is longer than a test waits for
+/// a reply, so no test passes merely because the node has given up.
 fn one_sync_standby(settings: &mut Settings) {
     settings.sync_standbys = 1;
+    settings.failure_timeout = 2 * TIMEOUT;
 }
 
+/// The server handles two requests that arrive together before the standby can acknowledge the
+/// first. Only grants wait, so the other reply overtakes the grant.
 #[test]
-fn grants_with_synchronous_standby() {
+fn grants_wait_for_the_standby() {
     let mut cluster = Cluster::planned(Priority, 2);
     cluster.start_node(0, one_sync_standby);
     cluster.start_node(1, one_sync_standby);
     cluster.until_synced(0);
 
     let mut client = connect_with_id(cluster.addresses[0], 'a');
-    let tokens: Vec<u64> = (0..100)
-        .map(|number| token(&client.request(&format!("A k{number} 30 5 #{number}"))))
-        .collect();
+    let mut tokens = Vec::new();
+    for number in 0..100 {
+        client.send(format!("A k{number} 30 5 #{number}\nP\n").as_bytes());
+        assert_eq!(client.read_line(), "P");
+        tokens.push(token(&client.read_line()));
+    }
     assert!(tokens.is_sorted());
 
-    // A waiter's grant waits for the standby as well.
+    // A waiter's grant waits as well. Otherwise it would precede the reply to the release.
     let mut waiter = connect_with_id(cluster.addresses[0], 'b');
     waiter.send_line("A k0 30 0 #1");
     waiter.expect_no_reply();
     assert_eq!(
-        client.request(&format!("R k0 {} #900", tokens[0])),
-        "R k0 ok #900"
+        waiter.request(&format!("R k0 {} #2", tokens[0])),
+        "R k0 ok #2"
     );
     token(&waiter.read_line());
+    assert_eq!(client.read_line(), format!("! ended k0 {}", tokens[0]));
 
     // A retry gets the same token.
     assert_eq!(
@@ -59,10 +67,7 @@ fn grants_without_enough_standbys() {
 #[test]
 fn standby_restart_does_not_block_grants() {
     let mut cluster = Cluster::planned(Priority, 2);
-    cluster.start_node(0, |settings| {
-        one_sync_standby(settings);
-        settings.failure_timeout = Duration::from_millis(800);
-    });
+    cluster.start_node(0, one_sync_standby);
     cluster.start_node(1, one_sync_standby);
     cluster.until_synced(0);
 
