@@ -6,6 +6,7 @@
 mod blocked;
 mod chdir;
 mod client;
+mod events;
 mod permissions;
 mod signals;
 mod spans;

@@ -5,6 +5,7 @@ mod connections;
 mod lifecycle;
 mod lists;
 mod nodes;
+mod other_protocols;
 mod protocol;
 mod raft;
 mod restart;

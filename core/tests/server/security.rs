@@ -1,6 +1,6 @@
-//! Isolation between users, and rejection of other protocols on the lock port.
+//! Isolation between users.
 
-use crate::nodes::{Cluster, server, server_with};
+use crate::nodes::{Cluster, server_with};
 use crate::users::{UsersFile, user};
 use fairlock::server::ClusterMode::Priority;
 use fairlock::server::Secret;
@@ -157,56 +157,5 @@ fn seen_requires_unrestricted_credentials() {
             RawClient::connect(server.address()).request(&format!("H 1 seen={seen} auth={auth}"));
         assert!(reply.starts_with("H 1 "), "{reply}");
         assert_eq!(alice.acquire("A after 60 -") > seen, honoured, "{auth}");
-    }
-}
-
-/// Sends `line` followed by a valid acquire, and expects only an error and end of file.
-fn assert_closes(mut peer: RawClient, line: &str) {
-    let reply = peer.request(&format!("{line}\r\n\r\nA injected 60 -"));
-    assert!(reply.starts_with("E "), "{reply}");
-    peer.expect_eof();
-}
-
-#[test]
-fn malformed_first_line_closes_connection() {
-    let server = server();
-
-    // Above the line limit of 4,096 bytes.
-    let long = format!("POST /{} HTTP/1.1", "x".repeat(5000));
-    let others = [
-        "POST / HTTP/1.1",
-        "PRI * HTTP/2.0",
-        "GET /",
-        "A / RTSP/1.0",
-        "",
-        "EHLO host",
-        "*1",
-        "\0\x01",
-        &long,
-    ];
-
-    for line in others {
-        assert_closes(RawClient::connect(server.address()), line);
-    }
-    for method in 'A'..='Z' {
-        assert_closes(
-            RawClient::connect(server.address()),
-            &format!("{method} / HTTP/1.1"),
-        );
-    }
-
-    assert_eq!(
-        RawClient::connect(server.address()).request("I injected"),
-        "I injected free 0"
-    );
-}
-
-#[test]
-fn http_after_valid_line_closes_connection() {
-    let server = server();
-    for line in ["POST / HTTP/1.1", "Host: localhost", "host:localhost"] {
-        let mut peer = RawClient::connect(server.address());
-        assert_eq!(peer.request("I /"), "I / free 0");
-        assert_closes(peer, line);
     }
 }

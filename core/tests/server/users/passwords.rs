@@ -1,0 +1,114 @@
+//! Logins with hashed passwords, which the server checks in the background.
+
+use super::{UsersFile, hello, user};
+use fairlock::__internal::engine::metrics::Limit;
+use fairlock::__internal::protocol::ErrorCode;
+use fairlock::__internal::server::{hash_secret, view};
+use fairlock_test_support::{RawClient, wait_for};
+
+#[test]
+fn pipelined_requests_wait_for_auth() {
+    let hash = hash_secret(b"of-h").expect("hash");
+    let text = format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkey_prefixes = [\"\"]\n");
+    let file = UsersFile::new(
+        "pipelined",
+        &(text + &user("root", &[""], &["inspect", "lock"])),
+    );
+    let server = file.server(None);
+
+    // After a wrong secret, none of the requests is executed.
+    let pipelined = "A k 30 - #1\nA l 30 - #2\nP #3\n";
+    for wrong in ["h:wrong", "nobody:of-h", "root:of-h"] {
+        let mut client = RawClient::connect(server.address());
+        client.send(format!("H 1 auth={wrong}\n{pipelined}").as_bytes());
+        assert_eq!(client.read_line(), "E H - auth wrong or missing secret");
+        client.expect_eof();
+    }
+    let mut root = hello(&server, "root", '1');
+    assert_eq!(root.request("I k"), "I k free 0");
+
+    // After the right one they all are, even if the hello arrives in two parts.
+    for (head, rest) in [("H 1 auth=h:", "of-h\n"), ("", "H 1 auth=h:of-h\n")] {
+        let mut client = RawClient::connect(server.address());
+        client.send(head.as_bytes());
+        client.send(format!("{rest}{pipelined}").as_bytes());
+        assert!(client.read_line().starts_with("H 1 role=active"));
+        let tokens = [("k", 1), ("l", 2)].map(|(key, tag)| {
+            let reply = client.read_line();
+            let token = reply.strip_prefix(&format!("A {key} "));
+            let token = token.and_then(|rest| rest.strip_suffix(&format!(" #{tag}")));
+            token.unwrap_or_else(|| panic!("{reply}")).to_owned()
+        });
+        assert_eq!(client.read_line(), "P #3");
+        for (key, token) in ["k", "l"].into_iter().zip(tokens) {
+            assert_eq!(
+                client.request(&format!("R {key} {token}")),
+                format!("R {key} ok")
+            );
+        }
+    }
+
+    let mut silent = RawClient::connect(server.address());
+    assert!(silent.request("A k 30 -").starts_with("E A k auth "));
+    silent.expect_eof();
+}
+
+/// Neither waits for the reply nor consumes it.
+fn has_busy_reply(client: &RawClient) -> bool {
+    let socket = client.socket();
+    let mut reply = [0; 16];
+    socket.set_nonblocking(true).expect("set mode");
+    let len = socket.peek(&mut reply).unwrap_or(0);
+    socket.set_nonblocking(false).expect("set mode");
+    reply[..len].starts_with(b"E H - busy ")
+}
+
+#[test]
+fn password_flood_spares_cached_users() {
+    fairlock_test_support::allow_open_files(4096);
+    let hash = hash_secret(b"of-h").expect("hash");
+    let text = format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkey_prefixes = [\"\"]\n");
+    let file = UsersFile::new("flood", &(text + &user("root", &[""], &["lock"])));
+    let server = file.server(None);
+
+    let log_in = || {
+        let mut client = RawClient::connect(server.address());
+        let reply = client.request("H 1 auth=h:of-h");
+        assert!(reply.starts_with("H 1 role=active"), "{reply}");
+    };
+    // The first login caches the password.
+    log_in();
+
+    // The flood far exceeds the 64 password checks that the server queues for one host.
+    // A full listen backlog delays a connection, and the queue must not drain meanwhile.
+    let mut flood = Vec::from_iter((0..400).map(|_| RawClient::connect(server.address())));
+    for (number, client) in flood.iter_mut().enumerate() {
+        client.send_line(&format!("H 1 auth=h:{number}"));
+    }
+
+    // The node may read the connections in any order.
+    let index = wait_for("a busy reply", || flood.iter().position(has_busy_reply));
+    let mut refused = flood.remove(index);
+    refused.read_line();
+    refused.expect_eof();
+
+    let node = view(&server).status().expect("server running");
+    let busy = node
+        .counters
+        .errors()
+        .find(|(code, _)| *code == ErrorCode::Busy);
+    let busy = busy.expect("busy counter").1;
+    assert!(busy > 0);
+    assert_eq!(node.counters.limit(Limit::AuthQueue), busy);
+
+    // The cached password and a plain one still work.
+    log_in();
+
+    let mut root = hello(&server, "root", '1');
+    root.acquire("A k 30 -");
+
+    // The flood's other passwords are checked, and rejected.
+    let mut replies = flood.iter_mut().map(RawClient::read_line);
+    let checked = replies.find(|reply| !reply.starts_with("E H - busy "));
+    assert_eq!(checked.unwrap(), "E H - auth wrong or missing secret");
+}

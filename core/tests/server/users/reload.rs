@@ -1,0 +1,226 @@
+//! The effect of a changed users file on open and new connections.
+
+use super::{UsersFile, hello, user};
+use fairlock::__internal::server::view;
+use fairlock::Server;
+use fairlock_test_support::{RawClient, eventually, until};
+use std::io::Write;
+
+/// Requests a reload, and waits until the server has rejected the file.
+fn reload_invalid_file(server: &Server) {
+    server.reload();
+    eventually("the reload to fail", || {
+        let files = view(server).reload_status();
+        files.iter().any(|(_, file)| file.error.is_some())
+    });
+}
+
+/// Waits until the held `key` has `count` waiters. Unlike `until_waiting`, it requires a holder.
+fn until_queued(client: &mut RawClient, key: &str, count: usize) {
+    let count = count.to_string();
+    until(client, &format!("I {key}"), |reply| {
+        reply.split(' ').nth(5) == Some(&count)
+    });
+}
+
+#[test]
+fn reload_restricts_open_connections() {
+    let all = &["lock", "inspect", "list"];
+    let root = user("root", &[""], all);
+    let file = UsersFile::new("less", &(user("a", &["k", "l"], &["lock"]) + &root));
+    let server = file.server(None);
+
+    // User `a` holds `k` and `l`, and waits for `k2` and `l2`.
+    let mut root_client = hello(&server, "root", '3');
+    let k2 = root_client.acquire("A k2 30 -");
+    let l2 = root_client.acquire("A l2 30 -");
+    let mut a = hello(&server, "a", '1');
+    let k = a.acquire("A k 30 - #1");
+    let l = a.acquire("A l 30 - #2");
+    a.send_line("A k2 30 0 #3");
+    a.send_line("A l2 30 0 #4");
+    until_queued(&mut root_client, "k2", 1);
+    until_queued(&mut root_client, "l2", 1);
+
+    // After an invalid file, `a` loses the prefix `k` and gains the permission to inspect.
+    file.write("[[user]]\nname = \"a\"\n");
+    reload_invalid_file(&server);
+    file.write(&(user("a", &["l"], &["lock", "inspect"]) + &root));
+    server.reload();
+
+    assert_eq!(
+        a.read_line(),
+        "E A k2 denied #3 no permission to lock this key"
+    );
+    until_queued(&mut root_client, "k2", 0);
+
+    assert_eq!(root_client.request(&format!("R l2 {l2}")), "R l2 ok");
+    let granted = a.read_line();
+    assert!(
+        granted.starts_with("A l2 ") && granted.ends_with(" #4"),
+        "the permitted waiter stays queued: {granted}"
+    );
+
+    assert!(a.request("A k 30 -").starts_with("E A k denied "));
+    assert!(
+        a.request("I l").starts_with("I l held "),
+        "the new permission applies"
+    );
+    assert!(
+        a.request(&format!("K k {k} 30"))
+            .starts_with("E K k denied ")
+    );
+    assert_eq!(a.request(&format!("K l {l} 30")), "K l ok");
+    assert_eq!(
+        a.request(&format!("R k {k}")),
+        "R k ok",
+        "a user can always release its own grant"
+    );
+    assert_eq!(root_client.request(&format!("R k2 {k2}")), "R k2 ok");
+
+    // A user with access to all keys can be restricted too.
+    file.write(&(user("a", &["l"], &["lock"]) + &user("root", &["l"], all)));
+    server.reload();
+    until(&mut root_client, "I k", |reply| {
+        reply.starts_with("E I k denied ")
+    });
+    assert!(root_client.request("I l").starts_with("I l held "));
+}
+
+#[test]
+fn revoked_user_keeps_locks_but_not_waiters() {
+    let root = user("root", &[""], &["lock", "inspect"]);
+    let a = user("a", &[""], &["lock"]);
+    let before = a.clone() + &user("removed", &[""], &["lock"]) + &root;
+    let file = UsersFile::new("removed", &before);
+    let server = file.server(None);
+
+    let mut root_client = hello(&server, "root", '3');
+    let mut clients = [("a", '1'), ("removed", '2')].map(|(name, digit)| {
+        let mut client = hello(&server, name, digit);
+        let token = client.acquire(&format!("A of-{name} 30 - #1"));
+        (name, client, token)
+    });
+    root_client.acquire("A k 30 -");
+    for (_, client, _) in &mut clients {
+        client.send_line("A k 30 0 #2");
+    }
+    until_queued(&mut root_client, "k", 2);
+
+    // The password of `a` changes, and the other user is removed.
+    file.write(&(a.replace("of-a", "another") + &root));
+    server.reload();
+    for (_, client, _) in &mut clients {
+        assert!(client.read_line().starts_with("E ? - auth "));
+        client.expect_eof();
+    }
+
+    until_queued(&mut root_client, "k", 0);
+    for (name, _, token) in &clients {
+        let held = root_client.request(&format!("I of-{name}"));
+        assert!(
+            held.starts_with(&format!("I of-{name} held {token} ")),
+            "{held}"
+        );
+    }
+
+    // The old passwords fail, and the new one gives `a` access to its lock.
+    for auth in ["removed:of-removed", "a:of-a"] {
+        let mut client = RawClient::connect(server.address());
+        assert_eq!(
+            client.request(&format!("H 1 auth={auth}")),
+            "E H - auth wrong or missing secret"
+        );
+    }
+    let mut a = RawClient::connect(server.address());
+    let id = "1".repeat(32);
+    let reply = a.request(&format!("H 1 id={id} auth=a:another"));
+    assert!(reply.starts_with("H 1 "));
+    let (_, _, token) = &clients[0];
+    assert_eq!(a.request(&format!("R of-a {token}")), "R of-a ok");
+}
+
+#[test]
+fn revocation_applies_to_blocked_client() {
+    let root = user("root", &[""], &["lock", "inspect"]);
+    let removed = user("removed", &[""], &["lock", "inspect"]);
+    let file = UsersFile::new("unread", &(removed + &root));
+    let server = file.server(None);
+
+    let mut root_client = hello(&server, "root", '3');
+    let token = root_client.acquire("A k 30 -");
+    let mut removed = RawClient::connect(server.address());
+    let reply = removed.request("H 1 auth=removed:of-removed");
+    assert!(reply.starts_with("H 1 "));
+    removed.send_line("A k 30 0");
+    until_queued(&mut root_client, "k", 1);
+
+    let lines = "S\n".repeat(1 << 10);
+    removed
+        .socket()
+        .set_nonblocking(true)
+        .expect("set socket option");
+
+    // Write until backpressure has filled the socket buffers in both directions, which many failed
+    // writes in a row indicate. Be quick, because the kernel closes a connection that is full for
+    // 10 s.
+    let mut failed_writes = 0;
+    while failed_writes < 100 {
+        if removed.socket().write(lines.as_bytes()).is_ok() {
+            failed_writes = 0;
+        } else {
+            failed_writes += 1;
+            // The round trip gives the server a chance to read more.
+            root_client.expect_no_reply();
+        }
+    }
+
+    file.write(&root);
+    server.reload();
+    until_queued(&mut root_client, "k", 0);
+    assert_eq!(root_client.request(&format!("R k {token}")), "R k ok");
+    assert_eq!(root_client.request("I k"), "I k free 0");
+    let node = view(&server).status().expect("server running");
+    assert_eq!(node.counters.credentials_revoked, 1);
+}
+
+#[test]
+fn users_file_is_watched() {
+    let file = UsersFile::new("seen", &user("a", &[""], &["lock"]));
+    let server = file.server(None);
+    let mut a = hello(&server, "a", '1');
+    a.acquire("A k 30 -");
+
+    // An invalid file changes nothing.
+    file.write("nonsense");
+    reload_invalid_file(&server);
+    let mut second = hello(&server, "a", '2');
+    second.expect_no_reply();
+
+    // A valid one takes effect without a request to reload it.
+    file.write(&(user("a", &[""], &["lock"]) + &user("b", &[""], &["lock"])));
+    eventually("the new user", || {
+        let reply = RawClient::connect(server.address()).request("H 1 auth=b:of-b");
+        reply.starts_with("H 1 ")
+    });
+    a.expect_no_reply();
+}
+
+#[test]
+fn removing_last_user_takes_effect() {
+    let file = UsersFile::new("last", &user("a", &[""], &["lock"]));
+    let server = file.server(None);
+    let mut a = hello(&server, "a", '1');
+
+    file.write("# nobody\n");
+    server.reload();
+    assert!(a.read_line().starts_with("E ? - auth "));
+
+    // Neither this server nor a new one admits anybody.
+    for server in [server, file.server(None)] {
+        for line in ["H 1 auth=a:of-a", "H 1"] {
+            let reply = RawClient::connect(server.address()).request(line);
+            assert!(reply.starts_with("E H - auth "), "{reply}");
+        }
+    }
+}
