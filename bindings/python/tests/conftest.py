@@ -34,6 +34,10 @@ import logging
 logging.getLogger("asyncio").addFilter(lambda record: not record.msg.startswith("Executing"))
 """
 
+# The library's defaults and limits.
+DEFAULT_LEASE = 30
+MAX_KEY_BYTES = 512
+
 # For tests that wait for an expiry. A lease must exceed a round trip, even on a busy machine.
 SHORT_LEASE = 0.5
 # Shorter than the default lease, so that an expiry cannot hide a leaked lock.

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 import fairlock
-from conftest import FakeServer
+from conftest import MAX_KEY_BYTES, FakeServer
 
-MAX_KEY_BYTES = 512
 MAX_NAME_BYTES = 128
 MAX_ROWS = 100_000
+MAX_TOKEN = 2**63 - 1
 
 
 @pytest.fixture
@@ -44,7 +44,7 @@ INVALID_OPTIONS: list[tuple[dict[str, Any], type[Exception]]] = [
     ({"lease": -1}, ValueError),
     ({"lease": math.inf}, ValueError),
     ({"lease": 1e300}, ValueError),
-    ({"lease": 1e12}, ValueError),
+    ({"lease": 1e12}, ValueError),  # The limit is 1 year.
     ({"lease": 0}, ValueError),
     ({"lease": 0.0}, ValueError),
     ({"lease": "30"}, TypeError),
@@ -73,8 +73,8 @@ INVALID_OPTIONS: list[tuple[dict[str, Any], type[Exception]]] = [
     ({"max_hold": -1}, ValueError),
     ({"release_after_disconnect": 0}, ValueError),
     ({"max_hold": 0, "keep_alive": True}, ValueError),
-    ({"max_hold": 10, "lease": 5}, ValueError),
-    ({"keep_alive": True, "lease": 0.5}, ValueError),
+    ({"max_hold": 10, "lease": 5}, ValueError),  # `lease` turns keep-alive off.
+    ({"keep_alive": True, "lease": 0.5}, ValueError),  # Keep-alive requires 1 s.
     ({"keep_alive": "yes"}, TypeError),
     ({"on_lost": 1}, TypeError),
     ({"on_lost": _never_awaited}, TypeError),
@@ -177,20 +177,21 @@ def test_invalid_client_option(options: dict[str, Any], error: type[Exception]) 
             client(**options)
 
 
-@pytest.mark.parametrize("token", [0, 2**63, -1, 2**64])
+@pytest.mark.parametrize("token", [0, MAX_TOKEN + 1, -1, 2**64])
 def test_invalid_token(idle_server: FakeServer, token: int) -> None:
     client = fairlock.Client(idle_server.address)
     with pytest.raises(ValueError):
         client.release("key", token)
     with pytest.raises(ValueError):
         client.renew("key", token, 30)
+
+
+def test_token_must_be_an_int(idle_server: FakeServer) -> None:
+    client = fairlock.Client(idle_server.address)
     with pytest.raises(TypeError):
         client.release("key", "1")  # type: ignore[arg-type]
-
-
-def test_bool_is_not_a_token(idle_server: FakeServer) -> None:
     with pytest.raises(TypeError, match=r"token must be int, not bool \(True\)"):
-        fairlock.Client(idle_server.address).release("key", True)
+        client.release("key", True)
 
 
 @pytest.mark.parametrize("limit", [0, MAX_ROWS + 1, -1])
@@ -216,7 +217,7 @@ def test_invalid_server_setting(settings: dict[str, Any], error: type[Exception]
         fairlock.Server(**settings)
 
 
-def test_duration_types(client: fairlock.Client) -> None:
+def test_valid_durations_are_accepted(client: fairlock.Client) -> None:
     for wait in (None, math.inf, timedelta(seconds=5)):
         with client.lock("key", wait=wait, lease=timedelta(minutes=5)) as lock:
             assert lock.lease == 300
@@ -328,7 +329,7 @@ def test_error_message(
     assert str(caught.value) == text
 
 
-def test_redis_names_have_hints(client: Any) -> None:
+def test_names_from_redis_py_have_hints(client: Any) -> None:
     cases: list[tuple[Any, dict[str, Any], str]] = [
         (fairlock.Client, {"host": "localhost"}, "servers="),
         (client.lock, {"timeout": 5}, "lease="),

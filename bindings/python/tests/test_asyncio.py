@@ -18,7 +18,7 @@ import pytest
 import uvloop
 
 import fairlock
-from conftest import SHORT_LEASE, TIMEOUT, run, until
+from conftest import DEFAULT_LEASE, SHORT_LEASE, TIMEOUT, run, until
 from fairlock import _native
 from fairlock._event_loop import _LoopDispatcher, get_dispatcher
 
@@ -96,11 +96,14 @@ def test_lock_lifecycle(run_loop: Any, address: str) -> None:
             assert not lock.held
             assert not (await client.inspect("order:42")).held
 
+            # A longer renewal does not change `lease`.
             async with await client.acquire("order:42") as lock:
-                await lock.renew(60)
-                assert lock.lease == 30 < lock.remaining  # `lease` is still the default.
+                await lock.renew(2 * DEFAULT_LEASE)
+                assert lock.lease == DEFAULT_LEASE
+                assert lock.remaining > DEFAULT_LEASE
             assert await lock.release() is True
 
+            # After a release by token, the lock's own release reports that it was not held.
             lock_or_none = await client.try_acquire("order:42")
             assert lock_or_none is not None
             assert await client.renew("order:42", lock_or_none.token, 70) is True
@@ -129,7 +132,7 @@ def test_admin_queries(address: str) -> None:
     asyncio.run(main())
 
 
-def test_scope_releases_on_exception(run_loop: Any, address: str) -> None:
+def test_scope_releases_on_exception_and_is_reusable(run_loop: Any, address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
             with pytest.raises(ZeroDivisionError):
@@ -137,6 +140,7 @@ def test_scope_releases_on_exception(run_loop: Any, address: str) -> None:
                     1 / 0  # noqa: B018
             assert await has_state(client, "key", held=False)
 
+            # A scope can be entered again after its exit, but not before.
             scope = client.lock("key")
             for _ in range(2):
                 async with scope:
@@ -339,17 +343,18 @@ def test_cancelled_attach_keeps_lock(address: str, client: fairlock.Client) -> N
                 if not task.cancelled():
                     task.result().detach()
 
+            # An attach that completes still takes over its lock, and releases it on exit.
             own_token = client.acquire("own").detach()
             async with await async_client.attach("own", own_token):
                 assert await async_client.locked("own")
 
-        # Closing would have released any lock that the client still managed.
+        # No cancellation has released its lock.
         assert {lock.key for lock in client.locks().locks} == {f"key:{n}" for n in range(5)}
 
     asyncio.run(main())
 
 
-def test_wait_for(run_loop: Any, address: str) -> None:
+def test_wait_for_timeout_leaves_the_queue(run_loop: Any, address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
             async with client.lock("key"):
@@ -366,7 +371,7 @@ def test_wait_for(run_loop: Any, address: str) -> None:
 # Lost locks
 
 
-def test_wait_lost(run_loop: Any, address: str) -> None:
+def test_wait_lost_wakes_every_waiter(run_loop: Any, address: str) -> None:
     async def main() -> None:
         async with (
             fairlock.AsyncClient(address) as client,
@@ -442,7 +447,7 @@ def test_wait_lost_on_several_loops(address: str, lost: bool) -> None:
         loop.close()
 
 
-def test_on_lost_runs_on_loop(address: str) -> None:
+def test_on_lost_runs_on_loop_in_callers_context(address: str) -> None:
     async def main() -> None:
         called = asyncio.Event()
         thread = threading.get_ident()
@@ -595,6 +600,8 @@ def queued_task(
 
 
 def enter_blocking_scope(client: fairlock.Client) -> None:
+    """Lock "key" with the blocking client, from a task of a new event loop."""
+
     async def main() -> None:
         with client.lock("key"):
             pass
@@ -607,6 +614,7 @@ def enter_blocking_scope(client: fairlock.Client) -> None:
 def test_task_of_closed_loop_is_no_deadlock(
     address: str, client: fairlock.Client, kind: str, state: str
 ) -> None:
+    """A blocking scope refuses to wait behind a task of its thread, unless that task is dead."""
     loop = LOOPS[kind]()
     blocker = client.acquire("key")
     with queued_task(address, loop) as (task, locks):
@@ -634,6 +642,7 @@ def test_task_of_closed_loop_is_no_deadlock(
 def test_grant_that_closed_loop_keeps_is_a_deadlock(
     address: str, client: fairlock.Client, kept_by: str
 ) -> None:
+    """The dead task holds the key and can never release it."""
     loop = asyncio.new_event_loop()
     blocker = client.acquire("key")
     with queued_task(address, loop) as (task, _):
@@ -728,6 +737,7 @@ def test_threads_with_own_loops_share_client(address: str) -> None:
 
 
 def test_blocking_scope_in_a_loop_callback(run_loop: Any, client: fairlock.Client) -> None:
+    """A callback has no task. It can reenter its own block, but not the block of a task."""
     scope = client.lock("key", reentrant=True)
 
     def reenter(result: "asyncio.Future[bool]") -> None:
@@ -754,6 +764,8 @@ def test_blocking_scope_in_a_loop_callback(run_loop: Any, client: fairlock.Clien
 def test_signal_handler_that_raises_loses_no_wakeup(
     address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """The handler raises after the wakeup has been read, but before the result is dispatched."""
+
     def read_and_raise(dispatcher: _LoopDispatcher) -> bool:
         monkeypatch.undo()
         dispatcher.read_wakeup()

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import fairlock
-from conftest import TIMEOUT, until
+from conftest import MAX_KEY_BYTES, TIMEOUT, until
 
 
 def test_connect(client: fairlock.Client) -> None:
@@ -38,10 +38,12 @@ def test_lock_is_context_manager(client: fairlock.Client) -> None:
     assert not lock.held
 
 
-def test_release_result(client: fairlock.Client, other: fairlock.Client) -> None:
+def test_release_returns_whether_lock_was_still_held(
+    client: fairlock.Client, other: fairlock.Client
+) -> None:
     lock = client.acquire("key")
     assert lock.release() is True
-    assert lock.release() is True
+    assert lock.release() is True  # A second call repeats the first result.
 
     lock = client.acquire("key")
     assert other.release("key", lock.token) is True
@@ -57,7 +59,7 @@ def test_release_from_another_thread(client: fairlock.Client, other: fairlock.Cl
 
 
 def test_keys_are_text_and_bytes(client: fairlock.Client) -> None:
-    longest = "k" * 512
+    longest = "k" * MAX_KEY_BYTES
     keys: list[str | bytes] = ["a", "ключ ☃", "with space\n%", b"a", b"\x00\xff", longest]
     for key in keys:
         with client.lock(key) as lock:
@@ -104,6 +106,7 @@ def test_discarded_lock_stays_held(address: str, other: fairlock.Client) -> None
 
 
 def test_discards_share_one_entry_in_the_warning_registry(client: fairlock.Client) -> None:
+    """`warnings` keeps every distinct text forever, so the text must not contain the key."""
     with pytest.warns(RuntimeWarning) as caught:
         for key in "a", "b":
             client.acquire(key, lease=60)
@@ -128,8 +131,9 @@ def test_detach_and_attach(client: fairlock.Client, other: fairlock.Client) -> N
     with other.attach("key", token, lease=60) as lock:
         lock.check()
         assert lock.token > token
-        assert lock.remaining > 40
+        assert lock.remaining > 40  # More than the original, default lease of 30 s.
 
+    # The exit has released the lock, so neither it nor the old token is usable.
     assert not other.locked("key")
     assert not other.force_release("key")
     with pytest.raises(ValueError):
@@ -138,7 +142,7 @@ def test_detach_and_attach(client: fairlock.Client, other: fairlock.Client) -> N
         other.attach("key", token)
 
 
-def test_renew(client: fairlock.Client) -> None:
+def test_renew_extends_but_never_shortens(client: fairlock.Client) -> None:
     lock = client.acquire("key", lease=50)
     lock.renew(600)
     assert lock.lease == 50  # Only this renewal is longer.
@@ -163,9 +167,12 @@ def test_try_acquire(client: fairlock.Client, other: fairlock.Client) -> None:
         pass
 
 
-def test_deadline(client: fairlock.Client, other: fairlock.Client) -> None:
+def test_wait_never_ends_before_its_deadline(
+    client: fairlock.Client, other: fairlock.Client
+) -> None:
     assert client.acquire("key", deadline=math.inf).release()
 
+    # A past deadline still makes one attempt.
     with client.lock("key", deadline=time.monotonic() - 1):
         for seconds in (-1, 0.0001, 0.2):
             deadline = time.monotonic() + seconds

@@ -1,4 +1,4 @@
-"""Failover in an embedded cluster."""
+"""The embedded cluster of `fairlock.testing`: its settings, and failover."""
 
 import threading
 from pathlib import Path
@@ -27,6 +27,18 @@ class BackgroundAcquire:
         return self.lock
 
 
+def check_status(cluster: Cluster, client: fairlock.Client, other: fairlock.Client) -> None:
+    """Check that the cluster is healthy, and that both clients have reached it."""
+    status = client.status()
+    assert status.peers == cluster.addresses
+    assert (status.voters, status.preemption_suspended, status.problem) == (None, False, None)
+    assert status.version == fairlock.__version__
+
+    assert status.cluster_id is not None
+    assert len(status.cluster_id) == 16  # 64 bits in hexadecimal.
+    assert status.cluster_id == other.status().cluster_id
+
+
 @pytest.mark.parametrize("method", ["stop", "kill"])
 def test_lock_and_queue_survive_failover(fairlock_cluster: Cluster, method: str) -> None:
     first = fairlock_cluster.active()
@@ -36,13 +48,7 @@ def test_lock_and_queue_survive_failover(fairlock_cluster: Cluster, method: str)
         fairlock.Client(fairlock_cluster.addresses) as client,
         fairlock.Client(fairlock_cluster.addresses[2]) as other,
     ):
-        status = client.status()
-        assert status.peers == fairlock_cluster.addresses
-        assert (status.voters, status.preemption_suspended, status.problem) == (None, False, None)
-        assert status.version == fairlock.__version__
-        assert status.cluster_id is not None
-        assert len(status.cluster_id) == 16
-        assert status.cluster_id == other.status().cluster_id
+        check_status(fairlock_cluster, client, other)
 
         lock = client.acquire("order:42")
         waiting = BackgroundAcquire(other, "order:42")
@@ -72,7 +78,7 @@ def test_restarted_node_preempts() -> None:
         assert lock.release()
 
 
-def test_cluster_accepts_a_secret_and_a_data_dir(tmp_path: Path) -> None:
+def test_cluster_with_a_secret_restarts_from_its_data_dir(tmp_path: Path) -> None:
     with (
         Cluster(2, secret="sesame", data_dir=tmp_path) as cluster,
         fairlock.Client(cluster.addresses, secret="sesame") as client,

@@ -15,7 +15,7 @@ def test_namespace(address: str, other: fairlock.Client) -> None:
         assert repr(client) == f"<fairlock.Client {address} namespace 'app:'>"
 
 
-def test_url() -> None:
+def test_secret_in_url_is_used_but_not_shown() -> None:
     with (
         fairlock.Server(secret="hunter2") as server,
         fairlock.Client(f"fairlock://hunter2@{server.address}") as client,
@@ -26,7 +26,7 @@ def test_url() -> None:
 
 
 @pytest.mark.parametrize("in_url", [True, False])
-def test_secret_is_not_shown(address: str, in_url: bool) -> None:
+def test_secret_is_neither_pickled_nor_shown(address: str, in_url: bool) -> None:
     servers = f"fairlock://user:hunter2@{address}" if in_url else address
     for kind in (fairlock.Client, fairlock.AsyncClient):
         client = kind(servers, secret=None if in_url else "hunter2")
@@ -51,6 +51,7 @@ def test_servers_from_environment(
 def test_invalid_environment_is_rejected(
     variable: str, named: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """The error names the variable, or for a misspelled one, its correct spelling."""
     monkeypatch.delenv("FAIRLOCK_SERVERS", raising=False)
     monkeypatch.setenv(variable, "perhaps")
     for client in [fairlock.Client, fairlock.AsyncClient]:

@@ -22,7 +22,9 @@ def copy_of(original: T) -> T:
     return copy
 
 
-def test_pickling(address: str, other: fairlock.Client) -> None:
+def test_clients_and_scopes_can_be_pickled_but_locks_cannot(
+    address: str, other: fairlock.Client
+) -> None:
     client = fairlock.Client(address, namespace="app:", name="original")
     copy, scope = pickle.loads(pickle.dumps((client, client.lock("key", lease=600))))
     with copy, scope as lock:
@@ -89,7 +91,7 @@ def test_threads_open_and_close_copies(client: fairlock.Client) -> None:
         list(pool.map(task, range(200)))
 
 
-def test_async_copies(address: str) -> None:
+def test_closing_an_async_copy_does_not_fail_the_others(address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as original, copy_of(original) as kept:
             async with copy_of(original) as closed:

@@ -63,7 +63,7 @@ def test_wait_timeout(client: fairlock.Client, address: str) -> None:
         assert client.inspect("key").waiters == 0
 
 
-def test_connection_failed_lists_addresses() -> None:
+def test_connection_failed_is_prompt_and_lists_addresses() -> None:
     with socket.create_server(("127.0.0.1", 0)) as closed:
         port = closed.getsockname()[1]
 
@@ -74,6 +74,8 @@ def test_connection_failed_lists_addresses() -> None:
         assert f"127.0.0.1:{port}" in str(error)
     for error in raised_by(lambda client: client.connect(), f"127.0.0.1:{port}", retry_for=0):
         assert type(error) is fairlock.ConnectionFailed
+
+    # With the default `retry_for` of 3 s, the four calls would take 12 s.
     assert time.monotonic() - start_time < 10
 
 
@@ -109,13 +111,16 @@ def test_lease_above_max_lease() -> None:
             assert type(error) is ValueError
 
 
-def test_lock_lost(client: fairlock.Client, other: fairlock.Client, address: str) -> None:
+def test_lock_lost_carries_key_and_reason(
+    client: fairlock.Client, other: fairlock.Client, address: str
+) -> None:
     lock = client.acquire("key")
     other.release("key", lock.token)
     with pytest.raises(fairlock.LockLost) as error:
         lock.renew()
     assert error.value.reason == "taken"
 
+    # The native module sets the attributes, and they must still survive pickling.
     restored = pickle.loads(pickle.dumps(error.value))
     assert restored.key == "key"
     assert (restored.reason, str(restored)) == ("taken", str(error.value))
@@ -132,7 +137,7 @@ def test_lock_lost(client: fairlock.Client, other: fairlock.Client, address: str
 
 
 @pytest.mark.slow
-def test_failed_release_at_exit_is_logged(
+def test_failed_release_at_scope_exit_is_logged(
     fake_server: MakeServer, caplog: pytest.LogCaptureFixture
 ) -> None:
     def grant_but_never_release(fields: list[str]) -> str | None:
@@ -158,6 +163,7 @@ def test_client_closed(address: str) -> None:
         with pytest.raises(fairlock.ClientClosed):
             call()
 
+    # Closing also fails a pending call, but a held lock can still be released.
     async def main() -> None:
         client = fairlock.AsyncClient(address)
         held = await client.acquire("key")
@@ -199,7 +205,7 @@ def test_server_error(fairlock_server: fairlock.Server) -> None:
         ("InternalError", ()),
     ],
 )
-def test_exception_hierarchy(name: str, bases: tuple[type, ...]) -> None:
+def test_exceptions_have_their_bases_and_can_be_pickled(name: str, bases: tuple[type, ...]) -> None:
     error = getattr(fairlock, name)
     assert issubclass(error, fairlock.Error)
     assert all(issubclass(error, base) for base in bases)

@@ -13,9 +13,15 @@ import pytest
 import fairlock
 from conftest import TIMEOUT, FakeServer, run, start, until
 
+# The seconds for which an exit waits for releases and cancellations that are in flight.
+EXIT_TIMEOUT = 1
+# The approximate number of exits, which the scenarios share.
+EXITS = int(os.environ.get("FAIRLOCK_TEST_EXITS", "60"))
+
 PREAMBLE = "import asyncio, os, sys, threading, time, fairlock\n"
 
-# A finalizer that releases the GIL, so that daemon threads wake up during shutdown.
+# A finalizer that releases the GIL, so that daemon threads wake up during shutdown. `on_lost` lets
+# the main thread exit, and then sleeps for less time than the finalizer.
 SLOW_SHUTDOWN = """
 class Slow:
     def __del__(self, sleep=time.sleep):
@@ -132,6 +138,7 @@ SCENARIOS = {
         threading.Thread(target=lambda: asyncio.run(main()), daemon=True).start()
         started.wait()
     """),
+    # The slow `call_soon` releases the GIL while a result is being delivered.
     "resolving a future": with_slow_shutdown("""
         class Loop(asyncio.SelectorEventLoop):
             def call_soon(self, callback, *arguments, context=None):
@@ -147,6 +154,7 @@ SCENARIOS = {
         threading.Thread(target=lambda: Loop().run_until_complete(main()), daemon=True).start()
         started.wait()
     """),
+    # If the native module called the Python function `current_task`, it would stall there.
     "looking up the current task": with_slow_shutdown("""
         def stall(frame, event, argument):
             while frame.f_code.co_name == "current_task":
@@ -172,6 +180,7 @@ SCENARIOS = {
         threading.Thread(target=lock.wait_lost, daemon=True).start()
         time.sleep(0.05)
     """),
+    # The conversion never ends, and keeps releasing the GIL.
     "converting an argument": with_slow_shutdown("""
         class Lease:
             def __float__(self):
@@ -213,7 +222,7 @@ def unexpected(stderr: str) -> list[str]:
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_exit_is_prompt_and_clean(address: str, client: fairlock.Client, scenario: str) -> None:
-    runs = int(os.environ.get("FAIRLOCK_TEST_EXITS", "60")) // len(SCENARIOS) + 1
+    runs = EXITS // len(SCENARIOS) + 1
     script = TIMED.format(script=PREAMBLE + dedent(SCENARIOS[scenario]))
 
     def run_script(number: int) -> CompletedProcess[str]:
@@ -225,8 +234,8 @@ def test_exit_is_prompt_and_clean(address: str, client: fairlock.Client, scenari
             assert (result.returncode, unexpected(result.stderr)) == (0, [])
             durations.append(float(result.stdout))
 
-    # The exit timeout is 1 s. The median tolerates outliers on a busy machine.
-    assert sorted(durations)[len(durations) // 2] < 1, durations
+    # No scenario may run into the timeout. The median tolerates outliers on a busy machine.
+    assert sorted(durations)[len(durations) // 2] < EXIT_TIMEOUT, durations
 
 
 def test_exit_during_endless_callback(address: str) -> None:
@@ -344,30 +353,3 @@ def test_sigterm_ends_blocked_process(address: str, client: fairlock.Client) -> 
         assert process.wait(TIMEOUT) == -signal.SIGTERM
         process.communicate()
         until(lambda: client.inspect("key").waiters == 0)
-
-
-def test_failing_log_filter_drops_only_its_own_record(address: str) -> None:
-    script = """
-        import fairlock, logging, queue, threading
-
-        seen = queue.Queue()
-        finished = threading.Event()
-
-        def fail(record):
-            finished.wait()  # The other records form one batch.
-            seen.put(record.fairlock_event)
-            raise LookupError
-
-        logging.getLogger("fairlock").setLevel(logging.DEBUG)
-        logging.getLogger("fairlock").addFilter(fail)
-        threading.excepthook = lambda _: None
-
-        client = fairlock.Client()
-        for _ in range(5):
-            client.acquire("key").release()
-        finished.set()
-        for _ in range(5):
-            while seen.get() != "release":
-                pass
-    """
-    assert run(script, address).returncode == 0

@@ -27,7 +27,9 @@ def test_stale_holder_cannot_write(client: fairlock.Client, other: fairlock.Clie
         assert db.execute("SELECT name FROM writers").fetchall() == [("successor",)]
 
 
-def test_fence_sql_rejects_a_stale_holder(client: fairlock.Client, other: fairlock.Client) -> None:
+def test_fence_sql_rejects_a_stale_holder_and_depends_on_the_dialect(
+    client: fairlock.Client, other: fairlock.Client
+) -> None:
     expired = client.acquire("key", lease=SHORT_LEASE).fence_sql("sqlite")
     with other.lock("key") as lock, closing(sqlite3.connect(":memory:")) as db:
         current = lock.fence_sql("sqlite")
@@ -36,6 +38,7 @@ def test_fence_sql_rejects_a_stale_holder(client: fairlock.Client, other: fairlo
         with pytest.raises(sqlite3.Error, match="stale fencing token"):
             db.execute(expired.check)
 
+        # Only some dialects need a reset, and an unknown dialect is an error.
         assert current.reset is None
         assert lock.fence_sql("mariadb").reset
         with pytest.raises(ValueError, match="dialect"):

@@ -118,7 +118,9 @@ print("done")
 @pytest.mark.parametrize("library", PATCH)
 @pytest.mark.parametrize("patched", ["before", "after", "never"])
 @pytest.mark.slow
-def test_waits_yield(address: str, library: str, patched: str) -> None:
+def test_every_kind_of_call_cooperates_with_the_hub(
+    address: str, library: str, patched: str
+) -> None:
     setup = {
         "before": PATCH[library] + CLIENT,
         "after": CLIENT + PATCH[library],
@@ -203,6 +205,7 @@ print(*lost)
 @pytest.mark.parametrize("created_in", ["main", "pool"])
 @pytest.mark.slow
 def test_pool_job_silences_no_later_loss(address: str, library: str, created_in: str) -> None:
+    """A pool thread's hub stops with its job, so later callbacks must not be sent to it."""
     result = run(PATCH[library] + POOL[library] + POOL_JOB, address, created_in, strict=False)
     assert (result.returncode, result.stdout) == (0, "taken taken\n"), result.stderr
 
@@ -250,6 +253,7 @@ print(*lost)
 @pytest.mark.parametrize("library", PATCH)
 @pytest.mark.slow
 def test_connect_moves_callbacks_to_the_main_hub(address: str, library: str) -> None:
+    """The job never yields to its own hub, so only the main hub can report its loss."""
     before_patch = "import logging\nfrom time import sleep as native_sleep\n" + CLIENT
     source = before_patch + PATCH[library] + POOL[library] + BLOCKING_POOL_JOB
     result = run(source, address, strict=False)

@@ -22,7 +22,7 @@ def rss() -> int:
         return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
-def threads() -> int:
+def io_threads() -> int:
     """Count the client's background threads, excluding those of the embedded server."""
     names = []
     for thread in os.listdir("/proc/self/task"):
@@ -80,9 +80,11 @@ def test_asyncio_memory(address: str) -> None:
 
 
 def test_cancelled_calls_memory(address: str) -> None:
+    cancellations = PAIRS // ROUNDS // 10  # Each takes several iterations of the loop.
+
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client, client.lock("key") as lock:
-            for _ in range(PAIRS // ROUNDS // 10):
+            for _ in range(cancellations):
                 for call in [client.acquire("key"), lock.wait_lost()]:
                     task = asyncio.ensure_future(call)
                     await asyncio.sleep(0)
@@ -102,7 +104,7 @@ def test_clients_close_their_sockets(address: str) -> None:
         for client in clients:
             with client.lock("key"):
                 pass
-        assert threads() == 1
+        assert io_threads() == 1
 
         for client in clients[:3]:
             client.close()
@@ -115,14 +117,14 @@ def test_clients_close_their_sockets(address: str) -> None:
 
 
 def test_clients_share_one_thread(address: str) -> None:
-    fairlock.Client(address).close()  # Starts the callback thread.
+    fairlock.Client(address).close()  # Starts the log thread.
     before = threading.active_count()
 
     clients = [fairlock.Client(address) for _ in range(20)]
     for client in clients:
         client.connect()
     assert threading.active_count() == before
-    assert threads() == 1
+    assert io_threads() == 1
 
     for client in clients:
         client.close()

@@ -79,7 +79,10 @@ def test_on_lost_exception_is_reported(
         pass
 
 
-def test_on_lost_exit_is_reported(client: fairlock.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sys_exit_in_on_lost_is_reported(
+    client: fairlock.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The default hook ignores `SystemExit`, so it must be wrapped in another exception."""
     reported: SimpleQueue[Any] = SimpleQueue()
     monkeypatch.setattr("threading.excepthook", reported.put)
     client.acquire("key", lease=SHORT_LEASE, on_lost=sys.exit)
@@ -131,6 +134,7 @@ def test_on_lost_when_threads_are_exhausted(address: str) -> None:
 
 
 def test_on_lost_in_scope_without_variable(client: fairlock.Client) -> None:
+    """Without `as lock`, only the scope keeps the lock and its callback alive."""
     reasons: list[str] = []
     with client.lock("key", lease=SHORT_LEASE, on_lost=reasons.append, raise_on_lost=False):
         until(lambda: reasons == ["expired"])
@@ -146,6 +150,8 @@ def test_on_lost_can_use_client(client: fairlock.Client) -> None:
 
 
 def test_on_lost_is_collected_after_loss(client: fairlock.Client) -> None:
+    """The callback refers to its own lock, and the library must not keep that cycle alive."""
+
     class Work:
         def __init__(self) -> None:
             self.lock = client.acquire("key", lease=SHORT_LEASE, on_lost=self.stop)

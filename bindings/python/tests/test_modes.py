@@ -33,6 +33,8 @@ def test_semaphore(client: fairlock.Client, other: fairlock.Client) -> None:
         # The two holders have a total weight of 4.
         with client.semaphore("k", 2), other.semaphore("k", 4, weight=3):
             assert other.try_acquire("k", limit=4) is None
+
+            # An exclusive request conflicts with permits.
             with pytest.raises(fairlock.Refused) as refused:
                 other.acquire("k")
             assert (refused.value.code, refused.value.key) == ("conflict", "k")
@@ -41,6 +43,7 @@ def test_semaphore(client: fairlock.Client, other: fairlock.Client) -> None:
             until(lambda: client.inspect("k").waiters)
             state = client.inspect("k")
             assert (state.holders, state.held_weight) == (2, 4)
+            # The limit and the weight are those of the first holder.
             assert (state.mode, state.limit, state.weight) == ("permit", 2, 1)
 
             waiter = client.waiters("k").first[0]
@@ -145,9 +148,10 @@ def test_election(client: fairlock.Client, other: fairlock.Client) -> None:
             assert next(leaders) is None
 
 
-def test_asyncio(address: str) -> None:
+def test_async_client_supports_every_mode(address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
+            # A shared lock set.
             async with client.lock_all(["b", "a"], shared=True) as locks:
                 assert (await client.holders("b")).first[0].token == locks.token_for("b")
 
@@ -158,9 +162,11 @@ def test_asyncio(address: str) -> None:
                     async with client.lock("b", reentrant=True):
                         pass
 
+            # A semaphore.
             async with client.semaphore("gpu", limit=4):
                 assert (await client.inspect("gpu")).limit == 4
 
+            # An election.
             election = client.election("k")
             leaders = election.observe()
             assert await anext(leaders) is None
@@ -176,7 +182,7 @@ def test_asyncio(address: str) -> None:
     asyncio.run(main())
 
 
-def test_campaign_with_min_hold(client: fairlock.Client) -> None:
+def test_min_hold_outlasts_a_campaign(client: fairlock.Client) -> None:
     with client.election("k").campaign("me", min_hold=60):
         pass
     assert client.try_acquire("k") is None

@@ -79,7 +79,7 @@ def sdk(client: fairlock.Client, caplog: pytest.LogCaptureFixture) -> Iterator[S
         until(lambda: any("release" in m and "last" in m for m in caplog.messages))
 
 
-def test_blocking_forms(sdk: Sdk, address: str) -> None:
+def test_each_blocking_acquire_creates_one_span(sdk: Sdk, address: str) -> None:
     with (
         fairlock.Client(address, namespace="app:") as client,
         sdk.tracers.get_tracer("app").start_as_current_span("request") as request,
@@ -92,7 +92,7 @@ def test_blocking_forms(sdk: Sdk, address: str) -> None:
         ]
 
         with client.semaphore("g", 2) as permit, client.lock_all(["i", "h"]) as both:
-            assert len(sdk.spans()) == 6
+            assert len(sdk.spans()) == len(locks) + 2  # A span ends at the grant.
             assert trace.get_current_span() is request
             # Reentries and campaigns create no span.
             with client.lock_all(["h", "i"], reentrant=True), client.election("x").campaign("me"):
@@ -104,10 +104,10 @@ def test_blocking_forms(sdk: Sdk, address: str) -> None:
         for lock in locks:
             lock.release()
 
-    check_forms(sdk, locks, request)
+    check_spans(sdk, locks, request)
 
 
-def test_asyncio_forms(sdk: Sdk, address: str) -> None:
+def test_each_asyncio_acquire_creates_one_span(sdk: Sdk, address: str) -> None:
     async def current_lock() -> Any:
         return fairlock.current_lock()
 
@@ -120,7 +120,7 @@ def test_asyncio_forms(sdk: Sdk, address: str) -> None:
         ]
 
         async with client.semaphore("g", 2) as permit, client.lock_all(["i", "h"]) as both:
-            assert len(sdk.spans()) == 6
+            assert len(sdk.spans()) == len(locks) + 2  # A span ends at the grant.
             assert trace.get_current_span() is request
             # Reentries and campaigns create no span.
             async with client.lock_all(["h", "i"], reentrant=True):
@@ -138,10 +138,10 @@ def test_asyncio_forms(sdk: Sdk, address: str) -> None:
 
     with sdk.tracers.get_tracer("app").start_as_current_span("request") as request:
         locks = asyncio.run(main(fairlock.AsyncClient(address, namespace="app:")))
-    check_forms(sdk, locks, request)
+    check_spans(sdk, locks, request)
 
 
-def check_forms(sdk: Sdk, locks: list[Any], request: trace.Span) -> None:
+def check_spans(sdk: Sdk, locks: list[Any], request: trace.Span) -> None:
     """Check that each lock has one span, which is a child of `request`."""
     keys = ["a", "b", "c", "e\ufffd", "g", "h", "j"]
     for span, key, lock in zip(sdk.spans(), keys, locks, strict=True):
@@ -248,7 +248,7 @@ def test_histograms_do_not_change_the_log(
     hold = sdk.metrics()["fairlock.client.hold"]
     [point] = [p for p in hold.data.data_points if p.attributes == {"outcome": "released"}]
     assert hold.unit == "s"
-    assert 0.05 <= point.sum < 30
+    assert 0.05 <= point.sum < 30  # In milliseconds, it would be at least 50.
     assert point.explicit_bounds[:2] == (0.001, 0.005)
 
     def events() -> list[str]:
@@ -261,7 +261,9 @@ def test_histograms_do_not_change_the_log(
     until(lambda: events() == (["acquire", "release"] if level == logging.DEBUG else []))
 
 
-def test_uninstrument_ends_only_open_spans(sdk: Sdk, client: fairlock.Client) -> None:
+def test_uninstrument_lets_open_spans_end_but_starts_no_more(
+    sdk: Sdk, client: fairlock.Client
+) -> None:
     held = client.acquire("key")
 
     def finish() -> None:
@@ -293,6 +295,8 @@ def test_exception_in_a_processor_reaches_the_caller_and_leaks_no_lock(
     with mock.patch.object(processor, method, side_effect=error):
         with pytest.raises(error) as _traceback:  # Keeps the frames, and their lock, alive.
             use_lock(client, is_async)
+
+    # Much shorter than the lease, whose expiry would also free the key.
     until(lambda: not client.locked("key"), timeout=5)
 
 
@@ -372,7 +376,7 @@ def test_sdk_can_start_later(address: str) -> None:
         start_sdk()
         with client.lock("key"):
             pass
-        print(wait_for_holds(1).explicit_bounds[0])
+        print(wait_for_holds(1).explicit_bounds[0])  # The first of our own bucket boundaries.
     """
     assert output_of(SETUP + dedent(script), address) == ["granted in None", "0.001"]
 
@@ -412,10 +416,13 @@ def test_greenlets_have_their_own_parents(address: str) -> None:
         wait_for_holds(2)
     """
     lines = output_of(PATCH_GEVENT + SETUP + dedent(script), address)
+
+    # The main greenlet has no parent span, greenlet 1 times out, and greenlet 2 is granted.
     assert lines == ["granted in None", "cancelled in 1", "granted in 2"]
 
 
 def test_fork_during_a_measurement(address: str) -> None:
+    """The fork must wait for the measurement, or the child would inherit the locked mutex."""
     script = """
         from unittest import mock
 

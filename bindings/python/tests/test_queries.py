@@ -12,8 +12,12 @@ import pytest
 import fairlock
 from conftest import until
 
+DEFAULT_ROWS = 1000
 
-def test_admin_queries(client: fairlock.Client, other: fairlock.Client) -> None:
+
+def test_operator_lists_renews_and_releases_locks(
+    client: fairlock.Client, other: fairlock.Client
+) -> None:
     locks = [client.acquire(f"job:{number}") for number in range(3)]
     binary = client.acquire(b"\xff")
     waiting = threading.Thread(target=lambda: other.acquire("job:0").release(), daemon=True)
@@ -26,10 +30,13 @@ def test_admin_queries(client: fairlock.Client, other: fairlock.Client) -> None:
 
     page = client.locks("job:")
     assert sorted((lock.key, lock.token, lock.waiters) for lock in page.locks) == [
-        (lock.key, lock.token, int(lock.key == "job:0")) for lock in locks
+        ("job:0", locks[0].token, 1),
+        ("job:1", locks[1].token, 0),
+        ("job:2", locks[2].token, 0),
     ]
     assert page.next is None
 
+    # Pages of one row list each key once.
     keys: list[object] = []
     after: str | None = None
     while True:
@@ -44,6 +51,7 @@ def test_admin_queries(client: fairlock.Client, other: fairlock.Client) -> None:
     status = client.status()
     assert (status.role, status.held, status.waiting) == ("active", 4, 1)
 
+    # An operator can renew and release a lock by its token.
     assert client.renew("job:1", locks[1].token, 90) is True
     assert client.release("job:0", locks[0].token) is True
     assert client.release("job:0", locks[0].token) is False
@@ -72,7 +80,7 @@ def test_default_row_limit(fake_server: Any) -> None:
     asyncio.run(query())
 
     requests = [line.rsplit(" ", 1)[0] for line in server.lines if line[0] in "WL"]
-    assert requests == ["W key 1000", "L - 1000"] * 2
+    assert requests == [f"W key {DEFAULT_ROWS}", f"L - {DEFAULT_ROWS}"] * 2
 
 
 def test_results_are_frozen(client: fairlock.Client) -> None:
@@ -96,6 +104,7 @@ def test_results_convert_to_json(client: fairlock.Client) -> None:
         assert to_json(client.waiters("café"))["count"] == 0
         assert to_json(client.status())["role"] == "active"
 
+        # A cursor survives JSON even for a binary key, because it is ASCII text and not a key.
         pages = [to_json(client.locks(limit=1))]
         while pages[-1]["next"] is not None:
             pages.append(to_json(client.locks(after=pages[-1]["next"], limit=1)))

@@ -15,7 +15,7 @@ from unittest import mock
 import pytest
 
 import fairlock
-from conftest import SHORT_LEASE, TIMEOUT, until
+from conftest import DEFAULT_LEASE, SHORT_LEASE, TIMEOUT, until
 
 
 def both(test: Callable[[Any, fairlock.Client], Coroutine[Any, Any, None]]) -> Any:
@@ -42,9 +42,9 @@ async def resolve(result: Any) -> Any:
 
 
 @pytest.mark.slow
-def test_renews_without_lease(client: fairlock.Client) -> None:
+def test_lock_renews_itself_only_without_an_explicit_lease(client: fairlock.Client) -> None:
     with (
-        client.lock("explicit", lease=30) as explicit,
+        client.lock("explicit", lease=DEFAULT_LEASE) as explicit,
         client.lock("disabled", keep_alive=False) as disabled,
         client.acquire("acquired") as acquired,
         client.lock("default") as default,
@@ -54,12 +54,14 @@ def test_renews_without_lease(client: fairlock.Client) -> None:
         with pytest.warns(RuntimeWarning, match="is still being renewed"):
             client.acquire("kept", keep_alive=True)
 
-        # A lock is renewed after a third of its default lease of 30 s. Once that has happened,
-        # the others have about 20 s left.
+        # A lock is renewed after a third of its lease. The margins allow for a busy machine.
+        renewed = DEFAULT_LEASE - 5
+        not_renewed = DEFAULT_LEASE * 2 / 3 + 1
         until(lambda: (client.inspect("kept").remaining or 0) > explicit.remaining + 5)
-        assert min(default.remaining, acquired.remaining) > 25
-        assert max(explicit.remaining, disabled.remaining) < 21
-        assert 0 < (client.inspect("forgotten").remaining or 0) < 21
+
+        assert min(default.remaining, acquired.remaining) > renewed
+        assert max(explicit.remaining, disabled.remaining) < not_renewed
+        assert 0 < (client.inspect("forgotten").remaining or 0) < not_renewed
 
 
 def test_close_ends_a_leaders_loop(client: fairlock.Client, other: fairlock.Client) -> None:
@@ -155,7 +157,7 @@ async def test_non_blocking(scope: Any, other: fairlock.Client) -> None:
 
 
 @both
-async def test_min_hold(scope: Any, other: fairlock.Client) -> None:
+async def test_min_hold_outlasts_the_block(scope: Any, other: fairlock.Client) -> None:
     async with scope("key", min_hold=600):
         pass
     assert other.locked("key")
@@ -179,7 +181,7 @@ async def test_nesting_raises(scope: Any, other: fairlock.Client) -> None:
 
 
 @both
-async def test_reentrant(scope: Any, other: fairlock.Client) -> None:
+async def test_reentrant_block_shares_the_outer_lock(scope: Any, other: fairlock.Client) -> None:
     async with scope("key") as outer:
         async with scope("key", reentrant=True) as inner:
             assert inner is outer
@@ -188,7 +190,9 @@ async def test_reentrant(scope: Any, other: fairlock.Client) -> None:
 
 
 @both
-async def test_reentrant_loss(scope: Any, other: fairlock.Client) -> None:
+async def test_reentrant_block_reports_a_loss_at_exit_and_entry(
+    scope: Any, other: fairlock.Client
+) -> None:
     async with scope("key", raise_on_lost=False) as lock:
         with pytest.raises(fairlock.LockLost):
             async with scope("key", reentrant=True):
@@ -278,6 +282,8 @@ def test_shared_scope_exits_own_lock(client: fairlock.Client, loser_exits_first:
             second = thread.submit(scope.__enter__).result()
             if not loser_exits_first:
                 assert thread.submit(scope.__exit__, None, None, None).exception() is None
+
+        # The loser's exit never releases the second lock, so only that lock's own exit frees it.
         assert second.held == client.locked("key") == loser_exits_first
 
 
@@ -293,7 +299,7 @@ def test_scope_moves_between_threads(client: fairlock.Client) -> None:
 
 
 @pytest.mark.parametrize("client_type", [fairlock.Client, fairlock.AsyncClient])
-def test_decorator(
+def test_decorator_locks_a_key_computed_from_the_arguments(
     client_type: type[fairlock.Client], address: str, other: fairlock.Client
 ) -> None:
     scope = client_type(address).lock(lambda order: f"order:{order}")
@@ -352,7 +358,7 @@ def test_entry_needs_held_lock(client: fairlock.Client, address: str, end: str) 
 
     async def main() -> None:
         error = fairlock.LockLost if end == "lose" else ValueError
-        lease = SHORT_LEASE if end == "lose" else 30
+        lease = SHORT_LEASE if end == "lose" else DEFAULT_LEASE
 
         lock = client.acquire("blocking", lease=lease)
         await end_lock(lock)
@@ -464,6 +470,8 @@ def test_ambiguous_exit_raises(client: fairlock.Client) -> None:
 
 
 def test_exit_spares_inherited_block(address: str) -> None:
+    """The finalizing task inherits the context of an open block, but must not end that block."""
+
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
             scope = client.semaphore("key", 2)
@@ -486,6 +494,8 @@ def test_exit_spares_inherited_block(address: str) -> None:
 
 
 def test_decorator_rejects_deferred_result(client: fairlock.Client) -> None:
+    """A generator or coroutine would run after the decorator has released the lock."""
+
     def generator() -> Iterator[None]:
         yield
 
@@ -507,11 +517,13 @@ def test_decorator_rejects_deferred_result(client: fairlock.Client) -> None:
             with pytest.raises(TypeError, match="without the lock"):
                 await identity(deferred)
 
+        # A coroutine may return a task. The blocking decorator cancelled this one above.
         assert await identity(task) is task
         await asyncio.wait([task])
         assert task.cancelled()
         assert not client.locked("key")
 
+        # A plain iterator is allowed.
         assert list(decorated(iter([1]))) == [1]
 
     asyncio.run(main())
@@ -557,6 +569,8 @@ def test_second_client_does_not_freeze_a_task(
 
             with pytest.raises(fairlock.WouldDeadlock, match="loop"), client.lock("key", **mode):
                 pass
+
+            # A call that cannot wait is allowed, and so is the same key in another namespace.
             with pytest.raises(fairlock.WaitTimeout), client.lock("key", blocking=False, **mode):
                 pass
             with fairlock.Client(address, namespace="other:") as other, other.lock("key"):

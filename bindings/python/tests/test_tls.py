@@ -108,6 +108,8 @@ def test_invalid_tls_options(files: Path) -> None:
         fairlock.Client("localhost", ca_file=files / "ca.pem", cert_file=files / "client.pem")
     with pytest.raises(TypeError):
         fairlock.Client("localhost", tls="yes")  # type: ignore[arg-type]
+
+    # The server checks its certificate when it starts.
     with pytest.raises(
         OSError if os.name == "nt" else fairlock.Error, match="invalid certificate: expired"
     ):
