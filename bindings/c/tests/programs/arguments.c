@@ -5,6 +5,7 @@
 
 #define INVALID(call) CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, call)
 #define MAX_ROWS 100000
+#define YEAR_MS (UINT64_C(365) * 24 * 60 * 60 * 1000)
 
 static void server_settings(void)
 {
@@ -58,23 +59,9 @@ static void unexpected_done(void *data, fairlock_status status)
     CHECK(!"unexpected callback");
 }
 
-static void null_arguments(void)
+static void check_null_in_acquires(fairlock_client *client)
 {
-    fairlock_server *server = start_server();
-    fairlock_client *client = open_client(server);
-    fairlock_client *no_client = client;
-    fairlock_lock *lock;
     fairlock_lock *none;
-    fairlock_result *result;
-    size_t length = 99; /* Not 0, so that a call must reset it. */
-    OK(fairlock_acquire(client, KEY("held"), NULL, &lock));
-
-    INVALID(fairlock_client_open("127.0.0.1:1", NULL, NULL));
-    INVALID(fairlock_client_open("", NULL, &no_client));
-    CHECK(no_client == NULL);
-    INVALID(fairlock_client_wait_connected(NULL));
-    fairlock_client_close(NULL);
-
     INVALID(fairlock_acquire(NULL, KEY("k"), NULL, &none));
     INVALID(fairlock_acquire(client, NULL, 1, NULL, &none));
     INVALID(fairlock_acquire(client, NULL, 0, NULL, &none));
@@ -82,15 +69,21 @@ static void null_arguments(void)
     INVALID(fairlock_try_acquire(NULL, KEY("k"), NULL, &none));
     INVALID(fairlock_try_acquire(client, NULL, 1, NULL, &none));
     INVALID(fairlock_try_acquire(client, KEY("k"), NULL, NULL));
+
     INVALID(fairlock_acquire_async(NULL, KEY("k"), NULL, unexpected_acquire, NULL));
     INVALID(fairlock_acquire_async(client, NULL, 1, NULL, unexpected_acquire, NULL));
     INVALID(fairlock_acquire_async(client, KEY("k"), NULL, NULL, NULL));
     INVALID(fairlock_try_acquire_async(NULL, KEY("k"), NULL, unexpected_acquire, NULL));
     INVALID(fairlock_try_acquire_async(client, NULL, 1, NULL, unexpected_acquire, NULL));
     INVALID(fairlock_try_acquire_async(client, KEY("k"), NULL, NULL, NULL));
+
     INVALID(fairlock_cancel(NULL));
     fairlock_cancel_token_free(NULL);
+}
 
+static void check_null_in_lock_calls(fairlock_lock *lock)
+{
+    size_t length = 99; /* Not 0, so that the call must reset it. */
     CHECK(fairlock_lock_key(NULL, &length) == NULL);
     CHECK(length == 0);
     CHECK(fairlock_lock_key(NULL, NULL) == NULL);
@@ -99,6 +92,7 @@ static void null_arguments(void)
     CHECK(fairlock_lock_remaining_ms(NULL) == 0);
     CHECK(fairlock_lock_held(NULL) == 0);
     CHECK(fairlock_lock_detach(NULL) == 0);
+
     INVALID(fairlock_lock_renew(NULL, 0));
     INVALID(fairlock_lock_renew_async(NULL, 0, unexpected_done, NULL));
     INVALID(fairlock_lock_renew_async(lock, 0, NULL, NULL));
@@ -108,6 +102,12 @@ static void null_arguments(void)
     fairlock_lock_free(NULL);
     OK(fairlock_release(NULL));
     INVALID(fairlock_release_async(NULL, unexpected_done, NULL));
+}
+
+static void check_null_in_queries(fairlock_client *client)
+{
+    fairlock_result *result;
+    size_t length = 99; /* Not 0, so that a call must reset it. */
 
     INVALID(fairlock_inspect(NULL, KEY("k"), &result));
     CHECK(result == NULL);
@@ -120,7 +120,6 @@ static void null_arguments(void)
     INVALID(fairlock_locks(NULL, NULL, 0, NULL, 0, 1, &result));
     INVALID(fairlock_locks(client, NULL, 1, NULL, 0, 1, &result));
     INVALID(fairlock_locks(client, NULL, 0, NULL, 0, 1, NULL));
-    INVALID(fairlock_locks(client, NULL, 0, NULL, 0, MAX_ROWS + 1, &result));
     INVALID(fairlock_client_status(NULL, &result));
     INVALID(fairlock_client_status(client, NULL));
 
@@ -137,15 +136,30 @@ static void null_arguments(void)
     CHECK(length == 0);
     fairlock_result_free(result);
     fairlock_result_free(NULL);
+}
+
+static void null_arguments(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client = open_client(server);
+    fairlock_client *no_client = client; /* Not NULL, so that a call must reset it. */
+    fairlock_lock *lock;
+    OK(fairlock_acquire(client, KEY("held"), NULL, &lock));
+
+    INVALID(fairlock_client_open("127.0.0.1:1", NULL, NULL));
+    INVALID(fairlock_client_open("", NULL, &no_client));
+    CHECK(no_client == NULL);
+    INVALID(fairlock_client_wait_connected(NULL));
+    fairlock_client_close(NULL);
+
+    check_null_in_acquires(client);
+    check_null_in_lock_calls(lock);
+    check_null_in_queries(client);
 
     INVALID(fairlock_release_token(NULL, KEY("k"), 1));
     INVALID(fairlock_release_token(client, NULL, 1, 1));
-    INVALID(fairlock_release_token(client, KEY("k"), 0));
-    INVALID(fairlock_release_token(client, KEY("k"), UINT64_MAX));
     INVALID(fairlock_renew_token(NULL, KEY("k"), 1, 1000));
     INVALID(fairlock_renew_token(client, NULL, 1, 1, 1000));
-    INVALID(fairlock_renew_token(client, KEY("k"), 0, 1000));
-    INVALID(fairlock_renew_token(client, KEY("k"), 1, 0));
 
     INVALID(fairlock_server_start(NULL, NULL, NULL));
     CHECK(fairlock_server_address(NULL) == NULL);
@@ -167,6 +181,18 @@ static void check_invalid_keys(fairlock_client *client)
     INVALID(fairlock_acquire(client, "k", SIZE_MAX - 1, NULL, &lock));
 }
 
+static void check_invalid_numbers(fairlock_client *client)
+{
+    fairlock_result *result;
+    INVALID(fairlock_locks(client, NULL, 0, NULL, 0, MAX_ROWS + 1, &result));
+
+    /* A token is between 1 and INT64_MAX, and a renewal by token needs a lease. */
+    INVALID(fairlock_release_token(client, KEY("k"), 0));
+    INVALID(fairlock_release_token(client, KEY("k"), UINT64_MAX));
+    INVALID(fairlock_renew_token(client, KEY("k"), 0, 1000));
+    INVALID(fairlock_renew_token(client, KEY("k"), 1, 0));
+}
+
 static void check_invalid_durations(fairlock_client *client)
 {
     static const struct {
@@ -181,17 +207,19 @@ static void check_invalid_durations(fairlock_client *client)
         {.lease_ms = 999,
          .keep_alive = 1,
          .message = "lease_ms must be at least 1 s with keep_alive, got 999"},
-        {.lease_ms = 30000,
+        {.lease_ms = DEFAULT_LEASE_MS,
          .wait_ms = UINT64_MAX,
          .message = "wait_ms must be 0 (no limit) or between 1 ms and 1 year, "
                     "got 18446744073709551615"},
-        {.lease_ms = 30000,
-         .wait_ms = 31536000001u,
+        {.lease_ms = DEFAULT_LEASE_MS,
+         .wait_ms = YEAR_MS + 1,
          .message = "wait_ms must be 0 (no limit) or between 1 ms and 1 year, got 31536000001"},
-        {.lease_ms = 30000,
+        {.lease_ms = DEFAULT_LEASE_MS,
          .max_hold_ms = UINT64_MAX,
          .message = "max_hold_ms must be between 1 ms and 1 year, got 18446744073709551615"},
-        {.lease_ms = 30000, .max_hold_ms = 1000, .message = "max_hold requires keep_alive"},
+        {.lease_ms = DEFAULT_LEASE_MS,
+         .max_hold_ms = 1000,
+         .message = "max_hold requires keep_alive"},
     };
 
     for (size_t i = 0; i < sizeof invalid / sizeof *invalid; i++) {
@@ -205,7 +233,6 @@ static void check_invalid_durations(fairlock_client *client)
         INVALID(fairlock_acquire(client, KEY("k"), &options, &lock));
         CHECK_STR(invalid[i].message, fairlock_last_error());
         CHECK(lock == NULL);
-        CHECK(strlen(fairlock_last_error()) > 0);
     }
 }
 
@@ -246,11 +273,11 @@ static void check_invalid_client_options(const char *address)
 
     options.retry_for_ms = INT64_MAX;
     INVALID(fairlock_client_open(address, &options, &none));
-    options.retry_for_ms = -2;
+    options.retry_for_ms = FAIRLOCK_NO_RETRY - 1;
     INVALID(fairlock_client_open(address, &options, &none));
     options.retry_for_ms = 0;
 
-    options.follow_redirects = 7;
+    options.follow_redirects = 7; /* Not one of the FAIRLOCK_FOLLOW constants. */
     INVALID(fairlock_client_open(address, &options, &none));
     options.follow_redirects = FAIRLOCK_FOLLOW_LISTED;
 
@@ -273,12 +300,13 @@ static void check_invalid_client_options(const char *address)
     INVALID(fairlock_client_open("a:99999", NULL, &none));
 }
 
-static void invalid_options(void)
+static void invalid_values(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
 
     check_invalid_keys(client);
+    check_invalid_numbers(client);
     check_invalid_durations(client);
     check_struct_sizes(client);
     check_invalid_client_options(fairlock_server_address(server));
@@ -377,6 +405,7 @@ static void invalid_env(void)
     CHECK(strstr(fairlock_last_error(), "FAIRLOCK_TLS") != NULL);
     CHECK(unsetenv("FAIRLOCK_TLS") == 0);
 
+    /* The error for a misspelled variable gives the correct spelling. */
     CHECK(setenv("FAIRLOCK_SERVER", "127.0.0.1:1", 1) == 0);
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_client_open(NULL, NULL, &none));
     CHECK(strstr(fairlock_last_error(), "FAIRLOCK_SERVERS") != NULL);
@@ -388,7 +417,7 @@ int main(int argc, char **argv)
     static const struct test tests[] = {
         TEST(server_settings),
         TEST(null_arguments),
-        TEST(invalid_options),
+        TEST(invalid_values),
         TEST(zero_selects_defaults),
         TEST(older_options),
         TEST(password_is_not_echoed),

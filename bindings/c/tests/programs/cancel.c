@@ -136,7 +136,7 @@ static void freeing_a_token_deselects_it(void)
     CHECK(fairlock_use_cancel_token(NULL) == NULL);
 }
 
-static void token_affects_only_its_threads(void)
+static void token_cancels_calls_of_the_threads_that_use_it(void)
 {
     fairlock_server *server = start_server();
     fairlock_lock *lock;
@@ -243,7 +243,7 @@ int main(int argc, char **argv)
     static const struct test tests[] = {
         TEST(token_cancels_every_request),
         TEST(freeing_a_token_deselects_it),
-        TEST(token_affects_only_its_threads),
+        TEST(token_cancels_calls_of_the_threads_that_use_it),
         TEST(pthread_cancel_is_postponed),
         {NULL, NULL},
     };

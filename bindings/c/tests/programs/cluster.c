@@ -125,7 +125,7 @@ static void failover_after_crash(void)
     check_failover(fairlock_server_kill);
 }
 
-static void invalid_cluster_settings(void)
+static void invalid_cluster_arguments(void)
 {
     static const struct {
         const char *settings[5];
@@ -144,6 +144,7 @@ static void invalid_cluster_settings(void)
         CHECK(server == NULL);
     }
 
+    /* The other calls that set up a cluster check their arguments too. */
     char small[8];
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_reserve_address(small, sizeof small));
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_reserve_address(NULL, 64));
@@ -155,7 +156,7 @@ int main(int argc, char **argv)
     static const struct test tests[] = {
         TEST(graceful_handoff),
         TEST(failover_after_crash),
-        TEST(invalid_cluster_settings),
+        TEST(invalid_cluster_arguments),
         {NULL, NULL},
     };
     return run_tests(tests, argc, argv);

@@ -16,7 +16,7 @@ static void wait_timeout(void)
     options.wait_ms = 50;
     double started = seconds_now();
     CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_acquire(client, KEY("k"), &options, &none));
-    CHECK(seconds_now() - started >= 0.05);
+    CHECK(seconds_now() - started >= (double)options.wait_ms / 1000);
     CHECK(none == NULL);
     CHECK(strlen(fairlock_last_error()) > 0);
     CHECK_STR("", fairlock_last_code());
@@ -123,7 +123,7 @@ static void reply_stale(FILE *out, char op, const char *key, const char *tag)
         fprintf(out, "%c %s stale %s\n", op, key, tag);
 }
 
-static void lock_lost(void)
+static void stale_reply_is_a_lost_lock(void)
 {
     struct mock_server server;
     fairlock_client *client;
@@ -153,7 +153,7 @@ static void *closed_while_waiting(void *client)
     return NULL;
 }
 
-static void closed(void)
+static void close_fails_a_waiting_call(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
@@ -174,7 +174,7 @@ static void closed(void)
     OK(fairlock_server_stop(server));
 }
 
-static void server_error(void)
+static void address_in_use_is_a_server_error(void)
 {
     fairlock_server *server = start_server();
     fairlock_server *second = server; /* Not NULL, so that the call must reset it. */
@@ -255,7 +255,7 @@ static void last_error_is_thread_local(void)
     CHECK(strstr(fairlock_last_error(), "client") != NULL);
 }
 
-static void status_strings(void)
+static void status_reason_and_version_strings(void)
 {
     static const struct {
         int status;
@@ -295,14 +295,14 @@ int main(int argc, char **argv)
 {
     static const struct test tests[] = {
         TEST(last_error_is_thread_local),
-        TEST(status_strings),
+        TEST(status_reason_and_version_strings),
         TEST(wait_timeout),
         TEST(connection_failed),
         TEST(refused),
         TEST(wrong_secret),
-        TEST(lock_lost),
-        TEST(closed),
-        TEST(server_error),
+        TEST(stale_reply_is_a_lost_lock),
+        TEST(close_fails_a_waiting_call),
+        TEST(address_in_use_is_a_server_error),
         TEST(no_sigpipe),
         {NULL, NULL},
     };

@@ -1,4 +1,4 @@
-/* Calls the whole API after a thread's thread-local destructors have run. */
+/* Uses the library after a thread's thread-local destructors have run. */
 
 #define _XOPEN_SOURCE 700
 #include "support.h"
@@ -128,6 +128,8 @@ static void use_api(void)
     use_queries();
     use_new_server();
     use_secret_file();
+
+    /* Leaves a last error that mentions NULL. */
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_lock_renew(NULL, 0));
 }
 

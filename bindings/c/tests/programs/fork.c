@@ -123,6 +123,7 @@ static void child_cannot_use_locks(void)
     teardown(&fixture);
 }
 
+/* A daemon closes every descriptor, including those that the library had open. */
 static void daemonize(void *data)
 {
     for (int fd = STDERR_FILENO + 1; fd < 1024; fd++)

@@ -18,7 +18,7 @@ static void acquire_and_release(void)
     CHECK(fairlock_lock_token(lock) > 0);
     CHECK(fairlock_lock_token(lock) < (uint64_t)1 << 63);
     CHECK(fairlock_lock_lease_ms(lock) == DEFAULT_LEASE_MS);
-    CHECK(fairlock_lock_remaining_ms(lock) > DEFAULT_LEASE_MS - 10000);
+    CHECK(fairlock_lock_remaining_ms(lock) > DEFAULT_LEASE_MS - SLACK_MS);
     CHECK(fairlock_lock_remaining_ms(lock) <= DEFAULT_LEASE_MS);
     CHECK(fairlock_lock_held(lock) == 1);
 
@@ -79,11 +79,12 @@ static void try_acquire(void)
     CHECK_STATUS(FAIRLOCK_WOULD_BLOCK, fairlock_try_acquire(client, KEY("k"), NULL, &second));
     CHECK_STR("k", fairlock_last_holder()->key);
 
+    /* Another kind of failure clears the last holder. */
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_try_acquire(NULL, KEY("k"), NULL, &second));
     CHECK(fairlock_last_holder() == NULL);
     CHECK(second == NULL);
 
-    OK(fairlock_release(second));
+    OK(fairlock_release(second)); /* Releasing NULL does nothing. */
     OK(fairlock_release(lock));
 
     fairlock_client_close(client);
@@ -99,7 +100,7 @@ static void deadline(void)
     fairlock_lock *none;
     int64_t overdrawn_budget = -1000000000000;
 
-    /* A past deadline makes one attempt. */
+    /* A past deadline makes one attempt, however far in the past it is. */
     options.deadline_ms = fairlock_now_ms() + (uint64_t)overdrawn_budget;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
     CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_acquire(client, KEY("k"), &options, &none));
@@ -132,7 +133,7 @@ static void *wait_until_released(void *lock)
     return NULL;
 }
 
-static void wait_lost(void)
+static void wait_lost_reports_timeout_release_and_expiry(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
@@ -186,21 +187,23 @@ static void manual_renewal(void)
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     fairlock_lock *lock;
 
-    options.lease_ms = 20000;
+    enum { LEASE_MS = 20000, LONGER_MS = 50000 };
+    options.lease_ms = LEASE_MS;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
     OK(fairlock_lock_renew(lock, 0));
-    CHECK(fairlock_lock_remaining_ms(lock) <= 20000);
+    CHECK(fairlock_lock_remaining_ms(lock) <= LEASE_MS);
 
-    OK(fairlock_lock_renew(lock, 50000));
-    CHECK(fairlock_lock_remaining_ms(lock) > 30000);
-    CHECK(fairlock_lock_lease_ms(lock) == 20000);
+    /* A longer renewal does not change the lock's own lease. */
+    OK(fairlock_lock_renew(lock, LONGER_MS));
+    CHECK(fairlock_lock_remaining_ms(lock) > LEASE_MS + SLACK_MS);
+    CHECK(fairlock_lock_lease_ms(lock) == LEASE_MS);
 
     /* A renewal never shortens the lease. */
     OK(fairlock_lock_renew(lock, 1000));
-    CHECK(fairlock_lock_remaining_ms(lock) > 30000);
+    CHECK(fairlock_lock_remaining_ms(lock) > LEASE_MS + SLACK_MS);
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_lock_renew(lock, UINT64_MAX));
 
-    /* Renew by token. */
+    /* A renewal by token needs the current token. */
     OK(fairlock_renew_token(client, KEY("k"), fairlock_lock_token(lock), 60000));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST,
                  fairlock_renew_token(client, KEY("k"), fairlock_lock_token(lock) - 1, 1000));
@@ -311,10 +314,11 @@ static void on_lost_is_replaceable(void)
 static void lock_outlives_client(void)
 {
     fairlock_server *server = start_server();
-    double elapsed = 1;
+    const double join_timeout = 1; /* The seconds for which a close waits for the threads. */
+    double elapsed = join_timeout;
 
-    /* Waiting for the threads, which the lock still needs, would take 1 s in every attempt. */
-    for (int attempt = 0; attempt < 5 && elapsed >= 1; attempt++) {
+    /* The lock still needs the threads, so a close that waited would time out in every attempt. */
+    for (int attempt = 0; attempt < 5 && elapsed >= join_timeout; attempt++) {
         fairlock_client *client = open_client(server);
         fairlock_lock *lock;
         OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
@@ -327,7 +331,7 @@ static void lock_outlives_client(void)
         OK(fairlock_release(lock));
     }
 
-    CHECK(elapsed < 1);
+    CHECK(elapsed < join_timeout);
     OK(fairlock_server_stop(server));
 }
 
@@ -347,7 +351,7 @@ static void last_free_releases_after_close(void)
     OK(fairlock_server_stop(server));
 }
 
-static void detach(void)
+static void detached_lock_stays_held(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
@@ -417,9 +421,9 @@ static void check_inspect(fairlock_client *client, uint64_t token)
     CHECK_STR("page:0", held->key);
     CHECK(held->key_length == strlen("page:0"));
     CHECK(held->token == token);
-    CHECK(held->remaining_ms > DEFAULT_LEASE_MS - 10000);
+    CHECK(held->remaining_ms > DEFAULT_LEASE_MS - SLACK_MS);
     CHECK(held->waiters == 1);
-    CHECK(held->age_ms < 10000);
+    CHECK(held->age_ms < SLACK_MS);
     CHECK(held->user == NULL);
     CHECK_STR("held", held->state);
     CHECK(held->value == NULL);
@@ -451,7 +455,7 @@ static void check_pagination(fairlock_client *client)
 {
     int seen = 0;
     int pages = 0;
-    char after[512];
+    char after[MAX_KEY_BYTES];
     size_t after_length = 0;
 
     do {
@@ -496,7 +500,7 @@ static void check_node_status(fairlock_client *client, const fairlock_server *se
     CHECK(!node->preemption_suspended);
     CHECK(node->problem == NULL);
     CHECK(node->cluster_id != NULL);
-    CHECK(strlen(node->cluster_id) == 16);
+    CHECK(strlen(node->cluster_id) == 16); /* 64 bits in hexadecimal. */
     fairlock_result_free(result);
 }
 
@@ -570,13 +574,13 @@ static void logs_acquire_and_release(void)
 
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     OK(fairlock_release(lock));
-    event_wait(&logged, 2);
+    event_wait(&logged, 2); /* One record for each call. */
 
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
 
-static void attach_in_namespace(void)
+static void lock_attached_in_a_namespace_logs_its_loss(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *plain = open_client(server);
@@ -607,7 +611,7 @@ static void attach_in_namespace(void)
     OK(fairlock_server_stop(server));
 }
 
-static void min_hold(void)
+static void min_hold_lasts_until_a_forced_release(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
@@ -618,15 +622,17 @@ static void min_hold(void)
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
     OK(fairlock_release(lock));
 
-    /* The key is still locked in the first round, whose forced release frees it. */
-    for (int expected = 1; expected >= 0; expected--) {
-        int locked;
-        int released;
-        OK(fairlock_locked(client, KEY("k"), &locked));
-        OK(fairlock_force_release(client, KEY("k"), &released));
-        CHECK(locked == expected);
-        CHECK(released == expected);
-    }
+    int locked;
+    int released;
+    OK(fairlock_locked(client, KEY("k"), &locked));
+    CHECK(locked == 1);
+    OK(fairlock_force_release(client, KEY("k"), &released));
+    CHECK(released == 1);
+
+    OK(fairlock_locked(client, KEY("k"), &locked));
+    CHECK(locked == 0);
+    OK(fairlock_force_release(client, KEY("k"), &released));
+    CHECK(released == 0);
 
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
@@ -643,12 +649,13 @@ static void permits_in_a_set(void)
     fairlock_lock *permit;
     fairlock_lock *none;
 
-    /* These values would be valid if they were truncated to 32 bits. */
-    options.limit = ((uint64_t)1 << 32) + 2;
-    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("b"), &options, &none));
+    /* A set needs a key. */
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT,
                  fairlock_acquire_all(client, keys, NULL, 0, NULL, &none));
 
+    /* These values would be valid if they were truncated to 32 bits. */
+    options.limit = ((uint64_t)1 << 32) + 2;
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("b"), &options, &none));
     options.limit = 5;
     options.weight = ((uint64_t)1 << 32) + 2;
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("b"), &options, &none));
@@ -660,6 +667,8 @@ static void permits_in_a_set(void)
 
     CHECK_STATUS(FAIRLOCK_WOULD_BLOCK,
                  fairlock_try_acquire_all(client, keys, lengths, 2, &options, &none));
+
+    /* An exclusive request conflicts with permits. */
     CHECK_STATUS(FAIRLOCK_REFUSED, fairlock_acquire(client, KEY("b"), NULL, &none));
     CHECK_STR("conflict", fairlock_last_code());
 
@@ -675,7 +684,6 @@ static void permits_in_a_set(void)
     CHECK(first->weight == 2);
     CHECK(first->held_weight == 4);
     fairlock_result_free(result);
-
 
     OK(fairlock_release(set));
     OK(fairlock_release(permit));
@@ -700,6 +708,7 @@ static void election(void)
     struct event elected = EVENT_INIT;
     OK(fairlock_observe_async(client, KEY("e"), 0, on_leader, &elected));
 
+    /* A campaign cannot be shared. */
     fairlock_lock *lock;
     fairlock_options shared = FAIRLOCK_OPTIONS_INIT;
     shared.shared = 1;
@@ -764,15 +773,15 @@ int main(int argc, char **argv)
         TEST(binary_keys),
         TEST(try_acquire),
         TEST(deadline),
-        TEST(wait_lost),
+        TEST(wait_lost_reports_timeout_release_and_expiry),
         TEST(last_reference_releases),
         TEST(manual_renewal),
         TEST(on_lost_runs_once),
         TEST(on_lost_is_replaceable),
         TEST(lock_outlives_client),
-        TEST(detach),
-        TEST(attach_in_namespace),
-        TEST(min_hold),
+        TEST(detached_lock_stays_held),
+        TEST(lock_attached_in_a_namespace_logs_its_loss),
+        TEST(min_hold_lasts_until_a_forced_release),
         TEST(logs_acquire_and_release),
         TEST(permits_in_a_set),
         TEST(election),

@@ -162,6 +162,7 @@ void lambda_callback()
     CHECK(std::string(key, length) == std::string("a\0b", 3));
 }
 
+// Valgrind reports a closure whose callback never runs.
 void cancel_frees_lambda()
 {
     Server server = start();

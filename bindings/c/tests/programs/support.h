@@ -22,6 +22,9 @@
 #define DEFAULT_LEASE_MS 30000
 #define MAX_KEY_BYTES 512
 
+/* The most time that may pass between a grant and a check of its age or remaining lease. */
+#define SLACK_MS 10000
+
 /* For tests that wait for an expiry. A lease must exceed a round trip, even on a busy machine. */
 #define SHORT_LEASE_MS 500
 
@@ -141,7 +144,7 @@ static inline fairlock_client *open_client_at(const char *address)
 {
     fairlock_client *client;
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
-    options.connect_timeout_ms = TIMEOUT_SECONDS * 1000;
+    options.connect_timeout_ms = TIMEOUT_MS;
     OK(fairlock_client_open(address, &options, &client));
     return client;
 }

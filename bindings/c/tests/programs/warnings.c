@@ -25,7 +25,7 @@ static void expect_line(struct capture capture, const char *pattern)
 {
     char line[512] = "";
     struct pollfd output = {.fd = capture.pipe[0], .events = POLLIN};
-    const int timeout_ms = 30000;
+    const int timeout_ms = TIMEOUT_MS / 2;
     for (char *next = line; next < line + sizeof line - 1; next++) {
         if (poll(&output, 1, timeout_ms) != 1)
             break;
@@ -60,6 +60,7 @@ static void disconnected_holder_is_reported_on_stderr(void)
     fairlock_server *server = start_server();
     fairlock_client *holder = open_client(server);
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+    /* Outlasts the 5 s after which a waiter looks for the reason of its wait. */
     options.lease_ms = TIMEOUT_MS;
     fairlock_lock *lock;
     OK(fairlock_acquire(holder, KEY("orphan"), &options, &lock));
