@@ -2,6 +2,10 @@
 
 use super::*;
 
+const DENIED: ErrorKind = ErrorKind::Refused {
+    code: ErrorCode::Denied,
+};
+
 /// Starts to attach to the client's own lock. Returns the call, its slot and a refusal of it.
 fn start_attach(h: &mut Harness) -> (CallId, PoolSlot, String) {
     let call = h.submit(attach("k", 100));
@@ -30,14 +34,14 @@ fn refuse_attach(h: &mut Harness) {
     let (call, slot, refusal) = start_attach(h);
     assert_eq!(h.all_lines(), []);
     h.reply(slot, &refusal);
-    h.error(call);
+    assert_eq!(h.error(call), DENIED);
 }
 
 fn cancel_attach(h: &mut Harness) {
     let (call, ..) = start_attach(h);
     assert_eq!(h.all_lines(), []);
     h.cancel(call);
-    h.error(call);
+    assert_eq!(h.error(call), ErrorKind::Cancelled);
 }
 
 fn release_after_two_failed_attaches(fail_attach: fn(&mut Harness)) {
@@ -62,7 +66,7 @@ fn release_during_second_refused_attach() {
     assert_eq!(h.all_lines(), [], "a release could overtake a retry");
 
     h.reply(slot, &refusal);
-    h.error(call);
+    assert_eq!(h.error(call), DENIED);
     assert_released(&mut h);
 }
 
@@ -75,7 +79,8 @@ fn own_lock_is_released_after_a_stale_attach() {
     let call = h.submit(attach("k", 100));
     let (slot, line) = h.all_lines().pop().expect("an attach");
     h.reply(slot, &format!("D k stale {}", tag(&line)));
-    h.error(call);
+    let reason = LostReason::Taken;
+    assert_eq!(h.error(call), ErrorKind::LockLost { reason });
 
     h.submit(Command::ReleaseLock { lock });
     assert_released(&mut h);

@@ -175,13 +175,14 @@ fn reconnects_immediately_then_with_jitter() {
     let dials = h.dials.iter().filter(|(_, slot)| *slot == 0);
     let times: Vec<Micros> = dials.map(|(at, _)| *at - start).collect();
     assert_eq!(times[0], 0);
-    for pair in times.windows(2) {
-        let gap = pair[1] - pair[0];
-        assert!(
-            (EARLIEST_RECONNECT..=LATEST_RECONNECT).contains(&gap),
-            "{gap}"
-        );
-    }
+
+    let gaps = Vec::from_iter(times.windows(2).map(|pair| pair[1] - pair[0]));
+    let expected = EARLIEST_RECONNECT..=LATEST_RECONNECT;
+    assert!(gaps.iter().all(|gap| expected.contains(gap)), "{gaps:?}");
+    assert!(
+        gaps.iter().any(|gap| *gap != gaps[0]),
+        "no jitter: {gaps:?}"
+    );
 }
 
 #[test]
@@ -263,7 +264,7 @@ fn reassembles_fragmented_replies() {
 
     let mut replies = BTreeMap::<PoolSlot, String>::new();
     for (slot, line) in h.all_lines() {
-        let reply = format!("A k 5{} {}\r\n", tag(&line).len(), tag(&line));
+        let reply = format!("A k 52 {}\r\n", tag(&line));
         replies.entry(slot).or_default().push_str(&reply);
     }
 
@@ -277,7 +278,7 @@ fn reassembles_fragmented_replies() {
     h.pump();
 
     for call in calls {
-        h.grant(call);
+        assert_eq!(h.grant(call).token, token(52));
     }
 }
 

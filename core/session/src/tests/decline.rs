@@ -78,7 +78,7 @@ fn queued_waiter_gets_full_retry_for_after_earlier_declines() {
 
     // The request has been queued for a while. Now every attempt is declined.
     let declined_at = h.now;
-    while h.result(call).is_none() {
+    while !h.results.contains_key(&call) {
         assert!(h.now < declined_at + RETRY_FOR + SECOND, "still retrying");
         for (slot, line) in h.all_lines() {
             if line.starts_with('A') {
@@ -90,5 +90,6 @@ fn queued_waiter_gets_full_retry_for_after_earlier_declines() {
         h.advance(MS);
     }
 
+    assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
     assert!(h.now >= declined_at + RETRY_FOR);
 }

@@ -157,9 +157,10 @@ fn wait_for_permit_does_not_warn() {
             fairlock_protocol::Mode::Permit(fairlock_protocol::Permits::new(1, 1).unwrap());
     }
 
-    h.submit(command.clone());
+    let call = h.submit(command.clone());
     let (slot, line) = h.all_lines().pop().unwrap();
     h.reply(slot, &format!("A k 1 {}", tag(&line)));
+    h.grant(call);
 
     h.submit(command);
     assert_eq!(self_waits_after(&mut h, 10), 0);

@@ -158,6 +158,10 @@ fn full_session_accepts_release_and_close() {
         h.acquire("k", Wait::Forever);
     }
 
+    let rejected = h.acquire("k", Wait::Forever);
+    let code = ErrorCode::Busy;
+    assert_eq!(h.error(rejected), ErrorKind::Refused { code });
+
     let releasing = h.submit(Command::ReleaseLock { lock: grant.lock });
     let closing = h.submit(Command::Close);
     assert_eq!(h.result(releasing), None);

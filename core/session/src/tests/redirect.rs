@@ -51,10 +51,11 @@ fn acquire_that_ends_after_a_redirect_is_cancelled() {
 
         if is_cancelled {
             h.cancel(call);
+            assert_eq!(h.error(call), ErrorKind::Cancelled);
         } else {
             h.advance_alive(100 * MS + REPLY_GRACE);
+            assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
         }
-        h.error(call);
 
         h.accept(2);
         assert_eq!(h.line(2), "C k #1.1");
@@ -184,7 +185,7 @@ fn redirect_loop_is_bounded() {
 
     let begin = h.now;
     let mut times = Vec::new();
-    while h.result(call).is_none() {
+    while !h.results.contains_key(&call) {
         while let Some((slot, line)) = h
             .all_lines()
             .into_iter()
@@ -198,6 +199,7 @@ fn redirect_loop_is_bounded() {
         h.advance(MS);
         assert!(h.now < begin + 10 * SECOND);
     }
+    assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
 
     // Two redirects are followed at once, and then the backoff starts.
     assert_eq!(times[..4], [0, 0, 0, BACKOFF_STEP / MS], "{times:?}");
@@ -266,7 +268,7 @@ fn unreachable_redirects_fail_after_retry_for() {
 
     let call = h.acquire("k", Wait::Forever);
     let begin = h.now;
-    while h.result(call).is_none() {
+    while !h.results.contains_key(&call) {
         for (slot, line) in h.all_lines() {
             if line.starts_with('A') {
                 h.reply(slot, &format!("M A k b:1 {}", tag(&line)));
@@ -283,6 +285,7 @@ fn unreachable_redirects_fail_after_retry_for() {
     }
 
     // The call fails with its first attempt after `retry_for`.
+    assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
     let elapsed = h.now - begin;
     assert!((RETRY_FOR..RETRY_FOR + MAX_BACKOFF + 50 * MS).contains(&elapsed));
 }

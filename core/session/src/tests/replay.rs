@@ -126,16 +126,16 @@ fn failed_redial_causes_no_replay_until_another_node_is_active() {
 }
 
 #[test]
-fn verification_after_a_redirect_waits_for_no_replay() {
+fn verification_after_a_redirect_precedes_the_replay() {
     let mut h = released_on_cluster();
     h.hold("held", 60_000, false);
     h.acquire("other", Wait::Forever);
     let acquire = h.line(0);
     h.reply(0, &format!("M A other b:1 {}", tag(&acquire)));
 
-    let lines = h.lines(1);
-    let first = lines.iter().find(|line| line.starts_with(['K', 'R']));
-    assert!(first.is_some_and(|line| line.starts_with("K held ")));
+    let requests = Vec::from_iter(h.lines(1).iter().map(|line| opcode_and_key(line)));
+    let position = |request| requests.iter().position(|r| r == request).expect(request);
+    assert!(position("K held") < position("R k"), "{requests:?}");
 }
 
 /// Time alone does not end the replay window: the node may have failed right after its `ok`.

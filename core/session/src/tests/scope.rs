@@ -21,6 +21,8 @@ fn release_in_body_suppresses_loss() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold("k", 1_000, false).lock;
     h.advance(SECOND);
+    assert_eq!(h.lost, [(lock, LostReason::Expired)]);
+
     h.submit(Command::ReleaseLock { lock });
     let call = h.submit(Command::FinishLock { lock });
     assert_eq!(h.result(call), Some(Ok(CallOutcome::Done)));

@@ -139,7 +139,8 @@ fn loss_while_waiting_fails_set() {
 
     h.advance(SECOND);
     h.respond("K a", "K a stale");
-    assert!(matches!(h.error(call), ErrorKind::LockLost { .. }));
+    let reason = LostReason::Taken;
+    assert_eq!(h.error(call), ErrorKind::LockLost { reason });
     h.request("C b");
 }
 
@@ -150,7 +151,8 @@ fn losing_one_key_loses_set() {
 
     let renew = h.submit(Command::RenewLock { lock, lease: None });
     h.respond("K b 2", "K b stale");
-    assert!(matches!(h.error(renew), ErrorKind::LockLost { .. }));
+    let reason = LostReason::Taken;
+    assert_eq!(h.error(renew), ErrorKind::LockLost { reason });
     assert_eq!(h.status(lock).lost, Some(LostReason::Taken));
 
     h.submit(Command::Close);

@@ -53,6 +53,7 @@ fn frozen_server_fails_attach_and_query_after_five_seconds() {
 #[test]
 fn error_does_not_understate_silence() {
     // Either connection may have been replaced last when the call fails.
+    let mut silences = Vec::new();
     for retry_for in (2000..8000).step_by(500) {
         let mut h = retrying_for(retry_for);
         h.accept_all();
@@ -61,10 +62,14 @@ fn error_does_not_understate_silence() {
         let (error, _) = failure(&mut h, call);
         let message = error.to_string();
         if let Some((_, rest)) = message.split_once("no response for ") {
-            let silence: f64 = rest.split('s').next().unwrap().parse().unwrap();
-            assert!(silence >= 10.0, "{message}");
+            let seconds = rest.split('s').next().unwrap();
+            silences.push(Duration::from_secs_f64(seconds.parse().unwrap()));
         }
     }
+
+    // An error may name a later dial instead, but not all of them do.
+    let shortest = silences.iter().min().expect("no error names the silence");
+    assert!(from_duration(*shortest) >= SILENCE_TIMEOUT, "{silences:?}");
 }
 
 /// A round trip just below the longest that an idle connection survives.
@@ -574,7 +579,8 @@ fn refused_dial_does_not_extend_retry_for() {
     h.refuse(0);
     h.refuse(1);
 
-    let (_, elapsed) = failure(&mut h, call);
+    let (error, elapsed) = failure(&mut h, call);
+    assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
     assert_eq!(elapsed, 400 * MS, "the rest of `retry_for`");
 }
 

@@ -169,7 +169,8 @@ fn late_reply_sends_nothing_to_other_nodes() {
 
         // The release is retransmitted several times, but the connection does not stall.
         h.advance(BUSY_PING_INTERVAL - 100 * MS);
-        assert!(h.all_lines().iter().all(|(slot, _)| *slot == 0));
+        assert!(h.lines(0).len() > 1, "a retransmission");
+        assert_eq!(h.all_lines(), []);
         assert_eq!(h.next_route(), 0);
     }
 }
