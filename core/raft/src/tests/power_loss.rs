@@ -104,10 +104,8 @@ fn cut_power_throughout(begin: impl AsyncFn(&mut World), has_ended: impl Fn(&Wor
         };
 
         let fsyncs = (0..100).find(|fsyncs| simulate(run(*fsyncs)));
-        assert!(
-            fsyncs.expect("the operation ends") > 1,
-            "the operation was not interrupted"
-        );
+        let fsyncs = fsyncs.expect("the operation ends");
+        assert!(fsyncs > 1, "the operation was not interrupted");
     }
 }
 
@@ -138,7 +136,7 @@ fn during_election() {
 fn during_handoff() {
     cut_power_throughout(
         async |world| world.request(0, RaftRequest::Leave),
-        |world| world.leader() > Some(0),
+        |world| world.has_leader_other_than(0),
     );
 }
 
@@ -158,7 +156,7 @@ fn during_removal_of_leader() {
     let begin = async |world: &mut World| {
         world.request(0, RaftRequest::Change(MembershipChange::Remove("0".into())));
     };
-    cut_power_throughout(begin, |world| world.leader() > Some(0));
+    cut_power_throughout(begin, |world| world.has_leader_other_than(0));
 }
 
 #[test]
@@ -214,6 +212,8 @@ async fn accepts_leader(node: &RaftNode, term: u64, id: u64) -> bool {
 async fn losing_the_deferred_mark_is_safe_for_a_voter() {
     let disk = empty_files();
     let node = start_alone(disk.clone()).await;
+
+    // Node 5 wins term 5. The disk has the vote, but not the mark.
     assert!(accepts_candidate(&node, 5, 5).await);
     assert!(accepts_leader(&node, 5, 5).await);
     assert_eq!(

@@ -51,6 +51,7 @@ fn run(disk: &Arc<MemoryDisk>, mut completed: impl FnMut(&Storage)) -> io::Resul
         storage.writer.append(writes)
     };
 
+    // Each half appends five entries from `start` on, and finally truncates the last of them.
     for start in [0, 4] {
         let mut storage = recover(disk)?;
         completed(&storage);
@@ -101,7 +102,7 @@ fn assert_refused(files: Contents, name: &str) {
 }
 
 #[test]
-fn recovers_state() {
+fn recovers_state_only_for_its_owner() {
     let disk = MemoryDisk::with_files(used_files());
     let error = Storage::open_disk(disk.clone(), "b", 2).err().unwrap();
     assert_eq!(
@@ -110,7 +111,8 @@ fn recovers_state() {
          if all nodes have new addresses"
     );
 
-    // Recovery rewrites the log, so the second pass reads another file.
+    // Recovery rewrites the log, so the second pass reads another file. The expected values are
+    // those that the second half of `run` has written.
     for _ in 0..2 {
         let storage = Storage::open_disk(disk.clone(), "a", 2).unwrap();
         assert_eq!(storage.id, 1);
@@ -135,6 +137,8 @@ fn crash_at_every_step_keeps_completed_writes() {
         let mut steps: usize = 0;
         disk.stop_after(Some(operations));
         if run(&disk, |_| steps += 1).is_ok() {
+            // A whole run has more operations than this, so a smaller number means that
+            // `stop_after` has missed some.
             assert!(operations > 80, "{operations}");
             return;
         }
@@ -204,6 +208,7 @@ fn missing_files_are_refused() {
     recover(&unused).unwrap();
 
     for files in [unused.files(), used_files()] {
+        // The error is about the first of the missing files.
         for names in [
             &[LOG][..],
             &[SNAPSHOT],

@@ -1,10 +1,13 @@
 //! Clusters whose disks are slow but work.
 
-use super::world::{FOREVER, World};
+use super::world::{FOREVER, HANDOFF_MS, World};
 use crate::types::lock;
 use fairlock_engine::raft::{MembershipChange, RaftRequest};
 use std::time::Duration;
 use tokio::time::Instant;
+
+/// A write counts as slow once it outlasts the failure timeout. This is twice as long.
+const SLOW_FSYNC_MS: u64 = 2000;
 
 /// The duration of each node's fsyncs, in milliseconds.
 const DISKS: [&[u64]; 7] = [
@@ -34,6 +37,7 @@ async fn await_stable_leader(world: &mut World, event: &str) -> usize {
     let start = Instant::now();
     world.until(|world| world.leader().is_some()).await;
     println!("{event}: a leader after {:?}", start.elapsed());
+    // A loose bound: an election and its first commit wait for several fsyncs of up to 2 s each.
     assert!(start.elapsed().as_secs() < 30);
 
     // Leaves time for a preemption.
@@ -72,10 +76,16 @@ async fn cluster_forms_fails_over_and_restarts() {
     }
 }
 
-/// Returns a cluster of three whose disks have just become slow.
-async fn slow_cluster(millis: u64) -> World {
+/// Returns a cluster of three whose fsyncs take no time.
+async fn fast_cluster() -> World {
     let mut world = start(&[0; 3], 0);
     world.settle(0, 3).await;
+    world
+}
+
+/// Returns a cluster of three whose fsyncs have just begun to take `millis`.
+async fn slow_cluster(millis: u64) -> World {
+    let world = fast_cluster().await;
     for node in &world.nodes {
         node.files.set_fsync_time(Duration::from_millis(millis));
     }
@@ -84,19 +94,19 @@ async fn slow_cluster(millis: u64) -> World {
 
 #[tokio::test(start_paused = true)]
 async fn leader_stays_if_every_disk_is_slow() {
-    let mut world = slow_cluster(2000).await;
+    let mut world = slow_cluster(SLOW_FSYNC_MS).await;
     let epoch = world.nodes[0].app.epoch;
 
     let start = Instant::now();
     world.commit(10).await;
     assert_eq!(world.nodes[0].app.epoch, epoch);
-    // Each commit waits for one fsync.
+    // Each of the ten commits waits for one fsync, which makes 20 s. Two in a row would make 40 s.
     assert!(start.elapsed().as_secs() < 25, "{:?}", start.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
 async fn leader_commits_through_followers_while_its_write_hangs() {
-    let mut world = slow_cluster(0).await;
+    let mut world = fast_cluster().await;
     let epoch = world.nodes[0].app.epoch;
 
     world.nodes[0].files.set_fsync_time(FOREVER);
@@ -106,8 +116,10 @@ async fn leader_commits_through_followers_while_its_write_hangs() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_node_is_the_last_choice_of_successor() {
-    let mut world = slow_cluster(0).await;
-    world.nodes[1].files.set_fsync_time(Duration::from_secs(2));
+    let mut world = fast_cluster().await;
+    world.nodes[1]
+        .files
+        .set_fsync_time(Duration::from_millis(SLOW_FSYNC_MS));
     world.commit(3).await;
 
     // Without new entries, the slow node catches up.
@@ -118,14 +130,14 @@ async fn slow_node_is_the_last_choice_of_successor() {
         .await;
 
     world.request(0, RaftRequest::Leave);
-    // Sooner than the election that would follow a failed handoff.
-    world.run_for(900).await;
+    world.run_for(HANDOFF_MS).await;
     assert_eq!(world.nodes[0].app.status.leader.as_deref(), Some("2"));
 }
 
+/// A vote takes longer to write than the election timeout, which must not start a second election.
 #[tokio::test(start_paused = true)]
 async fn election_outlasts_the_writes_of_its_votes() {
-    let mut world = slow_cluster(2000).await;
+    let mut world = slow_cluster(SLOW_FSYNC_MS).await;
     let term = world.nodes[0].app.status.term;
     world.kill(0).await;
     world.until(|world| world.leader().is_some()).await;
@@ -134,6 +146,8 @@ async fn election_outlasts_the_writes_of_its_votes() {
 
 #[tokio::test(start_paused = true)]
 async fn handoff_outlasts_the_writes_of_its_votes() {
+    // These disks do not yet count as slow, which would disqualify the target. But the two fsyncs
+    // in a row outlast the election timeout.
     let mut world = slow_cluster(800).await;
     let term = world.nodes[0].app.status.term;
     assert_eq!(world.hand_off(2).await, None);
@@ -144,18 +158,20 @@ async fn handoff_outlasts_the_writes_of_its_votes() {
 
 #[tokio::test(start_paused = true)]
 async fn stopping_leader_hands_off_to_a_slow_node() {
-    let mut world = slow_cluster(2000).await;
+    let mut world = slow_cluster(SLOW_FSYNC_MS).await;
     world.commit(3).await;
     world.request(0, RaftRequest::Leave);
-    world.until(|world| world.leader() > Some(0)).await;
+    world.until(|world| world.has_leader_other_than(0)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn members_change() {
-    let mut world = slow_cluster(2000).await;
+    let mut world = slow_cluster(SLOW_FSYNC_MS).await;
 
     world.add_node();
-    world.nodes[3].files.set_fsync_time(Duration::from_secs(2));
+    world.nodes[3]
+        .files
+        .set_fsync_time(Duration::from_millis(SLOW_FSYNC_MS));
     world.start(3);
     world.add(0, 3).await.unwrap();
     world
@@ -167,7 +183,7 @@ async fn members_change() {
 
 #[tokio::test(start_paused = true)]
 async fn new_member_is_listed_only_once_committed() {
-    let mut world = slow_cluster(2000).await;
+    let mut world = slow_cluster(SLOW_FSYNC_MS).await;
     let members = |world: &World| world.nodes[0].app.status.members.len();
 
     // A proposal in flight would delay the start of the change.
@@ -177,8 +193,7 @@ async fn new_member_is_listed_only_once_committed() {
     world.add_node();
     world.start(3);
     world.request(0, RaftRequest::Change(MembershipChange::Add("3".into())));
-    // That is less than one fsync.
-    world.run_for(1500).await;
+    world.run_for(SLOW_FSYNC_MS * 3 / 4).await;
     assert_eq!(members(&world), 3);
 
     world.until(|world| members(world) == 4).await;
@@ -186,7 +201,7 @@ async fn new_member_is_listed_only_once_committed() {
 
 #[tokio::test(start_paused = true)]
 async fn probes_continue_while_a_vote_hangs() {
-    let mut world = slow_cluster(0).await;
+    let mut world = fast_cluster().await;
 
     // Node 2 sends no probes, so it is reachable only while it answers them.
     world.kill(2).await;
@@ -214,6 +229,7 @@ async fn snapshot_is_sent_once_however_long_its_write_takes() {
     world.nodes[0].app.idle = true;
     world.run_for(5000).await;
 
+    // The snapshot's two fsyncs outlast the limit of 120 s that applies to all other calls.
     world.nodes[2].files.set_fsync_time(Duration::from_secs(70));
     world.start(2);
     world.run_for(10_000).await;

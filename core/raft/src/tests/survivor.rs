@@ -23,27 +23,32 @@ fn recover(world: &mut World, index: usize, term: u32) -> Vec<u64> {
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn any_member_can_start_a_new_cluster() {
-    // A leader with an uncommitted entry, a lagging follower, and a learner.
-    for survivor in [0, 2, 3] {
+    const LEADER: usize = 0;
+    const FOLLOWER: usize = 2;
+    const LEARNER: usize = 3;
+
+    for survivor in [LEADER, FOLLOWER, LEARNER] {
         let mut world = World::running(3, survivor as u64).await;
 
         // A member that cannot dial is never promoted.
-        lock(&world.network).dial_times.insert(3, FOREVER);
+        lock(&world.network).dial_times.insert(LEARNER, FOREVER);
         world.add_node();
-        world.start(3);
-        world.add(0, 3).await.unwrap();
+        world.start(LEARNER);
+        world.add(LEADER, LEARNER).await.unwrap();
+
+        // A node compacts after about ten entries, so this gives each one a snapshot.
         world
-            .until(|world| world.nodes[3].app.list.len() > 30)
+            .until(|world| world.nodes[LEARNER].app.list.len() > 30)
             .await;
 
-        // Node 2 falls behind, and then the leader proposes an entry that it cannot commit.
-        world.isolate(2);
+        // The follower falls behind, and then the leader proposes an entry that it cannot commit.
+        world.isolate(FOLLOWER);
         world.run_for(3000).await;
-        world.isolate(0);
+        world.isolate(LEADER);
         world.run_for(300).await;
         let status = world.nodes[survivor].app.status.clone();
         assert!(status.snapshot_index > 0);
-        assert!(!status.members[3].is_voter());
+        assert!(!status.members[LEARNER].is_voter());
         let known = world.nodes[survivor].app.list.clone();
 
         world.kill_all().await;
@@ -53,8 +58,8 @@ async fn any_member_can_start_a_new_cluster() {
         let list = recover(&mut world, survivor, 100);
         assert!(list.starts_with(&known));
         match survivor {
-            0 => assert!(list.len() > world.committed.len()),
-            2 => assert!(list.len() < world.committed.len()),
+            LEADER => assert!(list.len() > world.committed.len()),
+            FOLLOWER => assert!(list.len() < world.committed.len()),
             _ => {}
         }
 

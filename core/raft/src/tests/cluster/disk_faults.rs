@@ -1,6 +1,6 @@
-//! Nodes whose writes are slow, hang or fail.
+//! Nodes whose writes are slow, hang or fail. A write is slow if it outlasts the failure timeout.
 
-use crate::tests::world::{FOREVER, World};
+use crate::tests::world::{FAILURE_TIMEOUT_MS, FOREVER, World};
 use std::time::Duration;
 
 #[tokio::test(start_paused = true)]
@@ -8,7 +8,7 @@ async fn hanging_fsync_is_a_fault() {
     let mut world = World::running(1, 0).await;
 
     world.nodes[0].files.set_fsync_time(FOREVER);
-    world.run_for(2000).await;
+    world.run_for(2 * FAILURE_TIMEOUT_MS).await;
     let fault = world.nodes[0].app.status.fault;
     world.nodes[0].files.set_fsync_time(Duration::ZERO);
 
@@ -26,10 +26,11 @@ async fn hanging_fsync_is_a_fault() {
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn leader_with_slow_disk_hands_off_until_it_recovers() {
     let mut world = World::running(3, 0).await;
-    let slow = Duration::from_millis(1500);
+    let slow = Duration::from_millis(FAILURE_TIMEOUT_MS * 3 / 2);
     world.nodes[0].files.set_fsync_time(slow);
-    world.until(|world| world.leader() > Some(0)).await;
+    world.until(|world| world.has_leader_other_than(0)).await;
 
+    // Node 0 keeps its fault, and does not lead, for twice the preemption delay.
     for _ in 0..100 {
         world.run_for(40).await;
         assert!(world.nodes[0].app.status.fault.is_some());
@@ -54,7 +55,9 @@ async fn slow_leader_stays_if_the_majority_needs_it() {
     let length = world.committed.len();
 
     world.kill(2).await;
-    let slow = Duration::from_millis(2500);
+
+    // Each fsync outlasts the two failure timeouts for which an unfit leader waits for a commit.
+    let slow = Duration::from_millis(FAILURE_TIMEOUT_MS * 5 / 2);
     world.nodes[0].files.set_fsync_time(slow);
 
     world
@@ -65,14 +68,14 @@ async fn slow_leader_stays_if_the_majority_needs_it() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_fsync_stops_node() {
-    for (node, file) in [(0, "log"), (0, "snapshot"), (1, "log")] {
+    for (node, file, next_leader) in [(0, "log", 1), (0, "snapshot", 1), (1, "log", 0)] {
         let mut world = World::running(3, 0).await;
 
         world.nodes[node].files.fail_fsync(file);
         let error = world.failure(node).await.to_string();
         assert_eq!(error, format!("cannot write `{file}`: disk is full"));
 
-        world.settle(1 - node, 2).await;
+        world.settle(next_leader, 2).await;
     }
 }
 

@@ -1,14 +1,22 @@
 //! Detecting failed nodes, and replacing a leader only if it has failed.
 
-use crate::tests::world::{Packet, World};
+use crate::tests::world::{FAILURE_TIMEOUT_MS, Packet, World};
 use crate::types::lock;
 use fairlock_engine::raft::RaftRequest;
 use fairlock_protocol::MemberHealth;
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// A leader resigns if a commit takes this long although its heartbeats succeed.
+const COMMIT_TIMEOUT_MS: u64 = 10 * FAILURE_TIMEOUT_MS;
+/// A resigning leader sends no heartbeats for up to this long, so that another can be elected.
+const RESIGN_TIMEOUT_MS: u64 = 4 * FAILURE_TIMEOUT_MS;
+
 #[tokio::test(start_paused = true)]
 async fn dial_failure_is_reported_only_while_the_peer_runs() {
+    /// How long dials must fail before that is reported.
+    const REPORT_DELAY_MS: u64 = 5 * FAILURE_TIMEOUT_MS;
+
     let mut world = World::running(3, 0).await;
     for node in &mut world.nodes {
         node.app.idle = true;
@@ -20,12 +28,12 @@ async fn dial_failure_is_reported_only_while_the_peer_runs() {
     lock(&world.network)
         .dial_times
         .insert(0, Duration::from_secs(60));
-    world.run_for(10_000).await;
+    world.run_for(2 * REPORT_DELAY_MS).await;
     assert_eq!(count(&world), 0);
 
-    // Once it runs, the failure is reported after a delay.
+    // Once it runs, the failure is reported after the delay.
     world.start(2);
-    world.run_for(4000).await;
+    world.run_for(REPORT_DELAY_MS - 1000).await;
     assert_eq!(count(&world), 0);
     world.until(|world| count(world) == 1).await;
 
@@ -38,9 +46,9 @@ async fn isolated_leader_discards_proposals() {
     let mut world = World::running(3, 0).await;
     let epoch = world.nodes[0].app.epoch.unwrap();
 
-    // The leader steps down after the failure timeout of 1 s.
+    // The leader steps down after the failure timeout.
     world.isolate(0);
-    world.run_for(1200).await;
+    world.run_for(FAILURE_TIMEOUT_MS + 200).await;
     assert_eq!(world.nodes[0].app.epoch, None);
     assert!(world.committed.starts_with(&world.nodes[0].app.list));
 
@@ -48,7 +56,8 @@ async fn isolated_leader_discards_proposals() {
     world.heal();
     world.settle(0, 3).await;
 
-    // A proposal from the old epoch is ignored.
+    // A proposal from the old epoch is ignored. The world would panic if it were applied, because
+    // it extends an empty list.
     let data = "\0\0".into();
     world.request(0, RaftRequest::Propose { epoch, data });
     world.settle(0, 3).await;
@@ -85,19 +94,25 @@ async fn node_that_cannot_dial_is_unhealthy_and_never_chosen() {
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn leader_that_cannot_commit_resigns() {
-    // Probes detect the first filter, but not the second. The leader must resign within 8 s and
-    // 14 s, respectively.
-    let filters: [fn(Packet) -> bool; 2] = [Packet::is_large, Packet::is_huge];
-    for (filter, limit) in filters.into_iter().zip([8, 14]) {
+    /// Probes count for two failure timeouts, and a leader tolerates a fault for two more.
+    const UNFIT_AFTER_MS: u64 = 4 * FAILURE_TIMEOUT_MS;
+
+    // Probes reveal that large packets are lost. If only huge ones are, the commit must time out.
+    let cases = [
+        (Packet::is_large as fn(_) -> _, UNFIT_AFTER_MS),
+        (Packet::is_huge, COMMIT_TIMEOUT_MS),
+    ];
+    for (filter, detection_ms) in cases {
         let mut world = World::running(3, 0).await;
 
         lock(&world.network).filter = Some(filter);
         world.nodes[0].app.padding = 10_000;
-        let start = Instant::now();
-        world.until(|world| world.leader() > Some(0)).await;
-        assert!(start.elapsed().as_secs() < limit, "{:?}", start.elapsed());
+        let took = world
+            .millis_until(|world| world.has_leader_other_than(0))
+            .await;
+        assert!(took < detection_ms + RESIGN_TIMEOUT_MS, "{took} ms");
 
-        // The node backs off before it leads again.
+        // The node backs off for 4 s. With only the preemption delay, it would lead after 2 s.
         world.heal();
         let start = Instant::now();
         world.settle(0, 3).await;
@@ -108,18 +123,18 @@ async fn leader_that_cannot_commit_resigns() {
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn stalled_leader_is_replaced() {
-    for seed in 0..4 {
-        let idle = seed % 2 == 1;
+    for (seed, idle) in (0..).zip([false, true, false, true]) {
         let mut world = World::running(3, seed).await;
         world.nodes[0].app.idle = idle;
         world.run_for(1000).await;
 
         world.nodes[0].app.stalled = true;
-        let start = Instant::now();
-        world.until(|world| world.leader().is_some()).await;
-        // Votes can split, because the latencies are far above those of a real network.
-        assert!(start.elapsed().as_secs() < 7, "{:?}", start.elapsed());
+        let took = world.millis_until(|world| world.leader().is_some()).await;
+        // The watchdog and one election take about three failure timeouts. The rest allows for
+        // split votes, because the latencies are far above those of a real network.
+        assert!(took < 7 * FAILURE_TIMEOUT_MS, "{took} ms");
 
+        // Node 0 does not preempt its successor for as long as it is stalled.
         world.settle(1, 2).await;
         let epoch = world.nodes[1].app.epoch;
         world.run_for(20_000).await;
@@ -133,13 +148,13 @@ async fn stalled_leader_is_replaced() {
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn idle_leader_and_stalled_only_voter_keep_their_epoch() {
-    for size in [1, 3] {
+    for (size, stalled) in [(1, true), (3, false)] {
         let mut world = World::running(size, 0).await;
         let epoch = world.nodes[0].app.epoch;
 
         world.nodes[0].app.idle = true;
-        world.nodes[0].app.stalled = size == 1;
-        world.run_for(20_000).await;
+        world.nodes[0].app.stalled = stalled;
+        world.run_for(2 * COMMIT_TIMEOUT_MS).await;
         world.nodes[0].app.stalled = false;
         world.run_for(1000).await;
 
@@ -156,11 +171,13 @@ async fn resigned_leader_resumes_if_no_other_can_win() {
     world.nodes[0].app.padding = 10_000;
     world.until(|world| world.leader().is_none()).await;
 
+    // Node 1 lacks that entry, so it cannot win. Wait until long after the `RESIGN_TIMEOUT_MS`.
     world.run_for(10_000).await;
     world.heal();
     world.settle(0, 2).await;
 }
 
+/// The leader still sends heartbeats at intervals, which must not count as a sign of a quorum.
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn follower_of_minority_leader_has_no_quorum() {
@@ -169,7 +186,8 @@ async fn follower_of_minority_leader_has_no_quorum() {
         world.kill(index).await;
     }
 
-    world.run_for(3000).await;
+    // Probes count for two failure timeouts, so the loss is known after three.
+    world.run_for(3 * FAILURE_TIMEOUT_MS).await;
     for _ in 0..50 {
         world.run_for(200).await;
         let status = &world.nodes[1].app.status;
@@ -177,6 +195,7 @@ async fn follower_of_minority_leader_has_no_quorum() {
     }
 }
 
+/// Without pre-votes, the isolated node would raise its term, and end the leader's on its return.
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn returning_node_does_not_disrupt() {
@@ -212,8 +231,7 @@ async fn overloaded_node_leads_only_if_no_other_can() {
     world.request(1, RaftRequest::Overloaded(true));
     world.request(2, RaftRequest::Overloaded(true));
     world.kill(0).await;
-    let start = Instant::now();
-    world.until(|world| world.leader().is_some()).await;
-    // Later than an ordinary election.
-    assert!(start.elapsed().as_millis() > 1800, "{:?}", start.elapsed());
+    let took = world.millis_until(|world| world.leader().is_some()).await;
+    // They yield for two failure timeouts, while an ordinary election starts within 1.5.
+    assert!(took > 2 * FAILURE_TIMEOUT_MS - 200, "{took} ms");
 }

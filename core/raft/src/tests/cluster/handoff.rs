@@ -1,16 +1,19 @@
 //! Handoffs and preemption, and the choice of a successor.
 
-use crate::tests::world::{FOREVER, Packet, World};
+use crate::tests::world::{
+    FAILURE_TIMEOUT_MS, FOREVER, HANDOFF_MS, MIN_ELECTION_DELAY_MS, PREEMPT_DELAY_MS, Packet, World,
+};
 use crate::types::lock;
 use fairlock_engine::raft::RaftRequest;
 use std::time::Duration;
-use tokio::time::Instant;
 
 #[tokio::test(start_paused = true)]
 async fn first_node_preempts_after_the_delay_unless_disabled() {
-    for (delay, leader) in [(Some(Duration::from_secs(3)), 0), (None, 1)] {
+    const DELAY_MS: u64 = 3000;
+
+    for (delay, final_leader) in [(Some(DELAY_MS), 0), (None, 1)] {
         let mut world = World::new(2, 0);
-        world.preempt_delay = delay;
+        world.preempt_delay = delay.map(Duration::from_millis);
         world.start(0);
         world.start(1);
         world.settle(0, 2).await;
@@ -18,20 +21,25 @@ async fn first_node_preempts_after_the_delay_unless_disabled() {
         world.request(0, RaftRequest::Leave);
         world.settle(1, 2).await;
 
-        // Node 0 restarts. The two checks are before and after the delay.
+        // Node 0 restarts. The checks are at two thirds of the delay, and at twice the delay.
         world.kill(0).await;
         world.start(0);
-        world.run_for(2000).await;
+        world.run_for(DELAY_MS * 2 / 3).await;
         assert_eq!(world.leader(), Some(1));
 
-        world.run_for(4000).await;
-        assert_eq!(world.leader(), Some(leader));
+        world.run_for(DELAY_MS * 4 / 3).await;
+        assert_eq!(world.leader(), Some(final_leader));
     }
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn first_node_that_keeps_failing_stops_preempting() {
+    // The preemption delay doubles with each failure after the first. This uptime outlasts it after
+    // one or two failures, but not after three.
+    const UPTIME_MS: u64 = 4 * PREEMPT_DELAY_MS - 500;
+    const DOWNTIME_MS: u64 = 2 * MIN_ELECTION_DELAY_MS;
+
     for crashes in [false, true] {
         let mut world = World::running(3, 0).await;
 
@@ -43,15 +51,15 @@ async fn first_node_that_keeps_failing_stops_preempting() {
             } else {
                 world.isolate(0);
             }
-            world.run_for(2500).await;
-            world.until(|world| world.leader() > Some(0)).await;
+            world.run_for(DOWNTIME_MS).await;
+            world.until(|world| world.has_leader_other_than(0)).await;
 
             world.heal();
             world.start(0);
-            world.run_for(7500).await;
+            world.run_for(UPTIME_MS).await;
         }
 
-        // After the third, it must be synced for 8 s.
+        // Only the first three of the six failures have hit a leader.
         assert_eq!(failovers, 3, "crashes: {crashes}");
 
         // An administrator can still choose it.
@@ -67,10 +75,11 @@ async fn failed_handoffs_back_off_across_leaders() {
     // Probes pass, but vote requests do not.
     lock(&world.network).filter = Some(Packet::is_small_request);
 
-    // Count the epochs that begin within 90 s.
+    // Count the epochs that begin within 90 s. Node 0 backs off for 4, 20 and 84 s, so that is too
+    // short for a fourth attempt.
     let mut leaders = 0;
     let mut last = world.nodes[0].app.epoch;
-    for _ in 0..450 {
+    for _ in (0..90_000).step_by(200) {
         world.run_for(200).await;
         let epoch = world.leader().and_then(|node| world.nodes[node].app.epoch);
         leaders += usize::from(epoch > last);
@@ -87,7 +96,7 @@ async fn failed_handoffs_back_off_across_leaders() {
 #[tokio::test(start_paused = true)]
 async fn unfit_leader_hands_off() {
     let mut world = World::running(3, 0).await;
-    // Small entries still commit.
+    // The leader's probes are lost, which makes it unfit. Small entries still commit.
     lock(&world.network).filter = Some(Packet::is_large);
 
     world.settle(1, 2).await;
@@ -113,9 +122,12 @@ async fn handoff_skips_node_that_has_just_stopped() {
     world.kill(1).await;
 
     world.request(0, RaftRequest::Leave);
-    let start = Instant::now();
-    world.until(|world| world.nodes[0].app.freezing).await;
-    assert!(start.elapsed().as_millis() < 500, "{:?}", start.elapsed());
+    let took = world
+        .millis_until(|world| world.nodes[0].app.freezing)
+        .await;
+    // The leader finds node 1 stopped without waiting for the timeout of its identity check.
+    let identify_timeout = FAILURE_TIMEOUT_MS / 2;
+    assert!(took < identify_timeout, "{took} ms");
 
     world.until(|world| world.leader() != Some(0)).await;
     assert_eq!(world.nodes[0].app.status.leader.as_deref(), Some("2"));
@@ -128,11 +140,11 @@ async fn overloaded_node_is_the_last_choice_of_successor() {
         for &node in overloaded {
             world.request(node, RaftRequest::Overloaded(true));
         }
+        // The leader learns of the overload from the next probes.
         world.run_for(1000).await;
 
         world.request(0, RaftRequest::Leave);
-        // Sooner than the election that would follow a failed handoff.
-        world.run_for(900).await;
+        world.run_for(HANDOFF_MS).await;
         let leader = world.nodes[0].app.status.leader.as_deref();
         assert_eq!(leader, Some(successor));
     }
@@ -141,22 +153,31 @@ async fn overloaded_node_is_the_last_choice_of_successor() {
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn stalled_follower_neither_campaigns_nor_receives_a_handoff() {
-    for seed in 0..6 {
+    async fn assert_one_election_chooses_node_2(world: &mut World, term: u64) {
+        world.until(|world| world.leader() == Some(2)).await;
+        assert_eq!(world.nodes[2].app.status.term, term + 1);
+    }
+
+    // A handoff skips node 1, although it has only just stalled.
+    let mut world = World::running(3, 0).await;
+    let term = world.nodes[0].app.status.term;
+    world.nodes[1].app.stalled = true;
+    world.request(0, RaftRequest::Leave);
+    assert_one_election_chooses_node_2(&mut world, term).await;
+    drop(world);
+
+    // After a crash, node 1 starts no election. The seed determines whose timer expires first.
+    for seed in 1..6 {
         let mut world = World::running(3, seed).await;
         let term = world.nodes[0].app.status.term;
+
+        // A stall is detected after about one failure timeout.
         world.nodes[1].app.stalled = true;
+        world.run_for(3 * FAILURE_TIMEOUT_MS).await;
+        assert!(!world.nodes[0].app.status.members[1].is_synced());
 
-        if seed == 0 {
-            world.request(0, RaftRequest::Leave);
-        } else {
-            world.run_for(3000).await;
-            assert!(!world.nodes[0].app.status.members[1].is_synced());
-            world.kill(0).await;
-        }
-
-        world.until(|world| world.leader() == Some(2)).await;
-        // One election was enough.
-        assert_eq!(world.nodes[2].app.status.term, term + 1);
+        world.kill(0).await;
+        assert_one_election_chooses_node_2(&mut world, term).await;
     }
 }
 
@@ -164,8 +185,9 @@ async fn stalled_follower_neither_campaigns_nor_receives_a_handoff() {
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn slow_dials_allow_failover_preemption_and_handoff() {
     let mut world = World::running(3, 0).await;
-    // Longer than the timeout of a vote or a transfer.
-    let dial_times = (0..3).map(|index| (index, Duration::from_millis(520)));
+    // Longer than the timeout of a vote or a transfer, which is half a failure timeout.
+    let dial_time = Duration::from_millis(FAILURE_TIMEOUT_MS / 2 + 20);
+    let dial_times = (0..3).map(|index| (index, dial_time));
     lock(&world.network).dial_times.extend(dial_times);
 
     world.kill(0).await;
@@ -178,6 +200,8 @@ async fn slow_dials_allow_failover_preemption_and_handoff() {
     world.settle(1, 3).await;
 }
 
+/// After the notice of a transfer, a node starts no election for one failure timeout. A notice from
+/// a former leader must not have that effect.
 #[tokio::test(start_paused = true)]
 async fn stale_transfer_does_not_delay_a_failover() {
     let mut world = World::running(3, 0).await;
@@ -189,13 +213,14 @@ async fn stale_transfer_does_not_delay_a_failover() {
     world.until(|world| world.leader() == Some(1)).await;
     world.run_for(1000).await;
 
+    // Node 1 crashes, and node 2 receives the notice shortly before its election is due.
     let term = world.nodes[2].app.status.term;
     world.kill(1).await;
-    world.run_for(900).await;
-
-    // Node 2 receives the transfer shortly before its election is due.
+    world.run_for(FAILURE_TIMEOUT_MS - 100).await;
     world.heal();
-    world.run_for(950).await;
+
+    // The election begins within the time for which a valid notice would delay it.
+    world.run_for(FAILURE_TIMEOUT_MS - 50).await;
     assert!(world.nodes[2].app.status.term > term);
 }
 
@@ -206,10 +231,8 @@ async fn leader_whose_dials_hang_hands_off() {
     lock(&world.network).dial_times.insert(0, FOREVER);
 
     world.request(0, RaftRequest::Leave);
-    let start = Instant::now();
-    world.until(|world| world.leader() == Some(1)).await;
-    // Sooner than a failover.
-    assert!(start.elapsed().as_millis() < 1250, "{:?}", start.elapsed());
+    let took = world.millis_until(|world| world.leader() == Some(1)).await;
+    assert!(took < MIN_ELECTION_DELAY_MS, "a failover after {took} ms");
 }
 
 #[tokio::test(start_paused = true)]
@@ -224,10 +247,11 @@ async fn chosen_leader_is_not_preempted_until_another_leads() {
 
     // The leader that an administrator has chosen stays, although node 0 has a higher priority.
     let epoch = world.nodes[2].app.epoch;
-    world.run_for(10_000).await;
+    world.run_for(5 * PREEMPT_DELAY_MS).await;
     assert_eq!(world.nodes[2].app.epoch, epoch);
     assert!(world.nodes[2].app.status.preemption_suspended);
 
+    // Node 1 is not asked again once it leads, so node 0 preempts it.
     assert_eq!(world.hand_off(1).await, None);
     assert!(!world.nodes[2].app.status.preemption_suspended);
     world.settle(0, 3).await;
@@ -243,6 +267,7 @@ async fn requested_handoff_reports_unready_and_failed_targets() {
     assert_eq!(world.hand_off(2).await, Some(Err(NotReady)));
     assert_eq!(world.nodes[0].app.epoch, epoch);
 
+    // Node 1 takes over, and the second request keeps node 0 from preempting it.
     world.start(2);
     world.settle(0, 3).await;
     assert_eq!(world.hand_off(1).await, None);
@@ -252,7 +277,7 @@ async fn requested_handoff_reports_unready_and_failed_targets() {
     // Probes pass, but vote requests do not.
     lock(&world.network).filter = Some(Packet::is_small_request);
     assert_eq!(world.hand_off(0).await, Some(Err(Failed)));
-    world.until(|world| world.leader() > Some(0)).await;
+    world.until(|world| world.has_leader_other_than(0)).await;
 }
 
 #[tokio::test(start_paused = true)]

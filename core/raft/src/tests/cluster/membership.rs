@@ -37,14 +37,15 @@ async fn grows_and_shrinks() {
     }
 
     // Each leader removes itself, until one node is left.
-    for index in 0..2 {
-        world.remove(index, index).await.unwrap();
-        world.settle(index + 1, 2 - index).await;
-    }
+    world.remove(0, 0).await.unwrap();
+    world.settle(1, 2).await;
+    world.remove(1, 1).await.unwrap();
+    world.settle(2, 1).await;
 
     assert_refused(world.remove(2, 2).await, "quorum");
 }
 
+/// The leader reports a new voter only once the other members can elect a leader with it.
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn reported_voter_can_replace_the_leader() {
@@ -65,6 +66,7 @@ async fn reported_voter_can_replace_the_leader() {
     }
 }
 
+/// Two of four voters can commit nothing, so the number must come from the stored state.
 #[tokio::test(start_paused = true)]
 async fn restart_without_a_quorum_reports_the_latest_voters() {
     let mut world = World::running(3, 0).await;
@@ -214,6 +216,7 @@ async fn refuses_unsafe_changes() {
     world.start(3);
 
     assert_refused(world.remove(0, 1).await, "would lose the quorum");
+    // There is no node 9.
     assert_refused(world.add(0, 9).await, "cannot reach");
     assert_refused(world.add(0, 3).await, "another cluster");
 }

@@ -12,6 +12,7 @@ async fn follower_is_not_synced_until_it_has_applied_the_log() {
     let epoch = world.nodes[1].app.epoch;
 
     world.start(0);
+    // Node 0 stores its entries but does not apply them, so it must not preempt node 1.
     world.nodes[0].app.busy = true;
     world.run_for(10_000).await;
     assert_eq!(world.nodes[1].app.epoch, epoch);
@@ -24,13 +25,17 @@ async fn follower_is_not_synced_until_it_has_applied_the_log() {
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn leader_changes_during_snapshot() {
+    // Node 2 stops before its snapshot reaches `OLD_INDEX`. The others compact beyond `NEW_INDEX`.
+    const OLD_INDEX: u64 = 30;
+    const NEW_INDEX: u64 = 40;
+
     for seed in 0..3 {
         let mut world = World::running(3, seed).await;
 
         // Node 2 misses so many entries that it needs a snapshot.
         world.kill(2).await;
         world
-            .until(|world| world.nodes[1].app.status.snapshot_index > 40)
+            .until(|world| world.nodes[1].app.status.snapshot_index > NEW_INDEX)
             .await;
 
         // Interrupt the transfer after a few chunks.
@@ -39,7 +44,7 @@ async fn leader_changes_during_snapshot() {
         world
             .until(|world| lock(&world.network).chunks_sent >= chunks)
             .await;
-        assert!(world.nodes[2].app.status.snapshot_index < 30);
+        assert!(world.nodes[2].app.status.snapshot_index < OLD_INDEX);
         assert!(!world.nodes[2].app.status.synced);
         assert!(world.nodes[1].app.status.synced);
 
@@ -55,7 +60,7 @@ async fn leader_changes_during_snapshot() {
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn large_entry_crosses_slow_link() {
     for seed in 0..3 {
-        // The links carry 80 to 400 kB/s.
+        // The links carry 80 to 400 kB/s, so the entry takes one to five failure timeouts.
         let mut world = World::running(3, seed).await;
 
         let epoch = world.nodes[0].app.epoch;
