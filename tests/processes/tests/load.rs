@@ -33,6 +33,7 @@ fn serves_5000_connections() {
 
     let per_connection = (node.rss() - idle) / CONNECTIONS;
     println!("{per_connection} bytes for a connection that holds one key and waits for another");
+    // A buffer for one line of 4,096 bytes per connection would already exceed this.
     assert!(per_connection < 4096);
 
     drop(clients);
@@ -86,6 +87,7 @@ fn releases_memory_of_200k_keys() {
     let after_second = node.anonymous_rss();
     println!("second round: {again} at peak, {after_second} after");
 
+    // The allocator keeps a little after the first round, but that must not accumulate.
     assert!(after < before + 8 * MIB, "{after} after {before}");
     assert!(
         after_second < after + 2 * MIB,
@@ -118,11 +120,13 @@ fn survives_descriptor_exhaustion() {
     let used = node.cpu_time() - before;
     let elapsed = started.elapsed();
     println!("{used:?} of CPU time in {elapsed:?}");
+    // A busy loop would use most of a core.
     assert!(used < elapsed / 5, "{used:?} in {elapsed:?}");
 
     let reply = first.request("S");
     let accepted: usize = field(&reply, "connections").parse().expect("a number");
     println!("{accepted} connections with 40 descriptors");
+    // The node needs some of the descriptors for itself.
     assert!((10..40).contains(&accepted), "{reply}");
 
     // The server accepts again once descriptors are free.

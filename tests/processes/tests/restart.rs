@@ -257,15 +257,15 @@ fn waiters_keep_positions_within_grace() {
     let mut client = node.connect();
     until_waiting(&mut client, "k", 3);
 
-    // The queue can be listed while the first waiter's grace runs out.
-    until(&mut client, "W k 10", |reply| {
-        reply == "W k 2" || reply.starts_with("w k 1")
-    });
+    // The listing has the first waiter too, unless its `failover_grace` has already run out.
+    assert_reply(&mut client, "W k 10", "w k 1");
     let mut rows = 1;
     while !client.read_line().starts_with("W ") {
         rows += 1;
     }
     assert!((2..=3).contains(&rows));
+
+    // The first waiter loses its position.
     until_waiting(&mut client, "k", 2);
 
     // The other two are granted in their original order.

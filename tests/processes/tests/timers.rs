@@ -167,6 +167,7 @@ fn idle_node_uses_no_cpu() {
         let used = node.cpu_time() - before;
         println!("{used:?} in a second with 100,000 held keys");
 
+        // The kernel counts CPU time in ticks of 10 ms.
         if used <= Duration::from_millis(10) {
             break;
         }

@@ -120,7 +120,7 @@ fn random_bytes() {
     });
 }
 
-/// Each higher term forces a term advance, which is limited to one per second.
+/// Each hello asks for a higher term. The node starts at most one per second, so it keeps serving.
 #[test]
 fn increasing_seen_terms() {
     let node = Node::ephemeral(&[]);

@@ -107,8 +107,8 @@ fn logs_are_rate_limited_and_escaped() {
     let log = logged.log();
     println!("{log}");
     let lines = log.lines().count();
-    println!("{lines} lines for 3,000 abusive connections");
-    assert!(lines <= 40, "{log}");
+    // Without the rate limit, each kind of event that is logged would add 300 lines.
+    assert!(lines <= 40, "{lines} lines");
 
     for expected in [
         "TLS handshake failed",

@@ -1,6 +1,8 @@
-//! Abusive clients. Each test measures the server's memory and a bystander's latency, and checks
-//! that the memory is released afterwards. The bounds allow for loaded machines and debug builds;
-//! the actual values are printed.
+//! Abusive clients. Most tests measure the server's memory and a bystander's latency, and check
+//! that the memory is released afterwards.
+//!
+//! The bounds on memory and latency are not limits of the server. They are loose enough for loaded
+//! machines and debug builds, and the actual values are printed.
 
 mod floods;
 mod logs;

@@ -11,8 +11,9 @@ const DEPTH: usize = 100_000;
 /// The number of requests in each write.
 const BATCH: usize = 1000;
 
-/// Checks that the waiter behind those requests is granted next, and no sooner than `grace`.
-fn deep_queue(label: &str, hello: &str, grace: Duration) {
+/// Queues `DEPTH` requests on a connection with the client ID `id`, and closes it. Checks that the
+/// waiter behind them is granted next, and no sooner than `grace`.
+fn deep_queue(label: &str, id: Option<&str>, grace: Duration) {
     let node = Node::with_metrics(&[]);
     let mut holder = node.connect();
     let held = holder.acquire("A k 600 5");
@@ -20,8 +21,8 @@ fn deep_queue(label: &str, hello: &str, grace: Duration) {
 
     // One connection fills the queue, and another waits behind it.
     let mut deep = node.connect();
-    if !hello.is_empty() {
-        deep.request(hello);
+    if let Some(id) = id {
+        deep.request(&format!("H 1 id={id}"));
     }
     for batch in 0..DEPTH / BATCH {
         let lines: String = (0..BATCH)
@@ -67,16 +68,14 @@ fn deep_queue(label: &str, hello: &str, grace: Duration) {
 
 #[test]
 fn deep_queue_cleanup_does_not_block() {
-    deep_queue("anonymous queue", "", Duration::ZERO);
+    deep_queue("anonymous queue", None, Duration::ZERO);
 }
 
 #[test]
 fn deep_queue_expires_after_reconnect_grace() {
+    /// The default of `reconnect_grace`, which applies only to a client with an ID.
+    const GRACE: Duration = Duration::from_millis(500);
+
     let id = "a".repeat(32);
-    deep_queue(
-        "queue with client id",
-        &format!("H 1 id={id}"),
-        // The default of `reconnect_grace`.
-        Duration::from_millis(500),
-    );
+    deep_queue("queue with client id", Some(&id), GRACE);
 }

@@ -93,6 +93,7 @@ fn flooding_clients_do_not_starve_others() {
     let latencies = bystander.finish("flooding clients");
     // Each of a pair's two requests waits for one turn of every other connection.
     assert!(latencies.p99 < Duration::from_secs(2));
+    // The replies to one write of every client would take several GiB.
     assert!(peak < before + 400 * MIB, "{peak} after {before}");
 
     drop(readers);
@@ -107,7 +108,7 @@ fn unread_grants_are_bounded() {
 
     let node = Node::ephemeral(&["--max-output-buffer-total", "8MiB"]);
     let mut holder = node.connect();
-    // Long keys make long grants.
+    // Long keys make long grants: about 50 MB in all, which is twice the bound on the growth.
     let pad = "k".repeat(480);
     let key = |client: usize, number: usize| format!("{pad}-{client}-{number}");
 

@@ -1,5 +1,6 @@
 //! One restricted user floods a cluster with each kind of request, while another uses it.
 
+use fairlock_protocol::limits::NAME_BYTES;
 use fairlock_test_support::{Cluster, RawClient, TempDir, field, token, wait_for};
 use rustix::net::sockopt::set_socket_linger;
 use std::io::{BufRead, BufReader, Write};
@@ -39,7 +40,7 @@ const MAX_WRITES: usize = 4000;
 fn login(address: SocketAddr, user: &str, id: usize, seen: u64) -> RawClient {
     let mut client = RawClient::connect(address);
     // The name is part of most records, so a long one amplifies a request.
-    let name = "%20".repeat(128);
+    let name = "%20".repeat(NAME_BYTES);
     let reply = client.request(&format!(
         "H 1 id={id:032x} name={name} seen={seen} auth={user}:{user}-password"
     ));
@@ -89,7 +90,35 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-fn floods_delay_only_the_flooder(mode: &str) {
+/// Returns the template of each flood. The flooder holds `f` with the token `own`, and the other
+/// user holds `o-held` with the token `held`.
+fn templates(own: u64, held: u64) -> Vec<String> {
+    let long = "f".repeat(500);
+    let stale = own - 1;
+    vec![
+        // Acquires: a retry, new waiters, tries, large grants, shared grants and a forbidden key.
+        "A f 9 0 #1".to_owned(),
+        "A f 9 0 #{n}".to_owned(),
+        "A f 9 - #{n}.1".to_owned(),
+        format!("A {long}{{n}} 0.05 - value={long}"),
+        "A f-shared 0.5 - mode=shared".to_owned(),
+        "A o-held 9 0".to_owned(),
+        // A renewal, a stale release, a forbidden release, a stale attach and cancellations.
+        format!("K f {own} 3600"),
+        format!("R f{{n}} {stale}"),
+        format!("R o-held {held} force=1"),
+        format!("D f {stale} 9 #{{n}}"),
+        "C f #{n}.1".to_owned(),
+        "C o-held #{n}.1".to_owned(),
+        // Observers, queries, and the requests without a key, the last of which is invalid.
+        format!("O {long}{{n}} - #{{n}}"),
+        "I f\nW f 10\nB f 10".to_owned(),
+        "L f-none 1".to_owned(),
+        "H 1\nP\nS\nG list\n?".to_owned(),
+    ]
+}
+
+fn other_user_is_served_during_floods(mode: &str) {
     let dir = TempDir::new("users");
     let users = dir.write("users.toml", USERS);
     let secret = dir.write("cluster-secret", "0123456789abcdef0123456789abcdef");
@@ -126,28 +155,7 @@ fn floods_delay_only_the_flooder(mode: &str) {
     let seen = held + (1000 << 32);
     let own = login(address, "flooder", 2, seen).acquire("A f 3600 5");
 
-    let long = "f".repeat(500);
-    let stale = own - 1;
-    let templates = [
-        "A f 9 0 #1".to_owned(),
-        "A f 9 0 #{n}".to_owned(),
-        "A f 9 - #{n}.1".to_owned(),
-        format!("A {long}{{n}} 0.05 - value={long}"),
-        "A f-shared 0.5 - mode=shared".to_owned(),
-        "A o-held 9 0".to_owned(),
-        format!("K f {own} 3600"),
-        format!("R f{{n}} {stale}"),
-        format!("R o-held {held} force=1"),
-        format!("D f {stale} 9 #{{n}}"),
-        "C f #{n}.1".to_owned(),
-        "C o-held #{n}.1".to_owned(),
-        format!("O {long}{{n}} - #{{n}}"),
-        "I f\nW f 10\nB f 10".to_owned(),
-        "L f-none 1".to_owned(),
-        "H 1\nP\nS\nG list\n?".to_owned(),
-    ];
-
-    for (kind, template) in templates.iter().enumerate() {
+    for (kind, template) in templates(own, held).iter().enumerate() {
         let label = &template[..template.len().min(20)];
         // Each connection has its own client ID, above those in use so far.
         let ids = (0..CONNECTIONS).map(|connection| 10 + kind * CONNECTIONS + connection);
@@ -189,10 +197,10 @@ fn floods_delay_only_the_flooder(mode: &str) {
 
 #[test]
 fn priority_mode() {
-    floods_delay_only_the_flooder("priority");
+    other_user_is_served_during_floods("priority");
 }
 
 #[test]
 fn raft_mode() {
-    floods_delay_only_the_flooder("raft");
+    other_user_is_served_during_floods("raft");
 }

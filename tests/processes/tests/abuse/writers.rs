@@ -2,7 +2,7 @@
 
 use crate::{MAX_P99, MIB, assert_memory_released, connect_small_buffer, status};
 use fairlock_processes::bystander::Bystander;
-use fairlock_test_support::{Node, RawClient, TIMEOUT, serve, until};
+use fairlock_test_support::{Node, RawClient, serve, until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -86,6 +86,7 @@ fn partial_lines_use_proportional_memory() {
     const CLIENTS: u64 = 2000;
     /// Just below the limit of 4,096 bytes for a line.
     const PARTIAL_BYTES: usize = 4000;
+    /// Twice that limit, which leaves room for the connection itself.
     const MAX_BYTES_PER_CLIENT: u64 = 8192;
 
     let node = Node::ephemeral(&[]);
@@ -118,6 +119,8 @@ fn partial_lines_use_proportional_memory() {
 #[test]
 fn unauthenticated_connections_time_out() {
     const SILENT: u64 = 3000;
+    /// The time in which a connection must authenticate.
+    const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
     let mut command = serve();
     command.args(["--ephemeral", "--listen", "127.0.0.1:0"]);
@@ -137,7 +140,7 @@ fn unauthenticated_connections_time_out() {
     let started = Instant::now();
     until(&mut monitor, "S", |reply| reply.contains(" connections=2 "));
     println!("all were closed after {:?}", started.elapsed());
-    assert!(started.elapsed() < TIMEOUT / 2);
+    assert!(started.elapsed() < 2 * HANDSHAKE_TIMEOUT);
     assert_eq!(node.limit_hits("handshake_timeout"), SILENT);
 
     let latencies = bystander.finish("silent connections");

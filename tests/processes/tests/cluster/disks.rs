@@ -4,6 +4,7 @@ use fairlock_processes::history::{FaultWindow, check, now};
 use fairlock_processes::load::Load;
 use fairlock_test_support::{Cluster, fairlock, field, outcome, skip};
 use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -28,14 +29,8 @@ impl Disk {
 
     /// Grows a file until a write fails.
     fn fill(&self) {
-        let file = self.0.join("filler");
-        while fs::read(&file).is_ok_and(|bytes| bytes.len() < 1 << 20) || !file.exists() {
-            let mut bytes = fs::read(&file).unwrap_or_default();
-            bytes.extend_from_slice(&[7; 4096]);
-            if fs::write(&file, &bytes).is_err() {
-                break;
-            }
-        }
+        let mut file = fs::File::create(self.0.join("filler")).expect("create filler");
+        while file.write_all(&[7; 4096]).is_ok() {}
     }
 
     fn empty(&self) {

@@ -101,6 +101,7 @@ fn short_pause_causes_no_failover(mode: Mode) {
     for _ in 0..3 {
         let started = Instant::now();
         cluster.node(0).pause();
+        // Less than a third of the failure timeout.
         std::thread::sleep(Duration::from_millis(900));
         cluster.node(0).resume();
         println!("paused for {:?}", started.elapsed());
@@ -112,6 +113,7 @@ fn short_pause_causes_no_failover(mode: Mode) {
     check(&load.finish(), &[]).assert_valid(400);
 }
 
+/// An idle event loop may sleep for longer than the failure timeout, which is not a pause.
 #[test]
 fn idle_single_node_reports_no_pause() {
     let cluster = Cluster::start_with(1, &["--failure-timeout", "0.2"]);
@@ -163,6 +165,8 @@ fn recovers_from_full_outage(mode: Mode) {
 
 fn paused_standby_uses_bounded_memory(mode: Mode) {
     const BATCH: u64 = 1000;
+    /// Six times the replication backlog of 16 MiB, which leaves room for buffers and the journal.
+    const MAX_GROWTH_MIB: u64 = 96;
 
     let cluster = mode.start(3, &[]);
     let mut client = cluster.node(0).connect();
@@ -197,7 +201,10 @@ fn paused_standby_uses_bounded_memory(mode: Mode) {
 
     let grown_mib = peak.saturating_sub(before) >> 20;
     println!("the active node grew by {grown_mib} MiB over {pairs} pairs");
-    assert!(grown_mib < 96, "the replication backlog is unbounded");
+    assert!(
+        grown_mib < MAX_GROWTH_MIB,
+        "the replication backlog is unbounded"
+    );
 
     cluster.node(2).resume();
     cluster.until_synced(0);

@@ -110,7 +110,8 @@ fn command_moves_the_role(mode: Mode) {
         outcome.out
     };
 
-    // Each round gives the command's argument, if any, and the node that is active afterwards.
+    // Without a target, the command chooses the standby with the highest priority. The third round
+    // names the node that is already active.
     for (target, active) in [(None, 1), (Some(2), 2), (Some(2), 2), (None, 0)] {
         queue.enqueue(5);
         load.recorder().wait_for_grants(100);
@@ -120,7 +121,7 @@ fn command_moves_the_role(mode: Mode) {
         assert_eq!(run(&arguments), format!("{} is active\n", servers[active]));
         assert_eq!(field(&cluster.status(active), "role"), "active");
 
-        // Otherwise node 0 would take the role back.
+        // Preemption is suspended while another node is active, or node 0 would take the role back.
         let suspended = run(&["status"]).contains("preemption: suspended");
         assert_eq!(suspended, active != 0);
         cluster.until_synced(active);

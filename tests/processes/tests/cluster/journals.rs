@@ -72,6 +72,7 @@ fn newest_journal_wins_in_any_start_order() {
     }
 }
 
+/// The kill races with the new node's first writes to its journal, so the test has many rounds.
 #[test]
 fn first_grants_survive_immediate_kill() {
     for _ in 0..20 {
@@ -103,6 +104,7 @@ fn first_grants_survive_immediate_kill() {
 /// Blocks the rename of the node's second snapshot. Returns `None` if strace is unavailable.
 fn delay_rename(cluster: &Cluster, index: usize) -> Option<Child> {
     let path = cluster.data_dir(index).join(SECOND_SNAPSHOT);
+    // The delay is in microseconds.
     let delay = "--inject=/^rename:delay_enter=60000000";
     attach_strace(cluster, index, &[delay, "-P", path.to_str()?])
 }

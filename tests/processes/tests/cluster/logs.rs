@@ -22,7 +22,8 @@ fn debug_log_explains_a_failover(mode: Mode) {
     let identified = cluster.until_logged(1, "client identified");
     assert!(identified.contains("worker"));
 
-    // Heartbeats, requests and the dials of the failed node add no line each.
+    // Heartbeats, requests and the dials of the failed node add no line each. A line for every
+    // request would make 600, and the limit leaves room only for periodic summaries.
     let before = cluster.log(1).lines().count();
     for _ in 0..300 {
         let token = client.acquire("A key 60 -");

@@ -1,4 +1,8 @@
 //! Clusters of server processes under faults, checked against the history of their clients.
+//!
+//! A test usually runs a [`Load`], and waits for some grants before and after each fault, so that
+//! the fault hits busy clients. The exact numbers of clients and grants do not matter. The argument of
+//! `assert_valid` is the least number of grants, so that an empty history cannot pass.
 
 /// Defines the tests `NAME::priority` and `NAME::raft` for each function `NAME(Mode)`.
 macro_rules! in_both_modes {
@@ -68,10 +72,12 @@ impl Mode {
         }
     }
 
+    /// Starts `clients` clients with `threads` threads each, which acquire and release in a loop.
     fn load(self, servers: &[String], clients: usize, threads: usize) -> Load {
         Load::start_with_retry(servers, clients, threads, self.retry_for())
     }
 
+    /// Acquires `key`, and returns a handle that queues waiters behind that holder.
     fn hold(self, servers: &[String], key: &str, lease: Duration) -> LockQueue {
         LockQueue::hold_with_retry(servers, key, lease, self.retry_for())
     }

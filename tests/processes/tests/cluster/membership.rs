@@ -1,4 +1,4 @@
-//! Peer authentication and validation of peer lists.
+//! Peers that a node must reject: with a wrong secret, a conflicting list, or malformed traffic.
 
 use fairlock_test_support::{Cluster, RawClient, TempDir, fairlock, field, outcome, token};
 use std::io::{Read, Write};
@@ -19,7 +19,7 @@ fn with_option(command: &Command, option: &str, value: &str) -> Command {
     changed
 }
 
-/// Asserts that a rejected node does not serve, for several times its discovery timeout.
+/// Asserts that a rejected node does not serve, for six times its discovery timeout of 0.5 s.
 fn assert_stays_starting(cluster: &Cluster, index: usize) {
     let started = Instant::now();
     while started.elapsed() < Duration::from_secs(3) {
@@ -65,7 +65,7 @@ fn rejects_wrong_cluster_secret() {
 }
 
 #[test]
-fn rejects_conflicting_peer_lists() {
+fn rejects_reordered_peer_list_but_accepts_a_longer_one() {
     let mut cluster = Cluster::stopped(3, &["--discovery-timeout", "0.5"]);
     cluster.start_node(0);
     cluster.start_node(1);
@@ -99,6 +99,17 @@ fn rejects_conflicting_peer_lists() {
     cluster.until_synced(0);
 }
 
+/// What a connection sends before its garbage.
+enum Prefix {
+    Nothing,
+    /// The handshake of the node that is `offset` places after the target. This impostor displaces
+    /// the real peer's link.
+    Handshake {
+        offset: usize,
+    },
+    PartialHandshake,
+}
+
 #[test]
 fn malformed_peer_traffic_is_harmless() {
     let cluster = Cluster::start(3);
@@ -116,29 +127,36 @@ fn malformed_peer_traffic_is_harmless() {
         format!("{fields} incarnation={}", field(&reply, "incarnation"))
     };
 
+    // The lengths of the cycles are coprime, so every node receives every prefix.
+    let prefixes = [
+        Prefix::Nothing,
+        Prefix::Handshake { offset: 1 },
+        Prefix::Handshake { offset: 2 },
+        Prefix::PartialHandshake,
+    ];
     let mut random = 0x9E37_79B9_7F4A_7C15_u64;
-    for round in 0..60 {
+    for (round, prefix) in (0..60).zip(prefixes.iter().cycle()) {
         let target = round % 3;
         let mut client = RawClient::connect(cluster.address(target));
         let mut socket = client.socket().try_clone().expect("clone socket");
         let mut bytes = Vec::new();
 
-        // The garbage follows nothing, a complete handshake or the start of one.
-        match round % 4 {
-            0 => {}
-            // An impostor, which displaces the real peer's link.
-            offset @ (1 | 2) => {
+        match prefix {
+            Prefix::Nothing => {}
+            Prefix::Handshake { offset } => {
                 let reply = client.peer_handshake("", &handshake((target + offset) % 3, target));
                 assert!(reply.contains(" version="), "{reply}");
             }
-            _ => bytes.extend(format!("J nonce={}\nJ ", "0".repeat(64)).bytes()),
+            Prefix::PartialHandshake => {
+                bytes.extend(format!("J nonce={}\nJ ", "0".repeat(64)).bytes())
+            }
         }
 
         // Some impostors start with the largest possible frame length.
         if round % 8 == 1 {
             bytes.extend_from_slice(&u32::MAX.to_le_bytes());
         }
-        // Pseudo-random bytes from a linear congruential generator.
+        // Between 100 and 800 bytes from a linear congruential generator.
         for _ in 0..100 {
             random = random
                 .wrapping_mul(6_364_136_223_846_793_005)

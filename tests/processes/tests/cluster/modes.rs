@@ -21,12 +21,14 @@ fn survive_in_raft_mode() -> TestResult {
     survive_faults(&["--cluster-mode", "raft"])
 }
 
+/// Acquires a lock of each kind, and checks them all after a failover, a handoff and a restart.
 fn survive_faults(arguments: &[&str]) -> TestResult {
     let mut cluster = Cluster::start_with(3, arguments);
     let builder = Client::builder().servers(cluster.servers());
     let client = builder.retry_for(TIMEOUT).build()?;
 
-    // Two readers hold `doc`, and two holders have five permits of `gpu` between them.
+    // Two readers hold `doc`, and two holders have five permits of `gpu` between them: two under a
+    // limit of two, and three under a limit of five.
     let reader = || client.try_acquire("doc").shared().lease(LEASE).block();
     let permits = |weight, limit| {
         let request = client.try_acquire("gpu").limit(limit).weight(weight);

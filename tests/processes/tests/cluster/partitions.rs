@@ -125,7 +125,7 @@ fn healed_partition_leaves_one_leader() -> Result<(), fairlock::Error> {
     let (election, loser) = campaign(0)?;
     let (_, winner) = campaign(1)?;
 
-    // The merge takes the leadership from one of them.
+    // The merge keeps the higher token, which is that of the later term (Clustering 19).
     network.heal();
     let end = loser.wait_lost(TIMEOUT)?;
     assert_eq!(end, Some(LockEnd::Lost(LostReason::Taken)));
@@ -139,7 +139,8 @@ fn healed_partition_leaves_one_leader() -> Result<(), fairlock::Error> {
     assert!(!loser.resign()?);
     let started = Instant::now();
     let _successor = election.campaign("successor")?;
-    assert!(started.elapsed() < LEASE / 2);
+    // The resignation has freed the key, and not the end of the default lease of 30 s.
+    assert!(started.elapsed() < Duration::from_secs(15));
     Ok(())
 }
 
@@ -322,7 +323,8 @@ fn clients_recover_from_partition(mode: Mode) {
     load.recorder().wait_for_grants(100);
 
     let term = field(&cluster.status(0), "term").to_owned();
-    // Only the clients lose the active node, so there must be no failover.
+    // Only the clients lose the active node, so there must be no failover, although the partition
+    // outlasts the default failure timeout of 1 s.
     network.partition(Node(0), Clients);
     std::thread::sleep(Duration::from_millis(1500));
     network.heal();

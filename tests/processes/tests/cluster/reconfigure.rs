@@ -94,6 +94,7 @@ fn raft() {
     try_changes(Mode::Raft, 3);
 }
 
+/// Tries all `CHANGES`. The cluster's size, from 1 to 3, also selects the column of results.
 fn try_changes(mode: Mode, size: usize) {
     // The trials mostly wait, so several run at a time.
     for changes in CHANGES.chunks(4) {
@@ -107,6 +108,7 @@ fn try_changes(mode: Mode, size: usize) {
     }
 }
 
+/// Changes a new cluster from `old` to `new`, and checks that it keeps its locks.
 fn try_change(mode: Mode, size: usize, old: Config, new: Config, expected: Expected) {
     let mut hosts = Hosts::start(mode, size, old);
     let last = size - 1;
@@ -133,7 +135,9 @@ fn try_change(mode: Mode, size: usize, old: Config, new: Config, expected: Expec
     hosts.acquire(old, "midway");
     hosts.outlast_discovery();
 
-    for index in (0..last.max(1)).rev() {
+    // The other nodes follow. A single node has not changed yet.
+    let unchanged = if size > 1 { 0..last } else { 0..1 };
+    for index in unchanged.rev() {
         hosts.restart(index, new);
     }
     hosts.assert_held(new);

@@ -49,6 +49,13 @@ fn row<'a>(result: &'a Outcome, name: &str) -> &'a str {
     value.unwrap_or_else(|| panic!("{result:?}")).trim()
 }
 
+/// Returns the Raft term and the index of the last entry in `dir`.
+fn last_entry(dir: &Path) -> Vec<u64> {
+    let result = inspect(dir);
+    let words = row(&result, "last entry:").split([' ', ',']);
+    Vec::from_iter(words.filter_map(|word| word.parse().ok()))
+}
+
 #[track_caller]
 fn assert_fails(result: &Outcome, text: &str) {
     assert!(result.code > 0 && result.err.contains(text), "{result:?}");
@@ -117,7 +124,7 @@ fn stopped_with_lock(mode: Mode) -> Cluster {
 }
 
 #[test]
-fn two_lost_disks() {
+fn survivor_of_two_lost_disks_rebuilds_the_cluster() {
     let mut cluster = Mode::Raft.start(3, &[]);
     let (client, locks) = hold(&cluster, 20);
     let status = cluster.until(2, |status| field(status, "held") == "20");
@@ -134,12 +141,7 @@ fn two_lost_disks() {
     let unseen = client.acquire("unseen").block().expect("free").detach();
     cluster.kill(0);
     cluster.kill(1);
-    let last_entry = |index| {
-        let result = inspect(&cluster.data_dir(index));
-        let words = row(&result, "last entry:").split([' ', ',']);
-        Vec::from_iter(words.filter_map(|word| word.parse::<u64>().ok()))
-    };
-    assert!(last_entry(2) < last_entry(1));
+    assert!(last_entry(&cluster.data_dir(2)) < last_entry(&cluster.data_dir(1)));
 
     // Without the other disks, it has no quorum, and the commands suggest a recovery.
     for index in [0, 1] {
@@ -157,7 +159,8 @@ fn two_lost_disks() {
     assert_eq!(row(&inspect(&cluster.data_dir(2)), "held keys:"), "20");
     assert_eq!(files(&cluster.data_dir(2)), before);
 
-    // The recovery skips 3,600 terms, which covers the tokens that the survivor never saw.
+    // The recovery skips 3,600 terms, which covers the tokens that the survivor never saw. Their
+    // term is later than any that it knows, so the check leaves a margin of 100 terms.
     let result = recover(&cluster.data_dir(2), &cluster.servers()[2]);
     let floor = row(&result, "new tokens:    above").parse::<u64>();
     let floor = floor.expect("a token");
@@ -236,7 +239,7 @@ fn needless_recovery_leaves_the_running_cluster_alone(mode: Mode) {
     }
     assert_held(&client, &locks);
 
-    // The refusal also holds while the others are unreachable.
+    // The refusal also holds while the others are unreachable, until the recovery is repeated.
     (0..2).for_each(|index| cluster.kill(index));
     assert_fails(&outcome(raft.command(2)), "the recovery is not needed");
     recover(&raft.data_dir(2), &raft.servers()[2]);
@@ -271,7 +274,7 @@ fn priority_nodes_stop_beside_a_raft_leader() {
 }
 
 #[test]
-fn new_addresses() {
+fn recovery_moves_the_cluster_to_new_addresses() {
     let mut old = stopped_with_lock(Mode::Raft);
     let mut new = Cluster::stopped(3, &[Mode::Raft.argument()]);
     fs::rename(old.data_dir(0), new.data_dir(0)).expect("move the directory");
@@ -432,7 +435,8 @@ fn kill_at_every_step(source: &Path) -> usize {
             recover(&data, ADDRESS);
             assert_eq!(row(&inspect(&data), "held keys:"), "1", "{calls} {count}");
 
-            // It keeps a copy of every original file.
+            // It keeps a copy of every original file. The lock file and the output of an earlier,
+            // interrupted run do not count.
             let kept = Vec::from_iter(files(&data.join("raft/previous")).into_values());
             for (path, contents) in files(source) {
                 let is_new = path.parent() == Some(&source.join("recovering"));
@@ -463,13 +467,13 @@ fn kill_at_any_step_loses_nothing(mode: Mode) {
     if mode == Mode::Priority {
         // The second run can be killed too. This mode has several files to move back.
         let dir = TempDir::new("recover");
-        let is_half_moved = |count| {
+        let half_moved_at = |count| {
             let data = dir.join(&format!("{count}"));
             copy(&source, &data);
             assert_eq!(kill_at(&data, "rename", count).code, KILLED);
             (!data.join("journal").exists()).then_some(data)
         };
-        let half_moved = (1..).find_map(is_half_moved);
+        let half_moved = (1..).find_map(half_moved_at);
         assert!(kill_at_every_step(&half_moved.expect("a directory")) > 0);
     }
 }

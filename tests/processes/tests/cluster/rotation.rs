@@ -227,6 +227,8 @@ fn hash(password: &str) -> String {
 
 fn rotation_handoffs_and_restarts_do_not_affect_clients(mode: Mode) {
     let mut deployment = Deployment::start(mode);
+
+    // The load starts empty, because its clients need credentials.
     let mut load = mode.load(&[], 0, 0);
     for secret in ["shared", "login"] {
         load.add_client(&deployment.client(mode, secret), 2);
@@ -243,6 +245,7 @@ fn rotation_handoffs_and_restarts_do_not_affect_clients(mode: Mode) {
     assert_eq!(job.line(), "started");
     let started = Instant::now();
 
+    // Each step begins on another node.
     for (step, restarted) in (1..STEPS.len()).zip(0..3) {
         // Restarting while the nodes are one step apart tests the handshakes in both directions.
         deployment.update_node(restarted, step);
@@ -290,6 +293,7 @@ fn rotation_handoffs_and_restarts_do_not_affect_clients(mode: Mode) {
     let job = job.wait();
     assert_eq!(job.code, 0, "{job:?}");
 
+    // No log has a secret, each of which contains "needle", or a failure before the last reload.
     for node in 0..3 {
         let log = deployment.cluster.log(node);
         assert!(!log.contains("needle"), "a secret was logged");
@@ -302,7 +306,7 @@ fn rotation_handoffs_and_restarts_do_not_affect_clients(mode: Mode) {
 
 /// The node tests cover priority mode, where the node owns the peer connections.
 #[test]
-fn removed_secret_ends_raft_connections() {
+fn raft_node_refuses_unsafe_reloads_and_disconnects_a_removed_secret() {
     let dir = TempDir::new("rotation");
     let file = dir.write("secret", "old\n\nleaked");
     let cluster = Mode::Raft.start(3, &["--cluster-secret-file", &file]);

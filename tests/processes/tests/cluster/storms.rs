@@ -122,7 +122,7 @@ fn tls_arguments(dir: &TempDir, bits: u32) -> Vec<String> {
 }
 
 #[test]
-fn single_node_recovers() {
+fn single_node_restores_its_connections_despite_the_storm() {
     let dir = TempDir::new("storm");
     let arguments = tls_arguments(&dir, 3072);
     let address = free_address();

@@ -22,6 +22,7 @@ fn standby_that_keeps_going_offline_does_not_keep_a_lease_alive() -> Result {
         let latest_end = match (active, standby) {
             // Node 1 takes over at 4 s, and node 0 when node 1 is next offline.
             (2, 1) => 45,
+            // Node 0 takes over at 4 s.
             (_, 0) => 35,
             _ => 31,
         };
@@ -171,6 +172,7 @@ fn release_after_disconnect_applies_on_the_node_that_the_client_has_reached() ->
             let closed_at = world.now();
             acquire(world, new)?;
 
+            // The option's delay is 1 s, and the rest allows for the grant to commit.
             let waited = world.now() - closed_at;
             assert!((SECOND..1100 * MS).contains(&waited), "{waited}");
         }

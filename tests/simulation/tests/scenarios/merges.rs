@@ -26,18 +26,19 @@ fn assert_served_with_lock(world: &mut World, duration: Micros) -> Result {
 
 #[test]
 fn release_on_either_side_survives_merge() -> Result {
-    // With `None`, the grant is replicated before the split.
     for granted_on in [None, Some(0), Some(1)] {
         for released_on in [0, 1] {
             let world = &mut pair()?;
-            if granted_on.is_some() {
+            let token = if let Some(node) = granted_on {
                 split(world)?;
-            }
-            let token = acquire(world, granted_on.unwrap_or(0))?;
-            if granted_on.is_none() {
+                acquire(world, node)?
+            } else {
+                // The grant is replicated before the split.
+                let token = acquire(world, 0)?;
                 world.run_for(SECOND)?;
                 split(world)?;
-            }
+                token
+            };
 
             release(world, released_on, token)?;
             heal(world)?;
@@ -179,7 +180,8 @@ fn merged_release_waits_for_new_term() -> Result {
     let other = acquire(world, 1)?;
     release(world, 1, other)?;
 
-    // Node 0 cannot start its next term while its disk is stalled.
+    // Node 0 cannot start its next term while its disk is stalled. Wait for less than the
+    // `failure_timeout` of 1 s, which limits how long it defers requests (Clustering 17).
     world.inject(Fault::Disk(0, DiskState::Stalled));
     world.inject(Fault::Heal);
     assert_eq!(world.receive(waiter, 900 * MS)?, None);
@@ -234,6 +236,7 @@ fn resumed_node_waits_for_merge() -> Result {
     assert_served_with_lock(world, 3 * SECOND)
 }
 
+/// Once the nodes meet, they reject each other (Clustering 16), and only node 0 keeps serving.
 #[test]
 fn contradictory_list_stops_serving_after_partition() -> Result {
     for nodes in 2..=4 {

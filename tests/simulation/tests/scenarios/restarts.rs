@@ -92,28 +92,37 @@ fn reboot_just_before_failover_causes_no_split_brain() -> Result {
 
 #[test]
 fn returning_client_ends_discovery_unless_it_reports_a_later_term() -> Result {
-    // The tokens that the clients report, and how long the node then waits for its peer.
-    const HELD: Option<u64> = None;
-    const LATER: Option<u64> = Some((HIGH_TERM as u64) << 32);
-    let cases: [(&[Option<u64>], u64); 3] = [
+    /// The token that a returning client reports.
+    #[derive(PartialEq)]
+    enum Seen {
+        Held,
+        LaterTerm,
+    }
+    use Seen::{Held, LaterTerm};
+
+    // The clients' reports, and how long the node then waits for its peer.
+    let cases: [(&[Seen], u64); 3] = [
         (&[], DISCOVERY_SECONDS),
-        (&[HELD], RETURNING_CLIENT_SECONDS),
-        (&[HELD, LATER, HELD], DISCOVERY_SECONDS),
+        (&[Held], RETURNING_CLIENT_SECONDS),
+        (&[Held, LaterTerm, Held], DISCOVERY_SECONDS),
     ];
 
     for user in ["app", "admin"] {
-        for (tokens, expected) in cases {
+        for (reports, expected) in cases {
             let (world, held) = &mut pair_with_users()?;
             world.inject(Fault::Crash(1, Crash::PowerLoss));
             world.inject(Fault::Crash(0, Crash::Kill));
 
             let mut hellos = vec![format!("auth={user}:pw")];
-            let seen = tokens.iter().map(|token| token.unwrap_or(*held));
+            let seen = reports.iter().map(|seen| match seen {
+                Held => *held,
+                LaterTerm => u64::from(HIGH_TERM) << 32,
+            });
             hellos.extend(seen.map(|token| format!("seen={token} auth={user}:pw")));
             assert_eq!(seconds_until_serving(world, 0, &hellos)?, expected);
 
             // Only an unrestricted user can raise the term.
-            let raises_term = user == "admin" && tokens.contains(&LATER);
+            let raises_term = user == "admin" && reports.contains(&LaterTerm);
             assert_eq!(current_term(world, 0) > HIGH_TERM, raises_term);
         }
     }

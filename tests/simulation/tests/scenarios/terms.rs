@@ -10,6 +10,8 @@ fn report_term(world: &mut World, node: usize, term: u32) -> Result<String> {
     world.request(node, &format!("H 1 seen={}", u64::from(term) << 32))
 }
 
+/// An active node that cannot write its next term hands off. If the standby is not ready at first,
+/// it must still take over later.
 #[test]
 fn full_disk_retries_failed_handoff() -> Result {
     let world = &mut pair()?;
@@ -28,6 +30,7 @@ fn full_disk_retries_failed_handoff() -> Result {
     Ok(())
 }
 
+/// A node does not serve while it writes a new term, so it starts at most one per second.
 #[test]
 fn terms_reported_to_standby_rarely_freeze_active() -> Result {
     let world = &mut pair()?;
