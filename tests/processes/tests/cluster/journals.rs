@@ -1,8 +1,6 @@
-//! Recovery from the journals after all nodes have stopped, and failures to fsync them.
+//! Recovery from the journals after all nodes have stopped.
 
-use crate::Mode;
 use fairlock_test_support::{Cluster, RawClient, TIMEOUT, field, skip, until};
-use fairlock_test_support::{binary, clean_command, outcome};
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, Stdio};
@@ -110,7 +108,7 @@ fn delay_rename(cluster: &Cluster, index: usize) -> Option<Child> {
 }
 
 /// Attaches strace to a node. Returns `None` if that is not possible.
-fn attach_strace(cluster: &Cluster, index: usize, arguments: &[&str]) -> Option<Child> {
+pub(crate) fn attach_strace(cluster: &Cluster, index: usize, arguments: &[&str]) -> Option<Child> {
     let mut strace = Command::new("strace")
         .args(["-f", "-o", "/dev/null"])
         .args(arguments)
@@ -246,40 +244,4 @@ fn late_journal_is_replaced_with_warning() {
     cluster.until_synced(0);
     let reply = RawClient::connect(cluster.address(0)).request("I k");
     assert!(reply.starts_with("I k free "), "{reply}");
-}
-
-/// A kill keeps the page cache, so only a failing fsync shows that a node calls and checks it.
-#[test]
-fn failed_fsync_prevents_grant_with_batch() {
-    let cluster = Cluster::start_with(1, &["--journal-sync=batch"]);
-    let mut client = RawClient::connect(cluster.address(0));
-    client.acquire("A first 600 5");
-    let Some(mut strace) = attach_strace(&cluster, 0, &["--inject=fdatasync:error=EIO"]) else {
-        return skip("failed fsync: needs strace");
-    };
-
-    let reply = client.request("A k 600 5");
-    drop(cluster);
-    strace.wait().expect("strace ends with the node");
-    assert!(reply.starts_with("E A k unavailable"), "{reply}");
-}
-
-#[test]
-fn failed_fsync_stops_raft_node() {
-    let probe = clean_command("strace", ["-o", "/dev/null", "true"]).status();
-    if !probe.is_ok_and(|status| status.success()) {
-        return skip("failed fsync: needs strace");
-    }
-
-    let mut cluster = Mode::Raft.start(2, &[]);
-    cluster.kill(1);
-
-    // A start replaces the log, with one call for the file and one for the directory.
-    for call in ["fdatasync", "fsync"] {
-        let inject = format!("--inject={call}:error=EIO");
-        let mut command = clean_command("strace", ["-Df", "-o", "/dev/null", &inject]);
-        command.arg(binary()).args(cluster.command(1).get_args());
-        let error = outcome(command).err;
-        assert!(error.contains("cannot write `log`"), "{call}: {error}");
-    }
 }

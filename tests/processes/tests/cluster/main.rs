@@ -24,6 +24,7 @@ macro_rules! in_both_modes {
 mod discovery;
 mod disks;
 mod failover;
+mod fsyncs;
 mod handoff;
 mod identity;
 mod journals;
