@@ -9,13 +9,14 @@ fn merge(values: Vec<GivenValue>) -> Result<Settings, Failure> {
 
 const SAMPLE: &str = include_str!("../../../fairlock.sample.toml");
 
-fn file(text: &str) -> Result<Settings, String> {
+/// Loads `text` as the file `f.toml`, and returns the settings or the error message.
+fn load_file(text: &str) -> Result<Settings, String> {
     parse_file(Path::new("f.toml"), text)
         .and_then(merge)
         .map_err(|failure| failure.message)
 }
 
-fn at(source: SettingSource, name: &'static str, text: &str) -> GivenValue {
+fn given(source: SettingSource, name: &'static str, text: &str) -> GivenValue {
     GivenValue {
         name,
         text: text.to_owned(),
@@ -25,7 +26,7 @@ fn at(source: SettingSource, name: &'static str, text: &str) -> GivenValue {
 
 #[test]
 fn debug_redacts_values() {
-    let value = at(SettingSource::Environment, "secret", "open sesame");
+    let value = given(SettingSource::Environment, "secret", "open sesame");
     let shown = format!("{value:?}");
     assert!(
         shown.contains("secret") && !shown.contains("sesame"),
@@ -35,7 +36,7 @@ fn debug_redacts_values() {
 
 #[test]
 fn sample_matches_defaults() {
-    assert_eq!(file(SAMPLE).as_ref(), Ok(&Settings::default()));
+    assert_eq!(load_file(SAMPLE).as_ref(), Ok(&Settings::default()));
 
     // The sample's assignments are commented out.
     let uncommented: String = SAMPLE
@@ -72,7 +73,7 @@ fn sample_matches_defaults() {
 }
 
 #[test]
-fn file_errors_include_location() {
+fn file_errors_give_location_and_hint() {
     for (text, expected) in [
         (
             "\nlisen = \"127.0.0.1:1\"",
@@ -107,7 +108,7 @@ fn file_errors_include_location() {
             "f.toml, line 1: max_lease must be a number of seconds, or a string such as \"5m\"",
         ),
     ] {
-        assert_eq!(file(text), Err(expected.to_owned()));
+        assert_eq!(load_file(text), Err(expected.to_owned()));
     }
 
     // Only a value that lacks its quotes gets the hint.
@@ -119,7 +120,7 @@ fn file_errors_include_location() {
         ("max_connections = 5x", false),
         ("listen = \"127.0.0.1:7450", false),
     ] {
-        let message = file(text).expect_err(text);
+        let message = load_file(text).expect_err(text);
         let has_hint = message.ends_with("; strings must be quoted");
         assert_eq!(has_hint, expect_hint, "{text}: {message}");
     }
@@ -140,24 +141,24 @@ fn file_errors_include_location() {
         "ephemeral = true\ndata_dir = \"x\"",
         "secret = \"x\"\nsecret_file = \"y\"",
     ] {
-        let message = file(text).expect_err(text);
+        let message = load_file(text).expect_err(text);
         assert!(message.starts_with("f.toml, line "), "{text}: {message}");
     }
 }
 
 #[test]
-fn precedence() {
+fn arguments_override_environment_which_overrides_file() {
     let in_file = || SettingSource::File {
         path: PathBuf::from("f.toml"),
         line: 1,
     };
     let settings = merge(vec![
-        at(SettingSource::Argument, "max_connections", "3"),
-        at(SettingSource::Environment, "max_connections", "2"),
-        at(SettingSource::Environment, "max_lease", "2"),
-        at(in_file(), "max_connections", "1"),
-        at(in_file(), "max_lease", "1"),
-        at(in_file(), "drain_timeout", "1"),
+        given(SettingSource::Argument, "max_connections", "3"),
+        given(SettingSource::Environment, "max_connections", "2"),
+        given(SettingSource::Environment, "max_lease", "2"),
+        given(in_file(), "max_connections", "1"),
+        given(in_file(), "max_lease", "1"),
+        given(in_file(), "drain_timeout", "1"),
     ])
     .expect("no conflict");
 
@@ -174,14 +175,14 @@ fn reports_overrides_without_values() {
         line,
     };
     let lines = overridden(&[
-        at(in_file(1), "listen", "127.0.0.1:1"),
-        at(in_file(2), "max_connections", "1"),
-        at(in_file(3), "sync_standbys", "1"),
-        at(in_file(4), "secret", "sesame"),
-        at(SettingSource::Environment, "listen", "127.0.0.1:2"),
-        at(SettingSource::Argument, "listen", "127.0.0.1:3"),
-        at(SettingSource::Environment, "max_connections", "1"),
-        at(SettingSource::Environment, "secret_file", "x"),
+        given(in_file(1), "listen", "127.0.0.1:1"),
+        given(in_file(2), "max_connections", "1"),
+        given(in_file(3), "sync_standbys", "1"),
+        given(in_file(4), "secret", "sesame"),
+        given(SettingSource::Environment, "listen", "127.0.0.1:2"),
+        given(SettingSource::Argument, "listen", "127.0.0.1:3"),
+        given(SettingSource::Environment, "max_connections", "1"),
+        given(SettingSource::Environment, "secret_file", "x"),
     ]);
 
     assert_eq!(
@@ -197,22 +198,22 @@ fn reports_overrides_without_values() {
 #[test]
 fn precedence_between_alternatives() {
     let settings = merge(vec![
-        at(SettingSource::Environment, "data_dir", "/somewhere"),
-        at(SettingSource::Argument, "ephemeral", "true"),
+        given(SettingSource::Environment, "data_dir", "/somewhere"),
+        given(SettingSource::Argument, "ephemeral", "true"),
     ])
     .expect("the argument wins");
     assert!(settings.ephemeral && settings.data_dir.is_none());
 
     let settings = merge(vec![
-        at(SettingSource::Environment, "ephemeral", "true"),
-        at(SettingSource::Argument, "data_dir", "/somewhere"),
+        given(SettingSource::Environment, "ephemeral", "true"),
+        given(SettingSource::Argument, "data_dir", "/somewhere"),
     ])
     .expect("the argument wins");
     assert!(!settings.ephemeral && settings.data_dir.is_some());
 
     let failure = merge(vec![
-        at(SettingSource::Argument, "data_dir", "/somewhere"),
-        at(SettingSource::Argument, "ephemeral", "true"),
+        given(SettingSource::Argument, "data_dir", "/somewhere"),
+        given(SettingSource::Argument, "ephemeral", "true"),
     ])
     .expect_err("two arguments conflict");
     assert!(

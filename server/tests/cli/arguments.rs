@@ -29,15 +29,37 @@ fn errors_truncate_long_arguments() {
     }
 }
 
+/// Asserts that the arguments cause a usage error that contains `needle`.
+#[track_caller]
+fn invalid(args: &[&str], needle: &str) {
+    let outcome = outcome(fairlock(args));
+    assert_eq!(outcome.code, exit::USAGE, "{args:?}: {outcome:?}");
+    assert_eq!(outcome.out, "", "{args:?}");
+    assert!(
+        outcome.err.contains(needle),
+        "{args:?} lacks {needle}: {outcome:?}"
+    );
+    assert!(
+        outcome.err.starts_with("fairlock: "),
+        "{args:?}: {outcome:?}"
+    );
+}
+
 #[test]
 fn rejects_invalid_arguments() {
-    // Each row has the arguments, and text that the error must contain.
-    let mut table: Vec<(Vec<String>, &str)> = Vec::new();
-    let mut invalid = |args: &[&str], needle: &'static str| {
-        table.push((args.iter().map(|word| (*word).to_owned()).collect(), needle));
-    };
+    check_durations();
+    check_keys_and_tokens();
+    check_release();
+    check_acquire_and_queries();
+    check_run();
+    check_bench();
+    check_connection_options();
+    check_unknown_words();
+    check_server_settings();
+}
 
-    // Durations, which range from 1 ms to 365 days.
+fn check_durations() {
+    // Durations range from 1 ms to 365 days, which are 31,536,000 s.
     let times = [
         "NaN",
         "nan",
@@ -63,8 +85,9 @@ fn rejects_invalid_arguments() {
         invalid(&["acquire", "--wait", time, "k"], "--wait");
         invalid(&["run", "--wait", time, "k", "--", "true"], "--wait");
     }
+}
 
-    // Keys.
+fn check_keys_and_tokens() {
     let long_key = "k".repeat(KEY_BYTES + 1);
     for command in ["acquire", "inspect", "waiters"] {
         invalid(&[command, ""], "KEY");
@@ -89,7 +112,10 @@ fn rejects_invalid_arguments() {
         invalid(&["renew", "k", token], "TOKEN");
     }
 
-    // `release`.
+    invalid(&["locks", "--prefix", &long_key], "--prefix");
+}
+
+fn check_release() {
     invalid(&["release", "k"], "TOKEN");
     invalid(&["release", "k"], "release --force KEY");
     invalid(&["release"], "KEY");
@@ -99,21 +125,19 @@ fn rejects_invalid_arguments() {
     invalid(&["release", "--force", "--user", "a", "k"], "--user");
     invalid(&["release", "--force", "--yes", "k"], "--yes");
     invalid(&["release", "--force", "--prefix", "", "--yes"], "--prefix");
+}
 
-    // Options of an acquire, and of the connection.
+fn check_acquire_and_queries() {
     invalid(&["acquire", "-n", "-w", "1", "k"], "--no-wait");
     invalid(&["acquire", "--min-hold", "-1", "k"], "--min-hold");
     invalid(&["acquire", "--name", "", "k"], "name");
-    invalid(
-        &["run", "--max-hold=1", "--no-keep-alive", "k", "--", "true"],
-        "--max-hold",
-    );
-    invalid(
-        &["status", "--servers=fairlock://a", "--tls"],
-        "fairlocks://",
-    );
 
-    // `run`.
+    invalid(&["locks", "k"], "k");
+    invalid(&["locks", "--prefix", "--json"], "a value is required");
+    invalid(&["status", "--frobnicate"], "--frobnicate");
+}
+
+fn check_run() {
     invalid(&["run", "k"], "<KEY> -- <COMMAND>");
     for line in ["run k true", "run k df -h", "run k ssh host -- true"] {
         let args: Vec<_> = line.split(' ').collect();
@@ -121,9 +145,16 @@ fn rejects_invalid_arguments() {
     }
     invalid(&["run", "k", "--also", "", "--", "true"], "--also");
     invalid(&["run", "", "--", "true"], "KEY");
+
+    // Renewals need a lease of at least 1 s.
     invalid(
         &["run", "--lease", "0.5", "k", "--", "true"],
         "--no-keep-alive",
+    );
+
+    invalid(
+        &["run", "--max-hold=1", "--no-keep-alive", "k", "--", "true"],
+        "--max-hold",
     );
     invalid(
         &["run", "--wait", "1", "--no-wait", "k", "--", "true"],
@@ -141,13 +172,10 @@ fn rejects_invalid_arguments() {
         &["run", "--lost-code", "-1", "k", "--", "true"],
         "--lost-code",
     );
+}
 
-    // Queries.
-    invalid(&["locks", "--prefix", &long_key], "--prefix");
-    invalid(&["locks", "k"], "k");
-    invalid(&["status", "--frobnicate"], "--frobnicate");
-
-    // `bench`.
+fn check_bench() {
+    // Keys have at least 20 bytes, and a workload lasts at most 3600 s.
     invalid(&["bench", "--connections", "0"], "--connections");
     invalid(&["bench", "--connections", "-1"], "--connections");
     invalid(&["bench", "--key-bytes", "19"], "--key-bytes");
@@ -156,8 +184,13 @@ fn rejects_invalid_arguments() {
     invalid(&["bench", "--seconds", "0"], "--seconds");
     invalid(&["bench", "--seconds", "NaN"], "--seconds");
     invalid(&["bench", "--seconds", "100000"], "--seconds");
+}
 
-    // Addresses and secrets.
+fn check_connection_options() {
+    invalid(
+        &["status", "--servers=fairlock://a", "--tls"],
+        "fairlocks://",
+    );
     invalid(
         &["acquire", "--servers", "not an address:x", "k"],
         "not an address",
@@ -173,44 +206,33 @@ fn rejects_invalid_arguments() {
         &["acquire", "--secret-file", "/no/such/file", "k"],
         "/no/such/file",
     );
+
     for address in ["7422", ":7422", "a:", "a:0", "a:65536", "a:1,b:2", "a b:1"] {
         invalid(&["handoff", address], "expected HOST:PORT");
     }
     invalid(&["member", "add", "7422"], "expected HOST:PORT");
     invalid(&["member", "remove", "node"], "expected HOST:PORT");
+}
 
-    // Unknown commands and options.
+fn check_unknown_words() {
     invalid(&["frobnicate"], "frobnicate");
     invalid(&["acquier", "k"], "acquire");
     invalid(&["--frobnicate"], "--frobnicate");
     invalid(&["--secret", "x"], "--secret");
+}
 
-    // Settings of the server.
+fn check_server_settings() {
     for value in ["-1", "NaN", "inf", "0", "1e300", "abc", ""] {
         invalid(&["--max-lease", value], "--max-lease");
         invalid(&["serve", "--max-connections", value], "--max-connections");
     }
-    invalid(&["locks", "--prefix", "--json"], "a value is required");
+
     invalid(&["--data-dir", "--secret-file=x"], "a value is required");
     invalid(&["--listen", "nowhere"], "--listen");
     invalid(&["--listen", "0.0.0.0:0", "--ephemeral"], "--listen");
     invalid(&["--ephemeral=perhaps"], "--ephemeral");
     invalid(&["--ephemeral", "--data-dir", "/tmp/x"], "--ephemeral");
     invalid(&["--config", "/no/such/file.toml"], "/no/such/file.toml");
-
-    for (args, needle) in table {
-        let outcome = outcome(fairlock(&args));
-        assert_eq!(outcome.code, exit::USAGE, "{args:?}: {outcome:?}");
-        assert_eq!(outcome.out, "", "{args:?}");
-        assert!(
-            outcome.err.contains(needle),
-            "{args:?} lacks {needle}: {outcome:?}"
-        );
-        assert!(
-            outcome.err.starts_with("fairlock: "),
-            "{args:?}: {outcome:?}"
-        );
-    }
 }
 
 #[test]

@@ -197,11 +197,10 @@ fn bench_reports_unsustained_rate() {
 
     // Every start was planned for the first instant, so the latency is the time since then.
     let row = outcome.out.lines().nth(1).expect("one workload");
-    let max = row.split_whitespace().nth(8).expect("the maximum");
-    assert!(
-        max.parse::<f64>().expect("microseconds") > 900_000.0,
-        "{row}"
-    );
+    let max_column = 8;
+    let max = row.split_whitespace().nth(max_column).expect("the maximum");
+    let max_micros: f64 = max.parse().expect("microseconds");
+    assert!(max_micros > 900_000.0, "not most of the second: {row}");
 }
 
 #[test]

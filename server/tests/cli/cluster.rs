@@ -51,18 +51,20 @@ fn status_fails_on_two_active_nodes() {
 fn bulk_release_includes_outranked_grants() {
     let mut cluster = Cluster::stopped(2, &["--discovery-timeout=0.5"]);
 
-    // Each node grants the key while the other one is down.
-    for index in [1, 0] {
-        cluster.start_node(index);
+    let acquire_on = |cluster: &Cluster, index: usize| {
         let servers = format!("--servers={}", cluster.address(index));
         run(
-            &cluster,
+            cluster,
             &["acquire", &servers, "--retry-for=30", "--lease=1h", "job"],
         );
-        if index == 1 {
-            cluster.node(1).pause();
-        }
-    }
+    };
+
+    // Each node grants the key while the other one is unreachable.
+    cluster.start_node(1);
+    acquire_on(&cluster, 1);
+    cluster.node(1).pause();
+    cluster.start_node(0);
+    acquire_on(&cluster, 0);
 
     cluster.node(1).resume();
     eventually("the conflict", || {
@@ -75,12 +77,22 @@ fn bulk_release_includes_outranked_grants() {
 
 #[test]
 fn status_and_log_name_a_node_that_cannot_be_dialed() {
-    for (mode, is_new) in [("priority", false), ("raft", false), ("raft", true)] {
+    #[derive(PartialEq)]
+    enum History {
+        WasMember,
+        NeverJoined,
+    }
+
+    for (mode, history) in [
+        ("priority", History::WasMember),
+        ("raft", History::WasMember),
+        ("raft", History::NeverJoined),
+    ] {
         let mut cluster = Cluster::stopped(3, &["--cluster-mode", mode]);
         for index in 0..2 {
             cluster.start_node(index);
         }
-        if !is_new {
+        if history == History::WasMember {
             cluster.start_node(2);
             cluster.until_synced(0);
             cluster.stop(2);
@@ -335,17 +347,21 @@ fn rolling_restart_keeps_locks_and_queue() {
     wait_for_waiter(&cluster, 0);
 
     // The standbys restart first.
-    for index in [2, 1, 0] {
+    for index in [2, 1] {
         cluster.stop(index);
         cluster.until_logged(index, "shutdown requested");
-        if index == 0 {
-            let to = format!("to=leaving active={:?}", cluster.servers()[1]);
-            cluster.until_logged(0, &to);
-            wait_for_waiter(&cluster, 1);
-        }
         cluster.start_node(index);
         cluster.until_synced(0);
     }
+
+    // The active node hands off, and takes over again on its return.
+    cluster.stop(0);
+    cluster.until_logged(0, "shutdown requested");
+    let to = format!("to=leaving active={:?}", cluster.servers()[1]);
+    cluster.until_logged(0, &to);
+    wait_for_waiter(&cluster, 1);
+    cluster.start_node(0);
+    cluster.until_synced(0);
 
     wait_for_waiter(&cluster, 0);
     assert!(!waiting.has_exited());

@@ -1,6 +1,6 @@
 //! Job control of `fairlock run`, tested with an interactive bash on a pseudo-terminal.
 
-use crate::support::Server;
+use crate::support::{KeyState, Server};
 use fairlock_test_support::{
     Process, TIMEOUT, clean_command, eventually, is_stopped, pid, skip_without,
 };
@@ -127,7 +127,7 @@ fn ctrl_c_ends_calling_script() {
         shell.send(&format!("bash -c '{binary} {arguments}; echo next-step'\n"));
         if arguments.contains("held") {
             eventually("the request is queued", || {
-                server.state("held") == (true, 1)
+                server.state("held") == KeyState::with_waiters(1)
             });
         } else {
             shell.expect_line("ready-now");
@@ -137,8 +137,8 @@ fn ctrl_c_ends_calling_script() {
         shell.send("echo code-$?\n");
         let line = shell.expect_any(&["next-step", "code-"]);
         assert!(line.contains("code-130"), "{arguments}: {line}");
-        assert_eq!(server.state("held"), (true, 0));
-        assert_eq!(server.state("k"), (false, 0));
+        assert_eq!(server.state("held"), KeyState::HELD);
+        assert_eq!(server.state("k"), KeyState::FREE);
     }
 }
 
@@ -179,7 +179,9 @@ fn session_leader_forwards_hangup() {
     assert_eq!(terminal.line().trim_end(), "ready");
 
     drop(terminal);
-    eventually("the lock is released", || server.state("k") == (false, 0));
+    eventually("the lock is released", || {
+        server.state("k") == KeyState::FREE
+    });
 }
 
 #[test]
@@ -240,7 +242,7 @@ fn suspends_and_resumes_command() {
     shell.send("echo shell-$((3+3)); jobs\n");
     shell.expect_line("shell-6");
     shell.expect_line("Stopped");
-    assert_eq!(server.state("k"), (true, 0));
+    assert_eq!(server.state("k"), KeyState::HELD);
 
     shell.send("fg\n");
     shell.expect_line("fairlock");
@@ -249,7 +251,7 @@ fn suspends_and_resumes_command() {
 
     shell.send("echo code-$?\n");
     shell.expect_line("code-3");
-    assert_eq!(server.state("k"), (false, 0));
+    assert_eq!(server.state("k"), KeyState::FREE);
 }
 
 #[test]
@@ -263,14 +265,18 @@ fn suspends_and_resumes_wait() {
     let mut shell = Shell::start(&server);
 
     shell.send("f run k -- echo it-ran\n");
-    eventually("the request is queued", || server.state("k") == (true, 1));
+    eventually("the request is queued", || {
+        server.state("k") == KeyState::with_waiters(1)
+    });
 
     shell.send(CTRL_Z);
     shell.expect_line("Stopped");
 
     shell.send("fg\n");
     shell.expect_line("fairlock");
-    eventually("the request is queued", || server.state("k") == (true, 1));
+    eventually("the request is queued", || {
+        server.state("k") == KeyState::with_waiters(1)
+    });
 
     assert_eq!(server.run(&["release", "k", &token]).code, 0);
     shell.expect_line("it-ran");
@@ -289,7 +295,7 @@ fn expiry_kills_suspended_command() {
         "f run --lease 1 k -- sh -c 'echo ready-$$; read line; echo it-wrote'; echo code-$?\n",
     );
     shell.suspend_command();
-    eventually("the lease expires", || server.state("k") == (false, 0));
+    eventually("the lease expires", || server.state("k") == KeyState::FREE);
 
     shell.send("fg; echo code-$?\n");
     shell.send("typed\n");
@@ -333,7 +339,7 @@ fn background_read_stops_until_fg() {
     let mut shell = Shell::start(&server);
 
     shell.send("f run k -- sh -c 'read line </dev/tty; echo line-$line' &\n");
-    eventually("the lock is held", || server.state("k") == (true, 0));
+    eventually("the lock is held", || server.state("k") == KeyState::HELD);
 
     eventually("the shell lists it as stopped", || {
         shell.send("jobs; echo listed-$((1+2))\n");

@@ -1,7 +1,7 @@
 //! Shared locks, semaphores, lock sets and elections.
 
 use crate::exit;
-use crate::support::Server;
+use crate::support::{KeyState, Server};
 use fairlock_test_support::{Process, RawClient, eventually, fairlock, free_address};
 use serde_json::Value;
 
@@ -15,19 +15,21 @@ fn semaphore_lists_holders_and_weights() {
     let acquire =
         |limit, weight| server.run(&["acquire", "-n", "--limit", limit, "--weight", weight, "k"]);
 
-    // The two holders have a total weight of 3, so none of these fits. The last three are invalid.
+    // The two holders have a total weight of 3.
     let tokens = [acquire("2", "1").out, acquire("4", "2").out];
-    let refused = [("3", "1"), ("4", "2"), ("0", "1"), ("4", "0"), ("4", "5")];
-    assert_eq!(
-        refused.map(|(limit, weight)| acquire(limit, weight).code),
-        [
-            exit::NOT_ACQUIRED,
-            exit::NOT_ACQUIRED,
-            exit::USAGE,
-            exit::USAGE,
-            exit::USAGE
-        ]
-    );
+    for (limit, weight, code) in [
+        // Each of these would exceed its own limit by one.
+        ("3", "1", exit::NOT_ACQUIRED),
+        ("4", "2", exit::NOT_ACQUIRED),
+        // A weight must be between 1 and the limit.
+        ("0", "1", exit::USAGE),
+        ("4", "0", exit::USAGE),
+        ("4", "5", exit::USAGE),
+    ] {
+        assert_eq!(acquire(limit, weight).code, code, "{weight} of {limit}");
+    }
+
+    // A weight requires a limit, and a semaphore refuses an exclusive request.
     assert_eq!(
         server.run(&["acquire", "--weight", "1", "k"]).code,
         exit::USAGE
@@ -35,7 +37,8 @@ fn semaphore_lists_holders_and_weights() {
     assert_eq!(server.run(&["acquire", "k"]).code, exit::REFUSED);
 
     let state = inspect(&server, "k");
-    assert_eq!([&state["weight"], &state["held_weight"]], [1, 3]);
+    assert_eq!(state["weight"], 1, "the oldest holder's");
+    assert_eq!(state["held_weight"], 3);
     assert!(server.run(&["inspect", "k"]).out.contains("2 of 4"));
     for (index, token) in tokens.iter().enumerate() {
         assert_eq!(
@@ -48,7 +51,9 @@ fn semaphore_lists_holders_and_weights() {
     assert!(server.run(&["locks"]).out.contains("permit(3/2)"));
 
     let _waiter = Process::start(server.fairlock(["acquire", "--limit=5", "--weight=3", "k"]));
-    eventually("a waiter", || server.state("k").1 == 1);
+    eventually("a waiter", || {
+        server.state("k") == KeyState::with_waiters(1)
+    });
     assert!(server.run(&["waiters", "k"]).out.contains("permit(3 of 5)"));
     let queue = server.run(&["waiters", "--json", "k"]).out;
     let waiter = &serde_json::from_str::<Value>(&queue).expect("JSON")["waiters"][0];
@@ -67,7 +72,7 @@ fn losing_one_key_stops_command() {
 
     assert_eq!(server.run(&["release", "b", b]).code, 0);
     assert_eq!(run.status().code(), Some(exit::LOST));
-    assert_eq!(server.state("a"), (false, 0));
+    assert_eq!(server.state("a"), KeyState::FREE);
 }
 
 /// The inner command requests a key exclusively that the outer one holds in shared mode.

@@ -2,7 +2,7 @@
 //! itself is paused.
 
 use crate::exit;
-use crate::support::{Server, leads_session};
+use crate::support::{KeyState, Server, leads_session};
 use fairlock_test_support::{Process, TempDir, eventually, is_alive, pid};
 use rustix::process::{Signal, kill_process, kill_process_group};
 use std::io::Write;
@@ -204,7 +204,7 @@ fn paused_server_stops_command_in_time() {
             elapsed < Duration::from_secs(lease),
             "the command lived for {elapsed:?}"
         );
-        eventually("the lock is free", || server.state("k") == (false, 0));
+        eventually("the lock is free", || server.state("k") == KeyState::FREE);
     }
 }
 
@@ -227,7 +227,9 @@ fn wait_on_paused_server_is_bounded() {
     // A signal ends an unlimited wait, although its cancellation gets no reply.
     server.acquire("k");
     let waiting = Process::start(server.fairlock(["run", "k", "--", "echo", "it ran"]));
-    eventually("the request is queued", || server.state("k") == (true, 1));
+    eventually("the request is queued", || {
+        server.state("k") == KeyState::with_waiters(1)
+    });
 
     server.signal(Signal::STOP);
     let started = Instant::now();
@@ -245,7 +247,7 @@ fn wait_on_paused_server_is_bounded() {
         "{:?}",
         started.elapsed()
     );
-    eventually("the queue is empty", || server.state("k") == (true, 0));
+    eventually("the queue is empty", || server.state("k") == KeyState::HELD);
 }
 
 #[test]

@@ -26,6 +26,17 @@ impl Transcript {
         self.add(source, outcome.out + &outcome.err);
         outcome.code
     }
+
+    fn assert_no_secret(&self) {
+        for (source, text) in &self.0 {
+            let found = text.lines().find(|line| line.contains(NEEDLE));
+            assert_eq!(found, None, "shown by: {source}");
+        }
+
+        // The logs and the help alone are longer, so less means that output was not captured.
+        let total: usize = self.0.iter().map(|(_, text)| text.len()).sum();
+        assert!(total > 5000, "only {total} bytes of output were checked");
+    }
 }
 
 /// Sends one line and returns all replies to it.
@@ -106,12 +117,25 @@ fn secrets_are_never_printed() {
     let dir = TempDir::new("hidden");
     let mut transcript = Transcript::default();
 
-    let mut hash = fairlock(["hash-secret"]);
-    hash.stdin(Stdio::piped());
-    let mut process = Process::start(hash);
-    process.input("needle-hashed");
+    record_cluster(&dir, &mut transcript);
+    record_config_errors(&dir, &mut transcript);
+    record_help(&mut transcript);
+
+    transcript.assert_no_secret();
+}
+
+/// Returns the line for a users file that `hash-secret` prints.
+fn hash_secret(secret: &str) -> String {
+    let mut command = fairlock(["hash-secret"]);
+    command.stdin(Stdio::piped());
+    let mut process = Process::start(command);
+    process.input(secret);
     process.close_input();
-    let hash = process.wait().out;
+    process.wait().out
+}
+
+fn record_cluster(dir: &TempDir, transcript: &mut Transcript) {
+    let hash = hash_secret("needle-hashed");
     transcript.add("hash-secret", hash.as_str());
 
     // Two nodes, with secrets in each kind of file and in a misspelled variable.
@@ -159,54 +183,8 @@ fn secrets_are_never_printed() {
     let mut standby = start(&two, &logs[1]);
     transcript.add("server", standby.line());
 
-    let client = |secret: &str, arguments: &[&str]| {
-        let mut command = fairlock(arguments);
-        command
-            .env("FAIRLOCK_SERVERS", &one)
-            .env("FAIRLOCK_SECRET", secret);
-        command
-    };
-    eventually("the server is active", || {
-        outcome(client("needle-server", &["inspect", "k"])).code == 0
-    });
-
-    // Accepted and refused commands.
-    for (secret, arguments, code) in [
-        ("needle-server", &["run", "k", "--", "true"][..], 0),
-        ("needle-server", &["status"], 0),
-        ("plain:needle-plain", &["acquire", "k"], 0),
-        ("plain:needle-plain", &["acquire", "x"], exit::REFUSED),
-        ("hashed:needle-hashed", &["inspect", "k"], 0),
-        ("hashed:needle-wrong", &["inspect", "k"], exit::REFUSED),
-        ("needle-cluster", &["inspect", "k"], exit::REFUSED),
-        ("needle", &["status"], exit::REFUSED),
-    ] {
-        let command = client(secret, arguments);
-        assert_eq!(
-            transcript.run("client", command),
-            code,
-            "{secret} {arguments:?}"
-        );
-    }
-
-    // Invalid hellos.
-    for line in [
-        "H 1 auth=needle-wrong",
-        "H 1 auth=plain:needle-wrong",
-        "H 1 auth=hashed:needle-wrong",
-        "H 1 auth=needle wrong",
-        "H 1 auth=%6Eneedle",
-        "H 1 auth=needle auth=needle",
-        "H 2 auth=needle",
-        "J 4 secret=needle",
-        "J secret=needle",
-        "H auth=needle",
-        "AUTH needle",
-    ] {
-        let reply = request(&one, line);
-        assert!(reply.starts_with('E'), "{line}: {reply}");
-        transcript.add("reply", reply);
-    }
+    record_commands(&one, transcript);
+    record_invalid_hellos(&one, transcript);
 
     // Peer handshakes with a client's secret.
     for secret in ["plain:needle-plain", "needle-server"] {
@@ -248,8 +226,58 @@ fn secrets_are_never_printed() {
         assert!(log(index).contains("FAIRLOCK_SECRE;"), "{}", log(index));
         transcript.add("log", log(index));
     }
+}
 
-    // Configuration errors must not quote the secret either.
+/// Runs commands that the server accepts, and others that it refuses.
+fn record_commands(server: &str, transcript: &mut Transcript) {
+    let client = |secret: &str, arguments: &[&str]| {
+        let mut command = fairlock(arguments);
+        command
+            .env("FAIRLOCK_SERVERS", server)
+            .env("FAIRLOCK_SECRET", secret);
+        command
+    };
+    eventually("the server is active", || {
+        outcome(client("needle-server", &["inspect", "k"])).code == 0
+    });
+
+    for (secret, arguments, expected) in [
+        ("needle-server", &["run", "k", "--", "true"][..], 0),
+        ("needle-server", &["status"], 0),
+        ("plain:needle-plain", &["acquire", "k"], 0),
+        ("plain:needle-plain", &["acquire", "x"], exit::REFUSED),
+        ("hashed:needle-hashed", &["inspect", "k"], 0),
+        ("hashed:needle-wrong", &["inspect", "k"], exit::REFUSED),
+        ("needle-cluster", &["inspect", "k"], exit::REFUSED),
+        ("needle", &["status"], exit::REFUSED),
+    ] {
+        let code = transcript.run("client", client(secret, arguments));
+        assert_eq!(code, expected, "{secret} {arguments:?}");
+    }
+}
+
+fn record_invalid_hellos(server: &str, transcript: &mut Transcript) {
+    for line in [
+        "H 1 auth=needle-wrong",
+        "H 1 auth=plain:needle-wrong",
+        "H 1 auth=hashed:needle-wrong",
+        "H 1 auth=needle wrong",
+        "H 1 auth=%6Eneedle",
+        "H 1 auth=needle auth=needle",
+        "H 2 auth=needle",
+        "J 4 secret=needle",
+        "J secret=needle",
+        "H auth=needle",
+        "AUTH needle",
+    ] {
+        let reply = request(server, line);
+        assert!(reply.starts_with('E'), "{line}: {reply}");
+        transcript.add("reply", reply);
+    }
+}
+
+fn record_config_errors(dir: &TempDir, transcript: &mut Transcript) {
+    // A secret has at most 512 bytes.
     let long = format!("secret = \"needle{}\"\n", "x".repeat(600));
     let both = "secret = \"needle\"\nsecret_file = \"/none\"\n";
     for text in [
@@ -263,18 +291,13 @@ fn secrets_are_never_printed() {
         let code = transcript.run("config", fairlock(["--config", &config, "--ephemeral"]));
         assert_eq!(code, exit::USAGE, "{text}");
     }
+}
 
+fn record_help(transcript: &mut Transcript) {
     let mut help = fairlock(["serve", "--help"]);
     help.env("FAIRLOCK_SECRET", "needle")
         .env("FAIRLOCK_CLUSTER_SECRET", "needle");
     assert_eq!(transcript.run("help", help), 0);
-
-    for (source, text) in &transcript.0 {
-        let found = text.lines().find(|line| line.contains(NEEDLE));
-        assert_eq!(found, None, "shown by: {source}");
-    }
-    let total: usize = transcript.0.iter().map(|(_, text)| text.len()).sum();
-    assert!(total > 5000, "only {total} bytes of output were checked");
 }
 
 /// Line breaks around a secret are dropped, and spaces are kept.

@@ -103,7 +103,7 @@ fn survives_closed_stderr() {
 }
 
 #[test]
-fn data_dir_is_exclusive_and_persistent() {
+fn data_dir_is_exclusive_persistent_and_validated() {
     let dir = TempDir::new("data");
     let data = dir.file("data");
     let start = || {
@@ -212,7 +212,7 @@ fn journal_sync_uses_default_data_dir() {
     let state = dir.file("service");
     let by_argument = ["--journal-sync", "batch"];
     let by_file = ["--config", &file];
-    for (extra_args, name, value, data) in [
+    for (extra_args, variable, value, expected_dir) in [
         (
             by_argument,
             "XDG_STATE_HOME",
@@ -225,11 +225,11 @@ fn journal_sync_uses_default_data_dir() {
         command
             .args(extra_args)
             .env_remove("STATE_DIRECTORY")
-            .env(name, value)
+            .env(variable, value)
             .env("HOME", "/nonexistent");
         let mut server = Process::start(command);
         assert!(server.line().starts_with("listening on "));
-        assert!(std::path::Path::new(&data).is_dir());
+        assert!(std::path::Path::new(&expected_dir).is_dir());
         server.signal(Signal::TERM);
         assert_eq!(server.wait().code, 0);
     }

@@ -6,279 +6,234 @@ use fairlock::__internal::protocol::limits::SECRET_BYTES;
 use fairlock_test_support::{TempDir, certificates, fairlock, outcome};
 use std::path::Path;
 
-/// Server arguments, with the expected exit code and fragments of the error message.
-struct Case {
-    arguments: Vec<String>,
-    code: i32,
-    expected: Vec<String>,
-}
+/// The password in the users files, which no error may quote.
+const PASSWORD: &str = "sesame";
 
-fn case<const A: usize, const W: usize>(
-    code: i32,
-    arguments: [&str; A],
-    expected: [&str; W],
-) -> Case {
-    Case {
-        arguments: arguments.map(str::to_owned).into(),
-        code,
-        expected: expected.map(str::to_owned).into(),
-    }
-}
+/// The flags that make a server the first node of a cluster.
+const IN_CLUSTER: [&str; 2] = ["--peers=127.0.0.1:1,127.0.0.1:2", "--node=127.0.0.1:1"];
 
 #[test]
 fn invalid_config_fails_without_creating_data() {
     let dir = TempDir::new("bad-input");
-    certificates::write_all(dir.path());
-    let file = |name: &str| dir.file(name);
-    let missing = file("missing");
-    let directory = dir.path().to_str().expect("text").to_owned();
+    std::fs::write(dir.file("not-text"), [0xFF, 0xFE]).expect("write file");
 
-    let server = file("server.pem");
-    let server_key = file("server.key");
-    let client_key = file("client.key");
-    let expired = file("expired.pem");
-    let expired_key = file("expired.key");
-    let broken = dir.write(
-        "broken.pem",
-        "-----BEGIN CERTIFICATE-----\nnonsense!\n-----END CERTIFICATE-----\n",
-    );
+    check_tls_files(&dir);
+    check_config_file(&dir);
+    check_flags(&dir);
+    check_unreadable_users_file(&dir);
+    check_users_file(&dir);
+    check_secret_files(&dir);
+    check_listen_address(&dir);
+}
 
-    let config = |name: &str, text: &str| dir.write(name, text);
-    let unknown = config("unknown.toml", "max_lease = 5\n\nmax_leese = 5\n");
-    let wrong_type = config("type.toml", "max_lease = 5\nmax_connections = \"many\"\n");
-    let no_toml = config("none.toml", "max_lease = 5\nmax_connections =\n");
-    let out_of_range = config("range.toml", "# keys\nmax_connections = 0\n");
-    let twice = config("twice.toml", "max_connections = 5\nmax_connections = 6\n");
-    let not_text = file("not-text.toml");
-    std::fs::write(&not_text, [0xFF, 0xFE]).expect("written");
-
-    let good = "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkey_prefixes = [\"\"]\n";
-    let same_secret = good.replace("\"a\"", "\"b\"");
-    let users = |name: &str, text: &str| dir.write(name, text);
-    let users_toml = users("users-toml", "[[user]]\nname = \"a\nsecret = \"sesame\"\n");
-    let users_unquoted = users(
-        "users-unquoted",
-        "[[user]]\nname = \"a\"\nsecret = sesame\n",
-    );
-    let users_key = users("users-key", &format!("{good}right = [\"lock\"]\n"));
-    let users_right = users("users-right", &format!("{good}permissions = [\"lok\"]\n"));
-    let users_name = users("users-name", &format!("{good}\n{good}"));
-    let users_secret = users("users-secret", &format!("{good}\n{same_secret}"));
-    let users_hash = users(
-        "users-hash",
-        "[[user]]\nname = \"a\"\nsecret_hash = \"sesame\"\n",
-    );
-    let users_good = users("users-good", good);
-
-    let secret_empty = dir.write("secret-empty", "\n");
-    let secret_long = dir.write("secret-long", &"x".repeat(SECRET_BYTES + 1));
-
-    let running = Server::start();
-    let cases = [
-        // TLS files.
-        case(
-            exit::FAILED,
-            ["--tls-cert", &broken, "--tls-key", &server_key],
-            ["TLS file", &broken, "malformed PEM file"],
-        ),
-        case(
-            exit::FAILED,
-            ["--tls-cert", &server, "--tls-key", &client_key],
-            [&client_key, "does not match", &server],
-        ),
-        case(
-            exit::FAILED,
-            ["--tls-cert", &expired, "--tls-key", &expired_key],
-            [&expired, "invalid certificate: expired"],
-        ),
-        case(
-            exit::FAILED,
-            ["--tls-cert", &missing, "--tls-key", &server_key],
-            [&missing, "No such file"],
-        ),
-        case(
-            exit::USAGE,
-            ["--tls-cert", &server],
-            ["--tls-cert", "tls_key"],
-        ),
-        // The configuration file.
-        case(
-            exit::USAGE,
-            ["--config", &unknown],
-            [
-                &unknown,
-                "line 3",
-                "unknown setting max_leese; did you mean max_lease?",
-            ],
-        ),
-        case(
-            exit::USAGE,
-            ["--config", &wrong_type],
-            [&wrong_type, "line 2", "an integer, without quotes"],
-        ),
-        case(exit::USAGE, ["--config", &no_toml], [&no_toml, "line 2"]),
-        case(
-            exit::USAGE,
-            ["--config", &out_of_range],
-            [&out_of_range, "line 2", "between 1 and"],
-        ),
-        case(
-            exit::USAGE,
-            ["--config", &twice],
-            [&twice, "line 2", "duplicate"],
-        ),
-        case(exit::USAGE, ["--config", &not_text], [&not_text, "UTF-8"]),
-        case(
-            exit::USAGE,
-            ["--config", &missing],
-            [&missing, "No such file"],
-        ),
-        case(
-            exit::USAGE,
-            ["--config", &directory],
-            [&directory, "directory"],
-        ),
-        // Flags.
-        case(
-            exit::USAGE,
-            ["--max-leese", "5"],
-            ["--max-leese", "'--max-lease'"],
-        ),
-        case(
-            exit::USAGE,
-            ["--max-connections", "many"],
-            ["--max-connections", "an integer"],
-        ),
-        // The users file.
-        case(
-            exit::USAGE,
-            [
-                "--users-file",
-                &users_good,
-                "--peers",
-                "127.0.0.1:1,127.0.0.1:2",
-                "--node",
-                "127.0.0.1:1",
-            ],
-            ["--users-file", "cluster_secret_file"],
-        ),
-        case(
-            exit::FAILED,
-            ["--users-file", &missing],
-            ["users file", &missing, "No such file"],
-        ),
-        case(
-            exit::FAILED,
-            ["--users-file", &directory],
-            ["users file", &directory, "directory"],
-        ),
-        case(
-            exit::FAILED,
-            ["--users-file", &not_text],
-            ["users file", &not_text, "UTF-8"],
-        ),
-        case(
-            exit::FAILED,
-            ["--users-file", &users_toml],
-            [&users_toml, "line 2"],
-        ),
-        case(
-            exit::FAILED,
-            ["--users-file", &users_unquoted],
-            [&users_unquoted, "line 3"],
-        ),
-        case(
-            exit::FAILED,
-            ["--users-file", &users_key],
-            [&users_key, "line 5", "unknown field `right`"],
-        ),
-        case(
-            exit::FAILED,
-            ["--users-file", &users_right],
-            [
-                &users_right,
-                "line 5",
-                "unknown permission `lok`",
-                "release_others",
-            ],
-        ),
-        case(
-            exit::FAILED,
-            ["--users-file", &users_name],
-            [&users_name, "line 7", "duplicate user a"],
-        ),
-        case(
-            exit::FAILED,
-            ["--users-file", &users_secret],
-            [&users_secret, "line 8", "user b", "same secret as user a"],
-        ),
-        case(
-            exit::FAILED,
-            ["--users-file", &users_hash],
-            [&users_hash, "line 3", "fairlock hash-secret"],
-        ),
-        // Secret files.
-        case(
-            exit::FAILED,
-            ["--secret-file", &secret_empty],
-            ["secret file", &secret_empty, "between 1 and 512"],
-        ),
-        case(
-            exit::FAILED,
-            ["--secret-file", &secret_long],
-            ["secret file", &secret_long, "between 1 and 512"],
-        ),
-        case(
-            exit::FAILED,
-            [
-                "--cluster-secret-file",
-                &missing,
-                "--peers",
-                "127.0.0.1:1,127.0.0.1:2",
-                "--node",
-                "127.0.0.1:1",
-            ],
-            ["secret file", &missing, "No such file"],
-        ),
-        // Listen addresses.
-        case(
-            exit::FAILED,
-            ["--listen", &running.address],
-            [&running.address, "in use"],
-        ),
-        case(
-            exit::USAGE,
-            ["--listen", "0.0.0.0:0"],
-            ["listen", "0.0.0.0:0", "secret"],
-        ),
-    ];
-
-    for case in cases {
-        let has_flag = |name: &str| case.arguments.iter().any(|argument| argument == name);
-        let mut command = fairlock(["serve"]);
-        let data = dir.file("data");
-        if !has_flag("--listen") && !has_flag("--node") {
-            command.args(["--listen", "127.0.0.1:0"]);
-        }
-        command.args(["--data-dir", &data]).args(&case.arguments);
-
-        let outcome = outcome(command);
-        assert_eq!(outcome.code, case.code, "{:?}: {outcome:?}", case.arguments);
-        assert_eq!(outcome.out, "", "{outcome:?}");
-
-        let (_, message) = outcome
-            .err
-            .rsplit_once("fairlock: ")
-            .expect("error message");
-        for expected in &case.expected {
-            assert!(
-                message.contains(expected),
-                "{:?} lacks {expected:?}: {outcome:?}",
-                case.arguments
-            );
-        }
-
-        assert!(!outcome.err.contains("sesame"), "{outcome:?}");
-        assert!(!Path::new(&data).exists(), "{:?}", case.arguments);
+/// Starts a server with `arguments`. Asserts that it exits with `code`, that its error contains
+/// all `fragments`, and that it leaves no data directory behind.
+#[track_caller]
+fn assert_refused(dir: &TempDir, arguments: &[&str], code: i32, fragments: &[&str]) {
+    let data = dir.file("data");
+    let mut command = fairlock(["serve", "--data-dir", &data]);
+    let sets_address = |flag: &&str| flag.starts_with("--listen") || flag.starts_with("--node");
+    if !arguments.iter().any(sets_address) {
+        command.args(["--listen", "127.0.0.1:0"]);
     }
+    command.args(arguments);
+
+    let outcome = outcome(command);
+    assert_eq!(outcome.code, code, "{arguments:?}: {outcome:?}");
+    assert_eq!(outcome.out, "", "{outcome:?}");
+
+    // Log lines may precede the error.
+    let (_, message) = outcome
+        .err
+        .rsplit_once("fairlock: ")
+        .expect("error message");
+    for fragment in fragments {
+        assert!(
+            message.contains(fragment),
+            "{arguments:?} lacks {fragment:?}: {outcome:?}"
+        );
+    }
+
+    assert!(!outcome.err.contains(PASSWORD), "{outcome:?}");
+    assert!(!Path::new(&data).exists(), "{arguments:?}");
+}
+
+fn check_tls_files(dir: &TempDir) {
+    certificates::write_all(dir.path());
+    let certificate = dir.file("server.pem");
+    let key = dir.file("server.key");
+    let refused = |certificate: &str, key: &str, fragments: &[&str]| {
+        let arguments = ["--tls-cert", certificate, "--tls-key", key];
+        assert_refused(dir, &arguments, exit::FAILED, fragments);
+    };
+
+    let text = "-----BEGIN CERTIFICATE-----\nnonsense!\n-----END CERTIFICATE-----\n";
+    let broken = dir.write("broken.pem", text);
+    refused(&broken, &key, &["TLS file", &broken, "malformed PEM file"]);
+
+    let wrong_key = dir.file("client.key");
+    refused(
+        &certificate,
+        &wrong_key,
+        &[&wrong_key, "does not match", &certificate],
+    );
+
+    let expired = dir.file("expired.pem");
+    let expired_key = dir.file("expired.key");
+    refused(
+        &expired,
+        &expired_key,
+        &[&expired, "invalid certificate: expired"],
+    );
+
+    let missing = dir.file("missing");
+    refused(&missing, &key, &[&missing, "No such file"]);
+
+    let without_key = ["--tls-cert", &certificate];
+    assert_refused(dir, &without_key, exit::USAGE, &["--tls-cert", "tls_key"]);
+}
+
+fn check_config_file(dir: &TempDir) {
+    let refused = |text: &str, fragments: &[&str]| {
+        let file = dir.write("config.toml", text);
+        let fragments = [&[file.as_str()], fragments].concat();
+        assert_refused(dir, &["--config", &file], exit::USAGE, &fragments);
+    };
+
+    refused(
+        "max_lease = 5\n\nmax_leese = 5\n",
+        &[
+            "line 3",
+            "unknown setting max_leese; did you mean max_lease?",
+        ],
+    );
+    refused(
+        "max_lease = 5\nmax_connections = \"many\"\n",
+        &["line 2", "an integer, without quotes"],
+    );
+    refused("max_lease = 5\nmax_connections =\n", &["line 2"]);
+    refused(
+        "# keys\nmax_connections = 0\n",
+        &["line 2", "between 1 and"],
+    );
+    refused(
+        "max_connections = 5\nmax_connections = 6\n",
+        &["line 2", "duplicate"],
+    );
+
+    for (path, reason) in unreadable_paths(dir) {
+        assert_refused(dir, &["--config", &path], exit::USAGE, &[&path, reason]);
+    }
+}
+
+/// Returns paths that cannot be read as text, each with a fragment of the reason.
+fn unreadable_paths(dir: &TempDir) -> [(String, &'static str); 3] {
+    [
+        (dir.file("not-text"), "UTF-8"),
+        (dir.file("missing"), "No such file"),
+        (dir.path().display().to_string(), "directory"),
+    ]
+}
+
+fn check_flags(dir: &TempDir) {
+    let misspelled = ["--max-leese", "5"];
+    assert_refused(
+        dir,
+        &misspelled,
+        exit::USAGE,
+        &["--max-leese", "'--max-lease'"],
+    );
+
+    let wrong_type = ["--max-connections", "many"];
+    assert_refused(
+        dir,
+        &wrong_type,
+        exit::USAGE,
+        &["--max-connections", "an integer"],
+    );
+}
+
+fn check_unreadable_users_file(dir: &TempDir) {
+    for (path, reason) in unreadable_paths(dir) {
+        let fragments = ["users file", &path, reason];
+        assert_refused(dir, &["--users-file", &path], exit::FAILED, &fragments);
+    }
+}
+
+fn check_users_file(dir: &TempDir) {
+    let refused = |text: String, fragments: &[&str]| {
+        let file = dir.write("users.toml", &text);
+        let fragments = [&[file.as_str()], fragments].concat();
+        assert_refused(dir, &["--users-file", &file], exit::FAILED, &fragments);
+    };
+
+    // A missing closing quote, a password without quotes, and a password in place of its hash.
+    refused(
+        format!("[[user]]\nname = \"a\nsecret = \"{PASSWORD}\"\n"),
+        &["line 2"],
+    );
+    refused(
+        format!("[[user]]\nname = \"a\"\nsecret = {PASSWORD}\n"),
+        &["line 3"],
+    );
+    refused(
+        format!("[[user]]\nname = \"a\"\nsecret_hash = \"{PASSWORD}\"\n"),
+        &["line 3", "fairlock hash-secret"],
+    );
+
+    // These mistakes follow a valid entry of four lines.
+    let valid = format!("[[user]]\nname = \"a\"\nsecret = \"{PASSWORD}\"\nkey_prefixes = [\"\"]\n");
+    refused(
+        format!("{valid}right = [\"lock\"]\n"),
+        &["line 5", "unknown field `right`"],
+    );
+    refused(
+        format!("{valid}permissions = [\"lok\"]\n"),
+        &["line 5", "unknown permission `lok`", "release_others"],
+    );
+    refused(format!("{valid}\n{valid}"), &["line 7", "duplicate user a"]);
+    let renamed = valid.replace("\"a\"", "\"b\"");
+    refused(
+        format!("{valid}\n{renamed}"),
+        &["line 8", "user b", "same secret as user a"],
+    );
+
+    // In a cluster, even a valid file requires a cluster secret.
+    let file = dir.write("users.toml", &valid);
+    let arguments = [["--users-file", &file], IN_CLUSTER].concat();
+    assert_refused(
+        dir,
+        &arguments,
+        exit::USAGE,
+        &["--users-file", "cluster_secret_file"],
+    );
+}
+
+fn check_secret_files(dir: &TempDir) {
+    let too_long = "x".repeat(SECRET_BYTES + 1);
+    for text in ["\n", &too_long] {
+        let file = dir.write("secret", text);
+        let fragments = ["secret file", &file, "between 1 and 512"];
+        assert_refused(dir, &["--secret-file", &file], exit::FAILED, &fragments);
+    }
+
+    let missing = dir.file("missing");
+    let arguments = [["--cluster-secret-file", &missing], IN_CLUSTER].concat();
+    let fragments = ["secret file", &missing, "No such file"];
+    assert_refused(dir, &arguments, exit::FAILED, &fragments);
+}
+
+fn check_listen_address(dir: &TempDir) {
+    let running = Server::start();
+    let taken = running.address.as_str();
+    assert_refused(dir, &["--listen", taken], exit::FAILED, &[taken, "in use"]);
+
+    // A public address requires authentication.
+    let public = "0.0.0.0:0";
+    assert_refused(
+        dir,
+        &["--listen", public],
+        exit::USAGE,
+        &["listen", public, "secret"],
+    );
 }

@@ -46,13 +46,15 @@ impl Server {
         outcome.out.trim_end().to_owned()
     }
 
-    /// Returns whether `key` is held, and its number of waiters.
-    pub(crate) fn state(&self, key: &str) -> (bool, u64) {
+    pub(crate) fn state(&self, key: &str) -> KeyState {
         let outcome = self.run(&["inspect", "--json", key]);
         assert_eq!(outcome.code, 0, "{outcome:?}");
         let state: serde_json::Value = serde_json::from_str(&outcome.out).expect("JSON");
         let waiters = state["waiters"].as_u64().expect("a number of waiters");
-        (state["held"] == true, waiters)
+        KeyState {
+            held: state["held"] == true,
+            waiters,
+        }
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
@@ -61,6 +63,30 @@ impl Server {
 
     pub(crate) fn process(self) -> Process {
         self.process
+    }
+}
+
+/// Whether a key is held, and how many requests wait for it.
+#[derive(Debug, PartialEq)]
+pub(crate) struct KeyState {
+    held: bool,
+    waiters: u64,
+}
+
+impl KeyState {
+    pub(crate) const FREE: KeyState = KeyState {
+        held: false,
+        waiters: 0,
+    };
+    /// Held, without waiters.
+    pub(crate) const HELD: KeyState = KeyState::with_waiters(0);
+
+    /// Held, with this many waiters.
+    pub(crate) const fn with_waiters(waiters: u64) -> KeyState {
+        KeyState {
+            held: true,
+            waiters,
+        }
     }
 }
 

@@ -101,7 +101,7 @@ fn outdated_ca_file_is_explained() {
 }
 
 #[test]
-fn reads_tls_flags_and_env() {
+fn client_uses_tls_flags_and_env_and_explains_failures() {
     let dir = certificate_dir("tls-commands");
     let ca = dir.file("ca.pem");
     let certificate = dir.file("client.pem");

@@ -41,6 +41,9 @@ fn as_user(server: &Server, secret: &str, arguments: &[&str]) -> Outcome {
 
 #[test]
 fn locks_are_listed_and_released_by_user() {
+    const KEY_COLUMN: usize = 0;
+    const USER_COLUMN: usize = 6;
+
     let dir = TempDir::new("users-bulk");
     let entry = |name| user(name, &format!("secret = \"{name}\""), "\"\"", "\"lock\"");
     let file = dir.write("users.toml", &(entry("a") + &entry("b")));
@@ -57,7 +60,7 @@ fn locks_are_listed_and_released_by_user() {
         let out = run("root", line);
         let rows = out.lines().skip(1).map(|row| {
             let cells: Vec<_> = row.split_whitespace().collect();
-            format!("{} {}", cells[0], cells[6])
+            format!("{} {}", cells[KEY_COLUMN], cells[USER_COLUMN])
         });
         rows.collect()
     };
@@ -150,20 +153,23 @@ fn documented_users_file_works() {
         (billing, &["waiters", "report"], exit::REFUSED),
         (billing, &["inspect", "report"], exit::REFUSED),
         (on_call, &["run", "order:42", "--", "true"], exit::REFUSED),
-        // A wrong password is hashed every time, and `status` allows only 1 s for a handshake.
-        ("billing:open", &["inspect", "order:42"], exit::REFUSED),
-        ("open sesame", &["status"], exit::REFUSED),
     ] {
         let outcome = as_user(&server, secret, arguments);
         assert_eq!(outcome.code, code, "{secret} {arguments:?}: {outcome:?}");
 
-        // If the login is right, the refusal must be about a permission.
-        if code == exit::REFUSED && !secret.ends_with("open") && secret.contains(':') {
-            assert!(
-                outcome.err.contains("denied: no permission to"),
-                "{outcome:?}"
-            );
-        }
+        // The login is right, so a refusal must be about a permission.
+        let is_denied = outcome.err.contains("denied: no permission to");
+        assert_eq!(is_denied, code == exit::REFUSED, "{outcome:?}");
+    }
+
+    // A wrong password, and a password without its user. The first is hashed every time, which may
+    // take longer than the 1 s that `status` allows for a handshake.
+    for (secret, arguments) in [
+        ("billing:open", &["inspect", "order:42"][..]),
+        ("open sesame", &["status"]),
+    ] {
+        let outcome = as_user(&server, secret, arguments);
+        assert_eq!(outcome.code, exit::REFUSED, "{secret}: {outcome:?}");
     }
 
     // A token can be renewed by its user, and released by a user with the permission.
@@ -278,26 +284,27 @@ fn assert_denied<T: std::fmt::Debug>(what: &str, result: Result<T, Error>) {
 #[test]
 fn queries_require_permission() {
     let dir = TempDir::new("users-look");
-    let text = user("locks", "secret = \"x\"", "\"\"", "\"lock\"")
-        + &user("looks", "secret = \"y\"", "\"a:\"", "\"inspect\"")
-        + &user("lists", "secret = \"z\"", "\"a:\"", "\"list\"");
+    let text = user("locker", "secret = \"x\"", "\"\"", "\"lock\"")
+        + &user("inspector", "secret = \"y\"", "\"a:\"", "\"inspect\"")
+        + &user("lister", "secret = \"z\"", "\"a:\"", "\"list\"");
     let file = dir.write("users.toml", &text);
     let server = Server::start_with(&["--users-file", &file], &[]);
-    let locks = client(&server, "locks:x");
-    let lock = locks.acquire("a:k").block().expect("permitted");
-    let inspector = client(&server, "looks:y");
-    let lister = client(&server, "lists:z");
+    let locker = client(&server, "locker:x");
+    let lock = locker.acquire("a:k").block().expect("permitted");
+    let inspector = client(&server, "inspector:y");
+    let lister = client(&server, "lister:z");
 
+    // The inspector has the permission but not the prefix. The others lack the permission.
     for (name, client, key) in [
-        ("locks", &locks, "a:k"),
-        ("looks", &inspector, "b:k"),
-        ("lists", &lister, "a:k"),
+        ("locker", &locker, "a:k"),
+        ("inspector", &inspector, "b:k"),
+        ("lister", &lister, "a:k"),
     ] {
         assert_denied(name, client.inspect(key).block());
         assert_denied(name, client.waiters(key, 10).block());
     }
 
-    for client in [&locks, &inspector] {
+    for client in [&locker, &inspector] {
         assert_denied("locks", client.locks("", None, 10).block());
     }
     assert_denied(

@@ -114,7 +114,7 @@ fn rejects_unknown_host() {
 }
 
 #[test]
-fn security_headers() {
+fn responses_have_security_headers_and_a_fresh_nonce() {
     let server = AdminServer::single();
     for path in [
         "/",

@@ -1,7 +1,7 @@
 //! The contents of `/metrics` and the JSON endpoints.
 
-use super::{AdminServer, hold, send_acquire};
-use fairlock_test_support::{eventually, fairlock, outcome};
+use super::{AdminServer, HOLD_SECONDS, Scrape, hold, send_acquire};
+use fairlock_test_support::{RawClient, eventually, fairlock, outcome};
 use serde_json::{Value, json};
 
 #[test]
@@ -10,11 +10,27 @@ fn counters_match_requests() {
     let before = server.scrape();
     let mut one = server.client();
     let mut two = server.client();
+
+    send_requests_of_every_kind(&server, &mut one, &mut two);
+
+    let after = server.scrape();
+    after.assert_monotonic(&before);
+    // The restart alert requires a constant start time.
+    let started = "process_start_time_seconds";
+    assert_eq!(after.value(started), before.value(started));
+
+    assert_request_counters(&after);
+    assert_lock_and_node_metrics(&after);
+    assert_status_totals(&server);
+}
+
+/// Causes three grants: `k` is released once and then stays held, and `short` expires.
+fn send_requests_of_every_kind(server: &AdminServer, one: &mut RawClient, two: &mut RawClient) {
     let hello = one.request("H 1 id=00000000000000000000000000000001 name=worker");
     assert!(hello.starts_with("H 1 "));
 
     // One acquire is granted, one finds the key held, one times out, and one waits for the release.
-    let token = hold(&mut one, b"k");
+    let token = hold(one, b"k");
     assert_eq!(two.request("A k 30 -"), "T k");
     assert_eq!(two.request("A k 30 0.05"), "T k");
     two.send_line("A k 30 60");
@@ -47,79 +63,82 @@ fn counters_match_requests() {
     eventually("the lease expires", || {
         server.json("/status.json")["totals"]["expired"] == 1
     });
+}
 
-    let after = server.scrape();
-    after.assert_monotonic(&before);
-    // The restart alert requires a constant start time.
-    let started = "process_start_time_seconds";
-    assert_eq!(after.value(started), before.value(started));
-
-    let requests = |operation: &str, result: &str| {
-        format!("fairlock_requests_total{{operation=\"{operation}\",result=\"{result}\"}}")
-    };
-    for (series, value) in [
-        (requests("acquire", "ok"), 3.0),
-        (requests("acquire", "timeout"), 1.0),
-        (requests("acquire", "held"), 1.0),
-        (
-            "fairlock_failed_waits_total{reason=\"timeout\"}".into(),
-            1.0,
-        ),
-        (
-            "fairlock_failed_waits_total{reason=\"cancelled\"}".into(),
-            0.0,
-        ),
-        (requests("acquire", "error"), 1.0),
-        (requests("release", "ok"), 1.0),
-        (requests("release", "stale"), 1.0),
-        (requests("renew", "ok"), 1.0),
-        (requests("renew", "stale"), 1.0),
-        (requests("cancel", "not_found"), 1.0),
-        (requests("inspect", "ok"), 1.0),
-        (requests("waiters", "ok"), 1.0),
-        (requests("list", "ok"), 1.0),
-        (requests("hello", "ok"), 1.0),
-        (requests("ping", "ok"), 1.0),
-        (requests("status", "ok"), 1.0),
-        (requests("unknown", "error"), 1.0),
-        ("fairlock_request_errors_total{code=\"syntax\"}".into(), 1.0),
-        ("fairlock_request_errors_total{code=\"lease\"}".into(), 1.0),
-        ("fairlock_request_errors_total{code=\"busy\"}".into(), 0.0),
-        (
-            "fairlock_limits_reached_total{limit=\"max_memory\"}".into(),
-            0.0,
-        ),
-        ("fairlock_grants_total".into(), 3.0),
-        ("fairlock_waiter_grants_total".into(), 1.0),
-        ("fairlock_releases_total".into(), 1.0),
-        ("fairlock_leases_expired_total".into(), 1.0),
-        ("fairlock_keys_held".into(), 1.0),
-        ("fairlock_requests_waiting".into(), 0.0),
-        ("fairlock_connections_open".into(), 2.0),
-        ("fairlock_wait_seconds_count".into(), 3.0),
-        ("fairlock_hold_seconds_count".into(), 2.0),
-        ("fairlock_release_to_grant_seconds_count".into(), 1.0),
-        ("fairlock_role{role=\"active\"}".into(), 1.0),
-        ("fairlock_role{role=\"standby\"}".into(), 0.0),
-        ("fairlock_ready".into(), 1.0),
-        ("fairlock_journal_healthy".into(), 0.0),
-        ("fairlock_journal_errors_total".into(), 0.0),
+fn assert_request_counters(scrape: &Scrape) {
+    for (operation, result, count) in [
+        ("acquire", "ok", 3.0),
+        ("acquire", "timeout", 1.0),
+        ("acquire", "held", 1.0),
+        ("acquire", "error", 1.0),
+        ("release", "ok", 1.0),
+        ("release", "stale", 1.0),
+        ("renew", "ok", 1.0),
+        ("renew", "stale", 1.0),
+        ("cancel", "not_found", 1.0),
+        ("inspect", "ok", 1.0),
+        ("waiters", "ok", 1.0),
+        ("list", "ok", 1.0),
+        ("hello", "ok", 1.0),
+        ("ping", "ok", 1.0),
+        ("status", "ok", 1.0),
+        ("unknown", "error", 1.0),
     ] {
-        assert_eq!(after.value(&series), value, "{series}");
+        let series =
+            format!("fairlock_requests_total{{operation=\"{operation}\",result=\"{result}\"}}");
+        assert_eq!(scrape.value(&series), count, "{series}");
+    }
+
+    for (series, count) in [
+        ("fairlock_failed_waits_total{reason=\"timeout\"}", 1.0),
+        ("fairlock_failed_waits_total{reason=\"cancelled\"}", 0.0),
+        ("fairlock_request_errors_total{code=\"syntax\"}", 1.0),
+        ("fairlock_request_errors_total{code=\"lease\"}", 1.0),
+        ("fairlock_request_errors_total{code=\"busy\"}", 0.0),
+        ("fairlock_limits_reached_total{limit=\"max_memory\"}", 0.0),
+    ] {
+        assert_eq!(scrape.value(series), count, "{series}");
+    }
+}
+
+fn assert_lock_and_node_metrics(scrape: &Scrape) {
+    for (series, value) in [
+        ("fairlock_grants_total", 3.0),
+        ("fairlock_waiter_grants_total", 1.0),
+        ("fairlock_releases_total", 1.0),
+        ("fairlock_leases_expired_total", 1.0),
+        ("fairlock_keys_held", 1.0),
+        ("fairlock_requests_waiting", 0.0),
+        ("fairlock_connections_open", 2.0),
+        ("fairlock_wait_seconds_count", 3.0),
+        ("fairlock_hold_seconds_count", 2.0),
+        ("fairlock_release_to_grant_seconds_count", 1.0),
+        ("fairlock_role{role=\"active\"}", 1.0),
+        ("fairlock_role{role=\"standby\"}", 0.0),
+        ("fairlock_ready", 1.0),
+        // An ephemeral server has no journal.
+        ("fairlock_journal_healthy", 0.0),
+        ("fairlock_journal_errors_total", 0.0),
+    ] {
+        assert_eq!(scrape.value(series), value, "{series}");
     }
 
     // The expired lock was held for its full lease.
-    assert!(after.value("fairlock_hold_seconds_sum") >= 0.05);
-    assert!(after.value("fairlock_release_to_grant_seconds_sum") < 10.0);
+    assert!(scrape.value("fairlock_hold_seconds_sum") >= 0.05);
+    // The generous bound catches only a wrong unit or starting point.
+    assert!(scrape.value("fairlock_release_to_grant_seconds_sum") < 10.0);
+
     for series in [
         "process_resident_memory_bytes",
         "process_open_fds",
         "process_max_fds",
         "process_start_time_seconds",
     ] {
-        assert!(after.value(series) > 0.0, "{series}");
+        assert!(scrape.value(series) > 0.0, "{series}");
     }
+}
 
+fn assert_status_totals(server: &AdminServer) {
     let status = server.json("/status.json");
     assert_eq!(status["node"], server.address.as_str());
     assert_eq!(status["active"], server.address.as_str());
@@ -186,7 +205,7 @@ fn classic_format_matches_openmetrics() {
 }
 
 #[test]
-fn contended_keys_and_oldest_locks() {
+fn contended_keys_oldest_locks_and_waiters_are_listed() {
     let server = AdminServer::single();
     let mut holder = server.client();
     holder.request("H 1 name=holder%20one");
@@ -233,11 +252,9 @@ fn contended_keys_and_oldest_locks() {
         (&json!(tokens[0]), &json!("holder one"))
     );
     assert!(oldest["age"].as_f64().is_some_and(|age| age > 0.0));
-    assert!(
-        oldest["remaining"]
-            .as_f64()
-            .is_some_and(|left| left > 500.0 && left <= 600.0)
-    );
+    // Only a small part of the lease can have passed.
+    let remaining = oldest["remaining"].as_f64().expect("seconds");
+    assert!(remaining > HOLD_SECONDS - 100.0 && remaining <= HOLD_SECONDS);
 
     // The waiters of one key are listed in order, and `count` ignores `limit`.
     let queue = server.json("/waiters.json?key=middle");
@@ -266,7 +283,7 @@ fn contended_keys_and_oldest_locks() {
     let scrape = server.scrape();
     assert_eq!(scrape.value("fairlock_longest_queue_requests"), 2.0);
     let oldest = scrape.value("fairlock_oldest_hold_seconds");
-    assert!(oldest > 0.0 && oldest < 600.0, "{oldest}");
+    assert!(oldest > 0.0 && oldest < HOLD_SECONDS, "{oldest}");
     eventually("a wait is reported", || {
         server.scrape().value("fairlock_oldest_wait_seconds") > 0.0
     });
@@ -280,9 +297,12 @@ fn contended_keys_and_oldest_locks() {
 
 #[test]
 fn pagination_lists_each_key_once() {
+    /// The keys with each of the two prefixes, which fill two and a half pages.
+    const KEYS: usize = 250;
+
     let server = AdminServer::single();
     let mut client = server.client();
-    for number in 0..250 {
+    for number in 0..KEYS {
         hold(&mut client, format!("a:{number}").as_bytes());
         hold(&mut client, format!("b:{number}").as_bytes());
     }
@@ -303,12 +323,12 @@ fn pagination_lists_each_key_once() {
         path = format!("/locks.json?prefix=a:&limit=100&after={next}");
     }
 
-    assert_eq!(seen.len(), 250);
+    assert_eq!(seen.len(), KEYS);
 
     // No key appears twice.
     seen.sort();
     seen.dedup();
-    assert_eq!(seen.len(), 250);
+    assert_eq!(seen.len(), KEYS);
     assert!(seen.iter().all(|key| key.starts_with("a:")));
 
     assert_eq!(
@@ -319,7 +339,7 @@ fn pagination_lists_each_key_once() {
 }
 
 /// Keys that attempt injection or are not valid UTF-8.
-fn hostile() -> Vec<Vec<u8>> {
+fn hostile_keys() -> Vec<Vec<u8>> {
     let mut keys: Vec<Vec<u8>> = (0..=255).map(|byte| vec![byte]).collect();
     keys.push((0..=255).collect());
     keys.extend([
@@ -358,7 +378,7 @@ fn binary_keys_round_trip() {
     assert!(hello.starts_with("H 1 "));
 
     // The list shows every key with its token, and the client's name unchanged.
-    let mut tokens: Vec<(Vec<u8>, String)> = hostile()
+    let mut tokens: Vec<(Vec<u8>, String)> = hostile_keys()
         .into_iter()
         .map(|key| (key.clone(), hold(&mut client, &key)))
         .collect();
@@ -414,7 +434,7 @@ fn binary_keys_round_trip() {
 }
 
 #[test]
-fn modes_and_holders() {
+fn semaphore_appears_in_lists_and_metrics() {
     let server = AdminServer::single();
     let mut client = server.client();
 
@@ -422,7 +442,9 @@ fn modes_and_holders() {
     for number in 0..70 {
         client.request(&format!("A k 600 - limit=70 value=v%20{number}"));
     }
-    assert_eq!(client.request("A k 600 0 limit=70\nO k - #1\nP"), "P");
+    client.send_line("A k 600 0 limit=70");
+    client.send_line("O k - #1");
+    client.expect_no_reply();
 
     let lock = &server.json("/locks.json")["locks"][0];
     assert_eq!(

@@ -28,12 +28,12 @@ impl Scrape {
         for line in body.lines() {
             assert!(!line.is_empty(), "an empty line");
             match line.strip_prefix("# ") {
-                Some(metadata) => scrape.metadata(metadata, &mut open),
-                None => scrape.sample(line, open.as_deref()),
+                Some(metadata) => scrape.read_metadata(metadata, &mut open),
+                None => scrape.read_sample(line, open.as_deref()),
             }
         }
 
-        scrape.check();
+        scrape.check_families();
         scrape
     }
 
@@ -42,7 +42,7 @@ impl Scrape {
         *value.unwrap_or_else(|| panic!("missing {series} in {:#?}", self.samples))
     }
 
-    fn metadata(&mut self, line: &str, open: &mut Option<String>) {
+    fn read_metadata(&mut self, line: &str, open: &mut Option<String>) {
         let (word, rest) = line.split_once(' ').expect("a word");
         let (name, value) = rest.split_once(' ').expect("a name and a value");
         assert!(is_name(name), "{name}");
@@ -69,7 +69,7 @@ impl Scrape {
         value.clone_into(field);
     }
 
-    fn sample(&mut self, line: &str, open: Option<&str>) {
+    fn read_sample(&mut self, line: &str, open: Option<&str>) {
         let open = open.expect("a sample comes after its description");
         let (series, value) = line.rsplit_once(' ').expect("a value");
         let name = series.split('{').next().unwrap_or_default();
@@ -99,7 +99,8 @@ impl Scrape {
         assert!(before.is_none(), "{series} is duplicated");
     }
 
-    fn check(&self) {
+    /// Checks that each family has a sentence of help, and the unit that its name implies.
+    fn check_families(&self) {
         for (name, family) in &self.families {
             assert!(
                 family.help.ends_with('.') && family.help.len() > 10,

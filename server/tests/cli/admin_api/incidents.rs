@@ -69,7 +69,7 @@ fn incidents_are_filtered_and_paged() {
 }
 
 #[test]
-fn stuck_lock_shows_in_metrics_but_leader_does_not() {
+fn stuck_lock_is_reported_but_leader_is_not() {
     let server = AdminServer::single();
     let mut client = server.client();
     send_acquire(&mut client, b"leader", "600 - campaign=1");

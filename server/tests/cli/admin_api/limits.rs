@@ -33,6 +33,10 @@ impl AdminServer {
 
 #[test]
 fn memory_limit() {
+    const MAX_MEMORY: f64 = 65_536.0;
+    /// An upper bound on the memory that one of the requests adds.
+    const REQUEST_MEMORY: f64 = 1364.0;
+
     let server = AdminServer::limited("max_memory", "64KiB");
     let mut client = server.client();
 
@@ -46,9 +50,10 @@ fn memory_limit() {
 
     server.assert_reached_once("max_memory");
     let scrape = server.scrape();
-    assert_eq!(scrape.value("fairlock_max_memory_bytes"), 65_536.0);
+    assert_eq!(scrape.value("fairlock_max_memory_bytes"), MAX_MEMORY);
     // The request that reaches the limit may exceed it by its own size.
-    assert!((65_536.0..66_900.0).contains(&scrape.value("fairlock_memory_used_bytes")));
+    let used = scrape.value("fairlock_memory_used_bytes");
+    assert!((MAX_MEMORY..MAX_MEMORY + REQUEST_MEMORY).contains(&used));
 }
 
 #[test]
@@ -113,6 +118,8 @@ fn with_tls(dir: &TempDir, more: &[&str]) -> AdminServer {
 fn stalled_handshakes_do_not_block_clients() {
     const MAX_HANDSHAKES: u32 = 10;
     const ROUNDS: u32 = 5;
+    /// The stalled handshakes of each round.
+    const FLOOD: u32 = 10 * MAX_HANDSHAKES;
 
     fairlock_test_support::allow_open_files(1024);
     let dir = TempDir::new("limit-stalled");
@@ -134,34 +141,30 @@ fn stalled_handshakes_do_not_block_clients() {
     let early = client().expect("connect");
     all_open(1);
 
-    let pair = |client: &Client| -> Result<(), Error> {
+    let acquire_and_release = |client: &Client| -> Result<(), Error> {
         client.acquire("k").block()?.release().block().map(|_| ())
     };
     let mut longest = Duration::ZERO;
     let mut sockets = Vec::new();
     for round in 0..ROUNDS {
-        sockets.extend((0..100).map(|_| stalled(&server)));
+        sockets.extend((0..FLOOD).map(|_| stalled(&server)));
 
         let begin = Instant::now();
-        pair(&early).expect("acquire and release");
+        acquire_and_release(&early).expect("acquire and release");
         longest = longest.max(begin.elapsed());
 
         let late = client().unwrap_or_else(|error| panic!("round {round}: {error}"));
-        pair(&late).expect("acquire and release");
+        acquire_and_release(&late).expect("acquire and release");
         all_open(2);
     }
 
-    println!(
-        "longest pair of a client under {} stalled handshakes: {longest:?}",
-        sockets.len()
-    );
+    // The flood does not delay a client that is already connected.
     assert!(longest < Duration::from_secs(1), "{longest:?}");
 
     // The server closes every stalled connection.
     let begin = Instant::now();
-    let many = sockets.len() as f64;
+    let stalled_count = sockets.len() as f64;
     sockets.into_iter().for_each(wait_for_close);
-    println!("all had ended after {:?} more", begin.elapsed());
     assert!(begin.elapsed() < TIMEOUT);
 
     let scrape = server.scrape();
@@ -170,10 +173,13 @@ fn stalled_handshakes_do_not_block_clients() {
             "fairlock_connections_dropped_total{{reason=\"{reason}\"}}"
         ))
     };
-    assert_eq!(dropped("max_handshakes") + dropped("tls_error"), many);
+    assert_eq!(
+        dropped("max_handshakes") + dropped("tls_error"),
+        stalled_count
+    );
     // Only the handshakes that fit within the limit can escape eviction.
     let max_spared = f64::from((ROUNDS + 1) * MAX_HANDSHAKES);
-    assert!(dropped("max_handshakes") >= many - max_spared);
+    assert!(dropped("max_handshakes") >= stalled_count - max_spared);
     assert_eq!(
         dropped("max_handshakes"),
         scrape.value("fairlock_limits_reached_total{limit=\"max_handshakes\"}")

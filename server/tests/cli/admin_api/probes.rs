@@ -31,26 +31,23 @@ fn probes_during_shutdown() {
 }
 
 #[test]
-fn probes_in_cluster() {
-    let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let free = || free_address().to_string();
-    let first = silent.local_addr().expect("bound").to_string();
-    let node = |list: &str, own: &str| {
-        let command = fairlock([
-            "--peers",
-            list,
-            "--node",
-            own,
-            "--ephemeral",
-            "--admin",
-            "127.0.0.1:0",
-        ]);
-        AdminServer::from_process(Process::start(command))
-    };
+fn cluster_node_is_ready_only_once_it_has_a_role() {
+    check_node_that_waits_for_a_peer();
+    check_active_node_and_standby();
+}
 
+fn start_node(peers: &str, node: &str) -> AdminServer {
+    let mut command = fairlock(["--peers", peers, "--node", node]);
+    command.args(["--ephemeral", "--admin", "127.0.0.1:0"]);
+    AdminServer::from_process(Process::start(command))
+}
+
+fn check_node_that_waits_for_a_peer() {
     // The first peer accepts connections but never replies, so the node keeps waiting for it.
-    let own = free();
-    let mut starting = node(&format!("{first},{own}"), &own);
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let first = silent.local_addr().expect("bound").to_string();
+    let own = free_address().to_string();
+    let mut starting = start_node(&format!("{first},{own}"), &own);
 
     // The probe, the log and `status` give the same reason.
     assert_eq!(starting.get("/readyz").status, 503);
@@ -65,13 +62,14 @@ fn probes_in_cluster() {
 
     assert_eq!(starting.get("/healthz").status, 200);
     assert_eq!(starting.json("/status.json")["ready"], false);
+}
 
-    // Both nodes of this cluster are running.
-    let first = free();
-    let second = free();
+fn check_active_node_and_standby() {
+    let first = free_address().to_string();
+    let second = free_address().to_string();
     let list = format!("{first},{second}");
-    let active = node(&list, &first);
-    let standby = node(&list, &second);
+    let active = start_node(&list, &first);
+    let standby = start_node(&list, &second);
 
     eventually("both are ready", || {
         [&active, &standby]

@@ -22,7 +22,7 @@ fn shows_members_and_quorum() {
     let second = start(&dir, &names[..2], 1);
     let third = start(&dir, &names, 2);
     let run = |line: &str| outcome(fairlock(line.split(' ').chain(["--servers", &names[0]])));
-    let gauge = |name: &str| first.scrape().samples[&format!("fairlock_raft_{name}")];
+    let metric = |name: &str| first.scrape().samples[&format!("fairlock_raft_{name}")];
 
     // The first two nodes form the cluster. The third is not a member yet.
     eventually("a leader", || first.get("/readyz").status == 200);
@@ -52,11 +52,12 @@ fn shows_members_and_quorum() {
     let status = first.json("/status.json");
     let versions = [0, 1, 2].map(|index| &status["nodes"][index]["version"]);
     assert_eq!(versions, [env!("CARGO_PKG_VERSION"); 3]);
-    assert_eq!(["has_quorum", "voters"].map(gauge), [1.0, 3.0]);
-    assert!(gauge("leader_changes_total") >= 1.0);
-    assert!(gauge("commit_seconds_count") >= 1.0);
-    assert!(gauge("fsync_seconds_count") > 0.0);
-    assert!(gauge("fsync_seconds_sum") > 0.0);
+    assert_eq!(metric("has_quorum"), 1.0);
+    assert_eq!(metric("voters"), 3.0);
+    assert!(metric("leader_changes_total") >= 1.0);
+    assert!(metric("commit_seconds_count") >= 1.0);
+    assert!(metric("fsync_seconds_count") > 0.0);
+    assert!(metric("fsync_seconds_sum") > 0.0);
 
     // The third node leaves again.
     assert_eq!(run(&format!("member remove {}", names[2])).code, 0);
@@ -72,7 +73,7 @@ fn shows_members_and_quorum() {
     eventually("the loss of the quorum", || {
         first.get("/readyz").status == 503
     });
-    assert_eq!(gauge("has_quorum"), 0.0);
+    assert_eq!(metric("has_quorum"), 0.0);
     assert_eq!(first.json("/status.json")["not_ready_reason"], "no quorum");
 
     let status = run("status");

@@ -47,7 +47,7 @@ fn rejects_invalid_requests() {
 }
 
 #[test]
-fn header_limits() {
+fn limits_size_number_and_duration_of_headers() {
     let server = AdminServer::single();
 
     // The request line exceeds the limit of 16 KiB.

@@ -3,47 +3,93 @@
 use super::{AdminServer, Scrape, hold};
 use fairlock_test_support::{TempDir, certificates, free_address};
 
-/// A series selector, as `(name, [(label, operator, value)])`.
-type Selector<'a> = (&'a str, Vec<(&'a str, &'a str, &'a str)>);
+/// A PromQL series selector, such as `fairlock_role{role="active"}`.
+#[derive(Debug)]
+struct Selector<'a> {
+    name: &'a str,
+    matchers: Vec<LabelMatcher<'a>>,
+}
+
+/// A condition on a label, such as `limit=~"max_memory|max_connections"`.
+#[derive(Debug)]
+struct LabelMatcher<'a> {
+    label: &'a str,
+    /// One of `=`, `!=`, `=~` and `!~`.
+    operator: &'a str,
+    value: &'a str,
+}
 
 /// Extracts the selectors that start with `fairlock_` or `process_`, skipping file names.
-fn series(text: &str) -> Vec<Selector<'_>> {
-    let mut found = Vec::new();
-    let is_part = |ch: char| ch.is_ascii_lowercase() || ch.is_ascii_digit() || ch == '_';
-    for begin in ["fairlock_", "process_"] {
-        for (at, _) in text.match_indices(begin) {
+fn find_selectors(text: &str) -> Vec<Selector<'_>> {
+    let mut selectors = Vec::new();
+    for prefix in ["fairlock_", "process_"] {
+        for (at, _) in text.match_indices(prefix) {
             let before = text[..at].chars().next_back().unwrap_or(' ');
-            if is_part(before) || "/-.".contains(before) {
-                continue;
+            if !is_name_char(before) && !"/-.".contains(before) {
+                selectors.push(Selector::parse(&text[at..]));
             }
-
-            let rest = &text[at..];
-            let end = rest.find(|ch| !is_part(ch)).unwrap_or(rest.len());
-            let (name, rest) = rest.split_at(end);
-            let labels = rest.strip_prefix('{').and_then(|rest| rest.split_once('}'));
-            let labels = labels.map_or(Vec::new(), |(labels, _)| {
-                labels.split(',').map(|one| label(one.trim())).collect()
-            });
-            found.push((name, labels));
         }
     }
-    found
+    selectors
 }
 
-/// `name="value"`, with any of the four operators.
-fn label(text: &str) -> (&str, &str, &str) {
-    let at = text.find(['=', '!']).unwrap_or_else(|| panic!("{text}"));
-    let (name, rest) = text.split_at(at);
-    let operator = rest.split('"').next().unwrap_or_default();
-    (name, operator, rest[operator.len()..].trim_matches('"'))
+fn is_name_char(ch: char) -> bool {
+    ch.is_ascii_lowercase() || ch.is_ascii_digit() || ch == '_'
 }
 
-/// Whether the selector matches, ignoring labels that Prometheus adds.
-fn has(scrape: &Scrape, (name, labels): &Selector<'_>) -> bool {
-    let mut labels = labels
-        .iter()
-        .filter(|(label, ..)| *label != "job" && *label != "instance");
-    has_family(scrape, name) && labels.all(|label| has_label(scrape, name, *label))
+impl<'a> Selector<'a> {
+    /// Parses the selector at the start of `text`.
+    fn parse(text: &'a str) -> Self {
+        let end = text.find(|ch| !is_name_char(ch)).unwrap_or(text.len());
+        let (name, rest) = text.split_at(end);
+
+        let matchers = match rest.strip_prefix('{').and_then(|rest| rest.split_once('}')) {
+            Some((list, _)) => list.split(',').map(LabelMatcher::parse).collect(),
+            None => Vec::new(),
+        };
+        Selector { name, matchers }
+    }
+
+    /// Whether `scrape` has the series and every label value that the selector names.
+    fn exists_in(&self, scrape: &Scrape) -> bool {
+        // Prometheus adds `job` and `instance` itself.
+        let mut matchers = self
+            .matchers
+            .iter()
+            .filter(|matcher| !["job", "instance"].contains(&matcher.label));
+        has_family(scrape, self.name)
+            && matchers.all(|matcher| matcher.exists_in(scrape, self.name))
+    }
+}
+
+impl<'a> LabelMatcher<'a> {
+    fn parse(text: &'a str) -> Self {
+        let text = text.trim();
+        let at = text.find(['=', '!']).unwrap_or_else(|| panic!("{text}"));
+        let (label, rest) = text.split_at(at);
+        let operator = rest.split('"').next().unwrap_or_default();
+        let value = rest[operator.len()..].trim_matches('"');
+        LabelMatcher {
+            label,
+            operator,
+            value,
+        }
+    }
+
+    /// Whether the series `name` has a sample for each alternative of the value.
+    fn exists_in(&self, scrape: &Scrape, name: &str) -> bool {
+        // Only a regular expression can have alternatives.
+        if self.value.contains('|') && !self.operator.ends_with('~') {
+            return false;
+        }
+
+        let prefix = format!("{name}{{");
+        self.value.split('|').all(|value| {
+            let pair = format!("{}=\"{value}\"", self.label);
+            let mut samples = scrape.samples.keys();
+            samples.any(|sample| sample.starts_with(&prefix) && sample.contains(&pair))
+        })
+    }
 }
 
 /// Whether `name` is that of a family, with a suffix that suits the family's type.
@@ -62,21 +108,6 @@ fn has_family(scrape: &Scrape, name: &str) -> bool {
     })
 }
 
-/// Whether the series `name` has a sample for each of the label's alternative values.
-fn has_label(scrape: &Scrape, name: &str, (label, operator, values): (&str, &str, &str)) -> bool {
-    // Only a regular expression can have alternatives.
-    if values.contains('|') && !operator.ends_with('~') {
-        return false;
-    }
-
-    let prefix = format!("{name}{{");
-    values.split('|').all(|value| {
-        let pair = format!("{label}=\"{value}\"");
-        let mut samples = scrape.samples.keys();
-        samples.any(|sample| sample.starts_with(&prefix) && sample.contains(&pair))
-    })
-}
-
 #[test]
 fn documented_metrics_exist() {
     // Some series exist only with TLS, or only in Raft mode.
@@ -84,7 +115,7 @@ fn documented_metrics_exist() {
     certificates::write_all(dir.path());
     let certificate = dir.file("server.pem");
     let key = dir.file("server.key");
-    let tls = [
+    let arguments = [
         "--tls-cert",
         &certificate,
         "--tls-key",
@@ -92,12 +123,12 @@ fn documented_metrics_exist() {
         "--admin",
         "127.0.0.1:0",
     ];
-    let tls = AdminServer::start(&tls, &[]).scrape();
+    let tls = AdminServer::start(&arguments, &[]).scrape();
 
     let server = AdminServer::single();
     // Request counters appear only after the first request.
     hold(&mut server.client(), b"k");
-    let scrape = server.scrape();
+    let single = server.scrape();
 
     let peers = [(); 2].map(|()| free_address().to_string());
     let raft = super::raft::start(&dir, &peers, 0).scrape();
@@ -105,13 +136,14 @@ fn documented_metrics_exist() {
     let rules = include_str!("../../../../packaging/helm/files/prometheus-rules.yaml");
     let operations = include_str!("../../../../docs/operations.md");
     for text in [rules, operations] {
-        let selectors = series(text);
+        let selectors = find_selectors(text);
         // Finding few selectors would mean that the extraction is broken.
         assert!(selectors.len() >= 20, "only {selectors:?}");
-        for one in &selectors {
+        for selector in &selectors {
+            let scrapes = [&single, &raft, &tls];
             assert!(
-                [&scrape, &raft, &tls].iter().any(|scrape| has(scrape, one)),
-                "missing {one:?}"
+                scrapes.iter().any(|scrape| selector.exists_in(scrape)),
+                "missing {selector:?}"
             );
         }
     }
@@ -160,10 +192,11 @@ fn matcher_detects_missing_series() {
         ("fairlock_wait_seconds", false),
         ("process_start_time", false),
     ] {
-        let selectors = series(text);
+        let selectors = find_selectors(text);
         assert_eq!(selectors.len(), 1, "{text}");
-        assert_eq!(has(&scrape, &selectors[0]), exists, "{text}");
+        assert_eq!(selectors[0].exists_in(&scrape), exists, "{text}");
     }
 
-    assert!(series("credentials_file: /etc/prometheus/fairlock_admin_secret").is_empty());
+    let file_name = "credentials_file: /etc/prometheus/fairlock_admin_secret";
+    assert!(find_selectors(file_name).is_empty());
 }

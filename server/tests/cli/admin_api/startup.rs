@@ -47,37 +47,32 @@ fn rejects_port_shared_with_listen() {
     let wildcard = format!("0.0.0.0:{free}");
     let peers = format!("{address},127.0.0.1:1");
 
-    for (arguments, clients) in [
-        (
-            &["--listen", &address, "--admin", &address][..],
-            ["`listen`", &*address],
-        ),
-        (
-            &["--listen", &address, "--admin", &wildcard, "--insecure"],
-            ["`listen`", &address],
-        ),
-        (
-            &["--listen", &wildcard, "--admin", &address, "--insecure"],
-            ["`listen`", &wildcard],
-        ),
-        (
-            &["--peers", &peers, "--node", &address, "--admin", &address],
-            ["`node`", &address],
-        ),
-        (
-            &["--admin", "127.0.0.1:7420"],
-            ["`listen`", "127.0.0.1:7420"],
-        ),
-    ] {
+    // The error names the setting and the address with which `--admin` conflicts.
+    let assert_conflict = |arguments: &[&str], setting: &str, address: &str| {
         let mut command = fairlock(["serve", "--ephemeral"]);
         command.args(arguments);
         let output = outcome(command);
 
         assert_eq!((output.code, &*output.out), (exit::USAGE, ""), "{output:?}");
-        for words in [&["--admin"][..], &clients[..], &["same port"]].concat() {
+        for words in ["--admin", setting, address, "same port"] {
             assert!(output.err.contains(words), "{words}: {output:?}");
         }
-    }
+    };
+
+    let same = ["--listen", &address, "--admin", &address];
+    assert_conflict(&same, "`listen`", &address);
+
+    let wildcard_admin = ["--listen", &address, "--admin", &wildcard, "--insecure"];
+    assert_conflict(&wildcard_admin, "`listen`", &address);
+
+    let wildcard_listen = ["--listen", &wildcard, "--admin", &address, "--insecure"];
+    assert_conflict(&wildcard_listen, "`listen`", &wildcard);
+
+    let in_cluster = ["--peers", &peers, "--node", &address, "--admin", &address];
+    assert_conflict(&in_cluster, "`node`", &address);
+
+    let default_listen = "127.0.0.1:7420";
+    assert_conflict(&["--admin", default_listen], "`listen`", default_listen);
 
     // The same port is allowed on another address.
     if std::net::TcpListener::bind("127.0.0.2:0").is_err() {

@@ -2,7 +2,7 @@
 
 use super::json;
 use crate::exit;
-use crate::support::Server;
+use crate::support::{KeyState, Server};
 use fairlock::__internal::protocol::limits::VALUE_BYTES;
 use fairlock_test_support::{Process, eventually, outcome};
 use rustix::process::Signal;
@@ -17,7 +17,7 @@ fn acquire_renew_release() {
         token.parse::<u64>().is_ok_and(|token| token > 1 << 53),
         "{token}"
     );
-    assert_eq!(server.state("order:42"), (true, 0));
+    assert_eq!(server.state("order:42"), KeyState::HELD);
 
     let renewed = server.run(&["renew", "--lease", "100", "order:42", &token]);
     assert_eq!(
@@ -39,7 +39,7 @@ fn acquire_renew_release() {
         (released.code, released.out.as_str(), released.err.as_str()),
         (0, "", "")
     );
-    assert_eq!(server.state("order:42"), (false, 0));
+    assert_eq!(server.state("order:42"), KeyState::FREE);
 
     for command in ["release", "renew"] {
         let stale = server.run(&[command, "order:42", &token]);
@@ -85,7 +85,7 @@ fn acquire_fails_on_held_lock() {
         );
         assert_eq!(outcome.err.lines().count(), 1, "{args:?}: {outcome:?}");
     }
-    assert_eq!(server.state("k"), (true, 0));
+    assert_eq!(server.state("k"), KeyState::HELD);
 }
 
 #[test]
@@ -93,7 +93,9 @@ fn waiter_acquires_after_release() {
     let server = Server::start();
     let first = server.acquire("k");
     let waiting = Process::start(server.fairlock(["acquire", "k"]));
-    eventually("the request is queued", || server.state("k") == (true, 1));
+    eventually("the request is queued", || {
+        server.state("k") == KeyState::with_waiters(1)
+    });
 
     assert_eq!(server.run(&["release", "k", &first]).code, 0);
     let outcome = waiting.wait();
@@ -113,10 +115,12 @@ fn signal_cancels_acquire() {
         (Signal::HUP, exit::because_of(Signal::HUP)),
     ] {
         let waiting = Process::start(server.fairlock(["acquire", "k"]));
-        eventually("the request is queued", || server.state("k") == (true, 1));
+        eventually("the request is queued", || {
+            server.state("k") == KeyState::with_waiters(1)
+        });
         waiting.signal(signal);
         assert_eq!(waiting.wait().code, code);
-        assert_eq!(server.state("k"), (true, 0));
+        assert_eq!(server.state("k"), KeyState::HELD);
     }
 }
 
@@ -133,5 +137,5 @@ fn acquire_releases_on_output_error() {
     command.stdout(full);
     let outcome = outcome(command);
     assert_eq!(outcome.code, exit::FAILED, "{outcome:?}");
-    assert_eq!(server.state("k"), (false, 0));
+    assert_eq!(server.state("k"), KeyState::FREE);
 }

@@ -2,7 +2,7 @@
 
 use super::json;
 use crate::exit;
-use crate::support::{Server, closed_pipe};
+use crate::support::{KeyState, Server, closed_pipe};
 use fairlock_test_support::{Process, eventually, fairlock, outcome};
 use nix::pty::{Winsize, openpty};
 use std::ffi::OsStr;
@@ -132,7 +132,7 @@ fn waiters_are_listed_in_order() {
     for count in 1..=3 {
         waiting.push(Process::start(server.fairlock(["acquire", "k"])));
         eventually("the request is queued", || {
-            server.state("k") == (true, count)
+            server.state("k") == KeyState::with_waiters(count)
         });
     }
 
@@ -158,7 +158,7 @@ fn waiters_are_listed_in_order() {
 }
 
 #[test]
-fn locks_escapes_binary_keys() {
+fn locks_escapes_binary_keys_and_filters_by_prefix() {
     let server = Server::start();
     let empty = server.run(&["locks", "--json"]).out;
     let empty: String = empty.split_whitespace().collect();

@@ -2,7 +2,7 @@
 
 use super::script;
 use crate::exit;
-use crate::support::Server;
+use crate::support::{KeyState, Server};
 use fairlock_test_support::{Process, TempDir, eventually, outcome};
 use rustix::process::Signal;
 use std::process::Stdio;
@@ -19,7 +19,7 @@ fn propagates_exit_code_and_releases() {
     ] {
         let outcome = server.run(&script(text));
         assert_eq!((outcome.code, outcome.err.as_str()), (code, ""), "{text}");
-        assert_eq!(server.state("k"), (false, 0), "{text}");
+        assert_eq!(server.state("k"), KeyState::FREE, "{text}");
     }
 }
 
@@ -74,7 +74,7 @@ fn spawn_failure_releases_lock() {
         assert_eq!(outcome.code, code, "{outcome:?}");
         assert!(outcome.err.contains(command), "{outcome:?}");
         assert_eq!(outcome.err.lines().count(), 1, "{outcome:?}");
-        assert_eq!(server.state("k"), (false, 0), "{command}");
+        assert_eq!(server.state("k"), KeyState::FREE, "{command}");
     }
 }
 
@@ -102,10 +102,10 @@ fn timeout_code_is_configurable() {
     let server = Server::start();
     server.acquire("k");
 
-    for (option, value) in [("--no-wait", None), ("--wait", Some("0.5"))] {
-        for (code, custom) in [(exit::NOT_ACQUIRED, None), (3, Some("3")), (0, Some("0"))] {
-            let mut args = vec!["run", option];
-            args.extend(value);
+    for wait in [&["--no-wait"][..], &["--wait", "0.5"]] {
+        for (custom, code) in [(None, exit::NOT_ACQUIRED), (Some("3"), 3), (Some("0"), 0)] {
+            let mut args = vec!["run"];
+            args.extend(wait);
             args.extend(custom.iter().flat_map(|custom| ["--timeout-code", custom]));
             args.extend(["k", "--", "echo", "it ran"]);
             let outcome = server.run(&args);
@@ -123,7 +123,7 @@ fn timeout_code_is_configurable() {
             );
         }
     }
-    assert_eq!(server.state("k"), (true, 0));
+    assert_eq!(server.state("k"), KeyState::HELD);
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn commands_run_in_fifo_order() {
         let text = format!("echo begin {number} >>{log}; echo end {number} >>{log}");
         waiting.push(Process::start(server.fairlock(script(&text))));
         eventually("the request is queued", || {
-            server.state("k") == (true, number)
+            server.state("k") == KeyState::with_waiters(number)
         });
     }
 
@@ -160,7 +160,7 @@ fn renews_lease() {
     let text = "sleep 4.5; echo $FAIRLOCK_TOKEN";
     let outcome = server.run(&["run", "--lease", "3", "k", "--", "sh", "-c", text]);
     assert_eq!((outcome.code, outcome.err.as_str()), (0, ""), "{outcome:?}");
-    assert_eq!(server.state("k"), (false, 0));
+    assert_eq!(server.state("k"), KeyState::FREE);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::{pid_of, script};
 use crate::exit;
-use crate::support::{Server, leads_session};
+use crate::support::{KeyState, Server, leads_session};
 use fairlock_test_support::{Process, TempDir, clean_command, eventually, is_alive, outcome};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -33,11 +33,11 @@ fn background_process_delays_release() {
     eventually("the command exits", || !is_alive(leader));
     let note = process.wait_for_stderr("command exited");
     assert!(note.contains("holding the lock"), "{note}");
-    assert_eq!(server.state("k"), (true, 0));
+    assert_eq!(server.state("k"), KeyState::HELD);
 
     dir.write("gate", "");
     assert_eq!(process.wait().code, 5);
-    assert_eq!(server.state("k"), (false, 0));
+    assert_eq!(server.state("k"), KeyState::FREE);
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn does_not_wait_for_new_session() {
 
     let outcome = server.run(&script(&text));
     assert_eq!((outcome.code, outcome.err.as_str()), (0, ""));
-    assert_eq!(server.state("k"), (false, 0));
+    assert_eq!(server.state("k"), KeyState::FREE);
 
     dir.write("gate", "");
     eventually("the process in the new session finishes", || {
@@ -67,7 +67,7 @@ fn close_leaves_background_process_running() {
     let text = "sleep 600 >/dev/null 2>&1 & echo $!; exit 5";
     let outcome = server.run(&["run", "--close", "k", "--", "sh", "-c", text]);
     assert_eq!((outcome.code, outcome.err.as_str()), (5, ""));
-    assert_eq!(server.state("k"), (false, 0));
+    assert_eq!(server.state("k"), KeyState::FREE);
 
     let service = pid_of(&outcome.out);
     assert!(is_alive(service));
@@ -128,7 +128,7 @@ fn killing_watchdog_kills_whole_job() {
         Some(exit::because_of(Signal::KILL))
     );
     assert!(!members.into_iter().any(is_alive));
-    assert_eq!(server.state("k"), (false, 0));
+    assert_eq!(server.state("k"), KeyState::FREE);
 }
 
 /// The shell starts a child and then becomes `run`. That child is not part of the job.
@@ -172,7 +172,7 @@ fn keeps_lock_while_processes_cannot_be_listed() {
     let limit = prlimit(Some(watchdog), Resource::Nofile, no_files).expect("set limit");
     kill_process(command, Signal::KILL).expect("send signal");
     process.wait_for_stderr("holding the lock");
-    assert_eq!(server.state("k"), (true, 0));
+    assert_eq!(server.state("k"), KeyState::HELD);
 
     prlimit(Some(watchdog), Resource::Nofile, limit).expect("set limit");
     kill_process(child, Signal::KILL).expect("send signal");

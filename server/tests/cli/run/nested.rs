@@ -2,7 +2,7 @@
 
 use super::{pid_of, script};
 use crate::exit;
-use crate::support::{Server, leads_session};
+use crate::support::{KeyState, Server, leads_session};
 use fairlock_test_support::{Process, eventually, outcome};
 use rustix::process::Signal;
 
@@ -95,7 +95,7 @@ fn self_deadlock_frees_the_other_keys() {
     let script = format!("{binary} run --min-hold=1h --lease=1h a --also k -- true");
     let refused = server.run(&["run", "k", "--", "sh", "-c", &script]);
     assert_eq!(refused.code, exit::USAGE);
-    assert_eq!(server.state("a"), (false, 0));
+    assert_eq!(server.state("a"), KeyState::FREE);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::{pid_of, script};
 use crate::exit;
-use crate::support::Server;
+use crate::support::{KeyState, Server};
 use fairlock_test_support::{Process, TempDir, clean_command, eventually, is_alive, outcome};
 use rustix::process::{Signal, kill_process_group};
 use std::process::Stdio;
@@ -31,7 +31,7 @@ fn forwards_signals() {
             (9, format!("got {name}\n").as_str()),
             "{outcome:?}"
         );
-        assert_eq!(server.state("k"), (false, 0));
+        assert_eq!(server.state("k"), KeyState::FREE);
     }
 }
 
@@ -62,7 +62,9 @@ fn signal_cancels_wait() {
         (Signal::USR1, exit::because_of(Signal::USR1)),
     ] {
         let process = Process::start(server.fairlock(script("echo it ran")));
-        eventually("the request is queued", || server.state("k") == (true, 1));
+        eventually("the request is queued", || {
+            server.state("k") == KeyState::with_waiters(1)
+        });
 
         // SIGWINCH does not end the wait.
         process.signal(Signal::WINCH);
@@ -73,7 +75,7 @@ fn signal_cancels_wait() {
             (code, ""),
             "{outcome:?}"
         );
-        assert_eq!(server.state("k"), (true, 0));
+        assert_eq!(server.state("k"), KeyState::HELD);
     }
 
     assert_eq!(server.run(&["release", "k", &token]).code, 0);
@@ -91,7 +93,7 @@ fn ignored_signal_keeps_lock() {
 
     process.signal(Signal::TERM);
     process.signal(Signal::TERM);
-    assert_eq!(server.state("k"), (true, 0));
+    assert_eq!(server.state("k"), KeyState::HELD);
     assert!(!process.has_exited());
 
     dir.write("gate", "");
@@ -216,7 +218,7 @@ fn sigint_stops_a_script_without_a_terminal() {
         (outcome.code, outcome.out.as_str()),
         (exit::killed_by(Signal::INT), "")
     );
-    assert_eq!(server.state("k"), (false, 0));
+    assert_eq!(server.state("k"), KeyState::FREE);
 }
 
 #[test]
@@ -287,5 +289,5 @@ fn documented_unit_stops_the_command_through_run() {
 
     process.signal(Signal::TERM);
     assert_eq!(process.wait().out, "cleaned\n");
-    assert_eq!(server.state("worker"), (false, 0));
+    assert_eq!(server.state("worker"), KeyState::FREE);
 }
