@@ -366,3 +366,22 @@ fn ignores_empty_and_run_variables() {
         .env("FAIRLOCK_SECRET_FILE", "");
     assert_eq!(outcome(command).code, exit::UNREACHABLE);
 }
+
+#[test]
+fn short_help_omits_uncommon_options() {
+    for (command, common, uncommon) in [
+        ("serve", "--peers", "--max-connections"),
+        ("run", "--servers", "--ca-file"),
+    ] {
+        let short = outcome(fairlock([command, "-h"])).out;
+        let long = outcome(fairlock([command, "--help"])).out;
+
+        // The short help fits on a screen.
+        assert!(short.lines().count() <= 40, "{short}");
+        assert!(
+            short.contains(common) && !short.contains(uncommon),
+            "{short}"
+        );
+        assert!(long.contains(uncommon), "{long}");
+    }
+}

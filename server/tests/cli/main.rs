@@ -2,16 +2,20 @@
 
 mod admin_api;
 mod arguments;
-mod bench_and_demo;
+mod benchmark;
 mod cluster;
 mod commands;
+mod data_dir;
+mod demo;
 #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
 mod exit;
 mod guide;
+mod hash_secret;
+mod health;
+mod hold_times;
 #[cfg(target_os = "linux")]
 mod job_control;
 mod modes;
-mod options;
 #[cfg(target_os = "linux")]
 mod run;
 #[cfg(target_os = "linux")]

@@ -1,13 +1,14 @@
 //! No secret, valid or not, may appear in output, logs, replies or the process list.
 
 use crate::exit;
+use crate::hash_secret::hash;
 use fairlock_test_support::{
     Process, TIMEOUT, TempDir, eventually, fairlock, free_address, outcome,
 };
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 /// Part of every secret in these tests.
 const NEEDLE: &str = "needle";
@@ -124,18 +125,8 @@ fn secrets_are_never_printed() {
     transcript.assert_no_secret();
 }
 
-/// Returns the line for a users file that `hash-secret` prints.
-fn hash_secret(secret: &str) -> String {
-    let mut command = fairlock(["hash-secret"]);
-    command.stdin(Stdio::piped());
-    let mut process = Process::start(command);
-    process.input(secret);
-    process.close_input();
-    process.wait().out
-}
-
 fn record_cluster(dir: &TempDir, transcript: &mut Transcript) {
-    let hash = hash_secret("needle-hashed");
+    let hash = hash("needle-hashed").out;
     transcript.add("hash-secret", hash.as_str());
 
     // Two nodes, with secrets in each kind of file and in a misspelled variable.
@@ -298,34 +289,4 @@ fn record_help(transcript: &mut Transcript) {
     help.env("FAIRLOCK_SECRET", "needle")
         .env("FAIRLOCK_CLUSTER_SECRET", "needle");
     assert_eq!(transcript.run("help", help), 0);
-}
-
-/// Line breaks around a secret are dropped, and spaces are kept.
-#[test]
-fn variables_are_trimmed_like_files() {
-    let serve = |secret| {
-        let mut command = fairlock(["serve", "--ephemeral", "--listen", "127.0.0.1:0"]);
-        command.env("FAIRLOCK_SECRET", secret);
-        command
-    };
-    let node = fairlock_test_support::Node::spawn(serve("sesame \n"));
-
-    for (secret, code) in [
-        ("sesame ", 0),
-        ("\nsesame \r\nnext\n", 0),
-        ("sesame\n", exit::REFUSED),
-    ] {
-        let mut locks = fairlock(["locks", "--servers", &node.address().to_string()]);
-        locks.env("FAIRLOCK_SECRET", secret);
-        assert_eq!(outcome(locks).code, code, "{secret:?}");
-    }
-
-    // The server refuses a secret that is empty after trimming, or has several lines.
-    for (secret, error) in [("\n", "512"), ("a\nb", "FAIRLOCK_SECRET_FILE")] {
-        let result = outcome(serve(secret));
-        assert!(
-            result.code == exit::USAGE && result.err.contains(error),
-            "{result:?}"
-        );
-    }
 }

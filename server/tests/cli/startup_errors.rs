@@ -237,3 +237,86 @@ fn check_listen_address(dir: &TempDir) {
         &["listen", public, "secret"],
     );
 }
+
+#[test]
+fn rejects_invalid_peer_lists() {
+    // A cluster has at most 16 nodes.
+    let many: Vec<String> = (1..=17).map(|port| format!("a:{port}")).collect();
+    for (args, expected) in [
+        (
+            "--peers a:1,b:2 --node c:3",
+            "--node is `c:3`: must be one of `peers` (a:1,b:2)",
+        ),
+        (
+            "--peers a:1,b:2,a:1 --node b:2",
+            "--peers is `a:1,b:2,a:1`: a:1 appears twice",
+        ),
+        (
+            &*format!("--peers {} --node a:1", many.join(",")),
+            "17 peers listed, at most 16",
+        ),
+        ("--peers a:1,,b:2 --node a:1", "--peers is `a:1,,b:2`"),
+        ("--peers a:1,b --node a:1", "\"b\" is not an address"),
+        (
+            "--peers a:1,b:2",
+            "--node is missing: required when `peers` is set",
+        ),
+        ("--node a:1", "--node is `a:1`: requires `peers`"),
+        (
+            "--peers 192.0.2.1:1,b:2 --node 192.0.2.1:1",
+            "--node is `192.0.2.1:1`: a non-loopback address requires authentication",
+        ),
+        (
+            "--peers 127.0.0.1:1,b:2 --node 127.0.0.1:1 --sync-standbys 2",
+            "--sync-standbys is `2`: this cluster has only 1 other",
+        ),
+    ] {
+        let mut command = fairlock(["serve", "--ephemeral"]);
+        command.args(args.split(' '));
+        let outcome = outcome(command);
+
+        assert_eq!(
+            (outcome.code, outcome.out.as_str()),
+            (exit::USAGE, ""),
+            "{outcome:?}"
+        );
+        assert_eq!(outcome.err.lines().count(), 1, "{outcome:?}");
+        assert!(outcome.err.contains(expected), "{args}: {outcome:?}");
+    }
+}
+
+/// Service managers restart the server after exit code 1, but not after 64.
+#[test]
+fn dns_failure_is_not_a_usage_error() {
+    for flag in ["--listen", "--admin"] {
+        let outcome = outcome(fairlock([
+            "--ephemeral",
+            "--insecure",
+            flag,
+            "no-such-host.invalid:7420",
+        ]));
+        assert_eq!(outcome.code, exit::FAILED, "{outcome:?}");
+        let prefix = "fairlock: cannot resolve no-such-host.invalid:7420";
+        assert!(outcome.err.starts_with(prefix), "{outcome:?}");
+    }
+}
+
+#[test]
+fn rejects_empty_secret() {
+    for name in [
+        "FAIRLOCK_SECRET",
+        "FAIRLOCK_CLUSTER_SECRET",
+        "FAIRLOCK_ADMIN_SECRET",
+    ] {
+        let mut command = fairlock(["--listen", "127.0.0.1:0", "--ephemeral"]);
+        command.env(name, "");
+        let outcome = outcome(command);
+        assert_eq!(outcome.code, exit::USAGE, "{name}: {outcome:?}");
+        assert!(
+            outcome
+                .err
+                .starts_with(&format!("fairlock: {name} is empty: ")),
+            "{outcome:?}"
+        );
+    }
+}

@@ -102,3 +102,11 @@ pub(crate) fn closed_pipe() -> std::io::PipeWriter {
     let (_, writer) = std::io::pipe().expect("a pipe");
     writer
 }
+
+/// Runs a command line, checks its exit code, and returns its stdout followed by its stderr.
+#[track_caller]
+pub(crate) fn expect_exit(server: &Server, line: &str, code: i32) -> String {
+    let output = outcome(server.fairlock(line.split(' ')));
+    assert_eq!(output.code, code, "{line}: {output:?}");
+    output.out + &output.err
+}

@@ -197,3 +197,23 @@ fn url_scheme_selects_tls() {
         assert!(untrusted.err.contains("certificate"), "{untrusted:?}");
     }
 }
+
+#[test]
+fn warns_before_the_certificate_expires() {
+    let dir = TempDir::new("expiring");
+    let options = certificates::CertOptions {
+        // An hour and a half, which the warning rounds down.
+        lifetime: Some(std::time::Duration::from_secs(90 * 60)),
+        ..Default::default()
+    };
+    let certificate = dir.file("server.pem");
+    let key = dir.file("server.key");
+    certificates::Authority::new("ca").issue(options, certificate.as_ref(), key.as_ref());
+
+    let mut server = start(&dir, &[]).process();
+    let line = server.wait_for_stderr("TLS certificate expires soon");
+    assert!(
+        line.contains(" WARN ") && line.contains("hours_left=1"),
+        "{line}"
+    );
+}

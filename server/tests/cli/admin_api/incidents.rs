@@ -1,8 +1,8 @@
 //! Incidents in the log and in JSON. The node's own tests cover their causes.
 
 use super::{AdminServer, hold, send_acquire};
-use fairlock_test_support::{TempDir, certificates, eventually};
-use serde_json::{Value, json};
+use fairlock_test_support::eventually;
+use serde_json::Value;
 
 #[test]
 fn expiry_is_logged_escaped_and_listed() {
@@ -88,35 +88,4 @@ fn stuck_lock_is_reported_but_leader_is_not() {
         client.read_line();
     }
     assert!(server.scrape().samples["fairlock_longest_failure_streak_seconds"] > 0.0);
-}
-
-#[test]
-fn warns_before_the_certificate_expires() {
-    let dir = TempDir::new("expiring");
-    let options = certificates::CertOptions {
-        // An hour and a half, which the warning rounds down.
-        lifetime: Some(std::time::Duration::from_secs(90 * 60)),
-        ..Default::default()
-    };
-    let certificate = dir.file("server.pem");
-    let key = dir.file("server.key");
-    certificates::Authority::new("ca").issue(options, certificate.as_ref(), key.as_ref());
-
-    let arguments = [
-        "--tls-cert",
-        &certificate,
-        "--tls-key",
-        &key,
-        "--admin",
-        "127.0.0.1:0",
-    ];
-    let mut server = AdminServer::start(&arguments, &[]);
-
-    let line = server
-        .process
-        .wait_for_stderr("TLS certificate expires soon");
-    assert!(
-        line.contains(" WARN ") && line.contains("hours_left=1"),
-        "{line}"
-    );
 }

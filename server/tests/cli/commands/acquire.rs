@@ -2,7 +2,7 @@
 
 use super::json;
 use crate::exit;
-use crate::support::{KeyState, Server};
+use crate::support::{KeyState, Server, expect_exit};
 use fairlock::__internal::protocol::limits::VALUE_BYTES;
 use fairlock_test_support::{Process, eventually, outcome};
 use rustix::process::Signal;
@@ -138,4 +138,30 @@ fn acquire_releases_on_output_error() {
     let outcome = outcome(command);
     assert_eq!(outcome.code, exit::FAILED, "{outcome:?}");
     assert_eq!(server.state("k"), KeyState::FREE);
+}
+
+#[test]
+fn accepts_flock_options() {
+    let server = Server::start();
+    server.acquire("k");
+    for (line, code) in [
+        ("run -n k -- true", exit::NOT_ACQUIRED),
+        ("run -nE1 k -- true", 1),
+        ("run -w 500ms -E 0 k -- false", 0),
+        ("run --nonblock --conflict-exit-code 4 k -- true", 4),
+        (
+            "run --exclusive --timeout 0.1 k -- true",
+            exit::NOT_ACQUIRED,
+        ),
+        ("run -xo --nb k -- true", exit::NOT_ACQUIRED),
+        ("acquire -w 0.5 -E 9 k", 9),
+        ("acquire -n -E 0 k", 0),
+    ] {
+        // A conflict is silent exactly if its exit code is 0.
+        assert_eq!(
+            expect_exit(&server, line, code).is_empty(),
+            code == 0,
+            "{line}"
+        );
+    }
 }

@@ -1,8 +1,9 @@
-//! How every client command finds the server and authenticates.
+//! How every client command finds the server, identifies itself and reports a refusal.
 
 use crate::exit;
-use crate::support::Server;
+use crate::support::{Server, expect_exit};
 use fairlock_test_support::{Process, TempDir, fairlock, outcome};
+use std::io::{Read, Write};
 
 #[test]
 fn unreachable_server_exits_69() {
@@ -120,5 +121,94 @@ fn authenticates_with_shared_secret() {
             outcome.code, 0,
             "the flag must override {environment:?}: {outcome:?}"
         );
+    }
+}
+
+#[test]
+fn escapes_server_error_text() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = listener.local_addr().expect("local address").to_string();
+    std::thread::spawn(move || {
+        for socket in listener.incoming() {
+            let mut socket = socket.expect("accept");
+            let _ = socket.write_all(b"E H - auth go \x1b[31maway \xe2\x80\xae!\n");
+            let _ = socket.read(&mut [0; 256]);
+        }
+    });
+
+    for arguments in [&["inspect", "k"][..], &["status"], &["acquire", "k"]] {
+        let mut command = fairlock(arguments);
+        command.env("FAIRLOCK_SERVERS", &address);
+        let outcome = outcome(command);
+        assert_ne!(outcome.code, 0, "{outcome:?}");
+        assert!(
+            outcome.err.contains(r"go \u{1b}[31maway \u{202e}!") && !outcome.err.contains('\x1b'),
+            "{outcome:?}"
+        );
+    }
+}
+
+/// Line breaks around a secret are dropped, and spaces are kept.
+#[test]
+fn secret_variables_are_trimmed_like_files() {
+    let serve = |secret| {
+        let mut command = fairlock(["serve", "--ephemeral", "--listen", "127.0.0.1:0"]);
+        command.env("FAIRLOCK_SECRET", secret);
+        command
+    };
+    let node = fairlock_test_support::Node::spawn(serve("sesame \n"));
+
+    for (secret, code) in [
+        ("sesame ", 0),
+        ("\nsesame \r\nnext\n", 0),
+        ("sesame\n", exit::REFUSED),
+    ] {
+        let mut locks = fairlock(["locks", "--servers", &node.address().to_string()]);
+        locks.env("FAIRLOCK_SECRET", secret);
+        assert_eq!(outcome(locks).code, code, "{secret:?}");
+    }
+
+    // The server refuses a secret that is empty after trimming, or has several lines.
+    for (secret, error) in [("\n", "512"), ("a\nb", "FAIRLOCK_SECRET_FILE")] {
+        let result = outcome(serve(secret));
+        assert!(
+            result.code == exit::USAGE && result.err.contains(error),
+            "{result:?}"
+        );
+    }
+}
+
+#[test]
+fn applies_name_and_namespace() {
+    let server = Server::start();
+    expect_exit(&server, "--namespace app: acquire --name deployer job", 0);
+    assert!(expect_exit(&server, "inspect app:job", 0).contains("deployer"));
+
+    server.acquire("other");
+    let mut command = server.fairlock(["locks"]);
+    command.env("FAIRLOCK_NAMESPACE", "app:");
+    let listed = outcome(command).out;
+    assert!(
+        listed.contains("job") && !listed.contains("app:") && !listed.contains("other"),
+        "{listed}"
+    );
+
+    expect_exit(&server, "release --force --namespace app: job", 0);
+}
+
+#[test]
+fn url_in_environment_carries_secret() {
+    let server = Server::start_with(&[], &[("FAIRLOCK_SECRET", "open/sesame")]);
+    for line in ["status", "locks", "bench --workload single --seconds 50ms"] {
+        for (secret, code) in [("open%2Fsesame", 0), ("wrong-sesame", exit::REFUSED)] {
+            let mut command = fairlock(line.split(' '));
+            command.env(
+                "FAIRLOCK_SERVERS",
+                format!("fairlock://{secret}@{}", server.address),
+            );
+            let output = outcome(command);
+            assert_eq!(output.code, code, "{line}: {output:?}");
+            assert!(!format!("{output:?}").contains("sesame"), "{output:?}");
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! `status` with single nodes. See `cluster` for clusters.
+//! `status` with single nodes. See `cluster` and `health` for clusters.
 
 use super::json;
 use crate::exit;

@@ -1,0 +1,204 @@
+//! The counters in `/metrics` and `/status.json`.
+
+use super::{AdminServer, Scrape, hold};
+use fairlock_test_support::{RawClient, eventually};
+
+#[test]
+fn counters_match_requests() {
+    let server = AdminServer::single();
+    let before = server.scrape();
+    let mut one = server.client();
+    let mut two = server.client();
+
+    send_requests_of_every_kind(&server, &mut one, &mut two);
+
+    let after = server.scrape();
+    after.assert_monotonic(&before);
+    // The restart alert requires a constant start time.
+    let started = "process_start_time_seconds";
+    assert_eq!(after.value(started), before.value(started));
+
+    assert_request_counters(&after);
+    assert_lock_and_node_metrics(&after);
+    assert_status_totals(&server);
+}
+
+/// Causes three grants: `k` is released once and then stays held, and `short` expires.
+fn send_requests_of_every_kind(server: &AdminServer, one: &mut RawClient, two: &mut RawClient) {
+    let hello = one.request("H 1 id=00000000000000000000000000000001 name=worker");
+    assert!(hello.starts_with("H 1 "));
+
+    // One acquire is granted, one finds the key held, one times out, and one waits for the release.
+    let token = hold(one, b"k");
+    assert_eq!(two.request("A k 30 -"), "T k");
+    assert_eq!(two.request("A k 30 0.05"), "T k");
+    two.send_line("A k 30 60");
+    eventually("the request is queued", || {
+        server.json("/status.json")["waiting"] == 1
+    });
+    assert_eq!(one.request(&format!("R k {token}")), "R k ok");
+    let next = two.read_line();
+    let next = next.strip_prefix("A k ").expect("grant").to_owned();
+
+    // The first token is now stale.
+    assert_eq!(one.request(&format!("R k {token}")), "R k stale");
+    assert_eq!(two.request(&format!("K k {next} 60")), "K k ok");
+    assert_eq!(two.request(&format!("K k {token} 60")), "K k stale");
+
+    // One request of each remaining kind, and two invalid ones.
+    assert_eq!(one.request("C k #77"), "C k none #77");
+    assert!(one.request("I k").starts_with("I k held"));
+    assert!(one.request("W k 5").starts_with("W k 0"));
+    one.send_line("L - 5");
+    assert!(one.read_line().starts_with("l "));
+    assert!(one.read_line().starts_with("L "));
+    assert_eq!(one.request("P"), "P");
+    assert!(one.request("S").starts_with("S "));
+    assert!(one.request("X").starts_with("E ? - syntax"));
+    assert!(one.request("A k 999999999 -").starts_with("E A k lease"));
+
+    let short = one.request("A short 0.05 -");
+    assert!(short.starts_with("A short "));
+    eventually("the lease expires", || {
+        server.json("/status.json")["totals"]["expired"] == 1
+    });
+}
+
+fn assert_request_counters(scrape: &Scrape) {
+    for (operation, result, count) in [
+        ("acquire", "ok", 3.0),
+        ("acquire", "timeout", 1.0),
+        ("acquire", "held", 1.0),
+        ("acquire", "error", 1.0),
+        ("release", "ok", 1.0),
+        ("release", "stale", 1.0),
+        ("renew", "ok", 1.0),
+        ("renew", "stale", 1.0),
+        ("cancel", "not_found", 1.0),
+        ("inspect", "ok", 1.0),
+        ("waiters", "ok", 1.0),
+        ("list", "ok", 1.0),
+        ("hello", "ok", 1.0),
+        ("ping", "ok", 1.0),
+        ("status", "ok", 1.0),
+        ("unknown", "error", 1.0),
+    ] {
+        let series =
+            format!("fairlock_requests_total{{operation=\"{operation}\",result=\"{result}\"}}");
+        assert_eq!(scrape.value(&series), count, "{series}");
+    }
+
+    for (series, count) in [
+        ("fairlock_failed_waits_total{reason=\"timeout\"}", 1.0),
+        ("fairlock_failed_waits_total{reason=\"cancelled\"}", 0.0),
+        ("fairlock_request_errors_total{code=\"syntax\"}", 1.0),
+        ("fairlock_request_errors_total{code=\"lease\"}", 1.0),
+        ("fairlock_request_errors_total{code=\"busy\"}", 0.0),
+        ("fairlock_limits_reached_total{limit=\"max_memory\"}", 0.0),
+    ] {
+        assert_eq!(scrape.value(series), count, "{series}");
+    }
+}
+
+fn assert_lock_and_node_metrics(scrape: &Scrape) {
+    for (series, value) in [
+        ("fairlock_grants_total", 3.0),
+        ("fairlock_waiter_grants_total", 1.0),
+        ("fairlock_releases_total", 1.0),
+        ("fairlock_leases_expired_total", 1.0),
+        ("fairlock_keys_held", 1.0),
+        ("fairlock_requests_waiting", 0.0),
+        ("fairlock_connections_open", 2.0),
+        ("fairlock_wait_seconds_count", 3.0),
+        ("fairlock_hold_seconds_count", 2.0),
+        ("fairlock_release_to_grant_seconds_count", 1.0),
+        ("fairlock_role{role=\"active\"}", 1.0),
+        ("fairlock_role{role=\"standby\"}", 0.0),
+        ("fairlock_ready", 1.0),
+        // An ephemeral server has no journal.
+        ("fairlock_journal_healthy", 0.0),
+        ("fairlock_journal_errors_total", 0.0),
+    ] {
+        assert_eq!(scrape.value(series), value, "{series}");
+    }
+
+    // The expired lock was held for its full lease.
+    assert!(scrape.value("fairlock_hold_seconds_sum") >= 0.05);
+    // The generous bound catches only a wrong unit or starting point.
+    assert!(scrape.value("fairlock_release_to_grant_seconds_sum") < 10.0);
+
+    for series in [
+        "process_resident_memory_bytes",
+        "process_open_fds",
+        "process_max_fds",
+        "process_start_time_seconds",
+    ] {
+        assert!(scrape.value(series) > 0.0, "{series}");
+    }
+}
+
+fn assert_status_totals(server: &AdminServer) {
+    let status = server.json("/status.json");
+    assert_eq!(status["node"], server.address.as_str());
+    assert_eq!(status["active"], server.address.as_str());
+    assert_eq!(status["held"], 1);
+    assert_eq!(status["waiting"], 0);
+    assert_eq!(status["connections"], 2);
+    assert_eq!(
+        status["totals"]["requests"]["acquire"],
+        json!({"ok": 3, "timeout": 1, "held": 1, "error": 1})
+    );
+    assert_eq!(
+        status["totals"]["failed_waits"],
+        json!({"timeout": 1, "cancelled": 0, "disconnected": 0})
+    );
+
+    eventually("the ended waits are listed", || {
+        let row = &server.json("/status.json")["contended_keys"][0];
+        let is_counted = row["key"] == "k" && row["grants"] == 1 && row["failed_waits"] == 1;
+        is_counted && row["waited"].as_f64() >= Some(0.05)
+    });
+    assert_eq!(status["nodes"], json!([]), "no peers");
+    assert_eq!(status["histograms"]["wait"]["count"], 3);
+}
+
+#[test]
+fn classic_format_matches_openmetrics() {
+    let server = AdminServer::single();
+    hold(&mut server.client(), b"k");
+
+    let classic = server.get("/metrics");
+    assert_eq!(
+        classic.header("content-type"),
+        Some("text/plain; version=0.0.4; charset=utf-8")
+    );
+    let openmetrics = server.scrape();
+
+    let mut kinds = 0;
+    let mut samples = Vec::new();
+    for line in classic.text().lines() {
+        let words: Vec<&str> = line.splitn(4, ' ').collect();
+        match words[..] {
+            ["#", "TYPE", name, kind] => {
+                let family = name.strip_suffix("_total").filter(|_| kind == "counter");
+                assert_eq!(family.is_some(), kind == "counter", "{line}");
+                assert_eq!(
+                    openmetrics.families[family.unwrap_or(name)].kind,
+                    kind,
+                    "{line}"
+                );
+                kinds += 1;
+            }
+            ["#", "HELP", name, _] => {
+                let next = format!("# TYPE {name} ");
+                assert!(classic.text().contains(&next), "{line}");
+            }
+            ["#", ..] => panic!("{line}"),
+            _ => samples.push(line.rsplit_once(' ').expect("a value").0),
+        }
+    }
+
+    assert_eq!(kinds, openmetrics.families.len());
+    samples.sort_unstable();
+    assert_eq!(samples, openmetrics.samples.keys().collect::<Vec<_>>());
+}

@@ -1,0 +1,79 @@
+//! `--min-hold` and `--max-hold`.
+
+use crate::exit;
+use crate::support::{Server, expect_exit};
+use fairlock_test_support::{Process, TempDir, fairlock, outcome};
+
+#[test]
+fn min_hold_runs_job_once() {
+    let server = Server::start();
+    let job = "run -n -E 0 --min-hold 1h k -- echo ran";
+    assert_eq!(expect_exit(&server, job, 0), "ran\n");
+    // The minimum hold time keeps the key, so the second job is skipped.
+    assert_eq!(expect_exit(&server, job, 0), "");
+
+    expect_exit(&server, "release --force k", 0);
+    assert!(
+        expect_exit(&server, "release --force k", exit::LOST).ends_with("lock k is not held\n")
+    );
+
+    // The key is free after the minimum hold time, long before the lease would end.
+    expect_exit(&server, "run --lease 1h --min-hold 200ms k -- true", 0);
+    expect_exit(&server, "acquire k", 0);
+}
+
+#[test]
+fn min_hold_survives_restart() {
+    let dir = TempDir::new("min-hold");
+    // The job runs only on the first server. The first restart reads a segment, and the second one
+    // a snapshot if it was completed.
+    for code in [0, exit::NOT_ACQUIRED, exit::NOT_ACQUIRED] {
+        let mut server = Process::start(fairlock([
+            "--listen=127.0.0.1:0",
+            "--data-dir",
+            &dir.file("data"),
+        ]));
+        let servers = server
+            .line()
+            .trim_end()
+            .replace("listening on ", "--servers=");
+
+        let job = outcome(fairlock([
+            &servers,
+            "run",
+            "-n",
+            "--min-hold=1h",
+            "k",
+            "--",
+            "true",
+        ]));
+        assert_eq!(job.code, code, "{job:?}");
+    }
+}
+
+#[test]
+fn min_hold_is_limited_by_max_lease() {
+    let dir = TempDir::new("units");
+    let file = dir.write("units.toml", "max_lease = \"1.5m\"");
+    for arguments in [["--max-lease", "1.5m"], ["--config", &file]] {
+        let server = Server::start_with(&arguments, &[]);
+        let refused = server.run(&["acquire", "--min-hold", "91s", "k"]);
+        assert!(
+            refused
+                .err
+                .contains("min_hold exceeds max_lease of 90 seconds"),
+            "{refused:?}"
+        );
+        expect_exit(&server, "acquire --min-hold 90s k", 0);
+    }
+}
+
+#[test]
+fn max_hold_stops_command() {
+    let output = expect_exit(
+        &Server::start(),
+        "run --lease 3s --max-hold 100ms k -- sleep 600",
+        exit::LOST,
+    );
+    assert!(output.contains("lost lock k"), "{output}");
+}
