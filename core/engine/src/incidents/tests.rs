@@ -1,3 +1,5 @@
+//! The bounds on the history of incidents, and on the rate at which they are logged.
+
 use super::*;
 use crate::record::UserId;
 use IncidentKind::{Denied, Expired, ForcedRelease, LoginFailed};
@@ -5,6 +7,8 @@ use fairlock_protocol::NameRef;
 
 /// The number of incidents about holders that one source may log at once.
 const LOG_BURST: u64 = 100;
+/// A number of incidents that far exceeds [`LOG_BURST`].
+const MANY: u64 = 2000;
 
 /// Returns an incident of a client that has no user.
 fn incident(kind: IncidentKind, key: &str, name: &str, address: &str) -> Incident {
@@ -17,6 +21,8 @@ fn incident(kind: IncidentKind, key: &str, name: &str, address: &str) -> Inciden
 }
 
 /// Returns an incident of a user's lock, whose client has a new name and host each time.
+///
+/// The user's ID is the length of its name, so different users need names of different lengths.
 fn of_user(kind: IncidentKind, user: &str, n: usize) -> Incident {
     let name = format!("name-{n}");
     let address = format!("host-{n}:1");
@@ -45,18 +51,24 @@ fn omitted(incidents: &Incidents, kind: IncidentKind) -> u64 {
 
 #[test]
 fn keeps_the_latest_of_many_sources() {
+    const EXCESS: usize = 500;
+    /// The last incidents have one source, but are fewer than the 100 that make a source noisy.
+    const REPEATED: usize = 50;
+
     let mut incidents = Incidents::new(1);
-    for n in 0..CAPACITY + 500 {
-        // The last 50 have one source.
-        let name = format!("app-{}", n.min(CAPACITY + 450));
+    for n in 0..CAPACITY + EXCESS {
+        let name = format!("app-{}", n.min(CAPACITY + EXCESS - REPEATED));
         incidents.record(incident(Expired, "k", &name, "a:1"));
     }
 
-    // IDs start at 1, and the first 500 incidents were displaced.
+    // IDs start at 1, and the oldest incidents were displaced.
     let kept = incidents.latest(&IncidentFilter::default(), usize::MAX);
-    let ids = kept.iter().map(|(id, _)| *id);
-    assert!(ids.eq((501..=CAPACITY as u64 + 500).rev()));
-    assert_eq!(incidents.kinds[0].sources.len(), CAPACITY - 50 + 1);
+    let ids = kept.iter().map(|(id, _)| *id as usize);
+    assert!(ids.eq((EXCESS + 1..=CAPACITY + EXCESS).rev()));
+
+    // Their sources are forgotten too.
+    let sources = &incidents.kinds[Expired as usize].sources;
+    assert_eq!(sources.len(), CAPACITY - REPEATED + 1);
 }
 
 #[test]
@@ -92,13 +104,13 @@ fn flood_displaces_only_itself() {
 #[test]
 fn logs_every_forced_release_and_summarizes_the_rest() {
     let mut incidents = Incidents::new(1);
-    (0..2000).for_each(|_| incidents.record(incident(ForcedRelease, "k", "app", "a:1")));
+    (0..MANY).for_each(|_| incidents.record(incident(ForcedRelease, "k", "app", "a:1")));
     assert_eq!(incidents.poll_timeout(), None);
 
-    (0..2000).for_each(|_| incidents.record(incident(Expired, "k", "app", "a:1")));
+    (0..MANY).for_each(|_| incidents.record(incident(Expired, "k", "app", "a:1")));
     let due = incidents.poll_timeout().expect("a summary");
     incidents.handle_timeout(Time(due.0 - 1));
-    assert_eq!(omitted(&incidents, Expired), 2000 - LOG_BURST);
+    assert_eq!(omitted(&incidents, Expired), MANY - LOG_BURST);
 
     incidents.handle_timeout(due);
     assert_eq!(omitted(&incidents, Expired), 0);
@@ -107,9 +119,9 @@ fn logs_every_forced_release_and_summarizes_the_rest() {
 
 #[test]
 fn limits_forced_releases_only_of_a_users_own_locks() {
-    for (releaser, expected) in [("holder", 2000 - LOG_BURST), ("admin", 0)] {
+    for (releaser, expected) in [("holder", MANY - LOG_BURST), ("admin", 0)] {
         let mut incidents = Incidents::new(1);
-        for n in 0..2000 {
+        for n in 0..MANY as usize {
             incidents.record(Incident {
                 by: of_user(ForcedRelease, releaser, n).client,
                 ..of_user(ForcedRelease, "holder", n)

@@ -30,16 +30,12 @@ fn key_encoding_is_canonical() {
             "{byte:#04x} has a second encoding: {other:?}"
         );
     }
-
-    assert_eq!(Key::new(b""), Err(EscapeError::Empty));
-    assert_eq!(
-        Key::new(&[0; limits::KEY_BYTES + 1]),
-        Err(EscapeError::TooLong)
-    );
 }
 
 #[test]
-fn inline_and_heap_keys_agree() {
+fn keys_are_compact_and_behave_alike_inline_and_on_the_heap() {
+    assert!(size_of::<Key>() <= 32);
+
     // Keys of up to 22 bytes are stored inline.
     for length in [1, 22, 23, 24, 25, limits::KEY_BYTES] {
         let bytes = vec![b'k'; length];
@@ -55,8 +51,21 @@ fn inline_and_heap_keys_agree() {
 }
 
 #[test]
-fn key_is_compact() {
-    assert!(size_of::<Key>() <= 32);
+fn lengths_of_keys_values_and_names_are_bounded() {
+    assert_eq!(Key::new(b""), Err(EscapeError::Empty));
+    assert_eq!(
+        Key::new(&[0; limits::KEY_BYTES + 1]),
+        Err(EscapeError::TooLong)
+    );
+    assert_eq!(
+        Value::new(&[0; limits::VALUE_BYTES + 1]),
+        Err(EscapeError::TooLong)
+    );
+
+    // A long name is truncated instead of rejected.
+    let mut long = Vec::new();
+    NameRef::encode(&[b' '; 200], &mut long);
+    assert!(NameRef::parse(&long).is_ok());
 }
 
 #[test]
@@ -68,13 +77,6 @@ fn dash_denotes_no_name_or_prefix() {
         let back = NameRef::parse(&out).expect("a name").decode();
         assert_eq!(back.unwrap_or_default(), name.as_bytes());
     }
-
-    let mut long = Vec::new();
-    NameRef::encode(&[b' '; 200], &mut long);
-    assert!(
-        NameRef::parse(&long).is_ok(),
-        "long names must be truncated"
-    );
 
     for (start, field) in [("", "-"), ("-", "%2D"), ("order:", "order:")] {
         let prefix = Prefix::from_encoded(start.as_bytes());
@@ -98,7 +100,7 @@ fn user_names_are_bounded_and_need_no_escaping() {
 }
 
 #[test]
-fn durations_round_trip() {
+fn durations_convert_without_wrapping_or_rounding_down() {
     for (field, millis) in [
         ("0", 0),
         ("0.001", 1),
@@ -119,13 +121,10 @@ fn durations_round_trip() {
         assert_eq!(text(&out), field);
     }
 
-    // This is 2⁶⁴ ms.
-    assert_eq!(
-        Millis::parse(b"18446744073709551.616"),
-        None,
-        "does not wrap"
-    );
+    // This is 2⁶⁴ ms, which would wrap to zero.
+    assert_eq!(Millis::parse(b"18446744073709551.616"), None);
 
+    // A `Duration` is rounded up, and saturates.
     assert_eq!(
         Millis::at_least(std::time::Duration::from_micros(1)),
         Millis(1)
@@ -134,7 +133,7 @@ fn durations_round_trip() {
 }
 
 #[test]
-fn codes_round_trip() {
+fn error_codes_and_opcodes_round_trip() {
     for code in ErrorCode::ALL {
         assert_eq!(ErrorCode::parse(code.as_str()), Some(code));
     }

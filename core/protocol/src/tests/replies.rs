@@ -157,6 +157,7 @@ fn unknown_reply_fields_are_ignored() {
 
 #[test]
 fn unknown_informative_values_read_as_known_ones() {
+    // Each reply, and the value that an unknown word in place of its `*` is read as.
     for (line, known) in [
         ("I k held 5 1 0 - a:1 age=1 state=*", "held"),
         ("I k held 5 1 0 - a:1 mode=* age=1", "exclusive"),
@@ -174,11 +175,6 @@ fn unknown_informative_values_read_as_known_ones() {
 
 #[test]
 fn longest_row_fits_in_a_line() {
-    assert_eq!(
-        Value::new(&[0; limits::VALUE_BYTES + 1]),
-        Err(EscapeError::TooLong)
-    );
-
     // Every field has its greatest length, and every byte that can be escaped is.
     let key = "%00".repeat(limits::KEY_BYTES);
     let name = "%00".repeat(limits::NAME_BYTES);

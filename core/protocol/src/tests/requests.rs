@@ -1,4 +1,7 @@
 //! Parsing and encoding of requests.
+//!
+//! The large numbers are at or just above a limit: 31536000 s (365 days) for a lease or wait,
+//! 100000 for rows, 2⁶³ - 1 for a token, and 2³² - 1 or 2⁶⁴ - 1 for the other integers.
 
 use super::text;
 use crate::*;

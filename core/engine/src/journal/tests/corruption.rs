@@ -92,11 +92,13 @@ fn zeroed_sector_is_tolerated_only_if_unsynced() {
     let erase_second_sector = |bytes: &mut Vec<u8>| bytes[SECTOR_BYTES..2 * SECTOR_BYTES].fill(0);
 
     // Without fsyncs, a power loss can leave such a hole. The log then ends before it.
+    // The frames of 40 entries extend well beyond the second sector.
     let (node, ends) = populate(Durability::Write, 40);
     let (_, &before_hole) = ends.range(..=SECTOR_BYTES).next_back().unwrap();
     let result = recover_edited(&node, SEGMENT, erase_second_sector);
     assert_eq!(result, Ok(before_hole));
 
+    // With fsyncs, the later frames show that the missing ones were durable.
     let (node, _) = populate(Durability::Fsync, 40);
     let error = recover_edited(&node, SEGMENT, erase_second_sector).unwrap_err();
     assert!(error.to_string().ends_with("fsynced records are missing"));
@@ -135,8 +137,9 @@ fn other_version_is_rejected() {
 #[test]
 fn unknown_frame_is_not_a_torn_write() {
     let node = Harness::with_keys(Durability::Write, 1);
+    let unknown_type = 99;
     let result = recover_edited(&node, SEGMENT, |bytes| {
-        format::encode_frame(&[99], b"newer", bytes)
+        format::encode_frame(&[unknown_type], b"newer", bytes)
     });
     let error = result.unwrap_err().to_string();
     assert!(error.contains("unknown frame type"), "{error}");
@@ -182,6 +185,7 @@ fn wall_clock_affects_ages_but_not_leases() {
     let node = Harness::with_keys(Durability::Write, 1);
 
     // The wall clock counts whole seconds, so a difference of 61 proves an age of only 60 s.
+    // A clock that has gone back proves none.
     for (wall, age) in [(START.wall + 61, 60_000), (START.wall - 500, 0), (0, 0)] {
         let now = Now { wall, ..START };
         let recovered = recover(node.config.clone(), now, &node.disk.files()).unwrap();

@@ -1,4 +1,4 @@
-//! Simulates SIGKILL and power loss after every file operation of random workloads.
+//! SIGKILL and power loss in random workloads, and during compaction, startup and term writes.
 
 use super::*;
 use fastrand::Rng;
@@ -246,13 +246,14 @@ fn interrupted_starts_leave_few_snapshots() {
         let mut node = Harness::with_keys(durability, 5);
         let mut synced = node.position;
 
+        // The cycles of five and of seven starts below repeat together after 35.
         for start in 0..35 {
             assert_eq!(node.restart(), node.position);
             node.promote();
             node.toggle(100 + start);
             node.run(&[]);
-            // Every fifth start is that of a standby, which receives a new table.
 
+            // Every fifth start is that of a standby, which receives a new table.
             let is_standby = start % 5 == 4;
             if is_standby {
                 node.replace(4);
@@ -276,6 +277,7 @@ fn interrupted_starts_leave_few_snapshots() {
             }
 
             node.run(&[DiskQueue::Snapshot]);
+            // Without pruning, every start would leave one more temporary snapshot.
             let files = node.disk.files().into_keys();
             let snapshots = files.filter(|file| !matches!(file, FileId::Segment(_)));
             assert!(snapshots.count() <= 3);

@@ -188,7 +188,10 @@ fn recover_directory(tree: &Tree) -> Vec<Record> {
 
     assert_eq!(recovered.term, Some(TERM + 1));
     assert_eq!(recovered.position, position(41));
-    assert_eq!((recovered.table.held(), recovered.table.waiting()), (3, 1));
+
+    // The history leaves one holder on each of its three keys, and the last waiter for `job`.
+    assert_eq!(recovered.table.held(), 3);
+    assert_eq!(recovered.table.waiting(), 1);
     recovered.table.check_invariants();
     recovered.table.to_records(START.time)
 }

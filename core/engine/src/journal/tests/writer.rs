@@ -49,16 +49,19 @@ fn replacement_needs_no_fsync() {
 
 #[test]
 fn compaction_bounds_disk_usage() {
+    const COMPACTION_BYTES: usize = 1000;
+
     let mut node = Harness::new(JournalConfig {
-        compaction_bytes: 1000,
+        compaction_bytes: COMPACTION_BYTES as u64,
         ..config(Durability::Write)
     });
 
+    // Each entry takes more than 50 bytes, so these would otherwise take over 25,000.
     for step in 0..500 {
         node.toggle(step % 5);
         node.settle();
         let bytes: usize = node.disk.files().values().map(Vec::len).sum();
-        assert!(bytes < 2000);
+        assert!(bytes < 2 * COMPACTION_BYTES);
     }
 }
 
@@ -89,6 +92,7 @@ fn first_grant_on_slow_disk(interrupted_starts: usize) -> Millis {
     node.now.time.since(started)
 }
 
+/// The journal stays healthy although the grant waits for longer than one job may take.
 #[test]
 fn slow_fsyncs_do_not_add_up_to_a_stall() {
     assert!(first_grant_on_slow_disk(0) > STALL_TIMEOUT);
@@ -152,6 +156,7 @@ fn persistent_errors_block_no_replies_and_leak_no_files() {
                     durability == Durability::Fsync
                 );
                 assert_eq!(node.journal.written_index(), node.position.index);
+                // Each retry creates files, but their number does not grow with the retries.
                 assert!(node.disk.files().len() <= 4);
                 node.expire_timer();
             }

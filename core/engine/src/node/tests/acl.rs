@@ -1,13 +1,13 @@
 //! Authentication, permissions and per-user limits.
 
-use super::harness::{Harness, Pair, STARTUP, assert_prefix};
+use super::harness::{DEFAULT_DISCOVERY_TIMEOUT, Harness, Pair, SETTLE, STARTUP, assert_prefix};
 use crate::acl::{Credential, Permission, User};
 use crate::cluster::Membership;
 use crate::journal::{DiskQueue, Durability};
 use crate::metrics::Limit;
 use crate::secret::Secret;
 use crate::{Config, Input, SocketId};
-use fairlock_protocol::{Millis, Opcode};
+use fairlock_protocol::Millis;
 
 const REJECTED: &str = "E H - auth wrong or missing secret";
 /// A token whose term, in the upper 32 bits, is far ahead of the node's.
@@ -72,6 +72,7 @@ fn password_checks_are_shared_and_cached() {
     assert_eq!(hello(&mut server, "auth=app:pw").1, "");
 }
 
+/// The result is cached, so a client that gave up on a slow check succeeds with its next login.
 #[test]
 fn password_check_outlasts_its_connection() {
     let mut server = start();
@@ -146,6 +147,7 @@ fn checks_are_padded_with_hashes_that_never_authenticate() {
 
     for auth in ["auth=app:two", "auth=unknown:two", "auth=rotating:pw"] {
         let (client, _) = hello(&mut server, auth);
+        // Every check has as many hashes as the user with the most.
         assert_eq!(server.checks[0].hashes.len(), 2);
         run_checks(&mut server);
         assert_eq!(server.read(client), REJECTED);
@@ -189,6 +191,7 @@ fn malformed_hello_is_a_syntax_error() {
     }
 }
 
+/// The password of an unknown user is checked against another user's hash, which it may match.
 #[test]
 fn decoy_hash_never_authenticates() {
     let mut server = start();
@@ -216,8 +219,12 @@ fn reload_repeats_running_checks() {
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn password_checks_are_bounded_per_network() {
-    // A network may have 64 distinct checks pending, and 4096 connections waiting for them.
-    for (distinct, limit) in [(true, 64), (false, 4096)] {
+    /// The number of checks that a network may have pending, one for each distinct password.
+    const CHECKS: usize = 64;
+    /// The number of its connections that may wait for them.
+    const WAITING: usize = 4096;
+
+    for (distinct, limit) in [(true, CHECKS), (false, WAITING)] {
         let mut server = start();
         for network in 0..5 {
             let admitted = (0..=limit).filter(|host| {
@@ -267,7 +274,7 @@ fn only_users_that_may_lock_influence_discovery() {
 
     // The peer is absent, so the node serves only after `discovery_timeout`.
     let mut first_run = Harness::new(config.clone(), Durability::Write);
-    first_run.advance(30_000);
+    first_run.advance(DEFAULT_DISCOVERY_TIMEOUT);
     let client = login(&mut first_run, "auth=app:pw");
     let known = first_run.acquire(client, "A k 30 -");
     let unknown = known + 1;
@@ -285,6 +292,7 @@ fn only_users_that_may_lock_influence_discovery() {
             login(server, &format!("seen={seen} auth={name}:pw"));
         }
 
+        // This is just after the shortened wait.
         server.advance(6000);
         assert_eq!(server.node.engine().is_active(), ends_early, "{hellos:?}");
     }
@@ -307,6 +315,7 @@ fn deferred_request_uses_reloaded_permissions() {
 fn reload_interrupts_listing() {
     let mut server = start();
     let client = login(&mut server, "auth=root:pw");
+    // The listing of these keys takes many steps, each of 64 rows.
     for key in 0..1000 {
         server.acquire(client, &format!("A {key} 30 -"));
     }
@@ -324,6 +333,8 @@ fn reload_interrupts_listing() {
 #[test]
 fn membership_needs_unrestricted_user() {
     let mut server = start();
+
+    // The requests of `root` are authorized, and fail only because this is a single node.
     for (auth, reply) in [
         ("auth=app:pw", "E G - denied "),
         ("auth=root:pw", "E G - member "),
@@ -376,7 +387,7 @@ fn replicated_state_changes_only_with_permission() {
 }
 
 #[test]
-fn observers_need_inspect() {
+fn observers_and_holder_listings_need_inspect() {
     let mut server = start();
     let app = login(&mut server, "auth=app:pw");
     let root = login(&mut server, "auth=root:pw");
@@ -404,7 +415,7 @@ fn remembered_releases_are_authorized() {
     });
     pair.run(STARTUP);
     pair.isolate(0);
-    pair.run(4000);
+    pair.run(SETTLE);
 
     // Each user releases Alice's key of the same name, on the side that does not know the grant.
     let cases = [("mallory", "held"), ("alice", "free"), ("root", "free")];
@@ -418,7 +429,7 @@ fn remembered_releases_are_authorized() {
 
     // The merge applies only the releases of the owner and of the unrestricted user.
     pair.blocked.clear();
-    pair.run(4000);
+    pair.run(SETTLE);
     let root = login(&mut pair.nodes[0], "auth=root:pw");
     for (key, state) in cases {
         let reply = pair.nodes[0].request(root, &format!("I {key}"));
@@ -426,7 +437,10 @@ fn remembered_releases_are_authorized() {
     }
 }
 
-/// Sends requests, in which `{}` stands for a number, and returns the first error.
+/// A `max_memory` that one call of [`fill`] exceeds.
+const MAX_MEMORY: u64 = 65_536;
+
+/// Sends 200 requests, in which `{}` stands for a number, and returns the first error.
 fn fill(server: &mut Harness, client: SocketId, request: &str) -> String {
     let lines = (1..=200).map(|number| request.replace("{}", &number.to_string()));
     let replies = server.request(client, &Vec::from_iter(lines).join("\n"));
@@ -445,7 +459,7 @@ fn restricted_user_gets_half_of_max_memory() {
         let mut server = Harness::start(|config| {
             let app = user("app", "pw", &[Permission::Lock, Permission::Inspect]);
             config.users = Some(vec![user("root", "pw", &Permission::ALL), app]);
-            config.engine.max_memory = 65_536;
+            config.engine.max_memory = MAX_MEMORY;
         });
         let app = login(&mut server, "auth=app:pw");
         let second = login(&mut server, "auth=app:pw");
@@ -476,7 +490,7 @@ fn restricted_user_gets_half_of_max_memory() {
 
 #[test]
 fn observers_are_charged_until_they_end() {
-    let mut server = Harness::start(|config| config.engine.max_memory = 65_536);
+    let mut server = Harness::start(|config| config.engine.max_memory = MAX_MEMORY);
     let client = server.connect();
     fill(&mut server, client, "O k - #{}");
 
@@ -497,6 +511,7 @@ fn reload_changes_user_limits() {
         Input::UsersReloaded(vec![app.with_limits(Some(bytes), Some(Millis(10_000)))])
     };
 
+    // The first memory limit leaves no room for a second lock, and the next one does.
     server.input(limited(1000));
     let reply = server.request(app, "A j 10 -");
     assert_eq!(reply, "E A j busy user's max_memory reached: 1000 bytes");
@@ -509,7 +524,7 @@ fn reload_changes_user_limits() {
         "A i 11 -".to_owned(),
         "A i 1 - min_hold=11".to_owned(),
         format!("K k {token} 11"),
-        format!("{} k {token} 11", Opcode::Attach.as_byte() as char),
+        format!("D k {token} 11"),
     ] {
         let reply = server.request(app, &request);
         let text = " exceeds the user's max_lease of 10 seconds, got 11";
@@ -519,13 +534,14 @@ fn reload_changes_user_limits() {
 
 #[test]
 fn deferred_requests_are_bounded_per_user() {
+    // The node has not reached its peer, so it defers requests.
     let Pair {
         nodes: [mut server, _],
         ..
     } = Pair::new(|config| {
         let users = ["a", "b"].map(|name| user(name, "pw", &[Permission::Lock]));
         config.users = Some(users.into());
-        config.engine.max_memory = 65_536;
+        config.engine.max_memory = MAX_MEMORY;
     });
     let a = login(&mut server, "auth=a:pw");
     let b = login(&mut server, "auth=b:pw");

@@ -1,10 +1,12 @@
 //! Which keys are listed as contended, and which become incidents.
 //!
-//! A streak of failed waits becomes an incident after 60 s. It ends after 15 minutes without a
-//! failure behind one holder, or after 90 s without one if the key changes hands.
+//! Consecutive failed waits for a key form a *streak*. Behind one holder, that holder is stuck.
+//! Across holders, the key is overloaded if at least one wait in 20 fails, and the failed waits add
+//! up to a quarter of the elapsed time. Each of them counts as at least a second.
 
 use super::harness::{Harness, Pair, STARTUP};
 use crate::incidents::{IncidentFilter, IncidentKind};
+use crate::locks::WaitFailure::{self, Cancelled, Disconnected, TimedOut};
 use crate::locks::{ContendedKey, WaitTotals};
 use crate::{Input, SocketId};
 use fairlock_protocol::Key;
@@ -12,17 +14,30 @@ use std::time::Duration;
 
 const SECOND: u64 = 1000;
 const MINUTE: u64 = 60 * SECOND;
+
+/// The length in seconds at which a streak becomes an incident.
+const REPORT_AFTER: u64 = 60;
+/// The longest time without a failure that continues a streak behind one holder.
+const MAX_STUCK_GAP: u64 = 15 * MINUTE;
+/// The same for a key that changes hands.
+const MAX_OVERLOAD_GAP: u64 = 90 * SECOND;
+/// The number of keys for which a node keeps statistics.
+const TRACKED_KEYS: usize = 4096;
+/// More than twice [`TRACKED_KEYS`].
+const FLOOD: u64 = 10_000;
+
 const STUCK: &str = "k: one holder is stuck";
 const OVERLOADED: &str = "k: the key is overloaded";
 
-/// A way in which a wait for `k` fails. It takes at most a second.
+/// A way in which a wait for `k` fails. It takes one second.
 type Failure = fn(&mut Scene);
 
-const FAILURES: [Failure; 4] = [
-    Scene::time_out,
-    Scene::cancel,
-    Scene::kill_waiter,
-    Scene::close_anonymous_waiter,
+/// Each failure, and what the node counts it as.
+const FAILURES: [(Failure, WaitFailure); 4] = [
+    (Scene::time_out, TimedOut),
+    (Scene::cancel, Cancelled),
+    (Scene::kill_waiter, Disconnected),
+    (Scene::close_anonymous_waiter, Disconnected),
 ];
 
 /// A node on which the key `k` is held. `holder` and `waiter` have no client ID, so the node
@@ -132,11 +147,13 @@ impl Scene {
         let engine = self.server.node.engine();
         engine.longest_failure_streak(self.server.now.time).0 / SECOND
     }
+}
 
-    /// Returns the numbers of timeouts, cancellations and disconnects.
-    fn failed_waits(&self) -> [u64; 3] {
-        self.server.node.engine().stats().failed_waits
-    }
+/// Returns the ways in which waits have failed, and how often.
+fn failed_waits(server: &Harness) -> Vec<(WaitFailure, u64)> {
+    let counts = server.node.engine().stats().failed_waits;
+    let failures = WaitFailure::ALL.into_iter().zip(counts);
+    failures.filter(|&(_, count)| count > 0).collect()
 }
 
 fn granted_token(replies: &str) -> u64 {
@@ -155,41 +172,50 @@ fn key(name: &str) -> Key {
 
 #[test]
 fn stuck_holder_is_reported_once_however_its_waits_fail() {
-    let counts = [[120, 0, 0], [0, 120, 0], [0, 0, 120], [0, 0, 120]];
-    for (fail, counts) in FAILURES.into_iter().zip(counts) {
+    const WAITS: u64 = 2 * REPORT_AFTER;
+
+    for (fail, counted_as) in FAILURES {
         let mut scene = Scene::new();
-        for second in 0..120 {
+        for second in 0..WAITS {
             fail(&mut scene);
-            assert_eq!(scene.incidents().is_empty(), second < 60, "{second}");
+            assert_eq!(
+                scene.incidents().is_empty(),
+                second < REPORT_AFTER,
+                "{second}"
+            );
         }
 
         assert_eq!(scene.incidents(), [STUCK]);
         // The streak is measured from the first failure to the last.
-        assert_eq!(scene.streak_seconds(), 119);
-        assert_eq!(scene.failed_waits(), counts);
+        assert_eq!(scene.streak_seconds(), WAITS - 1);
+        assert_eq!(failed_waits(&scene.server), [(counted_as, WAITS)]);
 
         // Once the key changes hands, the shorter gap ends the streak.
         scene.grant();
-        scene.server.advance(91 * SECOND);
+        scene.server.advance(MAX_OVERLOAD_GAP + SECOND);
         assert_eq!(scene.streak_seconds(), 0);
     }
 }
 
 #[test]
 fn overloaded_key_is_reported_once_however_its_waits_fail() {
-    for fail in FAILURES {
+    for (fail, _) in FAILURES {
         let mut scene = Scene::new();
-        for second in 0..130 {
+        for second in 0..2 * REPORT_AFTER + 10 {
             (0..10).for_each(|_| scene.grant());
             fail(&mut scene);
-            assert_eq!(scene.incidents().is_empty(), second < 60, "{second}");
+            assert_eq!(
+                scene.incidents().is_empty(),
+                second < REPORT_AFTER,
+                "{second}"
+            );
         }
 
         assert_eq!(scene.incidents(), [OVERLOADED]);
-        // The streak of an overload grows by whole samples.
-        assert_eq!(scene.streak_seconds(), 120);
+        // Once an overload is reported, its streak grows only in steps of `REPORT_AFTER`.
+        assert_eq!(scene.streak_seconds(), 2 * REPORT_AFTER);
 
-        scene.server.advance(91 * SECOND);
+        scene.server.advance(MAX_OVERLOAD_GAP + SECOND);
         assert_eq!(scene.streak_seconds(), 0);
     }
 }
@@ -206,8 +232,8 @@ fn job_that_fails_every_ten_minutes_is_reported_behind_one_holder() {
     assert_eq!(scene.incidents(), [STUCK]);
     assert_eq!(scene.streak_seconds(), 2 * (10 * 60 + 1));
 
-    // This makes 15 minutes since the last failure.
-    scene.server.advance(5 * MINUTE);
+    // Ten minutes have already passed since the last failure.
+    scene.server.advance(MAX_STUCK_GAP - 10 * MINUTE);
     assert_eq!(scene.streak_seconds(), 0);
 }
 
@@ -215,7 +241,7 @@ fn job_that_fails_every_ten_minutes_is_reported_behind_one_holder() {
 fn holder_that_sticks_during_an_overload_is_reported_too() {
     let mut scene = Scene::new();
     for second in 0..150 {
-        // The key stops changing hands for 70 s.
+        // The key changes hands for 70 s, and then stops for as long. Both exceed `REPORT_AFTER`.
         if !(70..140).contains(&second) {
             scene.grant();
         }
@@ -228,6 +254,7 @@ fn holder_that_sticks_during_an_overload_is_reported_too() {
 fn recovery_from_a_stuck_holder_is_no_overload() {
     let mut scene = Scene::new();
     for second in 0..100 {
+        // The first holder stays for longer than `REPORT_AFTER`, and then the key changes hands.
         if second > 70 {
             scene.grant();
         }
@@ -237,7 +264,7 @@ fn recovery_from_a_stuck_holder_is_no_overload() {
 }
 
 #[test]
-fn pause_between_failures_behind_one_holder_ends_an_overload() {
+fn sparse_failures_across_a_change_of_holder_are_not_reported() {
     let mut scene = Scene::new();
     scene.time_out();
 
@@ -252,6 +279,8 @@ fn pause_between_failures_behind_one_holder_ends_an_overload() {
     assert_eq!(scene.incidents(), [""; 0]);
 }
 
+/// One reader suffices to block a writer, whereas a semaphore makes progress through its other
+/// permits.
 #[test]
 fn one_old_reader_is_stuck_but_one_old_permit_is_not() {
     let cases: [(_, _, &[&str]); 2] = [
@@ -271,7 +300,7 @@ fn one_old_reader_is_stuck_but_one_old_permit_is_not() {
             server.advance(MINUTE);
         }
 
-        assert_eq!(scene.failed_waits(), [3, 0, 0]);
+        assert_eq!(failed_waits(&scene.server), [(TimedOut, 3)]);
         assert_eq!(scene.incidents(), incidents);
     }
 }
@@ -304,7 +333,11 @@ fn streak_continues_from_one_stuck_holder_to_the_next() {
             scene.grant();
         }
         scene.time_out();
-        assert_eq!(scene.streak_seconds() >= 60, second > 60, "{second}");
+        assert_eq!(
+            scene.streak_seconds() >= REPORT_AFTER,
+            second > REPORT_AFTER,
+            "{second}"
+        );
     }
     assert_eq!(scene.incidents(), [STUCK, STUCK]);
 }
@@ -339,7 +372,7 @@ fn few_cancellations_do_not_make_a_long_holder_stuck() {
     // A cancellation is weaker evidence than a timeout: it takes six instead of two.
     for count in 1..=6 {
         scene.cancel();
-        assert_eq!(scene.streak_seconds() >= 60, count == 6);
+        assert_eq!(scene.streak_seconds() >= REPORT_AFTER, count == 6);
         scene.server.advance(MINUTE);
     }
     assert_eq!(scene.incidents(), [STUCK]);
@@ -347,14 +380,15 @@ fn few_cancellations_do_not_make_a_long_holder_stuck() {
 
 #[test]
 fn occasional_failures_are_not_reported() {
-    // A busy key with few failures among its waits, and a quiet key with time between them.
+    // With 30 grants per failure, too few waits fail. With a pause of 20 s, the failed waits take
+    // too little of the time.
     for (grants, pause) in [(30, 0), (30, 20 * SECOND), (1, 20 * SECOND)] {
         let mut scene = Scene::new();
         for _ in 0..70 {
             (0..grants).for_each(|_| scene.grant());
             scene.time_out();
             scene.server.advance(pause);
-            assert!(scene.streak_seconds() < 60);
+            assert!(scene.streak_seconds() < REPORT_AFTER);
         }
 
         assert_eq!(scene.incidents(), [""; 0]);
@@ -372,7 +406,7 @@ fn deployment_does_not_make_later_failures_look_frequent() {
     }
     scene.server.input(Input::Closed(client));
     scene.server.advance(SECOND);
-    assert_eq!(scene.failed_waits(), [0, 0, 500]);
+    assert_eq!(failed_waits(&scene.server), [(Disconnected, 500)]);
 
     // Later, only one wait in 31 fails, which is below the threshold of one in 20.
     scene.server.advance(70 * SECOND);
@@ -398,7 +432,7 @@ fn tries_and_campaigns_behind_a_leader_are_not_waits() {
     }
     scene.server.request(waiter, "A led 30 0 campaign=1");
     scene.server.request(holder, &format!("R led {token}"));
-    assert_eq!(scene.failed_waits(), [0; 3]);
+    assert_eq!(failed_waits(&scene.server), []);
     assert_eq!(contended(&scene.server, 10, &[]), []);
 
     // A campaign behind a plain lock is a wait, and so is an acquire behind a leader.
@@ -406,7 +440,7 @@ fn tries_and_campaigns_behind_a_leader_are_not_waits() {
         .server
         .request(waiter, "A k 30 1 campaign=1\nA led 30 1");
     scene.server.advance(2 * SECOND);
-    assert_eq!(scene.failed_waits(), [2, 0, 0]);
+    assert_eq!(failed_waits(&scene.server), [(TimedOut, 2)]);
 }
 
 #[test]
@@ -427,7 +461,7 @@ fn retry_and_cancelled_grant_are_not_failures() {
     scene.server.read(second);
     assert_eq!(scene.server.request(second, "C k #1.1"), "C k ok #1.1");
 
-    assert_eq!(scene.failed_waits(), [0; 3]);
+    assert_eq!(failed_waits(&scene.server), []);
     assert_eq!(contended(&scene.server, 10, &[])[0].recent.granted, 1);
 }
 
@@ -446,7 +480,7 @@ fn handoff_fails_no_wait_and_clears_the_table() {
     pair.run(100);
     assert!(pair.nodes[0].read(client).contains("M "));
     assert_eq!(contended(&pair.nodes[0], 10, &[]), []);
-    assert_eq!(pair.nodes[0].node.engine().stats().failed_waits, [1, 0, 0]);
+    assert_eq!(failed_waits(&pair.nodes[0]), [(TimedOut, 1)]);
 }
 
 #[test]
@@ -463,15 +497,19 @@ fn keys_are_ranked_by_their_recent_waiting() {
     scene.server.advance(4 * SECOND);
 
     let rows = contended(&scene.server, 1, &[key("new")]);
-    // The key, the seconds waited, the granted and the failed waits, and the present waiters.
     let summary = |row: &ContendedKey| {
         let WaitTotals {
             granted, failed, ..
         } = row.recent;
         let waited = row.recent.waited().as_secs();
-        (row.key.clone(), waited, granted, failed, row.waiters)
+        let key = row.key.bytes().escape_ascii();
+        let waiters = row.waiters;
+        format!("{key}: {waited} s, {granted} granted, {failed} failed, {waiters} waiting")
     };
-    let expected = [(key("new"), 8, 0, 0, 2), (key("k"), 2, 1, 1, 0)];
+    let expected = [
+        "new: 8 s, 0 granted, 0 failed, 2 waiting",
+        "k: 2 s, 1 granted, 1 failed, 0 waiting",
+    ];
     assert_eq!(rows.iter().map(summary).collect::<Vec<_>>(), expected);
 
     // The totals cover the last five minutes.
@@ -483,7 +521,7 @@ fn keys_are_ranked_by_their_recent_waiting() {
     let rows = contended(&scene.server, 10, &[]);
     assert_eq!(
         rows.iter().map(summary).collect::<Vec<_>>(),
-        [(key("k"), 0, 1, 0, 0)]
+        ["k: 0 s, 1 granted, 0 failed, 0 waiting"]
     );
     assert_eq!(rows[0].recent.waited(), Duration::ZERO);
 }
@@ -491,8 +529,8 @@ fn keys_are_ranked_by_their_recent_waiting() {
 #[test]
 fn keys_with_one_wait_do_not_hide_an_overloaded_key() {
     let mut scene = Scene::new();
-    scene.flood(10_000, "3600");
-    for _ in 0..70 {
+    scene.flood(FLOOD, "3600");
+    for _ in 0..REPORT_AFTER + 10 {
         scene.flood(100, "3600");
         scene.grant();
         scene.time_out();
@@ -501,7 +539,10 @@ fn keys_with_one_wait_do_not_hide_an_overloaded_key() {
     assert_eq!(scene.incidents(), [OVERLOADED]);
     assert_eq!(contended(&scene.server, 1, &[])[0].key, key("k"));
     // The table of contended keys is full.
-    assert_eq!(contended(&scene.server, usize::MAX, &[]).len(), 4096);
+    assert_eq!(
+        contended(&scene.server, usize::MAX, &[]).len(),
+        TRACKED_KEYS
+    );
 }
 
 #[test]
@@ -509,9 +550,10 @@ fn keys_with_one_wait_do_not_hide_a_stuck_job() {
     let mut scene = Scene::new();
     scene.time_out();
 
-    scene.flood(10_000, "0.01");
+    // The holders of the first flood expire. Those of the second stay, so they may be stuck too.
+    scene.flood(FLOOD, "0.01");
     scene.server.advance(9 * MINUTE);
-    scene.flood(10_000, "3600");
+    scene.flood(FLOOD, "3600");
 
     scene.time_out();
     assert_eq!(scene.incidents(), [STUCK]);

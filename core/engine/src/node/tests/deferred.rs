@@ -6,7 +6,8 @@ use crate::{Config, Input};
 use fairlock_protocol::{Millis, Role};
 
 #[test]
-fn deferred_requests_keep_their_order() {
+fn deferred_requests_keep_their_order_and_deadline() {
+    /// The wait of the second client, in milliseconds.
     const WAIT: u64 = 1000;
     const DEFERRAL: u64 = 600;
 
@@ -76,7 +77,7 @@ fn deferred_request_does_not_overtake_listing() {
 }
 
 #[test]
-fn deferred_requests_are_bounded() {
+fn deferred_requests_are_bounded_in_bytes_and_in_time() {
     let Pair {
         nodes: [mut server, _],
         ..
@@ -91,6 +92,7 @@ fn deferred_requests_are_bounded() {
     assert_prefix(&reply, "E I d unavailable ");
 
     // A try is deferred for 100 ms, `b` for its own wait, and `a` for five failure timeouts.
+    // These deadlines are 100 ms apart.
     for expected in [
         "E A c unavailable ",
         "E A b unavailable ",

@@ -1,6 +1,6 @@
 //! How long a restarted node waits for its absent peer once a client has returned (Clustering 3).
 
-use super::harness::{Harness, Pair, STARTUP, token_in};
+use super::harness::{FAILURE_TIMEOUT, Harness, Pair, STARTUP, token_in};
 use crate::cluster::Membership;
 use crate::journal::{self, Durability, JournalConfig, MemoryDisk};
 use crate::{Config, Node};
@@ -47,7 +47,7 @@ fn wait_after_restart(disk: &MemoryDisk, tokens: &[u64]) -> u64 {
         request(&mut server, &format!("H 1 seen={token}"));
     }
 
-    let served = (1..=60).find(|_| {
+    let served = (1..=2 * FULL).find(|_| {
         server.advance(1000);
         server.node.engine().is_active()
     });
@@ -92,11 +92,13 @@ fn highest_token_survives_a_compaction_that_leaves_no_lock() {
     const KEY: &str = "compacted";
     let server = &mut start();
     let token = grant(server, &format!("A {KEY} 1 -"));
+
+    // The lease of 1 s expires, but the journal still has the grant.
     server.advance(1100);
     let has_grant = |file: &Vec<u8>| file.windows(KEY.len()).any(|bytes| bytes == KEY.as_bytes());
     assert!(server.disk.files().values().any(has_grant));
 
-    // Stale releases extend the log without issuing tokens.
+    // Stale releases extend the log until it is compacted, without issuing tokens.
     for stale in 1..200 {
         request(server, &format!("R other {stale}"));
     }
@@ -111,7 +113,9 @@ fn token_of_an_earlier_cluster_does_not_keep_the_node_waiting() {
     for more_terms in [0, 1000] {
         let server = &mut start();
         // A token that this node never issued, of its own term or of a later one.
-        let foreign = grant(server, "A k 600 -") + (more_terms << 32) + 1000;
+        // The term is in the upper 32 bits.
+        let issued = grant(server, "A k 600 -");
+        let foreign = issued + (more_terms << 32) + 1000;
 
         // The node moves to a higher term, in which it grants nothing.
         request(server, &format!("H 1 seen={foreign}"));
@@ -124,7 +128,7 @@ fn token_that_ended_before_a_merge_does_not_keep_the_node_waiting() {
     let mut pair = Pair::new(|_| {});
     pair.run(STARTUP);
     pair.isolate(0);
-    pair.run(2000);
+    pair.run(2 * FAILURE_TIMEOUT);
 
     // Node 1 grants and releases a lock during a split brain.
     let token = grant(&mut pair.nodes[1], "A k 600 -");
@@ -135,7 +139,7 @@ fn token_that_ended_before_a_merge_does_not_keep_the_node_waiting() {
 
     // The merge carries no grant, so node 0's table never sees the token.
     pair.blocked.clear();
-    pair.run(3000);
+    pair.run(3 * FAILURE_TIMEOUT);
     assert_eq!(pair.nodes[0].node.engine().table().highest_token(), None);
     assert_eq!(wait_after_restart(&pair.nodes[0].disk, &[token]), EARLY);
 }

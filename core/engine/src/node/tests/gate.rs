@@ -1,6 +1,8 @@
 //! The gate, which delays a reply until its records are written, fsynced or replicated.
 
-use super::harness::{FAILURE_TIMEOUT, Harness, Pair, RECONNECT_GRACE, STARTUP, assert_prefix};
+use super::harness::{
+    FAILURE_TIMEOUT, Harness, LONG_PAUSE, Pair, RECONNECT_GRACE, STARTUP, assert_prefix,
+};
 use crate::journal::{DiskQueue, Durability, Fault};
 use crate::{Config, Input, Output, SocketId};
 use fairlock_protocol::Millis;
@@ -25,6 +27,7 @@ fn sync_pair() -> (Pair, SocketId) {
 /// A higher `sync_standbys` must not protect a grant less than a lower one (Clustering 5).
 #[test]
 fn grant_waits_for_remaining_standby() {
+    // The pair has only one standby.
     let mut pair = Pair::new(|config| config.cluster.sync_standbys = 2);
     pair.run(STARTUP);
     let client = pair.nodes[0].connect();
@@ -48,6 +51,7 @@ fn reply_waits_for_journal_write() {
     let Some(Output::Disk(job)) = server.node.poll_output(server.now) else {
         panic!("expected a journal write");
     };
+    // The inspection would reveal the release, so only the ping is answered.
     assert_eq!(server.request(socket, "I k\nP"), "P");
 
     let completion = server.disk.submit(job).expect("inline job");
@@ -99,6 +103,7 @@ fn only_grants_and_renewals_wait_for_fsync() {
     assert_eq!(server.read(client), format!("A k {}\nK held ok", token + 1));
 }
 
+/// A timeout need not wait for an fsync, but must not overtake its own connection's grant.
 #[test]
 fn acquire_replies_stay_ordered() {
     let (mut server, client, token) = stalled_fsync();
@@ -145,7 +150,7 @@ fn half_close_delivers_delayed_grant() {
 }
 
 #[test]
-fn reset_revokes_delayed_grant() {
+fn close_revokes_delayed_grant() {
     let (mut server, client, _) = stalled_fsync();
     server.request(client, "A k 30 -");
     server.input(Input::Closed(client));
@@ -169,7 +174,8 @@ fn delivery_time_includes_fsync() {
     server.resume_disk();
 
     let times = server.counters().delivery_times;
-    assert_eq!((times.count(), times.sum()), (1, 0.25));
+    assert_eq!(times.count(), 1);
+    assert_eq!(times.sum(), 0.25);
 }
 
 #[test]
@@ -252,6 +258,7 @@ fn silent_standby_delays_grants_once() {
     active.advance(FAILURE_TIMEOUT + 1);
     assert_prefix(&active.read(client), "A k ");
 
+    // The standby has missed its deadline, so the next grant does not wait for it.
     active.acquire(client, "A next 30 -");
 }
 
@@ -283,6 +290,7 @@ fn pair_with_staged_grant() -> (Pair, SocketId) {
     (pair, client)
 }
 
+/// A standby must not receive an entry that is not yet in the journal of the active node.
 #[test]
 fn write_precedes_replication_after_term_write() {
     let (mut pair, client) = sync_pair();
@@ -309,7 +317,7 @@ fn pause_holds_staged_grant() {
     let active = &mut pair.nodes[0];
 
     // After a pause of more than half the failure timeout, the node may have been replaced.
-    active.now.time = active.now.time.after(Millis(600));
+    active.now.time = active.now.time.after(Millis(LONG_PAUSE));
     active.advance(0);
     assert_eq!(active.read(client), "");
 

@@ -1,6 +1,6 @@
 //! Handoffs at shutdown and on request.
 
-use super::harness::{Group, Harness, STARTUP, assert_prefix};
+use super::harness::{FAILURE_TIMEOUT, Group, Harness, STARTUP, assert_prefix};
 use super::network::Network;
 use super::raft::leader;
 use crate::Input;
@@ -43,6 +43,8 @@ fn listing_survives_handoff_in_priority_mode() {
         group.nodes[0].acquire(client, &format!("A {key} 30 -"));
     }
     group.run(50);
+
+    // The listing takes many steps, and the blocked socket stalls it until after the handoff.
     group.nodes[0].set_window(client, Some(0));
     group.nodes[0].request(client, "L - 1000");
 
@@ -78,10 +80,14 @@ fn request_follows_the_role_and_is_idempotent() {
         "M G - c:1 #1"
     );
 
-    // Repeating the request on its target changes nothing.
+    // Repeating the request on its target changes nothing. It also suspends preemption, which
+    // would otherwise follow after two failure timeouts.
     let term = group.nodes[2].node.engine().term();
     for _ in 0..2 {
-        assert_eq!(request(&mut group, 2, "G handoff c:1 #1", 3000), "G 0 #1");
+        assert_eq!(
+            request(&mut group, 2, "G handoff c:1 #1", 3 * FAILURE_TIMEOUT),
+            "G 0 #1"
+        );
     }
 
     assert_eq!(group.nodes[2].node.engine().term(), term);
@@ -102,7 +108,7 @@ fn request_accepts_an_advertised_address() {
 }
 
 #[test]
-fn refusals_change_nothing() {
+fn request_is_refused_without_a_known_and_synced_target() {
     let mut group = start();
     let term = group.nodes[0].node.engine().term();
 
@@ -114,7 +120,7 @@ fn refusals_change_nothing() {
 
     // Node 2 counts as failed, although it still receives from the active node.
     group.blocked = vec![(2, 0)];
-    group.run(1500);
+    group.run(FAILURE_TIMEOUT + 500);
     let first = group.nodes[0].connect();
     assert_eq!(group.nodes[0].request(first, "G handoff c:1"), "");
 
@@ -123,7 +129,12 @@ fn refusals_change_nothing() {
         let line = format!("G handoff {target}");
         assert_prefix(&request(&mut group, 0, &line, 0), reply);
     }
-    assert_prefix(&request(&mut group, 0, "A k 1 -", 1100), "A k ");
+    assert_prefix(
+        &request(&mut group, 0, "A k 1 -", FAILURE_TIMEOUT + 100),
+        "A k ",
+    );
+
+    // The target has not synced within the failure timeout.
     assert_prefix(
         &group.nodes[0].read(first),
         "E G - member c:1 is not synced",
@@ -132,6 +143,7 @@ fn refusals_change_nothing() {
     assert_eq!(group.nodes[0].node.role(), Role::Active);
     assert_eq!(group.nodes[0].node.engine().term(), term);
 
+    // A single node has no target at all.
     let mut single = Harness::start(|_| {});
     let client = single.connect();
     let reply = single.request(client, "G handoff a:1");
@@ -152,6 +164,8 @@ fn disconnected_holder_keeps_its_lease_on_the_successor() {
     group.nodes[0].input(Input::Eof(holder));
     group.run(500);
     request(&mut group, 0, "G handoff b:1", 450);
+
+    // Repeating the request keeps node 0 from preempting while the timer would have run out.
     request(&mut group, 1, "G handoff b:1", 2000);
 
     assert_eq!(group.nodes[1].node.role(), Role::Active);
@@ -174,10 +188,10 @@ fn grant_retried_on_the_successor_ends_after_a_disconnect() {
 
     // The grant ends 1 s after the disconnect.
     successor.input(Input::Eof(holder));
-    for (millis, held) in [(900, 1), (200, 0)] {
-        group.run(millis);
-        assert_eq!(group.nodes[1].node.status().stats.held, held);
-    }
+    group.run(900);
+    assert_eq!(group.nodes[1].node.status().stats.held, 1);
+    group.run(200);
+    assert_eq!(group.nodes[1].node.status().stats.held, 0);
 }
 
 #[test]
@@ -233,14 +247,17 @@ fn request_fails_during_a_membership_change() {
 #[test]
 fn shutdown_retries_successor_of_earlier_failed_handoff() {
     let mut network = Network::cluster("abc", "abc");
+
+    // The target cannot write its term, so the handoff times out.
     network.host('b').stalled = Some(DiskQueue::Term);
     let client = network.host('a').connect();
     network.host('a').request(client, "G handoff b:1");
-    network.run(3000);
+    network.run(3 * FAILURE_TIMEOUT);
     assert!(network.host('a').read(client).contains("did not take over"));
 
+    // Once it has recovered, it is the successor again, ahead of `c`.
     network.host('b').resume_disk();
-    network.run(10_000);
+    network.run(10 * FAILURE_TIMEOUT);
     network.stop('a');
     assert_eq!(network.serving(), "b");
 }

@@ -15,6 +15,14 @@ pub(super) const RECONNECT_GRACE: u64 = 500;
 pub(super) const FAILURE_TIMEOUT: u64 = 1000;
 /// Enough milliseconds for a new [`Group`] to elect node 0 and to sync the standbys.
 pub(super) const STARTUP: u64 = 500;
+/// Enough milliseconds for a failover, or for a merge and the preemption that may follow it.
+pub(super) const SETTLE: u64 = 4 * FAILURE_TIMEOUT;
+/// A pause after which an active node checks whether it has been replaced (Clustering 15).
+pub(super) const LONG_PAUSE: u64 = FAILURE_TIMEOUT / 2 + 100;
+/// The default `discovery_timeout`, in milliseconds.
+pub(super) const DEFAULT_DISCOVERY_TIMEOUT: u64 = 30_000;
+/// The `discovery_timeout` of most clusters in these tests, in milliseconds.
+pub(super) const DISCOVERY_TIMEOUT: u64 = 3000;
 
 /// The driver's side of a connection.
 #[derive(Default)]
@@ -262,7 +270,7 @@ impl<const N: usize> Group<N> {
             let mut config = Config::default();
             config.cluster.membership = Membership::new(addresses, own).expect("membership");
             config.advertise = Some(own.to_owned());
-            config.cluster.timing.discovery_timeout = Millis(3000);
+            config.cluster.timing.discovery_timeout = Millis(DISCOVERY_TIMEOUT);
             configure(&mut config);
             let mut harness = Harness::new(config, durability);
             harness.advance(0);
@@ -276,7 +284,7 @@ impl<const N: usize> Group<N> {
         }
     }
 
-    /// Disconnects `node` from the others, and connects those with each other.
+    /// Holds back all bytes to and from `node`, and no others. The connections stay open.
     pub(super) fn isolate(&mut self, node: usize) {
         self.blocked = (0..N).flat_map(|n| [(node, n), (n, node)]).collect();
     }

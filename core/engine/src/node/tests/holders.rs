@@ -7,7 +7,8 @@ use crate::journal::{DiskQueue, Durability};
 use crate::secret::Secret;
 use crate::{Config, Input, SocketId};
 
-fn hello(server: &mut Harness, fields: &str) -> SocketId {
+/// Connects with a client ID, which is the same in every call.
+pub(super) fn hello(server: &mut Harness, fields: &str) -> SocketId {
     let socket = server.connect();
     let line = format!("H 1 id={}{fields}", "1".repeat(32));
     assert_prefix(&server.request(socket, &line), "H 1 ");
@@ -91,37 +92,42 @@ fn notification_does_not_overtake_a_renewal() {
     assert_eq!(server.read(holder), format!("K k ok\n! ended k {token}"));
 }
 
+/// Ends a holder's connection with `end`, and returns whether its `release_after_disconnect` then
+/// ends the grant.
+#[track_caller]
+fn starts_disconnect_timer(end: impl FnOnce(&mut Harness, SocketId)) -> bool {
+    let mut server = Harness::start(|_| {});
+    let holder = hello(&mut server, "");
+    server.acquire(holder, "A k 30 - release_after_disconnect=2");
+
+    end(&mut server, holder);
+    server.advance(2000 - 1);
+    assert_eq!(server.node.status().stats.held, 1);
+
+    server.advance(1);
+    server.node.status().stats.held == 0
+}
+
 #[test]
 fn only_the_client_side_starts_the_disconnect_timer() {
-    type End = fn(&mut Harness, SocketId);
-    // Each way in which a connection ends, and the number of locks held 2 s later.
-    let ends: [(End, u64); 5] = [
-        (|server, socket| server.input(Input::Eof(socket)), 0),
-        (|server, socket| server.input(Input::Reset(socket)), 0),
-        (|server, socket| server.input(Input::Closed(socket)), 1),
-        // The idle timeout.
-        (|server, _| server.advance(16_000), 1),
-        // An error that closes the connection, to which the client reacts.
-        (
-            |server, socket| {
-                server.request(socket, "GET / HTTP/1.1");
-                server.input(Input::Eof(socket));
-            },
-            1,
-        ),
-    ];
+    let close = |server: &mut Harness, socket| server.input(Input::Eof(socket));
+    let reset = |server: &mut Harness, socket| server.input(Input::Reset(socket));
+    assert!(starts_disconnect_timer(close));
+    assert!(starts_disconnect_timer(reset));
 
-    for (index, (end, held)) in ends.into_iter().enumerate() {
-        let mut server = Harness::start(|_| {});
-        let holder = hello(&mut server, "");
-        server.acquire(holder, "A k 30 - release_after_disconnect=2");
+    let driver_closes = |server: &mut Harness, socket| server.input(Input::Closed(socket));
+    assert!(!starts_disconnect_timer(driver_closes));
 
-        end(&mut server, holder);
-        server.advance(2000 - 1);
-        assert_eq!(server.node.status().stats.held, 1, "{index}");
-        server.advance(1);
-        assert_eq!(server.node.status().stats.held, held, "{index}");
-    }
+    // The default `idle_timeout` is 15 s.
+    let idle_timeout = |server: &mut Harness, _| server.advance(16_000);
+    assert!(!starts_disconnect_timer(idle_timeout));
+
+    // The node ends the connection, and the client only reacts by closing its side.
+    let protocol_error = |server: &mut Harness, socket| {
+        server.request(socket, "GET / HTTP/1.1");
+        server.input(Input::Eof(socket));
+    };
+    assert!(!starts_disconnect_timer(protocol_error));
 }
 
 #[test]

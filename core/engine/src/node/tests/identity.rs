@@ -1,7 +1,7 @@
 //! The cluster ID and the time in the active role, by which clients choose between nodes.
 
-use super::harness::{Group, Harness, Pair, STARTUP, assert_prefix};
-use super::merge::{SETTLE, request, start};
+use super::harness::{FAILURE_TIMEOUT, Group, Harness, Pair, SETTLE, STARTUP, assert_prefix};
+use super::merge::{request, start};
 use crate::Config;
 use crate::journal::{DiskQueue, Durability};
 use fairlock_protocol::Role;
@@ -23,7 +23,7 @@ fn winner_keeps_its_cluster_id() {
     assert_ne!(winner, loser);
     assert_eq!(loser, standby);
 
-    // The fields that follow the cluster ID are the same on both sides.
+    // The `peers_hash`, which follows the cluster ID, is the same on both sides.
     let client = group.nodes[1].connect();
     let hello = group.nodes[1].request(client, "H 1");
     let (_, hash) = hello.split_once(&format!(" cluster={loser} ")).unwrap();
@@ -85,8 +85,7 @@ fn hello_has_time_in_role_while_peer_is_absent() {
     // Node 0 has been active from the start, and node 1 since the failure timeout elapsed.
     pair.isolate(0);
     pair.run(SETTLE);
-    assert_eq!(
-        pair.nodes.each_mut().map(active_for),
-        [Some(5.0), Some(3.0)]
-    );
+    let millis = [STARTUP + 500 + SETTLE, SETTLE - FAILURE_TIMEOUT];
+    let seconds = millis.map(|millis| Some(millis as f64 / 1000.0));
+    assert_eq!(pair.nodes.each_mut().map(active_for), seconds);
 }

@@ -1,6 +1,6 @@
 //! The incidents that a node records: forced releases, failed logins, refusals and split brains.
 
-use super::harness::{Harness, Pair, STARTUP, assert_prefix};
+use super::harness::{FAILURE_TIMEOUT, Harness, LONG_PAUSE, Pair, STARTUP, assert_prefix};
 use crate::acl::{Credential, Permission, User};
 use crate::incidents::IncidentFilter;
 use crate::journal::DiskQueue;
@@ -8,6 +8,9 @@ use crate::record::Owner;
 use crate::secret::Secret;
 use crate::{Input, SocketId};
 use fairlock_protocol::{Key, Role};
+
+/// Enough milliseconds for any one change of roles: an election, a failover, a merge or a handoff.
+const PHASE: u64 = 5 * FAILURE_TIMEOUT;
 
 /// Starts a node with the shared secret `root`, and the user `app`, which may lock `app*`.
 fn start(credential: fn(Secret) -> Credential) -> Harness {
@@ -71,12 +74,15 @@ fn forced_releases_name_both_clients() {
 
     // The operator sends each request, for a key that `holder` has just acquired.
     for (holder, request) in [
-        // Passing a token on within one user is routine.
+        // Not recorded: passing a token on within one user is routine.
         (cron, "R app0 TOKEN"),
         (cron, "R app1 TOKEN force=1"),
+        // Not recorded: the client releases its own grant.
         (operator, "R app6 TOKEN force=1"),
         (app, "R app2 TOKEN"),
+        // Not recorded: the token is stale.
         (app, "R app3 1 force=1"),
+        // Not recorded: the attach stays within one user.
         (cron, "D app4 TOKEN 30"),
         (app, "D app5 TOKEN 30"),
     ] {
@@ -135,7 +141,7 @@ fn refusals_name_the_client() {
     let restricted = User::new("app".to_owned(), vec![credential], &[], None);
     server.input(Input::UsersReloaded(vec![restricted]));
 
-    // A client with an ID is subject to the idle timeout.
+    // Only a client with an ID is subject to the idle timeout of 15 s.
     login(&mut server, "frozen", &format!("root id={:032}", 1));
     server.advance(300_000);
 
@@ -150,20 +156,20 @@ fn refusals_name_the_client() {
 #[test]
 fn both_sides_record_a_split_brain_but_not_a_handoff() {
     let mut pair = Pair::new(|_| {});
-    pair.run(5000);
+    pair.run(PHASE);
 
     pair.isolate(0);
-    pair.run(5000);
+    pair.run(PHASE);
     pair.blocked.clear();
 
     // The winner is frozen until it has written its next term.
     pair.nodes[0].stalled = Some(DiskQueue::Term);
     pair.run(500);
     pair.nodes[0].resume_disk();
-    pair.run(5000);
+    pair.run(PHASE);
 
     pair.nodes[0].input(Input::Shutdown);
-    pair.run(5000);
+    pair.run(PHASE);
     assert_eq!(pair.nodes[1].node.role(), Role::Active);
 
     let [winner, loser] = pair.nodes.each_ref().map(history);
@@ -183,7 +189,7 @@ fn split_brains(pair: &Pair) -> [u64; 2] {
 #[test]
 fn later_promotion_that_stays_active_records_the_split_brain() {
     let mut pair = Pair::new(|_| {});
-    pair.run(5000);
+    pair.run(PHASE);
 
     // The operator hands off to node 1, and repeats the request there.
     for node in [0, 1] {
@@ -194,26 +200,26 @@ fn later_promotion_that_stays_active_records_the_split_brain() {
     assert_eq!(pair.nodes[1].node.role(), Role::Active);
 
     pair.isolate(0);
-    pair.run(5000);
+    pair.run(PHASE);
     pair.blocked.clear();
-    pair.run(5000);
+    pair.run(PHASE);
     assert_eq!(split_brains(&pair), [1, 1]);
 }
 
 #[test]
 fn pause_is_no_split_brain() {
     let mut pair = Pair::new(|_| {});
-    pair.run(5000);
+    pair.run(PHASE);
 
     // Node 1 takes over while node 0 is paused, so the two never serve at the same time.
-    for _ in 0..5000 {
+    for _ in 0..PHASE {
         pair.nodes[1].advance(1);
     }
     assert_eq!(pair.nodes[1].node.role(), Role::Active);
 
     pair.nodes[0].now = pair.nodes[1].now;
     pair.nodes[0].input(Input::Timeout);
-    pair.run(10_000);
+    pair.run(2 * PHASE);
     let stepped_down = "role_changed active to standby: another node is also active";
     assert!(history(&pair.nodes[0]).contains(&stepped_down.to_owned()));
     assert_eq!(split_brains(&pair), [0, 0]);
@@ -222,19 +228,19 @@ fn pause_is_no_split_brain() {
 #[test]
 fn pause_does_not_hide_a_split_brain() {
     let mut pair = Pair::new(|_| {});
-    pair.run(5000);
+    pair.run(PHASE);
     pair.isolate(0);
-    pair.run(5000);
+    pair.run(PHASE);
 
     // Both nodes have served. Node 0 then pauses for more than half the failure timeout.
-    for _ in 0..700 {
+    for _ in 0..FAILURE_TIMEOUT / 2 + 200 {
         pair.nodes[1].advance(1);
     }
     pair.nodes[0].now = pair.nodes[1].now;
     pair.nodes[0].input(Input::Timeout);
 
     pair.blocked.clear();
-    pair.run(10_000);
+    pair.run(2 * PHASE);
     assert_eq!(split_brains(&pair), [1, 1]);
 }
 
@@ -247,22 +253,23 @@ fn earlier_pause_does_not_hide_a_split_brain() {
     pair.nodes[0].request(operator, "G handoff b:1");
     pair.run(500);
 
-    pair.nodes[1].pause(600);
+    // Node 1 pauses and resumes serving before the partition begins.
+    pair.nodes[1].pause(LONG_PAUSE);
     pair.run(500);
 
     pair.isolate(0);
-    pair.run(2000);
+    pair.run(2 * FAILURE_TIMEOUT);
     pair.blocked.clear();
-    pair.run(2000);
+    pair.run(2 * FAILURE_TIMEOUT);
     assert_eq!(split_brains(&pair), [1, 1]);
 }
 
 #[test]
 fn conflict_names_both_clients_and_notifies_the_loser() {
     let mut pair = Pair::new(|_| {});
-    pair.run(5000);
+    pair.run(PHASE);
     pair.isolate(0);
-    pair.run(5000);
+    pair.run(PHASE);
 
     // Both sides grant the key. Node 1 has the higher term, and therefore the higher token.
     let loser = login(&mut pair.nodes[0], "first", &format!("- id={:032}", 0));
@@ -271,7 +278,7 @@ fn conflict_names_both_clients_and_notifies_the_loser() {
     pair.nodes[1].acquire(winner, "A k 600 -");
 
     pair.blocked.clear();
-    pair.run(2000);
+    pair.run(2 * FAILURE_TIMEOUT);
     let replies = pair.nodes[0].read(loser);
     assert!(replies.contains(&format!("! ended k {token}")), "{replies}");
     let conflict = "conflict k /first /second outranked".to_owned();

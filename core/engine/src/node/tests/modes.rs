@@ -1,6 +1,6 @@
 //! Shared locks and semaphores across restarts and changes of the active node.
 
-use super::harness::{Harness, Pair, STARTUP, assert_prefix};
+use super::harness::{FAILURE_TIMEOUT, Harness, Pair, STARTUP, assert_prefix};
 use crate::journal::{self, JournalConfig};
 use crate::{Config, Input, Node};
 
@@ -54,7 +54,7 @@ fn verify(server: &mut Harness, first: u64) {
 }
 
 #[test]
-fn survive_restart() {
+fn holders_and_waiters_survive_restart() {
     let mut server = Harness::start(|_| {});
     let first = populate(&mut server);
 
@@ -76,7 +76,7 @@ fn survive_restart() {
 }
 
 #[test]
-fn survive_handoff_and_failover() {
+fn holders_and_waiters_survive_handoff_and_failover() {
     for graceful in [true, false] {
         let mut pair = Pair::new(|_| {});
         pair.run(STARTUP);
@@ -88,7 +88,9 @@ fn survive_handoff_and_failover() {
         } else {
             pair.isolate(0);
         }
-        pair.run(1800);
+
+        // This is long enough for a failover, but within the `failover_grace` of 2 s for waiters.
+        pair.run(FAILURE_TIMEOUT + 800);
 
         verify(&mut pair.nodes[1], first);
     }
@@ -96,20 +98,30 @@ fn survive_handoff_and_failover() {
 
 #[test]
 fn grants_and_lists_many_readers() {
+    /// The default `cleanup_batch_size`.
+    const BATCH: usize = 256;
+    const READERS: usize = 1000;
+
     let mut server = Harness::start(|_| {});
     let client = server.connect();
     let writer = server.acquire(client, "A k 60 0");
-    for _ in 0..1000 {
+    for _ in 0..READERS {
         server.request(client, "A k 60 0 mode=shared");
     }
 
-    // The release grants one batch of `cleanup_batch_size`, and later steps grant the rest.
+    // The release grants one batch, and later steps grant the rest.
     let replies = server.request(client, &format!("R k {writer}"));
-    assert_eq!(replies.lines().position(|line| line == "R k ok"), Some(256));
-    assert_eq!(replies.lines().count(), 1001);
+    assert_eq!(
+        replies.lines().position(|line| line == "R k ok"),
+        Some(BATCH)
+    );
+    assert_eq!(replies.lines().count(), READERS + 1);
 
+    // A listing skips the first ten readers, and ends with the number of all holders.
     let rows = server.request(client, &format!("B k 200 after={}", writer + 10));
-    let rows = rows.strip_suffix("B k 1000").expect("last line");
+    let rows = rows
+        .strip_suffix(&format!("B k {READERS}"))
+        .expect("last line");
     assert_eq!(rows.lines().count(), 200);
     for (row, token) in rows.lines().zip(writer + 11..) {
         assert_prefix(row, &format!("b k {token} "));

@@ -1,7 +1,10 @@
 //! Requests that wait for a change of leader.
 
-use super::harness::{Harness, Pair, STARTUP, assert_prefix};
+use super::harness::{Harness, Pair, SETTLE, STARTUP, assert_prefix};
 use crate::Input;
+
+/// More than the 512 observers that the node answers in one step.
+const MANY: usize = 600;
 
 #[test]
 fn reports_successor_and_expiry() {
@@ -48,20 +51,19 @@ fn answers_only_outdated_observers() {
     let client = server.connect();
     let token = server.acquire(client, "A k 1 0 campaign=1");
 
-    // These observers are more than one step notifies.
-    for tag in 1..=600 {
+    for tag in 1..=MANY {
         server.request(client, &format!("O k {token} #{tag}"));
     }
 
-    // The last observer already knows that there is no leader, and a reader is none.
+    // The last observer already knows that there is no leader, and a reader is not a leader.
     let lines = format!("R k {token}\nO k - #0\nA k 1 0 mode=shared");
     let replies = server.request(client, &lines);
-    assert_eq!(replies.matches("O k - #").count(), 600);
+    assert_eq!(replies.matches("O k - #").count(), MANY);
     assert_eq!(server.node.status().stats.observers, 1);
 }
 
 #[test]
-fn cancel_retry_and_disconnect() {
+fn observer_ends_on_cancel_retry_or_disconnect() {
     let mut server = Harness::start(|_| {});
     let client = server.connect();
     let observer = server.connect();
@@ -95,15 +97,14 @@ fn handoff_redirects_observers() {
     let mut pair = Pair::new(|_| {});
     pair.run(STARTUP);
     let observer = pair.nodes[0].connect();
-    // These observers are more than one step redirects.
-    for tag in 0..600 {
+    for tag in 0..MANY {
         pair.nodes[0].request(observer, &format!("O k - #{tag}"));
     }
 
     pair.nodes[0].input(Input::Shutdown);
     pair.run(500);
     let replies = pair.nodes[0].read(observer);
-    assert_eq!(replies.matches("M O k b:1 #").count(), 600);
+    assert_eq!(replies.matches("M O k b:1 #").count(), MANY);
 }
 
 #[test]
@@ -111,7 +112,7 @@ fn merge_notifies_and_redirects() {
     let mut pair = Pair::new(|_| {});
     pair.run(STARTUP);
     pair.isolate(0);
-    pair.run(4000);
+    pair.run(SETTLE);
 
     // Each side of the split brain has an observer, and only node 1 has a leader.
     let [a, b] = pair.nodes.each_mut().map(Harness::connect);
@@ -120,7 +121,7 @@ fn merge_notifies_and_redirects() {
     assert_eq!(pair.nodes[1].request(b, &format!("O k {token} #1")), "");
 
     pair.blocked.clear();
-    pair.run(4000);
+    pair.run(SETTLE);
     assert_eq!(pair.nodes[0].read(a), format!("O k {token} - value=b #1"));
     assert_eq!(pair.nodes[1].read(b), "M O k a:1 #1");
 }

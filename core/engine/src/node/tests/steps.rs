@@ -21,7 +21,7 @@ const REVOCATION_LIMIT: usize = 256;
 const HELLO: &str = "H 1 id=11111111111111111111111111111111";
 
 /// Sends `ITEMS` requests that get no reply.
-fn fill(server: &mut Harness, client: SocketId, line: impl Fn(usize) -> String) {
+pub(super) fn fill(server: &mut Harness, client: SocketId, line: impl Fn(usize) -> String) {
     let lines = Vec::from_iter((0..ITEMS).map(line));
     for lines in lines.chunks(100) {
         assert_eq!(server.request(client, &lines.join("\n")), "");
@@ -62,7 +62,7 @@ fn assert_spread(steps: &[usize], total: usize, limit: usize) {
 }
 
 #[test]
-fn closing_observers() {
+fn closing_observers_takes_bounded_steps() {
     let mut server = Harness::start(|_| {});
     let client = server.connect();
     fill(&mut server, client, |n| format!("O k{n} - #{n}"));
@@ -76,7 +76,7 @@ fn closing_observers() {
 }
 
 #[test]
-fn notifying_observers() {
+fn notifying_observers_takes_bounded_steps() {
     let mut server = Harness::start(|_| {});
     let socket = server.connect();
     let observer = server.connect();
@@ -92,7 +92,7 @@ fn notifying_observers() {
 }
 
 #[test]
-fn withdrawing_permissions() {
+fn withdrawing_permissions_takes_bounded_steps() {
     let user = |permissions: &[Permission]| {
         let credential = Credential::Password(Secret::new("pw"));
         vec![User::new("app".into(), vec![credential], permissions, None)]
@@ -112,7 +112,7 @@ fn withdrawing_permissions() {
 }
 
 #[test]
-fn stepping_down() {
+fn stepping_down_takes_bounded_steps() {
     let mut server = leader();
     let holder = server.connect();
     let client = server.connect();
@@ -135,7 +135,7 @@ fn stepping_down() {
 }
 
 #[test]
-fn releasing_delayed_replies() {
+fn releasing_delayed_replies_takes_bounded_steps() {
     let mut server = leader();
     let client = server.connect();
     let observer = server.connect();
@@ -153,7 +153,7 @@ fn releasing_delayed_replies() {
 
 /// Outside Raft mode, grants wait in a lane of their own.
 #[test]
-fn releasing_delayed_grants() {
+fn releasing_delayed_grants_takes_bounded_steps() {
     let mut server = Harness::new(Config::default(), Durability::Fsync);
     server.advance(0);
     server.stalled = Some(DiskQueue::Sync);
@@ -174,7 +174,7 @@ fn releasing_delayed_grants() {
 }
 
 #[test]
-fn revoking_unsent_grants() {
+fn revoking_unsent_grants_takes_bounded_steps() {
     let mut server = Harness::start(|_| {});
     let holder = server.connect();
     let client = server.connect();
@@ -246,7 +246,8 @@ fn uncommitted_records_stop_only_their_connection() {
         let name = "n".repeat(128);
         server.request(flooder, &format!("{HELLO} name={name}\nA k 30 -"));
 
-        // The connection stops soon after 256 KiB of records, each of which holds the name.
+        // The connection stops soon after 256 KiB of records, each of which holds the name. The
+        // bounds here and below leave room for the turn that crosses that limit.
         server.request(flooder, &["A k 9 0 #1"; ITEMS].join("\n"));
         let executed = server.counters().lines as usize;
         assert!(executed * name.len() < 300 << 10, "{executed}");
@@ -261,6 +262,7 @@ fn uncommitted_records_stop_only_their_connection() {
         while !server.raft.is_empty() {
             assert!(commit(&mut server).len() < 400 << 10);
         }
+        // The three other lines are the hello and the two tries.
         assert_eq!(server.counters().lines as usize, ITEMS + 3);
     }
 }

@@ -1,9 +1,14 @@
 //! The age of terms, and their renewal while a peer is absent (Fencing tokens 3).
 
-use super::harness::{Group, Harness, Pair, STARTUP};
+use super::harness::{FAILURE_TIMEOUT, Group, Harness, Pair, STARTUP};
 use crate::Config;
 use crate::journal::{DiskQueue, Durability, Fault};
 use fairlock_protocol::Role;
+
+/// The milliseconds from the first absence of a peer in a term until that term may be renewed.
+const RENEWAL_DELAY: u64 = 30_000;
+/// Enough milliseconds for a node to notice that its peer is absent, and to take over.
+const FAILOVER: u64 = 2 * FAILURE_TIMEOUT;
 
 /// Returns the term of a new grant.
 fn grant(node: &mut Harness) -> u64 {
@@ -16,7 +21,7 @@ fn grant(node: &mut Harness) -> u64 {
 
 #[test]
 fn slowly_written_term_is_used_for_up_to_30_seconds() {
-    // Terms follow the wall clock, which starts at 1.
+    // Terms follow the wall clock, which starts at 1. After 31 s, the node writes a new one.
     for (seconds, term) in [(30, 1), (31, 32)] {
         let mut server = Harness::new(Config::default(), Durability::Write);
         server.stalled = Some(DiskQueue::Term);
@@ -38,23 +43,24 @@ fn tokens_overtake_those_of_an_absent_peer() {
     // Node 1 takes over much later by the wall clock, while node 0 is cut off.
     old.now.wall = 1000;
     new.now.wall = 1000;
-    new.advance(2000);
+    new.advance(FAILOVER);
     let fence = grant(new);
 
     // Neither a short partition nor a node without clients competes with the other side.
-    old.advance(29_000);
+    old.advance(RENEWAL_DELAY - 1000);
     assert_eq!([grant(old), grant(old)], [first; 2]);
-    old.advance(60_000);
+    old.advance(2 * RENEWAL_DELAY);
     assert_eq!(u64::from(old.node.status().term), first);
 
-    // With clients, a grant makes node 0 renew its term, at most once in 30 s.
+    // With clients, a grant makes node 0 renew its term, at most once in 30 s. The new term is
+    // the wall clock, which has advanced by about 90 s.
     let client = old.connect();
     old.request(client, "H 1");
     for wall in [1090, 1120] {
         old.now.wall = wall;
         grant(old);
         assert_eq!([grant(old), grant(old)], [u64::from(wall); 2]);
-        old.advance(30_000);
+        old.advance(RENEWAL_DELAY);
     }
     assert!(grant(old) > fence);
 
@@ -72,7 +78,7 @@ fn renewal_changes_no_lock_or_lease() {
     server.acquire(client, "A held 600 -\nA held 600 0");
 
     // The peer has been absent for over 30 s, so the next grant starts a renewal.
-    server.advance(32_000);
+    server.advance(FAILOVER + RENEWAL_DELAY);
     let before = server.request(client, "I held");
     let first = grant(server);
     assert!(grant(server) > first);
@@ -85,18 +91,18 @@ fn side_with_live_holders_outranks_one_that_clients_have_left() {
     let mut pair = Pair::new(|_| {});
     pair.run(STARTUP);
     let [left, used] = &mut pair.nodes;
-    used.advance(2000);
+    used.advance(FAILOVER);
     let holder = used.connect();
     let token = used.acquire(holder, "A leader 600 -");
 
     // The other node notices the absence, and renews its term 30 s later for one last client.
-    left.advance(2000);
-    left.advance(31_000);
+    left.advance(FAILOVER);
+    left.advance(RENEWAL_DELAY + 1000);
     left.now.wall = 1000;
     grant(left);
 
     // A holder that only renews its lease also makes its node renew the term.
-    used.advance(31_000);
+    used.advance(RENEWAL_DELAY + 1000);
     used.now.wall = 1001;
     used.request(holder, &format!("K leader {token} 600"));
     assert_eq!(left.node.status().term, 1000);
@@ -112,9 +118,9 @@ fn term_is_renewed_once_after_a_peer_returns_even_on_a_slow_disk() {
 
     // Node 2 is absent briefly, and a renewal is due 30 s later.
     group.blocked = vec![(2, 0)];
-    group.run(1500);
+    group.run(FAILURE_TIMEOUT + 500);
     group.blocked.clear();
-    group.run(30_000);
+    group.run(RENEWAL_DELAY);
 
     // The node keeps granting in the old term while it writes the new one.
     group.nodes[0].stalled = Some(DiskQueue::Term);
@@ -124,7 +130,7 @@ fn term_is_renewed_once_after_a_peer_returns_even_on_a_slow_disk() {
     assert_eq!(grant(&mut group.nodes[0]), first);
 
     group.nodes[0].resume_disk();
-    group.run(31_000);
+    group.run(RENEWAL_DELAY + 1000);
     for _ in 0..2 {
         assert_eq!(grant(&mut group.nodes[0]), first + 1);
     }
