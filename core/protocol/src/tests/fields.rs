@@ -64,8 +64,9 @@ fn lengths_of_keys_values_and_names_are_bounded() {
 
     // A long name is truncated instead of rejected.
     let mut long = Vec::new();
-    NameRef::encode(&[b' '; 200], &mut long);
-    assert!(NameRef::parse(&long).is_ok());
+    NameRef::encode(&[b' '; limits::NAME_BYTES + 1], &mut long);
+    let name = NameRef::parse(&long).expect("a name");
+    assert_eq!(name.decode(), Some(vec![b' '; limits::NAME_BYTES]));
 }
 
 #[test]
@@ -138,10 +139,9 @@ fn error_codes_and_opcodes_round_trip() {
         assert_eq!(ErrorCode::parse(code.as_str()), Some(code));
     }
 
-    for letter in 0..=255u8 {
-        match Opcode::from_byte(letter) {
-            Some(opcode) => assert_eq!(opcode.as_byte(), letter),
-            None => assert!(!b"ARKCIWLHPS".contains(&letter)),
-        }
+    // Exactly these letters are opcodes.
+    for byte in 0..=255u8 {
+        let expected = b"ABCDGHIKLOPRSW".contains(&byte).then_some(byte);
+        assert_eq!(Opcode::from_byte(byte).map(Opcode::as_byte), expected);
     }
 }

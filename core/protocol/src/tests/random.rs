@@ -16,6 +16,9 @@ const WORDS: &[&[u8]] = &[
     b"P",
     b"S",
     b"B",
+    b"D",
+    b"G",
+    b"list",
     b"O",
     b"b",
     b"mode=shared",
@@ -91,6 +94,9 @@ fn encoded(encode: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 #[test]
 fn random_lines_round_trip() {
     let mut random = Random(0x5EED);
+    let mut requests = 0;
+    let mut replies = 0;
+
     for step in 0..200_000 {
         let line = random_line(&mut random);
         let context = || format!("step {step}: {:?}", text(&line));
@@ -98,6 +104,7 @@ fn random_lines_round_trip() {
         // A request survives encoding, and so does the error reply to a malformed one.
         match Request::parse(&line) {
             Ok(request) => {
+                requests += 1;
                 let out = encoded(|out| request.encode(out));
                 assert_eq!(Request::parse(&out), Ok(request), "{}", context());
             }
@@ -108,8 +115,13 @@ fn random_lines_round_trip() {
         }
 
         if let Some(reply) = Reply::parse(&line) {
+            replies += 1;
             let out = encoded(|out| reply.encode(out));
             assert_eq!(Reply::parse(&out), Some(reply), "{}", context());
         }
     }
+
+    // Most random lines are malformed, but not all.
+    assert!(requests > 100, "{requests}");
+    assert!(replies > 100, "{replies}");
 }
