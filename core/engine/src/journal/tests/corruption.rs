@@ -113,10 +113,16 @@ fn missing_file_is_rejected() {
     node.promote();
     node.settle();
 
-    for file in [FileId::Segment(2), FileId::Snapshot(2)] {
+    // Without its snapshot, the segment shows that earlier entries were lost.
+    for (file, problem) in [
+        (FileId::Segment(2), "file is missing"),
+        (FileId::Snapshot(2), "fsynced records are missing"),
+    ] {
         let mut files = node.disk.files();
         files.remove(&file).unwrap();
-        node.recover(&files).unwrap_err();
+        let error = node.recover(&files).unwrap_err();
+        assert_eq!(error.file, FileId::Segment(2));
+        assert!(error.to_string().ends_with(problem), "{error}");
     }
 }
 

@@ -288,6 +288,9 @@ fn interrupted_starts_leave_few_snapshots() {
 #[test]
 fn pruning_snapshots_delays_no_reply() {
     let mut node = Harness::with_keys(Durability::Write, 5);
+    let mut pruned = false;
+
+    // Each start leaves a temporary snapshot, which a later one prunes.
     for start in 0..4 {
         node.restart();
         node.promote();
@@ -296,12 +299,19 @@ fn pruning_snapshots_delays_no_reply() {
         while let Some(job) = node.poll_job() {
             let is_fsync = |operation: &_| matches!(operation, FileOperation::Sync(_));
             assert!(job.queue != DiskQueue::Inline || !job.operations.iter().any(is_fsync));
+
+            // Pruning begins with an fsync of the recovered snapshot.
+            pruned |= matches!(
+                job.operations[..],
+                [FileOperation::Sync(FileId::TempSnapshot(_))]
+            );
             node.submit(job);
         }
 
         assert_eq!(node.journal.written_index(), node.position.index);
         node.run(&[DiskQueue::Snapshot]);
     }
+    assert!(pruned);
 }
 
 #[test]
@@ -313,6 +323,7 @@ fn term_write_is_atomic_and_durable() {
 
     node.journal.persist_term(8);
     node.run(&[]);
+    assert!(node.disk.is_busy(DiskQueue::Term));
 
     // A power loss leaves either term, and the new one once its write is complete.
     while node.disk.is_busy(DiskQueue::Term) {

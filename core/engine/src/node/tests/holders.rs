@@ -70,6 +70,7 @@ fn own_release_expiry_and_anonymous_holders_get_no_notification() {
 
     server.acquire(first, "A k 1 -");
     server.advance(2000);
+    assert_eq!(server.node.status().stats.held, 0);
 
     for client in [first, second, anonymous] {
         assert_eq!(server.read(client), "");
@@ -119,7 +120,10 @@ fn only_the_client_side_starts_the_disconnect_timer() {
     assert!(!starts_disconnect_timer(driver_closes));
 
     // The default `idle_timeout` is 15 s.
-    let idle_timeout = |server: &mut Harness, _| server.advance(16_000);
+    let idle_timeout = |server: &mut Harness, socket: SocketId| {
+        server.advance(16_000);
+        assert!(server.sockets[&socket].closed);
+    };
     assert!(!starts_disconnect_timer(idle_timeout));
 
     // The node ends the connection, and the client only reacts by closing its side.

@@ -1,6 +1,6 @@
 //! The age of terms, and their renewal while a peer is absent (Fencing tokens 3).
 
-use super::harness::{FAILURE_TIMEOUT, Group, Harness, Pair, STARTUP};
+use super::harness::{FAILURE_TIMEOUT, Group, Harness, Pair, STARTUP, assert_prefix};
 use crate::Config;
 use crate::journal::{DiskQueue, Durability, Fault};
 use fairlock_protocol::Role;
@@ -141,6 +141,8 @@ fn unwritable_first_term_is_fatal() {
     let mut server = Harness::new(Config::default(), Durability::Write);
     server.disk.set_fault(Some(Fault::ReadOnly));
     server.advance(0);
-    assert!(matches!(server.exit, Some(Err(_))));
+
+    let error = server.exit.clone().expect("the node exits").unwrap_err();
+    assert_prefix(&error, "cannot persist term: ");
     assert_eq!(server.node.poll_timeout(), None);
 }
