@@ -1,5 +1,6 @@
 """Shared fixtures and helpers."""
 
+import asyncio
 import contextlib
 import os
 import pathlib
@@ -11,7 +12,7 @@ import sys
 import textwrap
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from typing import Any
 
 import pytest
@@ -80,6 +81,42 @@ def other(address: str) -> Iterator[fairlock.Client]:
     """A second client, for observing and competing with the first."""
     with fairlock.Client(address, name="other client") as client:
         yield client
+
+
+class NoReaderLoop(asyncio.SelectorEventLoop):
+    """Like Windows' proactor loop, supports sock_recv() but not add_reader()."""
+
+    def add_reader(self, *args: object) -> None:
+        raise NotImplementedError
+
+
+def new_uvloop() -> asyncio.AbstractEventLoop:
+    # Imported late, so that the other tests can run where uvloop is not installed.
+    import uvloop
+
+    return uvloop.new_event_loop()
+
+
+LOOPS: dict[str, Callable[[], asyncio.AbstractEventLoop]] = {
+    "asyncio": asyncio.new_event_loop,
+    "uvloop": new_uvloop,
+    "no_add_reader": NoReaderLoop,
+}
+
+
+@pytest.fixture(params=LOOPS)
+def run_loop(request: pytest.FixtureRequest) -> Callable[[Coroutine[Any, Any, Any]], Any]:
+    """Runs a coroutine on a new event loop of each type."""
+
+    def run_on_new_loop(main: Coroutine[Any, Any, Any]) -> Any:
+        loop = LOOPS[request.param]()
+        try:
+            return loop.run_until_complete(main)
+        finally:
+            loop.run_until_complete(loop.shutdown_asyncgens())
+            loop.close()
+
+    return run_on_new_loop
 
 
 def until(condition: Callable[[], object], timeout: float = TIMEOUT) -> None:

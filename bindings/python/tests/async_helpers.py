@@ -1,0 +1,59 @@
+"""Helpers for the tests that run coroutines."""
+
+import asyncio
+import contextlib
+import inspect
+import sys
+from collections.abc import AsyncIterator, Callable, Coroutine
+from typing import Any
+
+import pytest
+
+import fairlock
+from conftest import TIMEOUT
+
+
+def timeout(limit: float = TIMEOUT) -> Any:
+    """Like `asyncio.timeout()`, but without a limit on Python 3.10, which lacks it."""
+    if sys.version_info >= (3, 11):
+        return asyncio.timeout(limit)
+
+    class NoLimit:
+        async def __aenter__(self) -> None: ...
+        async def __aexit__(self, *_: object) -> None: ...
+
+    return NoLimit()
+
+
+async def eventually(condition: Callable[[], Coroutine[Any, Any, object]]) -> None:
+    async with timeout():
+        while not await condition():
+            await asyncio.sleep(0.002)
+
+
+async def has_state(client: fairlock.AsyncClient, key: str | bytes, **expected: object) -> bool:
+    state = await client.inspect(key)
+    return all(getattr(state, name) == value for name, value in expected.items())
+
+
+def both(test: Callable[[Any, fairlock.Client], Coroutine[Any, Any, None]]) -> Any:
+    """Run `test(scope, other)` with each client. `scope` is an async version of `client.lock`."""
+
+    @pytest.mark.parametrize("api", ["blocking", "asyncio"])
+    def run_test(api: str, address: str, client: fairlock.Client, other: fairlock.Client) -> None:
+        @contextlib.asynccontextmanager
+        async def blocking(key: str, **options: Any) -> AsyncIterator[fairlock.Lock]:
+            with client.lock(key, **options) as lock:
+                yield lock
+
+        async def main() -> None:
+            async with fairlock.AsyncClient(address) as async_client:
+                await test(blocking if api == "blocking" else async_client.lock, other)
+
+        asyncio.run(main())
+
+    return run_test
+
+
+async def resolve(result: Any) -> Any:
+    return await result if inspect.isawaitable(result) else result

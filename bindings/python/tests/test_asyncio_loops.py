@@ -1,0 +1,343 @@
+"""Clients on event loops that block, stop or close."""
+
+import asyncio
+import contextlib
+import gc
+import os
+import threading
+import time
+import weakref
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+import fairlock
+from async_helpers import eventually, has_state, timeout
+from conftest import LOOPS, TIMEOUT, until
+from fairlock import _native
+from fairlock._event_loop import _LoopDispatcher, get_dispatcher
+
+
+def test_closed_loops_leak_no_descriptors(address: str) -> None:
+    client = fairlock.AsyncClient(address)
+
+    async def main() -> None:
+        async with client.lock("key"):
+            pass
+        await asyncio.gather(*(work(f"key:{number}") for number in range(20)))
+
+    async def work(key: str) -> None:
+        async with client.lock(key):
+            await asyncio.sleep(0)
+
+    counts = []
+    for kind in [*LOOPS.values()] * 3:
+        loop = kind()
+        loop.run_until_complete(main())
+        loop.close()
+        del loop
+        gc.collect()
+        counts.append(len(os.listdir("/proc/self/fd")))
+    for _ in range(3):
+        asyncio.run(main())
+        gc.collect()
+        counts.append(len(os.listdir("/proc/self/fd")))
+
+    # The first loop may open descriptors that the client keeps.
+    _, baseline, *later = counts
+    assert later == [baseline] * len(later)
+    asyncio.run(client.close())
+
+
+def test_collected_loop_cancels_its_calls(address: str, client: fairlock.Client) -> None:
+    async_client = fairlock.AsyncClient(address)
+    held = client.acquire("key")
+
+    def use() -> "weakref.ref[asyncio.AbstractEventLoop]":
+        loop = asyncio.new_event_loop()
+        task = loop.create_task(async_client.acquire("key"))
+        while not client.inspect("key").waiters:
+            loop.run_until_complete(asyncio.sleep(0.002))
+        task._log_destroy_pending = False  # type: ignore[attr-defined]
+        loop.close()
+        return weakref.ref(loop)
+
+    loop = use()
+    gc.collect()
+    assert loop() is None
+
+    until(lambda: client.inspect("key").waiters == 0)
+    held.release()
+
+
+def test_grant_for_closed_loop_is_released(address: str, client: fairlock.Client) -> None:
+    async_client = fairlock.AsyncClient(address)
+    held = client.acquire("key")
+
+    loop = asyncio.new_event_loop()
+    task = loop.create_task(async_client.acquire("key"))
+    while not client.inspect("key").waiters:
+        loop.run_until_complete(asyncio.sleep(0.002))
+
+    loop.close()
+    held.release()
+    with client.lock("key", wait=TIMEOUT):
+        pass
+
+    # Destroy the pending task without a warning.
+    task._log_destroy_pending = False  # type: ignore[attr-defined]
+    del task
+    gc.collect()
+    asyncio.run(async_client.close())
+
+
+@contextlib.contextmanager
+def queued_task(
+    address: str, loop: asyncio.AbstractEventLoop
+) -> Iterator[tuple[asyncio.Task[None], list[fairlock.AsyncLock]]]:
+    """Start a task that waits for "key", adds its lock to the list, and never leaves its block."""
+    client = fairlock.AsyncClient(address)
+    locks: list[fairlock.AsyncLock] = []
+
+    async def hold() -> None:
+        async with client.lock("key", raise_on_lost=False) as lock:
+            locks.append(lock)
+            await asyncio.Event().wait()
+
+    coroutine = hold()
+    task = loop.create_task(coroutine)
+    task._log_destroy_pending = False  # type: ignore[attr-defined]
+    while not loop.run_until_complete(client.inspect("key")).waiters:
+        pass
+
+    try:
+        yield task, locks
+    finally:
+        with contextlib.suppress(RuntimeError):  # The scope's exit has no loop.
+            coroutine.close()
+        asyncio.run(client.close())
+
+
+def enter_blocking_scope(client: fairlock.Client) -> None:
+    """Lock "key" with the blocking client, from a task of a new event loop."""
+
+    async def main() -> None:
+        with client.lock("key"):
+            pass
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("kind", LOOPS)
+@pytest.mark.parametrize("state", ["queued", "cancelled", "lost"])
+def test_task_of_closed_loop_is_no_deadlock(
+    address: str, client: fairlock.Client, kind: str, state: str
+) -> None:
+    """A blocking scope refuses to wait behind a task of its thread, unless that task is dead."""
+    loop = LOOPS[kind]()
+    blocker = client.acquire("key")
+    with queued_task(address, loop) as (task, locks):
+        if state == "cancelled":
+            task.cancel()
+        if state == "lost":
+            blocker.release()
+            while not locks:
+                loop.run_until_complete(asyncio.sleep(0.002))
+            assert client.force_release("key")
+            with pytest.raises(fairlock.LockLost):
+                loop.run_until_complete(locks[0].renew())
+
+        # A loop that has only stopped can still resume its task.
+        with pytest.raises(fairlock.WouldDeadlock):
+            enter_blocking_scope(client)
+
+        loop.close()
+        gc.collect()
+        blocker.release()
+        enter_blocking_scope(client)
+
+
+@pytest.mark.parametrize("kept_by", ["future", "dispatcher"])
+def test_grant_that_closed_loop_keeps_is_a_deadlock(
+    address: str, client: fairlock.Client, kept_by: str
+) -> None:
+    """The dead task holds the key and can never release it."""
+    loop = asyncio.new_event_loop()
+    blocker = client.acquire("key")
+    with queued_task(address, loop) as (task, _):
+        blocker.release()
+
+        # The grant reaches the task's future or stays in the dispatcher, but the task never runs.
+        dispatcher = get_dispatcher(loop) if kept_by == "dispatcher" else None
+        while not dispatcher and not task._fut_waiter.done():  # type: ignore[attr-defined]
+            loop.stop()
+            loop.run_forever()  # Runs one iteration.
+        loop.close()
+
+        assert client.locked("key")
+        with pytest.raises(fairlock.WouldDeadlock):
+            enter_blocking_scope(client)
+        del dispatcher  # Releases its grant while the client is still open.
+
+
+def test_client_outlives_its_first_loop(run_loop: Any, address: str) -> None:
+    async def make() -> fairlock.AsyncClient:
+        client = fairlock.AsyncClient(address)
+        async with client.lock("key"):
+            return client
+
+    async def use() -> None:
+        # After a missed wake-up, each call would hang, or wait a second or more for a ping.
+        for _ in range(20):
+            async with client.lock("key"):
+                pass
+
+    client = run_loop(make())
+    for _ in range(2):
+        run_loop(asyncio.wait_for(use(), TIMEOUT))
+    run_loop(client.close())
+
+
+def test_keep_alive_after_first_loop_stops(address: str) -> None:
+    first = asyncio.new_event_loop()
+
+    async def connect() -> fairlock.AsyncClient:
+        client = fairlock.AsyncClient(address)
+        await client.connect()
+        for _ in range(20):
+            async with client.lock("other"):
+                pass
+        return client
+
+    async def main(client: fairlock.AsyncClient) -> None:
+        async with client, client.lock("key", lease=3, keep_alive=True) as lock:
+            deadline = time.monotonic() + 4.5  # Longer than the lease.
+            attempts = []
+            while time.monotonic() < deadline:
+                attempts.append(asyncio.create_task(client.try_acquire("key")))
+                await asyncio.sleep(0.01)
+
+            completed = sum(task.done() for task in attempts)
+            assert lock.held
+            # The most recent calls may still be in flight.
+            assert completed > len(attempts) / 2
+            async with timeout():
+                assert await asyncio.gather(*attempts) == [None] * len(attempts)
+
+    client = first.run_until_complete(connect())
+    asyncio.run(main(client))
+    first.close()
+
+
+def test_threads_with_own_loops_share_client(address: str) -> None:
+    client = fairlock.AsyncClient(address)
+    thread_count = 4
+    increments = 50
+    counter = 0
+
+    async def main() -> None:
+        nonlocal counter
+        for _ in range(increments):
+            async with client.lock("counter"):
+                before = counter
+                await asyncio.sleep(0)
+                counter = before + 1
+
+    threads = [
+        threading.Thread(target=lambda: asyncio.run(main()), daemon=True)
+        for _ in range(thread_count)
+    ]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+
+    assert counter == thread_count * increments
+
+
+def test_blocking_scope_in_a_loop_callback(run_loop: Any, client: fairlock.Client) -> None:
+    """A callback has no task. It can reenter its own block, but not the block of a task."""
+    scope = client.lock("key", reentrant=True)
+
+    def reenter(result: "asyncio.Future[bool]") -> None:
+        try:
+            with scope as outer, scope as inner:
+                result.set_result(inner is outer)
+        except Exception as error:
+            result.set_exception(error)
+
+    async def call_back() -> bool:
+        loop = asyncio.get_running_loop()
+        result: asyncio.Future[bool] = loop.create_future()
+        loop.call_soon(reenter, result)
+        return await result
+
+    async def main() -> None:
+        assert await call_back()
+        with scope, pytest.raises(fairlock.WouldDeadlock, match="event loop"):
+            await call_back()
+
+    run_loop(main())
+
+
+def test_signal_handler_that_raises_loses_no_wakeup(
+    address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The handler raises after the wakeup has been read, but before the result is dispatched."""
+
+    def read_and_raise(dispatcher: _LoopDispatcher) -> bool:
+        monkeypatch.undo()
+        dispatcher.read_wakeup()
+        raise TimeoutError("raised by a signal handler")
+
+    async def main() -> None:
+        asyncio.get_running_loop().set_exception_handler(lambda *_: None)
+        monkeypatch.setattr(_LoopDispatcher, "read_wakeup", read_and_raise)
+        client = fairlock.AsyncClient(address)
+        assert not await asyncio.wait_for(client.locked("key"), TIMEOUT)
+        await client.close()
+
+    asyncio.run(main())
+
+
+def test_corked_release_is_sent_while_loop_blocks(
+    run_loop: Any, address: str, client: fairlock.Client
+) -> None:
+    acquired = threading.Event()
+
+    def wait() -> None:
+        with client.lock("key"):
+            acquired.set()
+
+    async def main() -> None:
+        async with fairlock.AsyncClient(address) as async_client:
+            await async_client.connect()
+            lock = await async_client.acquire("key")
+            thread = threading.Thread(target=wait, daemon=True)
+            thread.start()
+            await eventually(lambda: has_state(async_client, "key", waiters=1))
+
+            # cork() buffers this thread's requests. The coroutine's first step submits the release.
+            _native.cork()
+            release = lock.release()
+            release.send(None)
+            # This blocks the loop. After 5 s, a ping would flush the release anyway.
+            assert acquired.wait(3)
+            thread.join()
+
+            release.close()
+            _native.uncork()
+
+    run_loop(main())
+
+
+def test_keep_alive_while_loop_blocks(address: str, client: fairlock.Client) -> None:
+    async def main() -> None:
+        async with fairlock.AsyncClient(address) as async_client:
+            async with async_client.lock("key", lease=3, keep_alive=True) as lock:
+                time.sleep(4.5)  # Longer than the lease.
+                assert lock.held
+                assert client.inspect("key").token == lock.token
+
+    asyncio.run(main())

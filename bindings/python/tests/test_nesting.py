@@ -1,0 +1,209 @@
+"""Nested scopes: which blocks may reenter a lock, and which would deadlock."""
+
+import asyncio
+import contextlib
+import contextvars
+from typing import Any
+
+import pytest
+
+import fairlock
+from async_helpers import both, resolve
+
+
+@both
+async def test_nesting_raises(scope: Any, other: fairlock.Client) -> None:
+    async with scope("key") as outer, scope("another"):
+        with pytest.raises(fairlock.WouldDeadlock) as error:
+            async with scope(b"key"):
+                pass
+        assert error.value.key == "key"
+        assert outer.held
+
+        await resolve(outer.release())
+        async with scope("key") as inner:
+            assert inner.token > outer.token
+
+
+@both
+async def test_reentrant_block_shares_the_outer_lock(scope: Any, other: fairlock.Client) -> None:
+    async with scope("key") as outer:
+        async with scope("key", reentrant=True) as inner:
+            assert inner is outer
+        assert other.inspect("key").token == outer.token
+    assert not other.locked("key")
+
+
+@both
+async def test_reentrant_block_reports_a_loss_at_exit_and_entry(
+    scope: Any, other: fairlock.Client
+) -> None:
+    async with scope("key", raise_on_lost=False) as lock:
+        with pytest.raises(fairlock.LockLost):
+            async with scope("key", reentrant=True):
+                other.force_release("key")
+                with contextlib.suppress(fairlock.LockLost):
+                    await resolve(lock.renew())
+
+        with pytest.raises(fairlock.LockLost):
+            async with scope("key", reentrant=True):
+                pytest.fail("reentered a lost lock")
+
+
+def test_child_task_or_thread_does_not_reenter(client: fairlock.Client) -> None:
+    scope = client.lock("key", reentrant=True, blocking=False)
+
+    @scope
+    async def child() -> None: ...
+
+    @scope
+    async def parent() -> None:
+        await child()
+        with pytest.raises(fairlock.WaitTimeout):
+            await asyncio.create_task(child())
+        with pytest.raises(fairlock.WaitTimeout):
+            await asyncio.to_thread(scope.__enter__)
+        with pytest.raises(fairlock.WouldDeadlock), scope:
+            pass
+
+    asyncio.run(parent())
+
+
+@both
+async def test_task_does_not_reenter_at_a_finished_tasks_address(
+    scope: Any, other: fairlock.Client
+) -> None:
+    """CPython reuses addresses, so `id()` cannot identify the task that owns a block."""
+
+    async def begin_block(key: str) -> tuple[int, contextvars.Context]:
+        await stack.enter_async_context(scope(key))
+        return id(asyncio.current_task()), contextvars.copy_context()
+
+    async def enter_if_at(address: int, key: str) -> bool:
+        if id(asyncio.current_task()) != address:
+            return False
+        # A blocking scope cannot wait for another task.
+        with pytest.raises((fairlock.WaitTimeout, fairlock.WouldDeadlock)):
+            async with scope(key, reentrant=True, blocking=False):
+                pytest.fail("entered the block of another task")
+        return True
+
+    async with contextlib.AsyncExitStack() as stack:
+        for attempt in range(100):
+            key = f"key:{attempt}"
+            address, context = await asyncio.create_task(begin_block(key))
+            await asyncio.sleep(0)  # The loop refers to the task until this step ends.
+
+            tasks = [context.run(asyncio.create_task, enter_if_at(address, key)) for _ in range(50)]
+            if any(await asyncio.gather(*tasks)):
+                return
+    pytest.fail("no task reused the address")
+
+
+@both
+async def test_current_lock(scope: Any, other: fairlock.Client) -> None:
+    async with scope("outer") as outer:
+        async with scope("inner") as inner:
+            assert fairlock.current_lock() is inner
+        assert fairlock.current_lock() is outer
+    with pytest.raises(RuntimeError, match="outside"):
+        fairlock.current_lock()
+
+
+@pytest.mark.parametrize("holder", ["blocking", "asyncio"])
+def test_blocking_scope_cannot_wait_for_task(client: fairlock.Client, holder: str) -> None:
+    scope = client.lock("key", reentrant=True)
+
+    async def main() -> None:
+        entered = asyncio.Event()
+        done = asyncio.Event()
+
+        async def work() -> None:
+            entered.set()
+            await done.wait()
+
+        async def hold() -> None:
+            with scope:
+                await work()
+
+        task = asyncio.create_task(hold() if holder == "blocking" else scope(work)())
+        await entered.wait()
+
+        with pytest.raises(fairlock.WouldDeadlock, match="event loop"), scope:
+            pass
+
+        done.set()
+        await task
+
+        with scope as outer, scope as inner:
+            assert inner is outer
+
+    asyncio.run(main())
+
+
+def test_nested_semaphore_hint(client: fairlock.Client) -> None:
+    scope = client.semaphore("key", 2)
+    with scope, pytest.raises(fairlock.WouldDeadlock, match="weight="), scope:
+        pass
+
+
+def test_nested_campaign_does_not_advise_reentry(client: fairlock.Client) -> None:
+    scope = client.election("key").campaign("me")
+    with scope, pytest.raises(fairlock.WouldDeadlock, match="a campaign cannot"), scope:
+        pass
+
+
+@pytest.mark.parametrize("state", ["held", "queued"])
+@pytest.mark.parametrize("mode", [{}, {"limit": 1}], ids=["exclusive", "permit"])
+def test_second_client_does_not_freeze_a_task(
+    address: str, client: fairlock.Client, state: str, mode: Any
+) -> None:
+    """A blocking call must not wait for a task of the event loop that it would block."""
+
+    async def main() -> None:
+        entered = asyncio.Event()
+        done = asyncio.Event()
+
+        async def hold() -> None:
+            async with tasks.lock("key", **mode):
+                entered.set()
+                await done.wait()
+
+        async with fairlock.AsyncClient(address) as tasks:
+            blocker = await tasks.acquire("key", **mode)
+            task = asyncio.create_task(hold())
+            while not (await tasks.inspect("key")).waiters:
+                pass
+
+            if state == "held":
+                await blocker.release()
+                await entered.wait()
+
+            with pytest.raises(fairlock.WouldDeadlock, match="loop"), client.lock("key", **mode):
+                pass
+
+            # A call that cannot wait is allowed, and so is the same key in another namespace.
+            with pytest.raises(fairlock.WaitTimeout), client.lock("key", blocking=False, **mode):
+                pass
+            with fairlock.Client(address, namespace="other:") as other, other.lock("key"):
+                pass
+
+            await blocker.release()
+            done.set()
+            await task
+            with client.lock("key"):
+                pass
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("mode", [{"shared": True}, {"limit": 2}], ids=["shared", "permit"])
+def test_second_client_can_hold_beside_a_task(
+    address: str, client: fairlock.Client, mode: Any
+) -> None:
+    async def main() -> None:
+        async with fairlock.AsyncClient(address) as tasks, tasks.lock("key", **mode):
+            with client.lock("key", **mode):
+                assert client.holders("key").count == 2
+
+    asyncio.run(main())

@@ -1,0 +1,76 @@
+"""One scope in several threads or contexts. Each exit must end its own block."""
+
+import asyncio
+import contextvars
+from collections.abc import AsyncGenerator
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import fairlock
+
+
+@pytest.mark.parametrize("loser_exits_first", [True, False])
+def test_shared_scope_exits_own_lock(client: fairlock.Client, loser_exits_first: bool) -> None:
+    """Two threads share a scope, and the first loses its lock to the second."""
+    scope = client.lock("key")
+    with ThreadPoolExecutor(1) as thread:
+        with pytest.raises(fairlock.LockLost), scope:
+            client.force_release("key")
+            second = thread.submit(scope.__enter__).result()
+            if not loser_exits_first:
+                assert thread.submit(scope.__exit__, None, None, None).exception() is None
+
+        # The loser's exit never releases the second lock, so only that lock's own exit frees it.
+        assert second.held == client.locked("key") == loser_exits_first
+
+
+def test_scope_moves_between_threads(client: fairlock.Client) -> None:
+    """Web frameworks run each half of a generator on any pool thread, in a copy of the context."""
+    scope = client.lock("key")
+    with ThreadPoolExecutor(1) as thread:
+        contextvars.copy_context().run(scope.__enter__)
+        with pytest.raises(fairlock.WaitTimeout):
+            client.lock("key", blocking=False, reentrant=True).__enter__()
+        thread.submit(scope.__exit__, None, None, None).result()
+    assert not client.locked("key")
+
+
+def test_ambiguous_exit_raises(client: fairlock.Client) -> None:
+    """In a new context, an exit cannot tell which of two open blocks it belongs to."""
+    scope = client.semaphore("key", 2)
+    with scope as own:
+        moved = contextvars.Context().run(scope.__enter__)
+        with pytest.raises(RuntimeError, match="2 open blocks"):
+            contextvars.Context().run(scope.__exit__, None, None, None)
+        assert own.held
+        assert moved.held
+
+    assert moved.held
+    assert not own.held
+    scope.__exit__(None, None, None)
+    assert not client.locked("key")
+
+
+def test_exit_spares_inherited_block(address: str) -> None:
+    """The finalizing task inherits the context of an open block, but must not end that block."""
+
+    async def main() -> None:
+        async with fairlock.AsyncClient(address) as client:
+            scope = client.semaphore("key", 2)
+
+            async def generator() -> AsyncGenerator[fairlock.AsyncLock, None]:
+                async with scope as lock:
+                    yield lock
+
+            abandoned = generator()
+            await asyncio.ensure_future(anext(abandoned))
+
+            async with scope as own:
+                # This is how asyncio finalizes a generator, in whichever task collects it.
+                with pytest.raises(RuntimeError, match="2 open blocks"):
+                    await asyncio.ensure_future(abandoned.aclose())
+                assert own.held
+            await scope.__aexit__(None, None, None)
+
+    asyncio.run(main())
