@@ -81,7 +81,9 @@ native() {
 static_link() {
     read -ra libs < <(sed -n 's/^Libs.private://p' "$prefix/lib/pkgconfig/fairlock.pc")
     libs=("$prefix/lib/libfairlock.a" "${libs[@]}")
-    LD_LIBRARY_PATH='' native tests/programs/locks.c
+    for source in tests/programs/{locks,loss,modes,queries,logging}.c; do
+        LD_LIBRARY_PATH='' native "$source"
+    done
     libs+=(-static)
     native tests/programs/threads.c
 }
@@ -146,7 +148,7 @@ job() { # NAME COMMAND...
 for name in installed_files staged_install exported_symbols never_unloaded static_link readme; do
     job "$name" "$name"
 done
-for source in {locks,errors,arguments,warnings,callbacks,cancel,threads,fork,exit,tls,cluster}.c raii.cpp; do
+for source in {locks,loss,modes,queries,logging,errors,arguments,warnings,callbacks,cancel,threads,fork,exit,tls,cluster}.c raii.cpp; do
     job "${source%.*}" native "tests/programs/$source"
     job "${source%.*}-valgrind" memcheck "tests/programs/$source"
 done

@@ -1,0 +1,150 @@
+/* How a lost lock is reported: fairlock_lock_wait_lost() and the loss callback. */
+
+#define _XOPEN_SOURCE 700
+#include "support.h"
+
+static void *wait_until_released(void *lock)
+{
+    fairlock_lost_reason reason;
+    OK(fairlock_lock_wait_lost(lock, 0, &reason));
+    CHECK(reason == FAIRLOCK_LOST_RELEASED);
+    CHECK(!fairlock_lock_held(lock));
+    fairlock_lock_free(lock);
+    return NULL;
+}
+
+static void wait_lost_reports_timeout_release_and_expiry(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client = open_client(server);
+    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+    fairlock_lost_reason reason;
+    fairlock_lock *lock;
+    pthread_t thread;
+
+    OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
+    pthread_create(&thread, NULL, wait_until_released, fairlock_lock_retain(lock));
+    CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_lock_wait_lost(lock, 20, &reason));
+    CHECK(reason == FAIRLOCK_LOST_NONE);
+
+    OK(fairlock_release(lock));
+    pthread_join(thread, NULL);
+
+    options.lease_ms = SHORT_LEASE_MS;
+    OK(fairlock_acquire(client, KEY("k"), &options, &lock));
+    OK(fairlock_lock_wait_lost(lock, TIMEOUT_MS, &reason));
+    CHECK(reason == FAIRLOCK_LOST_EXPIRED);
+    fairlock_lock_free(lock);
+
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+}
+
+struct loss {
+    struct event event;
+    int reason;
+};
+
+static void record_loss(void *data, fairlock_lost_reason reason)
+{
+    struct loss *loss = data;
+    loss->reason = (int)reason;
+    event_signal(&loss->event);
+}
+
+static void on_lost_runs_once(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client = open_client(server);
+    struct loss taken = {EVENT_INIT, 0};
+    struct loss expired = {EVENT_INIT, 0};
+    struct loss late = {EVENT_INIT, 0};
+    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+    fairlock_lock *lock;
+
+    /* Lease expiry. */
+    options.lease_ms = SHORT_LEASE_MS;
+    options.on_lost = record_loss;
+    options.on_lost_data = &expired;
+    OK(fairlock_acquire(client, KEY("k"), &options, &lock));
+    event_wait(&expired.event, 1);
+    CHECK(expired.reason == FAIRLOCK_LOST_EXPIRED);
+    CHECK(!fairlock_lock_held(lock));
+    CHECK(fairlock_lock_remaining_ms(lock) == 0);
+
+    /* A callback that is registered after the loss also runs. */
+    OK(fairlock_lock_on_lost(lock, record_loss, &late));
+    event_wait(&late.event, 1);
+    CHECK(late.reason == FAIRLOCK_LOST_EXPIRED);
+    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_lock_renew(lock, 0));
+    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
+    CHECK(fairlock_last_lost_reason() == FAIRLOCK_LOST_EXPIRED);
+    CHECK(event_count(&expired.event) == 1);
+    CHECK(event_count(&late.event) == 1);
+
+    /* A release by token is reported at once. No renewal is due before the test times out. */
+    options.lease_ms = 600000;
+    options.keep_alive = 1;
+    options.on_lost_data = &taken;
+    OK(fairlock_acquire(client, KEY("k"), &options, &lock));
+    OK(fairlock_release_token(client, KEY("k"), fairlock_lock_token(lock)));
+    event_wait(&taken.event, 1);
+    CHECK(taken.reason == FAIRLOCK_LOST_TAKEN);
+    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
+    CHECK(fairlock_last_lost_reason() == FAIRLOCK_LOST_TAKEN);
+
+    fairlock_client_close(client);
+    CHECK(event_count(&taken.event) == 1);
+    OK(fairlock_server_stop(server));
+}
+
+static void on_lost_is_replaceable(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client = open_client(server);
+    struct loss first = {EVENT_INIT, 0};
+    struct loss second = {EVENT_INIT, 0};
+    struct loss never = {EVENT_INIT, 0};
+    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+    fairlock_lock *lock;
+    fairlock_lock *released;
+    fairlock_lock *cleared;
+
+    /* Long enough for a busy machine to replace the callbacks first. */
+    options.lease_ms = 3000;
+    options.on_lost = record_loss;
+    options.on_lost_data = &first;
+    OK(fairlock_acquire(client, KEY("a"), &options, &lock));
+    OK(fairlock_lock_on_lost(lock, record_loss, &second));
+
+    options.on_lost_data = &never;
+    OK(fairlock_acquire(client, KEY("b"), &options, &released));
+    OK(fairlock_release(released));
+    OK(fairlock_acquire(client, KEY("c"), &options, &cleared));
+    OK(fairlock_lock_on_lost(cleared, NULL, NULL));
+
+    event_wait(&second.event, 1);
+    while (fairlock_lock_held(cleared))
+        sleep_ms(1);
+
+    CHECK(event_count(&first.event) == 0);
+    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
+    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(cleared));
+
+    fairlock_client_close(client);
+    CHECK(event_count(&first.event) == 0);
+    CHECK(event_count(&second.event) == 1);
+    CHECK(event_count(&never.event) == 0);
+    OK(fairlock_server_stop(server));
+}
+
+int main(int argc, char **argv)
+{
+    static const struct test tests[] = {
+        TEST(wait_lost_reports_timeout_release_and_expiry),
+        TEST(on_lost_runs_once),
+        TEST(on_lost_is_replaceable),
+        {NULL, NULL},
+    };
+    return run_tests(tests, argc, argv);
+}

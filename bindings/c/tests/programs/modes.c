@@ -1,0 +1,111 @@
+/* Semaphores, lock sets and elections. */
+
+#define _XOPEN_SOURCE 700
+#include "support.h"
+
+static void permits_in_a_set(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client = open_client(server);
+    const char *const keys[] = {"bx", "a"};
+    const size_t lengths[] = {1, FAIRLOCK_NUL_TERMINATED};
+    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+    fairlock_lock *set;
+    fairlock_lock *permit;
+    fairlock_lock *none;
+
+    /* A set needs a key. */
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT,
+                 fairlock_acquire_all(client, keys, NULL, 0, NULL, &none));
+
+    /* These values would be valid if they were truncated to 32 bits. */
+    options.limit = ((uint64_t)1 << 32) + 2;
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("b"), &options, &none));
+    options.limit = 5;
+    options.weight = ((uint64_t)1 << 32) + 2;
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("b"), &options, &none));
+
+    /* The set is "a" and "b". Two permits of weight 2 leave no room for a third on "b". */
+    options.weight = 2;
+    OK(fairlock_acquire_all(client, keys, lengths, 2, &options, &set));
+    OK(fairlock_acquire(client, KEY("b"), &options, &permit));
+
+    CHECK_STATUS(FAIRLOCK_WOULD_BLOCK,
+                 fairlock_try_acquire_all(client, keys, lengths, 2, &options, &none));
+
+    /* An exclusive request conflicts with permits. */
+    CHECK_STATUS(FAIRLOCK_REFUSED, fairlock_acquire(client, KEY("b"), NULL, &none));
+    CHECK_STR("conflict", fairlock_last_code());
+
+    fairlock_result *result;
+    OK(fairlock_holders(client, KEY("b"), 1, &result));
+    CHECK(fairlock_result_count(result) == 2);
+    CHECK(fairlock_result_lock(result, 1) == NULL);
+    const fairlock_held_lock *first = fairlock_result_lock(result, 0);
+    CHECK(first->token == fairlock_lock_token_for(set, KEY("b")));
+    CHECK(first->mode == FAIRLOCK_PERMIT);
+    CHECK(first->limit == 5);
+    CHECK(first->holders == 2);
+    CHECK(first->weight == 2);
+    CHECK(first->held_weight == 4);
+    fairlock_result_free(result);
+
+    OK(fairlock_release(set));
+    OK(fairlock_release(permit));
+    CHECK(is_free(client, KEY("a")));
+    CHECK(is_free(client, KEY("b")));
+
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+}
+
+static void on_leader(void *data, fairlock_status status, const fairlock_leader *leader)
+{
+    OK(status);
+    CHECK_STR("10.0.0.5", leader->value);
+    event_signal(data);
+}
+
+static void election(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client = open_client(server);
+    struct event elected = EVENT_INIT;
+    OK(fairlock_observe_async(client, KEY("e"), 0, on_leader, &elected));
+
+    /* A campaign cannot be shared. */
+    fairlock_lock *lock;
+    fairlock_options shared = FAIRLOCK_OPTIONS_INIT;
+    shared.shared = 1;
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT,
+                 fairlock_campaign(client, KEY("e"), KEY("v"), &shared, &lock));
+
+    OK(fairlock_campaign(client, KEY("e"), KEY("10.0.0.5"), NULL, &lock));
+    event_wait(&elected, 1);
+
+    fairlock_result *first;
+    fairlock_result *second;
+    OK(fairlock_get_leader(client, KEY("e"), &first));
+    const fairlock_leader *leader = fairlock_result_leader(first);
+    CHECK(leader->token == fairlock_lock_token(lock));
+    CHECK(leader->value_length == strlen("10.0.0.5"));
+
+    OK(fairlock_resign(lock));
+    OK(fairlock_observe(client, KEY("e"), leader->token, &second));
+    CHECK(fairlock_result_leader(second) == NULL);
+
+    fairlock_result_free(first);
+    fairlock_result_free(second);
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+}
+
+int main(int argc, char **argv)
+{
+    static const struct test tests[] = {
+        TEST(permits_in_a_set),
+        TEST(election),
+        {NULL, NULL},
+    };
+    return run_tests(tests, argc, argv);
+}
