@@ -35,7 +35,7 @@ fn unlimited_wait_names_holder_without_a_terminal() {
     let quiet = ["run --wait=1h k -- true", "elect k value -- true"].map(start);
     let unlimited = ["run k -- true", "acquire k"].map(start);
 
-    // The notice comes after 40 s, which is longer than the timeout of `wait_for_stderr`.
+    // The notice comes after 40 s, which would use up most of the timeout of `wait_for_stderr`.
     std::thread::sleep(Duration::from_secs(38));
     for mut command in unlimited {
         command.wait_for_stderr(r#"held by "worker-7""#);

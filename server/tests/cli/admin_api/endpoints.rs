@@ -2,7 +2,7 @@
 
 use super::{AdminServer, HOLD_SECONDS, hold, send_acquire};
 use fairlock_test_support::{eventually, fairlock, outcome};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 #[test]
 fn contended_keys_oldest_locks_and_waiters_are_listed() {

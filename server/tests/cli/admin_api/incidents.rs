@@ -2,7 +2,7 @@
 
 use super::{AdminServer, hold, send_acquire};
 use fairlock_test_support::eventually;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 #[test]
 fn expiry_is_logged_escaped_and_listed() {

@@ -2,6 +2,7 @@
 
 use super::{AdminServer, Scrape, hold};
 use fairlock_test_support::{RawClient, eventually};
+use serde_json::json;
 
 #[test]
 fn counters_match_requests() {
