@@ -1,11 +1,12 @@
-//! Handoffs at shutdown and on request.
+//! Handoffs at shutdown, on request and after a disk failure.
 
-use super::harness::{FAILURE_TIMEOUT, Group, Harness, STARTUP, assert_prefix};
+use super::harness::{FAILURE_TIMEOUT, Group, Harness, Pair, SETTLE, STARTUP, assert_prefix};
+use super::merge;
 use super::network::Network;
 use super::raft::leader;
 use crate::Input;
 use crate::cluster::HandoffError;
-use crate::journal::DiskQueue;
+use crate::journal::{DiskQueue, Durability, Fault};
 use crate::raft::{MemberStatus, RaftEvent, RaftRequest, RaftStatus};
 use fairlock_protocol::{MemberRole, Role};
 
@@ -260,4 +261,24 @@ fn shutdown_retries_successor_of_earlier_failed_handoff() {
     network.run(10 * FAILURE_TIMEOUT);
     network.stop('a');
     assert_eq!(network.serving(), "b");
+}
+
+#[test]
+fn failed_journal_causes_handoff() {
+    let mut pair = Pair::with_durability(Durability::Fsync, |_| {});
+    pair.run(STARTUP);
+
+    pair.nodes[0].disk.set_fault(Some(Fault::SyncFails));
+    assert_prefix(
+        &merge::request(&mut pair.nodes[0], "A k 30 -"),
+        "E A k unavailable ",
+    );
+
+    pair.run(SETTLE);
+    merge::acquire(&mut pair.nodes[1], "next");
+
+    // Node 0 takes the role back once its journal has recovered.
+    pair.nodes[0].disk.set_fault(None);
+    pair.run(SETTLE);
+    assert_eq!(pair.nodes[0].node.role(), Role::Active);
 }

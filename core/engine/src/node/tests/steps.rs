@@ -7,7 +7,6 @@ use crate::journal::{DiskQueue, Durability};
 use crate::raft::RaftEvent;
 use crate::secret::Secret;
 use crate::{Config, Input, SocketId};
-use fairlock_protocol::Millis;
 
 /// The size of each test's backlog, which is more than one step may process.
 const ITEMS: usize = 6000;
@@ -190,47 +189,6 @@ fn revoking_unsent_grants_takes_bounded_steps() {
 
     server.advance(RECONNECT_GRACE);
     assert_eq!(server.node.status().stats.undelivered, ITEMS as u64);
-}
-
-#[test]
-fn leases_expire_after_a_pause_under_load() {
-    // Expiry waits for up to 100 ms after a pause, but always for one whole round. Rounds of
-    // 600 ms each look like another pause.
-    for (round_millis, rounds) in [(10, 11), (600, 2)] {
-        let mut server = Harness::start(|_| {});
-        let socket = server.connect();
-        server.acquire(socket, "A k 1 -");
-        server.now.time = server.now.time.after(Millis(2000));
-
-        // Input arrives in every round, so the node never catches up.
-        for _ in 0..rounds {
-            assert_eq!(server.node.status().stats.held, 1);
-            let data = b"P\n";
-            server
-                .node
-                .handle(server.now, Input::Received { socket, data });
-            server.node.handle(server.now, Input::Timeout);
-            server.drain_outputs();
-            server.now.time = server.now.time.after(Millis(round_millis));
-        }
-        assert_eq!(server.node.status().stats.held, 0);
-    }
-}
-
-#[test]
-fn pause_is_detected_during_batched_work() {
-    let mut server = Harness::start(|_| {});
-    let holder = server.connect();
-    let client = server.connect();
-    let token = server.acquire(holder, "A k 1 -");
-    fill(&mut server, client, |_| "A k 30 0".into());
-
-    // The lease ends during a pause, while the node is still removing the client's waiters.
-    server.node.handle(server.now, Input::Closed(client));
-    server.now.time = server.now.time.after(Millis(2000));
-    server.node.handle(server.now, Input::Timeout);
-
-    assert_eq!(server.request(holder, &format!("K k {token} 5")), "K k ok");
 }
 
 /// Retries of a queued acquire get no reply, but each adds a record.

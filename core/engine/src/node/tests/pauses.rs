@@ -1,0 +1,99 @@
+//! What a node does first after its process was paused.
+
+use super::connections::{HELLO, IDLE_TIMEOUT, TIMEOUT_GRACE};
+use super::harness::{FAILURE_TIMEOUT, Harness};
+use super::merge::start;
+use super::steps::fill;
+use crate::Input;
+use fairlock_protocol::Millis;
+
+#[test]
+fn idle_timeout_waits_for_input_after_a_pause() {
+    let mut server = Harness::start(|_| {});
+    let live = server.connect();
+    let silent = server.connect();
+    for client in [live, silent] {
+        server.request(client, HELLO);
+    }
+
+    // Both timeouts elapse during the pause, but one client's input is read just in time.
+    server.pause(4 * IDLE_TIMEOUT);
+    server.advance(TIMEOUT_GRACE - 1);
+    assert_eq!(server.request(live, "P"), "P");
+
+    server.advance(2 * TIMEOUT_GRACE);
+    assert!(server.sockets[&silent].closed);
+    assert!(!server.sockets[&live].closed);
+}
+
+#[test]
+fn input_during_pause_precedes_expiry() {
+    let mut server = Harness::start(|_| {});
+    let client = server.connect();
+    server.request(client, HELLO);
+    let token = server.acquire(client, "A k 1 -");
+    server.acquire(client, "A other 1 -");
+
+    // Both leases end during a pause, and the timer fires before the renewal is read.
+    server.now.time = server.now.time.after(Millis(60_000));
+    server.node.handle(server.now, Input::Timeout);
+
+    assert_eq!(server.request(client, &format!("K k {token} 5")), "K k ok");
+    assert_eq!(server.request(client, "I other"), "I other free 0");
+}
+
+#[test]
+fn leases_expire_after_a_pause_under_load() {
+    // Expiry waits for up to 100 ms after a pause, but always for one whole round. Rounds of
+    // 600 ms each look like another pause.
+    for (round_millis, rounds) in [(10, 11), (600, 2)] {
+        let mut server = Harness::start(|_| {});
+        let socket = server.connect();
+        server.acquire(socket, "A k 1 -");
+        server.now.time = server.now.time.after(Millis(2000));
+
+        // Input arrives in every round, so the node never catches up.
+        for _ in 0..rounds {
+            assert_eq!(server.node.status().stats.held, 1);
+            let data = b"P\n";
+            server
+                .node
+                .handle(server.now, Input::Received { socket, data });
+            server.node.handle(server.now, Input::Timeout);
+            server.drain_outputs();
+            server.now.time = server.now.time.after(Millis(round_millis));
+        }
+        assert_eq!(server.node.status().stats.held, 0);
+    }
+}
+
+#[test]
+fn pause_is_detected_during_batched_work() {
+    let mut server = Harness::start(|_| {});
+    let holder = server.connect();
+    let client = server.connect();
+    let token = server.acquire(holder, "A k 1 -");
+    fill(&mut server, client, |_| "A k 30 0".into());
+
+    // The lease ends during a pause, while the node is still removing the client's waiters.
+    server.node.handle(server.now, Input::Closed(client));
+    server.now.time = server.now.time.after(Millis(2000));
+    server.node.handle(server.now, Input::Timeout);
+
+    assert_eq!(server.request(holder, &format!("K k {token} 5")), "K k ok");
+}
+
+#[test]
+fn pause_above_half_the_failure_timeout_defers_requests() {
+    // The empty reply stands for a deferred request.
+    for (millis, reply) in [
+        (FAILURE_TIMEOUT / 2, "I k free 0"),
+        (FAILURE_TIMEOUT / 2 + 1, ""),
+    ] {
+        let mut pair = start::<2>();
+        let server = &mut pair.nodes[0];
+        let client = server.connect();
+        server.pause(millis);
+        assert_eq!(server.request(client, "I k"), reply);
+    }
+}

@@ -1,0 +1,239 @@
+//! How a leader proposes its changes, and delays its replies until they are committed.
+
+use super::*;
+
+/// Commits proposals until the node makes no more.
+#[track_caller]
+fn commit_all(node: &mut Harness) {
+    while !node.raft.is_empty() {
+        commit(node);
+    }
+}
+
+#[test]
+fn batches_requests_during_commit() {
+    let mut node = leader();
+    let client = node.connect();
+    for line in ["A a 30 0", "A b 30 0", "A c 30 0"] {
+        assert_eq!(node.request(client, line), "");
+    }
+
+    // The first request is proposed at once, and the others form the next batch.
+    for grants in [1, 2] {
+        commit(&mut node);
+        assert_eq!(node.read(client).lines().count(), grants);
+    }
+    assert_eq!(node.raft, []);
+}
+
+#[test]
+fn batches_are_bounded_in_bytes() {
+    let mut node = leader();
+    let clients = [(); 20].map(|()| node.connect());
+
+    // 8000 keys of 500 bytes make 4 MB. A batch is closed at 1 MiB, which one step can exceed by
+    // the records of 512 expirations, or about 0.3 MB.
+    for (index, client) in clients.into_iter().enumerate() {
+        for key in 0..400 {
+            node.request(client, &format!("A {:0500} 1 -", index * 400 + key));
+        }
+    }
+
+    // First the grants, then the expirations.
+    for (millis, held) in [(0, 8000), (1000, 0)] {
+        node.advance(millis);
+        let mut sizes = Vec::new();
+        while !node.raft.is_empty() {
+            sizes.push(commit(&mut node).len());
+        }
+        assert!(sizes.iter().sum::<usize>() > 4_000_000, "{sizes:?}");
+        assert!(sizes.iter().all(|size| *size < 1_400_000), "{sizes:?}");
+        assert_eq!(node.node.status().stats.held, held);
+    }
+}
+
+#[test]
+fn half_used_term_is_replaced() {
+    let mut node = leader();
+
+    // The counter in a token has 28 bits. Start a term with two tokens left, so that one grant
+    // uses half of them.
+    let number = node.node.engine().term() + 1;
+    let term = Term {
+        number,
+        node: 0,
+        first_counter: (1 << 28) - 2,
+    };
+    let engine = &mut node.node.store.engine;
+    engine.advance_term(node.now.time, term).unwrap();
+
+    let client = node.connect();
+    for (key, term) in [("a", number), ("b", number + 1)] {
+        assert_eq!(node.request(client, &format!("A {key} 30 0")), "");
+        commit_all(&mut node);
+        let reply = node.read(client);
+        let token: u64 = reply.rsplit(' ').next().unwrap().parse().unwrap();
+        assert_eq!(token >> 32, u64::from(term));
+    }
+}
+
+#[test]
+fn reads_confirm_leadership() {
+    let mut node = leader();
+    let client = node.connect();
+    node.request(client, "A k 30 0");
+    commit(&mut node);
+    let grant = node.read(client);
+
+    // None of these requests changes anything, so each waits for an empty entry.
+    let key_and_token = grant.strip_prefix("A ").expect("a grant");
+    let shorter_renewal = format!("K {key_and_token} 1");
+    for (line, reply) in [
+        (shorter_renewal.as_str(), "K k ok"),
+        ("I k", "I k held "),
+        ("A k 30 -", "T k"),
+        ("R k 1", "R k stale"),
+        ("L - 1", "l k "),
+        ("O k #1", "O k - #1"),
+        ("A k 30 - limit=2", "E A k conflict "),
+    ] {
+        assert_eq!(node.request(client, line), "");
+        assert_eq!(commit(&mut node), "");
+        assert_prefix(&node.read(client), reply);
+    }
+}
+
+#[test]
+fn notification_waits_for_commit() {
+    let mut node = leader();
+    let holder = node.connect();
+    let other = node.connect();
+    node.request(holder, &format!("H 1 id={}\nA k 30 0", "1".repeat(32)));
+    commit(&mut node);
+    let grant = node.read(holder);
+    let key_and_token = grant.strip_prefix("A ").expect("a grant");
+
+    node.request(other, &format!("R {key_and_token}"));
+    assert_eq!(node.read(holder), "");
+
+    commit(&mut node);
+    assert_eq!(node.read(holder), format!("! ended {key_and_token}"));
+}
+
+#[test]
+fn ping_does_not_overtake_grant() {
+    let mut node = leader();
+    let client = node.connect();
+    let other = node.connect();
+    assert_eq!(node.request(client, "A k 30 0\nP"), "");
+    assert_eq!(node.request(other, "P"), "P");
+
+    commit(&mut node);
+    assert!(node.read(client).ends_with("\nP"));
+    assert_eq!(node.raft, []);
+}
+
+/// The leader in between may have delivered the grant, on a connection that looks like this one.
+#[test]
+fn unsent_grant_of_an_earlier_epoch_is_not_revoked() {
+    let mut node = leader();
+    let client = node.connect();
+    node.set_window(client, Some(0));
+    node.request(client, "A k 30 0");
+    commit(&mut node);
+
+    node.input(Input::Raft(RaftEvent::SteppedDown));
+    node.input(Input::Raft(RaftEvent::BecameLeader { epoch: 2 }));
+    commit(&mut node);
+
+    // A revocation would follow the close after `reconnect_grace`.
+    node.input(Input::Closed(client));
+    node.advance(2 * RECONNECT_GRACE);
+    assert_eq!(node.node.status().stats.held, 1);
+}
+
+#[test]
+fn uncommitted_replies_close_connection() {
+    for epochs in [1, 2] {
+        let mut node = leader();
+        let clients = [node.connect(), node.connect(), node.connect()];
+        node.request(clients[0], "A a 30 0\nP");
+        node.request(clients[1], "A b 30 0");
+
+        // Within one step, the node loses its uncommitted entries and is elected again.
+        for epoch in 2..2 + epochs {
+            for event in [
+                RaftEvent::SteppedDown,
+                RaftEvent::Reset(Box::default()),
+                RaftEvent::BecameLeader { epoch },
+            ] {
+                node.node.handle(node.now, Input::Raft(event));
+            }
+        }
+        node.raft.clear();
+        node.advance(0);
+        commit(&mut node);
+
+        // Only the connections that were owed a reply are closed.
+        assert_eq!(clients.map(|client| node.read(client)), [""; 3]);
+        let closed = clients.map(|client| node.sockets[&client].write_closed);
+        assert_eq!(closed, [true, true, false]);
+        assert_eq!(node.node.status().stats.held, 0);
+    }
+}
+
+#[test]
+fn listing_ends_with_its_epoch() {
+    for subject in ["L -", "W k"] {
+        let mut node = leader();
+        let socket = node.connect();
+        let request = format!("{subject} 10\n");
+        let data = request.as_bytes();
+        node.node.handle(node.now, Input::Received { socket, data });
+
+        node.input(Input::Raft(RaftEvent::SteppedDown));
+        assert_prefix(&node.read(socket), &format!("E {subject} unavailable "));
+    }
+}
+
+#[test]
+fn handoff_commits_then_redirects() {
+    let mut node = leader();
+    let client = node.connect();
+    node.request(client, "A k 1 0\nA k 1 0");
+
+    // The frozen leader defers new requests, but commits what it has already proposed.
+    node.input(Input::Raft(RaftEvent::Freeze));
+    assert_eq!(node.request(client, "I k"), "");
+    commit(&mut node);
+    assert!(node.read(client).starts_with("A k "));
+
+    // The lease of 1 s does not expire in the meantime.
+    node.advance(1500);
+    commit(&mut node);
+    assert_eq!(node.raft, [RaftRequest::Frozen { epoch: 1 }]);
+
+    let status = RaftStatus {
+        leader: Some("b:1".into()),
+        ..RaftStatus::default()
+    };
+    node.input(Input::Raft(RaftEvent::Status(status)));
+    node.input(Input::Raft(RaftEvent::SteppedDown));
+    assert_eq!(node.read(client), "M A k b:1\nM I k b:1");
+}
+
+#[test]
+fn observers_see_only_committed_leaders() {
+    let mut node = leader();
+    let client = node.connect();
+    let observer = node.connect();
+    node.request(observer, "O k - #1\nO other - #2");
+    node.request(client, "A k 30 0 value=v campaign=1");
+    assert_eq!(node.read(observer), "");
+
+    commit_all(&mut node);
+    assert!(node.read(observer).ends_with(" value=v #1"));
+
+    node.input(Input::Raft(RaftEvent::SteppedDown));
+    assert!(node.read(observer).starts_with("E O other unavailable #2 "));
+}

@@ -1,0 +1,51 @@
+//! A node in Raft mode, with a scripted log.
+
+mod commits;
+mod deadlines;
+mod status;
+
+use super::harness::{FAILURE_TIMEOUT, Harness, RECONNECT_GRACE, assert_prefix};
+use crate::journal::Durability;
+use crate::locks::{SnapshotCursor, SnapshotLoader, Term};
+use crate::raft::{MemberStatus, RaftEvent, RaftRequest, RaftStatus};
+use crate::time::Time;
+use crate::{Config, Input};
+use bytes::Bytes;
+use fairlock_protocol::{MemberHealth, MemberRole};
+use std::mem::take;
+
+/// The milliseconds without a quorum that count as an outage.
+const OUTAGE: u64 = 3 * FAILURE_TIMEOUT;
+
+fn follower() -> Harness {
+    let config = Config {
+        raft: true,
+        ..Config::default()
+    };
+    Harness::new(config, Durability::Ephemeral)
+}
+
+/// Returns a leader that has committed the first entry of its epoch.
+pub(super) fn leader() -> Harness {
+    let mut node = follower();
+    node.input(Input::Raft(RaftEvent::BecameLeader { epoch: 1 }));
+    commit(&mut node);
+    node
+}
+
+/// Commits the pending proposal, and returns its payload.
+#[track_caller]
+pub(super) fn commit(node: &mut Harness) -> Bytes {
+    let [RaftRequest::Propose { data: payload, .. }] = &take(&mut node.raft)[..] else {
+        panic!("expected one proposal");
+    };
+    node.input(Input::Raft(RaftEvent::Committed));
+    payload.clone()
+}
+
+fn set_quorum(node: &mut Harness, has_quorum: bool) {
+    node.input(Input::Raft(RaftEvent::Status(RaftStatus {
+        has_quorum,
+        ..RaftStatus::default()
+    })));
+}

@@ -1,0 +1,107 @@
+//! What a node reports about its cluster, in its status and in errors.
+
+use super::*;
+
+#[test]
+fn follower_lists_reachable_voters_only_without_a_quorum() {
+    let member = |id, is_reachable| MemberStatus {
+        id,
+        address: format!("node:{id}"),
+        advertise: format!("node:{id}"),
+        role: MemberRole::Follower,
+        is_self: false,
+        is_reachable,
+        health: None,
+        lag: None,
+    };
+
+    // Member 1 is reachable and member 2 is not. The list has whether each listed node is alive.
+    for (has_quorum, expected) in [(true, &[false][..]), (false, &[true, false])] {
+        let mut node = follower();
+        node.input(Input::Raft(RaftEvent::Status(RaftStatus {
+            has_quorum,
+            members: vec![member(1, true), member(2, false)],
+            ..RaftStatus::default()
+        })));
+        let nodes = node.node.status().nodes;
+        assert_eq!(
+            Vec::from_iter(nodes.iter().map(|node| node.alive)),
+            expected
+        );
+    }
+}
+
+#[test]
+fn outage_fails_requests_with_no_quorum() {
+    let mut node = follower();
+    set_quorum(&mut node, true);
+    node.advance(60_000);
+    set_quorum(&mut node, false);
+    let client = node.connect();
+
+    // At first, an election may be in progress.
+    assert_eq!(node.request(client, "A k 1 0\nI k"), "");
+    node.advance(OUTAGE - 1);
+    assert_eq!(node.read(client), "");
+
+    node.advance(1);
+    assert_eq!(node.read(client), "E I k unavailable no quorum");
+    for line in ["K k 1 1", "R k 1", "L - 1", "G list"] {
+        let reply = node.request(client, line);
+        assert!(reply.ends_with(" unavailable no quorum"), "{line}: {reply}");
+    }
+
+    // An acquire waits for five failure timeouts.
+    node.advance(5 * FAILURE_TIMEOUT - OUTAGE);
+    assert_eq!(node.read(client), "E A k unavailable no quorum");
+}
+
+#[test]
+fn follower_with_fault_is_not_ready() {
+    let mut node = follower();
+    node.input(Input::Raft(RaftEvent::Status(RaftStatus {
+        has_quorum: true,
+        synced: true,
+        fault: Some("broken"),
+        leader: Some("b:1".into()),
+        ..RaftStatus::default()
+    })));
+    assert_eq!(node.node.status().not_ready.as_deref(), Some("broken"));
+}
+
+#[test]
+fn empty_node_reports_its_fault_instead_of_advice() {
+    let mut node = follower();
+    node.input(Input::Raft(RaftEvent::Status(RaftStatus {
+        needs_membership: true,
+        fault: Some("rejected"),
+        ..RaftStatus::default()
+    })));
+    let reason = node.node.status().not_ready;
+    assert_eq!(reason.as_deref(), Some("not a cluster member; rejected"));
+}
+
+#[test]
+fn counts_commit_times_and_leader_changes() {
+    let mut node = leader();
+    let client = node.connect();
+    node.request(client, "I k");
+    node.advance(250);
+    commit(&mut node);
+
+    // Only terms 1 and 3 have a leader.
+    for (term, has_quorum) in [(1, true), (1, false), (1, true), (2, false), (3, true)] {
+        node.input(Input::Raft(RaftEvent::Status(RaftStatus {
+            term,
+            has_quorum,
+            ..RaftStatus::default()
+        })));
+    }
+
+    // The other commit is the leader's first entry, which took no time.
+    let counters = node.counters();
+    let times = &counters.raft_commit_times;
+    assert_eq!(times.count(), 2);
+    assert_eq!(times.sum(), 0.25);
+    assert_eq!(counters.raft_leader_changes, 2);
+}
