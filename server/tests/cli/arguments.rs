@@ -132,7 +132,7 @@ fn check_acquire_and_queries() {
     invalid(&["acquire", "--min-hold", "-1", "k"], "--min-hold");
     invalid(&["acquire", "--name", "", "k"], "name");
 
-    invalid(&["locks", "k"], "k");
+    invalid(&["locks", "k"], "unexpected argument 'k'");
     invalid(&["locks", "--prefix", "--json"], "a value is required");
     invalid(&["status", "--frobnicate"], "--frobnicate");
 }

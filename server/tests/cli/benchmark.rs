@@ -126,7 +126,9 @@ fn bench_measures_memory() {
     assert_eq!(outcome.code, 0, "{outcome:?}");
 
     let report: Value = serde_json::from_str(&outcome.out).expect("JSON");
-    for workload in report["workloads"].as_array().expect("workloads") {
+    let workloads = report["workloads"].as_array().expect("workloads");
+    assert_eq!(workloads.len(), 2, "{report}");
+    for workload in workloads {
         let bytes = workload["bytes_per_entry"].as_f64().expect("a number");
         // The wide range only tells a measurement from zero or from a wrong unit.
         assert!((20.0..1000.0).contains(&bytes), "{workload}");

@@ -82,6 +82,7 @@ fn nested_upgrade_is_a_deadlock() {
     let binary = env!("CARGO_BIN_EXE_fairlock");
     let outcome = server.run(&["run", "-s", "a", "--also=b", "--", binary, "acquire", "b"]);
     assert_eq!(outcome.code, exit::USAGE, "{outcome:?}");
+    assert!(outcome.err.contains("deadlock"), "{outcome:?}");
 }
 
 #[test]

@@ -95,9 +95,10 @@ fn connection_limit_evicts_oldest() {
 
     // The port is full, so this request evicts a connection.
     assert_eq!(server.get("/healthz").status, 200);
-    let mut byte = [0];
-    let output = idle[0].read(&mut byte);
-    assert!(matches!(output, Ok(0) | Err(_)), "{output:?}");
+    match idle[0].read(&mut [0]) {
+        Ok(count) => assert_eq!(count, 0),
+        Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset),
+    }
 
     // Newer connections stay open.
     let mut last = idle.pop().expect("one of them");

@@ -168,4 +168,5 @@ fn rejects_lease_above_server_limit() {
     let server = Server::start_with(&["--max-lease", "5"], &[]);
     let outcome = server.run(&["run", "--lease", "6", "k", "--", "true"]);
     assert_eq!(outcome.code, exit::USAGE, "{outcome:?}");
+    assert!(outcome.err.contains("max_lease"), "{outcome:?}");
 }

@@ -74,7 +74,12 @@ fn detects_self_deadlock() {
 
     // Permits deadlock only if the enclosing commands leave too few of them.
     let permit = format!("run --limit 2 gpu -- {binary}");
-    assert_eq!(inside(&format!("{permit} {permit} status")).code, 0);
+    let within_limit = inside(&format!("{permit} {permit} status"));
+    assert_eq!(
+        within_limit.out.lines().last(),
+        Some("0"),
+        "{within_limit:?}"
+    );
     let refused = inside(&format!("{permit} {permit} {permit} status"));
     assert_eq!(refused.out, "64\n", "{refused:?}");
     let refused = inside(&format!("{permit} run --limit 2 --weight 2 gpu -- true"));
@@ -95,6 +100,7 @@ fn self_deadlock_frees_the_other_keys() {
     let script = format!("{binary} run --min-hold=1h --lease=1h a --also k -- true");
     let refused = server.run(&["run", "k", "--", "sh", "-c", &script]);
     assert_eq!(refused.code, exit::USAGE);
+    assert!(refused.err.contains("deadlock"), "{refused:?}");
     assert_eq!(server.state("a"), KeyState::FREE);
 }
 
