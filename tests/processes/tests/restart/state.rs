@@ -228,12 +228,12 @@ fn advanced_term_survives_kill() {
 
         // A token from 1,000 terms ahead makes the node advance its term.
         let mut client = node.connect();
-        let seen = last.max(TERM) + 1000 * TERM;
+        let seen = first + 1000 * TERM;
         let reply = client.request(&format!("H 1 seen={seen}"));
         assert!(reply.starts_with("H 1 "), "{reply}");
 
         let token = client.acquire(&format!("A k{round} 30 5"));
-        assert!(token > last + 999 * TERM, "{token} after {last}");
+        assert!(token > seen, "{token} after {seen}");
         last = token;
         node.kill();
     }
