@@ -103,39 +103,40 @@ fn flooding_clients_do_not_starve_others() {
 /// Grants to waiters are asynchronous, so backpressure on input cannot limit them.
 #[test]
 fn unread_grants_are_bounded() {
-    const CLIENTS: usize = 100;
-    const KEYS_PER_CLIENT: usize = 1000;
+    /// Few enough that the kernel, which buffers up to 4 MiB for each, cannot hold their grants.
+    const CLIENTS: usize = 2;
+    const BATCHES: usize = 100;
+    const KEYS_PER_BATCH: usize = 1000;
 
-    let node = Node::ephemeral(&["--max-output-buffer-total", "8MiB"]);
+    let node = Node::with_metrics(&["--max-output-buffer-total", "8MiB"]);
     let mut holder = node.connect();
+    let mut slow: Vec<TcpStream> = (0..CLIENTS).map(|_| connect_small_buffer(&node)).collect();
     // Long keys make long grants: about 50 MB in all, which is twice the bound on the growth.
     let pad = "k".repeat(480);
-    let key = |client: usize, number: usize| format!("{pad}-{client}-{number}");
+    let key = |batch: usize, number: usize| format!("{pad}-{batch}-{number}");
 
     // The holder acquires every key, and clients that never read wait for them.
     let mut releases: Vec<String> = Vec::new();
-    let mut slow = Vec::new();
-    for client in 0..CLIENTS {
-        let lines: String = (0..KEYS_PER_CLIENT)
-            .map(|number| format!("A {} 600 5\n", key(client, number)))
+    for batch in 0..BATCHES {
+        let lines: String = (0..KEYS_PER_BATCH)
+            .map(|number| format!("A {} 600 5\n", key(batch, number)))
             .collect();
         holder.send(lines.as_bytes());
 
         let mut release = String::new();
-        for number in 0..KEYS_PER_CLIENT {
+        for number in 0..KEYS_PER_BATCH {
             let held = token(&holder.read_line());
-            release.push_str(&format!("R {} {held}\n", key(client, number)));
+            release.push_str(&format!("R {} {held}\n", key(batch, number)));
         }
         releases.push(release);
 
-        let mut socket = connect_small_buffer(&node);
-        let lines: String = (0..KEYS_PER_CLIENT)
-            .map(|number| format!("A {} 600 0\n", key(client, number)))
+        let lines: String = (0..KEYS_PER_BATCH)
+            .map(|number| format!("A {} 600 0\n", key(batch, number)))
             .collect();
+        let socket = &mut slow[batch % CLIENTS];
         socket.write_all(lines.as_bytes()).expect("send request");
-        slow.push(socket);
     }
-    while status(&mut holder, "waiting") < (CLIENTS * KEYS_PER_CLIENT) as u64 {}
+    while status(&mut holder, "waiting") < (BATCHES * KEYS_PER_BATCH) as u64 {}
 
     // Each release queues a grant for one of those clients.
     let before = node.rss();
@@ -143,12 +144,13 @@ fn unread_grants_are_bounded() {
     let mut peak = before;
     for release in releases {
         holder.send(release.as_bytes());
-        for _ in 0..KEYS_PER_CLIENT {
+        for _ in 0..KEYS_PER_BATCH {
             assert!(holder.read_line().ends_with(" ok"));
         }
         peak = peak.max(node.rss());
     }
 
+    assert!(node.limit_hits("max_output_buffer_total") > 0);
     let latencies = bystander.finish("unread grants");
     assert!(latencies.p99 < MAX_P99);
     assert!(peak < before + 24 * MIB, "{peak} after {before}");
