@@ -1,8 +1,8 @@
 //! Clusters of server processes under faults, checked against the history of their clients.
 //!
 //! A test usually runs a [`Load`], and waits for some grants before and after each fault, so that
-//! the fault hits busy clients. The exact numbers of clients and grants do not matter. The argument of
-//! `assert_valid` is the least number of grants, so that an empty history cannot pass.
+//! the fault hits busy clients. The exact numbers of clients and grants do not matter. The argument
+//! of `assert_valid` is the least number of grants, so that an empty history cannot pass.
 
 /// Defines the tests `NAME::priority` and `NAME::raft` for each function `NAME(Mode)`.
 macro_rules! in_both_modes {
