@@ -6,6 +6,7 @@ the place of SSH and systemd. The nodes, their account and Prometheus are real.
 
 import contextlib
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -27,6 +28,7 @@ ExecStart=/usr/local/bin/prometheus --config.file /etc/prometheus/prometheus.yml
 User=prometheus
 StateDirectory=prometheus
 """
+TO_PRIORITY = ["to-priority", "start-priority", "raise-term"]
 pytestmark = pytest.mark.timeout(1200)
 
 
@@ -223,6 +225,15 @@ def test_walk_through(site, client):
     assert second >> 32 > first >> 32, "the failover has started a new term"
 
 
+def test_ssh_does_not_consume_pasted_commands():
+    """Without `-n`, ssh reads the lines that follow it, unless it is given other input."""
+    pages = ["docs/deployment.md", *(ROOT / "docs/runbooks").glob("*.md")]
+    lines = [line for page in pages for line in (ROOT / page).read_text().splitlines()]
+
+    readers = [line for line in lines if "ssh root@" in line]
+    assert all(re.search(r"/dev/stdin|tar -x|cat >", line) for line in readers), readers
+
+
 def test_upgrade(site):
     token = site.hold()
     site.run(steps("runbooks/upgrade", "upgrade"))
@@ -258,6 +269,10 @@ def test_rotate(site, client):
 
     site.run(steps("runbooks/rotate", "functions", "renew", "rotate"))
 
+    # Repeating the last step must fail without emptying the credentials, which the rest uses.
+    with pytest.raises(subprocess.CalledProcessError):
+        site.run(steps("runbooks/rotate", "functions") + "accept new && rm -r old new")
+
     assert site.run(owners) == before
     for old in "SECRET_FILE=first/secret", "SECRET_FILE=first/login", "CA_FILE=first/ca.pem":
         with pytest.raises(subprocess.CalledProcessError):
@@ -276,7 +291,7 @@ def test_rotate(site, client):
 def test_replace_node(site, mode):
     page = "runbooks/replace-node"
     if mode == "priority":
-        site.run(steps("runbooks/change-mode", "to-priority"))
+        site.run(steps("runbooks/change-mode", *TO_PRIORITY))
     token = site.hold()
 
     # Maintenance keeps the node's data.
@@ -305,8 +320,11 @@ def test_lost_majority(site):
 
 def test_change_mode(site):
     page = "runbooks/change-mode"
-    site.run(steps(page, "to-priority"))
+    site.run(steps(page, *TO_PRIORITY))
     token = site.hold()
+
+    # A repeated step must leave the files of running nodes, which the conversion needs.
+    site.run(steps(page, "start-priority"))
 
     site.run(steps(page, "to-raft"))
     site.check(token)
@@ -314,5 +332,7 @@ def test_change_mode(site):
     # The conversion has moved the term an hour ahead, so the way back has to raise it.
     raft_token = int(site.run("fairlock acquire other"))
 
-    site.run(steps(page, "to-priority"))
+    # Each step runs in a new shell, as it might after the wait for the leases.
+    for step in TO_PRIORITY:
+        site.run(steps(page, step))
     assert site.hold() > raft_token
