@@ -317,3 +317,21 @@ fn closed_session_ends_however_its_last_lock_does() {
     answer(&mut h, "R k stale");
     assert!(h.finished);
 }
+
+#[test]
+fn full_session_accepts_release_and_close() {
+    let mut h = Harness::connected(&["a:1"]);
+    let grant = h.hold("k", 60_000, false);
+    for _ in 0..crate::session::MAX_IN_FLIGHT {
+        h.acquire("k", Wait::Forever);
+    }
+
+    let rejected = h.acquire("k", Wait::Forever);
+    let code = ErrorCode::Busy;
+    assert_eq!(h.error(rejected), ErrorKind::Refused { code });
+
+    let releasing = h.submit(Command::ReleaseLock { lock: grant.lock });
+    let closing = h.submit(Command::Close);
+    assert_eq!(h.result(releasing), None);
+    assert_eq!(h.result(closing), None);
+}

@@ -1,4 +1,4 @@
-//! Single connections: dials and their errors, pings, reconnects and reply framing.
+//! Single connections: dials, pings, reconnects and reply framing.
 
 use super::*;
 
@@ -78,52 +78,6 @@ fn idle_connection_is_pinged_then_dropped() {
     h.advance(1);
     assert_ne!(h.sockets[&0].id, id, "dropped and reconnected");
     assert!(h.resets >= 1);
-}
-
-#[test]
-fn request_moves_to_connection_that_answers_first() {
-    for wait in [Wait::No, wait_ms(5000), Wait::Forever] {
-        let mut h = Harness::connected(&["a:1"]);
-        h.advance(SECOND / 2);
-        h.acquire("k", wait);
-        let (slot, _) = h.all_lines().pop().expect("sent");
-        let id = h.sockets[&slot].id;
-        let other = 1 - slot;
-
-        // The request is unanswered, so the client pings its connection.
-        h.advance(BUSY_PING_INTERVAL - 1);
-        assert_eq!(h.all_lines(), []);
-        h.advance(1);
-        assert_eq!(h.line(slot), "P #2");
-
-        // The ping is unanswered too, so it pings the other connection.
-        h.advance(STALL_DELAY - 1);
-        assert_eq!(h.all_lines(), []);
-        h.advance(1);
-        assert_eq!(h.all_lines(), [(other, "P #3".to_owned())]);
-
-        // The pong moves the request, and closes no connection.
-        h.reply(other, "P #3");
-        assert!(h.line(other).ends_with(" #1.1"));
-        assert_eq!(h.sockets[&slot].id, id);
-        assert_eq!(h.dials.len(), 2);
-    }
-}
-
-#[test]
-fn request_moves_from_silent_standby_to_another() {
-    let mut h = Harness::new(&["a:1", "b:1"]);
-    for slot in [0, 1] {
-        h.accept_as(slot, "standby", "c:1", "a:1,b:1,c:1");
-    }
-    h.acquire("k", Wait::Forever);
-    assert_eq!(h.line(1), "A k 30 0 #1");
-
-    // The connection stalls, and the client pings the other standby.
-    h.advance(STALL_AFTER);
-    let ping = h.lines(0).pop().expect("a ping");
-    h.reply(0, &ping);
-    assert_eq!(h.line(0), "A k 30 0 #1.1");
 }
 
 #[test]
@@ -283,67 +237,9 @@ fn reassembles_fragmented_replies() {
 }
 
 #[test]
-fn tls_failure_omits_server_hint() {
-    let message = "no TLS certificate";
-    for (failure, has_hint) in [
-        (io_error(message), true),
-        (
-            ConnectionError::tls(message, io::Error::other(message)),
-            false,
-        ),
-    ] {
-        let mut h = Harness::new(&["a:1", "b:1"]);
-        let call = h.acquire("k", Wait::Forever);
-
-        h.refuse(0);
-        let id = h.sockets[&1].id;
-        h.session.handle_disconnected(id, failure, h.now);
-        h.pump();
-
-        h.advance(RETRY_FOR);
-        let Some(Err(error)) = h.result(call) else {
-            panic!("there is no server");
-        };
-        let text = error.to_string();
-        assert!(text.contains(message), "{text}");
-        assert_eq!(
-            text.contains("check that the server is running"),
-            has_hint,
-            "{text}"
-        );
-    }
-}
-
-#[test]
-fn only_refusal_by_remote_address_mentions_loopback() {
-    // The kind of an error counts even if its message is localized.
-    let translated = io::Error::new(io::ErrorKind::ConnectionRefused, "Verbindung verweigert");
-    let refused = io_error("connect: connection refused");
-    let dns_refused = ConnectionError::unresolved(io::Error::other("connection refused"));
-    for (address, failure, has_hint) in [
-        ("a:1", &refused, true),
-        ("10.0.0.5:1", &refused, true),
-        ("[fd00::5]:1", &refused, true),
-        ("a:1", &ConnectionError::io(translated), true),
-        ("localhost:1", &refused, false),
-        ("127.0.0.2:1", &refused, false),
-        ("[::1]:1", &refused, false),
-        ("a:1", &io_error("no route to host"), false),
-        ("a:1", &dns_refused, false),
-    ] {
-        let mut h = Harness::new(&["127.0.0.1:1", address]);
-        let call = h.acquire("k", Wait::Forever);
-
-        h.refuse(0);
-        let id = h.sockets[&1].id;
-        h.session.handle_disconnected(id, failure.clone(), h.now);
-        h.pump();
-
-        h.advance(RETRY_FOR);
-        let Some(Err(error)) = h.result(call) else {
-            panic!("there is no server");
-        };
-        let text = error.to_string();
-        assert_eq!(text.contains("only on loopback"), has_hint, "{text}");
-    }
+fn notifications_are_allowed_during_the_handshake() {
+    let mut h = Harness::new(&["a:1"]);
+    h.connect(0);
+    h.reply(0, "! ended k 100\n! later");
+    assert_eq!(h.resets, 0);
 }

@@ -1,4 +1,4 @@
-//! `release_after_disconnect`, and notifications of ended grants.
+//! Locks with `release_after_disconnect`, and the verifications that keep them.
 
 use super::*;
 
@@ -200,12 +200,4 @@ fn notification_is_not_answered_by_an_earlier_request() {
     h.reply(verified_on, &earlier);
     h.reply(slot, &later.replace("ok", "stale"));
     assert_eq!(h.lost, [(lock, LostReason::Taken)]);
-}
-
-#[test]
-fn notifications_are_allowed_during_the_handshake() {
-    let mut h = Harness::new(&["a:1"]);
-    h.connect(0);
-    h.reply(0, "! ended k 100\n! later");
-    assert_eq!(h.resets, 0);
 }

@@ -23,6 +23,7 @@
 
 mod acquire;
 mod attach;
+mod cancel;
 mod close;
 mod clusters;
 mod confirmation;
@@ -32,13 +33,20 @@ mod disconnect;
 mod discovery;
 mod durations;
 mod failover;
+mod fence;
+mod first_dial;
+mod health;
+mod keep_alive;
 mod lease;
 mod logging;
+mod long_wait;
+mod messages;
 mod min_hold;
 mod model;
 mod order;
 mod outage;
 mod overdue;
+mod pause;
 mod query;
 mod random;
 mod reconnect;
@@ -46,11 +54,14 @@ mod redirect;
 mod release;
 mod replay;
 mod restart;
+mod retry;
 mod scope;
 mod search;
 mod sets;
 mod silence;
+mod slow_server;
 mod split_brain;
+mod stall;
 mod verification;
 
 use self::durations::*;
@@ -362,7 +373,7 @@ impl Harness {
         }
     }
 
-    /// Acquires a lock and grants it with token 100.
+    /// Acquires a lock and grants it with token 100. With `keep_alive`, the session renews it.
     fn hold(&mut self, key: &str, lease_ms: u64, keep_alive: bool) -> Grant {
         let mut command = acquire(key, lease_ms, Wait::Forever);
         if let Command::Acquire { options, .. } = &mut command {
@@ -446,4 +457,22 @@ fn token(number: u64) -> Token {
 
 fn wait_ms(ms: u64) -> Wait {
     Wait::For(Millis(ms))
+}
+
+/// Creates a session that is still dialing, with this `retry_for`.
+fn retrying_for(millis: u64) -> Harness {
+    let retry_for = Duration::from_millis(millis);
+    Harness::with(&["a:1"], |config| config.retry_for = retry_for)
+}
+
+/// Runs until a call completes, and returns its error and how long that took.
+fn failure(h: &mut Harness, call: CallId) -> (Error, Micros) {
+    let start = h.now;
+    loop {
+        if let Some(result) = h.result(call) {
+            return (result.expect_err("no reply"), h.now - start);
+        }
+        assert!(h.now < start + 60 * SECOND, "the call never ends");
+        h.advance(MS);
+    }
 }

@@ -1,4 +1,4 @@
-//! Locks and calls during outages and overload.
+//! Locks and calls that outlast an outage.
 
 use super::*;
 
@@ -148,24 +148,6 @@ fn call_survives_crash_behind_load_balancer() {
 
     assert_eq!(h.result(call), None);
     assert!(h.line(1).starts_with("A k 30 0 #1."));
-}
-
-#[test]
-fn full_session_accepts_release_and_close() {
-    let mut h = Harness::connected(&["a:1"]);
-    let grant = h.hold("k", 60_000, false);
-    for _ in 0..crate::session::MAX_IN_FLIGHT {
-        h.acquire("k", Wait::Forever);
-    }
-
-    let rejected = h.acquire("k", Wait::Forever);
-    let code = ErrorCode::Busy;
-    assert_eq!(h.error(rejected), ErrorKind::Refused { code });
-
-    let releasing = h.submit(Command::ReleaseLock { lock: grant.lock });
-    let closing = h.submit(Command::Close);
-    assert_eq!(h.result(releasing), None);
-    assert_eq!(h.result(closing), None);
 }
 
 #[test]

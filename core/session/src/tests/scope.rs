@@ -1,4 +1,4 @@
-//! Leaving a scope, and forced release.
+//! Leaving the scope of a lock, which fails if the lock was lost in it.
 
 use super::*;
 
@@ -37,33 +37,6 @@ fn unconfirmed_release_only_logs() {
     h.advance(RETRANSMIT_TIMEOUT + SECOND);
     assert_eq!(h.result(call), Some(Ok(CallOutcome::Done)));
     assert!(h.logs.iter().any(|record| record.event == "release_failed"));
-}
-
-#[test]
-fn forced_release_retries_same_token() {
-    let mut h = Harness::connected(&["a:1"]);
-    let key = Key::new(b"k").unwrap();
-    let call = h.submit(Command::ForceRelease { key });
-
-    // The client looks up the holder, and then releases its token.
-    let (slot, line) = h.all_lines().remove(0);
-    h.reply(
-        slot,
-        &format!("b k 7 10 0 - h:1 age=1 {0}\nB k 1 {0}", tag(&line)),
-    );
-
-    h.advance(RETRANSMIT_INTERVAL);
-    let lines = h.all_lines();
-    assert_eq!(lines.len(), 2);
-    assert!(
-        lines
-            .iter()
-            .all(|(_, line)| line.starts_with("R k 7 force=1"))
-    );
-
-    let (slot, retransmission) = &lines[1];
-    h.reply(*slot, &format!("R k ok {}", tag(retransmission)));
-    assert_eq!(h.result(call), Some(Ok(CallOutcome::Confirmed)));
 }
 
 #[test]

@@ -209,3 +209,30 @@ fn reconnect_verifies_locks_after_an_unlisted_node_was_active() {
     let lines = h.all_lines();
     assert!(lines.iter().any(|(_, line)| line.starts_with("K k 100 ")));
 }
+
+#[test]
+fn replacing_a_silent_connection_verifies_locks() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.accept_as(0, "active", "a:1", "a:1,b:1");
+    h.accept_as(1, "standby", "a:1", "a:1,b:1");
+    let lock = h.hold("k", 600_000, false).lock;
+
+    // The first connection loses `! ended`. This call makes the client dial a spare.
+    h.acquire("other", Wait::Forever);
+    let until = h.now + SILENCE_TIMEOUT + SECOND;
+    while h.now < until {
+        h.advance(100 * MS);
+        if h.sockets.get(&2).is_some_and(|spare| !spare.connected) {
+            h.accept_as(2, "active", "a:1", "a:1,b:1");
+        }
+        for (slot, line) in h.all_lines() {
+            match (slot, &line[..1]) {
+                (1 | 2, "P") => h.reply(slot, &line),
+                (2, "K") => h.reply(slot, &format!("K k stale {}", tag(&line))),
+                _ => {}
+            }
+        }
+    }
+
+    assert_eq!(h.lost, [(lock, LostReason::Taken)]);
+}

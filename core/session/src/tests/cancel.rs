@@ -1,0 +1,146 @@
+//! Acquires that are cancelled or time out must leave nothing behind, here or on the server.
+
+use super::*;
+
+#[test]
+fn local_timeout_cancels_request() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.acquire("k", wait_ms(500));
+    let (slot, line) = h.all_lines().pop().expect("sent");
+    assert_eq!(line, "A k 30 0.5 #1");
+
+    h.advance_alive(500 * MS + REPLY_GRACE - 1);
+    assert_eq!(h.result(call), None);
+    h.advance(1);
+    assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
+    let cancels = h.all_lines();
+    assert_eq!(cancels.len(), 1);
+    assert_eq!(cancels[0].1, "C k #1.1");
+
+    // The cancel is retransmitted until it is answered.
+    h.advance(RETRANSMIT_INTERVAL);
+    let (other, line) = h.all_lines().pop().expect("a retransmission");
+    assert_eq!(line, "C k #1.1");
+    assert_ne!(other, cancels[0].0, "over another connection");
+    h.reply(other, "C k none #1.1");
+    h.advance(4 * SECOND);
+    let all = h.all_lines();
+    assert!(
+        !all.iter().any(|(_, line)| line.starts_with('C')),
+        "{all:?}"
+    );
+
+    // A late grant is released.
+    h.reply(slot, "A k 9 #1");
+    let (_, line) = h.all_lines().pop().expect("a release");
+    assert!(line.starts_with("R k 9 #"), "{line}");
+}
+
+#[test]
+fn timeout_cancels_lost_attempt() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.acquire("k", wait_ms(1000));
+    let (slot, _) = h.all_lines().pop().expect("sent");
+
+    h.disconnect(slot);
+    let (slot, line) = h.all_lines().pop().expect("sent again");
+    assert_eq!(line, "A k 30 1 #1.1");
+    h.reply(slot, "T k #1.1");
+    assert_eq!(h.error(call), ErrorKind::WaitTimeout);
+
+    // The first attempt may still be queued.
+    let (_, line) = h.all_lines().pop().expect("a cancel");
+    assert_eq!(line, "C k #1.2");
+}
+
+#[test]
+fn cancel_releases_racing_grant() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.acquire("k", Wait::Forever);
+    let (slot, _) = h.all_lines().pop().expect("sent");
+
+    h.cancel(call);
+    assert_eq!(h.error(call), ErrorKind::Cancelled);
+    assert_eq!(h.line(slot), "C k #1", "same connection and attempt");
+
+    // The grant was already in flight.
+    h.reply(slot, "A k 9 #1");
+    assert!(h.line(slot).starts_with("R k 9 #"));
+    h.reply(slot, "C k ok #1");
+    h.reply(slot, "R k stale #2");
+
+    h.advance(4 * SECOND);
+    assert!(h.all_lines().is_empty());
+    assert!(h.session.cx.router.is_empty());
+}
+
+#[test]
+fn resent_cancel_uses_next_attempt() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.acquire("k", Wait::Forever);
+    let (slot, _) = h.all_lines().pop().expect("sent");
+
+    h.cancel(call);
+    h.disconnect(slot);
+
+    h.advance(RETRANSMIT_INTERVAL);
+    let (other, line) = h.all_lines().pop().expect("a retransmission");
+    assert_eq!(line, "C k #1.1");
+    h.reply(other, "C k ok #1.1");
+    assert!(h.session.cx.router.is_empty());
+}
+
+#[test]
+fn unsent_call_needs_no_cancel() {
+    let mut h = Harness::new(&["a:1"]);
+    let call = h.acquire("k", Wait::Forever);
+    h.cancel(call);
+    assert_eq!(h.error(call), ErrorKind::Cancelled);
+
+    h.accept_all();
+    assert!(h.all_lines().is_empty());
+    assert_eq!(h.session.in_flight(), 0);
+}
+
+#[test]
+fn failed_calls_leak_nothing() {
+    let mut h = Harness::connected(&["a:1"]);
+    // Both kinds of wait meet each of three endings: a timeout, a cancel and a refusal.
+    for round in 0..10_000 {
+        let wait = if round % 2 == 0 {
+            Wait::No
+        } else {
+            wait_ms(50)
+        };
+        let call = h.acquire("k", wait);
+        let (slot, line) = h.all_lines().pop().expect("sent");
+        match round % 3 {
+            0 => h.reply(slot, &format!("T k {}", tag(&line))),
+            1 => {
+                h.cancel(call);
+                let cancel = h.line(slot);
+                h.reply(slot, &format!("C k ok {}", tag(&cancel)));
+            }
+            _ => h.reply(slot, &format!("E A k busy {} full", tag(&line))),
+        }
+        assert!(h.result(call).is_some());
+    }
+
+    let session = &h.session;
+    assert_eq!(session.in_flight(), 0);
+    assert_eq!(session.lock_count(), 0);
+    assert!(session.cx.router.is_empty());
+    assert!(session.cx.scheduler.awaiting_connection().is_empty());
+    assert!(session.cx.scheduler.next_deadline().is_none());
+}
+
+#[test]
+fn cancelled_calls_leave_connection_queue() {
+    let mut h = Harness::new(&["a:1"]);
+    for _ in 0..1000 {
+        let call = h.acquire("k", Wait::Forever);
+        h.cancel(call);
+        assert!(h.result(call).is_some());
+    }
+    assert!(h.session.cx.scheduler.awaiting_connection().is_empty());
+}

@@ -1,0 +1,74 @@
+//! A database's rejection of a fencing token, as the helpers for fenced transactions report it.
+
+use super::*;
+use crate::ErrorExt;
+
+impl Harness {
+    /// Reports a database's error, as a helper for fenced transactions does.
+    fn fail_fence(&mut self, lock: LockId, message: &str) -> Result<Option<String>, Error> {
+        let dialect = crate::SqlDialect::PostgreSql;
+        let result = self
+            .session
+            .explain_fence_error(lock, dialect, message, self.now);
+        self.pump();
+        result
+    }
+}
+
+#[test]
+fn stale_token_names_its_key_and_blames_a_successor_only_after_a_loss() {
+    let message = "22P02 invalid input syntax for type integer: \"stale fencing token 2\"";
+    // The lease of the set is 3 s, so the lock is lost in the second case.
+    for (elapsed, cause) in [(0, "another server"), (4_000 * MS, "a later holder")] {
+        let mut h = Harness::connected(&["a:1"]);
+        let lock = h.hold_set();
+        h.now += elapsed;
+
+        let error = h.fail_fence(lock, message).unwrap_err();
+        assert_eq!(error.kind(), &ErrorKind::StaleToken);
+        assert_eq!(error.key_bytes(), Some(&b"b"[..]));
+        assert!(error.to_string().contains(cause), "{error}");
+    }
+}
+
+#[test]
+fn stale_token_loses_the_lock_and_leaves_the_release_to_the_application() {
+    let mut h = Harness::connected(&["a:1"]);
+    let Grant { lock, token } = h.hold("k", 30_000, true);
+    let wait = h.submit(Command::WaitLost { lock });
+
+    assert_eq!(h.fail_fence(lock, "connection reset"), Ok(None));
+    assert!(h.status(lock).held);
+
+    for _ in 0..2 {
+        let result = h.fail_fence(lock, &format!("stale fencing token {}", token.get()));
+        assert_eq!(result.unwrap_err().kind(), &ErrorKind::StaleToken);
+        assert_eq!(h.lost, [(lock, LostReason::Taken)]);
+    }
+
+    let loss = h.session.loss(lock).unwrap();
+    assert!(loss.to_string().contains("fenced transaction"), "{loss}");
+    assert_eq!(h.result(wait), Some(Ok(CallOutcome::Ended(Some(loss)))));
+
+    h.advance_alive(20 * SECOND);
+    assert_eq!(h.all_lines(), []);
+    assert_eq!(h.session.in_flight(), 0);
+
+    h.submit(Command::ReleaseLock { lock });
+    h.request("R k");
+}
+
+#[test]
+fn stale_token_of_one_key_loses_set() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold_set();
+
+    h.fail_fence(lock, "stale fencing token 2").unwrap_err();
+    let finish = h.submit(Command::FinishLock { lock });
+    h.respond("R a 1", "R a ok");
+    h.respond("R b 2", "R b ok");
+
+    let loss = h.result(finish).unwrap().unwrap_err();
+    assert_eq!(loss.lost_reason(), Some(LostReason::Taken));
+    assert_eq!(loss.key_bytes(), Some(&b"b"[..]));
+}

@@ -1,0 +1,326 @@
+//! Automatic renewal: when it is sent, what it survives, and what ends it.
+
+use super::lease::idle;
+use super::*;
+
+#[test]
+fn keep_alive_renews_at_one_third() {
+    let mut h = Harness::connected(&["a:1"]);
+    let grant = h.hold("k", 3_000, true);
+
+    for _ in 0..50 {
+        assert!(idle(&mut h, SECOND - MS).is_empty());
+        let lines = idle(&mut h, MS);
+        assert_eq!(lines.len(), 1, "{lines:?}");
+        let (slot, line) = &lines[0];
+        assert!(line.starts_with("K k 100 3 #"), "{line}");
+        h.reply(*slot, &format!("K k ok {}", tag(line)));
+    }
+
+    assert!(h.status(grant.lock).held);
+    h.session.drop_lock(grant.lock, h.now);
+    h.pump();
+    let (slot, line) = h.all_lines().pop().expect("a release");
+    h.reply(slot, &format!("R k ok {}", tag(&line)));
+    assert!(
+        idle(&mut h, 10 * SECOND).is_empty(),
+        "a renewal does not outlive the release"
+    );
+}
+
+#[test]
+fn keep_alive_is_retransmitted() {
+    let mut h = Harness::connected(&["a:1"]);
+    let grant = h.hold("k", 12_000, true);
+    let begin = h.now;
+
+    idle(&mut h, 4 * SECOND - MS);
+    let mut slots = Vec::new();
+    while h.lost.is_empty() {
+        for (slot, _) in idle(&mut h, MS) {
+            slots.push((slot, (h.now - begin) / MS));
+        }
+    }
+
+    // The first is due after a third of the lease, and the others after each further twelfth.
+    let times: Vec<u64> = slots.iter().map(|(_, at)| *at).collect();
+    assert_eq!(times, [4000, 5000, 6000, 7000, 8000, 9000, 10_000]);
+    assert!(slots.iter().any(|(slot, _)| *slot == 0));
+    assert!(slots.iter().any(|(slot, _)| *slot == 1));
+    assert_eq!(h.now - begin, 12 * SECOND * 7 / 8);
+    assert_eq!(h.lost, [(grant.lock, LostReason::Unconfirmed)]);
+}
+
+#[test]
+fn keep_alive_survives_refusal() {
+    let mut h = Harness::connected(&["a:1"]);
+    let grant = h.hold("k", 12_000, true);
+
+    // The renewal is due after a third of the lease, and is resent a twelfth later.
+    let lines = idle(&mut h, 4 * SECOND);
+    let (slot, line) = lines.last().expect("a renewal");
+    h.reply(*slot, &format!("E K k busy {} full", tag(line)));
+
+    let lines = idle(&mut h, SECOND);
+    let (slot, line) = lines.last().expect("a retransmission");
+    h.reply(*slot, &format!("K k ok {}", tag(line)));
+
+    // The lease of 12 s now counts from the retransmission.
+    idle(&mut h, 3 * SECOND);
+    assert!(h.status(grant.lock).held);
+    assert_eq!(h.status(grant.lock).remaining, 9 * SECOND);
+}
+
+#[test]
+fn refused_background_renewal_is_logged_once() {
+    let mut h = Harness::connected(&["a:1"]);
+    h.hold("k", 1200, true);
+
+    // The renewal is due after 400 ms, and is resent 100 ms later.
+    h.advance(300 * MS);
+    for _ in 0..2 {
+        h.advance(100 * MS);
+        let (slot, line) = h.all_lines().pop().expect("a renewal");
+        h.reply(
+            slot,
+            &format!("E K k lease {} exceeds max_lease", tag(&line)),
+        );
+    }
+
+    let logged: Vec<_> = h
+        .logs
+        .iter()
+        .filter(|log| log.event == "renew_failed")
+        .collect();
+    assert!(
+        matches!(logged[..], [log] if log.message.contains("max_lease")),
+        "{logged:?}"
+    );
+}
+
+/// Advances time while answering pings and renewals. Returns the number of renewals.
+fn idle_renewed(h: &mut Harness, time: Micros) -> usize {
+    let mut renewals = 0;
+    let until = h.now + time;
+    while h.now < until {
+        for (slot, line) in idle(h, 100 * MS) {
+            h.reply(slot, &format!("K k ok {}", tag(&line)));
+            renewals += 1;
+        }
+    }
+    renewals
+}
+
+/// Holds a lock with a lease of 3 s, and renews it for a minute.
+fn hold_extended(h: &mut Harness, keep_alive: bool) -> LockId {
+    let lock = h.hold("k", 3_000, keep_alive).lock;
+    let lease = Some(Millis(60_000));
+    h.submit(Command::RenewLock { lock, lease });
+    let (slot, line) = h.all_lines().pop().expect("a renewal");
+    h.reply(slot, &format!("K k ok {}", tag(&line)));
+    lock
+}
+
+#[test]
+fn keep_alive_keeps_its_lease_after_an_extension() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = hold_extended(&mut h, true);
+
+    for elapsed in 1..70 {
+        let lines = idle(&mut h, SECOND);
+        let [(slot, line)] = &lines[..] else {
+            panic!("{lines:?} after {elapsed} s");
+        };
+        assert!(line.starts_with("K k 100 3 #"), "{line}");
+        h.reply(*slot, &format!("K k ok {}", tag(line)));
+        // The extension runs down, until the regular lease of 3 s is the longer one.
+        let expected = 60_u64.saturating_sub(elapsed).max(3);
+        assert_eq!(h.status(lock).remaining, expected * SECOND);
+    }
+
+    assert_eq!(h.lost, []);
+}
+
+#[test]
+fn extension_lasts_without_further_renewals() {
+    for (keep_alive, reason) in [
+        (false, LostReason::Expired),
+        (true, LostReason::Unconfirmed),
+    ] {
+        let mut h = Harness::connected(&["a:1"]);
+        let lock = hold_extended(&mut h, keep_alive);
+
+        // The loss is due after seven eighths of the extension.
+        idle(&mut h, 60 * SECOND * 7 / 8 - MS);
+        assert_eq!(h.lost, []);
+        idle(&mut h, MS);
+        assert_eq!(h.lost, [(lock, reason)]);
+    }
+}
+
+#[test]
+fn keep_alive_survives_failed_renew_call() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold("k", 3_000, true).lock;
+
+    // The server refuses the call. The automatic renewals continue, about one per second.
+    let renew = Command::RenewLock {
+        lock,
+        lease: Some(Millis(90_000_000)),
+    };
+    let call = h.submit(renew);
+    let (slot, line) = h.all_lines().pop().expect("a renewal");
+    h.reply(slot, &format!("E K k lease {} too long", tag(&line)));
+    assert_eq!(h.error(call), ErrorKind::InvalidArgument);
+
+    assert!(idle_renewed(&mut h, 10 * SECOND) >= 9);
+
+    // They also continue after a cancelled call.
+    let call = h.submit(Command::RenewLock { lock, lease: None });
+    h.cancel(call);
+    assert_eq!(h.error(call), ErrorKind::Cancelled);
+
+    h.all_lines();
+    assert!(idle_renewed(&mut h, 10 * SECOND) >= 9);
+    assert_eq!(h.lost, []);
+    assert!(h.status(lock).held);
+}
+
+#[test]
+fn short_renewal_does_not_delay_keep_alive() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold("k", 12_000, true).lock;
+
+    for _ in 0..10 {
+        // Each short renewal comes before a third of the lease has passed since the previous one.
+        idle_renewed(&mut h, 3_500 * MS);
+        let renew = Command::RenewLock {
+            lock,
+            lease: Some(Millis(2_000)),
+        };
+        let call = h.submit(renew);
+        let (slot, line) = h.all_lines().pop().expect("a renewal");
+        h.reply(slot, &format!("K k ok {}", tag(&line)));
+        assert_eq!(h.result(call), Some(Ok(CallOutcome::Done)));
+    }
+
+    assert_eq!(h.lost, []);
+    assert!(h.status(lock).held);
+}
+
+#[test]
+fn max_hold_stops_keep_alive() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.submit(Command::Acquire {
+        key: Key::new(b"k").expect("a key"),
+        options: AcquireRequest {
+            log: false,
+            mode: Default::default(),
+            value: None,
+            lease: Millis(3000),
+            wait: Wait::Forever,
+            renewal: Renewal::Always,
+            min_hold: None,
+            release_after_disconnect: None,
+            max_hold: Some(Millis(2500)),
+        },
+    });
+
+    let (slot, line) = h.all_lines().pop().expect("sent");
+    h.reply(slot, &format!("A k 100 {}", tag(&line)));
+    let grant = h.grant(call);
+
+    let mut renewed = 0;
+    while h.lost.is_empty() {
+        for (slot, line) in idle(&mut h, MS) {
+            renewed += 1;
+            h.reply(slot, &format!("K k ok {}", tag(&line)));
+        }
+    }
+
+    assert_eq!(renewed, 2, "at 1 s and 2 s");
+    assert_eq!(h.lost, [(grant.lock, LostReason::Expired)]);
+}
+
+/// Acquires `k` and answers its renewals for five minutes. Returns the message of a loss.
+fn loss_of(options: AcquireOptions, target: fn(Key) -> Target, collect: bool) -> Option<String> {
+    let mut h = Harness::connected(&["a:1"]);
+    let key = Key::new(b"k").expect("a key");
+    let call = h.submit(options.command(target(key)).expect("valid options"));
+    let (slot, line) = h.all_lines().pop().expect("sent");
+    h.reply(slot, &format!("A k 100 {}", tag(&line)));
+    let lock = h.grant(call).lock;
+
+    let renews = collect.then(|| h.session.handle_collected(lock, h.now));
+    let until = h.now + 300 * SECOND;
+    while h.now < until {
+        for (slot, line) in idle(&mut h, 100 * MS) {
+            h.reply(slot, &format!("K k ok {}", tag(&line)));
+        }
+    }
+
+    // `handle_collected` has predicted whether the renewals would continue.
+    assert!(renews.is_none_or(|renews| renews == h.lost.is_empty()));
+    let loss = h.logs.into_iter().find(|log| log.event == "lock_lost");
+    loss.map(|log| log.message)
+}
+
+#[test]
+fn renewal_follows_the_options() {
+    let not_renewed = "lock lost: the lease expired and was not being renewed (key \"k\")";
+    let key: fn(Key) -> Target = Target::Key;
+    let campaign: fn(Key) -> Target = Target::Campaign;
+    let lease = Some(Duration::from_secs(10));
+
+    /// For how long the lock is renewed.
+    #[derive(Clone, Copy, PartialEq)]
+    enum Renewed {
+        Never,
+        UntilCollected,
+        Always,
+    }
+
+    for (target, lease, keep_alive, renewed) in [
+        (key, None, None, Renewed::UntilCollected),
+        (key, None, Some(true), Renewed::Always),
+        (key, None, Some(false), Renewed::Never),
+        (key, lease, None, Renewed::Never),
+        (key, lease, Some(true), Renewed::Always),
+        (campaign, None, None, Renewed::Always),
+        (campaign, lease, None, Renewed::Always),
+    ] {
+        let options = AcquireOptions {
+            lease,
+            keep_alive,
+            ..AcquireOptions::default()
+        };
+
+        let with_handle = loss_of(options.clone(), target, false);
+        let expected = (renewed == Renewed::Never).then_some(not_renewed);
+        assert_eq!(with_handle.as_deref(), expected, "{options:?}");
+
+        let collected = loss_of(options.clone(), target, true);
+        let expected = (renewed != Renewed::Always).then_some(not_renewed);
+        assert_eq!(collected.as_deref(), expected, "{options:?}, collected");
+    }
+}
+
+#[test]
+fn max_hold_limits_the_default_renewal() {
+    let options = AcquireOptions {
+        max_hold: Some(Duration::from_secs(60)),
+        ..AcquireOptions::default()
+    };
+    let expected = "lock lost: the lease expired after max_hold was reached (key \"k\")";
+    assert_eq!(loss_of(options, Target::Key, false).unwrap(), expected);
+}
+
+#[test]
+fn detached_lock_is_left_alone() {
+    let mut h = Harness::connected(&["a:1"]);
+    let grant = h.hold("k", 3_000, true);
+    h.session.detach_lock(grant.lock, h.now);
+    h.pump();
+    assert!(idle(&mut h, 10 * SECOND).is_empty());
+    assert_eq!(h.lost, []);
+}

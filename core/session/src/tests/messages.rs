@@ -1,0 +1,180 @@
+//! What the message of a failed acquire tells the user.
+
+use super::*;
+use crate::ErrorExt;
+
+#[test]
+fn timeout_message_names_key_and_wait() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.acquire("my job", wait_ms(300));
+    h.reply(1, "T my%20job #1");
+
+    let error = h.result(call).expect("completed").expect_err("timed out");
+    assert_eq!(
+        error.to_string(),
+        r#"timed out after 0.3s waiting for lock "my job""#
+    );
+}
+
+#[test]
+fn timeout_message_describes_holder() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.acquire("k", wait_ms(300));
+    let (slot, _) = h.all_lines().pop().expect("sent");
+    h.reply(
+        slot,
+        "T k position=2 token=7 remaining=4 waiters=1 name=w%0A7 address=b:1 holders=3 age=12.34 user=app state=released #1",
+    );
+
+    assert_eq!(
+        h.result(call).unwrap().unwrap_err().to_string(),
+        "timed out after 0.3s waiting for lock \"k\" at position 2, held by \"w\\n7\" (user app) at \
+         b:1 for 12.3s (released; its minimum hold time ends in 4.0s), and by 2 more"
+    );
+}
+
+#[test]
+fn error_lists_each_address() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.accept(0);
+    h.refuse(1);
+    let call = h.acquire("k", wait_ms(20_000));
+
+    h.disconnect(0);
+    let broken = h.now;
+    let error = loop {
+        for slot in [0, 1] {
+            if h.sockets.contains_key(&slot) {
+                h.refuse(slot);
+            }
+        }
+        if let Some(result) = h.result(call) {
+            break result.expect_err("never granted");
+        }
+        assert!(h.now < broken + 7 * SECOND, "call did not complete");
+        h.advance(10 * MS);
+    };
+
+    // The last error of `a:1` is either the reset or a refusal.
+    let text = error.to_string();
+    assert!(text.contains("a:1: connection re"), "{text}");
+    assert!(text.contains("b:1: connection refused"), "{text}");
+}
+
+#[test]
+fn error_names_retry_for_if_it_cut_the_wait_short() {
+    for (wait, is_named) in [
+        (Wait::Forever, true),
+        (wait_ms(60_000), true),
+        (wait_ms(1_000), false),
+        (Wait::No, false),
+    ] {
+        let mut h = Harness::new(&["a:1"]);
+        let call = h.acquire("k", wait);
+
+        // Refuse every dial for 5 s, which is longer than `retry_for`.
+        for _ in 0..100 {
+            for slot in h.slots() {
+                h.refuse(slot);
+            }
+            h.advance(50 * MS);
+        }
+
+        let error = h.result(call).expect("a result").expect_err("no server");
+        assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
+        assert_eq!(error.to_string().contains("retry_for"), is_named, "{error}");
+    }
+}
+
+#[test]
+fn tls_failure_omits_server_hint() {
+    let message = "no TLS certificate";
+    for (failure, has_hint) in [
+        (io_error(message), true),
+        (
+            ConnectionError::tls(message, io::Error::other(message)),
+            false,
+        ),
+    ] {
+        let mut h = Harness::new(&["a:1", "b:1"]);
+        let call = h.acquire("k", Wait::Forever);
+
+        h.refuse(0);
+        let id = h.sockets[&1].id;
+        h.session.handle_disconnected(id, failure, h.now);
+        h.pump();
+
+        h.advance(RETRY_FOR);
+        let Some(Err(error)) = h.result(call) else {
+            panic!("there is no server");
+        };
+        let text = error.to_string();
+        assert!(text.contains(message), "{text}");
+        assert_eq!(
+            text.contains("check that the server is running"),
+            has_hint,
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn only_refusal_by_remote_address_mentions_loopback() {
+    // The kind of an error counts even if its message is localized.
+    let translated = io::Error::new(io::ErrorKind::ConnectionRefused, "Verbindung verweigert");
+    let refused = io_error("connect: connection refused");
+    let dns_refused = ConnectionError::unresolved(io::Error::other("connection refused"));
+    for (address, failure, has_hint) in [
+        ("a:1", &refused, true),
+        ("10.0.0.5:1", &refused, true),
+        ("[fd00::5]:1", &refused, true),
+        ("a:1", &ConnectionError::io(translated), true),
+        ("localhost:1", &refused, false),
+        ("127.0.0.2:1", &refused, false),
+        ("[::1]:1", &refused, false),
+        ("a:1", &io_error("no route to host"), false),
+        ("a:1", &dns_refused, false),
+    ] {
+        let mut h = Harness::new(&["127.0.0.1:1", address]);
+        let call = h.acquire("k", Wait::Forever);
+
+        h.refuse(0);
+        let id = h.sockets[&1].id;
+        h.session.handle_disconnected(id, failure.clone(), h.now);
+        h.pump();
+
+        h.advance(RETRY_FOR);
+        let Some(Err(error)) = h.result(call) else {
+            panic!("there is no server");
+        };
+        let text = error.to_string();
+        assert_eq!(text.contains("only on loopback"), has_hint, "{text}");
+    }
+}
+
+#[test]
+fn lease_shorter_than_round_trip_is_named() {
+    for wait in [Wait::No, wait_ms(100), Wait::Forever] {
+        let mut h = Harness::connected(&["a:1"]);
+        let call = h.submit(acquire("k", 2, wait));
+
+        // The lease is 2 ms and the round trip 5 ms, so every grant has expired before it is
+        // confirmed. The server keeps this up for 9.5 s, which outlasts `retry_for`.
+        for token in 100..2000 {
+            let lines = h.all_lines();
+            h.advance(5 * MS);
+            for (slot, line) in lines {
+                let reply = match &line[..1] {
+                    "A" => format!("A k {token} {}", tag(&line)),
+                    "P" => line,
+                    opcode => format!("{opcode} k stale {}", tag(&line)),
+                };
+                h.reply(slot, &reply);
+            }
+        }
+
+        let (error, _) = failure(&mut h, call);
+        assert_eq!(error.lost_reason(), Some(LostReason::Expired), "{error}");
+        assert!(error.to_string().contains("lease of 0.002s"), "{error}");
+    }
+}

@@ -1,0 +1,187 @@
+//! Requests that leave a stalled connection for another one, or for a spare (Clients 4).
+
+use super::*;
+
+#[test]
+fn request_moves_to_connection_that_answers_first() {
+    for wait in [Wait::No, wait_ms(5000), Wait::Forever] {
+        let mut h = Harness::connected(&["a:1"]);
+        h.advance(SECOND / 2);
+        h.acquire("k", wait);
+        let (slot, _) = h.all_lines().pop().expect("sent");
+        let id = h.sockets[&slot].id;
+        let other = 1 - slot;
+
+        // The request is unanswered, so the client pings its connection.
+        h.advance(BUSY_PING_INTERVAL - 1);
+        assert_eq!(h.all_lines(), []);
+        h.advance(1);
+        assert_eq!(h.line(slot), "P #2");
+
+        // The ping is unanswered too, so it pings the other connection.
+        h.advance(STALL_DELAY - 1);
+        assert_eq!(h.all_lines(), []);
+        h.advance(1);
+        assert_eq!(h.all_lines(), [(other, "P #3".to_owned())]);
+
+        // The pong moves the request, and closes no connection.
+        h.reply(other, "P #3");
+        assert!(h.line(other).ends_with(" #1.1"));
+        assert_eq!(h.sockets[&slot].id, id);
+        assert_eq!(h.dials.len(), 2);
+    }
+}
+
+#[test]
+fn request_moves_from_silent_standby_to_another() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    for slot in [0, 1] {
+        h.accept_as(slot, "standby", "c:1", "a:1,b:1,c:1");
+    }
+    h.acquire("k", Wait::Forever);
+    assert_eq!(h.line(1), "A k 30 0 #1");
+
+    // The connection stalls, and the client pings the other standby.
+    h.advance(STALL_AFTER);
+    let ping = h.lines(0).pop().expect("a ping");
+    h.reply(0, &ping);
+    assert_eq!(h.line(0), "A k 30 0 #1.1");
+}
+
+/// Returns a call whose first attempt is on the stalled connection 1, and its second on 0.
+fn moved_call(h: &mut Harness) -> CallId {
+    let call = h.acquire("k", Wait::Forever);
+    h.advance(STALL_AFTER);
+    h.all_lines();
+    h.reply(0, "P #3");
+    assert_eq!(h.line(0), "A k 30 0 #1.1");
+    call
+}
+
+#[test]
+fn cancel_covers_attempt_on_stalled_connection() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = moved_call(&mut h);
+    h.cancel(call);
+    // The server drops the attempts below this one, whenever they arrive.
+    assert_eq!(h.all_lines(), [(0, "C k #1.2".to_owned())]);
+}
+
+#[test]
+fn late_grant_on_stalled_connection_is_no_second_grant() {
+    for end in ["none", "detach", "exit"] {
+        let mut h = Harness::connected(&["a:1"]);
+        let call = moved_call(&mut h);
+        h.reply(0, "A k 100 #1.1");
+        let lock = h.grant(call).lock;
+
+        if end == "detach" {
+            h.session.detach_lock(lock, h.now);
+        } else if end == "exit" {
+            // The cancel keeps the connections open.
+            h.acquire("l", Wait::Forever);
+            h.submit(Command::Exit);
+            h.all_lines();
+        }
+
+        h.reply(1, "A k 100 #1");
+        assert_eq!(h.all_lines(), [], "{end}");
+    }
+}
+
+#[test]
+fn grant_to_several_attempts_is_released_once() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = moved_call(&mut h);
+
+    // More than an eighth of the 30 s lease passes, so the grant needs a confirmation.
+    h.now += 4 * SECOND;
+    h.reply(1, "A k 100 #1");
+    h.reply(0, "A k 100 #1.1");
+
+    h.cancel(call);
+    let mut releases = h.all_lines();
+    releases.retain(|(_, line)| line.starts_with("R k 100 "));
+    assert_eq!(releases.len(), 1, "{releases:?}");
+}
+
+#[test]
+fn grants_after_cancel_share_a_pending_release() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = moved_call(&mut h);
+    h.cancel(call);
+    h.all_lines();
+
+    h.reply(0, "A k 100 #1.1");
+    let release = h.line(0);
+    assert!(release.starts_with("R k 100 "), "{release}");
+
+    h.reply(1, "A k 100 #1");
+    assert_eq!(h.all_lines(), []);
+
+    // A node that sends the grant after the release may still have it.
+    h.reply(0, &format!("R k ok {}", tag(&release)));
+    h.reply(1, "A k 100 #1");
+    assert!(h.line(0).starts_with("R k 100 "));
+}
+
+#[test]
+fn spare_connection_to_same_node_is_no_failover() {
+    let mut h = Harness::new(&["a:1"]);
+    for slot in [0, 1] {
+        h.accept_as(slot, "starting", "-", "a:1");
+    }
+
+    let call = h.acquire("k", Wait::Forever);
+    // The connection stalls, and the client dials a spare one in slot 2.
+    h.advance(STALL_AFTER + SECOND);
+    h.accept(2);
+    let ping = h.line(2);
+    h.reply(2, &ping);
+
+    h.reply(1, "A k 100 #1");
+    assert_eq!(h.lines(2), ["A k 30 0 #1.1"], "the grant is not released");
+
+    h.reply(2, "A k 100 #1.1");
+    h.grant(call);
+}
+
+#[test]
+fn refused_spare_connection_is_redialed_after_backoff() {
+    let mut h = Harness::connected(&["a:1"]);
+    h.acquire("k", Wait::Forever);
+
+    // The connection stalls, and the client dials a spare one in slot 2.
+    h.advance(STALL_AFTER + SECOND);
+    h.refuse(2);
+
+    h.advance(EARLIEST_RECONNECT - 1);
+    assert!(!h.sockets.contains_key(&2));
+
+    h.advance(LATEST_RECONNECT - EARLIEST_RECONNECT + 1);
+    h.accept(2);
+    let ping = h.line(2);
+    h.reply(2, &ping);
+    assert_eq!(h.line(2), "A k 30 0 #1.1");
+}
+
+#[test]
+fn spare_connection_stays_open_for_release_after_disconnect() {
+    let mut h = Harness::connected(&["a:1"]);
+    let mut command = acquire("k", 60_000, Wait::Forever);
+    if let Command::Acquire { options, .. } = &mut command {
+        options.release_after_disconnect = Some(Millis(100));
+    }
+    let call = h.submit(command);
+
+    // The grant arrives on a spare connection. Closing that would start the option's timer.
+    h.advance(STALL_AFTER + SECOND);
+    h.accept(2);
+    let ping = h.line(2);
+    h.reply(2, &ping);
+    h.reply(2, "A k 100 #1.1");
+    h.grant(call);
+
+    h.advance_alive(20 * SECOND);
+    assert_eq!(h.lost, []);
+}
