@@ -45,7 +45,8 @@ func TestInvalidArguments(t *testing.T) {
 
 	// The options of a failed call do not apply to the next one.
 	wantError(t, acquire(fairlock.Option{}), nil)
-	// A zero Wait is unset.
+
+	// A zero Wait is unset, so it does not conflict with a Deadline.
 	wantError(t, acquire(fairlock.Wait(0), fairlock.Deadline(time.Now())), nil)
 }
 
@@ -100,10 +101,10 @@ func TestWaitersNeedNoThreads(t *testing.T) {
 
 	few := threadsWith(10)
 	many := threadsWith(2_000)
-	t.Logf("threads: %d with 10 waiters, %d with 2,000", few, many)
 	// The runtime starts threads for idle processors and system calls as it sees fit.
-	if many > few+runtime.GOMAXPROCS(0)+2 {
-		t.Fail()
+	slack := runtime.GOMAXPROCS(0) + 2
+	if many > few+slack {
+		t.Errorf("got %d threads with 10 waiters, and %d with 2,000", few, many)
 	}
 
 	cancel()
@@ -115,7 +116,7 @@ func TestMemoryIsReused(t *testing.T) {
 	t.Parallel()
 	const wasmPageBytes = 64 << 10
 	client := fairlocktest.NewClient(t)
-	// The keys of one round would fill several pages if they leaked.
+	// A round's 500 keys of 500 bytes would fill almost four pages if they leaked.
 	sizeAfterRound := func() int {
 		for i := range 500 {
 			mustSucceed(client.Do(t.Context(), fmt.Sprint(strings.Repeat("k", 500), i), nothing))
@@ -130,7 +131,7 @@ func TestMemoryIsReused(t *testing.T) {
 	}
 }
 
-func TestPanicInSession(t *testing.T) {
+func TestPanicInSessionEndsLocksButNotTheClient(t *testing.T) {
 	t.Parallel()
 	logs := make(recorder, 100)
 	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Logger: logs.logger(slog.LevelError)})

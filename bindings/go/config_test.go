@@ -51,6 +51,7 @@ func TestZeroClientUsesEnvironment(t *testing.T) {
 }
 
 func TestPrintedClientShowsNoSecret(t *testing.T) {
+	// The client reads the whole environment, which can contain unrelated secrets.
 	t.Setenv("API_KEY", "hunter2")
 	address := newMock(t).addr
 
@@ -100,7 +101,7 @@ func TestPrintedConfigShowsNoSecret(t *testing.T) {
 	}
 }
 
-func TestDialFunctionAndTLSConfig(t *testing.T) {
+func TestDialFunctionCarriesTLSWithClientCertificate(t *testing.T) {
 	t.Parallel()
 	serverCert := newCertificate(t)
 	clientCert := newCertificate(t)

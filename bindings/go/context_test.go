@@ -20,7 +20,8 @@ func TestDeadlineTellsContentionFromOutage(t *testing.T) {
 	// While the key is held, the deadline ends the call as a timeout, whatever the options.
 	for _, option := range []fairlock.Option{{}, fairlock.Wait(time.Hour), fairlock.Deadline(time.Now().Add(time.Hour))} {
 		var timeout *fairlock.Error
-		// On a busy machine, the server's reply can miss the grace period.
+		// The call outlasts its deadline by 50 ms to receive the server's reply, which a busy
+		// machine can miss.
 		eventually(t, func() bool {
 			err := doWithin(client, 100*time.Millisecond, "k", option)
 			timeout = wantError(t, err, context.DeadlineExceeded)
@@ -58,6 +59,8 @@ func TestDeadlineWithoutReplyIsNotContention(t *testing.T) {
 	wantEqual(t, errors.Is(err, fairlock.ErrWaitTimeout), false)
 }
 
+// The client sends the context's deadline to the server. A distant one must neither exceed the
+// limit on a wait nor replace a shorter Wait.
 func TestDistantDeadlineChangesNothing(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)
@@ -84,7 +87,8 @@ func TestContextBoundsOnlyTheWait(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)
 	ctx, cancel := context.WithCancel(t.Context())
-	lock := must(client.Acquire(ctx, "k", fairlock.Lease(3*time.Second), fairlock.KeepAlive()))
+	const lease = 3 * time.Second
+	lock := must(client.Acquire(ctx, "k", fairlock.Lease(lease), fairlock.KeepAlive()))
 
 	// Cancellation ends a wait.
 	waiter := acquireLater(ctx, client, "k")
@@ -97,8 +101,9 @@ func TestContextBoundsOnlyTheWait(t *testing.T) {
 	wantEqual(t, err, context.Canceled)
 	wantEqual(t, must(client.Locked(t.Context(), "free")), false)
 
-	// The lock is still renewed, so it outlasts its lease of 3 s. It can also be released.
-	wantError(t, client.Do(t.Context(), "k", nothing, fairlock.Wait(3500*time.Millisecond)), fairlock.ErrWaitTimeout)
+	// The lock is still renewed, so it outlasts its lease. It can also be released.
+	pastLease := fairlock.Wait(lease + 500*time.Millisecond)
+	wantError(t, client.Do(t.Context(), "k", nothing, pastLease), fairlock.ErrWaitTimeout)
 	wantError(t, lock.Release(ctx), nil)
 	wantEqual(t, must(client.Locked(t.Context(), "k")), false)
 }

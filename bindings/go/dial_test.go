@@ -34,8 +34,10 @@ func TestSlowLookupLeavesHalfOfReconnectGrace(t *testing.T) {
 			}
 		}
 
-		// The default reconnect_grace is 500 ms.
-		if got, want := time.Since(start), 250*time.Millisecond; got != want {
+		// Only one dial waits for the hanging lookup.
+		const defaultReconnectGrace = 500 * time.Millisecond
+		const want = defaultReconnectGrace / 2
+		if got := time.Since(start); got != want {
 			t.Errorf("the lookups took %v, want %v", got, want)
 		}
 	})

@@ -27,6 +27,10 @@ import (
 
 func TestRepliesPrecedeTimeoutsAfterPause(t *testing.T) {
 	t.Parallel()
+	const wait = 200 * time.Millisecond
+	// An acquire times out this long after its wait if it has no reply.
+	const replyGrace = time.Second
+
 	for _, config := range []fairlock.Config{{}, {DialContext: dialWrapped}} {
 		server := newMock(t)
 		config.Servers = server.addr
@@ -34,17 +38,16 @@ func TestRepliesPrecedeTimeoutsAfterPause(t *testing.T) {
 		mustSucceed(client.Connect(t.Context()))
 
 		acquired := background(func() error {
-			_, err := client.Acquire(t.Context(), "k", fairlock.Wait(200*time.Millisecond))
+			_, err := client.Acquire(t.Context(), "k", fairlock.Wait(wait))
 			return err
 		})
 		request := receive(t, server.requests)
 
 		client.Pause(func() {
 			// The timer gets in line for the session before the reader does.
-			// The pause exceeds the wait of 200 ms, plus the second that the core allows for a reply.
-			time.Sleep(1500 * time.Millisecond)
+			time.Sleep(wait + replyGrace + 300*time.Millisecond)
 			request.grant()
-			time.Sleep(50 * time.Millisecond)
+			time.Sleep(50 * time.Millisecond) // Let the grant reach the client's socket.
 		})
 		wantError(t, receive(t, acquired), nil)
 	}
@@ -73,6 +76,8 @@ func whileBusy(f func()) {
 	f()
 }
 
+// A connection counts as stalled if a ping has no reply for a second. A reply that the process was
+// too busy to read must not cause that, or any other warning.
 func TestBusyProcessKeepsConnections(t *testing.T) {
 	cert := newCertificate(t)
 	plain := fairlocktest.Start(t)
@@ -147,26 +152,34 @@ func TestLeaseEndsDuringSuspend(t *testing.T) {
 	go func() { receive(t, server.requests).grant() }()
 	lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(time.Hour)))
 
-	// Let the timers of the call expire. The next one is for a ping, 5 s after the grant.
-	time.Sleep(1200 * time.Millisecond)
+	// Let the timers of the call expire. The next one is for an idle ping, so a session that waited
+	// for it would notice the suspend too late.
+	const idlePingInterval = 5 * time.Second
+	const settle = 1200 * time.Millisecond // A call in flight has a ping interval of 1 s.
+	const margin = 800 * time.Millisecond
+	time.Sleep(settle)
 	client.Suspend(time.Hour)
 
 	select {
 	case <-lock.Context().Done():
 		wantEqual(t, wantError(t, lock.Err(), fairlock.ErrLockLost).Reason, fairlock.LostExpired)
-	case <-time.After(3 * time.Second):
+	case <-time.After(idlePingInterval - settle - margin):
 		t.Fatal("the session slept through the end of the lease")
 	}
 }
 
-func TestSuspendClock(t *testing.T) {
+func TestSuspendClockAddsForwardJumpsOfWallClock(t *testing.T) {
 	var clock fairlock.SuspendClock
 	const s = time.Second
 	for _, reading := range []struct{ monotonic, wall, want time.Duration }{
-		{1 * s, 1*s + time.Millisecond, 1 * s},
-		{2 * s, 62*s + time.Millisecond, 62 * s}, // suspended for a minute
-		{3 * s, -100 * s, 63 * s},                // the wall clock was set back
-		{4 * s, -89 * s, 74 * s},                 // suspended again
+		// A gap of less than 100 ms between the clocks is not a suspend.
+		{monotonic: 1 * s, wall: 1*s + time.Millisecond, want: 1 * s},
+		// The system was suspended for 60 s.
+		{monotonic: 2 * s, wall: 62*s + time.Millisecond, want: (2 + 60) * s},
+		// The wall clock was set back.
+		{monotonic: 3 * s, wall: -100 * s, want: (3 + 60) * s},
+		// The system was suspended for another 10 s.
+		{monotonic: 4 * s, wall: -89 * s, want: (4 + 60 + 10) * s},
 	} {
 		wantEqual(t, clock.Read(reading.monotonic, reading.wall), reading.want)
 	}
@@ -195,7 +208,7 @@ func TestRotatesPastPausedServer(t *testing.T) {
 	wantError(t, client.Connect(t.Context()), nil)
 }
 
-func TestUsesLastLookup(t *testing.T) {
+func TestReconnectsToLastAddressesDuringDNSOutage(t *testing.T) {
 	for name, outage := range map[string]func(context.Context){
 		"fails": func(context.Context) {},
 		"hangs": func(ctx context.Context) { <-ctx.Done() },
@@ -301,6 +314,7 @@ func TestWarnsOfTLSMismatchOnly(t *testing.T) {
 	}
 }
 
+// After an orderly close, a request in the kernel's buffer could arrive long after its retry.
 func TestResetsSilentConnection(t *testing.T) {
 	t.Parallel()
 	listener := listen(t, "127.0.0.1:0")
@@ -327,6 +341,8 @@ func TestClientIDsDiffer(t *testing.T) {
 	}
 }
 
+// Processes that are restored from one memory snapshot have the same client ID. With the same tags
+// too, they would get the same grant.
 func TestIdleClientReseedsTags(t *testing.T) {
 	t.Parallel()
 	server := newMock(t)
@@ -344,9 +360,10 @@ func TestIdleClientReseedsTags(t *testing.T) {
 	}
 
 	// Without reseeding, the second tag would closely follow the first.
+	const nearby = 100
 	first := nextTag()
 	second := nextTag()
-	if step := second - first; step > 0 && step < 100 {
+	if step := second - first; step > 0 && step < nearby {
 		t.Fatalf("the tag advanced by %d", step)
 	}
 }

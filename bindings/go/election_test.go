@@ -10,7 +10,7 @@ import (
 	"fairlock.example/fairlock/fairlocktest"
 )
 
-func TestElection(t *testing.T) {
+func TestObserverFollowsLeaderUntilClose(t *testing.T) {
 	t.Parallel()
 	server := fairlocktest.Start(t)
 	ctx := t.Context()

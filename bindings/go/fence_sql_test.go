@@ -8,7 +8,7 @@ import (
 	"fairlock.example/fairlock/fairlocktest"
 )
 
-func TestFenceSQLHasTheNamespaceAndToken(t *testing.T) {
+func TestFenceSQLDescribesOnlyAHeldLockInAKnownDialect(t *testing.T) {
 	t.Parallel()
 	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Namespace: "app/"})
 	lock := must(client.Acquire(t.Context(), "k"))
@@ -16,6 +16,7 @@ func TestFenceSQLHasTheNamespaceAndToken(t *testing.T) {
 	for _, dialect := range []fairlock.Dialect{fairlock.PostgreSQL, fairlock.MySQL, fairlock.SQLite} {
 		fence := must(lock.FenceSQL(dialect))
 		wantText(t, fence.Table, "CREATE TABLE fairlock_fence")
+		// The claim has the key in hexadecimal, with its namespace.
 		wantText(t, fence.Claim, fmt.Sprintf("%x", "app/k"))
 		wantText(t, fence.Check, fmt.Sprint("fencing token ", lock.Token()))
 		wantEqual(t, fence.Reset != "", dialect == fairlock.MySQL)

@@ -11,7 +11,7 @@ import (
 	"fairlock.example/fairlock/fairlocktest"
 )
 
-func TestLogRecords(t *testing.T) {
+func TestLogReportsGrantAndLoss(t *testing.T) {
 	t.Parallel()
 	logs := make(recorder, 100)
 	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Logger: logs.logger(slog.LevelDebug)})
@@ -29,20 +29,23 @@ func TestBlockedLoggerDelaysNothing(t *testing.T) {
 	// Without a buffer, the logger blocks on its first record.
 	logs := make(recorder)
 	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Logger: logs.logger(slog.LevelDebug)})
-	lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(3*time.Second), fairlock.KeepAlive()))
+	const lease = 3 * time.Second
+	lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(lease), fairlock.KeepAlive()))
 
 	// Each round logs an acquire and a release, which overflows the queue's 512 debug records.
 	for range 300 {
 		mustSucceed(client.Do(t.Context(), "other", nothing))
 	}
 
-	// The lock is still renewed, so it outlasts its lease of 3 s.
-	wantError(t, client.Do(t.Context(), "k", nothing, fairlock.Wait(3500*time.Millisecond)), fairlock.ErrWaitTimeout)
+	// The lock is still renewed, so it outlasts its lease.
+	pastLease := fairlock.Wait(lease + 500*time.Millisecond)
+	wantError(t, client.Do(t.Context(), "k", nothing, pastLease), fairlock.ErrWaitTimeout)
 	wantError(t, lock.Err(), nil)
 
 	must(client.ForceRelease(t.Context(), "k"))
 	wantError(t, receive(t, background(client.Close)), nil)
 
+	// The queue has kept room for the warning, and has counted the debug records that it dropped.
 	logs.await(t, "lock_lost")
 	logs.await(t, "log_dropped")
 }

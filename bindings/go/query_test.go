@@ -13,7 +13,7 @@ import (
 	"fairlock.example/fairlock/fairlocktest"
 )
 
-func TestQueries(t *testing.T) {
+func TestQueriesDescribeAGrantAndItsTokenEndsIt(t *testing.T) {
 	t.Parallel()
 	server := fairlocktest.Start(t)
 	ctx := t.Context()
@@ -26,6 +26,7 @@ func TestQueries(t *testing.T) {
 	wantError(t, err, nil)
 	wantEqual(t, count, 1)
 	holder := holders[0]
+	// The lease of an hour has only just begun.
 	wantEqual(t, holder.Age < time.Minute, true)
 	wantEqual(t, holder.Remaining > 59*time.Minute, true)
 	wantText(t, holder.Address, "127.0.0.1:")
@@ -56,6 +57,7 @@ func TestQueries(t *testing.T) {
 	// The upper half of a token is the term.
 	wantEqual(t, uint64(status.Term), lock.Token()>>32)
 
+	// The token renews the grant until it has released it.
 	token := lock.Detach()
 	wantEqual(t, must(client.Renew(ctx, "gpu", token, time.Hour)), true)
 	wantEqual(t, must(client.Release(ctx, "gpu", token)), true)
@@ -89,13 +91,13 @@ func TestLoggedResultsShowKeyAndValue(t *testing.T) {
 	}
 }
 
-func TestLocksPages(t *testing.T) {
+func TestLocksListsAPrefixAcrossPages(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)
 
-	// A page has 1,000 rows.
+	const pageRows = 1000
 	var want []string
-	for i := range 1010 {
+	for i := range pageRows + 10 {
 		want = append(want, fmt.Sprintf("order:%04d", i))
 	}
 	must(client.Acquire(t.Context(), "other")).Detach()

@@ -84,6 +84,7 @@ func TestTraceHasTheOutcomeOfTheRecord(t *testing.T) {
 	config := fairlock.Config{Servers: server.Addr, RetryFor: time.Hour}
 	client := newTracedClient(t, config)
 
+	// A free key is granted.
 	lock, _, _ := client.TryAcquire(ctx, "free")
 	wantEqual(t, client.wantOutcome(t, fairlock.OutcomeGranted).Token, lock.Token())
 	wantError(t, lock.Release(ctx), nil)

@@ -40,6 +40,7 @@ func TestLockerRunsJobOnce(t *testing.T) {
 		schedule(t, name, runs, gocron.WithDistributedLocker(Locker{server.NewClient(t), time.Hour}))
 	}
 
+	// Both schedulers try every 10 ms, but the first run keeps the key for its MinHold of an hour.
 	<-runs
 	select {
 	case name := <-runs:
@@ -48,7 +49,9 @@ func TestLockerRunsJobOnce(t *testing.T) {
 	}
 }
 
-func TestLockerGivesUpWithinMinHold(t *testing.T) {
+// The locker sets a deadline at half of MinHold. Without it, the client would retry for 3 s, and
+// return another error.
+func TestLockerGivesUpAtItsDeadline(t *testing.T) {
 	server := fairlocktest.Start(t)
 	server.Kill()
 	_, err := Locker{server.NewClient(t), 200 * time.Millisecond}.Lock(t.Context(), "job")

@@ -166,7 +166,7 @@ func TestConcurrentRequestsHaveTheirOwnSpans(t *testing.T) {
 	})
 }
 
-func TestTimeoutIsAnErrorAndOnlyWarningsAreLogged(t *testing.T) {
+func TestTimeoutAndLossAppearInSpansMetricsAndLog(t *testing.T) {
 	ctx := t.Context()
 	f := start(t)
 	// Attributes must be valid UTF-8, and this key is not.
@@ -175,8 +175,10 @@ func TestTimeoutIsAnErrorAndOnlyWarningsAreLogged(t *testing.T) {
 	lock, err := f.client.Acquire(ctx, key)
 	check(t, err)
 
+	// After the span of that grant, a failed try is not an error, but a timeout is.
+	const wait = 200 * time.Millisecond
 	f.client.TryAcquire(ctx, key, fairlock.Shared())
-	f.client.Acquire(ctx, key, fairlock.Wait(200*time.Millisecond))
+	f.client.Acquire(ctx, key, fairlock.Wait(wait))
 	spans := f.spans.Ended()
 	wantSpan(t, spans[1], codes.Unset, "key=k\uFFFD,mode=shared,outcome=not_acquired")
 	wantSpan(t, spans[2], codes.Error, "holder=shop,key=k\uFFFD,mode=exclusive,outcome=timeout")
@@ -191,8 +193,12 @@ func TestTimeoutIsAnErrorAndOnlyWarningsAreLogged(t *testing.T) {
 		"fairlock.client.wait outcome=timeout":      1,
 		"fairlock.client.hold outcome=taken":        1,
 	})
-	if wait := f.points(t)["fairlock.client.wait outcome=timeout"]; wait.Sum < 0.19 || wait.Sum > 20 {
-		t.Errorf("got a wait of %v s, want 0.2 s", wait.Sum)
+
+	// The histogram is in seconds. The bounds allow for rounding and a slow machine, and exclude
+	// every other unit.
+	seconds := f.points(t)["fairlock.client.wait outcome=timeout"].Sum
+	if seconds < 0.95*wait.Seconds() || seconds > 100*wait.Seconds() {
+		t.Errorf("got a wait of %v s, want %v", seconds, wait)
 	}
 
 	// The loss is logged before the hold is recorded.
