@@ -50,7 +50,10 @@ class ExamplesIT {
       assertEquals("alpha steps down", leader.inputReader().readLine());
       assertEquals("alpha is the leader", leader.inputReader().readLine());
       long pauseMillis = TimeUnit.NANOSECONDS.toMillis(System.nanoTime() - deposed);
-      assertTrue(pauseMillis >= 900, "campaigned without a pause");
+      long toleranceMillis = 100;
+      assertTrue(
+          pauseMillis >= TimeUnit.SECONDS.toMillis(1) - toleranceMillis,
+          "campaigned without a pause");
 
       leader.toHandle().destroy();
       assertEquals("alpha steps down", leader.inputReader().readLine());

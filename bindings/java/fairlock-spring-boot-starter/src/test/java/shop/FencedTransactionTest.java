@@ -24,33 +24,37 @@ import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.jdbc.datasource.SingleConnectionDataSource;
 import org.springframework.jdbc.datasource.TransactionAwareDataSourceProxy;
 import org.springframework.jdbc.support.JdbcTransactionManager;
-import org.springframework.transaction.support.TransactionCallback;
 import org.springframework.transaction.support.TransactionTemplate;
 
 /**
  * Tests fenced transactions, with Spring and with plain JDBC. tests/fencing has the other hazards.
  */
 class FencedTransactionTest extends ShopFixture {
-  /** The control shows the hazard: an unrelated transaction flushes the change. */
-  @ParameterizedTest
-  @ValueSource(booleans = {true, false})
-  void openInViewWritesOutsideATransactionSoTheFenceRefusesIt(boolean fence) {
+  /** Shows the hazard that the next test guards against. */
+  @Test
+  void openInViewLetsAnUnrelatedTransactionFlushAChange() {
     try (var lock = client.tryLock("account:1").orElseThrow()) {
-      Runnable request =
-          () -> {
-            TransactionCallback<Account> load = status -> account();
-            Account account = fence ? fenced.execute(lock, load) : plain.execute(load);
-            account.balance++;
-            plain.executeWithoutResult(status -> {});
-          };
-
-      if (fence) {
-        assertRefused(() -> openInView(factory, request));
-      } else {
-        openInView(factory, request);
-      }
+      changeAccountInView(() -> plain.execute(status -> account()));
     }
-    assertEquals(fence ? 0 : 1, balance());
+    assertEquals(1, balance());
+  }
+
+  @Test
+  void fenceRefusesOpenInView() {
+    try (var lock = client.tryLock("account:1").orElseThrow()) {
+      assertRefused(() -> changeAccountInView(() -> fenced.execute(lock, status -> account())));
+    }
+    assertEquals(0, balance());
+  }
+
+  /** Changes the loaded account outside any transaction, and then commits an empty one. */
+  void changeAccountInView(Supplier<Account> load) {
+    openInView(
+        factory,
+        () -> {
+          load.get().balance++;
+          plain.executeWithoutResult(status -> {});
+        });
   }
 
   @Test

@@ -179,6 +179,8 @@ class LifecycleTest {
   void overloadOfCallbackIsAllowed() {
     start(OverloadsCallback.class);
     context.getBean(OverloadsCallback.class).migrate("a");
+
+    // The callback ran without the lock, and its overload with it.
     assertEquals(List.of(false, true), calls);
   }
 

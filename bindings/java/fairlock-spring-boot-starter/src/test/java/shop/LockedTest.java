@@ -84,9 +84,12 @@ class LockedTest extends ShopFixture {
   void lockedRunsOnTheThreadOfAsync() throws Exception {
     var holds = new CompletableFuture<Integer>();
     try (var lock = client.lock("order:1")) {
+      // If the caller's thread acquired the key, this call would block.
       orders.runLater(() -> holds.complete(client.reentrantLock("order:1").getHoldCount()));
     }
     assertEquals(1, holds.get());
+
+    // Wait for the release, because the tests share the server.
     client.lock("order:1").close();
   }
 
@@ -128,6 +131,9 @@ class LockedTest extends ShopFixture {
     orders.prefixed(1);
   }
 
+  /**
+   * The default {@code toString} differs between equal objects, so they would get different locks.
+   */
   @Test
   void identityIsNotAKey() {
     assertThrows(IllegalArgumentException.class, () -> orders.bare(new Account()));

@@ -21,7 +21,7 @@ class FencedLockTest extends Fixture {
   private final FencedLock lock = client.reentrantLock("k");
 
   @Test
-  void defaultWeightIsTheSameModeAsOne() {
+  void defaultWeightAndWeightOneReenterEachOther() {
     FencedLock outer = client.reentrantLock("k", DEFAULTS.limit(3));
     FencedLock inner = client.reentrantLock("k", DEFAULTS.limit(3).weight(1));
 
@@ -143,6 +143,7 @@ class FencedLockTest extends Fixture {
     reader.unlock();
   }
 
+  /** The contract of {@code Lock} allows any time, although a wait must be from zero to a year. */
   @Test
   void tryLockAcceptsAnyTime() throws Exception {
     try (var held = other.lock("k")) {
@@ -158,7 +159,7 @@ class FencedLockTest extends Fixture {
   }
 
   @Test
-  void holdHasAMode() {
+  void holdInOneModeIsNotAHoldInTheOther() {
     FencedLock reader = client.readWriteLock("k").readLock();
     // Each of the two modes is held in turn.
     for (var pair : List.of(List.of(reader, lock), List.of(lock, reader))) {

@@ -19,6 +19,10 @@ import org.junit.jupiter.api.Test;
 class OptionsTest extends Fixture {
   @Test
   void invalidArgumentsNameTheJavaOption() {
+    // A wait is at most a year.
+    Duration overAYear = Duration.ofDays(400);
+
+    // Each key is a part of the expected message.
     Map<String, Callable<?>> calls =
         Map.of(
             "unpaired surrogate", () -> client.tryLock("a\ud83d"),
@@ -29,7 +33,7 @@ class OptionsTest extends Fixture {
                 () -> client.tryLock("k", DEFAULTS.maxWait(Duration.ofSeconds(1))),
             "maxWait and deadlineNanoTime cannot",
                 () -> client.lock("k", DEFAULTS.deadlineNanoTime(0).maxWait(Duration.ofSeconds(1))),
-            "maxWait must be", () -> client.lock("k", DEFAULTS.maxWait(Duration.ofDays(400))),
+            "maxWait must be", () -> client.lock("k", DEFAULTS.maxWait(overAYear)),
             "limit must be positive", () -> client.lock("k", DEFAULTS.limit(-1)),
             "token must be positive", () -> client.release("k", -1),
             "certFile", () -> builder().certFile(Path.of("client.pem")).build(),

@@ -121,7 +121,7 @@ class PackedJarIT extends Fixture {
       exiting.toHandle().destroy();
     }
     assertEquals("locked in the hook", exiting.inputReader().readLine());
-    assertEquals(2, client.status().held());
+    assertEquals(2, client.status().held()); // The keys are "main" and "hook".
 
     String output = remainingOutput(exiting);
     assertTrue(output.matches("fairlock: .* stay held .*: \"main\"\n"), output);

@@ -49,7 +49,15 @@ class QueryTest extends Fixture {
 
     Waiter waiter = client.waiters("gpu").first().get(0);
     assertEquals(
-        new Waiter(1, waiter.waited(), Mode.PERMIT, 5L, 2, null, "other", waiter.address()),
+        new Waiter(
+            /* position= */ 1,
+            waiter.waited(),
+            Mode.PERMIT,
+            /* limit= */ 5L,
+            /* weight= */ 2,
+            /* user= */ null,
+            "other",
+            waiter.address()),
         waiter);
     assertEquals(new KeyState(null, 0), client.inspect("free"));
 
@@ -63,7 +71,7 @@ class QueryTest extends Fixture {
   }
 
   @Test
-  void listingHasPages() throws Exception {
+  void eachKeyOfASetIsListedOnItsOwnPageAndIsHeld() throws Exception {
     LockHandle set = client.lockAll(List.of("b", "aé"));
     assertEquals(List.of("aé", "b"), set.keys());
 
@@ -73,6 +81,7 @@ class QueryTest extends Fixture {
     assertEquals(
         Map.of("aé", set.tokenFor("aé"), "b", set.tokenFor("b")),
         Map.of(first.key(), first.token(), second.key(), second.token()));
+
     assertEquals(Optional.empty(), other.tryLockAll(List.of("b", "c")));
   }
 

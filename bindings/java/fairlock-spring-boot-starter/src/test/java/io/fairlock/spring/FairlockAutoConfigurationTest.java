@@ -122,6 +122,10 @@ class FairlockAutoConfigurationTest {
     }
   }
 
+  /**
+   * Spring also binds the client's variables as properties. As options, these would be errors: the
+   * client trims the secret, prefers it to the file, and ignores the CA file without TLS.
+   */
   @Test
   void variablesFollowTheRulesOfTheClient() throws Exception {
     try (var secured = Server.builder().set("secret", "correct-horse-battery").start()) {
@@ -209,18 +213,21 @@ class FairlockAutoConfigurationTest {
   void timersRecordWaitsAndHoldsByOutcome() throws Exception {
     try (var context = application(server.address()).run()) {
       var client = context.getBean(FairlockClient.class);
-      var briefly = LockOptions.defaults().maxWait(Duration.ofMillis(200));
+      Duration maxWait = Duration.ofMillis(200);
+      var briefly = LockOptions.defaults().maxWait(maxWait);
       try (var lock = client.lock("order")) {
         assertThrows(WaitTimeoutException.class, () -> client.lock("order", briefly));
       }
 
       var registry = context.getBean(MeterRegistry.class);
-
-      // The wait and the hold both lasted about as long as maxWait.
       assertEquals(1, timer(registry, "fairlock.client.wait", "granted").count());
-      assertTrue(timer(registry, "fairlock.client.wait", "timeout").totalTime(MILLISECONDS) >= 190);
+
+      // The second wait and the hold both lasted for maxWait, less a tolerance for rounding.
+      long minMillis = maxWait.minusMillis(10).toMillis();
+      Timer timeout = timer(registry, "fairlock.client.wait", "timeout");
+      assertTrue(timeout.totalTime(MILLISECONDS) >= minMillis);
       Timer hold = timer(registry, "fairlock.client.hold", "released");
-      assertTrue(hold.totalTime(MILLISECONDS) >= 190);
+      assertTrue(hold.totalTime(MILLISECONDS) >= minMillis);
       assertEquals(List.of(Tag.of("outcome", "released")), hold.getId().getTags());
     }
   }

@@ -8,6 +8,7 @@ import java.util.concurrent.CountDownLatch;
 /** Holds a lock while a garbage collection stops every Java thread for three leases. */
 public final class SafepointPause {
   private static final long LEASE_MILLIS = 1000;
+  private static final long MIN_PAUSE_MILLIS = 3 * LEASE_MILLIS;
   private static volatile long sink;
 
   public static void main(String[] arguments) throws Exception {
@@ -22,9 +23,10 @@ public final class SafepointPause {
       // The speed of the loop is unknown, so it grows until the pause is long enough.
       int rounds = 100_000_000;
       long millis = pause(rounds);
-      while (millis <= 3 * LEASE_MILLIS) {
-        // Aim a fifth above three leases, but grow at most fourfold at a time.
-        long factor = Math.min(4, 3600 / Math.max(1, millis) + 1);
+      while (millis <= MIN_PAUSE_MILLIS) {
+        // Aim a fifth above the minimum, but grow at most fourfold at a time.
+        long target = MIN_PAUSE_MILLIS + MIN_PAUSE_MILLIS / 5;
+        long factor = Math.min(4, target / Math.max(1, millis) + 1);
         rounds = Math.toIntExact(rounds * factor);
         millis = pause(rounds);
       }
