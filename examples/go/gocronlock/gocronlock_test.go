@@ -68,9 +68,10 @@ func TestLockerLogsErrorsButNotContention(t *testing.T) {
 	original := log.Writer()
 	log.SetOutput(&output)
 
-	// The second attempt finds the key held.
-	for range 2 {
-		locker.Lock(t.Context(), "contended")
+	_, first := locker.Lock(t.Context(), "contended")
+	_, second := locker.Lock(t.Context(), "contended")
+	if first != nil || second == nil {
+		t.Errorf("got %v and %v, want only the second attempt to find the key held", first, second)
 	}
 
 	server.Kill()
