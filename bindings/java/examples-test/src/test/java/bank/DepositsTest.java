@@ -3,10 +3,12 @@ package bank;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.fairlock.FairlockClient;
 import io.fairlock.Server;
 import io.fairlock.StaleTokenException;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.AutoClose;
 import org.junit.jupiter.api.Test;
@@ -24,6 +26,9 @@ class DepositsTest {
   // The numbers of a deposit's commits. The first is that of the claim.
   static final int READ = 2;
   static final int WRITE = 3;
+
+  // A transfer commits its claim, and then its writes.
+  static final int TRANSFER_WRITE = 2;
 
   @AutoClose final Server server = Server.builder().listen("127.0.0.1:0").start();
 
@@ -58,17 +63,23 @@ class DepositsTest {
 
   @Test
   void lossAfterTheCommitIsNotAFailure() {
-    afterCommit(WRITE, () -> client.forceRelease("account:1"));
+    var lost = new AtomicBoolean();
+    afterCommit(WRITE, () -> lost.set(client.forceRelease("account:1")));
+
     assertEquals(10, deposits.deposit(1, 10));
+    assertTrue(lost.get());
   }
 
   @Test
   void transferSurvivesALossAfterTheCommitAndReleasesBothAccounts() throws Exception {
     db.update("INSERT INTO accounts VALUES (2, 10)");
-    // A transfer commits its claim, and then its writes.
-    afterCommit(2, () -> client.forceRelease("account:1"));
+    var lost = new AtomicBoolean();
+    afterCommit(TRANSFER_WRITE, () -> lost.set(client.forceRelease("account:1")));
 
-    context.getBean(Transfers.class).transfer(2, 1, 3);
+    context.getBean(Transfers.class).transfer(/* from= */ 2, /* to= */ 1, /* amount= */ 3);
+    assertTrue(lost.get());
+
+    // A deposit of nothing needs the account's lock, and returns its balance.
     assertEquals(3, deposits.deposit(1, 0));
     assertEquals(7, deposits.deposit(2, 0));
   }

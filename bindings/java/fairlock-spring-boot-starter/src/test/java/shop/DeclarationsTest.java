@@ -151,7 +151,9 @@ class DeclarationsTest extends ShopFixture {
   @Test
   void genericMethodCannotReturnAFuture() {
     Job<String> job = context.getAutowireCapableBeanFactory().createBean(Inherits.class);
-    assertThrows(IllegalStateException.class, () -> job.run("a", CompletableFuture::new));
+    var error =
+        assertThrows(IllegalStateException.class, () -> job.run("a", CompletableFuture::new));
+    assertTrue(error.getMessage().contains("asynchronous result"), error.getMessage());
   }
 
   static class ReturnsCallable {

@@ -11,6 +11,7 @@ import io.fairlock.spring.FencedTransactionTemplate;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.List;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Supplier;
 import org.aopalliance.intercept.MethodInterceptor;
 import org.junit.jupiter.api.Test;
@@ -137,9 +138,10 @@ class FencedTransactionTest extends ShopFixture {
         var connection = db.getDataSource().getConnection()) {
       Connection failing = withFailingRollback(connection);
       var source = new SingleConnectionDataSource(failing, true);
+      var updatedRows = new AtomicInteger();
       Supplier<Object> body =
           () -> {
-            new JdbcTemplate(source).update("UPDATE Account SET balance = 1");
+            updatedRows.set(new JdbcTemplate(source).update("UPDATE Account SET balance = 1"));
             throw new ArithmeticException();
           };
       var template = new TransactionTemplate(new JdbcTransactionManager(source));
@@ -149,6 +151,7 @@ class FencedTransactionTest extends ShopFixture {
           spring
               ? () -> new FencedTransactionTemplate(template).execute(lock, status -> body.get())
               : () -> FencedTransaction.of(lock).execute(failing, same -> body.get()));
+      assertEquals(1, updatedRows.get());
       assertEquals(0, balance());
       assertTrue(connection.isClosed());
     }

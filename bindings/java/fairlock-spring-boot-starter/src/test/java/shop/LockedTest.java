@@ -114,7 +114,8 @@ class LockedTest extends ShopFixture {
 
   @Test
   void unknownVariableIsNotAKey() {
-    assertThrows(IllegalArgumentException.class, () -> orders.misspelled(1));
+    var error = assertThrows(IllegalArgumentException.class, () -> orders.misspelled(1));
+    assertTrue(error.getMessage().contains("#di is null or not a parameter"), error.getMessage());
   }
 
   @Test

@@ -18,7 +18,8 @@ class ServerTest extends Fixture {
         var second = Server.builder().cluster(peers, peers.get(1)).start();
         var clustered =
             FairlockClient.builder().servers(peers).retryFor(Duration.ofSeconds(30)).build()) {
-      await(() -> !clustered.status().standbys().isEmpty());
+      // The first node must be the active one, or its crash would cause no failover.
+      await(() -> clustered.status().standbys().equals(List.of(second.address())));
 
       try (var lock = clustered.lock("k")) {
         first.kill();

@@ -3,6 +3,8 @@ package io.fairlock.spring;
 import static io.fairlock.spring.Applications.application;
 import static java.util.stream.Collectors.joining;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.fairlock.Server;
 import java.io.File;
@@ -37,10 +39,13 @@ class OptionalModulesTest {
   @ParameterizedTest
   @ValueSource(strings = {TRANSACTIONS, TRANSACTIONS + "|test"})
   void lockedRunsWithout(String modules, @TempDir Path directory) throws Exception {
+    String fullClassPath = System.getProperty("java.class.path");
     String classPath =
-        Stream.of(System.getProperty("java.class.path").split(File.pathSeparator))
+        Stream.of(fullClassPath.split(File.pathSeparator))
             .filter(path -> !new File(path).getName().matches("spring-(" + modules + ")-.*"))
             .collect(joining(File.pathSeparator));
+    assertTrue(fullClassPath.contains("spring-tx-"), fullClassPath);
+    assertFalse(classPath.contains("spring-tx-"), classPath);
 
     String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
     Path output = directory.resolve("output");
