@@ -287,3 +287,18 @@ func newCertificate(t *testing.T) certificate {
 func encodePEM(kind string, der []byte) string {
 	return string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}))
 }
+
+// A hookContext calls a function when it is checked for the second time, which is after the grant.
+type hookContext struct {
+	context.Context
+	checks int
+	hook   func()
+}
+
+func (c *hookContext) Err() error {
+	c.checks++
+	if c.checks == 2 {
+		c.hook()
+	}
+	return c.Context.Err()
+}

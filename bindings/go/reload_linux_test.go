@@ -12,18 +12,6 @@ import (
 	"fairlock.example/fairlock"
 )
 
-func TestLeaseClockIsUptime(t *testing.T) {
-	before := fairlock.LeaseClock()
-	var uptime float64
-	must(fmt.Sscan(string(must(os.ReadFile("/proc/uptime"))), &uptime))
-	after := fairlock.LeaseClock()
-
-	// Allow a second for rounding.
-	if uptime < before.Seconds()-1 || uptime > after.Seconds()+1 {
-		t.Fatalf("the clock reads %v after an uptime of %v s", after, uptime)
-	}
-}
-
 func TestConnectsWhileSecretFileHangs(t *testing.T) {
 	t.Parallel()
 	server := newMock(t)

@@ -1,0 +1,48 @@
+package fairlock_test
+
+import (
+	"testing"
+	"time"
+
+	"fairlock.example/fairlock"
+)
+
+func TestLeaseEndsDuringSuspend(t *testing.T) {
+	t.Parallel()
+	server := newMock(t)
+	client := newClient(t, fairlock.Config{Servers: server.addr, ConnectTimeout: time.Hour})
+	go func() { receive(t, server.requests).grant() }()
+	lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(time.Hour)))
+
+	// Let the timers of the call expire. The next one is for an idle ping, so a session that waited
+	// for it would notice the suspend too late.
+	const idlePingInterval = 5 * time.Second
+	const settle = 1200 * time.Millisecond // A call in flight has a ping interval of 1 s.
+	const margin = 800 * time.Millisecond
+	time.Sleep(settle)
+	client.Suspend(time.Hour)
+
+	select {
+	case <-lock.Context().Done():
+		wantEqual(t, wantError(t, lock.Err(), fairlock.ErrLockLost).Reason, fairlock.LostExpired)
+	case <-time.After(idlePingInterval - settle - margin):
+		t.Fatal("the session slept through the end of the lease")
+	}
+}
+
+func TestSuspendClockAddsForwardJumpsOfWallClock(t *testing.T) {
+	var clock fairlock.SuspendClock
+	const s = time.Second
+	for _, reading := range []struct{ monotonic, wall, want time.Duration }{
+		// A gap of less than 100 ms between the clocks is not a suspend.
+		{monotonic: 1 * s, wall: 1*s + time.Millisecond, want: 1 * s},
+		// The system was suspended for 60 s.
+		{monotonic: 2 * s, wall: 62*s + time.Millisecond, want: (2 + 60) * s},
+		// The wall clock was set back.
+		{monotonic: 3 * s, wall: -100 * s, want: (3 + 60) * s},
+		// The system was suspended for another 10 s.
+		{monotonic: 4 * s, wall: -89 * s, want: (4 + 60 + 10) * s},
+	} {
+		wantEqual(t, clock.Read(reading.monotonic, reading.wall), reading.want)
+	}
+}

@@ -1,0 +1,115 @@
+package fairlock_test
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"net/netip"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"fairlock.example/fairlock"
+	"fairlock.example/fairlock/fairlocktest"
+)
+
+func addresses(texts ...string) (ips []netip.Addr) {
+	for _, text := range texts {
+		ips = append(ips, netip.MustParseAddr(text))
+	}
+	return ips
+}
+
+func TestRotatesPastPausedServer(t *testing.T) {
+	server := newMock(t)
+	_, port, _ := net.SplitHostPort(server.addr)
+	// The kernel completes connections that nobody accepts.
+	listen(t, "127.0.0.2:"+port)
+
+	fairlock.SetLookup(t, func(context.Context, string) ([]netip.Addr, error) {
+		return addresses("127.0.0.2", "127.0.0.1", "::1"), nil
+	})
+
+	client := newClient(t, fairlock.Config{
+		Servers: "locks.test:" + port, ConnectTimeout: time.Second, RetryFor: timeout,
+	})
+	wantError(t, client.Connect(t.Context()), nil)
+}
+
+func TestReconnectsToLastAddressesDuringDNSOutage(t *testing.T) {
+	for name, outage := range map[string]func(context.Context){
+		"fails": func(context.Context) {},
+		"hangs": func(ctx context.Context) { <-ctx.Done() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			server := newMock(t)
+			_, port, _ := net.SplitHostPort(server.addr)
+			var isDown, wasAsked atomic.Bool
+			fairlock.SetLookup(t, func(ctx context.Context, _ string) ([]netip.Addr, error) {
+				if !isDown.Load() {
+					// The first address refuses the connection.
+					return addresses("::1", "127.0.0.1"), nil
+				}
+				wasAsked.Store(true)
+				outage(ctx)
+				return nil, errors.New("no name server")
+			})
+
+			client := newClient(t, fairlock.Config{Servers: "locks.test:" + port})
+			mustSucceed(client.Connect(t.Context()))
+			server.awaitConnections(t)
+
+			isDown.Store(true)
+			server.reconnect(t)
+			receive(t, server.hellos)
+			wantEqual(t, wasAsked.Load(), true)
+		})
+	}
+}
+
+func TestWarnsOfTLSMismatchOnly(t *testing.T) {
+	t.Parallel()
+	trusted := newCertificate(t)
+	other := newCertificate(t)
+	serve := func(c certificate, auth tls.ClientAuthType) string {
+		config := &tls.Config{Certificates: []tls.Certificate{c.Certificate}, ClientAuth: auth}
+		return serveMock(tls.NewListener(listen(t, "127.0.0.1:0"), config)).addr
+	}
+
+	// A proxy does this while its server is down.
+	closing := listen(t, "127.0.0.1:0")
+	go func() {
+		for conn, err := closing.Accept(); err == nil; conn, err = closing.Accept() {
+			conn.Close()
+		}
+	}()
+
+	for address, level := range map[string]string{
+		serve(other, tls.NoClientCert):           "WARN", // an untrusted certificate
+		serve(trusted, tls.RequireAnyClientCert): "WARN", // no client certificate
+		fairlocktest.Start(t).Addr:               "WARN", // a server without TLS
+		closing.Addr().String():                  "DEBUG",
+	} {
+		logs := make(recorder, 100)
+		newClient(t, fairlock.Config{
+			Servers: address, CAFile: trusted.file, TLS: &tls.Config{ServerName: "localhost"},
+			Logger: logs.logger(slog.LevelDebug), ConnectTimeout: timeout,
+		})
+		wantText(t, logs.await(t, "connect_failed"), "level="+level)
+	}
+}
+
+// After an orderly close, a request in the kernel's buffer could arrive long after its retry.
+func TestResetsSilentConnection(t *testing.T) {
+	t.Parallel()
+	listener := listen(t, "127.0.0.1:0")
+	newClient(t, fairlock.Config{Servers: listener.Addr().String()})
+
+	// The client gives up on a handshake that gets no reply.
+	_, err := io.ReadAll(must(listener.Accept()))
+	wantError(t, err, syscall.ECONNRESET)
+}
