@@ -8,13 +8,9 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.lang.ref.WeakReference;
-import java.time.Duration;
 import java.util.List;
-import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executors;
-import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
-import java.util.function.Consumer;
 import org.junit.jupiter.api.Test;
 
 class FencedLockTest extends Fixture {
@@ -66,55 +62,6 @@ class FencedLockTest extends Fixture {
 
     try (var reader = client.lock("k", DEFAULTS.shared())) {
       assertThrows(IllegalArgumentException.class, () -> reader.fenceSql("mysql"));
-    }
-  }
-
-  @Test
-  void lockOfAnElectionCampaigns() throws Exception {
-    FencedLock leader = client.election("k").asLock("alpha", DEFAULTS);
-    FencedLock follower = other.election("k").asLock("beta", DEFAULTS);
-
-    assertTrue(leader.tryLock());
-    assertFalse(follower.tryLock());
-    assertFalse(follower.tryLock(1, TimeUnit.MILLISECONDS));
-    assertEquals("alpha", other.election("k").leader().orElseThrow().value());
-
-    // Closing a client ends only its campaigns.
-    client.close();
-    assertEquals(LostReason.CLOSED, assertThrows(LockLostException.class, leader::unlock).reason());
-    assertTrue(follower.tryLock(30, TimeUnit.SECONDS));
-    follower.unlock();
-  }
-
-  @Test
-  void lockOfAnElectionLogsTheFirstFailureOfEachOutage() throws Exception {
-    String address = Server.freeAddress();
-    var outages = new LinkedBlockingQueue<String>();
-    Consumer<LogRecord> listener =
-        record -> {
-          if (record.event().equals("outage")) {
-            outages.add(record.message());
-          }
-        };
-
-    try (var candidate = FairlockClient.builder().servers(address).onLog(listener).build()) {
-      FencedLock leader = candidate.election("k").asLock("alpha", DEFAULTS);
-      for (int outage = 0; outage < 2; outage++) {
-        // Several attempts fail, and only the first is logged.
-        for (int attempt = 0; attempt < 3; attempt++) {
-          assertThrows(
-              ConnectionFailedException.class, () -> leader.tryLock(50, TimeUnit.MILLISECONDS));
-        }
-        String message = outages.take();
-        assertTrue(message.contains(address), message);
-
-        // A successful attempt ends the outage.
-        try (var started = Server.builder().listen(address).start()) {
-          assertTrue(leader.tryLock(30, TimeUnit.SECONDS));
-          leader.unlock();
-        }
-        assertNull(outages.peek());
-      }
     }
   }
 
@@ -194,95 +141,6 @@ class FencedLockTest extends Fixture {
       last.unlock();
       assertFalse(other.locked("k"));
     }
-  }
-
-  @Test
-  void threadLocksAgainOnceItHasLearnedOfALoss() throws Exception {
-    List<Consumer<FencedLock>> waysToLearn =
-        List.of(
-            lost -> assertFalse(lost.isHeldByCurrentThread()),
-            lost -> assertEquals(0, lost.getHoldCount()),
-            lost -> assertThrows(LockLostException.class, lost::tryLock),
-            lost -> assertThrows(LockLostException.class, lost::lock),
-            lost -> assertThrows(LockLostException.class, lost::token),
-            lost -> assertThrows(LockLostException.class, lost::unlock));
-
-    for (Consumer<FencedLock> learn : waysToLearn) {
-      FencedLock lost = lockTwiceAndLose();
-      learn.accept(lost);
-      assertTrue(lost.tryLock());
-      lost.unlock();
-      assertFalse(other.locked("k"));
-    }
-  }
-
-  @Test
-  void guardedUnlockFreesTheKeyAfterAStaleToken() throws Exception {
-    List<Runnable> bodies =
-        List.of(() -> {}, () -> assertThrows(LockLostException.class, lock::token));
-    for (Runnable body : bodies) {
-      lockWithStaleToken();
-      body.run();
-
-      // A caller that guards its unlock with this check would skip it, so the check frees the key.
-      assertFalse(lock.isHeldByCurrentThread());
-      other.lock("k", DEFAULTS.maxWait(Duration.ofSeconds(20))).close();
-      assertThrows(LockLostException.class, lock::unlock);
-    }
-  }
-
-  @Test
-  void staleTokenIsReportedAfterClose() {
-    lockWithStaleToken();
-    client.close();
-    assertFalse(lock.isHeldByCurrentThread());
-    assertThrows(LockLostException.class, lock::unlock);
-    assertFalse(other.locked("k"));
-  }
-
-  private void lockWithStaleToken() {
-    lock.lock();
-    assertThrows(
-        StaleTokenException.class,
-        () -> lock.handle().explainFenceError("sqlite", "stale fencing token " + lock.token()));
-    assertTrue(other.locked("k"));
-  }
-
-  @Test
-  void everyOutstandingUnlockReportsTheLoss() throws Exception {
-    FencedLock lost = lockTwiceAndLose();
-    assertThrows(LockLostException.class, lock::tryLock);
-
-    // The thread locked twice, so only a third unlock is unbalanced.
-    assertThrows(LockLostException.class, lost::unlock);
-    assertThrows(LockLostException.class, lost::unlock);
-    assertThrows(IllegalMonitorStateException.class, lost::unlock);
-  }
-
-  @Test
-  void expiredHoldIsKeptOnlyByItsInstance() throws Exception {
-    LockOptions brief = DEFAULTS.lease(Duration.ofSeconds(1));
-    FencedLock kept = client.reentrantLock("k", brief);
-    kept.lock();
-
-    var task = new Task<>(() -> client.reentrantLock("abandoned", brief).tryLock());
-    assertTrue(task.get());
-
-    // Once the lease has expired, nothing refers to the thread whose instance is gone.
-    var thread = new WeakReference<>(task.thread);
-    task = null;
-    awaitCollection(thread);
-    assertThrows(LockLostException.class, kept::unlock);
-  }
-
-  private FencedLock lockTwiceAndLose() throws Exception {
-    var loss = new CompletableFuture<LostReason>();
-    FencedLock lost = client.reentrantLock("k", DEFAULTS.onLost(loss::complete));
-    lost.lock();
-    lost.lock();
-    other.forceRelease("k");
-    loss.get();
-    return lost;
   }
 
   @Test

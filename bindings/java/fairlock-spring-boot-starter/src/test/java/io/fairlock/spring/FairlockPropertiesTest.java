@@ -1,0 +1,108 @@
+package io.fairlock.spring;
+
+import static io.fairlock.spring.Applications.application;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import io.fairlock.FairlockClient;
+import io.fairlock.Server;
+import java.net.ServerSocket;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.List;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.io.TempDir;
+import org.springframework.boot.context.properties.bind.Binder;
+import org.springframework.core.env.StandardEnvironment;
+
+/** Tests how properties and environment variables reach the client. */
+@Timeout(60)
+class FairlockPropertiesTest {
+  @Test
+  void secretComesFromAPropertyOrAFile(@TempDir Path directory) throws Exception {
+    String secret = "correct-horse-battery";
+    Path file = Files.writeString(directory.resolve("secret"), secret);
+
+    try (var secured = Server.builder().listen("127.0.0.1:0").set("secret", secret).start()) {
+      for (String property : List.of("fairlock.secret=" + secret, "fairlock.secret-file=" + file)) {
+        try (var context = application(secured.address(), property).run()) {
+          context.getBean(FairlockClient.class).lock("order").close();
+          assertFalse(context.getBean(FairlockProperties.class).toString().contains(secret));
+        }
+      }
+    }
+  }
+
+  /** Spring splits the URL at its commas, which leaves the scheme on the first address only. */
+  @Test
+  void urlSelectsTlsForEveryServer() throws Exception {
+    // The first byte that a TLS client sends is the type of its record.
+    int tlsHandshake = 22;
+    try (var first = new ServerSocket(0);
+        var second = new ServerSocket(0)) {
+      String url =
+          "fairlocks://127.0.0.1:%d,127.0.0.1:%d"
+              .formatted(first.getLocalPort(), second.getLocalPort());
+      try (var context = application(url, "fairlock.tls=", "fairlock.ca-file=").run()) {
+        for (ServerSocket listener : List.of(first, second)) {
+          listener.setSoTimeout(30_000);
+          try (var connection = listener.accept()) {
+            assertEquals(tlsHandshake, connection.getInputStream().read());
+          }
+        }
+      }
+    }
+  }
+
+  /** Runs in another JVM, because Java cannot change its own environment. */
+  static class Connect {
+    static ProcessBuilder command() {
+      String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
+      return new ProcessBuilder(
+          java, "-cp", System.getProperty("java.class.path"), Connect.class.getName());
+    }
+
+    public static void main(String[] arguments) {
+      var builder = FairlockClient.builder().tls(false);
+      Binder.get(new StandardEnvironment())
+          .bindOrCreate("fairlock", FairlockProperties.class)
+          .applyTo(builder);
+      try (var client = builder.build()) {
+        client.connected();
+      }
+    }
+  }
+
+  /**
+   * Spring also binds the client's variables as properties. As options, these would be errors: the
+   * client trims the secret, prefers it to the file, and ignores the CA file without TLS.
+   */
+  @Test
+  void variablesFollowTheRulesOfTheClient() throws Exception {
+    try (var secured = Server.builder().set("secret", "correct-horse-battery").start()) {
+      var command = Connect.command();
+      command.environment().put("FAIRLOCK_SERVERS", secured.address());
+      command.environment().put("FAIRLOCK_SECRET", "correct-horse-battery\n");
+      command.environment().put("FAIRLOCK_SECRET_FILE", "./no//such/file");
+      command.environment().put("FAIRLOCK_CA_FILE", "/no/such/file");
+
+      Process process = command.redirectErrorStream(true).start();
+      List<String> output = process.inputReader().lines().toList();
+      assertEquals(0, process.waitFor(), String.join("\n", output));
+    }
+  }
+
+  @Test
+  void certificatePropertyPairsWithTheKeyVariable() throws Exception {
+    var command = Connect.command();
+    command.command().addAll(1, List.of("-Dfairlock.tls=true", "-Dfairlock.cert-file=/no/cert"));
+    command.environment().put("FAIRLOCK_KEY_FILE", "/no/key");
+
+    Process process = command.redirectErrorStream(true).start();
+    String output = String.join("\n", process.inputReader().lines().toList());
+    // The client opens the files only if it has both paths.
+    assertTrue(output.contains("/no/"), output);
+  }
+}
