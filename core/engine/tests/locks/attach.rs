@@ -2,9 +2,12 @@
 
 use crate::fixture::*;
 
-/// Attaches to a grant of `k`, with a lease of 1 s.
+const NEW_LEASE: u64 = 1000;
+const MIN_HOLD: u64 = 10_000;
+
+/// Attaches to a grant of `k` with `NEW_LEASE`, and returns the new token unless `token` is stale.
 fn attach(node: &mut Fixture, from: ConnectionId, token: Token, tag: Option<Tag>) -> Option<Token> {
-    let lease = Millis(1000);
+    let lease = Millis(NEW_LEASE);
     let result = node
         .engine
         .attach(node.now, from, key("k"), token, lease, tag);
@@ -28,7 +31,7 @@ fn only_one_attach_succeeds() {
     assert_eq!(node.standby().contents(), node.contents());
 
     // The waiter was not served in between, and the new lease applies.
-    node.expect_grant_after(1000, a);
+    node.expect_grant_after(NEW_LEASE, a);
 }
 
 #[test]
@@ -36,7 +39,7 @@ fn retry_returns_new_token_and_renews() {
     let (mut node, [a, b]) = setup();
     let old = node.hold(a, "k").token;
     let new = attach(&mut node, b, old, tag(1, 0));
-    node.advance(900);
+    node.advance(NEW_LEASE - 100);
 
     // The retry reaches either the same node or its successor.
     let mut successor = node.standby();
@@ -44,9 +47,9 @@ fn retry_returns_new_token_and_renews() {
     for node in [&mut node, &mut successor] {
         let b = node.connect(2);
         assert_eq!(attach(node, b, old, tag(1, 1)), new);
-        assert_eq!(node.row("k").remaining, Millis(1000));
+        assert_eq!(node.row("k").remaining, Millis(NEW_LEASE));
 
-        node.advance(1000);
+        node.advance(NEW_LEASE);
         assert_eq!(
             attach(node, b, old, tag(1, 2)),
             None,
@@ -59,7 +62,7 @@ fn retry_returns_new_token_and_renews() {
 fn keeps_mode_value_and_min_hold() {
     let (mut node, [a, b]) = setup();
     let options = GrantOptions {
-        min_hold: Millis(10_000),
+        min_hold: Millis(MIN_HOLD),
         mode: Mode::Shared,
         value: Some(Value::new(b"v").unwrap()),
         ..Millis(LEASE).into()
@@ -73,6 +76,7 @@ fn keeps_mode_value_and_min_hold() {
     assert_eq!((row.mode, row.owner.user), (Mode::Shared, user(2)));
     assert_eq!(row.value.unwrap().decode(), b"v");
 
+    // After a release, the minimum hold time keeps the grant in the table, but its token is stale.
     node.release_holder("k");
     assert_eq!(
         attach(&mut node, b, new, None),
@@ -81,7 +85,7 @@ fn keeps_mode_value_and_min_hold() {
     );
 
     // The minimum hold time still counts from the original grant.
-    node.expect_grant_after(10_000 - 4000, a);
+    node.expect_grant_after(MIN_HOLD - 4000, a);
 }
 
 #[test]
@@ -118,7 +122,7 @@ fn attach_during_conflict_scan_leaves_one_holder() {
     node.merge(&higher);
     node.engine.advance_term(node.now, term(2)).unwrap();
 
-    // The scan has passed the higher token.
+    // A conflict scan gets half of the budget. It gets only as far as the higher token.
     node.handle_timeout(4);
     attach(&mut node, b, lower, tag(1, 0)).unwrap();
     node.advance(0);
@@ -148,19 +152,19 @@ fn retry_ends_one_grant_although_attaches_reuse_its_tag() {
     let (mut node, [a]) = setup();
     let acquire = |node: &mut Fixture, tag| {
         let options = GrantOptions {
-            min_hold: Millis(10_000),
+            min_hold: Millis(MIN_HOLD),
             mode: Mode::Shared,
             ..Millis(LEASE).into()
         };
         granted(node.submit(a, "k", options, Wait::No, tag))
     };
 
-    // Ten holders get the same tag, and then a lease of 1 s that runs out.
+    // Ten holders get the same tag, and then a short lease that runs out.
     for _ in 0..10 {
         let old = acquire(&mut node, None).token;
         attach(&mut node, a, old, tag(1, 0)).unwrap();
     }
-    node.advance(2000);
+    node.advance(2 * NEW_LEASE);
 
     // The retry replaces one of the retained grants with a new one.
     acquire(&mut node, tag(1, 0));

@@ -66,6 +66,7 @@ fn higher_token_wins() {
     }
 }
 
+/// Both sides granted the same request, whose client uses only one of the two tokens.
 #[test]
 fn request_is_not_its_own_rival() {
     for mode in [Exclusive, permit(1, 1)] {
@@ -155,7 +156,7 @@ fn released_grant_is_no_rival_before_the_merge_removes_it() {
 }
 
 #[test]
-fn merged_copy_outranks_own() {
+fn grant_that_the_other_side_outranked_becomes_stale() {
     let (mut node, []) = setup();
     for outranked in [false, true] {
         node.merge(&Grant {
@@ -180,12 +181,14 @@ fn loser_blocks_waiters_until_it_releases_or_expires() {
         assert_eq!(node.completions(), []);
 
         if releases {
+            // The token is stale, so the release reports failure, but it frees the key.
             assert!(!node.release("k", loser));
             node.expect_grant(b);
         } else {
             node.expect_grant_after(LEASE, b);
         }
 
+        // The loser's end is not reported a second time.
         let ended = node
             .ended()
             .into_iter()
@@ -225,6 +228,7 @@ fn many_losers_take_many_steps() {
     modes.push(Exclusive);
     merge_all(&mut node, &modes);
 
+    // With a budget of 20, one step outranks only some of the 100 readers.
     assert!(node.handle_timeout(20));
     let first = node.ended().len();
     assert!((1..20).contains(&first), "{first}");

@@ -33,13 +33,14 @@ fn reconnect_keeps_deadline() {
     let (mut node, [a, b]) = setup();
     node.hold(a, "k");
     node.acquire(b, "k", LEASE, wait(1000), tag(1, 0));
-    node.advance(900);
+    node.advance(1000 - 100);
 
+    // The retry asks for a longer wait, but only 100 ms of the first one are left.
     node.disconnect(b, &[]);
     let b = node.connect(2);
     node.acquire(b, "k", LEASE, wait(5000), tag(1, 1));
 
-    node.advance(99);
+    node.advance(100 - 1);
     assert_eq!(node.completions(), []);
     node.advance(1);
     assert_eq!(node.completions(), [(b, WaitOutcome::TimedOut)]);
@@ -66,6 +67,7 @@ fn retry_ends_with_its_own_wait() {
     }
 }
 
+/// A retry needs both a tag and a client ID to find its waiter.
 #[test]
 fn unidentified_waiters_get_no_grace() {
     let (mut node, [a, b]) = setup();
@@ -117,6 +119,7 @@ fn closed_connection_id_is_ignored() {
     granted(node.request(a, "k", tag(1, 0)));
     node.disconnect(a, &[]);
 
+    // A new connection reuses the slot of the closed one.
     assert_eq!(node.connect(1).index, a.index);
     assert_eq!(node.try_acquire(a, "other"), StaleRetry);
     assert!(!node.cancel(a, "k", tag(1, 0)));
@@ -126,7 +129,9 @@ fn closed_connection_id_is_ignored() {
 
 #[test]
 fn undelivered_grant_is_revoked() {
-    for linger in [0, 5000] {
+    // The grace counts from when the reply is known to be lost, however long after the close that
+    // is.
+    for send_time in [0, 5000] {
         let (mut node, [a, b]) = setup();
         let grant = node.hold(a, "k");
         node.queue(b, "k", None);
@@ -135,7 +140,7 @@ fn undelivered_grant_is_revoked() {
             .engine
             .disconnect(node.now, a, ClosedBy::Client)
             .unwrap();
-        node.advance(linger);
+        node.advance(send_time);
         node.engine.revoke_undelivered(node.now, &owner, grant);
 
         node.expect_grant_after(GRACE, b);
@@ -169,6 +174,7 @@ fn shutdown_keeps_queue_for_restart() {
     node.queue(b, "k", tag(1, 0));
     node.queue(b, "k", tag(2, 0));
 
+    // Each call rejects one of the two waiters, and returns whether more are left.
     let reason = RejectReason::ShuttingDown;
     assert!(node.engine.reject_waiters(node.now, b, reason, 1));
     assert!(!node.engine.reject_waiters(node.now, b, reason, 1));
@@ -188,6 +194,7 @@ fn denies_only_forbidden_keys() {
     }
     node.queue(c, "k0", None);
 
+    // All three waiters of `b` are examined, and the two for `k0` are denied.
     assert_eq!(node.deny(b, |k| k != key("k0")), 3);
     assert_eq!(
         node.completions(),
@@ -207,18 +214,20 @@ fn cleanup_is_batched() {
     (0..9).for_each(|_| node.queue(b, "k", None));
     node.queue(c, "k", None);
 
-    // The close removes only one batch of the nine waiters.
+    // Of the ten waiters, nine must go. The close removes only one batch of two.
     node.disconnect(b, &[]);
     let stats = node.engine.stats();
-    assert_eq!((stats.waiting, stats.connections), (8, 2));
+    assert_eq!(stats.waiting, 10 - 2);
+    assert_eq!(stats.connections, 2);
     assert_eq!(node.engine.poll_timeout(), Some(Time(0)));
 
     // The key is not granted to a waiter that is about to be removed, nor past the queue.
     node.release_holder("k");
     assert_eq!(node.try_acquire(a, "k"), WouldBlock);
 
+    // The cleanup gets half of the budget, so each step removes up to four more.
     assert!(node.handle_timeout(8));
-    assert_eq!(node.engine.stats().waiting, 4);
+    assert_eq!(node.engine.stats().waiting, 10 - 2 - 4);
     assert_eq!(node.completions(), []);
     assert!(!node.handle_timeout(8));
     node.expect_grant(c);
@@ -233,14 +242,15 @@ fn retry_and_timeout_during_cleanup() {
     }
     node.disconnect(b, &[]);
 
+    // The close has handled only one batch of two, so the retries arrive during the cleanup.
     let b = node.connect(2);
     for number in 1..=3 {
         node.release_holder("k");
         granted(node.request(b, "k", tag(number, 1)));
     }
 
-    // The waits of 10 ms end. The clock counts microseconds.
-    node.now.0 += 10_000;
+    // The other six waits end during the cleanup. With their connection closed, none gets a reply.
+    node.now = node.now.after(Millis(10));
     while node.handle_timeout(3) {}
     assert_eq!(node.completions(), []);
     assert_eq!(node.engine.stats().waiting, 0);

@@ -1,4 +1,4 @@
-//! `release_after_disconnect`.
+//! `release_after_disconnect`, which ends a grant soon after its client's last connection closes.
 
 use crate::fixture::*;
 
@@ -103,12 +103,12 @@ fn turning_the_option_off_is_final() {
 
 #[test]
 fn attach_and_demotion_drop_the_option() {
-    for attach in [true, false] {
+    for by_attach in [true, false] {
         let (mut node, [holder, waiter]) = setup();
         let token = granted(request(&mut node, holder, "k", options(DELAY))).token;
         node.disconnect(holder, &[]);
 
-        if attach {
+        if by_attach {
             assert!(node.attach(waiter, "k", token).is_some());
         } else {
             node.engine.demote();
@@ -134,6 +134,7 @@ fn waiter_keeps_the_option_and_min_hold_applies() {
     node.release_holder("k");
     let grant = node.expect_grant(b);
 
+    // The grant ends after `DELAY`, but its key is retained for the rest of the minimum hold time.
     node.disconnect(b, &[]);
     node.advance(DELAY);
     assert!(!node.renew("k", grant, LEASE));
@@ -163,13 +164,15 @@ fn many_grants_end_in_batches_after_their_own_delays() {
         granted(node.submit(a, &index.to_string(), options, Wait::No, None));
     }
 
+    // A budget of 100 ends at most 100 of the 1000 grants that are due.
     node.disconnect(a, &[]);
     node.now = node.now.after(Millis(DELAY));
     assert!(node.handle_timeout(100));
-    assert!((2900..3000).contains(&node.engine.stats().held));
+    assert!((3000 - 100..3000).contains(&node.engine.stats().held));
 
-    for held in [2000, 1000] {
-        node.advance(DELAY - 1);
-        assert_eq!(node.engine.stats().held, held);
-    }
+    // The rest of those end before the longer delay has elapsed, and the next 1000 after it.
+    node.advance(DELAY - 1);
+    assert_eq!(node.engine.stats().held, 2000);
+    node.advance(DELAY - 1);
+    assert_eq!(node.engine.stats().held, 1000);
 }

@@ -21,6 +21,10 @@ pub(crate) const CLOSED: ConnectionId = ConnectionId {
     index: 0,
     generation: 0,
 };
+/// The time left on the lease of a [`foreign`] grant.
+pub(crate) const FOREIGN_REMAINING: u64 = 20_000;
+/// The work that one step may do when the clock advances.
+const STEP_BUDGET: usize = 1000;
 
 /// An engine and its clock. Most operations check the invariants afterwards.
 pub(crate) struct Fixture {
@@ -40,6 +44,7 @@ pub(crate) fn setup_with<const N: usize>(
     configure(&mut config);
     let mut fixture = Fixture {
         engine: Engine::new(config, 1),
+        // A day after the clock's origin, so that merged grants can be older than the test.
         now: Time(86_400_000_000),
     };
     // A restart at this instant would extend the grants that tests merge.
@@ -213,7 +218,7 @@ impl Fixture {
         let end = self.now.after(Millis(duration));
         while let Some(deadline) = self.engine.poll_timeout().filter(|&next| next <= end) {
             self.now = self.now.max(deadline);
-            self.handle_timeout(1000);
+            self.handle_timeout(STEP_BUDGET);
         }
         self.now = end;
     }
@@ -256,7 +261,7 @@ impl Fixture {
     #[track_caller]
     pub(crate) fn expect_grant_after(&mut self, delay: u64, expected: ConnectionId) {
         self.advance(delay - 1);
-        self.handle_timeout(1000);
+        self.handle_timeout(STEP_BUDGET);
         assert_eq!(self.completions(), []);
         self.advance(1);
         self.expect_grant(expected);
@@ -305,7 +310,8 @@ pub(crate) fn term(number: u32) -> Term {
     }
 }
 
-/// Returns a grant that node 1 issued in term 1 for request 1 of `client`.
+/// Returns a grant that node 1 issued in term 1 for request 1 of `client`. Its token is higher than
+/// the fixture's own in that term, because the fixture is node 0.
 pub(crate) fn foreign(client: u8, name: &str, counter: u64) -> Grant {
     let id = Some(ClientId([client; 16]));
     Grant {
@@ -314,8 +320,8 @@ pub(crate) fn foreign(client: u8, name: &str, counter: u64) -> Grant {
         owner: Owner::new(id, login(client), NameRef::NONE, "far:1").into(),
         tag: tag(1, 0),
         lease: Millis(LEASE),
-        remaining: Millis(20_000),
-        age: Millis(10_000),
+        remaining: Millis(FOREIGN_REMAINING),
+        age: Millis(LEASE - FOREIGN_REMAINING),
         min_hold: Millis(0),
         retained: None,
         outranked: false,

@@ -47,6 +47,7 @@ fn lease_never_expires_early() {
     node.handle_timeout(100);
     assert_eq!(node.completions(), []);
 
+    // The timer fires at the next tick.
     node.now.0 += 1000;
     node.handle_timeout(100);
     node.expect_grant(b);
@@ -86,6 +87,7 @@ fn renewal_never_shortens() {
     node.assert_empty();
 }
 
+/// The lease and the wait end together, or a millisecond apart. In a tie, either outcome is right.
 #[test]
 fn wait_has_one_outcome() {
     for (lease, limit) in [(20, 20), (20, 21), (21, 20)] {
@@ -135,6 +137,8 @@ fn failed_requests_leave_no_state() {
     let (mut node, [a, b]) = setup();
     node.hold(a, "k");
 
+    // One request would block, one times out, one is cancelled, and one is cancelled but never
+    // sent.
     node.acquire(b, "k", LEASE, Wait::No, tag(1, 0));
     node.acquire(b, "k", LEASE, wait(1), tag(2, 0));
     node.queue(b, "k", tag(3, 0));
@@ -196,6 +200,7 @@ fn mass_expiry_respects_budget() {
     // Each of the 10,000 expirations grants its key to a waiter.
     node.advance(LEASE - 1);
     node.now = node.now.after(Millis(1));
+    // A budget of 100 therefore takes 100 calls, and only the last reports that nothing is left.
     for call in 1..=100 {
         assert_eq!(node.engine.handle_timeout(node.now, 100), call < 100);
         assert_eq!(node.completions().len(), 100);

@@ -2,8 +2,11 @@
 
 use crate::fixture::*;
 
-/// Allows 16 deduplication entries and 16 tombstones of stale releases.
+/// Deduplication entries and tombstones of stale releases may each use a sixteenth of this. At 256
+/// bytes apiece, that is 16 of each.
 const MAX_MEMORY: u64 = 64 << 10;
+/// The charge for a request: 1344 bytes, and three copies of a key that is shorter than 19 bytes.
+const MAX_CHARGE: u64 = 1400;
 
 fn limited<const N: usize>() -> (Fixture, [ConnectionId; N]) {
     setup_with(|config| config.max_memory = MAX_MEMORY)
@@ -33,8 +36,9 @@ fn only_new_requests_are_rejected() {
     node.queue(b, "k", tag(2, 0));
     node.request_many(a, 1000);
     let full = node.engine.stats();
+
     // The last request that was admitted may exceed the limit by its own charge.
-    assert!((MAX_MEMORY..MAX_MEMORY + 1400).contains(&full.memory_used));
+    assert!((MAX_MEMORY..MAX_MEMORY + MAX_CHARGE).contains(&full.memory_used));
 
     node.engine.take_records();
     for name in ["k", "new"] {
@@ -60,7 +64,7 @@ fn only_new_requests_are_rejected() {
     assert!(node.engine.stats().memory_used >= MAX_MEMORY);
     assert!(node.cancel(b, "k", tag(2, 0)));
 
-    // Every lease and every deduplication entry expires.
+    // Every lease expires, and after the default retention of 600 s every deduplication entry.
     node.advance(1_000_000);
     assert_eq!(node.engine.stats().memory_used, 0);
     node.hold(a, "new");
@@ -124,8 +128,10 @@ fn dedup_evicts_oldest_of_largest_user() {
 
     // A request whose entry is left has its older attempt dropped.
     assert_eq!(node.request(a, "k", tag(1, 0)), StaleRetry);
-    let dropped = [1, 2, 6, 7].map(|n| node.request(flooder, "k", tag(n, 0)) == StaleRetry);
-    assert_eq!(dropped, [true, false, false, true]);
+    for (number, is_kept) in [(1, true), (2, false), (6, false), (7, true)] {
+        let result = node.request(flooder, "k", tag(number, 0));
+        assert_eq!(result == StaleRetry, is_kept, "request {number}");
+    }
 }
 
 #[test]
@@ -143,9 +149,11 @@ fn tombstones_evict_oldest_of_largest_user() {
 
 #[test]
 fn tombstones_are_bounded_whatever_the_budget() {
+    const MAX_STALE_RELEASES: usize = 100_000;
+
     let (mut node, []) = setup_with(|config| config.max_memory = 1 << 40);
-    for counter in 1..=100_010 {
+    for counter in 1..=MAX_STALE_RELEASES as u64 + 10 {
         stale_release(&mut node, 1, counter);
     }
-    assert_eq!(stale_counters(&node).len(), 100_000);
+    assert_eq!(stale_counters(&node).len(), MAX_STALE_RELEASES);
 }

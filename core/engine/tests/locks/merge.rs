@@ -69,6 +69,8 @@ fn same_token_keeps_later_attempt() {
     assert_eq!(node.standby().contents(), node.contents());
 }
 
+/// The other side granted the retried request, but this side has its own holder. The retry must not
+/// receive the merged grant, whether it arrives before the merge or after it.
 #[test]
 fn retry_waits_for_other_holder() {
     for merge_first in [false, true] {
@@ -131,6 +133,7 @@ fn superseded_waiter_gets_no_grant() {
     assert_eq!(node.row("k").waiters, 0);
 }
 
+/// A merge restores a grant that has expired here, because the other side may have renewed it.
 #[test]
 fn only_release_leaves_tombstone() {
     let (mut node, [a]) = setup();
@@ -170,6 +173,8 @@ fn merged_release_waits_while_paused() {
 
 #[test]
 fn release_must_match_key_and_user() {
+    // The key that the release names, the only user whose grant it may end, and whether it ends
+    // client 1's grant of `k`.
     for (name, only_user, ends) in [
         ("k", None, true),
         ("k", user(1), true),
@@ -191,6 +196,7 @@ fn release_must_match_key_and_user() {
     }
 }
 
+/// Tokens are predictable. A tombstone for the next one would end that grant in the next merge.
 #[test]
 fn release_of_unissued_token_is_ignored() {
     let (mut node, [a]) = setup();

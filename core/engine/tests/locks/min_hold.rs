@@ -57,6 +57,7 @@ fn late_release_frees_key() {
     node.expect_grant(b);
 }
 
+/// Neither the time in the queue nor a later retry moves the start of the minimum hold time.
 #[test]
 fn counts_from_grant() {
     let (mut node, [a, b]) = setup();
@@ -86,6 +87,7 @@ fn force_cancel_and_revocation_free_key() {
         },
     ];
 
+    // The grant ends at once, just before its lease expires, or when it is already retained.
     for end in endings {
         for delay in [0, SHORT_LEASE - 1, SHORT_LEASE] {
             let (mut node, [a, b], grant) = contended(SHORT_LEASE);
@@ -174,6 +176,7 @@ fn survives_snapshot() {
     assert_eq!(node.row("k").remaining, Millis(MIN_HOLD));
 }
 
+/// Of two copies of one grant, a released one wins, then one within its lease, then an expired one.
 #[test]
 fn merge_prefers_release_then_lease() {
     let released = Some(EndReason::Released);
@@ -203,7 +206,8 @@ fn merge_prefers_release_then_lease() {
 
 #[test]
 fn remembered_release_retains_unless_forced() {
-    for (force, expected) in [(false, Some(Some(EndReason::Released))), (true, None)] {
+    // Returns the grant as it is in the table after the merge, if it is there.
+    let merge_after_release = |force| {
         let (mut node, []) = setup();
         let mut grant = foreign(1, "k", 5);
         grant.min_hold = Millis(MIN_HOLD);
@@ -211,7 +215,10 @@ fn remembered_release_retains_unless_forced() {
         let release = StaleRelease::new(key("k"), None, force);
         node.engine.remember_release(node.now, grant.token, release);
         node.merge(&grant);
-        let merged = node.engine.table().grants(node.now).next();
-        assert_eq!(merged.map(|grant| grant.retained), expected);
-    }
+        node.engine.table().grants(node.now).next()
+    };
+
+    let retained = merge_after_release(false).unwrap().retained;
+    assert_eq!(retained, Some(EndReason::Released));
+    assert_eq!(merge_after_release(true), None);
 }

@@ -56,10 +56,12 @@ fn readers_do_not_overtake_writer() {
 
 #[test]
 fn departing_head_unblocks_the_queue() {
+    const WAIT: u64 = 1000;
+
     // The head cancels, times out, disconnects or is denied.
     let departures: [fn(&mut Fixture, ConnectionId); 4] = [
         |node, writer| assert!(node.cancel(writer, "k", tag(1, 1))),
-        |node, _| node.advance(1000),
+        |node, _| node.advance(WAIT),
         |node, writer| {
             node.disconnect(writer, &[]);
             node.advance(GRACE);
@@ -70,7 +72,7 @@ fn departing_head_unblocks_the_queue() {
         for (light, heavy) in [(Shared, Exclusive), (permit(3), permits(3, 3))] {
             let (mut node, [a, b, writer]) = setup();
             request(&mut node, a, light, None);
-            node.submit(writer, "k", options(heavy), wait(1000), tag(1, 0));
+            node.submit(writer, "k", options(heavy), wait(WAIT), tag(1, 0));
             request(&mut node, b, light, None);
             request(&mut node, a, light, None);
 
@@ -111,10 +113,12 @@ fn light_requests_do_not_overtake_heavy_one() {
     node.release("k", held[1]);
     let all = node.expect_grant(heavy);
 
+    // Weights 1 and 2 use up the limit, so the last request keeps waiting.
     node.release("k", all);
     assert_eq!(recipients(&mut node), [b, a]);
 }
 
+/// A request is granted if the held weight, with its own, is within the limit that it names.
 #[test]
 fn each_request_has_its_own_limit() {
     let (mut node, [a, b]) = setup();
@@ -145,6 +149,8 @@ fn retry_and_attach_do_not_check_the_limit_again() {
     assert_eq!((row.mode, row.held_weight), (permits(2, 2), 8));
 }
 
+/// After the merge, two holders each have a limit of 1. The retry of the one here must wait, while
+/// the holder with a limit of 8 keeps its grant.
 #[test]
 fn higher_limit_does_not_hide_merge_over_lower_limit() {
     let (mut node, [a]) = setup();
@@ -176,7 +182,7 @@ fn held_weight_does_not_overflow() {
 }
 
 #[test]
-fn conflict_changes_nothing() {
+fn request_with_conflicting_mode_is_rejected_without_effect() {
     // Number 1 makes the second request a retry of the first, and number 2 a new request.
     for (used, other, number) in [
         (permit(2), permit(3), 1),
@@ -283,10 +289,10 @@ fn keys_take_turns_granting_readers() {
         }
     }
 
-    // The first key grants a whole batch at once, and the second only one reader.
+    // The first key grants a whole batch of ten at once, and the second only one reader.
     node.release_holder("j");
     node.release_holder("k");
-    assert_eq!(recipients(&mut node).len(), 11);
+    assert_eq!(recipients(&mut node).len(), 10 + 1);
     assert_eq!(request(&mut node, b, Shared, None), Queued);
 
     for next in [a, b, a, b, b] {
@@ -294,7 +300,7 @@ fn keys_take_turns_granting_readers() {
         assert_eq!(recipients(&mut node), [next; 10]);
     }
     // Both keys have 30 readers, and one came later.
-    assert_eq!(node.engine.stats().holders.shared, 61);
+    assert_eq!(node.engine.stats().holders.shared, 2 * 30 + 1);
 }
 
 #[test]
@@ -315,6 +321,7 @@ fn snapshot_keeps_modes_and_values() {
     node.engine.install(loader.finish().unwrap());
     node.promote(Leases::Restart);
 
+    // The first holder leaves, and the waiter's retry takes its place.
     node.release_holder("k");
     granted(request(&mut node, a, permit(2), tag(b'3'.into(), 1)));
     let rows = node.engine.table().holders(node.now, key("k"), None);

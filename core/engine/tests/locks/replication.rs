@@ -44,7 +44,7 @@ fn promotion_restarts_or_keeps_leases() {
 
 /// A renewal that does not extend the lease must not replace the duration that a restart uses.
 #[test]
-fn verification_keeps_lease_duration() {
+fn short_renewal_keeps_lease_duration() {
     let (mut old, [a]) = setup();
     let grant = old.hold(a, "k");
     old.advance(LEASE - 2);
@@ -61,6 +61,7 @@ fn restarted_lease_survives_a_short_renewal_and_a_snapshot() {
     let grant = old.hold(a, "k");
     let mut new = old.standby();
 
+    // The original lease ends between the promotion and the renewal.
     new.advance(LEASE - 1000);
     new.promote(Leases::Restart);
     new.advance(2000);
@@ -81,6 +82,7 @@ fn restart_also_extends_merged_grants() {
     let (mut node, []) = setup();
     node.promote(Leases::Restart);
     node.advance(1000);
+    // The merged lease counts as restarted at the promotion, a second ago.
     node.merge(&foreign(2, "k", 1));
     assert_eq!(node.row("k").remaining, Millis(LEASE - 1000));
 }
@@ -163,6 +165,8 @@ fn pause_postpones_records() {
     node.assert_empty();
 }
 
+/// The engine restarts a lease whose reply was delayed. Without a delay, there is nothing to
+/// record.
 #[test]
 fn restarted_lease_is_replicated() {
     let (mut node, [a]) = setup();
@@ -274,6 +278,9 @@ fn fields_cannot_inject_lines() {
 
 #[test]
 fn promotion_is_batched() {
+    const BUDGET: u64 = 200;
+
+    // Each of 1000 keys has a holder and a waiter.
     let (mut old, [a]) = setup();
     old.request_many(a, 1000);
     old.request_many(a, 1000);
@@ -285,13 +292,13 @@ fn promotion_is_batched() {
     // Every lease has restarted at once, but the waiters that cannot be retried leave in batches.
     assert_eq!(new.row("k999").remaining, Millis(LEASE));
     let mut waiting = 1000;
-    while new.handle_timeout(200) {
+    while new.handle_timeout(BUDGET as usize) {
         let left = new.engine.stats().waiting;
-        assert!(waiting - left <= 200);
+        assert!(waiting - left <= BUDGET);
         waiting = left;
     }
-    assert!(waiting <= 200);
-    assert!(new.engine.stats().waiting == 0);
+    assert!(waiting <= BUDGET);
+    assert_eq!(new.engine.stats().waiting, 0);
 
     new.advance(LEASE - 1);
     assert_eq!(new.engine.stats().held, 1000);
@@ -300,10 +307,10 @@ fn promotion_is_batched() {
 }
 
 #[test]
-fn restart_does_not_extend_later_grants() {
+fn merged_grant_keeps_its_deadline_until_leases_restart() {
     let (mut node, []) = setup();
     node.merge(&foreign(1, "k", 1));
-    assert_eq!(node.row("k").remaining, Millis(20_000));
+    assert_eq!(node.row("k").remaining, Millis(FOREIGN_REMAINING));
 
     node.engine.demote();
     node.promote(Leases::Restart);

@@ -9,6 +9,7 @@ const DEDUP_RETENTION: u64 = 600_000;
 fn retry_returns_grant_and_renews() {
     let (mut node, [a]) = setup();
     let grant = node.request(a, "k", tag(1, 0));
+    // The first retry renews the lease, and the second does not shorten it.
     node.advance(9000);
     assert_eq!(node.request(a, "k", tag(1, 1)), grant);
     assert_eq!(node.acquire(a, "k", 1, Wait::No, tag(1, 2)), grant);
@@ -102,6 +103,7 @@ fn cancel_releases_up_to_its_attempt() {
     node.expect_grant(b);
 }
 
+/// The waiter belongs to the connection of its latest attempt, so it outlives the earlier one.
 #[test]
 fn retry_moves_waiter() {
     let (mut node, [a, b]) = setup();

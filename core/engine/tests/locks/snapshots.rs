@@ -126,6 +126,9 @@ fn snapshot_and_log_reproduce_table() {
 #[test]
 fn chunks_end_within_a_key() {
     const WRITER: u64 = 500;
+    const CHUNK_BYTES: usize = 500;
+    // A chunk may exceed its target size by the record that crosses it.
+    const SLACK_BYTES: usize = 200;
 
     // 500 readers hold the key, and another 500 wait behind a writer.
     let (mut node, [a]) = setup();
@@ -147,14 +150,14 @@ fn chunks_end_within_a_key() {
     for index in 1.. {
         let records = node.engine.take_records().unwrap_or_default();
         loader.apply(node.now, index, &records).unwrap();
-        let Some(chunk) = cursor.next_chunk(node.engine.table(), node.now, 500) else {
+        let Some(chunk) = cursor.next_chunk(node.engine.table(), node.now, CHUNK_BYTES) else {
             break;
         };
-        assert!(chunk.len() < 700, "{}", chunk.len());
+        assert!(chunk.len() < CHUNK_BYTES + SLACK_BYTES, "{}", chunk.len());
         loader.load_chunk(node.now, index, &chunk).unwrap();
 
-        // Waiters and holders leave on both sides of the cursor. Without the writer, which is
-        // cancelled while the cursor is in the queue, the other waiters become holders.
+        // Waiters and holders with odd numbers leave, on both sides of the cursor. The writer is
+        // cancelled partway through the snapshot, and the other waiters then become holders.
         let number = match index {
             20 => WRITER,
             _ => rng.u64(..500) * 2 + 1,
@@ -171,6 +174,7 @@ fn chunks_end_within_a_key() {
     );
 }
 
+/// A snapshot of an empty table has no hash seed, which then arrives with the first log entry.
 #[test]
 fn snapshot_can_precede_seed() {
     let (mut node, [a]) = setup();
@@ -192,7 +196,7 @@ fn missing_parts_are_detected() {
     let (_, mut items) = history(&mut Rng::with_seed(1));
     let first = items.iter().position(|item| item.is_chunk).unwrap();
     let last = items.iter().rposition(|item| item.is_chunk).unwrap();
-    assert!(last > first + 4);
+    assert!(last > first + 4, "the snapshot must have several parts");
 
     for position in first..=last {
         let missing = items.remove(position);
@@ -200,6 +204,7 @@ fn missing_parts_are_detected() {
         items.insert(position, missing);
     }
 
+    // The chunks alone are incomplete too, without the log entries between them.
     items.retain(|item| item.is_chunk);
     assert_eq!(load(&items).err(), Some(RecordError::IncompleteSnapshot));
 }

@@ -39,7 +39,7 @@ fn inspect_describes_holder() {
         (row.key, row.token, row.waiters),
         (key("k"), grant.token, 1)
     );
-    assert_eq!((row.remaining.0, row.held_for.0), (20_000, 10_000));
+    assert_eq!((row.remaining.0, row.held_for.0), (LEASE - 10_000, 10_000));
     assert_eq!(row.owner.name().encoded(), b"worker");
     assert_eq!(row.owner.address(), "host:1");
 }
@@ -148,7 +148,7 @@ fn top_keys_are_found_incrementally() {
         (0..length).for_each(|_| node.queue(a, name, None));
     }
 
-    // A step scans 4096 slots, so a round takes three.
+    // A step scans 4096 of the 10,000 slots, so a round takes three.
     let mut scan = TopKeysScan::default();
     for rounds in [0, 0, 1, 1] {
         scan.step(node.engine.table());
@@ -176,6 +176,7 @@ fn oldest_wait_omits_campaigns() {
     node.hold(a, "k");
     node.submit(b, "election", campaign, Wait::Forever, None);
 
+    // The campaign has waited 3 s in the end, the waiter for `k` 2 s, and the last waiter 1 s.
     for name in ["k", "election"] {
         node.advance(1000);
         node.queue(b, name, None);
@@ -195,6 +196,8 @@ fn oldest_wait_omits_campaigns() {
     );
 }
 
+/// Candidates that wait behind a leader are normal. A queue counts if its holder or one of its
+/// waiters is not a campaign.
 #[test]
 fn longest_queues_omit_healthy_elections() {
     let (mut node, [a, b]) = setup();
@@ -217,6 +220,7 @@ fn longest_queues_omit_healthy_elections() {
 #[test]
 fn counters_and_histograms() {
     let (mut node, [a, b]) = setup();
+    // The first grant is renewed and released. One waiter times out, and the other's grant expires.
     let grant = node.hold(a, "k");
     node.queue(b, "k", None);
     node.acquire(b, "k", LEASE, wait(5), None);
@@ -240,6 +244,7 @@ fn counters_and_histograms() {
         max_memory: 4 << 30,
         granted: 3,
         waiter_grants: 1,
+        // Timed out, cancelled, disconnected.
         failed_waits: [1, 0, 0],
         renewed: 1,
         released: 1,

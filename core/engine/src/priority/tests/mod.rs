@@ -14,6 +14,10 @@ use bytes::BytesMut;
 use fairlock_protocol::{Key, Token, Wait};
 
 const LEASE: Millis = Millis(60_000);
+/// The limit on each log's backlog.
+const BACKLOG_BYTES: usize = 10_000;
+/// The unsent bytes at which an outbox is full.
+const OUTBOX_WINDOW: usize = 4 << 20;
 
 /// The state that a node lends to its cluster.
 struct Host {
@@ -29,7 +33,7 @@ impl Host {
             id,
             now: Time(1 << 40),
             engine: Engine::new(EngineConfig::default(), id.into()),
-            log: Log::new(Position::default(), 10_000),
+            log: Log::new(Position::default(), BACKLOG_BYTES),
         }
     }
 

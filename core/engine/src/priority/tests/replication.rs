@@ -78,6 +78,13 @@ impl Pair {
         }
     }
 
+    /// Grants keys of 200 bytes, which overflow the backlog and fill more than four chunks.
+    fn outgrow_backlog(&mut self) {
+        for n in 0..3000 {
+            self.active.acquire(&format!("{n:0200}"));
+        }
+    }
+
     fn assert_equal(&self) {
         let state = |host: &Host| (host.log.last(), host.engine.table().to_records(host.now));
         assert_eq!(state(&self.active), state(&self.standby));
@@ -89,6 +96,7 @@ fn backlog_resync_keeps_deadlines() {
     let mut pair = Pair::synced();
     pair.active.acquire("missed");
 
+    // The entry arrives five seconds late, which must not extend its lease on the standby.
     let mut pair = Pair::connect(pair.active, pair.standby, pair.replica);
     pair.step(5000);
     pair.assert_equal();
@@ -111,17 +119,13 @@ fn former_active_resumes_after_handoff() {
 fn table_survives_until_snapshot_is_complete() {
     let mut pair = Pair::synced();
     let before = (pair.standby.log.last(), pair.standby.tokens());
-
-    // These grants exceed the backlog, and make a table of several chunks.
-    for n in 0..3000 {
-        pair.active.acquire(&format!("{n:0200}"));
-    }
+    pair.outgrow_backlog();
 
     let mut steps = 0;
     while pair.snapshots == 0 {
         assert_eq!((pair.standby.log.last(), pair.standby.tokens()), before);
         assert!(pair.replica.is_synced());
-        assert!(steps < 100);
+        assert!(steps < 100, "the snapshot never ends");
         pair.active.acquire(&format!("during{steps}"));
         pair.step(1);
         steps += 1;
@@ -131,6 +135,8 @@ fn table_survives_until_snapshot_is_complete() {
     pair.assert_equal();
 }
 
+/// A new replica takes the locks in its table for recovered ones. It needs a snapshot even though
+/// its log is up to date.
 #[test]
 fn recovered_locks_are_replaced() {
     let pair = Pair::synced();
@@ -168,6 +174,7 @@ fn catch_up_skips_duplicates() {
     let mut pair = Pair::synced();
     pair.active.acquire("missed");
 
+    // The catch-up starts at the beginning of the log, so it repeats the standby's entries.
     pair.outbox
         .push_catch_up(pair.active.now, &pair.active.log, Position::default());
     for frame in drain(&mut pair.outbox) {
@@ -183,7 +190,7 @@ fn catch_up_skips_duplicates() {
 
 #[test]
 fn entry_from_another_peer_does_not_complete_a_sync() {
-    for started in [false, true] {
+    for sync_starts_first in [false, true] {
         // The standby shares the first node's history, which the second node's branches off.
         let mut old = Pair::synced();
         old.active.acquire("unreplicated");
@@ -208,10 +215,10 @@ fn entry_from_another_peer_does_not_complete_a_sync() {
             snapshot: false,
             in_history: true,
         };
+
         // The old node's entry has the index that the sync waits for. It arrives either after
         // the start of the sync, or before it.
-
-        if started {
+        if sync_starts_first {
             replica.start(&standby.cx(), start, "active:2");
         }
 
@@ -223,7 +230,8 @@ fn entry_from_another_peer_does_not_complete_a_sync() {
             };
             replica.append_from_peer(&mut standby.cx(), append).unwrap();
         }
-        if !started {
+
+        if !sync_starts_first {
             replica.start(&standby.cx(), start, "active:2");
         }
 
@@ -237,10 +245,8 @@ fn acknowledgement_from_before_a_snapshot_is_ignored() {
     let mut pair = Pair::synced();
     let late = pair.standby.log.last();
 
-    // These grants exceed the backlog. The active node sends a whole snapshot, unacknowledged.
-    for n in 0..3000 {
-        pair.active.acquire(&format!("{n:0200}"));
-    }
+    // The active node sends a whole snapshot, one chunk per millisecond, and none is acknowledged.
+    pair.outgrow_backlog();
     for _ in 0..100 {
         pair.active.sleep(1);
         pair.progress
@@ -273,27 +279,31 @@ fn entries_are_batched_unless_urgent() {
     let mut pair = Pair::synced();
     pair.active.acquire("next");
 
+    // The entry waits for the send interval of 1 ms.
     let cx = pair.active.cx();
+    let urgent = false;
     pair.progress
-        .send(&cx, &mut pair.outbox, false, CHUNK_BYTES);
+        .send(&cx, &mut pair.outbox, urgent, CHUNK_BYTES);
     assert_eq!(drain(&mut pair.outbox), []);
     assert_eq!(
         pair.progress.poll_timeout(),
         Some(cx.now.time.after(Millis(1)))
     );
 
-    pair.progress.send(&cx, &mut pair.outbox, true, CHUNK_BYTES);
+    let urgent = true;
+    pair.progress
+        .send(&cx, &mut pair.outbox, urgent, CHUNK_BYTES);
     assert!(matches!(drain(&mut pair.outbox)[..], [Frame::Append(_)]));
 }
 
 #[test]
 fn full_outbox_pauses_replication() {
     let mut pair = Pair::synced();
-    // A chunk of 4 MiB fills the window.
     pair.outbox
-        .push(&Frame::SnapshotChunk(vec![0; 4 << 20].into()));
+        .push(&Frame::SnapshotChunk(vec![0; OUTBOX_WINDOW].into()));
     pair.active.acquire("next");
 
+    // Not even an urgent entry is queued.
     let unsent = pair.outbox.unsent();
     pair.progress
         .send(&pair.active.cx(), &mut pair.outbox, true, CHUNK_BYTES);
@@ -308,8 +318,8 @@ fn merge_is_pipelined_up_to_a_window() {
         loser.acquire(&format!("k{n}"));
     }
     let mut sender = merge::MergeSender::new(&loser.cx(), Vec::new(), false);
-    // Sends parts of one record each until the window is full, and returns their number.
 
+    // Sends parts of one record each until the window is full, and returns their number.
     let mut burst = |sender: &mut merge::MergeSender| {
         let mut parts = 0;
         while sender.next_send() <= loser.now.after(Millis(1)) {

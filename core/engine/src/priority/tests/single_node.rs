@@ -73,6 +73,7 @@ fn clients_advance_term_once_per_second() {
     // Journals are ranked by position, so it must reflect the new term.
     assert_eq!(host.log.last().term, 11);
 
+    // The next report waits for the interval, and the node serves meanwhile.
     cluster.handle(&mut host.cx(), seen(20));
     assert_eq!(cluster.mode(), ServingMode::Serve);
     host.sleep(INTERVAL);
@@ -82,7 +83,7 @@ fn clients_advance_term_once_per_second() {
 /// A cluster that has lost its state can start a term for the second time (Fencing tokens 6).
 #[test]
 fn higher_token_of_same_term_advances_term() {
-    // The higher token has a later counter, or is from a later node.
+    // The higher token has a later counter, or is from a later node. The node starts at bit 28.
     for lead in [1, 1 << 28] {
         let (mut cluster, mut host) = start(0);
         let issued = host.acquire("a").get();
@@ -102,6 +103,7 @@ fn higher_token_of_same_term_advances_term() {
 #[test]
 fn token_of_term_being_written_advances_term_again() {
     let (mut cluster, mut host) = start(0);
+    // The term that the node is about to write already has this token.
     let reported = (11 << 32) + 100;
     cluster.handle(&mut host.cx(), seen(10));
     assert_eq!(term_writes(&mut cluster, &mut host), [11]);
@@ -130,7 +132,7 @@ fn implausible_term_is_ignored() {
 
 #[test]
 fn half_used_term_is_replaced_while_serving() {
-    // The counter in a token has 28 bits, so four grants use half of this term.
+    // The counter in a token has 28 bits. This leaves six tokens, so the fourth is past the half.
     let (mut cluster, mut host) = start((1 << 28) - 7);
     for name in ["a", "b", "c", "d"] {
         assert!(term_writes(&mut cluster, &mut host).is_empty());

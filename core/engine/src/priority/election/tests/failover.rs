@@ -8,11 +8,11 @@ fn lagging_standby() -> Scenario {
     let mut sim = Scenario::converged(3);
     sim.link(Partition, 0, 1);
     sim.node(Grant, 0);
-    sim.run(2000);
+    sim.run(2 * FAILURE_TIMEOUT);
     sim
 }
 
-/// Covers longer executions and other cluster sizes than the exhaustive search.
+/// Takes random steps that are `allowed`, and checks that the cluster converges afterwards.
 fn random_walks(allowed: fn(Step) -> bool) {
     for seed in 0..200 {
         println!("seed {seed}");
@@ -24,7 +24,7 @@ fn random_walks(allowed: fn(Step) -> bool) {
             steps.retain(|step| allowed(*step));
             sim.step(steps[rng.usize(..steps.len())]);
             if rng.bool() {
-                sim.run(rng.u64(..3000));
+                sim.run(rng.u64(..SETTLE));
             }
         }
 
@@ -32,6 +32,7 @@ fn random_walks(allowed: fn(Step) -> bool) {
     }
 }
 
+/// A crashed node refuses the next dial, which shows at once that it is down.
 #[test]
 fn crash_needs_no_timeout() {
     let mut sim = Scenario::converged(3);
@@ -62,6 +63,7 @@ fn silence_takes_failure_timeout() {
     assert_eq!(sim.until_serving(1), FAILURE_TIMEOUT);
 }
 
+/// The rebooted node has the highest priority, but its state may be incomplete.
 #[test]
 fn synced_standby_beats_rebooted_active() {
     for journals in [false, true] {
@@ -69,6 +71,7 @@ fn synced_standby_beats_rebooted_active() {
         sim.world.journals = journals;
         sim.reboot(0);
         assert!(sim.until_serving(1) <= HEARTBEAT_INTERVAL);
+        // Node 0 was promoted only at the start.
         assert_eq!(sim.promotions().len(), 2);
     }
 }
@@ -79,7 +82,7 @@ fn rebooted_peer_gets_its_own_failure_timeout() {
     // Node 0 crashes unnoticed, and restarts before the failure timeout has elapsed.
     sim.link(Partition, 0, 1);
     sim.node(Crash, 0);
-    sim.run(700);
+    sim.run(FAILURE_TIMEOUT - 300);
     sim.step(Step::Heal);
 
     // Node 1 reaches the new process, which may have newer entries, but receives no heartbeat.
@@ -93,6 +96,9 @@ fn rebooted_peer_gets_its_own_failure_timeout() {
 
 #[test]
 fn crash_loop_delays_failover_only_once() {
+    // Each process lives for less than the failure timeout, but three of them outlast it.
+    const LIFETIME: u64 = FAILURE_TIMEOUT * 2 / 5;
+
     for refused_at_first in [false, true] {
         let mut sim = Scenario::converged(3);
         let inject = |sim: &mut Scenario, event| sim.inject(1, ElectionEvent::Link(id(2), event));
@@ -106,22 +112,27 @@ fn crash_loop_delays_failover_only_once() {
         for incarnation in 1..=3 {
             inject(&mut sim, LinkEvent::OutboundClosed);
             inject(&mut sim, LinkEvent::Connected(incarnation));
-            sim.run(400);
+            sim.run(LIFETIME);
         }
         assert!(sim.is_active(1), "refused at first: {refused_at_first}");
     }
 }
 
+/// Node 1 cannot reach the active node, but node 2, the witness, reports that it is alive.
 #[test]
 fn witness_prevents_failover() {
     let mut sim = Scenario::converged(3);
     sim.link(Partition, 0, 1);
-    sim.always(10_000, |sim| sim.mode(1) == ServingMode::Redirect(id(0)));
+    sim.always(10 * FAILURE_TIMEOUT, |sim| {
+        sim.mode(1) == ServingMode::Redirect(id(0))
+    });
 
     sim.node(Crash, 0);
     assert_eq!(sim.until_serving(1), 0);
 }
 
+/// Node 1 finds node 0 down just as its connection to the witness resets. It must wait for the
+/// witness's next heartbeat instead of taking over.
 #[test]
 fn witness_counts_across_reconnect() {
     let mut sim = Scenario::converged(3);
@@ -139,7 +150,7 @@ fn witness_overrides_old_incarnation() {
     sim.link(Partition, 0, 1);
     sim.node(FailDisk, 1);
     sim.inject(1, ElectionEvent::TermFailed(1));
-    sim.run(3000);
+    sim.run(SETTLE);
 
     // Node 0 returns as a new process, which node 1 knows of only through node 2.
     sim.reboot(0);
@@ -149,9 +160,11 @@ fn witness_overrides_old_incarnation() {
     assert_eq!(sim.mode(1), ServingMode::Redirect(id(0)));
 
     sim.step(Step::RepairDisk(1));
-    sim.always(3000, |sim| sim.world.serving() == [0]);
+    sim.always(SETTLE, |sim| sim.world.serving() == [0]);
 }
 
+/// The last heartbeat of node 0's old process said that it was active. Node 1 must not step down
+/// for the new process because of that.
 #[test]
 fn restarted_peer_is_not_assumed_active() {
     let mut sim = Scenario::converged(3);
@@ -178,9 +191,12 @@ fn waits_for_merge_if_catch_up_times_out() {
     sim.node(Crash, 0);
     sim.until(|sim| sim.election(1).node_state() == NodeState::Candidate);
 
-    // Node 2 stops before it has sent the missed entry.
+    // Node 2 stops before it has sent the missed entry. The catch-up times out after a heartbeat
+    // interval. Node 1 is then promoted, but waits up to a failure timeout for node 2's merge.
     sim.node(Pause, 2);
-    sim.always(400, |sim| sim.world.serving().is_empty());
+    sim.always(HEARTBEAT_INTERVAL + 150, |sim| {
+        sim.world.serving().is_empty()
+    });
     assert!(sim.is_active(1));
 
     sim.step(Step::Resume(2));
@@ -193,7 +209,7 @@ fn standby_behind_backlog_loses() {
     // Node 2 trims its backlog, so node 1 cannot fetch the missed entry.
     let node = sim.world.node_mut(2);
     node.log = vec![node.last()];
-    sim.run(500);
+    sim.run(2 * HEARTBEAT_INTERVAL);
 
     sim.node(Crash, 0);
     sim.run(0);
@@ -203,8 +219,9 @@ fn standby_behind_backlog_loses() {
 #[test]
 fn standby_in_older_term_loses() {
     let mut sim = lagging_standby();
+    // Node 0 starts a new term, which only node 2 replicates.
     sim.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
-    sim.run(500);
+    sim.run(2 * HEARTBEAT_INTERVAL);
 
     sim.node(Crash, 0);
     sim.run(0);
@@ -213,22 +230,22 @@ fn standby_in_older_term_loses() {
 
 #[test]
 fn skips_node_with_bad_disk() {
-    let cases = [(Disk::Failing, 0, 0), (Disk::Hung, FAILURE_TIMEOUT, 1)];
-    for (disk, delay, pending_writes) in cases {
+    // A failing write is noticed at once, and a hung one only when it times out.
+    for (disk, delay) in [(Disk::Failing, 0), (Disk::Hung, FAILURE_TIMEOUT)] {
         let mut sim = Scenario::converged(3);
         sim.world.hosts[1].disk = disk;
         sim.node(Crash, 0);
         assert_eq!(sim.until_serving(2), delay);
 
         // The failure is reported once, and no writes pile up behind a hung one.
-        sim.run(5000);
+        sim.run(5 * DISK_RETRY_INTERVAL);
         let failures = sim.count(|e| matches!(e, Effect::Notice(Notice::TermWriteFailed(_))));
         assert_eq!(failures, 1);
+        let pending_writes = usize::from(disk == Disk::Hung);
         assert_eq!(sim.world.node_mut(1).writes.len(), pending_writes);
 
-        // The node tests its disk once per second.
         sim.step(Step::RepairDisk(1));
-        assert!(sim.until_serving(1) <= 1000);
+        assert!(sim.until_serving(1) <= DISK_RETRY_INTERVAL);
     }
 }
 
@@ -237,7 +254,7 @@ fn skips_excluded_node() {
     let mut sim = Scenario::converged(3);
     sim.inject(1, ElectionEvent::Excluded(true));
     sim.node(Crash, 0);
-    sim.run(3000);
+    sim.run(SETTLE);
     assert_eq!(sim.promotions()[1..], [(2, PromotionReason::Failover)]);
 }
 
@@ -256,6 +273,7 @@ fn converges_after_random_faults() {
     });
 }
 
+/// Node 2's journal has an entry that node 1 lacks, but only node 1 is still synced.
 #[test]
 fn synced_standby_beats_newer_journal() {
     let mut sim = lagging_standby();

@@ -1,5 +1,8 @@
 //! Exhaustive checks of small clusters.
 //!
+//! In a budget, `.node(n, actions)` and `.link(n, faults)` allow each of those `n` times, on any
+//! node or link.
+//!
 //! `FAIRLOCK_MODEL_FAULTS=n` adds `n` faults to every search, which takes far longer. Some
 //! combinations have infinitely many states and are left to the simulator: terms rise without bound
 //! under two permanent partitions, and packets accumulate under a permanent stall and a crash.

@@ -6,7 +6,7 @@ use super::scenario::*;
 const LONG_PAUSE: u64 = 2 * FAILURE_TIMEOUT;
 /// Long enough for the node to notice, which takes half the failure timeout, but not for a
 /// failover.
-const SHORT_PAUSE: u64 = 600;
+const SHORT_PAUSE: u64 = FAILURE_TIMEOUT / 2 + 100;
 
 #[test]
 fn replaced_node_steps_down() {
@@ -23,6 +23,7 @@ fn replaced_node_steps_down() {
     sim.assert_converges();
 }
 
+/// The paused node has the higher term, but its replacement has the newer grants.
 #[test]
 fn steps_down_despite_higher_term() {
     let mut sim = Scenario::converged(2);
@@ -45,9 +46,12 @@ fn steps_down_even_if_replacement_fails() {
     sim.node(Pause, 0);
     sim.run(LONG_PAUSE);
 
+    // Node 2 takes over from node 1 after a failure timeout. Node 0 must not serve meanwhile.
     sim.node(Pause, 1);
     sim.step(Step::Resume(0));
-    sim.always(2500, |sim| sim.mode(0) != ServingMode::Serve);
+    sim.always(FAILURE_TIMEOUT * 5 / 2, |sim| {
+        sim.mode(0) != ServingMode::Serve
+    });
     assert_eq!(sim.world.serving(), [2]);
 }
 
@@ -69,13 +73,16 @@ fn pause_delays_the_end_of_discovery_by_one_timeout() {
     sim.node(Isolate, 1);
     sim.node(Start, 1);
 
-    // The discovery timeout of 30 s ends during the second pause.
+    // The discovery timeout ends a second into the pause that follows the second run.
+    const PAUSE: u64 = 5000;
+    const RUN: u64 = (DISCOVERY_TIMEOUT - PAUSE - 1000) / 2;
     for _ in 0..2 {
-        sim.run(12_000);
+        sim.run(RUN);
         sim.node(Pause, 1);
-        sim.run(5000);
+        sim.run(PAUSE);
         sim.step(Step::Resume(1));
     }
+
     assert_eq!(sim.until_serving(1), FAILURE_TIMEOUT);
 }
 
@@ -89,13 +96,14 @@ fn earlier_refusal_is_discarded() {
     // Node 1 refused the dial before the pause, but has since started and taken over.
     sim.node(Start, 1);
     sim.until_serving(1);
-    sim.run(1000);
+    sim.run(FAILURE_TIMEOUT);
 
     sim.link(Reset, 0, 1);
     sim.step(Step::Resume(0));
-    sim.always(500, |sim| sim.world.serving() == [1]);
+    sim.always(FAILURE_TIMEOUT / 2, |sim| sim.world.serving() == [1]);
 }
 
+/// A standby's view is outdated after its own pause, so even a crash takes it a failure timeout.
 #[test]
 fn standby_delays_failover() {
     let mut sim = Scenario::converged(2);
@@ -107,22 +115,24 @@ fn standby_delays_failover() {
     assert_eq!(sim.until_serving(1), FAILURE_TIMEOUT);
 }
 
+/// Node 1 was down before node 0's pause, but starts and takes over during it.
 #[test]
 fn probes_peers_that_were_down() {
     let mut sim = Scenario::converged(2);
     sim.node(Crash, 1);
-    sim.run(1000);
+    sim.run(FAILURE_TIMEOUT);
 
     sim.node(Pause, 0);
     sim.node(Start, 1);
     sim.until_serving(1);
-    sim.run(1000);
+    sim.run(FAILURE_TIMEOUT);
 
     sim.link(Reset, 0, 1);
     sim.step(Step::Resume(0));
-    sim.always(500, |sim| sim.world.serving() == [1]);
+    sim.always(FAILURE_TIMEOUT / 2, |sim| sim.world.serving() == [1]);
 }
 
+/// A pause restarts the failure timeouts, which must not make the isolated node 0 look alive.
 #[test]
 fn does_not_revive_failed_peer() {
     let mut sim = Scenario::split(3);
@@ -145,7 +155,7 @@ fn yields_to_standby_of_paused_replacement() {
 
     sim.node(Pause, 1);
     // Node 2 gives up on node 1 before node 0 does.
-    sim.run(500);
+    sim.run(FAILURE_TIMEOUT / 2);
 
     sim.step(Step::Resume(0));
     sim.until_serving(2);
@@ -154,7 +164,7 @@ fn yields_to_standby_of_paused_replacement() {
 
 #[test]
 fn yields_to_restarted_replacement() {
-    for survives in [true, false] {
+    for replacement_survives in [true, false] {
         let mut sim = Scenario::converged(2);
         sim.world.journals = true;
         sim.node(Pause, 0);
@@ -165,12 +175,13 @@ fn yields_to_restarted_replacement() {
         sim.until(|sim| sim.mode(0) != ServingMode::Freeze);
         assert!(!sim.is_active(0));
 
-        if survives {
+        if replacement_survives {
             sim.assert_converges();
             assert_eq!(sim.promotions()[2], (1, PromotionReason::Restart));
         } else {
+            // Node 0 takes over without waiting out the discovery timeout.
             sim.node(Crash, 1);
-            assert!(sim.until_serving(0) <= 3000);
+            assert!(sim.until_serving(0) <= 3 * FAILURE_TIMEOUT);
         }
     }
 }
@@ -186,7 +197,7 @@ fn term_advance_does_not_hide_newer_replica() {
     sim.run(LONG_PAUSE);
     let newest = sim.election(1).replica().position;
     sim.node(Pause, 1);
-    sim.run(500);
+    sim.run(FAILURE_TIMEOUT / 2);
 
     sim.step(Step::Heal);
     // Only node 2 can tell node 0 that it was replaced.

@@ -22,6 +22,13 @@ pub(super) const PREEMPT_DELAY: u64 = 2000;
 pub(super) const PREEMPT_RESET: u64 = 600_000;
 pub(super) const DRAIN_TIMEOUT: u64 = 2000;
 
+/// How often a node tests a disk that has failed.
+pub(super) const DISK_RETRY_INTERVAL: u64 = 1000;
+/// Long enough for a failover or a preemption without backoff to complete.
+pub(super) const SETTLE: u64 = FAILURE_TIMEOUT + PREEMPT_DELAY;
+/// Far longer than a failover or a preemption takes, but shorter than discovery.
+pub(super) const LONG_RUN: u64 = 20_000;
+
 /// A term far above those that the nodes reach by themselves.
 pub(super) const HIGH_TERM: u32 = 1000;
 
@@ -48,7 +55,7 @@ impl Scenario {
         for node in 0..size {
             scenario.node(Start, node);
         }
-        scenario.run(3000);
+        scenario.run(SETTLE);
         assert!(scenario.world.has_converged(), "{}", scenario.world);
         scenario
     }
@@ -57,8 +64,19 @@ impl Scenario {
     pub(super) fn split(size: usize) -> Self {
         let mut scenario = Self::converged(size);
         scenario.node(Isolate, 0);
-        scenario.run(3000);
+        scenario.run(SETTLE);
         assert_eq!(scenario.world.serving(), [0, 1]);
+        scenario
+    }
+
+    /// Node 1 has taken over after a crash of node 0, which is now its synced standby.
+    pub(super) fn restarted_first_node(size: usize) -> Self {
+        let mut scenario = Self::converged(size);
+        scenario.node(Crash, 0);
+        scenario.run(FAILURE_TIMEOUT);
+        scenario.node(Start, 0);
+        scenario.until(|sim| sim.election(0).replica().synced);
+        scenario.run(0);
         scenario
     }
 

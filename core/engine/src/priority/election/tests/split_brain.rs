@@ -12,7 +12,8 @@ fn lower_priority_steps_down() {
     assert_eq!(sim.world.serving(), [0]);
     assert!(sim.term(0) > highest);
 
-    sim.run(1000);
+    // One advance is enough.
+    sim.run(FAILURE_TIMEOUT);
     assert_eq!(sim.term_advances(), 1);
     sim.assert_converges();
 }
@@ -60,13 +61,16 @@ fn steps_down_for_rival_behind_standby() {
     let highest = sim.term(0).max(sim.term(1));
 
     assert!(sim.until_serving(0) <= HEARTBEAT_INTERVAL);
-    sim.run(500);
+    sim.run(2 * HEARTBEAT_INTERVAL);
     let term = sim.term(0);
     assert!(term > highest);
 
-    sim.always(20_000, |sim| {
-        let redirects = [1, 2].map(|node| sim.mode(node)) == [ServingMode::Redirect(id(0)); 2];
-        redirects && sim.world.serving() == [0] && sim.term(0) == term
+    // Node 1 still cannot reach node 0, but follows it through node 2 instead of taking over again.
+    sim.always(LONG_RUN, |sim| {
+        sim.world.serving() == [0]
+            && sim.term(0) == term
+            && sim.mode(1) == ServingMode::Redirect(id(0))
+            && sim.mode(2) == ServingMode::Redirect(id(0))
     });
     assert_eq!(sim.election(1).relay(), Some(id(2)));
     sim.assert_converges();
@@ -75,11 +79,11 @@ fn steps_down_for_rival_behind_standby() {
 #[test]
 fn losers_standby_does_not_take_over() {
     let mut sim = bridged(4);
-
+    // Node 3 reaches only node 1, which loses and forwards node 2's report of the winner.
     sim.link(Partition, 2, 3);
     let promotions = sim.promotions();
 
-    sim.run(20_000);
+    sim.run(LONG_RUN);
     assert_eq!(sim.world.serving(), [0]);
     assert_eq!(sim.promotions(), promotions);
     assert_eq!(sim.mode(3), ServingMode::Redirect(id(0)));
@@ -96,10 +100,10 @@ fn outdated_report_demotes_no_node() {
     sim.node(Isolate, 0);
     sim.until(|sim| sim.world.serving() == [0, 1]);
     sim.node(Crash, 0);
-    sim.run(5000);
+    sim.run(5 * FAILURE_TIMEOUT);
 
     // The replayed heartbeat names node 0, which is long gone, as active.
-    for _ in 0..30 {
+    for _ in 0..3 * FAILURE_TIMEOUT / 100 {
         sim.inject_heartbeat(2, 1, report);
         sim.always(100, |sim| sim.world.serving() == [1]);
     }
@@ -109,15 +113,19 @@ fn outdated_report_demotes_no_node() {
 fn rivals_without_a_path_stop_advancing() {
     let mut sim = bridged(3);
     sim.until(|sim| sim.world.link(1, 2).state.connection.is_some());
+    // Node 0 learns of node 1's term through node 2, but node 1 learns nothing of node 0.
     sim.link(Block, 2, 1);
-    sim.run(2000);
+    sim.run(2 * FAILURE_TIMEOUT);
 
-    let terms = (sim.term(0), sim.term(1));
-    assert!(terms.0 > terms.1);
-    sim.always(5000, |sim| sim.world.serving() == [0, 1]);
-    assert_eq!((sim.term(0), sim.term(1)), terms);
+    let term_0 = sim.term(0);
+    let term_1 = sim.term(1);
+    assert!(term_0 > term_1);
+
+    sim.always(5 * FAILURE_TIMEOUT, |sim| sim.world.serving() == [0, 1]);
+    assert_eq!((sim.term(0), sim.term(1)), (term_0, term_1));
 }
 
+/// Other traffic may come from a new process, whose state is unknown until its first heartbeat.
 #[test]
 fn only_heartbeat_revives_peer() {
     let mut sim = Scenario::split(2);
@@ -153,6 +161,7 @@ fn stays_active_if_rival_restarts() {
     sim.inject_heartbeat(0, 1, sim.election(0).heartbeat());
     assert_eq!(sim.mode(1), ServingMode::Freeze);
 
+    // The rival's new process answers node 1's probe, and is not active.
     sim.reboot(0);
     sim.step(Step::Heal);
     sim.always(500, |sim| sim.is_active(1));
@@ -171,12 +180,13 @@ fn steps_down_if_probe_times_out() {
     assert_eq!(sim.mode(1), ServingMode::Redirect(id(0)));
 }
 
+/// Each node has evidence that the other is active. If both stepped down, none would serve.
 #[test]
 fn stale_heartbeats_demote_only_one() {
     let mut sim = Scenario::converged(2);
     let stale = sim.election(0).heartbeat();
     sim.node(Pause, 0);
-    sim.run(2000);
+    sim.run(2 * FAILURE_TIMEOUT);
 
     sim.inject_heartbeat(0, 1, stale);
     sim.step(Step::Resume(0));
@@ -191,7 +201,7 @@ fn replacement_stays_active_if_the_paused_node_missed_its_heartbeats() {
     let mut sim = Scenario::converged(2);
     let stale = sim.election(0).heartbeat();
     sim.node(Pause, 0);
-    sim.run(2000);
+    sim.run(2 * FAILURE_TIMEOUT);
 
     sim.world.link_mut(1, 0).packets.clear();
     sim.inject_heartbeat(0, 1, stale);

@@ -25,7 +25,7 @@ fn highest_priority_wins() {
     let mut sim = Scenario::new(3);
     (0..3).for_each(|node| sim.node(Start, node));
     assert_eq!(sim.until_serving(0), 0);
-    sim.run(5000);
+    sim.run(5 * FAILURE_TIMEOUT);
     assert_eq!(sim.promotions(), [(0, PromotionReason::Start)]);
 }
 
@@ -61,7 +61,7 @@ fn newest_journal_wins() {
     sim.node(Crash, 0);
     sim.node(Crash, 1);
     sim.node(Start, 0);
-    sim.run(2000);
+    sim.run(2 * FAILURE_TIMEOUT);
     sim.node(Start, 1);
     sim.until_serving(1);
     assert_eq!(sim.promotions()[2..], [(1, PromotionReason::Restart)]);
@@ -78,7 +78,7 @@ fn waits_for_newer_journal_of_leaving_peer() {
 
     // Node 1 lacks the grant, so it waits until node 0 returns.
     sim.node(Start, 1);
-    sim.always(20_000, |sim| sim.world.serving().is_empty());
+    sim.always(LONG_RUN, |sim| sim.world.serving().is_empty());
     sim.node(Start, 0);
     sim.assert_converges();
     assert_eq!(sim.promotions()[1..], [(0, PromotionReason::Restart)]);
@@ -102,45 +102,74 @@ fn returning_client_ends_wait_after_an_interrupted_renewal() {
     assert_eq!(sim.until_serving(0), RESTART_GRACE);
 }
 
-#[test]
-fn returning_client_ends_wait_unless_a_peer_knows_newer_state() {
-    for (more_terms, more_entries, recovered, expected) in [
-        (0, 0, false, RESTART_GRACE),
-        (1, 0, false, DISCOVERY_TIMEOUT),
-        (0, 1, false, DISCOVERY_TIMEOUT),
-        // The peer has restarted after persisting a term for a handoff.
-        (1, 0, true, RESTART_GRACE),
-    ] {
-        let mut sim = Scenario::converged(2);
-        sim.world.journals = true;
-        sim.node(Crash, 1);
-        sim.node(Crash, 0);
-        sim.node(Isolate, 1);
-        sim.node(Start, 0);
-
-        let mut replica = sim.election(0).replica();
-        let now = sim.world.now;
-        let term = replica.position.term;
-        let node = sim.world.node_mut(0);
-        node.election.record_returning_client(now);
-
-        // The peer's last heartbeat arrives just before a reset, so its state may have changed.
-        replica.position.index += more_entries;
-        let heartbeat = Heartbeat {
-            incarnation: 99,
-            state: NodeState::Leaving,
-            term: term + more_terms,
-            replica,
-            recovered,
-            ..Heartbeat::default()
-        };
-        sim.inject_heartbeat(1, 0, heartbeat);
-        sim.inject(0, ElectionEvent::Link(id(1), LinkEvent::InboundClosed));
-
-        assert_eq!(sim.until_serving(0), expected);
-    }
+/// What the last heartbeat of an absent peer says, relative to the starting node's journal.
+#[derive(Default)]
+struct PeerLead {
+    terms: u32,
+    entries: u64,
+    /// The peer has restarted, so its term comes from its disk.
+    recovered: bool,
 }
 
+/// Returns how long a restarted node waits for that peer once a client has returned.
+fn wait_after_client_returns(lead: PeerLead) -> u64 {
+    let mut sim = Scenario::converged(2);
+    sim.world.journals = true;
+    sim.node(Crash, 1);
+    sim.node(Crash, 0);
+    sim.node(Isolate, 1);
+    sim.node(Start, 0);
+
+    let mut replica = sim.election(0).replica();
+    let now = sim.world.now;
+    let node = sim.world.node_mut(0);
+    node.election.record_returning_client(now);
+
+    // The peer's last heartbeat arrives just before a reset, so its state may have changed.
+    replica.position.index += lead.entries;
+    let heartbeat = Heartbeat {
+        incarnation: 99,
+        state: NodeState::Leaving,
+        term: replica.position.term + lead.terms,
+        replica,
+        recovered: lead.recovered,
+        ..Heartbeat::default()
+    };
+    sim.inject_heartbeat(1, 0, heartbeat);
+    sim.inject(0, ElectionEvent::Link(id(1), LinkEvent::InboundClosed));
+
+    sim.until_serving(0)
+}
+
+#[test]
+fn returning_client_ends_wait_unless_a_peer_knows_newer_state() {
+    assert_eq!(
+        wait_after_client_returns(PeerLead::default()),
+        RESTART_GRACE
+    );
+
+    let newer_term = PeerLead {
+        terms: 1,
+        ..PeerLead::default()
+    };
+    assert_eq!(wait_after_client_returns(newer_term), DISCOVERY_TIMEOUT);
+
+    let newer_entry = PeerLead {
+        entries: 1,
+        ..PeerLead::default()
+    };
+    assert_eq!(wait_after_client_returns(newer_entry), DISCOVERY_TIMEOUT);
+
+    // The peer has restarted after persisting a term for a handoff, and has never used that term.
+    let unused_term = PeerLead {
+        terms: 1,
+        recovered: true,
+        ..PeerLead::default()
+    };
+    assert_eq!(wait_after_client_returns(unused_term), RESTART_GRACE);
+}
+
+/// A peer that rejects the handshake may be active, so no timeout ends the wait for it.
 #[test]
 fn waits_while_rejected() {
     let mut sim = Scenario::new(2);
@@ -164,6 +193,7 @@ fn each_rejection_restarts_the_wait() {
     sim.node(Start, 1);
     sim.run(2 * DISCOVERY_TIMEOUT);
 
+    // The wait counts from the last rejection, which came shortly before the crash.
     sim.node(Crash, 0);
     let waited = sim.until_serving(1);
     let expected = DISCOVERY_TIMEOUT - FAILURE_TIMEOUT..=DISCOVERY_TIMEOUT;
@@ -201,6 +231,7 @@ fn does_not_redirect_to_unlisted_node() {
     let mut sim = Scenario::new(2);
     sim.node(Start, 1);
 
+    // The peer follows node 7, which is not in this node's list.
     let heartbeat = Heartbeat {
         incarnation: 99,
         state: NodeState::Standby,
@@ -220,7 +251,7 @@ fn empty_node_waits_for_journals() {
     sim.world.journals = true;
     (0..3).for_each(|node| sim.node(Crash, node));
     sim.node(StartWiped, 2);
-    sim.run(2000);
+    sim.run(2 * FAILURE_TIMEOUT);
 
     sim.node(Start, 0);
     sim.node(Start, 1);

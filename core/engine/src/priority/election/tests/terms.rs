@@ -2,10 +2,15 @@
 
 use super::scenario::*;
 
+/// How long after a term advance a node waits before it acts on the terms that clients have
+/// reported to its peers.
+const REPORTED_TERM_INTERVAL: u64 = 1000;
+
 #[test]
 fn overtaken_term_is_skipped() {
     let mut sim = Scenario::converged(1);
     sim.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
+    // The node is still writing `HIGH_TERM + 1` when it learns that this term is taken.
     sim.inject(0, ElectionEvent::TermSeen(HIGH_TERM + 1));
     sim.until_serving(0);
     assert_eq!(sim.term(0), HIGH_TERM + 2);
@@ -20,7 +25,7 @@ fn reported_by_standby(active: usize, term: u32) -> Scenario {
         ..sim.election(2).heartbeat()
     };
     sim.inject_heartbeat(2, 0, heartbeat);
-    sim.run(1000);
+    sim.run(FAILURE_TIMEOUT);
     sim
 }
 
@@ -30,6 +35,7 @@ fn term_of_own_standby_is_overtaken() {
     assert_eq!(sim.term(0), HIGH_TERM + 1);
 }
 
+/// Otherwise, the two sides of a split brain would outbid each other forever.
 #[test]
 fn term_of_a_rivals_standby_only_bounds_the_next_term() {
     let mut sim = reported_by_standby(1, HIGH_TERM);
@@ -44,7 +50,7 @@ fn term_of_a_rivals_standby_only_bounds_the_next_term() {
 fn excluded_node_starts_a_term_when_it_resumes() {
     let mut sim = Scenario::converged(1);
     sim.inject(0, ElectionEvent::Excluded(true));
-    sim.always(1000, |sim| sim.world.serving().is_empty());
+    sim.always(FAILURE_TIMEOUT, |sim| sim.world.serving().is_empty());
 
     let term = sim.term(0);
     sim.inject(0, ElectionEvent::Excluded(false));
@@ -54,29 +60,36 @@ fn excluded_node_starts_a_term_when_it_resumes() {
 
 #[test]
 fn reported_terms_are_rate_limited() {
+    const REPORTS: u32 = 100;
+    const REPORT_INTERVAL: u64 = 100;
+
+    // Each report exceeds the term that the previous one may have caused.
     let mut sim = Scenario::converged(2);
-    for term in (1000..=2000).step_by(10) {
-        sim.inject(1, ElectionEvent::TermReported(term));
-        sim.run(100);
+    let start = sim.world.now;
+    for report in 0..=REPORTS {
+        sim.inject(1, ElectionEvent::TermReported(HIGH_TERM + 10 * report));
+        sim.run(REPORT_INTERVAL);
         assert_eq!(sim.mode(0), ServingMode::Serve);
     }
 
-    // About 11 s pass in all, and the node advances its term at most once per second.
-    sim.run(1000);
-    assert!(sim.term_advances() <= 12);
-    assert!(sim.term(0) > 2000);
+    // The first advance is immediate, and the last report takes effect within one more interval.
+    sim.run(REPORTED_TERM_INTERVAL);
+    let intervals = sim.world.now.since(start).0 / REPORTED_TERM_INTERVAL;
+    assert!(sim.term_advances() as u64 <= 1 + intervals);
+    assert!(sim.term(0) > HIGH_TERM + 10 * REPORTS);
 }
 
 #[test]
 fn promotion_exceeds_reported_term() {
     let mut sim = Scenario::converged(2);
     sim.node(Crash, 0);
-    sim.inject(1, ElectionEvent::TermReported(1000));
+    sim.inject(1, ElectionEvent::TermReported(HIGH_TERM));
     sim.until(|sim| sim.election(1).node_state() == NodeState::Candidate);
 
-    sim.inject(1, ElectionEvent::TermReported(2000));
+    // A higher report arrives while the candidate writes its term.
+    sim.inject(1, ElectionEvent::TermReported(2 * HIGH_TERM));
     sim.until(|sim| sim.is_active(1));
-    assert!(sim.term(1) > 2000);
+    assert!(sim.term(1) > 2 * HIGH_TERM);
 }
 
 #[test]
@@ -84,7 +97,7 @@ fn exhausted_terms_prevent_promotion() {
     let mut sim = Scenario::new(1);
     sim.world.hosts[0].term = crate::locks::MAX_TERM;
     sim.node(Start, 0);
-    sim.always(3000, |sim| sim.mode(0) == ServingMode::Defer);
+    sim.always(SETTLE, |sim| sim.mode(0) == ServingMode::Defer);
     assert!(sim.count(|effect| effect == Effect::Notice(Notice::TermsExhausted)) > 0);
 }
 
@@ -96,7 +109,7 @@ fn failover_exceeds_a_term_started_for_more_tokens() {
     sim.inject(0, ElectionEvent::LowOnTokens(true));
     sim.always(0, |sim| sim.world.serving() == [0]);
     sim.inject(0, ElectionEvent::LowOnTokens(false));
-    sim.always(3000, |sim| sim.world.serving() == [0]);
+    sim.always(SETTLE, |sim| sim.world.serving() == [0]);
     assert_eq!((sim.term(0), sim.term_advances()), (first + 1, 1));
 
     sim.node(Crash, 0);
@@ -104,35 +117,43 @@ fn failover_exceeds_a_term_started_for_more_tokens() {
     assert!(sim.term(1) > first + 1);
 }
 
-/// Completes each term write of `node` only after it has timed out, until `done` holds.
+/// Delays the next term write of `node` until long after its deadline of one failure timeout.
 #[track_caller]
-fn write_slowly(sim: &mut Scenario, node: usize, done: impl Fn(&Scenario) -> bool) {
+fn finish_write_late(sim: &mut Scenario, node: usize) {
     sim.world.hosts[node].disk = Disk::Hung;
     sim.until(|sim| !sim.world.node(node).expect("up").writes.is_empty());
-    sim.run(4000);
+    sim.run(4 * FAILURE_TIMEOUT);
+
     sim.step(Step::FinishWrite(node));
     sim.run(0);
-    assert!(done(sim), "{}", sim.world);
 }
 
+/// If a late write did not count, a node with a slow disk could never start a term.
 #[test]
 fn late_write_completes_a_start_and_an_advance() {
     let mut sim = Scenario::new(1);
     sim.node(Start, 0);
-    write_slowly(&mut sim, 0, |sim| sim.world.serving() == [0]);
+    finish_write_late(&mut sim, 0);
+    assert_eq!(sim.world.serving(), [0]);
+
+    // A higher term forces an advance.
     sim.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
-    write_slowly(&mut sim, 0, |sim| {
-        sim.world.serving() == [0] && sim.term(0) == HIGH_TERM + 1
-    });
+    finish_write_late(&mut sim, 0);
+    assert_eq!(sim.world.serving(), [0]);
+    assert_eq!(sim.term(0), HIGH_TERM + 1);
 }
 
 #[test]
 fn late_write_completes_a_failover_and_a_preemption() {
     let mut sim = Scenario::converged(2);
     sim.node(Crash, 0);
-    write_slowly(&mut sim, 1, |sim| sim.world.serving() == [1]);
+    finish_write_late(&mut sim, 1);
+    assert_eq!(sim.world.serving(), [1]);
+
+    // Node 0 returns, and preempts node 1.
     sim.node(Start, 0);
-    write_slowly(&mut sim, 0, |sim| sim.world.serving() == [0]);
+    finish_write_late(&mut sim, 0);
+    assert_eq!(sim.world.serving(), [0]);
 }
 
 #[test]
@@ -140,9 +161,10 @@ fn term_far_behind_the_wall_clock_is_not_used() {
     let mut sim = Scenario::new(1);
     sim.world.hosts[0].disk = Disk::Failing;
     sim.node(Start, 0);
-    sim.run(500);
+    sim.run(DISK_RETRY_INTERVAL / 2);
 
-    // The node tests its disk by writing term 1, while the model's wall clock reads 100.
+    // The node tests its disk by writing term 1, while the model's wall clock reads 100. An unused
+    // term may be at most 30 s behind.
     sim.step(Step::RepairDisk(0));
     sim.until_serving(0);
     assert!(sim.term(0) >= 100);
