@@ -124,12 +124,13 @@ fn attach_during_conflict_scan_leaves_one_holder() {
 
     // A conflict scan gets half of the budget. It gets only as far as the higher token.
     node.handle_timeout(4);
-    attach(&mut node, b, lower, tag(1, 0)).unwrap();
+    let new = attach(&mut node, b, lower, tag(1, 0)).unwrap();
     node.advance(0);
-    let renewed = node
-        .engine
-        .renew(node.now, key("k"), higher.token, Millis(1));
-    assert!(!renewed);
+
+    // The new token is from term 2, so it now outranks the merged one.
+    let mut renew = |token| node.engine.renew(node.now, key("k"), token, Millis(1));
+    assert!(!renew(higher.token));
+    assert!(renew(new));
 }
 
 #[test]

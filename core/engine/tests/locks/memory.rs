@@ -110,7 +110,8 @@ fn replication_and_merges_exceed_the_limit() {
     small.merge(&foreign(2, "merged", 200));
     assert_eq!(small.engine.stats().held, 1001);
     assert_eq!(stale_counters(&small).len(), 101);
-    assert!(matches!(small.try_acquire(b, "new"), Rejected(_)));
+    let busy = Rejected(RejectReason::MaxMemory(MAX_MEMORY));
+    assert_eq!(small.try_acquire(b, "new"), busy);
 }
 
 #[test]

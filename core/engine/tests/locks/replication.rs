@@ -9,7 +9,8 @@ fn standby_is_passive() {
 
     let mut standby = node.standby();
     let a = standby.connect(1);
-    assert!(matches!(standby.try_acquire(a, "other"), Rejected(_)));
+    let no_tokens = Rejected(RejectReason::TokensExhausted);
+    assert_eq!(standby.try_acquire(a, "other"), no_tokens);
     assert!(!standby.release("k", grant));
     assert!(!standby.renew("k", grant, LEASE));
     assert!(!standby.cancel(a, "k", tag(1, 1)));

@@ -161,7 +161,8 @@ fn invalid_entry_forces_snapshot() {
     };
     let append = frame::Append::new(now, previous, &(now, entry));
 
-    assert!(pair.replica.append(&mut pair.standby.cx(), append).is_err());
+    let result = pair.replica.append(&mut pair.standby.cx(), append);
+    assert_eq!(result.err(), Some(crate::record::RecordError::Malformed));
     assert!(!pair.replica.is_synced());
 
     let mut pair = Pair::connect(pair.active, pair.standby, pair.replica);
