@@ -1,5 +1,6 @@
 //! Component tests. Scenarios with several nodes are in `tests/simulation`.
 
+mod frames;
 mod golden;
 mod links;
 mod replication;
@@ -14,6 +15,8 @@ use bytes::BytesMut;
 use fairlock_protocol::{Key, Token, Wait};
 
 const LEASE: Millis = Millis(60_000);
+/// A small, valid frame.
+const FRAME: Frame = Frame::Election(message::ElectionMessage::Probe { round: 1 });
 /// The limit on each log's backlog.
 const BACKLOG_BYTES: usize = 10_000;
 /// The unsent bytes at which an outbox is full.
@@ -124,4 +127,10 @@ fn drain(outbox: &mut Outbox) -> Vec<Frame> {
     let mut bytes = BytesMut::from(outbox.take().unwrap_or_default());
     outbox.sent(bytes.len());
     std::iter::from_fn(|| Frame::decode(&mut bytes, MAX_DATA_FRAME).unwrap()).collect()
+}
+
+fn encode(frame: &Frame) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    frame.encode(&mut bytes);
+    bytes
 }

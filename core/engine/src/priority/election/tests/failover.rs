@@ -1,6 +1,5 @@
 //! Failure detection and the choice of the next active node.
 
-use super::checker::optional_steps;
 use super::scenario::*;
 
 /// Node 1 has missed an entry that node 2 has.
@@ -10,26 +9,6 @@ fn lagging_standby() -> Scenario {
     sim.node(Grant, 0);
     sim.run(2 * FAILURE_TIMEOUT);
     sim
-}
-
-/// Takes random steps that are `allowed`, and checks that the cluster converges afterwards.
-fn random_walks(allowed: fn(Step) -> bool) {
-    for seed in 0..200 {
-        println!("seed {seed}");
-        let mut rng = fastrand::Rng::with_seed(seed);
-        let mut sim = Scenario::converged(rng.usize(2..=5));
-
-        for _ in 0..40 {
-            let mut steps = optional_steps(&sim.world);
-            steps.retain(|step| allowed(*step));
-            sim.step(steps[rng.usize(..steps.len())]);
-            if rng.bool() {
-                sim.run(rng.u64(..SETTLE));
-            }
-        }
-
-        sim.assert_converges();
-    }
 }
 
 /// A crashed node refuses the next dial, which shows at once that it is down.
@@ -256,21 +235,6 @@ fn skips_excluded_node() {
     sim.node(Crash, 0);
     sim.run(SETTLE);
     assert_eq!(sim.promotions()[1..], [(2, PromotionReason::Failover)]);
-}
-
-#[test]
-#[ignore = "needs an optimized build; use `tests/run simulation`"]
-fn random_crashes_never_split() {
-    random_walks(|step| matches!(step, Step::Node(Crash | Start | Grant, _)));
-}
-
-#[test]
-#[ignore = "needs an optimized build; use `tests/run simulation`"]
-fn converges_after_random_faults() {
-    random_walks(|step| match step {
-        Step::Link(fault, ..) => fault == Partition,
-        step => !matches!(step, Step::Node(StartWiped, _)),
-    });
 }
 
 /// Node 2's journal has an entry that node 1 lacks, but only node 1 is still synced.

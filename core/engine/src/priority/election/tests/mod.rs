@@ -14,6 +14,8 @@ mod failover;
 mod handoff;
 mod model;
 mod pause;
+mod preemption;
+mod random;
 mod split_brain;
 mod startup;
 mod terms;

@@ -1,0 +1,40 @@
+//! Random executions, which are longer than those of the exhaustive search and have other cluster
+//! sizes. The invariants are checked after every step.
+
+use super::checker::optional_steps;
+use super::scenario::*;
+
+/// Takes random steps that are `allowed`, and checks that the cluster converges afterwards.
+fn random_walks(allowed: fn(Step) -> bool) {
+    for seed in 0..200 {
+        println!("seed {seed}");
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut sim = Scenario::converged(rng.usize(2..=5));
+
+        for _ in 0..40 {
+            let mut steps = optional_steps(&sim.world);
+            steps.retain(|step| allowed(*step));
+            sim.step(steps[rng.usize(..steps.len())]);
+            if rng.bool() {
+                sim.run(rng.u64(..SETTLE));
+            }
+        }
+
+        sim.assert_converges();
+    }
+}
+
+#[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
+fn random_crashes_never_split() {
+    random_walks(|step| matches!(step, Step::Node(Crash | Start | Grant, _)));
+}
+
+#[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
+fn converges_after_random_faults() {
+    random_walks(|step| match step {
+        Step::Link(fault, ..) => fault == Partition,
+        step => !matches!(step, Step::Node(StartWiped, _)),
+    });
+}

@@ -1,0 +1,91 @@
+//! The decoding of a peer's frames.
+
+use super::*;
+use frame::PeerFrameError;
+use message::ElectionMessage;
+
+const NOW: Time = Time(0);
+/// The longest frame that these tests let the decoder accept.
+const LIMIT: usize = 100;
+/// A token has four bits for the node.
+const MAX_NODE: u8 = 15;
+/// The highest term, which keeps tokens below 2⁶³.
+const MAX_TERM: u32 = (1 << 31) - 1;
+
+#[test]
+fn rejects_invalid_frames() {
+    let error = |bytes: &[u8]| Frame::decode(&mut bytes.into(), LIMIT).unwrap_err();
+
+    // A frame starts with its length.
+    let too_large = (LIMIT as u32 + 1).to_le_bytes();
+    assert_eq!(error(&too_large), PeerFrameError::TooLarge(LIMIT + 1));
+    let empty = 0u32.to_le_bytes();
+    assert!(matches!(error(&empty), PeerFrameError::Malformed(_)));
+
+    // The term or the node is out of range, or the index does not follow the previous one.
+    let valid = Position {
+        term: 1,
+        node: 0,
+        index: 1,
+    };
+    for position in [
+        Position {
+            term: MAX_TERM + 1,
+            ..valid
+        },
+        Position {
+            node: MAX_NODE + 1,
+            ..valid
+        },
+        Position { index: 2, ..valid },
+    ] {
+        let entry = LogEntry {
+            position,
+            payload: Vec::new().into(),
+        };
+        let frame = Frame::Append(frame::Append::new(NOW, Position::default(), &(NOW, entry)));
+        assert_eq!(error(&encode(&frame)), PeerFrameError::InvalidField);
+    }
+}
+
+#[test]
+fn rejects_indirect_reply_from_impossible_node() {
+    let decode = |target| {
+        let probe = message::RelayedProbe {
+            origin: NodeId(1),
+            target: NodeId(target),
+            round: 1,
+        };
+        let frame = Frame::Election(ElectionMessage::IndirectReply(probe));
+        Frame::decode(&mut encode(&frame)[..].into(), LIMIT)
+    };
+
+    // The peer lists can differ, so the target need not be in this node's list.
+    assert!(matches!(decode(MAX_NODE), Ok(Some(_))));
+    assert_eq!(decode(MAX_NODE + 1), Err(PeerFrameError::InvalidField));
+}
+
+#[test]
+fn frame_may_gain_last_fields() {
+    // A tuple is encoded like a heartbeat that has more fields.
+    type Later = (Frame, bool, u64, Option<String>);
+    let heartbeat = message::Heartbeat {
+        overloaded: true,
+        ..Default::default()
+    };
+    let frame = Frame::Election(ElectionMessage::Heartbeat(heartbeat));
+
+    // This release skips the fields of a later one, and finds the next frame.
+    let later: Later = (frame.clone(), true, 300, Some("new".to_owned()));
+    let body = postcard::to_allocvec(&later).unwrap();
+    let length = u32::try_from(body.len()).unwrap().to_le_bytes();
+    let mut input = BytesMut::from(&[&length[..], &body, &encode(&FRAME)].concat()[..]);
+    assert_eq!(Frame::decode(&mut input, LIMIT), Ok(Some(frame.clone())));
+    assert_eq!(Frame::decode(&mut input, LIMIT), Ok(Some(FRAME)));
+
+    // The later release reads this one's frames by appending a zero byte for each new field.
+    let body = &encode(&frame)[size_of::<u32>()..];
+    let padded = [body, &[0; 3]].concat();
+    let decoded: Later = postcard::from_bytes(&padded).unwrap();
+    assert_eq!(decoded, (frame, false, 0, None));
+}

@@ -1,0 +1,94 @@
+//! Records that a standby must not trust.
+
+use crate::fixture::*;
+
+#[test]
+fn inconsistent_records_are_rejected() {
+    let (mut node, [a, b]) = setup();
+    node.hold(a, "k");
+    node.queue(b, "k", tag(1, 0));
+    let mut standby = node.standby();
+
+    // Duplicates of the holder and the waiter, and records about things that do not exist.
+    let Grant {
+        token,
+        owner,
+        lease,
+        ..
+    } = foreign(3, "k", 1);
+    let k = || key("k").to_key();
+    let waiter = WaiterId(1);
+    let mut records = node.contents();
+    records.retain(|record| matches!(record, Record::Granted(_) | Record::Enqueued(_)));
+    records.extend([
+        Record::Seeded { seed: 99 },
+        Record::Released { key: k(), token },
+        Record::Expired {
+            key: key("other").to_key(),
+            token,
+        },
+        Record::Renewed {
+            key: k(),
+            token,
+            lease,
+            remaining: lease,
+        },
+        Record::WaiterGranted {
+            key: k(),
+            waiter,
+            token,
+        },
+        Record::Dequeued {
+            key: k(),
+            waiter: WaiterId(2),
+        },
+        Record::DedupRemoved {
+            request: owner.request_id(tag(1, 0)).unwrap(),
+        },
+        Record::WaiterRetried {
+            key: k(),
+            waiter,
+            owner,
+            attempt: 1,
+            lease,
+        },
+    ]);
+
+    for record in records {
+        let mut payload = Vec::new();
+        record.encode(&mut payload);
+        let result = standby.engine.apply(node.now, &payload);
+        assert_eq!(result, Err(RecordError::Inconsistent), "{record:?}");
+        assert_eq!(standby.contents(), node.contents());
+        standby.engine.check_invariants();
+    }
+}
+
+#[test]
+fn fields_cannot_inject_lines() {
+    let name = NameRef::parse(b"n").unwrap();
+    let owner = Owner::new(None, None, name, "far:1").into();
+    let record = Record::Granted(Grant {
+        owner,
+        ..foreign(1, "k", 1)
+    });
+    let mut payload = Vec::new();
+    record.encode(&mut payload);
+
+    // Decodes the record after replacing the first occurrence of `byte` with a newline.
+    let with_newline = |byte| {
+        let mut damaged = payload.clone();
+        *damaged.iter_mut().find(|b| **b == byte).unwrap() = b'\n';
+        decode(&damaged).next().unwrap()
+    };
+
+    // Keys and names are stored unescaped, and escaped for replies. Addresses are never escaped.
+    let [Ok(Record::Granted(in_key)), Ok(Record::Granted(in_name))] =
+        [b'k', b'n'].map(with_newline)
+    else {
+        panic!("keys and names can contain any byte");
+    };
+    assert_eq!(*in_key.key.encoded(), *b"%0A");
+    assert_eq!(in_name.owner.name().encoded(), b"%0A");
+    assert_eq!(with_newline(b':'), Err(RecordError::Malformed));
+}
