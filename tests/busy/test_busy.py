@@ -16,8 +16,12 @@ from http.client import HTTPConnection
 
 import pytest
 
+# The number of calls in a burst, as in the drivers.
 PAIRS = 30_000
+# In seconds.
 DEFAULT_LEASE = 30
+SPIN_LEASE = 6
+BURST_LEASE = 10
 # Only ends a driver that hangs.
 TIMEOUT = 300
 
@@ -74,7 +78,7 @@ def run(server, *command):
 def test_lock_survives_100_busy_threads_on_one_core(language, driver, server):
     # A shorter lease is both stricter and faster. Go needs the default one, because its client
     # takes turns with the other goroutines, and a round of them takes about 2 s.
-    lease = DEFAULT_LEASE if language == "go" else 6
+    lease = DEFAULT_LEASE if language == "go" else SPIN_LEASE
     core = min(os.sched_getaffinity(0))
 
     requests = run(server, "taskset", "--cpu-list", core, *driver, "spin", lease)
@@ -85,5 +89,5 @@ def test_lock_survives_100_busy_threads_on_one_core(language, driver, server):
 @pytest.mark.parametrize("language", ["rust", "python-asyncio", "node", "go", "java-async", "c"])
 def test_burst_sends_at_most_twice_the_requests_needed_and_costs_no_lock(driver, server):
     needed = 2 * PAIRS  # An acquire and a release for each key.
-    requests = run(server, *driver, "burst", 10)
+    requests = run(server, *driver, "burst", BURST_LEASE)
     assert needed <= sum(requests.values()) <= 2 * needed

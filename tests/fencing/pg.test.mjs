@@ -147,6 +147,7 @@ test('a lock claims its key in each database', async (t) => {
   const other = await connect(t)
   await other.query('SET search_path = pg_temp')
   await other.query(lock.fenceSql('postgresql').table)
+  // The second table is empty, so its check passes only after a claim of its own.
   for (const db of [pool, other]) await fenced(db, lock, () => {})
 })
 

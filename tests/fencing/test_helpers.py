@@ -37,6 +37,7 @@ def overtake(slow, balance, fast, key, fenced):
 
 @with_control
 def test_pause_past_the_lease(db, worker, reference, key, fenced):
+    """The rival's acquire waits until the worker's short lease has expired."""
     worker.lock(key, lease=0.2)
     balance = worker.load(fenced)
     overtake(worker, balance, reference(), key, fenced)
@@ -285,6 +286,7 @@ def test_claim_that_times_out_explains_the_wait(db, worker, reference, key, forc
     stuck.begin()
     assert force_release(key)
 
+    # The shortest timeouts: 1 ms in PostgreSQL, and 1 s in MySQL.
     setting = "lock_timeout" if db.dialect == "postgresql" else "innodb_lock_wait_timeout"
     worker.sql(f"SET SESSION {setting} = 1")
     worker.lock(key)
@@ -298,13 +300,14 @@ def test_claim_that_times_out_explains_the_wait(db, worker, reference, key, forc
 
 
 @pytest.mark.dialects("postgresql")
-def test_round_trips(db, worker, key):
-    """An ordinary transaction with this body has four statements."""
+def test_fencing_adds_at_most_two_statements_and_one_claim(db, worker, key):
+    ordinary = 4  # BEGIN, SELECT, UPDATE and COMMIT.
+    fenced = ordinary + 2
     db.sql("CREATE EXTENSION IF NOT EXISTS pg_stat_statements")
     worker.lock(key)
 
     # The first transaction also claims the key.
-    for limit in 7, 6:
+    for limit in fenced + 1, fenced:
         db.sql("SELECT pg_stat_statements_reset()")
         worker.begin()
         worker.sql(f"UPDATE account SET balance = {worker.read()}")
@@ -382,6 +385,7 @@ def test_table_without_a_unique_name_is_refused(db, worker, key, without_table):
 
 
 def test_row_has_the_namespace_and_the_exact_token(db, worker, key):
+    # Characters that a case-insensitive column or careless quoting would change.
     key += "É'\\x41"
     token = int(worker.lock(key))
     worker.load()

@@ -189,6 +189,7 @@ def test_grant_claims_once_in_each_database(db, client, key):
 @pytest.mark.parametrize(("dialect", "driver"), MYSQL)
 @with_control
 def test_mysql_snapshot_from_an_earlier_query(db, connection, client, reference, key, fenced):
+    """The query opens a snapshot, which hides the deposit that the previous holder makes."""
     query(connection, "SELECT count(*) FROM ledger")
     reference().deposit(key)
 
@@ -231,6 +232,7 @@ def test_pymysql_rolls_back_behind_an_unread_error(db, connection, autocommit, l
     ids=["operational error", "integrity error"],
 )
 def test_mysql_stores_no_write_before_an_unread_failure(db, driver, autocommit, lock, failure):
+    """The error is in a second result, which the driver first reads during the rollback."""
     connection = DRIVERS[driver](db, autocommit)
     cursor = connection.cursor()
 

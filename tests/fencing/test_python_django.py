@@ -72,7 +72,10 @@ def warned(monkeypatch):
 
 @only_postgresql
 @with_control
-def test_atomic_requests(db, alias, client, reference, key, warned, fenced):
+def test_atomic_requests_is_refused_and_warned_about(
+    db, alias, client, reference, key, warned, fenced
+):
+    """The request's transaction commits after the release, so a successor reads too early."""
     successor = reference()
     loads = []
 
@@ -109,8 +112,11 @@ def test_release_inside_atomic_warns_once(alias, client, key, warned, form):
                 client.lock(key)(lambda: None)()
             elif form == "release":
                 client.acquire(key).release()
+            elif form == "scope":
+                with client.lock(key):
+                    pass
             else:
-                with client.lock(key) if form == "scope" else client.acquire(key):
+                with client.acquire(key):
                     pass
     assert len(warned) == 1
 
@@ -141,11 +147,11 @@ def test_each_place_inside_atomic_warns(alias, client, key, warned):
 
 @pytest.mark.dialects("sqlite")
 def test_warnings_of_generated_code_are_limited(alias, client, key, warned):
-    # Each template is a new place. A process warns about at most 100 places.
+    max_places = 100  # A process warns about no more than these. Each template is a new place.
     with transaction.atomic(alias):
-        for number in range(110):
+        for number in range(max_places + 10):
             exec(compile("client.acquire(key).release()", f"<template {number}>", "exec"))
-    assert len(warned) == 100
+    assert len(warned) == max_places
 
 
 @pytest.mark.dialects("sqlite")
@@ -262,6 +268,8 @@ def test_django_raises_the_error_of_an_on_commit_callback(db, alias, lock):
 
 
 def test_django_allows_the_transaction_of_a_test_case(db, alias, client, key, warned):
+    """`TestCase` wraps each test in a transaction, which must not count as the caller's own."""
+
     class Case(TestCase):
         databases = {alias}
 

@@ -68,6 +68,7 @@ def orm_deposit(session):
 
 @with_control
 def test_orm_read_before_the_lock(db, session, client, reference, key, fenced):
+    """Unless the helper expires it, the cached account hides the previous holder's deposit."""
     cached = session.get(Account, 1)
     reference().deposit(key)
 
@@ -280,7 +281,8 @@ def test_session_that_ends_the_transaction_stores_nothing(db, session, lock, end
             assert session.scalar(sa.text(db.show_limit)) == db.sql(db.show_limit)
 
     with fairlock.sqlalchemy.fenced(session, lock):
-        assert end == "close" or account.balance == 0
+        if end != "close":  # Closing detaches the account from the session.
+            assert account.balance == 0
         orm_deposit(session)
     assert db.totals() == {"deposits": 1, "lost": 0}
 
@@ -329,6 +331,7 @@ def test_sqlalchemy_with_a_statement_from_an_event_listener(db, session, lock):
 
 @only_postgresql
 def test_sqlalchemy_checks_despite_streamed_results(db, engine, lock):
+    """A server-side cursor runs its query only when it is read, which could skip the check."""
     with orm.Session(engine.execution_options(stream_results=True)) as session:
         with fairlock.sqlalchemy.fenced(session, lock):
             pass

@@ -146,6 +146,7 @@ def test_grants_leave_no_trace_in_pg_stat_statements(db, reference, key):
     db.sql("SELECT pg_stat_statements_reset()")
     holder = reference()
 
+    # The grants differ in key, token and lease, none of which may create an entry.
     grants = 19
     for number in range(1, grants + 1):
         holder.lock(f"{key}:{number}", lease=number * 100)
@@ -165,6 +166,7 @@ def test_stricter_idle_limit_is_kept(db, reference, key):
     else:
         holder.sql("SET SESSION wait_timeout = 50")
 
+    # This lease is far longer than the limits above.
     holder.lock(key, lease=3600)
     holder.begin()
     assert holder.sql(db.show_limit) == db.limit(50)
@@ -192,6 +194,7 @@ def test_reset_undoes_any_number_of_checks(db, reference, key):
 
 @pytest.mark.dialects("postgresql")
 def test_claim_gives_up_behind_a_holder_in_copy(db, reference, key):
+    """The idle limit does not end a COPY, so the claim needs a timeout of its own."""
     paused = reference()
     successor = reference()
     paused.lock(key, lease=1)
@@ -235,6 +238,7 @@ def test_pause_during_a_large_result_blocks_for_one_lease(db, reference, key, ba
     paused.lock(key, lease=1)
     paused.begin()
     paused.write(0)
+    # A gigabyte, which is far more than the buffers of the sockets hold.
     query = b"SELECT repeat('x', 1000000) FROM generate_series(1, 1000)"
     paused.connection.raw.pgconn.send_query(query)
 

@@ -136,7 +136,7 @@ def test_selectors_match_only_the_servers_of_their_release():
         assert [selects(selector, one) for one in [pod, other, job]] == [True, False, False]
 
 
-def test_defaults():
+def test_default_ports_and_limits():
     resources = render({})
     ports = {port["name"]: port["containerPort"] for port in container_of(resources)["ports"]}
 
@@ -166,8 +166,10 @@ def test_defaults():
         ({"resources": {"limits": {"memory": "1.5Gi"}}}, f"--max-memory={384 << 20}"),
         ({"resources": {"limits": {"memory": "2G"}}}, "--max-memory=500000000"),
         ({"settings": {"max_memory": "300MiB"}}, f"--max-memory={300 << 20}"),
+        # One connection for each 256 KiB of the default limit of 1 GiB.
         ({}, "--max-connections=4096"),
         ({"settings": {"max_connections": 50}}, "--max-connections=50"),
+        # Helm prints a number of this size with an exponent, unless the chart converts it.
         ({"settings": {"max_connections": 2000000}}, "--max-connections=2000000"),
         ({"settings": {"max_lease": "1h"}}, "--preempt=false"),
         ({"settings": {"preempt": True}}, "--preempt=true"),
@@ -175,13 +177,13 @@ def test_defaults():
         ({"ipv6": True}, "--listen=[::]:7420"),
     ],
 )
-def test_settings(values, argument):
+def test_value_becomes_exactly_one_argument(values, argument):
     name = argument.partition("=")[0]
     arguments = container_of(render(values))["args"]
     assert [word for word in arguments if word.startswith(f"{name}=")] == [argument]
 
 
-def test_alert_overrides():
+def test_alert_overrides_change_only_what_they_name():
     overrides = {
         "FairlockLongQueue": {"enabled": False},
         "FairlockNodeDown": {"expr": 'up{job="fairlock"} < 1', "labels": {"severity": "critical"}},
@@ -210,6 +212,7 @@ def test_alert_overrides():
         ({"auth": {}}, "auth.existingSecret is required"),
         ({"mode": "paxos"}, "mode"),
         ({"replicaCount": 3}, "replicaCount"),
+        # A cluster has at most 16 nodes.
         ({"replicas": 17}, "replicas"),
         (RAFT | {"replicas": 2}, "needs at least 3"),
         (RAFT | {"peerCount": 5}, "peerCount is only for priority mode"),
@@ -220,6 +223,7 @@ def test_alert_overrides():
         ({"settings": {"tls_cert": "x"}}, "use the values under tls"),
         ({"settings": {"peers": "x"}}, "the chart manages it"),
         ({"settings": {"max_memory": "lots"}}, '"lots" is not a size'),
+        # The container's default limit is 1 GiB.
         ({"settings": {"max_memory": "400MiB"}}, "at least 3 times settings.max_memory (400MiB)"),
         (RAFT | {"settings": {"max_memory": "300MiB"}}, "at least 4 times"),
         ({"resources": {"limits": {"memory": "512m"}}}, '"512m" is not a size'),
@@ -235,55 +239,67 @@ def test_alert_overrides():
         ({"recover": {"pod": "fairlock-0"}}, "needs mode=raft"),
     ],
 )
-def test_bad_values(values, message):
+def test_invalid_values_are_refused(values, message):
     done = template(values)
     assert done.returncode != 0, done.stderr
     assert message in done.stderr
 
 
 IMAGE = {"image": {"tag": "next"}}
+# The ordinals of the three pods that the chart has by default.
+ALL_READY = [0, 1, 2]
+ALLOWED = None
 
 
 @pytest.mark.parametrize(
-    ("before", "ready", "after", "message"),
+    ("before", "ready", "after", "refusal"),
     [
-        ({}, [0, 1, 2], IMAGE, None),
+        ({}, ALL_READY, IMAGE, ALLOWED),
         (
             {},
             [1, 2],
             IMAGE,
             "pod fairlock-0 is not ready, and this upgrade would also stop fairlock-1",
         ),
-        ({}, [1, 2], IMAGE | {"upgradeChecks": False}, None),
+        ({}, [1, 2], IMAGE | {"upgradeChecks": False}, ALLOWED),
         # No pod restarts.
-        ({}, [1, 2], {"dashboard": {"enabled": True}}, None),
+        ({}, [1, 2], {"dashboard": {"enabled": True}}, ALLOWED),
         # The upgrade repairs an earlier one, or the installation.
-        ({}, [0, 1], IMAGE, None),
-        ({}, [], IMAGE, None),
-        ({}, [0, 1, 2], {"replicas": 5}, "first upgrade with replicas=3 and peerCount=5"),
-        ({"peerCount": 5}, [0, 1, 2], {"replicas": 5}, None),
-        ({}, [0, 1, 2], {"replicas": 2}, None),
-        ({}, [0, 1, 2], {"replicas": 1}, "only replicas=1 and peerCount=3"),
-        ({}, [0, 1, 2], {"replicas": 1, "peerCount": 2}, "would stop all pods"),
-        ({}, [0, 1, 2], {"replicas": 1, "peerCount": 3} | IMAGE, "would stop all pods"),
-        ({}, [0, 1, 2], {"replicas": 1, "peerCount": 3}, None),
-        ({"replicas": 1, "peerCount": 3}, [0], {"replicas": 1}, None),
-        (RAFT, [0, 1, 2], RAFT | {"replicas": 5}, None),
+        ({}, [0, 1], IMAGE, ALLOWED),
+        ({}, [], IMAGE, ALLOWED),
+        # In priority mode, the running pods must list a new peer before it starts.
+        ({}, ALL_READY, {"replicas": 5}, "first upgrade with replicas=3 and peerCount=5"),
+        ({"peerCount": 5}, ALL_READY, {"replicas": 5}, ALLOWED),
+        ({}, ALL_READY, {"replicas": 2}, ALLOWED),
+        # The last pod must not restart while the others stop.
+        ({}, ALL_READY, {"replicas": 1}, "only replicas=1 and peerCount=3"),
+        ({}, ALL_READY, {"replicas": 1, "peerCount": 2}, "would stop all pods"),
+        ({}, ALL_READY, {"replicas": 1, "peerCount": 3} | IMAGE, "would stop all pods"),
+        ({}, ALL_READY, {"replicas": 1, "peerCount": 3}, ALLOWED),
+        ({"replicas": 1, "peerCount": 3}, [0], {"replicas": 1}, ALLOWED),
+        # In Raft mode, the remaining pods must be a majority.
+        (RAFT, ALL_READY, RAFT | {"replicas": 5}, ALLOWED),
         (RAFT | {"replicas": 7}, range(7), RAFT, "3 of 7 pods are no quorum"),
-        ({}, [0, 1, 2], RAFT, "the cluster runs in priority mode"),
-        ({}, [0, 1, 2], RECOVER, None),
-        (RECOVER, [], RAFT, None),
+        # Only a recovery can change the mode.
+        ({}, ALL_READY, RAFT, "the cluster runs in priority mode"),
+        ({}, ALL_READY, RECOVER, ALLOWED),
+        (RECOVER, [], RAFT, ALLOWED),
         (
             {},
-            [0, 1, 2],
+            ALL_READY,
             {"serviceMonitor": {"enabled": True}},
             "the Secret fairlock has no key metrics_token",
         ),
-        ({}, [0, 1, 2], {"serviceMonitor": {"enabled": True, "secretKey": "admin_secret"}}, None),
+        (
+            {},
+            ALL_READY,
+            {"serviceMonitor": {"enabled": True, "secretKey": "admin_secret"}},
+            ALLOWED,
+        ),
     ],
 )
-def test_upgrade_checks(before, ready, after, message):
-    """`ready` lists the ordinals of the ready pods. Without a message, the upgrade is allowed."""
+def test_upgrade_checks(before, ready, after, refusal):
+    """`ready` lists the ordinals of the ready pods. `before` and `after` are values."""
     live = render(before) | {("Secret", "fairlock"): {"data": {"admin_secret": "YQ=="}}}
     for ordinal in range(live["StatefulSet", "fairlock"]["spec"]["replicas"]):
         live["Pod", f"fairlock-{ordinal}"] = {
@@ -293,8 +309,8 @@ def test_upgrade_checks(before, ready, after, message):
     with api_server(live) as options:
         done = template(after, *options)
 
-    if message:
+    if refusal:
         assert done.returncode != 0, done.stderr
-        assert message in done.stderr
+        assert refusal in done.stderr
     else:
         assert done.returncode == 0, done.stderr

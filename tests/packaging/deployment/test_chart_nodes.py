@@ -3,14 +3,12 @@
 import json
 import re
 import shutil
-import urllib.parse
-import urllib.request
 
 import pytest
-import yaml
 
-from chart import EVERYTHING, Cluster, selects
-from conftest import BINARY, EXIT_REFUSED, TIMEOUT, loopback, require, status_of, succeed
+from chart import EVERYTHING, Cluster
+from conftest import BINARY, EXIT_REFUSED, status_of, succeed
+from monitoring import Prometheus
 from polling import wait_for
 
 BOTH_MODES = pytest.mark.parametrize("mode", ["priority", "raft"])
@@ -30,6 +28,16 @@ def install(cluster, values):
     return lambda: cluster.exec("renew", "kept", token, "--lease", "1h")
 
 
+def mutual_tls_with_separate_ca(cluster):
+    """Leave the authority only in a Secret of its own, and return the values for `tls`."""
+    del cluster.secrets["fairlock-tls"]["ca.crt"]
+    return {
+        "existingSecret": "fairlock-tls",
+        "caSecret": "fairlock-ca",
+        "requireClientCertificates": True,
+    }
+
+
 def replace_volume(cluster, pod):
     cluster.stop(pod)
     shutil.rmtree(cluster.volume(pod))
@@ -46,12 +54,7 @@ def add_member(cluster, pod, through="fairlock-0"):
 
 @BOTH_MODES
 def test_credentials_reach_running_pods(cluster, mode):
-    tls = {
-        "existingSecret": "fairlock-tls",
-        "caSecret": "fairlock-ca",
-        "requireClientCertificates": True,
-    }
-    del cluster.secrets["fairlock-tls"]["ca.crt"]
+    tls = mutual_tls_with_separate_ca(cluster)
     install(cluster, EVERYTHING | {"mode": mode, "tls": tls})
 
     assert (cluster.volume("fairlock-0") / "raft").is_dir() == (mode == "raft")
@@ -79,7 +82,7 @@ def test_credentials_reach_running_pods(cluster, mode):
 
 
 @BOTH_MODES
-def test_cold_start(cluster, mode):
+def test_lock_survives_a_stop_of_all_pods(cluster, mode):
     values = EVERYTHING | {"mode": mode}
     assert_held = install(cluster, values)
     for name in reversed(list(cluster.pods)):
@@ -116,7 +119,7 @@ def test_priority_mode_procedures(cluster):
     assert_held()
 
 
-def test_one_replica(cluster):
+def test_lock_survives_the_restart_of_a_single_replica(cluster):
     assert_held = install(cluster, {"replicas": 1})
     assert cluster.apply({"replicas": 1, "settings": {"max_lease": "2h"}}) == ["fairlock-0"]
     assert_held()
@@ -145,7 +148,7 @@ def test_raft_mode_procedures(cluster):
 
 
 @pytest.mark.parametrize(("mode", "survivor"), [("priority", "fairlock-0"), ("raft", "fairlock-1")])
-def test_recover(cluster, mode, survivor):
+def test_lock_survives_a_recovery_from_one_volume(cluster, mode, survivor):
     assert_held = install(cluster, EVERYTHING | {"mode": mode})
     others = [pod for pod in cluster.pods if pod != survivor]
     if mode == "priority":
@@ -180,139 +183,9 @@ def held(cluster, pod):
     return next(node["held"] for node in nodes if node["server"] == cluster.address(pod))
 
 
-class Prometheus:
-    """A Prometheus server with the configuration that the operator derives from the chart."""
-
-    def __init__(self, cluster):
-        monitor = cluster.resources["ServiceMonitor", "fairlock"]["spec"]
-        (endpoint,) = monitor["endpoints"]
-        services = [item for (kind, _), item in cluster.resources.items() if kind == "Service"]
-        (service,) = [
-            item for item in services if selects(monitor["selector"]["matchLabels"], item)
-        ]
-        (port,) = [
-            port["targetPort"]
-            for port in service["spec"]["ports"]
-            if port["name"] == endpoint["port"]
-        ]
-
-        names = {"sourceLabels": "source_labels", "targetLabel": "target_label"}
-        credentials = endpoint["authorization"]["credentials"]
-        scrape = {
-            "job_name": service["metadata"]["name"],
-            "scheme": endpoint["scheme"],
-            "metrics_path": endpoint["path"],
-            "authorization": {
-                "type": endpoint["authorization"]["type"],
-                # Like the Prometheus Operator. Prometheus trims a file, but not this value.
-                "credentials": cluster.secrets[credentials["name"]][credentials["key"]],
-            },
-            "static_configs": [
-                {
-                    "targets": [cluster.address(pod, port)],
-                    "labels": {"__meta_kubernetes_pod_name": pod},
-                }
-                for pod in cluster.pods
-            ],
-            "relabel_configs": [
-                {names.get(key, key): step[key] for key in step} for step in endpoint["relabelings"]
-            ],
-        }
-        if tls := endpoint.get("tlsConfig"):
-            source = tls["ca"]["secret"]
-            ca_file = cluster.directory / "prometheus-ca.crt"
-            ca_file.write_text(cluster.secrets[source["name"]][source["key"]])
-            scrape["tls_config"] = {"ca_file": str(ca_file), "server_name": tls["serverName"]}
-
-        rules = cluster.directory / "rules.yaml"
-        rules.write_text(yaml.safe_dump(cluster.resources["PrometheusRule", "fairlock"]["spec"]))
-        intervals = {"scrape_interval": "1s", "evaluation_interval": "1s"}
-        config = cluster.directory / "prometheus.yaml"
-        config.write_text(
-            yaml.safe_dump(
-                {"global": intervals, "rule_files": [str(rules)], "scrape_configs": [scrape]}
-            )
-        )
-
-        self.address = f"{loopback()}:9090"
-        options = {
-            "config.file": config,
-            "storage.tsdb.path": cluster.directory / "tsdb",
-            "web.listen-address": self.address,
-        }
-        cluster.spawn(
-            [f"--{name}={value}" for name, value in options.items()],
-            {},
-            program=[require("prometheus")],
-        )
-        wait_for(self.is_ready, "the start of Prometheus")
-
-    def is_ready(self):
-        try:
-            return status_of(f"http://{self.address}/-/ready") == 200
-        except OSError:
-            return False
-
-    def get(self, path, **parameters):
-        url = f"http://{self.address}/api/v1/{path}?{urllib.parse.urlencode(parameters)}"
-        with urllib.request.urlopen(url, timeout=TIMEOUT) as response:
-            return json.load(response)["data"]
-
-    def query(self, query):
-        """Return the labels of each series in the result."""
-        return [series["metric"] for series in self.get("query", query=query)["result"]]
-
-    def rules(self):
-        return [rule for group in self.get("rules")["groups"] for rule in group["rules"]]
-
-    def missing(self, query, job, shown=()):
-        """Return the metrics, labels and label values that a query needs and the nodes lack.
-
-        PromQL treats those as empty results, so running the query does not reveal them. `shown`
-        are the labels that a legend or an annotation takes from the result.
-        """
-        self.query(query)
-
-        selector = r"(\w+)\{([^}]*)\}"
-        grouping = r"\b(by|on) \(([^)]*)\)"
-        # Any other word that is not a function is a metric without a selector for the job.
-        rest = re.sub(
-            rf"{selector}|{grouping}|\[\w+\]|\w+\(|\b(sum|max|and|or|unless)\b", " ", query
-        )
-        missing = set(re.findall(r"[a-z_]\w*", rest))
-
-        labels = set()
-        for metric, matchers in re.findall(selector, query):
-            series = self.query(metric) if f'job="{job}"' in matchers else []
-            if not series:
-                missing.add(metric)
-                continue
-            labels |= {label for one in series for label in one}
-            for label, values in re.findall(r'(\w+)[=!~]+"([^"]*)"', matchers):
-                found = {one.get(label) for one in series}
-                missing |= {
-                    f"{metric}:{label}={value}" for value in values.split("|") if value not in found
-                }
-
-        if missing:
-            return missing
-
-        for word, names in re.findall(grouping, query):
-            names = set(names.split(", "))
-            missing |= names - labels
-            if word == "by":
-                missing |= set(shown) - names
-        return missing | (set(shown) - labels)
-
-
 @BOTH_MODES
 def test_probes_and_prometheus_follow_admin_tls(cluster, mode):
-    tls = {
-        "existingSecret": "fairlock-tls",
-        "caSecret": "fairlock-ca",
-        "requireClientCertificates": True,
-    }
-    del cluster.secrets["fairlock-tls"]["ca.crt"]
+    tls = mutual_tls_with_separate_ca(cluster)
     values = EVERYTHING | {"mode": mode, "tls": tls}
     assert_held = install(cluster, values)
 
@@ -328,7 +201,7 @@ def test_probes_and_prometheus_follow_admin_tls(cluster, mode):
 
 
 @BOTH_MODES
-def test_monitoring(cluster, mode):
+def test_dashboard_and_alerts_work_on_real_metrics(cluster, mode):
     install(cluster, EVERYTHING | {"mode": mode})
     prometheus = Prometheus(cluster)
     # A rate needs two samples.
@@ -345,7 +218,13 @@ def test_monitoring(cluster, mode):
     metric, label = re.fullmatch(r"label_values\((\w+), (\w+)\)", variables["job"]).groups()
     (job,) = {one[label] for one in prometheus.query(metric)}
 
-    # The check itself must detect each kind of mistake.
+    check_that_mistakes_are_detected(prometheus, job)
+    check_queries(prometheus, dashboard, job, mode)
+    check_alerts_for_a_stopped_pod(prometheus, cluster)
+
+
+def check_that_mistakes_are_detected(prometheus, job):
+    """Otherwise `check_queries` could pass without checking anything."""
     for query, shown, expected in [
         ("fairlock_typo{JOB} > 0", [], "fairlock_typo"),
         ("fairlock_ready == 0", [], "fairlock_ready"),
@@ -354,6 +233,10 @@ def test_monitoring(cluster, mode):
         ("sum by (job) (fairlock_ready{JOB})", ["instance"], "instance"),
     ]:
         assert prometheus.missing(query.replace("JOB", f'job="{job}"'), job, shown) == {expected}
+
+
+def check_queries(prometheus, dashboard, job, mode):
+    """Check that the nodes export everything that the panels and the rules use."""
 
     def check(query, shown):
         """Assert that the query lacks nothing, unless it is for the other mode."""
@@ -373,6 +256,8 @@ def test_monitoring(cluster, mode):
     for rule in prometheus.rules():
         check(rule["query"], re.findall(r"\$labels\.(\w+)", str(rule["annotations"])))
 
+
+def check_alerts_for_a_stopped_pod(prometheus, cluster):
     def active():
         return {
             rule["name"]

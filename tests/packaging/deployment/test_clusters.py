@@ -66,6 +66,7 @@ def start_cluster(tmp_path, start, environments, hosts, secrets):
 
 
 def test_compose_is_valid():
+    """Beyond the schema, each node needs the same image, its own volume and both secrets."""
     succeed("check-jsonschema", "--builtin-schema", "vendor.compose-spec", COMPOSE, COMPOSE_RAFT)
     compose = yaml.safe_load(COMPOSE.read_text())
     instructions, _ = dockerfile()

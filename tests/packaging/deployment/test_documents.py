@@ -9,7 +9,7 @@ def test_quoted_messages_exist():
     page = (ROOT / "docs/logs.md").read_text()
     cells = re.findall(r"^\| (`.*?) \|", page, re.M)
     messages = [message for cell in cells for message in re.findall(r"`([^`]+)`", cell)]
-    assert len(messages) > 15
+    assert len(messages) > 15, "the tables were not parsed"
 
     trees = ["core/src", "core/raft/src", "core/engine/src", "core/session/src", "server/src"]
     paths = [path for tree in trees for path in (ROOT / tree).rglob("*.rs")]

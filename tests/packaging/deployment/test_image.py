@@ -72,7 +72,7 @@ def in_context(path, rules):
     return sent
 
 
-def test_build_context(tmp_path):
+def test_build_context_has_the_sources_but_no_secrets(tmp_path):
     rules = (PACKAGING / "Dockerfile.dockerignore").read_text().splitlines()
     rules = [rule for rule in rules if rule and not rule.startswith("#")]
     for excluded in [
@@ -260,4 +260,5 @@ def test_image_is_minimal(image):
         for path in image.rglob("*")
         if path.is_file() and path.name != "fairlock"
     )
+    # A loose budget for the C runtime, which the files of a distribution would exceed.
     assert libraries < 8 << 20, f"{libraries} bytes beside the binary"

@@ -188,7 +188,7 @@ def test_user_install_skips_system_files(tmp_path):
         assert not (prefix / "lib").exists()
 
 
-def test_macos(tmp_path):
+def test_macos_install_skips_system_files(tmp_path):
     """Simulates its `uname`, and its `install`, which lacks GNU's -t and -D."""
     gnu_options = 'case " $* " in *" -t "* | *" -D "*) exit 64 ;; esac'
     for name, script in [

@@ -6,6 +6,8 @@ import pytest
 
 from conftest import ROOT, run
 
+# As in sysexits.h.
+EX_UNAVAILABLE = 69
 PASSES = 'echo "1 passed, 0 failed"'
 
 
@@ -33,11 +35,11 @@ def test_passing_suites_are_listed(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     "body",
     [
-        f"{PASSES}; false",
-        'echo "1 passed, 1 failed"',
-        "true",
-        "kill -KILL $BASHPID",
-        'rm "$RESULTS/go"; kill -KILL $BASHPID',
+        pytest.param(f"{PASSES}; false", id="exit code"),
+        pytest.param('echo "1 passed, 1 failed"', id="failed test"),
+        pytest.param("true", id="no tests"),
+        pytest.param("kill -KILL $BASHPID", id="killed"),
+        pytest.param('rm "$RESULTS/go"; kill -KILL $BASHPID', id="killed without a result"),
     ],
 )
 def test_failure_is_reported(tmp_path, monkeypatch, body):
@@ -77,6 +79,7 @@ def test_failure_without_a_report_shows_the_end_of_the_log(tmp_path, monkeypatch
 
 
 def test_repeated_suite_does_not_hide_a_failure(tmp_path, monkeypatch):
+    # The directory can be created only once, so only the first run fails.
     fails_once = f'{PASSES}; ! mkdir "$LOGS/first"'
     assert run_stubs(tmp_path, monkeypatch, "style style", style=fails_once).returncode == 1
 
@@ -109,4 +112,4 @@ def test_macos_runs_the_portable_tests(tmp_path, monkeypatch, cargo, smoke, code
     assert result.stdout.endswith(f"\n{total}\n")
 
     # A suite that needs Linux is refused.
-    assert run_stubs(tmp_path, monkeypatch, "go").returncode == 69
+    assert run_stubs(tmp_path, monkeypatch, "go").returncode == EX_UNAVAILABLE

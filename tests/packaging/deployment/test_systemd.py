@@ -139,6 +139,7 @@ def test_unit_sets_no_environment():
 
 
 def test_restarts_after_transient_errors():
+    """A host name may fail to resolve early in the boot, so systemd must keep trying."""
     assert value("StartLimitIntervalSec") == "0"
     done = run(BINARY, "serve", "--ephemeral", "--listen", "no-such-host.invalid:7420")
     assert done.returncode == 1

@@ -236,7 +236,7 @@ def test_interrupted_release_continues(dist):
     # The first attempt stops at the last crate.
     Path("refuse-fairlock-server").touch()
     publish(code=1)
-    assert len(recorded()) == 5
+    assert len(recorded()) == 5  # The other crates.
     assert not os.listdir("pypi")
     assert not go_tag()
 
@@ -255,8 +255,9 @@ def test_interrupted_release_continues(dist):
     assert jars == "jars"
     check_bundle()
 
-    # The main npm package comes after those of the platforms, on which it depends.
     assert set(os.listdir("pypi")) == {only(dist, "*.whl").name, f"fairlock-{VERSION}.tar.gz"}
+
+    # The main npm package comes after those of the platforms, on which it depends.
     assert npm_time("fairlock") > max(npm_time(f"@fairlock%2f{name}") for name in PLATFORMS)
 
     manifests = json.loads(run("buildah", "manifest", "inspect", f"{IMAGE}:{VERSION}"))["manifests"]
@@ -300,7 +301,7 @@ def test_attestations_accompany_the_wheels(dist):
     for file in files:
         Path(f"{file}.publish.attestation").write_text("{}")
     publish("wheels")
-    assert len(os.listdir("pypi")) == 2
+    assert len(os.listdir("pypi")) == len(files)
 
 
 @pytest.mark.parametrize("name", ["fairlock", f"@fairlock/{PLATFORMS[-1]}"])
@@ -310,6 +311,7 @@ def test_foreign_npm_package_stops_the_release(dist, name):
     run("npm", "publish", "./foreign")
 
     assert f"{name}@{VERSION} that differs" in publish("crates", "npm", code=1)
+    # The registry still has only the foreign package.
     assert len(list(Path().glob("npm/**/*.tgz"))) == 1
     assert not recorded()
 

@@ -223,6 +223,7 @@ class Run(Case):
         self.assertFalse(self.inspect()["held"])
 
     def test_renews_lease(self):
+        # The command outlasts the lease, so `run` would report a loss unless it renews.
         code = "import time; time.sleep(4)"
         self.cli("run", "--lease", "3", "k", "--", sys.executable, "-c", code)
 

@@ -114,7 +114,7 @@ func TestFailedResetDiscardsTheConnection(t *testing.T) {
 	}
 }
 
-func TestConnectionWithoutAutocommit(t *testing.T) {
+func TestClaimCommitsOnAConnectionWithoutAutocommit(t *testing.T) {
 	f := setUpOnly(t, sqlfence.MySQL)
 	f.sql("SET autocommit = 0")
 	// MySQL refuses to set the level while a claim is uncommitted.

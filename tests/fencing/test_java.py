@@ -1,0 +1,98 @@
+"""What is specific to Java's helpers for JDBC and Spring: open transactions, errors and pools."""
+
+import contextlib
+
+import pytest
+
+from holders import WorkerError
+
+
+@pytest.mark.dialects("postgresql", "mysql")
+def test_jdbc_refuses_an_open_transaction(db, workers, key):
+    worker = workers("java-jdbc")
+    worker.lock(key)
+    worker.sql("BEGIN")
+
+    with pytest.raises(WorkerError, match="inside an open transaction"):
+        worker.begin()
+
+    worker.sql("ROLLBACK")
+    worker.save(worker.load())
+    worker.release()
+
+
+@pytest.mark.dialects("postgresql")
+@pytest.mark.parametrize("name", ["java-jdbc", "java-spring"])
+def test_java_reports_the_rollback_after_a_swallowed_error(db, workers, name, key):
+    worker = workers(name)
+    worker.lock(key)
+    worker.begin()
+    worker.write(0)
+
+    with pytest.raises(WorkerError):
+        worker.sql("SELECT 1 / 0")
+    with pytest.raises(WorkerError, match="aborted"):
+        worker.commit()
+    worker.release()
+
+
+@pytest.mark.dialects("postgresql")
+def test_spring_allows_rollback_only_after_an_error(db, workers, key):
+    worker = workers("java-spring")
+    worker.lock(key)
+    worker.begin()
+
+    with pytest.raises(WorkerError):
+        worker.sql("SELECT 1 / 0")
+
+    worker.call("rollback-only")
+    worker.commit()
+    worker.release()
+
+
+@pytest.mark.dialects("postgresql")
+@pytest.mark.parametrize("name", ["java-jdbc", "java-spring"])
+def test_java_refuses_a_nested_call(db, workers, name, key):
+    """The pool has one connection, so the call must not wait for another."""
+    worker = workers(name)
+    worker.lock(key)
+    worker.begin()
+
+    with pytest.raises(WorkerError, match="nested|inside an open transaction"):
+        worker.begin()
+
+    worker.write(0)
+    worker.commit()
+    worker.release()
+    assert db.totals() == {"deposits": 1, "lost": 0}
+
+
+@pytest.mark.parametrize("dialect", ["postgresql", "mariadb", "sqlite"])
+@pytest.mark.parametrize("name", ["java-jdbc", "java-spring"])
+def test_java_with_hikari_without_autocommit(db, workers, running, name, key):
+    """Each of these properties can leave a transaction open on a new connection."""
+    workers(name)
+    query = "SELECT balance FROM account"
+    settings = ["schema public", f"connectionInitSql {query}", f"connectionTestQuery {query}"]
+
+    # Other tests need a worker with the ordinary pool.
+    with contextlib.closing(running.pop((name, db))) as worker:
+        for setting in ["poolName plain", *settings]:
+            worker.call(f"pool {setting}")
+            worker.deposit(key)
+
+    assert db.totals() == {"deposits": 4, "lost": 0}
+
+
+@pytest.mark.dialects("mysql")
+def test_spring_keeps_the_idle_limit_until_the_commit(db, workers, key):
+    worker = workers("java-spring")
+    worker.lock(key, lease=45)
+    worker.begin()
+
+    worker.call("pause-before-commit")
+    limit = worker.sql(db.show_limit)
+    worker.commit()
+    worker.release()
+
+    assert limit == "45"
