@@ -29,7 +29,7 @@ def test_java_reports_the_rollback_after_a_swallowed_error(db, workers, name, ke
     worker.begin()
     worker.write(0)
 
-    with pytest.raises(WorkerError):
+    with pytest.raises(WorkerError, match="division by zero"):
         worker.sql("SELECT 1 / 0")
     with pytest.raises(WorkerError, match="aborted"):
         worker.commit()
@@ -42,7 +42,7 @@ def test_spring_allows_rollback_only_after_an_error(db, workers, key):
     worker.lock(key)
     worker.begin()
 
-    with pytest.raises(WorkerError):
+    with pytest.raises(WorkerError, match="division by zero"):
         worker.sql("SELECT 1 / 0")
 
     worker.call("rollback-only")

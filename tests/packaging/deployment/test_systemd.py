@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from conftest import BINARY, PACKAGING, loopback, require, run, skip, succeed
+from conftest import BINARY, EXIT_REFUSED, PACKAGING, loopback, require, run, skip, succeed
 
 UNIT = PACKAGING / "systemd/fairlock.service"
 SECRET = PACKAGING / "systemd/secret.conf"
@@ -60,9 +60,7 @@ def test_security_score(installed):
 
 
 def test_sysusers_creates_user():
-    if not run("systemd-sysusers", "--version").stdout:
-        skip("systemd-sysusers not found")
-    made = run("systemd-sysusers", "--dry-run", PACKAGING / "systemd/sysusers.conf")
+    made = run(require("systemd-sysusers"), "--dry-run", PACKAGING / "systemd/sysusers.conf")
     assert made.returncode == 0
     assert value("User") in made.stdout + made.stderr
 
@@ -110,7 +108,8 @@ def test_start_reload_stop(tmp_path, start):
 
     client = {"FAIRLOCK_SERVERS": env["FAIRLOCK_LISTEN"]}
     with_secret = client | {"FAIRLOCK_SECRET_FILE": env["FAIRLOCK_SECRET_FILE"]}
-    assert run(BINARY, "status", env=client).returncode != 0, "the secret is required"
+    without_secret = run(BINARY, "status", env=client)
+    assert without_secret.returncode == EXIT_REFUSED, without_secret.stderr
     succeed(BINARY, "status", env=with_secret)
     assert (tmp_path / "fairlock/term").exists(), "data is in the state directory"
 
