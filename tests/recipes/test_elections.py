@@ -116,11 +116,13 @@ from unittest.mock import Mock
 
 web_leader.schedule_jobs = Mock(side_effect=[OSError("database down"), SystemExit(0)])
 web_leader.lead(fairlock.Client().election("scheduler"))
+raise AssertionError("lead() returned before the second job")
 """
 
 
 def test_web_leader_outlives_a_failed_job(sandbox, client):
     (sandbox.home / "failing_leader.py").write_text(FAILING_LEADER)
+    # Only the second job exits, so the leader has survived the first.
     assert spawn_python(sandbox, "failing_leader").wait() == 0
 
 

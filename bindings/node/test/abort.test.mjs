@@ -204,7 +204,9 @@ test('mass abort leaves no waiters', async (t) => {
   await waitForWaiters(client, key, controllers.length)
 
   for (const controller of controllers) controller.abort()
-  await Promise.all(calls)
+  const reasons = await Promise.all(calls)
+  for (const [index, { signal }] of controllers.entries())
+    assert.equal(reasons[index], signal.reason)
   await waitForWaiters(client, key, 0)
 
   assert.equal(await lock.release(), true)
