@@ -122,6 +122,7 @@ def wait_for_renewal(fairlock, key, lease):
 
     def state():
         grant = json.loads(fairlock(f"inspect --json {key}"))
+        # Without a renewal, the age and the remaining time add up to the lease, within a second.
         assert grant["remaining"] <= lease + 1
         return "renewed" if grant["age"] + grant["remaining"] > lease + 2 else str(grant)
 

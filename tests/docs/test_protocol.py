@@ -65,5 +65,5 @@ def test_transcript(sandbox, block):
     issued = [int(tokens[documented]) for documented in sorted(tokens)]
     assert issued == sorted(set(issued))
 
-    # The documented tokens must be ones that a server could issue (Fencing tokens 1).
+    # A server issues only tokens that a double represents exactly (Fencing tokens 1).
     assert all(float(documented) == int(documented) for documented in tokens)

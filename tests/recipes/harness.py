@@ -44,8 +44,8 @@ def install_node_packages(sandbox):
     (modules / "fairlock").symlink_to(RECIPES.parents[1] / "bindings/node")
     for name in "express", "pg", "@opentelemetry":
         (modules / name).symlink_to(Path(os.environ["RECIPE_NODE_MODULES"], name))
-    # Node.js resolves the link, so fairlock would not find its peer dependency beside it.
 
+    # Node.js resolves the link, so fairlock would not find its peer dependency beside it.
     sandbox.env["NODE_PATH"] = str(modules)
     addon = Path(os.environ["FAIRLOCK_BIN"]).with_name("libfairlock_node.so")
     sandbox.env["FAIRLOCK_NODE_ADDON"] = str(shutil.copy(addon, sandbox.home / "fairlock.node"))

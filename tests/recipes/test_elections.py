@@ -36,6 +36,7 @@ def test_leader_is_replaced_soon_after_an_outage(sandbox):
             leader = election.leader()
             return leader and leader.value == "new"
 
+        # This allows for the recipe's lease of 10 s, but not for the default of 30 s.
         wait_for(new_process_leads, timeout=20)
 
 
@@ -99,7 +100,7 @@ def test_web_leader_campaigns_again_and_resigns_at_shutdown(sandbox, client, ser
         await_standby()
     assert leader() == name
 
-    # The lease has at least 6 s left when a process exits, so only a resignation passes this.
+    # At least 6 s of the 10 s lease remain when a process exits, so only a resignation passes this.
     first.terminate()
     first.wait()
     assert leader() != name
@@ -235,6 +236,7 @@ def test_election_example(sandbox, client, language):
         client.force_release("leader")
         assert alpha.stdout.readline() == "alpha steps down\n"
         assert alpha.stdout.readline() == "alpha is the leader\n"
+        # The examples pause for a second.
         assert time.monotonic() - deposed > 0.9, "campaigned without a pause"
 
     assert stop(alpha) == "alpha steps down\n"

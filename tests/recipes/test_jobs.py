@@ -65,6 +65,7 @@ def test_job_runs_or_skips(sandbox, client, language):
         return time.monotonic() + (client.inspect("report").remaining or 0)
 
     first = expiry()
+    # The margin of 5 s is for the latency of `inspect`.
     eventually(lambda: expiry() > first + 5 or not client.locked("report"))
     assert client.locked("report")
 

@@ -39,7 +39,8 @@ def test_handled_message_succeeds_on_a_full_server(sandbox, monkeypatch, caplog)
         while "may not be recorded" not in caplog.text:
             assert duplicates.handle_once(uuid4(), handle)
 
-    # The guide gives this rate for each GiB, which is 1,024 times this server's budget.
+    # The guide gives 200 messages a second for each GiB, which is 1,024 times this server's budget.
+    # The recipe keeps each record for an hour.
     messages_per_second = handle.call_count * 1024 / 3600
     assert messages_per_second == pytest.approx(200, rel=0.05)
 

@@ -46,6 +46,7 @@ def test_migration_loses_updates_only_if_it_skips_a_step(redis, versions, pair, 
 @pytest.mark.parametrize(("holder", "error"), [("old", LockError), ("new", fairlock.WaitTimeout)])
 @pytest.mark.parametrize("wait", [0, 0.2])
 def test_migration_timeout_leaves_no_lock(client, redis, versions, holder, error, wait):
+    # A lock's context manager also works as a decorator, here of a function that does nothing.
     with versions[holder](), ThreadPoolExecutor(1) as pool, pytest.raises(error):
         pool.submit(versions["both"](wait)(Mock())).result()
 

@@ -56,6 +56,7 @@ def test_rate_limit(sandbox, client, monkeypatch):
 
     # The recipe allows 10 calls per second, so each group of ten starts a second later.
     assert all(elapsed > index // 10 - 0.01 for index, elapsed in enumerate(times))
+    # The last group is due after 2 s. The rest is a margin for a busy machine.
     assert times[-1] < 10
 
 

@@ -148,6 +148,7 @@ def test_stale_deposit_is_rolled_back(db, deposit):
 def test_gunicorn_with_gevent(client, deposit):
     with ThreadPoolExecutor(6) as pool:
         with client.lock("account:1"):
+            # The recipe gives up after waiting for 5 s.
             with pytest.raises(HTTPError, match="503"):
                 deposit(1)
             balances = pool.map(deposit, [1] * 18)
@@ -157,6 +158,7 @@ def test_gunicorn_with_gevent(client, deposit):
         assert sorted(balances) == list(range(1, 19))
 
 
+# Each of two accounts receives a deposit of 1, or a bonus of 10.
 @pytest.mark.parametrize(
     ("name", "action", "balance", "warnings"),
     [("api", "deposit", 2, 0), ("late_commit", "bonus", 20, 1)],

@@ -185,6 +185,7 @@ test('a loss aborts an acquire that is granted in the same batch', async (t) => 
   const client = newClient(t, server)
   const outer = await client.acquire(newKey(), { leaseMs: SHORT_LEASE_MS })
   const key = newKey()
+  // The long lease does not expire during the test, so only an undone grant frees the key.
   const inner = rejection(client.acquire(key, { signal: outer.lostSignal, leaseMs: 600_000 }))
 
   // Block the event loop until the grant and the loss are both queued.
@@ -223,6 +224,7 @@ test('a shared signal causes no leak warning', async (t) => {
   const key = newKey()
   const lock = await client.acquire(key)
   const controller = new AbortController()
+  // Node.js warns if a signal has more than 10 listeners.
   const calls = Array.from({ length: 50 }, () =>
     rejection(client.acquire(key, { signal: controller.signal })),
   )

@@ -276,6 +276,7 @@ test('misplaced options are rejected', async (t) => {
   )
   assert.equal(releaseError.name, 'TypeError')
 
+  // The first variable has an invalid value, and the second is misspelled.
   for (const [variable, message] of [
     ['FAIRLOCK_TLS', /FAIRLOCK_TLS/],
     ['FAIRLOCK_SERVER', /FAIRLOCK_SERVERS/],

@@ -97,6 +97,7 @@ test('list, renew and release by token', async (t) => {
   const locks = []
   for (let index = 0; index < 7; index++) locks.push(await holder.acquire(`${prefix}${index}`))
 
+  // Seven locks make two full pages and a partial one.
   const seen = []
   let after
   do {
@@ -128,6 +129,7 @@ test('a stream of results does not starve timers', async (t) => {
     fired = true
   }, 50)
 
+  // The timer is due after three calls, and the client yields to timers at every eighth wake-up.
   for (let calls = 0; !fired; calls++) {
     assert.ok(calls < 50, 'the timer did not fire')
     const status = client.status()

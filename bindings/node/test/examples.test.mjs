@@ -62,6 +62,7 @@ test('a client uses only the variables that were set before it was created', asy
     process.env.FAIRLOCK_NAMESPACE = 'shop:'
     console.log(await client.locked('job') ? 'held' : 'free')`
 
+  // Only a client with the namespace sees that `job` is held.
   const env = { FAIRLOCK_SERVERS: server.address }
   assert.equal((await runScript(source, { env })).output, 'free\n')
   assert.equal((await runScript(source, { env, args: [`--env-file=${file}`] })).output, 'held\n')

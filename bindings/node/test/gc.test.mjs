@@ -67,7 +67,7 @@ test('GC of a released lock affects no other lock', async (t) => {
   const client = newClient(t, server)
   const use = async () => {
     const lock = await client.acquire(newKey())
-    // Long enough to be registered for finalization.
+    // Longer than the 100 ms after which a lock is registered for finalization.
     await sleep(150)
     await lock.release()
   }

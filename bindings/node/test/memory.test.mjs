@@ -127,7 +127,7 @@ test('creating and closing clients', async (t) => {
   const concurrency = 8
   await assertNoLeak(t, () => repeat(150, useClient, concurrency))
 
-  // The server has closed their connections too.
+  // The server has closed their connections too, of which there were hundreds.
   const client = newClient(t, server)
   await eventually(async () => (await client.status()).connections < 10)
 })

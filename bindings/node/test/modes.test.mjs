@@ -56,6 +56,8 @@ test('a semaphore counts weights against the limit of each request', async (t) =
 
 test('a lock set is released as a whole', async (t) => {
   const client = newClient(t, server, { namespace: `${newKey()}:` })
+
+  // The loss of one key fails the scope.
   const body = async (set) => {
     assert.deepEqual(set.keys, ['a', 'b'])
     assert.equal(set.tokenFor('b'), (await client.inspect('b')).token)
@@ -67,6 +69,7 @@ test('a lock set is released as a whole', async (t) => {
     key: 'b',
   })
 
+  // An attempt that finds one key held keeps none of the others.
   await client.withLock('b', async () => assert.equal(await client.tryAcquireAll(['a', 'b']), null))
   assert.equal(await client.locked('a'), false)
 

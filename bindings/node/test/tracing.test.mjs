@@ -218,6 +218,7 @@ test('the records of locks keep up with a busy client', async (t) => {
 })
 
 test('a burst of records is kept, and a larger one causes a warning', async () => {
+  // The addon buffers 5,000 records. Detaching 1,000 keys stays below that, and 6,000 exceed it.
   const source = `
     const { subscribe } = await import('node:diagnostics_channel')
     const { Client } = await import(${JSON.stringify(new URL('../index.mjs', import.meta.url))})

@@ -120,6 +120,7 @@ test('the end of a worker releases no lock', async (t) => {
 
 test('the end of a worker stops renewal and closes its connections', async (t) => {
   const client = newClient(t, server)
+  // The first lock expires without renewal. The second is released when its connection closes.
   for (const options of [{ leaseMs: 3_000, keepAlive: true }, { releaseAfterDisconnectMs: 100 }]) {
     const key = newKey()
     const code = `
