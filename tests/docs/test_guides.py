@@ -148,7 +148,7 @@ def test_status_looks_as_in_the_guide(cluster):
         wait_until(lambda: layout(cluster.fairlock("status")), f"^{re.escape(expected)}$")
 
 
-def test_report_is_written(cluster, start_report):
+def test_report_is_written_and_its_lock_released(cluster, start_report):
     with cluster.running():
         output = output_of(start_report(pages=2))
         assert output.startswith("page 0\npage 1\n")
@@ -156,7 +156,7 @@ def test_report_is_written(cluster, start_report):
         assert json.loads(cluster.fairlock("locks --json"))["count"] == 0
 
 
-def test_busy_key(cluster, start_report):
+def test_report_is_not_written_while_the_key_is_busy(cluster, start_report):
     with cluster.running():
         cluster.fairlock("acquire report --lease 600")
         output = output_of(start_report(pages=2))
@@ -164,7 +164,7 @@ def test_busy_key(cluster, start_report):
         assert "page 0" not in output
 
 
-def test_outage(start_report):
+def test_report_is_not_written_while_the_cluster_is_down(start_report):
     output = output_of(start_report(pages=2))
     assert "cannot connect;" in output
     assert "page 0" not in output

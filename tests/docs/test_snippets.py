@@ -76,6 +76,7 @@ def mask_tokens(text):
 
 @pytest.mark.parametrize("block", EXCERPTS, ids=lambda block: block.location)
 def test_excerpt(block):
+    """The block appears, line for line, in one of the examples in its language."""
     # The source may indent all lines by the same amount.
     lines = [r"(?:\1)" + re.escape(line) if line else "" for line in block.code.splitlines()]
     pattern = re.compile("^(?=([ \t]*))" + "\n".join(lines) + "$", re.M)

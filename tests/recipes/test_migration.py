@@ -24,8 +24,14 @@ def versions(client, redis):
     }
 
 
+ROUNDS = 10
+
+
+# The old and the new version do not exclude each other, so they lose one update in each round.
 @pytest.mark.parametrize(
-    ("pair", "total"), [("old both", 20), ("both new", 20), ("old new", 10)], ids=str
+    ("pair", "total"),
+    [("old both", 2 * ROUNDS), ("both new", 2 * ROUNDS), ("old new", ROUNDS)],
+    ids=str,
 )
 def test_migration_loses_updates_only_if_it_skips_a_step(redis, versions, pair, total):
     def increment(version, both_have_read):
@@ -37,7 +43,8 @@ def test_migration_loses_updates_only_if_it_skips_a_step(redis, versions, pair, 
             redis.set("value", value + 1)
 
     with ThreadPoolExecutor(2) as pool:
-        for _ in range(10):
+        for _ in range(ROUNDS):
+            # Versions that exclude each other never meet, so their barrier must time out.
             barrier = threading.Barrier(2, timeout=60 if pair == "old new" else 0.2)
             list(pool.map(increment, pair.split(), [barrier] * 2))
     assert int(redis.get("value")) == total

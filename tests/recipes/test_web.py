@@ -145,7 +145,7 @@ def test_stale_deposit_is_rolled_back(db, deposit):
 
 
 @pytest.mark.parametrize("framework", ["flask", "flask-preload"])
-def test_gunicorn_with_gevent(client, deposit):
+def test_gevent_worker_serves_requests_while_others_wait(client, deposit):
     with ThreadPoolExecutor(6) as pool:
         with client.lock("account:1"):
             # The recipe gives up after waiting for 5 s.
@@ -185,6 +185,7 @@ uvicorn.run(recipe.app, port={sandbox.ports[7430]})
 
 @pytest.mark.parametrize("framework", ["fastapi"])
 def test_fastapi_with_more_waiters_than_connections(client, deposit):
+    """SQLAlchemy's default pool has at most 15 connections, so a waiter must not hold one."""
     with ThreadPoolExecutor(60) as pool:
         with client.lock("account:1"):
             balances = pool.map(deposit, [1] * 60)

@@ -100,7 +100,7 @@ test('rejects with any abort reason', async (t) => {
   await lock.release()
 })
 
-test('AbortSignal.timeout and AbortSignal.any', async (t) => {
+test('a timeout inside AbortSignal.any rejects with its reason', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const lock = await client.acquire(key)
@@ -116,7 +116,7 @@ test('AbortSignal.timeout and AbortSignal.any', async (t) => {
   await lock.release()
 })
 
-test('abort immediately after the call', async (t) => {
+test('abort immediately after the call leaks no lock', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
 

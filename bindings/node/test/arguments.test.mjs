@@ -260,7 +260,7 @@ test('messages use JavaScript names and units', async (t) => {
   for (const [call, expected] of table) assert.match((await rejection(call())).message, expected)
 })
 
-test('misplaced options are rejected', async (t) => {
+test('misplaced options and invalid environment variables are rejected', async (t) => {
   const client = newClient(t, '127.0.0.1:1')
   assert.throws(() => new Client('127.0.0.1:1', { secret: 'x' }), {
     name: 'TypeError',

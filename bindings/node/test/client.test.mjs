@@ -15,7 +15,7 @@ import {
 
 const server = await startServer()
 
-test('Client.connect waits for a connection', async (t) => {
+test('Client.connect returns a client that reports the status of its node', async (t) => {
   const client = await Client.connect([server.address, server.address])
   t.after(() => client.close())
 
@@ -24,7 +24,9 @@ test('Client.connect waits for a connection', async (t) => {
   assert.equal(status.node, server.address)
   assert.deepEqual(status.standbys, [])
   assert.deepEqual(status.peers, [status.node])
-  assert.deepEqual([status.voters, status.preemptionSuspended, status.problem], [null, false, null])
+  assert.equal(status.voters, null)
+  assert.equal(status.preemptionSuspended, false)
+  assert.equal(status.problem, null)
   assert.match(status.clusterId, /^[0-9a-f]{16}$/)
   assert.match(status.version, /^\d+\.\d+\.\d+/)
 })
@@ -57,7 +59,8 @@ test('close warns about a held lock, which stays usable', async (t) => {
 
   await lock.renew()
   await lock[Symbol.asyncDispose]()
-  assert.deepEqual([lock.lostSignal.aborted, await other.locked(lock.key)], [false, false])
+  assert.equal(lock.lostSignal.aborted, false)
+  assert.equal(await other.locked(lock.key), false)
 })
 
 test('close tells a leader to resign', async (t) => {

@@ -82,7 +82,7 @@ test('Refused carries known and unknown codes', async (t) => {
   }
 })
 
-test('Refused for a wrong secret', async (t) => {
+test('Refused for a wrong secret, but not for the right one as text or bytes', async (t) => {
   const secured = await startServer({ secret: 'sesame' })
   const unauthenticated = newClient(t, secured, { secret: 'wrong' })
   assertError(await rejection(unauthenticated.acquire(newKey())), 'Refused', 'ERR_REFUSED', 'auth')

@@ -64,7 +64,7 @@ test('printing an object shows no secret', async (t) => {
   }
 })
 
-test('util.inspect omits secrets', async (t) => {
+test('util.inspect prints a short summary, without the secret', async (t) => {
   const client = newClient(t, server, { name: 'me', secret: 'sesame' })
   const plain = newClient(t, server)
   const lock = await plain.acquire('order:42')

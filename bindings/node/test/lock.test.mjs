@@ -16,16 +16,25 @@ import {
 
 const server = await startServer()
 
+const LONG_LEASE_MS = 600_000
+/** More time than a test takes, even on a busy machine. */
+const MAX_ELAPSED_MS = 100_000
+
+function assertLongLeaseRemains({ remainingMs }) {
+  assert.ok(remainingMs > LONG_LEASE_MS - MAX_ELAPSED_MS, `${remainingMs} ms remain`)
+  assert.ok(remainingMs <= LONG_LEASE_MS, `${remainingMs} ms remain`)
+}
+
 test('acquire, inspect, release', async (t) => {
   const client = newClient(t, server, { name: 'the tester' })
   const key = newKey()
 
-  const lock = await client.acquire(key, { leaseMs: 600_000 })
+  const lock = await client.acquire(key, { leaseMs: LONG_LEASE_MS })
   assert.ok(lock instanceof Lock)
   assert.equal(lock.key, key)
   assert.equal(typeof lock.token, 'bigint')
-  assert.equal(lock.leaseMs, 600_000)
-  assert.ok(lock.remainingMs > 500_000 && lock.remainingMs <= 600_000)
+  assert.equal(lock.leaseMs, LONG_LEASE_MS)
+  assertLongLeaseRemains(lock)
   assert.equal(lock.held, true)
 
   const state = await client.inspect(key)
@@ -50,9 +59,9 @@ test('acquire, inspect, release', async (t) => {
       address: '',
     },
   )
-  assert.ok(state.remainingMs > 500_000 && state.remainingMs <= 600_000)
+  assertLongLeaseRemains(state)
   // The two times may be rounded separately.
-  assert.ok(Math.abs(state.ageMs + state.remainingMs - 600_000) <= 2)
+  assert.ok(Math.abs(state.ageMs + state.remainingMs - LONG_LEASE_MS) <= 2)
 
   assert.equal(await lock.release(), true)
   assert.equal(lock.held, false)
@@ -78,7 +87,7 @@ test('acquire, inspect, release', async (t) => {
   })
 })
 
-test('a released lock retains its properties', async (t) => {
+test('a released lock retains its properties, and cannot affect newer locks', async (t) => {
   const client = newClient(t, server)
   const first = await client.acquire(newKey())
   const other = await client.acquire(newKey(), { leaseMs: 20_000 })
@@ -124,7 +133,7 @@ test('a released set retains its keys and tokens, byte for byte', async (t) => {
   assert.deepEqual([set.tokenFor(text), set.tokenFor(bytes)], tokens)
 })
 
-test('a large batch of grants', async (t) => {
+test('each of many concurrent acquires receives its own grant', async (t) => {
   const client = newClient(t, server)
   const prefix = newKey()
   const count = 1_000
@@ -205,7 +214,7 @@ test('withLock releases and propagates the result', async (t) => {
     return 7
   })
   assert.equal(result, 7)
-  assert.equal(await client.withLock(key, { leaseMs: 600_000 }, () => 'sync'), 'sync')
+  assert.equal(await client.withLock(key, { leaseMs: LONG_LEASE_MS }, () => 'sync'), 'sync')
   assert.equal(await client.withLock(key, undefined, () => null), null)
 
   const oops = new Error('oops')
@@ -232,7 +241,7 @@ test('withLock releases and propagates the result', async (t) => {
   assert.equal((await client.inspect(key)).held, false)
 })
 
-test('renew extends the lease', async (t) => {
+test('renew extends the lease, and rejects invalid options', async (t) => {
   const client = newClient(t, server)
   const lock = await client.acquire(newKey(), { leaseMs: 20_000 })
   await sleep(100)
@@ -244,8 +253,8 @@ test('renew extends the lease', async (t) => {
   const toleranceMs = 50
   assert.ok(lock.remainingMs + (performance.now() - start) > 20_000 - toleranceMs)
 
-  await lock.renew({ leaseMs: 600_000 })
-  assert.ok(lock.remainingMs > 500_000)
+  await lock.renew({ leaseMs: LONG_LEASE_MS })
+  assert.ok(lock.remainingMs > LONG_LEASE_MS - MAX_ELAPSED_MS)
 
   for (const leaseMs of [0, -1, NaN])
     assert.equal((await rejection(lock.renew({ leaseMs }))).name, 'RangeError')
@@ -291,7 +300,7 @@ test('keepAlive survives a blocked loop that starts calls', async (t) => {
   assert.equal(await lock.release(), true)
 })
 
-test('fenceSql returns only the public statements', async (t) => {
+test('fenceSql returns only the public statements, for a held exclusive lock', async (t) => {
   const client = newClient(t, server)
   const lock = await client.acquire(newKey())
 

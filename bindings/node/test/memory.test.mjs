@@ -17,7 +17,8 @@ import {
 
 const server = await startServer()
 const pairs = Number(process.env.FAIRLOCK_TEST_PAIRS ?? 20_000)
-const TOLERANCE_BYTES = 3 << 20
+/** With the default number of pairs, a leak of 160 bytes for each exceeds this. */
+const TOLERANCE_BYTES = 3 * 1024 * 1024
 
 setFlagsFromString('--expose-gc')
 const collectGarbage = runInNewContext('gc')

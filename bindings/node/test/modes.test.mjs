@@ -4,6 +4,8 @@ import assert from 'node:assert/strict'
 import test from 'node:test'
 import { eventually, newClient, newKey, startServer, waiterCount } from './helpers.mjs'
 
+const MAX_VALUE_BYTES = 512
+
 const server = await startServer()
 const shared = { shared: true }
 
@@ -41,8 +43,12 @@ test('a semaphore counts weights against the limit of each request', async (t) =
   }
   await assert.rejects(client.acquire(key, { limit: 2, weight: 1.5 }), /^RangeError.*weight/)
 
+  // The limit and the weight are those of the first holder.
   const { mode, limit, weight, holders, heldWeight } = await client.inspect(key)
-  assert.deepEqual([mode, limit, weight, holders, heldWeight], ['permit', 2, 1, 3, 5])
+  assert.deepEqual(
+    { mode, limit, weight, holders, heldWeight },
+    { mode: 'permit', limit: 2, weight: 1, holders: 3, heldWeight: 1 + 1 + 3 },
+  )
 
   const waiting = client.acquire(key, { limit: 4, weight: 2 })
   const [waiter] = (await client.waiters(key)).first
@@ -54,7 +60,7 @@ test('a semaphore counts weights against the limit of each request', async (t) =
   assert.equal(await client.locked(key), false)
 })
 
-test('a lock set is released as a whole', async (t) => {
+test('a lock set is acquired and lost as a whole, and cannot be empty', async (t) => {
   const client = newClient(t, server, { namespace: `${newKey()}:` })
 
   // The loss of one key fails the scope.
@@ -76,7 +82,7 @@ test('a lock set is released as a whole', async (t) => {
   await assert.rejects(client.acquireAll([]), /1 to 1024 keys, got 0/)
 })
 
-test('an observer follows the leader', async (t) => {
+test('an observer follows the leader until it is aborted', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const election = client.election(key)
@@ -96,13 +102,15 @@ test('an observer follows the leader', async (t) => {
 
   setImmediate(() => stop.abort())
   await assert.rejects(next(), { name: 'AbortError' })
-  await assert.rejects(election.campaign('x'.repeat(513)), /at most 512 bytes long, got 513/)
 })
 
-test('a campaign with a past deadline tries once', async (t) => {
+test('a campaign with a past deadline tries once, and invalid ones are rejected', async (t) => {
   const election = newClient(t, server).election(newKey())
   const lock = await election.campaign('first', { deadline: 0 })
   await assert.rejects(election.campaign('second', { deadline: 0 }), { name: 'WaitTimeout' })
+
   await assert.rejects(election.campaign('second', { deadline: 0, waitMs: 5 }), RangeError)
+  const longValue = 'x'.repeat(MAX_VALUE_BYTES + 1)
+  await assert.rejects(election.campaign(longValue), /at most 512 bytes long, got 513/)
   await lock.resign()
 })

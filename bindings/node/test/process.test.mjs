@@ -75,7 +75,11 @@ test('a held lock neither prevents exit nor is released by it, and causes a warn
       ${ending}
     `)
 
-    assert.deepEqual([output, signal, await client.locked(key)], ['true\n', null, true], ending)
+    assert.equal(output, 'true\n', ending)
+    assert.equal(signal, null, ending)
+    assert.equal(await client.locked(key), true, ending)
+
+    // There is exactly one warning, and it names the key.
     const warnings = errors.match(/FairlockWarning: .* stay held .*/g)
     assert.deepEqual(
       warnings?.map((warning) => warning.endsWith(`"${key}"`)),
@@ -198,7 +202,7 @@ test('an aborted acquire allows exit', async (t) => {
   })
 })
 
-test('process.exit is not delayed', async (t) => {
+test('process.exit ends a process with a server, a held lock and a pending acquire', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const source = `${prelude}

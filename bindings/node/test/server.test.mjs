@@ -38,7 +38,7 @@ test('Symbol.asyncDispose stops the server', async () => {
   })
 })
 
-test('tokens increase across restarts', async (t) => {
+test('tokens increase across restarts in a data directory, which the server locks', async (t) => {
   const dataDir = fs.mkdtempSync(path.join(os.tmpdir(), 'fairlock-test-'))
   t.after(() => fs.rmSync(dataDir, { recursive: true }))
 

@@ -78,7 +78,7 @@ test('handshake failures are explained', async (t) => {
   assert.match(error.message, /this port \w+ TLS.*caFile/)
 })
 
-test('errors name the invalid file', async () => {
+test('invalid TLS options are rejected, with the name of the file or option', async () => {
   assert.throws(() => new Client({ caFile: file('no-such.pem') }), {
     name: 'RangeError',
     message: /no-such\.pem/,

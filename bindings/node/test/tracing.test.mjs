@@ -262,7 +262,8 @@ test('fairlock:locks reports the acquires that start while it has a subscriber',
 
   await client.tryAcquire(key)
   const attached = await client.attach(key, early.detach())
-  await sleep(60)
+  const minHeldMs = 50
+  await sleep(minHeldMs + 10) // A timer may fire slightly early.
   await attached.release()
   await client.withLock(key, () => {})
   const leadership = await client.election(key).campaign('v')
@@ -279,6 +280,7 @@ test('fairlock:locks reports the acquires that start while it has a subscriber',
 
   const [attempt, , release] = records
   assert.deepEqual([attempt.token, release.token], [undefined, attached.token])
-  assert.ok(release.durationMs >= 50 && release.durationMs < 50_000)
+  // The upper bound detects a duration in microseconds.
+  assert.ok(release.durationMs >= minHeldMs && release.durationMs < 1_000 * minHeldMs)
   assert.equal(JSON.parse(JSON.stringify(release)).token, String(attached.token))
 })

@@ -114,7 +114,8 @@ test('the end of a worker releases no lock', async (t) => {
       ${ending}
     `
     await once(startWorker(code, { key, held }), 'exit')
-    assert.deepEqual([held[0], await client.locked(key)], [1, true], ending)
+    assert.equal(held[0], 1, `held at exit: ${ending}`)
+    assert.equal(await client.locked(key), true, ending)
   }
 })
 
