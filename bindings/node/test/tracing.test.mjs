@@ -204,8 +204,10 @@ test('a subscriber that throws neither fails the acquire nor leaks the lock', as
 test('the records of locks keep up with a busy client', async (t) => {
   const client = newClient(t, server)
   const records = collectRecords(t)
+
+  // These cause twice the 5,000 records that the addon can buffer.
   const workers = 50
-  const rounds = 50
+  const rounds = 100
   async function work(key) {
     for (let round = 0; round < rounds; round++) await client.withLock(key, () => {})
   }
