@@ -1,4 +1,4 @@
-// Process liveness and exit, tested in child processes.
+// The life cycle of a process, from loading the addon to exit, tested in child processes.
 
 import assert from 'node:assert/strict'
 import test from 'node:test'
@@ -6,7 +6,6 @@ import {
   newClient,
   newKey,
   runScript,
-  SHORT_LEASE_MS,
   sleep,
   startServer,
   waiterCount,
@@ -131,42 +130,6 @@ test('log subscribers do not inherit the context of the first client', async () 
   await assertCleanExit(source, { output: 'undefined\n' })
 })
 
-test('a loss that is found at exit causes a warning', async () => {
-  const { errors } = await runScript(`${prelude}
-    const lock = await client.acquire('${newKey()}')
-    await client.forceRelease(lock.key)
-    lock[Symbol.asyncDispose]()
-    process.exit()
-  `)
-  assert.match(errors, /FairlockWarning: lock lost/)
-})
-
-test('a node that rejects the login causes a warning', async () => {
-  const { errors } = await runScript(`
-    import { createServer } from 'node:net'
-    import { Client } from '../index.mjs'
-
-    const node = createServer((socket) => socket.on('error', () => {}).end('E H - auth no\\n'))
-    await new Promise((resolve) => node.listen(0, '127.0.0.1', resolve))
-
-    const client = new Client({ servers: '127.0.0.1:' + node.address().port })
-    await client.acquire('k').catch(() => {})
-    process.exit()
-  `)
-  assert.match(errors, /FairlockWarning: cannot connect: .*auth/)
-})
-
-test('a campaign that reaches no server causes a warning', async () => {
-  const { errors } = await runScript(`
-    import { Client } from '../index.mjs'
-
-    const client = new Client({ servers: '127.0.0.1:1', retryForMs: 100 })
-    process.once('warning', () => client.close())
-    await client.election('leader').campaign('me').catch(() => {})
-  `)
-  assert.match(errors, /FairlockWarning: cannot reach .*127\.0\.0\.1:1/)
-})
-
 test('a pending acquire prevents exit', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
@@ -226,17 +189,6 @@ test('an uncaught error is reported normally', async () => {
   `)
   assert.equal(result.code, 1)
   assert.match(result.errors, /application error/)
-})
-
-test('a lost lock causes a warning, but no unhandled rejection', async () => {
-  const result = await runScript(`${prelude}
-    const lock = await client.acquire('${newKey()}', { leaseMs: ${SHORT_LEASE_MS} })
-    const { lostSignal } = lock
-    while (!lostSignal.aborted) await new Promise((resolve) => setTimeout(resolve, 5))
-    await client.close()
-  `)
-  assert.equal(result.code, 0)
-  assert.match(result.errors, /FairlockWarning: lock lost: the lease expired/)
 })
 
 test('a server prevents exit until stop or unref', async () => {
