@@ -68,6 +68,44 @@ def test_python_requests_have_their_own_spans(sandbox, client, monkeypatch):
     assert max(wait.start_time for wait in waits) < min(wait.end_time for wait in waits)
 
 
+def check_node_spans(spans, counts, holder):
+    """`counts` are the responses to the visits, and `holder` is the name of the test's client."""
+    acquires = [span for span in spans if span["name"] == "fairlock.acquire"]
+    *waits, tried, timeout, aborted = acquires
+
+    # Each wait is a child of its request's span, and the tokens follow the order of the visits.
+    requests = {span["trace"]: span["id"] for span in spans if span["name"] == "request"}
+    assert all(wait["parent"] == requests[wait["trace"]] for wait in waits)
+    waits.sort(key=lambda wait: int(wait["attributes"]["fairlock.token"]))
+    assert [counts[int(wait["trace"], 16) - 1] for wait in waits] == list(range(1, 21))
+
+    def summary(span):
+        return {name.removeprefix("fairlock."): v for name, v in span["attributes"].items()}
+
+    held = {"key": "held", "mode": "exclusive"}
+    assert summary(tried) == held | {"outcome": "not_acquired"}
+    assert summary(timeout) == held | {"outcome": "timeout", "holder": holder}
+    assert summary(aborted) == held | {"outcome": "cancelled"}
+    errors = [span["isError"] for span in (waits[0], tried, timeout, aborted)]
+    assert errors == [False, False, True, False]
+
+
+def check_node_metrics(data_points):
+    points = {(p["name"], p["attributes"]["outcome"]): p for p in data_points}
+    assert {name: point["count"] for name, point in points.items()} == {
+        ("fairlock.client.wait", "granted"): 20,
+        ("fairlock.client.wait", "not_acquired"): 1,
+        ("fairlock.client.wait", "timeout"): 1,
+        ("fairlock.client.wait", "cancelled"): 1,
+        ("fairlock.client.hold", "released"): 20,
+    }
+
+    # A visit holds the lock for about 10 ms, and the unit is seconds.
+    hold = points["fairlock.client.hold", "released"]
+    assert 0.005 < hold["min"] < 1
+    assert hold["buckets"]["boundaries"][0] == 0.001
+
+
 @pytest.mark.parametrize("failing", ["nothing", "onStart", "onEnd", "record"])
 def test_node_requests_have_their_own_spans(sandbox, client, failing):
     install_node_packages(sandbox)
@@ -89,41 +127,9 @@ def test_node_requests_have_their_own_spans(sandbox, client, failing):
     # A failure of the SDK is logged, and has not affected any request.
     report = json.loads(output)
     assert (report["errors"] > 0) == (failing != "nothing")
-    if failing != "nothing":
-        return
-
-    acquires = [span for span in report["spans"] if span["name"] == "fairlock.acquire"]
-    *waits, tried, timeout, aborted = acquires
-
-    # Each wait is a child of its request's span, and the tokens follow the order of the visits.
-    requests = {span["trace"]: span["id"] for span in report["spans"] if span["name"] == "request"}
-    assert all(wait["parent"] == requests[wait["trace"]] for wait in waits)
-    waits.sort(key=lambda wait: int(wait["attributes"]["fairlock.token"]))
-    assert [counts[int(wait["trace"], 16) - 1] for wait in waits] == list(range(1, 21))
-
-    def summary(span):
-        return {name.removeprefix("fairlock."): v for name, v in span["attributes"].items()}
-
-    held = {"key": "held", "mode": "exclusive"}
-    assert summary(tried) == held | {"outcome": "not_acquired"}
-    assert summary(timeout) == held | {"outcome": "timeout", "holder": holder}
-    assert summary(aborted) == held | {"outcome": "cancelled"}
-    errors = [span["isError"] for span in (waits[0], tried, timeout, aborted)]
-    assert errors == [False, False, True, False]
-
-    points = {(p["name"], p["attributes"]["outcome"]): p for p in report["points"]}
-    assert {name: point["count"] for name, point in points.items()} == {
-        ("fairlock.client.wait", "granted"): 20,
-        ("fairlock.client.wait", "not_acquired"): 1,
-        ("fairlock.client.wait", "timeout"): 1,
-        ("fairlock.client.wait", "cancelled"): 1,
-        ("fairlock.client.hold", "released"): 20,
-    }
-
-    # A visit holds the lock for about 10 ms, and the unit is seconds.
-    hold = points["fairlock.client.hold", "released"]
-    assert 0.005 < hold["min"] < 1
-    assert hold["buckets"]["boundaries"][0] == 0.001
+    if failing == "nothing":
+        check_node_spans(report["spans"], counts, holder)
+        check_node_metrics(report["points"])
 
 
 def test_node_instrumentation_starts_and_stops(sandbox, client):
