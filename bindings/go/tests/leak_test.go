@@ -70,7 +70,8 @@ func TestLastLockEndsClosedClient(t *testing.T) {
 		"released": func(lock *fairlock.Lock) { check(t, lock.Release(ctx)) },
 		"detached": func(lock *fairlock.Lock) { lock.Detach() },
 		"collected": func(*fairlock.Lock) {
-			// Watching the lock's context would keep it from being collected.
+			// Once the lock is collected, the closed client stops renewing it and its lease expires.
+			// Poll the server, because watching the lock's context would prevent the collection.
 			other := server.NewClient(t)
 			defer other.Close()
 			for held := true; held; time.Sleep(10 * time.Millisecond) {
