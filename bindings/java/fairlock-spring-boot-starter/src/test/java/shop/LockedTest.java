@@ -11,7 +11,6 @@ import io.fairlock.LockLostException;
 import io.fairlock.WaitTimeoutException;
 import io.fairlock.spring.CurrentLock;
 import io.fairlock.spring.Locked;
-import jakarta.persistence.Id;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import org.junit.jupiter.api.Test;
