@@ -63,9 +63,11 @@ func TestCloseLogsHeldKeysBeforeItReturns(t *testing.T) {
 	t.Parallel()
 	var logs slowWriter
 	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Logger: slog.New(slog.NewTextHandler(&logs, nil))})
-	lock := must(client.Acquire(t.Context(), "k"))
+	lock := must(client.Acquire(t.Context(), "invoice:42"))
 
 	client.Close()
-	wantText(t, logs.last.Load(), "event=locks_held")
+	line := logs.last.Load()
+	wantText(t, line, "event=locks_held")
+	wantText(t, line, "invoice:42")
 	wantError(t, lock.Release(t.Context()), nil)
 }

@@ -14,7 +14,8 @@ func TestReloadsSecretFile(t *testing.T) {
 	t.Parallel()
 	server := newMock(t)
 	logs := make(recorder, 100)
-	path := writeFile(t, filepath.Join(t.TempDir(), "secret"), "old\n\nolder\n")
+	// The client sends only the first secret of the file.
+	path := writeFile(t, filepath.Join(t.TempDir(), "secret"), "old\n\nunused\n")
 	newClient(t, fairlock.Config{Servers: server.addr, SecretFile: path, Logger: logs.logger(slog.LevelWarn)})
 
 	// Each step replaces the file, and closes the connections that used its previous contents.

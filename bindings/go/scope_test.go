@@ -24,6 +24,7 @@ func TestOuterLossDoesNotInterruptNestedScopes(t *testing.T) {
 			client := fairlocktest.NewClient(t)
 
 			// One inner scope starts before the leadership is lost, and the other after.
+			ranBoth := false
 			lead := func(leading context.Context, _ *fairlock.Lock) error {
 				later := must(client.Acquire(leading, "b"))
 				return client.Do(leading, "a", func(first context.Context, lock *fairlock.Lock) error {
@@ -33,12 +34,14 @@ func TestOuterLossDoesNotInterruptNestedScopes(t *testing.T) {
 						wantError(t, lock.Renew(t.Context()), nil)
 						wantError(t, first.Err(), nil)
 						wantError(t, second.Err(), nil)
+						ranBoth = true
 						return nil
 					})
 				})
 			}
 
 			wantError(t, client.Election("e").Lead(t.Context(), "", lead), fairlock.ErrLockLost)
+			wantEqual(t, ranBoth, true)
 		})
 	}
 }
