@@ -67,13 +67,14 @@ func TestQueriesDescribeAGrantAndItsTokenEndsIt(t *testing.T) {
 func TestLoggedResultsShowKeyAndValue(t *testing.T) {
 	t.Parallel()
 	holder := fairlock.Holder{Key: "scheduler", Value: "10.0.0.5:80"}
+	// The count of waiters is long, so that it does not match part of a record's timestamp.
 	for _, test := range []struct {
 		result any
 		want   []string
 	}{
 		{holder, []string{holder.Key, holder.Value}},
-		{fairlock.KeyState{Holder: &holder, Waiters: 42}, []string{holder.Key, holder.Value, "42"}},
-		{fairlock.KeyState{Waiters: 42}, []string{"42"}},
+		{fairlock.KeyState{Holder: &holder, Waiters: 987654}, []string{holder.Key, holder.Value, "987654"}},
+		{fairlock.KeyState{Waiters: 987654}, []string{"987654"}},
 		{&fairlock.Leader{Value: holder.Value}, []string{holder.Value}},
 		{[]fairlock.Waiter{{Name: "worker"}}, []string{"worker"}},
 		{&fairlock.Status{Node: "lock-a:7420"}, []string{"lock-a:7420"}},
