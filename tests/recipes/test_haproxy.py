@@ -79,6 +79,8 @@ def test_holder_behind_haproxy_returns_to_restarted_node(sandbox, is_service):
 def test_haproxy_across_failover(sandbox):
     nodes = start_backends(sandbox, "--sync-standbys 2")
     start_haproxy(sandbox)
+
+    # HAProxy balances in round robin, so the nine clients cover all three nodes.
     clients = [fairlock.Client(sandbox.env["FAIRLOCK_SERVERS"]) for _ in range(9)]
     locks = [client.acquire(f"job:{n}", lease=120) for n, client in enumerate(clients)]
 

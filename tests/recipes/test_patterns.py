@@ -11,6 +11,7 @@ from harness import eventually, import_recipe
 
 
 def test_tenants_share_one_fence_table(client, db):
+    """The tenants' schemas have no fence table, so `fenced` must find the one in `public`."""
     tenants = "anna", "ben"
     with client.lock("nightly") as lock:
         for tenant in tenants:

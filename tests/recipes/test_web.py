@@ -201,4 +201,6 @@ def test_abandoned_stream_releases_its_lock(sandbox, client):
     with eventually(lambda: urlopen(url)) as response:
         assert [response.readline() for _ in range(3)][-1] == b"word 2\n"
         assert client.locked("chat:1")
+
+    # The whole reply takes 100 s, so it cannot finish during this wait.
     client.acquire("chat:1", wait=20).release()
