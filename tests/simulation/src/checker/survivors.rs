@@ -13,9 +13,10 @@ use std::collections::BTreeMap;
 /// What the running process of one node has known.
 #[derive(Default)]
 struct Process {
-    /// A journal can lose to that of a node that started earlier (Durability 7).
+    /// The end of the journal with which it started. Recovering a change does not count as knowing
+    /// it, because the cluster may discard the journal of a node that starts late (Durability 7).
     recovered: Position,
-    /// The last position that it reached in each term.
+    /// Where its log has ended, oldest first. An entry advances while the log grows in one term.
     reached: Vec<Position>,
     stopping: bool,
     /// Whether a node gave up waiting for it while it was stopping and refused connections.
@@ -37,11 +38,12 @@ pub(super) struct Survivors {
     leases: BTreeMap<Token, Lease>,
     releases: BTreeMap<Token, Vec<Position>>,
     /// The ends of the terms in which nodes served before they stopped gracefully. `None` if the
-    /// run's faults can destroy a journal.
+    /// nodes have no journals, or the run's faults can destroy one.
     journals: Option<Vec<Position>>,
 }
 
 impl Survivors {
+    /// `journals_last` is set if the nodes have journals, and no fault of the run can destroy one.
     pub(super) fn new(ephemeral: bool, journals_last: bool) -> Self {
         Self {
             processes: std::array::from_fn(|_| Process {
