@@ -44,7 +44,7 @@ def test_takeover_deposes_the_holder_and_keeps_the_queue(sandbox, client, monkey
         waiter.result().release()
 
 
-def test_rate_limit_allows_ten_calls_per_second(sandbox, client, monkeypatch):
+def test_rate_limit_allows_at_most_ten_calls_per_second(sandbox, client, monkeypatch):
     rate_limit = import_recipe("rate_limit", sandbox, monkeypatch)
     start = time.monotonic()
 
