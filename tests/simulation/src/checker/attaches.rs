@@ -11,8 +11,9 @@ use std::collections::BTreeMap;
 struct Detached {
     /// When the first attach started.
     since: Micros,
-    /// Until when no attach may fail, or 0 if there are several.
-    attachable_until: Micros,
+    /// Until when the attach must not be refused. `None` if the grant may already have been lost,
+    /// or if several attaches compete.
+    attachable_until: Option<Micros>,
     /// The first attach that succeeded.
     winner: Option<AcquireId>,
     replacement: Option<Token>,
@@ -37,7 +38,7 @@ impl Attaches {
         &mut self,
         now: Micros,
         token: Token,
-        attachable_until: Micros,
+        attachable_until: Option<Micros>,
         holders: impl Iterator<Item = Token>,
     ) {
         let first = Detached {
@@ -49,7 +50,7 @@ impl Attaches {
         };
         let entry = self.0.entry(token);
         let detached = entry
-            .and_modify(|detached| detached.attachable_until = 0)
+            .and_modify(|detached| detached.attachable_until = None)
             .or_insert(first);
         detached.holders.extend(holders);
     }
@@ -92,7 +93,9 @@ impl Attaches {
     ) -> Result<(), String> {
         let detached = &self.0[&token];
         coverage.add(Case::SecondAttachRefused, detached.winner.is_some());
-        if detached.is_guaranteed(model) && now < detached.attachable_until {
+
+        let is_attachable = detached.attachable_until.is_some_and(|until| now < until);
+        if detached.is_guaranteed(model) && is_attachable {
             Err(format!("the only attach of {token} was refused"))
         } else {
             Ok(())

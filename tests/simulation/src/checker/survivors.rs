@@ -15,9 +15,9 @@ use std::collections::BTreeMap;
 struct Process {
     /// The end of the journal with which it started. Recovering a change does not count as knowing
     /// it, because the cluster may discard the journal of a node that starts late (Durability 7).
-    recovered: Position,
+    initial_journal_end: Position,
     /// Where its log has ended, oldest first. An entry advances while the log grows in one term.
-    reached: Vec<Position>,
+    log_ends: Vec<Position>,
     stopping: bool,
     /// Whether a node gave up waiting for it while it was stopping and refused connections.
     given_up: bool,
@@ -43,8 +43,8 @@ pub(super) struct Survivors {
 }
 
 impl Survivors {
-    /// `journals_last` is set if the nodes have journals, and no fault of the run can destroy one.
-    pub(super) fn new(ephemeral: bool, journals_last: bool) -> Self {
+    /// `journals_survive` is set if the nodes have journals, and no fault of the run can destroy one.
+    pub(super) fn new(ephemeral: bool, journals_survive: bool) -> Self {
         Self {
             processes: std::array::from_fn(|_| Process {
                 lost_term_file: ephemeral,
@@ -52,13 +52,15 @@ impl Survivors {
             }),
             leases: BTreeMap::new(),
             releases: BTreeMap::new(),
-            journals: journals_last.then(Vec::new),
+            journals: journals_survive.then(Vec::new),
         }
     }
 
     pub(super) fn fault(&mut self, event: FaultEvent) {
         match event {
-            FaultEvent::Started { node, journal, .. } => self.processes[node].recovered = journal,
+            FaultEvent::Started { node, journal, .. } => {
+                self.processes[node].initial_journal_end = journal
+            }
             FaultEvent::DiskReplaced(node) => self.processes[node].lost_term_file = true,
             FaultEvent::Stopping(node) => self.processes[node].stopping = true,
             FaultEvent::Stopped(node) | FaultEvent::Crashed(node, _) => {
@@ -68,7 +70,7 @@ impl Survivors {
                     && let Some(journals) = &mut self.journals
                 {
                     let own_terms = process
-                        .reached
+                        .log_ends
                         .iter()
                         .filter(|end| usize::from(end.node) == node);
                     journals.extend(own_terms);
@@ -76,16 +78,16 @@ impl Survivors {
 
                 process.stopping = false;
                 process.given_up = false;
-                process.reached.clear();
+                process.log_ends.clear();
             }
             _ => {}
         }
     }
 
     /// Records that the log of `node` ends at `position`.
-    pub(super) fn reached(&mut self, node: usize, position: Position) {
+    pub(super) fn record_log_end(&mut self, node: usize, position: Position) {
         let process = &self.processes[node];
-        if position == process.recovered {
+        if position == process.initial_journal_end {
             return;
         }
 
@@ -93,7 +95,8 @@ impl Survivors {
         let lost_term_file = process.lost_term_file;
 
         // An empty node takes itself for part of a new cluster, and waits only briefly.
-        let is_empty = process.recovered == Position::default() && process.reached.is_empty();
+        let is_empty =
+            process.initial_journal_end == Position::default() && process.log_ends.is_empty();
         if is_empty && is_own_term {
             self.discard_journals();
         }
@@ -111,10 +114,10 @@ impl Survivors {
             }
         }
 
-        let reached = &mut self.processes[node].reached;
-        match reached.last_mut() {
+        let log_ends = &mut self.processes[node].log_ends;
+        match log_ends.last_mut() {
             Some(last) if includes(position, *last) => *last = position,
-            _ => reached.push(position),
+            _ => log_ends.push(position),
         }
     }
 
@@ -190,7 +193,7 @@ impl Survivors {
         let has_change = |end: &Position| changes.iter().any(|change| includes(*end, *change));
         self.processes
             .iter()
-            .position(|process| !process.stopping && process.reached.iter().any(has_change))
+            .position(|process| !process.stopping && process.log_ends.iter().any(has_change))
     }
 }
 
