@@ -29,8 +29,19 @@ struct Process {
 struct Lease {
     /// The latest expiry that a renewal has set, or else when the acquire was read.
     until: Micros,
-    /// Positions at which a table had the extended lease.
-    positions: Vec<Position>,
+    /// The position at which a node acknowledged the extension. `None` if none is known, as after
+    /// the reuse of its term.
+    extension: Option<Position>,
+    /// The positions at which an audit has found the lease that the holder currently relies on.
+    confirmations: Vec<Position>,
+}
+
+impl Lease {
+    /// Returns the positions at which a table had the lease, in the order of their recording.
+    fn positions(&self) -> Vec<Position> {
+        let positions = self.extension.iter().chain(&self.confirmations);
+        positions.copied().collect()
+    }
 }
 
 pub(super) struct Survivors {
@@ -108,8 +119,11 @@ impl Survivors {
             ..position
         };
         if lost_term_file && is_own_term && self.find(&[start]).is_none() {
-            let leases = self.leases.values_mut().map(|lease| &mut lease.positions);
-            for positions in leases.chain(self.releases.values_mut()) {
+            for lease in self.leases.values_mut() {
+                lease.extension.take_if(|old| includes(*old, start));
+                lease.confirmations.retain(|old| !includes(*old, start));
+            }
+            for positions in self.releases.values_mut() {
                 positions.retain(|old| !includes(*old, start));
             }
         }
@@ -128,25 +142,24 @@ impl Survivors {
         let lease = self.leases.entry(token).or_default();
         if until >= lease.until {
             lease.until = until;
-            lease.positions = vec![position];
+            lease.extension = Some(position);
+            lease.confirmations.clear();
         }
     }
 
     /// Records that the table at `position` has the lease that the holder relies on.
     pub(super) fn confirmed(&mut self, token: Token, position: Position) {
-        let positions = &mut self.leases.entry(token).or_default().positions;
-        if positions
-            .last()
-            .is_none_or(|last| !includes(position, *last))
-        {
-            positions.push(position);
+        let lease = self.leases.entry(token).or_default();
+        let last = lease.confirmations.last().copied().or(lease.extension);
+        if last.is_none_or(|last| !includes(position, last)) {
+            lease.confirmations.push(position);
         }
     }
 
     /// Forgets the tables that were found to have the lease, because the holder now relies on more.
     pub(super) fn unconfirm(&mut self, token: Token) {
         if let Some(lease) = self.leases.get_mut(&token) {
-            lease.positions.truncate(1);
+            lease.confirmations.clear();
         }
     }
 
@@ -159,13 +172,13 @@ impl Survivors {
 
     /// Returns a running node that has known the grant and its latest renewal.
     pub(super) fn of_grant(&self, token: Token) -> Option<usize> {
-        self.find(&self.leases.get(&token)?.positions)
+        self.find(&self.leases.get(&token)?.positions())
     }
 
     /// Returns a node that had the grant and its latest renewal while active, and stopped
     /// gracefully.
     pub(super) fn journal_with(&self, token: Token) -> Option<u8> {
-        let changes = &self.leases.get(&token)?.positions;
+        let changes = self.leases.get(&token)?.positions();
         let journals = self.journals.as_ref()?;
         let end = journals
             .iter()
