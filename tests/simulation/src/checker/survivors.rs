@@ -54,7 +54,7 @@ pub(super) struct Survivors {
 }
 
 impl Survivors {
-    /// `journals_survive` is set if the nodes have journals, and no fault of the run can destroy one.
+    /// `journals_survive` is set if the nodes have journals that no fault of the run can destroy.
     pub(super) fn new(ephemeral: bool, journals_survive: bool) -> Self {
         Self {
             processes: std::array::from_fn(|_| Process {
