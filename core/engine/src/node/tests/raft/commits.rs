@@ -152,6 +152,7 @@ fn unsent_grant_of_an_earlier_epoch_is_not_revoked() {
     assert_eq!(node.node.status().stats.held, 1);
 }
 
+/// The commit of a later epoch must not release the replies to entries that were lost.
 #[test]
 fn uncommitted_replies_close_connection() {
     for epochs in [1, 2] {
@@ -160,7 +161,8 @@ fn uncommitted_replies_close_connection() {
         node.request(clients[0], "A a 30 0\nP");
         node.request(clients[1], "A b 30 0");
 
-        // Within one step, the node loses its uncommitted entries and is elected again.
+        // Within one step, the node loses its uncommitted entries and is elected again, once or
+        // twice.
         for epoch in 2..2 + epochs {
             for event in [
                 RaftEvent::SteppedDown,
