@@ -50,9 +50,10 @@ fn killed_run_frees_its_key_after_the_disconnect_delay() {
     assert!(!is_alive(leader));
 }
 
-/// A paused `run` would not notice that its connections break.
+/// A paused `run` would not notice that its connections break, so the watchdog must not wait for
+/// the end of the lease.
 #[test]
-fn paused_run_relies_on_its_lock_only_for_the_disconnect_delay() {
+fn disconnect_delay_stops_command_of_paused_run_before_the_lease_ends() {
     let server = Server::start();
     let options = ["--lease", "1h", "--release-after-disconnect", "2"];
     let (mut process, _) = start(&server, &options, HANDLES_SIGTERM);
@@ -210,6 +211,9 @@ fn paused_server_stops_command_in_time() {
 
 #[test]
 fn wait_on_paused_server_is_bounded() {
+    // The client's connect timeout and retry period are 3 s each. The rest is for a busy machine.
+    const GIVE_UP_LIMIT: Duration = Duration::from_secs(10);
+
     let server = Server::start();
     // `--wait` bounds the wait.
     server.signal(Signal::STOP);
@@ -217,11 +221,7 @@ fn wait_on_paused_server_is_bounded() {
     let outcome = server.run(&["run", "--wait", "0.5", "k", "--", "echo", "it ran"]);
     assert_eq!(outcome.code, exit::UNREACHABLE, "{outcome:?}");
     assert_eq!(outcome.out, "");
-    assert!(
-        started.elapsed() < Duration::from_secs(10),
-        "{:?}",
-        started.elapsed()
-    );
+    assert!(started.elapsed() < GIVE_UP_LIMIT, "{:?}", started.elapsed());
     server.signal(Signal::CONT);
 
     // A signal ends an unlimited wait, although its cancellation gets no reply.
@@ -242,11 +242,7 @@ fn wait_on_paused_server_is_bounded() {
         (exit::killed_by(Signal::INT), ""),
         "{outcome:?}"
     );
-    assert!(
-        started.elapsed() < Duration::from_secs(10),
-        "{:?}",
-        started.elapsed()
-    );
+    assert!(started.elapsed() < GIVE_UP_LIMIT, "{:?}", started.elapsed());
     eventually("the queue is empty", || server.state("k") == KeyState::HELD);
 }
 
