@@ -106,7 +106,7 @@ fn leader_watch_follows_election() {
     // An empty line means that there is no leader.
     assert_eq!(watch.line().trim(), "");
 
-    let leader = Process::start(server.fairlock(["elect", "e", "node one", "--", "sleep", "60"]));
+    let leader = Process::start(server.fairlock(["elect", "e", "node one", "--", "sleep", "600"]));
     assert_eq!(watch.line().trim(), "node one");
 
     leader.signal(rustix::process::Signal::TERM);

@@ -12,9 +12,13 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio_rustls::rustls;
 
 const CERTIFICATE: &str = "--tls-cert server.pem --tls-key server.key";
+
+/// The time after which the admin endpoint closes a connection that has not finished its handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn certificate_dir() -> TempDir {
     let dir = TempDir::new("admin-tls");
@@ -126,6 +130,7 @@ fn stalled_handshakes_block_neither_probes_nor_locks() {
     // port's limit of 64.
     let mut stalled: Vec<TcpStream> = Vec::new();
     for length in [0, 10, hello.len()] {
+        let started = Instant::now();
         for _ in 0..100 {
             let mut socket = connect(&server.admin);
             socket.write_all(&hello[..length]).unwrap();
@@ -134,10 +139,15 @@ fn stalled_handshakes_block_neither_probes_nor_locks() {
 
         let probe = https(tls_client(&dir, "ca.pem"), &server.admin, "/healthz", "-");
         assert_eq!(probe.unwrap(), 200);
+
         let key = format!("key-{length}");
         let mut acquire = fairlock(["acquire", &key, "--servers", &server.address]);
         acquire.args(["--ca-file", &dir.file("ca.pem")]);
         assert_eq!(outcome(acquire).code, 0);
+
+        // Blocked requests could succeed too, but only after a stalled handshake has timed out.
+        let elapsed = started.elapsed();
+        assert!(elapsed < HANDSHAKE_TIMEOUT, "{length} bytes: {elapsed:?}");
     }
 
     // The server closes the last one too, although no new connection displaces it.

@@ -91,13 +91,15 @@ fn acquire_fails_on_held_lock() {
 #[test]
 fn waiter_acquires_after_release() {
     let server = Server::start();
-    let first = server.acquire("k");
+    // The lease outlasts the test, so its expiry cannot wake the waiter.
+    let first = expect_exit(&server, "acquire --lease=1h k", 0);
+    let first = first.trim_end();
     let waiting = Process::start(server.fairlock(["acquire", "k"]));
     eventually("the request is queued", || {
         server.state("k") == KeyState::with_waiters(1)
     });
 
-    assert_eq!(server.run(&["release", "k", &first]).code, 0);
+    assert_eq!(server.run(&["release", "k", first]).code, 0);
     let outcome = waiting.wait();
     assert_eq!(outcome.code, 0, "{outcome:?}");
     let first: u64 = first.parse().expect("a token");

@@ -238,7 +238,7 @@ fn killing_run_kills_child_in_another_session() {
 #[test]
 fn sigterm_stops_child_in_another_session() {
     let server = Server::start();
-    let text = "setsid sh -c 'echo $$; exec sleep 60' & wait";
+    let text = "setsid sh -c 'echo $$; exec sleep 600' & wait";
     let mut process = Process::start(server.fairlock(script(text)));
     let child = pid_of(&process.line());
 
@@ -290,15 +290,21 @@ fn parent_does_not_see_its_child_paused() {
     }
 }
 
-/// A command substitution ends only when every process has closed the pipe.
+/// A command substitution ends only when every process has closed the pipe. The watchdog inherits
+/// the pipe, so it must not stay behind with a process that `--close` leaves running.
 #[test]
-fn watchdog_does_not_hold_stdout() {
+fn watchdog_does_not_hold_stdout_after_close() {
     let server = Server::start();
     let binary = env!("CARGO_BIN_EXE_fairlock");
-    let mut command = clean_command(
-        "sh",
-        ["-c", &format!("echo \"<$({binary} run k -- echo inner)>\"")],
-    );
+    let job = "sleep 600 >/dev/null 2>&1 & echo $! >&2; echo inner";
+    let text = format!("out=$({binary} run --close k -- sh -c '{job}'); echo \"<$out>\"");
+    let mut command = clean_command("sh", ["-c", &text]);
     command.env("FAIRLOCK_SERVERS", &server.address);
-    assert_eq!(outcome(command).out, "<inner>\n");
+
+    let outcome = outcome(command);
+    assert_eq!(outcome.out, "<inner>\n", "{outcome:?}");
+
+    let service = pid_of(&outcome.err);
+    assert!(is_alive(service));
+    kill_process(service, Signal::KILL).expect("send signal");
 }
