@@ -27,18 +27,20 @@ fn long_discovery_is_reported() {
     let reason = network.host('b').node.status().not_ready;
     assert_eq!(reason.unwrap(), "starting, no active node found yet");
 
-    // The node explains its wait once that exceeds the failure timeout.
+    // The node explains its wait once that exceeds the failure timeout. It rounds up the remaining
+    // 1.5 s of the discovery timeout.
     network.run(1000);
     network.assert_blocked('b', "waiting up to 2s more for a:1, c:1, which");
     network.assert_blocked('b', "`discovery_timeout`");
 
-    // Half of the discovery timeout has passed.
+    // Less than half of the discovery timeout is left.
     network.run(DISCOVERY_TIMEOUT / 2);
     assert_eq!(network.serving(), "b");
     assert_eq!(network.host('b').node.status().not_ready, None);
 }
 
-/// The standby stops receiving from the active node, and must report that instead of taking over.
+/// Only the standby notices the silence. Its redial must report that, so that the active node
+/// replaces its own connection. Otherwise, a split brain would never end.
 #[test]
 fn receiver_reports_silent_connection() {
     let mut network = Network::cluster("ab", "ab");

@@ -250,11 +250,13 @@ fn empty_node_waits_for_journals() {
     let mut sim = Scenario::converged(3);
     sim.world.journals = true;
     (0..3).for_each(|node| sim.node(Crash, node));
+
+    // The others return within the three failure timeouts for which a new node waits.
     sim.node(StartWiped, 2);
     sim.run(2 * FAILURE_TIMEOUT);
-
     sim.node(Start, 0);
     sim.node(Start, 1);
+
     sim.assert_converges();
     assert_eq!(sim.promotions()[1..], [(0, PromotionReason::Restart)]);
 }
