@@ -30,7 +30,7 @@ fn delayed_grant_is_confirmed() {
     h.grant(call);
 }
 
-/// Delays a grant and returns the renewal that confirms it.
+/// Delays a grant by a quarter of its lease, and returns the renewal that confirms it.
 fn confirming(h: &mut Harness, lease: u64, wait: Wait) -> (CallId, PoolSlot, String) {
     let call = h.submit(acquire("k", lease, wait));
     let (slot, line) = h.all_lines().pop().expect("sent");

@@ -183,7 +183,13 @@ fn longer_connect_timeout_allows_slow_handshake() {
 
 #[test]
 fn protocol_error_drops_connection() {
-    for garbage in ["hello", "A k", "K k ok", "A k x #1", "A other 5 #1"] {
+    for garbage in [
+        "hello",        // not a reply
+        "A k",          // no token
+        "K k ok",       // no tag
+        "A k x #1",     // an invalid token
+        "A other 5 #1", // not the key of the request
+    ] {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.acquire("k", Wait::Forever);
         let (slot, line) = h.all_lines().pop().expect("sent");

@@ -52,6 +52,7 @@ fn deferred_try_acquire_fails_after_retry_for() {
 
 #[test]
 fn discovered_connection_adds_an_attempt_only_if_established() {
+    // With `retry_for = 0`, a call has one attempt per connection. The configured address has two.
     for (is_established, attempts) in [(false, 2), (true, 3)] {
         let mut h = Harness::with(&["a:1"], |config| config.retry_for = Duration::ZERO);
         for slot in [0, 1] {

@@ -90,6 +90,8 @@ fn connection_that_never_used_the_option_does_not_matter() {
 
     h.disconnect(1 - slot);
     h.advance(SECOND);
+
+    // More than `LOST_AFTER` has passed, but the lock would still outlast a disconnect by `DELAY`.
     assert_eq!(h.status(lock).remaining, DELAY);
 }
 

@@ -17,6 +17,7 @@ impl Harness {
 
 #[test]
 fn stale_token_names_its_key_and_blames_a_successor_only_after_a_loss() {
+    // Token 2 belongs to the set's key `b`.
     let message = "22P02 invalid input syntax for type integer: \"stale fencing token 2\"";
     // The lease of the set is 3 s, so the lock is lost in the second case.
     for (elapsed, cause) in [(0, "another server"), (4_000 * MS, "a later holder")] {

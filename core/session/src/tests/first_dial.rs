@@ -90,12 +90,14 @@ fn full_server_is_retried() {
 
 #[test]
 fn silent_dial_is_repeated_while_slow_handshake_continues() {
+    // `slot` is the dial that succeeds: the slow original (0) or the repeated one (1).
     for (slot, wait) in [(0, Wait::No), (1, Wait::No), (1, Wait::Forever)] {
         let mut h = retrying_for(0);
         let start = h.now;
         let first = h.sockets[&0].id;
         let call = h.acquire("k", wait);
 
+        // The session has started with two dials. Only the second is repeated.
         h.advance(SILENT_DIAL);
         assert_eq!(h.dials[2..], [(start + SILENT_DIAL, 1)]);
         h.advance(SECOND);

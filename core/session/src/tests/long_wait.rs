@@ -154,6 +154,9 @@ fn unlimited_wait_warns_once() {
     }
 }
 
+/// Waits that start together check the holders at the same times. If the limit of one check per
+/// second applied to all of them, the bounded wait, which has nothing to report, would take every
+/// check, and no long wait would ever be reported.
 #[test]
 fn quiet_wait_does_not_take_the_check_of_a_long_wait() {
     let mut h = Harness::connected(&["a:1"]);
