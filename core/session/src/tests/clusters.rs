@@ -157,7 +157,7 @@ fn grant_commits_the_client_to_a_single_node() {
     h.hold("k", 30_000, false);
 
     // Another single node starts later, and is found by the next regular dial.
-    h.advance(4 * SECOND);
+    h.advance(RECONNECT_INTERVAL + SECOND);
     h.hello(1, "active", "b:1", 2);
     h.acquire("l", Wait::Forever);
     assert!(h.line(0).starts_with("A l "));
@@ -173,7 +173,7 @@ fn outvoted_client_moves_its_requests() {
     h.acquire("l", Wait::Forever);
 
     // The other two servers turn out to be a cluster with another ID.
-    h.advance(4 * SECOND);
+    h.advance(RECONNECT_INTERVAL + SECOND);
     h.hello(1, "standby", PEERS, 1);
     h.hello(2, "active", PEERS, 1);
 

@@ -2,9 +2,21 @@
 
 use super::*;
 
-/// Advances by `seconds` while the server answers pings, and counts the new `self_wait` warnings.
-fn self_waits_after(h: &mut Harness, seconds: u64) -> usize {
-    for _ in 0..seconds {
+/// The least time between two warnings that explain a wait.
+const WAIT_WARNING_INTERVAL: Micros = 60 * SECOND;
+
+/// Returns a campaign for `k` with an unlimited wait.
+fn campaign() -> Command {
+    let Command::Acquire { key, options } = acquire("k", 30_000, Wait::Forever) else {
+        unreachable!()
+    };
+    Command::Campaign { key, options }
+}
+
+/// Advances by `time`, in whole seconds, while the server answers pings. Counts the new `self_wait`
+/// warnings, which must concern `k`.
+fn self_waits_after(h: &mut Harness, time: Micros) -> usize {
+    for _ in 0..time / SECOND {
         h.advance(SECOND);
         for (slot, line) in h.all_lines() {
             if line.starts_with('P') {
@@ -14,8 +26,11 @@ fn self_waits_after(h: &mut Harness, seconds: u64) -> usize {
     }
 
     let logs = h.logs.drain(..).filter(|log| log.event == "self_wait");
-    logs.inspect(|log| assert!(log.message.contains(r#"(key "k")"#)))
-        .count()
+    let messages: Vec<_> = logs.map(|log| log.message).collect();
+    for message in &messages {
+        assert!(message.contains(r#"(key "k")"#), "{message}");
+    }
+    messages.len()
 }
 
 #[test]
@@ -26,17 +41,20 @@ fn wait_for_own_lock_warns_once_a_minute() {
         h.acquire(key, Wait::Forever);
     }
 
-    // The warning is due after 5 s, and covers both waiters.
-    assert_eq!(self_waits_after(&mut h, 4), 0);
-    assert_eq!(self_waits_after(&mut h, 1), 1);
+    // One warning covers both waiters for `k`.
+    assert_eq!(self_waits_after(&mut h, WAIT_WARNING - SECOND), 0);
+    assert_eq!(self_waits_after(&mut h, SECOND), 1);
 
     // Another wait is not reported within the next minute.
     h.hold("second", 600_000, false);
     h.acquire("second", Wait::Forever);
-    assert_eq!(self_waits_after(&mut h, 55), 0);
+    assert_eq!(
+        self_waits_after(&mut h, WAIT_WARNING_INTERVAL - WAIT_WARNING),
+        0
+    );
 
     h.acquire("k", Wait::Forever);
-    assert_eq!(self_waits_after(&mut h, 5), 1);
+    assert_eq!(self_waits_after(&mut h, WAIT_WARNING), 1);
 }
 
 #[test]
@@ -44,14 +62,11 @@ fn campaign_for_own_key_does_not_warn() {
     let mut h = Harness::connected(&["a:1"]);
     h.hold("k", 600_000, false);
 
-    let Command::Acquire { key, options } = acquire("k", 30_000, Wait::Forever) else {
-        unreachable!()
-    };
-    h.submit(Command::Campaign { key, options });
+    h.submit(campaign());
 
     let (_, request) = &h.all_lines()[0];
     assert_eq!(request, "A k 30 0 campaign=1 #2");
-    assert_eq!(self_waits_after(&mut h, 20), 0);
+    assert_eq!(self_waits_after(&mut h, 4 * WAIT_WARNING), 0);
 }
 
 #[test]
@@ -69,7 +84,7 @@ fn wait_for_permit_does_not_warn() {
     h.grant(call);
 
     h.submit(command);
-    assert_eq!(self_waits_after(&mut h, 10), 0);
+    assert_eq!(self_waits_after(&mut h, 2 * WAIT_WARNING), 0);
 }
 
 /// Advances by `seconds` while the server answers pings, and answers each `B` with one holder for
@@ -100,7 +115,7 @@ fn warnings(h: &mut Harness) -> Vec<String> {
 }
 
 #[test]
-fn wait_for_disconnected_holder_warns_once_a_minute() {
+fn wait_for_disconnected_holder_repeats_its_warning_after_the_rate_limit() {
     let mut h = Harness::connected(&["a:1"]);
     h.acquire("k", Wait::Forever);
     let states = ["held", "disconnected", "disconnected"];
@@ -175,7 +190,7 @@ fn rate_limit_postpones_the_warning_of_a_long_wait() {
     let mut h = Harness::connected(&["a:1"]);
     h.hold("k", 600_000, false);
     h.acquire("k", Wait::Forever);
-    assert_eq!(self_waits_after(&mut h, 5), 1);
+    assert_eq!(self_waits_after(&mut h, WAIT_WARNING), 1);
 
     // The wait becomes long at 40 s. The next check that may warn is at 80 s.
     assert_eq!(holder_checks(&mut h, 75, &["held"]), [75]);
@@ -185,11 +200,8 @@ fn rate_limit_postpones_the_warning_of_a_long_wait() {
 
 #[test]
 fn campaign_and_bounded_wait_for_live_holder_are_quiet() {
-    let Command::Acquire { key, options } = acquire("k", 30_000, Wait::Forever) else {
-        unreachable!()
-    };
     let bounded = acquire("k", 30_000, wait_ms(600_000));
-    for command in [Command::Campaign { key, options }, bounded] {
+    for command in [campaign(), bounded] {
         let mut h = Harness::connected(&["a:1"]);
         h.submit(command);
         assert_eq!(holder_checks(&mut h, 80, &["held"]), [5, 10, 20, 40, 80]);
@@ -200,10 +212,7 @@ fn campaign_and_bounded_wait_for_live_holder_are_quiet() {
 #[test]
 fn campaign_warns_of_a_disconnected_leader() {
     let mut h = Harness::connected(&["a:1"]);
-    let Command::Acquire { key, options } = acquire("k", 30_000, Wait::Forever) else {
-        unreachable!()
-    };
-    h.submit(Command::Campaign { key, options });
+    h.submit(campaign());
     holder_checks(&mut h, 5, &["disconnected"]);
     assert_eq!(warnings(&mut h).len(), 1);
 }
@@ -225,14 +234,19 @@ fn many_waiters_check_holders_once_a_second() {
 
 #[test]
 fn holder_check_that_fails_or_comes_too_late_is_ignored() {
+    // The wait ends when the first check times out, so no second check starts. Unless the server
+    // answers the acquire, it then stays in flight for `REPLY_GRACE`.
+    let wait = wait_ms((WAIT_WARNING + HOLDER_CHECK_TIMEOUT) / MS);
+
+    // `#1` is the tag of the acquire, and `#2` stands for that of the check.
     let row = "b k 7 22 1 w b:1 age=8 state=disconnected #2";
-    for (replies, waiting) in [
-        (&["E B k denied #2 no"][..], 1),
-        (&[], 1),
-        (&["T k #1", row, "B k 1 #2"], 0),
+    for (case, replies, in_flight) in [
+        ("refused", &["E B k denied #2 no"][..], 1),
+        ("unanswered", &[], 1),
+        ("answered after the wait", &["T k #1", row, "B k 1 #2"], 0),
     ] {
         let mut h = Harness::connected(&["a:1"]);
-        h.acquire("k", wait_ms(10_000));
+        h.acquire("k", wait);
         h.advance_alive(WAIT_WARNING);
         let (slot, line) = h.all_lines().pop().unwrap();
         assert_eq!(line, format!("B k 100 quiet=1 {}", tag(&line)));
@@ -242,8 +256,8 @@ fn holder_check_that_fails_or_comes_too_late_is_ignored() {
         }
 
         h.advance_alive(HOLDER_CHECK_TIMEOUT);
-        assert_eq!(h.all_lines(), []);
-        assert_eq!(h.session.in_flight(), waiting);
-        assert_eq!(warnings(&mut h), [""; 0]);
+        assert_eq!(h.all_lines(), [], "{case}");
+        assert_eq!(h.session.in_flight(), in_flight, "{case}");
+        assert_eq!(warnings(&mut h), [""; 0], "{case}");
     }
 }
