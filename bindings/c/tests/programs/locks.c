@@ -15,8 +15,11 @@ static void acquire_and_release(void)
     CHECK_STR("order:42", fairlock_lock_key(lock, &length));
     CHECK(length == strlen("order:42"));
     CHECK_STR("order:42", fairlock_lock_key(lock, NULL));
+
+    /* A token is positive, and fits in a signed 64-bit integer. */
     CHECK(fairlock_lock_token(lock) > 0);
     CHECK(fairlock_lock_token(lock) < (uint64_t)1 << 63);
+
     CHECK(fairlock_lock_lease_ms(lock) == DEFAULT_LEASE_MS);
     CHECK(fairlock_lock_remaining_ms(lock) > DEFAULT_LEASE_MS - SLACK_MS);
     CHECK(fairlock_lock_remaining_ms(lock) <= DEFAULT_LEASE_MS);
