@@ -146,7 +146,11 @@ static void token_cancels_calls_of_the_threads_that_use_it(void)
 
     client = open_client(server);
     token = fairlock_cancel_token_new();
-    OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
+
+    /* The lease outlasts wait_until_free(), so only a release can free the key in time. */
+    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+    options.lease_ms = 10 * TIMEOUT_MS;
+    OK(fairlock_acquire(client, KEY("k"), &options, &lock));
 
     /* The first thread waits for a loss, and the others queue for the key. */
     for (int i = 0; i < THREADS; i++)

@@ -133,8 +133,11 @@ static void last_reference_releases(void)
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     fairlock_lock *lock;
 
+    /* The lease outlasts wait_until_free(), so only a release can free the key in time. */
+    options.lease_ms = 10 * TIMEOUT_MS;
     options.keep_alive = 1;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
+
     /* Freeing one of two references leaves the lock held. */
     fairlock_lock_free(fairlock_lock_retain(lock));
     OK(fairlock_lock_renew(lock, 0));
@@ -153,11 +156,22 @@ static void manual_renewal(void)
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     fairlock_lock *lock;
 
-    enum { LEASE_MS = 20000, LONGER_MS = 50000 };
+    enum { LEASE_MS = 20000, LONGER_MS = 50000, PAUSE_MS = 200 };
     options.lease_ms = LEASE_MS;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
+
+    /* A renewal with 0 restarts the lock's own lease. */
+    double started = seconds_now();
+    uint64_t before_ms = fairlock_lock_remaining_ms(lock);
+    sleep_ms(PAUSE_MS);
     OK(fairlock_lock_renew(lock, 0));
-    CHECK(fairlock_lock_remaining_ms(lock) <= LEASE_MS);
+    uint64_t after_ms = fairlock_lock_remaining_ms(lock);
+    double elapsed_ms = (seconds_now() - started) * 1000;
+    CHECK(after_ms <= LEASE_MS);
+
+    /* So the expiry moves by at least the pause. Requiring only half of it allows for rounding. */
+    double extension_ms = elapsed_ms + (double)after_ms - (double)before_ms;
+    CHECK(extension_ms > PAUSE_MS / 2);
 
     /* A longer renewal does not change the lock's own lease. */
     OK(fairlock_lock_renew(lock, LONGER_MS));
