@@ -53,6 +53,8 @@ func TestInvalidArguments(t *testing.T) {
 func TestGoroutinesExcludeEachOtherWhileSomeCancel(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)
+	// A grant that is left behind must not expire before the final check.
+	longLease := fairlock.Lease(time.Hour)
 
 	var workers sync.WaitGroup
 	var lastToken uint64
@@ -69,7 +71,7 @@ func TestGoroutinesExcludeEachOtherWhileSomeCancel(t *testing.T) {
 					}
 					lastToken = lock.Token()
 					return nil
-				})
+				}, longLease)
 				cancel()
 				if err != nil && !errors.Is(err, context.DeadlineExceeded) {
 					t.Error(err)
