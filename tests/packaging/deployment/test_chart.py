@@ -153,7 +153,7 @@ def test_default_ports_and_limits():
     assert resources["PodDisruptionBudget", "fairlock"]["spec"]["maxUnavailable"] == 1
     assert "cpu" not in container_of(resources)["resources"]["limits"]
 
-    # The grace period must cover a handoff.
+    # The grace period must cover a graceful shutdown, which can take twice `drain_timeout`.
     _, shown = succeed(BINARY, "serve", "--help").split("--drain-timeout", 1)
     drain = float(re.search(r"\[default:\s+([\d.]+)\]", shown)[1])
     assert pod_of(resources)["spec"]["terminationGracePeriodSeconds"] > 2 * drain
@@ -171,7 +171,9 @@ def test_default_ports_and_limits():
         ({"settings": {"max_connections": 50}}, "--max-connections=50"),
         # Helm prints a number of this size with an exponent, unless the chart converts it.
         ({"settings": {"max_connections": 2000000}}, "--max-connections=2000000"),
+        # The default in values.yaml remains when another setting is given.
         ({"settings": {"max_lease": "1h"}}, "--preempt=false"),
+        # Other types of values.
         ({"settings": {"preempt": True}}, "--preempt=true"),
         ({"settings": {"discovery_timeout": 0.5}}, "--discovery-timeout=0.5"),
         ({"ipv6": True}, "--listen=[::]:7420"),
@@ -284,6 +286,7 @@ ALLOWED = None
         ({}, ALL_READY, RAFT, "the cluster runs in priority mode"),
         ({}, ALL_READY, RECOVER, ALLOWED),
         (RECOVER, [], RAFT, ALLOWED),
+        # The Secret must have the key that the ServiceMonitor uses. It has only `admin_secret`.
         (
             {},
             ALL_READY,

@@ -247,6 +247,7 @@ def test_interrupted_release_continues(dist):
     Path("refuse-fairlock-server").unlink()
     shutil.rmtree("checkout")
     run("git", "clone", "origin.git", "checkout")
+    # The verification step runs two smoke tests, for the Python and Node.js packages.
     assert "2 passed, 0 failed" in publish()
 
     uploads = recorded()

@@ -66,7 +66,11 @@ class Attempt:
 
 
 def random_request() -> tuple[str | None, float | None]:
-    """Return a key and a wait, which are `None` for the worker's own key and for a try-acquire."""
+    """Return a key and a wait in seconds.
+
+    A key of `None` means the worker's own key. A wait of `None` means a try-acquire, and a wait of
+    0 has no limit.
+    """
     key = f"shared-{random.randrange(3)}" if random.random() < 0.5 else None
     return key, random.choice([None, 0.01, 20.0, 0.0, 0.0, 0.0])
 
