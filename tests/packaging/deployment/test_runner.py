@@ -94,9 +94,15 @@ def test_skip_does_not_excuse_another_empty_suite(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("cargo", "smoke", "code", "total"),
     [
-        (PASSES, PASSES, 0, "2 passed, 0 failed"),
-        ("false", PASSES, 1, "0 passed, 1 failed"),
-        (PASSES, 'echo "1 passed, 2 failed"; false', 1, "2 passed, 2 failed"),
+        pytest.param(PASSES, PASSES, 0, "2 passed, 0 failed", id="all pass"),
+        pytest.param("false", PASSES, 1, "0 passed, 1 failed", id="cargo fails"),
+        pytest.param(
+            PASSES,
+            'echo "1 passed, 2 failed"; false',
+            1,
+            "2 passed, 2 failed",
+            id="smoke tests fail",
+        ),
     ],
 )
 def test_macos_runs_the_portable_tests(tmp_path, monkeypatch, cargo, smoke, code, total):

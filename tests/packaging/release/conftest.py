@@ -12,6 +12,8 @@ ROOT = Path(__file__).resolve().parents[3]
 SMOKE = ROOT / "tests/packaging/smoke"
 WINDOWS = sys.platform == "win32"
 EXE = ".exe" if WINDOWS else ""
+# An exit code of `fairlock`, from server/src/exit.rs.
+EXIT_USAGE = 64
 
 
 def run(program, *arguments, code=0, timeout=2400, **options):
@@ -63,7 +65,7 @@ def check_pip_install(*arguments, interpreter=sys.executable):
 
     smoke(scripts / f"fairlock{EXE}", "python", python)
     assert run(python, "-m", "fairlock", "--version").startswith("fairlock ")
-    run(python, "-m", "fairlock", "--no-such-option", code=64)
+    run(python, "-m", "fairlock", "--no-such-option", code=EXIT_USAGE)
     return python
 
 
