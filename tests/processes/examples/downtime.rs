@@ -93,7 +93,7 @@ fn print_results(results: &Results) {
 
     for (label, downtime) in [
         ("kill -9", &results.kill),
-        ("SIGINT", &results.stop),
+        ("SIGTERM", &results.stop),
         ("SIGSTOP", &results.pause),
     ] {
         line(
