@@ -13,6 +13,7 @@ import yaml
 
 from conftest import (
     BINARY,
+    EXIT_REFUSED,
     EXIT_UNREACHABLE,
     EXIT_USAGE,
     PACKAGING,
@@ -231,7 +232,10 @@ def test_documented_container_keeps_locks_across_a_restart(image, start):
 
     node = start([], env, program=inside(image, *command)).wait_until_listening()
     succeed(*inside(image, *health_check()), env=env)
-    assert "auth" in run(BINARY, "acquire", "--servers", address, "k").stderr
+
+    without_secret = run(BINARY, "acquire", "--servers", address, "k")
+    assert without_secret.returncode == EXIT_REFUSED, without_secret.stderr
+    assert "auth" in without_secret.stderr
     token = succeed(BINARY, "acquire", "--lease", "1h", "k", env=client_env).strip()
 
     assert node.stop() == 0

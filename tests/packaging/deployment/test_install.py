@@ -76,7 +76,7 @@ def test_man_pages_cover_all_options(installed):
         page = (directory / f"fairlock-{name}.1").read_text().replace("\\-", "-")
         options = set(re.findall(r"^ +(?:-\w, )?(--[\w-]+)", succeed(BINARY, name, "--help"), re.M))
         assert options, name
-        missing = {option for option in options if option not in page}
+        missing = options - set(re.findall(r"--[\w-]+", page))
         assert not missing, f"{name}: {missing}"
 
     text = succeed(
@@ -154,7 +154,11 @@ def test_completions(installed, complete):
     assert "--keep-alive" in complete(installed, "fairlock run --keep")
     # `fairlock` alone is `fairlock serve`.
     assert "--listen" in complete(installed, "fairlock --lis")
-    assert not [word for word in complete(installed, "fairlock run") if "guard" in word]
+
+    # `fairlock run-watchdog` is internal.
+    candidates = complete(installed, "fairlock ru")
+    assert "run" in candidates
+    assert "run-watchdog" not in candidates
 
 
 def test_custom_prefix_prints_systemd_hint(tmp_path):

@@ -48,7 +48,7 @@ def test_unit_verifies(installed):
     broken = installed.parent / "broken.service"
     broken.write_text(installed.read_text().replace("RestartSec=3", "RestartSec=soon"))
     done = run("systemd-analyze", "verify", "--man=no", broken)
-    assert done.stderr, "an invalid unit is reported"
+    assert "soon" in done.stderr, "an invalid unit is reported"
 
 
 def test_security_score(installed):
@@ -59,10 +59,14 @@ def test_security_score(installed):
     )
 
 
-def test_sysusers_creates_user():
-    made = run(require("systemd-sysusers"), "--dry-run", PACKAGING / "systemd/sysusers.conf")
-    assert made.returncode == 0
-    assert value("User") in made.stdout + made.stderr
+def test_sysusers_creates_user(tmp_path):
+    # In an empty root, the result does not depend on the users of this machine.
+    options = ["--dry-run", "--root", tmp_path]
+    made = run(require("systemd-sysusers"), *options, PACKAGING / "systemd/sysusers.conf")
+    assert made.returncode == 0, made.stderr
+
+    assert re.findall(r"Creating user '?([\w-]+)", made.stderr) == [value("User")]
+    assert re.findall(r"Creating group '?([\w-]+)", made.stderr) == [value("Group")]
 
 
 def start_like_unit(tmp_path, start, program):
@@ -144,6 +148,7 @@ def test_restarts_after_transient_errors():
     assert done.returncode == 1
     assert "no-such-host.invalid" in done.stderr
     assert value("Restart") == "on-failure"
+    assert done.returncode != int(value("RestartPreventExitStatus"))
 
 
 def test_no_restart_after_configuration_error(tmp_path):
