@@ -199,10 +199,14 @@ fn later_promotion_that_stays_active_records_the_split_brain() {
     }
     assert_eq!(pair.nodes[1].node.role(), Role::Active);
 
+    // Node 0 is promoted during a partition, and node 1 steps down when that ends.
     pair.isolate(0);
     pair.run(PHASE);
     pair.blocked.clear();
     pair.run(PHASE);
+
+    let stepped_down = "role_changed active to standby: another node is also active";
+    assert!(history(&pair.nodes[1]).contains(&stepped_down.to_owned()));
     assert_eq!(split_brains(&pair), [1, 1]);
 }
 
