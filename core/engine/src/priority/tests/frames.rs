@@ -22,12 +22,23 @@ fn rejects_invalid_frames() {
     let empty = 0u32.to_le_bytes();
     assert!(matches!(error(&empty), PeerFrameError::Malformed(_)));
 
-    // The term or the node is out of range, or the index does not follow the previous one.
+    // The first entry of a log may have the highest term and the highest node.
+    let append = |position| {
+        let entry = LogEntry {
+            position,
+            payload: Vec::new().into(),
+        };
+        Frame::Append(frame::Append::new(NOW, Position::default(), &(NOW, entry)))
+    };
     let valid = Position {
-        term: 1,
-        node: 0,
+        term: MAX_TERM,
+        node: MAX_NODE,
         index: 1,
     };
+    let decoded = Frame::decode(&mut encode(&append(valid))[..].into(), LIMIT);
+    assert_eq!(decoded, Ok(Some(append(valid))));
+
+    // The term or the node is out of range, or the index does not follow the previous one.
     for position in [
         Position {
             term: MAX_TERM + 1,
@@ -39,12 +50,8 @@ fn rejects_invalid_frames() {
         },
         Position { index: 2, ..valid },
     ] {
-        let entry = LogEntry {
-            position,
-            payload: Vec::new().into(),
-        };
-        let frame = Frame::Append(frame::Append::new(NOW, Position::default(), &(NOW, entry)));
-        assert_eq!(error(&encode(&frame)), PeerFrameError::InvalidField);
+        let bytes = encode(&append(position));
+        assert_eq!(error(&bytes), PeerFrameError::InvalidField, "{position:?}");
     }
 }
 

@@ -129,11 +129,15 @@ fn rivals_without_a_path_stop_advancing() {
 #[test]
 fn only_heartbeat_revives_peer() {
     let mut sim = Scenario::split(2);
-    let round = 1;
-    let position = sim.election(0).replica().position;
+
+    // Replication traffic does not revive node 0.
     let now = sim.world.now;
     sim.world.node_mut(1).election.record_activity(now, id(0));
+    assert_eq!(sim.world.view(1, 0), None);
 
+    // Nor do these election messages.
+    let round = 1;
+    let position = sim.election(0).replica().position;
     let steps = [
         HandoffStep::Offer,
         HandoffStep::Ready,
@@ -153,6 +157,10 @@ fn only_heartbeat_revives_peer() {
         assert_eq!(sim.world.view(1, 0), None, "{message:?}");
         sim.always(100, |sim| sim.world.serving() == [0, 1]);
     }
+
+    let heartbeat = sim.election(0).heartbeat();
+    sim.inject_heartbeat(0, 1, heartbeat);
+    assert_eq!(sim.world.view(1, 0), Some(heartbeat));
 }
 
 #[test]

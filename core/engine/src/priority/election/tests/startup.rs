@@ -22,11 +22,25 @@ fn single_node_serves_after_term_write() {
 
 #[test]
 fn highest_priority_wins() {
-    let mut sim = Scenario::new(3);
-    (0..3).for_each(|node| sim.node(Start, node));
-    assert_eq!(sim.until_serving(0), 0);
-    sim.run(5 * FAILURE_TIMEOUT);
-    assert_eq!(sim.promotions(), [(0, PromotionReason::Start)]);
+    for order in [[0, 1, 2], [2, 1, 0]] {
+        let mut sim = Scenario::new(3);
+
+        // The first node to start finds its peers down. Delay the term writes until all nodes have
+        // exchanged heartbeats, so that it does not win by its head start.
+        for node in order {
+            sim.world.hosts[node].disk = Disk::Hung;
+            sim.node(Start, node);
+        }
+        sim.run(0);
+
+        for node in order {
+            sim.step(Step::RepairDisk(node));
+        }
+        assert_eq!(sim.until_serving(0), 0, "{order:?}");
+
+        sim.run(5 * FAILURE_TIMEOUT);
+        assert_eq!(sim.promotions(), [(0, PromotionReason::Start)], "{order:?}");
+    }
 }
 
 #[test]
