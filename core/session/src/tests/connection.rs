@@ -245,7 +245,10 @@ fn reassembles_fragmented_replies() {
 #[test]
 fn notifications_are_allowed_during_the_handshake() {
     let mut h = Harness::new(&["a:1"]);
+    let id = h.sockets[&0].id;
     h.connect(0);
+
     h.reply(0, "! ended k 100\n! later");
+    assert_eq!(h.sockets[&0].id, id, "still the same connection");
     assert_eq!(h.resets, 0);
 }

@@ -218,11 +218,13 @@ fn unreachable_advertised_address_is_dialed_rarely() {
         assert!(h.dials.len() <= 3, "{:?}", h.dials);
 
         // While its address is down, the client tries the advertised one.
+        h.dials.clear();
         for slot in [0, 1] {
             h.disconnect(slot);
             h.refuse(slot);
         }
         h.advance(LATEST_RECONNECT + 100 * MS);
+        assert!(h.dials.iter().any(|(_, slot)| *slot == 2), "{:?}", h.dials);
     }
 }
 

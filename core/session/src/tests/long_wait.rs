@@ -45,16 +45,20 @@ fn wait_for_own_lock_warns_once_a_minute() {
     assert_eq!(self_waits_after(&mut h, WAIT_WARNING - SECOND), 0);
     assert_eq!(self_waits_after(&mut h, SECOND), 1);
 
-    // Another wait is not reported within the next minute.
+    // The limit also applies to other keys.
     h.hold("second", 600_000, false);
     h.acquire("second", Wait::Forever);
-    assert_eq!(
-        self_waits_after(&mut h, WAIT_WARNING_INTERVAL - WAIT_WARNING),
-        0
-    );
+    let until_next_wait = WAIT_WARNING_INTERVAL - WAIT_WARNING - SECOND;
+    assert_eq!(self_waits_after(&mut h, until_next_wait), 0);
 
+    // A wait has only one chance to warn, after `WAIT_WARNING`. Start two, a second apart.
     h.acquire("k", Wait::Forever);
-    assert_eq!(self_waits_after(&mut h, WAIT_WARNING), 1);
+    assert_eq!(self_waits_after(&mut h, SECOND), 0);
+    h.acquire("k", Wait::Forever);
+
+    // The first is due a second before the interval ends, and the second exactly at its end.
+    assert_eq!(self_waits_after(&mut h, WAIT_WARNING - SECOND), 0);
+    assert_eq!(self_waits_after(&mut h, SECOND), 1);
 }
 
 #[test]

@@ -16,7 +16,7 @@ fn acquire_with_min_hold(h: &mut Harness) -> (CallId, PoolSlot, String) {
 
 #[test]
 fn discarded_grant_ends_its_minimum_hold() {
-    for discard in [false, true] {
+    for (discard, expected) in [(false, "R k 100 #"), (true, "R k 100 force=1 ")] {
         let mut h = Harness::connected(&["a:1"]);
         let (call, slot, grant) = acquire_with_min_hold(&mut h);
         h.reply(slot, &grant);
@@ -30,7 +30,7 @@ fn discarded_grant_ends_its_minimum_hold() {
 
         h.pump();
         let (_, release) = h.all_lines().remove(0);
-        assert_eq!(release.starts_with("R k 100 force=1 "), discard);
+        assert!(release.starts_with(expected), "{release}");
     }
 }
 
