@@ -93,6 +93,8 @@ test('finished calls are not promoted to the old generation', async (t) => {
     heapSpaceStatistics.find(({ spaceName }) => spaceName === 'old_space').spaceUsedSize
   let promoted = 0
   for (const { beforeGC, afterGC } of scavenges) promoted += oldBytes(afterGC) - oldBytes(beforeGC)
+
+  // About 30 bytes per pair are normal. Promoting the finished calls costs over 500.
   const maxBytesPerPair = 70
   assert.ok(promoted / pairs < maxBytesPerPair, `promoted ${promoted / pairs} bytes per pair`)
 })

@@ -69,7 +69,7 @@ test('a held lock neither prevents exit nor is released by it, and causes a warn
     const key = newKey()
     const { output, errors, signal } = await runScript(`${prelude}
       const lock = await client.acquire('${key}', { keepAlive: true })
-      lock.lostSignal
+      lock.lostSignal // The getter starts to watch for a loss, which must not prevent exit.
       process.on('exit', () => console.log(lock.held))
       ${ending}
     `)
@@ -215,7 +215,9 @@ test('short scripts exit cleanly', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const scripts = () => [
+    // A lock is still held.
     { source: `globalThis.lock = await client.acquire('${newKey()}')`, errors: HELD_WARNING },
+    // An acquire is pending.
     {
       source: `
         client.acquire('${key}')
@@ -223,8 +225,11 @@ test('short scripts exit cleanly', async (t) => {
         setImmediate(() => process.exit())
       `,
     },
+    // An acquire has timed out.
     { source: `await client.acquire('${key}', { waitMs: 20 }).catch(() => {})` },
+    // An acquire is aborted.
     { source: `client.acquire('${key}', { signal: AbortSignal.timeout(20) }).catch(() => {})` },
+    // An acquire follows the close.
     {
       source: `
         client.close()

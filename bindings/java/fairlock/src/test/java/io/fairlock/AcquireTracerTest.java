@@ -63,7 +63,7 @@ class AcquireTracerTest extends Fixture {
       assertGranted("k", Mode.PERMIT, lock.token());
     }
 
-    // The order of these keys in UTF-16 is the opposite.
+    // The span names the key that sorts first in UTF-8. In UTF-16, the other key sorts first.
     try (var lock = traced.lockAll(List.of("\uD83D\uDD12", "\uFF21"))) {
       assertGranted("\uFF21", Mode.EXCLUSIVE, lock.tokenFor("\uFF21"));
     }
