@@ -50,7 +50,7 @@ test('GC keeps a lock and its listeners, and warns', async (t) => {
   assert.deepEqual(events, ['lock_discarded', 'lock_lost'])
 })
 
-test('GC stops the default renewal', async (t) => {
+test('GC of a lock with the default renewal warns that it is not being renewed', async (t) => {
   const key = newKey()
   const messages = []
   subscribeDuring(t, 'fairlock', (record) => {
