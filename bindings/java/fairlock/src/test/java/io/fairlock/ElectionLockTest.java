@@ -26,7 +26,9 @@ class ElectionLockTest extends Fixture {
     // Closing a client ends only its campaigns.
     client.close();
     assertEquals(LostReason.CLOSED, assertThrows(LockLostException.class, leader::unlock).reason());
-    assertTrue(follower.tryLock(30, TimeUnit.SECONDS));
+
+    // The wait is shorter than the default lease of 30 s, so an expiry cannot free the key.
+    assertTrue(follower.tryLock(20, TimeUnit.SECONDS));
     follower.unlock();
   }
 

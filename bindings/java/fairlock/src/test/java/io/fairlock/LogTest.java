@@ -28,6 +28,7 @@ class LogTest extends Fixture {
       assertEquals("acquire", acquire.event());
       assertEquals("granted", acquire.outcome());
       assertEquals(lock.token(), acquire.token());
+      assertNotNull(acquire.duration());
 
       // The release is logged even though the client is closed by then.
       logging.close();
