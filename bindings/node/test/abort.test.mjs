@@ -135,7 +135,8 @@ test('abort racing with the grant leaks no lock', async (t) => {
   const rounds = 100
   const outcomes = { lock: 0, reason: 0 }
   for (let round = 0; round < rounds; round++) {
-    const lock = await client.acquire(key)
+    // The wait is shorter than the default lease, so a grant that leaked earlier fails the test.
+    const lock = await client.acquire(key, { waitMs: 20_000 })
     const controller = new AbortController()
     const next = client.acquire(key, { signal: controller.signal }).then(
       async (lock) => {

@@ -216,6 +216,7 @@ test('withLock releases and propagates the result', async (t) => {
   assert.equal(result, 7)
   assert.equal(await client.withLock(key, { leaseMs: LONG_LEASE_MS }, () => 'sync'), 'sync')
   assert.equal(await client.withLock(key, undefined, () => null), null)
+  assert.equal(await client.locked(key), false)
 
   const oops = new Error('oops')
   const failingBodies = [
@@ -231,7 +232,10 @@ test('withLock releases and propagates the result', async (t) => {
       throw oops
     },
   ]
-  for (const body of failingBodies) assert.equal(await rejection(client.withLock(key, body)), oops)
+  for (const body of failingBodies) {
+    assert.equal(await rejection(client.withLock(key, body)), oops)
+    assert.equal(await client.locked(key), false)
+  }
 
   const afterEarlyRelease = await client.withLock(key, async (lock) => {
     await lock.release()

@@ -110,8 +110,10 @@ test('aborted and timed-out acquires with one long-lived signal', async (t) => {
     const signal = AbortSignal.any([forever.signal, timeout.signal])
 
     // Odd calls are aborted, and even calls time out.
-    const options = index % 2 ? { signal } : { waitMs: 1, signal: forever.signal }
-    await rejection(client.acquire(key, options))
+    const aborted = index % 2 === 1
+    const options = aborted ? { signal } : { waitMs: 1, signal: forever.signal }
+    const error = await rejection(client.acquire(key, options))
+    assert.equal(error.name, aborted ? 'AbortError' : 'WaitTimeout')
   }
 
   await client.withLock(key, { keepAlive: true }, async () => {

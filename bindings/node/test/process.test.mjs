@@ -250,17 +250,16 @@ test('short scripts exit cleanly', async (t) => {
   })
 })
 
-test('child processes inherit no locks', async (t) => {
-  const client = newClient(t, server)
+test('child processes inherit no locks', async () => {
   const key = newKey()
-  const lock = await client.acquire(key)
 
+  // The script holds the key while a forked child and a cluster worker try to acquire it.
   const result = await runScript(`
     import { fork } from 'node:child_process'
     import { once } from 'node:events'
     import cluster from 'node:cluster'
     ${prelude}
-    const lock = await client.acquire('${newKey()}')
+    const lock = await client.acquire('${key}')
     const exec = './fixtures/try-acquire.mjs'
     const args = ['${server.address}', '${key}']
 
@@ -272,7 +271,6 @@ test('child processes inherit no locks', async (t) => {
   `)
 
   assert.equal(result.output, 'locked\nlocked\n0 0 true true\n', result.errors)
-  assert.equal(await lock.release(), true)
 })
 
 test('GC does not stop a running server', async () => {
