@@ -166,7 +166,8 @@ fn release_after_disconnect_applies_on_the_node_that_the_client_has_reached() ->
             world.request(new, HELLO)?;
             world.run_for(3 * SECOND)?;
 
-            // A renewal with the option does, when `request` closes its connection.
+            // A renewal with the option does, when `request` closes its connection. A renewal never
+            // shortens a lease, so the duration of 1 ms does not end the lock.
             let renewal = format!("{HELLO}\nK key {held} 0.001 release_after_disconnect=1");
             assert_eq!(world.request(new, &renewal)?, "K key ok");
             let closed_at = world.now();
