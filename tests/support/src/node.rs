@@ -95,7 +95,7 @@ impl Node {
         node
     }
 
-    /// Returns the value of a metric. `series` includes its labels.
+    /// Returns the value of a metric. `series` is its whole name, with all its labels.
     #[must_use]
     pub fn metric(&self, series: &str) -> u64 {
         let admin = self.admin.as_ref().expect("metrics are enabled");
@@ -108,7 +108,9 @@ impl Node {
         let mut response = String::new();
         socket.read_to_string(&mut response).expect("read response");
 
-        let value = response.lines().find_map(|line| line.strip_prefix(series));
+        // The space excludes a longer name that starts with `series`.
+        let prefix = format!("{series} ");
+        let value = response.lines().find_map(|line| line.strip_prefix(&prefix));
         let value = value.and_then(|value| value.trim().parse().ok());
         value.unwrap_or_else(|| panic!("no {series} in {response}"))
     }
