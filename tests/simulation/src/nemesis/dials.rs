@@ -65,7 +65,8 @@ impl Nemesis<'_> {
         Ok(())
     }
 
-    /// Returns a time that exceeds a starting node's wait for its peers (Clustering 3).
+    /// Returns a time that exceeds a starting node's wait for its peers (Clustering 3). That wait
+    /// is at most `discovery_timeout`, or four times `failure_timeout` if a peer is silent.
     fn longest_discovery(&self) -> Micros {
         let timing = self.world.plan().config.cluster.timing;
         (timing.discovery_timeout.0 + 5 * timing.failure_timeout.0) * MS

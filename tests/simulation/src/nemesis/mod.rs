@@ -144,6 +144,7 @@ impl<'a> Nemesis<'a> {
                 let checker = self.world.checker();
                 checker.fail(now, Property::Availability, problem.to_owned());
             }
+            // This returns any recorded violation, which ends the loop.
             self.world.run_for(100 * MS)?;
         }
         Ok(())
@@ -191,6 +192,7 @@ impl<'a> Nemesis<'a> {
     fn misconfigure(&mut self, node: usize) -> Result {
         let rotation = self.rng.usize(1..self.nodes);
         self.world.inject(Fault::StartMisconfigured(node, rotation));
+        // This profile has a `discovery_timeout` of 3 s, and the checkers' `SETTLE_TIME` is 4 s.
         self.wait(3 * SECOND..4 * SECOND)?;
 
         self.world.inject(Fault::Crash(node, Crash::Kill));
@@ -564,11 +566,14 @@ impl<'a> Nemesis<'a> {
         }
     }
 
-    /// Waits until all guarantees apply again, but only for a limited time.
+    /// Waits until all guarantees apply again, but only for a limited time. Reaching the limit is
+    /// no violation: the schedule continues in an unsettled cluster.
     fn settle(&mut self) -> Result {
         let start = self.world.now();
         let limit = match self.world.plan().profile {
+            // Allows for a network that is 20 s late, a `discovery_timeout` of 30 s and slow disks.
             Profile::Ordinary => 80 * SECOND,
+            // Adds the default `discovery_timeout`, which these runs may have.
             Profile::Dials => 30 * SECOND + self.world.plan().scale(20 * SECOND),
             _ => 20 * SECOND,
         };

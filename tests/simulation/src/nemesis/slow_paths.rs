@@ -9,7 +9,8 @@ use crate::time::{MS, Micros, SECOND};
 /// The pause of a single node that its clients must tolerate like a slow path.
 const TOLERATED_PAUSE: Micros = 3500 * MS;
 
-/// The slow paths of an episode that also cuts them for a while.
+/// The slow paths of an episode that also cuts them for a while. The arguments are the round trip
+/// in ms, the jitter in ms and the loss in percent.
 const PATHS_WITH_GAPS: &[Path] = &[path(0, 0, 0), path(300, 0, 0), path(300, 900, 0)];
 /// The slow paths of any other episode.
 const PATHS_WITHOUT_GAPS: &[Path] = &[
@@ -49,6 +50,7 @@ impl Nemesis<'_> {
             }
             (1, Some(socket)) => {
                 self.world.inject(Fault::Silence(socket));
+                // Longer than the network's `USER_TIMEOUT` of 10 s.
                 self.world.run_for(12 * SECOND)
             }
             // The requests arrive after they have been retried, completed or cancelled.

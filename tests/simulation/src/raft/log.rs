@@ -10,7 +10,7 @@ use fairlock_engine::time::Time;
 /// Small, so that snapshots have several chunks.
 const CHUNK_BYTES: usize = 512;
 
-/// What consensus has decided. There is only one, so the model cannot disagree with itself.
+/// The committed log. All replicas share it, so they cannot disagree about a committed batch.
 #[derive(Default)]
 pub(super) struct Log {
     epoch: u64,
