@@ -5,8 +5,17 @@ use super::{GRANT_TIME, Nemesis, Result, all_hold_free_keys};
 use crate::coverage::Case;
 use crate::fault::{Crash, Fault};
 use crate::network::{Host, Socket};
-use crate::time::{MS, SECOND};
+use crate::time::{MS, Micros, SECOND};
 use crate::world::World;
+
+/// How soon every client must get a free key after its flows have gone silent.
+const SILENCE_LIMIT: Micros = 4 * SECOND;
+/// The same, after its flows have been reset.
+const RESET_LIMIT: Micros = 500 * MS;
+/// The same, after the failover from a frozen node.
+const FREEZE_LIMIT: Micros = 3 * SECOND;
+/// The same, after the failover from a crashed node.
+const CRASH_LIMIT: Micros = 2 * SECOND;
 
 impl Nemesis<'_> {
     /// Injects one fault, and checks how soon the clients are served again.
@@ -26,12 +35,12 @@ impl Nemesis<'_> {
         match self.rng.u8(..kinds) {
             0 => {
                 self.break_flows(Fault::Silence);
-                self.expect_grants(4 * SECOND, "after its flows went silent")?;
+                self.expect_grants(SILENCE_LIMIT, "after its flows went silent")?;
                 self.world.hit(Case::ServedAfterSilence);
             }
             1 => {
                 self.break_flows(Fault::Reset);
-                self.expect_grants(500 * MS, "after its flows were reset")?;
+                self.expect_grants(RESET_LIMIT, "after its flows were reset")?;
                 self.world.hit(Case::ServedAfterReset);
             }
             2 => {
@@ -45,13 +54,13 @@ impl Nemesis<'_> {
                 }
 
                 self.await_successor(active)?;
-                self.expect_grants(3 * SECOND, "after its node froze")?;
+                self.expect_grants(FREEZE_LIMIT, "after its node froze")?;
                 self.world.hit(Case::ServedAfterFreeze);
             }
             3 => {
                 self.world.inject(Fault::Crash(active, Crash::Kill));
                 self.await_successor(active)?;
-                self.expect_grants(2 * SECOND, "after its node crashed")?;
+                self.expect_grants(CRASH_LIMIT, "after its node crashed")?;
                 self.world.hit(Case::ServedAfterCrash);
                 self.world.inject(Fault::Start(active));
             }
