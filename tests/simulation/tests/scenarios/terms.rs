@@ -4,6 +4,7 @@ use crate::{HIGH_TERM, Result, acquire, current_term, pair, release, start, toke
 use fairlock_engine::journal;
 use fairlock_engine::locks::term_of;
 use fairlock_simulation::{Crash, DiskState, Fault, MS, Plan, SECOND, World};
+use std::collections::BTreeSet;
 
 /// Sends a hello that reports a token of `term`. The term is in a token's upper 32 bits.
 fn report_term(world: &mut World, node: usize, term: u32) -> Result<String> {
@@ -35,7 +36,10 @@ fn full_disk_retries_failed_handoff() -> Result {
 fn terms_reported_to_standby_rarely_freeze_active() -> Result {
     let world = &mut pair()?;
 
-    // Report a higher term every 100 ms, and add up the time in which no node serves.
+    // Report a higher term every 100 ms. Record the terms of node 0, and add up the time in which
+    // no node serves.
+    let started_at = world.now();
+    let mut active_terms = BTreeSet::from([current_term(world, 0)]);
     let mut frozen = 0;
     let mut term = HIGH_TERM;
     for _ in 0..100 {
@@ -43,6 +47,7 @@ fn terms_reported_to_standby_rarely_freeze_active() -> Result {
         report_term(world, 1, term)?;
         for _ in 0..100 {
             world.run_for(MS)?;
+            active_terms.insert(current_term(world, 0));
             if world.serving().is_empty() {
                 frozen += MS;
             }
@@ -50,6 +55,12 @@ fn terms_reported_to_standby_rarely_freeze_active() -> Result {
     }
     assert!(frozen < SECOND, "frozen for {frozen} µs in 10 s");
 
+    // The first advance is immediate, and each further one waits for a second.
+    let advances = active_terms.len() as u64 - 1;
+    let seconds = (world.now() - started_at) / SECOND;
+    assert!(advances <= 1 + seconds, "{advances} terms in {seconds} s");
+
+    // The last report still takes effect.
     world.run_for(SECOND)?;
     let token = acquire(world, 0)?;
     assert!(term_of(token) > term);
