@@ -295,6 +295,7 @@ fn keys_take_turns_granting_readers() {
     assert_eq!(recipients(&mut node).len(), 10 + 1);
     assert_eq!(request(&mut node, b, Shared, None), Queued);
 
+    // The keys alternate until the first has granted its other 20 readers. The second has 30 left.
     for next in [a, b, a, b, b] {
         node.handle_timeout(1000);
         assert_eq!(recipients(&mut node), [next; 10]);

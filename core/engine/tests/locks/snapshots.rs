@@ -6,7 +6,7 @@ use fastrand::Rng;
 
 const RUNS: u64 = 200;
 
-/// Performs a random operation. Together, the operations produce every kind of record.
+/// Performs a random operation: a failover, a reconnect, a merge or a client's request.
 fn mutate(node: &mut Fixture, clients: &mut [ConnectionId; 3], rng: &mut Rng) {
     // Keys with low numbers are more likely, so that some have queues.
     let index = rng.usize(..3);

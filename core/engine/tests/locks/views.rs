@@ -155,6 +155,7 @@ fn top_keys_are_found_incrementally() {
         assert_eq!(scan.rounds(), rounds);
     }
 
+    // The handover shortens the queue of `k1`, and ends the second oldest grant.
     node.release_holder("k1");
     let queues =
         [("k1", 4), ("k9999", 3), ("k5000", 2)].map(|(name, length)| (key(name).to_key(), length));
