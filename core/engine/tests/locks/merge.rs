@@ -150,7 +150,7 @@ fn only_release_leaves_tombstone() {
 }
 
 #[test]
-fn merged_release_waits_while_paused() {
+fn key_freed_by_merge_is_granted_only_after_pause() {
     let (mut node, [a, b]) = setup();
     let first = node.hold(a, "k").token;
     let last = node.hold(a, "other").token;
