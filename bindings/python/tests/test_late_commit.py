@@ -94,6 +94,7 @@ WRITES: dict[str, Callable[[Session], object]] = {
 
 @pytest.mark.parametrize("write", WRITES)
 def test_reports_a_block_once(client: Client, db: Session, reports: Reports, write: str) -> None:
+    # A block is identified by its line, so the second key adds no report.
     for key in "key", "other":
         expected = next_line()
         with client.lock(key):

@@ -14,7 +14,9 @@ from conftest import until
 # The number of acquire-release pairs, which a test divides among its rounds.
 PAIRS = int(os.environ.get("FAIRLOCK_TEST_PAIRS", "20000"))
 ROUNDS = 4
-MAX_GROWTH = 4 << 20  # In bytes.
+# In bytes. Growth is measured over half of the rounds, so by default this tolerates about 400 bytes
+# per pair. Finding a smaller leak needs more pairs.
+MAX_GROWTH = 4 << 20
 
 
 def rss() -> int:

@@ -45,7 +45,7 @@ fn only_users_that_may_lock_influence_discovery() {
     let unknown = known + 1;
 
     // After a restart, a client with a known token shortens that wait to 5 s, unless another
-    // client has a token that the journal lacks.
+    // client has a token that the journal lacks. A viewer's token has neither effect.
     for (hellos, ends_early) in [
         (&[("viewer", known)][..], false),
         (&[("app", known), ("viewer", unknown)], true),
