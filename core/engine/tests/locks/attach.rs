@@ -93,10 +93,11 @@ fn merge_does_not_restore_old_token() {
     let (mut node, [a, b]) = setup();
     let old = node.hold(a, "k").token;
     let copy = node.engine.table().grant(node.now, key("k"), old).unwrap();
-    attach(&mut node, b, old, tag(1, 0)).unwrap();
+    let new = attach(&mut node, b, old, tag(1, 0)).unwrap();
 
     node.merge(&copy);
     assert_eq!(node.row("k").holders, 1);
+    assert_eq!(node.row("k").token, new);
 }
 
 #[test]

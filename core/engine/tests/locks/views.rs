@@ -111,8 +111,11 @@ fn paging_resumes_after_failover() {
     let matching = all.iter().filter(|key| key.encoded().starts_with(b"k1"));
     assert!(matching.eq(&list(&node, "k1", None, 7)));
     assert_eq!(list(&node, "none", None, 7), []);
-    // A listing can also resume after a key that does not exist.
-    assert!(all.ends_with(&list(&node, "", Some(&key("free").to_key()), 100)));
+
+    // A listing also resumes at the right place after a key that has been freed.
+    let freed = &all[77];
+    node.release_holder(std::str::from_utf8(&freed.bytes()).unwrap());
+    assert_eq!(list(&node, "", Some(freed), 100), all[78..]);
 }
 
 #[test]

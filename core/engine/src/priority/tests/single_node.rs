@@ -76,7 +76,10 @@ fn clients_advance_term_once_per_second() {
     // The next report waits for the interval, and the node serves meanwhile.
     cluster.handle(&mut host.cx(), seen(20));
     assert_eq!(cluster.mode(), ServingMode::Serve);
-    host.sleep(INTERVAL);
+    host.sleep(INTERVAL - 1);
+    assert!(term_writes(&mut cluster, &mut host).is_empty());
+
+    host.sleep(1);
     assert_eq!(term_writes(&mut cluster, &mut host), [21]);
 }
 
