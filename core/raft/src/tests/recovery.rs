@@ -197,6 +197,7 @@ fn newer_format_is_not_reported_as_damage() {
         let error = recover(&MemoryDisk::with_files(files.clone())).err();
         let error = error.unwrap().to_string();
         assert!(error.contains("unsupported format version 99"), "{error}");
+        // An error about damage advises the operator to discard the files.
         assert!(!error.contains("empty data directory"), "{error}");
         assert_refused(files, name);
     }

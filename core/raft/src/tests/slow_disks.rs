@@ -156,6 +156,8 @@ async fn handoff_outlasts_the_writes_of_its_votes() {
     assert_eq!(world.nodes[2].app.status.term, term + 1);
 }
 
+/// A stopping leader keeps sending heartbeats until it finds a successor. If it refused slow ones,
+/// no other node would ever lead.
 #[tokio::test(start_paused = true)]
 async fn stopping_leader_hands_off_to_a_slow_node() {
     let mut world = slow_cluster(SLOW_FSYNC_MS).await;
@@ -164,6 +166,7 @@ async fn stopping_leader_hands_off_to_a_slow_node() {
     world.until(|world| world.has_leader_other_than(0)).await;
 }
 
+/// An addition or a removal must not fail because its commits outlast the failure timeout.
 #[tokio::test(start_paused = true)]
 async fn members_change() {
     let mut world = slow_cluster(SLOW_FSYNC_MS).await;

@@ -69,6 +69,7 @@ fn cancel_releases_racing_grant() {
     h.reply(slot, "C k ok #1");
     h.reply(slot, "R k stale #2");
 
+    // Nothing is retransmitted. The wait ends before the `PING_INTERVAL`, so no ping is sent.
     h.advance(4 * SECOND);
     assert!(h.all_lines().is_empty());
     assert!(h.session.cx.router.is_empty());

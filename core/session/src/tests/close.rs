@@ -56,6 +56,7 @@ fn drain_waits_for_releases() {
     h.reply(slot, &format!("R held ok {}", tag(&line)));
     assert!(h.finished && h.sockets.is_empty());
 
+    // Without a pending release, the session ends at once.
     let mut h = Harness::connected(&["a:1"]);
     h.session.drain(h.now);
     h.pump();

@@ -112,7 +112,8 @@ async fn leader_that_cannot_commit_resigns() {
             .await;
         assert!(took < detection_ms + RESIGN_TIMEOUT_MS, "{took} ms");
 
-        // The node backs off for 4 s. With only the preemption delay, it would lead after 2 s.
+        // Node 0 backs off for 4 s, and only then does its preemption delay of 2 s begin. The bound
+        // is 1 s less than their sum, because the backoff may have begun already.
         world.heal();
         let start = Instant::now();
         world.settle(0, 3).await;
