@@ -1,6 +1,6 @@
 //! Nodes whose writes are slow, hang or fail. A write is slow if it outlasts the failure timeout.
 
-use crate::tests::world::{FAILURE_TIMEOUT_MS, FOREVER, World};
+use crate::tests::world::{FAILURE_TIMEOUT_MS, FOREVER, PREEMPT_DELAY_MS, World};
 use std::time::Duration;
 
 #[tokio::test(start_paused = true)]
@@ -24,15 +24,16 @@ async fn hanging_fsync_is_a_fault() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
-async fn leader_with_slow_disk_hands_off_until_it_recovers() {
+async fn leader_with_slow_disk_hands_off_and_has_a_fault_until_it_recovers() {
     let mut world = World::running(3, 0).await;
     let slow = Duration::from_millis(FAILURE_TIMEOUT_MS * 3 / 2);
     world.nodes[0].files.set_fsync_time(slow);
     world.until(|world| world.has_leader_other_than(0)).await;
 
     // Node 0 keeps its fault, and does not lead, for twice the preemption delay.
-    for _ in 0..100 {
-        world.run_for(40).await;
+    const STEP_MS: u64 = 40;
+    for _ in 0..2 * PREEMPT_DELAY_MS / STEP_MS {
+        world.run_for(STEP_MS).await;
         assert!(world.nodes[0].app.status.fault.is_some());
         assert_ne!(world.leader(), Some(0));
     }
