@@ -41,6 +41,7 @@ def test_operator_lists_renews_and_releases_locks(
     after: str | None = None
     while True:
         page = client.locks(after=after, limit=1)
+        assert len(page.locks) <= 1
         keys += [lock.key_bytes for lock in page.locks]
         if page.next is None:
             break
@@ -108,6 +109,7 @@ def test_results_convert_to_json(client: fairlock.Client) -> None:
         pages = [to_json(client.locks(limit=1))]
         while pages[-1]["next"] is not None:
             pages.append(to_json(client.locks(after=pages[-1]["next"], limit=1)))
+        assert len(pages) > 1
         assert all(page["next"].isascii() for page in pages[:-1])
         with pytest.raises(ValueError, match="after must be the cursor of a page, got 'café'"):
             client.locks(after="café")

@@ -348,9 +348,12 @@ fn pruning_that_times_out_and_then_fails_is_one_failure() {
         node.run(&[DiskQueue::Snapshot]);
     }
 
+    // The pruning job times out.
     node.expire_timer();
     node.run(&[]);
+    assert_eq!(node.journal.errors(), 1);
 
+    // Its late error is not counted again.
     node.disk.set_fault(Some(Fault::SyncFails));
     let completion = node.disk.finish(DiskQueue::Sync).unwrap();
     node.journal.complete(node.now, completion);

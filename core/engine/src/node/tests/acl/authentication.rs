@@ -185,6 +185,9 @@ fn password_checks_are_bounded_per_network() {
                 let client = server.connect_from(&format!("[1:{network}::{host}]:1"));
                 let password = if distinct { client.0 } else { 0 };
                 let reply = server.request(client, &format!("H 1 auth=app:{password}"));
+                if !reply.is_empty() {
+                    assert_prefix(&reply, "E H - busy too many pending authentications");
+                }
                 reply.is_empty()
             });
 

@@ -57,7 +57,8 @@ fn restricted_user_gets_half_of_max_memory() {
 fn observers_are_charged_until_they_end() {
     let mut server = Harness::start(|config| config.engine.max_memory = MAX_MEMORY);
     let client = server.connect();
-    fill(&mut server, client, "O k - #{}");
+    let error = fill(&mut server, client, "O k - #{}");
+    assert!(error.contains(" max_memory reached: "), "{error}");
 
     // A retry replaces its observer, so it needs no more memory.
     assert_eq!(server.request(client, "O k - #1.1"), "");
