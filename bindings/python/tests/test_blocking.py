@@ -13,6 +13,7 @@ from conftest import MAX_KEY_BYTES, TIMEOUT, until
 
 
 def test_connect(client: fairlock.Client) -> None:
+    """With a reachable server, it neither hangs nor raises. test_errors.py covers its failures."""
     client.connect()
 
 

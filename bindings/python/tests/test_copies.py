@@ -79,10 +79,13 @@ def test_closing_the_last_copy_fails_pending_calls(client: fairlock.Client) -> N
         last.close()
         assert isinstance(acquire.exception(), fairlock.ClientClosed)
 
+    # A new copy works, instead of sharing the closed connections.
     assert not copy_of(last).locked("key")
 
 
 def test_threads_open_and_close_copies(client: fairlock.Client) -> None:
+    """A new copy must not get the connections that another thread's last copy is closing."""
+
     def task(number: int) -> None:
         with copy_of(client) as copy, copy.lock(f"key:{number}"):
             pass

@@ -41,6 +41,7 @@ def test_decorator_misuse(client: fairlock.Client) -> None:
     with pytest.raises(TypeError, match="generator"):
         client.lock("key")(generator)
 
+    # A wrapper of a generator function is rejected only if its result is still lazy.
     wrap = functools.wraps(generator)
     for lazy in (contextlib.contextmanager(generator), wrap(lambda: generator())):
         with pytest.raises(TypeError, match="generator"):

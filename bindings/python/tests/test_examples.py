@@ -9,6 +9,7 @@ from conftest import EXAMPLES, PACKAGE, ROOT, STRICT, run, run_python, snippets
 
 SNIPPETS = snippets(PACKAGE / "README.md")
 PROGRAMS = [code for code in SNIPPETS if "import fairlock\n" in code]
+# test_pytest_plugin.py runs these.
 TESTS = [code for code in SNIPPETS if code.startswith("def test_")]
 FRAGMENTS = [code for code in SNIPPETS if code not in PROGRAMS + TESTS]
 
