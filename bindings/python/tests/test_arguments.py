@@ -93,7 +93,7 @@ INVALID_CLIENTS: list[tuple[dict[str, Any], type[Exception]]] = [
     ({"name": 1}, TypeError),
     ({"secret": ""}, ValueError),
     ({"secret": 1}, TypeError),
-    ({"secret": "x", "secret_file": "y"}, ValueError),
+    ({"secret": "x", "secret_file": __file__}, ValueError),  # Mutually exclusive.
     ({"secret_file": "/no/such/file"}, ValueError),
     ({"connect_timeout": 0}, ValueError),
     ({"connect_timeout": math.nan}, ValueError),

@@ -124,9 +124,15 @@ def test_discarded_lock_stays_held(address: str) -> None:
 
 def test_unawaited_call_sends_nothing(address: str, client: fairlock.Client) -> None:
     async def main() -> None:
-        async_client = fairlock.AsyncClient(address)
-        async_client.acquire("key").close()
-        await async_client.close()
+        async with fairlock.AsyncClient(address) as async_client:
+            await async_client.connect()
+            unawaited = async_client.acquire("key")
+
+            # If that call had sent its request, it would have taken the key before this one.
+            lock = await async_client.try_acquire("key")
+            unawaited.close()
+            assert lock is not None
+            await lock.release()
 
     asyncio.run(main())
     assert not client.inspect("key").held

@@ -198,12 +198,12 @@ def test_close_releases_no_lock(client: fairlock.Client, other: fairlock.Client)
 
 
 def test_keep_alive_while_gil_is_held(client: fairlock.Client, other: fairlock.Client) -> None:
+    # Unlike `CDLL`, `PyDLL` does not release the GIL during a call.
+    sleep_with_gil = ctypes.PyDLL(None).sleep
+
     reasons: list[str] = []
     with client.lock("key", lease=3, keep_alive=True, on_lost=reasons.append) as lock:
-        deadline = time.monotonic() + 4.5  # Longer than the lease.
-        while time.monotonic() < deadline:
-            # sum() holds the GIL for the whole call.
-            sum(range(1_000_000))
+        sleep_with_gil(5)  # Longer than the lease.
         assert lock.held
         assert other.inspect("key").token == lock.token
     assert reasons == []

@@ -90,8 +90,17 @@ SCENARIOS = {
             threading.Thread(target=work, daemon=True).start()
         time.sleep(0.02)
     """,
-    "sys.exit in a scope": "with fairlock.Client().lock(sys.argv[1]): sys.exit(0)",
-    "os._exit in a scope": "with fairlock.Client().lock(sys.argv[1]): os._exit(0)",
+    # These two never reach the `print` that `TIMED` appends, so they start its timer themselves.
+    "sys.exit in a scope": """
+        with fairlock.Client().lock(sys.argv[1]):
+            print(end="x", flush=True)
+            sys.exit(0)
+    """,
+    "os._exit in a scope": """
+        with fairlock.Client().lock(sys.argv[1]):
+            print(end="x", flush=True)
+            os._exit(0)
+    """,
     "asyncio, holding": """
         async def main():
             global lock
