@@ -87,7 +87,10 @@ test('invalid TLS options are rejected, with the name of the file or option', as
     () => new Client({ caFile: file('ca.pem'), certFile: file('client.pem') }),
     /keyFile/,
   )
-  assert.throws(() => new Client({ tls: 'yes' }), TypeError)
+  assert.throws(() => new Client({ tls: 'yes' }), {
+    name: 'TypeError',
+    message: /^tls must be a boolean/,
+  })
 
   const error = await rejection(Server.start({ listen: '127.0.0.1:0', ...identity('expired') }))
   assert.match(error.message, /expired\.pem: .*expired .* ago/)
