@@ -147,6 +147,8 @@ fn call_after_pause_replaces_connections() {
         // The process is paused for longer than the server's idle timeout.
         h.now += MAX_SILENCE + 5 * SECOND;
         let call = h.submit(command);
+
+        // This cluster ignores requests on the old connections.
         Cluster::default().assert_succeeds(&mut h, call);
     }
 }

@@ -90,6 +90,7 @@ fn verification_restores_renewals() {
 
 #[test]
 fn stale_lock_is_released_only_by_its_holder() {
+    // None of these is a release by the holder: no event, a close, an exit, a garbage collection.
     let events: [fn(&mut Harness, LockId); 4] = [
         |_, _| {},
         |h, _| {
