@@ -380,4 +380,5 @@ fn second_active_node_gets_no_requests() {
         h.acquire(key, Wait::Forever);
     }
     assert_eq!(h.lines(0), [""; 0]);
+    assert_eq!(h.lines(1).len(), 2, "both go to the first active node");
 }

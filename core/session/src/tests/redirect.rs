@@ -245,9 +245,11 @@ fn redirect_to_unreachable_node_backs_off() {
         "no delay until every connection was attempted"
     );
     // The later gaps grow from `BACKOFF_STEP` to `MAX_BACKOFF`, within a few steps of this loop.
-    let mut gaps = times[1..].windows(2).map(|pair| pair[1] - pair[0]);
+    let gaps = Vec::from_iter(times[1..].windows(2).map(|pair| pair[1] - pair[0]));
     let expected = BACKOFF_STEP / MS - 2..=MAX_BACKOFF / MS + 5;
-    assert!(gaps.all(|gap| expected.contains(&gap)), "{times:?}");
+    assert!(gaps.iter().all(|gap| expected.contains(gap)), "{times:?}");
+    let last_gap = *gaps.last().expect("a later retry");
+    assert!(last_gap >= MAX_BACKOFF / MS - 2, "{times:?}");
 
     // The standby becomes active.
     h.advance(MAX_BACKOFF + 50 * MS);

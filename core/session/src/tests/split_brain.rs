@@ -181,6 +181,9 @@ fn failure_of_cancelled_acquire_does_not_move_client() {
     let call = h.acquire("k", Wait::Forever);
     let line = h.line(0);
 
+    // The client would tolerate an earlier decline even without the cancel.
+    h.advance_alive(DECLINE_TIMEOUT);
+
     h.cancel(call);
     h.reply(
         0,

@@ -181,7 +181,9 @@ fn spare_connection_stays_open_for_release_after_disconnect() {
     h.reply(2, &ping);
     h.reply(2, "A k 100 #1.1");
     h.grant(call);
+    let spare = h.sockets[&2].id;
 
     h.advance_alive(20 * SECOND);
+    assert_eq!(h.sockets.get(&2).map(|socket| socket.id), Some(spare));
     assert_eq!(h.lost, []);
 }
