@@ -102,7 +102,12 @@ fn parses_values_and_hides_the_secret() {
 
     settings.check().expect("valid settings");
     assert_eq!(settings.show("secret"), None);
-    assert!(!format!("{settings:?}").contains("sesame"));
+
+    // A derived `Debug` would print the secret as a list of byte values.
+    let debug = format!("{settings:?}");
+    let byte_values = format!("{:?}", b"open sesame");
+    assert!(!debug.contains("sesame"), "{debug}");
+    assert!(!debug.contains(&byte_values), "{debug}");
 }
 
 #[test]

@@ -82,13 +82,17 @@ fn blocking_call_is_interruptible() {
     assert!(start.elapsed() < TIMEOUT);
     eventually("an empty queue", || waiters(&client, "k") == 0);
 
-    // A panic in the check cancels the request too.
+    // A panic in the check cancels the request too. This check panics once the request is queued.
     let panics = std::panic::catch_unwind(|| {
         let _ = client
             .acquire("k")
-            .block_interruptible(Duration::from_millis(1), || panic!("intentional panic"));
+            .block_interruptible(Duration::from_millis(1), || {
+                assert_eq!(waiters(&client, "k"), 0, "intentional panic");
+                true
+            });
     });
     assert!(panics.is_err());
+    eventually("an empty queue", || waiters(&client, "k") == 0);
 
     drop(held);
     eventually("a free key", || is_free(&client, "k"));
