@@ -1,6 +1,7 @@
 """The Python benchmark client. tests/bench/workers.py describes its commands and replies.
 
-One task uses the library's blocking client, and more use its asyncio client.
+One task uses the library's blocking client, and more use its asyncio client. `contend` supports
+only one task, so the harness starts a process for each contender.
 """
 
 import asyncio
