@@ -211,9 +211,10 @@ fn check_users_file(dir: &TempDir) {
 
 fn check_secret_files(dir: &TempDir) {
     let too_long = "x".repeat(SECRET_BYTES + 1);
+    let length_error = format!("between 1 and {SECRET_BYTES}");
     for text in ["\n", &too_long] {
         let file = dir.write("secret", text);
-        let fragments = ["secret file", &file, "between 1 and 512"];
+        let fragments = ["secret file", &file, &length_error];
         assert_refused(dir, &["--secret-file", &file], exit::FAILED, &fragments);
     }
 
