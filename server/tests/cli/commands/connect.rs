@@ -2,6 +2,7 @@
 
 use crate::exit;
 use crate::support::{Server, expect_exit};
+use fairlock::__internal::protocol::limits::SECRET_BYTES;
 use fairlock_test_support::{Process, TempDir, fairlock, outcome};
 use std::io::{Read, Write};
 
@@ -169,7 +170,11 @@ fn secret_variables_are_trimmed_like_files() {
     }
 
     // The server refuses a secret that is empty after trimming, or has several lines.
-    for (secret, error) in [("\n", "512"), ("a\nb", "FAIRLOCK_SECRET_FILE")] {
+    let length_error = format!("between 1 and {SECRET_BYTES} bytes");
+    for (secret, error) in [
+        ("\n", length_error.as_str()),
+        ("a\nb", "FAIRLOCK_SECRET_FILE"),
+    ] {
         let result = outcome(serve(secret));
         assert!(
             result.code == exit::USAGE && result.err.contains(error),
