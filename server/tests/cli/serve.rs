@@ -164,14 +164,11 @@ fn warns_about_server_env_typos() {
         // Kubernetes sets such variables for a service named fairlock. They cause no warning.
         .env("FAIRLOCK_PORT_7420_TCP", "tcp://10.0.0.1:7420");
     let mut server = Process::start(command);
-
-    let warning = server.wait_for_stderr("FAIRLOCK_MAX_CONNECTION;");
-    assert!(
-        warning.contains("did you mean FAIRLOCK_MAX_CONNECTIONS"),
-        "{warning}"
-    );
-
+    server.line_after("listening on ");
     server.signal(Signal::TERM);
-    let rest = server.wait();
-    assert!(!rest.err.contains("FAIRLOCK_PORT"), "{rest:?}");
+
+    let log = server.wait().err;
+    let warning = "FAIRLOCK_MAX_CONNECTION; did you mean FAIRLOCK_MAX_CONNECTIONS";
+    assert!(log.contains(warning), "{log}");
+    assert!(!log.contains("FAIRLOCK_PORT"), "{log}");
 }

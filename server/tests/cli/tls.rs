@@ -212,8 +212,7 @@ fn warns_before_the_certificate_expires() {
 
     let mut server = start(&dir, &[]).process();
     let line = server.wait_for_stderr("TLS certificate expires soon");
-    assert!(
-        line.contains(" WARN ") && line.contains("hours_left=1"),
-        "{line}"
-    );
+    assert!(line.contains(" WARN "), "{line}");
+    let mut fields = line.split_whitespace();
+    assert!(fields.any(|field| field == "hours_left=1"), "{line}");
 }
