@@ -61,6 +61,8 @@ fn blocked_callbacks_do_not_stop_renewals() {
         // Only renewals can keep the lock for this long.
         sleep(LEASE);
         assert!(lock.is_held());
+
+        // The blocked callbacks hang neither `close` nor the exit handlers.
         client.close().block().unwrap();
         std::process::exit(0);
     });
@@ -162,6 +164,7 @@ fn close_and_exit_deliver_log_records() {
             let writer = writer.try_clone().unwrap();
             let client = logging_client(&server, move |record| {
                 if record.event == "lock_lost" {
+                    // A child that did not wait for the logger would exit during this sleep.
                     sleep(Duration::from_millis(20));
                     (&writer).write_all(b"!").unwrap();
                 }

@@ -122,6 +122,7 @@ fn child_cannot_use_parent_locks() {
     assert_eq!(lock.release().block(), Ok(true));
 }
 
+/// A child must not deadlock on a mutex that another thread held at the moment of the fork.
 #[test]
 fn forks_under_load() {
     let server = server();

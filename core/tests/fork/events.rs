@@ -41,6 +41,8 @@ fn tracing_enables_acquire_and_release_events() {
         eventually("a release", || logged(&fields("release")));
         assert!(logged(&fields("acquire")));
         assert!(logged("outcome=\"granted\""));
+
+        // Whether a lock logs is decided when it is requested, so `early` logs no release.
         assert!(!logged("event=\"release\" key=\"early\""));
     });
 }

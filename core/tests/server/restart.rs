@@ -83,6 +83,7 @@ fn corrupt_term_file_is_rejected() {
         "",
         &good[..good.len() - 1],
         &flipped,
+        // Well-formed, but with a wrong checksum.
         "fairlock term file, version 1\nterm 5\ncheck 00000000\n",
         "\0\0\0\0",
     ] {

@@ -35,8 +35,11 @@ fn invalid_file_keeps_its_contents_and_holds_back_no_other() {
 
     // After each invalid change, the previous secret and the previous user still work.
     for (name, contents, expected) in [
+        // No secret.
         ("secret", "", "between 1 and 512"),
+        // A second secret that equals a user's login.
         ("secret", "old\n\na:of-a", "login of user a"),
+        // Only whitespace, in each file.
         ("users", " \n", "file is empty"),
         ("secret", " \n", "between 1 and 512"),
     ] {
@@ -111,6 +114,7 @@ fn file_that_becomes_a_pipe_is_read_once() {
 #[test]
 fn client_reads_its_file_for_each_connection() {
     let dir = TempDir::new("secret-files");
+    // A client uses only the first line of its file.
     let own = dir.write("client", "one\n\nx");
     let theirs = dir.write("server", "one");
     let server = server_with(|settings| settings.secret_file = Some(theirs.into()));

@@ -118,7 +118,8 @@ impl RandomClient {
             ["A", key, token, ..] => {
                 unanswered.remove(tag);
                 let token = token.parse().expect("a token");
-                // Without a client ID, a tag does not identify a request.
+                // Without a client ID, a tag does not identify a request. A token that is granted
+                // to two such requests therefore counts as one grant.
                 let request_id = if has_id {
                     format!("{}{tag}", self.number)
                 } else {

@@ -25,6 +25,8 @@ fn validates_arguments_locally() {
     // Renewal needs a lease of at least 1 s, and `max_hold` needs renewal.
     bad(client.acquire("k").lease(second / 2).keep_alive().block());
     bad(client.acquire("k").lease(second).max_hold(second).block());
+
+    // The default lease is renewed, but `max_hold` must also be positive.
     bad(client.acquire("k").max_hold(Duration::ZERO).block());
 
     let kind = |error: fairlock::Error| error.kind().clone();

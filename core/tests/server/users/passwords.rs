@@ -48,6 +48,7 @@ fn pipelined_requests_wait_for_auth() {
         }
     }
 
+    // A request without a hello is rejected.
     let mut silent = RawClient::connect(server.address());
     assert!(silent.request("A k 30 -").starts_with("E A k auth "));
     silent.expect_eof();
