@@ -82,12 +82,15 @@ def test_lock_survives_100_busy_threads_on_one_core(language, driver, server):
     core = min(os.sched_getaffinity(0))
 
     requests = run(server, "taskset", "--cpu-list", core, *driver, "spin", lease)
+
+    # The server omits counters that are zero, so this shows that the client renewed the lock.
     assert any("renew" in labels for labels in requests)
 
 
 # The blocking APIs would need 30,000 threads.
 @pytest.mark.parametrize("language", ["rust", "python-asyncio", "node", "go", "java-async", "c"])
 def test_burst_sends_at_most_twice_the_requests_needed_and_costs_no_lock(driver, server):
+    # A client that takes its own backlog for a stalled server could multiply it by retransmitting.
     needed = 2 * PAIRS  # An acquire and a release for each key.
     requests = run(server, *driver, "burst", BURST_LEASE)
     assert needed <= sum(requests.values()) <= 2 * needed

@@ -100,6 +100,7 @@ function formatError(error) {
   if (error instanceof Refused) return `error refused ${error.serverCode}`
   if (error instanceof LockLost) return `error lock_lost ${error.reason}`
   if (error instanceof WaitTimeout && error.holder) {
+    // The round trip checks that the holder survives serialization, as for a JSON log.
     const { key, name, ageMs } = JSON.parse(JSON.stringify(error)).holder
     return `error wait_timeout ${key} ${name} ${ageMs} ${error.position ?? 0}`
   }

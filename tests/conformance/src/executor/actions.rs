@@ -185,6 +185,7 @@ impl Executor<'_> {
 
     /// Waits until the client has connected to each of `nodes` that is up.
     fn wait_for_handshakes(&mut self, nodes: &[&str]) -> Result<(), StepError> {
+        // A client with a single address opens two connections to it.
         let connections_per_node = if nodes.len() == 1 { 2 } else { 1 };
         let deadline = Instant::now() + STEP_TIMEOUT + self.slack;
         let missing = |this: &Self| {

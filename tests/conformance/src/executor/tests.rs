@@ -160,6 +160,7 @@ fn matching_scenario_passes() {
 
 #[test]
 fn manual_handshake() {
+    // The server must forward the handshake, and send no reply of its own before the scenario's.
     assert_passes(
         "node a hello=manual
          client a nowait
