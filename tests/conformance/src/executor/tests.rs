@@ -260,6 +260,15 @@ fn only_a_delay_makes_a_failure_inconclusive() {
     let mut wrong = run(steps);
     assert!(wrong.lagged);
     assert!(wrong.is_inconclusive(true));
+    assert!(!wrong.is_inconclusive(false));
+
+    // A late event is a delay even without starvation. 400 ms exceeds 10 ms plus `SLACK`.
+    let steps = "node a
+                 client a nowait
+                 do 1 send_after 400 A
+                 +10ms a.x < A";
+    let late = run(steps);
+    assert!(late.is_inconclusive(false), "{late:?}");
 
     // Starvation does not explain a crash.
     wrong.driver_exited = true;
