@@ -187,6 +187,7 @@ fn reloads_a_certificate_without_reopening_a_piped_ca() {
     });
 }
 
+/// TLS sends a name derived from the secret in the clear, so a short one could be guessed offline.
 #[test]
 fn refuses_a_short_peer_secret() {
     let fixture = Fixture::new();

@@ -86,7 +86,7 @@ fn reports_certificate_expiry() {
     let fixture = Fixture::new();
     let server = fixture.server();
     let end = || view(&server).certificate_expiry();
-    assert_eq!(end(), Some(YEAR_4096));
+    assert_eq!(end(), Some(YEAR_4096)); // The default of `CertOptions`.
 
     let [certificate, key] = fixture.identity("server");
     let options = CertOptions {

@@ -19,6 +19,7 @@ fn reload_invalid_file(server: &Server) {
 fn until_queued(client: &mut RawClient, key: &str, count: usize) {
     let count = count.to_string();
     until(client, &format!("I {key}"), |reply| {
+        // The reply is `I key held token remaining waiters …`.
         reply.split(' ').nth(5) == Some(&count)
     });
 }

@@ -241,13 +241,19 @@ fn parser_rejects_malformed_input() {
 
     // Each replacement breaks one rule.
     for (what, wrong) in [
+        // A required line is missing.
         ("# EOF\n", ""),
         ("# HELP a_seconds How long it took.\n", ""),
         ("# UNIT a_seconds seconds\n", ""),
+        // A counter's sample lacks `_total`.
         (" gauge", " counter"),
+        // A series appears twice.
         ("} 1\n", "} 1\na_seconds{b=\"c\\\"\"} 1\n"),
+        // A value is not finite.
         ("} 1", "} NaN"),
+        // A quote in a label is not escaped.
         ("c\\\"", "c\""),
+        // A sample belongs to another family.
         ("a_seconds{", "other{"),
     ] {
         let text = right.replacen(what, wrong, 1);

@@ -34,7 +34,8 @@ impl AdminServer {
 #[test]
 fn memory_limit() {
     const MAX_MEMORY: f64 = 65_536.0;
-    /// An upper bound on the memory that one of the requests adds.
+    /// An upper bound on the charge for one request below: the engine's `REQUEST_BYTES` of 1344,
+    /// plus three copies of a key of at most six bytes, rounded up.
     const REQUEST_MEMORY: f64 = 1364.0;
 
     let server = AdminServer::limited("max_memory", "64KiB");
@@ -177,7 +178,8 @@ fn stalled_handshakes_do_not_block_clients() {
         dropped("max_handshakes") + dropped("tls_error"),
         stalled_count
     );
-    // Only the handshakes that fit within the limit can escape eviction.
+    // Only the handshakes that fit within the limit can escape eviction, by timing out before the
+    // next flood. The bound has one round to spare.
     let max_spared = f64::from((ROUNDS + 1) * MAX_HANDSHAKES);
     assert!(dropped("max_handshakes") >= stalled_count - max_spared);
     assert_eq!(

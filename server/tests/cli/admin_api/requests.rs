@@ -135,6 +135,8 @@ fn flood_from_one_address_spares_a_probe_from_another() {
     assert_eq!(read_response(&mut probe).status, 200);
 }
 
+/// A rejected request must leave its connection idle. Otherwise the probe would be the only idle
+/// connection, and the next stranger would evict it.
 #[test]
 fn probe_displaces_connections_without_credentials() {
     let server = AdminServer::single();
