@@ -71,7 +71,7 @@ fn server_rejects_invalid_identity() {
 }
 
 #[test]
-fn server_rejects_invalid_ca() {
+fn server_rejects_missing_ca_files() {
     let fixture = Fixture::new();
     let none = fixture.dir.join("none.pem");
     let builder = fixture.builder("server").tls_client_ca(&none);
@@ -92,7 +92,7 @@ fn server_rejects_invalid_ca() {
 }
 
 #[test]
-fn accepts_certificate_chain() {
+fn accepts_unrelated_certificate_after_the_leaf() {
     let fixture = Fixture::new();
     let [certificate, _] = fixture.identity("server");
     let extra = Authority::new("between");
@@ -222,7 +222,7 @@ fn server_only_certificate_is_no_client_identity() {
 }
 
 #[test]
-fn version_1_certificate_is_valid_only_as_root() {
+fn version_1_certificate_is_accepted_in_ca_file_but_not_as_identity() {
     const VERSION_1: &str = "\
 -----BEGIN CERTIFICATE-----
 MIIBFzCBvwIUYe8bSxuoVrj2bPGQm9LX1P7SW4swCgYIKoZIzj0EAwIwDjEMMAoG
