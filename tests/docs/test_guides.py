@@ -176,6 +176,7 @@ def test_short_lease_is_renewed_until_the_lock_is_lost(cluster, start_report):
         report = start_report(pages=10_000)
         assert report.stdout.readline() == "page 0\n"
 
+        # Every guide's example requests a lease of 10 s.
         wait_for_renewal(cluster.fairlock, "report", lease=10)
 
         cluster.fairlock("release --force report")
@@ -194,7 +195,7 @@ def test_script_that_locks_itself_is_renewed_and_skips_a_second_run(sandbox):
 
     first = sandbox.spawn("./job.sh", stdin=subprocess.PIPE, **PIPES)
     assert "working" in first.stdout.readline()
-    wait_for_renewal(fairlock, "job", lease=30)
+    wait_for_renewal(fairlock, "job", lease=30)  # The script uses the default lease.
 
     second = sandbox.spawn("./job.sh", stdin=subprocess.PIPE, **PIPES)
     assert "working" not in output_of(second)

@@ -131,6 +131,7 @@ class Site:
         self.run(steps("deployment", "monitor"))
 
     def wait_for_scrapes(self):
+        """Wait until the guide's query, which counts the ready nodes, finds all three."""
         wait_until(lambda: self.run(listing("query").strip() + " || true"), r',"3"\]')
 
     def add_application(self):

@@ -207,6 +207,7 @@ test('a pool keeps its connection unless it is broken', async () => {
 test('a connection that cannot roll back leaves the pool', async (t) => {
   const impatient = new pg.Pool({ connectionString })
   t.after(() => impatient.end())
+  // The ROLLBACK is queued behind the sleep, so it times out too.
   const hang = (db) => {
     db.connectionParameters.query_timeout = 50
     return db.query('SELECT pg_sleep(2)')
@@ -218,6 +219,7 @@ test('a connection that cannot roll back leaves the pool', async (t) => {
 
 test('a client that cannot roll back is closed', async (t) => {
   const db = await connect(t)
+  // The ROLLBACK is queued behind the sleep, so it times out too.
   const hang = () => {
     db.connectionParameters.query_timeout = 50
     return db.query('SELECT pg_sleep(2)')

@@ -38,6 +38,7 @@ def test_java_reports_the_rollback_after_a_swallowed_error(db, workers, name, ke
 
 @pytest.mark.dialects("postgresql")
 def test_spring_allows_rollback_only_after_an_error(db, workers, key):
+    """A body that has called `setRollbackOnly()` must not get the error of an aborted commit."""
     worker = workers("java-spring")
     worker.lock(key)
     worker.begin()
@@ -70,7 +71,7 @@ def test_java_refuses_a_nested_call(db, workers, name, key):
 @pytest.mark.parametrize("dialect", ["postgresql", "mariadb", "sqlite"])
 @pytest.mark.parametrize("name", ["java-jdbc", "java-spring"])
 def test_java_with_hikari_without_autocommit(db, workers, running, name, key):
-    """Each of these properties can leave a transaction open on a new connection."""
+    """Each of `settings` can leave a transaction open on a new connection."""
     workers(name)
     query = "SELECT balance FROM account"
     settings = ["schema public", f"connectionInitSql {query}", f"connectionTestQuery {query}"]

@@ -177,6 +177,7 @@ def test_grant_claims_once_in_each_database(db, client, key):
                     pass
 
     with pytest.raises(fairlock.LockLost), client.lock(key) as lock:
+        # The in-memory databases have the same name, but each is new and needs its own claim.
         for name in db.path, ":memory:", ":memory:":
             enter(name)
 
