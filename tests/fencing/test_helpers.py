@@ -152,7 +152,7 @@ def test_disconnect_during_a_slow_commit(db, worker, reference, key, commit_gate
 
 
 @with_idle_limit
-def test_pause_inside_a_transaction_blocks_for_one_lease(db, worker, reference, key):
+def test_idle_limit_ends_a_paused_transaction(db, worker, reference, key):
     worker.lock(key, lease=1)
     worker.begin()
     worker.write(0)
