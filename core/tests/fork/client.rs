@@ -180,6 +180,7 @@ fn fork_in_callback_steals_no_replies() {
         let _cancel = client
             .acquire(format!("k{index}"))
             .submit(move |lock| tx.send(lock.is_ok()).unwrap());
+        // Wait less than the 10 s of silence after which the client would reconnect and retry.
         let answer = answers.recv_timeout(Duration::from_secs(5));
         assert_eq!(answer, Ok(true), "the child consumed the reply");
     }
@@ -188,7 +189,7 @@ fn fork_in_callback_steals_no_replies() {
 }
 
 #[test]
-fn nested_fork() {
+fn inherited_client_works_in_grandchild() {
     let server = server();
     let client = client(&server);
     drop(hold(&client, "k"));

@@ -12,7 +12,6 @@ fn users_file(test: &str) -> UsersFile {
     let entries = [
         user("alice", &[""], &["lock"]),
         user("mallory", &[""], &["lock"]),
-        user("operator", &[""], &["release_others"]),
         user(
             "root",
             &[""],

@@ -49,9 +49,9 @@ fn pipelined_requests_wait_for_auth() {
     }
 
     // A request without a hello is rejected.
-    let mut silent = RawClient::connect(server.address());
-    assert!(silent.request("A k 30 -").starts_with("E A k auth "));
-    silent.expect_eof();
+    let mut anonymous = RawClient::connect(server.address());
+    assert!(anonymous.request("A k 30 -").starts_with("E A k auth "));
+    anonymous.expect_eof();
 }
 
 /// Neither waits for the reply nor consumes it.
