@@ -62,7 +62,8 @@ fn attaches_detached_lock() {
 
     let original = first.acquire("k").block().unwrap();
     let token = original.detach();
-    assert!(original.check().is_err());
+    let error = original.check().unwrap_err();
+    assert_eq!(error.kind(), &ErrorKind::InvalidArgument, "{error}");
     assert_eq!(original.finish().block(), Ok(()));
     first.close().block().unwrap();
 
@@ -130,7 +131,7 @@ fn scope_does_not_start_with_lost_lock() {
 
     // The lock is granted and expires before the scope is polled again.
     drop(blocker);
-    was_lost.recv().unwrap();
+    was_lost.recv_timeout(TIMEOUT).unwrap();
     let error = pollster::block_on(scope).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::LockLost { .. }));
 }
