@@ -56,6 +56,7 @@ fn detects_eof_that_arrives_with_data() {
     });
     let (mut stream, line) = lines.recv_timeout(TIMEOUT).unwrap();
     let tag = line.rsplit(' ').next().unwrap().to_owned();
+    // A client with a single address opens a second connection. Leave it time to do so first.
     std::thread::sleep(Duration::from_millis(100));
     writeln!(stream, "I x free 0 {tag}").unwrap();
     busy_rx.recv_timeout(TIMEOUT).unwrap();
@@ -70,7 +71,7 @@ fn detects_eof_that_arrives_with_data() {
     std::thread::sleep(Duration::from_millis(100));
     resume.send(()).unwrap();
 
-    // The client retries on a new connection, sooner than its next ping (5 s) would fail.
+    // The client retries on another connection, sooner than its next ping (5 s) would fail.
     let (_, again) = lines.recv_timeout(Duration::from_secs(4)).unwrap();
     assert_eq!(again, format!("{line}.1"));
 }
