@@ -206,16 +206,14 @@ fn refuses_a_short_peer_secret() {
 
     let assert_refused = |error: String, source: &str| {
         for part in [source, "at least 16 bytes", "openssl rand -hex 32"] {
-            assert!(
-                error.contains(part) && !error.contains("fifteen"),
-                "{error}"
-            );
+            assert!(error.contains(part), "{error}");
         }
+        assert!(!error.contains("fifteen"), "the secret leaks: {error}");
     };
 
     let refusal = |configure: &dyn Fn(&mut Settings)| start(configure).unwrap_err().to_string();
     let short = || Some(Secret::new("fifteen-bytes-1"));
-    assert_refused(refusal(&|s| s.secret = short()), "secret");
+    assert_refused(refusal(&|s| s.secret = short()), "setting `secret`");
     assert_refused(refusal(&|s| s.cluster_secret = short()), "cluster_secret");
 
     // Every secret in a file must be long enough.

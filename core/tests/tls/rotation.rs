@@ -1,6 +1,6 @@
 //! Replacing certificates at run time.
 
-use crate::support::{Fixture, start};
+use crate::support::{Fixture, refused, start};
 use fairlock::__internal::Block;
 use fairlock::__internal::server::view;
 use fairlock::{Client, Server};
@@ -63,7 +63,9 @@ fn reload_keeps_open_connections() {
     let fixture = Fixture::new();
     let server = fixture.server();
     let bystander = Bystander::new(&fixture, &server);
-    assert!(trusts(&fixture, &server, "ca.pem"));
+    // Unlike the bystander's client, this one cannot hide a closed connection by reconnecting.
+    let mut raw = fixture.peer(&server, "ca.pem").unwrap();
+    assert_eq!(raw.request("P"), "P");
     assert!(!trusts(&fixture, &server, "other-ca.pem"));
 
     replace_identity(&fixture, "stranger", "server");
@@ -73,6 +75,7 @@ fn reload_keeps_open_connections() {
         trusts(&fixture, &server, "other-ca.pem")
     });
     assert!(!trusts(&fixture, &server, "ca.pem"));
+    assert_eq!(raw.request("P"), "P");
     bystander.assert_undisturbed();
 }
 
@@ -164,13 +167,16 @@ fn reloads_client_ca() {
     fs::copy(fixture.dir.join("ca.pem"), &clients).unwrap();
     let server = start(fixture.builder("server").tls_client_ca(&clients)).unwrap();
 
-    let connects = |identity: &str| {
+    let options = |identity: &str| {
         let [certificate, key] = fixture.identity(identity);
-        let options = fixture
+        fixture
             .options(&server)
             .cert_file(certificate)
-            .key_file(key);
-        options.build().unwrap().connected().block().is_ok()
+            .key_file(key)
+    };
+    let connects = |identity: &str| {
+        let client = options(identity).build().unwrap();
+        client.connected().block().is_ok()
     };
 
     assert!(connects("client"));
@@ -178,7 +184,8 @@ fn reloads_client_ca() {
     fs::copy(fixture.dir.join("other-ca.pem"), &clients).unwrap();
     server.reload();
     eventually("the new CA", || connects("stranger"));
-    assert!(!connects("client"));
+    let error = refused(options("client")).to_string();
+    assert!(error.contains("rejected the client certificate"), "{error}");
 }
 
 #[test]

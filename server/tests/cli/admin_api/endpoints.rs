@@ -67,7 +67,8 @@ fn contended_keys_oldest_locks_and_waiters_are_listed() {
         rows.iter().map(|row| &row["position"]).collect::<Vec<_>>(),
         [&json!(1), &json!(2)]
     );
-    assert!(rows[0]["waited"].as_f64() >= rows[1]["waited"].as_f64());
+    let waited = |row: &Value| row["waited"].as_f64().expect("seconds");
+    assert!(waited(&rows[0]) >= waited(&rows[1]));
 
     let first = server.json("/waiters.json?key=middle&limit=1");
     assert_eq!(

@@ -5,6 +5,7 @@ use super::http::{connect, exchange, read_response, request};
 use socket2::{Domain, Socket, Type};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::time::{Duration, Instant};
 
 /// The admin port's limit on connections.
 const MAX_CONNECTIONS: usize = 64;
@@ -88,7 +89,11 @@ fn limits_size_number_and_duration_of_headers() {
 
 #[test]
 fn connection_limit_evicts_oldest() {
+    /// The server closes an idle connection after this time, even without an eviction.
+    const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+
     let server = AdminServer::single();
+    let begin = Instant::now();
     let mut idle: Vec<TcpStream> = (0..MAX_CONNECTIONS)
         .map(|_| connect(&server.admin))
         .collect();
@@ -99,6 +104,7 @@ fn connection_limit_evicts_oldest() {
         Ok(count) => assert_eq!(count, 0),
         Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset),
     }
+    assert!(begin.elapsed() < HEADER_TIMEOUT, "it only timed out");
 
     // Newer connections stay open.
     let mut last = idle.pop().expect("one of them");
