@@ -97,6 +97,8 @@ def test_each_session_is_expired_once_for_a_grant(db, lock):
             async with session.begin():
                 cached.append(await session.get_one(Account, 1))
 
+        # Without an expiry, the second session would overwrite the first one's deposit. After a
+        # second expiry, `+=` would need a lazy load, which raises in an AsyncSession.
         for session in sessions:
             async with fairlock.sqlalchemy.fenced(session, lock):
                 account = await session.get_one(Account, 1)

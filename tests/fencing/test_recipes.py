@@ -44,6 +44,8 @@ def test_pause_inside_a_transaction(db, worker, reference, key, fenced):
 
     reference().deposit(key, fenced)
     if fenced:
+        # Each driver has its own error for a closed connection. The control shows that these calls
+        # succeed on an open one.
         with pytest.raises(WorkerError):
             worker.write(balance)
         with pytest.raises(WorkerError):
@@ -60,7 +62,7 @@ def test_pause_inside_a_transaction(db, worker, reference, key, fenced):
 
 @each(POSTGRESQL + MYSQL)
 def test_recipe_and_helper_fence_each_other(db, worker, workers, key, force_release):
-    """Both have a namespace."""
+    """They do so only if both store the key under the same name, including its namespace."""
     helper = workers("python-dbapi")
     for slow, fast in (worker, helper), (helper, worker):
         slow.lock(key)

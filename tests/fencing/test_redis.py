@@ -54,6 +54,7 @@ def test_former_holder_cannot_overwrite_a_deposit(redis, client, key):
     ],
 )
 def test_read_rejects_earlier_holders(redis, key, earlier, later):
+    """The first pair is equal as doubles, and the second is in the wrong order as strings."""
     deposit(redis, earlier, key, 1)
 
     assert fenced(redis, later, "HGET", key, "balance") == b"1"

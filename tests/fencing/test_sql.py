@@ -91,6 +91,8 @@ def test_table_without_a_unique_name_fails_closed(db, without_table, reference, 
     slow.assume(key, 1)
     fast.assume(key, 2)
 
+    # PostgreSQL and SQLite reject the first claim. MySQL adds a row for each claim, which makes the
+    # check of `save` fail.
     with pytest.raises(ERRORS, match="ON CONFLICT|more than 1 row"):
         balance = slow.load()
         fast.claim_once()

@@ -74,6 +74,7 @@ func TestCancellationAndPanicRollBackAndRestoreTheLimit(t *testing.T) {
 	f := setUp(t)
 	state := "SELECT count(*) FROM ledger"
 	if f.dialect == sqlfence.MySQL {
+		// Only on MySQL does the idle limit outlast the transaction, so that Do must restore it.
 		state = "SELECT concat(count(*), ' ', @@SESSION.wait_timeout) FROM ledger"
 	}
 	before := f.sql(state)
