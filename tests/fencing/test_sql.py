@@ -234,7 +234,7 @@ def test_guide_has_the_table(dialect):
 
 
 @pytest.mark.dialects("postgresql")
-def test_pause_during_a_large_result_blocks_for_one_lease(db, reference, key, background):
+def test_pause_during_a_large_result_does_not_block_forever(db, reference, key, background):
     """The server waits to send the result, so the transaction is not idle."""
     paused = reference()
     paused.lock(key, lease=1)

@@ -50,24 +50,32 @@ func TestAcceptsValidHistory(t *testing.T) {
 }
 
 func TestRejectsCorruptedHistory(t *testing.T) {
-	// Each case ends the valid history with a wrong call after the given number of calls.
+	// The number of calls in the valid history up to and including each event.
+	const (
+		afterAcquire       = 1  // Token 10 holds the key.
+		afterAttach        = 4  // Token 20 has replaced token 10.
+		afterRelease       = 7  // The key is free, and the latest token is 20.
+		afterFailedAcquire = 11 // Token 30 holds the key.
+	)
+
+	// Each case cuts the valid history short, and ends it with a wrong call.
 	tests := map[string]struct {
 		after int
 		wrong call
 	}{
-		"second holder":             {1, op(try, 0, granted, 11)},
-		"another holder is visible": {1, op(inspect, 0, heldBy, 11)},
-		"grant is lost":             {1, op(inspect, 0, free, 0)},
-		"holder cannot renew":       {1, op(renew, 10, stale, 0)},
-		"holder cannot release":     {1, op(release, 10, stale, 0)},
-		"attach keeps the token":    {1, op(attach, 10, granted, 10)},
-		"token is attached twice":   {4, op(attach, 10, granted, 21)},
-		"former holder renews":      {4, op(renew, 10, heldBy, 10)},
-		"stale read":                {7, op(inspect, 0, heldBy, 20)},
-		"released token attaches":   {7, op(attach, 20, granted, 21)},
-		"token repeats":             {7, op(acquire, 0, granted, 20)},
-		"token falls":               {7, op(acquire, 0, granted, 15)},
-		"failed acquire evicts":     {11, op(inspect, 0, free, 0)},
+		"second holder":             {afterAcquire, op(try, 0, granted, 11)},
+		"another holder is visible": {afterAcquire, op(inspect, 0, heldBy, 11)},
+		"grant is lost":             {afterAcquire, op(inspect, 0, free, 0)},
+		"holder cannot renew":       {afterAcquire, op(renew, 10, stale, 0)},
+		"holder cannot release":     {afterAcquire, op(release, 10, stale, 0)},
+		"attach keeps the token":    {afterAcquire, op(attach, 10, granted, 10)},
+		"token is attached twice":   {afterAttach, op(attach, 10, granted, 21)},
+		"former holder renews":      {afterAttach, op(renew, 10, heldBy, 10)},
+		"stale read":                {afterRelease, op(inspect, 0, heldBy, 20)},
+		"released token attaches":   {afterRelease, op(attach, 20, granted, 21)},
+		"token repeats":             {afterRelease, op(acquire, 0, granted, 20)},
+		"token falls":               {afterRelease, op(acquire, 0, granted, 15)},
+		"failed acquire evicts":     {afterFailedAcquire, op(inspect, 0, free, 0)},
 	}
 
 	for name, test := range tests {

@@ -238,9 +238,10 @@ func TestNestedCallAndReleasedLockAreRefused(t *testing.T) {
 	f.release()
 	released := f.do(nothing)
 
-	for _, err := range []error{sameDB, sameLock, released} {
+	results := map[string]error{"same database": sameDB, "same lock": sameLock, "released": released}
+	for name, err := range results {
 		if !errors.Is(err, fairlock.ErrInvalidArgument) {
-			t.Errorf("got %v", err)
+			t.Errorf("%s: got %v, want an invalid argument", name, err)
 		}
 	}
 }
