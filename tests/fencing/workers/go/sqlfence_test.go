@@ -147,7 +147,12 @@ func TestCancellationEndsTheWaitForASilentServer(t *testing.T) {
 		t.Skip("needs MySQL")
 	}
 
-	for _, statement := range []string{"START TRANSACTION", "ROLLBACK", "SET SESSION"} {
+	// The statements that get no reply, and the error that Do then returns.
+	for statement, want := range map[string]error{
+		"START TRANSACTION": context.Canceled,
+		"SET SESSION":       context.Canceled, // The fence's check.
+		"ROLLBACK":          errRollback,      // The function has already failed.
+	} {
 		// The name is sent as the namespace, so it must not match.
 		t.Run(strings.ToLower(statement), func(t *testing.T) {
 			f := setUp(t)
@@ -177,6 +182,9 @@ func TestCancellationEndsTheWaitForASilentServer(t *testing.T) {
 			case err := <-finished:
 				if ctx.Err() == nil {
 					t.Errorf("got %v before the statement was sent", err)
+				}
+				if !errors.Is(err, want) {
+					t.Errorf("got %v, want %v", err, want)
 				}
 			case <-time.After(5 * time.Second):
 				t.Error("Do ignored its context")
@@ -215,6 +223,9 @@ func TestStaleTokenNamesTheKey(t *testing.T) {
 	f.sql(fmt.Sprint("UPDATE fairlock_fence SET token = token + 1 WHERE token = ", token))
 
 	err := f.do(nothing)
+	if !errors.Is(err, fairlock.ErrStaleToken) {
+		t.Fatalf("got %v, want a stale token", err)
+	}
 	if stale, ok := errors.AsType[*fairlock.Error](err); !ok || stale.Key != "b" {
 		t.Errorf("got %#v", err)
 	}
@@ -338,8 +349,11 @@ func TestIgnoredErrorFailsTheCommit(t *testing.T) {
 		tx.Exec("SELECT 1 / 0")
 		return nil
 	})
-	if err == nil {
-		t.Error("a rollback was reported as success")
+
+	const inFailedTransaction = "25P02"
+	var coded interface{ SQLState() string }
+	if !errors.As(err, &coded) || coded.SQLState() != inFailedTransaction {
+		t.Errorf("got %v, want SQLSTATE %s", err, inFailedTransaction)
 	}
 }
 
