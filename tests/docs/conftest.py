@@ -14,6 +14,9 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 TIMEOUT = 30
+# Exit codes of the `fairlock` command, from docs/cli.md.
+UNREACHABLE = 69
+REFUSED = 77
 CODE_BLOCK = re.compile(
     r"^(?:<!-- test: (\w+) ?([^\n]*) -->\n)? *```([^\n]*)\n(.*?)^ *```$", re.M | re.S
 )

@@ -13,7 +13,7 @@ from string import Template
 
 import pytest
 
-from conftest import ROOT, TIMEOUT, Sandbox, blocks, wait_until
+from conftest import REFUSED, ROOT, TIMEOUT, Sandbox, blocks, wait_until
 
 DEPLOYMENT = "docs/deployment.md"
 HOSTS = {"lock-a": "127.0.0.2", "lock-b": "127.0.0.3", "lock-c": "127.0.0.4"}
@@ -134,8 +134,9 @@ def test_cluster_needs_tls_and_the_secret(cluster, mode):
     with cluster.running(mode):
         assert int(cluster.fairlock("acquire report")) > 0
         for variable in "FAIRLOCK_CA_FILE", "FAIRLOCK_SECRET_FILE":
-            with pytest.raises(subprocess.CalledProcessError):
+            with pytest.raises(subprocess.CalledProcessError) as failure:
                 cluster.shell(f"env -u {variable} fairlock acquire other")
+            assert failure.value.returncode == REFUSED, variable
 
 
 def test_status_looks_as_in_the_guide(cluster):

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from conftest import ROOT, blocks, wait_until
+from conftest import REFUSED, ROOT, UNREACHABLE, blocks, wait_until
 
 SCRIPTS = ROOT / "tests/docs/hosts"
 NAMES = ["operator", "lock-a", "lock-b", "lock-c", "lock-d", "monitor", "app"]
@@ -232,6 +232,7 @@ def test_ssh_does_not_consume_pasted_commands():
     lines = [line for page in pages for line in (ROOT / page).read_text().splitlines()]
 
     readers = [line for line in lines if "ssh root@" in line]
+    assert readers
     assert all(re.search(r"/dev/stdin|tar -x|cat >", line) for line in readers), readers
 
 
@@ -275,9 +276,16 @@ def test_rotate(site, client):
         site.run(steps("runbooks/rotate", "functions") + "accept new && rm -r old new")
 
     assert site.run(owners) == before
-    for old in "SECRET_FILE=first/secret", "SECRET_FILE=first/login", "CA_FILE=first/ca.pem":
-        with pytest.raises(subprocess.CalledProcessError):
+
+    # The old credentials no longer work, and the application has the new ones.
+    for old, exit_code in [
+        ("SECRET_FILE=first/secret", REFUSED),
+        ("SECRET_FILE=first/login", REFUSED),
+        ("CA_FILE=first/ca.pem", UNREACHABLE),
+    ]:
+        with pytest.raises(subprocess.CalledProcessError) as failure:
             site.run(f"FAIRLOCK_{old} fairlock inspect report")
+        assert failure.value.returncode == exit_code, old
     site.report(client)
 
     # A restarted node can read its files, and a restarted Prometheus has no old samples.

@@ -67,6 +67,7 @@ def test_published_readme_has_absolute_links(page):
 def test_c_readme_links_to_packaged_files():
     packaged = ("#", "http", "include/", "../../docs/", "../../examples/c")
     urls = links(ROOT / "bindings/c/README.md")
+    assert urls
     assert [url for url in urls if not url.startswith(packaged)] == []
 
 

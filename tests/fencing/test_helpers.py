@@ -313,7 +313,8 @@ def test_fencing_adds_at_most_two_statements_and_one_claim(db, worker, key):
         worker.sql(f"UPDATE account SET balance = {worker.read()}")
         worker.commit()
         statements = db.admin.rows("SELECT query, calls FROM pg_stat_statements")
-        assert sum(calls for query, calls in statements if "pg_stat" not in query) <= limit
+        executed = sum(calls for query, calls in statements if "pg_stat" not in query)
+        assert 0 < executed <= limit
     worker.release()
 
 

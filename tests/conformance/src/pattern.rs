@@ -347,7 +347,10 @@ mod tests {
         assert_eq!(bindings.substitute("A #- 1 #1").as_deref(), Ok("A #- 1 #7"));
         assert!(matches("A #- #1", "A #- #7", bindings));
 
-        assert!(bindings.substitute("R k ok #5").is_err());
+        assert_eq!(
+            bindings.substitute("R k ok #5"),
+            Err("tag #5 is unbound".to_owned())
+        );
         assert_eq!(bindings.normalize("A k #8.3"), "A k #2.3");
     }
 

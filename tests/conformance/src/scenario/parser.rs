@@ -417,17 +417,32 @@ mod tests {
 
     #[test]
     fn errors_include_location() {
-        for (text, location) in [
-            ("do 1 acquire k", "f:1: "),
-            ("== a\ncovers Locks\n+1s a.x > T k", "f:3: "),
-            ("== a\ncovers Clients\nb jumps", "f:3: "),
-            ("== a\ncovers Clients\na.x ! z", "f:3: "),
+        for (text, expected) in [
+            ("do 1 acquire k", "f:1: step before the first `== name`"),
+            (
+                "== a\ncovers Locks\n+1s a.x > T k",
+                "f:3: only an expected event can have a time window",
+            ),
+            (
+                "== a\ncovers Clients\nb jumps",
+                "f:3: unknown step: b jumps",
+            ),
+            (
+                "== a\ncovers Clients\na.x ! z",
+                "f:3: unknown connection step: ! z",
+            ),
             ("== a\nnode a", "f: a has no `covers` line"),
-            ("== a\ncovers Clients\n+soon quiet 1s", "f:3: "),
-            ("== a\ncovers Clients\na.x >> \\q", "f:3: "),
+            (
+                "== a\ncovers Clients\n+soon quiet 1s",
+                "f:3: invalid duration: soon",
+            ),
+            (
+                "== a\ncovers Clients\na.x >> \\q",
+                "f:3: unknown escape \\q",
+            ),
         ] {
             let error = parse("f", text).expect_err(text);
-            assert!(error.starts_with(location), "{error}");
+            assert_eq!(error, expected);
         }
     }
 }
