@@ -584,6 +584,7 @@ impl Checker<'_> {
             Outcome::Failed(_) if attempt.lost_at().is_some() => {}
             Outcome::Failed(text) => {
                 // These calls can end before the client reaches a new active node (Clients 6).
+                // The short waits of `load::Worker` are at most 20 ms.
                 let took = attempt.returned - attempt.invoked;
                 let gave_up = match attempt.wait_ms {
                     None => self.during_call(attempt).next().is_some(),
@@ -611,6 +612,7 @@ impl Checker<'_> {
         if attempt.outcome == Outcome::NotAcquired && took < wait {
             self.violation("early timeout", false, || format!("{attempt:?}"));
         }
+        // The client waits one more second for the server's reply (Clients 6).
         if took > wait + SECOND + SLACK {
             self.violation("late timeout", false, || format!("{attempt:?}"));
         }
@@ -854,12 +856,14 @@ mod tests {
                 "FIFO violation",
                 vec![grant("a", 2, 0, 7, 8), grant("a", 1, 1, 5, 6)],
             ),
+            // An unlimited wait fails.
             (
                 "acquire failed",
                 vec![with(&|attempt| {
                     attempt.outcome = Outcome::Failed("x".into())
                 })],
             ),
+            // A try-acquire fails.
             (
                 "acquire failed",
                 vec![with(&|attempt| {
@@ -881,12 +885,14 @@ mod tests {
                     attempt.returned += 2 * SECOND + SLACK;
                 })],
             ),
+            // The client reports a loss.
             (
                 NO_WITNESS,
                 vec![with(&|attempt| {
                     attempt.lost = Some((START + 2, "taken".into()))
                 })],
             ),
+            // Only the release reveals a loss.
             (
                 NO_WITNESS,
                 vec![with(&|attempt| {

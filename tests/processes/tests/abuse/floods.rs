@@ -1,4 +1,4 @@
-//! Floods of connections and requests.
+//! Floods of connections and requests. None may delay a bystander, or leak memory or connections.
 
 use crate::{MAX_P99, MIB, assert_memory_released};
 use fairlock_processes::bystander::Bystander;

@@ -11,7 +11,8 @@ use std::time::Instant;
 /// A cluster whose other node never runs.
 const PEERS: &str = "127.0.0.1:1,127.0.0.1:2";
 
-/// Each forced release logs one line.
+/// Each forced release logs one line. This exceeds a pipe's capacity plus the 8,192 lines of the
+/// server's log queue.
 const FORCED_RELEASES: u64 = 10_000;
 
 /// A node whose log goes to a file.
@@ -107,7 +108,8 @@ fn logs_are_rate_limited_and_escaped() {
     let log = logged.log();
     println!("{log}");
     let lines = log.lines().count();
-    // Without the rate limit, each kind of event that is logged would add 300 lines.
+    // Each kind of event may log a burst of three lines, and then one every ten seconds. Without
+    // the rate limit, each would add 300 lines.
     assert!(lines <= 40, "{lines} lines");
 
     for expected in [

@@ -71,7 +71,7 @@ pub(crate) fn guest_ids(client: usize, guests: usize) -> impl Iterator<Item = u6
         .step_by(CLIENTS)
 }
 
-/// Runs the workers until the parent process stops them. The clients share out the guests.
+/// Runs the workers until the parent process stops them. The guests are divided among the clients.
 pub(crate) fn run(id: u64, options: &Options) {
     let client = Client::builder()
         .name(format!("client-{id}"))
