@@ -89,7 +89,7 @@ fn abuse(node: &Node, count: usize) {
 }
 
 #[test]
-fn logs_are_rate_limited_and_escaped() {
+fn logs_are_rate_limited() {
     let logged = LoggedNode::start("short", &["--max-connections", "50"]);
     abuse(&logged.node, 300);
 
@@ -120,6 +120,7 @@ fn logs_are_rate_limited_and_escaped() {
         assert!(log.contains(expected), "{expected} is missing: {log}");
     }
 
+    // The log does not echo the terminal escapes in the first invalid handshake.
     let control = log.chars().find(|c| c.is_control() && *c != '\n');
     assert_eq!(control, None, "{log:?}");
 }
