@@ -6,6 +6,7 @@ use fairlock_protocol::limits::NAME_BYTES;
 use fairlock_test_support::{Node, RawClient, until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Repeats `action` on two threads for three seconds, and checks latency and memory. Each call of
@@ -126,9 +127,11 @@ fn increasing_seen_terms() {
     let node = Node::ephemeral(&[]);
     // The upper 32 bits of a token are its term.
     let term = node.connect().acquire("A k 1 5") >> 32;
-    flood("higher terms", &node, |number| {
+    let next_term = AtomicU64::new(term + 1);
+
+    flood("higher terms", &node, |_| {
         let mut client = RawClient::connect(node.address());
-        let seen = (term + 1 + (number % 100_000) as u64) << 32 | 1;
+        let seen = next_term.fetch_add(1, Ordering::Relaxed) << 32 | 1;
         let reply = client.request(&format!("H 1 seen={seen}"));
         assert!(reply.starts_with("H 1 "), "{reply}");
     });

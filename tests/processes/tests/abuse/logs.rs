@@ -1,12 +1,11 @@
 //! Logging under abuse.
 
-use fairlock_test_support::{Node, RawClient, TIMEOUT, TempDir, serve, until};
+use fairlock_test_support::{Node, RawClient, TIMEOUT, TempDir, serve, until, wait_for};
 use rustix::process::Signal;
 use std::fs::File;
 use std::io::{PipeReader, Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
-use std::time::Instant;
 
 /// A cluster whose other node never runs.
 const PEERS: &str = "127.0.0.1:1,127.0.0.1:2";
@@ -39,8 +38,12 @@ impl LoggedNode {
         LoggedNode { node, dir }
     }
 
-    fn log(&self) -> String {
-        std::fs::read_to_string(self.dir.join("log")).expect("read log")
+    /// Returns the log, which is written asynchronously, once it contains `text`.
+    fn wait_for_log(&self, text: &str) -> String {
+        wait_for(text, || {
+            let log = std::fs::read_to_string(self.dir.join("log")).expect("read log");
+            (log.contains(text) && log.ends_with('\n')).then_some(log)
+        })
     }
 }
 
@@ -99,13 +102,7 @@ fn logs_are_rate_limited() {
         .collect();
     drop(many);
 
-    // The log is written asynchronously.
-    let started = Instant::now();
-    while !logged.log().contains("max_connections") {
-        assert!(started.elapsed() < TIMEOUT);
-    }
-
-    let log = logged.log();
+    let log = logged.wait_for_log("max_connections");
     println!("{log}");
     let lines = log.lines().count();
     // Each kind of event may log a burst of three lines, and then one every ten seconds. Without
@@ -135,7 +132,7 @@ fn json_logs_are_valid() {
         |reply| reply.contains(" connections=1 "),
     );
 
-    let log = logged.log();
+    let log = logged.wait_for_log("ignored implausible term");
     let mut events = Vec::new();
     for line in log.lines() {
         let event: serde_json::Value =
@@ -165,8 +162,8 @@ fn json_logs_are_valid() {
 fn log_level_filters_events() {
     let quiet = LoggedNode::start("level", &["--log-level", "error"]);
     abuse(&quiet.node, 5);
-    let log = quiet.log();
-    assert!(log.contains("rejected peer connection"), "{log}");
+
+    let log = quiet.wait_for_log("rejected peer connection");
     assert!(log.lines().all(|line| line.contains(" ERROR ")), "{log}");
 }
 

@@ -2,7 +2,7 @@
 
 use crate::{MAX_P99, MIB, assert_memory_released, connect_small_buffer, status};
 use fairlock_processes::bystander::Bystander;
-use fairlock_protocol::limits::NAME_BYTES;
+use fairlock_protocol::limits::{NAME_BYTES, ROWS_MAX};
 use fairlock_test_support::{Node, TIMEOUT, token};
 use std::io::Write;
 use std::net::TcpStream;
@@ -161,19 +161,23 @@ fn unread_grants_are_bounded() {
 
 #[test]
 fn large_listings_do_not_block() {
+    const BATCHES: usize = 50;
+    const KEYS_PER_BATCH: usize = 1000;
+    const KEYS: usize = BATCHES * KEYS_PER_BATCH;
+
     let node = Node::ephemeral(&[]);
     let mut holder = node.connect();
-    for block in 0..50 {
-        let lines: String = (0..1000)
-            .map(|number| format!("A key-{block}-{number} 600 5\n"))
+    for batch in 0..BATCHES {
+        let lines: String = (0..KEYS_PER_BATCH)
+            .map(|number| format!("A key-{batch}-{number} 600 5\n"))
             .collect();
         holder.send(lines.as_bytes());
-        for _ in 0..1000 {
+        for _ in 0..KEYS_PER_BATCH {
             token(&holder.read_line());
         }
     }
 
-    // Four clients list all 50,000 keys in a loop.
+    // Four clients list all keys in a loop.
     let before = node.rss();
     let bystander = Bystander::start(&node);
     let stop = Instant::now() + Duration::from_secs(3);
@@ -183,8 +187,14 @@ fn large_listings_do_not_block() {
             std::thread::spawn(move || {
                 let mut lists = 0;
                 while Instant::now() < stop {
-                    client.send_line("L - 100000");
-                    while !client.read_line().starts_with("L ") {}
+                    client.send_line(&format!("L - {ROWS_MAX}"));
+                    let mut rows = 0;
+                    while !client.read_line().starts_with("L ") {
+                        rows += 1;
+                    }
+
+                    // The bystander's key may add a row.
+                    assert!(rows >= KEYS, "{rows} rows");
                     lists += 1;
                 }
                 lists
@@ -202,7 +212,7 @@ fn large_listings_do_not_block() {
         .into_iter()
         .map(|reader| reader.join().expect("listing thread"))
         .sum();
-    println!("{lists} lists of 50,000 rows");
+    println!("{lists} lists of {KEYS} rows");
 
     let latencies = bystander.finish("lists in a loop");
     assert!(latencies.p99 < MAX_P99);
