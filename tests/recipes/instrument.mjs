@@ -44,6 +44,8 @@ await useLock('global')
 const second = newSdk()
 createRequire(import.meta.url)('fairlock/opentelemetry').instrument(second.providers)
 await useLock('given')
+
+// Each SDK has recorded one lock: a span, and a sample in both the wait and the hold histogram.
 assert.deepEqual(first.keys, ['global'])
 assert.deepEqual(await first.counts(), [1, 1])
 assert.deepEqual(second.keys, ['given'])

@@ -38,6 +38,7 @@ fn slow_writers_are_cheap() {
 
     let latencies = bystander.finish("slow writers");
     assert!(latencies.p99 < MAX_P99);
+    // About 8 KiB per writer, which is twice the limit for a line.
     assert!(peak < before + 8 * MIB);
 
     drop(writers);
@@ -77,6 +78,7 @@ fn overlong_lines_are_dropped() {
 
     let latencies = bystander.finish("overlong lines");
     assert!(latencies.p99 < MAX_P99);
+    // The clients send about 6 MiB per round, so keeping three rounds of input would exceed this.
     assert!(peak < before + 16 * MIB);
     assert_memory_released(&node, "overlong lines", before, peak, 4 * MIB);
 }

@@ -112,6 +112,7 @@ fn upgrade_and_roll_back(mode: Mode) {
         let count = || tokens.lock().expect("not poisoned").len();
         let before = count();
         load.recorder().wait_for_grants(100);
+        // The next token may be from a grant that preceded this call, so wait for two.
         eventually("grants to the old client", || count() > before + 1);
     };
 

@@ -53,6 +53,7 @@ fn full_disk_discards_journal_until_repaired() {
     wait_for("journal removal", || {
         list(&setup.journal()).is_empty().then_some(())
     });
+    // The failure is logged once, and not for each request.
     assert_eq!(setup.wait_logged("journal write failed"), 1);
 
     // It reports the problem, but stays ready and healthy.
@@ -113,8 +114,9 @@ fn full_disk_rejects_grants_in_batch_mode() {
     until_waiting(&mut client, "released", 1);
     setup.segment();
 
+    // With a full disk, grants and renewals fail. The first grant is already in the table when its
+    // write fails.
     limit_file_size(&node, FULL_DISK);
-    // The first grant is already in the table when its write fails.
     assert_reply(&mut client, "A first 600 5", "E A first unavailable");
     assert_reply(&mut client, "A second 600 5", "E A second unavailable");
     assert_reply(
@@ -122,14 +124,18 @@ fn full_disk_rejects_grants_in_batch_mode() {
         &format!("K before {before} 900"),
         "E K before unavailable",
     );
+
+    // A release succeeds, but the waiter cannot be granted the key.
     assert_reply(
         &mut client,
         &format!("R released {released}"),
         "R released ok",
     );
     assert!(waiter.read_line().starts_with("E A released unavailable"));
+
     setup.wait_logged("journal write failed, rejecting grants and renewals");
     assert!(client.request("S").contains(" problem=journal"));
+
     // Rejected grants are revoked after the reconnect grace.
     for request in ["I first", "I released"] {
         until(&mut client, request, |reply| reply.contains(" free "));
