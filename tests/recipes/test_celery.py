@@ -22,7 +22,17 @@ def write_export(customer, token, write=tasks.write_export):
         os.kill(os.getpid(), signal.SIGKILL)
     return write(customer, token)
 
-app, tasks.write_export = tasks.app, write_export
+tasks.write_export = write_export
+app = tasks.app
+"""
+
+# A program that runs the task in its own process, without a worker.
+EAGER_PROGRAM = """
+import time, tasks
+
+tasks.app.conf.task_always_eager = True
+print(tasks.request_export("acme").get())
+time.sleep(0.2)  # Logging is asynchronous.
 """
 
 
@@ -96,10 +106,6 @@ def test_celery_worker_logs_a_wrong_address(sandbox, tasks, capfd):
 
 def test_eager_celery_task_logs_no_loss(sandbox, client):
     sandbox.env["PYTHONPATH"] = RECIPE_MODULES
-    program = (
-        "import tasks, time; tasks.app.conf.task_always_eager = True; "
-        "print(tasks.request_export('acme').get()); time.sleep(0.2)"  # Logging is asynchronous.
-    )
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-    process = sandbox.spawn(sys.executable, "-B", "-c", program, **pipes)
+    process = sandbox.spawn(sys.executable, "-B", "-c", EAGER_PROGRAM, **pipes)
     assert process.communicate() == ("exported acme\n", "")

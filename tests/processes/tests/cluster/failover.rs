@@ -14,7 +14,7 @@ in_both_modes!(
     paused_active_is_replaced,
     short_pause_causes_no_failover,
     recovers_from_full_outage,
-    paused_standby_uses_bounded_memory,
+    paused_standby_catches_up_after_heavy_traffic,
     flapping_standby_catches_up,
 );
 
@@ -163,7 +163,9 @@ fn recovers_from_full_outage(mode: Mode) {
     assert!(lock.release().block().expect("release succeeds"));
 }
 
-fn paused_standby_uses_bounded_memory(mode: Mode) {
+/// The memory check only detects gross growth. The traffic lasts for a fixed time, in which a slow
+/// build may write too little to reach the limit even with an unbounded backlog.
+fn paused_standby_catches_up_after_heavy_traffic(mode: Mode) {
     const BATCH: u64 = 1000;
     /// Six times the replication backlog of 16 MiB, which leaves room for buffers and the journal.
     const MAX_GROWTH_MIB: u64 = 96;
@@ -203,7 +205,7 @@ fn paused_standby_uses_bounded_memory(mode: Mode) {
     println!("the active node grew by {grown_mib} MiB over {pairs} pairs");
     assert!(
         grown_mib < MAX_GROWTH_MIB,
-        "the replication backlog is unbounded"
+        "the active node grew by {grown_mib} MiB"
     );
 
     cluster.node(2).resume();

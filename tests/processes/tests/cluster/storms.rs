@@ -20,11 +20,20 @@ in_both_modes!(restarted_node_takes_over_after_the_storm);
 
 /// The number of connections to the restarted node.
 const CONNECTIONS: usize = 100;
+/// The storm counts as over once this many connections are restored. The remaining dials may be too
+/// few to keep the node overloaded, and it is then allowed to take over.
+const MOST_CONNECTIONS: usize = CONNECTIONS * 9 / 10;
 /// The throttled node needs this long for their handshakes, but they dial every 3 s.
 const STORM: Duration = Duration::from_secs(7);
 /// A longer pause of the throttled node could count as a failure.
 const MAX_PAUSE: Duration = Duration::from_millis(200);
 const OVERLOADED: &str = "overloaded with TLS handshakes";
+
+/// A large key makes a handshake expensive in any build, so that few clients are enough.
+const STORM_KEY_BITS: u32 = 3072;
+/// A flooded node is not throttled, so it needs an even larger key: it is only overloaded if a
+/// handshake takes longer than the millisecond between two dials of [`flood`].
+const FLOOD_KEY_BITS: u32 = 4096;
 
 /// Clients that count the connections that they establish to one node.
 struct Fleet {
@@ -81,7 +90,7 @@ impl Fleet {
     }
 
     /// Pauses the restarted `node` whenever it exceeds its share of a core, as a CPU quota does,
-    /// until nine tenths of the connections are restored. Calls `check` meanwhile.
+    /// until [`MOST_CONNECTIONS`] are restored. Calls `check` meanwhile.
     fn throttle_until_restored(&self, node: &Node, check: impl Fn()) {
         let share = self.cost.div_duration_f64(STORM);
         let start = Instant::now();
@@ -89,7 +98,7 @@ impl Fleet {
         loop {
             let restored = self.established.load(Ordering::Relaxed);
             let progress = format!("{restored} connections after {:?}", start.elapsed());
-            if restored >= CONNECTIONS * 9 / 10 {
+            if restored >= MOST_CONNECTIONS {
                 return println!("{progress}, with {share:.3} of a core");
             }
             assert!(start.elapsed() < 2 * TIMEOUT, "only {progress}");
@@ -109,7 +118,7 @@ impl Fleet {
     }
 }
 
-/// A large key makes a handshake expensive in any build, so that few clients are enough.
+/// Writes an RSA key of that size and its certificate, and returns the options that use them.
 fn tls_arguments(dir: &TempDir, bits: u32) -> Vec<String> {
     let certificate = dir.file("rsa.pem");
     let key = dir.file("rsa.key");
@@ -124,7 +133,7 @@ fn tls_arguments(dir: &TempDir, bits: u32) -> Vec<String> {
 #[test]
 fn single_node_restores_its_connections_despite_the_storm() {
     let dir = TempDir::new("storm");
-    let arguments = tls_arguments(&dir, 3072);
+    let arguments = tls_arguments(&dir, STORM_KEY_BITS);
     let address = free_address();
     let start = || {
         let mut command = serve();
@@ -150,7 +159,7 @@ fn single_node_restores_its_connections_despite_the_storm() {
 
 fn restarted_node_takes_over_after_the_storm(mode: Mode) {
     let dir = TempDir::new("storm");
-    let tls = tls_arguments(&dir, 3072);
+    let tls = tls_arguments(&dir, STORM_KEY_BITS);
     let mut arguments: Vec<_> = tls.iter().map(String::as_str).collect();
     arguments.push(mode.argument());
     let mut cluster = Cluster::stopped(3, &arguments);
@@ -208,7 +217,7 @@ fn flood(targets: &[SocketAddr], hello: &[u8], is_done: impl Fn() -> bool) {
 fn raft_elects_a_leader_during_a_flood() {
     let dir = TempDir::new("flood");
     // Generating this key can take half a minute on a busy machine.
-    let mut tls = tls_arguments(&dir, 4096);
+    let mut tls = tls_arguments(&dir, FLOOD_KEY_BITS);
     let secret = dir.file("secret");
     std::fs::write(&secret, "only for the peers").expect("write the secret");
     tls.push(format!("--cluster-secret-file={secret}"));
