@@ -31,7 +31,8 @@ fn waiter_fails_over_to_discovered_node() {
     cluster.node(0).pause();
     let paused_at = Instant::now();
     assert!(held.release().block().expect("release after failover"));
-    let lock = granted.recv_timeout(TIMEOUT).expect("grant after failover");
+    let result = granted.recv_timeout(TIMEOUT).expect("acquire completes");
+    let lock = result.expect("grant after failover");
 
     let took = paused_at.elapsed();
     println!("granted by another node after {took:?}");
