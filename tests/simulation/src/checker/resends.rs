@@ -1,17 +1,25 @@
 //! Bounds how often a client sends one request, whatever the faults are.
+//!
+//! The limits catch a retry loop that lacks a backoff. The specification gives no rate, so they are
+//! empirical margins.
 
 use crate::time::{Micros, SECOND};
 use fairlock_protocol::{Request, Token};
 use std::collections::BTreeMap;
 
-/// The limit for a release, a cancellation or an observation.
+/// The limit for a release, a cancellation or an observation. A release, for comparison, is retried
+/// five times per second (Clients 8).
 const MAX_PER_SECOND: u32 = 60;
-/// The renewal of a very short lease is resent every 25 ms (Leases 7), and each may follow a
-/// redirect. Concurrent renewals of one lock for the same duration also count as one request.
+
+/// The limit for a renewal. That of a very short lease is resent every 25 ms (Leases 7), and each
+/// copy may be redirected once, which makes 80 per second. The rest is a margin for concurrent
+/// renewals of one lock for the same duration, which count as one request.
 const MAX_RENEWALS_PER_SECOND: u32 = 120;
-/// Each announced failover allows an attempt and a redirect on every connection (Clients 5), and a
-/// healed link can deliver several announcements at once. One seed in 80,000 sent 61 attempts in a
-/// second, apparently for that reason. The limit applies whether or not there were announcements.
+
+/// The limit for an acquire or an attach. Each announced failover allows an attempt and a redirect
+/// on every connection (Clients 5), and a healed link can deliver several announcements at once.
+/// This is about twice the 61 attempts that a rare seed has reached. It applies whether or not
+/// there were announcements.
 const MAX_ATTEMPTS_PER_SECOND: u32 = 120;
 
 /// What the transmissions of one request have in common.
@@ -25,8 +33,10 @@ enum Identity {
     Release(Token),
 }
 
+/// Counts the transmissions of each request in windows of one second.
 #[derive(Default)]
 pub(super) struct Resends {
+    /// The current second of the run.
     second: u64,
     /// The transmissions in that second, by client and request.
     counts: BTreeMap<(usize, Identity), u32>,

@@ -1,4 +1,6 @@
-//! When each client was without service, and when each node last failed to serve it.
+//! Tracks when each client was without service, and when each node last failed to serve it.
+//!
+//! The checkers subtract these outages from the time that a client takes to renew or to report.
 
 use super::model::{Model, PerNode};
 use crate::balancer::Advertised;
@@ -7,15 +9,16 @@ use crate::time::{MS, Micros, SECOND};
 use fairlock_engine::cluster::ServingState;
 use std::ops::Range;
 
-/// How long a client may take to notice that a node is silent or has returned: a stalled request
-/// or an unanswered dial, and a retransmission (Clients 3 and 4).
+/// How long a client may take to notice that a node is silent or has returned: 3 s for a stalled
+/// request or an unanswered dial (Clients 3 and 4), and [`RETRANSMIT_TIME`].
 pub(super) const DETECTION_TIME: Micros = 3500 * MS;
 /// How long a client stays with a silent node although another has taken over (Clients 16).
 ///
 /// This is an outage even if the node loses power during a handoff. Its successor then serves at
 /// once, but nothing redirects the clients to it.
 const MIN_SILENCE: Micros = 750 * MS;
-/// How long a slow path may delay a message: until a silent connection is replaced (Clients 4).
+/// How long a slow path may delay a message: until a silent connection is replaced. The client
+/// closes it after 10 s (Clients 4), and the rest is a margin for dialing a new one.
 const SLOW_PATH_DELAY: Micros = 16 * SECOND;
 /// How long after the repair of a link its packets may still await their retransmission.
 const RETRANSMIT_TIME: Micros = 500 * MS;
@@ -25,12 +28,15 @@ const RETRANSMIT_TIME: Micros = 500 * MS;
 struct Client {
     /// The start of the current outage.
     unserved_since: Option<Micros>,
+    /// The earlier outages, each extended by the time to notice its end.
     outages: Vec<Range<Micros>>,
+    /// Whether it could use each node at the last update.
     reaches: PerNode<bool>,
     /// When it was last unable to reach each node.
     cut_off_at: PerNode<Option<Micros>>,
 }
 
+/// The availability of the cluster, and the outages of each client.
 pub(super) struct Service {
     clients: Vec<Client>,
     serving: Vec<usize>,
@@ -116,7 +122,8 @@ impl Service {
         self.is_available &= now >= self.silent_until;
     }
 
-    /// A client has service if the cluster is available, and it reaches every node that serves.
+    /// Records which nodes a client reaches, and starts or ends its outage. A client has service if
+    /// the cluster is available, and it reaches every node that serves.
     pub(super) fn update_client(&mut self, now: Micros, client: usize, reaches: PerNode<bool>) {
         let client = &mut self.clients[client];
         for (node, cut_off_at) in client.cut_off_at.iter_mut().enumerate() {
@@ -138,6 +145,7 @@ impl Service {
         }
     }
 
+    /// Records that `node` has refused or deferred a request.
     pub(super) fn interrupted(&mut self, now: Micros, node: usize) {
         self.interrupted_at[node] = now;
     }
@@ -159,6 +167,7 @@ impl Service {
     }
 
     /// Returns how much of `period` the client was without service, or else waited for `commits`.
+    /// The result always includes the time to reconnect and renew.
     pub(super) fn downtime(
         &self,
         client: usize,

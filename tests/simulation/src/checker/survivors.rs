@@ -21,6 +21,7 @@ struct Process {
     stopping: bool,
     /// Whether a node gave up waiting for it while it was stopping and refused connections.
     given_up: bool,
+    /// Whether the node is ephemeral or its disk was replaced, so that it can reuse a term.
     lost_term_file: bool,
 }
 
@@ -44,9 +45,11 @@ impl Lease {
     }
 }
 
+/// The positions of the grants and releases, and how far the log of each process has reached.
 pub(super) struct Survivors {
     processes: PerNode<Process>,
     leases: BTreeMap<Token, Lease>,
+    /// The positions at which nodes acknowledged the release of each grant.
     releases: BTreeMap<Token, Vec<Position>>,
     /// The ends of the terms in which nodes served before they stopped gracefully. `None` if the
     /// nodes have no journals, or the run's faults can destroy one.
@@ -150,6 +153,8 @@ impl Survivors {
     /// Records that the table at `position` has the lease that the holder relies on.
     pub(super) fn confirmed(&mut self, token: Token, position: Position) {
         let lease = self.leases.entry(token).or_default();
+
+        // A later position in the same term adds nothing: a log that has it also has `last`.
         let last = lease.confirmations.last().copied().or(lease.extension);
         if last.is_none_or(|last| !includes(position, last)) {
             lease.confirmations.push(position);
@@ -163,6 +168,7 @@ impl Survivors {
         }
     }
 
+    /// Records that a node has acknowledged a release at `position`.
     pub(super) fn released(&mut self, token: Token, position: Position) {
         // Hand-written requests are not tracked, because they may lack the permission.
         if self.leases.contains_key(&token) {
@@ -210,7 +216,8 @@ impl Survivors {
     }
 }
 
-/// Only entries of the same term and node are known to share a history.
+/// Returns whether a log that ends at `end` certainly has `entry`. Only entries of the same term
+/// and node are known to share a history.
 fn includes(end: Position, entry: Position) -> bool {
     end.term == entry.term && end.node == entry.node && end.index >= entry.index
 }

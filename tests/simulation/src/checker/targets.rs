@@ -34,6 +34,7 @@ impl Targets {
             .is_some_and(|time| now < time + AGREEMENT_TIME)
     }
 
+    /// Records that a release or an attach of `token` has reached a node, if `token` is a target.
     pub(super) fn mark_delivered(&mut self, token: Token) {
         if self.contains(token) {
             self.delivered.insert(token);

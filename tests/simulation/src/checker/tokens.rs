@@ -13,11 +13,13 @@ use std::collections::BTreeMap;
 /// The tokens that a new one must exceed.
 #[derive(Clone, Copy, Default)]
 struct Floor {
+    /// The highest token of any node, among those whose terms the next active node will know.
     cluster: Option<Token>,
     /// A node's own tokens increase even in a split brain, because of its term file.
     by_node: PerNode<Option<Token>>,
 }
 
+/// The tokens that the nodes have sent, and the faults that weaken their guarantees.
 #[derive(Default)]
 pub(super) struct Tokens {
     /// The request to which each token was granted.
@@ -25,6 +27,7 @@ pub(super) struct Tokens {
     floor: Floor,
     /// When each acquire was first read, and the floor at that time.
     requests: BTreeMap<AcquireId, (Micros, Floor)>,
+    /// Whether each node is ephemeral or has had its disk replaced.
     lost_term_file: PerNode<bool>,
     /// A node that lost its term file depends on its wall clock (rule 5). This is the highest of
     /// its terms that the clock did not protect.
@@ -61,6 +64,7 @@ impl Tokens {
         }
     }
 
+    /// Records that a node has read an acquire or an attach. A retry keeps the first floor.
     pub(super) fn requested(&mut self, now: Micros, id: AcquireId) {
         self.requests.entry(id).or_insert((now, self.floor));
     }
