@@ -114,7 +114,7 @@ fn paging_resumes_after_failover() {
 
     // A listing also resumes at the right place after a key that has been freed.
     let freed = &all[77];
-    node.release_holder(std::str::from_utf8(&freed.bytes()).unwrap());
+    node.release_holder(std::str::from_utf8(freed.bytes()).unwrap());
     assert_eq!(list(&node, "", Some(freed), 100), all[78..]);
 }
 
