@@ -18,8 +18,8 @@ const MAX_RENEWALS_PER_SECOND: u32 = 120;
 
 /// The limit for an acquire or an attach. Each announced failover allows an attempt and a redirect
 /// on every connection (Clients 5), and a healed link can deliver several announcements at once.
-/// This is about twice the 61 attempts that a rare seed has reached. It applies whether or not
-/// there were announcements.
+/// Rare seeds exceed [`MAX_PER_SECOND`], so this limit is twice that, whether or not there
+/// were announcements.
 const MAX_ATTEMPTS_PER_SECOND: u32 = 120;
 
 /// What the transmissions of one request have in common.
@@ -29,8 +29,21 @@ enum Identity {
     Cancel(u64),
     Observation(Option<Token>),
     /// The duration, in whole seconds, distinguishes concurrent renewals of one lock.
-    Renewal(Token, u64),
+    Renewal {
+        token: Token,
+        seconds: u64,
+    },
     Release(Token),
+}
+
+impl Identity {
+    fn max_per_second(self) -> u32 {
+        match self {
+            Self::Attempt(_) => MAX_ATTEMPTS_PER_SECOND,
+            Self::Renewal { .. } => MAX_RENEWALS_PER_SECOND,
+            Self::Cancel(_) | Self::Observation(_) | Self::Release(_) => MAX_PER_SECOND,
+        }
+    }
 }
 
 /// Counts the transmissions of each request in windows of one second.
@@ -55,12 +68,7 @@ impl Resends {
             let count = self.counts.entry((client, request)).or_default();
             *count += 1;
 
-            let limit = match request {
-                Identity::Renewal(..) => MAX_RENEWALS_PER_SECOND,
-                Identity::Attempt(_) => MAX_ATTEMPTS_PER_SECOND,
-                _ => MAX_PER_SECOND,
-            };
-            if *count > limit {
+            if *count > request.max_per_second() {
                 return Err(format!(
                     "client {client} sent {request:?} {count} times in a second"
                 ));
@@ -78,7 +86,10 @@ fn identify(line: &[u8]) -> Option<Identity> {
         }
         Request::Cancel { tag, .. } => Some(Identity::Cancel(tag.number)),
         Request::Observe { known, .. } => Some(Identity::Observation(known.flatten())),
-        Request::Renew { token, lease, .. } => Some(Identity::Renewal(token, lease.0 / 1000)),
+        Request::Renew { token, lease, .. } => Some(Identity::Renewal {
+            token,
+            seconds: lease.duration().as_secs(),
+        }),
         Request::Release { token, .. } => Some(Identity::Release(token)),
         _ => None,
     }

@@ -22,6 +22,9 @@ const MIN_SILENCE: Micros = 750 * MS;
 const SLOW_PATH_DELAY: Micros = 16 * SECOND;
 /// How long after the repair of a link its packets may still await their retransmission.
 const RETRANSMIT_TIME: Micros = 500 * MS;
+/// How many of the longest network and disk latencies a client may need to connect, follow a
+/// redirect and renew. This is an empirical margin, not a count of the messages.
+const RECONNECT_LATENCIES: u64 = 10;
 
 /// The service that one client has had.
 #[derive(Clone, Default)]
@@ -46,16 +49,18 @@ pub(super) struct Service {
     silent_until: Micros,
     /// Whether direct dials of a node are dropped, so that no refusal reveals its exit.
     drops_dials: bool,
-    /// When each node last served, unless it has redirected its clients since.
-    served_at: PerNode<Option<Micros>>,
-    /// Whether another node served at that time.
+    /// When the clients last had reason to use each node, because it served or was taking over.
+    /// `None` once it has redirected them, or has gone down without a rival.
+    in_use_at: PerNode<Option<Micros>>,
+    /// Whether another node was serving when each node last served.
     had_rival: PerNode<bool>,
     /// When each node was last found to refuse or defer requests.
     interrupted_at: PerNode<Micros>,
     /// The time to connect, follow a redirect and renew.
-    round_trips: Micros,
-    /// Slow paths count as service (Clients 4).
-    has_outages: bool,
+    reconnect_time: Micros,
+    /// Whether the run's faults are slow paths. A client must tolerate those (Clients 4), so no
+    /// outage is subtracted in such a run.
+    has_slow_paths: bool,
 }
 
 impl Service {
@@ -65,6 +70,7 @@ impl Service {
             ..Client::default()
         };
         let advertised = plan.balancer.as_ref().map(|balancer| balancer.advertised);
+        let latency = plan.latency.end + plan.disk_latency.end;
 
         Self {
             clients: vec![client; plan.clients],
@@ -72,11 +78,11 @@ impl Service {
             is_available: false,
             silent_until: 0,
             drops_dials: advertised == Some(Advertised::Dropped),
-            served_at: PerNode::default(),
+            in_use_at: PerNode::default(),
             had_rival: PerNode::default(),
             interrupted_at: PerNode::default(),
-            round_trips: 10 * (plan.latency.end + plan.disk_latency.end),
-            has_outages: plan.profile != Profile::SlowPaths,
+            reconnect_time: RECONNECT_LATENCIES * latency,
+            has_slow_paths: plan.profile == Profile::SlowPaths,
         }
     }
 
@@ -89,37 +95,62 @@ impl Service {
     ) {
         let is_serving = |node: &usize| states[*node] == Some(ServingState::Serving);
         self.serving = (0..states.len()).filter(is_serving).collect();
-        self.is_available = !self.serving.is_empty();
 
-        let is_recent = |time| time > 0 && now < time + DETECTION_TIME;
         for (node, state) in states.iter().enumerate() {
-            match state {
-                Some(ServingState::Serving) => {
-                    self.served_at[node] = Some(now);
-                    self.had_rival[node] = self.serving.len() > 1;
-                    // The clients may not have dialed a restarted node yet.
-                    self.is_available &= !is_recent(model.nodes()[node].started_at);
-                }
-                Some(ServingState::Redirecting) => self.served_at[node] = None,
-                // The clients follow a handoff to it, although it first awaits a merge.
-                Some(ServingState::Frozen { .. }) if self.served_at[node].is_none() => {
-                    self.served_at[node] = Some(now);
-                    self.is_available = false;
-                }
-                // Its successor announces the failover.
-                None if !self.had_rival[node] => {
-                    let has_served = self.served_at[node].take().is_some();
-                    let is_silent = model.nodes()[node].lost_power || self.drops_dials;
-                    if has_served && is_silent && !model.is_raft() {
-                        self.silent_until = now + MIN_SILENCE;
-                    }
-                }
-                // Its clients stay until it has refused or ignored them for a while (Clients 16).
-                _ => self.is_available &= !self.served_at[node].is_some_and(is_recent),
-            }
+            self.record_state(now, node, *state, model);
         }
 
-        self.is_available &= now >= self.silent_until;
+        self.is_available = self.clients_can_find_service(now, model);
+    }
+
+    /// Records whether a node in `state` attracts the clients or lets them go.
+    fn record_state(
+        &mut self,
+        now: Micros,
+        node: usize,
+        state: Option<ServingState>,
+        model: &Model,
+    ) {
+        match state {
+            Some(ServingState::Serving) => {
+                self.in_use_at[node] = Some(now);
+                self.had_rival[node] = self.serving.len() > 1;
+            }
+            Some(ServingState::Redirecting) => self.in_use_at[node] = None,
+            // The clients follow a handoff to it, although it first awaits a merge.
+            Some(ServingState::Frozen { .. }) if self.in_use_at[node].is_none() => {
+                self.in_use_at[node] = Some(now);
+            }
+            // Its successor announces the failover.
+            None if !self.had_rival[node] => {
+                let was_in_use = self.in_use_at[node].is_some();
+                let is_silent = model.nodes()[node].lost_power || self.drops_dials;
+                if was_in_use && is_silent && !model.is_raft() {
+                    self.silent_until = now + MIN_SILENCE;
+                }
+                self.in_use_at[node] = None;
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns whether a node serves, and the clients have had the time to move to it.
+    fn clients_can_find_service(&self, now: Micros, model: &Model) -> bool {
+        // The start of the run, at time 0, is no restart.
+        let is_recent = |time: Micros| time > 0 && now < time + DETECTION_TIME;
+        let may_delay_clients = |node: usize| {
+            if self.serving.contains(&node) {
+                // The clients may not have dialed a restarted node yet.
+                is_recent(model.nodes()[node].started_at)
+            } else {
+                // Its clients stay until it has refused or ignored them for a while (Clients 16).
+                self.in_use_at[node].is_some_and(is_recent)
+            }
+        };
+
+        !self.serving.is_empty()
+            && now >= self.silent_until
+            && !(0..model.nodes().len()).any(may_delay_clients)
     }
 
     /// Records which nodes a client reaches, and starts or ends its outage. A client has service if
@@ -137,11 +168,11 @@ impl Service {
             |node: &usize| client.cut_off_at[*node].is_some_and(|at| now < at + RETRANSMIT_TIME);
         if !self.is_available || self.serving.iter().any(is_cut_off) {
             client.unserved_since.get_or_insert(now);
-        } else if let Some(start) = client.unserved_since.take() {
+        } else if let Some(start) = client.unserved_since {
             // A client backs off, so it notices the end of a longer outage later.
-            client
-                .outages
-                .push(start..now + DETECTION_TIME.min(now - start));
+            let noticed_at = now + DETECTION_TIME.min(now - start);
+            client.outages.push(start..noticed_at);
+            client.unserved_since = None;
         }
     }
 
@@ -161,7 +192,11 @@ impl Service {
     /// Returns how much of `period` is left after the client's outages and the delay of a slow
     /// path.
     pub(super) fn uptime(&self, client: usize, period: Range<Micros>) -> Micros {
-        let delay = if self.has_outages { 0 } else { SLOW_PATH_DELAY };
+        let delay = if self.has_slow_paths {
+            SLOW_PATH_DELAY
+        } else {
+            0
+        };
         let downtime = self.downtime(client, period.clone(), std::iter::empty());
         (period.end - period.start).saturating_sub(downtime + delay)
     }
@@ -174,17 +209,17 @@ impl Service {
         period: Range<Micros>,
         commits: impl Iterator<Item = Range<Micros>>,
     ) -> Micros {
-        let client = &self.clients[client];
-        if !self.has_outages {
-            return self.round_trips;
+        if self.has_slow_paths {
+            return self.reconnect_time;
         }
 
+        let client = &self.clients[client];
         let current = client.unserved_since.map(|start| start..period.end);
         let mut outages = Vec::from_iter(commits.chain(client.outages.clone()).chain(current));
         outages.sort_by_key(|outage| outage.start);
 
         // Overlapping outages count only once.
-        let mut total = self.round_trips;
+        let mut total = self.reconnect_time;
         let mut counted_until = period.start;
         for outage in outages {
             let end = outage.end.clamp(counted_until, period.end);

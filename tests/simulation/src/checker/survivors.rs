@@ -25,6 +25,15 @@ struct Process {
     lost_term_file: bool,
 }
 
+impl Process {
+    /// Forgets the state that ends with the process.
+    fn exit(&mut self) {
+        self.stopping = false;
+        self.given_up = false;
+        self.log_ends.clear();
+    }
+}
+
 /// The latest extension of a grant.
 #[derive(Default)]
 struct Lease {
@@ -77,24 +86,26 @@ impl Survivors {
             }
             FaultEvent::DiskReplaced(node) => self.processes[node].lost_term_file = true,
             FaultEvent::Stopping(node) => self.processes[node].stopping = true,
-            FaultEvent::Stopped(node) | FaultEvent::Crashed(node, _) => {
-                let process = &mut self.processes[node];
-                if matches!(event, FaultEvent::Stopped(_))
-                    && !process.given_up
-                    && let Some(journals) = &mut self.journals
-                {
-                    let own_terms = process
-                        .log_ends
-                        .iter()
-                        .filter(|end| usize::from(end.node) == node);
-                    journals.extend(own_terms);
-                }
-
-                process.stopping = false;
-                process.given_up = false;
-                process.log_ends.clear();
+            FaultEvent::Stopped(node) => {
+                self.keep_journal(node);
+                self.processes[node].exit();
             }
+            FaultEvent::Crashed(node, _) => self.processes[node].exit(),
             _ => {}
+        }
+    }
+
+    /// Records the terms in which a gracefully stopped node served, unless a peer gave up on it.
+    fn keep_journal(&mut self, node: usize) {
+        let process = &self.processes[node];
+        if !process.given_up
+            && let Some(journals) = &mut self.journals
+        {
+            let own_terms = process
+                .log_ends
+                .iter()
+                .filter(|end| usize::from(end.node) == node);
+            journals.extend(own_terms);
         }
     }
 
@@ -122,19 +133,29 @@ impl Survivors {
             ..position
         };
         if lost_term_file && is_own_term && self.find(&[start]).is_none() {
-            for lease in self.leases.values_mut() {
-                lease.extension.take_if(|old| includes(*old, start));
-                lease.confirmations.retain(|old| !includes(*old, start));
-            }
-            for positions in self.releases.values_mut() {
-                positions.retain(|old| !includes(*old, start));
-            }
+            self.forget_term(start);
         }
 
         let log_ends = &mut self.processes[node].log_ends;
         match log_ends.last_mut() {
             Some(last) if includes(position, *last) => *last = position,
             _ => log_ends.push(position),
+        }
+    }
+
+    /// Forgets every position in the term that begins at `start`.
+    fn forget_term(&mut self, start: Position) {
+        let is_in_term = |position: Position| includes(position, start);
+
+        for lease in self.leases.values_mut() {
+            if lease.extension.is_some_and(is_in_term) {
+                lease.extension = None;
+            }
+            lease.confirmations.retain(|old| !is_in_term(*old));
+        }
+
+        for positions in self.releases.values_mut() {
+            positions.retain(|old| !is_in_term(*old));
         }
     }
 

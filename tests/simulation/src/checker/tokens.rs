@@ -19,14 +19,20 @@ struct Floor {
     by_node: PerNode<Option<Token>>,
 }
 
+/// The first time that a node read a request, and the floor at that time.
+#[derive(Clone, Copy)]
+struct FirstRead {
+    read_at: Micros,
+    floor: Floor,
+}
+
 /// The tokens that the nodes have sent, and the faults that weaken their guarantees.
 #[derive(Default)]
 pub(super) struct Tokens {
     /// The request to which each token was granted.
     owners: BTreeMap<Token, AcquireId>,
     floor: Floor,
-    /// When each acquire was first read, and the floor at that time.
-    requests: BTreeMap<AcquireId, (Micros, Floor)>,
+    requests: BTreeMap<AcquireId, FirstRead>,
     /// Whether each node is ephemeral or has had its disk replaced.
     lost_term_file: PerNode<bool>,
     /// A node that lost its term file depends on its wall clock (rule 5). This is the highest of
@@ -48,16 +54,18 @@ impl Tokens {
             self.floor.cluster = None;
         }
 
-        let (node, wall) = match event {
-            FaultEvent::DiskReplaced(node) => {
-                self.lost_term_file[node] = true;
-                return;
-            }
-            FaultEvent::Started { node, wall, .. } => (node, wall),
-            FaultEvent::WallClockStepped(node) => (node, 0),
-            _ => return,
-        };
+        match event {
+            FaultEvent::DiskReplaced(node) => self.lost_term_file[node] = true,
+            FaultEvent::Started { node, wall, .. } => self.wall_clock_read(node, wall),
+            // The event does not carry the new reading, so assume the lowest.
+            FaultEvent::WallClockStepped(node) => self.wall_clock_read(node, 0),
+            _ => {}
+        }
+    }
 
+    /// Marks the last term of `node` as reusable if it has no term file, and its wall clock has not
+    /// passed that term.
+    fn wall_clock_read(&mut self, node: usize, wall: u32) {
         let term = self.floor.by_node[node].map_or(0, term_of);
         if self.lost_term_file[node] && wall <= term {
             self.reusable_term[node] = term;
@@ -66,17 +74,32 @@ impl Tokens {
 
     /// Records that a node has read an acquire or an attach. A retry keeps the first floor.
     pub(super) fn requested(&mut self, now: Micros, id: AcquireId) {
-        self.requests.entry(id).or_insert((now, self.floor));
+        let first = FirstRead {
+            read_at: now,
+            floor: self.floor,
+        };
+        self.requests.entry(id).or_insert(first);
     }
 
-    /// Records the owner of a token, and checks that it had no other.
+    /// Records the owner of a token, and raises the floors. Call this after the checks.
+    pub(super) fn issued(&mut self, now: Micros, id: AcquireId, token: Token, model: &Model) {
+        self.owners.insert(token, id);
+
+        let node = usize::from(node_of(token));
+        self.floor.by_node[node] = self.floor.by_node[node].max(Some(token));
+        if Self::terms_are_shared(now, model) {
+            self.floor.cluster = self.floor.cluster.max(Some(token));
+        }
+    }
+
+    /// Checks that no other request has had the token.
     pub(super) fn check_unique(
-        &mut self,
+        &self,
         id: AcquireId,
         token: Token,
         coverage: &mut Coverage,
     ) -> Result<(), String> {
-        match self.owners.insert(token, id) {
+        match self.owner(token) {
             Some(other) if other != id && self.may_repeat(token) => {
                 coverage.hit(Case::ExcusedDuplicate);
                 Ok(())
@@ -88,26 +111,19 @@ impl Tokens {
         }
     }
 
-    /// Raises the floors, and checks the token against those of the time of its request.
+    /// Checks the token against the floors of the time of its request.
     pub(super) fn check_order(
-        &mut self,
-        now: Micros,
+        &self,
         id: AcquireId,
         token: Token,
         model: &Model,
         coverage: &mut Coverage,
     ) -> Result<(), String> {
-        let node = usize::from(node_of(token));
-        self.floor.by_node[node] = self.floor.by_node[node].max(Some(token));
-        if Self::terms_are_shared(now, model) {
-            self.floor.cluster = self.floor.cluster.max(Some(token));
-        }
-
-        let (read_at, floor) = self.requests[&id];
+        let FirstRead { read_at, floor } = self.requests[&id];
         let own = if self.may_repeat(token) {
             None
         } else {
-            floor.by_node[node]
+            floor.by_node[usize::from(node_of(token))]
         };
         let cluster = if model.is_continuous_since(read_at) {
             floor.cluster

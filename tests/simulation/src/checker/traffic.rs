@@ -337,9 +337,10 @@ impl Checker {
         let unique = self
             .tokens
             .check_unique(acquire.id, token, &mut self.coverage);
-        let ordered =
-            self.tokens
-                .check_order(now, acquire.id, token, &self.model, &mut self.coverage);
+        let ordered = self
+            .tokens
+            .check_order(acquire.id, token, &self.model, &mut self.coverage);
+        self.tokens.issued(now, acquire.id, token, &self.model);
         self.check(now, Property::TokenUniqueness, unique);
         self.check(now, Property::TokenOrder, ordered);
         self.check_not_ended(now, token, request.read_at);
