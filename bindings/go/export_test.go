@@ -11,6 +11,8 @@ import (
 	"fairlock.example/fairlock/internal/core"
 )
 
+// This file gives the tests in package fairlock_test access to internals.
+
 type SuspendClock = suspendClock
 
 func (c *SuspendClock) Read(monotonic, wall time.Duration) time.Duration {
@@ -55,7 +57,7 @@ func (c *Client) Suspend(d time.Duration) {
 	c.Pause(func() { c.session.clock = func() time.Duration { return leaseClock() + d } })
 }
 
-// Corrupt makes the session panic when it next runs.
+// Corrupt removes the core's memory, which makes the session panic when it next runs.
 func (c *Client) Corrupt() {
 	c.Pause(func() { *c.session.core.Xmemory().Slice() = nil })
 }

@@ -43,6 +43,7 @@ func TestIdleClientReseedsTags(t *testing.T) {
 	}
 
 	// Without reseeding, the second tag would closely follow the first.
+	// A random tag is very unlikely to be that close.
 	const nearby = 100
 	first := nextTag()
 	second := nextTag()

@@ -50,7 +50,8 @@ func TestBlockedLoggerDelaysNothing(t *testing.T) {
 	logs.await(t, "log_dropped")
 }
 
-// A slowWriter keeps the last line that it was given.
+// A slowWriter keeps the last line that it was given. Its delay lets a Close that does not wait
+// for the logger return first, but is far below the 250 ms that Close waits.
 type slowWriter struct{ last atomic.Value }
 
 func (w *slowWriter) Write(line []byte) (int, error) {

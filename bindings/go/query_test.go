@@ -18,6 +18,8 @@ func TestQueriesDescribeAGrantAndItsTokenEndsIt(t *testing.T) {
 	server := fairlocktest.Start(t)
 	ctx := t.Context()
 	client := newClient(t, fairlock.Config{Servers: server.Addr, Name: "worker", Namespace: "app:"})
+
+	// The second request waits, because the two weights add up to more than either limit.
 	lock := must(client.Acquire(ctx, "gpu", fairlock.Limit(5), fairlock.Weight(3), fairlock.Lease(time.Hour)))
 	acquireLater(ctx, client, "gpu", fairlock.Limit(6), fairlock.Weight(4))
 	awaitWaiters(t, client, "gpu", 1)
@@ -26,10 +28,12 @@ func TestQueriesDescribeAGrantAndItsTokenEndsIt(t *testing.T) {
 	wantError(t, err, nil)
 	wantEqual(t, count, 1)
 	holder := holders[0]
+
 	// The lease of an hour has only just begun.
 	wantEqual(t, holder.Age < time.Minute, true)
 	wantEqual(t, holder.Remaining > 59*time.Minute, true)
 	wantText(t, holder.Address, "127.0.0.1:")
+
 	// Clear the fields that vary between runs.
 	holder.Age = 0
 	holder.Remaining = 0
@@ -57,7 +61,7 @@ func TestQueriesDescribeAGrantAndItsTokenEndsIt(t *testing.T) {
 	// The upper half of a token is the term.
 	wantEqual(t, uint64(status.Term), lock.Token()>>32)
 
-	// The token renews the grant until it has released it.
+	// The token alone can renew and release the grant, and is useless after the release.
 	token := lock.Detach()
 	wantEqual(t, must(client.Renew(ctx, "gpu", token, time.Hour)), true)
 	wantEqual(t, must(client.Release(ctx, "gpu", token)), true)
@@ -96,6 +100,8 @@ func TestLocksListsAPrefixAcrossPages(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)
 
+	// The matching keys exceed one page, whose size is PAGE_ROWS in adapter/src/calls.rs. They still
+	// fit in one lock set of at most 1,024 keys.
 	const pageRows = 1000
 	var want []string
 	for i := range pageRows + 10 {

@@ -25,13 +25,15 @@ func TestConnectsWhileSecretFileHangs(t *testing.T) {
 	// Opening a pipe blocks until it has a writer.
 	mustSucceed(os.Remove(path))
 	mustSucceed(syscall.Mkfifo(path, 0o600))
-	defer writeFile(t, path, "")
+	defer writeFile(t, path, "") // Unblock the client's read at the end.
 
+	// The client reconnects with the secret that it has already read.
 	server.reconnect(t)
 	wantText(t, receive(t, server.hellos).fields, "auth=old")
 	wantText(t, logs.await(t, "reload_failed"), "timed out")
 }
 
+// A second read of a pipe returns nothing, whether it is for a reload or for another client.
 func TestPipeIsReadOnceWhileOtherFilesReload(t *testing.T) {
 	t.Parallel()
 	old := newCertificate(t)

@@ -48,7 +48,7 @@ func TestReloadsTLSFiles(t *testing.T) {
 	writeFile(t, old.file, current.pem)
 	server.awaitConnections(t)
 
-	// It keeps the last valid contents.
+	// If the file becomes invalid, the client reconnects with its last valid contents.
 	writeFile(t, old.file, "half a file")
 	server.reconnect(t)
 	receive(t, server.hellos)

@@ -16,7 +16,8 @@ import (
 func TestOuterLossDoesNotInterruptNestedScopes(t *testing.T) {
 	t.Parallel()
 	for name, depose := range map[string]func(*fairlock.Client){
-		"taken":  func(client *fairlock.Client) { must(client.ForceRelease(t.Context(), "e")) },
+		"taken": func(client *fairlock.Client) { must(client.ForceRelease(t.Context(), "e")) },
+		// Close waits for the leader to resign, which happens only after the scopes have ended.
 		"closed": func(client *fairlock.Client) { go client.Close() },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -78,7 +79,7 @@ func TestScopeHoldsLockUntilBodyEnds(t *testing.T) {
 		cancel()
 		client.Close()
 
-		// Neither ends the scope, and the lock cannot start a second one.
+		// Neither the cancellation nor the close ends the scope, and the lock cannot start another.
 		wantError(t, ctx.Err(), nil)
 		wantError(t, lock.Do(t.Context(), nothing), fairlock.ErrInvalidArgument)
 		wantError(t, lock.Renew(t.Context()), nil)
@@ -86,6 +87,7 @@ func TestScopeHoldsLockUntilBodyEnds(t *testing.T) {
 		return failure
 	})
 
+	// Do has released the lock, and returns the body's error unwrapped.
 	wantEqual(t, err, failure)
 	wantEqual(t, must(other.Locked(t.Context(), "k")), false)
 }
@@ -124,6 +126,7 @@ func TestGrantThatRacesWithCancellationIsReleased(t *testing.T) {
 	client := fairlocktest.NewClient(t)
 	ctx, cancel := context.WithCancel(t.Context())
 
+	// The context is cancelled between the grant and the body.
 	err := client.Do(&hookContext{Context: ctx, hook: cancel}, "k", nothing, fairlock.MinHold(time.Hour))
 	wantEqual(t, err, context.Canceled)
 	eventually(t, func() bool { return !must(client.Locked(t.Context(), "k")) })
@@ -168,7 +171,7 @@ func TestScopeDoesNotStartAfterLoss(t *testing.T) {
 	client := fairlocktest.NewClient(t)
 	lock := must(client.Acquire(t.Context(), "k"))
 
-	// The suspend outlasts the default lease.
+	// The suspend outlasts the default lease of 30 s.
 	client.Suspend(time.Minute)
 	err := lock.Do(t.Context(), func(context.Context, *fairlock.Lock) error { panic("the body ran") })
 	wantError(t, err, fairlock.ErrLockLost)

@@ -23,12 +23,14 @@ import (
 	"fairlock.example/fairlock/fairlocktest"
 )
 
+// timeout limits each wait for an event. It is generous, because only a failing test reaches it.
 const timeout = 20 * time.Second
 
 // overACentury exceeds every limit on a duration.
 const overACentury time.Duration = 1 << 62
 
-// TestMain starts the server of the examples.
+// TestMain starts a shared server for the examples, and for every client whose Config has no
+// Servers.
 func TestMain(m *testing.M) {
 	slog.SetDefault(slog.New(slog.DiscardHandler))
 
@@ -135,8 +137,10 @@ func doWithin(c *fairlock.Client, limit time.Duration, key string, options ...fa
 	return c.Do(ctx, key, nothing, options...)
 }
 
+// nothing is an empty body for Do and Lead.
 func nothing(context.Context, *fairlock.Lock) error { return nil }
 
+// newClient returns a client that is closed when the test ends.
 func newClient(t *testing.T, config fairlock.Config) *fairlock.Client {
 	client := must(fairlock.New(config))
 	t.Cleanup(func() { client.Close() })
@@ -148,6 +152,7 @@ func awaitWaiters(t *testing.T, c *fairlock.Client, key string, count int) {
 	eventually(t, func() bool { return must(c.Inspect(t.Context(), key)).Waiters == count })
 }
 
+// writeFile creates or overwrites a file, and returns its path.
 func writeFile(t *testing.T, path, contents string) string {
 	if err := os.WriteFile(path, []byte(contents), 0o600); err != nil {
 		t.Fatal(err)
@@ -155,7 +160,7 @@ func writeFile(t *testing.T, path, contents string) string {
 	return path
 }
 
-// A recorder is a log handler that blocks once its channel is full.
+// A recorder collects the lines of a logger. It blocks the logger once its channel is full.
 type recorder chan string
 
 func (r recorder) Write(line []byte) (int, error) {
@@ -192,6 +197,7 @@ type request struct {
 
 func (r request) tag() string { return r.fields[len(r.fields)-1] }
 
+// reply sends text, between the request's command and key and its tag.
 func (r request) reply(text string) { fmt.Fprintln(r, r.fields[0], r.fields[1], text, r.tag()) }
 
 // grant replies to an acquire with an arbitrary token.
@@ -231,10 +237,10 @@ func (m *mock) serve(conn net.Conn) {
 	for lines.Scan() {
 		r := request{Conn: conn, fields: strings.Fields(lines.Text())}
 		switch r.fields[0] {
-		case "H":
+		case "H": // hello
 			fmt.Fprintf(conn, "H 1 role=active node=%s active=%[1]s peers=%[1]s server=test\n", m.addr)
 			m.hellos <- r
-		case "P":
+		case "P": // ping
 			fmt.Fprintln(conn, lines.Text())
 		default:
 			m.requests <- r
@@ -242,13 +248,15 @@ func (m *mock) serve(conn net.Conn) {
 	}
 }
 
-// awaitConnections waits until a client has opened both of its connections.
+// awaitConnections waits until a client has opened both of its connections. It leaves their hellos
+// in the channel.
 func (m *mock) awaitConnections(t *testing.T) {
 	t.Helper()
 	eventually(t, func() bool { return len(m.hellos) == 2 })
 }
 
-// reconnect waits for both connections of a client, closes them, and returns one of the hellos.
+// reconnect waits for both connections of a client, and closes them so that the client reconnects.
+// It returns the hello of one of the closed connections.
 func (m *mock) reconnect(t *testing.T) string {
 	t.Helper()
 	first := receive(t, m.hellos)
@@ -288,7 +296,8 @@ func encodePEM(kind string, der []byte) string {
 	return string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}))
 }
 
-// A hookContext calls a function when it is checked for the second time, which is after the grant.
+// A hookContext runs a hook between the grant of an acquire and the use of the lock. It relies on
+// the client calling Err once before it sends the request, and once after the grant.
 type hookContext struct {
 	context.Context
 	checks int

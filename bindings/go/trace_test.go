@@ -10,7 +10,7 @@ import (
 	"fairlock.example/fairlock/fairlocktest"
 )
 
-// A span has the arguments of both parts of the hook.
+// A span is one traced acquire: the arguments of TraceAcquire, and the result passed at its end.
 type span struct {
 	ctx      context.Context
 	startKey string
@@ -18,6 +18,7 @@ type span struct {
 	fairlock.AcquireResult
 }
 
+// A tracedClient records the spans and the debug log of its client.
 type tracedClient struct {
 	*fairlock.Client
 	spans chan span
@@ -43,7 +44,7 @@ func (c tracedClient) ended(t *testing.T) span {
 	return <-c.spans
 }
 
-// wantOutcome checks the outcome of both the span and the acquire record.
+// wantOutcome checks the outcome of both the span and the acquire record, and returns the span.
 func (c tracedClient) wantOutcome(t *testing.T, want fairlock.Outcome) span {
 	t.Helper()
 	s := c.ended(t)
@@ -56,13 +57,14 @@ func (c tracedClient) wantOutcome(t *testing.T, want fairlock.Outcome) span {
 
 func TestTraceEndsBeforeTheLockedWork(t *testing.T) {
 	t.Parallel()
-	client := newTracedClient(t, fairlock.Config{Namespace: t.Name()})
+	client := newTracedClient(t, fairlock.Config{Namespace: t.Name()}) // on the server of TestMain
 
 	for mode, options := range map[fairlock.Mode][]fairlock.Option{
 		fairlock.ModeExclusive: nil,
 		fairlock.ModeShared:    {fairlock.Shared(), fairlock.Lease(time.Hour)},
 		fairlock.ModePermit:    {fairlock.Limit(3), fairlock.Weight(2)},
 	} {
+		// The span has the smallest key of the set.
 		keys := []string{"b", "a"}
 		err := client.DoAll(t.Context(), keys, func(_ context.Context, lock *fairlock.Lock) error {
 			token, _ := lock.TokenFor("a")
@@ -147,7 +149,7 @@ func TestTraceHasTheOutcomeOfTheRecord(t *testing.T) {
 func TestCampaignsAttachAndEmptySetsAreNotTraced(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	client := newTracedClient(t, fairlock.Config{Namespace: t.Name()})
+	client := newTracedClient(t, fairlock.Config{Namespace: t.Name()}) // on the server of TestMain
 
 	wantError(t, client.Election("e").Lead(ctx, "me", nothing), nil)
 	token := must(client.Election("e").Campaign(ctx, "me")).Detach()
@@ -161,9 +163,10 @@ func TestPanicInTraceDoesNotAffectTheLock(t *testing.T) {
 	t.Parallel()
 	logs := make(recorder, 100)
 	client := newClient(t, fairlock.Config{
-		Namespace: t.Name(),
+		Namespace: t.Name(), // on the server of TestMain
 		Logger:    logs.logger(slog.LevelWarn),
 		TraceAcquire: func(_ context.Context, key string, _ fairlock.Mode) func(fairlock.AcquireResult) {
+			// The key selects where the hook panics. For any other key, it returns no end function.
 			switch key {
 			case "start":
 				panic("at the start")

@@ -20,6 +20,8 @@ func (tb fatalTB) Fatalf(format string, args ...any) {
 
 func TestLeavesNoLockToNextTest(t *testing.T) {
 	server := Start(t)
+
+	// Both subtests leave the key held, so the second depends on the cleanup of the first.
 	for range 2 {
 		t.Run("forgets its lock", func(t *testing.T) {
 			if _, ok, err := server.NewClient(t).TryAcquire(t.Context(), "k"); !ok {
