@@ -30,6 +30,7 @@ class ExamplesIT {
 
   @TestFactory
   Stream<DynamicTest> examplePrintsTheExpectedOutput() throws IOException {
+    // LeaderElection runs until it is stopped, so it has its own test.
     return Files.list(ROOT.resolve("examples/java"))
         .filter(source -> !source.endsWith("LeaderElection.java"))
         .map(source -> dynamicTest(source.getFileName().toString(), () -> checkExample(source)));
@@ -55,6 +56,7 @@ class ExamplesIT {
           pauseMillis >= TimeUnit.SECONDS.toMillis(1) - toleranceMillis,
           "campaigned without a pause");
 
+      // This sends SIGTERM. Process.destroy() would also close the leader's output.
       leader.toHandle().destroy();
       assertEquals("alpha steps down", leader.inputReader().readLine());
       assertTrue(leader.waitFor(60, TimeUnit.SECONDS));

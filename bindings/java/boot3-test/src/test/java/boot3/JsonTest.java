@@ -14,7 +14,10 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 
-/** A controller can return any result. This module has Jackson through Spring Boot's Actuator. */
+/**
+ * Checks that Jackson can serialize the client's results, because a controller may return any of
+ * them. The tests are in this module because it has Jackson through Spring Boot's Actuator.
+ */
 @Timeout(60)
 class JsonTest {
   final ObjectMapper mapper = new ObjectMapper().findAndRegisterModules();
@@ -54,6 +57,7 @@ class JsonTest {
       assertJsonHas(client.status(), "\"node\":\"" + server.address() + "\"");
       assertJsonHas(leadership.fenceSql("sqlite"), "fairlock_fence");
 
+      // A second candidate queues behind the leader.
       var waiter = election.campaignAsync("10.0.0.6:80");
       while (client.waiters("scheduler").count() == 0) {
         Thread.sleep(10);
@@ -67,6 +71,7 @@ class JsonTest {
   void pageKeepsItsCursor() throws Exception {
     try (var first = client.lock("a");
         var second = client.lock("b")) {
+      // A page with a limit of one key has a cursor to the other key.
       LockPage page = client.locks("", null, 1);
       assertNotNull(page.next());
       assertEquals(page, mapper.readValue(mapper.writeValueAsString(page), LockPage.class));

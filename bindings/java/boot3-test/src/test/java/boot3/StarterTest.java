@@ -15,6 +15,7 @@ import org.springframework.boot.actuate.health.Status;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
 import org.springframework.integration.support.locks.LockRegistry;
 
+/** Checks that the starter also works on Spring Boot 3. */
 @Timeout(60)
 class StarterTest {
   @EnableAutoConfiguration
@@ -28,17 +29,21 @@ class StarterTest {
             SpringApplication.run(
                 Application.class,
                 "--fairlock.servers=" + server.address(),
+                // Without a web server, the health endpoint is exposed over JMX.
                 "--spring.jmx.enabled=true",
                 "--spring.main.banner-mode=off",
                 "--logging.level.root=off")) {
+      // The registry locks the string form of its key.
       var registry = context.getBean(LockRegistry.class);
       registry.executeLocked(42, () -> assertTrue(other.locked("42")));
       assertFalse(other.locked("42"));
 
+      // The hold is recorded in the background. If it never is, the test times out.
       while (context.getBean(MeterRegistry.class).find("fairlock.client.hold").timer() == null) {
         Thread.sleep(10);
       }
 
+      // The health indicator follows the server.
       var health = context.getBean(HealthEndpoint.class);
       assertEquals(Status.UP, health.healthForPath("fairlock").getStatus());
 

@@ -21,9 +21,10 @@ import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
 import org.springframework.transaction.support.TransactionTemplate;
 
+/** Runs the example bank, whose data.sql creates account 1 with a balance of 0. */
 @Timeout(60)
 class DepositsTest {
-  // The numbers of a deposit's commits. The first is that of the claim.
+  // A deposit commits three times: the claim of its key in the fence table, a read and a write.
   static final int READ = 2;
   static final int WRITE = 3;
 
@@ -56,6 +57,7 @@ class DepositsTest {
 
   @Test
   void staleHolderWritesNothing() {
+    // Between the read and the write, a later holder claims the key with a higher token.
     afterCommit(READ, () -> db.update("UPDATE fairlock_fence SET token = token + 1"));
     assertThrows(StaleTokenException.class, () -> deposits.deposit(1, 10));
     assertEquals(0, db.queryForObject("SELECT count(*) FROM deposits", Long.class));
@@ -88,6 +90,8 @@ class DepositsTest {
   void listenerDepositsAfterTheCommit() throws Exception {
     var caller = context.getBean(TransactionTemplate.class);
     caller.executeWithoutResult(status -> context.publishEvent(new Bonuses.AccountOpened(1)));
+
+    // The listener pays a bonus of 10 on another thread. If it never does, the test times out.
     while (db.queryForObject("SELECT balance FROM accounts", Long.class) != 10) {
       Thread.sleep(10);
     }

@@ -85,6 +85,7 @@ class RedisCacheTest {
   @Test
   void defaultWriterWritesAfterTheRelease() throws Exception {
     try (var context = start(Balances.class)) {
+      // Redis has paused writes, yet the call returns and releases the lock.
       context.getBean(Balances.class).set(1, 10);
       assertFalse(client.locked("account:1"));
       assertEquals("0", send("EXISTS", "balances::1"));

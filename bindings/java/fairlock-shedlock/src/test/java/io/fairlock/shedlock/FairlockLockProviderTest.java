@@ -101,7 +101,11 @@ class FairlockLockProviderTest {
       // The client reports a loss after seven eighths of the lease, which leaves a second here.
       SimpleLock lock = new FairlockLockProvider(observed).lock(job(ofMillis(8000), ZERO)).get();
       lost.await();
+
+      // The server still has the lock, so the extension succeeds.
       lock.extend(ofHours(1), ZERO).orElseThrow().unlock();
+
+      // This would wait for an hour if the unlock had not freed the key.
       other.lock("job").close();
     }
   }
@@ -126,6 +130,7 @@ class FairlockLockProviderTest {
     for (Duration atLeast : new Duration[] {ZERO, ofMinutes(10)}) {
       SimpleLock lock = lock(ofHours(1), atLeast);
       other.forceRelease("job");
+
       try (var next = other.lock("job")) {
         lock.unlock();
         // This would throw if the unlock had released the next grant.
@@ -152,6 +157,10 @@ class FairlockLockProviderTest {
     assertMinutesLeft(10);
   }
 
+  /**
+   * The provider must not mistake a fraction of a millisecond for an extension of lockAtLeastFor,
+   * because unlocking such a lock needs an open client.
+   */
   @Test
   void lockGrantedWithinAMillisecondUnlocksAfterClose() {
     // ShedLock truncates its clock to milliseconds, so it is behind this time of creation.
@@ -183,7 +192,7 @@ class FairlockLockProviderTest {
       // The server is down, so the unlock fails, but the client keeps sending it.
       assertThrows(LockException.class, lock::unlock);
 
-      // Once it arrives, only lockAtLeastFor remains of the hour.
+      // Once it arrives, only lockAtLeastFor remains of the hour. Otherwise the test times out.
       try (var second = durable.start()) {
         while (patient.inspect("job").holder().remaining().toMinutes() > 10) {
           Thread.sleep(10);

@@ -33,6 +33,7 @@ class ActuatorTest {
   @Test
   void healthFollowsTheServer() throws Exception {
     String address = Server.freeAddress();
+    // Without retries, a health check fails quickly while nothing listens on the address.
     try (var context =
         application(address, "fairlock.retry-for=0", "fairlock.connect-timeout=500ms").run()) {
       assertEquals(Status.DOWN, health(context));
@@ -47,7 +48,7 @@ class ActuatorTest {
   void healthIsDownWithoutAnActiveNode() throws Exception {
     String address = Server.freeAddress();
     try (var silentPeer = new ServerSocket(0)) {
-      // The node keeps starting while it waits for its peer.
+      // The node keeps starting while it waits for its peer, for as long as the test's timeout.
       var peers = List.of("127.0.0.1:" + silentPeer.getLocalPort(), address);
       try (var node =
               Server.builder().cluster(peers, address).set("discovery_timeout", "60").start();
@@ -72,6 +73,8 @@ class ActuatorTest {
       var client = context.getBean(FairlockClient.class);
       Duration maxWait = Duration.ofMillis(200);
       var briefly = LockOptions.defaults().maxWait(maxWait);
+
+      // The first wait is granted, and the second times out behind it.
       try (var lock = client.lock("order")) {
         assertThrows(WaitTimeoutException.class, () -> client.lock("order", briefly));
       }
@@ -85,6 +88,8 @@ class ActuatorTest {
       assertTrue(timeout.totalTime(MILLISECONDS) >= minMillis);
       Timer hold = timer(registry, "fairlock.client.hold", "released");
       assertTrue(hold.totalTime(MILLISECONDS) >= minMillis);
+
+      // There is no tag for the key, because the number of keys has no bound.
       assertEquals(List.of(Tag.of("outcome", "released")), hold.getId().getTags());
     }
   }
@@ -93,6 +98,7 @@ class ActuatorTest {
     return context.getBean("fairlockHealthIndicator", HealthIndicator.class).health().getStatus();
   }
 
+  /** Returns a timer once it has a measurement, which the client reports in the background. */
   static Timer timer(MeterRegistry registry, String name, String outcome) throws Exception {
     var search = registry.find(name).tag("outcome", outcome);
     await(() -> search.timer() != null && search.timer().totalTime(MILLISECONDS) > 0);

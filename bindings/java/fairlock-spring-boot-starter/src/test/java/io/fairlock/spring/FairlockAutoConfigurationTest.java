@@ -38,6 +38,7 @@ class FairlockAutoConfigurationTest {
                 server.address(),
                 "fairlock.name=shop-1",
                 "fairlock.namespace=shop:",
+                // An empty value counts as unset.
                 "fairlock.secret=")
             .run()) {
       client = context.getBean(FairlockClient.class);
@@ -75,6 +76,8 @@ class FairlockAutoConfigurationTest {
     try (var context = application(server.address()).run()) {
       Service service = context.getAutowireCapableBeanFactory().createBean(Service.class);
       assertSame(context.getBean(LockRegistry.class), service.registry());
+
+      // Locking the string form of an array would lock none of its elements.
       assertThrows(IllegalArgumentException.class, () -> service.registry().obtain(new int[] {1}));
     }
   }
@@ -88,6 +91,7 @@ class FairlockAutoConfigurationTest {
     }
   }
 
+  /** Runs an application that has the given beans, and the namespace "shop:" as a property. */
   ConfigurableApplicationContext runWith(Object... beans) {
     return application(server.address(), "fairlock.namespace=shop:")
         .initializers(
