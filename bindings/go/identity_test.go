@@ -10,16 +10,19 @@ import (
 
 func TestClientIDsDiffer(t *testing.T) {
 	t.Parallel()
-	id := func() string {
+	newClientID := func() string {
 		server := newMock(t)
 		newClient(t, fairlock.Config{Servers: server.addr})
 		// The ID follows the command and the protocol version.
 		return receive(t, server.hellos).fields[2]
 	}
 
-	first := id()
-	second := id()
-	if !strings.HasPrefix(first, "id=") || first == second {
+	first := newClientID()
+	second := newClientID()
+	if !strings.HasPrefix(first, "id=") {
+		t.Fatalf("got the field %q, want the ID", first)
+	}
+	if first == second {
 		t.Fatalf("two clients have the ID %q", first)
 	}
 }
@@ -38,12 +41,13 @@ func TestIdleClientReseedsTags(t *testing.T) {
 		request := receive(t, server.requests)
 		request.reply("ok")
 		wantError(t, receive(t, done), nil)
+
 		digits := request.tag()[1:] // without the sigil
 		return must(strconv.ParseInt(digits, 10, 64))
 	}
 
-	// Without reseeding, the second tag would closely follow the first.
-	// A random tag is very unlikely to be that close.
+	// Without reseeding, the second tag would closely follow the first. A random tag is very
+	// unlikely to be that close.
 	const nearby = 100
 	first := nextTag()
 	second := nextTag()

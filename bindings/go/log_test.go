@@ -13,8 +13,11 @@ import (
 
 func TestLogReportsGrantAndLoss(t *testing.T) {
 	t.Parallel()
-	logs := make(recorder, 100)
-	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Logger: logs.logger(slog.LevelDebug)})
+	logs := newRecorder()
+	client := newClient(t, fairlock.Config{
+		Servers: fairlocktest.Start(t).Addr,
+		Logger:  logs.logger(slog.LevelDebug),
+	})
 
 	lock := must(client.Acquire(t.Context(), "k"))
 	wantText(t, logs.await(t, "acquire"), fmt.Sprintf("key=k token=%d outcome=granted duration=", lock.Token()))
@@ -28,20 +31,29 @@ func TestBlockedLoggerDelaysNothing(t *testing.T) {
 	t.Parallel()
 	// Without a buffer, the logger blocks on its first record.
 	logs := make(recorder)
-	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Logger: logs.logger(slog.LevelDebug)})
+	client := newClient(t, fairlock.Config{
+		Servers: fairlocktest.Start(t).Addr,
+		Logger:  logs.logger(slog.LevelDebug),
+	})
+
+	// The lease is short enough to wait out, but leaves a busy machine time to renew it.
 	const lease = 3 * time.Second
 	lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(lease), fairlock.KeepAlive()))
 
-	// Each round logs an acquire and a release, which overflows the queue's 512 debug records.
-	for range 300 {
+	// Each round logs an acquire and a release, so the rounds overflow the 512 debug records that
+	// the queue accepts (half of maxQueuedRecords).
+	const rounds = 300
+	for range rounds {
 		mustSucceed(client.Do(t.Context(), "other", nothing))
 	}
 
 	// The lock is still renewed, so it outlasts its lease.
-	pastLease := fairlock.Wait(lease + 500*time.Millisecond)
+	const margin = 500 * time.Millisecond
+	pastLease := fairlock.Wait(lease + margin)
 	wantError(t, client.Do(t.Context(), "k", nothing, pastLease), fairlock.ErrWaitTimeout)
 	wantError(t, lock.Err(), nil)
 
+	// Cause a warning. Close returns although it cannot flush the log.
 	must(client.ForceRelease(t.Context(), "k"))
 	wantError(t, receive(t, background(client.Close)), nil)
 
@@ -63,7 +75,10 @@ func (w *slowWriter) Write(line []byte) (int, error) {
 func TestCloseLogsHeldKeysBeforeItReturns(t *testing.T) {
 	t.Parallel()
 	var logs slowWriter
-	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Logger: slog.New(slog.NewTextHandler(&logs, nil))})
+	client := newClient(t, fairlock.Config{
+		Servers: fairlocktest.Start(t).Addr,
+		Logger:  slog.New(slog.NewTextHandler(&logs, nil)),
+	})
 	lock := must(client.Acquire(t.Context(), "invoice:42"))
 
 	client.Close()

@@ -13,18 +13,20 @@ import (
 	"fairlock.example/fairlock/fairlocktest"
 )
 
-func TestQueriesDescribeAGrantAndItsTokenEndsIt(t *testing.T) {
+func TestQueriesAndTokenCallsSeeTheSameGrant(t *testing.T) {
 	t.Parallel()
 	server := fairlocktest.Start(t)
 	ctx := t.Context()
 	client := newClient(t, fairlock.Config{Servers: server.Addr, Name: "worker", Namespace: "app:"})
 
 	// The second request waits, because the two weights add up to more than either limit.
-	lock := must(client.Acquire(ctx, "gpu", fairlock.Limit(5), fairlock.Weight(3), fairlock.Lease(time.Hour)))
+	lease := fairlock.Lease(time.Hour)
+	lock := must(client.Acquire(ctx, "gpu", fairlock.Limit(5), fairlock.Weight(3), lease))
 	acquireLater(ctx, client, "gpu", fairlock.Limit(6), fairlock.Weight(4))
 	awaitWaiters(t, client, "gpu", 1)
 
-	holders, count, err := client.Holders(ctx, "gpu", 10)
+	const maxRows = 10
+	holders, count, err := client.Holders(ctx, "gpu", maxRows)
 	wantError(t, err, nil)
 	wantEqual(t, count, 1)
 	holder := holders[0]
@@ -43,14 +45,16 @@ func TestQueriesDescribeAGrantAndItsTokenEndsIt(t *testing.T) {
 		Holders: 1, HeldWeight: 3, Waiters: 1, Name: "worker",
 	})
 
-	waiters, count, err := client.Waiters(ctx, "gpu", 10)
+	waiters, count, err := client.Waiters(ctx, "gpu", maxRows)
 	wantError(t, err, nil)
 	wantEqual(t, count, 1)
 	waiter := waiters[0]
 	wantText(t, waiter.Address, "127.0.0.1:")
 	waiter.Waited = 0
 	waiter.Address = ""
-	wantEqual(t, waiter, fairlock.Waiter{Position: 1, Mode: fairlock.ModePermit, Limit: 6, Weight: 4, Name: "worker"})
+	wantEqual(t, waiter, fairlock.Waiter{
+		Position: 1, Mode: fairlock.ModePermit, Limit: 6, Weight: 4, Name: "worker",
+	})
 
 	status := must(client.Status(ctx))
 	wantEqual(t, status.Role, "active")
@@ -68,17 +72,21 @@ func TestQueriesDescribeAGrantAndItsTokenEndsIt(t *testing.T) {
 	wantEqual(t, must(client.Renew(ctx, "gpu", token, time.Hour)), false)
 }
 
+// A result must stay readable when it is printed, logged as text or JSON, or marshalled.
 func TestLoggedResultsShowKeyAndValue(t *testing.T) {
 	t.Parallel()
 	holder := fairlock.Holder{Key: "scheduler", Value: "10.0.0.5:80"}
-	// The count of waiters is long, so that it does not match part of a record's timestamp.
+	// The count is long, so that it does not match part of a record's timestamp.
+	const waiters = 987654
+	count := fmt.Sprint(waiters)
+
 	for _, test := range []struct {
 		result any
 		want   []string
 	}{
 		{holder, []string{holder.Key, holder.Value}},
-		{fairlock.KeyState{Holder: &holder, Waiters: 987654}, []string{holder.Key, holder.Value, "987654"}},
-		{fairlock.KeyState{Waiters: 987654}, []string{"987654"}},
+		{fairlock.KeyState{Holder: &holder, Waiters: waiters}, []string{holder.Key, holder.Value, count}},
+		{fairlock.KeyState{Waiters: waiters}, []string{count}},
 		{&fairlock.Leader{Value: holder.Value}, []string{holder.Value}},
 		{[]fairlock.Waiter{{Name: "worker"}}, []string{"worker"}},
 		{&fairlock.Status{Node: "lock-a:7420"}, []string{"lock-a:7420"}},

@@ -15,7 +15,7 @@ import (
 func TestConnectsWhileSecretFileHangs(t *testing.T) {
 	t.Parallel()
 	server := newMock(t)
-	logs := make(recorder, 100)
+	logs := newRecorder()
 	path := writeFile(t, filepath.Join(t.TempDir(), "secret"), "old")
 	newClient(t, fairlock.Config{
 		Servers: server.addr, SecretFile: path, Logger: logs.logger(slog.LevelWarn),
@@ -53,12 +53,14 @@ func TestPipeIsReadOnceWhileOtherFilesReload(t *testing.T) {
 		Servers: server.addr, TLS: &tls.Config{ServerName: "localhost"}, CAFile: old.file,
 		CertFile: current.file, KeyFile: fmt.Sprint("/dev/fd/", reader.Fd()),
 	}
-	newClient(t, config)
-	newClient(t, config)
+	const clients = 2
+	for range clients {
+		newClient(t, config)
+	}
 
-	// Once the CA file is replaced, each client opens its two connections.
+	// Once the CA file is replaced, each client opens its connections.
 	writeFile(t, old.file, current.pem)
-	for range 4 {
+	for range clients * connectionsPerClient {
 		receive(t, server.hellos)
 	}
 }

@@ -13,21 +13,25 @@ import (
 func TestReloadsSecretFile(t *testing.T) {
 	t.Parallel()
 	server := newMock(t)
-	logs := make(recorder, 100)
+	logs := newRecorder()
 	// The client sends only the first secret of the file.
 	path := writeFile(t, filepath.Join(t.TempDir(), "secret"), "old\n\nunused\n")
-	newClient(t, fairlock.Config{Servers: server.addr, SecretFile: path, Logger: logs.logger(slog.LevelWarn)})
+	newClient(t, fairlock.Config{
+		Servers: server.addr, SecretFile: path, Logger: logs.logger(slog.LevelWarn),
+	})
 
-	// Each step replaces the file, and closes the connections that used its previous contents.
-	for _, step := range []struct{ want, next string }{
-		{want: "auth=old", next: "new\n"},
-		{want: "auth=new", next: "# invalid\n"},
-		{want: "auth=new", next: ""}, // The client has kept the last valid secret.
-	} {
-		server.awaitConnections(t)
-		writeFile(t, path, step.next)
-		wantText(t, server.reconnect(t), step.want)
-	}
+	// Replace the secret. The connections that reconnect closes were opened with the old one.
+	server.awaitConnections(t)
+	writeFile(t, path, "new\n")
+	wantText(t, server.reconnect(t), "auth=old")
+
+	// The next connections use the new secret. Make the file invalid before closing them.
+	server.awaitConnections(t)
+	writeFile(t, path, "# invalid\n")
+	wantText(t, server.reconnect(t), "auth=new")
+
+	// The client keeps the last valid secret, and logs why.
+	wantText(t, server.reconnect(t), "auth=new")
 	wantText(t, logs.await(t, "reload_failed"), "comments are not supported")
 }
 
@@ -38,12 +42,15 @@ func TestReloadsTLSFiles(t *testing.T) {
 	config := &tls.Config{Certificates: []tls.Certificate{current.Certificate}}
 	server := serveMock(tls.NewListener(listen(t, "127.0.0.1:0"), config))
 	client := newClient(t, fairlock.Config{
-		Servers: server.addr, CAFile: old.file, TLS: &tls.Config{ServerName: "localhost"}, RetryFor: -1,
+		Servers: server.addr, CAFile: old.file, TLS: &tls.Config{ServerName: "localhost"},
+		RetryFor: -1, // Connect fails without retrying.
 	})
 
 	// The client does not trust the server until its CA file is replaced.
-	_, ok := errors.AsType[*tls.CertificateVerificationError](client.Connect(t.Context()))
-	wantEqual(t, ok, true)
+	err := client.Connect(t.Context())
+	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); !ok {
+		t.Fatalf("got error %v, want a failed certificate verification", err)
+	}
 
 	writeFile(t, old.file, current.pem)
 	server.awaitConnections(t)

@@ -24,17 +24,18 @@ func TestOuterLossDoesNotInterruptNestedScopes(t *testing.T) {
 			t.Parallel()
 			client := fairlocktest.NewClient(t)
 
-			// One inner scope starts before the leadership is lost, and the other after.
+			// The scope of "a" starts before the leadership is lost, and that of "b" after.
 			ranBoth := false
 			lead := func(leading context.Context, _ *fairlock.Lock) error {
-				later := must(client.Acquire(leading, "b"))
-				return client.Do(leading, "a", func(first context.Context, lock *fairlock.Lock) error {
+				lockB := must(client.Acquire(leading, "b"))
+				return client.Do(leading, "a", func(scopeA context.Context, lockA *fairlock.Lock) error {
 					depose(client)
 					receive(t, leading.Done())
-					return later.Do(leading, func(second context.Context, _ *fairlock.Lock) error {
-						wantError(t, lock.Renew(t.Context()), nil)
-						wantError(t, first.Err(), nil)
-						wantError(t, second.Err(), nil)
+
+					return lockB.Do(leading, func(scopeB context.Context, _ *fairlock.Lock) error {
+						wantError(t, lockA.Renew(t.Context()), nil)
+						wantError(t, scopeA.Err(), nil)
+						wantError(t, scopeB.Err(), nil)
 						ranBoth = true
 						return nil
 					})
@@ -97,16 +98,21 @@ func TestContextsHaveOnlyTheCallersValues(t *testing.T) {
 	type key struct{}
 	client := fairlocktest.NewClient(t)
 
-	for _, do := range []func(context.Context, func(context.Context, *fairlock.Lock) error) error{
-		func(ctx context.Context, fn func(context.Context, *fairlock.Lock) error) error {
-			return client.Do(ctx, "k", fn)
-		},
-		func(ctx context.Context, fn func(context.Context, *fairlock.Lock) error) error {
-			return must(client.Acquire(ctx, "k")).Do(ctx, fn)
-		},
-	} {
-		caller, cancel := context.WithTimeout(context.WithValue(t.Context(), key{}, "trace"), time.Hour)
+	type body = func(context.Context, *fairlock.Lock) error
+	clientDo := func(ctx context.Context, fn body) error {
+		return client.Do(ctx, "k", fn)
+	}
+	lockDo := func(ctx context.Context, fn body) error {
+		lock := must(client.Acquire(ctx, "k"))
+		return lock.Do(ctx, fn)
+	}
+
+	for _, do := range []func(context.Context, body) error{clientDo, lockDo} {
+		withValue := context.WithValue(t.Context(), key{}, "trace")
+		caller, cancel := context.WithTimeout(withValue, time.Hour)
+
 		err := do(caller, func(scope context.Context, lock *fairlock.Lock) error {
+			// Both contexts have the caller's value, but neither its deadline nor its cancellation.
 			cancel()
 			for _, ctx := range []context.Context{scope, lock.Context()} {
 				_, hasDeadline := ctx.Deadline()
@@ -127,7 +133,8 @@ func TestGrantThatRacesWithCancellationIsReleased(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 
 	// The context is cancelled between the grant and the body.
-	err := client.Do(&hookContext{Context: ctx, hook: cancel}, "k", nothing, fairlock.MinHold(time.Hour))
+	racing := &hookContext{Context: ctx, hook: cancel}
+	err := client.Do(racing, "k", nothing, fairlock.MinHold(time.Hour))
 	wantEqual(t, err, context.Canceled)
 	eventually(t, func() bool { return !must(client.Locked(t.Context(), "k")) })
 }
@@ -138,30 +145,37 @@ func TestScopeThatNeverStartsKeepsNoMinHold(t *testing.T) {
 	client := server.NewClient(t)
 	other := server.NewClient(t)
 
-	// The lease expires between the grant and the body.
-	ctx := &hookContext{Context: t.Context(), hook: func() { client.Suspend(time.Hour) }}
-	err := client.Do(ctx, "k", nothing, fairlock.Lease(time.Hour), fairlock.MinHold(time.Hour))
+	// The client's clock passes the end of the lease between the grant and the body.
+	const lease = time.Hour
+	ctx := &hookContext{Context: t.Context(), hook: func() { client.Suspend(lease) }}
+	err := client.Do(ctx, "k", nothing, fairlock.Lease(lease), fairlock.MinHold(lease))
 	wantError(t, err, fairlock.ErrLockLost)
+
+	// On the server's clock, the lease and the MinHold have only just begun.
 	eventually(t, func() bool { return !must(other.Locked(t.Context(), "k")) })
 }
 
 func TestScopeReleasesAfterPanicOrGoexit(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)
-	for want, exit := range map[any]func(){
-		"boom": func() { panic("boom") },
-		nil:    runtime.Goexit,
+
+	for _, test := range []struct {
+		exit      func()
+		recovered any
+	}{
+		{exit: func() { panic("boom") }, recovered: "boom"},
+		{exit: runtime.Goexit, recovered: nil},
 	} {
 		recovered := make(chan any)
 		go func() {
 			defer func() { recovered <- recover() }()
 			client.Do(t.Context(), "k", func(context.Context, *fairlock.Lock) error {
-				exit()
+				test.exit()
 				return nil
 			})
 		}()
 
-		wantEqual(t, receive(t, recovered), want)
+		wantEqual(t, receive(t, recovered), test.recovered)
 		wantEqual(t, must(client.Locked(t.Context(), "k")), false)
 	}
 }

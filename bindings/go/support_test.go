@@ -163,6 +163,9 @@ func writeFile(t *testing.T, path, contents string) string {
 // A recorder collects the lines of a logger. It blocks the logger once its channel is full.
 type recorder chan string
 
+// newRecorder returns a recorder with room for more lines than its test leaves unread.
+func newRecorder() recorder { return make(recorder, 1000) }
+
 func (r recorder) Write(line []byte) (int, error) {
 	r <- string(line)
 	return len(line), nil
@@ -176,11 +179,15 @@ func (r recorder) logger(level slog.Level) *slog.Logger {
 func (r recorder) await(t *testing.T, event string) string {
 	t.Helper()
 	for {
-		if line := receive(t, r); strings.Contains(line, "event="+event) {
+		line := receive(t, r)
+		if strings.Contains(line, "event="+event) {
 			return line
 		}
 	}
 }
+
+// connectionsPerClient is the number of connections that a client opens to a single server.
+const connectionsPerClient = 2
 
 // A mock is a server that answers handshakes and pings, and leaves other requests to the test.
 type mock struct {
@@ -197,8 +204,11 @@ type request struct {
 
 func (r request) tag() string { return r.fields[len(r.fields)-1] }
 
-// reply sends text, between the request's command and key and its tag.
-func (r request) reply(text string) { fmt.Fprintln(r, r.fields[0], r.fields[1], text, r.tag()) }
+func (r request) reply(text string) {
+	command := r.fields[0]
+	key := r.fields[1]
+	fmt.Fprintln(r.Conn, command, key, text, r.tag())
+}
 
 // grant replies to an acquire with an arbitrary token.
 func (r request) grant() { r.reply("100") }
@@ -212,10 +222,12 @@ func listen(t *testing.T, address string) net.Listener {
 func newMock(t *testing.T) *mock { return serveMock(listen(t, "127.0.0.1:0")) }
 
 func serveMock(listener net.Listener) *mock {
+	// The channels have spare room, so that lines that a test ignores do not stall a connection.
+	const backlog = 100
 	m := &mock{
 		addr:     listener.Addr().String(),
-		hellos:   make(chan request, 100),
-		requests: make(chan request, 100),
+		hellos:   make(chan request, backlog),
+		requests: make(chan request, backlog),
 	}
 
 	go func() {
@@ -252,7 +264,7 @@ func (m *mock) serve(conn net.Conn) {
 // in the channel.
 func (m *mock) awaitConnections(t *testing.T) {
 	t.Helper()
-	eventually(t, func() bool { return len(m.hellos) == 2 })
+	eventually(t, func() bool { return len(m.hellos) == connectionsPerClient })
 }
 
 // reconnect waits for both connections of a client, and closes them so that the client reconnects.
@@ -270,11 +282,15 @@ func (m *mock) reconnect(t *testing.T) string {
 // A certificate is self-signed, so its file is also its CA file.
 type certificate struct {
 	tls.Certificate
-	pem, file, keyFile string
+	pem     string // the contents of file
+	file    string
+	keyFile string
 }
 
 func newCertificate(t *testing.T) certificate {
-	public, private, _ := ed25519.GenerateKey(nil)
+	public, private, err := ed25519.GenerateKey(nil)
+	mustSucceed(err)
+
 	template := &x509.Certificate{
 		Subject:   pkix.Name{CommonName: "test"},
 		DNSNames:  []string{"localhost"},

@@ -26,19 +26,22 @@ type tracedClient struct {
 }
 
 func newTracedClient(t *testing.T, config fairlock.Config) tracedClient {
-	c := tracedClient{spans: make(chan span, 100), logs: make(recorder, 1000)}
+	// The hook runs on the goroutine of the acquire, so the channel must never be full.
+	c := tracedClient{spans: make(chan span, 100), logs: newRecorder()}
 	config.Logger = c.logs.logger(slog.LevelDebug)
 	config.TraceAcquire = func(
 		ctx context.Context, key string, mode fairlock.Mode,
 	) func(fairlock.AcquireResult) {
-		return func(result fairlock.AcquireResult) { c.spans <- span{ctx, key, mode, result} }
+		return func(result fairlock.AcquireResult) {
+			c.spans <- span{ctx: ctx, startKey: key, mode: mode, AcquireResult: result}
+		}
 	}
 	c.Client = newClient(t, config)
 	return c
 }
 
-// ended returns the only span that has ended since the last call.
-func (c tracedClient) ended(t *testing.T) span {
+// takeSpan returns the only span that has ended since the last call.
+func (c tracedClient) takeSpan(t *testing.T) span {
 	t.Helper()
 	wantEqual(t, len(c.spans), 1)
 	return <-c.spans
@@ -47,7 +50,7 @@ func (c tracedClient) ended(t *testing.T) span {
 // wantOutcome checks the outcome of both the span and the acquire record, and returns the span.
 func (c tracedClient) wantOutcome(t *testing.T, want fairlock.Outcome) span {
 	t.Helper()
-	s := c.ended(t)
+	s := c.takeSpan(t)
 	wantEqual(t, s.Outcome, want)
 	wantEqual(t, s.Err != nil, want == fairlock.OutcomeTimeout || want == fairlock.OutcomeFailed)
 	wantEqual(t, s.Token != 0, want == fairlock.OutcomeGranted)
@@ -69,7 +72,8 @@ func TestTraceEndsBeforeTheLockedWork(t *testing.T) {
 		err := client.DoAll(t.Context(), keys, func(_ context.Context, lock *fairlock.Lock) error {
 			token, _ := lock.TokenFor("a")
 			result := fairlock.AcquireResult{Key: "a", Outcome: fairlock.OutcomeGranted, Token: token}
-			wantEqual(t, client.ended(t), span{t.Context(), "a", mode, result})
+			want := span{ctx: t.Context(), startKey: "a", mode: mode, AcquireResult: result}
+			wantEqual(t, client.takeSpan(t), want)
 			return nil
 		}, options...)
 		wantError(t, err, nil)
@@ -77,8 +81,14 @@ func TestTraceEndsBeforeTheLockedWork(t *testing.T) {
 	wantEqual(t, len(client.spans), 0)
 }
 
-func TestTraceHasTheOutcomeOfTheRecord(t *testing.T) {
+func TestTraceAndLogReportTheSameOutcome(t *testing.T) {
 	t.Parallel()
+	// Both waits are arbitrary margins. The long one is for stages that need a reply or a failed
+	// connection attempt first.
+	const shortWait = 300 * time.Millisecond
+	const longWait = time.Second
+
+	// The key "k" stays held throughout. The client never gives up on an outage by itself.
 	ctx := t.Context()
 	server := fairlocktest.Start(t)
 	holder := newClient(t, fairlock.Config{Servers: server.Addr, Name: "holder"})
@@ -98,7 +108,7 @@ func TestTraceHasTheOutcomeOfTheRecord(t *testing.T) {
 	wantEqual(t, client.wantOutcome(t, fairlock.OutcomeNotAcquired).Holder, "")
 
 	// A span starts with the first key, and ends with the key that caused the timeout.
-	_, err := client.AcquireAll(ctx, []string{"k", "a"}, fairlock.Wait(time.Second))
+	_, err := client.AcquireAll(ctx, []string{"k", "a"}, fairlock.Wait(longWait))
 	s := client.wantOutcome(t, fairlock.OutcomeTimeout)
 	wantEqual(t, s.startKey, "a")
 	wantEqual(t, s.AcquireResult, fairlock.AcquireResult{
@@ -106,13 +116,19 @@ func TestTraceHasTheOutcomeOfTheRecord(t *testing.T) {
 	})
 
 	// The context's deadline is a timeout too. On a busy machine, the server's reply can miss the
-	// grace period.
-	eventually(t, func() bool {
-		doWithin(client.Client, 200*time.Millisecond, "k")
-		outcome := client.ended(t).Outcome
+	// grace period after the deadline. That counts as a cancellation, so try again.
+	for start := time.Now(); ; {
+		doWithin(client.Client, shortWait, "k")
+		outcome := client.takeSpan(t).Outcome
 		wantText(t, client.logs.await(t, "acquire"), "outcome="+string(outcome))
-		return outcome == fairlock.OutcomeTimeout
-	})
+
+		if outcome == fairlock.OutcomeTimeout {
+			break
+		}
+		if time.Since(start) > timeout {
+			t.Fatalf("got outcome %q, want a timeout", outcome)
+		}
+	}
 
 	// The caller cancels a wait.
 	awaitWaiters(t, holder, "k", 0)
@@ -123,24 +139,27 @@ func TestTraceHasTheOutcomeOfTheRecord(t *testing.T) {
 	receive(t, done)
 	client.wantOutcome(t, fairlock.OutcomeCancelled)
 
-	// Closing the client cancels a wait, and any later call.
+	// Closing the client cancels a wait.
 	awaitWaiters(t, holder, "k", 0)
 	done = acquireLater(ctx, client.Client, "k")
 	awaitWaiters(t, holder, "k", 1)
 	client.Close()
 	receive(t, done)
 	client.wantOutcome(t, fairlock.OutcomeCancelled)
-	client.Acquire(ctx, "k")
-	wantEqual(t, client.ended(t).Outcome, fairlock.OutcomeCancelled)
 
-	// An outage is a failure, unless the caller cancels first.
+	// A call on the closed client is traced as cancelled too.
+	client.Acquire(ctx, "k")
+	wantEqual(t, client.takeSpan(t).Outcome, fairlock.OutcomeCancelled)
+
+	// An outage is a failure.
 	server.Kill()
 	client = newTracedClient(t, config)
-	client.Acquire(ctx, "k", fairlock.Wait(300*time.Millisecond))
+	client.Acquire(ctx, "k", fairlock.Wait(shortWait))
 	wantError(t, client.wantOutcome(t, fairlock.OutcomeFailed).Err, fairlock.ErrConnectionFailed)
 
+	// If the caller cancels during the outage, the outcome is the cancellation.
 	cancellable, cancel = context.WithCancel(ctx)
-	time.AfterFunc(time.Second, cancel)
+	time.AfterFunc(longWait, cancel)
 	_, err = client.Acquire(cancellable, "k")
 	wantError(t, err, context.Canceled, fairlock.ErrConnectionFailed)
 	client.wantOutcome(t, fairlock.OutcomeCancelled)
@@ -161,7 +180,7 @@ func TestCampaignsAttachAndEmptySetsAreNotTraced(t *testing.T) {
 
 func TestPanicInTraceDoesNotAffectTheLock(t *testing.T) {
 	t.Parallel()
-	logs := make(recorder, 100)
+	logs := newRecorder()
 	client := newClient(t, fairlock.Config{
 		Namespace: t.Name(), // on the server of TestMain
 		Logger:    logs.logger(slog.LevelWarn),

@@ -24,7 +24,9 @@ func TestLeavesNoLockToNextTest(t *testing.T) {
 	// Both subtests leave the key held, so the second depends on the cleanup of the first.
 	for range 2 {
 		t.Run("forgets its lock", func(t *testing.T) {
-			if _, ok, err := server.NewClient(t).TryAcquire(t.Context(), "k"); !ok {
+			client := server.NewClient(t)
+			_, ok, err := client.TryAcquire(t.Context(), "k")
+			if !ok {
 				t.Fatalf("the key is not free: %v", err)
 			}
 		})
@@ -39,18 +41,28 @@ func TestIgnoresEnvironment(t *testing.T) {
 	}
 }
 
-func TestExplainsFailures(t *testing.T) {
-	check := func(want string, args ...string) {
-		tb := fatalTB{t, make(chan string, 1)}
-		go func() { tb.message <- Start(tb, args...).Addr }()
-		if got := <-tb.message; !strings.Contains(got, want) {
-			t.Errorf("got %q, want it to contain %q", got, want)
-		}
-	}
+func TestStartExplainsFailures(t *testing.T) {
+	// The server exits before it listens.
+	wantStartFailure(t, "did not start", "--no-such-flag")
 
-	check("did not start", "--no-such-flag")
-
+	// The command is not installed.
 	t.Setenv("FAIRLOCK_BIN", "")
 	t.Setenv("PATH", "")
-	check("cargo install")
+	wantStartFailure(t, "cargo install")
+}
+
+// wantStartFailure checks that Start ends its test with a message that contains want.
+func wantStartFailure(t *testing.T, want string, args ...string) {
+	t.Helper()
+
+	// Start gets its own goroutine, because Fatalf ends the one that calls it.
+	tb := fatalTB{TB: t, message: make(chan string, 1)}
+	go func() {
+		Start(tb, args...)
+		tb.message <- "no failure"
+	}()
+
+	if got := <-tb.message; !strings.Contains(got, want) {
+		t.Errorf("got %q, want it to contain %q", got, want)
+	}
 }

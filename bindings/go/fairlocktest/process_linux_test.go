@@ -20,7 +20,7 @@ func TestServerDiesWithTestProcess(t *testing.T) {
 
 	child := exec.Command(os.Args[0], "-test.run", t.Name())
 	child.Env = append(os.Environ(), "CRASH=1")
-	output, _ := child.Output()
+	output, _ := child.Output() // The child fails on purpose.
 
 	var address string
 	var pid int
@@ -28,14 +28,22 @@ func TestServerDiesWithTestProcess(t *testing.T) {
 		t.Fatalf("%v in %q", err, output)
 	}
 
-	for start := time.Now(); time.Since(start) < 20*time.Second; time.Sleep(5 * time.Millisecond) {
-		socket, err := net.Dial("tcp", address)
-		if err != nil {
-			return
+	// The limit is generous, because only a failing test reaches it.
+	deadline := time.Now().Add(20 * time.Second)
+	for isListening(address) {
+		if time.Now().After(deadline) {
+			syscall.Kill(pid, syscall.SIGKILL)
+			t.Fatal("the server is still running")
 		}
-		socket.Close()
+		time.Sleep(5 * time.Millisecond)
 	}
+}
 
-	syscall.Kill(pid, syscall.SIGKILL)
-	t.Fatal("the server is still running")
+func isListening(address string) bool {
+	socket, err := net.Dial("tcp", address)
+	if err != nil {
+		return false
+	}
+	socket.Close()
+	return true
 }

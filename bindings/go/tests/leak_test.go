@@ -39,6 +39,8 @@ func TestCloseLeavesNoGoroutines(t *testing.T) {
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
+
+	// Each configuration leaves the client at a different stage of connecting.
 	for name, config := range map[string]fairlock.Config{
 		"host name":   {Servers: strings.Replace(server.Addr, "127.0.0.1", "localhost", 1)},
 		"refused":     {Servers: "127.0.0.1:1"},
@@ -49,48 +51,61 @@ func TestCloseLeavesNoGoroutines(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
 			config.Logger = slog.New(slog.DiscardHandler)
-			config.ConnectTimeout = time.Hour
+			config.ConnectTimeout = time.Hour // Only Close can end a stalled attempt.
 			client, err := fairlock.New(config)
 			check(t, err)
 			defer client.Close()
 
-			// One call is still pending at the close, and the other has timed out.
+			// One call is still pending at the close, and the other has timed out. Its wait gives the
+			// client time to reach its stage.
+			const settleTime = 100 * time.Millisecond
 			go client.Acquire(context.Background(), "k")
-			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+			ctx, cancel := context.WithTimeout(t.Context(), settleTime)
 			defer cancel()
 			client.Acquire(ctx, "k")
 		})
 	}
 }
 
+// A closed client keeps its goroutines for as long as it holds a lock.
 func TestLastLockEndsClosedClient(t *testing.T) {
+	// The lease is short enough to wait out, but leaves a busy machine time to renew it.
+	const lease = 3 * time.Second
+
 	server := fairlocktest.Start(t)
-	ctx := t.Context()
-	for name, end := range map[string]func(*fairlock.Lock){
-		"released": func(lock *fairlock.Lock) { check(t, lock.Release(ctx)) },
-		"detached": func(lock *fairlock.Lock) { lock.Detach() },
-		"collected": func(*fairlock.Lock) {
-			// Once the lock is collected, the closed client stops renewing it and its lease expires.
-			// Poll the server, because watching the lock's context would prevent the collection.
-			other := server.NewClient(t)
-			defer other.Close()
-			for held := true; held; time.Sleep(10 * time.Millisecond) {
-				runtime.GC()
-				var err error
-				held, err = other.Locked(ctx, "collected")
-				check(t, err)
-			}
-		},
+	for name, end := range map[string]func(*testing.T, *fairlock.Lock){
+		"released": func(t *testing.T, lock *fairlock.Lock) { check(t, lock.Release(t.Context())) },
+		"detached": func(_ *testing.T, lock *fairlock.Lock) { lock.Detach() },
+		// Once the lock is collected, the closed client stops renewing it and its lease expires.
+		"collected": func(t *testing.T, _ *fairlock.Lock) { collectUntilFree(t, server, "collected") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
 			client := server.NewClient(t)
-			lock, err := client.Acquire(ctx, name, fairlock.Lease(3*time.Second), fairlock.KeepAlive())
+			lock, err := client.Acquire(t.Context(), name, fairlock.Lease(lease), fairlock.KeepAlive())
 			check(t, err)
 
 			client.Close()
-			check(t, lock.Renew(ctx))
-			end(lock)
+			check(t, lock.Renew(t.Context()))
+			end(t, lock)
 		})
+	}
+}
+
+// collectUntilFree runs the garbage collector until key is free. It polls the server, because
+// watching the lock's context would prevent the collection.
+func collectUntilFree(t *testing.T, server *fairlocktest.Server, key string) {
+	t.Helper()
+	observer := server.NewClient(t)
+	defer observer.Close()
+
+	for {
+		runtime.GC()
+		held, err := observer.Locked(t.Context(), key)
+		check(t, err)
+		if !held {
+			return
+		}
+		time.Sleep(10 * time.Millisecond)
 	}
 }
