@@ -8,6 +8,7 @@ import io.fairlock.Server;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.List;
 import java.util.Locale;
 import java.util.concurrent.TimeUnit;
@@ -22,6 +23,8 @@ import org.junit.jupiter.api.io.TempDir;
 /** Runs the documented programs on the packaged jars, each in its own JVM. */
 class ExamplesIT {
   static final Path ROOT = Path.of("../../..");
+  // This is generous, because only a failing test reaches it.
+  static final Duration TIMEOUT = Duration.ofSeconds(60);
   static final String JAR =
       FairlockClient.class.getProtectionDomain().getCodeSource().getLocation().getPath();
 
@@ -59,7 +62,7 @@ class ExamplesIT {
       // This sends SIGTERM. Process.destroy() would also close the leader's output.
       leader.toHandle().destroy();
       assertEquals("alpha steps down", leader.inputReader().readLine());
-      assertTrue(leader.waitFor(60, TimeUnit.SECONDS));
+      assertTrue(leader.waitFor(TIMEOUT.toSeconds(), TimeUnit.SECONDS));
       assertFalse(client.locked("leader"));
     } finally {
       leader.destroyForcibly();
@@ -78,24 +81,6 @@ class ExamplesIT {
    */
   @Test
   void readmeSnippetsRun() throws Exception {
-    String examples = "";
-    try (Stream<Path> files = Files.walk(ROOT.resolve("examples"))) {
-      for (Path file : files.filter(path -> path.toString().endsWith(".java")).toList()) {
-        examples += unindent(Files.readString(file));
-      }
-    }
-
-    var statements = new StringBuilder();
-    String readme = Files.readString(ROOT.resolve("bindings/java/README.md"));
-    // tests/docs/test_guides.py runs the named examples.
-    readme = readme.replaceAll("(?s)<!-- test: example \\w+ -->\n```.*?```", "");
-    var block = Pattern.compile("(?s)```java\n(.*?)```").matcher(readme);
-    while (block.find()) {
-      if (!examples.contains(unindent(block.group(1)))) {
-        statements.append("{\n").append(block.group(1)).append("}\n");
-      }
-    }
-
     String program =
         """
         import io.fairlock.*;
@@ -117,7 +102,7 @@ class ExamplesIT {
         }
         """;
     Path source =
-        Files.writeString(directory.resolve("Readme.java"), program.formatted(statements));
+        Files.writeString(directory.resolve("Readme.java"), program.formatted(readmeStatements()));
 
     String classPath = System.getProperty("java.class.path");
     String database = directory.resolve("readme.db").toString();
@@ -126,13 +111,44 @@ class ExamplesIT {
     assertTrue(output.contains("running the report"));
   }
 
+  /** Returns the README's snippets that no other test covers, each in its own block. */
+  static String readmeStatements() throws IOException {
+    String readme = Files.readString(ROOT.resolve("bindings/java/README.md"));
+    // tests/docs/test_guides.py runs the named examples.
+    readme = readme.replaceAll("(?s)<!-- test: example \\w+ -->\n```.*?```", "");
+
+    String examples = unindentedExamples();
+    var statements = new StringBuilder();
+    var blocks = Pattern.compile("(?s)```java\n(.*?)```").matcher(readme);
+    for (var block : blocks.results().toList()) {
+      String snippet = block.group(1);
+      if (!examples.contains(unindent(snippet))) {
+        statements.append("{\n").append(snippet).append("}\n");
+      }
+    }
+    return statements.toString();
+  }
+
+  /** Returns the concatenated source of all Java examples, without indentation. */
+  static String unindentedExamples() throws IOException {
+    var examples = new StringBuilder();
+    try (Stream<Path> files = Files.walk(ROOT.resolve("examples"))) {
+      for (Path file : files.filter(path -> path.toString().endsWith(".java")).toList()) {
+        examples.append(unindent(Files.readString(file)));
+      }
+    }
+    return examples.toString();
+  }
+
   void checkExample(Path source) throws Exception {
     // The output of FooBar.java is in foo_bar.txt.
     String name = source.getFileName().toString().replace(".java", ".txt");
-    String expected = name.replaceAll("(?<=.)(?=[A-Z])", "_").toLowerCase(Locale.ROOT);
-    assertEquals(
-        Files.readString(ROOT.resolve("examples/expected").resolve(expected)),
-        java("-cp", JAR, source.toString()).replaceAll("token \\d+", "token N"));
+    String snakeCase = name.replaceAll("(?<=.)(?=[A-Z])", "_").toLowerCase(Locale.ROOT);
+    String expected = Files.readString(ROOT.resolve("examples/expected").resolve(snakeCase));
+
+    // Tokens vary between runs.
+    String output = java("-cp", JAR, source.toString());
+    assertEquals(expected, output.replaceAll("token \\d+", "token N"));
   }
 
   static String unindent(String code) {
@@ -141,6 +157,7 @@ class ExamplesIT {
 
   ProcessBuilder command(String... arguments) {
     String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
+    // The two options shorten the start of the JVM.
     var builder = new ProcessBuilder(java, "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC");
     builder.command().addAll(List.of(arguments));
     builder.environment().put("FAIRLOCK_SERVERS", server.address());
@@ -155,8 +172,10 @@ class ExamplesIT {
         command(arguments).redirectOutput(output.toFile()).redirectError(errors.toFile()).start();
 
     try {
-      boolean succeeded = process.waitFor(60, TimeUnit.SECONDS) && process.exitValue() == 0;
-      assertTrue(succeeded, Files.readString(output) + Files.readString(errors));
+      boolean exited = process.waitFor(TIMEOUT.toSeconds(), TimeUnit.SECONDS);
+      String log = Files.readString(output) + Files.readString(errors);
+      assertTrue(exited, log);
+      assertEquals(0, process.exitValue(), log);
       return Files.readString(output);
     } finally {
       process.destroyForcibly();

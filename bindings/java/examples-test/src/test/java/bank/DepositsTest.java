@@ -25,8 +25,8 @@ import org.springframework.transaction.support.TransactionTemplate;
 @Timeout(60)
 class DepositsTest {
   // A deposit commits three times: the claim of its key in the fence table, a read and a write.
-  static final int READ = 2;
-  static final int WRITE = 3;
+  static final int DEPOSIT_READ = 2;
+  static final int DEPOSIT_WRITE = 3;
 
   // A transfer commits its claim, and then its writes.
   static final int TRANSFER_WRITE = 2;
@@ -58,7 +58,7 @@ class DepositsTest {
   @Test
   void staleHolderWritesNothing() {
     // Between the read and the write, a later holder claims the key with a higher token.
-    afterCommit(READ, () -> db.update("UPDATE fairlock_fence SET token = token + 1"));
+    afterCommit(DEPOSIT_READ, () -> db.update("UPDATE fairlock_fence SET token = token + 1"));
     assertThrows(StaleTokenException.class, () -> deposits.deposit(1, 10));
     assertEquals(0, db.queryForObject("SELECT count(*) FROM deposits", Long.class));
   }
@@ -66,7 +66,7 @@ class DepositsTest {
   @Test
   void lossAfterTheCommitIsNotAFailure() {
     var lost = new AtomicBoolean();
-    afterCommit(WRITE, () -> lost.set(client.forceRelease("account:1")));
+    afterCommit(DEPOSIT_WRITE, () -> lost.set(client.forceRelease("account:1")));
 
     assertEquals(10, deposits.deposit(1, 10));
     assertTrue(lost.get());
@@ -104,7 +104,8 @@ class DepositsTest {
         new TransactionExecutionListener() {
           @Override
           public void afterCommit(TransactionExecution transaction, Throwable failure) {
-            if (commits.incrementAndGet() == number) {
+            int commit = commits.incrementAndGet();
+            if (commit == number) {
               action.run();
             }
           }

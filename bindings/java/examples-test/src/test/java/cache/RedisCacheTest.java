@@ -1,6 +1,7 @@
 package cache;
 
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
+import static java.util.concurrent.TimeUnit.MINUTES;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
@@ -72,7 +73,8 @@ class RedisCacheTest {
 
     awaitReply("PONG", "PING");
     // Writes stay paused until a test resumes them, because ten minutes exceed its timeout.
-    assertEquals("OK", send("CLIENT", "PAUSE", "600000", "WRITE"));
+    String pauseMillis = Long.toString(MINUTES.toMillis(10));
+    assertEquals("OK", send("CLIENT", "PAUSE", pauseMillis, "WRITE"));
   }
 
   @AfterEach
@@ -100,9 +102,11 @@ class RedisCacheTest {
     try (var context = start(Balances.class, ImmediateWrites.class)) {
       var call = CompletableFuture.runAsync(() -> context.getBean(Balances.class).set(1, 10));
 
-      // Redis has received the write. A call that did not wait for it would now return.
+      // Redis has received the write. A call that did not wait for it would now return, and the
+      // margin gives it time to do so.
       awaitReply("blocked_clients:1", "INFO", "clients");
-      assertThrows(TimeoutException.class, () -> call.get(1000, MILLISECONDS));
+      long marginMillis = 1000;
+      assertThrows(TimeoutException.class, () -> call.get(marginMillis, MILLISECONDS));
       assertTrue(client.locked("account:1"));
 
       send("CLIENT", "UNPAUSE");
@@ -122,7 +126,8 @@ class RedisCacheTest {
   String send(String... command) throws IOException {
     var cli = new ProcessBuilder("redis-cli", "-p", port).redirectErrorStream(true);
     cli.command().addAll(List.of(command));
-    return new String(cli.start().getInputStream().readAllBytes()).strip();
+    Process process = cli.start();
+    return new String(process.getInputStream().readAllBytes()).strip();
   }
 
   /** Polls until a line of the reply is {@code expected}, or the test times out. */

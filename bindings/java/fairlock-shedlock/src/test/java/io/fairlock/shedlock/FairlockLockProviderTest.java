@@ -2,8 +2,8 @@ package io.fairlock.shedlock;
 
 import static java.time.Duration.ZERO;
 import static java.time.Duration.ofHours;
-import static java.time.Duration.ofMillis;
 import static java.time.Duration.ofMinutes;
+import static java.time.Duration.ofSeconds;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
@@ -19,6 +19,7 @@ import java.time.ZoneOffset;
 import java.time.temporal.ChronoUnit;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Optional;
 import java.util.concurrent.CountDownLatch;
 import net.javacrumbs.shedlock.core.ClockProvider;
 import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
@@ -47,10 +48,11 @@ class FairlockLockProviderTest {
   @Test
   void taskExcludesOthersUntilItEnds() throws Throwable {
     var job = job(ofHours(1), ZERO);
-    var result =
-        new DefaultLockingTaskExecutor(provider)
-            .executeWithLock(() -> new FairlockLockProvider(other).lock(job).isEmpty(), job);
-    assertEquals(true, result.getResult());
+    var executor = new DefaultLockingTaskExecutor(provider);
+    var rival = new FairlockLockProvider(other);
+
+    var rivalAttempt = executor.executeWithLock(() -> rival.lock(job), job);
+    assertEquals(Optional.empty(), rivalAttempt.getResult());
     assertFalse(other.locked("job"));
   }
 
@@ -61,9 +63,9 @@ class FairlockLockProviderTest {
     builder.tracer((key, mode) -> result -> outcomes.add(key + " " + result.outcome()));
 
     try (var traced = builder.build()) {
-      var provider = new FairlockLockProvider(traced);
-      SimpleLock lock = provider.lock(job(ofHours(1), ZERO)).orElseThrow();
-      provider.lock(job(ofHours(1), ZERO));
+      var tracedProvider = new FairlockLockProvider(traced);
+      SimpleLock lock = tracedProvider.lock(job(ofHours(1), ZERO)).orElseThrow();
+      tracedProvider.lock(job(ofHours(1), ZERO));
       lock.unlock();
     }
 
@@ -99,7 +101,7 @@ class FairlockLockProviderTest {
 
     try (var observed = builder.build()) {
       // The client reports a loss after seven eighths of the lease, which leaves a second here.
-      SimpleLock lock = new FairlockLockProvider(observed).lock(job(ofMillis(8000), ZERO)).get();
+      SimpleLock lock = new FairlockLockProvider(observed).lock(job(ofSeconds(8), ZERO)).get();
       lost.await();
 
       // The server still has the lock, so the extension succeeds.
@@ -118,7 +120,7 @@ class FairlockLockProviderTest {
 
   @Test
   void lockExpiresAfterLockAtMostForAndCannotBeExtended() throws Exception {
-    SimpleLock lock = lock(ofMillis(1000), ZERO);
+    SimpleLock lock = lock(ofSeconds(1), ZERO);
     // This waits until the lease has expired.
     try (var next = other.lock("job")) {
       assertTrue(lock.extend(ofHours(1), ZERO).isEmpty());
@@ -164,7 +166,8 @@ class FairlockLockProviderTest {
   @Test
   void lockGrantedWithinAMillisecondUnlocksAfterClose() {
     // ShedLock truncates its clock to milliseconds, so it is behind this time of creation.
-    Instant created = Instant.now().truncatedTo(ChronoUnit.MILLIS).plusNanos(500_000);
+    Duration halfMillisecond = Duration.ofMillis(1).dividedBy(2);
+    Instant created = Instant.now().truncatedTo(ChronoUnit.MILLIS).plus(halfMillisecond);
     ClockProvider.setClock(Clock.fixed(created, ZoneOffset.UTC));
 
     try {
@@ -221,6 +224,7 @@ class FairlockLockProviderTest {
 
   /** Checks the remaining lease, rounded to the nearest minute. */
   void assertMinutesLeft(long minutes) {
-    assertEquals(minutes, other.inspect("job").holder().remaining().plusSeconds(30).toMinutes());
+    Duration remaining = other.inspect("job").holder().remaining();
+    assertEquals(minutes, remaining.plusSeconds(30).toMinutes());
   }
 }

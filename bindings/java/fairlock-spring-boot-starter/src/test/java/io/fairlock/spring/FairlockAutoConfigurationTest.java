@@ -71,7 +71,7 @@ class FairlockAutoConfigurationTest {
   }
 
   @Test
-  void registryCanBeInjectedWithItsTypeArgumentAndTakesOneKey() {
+  void registryIsInjectedWithItsTypeArgumentAndRejectsArrays() {
     record Service(LockRegistry<FencedLock> registry) {}
     try (var context = application(server.address()).run()) {
       Service service = context.getAutowireCapableBeanFactory().createBean(Service.class);
