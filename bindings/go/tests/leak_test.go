@@ -62,7 +62,10 @@ func TestCloseLeavesNoGoroutines(t *testing.T) {
 			go client.Acquire(context.Background(), "k")
 			ctx, cancel := context.WithTimeout(t.Context(), settleTime)
 			defer cancel()
-			client.Acquire(ctx, "k")
+			_, err = client.Acquire(ctx, "k")
+			if err == nil {
+				t.Fatal("acquired a key that is held")
+			}
 		})
 	}
 }
@@ -99,7 +102,9 @@ func collectUntilFree(t *testing.T, server *fairlocktest.Server, key string) {
 	observer := server.NewClient(t)
 	defer observer.Close()
 
-	for {
+	// The limit is generous, because only a failing test reaches it.
+	deadline := time.Now().Add(time.Minute)
+	for time.Now().Before(deadline) {
 		runtime.GC()
 		held, err := observer.Locked(t.Context(), key)
 		check(t, err)
@@ -108,4 +113,5 @@ func collectUntilFree(t *testing.T, server *fairlocktest.Server, key string) {
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
+	t.Fatalf("key %q is still held", key)
 }
