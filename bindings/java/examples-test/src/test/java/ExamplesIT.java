@@ -1,5 +1,6 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertTimeoutPreemptively;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static org.junit.jupiter.api.DynamicTest.dynamicTest;
 
@@ -18,6 +19,7 @@ import org.junit.jupiter.api.AutoClose;
 import org.junit.jupiter.api.DynamicTest;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestFactory;
+import org.junit.jupiter.api.function.ThrowingSupplier;
 import org.junit.jupiter.api.io.TempDir;
 
 /** Runs the documented programs on the packaged jars, each in its own JVM. */
@@ -45,14 +47,14 @@ class ExamplesIT {
         command("-cp", JAR, ROOT.resolve("examples/java/LeaderElection.java").toString(), "alpha")
             .start();
     try (var client = FairlockClient.builder().servers(server.address()).build()) {
-      assertEquals("alpha is a candidate", leader.inputReader().readLine());
-      assertEquals("alpha is the leader", leader.inputReader().readLine());
+      assertEquals("alpha is a candidate", readLine(leader));
+      assertEquals("alpha is the leader", readLine(leader));
 
       // A deposed leader pauses for a second, and then campaigns again.
       long deposed = System.nanoTime();
       client.forceRelease("leader");
-      assertEquals("alpha steps down", leader.inputReader().readLine());
-      assertEquals("alpha is the leader", leader.inputReader().readLine());
+      assertEquals("alpha steps down", readLine(leader));
+      assertEquals("alpha is the leader", readLine(leader));
       long pauseMillis = TimeUnit.NANOSECONDS.toMillis(System.nanoTime() - deposed);
       long toleranceMillis = 100;
       assertTrue(
@@ -61,7 +63,7 @@ class ExamplesIT {
 
       // This sends SIGTERM. Process.destroy() would also close the leader's output.
       leader.toHandle().destroy();
-      assertEquals("alpha steps down", leader.inputReader().readLine());
+      assertEquals("alpha steps down", readLine(leader));
       assertTrue(leader.waitFor(TIMEOUT.toSeconds(), TimeUnit.SECONDS));
       assertFalse(client.locked("leader"));
     } finally {
@@ -149,6 +151,12 @@ class ExamplesIT {
     // Tokens vary between runs.
     String output = java("-cp", JAR, source.toString());
     assertEquals(expected, output.replaceAll("token \\d+", "token N"));
+  }
+
+  /** Returns the next line of output. The read ignores interrupts, so it gets its own thread. */
+  static String readLine(Process process) {
+    ThrowingSupplier<String> read = process.inputReader()::readLine;
+    return assertTimeoutPreemptively(TIMEOUT, read);
   }
 
   static String unindent(String code) {
