@@ -15,6 +15,7 @@ fn delayed_grant_is_confirmed() {
     h.reply(slot, &format!("A k 100 {}", tag(&line)));
     assert_eq!(h.result(call), None);
 
+    // The lease counts from when the renewal was sent, 100 ms before its reply.
     let (slot, line) = h.all_lines().pop().expect("a renewal");
     assert!(line.starts_with("K k 100 8 #"), "{line}");
     h.advance(100 * MS);
@@ -22,7 +23,7 @@ fn delayed_grant_is_confirmed() {
     let grant = h.grant(call);
     assert_eq!(h.status(grant.lock).remaining, 7_900 * MS);
 
-    // Exactly seven eighths of the lease needs no confirmation.
+    // A grant that is delayed by exactly an eighth of its lease needs no confirmation.
     let call = h.submit(acquire("k", 8_000, Wait::Forever));
     let (slot, line) = h.all_lines().pop().expect("sent");
     h.advance(SECOND);
@@ -34,7 +35,7 @@ fn delayed_grant_is_confirmed() {
 fn confirming(h: &mut Harness, lease: u64, wait: Wait) -> (CallId, PoolSlot, String) {
     let call = h.submit(acquire("k", lease, wait));
     let (slot, line) = h.all_lines().pop().expect("sent");
-    // Without a step in between, no pong can refresh the lease.
+    // Skip ahead without running timers, so that no ping is sent.
     h.now += lease * MS / 4;
     h.reply(slot, &format!("A k 100 {}", tag(&line)));
     let (slot, line) = h.all_lines().pop().expect("a renewal");
@@ -52,6 +53,7 @@ fn confirmation_is_retransmitted() {
     assert_ne!(first, second);
     h.reply(second, &format!("E K k unavailable {} none", tag(&line)));
 
+    // The decline does not end the retransmissions.
     h.advance(100 * MS);
     let (slot, line) = h.all_lines().pop().expect("a retransmission");
     h.reply(slot, &format!("K k ok {}", tag(&line)));
@@ -65,6 +67,7 @@ fn stale_confirmation_restarts_acquire() {
     let (call, slot, line) = confirming(&mut h, 1200, wait_ms(5000));
 
     h.reply(slot, &format!("K k stale {}", tag(&line)));
+
     // The delayed grant has used 0.3 s of the wait.
     let (slot, line) = h.all_lines().pop().expect("a new acquire");
     assert!(
@@ -81,6 +84,7 @@ fn unconfirmed_grant_is_released() {
     let mut h = Harness::connected(&["a:1"]);
     let (call, ..) = confirming(&mut h, 1200, wait_ms(5000));
 
+    // No renewal is answered for a whole lease.
     let lines = idle(&mut h, 1200 * MS);
     let released = lines.iter().any(|(_, line)| line.starts_with("R k 100 #"));
     assert!(released, "{lines:?}");

@@ -2,6 +2,7 @@
 
 use super::*;
 
+/// An event whose timestamp precedes the handshake must not underflow the age of the connection.
 #[test]
 fn tolerates_out_of_order_timestamps() {
     let mut h = Harness::connected(&["a:1", "b:1"]);
@@ -10,6 +11,7 @@ fn tolerates_out_of_order_timestamps() {
     assert!(h.sockets.contains_key(&0), "reconnects immediately");
 }
 
+/// A node that is shutting down would only close the new connection too.
 #[test]
 fn leaving_node_is_not_redialed_immediately() {
     let mut h = Harness::connected(&["a:1", "b:1"]);
@@ -19,6 +21,7 @@ fn leaving_node_is_not_redialed_immediately() {
     h.disconnect(0);
     assert!(!h.sockets.contains_key(&0), "no immediate reconnect");
 
+    // The next dial follows the usual backoff.
     h.advance(EARLIEST_RECONNECT - 1);
     assert!(!h.sockets.contains_key(&0));
     h.advance(LATEST_RECONNECT - EARLIEST_RECONNECT + 1);
@@ -28,6 +31,8 @@ fn leaving_node_is_not_redialed_immediately() {
 #[test]
 fn single_address_gets_two_connections() {
     assert_eq!(Harness::new(&["a:1"]).sockets.len(), 2);
+
+    // Several addresses get one each.
     let h = Harness::new(&["a:1", "b:1", "c:1"]);
     let addresses: Vec<&str> = h
         .sockets
@@ -57,6 +62,7 @@ fn hello_carries_identity_and_highest_token() {
 #[test]
 fn idle_connection_is_pinged_then_dropped() {
     let mut h = Harness::connected(&["a:1"]);
+
     h.advance(PING_INTERVAL - 1);
     assert!(h.all_lines().is_empty());
     h.advance(1);
@@ -80,6 +86,7 @@ fn idle_connection_is_pinged_then_dropped() {
     assert!(h.resets >= 1);
 }
 
+/// Each new request must not postpone the ping, or a dead connection would go unnoticed.
 #[test]
 fn pings_when_only_sending() {
     let mut h = Harness::connected(&["a:1"]);
@@ -108,6 +115,8 @@ fn round_robin_skips_down_connections() {
         h.acquire(key, Wait::Forever);
         sent.extend(h.all_lines().into_iter().map(|(slot, _)| slot));
     }
+
+    // The two connections alternate. It does not matter which of them comes first.
     assert_eq!(sent, [2, 0, 2, 0]);
 }
 
@@ -154,8 +163,8 @@ fn flapping_connection_backs_off() {
         h.advance(MS);
     }
 
-    // Eight flaps are redialed at once, and later ones after `RECONNECT_INTERVAL`. Without that
-    // limit, there would be a dial in every millisecond.
+    // The first seven flaps are redialed at once, and later ones after `RECONNECT_INTERVAL`, which
+    // makes about ten dials. Without that limit, there would be a dial in every millisecond.
     assert!((2..20).contains(&h.dials.len()), "{}", h.dials.len());
 }
 
@@ -175,6 +184,8 @@ fn handshake_times_out() {
 fn longer_connect_timeout_allows_slow_handshake() {
     let timeout = Duration::from_micros(2 * CONNECT_TIMEOUT);
     let mut h = Harness::with(&["a:1"], |config| config.connect_timeout = timeout);
+
+    // The servers answer after the default timeout, but within the configured one.
     h.advance(2 * CONNECT_TIMEOUT - SECOND);
     h.accept_all();
     assert_eq!(h.sockets.len(), 2);
@@ -248,6 +259,7 @@ fn notifications_are_allowed_during_the_handshake() {
     let id = h.sockets[&0].id;
     h.connect(0);
 
+    // A known and an unknown notification arrive before the reply to the hello.
     h.reply(0, "! ended k 100\n! later");
     assert_eq!(h.sockets[&0].id, id, "still the same connection");
     assert_eq!(h.resets, 0);

@@ -18,6 +18,7 @@ fn defer_and_decline(h: &mut Harness, millis: u64) -> usize {
     count
 }
 
+/// A pong after a retry normally shows that the node has queued it, which ends the backoff.
 #[test]
 fn pong_does_not_end_backoff_of_a_deferred_request() {
     for wait in [wait_ms(50), Wait::No, Wait::Forever] {
@@ -29,6 +30,7 @@ fn pong_does_not_end_backoff_of_a_deferred_request() {
         let count = defer_and_decline(&mut h, 800);
         assert!(count <= 12, "{wait:?} was sent {count} times");
 
+        // The call is still retrying, so it succeeds once the node serves it.
         h.advance_alive(MAX_BACKOFF);
         let (slot, line) = h.all_lines().pop().expect("a retry");
         h.reply(slot, &format!("A k 100 {}", tag(&line)));
@@ -74,10 +76,12 @@ fn discovered_connection_adds_an_attempt_only_if_established() {
 fn queued_waiter_gets_full_retry_for_after_earlier_declines() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
+
+    // The node declines the request for a while, and then queues it for longer than `retry_for`.
     defer_and_decline(&mut h, 500);
     h.advance_alive(RETRY_FOR + SECOND);
 
-    // The request has been queued for a while. Now every attempt is declined.
+    // Now every attempt is declined, starting with the queued one.
     let declined_at = h.now;
     while !h.results.contains_key(&call) {
         assert!(h.now < declined_at + RETRY_FOR + SECOND, "still retrying");

@@ -1,4 +1,4 @@
-//! Locks with `release_after_disconnect`, and the verifications that keep them.
+//! Locks with `release_after_disconnect` ("the option"), and the verifications that keep them.
 
 use super::*;
 
@@ -61,6 +61,8 @@ fn second_disconnect_counts_from_the_first_unless_that_was_confirmed() {
     for confirmed in [false, true] {
         let mut h = Harness::connected(&["a:1"]);
         let (_, slot) = hold(&mut h);
+
+        // The first disconnect starts a verification on the other connection.
         h.disconnect(slot);
         let (other, reply) = renewal(&mut h);
         if confirmed {
@@ -88,6 +90,7 @@ fn connection_that_never_used_the_option_does_not_matter() {
     let mut h = Harness::connected(&["a:1"]);
     let (lock, slot) = hold(&mut h);
 
+    // The two connections have slots 0 and 1, so this breaks the unused one.
     h.disconnect(1 - slot);
     h.advance(SECOND);
 
@@ -111,10 +114,13 @@ fn lock_survives_short_outage_because_client_redials_early() {
     let (slot, reply) = renewal(&mut h);
     h.reply(slot, &reply);
 
+    // Without that verification, the lock would be lost by now.
     h.advance(SECOND);
     assert!(h.status(lock).held);
 }
 
+/// A node that has just become active learns of the option from a verification. That also applies
+/// if the same node is announced twice.
 #[test]
 fn every_announcement_enables_the_option_again() {
     let mut h = Harness::connected(&["a:1"]);
@@ -133,11 +139,13 @@ fn cancelled_renewal_does_not_replace_the_verification() {
     let call = h.submit(Command::RenewLock { lock, lease: None });
     renewal(&mut h);
 
+    // The announcement starts a verification, whose first transmission gets no reply.
     h.reply(slot, "N a:1");
     h.cancel(call);
     assert_eq!(h.error(call), ErrorKind::Cancelled);
     h.all_lines();
 
+    // The verification has outlived the renewal, and is retransmitted.
     h.advance(VERIFY_INTERVAL);
     let verification = format!("K k 100 0.001 {OPTION} ");
     let lines = h.all_lines();
@@ -161,6 +169,7 @@ fn delayed_grant_needs_a_confirmation_from_after_the_disconnect() {
     let (other, earlier) = renewal(&mut h);
     assert_ne!(other, slot);
 
+    // That confirmation was sent before the disconnect, so the client sends another.
     h.disconnect(slot);
     h.reply(other, &earlier);
     assert!(h.result(call).is_none());
@@ -179,6 +188,7 @@ fn close_waits_until_detach_has_turned_the_option_off() {
     h.submit(Command::Close);
     h.all_lines();
 
+    // The first request to turn the option off gets no reply.
     h.advance(RETRANSMIT_INTERVAL);
     let (slot, line) = h.all_lines().pop().expect("a retransmission");
     assert!(line.starts_with("K k 100 0.001 release_after_disconnect=0 #"));
@@ -192,13 +202,14 @@ fn close_waits_until_detach_has_turned_the_option_off() {
 fn notification_is_not_answered_by_an_earlier_request() {
     let mut h = Harness::connected(&["a:1"]);
     let (lock, slot) = hold(&mut h);
+
+    // A verification is in flight when the node reports that the grant has ended.
     h.reply(slot, "N a:1");
     let (verified_on, earlier) = renewal(&mut h);
-
     h.reply(slot, "! ended k 100");
     let (slot, later) = renewal(&mut h);
 
-    // The reply to the earlier verification must not clear the doubt.
+    // The earlier verification may predate the end of the grant, so only the later one counts.
     h.reply(verified_on, &earlier);
     h.reply(slot, &later.replace("ok", "stale"));
     assert_eq!(h.lost, [(lock, LostReason::Taken)]);

@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// A client whose only address leads to the active node of a cluster.
+/// Creates a client whose only address is a load balancer, which leads to the active node `n0`.
+/// The client is dialing the standby `n1` in slot 2. If that fails, it dials `n2` in slot 3.
 fn load_balanced() -> Harness {
     let mut h = Harness::new(&["svc:1"]);
     for slot in [0, 1] {
@@ -12,6 +13,7 @@ fn load_balanced() -> Harness {
     h
 }
 
+/// Returns the hello of a node in a cluster of three, whose active node is `n0`.
 fn cluster_hello(role: &str, node: &str) -> String {
     format!("H 1 role={role} node={node} active=n0:1 peers=n0:1,n1:1,n2:1 server=0")
 }
@@ -28,7 +30,7 @@ fn addresses(h: &Harness) -> Vec<&str> {
     h.sockets.values().map(|socket| &*socket.address).collect()
 }
 
-/// Advances time while only the active node is reachable.
+/// Advances time while the configured address answers pings, and dials in slots 2 and 3 fail.
 fn refuse_standbys(h: &mut Harness, time: Micros) {
     let until = h.now + time;
     while h.now < until {
@@ -52,6 +54,7 @@ fn peers_are_dialed_when_seeds_are_down() {
     let call = h.acquire("k", Wait::Forever);
     h.all_lines();
 
+    // The configured address fails while the request is waiting.
     h.disconnect(0);
     h.disconnect(1);
     h.refuse(0);
@@ -59,6 +62,7 @@ fn peers_are_dialed_when_seeds_are_down() {
     assert_eq!(addresses(&h), ["y:1", "z:1"]);
     assert_eq!(h.result(call), None);
 
+    // One of its peers has taken over.
     h.accept_as(2, "active", "y:1", "a:1,y:1,z:1");
     assert_eq!(h.line(2), "A k 30 0 #1.1");
     h.reply(2, "A k 100 #1.1");
@@ -91,6 +95,7 @@ fn keeps_one_standby_connection() {
     h.connect(3);
     h.reply(3, &cluster_hello("standby", "n2:1"));
 
+    // While that standby is up, the client neither closes the connection nor dials the other one.
     h.dials.clear();
     for _ in 0..100 {
         h.advance(SECOND);
@@ -114,6 +119,7 @@ fn seed_outage_ends_standby_backoff() {
     let mut h = load_balanced();
     refuse_standbys(&mut h, 60 * SECOND);
 
+    // Once the configured address is down too, both standbys are dialed without a delay.
     h.dials.clear();
     h.disconnect(0);
     h.refuse(0);
@@ -138,6 +144,8 @@ fn listed_mode_does_not_dial_peers() {
 #[test]
 fn unused_discovered_connection_is_closed() {
     let mut h = Harness::connected(&["a:1"]);
+
+    // A redirect makes the client dial `z:9`.
     h.acquire("k", Wait::No);
     let (slot, line) = h.all_lines().pop().expect("sent");
     h.reply(slot, &format!("M A k z:9 {}", tag(&line)));
@@ -187,6 +195,7 @@ fn waiters_leave_unavailable_node_behind_load_balancer() {
     let (_, spare) = *h.dials.last().expect("a dial");
     assert_eq!(h.sockets[&spare].address, "svc:1");
 
+    // The new connection reaches the next active node, and both waiters move there.
     accept_active(&mut h, spare, "n1:1", "n0:1,n1:1,n2:1");
     let resent = h.lines(spare);
     for waiter in waiters {
@@ -248,6 +257,8 @@ fn single_node_with_new_address_is_no_later_failover() {
     assert!(h.logs.iter().all(|record| record.event != "failover"));
 }
 
+/// A node that has declined requests and then recovered must not lose its connections over the next
+/// slow reply.
 #[test]
 fn old_decline_does_not_close_busy_connection() {
     let mut h = load_balanced();

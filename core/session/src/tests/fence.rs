@@ -38,9 +38,11 @@ fn stale_token_loses_the_lock_and_leaves_the_release_to_the_application() {
     let Grant { lock, token } = h.hold("k", 30_000, true);
     let wait = h.submit(Command::WaitLost { lock });
 
+    // An unrelated error of the database does not affect the lock.
     assert_eq!(h.fail_fence(lock, "connection reset"), Ok(None));
     assert!(h.status(lock).held);
 
+    // Every stale token fails its transaction, but the loss is reported only once.
     for _ in 0..2 {
         let result = h.fail_fence(lock, &format!("stale fencing token {}", token.get()));
         assert_eq!(result.unwrap_err().kind(), &ErrorKind::StaleToken);
@@ -51,10 +53,12 @@ fn stale_token_loses_the_lock_and_leaves_the_release_to_the_application() {
     assert!(loss.to_string().contains("fenced transaction"), "{loss}");
     assert_eq!(h.result(wait), Some(Ok(CallOutcome::Ended(Some(loss)))));
 
+    // The lock is neither renewed, which would be due after 10 s, nor released.
     h.advance_alive(20 * SECOND);
     assert_eq!(h.all_lines(), []);
     assert_eq!(h.session.in_flight(), 0);
 
+    // The application can still release it.
     h.submit(Command::ReleaseLock { lock });
     h.request("R k");
 }
@@ -64,7 +68,10 @@ fn stale_token_of_one_key_loses_set() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold_set();
 
+    // Token 2 belongs to the set's key `b`.
     h.fail_fence(lock, "stale fencing token 2").unwrap_err();
+
+    // Finishing the set releases both keys, and reports the loss.
     let finish = h.submit(Command::FinishLock { lock });
     h.respond("R a 1", "R a ok");
     h.respond("R b 2", "R b ok");

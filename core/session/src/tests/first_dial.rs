@@ -9,7 +9,7 @@ fn waits_for_connection() {
     h.refuse(0);
     h.refuse(1);
 
-    // This leaves 6.7 s of the wait, and is within `retry_for`.
+    // The server comes up after 3.3 s, which is within `retry_for` and leaves 6.7 s of the wait.
     h.advance(3_300 * MS);
     assert_eq!(h.result(call), None);
 
@@ -24,10 +24,13 @@ fn waits_for_connection() {
 #[test]
 fn fails_after_attempting_every_connection() {
     let mut h = Harness::with(&["a:1"], |config| config.retry_for = Duration::ZERO);
-    // Failures from before a call do not count for it.
+
+    // The second call checks that the failed dials of the first do not count for it. Half a second
+    // is long enough for the client to redial both connections.
     for _ in 0..2 {
         let call = h.acquire("k", Wait::Forever);
         h.advance(SECOND / 2);
+
         h.refuse(0);
         assert_eq!(h.result(call), None);
         h.refuse(1);
@@ -112,7 +115,7 @@ fn silent_dial_is_repeated_while_slow_handshake_continues() {
 
 #[test]
 fn silent_dial_does_not_use_up_retry_for_of_waiter() {
-    // The dial times out after 3 s. Only then does a waiter's `retry_for` start.
+    // A waiter's `retry_for` starts only when the dial times out. Its wait outlasts both.
     for (wait, expected) in [
         (Wait::No, RETRY_FOR),
         (wait_ms(20_000), CONNECT_TIMEOUT + RETRY_FOR),
@@ -144,10 +147,12 @@ fn shortest_wait_on_new_client_gets_free_key() {
     let mut h = Harness::new(&["a:1"]);
     let call = h.acquire("k", wait_ms(1));
 
+    // The first connection leads to a standby.
     h.advance(50 * MS);
     h.accept_as(0, "standby", "b:1", "a:1,b:1");
     assert_eq!(h.line(0), "A k 30 0.001 #1");
 
+    // Its redirect requires another dial, which also outlasts the wait.
     h.reply(0, "M A k b:1 #1");
     h.advance(50 * MS);
     h.accept(2);

@@ -18,6 +18,7 @@ fn keep_alive_renews_at_one_third() {
     }
 
     assert!(h.status(grant.lock).held);
+
     h.session.drop_lock(grant.lock, h.now);
     h.pump();
     let (slot, line) = h.all_lines().pop().expect("a release");
@@ -34,6 +35,7 @@ fn keep_alive_is_retransmitted() {
     let grant = h.hold("k", 12_000, true);
     let begin = h.now;
 
+    // Leave every renewal unanswered, and record where and when it is sent.
     idle(&mut h, 4 * SECOND - MS);
     let mut slots = Vec::new();
     while h.lost.is_empty() {
@@ -42,7 +44,8 @@ fn keep_alive_is_retransmitted() {
         }
     }
 
-    // The first is due after a third of the lease, and the others after each further twelfth.
+    // The first is due after a third of the lease, and the others after each further twelfth. They
+    // use both connections, and end with the loss after seven eighths of the lease.
     let times: Vec<u64> = slots.iter().map(|(_, at)| *at).collect();
     assert_eq!(times, [4000, 5000, 6000, 7000, 8000, 9000, 10_000]);
     assert!(slots.iter().any(|(slot, _)| *slot == 0));
@@ -111,7 +114,7 @@ fn idle_renewed(h: &mut Harness, time: Micros) -> usize {
     renewals
 }
 
-/// Holds a lock with a lease of 3 s, and renews it for a minute.
+/// Holds a lock with a lease of 3 s, and extends it once with a lease of 60 s.
 fn hold_extended(h: &mut Harness, keep_alive: bool) -> LockId {
     let lock = h.hold("k", 3_000, keep_alive).lock;
     let lease = Some(Millis(60_000));
@@ -126,6 +129,7 @@ fn keep_alive_keeps_its_lease_after_an_extension() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = hold_extended(&mut h, true);
 
+    // Follow the renewals, one per second, until well after the extension has ended.
     for elapsed in 1..70 {
         let lines = idle(&mut h, SECOND);
         let [(slot, line)] = &lines[..] else {
@@ -186,6 +190,7 @@ fn keep_alive_survives_failed_renew_call() {
     assert!(h.status(lock).held);
 }
 
+/// If each short renewal postponed the automatic one, none would be sent and the lock would expire.
 #[test]
 fn short_renewal_does_not_delay_keep_alive() {
     let mut h = Harness::connected(&["a:1"]);

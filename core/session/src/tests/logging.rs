@@ -10,6 +10,7 @@ fn logs_disconnect_failover_and_lost_lock() {
     h.hold("k", 1_000, false);
     h.logs.clear();
 
+    // The active node restarts, and its standby takes over.
     h.disconnect(0);
     h.reply(1, "N b:1");
     h.accept_as(0, "standby", "b:1", "a:1,b:1");
@@ -44,6 +45,7 @@ fn warnings_about_standby(fail: impl Fn(&mut Harness)) -> Vec<String> {
     h.accept_as(0, "active", "a:1", "a:1,b:1");
     for _ in 0..3 {
         fail(&mut h);
+        // The next dial has started by then, and has not timed out yet.
         h.advance_alive(RECONNECT_INTERVAL + SECOND);
     }
 
@@ -62,6 +64,8 @@ fn standby_that_rejects_the_login_warns_once() {
 
     let expected = "cannot connect: server rejected the connection: auth: no (server b:1)";
     assert_eq!(reject("auth"), [expected]);
+
+    // A full or unreachable standby is no misconfiguration.
     assert_eq!(reject("busy"), [""; 0]);
     assert_eq!(warnings_about_standby(|h| h.refuse(1)), [""; 0]);
 }
@@ -69,6 +73,8 @@ fn standby_that_rejects_the_login_warns_once() {
 #[test]
 fn standby_that_fails_tls_warns_once_unless_interrupted() {
     use std::io::ErrorKind::{InvalidData, TimedOut, UnexpectedEof};
+
+    // `InvalidData` stands for a mismatch, such as an untrusted certificate.
     for (kind, expected) in [(InvalidData, 1), (TimedOut, 0), (UnexpectedEof, 0)] {
         let warnings = warnings_about_standby(|h| {
             let error = ConnectionError::tls("failed", kind.into());
