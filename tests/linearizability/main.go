@@ -66,6 +66,7 @@ const (
 	failed  kind = "failed"
 )
 
+// model adapts step to Porcupine. A call contains its result, so operations have no output.
 var model = porcupine.Model{
 	Init: func() any { return state{status: ended} },
 	Step: func(s, input, _ any) (bool, any) { return step(s.(state), input.(call)) },

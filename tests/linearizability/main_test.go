@@ -18,6 +18,7 @@ func sequential(calls ...call) []call {
 }
 
 // op returns a call of method m with the argument token, whose result is k with resultToken.
+// A token of 0 means that there is none.
 func op(m method, token uint64, k kind, resultToken uint64) call {
 	return call{Method: m, Token: token, Result: result{k, resultToken}}
 }
@@ -81,10 +82,13 @@ func TestRejectsCorruptedHistory(t *testing.T) {
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
 			history := sequential(append(valid()[:test.after], test.wrong)...)
+
 			directory := t.TempDir()
 			if check(history, directory) == nil {
 				t.Fatal("the history was accepted")
 			}
+
+			// The rejected key gets a visualization.
 			if _, err := os.Stat(filepath.Join(directory, "key.html")); err != nil {
 				t.Error(err)
 			}
@@ -121,6 +125,7 @@ func TestFailedCallTakesEffectAtMostOnce(t *testing.T) {
 }
 
 func TestOrdersOnlyCallsThatDoNotOverlap(t *testing.T) {
+	// The second acquire returns before the release starts, so the key has two holders.
 	history := sequential(
 		op(acquire, 0, granted, 10),
 		op(acquire, 0, granted, 20),

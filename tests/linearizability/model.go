@@ -9,7 +9,9 @@ type state struct {
 type status string
 
 const (
-	held  status = "held" // A call has returned the grant, and only another call can end it.
+	// A call has returned the grant, and only another call can end it.
+	held status = "held"
+	// The grant has ended, or there has been none.
 	ended status = "ended"
 	// No call returns the grant, because its reply was lost or its request was cancelled. It may
 	// end at any time.
@@ -30,6 +32,7 @@ func step(s state, c call) (bool, state) {
 		return s.status != held && isNewer, state{c.Result.Token, held}
 
 	case heldBy:
+		// A new token without an earlier granted result belongs to an undelivered grant.
 		if isNewer {
 			return s.status != held, state{c.Result.Token, undelivered}
 		}
@@ -39,12 +42,15 @@ func step(s state, c call) (bool, state) {
 		return s.status != held, state{s.token, ended}
 
 	case stale:
+		// The current token can be stale only if its grant was undelivered, and has ended by itself.
 		if isCurrent {
 			return s.status == undelivered, state{s.token, ended}
 		}
 		return true, s
 
 	case gone, failed:
+		// This also covers a failed call without effect, which historiesByKey lets Porcupine order
+		// last.
 		if isCurrent && (c.Method == release || c.Method == attach) {
 			return true, state{s.token, ended}
 		}

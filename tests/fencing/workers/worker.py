@@ -1,6 +1,15 @@
 """A worker for Python's helpers, as described in holders.py. Usage: worker.py FLAVOUR URL
 
-The flavours are dbapi, django, sqlalchemy, sqlalchemy-async, and the recipe for asyncpg.
+The flavours are dbapi, django, sqlalchemy, sqlalchemy-async, and the recipe for asyncpg. Each is a
+class that imports only its own libraries, and has these methods:
+
+    begin(lock)       enter a transaction, which is fenced unless `lock` is None
+    sql(statement)    return the first column of the first row, if there is one
+    end(*error)       leave the transaction, given the three arguments of `__exit__`
+    is_stale(error)   return whether the error reports a stale token
+    close()
+
+A transaction spans several commands, so its context manager is entered and left by hand.
 """
 
 import asyncio
@@ -20,12 +29,17 @@ def first_value(cursor, statement):
 
 
 class Helper:
+    """A flavour that uses one of the package's helpers, which raise `StaleToken`."""
+
     def is_stale(self, error):
         return isinstance(error, fairlock.StaleToken)
 
 
 class Blocking(Helper):
-    """Runs a driver in one thread, which continues if its caller is cancelled."""
+    """Runs a driver in one thread, which continues if its caller is cancelled.
+
+    A subclass provides `execute(statement)`, and the context managers `fenced(lock)` and `plain()`.
+    """
 
     def __init__(self):
         self.thread = ThreadPoolExecutor(1)
@@ -54,7 +68,7 @@ class DbApi(Blocking):
         self.connection = None
 
     def connect(self):
-        """Replace a connection that the server has closed, as a pool would."""
+        """Return the connection. Like a pool, replace one that the server has closed."""
         if self.url.scheme == "postgresql":
             import psycopg
 
@@ -126,6 +140,7 @@ class Django(Blocking):
 
 
 def engine_arguments(url, drivers):
+    """Return the arguments for an SQLAlchemy engine with at most one connection."""
     address = f"/{url.path}" if url.scheme == "sqlite" else f"{url.netloc}{url.path}"
     return {
         "url": f"{url.scheme}+{drivers[url.scheme]}://{address}",
@@ -182,6 +197,8 @@ class AsyncSqlAlchemy(Helper):
 
 
 class Asyncpg:
+    """Uses the recipe in examples/fencing, which passes on the database's own error."""
+
     def __init__(self, url):
         import asyncpg
 
@@ -221,6 +238,8 @@ class Asyncpg:
 
 
 class Worker:
+    """Has a method for each command, which takes the rest of the line."""
+
     def __init__(self, database):
         self.database = database
         self.client = fairlock.AsyncClient()
@@ -263,6 +282,8 @@ class Worker:
         await self.held.release()
 
     async def run(self, line):
+        """Run a command, and return the line that answers it."""
+        # An interrupted commit may still be using the connection.
         if self.cancelled:
             await asyncio.gather(self.cancelled, return_exceptions=True)
 

@@ -26,8 +26,11 @@ pub(crate) fn check(data: &[u8]) {
         }
     }
 
+    // The remainder is incomplete or too long, and the parsers must cope with that too.
     check_line(rest);
+
     check_peer_handshake(data);
+
     if let Ok(key) = Key::new(data) {
         assert_eq!(key.bytes(), data);
     }

@@ -15,7 +15,9 @@ from polling import wait_for
 
 CHART = PACKAGING / "helm"
 NAMESPACE = "locks"
+# The values without which the chart does not render.
 REQUIRED = {"auth": {"existingSecret": "fairlock"}}
+# Values that enable users, TLS and monitoring.
 EVERYTHING = {
     "auth": {"existingSecret": "fairlock", "usersSecret": "fairlock-users"},
     "tls": {"existingSecret": "fairlock-tls"},
@@ -56,6 +58,7 @@ def selects(selector, resource):
     return selector.items() <= resource["metadata"]["labels"].items()
 
 
+# The kinds of resource that `api_server` serves, by API version.
 KINDS = {
     "v1": ["ConfigMap", "Pod", "Secret", "Service"],
     "apps/v1": ["StatefulSet"],
@@ -131,14 +134,15 @@ class Cluster:
         self.spawn = start
         self.pods = {}
         self.ips = {f"fairlock-{ordinal}": loopback() for ordinal in range(4)}
-        self.mounts = {}
+        self.mounts = {}  # The `secret` of each Secret volume, by its directory.
+
         tls = self.issue_certificates()
         self.secrets = {
             "fairlock": {
                 "secret": "s1\n",
                 "cluster_secret": "cluster-secret-1\n",
                 "admin_secret": "a1\n",
-                "metrics_token": "a1",
+                "metrics_token": "a1",  # The admin secret, as Prometheus sends it.
             },
             "fairlock-users": {
                 "users.toml": '[[user]]\nname = "app"\nsecret = "one"\nkey_prefixes = ["app:"]\n'
@@ -171,11 +175,13 @@ class Cluster:
         self.template = spec["template"]
         names = list(self.ips)[: spec["replicas"]]
 
+        # Scale to the number of replicas, without waiting for readiness.
         for name in set(self.pods) - set(names):
             self.stop(name)
         for name in set(names) - set(self.pods):
             self.start(name)
 
+        # Roll out a changed template from the highest ordinal down, one ready pod at a time.
         outdated = [name for name in names if self.pods[name].template != self.template]
         if outdated:
             for name in reversed(names):
@@ -270,11 +276,13 @@ class Cluster:
         return f"{self.ips[name]}:{number}"
 
     def probe(self, name, kind):
+        """Return whether a pod passes its startup, liveness or readiness probe."""
         get = self.template["spec"]["containers"][0][f"{kind}Probe"]["httpGet"]
         address = self.address(name, get["port"])
         return status_of(f"{get['scheme'].lower()}://{address}{get['path']}") == 200
 
     def wait_until_ready(self, *names):
+        """Wait for the named pods, or by default for all that are running."""
         for name in names or self.pods:
             wait_for(lambda: self.probe(name, "readiness"), f"readiness of {name}")
 
