@@ -83,12 +83,12 @@ func TestTraceEndsBeforeTheLockedWork(t *testing.T) {
 
 func TestTraceAndLogReportTheSameOutcome(t *testing.T) {
 	t.Parallel()
-	// Both waits are arbitrary margins. The long one is for stages that need a reply or a failed
-	// connection attempt first.
+	// The waits are empirical margins, which give the client time to receive the server's reply or
+	// to notice the outage.
 	const shortWait = 300 * time.Millisecond
 	const longWait = time.Second
 
-	// The key "k" stays held throughout. The client never gives up on an outage by itself.
+	// The key "k" stays held throughout, and RetryFor outlasts the test.
 	ctx := t.Context()
 	server := fairlocktest.Start(t)
 	holder := newClient(t, fairlock.Config{Servers: server.Addr, Name: "holder"})

@@ -56,8 +56,8 @@ func TestCloseLeavesNoGoroutines(t *testing.T) {
 			check(t, err)
 			defer client.Close()
 
-			// One call is still pending at the close, and the other has timed out. Its wait gives the
-			// client time to reach its stage.
+			// One call is still pending at the close. The other times out, which gives the client
+			// time to connect as far as it can.
 			const settleTime = 100 * time.Millisecond
 			go client.Acquire(context.Background(), "k")
 			ctx, cancel := context.WithTimeout(t.Context(), settleTime)
