@@ -22,6 +22,7 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
+    /// Returns a clock that is fast or slow by at most `drift_ppm` microseconds per second.
     pub(crate) fn random(rng: &mut Rng, drift_ppm: u64) -> Self {
         Self {
             origin: rng.u64(SECOND..100_000 * SECOND),
@@ -29,6 +30,7 @@ impl Clock {
         }
     }
 
+    /// Returns the clock's reading at the simulated time `now`.
     pub(crate) fn read(self, now: Micros) -> u64 {
         self.origin + now * self.ticks_per_second / SECOND
     }

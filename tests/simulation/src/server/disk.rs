@@ -53,6 +53,7 @@ impl Disk {
         self.set_state(self.fault.unwrap_or(DiskState::Healthy));
     }
 
+    /// Starts a job. An inline job completes at once, and any other in [`Self::poll`].
     pub(super) fn submit(&mut self, cx: &mut Context, job: DiskJob) -> Option<DiskCompletion> {
         let queue = job.queue;
         let completion = self.contents.submit(job);
@@ -75,6 +76,7 @@ impl Disk {
         }
     }
 
+    /// Returns when the next operation finishes.
     pub(super) fn next_step(&self) -> Micros {
         if self.fault == Some(DiskState::Stalled) {
             return NEVER;
@@ -94,6 +96,7 @@ impl Disk {
         None
     }
 
+    /// Chooses when the next operation of `queue` finishes.
     fn schedule(&mut self, cx: &mut Context, queue: DiskQueue) {
         let mut latency = cx.rng.u64(cx.plan.disk_latency.clone());
         if self.contents.is_syncing(queue) {

@@ -13,7 +13,8 @@ use fairlock_engine::{Input, Node, Output, SocketId};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// A node that produces more outputs than this in one step is in an endless loop.
+/// A node that produces more outputs than this in one step is in an endless loop. The limit is
+/// a generous margin, not a derived bound.
 const MAX_OUTPUTS_PER_STEP: usize = 100_000;
 
 /// How a process has ended.
@@ -245,6 +246,7 @@ impl Process {
         }
     }
 
+    /// Writes as much as the socket takes, and reports the progress to the node.
     fn write(&mut self, cx: &mut Context, now: Now, socket: Socket) {
         let Some(Stream { id, unsent, .. }) = self.streams.get_mut(&socket) else {
             return;
@@ -298,6 +300,7 @@ impl Process {
         }
     }
 
+    /// Returns whether `job` starts a snapshot that neither a resync nor a disk error explains.
     fn is_compaction(&self, job: &DiskJob) -> bool {
         let starts_snapshot =
             |operation| matches!(operation, &FileOperation::Create(FileId::TempSnapshot(_)));
