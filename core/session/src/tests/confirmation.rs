@@ -3,6 +3,36 @@
 use super::lease::idle;
 use super::*;
 
+/// The lease in most of these tests.
+const LEASE_MS: u64 = 1_200;
+/// A renewal is resent after each twelfth of its lease.
+const RESEND_INTERVAL: Micros = LEASE_MS * MS / 12;
+
+/// An acquire whose grant is being confirmed.
+struct Confirming {
+    call: CallId,
+    /// The connection that carries the renewal.
+    slot: PoolSlot,
+    renewal: String,
+}
+
+/// Delays a grant by a quarter of its lease, and takes the renewal that confirms it.
+fn delay_grant(h: &mut Harness, lease_ms: u64, wait: Wait) -> Confirming {
+    let call = h.submit(acquire("k", lease_ms, wait));
+    let (slot, line) = h.all_lines().pop().expect("sent");
+
+    // Skip ahead without running timers, so that no ping is sent.
+    h.now += lease_ms * MS / 4;
+    h.reply(slot, &format!("A k 100 {}", tag(&line)));
+
+    let (slot, renewal) = h.all_lines().pop().expect("a renewal");
+    Confirming {
+        call,
+        slot,
+        renewal,
+    }
+}
+
 #[test]
 fn delayed_grant_is_confirmed() {
     let mut h = Harness::connected(&["a:1"]);
@@ -31,42 +61,37 @@ fn delayed_grant_is_confirmed() {
     h.grant(call);
 }
 
-/// Delays a grant by a quarter of its lease, and returns the renewal that confirms it.
-fn confirming(h: &mut Harness, lease: u64, wait: Wait) -> (CallId, PoolSlot, String) {
-    let call = h.submit(acquire("k", lease, wait));
-    let (slot, line) = h.all_lines().pop().expect("sent");
-    // Skip ahead without running timers, so that no ping is sent.
-    h.now += lease * MS / 4;
-    h.reply(slot, &format!("A k 100 {}", tag(&line)));
-    let (slot, line) = h.all_lines().pop().expect("a renewal");
-    (call, slot, line)
-}
-
 #[test]
 fn confirmation_is_retransmitted() {
     let mut h = Harness::connected(&["a:1"]);
-    let (call, first, _) = confirming(&mut h, 1200, Wait::Forever);
+    let Confirming {
+        call, slot: first, ..
+    } = delay_grant(&mut h, LEASE_MS, Wait::Forever);
 
-    // It is resent after each twelfth of the lease.
-    h.advance(100 * MS);
+    // The first retransmission takes the other connection, and is declined.
+    h.advance(RESEND_INTERVAL);
     let (second, line) = h.all_lines().pop().expect("a retransmission");
     assert_ne!(first, second);
     h.reply(second, &format!("E K k unavailable {} none", tag(&line)));
 
     // The decline does not end the retransmissions.
-    h.advance(100 * MS);
+    h.advance(RESEND_INTERVAL);
     let (slot, line) = h.all_lines().pop().expect("a retransmission");
     h.reply(slot, &format!("K k ok {}", tag(&line)));
     let grant = h.grant(call);
-    assert_eq!(h.status(grant.lock).remaining, 1200 * MS);
+    assert_eq!(h.status(grant.lock).remaining, LEASE_MS * MS);
 }
 
 #[test]
 fn stale_confirmation_restarts_acquire() {
     let mut h = Harness::connected(&["a:1"]);
-    let (call, slot, line) = confirming(&mut h, 1200, wait_ms(5000));
+    let Confirming {
+        call,
+        slot,
+        renewal,
+    } = delay_grant(&mut h, LEASE_MS, wait_ms(5000));
 
-    h.reply(slot, &format!("K k stale {}", tag(&line)));
+    h.reply(slot, &format!("K k stale {}", tag(&renewal)));
 
     // The delayed grant has used 0.3 s of the wait.
     let (slot, line) = h.all_lines().pop().expect("a new acquire");
@@ -82,10 +107,10 @@ fn stale_confirmation_restarts_acquire() {
 #[test]
 fn unconfirmed_grant_is_released() {
     let mut h = Harness::connected(&["a:1"]);
-    let (call, ..) = confirming(&mut h, 1200, wait_ms(5000));
+    let Confirming { call, .. } = delay_grant(&mut h, LEASE_MS, wait_ms(5000));
 
     // No renewal is answered for a whole lease.
-    let lines = idle(&mut h, 1200 * MS);
+    let lines = idle(&mut h, LEASE_MS * MS);
     let released = lines.iter().any(|(_, line)| line.starts_with("R k 100 #"));
     assert!(released, "{lines:?}");
 
@@ -101,7 +126,7 @@ fn unconfirmed_grant_is_released() {
 #[test]
 fn cancel_releases_unconfirmed_grant() {
     let mut h = Harness::connected(&["a:1"]);
-    let (call, ..) = confirming(&mut h, 1200, Wait::Forever);
+    let Confirming { call, .. } = delay_grant(&mut h, LEASE_MS, Wait::Forever);
 
     h.cancel(call);
     assert_eq!(h.error(call), ErrorKind::Cancelled);
@@ -115,7 +140,7 @@ fn cancel_releases_unconfirmed_grant() {
 #[test]
 fn wait_expires_during_confirmation() {
     let mut h = Harness::connected(&["a:1"]);
-    let (call, ..) = confirming(&mut h, 12_000, wait_ms(3500));
+    let Confirming { call, .. } = delay_grant(&mut h, 12_000, wait_ms(3500));
 
     // The grant was delayed by 3 s. That leaves 0.5 s of the wait, and then the grace.
     idle(&mut h, 500 * MS + REPLY_GRACE - MS);

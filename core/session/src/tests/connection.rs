@@ -1,6 +1,10 @@
 //! Single connections: dials, pings, reconnects and reply framing.
 
 use super::*;
+use fairlock_protocol::limits::LINE_BYTES;
+
+/// A connection that breaks sooner than this after its handshake is flapping.
+const STABLE_AFTER: Micros = SECOND;
 
 /// An event whose timestamp precedes the handshake must not underflow the age of the connection.
 #[test]
@@ -71,16 +75,21 @@ fn idle_connection_is_pinged_then_dropped() {
 
     // Any byte counts as a response, even a partial line.
     let id = h.sockets[&0].id;
-    h.advance(2 * SECOND);
+    let response_time = 2 * SECOND;
+    h.advance(response_time);
     h.session.handle_bytes(id, b"P", h.now);
-    h.advance(3 * SECOND);
+    let last_byte_at = h.now;
+
+    // So the client sends a second ping, one interval after the first.
+    h.advance(PING_INTERVAL - response_time);
     let again = h.line(0);
     assert_eq!(h.sockets[&0].id, id, "still the same connection");
     assert!(again.starts_with("P #") && again != ping, "{again}");
 
-    // The last byte arrived 3 s ago.
-    h.advance(SILENCE_TIMEOUT - 3 * SECOND - 1);
-    assert_eq!(h.sockets[&0].id, id, "silent for less than 10 s");
+    // That ping gets no response. The silence counts from the last byte.
+    let silence = h.now - last_byte_at;
+    h.advance(SILENCE_TIMEOUT - silence - 1);
+    assert_eq!(h.sockets[&0].id, id, "dropped early");
     h.advance(1);
     assert_ne!(h.sockets[&0].id, id, "dropped and reconnected");
     assert!(h.resets >= 1);
@@ -90,10 +99,13 @@ fn idle_connection_is_pinged_then_dropped() {
 #[test]
 fn pings_when_only_sending() {
     let mut h = Harness::connected(&["a:1"]);
-    // The client keeps sending requests for longer than `BUSY_PING_INTERVAL`, and receives nothing.
-    for _ in 0..9 {
+
+    // The client keeps sending and receives nothing. Stop before a stall, which also causes pings.
+    let gap = BUSY_PING_INTERVAL / 5;
+    let stalls_at = h.now + STALL_AFTER;
+    while h.now + gap < stalls_at {
         h.acquire("k", Wait::Forever);
-        h.advance(200 * MS);
+        h.advance(gap);
     }
 
     let all = h.all_lines();
@@ -123,10 +135,12 @@ fn round_robin_skips_down_connections() {
 #[test]
 fn reconnects_immediately_then_with_jitter() {
     let mut h = Harness::connected(&["a:1"]);
-    h.advance(2 * SECOND);
+    // Keep the connection for long enough that its loss does not count as flapping.
+    h.advance(2 * STABLE_AFTER);
     h.dials.clear();
     let start = h.now;
 
+    // Refuse several redials, so that there are gaps to compare.
     h.disconnect(0);
     for _ in 0..4 {
         h.refuse(0);
@@ -154,8 +168,9 @@ fn flapping_connection_backs_off() {
     h.dials.clear();
     h.disconnect(0);
 
-    let start = h.now;
-    while h.now < start + 10 * SECOND {
+    // For 10 s, break each new connection as soon as it is established.
+    let until = h.now + 10 * SECOND;
+    while h.now < until {
         if h.sockets.get(&0).is_some_and(|socket| !socket.connected) {
             h.accept(0);
             h.disconnect(0);
@@ -214,10 +229,10 @@ fn protocol_error_drops_connection() {
         assert_eq!(line, "A k 30 0 #1.1");
     }
 
-    // A line that exceeds the limit of 4096 bytes.
+    // A line that is too long.
     let mut h = Harness::connected(&["a:1"]);
     let id = h.sockets[&0].id;
-    h.session.handle_bytes(id, &[b'x'; 5000], h.now);
+    h.session.handle_bytes(id, &[b'x'; LINE_BYTES + 1], h.now);
     h.pump();
     assert_ne!(h.sockets[&0].id, id);
 

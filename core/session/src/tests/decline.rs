@@ -4,9 +4,9 @@ use super::*;
 
 /// Plays an active node that defers each acquire for 1 ms, answers pings meanwhile, and then
 /// replies `unavailable`. Returns the number of acquires.
-fn defer_and_decline(h: &mut Harness, millis: u64) -> usize {
+fn defer_and_decline(h: &mut Harness, time: Micros) -> usize {
     let mut count = 0;
-    for _ in 0..millis {
+    for _ in 0..time / MS {
         h.advance_alive(MS);
         for (slot, line) in h.all_lines() {
             if line.starts_with('A') {
@@ -21,14 +21,18 @@ fn defer_and_decline(h: &mut Harness, millis: u64) -> usize {
 /// A pong after a retry normally shows that the node has queued it, which ends the backoff.
 #[test]
 fn pong_does_not_end_backoff_of_a_deferred_request() {
+    /// Leaves the call with the short wait time for another attempt before it gives up.
+    const OUTAGE: Micros = REPLY_GRACE - MAX_BACKOFF;
+    /// A backoff that grows by `BACKOFF_STEP` allows about ten attempts in those 800 ms, and two
+    /// more are a margin. Without a backoff, there would be hundreds.
+    const MAX_ATTEMPTS: usize = 12;
+
     for wait in [wait_ms(50), Wait::No, Wait::Forever] {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.acquire("k", wait);
 
-        // A backoff that grows by `BACKOFF_STEP` allows about ten attempts in 800 ms. Without one,
-        // there would be hundreds.
-        let count = defer_and_decline(&mut h, 800);
-        assert!(count <= 12, "{wait:?} was sent {count} times");
+        let count = defer_and_decline(&mut h, OUTAGE);
+        assert!(count <= MAX_ATTEMPTS, "{wait:?} was sent {count} times");
 
         // The call is still retrying, so it succeeds once the node serves it.
         h.advance_alive(MAX_BACKOFF);
@@ -44,10 +48,11 @@ fn deferred_try_acquire_fails_after_retry_for() {
     let call = h.acquire("k", Wait::No);
 
     // Stop just short of `retry_for`.
-    defer_and_decline(&mut h, RETRY_FOR / MS - 100);
+    defer_and_decline(&mut h, RETRY_FOR - 100 * MS);
     assert!(h.result(call).is_none());
 
-    defer_and_decline(&mut h, 1000);
+    // The call fails with the first decline after `retry_for`, at most one backoff later.
+    defer_and_decline(&mut h, SECOND);
     let error = h.result(call).expect("a result").unwrap_err();
     assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
 }
@@ -67,7 +72,7 @@ fn discovered_connection_adds_an_attempt_only_if_established() {
         }
 
         let call = h.acquire("k", Wait::No);
-        assert_eq!(defer_and_decline(&mut h, 100), attempts);
+        assert_eq!(defer_and_decline(&mut h, 100 * MS), attempts);
         assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
     }
 }
@@ -78,7 +83,7 @@ fn queued_waiter_gets_full_retry_for_after_earlier_declines() {
     let call = h.acquire("k", Wait::Forever);
 
     // The node declines the request for a while, and then queues it for longer than `retry_for`.
-    defer_and_decline(&mut h, 500);
+    defer_and_decline(&mut h, 500 * MS);
     h.advance_alive(RETRY_FOR + SECOND);
 
     // Now every attempt is declined, starting with the queued one.

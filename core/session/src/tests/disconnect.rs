@@ -8,8 +8,21 @@ const DELAY: Micros = 800 * MS;
 /// The time from a disconnect until the lock is reported lost, an eighth ahead of the server.
 const LOST_AFTER: Micros = DELAY - DELAY / 8;
 
-/// Sends an acquire with the option, and returns its call, slot and line.
-fn request(h: &mut Harness, lease_ms: u64) -> (CallId, PoolSlot, String) {
+/// A request for `k` that awaits its reply.
+struct Pending {
+    slot: PoolSlot,
+    line: String,
+}
+
+impl Pending {
+    /// Replies with `reply` and the tag of the request.
+    fn answer(&self, h: &mut Harness, reply: &str) {
+        h.reply(self.slot, &format!("{reply} {}", tag(&self.line)));
+    }
+}
+
+/// Sends an acquire with the option.
+fn start_acquire(h: &mut Harness, lease_ms: u64) -> (CallId, Pending) {
     let mut command = acquire("k", lease_ms, Wait::Forever);
     if let Command::Acquire { options, .. } = &mut command {
         options.release_after_disconnect = Some(Millis(DELAY / MS));
@@ -17,25 +30,25 @@ fn request(h: &mut Harness, lease_ms: u64) -> (CallId, PoolSlot, String) {
 
     let call = h.submit(command);
     let (slot, line) = h.all_lines().pop().expect("an acquire");
-    (call, slot, line)
+    (call, Pending { slot, line })
 }
 
 /// Holds `k` with the option. Returns the lock and the slot on which it was granted.
 fn hold(h: &mut Harness) -> (LockId, PoolSlot) {
-    let (call, slot, line) = request(h, 30_000);
-    h.reply(slot, &format!("A k 100 {}", tag(&line)));
-    (h.grant(call).lock, slot)
+    let (call, request) = start_acquire(h, 30_000);
+    request.answer(h, "A k 100");
+    (h.grant(call).lock, request.slot)
 }
 
-/// Takes a renewal with the option. Returns its slot and the reply that confirms it.
+/// Takes the unread requests, of which the last must renew or verify `k` with the option.
 #[track_caller]
-fn renewal(h: &mut Harness) -> (PoolSlot, String) {
+fn expect_renewal(h: &mut Harness) -> Pending {
     let (slot, line) = h.all_lines().pop().expect("a renewal");
     assert!(
         line.starts_with("K k 100 ") && line.contains(OPTION),
         "{line}"
     );
-    (slot, format!("K k ok {}", tag(&line)))
+    Pending { slot, line }
 }
 
 #[test]
@@ -43,12 +56,12 @@ fn only_a_request_sent_after_the_disconnect_confirms_the_lock() {
     let mut h = Harness::connected(&["a:1"]);
     let (lock, slot) = hold(&mut h);
     h.submit(Command::RenewLock { lock, lease: None });
-    let (other, earlier) = renewal(&mut h);
-    assert_ne!(other, slot);
+    let earlier = expect_renewal(&mut h);
+    assert_ne!(earlier.slot, slot);
 
     // The reply arrives after the disconnect, but its request was sent before.
     h.disconnect(slot);
-    h.reply(other, &earlier);
+    earlier.answer(&mut h, "K k ok");
 
     h.advance(LOST_AFTER - 1);
     assert_eq!(h.status(lock).remaining, DELAY - LOST_AFTER + 1);
@@ -64,14 +77,14 @@ fn second_disconnect_counts_from_the_first_unless_that_was_confirmed() {
 
         // The first disconnect starts a verification on the other connection.
         h.disconnect(slot);
-        let (other, reply) = renewal(&mut h);
+        let verification = expect_renewal(&mut h);
         if confirmed {
-            h.reply(other, &reply);
+            verification.answer(&mut h, "K k ok");
         }
 
-        let between = 400 * MS;
+        let between = DELAY / 2;
         h.advance(between);
-        h.disconnect(other);
+        h.disconnect(verification.slot);
 
         let left = if confirmed {
             LOST_AFTER
@@ -111,8 +124,8 @@ fn lock_survives_short_outage_because_client_redials_early() {
     // The client redials before `LOST_AFTER`, and so long before `RECONNECT_INTERVAL`.
     h.advance(300 * MS);
     h.accept_all();
-    let (slot, reply) = renewal(&mut h);
-    h.reply(slot, &reply);
+    let verification = expect_renewal(&mut h);
+    verification.answer(&mut h, "K k ok");
 
     // Without that verification, the lock would be lost by now.
     h.advance(SECOND);
@@ -127,8 +140,8 @@ fn every_announcement_enables_the_option_again() {
     let (_, slot) = hold(&mut h);
     for _ in 0..2 {
         h.reply(slot, "N a:1");
-        let (slot, reply) = renewal(&mut h);
-        h.reply(slot, &reply);
+        let verification = expect_renewal(&mut h);
+        verification.answer(&mut h, "K k ok");
     }
 }
 
@@ -137,7 +150,7 @@ fn cancelled_renewal_does_not_replace_the_verification() {
     let mut h = Harness::connected(&["a:1"]);
     let (lock, slot) = hold(&mut h);
     let call = h.submit(Command::RenewLock { lock, lease: None });
-    renewal(&mut h);
+    expect_renewal(&mut h);
 
     // The announcement starts a verification, whose first transmission gets no reply.
     h.reply(slot, "N a:1");
@@ -160,22 +173,23 @@ fn cancelled_renewal_does_not_replace_the_verification() {
 #[test]
 fn delayed_grant_needs_a_confirmation_from_after_the_disconnect() {
     let mut h = Harness::connected(&["a:1"]);
-    let (call, slot, line) = request(&mut h, 8000);
+    let (call, request) = start_acquire(&mut h, 8_000);
+    let slot = request.slot;
 
     // The grant arrives after more than an eighth of its lease, so the client confirms it.
     h.advance(1500 * MS);
     assert_eq!(h.line(slot), "P #2");
-    h.reply(slot, &format!("A k 100 {}", tag(&line)));
-    let (other, earlier) = renewal(&mut h);
-    assert_ne!(other, slot);
+    request.answer(&mut h, "A k 100");
+    let earlier = expect_renewal(&mut h);
+    assert_ne!(earlier.slot, slot);
 
     // That confirmation was sent before the disconnect, so the client sends another.
     h.disconnect(slot);
-    h.reply(other, &earlier);
+    earlier.answer(&mut h, "K k ok");
     assert!(h.result(call).is_none());
 
-    let (other, later) = renewal(&mut h);
-    h.reply(other, &later);
+    let later = expect_renewal(&mut h);
+    later.answer(&mut h, "K k ok");
     h.grant(call);
 }
 
@@ -205,12 +219,12 @@ fn notification_is_not_answered_by_an_earlier_request() {
 
     // A verification is in flight when the node reports that the grant has ended.
     h.reply(slot, "N a:1");
-    let (verified_on, earlier) = renewal(&mut h);
+    let earlier = expect_renewal(&mut h);
     h.reply(slot, "! ended k 100");
-    let (slot, later) = renewal(&mut h);
+    let later = expect_renewal(&mut h);
 
     // The earlier verification may predate the end of the grant, so only the later one counts.
-    h.reply(verified_on, &earlier);
-    h.reply(slot, &later.replace("ok", "stale"));
+    earlier.answer(&mut h, "K k ok");
+    later.answer(&mut h, "K k stale");
     assert_eq!(h.lost, [(lock, LostReason::Taken)]);
 }

@@ -2,6 +2,14 @@
 
 use super::*;
 
+/// The time until a search through a load balancer makes its first dial.
+const MIN_SEARCH_INTERVAL: Micros = 25 * MS;
+/// The backoff limit for a discovered connection that no request depends on.
+const MAX_RECONNECT_INTERVAL: Micros = 30 * SECOND;
+/// Enough time for the backoff of an unreachable peer to reach `MAX_RECONNECT_INTERVAL`. The
+/// earlier backoffs of 3, 6, 12 and 24 s add up to less, even with their jitter.
+const UNTIL_MAX_BACKOFF: Micros = 60 * SECOND;
+
 /// Creates a client whose only address is a load balancer, which leads to the active node `n0`.
 /// The client is dialing the standby `n1` in slot 2. If that fails, it dials `n2` in slot 3.
 fn load_balanced() -> Harness {
@@ -30,8 +38,13 @@ fn addresses(h: &Harness) -> Vec<&str> {
     h.sockets.values().map(|socket| &*socket.address).collect()
 }
 
+/// Identifies the two sockets to the configured address. A reconnect changes the result.
+fn seed_sockets(h: &Harness) -> [PoolConnectionId; 2] {
+    [0, 1].map(|slot| h.sockets[&slot].id)
+}
+
 /// Advances time while the configured address answers pings, and dials in slots 2 and 3 fail.
-fn refuse_standbys(h: &mut Harness, time: Micros) {
+fn refuse_discovered(h: &mut Harness, time: Micros) {
     let until = h.now + time;
     while h.now < until {
         for slot in [2, 3] {
@@ -39,10 +52,7 @@ fn refuse_standbys(h: &mut Harness, time: Micros) {
                 h.refuse(slot);
             }
         }
-        h.advance(10 * MS);
-        for (slot, line) in h.all_lines() {
-            h.reply(slot, &line);
-        }
+        h.advance_alive(10 * MS);
     }
 }
 
@@ -89,6 +99,10 @@ fn discovered_standby_announces_failover() {
 
 #[test]
 fn keeps_one_standby_connection() {
+    /// Spans several of the longest backoffs.
+    const PERIOD: Micros = 100 * SECOND;
+
+    // The first standby is down, so the client connects to the second.
     let mut h = load_balanced();
     h.refuse(2);
     assert_eq!(addresses(&h), ["svc:1", "svc:1", "n2:1"]);
@@ -97,19 +111,14 @@ fn keeps_one_standby_connection() {
 
     // While that standby is up, the client neither closes the connection nor dials the other one.
     h.dials.clear();
-    for _ in 0..100 {
-        h.advance(SECOND);
-        for (slot, line) in h.all_lines() {
-            h.reply(slot, &line);
-        }
-    }
+    h.advance_alive(PERIOD);
     assert_eq!(addresses(&h), ["svc:1", "svc:1", "n2:1"]);
     assert_eq!(h.dials, [], "no reconnects");
 
-    // With both standbys down, each backoff doubles up to 30 s, which makes about five dials of
-    // each. At a fixed `RECONNECT_INTERVAL`, there would be over 30 of each.
+    // With both standbys down, each backoff doubles up to 30 s, which makes four to seven dials
+    // of each. At a fixed `RECONNECT_INTERVAL`, there would be over 30 of each.
     h.disconnect(3);
-    refuse_standbys(&mut h, 100 * SECOND);
+    refuse_discovered(&mut h, PERIOD);
     let dials = h.dials.len();
     assert!((8..=14).contains(&dials), "{:?}", h.dials);
 }
@@ -117,7 +126,7 @@ fn keeps_one_standby_connection() {
 #[test]
 fn seed_outage_ends_standby_backoff() {
     let mut h = load_balanced();
-    refuse_standbys(&mut h, 60 * SECOND);
+    refuse_discovered(&mut h, UNTIL_MAX_BACKOFF);
 
     // Once the configured address is down too, both standbys are dialed without a delay.
     h.dials.clear();
@@ -159,14 +168,8 @@ fn unused_discovered_connection_is_closed() {
     let (slot, line) = h.all_lines().pop().expect("a retry");
     h.reply(slot, &format!("T k {}", tag(&line)));
 
-    // The client closes it when its next ping is due, after `PING_INTERVAL`.
-    for _ in 0..20 {
-        h.advance(SECOND);
-        for (slot, line) in h.all_lines() {
-            h.reply(slot, &line);
-        }
-    }
-
+    // The client closes the connection to `z:9` instead of pinging it.
+    h.advance_alive(4 * PING_INTERVAL);
     assert!(!h.sockets.contains_key(&2));
     assert_eq!(h.sockets.len(), 2);
 }
@@ -178,9 +181,7 @@ fn waiters_leave_unavailable_node_behind_load_balancer() {
     h.acquire("a", Wait::Forever);
     h.acquire("b", Wait::Forever);
     let waiters = [h.line(0), h.line(1)];
-
-    let sockets = |h: &Harness| [0, 1].map(|slot| h.sockets[&slot].id);
-    let before = sockets(&h);
+    let before = seed_sockets(&h);
 
     // The node declines a renewal, so the client searches through the load balancer.
     h.submit(Command::RenewLock { lock, lease: None });
@@ -189,9 +190,10 @@ fn waiters_leave_unavailable_node_behind_load_balancer() {
         slot,
         &format!("E K held unavailable {} no quorum", tag(&line)),
     );
-    h.advance(100 * MS);
 
-    assert_eq!(sockets(&h), before, "the search closes nothing");
+    // Give the search ample time to start dialing.
+    h.advance(4 * MIN_SEARCH_INTERVAL);
+    assert_eq!(seed_sockets(&h), before, "the search closes nothing");
     let (_, spare) = *h.dials.last().expect("a dial");
     assert_eq!(h.sockets[&spare].address, "svc:1");
 
@@ -216,17 +218,19 @@ fn node_behind_dead_balancer_is_dialed() {
 #[test]
 fn unreachable_advertised_address_is_dialed_rarely() {
     let mut h = Harness::new(&["svc:1"]);
+
+    // The second round checks that the dials become rare again after an outage.
     for _ in 0..2 {
         accept_active(&mut h, 0, "n0:1", "n0:1");
         accept_active(&mut h, 1, "n0:1", "n0:1");
 
-        // Let the backoff reach its limit of 30 s, and then count the dials of one minute.
-        refuse_standbys(&mut h, 60 * SECOND);
+        // Two of the longest backoffs have room for two dials, or three with the jitter.
+        refuse_discovered(&mut h, UNTIL_MAX_BACKOFF);
         h.dials.clear();
-        refuse_standbys(&mut h, 60 * SECOND);
+        refuse_discovered(&mut h, 2 * MAX_RECONNECT_INTERVAL);
         assert!(h.dials.len() <= 3, "{:?}", h.dials);
 
-        // While its address is down, the client tries the advertised one.
+        // While the configured address is down, the client tries the advertised one.
         h.dials.clear();
         for slot in [0, 1] {
             h.disconnect(slot);
@@ -242,6 +246,8 @@ fn unreachable_advertised_address_is_dialed_rarely() {
 #[test]
 fn single_node_with_new_address_is_no_later_failover() {
     let mut h = Harness::new(&["svc:1"]);
+
+    // The client connects to the node before and after its address changes.
     for node in ["n0:1", "n1:1"] {
         accept_active(&mut h, 0, node, node);
         accept_active(&mut h, 1, node, node);
@@ -249,6 +255,7 @@ fn single_node_with_new_address_is_no_later_failover() {
         h.disconnect(1);
     }
 
+    // After an outage, it reaches the node at the second address again.
     h.logs.clear();
     h.refuse(1);
     h.refuse(0);
@@ -275,18 +282,18 @@ fn old_decline_does_not_close_busy_connection() {
         );
     }
 
+    // It queues the retries, and the declines become older than `DECLINE_TIMEOUT`.
     h.reply(0, "N n0:1");
-    h.advance_alive(4 * SECOND);
+    h.advance_alive(2 * DECLINE_TIMEOUT);
     h.all_lines();
 
     let lock = h.hold("held", 60_000, false).lock;
-    let sockets = |h: &Harness| [0, 1].map(|slot| h.sockets[&slot].id);
-    let before = sockets(&h);
+    let before = seed_sockets(&h);
 
     // This release is only slow, and is retransmitted twice.
     h.submit(Command::ReleaseLock { lock });
-    h.advance_alive(500 * MS);
-    assert_eq!(sockets(&h), before);
+    h.advance_alive(RETRANSMIT_INTERVAL * 5 / 2);
+    assert_eq!(seed_sockets(&h), before);
 }
 
 #[test]
@@ -306,6 +313,6 @@ fn only_connection_to_the_active_node_stays_open() {
 
     // A connection that is not needed would be closed after `PING_INTERVAL`.
     h.hold("k", 60_000, false);
-    h.advance_alive(20 * SECOND);
+    h.advance_alive(4 * PING_INTERVAL);
     assert_eq!(addresses(&h), ["n1:1", "n1:1", "n0:1"]);
 }

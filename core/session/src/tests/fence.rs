@@ -60,7 +60,8 @@ fn stale_token_loses_the_lock_and_leaves_the_release_to_the_application() {
 
     // The application can still release it.
     h.submit(Command::ReleaseLock { lock });
-    h.request("R k");
+    let (_, line) = h.all_lines().pop().expect("a release");
+    assert!(line.starts_with("R k 100 #"), "{line}");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn waits_for_connection() {
-    let mut h = Harness::with(&["a:1"], |config| config.retry_for = Duration::from_secs(5));
+    let mut h = retrying_for(5_000);
     let call = h.acquire("k", wait_ms(10_000));
     h.refuse(0);
     h.refuse(1);
@@ -23,7 +23,7 @@ fn waits_for_connection() {
 
 #[test]
 fn fails_after_attempting_every_connection() {
-    let mut h = Harness::with(&["a:1"], |config| config.retry_for = Duration::ZERO);
+    let mut h = retrying_for(0);
 
     // The second call checks that the failed dials of the first do not count for it. Half a second
     // is long enough for the client to redial both connections.
@@ -103,7 +103,9 @@ fn silent_dial_is_repeated_while_slow_handshake_continues() {
         // The session has started with two dials. Only the second is repeated.
         h.advance(SILENT_DIAL);
         assert_eq!(h.dials[2..], [(start + SILENT_DIAL, 1)]);
-        h.advance(SECOND);
+
+        // The first continues, even when it has been silent for twice as long.
+        h.advance(SILENT_DIAL);
         assert_eq!(h.sockets[&0].id, first);
 
         h.accept(slot);

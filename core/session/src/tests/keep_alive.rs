@@ -3,11 +3,54 @@
 use super::lease::idle;
 use super::*;
 
+/// Advances time while answering pings and renewals. Returns the number of renewals.
+fn idle_renewed(h: &mut Harness, time: Micros) -> usize {
+    let mut renewals = 0;
+    let until = h.now + time;
+    while h.now < until {
+        for (slot, line) in idle(h, 100 * MS) {
+            h.reply(slot, &format!("K k ok {}", tag(&line)));
+            renewals += 1;
+        }
+    }
+    renewals
+}
+
+/// Holds a lock with a lease of 3 s, and extends it once with a lease of 60 s.
+fn hold_extended(h: &mut Harness, keep_alive: bool) -> LockId {
+    let lock = h.hold("k", 3_000, keep_alive).lock;
+    let lease = Some(Millis(60_000));
+    h.submit(Command::RenewLock { lock, lease });
+    let (slot, line) = h.all_lines().pop().expect("a renewal");
+    h.reply(slot, &format!("K k ok {}", tag(&line)));
+    lock
+}
+
+/// Creates a session that holds `k` with these options.
+fn holding(options: &AcquireOptions, target: fn(Key) -> Target) -> (Harness, LockId) {
+    let mut h = Harness::connected(&["a:1"]);
+    let key = Key::new(b"k").expect("a key");
+    let call = h.submit(options.command(target(key)).expect("valid options"));
+
+    let (slot, line) = h.all_lines().pop().expect("sent");
+    h.reply(slot, &format!("A k 100 {}", tag(&line)));
+    let lock = h.grant(call).lock;
+    (h, lock)
+}
+
+/// Answers renewals for ten default leases. Returns the logged message if the lock is lost anyway.
+fn eventual_loss(h: &mut Harness) -> Option<String> {
+    idle_renewed(h, 10 * from_duration(crate::options::DEFAULT_LEASE));
+    let loss = h.logs.iter().find(|log| log.event == "lock_lost");
+    loss.map(|log| log.message.clone())
+}
+
 #[test]
 fn keep_alive_renews_at_one_third() {
     let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 3_000, true);
 
+    // The renewals do not drift, even over many leases.
     for _ in 0..50 {
         assert!(idle(&mut h, SECOND - MS).is_empty());
         let lines = idle(&mut h, MS);
@@ -38,18 +81,18 @@ fn keep_alive_is_retransmitted() {
     // Leave every renewal unanswered, and record where and when it is sent.
     idle(&mut h, 4 * SECOND - MS);
     let mut slots = Vec::new();
+    let mut times_ms = Vec::new();
     while h.lost.is_empty() {
         for (slot, _) in idle(&mut h, MS) {
-            slots.push((slot, (h.now - begin) / MS));
+            slots.push(slot);
+            times_ms.push((h.now - begin) / MS);
         }
     }
 
     // The first is due after a third of the lease, and the others after each further twelfth. They
     // use both connections, and end with the loss after seven eighths of the lease.
-    let times: Vec<u64> = slots.iter().map(|(_, at)| *at).collect();
-    assert_eq!(times, [4000, 5000, 6000, 7000, 8000, 9000, 10_000]);
-    assert!(slots.iter().any(|(slot, _)| *slot == 0));
-    assert!(slots.iter().any(|(slot, _)| *slot == 1));
+    assert_eq!(times_ms, [4000, 5000, 6000, 7000, 8000, 9000, 10_000]);
+    assert!(slots.contains(&0) && slots.contains(&1), "{slots:?}");
     assert_eq!(h.now - begin, 12 * SECOND * 7 / 8);
     assert_eq!(h.lost, [(grant.lock, LostReason::Unconfirmed)]);
 }
@@ -101,29 +144,6 @@ fn refused_background_renewal_is_logged_once() {
     );
 }
 
-/// Advances time while answering pings and renewals. Returns the number of renewals.
-fn idle_renewed(h: &mut Harness, time: Micros) -> usize {
-    let mut renewals = 0;
-    let until = h.now + time;
-    while h.now < until {
-        for (slot, line) in idle(h, 100 * MS) {
-            h.reply(slot, &format!("K k ok {}", tag(&line)));
-            renewals += 1;
-        }
-    }
-    renewals
-}
-
-/// Holds a lock with a lease of 3 s, and extends it once with a lease of 60 s.
-fn hold_extended(h: &mut Harness, keep_alive: bool) -> LockId {
-    let lock = h.hold("k", 3_000, keep_alive).lock;
-    let lease = Some(Millis(60_000));
-    h.submit(Command::RenewLock { lock, lease });
-    let (slot, line) = h.all_lines().pop().expect("a renewal");
-    h.reply(slot, &format!("K k ok {}", tag(&line)));
-    lock
-}
-
 #[test]
 fn keep_alive_keeps_its_lease_after_an_extension() {
     let mut h = Harness::connected(&["a:1"]);
@@ -164,28 +184,31 @@ fn extension_lasts_without_further_renewals() {
 
 #[test]
 fn keep_alive_survives_failed_renew_call() {
+    const PERIOD: Micros = 10 * SECOND;
+    /// One renewal is due per second, and the last may fall just outside the period.
+    const MIN_RENEWALS: usize = 9;
+
     let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold("k", 3_000, true).lock;
 
-    // The server refuses the call. The automatic renewals continue, about one per second.
-    let renew = Command::RenewLock {
-        lock,
-        lease: Some(Millis(90_000_000)),
-    };
-    let call = h.submit(renew);
+    // The server refuses a lease of 25 hours. The automatic renewals continue.
+    let lease = Some(Millis(25 * 3_600_000));
+    let call = h.submit(Command::RenewLock { lock, lease });
     let (slot, line) = h.all_lines().pop().expect("a renewal");
     h.reply(slot, &format!("E K k lease {} too long", tag(&line)));
     assert_eq!(h.error(call), ErrorKind::InvalidArgument);
 
-    assert!(idle_renewed(&mut h, 10 * SECOND) >= 9);
+    let renewals = idle_renewed(&mut h, PERIOD);
+    assert!(renewals >= MIN_RENEWALS, "{renewals} after the refusal");
 
-    // They also continue after a cancelled call.
+    // They also continue after a cancelled call, whose request does not count.
     let call = h.submit(Command::RenewLock { lock, lease: None });
     h.cancel(call);
     assert_eq!(h.error(call), ErrorKind::Cancelled);
-
     h.all_lines();
-    assert!(idle_renewed(&mut h, 10 * SECOND) >= 9);
+
+    let renewals = idle_renewed(&mut h, PERIOD);
+    assert!(renewals >= MIN_RENEWALS, "{renewals} after the cancel");
     assert_eq!(h.lost, []);
     assert!(h.status(lock).held);
 }
@@ -196,8 +219,9 @@ fn short_renewal_does_not_delay_keep_alive() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold("k", 12_000, true).lock;
 
+    // The short renewals come every 3.5 s, which is less than a third of the lease. They continue
+    // for about three leases.
     for _ in 0..10 {
-        // Each short renewal comes before a third of the lease has passed since the previous one.
         idle_renewed(&mut h, 3_500 * MS);
         let renew = Command::RenewLock {
             lock,
@@ -215,25 +239,13 @@ fn short_renewal_does_not_delay_keep_alive() {
 
 #[test]
 fn max_hold_stops_keep_alive() {
-    let mut h = Harness::connected(&["a:1"]);
-    let call = h.submit(Command::Acquire {
-        key: Key::new(b"k").expect("a key"),
-        options: AcquireRequest {
-            log: false,
-            mode: Default::default(),
-            value: None,
-            lease: Millis(3000),
-            wait: Wait::Forever,
-            renewal: Renewal::Always,
-            min_hold: None,
-            release_after_disconnect: None,
-            max_hold: Some(Millis(2500)),
-        },
-    });
-
-    let (slot, line) = h.all_lines().pop().expect("sent");
-    h.reply(slot, &format!("A k 100 {}", tag(&line)));
-    let grant = h.grant(call);
+    let options = AcquireOptions {
+        lease: Some(Duration::from_secs(3)),
+        keep_alive: Some(true),
+        max_hold: Some(Duration::from_millis(2_500)),
+        ..AcquireOptions::default()
+    };
+    let (mut h, lock) = holding(&options, Target::Key);
 
     let mut renewed = 0;
     while h.lost.is_empty() {
@@ -244,30 +256,7 @@ fn max_hold_stops_keep_alive() {
     }
 
     assert_eq!(renewed, 2, "at 1 s and 2 s");
-    assert_eq!(h.lost, [(grant.lock, LostReason::Expired)]);
-}
-
-/// Acquires `k` and answers its renewals for five minutes. Returns the message of a loss.
-fn loss_of(options: AcquireOptions, target: fn(Key) -> Target, collect: bool) -> Option<String> {
-    let mut h = Harness::connected(&["a:1"]);
-    let key = Key::new(b"k").expect("a key");
-    let call = h.submit(options.command(target(key)).expect("valid options"));
-    let (slot, line) = h.all_lines().pop().expect("sent");
-    h.reply(slot, &format!("A k 100 {}", tag(&line)));
-    let lock = h.grant(call).lock;
-
-    let renews = collect.then(|| h.session.handle_collected(lock, h.now));
-    let until = h.now + 300 * SECOND;
-    while h.now < until {
-        for (slot, line) in idle(&mut h, 100 * MS) {
-            h.reply(slot, &format!("K k ok {}", tag(&line)));
-        }
-    }
-
-    // `handle_collected` has predicted whether the renewals would continue.
-    assert!(renews.is_none_or(|renews| renews == h.lost.is_empty()));
-    let loss = h.logs.into_iter().find(|log| log.event == "lock_lost");
-    loss.map(|log| log.message)
+    assert_eq!(h.lost, [(lock, LostReason::Expired)]);
 }
 
 #[test]
@@ -300,13 +289,19 @@ fn renewal_follows_the_options() {
             ..AcquireOptions::default()
         };
 
-        let with_handle = loss_of(options.clone(), target, false);
+        // The application keeps its handle.
+        let (mut h, _) = holding(&options, target);
+        let loss = eventual_loss(&mut h);
         let expected = (renewed == Renewed::Never).then_some(not_renewed);
-        assert_eq!(with_handle.as_deref(), expected, "{options:?}");
+        assert_eq!(loss.as_deref(), expected, "{options:?}");
 
-        let collected = loss_of(options.clone(), target, true);
+        // A garbage collector frees the handle. The session predicts whether renewal continues.
+        let (mut h, lock) = holding(&options, target);
+        let keeps_renewing = h.session.handle_collected(lock, h.now);
+        let loss = eventual_loss(&mut h);
         let expected = (renewed != Renewed::Always).then_some(not_renewed);
-        assert_eq!(collected.as_deref(), expected, "{options:?}, collected");
+        assert_eq!(loss.as_deref(), expected, "{options:?}, collected");
+        assert_eq!(keeps_renewing, h.lost.is_empty(), "{options:?}");
     }
 }
 
@@ -316,8 +311,11 @@ fn max_hold_limits_the_default_renewal() {
         max_hold: Some(Duration::from_secs(60)),
         ..AcquireOptions::default()
     };
+    let (mut h, _) = holding(&options, Target::Key);
+
+    let loss = eventual_loss(&mut h).expect("a loss");
     let expected = "lock lost: the lease expired after max_hold was reached (key \"k\")";
-    assert_eq!(loss_of(options, Target::Key, false).unwrap(), expected);
+    assert_eq!(loss, expected);
 }
 
 #[test]
@@ -326,6 +324,8 @@ fn detached_lock_is_left_alone() {
     let grant = h.hold("k", 3_000, true);
     h.session.detach_lock(grant.lock, h.now);
     h.pump();
+
+    // Long after its lease has ended, it has been neither renewed, released nor reported lost.
     assert!(idle(&mut h, 10 * SECOND).is_empty());
     assert_eq!(h.lost, []);
 }

@@ -55,6 +55,8 @@ fn warnings_about_standby(fail: impl Fn(&mut Harness)) -> Vec<String> {
 
 #[test]
 fn standby_that_rejects_the_login_warns_once() {
+    const NO_WARNINGS: [&str; 0] = [];
+
     let reject = |code| {
         warnings_about_standby(|h| {
             h.connect(1);
@@ -66,8 +68,8 @@ fn standby_that_rejects_the_login_warns_once() {
     assert_eq!(reject("auth"), [expected]);
 
     // A full or unreachable standby is no misconfiguration.
-    assert_eq!(reject("busy"), [""; 0]);
-    assert_eq!(warnings_about_standby(|h| h.refuse(1)), [""; 0]);
+    assert_eq!(reject("busy"), NO_WARNINGS);
+    assert_eq!(warnings_about_standby(|h| h.refuse(1)), NO_WARNINGS);
 }
 
 #[test]
@@ -120,9 +122,9 @@ impl Harness {
 #[test]
 fn logs_the_wait_of_an_acquire_that_fails() {
     for (wait, reply, outcome) in [
-        (Wait::No, Some("T k"), "not_acquired"),
-        (wait_ms(50), Some("T k"), "timeout"),
-        (Wait::Forever, Some("E A k conflict"), "failed"),
+        (Wait::No, Some("T k #1"), "not_acquired"),
+        (wait_ms(50), Some("T k #1"), "timeout"),
+        (Wait::Forever, Some("E A k conflict #1 text"), "failed"),
         (Wait::Forever, None, "cancelled"),
     ] {
         let mut h = Harness::connected(&["a:1"]);
@@ -132,11 +134,11 @@ fn logs_the_wait_of_an_acquire_that_fails() {
         options.log = true;
         let call = h.submit(Command::Acquire { key, options });
 
-        let (slot, line) = h.all_lines().pop().unwrap();
+        // The call ends after 50 ms, by a reply or else by a cancellation.
+        let (slot, _) = h.all_lines().pop().expect("an acquire");
         h.advance(50 * MS);
         match reply {
-            Some("T k") => h.reply(slot, &format!("T k {}", tag(&line))),
-            Some(error) => h.reply(slot, &format!("{error} {} text", tag(&line))),
+            Some(reply) => h.reply(slot, reply),
             None => h.cancel(call),
         }
 
