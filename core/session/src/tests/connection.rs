@@ -144,7 +144,9 @@ fn reconnects_immediately_then_with_jitter() {
     h.disconnect(0);
     for _ in 0..4 {
         h.refuse(0);
+        let deadline = h.now + LATEST_RECONNECT;
         while !h.sockets.contains_key(&0) {
+            assert!(h.now < deadline, "no redial");
             h.advance(MS);
         }
     }

@@ -155,7 +155,7 @@ fn unused_discovered_connection_is_closed() {
     let mut h = Harness::connected(&["a:1"]);
 
     // A redirect makes the client dial `z:9`.
-    h.acquire("k", Wait::No);
+    let call = h.acquire("k", Wait::No);
     let (slot, line) = h.all_lines().pop().expect("sent");
     h.reply(slot, &format!("M A k z:9 {}", tag(&line)));
 
@@ -163,10 +163,14 @@ fn unused_discovered_connection_is_closed() {
     h.accept_as(2, "active", "z:9", "a:1");
     let line = h.line(2);
     h.reply(2, &format!("M A k a:1 {}", tag(&line)));
-
-    h.advance(SECOND);
     let (slot, line) = h.all_lines().pop().expect("a retry");
     h.reply(slot, &format!("T k {}", tag(&line)));
+    let result = h.result(call);
+    assert!(
+        matches!(result, Some(Ok(CallOutcome::NotAcquired(_)))),
+        "{result:?}"
+    );
+    assert_eq!(addresses(&h), ["a:1", "a:1", "z:9"]);
 
     // The client closes the connection to `z:9` instead of pinging it.
     h.advance_alive(4 * PING_INTERVAL);

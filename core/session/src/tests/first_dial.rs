@@ -79,6 +79,7 @@ fn full_server_is_retried() {
     let began = h.now;
 
     while !h.results.contains_key(&call) {
+        assert!(h.now < began + 2 * RETRY_FOR, "still retrying");
         for slot in h.slots() {
             h.connect(slot);
             h.reply(slot, "E ? - busy max_connections reached");

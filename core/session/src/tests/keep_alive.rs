@@ -83,6 +83,7 @@ fn keep_alive_is_retransmitted() {
     let mut slots = Vec::new();
     let mut times_ms = Vec::new();
     while h.lost.is_empty() {
+        assert!(h.now < begin + 12 * SECOND, "the lock outlives its lease");
         for (slot, _) in idle(&mut h, MS) {
             slots.push(slot);
             times_ms.push((h.now - begin) / MS);
@@ -247,15 +248,9 @@ fn max_hold_stops_keep_alive() {
     };
     let (mut h, lock) = holding(&options, Target::Key);
 
-    let mut renewed = 0;
-    while h.lost.is_empty() {
-        for (slot, line) in idle(&mut h, MS) {
-            renewed += 1;
-            h.reply(slot, &format!("K k ok {}", tag(&line)));
-        }
-    }
-
-    assert_eq!(renewed, 2, "at 1 s and 2 s");
+    // The lease of the last renewal before `max_hold` ends at 5 s.
+    let renewals = idle_renewed(&mut h, 5 * SECOND);
+    assert_eq!(renewals, 2, "at 1 s and 2 s");
     assert_eq!(h.lost, [(lock, LostReason::Expired)]);
 }
 
