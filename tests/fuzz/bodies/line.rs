@@ -5,8 +5,17 @@ use fairlock_engine::cluster::handshake::PeerHandshake;
 use fairlock_engine::secret::Secret;
 use fairlock_protocol::{Key, LineTooLong, Reply, Request, limits, split_line};
 
-/// Parses `data` as requests, as replies and as the answers to a peer handshake.
+/// Parses `data` as requests, as replies, as the answers to a peer handshake and as a key.
 pub(crate) fn check(data: &[u8]) {
+    check_framing(data);
+    check_peer_handshake(data);
+    if let Ok(key) = Key::new(data) {
+        assert_eq!(key.bytes(), data);
+    }
+}
+
+/// Splits `data` into lines, which must respect the length limit, and checks each of them.
+fn check_framing(data: &[u8]) {
     let mut rest = data;
     loop {
         match split_line(rest) {
@@ -28,12 +37,6 @@ pub(crate) fn check(data: &[u8]) {
 
     // The remainder is incomplete or too long, and the parsers must cope with that too.
     check_line(rest);
-
-    check_peer_handshake(data);
-
-    if let Ok(key) = Key::new(data) {
-        assert_eq!(key.bytes(), data);
-    }
 }
 
 /// Checks that parsed messages and error replies survive a round trip.
@@ -61,7 +64,8 @@ fn check_line(line: &[u8]) {
 fn check_peer_handshake(data: &[u8]) {
     let secret = Secret::new("sesame");
     let request = PeerHandshake::raft("a:1", "b:1");
-    let (mut handshake, _) = OutboundHandshake::start(Some(secret), [0; 32], &request);
+    let nonce = [0; 32];
+    let (mut handshake, _greeting) = OutboundHandshake::start(Some(secret), nonce, &request);
 
     for line in data.split_inclusive(|byte| *byte == b'\n') {
         match handshake.receive(line) {
