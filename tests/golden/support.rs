@@ -14,6 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+const MAX_ONE_BYTE_VARINT: u8 = 0x7F;
+
 /// The contents of files, by relative path.
 pub(crate) type Tree = BTreeMap<String, Vec<u8>>;
 
@@ -33,6 +35,11 @@ fn write(path: &Path, bytes: &[u8]) {
     fs::write(path, bytes).unwrap();
 }
 
+fn encode(value: &impl Serialize) -> Vec<u8> {
+    postcard::to_allocvec(value).unwrap()
+}
+
+/// Adds the files below `directory` to `tree`, with `prefix` before their names.
 fn read_tree(directory: &Path, prefix: &str, tree: &mut Tree) {
     let entries = fs::read_dir(directory).unwrap_or_else(|error| panic!("{directory:?}: {error}"));
     for entry in entries.map(Result::unwrap) {
@@ -45,7 +52,8 @@ fn read_tree(directory: &Path, prefix: &str, tree: &mut Tree) {
     }
 }
 
-/// Returns the directory `name` of every supported version. `create` builds the current one.
+/// Returns the directory `name` of every supported version. With `UPDATE=1`, `create` builds the
+/// current one if it is missing.
 pub(crate) fn directories(name: &str, create: impl FnOnce() -> Tree) -> Vec<Tree> {
     if let Some(directory) = path_to_create(name) {
         for (file, bytes) in create() {
@@ -63,33 +71,32 @@ pub(crate) fn directories(name: &str, create: impl FnOnce() -> Tree) -> Vec<Tree
 
 /// Returns the number of variants of an enum.
 pub(crate) fn variant_count<T: DeserializeOwned>() -> usize {
-    // A known variant either decodes or lacks its fields.
+    // Postcard starts an enum with the variant's index, as a varint. Given only that byte, a known
+    // variant either decodes or lacks its fields, and serde rejects an unknown one.
     let is_unknown = |index: &u8| {
         postcard::from_bytes::<T>(&[*index]).err() == Some(postcard::Error::SerdeDeCustom)
     };
-    (0..128).find(is_unknown).expect("an enum").into()
+    let first_unknown = (0..=MAX_ONE_BYTE_VARINT).find(is_unknown);
+    first_unknown.expect("an enum").into()
 }
 
 /// Encoded values, one per line. Their fields should differ, so that a change of order shows.
 #[derive(Default)]
-pub(crate) struct Samples(Vec<String>);
+pub(crate) struct Samples {
+    lines: Vec<String>,
+}
 
 impl Samples {
     pub(crate) fn add_bytes(&mut self, label: &str, bytes: &[u8]) {
-        self.0.push(format!("{label} {}", bytes.escape_ascii()));
+        self.lines.push(format!("{label} {}", bytes.escape_ascii()));
     }
 
-    /// Adds a value, checks that it can be decoded, and returns its encoding.
-    pub(crate) fn add<T: Serialize + DeserializeOwned>(
-        &mut self,
-        label: &str,
-        value: T,
-    ) -> Vec<u8> {
-        let bytes = postcard::to_allocvec(&value).unwrap();
+    /// Adds a value, which must survive a round trip.
+    pub(crate) fn add<T: Serialize + DeserializeOwned>(&mut self, label: &str, value: T) {
+        let bytes = encode(&value);
         let decoded: T = postcard::from_bytes(&bytes).expect(label);
-        assert_eq!(postcard::to_allocvec(&decoded).unwrap(), bytes, "{label}");
+        assert_eq!(encode(&decoded), bytes, "{label}");
         self.add_bytes(label, &bytes);
-        bytes
     }
 
     /// Adds values of an enum, which must include every variant.
@@ -98,17 +105,22 @@ impl Samples {
         label: &str,
         values: impl IntoIterator<Item = T>,
     ) {
-        let variants = values.into_iter().map(|value| self.add(label, value)[0]);
-        let sampled = BTreeSet::from_iter(variants).len();
+        let mut variants = BTreeSet::new();
+        for value in values {
+            let variant_index = encode(&value)[0];
+            variants.insert(variant_index);
+            self.add(label, value);
+        }
+
         let all = variant_count::<T>();
-        assert_eq!(sampled, all, "a variant of {label} has no sample");
+        assert_eq!(variants.len(), all, "a variant of {label} has no sample");
     }
 
     /// Checks that every stored sample is still encoded in the same way, and that the current
     /// version has all of them.
     pub(crate) fn check(self, name: &str) {
         if let Some(path) = path_to_create(name) {
-            write(&path, (self.0.join("\n") + "\n").as_bytes());
+            write(&path, (self.lines.join("\n") + "\n").as_bytes());
         }
 
         for version in FORMATS.lowest..=FORMATS.highest {
@@ -116,12 +128,12 @@ impl Samples {
             let text =
                 fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path:?}: {error}"));
             for line in text.lines() {
-                let is_kept = self.0.iter().any(|sample| sample == line);
+                let is_kept = self.lines.iter().any(|sample| sample == line);
                 assert!(is_kept, "format version {version} has changed: {line}");
             }
 
             if version == FORMATS.highest {
-                for sample in &self.0 {
+                for sample in &self.lines {
                     let is_stored = text.lines().any(|line| line == sample);
                     assert!(is_stored, "this needs a new format version: {sample}");
                 }

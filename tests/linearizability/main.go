@@ -49,6 +49,11 @@ const (
 	release method = "release"
 )
 
+// endsToken reports whether a successful call ends the token that it is given.
+func (m method) endsToken() bool {
+	return m == release || m == attach
+}
+
 type result struct {
 	Kind  kind
 	Token uint64 // The new token if granted, and the holder's if heldBy.
@@ -109,10 +114,11 @@ func readCalls(path string) ([]call, error) {
 	var calls []call
 	for {
 		var c call
-		switch err := decoder.Decode(&c); {
-		case err == io.EOF:
+		err := decoder.Decode(&c)
+		if err == io.EOF {
 			return calls, nil
-		case err != nil:
+		}
+		if err != nil {
 			return nil, fmt.Errorf("%s: call %d: %w", path, len(calls)+1, err)
 		}
 		calls = append(calls, c)
@@ -137,7 +143,10 @@ func check(calls []call, directory string) error {
 		}
 		path := filepath.Join(directory, key+".html")
 		errs = append(errs, fmt.Errorf("%s: key %s, see %s", problem, key, path))
-		errs = append(errs, porcupine.VisualizePath(model, info, path))
+
+		if err := porcupine.VisualizePath(model, info, path); err != nil {
+			errs = append(errs, err)
+		}
 	}
 	return errors.Join(errs...)
 }
@@ -155,7 +164,7 @@ func historiesByKey(calls []call) map[string][]porcupine.Operation {
 
 		// A failed release or attach may take effect at any later time. If it never has, Porcupine
 		// orders it after all other calls.
-		if c.Result.Kind == failed && (c.Method == release || c.Method == attach) {
+		if c.Result.Kind == failed && c.Method.endsToken() {
 			operation.Return = math.MaxInt64
 		}
 		histories[c.Key] = append(histories[c.Key], operation)

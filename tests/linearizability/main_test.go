@@ -9,10 +9,15 @@ import (
 
 // sequential returns the calls as a history of one key, in which none overlap.
 func sequential(calls ...call) []call {
+	const (
+		interval = 10 // From the start of one call to the start of the next.
+		duration = interval / 2
+	)
+
 	for i := range calls {
 		calls[i].Key = "key"
-		calls[i].Invoked = int64(10 * i)
-		calls[i].Returned = int64(10*i + 5)
+		calls[i].Invoked = int64(i) * interval
+		calls[i].Returned = calls[i].Invoked + duration
 	}
 	return calls
 }
@@ -20,7 +25,7 @@ func sequential(calls ...call) []call {
 // op returns a call of method m with the argument token, whose result is k with resultToken.
 // A token of 0 means that there is none.
 func op(m method, token uint64, k kind, resultToken uint64) call {
-	return call{Method: m, Token: token, Result: result{k, resultToken}}
+	return call{Method: m, Token: token, Result: result{Kind: k, Token: resultToken}}
 }
 
 // valid returns a history that has every method and every result.
@@ -143,9 +148,12 @@ func TestOrdersOnlyCallsThatDoNotOverlap(t *testing.T) {
 }
 
 func TestHistoryWithoutSuccessIsInconclusive(t *testing.T) {
+	// The valid history has only one attach.
+	onlyAttach := slices.IndexFunc(valid(), func(c call) bool { return c.Method == attach })
+
 	for _, outcome := range []kind{failed, gone} {
 		history := valid()
-		history[3].Result = result{Kind: outcome} // The only attach.
+		history[onlyAttach].Result = result{Kind: outcome}
 		if checkCoverage(history) == nil {
 			t.Errorf("a history whose only attach is %q was accepted", outcome)
 		}

@@ -27,32 +27,32 @@ func step(s state, c call) (bool, state) {
 	switch c.Result.Kind {
 	case granted:
 		if c.Method == attach {
-			return isCurrent && isNewer, state{c.Result.Token, held}
+			return isCurrent && isNewer, state{token: c.Result.Token, status: held}
 		}
-		return s.status != held && isNewer, state{c.Result.Token, held}
+		return s.status != held && isNewer, state{token: c.Result.Token, status: held}
 
 	case heldBy:
 		// A new token without an earlier granted result belongs to an undelivered grant.
 		if isNewer {
-			return s.status != held, state{c.Result.Token, undelivered}
+			return s.status != held, state{token: c.Result.Token, status: undelivered}
 		}
 		return s.token == c.Result.Token && s.status != ended, s
 
 	case free:
-		return s.status != held, state{s.token, ended}
+		return s.status != held, state{token: s.token, status: ended}
 
 	case stale:
 		// The current token can be stale only if its grant was undelivered, and has ended by itself.
 		if isCurrent {
-			return s.status == undelivered, state{s.token, ended}
+			return s.status == undelivered, state{token: s.token, status: ended}
 		}
 		return true, s
 
 	case gone, failed:
 		// This also covers a failed call without effect, which historiesByKey lets Porcupine order
 		// last.
-		if isCurrent && (c.Method == release || c.Method == attach) {
-			return true, state{s.token, ended}
+		if isCurrent && c.Method.endsToken() {
+			return true, state{token: s.token, status: ended}
 		}
 		return true, s
 	}

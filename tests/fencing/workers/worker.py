@@ -21,6 +21,11 @@ from urllib.parse import urlsplit
 
 import fairlock
 
+# How long SQLite waits for another connection's lock, in seconds. Generous, for a loaded machine.
+SQLITE_TIMEOUT = 60
+# How long `cancel` lets the commit run, in seconds, as holders.py specifies.
+CANCEL_DELAY = 0.1
+
 
 def first_value(cursor, statement):
     cursor.execute(statement)
@@ -90,7 +95,9 @@ class DbApi(Blocking):
         elif not self.connection:
             import sqlite3
 
-            self.connection = sqlite3.connect(self.url.path, 60, isolation_level=None)
+            self.connection = sqlite3.connect(
+                self.url.path, timeout=SQLITE_TIMEOUT, isolation_level=None
+            )
         return self.connection
 
     @contextlib.contextmanager
@@ -123,7 +130,7 @@ class Django(Blocking):
         from fairlock.django import fenced
 
         if url.scheme == "sqlite":
-            database = {"NAME": url.path, "OPTIONS": {"timeout": 60}}
+            database = {"NAME": url.path, "OPTIONS": {"timeout": SQLITE_TIMEOUT}}
         else:
             address = {"HOST": url.hostname, "PORT": url.port, "USER": url.username}
             database = {"NAME": url.path[1:], **address}
@@ -146,13 +153,14 @@ def engine_arguments(url, drivers):
         "url": f"{url.scheme}+{drivers[url.scheme]}://{address}",
         "pool_size": 1,
         "max_overflow": 0,
-        "connect_args": {"timeout": 60} if url.scheme == "sqlite" else {},
+        "connect_args": {"timeout": SQLITE_TIMEOUT} if url.scheme == "sqlite" else {},
     }
 
 
 def session_value(session, statement):
     """Run a statement in the session's transaction, or else in one of its own."""
-    with contextlib.nullcontext() if session.in_transaction() else session.begin():
+    transaction = contextlib.nullcontext() if session.in_transaction() else session.begin()
+    with transaction:
         result = session.connection().exec_driver_sql(statement)
         return result.scalar() if result.returns_rows else None
 
@@ -207,8 +215,8 @@ class Asyncpg:
 
         self.claim = claim
         self.pool = asyncpg.create_pool(url.geturl(), min_size=0, max_size=1)
-        self.lock = None
-        self.connection = None
+        self.claimed_lock = None
+        self.connection = None  # Set during a transaction.
 
     def is_stale(self, error):
         return "stale fencing token" in str(error)
@@ -219,10 +227,13 @@ class Asyncpg:
             yield connection
 
     async def begin(self, lock):
-        await self.pool
-        if lock and lock is not self.lock:
+        await self.pool  # The first await initializes the pool.
+
+        # The recipe claims once for each lock, and then runs any number of transactions.
+        if lock and lock is not self.claimed_lock:
             self.fenced = await self.claim(self.pool, lock)
-            self.lock = lock
+            self.claimed_lock = lock
+
         self.block = self.fenced() if lock else self.plain()
         self.connection = await self.block.__aenter__()
 
@@ -231,7 +242,11 @@ class Asyncpg:
         await self.block.__aexit__(*error)
 
     async def sql(self, statement):
-        return await (self.connection or await self.pool).fetchval(statement)
+        if self.connection:
+            return await self.connection.fetchval(statement)
+
+        await self.pool
+        return await self.pool.fetchval(statement)
 
     async def close(self):
         await self.pool.close()
@@ -244,7 +259,7 @@ class Worker:
         self.database = database
         self.client = fairlock.AsyncClient()
         self.held = None
-        self.end = None  # The task that waits for the loss of `held`.
+        self.loss = None  # The task that waits for the loss of `held`.
         self.cancelled = None  # The commit that `cancel` has interrupted.
 
     async def lock(self, arguments):
@@ -254,11 +269,11 @@ class Worker:
             self.held = await self.client.acquire_all(keys.split(","), lease=lease)
         else:
             self.held = await self.client.acquire(keys, lease=lease, shared=bool(shared))
-        self.end = asyncio.create_task(self.held.wait_lost())
+        self.loss = asyncio.create_task(self.held.wait_lost())
         return self.held.token
 
     async def lost(self, _):
-        return await self.end
+        return await self.loss
 
     async def release(self, _):
         await self.held.release()
@@ -277,7 +292,7 @@ class Worker:
 
     async def cancel(self, _):
         self.cancelled = asyncio.create_task(self.commit(""))
-        await asyncio.sleep(0.1)
+        await asyncio.sleep(CANCEL_DELAY)
         self.cancelled.cancel()
         await self.held.release()
 
@@ -292,7 +307,8 @@ class Worker:
             value = await getattr(self, command)(arguments)
         except Exception as error:
             status = "stale" if self.database.is_stale(error) else "error"
-            return " ".join(f"{status} {type(error).__name__}: {error}".split())
+            answer = f"{status} {type(error).__name__}: {error}"
+            return " ".join(answer.split())  # A driver's message can have several lines.
         return "ok" if value is None else f"ok {value}"
 
 
@@ -309,7 +325,8 @@ async def main(flavour, url):
     worker = Worker(FLAVOURS[flavour](urlsplit(url)))
     print("ready", flush=True)
     while line := await asyncio.to_thread(sys.stdin.buffer.readline):
-        print(await worker.run(line.decode()), flush=True)
+        answer = await worker.run(line.decode())
+        print(answer, flush=True)
     await worker.database.close()
 
 

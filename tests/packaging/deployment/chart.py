@@ -15,6 +15,8 @@ from polling import wait_for
 
 CHART = PACKAGING / "helm"
 NAMESPACE = "locks"
+# The default of three replicas, and one more for scaling up.
+MAX_PODS = 4
 # The values without which the chart does not render.
 REQUIRED = {"auth": {"existingSecret": "fairlock"}}
 # Values that enable users, TLS and monitoring.
@@ -69,9 +71,8 @@ KINDS = {
 }
 
 
-@contextmanager
-def api_server(resources):
-    """Serve `resources` as a read-only Kubernetes API, and yield Helm's options for using it."""
+def api_pages(resources):
+    """Return the responses of a Kubernetes API that has `resources`, by path."""
     pages = {
         "/version": {"major": "1", "minor": "33", "gitVersion": "v1.33.0"},
         "/api": {"versions": ["v1"]},
@@ -79,6 +80,8 @@ def api_server(resources):
     }
     for version, kinds in KINDS.items():
         base = "/api/v1" if version == "v1" else f"/apis/{version}"
+
+        # Discovery lists each group other than the core one, and the kinds in each version.
         if version != "v1":
             entry = {"groupVersion": version, "version": "v1"}
             pages["/apis"]["groups"].append(
@@ -95,10 +98,19 @@ def api_server(resources):
         ]
         pages[base] = {"groupVersion": version, "resources": types}
 
+        # Each resource has its own path.
         for (kind, name), item in resources.items():
             if kind in kinds:
                 header = {"apiVersion": version, "kind": kind, "metadata": {"name": name}}
                 pages[f"{base}/namespaces/{NAMESPACE}/{kind.lower()}s/{name}"] = header | item
+
+    return pages
+
+
+@contextmanager
+def api_server(resources):
+    """Serve `resources` as a read-only Kubernetes API, and yield Helm's options for using it."""
+    pages = api_pages(resources)
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self):
@@ -109,7 +121,10 @@ def api_server(resources):
             self.wfile.write(json.dumps(page or {}).encode())
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+        # `shutdown` waits for the next poll, which by default takes up to half a second.
+        options = {"poll_interval": 0.01}
+        threading.Thread(target=server.serve_forever, kwargs=options, daemon=True).start()
+
         address = f"http://127.0.0.1:{server.server_port}"
         try:
             yield [
@@ -123,6 +138,11 @@ def api_server(resources):
             server.shutdown()
 
 
+def expand(text, env):
+    """Replace each `$(NAME)` with its value, as Kubernetes does."""
+    return re.sub(r"\$\((\w+)\)", lambda found: env[found[1]], text)
+
+
 class Cluster:
     """Runs the pods of a release as local processes.
 
@@ -133,7 +153,7 @@ class Cluster:
         self.directory = directory
         self.spawn = start
         self.pods = {}
-        self.ips = {f"fairlock-{ordinal}": loopback() for ordinal in range(4)}
+        self.ips = {f"fairlock-{ordinal}": loopback() for ordinal in range(MAX_PODS)}
         self.mounts = {}  # The `secret` of each Secret volume, by its directory.
 
         tls = self.issue_certificates()
@@ -201,7 +221,8 @@ class Cluster:
 
     def stop(self, name):
         pod = self.pods.pop(name)
-        assert pod.stop() == 0, "".join(pod.log)
+        exit_code = pod.stop()
+        assert exit_code == 0, "".join(pod.log)
 
     def volume(self, name):
         return self.directory / f"data-{name}"
@@ -211,61 +232,79 @@ class Cluster:
         (container,) = spec["containers"]
 
         # Maps the addresses and paths inside the pod to those on this machine.
-        local = {"0.0.0.0": self.ips[name]}
-        for (kind, service), item in self.resources.items():
-            if kind != "Service":
-                continue
-            if pod := item["spec"]["selector"].get("statefulset.kubernetes.io/pod-name"):
-                assert item["spec"]["publishNotReadyAddresses"]
-                local[f"{service}.{NAMESPACE}.svc"] = self.ips[pod]
-
-        volumes = {volume["name"]: volume for volume in spec["volumes"]}
+        local = {"0.0.0.0": self.ips[name]} | self.service_addresses()
         for mount in container["volumeMounts"]:
-            assert "subPath" not in mount, "the kubelet would not update it"
-            volume = volumes.get(
-                mount["name"], {"persistentVolumeClaim": {"claimName": f"{mount['name']}-{name}"}}
-            )
-            if "secret" in volume:
-                path = self.directory / mount["name"]
-                self.mounts[path] = volume["secret"]
-            else:
-                path = self.directory / volume["persistentVolumeClaim"]["claimName"]
-
-            if not path.exists():
-                path.mkdir()
-                self.update_secrets()
+            path = self.mount_volume(name, mount, spec["volumes"])
             local[mount["mountPath"]] = str(path)
-
-        env = dict(dockerfile()[1])
-
-        def expand(text):
-            return re.sub(r"\$\((\w+)\)", lambda found: env[found[1]], text)
 
         def localize(text):
             return re.sub("|".join(map(re.escape, local)), lambda found: local[found[0]], text)
 
+        env = self.environment(name, container)
+        arguments = [localize(expand(word, env)) for word in container["args"]]
+        return arguments, {key: localize(value) for key, value in env.items()}
+
+    def service_addresses(self):
+        """Return the IP address of each Service that selects a single pod, by its DNS name."""
+        addresses = {}
+        for (kind, service), item in self.resources.items():
+            if kind != "Service":
+                continue
+            if pod := item["spec"]["selector"].get("statefulset.kubernetes.io/pod-name"):
+                # A loopback address works before its pod is ready, so the Service must too.
+                assert item["spec"]["publishNotReadyAddresses"]
+                addresses[f"{service}.{NAMESPACE}.svc"] = self.ips[pod]
+        return addresses
+
+    def mount_volume(self, name, mount, volumes):
+        """Return the directory for one of a pod's mounts, and create it on first use."""
+        assert "subPath" not in mount, "the kubelet would not update it"
+
+        volume = next((one for one in volumes if one["name"] == mount["name"]), None)
+        if volume is None:
+            # It comes from `volumeClaimTemplates`, whose claims are named after the pod.
+            path = self.directory / f"{mount['name']}-{name}"
+        elif "secret" in volume:
+            path = self.directory / mount["name"]
+            self.mounts[path] = volume["secret"]
+        else:
+            path = self.directory / volume["persistentVolumeClaim"]["claimName"]
+
+        if not path.exists():
+            path.mkdir()
+            self.update_secrets()
+        return path
+
+    def environment(self, name, container):
+        """Return the image's environment with the container's variables added."""
+        _, image_env = dockerfile()
+        env = dict(image_env)
         for variable in container.get("env", []):
             match variable:
-                case {"value": value}:
-                    value = expand(value)
+                case {"value": text}:
+                    value = expand(text, env)
                 case {"valueFrom": {"configMapKeyRef": source}}:
                     value = self.resources["ConfigMap", source["name"]]["data"][source["key"]]
-                case {"valueFrom": {"fieldRef": source}}:
-                    value = {"metadata.name": name}[source["fieldPath"]]
+                case {"valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}:
+                    value = name
+                case _:
+                    raise NotImplementedError(variable)
             env[variable["name"]] = value
-
-        arguments = [localize(expand(word)) for word in container["args"]]
-        return arguments, {key: localize(value) for key, value in env.items()}
+        return env
 
     def update_secrets(self):
         """Write the Secret volumes as the kubelet does, by replacing the link `..data`."""
         for path, source in self.mounts.items():
             version = Path(tempfile.mkdtemp(prefix="..", dir=path))
+            secret = self.secrets[source["secretName"]]
             for item in source["items"]:
-                (version / item["path"]).write_text(self.secrets[source["secretName"]][item["key"]])
-                (version / item["path"]).chmod(source["defaultMode"])
-                if not (path / item["path"]).is_symlink():
-                    (path / item["path"]).symlink_to(f"..data/{item['path']}")
+                file = version / item["path"]
+                file.write_text(secret[item["key"]])
+                file.chmod(source["defaultMode"])
+
+                link = path / item["path"]
+                if not link.is_symlink():
+                    link.symlink_to(f"..data/{item['path']}")
 
             (path / "..next").symlink_to(version.name)
             (path / "..next").replace(path / "..data")
