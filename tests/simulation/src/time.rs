@@ -1,6 +1,7 @@
 //! Simulated time, and each host's imperfect view of it.
 
 use fastrand::Rng;
+use std::ops::Range;
 
 /// A duration, or the time since the start of the run.
 pub type Micros = u64;
@@ -13,6 +14,9 @@ pub(crate) const NEVER: Micros = Micros::MAX;
 
 /// The checkers' allowance for clock drift, in percent. No simulated clock drifts by more than 2%.
 const DRIFT_MARGIN: u64 = 3;
+/// The readings of clocks at the start of a run. The range is arbitrary, but wide enough that code
+/// which compares the readings of two hosts fails.
+const ORIGINS: Range<u64> = SECOND..100_000 * SECOND;
 
 /// A monotonic clock with its own origin and rate.
 #[derive(Clone, Copy)]
@@ -25,7 +29,7 @@ impl Clock {
     /// Returns a clock that is fast or slow by at most `drift_ppm` microseconds per second.
     pub(crate) fn random(rng: &mut Rng, drift_ppm: u64) -> Self {
         Self {
-            origin: rng.u64(SECOND..100_000 * SECOND),
+            origin: rng.u64(ORIGINS),
             ticks_per_second: rng.u64(SECOND - drift_ppm..=SECOND + drift_ppm),
         }
     }

@@ -4,6 +4,7 @@ use crate::context::Context;
 use crate::fault::{Crash, DiskState};
 use crate::time::{Micros, NEVER};
 use fairlock_engine::journal::{DiskCompletion, DiskJob, DiskQueue, FileContents, MemoryDisk};
+use std::collections::BTreeSet;
 
 /// What a replaced disk contains.
 #[derive(Clone, Copy)]
@@ -13,35 +14,50 @@ pub(crate) enum Replacement {
     Backup,
 }
 
-#[derive(Default)]
+/// The operation that a queue is executing. The one that finishes first sorts first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Operation {
+    done_at: Micros,
+    queue: DiskQueue,
+}
+
 pub(super) struct Disk {
     contents: MemoryDisk,
     backup: MemoryDisk,
-    fault: Option<DiskState>,
+    state: DiskState,
     /// What an fsync takes beyond the latency of every operation.
     pub(super) fsync_time: Micros,
-    /// When each busy queue finishes its next operation, with the earliest last.
-    busy: Vec<(Micros, DiskQueue)>,
+    /// One operation for each background queue that has a job.
+    in_flight: BTreeSet<Operation>,
 }
 
 impl Disk {
+    pub(super) fn new() -> Self {
+        Self {
+            contents: MemoryDisk::default(),
+            backup: MemoryDisk::default(),
+            state: DiskState::Healthy,
+            fsync_time: 0,
+            in_flight: BTreeSet::new(),
+        }
+    }
+
     /// Takes a backup and returns the files.
     pub(super) fn open(&mut self) -> FileContents {
         self.backup = self.contents.clone();
         self.contents.files()
     }
 
-    /// Returns whether the state has changed.
-    pub(super) fn set_state(&mut self, state: DiskState) -> bool {
+    pub(super) fn state(&self) -> DiskState {
+        self.state
+    }
+
+    pub(super) fn set_state(&mut self, state: DiskState) {
+        self.state = state;
         self.contents.set_fault(match state {
             DiskState::Failing(fault) => Some(fault),
             _ => None,
         });
-
-        let fault = (state != DiskState::Healthy).then_some(state);
-        let has_changed = self.fault != fault;
-        self.fault = fault;
-        has_changed
     }
 
     /// Replaces the contents. A fault of the disk remains.
@@ -50,7 +66,7 @@ impl Disk {
             Replacement::Empty => MemoryDisk::default(),
             Replacement::Backup => self.backup.clone(),
         };
-        self.set_state(self.fault.unwrap_or(DiskState::Healthy));
+        self.set_state(self.state);
     }
 
     /// Starts a job. An inline job completes at once, and any other in [`Self::poll`].
@@ -69,7 +85,7 @@ impl Disk {
     }
 
     pub(super) fn crash(&mut self, cx: &mut Context, crash: Crash) {
-        self.busy.clear();
+        self.in_flight.clear();
         match crash {
             Crash::Kill => self.contents.kill(),
             Crash::PowerLoss => self.contents.power_loss(cx.rng.u64(..)),
@@ -78,19 +94,19 @@ impl Disk {
 
     /// Returns when the next operation finishes.
     pub(super) fn next_step(&self) -> Micros {
-        if self.fault == Some(DiskState::Stalled) {
+        if self.state == DiskState::Stalled {
             return NEVER;
         }
-        self.busy.last().map_or(NEVER, |(at, _)| *at)
+        self.in_flight.first().map_or(NEVER, |next| next.done_at)
     }
 
     /// Executes the operations that are due, until one completes a job.
     pub(super) fn poll(&mut self, cx: &mut Context) -> Option<DiskCompletion> {
         while self.next_step() <= cx.now {
-            let (_, queue) = self.busy.pop()?;
+            let Operation { queue, .. } = self.in_flight.pop_first().expect("an operation is due");
             match self.contents.step(queue) {
                 None => self.schedule(cx, queue),
-                completion => return completion,
+                Some(completion) => return Some(completion),
             }
         }
         None
@@ -102,7 +118,8 @@ impl Disk {
         if self.contents.is_syncing(queue) {
             latency += self.fsync_time;
         }
-        self.busy.push((cx.now + latency, queue));
-        self.busy.sort_by(|a, b| b.cmp(a));
+
+        let done_at = cx.now + latency;
+        self.in_flight.insert(Operation { done_at, queue });
     }
 }

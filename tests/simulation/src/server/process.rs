@@ -11,16 +11,25 @@ use fairlock_engine::journal::{DiskJob, FileId, FileOperation};
 use fairlock_engine::time::Now;
 use fairlock_engine::{Input, Node, Output, SocketId};
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// A node that produces more outputs than this in one step is in an endless loop. The limit is
 /// a generous margin, not a derived bound.
 const MAX_OUTPUTS_PER_STEP: usize = 100_000;
+/// A placeholder for both ends of every accepted connection. Simulated hosts have no IP addresses.
+const SOCKET_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1)), 1);
 
 /// How a process has ended.
 pub(super) enum Exit {
     Stopped,
     Crashed(Crash),
+}
+
+/// A crash that will interrupt a step.
+struct PendingCrash {
+    crash: Crash,
+    /// How many more outputs are executed before it.
+    outputs_left: u32,
 }
 
 /// A connection of the node.
@@ -56,8 +65,7 @@ pub(super) struct Process {
     sockets: BTreeMap<SocketId, Socket>,
     /// The inputs that come from neither a socket nor the disk.
     signals: Vec<Input<'static>>,
-    /// A pending crash, and the number of outputs before it.
-    crash: Option<(Crash, u32)>,
+    pending_crash: Option<PendingCrash>,
 }
 
 impl Process {
@@ -68,7 +76,7 @@ impl Process {
             streams: BTreeMap::new(),
             sockets: BTreeMap::new(),
             signals: Vec::new(),
-            crash: None,
+            pending_crash: None,
         }
     }
 
@@ -81,7 +89,10 @@ impl Process {
     }
 
     pub(super) fn crash_after(&mut self, crash: Crash, outputs: u32) {
-        self.crash = Some((crash, outputs));
+        self.pending_crash = Some(PendingCrash {
+            crash,
+            outputs_left: outputs,
+        });
     }
 
     /// Feeds the node all ready input, then executes its outputs.
@@ -107,6 +118,9 @@ impl Process {
             if cx.plan.config.raft && cx.rng.bool() {
                 self.receive_raft_events(cx, now);
             }
+            if !self.streams.contains_key(&socket) {
+                self.accept(cx, now, socket);
+            }
             self.read(cx, now, socket);
             self.write(cx, now, socket);
         }
@@ -126,17 +140,16 @@ impl Process {
                 return Ok(());
             };
 
-            // A pending crash counts down the outputs, and tears the one at which it happens.
-            match &mut self.crash {
-                Some((crash, 0)) => {
+            // A pending crash counts down the outputs. If it interrupts a disk job, it tears it.
+            if let Some(pending) = &mut self.pending_crash {
+                if pending.outputs_left == 0 {
                     if let Output::Disk(job) = output {
                         cx.coverage.hit(Case::TornWrite);
                         disk.tear(cx, job);
                     }
-                    return Err(Exit::Crashed(*crash));
+                    return Err(Exit::Crashed(pending.crash));
                 }
-                Some((_, outputs)) => *outputs -= 1,
-                None => {}
+                pending.outputs_left -= 1;
             }
 
             self.execute(cx, now, disk, output)?;
@@ -182,7 +195,8 @@ impl Process {
 
             Output::Disk(job) => {
                 cx.coverage.add(Case::Compaction, self.is_compaction(&job));
-                if let Some(completion) = disk.submit(cx, job) {
+                let completion = disk.submit(cx, job);
+                if let Some(completion) = completion {
                     self.node.handle(now, Input::Disk(completion));
                 }
             }
@@ -208,22 +222,32 @@ impl Process {
         }
     }
 
-    /// Accepts the connection if it is new, and feeds the node as much as it can read.
-    fn read(&mut self, cx: &mut Context, now: Now, socket: Socket) {
-        if !self.streams.contains_key(&socket) && cx.network.read(socket) == Some(Packet::Syn) {
-            let address = SocketAddr::from(([10, 0, 0, 1], 1));
-            let Some(id) = self.node.accept(now, address, address) else {
-                cx.network.close(cx.now, socket);
-                return;
-            };
-            self.register(socket, Stream::accepted(id));
-            self.node.handle(now, Input::Connected(id));
+    /// Accepts an unknown socket, provided that it is a new connection and the node takes it.
+    fn accept(&mut self, cx: &mut Context, now: Now, socket: Socket) {
+        let packet = cx.network.read(socket);
+        if packet != Some(Packet::Syn) {
+            return;
         }
 
-        while let Some(&Stream { id, dialing, .. }) = self.streams.get(&socket)
-            && self.node.read_capacity(id) > 0
-            && let Some(packet) = cx.network.read(socket)
-        {
+        match self.node.accept(now, SOCKET_ADDRESS, SOCKET_ADDRESS) {
+            Some(id) => {
+                self.register(socket, Stream::accepted(id));
+                self.node.handle(now, Input::Connected(id));
+            }
+            None => cx.network.close(cx.now, socket),
+        }
+    }
+
+    /// Feeds the node packets until none is left, the node stops reading or the socket closes.
+    fn read(&mut self, cx: &mut Context, now: Now, socket: Socket) {
+        while let Some(&Stream { id, dialing, .. }) = self.streams.get(&socket) {
+            if self.node.read_capacity(id) == 0 {
+                return;
+            }
+            let Some(packet) = cx.network.read(socket) else {
+                return;
+            };
+
             let failed = |error| Input::DialFailed { socket: id, error };
             match packet {
                 Packet::Syn => unreachable!("already accepted"),
@@ -241,7 +265,7 @@ impl Process {
                 }
                 Packet::Refused => self.close(cx, now, id, failed(DialError::Refused)),
                 Packet::Reset if dialing => self.close(cx, now, id, failed(DialError::Aborted)),
-                Packet::Reset => self.close(cx, now, id, failure(cx, socket, id)),
+                Packet::Reset => self.close(cx, now, id, broken_connection(cx, socket, id)),
             }
         }
     }
@@ -256,7 +280,7 @@ impl Process {
         }
         if cx.network.is_broken(socket) {
             let id = *id;
-            self.close(cx, now, id, failure(cx, socket, id));
+            self.close(cx, now, id, broken_connection(cx, socket, id));
             return;
         }
 
@@ -310,9 +334,10 @@ impl Process {
     }
 }
 
-/// Reports a broken connection. A reset that the client does not know of yet counts as a timeout,
-/// because it could otherwise cause two holders (Disconnected holders 3).
-fn failure(cx: &Context, socket: Socket, id: SocketId) -> Input<'static> {
+/// Returns the input that reports a broken connection. It is a reset only if the other end has
+/// closed its socket. Otherwise the node could end a lock whose client has not noticed the failure
+/// yet, which would cause two holders (Disconnected holders 3).
+fn broken_connection(cx: &Context, socket: Socket, id: SocketId) -> Input<'static> {
     if cx.network.is_closed_by_peer(socket) {
         Input::Reset(id)
     } else {
