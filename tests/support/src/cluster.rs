@@ -187,7 +187,7 @@ impl Cluster {
         RawClient::connect(self.addresses[index]).request("S")
     }
 
-    /// Waits until a node's status line satisfies `wanted`.
+    /// Waits until a node's status line satisfies `wanted`, and returns that line.
     pub fn until(&self, index: usize, wanted: impl Fn(&str) -> bool) -> String {
         crate::until(&mut RawClient::connect(self.addresses[index]), "S", wanted)
     }

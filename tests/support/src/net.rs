@@ -18,7 +18,7 @@ pub fn free_address() -> SocketAddr {
     address
 }
 
-/// Whether a port that is bound without listening acts like an unused one.
+/// Returns whether a port that is bound without listening acts like an unused one.
 ///
 /// Linux refuses connections to it, and lets a server bind it with `SO_REUSEADDR`. macOS does
 /// neither.

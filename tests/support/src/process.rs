@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 /// Limits waits for output and exit. Some commands run a whole benchmark.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A command with piped output, no `FAIRLOCK_*` variables and no ignored signals.
+/// Returns a command with piped output, no `FAIRLOCK_*` variables and no ignored signals.
 pub fn clean_command<S: AsRef<OsStr>>(
     program: impl AsRef<OsStr>,
     arguments: impl IntoIterator<Item = S>,
@@ -36,8 +36,8 @@ pub fn clean_command<S: AsRef<OsStr>>(
     command
 }
 
-/// Children inherit ignored signals. `nohup` ignores SIGHUP, and a script's background job ignores
-/// SIGINT and SIGQUIT.
+/// Restores the default signal actions in the child, which would otherwise inherit ignored signals.
+/// `nohup` ignores SIGHUP, and a script's background job ignores SIGINT and SIGQUIT.
 #[allow(unsafe_code)]
 fn restore_signals(command: &mut Command) {
     // SAFETY: `signal` is async-signal-safe.
@@ -51,7 +51,8 @@ fn restore_signals(command: &mut Command) {
     }
 }
 
-/// Raises this process's soft limit on open files, which is 1,024 in a login shell.
+/// Raises this process's soft limit on open files, which is 1,024 in a login shell, to the hard
+/// limit. Panics if that is below `count`.
 pub fn allow_open_files(count: u64) {
     let limit = getrlimit(Resource::Nofile);
     assert!(
@@ -134,7 +135,7 @@ impl Process {
         rest.unwrap_or_else(|| panic!("{line:?} does not start with {prefix:?}"))
     }
 
-    /// The next line of standard output.
+    /// Returns the next line of standard output.
     pub fn line(&mut self) -> String {
         let lines = self.stdout.as_ref().expect("piped stdout");
         lines
@@ -317,7 +318,7 @@ pub fn pid(number: u32) -> Pid {
         .expect("pid")
 }
 
-/// Whether the process exists and is not a zombie.
+/// Returns whether the process exists and is not a zombie.
 pub fn is_alive(process: Pid) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.as_raw_nonzero()));
     let is_dead = stat.ok().and_then(|stat| {
@@ -327,7 +328,7 @@ pub fn is_alive(process: Pid) -> bool {
     test_kill_process(process).is_ok() && is_dead == Some(false)
 }
 
-/// Whether every thread of the process has stopped.
+/// Returns whether every thread of the process has stopped.
 pub fn is_stopped(process: Pid) -> bool {
     let threads = std::fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero()));
     threads.expect("process is running").all(|thread| {

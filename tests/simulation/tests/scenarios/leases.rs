@@ -5,6 +5,8 @@ use crate::{
 };
 use fairlock_simulation::{Crash, DiskState, Fault, MS, Plan, SECOND, World};
 
+/// An offline standby takes over and restarts its copy of every lease. If each merge kept that later
+/// deadline, the lock of a dead holder would never expire.
 #[test]
 fn standby_that_keeps_going_offline_does_not_keep_a_lease_alive() -> Result {
     for (active, standby) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
@@ -82,6 +84,8 @@ fn standbys_that_meet_while_offline_do_not_extend_a_lease() -> Result {
     Ok(())
 }
 
+/// Node 2 restarts the lease when it takes over, but the merge ignores that (Clustering 13). Only a
+/// renewal on node 2 keeps the lock beyond its original deadline.
 #[test]
 fn holder_must_restore_a_renewal_that_neither_side_of_a_merge_has() -> Result {
     for restores in [false, true] {

@@ -1,7 +1,13 @@
 //! Scripted scenarios that random seeds reach too rarely, or cannot judge precisely.
 //!
 //! The checkers run throughout, so `?` also ends a scenario at the first violated property. The
-//! requests are written by hand, in the format of `docs/protocol.md`.
+//! requests are written by hand, in the format of `docs/protocol.md`. References such as
+//! "Clustering 8" are to the rules in `docs/semantics.md`.
+//!
+//! Time is simulated, and every run of a scenario is the same. [`Plan::scripted`] has a
+//! `failure_timeout` of 1 s and a `discovery_timeout` of 3 s, and a packet takes less than 1 ms. A
+//! wait without a comment is a round margin for the step before it: typically 1 s for replication,
+//! 2 to 4 s for a failover or a merge, and 5 s for a start.
 
 mod leases;
 mod merges;
@@ -18,7 +24,8 @@ use fairlock_simulation::{Fault, Host, Plan, SECOND, Violation, World};
 
 type Result<T = ()> = std::result::Result<T, Violation>;
 
-/// A term ahead of the wall clock.
+/// A term that is about 17 days ahead of the simulated wall clock, which starts near 2²⁵ s. A node
+/// accepts up to a year from a client (Authorization 8).
 const HIGH_TERM: u32 = 35_000_000;
 
 /// Starts a cluster, and waits until node 0 serves.
@@ -98,12 +105,12 @@ fn current_term(world: &World, node: usize) -> u32 {
     world.node(node).expect("running").engine().term()
 }
 
-/// Returns the number of grants in the table of `node`.
+/// Returns the number of held keys in the table of `node`.
 fn held_on(world: &World, node: usize) -> usize {
     world.node(node).expect("running").engine().table().held()
 }
 
-/// Returns the number of grants on nodes 0 and 1.
+/// Returns the number of held keys on nodes 0 and 1.
 fn held(world: &World) -> [usize; 2] {
     [held_on(world, 0), held_on(world, 1)]
 }

@@ -26,6 +26,7 @@ fn assert_served_with_lock(world: &mut World, duration: Micros) -> Result {
 
 #[test]
 fn release_on_either_side_survives_merge() -> Result {
+    // `None` stands for a grant that both sides have.
     for granted_on in [None, Some(0), Some(1)] {
         for released_on in [0, 1] {
             let world = &mut pair()?;
@@ -40,6 +41,7 @@ fn release_on_either_side_survives_merge() -> Result {
                 token
             };
 
+            // A side without the grant replies `stale`, but keeps a tombstone (Clustering 14).
             release(world, released_on, token)?;
             heal(world)?;
 
@@ -72,6 +74,7 @@ fn released_grant_outranks_if_an_outdated_copy_merges_first() -> Result {
     world.run_for(5 * SECOND)?;
     heal(world)?;
 
+    // The released grant has outranked the holder, and its release has then ended it too.
     for token in [released, holder] {
         assert_eq!(renew(world, 0, token, 60)?, "K key stale");
     }
@@ -112,7 +115,7 @@ fn remembered_release_needs_key_and_permission() -> Result {
     ]);
     plan.config.cluster_secrets = vec![Secret::new("peers")];
 
-    // The releasing user, the key that it names, and the number of grants after the merge.
+    // The releasing user, the key that it names, and the number of held keys after the merge.
     let cases = [
         ("owner", "key", 0),
         ("admin", "key", 0),
@@ -125,6 +128,7 @@ fn remembered_release_needs_key_and_permission() -> Result {
             split(world)?;
 
             let token = token(&world.request(node, "H 1 auth=owner:pw\nA key 60 -")?);
+
             let other_side = 1 - node;
             let request = format!("H 1 auth={user}:pw\nR {key} {token}");
             let reply = world.request(other_side, &request)?;
@@ -141,12 +145,15 @@ fn remembered_release_needs_key_and_permission() -> Result {
     Ok(())
 }
 
+/// Both sides have the same request, which waits on node 0 and was granted on node 1. The merge must
+/// not deliver that grant, because the key has another holder (Clustering 17).
 #[test]
 fn merge_does_not_give_held_key_to_waiter() -> Result {
     let world = &mut pair()?;
     split(world)?;
     let holder = acquire(world, 0)?;
 
+    // The client ID and the tag `#1` identify the request on both nodes. Its wait is unlimited.
     let request = format!("H 1 id={:032x}\nA key 60 0 #1", 1);
     let waiter = world.connect(0);
     world.send(waiter, &request);
@@ -175,6 +182,7 @@ fn merged_release_waits_for_new_term() -> Result {
     world.send(waiter, "A key 60 0");
     world.run_for(SECOND)?;
 
+    // Only node 1 learns of the release, and it issues a token in its own, later term.
     split(world)?;
     release(world, 1, first)?;
     let other = acquire(world, 1)?;
@@ -196,9 +204,13 @@ fn merged_release_waits_for_new_term() -> Result {
 #[test]
 fn node_with_newer_journal_waits_for_merge() -> Result {
     let world = &mut start(Plan::scripted(3))?;
+
+    // Node 1 starts a term of its own behind a partition, and stops.
     isolate(world, 1, [0, 2]);
     world.run_for(3 * SECOND)?;
     world.inject(Fault::Crash(1, Crash::Kill));
+
+    // Node 0 grants the lock, and replicates it to node 2.
     acquire(world, 0)?;
     world.run_for(SECOND)?;
 
@@ -219,7 +231,8 @@ fn resumed_node_waits_for_merge() -> Result {
     world.inject(Fault::Start(0));
     world.run_for(SECOND)?;
 
-    // Node 1 would step down if it learned of the failover (Clustering 15).
+    // Node 0 takes over while node 1 is paused. The cut hides that from node 1, which would
+    // otherwise step down when it resumes (Clustering 15).
     world.inject(Fault::Cut(Host::Node(0), Host::Node(1)));
     world.inject(Fault::Pause(1, 3 * SECOND));
     world.run_for(2 * SECOND)?;
@@ -253,7 +266,10 @@ fn contradictory_list_stops_serving_after_partition() -> Result {
             world.run_for(5 * SECOND)?;
             assert_eq!(world.serving(), [0, last]);
 
+            // `heal` checks that the last node stops serving.
             heal(world)?;
+
+            // The lasting conflict does not keep node 0 from granting locks.
             world.run_for(10 * SECOND)?;
             acquire(world, 0)?;
         }

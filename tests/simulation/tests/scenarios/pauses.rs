@@ -27,10 +27,12 @@ fn frozen_standby_is_not_synced() -> Result {
 #[test]
 fn unreplicated_grant_survives_pause() -> Result {
     let world = &mut pair()?;
+
+    // Node 0 grants the lock while its standby is down.
     world.inject(Fault::Crash(1, Crash::Kill));
     acquire(world, 0)?;
 
-    // Node 1 returns without the grant, and takes over from the paused node.
+    // Node 1 returns without the grant, and takes over after its `discovery_timeout` of 3 s.
     world.inject(Fault::Pause(0, 5 * SECOND));
     world.inject(Fault::Start(1));
     world.run_for(4 * SECOND)?;
@@ -43,19 +45,24 @@ fn unreplicated_grant_survives_pause() -> Result {
     Ok(())
 }
 
+/// A node that steps down after a pause must merge a grant even if a standby has acknowledged it,
+/// because a different standby may have taken over.
 #[test]
 fn grant_that_only_another_standby_has_survives_pause() -> Result {
     let world = &mut start(Plan::scripted(3))?;
+
+    // The grant is replicated to node 2, but not to node 1.
     world.inject(Fault::Cut(Host::Node(0), Host::Node(1)));
     acquire(world, 0)?;
     world.run_for(100 * MS)?;
 
-    // Only nodes 0 and 2 have the grant, and both are paused. Node 0 resumes first.
+    // Both nodes with the grant are paused, node 2 for the rest of the test. Node 1 takes over.
     world.inject(Fault::Pause(2, 20 * SECOND));
     world.inject(Fault::Pause(0, 5 * SECOND));
     world.run_for(4 * SECOND)?;
     assert_eq!(held(world), [1, 0]);
 
+    // Node 0 resumes and merges.
     world.inject(Fault::Heal);
     world.run_for(3 * SECOND)?;
     assert_eq!(held(world), [1, 1]);

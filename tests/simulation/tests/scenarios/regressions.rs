@@ -1,4 +1,8 @@
-//! Seeds that a search has found. Each one once failed a check.
+//! Seeds that a search has found. Each one once failed a check, because of a bug in the product or
+//! in the simulator.
+//!
+//! A change to the engine or the session can alter a seed's run. Each comment describes the run
+//! that failed, and the test only requires that the seed still passes every check.
 
 use crate::Result;
 use fairlock_simulation::{ClusterMode, Faults, run_seed};
@@ -9,7 +13,8 @@ fn grant_lost_with_power_in_ordinary_operations() -> Result {
     run_seed(ClusterMode::Priority, Faults::Ordinary, 20270103001501).result
 }
 
-/// Two clocks drift apart while the cluster settles, and a handoff follows.
+/// Two clocks drift apart while the cluster settles, and a handoff follows. The checker must allow
+/// for that drift in the deadline of a restarted lease.
 #[test]
 fn drift_before_the_first_check_makes_no_lease_late() -> Result {
     run_seed(ClusterMode::Priority, Faults::Dials, 20270105001889).result
@@ -22,25 +27,29 @@ fn grant_that_another_leader_has_delivered_is_kept() -> Result {
     run_seed(ClusterMode::Raft, Faults::Balancer, 20270105001220).result
 }
 
-/// The health check falls into a handoff, so the balancer omits the new leader for a second.
+/// A health check during a handoff makes the balancer omit the new leader for a second. The checker
+/// must count that time as an outage, which can explain the loss of a lock.
 #[test]
 fn node_that_the_balancer_hides_gives_no_service() -> Result {
     run_seed(ClusterMode::Raft, Faults::Balancer, 20270105008612).result
 }
 
-/// The active node is killed, and a client waits 0.75 s for its direct dial, which is dropped.
+/// The active node is killed, and a client waits 0.75 s for its direct dial, which is dropped. The
+/// checker must count that time as an outage too.
 #[test]
 fn exit_behind_dropped_dials_is_an_outage() -> Result {
     run_seed(ClusterMode::Priority, Faults::Balancer, 20270105005187).result
 }
 
-/// A node is still stopping when all are started, and the next fault needs it as the survivor.
+/// A node is still stopping when the simulator starts all nodes. It must be started later, because
+/// the next fault closes the port of another node and expects a healthy one to serve.
 #[test]
 fn closed_node_is_judged_beside_a_healthy_survivor() -> Result {
     run_seed(ClusterMode::Priority, Faults::Dials, 20270105010702).result
 }
 
 /// Forced releases end both grants of an acquire without `retry_for` before they are replicated.
+/// The client has one attempt per connection, so the checker must accept that the acquire fails.
 #[test]
 fn forced_releases_may_use_up_the_attempts() -> Result {
     run_seed(ClusterMode::Priority, Faults::Tokens, 20270105019338).result

@@ -65,6 +65,8 @@ fn synced_renewal_survives_power_loss() -> Result {
     Ok(())
 }
 
+/// The rebooted node could become active just as its standby fails over from the silent old process.
+/// The standby must restart its timeout when the new process answers (Clustering 6).
 #[test]
 fn reboot_just_before_failover_causes_no_split_brain() -> Result {
     // The downtimes, in milliseconds, surround the `failure_timeout` of 1 s.
@@ -158,6 +160,7 @@ fn grant_lost_with_power_returns_with_a_late_peer() -> Result {
         }
         world.run_for(SECOND)?;
 
+        // Node 0 loses power. Node 1 stops gracefully, so its journal keeps every grant.
         world.inject(Fault::Crash(0, Crash::PowerLoss));
         if fails_over {
             world.run_for(3 * SECOND)?;
@@ -166,8 +169,8 @@ fn grant_lost_with_power_returns_with_a_late_peer() -> Result {
         world.inject(Fault::Stop(1));
         world.run_for(5 * SECOND)?;
 
+        // The journal of node 0 has lost the latest grants, but not all of them.
         world.inject(Fault::Start(0));
-        // The journal has lost the end of the term, but not its start.
         let recovered = held_on(world, 0);
         assert!((1..ALL_LOCKS).contains(&recovered), "{recovered}");
 

@@ -31,7 +31,8 @@ fn full_disk_retries_failed_handoff() -> Result {
     Ok(())
 }
 
-/// A node does not serve while it writes a new term, so it starts at most one per second.
+/// A node does not serve while it writes a new term, so it acts at most once per second on the terms
+/// that clients report to its standbys.
 #[test]
 fn terms_reported_to_standby_rarely_freeze_active() -> Result {
     let world = &mut pair()?;
@@ -70,6 +71,8 @@ fn terms_reported_to_standby_rarely_freeze_active() -> Result {
 #[test]
 fn failover_exceeds_reported_term() -> Result {
     let world = &mut pair()?;
+
+    // Node 1 receives the report before it has noticed the failure.
     world.inject(Fault::Crash(0, Crash::PowerLoss));
     report_term(world, 1, HIGH_TERM)?;
     world.run_for(2 * SECOND)?;
@@ -120,6 +123,8 @@ fn seen_token_replaces_lost_disk_and_clock() -> Result {
 #[test]
 fn term_used_by_two_nodes_ends_when_they_meet() -> Result {
     let world = &mut pair()?;
+
+    // Ahead of the wall clock, a new term is simply the previous one plus 1.
     report_term(world, 0, HIGH_TERM)?;
     world.run_for(SECOND)?;
 
@@ -135,6 +140,8 @@ fn term_used_by_two_nodes_ends_when_they_meet() -> Result {
     world.run_for(5 * SECOND)?;
     assert_eq!(current_term(world, 0), term_of(earlier));
 
+    // Node 1 returns. Its token has the same term and a higher node index, so only a new term can
+    // exceed it.
     world.inject(Fault::Start(1));
     world.run_for(2 * SECOND)?;
     let later = acquire(world, 0)?;
