@@ -178,6 +178,8 @@ static void check_invalid_keys(fairlock_client *client)
 
     INVALID(fairlock_acquire(client, "", 0, NULL, &lock));
     INVALID(fairlock_acquire(client, too_long, sizeof too_long, NULL, &lock));
+
+    /* This is the largest length, because SIZE_MAX means FAIRLOCK_NUL_TERMINATED. */
     INVALID(fairlock_acquire(client, "k", SIZE_MAX - 1, NULL, &lock));
 }
 
@@ -239,6 +241,8 @@ static void check_invalid_durations(fairlock_client *client)
 static void check_struct_sizes(fairlock_client *client)
 {
     fairlock_lock *lock;
+
+    /* A zeroed struct lacks its size. */
     fairlock_options zero;
     memset(&zero, 0, sizeof zero);
     INVALID(fairlock_acquire(client, KEY("k"), &zero, &lock));
@@ -256,6 +260,7 @@ static void check_struct_sizes(fairlock_client *client)
     newer.new_field = 1;
     INVALID(fairlock_acquire(client, KEY("k"), &newer.known, &lock));
 
+    /* An implausible size is rejected without reading that many bytes. */
     newer.known.size = SIZE_MAX;
     INVALID(fairlock_acquire(client, KEY("k"), &newer.known, &lock));
 }
@@ -283,7 +288,7 @@ static void check_invalid_client_options(const char *address)
 
     options.name = "";
     INVALID(fairlock_client_open(address, &options, &none));
-    options.name = "\xff";
+    options.name = "\xff"; /* Not UTF-8. */
     INVALID(fairlock_client_open(address, &options, &none));
     options.name = NULL;
 
@@ -295,6 +300,7 @@ static void check_invalid_client_options(const char *address)
     options.size = 1;
     INVALID(fairlock_client_open(address, &options, &none));
 
+    /* The options are valid, but the address is not. */
     INVALID(fairlock_client_open("not an address", NULL, &none));
     INVALID(fairlock_client_open("\xff", NULL, &none));
     INVALID(fairlock_client_open("a:99999", NULL, &none));

@@ -7,7 +7,10 @@ static fairlock_client *client;
 static fairlock_cancel_token *token;
 static struct event requests = EVENT_INIT;
 
-/* Grants the key "held", and leaves other requests pending. */
+/*
+ * Grants an acquire ('A') of the key "held", and confirms cancellations ('C'). Counts any other
+ * request in `requests`, and never replies to it.
+ */
 static void stall(FILE *out, char op, const char *key, const char *tag)
 {
     if (op == 'A' && strcmp(key, "held") == 0)
@@ -178,7 +181,10 @@ static void token_cancels_calls_of_the_threads_that_use_it(void)
     OK(fairlock_server_stop(server));
 }
 
-/* The pending request would act at the first cancellation point inside the library. */
+/*
+ * Cancels its own thread and then uses the library. Any cancellation point inside the library
+ * would end the thread before it stores the ID of its child process in `data`.
+ */
 static void *use_library_while_cancelled(void *finished)
 {
     char address[FAIRLOCK_ADDRESS_SIZE];
@@ -190,24 +196,28 @@ static void *use_library_while_cancelled(void *finished)
 
     CHECK(pthread_cancel(pthread_self()) == 0);
 
+    /* Opening a file is a cancellation point, even if the file does not exist. */
     options.secret_file = "/no/such/file";
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_client_open(NULL, &options, &none));
+
     OK(fairlock_server_reserve_address(address, sizeof address));
     OK(fairlock_server_start(address, NULL, &server));
     client = open_client(server);
 
+    /* These calls block. */
     OK(fairlock_acquire(client, KEY("a"), NULL, &lock));
     OK(fairlock_lock_renew(lock, 0));
     CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_lock_wait_lost(lock, 1, NULL));
     OK(fairlock_locked(client, KEY("a"), &locked));
     OK(fairlock_release(lock));
 
+    /* These locks are released in the background. */
     OK(fairlock_acquire(client, KEY("b"), NULL, &lock));
     fairlock_lock_free(lock);
     OK(fairlock_acquire(client, KEY("c"), NULL, &lock));
     OK(fairlock_release_async(lock, NULL, NULL));
 
-    /* The library's fork handler closes descriptors. */
+    /* The library's fork handler calls close(), which is a cancellation point. */
     pid_t child = fork();
     if (child == 0) {
         execlp("true", "true", (char *)NULL);
@@ -218,6 +228,8 @@ static void *use_library_while_cancelled(void *finished)
     OK(fairlock_acquire(client, KEY("d"), NULL, &lock));
     fairlock_client_close(client);
     OK(fairlock_release(lock));
+
+    /* So does closing the last client. */
     fairlock_client_close(open_client(server));
     OK(fairlock_server_stop(server));
 

@@ -1,4 +1,4 @@
-/* Failover in an embedded three-node cluster. */
+/* An embedded three-node cluster: its configuration, and failover. */
 
 #define _XOPEN_SOURCE 700
 #include "support.h"
@@ -9,6 +9,7 @@ struct cluster {
     char addresses[NODES][FAIRLOCK_ADDRESS_SIZE];
     /* The comma-separated addresses. */
     char list[NODES * FAIRLOCK_ADDRESS_SIZE];
+    /* In order of priority, so the first node that is running becomes active. */
     fairlock_server *nodes[NODES];
 };
 
@@ -56,7 +57,10 @@ static void start_cluster(struct cluster *cluster)
     }
 
     for (int i = 0; i < NODES; i++) {
-        /* Long timeouts prevent spurious failovers under valgrind. */
+        /*
+         * The long timeout, in seconds, prevents spurious failovers under valgrind. It does not
+         * delay the detection of a killed node, because that node refuses connections.
+         */
         const char *const settings[] = {
             "peers", cluster->list,
             "node", cluster->addresses[i],
@@ -89,21 +93,28 @@ static void check_failover(fairlock_status (*stop)(fairlock_server *))
     struct granted granted = {NULL, EVENT_INIT};
     fairlock_lock *lock;
 
+    /* `other` is given only the last standby, and must find the active node through it. */
     start_cluster(&cluster);
     fairlock_client *client = open_client_at(cluster.list);
     fairlock_client *other = open_client_at(cluster.addresses[2]);
+
+    /* `client` holds the key, and `other` queues for it. */
     OK(fairlock_acquire(client, KEY("order:42"), NULL, &lock));
     uint64_t token = fairlock_lock_token(lock);
     OK(fairlock_acquire_async(other, KEY("order:42"), NULL, on_granted, &granted));
     wait_for_queue(client, KEY("order:42"), 1);
-    wait_until_active(cluster.addresses[0], NODES - 1);
 
+    /* Stop the active node while both standbys are synced. The second node takes over. */
+    wait_until_active(cluster.addresses[0], NODES - 1);
     OK(stop(cluster.nodes[0]));
     wait_until_active(cluster.addresses[1], NODES - 2);
+
+    /* The key is still held, and the waiter is still queued. */
     CHECK(fairlock_lock_held(lock) == 1);
     CHECK(queue_length(client, KEY("order:42")) == 1);
     CHECK(event_count(&granted.event) == 0);
 
+    /* The new active node passes the key on, with a higher token. */
     OK(fairlock_release(lock));
     event_wait(&granted.event, 1);
     CHECK(fairlock_lock_token(granted.lock) > token);
@@ -111,6 +122,8 @@ static void check_failover(fairlock_status (*stop)(fairlock_server *))
 
     fairlock_client_close(client);
     fairlock_client_close(other);
+
+    /* End the standby first, so that the active node stops without a handoff. */
     OK(fairlock_server_kill(cluster.nodes[2]));
     OK(fairlock_server_stop(cluster.nodes[1]));
 }
@@ -148,7 +161,7 @@ static void invalid_cluster_arguments(void)
     char small[8];
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_reserve_address(small, sizeof small));
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_reserve_address(NULL, 64));
-    OK(fairlock_server_kill(NULL));
+    OK(fairlock_server_kill(NULL)); /* NULL is ignored. */
 }
 
 int main(int argc, char **argv)

@@ -1,4 +1,4 @@
-/* Error statuses and their messages. */
+/* How failures are reported: by a status, a code and a message, and never by a signal. */
 
 #define _XOPEN_SOURCE 700
 #include "mock_server.h"
@@ -21,6 +21,7 @@ static void wait_timeout(void)
     CHECK(strlen(fairlock_last_error()) > 0);
     CHECK_STR("", fairlock_last_code());
 
+    /* The request has left the queue, so it is not granted after the release. */
     OK(fairlock_release(lock));
     CHECK(queue_length(client, KEY("k")) == 0);
     CHECK(is_free(client, KEY("k")));
@@ -29,6 +30,7 @@ static void wait_timeout(void)
     OK(fairlock_server_stop(server));
 }
 
+/* Stores the address of a server that has stopped. */
 static void unused_address(char *address, size_t size)
 {
     fairlock_server *server = start_server();
@@ -57,9 +59,9 @@ static void connection_failed(void)
     fairlock_client_close(client);
 }
 
+/* Rejects every request, and uses its key as the error code. */
 static void reply_error(FILE *out, char op, const char *key, const char *tag)
 {
-    /* The key selects the error code. */
     fprintf(out, "E %c %s %s %s injected error\n", op, key, key, tag);
 }
 
@@ -72,6 +74,7 @@ static void refused(void)
 
     mock_start(&server, reply_error);
     client = open_client_at(server.address);
+
     for (size_t i = 0; i < sizeof codes / sizeof *codes; i++) {
         CHECK_STATUS(FAIRLOCK_REFUSED,
                      fairlock_acquire(client, codes[i], strlen(codes[i]), NULL, &lock));
@@ -79,8 +82,9 @@ static void refused(void)
         CHECK(strstr(fairlock_last_error(), "injected error") != NULL);
     }
 
-    /* A lease that the server rejects is the caller's mistake. */
+    /* The code "lease" is the exception, because a rejected lease is the caller's mistake. */
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("lease"), NULL, &lock));
+
     fairlock_client_close(client);
     mock_stop(&server);
 }
@@ -94,6 +98,8 @@ static void wrong_secret(void)
     fairlock_lock *lock;
 
     OK(fairlock_server_start(NULL, settings, &server));
+
+    /* The right secret is accepted. */
     options.secret = "right";
     options.connect_timeout_ms = TIMEOUT_MS;
     OK(fairlock_client_open(fairlock_server_address(server), &options, &client));
@@ -105,6 +111,7 @@ static void wrong_secret(void)
     OK(fairlock_client_open(fairlock_server_address(server), &options, &client));
     CHECK_STATUS(FAIRLOCK_REFUSED, fairlock_acquire(client, KEY("k"), NULL, &lock));
     CHECK_STR("auth", fairlock_last_code());
+
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
@@ -115,6 +122,7 @@ static void reply_to_acquire_only(FILE *out, char op, const char *key, const cha
         fprintf(out, "A %s 7 %s\n", key, tag);
 }
 
+/* Grants every acquire, and replies to any other request that its token is stale. */
 static void reply_stale(FILE *out, char op, const char *key, const char *tag)
 {
     if (op == 'A')
@@ -131,11 +139,14 @@ static void stale_reply_is_a_lost_lock(void)
 
     mock_start(&server, reply_stale);
     client = open_client_at(server.address);
+
+    /* A release discovers the loss. */
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
     CHECK(fairlock_last_lost_reason() == FAIRLOCK_LOST_TAKEN);
     CHECK_STR("", fairlock_last_code());
 
+    /* So does a renewal. */
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_lock_renew(lock, 0));
     CHECK(!fairlock_lock_held(lock));
@@ -240,6 +251,7 @@ static void *fail_on_new_thread(void *unused)
 {
     CHECK_STR("", fairlock_last_error());
     CHECK_STR("", fairlock_last_code());
+
     fairlock_cancel(NULL);
     CHECK(strstr(fairlock_last_error(), "token") != NULL);
     return unused;
@@ -248,8 +260,11 @@ static void *fail_on_new_thread(void *unused)
 static void last_error_is_thread_local(void)
 {
     pthread_t thread;
+
+    /* The message names the argument that is NULL: "client" here, "token" on the other thread. */
     fairlock_client_wait_connected(NULL);
     CHECK(strstr(fairlock_last_error(), "client") != NULL);
+
     pthread_create(&thread, NULL, fail_on_new_thread, NULL);
     pthread_join(thread, NULL);
     CHECK(strstr(fairlock_last_error(), "client") != NULL);
@@ -257,6 +272,7 @@ static void last_error_is_thread_local(void)
 
 static void status_reason_and_version_strings(void)
 {
+    /* The statuses are literals, because their values are part of the ABI. */
     static const struct {
         int status;
         const char *name;

@@ -1,12 +1,19 @@
-/* Uses the library after a thread's thread-local destructors have run. */
+/*
+ * The library must keep working after a thread's thread-local destructors have run.
+ *
+ * Each test calls a broad sample of the API twice on one thread: first normally, and then from an
+ * atexit handler or a destructor.
+ */
 
 #define _XOPEN_SOURCE 700
 #include "support.h"
 
+/* These are global, because an atexit handler takes no argument. */
 static fairlock_server *server;
 static fairlock_client *client;
 static fairlock_lock *held;
 static fairlock_lock *leadership;
+/* Counts the callbacks that have finished. */
 static struct event callbacks = EVENT_INIT;
 
 static void on_done(void *data, fairlock_status status)
@@ -45,6 +52,7 @@ static void use_locks(void)
     CHECK(fairlock_lock_held(lock));
     CHECK(fairlock_lock_remaining_ms(lock) > 0);
     CHECK(fairlock_lock_lease_ms(lock) > 0);
+
     OK(fairlock_lock_renew(lock, 0));
     CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_lock_wait_lost(lock, 1, NULL));
     OK(fairlock_renew_token(client, KEY("k"), fairlock_lock_token(lock), 1000));
@@ -57,6 +65,8 @@ static void use_locks(void)
 static void use_callbacks(void)
 {
     int before = event_count(&callbacks);
+
+    /* This request queues behind `held`, so the cancellation always wins. */
     fairlock_cancel_token *cancel =
         acquire_cancellable(client, KEY("held"), on_cancelled, &callbacks);
     OK(fairlock_cancel(cancel));
@@ -84,7 +94,7 @@ static void use_queries(void)
     fairlock_result_free(result);
 
     OK(fairlock_client_status(client, &result));
-    CHECK(fairlock_result_node(result)->held == 1);
+    CHECK(fairlock_result_node(result)->held == 1); /* Only the key "held" is locked. */
     fairlock_result_free(result);
 }
 
@@ -151,14 +161,18 @@ static void cleanup(void)
     int before = event_count(&callbacks);
     fairlock_client *observer = open_client(server);
 
+    /* Closing the client ends its leadership, and on_lost() resigns. */
     OK(fairlock_campaign(client, KEY("leader"), KEY("me"), NULL, &leadership));
     OK(fairlock_lock_on_lost(leadership, on_lost, &callbacks));
     fairlock_client_close(client);
-    /* A failure in close would have replaced the last error. */
+
+    /* Close returns no status, but a failure would have replaced the last error of use_api(). */
     CHECK(strstr(fairlock_last_error(), "NULL") != NULL);
 
     event_wait(&callbacks, before + 1);
     CHECK(is_free(observer, KEY("leader")));
+
+    /* A plain lock outlives its client. */
     OK(fairlock_release(held));
     CHECK(is_free(observer, KEY("held")));
 
@@ -191,6 +205,7 @@ static void destroy_key(void *finished)
 static void *return_with_destructor(void *finished)
 {
     setup();
+
     /* Created last, so that it is destroyed after the library's own keys. */
     pthread_key_t key;
     CHECK(pthread_key_create(&key, destroy_key) == 0);

@@ -57,10 +57,12 @@ static void use_new_client(void *data)
     fairlock_client *client = open_client_at(fixture->address);
     fairlock_lock *lock;
     fairlock_lock *none;
+
     OK(fairlock_acquire(client, KEY("child"), NULL, &lock));
     CHECK_STATUS(FAIRLOCK_WOULD_BLOCK, fairlock_try_acquire(client, KEY("parent"), NULL, &none));
     CHECK(none == NULL);
     OK(fairlock_release(lock));
+
     fairlock_client_close(client);
 }
 
@@ -77,12 +79,14 @@ static void use_inherited_client(void *data)
     struct fixture *fixture = data;
     fairlock_lock *lock;
     fairlock_lock *none;
+
     OK(fairlock_acquire(fixture->client, KEY("child"), NULL, &lock));
     CHECK_STATUS(FAIRLOCK_WOULD_BLOCK,
                  fairlock_try_acquire(fixture->client, KEY("parent"), NULL, &none));
     CHECK(none == NULL);
     OK(fairlock_release(lock));
 
+    /* Callbacks run in the child too, and closing does not run that of the parent's request. */
     OK(fairlock_acquire_async(fixture->client, KEY("child"), NULL, count_completion, fixture));
     event_wait(&fixture->completed, 1);
     fairlock_client_close(fixture->client);
@@ -100,6 +104,8 @@ static void child_reuses_client(void)
 static void use_inherited_handles(void *data)
 {
     struct fixture *fixture = data;
+
+    /* The child can read the lock's key and token, but it does not hold the lock. */
     CHECK_STR("parent", fairlock_lock_key(fixture->lock, NULL));
     CHECK(fairlock_lock_token(fixture->lock) != 0);
     CHECK(!fairlock_lock_held(fixture->lock));
@@ -107,6 +113,7 @@ static void use_inherited_handles(void *data)
     CHECK_STATUS(FAIRLOCK_FORKED, fairlock_lock_renew(fixture->lock, 0));
     CHECK_STATUS(FAIRLOCK_FORKED, fairlock_lock_wait_lost(fixture->lock, 0, NULL));
 
+    /* None of this may affect the parent, as teardown() checks, or run its callback here. */
     OK(fairlock_cancel(fixture->pending));
     fairlock_cancel_token_free(fixture->pending);
     CHECK_STATUS(FAIRLOCK_FORKED, fairlock_release(fixture->lock));
@@ -209,6 +216,7 @@ struct fork_state {
     pid_t child;
 };
 
+/* The child returns from the callback, upon which the library must make it exit. */
 static void fork_and_return(void *data, fairlock_status status, fairlock_lock *lock)
 {
     struct fork_state *fork_state = data;
