@@ -4,39 +4,48 @@
 #include "support.h"
 
 #define INVALID(call) CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, call)
+
+/* The highest `limit` of a listing, and the longest duration. */
 #define MAX_ROWS 100000
 #define YEAR_MS (UINT64_C(365) * 24 * 60 * 60 * 1000)
 
-static void server_settings(void)
+/* Valid values for the arguments that a check is not about. */
+#define ANY_TOKEN 1
+#define ANY_LIMIT 1
+#define ANY_ADDRESS "127.0.0.1:1"
+
+static void server_settings_are_validated_and_applied(void)
 {
     fairlock_server *server;
-    fairlock_client *client;
-    fairlock_lock *lock;
-    static const char *const unknown[] = {"colour", "blue", NULL};
-    static const char *const invalid[] = {"max_lease", "-1", NULL};
-    static const char *const none[] = {"max_lease", NULL, NULL};
-    static const char *const empty[] = {NULL};
-    static const char *const short_lease[] = {"max_lease", "60", NULL};
 
-    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_start(NULL, unknown, &server));
+    /* The error for an unknown name or an invalid value names the setting. */
+    static const char *const unknown_name[] = {"colour", "blue", NULL};
+    INVALID(fairlock_server_start(NULL, unknown_name, &server));
     CHECK(strstr(fairlock_last_error(), "colour") != NULL);
-    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_start(NULL, invalid, &server));
+
+    static const char *const invalid_value[] = {"max_lease", "-1", NULL};
+    INVALID(fairlock_server_start(NULL, invalid_value, &server));
     CHECK(strstr(fairlock_last_error(), "max_lease") != NULL);
 
-    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_start(NULL, none, &server));
-    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_start("nonsense", NULL, &server));
+    static const char *const missing_value[] = {"max_lease", NULL, NULL};
+    INVALID(fairlock_server_start(NULL, missing_value, &server));
+    INVALID(fairlock_server_start("nonsense", NULL, &server));
 
+    static const char *const empty[] = {NULL};
     OK(fairlock_server_start(NULL, empty, &server));
     OK(fairlock_server_stop(server));
 
-    /* Settings take effect. */
-    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-    OK(fairlock_server_start(NULL, short_lease, &server));
-    client = open_client(server);
+    /* A valid setting takes effect. `max_lease` is in seconds. */
+    static const char *const one_minute[] = {"max_lease", "60", NULL};
+    const uint64_t max_lease_ms = 60 * 1000;
+    OK(fairlock_server_start(NULL, one_minute, &server));
+    fairlock_client *client = open_client(server);
 
-    options.lease_ms = 61000; /* `max_lease` is in seconds. */
-    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("k"), &options, &lock));
-    options.lease_ms = 60000;
+    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+    fairlock_lock *lock;
+    options.lease_ms = max_lease_ms + 1000;
+    INVALID(fairlock_acquire(client, KEY("k"), &options, &lock));
+    options.lease_ms = max_lease_ms;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
     OK(fairlock_release(lock));
 
@@ -114,12 +123,12 @@ static void check_null_in_queries(fairlock_client *client)
     INVALID(fairlock_inspect(client, NULL, 1, &result));
     INVALID(fairlock_inspect(client, KEY("k"), NULL));
 
-    INVALID(fairlock_waiters(NULL, KEY("k"), 1, &result));
-    INVALID(fairlock_waiters(client, NULL, 1, 1, &result));
-    INVALID(fairlock_waiters(client, KEY("k"), 1, NULL));
-    INVALID(fairlock_locks(NULL, NULL, 0, NULL, 0, 1, &result));
-    INVALID(fairlock_locks(client, NULL, 1, NULL, 0, 1, &result));
-    INVALID(fairlock_locks(client, NULL, 0, NULL, 0, 1, NULL));
+    INVALID(fairlock_waiters(NULL, KEY("k"), ANY_LIMIT, &result));
+    INVALID(fairlock_waiters(client, NULL, 1, ANY_LIMIT, &result));
+    INVALID(fairlock_waiters(client, KEY("k"), ANY_LIMIT, NULL));
+    INVALID(fairlock_locks(NULL, NULL, 0, NULL, 0, ANY_LIMIT, &result));
+    INVALID(fairlock_locks(client, NULL, 1, NULL, 0, ANY_LIMIT, &result));
+    INVALID(fairlock_locks(client, NULL, 0, NULL, 0, ANY_LIMIT, NULL));
     INVALID(fairlock_client_status(NULL, &result));
     INVALID(fairlock_client_status(client, NULL));
 
@@ -130,7 +139,9 @@ static void check_null_in_queries(fairlock_client *client)
     CHECK(fairlock_result_leader(NULL) == NULL);
     CHECK(fairlock_result_next(NULL, &length) == NULL);
 
-    OK(fairlock_locks(client, NULL, 0, NULL, 0, 10, &result));
+    /* Only one key is held, so there is no next page. */
+    const uint32_t page_size = 10;
+    OK(fairlock_locks(client, NULL, 0, NULL, 0, page_size, &result));
     CHECK(fairlock_result_next(result, NULL) == NULL);
     CHECK(fairlock_result_next(result, &length) == NULL);
     CHECK(length == 0);
@@ -138,7 +149,7 @@ static void check_null_in_queries(fairlock_client *client)
     fairlock_result_free(NULL);
 }
 
-static void null_arguments(void)
+static void null_arguments_are_rejected_or_ignored(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
@@ -146,7 +157,7 @@ static void null_arguments(void)
     fairlock_lock *lock;
     OK(fairlock_acquire(client, KEY("held"), NULL, &lock));
 
-    INVALID(fairlock_client_open("127.0.0.1:1", NULL, NULL));
+    INVALID(fairlock_client_open(ANY_ADDRESS, NULL, NULL));
     INVALID(fairlock_client_open("", NULL, &no_client));
     CHECK(no_client == NULL);
     INVALID(fairlock_client_wait_connected(NULL));
@@ -156,10 +167,10 @@ static void null_arguments(void)
     check_null_in_lock_calls(lock);
     check_null_in_queries(client);
 
-    INVALID(fairlock_release_token(NULL, KEY("k"), 1));
-    INVALID(fairlock_release_token(client, NULL, 1, 1));
-    INVALID(fairlock_renew_token(NULL, KEY("k"), 1, 1000));
-    INVALID(fairlock_renew_token(client, NULL, 1, 1, 1000));
+    INVALID(fairlock_release_token(NULL, KEY("k"), ANY_TOKEN));
+    INVALID(fairlock_release_token(client, NULL, 1, ANY_TOKEN));
+    INVALID(fairlock_renew_token(NULL, KEY("k"), ANY_TOKEN, DEFAULT_LEASE_MS));
+    INVALID(fairlock_renew_token(client, NULL, 1, ANY_TOKEN, DEFAULT_LEASE_MS));
 
     INVALID(fairlock_server_start(NULL, NULL, NULL));
     CHECK(fairlock_server_address(NULL) == NULL);
@@ -191,8 +202,8 @@ static void check_invalid_numbers(fairlock_client *client)
     /* A token is between 1 and INT64_MAX, and a renewal by token needs a lease. */
     INVALID(fairlock_release_token(client, KEY("k"), 0));
     INVALID(fairlock_release_token(client, KEY("k"), UINT64_MAX));
-    INVALID(fairlock_renew_token(client, KEY("k"), 0, 1000));
-    INVALID(fairlock_renew_token(client, KEY("k"), 1, 0));
+    INVALID(fairlock_renew_token(client, KEY("k"), 0, DEFAULT_LEASE_MS));
+    INVALID(fairlock_renew_token(client, KEY("k"), ANY_TOKEN, 0));
 }
 
 static void check_invalid_durations(fairlock_client *client)
@@ -274,7 +285,7 @@ static void check_invalid_client_options(const char *address)
     options.connect_timeout_ms = UINT64_MAX;
     INVALID(fairlock_client_open(address, &options, &none));
     CHECK(none == NULL);
-    options.connect_timeout_ms = 1000;
+    options.connect_timeout_ms = TIMEOUT_MS;
 
     options.retry_for_ms = INT64_MAX;
     INVALID(fairlock_client_open(address, &options, &none));
@@ -306,7 +317,7 @@ static void check_invalid_client_options(const char *address)
     INVALID(fairlock_client_open("a:99999", NULL, &none));
 }
 
-static void invalid_values(void)
+static void invalid_values_are_rejected(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
@@ -340,7 +351,7 @@ static void zero_selects_defaults(void)
 }
 
 /* A program that was built before a field was added passes a shorter struct. */
-static void older_options(void)
+static void shorter_option_structs_are_accepted(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client;
@@ -356,9 +367,9 @@ static void older_options(void)
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     options.size = offsetof(fairlock_options, max_hold_ms);
     options.max_hold_ms = UINT64_MAX;
-    options.lease_ms = 45000;
+    options.lease_ms = DEFAULT_LEASE_MS + 1000; /* Shows that the earlier fields are read. */
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
-    CHECK(fairlock_lock_lease_ms(lock) == 45000);
+    CHECK(fairlock_lock_lease_ms(lock) == options.lease_ms);
     OK(fairlock_release(lock));
 
     /* Reject a size that splits a field, and the size of a pointer. */
@@ -388,7 +399,7 @@ static void password_is_not_echoed(void)
     }
 }
 
-static void servers_from_env(void)
+static void servers_default_to_the_environment(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client;
@@ -402,18 +413,18 @@ static void servers_from_env(void)
     OK(fairlock_server_stop(server));
 }
 
-static void invalid_env(void)
+static void invalid_environment_is_rejected(void)
 {
     fairlock_client *none;
 
     CHECK(setenv("FAIRLOCK_TLS", "perhaps", 1) == 0);
-    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_client_open("127.0.0.1:1", NULL, &none));
+    INVALID(fairlock_client_open(ANY_ADDRESS, NULL, &none));
     CHECK(strstr(fairlock_last_error(), "FAIRLOCK_TLS") != NULL);
     CHECK(unsetenv("FAIRLOCK_TLS") == 0);
 
     /* The error for a misspelled variable gives the correct spelling. */
-    CHECK(setenv("FAIRLOCK_SERVER", "127.0.0.1:1", 1) == 0);
-    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_client_open(NULL, NULL, &none));
+    CHECK(setenv("FAIRLOCK_SERVER", ANY_ADDRESS, 1) == 0);
+    INVALID(fairlock_client_open(NULL, NULL, &none));
     CHECK(strstr(fairlock_last_error(), "FAIRLOCK_SERVERS") != NULL);
     CHECK(unsetenv("FAIRLOCK_SERVER") == 0);
 }
@@ -421,14 +432,14 @@ static void invalid_env(void)
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
-        TEST(server_settings),
-        TEST(null_arguments),
-        TEST(invalid_values),
+        TEST(server_settings_are_validated_and_applied),
+        TEST(null_arguments_are_rejected_or_ignored),
+        TEST(invalid_values_are_rejected),
         TEST(zero_selects_defaults),
-        TEST(older_options),
+        TEST(shorter_option_structs_are_accepted),
         TEST(password_is_not_echoed),
-        TEST(servers_from_env),
-        TEST(invalid_env),
+        TEST(servers_default_to_the_environment),
+        TEST(invalid_environment_is_rejected),
         {NULL, NULL},
     };
     return run_tests(tests, argc, argv);

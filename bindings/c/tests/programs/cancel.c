@@ -3,8 +3,14 @@
 #define _XOPEN_SOURCE 700
 #include "mock_server.h"
 
+/* Any valid values would do, because the mock server does not check them. */
+enum { FENCING_TOKEN = 7, LEASE_MS = 1000, LIMIT = 1 };
+
+/* A test shares these with its threads. */
 static fairlock_client *client;
 static fairlock_cancel_token *token;
+
+/* This is global, because a mock handler takes no data. */
 static struct event requests = EVENT_INIT;
 
 /*
@@ -14,7 +20,7 @@ static struct event requests = EVENT_INIT;
 static void stall(FILE *out, char op, const char *key, const char *tag)
 {
     if (op == 'A' && strcmp(key, "held") == 0)
-        fprintf(out, "A %s 7 %s\n", key, tag);
+        fprintf(out, "A %s %d %s\n", key, FENCING_TOKEN, tag);
     else if (op == 'C')
         fprintf(out, "C %s ok %s\n", key, tag);
     else
@@ -22,7 +28,7 @@ static void stall(FILE *out, char op, const char *key, const char *tag)
 }
 
 /* The blocking calls that send a request. */
-enum {
+enum call {
     ACQUIRE,
     TRY_ACQUIRE,
     ACQUIRE_ALL,
@@ -42,36 +48,38 @@ enum {
     FORCE_RELEASE,
     RENEW,
     RELEASE,
-    CALLS
+    CALL_COUNT
 };
 
-static fairlock_status call(int which, fairlock_lock *held)
+static fairlock_status make_call(enum call call, fairlock_lock *held)
 {
     const char *const keys[] = {"k", "l"};
     fairlock_lock *lock;
     fairlock_result *result;
     int locked;
 
-    switch (which) {
+    switch (call) {
     case ACQUIRE: return fairlock_acquire(client, KEY("k"), NULL, &lock);
     case TRY_ACQUIRE: return fairlock_try_acquire(client, KEY("k"), NULL, &lock);
     case ACQUIRE_ALL: return fairlock_acquire_all(client, keys, NULL, 2, NULL, &lock);
     case TRY_ACQUIRE_ALL: return fairlock_try_acquire_all(client, keys, NULL, 2, NULL, &lock);
-    case ATTACH: return fairlock_attach(client, KEY("k"), 7, NULL, &lock);
+    case ATTACH: return fairlock_attach(client, KEY("k"), FENCING_TOKEN, NULL, &lock);
     case CAMPAIGN: return fairlock_campaign(client, KEY("k"), KEY("v"), NULL, &lock);
     case GET_LEADER: return fairlock_get_leader(client, KEY("k"), &result);
     case OBSERVE: return fairlock_observe(client, KEY("k"), 0, &result);
     case INSPECT: return fairlock_inspect(client, KEY("k"), &result);
     case LOCKED: return fairlock_locked(client, KEY("k"), &locked);
-    case HOLDERS: return fairlock_holders(client, KEY("k"), 1, &result);
-    case WAITERS: return fairlock_waiters(client, KEY("k"), 1, &result);
-    case LOCKS: return fairlock_locks(client, NULL, 0, NULL, 0, 1, &result);
+    case HOLDERS: return fairlock_holders(client, KEY("k"), LIMIT, &result);
+    case WAITERS: return fairlock_waiters(client, KEY("k"), LIMIT, &result);
+    case LOCKS: return fairlock_locks(client, NULL, 0, NULL, 0, LIMIT, &result);
     case STATUS: return fairlock_client_status(client, &result);
-    case RENEW_TOKEN: return fairlock_renew_token(client, KEY("k"), 7, 1000);
-    case RELEASE_TOKEN: return fairlock_release_token(client, KEY("k"), 7);
+    case RENEW_TOKEN: return fairlock_renew_token(client, KEY("k"), FENCING_TOKEN, LEASE_MS);
+    case RELEASE_TOKEN: return fairlock_release_token(client, KEY("k"), FENCING_TOKEN);
     case FORCE_RELEASE: return fairlock_force_release(client, KEY("k"), NULL);
     case RENEW: return fairlock_lock_renew(held, 0);
-    default: return fairlock_release(fairlock_lock_retain(held));
+    /* A release frees a reference even if it fails, and the caller uses `held` again. */
+    case RELEASE: return fairlock_release(fairlock_lock_retain(held));
+    default: abort();
     }
 }
 
@@ -82,8 +90,9 @@ static void *cancel_after_request(void *unused)
     return unused;
 }
 
-static void cancel_pending_call(void *which)
+static void cancel_pending_call(void *data)
 {
+    const enum call *call = data;
     struct mock_server server;
     fairlock_lock *held;
     pthread_t thread;
@@ -93,32 +102,60 @@ static void cancel_pending_call(void *which)
     OK(fairlock_acquire(client, KEY("held"), NULL, &held));
 
     token = fairlock_cancel_token_new();
-    CHECK(fairlock_use_cancel_token(token) == NULL);
+    fairlock_cancel_token *previous = fairlock_use_cancel_token(token);
+    CHECK(previous == NULL);
+
+    /* Another thread cancels the call once its request has reached the server. */
     pthread_create(&thread, NULL, cancel_after_request, NULL);
-    CHECK_STATUS(FAIRLOCK_CANCELLED, call(*(int *)which, held));
+    CHECK_STATUS(FAIRLOCK_CANCELLED, make_call(*call, held));
     pthread_join(thread, NULL);
 
     /* The token stays cancelled. */
-    CHECK_STATUS(FAIRLOCK_CANCELLED, call(*(int *)which, held));
+    CHECK_STATUS(FAIRLOCK_CANCELLED, make_call(*call, held));
 }
 
 /* Each call has its own process, because closing would wait for the stalled server. */
 static void token_cancels_every_request(void)
 {
-    for (int which = 0; which < CALLS; which++)
-        in_child(cancel_pending_call, &which);
+    for (enum call call = ACQUIRE; call < CALL_COUNT; call++)
+        in_child(cancel_pending_call, &call);
 }
 
-/* Waits for the loss of `lock`, or for the key "k" if `lock` is NULL. */
-static void *wait_with_token(void *lock)
+/* Only selecting a token reveals which one was selected, so this restores it afterwards. */
+static fairlock_cancel_token *selected_token(void)
+{
+    fairlock_cancel_token *selected = fairlock_use_cancel_token(NULL);
+    fairlock_use_cancel_token(selected);
+    return selected;
+}
+
+static void freeing_a_token_deselects_it(void)
+{
+    token = fairlock_cancel_token_new();
+    fairlock_use_cancel_token(token);
+
+    /* Freeing another token does not change the selection. */
+    fairlock_cancel_token *other = fairlock_cancel_token_new();
+    fairlock_cancel_token_free(other);
+    CHECK(selected_token() == token);
+
+    fairlock_cancel_token_free(token);
+    CHECK(selected_token() == NULL);
+}
+
+static void *wait_lost_until_cancelled(void *lock)
+{
+    fairlock_use_cancel_token(token);
+    CHECK_STATUS(FAIRLOCK_CANCELLED, fairlock_lock_wait_lost(lock, 0, NULL));
+    return NULL;
+}
+
+static void *acquire_until_cancelled(void *unused)
 {
     fairlock_lock *none;
     fairlock_use_cancel_token(token);
-    if (lock != NULL)
-        CHECK_STATUS(FAIRLOCK_CANCELLED, fairlock_lock_wait_lost(lock, 0, NULL));
-    else
-        CHECK_STATUS(FAIRLOCK_CANCELLED, fairlock_acquire(client, KEY("k"), NULL, &none));
-    return NULL;
+    CHECK_STATUS(FAIRLOCK_CANCELLED, fairlock_acquire(client, KEY("k"), NULL, &none));
+    return unused;
 }
 
 static void unexpected(void *data, fairlock_status status, fairlock_lock *lock)
@@ -129,23 +166,14 @@ static void unexpected(void *data, fairlock_status status, fairlock_lock *lock)
     CHECK(!"unexpected callback");
 }
 
-static void freeing_a_token_deselects_it(void)
-{
-    token = fairlock_cancel_token_new();
-    fairlock_use_cancel_token(token);
-    fairlock_cancel_token_free(fairlock_cancel_token_new());
-    CHECK(fairlock_use_cancel_token(token) == token);
-    fairlock_cancel_token_free(token);
-    CHECK(fairlock_use_cancel_token(NULL) == NULL);
-}
-
 static void token_cancels_calls_of_the_threads_that_use_it(void)
 {
     fairlock_server *server = start_server();
     fairlock_lock *lock;
     fairlock_lock *none;
-    enum { THREADS = 3 };
-    pthread_t threads[THREADS];
+    enum { QUEUED = 2 };
+    pthread_t watcher;
+    pthread_t waiters[QUEUED];
 
     client = open_client(server);
     token = fairlock_cancel_token_new();
@@ -155,24 +183,32 @@ static void token_cancels_calls_of_the_threads_that_use_it(void)
     options.lease_ms = 10 * TIMEOUT_MS;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
 
-    /* The first thread waits for a loss, and the others queue for the key. */
-    for (int i = 0; i < THREADS; i++)
-        pthread_create(&threads[i], NULL, wait_with_token, i == 0 ? lock : NULL);
-    wait_for_queue(client, KEY("k"), THREADS - 1);
+    /* One thread waits for the loss of the lock, and the others queue for its key. */
+    pthread_create(&watcher, NULL, wait_lost_until_cancelled, lock);
+    for (int i = 0; i < QUEUED; i++)
+        pthread_create(&waiters[i], NULL, acquire_until_cancelled, NULL);
+    wait_for_queue(client, KEY("k"), QUEUED);
 
+    /* The token cancels all of them. This thread does not use it, and can still query. */
     OK(fairlock_cancel(token));
-    for (int i = 0; i < THREADS; i++)
-        pthread_join(threads[i], NULL);
+    pthread_join(watcher, NULL);
+    for (int i = 0; i < QUEUED; i++)
+        pthread_join(waiters[i], NULL);
     wait_for_queue(client, KEY("k"), 0);
 
-    /* Only a release still takes effect with a cancelled token. */
+    /* Once this thread selects the cancelled token, its acquires fail too. */
     fairlock_use_cancel_token(token);
     CHECK_STATUS(FAIRLOCK_CANCELLED, fairlock_acquire(client, KEY("free"), NULL, &none));
     CHECK_STATUS(FAIRLOCK_CANCELLED,
                  fairlock_acquire_async(client, KEY("free"), NULL, unexpected, NULL));
-    CHECK_STATUS(FAIRLOCK_CANCELLED, fairlock_release(fairlock_lock_retain(lock)));
+
+    /* A release reports the cancellation, but continues in the background. */
+    fairlock_lock *reference = fairlock_lock_retain(lock);
+    CHECK_STATUS(FAIRLOCK_CANCELLED, fairlock_release(reference));
     CHECK(!fairlock_lock_held(lock));
-    CHECK(fairlock_use_cancel_token(NULL) == token);
+
+    fairlock_cancel_token *previous = fairlock_use_cancel_token(NULL);
+    CHECK(previous == token);
     wait_until_free(client, KEY("k"));
 
     fairlock_lock_free(lock);
@@ -185,8 +221,9 @@ static void token_cancels_calls_of_the_threads_that_use_it(void)
  * Cancels its own thread and then uses the library. Any cancellation point inside the library
  * would end the thread before it stores the ID of its child process in `data`.
  */
-static void *use_library_while_cancelled(void *finished)
+static void *use_library_while_cancelled(void *data)
 {
+    pid_t *child_on_completion = data;
     char address[FAIRLOCK_ADDRESS_SIZE];
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
     fairlock_server *server;
@@ -230,10 +267,11 @@ static void *use_library_while_cancelled(void *finished)
     OK(fairlock_release(lock));
 
     /* So does closing the last client. */
-    fairlock_client_close(open_client(server));
+    client = open_client(server);
+    fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 
-    *(pid_t *)finished = child;
+    *child_on_completion = child;
     pthread_testcancel();
     return NULL;
 }
@@ -249,7 +287,7 @@ static void pthread_cancel_is_postponed(void)
     pthread_join(thread, &result);
 
     CHECK(result == PTHREAD_CANCELED);
-    CHECK(child > 0);
+    CHECK(child > 0); /* The thread returned from every call. */
     CHECK(waitpid(child, &status, 0) == child);
     CHECK(status == 0);
 }

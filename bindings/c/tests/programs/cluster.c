@@ -13,26 +13,41 @@ struct cluster {
     fairlock_server *nodes[NODES];
 };
 
-/* Returns whether the node is active and has exactly `standbys` standbys. */
+/* Returns the number of items in a comma-separated list. */
+static int count_items(const char *list)
+{
+    if (list[0] == '\0')
+        return 0;
+
+    int count = 1;
+    for (const char *c = list; *c != '\0'; c++) {
+        if (*c == ',')
+            count += 1;
+    }
+    return count;
+}
+
+/* Returns whether the node is active and has exactly `standbys` synced standbys. */
 static int is_active(const char *address, int standbys)
 {
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
+    /* Otherwise the client could follow a redirect, and return the status of another node. */
     options.follow_redirects = FAIRLOCK_FOLLOW_LISTED;
+    /* A short timeout is safe, because the caller tries again. */
     options.connect_timeout_ms = 1000;
-    fairlock_client *client;
-    fairlock_result *result;
-    int active = 0;
 
+    fairlock_client *client;
     OK(fairlock_client_open(address, &options, &client));
-    if (fairlock_client_status(client, &result) == FAIRLOCK_OK) {
+
+    int active = 0;
+    fairlock_result *result;
+    fairlock_status status = fairlock_client_status(client, &result);
+    if (status == FAIRLOCK_OK) {
         const fairlock_node_status *node = fairlock_result_node(result);
-        /* Count the items of the comma-separated list. */
-        int count = node->standbys[0] != '\0';
-        for (const char *c = node->standbys; *c != '\0'; c++)
-            count += *c == ',';
-        active = strcmp(node->role, "active") == 0 && count == standbys;
+        active = strcmp(node->role, "active") == 0 && count_items(node->standbys) == standbys;
         fairlock_result_free(result);
     }
+
     fairlock_client_close(client);
     return active;
 }
@@ -90,7 +105,7 @@ static void on_granted(void *data, fairlock_status status, fairlock_lock *lock)
 static void check_failover(fairlock_status (*stop)(fairlock_server *))
 {
     struct cluster cluster;
-    struct granted granted = {NULL, EVENT_INIT};
+    struct granted granted = {.event = EVENT_INIT};
     fairlock_lock *lock;
 
     /* `other` is given only the last standby, and must find the active node through it. */
@@ -128,17 +143,17 @@ static void check_failover(fairlock_status (*stop)(fairlock_server *))
     OK(fairlock_server_stop(cluster.nodes[1]));
 }
 
-static void graceful_handoff(void)
+static void lock_and_queue_survive_a_handoff(void)
 {
     check_failover(fairlock_server_stop);
 }
 
-static void failover_after_crash(void)
+static void lock_and_queue_survive_a_crash(void)
 {
     check_failover(fairlock_server_kill);
 }
 
-static void invalid_cluster_arguments(void)
+static void invalid_cluster_arguments_are_rejected(void)
 {
     static const struct {
         const char *settings[5];
@@ -160,16 +175,17 @@ static void invalid_cluster_arguments(void)
     /* The other calls that set up a cluster check their arguments too. */
     char small[8];
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_reserve_address(small, sizeof small));
-    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_reserve_address(NULL, 64));
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT,
+                 fairlock_server_reserve_address(NULL, FAIRLOCK_ADDRESS_SIZE));
     OK(fairlock_server_kill(NULL)); /* NULL is ignored. */
 }
 
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
-        TEST(graceful_handoff),
-        TEST(failover_after_crash),
-        TEST(invalid_cluster_arguments),
+        TEST(lock_and_queue_survive_a_handoff),
+        TEST(lock_and_queue_survive_a_crash),
+        TEST(invalid_cluster_arguments_are_rejected),
         {NULL, NULL},
     };
     return run_tests(tests, argc, argv);

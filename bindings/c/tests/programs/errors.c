@@ -3,7 +3,10 @@
 #define _XOPEN_SOURCE 700
 #include "mock_server.h"
 
-static void wait_timeout(void)
+/* The fencing token of a mock server's grants. Any valid token would do. */
+enum { MOCK_TOKEN = 7 };
+
+static void expired_wait_is_a_timeout(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
@@ -13,10 +16,12 @@ static void wait_timeout(void)
 
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
 
-    options.wait_ms = 50;
+    options.wait_ms = 50; /* The key stays held, so any wait times out. */
     double started = seconds_now();
     CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_acquire(client, KEY("k"), &options, &none));
-    CHECK(seconds_now() - started >= (double)options.wait_ms / 1000);
+    double waited = seconds_now() - started;
+
+    CHECK(waited >= (double)options.wait_ms / 1000);
     CHECK(none == NULL);
     CHECK(strlen(fairlock_last_error()) > 0);
     CHECK_STR("", fairlock_last_code());
@@ -38,9 +43,9 @@ static void unused_address(char *address, size_t size)
     OK(fairlock_server_stop(server));
 }
 
-static void connection_failed(void)
+static void unreachable_server_is_a_connection_failure(void)
 {
-    char address[64];
+    char address[FAIRLOCK_ADDRESS_SIZE];
     fairlock_client *client;
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
     fairlock_lock *lock;
@@ -65,7 +70,7 @@ static void reply_error(FILE *out, char op, const char *key, const char *tag)
     fprintf(out, "E %c %s %s %s injected error\n", op, key, key, tag);
 }
 
-static void refused(void)
+static void error_reply_is_a_refusal_with_its_code(void)
 {
     struct mock_server server;
     fairlock_client *client;
@@ -89,7 +94,7 @@ static void refused(void)
     mock_stop(&server);
 }
 
-static void wrong_secret(void)
+static void wrong_secret_is_refused(void)
 {
     static const char *const settings[] = {"secret", "right", NULL};
     fairlock_server *server;
@@ -116,17 +121,11 @@ static void wrong_secret(void)
     OK(fairlock_server_stop(server));
 }
 
-static void reply_to_acquire_only(FILE *out, char op, const char *key, const char *tag)
-{
-    if (op == 'A')
-        fprintf(out, "A %s 7 %s\n", key, tag);
-}
-
 /* Grants every acquire, and replies to any other request that its token is stale. */
 static void reply_stale(FILE *out, char op, const char *key, const char *tag)
 {
     if (op == 'A')
-        fprintf(out, "A %s 7 %s\n", key, tag);
+        fprintf(out, "A %s %d %s\n", key, MOCK_TOKEN, tag);
     else
         fprintf(out, "%c %s stale %s\n", op, key, tag);
 }
@@ -198,53 +197,83 @@ static void address_in_use_is_a_server_error(void)
     OK(fairlock_server_stop(server));
 }
 
-/* SIGPIPE is fatal by default in C programs, so the library must not raise it. */
-static void no_sigpipe(void)
+static void reply_to_acquire_only(FILE *out, char op, const char *key, const char *tag)
+{
+    if (op == 'A')
+        fprintf(out, "A %s %d %s\n", key, MOCK_TOKEN, tag);
+}
+
+static void provoke_sigpipe_in_client(void)
 {
     struct mock_server mock;
+    fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
     fairlock_client *client;
     fairlock_lock *lock;
-    fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
-    struct sockaddr_in address;
-    static const char requests[] = "A k 30 0 #1\nA k 30 0 #2\nS\nS\nS\n";
-    CHECK(signal(SIGPIPE, SIG_DFL) != SIG_ERR);
 
-    /* The client writes to a closed connection. */
-    options.retry_for_ms = FAIRLOCK_NO_RETRY;
+    /* The acquire establishes a connection, which the server then closes. */
     mock_start(&mock, reply_to_acquire_only);
+    options.retry_for_ms = FAIRLOCK_NO_RETRY;
     OK(fairlock_client_open(mock.address, &options, &client));
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     mock_stop(&mock);
-    for (int i = 0; i < 3; i++) {
+
+    /* The first write to a closed connection succeeds, and only a later one can raise SIGPIPE. */
+    enum { CALLS = 3 };
+    for (int i = 0; i < CALLS; i++) {
         fairlock_lock *none;
         CHECK_STATUS(FAIRLOCK_CONNECTION_FAILED, fairlock_acquire(client, KEY("j"), NULL, &none));
     }
-    /* A release would still be retrying when the program exits. */
+
+    /* Detach the lock, because a release would still be retrying when the program exits. */
     fairlock_lock_detach(lock);
     fairlock_client_close(client);
+}
 
-    /* The server writes to a reset connection. */
-    fairlock_server *server = start_server();
+/* Sends two acquires and three status requests, and resets the connection without reading. */
+static void send_requests_and_reset(const fairlock_server *server)
+{
+    static const char requests[] = "A k 30 0 #1\nA k 30 0 #2\nS\nS\nS\n";
+
     const char *colon = strrchr(fairlock_server_address(server), ':');
+    struct sockaddr_in address;
     memset(&address, 0, sizeof address);
     address.sin_family = AF_INET;
     address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
     address.sin_port = htons((uint16_t)atoi(colon + 1));
 
-    for (int i = 0; i < 20; i++) {
-        /* Closing with a linger time of zero sends a reset. */
-        struct linger reset = {.l_onoff = 1, .l_linger = 0};
-        int fd = socket(AF_INET, SOCK_STREAM, 0);
-        CHECK(connect(fd, (struct sockaddr *)&address, sizeof address) == 0);
-        CHECK(setsockopt(fd, SOL_SOCKET, SO_LINGER, &reset, sizeof reset) == 0);
-        CHECK(write(fd, requests, sizeof requests - 1) > 0);
-        close(fd);
-    }
+    int fd = socket(AF_INET, SOCK_STREAM, 0);
+    CHECK(connect(fd, (struct sockaddr *)&address, sizeof address) == 0);
 
-    client = open_client(server);
+    /* Closing with a linger time of zero sends a reset. */
+    struct linger reset = {.l_onoff = 1, .l_linger = 0};
+    CHECK(setsockopt(fd, SOL_SOCKET, SO_LINGER, &reset, sizeof reset) == 0);
+    CHECK(write(fd, requests, sizeof requests - 1) > 0);
+    close(fd);
+}
+
+static void provoke_sigpipe_in_server(void)
+{
+    fairlock_server *server = start_server();
+
+    /* The reset races the server's replies, so try an arbitrary number of times. */
+    enum { CONNECTIONS = 20 };
+    for (int i = 0; i < CONNECTIONS; i++)
+        send_requests_and_reset(server);
+
+    /* The server still accepts clients. */
+    fairlock_client *client = open_client(server);
     OK(fairlock_client_wait_connected(client));
+
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
+}
+
+/* SIGPIPE is fatal by default in C programs, so this test fails by being killed. */
+static void broken_connections_do_not_raise_sigpipe(void)
+{
+    CHECK(signal(SIGPIPE, SIG_DFL) != SIG_ERR);
+    provoke_sigpipe_in_client();
+    provoke_sigpipe_in_server();
 }
 
 static void *fail_on_new_thread(void *unused)
@@ -312,14 +341,14 @@ int main(int argc, char **argv)
     static const struct test tests[] = {
         TEST(last_error_is_thread_local),
         TEST(status_reason_and_version_strings),
-        TEST(wait_timeout),
-        TEST(connection_failed),
-        TEST(refused),
-        TEST(wrong_secret),
+        TEST(expired_wait_is_a_timeout),
+        TEST(unreachable_server_is_a_connection_failure),
+        TEST(error_reply_is_a_refusal_with_its_code),
+        TEST(wrong_secret_is_refused),
         TEST(stale_reply_is_a_lost_lock),
         TEST(close_fails_a_waiting_call),
         TEST(address_in_use_is_a_server_error),
-        TEST(no_sigpipe),
+        TEST(broken_connections_do_not_raise_sigpipe),
         {NULL, NULL},
     };
     return run_tests(tests, argc, argv);

@@ -55,8 +55,11 @@ static void use_locks(void)
 
     OK(fairlock_lock_renew(lock, 0));
     CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_lock_wait_lost(lock, 1, NULL));
-    OK(fairlock_renew_token(client, KEY("k"), fairlock_lock_token(lock), 1000));
-    OK(fairlock_release_token(client, KEY("k"), fairlock_lock_detach(lock)));
+
+    const uint64_t lease_ms = 1000; /* Any valid lease would do. */
+    OK(fairlock_renew_token(client, KEY("k"), fairlock_lock_token(lock), lease_ms));
+    uint64_t token = fairlock_lock_detach(lock);
+    OK(fairlock_release_token(client, KEY("k"), token));
 
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     OK(fairlock_release(lock));
@@ -81,14 +84,16 @@ static void use_callbacks(void)
 
 static void use_queries(void)
 {
+    const uint32_t limit = 10; /* More than any of these listings has entries. */
     fairlock_result *result;
     size_t length;
-    OK(fairlock_waiters(client, KEY("k"), 1, &result));
+
+    OK(fairlock_waiters(client, KEY("k"), limit, &result));
     CHECK(fairlock_result_waiter(result, 0) == NULL);
     CHECK(fairlock_result_count(result) == 0);
     fairlock_result_free(result);
 
-    OK(fairlock_locks(client, NULL, 0, NULL, 0, 10, &result));
+    OK(fairlock_locks(client, NULL, 0, NULL, 0, limit, &result));
     CHECK(fairlock_result_lock(result, 0) != NULL);
     CHECK(fairlock_result_next(result, &length) == NULL);
     fairlock_result_free(result);
@@ -113,10 +118,11 @@ static void use_new_server(void)
 
 static void use_secret_file(void)
 {
+    const char *secret = "sesame";
     char path[] = "/tmp/fairlock-secret-XXXXXX";
     int file = mkstemp(path);
     CHECK(file >= 0);
-    CHECK(write(file, "sesame", strlen("sesame")) == (ssize_t)strlen("sesame"));
+    CHECK(write(file, secret, strlen(secret)) == (ssize_t)strlen(secret));
     CHECK(close(file) == 0);
 
     fairlock_client *new_client;
@@ -138,25 +144,36 @@ static void use_api(void)
     use_queries();
     use_new_server();
     use_secret_file();
+}
 
-    /* Leaves a last error that mentions NULL. */
+/* Fails a call, which leaves a last error that check_last_error_is_intact() recognizes. */
+static void set_last_error(void)
+{
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_lock_renew(NULL, 0));
 }
 
+static void check_last_error_is_intact(void)
+{
+    CHECK(strstr(fairlock_last_error(), "NULL") != NULL);
+}
+
 /* Thread-locals are initialized lazily, and only initialized ones are destroyed. */
-static void setup(void)
+static void use_before_exit(void)
 {
     server = start_server();
     client = open_client(server);
     OK(fairlock_acquire(client, KEY("held"), NULL, &held));
+
     use_api();
+    set_last_error();
 }
 
-static void cleanup(void)
+/* Runs after the thread-local destructors of the thread that called use_before_exit(). */
+static void use_during_exit(void)
 {
-    /* The last error of setup() is still available. */
-    CHECK(strstr(fairlock_last_error(), "NULL") != NULL);
+    check_last_error_is_intact();
     use_api();
+    set_last_error();
 
     int before = event_count(&callbacks);
     fairlock_client *observer = open_client(server);
@@ -166,8 +183,8 @@ static void cleanup(void)
     OK(fairlock_lock_on_lost(leadership, on_lost, &callbacks));
     fairlock_client_close(client);
 
-    /* Close returns no status, but a failure would have replaced the last error of use_api(). */
-    CHECK(strstr(fairlock_last_error(), "NULL") != NULL);
+    /* Close returns no status, but a failure would have replaced the last error. */
+    check_last_error_is_intact();
 
     event_wait(&callbacks, before + 1);
     CHECK(is_free(observer, KEY("leader")));
@@ -186,25 +203,25 @@ static void cleanup(void)
 static void exit_with_handler(void *unused)
 {
     (void)unused;
-    setup();
-    CHECK(atexit(cleanup) == 0);
+    use_before_exit();
+    CHECK(atexit(use_during_exit) == 0);
     exit(0);
 }
 
-static void atexit_handler(void)
+static void api_works_in_an_atexit_handler(void)
 {
     in_child(exit_with_handler, NULL);
 }
 
 static void destroy_key(void *finished)
 {
-    cleanup();
+    use_during_exit();
     event_signal(finished);
 }
 
 static void *return_with_destructor(void *finished)
 {
-    setup();
+    use_before_exit();
 
     /* Created last, so that it is destroyed after the library's own keys. */
     pthread_key_t key;
@@ -213,7 +230,7 @@ static void *return_with_destructor(void *finished)
     return NULL;
 }
 
-static void thread_destructor(void)
+static void api_works_in_a_thread_destructor(void)
 {
     struct event finished = EVENT_INIT;
     pthread_t thread;
@@ -225,8 +242,8 @@ static void thread_destructor(void)
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
-        TEST(atexit_handler),
-        TEST(thread_destructor),
+        TEST(api_works_in_an_atexit_handler),
+        TEST(api_works_in_a_thread_destructor),
         {NULL, NULL},
     };
     return run_tests(tests, argc, argv);

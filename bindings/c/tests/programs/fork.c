@@ -5,10 +5,12 @@
 
 struct fixture {
     fairlock_server *server;
-    char address[64];
+    char address[FAIRLOCK_ADDRESS_SIZE];
     fairlock_client *client;
     fairlock_lock *lock;
+    /* The token of the parent's queued request. */
     fairlock_cancel_token *pending;
+    /* Counts the calls of count_completion() in this process. */
     struct event completed;
 };
 
@@ -23,12 +25,11 @@ static void count_completion(void *data, fairlock_status status, fairlock_lock *
 /* Leaves the parent with a lock on "parent", and a second request queued for it. */
 static void setup(struct fixture *fixture)
 {
-    struct event initial = EVENT_INIT;
     fixture->server = start_server();
     snprintf(fixture->address, sizeof fixture->address, "%s",
              fairlock_server_address(fixture->server));
     fixture->client = open_client(fixture->server);
-    fixture->completed = initial;
+    fixture->completed = (struct event)EVENT_INIT;
 
     OK(fairlock_acquire(fixture->client, KEY("parent"), NULL, &fixture->lock));
     fixture->pending =
@@ -122,7 +123,7 @@ static void use_inherited_handles(void *data)
     CHECK_STATUS(FAIRLOCK_FORKED, fairlock_server_stop(fixture->server));
 }
 
-static void child_cannot_use_locks(void)
+static void child_cannot_use_inherited_handles(void)
 {
     struct fixture fixture;
     setup(&fixture);
@@ -133,7 +134,8 @@ static void child_cannot_use_locks(void)
 /* A daemon closes every descriptor, including those that the library had open. */
 static void daemonize(void *data)
 {
-    for (int fd = STDERR_FILENO + 1; fd < 1024; fd++)
+    enum { FD_LIMIT = 1024 }; /* Far more than this program opens. */
+    for (int fd = STDERR_FILENO + 1; fd < FD_LIMIT; fd++)
         close(fd);
     use_inherited_client(data);
 }
@@ -146,61 +148,71 @@ static void child_closes_descriptors(void)
     teardown(&fixture);
 }
 
-static void noop(void *data)
+/* in_child() calls _exit() when this returns. */
+static void skip_exit_handlers(void *data)
 {
     (void)data;
 }
 
-static void exit_in_child(void *data)
+static void run_exit_handlers(void *data)
 {
     (void)data;
-    exit(0); /* Unlike _exit(), this runs exit handlers. */
+    exit(0);
 }
 
 static void child_exit_keeps_locks(void)
 {
+    enum { ROUNDS = 10 }; /* Arbitrary. */
     struct fixture fixture;
     setup(&fixture);
-    for (int i = 0; i < 10; i++) {
-        in_child(noop, NULL);
-        in_child(exit_in_child, NULL);
+
+    for (int i = 0; i < ROUNDS; i++) {
+        in_child(skip_exit_handlers, NULL);
+        in_child(run_exit_handlers, NULL);
     }
+
     teardown(&fixture);
 }
 
+struct load {
+    fairlock_client *client;
+    struct event stop;
+};
+
 static void *generate_load(void *data)
 {
-    struct fixture *fixture = data;
-    while (event_count(&fixture->completed) == 0) {
+    struct load *load = data;
+    while (event_count(&load->stop) == 0) {
         fairlock_lock *lock;
-        OK(fairlock_acquire(fixture->client, KEY("busy"), NULL, &lock));
+        OK(fairlock_acquire(load->client, KEY("busy"), NULL, &lock));
         OK(fairlock_release(lock));
     }
     return NULL;
 }
 
-/* Forks while other threads may hold the library's mutexes. */
+/* A child must not deadlock on a mutex that another thread held at the time of the fork. */
 static void fork_under_load(void)
 {
     struct fixture fixture;
-    struct event initial = EVENT_INIT;
-    enum { THREADS = 2 };
+    /* Only some forks coincide with a held mutex, so fork an arbitrary number of times. */
+    enum { THREADS = 2, FORKS = 20 };
     pthread_t threads[THREADS];
 
     fixture.server = start_server();
     snprintf(fixture.address, sizeof fixture.address, "%s",
              fairlock_server_address(fixture.server));
     fixture.client = open_client(fixture.server);
-    fixture.completed = initial;
+    fixture.completed = (struct event)EVENT_INIT;
     OK(fairlock_acquire(fixture.client, KEY("parent"), NULL, &fixture.lock));
 
+    struct load load = {.client = fixture.client, .stop = EVENT_INIT};
     for (int i = 0; i < THREADS; i++)
-        pthread_create(&threads[i], NULL, generate_load, &fixture);
-    for (int i = 0; i < 20; i++)
+        pthread_create(&threads[i], NULL, generate_load, &load);
+
+    for (int i = 0; i < FORKS; i++)
         in_child(use_new_client, &fixture);
 
-    /* This stops the load. */
-    event_signal(&fixture.completed);
+    event_signal(&load.stop);
     for (int i = 0; i < THREADS; i++)
         pthread_join(threads[i], NULL);
 
@@ -249,13 +261,15 @@ static void fork_in_callback(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
-    struct fork_state fork_state = {EVENT_INIT, EVENT_INIT, 0};
+    struct fork_state fork_state = {.forked = EVENT_INIT, .completed = EVENT_INIT};
     int result;
 
     OK(fairlock_acquire_async(client, KEY("k"), NULL, fork_and_return, &fork_state));
     event_wait(&fork_state.forked, 1);
 
-    for (int i = 1; i <= 100; i++) {
+    /* A reply that the child consumed would stall one of these. Their number is arbitrary. */
+    enum { ACQUIRES = 100 };
+    for (int i = 1; i <= ACQUIRES; i++) {
         OK(fairlock_acquire_async(client, KEY("k"), NULL, release_on_acquire, &fork_state));
         event_wait(&fork_state.completed, i);
     }
@@ -284,15 +298,17 @@ static void attach_in_child(void *data)
 static void child_attaches_a_detached_lock(void)
 {
     fairlock_server *server = start_server();
-    struct detached detached = {open_client(server), 0};
+    fairlock_client *client = open_client(server);
     fairlock_lock *lock;
 
-    OK(fairlock_acquire(detached.client, KEY("k"), NULL, &lock));
-    detached.token = fairlock_lock_detach(lock);
-    in_child(attach_in_child, &detached);
-    CHECK(is_free(detached.client, KEY("k")));
+    OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
+    uint64_t token = fairlock_lock_detach(lock);
 
-    fairlock_client_close(detached.client);
+    struct detached detached = {.client = client, .token = token};
+    in_child(attach_in_child, &detached);
+    CHECK(is_free(client, KEY("k")));
+
+    fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
 
@@ -302,7 +318,7 @@ int main(int argc, char **argv)
         TEST(child_opens_client),
         TEST(child_reuses_client),
         TEST(child_closes_descriptors),
-        TEST(child_cannot_use_locks),
+        TEST(child_cannot_use_inherited_handles),
         TEST(child_exit_keeps_locks),
         TEST(fork_under_load),
         TEST(fork_in_callback),
