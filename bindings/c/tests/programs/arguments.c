@@ -115,8 +115,8 @@ static void check_null_in_lock_calls(fairlock_lock *lock)
 
 static void check_null_in_queries(fairlock_client *client)
 {
-    fairlock_result *result;
-    size_t length = 99; /* Not 0, so that a call must reset it. */
+    fairlock_result *result = (fairlock_result *)client; /* Not NULL, so a call must reset it. */
+    size_t length;
 
     INVALID(fairlock_inspect(NULL, KEY("k"), &result));
     CHECK(result == NULL);
@@ -143,6 +143,7 @@ static void check_null_in_queries(fairlock_client *client)
     const uint32_t page_size = 10;
     OK(fairlock_locks(client, NULL, 0, NULL, 0, page_size, &result));
     CHECK(fairlock_result_next(result, NULL) == NULL);
+    length = 99; /* Not 0, so that the call must reset it. */
     CHECK(fairlock_result_next(result, &length) == NULL);
     CHECK(length == 0);
     fairlock_result_free(result);
@@ -242,7 +243,7 @@ static void check_invalid_durations(fairlock_client *client)
         options.max_hold_ms = invalid[i].max_hold_ms;
         options.keep_alive = invalid[i].keep_alive;
 
-        fairlock_lock *lock;
+        fairlock_lock *lock = (fairlock_lock *)client; /* Not NULL, so the call must reset it. */
         INVALID(fairlock_acquire(client, KEY("k"), &options, &lock));
         CHECK_STR(invalid[i].message, fairlock_last_error());
         CHECK(lock == NULL);
@@ -276,9 +277,9 @@ static void check_struct_sizes(fairlock_client *client)
     INVALID(fairlock_acquire(client, KEY("k"), &newer.known, &lock));
 }
 
-static void check_invalid_client_options(const char *address)
+static void check_invalid_client_options(fairlock_client *client, const char *address)
 {
-    fairlock_client *none;
+    fairlock_client *none = client; /* Not NULL, so that a call must reset it. */
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
 
     /* Only one option is invalid at a time. */
@@ -326,7 +327,7 @@ static void invalid_values_are_rejected(void)
     check_invalid_numbers(client);
     check_invalid_durations(client);
     check_struct_sizes(client);
-    check_invalid_client_options(fairlock_server_address(server));
+    check_invalid_client_options(client, fairlock_server_address(server));
 
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));

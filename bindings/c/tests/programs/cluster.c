@@ -165,7 +165,7 @@ static void invalid_cluster_arguments_are_rejected(void)
         {{"node", "a:1", NULL}, "requires `peers`"},
     };
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
-        fairlock_server *server;
+        fairlock_server *server = (fairlock_server *)cases; /* The call must reset it to NULL. */
         CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT,
                      fairlock_server_start(NULL, cases[i].settings, &server));
         CHECK(strstr(fairlock_last_error(), cases[i].message) != NULL);
@@ -173,7 +173,7 @@ static void invalid_cluster_arguments_are_rejected(void)
     }
 
     /* The other calls that set up a cluster check their arguments too. */
-    char small[8];
+    char small[FAIRLOCK_ADDRESS_SIZE - 1];
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_reserve_address(small, sizeof small));
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT,
                  fairlock_server_reserve_address(NULL, FAIRLOCK_ADDRESS_SIZE));

@@ -48,12 +48,12 @@ static void unreachable_server_is_a_connection_failure(void)
     char address[FAIRLOCK_ADDRESS_SIZE];
     fairlock_client *client;
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
-    fairlock_lock *lock;
 
     unused_address(address, sizeof address);
     options.retry_for_ms = FAIRLOCK_NO_RETRY;
     OK(fairlock_client_open(address, &options, &client));
 
+    fairlock_lock *lock = (fairlock_lock *)client; /* Not NULL, so that the call must reset it. */
     double started = seconds_now();
     CHECK_STATUS(FAIRLOCK_CONNECTION_FAILED, fairlock_acquire(client, KEY("k"), NULL, &lock));
     CHECK(lock == NULL);
@@ -157,7 +157,7 @@ static void stale_reply_is_a_lost_lock(void)
 
 static void *closed_while_waiting(void *client)
 {
-    fairlock_lock *lock;
+    fairlock_lock *lock = client; /* Not NULL, so that the call must reset it. */
     CHECK_STATUS(FAIRLOCK_CLOSED, fairlock_acquire(client, KEY("k"), NULL, &lock));
     CHECK(lock == NULL);
     return NULL;

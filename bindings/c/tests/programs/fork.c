@@ -17,8 +17,8 @@ struct fixture {
 static void count_completion(void *data, fairlock_status status, fairlock_lock *lock)
 {
     struct fixture *fixture = data;
-    (void)status;
-    fairlock_release(lock);
+    OK(status);
+    OK(fairlock_release(lock));
     event_signal(&fixture->completed);
 }
 
@@ -57,7 +57,7 @@ static void use_new_client(void *data)
     struct fixture *fixture = data;
     fairlock_client *client = open_client_at(fixture->address);
     fairlock_lock *lock;
-    fairlock_lock *none;
+    fairlock_lock *none = fixture->lock; /* Not NULL, so that the call must reset it. */
 
     OK(fairlock_acquire(client, KEY("child"), NULL, &lock));
     CHECK_STATUS(FAIRLOCK_WOULD_BLOCK, fairlock_try_acquire(client, KEY("parent"), NULL, &none));
@@ -79,7 +79,7 @@ static void use_inherited_client(void *data)
 {
     struct fixture *fixture = data;
     fairlock_lock *lock;
-    fairlock_lock *none;
+    fairlock_lock *none = fixture->lock; /* Not NULL, so that the call must reset it. */
 
     OK(fairlock_acquire(fixture->client, KEY("child"), NULL, &lock));
     CHECK_STATUS(FAIRLOCK_WOULD_BLOCK,
@@ -193,18 +193,12 @@ static void *generate_load(void *data)
 /* A child must not deadlock on a mutex that another thread held at the time of the fork. */
 static void fork_under_load(void)
 {
-    struct fixture fixture;
     /* Only some forks coincide with a held mutex, so fork an arbitrary number of times. */
     enum { THREADS = 2, FORKS = 20 };
+    struct fixture fixture;
+    setup(&fixture);
+
     pthread_t threads[THREADS];
-
-    fixture.server = start_server();
-    snprintf(fixture.address, sizeof fixture.address, "%s",
-             fairlock_server_address(fixture.server));
-    fixture.client = open_client(fixture.server);
-    fixture.completed = (struct event)EVENT_INIT;
-    OK(fairlock_acquire(fixture.client, KEY("parent"), NULL, &fixture.lock));
-
     struct load load = {.client = fixture.client, .stop = EVENT_INIT};
     for (int i = 0; i < THREADS; i++)
         pthread_create(&threads[i], NULL, generate_load, &load);
@@ -216,10 +210,7 @@ static void fork_under_load(void)
     for (int i = 0; i < THREADS; i++)
         pthread_join(threads[i], NULL);
 
-    CHECK(fairlock_lock_held(fixture.lock));
-    OK(fairlock_release(fixture.lock));
-    fairlock_client_close(fixture.client);
-    OK(fairlock_server_stop(fixture.server));
+    teardown(&fixture);
 }
 
 struct fork_state {
