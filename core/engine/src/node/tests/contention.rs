@@ -67,7 +67,7 @@ impl Scene {
         }
     }
 
-    /// Passes `k` to a waiter.
+    /// Makes `k` change hands: `holder` queues a new request, and releases its present grant.
     fn grant(&mut self) {
         let lines = format!("A k 86400 0\nR k {}", self.token);
         self.token = granted_token(&self.server.request(self.holder, &lines));
@@ -127,6 +127,8 @@ impl Scene {
     }
 
     /// Returns the incidents about failed waits, oldest first, as `key: reason`.
+    ///
+    /// Panics if an incident blames any client but `holder`.
     fn incidents(&self) -> Vec<String> {
         let filter = IncidentFilter {
             kind: Some(IncidentKind::FailedWaits),
@@ -143,6 +145,7 @@ impl Scene {
         lines.collect()
     }
 
+    /// Returns the length of the longest ongoing streak of any key.
     fn streak_seconds(&self) -> u64 {
         let engine = self.server.node.engine();
         engine.longest_failure_streak(self.server.now.time).0 / SECOND
@@ -156,6 +159,7 @@ fn failed_waits(server: &Harness) -> Vec<(WaitFailure, u64)> {
     failures.filter(|&(_, count)| count > 0).collect()
 }
 
+/// Returns the token of the grant of `k` among `replies`.
 fn granted_token(replies: &str) -> u64 {
     let token = replies.lines().find_map(|line| line.strip_prefix("A k "));
     token.expect(replies).parse().expect(replies)
@@ -220,6 +224,7 @@ fn overloaded_key_is_reported_once_however_its_waits_fail() {
     }
 }
 
+/// The failures are further apart than [`MAX_OVERLOAD_GAP`], but within [`MAX_STUCK_GAP`].
 #[test]
 fn job_that_fails_every_ten_minutes_is_reported_behind_one_holder() {
     let mut scene = Scene::new();
@@ -310,13 +315,14 @@ fn writer_is_stuck_while_readers_only_leave() {
     let mut scene = Scene::new();
     let Scene { holder, waiter, .. } = scene;
 
-    // One reader expires between any two attempts of the writer.
+    // One reader expires between any two attempts of the writer, and the last outlives them all.
     for lease in [40, 80, 120, 160] {
         scene
             .server
             .acquire(holder, &format!("A other {lease} - mode=shared"));
     }
 
+    // The attempts at 0, 45 and 90 s span more than `REPORT_AFTER`.
     for _ in 0..3 {
         scene.server.request(waiter, "A other 30 1");
         scene.server.advance(45 * SECOND);
@@ -345,6 +351,8 @@ fn streak_continues_from_one_stuck_holder_to_the_next() {
 #[test]
 fn stampede_every_minute_is_an_overload() {
     let mut scene = Scene::new();
+
+    // The failed waits add up to 50 s of each minute. Three rounds outlast `REPORT_AFTER`.
     for _ in 0..3 {
         scene.grant();
         scene
@@ -358,6 +366,8 @@ fn stampede_every_minute_is_an_overload() {
 #[test]
 fn key_with_long_holds_and_few_failures_can_be_overloaded() {
     let mut scene = Scene::new();
+
+    // Each hold of 45 s is too short to count as stuck, but one wait fails after 40 s of it.
     for _ in 0..3 {
         scene.server.request(scene.waiter, "A k 30 40");
         scene.server.advance(45 * SECOND);
@@ -424,12 +434,15 @@ fn tries_and_campaigns_behind_a_leader_are_not_waits() {
     let Scene { holder, waiter, .. } = scene;
     let token = scene.server.acquire(holder, "A led 3600 - campaign=1");
 
+    // Tries for `k` fail, and campaigns for `led` time out, for longer than `REPORT_AFTER`.
     for _ in 0..10 {
         scene
             .server
             .request(waiter, "A k 30 -\nA led 30 5 campaign=1");
         scene.server.advance(10 * SECOND);
     }
+
+    // A campaign that succeeds is not counted either.
     scene.server.request(waiter, "A led 30 0 campaign=1");
     scene.server.request(holder, &format!("R led {token}"));
     assert_eq!(failed_waits(&scene.server), []);
@@ -512,11 +525,12 @@ fn keys_are_ranked_by_their_recent_waiting() {
     ];
     assert_eq!(rows.iter().map(summary).collect::<Vec<_>>(), expected);
 
-    // The totals cover the last five minutes.
+    // The totals cover the last five minutes, so they still include the first grant.
     scene.server.advance(3 * MINUTE);
     scene.grant();
     assert_eq!(contended(&scene.server, 1, &[])[0].recent.granted, 2);
 
+    // Only the second grant remains.
     scene.server.advance(2 * MINUTE);
     let rows = contended(&scene.server, 10, &[]);
     assert_eq!(

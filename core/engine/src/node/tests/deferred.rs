@@ -9,6 +9,7 @@ use fairlock_protocol::{Millis, Role};
 fn deferred_requests_keep_their_order_and_deadline() {
     /// The wait of the second client, in milliseconds.
     const WAIT: u64 = 1000;
+    /// The part of that wait for which the node is not yet active.
     const DEFERRAL: u64 = 600;
 
     let mut server = Harness::new(Config::default(), Durability::Write);
@@ -37,6 +38,8 @@ fn deferred_requests_keep_their_order_and_deadline() {
     assert_eq!(server.read(second), "T k");
 }
 
+/// Requests that arrive while the deferred ones are being resumed must run in the order of their
+/// arrival, and not in the order of their connections.
 #[test]
 fn requests_behind_deferred_ones_keep_their_order() {
     let mut server = Harness::new(Config::default(), Durability::Write);
@@ -65,6 +68,7 @@ fn requests_behind_deferred_ones_keep_their_order() {
     assert_prefix(&server.read(second), "T k");
 }
 
+/// The listing `B k` was sent first, so it must not show the grant of the acquire behind it.
 #[test]
 fn deferred_request_does_not_overtake_listing() {
     let mut server = Harness::new(Config::default(), Durability::Write);

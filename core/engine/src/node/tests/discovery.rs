@@ -10,6 +10,7 @@ const EARLY: u64 = 5;
 /// The wait in seconds otherwise, which is `discovery_timeout`.
 const FULL: u64 = 30;
 
+/// Returns the configuration of the first node of a pair. The second never runs.
 fn config() -> Config {
     let mut config = Config::default();
     config.cluster.membership = Membership::new(["a:1", "b:1"], "a:1").expect("membership");
@@ -30,11 +31,13 @@ fn start() -> Harness {
     server
 }
 
+/// Acquires on a new connection, and returns the token.
 fn grant(server: &mut Harness, line: &str) -> u64 {
     let client = server.connect();
     server.acquire(client, line)
 }
 
+/// Sends `line` on a new connection, and returns the reply.
 fn request(server: &mut Harness, line: &str) -> String {
     let client = server.connect();
     server.request(client, line)
@@ -62,8 +65,11 @@ fn token_that_the_journal_has_lost_keeps_the_node_waiting() {
     let with_first = server.disk.clone();
     let second = grant(server, "A second 600 -");
 
+    // An earlier copy of the disk stands for a journal that has lost its end.
     assert_eq!(wait_after_restart(&without_grants, &[first]), FULL);
     assert_eq!(wait_after_restart(&with_first, &[first]), EARLY);
+
+    // One unknown token suffices, whichever tokens precede or follow it.
     assert_eq!(
         wait_after_restart(&with_first, &[first, second, first]),
         FULL

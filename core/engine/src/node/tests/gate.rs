@@ -51,6 +51,7 @@ fn reply_waits_for_journal_write() {
     let Some(Output::Disk(job)) = server.node.poll_output(server.now) else {
         panic!("expected a journal write");
     };
+
     // The inspection would reveal the release, so only the ping is answered.
     assert_eq!(server.request(socket, "I k\nP"), "P");
 
@@ -80,6 +81,7 @@ fn step_has_one_write_per_destination() {
     }
 }
 
+/// The key is unused until the waiter learns of its grant, so that reply is the more urgent one.
 #[test]
 fn waiter_is_answered_before_releaser() {
     let mut server = Harness::start(|_| {});
@@ -169,6 +171,8 @@ fn close_revokes_delayed_grant() {
 #[test]
 fn delivery_time_includes_fsync() {
     let (mut server, client, token) = stalled_fsync();
+
+    // The release passes the key to a waiter, whose grant then waits 250 ms for its fsync.
     server.request(client, &format!("A held 30 0\nR held {token}"));
     server.advance(250);
     server.resume_disk();
@@ -212,6 +216,7 @@ fn hung_fsync_rejects_grants() {
     assert_prefix(&server.read(client), "E A k unavailable journal ");
 }
 
+/// Only `Durability::Fsync` promises that a grant is on disk, and this node has `Durability::Write`.
 #[test]
 fn full_disk_allows_grants_without_fsync() {
     let mut server = Harness::start(|_| {});

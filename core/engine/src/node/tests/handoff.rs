@@ -198,6 +198,8 @@ fn grant_retried_on_the_successor_ends_after_a_disconnect() {
 #[test]
 fn raft_leader_refuses_learners_and_reports_failures() {
     let mut node = leader();
+
+    // The leader, whose epoch is 1, has one follower and one learner.
     let member = |id, role| MemberStatus {
         id,
         address: format!("node:{id}"),
@@ -220,6 +222,7 @@ fn raft_leader_refuses_learners_and_reports_failures() {
     let reply = node.request(client, "G handoff node:2");
     assert_prefix(&reply, "E G - member node:2 is a learner");
 
+    // A handoff to the follower goes to Raft, and its reply waits for the result.
     assert_eq!(node.request(client, "G handoff public:1"), "");
     let handoff = RaftRequest::Handoff {
         epoch: 1,
@@ -241,6 +244,7 @@ fn request_fails_during_a_membership_change() {
     let first = node.connect();
     let second = node.connect();
 
+    // The harness never answers Raft requests, so the change stays pending.
     assert_eq!(node.request(first, "G add node:3"), "");
     assert_prefix(&node.request(second, "G handoff node:1"), "E G - busy ");
 }
@@ -268,12 +272,14 @@ fn failed_journal_causes_handoff() {
     let mut pair = Pair::with_durability(Durability::Fsync, |_| {});
     pair.run(STARTUP);
 
+    // The fsync of a grant reveals the fault.
     pair.nodes[0].disk.set_fault(Some(Fault::SyncFails));
     assert_prefix(
         &merge::request(&mut pair.nodes[0], "A k 30 -"),
         "E A k unavailable ",
     );
 
+    // Node 1 takes over, and grants locks.
     pair.run(SETTLE);
     merge::acquire(&mut pair.nodes[1], "next");
 

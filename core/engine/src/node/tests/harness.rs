@@ -27,11 +27,15 @@ pub(super) const DISCOVERY_TIMEOUT: u64 = 3000;
 /// The driver's side of a connection.
 #[derive(Default)]
 pub(super) struct Socket {
+    /// The bytes that the node has output, and that the socket has not yet taken.
     unsent: Vec<u8>,
+    /// The bytes that the socket has taken, and that nobody has read yet.
     sent: Vec<u8>,
     /// The number of bytes that the socket still takes, if limited.
     window: Option<usize>,
+    /// The number of [`Output::Send`]s.
     pub(super) sends: usize,
+    /// Whether the node has ever asked to resume reading.
     pub(super) resumed: bool,
     pub(super) write_closed: bool,
     pub(super) closed: bool,
@@ -46,27 +50,34 @@ pub(super) struct Harness {
     pub(super) stalled: Option<DiskQueue>,
     pub(super) journal_writes: usize,
     pub(super) sockets: BTreeMap<SocketId, Socket>,
+    /// The socket of each [`Output::Send`], oldest first.
     pub(super) send_order: Vec<SocketId>,
-    /// The password checks, Raft requests and dials stay pending until a test answers them.
+    /// Password checks, which stay pending until a test answers them.
     pub(super) checks: Vec<PasswordCheck>,
+    /// Raft requests, which stay pending until a test answers them.
     pub(super) raft: Vec<crate::raft::RaftRequest>,
+    /// How the node has stopped, if it has.
     pub(super) exit: Option<Result<(), String>>,
+    /// The socket and the address of each dial that is still pending.
     pub(super) dials: Vec<(SocketId, String)>,
 }
 
 impl Harness {
-    /// Creates a node without executing its outputs.
+    /// Creates a node with an empty disk, without executing its outputs.
     pub(super) fn new(config: Config, durability: Durability) -> Self {
+        // Each node of a cluster needs different entropy.
         let seed = config.cluster.membership.own_id().0;
         Self::recover(config, durability, seed, MemoryDisk::default())
     }
 
+    /// Creates a node from the files on `disk`, with entropy made from `seed`.
     pub(super) fn recover(
         config: Config,
         durability: Durability,
         seed: u8,
         disk: MemoryDisk,
     ) -> Self {
+        // Arbitrary, but the same for all nodes.
         let now = Now {
             time: Time(1_000_000),
             wall: 1,
@@ -114,6 +125,7 @@ impl Harness {
         socket
     }
 
+    /// Connects from a port that no earlier call has used.
     pub(super) fn connect(&mut self) -> SocketId {
         self.connect_from(&format!("10.0.0.2:{}", self.sockets.len() + 1))
     }
@@ -137,6 +149,7 @@ impl Harness {
         token_in(&self.request(socket, line))
     }
 
+    /// Returns all replies since the last read, without the final newline.
     pub(super) fn read(&mut self, socket: SocketId) -> String {
         String::from_utf8_lossy(&self.take_sent(socket))
             .trim_end()
@@ -192,7 +205,7 @@ impl Harness {
         self.input(Input::Timeout);
     }
 
-    /// Ends a step.
+    /// Executes all outputs, which ends a step. Runs no timers and no background disk jobs.
     pub(super) fn drain_outputs(&mut self) {
         while let Some(output) = self.node.poll_output(self.now) {
             self.execute(output);
@@ -260,6 +273,7 @@ pub(super) struct Group<const N: usize> {
 pub(super) type Pair = Group<2>;
 
 impl<const N: usize> Group<N> {
+    /// Creates the nodes, which are not yet connected. Running for [`STARTUP`] forms the cluster.
     pub(super) fn new(configure: impl Fn(&mut Config)) -> Self {
         Self::with_durability(Durability::Write, configure)
     }

@@ -30,6 +30,7 @@ fn winner_keeps_its_cluster_id() {
     let (hash, _) = hash.split_once(" active_for=").unwrap();
     assert!(request(&mut group.nodes[0], "H 1").contains(hash));
 
+    // The partition ends, and all nodes adopt the ID of node 0, which has the highest priority.
     group.blocked.clear();
     group.run(SETTLE);
     for node in &mut group.nodes {
@@ -46,10 +47,13 @@ fn winner_keeps_its_cluster_id() {
 #[test]
 fn new_cluster_id_precedes_deferred_grant() {
     let mut pair = Pair::new(|_| {});
+
+    // No cluster exists yet, so the hello has no ID and the acquire is deferred.
     let client = pair.nodes[0].connect();
     let hello = pair.nodes[0].request(client, "H 1\nA k 30 0");
     assert!(!hello.contains("cluster="), "{hello}");
 
+    // The node repeats its hello, now with the ID, before it sends the grant.
     pair.run(STARTUP);
     let id = cluster_id(&mut pair.nodes[0]).unwrap();
     let replies = pair.nodes[0].read(client);

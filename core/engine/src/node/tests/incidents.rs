@@ -106,14 +106,17 @@ fn failed_logins_name_only_known_users() {
     for credential in [Credential::Password, Credential::Hash] {
         let mut server = start(credential);
 
-        // An unknown user name is not recorded, because it may be a misplaced password.
+        // A wrong password, swapped fields, and a mistyped shared secret. An unknown user name is
+        // not recorded, because it may be a misplaced password.
         for auth in ["app:wrong", "pw:app", "rot"] {
             login(&mut server, "worker", auth);
         }
 
+        // A request without a login.
         let client = server.connect();
         server.request(client, "A root 30 -");
 
+        // A login succeeds, and its user is then removed.
         login(&mut server, "worker", "app:pw");
         server.input(Input::UsersReloaded(Vec::new()));
 
@@ -162,12 +165,14 @@ fn both_sides_record_a_split_brain_but_not_a_handoff() {
     pair.run(PHASE);
     pair.blocked.clear();
 
-    // The winner is frozen until it has written its next term.
+    // The winner is frozen until it has written its next term, and must record the split brain
+    // although it meets its rival in that state.
     pair.nodes[0].stalled = Some(DiskQueue::Term);
     pair.run(500);
     pair.nodes[0].resume_disk();
     pair.run(PHASE);
 
+    // A handoff changes the roles again, but must add no second split brain.
     pair.nodes[0].input(Input::Shutdown);
     pair.run(PHASE);
     assert_eq!(pair.nodes[1].node.role(), Role::Active);
@@ -191,7 +196,7 @@ fn later_promotion_that_stays_active_records_the_split_brain() {
     let mut pair = Pair::new(|_| {});
     pair.run(PHASE);
 
-    // The operator hands off to node 1, and repeats the request there.
+    // The operator hands off to node 1, and repeats the request there to suspend preemption.
     for node in [0, 1] {
         let operator = pair.nodes[node].connect();
         pair.nodes[node].request(operator, "G handoff b:1");
