@@ -28,6 +28,10 @@ type Result<T = ()> = std::result::Result<T, Violation>;
 /// accepts up to a year from a client (Authorization 8).
 const HIGH_TERM: u32 = 35_000_000;
 
+/// How often a test repeats a power loss. Each one keeps a random part of the unsynced data, so a
+/// single one could miss a bug.
+const POWER_LOSSES: u32 = 10;
+
 /// Starts a cluster, and waits until node 0 serves.
 fn start(plan: Plan) -> Result<World> {
     let mut world = World::new(plan, 0);
@@ -82,10 +86,16 @@ fn heal(world: &mut World) -> Result {
 
 /// Returns the token of a grant. Panics on any other reply.
 fn token(reply: &str) -> Token {
-    let token = reply
-        .strip_prefix("A ")
-        .and_then(|fields| Token::new(fields.split_once(' ')?.1.parse().ok()?));
-    token.unwrap_or_else(|| panic!("not a grant: {reply}"))
+    let ["A", _key, token] = reply.split(' ').collect::<Vec<_>>()[..] else {
+        panic!("not a grant: {reply}");
+    };
+    let token = token.parse().expect("a number");
+    Token::new(token).expect("a valid token")
+}
+
+/// Returns the lowest token of `term`. The term is in a token's upper 32 bits.
+fn first_token_of(term: u32) -> Token {
+    Token::new(u64::from(term) << 32).expect("a valid token")
 }
 
 /// Acquires `key` with a lease of 60 s, and waits for at most 5 s.
@@ -93,11 +103,17 @@ fn acquire(world: &mut World, node: usize) -> Result<Token> {
     Ok(token(&world.request(node, "A key 60 5")?))
 }
 
+/// Acquires `key` without waiting. Panics unless it is free.
+fn acquire_free(world: &mut World, node: usize, lease_seconds: u64) -> Result<Token> {
+    let reply = world.request(node, &format!("A key {lease_seconds} -"))?;
+    Ok(token(&reply))
+}
+
 fn release(world: &mut World, node: usize, token: Token) -> Result<String> {
     world.request(node, &format!("R key {token}"))
 }
 
-fn renew(world: &mut World, node: usize, token: Token, seconds: u32) -> Result<String> {
+fn renew(world: &mut World, node: usize, token: Token, seconds: u64) -> Result<String> {
     world.request(node, &format!("K key {token} {seconds}"))
 }
 
@@ -113,6 +129,15 @@ fn held_on(world: &World, node: usize) -> usize {
 /// Returns the number of held keys on nodes 0 and 1.
 fn held(world: &World) -> [usize; 2] {
     [held_on(world, 0), held_on(world, 1)]
+}
+
+/// Returns the plan of a pair whose clients must log in.
+fn plan_with_users(users: Vec<User>) -> Plan {
+    let mut plan = Plan::scripted(2);
+    plan.config.users = Some(users);
+    // A user's password does not admit a peer (Authorization 11).
+    plan.config.cluster_secrets = vec![Secret::new("peers")];
+    plan
 }
 
 /// Returns a user with the password `pw`.

@@ -1,11 +1,10 @@
 //! Split brains, and what the merge of two sides keeps (Clustering 13 to 19).
 
 use crate::{
-    Result, acquire, cut_link, heal, heal_link, held, held_on, isolate, pair, release, renew,
-    split, start, token, user,
+    Result, acquire, cut_link, heal, heal_link, held, held_on, isolate, pair, plan_with_users,
+    release, renew, split, start, token, user,
 };
 use fairlock_engine::acl::Permission;
-use fairlock_engine::config::Secret;
 use fairlock_simulation::{Crash, DiskState, Fault, Host, MS, Micros, Plan, SECOND, World};
 
 /// Runs for `duration`, and checks that a node never serves without the only lock.
@@ -107,13 +106,11 @@ fn split_brain_ends_through_a_standby() -> Result {
 /// it could not have released directly.
 #[test]
 fn remembered_release_needs_key_and_permission() -> Result {
-    let mut plan = Plan::scripted(2);
-    plan.config.users = Some(vec![
+    let plan = plan_with_users(vec![
         user("owner", &[Permission::Lock]),
         user("other", &[Permission::Lock]),
         user("admin", &Permission::ALL),
     ]);
-    plan.config.cluster_secrets = vec![Secret::new("peers")];
 
     // The releasing user, the key that it names, and the number of held keys after the merge.
     let cases = [
@@ -145,8 +142,8 @@ fn remembered_release_needs_key_and_permission() -> Result {
     Ok(())
 }
 
-/// Both sides have the same request, which waits on node 0 and was granted on node 1. The merge must
-/// not deliver that grant, because the key has another holder (Clustering 17).
+/// Both sides have the same request, which waits on node 0 and was granted on node 1. The merge
+/// must not deliver that grant, because the key has another holder (Clustering 17).
 #[test]
 fn merge_does_not_give_held_key_to_waiter() -> Result {
     let world = &mut pair()?;

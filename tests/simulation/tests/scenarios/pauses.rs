@@ -3,24 +3,33 @@
 use crate::{Result, acquire, held, pair, start};
 use fairlock_simulation::{Crash, Fault, Host, MS, Plan, SECOND, World};
 
+/// Checks which standbys node 0 lists as synced, and that its view of node 1 agrees.
+#[track_caller]
+fn assert_synced_standbys(world: &World, expected: &[usize]) {
+    let active = world.node(0).expect("running");
+    let priority = active.cluster().priority().expect("priority mode");
+
+    // The simulator gives node `i` the address `n{i}:1`.
+    let addresses: Vec<_> = expected.iter().map(|node| format!("n{node}:1")).collect();
+    assert_eq!(priority.standby_list(), addresses.join(","));
+
+    let nodes = priority.nodes(active.engine(), active.log());
+    assert_eq!(nodes[1].synced, expected.contains(&1));
+}
+
 #[test]
 fn frozen_standby_is_not_synced() -> Result {
     let world = &mut start(Plan::scripted(3))?;
-    // Returns node 0's list of synced standbys, and whether it reports node 1 as synced.
-    let synced = |world: &World| {
-        let node = world.node(0).expect("running");
-        let priority = node.cluster().priority().expect("priority mode");
-        let views = priority.nodes(node.engine(), node.log());
-        (priority.standby_list(), views[1].synced)
-    };
-    assert_eq!(synced(world), ("n1:1,n2:1".to_owned(), true));
+    assert_synced_standbys(world, &[1, 2]);
 
+    // Node 1 is silent for twice the `failure_timeout`.
     world.inject(Fault::Pause(1, 5 * SECOND));
     world.run_for(2 * SECOND)?;
-    assert_eq!(synced(world), ("n2:1".to_owned(), false));
+    assert_synced_standbys(world, &[2]);
 
+    // It resumes and catches up.
     world.run_for(5 * SECOND)?;
-    assert_eq!(synced(world), ("n1:1,n2:1".to_owned(), true));
+    assert_synced_standbys(world, &[1, 2]);
     Ok(())
 }
 

@@ -16,7 +16,7 @@ fn grant_lost_with_power_in_ordinary_operations() -> Result {
 /// Two clocks drift apart while the cluster settles, and a handoff follows. The checker must allow
 /// for that drift in the deadline of a restarted lease.
 #[test]
-fn drift_before_the_first_check_makes_no_lease_late() -> Result {
+fn clock_drift_does_not_make_a_lease_look_late() -> Result {
     run_seed(ClusterMode::Priority, Faults::Dials, 20270105001889).result
 }
 
@@ -30,7 +30,7 @@ fn grant_that_another_leader_has_delivered_is_kept() -> Result {
 /// A health check during a handoff makes the balancer omit the new leader for a second. The checker
 /// must count that time as an outage, which can explain the loss of a lock.
 #[test]
-fn node_that_the_balancer_hides_gives_no_service() -> Result {
+fn leader_omitted_by_the_balancer_is_an_outage() -> Result {
     run_seed(ClusterMode::Raft, Faults::Balancer, 20270105008612).result
 }
 
@@ -44,7 +44,7 @@ fn exit_behind_dropped_dials_is_an_outage() -> Result {
 /// A node is still stopping when the simulator starts all nodes. It must be started later, because
 /// the next fault closes the port of another node and expects a healthy one to serve.
 #[test]
-fn closed_node_is_judged_beside_a_healthy_survivor() -> Result {
+fn all_nodes_start_before_a_port_is_closed() -> Result {
     run_seed(ClusterMode::Priority, Faults::Dials, 20270105010702).result
 }
 

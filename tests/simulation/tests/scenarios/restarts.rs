@@ -1,47 +1,47 @@
 //! What a restarted node recovers, and how long it waits for its peers (Clustering 3).
 
 use crate::{
-    HIGH_TERM, Result, acquire, current_term, held, held_on, release, renew, start, token, user,
-    with_journal_sync,
+    HIGH_TERM, POWER_LOSSES, Result, acquire, acquire_free, current_term, first_token_of, held,
+    held_on, plan_with_users, release, renew, start, token, user, with_journal_sync,
 };
 use fairlock_engine::acl::Permission;
-use fairlock_engine::config::Secret;
-use fairlock_protocol::Millis;
-use fairlock_simulation::{Crash, Fault, Host, MS, Plan, SECOND, World};
+use fairlock_protocol::{Millis, Token};
+use fairlock_simulation::{Crash, Fault, Host, MS, Micros, SECOND, World};
 
 /// The default `discovery_timeout` (Clustering 3).
 const DISCOVERY_SECONDS: u64 = 30;
 /// How long a starting node still waits for its peers once a client has returned (Clustering 3).
 const RETURNING_CLIENT_SECONDS: u64 = 5;
 
-/// Returns a pair with the default `discovery_timeout`, and the token of its only lock. Clients log
-/// in as the restricted user `app` or as `admin`.
-fn pair_with_users() -> Result<(World, u64)> {
-    let mut plan = Plan::scripted(2);
-    let users = vec![
+/// Starts a pair with the default `discovery_timeout`. Clients log in as the restricted user `app`
+/// or as `admin`.
+fn pair_with_users() -> Result<World> {
+    let mut plan = plan_with_users(vec![
         user("app", &[Permission::Lock]),
         user("admin", &Permission::ALL),
-    ];
-    plan.config.users = Some(users);
-    plan.config.cluster_secrets = vec![Secret::new("peers")];
+    ]);
     plan.config.cluster.timing.discovery_timeout = Millis(DISCOVERY_SECONDS * 1000);
-
-    let mut world = start(plan)?;
-    let token = token(&world.request(0, "H 1 auth=app:pw\nA key 600 5")?);
-    world.run_for(SECOND)?;
-    Ok((world, token.get()))
+    start(plan)
 }
 
-/// Starts `node`, sends it a hello with each of the `fields`, and returns after how many whole
-/// seconds it serves.
-fn seconds_until_serving(world: &mut World, node: usize, fields: &[String]) -> Result<u64> {
+/// Acquires `key` on node 0, with a lease that outlasts the test.
+fn acquire_as_app(world: &mut World, key: &str) -> Result<Token> {
+    let reply = world.request(0, &format!("H 1 auth=app:pw\nA {key} 600 5"))?;
+    Ok(token(&reply))
+}
+
+/// Starts `node`, sends each hello on a connection of its own, and returns after how many whole
+/// seconds the node serves.
+fn seconds_until_serving(world: &mut World, node: usize, hellos: &[String]) -> Result<u64> {
     world.inject(Fault::Start(node));
     let started_at = world.now();
-    for fields in fields {
-        world.request(node, &format!("H 1 {fields}"))?;
+    for hello in hellos {
+        world.request(node, hello)?;
     }
 
+    let deadline = started_at + 2 * DISCOVERY_SECONDS * SECOND;
     while world.serving().is_empty() {
+        assert!(world.now() < deadline, "node {node} does not serve");
         world.run_for(100 * MS)?;
     }
     Ok((world.now() - started_at) / SECOND)
@@ -51,13 +51,13 @@ fn seconds_until_serving(world: &mut World, node: usize, fields: &[String]) -> R
 fn synced_renewal_survives_power_loss() -> Result {
     let world = &mut with_journal_sync(1)?;
 
-    // Unsynced data survives some power losses.
-    for _ in 0..10 {
-        let token = token(&world.request(0, "A key 1 -")?);
+    for _ in 0..POWER_LOSSES {
+        let token = acquire_free(world, 0, 1)?;
         assert_eq!(renew(world, 0, token, 60)?, "K key ok");
 
         world.inject(Fault::Crash(0, Crash::PowerLoss));
         world.inject(Fault::Start(0));
+
         // Without the renewal, the lease of 1 s would have ended by then.
         world.run_for(2 * SECOND)?;
         assert_eq!(release(world, 0, token)?, "R key ok");
@@ -65,10 +65,13 @@ fn synced_renewal_survives_power_loss() -> Result {
     Ok(())
 }
 
-/// The rebooted node could become active just as its standby fails over from the silent old process.
-/// The standby must restart its timeout when the new process answers (Clustering 6).
+/// The rebooted node could become active just as its standby fails over from the silent old
+/// process. The standby must restart its timeout when the new process answers (Clustering 6).
 #[test]
 fn reboot_just_before_failover_causes_no_split_brain() -> Result {
+    /// Twice the `failure_timeout`, so that the standby's timeout can start again and expire.
+    const OBSERVED_TIME: Micros = 2 * SECOND;
+
     // The downtimes, in milliseconds, surround the `failure_timeout` of 1 s.
     for downtime in (500..1100).step_by(20) {
         let world = &mut with_journal_sync(2)?;
@@ -83,7 +86,7 @@ fn reboot_just_before_failover_causes_no_split_brain() -> Result {
         world.inject(Fault::Start(0));
 
         // Check every millisecond, because the checkers would excuse a split brain after the cut.
-        for _ in 0..2000 {
+        for _ in 0..OBSERVED_TIME / MS {
             world.run_for(MS)?;
             assert!(world.serving().len() < 2, "down for {downtime} ms");
         }
@@ -111,17 +114,26 @@ fn returning_client_ends_discovery_unless_it_reports_a_later_term() -> Result {
 
     for user in ["app", "admin"] {
         for (reports, expected) in cases {
-            let (world, held) = &mut pair_with_users()?;
+            let world = &mut pair_with_users()?;
+            let held = acquire_as_app(world, "key")?;
+            world.run_for(SECOND)?;
+
+            // Node 0 restarts while its peer stays silent.
             world.inject(Fault::Crash(1, Crash::PowerLoss));
             world.inject(Fault::Crash(0, Crash::Kill));
 
-            let mut hellos = vec![format!("auth={user}:pw")];
-            let seen = reports.iter().map(|seen| match seen {
-                Held => *held,
-                LaterTerm => u64::from(HIGH_TERM) << 32,
-            });
-            hellos.extend(seen.map(|token| format!("seen={token} auth={user}:pw")));
-            assert_eq!(seconds_until_serving(world, 0, &hellos)?, expected);
+            // The first hello has no token, so it must not end the wait.
+            let mut hellos = vec![format!("H 1 auth={user}:pw")];
+            for report in reports {
+                let seen = match report {
+                    Held => held,
+                    LaterTerm => first_token_of(HIGH_TERM),
+                };
+                hellos.push(format!("H 1 seen={seen} auth={user}:pw"));
+            }
+
+            let waited = seconds_until_serving(world, 0, &hellos)?;
+            assert_eq!(waited, expected);
 
             // Only an unrestricted user can raise the term.
             let raises_term = user == "admin" && reports.contains(&LaterTerm);
@@ -133,12 +145,15 @@ fn returning_client_ends_discovery_unless_it_reports_a_later_term() -> Result {
 
 #[test]
 fn returning_client_does_not_end_wait_for_last_active_node() -> Result {
-    let (world, held) = &mut pair_with_users()?;
+    let world = &mut pair_with_users()?;
+    let held = acquire_as_app(world, "key")?;
+    world.run_for(SECOND)?;
+
     world.inject(Fault::Crash(1, Crash::Kill));
     world.inject(Fault::Crash(0, Crash::Kill));
 
     // Node 0 wrote the last entry of node 1, so it may have newer state.
-    let hello = format!("seen={held} auth=app:pw");
+    let hello = format!("H 1 seen={held} auth=app:pw");
     let waited = seconds_until_serving(world, 1, &[hello])?;
     assert_eq!(waited, DISCOVERY_SECONDS);
     Ok(())
@@ -147,16 +162,20 @@ fn returning_client_does_not_end_wait_for_last_active_node() -> Result {
 /// Node 0 loses a grant with power, and restarts while only the journal of node 1 has it.
 #[test]
 fn grant_lost_with_power_returns_with_a_late_peer() -> Result {
+    /// Enough for a power loss to destroy only some of them, which the test asserts.
     const NEW_LOCKS: usize = 20;
-    // The pair starts with one lock.
-    const ALL_LOCKS: usize = NEW_LOCKS + 1;
+    const ALL_LOCKS: usize = 1 + NEW_LOCKS;
+    /// How late the network of node 1 comes up. It is between the two limits on the wait of node 0,
+    /// `RETURNING_CLIENT_SECONDS` and `DISCOVERY_SECONDS`.
+    const NETWORK_DELAY: Micros = 20 * SECOND;
 
     for fails_over in [false, true] {
-        let (world, _) = &mut pair_with_users()?;
-        let mut last = 0;
+        let world = &mut pair_with_users()?;
+        let mut last = acquire_as_app(world, "key")?;
+        world.run_for(SECOND)?;
+
         for key in 0..NEW_LOCKS {
-            let reply = world.request(0, &format!("H 1 auth=app:pw\nA {key} 600 5"))?;
-            last = token(&reply).get();
+            last = acquire_as_app(world, &key.to_string())?;
         }
         world.run_for(SECOND)?;
 
@@ -174,12 +193,13 @@ fn grant_lost_with_power_returns_with_a_late_peer() -> Result {
         let recovered = held_on(world, 0);
         assert!((1..ALL_LOCKS).contains(&recovered), "{recovered}");
 
-        // The client's token keeps node 0 waiting until the network of node 1 comes up after 20 s.
-        world.inject(Fault::Boot(1, 20 * SECOND));
+        // The client's token keeps node 0 waiting until the network of node 1 comes up.
+        world.inject(Fault::Boot(1, NETWORK_DELAY));
         world.request(0, &format!("H 1 seen={last} auth=app:pw"))?;
-        world.run_for(19 * SECOND)?;
+        world.run_for(NETWORK_DELAY - SECOND)?;
         assert!(world.serving().is_empty());
 
+        // The nodes meet, and recover from the journal of node 1.
         world.run_for(6 * SECOND)?;
         assert_eq!(held(world), [ALL_LOCKS; 2]);
     }

@@ -1,14 +1,17 @@
 //! Terms keep tokens increasing across failovers, restarts and lost disks.
 
-use crate::{HIGH_TERM, Result, acquire, current_term, pair, release, start, token};
+use crate::{
+    HIGH_TERM, POWER_LOSSES, Result, acquire, current_term, first_token_of, pair, release, start,
+    token,
+};
 use fairlock_engine::journal;
 use fairlock_engine::locks::term_of;
-use fairlock_simulation::{Crash, DiskState, Fault, MS, Plan, SECOND, World};
+use fairlock_simulation::{Crash, DiskState, Fault, MS, Micros, Plan, SECOND, World};
 use std::collections::BTreeSet;
 
-/// Sends a hello that reports a token of `term`. The term is in a token's upper 32 bits.
+/// Sends a hello that reports a token of `term`.
 fn report_term(world: &mut World, node: usize, term: u32) -> Result<String> {
-    world.request(node, &format!("H 1 seen={}", u64::from(term) << 32))
+    world.request(node, &format!("H 1 seen={}", first_token_of(term)))
 }
 
 /// An active node that cannot write its next term hands off. If the standby is not ready at first,
@@ -31,22 +34,30 @@ fn full_disk_retries_failed_handoff() -> Result {
     Ok(())
 }
 
-/// A node does not serve while it writes a new term, so it acts at most once per second on the terms
-/// that clients report to its standbys.
+/// A node does not serve while it writes a new term, so it acts at most once per second on the
+/// terms that clients report to its standbys.
 #[test]
 fn terms_reported_to_standby_rarely_freeze_active() -> Result {
+    const REPORT_INTERVAL: Micros = 100 * MS;
+    const DURATION: Micros = 10 * SECOND;
+    /// A generous margin, because a simulated disk operation takes less than 1 ms.
+    const MAX_FROZEN: Micros = DURATION / 10;
+    /// Keeps each report above the term that the previous one has made node 0 start.
+    const TERM_STEP: u32 = 10;
+
     let world = &mut pair()?;
 
-    // Report a higher term every 100 ms. Record the terms of node 0, and add up the time in which
-    // no node serves.
+    // Report ever higher terms to the standby. Record the terms of node 0, and add up the time in
+    // which no node serves.
     let started_at = world.now();
     let mut active_terms = BTreeSet::from([current_term(world, 0)]);
     let mut frozen = 0;
     let mut term = HIGH_TERM;
-    for _ in 0..100 {
-        term += 10;
+    for _ in 0..DURATION / REPORT_INTERVAL {
+        term += TERM_STEP;
         report_term(world, 1, term)?;
-        for _ in 0..100 {
+
+        for _ in 0..REPORT_INTERVAL / MS {
             world.run_for(MS)?;
             active_terms.insert(current_term(world, 0));
             if world.serving().is_empty() {
@@ -54,7 +65,7 @@ fn terms_reported_to_standby_rarely_freeze_active() -> Result {
             }
         }
     }
-    assert!(frozen < SECOND, "frozen for {frozen} µs in 10 s");
+    assert!(frozen < MAX_FROZEN, "frozen for {frozen} µs");
 
     // The first advance is immediate, and each further one waits for a second.
     let advances = active_terms.len() as u64 - 1;
@@ -84,14 +95,19 @@ fn failover_exceeds_reported_term() -> Result {
 
 #[test]
 fn term_is_not_reused_after_journal_loses_it() -> Result {
+    /// Keeps each report above the terms that the previous round has started.
+    const TERM_STEP: u32 = 100;
+
+    // Node 0 runs alone, so no peer can remind it of a term.
     let world = &mut pair()?;
     world.inject(Fault::Crash(1, Crash::Kill));
 
-    // The terms are ahead of the wall clock, and unsynced entries survive some power losses.
-    for round in 1..=10 {
-        report_term(world, 0, HIGH_TERM + 100 * round)?;
+    for round in 1..=POWER_LOSSES {
+        // The term is ahead of the wall clock, so only the disk can prevent its reuse.
+        report_term(world, 0, HIGH_TERM + TERM_STEP * round)?;
         let before = token(&world.request(0, "A key 1 5")?);
 
+        // The wait is ample for the node to stop waiting for its peer, and for the lease to end.
         world.inject(Fault::Crash(0, Crash::PowerLoss));
         world.inject(Fault::Start(0));
         world.run_for(20 * SECOND)?;
@@ -108,14 +124,16 @@ fn seen_token_replaces_lost_disk_and_clock() -> Result {
     let world = &mut start(Plan::scripted(1))?;
     let before = acquire(world, 0)?;
 
-    // Neither the disk nor the wall clock tells the new process of the previous term.
+    // The new process cannot derive the previous term from its empty disk, or from a wall clock
+    // that is set back to well before the start of the test.
     world.inject(Fault::Crash(0, Crash::PowerLoss));
     world.inject(Fault::WipeDisk(0));
     world.inject(Fault::StepWallClock(0, -1000));
     world.inject(Fault::Start(0));
     world.run_for(SECOND)?;
 
-    let after = token(&world.request(0, &format!("H 1 seen={before}\nA key 60 5"))?);
+    let reply = world.request(0, &format!("H 1 seen={before}\nA key 60 5"))?;
+    let after = token(&reply);
     assert!(after > before);
     Ok(())
 }
