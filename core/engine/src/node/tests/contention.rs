@@ -4,7 +4,7 @@
 //! Across holders, the key is overloaded if at least one wait in 20 fails, and the failed waits add
 //! up to a quarter of the elapsed time. Each of them counts as at least a second.
 
-use super::harness::{Harness, Pair, STARTUP};
+use super::harness::{HANDOFF, Harness, Pair, STARTUP};
 use crate::incidents::{IncidentFilter, IncidentKind};
 use crate::locks::WaitFailure::{self, Cancelled, Disconnected, TimedOut};
 use crate::locks::{ContendedKey, WaitTotals};
@@ -25,6 +25,12 @@ const MAX_OVERLOAD_GAP: u64 = 90 * SECOND;
 const TRACKED_KEYS: usize = 4096;
 /// More than twice [`TRACKED_KEYS`].
 const FLOOD: u64 = 10_000;
+/// The number of a flood's keys that are requested at once.
+const BATCH: u64 = 100;
+/// The seconds for which failures go on if they must be reported, with a margin.
+const LONG_STREAK: u64 = REPORT_AFTER + 10;
+/// With this many grants per failure, less than one wait in 20 fails.
+const MANY_GRANTS: u64 = 30;
 
 const STUCK: &str = "k: one holder is stuck";
 const OVERLOADED: &str = "k: the key is overloaded";
@@ -47,8 +53,8 @@ struct Scene {
     holder: SocketId,
     waiter: SocketId,
     token: u64,
-    /// Numbers the client IDs and the keys of a flood.
-    serial: u64,
+    last_client_id: u64,
+    flooded_keys: u64,
 }
 
 impl Scene {
@@ -63,14 +69,37 @@ impl Scene {
             holder,
             waiter,
             token,
-            serial: 0,
+            last_client_id: 0,
+            flooded_keys: 0,
         }
     }
 
     /// Makes `k` change hands: `holder` queues a new request, and releases its present grant.
     fn grant(&mut self) {
         let lines = format!("A k 86400 0\nR k {}", self.token);
-        self.token = granted_token(&self.server.request(self.holder, &lines));
+        let replies = self.server.request(self.holder, &lines);
+        self.token = granted_token(&replies);
+    }
+
+    fn grant_times(&mut self, count: u64) {
+        for _ in 0..count {
+            self.grant();
+        }
+    }
+
+    /// Lets one wait per second time out behind the present holder.
+    fn stick_for(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            self.time_out();
+        }
+    }
+
+    /// Lets one wait per second time out, each behind a new holder.
+    fn overload_for(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            self.grant();
+            self.time_out();
+        }
     }
 
     fn time_out(&mut self) {
@@ -102,26 +131,28 @@ impl Scene {
 
     /// Connects as a new client.
     fn connect_with_id(&mut self) -> SocketId {
-        self.serial += 1;
+        self.last_client_id += 1;
         self.reconnect()
     }
 
     /// Connects with the latest client ID.
     fn reconnect(&mut self) -> SocketId {
         let client = self.server.connect();
-        self.server
-            .request(client, &format!("H 1 id={:032x}", self.serial));
+        let hello = format!("H 1 id={:032x}", self.last_client_id);
+        self.server.request(client, &hello);
         client
     }
 
     /// Lets `count` new keys each have one wait, which times out behind a holder with `lease`.
     fn flood(&mut self, count: u64, lease: &str) {
-        for _ in 0..count / 100 {
-            let lines = (self.serial..self.serial + 100)
-                .map(|number| format!("A once{number} {lease} -\nA once{number} 30 0.001"));
-            self.serial += 100;
-            let lines = lines.collect::<Vec<_>>().join("\n");
-            self.server.request(self.waiter, &lines);
+        for _ in 0..count / BATCH {
+            let lines: Vec<_> = (self.flooded_keys..self.flooded_keys + BATCH)
+                .map(|number| format!("A once{number} {lease} -\nA once{number} 30 0.001"))
+                .collect();
+            self.server.request(self.waiter, &lines.join("\n"));
+            self.flooded_keys += BATCH;
+
+            // The waits of 1 ms time out.
             self.server.advance(5);
         }
     }
@@ -165,9 +196,16 @@ fn granted_token(replies: &str) -> u64 {
     token.expect(replies).parse().expect(replies)
 }
 
-fn contended(server: &Harness, limit: usize, queued: &[Key]) -> Vec<ContendedKey> {
+/// Returns all keys with recent waits, the one with the most waiting first.
+fn contended(server: &Harness) -> Vec<ContendedKey> {
     let engine = server.node.engine();
-    engine.contended_keys(server.now.time, limit, queued)
+    engine.contended_keys(server.now.time, usize::MAX, &[])
+}
+
+/// Returns only the key whose ended waits took the most time, and the `queued` keys.
+fn most_contended(server: &Harness, queued: &[Key]) -> Vec<ContendedKey> {
+    let engine = server.node.engine();
+    engine.contended_keys(server.now.time, 1, queued)
 }
 
 fn key(name: &str) -> Key {
@@ -203,10 +241,13 @@ fn stuck_holder_is_reported_once_however_its_waits_fail() {
 
 #[test]
 fn overloaded_key_is_reported_once_however_its_waits_fail() {
+    /// Few enough that more than one wait in 20 fails.
+    const GRANTS_PER_FAILURE: u64 = 10;
+
     for (fail, _) in FAILURES {
         let mut scene = Scene::new();
-        for second in 0..2 * REPORT_AFTER + 10 {
-            (0..10).for_each(|_| scene.grant());
+        for second in 0..REPORT_AFTER + LONG_STREAK {
+            scene.grant_times(GRANTS_PER_FAILURE);
             fail(&mut scene);
             assert_eq!(
                 scene.incidents().is_empty(),
@@ -227,44 +268,42 @@ fn overloaded_key_is_reported_once_however_its_waits_fail() {
 /// The failures are further apart than [`MAX_OVERLOAD_GAP`], but within [`MAX_STUCK_GAP`].
 #[test]
 fn job_that_fails_every_ten_minutes_is_reported_behind_one_holder() {
+    const INTERVAL: u64 = 10 * MINUTE;
+
     let mut scene = Scene::new();
     for _ in 0..3 {
         scene.time_out();
-        scene.server.advance(10 * MINUTE);
+        scene.server.advance(INTERVAL);
     }
 
-    // The streak spans two intervals, each of ten minutes plus the second that a wait takes.
+    // The streak spans two intervals, each with the second that a wait takes.
     assert_eq!(scene.incidents(), [STUCK]);
-    assert_eq!(scene.streak_seconds(), 2 * (10 * 60 + 1));
+    assert_eq!(scene.streak_seconds(), 2 * (INTERVAL + SECOND) / SECOND);
 
-    // Ten minutes have already passed since the last failure.
-    scene.server.advance(MAX_STUCK_GAP - 10 * MINUTE);
+    // One interval has already passed since the last failure.
+    scene.server.advance(MAX_STUCK_GAP - INTERVAL);
     assert_eq!(scene.streak_seconds(), 0);
 }
 
 #[test]
 fn holder_that_sticks_during_an_overload_is_reported_too() {
     let mut scene = Scene::new();
-    for second in 0..150 {
-        // The key changes hands for 70 s, and then stops for as long. Both exceed `REPORT_AFTER`.
-        if !(70..140).contains(&second) {
-            scene.grant();
-        }
-        scene.time_out();
-    }
+    scene.overload_for(LONG_STREAK);
+    scene.stick_for(LONG_STREAK);
+
+    // The overload resumes briefly, and is not reported again.
+    scene.overload_for(10);
     assert_eq!(scene.incidents(), [OVERLOADED, STUCK]);
 }
 
 #[test]
 fn recovery_from_a_stuck_holder_is_no_overload() {
+    /// Too short to be an incident, but longer than the 20 s over which an overload is sampled.
+    const RECOVERY: u64 = REPORT_AFTER / 2;
+
     let mut scene = Scene::new();
-    for second in 0..100 {
-        // The first holder stays for longer than `REPORT_AFTER`, and then the key changes hands.
-        if second > 70 {
-            scene.grant();
-        }
-        scene.time_out();
-    }
+    scene.stick_for(LONG_STREAK);
+    scene.overload_for(RECOVERY);
     assert_eq!(scene.incidents(), [STUCK]);
 }
 
@@ -274,7 +313,7 @@ fn sparse_failures_across_a_change_of_holder_are_not_reported() {
     scene.time_out();
 
     // Two failures behind the same holder are just under a minute apart.
-    scene.server.advance(57 * SECOND);
+    scene.server.advance((REPORT_AFTER - 3) * SECOND);
     scene.time_out();
 
     // The next failure, behind another holder, comes more than a minute after the first.
@@ -333,9 +372,10 @@ fn writer_is_stuck_while_readers_only_leave() {
 #[test]
 fn streak_continues_from_one_stuck_holder_to_the_next() {
     let mut scene = Scene::new();
-    for second in 1..200 {
-        // Each holder keeps the key for long enough to be reported.
-        if second % 70 == 0 {
+
+    // Two holders keep the key for long enough to be reported, and the third does not.
+    for second in 1..2 * LONG_STREAK + REPORT_AFTER {
+        if second % LONG_STREAK == 0 {
             scene.grant();
         }
         scene.time_out();
@@ -377,12 +417,17 @@ fn key_with_long_holds_and_few_failures_can_be_overloaded() {
 }
 
 #[test]
-fn few_cancellations_do_not_make_a_long_holder_stuck() {
+fn long_holder_is_stuck_only_after_six_cancellations() {
+    /// A cancellation is weaker evidence than a timeout, of which two suffice.
+    const CANCELLATIONS: u64 = 6;
+
     let mut scene = Scene::new();
-    // A cancellation is weaker evidence than a timeout: it takes six instead of two.
-    for count in 1..=6 {
+    for count in 1..=CANCELLATIONS {
         scene.cancel();
-        assert_eq!(scene.streak_seconds() >= REPORT_AFTER, count == 6);
+        assert_eq!(
+            scene.streak_seconds() >= REPORT_AFTER,
+            count == CANCELLATIONS
+        );
         scene.server.advance(MINUTE);
     }
     assert_eq!(scene.incidents(), [STUCK]);
@@ -390,12 +435,13 @@ fn few_cancellations_do_not_make_a_long_holder_stuck() {
 
 #[test]
 fn occasional_failures_are_not_reported() {
-    // With 30 grants per failure, too few waits fail. With a pause of 20 s, the failed waits take
-    // too little of the time.
-    for (grants, pause) in [(30, 0), (30, 20 * SECOND), (1, 20 * SECOND)] {
+    /// With this pause after each failure, the failed waits take less than a quarter of the time.
+    const PAUSE: u64 = 20 * SECOND;
+
+    for (grants, pause) in [(MANY_GRANTS, 0), (MANY_GRANTS, PAUSE), (1, PAUSE)] {
         let mut scene = Scene::new();
-        for _ in 0..70 {
-            (0..grants).for_each(|_| scene.grant());
+        for _ in 0..LONG_STREAK {
+            scene.grant_times(grants);
             scene.time_out();
             scene.server.advance(pause);
             assert!(scene.streak_seconds() < REPORT_AFTER);
@@ -407,21 +453,26 @@ fn occasional_failures_are_not_reported() {
 
 #[test]
 fn deployment_does_not_make_later_failures_look_frequent() {
+    /// Enough failures to keep the overall share above one in 20 for the rest of the test.
+    const WAITERS: u64 = 500;
+
     let mut scene = Scene::new();
 
-    // A client with 500 waiters is killed.
+    // A client with many waiters is killed.
     let client = scene.connect_with_id();
-    for tag in 1..=500 {
+    for tag in 1..=WAITERS {
         scene.server.request(client, &format!("A k 30 0 #{tag}"));
     }
     scene.server.input(Input::Closed(client));
     scene.server.advance(SECOND);
-    assert_eq!(failed_waits(&scene.server), [(Disconnected, 500)]);
+    assert_eq!(failed_waits(&scene.server), [(Disconnected, WAITERS)]);
 
-    // Later, only one wait in 31 fails, which is below the threshold of one in 20.
-    scene.server.advance(70 * SECOND);
+    // The next failure is within `MAX_OVERLOAD_GAP`, so it continues the streak.
+    scene.server.advance(LONG_STREAK * SECOND);
+
+    // For several times `REPORT_AFTER`, too few waits fail for an overload.
     for _ in 0..20 {
-        (0..30).for_each(|_| scene.grant());
+        scene.grant_times(MANY_GRANTS);
         scene.time_out();
         scene.server.advance(10 * SECOND);
     }
@@ -446,7 +497,7 @@ fn tries_and_campaigns_behind_a_leader_are_not_waits() {
     scene.server.request(waiter, "A led 30 0 campaign=1");
     scene.server.request(holder, &format!("R led {token}"));
     assert_eq!(failed_waits(&scene.server), []);
-    assert_eq!(contended(&scene.server, 10, &[]), []);
+    assert_eq!(contended(&scene.server), []);
 
     // A campaign behind a plain lock is a wait, and so is an acquire behind a leader.
     scene
@@ -475,7 +526,7 @@ fn retry_and_cancelled_grant_are_not_failures() {
     assert_eq!(scene.server.request(second, "C k #1.1"), "C k ok #1.1");
 
     assert_eq!(failed_waits(&scene.server), []);
-    assert_eq!(contended(&scene.server, 10, &[])[0].recent.granted, 1);
+    assert_eq!(contended(&scene.server)[0].recent.granted, 1);
 }
 
 #[test]
@@ -486,13 +537,13 @@ fn handoff_fails_no_wait_and_clears_the_table() {
     // One wait times out, and another is still queued at the handoff.
     let client = pair.nodes[0].connect();
     pair.nodes[0].request(client, "A k 30 0\nA k 30 0.1\nA k 30 0");
-    pair.run(200);
-    assert_eq!(contended(&pair.nodes[0], 10, &[]).len(), 1);
+    pair.run(SECOND);
+    assert_eq!(contended(&pair.nodes[0]).len(), 1);
 
     pair.nodes[0].input(Input::Shutdown);
-    pair.run(100);
+    pair.run(HANDOFF);
     assert!(pair.nodes[0].read(client).contains("M "));
-    assert_eq!(contended(&pair.nodes[0], 10, &[]), []);
+    assert_eq!(contended(&pair.nodes[0]), []);
     assert_eq!(failed_waits(&pair.nodes[0]), [(TimedOut, 1)]);
 }
 
@@ -509,7 +560,7 @@ fn keys_are_ranked_by_their_recent_waiting() {
     scene.server.request(waiter, "A new 30 0\nA new 30 0");
     scene.server.advance(4 * SECOND);
 
-    let rows = contended(&scene.server, 1, &[key("new")]);
+    let rows = most_contended(&scene.server, &[key("new")]);
     let summary = |row: &ContendedKey| {
         let WaitTotals {
             granted, failed, ..
@@ -528,11 +579,11 @@ fn keys_are_ranked_by_their_recent_waiting() {
     // The totals cover the last five minutes, so they still include the first grant.
     scene.server.advance(3 * MINUTE);
     scene.grant();
-    assert_eq!(contended(&scene.server, 1, &[])[0].recent.granted, 2);
+    assert_eq!(most_contended(&scene.server, &[])[0].recent.granted, 2);
 
     // Only the second grant remains.
     scene.server.advance(2 * MINUTE);
-    let rows = contended(&scene.server, 10, &[]);
+    let rows = contended(&scene.server);
     assert_eq!(
         rows.iter().map(summary).collect::<Vec<_>>(),
         ["k: 0 s, 1 granted, 0 failed, 0 waiting"]
@@ -544,19 +595,18 @@ fn keys_are_ranked_by_their_recent_waiting() {
 fn keys_with_one_wait_do_not_hide_an_overloaded_key() {
     let mut scene = Scene::new();
     scene.flood(FLOOD, "3600");
-    for _ in 0..REPORT_AFTER + 10 {
-        scene.flood(100, "3600");
+
+    // New keys keep arriving while `k` is overloaded.
+    for _ in 0..LONG_STREAK {
+        scene.flood(BATCH, "3600");
         scene.grant();
         scene.time_out();
     }
 
     assert_eq!(scene.incidents(), [OVERLOADED]);
-    assert_eq!(contended(&scene.server, 1, &[])[0].key, key("k"));
+    assert_eq!(most_contended(&scene.server, &[])[0].key, key("k"));
     // The table of contended keys is full.
-    assert_eq!(
-        contended(&scene.server, usize::MAX, &[]).len(),
-        TRACKED_KEYS
-    );
+    assert_eq!(contended(&scene.server).len(), TRACKED_KEYS);
 }
 
 #[test]
@@ -565,6 +615,7 @@ fn keys_with_one_wait_do_not_hide_a_stuck_job() {
     scene.time_out();
 
     // The holders of the first flood expire. Those of the second stay, so they may be stuck too.
+    // By then, the failure of `k` has left the totals of five minutes, but its streak continues.
     scene.flood(FLOOD, "0.01");
     scene.server.advance(9 * MINUTE);
     scene.flood(FLOOD, "3600");
@@ -578,9 +629,9 @@ fn keys_with_several_failures_do_not_hide_a_stuck_job() {
     let mut scene = Scene::new();
     scene.time_out();
 
-    // Each of 10,000 keys has three waits that time out.
-    for batch in 0..100 {
-        let lines = (0..100).map(|number| {
+    // Each key has three waits that time out, and so more failures than `k`. Its lease then ends.
+    for batch in 0..FLOOD / BATCH {
+        let lines = (0..BATCH).map(|number| {
             let wait = format!("\nA other{batch}:{number} 30 0.001");
             format!("A other{batch}:{number} 0.004 -{}", wait.repeat(3))
         });

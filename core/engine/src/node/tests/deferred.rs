@@ -5,6 +5,13 @@ use crate::journal::{DiskQueue, Durability};
 use crate::{Config, Input};
 use fairlock_protocol::{Millis, Role};
 
+/// Returns a single node that cannot write its term, and so is not active until its disk resumes.
+fn starting_node() -> Harness {
+    let mut server = Harness::new(Config::default(), Durability::Write);
+    server.stalled = Some(DiskQueue::Term);
+    server
+}
+
 #[test]
 fn deferred_requests_keep_their_order_and_deadline() {
     /// The wait of the second client, in milliseconds.
@@ -12,8 +19,8 @@ fn deferred_requests_keep_their_order_and_deadline() {
     /// The part of that wait for which the node is not yet active.
     const DEFERRAL: u64 = 600;
 
-    let mut server = Harness::new(Config::default(), Durability::Write);
-    server.stalled = Some(DiskQueue::Term);
+    // The clients connect in the reverse order of their requests.
+    let mut server = starting_node();
     let second = server.connect();
     let first = server.connect();
     let closed = server.connect();
@@ -29,7 +36,8 @@ fn deferred_requests_keep_their_order_and_deadline() {
     server.resume_disk();
     assert_prefix(&server.read(first), "A k ");
 
-    // The time for which the request was deferred counts towards that wait.
+    // The time for which the request was deferred counts towards that wait. Until it ends, only the
+    // listings behind the acquire are answered.
     server.advance(WAIT - DEFERRAL - 1);
     assert_eq!(server.read(second), "L x 0\nW x 0");
 
@@ -42,8 +50,7 @@ fn deferred_requests_keep_their_order_and_deadline() {
 /// arrival, and not in the order of their connections.
 #[test]
 fn requests_behind_deferred_ones_keep_their_order() {
-    let mut server = Harness::new(Config::default(), Durability::Write);
-    server.stalled = Some(DiskQueue::Term);
+    let mut server = starting_node();
     let second = server.connect();
     let first = server.connect();
     server.request(first, "H 1\nI other");
@@ -56,12 +63,10 @@ fn requests_behind_deferred_ones_keep_their_order() {
     assert_eq!(server.node.role(), Role::Active);
     assert_eq!(server.node.deferred.len(), 1);
 
-    // All of this is one step, in which the second connection is the first to change.
-    for (socket, data) in [(second, "A k"), (first, "A k 30 0\n"), (second, " 30 -\n")] {
-        let data = data.as_bytes();
-        let input = Input::Received { socket, data };
-        server.node.handle(server.now, input);
-    }
+    // All of this is one step, in which `second` starts its request first but completes it last.
+    server.receive_in_step(second, "A k");
+    server.receive_in_step(first, "A k 30 0\n");
+    server.receive_in_step(second, " 30 -\n");
 
     server.resume_disk();
     assert_prefix(&server.read(first), "I other free 0\nA k ");
@@ -71,8 +76,7 @@ fn requests_behind_deferred_ones_keep_their_order() {
 /// The listing `B k` was sent first, so it must not show the grant of the acquire behind it.
 #[test]
 fn deferred_request_does_not_overtake_listing() {
-    let mut server = Harness::new(Config::default(), Durability::Write);
-    server.stalled = Some(DiskQueue::Term);
+    let mut server = starting_node();
     let client = server.connect();
 
     server.request(client, "B k 1\nA k 30 0");
@@ -82,27 +86,28 @@ fn deferred_request_does_not_overtake_listing() {
 
 #[test]
 fn deferred_requests_are_bounded_in_bytes_and_in_time() {
-    let Pair {
-        nodes: [mut server, _],
-        ..
-    } = Pair::new(|config| {
-        config.cluster.timing.failure_timeout = Millis(60);
-        config.engine.max_memory = 3000;
-    });
+    /// The milliseconds for which a try is deferred. The other deadlines are multiples of it.
+    const TRY_DEFERRAL: u64 = 100;
+    /// No request is deferred for longer than five failure timeouts.
+    const FAILURE_TIMEOUT: u64 = 3 * TRY_DEFERRAL / 5;
+    /// Room for three requests, each of which counts as 250 bytes plus its line.
+    const QUEUE_BYTES: u64 = 3 * 250;
 
-    // The queue gets a quarter of `max_memory`, which three requests of over 250 bytes fill.
+    // The pair never runs, so the node keeps waiting for its peer.
+    let mut pair = Pair::new(|config| {
+        config.cluster.timing.failure_timeout = Millis(FAILURE_TIMEOUT);
+        // The queue gets a quarter of `max_memory`.
+        config.engine.max_memory = 4 * QUEUE_BYTES;
+    });
+    let server = &mut pair.nodes[0];
+
     let client = server.connect();
     let reply = server.request(client, "A a 30 0\nA b 30 0.2\nA c 30 -\nI d");
     assert_prefix(&reply, "E I d unavailable ");
 
-    // A try is deferred for 100 ms, `b` for its own wait, and `a` for five failure timeouts.
-    // These deadlines are 100 ms apart.
-    for expected in [
-        "E A c unavailable ",
-        "E A b unavailable ",
-        "E A a unavailable ",
-    ] {
-        server.advance(100);
-        assert_prefix(&server.read(client), expected);
+    // The try fails first, `b` after its own wait of 200 ms, and `a` after the longest deferral.
+    for key in ["c", "b", "a"] {
+        server.advance(TRY_DEFERRAL);
+        assert_prefix(&server.read(client), &format!("E A {key} unavailable "));
     }
 }

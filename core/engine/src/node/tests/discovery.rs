@@ -1,14 +1,21 @@
 //! How long a restarted node waits for its absent peer once a client has returned (Clustering 3).
 
-use super::harness::{FAILURE_TIMEOUT, Harness, Pair, STARTUP, token_in};
+use super::harness::{
+    DEFAULT_DISCOVERY_TIMEOUT, FAILURE_TIMEOUT, Harness, Pair, STARTUP, token_in,
+};
 use crate::cluster::Membership;
 use crate::journal::{self, Durability, JournalConfig, MemoryDisk};
 use crate::{Config, Node};
 
+const SECOND: u64 = 1000;
+
 /// The wait in seconds if the journal knows every token that clients report.
 const EARLY: u64 = 5;
 /// The wait in seconds otherwise, which is `discovery_timeout`.
-const FULL: u64 = 30;
+const FULL: u64 = DEFAULT_DISCOVERY_TIMEOUT / SECOND;
+
+/// Small enough for a few records to cause a compaction.
+const COMPACTION_BYTES: u64 = 256;
 
 /// Returns the configuration of the first node of a pair. The second never runs.
 fn config() -> Config {
@@ -20,14 +27,16 @@ fn config() -> Config {
 /// Returns an active node whose peer is absent, and which compacts its journal often.
 fn start() -> Harness {
     let mut server = Harness::new(config(), Durability::Write);
+
+    // The harness takes no journal configuration, so replace its node before that has run.
     let journal = JournalConfig {
-        compaction_bytes: 256,
+        compaction_bytes: COMPACTION_BYTES,
         ..JournalConfig::default()
     };
     let recovered = journal::recover(journal, server.now, &server.disk.files()).expect("no files");
     server.node = Node::new(config(), server.now, recovered, [0; 32]);
 
-    server.advance(FULL * 1000);
+    server.advance(FULL * SECOND);
     server
 }
 
@@ -45,16 +54,20 @@ fn request(server: &mut Harness, line: &str) -> String {
 
 /// Restarts the node from `disk`, reports the `tokens`, and returns the seconds until it serves.
 fn wait_after_restart(disk: &MemoryDisk, tokens: &[u64]) -> u64 {
-    let mut server = Harness::recover(config(), Durability::Write, 1, disk.clone());
+    // A restart needs other entropy than the first start, whose seed was 0.
+    let seed = 1;
+    let mut server = Harness::recover(config(), Durability::Write, seed, disk.clone());
     for token in tokens {
         request(&mut server, &format!("H 1 seen={token}"));
     }
 
-    let served = (1..=2 * FULL).find(|_| {
-        server.advance(1000);
-        server.node.engine().is_active()
-    });
-    served.expect("the node serves")
+    for seconds in 1..=FULL {
+        server.advance(SECOND);
+        if server.node.engine().is_active() {
+            return seconds;
+        }
+    }
+    panic!("the node still waits after `discovery_timeout`");
 }
 
 #[test]
@@ -78,17 +91,19 @@ fn token_that_the_journal_has_lost_keeps_the_node_waiting() {
 }
 
 #[test]
-fn whole_journal_knows_the_tokens_of_waiters_and_attaches() {
+fn tokens_of_waiters_and_attaches_do_not_keep_the_node_waiting() {
     let server = &mut start();
     let holder = server.connect();
     let waiter = server.connect();
     server.acquire(holder, "A k 1 -");
     server.request(waiter, "A k 600 0");
-    // The holder's lease of 1 s expires.
-    server.advance(1100);
+
+    // The holder's lease of 1 s expires, and the waiter is granted the key.
+    server.advance(2 * SECOND);
     let waited = token_in(&server.read(waiter));
     assert_eq!(wait_after_restart(&server.disk, &[waited]), EARLY);
 
+    // An attach issues a token too.
     let attached = grant(server, &format!("D k {waited} 600"));
     assert_eq!(wait_after_restart(&server.disk, &[attached]), EARLY);
 }
@@ -96,16 +111,18 @@ fn whole_journal_knows_the_tokens_of_waiters_and_attaches() {
 #[test]
 fn highest_token_survives_a_compaction_that_leaves_no_lock() {
     const KEY: &str = "compacted";
+
     let server = &mut start();
     let token = grant(server, &format!("A {KEY} 1 -"));
 
     // The lease of 1 s expires, but the journal still has the grant.
-    server.advance(1100);
+    server.advance(2 * SECOND);
     let has_grant = |file: &Vec<u8>| file.windows(KEY.len()).any(|bytes| bytes == KEY.as_bytes());
     assert!(server.disk.files().values().any(has_grant));
 
-    // Stale releases extend the log until it is compacted, without issuing tokens.
-    for stale in 1..200 {
+    // Stale releases extend the log until it is compacted, without issuing tokens. Each adds at
+    // least a byte.
+    for stale in 1..=COMPACTION_BYTES {
         request(server, &format!("R other {stale}"));
     }
     assert!(!server.disk.files().values().any(has_grant));
@@ -116,12 +133,16 @@ fn highest_token_survives_a_compaction_that_leaves_no_lock() {
 
 #[test]
 fn token_of_an_earlier_cluster_does_not_keep_the_node_waiting() {
+    /// The term is in the upper 32 bits of a token.
+    const TERM_SHIFT: u32 = 32;
+    /// An arbitrary number of grants that the earlier cluster is ahead by.
+    const MORE_GRANTS: u64 = 500;
+
+    // A token that this node never issued, of its own term or of a much later one.
     for more_terms in [0, 1000] {
         let server = &mut start();
-        // A token that this node never issued, of its own term or of a later one.
-        // The term is in the upper 32 bits.
         let issued = grant(server, "A k 600 -");
-        let foreign = issued + (more_terms << 32) + 1000;
+        let foreign = issued + (more_terms << TERM_SHIFT) + MORE_GRANTS;
 
         // The node moves to a higher term, in which it grants nothing.
         request(server, &format!("H 1 seen={foreign}"));

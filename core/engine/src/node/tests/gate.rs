@@ -1,11 +1,21 @@
 //! The gate, which delays a reply until its records are written, fsynced or replicated.
 
 use super::harness::{
-    FAILURE_TIMEOUT, Harness, LONG_PAUSE, Pair, RECONNECT_GRACE, STARTUP, assert_prefix,
+    FAILURE_TIMEOUT, HANDOFF, Harness, LONG_PAUSE, Pair, RECONNECT_GRACE, STARTUP, assert_prefix,
+    token_in,
 };
 use crate::journal::{DiskQueue, Durability, Fault};
 use crate::{Config, Input, Output, SocketId};
 use fairlock_protocol::Millis;
+
+/// Enough milliseconds for the standby to receive an entry and to acknowledge it.
+const REPLICATION: u64 = 10;
+/// Enough milliseconds for a handoff, and for the node to close its connections and exit.
+const SHUTDOWN: u64 = 5 * HANDOFF;
+/// The milliseconds after which the journal retries a failed job.
+const JOURNAL_RETRY_DELAY: u64 = 5000;
+/// The milliseconds after which a pending disk job counts as failed.
+const STALL_TIMEOUT: u64 = 10_000;
 
 /// Returns a node whose fsyncs hang, and a client that holds the key `held` with the given token.
 fn stalled_fsync() -> (Harness, SocketId, u64) {
@@ -33,7 +43,7 @@ fn grant_waits_for_remaining_standby() {
     let client = pair.nodes[0].connect();
 
     assert_eq!(pair.nodes[0].request(client, "A k 30 -"), "");
-    pair.run(10);
+    pair.run(REPLICATION);
     assert_prefix(&pair.nodes[0].read(client), "A k ");
 }
 
@@ -44,11 +54,9 @@ fn reply_waits_for_journal_write() {
     let token = server.acquire(socket, "A k 30 -");
 
     // Take the journal write of a release, and leave it incomplete.
-    let data = &format!("R k {token}\n").into_bytes();
-    server
-        .node
-        .handle(server.now, Input::Received { socket, data });
-    let Some(Output::Disk(job)) = server.node.poll_output(server.now) else {
+    server.receive_in_step(socket, &format!("R k {token}\n"));
+    let output = server.node.poll_output(server.now);
+    let Some(Output::Disk(job)) = output else {
         panic!("expected a journal write");
     };
 
@@ -66,12 +74,9 @@ fn step_has_one_write_per_destination() {
     let clients = [server.connect(), server.connect()];
     server.journal_writes = 0;
 
-    for socket in clients {
-        let data = &format!("A {0}a 30 -\nP\nA {0}b 30 -\n", socket.0).into_bytes();
-        server
-            .node
-            .handle(server.now, Input::Received { socket, data });
-    }
+    // One step has four grants and two pings.
+    server.receive_in_step(clients[0], "A a 30 -\nP\nA b 30 -\n");
+    server.receive_in_step(clients[1], "A c 30 -\nP\nA d 30 -\n");
     server.advance(0);
 
     assert_eq!(server.journal_writes, 1);
@@ -85,14 +90,14 @@ fn step_has_one_write_per_destination() {
 #[test]
 fn waiter_is_answered_before_releaser() {
     let mut server = Harness::start(|_| {});
-    let socket = server.connect();
+    let holder = server.connect();
     let waiter = server.connect();
-    let token = server.acquire(socket, "A k 30 -");
+    let token = server.acquire(holder, "A k 30 -");
     server.request(waiter, "A k 30 0");
     server.send_order.clear();
 
-    server.request(socket, &format!("R k {token}"));
-    assert_eq!(server.send_order, [waiter, socket]);
+    server.request(holder, &format!("R k {token}"));
+    assert_eq!(server.send_order, [waiter, holder]);
 }
 
 #[test]
@@ -119,20 +124,22 @@ fn acquire_replies_stay_ordered() {
 
 #[test]
 fn delayed_grant_restarts_lease_or_fails() {
+    /// The lease of `long`, in milliseconds.
+    const LONG_LEASE: u64 = 2000;
+
     let (mut server, client, token) = stalled_fsync();
     server.request(client, "A long 2 -\nA short 0.5 -");
 
-    server.advance(1000);
+    // The shorter lease runs out during the delay.
+    server.advance(LONG_LEASE / 2);
     server.resume_disk();
-
-    // The shorter lease has run out during the delay.
     assert_prefix(
         &server.read(client),
         &format!("A long {}\nE A short unavailable ", token + 1),
     );
 
-    // The longer lease of 2 s counts from the delivery.
-    server.advance(2000 - 1);
+    // The longer lease counts from the delivery.
+    server.advance(LONG_LEASE - 1);
     assert_prefix(&server.request(client, "I long"), "I long held ");
 }
 
@@ -157,10 +164,12 @@ fn close_revokes_delayed_grant() {
     server.request(client, "A k 30 -");
     server.input(Input::Closed(client));
 
-    server.advance(100);
+    // The fsync completes within the grace period, but the client does not return.
+    server.advance(RECONNECT_GRACE / 5);
     server.resume_disk();
     server.advance(RECONNECT_GRACE + 1);
 
+    // The grant that was delivered earlier remains.
     let other = server.connect();
     assert_prefix(
         &server.request(other, "I k\nI held"),
@@ -200,9 +209,9 @@ fn failed_fsync_rejects_grants_until_recovery() {
     let reply = server.request(client, &format!("R held {token}"));
     assert_eq!(reply, "R held ok");
 
-    // The journal retries 5 s after a failure.
+    // Grants resume once the journal's retry has succeeded.
     server.disk.set_fault(None);
-    server.advance(6000);
+    server.advance(JOURNAL_RETRY_DELAY + 1);
     server.acquire(client, "A k 30 -");
 }
 
@@ -211,12 +220,11 @@ fn hung_fsync_rejects_grants() {
     let (mut server, client, _) = stalled_fsync();
     server.request(client, "A k 30 -");
 
-    // A job counts as failed after 10 s.
-    server.advance(10_000 + 1);
+    server.advance(STALL_TIMEOUT + 1);
     assert_prefix(&server.read(client), "E A k unavailable journal ");
 }
 
-/// Only `Durability::Fsync` promises that a grant is on disk, and this node has `Durability::Write`.
+/// Only `Durability::Fsync` promises that a grant is on disk. This node uses `Durability::Write`.
 #[test]
 fn full_disk_allows_grants_without_fsync() {
     let mut server = Harness::start(|_| {});
@@ -228,15 +236,19 @@ fn full_disk_allows_grants_without_fsync() {
 
 #[test]
 fn full_gate_pauses_reading() {
-    let (mut server, client, _) = stalled_fsync();
+    const REQUESTS: usize = 1000;
+    /// The keys add up to about twice the 256 KiB that may wait at the gate.
+    const KEY_LEN: usize = 500;
 
-    // These keys add up to about twice the 256 KiB that may wait at the gate.
-    let lines: Vec<_> = (0..1000).map(|key| format!("A {key:0500} 30 -")).collect();
+    let (mut server, client, _) = stalled_fsync();
+    let lines: Vec<_> = (0..REQUESTS)
+        .map(|key| format!("A {key:0KEY_LEN$} 30 -"))
+        .collect();
     server.request(client, &lines.join("\n"));
     assert_eq!(server.node.read_capacity(client), 0);
 
     server.resume_disk();
-    assert_eq!(server.read(client).lines().count(), 1000);
+    assert_eq!(server.read(client).lines().count(), REQUESTS);
     assert!(server.sockets[&client].resumed);
 }
 
@@ -244,12 +256,12 @@ fn full_gate_pauses_reading() {
 fn grants_and_renewals_wait_for_standby() {
     let (mut pair, client) = sync_pair();
     assert_eq!(pair.nodes[0].request(client, "A k 30 -\nP"), "P");
-    pair.run(10);
+    pair.run(REPLICATION);
+    let token = token_in(&pair.nodes[0].read(client));
 
-    // The grant `A k <token>` becomes the renewal `K k <token> 60`.
-    let renewal = pair.nodes[0].read(client).replace('A', "K") + " 60";
+    let renewal = format!("K k {token} 60");
     assert_eq!(pair.nodes[0].request(client, &renewal), "");
-    pair.run(10);
+    pair.run(REPLICATION);
     assert_eq!(pair.nodes[0].read(client), "K k ok");
 }
 
@@ -273,25 +285,18 @@ fn handoff_redirects_delayed_grant() {
     pair.nodes[0].request(client, "H 1\nA k 30 - #1");
 
     pair.nodes[0].input(Input::Shutdown);
-    pair.run(500);
+    pair.run(SHUTDOWN);
 
     assert_eq!(pair.nodes[0].read(client), "M A k b:1 #1\nN b:1");
     assert_eq!(pair.nodes[0].exit, Some(Ok(())));
 }
 
-/// Passes an acquire to the node without executing its outputs.
-fn stage_grant(server: &mut Harness, socket: SocketId) {
-    let data = b"A k 30 -\n";
-    server
-        .node
-        .handle(server.now, Input::Received { socket, data });
-}
-
+/// Returns a pair whose active node has executed an acquire, but has not yet ended that step.
 fn pair_with_staged_grant() -> (Pair, SocketId) {
     let mut pair = Pair::new(|_| {});
     pair.run(STARTUP);
     let client = pair.nodes[0].connect();
-    stage_grant(&mut pair.nodes[0], client);
+    pair.nodes[0].receive_in_step(client, "A k 30 -\n");
     (pair, client)
 }
 
@@ -301,13 +306,15 @@ fn write_precedes_replication_after_term_write() {
     let (mut pair, client) = sync_pair();
     let active = &mut pair.nodes[0];
 
-    // A term write completes in the same step as a grant.
+    // Start a term write. Requesting term 0 rewrites the file without changing the term.
     active.stalled = Some(DiskQueue::Term);
     active.node.store.journal.persist_term(0);
     active.input(Input::Timeout);
+
+    // It completes in the same step as a grant.
     let completion = active.disk.finish(DiskQueue::Term).expect("term write");
     active.node.handle(active.now, Input::Disk(completion));
-    stage_grant(active, client);
+    active.receive_in_step(client, "A k 30 -\n");
 
     let first = active.node.poll_output(active.now);
     assert!(
@@ -322,11 +329,13 @@ fn pause_holds_staged_grant() {
     let active = &mut pair.nodes[0];
 
     // After a pause of more than half the failure timeout, the node may have been replaced.
+    // The pause falls between the input and its outputs, so only the clock moves.
     active.now.time = active.now.time.after(Millis(LONG_PAUSE));
     active.advance(0);
     assert_eq!(active.read(client), "");
 
-    pair.run(1500);
+    // The node checks its leadership, which takes at most the failure timeout.
+    pair.run(FAILURE_TIMEOUT + REPLICATION);
     assert_prefix(&pair.nodes[0].read(client), "A k ");
 }
 
@@ -334,7 +343,7 @@ fn pause_holds_staged_grant() {
 fn handoff_delivers_staged_grant() {
     let (mut pair, client) = pair_with_staged_grant();
     pair.nodes[0].input(Input::Shutdown);
-    pair.run(500);
+    pair.run(SHUTDOWN);
 
     assert_prefix(&pair.nodes[0].read(client), "A k ");
     let other = pair.nodes[1].connect();

@@ -1,7 +1,10 @@
 //! Handoffs at shutdown, on request and after a disk failure.
 
-use super::harness::{FAILURE_TIMEOUT, Group, Harness, Pair, SETTLE, STARTUP, assert_prefix};
-use super::merge;
+use super::connections::HELLO;
+use super::harness::{
+    FAILURE_TIMEOUT, Group, HANDOFF, Harness, Pair, SETTLE, STARTUP, assert_prefix,
+};
+use super::merge::{acquire, request};
 use super::network::Network;
 use super::raft::leader;
 use crate::Input;
@@ -10,51 +13,71 @@ use crate::journal::{DiskQueue, Durability, Fault};
 use crate::raft::{MemberStatus, RaftEvent, RaftRequest, RaftStatus};
 use fairlock_protocol::{MemberRole, Role};
 
+/// An acquire whose grant ends [`DISCONNECT_DELAY`] milliseconds after its client disconnects.
+const ACQUIRE_WITH_TIMER: &str = "A k 600 - release_after_disconnect=1";
+const DISCONNECT_DELAY: u64 = 1000;
+
+/// Enough milliseconds for the standbys to receive the latest entries.
+const REPLICATION: u64 = 50;
+/// The milliseconds by which an event may miss its expected time.
+const MARGIN: u64 = 10;
+
 fn start() -> Group<3> {
     let mut group = Group::new(|_| {});
     group.run(STARTUP);
     group
 }
 
-/// Sends a request to a node, and returns the reply that it has after `millis`.
-fn request(group: &mut Group<3>, node: usize, line: &str, millis: u64) -> String {
+/// Sends a handoff request to `node`, runs the cluster for [`HANDOFF`], and returns the reply.
+fn hand_off(group: &mut Group<3>, node: usize, line: &str) -> String {
     let client = group.nodes[node].connect();
     let early = group.nodes[node].request(client, line);
-    group.run(millis);
+    group.run(HANDOFF);
     early + &group.nodes[node].read(client)
 }
 
 #[test]
 fn shutdown_keeps_lease_deadlines() {
-    let mut group = start();
-    request(&mut group, 0, "A k 2 -", 1000);
+    const LEASE: u64 = 2000;
 
-    // Shut down halfway through the lease, and inspect it 10 ms before and after its end.
+    let mut group = start();
+    request(&mut group.nodes[0], "A k 2 -");
+
+    // Shut down halfway through the lease.
+    group.run(LEASE / 2);
     group.nodes[0].input(Input::Shutdown);
-    group.run(990);
-    assert_prefix(&request(&mut group, 1, "I k", 20), "I k held ");
-    assert_eq!(request(&mut group, 1, "I k", 0), "I k free 0");
+
+    // On the successor, the lease ends neither earlier nor later.
+    group.run(LEASE / 2 - MARGIN);
+    assert_prefix(&request(&mut group.nodes[1], "I k"), "I k held ");
+    group.run(2 * MARGIN);
+    assert_eq!(request(&mut group.nodes[1], "I k"), "I k free 0");
 }
 
 #[test]
 fn listing_survives_handoff_in_priority_mode() {
+    /// Many times the 64 rows that a listing returns in one step.
+    const LOCKS: usize = 1000;
+
     let mut group = start();
     let client = group.nodes[0].connect();
-    for key in 0..1000 {
+    for key in 0..LOCKS {
         group.nodes[0].acquire(client, &format!("A {key} 30 -"));
     }
-    group.run(50);
+    group.run(REPLICATION);
 
-    // The listing takes many steps, and the blocked socket stalls it until after the handoff.
+    // The blocked socket stalls the listing until after the handoff.
     group.nodes[0].set_window(client, Some(0));
-    group.nodes[0].request(client, "L - 1000");
+    group.nodes[0].request(client, &format!("L - {LOCKS}"));
 
     group.nodes[0].input(Input::Shutdown);
-    group.run(50);
+    group.run(HANDOFF);
     assert!(!group.nodes[0].node.engine().is_active());
 
+    // The last line of a listing has the number of its rows.
     group.nodes[0].set_window(client, None);
-    assert!(group.nodes[0].read(client).ends_with("\nL - 1000"));
+    let listing = group.nodes[0].read(client);
+    assert!(listing.ends_with(&format!("\nL - {LOCKS}")));
 }
 
 #[test]
@@ -64,35 +87,30 @@ fn shutdown_redirects_clients_and_ends_when_they_disconnect() {
     group.nodes[0].acquire(client, "A k 30 -\nA k 30 0");
 
     group.nodes[0].input(Input::Shutdown);
-    group.run(50);
+    group.run(HANDOFF);
     assert_eq!(group.nodes[0].read(client), "M A k b:1");
     assert_eq!(group.nodes[0].exit, None);
 
     group.nodes[0].input(Input::Eof(client));
-    group.run(10);
+    group.run(MARGIN);
     assert_eq!(group.nodes[0].exit, Some(Ok(())));
 }
 
 #[test]
 fn request_follows_the_role_and_is_idempotent() {
     let mut group = start();
-    assert_eq!(
-        request(&mut group, 0, "G handoff c:1 #1", 100),
-        "M G - c:1 #1"
-    );
+    assert_eq!(hand_off(&mut group, 0, "G handoff c:1 #1"), "M G - c:1 #1");
 
     // Repeating the request on its target changes nothing. It also suspends preemption, which
     // would otherwise follow after two failure timeouts.
     let term = group.nodes[2].node.engine().term();
     for _ in 0..2 {
-        assert_eq!(
-            request(&mut group, 2, "G handoff c:1 #1", 3 * FAILURE_TIMEOUT),
-            "G 0 #1"
-        );
+        assert_eq!(hand_off(&mut group, 2, "G handoff c:1 #1"), "G 0 #1");
+        group.run(3 * FAILURE_TIMEOUT);
     }
 
     assert_eq!(group.nodes[2].node.engine().term(), term);
-    assert!(request(&mut group, 2, "S", 0).ends_with(" preempt=suspended"));
+    assert!(request(&mut group.nodes[2], "S").ends_with(" preempt=suspended"));
 }
 
 #[test]
@@ -103,7 +121,7 @@ fn request_accepts_an_advertised_address() {
     });
     group.run(STARTUP);
 
-    let reply = request(&mut group, 0, "G handoff public-c:1", 100);
+    let reply = hand_off(&mut group, 0, "G handoff public-c:1");
     assert_eq!(reply, "M G - public-c:1");
     assert_eq!(group.nodes[2].node.role(), Role::Active);
 }
@@ -113,7 +131,7 @@ fn request_is_refused_without_a_known_and_synced_target() {
     let mut group = start();
     let term = group.nodes[0].node.engine().term();
 
-    let reply = request(&mut group, 0, "G handoff d:1", 0);
+    let reply = request(&mut group.nodes[0], "G handoff d:1");
     assert_eq!(
         reply,
         "E G - member d:1 is not a node of this cluster; see `fairlock status`"
@@ -121,21 +139,22 @@ fn request_is_refused_without_a_known_and_synced_target() {
 
     // Node 2 counts as failed, although it still receives from the active node.
     group.blocked = vec![(2, 0)];
-    group.run(FAILURE_TIMEOUT + 500);
+    group.run(FAILURE_TIMEOUT * 3 / 2);
     let first = group.nodes[0].connect();
     assert_eq!(group.nodes[0].request(first, "G handoff c:1"), "");
 
-    // While the handoff waits for its target, others are refused and locks are still granted.
-    for (target, reply) in [("b:1", "E G - busy "), ("c:1", "E G - unavailable ")] {
-        let line = format!("G handoff {target}");
-        assert_prefix(&request(&mut group, 0, &line, 0), reply);
-    }
-    assert_prefix(
-        &request(&mut group, 0, "A k 1 -", FAILURE_TIMEOUT + 100),
-        "A k ",
-    );
+    // While the handoff waits for its target, another is refused, and a repetition must be retried.
+    let active = &mut group.nodes[0];
+    assert_prefix(&request(active, "G handoff b:1"), "E G - busy ");
+    assert_prefix(&request(active, "G handoff c:1"), "E G - unavailable ");
 
-    // The target has not synced within the failure timeout.
+    // Locks are still granted.
+    let client = active.connect();
+    let early = active.request(client, "A k 1 -");
+
+    // The target does not sync within the failure timeout.
+    group.run(FAILURE_TIMEOUT + MARGIN);
+    assert_prefix(&(early + &group.nodes[0].read(client)), "A k ");
     assert_prefix(
         &group.nodes[0].read(first),
         "E G - member c:1 is not synced",
@@ -155,19 +174,17 @@ fn request_is_refused_without_a_known_and_synced_target() {
 fn disconnected_holder_keeps_its_lease_on_the_successor() {
     let mut group = start();
     let holder = group.nodes[0].connect();
-    let lines = format!(
-        "H 1 id={}\nA k 600 - release_after_disconnect=1",
-        "1".repeat(32)
-    );
-    group.nodes[0].request(holder, &lines);
+    group.nodes[0].request(holder, HELLO);
+    group.nodes[0].acquire(holder, ACQUIRE_WITH_TIMER);
 
-    // The handoff comes before the timer of 1 s fires, and the successor does not inherit it.
+    // The handoff comes before the timer fires, and the successor does not inherit it.
     group.nodes[0].input(Input::Eof(holder));
-    group.run(500);
-    request(&mut group, 0, "G handoff b:1", 450);
+    group.run(DISCONNECT_DELAY / 2);
+    hand_off(&mut group, 0, "G handoff b:1");
 
     // Repeating the request keeps node 0 from preempting while the timer would have run out.
-    request(&mut group, 1, "G handoff b:1", 2000);
+    hand_off(&mut group, 1, "G handoff b:1");
+    group.run(2 * DISCONNECT_DELAY);
 
     assert_eq!(group.nodes[1].node.role(), Role::Active);
     assert_eq!(group.nodes[1].node.status().stats.held, 1);
@@ -176,22 +193,23 @@ fn disconnected_holder_keeps_its_lease_on_the_successor() {
 #[test]
 fn grant_retried_on_the_successor_ends_after_a_disconnect() {
     let mut group = start();
-    let id = "1".repeat(32);
-    let lines = |tag| format!("H 1 id={id}\nA k 600 - release_after_disconnect=1 #{tag}");
-    request(&mut group, 0, &lines("1"), 50);
-    request(&mut group, 0, "G handoff b:1", 100);
+    let lines = |tag| format!("{HELLO}\n{ACQUIRE_WITH_TIMER} #{tag}");
+    request(&mut group.nodes[0], &lines("1"));
+    group.run(REPLICATION);
+    hand_off(&mut group, 0, "G handoff b:1");
 
+    // The successor has the grant, and the holder repeats its request there.
     let successor = &mut group.nodes[1];
     assert_eq!(successor.node.status().stats.held, 1);
     let holder = successor.connect();
     let replies = successor.request(holder, &lines("1.1"));
     assert!(replies.contains("\nA k "), "{replies}");
 
-    // The grant ends 1 s after the disconnect.
+    // A disconnect from the successor now starts the timer.
     successor.input(Input::Eof(holder));
-    group.run(900);
+    group.run(DISCONNECT_DELAY - MARGIN);
     assert_eq!(group.nodes[1].node.status().stats.held, 1);
-    group.run(200);
+    group.run(2 * MARGIN);
     assert_eq!(group.nodes[1].node.status().stats.held, 0);
 }
 
@@ -260,7 +278,7 @@ fn shutdown_retries_successor_of_earlier_failed_handoff() {
     network.run(3 * FAILURE_TIMEOUT);
     assert!(network.host('a').read(client).contains("did not take over"));
 
-    // Once it has recovered, it is the successor again, ahead of `c`.
+    // Once it has recovered, it is the successor again, ahead of `c`. The wait is only a margin.
     network.host('b').resume_disk();
     network.run(10 * FAILURE_TIMEOUT);
     network.stop('a');
@@ -275,13 +293,13 @@ fn failed_journal_causes_handoff() {
     // The fsync of a grant reveals the fault.
     pair.nodes[0].disk.set_fault(Some(Fault::SyncFails));
     assert_prefix(
-        &merge::request(&mut pair.nodes[0], "A k 30 -"),
+        &request(&mut pair.nodes[0], "A k 30 -"),
         "E A k unavailable ",
     );
 
     // Node 1 takes over, and grants locks.
     pair.run(SETTLE);
-    merge::acquire(&mut pair.nodes[1], "next");
+    acquire(&mut pair.nodes[1], "next");
 
     // Node 0 takes the role back once its journal has recovered.
     pair.nodes[0].disk.set_fault(None);

@@ -2,8 +2,9 @@
 
 use crate::acl::PasswordCheck;
 use crate::cluster::Membership;
-use crate::journal::{self, DiskQueue, Durability, JournalConfig, MemoryDisk};
+use crate::journal::{self, DiskCompletion, DiskQueue, Durability, JournalConfig, MemoryDisk};
 use crate::metrics::Counters;
+use crate::raft::RaftRequest;
 use crate::time::{Now, Time};
 use crate::{Config, Input, Node, Output, SocketId};
 use fairlock_protocol::Millis;
@@ -15,6 +16,8 @@ pub(super) const RECONNECT_GRACE: u64 = 500;
 pub(super) const FAILURE_TIMEOUT: u64 = 1000;
 /// Enough milliseconds for a new [`Group`] to elect node 0 and to sync the standbys.
 pub(super) const STARTUP: u64 = 500;
+/// Enough milliseconds for a handoff to a synced standby.
+pub(super) const HANDOFF: u64 = 100;
 /// Enough milliseconds for a failover, or for a merge and the preemption that may follow it.
 pub(super) const SETTLE: u64 = 4 * FAILURE_TIMEOUT;
 /// A pause after which an active node checks whether it has been replaced (Clustering 15).
@@ -23,6 +26,9 @@ pub(super) const LONG_PAUSE: u64 = FAILURE_TIMEOUT / 2 + 100;
 pub(super) const DEFAULT_DISCOVERY_TIMEOUT: u64 = 30_000;
 /// The `discovery_timeout` of most clusters in these tests, in milliseconds.
 pub(super) const DISCOVERY_TIMEOUT: u64 = 3000;
+
+/// The steps after which [`Harness::advance`] assumes a livelock. A margin, not a derived bound.
+const MAX_STEPS: usize = 100_000;
 
 /// The driver's side of a connection.
 #[derive(Default)]
@@ -55,7 +61,7 @@ pub(super) struct Harness {
     /// Password checks, which stay pending until a test answers them.
     pub(super) checks: Vec<PasswordCheck>,
     /// Raft requests, which stay pending until a test answers them.
-    pub(super) raft: Vec<crate::raft::RaftRequest>,
+    pub(super) raft: Vec<RaftRequest>,
     /// How the node has stopped, if it has.
     pub(super) exit: Option<Result<(), String>>,
     /// The socket and the address of each dial that is still pending.
@@ -136,6 +142,12 @@ impl Harness {
         self.advance(0);
     }
 
+    /// Passes `text` to the node without ending the step, so that no output is executed yet.
+    pub(super) fn receive_in_step(&mut self, socket: SocketId, text: &str) {
+        let data = text.as_bytes();
+        self.node.handle(self.now, Input::Received { socket, data });
+    }
+
     /// Sends lines and returns all replies since the last read, without the final newline.
     pub(super) fn request(&mut self, socket: SocketId, lines: &str) -> String {
         let data = &[lines.as_bytes(), b"\n"].concat();
@@ -179,24 +191,33 @@ impl Harness {
     /// Runs the node until it is idle, `millis` from now.
     pub(super) fn advance(&mut self, millis: u64) {
         let end = self.now.time.after(Millis(millis));
-        for _ in 0..100_000 {
+        for _ in 0..MAX_STEPS {
             self.drain_outputs();
 
-            let mut queues = DiskQueue::BACKGROUND
-                .into_iter()
-                .filter(|&queue| Some(queue) != self.stalled);
-            if let Some(completion) = queues.find_map(|queue| self.disk.finish(queue)) {
+            // A disk job takes no time, so it completes before any timer fires.
+            let completion = self.finish_background_job();
+            if let Some(completion) = completion {
                 self.node.handle(self.now, Input::Disk(completion));
-            } else if let Some(timeout) = self.node.poll_timeout().filter(|&time| time <= end) {
-                self.now.time = self.now.time.max(timeout);
-                self.node.handle(self.now, Input::Timeout);
-            } else {
+                continue;
+            }
+
+            let Some(timeout) = self.node.poll_timeout().filter(|&time| time <= end) else {
                 self.now.time = end;
                 return;
-            }
+            };
+            self.now.time = self.now.time.max(timeout);
+            self.node.handle(self.now, Input::Timeout);
         }
 
         panic!("the node never becomes idle");
+    }
+
+    /// Executes one pending job of a queue that is not stalled, if there is one.
+    fn finish_background_job(&mut self) -> Option<DiskCompletion> {
+        let queue = DiskQueue::BACKGROUND
+            .into_iter()
+            .find(|&queue| Some(queue) != self.stalled && self.disk.is_busy(queue))?;
+        self.disk.finish(queue)
     }
 
     /// Pauses the process for `millis`. Its timers then fire before it reads any input.
@@ -228,7 +249,9 @@ impl Harness {
             }
             Output::Dial { socket, address } => self.dials.push((socket, address)),
             Output::Disk(job) => {
-                if let Some(completion) = self.disk.submit(job) {
+                // Only a journal write completes at once. Other jobs wait for `advance`.
+                let completion = self.disk.submit(job);
+                if let Some(completion) = completion {
                     self.journal_writes += 1;
                     self.node.handle(self.now, Input::Disk(completion));
                 }
@@ -248,6 +271,7 @@ impl Harness {
     fn write(&mut self, socket: SocketId) {
         let state = self.sockets.entry(socket).or_default();
         assert!(!state.write_closed && !state.closed, "write after close");
+
         let len = state.unsent.len().min(state.window.unwrap_or(usize::MAX));
         state.window = state.window.map(|window| window - len);
         state.sent.extend(state.unsent.drain(..len));
@@ -261,13 +285,26 @@ impl Harness {
 
 const ADDRESSES: [&str; 3] = ["a:1", "b:1", "c:1"];
 
+/// One end of a connection between two nodes.
+#[derive(Clone, Copy)]
+struct Endpoint {
+    node: usize,
+    socket: SocketId,
+}
+
+/// One direction of a connection between two nodes.
+#[derive(Clone, Copy)]
+struct Link {
+    from: Endpoint,
+    to: Endpoint,
+}
+
 /// The nodes `a:1`, `b:1` and so on, which exchange bytes only during [`Self::run`].
 pub(super) struct Group<const N: usize> {
     pub(super) nodes: [Harness; N],
     /// Pairs of sender and receiver whose bytes are held back.
     pub(super) blocked: Vec<(usize, usize)>,
-    /// The sending and the receiving end of each direction of each connection.
-    links: Vec<[(usize, SocketId); 2]>,
+    links: Vec<Link>,
 }
 
 pub(super) type Pair = Group<2>;
@@ -305,15 +342,15 @@ impl<const N: usize> Group<N> {
 
     /// Resets the connections between two nodes, and discards the bytes in flight.
     pub(super) fn reset(&mut self, a: usize, b: usize) {
-        let between = |[(from, _), (to, _)]: &[(usize, SocketId); 2]| {
-            [(a, b), (b, a)].contains(&(*from, *to))
-        };
-        let (reset, kept): (Vec<_>, _) = self.links.iter().copied().partition(between);
+        let is_between = |link: &Link| [(a, b), (b, a)].contains(&(link.from.node, link.to.node));
+        let (reset, kept): (Vec<_>, _) = self.links.iter().copied().partition(is_between);
         self.links = kept;
 
-        for [(node, socket), _] in reset {
-            if !self.nodes[node].socket(socket).closed {
-                self.nodes[node].input(Input::Closed(socket));
+        // A connection has a link in each direction, so this closes both of its ends.
+        for link in reset {
+            let node = &mut self.nodes[link.from.node];
+            if !node.socket(link.from.socket).closed {
+                node.input(Input::Closed(link.from.socket));
             }
         }
     }
@@ -330,33 +367,45 @@ impl<const N: usize> Group<N> {
     }
 
     /// Connects a node to the peers that it has dialed. A dial to an exited peer never completes.
-    fn complete_dials(&mut self, from: usize) {
-        while let Some((socket, address)) = self.nodes[from].dials.pop() {
-            let to = ADDRESSES.iter().position(|a| *a == address).expect("peer");
-            if self.nodes[to].exit.is_none() {
-                let near = (from, socket);
-                let far = (to, self.nodes[to].connect());
-                self.links.extend([[near, far], [far, near]]);
-                self.nodes[from].input(Input::Connected(socket));
+    fn complete_dials(&mut self, node: usize) {
+        while let Some((socket, address)) = self.nodes[node].dials.pop() {
+            let peer = ADDRESSES.iter().position(|a| *a == address).expect("peer");
+            if self.nodes[peer].exit.is_some() {
+                continue;
             }
+
+            let accepted = self.nodes[peer].connect();
+            let near = Endpoint { node, socket };
+            let far = Endpoint {
+                node: peer,
+                socket: accepted,
+            };
+            self.links.push(Link {
+                from: near,
+                to: far,
+            });
+            self.links.push(Link {
+                from: far,
+                to: near,
+            });
+            self.nodes[node].input(Input::Connected(socket));
         }
     }
 
     /// Passes the bytes that a node has sent, or the end of its stream, to its peers.
-    fn deliver_from(&mut self, from: usize) {
-        for &[(sender, near), (to, socket)] in &self.links {
-            if sender != from
-                || self.blocked.contains(&(from, to))
-                || self.nodes[to].socket(socket).closed
-            {
+    fn deliver_from(&mut self, node: usize) {
+        for &Link { from, to } in self.links.iter().filter(|link| link.from.node == node) {
+            let is_blocked = self.blocked.contains(&(from.node, to.node));
+            if is_blocked || self.nodes[to.node].socket(to.socket).closed {
                 continue;
             }
 
-            let data = &self.nodes[from].take_sent(near);
+            let data = &self.nodes[from.node].take_sent(from.socket);
+            let socket = to.socket;
             if !data.is_empty() {
-                self.nodes[to].input(Input::Received { socket, data });
-            } else if self.nodes[from].socket(near).closed {
-                self.nodes[to].input(Input::Eof(socket));
+                self.nodes[to.node].input(Input::Received { socket, data });
+            } else if self.nodes[from.node].socket(from.socket).closed {
+                self.nodes[to.node].input(Input::Eof(socket));
             }
         }
     }

@@ -1,18 +1,35 @@
 //! The cluster ID and the time in the active role, by which clients choose between nodes.
 
 use super::harness::{FAILURE_TIMEOUT, Group, Harness, Pair, SETTLE, STARTUP, assert_prefix};
-use super::merge::{request, start};
+use super::merge::request;
 use crate::Config;
 use crate::journal::{DiskQueue, Durability};
 use fairlock_protocol::Role;
 
+/// Returns the value of the first `name=value` in `reply`.
+fn field<'a>(reply: &'a str, name: &str) -> Option<&'a str> {
+    let mut fields = reply
+        .split_whitespace()
+        .filter_map(|word| word.split_once('='));
+    let (_, value) = fields.find(|&(found, _)| found == name)?;
+    Some(value)
+}
+
 fn cluster_id(server: &mut Harness) -> Option<String> {
     let status = request(server, "S");
-    Some(status.split_once(" cluster=")?.1.to_owned())
+    field(&status, "cluster").map(str::to_owned)
+}
+
+/// Returns the `active_for` of a hello, rounded to whole seconds.
+fn active_for(server: &mut Harness) -> Option<u64> {
+    let hello = request(server, "H 1");
+    let seconds: f64 = field(&hello, "active_for")?.parse().expect(&hello);
+    Some(seconds.round() as u64)
 }
 
 #[test]
 fn winner_keeps_its_cluster_id() {
+    // Tiny chunks spread the merge and the snapshots over many steps.
     let mut group = Group::<3>::new(|config| config.cluster.snapshot_chunk_bytes = 1);
     assert_eq!(group.nodes.each_mut().map(cluster_id), [None, None, None]);
 
@@ -23,12 +40,13 @@ fn winner_keeps_its_cluster_id() {
     assert_ne!(winner, loser);
     assert_eq!(loser, standby);
 
-    // The `peers_hash`, which follows the cluster ID, is the same on both sides.
+    // A hello has the cluster ID of its side, but the `peers_hash` is the same on both.
     let client = group.nodes[1].connect();
     let hello = group.nodes[1].request(client, "H 1");
-    let (_, hash) = hello.split_once(&format!(" cluster={loser} ")).unwrap();
-    let (hash, _) = hash.split_once(" active_for=").unwrap();
-    assert!(request(&mut group.nodes[0], "H 1").contains(hash));
+    assert_eq!(field(&hello, "cluster"), Some(loser.as_str()));
+    let hash = field(&hello, "peers_hash").expect(&hello);
+    let winner_hello = request(&mut group.nodes[0], "H 1");
+    assert_eq!(field(&winner_hello, "peers_hash"), Some(hash));
 
     // The partition ends, and all nodes adopt the ID of node 0, which has the highest priority.
     group.blocked.clear();
@@ -41,7 +59,9 @@ fn winner_keeps_its_cluster_id() {
     group.nodes[1].read(client);
     let replies = group.nodes[1].request(client, "I k\nP");
     assert_prefix(&replies, "H 1 role=standby");
-    assert!(replies.ends_with(&format!(" cluster={winner} {hash}\nM I k a:1\nP")));
+    assert!(replies.ends_with(&format!(
+        " cluster={winner} peers_hash={hash}\nM I k a:1\nP"
+    )));
 }
 
 #[test]
@@ -76,20 +96,21 @@ fn single_node_has_cluster_id_before_promotion() {
 
 #[test]
 fn hello_has_time_in_role_while_peer_is_absent() {
-    let active_for = |server: &mut Harness| {
-        let hello = request(server, "H 1");
-        let (_, seconds) = hello.split_once(" active_for=")?;
-        seconds.parse::<f64>().ok().map(f64::round)
-    };
+    const SECOND: u64 = 1000;
+    /// The time before the partition: at least `STARTUP`, and a whole number of seconds.
+    const CONNECTED: u64 = STARTUP.next_multiple_of(SECOND);
 
-    let mut pair = start::<2>();
-    pair.run(500);
-    assert_eq!(pair.nodes.each_mut().map(active_for), [None, None]);
+    let mut pair = Pair::new(|_| {});
+    pair.run(CONNECTED);
+    assert_eq!(active_for(&mut pair.nodes[0]), None);
+    assert_eq!(active_for(&mut pair.nodes[1]), None);
 
-    // Node 0 has been active from the start, and node 1 since the failure timeout elapsed.
     pair.isolate(0);
     pair.run(SETTLE);
-    let millis = [STARTUP + 500 + SETTLE, SETTLE - FAILURE_TIMEOUT];
-    let seconds = millis.map(|millis| Some(millis as f64 / 1000.0));
-    assert_eq!(pair.nodes.each_mut().map(active_for), seconds);
+
+    // Node 0 has been active from the start, and node 1 since the failure timeout elapsed.
+    let since_start = (CONNECTED + SETTLE) / SECOND;
+    let since_failover = (SETTLE - FAILURE_TIMEOUT) / SECOND;
+    assert_eq!(active_for(&mut pair.nodes[0]), Some(since_start));
+    assert_eq!(active_for(&mut pair.nodes[1]), Some(since_failover));
 }

@@ -1,6 +1,7 @@
 //! The incidents that a node records: forced releases, failed logins, refusals and split brains.
 
-use super::harness::{FAILURE_TIMEOUT, Harness, LONG_PAUSE, Pair, STARTUP, assert_prefix};
+use super::connections::IDLE_TIMEOUT;
+use super::harness::{FAILURE_TIMEOUT, HANDOFF, Harness, LONG_PAUSE, Pair, STARTUP, assert_prefix};
 use crate::acl::{Credential, Permission, User};
 use crate::incidents::IncidentFilter;
 use crate::journal::DiskQueue;
@@ -11,6 +12,8 @@ use fairlock_protocol::{Key, Role};
 
 /// Enough milliseconds for any one change of roles: an election, a failover, a merge or a handoff.
 const PHASE: u64 = 5 * FAILURE_TIMEOUT;
+
+const STEPPED_DOWN: &str = "role_changed active to standby: another node is also active";
 
 /// Starts a node with the shared secret `root`, and the user `app`, which may lock `app*`.
 fn start(credential: fn(Secret) -> Credential) -> Harness {
@@ -28,9 +31,12 @@ fn start(credential: fn(Secret) -> Credential) -> Harness {
     })
 }
 
-fn login(server: &mut Harness, name: &str, auth: &str) -> SocketId {
+/// Sends a hello with `fields` on a new connection, and completes its password check.
+fn login(server: &mut Harness, fields: &str) -> SocketId {
     let client = server.connect_from("10.0.0.2:1");
-    server.request(client, &format!("H 1 name={name} auth={auth}"));
+    server.request(client, &format!("H 1 {fields}"));
+
+    // In these tests, the hash of a password is the password itself.
     while let Some(check) = server.checks.pop() {
         let matched = check.hashes.iter().position(|hash| *hash == check.password);
         let id = check.id;
@@ -65,38 +71,54 @@ fn history(server: &Harness) -> Vec<String> {
     lines.collect()
 }
 
+fn split_brains(pair: &Pair) -> [u64; 2] {
+    let servers = pair.nodes.each_ref();
+    servers.map(|server| server.counters().split_brains)
+}
+
+/// Pauses node 0 for `millis`, while node 1 keeps running.
+fn pause_first_node(pair: &mut Pair, millis: u64) {
+    pair.nodes[1].advance(millis);
+    pair.nodes[0].pause(millis);
+}
+
 #[test]
 fn forced_releases_name_both_clients() {
     let mut server = start(Credential::Password);
-    let app = login(&mut server, "worker", "app:pw");
-    let cron = login(&mut server, "cron", "root");
-    let operator = login(&mut server, "operator", "root");
+    let app = login(&mut server, "name=worker auth=app:pw");
+    let cron = login(&mut server, "name=cron auth=root");
+    let operator = login(&mut server, "name=operator auth=root");
 
     // The operator sends each request, for a key that `holder` has just acquired.
     for (holder, request) in [
         // Not recorded: passing a token on within one user is routine.
         (cron, "R app0 TOKEN"),
+        // Recorded: the release is forced.
         (cron, "R app1 TOKEN force=1"),
         // Not recorded: the client releases its own grant.
-        (operator, "R app6 TOKEN force=1"),
-        (app, "R app2 TOKEN"),
+        (operator, "R app2 TOKEN force=1"),
+        // Recorded: the grant belongs to another user.
+        (app, "R app3 TOKEN"),
         // Not recorded: the token is stale.
-        (app, "R app3 1 force=1"),
+        (app, "R app4 1 force=1"),
         // Not recorded: the attach stays within one user.
-        (cron, "D app4 TOKEN 30"),
-        (app, "D app5 TOKEN 30"),
+        (cron, "D app5 TOKEN 30"),
+        // Recorded: the attach takes the grant from another user.
+        (app, "D app6 TOKEN 30"),
     ] {
         let opcode = &request[..1];
         let key = request.split(' ').nth(1).expect("a key");
         let token = server.acquire(holder, &format!("A {key} 30 -"));
-        let reply = server.request(operator, &request.replace("TOKEN", &token.to_string()));
+
+        let request = request.replace("TOKEN", &token.to_string());
+        let reply = server.request(operator, &request);
         assert_prefix(&reply, &format!("{opcode} {key} "));
     }
 
     let expected = [
         "forced_release app1 /cron /operator",
-        "forced_release app2 app/worker /operator",
-        "forced_release app5 app/worker /operator attached",
+        "forced_release app3 app/worker /operator",
+        "forced_release app6 app/worker /operator attached",
     ];
     assert_eq!(history(&server), expected);
 }
@@ -109,7 +131,7 @@ fn failed_logins_name_only_known_users() {
         // A wrong password, swapped fields, and a mistyped shared secret. An unknown user name is
         // not recorded, because it may be a misplaced password.
         for auth in ["app:wrong", "pw:app", "rot"] {
-            login(&mut server, "worker", auth);
+            login(&mut server, &format!("name=worker auth={auth}"));
         }
 
         // A request without a login.
@@ -117,7 +139,7 @@ fn failed_logins_name_only_known_users() {
         server.request(client, "A root 30 -");
 
         // A login succeeds, and its user is then removed.
-        login(&mut server, "worker", "app:pw");
+        login(&mut server, "name=worker auth=app:pw");
         server.input(Input::UsersReloaded(Vec::new()));
 
         let expected = [
@@ -134,19 +156,19 @@ fn failed_logins_name_only_known_users() {
 #[test]
 fn refusals_name_the_client() {
     let mut server = start(Credential::Password);
-    let holder = login(&mut server, "cron", "root");
+    let holder = login(&mut server, "name=cron auth=root");
     server.acquire(holder, "A app1 600 -");
 
     // One acquire is denied at once, and the other when its user loses the permission.
-    let app = login(&mut server, "worker", "app:pw");
+    let app = login(&mut server, "name=worker auth=app:pw");
     server.request(app, "A payroll 30 -\nA app1 30 0");
     let credential = Credential::Password(Secret::new("pw"));
     let restricted = User::new("app".to_owned(), vec![credential], &[], None);
     server.input(Input::UsersReloaded(vec![restricted]));
 
-    // Only a client with an ID is subject to the idle timeout of 15 s.
-    login(&mut server, "frozen", &format!("root id={:032}", 1));
-    server.advance(300_000);
+    // Only a client with an ID is subject to the idle timeout, however long the others are silent.
+    login(&mut server, &format!("name=frozen auth=root id={:032}", 1));
+    server.advance(20 * IDLE_TIMEOUT);
 
     let expected = [
         "denied payroll app/worker no permission to lock this key",
@@ -168,7 +190,7 @@ fn both_sides_record_a_split_brain_but_not_a_handoff() {
     // The winner is frozen until it has written its next term, and must record the split brain
     // although it meets its rival in that state.
     pair.nodes[0].stalled = Some(DiskQueue::Term);
-    pair.run(500);
+    pair.run(FAILURE_TIMEOUT / 2);
     pair.nodes[0].resume_disk();
     pair.run(PHASE);
 
@@ -182,13 +204,7 @@ fn both_sides_record_a_split_brain_but_not_a_handoff() {
         let splits = changes.iter().filter(|line| *line == "split_brain");
         assert_eq!(splits.count(), 1, "{changes:?}");
     }
-    let stepped_down = "role_changed active to standby: another node is also active";
-    assert!(loser.iter().any(|line| line == stepped_down), "{loser:?}");
-}
-
-fn split_brains(pair: &Pair) -> [u64; 2] {
-    let servers = pair.nodes.each_ref();
-    servers.map(|server| server.counters().split_brains)
+    assert!(loser.iter().any(|line| line == STEPPED_DOWN), "{loser:?}");
 }
 
 #[test]
@@ -200,7 +216,7 @@ fn later_promotion_that_stays_active_records_the_split_brain() {
     for node in [0, 1] {
         let operator = pair.nodes[node].connect();
         pair.nodes[node].request(operator, "G handoff b:1");
-        pair.run(500);
+        pair.run(HANDOFF);
     }
     assert_eq!(pair.nodes[1].node.role(), Role::Active);
 
@@ -210,8 +226,7 @@ fn later_promotion_that_stays_active_records_the_split_brain() {
     pair.blocked.clear();
     pair.run(PHASE);
 
-    let stepped_down = "role_changed active to standby: another node is also active";
-    assert!(history(&pair.nodes[1]).contains(&stepped_down.to_owned()));
+    assert!(history(&pair.nodes[1]).contains(&STEPPED_DOWN.to_owned()));
     assert_eq!(split_brains(&pair), [1, 1]);
 }
 
@@ -221,16 +236,12 @@ fn pause_is_no_split_brain() {
     pair.run(PHASE);
 
     // Node 1 takes over while node 0 is paused, so the two never serve at the same time.
-    for _ in 0..PHASE {
-        pair.nodes[1].advance(1);
-    }
+    pause_first_node(&mut pair, PHASE);
     assert_eq!(pair.nodes[1].node.role(), Role::Active);
 
-    pair.nodes[0].now = pair.nodes[1].now;
-    pair.nodes[0].input(Input::Timeout);
+    // Node 0 steps down, and later takes the role back.
     pair.run(2 * PHASE);
-    let stepped_down = "role_changed active to standby: another node is also active";
-    assert!(history(&pair.nodes[0]).contains(&stepped_down.to_owned()));
+    assert!(history(&pair.nodes[0]).contains(&STEPPED_DOWN.to_owned()));
     assert_eq!(split_brains(&pair), [0, 0]);
 }
 
@@ -241,12 +252,8 @@ fn pause_does_not_hide_a_split_brain() {
     pair.isolate(0);
     pair.run(PHASE);
 
-    // Both nodes have served. Node 0 then pauses for more than half the failure timeout.
-    for _ in 0..FAILURE_TIMEOUT / 2 + 200 {
-        pair.nodes[1].advance(1);
-    }
-    pair.nodes[0].now = pair.nodes[1].now;
-    pair.nodes[0].input(Input::Timeout);
+    // Both nodes have served by the time that node 0 pauses.
+    pause_first_node(&mut pair, LONG_PAUSE);
 
     pair.blocked.clear();
     pair.run(2 * PHASE);
@@ -258,13 +265,14 @@ fn earlier_pause_does_not_hide_a_split_brain() {
     let mut pair = Pair::new(|config| config.cluster.timing.preempt = false);
     pair.run(STARTUP);
 
+    // Node 1 becomes active. It has the lower priority, so it will be the one to step down.
     let operator = pair.nodes[0].connect();
     pair.nodes[0].request(operator, "G handoff b:1");
-    pair.run(500);
+    pair.run(HANDOFF);
 
     // Node 1 pauses and resumes serving before the partition begins.
     pair.nodes[1].pause(LONG_PAUSE);
-    pair.run(500);
+    pair.run(FAILURE_TIMEOUT);
 
     pair.isolate(0);
     pair.run(2 * FAILURE_TIMEOUT);
@@ -281,15 +289,17 @@ fn conflict_names_both_clients_and_notifies_the_loser() {
     pair.run(PHASE);
 
     // Both sides grant the key. Node 1 has the higher term, and therefore the higher token.
-    let loser = login(&mut pair.nodes[0], "first", &format!("- id={:032}", 0));
+    let loser = login(&mut pair.nodes[0], &format!("name=first id={:032}", 0));
     let token = pair.nodes[0].acquire(loser, "A k 600 -");
-    let winner = login(&mut pair.nodes[1], "second", &format!("- id={:032}", 1));
+    let winner = login(&mut pair.nodes[1], &format!("name=second id={:032}", 1));
     pair.nodes[1].acquire(winner, "A k 600 -");
 
     pair.blocked.clear();
     pair.run(2 * FAILURE_TIMEOUT);
+
     let replies = pair.nodes[0].read(loser);
     assert!(replies.contains(&format!("! ended k {token}")), "{replies}");
+
     let conflict = "conflict k /first /second outranked".to_owned();
     assert!(history(&pair.nodes[0]).contains(&conflict));
 }
