@@ -4,7 +4,7 @@ use crate::support::{Fixture, refused, start};
 use fairlock::__internal::Block;
 use fairlock::__internal::server::view;
 use fairlock::{Client, Server};
-use fairlock_test_support::certificates::{Authority, CertOptions};
+use fairlock_test_support::certificates::{Authority, CertOptions, Expiry};
 use fairlock_test_support::{TIMEOUT, eventually};
 use std::fs;
 
@@ -93,7 +93,7 @@ fn reports_certificate_expiry() {
 
     let [certificate, key] = fixture.identity("server");
     let options = CertOptions {
-        expiry_year: 2040,
+        expiry: Expiry::Year(2040),
         ..CertOptions::default()
     };
     Authority::new("another").issue(options, &certificate, &key);

@@ -203,7 +203,7 @@ fn warns_before_the_certificate_expires() {
     let dir = TempDir::new("expiring");
     let options = certificates::CertOptions {
         // An hour and a half, which the warning rounds down.
-        lifetime: Some(std::time::Duration::from_secs(90 * 60)),
+        expiry: certificates::Expiry::After(std::time::Duration::from_secs(90 * 60)),
         ..Default::default()
     };
     let certificate = dir.file("server.pem");

@@ -13,7 +13,8 @@ use std::time::{Duration, SystemTime};
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
-    /// The certificates that follow those that it issues.
+    /// The chain from this authority up to, but without, the root. It follows each issued
+    /// certificate.
     intermediates: String,
 }
 
@@ -21,23 +22,28 @@ pub struct Authority {
 pub struct CertOptions {
     /// The host names and IP addresses.
     pub names: Vec<String>,
-    /// Whether it expired long ago. This overrides `expiry_year`.
-    pub expired: bool,
-    /// The year at whose start it expires.
-    pub expiry_year: i32,
-    /// The time until it expires. This overrides `expiry_year`.
-    pub lifetime: Option<Duration>,
+    /// When it expires.
+    pub expiry: Expiry,
     /// The allowed uses, or any if empty.
     pub purposes: Vec<ExtendedKeyUsagePurpose>,
+}
+
+/// When a certificate expires.
+pub enum Expiry {
+    /// It has expired long ago.
+    Past,
+    /// At the start of this year.
+    Year(i32),
+    /// This long after it is issued.
+    After(Duration),
 }
 
 impl Default for CertOptions {
     fn default() -> CertOptions {
         CertOptions {
             names: vec!["localhost".into(), "127.0.0.1".into(), "::1".into()],
-            expired: false,
-            expiry_year: 4096,
-            lifetime: None,
+            // The default of `rcgen`, which means never in practice.
+            expiry: Expiry::Year(4096),
             purposes: Vec::new(),
         }
     }
@@ -83,13 +89,13 @@ impl Authority {
 
         let mut params = CertificateParams::new(options.names).unwrap();
         params.extended_key_usages = options.purposes;
-        if options.expired {
-            params.not_before = date_time_ymd(2000, 1, 1);
-            params.not_after = date_time_ymd(2001, 1, 1);
-        } else if let Some(lifetime) = options.lifetime {
-            params.not_after = (SystemTime::now() + lifetime).into();
-        } else {
-            params.not_after = date_time_ymd(options.expiry_year, 1, 1);
+        match options.expiry {
+            Expiry::Past => {
+                params.not_before = date_time_ymd(2000, 1, 1);
+                params.not_after = date_time_ymd(2001, 1, 1);
+            }
+            Expiry::Year(year) => params.not_after = date_time_ymd(year, 1, 1),
+            Expiry::After(lifetime) => params.not_after = (SystemTime::now() + lifetime).into(),
         }
 
         let signed = params.signed_by(&key_pair, &self.issuer).unwrap();
@@ -134,30 +140,24 @@ pub fn write_all(dir: &Path) {
     };
 
     issue(&ca, "server", CertOptions::default());
-    issue(
-        &ca,
-        "client",
-        CertOptions {
-            names: vec!["a client".into()],
-            purposes: vec![ExtendedKeyUsagePurpose::ClientAuth],
-            ..CertOptions::default()
-        },
-    );
-    issue(
-        &ca,
-        "expired",
-        CertOptions {
-            expired: true,
-            ..CertOptions::default()
-        },
-    );
-    issue(
-        &ca,
-        "elsewhere",
-        CertOptions {
-            names: vec!["db.example".into()],
-            ..CertOptions::default()
-        },
-    );
     issue(&other, "stranger", CertOptions::default());
+
+    let client = CertOptions {
+        names: vec!["a client".into()],
+        purposes: vec![ExtendedKeyUsagePurpose::ClientAuth],
+        ..CertOptions::default()
+    };
+    issue(&ca, "client", client);
+
+    let expired = CertOptions {
+        expiry: Expiry::Past,
+        ..CertOptions::default()
+    };
+    issue(&ca, "expired", expired);
+
+    let elsewhere = CertOptions {
+        names: vec!["db.example".into()],
+        ..CertOptions::default()
+    };
+    issue(&ca, "elsewhere", elsewhere);
 }

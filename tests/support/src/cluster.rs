@@ -10,6 +10,10 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+/// The `--discovery-timeout` unless a test sets one. Tests restart nodes whose peers stay down, and
+/// the default of 30 s would outlast [`crate::TIMEOUT`].
+const DISCOVERY_TIMEOUT_SECONDS: u32 = 3;
+
 /// The nodes, in priority order. On drop they are killed, and a failed test prints their logs.
 pub struct Cluster {
     addresses: Vec<SocketAddr>,
@@ -54,10 +58,9 @@ impl Cluster {
     ) -> Cluster {
         let mut arguments = Vec::from_iter(arguments.iter().map(|text| (*text).to_owned()));
 
-        // Tests restart nodes whose peers stay down, and the default would outlast their timeouts.
         let option = "--discovery-timeout";
         if !arguments.iter().any(|text| text.starts_with(option)) {
-            arguments.push(format!("{option}=3"));
+            arguments.push(format!("{option}={DISCOVERY_TIMEOUT_SECONDS}"));
         }
 
         Cluster {
@@ -108,7 +111,8 @@ impl Cluster {
     /// Returns the command that starts a node.
     #[must_use]
     pub fn command(&self, index: usize) -> Command {
-        let mut command = match (self.prefix)(index).split_first() {
+        let prefix = (self.prefix)(index);
+        let mut command = match prefix.split_first() {
             None => serve(),
             Some((program, arguments)) => {
                 let mut command = clean_command(program, arguments);
@@ -146,7 +150,8 @@ impl Cluster {
 
     /// Kills a node with SIGKILL.
     pub fn kill(&mut self, index: usize) {
-        self.nodes[index].take().expect("process is running").kill();
+        let mut node = self.nodes[index].take().expect("process is running");
+        node.kill();
     }
 
     /// Shuts a node down gracefully, and returns how long that took.
@@ -199,23 +204,22 @@ impl Cluster {
 
     /// Like [`Cluster::until_synced`], for a subset of the standbys.
     pub fn until_synced_among(&self, active: usize, included: impl Fn(usize) -> bool) {
-        let others: Vec<usize> = (0..self.nodes.len())
-            .filter(|index| *index != active && included(*index) && self.nodes[*index].is_some())
+        let standbys: Vec<usize> = (0..self.nodes.len())
+            .filter(|index| *index != active && included(*index) && self.is_started(*index))
             .collect();
+        let addresses = self.servers();
 
+        // The active node lists only the standbys that are synced.
         self.until(active, |status| {
-            let standbys = field(status, "standbys");
-            field(status, "role") == "active"
-                && others.iter().all(|index| {
-                    let address = self.addresses[*index].to_string();
-                    standbys.split(',').any(|standby| standby == address)
-                })
+            let synced: Vec<&str> = field(status, "standbys").split(',').collect();
+            let is_synced = |index: &usize| synced.contains(&addresses[*index].as_str());
+            field(status, "role") == "active" && standbys.iter().all(is_synced)
         });
 
-        let address = self.addresses[active].to_string();
-        for index in others {
+        // Each standby must also report that it follows this node.
+        for index in standbys {
             self.until(index, |status| {
-                field(status, "role") == "standby" && field(status, "active") == address
+                field(status, "role") == "standby" && field(status, "active") == addresses[active]
             });
         }
     }

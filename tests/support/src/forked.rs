@@ -14,9 +14,11 @@ pub fn forked(child: impl FnOnce()) {
     assert!(process >= 0, "fork failed");
 
     if process == 0 {
-        let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(child));
-        // SAFETY: a system call with valid arguments.
-        unsafe { libc::_exit(i32::from(ended.is_err())) };
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(child));
+        let code = if result.is_ok() { 0 } else { 1 };
+        // The child must not return to the test harness, or run its parent's destructors.
+        // SAFETY: `_exit` has no preconditions.
+        unsafe { libc::_exit(code) };
     }
 
     assert_exits_cleanly(process);
@@ -24,17 +26,18 @@ pub fn forked(child: impl FnOnce()) {
 
 /// Waits for a child process, and asserts that its exit code is 0.
 pub fn assert_exits_cleanly(process: libc::pid_t) {
-    let status = retry(TIMEOUT, || {
-        let mut status = 0;
-        // SAFETY: a system call with valid arguments.
-        let done = unsafe { libc::waitpid(process, &raw mut status, libc::WNOHANG) };
-        (done == process).then_some(status).ok_or("the child hangs")
-    });
-
-    if status.is_err() {
-        // SAFETY: a system call with valid arguments.
+    let Ok(status) = retry(TIMEOUT, || try_wait(process).ok_or(())) else {
+        // SAFETY: `kill` takes no pointers.
         unsafe { libc::kill(process, libc::SIGKILL) };
-    }
+        panic!("the child has not exited within {TIMEOUT:?}");
+    };
+    assert_eq!(status, 0, "child failed");
+}
 
-    assert_eq!(status, Ok(0), "child failed");
+/// Reaps a child and returns its wait status, if it has exited.
+fn try_wait(process: libc::pid_t) -> Option<libc::c_int> {
+    let mut status = 0;
+    // SAFETY: `status` is valid for writes during the call.
+    let reaped = unsafe { libc::waitpid(process, &raw mut status, libc::WNOHANG) };
+    (reaped == process).then_some(status)
 }

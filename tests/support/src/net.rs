@@ -3,7 +3,7 @@
 use socket2::{Domain, Socket, Type};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::LazyLock;
-use std::sync::mpsc::{Receiver, channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
 
 /// Returns a free loopback port. It refuses connections while no server runs.
 ///
@@ -45,6 +45,7 @@ fn bind_any_port() -> (Socket, SocketAddr) {
 /// A reset reaches the other side as a half-close.
 pub struct Proxy {
     address: SocketAddr,
+    /// A handle to each client connection that `disconnect` has not closed yet.
     clients: Receiver<TcpStream>,
 }
 
@@ -56,26 +57,13 @@ impl Proxy {
         let address = listener.local_addr().expect("local address");
 
         let (accepted, clients) = channel();
-        let clone = |socket: &TcpStream| socket.try_clone().expect("clone socket");
-
         let (started, running) = channel();
         std::thread::spawn(move || {
             let _ = started.send(());
-            for client in listener.incoming().flatten() {
-                if accepted.send(clone(&client)).is_err() {
-                    return;
-                }
-
-                if let Ok(server) = TcpStream::connect(target) {
-                    forward(clone(&client), clone(&server));
-                    forward(server, client);
-                } else {
-                    let _ = client.shutdown(Shutdown::Both);
-                }
-            }
+            accept_clients(&listener, target, &accepted);
         });
 
-        // A child that is forked while a thread starts can hang.
+        // Wait for the thread, because a child that is forked while a thread starts can hang.
         running.recv().expect("the proxy's thread");
         Proxy { address, clients }
     }
@@ -88,8 +76,34 @@ impl Proxy {
 
     /// Closes the current connections, and returns how many there were.
     pub fn disconnect(&self) -> usize {
-        let close = |client: &TcpStream| client.shutdown(Shutdown::Both).is_ok();
-        self.clients.try_iter().filter(close).count()
+        let mut closed = 0;
+        for client in self.clients.try_iter() {
+            // This fails for a connection that has already ended.
+            let result = client.shutdown(Shutdown::Both);
+            if result.is_ok() {
+                closed += 1;
+            }
+        }
+        closed
+    }
+}
+
+/// Connects each client to `target`, and passes a handle to its connection to the [`Proxy`].
+fn accept_clients(listener: &TcpListener, target: SocketAddr, accepted: &Sender<TcpStream>) {
+    let clone = |socket: &TcpStream| socket.try_clone().expect("clone socket");
+
+    for client in listener.incoming().flatten() {
+        let Ok(()) = accepted.send(clone(&client)) else {
+            // The proxy was dropped.
+            return;
+        };
+
+        if let Ok(server) = TcpStream::connect(target) {
+            forward(clone(&client), clone(&server));
+            forward(server, client);
+        } else {
+            let _ = client.shutdown(Shutdown::Both);
+        }
     }
 }
 

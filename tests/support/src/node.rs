@@ -15,6 +15,7 @@ pub fn binary() -> PathBuf {
         return PathBuf::from(path);
     }
 
+    // Cargo builds tests in `target/PROFILE/deps`, and binaries in `target/PROFILE`.
     let test = std::env::current_exe().expect("test executable path");
     let built = test.ancestors().nth(2).map(|dir| dir.join("fairlock"));
     built.filter(|path| path.exists()).unwrap_or_else(|| {
@@ -98,6 +99,17 @@ impl Node {
     /// Returns the value of a metric. `series` is its whole name, with all its labels.
     #[must_use]
     pub fn metric(&self, series: &str) -> u64 {
+        let response = self.scrape_metrics();
+
+        // The space excludes a longer name that starts with `series`.
+        let prefix = format!("{series} ");
+        let value = response.lines().find_map(|line| line.strip_prefix(&prefix));
+        let value = value.and_then(|value| value.trim().parse().ok());
+        value.unwrap_or_else(|| panic!("no {series} in {response}"))
+    }
+
+    /// Returns the HTTP response for `/metrics`, including its headers.
+    fn scrape_metrics(&self) -> String {
         let admin = self.admin.as_ref().expect("metrics are enabled");
         let mut socket = TcpStream::connect(admin).expect("connect");
 
@@ -107,12 +119,7 @@ impl Node {
 
         let mut response = String::new();
         socket.read_to_string(&mut response).expect("read response");
-
-        // The space excludes a longer name that starts with `series`.
-        let prefix = format!("{series} ");
-        let value = response.lines().find_map(|line| line.strip_prefix(&prefix));
-        let value = value.and_then(|value| value.trim().parse().ok());
-        value.unwrap_or_else(|| panic!("no {series} in {response}"))
+        response
     }
 
     /// Returns how often a limit was reached.

@@ -13,6 +13,9 @@ use std::time::{Duration, Instant};
 
 /// Limits waits for output and exit. Some commands run a whole benchmark.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a failed test collects the standard error of a killed child. A descendant may keep the
+/// pipe open, so the end of the stream may never come.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Returns a command with piped output, no `FAIRLOCK_*` variables and no ignored signals.
 pub fn clean_command<S: AsRef<OsStr>>(
@@ -61,8 +64,11 @@ pub fn allow_open_files(count: u64) {
     );
 
     // Tests share the process, so a smaller request must not lower the limit again.
-    let current = limit.maximum;
-    setrlimit(Resource::Nofile, Rlimit { current, ..limit }).expect("raise the limit");
+    let raised = Rlimit {
+        current: limit.maximum,
+        maximum: limit.maximum,
+    };
+    setrlimit(Resource::Nofile, raised).expect("raise the limit");
 }
 
 /// The result of a process.
@@ -173,18 +179,21 @@ impl Process {
     /// Waits for the process to exit and returns its unread output.
     pub fn wait(mut self) -> Outcome {
         let status = self.status();
-        let rest = |lines: Option<Lines>| lines.map_or_else(String::new, |one| one.rest(TIMEOUT));
+        let unread = |lines: &Lines| lines.rest(TIMEOUT);
         Outcome {
             code: code(status),
-            out: rest(self.stdout.take()),
-            err: rest(self.stderr.take()),
+            out: self.stdout.as_ref().map(unread).unwrap_or_default(),
+            err: self.stderr.as_ref().map(unread).unwrap_or_default(),
         }
     }
 
     /// Waits for the process to exit.
     pub fn status(&mut self) -> ExitStatus {
-        let mut poll = || self.child.try_wait().expect("poll child");
-        retry(TIMEOUT, || poll().ok_or("still running")).expect("process exits")
+        let status = retry(TIMEOUT, || {
+            let status = self.child.try_wait().expect("poll child");
+            status.ok_or("still running")
+        });
+        status.expect("process exits")
     }
 
     /// Returns whether the process has exited.
@@ -210,6 +219,7 @@ impl Process {
         self.status_bytes("VmHWM:")
     }
 
+    /// Returns a size from `/proc/PID/status`, in bytes.
     fn status_bytes(&self, field: &str) -> u64 {
         let status = self.proc("status");
         let line = status
@@ -224,25 +234,22 @@ impl Process {
         kib * 1024
     }
 
-    /// Returns the total CPU time used.
+    /// Returns the CPU time used, in user and in kernel mode.
     #[must_use]
     pub fn cpu_time(&self) -> Duration {
-        self.cpu_times().iter().sum()
-    }
+        /// Linux reports CPU times in ticks of 1 / `USER_HZ`, which is 100.
+        const TICK_MILLIS: u64 = 10;
+        // The field numbers of proc_pid_stat(5).
+        const STATE: usize = 3;
+        const UTIME: usize = 14;
+        const STIME: usize = 15;
 
-    /// Returns the user and system CPU time used.
-    #[must_use]
-    pub fn cpu_times(&self) -> [Duration; 2] {
         let stat = self.proc("stat");
-        let (_, fields) = stat.rsplit_once(')').expect("command name in parentheses");
+        let fields = stat_from_state(&stat).expect("command name in parentheses");
         let fields: Vec<&str> = fields.split_whitespace().collect();
 
-        // Fields 14 and 15 of proc_pid_stat(5) are `utime` and `stime`, in ticks of 10 ms.
-        // `fields` starts at field 3.
-        [11, 12].map(|index| {
-            let ticks: u64 = fields[index].parse().expect("a number");
-            Duration::from_millis(ticks * 10)
-        })
+        let ticks = |field: usize| fields[field - STATE].parse::<u64>().expect("a number");
+        Duration::from_millis((ticks(UTIME) + ticks(STIME)) * TICK_MILLIS)
     }
 
     fn proc(&self, file: &str) -> String {
@@ -259,8 +266,7 @@ impl Drop for Process {
         if std::thread::panicking()
             && let Some(stderr) = &self.stderr
         {
-            // A descendant may keep the pipe open, so do not wait for its end.
-            eprint!("{}", stderr.rest(Duration::from_millis(100)));
+            eprint!("{}", stderr.rest(DRAIN_TIMEOUT));
         }
     }
 }
@@ -269,6 +275,7 @@ impl Drop for Process {
 struct Lines(Mutex<mpsc::Receiver<String>>);
 
 impl Lines {
+    /// Returns the next line, or `None` at the end of the stream or at the deadline.
     fn next(&self, deadline: Instant) -> Option<String> {
         let timeout = deadline.saturating_duration_since(Instant::now());
         self.0.lock().ok()?.recv_timeout(timeout).ok()
@@ -277,7 +284,12 @@ impl Lines {
     /// Returns the text up to the end of the stream, or as much as arrives within `timeout`.
     fn rest(&self, timeout: Duration) -> String {
         let deadline = Instant::now() + timeout;
-        std::iter::from_fn(|| Some(self.next(deadline)? + "\n")).collect()
+        let mut text = String::new();
+        while let Some(line) = self.next(deadline) {
+            text.push_str(&line);
+            text.push('\n');
+        }
+        text
     }
 }
 
@@ -285,18 +297,13 @@ impl Lines {
 fn lines_of(stream: impl Read + Send + 'static) -> Lines {
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {
-        let mut reader = BufReader::new(stream);
-        let mut line = Vec::new();
-        while reader
-            .read_until(b'\n', &mut line)
-            .is_ok_and(|count| count > 0)
-        {
-            let text =
-                String::from_utf8_lossy(line.strip_suffix(b"\n").unwrap_or(&line)).into_owned();
-            line.clear();
-            if sender.send(text).is_err() {
+        // Unlike `lines`, `split` accepts invalid UTF-8 and keeps carriage returns.
+        for line in BufReader::new(stream).split(b'\n').map_while(Result::ok) {
+            let text = String::from_utf8_lossy(&line).into_owned();
+            let Ok(()) = sender.send(text) else {
+                // The `Process` was dropped.
                 break;
-            }
+            };
         }
     });
 
@@ -320,19 +327,31 @@ pub fn pid(number: u32) -> Pid {
 
 /// Returns whether the process exists and is not a zombie.
 pub fn is_alive(process: Pid) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.as_raw_nonzero()));
-    let is_dead = stat.ok().and_then(|stat| {
-        stat.rsplit_once(") ")
-            .map(|(_, rest)| rest.starts_with(['Z', 'X']))
-    });
-    test_kill_process(process).is_ok() && is_dead == Some(false)
+    let path = format!("/proc/{}/stat", process.as_raw_nonzero());
+    let stat = std::fs::read_to_string(path).unwrap_or_default();
+    let Some(fields) = stat_from_state(&stat) else {
+        return false;
+    };
+
+    // The states are `Z` for a zombie and `X` for a dead process.
+    let is_dead = fields.starts_with(['Z', 'X']);
+    !is_dead && test_kill_process(process).is_ok()
 }
 
 /// Returns whether every thread of the process has stopped.
 pub fn is_stopped(process: Pid) -> bool {
     let threads = std::fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero()));
     threads.expect("process is running").all(|thread| {
-        let stat = thread.and_then(|one| std::fs::read_to_string(one.path().join("stat")));
-        stat.is_ok_and(|stat| stat.contains(") T "))
+        let stat = thread.and_then(|thread| std::fs::read_to_string(thread.path().join("stat")));
+        let stat = stat.unwrap_or_default();
+
+        // The state is `T` for a thread that a signal has stopped.
+        stat_from_state(&stat).is_some_and(|fields| fields.starts_with('T'))
     })
+}
+
+/// Returns the fields of a `/proc/PID/stat` line from the state onwards. They follow the command
+/// name in parentheses, which may itself contain spaces and parentheses.
+fn stat_from_state(stat: &str) -> Option<&str> {
+    stat.rsplit_once(") ").map(|(_, fields)| fields)
 }
