@@ -542,7 +542,7 @@ fn handoff_fails_no_wait_and_clears_the_table() {
 
     pair.nodes[0].input(Input::Shutdown);
     pair.run(HANDOFF);
-    assert!(pair.nodes[0].read(client).contains("M "));
+    assert!(pair.nodes[0].read(client).ends_with("\nM A k b:1"));
     assert_eq!(contended(&pair.nodes[0]), []);
     assert_eq!(failed_waits(&pair.nodes[0]), [(TimedOut, 1)]);
 }

@@ -104,6 +104,10 @@ fn deferred_requests_are_bounded_in_bytes_and_in_time() {
     let client = server.connect();
     let reply = server.request(client, "A a 30 0\nA b 30 0.2\nA c 30 -\nI d");
     assert_prefix(&reply, "E I d unavailable ");
+    assert!(
+        reply.ends_with(&format!("exceed {QUEUE_BYTES} bytes")),
+        "{reply}"
+    );
 
     // The try fails first, `b` after its own wait of 200 ms, and `a` after the longest deferral.
     for key in ["c", "b", "a"] {

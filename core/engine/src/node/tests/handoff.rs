@@ -149,12 +149,10 @@ fn request_is_refused_without_a_known_and_synced_target() {
     assert_prefix(&request(active, "G handoff c:1"), "E G - unavailable ");
 
     // Locks are still granted.
-    let client = active.connect();
-    let early = active.request(client, "A k 1 -");
+    assert_prefix(&request(active, "A k 1 -"), "A k ");
 
     // The target does not sync within the failure timeout.
     group.run(FAILURE_TIMEOUT + MARGIN);
-    assert_prefix(&(early + &group.nodes[0].read(client)), "A k ");
     assert_prefix(
         &group.nodes[0].read(first),
         "E G - member c:1 is not synced",
