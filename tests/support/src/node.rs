@@ -1,6 +1,6 @@
 //! The binary under test, and server processes.
 
-use crate::{Process, RawClient, clean_command};
+use crate::{Process, RawClient, TIMEOUT, clean_command};
 use std::ffi::OsStr;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -112,6 +112,9 @@ impl Node {
     fn scrape_metrics(&self) -> String {
         let admin = self.admin.as_ref().expect("metrics are enabled");
         let mut socket = TcpStream::connect(admin).expect("connect");
+        socket
+            .set_read_timeout(Some(TIMEOUT))
+            .expect("set socket option");
 
         let request =
             format!("GET /metrics HTTP/1.1\r\nHost: {admin}\r\nConnection: close\r\n\r\n");
