@@ -17,6 +17,7 @@ from polling import wait_for
 
 def test_leader_is_replaced_soon_after_an_outage(sandbox):
     server = sandbox.serve()
+    # The client must outlast the outage, which is longer than the default `retry_for`.
     with fairlock.Client(sandbox.env["FAIRLOCK_SERVERS"], retry_for=30) as client:
         election = client.election("scheduler")
         old = spawn_python(sandbox, "leader old")
@@ -51,9 +52,12 @@ def test_leader_resigns_on_sigterm(sandbox, client):
     for process in standby, old:
         process.terminate()
         assert process.wait() == 0
+
+    # No lease has had to expire: the standby has left the queue, and the leader has resigned.
     assert election.leader().value == "new"
 
 
+# The equivalent of the gunicorn recipe for an ASGI server.
 ASGI_LEADER = """
 import contextlib, threading, fairlock, fastapi, web_leader
 
@@ -85,9 +89,9 @@ def test_web_leader_campaigns_again_and_resigns_at_shutdown(sandbox, client, ser
         eventually(lambda: client.inspect("scheduler").waiters == 1)
 
     (sandbox.home / "asgi_leader.py").write_text(ASGI_LEADER)
-    first = spawn_python(sandbox, LEADING_SERVERS[server])
 
     # The first server leads, and the second is a standby.
+    first = spawn_python(sandbox, LEADING_SERVERS[server])
     eventually(lambda: client.locked("scheduler"))
     name = leader()
 
@@ -111,6 +115,8 @@ def test_web_leader_campaigns_again_and_resigns_at_shutdown(sandbox, client, ser
     assert not client.locked("scheduler")
 
 
+# The next three programs replace the recipe's job with one that ends the process, with status 0
+# for success. Their tests use the `client` fixture only to start a server.
 FAILING_LEADER = """
 import fairlock, web_leader
 from unittest.mock import Mock
@@ -127,6 +133,8 @@ def test_web_leader_outlives_a_failed_job(sandbox, client):
     assert spawn_python(sandbox, "failing_leader").wait() == 0
 
 
+# The first job finds a higher token in the fence, so it fails with `StaleToken`. The second job
+# must have a new token.
 FENCED_LEADER = """
 import sqlite3, sys, fairlock, web_leader
 from fairlock.dbapi import fenced
@@ -155,6 +163,7 @@ def test_web_leader_campaigns_again_after_a_stale_token(sandbox, client):
     assert spawn_python(sandbox, "fenced_leader").wait() == 0
 
 
+# The first job kills its own database connection, and fails. The second needs a new connection.
 DJANGO_LEADER = """
 import sys, fairlock, web_leader
 from django.db import close_old_connections, connection

@@ -44,13 +44,14 @@ def start_haproxy(sandbox, edit=lambda recipe: recipe):
 
 
 def test_haproxy_keeps_raft_node_without_leader(sandbox):
+    """HAProxy must keep routing to a node that is healthy but not ready."""
     # Without a majority, the election lasts for as long as the test needs.
     for node in start_backends(sandbox, "--cluster-mode raft")[1:]:
         node.kill()
     eventually(lambda: not is_ready(sandbox, 1))
 
     wait_for_log = start_haproxy(sandbox)
-    # HAProxy staggers its first checks in the order of the servers.
+    # HAProxy staggers its first checks in the order of the servers, so it has now checked `a` too.
     wait_for_log("fairlock/c is DOWN")
     with fairlock.Client(sandbox.env["FAIRLOCK_SERVERS"]) as client:
         assert client.status().active is None
@@ -58,6 +59,7 @@ def test_haproxy_keeps_raft_node_without_leader(sandbox):
 
 @pytest.mark.parametrize("is_service", [False, True], ids=["recipe", "like the chart's Service"])
 def test_holder_behind_haproxy_returns_to_restarted_node(sandbox, is_service):
+    """A Service routes only to ready nodes, so its clients must dial the advertised address."""
     # Only a returning holder can end the restarted node's wait for its peers.
     options = "--discovery-timeout 10m"
     nodes = start_backends(sandbox, options, reachable=is_service)
@@ -65,18 +67,22 @@ def test_holder_behind_haproxy_returns_to_restarted_node(sandbox, is_service):
     wait_for_log = start_haproxy(sandbox, lambda recipe: recipe.replace("/healthz", check))
 
     with fairlock.Client(sandbox.env["FAIRLOCK_SERVERS"]) as client:
-        lock = client.acquire("job", lease=600)
+        lock = client.acquire("job", lease=600)  # The lease outlasts the test.
+
+        # Stop the standbys first, so that the active node cannot hand off.
         for node in reversed(nodes):
             node.terminate()
             node.wait()
         wait_for_log("has no server available")
 
+        # The first node restarts alone, and becomes ready once the holder has reached it.
         start_backend(sandbox, 1, options, reachable=is_service)
         eventually(lambda: is_ready(sandbox, 1))
         assert lock.release()
 
 
 def test_haproxy_across_failover(sandbox):
+    # Each grant reaches both standbys before its reply, so the failover cannot lose it.
     nodes = start_backends(sandbox, "--sync-standbys 2")
     start_haproxy(sandbox)
 
@@ -84,6 +90,7 @@ def test_haproxy_across_failover(sandbox):
     clients = [fairlock.Client(sandbox.env["FAIRLOCK_SERVERS"]) for _ in range(9)]
     locks = [client.acquire(f"job:{n}", lease=120) for n, client in enumerate(clients)]
 
+    # The first peer is the active node.
     nodes[0].kill()
     for client, lock in zip(clients, locks, strict=True):
         with client:

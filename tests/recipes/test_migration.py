@@ -66,9 +66,11 @@ def test_migration_has_one_wait_limit(client, redis, versions, monkeypatch):
         monkeypatch.setattr(redis, "lock", Mock(wraps=redis.lock))
         entered = pool.submit(versions["both"](60)(Mock()))
         eventually(lambda: client.inspect("counter").waiters == 1)
+
         time.sleep(0.5)
         # The old lock's timeout does not run during this wait.
         assert not redis.exists("counter")
+
         holder.release()
         entered.result()
 
@@ -83,8 +85,11 @@ def test_migration_notices_a_loss_during_the_second_wait(client, redis, versions
             entered = pool.submit(versions["both"]()(work))
             # A second SET shows that the new thread has the first lock, and waits for Redis.
             eventually(lambda: redis.info("commandstats")["cmdstat_set"]["calls"] > 1)
+
             client.force_release("counter")
             eventually(lambda: "lock lost" in caplog.text)
+
+        # The thread now gets the Redis lock, but must not start its work.
         with pytest.raises(fairlock.LockLost):
             entered.result()
 
@@ -93,6 +98,7 @@ def test_migration_notices_a_loss_during_the_second_wait(client, redis, versions
 
 
 def test_migration_frees_the_key_of_a_hung_worker(client, redis):
+    """`both_locks` must pass `max_hold` on to fairlock, or the lock is renewed forever."""
     options = dict(lease=1, keep_alive=True, max_hold=1, raise_on_lost=False)
     with both_locks(client, redis, "k", timeout=60, wait=5, **options):
         eventually(lambda: not client.locked("k"))

@@ -44,19 +44,24 @@ def test_uwsgi_workers_lock_and_log(sandbox, client, options):
         lines = (sandbox.home / "log").read_text().splitlines()
         return any(line.startswith(f"{worker['pid']} ") and "job" in line for line in lines)
 
+    # The first worker can lock and log.
     first = eventually(call_worker)
     eventually(lambda: has_logged(first))
+
+    # Without `--lazy-apps`, uWSGI imports the application before it forks.
     if "--lazy-apps" not in options:
         # A second thread at the fork hangs only a few workers in a hundred, so look for the thread.
         assert first["threads_at_import"] == 1
 
+    # The replacement for a killed worker can lock and log too.
     if "--master" in options:
         os.kill(first["pid"], signal.SIGKILL)
         replacement = eventually(call_worker)
         assert replacement["pid"] != first["pid"]
         eventually(lambda: has_logged(replacement))
 
-    # Without `--master`, the process that has imported the application becomes the worker.
+    # The client writes no logs in uWSGI's master, so the lock of the import is logged only if a
+    # worker took it. Without `--master`, the importing process itself becomes the worker.
     assert ("migrations" in (sandbox.home / "log").read_text()) == (options != "--master")
 
 

@@ -119,10 +119,13 @@ def test_commit_precedes_release_and_succeeds_after_a_loss(client, db, deposit):
     with ThreadPoolExecutor(1) as pool:
         balance = pool.submit(deposit, 1)
         try:
+            # While the commit is blocked, the handler must still hold the lock. Take it away.
             eventually(lambda: db.execute("SELECT 1 FROM pg_locks WHERE NOT granted").fetchone())
             assert client.force_release("account:1"), "released before the commit"
         finally:
             db.execute("SELECT pg_advisory_unlock(1)")
+
+        # The deposit commits, so the response must report success despite the loss.
         assert balance.result() == 1
     assert stored(db) == (1, 1)
 
@@ -158,7 +161,8 @@ def test_gevent_worker_serves_requests_while_others_wait(client, deposit):
         assert sorted(balances) == list(range(1, 19))
 
 
-# Each of two accounts receives a deposit of 1, or a bonus of 10.
+# Each of two accounts receives a deposit of 1, or a bonus of 10. Both late commits come from the
+# same line, which is reported only once.
 @pytest.mark.parametrize(
     ("name", "action", "balance", "warnings"),
     [("api", "deposit", 2, 0), ("late_commit", "bonus", 20, 1)],

@@ -1,4 +1,5 @@
-// Usage: node traced_app.mjs PORT METHOD, where METHOD is the method of the SDK that throws.
+// Usage: node traced_app.mjs PORT METHOD, where METHOD is the method of the SDK that throws:
+// `onStart`, `onEnd` or `record`, or `nothing` for an SDK that works.
 // Serves requests until standard input closes, and then prints its telemetry as JSON.
 
 import { text } from 'node:stream/consumers'
@@ -14,6 +15,7 @@ const [port, failing] = process.argv.slice(2)
 const report = { spans: [], points: [], errors: 0 }
 diag.setLogger({ error: () => report.errors++, warn: console.error })
 
+// Spares the application's own `request` spans, so that only fairlock's calls of the SDK fail.
 function failIf(method, span) {
   if (method === failing && span?.name !== 'request') throw new Error(`${method} failed`)
 }
@@ -30,6 +32,7 @@ const processor = {
 }
 new NodeTracerProvider({ spanProcessors: [processor] }).register()
 
+// A reader without an exporter, which collects only on demand.
 const reader = new (class extends MetricReader {})()
 
 function failToRecord(attributes) {
@@ -37,6 +40,7 @@ function failToRecord(attributes) {
   return attributes
 }
 
+// The SDK calls a view's attributes processor for each value that is recorded.
 const attributesProcessors = [{ process: failToRecord }]
 const views = failing === 'record' ? [{ instrumentName: '*', attributesProcessors }] : []
 metrics.setGlobalMeterProvider(new MeterProvider({ readers: [reader], views }))
@@ -60,10 +64,12 @@ const app = express().post('/:page', (request, response) => {
   })
 })
 const server = app.listen(port)
+
 await text(process.stdin)
 server.close().closeAllConnections()
 
 // The test now holds this key. Cause the outcomes `not_acquired`, `timeout` and `cancelled`.
+// The test checks them in the telemetry, so the errors are ignored here.
 await client.tryAcquire('held')
 await client.acquire('held', { waitMs: 50 }).catch(() => {})
 await client.acquire('held', { signal: AbortSignal.timeout(50) }).catch(() => {})

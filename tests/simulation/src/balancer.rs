@@ -74,7 +74,8 @@ impl Balancer {
         self.advertised != Advertised::Reachable && !self.backends.contains(&node)
     }
 
-    /// Returns the host that a dial reaches, or `None` if it is refused.
+    /// Returns the host that a dial reaches, or `None` if it is refused. `rotation` selects the IP
+    /// address of a host name that the client tries first.
     pub(crate) fn route(
         &mut self,
         client: Host,

@@ -10,7 +10,7 @@ use fairlock_engine::locks::LockTable;
 use fairlock_engine::time::Time;
 use fairlock_protocol::Token;
 
-/// How long after reconnection the applications may still be wrong.
+/// How long after reconnection the applications may still be wrong (Clustering 20).
 pub(crate) const AGREEMENT_TIME: Micros = 10 * SECOND;
 
 /// What one application has learned from its session.

@@ -16,6 +16,7 @@ struct Detached {
     attachable_until: Option<Micros>,
     /// The first attach that succeeded.
     winner: Option<AcquireId>,
+    /// The new token of the last attach that succeeded.
     replacement: Option<Token>,
     /// The holders of the key when an attach started.
     holders: Vec<Token>,

@@ -18,7 +18,8 @@ use fairlock_engine::log::Position;
 use fairlock_protocol::{Millis, Token};
 use std::collections::BTreeMap;
 
-/// `discovery_timeout`, less the time to connect.
+/// How long a starting node certainly waits for its peers: the shortest `discovery_timeout` of any
+/// run (3 s), less a margin for connecting.
 const DISCOVERY_TIME: Micros = 2 * SECOND;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,6 +35,7 @@ struct Grant {
     sent_at: Micros,
     /// When a node last proved that it had the grant.
     confirmed_at: Micros,
+    /// The node that sent it, and so had to fsync it if its journal is configured to.
     fsynced_by: Option<usize>,
     /// Whether its lease outlasts the run.
     long: bool,
@@ -68,6 +70,7 @@ impl Grant {
     }
 
     /// Handles a possible failover, in which a standby that lags behind can win (Clustering 4).
+    /// The guarantee outlasts one such failover for each standby that has acknowledged the grant.
     fn fail_over(&mut self, model: &Model) {
         let may_lag = |node: &NodeModel| node.started_at <= self.confirmed_at;
         if !model.is_raft() && self.nodes_without_copy(model).any(may_lag) {
@@ -101,10 +104,13 @@ impl Grant {
     /// Returns whether a node that started without the grant may become active without it
     /// (Clustering 3 and 7, Durability 7).
     fn may_elect(&self, now: Micros, token: Token, node: &NodeModel, model: &Model) -> bool {
+        // A peer with a copy wins, unless it is stopping, or is unsynced and `node` has recovered a
+        // newer term than the grant's.
         let newer_journal =
             (node.recovered.term, node.recovered.node) > (term_of(token), node_of(token));
         let outranks = |rival: &NodeModel| !rival.stopping && (rival.synced || !newer_journal);
 
+        // A node that has recovered a journal waits for its absent peers at first.
         let discovering = model.nodes().len() > 1
             && node.recovered != Position::default()
             && node.started_at > model.last_exit()
