@@ -190,22 +190,28 @@ def test_django_leader_replaces_a_broken_database_connection(sandbox, client, db
     assert spawn_python(sandbox, "django_leader").wait() == 0
 
 
-@pytest.mark.parametrize("language", ["c", "node", "python", "rust"])
-def test_election_example(sandbox, client, language):
+def prepare_election_example(sandbox, language):
+    """Compile or install the example if necessary, and return the command that runs it."""
     source = RECIPES.parent / language / "leader_election"
-    bindings = RECIPES.parents[1] / "bindings"
     build = Path(os.environ["FAIRLOCK_BIN"]).parent
+
     if language == "c":
-        command = [sandbox.home / "example"]
-        flags = [f"-I{bindings}/c/include", "-pthread", "-ldl", "-lm", "-o", *command]
+        program = sandbox.home / "example"
+        include = RECIPES.parents[1] / "bindings/c/include"
+        flags = [f"-I{include}", "-pthread", "-ldl", "-lm", "-o", program]
         subprocess.run(["cc", f"{source}.c", build / "libfairlock_c.a", *flags], check=True)
-    elif language == "node":
+        return [program]
+    if language == "node":
         install_node_packages(sandbox)
-        command = ["node", shutil.copy(f"{source}.mjs", sandbox.home)]
-    elif language == "python":
-        command = [sys.executable, f"{source}.py"]
-    else:
-        command = [build / "leader_election"]
+        return ["node", shutil.copy(f"{source}.mjs", sandbox.home)]
+    if language == "python":
+        return [sys.executable, f"{source}.py"]
+    return [build / "leader_election"]
+
+
+@pytest.mark.parametrize("language", ["c", "node", "python", "rust"])
+def test_election_example_passes_the_leadership_on(sandbox, client, language):
+    command = prepare_election_example(sandbox, language)
 
     def start(name, waiters):
         process = sandbox.spawn(*command, name, stdout=subprocess.PIPE)
@@ -240,12 +246,14 @@ def test_election_example(sandbox, client, language):
     assert stop(beta) == "beta steps down\n"
     assert alpha.stdout.readline() == "alpha is the leader\n"
 
-    if language != "c":  # That example pauses before each step of its work instead.
+    # A deposed leader pauses before it campaigns again, even without a rival. The C example pauses
+    # before each step of its work instead.
+    if language != "c":
         deposed = time.monotonic()
         client.force_release("leader")
         assert alpha.stdout.readline() == "alpha steps down\n"
         assert alpha.stdout.readline() == "alpha is the leader\n"
-        # The examples pause for a second.
+        # The pause is 1 s, less a margin for timers that fire early.
         assert time.monotonic() - deposed > 0.9, "campaigned without a pause"
 
     assert stop(alpha) == "alpha steps down\n"

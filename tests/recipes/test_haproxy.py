@@ -7,13 +7,19 @@ import pytest
 import fairlock
 from harness import RECIPES, eventually, urlopen
 
+# The recipe's three nodes. Node n listens on port 7420 + n, and has its admin page on 7430 + n.
+NODES = 1, 2, 3
+PEERS = ",".join(f"127.0.0.1:{7420 + n}" for n in NODES)
+
 
 def start_backend(sandbox, n, options, *, reachable=False):
-    """Start one of the three nodes behind HAProxy. By default, it advertises an unused port."""
+    """Start node `n`. Unless it is `reachable`, clients can connect to it only through HAProxy."""
+    port = 7420 + n
+    unused_port = port + len(NODES)
+    advertised = port if reachable else unused_port
     return sandbox.serve(
-        f"--peers 127.0.0.1:7421,127.0.0.1:7422,127.0.0.1:7423 --node 127.0.0.1:742{n} "
-        f"--admin 127.0.0.1:743{n} --advertise 127.0.0.1:742{n if reachable else n + 3} "
-        f"--data-dir {n} {options}"
+        f"--peers {PEERS} --node 127.0.0.1:{port} --admin 127.0.0.1:{7430 + n} "
+        f"--advertise 127.0.0.1:{advertised} --data-dir {n} {options}"
     )
 
 
@@ -27,32 +33,38 @@ def is_ready(sandbox, n):
 
 
 def start_backends(sandbox, options, *, reachable=False):
-    nodes = [start_backend(sandbox, n, options, reachable=reachable) for n in (1, 2, 3)]
-    eventually(lambda: all(is_ready(sandbox, n) for n in (1, 2, 3)))
+    nodes = [start_backend(sandbox, n, options, reachable=reachable) for n in NODES]
+    eventually(lambda: all(is_ready(sandbox, n) for n in NODES))
     return nodes
 
 
-def start_haproxy(sandbox, edit=lambda recipe: recipe):
-    """Start HAProxy, and return a function that waits until it has logged a text."""
+def start_haproxy(sandbox, health_check="/healthz"):
+    recipe = (RECIPES / "haproxy/haproxy.cfg").read_text()
     config = sandbox.home / "haproxy.cfg"
-    log = sandbox.home / "haproxy.log"
-    config.write_text(sandbox.map_ports(edit((RECIPES / "haproxy/haproxy.cfg").read_text())))
-    with log.open("w") as stderr:
-        sandbox.spawn("haproxy", "-db", "-n", "200", "-f", config, stderr=stderr)
+    config.write_text(sandbox.map_ports(recipe.replace("/healthz", health_check)))
+
+    # `-db` keeps it in the foreground, and `-n` limits its connections.
+    with (sandbox.home / "haproxy.log").open("w") as log:
+        sandbox.spawn("haproxy", "-db", "-n", "200", "-f", config, stderr=log)
     eventually(lambda: sandbox.connect(7420))
-    return lambda text: eventually(lambda: text in log.read_text())
+
+
+def wait_for_haproxy_log(sandbox, text):
+    eventually(lambda: text in (sandbox.home / "haproxy.log").read_text())
 
 
 def test_haproxy_keeps_raft_node_without_leader(sandbox):
     """HAProxy must keep routing to a node that is healthy but not ready."""
+    nodes = start_backends(sandbox, "--cluster-mode raft")
+
     # Without a majority, the election lasts for as long as the test needs.
-    for node in start_backends(sandbox, "--cluster-mode raft")[1:]:
+    for node in nodes[1:]:
         node.kill()
     eventually(lambda: not is_ready(sandbox, 1))
 
-    wait_for_log = start_haproxy(sandbox)
+    start_haproxy(sandbox)
     # HAProxy staggers its first checks in the order of the servers, so it has now checked `a` too.
-    wait_for_log("fairlock/c is DOWN")
+    wait_for_haproxy_log(sandbox, "fairlock/c is DOWN")
     with fairlock.Client(sandbox.env["FAIRLOCK_SERVERS"]) as client:
         assert client.status().active is None
 
@@ -63,8 +75,7 @@ def test_holder_behind_haproxy_returns_to_restarted_node(sandbox, is_service):
     # Only a returning holder can end the restarted node's wait for its peers.
     options = "--discovery-timeout 10m"
     nodes = start_backends(sandbox, options, reachable=is_service)
-    check = "/readyz" if is_service else "/healthz"
-    wait_for_log = start_haproxy(sandbox, lambda recipe: recipe.replace("/healthz", check))
+    start_haproxy(sandbox, health_check="/readyz" if is_service else "/healthz")
 
     with fairlock.Client(sandbox.env["FAIRLOCK_SERVERS"]) as client:
         lock = client.acquire("job", lease=600)  # The lease outlasts the test.
@@ -73,7 +84,7 @@ def test_holder_behind_haproxy_returns_to_restarted_node(sandbox, is_service):
         for node in reversed(nodes):
             node.terminate()
             node.wait()
-        wait_for_log("has no server available")
+        wait_for_haproxy_log(sandbox, "has no server available")
 
         # The first node restarts alone, and becomes ready once the holder has reached it.
         start_backend(sandbox, 1, options, reachable=is_service)
@@ -81,13 +92,13 @@ def test_holder_behind_haproxy_returns_to_restarted_node(sandbox, is_service):
         assert lock.release()
 
 
-def test_haproxy_across_failover(sandbox):
+def test_locks_behind_haproxy_survive_a_failover(sandbox):
     # Each grant reaches both standbys before its reply, so the failover cannot lose it.
     nodes = start_backends(sandbox, "--sync-standbys 2")
     start_haproxy(sandbox)
 
-    # HAProxy balances in round robin, so the nine clients cover all three nodes.
-    clients = [fairlock.Client(sandbox.env["FAIRLOCK_SERVERS"]) for _ in range(9)]
+    # HAProxy balances in round robin, so these clients start at each node several times.
+    clients = [fairlock.Client(sandbox.env["FAIRLOCK_SERVERS"]) for _ in range(3 * len(NODES))]
     locks = [client.acquire(f"job:{n}", lease=120) for n, client in enumerate(clients)]
 
     # The first peer is the active node.

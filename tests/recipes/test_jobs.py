@@ -22,15 +22,16 @@ def test_cron_job_runs_once(sandbox, client):
 
     # cron passes on almost nothing but the crontab's own variables.
     env = {"PATH": "/usr/bin:/bin"} | dict(line.split("=") for line in variables)
+    command = entry.split(maxsplit=5)[5]  # It follows the five fields of the schedule.
 
-    def run(_):
-        command = entry.split(maxsplit=5)[5]  # It follows the five fields of the schedule.
+    def run_job():
         return subprocess.check_output(command, shell=True, env=env, stderr=subprocess.STDOUT)
 
     # Three hosts start the job at once, and a fourth after it has finished.
     with ThreadPoolExecutor(3) as pool:
-        assert sorted(pool.map(run, range(3))) == [b"", b"", b"report\n"]
-    assert run("late") == b""
+        runs = [pool.submit(run_job) for _ in range(3)]
+    assert sorted(run.result() for run in runs) == [b"", b"", b"report\n"]
+    assert run_job() == b""
 
 
 # Each program prints whether it ran a job that lasts until its standard input is closed.
@@ -64,11 +65,12 @@ def test_job_runs_or_skips(sandbox, client, language):
     def expiry():
         return time.monotonic() + (client.inspect("report").remaining or 0)
 
-    first = expiry()
+    first_expiry = expiry()
     # The margin of 5 s is for the latency of `inspect`.
-    eventually(lambda: expiry() > first + 5 or not client.locked("report"))
+    eventually(lambda: expiry() > first_expiry + 5 or not client.locked("report"))
     assert client.locked("report")
 
+    # `communicate` closes the standard input, which ends the job.
     outputs = sorted(job.communicate()[0] for job in jobs)
     assert outputs == ["skipped report\nfalse\n"] * 2 + ["true\n"]
     assert not client.locked("report")

@@ -46,26 +46,31 @@ def test_handled_message_succeeds_on_a_full_server(sandbox, monkeypatch, caplog)
 
 
 def test_concurrent_duplicates_wait_for_the_outcome(client, handle_once):
+    """A duplicate must not be dropped while the first delivery can still fail."""
+    count = 3
     handle = Mock()
-    with ThreadPoolExecutor(3) as pool:
+    with ThreadPoolExecutor(count) as pool:
         duplicates = []
 
         def fail_once_duplicates_wait():
-            duplicates.extend(pool.submit(handle_once, "1", handle) for _ in range(3))
-            eventually(lambda: client.inspect("message:1").waiters == 3)
+            duplicates.extend(pool.submit(handle_once, "1", handle) for _ in range(count))
+            eventually(lambda: client.inspect("message:1").waiters == count)
             raise OSError
 
         with pytest.raises(OSError):
             handle_once("1", fail_once_duplicates_wait)
 
+    # One duplicate takes over, and the others are dropped.
     assert sorted(duplicate.result() for duplicate in duplicates) == [False, False, True]
     assert handle.call_count == 1
 
 
 def test_retry_of_message_is_handled_after_a_crash(sandbox, client, handle_once):
     sandbox.env["PYTHONPATH"] = RECIPE_MODULES
-    program = "import duplicates, os; duplicates.handle_once('1', lambda: os._exit(9))"
-    assert sandbox.spawn(sys.executable, "-B", "-c", program).wait() == 9
+    crash_status = 9  # Python itself exits with 1 after an exception.
+    crash = f"lambda: os._exit({crash_status})"
+    program = f"import duplicates, os; duplicates.handle_once('1', {crash})"
+    assert sandbox.spawn(sys.executable, "-B", "-c", program).wait() == crash_status
 
     with ThreadPoolExecutor(1) as pool:
         retry = pool.submit(handle_once, "1", Mock())

@@ -17,9 +17,16 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 import fairlock
 from harness import RECIPES, eventually, import_recipe, install_node_packages, urlopen
 
+VISITS = 20
+# Each visit increments a counter under the lock, and returns the new count.
+ALL_COUNTS = list(range(1, VISITS + 1))
+
 
 def visit_concurrently(sandbox, client, paths):
-    """Send request N in trace N, and let all of them wait for the key. Return the responses."""
+    """Let a request for each path wait for the key at the same time. Return the responses.
+
+    Trace IDs start at 1, so `responses[i]` belongs to trace `i + 1`.
+    """
 
     def visit(number, path):
         headers = {"traceparent": f"00-{number:032x}-{number:016x}-01"}
@@ -37,23 +44,25 @@ def visit_concurrently(sandbox, client, paths):
 def test_python_requests_have_their_own_spans(sandbox, client, monkeypatch):
     telemetry = import_recipe("telemetry", sandbox, monkeypatch)
     sandbox.cleanup.callback(fairlock.opentelemetry.uninstrument)
+
     exporter = InMemorySpanExporter()
     provider = TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     trace.set_tracer_provider(provider)
+
+    paths = ["/blocking/home", "/async/home"] * (VISITS // 2)
     server = uvicorn.Server(
         uvicorn.Config(telemetry.app, port=sandbox.ports[7430], log_config=None)
     )
-
     with telemetry.client, ThreadPoolExecutor(1) as pool:
         pool.submit(server.run)
         try:
-            counts = visit_concurrently(sandbox, client, ["/blocking/home", "/async/home"] * 10)
+            counts = visit_concurrently(sandbox, client, paths)
         finally:
             server.should_exit = True
-    assert sorted(counts) == list(range(1, 21))
+    assert sorted(counts) == ALL_COUNTS
 
-    # Each wait is a child of its request's span.
+    # Each wait is a child of its request's span. Only the test's own acquire has no parent.
     spans = {span.context.span_id: span for span in exporter.get_finished_spans()}
     waits = [span for span in spans.values() if span.name == "fairlock.acquire" and span.parent]
     assert all(
@@ -62,7 +71,7 @@ def test_python_requests_have_their_own_spans(sandbox, client, monkeypatch):
 
     # Tokens increase with each grant, so they identify the request that each span belongs to.
     waits.sort(key=lambda wait: int(wait.attributes["fairlock.token"]))
-    assert [counts[wait.context.trace_id - 1] for wait in waits] == list(range(1, 21))
+    assert [counts[wait.context.trace_id - 1] for wait in waits] == ALL_COUNTS
 
     # All the waits overlapped.
     assert max(wait.start_time for wait in waits) < min(wait.end_time for wait in waits)
@@ -71,36 +80,40 @@ def test_python_requests_have_their_own_spans(sandbox, client, monkeypatch):
 def check_node_spans(spans, counts, holder):
     """`counts` are the responses to the visits, and `holder` is the name of the test's client."""
     acquires = [span for span in spans if span["name"] == "fairlock.acquire"]
+    # The application's three failed acquires follow the visits.
     *waits, tried, timeout, aborted = acquires
 
     # Each wait is a child of its request's span, and the tokens follow the order of the visits.
     requests = {span["trace"]: span["id"] for span in spans if span["name"] == "request"}
     assert all(wait["parent"] == requests[wait["trace"]] for wait in waits)
     waits.sort(key=lambda wait: int(wait["attributes"]["fairlock.token"]))
-    assert [counts[int(wait["trace"], 16) - 1] for wait in waits] == list(range(1, 21))
+    assert [counts[int(wait["trace"], 16) - 1] for wait in waits] == ALL_COUNTS
 
     def summary(span):
-        return {name.removeprefix("fairlock."): v for name, v in span["attributes"].items()}
+        return {name.removeprefix("fairlock."): value for name, value in span["attributes"].items()}
 
     held = {"key": "held", "mode": "exclusive"}
     assert summary(tried) == held | {"outcome": "not_acquired"}
     assert summary(timeout) == held | {"outcome": "timeout", "holder": holder}
     assert summary(aborted) == held | {"outcome": "cancelled"}
-    errors = [span["isError"] for span in (waits[0], tried, timeout, aborted)]
-    assert errors == [False, False, True, False]
+
+    # Only the timeout counts as an error.
+    assert timeout["isError"] is True
+    for span in waits[0], tried, aborted:
+        assert span["isError"] is False
 
 
 def check_node_metrics(data_points):
     points = {(p["name"], p["attributes"]["outcome"]): p for p in data_points}
     assert {name: point["count"] for name, point in points.items()} == {
-        ("fairlock.client.wait", "granted"): 20,
+        ("fairlock.client.wait", "granted"): VISITS,
         ("fairlock.client.wait", "not_acquired"): 1,
         ("fairlock.client.wait", "timeout"): 1,
         ("fairlock.client.wait", "cancelled"): 1,
-        ("fairlock.client.hold", "released"): 20,
+        ("fairlock.client.hold", "released"): VISITS,
     }
 
-    # A visit holds the lock for about 10 ms, and the unit is seconds.
+    # A visit holds the lock for about 10 ms. The values and the buckets must be in seconds.
     hold = points["fairlock.client.hold", "released"]
     assert 0.005 < hold["min"] < 1
     assert hold["buckets"]["boundaries"][0] == 0.001
@@ -114,14 +127,15 @@ def test_node_requests_have_their_own_spans(sandbox, client, failing):
     pipes = dict(stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
     process = sandbox.spawn("node", app, str(sandbox.ports[7430]), failing, **pipes)
 
-    counts = visit_concurrently(sandbox, client, ["/home"] * 20)
-    assert sorted(counts) == list(range(1, 21))
+    counts = visit_concurrently(sandbox, client, ["/home"] * VISITS)
+    assert sorted(counts) == ALL_COUNTS
 
     # Closing its input makes the application fail to acquire `held` three times, and report.
     with client.lock("held"):
         output, errors = process.communicate()
         holder = client.holders("held").first[0].name
-    assert (process.returncode, errors) == (0, "")
+    assert errors == ""
+    assert process.returncode == 0
     assert not client.locked("visits:home")
 
     # A failure of the SDK is logged, and has not affected any request.

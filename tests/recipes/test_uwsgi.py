@@ -12,6 +12,16 @@ import pytest
 
 from harness import RECIPE_MODULES, RECIPES, eventually, urlopen
 
+
+def start_uwsgi(sandbox, app, options):
+    """Serve the application whose source code is `app` on port 7430."""
+    (sandbox.home / "uwsgi_app.py").write_text(app)
+    sandbox.env["PYTHONPATH"] = RECIPE_MODULES
+    uwsgi = Path(sys.executable).with_name("pyuwsgi")
+    arguments = f"{options} --http-socket 127.0.0.1:7430 --module uwsgi_app:app"
+    return sandbox.spawn(sys.executable, "-B", uwsgi, *sandbox.map_ports(arguments).split())
+
+
 # The Flask recipe, in an application that also takes a lock while it is imported.
 UWSGI_APP = """
 import logging, os, threading
@@ -30,11 +40,7 @@ def worker():
 
 @pytest.mark.parametrize("options", ["--master", "", "--master --lazy-apps"])
 def test_uwsgi_workers_lock_and_log(sandbox, client, options):
-    (sandbox.home / "uwsgi_app.py").write_text(UWSGI_APP)
-    sandbox.env["PYTHONPATH"] = RECIPE_MODULES
-    uwsgi = Path(sys.executable).with_name("pyuwsgi")
-    arguments = f"{options} --http-socket 127.0.0.1:7430 --module uwsgi_app:app"
-    sandbox.spawn(sys.executable, "-B", uwsgi, *sandbox.map_ports(arguments).split())
+    start_uwsgi(sandbox, UWSGI_APP, options)
 
     def call_worker():
         with urlopen(sandbox.map_ports("http://127.0.0.1:7430/worker"), timeout=60) as response:
@@ -62,7 +68,9 @@ def test_uwsgi_workers_lock_and_log(sandbox, client, options):
 
     # The client writes no logs in uWSGI's master, so the lock of the import is logged only if a
     # worker took it. Without `--master`, the importing process itself becomes the worker.
-    assert ("migrations" in (sandbox.home / "log").read_text()) == (options != "--master")
+    imported_by_worker = "--lazy-apps" in options or "--master" not in options
+    import_was_logged = "migrations" in (sandbox.home / "log").read_text()
+    assert import_was_logged == imported_by_worker
 
 
 # A request that stays busy under a lock until the file `finish` exists.
@@ -82,23 +90,21 @@ def busy():
 def test_uwsgi_stops_gracefully_with_the_setting_of_the_guide(sandbox, client):
     guide = (RECIPES.parents[1] / "bindings/python/README.md").read_text()
     [setting] = re.findall(r"`(hook-master-start = .+?)`", guide)
-
     (sandbox.home / "uwsgi.ini").write_text(f"[uwsgi]\n{setting}\n")
-    (sandbox.home / "uwsgi_app.py").write_text(UWSGI_BUSY_APP)
-    sandbox.env["PYTHONPATH"] = RECIPE_MODULES
 
-    uwsgi = Path(sys.executable).with_name("pyuwsgi")
-    arguments = "--ini uwsgi.ini --master --die-on-term --logto log --module uwsgi_app:app"
-    listen = ["--http-socket", sandbox.map_ports("127.0.0.1:7430")]
-    master = sandbox.spawn(sys.executable, "-B", uwsgi, *arguments.split(), *listen)
+    options = "--ini uwsgi.ini --master --die-on-term --logto log"
+    master = start_uwsgi(sandbox, UWSGI_BUSY_APP, options)
     eventually(lambda: sandbox.connect(7430)).close()
 
     # The signal arrives in the middle of a request, which still finishes and releases its lock.
     with ThreadPoolExecutor() as pool:
         response = pool.submit(urlopen, sandbox.map_ports("http://127.0.0.1:7430/busy"), timeout=60)
         eventually(lambda: client.locked("busy"))
+
+        # Wait until uWSGI logs that it is stopping the worker, whether gracefully or not.
         master.terminate()
         eventually(lambda: re.search("graceful|killing", (sandbox.home / "log").read_text()))
+
         (sandbox.home / "finish").touch()
         assert response.result().read() == b"finished"
 

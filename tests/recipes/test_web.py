@@ -33,10 +33,29 @@ each_framework = pytest.mark.parametrize(
     "framework", ["django", "django-async", "express", "fastapi", "flask"]
 )
 
+DEPOSIT_BODY = b'{"amount": 1}'
+JSON_HEADERS = {"Content-Type": "application/json"}
+# A stopped server must exit within this many seconds. It is a generous margin.
+EXIT_TIMEOUT = 20
+
+
+class App:
+    """A running web recipe. The tests use account 1, and account 2 shows that it responds."""
+
+    def __init__(self, process, url):
+        self.process = process
+        self.url = url
+
+    def deposit(self, account):
+        """Deposit 1, and return the new balance."""
+        request = Request(f"{self.url}/accounts/{account}/deposit", DEPOSIT_BODY, JSON_HEADERS)
+        with urlopen(request) as response:
+            return json.load(response)["balance"]
+
 
 @pytest.fixture
-def deposit(sandbox, client, db, framework):
-    """Start a web recipe. Return a function that deposits 1 and returns the new balance."""
+def app(sandbox, client, db, framework):
+    """Start the recipe for `framework`, and wait for a first deposit to account 2 to succeed."""
     if framework == "express":
         install_node_packages(sandbox)
         sandbox.env["PORT"] = sandbox.map_ports("7430")
@@ -46,60 +65,62 @@ def deposit(sandbox, client, db, framework):
         sandbox.env["DJANGO_SETTINGS_MODULE"] = "settings"
         process = spawn_python(sandbox, WEB_SERVERS[framework])
 
-    def deposit(account):
-        prefix = "/async" if framework == "django-async" else ""
-        url = sandbox.map_ports(f"http://127.0.0.1:7430{prefix}/accounts/{account}/deposit")
-        request = Request(url, b'{"amount": 1}', {"Content-Type": "application/json"})
-        with urlopen(request) as response:
-            return json.load(response)["balance"]
-
-    eventually(lambda: deposit(2))
-    deposit.process = process
-    return deposit
+    prefix = "/async" if framework == "django-async" else ""
+    app = App(process, sandbox.map_ports(f"http://127.0.0.1:7430{prefix}"))
+    eventually(lambda: app.deposit(account=2))
+    return app
 
 
 def stored(db):
     """Return the balance of account 1 and the number of its deposits."""
-    count = "SELECT count(*) FROM deposits WHERE account = 1"
-    return db.execute(f"SELECT balance, ({count}) FROM accounts WHERE id = 1").fetchone()
+    [balance] = db.execute("SELECT balance FROM accounts WHERE id = 1").fetchone()
+    [deposits] = db.execute("SELECT count(*) FROM deposits WHERE account = 1").fetchone()
+    return {"balance": balance, "deposits": deposits}
 
 
 @each_framework
-def test_concurrent_deposits_are_all_stored(db, deposit):
-    with ThreadPoolExecutor(6) as pool:
-        assert sorted(pool.map(deposit, [1] * 40)) == list(range(1, 41))
-    assert stored(db) == (40, 40)
+def test_concurrent_deposits_are_all_stored(db, app):
+    count = 40
+    with ThreadPoolExecutor(max_workers=6) as pool:
+        balances = pool.map(app.deposit, [1] * count)
+
+    assert sorted(balances) == list(range(1, count + 1))
+    assert stored(db) == {"balance": count, "deposits": count}
 
 
 @pytest.mark.parametrize("framework", ["express"])
-def test_sigterm_lets_requests_finish(client, db, deposit):
+def test_sigterm_lets_requests_finish(client, db, app):
     with ThreadPoolExecutor(1) as pool:
         with client.lock("account:1"):
-            balance = pool.submit(deposit, 1)
+            balance = pool.submit(app.deposit, account=1)
             eventually(lambda: client.inspect("account:1").waiters == 1)
-            deposit.process.terminate()
+            app.process.terminate()
         assert balance.result() == 1
-    assert deposit.process.wait(20) == 0
+
+    assert app.process.wait(EXIT_TIMEOUT) == 0
     assert not client.locked("account:1")
 
 
 @pytest.mark.parametrize("framework", ["express"])
-def test_sigterm_ends_busy_keep_alive_connection(sandbox, client, db, deposit):
+def test_sigterm_ends_busy_keep_alive_connection(sandbox, client, db, app):
+    # Few requests can precede the handling of the signal, so this is a generous margin.
+    max_requests = 100
+
     connection = HTTPConnection(sandbox.map_ports("127.0.0.1:7430"))
     with closing(connection), client.lock("account:1") as lock:
-        headers = {"Content-Type": "application/json"}
-
-        connection.request("POST", "/accounts/1/deposit", b'{"amount": 1}', headers)
+        # The signal is sent while a request is in flight.
+        connection.request("POST", "/accounts/1/deposit", DEPOSIT_BODY, JSON_HEADERS)
         eventually(lambda: client.inspect("account:1").waiters == 1)
-        deposit.process.terminate()
+        app.process.terminate()
         lock.release()
 
         # The server closes the connection although the client keeps sending requests.
         with pytest.raises(ConnectionError):
-            for _ in range(100):
+            for _ in range(max_requests):
                 connection.getresponse().read()
-                connection.request("POST", "/accounts/1/deposit", b'{"amount": 1}', headers)
-    assert deposit.process.wait(20) == 0
+                connection.request("POST", "/accounts/1/deposit", DEPOSIT_BODY, JSON_HEADERS)
+
+    assert app.process.wait(EXIT_TIMEOUT) == 0
 
 
 # Delays the commit of a new balance for as long as the test holds advisory lock 1.
@@ -113,11 +134,11 @@ SELECT pg_advisory_lock(1);
 
 
 @each_framework
-def test_commit_precedes_release_and_succeeds_after_a_loss(client, db, deposit):
+def test_commit_precedes_release_and_succeeds_after_a_loss(client, db, app):
     db.execute(DELAY_COMMIT)
 
     with ThreadPoolExecutor(1) as pool:
-        balance = pool.submit(deposit, 1)
+        balance = pool.submit(app.deposit, account=1)
         try:
             # While the commit is blocked, the handler must still hold the lock. Take it away.
             eventually(lambda: db.execute("SELECT 1 FROM pg_locks WHERE NOT granted").fetchone())
@@ -127,7 +148,7 @@ def test_commit_precedes_release_and_succeeds_after_a_loss(client, db, deposit):
 
         # The deposit commits, so the response must report success despite the loss.
         assert balance.result() == 1
-    assert stored(db) == (1, 1)
+    assert stored(db) == {"balance": 1, "deposits": 1}
 
 
 # A higher token appears between the handler's read and its write, as a side effect of the read.
@@ -140,25 +161,29 @@ CREATE VIEW accounts AS SELECT * FROM stored_accounts WHERE overtake();
 
 
 @each_framework
-def test_stale_deposit_is_rolled_back(db, deposit):
+def test_stale_deposit_is_rolled_back(db, app):
     db.execute(OVERTAKE)
     with pytest.raises(HTTPError, match="503"):
-        deposit(1)
-    assert stored(db) == (0, 0)
+        app.deposit(account=1)
+    assert stored(db) == {"balance": 0, "deposits": 0}
 
 
 @pytest.mark.parametrize("framework", ["flask", "flask-preload"])
-def test_gevent_worker_serves_requests_while_others_wait(client, deposit):
-    with ThreadPoolExecutor(6) as pool:
+def test_gevent_worker_serves_requests_while_others_wait(client, app):
+    concurrency = 6  # The server's two workers can have more than two waiters only if they yield.
+    count = 3 * concurrency
+
+    with ThreadPoolExecutor(concurrency) as pool:
         with client.lock("account:1"):
             # The recipe gives up after waiting for 5 s.
             with pytest.raises(HTTPError, match="503"):
-                deposit(1)
-            balances = pool.map(deposit, [1] * 18)
-            # Two workers can have six waiters only if waiting yields.
-            eventually(lambda: client.inspect("account:1").waiters == 6)
-            assert deposit(2) == 2
-        assert sorted(balances) == list(range(1, 19))
+                app.deposit(account=1)
+
+            balances = pool.map(app.deposit, [1] * count)
+            eventually(lambda: client.inspect("account:1").waiters == concurrency)
+            assert app.deposit(account=2) == 2  # The fixture has made the first deposit.
+
+        assert sorted(balances) == list(range(1, count + 1))
 
 
 # Each of two accounts receives a deposit of 1, or a bonus of 10. Both late commits come from the
@@ -179,31 +204,37 @@ uvicorn.run(recipe.app, port={sandbox.ports[7430]})
 
     for account in 1, 2:
         url = sandbox.map_ports(f"http://127.0.0.1:7430/accounts/{account}/{action}")
-        urlopen(Request(url, b'{"amount": 1}', {"Content-Type": "application/json"})).close()
+        urlopen(Request(url, DEPOSIT_BODY, JSON_HEADERS)).close()
     eventually(lambda: db.execute("SELECT sum(balance) FROM accounts").fetchone() == (balance,))
 
     process.kill()
-    log = process.communicate()[1]
-    assert log.count("released before SQLAlchemy committed") == log.count(f"{name}.py:") == warnings
+    _, log = process.communicate()
+    assert log.count("released before SQLAlchemy committed") == warnings
+    assert log.count(f"{name}.py:") == warnings, "each warning names the recipe's line"
 
 
 @pytest.mark.parametrize("framework", ["fastapi"])
-def test_fastapi_with_more_waiters_than_connections(client, deposit):
+def test_fastapi_with_more_waiters_than_connections(client, app):
     """SQLAlchemy's default pool has at most 15 connections, so a waiter must not hold one."""
-    with ThreadPoolExecutor(60) as pool:
+    waiters = 60
+    with ThreadPoolExecutor(waiters) as pool:
         with client.lock("account:1"):
-            balances = pool.map(deposit, [1] * 60)
-            eventually(lambda: client.inspect("account:1").waiters == 60)
-            assert deposit(2) == 2
-        assert sorted(balances) == list(range(1, 61))
+            balances = pool.map(app.deposit, [1] * waiters)
+            eventually(lambda: client.inspect("account:1").waiters == waiters)
+            assert app.deposit(account=2) == 2  # The fixture has made the first deposit.
+
+        assert sorted(balances) == list(range(1, waiters + 1))
     assert not client.locked("account:1")
 
 
 def test_abandoned_stream_releases_its_lock(sandbox, client):
     spawn_python(sandbox, "uvicorn stream:app --port 7430")
     url = sandbox.map_ports("http://127.0.0.1:7430/chats/1/reply")
+
+    # Read the beginning of the reply, and disconnect.
     with eventually(lambda: urlopen(url)) as response:
-        assert [response.readline() for _ in range(3)][-1] == b"word 2\n"
+        lines = [response.readline() for _ in range(3)]
+        assert lines[-1] == b"word 2\n"
         assert client.locked("chat:1")
 
     # The whole reply takes 100 s, so it cannot finish during this wait.
