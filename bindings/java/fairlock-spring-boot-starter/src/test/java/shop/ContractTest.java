@@ -45,6 +45,7 @@ class ContractTest {
   @AutoClose
   final FairlockClient client = FairlockClient.builder().servers(server.address()).build();
 
+  /** Whether a method ran with the lock and in a transaction, or its bean was refused. */
   enum Outcome {
     BOTH,
     ONLY_LOCK,
@@ -53,7 +54,13 @@ class ContractTest {
     REFUSED
   }
 
-  /** The expected outcomes keep a case from passing merely because it opens no transaction. */
+  /**
+   * A bean with one placement of the annotations.
+   *
+   * @param call calls the annotated method of the bean
+   * @param expected the allowed outcomes, which keep a case from passing merely because it opens no
+   *     transaction
+   */
   record Case(Class<?> type, Consumer<Object> call, Set<Outcome> expected) {
     Case(Class<?> type, Consumer<Object> call, Outcome... expected) {
       this(type, call, Set.of(expected));
@@ -82,8 +89,11 @@ class ContractTest {
         new Case(OnEventListener.class, calledBySpring, Outcome.BOTH),
         // Spring can miss this declaration, depending on the kind of proxy.
         new Case(OnInterfaceOfSubclass.class, annotatedWork, Outcome.BOTH, Outcome.ONLY_LOCK),
+        // A call within the bean bypasses the proxy.
         new Case(OnSelfCall.class, work, Outcome.NEITHER),
+        // Spring calls stop(Runnable), whose call of stop() is also within the bean.
         new Case(OnLifecycleStop.class, calledBySpring, Outcome.NEITHER),
+        // The lock could not cover the work of these methods.
         new Case(OnPostConstruct.class, calledBySpring, Outcome.REFUSED),
         new Case(OnFinalMethod.class, work, Outcome.REFUSED),
         new Case(OnFuture.class, bean -> ((OnFuture) bean).work(), Outcome.REFUSED));
@@ -107,6 +117,7 @@ class ContractTest {
     assertTrue(each.expected.contains(outcome), name + ": " + outcome);
   }
 
+  /** Starts an application with the bean, makes the call, and stops the application. */
   Outcome run(Case each, Class<?> proxies) {
     List<Outcome> calls = new ArrayList<>();
     try (var context = new AnnotationConfigApplicationContext()) {
@@ -123,6 +134,7 @@ class ContractTest {
       calls.add(Outcome.REFUSED);
     }
 
+    // Either the method has run once, or the bean was refused before the method could run.
     assertEquals(1, calls.size(), calls.toString());
     return calls.get(0);
   }
@@ -142,6 +154,7 @@ class ContractTest {
   @EnableTransactionManagement
   static class JdkProxies {}
 
+  /** Opens transactions without a database. */
   @SuppressWarnings("serial")
   static class EmptyTransactions extends AbstractPlatformTransactionManager {
     @Override
@@ -159,6 +172,7 @@ class ContractTest {
     protected void doRollback(DefaultTransactionStatus status) {}
   }
 
+  /** Each bean calls the probe where its work would be, and the probe records the outcome. */
   static class Probed {
     @Autowired Runnable probe;
   }
@@ -321,7 +335,10 @@ class ContractTest {
   }
 }
 
-/** This class is not nested, because JUnit would then load it before the test has changed it. */
+/**
+ * This class is not nested, because JUnit would then load it before {@link KotlinOverrides} has
+ * changed it.
+ */
 class OnRenamedOverride extends ContractTest.Probed implements Predicate<Long> {
   @Override
   @Locked(key = "'a'")

@@ -17,7 +17,12 @@ import org.springframework.beans.factory.BeanCreationException;
 import org.springframework.beans.factory.annotation.Autowired;
 import reactor.core.publisher.Mono;
 
-/** Tests which methods {@link Locked} applies to, and which declarations are refused. */
+/**
+ * Tests which methods {@link Locked} applies to, and which declarations are refused.
+ *
+ * <p>Several tests call a method both through its generic interface and through its class, because
+ * only the first call uses the compiler's bridge method.
+ */
 class DeclarationsTest extends ShopFixture {
   interface Job<S> {
     @Locked(key = "'job:' + #p0")
@@ -128,6 +133,7 @@ class DeclarationsTest extends ShopFixture {
     assertEquals(true, job.test("a"));
   }
 
+  /** Its private method has the signature of the locked one, but is unrelated to it. */
   static class PrivateBase {
     private <T> T run(String name, Supplier<T> body) {
       return null;
@@ -148,6 +154,7 @@ class DeclarationsTest extends ShopFixture {
     assertEquals(true, job.run("a", () -> client.locked("own:a")));
   }
 
+  /** The declaration does not reveal the type of the result, so only the call can be refused. */
   @Test
   void genericMethodCannotReturnAFuture() {
     Job<String> job = context.getAutowireCapableBeanFactory().createBean(Inherits.class);

@@ -31,7 +31,7 @@ import org.springframework.transaction.support.TransactionTemplate;
  * Tests fenced transactions, with Spring and with plain JDBC. tests/fencing has the other hazards.
  */
 class FencedTransactionTest extends ShopFixture {
-  /** Shows the hazard that the next test guards against. */
+  /** Shows why {@link #fenceRefusesOpenInView} is needed: this write would escape the fence. */
   @Test
   void openInViewLetsAnUnrelatedTransactionFlushAChange() {
     try (var lock = client.tryLock("account:1").orElseThrow()) {
@@ -68,6 +68,10 @@ class FencedTransactionTest extends ShopFixture {
     assertEquals(1, balance());
   }
 
+  /**
+   * A grant claims a database by writing its token to the fence table. If it claimed only once for
+   * the data source, the second database would reject its token.
+   */
   @Test
   void grantClaimsEachDatabaseOfARoutingDataSource() throws Exception {
     var routing = new DelegatingDataSource();
@@ -79,11 +83,16 @@ class FencedTransactionTest extends ShopFixture {
         routing.setTargetDataSource(
             new DriverManagerDataSource("jdbc:sqlite:" + directory.resolve(shard)));
         new JdbcTemplate(routing).execute(lock.fenceSql("sqlite").table());
+
         assertEquals(shard, template.execute(lock, status -> shard));
       }
     }
   }
 
+  /**
+   * The data source returns the connection of Spring's open transaction. Turning autocommit on for
+   * the claim would commit that transaction's update.
+   */
   @Test
   void jdbcFenceDoesNotCommitATransactionThatTheDataSourceLendsOut() throws Exception {
     var lending = new TransactionAwareDataSourceProxy(db.getDataSource());
@@ -131,6 +140,7 @@ class FencedTransactionTest extends ShopFixture {
     assertEquals(0, balance());
   }
 
+  /** If the connection stayed open, its next user could commit the failed transaction. */
   @ParameterizedTest
   @ValueSource(booleans = {false, true})
   void failedRollbackClosesTheConnection(boolean spring) throws Exception {
@@ -196,13 +206,16 @@ class FencedTransactionTest extends ShopFixture {
     }
   }
 
+  /** The holder is unaware of a successor, so only the fence can reject its write. */
   @Test
   void staleHolderFlushesNothing() {
     Runnable body =
         () -> {
           Account account = fenced.execute(CurrentLock.get("order:1"), status -> account());
-          // Another holder claims the fence.
+
+          // Imitate a later holder, which writes its higher token to the fence table.
           db.update("UPDATE fairlock_fence SET token = token + 1");
+
           account.balance++;
           fenced.execute(CurrentLock.get("order:1"), status -> entities.merge(account));
         };

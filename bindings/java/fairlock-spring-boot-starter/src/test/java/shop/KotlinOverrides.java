@@ -11,7 +11,10 @@ import org.springframework.asm.Opcodes;
 final class KotlinOverrides {
   private KotlinOverrides() {}
 
-  /** Loads a class of this package, with its method {@code test} renamed. Call it only once. */
+  /**
+   * Loads a class of this package, with its method {@code test} renamed. This fails if the JVM has
+   * already loaded the class, so call it once for each class.
+   */
   static Class<?> define(String name) throws Exception {
     try (var file = KotlinOverrides.class.getResourceAsStream(name + ".class")) {
       var reader = new ClassReader(file);
@@ -27,6 +30,7 @@ final class KotlinOverrides {
       super(Opcodes.ASM9, next);
     }
 
+    /** Kotlin appends a hyphen and a hash of the signature. The value of the hash is irrelevant. */
     static String rename(String name) {
       return name.equals("test") ? "test-hash" : name;
     }

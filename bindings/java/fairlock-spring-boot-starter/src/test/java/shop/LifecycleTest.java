@@ -28,7 +28,10 @@ import org.springframework.context.annotation.Scope;
 import org.springframework.context.event.ContextRefreshedEvent;
 import org.springframework.context.event.EventListener;
 
-/** Tests {@link Locked} on the methods that Spring itself calls. */
+/**
+ * Tests {@link Locked} on the methods that Spring itself calls. Spring calls init and destroy
+ * callbacks without the proxy, so they would run unlocked.
+ */
 @Timeout(120)
 class LifecycleTest {
   final Server server = Server.builder().listen("127.0.0.1:0").start();
@@ -57,6 +60,7 @@ class LifecycleTest {
     context.refresh();
   }
 
+  /** Its subclasses run the recorder, which adds an entry to {@link #calls}. */
   static class Recording {
     @Autowired Runnable recorder;
   }
@@ -187,6 +191,7 @@ class LifecycleTest {
   @Scope("prototype")
   static class Prototype extends Flushes {}
 
+  /** Spring does not destroy a prototype. The application calls the method, through the proxy. */
   @Test
   void destroyMethodOfPrototypeIsAllowed() {
     start(Prototype.class);
@@ -208,6 +213,10 @@ class LifecycleTest {
     }
   }
 
+  /**
+   * Spring infers a destroy method from the name {@code close}. The application has not declared it
+   * as a callback, and its own calls are locked.
+   */
   @Test
   void inferredDestroyMethodIsAllowed() {
     start(InfersDestroyMethod.class);

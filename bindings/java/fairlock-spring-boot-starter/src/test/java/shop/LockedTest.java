@@ -30,6 +30,7 @@ class LockedTest extends ShopFixture {
           orders.run(2, () -> assertNotEquals(token, CurrentLock.get("order:2").token()));
           orders.run(2, () -> assertEquals(token, CurrentLock.get("order:1").token()));
 
+          // The nested calls have ended, and only the outer lock remains.
           assertThrows(IllegalStateException.class, () -> CurrentLock.get("order:2"));
           assertEquals(token, CurrentLock.get("order:1").token());
           assertTrue(client.locked("order:1"));
@@ -68,11 +69,14 @@ class LockedTest extends ShopFixture {
   @Test
   void lockedWaitEndsWithATimeoutOrAnInterrupt() throws Exception {
     try (var lock = client.lock("order:1")) {
+      // The timeout identifies the holder, and reports that this call was first in the queue.
       var timeout = assertThrows(WaitTimeoutException.class, () -> orders.run(1, () -> {}));
       assertEquals("order:1", timeout.key().orElseThrow());
       assertEquals(lock.token(), timeout.holder().orElseThrow().token());
       assertEquals(1, timeout.position().orElseThrow());
 
+      // This method has no maxWait, so only the interrupt can end its wait. The thread's flag must
+      // stay set.
       Thread.currentThread().interrupt();
       assertThrows(IllegalStateException.class, () -> orders.runIgnoringLoss(() -> {}));
       assertTrue(Thread.interrupted());
@@ -98,25 +102,34 @@ class LockedTest extends ShopFixture {
     orders.runIgnoringLoss(this::loseTheLock);
   }
 
+  /**
+   * The outer method may have read data under the lost grant. With a new grant, a write that is
+   * based on that data would pass the fence.
+   */
   @Test
   void nestedCallGetsNoNewGrantAfterALoss() {
     orders.runIgnoringLoss(
         () -> {
           orders.runIgnoringLoss(this::loseTheLock);
+
+          // A call for the lost key throws, even from inside a method that holds another key.
           Runnable save = () -> orders.runIgnoringLoss(() -> fail("got a new grant"));
           assertThrows(LockLostException.class, save::run);
           orders.run(2, () -> assertThrows(LockLostException.class, save::run));
         });
 
+    // The key can be acquired again once the outermost method has returned.
     orders.run(1, () -> {});
   }
 
+  /** SpEL evaluates an unknown variable as null, so every call would lock "order:null". */
   @Test
   void unknownVariableIsNotAKey() {
     var error = assertThrows(IllegalArgumentException.class, () -> orders.misspelled(1));
     assertTrue(error.getMessage().contains("#di is null or not a parameter"), error.getMessage());
   }
 
+  /** Locking the string form of a collection would lock none of its elements. */
   @Test
   void collectionIsNotAKey() {
     for (Object ids : List.of(List.of(1, 2), new long[] {1, 2}, new Account[] {new Account()})) {
@@ -127,6 +140,7 @@ class LockedTest extends ShopFixture {
       }
     }
 
+    // The same methods accept a single ID.
     orders.bare(1);
     orders.prefixed(1);
   }
@@ -139,6 +153,7 @@ class LockedTest extends ShopFixture {
     assertThrows(IllegalArgumentException.class, () -> orders.bare(new Account()));
     assertThrows(IllegalArgumentException.class, () -> orders.prefixed(new Account()));
 
+    // A record has its own toString, so it is accepted.
     record Id(long value) {}
     orders.prefixed(new Id(1));
   }

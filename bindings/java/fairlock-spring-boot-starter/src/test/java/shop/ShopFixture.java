@@ -46,8 +46,9 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 import org.springframework.transaction.support.TransactionTemplate;
 
 /**
- * Gives each test class a server, and a JPA application with an SQLite database. The tests run on
- * Spring Boot 4 and, in boot3-test, on 3.
+ * Gives each test class a server, a JPA application and an SQLite database. The tests run on Spring
+ * Boot 4 and, in boot3-test, on 3. The tests of a class share all three. Each test starts with an
+ * empty fence table and one account, whose balance is zero.
  */
 @Timeout(120)
 abstract class ShopFixture {
@@ -69,12 +70,15 @@ abstract class ShopFixture {
     long balance;
   }
 
+  /** Each method runs the body that a test passes under one combination of annotations. */
   static class Orders {
+    /** The wait is short because one test lets it time out. */
     @Locked(key = "'order:' + #id", maxWait = "200ms")
     public void run(long id, Runnable body) {
       body.run();
     }
 
+    /** Calls {@link #run} on itself, which bypasses the proxy and so does not lock the order. */
     @Locked(key = "'batch'")
     public void runInBatch(long id, Runnable body) {
       run(id, body);
@@ -169,6 +173,8 @@ abstract class ShopFixture {
   static void start() {
     server = Server.builder().listen("127.0.0.1:0").start();
     context = run("shop.db");
+
+    // Create the fence table. Any lock provides the statement.
     try (var lock = context.getBean(FairlockClient.class).tryLock("any").orElseThrow()) {
       new JdbcTemplate(context.getBean(DataSource.class)).execute(lock.fenceSql("sqlite").table());
     }
@@ -190,7 +196,12 @@ abstract class ShopFixture {
     runInTwoCallbacks(plain, action);
   }
 
-  /** The first callback also runs a transaction, which changes the state that the second sees. */
+  /**
+   * Commits a transaction, and runs {@code action} in two of its after-completion callbacks.
+   *
+   * <p>Each callback ends with a transaction of its own, after which Spring no longer reports the
+   * completed one as active. The starter must recognize the second callback nevertheless.
+   */
   void runInTwoCallbacks(TransactionTemplate transactions, Runnable action) {
     var separate = new TransactionTemplate(transactions.getTransactionManager());
     separate.setPropagationBehavior(TransactionTemplate.PROPAGATION_REQUIRES_NEW);
@@ -203,10 +214,13 @@ abstract class ShopFixture {
 
     transactions.executeWithoutResult(
         status -> {
+          // With JPA, the callbacks find this entity still loaded.
           account();
           afterCompletion(callback);
           afterCompletion(callback);
         });
+
+    // Spring only logs what a callback throws, including a failed assertion.
     assertEquals(2, completed.get(), "Spring caught an error in a callback");
   }
 
@@ -232,10 +246,12 @@ abstract class ShopFixture {
     return message;
   }
 
+  /** Loads the account through JPA, which may return a cached entity. */
   Account account() {
     return entities.find(Account.class, 1L);
   }
 
+  /** Reads the balance from the database, bypassing JPA. */
   long balance() {
     return db.queryForObject("SELECT balance FROM Account", Long.class);
   }
@@ -244,7 +260,7 @@ abstract class ShopFixture {
     loseTheLock(client);
   }
 
-  /** Takes the key away, and waits until this thread's lock reports the loss. */
+  /** Force-releases "order:1", and waits until this thread's lock reports the loss. */
   static void loseTheLock(FairlockClient client) {
     assertTrue(client.forceRelease("order:1"));
     while (client.reentrantLock("order:1").isHeldByCurrentThread()) {

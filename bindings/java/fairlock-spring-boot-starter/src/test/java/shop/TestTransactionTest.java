@@ -36,6 +36,7 @@ class TestTransactionTest {
     properties.add("fairlock.servers", server::address);
   }
 
+  /** {@code @Locked} is normally refused inside a transaction, which would rule out such tests. */
   @Test
   void lockedJoinsTheTransactionOfATest() {
     var account = new ShopFixture.Account();
@@ -43,10 +44,15 @@ class TestTransactionTest {
     Runnable deposit = () -> entities.find(ShopFixture.Account.class, account.id).balance++;
 
     orders.runInTransaction(deposit);
+
+    // A SUPPORTS method only joins the test's transaction, so it may be the caller too.
     orders.supportTransaction(() -> orders.runInTransaction(deposit));
+
+    // Both deposits have changed the test's own entity, so they ran in its transaction.
     assertEquals(2, account.balance);
   }
 
+  /** Only the test's transaction is exempt, not a {@code @Transactional} method inside it. */
   @Test
   void transactionalCallerIsRefusedAsInProduction() {
     orders.runInTransaction(() -> assertRefusedInTransaction(() -> orders.run(2, () -> {})));

@@ -50,6 +50,7 @@ import org.springframework.web.bind.annotation.RestController;
 /** Uses Spring Boot's tracing with the OpenTelemetry SDK. It also runs on Spring Boot 3. */
 @Timeout(120)
 class TracingTest {
+  /** Arbitrary, but below the 200 threads of the web server, because all requests wait at once. */
   private static final int REQUESTS = 20;
 
   /** The fields of a response from {@link Counter}. */
@@ -78,6 +79,7 @@ class TracingTest {
     @Locked(key = "'counter'")
     public String increment() throws InterruptedException {
       int read = count;
+      // Without the lock, this pause would make concurrent requests lose updates.
       Thread.sleep(1);
       count = read + 1;
       String span = tracer.currentSpan().context().spanId();
@@ -85,6 +87,7 @@ class TracingTest {
     }
   }
 
+  /** Collects the finished spans. */
   static class Exporter implements SpanExporter {
     final List<SpanData> spans = new CopyOnWriteArrayList<>();
 
@@ -105,6 +108,9 @@ class TracingTest {
     }
   }
 
+  /**
+   * Collects the names of an acquire's low-cardinality attributes, which can become metric tags.
+   */
   static class LowCardinalityKeys implements ObservationFilter {
     final Set<String> keys = ConcurrentHashMap.newKeySet();
 
@@ -138,6 +144,7 @@ class TracingTest {
     server.close();
   }
 
+  /** Returns the spans of the finished acquires, in the order in which they ended. */
   private List<SpanData> acquireSpans() {
     context.getBean(SdkTracerProvider.class).forceFlush().join(1, TimeUnit.MINUTES);
     return context.getBean(Exporter.class).spans.stream()

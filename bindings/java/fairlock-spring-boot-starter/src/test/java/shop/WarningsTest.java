@@ -10,9 +10,12 @@ import java.util.logging.Logger;
 import org.junit.jupiter.api.Test;
 import org.springframework.transaction.support.TransactionTemplate;
 
-/** Tests the warnings about locks that are acquired where they could lose updates. */
+/**
+ * Tests the warnings about locks that are acquired where they could lose updates. An application
+ * logs each warning only once, so each test starts its own.
+ */
 class WarningsTest extends ShopFixture {
-  /** The starter's limit on warnings. */
+  /** The value of the private {@code TransactionWarning.MAX_WARNINGS}. */
   static final int MAX_WARNINGS = 100;
 
   @Test
@@ -23,13 +26,15 @@ class WarningsTest extends ShopFixture {
       recordWarnings(logger, warnings);
       Runnable lock = () -> fresh.getBean(FairlockClient.class).tryLock("key").get().close();
 
-      // These uses are safe.
+      // These uses are safe: no transaction, a transaction inside the lock, and a view without
+      // entities.
       lock.run();
       fresh.getBean(Orders.class).runInTransaction(() -> {});
       openInView(factory, lock);
       assertEquals(List.of(), warnings);
 
-      // Each of the two hazards occurs twice.
+      // Each hazard occurs twice: a lock inside a transaction, and a lock after the view has loaded
+      // an entity. The starter inspects the thread, so the fixture's EntityManager counts too.
       for (int i = 0; i < 2; i++) {
         fresh.getBean(TransactionTemplate.class).executeWithoutResult(status -> lock.run());
         openInView(
@@ -57,7 +62,7 @@ class WarningsTest extends ShopFixture {
       var client = fresh.getBean(FairlockClient.class);
       var transactions = fresh.getBean(TransactionTemplate.class);
 
-      // These are two places, whatever the keys.
+      // A place is a line of code. These are two places, whatever the keys.
       for (String key : List.of("a", "b", "c")) {
         transactions.executeWithoutResult(
             status -> {
@@ -91,6 +96,7 @@ class WarningsTest extends ShopFixture {
       logger.setFilter(null);
     }
 
+    // The warning includes the remedy for a listener.
     assertEquals(1, warnings.size());
     assertTrue(warnings.get(0).contains("REQUIRES_NEW"));
   }

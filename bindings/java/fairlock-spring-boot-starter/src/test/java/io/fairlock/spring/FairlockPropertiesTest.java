@@ -28,7 +28,10 @@ class FairlockPropertiesTest {
     try (var secured = Server.builder().listen("127.0.0.1:0").set("secret", secret).start()) {
       for (String property : List.of("fairlock.secret=" + secret, "fairlock.secret-file=" + file)) {
         try (var context = application(secured.address(), property).run()) {
+          // The server grants a lock only to a client that has the secret.
           context.getBean(FairlockClient.class).lock("order").close();
+
+          // Logging the properties must not reveal the secret.
           assertFalse(context.getBean(FairlockProperties.class).toString().contains(secret));
         }
       }
@@ -45,6 +48,8 @@ class FairlockPropertiesTest {
       String url =
           "fairlocks://127.0.0.1:%d,127.0.0.1:%d"
               .formatted(first.getLocalPort(), second.getLocalPort());
+
+      // An empty property counts as unset, so only the URL can turn TLS on.
       try (var context = application(url, "fairlock.tls=", "fairlock.ca-file=").run()) {
         for (ServerSocket listener : List.of(first, second)) {
           listener.setSoTimeout(30_000);
@@ -56,7 +61,10 @@ class FairlockPropertiesTest {
     }
   }
 
-  /** Runs in another JVM, because Java cannot change its own environment. */
+  /**
+   * Connects a client that is configured from the properties. It runs in another JVM, because Java
+   * cannot change its own environment.
+   */
   static class Connect {
     static ProcessBuilder command() {
       String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
@@ -65,6 +73,7 @@ class FairlockPropertiesTest {
     }
 
     public static void main(String[] arguments) {
+      // TLS is off unless the property fairlock.tls turns it on.
       var builder = FairlockClient.builder().tls(false);
       Binder.get(new StandardEnvironment())
           .bindOrCreate("fairlock", FairlockProperties.class)
@@ -102,7 +111,9 @@ class FairlockPropertiesTest {
 
     Process process = command.redirectErrorStream(true).start();
     String output = String.join("\n", process.inputReader().lines().toList());
-    // The client opens the files only if it has both paths.
+
+    // Neither file exists, so an error with a path shows that the client has received both paths.
+    // With only one, it would report that they must be set together, and open neither.
     assertTrue(output.contains("/no/"), output);
   }
 }

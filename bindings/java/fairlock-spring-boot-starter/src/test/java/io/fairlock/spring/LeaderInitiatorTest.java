@@ -36,11 +36,13 @@ class LeaderInitiatorTest {
       beta.initiator.setHeartBeatMillis(60_000);
       elect(alpha, beta);
 
+      // The key passes to beta, and alpha learns of its loss.
       admin.forceRelease("leader");
       assertEquals("granted", beta.events.take());
       assertEquals("revoked", alpha.events.take());
       assertFalse(alpha.isLeader());
 
+      // Alpha has campaigned again, so it succeeds beta.
       beta.initiator.stop();
       assertEquals("granted", alpha.events.take());
     }
@@ -54,6 +56,7 @@ class LeaderInitiatorTest {
       elect(alpha, beta);
       long token = admin.inspect("leader").holder().token();
 
+      // Once beta is waiting on the new primary, alpha must still lead with the same grant.
       primary.kill();
       await(() -> admin.inspect("leader").waiters() == 1);
       assertEquals(token, admin.inspect("leader").holder().token());
@@ -61,6 +64,7 @@ class LeaderInitiatorTest {
       assertNull(alpha.events.peek());
       assertNull(beta.events.peek());
 
+      // The new primary handles an ordinary handover.
       alpha.initiator.stop();
       assertEquals("revoked", alpha.events.take());
       assertEquals("granted", beta.events.take());
@@ -72,6 +76,7 @@ class LeaderInitiatorTest {
     return Server.builder().cluster(peers, peers.get(node)).set("sync_standbys", "1").start();
   }
 
+  /** Starts both candidates, and returns once one leads and the other is in the queue. */
   void elect(Candidate leader, Candidate follower) throws InterruptedException {
     leader.initiator.start();
     assertEquals("granted", leader.events.take());
@@ -81,6 +86,7 @@ class LeaderInitiatorTest {
     await(() -> admin.inspect("leader").waiters() == 1);
   }
 
+  /** An application that takes part in the election, and records the events that it receives. */
   final class Candidate implements AutoCloseable {
     final BlockingQueue<String> events = new LinkedBlockingQueue<>();
     final ConfigurableApplicationContext context = application(String.join(",", peers)).run();

@@ -16,15 +16,22 @@ import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 
-/** The application of examples-test covers Spring's transactions without its test module. */
+/**
+ * Runs a {@link Locked} method in a JVM whose class path lacks optional modules of Spring. The
+ * starter must not load their classes.
+ *
+ * <p>The remaining combination, transactions without the test module, is covered by examples-test.
+ */
 @Timeout(120)
 class OptionalModulesTest {
+  /** Matches the modules for transactions, and those that depend on them. */
   private static final String TRANSACTIONS =
       "tx|jdbc|orm|integration|boot-transaction|boot-persistence";
 
   static class Job {
     @Locked(key = "'job'")
     public void run() {
+      // This throws unless the method holds the lock.
       CurrentLock.get("job").token();
     }
 
@@ -44,6 +51,8 @@ class OptionalModulesTest {
         Stream.of(fullClassPath.split(File.pathSeparator))
             .filter(path -> !new File(path).getName().matches("spring-(" + modules + ")-.*"))
             .collect(joining(File.pathSeparator));
+
+    // Check that the filter still matches the names of the jars.
     assertTrue(fullClassPath.contains("spring-tx-"), fullClassPath);
     assertFalse(classPath.contains("spring-tx-"), classPath);
 
