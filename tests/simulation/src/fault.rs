@@ -28,7 +28,7 @@ pub enum Fault {
     Disk(usize, DiskState),
     /// Adds this time to every fsync.
     SlowDisk(usize, Micros),
-    /// Starts or ends a node's overload with TLS handshakes.
+    /// Starts (`true`) or ends a node's overload with TLS handshakes.
     Overload(usize, bool),
     /// Empties the disk of a stopped node. Priority mode only.
     WipeDisk(usize),
@@ -39,11 +39,11 @@ pub enum Fault {
     /// Makes a Raft node start an election in which the voters depose their leader, as after a
     /// delayed request to take over.
     Elect(usize),
-    /// Drops all packets in one direction.
+    /// Drops all packets from the first host to the second.
     Cut(Host, Host),
-    /// Delays all packets in one direction.
+    /// Delays all packets from the first host to the second by this long.
     Slow(Host, Host, Micros),
-    /// Delays and drops the packets of a client, in both directions.
+    /// Delays and drops the packets of the client with this index, in both directions.
     SlowPath(usize, Path),
     /// Ends one `Cut` or `Slow`. The checkers assume a partition until `Heal`.
     HealLink(Host, Host),
@@ -68,6 +68,7 @@ pub enum Fault {
 }
 
 impl Fault {
+    /// Returns whether this only undoes a fault, and so does not count as one.
     pub(crate) fn is_repair(self) -> bool {
         matches!(
             self,

@@ -6,7 +6,7 @@ use crate::time::Micros;
 use fairlock_engine::log::Position;
 use fairlock_protocol::{Key, Millis, Mode, Token};
 
-/// A fault or repair, at the moment when it takes effect.
+/// A fault or repair, at the moment when it takes effect. Every `usize` is a node's index.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum FaultEvent {
     /// `journal` is the end of the journal on the node's disk, and `wall` is its wall clock.
@@ -15,29 +15,36 @@ pub(crate) enum FaultEvent {
         journal: Position,
         wall: u32,
     },
-    /// The host of a node that is about to start passes no packets until then.
+    /// The host of a node that is about to start passes no packets before `until`.
     Offline {
         node: usize,
         until: Micros,
     },
     HandoffRequested,
+    /// A node has received SIGTERM.
     Stopping(usize),
+    /// A node has exited gracefully.
     Stopped(usize),
     Crashed(usize, Crash),
     Paused(usize),
     Resumed(usize),
+    /// A disk has begun to return errors or to stall.
     DiskFailed(usize),
     DiskRepaired(usize),
     /// Every fsync takes this long from now on.
     DiskSlowed(usize, Micros),
+    /// A stopped node's disk was wiped, or restored to an earlier state.
     DiskReplaced(usize),
     WallClockStepped(usize),
     /// A link between two nodes was cut or slowed down, or one cannot dial the other.
     Partitioned,
+    /// All links and dials work again.
     Healed,
     /// A Raft node starts an election although the leader may be healthy.
     ForcedElection(usize),
+    /// A connection between two nodes was reset.
     PeerLinkReset,
+    /// A connection between two nodes is stalled, or is silent until they replace it.
     PeerLinkStalled {
         until: Micros,
     },

@@ -15,7 +15,7 @@ use fairlock_engine::log::Position;
 use fairlock_engine::time::Time;
 use fairlock_protocol::{KeyRef, LeaderRef, Millis, Mode, Opcode, Reply, Token, ValueRef};
 
-/// The duration of a renewal that only changes an option.
+/// The duration of a renewal that only verifies a lock or changes an option. It extends no lease.
 const SHORTEST_RENEWAL: Millis = Millis(1);
 
 impl Checker {
@@ -220,6 +220,7 @@ impl Checker {
         }
 
         if let Some(acquire) = request.acquire {
+            // After any reply but a grant, a waiter keeps its position only if it retries in time.
             self.fifo.disconnect(now, acquire.id, FAILOVER_GRACE);
         }
     }
@@ -238,6 +239,7 @@ impl Checker {
         });
     }
 
+    /// Checks and records a successful renewal.
     fn renewed(&mut self, now: Micros, request: Pending, position: Position) {
         self.coverage.hit(Case::Renewal);
         let token = request.token.expect("a renewal");
@@ -306,6 +308,7 @@ impl Checker {
         self.check(now, Property::Fifo, result);
     }
 
+    /// Checks and records an attach, which has replaced the token of `request` with `token`.
     fn attached(&mut self, now: Micros, request: Pending, token: Token, position: Position) {
         let acquire = request.acquire.expect("an attach");
         let old = request.token.expect("an attach");
@@ -381,9 +384,12 @@ impl Checker {
             self.fail(now, Property::Observers, format!("{token:?} is no change"));
         }
 
+        // The reply denies every hold that is newer than its leader, or all if it names no leader.
         self.denied(now, request, |hold| {
             hold.key.as_ref() == key && Some(hold.token) > token
         });
+
+        // In Raft mode, the change also shows that the previous leader's grant has ended.
         if let Some(known) = request.known.flatten()
             && self.model.is_raft()
         {

@@ -50,6 +50,7 @@ impl Nemesis<'_> {
         self.expect_not_serving(closed, waited)?;
         self.world.hit(Case::ClosedNodeWaited);
 
+        // If a third node can take over, the closed node must not serve after a failover either.
         if let [active] = self.world.serving()[..]
             && self.nodes > 2
         {
@@ -72,6 +73,7 @@ impl Nemesis<'_> {
         (timing.discovery_timeout.0 + 5 * timing.failure_timeout.0) * MS
     }
 
+    /// Runs for `duration` under light load, and checks that `node` does not serve meanwhile.
     fn expect_not_serving(&mut self, node: usize, duration: Micros) -> Result {
         let end = self.world.now() + duration;
         self.world.set_light_load(true);
@@ -88,7 +90,7 @@ impl Nemesis<'_> {
         Ok(())
     }
 
-    /// Blocks dials between running nodes, and then restarts, pauses or replaces some of them.
+    /// Blocks dials between running nodes, and then injects up to two other faults.
     fn operate_behind_firewall(&mut self) -> Result {
         let node = self.target();
         let dials = match self.rng.u8(..3) {
@@ -143,6 +145,7 @@ impl Nemesis<'_> {
         peers.map(|peer| (Host::Node(node), peer)).collect()
     }
 
+    /// Returns about a third of the dials between nodes.
     fn random_dials(&mut self) -> Vec<Dial> {
         let mut dials = Vec::from_iter((0..self.nodes).flat_map(|node| self.dials_from(node)));
         dials.retain(|_| one_in(&mut self.rng, 3));
@@ -236,7 +239,8 @@ impl Nemesis<'_> {
         Ok(())
     }
 
-    /// Waits for a random multiple of `failure_timeout`, given as the time with the default one.
+    /// Like [`Self::wait`], in proportion to the run's `failure_timeout`. `duration` is the range
+    /// for the default timeout. Unlike `Plan::scale`, this also shortens a time.
     fn wait_scaled(&mut self, duration: Range<Micros>) -> Result {
         let timeout = self.world.plan().config.cluster.timing.failure_timeout;
         let default = Timing::default().failure_timeout;

@@ -2,6 +2,10 @@
 //!
 //! Many faults are chosen by a `match` on a random roll. The width of an arm's range is its weight.
 //! If its fault does not apply, for example because no node is stopped, a later arm gets the roll.
+//!
+//! The weights, and the ranges of random waits, are empirical. They only shape the schedule, and
+//! `coverage.rs` lists the situations that it must reach. For scale, most runs have a
+//! `failure_timeout` of 1 s and a `discovery_timeout` of 3 s.
 
 mod balancer;
 mod dials;
@@ -237,6 +241,7 @@ impl<'a> Nemesis<'a> {
         let is_cut_off =
             |host| links.contains(&(survivor, host)) || links.contains(&(host, survivor));
         let side = (0..self.nodes).filter(|node| is_cut_off(Host::Node(*node)));
+        // Enough nodes must remain for the cluster to serve.
         for node in side.take(self.nodes - self.world.plan().quorum()) {
             self.world.inject(Fault::Crash(node, Crash::PowerLoss));
         }
@@ -371,7 +376,8 @@ impl<'a> Nemesis<'a> {
         Ok(())
     }
 
-    /// Sometimes interrupts the merge with another network fault.
+    /// Partitions and heals the cluster, or deposes a Raft leader. Sometimes interrupts the
+    /// recovery with further network faults.
     fn flapping_partition(&mut self) -> Result {
         if self.raft && self.rng.bool() {
             self.depose()?;
@@ -458,6 +464,7 @@ impl<'a> Nemesis<'a> {
         Ok(())
     }
 
+    /// Starts the stopped nodes in random order.
     fn start_all(&mut self) -> Result {
         let max_gap = pick(&mut self.rng, &[MS, 300 * MS, 300 * MS, 3 * SECOND]);
         for node in self.shuffled_nodes() {
@@ -557,6 +564,7 @@ impl<'a> Nemesis<'a> {
         Ok(())
     }
 
+    /// Returns a crash, a close or a pause of a random client.
     fn client_fault(&mut self) -> Fault {
         let client = self.rng.usize(..self.world.plan().clients);
         match self.rng.u8(..3) {
@@ -593,6 +601,7 @@ impl<'a> Nemesis<'a> {
         Ok(())
     }
 
+    /// Runs for a random time in this range.
     fn wait(&mut self, duration: Range<Micros>) -> Result {
         self.world.run_for(self.rng.u64(duration))
     }
@@ -617,6 +626,7 @@ impl<'a> Nemesis<'a> {
         }
     }
 
+    /// Returns a random node that is not running.
     fn stopped_node(&mut self) -> Option<usize> {
         self.shuffled_nodes()
             .into_iter()

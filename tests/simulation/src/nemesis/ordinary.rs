@@ -40,6 +40,7 @@ impl Nemesis<'_> {
             }
         }
 
+        // Occasionally the stopped nodes stay down.
         if !one_in(&mut self.rng, 8) {
             self.start_all()?;
         }
@@ -140,7 +141,8 @@ impl Nemesis<'_> {
         let limit = RESTART_TIME + 2 * self.slowest_fsync;
         let serves = |world: &mut World| world.serving() == [active];
         self.expect_within(limit, "the restarted node did not serve", serves)?;
-        // The holders verify their locks.
+
+        // Give the holders time to verify their locks.
         self.world.run_for(SECOND)
     }
 }

@@ -32,6 +32,7 @@ impl Nemesis<'_> {
         self.heal(|_| Ok(()))
     }
 
+    /// Makes `node` hand off, by a stop or a request, and crashes any node meanwhile.
     fn crash_during_handoff(&mut self, node: usize) -> Result {
         let handoff = Fault::Handoff(node, self.rng.usize(..self.nodes));
         let cause = pick(&mut self.rng, &[Fault::Stop(node), handoff]);
@@ -53,6 +54,7 @@ impl Nemesis<'_> {
         self.crash(node)
     }
 
+    /// Stops `node`, and cuts the leader off while a handoff may be in progress.
     fn lose_quorum_during_handoff(&mut self, node: usize) -> Result {
         self.world.inject(Fault::Stop(node));
         self.wait_round_trips()?;

@@ -28,7 +28,7 @@ impl Log {
         self.batches.len()
     }
 
-    /// Ignores the batch if another epoch has begun.
+    /// Records an uncommitted batch, unless another epoch has begun.
     pub(super) fn propose(&mut self, epoch: u64, data: Bytes, coverage: &mut Coverage) {
         if epoch == self.epoch {
             assert!(self.proposed.is_none(), "two proposals are pending");
@@ -112,6 +112,7 @@ impl LogCopy {
         self.delivered = None;
     }
 
+    /// Records that the first `index` batches are committed. Those that are new arrive at `now`.
     pub(super) fn apply_until(&mut self, now: Time, index: usize) {
         self.applied = self.applied.max(index);
         let len = self.times.len().max(self.applied - self.snapshot_index);
@@ -151,6 +152,7 @@ impl LogCopy {
         }
     }
 
+    /// Makes the next update replace the node's table, which may have uncommitted changes.
     pub(super) fn mark_diverged(&mut self) {
         self.delivered = None;
     }
@@ -164,6 +166,7 @@ impl LogCopy {
         }
     }
 
+    /// Returns the applied batches from index `from` on, with their arrival times.
     fn batches(&self, log: &Log, from: usize) -> impl Iterator<Item = (Time, Bytes)> {
         let times = self.times[from - self.snapshot_index..].iter().copied();
         times.zip(log.batches[from..self.applied].iter().cloned())
@@ -171,6 +174,7 @@ impl LogCopy {
 
     /// Builds a table from the snapshot and the applied batches.
     fn restore(&self, log: &Log) -> LockTable {
+        // The loader's indexes need only be consecutive, so the snapshot has 0.
         let mut loader = SnapshotLoader::default();
         for chunk in &self.snapshot {
             loader

@@ -4,6 +4,10 @@
 //! no packets: they read each other's state if the network connects them. The model promises the
 //! node only what the interface does, so it is harsher than Raft. Any node can win an election,
 //! however stale its log, and [`Fault::Elect`](crate::Fault::Elect) ignores the leader's lease.
+//!
+//! An *epoch* is the time in which one node executes requests. It begins when a new leader commits
+//! its first entry. The probabilities and the short random delays are arbitrary. They only vary the
+//! order of events.
 
 mod log;
 mod replica;
@@ -454,7 +458,7 @@ impl RaftModel {
         replica.thread.timer = due;
     }
 
-    /// Makes `node` a follower, and restarts its election timer (Raft mode 6).
+    /// Makes `node` a follower, and restarts its election timer.
     fn follow(&mut self, node: usize, leader: Option<usize>) {
         let timeout = self.failure_timeout();
         let thread = &mut self.replicas[node].thread;
@@ -466,6 +470,8 @@ impl RaftModel {
         thread.forced = false;
         thread.pinned &= leader.is_none();
         thread.contact = leader.map(|leader| (leader, self.now));
+
+        // An election starts after 1.25 to 1.5 times `failure_timeout` (Raft mode 6).
         thread.timer = self.now + self.rng.u64(timeout * 5 / 4..timeout * 3 / 2);
     }
 
@@ -501,6 +507,7 @@ impl RaftModel {
         }
     }
 
+    /// Makes `node` start an election at `at` that can depose a live leader, unless it leads.
     fn force_election(&mut self, node: usize, at: Micros) {
         let thread = &mut self.replicas[node].thread;
         if thread.peers.is_none() {
@@ -510,6 +517,7 @@ impl RaftModel {
         }
     }
 
+    /// Lets the Raft thread of `node` run, after a scheduling delay.
     fn wake(&mut self, node: usize) {
         let thread = &mut self.replicas[node].thread;
         thread.awake = true;
