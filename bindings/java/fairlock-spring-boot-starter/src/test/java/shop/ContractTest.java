@@ -102,41 +102,45 @@ class ContractTest {
   @TestFactory
   List<DynamicTest> transactionImpliesLock() throws Exception {
     List<DynamicTest> tests = new ArrayList<>();
-    for (Case each : cases()) {
+    for (Case testCase : cases()) {
       for (Class<?> proxies : List.of(CglibProxies.class, JdkProxies.class)) {
-        String name = each.type.getSimpleName() + " with " + proxies.getSimpleName();
-        tests.add(dynamicTest(name, () -> check(name, each, proxies)));
+        String name = testCase.type.getSimpleName() + " with " + proxies.getSimpleName();
+        tests.add(dynamicTest(name, () -> check(name, testCase, proxies)));
       }
     }
     return tests;
   }
 
-  void check(String name, Case each, Class<?> proxies) {
-    Outcome outcome = run(each, proxies);
+  void check(String name, Case testCase, Class<?> proxies) {
+    Outcome outcome = run(testCase, proxies);
     assertNotEquals(Outcome.ONLY_TRANSACTION, outcome, name);
-    assertTrue(each.expected.contains(outcome), name + ": " + outcome);
+    assertTrue(testCase.expected.contains(outcome), name + ": " + outcome);
   }
 
   /** Starts an application with the bean, makes the call, and stops the application. */
-  Outcome run(Case each, Class<?> proxies) {
-    List<Outcome> calls = new ArrayList<>();
+  Outcome run(Case testCase, Class<?> proxies) {
+    List<Outcome> outcomes = new ArrayList<>();
+    Runnable probe = () -> outcomes.add(observe());
+
     try (var context = new AnnotationConfigApplicationContext()) {
       context.getBeanFactory().registerSingleton("client", client);
-      context.registerBean("probe", Runnable.class, () -> () -> calls.add(observe()));
-      context.registerBean("bean", each.type);
+      context.registerBean("probe", Runnable.class, () -> probe);
+      context.registerBean("bean", testCase.type);
       context.register(proxies, EmptyTransactions.class, FairlockAutoConfiguration.class);
       context.refresh();
-      each.call.accept(context.getBean("bean"));
+
+      testCase.call.accept(context.getBean("bean"));
     } catch (BeanCreationException e) {
-      if (!NestedExceptionUtils.getMostSpecificCause(e).getMessage().startsWith("@Locked")) {
+      String reason = NestedExceptionUtils.getMostSpecificCause(e).getMessage();
+      if (!reason.startsWith("@Locked")) {
         throw e;
       }
-      calls.add(Outcome.REFUSED);
+      outcomes.add(Outcome.REFUSED);
     }
 
     // Either the method has run once, or the bean was refused before the method could run.
-    assertEquals(1, calls.size(), calls.toString());
-    return calls.get(0);
+    assertEquals(1, outcomes.size(), outcomes.toString());
+    return outcomes.get(0);
   }
 
   Outcome observe() {

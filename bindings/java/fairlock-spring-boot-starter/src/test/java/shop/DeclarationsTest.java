@@ -1,6 +1,6 @@
 package shop;
 
-import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -37,20 +37,12 @@ class DeclarationsTest extends ShopFixture {
 
   static class Inherits extends Base implements Job<String> {}
 
-  static class FinalBase {
-    public final <T> T run(Object name, Supplier<T> body) {
-      return body.get();
-    }
-  }
-
-  static class InheritsFinal extends FinalBase implements Job<Object> {}
-
   @Test
   void inheritedMethodHasTheAnnotationOfItsInterface() {
-    Inherits bean = context.getAutowireCapableBeanFactory().createBean(Inherits.class);
+    Inherits bean = createBean(Inherits.class);
     Job<String> job = bean;
-    assertEquals(true, job.run("a", () -> client.locked("job:a")));
-    assertEquals(true, bean.run("a", () -> client.locked("job:a")));
+    assertTrue(job.run("a", lockedCheck("job:a")));
+    assertTrue(bean.run("a", lockedCheck("job:a")));
   }
 
   interface DefaultJob<S> {
@@ -64,10 +56,10 @@ class DeclarationsTest extends ShopFixture {
 
   @Test
   void inheritedMethodHasTheAnnotationOfTheDefaultThatItReplaces() {
-    var bean = context.getAutowireCapableBeanFactory().createBean(ReplacesDefault.class);
+    var bean = createBean(ReplacesDefault.class);
     DefaultJob<String> job = bean;
-    assertEquals(true, job.run("a", () -> client.locked("job:a")));
-    assertEquals(true, bean.run("a", () -> client.locked("job:a")));
+    assertTrue(job.run("a", lockedCheck("job:a")));
+    assertTrue(bean.run("a", lockedCheck("job:a")));
   }
 
   interface UnlockedJob<S> {
@@ -87,10 +79,10 @@ class DeclarationsTest extends ShopFixture {
 
   @Test
   void inheritedMethodKeepsItsAnnotationWhenItReplacesADefault() {
-    var bean = context.getAutowireCapableBeanFactory().createBean(InheritsLocked.class);
+    var bean = createBean(InheritsLocked.class);
     UnlockedJob<String> job = bean;
-    assertEquals(true, job.run("a", () -> client.locked("job:a")));
-    assertEquals(true, bean.run("a", () -> client.locked("job:a")));
+    assertTrue(job.run("a", lockedCheck("job:a")));
+    assertTrue(bean.run("a", lockedCheck("job:a")));
   }
 
   static class GenericBase<S extends CharSequence> {
@@ -107,11 +99,11 @@ class DeclarationsTest extends ShopFixture {
 
   @Test
   void inheritedGenericMethodIsLockedButItsOverloadIsNot() {
-    var bean = context.getAutowireCapableBeanFactory().createBean(Overloads.class);
+    var bean = createBean(Overloads.class);
     Job<String> job = bean;
-    assertEquals(true, job.run("a", () -> client.locked("job:a")));
-    assertEquals(true, bean.run("a", () -> client.locked("job:a")));
-    assertEquals(false, bean.run(1, () -> client.locked("job:1")));
+    assertTrue(job.run("a", lockedCheck("job:a")));
+    assertTrue(bean.run("a", lockedCheck("job:a")));
+    assertFalse(bean.run(1, lockedCheck("job:1")));
   }
 
   abstract static class TakesBound<S extends CharSequence> implements Predicate<S> {
@@ -129,8 +121,8 @@ class DeclarationsTest extends ShopFixture {
   /** Kotlin compiles an override for a type argument such as {@code Long} to a similar bridge. */
   @Test
   void overrideWhoseParameterIsNotTheTypeArgumentIsLocked() {
-    Predicate<String> job = context.getAutowireCapableBeanFactory().createBean(NarrowsBound.class);
-    assertEquals(true, job.test("a"));
+    Predicate<String> job = createBean(NarrowsBound.class);
+    assertTrue(job.test("a"));
   }
 
   /** Its private method has the signature of the locked one, but is unrelated to it. */
@@ -150,14 +142,14 @@ class DeclarationsTest extends ShopFixture {
 
   @Test
   void overridingMethodHasItsOwnAnnotation() {
-    DefaultJob<String> job = context.getAutowireCapableBeanFactory().createBean(Overrides.class);
-    assertEquals(true, job.run("a", () -> client.locked("own:a")));
+    DefaultJob<String> job = createBean(Overrides.class);
+    assertTrue(job.run("a", lockedCheck("own:a")));
   }
 
   /** The declaration does not reveal the type of the result, so only the call can be refused. */
   @Test
   void genericMethodCannotReturnAFuture() {
-    Job<String> job = context.getAutowireCapableBeanFactory().createBean(Inherits.class);
+    Job<String> job = createBean(Inherits.class);
     var error =
         assertThrows(IllegalStateException.class, () -> job.run("a", CompletableFuture::new));
     assertTrue(error.getMessage().contains("asynchronous result"), error.getMessage());
@@ -189,6 +181,14 @@ class DeclarationsTest extends ShopFixture {
     public final void run() {}
   }
 
+  static class FinalBase {
+    public final <T> T run(Object name, Supplier<T> body) {
+      return body.get();
+    }
+  }
+
+  static class InheritsFinal extends FinalBase implements Job<Object> {}
+
   @ParameterizedTest
   @ValueSource(
       classes = {
@@ -199,8 +199,17 @@ class DeclarationsTest extends ShopFixture {
         InheritsFinal.class
       })
   void methodThatWouldRunUnlockedIsRefused(Class<?> type) {
-    var beans = context.getAutowireCapableBeanFactory();
-    var error = assertThrows(BeanCreationException.class, () -> beans.createBean(type));
-    assertTrue(error.getMostSpecificCause().getMessage().startsWith("@Locked"));
+    var error = assertThrows(BeanCreationException.class, () -> createBean(type));
+    String reason = error.getMostSpecificCause().getMessage();
+    assertTrue(reason.startsWith("@Locked"), reason);
+  }
+
+  static <T> T createBean(Class<T> type) {
+    return context.getAutowireCapableBeanFactory().createBean(type);
+  }
+
+  /** Returns a body that reports whether {@code key} is locked while it runs. */
+  Supplier<Boolean> lockedCheck(String key) {
+    return () -> client.locked(key);
   }
 }

@@ -3,6 +3,7 @@ package shop;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.junit.jupiter.api.Assertions.fail;
 
 import io.fairlock.FencedTransaction;
 import io.fairlock.StaleTokenException;
@@ -35,7 +36,7 @@ class FencedTransactionTest extends ShopFixture {
   @Test
   void openInViewLetsAnUnrelatedTransactionFlushAChange() {
     try (var lock = client.tryLock("account:1").orElseThrow()) {
-      changeAccountInView(() -> plain.execute(status -> account()));
+      changeAccountInView(() -> unfenced.execute(status -> account()));
     }
     assertEquals(1, balance());
   }
@@ -43,7 +44,8 @@ class FencedTransactionTest extends ShopFixture {
   @Test
   void fenceRefusesOpenInView() {
     try (var lock = client.tryLock("account:1").orElseThrow()) {
-      assertRefused(() -> changeAccountInView(() -> fenced.execute(lock, status -> account())));
+      assertRefusedForOpenInView(
+          () -> changeAccountInView(() -> fenced.execute(lock, status -> account())));
     }
     assertEquals(0, balance());
   }
@@ -53,8 +55,9 @@ class FencedTransactionTest extends ShopFixture {
     openInView(
         factory,
         () -> {
-          load.get().balance++;
-          plain.executeWithoutResult(status -> {});
+          Account account = load.get();
+          account.balance++;
+          unfenced.executeWithoutResult(status -> {});
         });
   }
 
@@ -98,12 +101,12 @@ class FencedTransactionTest extends ShopFixture {
     var lending = new TransactionAwareDataSourceProxy(db.getDataSource());
 
     try (var lock = client.lock("order:1")) {
-      plain.executeWithoutResult(
+      unfenced.executeWithoutResult(
           status -> {
             db.update("UPDATE Account SET balance = 1");
             assertThrows(
                 IllegalArgumentException.class,
-                () -> FencedTransaction.of(lock).execute(lending, same -> 1));
+                () -> FencedTransaction.of(lock).execute(lending, unused -> 1));
             status.setRollbackOnly();
           });
     }
@@ -127,7 +130,8 @@ class FencedTransactionTest extends ShopFixture {
                   switch (call) {
                     case "commit" -> connection.commit();
                     case "rollback" -> connection.rollback();
-                    default -> connection.setAutoCommit(true);
+                    case "autocommit" -> connection.setAutoCommit(true);
+                    default -> fail("unknown call " + call);
                   }
                 });
             return statement.executeUpdate("UPDATE Account SET balance = 2");
@@ -143,24 +147,31 @@ class FencedTransactionTest extends ShopFixture {
   /** If the connection stayed open, its next user could commit the failed transaction. */
   @ParameterizedTest
   @ValueSource(booleans = {false, true})
-  void failedRollbackClosesTheConnection(boolean spring) throws Exception {
+  void failedRollbackClosesTheConnection(boolean withSpring) throws Exception {
     try (var lock = client.lock("order:1");
         var connection = db.getDataSource().getConnection()) {
       Connection failing = withFailingRollback(connection);
-      var source = new SingleConnectionDataSource(failing, true);
+      var source = new SingleConnectionDataSource(failing, /* suppressClose= */ true);
+      var template =
+          new FencedTransactionTemplate(
+              new TransactionTemplate(new JdbcTransactionManager(source)));
+
       var updatedRows = new AtomicInteger();
-      Supplier<Object> body =
+      Supplier<Object> updateAndThrow =
           () -> {
-            updatedRows.set(new JdbcTemplate(source).update("UPDATE Account SET balance = 1"));
+            int rows = new JdbcTemplate(source).update("UPDATE Account SET balance = 1");
+            updatedRows.set(rows);
             throw new ArithmeticException();
           };
-      var template = new TransactionTemplate(new JdbcTransactionManager(source));
 
-      assertThrows(
-          RuntimeException.class,
-          spring
-              ? () -> new FencedTransactionTemplate(template).execute(lock, status -> body.get())
-              : () -> FencedTransaction.of(lock).execute(failing, same -> body.get()));
+      // Spring throws the error of the rollback, and plain JDBC that of the body.
+      Executable transaction =
+          withSpring
+              ? () -> template.execute(lock, status -> updateAndThrow.get())
+              : () -> FencedTransaction.of(lock).execute(failing, unused -> updateAndThrow.get());
+      assertThrows(RuntimeException.class, transaction);
+
+      // The update has run, and closing the connection has discarded it.
       assertEquals(1, updatedRows.get());
       assertEquals(0, balance());
       assertTrue(connection.isClosed());
@@ -190,11 +201,13 @@ class FencedTransactionTest extends ShopFixture {
       var jdbc = FencedTransaction.of(lock);
 
       // The outer and the innermost transaction use one database, and the middle one another.
-      FencedTransaction.Body<Exception> nested =
-          connection ->
-              assertThrows(IllegalArgumentException.class, () -> jdbc.execute(second, same -> 1));
-      var error = jdbc.execute(db.getDataSource(), outer -> jdbc.execute(other, nested));
-      assertTrue(error.getMessage().contains("nested"));
+      Executable innermost = () -> jdbc.execute(second, unused -> 1);
+      FencedTransaction.Body<Exception> middle =
+          unused -> assertThrows(IllegalArgumentException.class, innermost);
+      FencedTransaction.Body<Exception> outer = unused -> jdbc.execute(other, middle);
+
+      Exception error = jdbc.execute(db.getDataSource(), outer);
+      assertTrue(error.getMessage().contains("nested"), error.getMessage());
     }
   }
 
@@ -235,21 +248,22 @@ class FencedTransactionTest extends ShopFixture {
       // A transaction of Spring is open.
       assertThrows(
           IllegalArgumentException.class,
-          () -> plain.execute(outer -> fenced.execute(lock, status -> 1)));
+          () -> unfenced.execute(outer -> fenced.execute(lock, status -> 1)));
 
       // A connection is accepted only in autocommit mode, which is restored afterwards.
-      assertEquals(1, jdbc.<Integer>execute(connection, same -> 1));
+      assertEquals(1, jdbc.<Integer>execute(connection, unused -> 1));
       assertTrue(connection.getAutoCommit());
       connection.setAutoCommit(false);
-      assertThrows(IllegalArgumentException.class, () -> jdbc.execute(connection, same -> 1));
+      assertThrows(IllegalArgumentException.class, () -> jdbc.execute(connection, unused -> 1));
     }
 
     // The lock has been released.
-    assertThrows(IllegalArgumentException.class, () -> jdbc.execute(db.getDataSource(), same -> 1));
+    assertThrows(
+        IllegalArgumentException.class, () -> jdbc.execute(db.getDataSource(), unused -> 1));
   }
 
   static void assertEndedEarly(Executable call) {
     var error = assertThrows(IllegalStateException.class, call);
-    assertTrue(error.getMessage().contains("ended early"));
+    assertTrue(error.getMessage().contains("ended early"), error.getMessage());
   }
 }

@@ -38,7 +38,8 @@ final class KotlinOverrides {
     @Override
     public MethodVisitor visitMethod(
         int access, String name, String descriptor, String signature, String[] exceptions) {
-      if ((access & Opcodes.ACC_BRIDGE) == 0) {
+      boolean isBridge = (access & Opcodes.ACC_BRIDGE) != 0;
+      if (!isBridge) {
         return super.visitMethod(access, rename(name), descriptor, signature, exceptions);
       }
 

@@ -39,12 +39,13 @@ class LifecycleTest {
   final AnnotationConfigApplicationContext context = new AnnotationConfigApplicationContext();
 
   /** For each call of a bean's method, whether the key was held. */
-  final List<Boolean> calls = new ArrayList<>();
+  final List<Boolean> lockedInCalls = new ArrayList<>();
 
   @BeforeEach
   void configure() {
+    Runnable recorder = () -> lockedInCalls.add(client.locked("a"));
     context.getBeanFactory().registerSingleton("client", client);
-    context.registerBean("recorder", Runnable.class, () -> () -> calls.add(client.locked("a")));
+    context.registerBean("recorder", Runnable.class, () -> recorder);
     context.register(FairlockAutoConfiguration.class);
   }
 
@@ -60,7 +61,7 @@ class LifecycleTest {
     context.refresh();
   }
 
-  /** Its subclasses run the recorder, which adds an entry to {@link #calls}. */
+  /** Its subclasses run the recorder, which adds an entry to {@link #lockedInCalls}. */
   static class Recording {
     @Autowired Runnable recorder;
   }
@@ -154,8 +155,9 @@ class LifecycleTest {
       })
   void callbackIsRefusedBeforeItRuns(Class<?> type) {
     var error = assertThrows(BeanCreationException.class, () -> start(type));
-    assertTrue(error.getMostSpecificCause().getMessage().startsWith("@Locked"));
-    assertEquals(List.of(), calls);
+    String reason = error.getMostSpecificCause().getMessage();
+    assertTrue(reason.startsWith("@Locked"), reason);
+    assertEquals(List.of(), lockedInCalls);
   }
 
   static class Listens extends Recording {
@@ -169,7 +171,7 @@ class LifecycleTest {
   @Test
   void listenerLocksAtStartup() {
     start(Listens.class);
-    assertEquals(List.of(true), calls);
+    assertEquals(List.of(true), lockedInCalls);
   }
 
   static class OverloadsCallback extends ConstructsUnlocked {
@@ -185,7 +187,7 @@ class LifecycleTest {
     context.getBean(OverloadsCallback.class).migrate("a");
 
     // The callback ran without the lock, and its overload with it.
-    assertEquals(List.of(false, true), calls);
+    assertEquals(List.of(false, true), lockedInCalls);
   }
 
   @Scope("prototype")
@@ -196,7 +198,7 @@ class LifecycleTest {
   void destroyMethodOfPrototypeIsAllowed() {
     start(Prototype.class);
     context.getBean(Prototype.class).flush();
-    assertEquals(List.of(true), calls);
+    assertEquals(List.of(true), lockedInCalls);
   }
 
   static class Closes extends Recording {
@@ -221,6 +223,6 @@ class LifecycleTest {
   void inferredDestroyMethodIsAllowed() {
     start(InfersDestroyMethod.class);
     context.getBean(Closes.class).close();
-    assertEquals(List.of(true), calls);
+    assertEquals(List.of(true), lockedInCalls);
   }
 }

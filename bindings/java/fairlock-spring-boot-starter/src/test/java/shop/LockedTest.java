@@ -42,27 +42,34 @@ class LockedTest extends ShopFixture {
 
   @Test
   void selfCallGetsNoLockOfAnotherKey() {
-    Runnable fence = () -> CurrentLock.get("order:1");
-    String message =
-        assertThrows(IllegalStateException.class, () -> orders.runInBatch(1, fence)).getMessage();
+    Runnable getOrderLock = () -> CurrentLock.get("order:1");
+
+    // The error names the missing key, the held key and the likely cause.
+    var error = assertThrows(IllegalStateException.class, () -> orders.runInBatch(1, getOrderLock));
+    String message = error.getMessage();
     for (String part : List.of("\"order:1\"", "\"batch\"", "same bean")) {
       assertTrue(message.contains(part), message);
     }
 
     // The self-call is safe if an enclosing method holds its key.
-    orders.run(1, () -> orders.runInBatch(1, fence));
+    orders.run(1, () -> orders.runInBatch(1, getOrderLock));
   }
 
   @Test
   void currentLockBelongsToOneThread() {
-    Runnable fence =
+    Runnable assertNoLock =
         () -> assertThrows(IllegalStateException.class, () -> CurrentLock.get("order:1"));
-    orders.run(1, () -> CompletableFuture.runAsync(fence).join());
+    orders.run(1, () -> CompletableFuture.runAsync(assertNoLock).join());
   }
 
   @Test
   void lockedReleasesAfterAnException() {
-    assertThrows(ArithmeticException.class, () -> orders.run(1, () -> Math.floorDiv(1, 0)));
+    Runnable failing =
+        () -> {
+          throw new ArithmeticException();
+        };
+
+    assertThrows(ArithmeticException.class, () -> orders.run(1, failing));
     assertFalse(client.locked("order:1"));
   }
 
@@ -85,12 +92,12 @@ class LockedTest extends ShopFixture {
 
   @Test
   void lockedRunsOnTheThreadOfAsync() throws Exception {
-    var holds = new CompletableFuture<Integer>();
+    var holdCount = new CompletableFuture<Integer>();
     try (var lock = client.lock("order:1")) {
       // If the caller's thread acquired the key, this call would block.
-      orders.runLater(() -> holds.complete(client.reentrantLock("order:1").getHoldCount()));
+      orders.runLater(() -> holdCount.complete(client.reentrantLock("order:1").getHoldCount()));
     }
-    assertEquals(1, holds.get());
+    assertEquals(1, holdCount.get());
 
     // Wait for the release, because the tests share the server.
     client.lock("order:1").close();
@@ -113,9 +120,9 @@ class LockedTest extends ShopFixture {
           orders.runIgnoringLoss(this::loseTheLock);
 
           // A call for the lost key throws, even from inside a method that holds another key.
-          Runnable save = () -> orders.runIgnoringLoss(() -> fail("got a new grant"));
-          assertThrows(LockLostException.class, save::run);
-          orders.run(2, () -> assertThrows(LockLostException.class, save::run));
+          Runnable reenter = () -> orders.runIgnoringLoss(() -> fail("got a new grant"));
+          assertThrows(LockLostException.class, reenter::run);
+          orders.run(2, () -> assertThrows(LockLostException.class, reenter::run));
         });
 
     // The key can be acquired again once the outermost method has returned.
@@ -125,7 +132,8 @@ class LockedTest extends ShopFixture {
   /** SpEL evaluates an unknown variable as null, so every call would lock "order:null". */
   @Test
   void unknownVariableIsNotAKey() {
-    var error = assertThrows(IllegalArgumentException.class, () -> orders.misspelled(1));
+    var error =
+        assertThrows(IllegalArgumentException.class, () -> orders.lockMisspelledVariable(1));
     assertTrue(error.getMessage().contains("#di is null or not a parameter"), error.getMessage());
   }
 
@@ -133,16 +141,18 @@ class LockedTest extends ShopFixture {
   @Test
   void collectionIsNotAKey() {
     for (Object ids : List.of(List.of(1, 2), new long[] {1, 2}, new Account[] {new Account()})) {
-      for (Executable call :
-          List.<Executable>of(() -> orders.bare(ids), () -> orders.prefixed(ids))) {
-        String message = assertThrows(IllegalArgumentException.class, call).getMessage();
-        assertTrue(message.contains("lockAll"), message);
-      }
+      assertSuggestsLockAll(() -> orders.lockBareArgument(ids));
+      assertSuggestsLockAll(() -> orders.lockPrefixedArgument(ids));
     }
 
     // The same methods accept a single ID.
-    orders.bare(1);
-    orders.prefixed(1);
+    orders.lockBareArgument(1);
+    orders.lockPrefixedArgument(1);
+  }
+
+  static void assertSuggestsLockAll(Executable call) {
+    String message = assertThrows(IllegalArgumentException.class, call).getMessage();
+    assertTrue(message.contains("lockAll"), message);
   }
 
   /**
@@ -150,11 +160,11 @@ class LockedTest extends ShopFixture {
    */
   @Test
   void identityIsNotAKey() {
-    assertThrows(IllegalArgumentException.class, () -> orders.bare(new Account()));
-    assertThrows(IllegalArgumentException.class, () -> orders.prefixed(new Account()));
+    assertThrows(IllegalArgumentException.class, () -> orders.lockBareArgument(new Account()));
+    assertThrows(IllegalArgumentException.class, () -> orders.lockPrefixedArgument(new Account()));
 
     // A record has its own toString, so it is accepted.
     record Id(long value) {}
-    orders.prefixed(new Id(1));
+    orders.lockPrefixedArgument(new Id(1));
   }
 }

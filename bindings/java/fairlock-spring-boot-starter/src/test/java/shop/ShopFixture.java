@@ -58,7 +58,7 @@ abstract class ShopFixture {
 
   final FairlockClient client = context.getBean(FairlockClient.class);
   final Orders orders = context.getBean(Orders.class);
-  final TransactionTemplate plain = context.getBean(TransactionTemplate.class);
+  final TransactionTemplate unfenced = context.getBean(TransactionTemplate.class);
   final FencedTransactionTemplate fenced = context.getBean(FencedTransactionTemplate.class);
   final JdbcTemplate db = new JdbcTemplate(context.getBean(DataSource.class));
   final EntityManagerFactory factory = context.getBean(EntityManagerFactory.class);
@@ -124,13 +124,13 @@ abstract class ShopFixture {
     }
 
     @Locked(key = "'order:' + #di")
-    public void misspelled(long id) {}
+    public void lockMisspelledVariable(long id) {}
 
     @Locked(key = "#ids")
-    public void bare(Object ids) {}
+    public void lockBareArgument(Object ids) {}
 
     @Locked(key = "'order:' + #ids")
-    public void prefixed(Object ids) {}
+    public void lockPrefixedArgument(Object ids) {}
   }
 
   @EnableAsync
@@ -158,7 +158,9 @@ abstract class ShopFixture {
     }
   }
 
-  static ConfigurableApplicationContext run(String database, Class<?>... configurations) {
+  /** Starts an application whose database is a file of the given name. */
+  static ConfigurableApplicationContext startApplication(
+      String database, Class<?>... configurations) {
     return new SpringApplicationBuilder(Application.class)
         .sources(configurations)
         .run(
@@ -172,7 +174,7 @@ abstract class ShopFixture {
   @BeforeAll
   static void start() {
     server = Server.builder().listen("127.0.0.1:0").start();
-    context = run("shop.db");
+    context = startApplication("shop.db");
 
     // Create the fence table. Any lock provides the statement.
     try (var lock = context.getBean(FairlockClient.class).tryLock("any").orElseThrow()) {
@@ -193,7 +195,7 @@ abstract class ShopFixture {
   }
 
   void runInTwoCallbacks(Runnable action) {
-    runInTwoCallbacks(plain, action);
+    runInTwoCallbacks(unfenced, action);
   }
 
   /**
@@ -235,15 +237,14 @@ abstract class ShopFixture {
         });
   }
 
-  static void assertRefused(Executable call) {
+  static void assertRefusedForOpenInView(Executable call) {
     var error = assertThrows(IllegalStateException.class, call);
-    assertTrue(error.getMessage().contains("spring.jpa.open-in-view=false"));
+    assertTrue(error.getMessage().contains("spring.jpa.open-in-view=false"), error.getMessage());
   }
 
-  static String assertRefusedInTransaction(Executable call) {
+  static void assertRefusedInTransaction(Executable call) {
     String message = assertThrows(IllegalStateException.class, call).getMessage();
     assertTrue(message.contains("inside a transaction"), message);
-    return message;
   }
 
   /** Loads the account through JPA, which may return a cached entity. */
@@ -264,7 +265,8 @@ abstract class ShopFixture {
   static void loseTheLock(FairlockClient client) {
     assertTrue(client.forceRelease("order:1"));
     while (client.reentrantLock("order:1").isHeldByCurrentThread()) {
-      assertFalse(Thread.interrupted(), "timed out waiting for the loss");
+      // The test's timeout interrupts this thread.
+      assertFalse(Thread.currentThread().isInterrupted(), "timed out waiting for the loss");
       Thread.yield();
     }
   }

@@ -3,7 +3,9 @@ package shop;
 import static java.util.stream.Collectors.toMap;
 import static java.util.stream.Collectors.toSet;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.fairlock.FairlockClient;
 import io.fairlock.LockOptions;
@@ -52,6 +54,11 @@ import org.springframework.web.bind.annotation.RestController;
 class TracingTest {
   /** Arbitrary, but below the 200 threads of the web server, because all requests wait at once. */
   private static final int REQUESTS = 20;
+
+  private static final long POLL_MILLIS = 10;
+
+  /** The histogram buckets that the application configures for the timers. */
+  private static final List<String> BUCKETS = List.of("10ms", "1s");
 
   /** The fields of a response from {@link Counter}. */
   private record Reply(String spanId, String token, String count) {
@@ -130,7 +137,7 @@ class TracingTest {
       SpringApplication.run(
           Application.class,
           "--fairlock.servers=" + server.address(),
-          "--management.metrics.distribution.slo.fairlock=10ms,1s",
+          "--management.metrics.distribution.slo.fairlock=" + String.join(",", BUCKETS),
           "--management.tracing.sampling.probability=1",
           "--server.port=0",
           "--spring.main.web-application-type=servlet",
@@ -159,14 +166,26 @@ class TracingTest {
             toMap(entry -> entry.getKey().getKey().replace("fairlock.", ""), Map.Entry::getValue));
   }
 
+  private static boolean isError(SpanData span) {
+    return span.getStatus().getStatusCode() == StatusCode.ERROR;
+  }
+
   private long timerCount(String name) {
     return context.getBean(MeterRegistry.class).find(name).timers().stream()
         .mapToLong(Timer::count)
         .sum();
   }
 
-  @Test
-  void concurrentRequestsHaveTheirOwnSpansAndAreCountedOnce() throws Exception {
+  private Set<String> fairlockMeterNames() {
+    return context.getBean(MeterRegistry.class).getMeters().stream()
+        .filter(meter -> meter.getId().getTag("le") == null) // Each bucket is also a gauge.
+        .map(meter -> meter.getId().getName())
+        .filter(name -> name.startsWith("fairlock"))
+        .collect(toSet());
+  }
+
+  /** Sends {@link #REQUESTS} requests that all contend for the lock, and returns the replies. */
+  private List<Reply> sendContendingRequests() throws Exception {
     String port = context.getEnvironment().getProperty("local.server.port");
     var request = HttpRequest.newBuilder(URI.create("http://127.0.0.1:" + port)).build();
     var http = HttpClient.newHttpClient();
@@ -178,13 +197,18 @@ class TracingTest {
             .limit(REQUESTS)
             .toList();
     while (other.waiters("counter").count() < REQUESTS) {
-      Thread.sleep(10);
+      Thread.sleep(POLL_MILLIS);
     }
     gate.close();
 
+    return responses.stream().map(response -> Reply.parse(response.join().body())).toList();
+  }
+
+  @Test
+  void concurrentRequestsHaveTheirOwnSpansAndAreCountedOnce() throws Exception {
+    List<Reply> replies = sendContendingRequests();
+
     // No update was lost.
-    List<Reply> replies =
-        responses.stream().map(response -> Reply.parse(response.join().body())).toList();
     assertEquals(REQUESTS, replies.stream().map(Reply::count).distinct().count());
 
     // The span of each request is the parent of one acquire, which has that request's token.
@@ -201,21 +225,16 @@ class TracingTest {
       assertEquals(SpanKind.INTERNAL, span.getKind());
     }
 
+    // The client's logging thread updates the timers, so they can lag behind the replies.
     while (timerCount("fairlock.client.hold") < REQUESTS) {
-      Thread.sleep(10);
+      Thread.sleep(POLL_MILLIS);
     }
     assertEquals(REQUESTS, timerCount("fairlock.client.wait"));
 
-    // The timer has the two configured buckets, and tracing adds no meters of its own.
+    // The timer has the configured buckets, and tracing adds no meters of its own.
     var waits = context.getBean(MeterRegistry.class).get("fairlock.client.wait").timer();
-    assertEquals(2, waits.takeSnapshot().histogramCounts().length);
-    assertEquals(
-        Set.of("fairlock.client.wait", "fairlock.client.hold"),
-        context.getBean(MeterRegistry.class).getMeters().stream()
-            .filter(meter -> meter.getId().getTag("le") == null) // Each bucket is also a gauge.
-            .map(meter -> meter.getId().getName())
-            .filter(name -> name.startsWith("fairlock"))
-            .collect(toSet()));
+    assertEquals(BUCKETS.size(), waits.takeSnapshot().histogramCounts().length);
+    assertEquals(Set.of("fairlock.client.wait", "fairlock.client.hold"), fairlockMeterNames());
   }
 
   @Test
@@ -223,11 +242,13 @@ class TracingTest {
     var client = context.getBean(FairlockClient.class);
     var briefly = LockOptions.defaults().maxWait(Duration.ofSeconds(1));
 
+    // Make four acquires in one parent span, while another client holds "k".
     var parent = Observation.start("job", context.getBean(ObservationRegistry.class));
     String parentId;
     try (var scope = parent.openScope();
         var held = other.lock("k")) {
       parentId = context.getBean(Tracer.class).currentSpan().context().spanId();
+
       client.tryLock("k", LockOptions.defaults().shared());
       client.async().lock("k").cancel(false);
       assertThrows(WaitTimeoutException.class, () -> client.lockAll(List.of("a", "k"), briefly));
@@ -236,17 +257,30 @@ class TracingTest {
     parent.stop();
 
     List<SpanData> spans = acquireSpans();
-    // The fourth span is the grant, whose token varies.
-    assertEquals(
-        List.of(
-            Map.of("key", "k", "mode", "shared", "outcome", "not_acquired"),
-            Map.of("key", "k", "mode", "exclusive", "outcome", "cancelled"),
-            Map.of("key", "k", "mode", "exclusive", "outcome", "timeout", "holder", "other")),
-        spans.stream().limit(3).map(TracingTest::attributes).toList());
-    assertEquals(
-        List.of(false, false, true, false),
-        spans.stream().map(span -> span.getStatus().getStatusCode() == StatusCode.ERROR).toList());
+    assertEquals(4, spans.size());
     assertEquals(Set.of(parentId), spans.stream().map(SpanData::getParentSpanId).collect(toSet()));
+
+    SpanData tried = spans.get(0);
+    assertEquals(
+        Map.of("key", "k", "mode", "shared", "outcome", "not_acquired"), attributes(tried));
+    assertFalse(isError(tried));
+
+    SpanData cancelled = spans.get(1);
+    assertEquals(
+        Map.of("key", "k", "mode", "exclusive", "outcome", "cancelled"), attributes(cancelled));
+    assertFalse(isError(cancelled));
+
+    // Of the two keys of lockAll, the span reports the one that was held.
+    SpanData timedOut = spans.get(2);
+    assertEquals(
+        Map.of("key", "k", "mode", "exclusive", "outcome", "timeout", "holder", "other"),
+        attributes(timedOut));
+    assertTrue(isError(timedOut));
+
+    SpanData granted = spans.get(3);
+    assertFalse(isError(granted));
+
+    // Keys, tokens and holders are unbounded, so no outcome may report them as low-cardinality.
     assertEquals(
         Set.of("fairlock.mode", "fairlock.outcome"),
         context.getBean(LowCardinalityKeys.class).keys);

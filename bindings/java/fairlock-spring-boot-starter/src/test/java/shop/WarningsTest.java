@@ -7,6 +7,7 @@ import io.fairlock.FairlockClient;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.logging.Logger;
+import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.springframework.transaction.support.TransactionTemplate;
 
@@ -18,12 +19,18 @@ class WarningsTest extends ShopFixture {
   /** The value of the private {@code TransactionWarning.MAX_WARNINGS}. */
   static final int MAX_WARNINGS = 100;
 
+  final Logger logger = Logger.getLogger("io.fairlock");
+  final List<String> warnings = new ArrayList<>();
+
+  @AfterEach
+  void stopRecording() {
+    logger.setFilter(null);
+  }
+
   @Test
   void warnsOnceOfEachHazard() {
-    var warnings = new ArrayList<String>();
-    var logger = Logger.getLogger("io.fairlock");
-    try (var fresh = run("fresh.db")) {
-      recordWarnings(logger, warnings);
+    try (var fresh = startApplication("fresh.db")) {
+      recordWarnings();
       Runnable lock = () -> fresh.getBean(FairlockClient.class).tryLock("key").get().close();
 
       // These uses are safe: no transaction, a transaction inside the lock, and a view without
@@ -44,8 +51,6 @@ class WarningsTest extends ShopFixture {
               lock.run();
             });
       }
-    } finally {
-      logger.setFilter(null);
     }
 
     assertEquals(2, warnings.size());
@@ -55,10 +60,8 @@ class WarningsTest extends ShopFixture {
 
   @Test
   void warnsOnceForEachPlaceUpToALimit() {
-    var warnings = new ArrayList<String>();
-    var logger = Logger.getLogger("io.fairlock");
-    try (var fresh = run("places.db")) {
-      recordWarnings(logger, warnings);
+    try (var fresh = startApplication("places.db")) {
+      recordWarnings();
       var client = fresh.getBean(FairlockClient.class);
       var transactions = fresh.getBean(TransactionTemplate.class);
 
@@ -72,28 +75,23 @@ class WarningsTest extends ShopFixture {
       }
       assertEquals(2, warnings.size());
 
-      // Many @Transactional methods can lock through one line of a utility.
-      for (int i = 0; i < MAX_WARNINGS + 10; i++) {
+      // Many @Transactional methods can lock through one line of a utility, so each transaction
+      // name is a place too. With the two above, these exceed the limit.
+      for (int i = 0; i < MAX_WARNINGS; i++) {
         transactions.setName("method" + i);
         transactions.executeWithoutResult(status -> client.tryLock("key").get().close());
       }
       assertEquals(MAX_WARNINGS, warnings.size());
-    } finally {
-      logger.setFilter(null);
     }
   }
 
   @Test
   void warnsOfALockAfterTheCommit() {
-    var warnings = new ArrayList<String>();
-    var logger = Logger.getLogger("io.fairlock");
-    try (var fresh = run("callback.db")) {
-      recordWarnings(logger, warnings);
+    try (var fresh = startApplication("callback.db")) {
+      recordWarnings();
       Runnable lock = () -> fresh.getBean(FairlockClient.class).tryLock("key").get().close();
       var transactions = fresh.getBean(TransactionTemplate.class);
       transactions.executeWithoutResult(status -> afterCompletion(lock));
-    } finally {
-      logger.setFilter(null);
     }
 
     // The warning includes the remedy for a listener.
@@ -102,7 +100,7 @@ class WarningsTest extends ShopFixture {
   }
 
   /** Collects the messages that come with a stack trace, and keeps all records out of the log. */
-  static void recordWarnings(Logger logger, List<String> warnings) {
+  void recordWarnings() {
     logger.setFilter(
         record -> {
           if (record.getThrown() != null) {

@@ -10,6 +10,7 @@ import io.fairlock.Server;
 import java.net.ServerSocket;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.ArrayList;
 import java.util.List;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -20,19 +21,26 @@ import org.springframework.core.env.StandardEnvironment;
 /** Tests how properties and environment variables reach the client. */
 @Timeout(60)
 class FairlockPropertiesTest {
+  private static final String SECRET = "correct-horse-battery";
+
+  /** The first byte that a TLS client sends, which is the type of its record. */
+  private static final int TLS_HANDSHAKE = 22;
+
+  /** A generous limit. The test's timeout cannot interrupt {@code accept}. */
+  private static final int ACCEPT_TIMEOUT_MILLIS = 30_000;
+
   @Test
   void secretComesFromAPropertyOrAFile(@TempDir Path directory) throws Exception {
-    String secret = "correct-horse-battery";
-    Path file = Files.writeString(directory.resolve("secret"), secret);
+    Path file = Files.writeString(directory.resolve("secret"), SECRET);
 
-    try (var secured = Server.builder().listen("127.0.0.1:0").set("secret", secret).start()) {
-      for (String property : List.of("fairlock.secret=" + secret, "fairlock.secret-file=" + file)) {
+    try (var secured = Server.builder().listen("127.0.0.1:0").set("secret", SECRET).start()) {
+      for (String property : List.of("fairlock.secret=" + SECRET, "fairlock.secret-file=" + file)) {
         try (var context = application(secured.address(), property).run()) {
           // The server grants a lock only to a client that has the secret.
           context.getBean(FairlockClient.class).lock("order").close();
 
           // Logging the properties must not reveal the secret.
-          assertFalse(context.getBean(FairlockProperties.class).toString().contains(secret));
+          assertFalse(context.getBean(FairlockProperties.class).toString().contains(SECRET));
         }
       }
     }
@@ -41,8 +49,6 @@ class FairlockPropertiesTest {
   /** Spring splits the URL at its commas, which leaves the scheme on the first address only. */
   @Test
   void urlSelectsTlsForEveryServer() throws Exception {
-    // The first byte that a TLS client sends is the type of its record.
-    int tlsHandshake = 22;
     try (var first = new ServerSocket(0);
         var second = new ServerSocket(0)) {
       String url =
@@ -52,9 +58,9 @@ class FairlockPropertiesTest {
       // An empty property counts as unset, so only the URL can turn TLS on.
       try (var context = application(url, "fairlock.tls=", "fairlock.ca-file=").run()) {
         for (ServerSocket listener : List.of(first, second)) {
-          listener.setSoTimeout(30_000);
+          listener.setSoTimeout(ACCEPT_TIMEOUT_MILLIS);
           try (var connection = listener.accept()) {
-            assertEquals(tlsHandshake, connection.getInputStream().read());
+            assertEquals(TLS_HANDSHAKE, connection.getInputStream().read());
           }
         }
       }
@@ -66,10 +72,14 @@ class FairlockPropertiesTest {
    * cannot change its own environment.
    */
   static class Connect {
-    static ProcessBuilder command() {
+    static ProcessBuilder command(String... jvmOptions) {
       String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
-      return new ProcessBuilder(
-          java, "-cp", System.getProperty("java.class.path"), Connect.class.getName());
+      List<String> command = new ArrayList<>();
+      command.add(java);
+      command.addAll(List.of(jvmOptions));
+      command.addAll(
+          List.of("-cp", System.getProperty("java.class.path"), Connect.class.getName()));
+      return new ProcessBuilder(command);
     }
 
     public static void main(String[] arguments) {
@@ -90,10 +100,10 @@ class FairlockPropertiesTest {
    */
   @Test
   void variablesFollowTheRulesOfTheClient() throws Exception {
-    try (var secured = Server.builder().set("secret", "correct-horse-battery").start()) {
+    try (var secured = Server.builder().set("secret", SECRET).start()) {
       var command = Connect.command();
       command.environment().put("FAIRLOCK_SERVERS", secured.address());
-      command.environment().put("FAIRLOCK_SECRET", "correct-horse-battery\n");
+      command.environment().put("FAIRLOCK_SECRET", SECRET + "\n");
       command.environment().put("FAIRLOCK_SECRET_FILE", "./no//such/file");
       command.environment().put("FAIRLOCK_CA_FILE", "/no/such/file");
 
@@ -105,8 +115,7 @@ class FairlockPropertiesTest {
 
   @Test
   void certificatePropertyPairsWithTheKeyVariable() throws Exception {
-    var command = Connect.command();
-    command.command().addAll(1, List.of("-Dfairlock.tls=true", "-Dfairlock.cert-file=/no/cert"));
+    var command = Connect.command("-Dfairlock.tls=true", "-Dfairlock.cert-file=/no/cert");
     command.environment().put("FAIRLOCK_KEY_FILE", "/no/key");
 
     Process process = command.redirectErrorStream(true).start();

@@ -13,6 +13,7 @@ import io.fairlock.Server;
 import java.util.List;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.AutoClose;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -21,23 +22,29 @@ import org.springframework.integration.leader.event.OnGrantedEvent;
 import org.springframework.integration.support.leader.LockRegistryLeaderInitiator;
 
 /** Runs Spring Integration's leader election as the README sets it up. */
-@Timeout(60)
+@Timeout(LeaderInitiatorTest.TIMEOUT_SECONDS)
 class LeaderInitiatorTest {
+  static final long TIMEOUT_SECONDS = 60;
+
+  /** Spring Integration's default role, which becomes the key of the election. */
+  static final String ROLE = "leader";
+
   final List<String> peers = List.of(Server.freeAddress(), Server.freeAddress());
-  @AutoClose final Server primary = start(0);
-  @AutoClose final Server standby = start(1);
+  @AutoClose final Server primary = startNode(0);
+  @AutoClose final Server standby = startNode(1);
   @AutoClose final FairlockClient admin = FairlockClient.builder().servers(peers).build();
 
   @Test
   void forcedReleaseRevokesTheLeaderWhichCampaignsAgain() throws Exception {
     try (var alpha = new Candidate();
         var beta = new Candidate()) {
-      // A follower leaves the queue at every heartbeat, which could let alpha win again.
-      beta.initiator.setHeartBeatMillis(60_000);
+      // A follower leaves the queue at every heartbeat, which could let alpha win again. Make the
+      // heartbeat as long as the whole test may take.
+      beta.initiator.setHeartBeatMillis(TimeUnit.SECONDS.toMillis(TIMEOUT_SECONDS));
       elect(alpha, beta);
 
       // The key passes to beta, and alpha learns of its loss.
-      admin.forceRelease("leader");
+      admin.forceRelease(ROLE);
       assertEquals("granted", beta.events.take());
       assertEquals("revoked", alpha.events.take());
       assertFalse(alpha.isLeader());
@@ -54,12 +61,12 @@ class LeaderInitiatorTest {
     try (var alpha = new Candidate();
         var beta = new Candidate()) {
       elect(alpha, beta);
-      long token = admin.inspect("leader").holder().token();
+      long token = admin.inspect(ROLE).holder().token();
 
       // Once beta is waiting on the new primary, alpha must still lead with the same grant.
       primary.kill();
-      await(() -> admin.inspect("leader").waiters() == 1);
-      assertEquals(token, admin.inspect("leader").holder().token());
+      await(() -> admin.inspect(ROLE).waiters() == 1);
+      assertEquals(token, admin.inspect(ROLE).holder().token());
       assertTrue(alpha.isLeader());
       assertNull(alpha.events.peek());
       assertNull(beta.events.peek());
@@ -71,7 +78,7 @@ class LeaderInitiatorTest {
     }
   }
 
-  Server start(int node) {
+  Server startNode(int node) {
     // A grant must reach the standby before the test kills the primary.
     return Server.builder().cluster(peers, peers.get(node)).set("sync_standbys", "1").start();
   }
@@ -80,10 +87,10 @@ class LeaderInitiatorTest {
   void elect(Candidate leader, Candidate follower) throws InterruptedException {
     leader.initiator.start();
     assertEquals("granted", leader.events.take());
-    assertEquals("host", admin.election("leader").leader().orElseThrow().value());
+    assertEquals("host", admin.election(ROLE).leader().orElseThrow().value());
 
     follower.initiator.start();
-    await(() -> admin.inspect("leader").waiters() == 1);
+    await(() -> admin.inspect(ROLE).waiters() == 1);
   }
 
   /** An application that takes part in the election, and records the events that it receives. */

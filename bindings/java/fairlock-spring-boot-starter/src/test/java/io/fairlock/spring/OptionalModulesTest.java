@@ -65,7 +65,8 @@ class OptionalModulesTest {
             .start();
 
     try {
-      assertEquals(0, process.waitFor(), Files.readString(output));
+      int status = process.waitFor();
+      assertEquals(0, status, Files.readString(output));
     } finally {
       process.destroyForcibly();
     }
