@@ -84,25 +84,38 @@ impl Balancer {
         network: &Network,
     ) -> Option<Host> {
         if address != ADDRESS {
-            return match self.advertised {
-                Advertised::Reachable => Some(resolve(address)),
-                Advertised::Refused => None,
-                // No such host exists.
-                Advertised::Dropped => Some(Host::Node(MAX_NODES)),
-                Advertised::Forbidden => panic!("{address} is not listed"),
-            };
+            return self.route_direct(address);
         }
 
         let mut hosts = self.backends.clone();
-        if self.kind == Kind::HostName {
-            hosts.rotate_left(rotation.checked_rem(self.backends.len())?);
-            return hosts.into_iter().find(|host| network.is_listening(*host));
+        let is_listening = |host: &Host| network.is_listening(*host);
+        match self.kind {
+            Kind::HostName if hosts.is_empty() => None,
+            Kind::HostName => {
+                hosts.rotate_left(rotation % self.backends.len());
+                hosts.into_iter().find(is_listening)
+            }
+            Kind::Proxy => {
+                hosts.retain(is_listening);
+                self.next_in_round(client, hosts)
+            }
+            Kind::Service => self.next_in_round(client, hosts),
         }
+    }
 
-        if self.kind == Kind::Proxy {
-            hosts.retain(|host| network.is_listening(*host));
+    /// Routes a dial of a node's advertised address, which bypasses the balancer.
+    fn route_direct(&self, address: &str) -> Option<Host> {
+        match self.advertised {
+            Advertised::Reachable => Some(resolve(address)),
+            Advertised::Refused => None,
+            // No such host exists, so nothing answers.
+            Advertised::Dropped => Some(Host::Node(MAX_NODES)),
+            Advertised::Forbidden => panic!("{address} is not listed"),
         }
+    }
 
+    /// Takes the next of `hosts` from the client's round, and starts a new round if none is left.
+    fn next_in_round(&mut self, client: Host, mut hosts: Vec<Host>) -> Option<Host> {
         let round = self.rounds.entry(client).or_default();
         round.retain(|host| hosts.contains(host));
         if round.is_empty() {

@@ -2,7 +2,6 @@
 //! excuses a violation.
 
 use super::holders::conflicts;
-use crate::coverage::Coverage;
 use crate::history::Hold;
 use crate::time::{MS, Micros, SECOND};
 use crate::workload::ELECTION;
@@ -15,32 +14,40 @@ pub(crate) const AGREEMENT_TIME: Micros = 10 * SECOND;
 
 /// What one application has learned from its session.
 pub(crate) struct Beliefs {
-    /// Its locks, each with the time for which it can still rely on the lock.
-    pub(crate) holds: Vec<(Hold, Micros)>,
-    /// The leader that it has last observed, unless it does not observe.
+    pub(crate) holds: Vec<HeldLock>,
+    /// The leader that it has last observed. `None` if it does not observe, and `Some(None)` if it
+    /// has observed that there is no leader.
     pub(crate) leader: Option<Option<Token>>,
+}
+
+/// A lock that an application believes it holds.
+pub(crate) struct HeldLock {
+    pub(crate) hold: Hold,
+    /// How much longer the application may rely on it.
+    pub(crate) remaining: Micros,
+}
+
+fn held_locks(beliefs: &[Beliefs]) -> impl Iterator<Item = &HeldLock> {
+    beliefs.iter().flat_map(|beliefs| &beliefs.holds)
 }
 
 /// Describes holders that are incompatible with each other.
 pub(crate) fn overlap(beliefs: &[Beliefs]) -> Option<String> {
-    let holds = || {
-        beliefs
-            .iter()
-            .flat_map(|beliefs| &beliefs.holds)
-            .map(|(hold, _)| hold)
-    };
-
-    holds().find_map(|hold| {
-        let others =
-            Vec::from_iter(holds().filter(|other| other.key == hold.key && *other != hold));
-        let conflict = conflicts(hold, &others, &mut Coverage::default()).pop()?;
-        Some(format!("{conflict:?} still overlap"))
-    })
+    for HeldLock { hold, .. } in held_locks(beliefs) {
+        let others: Vec<_> = held_locks(beliefs)
+            .map(|lock| &lock.hold)
+            .filter(|other| other.key == hold.key && *other != hold)
+            .collect();
+        if let Some(conflict) = conflicts(hold, &others).last() {
+            return Some(format!("{conflict:?} still overlap"));
+        }
+    }
+    None
 }
 
-/// Describes a holder whose lock the active node lacks.
+/// Describes a holder whose lock is missing, stale or shorter on the active node.
 pub(crate) fn wrong_holder(beliefs: &[Beliefs], table: &LockTable, clock: Time) -> Option<String> {
-    for (hold, remaining) in beliefs.iter().flat_map(|beliefs| &beliefs.holds) {
+    for HeldLock { hold, remaining } in held_locks(beliefs) {
         let Some(grant) = table.grant(clock, hold.key.as_ref(), hold.token) else {
             return Some(format!("{hold:?} does not know that it lost its lock"));
         };
@@ -56,10 +63,11 @@ pub(crate) fn wrong_holder(beliefs: &[Beliefs], table: &LockTable, clock: Time) 
 
 /// Describes how the observers disagree with each other, or with an application that leads.
 pub(crate) fn wrong_leader(beliefs: &[Beliefs]) -> Option<String> {
-    let holds = beliefs.iter().flat_map(|beliefs| &beliefs.holds);
-    let leading = holds.filter(|(hold, _)| hold.key.bytes() == ELECTION);
+    let leading = held_locks(beliefs)
+        .filter(|lock| lock.hold.key.bytes() == ELECTION)
+        .map(|lock| Some(lock.hold.token));
     let observed = beliefs.iter().filter_map(|beliefs| beliefs.leader);
-    let leaders = Vec::from_iter(leading.map(|(hold, _)| Some(hold.token)).chain(observed));
+    let leaders = Vec::from_iter(leading.chain(observed));
 
     let agree = leaders.iter().all(|leader| *leader == leaders[0]);
     (!agree).then(|| format!("the applications name the leaders {leaders:?}"))

@@ -42,39 +42,52 @@ impl Attaches {
         attachable_until: Option<Micros>,
         holders: impl Iterator<Item = Token>,
     ) {
-        let first = Detached {
+        if let Some(detached) = self.0.get_mut(&token) {
+            // Either of two competing attaches may be refused.
+            detached.attachable_until = None;
+            detached.holders.extend(holders);
+            return;
+        }
+
+        let detached = Detached {
             since: now,
             attachable_until,
             winner: None,
             replacement: None,
-            holders: Vec::new(),
+            holders: holders.collect(),
         };
-        let entry = self.0.entry(token);
-        let detached = entry
-            .and_modify(|detached| detached.attachable_until = None)
-            .or_insert(first);
-        detached.holders.extend(holders);
+        self.0.insert(token, detached);
+    }
+
+    /// Records a reply that replaces `old` with `new`.
+    pub(super) fn succeeded(&mut self, id: AcquireId, old: Token, new: Token) {
+        let detached = self.0.get_mut(&old).expect("the attach has started");
+        detached.winner.get_or_insert(id);
+        detached.replacement = Some(new);
     }
 
     /// Checks a reply that replaces `old` with `new`.
-    pub(super) fn succeeded(
-        &mut self,
+    pub(super) fn check_success(
+        &self,
         id: AcquireId,
         old: Token,
         new: Token,
         model: &Model,
     ) -> Result<(), String> {
-        let detached = self.0.get_mut(&old).expect("the attach has started");
-        let winner = *detached.winner.get_or_insert(id);
-        detached.replacement = Some(new);
-
-        if winner != id && detached.is_guaranteed(model) {
-            Err(format!("{old} was attached by {winner:?} and by {id:?}"))
-        } else if new <= old && detached.is_guaranteed(model) {
-            Err(format!("{old} was replaced by the lower token {new}"))
-        } else {
-            Ok(())
+        let detached = &self.0[&old];
+        if !detached.is_guaranteed(model) {
+            return Ok(());
         }
+
+        if let Some(winner) = detached.winner
+            && winner != id
+        {
+            return Err(format!("{old} was attached by {winner:?} and by {id:?}"));
+        }
+        if new <= old {
+            return Err(format!("{old} was replaced by the lower token {new}"));
+        }
+        Ok(())
     }
 
     /// Returns whether `token` is the result of an attach that started while `other` held the key.
@@ -85,7 +98,7 @@ impl Attaches {
     }
 
     /// Checks an attach that failed with `LockLost`.
-    pub(super) fn refused(
+    pub(super) fn check_refusal(
         &self,
         now: Micros,
         token: Token,

@@ -13,14 +13,29 @@ use fairlock_engine::time::Time;
 use fairlock_protocol::{Millis, Token};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// A grant that a node has sent to a call that has not completed.
+struct Offer {
+    lease: Millis,
+    sent_at: Micros,
+}
+
+impl Offer {
+    /// Returns until when the client cannot have run out of time to confirm the grant. It has about
+    /// seven eighths of the lease (Leases 5 and 8), so half of it leaves an empirical margin.
+    fn kept_until(&self) -> Micros {
+        self.sent_at + self.lease.0 * MS / 2
+    }
+}
+
+/// The acquire calls of the run, each identified by its lease.
 #[derive(Default)]
 pub(super) struct Calls {
     /// The calls for which a node has reported a busy key or sent a grant.
     answered: BTreeSet<Millis>,
     /// The calls that have had a grant or have completed.
     granted: BTreeSet<Millis>,
-    /// The first grant of each pending call, with its lease and the time when it was sent.
-    offers: BTreeMap<Token, (Millis, Micros)>,
+    /// The first grant of each pending call.
+    offers: BTreeMap<Token, Offer>,
 }
 
 impl Calls {
@@ -30,9 +45,16 @@ impl Calls {
 
     pub(super) fn granted(&mut self, now: Micros, lease: Millis, token: Token) {
         self.answered.insert(lease);
-        if self.granted.insert(lease) {
-            self.offers.insert(token, (lease, now));
+        if self.granted.contains(&lease) {
+            return;
         }
+
+        self.granted.insert(lease);
+        let offer = Offer {
+            lease,
+            sent_at: now,
+        };
+        self.offers.insert(token, offer);
     }
 
     /// A grant can expire before it is sent, if its node is paused in between.
@@ -42,7 +64,7 @@ impl Calls {
 
     pub(super) fn completed(&mut self, lease: Millis) {
         self.granted.insert(lease);
-        self.offers.retain(|_, (offered, _)| *offered != lease);
+        self.offers.retain(|_, offer| offer.lease != lease);
     }
 
     /// Checks a `WaitTimeout` (Clients 6).
@@ -60,14 +82,14 @@ impl Calls {
     /// only if the node has lost it, or if it could not be confirmed in time.
     pub(super) fn check_release(&self, request: Pending, table: &LockTable) -> Result<(), String> {
         let token = request.token.expect("a release");
-        match self.offers.get(&token) {
-            Some((lease, sent_at))
-                if request.read_at < sent_at + lease.0 * MS / 2
-                    && table.grants(Time(0)).any(|grant| grant.token == token) =>
-            {
-                Err(format!("a waiting call gave back the valid grant {token}"))
-            }
-            _ => Ok(()),
+        let offer = self.offers.get(&token);
+        let is_early = offer.is_some_and(|offer| request.read_at < offer.kept_until());
+
+        // The time affects only the durations in the grants, which are not used here.
+        if is_early && table.grants(Time(0)).any(|grant| grant.token == token) {
+            Err(format!("a waiting call gave back the valid grant {token}"))
+        } else {
+            Ok(())
         }
     }
 }

@@ -69,6 +69,21 @@ impl Grant {
         nodes.filter_map(|(node, has_copy)| (node.running && !has_copy).then_some(node))
     }
 
+    /// Removes the copy of a node that has exited, unless its journal keeps it.
+    fn node_exited(&mut self, now: Micros, node: usize, crash: Crash, model: &Model) {
+        let is_fsynced = self.fsynced_by == Some(node);
+        if !model.journal_survives(now, node, crash, is_fsynced) {
+            self.lose_copy(node);
+        }
+    }
+
+    fn lose_copy(&mut self, node: usize) {
+        self.copies[node] = false;
+        if self.fsynced_by == Some(node) {
+            self.fsynced_by = None;
+        }
+    }
+
     /// Handles a possible failover, in which a standby that lags behind can win (Clustering 4).
     /// The guarantee outlasts one such failover for each standby that has acknowledged the grant.
     fn fail_over(&mut self, model: &Model) {
@@ -121,6 +136,7 @@ impl Grant {
     }
 }
 
+/// The grants that nodes have sent, and the guarantee that each of them has.
 pub(super) struct Durability {
     sync_standbys: usize,
     grants: BTreeMap<Token, Grant>,
@@ -137,7 +153,12 @@ impl Durability {
         }
     }
 
-    /// Records that `node` sent a grant. Returns false if it had been sent before.
+    /// Returns whether no reply has had this token yet.
+    pub(super) fn is_new(&self, id: AcquireId, token: Token) -> bool {
+        self.tokens.get(&id) != Some(&token) && !self.grants.contains_key(&token)
+    }
+
+    /// Records that `node` sent a grant.
     pub(super) fn granted(
         &mut self,
         now: Micros,
@@ -145,10 +166,11 @@ impl Durability {
         token: Token,
         acquire: Acquire,
         model: &Model,
-    ) -> bool {
-        let previous = self.tokens.insert(acquire.id, token);
-        if previous == Some(token) || self.grants.contains_key(&token) {
-            return false;
+    ) {
+        let is_new = self.is_new(acquire.id, token);
+        self.tokens.insert(acquire.id, token);
+        if !is_new {
+            return;
         }
 
         // The issuer may have made the grant just before a pause in which it was replaced.
@@ -161,7 +183,7 @@ impl Durability {
             fsynced_by: Some(node),
             long: acquire.lease == LONG_LEASE,
             lease: acquire.lease,
-            copies: std::array::from_fn(|index| index == node),
+            copies: only(node),
             acknowledgements: self.acknowledgements(model),
             status: if deposed {
                 Status::InDoubt
@@ -173,7 +195,6 @@ impl Durability {
 
         grant.reassess(now, token, model);
         self.grants.insert(token, grant);
-        true
     }
 
     /// Records that `node` confirmed a renewal. A failover restarts the last replicated duration,
@@ -191,11 +212,12 @@ impl Durability {
             return;
         };
 
-        let previous = std::mem::replace(&mut grant.lease, lease);
-        if previous < lease {
+        let is_longer = lease > grant.lease;
+        grant.lease = lease;
+        if is_longer {
             grant.confirmed_at = now;
             grant.fsynced_by = Some(node);
-            grant.copies = std::array::from_fn(|index| index == node);
+            grant.copies = only(node);
             grant.acknowledgements = acknowledgements;
             grant.reassess(now, token, model);
         }
@@ -222,17 +244,17 @@ impl Durability {
             return;
         };
 
-        let survived = grant.survived.take();
         if grant.status == Status::InDoubt {
             coverage.hit(Case::SurvivedMerge);
             grant.status = Status::Guaranteed(now);
             grant.confirmed_at = now;
             grant.fsynced_by = None;
             grant.acknowledgements = 0;
-            grant.copies = std::array::from_fn(|index| index == node);
-        } else if let Some(case) = survived {
+            grant.copies = only(node);
+        } else if let Some(case) = grant.survived {
             coverage.hit(case);
         }
+        grant.survived = None;
     }
 
     pub(super) fn forget(&mut self, token: Token) {
@@ -242,15 +264,10 @@ impl Durability {
     /// Removes the copies that a fault destroys, and ends the guarantees that depended on them.
     pub(super) fn fault(&mut self, now: Micros, event: FaultEvent, model: &Model) {
         for (token, grant) in &mut self.grants {
-            let mut exit = |node: usize, crash| {
-                grant.copies[node] &=
-                    model.journal_survives(now, node, crash, grant.fsynced_by == Some(node));
-            };
-
             match event {
-                FaultEvent::Stopped(node) => exit(node, Crash::Kill),
+                FaultEvent::Stopped(node) => grant.node_exited(now, node, Crash::Kill, model),
                 FaultEvent::Crashed(node, crash) => {
-                    exit(node, crash);
+                    grant.node_exited(now, node, crash, model);
                     grant.fail_over(model);
                     grant.survived = Some(if model.running() == 0 {
                         Case::SurvivedOutage
@@ -262,11 +279,10 @@ impl Durability {
                 FaultEvent::Partitioned if model.is_raft() => {
                     grant.survived = Some(Case::SurvivedPartition);
                 }
-                FaultEvent::DiskReplaced(node) => grant.copies[node] = false,
+                FaultEvent::DiskReplaced(node) => grant.lose_copy(node),
                 _ => {}
             }
 
-            grant.fsynced_by.take_if(|node| !grant.copies[*node]);
             grant.reassess(now, *token, model);
         }
     }
@@ -297,4 +313,9 @@ impl Durability {
     pub(super) fn sent_at(&self, token: Token) -> Micros {
         self.grants.get(&token).map_or(NEVER, |grant| grant.sent_at)
     }
+}
+
+/// Returns the copies of a grant that only `node` is known to have.
+fn only(node: usize) -> PerNode<bool> {
+    std::array::from_fn(|index| index == node)
 }

@@ -17,27 +17,32 @@ pub(super) struct Holders {
 }
 
 impl Holders {
-    /// Adds or extends a hold, and checks mutual exclusion with those that are not `excused`.
-    pub(super) fn hold(
-        &mut self,
+    /// Adds or extends a hold.
+    pub(super) fn hold(&mut self, hold: &Hold, until: Micros) {
+        if !self.held.contains_key(hold) {
+            tracing::debug!("acquired {hold:?}");
+        }
+        self.held.insert(hold.clone(), until);
+    }
+
+    /// Checks mutual exclusion between a new hold and those that are not `excused`.
+    pub(super) fn check_exclusion(
+        &self,
         now: Micros,
         hold: &Hold,
-        until: Micros,
         excused: impl Fn(Token) -> bool,
         grants: &Durability,
         coverage: &mut Coverage,
     ) -> Result<(), String> {
-        let is_extension = self.held.insert(hold.clone(), until).is_some();
-        if is_extension {
-            return Ok(());
-        }
-        tracing::debug!("acquired {hold:?}");
-
         let others: Vec<_> = self
             .valid(now)
             .filter(|other| other.key == hold.key && *other != hold)
             .collect();
-        for conflict in conflicts(hold, &others, coverage) {
+        for other in &others {
+            cover_sharing(hold.mode, other.mode, coverage);
+        }
+
+        for conflict in conflicts(hold, &others) {
             let tokens = || conflict.iter().map(|hold| hold.token);
             let overlap_start = tokens()
                 .map(|token| grants.sent_at(token))
@@ -107,23 +112,29 @@ impl Holders {
     }
 }
 
+/// Counts the ways in which a new holder shares its key with another.
+fn cover_sharing(new: Mode, other: Mode, coverage: &mut Coverage) {
+    match (new, other) {
+        (Mode::Shared, Mode::Shared) => coverage.hit(Case::SharedTogether),
+        (Mode::Permit(own), Mode::Permit(theirs)) => {
+            coverage.hit(Case::PermitsTogether);
+            coverage.add(Case::WeightsTogether, own.weight() > 1);
+            coverage.add(Case::LimitsMixed, own.limit() != theirs.limit());
+        }
+        _ => {}
+    }
+}
+
 /// Returns the groups, each including `hold`, that must not hold a key together.
-pub(super) fn conflicts<'a>(
-    hold: &'a Hold,
-    others: &[&'a Hold],
-    coverage: &mut Coverage,
-) -> Vec<Vec<&'a Hold>> {
+pub(super) fn conflicts<'a>(hold: &'a Hold, others: &[&'a Hold]) -> Vec<Vec<&'a Hold>> {
     let mut groups = Vec::new();
     // The groups of permits that fit so far.
     let mut fitting = vec![vec![hold]];
 
     for &other in others {
         match (hold.mode, other.mode) {
-            (Mode::Shared, Mode::Shared) => coverage.hit(Case::SharedTogether),
-            (Mode::Permit(own), Mode::Permit(theirs)) => {
-                coverage.hit(Case::PermitsTogether);
-                coverage.add(Case::WeightsTogether, own.weight() > 1);
-                coverage.add(Case::LimitsMixed, own.limit() != theirs.limit());
+            (Mode::Shared, Mode::Shared) => {}
+            (Mode::Permit(_), Mode::Permit(_)) => {
                 for mut group in fitting.clone() {
                     group.push(other);
                     if permits_fit(&group) {

@@ -297,8 +297,9 @@ impl Checker {
             Case::RepeatedGrant
         });
 
-        let result = self.fifo.granted(
-            key.to_key(),
+        let key = key.to_key();
+        let result = self.fifo.check_grant(
+            &key,
             token,
             acquire.id,
             request,
@@ -306,6 +307,7 @@ impl Checker {
             &mut self.coverage,
         );
         self.check(now, Property::Fifo, result);
+        self.fifo.granted(key, token, acquire.id);
     }
 
     /// Checks and records an attach, which has replaced the token of `request` with `token`.
@@ -329,7 +331,10 @@ impl Checker {
         self.losses.waited(now, for_new_token);
 
         self.ended(now, request, position);
-        let result = self.attaches.succeeded(acquire.id, old, token, &self.model);
+        self.attaches.succeeded(acquire.id, old, token);
+        let result = self
+            .attaches
+            .check_success(acquire.id, old, token, &self.model);
         self.check(now, Property::Attach, result);
     }
 
@@ -351,8 +356,8 @@ impl Checker {
         self.survivors.extended(token, request.read_at, position);
         self.losses.confirmed(now, request, token, acquire.lease);
 
-        let is_new = self
-            .grants
+        let is_new = self.grants.is_new(acquire.id, token);
+        self.grants
             .granted(now, request.node, token, acquire, &self.model);
         if is_new {
             self.expiries
