@@ -16,6 +16,7 @@ import {
 const server = await startServer()
 
 test('Client.connect returns a client that reports the status of its node', async (t) => {
+  // An address may be listed twice.
   const client = await Client.connect([server.address, server.address])
   t.after(() => client.close())
 
@@ -37,6 +38,8 @@ test('Symbol.asyncDispose releases and closes', async () => {
   const lock = await client.acquire(key)
   await lock[Symbol.asyncDispose]()
   assert.equal((await client.inspect(key)).held, false)
+
+  // A second disposal does not throw.
   await lock[Symbol.asyncDispose]()
 
   await client[Symbol.asyncDispose]()
@@ -47,6 +50,7 @@ test('close warns about a held lock, which stays usable', async (t) => {
   const client = newClient(t, server)
   const other = newClient(t, server)
   const lock = await client.acquire(newKey())
+
   const warnings = []
   const onWarning = ({ code, message }) => {
     if (message.includes(lock.key)) warnings.push(code)
@@ -68,6 +72,7 @@ test('close tells a leader to resign', async (t) => {
   const other = newClient(t, server)
   const lock = await client.election(newKey()).campaign('me')
 
+  // The leader is notified, but holds the key until it resigns.
   const closing = client.close()
   assert.equal(await lock.waitLost(), 'closed')
   assert.equal(lock.lostSignal.reason.reason, 'closed')
@@ -78,6 +83,7 @@ test('close tells a leader to resign', async (t) => {
 })
 
 test('listings default to 1000 rows', async (t) => {
+  // The mock has no waiters (W) and no locks (L) to list.
   const mock = await mockServer(t, ([opcode, key], reply) => {
     if (opcode === 'W' || opcode === 'L') reply(`${opcode} ${key} 0`)
   })

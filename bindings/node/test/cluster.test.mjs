@@ -18,6 +18,7 @@ async function startCluster(t, size, options) {
 
 /** Waits until a node is active with the given number of synced standbys. */
 async function waitForActive(address, standbys) {
+  // The status must come from this node, so the client may not follow a redirect to another.
   const client = new Client({ servers: address, followRedirects: 'listed' })
   await eventually(async () => {
     const status = await client.status()
@@ -31,8 +32,10 @@ for (const method of ['stop', 'kill']) {
     const nodes = await startCluster(t, 3)
     const peers = [...nodes.keys()]
     const client = newClient(t, peers)
+    // This client is given only a standby, and must find the active node by itself.
     const other = newClient(t, peers[2])
 
+    // One client holds the key, and the other waits for it.
     const lock = await client.acquire('order:42')
     assert.deepEqual((await client.status()).peers, peers)
 
@@ -42,14 +45,17 @@ for (const method of ['stop', 'kill']) {
     })
     await waitForWaiters(client, 'order:42', 1)
 
+    // Take the active node down while both standbys replicate it. The next in priority takes over.
     await waitForActive(peers[0], 2)
     await nodes.get(peers[0])[method]()
     await waitForActive(peers[1], 1)
 
+    // The new active node has the same holder and the same waiter.
     assert.ok(lock.held)
     assert.equal(await waiterCount(client, 'order:42'), 1)
     assert.equal(granted, false)
 
+    // The release passes the key on, with a greater token.
     assert.equal(await lock.release(), true)
     const later = await next
     assert.ok(later.token > lock.token)

@@ -133,6 +133,7 @@ test('ClientClosed for pending and later calls', async (t) => {
   assertError(await rejection(client.tryAcquire(key)), 'ClientClosed', 'ERR_CLOSED')
   assertError(await rejection(client.inspect(key)), 'ClientClosed', 'ERR_CLOSED')
 
+  // Closing is idempotent, and the cancelled request leaves the queue.
   await client.close()
   await waitForWaiters(other, key, 0)
   await lock.release()

@@ -36,7 +36,7 @@ test('every example has expected output', () => {
 
 test('README snippets run and exit', async () => {
   const readme = fs.readFileSync(path.join(packageDir, 'README.md'), 'utf8')
-  // tests/docs/test_guides.py runs the named examples.
+  // The lookbehind skips the named examples, which tests/docs/test_guides.py runs.
   const blocks = readme.matchAll(/(?<!test: example \w+ -->\n)```js\n(.*?)```/gs)
   const samples = [...blocks].map(([, code]) => code)
   assert.ok(samples.length > 0)
@@ -72,6 +72,9 @@ test('a client uses only the variables that were set before it was created', asy
 test("the README's line for hot reloading lets the new code lead", async () => {
   const readme = fs.readFileSync(path.join(packageDir, 'README.md'), 'utf8')
   const [, line] = readme.match(/`(globalThis\.locks.*?)`/)
+
+  // Each iteration stands for one load of a module. The second campaign waits until the old leader
+  // resigns, which it does only if the line closes its client.
   const source = `
     import { Client } from 'fairlock'
     for (const version of ['old', 'new']) {
@@ -93,7 +96,7 @@ for (const [name, expected] of Object.entries(outputs)) {
       { cwd: dir, env: { ...process.env, FAIRLOCK_SERVERS: server.address }, timeout: 120_000 },
     )
     assert.equal(stdout.replace(/token \d+/g, 'token N'), expected)
-    // This example loses a lock on purpose.
+    // Only the example that loses a lock on purpose may print a warning.
     assert.match(stderr, name === 'protected_resource.mjs' ? /FairlockWarning: lock lost/ : /^$/)
   })
 }

@@ -16,6 +16,8 @@ import {
 } from './helpers.mjs'
 
 const server = await startServer()
+
+// Obtain `gc()` without a command-line flag. Only new contexts have the function.
 setFlagsFromString('--expose-gc')
 const collectGarbage = runInNewContext('gc')
 
@@ -58,6 +60,7 @@ test('GC of a lock with the default renewal warns that it is not being renewed',
   })
 
   const client = newClient(t, server)
+  // `then` drops the lock, as in the previous test.
   await client.acquire(key).then(() => {})
   await collectGarbageUntil(() => messages.length > 0)
   assert.match(messages[0], /is not being renewed/)

@@ -20,7 +20,7 @@ export async function startServer(options) {
   return server
 }
 
-/** Creates a client that is closed after the test. */
+/** Creates a client that is closed after the test. `server` is a server or its addresses. */
 export function newClient(t, server, options) {
   const servers = server.address ?? server
   const client = new Client({ servers, ...options })
@@ -84,7 +84,10 @@ export async function rejection(promise) {
 /** Shorter than the default lease, so that an expiry cannot hide a leaked lock. */
 const SCRIPT_TIMEOUT_MS = 28_000
 
-/** Runs `source` as an ES module in a child process, in the test directory. */
+/**
+ * Runs `source` as an ES module in a child process, in the test directory. Fails unless the process
+ * exits by itself.
+ */
 export async function runScript(source, { env, args = [], timeoutMs = SCRIPT_TIMEOUT_MS } = {}) {
   const start = performance.now()
   const child = spawn(

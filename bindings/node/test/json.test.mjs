@@ -10,6 +10,8 @@ const roundTrip = (value) => JSON.parse(JSON.stringify(value))
 
 test('a lock can be passed as JSON', async (t) => {
   const client = newClient(t, server)
+
+  // A detached lock stays held. Its JSON has the same token as the JSON of the queries.
   const { key, token } = await client.withLock(newKey(), (lock) => {
     lock.detach()
     return roundTrip(lock)
@@ -17,11 +19,15 @@ test('a lock can be passed as JSON', async (t) => {
   assert.equal(roundTrip(await client.inspect(key)).token, token)
   assert.equal(roundTrip(await client.locks({ prefix: key })).locks[0].token, token)
 
+  // `attach` accepts the token as the string that JSON has made of it.
   const attached = await client.attach(key, token)
   assert.equal(await attached.release(), true)
 
+  // The token is now stale, and the error keeps its fields in JSON.
   const error = roundTrip(await rejection(client.attach(key, token)))
   assert.deepEqual([error.name, error.reason, error.key], ['LockLost', 'taken', key])
+
+  // A token must be decimal, although `BigInt` would parse this one.
   await assert.rejects(client.attach(key, '0x1'), /token must be a decimal integer, got "0x1"/)
 })
 

@@ -17,17 +17,20 @@ test('keys are compared as bytes', async (t) => {
     '%',
     '-',
     '#1',
+    // The same letter, precomposed and with a combining mark.
     '\u00e4',
     'a\u0308',
     '🔒',
     'key',
     'key ',
     'KEY',
+    // Invalid UTF-8.
     Uint8Array.of(0xff, 0xfe),
     Uint8Array.of(0xc3),
     'x'.repeat(MAX_KEY_BYTES),
   ]
 
+  // All of them can be held at once.
   const held = []
   for (const key of unusualKeys) {
     const lock = await client.tryAcquire(key)
@@ -37,9 +40,11 @@ test('keys are compared as bytes', async (t) => {
     held.push(lock)
   }
 
+  // A string and its UTF-8 bytes are the same key.
   assert.equal(await client.tryAcquire(Buffer.from('\u00e4')), null)
   assert.equal(await client.tryAcquire(Buffer.from('🔒')), null)
 
+  // The listing returns each key byte for byte.
   const hex = (lock) => Buffer.from(lock.keyBytes).toString('hex')
   const { locks } = await client.locks()
   const tokens = new Map(locks.map((lock) => [hex(lock), lock.token]))
@@ -50,7 +55,9 @@ test('keys are compared as bytes', async (t) => {
 
 test('string and binary keys match at any length', async (t) => {
   const client = newClient(t, await startServer())
-  // With letters of 1 to 4 bytes, most of these lengths give about 64, 128, 256 or 512 bytes.
+
+  // A conversion through a fixed-size buffer would truncate a string near a power of two. With
+  // letters of 1 to 4 bytes, most of these lengths give about 64, 128, 256 or 512 bytes.
   const lengths = [
     1, 20, 60, 61, 62, 63, 64, 65, 82, 83, 84, 85, 86, 125, 126, 127, 128, 129, 245, 250, 251, 252,
     253, 255, 256, 257, 511, 512,
@@ -81,6 +88,7 @@ test('ignores undefined options and copies binary keys', async (t) => {
     onLost: undefined,
     signal: undefined,
   })
+  // The caller may reuse its buffer while the call is pending.
   bytes.fill(0)
 
   const lock = await promise
@@ -92,7 +100,7 @@ test('ignores undefined options and copies binary keys', async (t) => {
 
 test('binary keys and values are reported as text and as bytes', async (t) => {
   const client = newClient(t, await startServer())
-  const bytes = Uint8Array.of(0x61, 0xff)
+  const bytes = Uint8Array.of(0x61, 0xff) // An "a", then a byte that is invalid in UTF-8.
   const election = client.election(bytes)
   await election.campaign(bytes)
 
@@ -103,6 +111,7 @@ test('binary keys and values are reported as text and as bytes', async (t) => {
     assert.deepEqual([value, valueBytes], ['a\ufffd', bytes])
   }
 
+  // A past deadline makes the acquire fail at once, with an error that has the key.
   const error = await rejection(client.acquire(bytes, { deadline: 0 }))
   for (const { key, keyBytes } of [held, error]) {
     assert.deepEqual([key, keyBytes], ['a\ufffd', bytes])

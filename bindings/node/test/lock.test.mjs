@@ -37,6 +37,7 @@ test('acquire, inspect, release', async (t) => {
   assertLongLeaseRemains(lock)
   assert.equal(lock.held, true)
 
+  // The times and the client's address vary, so the comparison masks them.
   const state = await client.inspect(key)
   assert.deepEqual(
     { ...state, ageMs: 0, remainingMs: 0, address: '' },
@@ -60,7 +61,7 @@ test('acquire, inspect, release', async (t) => {
     },
   )
   assertLongLeaseRemains(state)
-  // The two times may be rounded separately.
+  // Each of the two times may be rounded by up to 1 ms.
   assert.ok(Math.abs(state.ageMs + state.remainingMs - LONG_LEASE_MS) <= 2)
 
   assert.equal(await lock.release(), true)
@@ -128,6 +129,7 @@ test('a released set retains its keys and tokens, byte for byte', async (t) => {
   const set = await client.acquireAll([bytes, text])
   const tokens = [(await client.inspect(text)).token, (await client.inspect(bytes)).token]
 
+  // A set sorts its keys by their bytes, and `keyBytes` is the first key: `text` in UTF-8.
   assert.equal(await set.release(), true)
   assert.deepEqual([set.keys, set.keyBytes], [[text, '\ufffd'], Uint8Array.of(0xc3, 0xa9)])
   assert.deepEqual([set.tokenFor(text), set.tokenFor(bytes)], tokens)
@@ -209,6 +211,7 @@ test('withLock releases and propagates the result', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
 
+  // The body may be asynchronous or not, and the options may be omitted or undefined.
   const result = await client.withLock(key, async (lock) => {
     assert.equal(lock.held, true)
     return 7
@@ -218,6 +221,7 @@ test('withLock releases and propagates the result', async (t) => {
   assert.equal(await client.withLock(key, undefined, () => null), null)
   assert.equal(await client.locked(key), false)
 
+  // A body that fails also releases the key.
   const oops = new Error('oops')
   const failingBodies = [
     async () => {
@@ -237,6 +241,7 @@ test('withLock releases and propagates the result', async (t) => {
     assert.equal(await client.locked(key), false)
   }
 
+  // A release by the body does not count as a loss.
   const afterEarlyRelease = await client.withLock(key, async (lock) => {
     await lock.release()
     return 1
@@ -318,6 +323,7 @@ test('fenceSql returns only the public statements, for a held exclusive lock', a
   assert.throws(() => lock.fenceSql('oracle'), /^RangeError.*dialect must be/)
   assert.throws(() => lock.fenceSql(), /^TypeError.*dialect must be/)
 
+  // Neither a released lock nor a shared one can fence a write.
   await lock.release()
   assert.throws(() => lock.fenceSql('sqlite'), /^RangeError.*released/)
 

@@ -30,8 +30,11 @@ test('an expired lock is not held at the next grant, and is reported once', asyn
   const next = client.acquire(key)
   lock.lostSignal.addEventListener('abort', () => events.push('signal'))
 
+  // The expiry passes the key on. By then, the first lock must no longer claim to be held.
   const second = await next
   assert.equal(lock.held, false)
+
+  // `onLost` runs first, and then the signal's listeners.
   await eventually(() => lock.lostSignal.aborted)
   assert.deepEqual([events[0], lock.lostSignal.reason.reason], ['expired', 'expired'])
   assert.equal(lock.lostSignal.reason.key, key)
@@ -119,7 +122,8 @@ test('a loss is reported before its log record while earlier records are publish
     client.acquire(key, { leaseMs: 2 * SHORT_LEASE_MS, onLost }),
   ])
 
-  // These immediates run just before those that publish records, with no wake-up in between.
+  // Poll with immediates, which run just before those that publish records. The second lease then
+  // expires while the loop is blocked, and the publisher runs before a wake-up delivers that loss.
   while (earlierRecords.length === 0) await setImmediate()
   block(2 * SHORT_LEASE_MS)
 
@@ -206,5 +210,7 @@ test('an error in onLost is an uncaught exception', async (t) => {
 
   await eventually(() => thrown.length > 0)
   assert.deepEqual(thrown, ['mine'])
+
+  // The client still works.
   assert.equal(await client.withLock(newKey(), () => 1), 1)
 })

@@ -83,6 +83,7 @@ test('finished calls are not promoted to the old generation', async (t) => {
   collectGarbage()
   collectGarbage()
 
+  // Scavenges collect the young generation, so old space grows in them only by promotion.
   const profiler = new GCProfiler()
   profiler.start()
   await work()

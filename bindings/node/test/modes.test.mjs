@@ -13,6 +13,8 @@ test('readers share a key but do not overtake a writer', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const readers = [await client.acquire(key, shared), await client.acquire(key, shared)]
+
+  // Once a writer is queued, a third reader cannot join the two holders.
   const writer = client.acquire(key)
   assert.equal(await client.tryAcquire(key, shared), null)
   const { first } = await client.holders(key)
@@ -29,11 +31,14 @@ test('a semaphore counts weights against the limit of each request', async (t) =
   const client = newClient(t, server)
   const key = newKey()
 
+  // Two of three requests fit a limit of two.
   const permits = await Promise.all([1, 2, 3].map(() => client.tryAcquire(key, { limit: 2 })))
   assert.deepEqual(permits.map(Boolean), [true, true, false])
+
   // This request's own limit has room for its weight: 1 + 1 + 3.
   await client.acquire(key, { limit: 5, weight: 3 })
 
+  // A key with permits refuses a plain lock, and invalid limits and weights are rejected.
   await assert.rejects(client.acquire(key), {
     name: 'Refused',
     serverCode: 'conflict',
@@ -50,10 +55,12 @@ test('a semaphore counts weights against the limit of each request', async (t) =
     { mode: 'permit', limit: 2, weight: 1, holders: 3, heldWeight: 1 + 1 + 3 },
   )
 
+  // The five permits in use leave no room under this limit, so the request waits.
   const waiting = client.acquire(key, { limit: 4, weight: 2 })
   const [waiter] = (await client.waiters(key)).first
   assert.deepEqual([waiter.limit, waiter.weight], [4, 2])
 
+  // A forced release ends all three grants, which admits the waiter.
   assert.equal(await client.forceRelease(key), true)
   const granted = await waiting
   await granted.release()
@@ -63,7 +70,7 @@ test('a semaphore counts weights against the limit of each request', async (t) =
 test('a lock set is acquired and lost as a whole, and cannot be empty', async (t) => {
   const client = newClient(t, server, { namespace: `${newKey()}:` })
 
-  // The loss of one key fails the scope.
+  // The keys are sorted and deduplicated. The loss of one key fails the scope.
   const body = async (set) => {
     assert.deepEqual(set.keys, ['a', 'b'])
     assert.equal(set.tokenFor('b'), (await client.inspect('b')).token)

@@ -58,6 +58,7 @@ test('a failed load causes one error, which names the setting of Next.js', async
 })
 
 test('an idle client allows exit', async () => {
+  // The client has been used, has never been used, or cannot connect.
   await assertCleanExit(`${prelude} await client.withLock('${newKey()}', () => {})`)
   await assertCleanExit(prelude)
   await assertCleanExit(`import { Client } from '../index.mjs'; new Client('127.0.0.1:1')`)
@@ -105,6 +106,7 @@ test('exit finishes releases and undoes undelivered grants', async (t) => {
 })
 
 test('waitLost prevents exit', async () => {
+  // The timer is unreferenced, so only `waitLost` can keep the process alive until the release.
   const source = `${prelude}
     const lock = await client.acquire('${newKey()}')
     setTimeout(() => lock.release(), 100).unref()
@@ -192,6 +194,7 @@ test('an uncaught error is reported normally', async () => {
 })
 
 test('a server prevents exit until stop or unref', async () => {
+  // The timer is unreferenced, so it fires only if the server keeps the process alive.
   const stopped = `
     import { Server } from '../index.mjs'
 
@@ -211,6 +214,7 @@ test('a server prevents exit until stop or unref', async () => {
   `)
 })
 
+// An exit soon after the start races with the addon's background thread, and could crash or hang.
 test('short scripts exit cleanly', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
