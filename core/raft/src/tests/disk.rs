@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+/// The data of each file, by name.
 pub(super) type Contents = BTreeMap<String, Vec<u8>>;
 
 #[derive(Default)]
@@ -18,6 +19,7 @@ struct Inode {
     /// The name under which the file was created.
     name: String,
     data: Vec<u8>,
+    /// The data at the last fsync.
     synced: Vec<u8>,
 }
 
@@ -27,13 +29,16 @@ impl Inode {
         let start = self.synced.len();
         let mut data = self.data.clone();
         match rng.u8(..4) {
+            // Nothing was written.
             0 => data.clone_from(&self.synced),
+            // Only the start of the new data was written.
             1 => data.truncate(rng.usize(start..=data.len())),
+            // The length was updated, but only the end of the data was written.
             2 => {
-                // The length was updated, but only the end of the data was written.
                 let end = rng.usize(start..=data.len());
                 data[start..end].fill(0);
             }
+            // Everything was written.
             _ => {}
         }
         data
@@ -45,6 +50,7 @@ struct State {
     inodes: Vec<Inode>,
     /// The index of each file's inode.
     names: BTreeMap<String, usize>,
+    /// `names` at the last fsync of the directory.
     synced_names: BTreeMap<String, usize>,
     /// The number of operations after which all others fail.
     remaining: Option<usize>,
@@ -117,6 +123,8 @@ impl MemoryDisk {
     pub(super) fn after_power_loss(&self, rng: &mut Rng) -> Arc<Self> {
         let state = lock(&self.0);
         let mut files = Contents::new();
+
+        // A name that is in both maps is visited twice, and its second draw replaces the first.
         for name in state.names.keys().chain(state.synced_names.keys()) {
             // Each directory entry independently has its current or its synced state.
             let names = [&state.names, &state.synced_names][rng.usize(..2)];
@@ -227,6 +235,8 @@ impl File for MemoryFile {
     fn sync(&mut self) -> io::Result<()> {
         self.disk.execute(|state| {
             let inode = &mut state.inodes[self.inode];
+
+            // A replacement is created as `NAME.tmp`, so compare only the start of the name.
             let failing = state.failing_file;
             if failing.is_some_and(|name| inode.name.starts_with(name)) {
                 return Err(io::Error::other("disk is full"));

@@ -35,14 +35,15 @@ impl Durable {
         Ok(Self { log, snapshot })
     }
 
-    /// Ignores the mark of the winner, which `save_vote` defers. A later vote rejects everything
-    /// that this one does.
+    /// Returns whether this vote or a later one is stored. A later vote rejects everything that
+    /// this one does. The `committed` flag is ignored, because `save_vote` defers its write.
     fn has_vote(&self, vote: Vote) -> bool {
         self.log
             .vote
             .is_some_and(|stored| stored.leader_id >= vote.leader_id)
     }
 
+    /// Returns whether the log has this entry, or the snapshot covers its index.
     fn has_entry(&self, id: LogId) -> bool {
         let stored = self.log.entries.get(&id.index);
         stored.is_some_and(|stored| stored.entry.log_id == id)
@@ -84,6 +85,7 @@ impl Acknowledgement {
                 })
             }
             RaftCall::SnapshotEnd { vote, meta, .. } => {
+                // A node that rejects the snapshot responds with a higher vote.
                 let vote = Vote::from(vote);
                 let stored = Vote::from(decode::<wire::WireVote>(response)?);
                 (vote == stored).then(|| Self {

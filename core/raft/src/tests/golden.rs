@@ -1,4 +1,7 @@
 //! The stored peer messages and data directories of Raft mode.
+//!
+//! The values in the samples are arbitrary, but must not change: `tests/golden` holds their
+//! encodings.
 
 #[path = "../../../../tests/golden/support.rs"]
 mod support;
@@ -86,6 +89,7 @@ fn commands() -> [LogCommand; 2] {
 /// Entries 10 to 13, with every type of payload.
 fn entries() -> Vec<Entry> {
     let payloads = [EntryPayload::Blank, EntryPayload::Membership(members())];
+    // A new type of payload needs an entry here.
     assert_eq!(support::variant_count::<wire::WirePayload>(), 3);
     let payloads = payloads
         .into_iter()
@@ -94,7 +98,7 @@ fn entries() -> Vec<Entry> {
     (10..).map(log_id).zip(payloads).map(entry).collect()
 }
 
-/// A log with every type of record. It ends with `entries`.
+/// A log with every type of record. It leaves exactly the [`entries`].
 fn writes() -> Vec<Write> {
     let mut writes = vec![
         Write::Owner {

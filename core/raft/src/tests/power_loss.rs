@@ -40,6 +40,7 @@ async fn begin_snapshot_transfer(world: &mut World) {
     };
     world.until(is_purged).await;
 
+    // Without new entries, node 2 can catch up completely.
     world.nodes[0].app.idle = true;
     lock(&world.network).chunks_sent = 0;
     world.start(2);
@@ -207,7 +208,8 @@ async fn accepts_leader(node: &RaftNode, term: u64, id: u64) -> bool {
     node.raft.append_entries(heartbeat).await.unwrap().is_ok()
 }
 
-/// A node fsyncs its vote for a candidate, but defers the mark that this candidate has won.
+/// A node fsyncs its vote for a candidate. When the candidate wins, the node *marks* that vote as
+/// committed, but defers this write until its next append.
 #[tokio::test(start_paused = true)]
 async fn losing_the_deferred_mark_is_safe_for_a_voter() {
     let disk = empty_files();
@@ -221,6 +223,7 @@ async fn losing_the_deferred_mark_is_safe_for_a_voter() {
         Some(Vote::new(5, 5))
     );
 
+    // After a power loss, try the terms and the IDs below, at and above the winner's.
     for term in 4..=6 {
         for id in 4..=6 {
             // The node accepts the winner, and otherwise only votes that the mark would not reject.
@@ -247,6 +250,7 @@ async fn losing_the_deferred_mark_is_safe_for_the_winner() {
     let term = status.term + 1;
     let vote = Some(Vote::new(term, status.members[1].id));
 
+    // Node 1 becomes the successor, and stores its vote for itself.
     world.request(0, RaftRequest::Leave);
     world
         .until(|world| durable(world, 1).log.vote == vote)
@@ -257,6 +261,7 @@ async fn losing_the_deferred_mark_is_safe_for_the_winner() {
     world.commit(2).await;
     assert_eq!(world.leader(), Some(1));
 
+    // All nodes lose power, and node 1 loses everything that it has not fsynced.
     let disk = world.nodes[1].files.synced_copy();
     world.cut_power(0..3).await;
     world.nodes[1].files = disk;

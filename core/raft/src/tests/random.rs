@@ -85,6 +85,7 @@ fn seeds_replay_exactly() {
 async fn run(seed: u64) -> u64 {
     let size = [3, 4, 5][seed as usize % 3];
     let mut world = World::running(size, seed).await;
+    // This gives each node the random fsync time of a healthy disk.
     end_strain(&mut world);
 
     for _ in 0..FAULTS {
@@ -189,6 +190,7 @@ fn healthy_fsync_millis(world: &mut World) -> u64 {
     }
 }
 
+/// Gives every node a healthy disk, and ends every overload.
 fn end_strain(world: &mut World) {
     for index in 0..world.nodes.len() {
         let time = Duration::from_millis(healthy_fsync_millis(world));
@@ -219,6 +221,7 @@ async fn repair(world: &mut World) {
     // Lets the requests of the last faults finish.
     world.run_for(6000).await;
 
+    // Add the removed nodes again.
     for _ in 0..5 * world.nodes.len() {
         let length = world.committed.len();
         world
@@ -229,10 +232,11 @@ async fn repair(world: &mut World) {
         let Some(node) = outsider(world, leader) else {
             break;
         };
-        // A preemption can interrupt it.
+        // A preemption can interrupt the change, which the next iteration then retries.
         let _ = world.add(leader, node).await;
     }
 
+    // The leader promotes them once they have caught up.
     let is_ready = |member: &&MemberStatus| member.is_voter() && member.is_synced();
     let all_are_ready = |world: &World| {
         world.leader().is_some_and(|leader| {

@@ -69,6 +69,7 @@ async fn slow_leader_stays_if_the_majority_needs_it() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_fsync_stops_node() {
+    // The leader fails on each of its files, and then a follower fails.
     for (node, file, next_leader) in [(0, "log", 1), (0, "snapshot", 1), (1, "log", 0)] {
         let mut world = World::running(3, 0).await;
 
@@ -80,6 +81,7 @@ async fn failed_fsync_stops_node() {
     }
 }
 
+/// Openraft by itself would notice the failure only at its next write.
 #[tokio::test(start_paused = true)]
 async fn failed_purge_stops_idle_follower() {
     let mut world = World::running(3, 0).await;

@@ -37,6 +37,7 @@ async fn dial_failure_is_reported_only_while_the_peer_runs() {
     assert_eq!(count(&world), 0);
     world.until(|world| count(world) == 1).await;
 
+    // The report ends when the peer stops again.
     world.kill(2).await;
     world.until(|world| count(world) == 0).await;
 }
@@ -63,6 +64,7 @@ async fn isolated_leader_discards_proposals() {
     world.settle(0, 3).await;
 }
 
+/// Its heartbeats still arrive, and would keep the followers from electing another leader.
 #[tokio::test(start_paused = true)]
 async fn leader_that_cannot_receive_is_replaced() {
     let mut world = World::running(3, 0).await;
@@ -75,6 +77,7 @@ async fn leader_that_cannot_receive_is_replaced() {
 async fn node_that_cannot_dial_is_unhealthy_and_never_chosen() {
     let mut world = World::running(3, 0).await;
 
+    // The requests of node 0 are lost, but it still answers those of its peers.
     lock(&world.network).filter = Some(|packet| packet.is_request);
     world.until(|world| world.leader() == Some(1)).await;
 
@@ -149,6 +152,7 @@ async fn stalled_leader_is_replaced() {
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn idle_leader_and_stalled_only_voter_keep_their_epoch() {
+    // No other node could replace the only voter, and a lack of proposals is no commit timeout.
     for (size, stalled) in [(1, true), (3, false)] {
         let mut world = World::running(size, 0).await;
         let epoch = world.nodes[0].app.epoch;
@@ -216,12 +220,14 @@ async fn returning_node_does_not_disrupt() {
 async fn overloaded_node_leads_only_if_no_other_can() {
     let mut world = World::running(3, 0).await;
 
+    // Node 2 wins the failover, and node 1 does not preempt it while overloaded.
     world.request(1, RaftRequest::Overloaded(true));
     world.kill(0).await;
     world.until(|world| world.leader().is_some()).await;
     world.run_for(3000).await;
     assert_eq!(world.leader(), Some(2));
 
+    // Without the overload, the priorities apply again.
     world.request(1, RaftRequest::Overloaded(false));
     world.settle(1, 2).await;
 

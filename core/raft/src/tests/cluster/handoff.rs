@@ -135,6 +135,7 @@ async fn handoff_skips_node_that_has_just_stopped() {
 
 #[tokio::test(start_paused = true)]
 async fn overloaded_node_is_the_last_choice_of_successor() {
+    // If both followers are overloaded, the priority decides again.
     for (overloaded, successor) in [(&[1][..], "2"), (&[1, 2], "1")] {
         let mut world = World::running(3, 0).await;
         for &node in overloaded {
@@ -224,6 +225,7 @@ async fn stale_transfer_does_not_delay_a_failover() {
     assert!(world.nodes[2].app.status.term > term);
 }
 
+/// A handoff uses the connections of the probes, which are already open.
 #[tokio::test(start_paused = true)]
 async fn leader_whose_dials_hang_hands_off() {
     let mut world = World::running(3, 0).await;
@@ -263,6 +265,7 @@ async fn requested_handoff_reports_unready_and_failed_targets() {
     let mut world = World::running(3, 0).await;
     let epoch = world.nodes[0].app.epoch;
 
+    // A target that is down is refused, and the epoch continues.
     world.kill(2).await;
     assert_eq!(world.hand_off(2).await, Some(Err(NotReady)));
     assert_eq!(world.nodes[0].app.epoch, epoch);
@@ -283,8 +286,11 @@ async fn requested_handoff_reports_unready_and_failed_targets() {
 #[tokio::test(start_paused = true)]
 async fn leaving_successor_hands_off_again() {
     let mut world = World::running(3, 0).await;
+
+    // Node 0 has chosen node 1 by the time it freezes, and only then does node 1 begin to stop.
     world.request(0, RaftRequest::Leave);
     world.until(|world| world.nodes[0].app.freezing).await;
     world.request(1, RaftRequest::Leave);
+
     world.settle(2, 3).await;
 }

@@ -49,6 +49,7 @@ async fn grows_and_shrinks() {
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn reported_voter_can_replace_the_leader() {
+    // The seed determines the latencies, and so the order in which the nodes learn of the change.
     for seed in 0..4 {
         let mut world = World::running(2, seed).await;
 
@@ -100,6 +101,7 @@ async fn removed_follower_is_notified() {
             world.remove(0, 3).await.unwrap();
         }
 
+        // This has no effect if the node is still running.
         world.start(3);
         world.until(is_notified).await;
 
@@ -122,11 +124,13 @@ async fn removed_leader_without_successor_begins_no_epoch() {
         let epochs = app.epochs;
         let index = app.status.commit_index;
 
+        // The leader removes itself, and the first entry of that change commits.
         world.request(0, RaftRequest::Change(MembershipChange::Remove("0".into())));
         world
             .until(|world| world.nodes[0].app.status.commit_index > index)
             .await;
 
+        // The only possible successor begins to stop.
         world.request(1, RaftRequest::Leave);
         world.run_for(3000).await;
 
@@ -152,10 +156,12 @@ async fn lost_disk_cannot_vote_until_added() {
     world.run_for(5000).await;
     assert_eq!(world.leader(), None);
 
+    // The two nodes that have kept their disks elect a leader, and leave node 0 out.
     world.start(1);
     world.settle(1, 2).await;
     assert_eq!(world.nodes[0].app.status.members, []);
 
+    // Node 0 replaces its former self, and keeps that member's priority.
     world.add(1, 0).await.unwrap();
     world.settle(0, 3).await;
     assert_eq!(world.nodes[0].app.status.members.len(), 3);
@@ -215,8 +221,11 @@ async fn refuses_unsafe_changes() {
     storage.writer.append(&[cluster]).unwrap();
     world.start(3);
 
+    // Node 2 is down, so the quorum needs node 1.
     assert_refused(world.remove(0, 1).await, "would lose the quorum");
+
     // There is no node 9.
     assert_refused(world.add(0, 9).await, "cannot reach");
+
     assert_refused(world.add(0, 3).await, "another cluster");
 }

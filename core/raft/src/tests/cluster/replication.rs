@@ -38,7 +38,7 @@ async fn leader_changes_during_snapshot() {
             .until(|world| world.nodes[1].app.status.snapshot_index > NEW_INDEX)
             .await;
 
-        // Interrupt the transfer after a few chunks.
+        // Wait until the transfer has begun. The snapshot has well over eight chunks.
         world.start(2);
         let chunks = lock(&world.network).chunks_sent + world.rng.usize(1..8);
         world
@@ -48,6 +48,7 @@ async fn leader_changes_during_snapshot() {
         assert!(!world.nodes[2].app.status.synced);
         assert!(world.nodes[1].app.status.synced);
 
+        // The sender fails in the middle of the transfer.
         world.isolate(0);
         world.settle(1, 2).await;
 
@@ -56,14 +57,16 @@ async fn leader_changes_during_snapshot() {
     }
 }
 
+/// A transfer that outlasts the failure timeout must cause neither a timeout nor an election.
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn large_entry_crosses_slow_link() {
     for seed in 0..3 {
-        // The links carry 80 to 400 kB/s, so the entry takes one to five failure timeouts.
         let mut world = World::running(3, seed).await;
-
         let epoch = world.nodes[0].app.epoch;
+
+        // A link carries 4 KiB per latency of 10 to 50 ms, depending on the seed. That is about 80
+        // to 400 kB/s, so the entry takes one to five failure timeouts.
         world.nodes[0].app.padding = 400_000;
         world.settle(0, 3).await;
         assert_eq!(world.nodes[0].app.epoch, epoch);
