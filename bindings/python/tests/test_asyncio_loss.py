@@ -37,7 +37,7 @@ def test_wait_lost_wakes_every_waiter(run_loop: Any, address: str) -> None:
             # A release also ends the wait, but is not a loss.
             lock = await client.acquire("key", on_lost=reasons.append)
             waiter = asyncio.create_task(lock.wait_lost())
-            await asyncio.sleep(0)
+            await asyncio.sleep(0)  # Starts the wait.
             await lock.release()
             assert await waiter == "released"
             assert await lock.wait_lost() == "released"
@@ -104,6 +104,7 @@ def test_on_lost_runs_on_loop_in_callers_context(address: str) -> None:
         request = contextvars.ContextVar[int]("request")
 
         async with fairlock.AsyncClient(address) as client:
+            # The loop starts to watch for results here, in a context that lacks the value.
             await client.connect()
             request.set(42)
 
@@ -128,7 +129,8 @@ def test_on_lost_exception_does_not_stall_batch(run_loop: Any, address: str) -> 
                 await client.acquire(f"key:{n}", lease=SHORT_LEASE, on_lost=fail) for n in range(3)
             ]
             waiters = asyncio.gather(*(lock.wait_lost() for lock in locks))
-            await asyncio.sleep(0)
+            await asyncio.sleep(0)  # Starts the waits.
+
             # Block the loop so that all results arrive in one batch.
             until(lambda: all(lock.lost_reason for lock in locks))
 

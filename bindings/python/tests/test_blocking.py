@@ -70,6 +70,7 @@ def test_keys_are_text_and_bytes(client: fairlock.Client) -> None:
             for result in lock, client.holders(key).first[0], error.value:
                 assert (result.key, result.key_bytes) == (exact.decode(errors="replace"), exact)
 
+    # Text and its UTF-8 encoding are the same key.
     with client.lock("same") as lock:
         assert client.inspect(b"same").token == lock.token
 
@@ -115,6 +116,7 @@ def test_discards_share_one_entry_in_the_warning_registry(client: fairlock.Clien
 
 
 def test_asynchronous_exception_ends_wait(client: fairlock.Client, other: fairlock.Client) -> None:
+    """Time limits such as Dramatiq's raise an exception in another thread in this way."""
     with other.lock("key"), ThreadPoolExecutor(1) as pool:
         thread = ctypes.c_ulong(pool.submit(threading.get_ident).result())
         waiting = pool.submit(client.acquire, "key", wait=60)
@@ -192,7 +194,8 @@ def test_close_releases_no_lock(client: fairlock.Client, other: fairlock.Client)
         client.close()
         inside.renew()
         assert {lock.key for lock in other.locks().locks} == {"a", "b", "outside"}
-    client.close()
+
+    client.close()  # A second close releases nothing either.
     assert outside.release()
     assert not other.locks().locks
 
@@ -220,7 +223,7 @@ def test_threads_share_client(client: fairlock.Client) -> None:
         for _ in range(increments):
             with scope:
                 before = counter
-                time.sleep(0)
+                time.sleep(0)  # Lets another thread run between the read and the write.
                 counter = before + 1
 
     threads = [threading.Thread(target=work, daemon=True) for _ in range(thread_count)]
@@ -233,6 +236,7 @@ def test_threads_share_client(client: fairlock.Client) -> None:
 
 
 def test_waiting_releases_gil(client: fairlock.Client, other: fairlock.Client) -> None:
+    """If the waiting thread kept the GIL, this thread could never release the lock."""
     lock = client.acquire("key")
     acquired: list[fairlock.Lock] = []
     thread = threading.Thread(target=lambda: acquired.append(client.acquire("key")), daemon=True)

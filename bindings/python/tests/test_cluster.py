@@ -46,6 +46,7 @@ def test_lock_and_queue_survive_failover(fairlock_cluster: Cluster, method: str)
 
     with (
         fairlock.Client(fairlock_cluster.addresses) as client,
+        # This client knows only a standby, so it has to discover the other nodes.
         fairlock.Client(fairlock_cluster.addresses[2]) as other,
     ):
         check_status(fairlock_cluster, client, other)
@@ -55,6 +56,7 @@ def test_lock_and_queue_survive_failover(fairlock_cluster: Cluster, method: str)
         until(lambda: client.waiters("order:42").count == 1)
         fairlock_cluster.settle()
 
+        # The second node takes over, with the same holder.
         getattr(fairlock_cluster, method)(first)
         assert fairlock_cluster.settle() == fairlock_cluster.addresses[1]
         assert lock.held
@@ -85,6 +87,7 @@ def test_cluster_with_a_secret_restarts_from_its_data_dir(tmp_path: Path) -> Non
     ):
         token = client.acquire("key", lease=600).detach()
 
+        # Stop the standby first, so that the active node does not hand off.
         for address in reversed(cluster.addresses):
             cluster.stop(address)
         for address in reversed(cluster.addresses):
@@ -95,6 +98,7 @@ def test_cluster_with_a_secret_restarts_from_its_data_dir(tmp_path: Path) -> Non
 
 
 def test_cluster_ignores_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Either variable would keep the cluster's own clients from reaching its nodes."""
     monkeypatch.setenv("FAIRLOCK_TLS", "true")
     monkeypatch.setenv("FAIRLOCK_SECRET_FILE", "missing")
     with Cluster(2) as cluster:
@@ -102,6 +106,7 @@ def test_cluster_ignores_the_environment(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_cluster_logs_in_as_a_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """To find its active node, the cluster must use the login in the environment."""
     # The Argon2 hash of "open sesame".
     digest = "tSnFE53Ja1y5T/yiEkeNZw$xasvPHOCg0mi8a94rDeU4vVO6CenRPXjmZfzTIXg1+k"
     users = tmp_path / "users.toml"
@@ -136,9 +141,12 @@ def test_invalid_cluster_settings() -> None:
             ValueError, match=r"`node` is `c:1`: must be one of `peers` \(a:1,b:1\)"
         ):
             fairlock.Server(peers=peers, node="c:1")
+
     with pytest.raises(ValueError, match="appears twice"):
         fairlock.Server(peers=[address, address], node=address)
+
     with pytest.raises(ValueError, match="requires `peers`"):
         fairlock.Server(node=address)
+
     with pytest.raises(TypeError):
         fairlock.Server(peers=[1, 2], node=address)  # type: ignore[list-item]

@@ -65,6 +65,7 @@ def test_invalid_environment_is_rejected(
 def test_password_in_address_is_redacted(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FAIRLOCK_SERVERS", url)
     for client in [fairlock.Client, fairlock.AsyncClient]:
+        # `None` selects the environment variable.
         for servers in (url, ["localhost", url], None):
             with pytest.raises(ValueError) as caught:
                 client(servers)

@@ -57,13 +57,15 @@ def test_closing_a_copy_does_not_fail_the_others(client: fairlock.Client) -> Non
         acquire = pool.submit(waiting.acquire, "key")
         until(lambda: client.inspect("key").waiters == 1)
 
+        # The closed copy rejects new calls, but its lock stays usable.
         with closed.lock("own") as lock:
             closed.close()
-            closed.close()
+            closed.close()  # Must not count as closing the other copy.
             lock.renew()
         with pytest.raises(fairlock.ClientClosed):
             closed.locked("key")
 
+        # The other copy's acquire is still pending.
         blocker.release()
         assert acquire.result().release()
 
@@ -107,6 +109,7 @@ def test_closing_an_async_copy_does_not_fail_the_others(address: str) -> None:
 
 
 def test_copy_reads_the_current_environment(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Reusing the connections of the earlier copy would hide the invalid variable."""
     with fairlock.Client(address) as original, copy_of(original) as earlier:
         monkeypatch.setenv("FAIRLOCK_TLS", "invalid")
         with pytest.raises(ValueError, match="FAIRLOCK_TLS"):
@@ -128,6 +131,7 @@ def test_copy_keeps_the_namespace(
 def test_copy_reads_files_in_the_current_directory(
     secret_file: str | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """The relative path now names another secret, so the copy must not reuse the earlier login."""
     for secret in "right", "wrong":
         (tmp_path / secret).mkdir()
         (tmp_path / secret / "login").write_text(secret)
@@ -161,5 +165,6 @@ class ServersOnly(fairlock.Client):
 
 
 def test_copy_of_a_subclass_without_a_namespace_option(address: str) -> None:
+    """Unpickling must not pass `namespace` needlessly, because the constructor would reject it."""
     with ServersOnly(address) as original, original.lock("key"), copy_of(original) as copy:
         assert copy.locked("key")

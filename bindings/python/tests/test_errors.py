@@ -64,6 +64,7 @@ def test_wait_timeout(client: fairlock.Client, address: str) -> None:
 
 
 def test_connection_failed_is_prompt_and_lists_addresses() -> None:
+    # Find a port on which nothing listens.
     with socket.create_server(("127.0.0.1", 0)) as closed:
         port = closed.getsockname()[1]
 
@@ -99,6 +100,7 @@ def test_authentication() -> None:
             assert "guess" not in str(error)
             assert "sesame" not in str(error)
 
+        # The right secret is accepted as text and as bytes.
         secrets: list[str | bytes] = ["open sesame", b"open sesame"]
         for secret in secrets:
             with fairlock.Client(server.address, secret=secret) as client, client.lock("key"):
@@ -140,6 +142,8 @@ def test_lock_lost_carries_key_and_reason(
 def test_failed_release_at_scope_exit_is_logged(
     fake_server: MakeServer, caplog: pytest.LogCaptureFixture
 ) -> None:
+    """The release times out, and the exit must not raise `ReleaseUnconfirmed`."""
+
     def grant_but_never_release(fields: list[str]) -> str | None:
         return f"A silent 77 {fields[-1]}" if fields[0] == "A" else None
 

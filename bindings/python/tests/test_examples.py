@@ -8,15 +8,18 @@ import pytest
 from conftest import EXAMPLES, PACKAGE, ROOT, STRICT, run, run_python, snippets
 
 SNIPPETS = snippets(PACKAGE / "README.md")
+# The package's README has three kinds of snippets: whole programs, tests and fragments.
 PROGRAMS = [code for code in SNIPPETS if "import fairlock\n" in code]
 # test_pytest_plugin.py runs these.
 TESTS = [code for code in SNIPPETS if code.startswith("def test_")]
 FRAGMENTS = [code for code in SNIPPETS if code not in PROGRAMS + TESTS]
 
+# The expected output of each example, by name.
 OUTPUTS = {path.stem: path.read_text() for path in (EXAMPLES.parent / "expected").glob("*.txt")}
 
 
 def output_of(program: str, address: str) -> str:
+    """Run a program that must succeed, and return its output with the tokens masked."""
     result = run(program, address)
     assert (result.returncode, result.stderr) == (0, "")
     return re.sub(r"token \d+", "token N", result.stdout)
@@ -43,6 +46,7 @@ def test_first_programs_run_as_printed(address: str) -> None:
     assert {acquired, "new balance: 110\n"} <= set(outputs(snippets(ROOT / "README.md")))
     assert acquired in outputs(snippets(ROOT / "docs/getting-started.md"))
 
+    # The package's README begins with the same program for each of the two clients.
     blocking, with_asyncio, *_ = outputs(PROGRAMS)
     assert blocking == with_asyncio == acquired
 

@@ -24,6 +24,7 @@ PREAMBLE = "import asyncio, os, sys, threading, time, fairlock\n"
 # the main thread exit, and then sleeps for less time than the finalizer.
 SLOW_SHUTDOWN = """
 class Slow:
+    # The shutdown may have cleared the global `time` by now.
     def __del__(self, sleep=time.sleep):
         sleep(0.1)
 
@@ -128,7 +129,7 @@ SCENARIOS = {
                 await asyncio.sleep(0.002)
 
         loop.run_until_complete(main())
-        task._log_destroy_pending = False
+        task._log_destroy_pending = False  # Silences asyncio's warning about the task.
         loop.close()
     """,
     # The interpreter shuts down while these callbacks have released the GIL.
@@ -290,6 +291,7 @@ def test_exit_releases_no_lock(address: str, client: fairlock.Client) -> None:
     held = {lock.key for lock in client.locks().locks}
     assert held == {"acquired", "discarded", "entered", "running"}
 
+    # One warning at exit names all of them.
     (warning,) = re.findall("^fairlock: .* stay held .*", result.stderr, re.MULTILINE)
     assert set(re.findall('"(.*?)"', warning)) == held
 
@@ -316,7 +318,7 @@ def test_exit_finishes_a_started_release(fake_server: Callable[..., FakeServer])
         async def main():
             lock = await fairlock.AsyncClient().acquire("key")
             release = asyncio.create_task(lock.release())
-            await asyncio.sleep(0)
+            await asyncio.sleep(0)  # Starts the release, whose task `asyncio.run` then cancels.
 
         asyncio.run(main())
     """
@@ -333,7 +335,7 @@ def test_exit_undoes_an_undelivered_grant(address: str, client: fairlock.Client)
         client = fairlock.Client()
         held = client.acquire("key")
         task = loop.create_task(fairlock.AsyncClient().acquire("key", min_hold=600))
-        task._log_destroy_pending = False
+        task._log_destroy_pending = False  # Silences asyncio's warning about the task.
         while not client.inspect("key").waiters:
             loop.run_until_complete(asyncio.sleep(0.002))
 

@@ -19,8 +19,10 @@ def test_stale_holder_cannot_write(client: fairlock.Client, other: fairlock.Clie
         expired = client.acquire("key", lease=SHORT_LEASE)
         db.execute(expired.fence_sql("sqlite").table)
 
+        # The successor waits for the first lease to expire.
         with other.lock("key") as successor, fenced(db, successor):
             db.execute("INSERT INTO writers VALUES ('successor')")
+
         with pytest.raises(fairlock.StaleToken), fenced(db, expired):
             db.execute("INSERT INTO writers VALUES ('expired')")
 
@@ -31,8 +33,12 @@ def test_fence_sql_rejects_a_stale_holder_and_depends_on_the_dialect(
     client: fairlock.Client, other: fairlock.Client
 ) -> None:
     expired = client.acquire("key", lease=SHORT_LEASE).fence_sql("sqlite")
+
+    # The successor waits for the first lease to expire.
     with other.lock("key") as lock, closing(sqlite3.connect(":memory:")) as db:
         current = lock.fence_sql("sqlite")
+
+        # The stale claim comes last, but only the current token passes the check.
         for statement in current.table, current.claim, expired.claim, current.check:
             db.execute(statement)
         with pytest.raises(sqlite3.Error, match="stale fencing token"):
@@ -65,7 +71,7 @@ def test_failed_rollback_closes_the_connection(
         db.execute(lock.fence_sql("sqlite").table)
 
         with pytest.raises(raised), fenced(db, lock):
-            failures.append(failure)
+            failures.append(failure)  # The next statement is the rollback.
             raise LookupError
 
         with pytest.raises(sqlite3.ProgrammingError, match="closed"):
@@ -82,5 +88,5 @@ def test_failed_rollback_invalidates_sqlalchemys_connection(client: fairlock.Cli
 
         with pytest.raises(sqlite3.DatabaseError), fairlock.sqlalchemy.fenced(db, lock):
             db.connection.set_authorizer(deny_rollback)
-            db.commit()
+            db.commit()  # `fenced` rejects a commit inside its block, and rolls back instead.
         assert db.invalidated
