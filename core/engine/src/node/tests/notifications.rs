@@ -6,7 +6,7 @@ use crate::journal::{DiskQueue, Durability};
 use crate::secret::Secret;
 use crate::{Config, SocketId};
 
-/// Connects with a client ID, which is the same in every call.
+/// Connects with a client ID, which is the same in every call. `fields` is appended to the hello.
 pub(super) fn hello(server: &mut Harness, fields: &str) -> SocketId {
     let socket = server.connect();
     let line = format!("H 1 id={}{fields}", "1".repeat(32));
@@ -61,12 +61,15 @@ fn own_release_expiry_and_anonymous_holders_get_no_notification() {
     let second = hello(&mut server, "");
     let anonymous = server.connect();
 
+    // A holder without a client ID is not notified when another client releases its grant.
     let token = server.acquire(anonymous, "A k 30 -");
     assert_eq!(server.request(second, &format!("R k {token}")), "R k ok");
 
+    // A client releases its own grant, on another of its connections.
     let token = server.acquire(first, "A k 30 -");
     assert_eq!(server.request(second, &format!("R k {token}")), "R k ok");
 
+    // A lease of 1 s expires.
     server.acquire(first, "A k 1 -");
     server.advance(2000);
     assert_eq!(server.node.status().stats.held, 0);
@@ -83,6 +86,7 @@ fn notification_does_not_overtake_a_renewal() {
     let other = server.connect();
     let token = server.acquire(holder, "A k 30 -");
 
+    // The renewal waits for an fsync, while the release by another client does not.
     server.stalled = Some(DiskQueue::Sync);
     assert_eq!(server.request(holder, &format!("K k {token} 60")), "");
     assert_eq!(server.request(other, &format!("R k {token}")), "R k ok");

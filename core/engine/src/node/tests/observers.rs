@@ -11,6 +11,8 @@ fn reports_successor_and_expiry() {
     let mut server = Harness::start(|_| {});
     let client = server.connect();
     let observer = server.connect();
+
+    // The first request only reads the leader, so it is answered at once. The second waits for one.
     assert_eq!(server.request(observer, "O k #1\nO k - #2"), "O k - #1");
     let first = server.acquire(client, "A k 1 0 value=a campaign=1");
     assert_eq!(server.read(observer), format!("O k {first} - value=a #2"));
@@ -23,6 +25,7 @@ fn reports_successor_and_expiry() {
     );
     assert_eq!(server.read(observer), "");
 
+    // The key passes directly to the candidate. An observer that is outdated is answered at once.
     server.request(client, &format!("R k {first}"));
     let second = first + 1;
     assert_eq!(server.read(observer), format!("O k {second} - #3"));
@@ -31,7 +34,7 @@ fn reports_successor_and_expiry() {
         format!("O k {second} - #4")
     );
 
-    // The lease of 1 s expires.
+    // The lease of 1 s expires. The `min_hold` retains the grant, but that is no leader.
     server.request(observer, &format!("O k {second} #5"));
     server.advance(1000);
     assert_eq!(server.read(observer), "O k - #5");
@@ -120,6 +123,7 @@ fn merge_notifies_and_redirects() {
     assert_eq!(pair.nodes[0].request(a, "O k - #1"), "");
     assert_eq!(pair.nodes[1].request(b, &format!("O k {token} #1")), "");
 
+    // Node 0 wins, and learns of the leader through the merge.
     pair.blocked.clear();
     pair.run(SETTLE);
     assert_eq!(pair.nodes[0].read(a), format!("O k {token} - value=b #1"));

@@ -21,6 +21,7 @@ fn idle_timeout_waits_for_input_after_a_pause() {
     server.advance(TIMEOUT_GRACE - 1);
     assert_eq!(server.request(live, "P"), "P");
 
+    // The grace ends for the other client.
     server.advance(2 * TIMEOUT_GRACE);
     assert!(server.sockets[&silent].closed);
     assert!(!server.sockets[&live].closed);

@@ -138,6 +138,8 @@ fn ping_does_not_overtake_grant() {
 fn unsent_grant_of_an_earlier_epoch_is_not_revoked() {
     let mut node = leader();
     let client = node.connect();
+
+    // The grant is committed, but the client's socket takes none of it.
     node.set_window(client, Some(0));
     node.request(client, "A k 30 0");
     commit(&mut node);
@@ -184,6 +186,7 @@ fn uncommitted_replies_close_connection() {
     }
 }
 
+/// A listing takes several steps, and must not continue on a table that may be outdated.
 #[test]
 fn listing_ends_with_its_epoch() {
     for subject in ["L -", "W k"] {
@@ -210,11 +213,12 @@ fn handoff_commits_then_redirects() {
     commit(&mut node);
     assert!(node.read(client).starts_with("A k "));
 
-    // The lease of 1 s does not expire in the meantime.
+    // The lease of 1 s does not expire in the meantime, so the waiter stays queued.
     node.advance(1500);
     commit(&mut node);
     assert_eq!(node.raft, [RaftRequest::Frozen { epoch: 1 }]);
 
+    // Once the successor is known, the waiter and the deferred request are redirected.
     let status = RaftStatus {
         leader: Some("b:1".into()),
         ..RaftStatus::default()
@@ -236,6 +240,7 @@ fn observers_see_only_committed_leaders() {
     commit_all(&mut node);
     assert!(node.read(observer).ends_with(" value=v #1"));
 
+    // The observer that is still waiting fails when the epoch ends.
     node.input(Input::Raft(RaftEvent::SteppedDown));
     assert!(node.read(observer).starts_with("E O other unavailable #2 "));
 }

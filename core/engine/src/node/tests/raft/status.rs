@@ -2,6 +2,8 @@
 
 use super::*;
 
+/// Only the leader knows whether a voter is synced. While there is a leader, a follower omits the
+/// running voters rather than show them as unsynced.
 #[test]
 fn follower_lists_reachable_voters_only_without_a_quorum() {
     let member = |id, is_reachable| MemberStatus {
@@ -15,7 +17,7 @@ fn follower_lists_reachable_voters_only_without_a_quorum() {
         lag: None,
     };
 
-    // Member 1 is reachable and member 2 is not. The list has whether each listed node is alive.
+    // Member 1 is reachable and member 2 is not. `expected` has `alive` for each listed member.
     for (has_quorum, expected) in [(true, &[false][..]), (false, &[true, false])] {
         let mut node = follower();
         node.input(Input::Raft(RaftEvent::Status(RaftStatus {
@@ -34,6 +36,8 @@ fn follower_lists_reachable_voters_only_without_a_quorum() {
 #[test]
 fn outage_fails_requests_with_no_quorum() {
     let mut node = follower();
+
+    // The outage is measured from the loss of the quorum, not from the start of the node.
     set_quorum(&mut node, true);
     node.advance(60_000);
     set_quorum(&mut node, false);
@@ -44,6 +48,7 @@ fn outage_fails_requests_with_no_quorum() {
     node.advance(OUTAGE - 1);
     assert_eq!(node.read(client), "");
 
+    // Now it is an outage, and requests other than acquires fail.
     node.advance(1);
     assert_eq!(node.read(client), "E I k unavailable no quorum");
     for line in ["K k 1 1", "R k 1", "L - 1", "G list"] {
@@ -69,6 +74,7 @@ fn follower_with_fault_is_not_ready() {
     assert_eq!(node.node.status().not_ready.as_deref(), Some("broken"));
 }
 
+/// The usual advice is to add the node as a member, which cannot work until the fault is corrected.
 #[test]
 fn empty_node_reports_its_fault_instead_of_advice() {
     let mut node = follower();
