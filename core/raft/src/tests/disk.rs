@@ -128,12 +128,12 @@ impl MemoryDisk {
         for name in state.names.keys().chain(state.synced_names.keys()) {
             // Each directory entry independently has its current or its synced state.
             let names = [&state.names, &state.synced_names][rng.usize(..2)];
-            match names.get(name) {
-                Some(inode) => {
-                    files.insert(name.clone(), state.inodes[*inode].after_power_loss(rng))
-                }
-                None => files.remove(name),
-            };
+            if let Some(&inode) = names.get(name) {
+                let data = state.inodes[inode].after_power_loss(rng);
+                files.insert(name.clone(), data);
+            } else {
+                files.remove(name);
+            }
         }
         Self::with_files(files)
     }

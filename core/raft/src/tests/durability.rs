@@ -100,15 +100,20 @@ impl Acknowledgement {
 
     /// Fails unless `disk` contains everything that was acknowledged.
     fn check(&self, disk: &Durable) -> io::Result<()> {
-        let missing = match self.entries.iter().find(|id| !disk.has_entry(**id)) {
-            Some(id) => format!("entry {id}"),
-            None if disk.has_vote(self.vote) => return Ok(()),
-            None => format!("vote {}", self.vote),
+        let violation = |missing: String| {
+            io::Error::other(format!(
+                "node {} acknowledged {} that is not durable: its disk lacks {missing}",
+                disk.log.address, self.kind
+            ))
         };
-        Err(io::Error::other(format!(
-            "node {} acknowledged {} that is not durable: its disk lacks {missing}",
-            disk.log.address, self.kind
-        )))
+
+        if let Some(id) = self.entries.iter().find(|id| !disk.has_entry(**id)) {
+            return Err(violation(format!("entry {id}")));
+        }
+        if !disk.has_vote(self.vote) {
+            return Err(violation(format!("vote {}", self.vote)));
+        }
+        Ok(())
     }
 }
 
@@ -137,9 +142,8 @@ impl CheckedStream {
     }
 
     /// Checks a response, together with the request that precedes it.
-    fn check(&mut self, response: &[u8]) -> io::Result<()> {
-        let request = mem::take(&mut self.request);
-        let Ok((request, [])) = decode_frame(&request) else {
+    fn check(&self, request: &[u8], response: &[u8]) -> io::Result<()> {
+        let Ok((request, [])) = decode_frame(request) else {
             return Err(io::Error::other(
                 "a response does not follow exactly one request",
             ));
@@ -178,13 +182,15 @@ impl AsyncWrite for CheckedStream {
     ) -> Poll<io::Result<usize>> {
         let poll = Pin::new(&mut self.stream).poll_write(cx, bytes);
 
-        // Either sign of a response suffices, so that no change of framing can disable the check.
+        // A write is a response if it follows a request and is not a progress byte, or if it is a
+        // frame. Either suffices, so that no change of framing can disable the check.
         let follows_request = !self.request.is_empty() && bytes != [PROGRESS];
-        if poll.is_ready()
-            && (follows_request || decode_frame(bytes).is_ok())
-            && let Err(error) = self.check(bytes)
-        {
-            let _ = self.violation.set(error);
+        let is_response = follows_request || decode_frame(bytes).is_ok();
+        if poll.is_ready() && is_response {
+            let request = mem::take(&mut self.request);
+            if let Err(error) = self.check(&request, bytes) {
+                let _ = self.violation.set(error);
+            }
         }
 
         poll

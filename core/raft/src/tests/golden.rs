@@ -28,6 +28,16 @@ use std::time::Duration;
 use support::{Samples, Tree};
 
 const NODE: &str = "127.0.0.1:7421";
+const ADVERTISE: &str = "public:21";
+/// The member ID of `NODE`. Its peers have the IDs 22 and 23.
+const MEMBER_ID: u64 = 21;
+/// The last entry that the snapshot covers.
+const SNAPSHOT_INDEX: u64 = 9;
+const SNAPSHOT_EPOCH: u64 = 2;
+/// The last of the [`entries`].
+const LAST_INDEX: u64 = 13;
+/// The engine's term after the last entry. In the snapshot, it is one less.
+const ENGINE_TERM: u32 = 8;
 const NOW: Time = Time(1 << 40);
 const WRITTEN: Option<Duration> = Some(Duration::new(1_700_000_000, 5));
 const CLUSTER: ClusterIdentity = ClusterIdentity {
@@ -38,7 +48,7 @@ const CLUSTER: ClusterIdentity = ClusterIdentity {
 fn log_id(index: u64) -> LogId {
     let leader = LeaderId {
         term: 3,
-        node_id: 21,
+        node_id: MEMBER_ID,
     };
     LogId::new(leader, index)
 }
@@ -61,7 +71,7 @@ fn members() -> openraft::Membership<u64, RaftMember> {
 
 fn meta() -> SnapshotMeta {
     SnapshotMeta {
-        last_log_id: Some(log_id(9)),
+        last_log_id: Some(log_id(SNAPSHOT_INDEX)),
         last_membership: StoredMembership::new(Some(log_id(1)), members()),
     }
 }
@@ -77,7 +87,7 @@ fn payload(records: &[Record]) -> Bytes {
 fn commands() -> [LogCommand; 2] {
     let records = [
         Record::Elapsed { micros: 5 },
-        Record::TermStarted { term: 8 },
+        Record::TermStarted { term: ENGINE_TERM },
     ];
     let append = LogCommand::Append {
         epoch: 12,
@@ -86,60 +96,86 @@ fn commands() -> [LogCommand; 2] {
     [LogCommand::Begin, append]
 }
 
-/// Entries 10 to 13, with every type of payload.
+/// The entries after the snapshot, with every type of payload.
 fn entries() -> Vec<Entry> {
-    let payloads = [EntryPayload::Blank, EntryPayload::Membership(members())];
     // A new type of payload needs an entry here.
     assert_eq!(support::variant_count::<wire::WirePayload>(), 3);
-    let payloads = payloads
+
+    let payloads = [EntryPayload::Blank, EntryPayload::Membership(members())]
         .into_iter()
         .chain(commands().map(EntryPayload::Normal));
     let entry = |(log_id, payload)| Entry { log_id, payload };
-    (10..).map(log_id).zip(payloads).map(entry).collect()
+    (SNAPSHOT_INDEX + 1..)
+        .map(log_id)
+        .zip(payloads)
+        .map(entry)
+        .collect()
 }
 
 /// A log with every type of record. It leaves exactly the [`entries`].
 fn writes() -> Vec<Write> {
     let mut writes = vec![
         Write::Owner {
-            id: 21,
+            id: MEMBER_ID,
             address: NODE.to_owned(),
         },
         Write::Cluster(CLUSTER),
         Write::Vote(vote().into()),
-        Write::Purge(log_id(9).into()),
+        Write::Purge(log_id(SNAPSHOT_INDEX).into()),
     ];
 
-    // Entry 14 is written, and then truncated.
+    // One more entry is written, and then truncated.
     let truncated = Entry {
-        log_id: log_id(14),
+        log_id: log_id(LAST_INDEX + 1),
         payload: EntryPayload::Blank,
     };
     let entries = entries().into_iter().chain([truncated]);
     writes.extend(entries.map(|entry| Write::Entry(entry.into(), WRITTEN)));
-    writes.push(Write::Truncate(14));
+    writes.push(Write::Truncate(LAST_INDEX + 1));
     writes
+}
+
+fn report() -> ProbeReport {
+    ProbeReport {
+        id: MEMBER_ID,
+        advertise: ADVERTISE.to_owned(),
+        connected: true,
+        ineligible: false,
+        slow: false,
+        excludes_receiver: Some((3, 11)),
+        applied: true,
+        cluster: Some(CLUSTER),
+    }
 }
 
 /// Creates the files of a node that has a log and a snapshot.
 fn create_directory() -> Tree {
     let disk = Arc::<MemoryDisk>::default();
-    let mut storage = Storage::open_disk(disk.clone(), NODE, 21).unwrap();
+    let mut storage = Storage::open_disk(disk.clone(), NODE, MEMBER_ID).unwrap();
     storage.writer.append(&writes()).unwrap();
 
     let mut engine = Engine::new(EngineConfig::default(), 1);
     let records = [
         Record::Seeded { seed: 0x5EED },
         Record::Elapsed { micros: 0 },
-        Record::TermStarted { term: 7 },
+        Record::TermStarted {
+            term: ENGINE_TERM - 1,
+        },
     ];
     engine.apply(NOW, &payload(&records)).unwrap();
 
     let mut cursor = SnapshotCursor::default();
-    let chunks = std::iter::from_fn(|| cursor.next_chunk(engine.table(), NOW, 1)).collect();
+    let mut chunks = Vec::new();
+    while let Some(chunk) = cursor.next_chunk(engine.table(), NOW, 1) {
+        chunks.push(chunk);
+    }
+
     let snapshot = Snapshot {
         meta: meta(),
-        snapshot: SnapshotData { epoch: 2, chunks },
+        snapshot: SnapshotData {
+            epoch: SNAPSHOT_EPOCH,
+            chunks,
+        },
     };
     write_snapshot(&storage.files, &snapshot).unwrap();
     disk.files()
@@ -148,17 +184,19 @@ fn create_directory() -> Tree {
 #[test]
 fn data_directories_are_recovered() {
     for tree in support::directories("raft-data/raft", create_directory) {
-        let storage = Storage::open_disk(MemoryDisk::with_files(tree), NODE, 1).unwrap();
-        assert_eq!(storage.id, 21);
+        // Only a new directory would get this ID.
+        let unused_id = 1;
+        let storage = Storage::open_disk(MemoryDisk::with_files(tree), NODE, unused_id).unwrap();
+        assert_eq!(storage.id, MEMBER_ID);
         assert_eq!(storage.cluster, Some(CLUSTER));
 
         let (_, stored) = storage.machine.snapshot.unwrap();
         assert_eq!(stored.meta, meta());
-        assert_eq!(stored.snapshot.epoch, 2);
+        assert_eq!(stored.snapshot.epoch, SNAPSHOT_EPOCH);
 
         let log = storage.log;
         assert_eq!(log.vote, Some(vote()));
-        assert_eq!(log.purged, Some(log_id(9)));
+        assert_eq!(log.purged, Some(log_id(SNAPSHOT_INDEX)));
         let recovered = Vec::from_iter(log.entries.into_values().map(|stored| stored.entry));
         assert_eq!(format!("{recovered:?}"), format!("{:?}", entries()));
 
@@ -171,39 +209,43 @@ fn data_directories_are_recovered() {
             panic!("not a batch");
         };
         loader.apply(NOW, 1, data).unwrap();
-        assert_eq!(loader.finish().unwrap().term(), 8);
+        assert_eq!(loader.finish().unwrap().term(), ENGINE_TERM);
     }
 }
 
 #[test]
 fn messages_and_records_are_unchanged() {
-    use wire::{AppendResponse, TransferError};
-
-    let vote = vote();
-    let last = Some(log_id(13));
-    let data = Bytes::from("chunk");
-    let wire_vote = || wire::WireVote::from(vote);
     let mut samples = Samples::default();
+    add_records(&mut samples);
+    add_requests(&mut samples);
+    add_responses(&mut samples);
+    samples.check("raft-messages.txt");
+}
 
-    // The records of the log and of the snapshot.
+/// Adds the records of the log and of the snapshot.
+fn add_records(samples: &mut Samples) {
     samples.add_enum("Command", commands());
     samples.add_enum("Write", writes());
     samples.add_enum(
         "SnapshotRecord",
         [
-            SnapshotRecord::Chunk(data.clone()),
+            SnapshotRecord::Chunk(Bytes::from("chunk")),
             SnapshotRecord::End {
                 meta: meta().into(),
-                epoch: 2,
+                epoch: SNAPSHOT_EPOCH,
                 written: WRITTEN,
             },
         ],
     );
+}
 
-    // The requests.
+fn add_requests(samples: &mut Samples) {
+    let vote = vote();
+    let last = Some(log_id(LAST_INDEX));
+
     let append = AppendEntriesRequest {
         vote,
-        prev_log_id: Some(log_id(9)),
+        prev_log_id: Some(log_id(SNAPSHOT_INDEX)),
         leader_commit: last,
         entries: entries(),
     };
@@ -219,32 +261,24 @@ fn messages_and_records_are_unchanged() {
             RaftCall::PreVote(request(false).into()),
             RaftCall::Vote(request(true).into()),
             RaftCall::Transfer(TransferLeaderRequest::new(vote, 23, last).into()),
-            RaftCall::SnapshotChunk { index: 1, data },
+            RaftCall::SnapshotChunk {
+                index: 1,
+                data: Bytes::from("chunk"),
+            },
             RaftCall::SnapshotEnd {
-                vote: wire_vote(),
+                vote: vote.into(),
                 meta: meta().into(),
-                epoch: 2,
+                epoch: SNAPSHOT_EPOCH,
                 count: 5,
             },
         ],
     );
 
-    let advertise = || "public:21".to_owned();
     let header = Header {
         cluster: CLUSTER,
-        from: 21,
+        from: MEMBER_ID,
         to: 22,
-        advertise: advertise(),
-    };
-    let report = ProbeReport {
-        id: 21,
-        advertise: advertise(),
-        connected: true,
-        ineligible: false,
-        slow: false,
-        excludes_receiver: Some((3, 11)),
-        applied: true,
-        cluster: Some(CLUSTER),
+        advertise: ADVERTISE.to_owned(),
     };
     samples.add_enum(
         "Message",
@@ -253,20 +287,26 @@ fn messages_and_records_are_unchanged() {
             PeerMessage::Call(header, Box::new(RaftCall::Vote(request(false).into()))),
             PeerMessage::Probe(Probe {
                 padding: vec![0; 3],
-                report: report.clone(),
+                report: report(),
             }),
         ],
     );
+}
 
-    // The responses.
-    samples.add("Report", report);
+fn add_responses(samples: &mut Samples) {
+    use wire::{AppendResponse, TransferError};
+
+    let vote = vote();
+    let last = Some(log_id(LAST_INDEX));
+
+    samples.add("Report", report());
     samples.add(
         "Identity",
         NodeIdentity {
-            id: 21,
+            id: MEMBER_ID,
             cluster: Some(CLUSTER),
             address: NODE.to_owned(),
-            advertise: advertise(),
+            advertise: ADVERTISE.to_owned(),
             peers: vec![NODE.to_owned(), "b:2".to_owned()],
             unavailable: true,
         },
@@ -277,7 +317,7 @@ fn messages_and_records_are_unchanged() {
         [
             AppendResponse::Success,
             AppendResponse::Conflict,
-            AppendResponse::HigherVote(wire_vote()),
+            AppendResponse::HigherVote(vote.into()),
         ],
     );
     let response = VoteResponse {
@@ -290,7 +330,7 @@ fn messages_and_records_are_unchanged() {
         "TransferError",
         [
             TransferError::VoteChanged {
-                expected: wire_vote(),
+                expected: vote.into(),
                 actual: Vote::new(5, 23).into(),
             },
             TransferError::LogNotFlushed {
@@ -299,6 +339,4 @@ fn messages_and_records_are_unchanged() {
             },
         ],
     );
-
-    samples.check("raft-messages.txt");
 }

@@ -11,12 +11,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, copy, duplex, split};
 use tokio::time::{Instant, sleep};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// The bytes that the slow link carries per second.
+const LINK_RATE: usize = 1000;
 
 fn connection(stream: DuplexStream) -> PeerConnection {
     PeerConnection::new(Box::pin(stream))
 }
 
-/// Sends a request over a link that carries 1 kB/s, and that stalls after `limit` bytes.
+/// Sends a request over a slow link that stalls after `limit` bytes. The server responds with the
+/// length of the request.
 async fn call_over_slow_link(bytes: usize, limit: u64) -> io::Result<Vec<u8>> {
     // As with a real socket, the sender's write completes long before the data arrives.
     let (client, near) = duplex(1 << 20);
@@ -24,15 +27,17 @@ async fn call_over_slow_link(bytes: usize, limit: u64) -> io::Result<Vec<u8>> {
     let (near_in, mut near_out) = split(near);
     let (mut far_in, mut far_out) = split(far);
 
+    // Responses pass at once, and requests at `LINK_RATE`.
     tokio::spawn(async move { copy(&mut far_in, &mut near_out).await });
     tokio::spawn(async move {
         let mut input = near_in.take(limit);
-        let mut buffer = [0; 1000];
+        let mut buffer = [0; LINK_RATE];
         while let Ok(len @ 1..) = input.read(&mut buffer).await {
             sleep(Duration::from_secs(1)).await;
             far_out.write_all(&buffer[..len]).await.unwrap();
         }
     });
+
     tokio::spawn(async move {
         let mut server = connection(server);
         let request = server.read().await?;
@@ -44,24 +49,42 @@ async fn call_over_slow_link(bytes: usize, limit: u64) -> io::Result<Vec<u8>> {
 
 #[tokio::test(start_paused = true)]
 async fn call_times_out_only_without_progress() {
-    // This takes a hundred times the timeout.
-    let response = call_over_slow_link(200_000, u64::MAX).await.unwrap();
-    assert_eq!(decode::<usize>(&response).unwrap(), 200_000);
+    /// Takes a hundred times the timeout.
+    const REQUEST_BYTES: usize = 100 * TIMEOUT.as_secs() as usize * LINK_RATE;
+    const STALL_AFTER_SECS: u64 = 5;
 
-    // The link stalls after 5,000 bytes, which take 5 s.
+    let response = call_over_slow_link(REQUEST_BYTES, u64::MAX).await.unwrap();
+    assert_eq!(decode::<usize>(&response).unwrap(), REQUEST_BYTES);
+
+    // The timeout runs from the moment at which the link stalls.
     let start = Instant::now();
-    let error = call_over_slow_link(200_000, 5000).await.unwrap_err();
+    let limit = STALL_AFTER_SECS * LINK_RATE as u64;
+    let error = call_over_slow_link(REQUEST_BYTES, limit).await.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-    assert_eq!(start.elapsed().as_secs(), 5 + TIMEOUT.as_secs());
+    assert_eq!(
+        start.elapsed().as_secs(),
+        STALL_AFTER_SECS + TIMEOUT.as_secs()
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn commit_notice_is_sent_only_if_no_entries_follow() {
-    // The delay in milliseconds before each request, and its number of entries.
-    let script = [(0, 1), (0, 0), (0, 2), (0, 0), (50, 3), (0, 0)];
+    /// Much longer than the 1 ms for which a notice is held back.
+    const PAUSE: Duration = Duration::from_millis(50);
+    const AT_ONCE: Duration = Duration::ZERO;
+
+    // The delay before each request, and its number of entries. A commit notice has none.
+    let script = [
+        (AT_ONCE, 1),
+        (AT_ONCE, 0),
+        (AT_ONCE, 2),
+        (AT_ONCE, 0),
+        (PAUSE, 3),
+        (AT_ONCE, 0),
+    ];
     let requests = stream::iter(script).then(|(delay, count)| async move {
-        if delay > 0 {
-            sleep(Duration::from_millis(delay)).await;
+        if !delay.is_zero() {
+            sleep(delay).await;
         }
         AppendEntriesRequest::<Types> {
             vote: Vote::new_committed(1, 1),
@@ -72,7 +95,7 @@ async fn commit_notice_is_sent_only_if_no_entries_follow() {
     });
 
     let sent = skip_commit_notices(Box::pin(requests)).map(|request| request.entries.len());
-    // A request without entries is dropped if another is ready to follow it.
+    // Only the first notice is dropped, because another request is ready to follow it.
     assert_eq!(sent.collect::<Vec<_>>().await, [1, 2, 0, 3, 0]);
 }
 

@@ -2,7 +2,9 @@
 
 use super::disk::MemoryDisk;
 use super::durability::Durable;
-use super::world::{FOREVER, Node, TestHost, World, empty_files, simulate};
+use super::world::{
+    COMPACTION_BYTES, FOREVER, IN_FLIGHT_ENTRIES, Node, TestHost, World, empty_files, simulate,
+};
 use crate::Storage;
 use crate::node::RaftNode;
 use crate::types::{Vote, lock};
@@ -12,10 +14,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
+/// Longer than a round trip, which takes less than 100 ms. So an acknowledgement that is sent too
+/// early arrives before the fsync ends.
 const FSYNC_MILLIS: u64 = 120;
 
-/// Returns a cluster whose fsyncs take long enough that an early acknowledgement always precedes
-/// them.
+/// Returns a running cluster whose fsyncs take [`FSYNC_MILLIS`].
 async fn cluster(size: usize) -> World {
     let world = World::running(size, 0).await;
     for node in &world.nodes {
@@ -31,8 +34,9 @@ fn durable(world: &World, index: usize) -> Durable {
 
 /// Returns once node 2 needs a snapshot and has received a chunk of it.
 async fn begin_snapshot_transfer(world: &mut World) {
+    // The leader commits an entry that node 2 lacks, and then purges it.
     world.kill(2).await;
-    world.commit(3).await;
+    world.commit(IN_FLIGHT_ENTRIES + 1).await;
     let missing = world.nodes[0].app.status.commit_index;
     let is_purged = |world: &World| {
         let purged = durable(world, 0).log.purged;
@@ -82,37 +86,48 @@ async fn acknowledged_snapshot_is_durable() {
 }
 
 /// Replays an operation many times, and cuts power one fsync later each time, until the operation
-/// ends first. Does that under each node, and under all of them.
+/// ends first. Does that to each node, and to all of them. The cluster must recover every time.
 fn cut_power_throughout(begin: impl AsyncFn(&mut World), has_ended: impl Fn(&World) -> bool) {
+    /// A generous limit on the duration of an operation.
+    const MAX_FSYNCS: u64 = 100;
+
     for victims in [0..1, 1..2, 2..3, 0..3] {
-        let run = async |fsyncs| {
+        let mut fsyncs = 0;
+        loop {
             println!("nodes {victims:?} lose power after the time of {fsyncs} fsyncs");
-            let mut world = cluster(3).await;
-            begin(&mut world).await;
-            world.run_for(fsyncs * FSYNC_MILLIS).await;
-            let ended = has_ended(&world);
+            let mut had_ended = false;
+            simulate(async {
+                let mut world = cluster(3).await;
+                begin(&mut world).await;
+                world.run_for(fsyncs * FSYNC_MILLIS).await;
+                had_ended = has_ended(&world);
 
-            // Otherwise every write would end at the same point.
-            world.rng.seed(fsyncs);
-            world.cut_power(victims.clone()).await;
+                // Otherwise every write would end at the same point.
+                world.rng.seed(fsyncs);
+                world.cut_power(victims.clone()).await;
+                recover(&mut world).await;
+            });
 
-            for index in 0..3 {
-                world.nodes[index].app.idle = false;
-                world.start(index);
+            if had_ended {
+                break;
             }
-            await_recovery(&mut world).await;
-            ended
-        };
+            fsyncs += 1;
+            assert!(fsyncs < MAX_FSYNCS, "the operation does not end");
+        }
 
-        let fsyncs = (0..100).find(|fsyncs| simulate(run(*fsyncs)));
-        let fsyncs = fsyncs.expect("the operation ends");
         assert!(fsyncs > 1, "the operation was not interrupted");
     }
 }
 
-/// Waits until every member has applied a new commit.
-async fn await_recovery(world: &mut World) {
-    let length = world.committed.len() + 2;
+/// Restarts the stopped nodes, and waits until every member has applied a new commit.
+async fn recover(world: &mut World) {
+    for index in 0..world.nodes.len() {
+        // The operation may have stopped the proposals.
+        world.nodes[index].app.idle = false;
+        world.start(index);
+    }
+
+    let length = world.committed.len() + IN_FLIGHT_ENTRIES;
     let has_recovered = |world: &World| {
         world.leader().is_some_and(|leader| {
             let members = world.nodes[leader].app.status.members.iter();
@@ -172,7 +187,8 @@ fn during_snapshot_transfer() {
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn during_compaction_and_purge() {
-    const BYTES: usize = 6000;
+    const BYTES: usize = COMPACTION_BYTES + 1000;
+
     let has_entry = |node: &Node| node.files.files()["log"].len() > BYTES;
     let begin = async |world: &mut World| {
         // This entry triggers a compaction, and is too large to be retained.
@@ -212,23 +228,26 @@ async fn accepts_leader(node: &RaftNode, term: u64, id: u64) -> bool {
 /// committed, but defers this write until its next append.
 #[tokio::test(start_paused = true)]
 async fn losing_the_deferred_mark_is_safe_for_a_voter() {
+    const TERM: u64 = 5;
+    const WINNER: u64 = 5;
+
     let disk = empty_files();
     let node = start_alone(disk.clone()).await;
 
-    // Node 5 wins term 5. The disk has the vote, but not the mark.
-    assert!(accepts_candidate(&node, 5, 5).await);
-    assert!(accepts_leader(&node, 5, 5).await);
+    // A candidate wins. The disk has the vote, but not the mark.
+    assert!(accepts_candidate(&node, TERM, WINNER).await);
+    assert!(accepts_leader(&node, TERM, WINNER).await);
     assert_eq!(
         Durable::read(&disk).unwrap().log.vote,
-        Some(Vote::new(5, 5))
+        Some(Vote::new(TERM, WINNER))
     );
 
     // After a power loss, try the terms and the IDs below, at and above the winner's.
-    for term in 4..=6 {
-        for id in 4..=6 {
+    for term in TERM - 1..=TERM + 1 {
+        for id in WINNER - 1..=WINNER + 1 {
             // The node accepts the winner, and otherwise only votes that the mark would not reject.
-            let mark = Vote::new_committed(5, 5);
-            let expected = (term, id) == (5, 5) || Vote::new(term, id) > mark;
+            let mark = Vote::new_committed(TERM, WINNER);
+            let expected = (term, id) == (TERM, WINNER) || Vote::new(term, id) > mark;
 
             let node = start_alone(disk.synced_copy()).await;
             let accepted = accepts_candidate(&node, term, id).await;

@@ -4,14 +4,29 @@
 //! acknowledgements are durable. This adds three checks of liveness, each of which fails by
 //! timing out.
 
-use super::world::{World, simulate};
+use super::world::{FAILURE_TIMEOUT_MS, IN_FLIGHT_ENTRIES, World, simulate};
 use crate::types::lock;
 use Fault::*;
 use fairlock_engine::raft::{MemberStatus, MembershipChange, RaftRequest};
 use std::time::Duration;
 
+/// The number of faults in a run.
 const FAULTS: usize = 20;
-const MAX_FSYNC_MILLIS: u64 = 2000;
+
+/// A short pause puts the next fault inside an election, a handoff or a membership change.
+const MAX_SHORT_PAUSE_MILLIS: u64 = 300;
+/// A long pause can outlast a failover, which begins within 1.5 failure timeouts.
+const MAX_LONG_PAUSE_MILLIS: u64 = 2500;
+/// The longest time that a stopping leader gets for its handoff. It is often too short.
+const MAX_GRACE_MILLIS: u64 = 500;
+
+/// Twice the time after which a write counts as slow.
+const MAX_SLOW_FSYNC_MILLIS: u64 = 2 * FAILURE_TIMEOUT_MS;
+/// Comparable to the latency of the network.
+const MAX_HEALTHY_FSYNC_MILLIS: u64 = 50;
+
+/// This many commits include at least one that was not in flight when the wait began.
+const NEW_COMMITS: usize = IN_FLIGHT_ENTRIES + 1;
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -90,15 +105,20 @@ async fn run(seed: u64) -> u64 {
 
     for _ in 0..FAULTS {
         inject(&mut world).await;
-        // Short pauses put the next fault inside an election, a handoff or a membership change.
-        let limit = if world.rng.bool() { 300 } else { 2500 };
+
+        let limit = if world.rng.bool() {
+            MAX_SHORT_PAUSE_MILLIS
+        } else {
+            MAX_LONG_PAUSE_MILLIS
+        };
         let millis = world.rng.u64(..limit);
         world.run_for(millis).await;
     }
 
     // Slow disks and overload delay an election, but do not prevent it.
     end_faults(&mut world);
-    world.commit(3).await;
+    world.commit(NEW_COMMITS).await;
+
     repair(&mut world).await;
     survive_loss_of_leader(&mut world).await;
     world.digest()
@@ -110,7 +130,19 @@ async fn inject(world: &mut World) {
     let node = world.rng.usize(..size);
     let other = world.rng.usize(..size);
     let leader = world.leader();
-    let victim = leader.filter(|_| world.rng.bool()).unwrap_or(node);
+
+    // The failure of a leader is the most disruptive, so make it the most likely.
+    let victim = match leader {
+        Some(leader) => {
+            if world.rng.bool() {
+                leader
+            } else {
+                node
+            }
+        }
+        None => node,
+    };
+
     let fault = CHOICES[usize::from(world.rng.u8(..CHOICES.len() as u8))];
     println!("{fault:?}: node {node}, other {other}, leader {leader:?}, victim {victim}");
 
@@ -133,7 +165,7 @@ async fn inject(world: &mut World) {
         (Stall, _) => world.nodes[victim].app.stalled = true,
         (RestartGracefully, Some(leader)) => {
             world.request(leader, RaftRequest::Leave);
-            let millis = world.rng.u64(..500);
+            let millis = world.rng.u64(..MAX_GRACE_MILLIS);
             world.run_for(millis).await;
             world.kill(leader).await;
             world.start(leader);
@@ -155,7 +187,7 @@ async fn inject(world: &mut World) {
         }
         (Strain, _) => strain(world),
         (EndStrain, _) => end_strain(world),
-        _ => end_faults(world),
+        (EndAll, _) | (RestartGracefully | HandOff | Remove | Add, None) => end_faults(world),
     }
 }
 
@@ -167,7 +199,7 @@ fn strain(world: &mut World) {
 
     for index in 0..world.nodes.len() {
         let millis = if world.rng.u8(..3) < slow {
-            world.rng.u64(..=MAX_FSYNC_MILLIS)
+            world.rng.u64(..=MAX_SLOW_FSYNC_MILLIS)
         } else {
             healthy_fsync_millis(world)
         };
@@ -184,7 +216,7 @@ fn strain(world: &mut World) {
 /// node's other tasks instead.
 fn healthy_fsync_millis(world: &mut World) -> u64 {
     if world.rng.bool() {
-        world.rng.u64(..50)
+        world.rng.u64(..MAX_HEALTHY_FSYNC_MILLIS)
     } else {
         0
     }
@@ -216,13 +248,16 @@ fn outsider(world: &World, leader: usize) -> Option<usize> {
 
 /// Once all faults have ended, the cluster commits again, and every node can become a voter.
 async fn repair(world: &mut World) {
-    end_strain(world);
+    /// A margin, not a derived limit, for the requests of the last faults to finish.
+    const DRAIN_MILLIS: u64 = 6 * FAILURE_TIMEOUT_MS;
+    /// Also a margin. Most additions succeed at once.
+    const ATTEMPTS_PER_NODE: usize = 5;
 
-    // Lets the requests of the last faults finish.
-    world.run_for(6000).await;
+    end_strain(world);
+    world.run_for(DRAIN_MILLIS).await;
 
     // Add the removed nodes again.
-    for _ in 0..5 * world.nodes.len() {
+    for _ in 0..ATTEMPTS_PER_NODE * world.nodes.len() {
         let length = world.committed.len();
         world
             .until(|world| world.committed.len() > length && world.leader().is_some())
@@ -256,5 +291,5 @@ async fn survive_loss_of_leader(world: &mut World) {
     } else {
         world.nodes[leader].app.stalled = true;
     }
-    world.commit(3).await;
+    world.commit(NEW_COMMITS).await;
 }

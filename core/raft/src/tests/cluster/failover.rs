@@ -1,6 +1,9 @@
 //! Detecting failed nodes, and replacing a leader only if it has failed.
 
-use crate::tests::world::{FAILURE_TIMEOUT_MS, Packet, World};
+use crate::tests::world::{
+    FAILURE_TIMEOUT_MS, FOREVER, HUGE_ENTRY_BYTES, PREEMPT_DELAY_MS, PROBES_EXPIRED_MS,
+    PROPAGATION_MS, Packet, SEVERAL_ELECTIONS_MS, UNFIT_AFTER_MS, World,
+};
 use crate::types::lock;
 use fairlock_engine::raft::RaftRequest;
 use fairlock_protocol::MemberHealth;
@@ -11,6 +14,10 @@ use tokio::time::Instant;
 const COMMIT_TIMEOUT_MS: u64 = 10 * FAILURE_TIMEOUT_MS;
 /// A resigning leader sends no heartbeats for up to this long, so that another can be elected.
 const RESIGN_TIMEOUT_MS: u64 = 4 * FAILURE_TIMEOUT_MS;
+/// A node declines to lead for this long after its first failure as the leader.
+const FIRST_BACKOFF_MS: u64 = 4 * FAILURE_TIMEOUT_MS;
+/// A margin for the time between a timeout and the moment at which a test observes its effect.
+const MARGIN_MS: u64 = 200;
 
 #[tokio::test(start_paused = true)]
 async fn dial_failure_is_reported_only_while_the_peer_runs() {
@@ -23,17 +30,15 @@ async fn dial_failure_is_reported_only_while_the_peer_runs() {
     }
     let count = |world: &World| world.nodes[0].app.status.dial_failures.len();
 
-    // A peer that is down is expected to be unreachable.
+    // The dials of node 0 time out from now on. That is expected while the peer is down.
     world.kill(2).await;
-    lock(&world.network)
-        .dial_times
-        .insert(0, Duration::from_secs(60));
+    lock(&world.network).dial_times.insert(0, FOREVER);
     world.run_for(2 * REPORT_DELAY_MS).await;
     assert_eq!(count(&world), 0);
 
     // Once it runs, the failure is reported after the delay.
     world.start(2);
-    world.run_for(REPORT_DELAY_MS - 1000).await;
+    world.run_for(REPORT_DELAY_MS - FAILURE_TIMEOUT_MS).await;
     assert_eq!(count(&world), 0);
     world.until(|world| count(world) == 1).await;
 
@@ -49,7 +54,7 @@ async fn isolated_leader_discards_proposals() {
 
     // The leader steps down after the failure timeout.
     world.isolate(0);
-    world.run_for(FAILURE_TIMEOUT_MS + 200).await;
+    world.run_for(FAILURE_TIMEOUT_MS + MARGIN_MS).await;
     assert_eq!(world.nodes[0].app.epoch, None);
     assert!(world.committed.starts_with(&world.nodes[0].app.list));
 
@@ -81,8 +86,9 @@ async fn node_that_cannot_dial_is_unhealthy_and_never_chosen() {
     lock(&world.network).filter = Some(|packet| packet.is_request);
     world.until(|world| world.leader() == Some(1)).await;
 
+    // Node 0 does not preempt its successor, long after it otherwise would.
     let epoch = world.nodes[1].app.epoch;
-    world.run_for(10_000).await;
+    world.run_for(FIRST_BACKOFF_MS + 3 * PREEMPT_DELAY_MS).await;
     assert_eq!(world.nodes[1].app.epoch, epoch);
 
     let health = world.nodes[1].app.status.members[0].health;
@@ -97,9 +103,6 @@ async fn node_that_cannot_dial_is_unhealthy_and_never_chosen() {
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn leader_that_cannot_commit_resigns() {
-    /// Probes count for two failure timeouts, and a leader tolerates a fault for two more.
-    const UNFIT_AFTER_MS: u64 = 4 * FAILURE_TIMEOUT_MS;
-
     // Probes reveal that large packets are lost. If only huge ones are, the commit must time out.
     let cases = [
         (Packet::is_large as fn(_) -> _, UNFIT_AFTER_MS),
@@ -109,18 +112,20 @@ async fn leader_that_cannot_commit_resigns() {
         let mut world = World::running(3, 0).await;
 
         lock(&world.network).filter = Some(filter);
-        world.nodes[0].app.padding = 10_000;
+        world.nodes[0].app.padding = HUGE_ENTRY_BYTES;
         let took = world
             .millis_until(|world| world.has_leader_other_than(0))
             .await;
         assert!(took < detection_ms + RESIGN_TIMEOUT_MS, "{took} ms");
 
-        // Node 0 backs off for 4 s, and only then does its preemption delay of 2 s begin. The bound
-        // is 1 s less than their sum, because the backoff may have begun already.
+        // Node 0 backs off, and only then does its preemption delay begin. The bound is one failure
+        // timeout less than their sum, because the backoff may have begun already.
+        let earliest_ms = FIRST_BACKOFF_MS + PREEMPT_DELAY_MS - FAILURE_TIMEOUT_MS;
         world.heal();
         let start = Instant::now();
         world.settle(0, 3).await;
-        assert!(start.elapsed().as_secs() >= 5, "{:?}", start.elapsed());
+        let took = start.elapsed();
+        assert!(took >= Duration::from_millis(earliest_ms), "{took:?}");
     }
 }
 
@@ -130,7 +135,7 @@ async fn stalled_leader_is_replaced() {
     for (seed, idle) in (0..).zip([false, true, false, true]) {
         let mut world = World::running(3, seed).await;
         world.nodes[0].app.idle = idle;
-        world.run_for(1000).await;
+        world.run_for(PROPAGATION_MS).await;
 
         world.nodes[0].app.stalled = true;
         let took = world.millis_until(|world| world.leader().is_some()).await;
@@ -141,7 +146,7 @@ async fn stalled_leader_is_replaced() {
         // Node 0 does not preempt its successor for as long as it is stalled.
         world.settle(1, 2).await;
         let epoch = world.nodes[1].app.epoch;
-        world.run_for(20_000).await;
+        world.run_for(10 * PREEMPT_DELAY_MS).await;
         assert_eq!(world.nodes[1].app.epoch, epoch);
 
         world.nodes[0].app.stalled = false;
@@ -161,7 +166,7 @@ async fn idle_leader_and_stalled_only_voter_keep_their_epoch() {
         world.nodes[0].app.stalled = stalled;
         world.run_for(2 * COMMIT_TIMEOUT_MS).await;
         world.nodes[0].app.stalled = false;
-        world.run_for(1000).await;
+        world.run_for(PROPAGATION_MS).await;
 
         assert_eq!(world.nodes[0].app.epoch, epoch);
     }
@@ -173,11 +178,11 @@ async fn resigned_leader_resumes_if_no_other_can_win() {
 
     // The leader's next entry is too large to pass.
     lock(&world.network).filter = Some(Packet::is_huge);
-    world.nodes[0].app.padding = 10_000;
+    world.nodes[0].app.padding = HUGE_ENTRY_BYTES;
     world.until(|world| world.leader().is_none()).await;
 
-    // Node 1 lacks that entry, so it cannot win. Wait until long after the `RESIGN_TIMEOUT_MS`.
-    world.run_for(10_000).await;
+    // Node 1 lacks that entry, so it cannot win. Wait until the resignation is long over.
+    world.run_for(RESIGN_TIMEOUT_MS * 5 / 2).await;
     world.heal();
     world.settle(0, 2).await;
 }
@@ -186,15 +191,19 @@ async fn resigned_leader_resumes_if_no_other_can_win() {
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn follower_of_minority_leader_has_no_quorum() {
+    /// Covers several of those intervals, which are two failure timeouts long.
+    const OBSERVATION_MS: u64 = 10 * FAILURE_TIMEOUT_MS;
+    /// A heartbeat counts for one failure timeout, so the samples cannot miss its effect.
+    const SAMPLE_MS: u64 = FAILURE_TIMEOUT_MS / 5;
+
     let mut world = World::running(5, 0).await;
     for index in 2..5 {
         world.kill(index).await;
     }
+    world.run_for(PROBES_EXPIRED_MS).await;
 
-    // Probes count for two failure timeouts, so the loss is known after three.
-    world.run_for(3 * FAILURE_TIMEOUT_MS).await;
-    for _ in 0..50 {
-        world.run_for(200).await;
+    for _ in 0..OBSERVATION_MS / SAMPLE_MS {
+        world.run_for(SAMPLE_MS).await;
         let status = &world.nodes[1].app.status;
         assert!(!status.has_quorum && status.leader.is_none());
     }
@@ -208,7 +217,7 @@ async fn returning_node_does_not_disrupt() {
     let epoch = world.nodes[0].app.epoch;
 
     world.isolate(2);
-    world.run_for(5000).await;
+    world.run_for(SEVERAL_ELECTIONS_MS).await;
     assert!(!world.nodes[2].app.status.has_quorum);
 
     world.heal();
@@ -224,7 +233,7 @@ async fn overloaded_node_leads_only_if_no_other_can() {
     world.request(1, RaftRequest::Overloaded(true));
     world.kill(0).await;
     world.until(|world| world.leader().is_some()).await;
-    world.run_for(3000).await;
+    world.run_for(PREEMPT_DELAY_MS + PROPAGATION_MS).await;
     assert_eq!(world.leader(), Some(2));
 
     // Without the overload, the priorities apply again.
@@ -240,5 +249,5 @@ async fn overloaded_node_leads_only_if_no_other_can() {
     world.kill(0).await;
     let took = world.millis_until(|world| world.leader().is_some()).await;
     // They yield for two failure timeouts, while an ordinary election starts within 1.5.
-    assert!(took > 2 * FAILURE_TIMEOUT_MS - 200, "{took} ms");
+    assert!(took > 2 * FAILURE_TIMEOUT_MS - MARGIN_MS, "{took} ms");
 }

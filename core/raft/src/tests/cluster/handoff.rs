@@ -1,7 +1,8 @@
 //! Handoffs and preemption, and the choice of a successor.
 
 use crate::tests::world::{
-    FAILURE_TIMEOUT_MS, FOREVER, HANDOFF_MS, MIN_ELECTION_DELAY_MS, PREEMPT_DELAY_MS, Packet, World,
+    FAILURE_TIMEOUT_MS, FOREVER, HANDOFF_MS, MIN_ELECTION_DELAY_MS, PREEMPT_DELAY_MS,
+    PROPAGATION_MS, Packet, World,
 };
 use crate::types::lock;
 use fairlock_engine::raft::RaftRequest;
@@ -35,9 +36,10 @@ async fn first_node_preempts_after_the_delay_unless_disabled() {
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn first_node_that_keeps_failing_stops_preempting() {
-    // The preemption delay doubles with each failure after the first. This uptime outlasts it after
-    // one or two failures, but not after three.
+    /// The preemption delay doubles with each failure after the first. This uptime outlasts it
+    /// after one or two failures, but not after three.
     const UPTIME_MS: u64 = 4 * PREEMPT_DELAY_MS - 500;
+    /// Usually enough for a failover.
     const DOWNTIME_MS: u64 = 2 * MIN_ELECTION_DELAY_MS;
 
     for crashes in [false, true] {
@@ -71,16 +73,19 @@ async fn first_node_that_keeps_failing_stops_preempting() {
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn failed_handoffs_back_off_across_leaders() {
+    /// Node 0 backs off for 4, 20 and 84 s, so this is too short for a fourth attempt.
+    const OBSERVATION_MS: u64 = 90_000;
+    const SAMPLE_MS: u64 = 200;
+
     let mut world = World::running(3, 0).await;
     // Probes pass, but vote requests do not.
     lock(&world.network).filter = Some(Packet::is_small_request);
 
-    // Count the epochs that begin within 90 s. Node 0 backs off for 4, 20 and 84 s, so that is too
-    // short for a fourth attempt.
+    // Count the epochs that begin.
     let mut leaders = 0;
     let mut last = world.nodes[0].app.epoch;
-    for _ in (0..90_000).step_by(200) {
-        world.run_for(200).await;
+    for _ in 0..OBSERVATION_MS / SAMPLE_MS {
+        world.run_for(SAMPLE_MS).await;
         let epoch = world.leader().and_then(|node| world.nodes[node].app.epoch);
         leaders += usize::from(epoch > last);
         last = last.max(epoch);
@@ -142,7 +147,7 @@ async fn overloaded_node_is_the_last_choice_of_successor() {
             world.request(node, RaftRequest::Overloaded(true));
         }
         // The leader learns of the overload from the next probes.
-        world.run_for(1000).await;
+        world.run_for(PROPAGATION_MS).await;
 
         world.request(0, RaftRequest::Leave);
         world.run_for(HANDOFF_MS).await;
@@ -205,6 +210,11 @@ async fn slow_dials_allow_failover_preemption_and_handoff() {
 /// a former leader must not have that effect.
 #[tokio::test(start_paused = true)]
 async fn stale_transfer_does_not_delay_a_failover() {
+    /// From the crash to the release of the notice. Less than `MIN_ELECTION_DELAY_MS`.
+    const NOTICE_AFTER_MS: u64 = FAILURE_TIMEOUT_MS - 100;
+    /// Just short of the time for which a valid notice would delay the election.
+    const ELECTION_WITHIN_MS: u64 = FAILURE_TIMEOUT_MS - 50;
+
     let mut world = World::running(3, 0).await;
     world.nodes[1].app.idle = true;
 
@@ -212,16 +222,15 @@ async fn stale_transfer_does_not_delay_a_failover() {
     lock(&world.network).cut.insert((0, 2));
     world.request(0, RaftRequest::Leave);
     world.until(|world| world.leader() == Some(1)).await;
-    world.run_for(1000).await;
+    world.run_for(PROPAGATION_MS).await;
 
     // Node 1 crashes, and node 2 receives the notice shortly before its election is due.
     let term = world.nodes[2].app.status.term;
     world.kill(1).await;
-    world.run_for(FAILURE_TIMEOUT_MS - 100).await;
+    world.run_for(NOTICE_AFTER_MS).await;
     world.heal();
 
-    // The election begins within the time for which a valid notice would delay it.
-    world.run_for(FAILURE_TIMEOUT_MS - 50).await;
+    world.run_for(ELECTION_WITHIN_MS).await;
     assert!(world.nodes[2].app.status.term > term);
 }
 
@@ -229,7 +238,7 @@ async fn stale_transfer_does_not_delay_a_failover() {
 #[tokio::test(start_paused = true)]
 async fn leader_whose_dials_hang_hands_off() {
     let mut world = World::running(3, 0).await;
-    world.run_for(1000).await;
+    world.run_for(PROPAGATION_MS).await;
     lock(&world.network).dial_times.insert(0, FOREVER);
 
     world.request(0, RaftRequest::Leave);

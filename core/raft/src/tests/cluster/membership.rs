@@ -1,6 +1,11 @@
 //! Forming a cluster, and adding and removing members.
 
-use crate::tests::world::{World, empty_files};
+use crate::Storage;
+use crate::storage::Write;
+use crate::tests::world::{
+    FAILURE_TIMEOUT_MS, PROPAGATION_MS, SEVERAL_ELECTIONS_MS, World, empty_files,
+};
+use crate::types::ClusterIdentity;
 use fairlock_engine::cluster::ChangeError;
 use fairlock_engine::raft::{MembershipChange, RaftRequest};
 use fairlock_protocol::MemberHealth;
@@ -15,7 +20,7 @@ async fn bootstrap_needs_every_peer() {
     let mut world = World::new(3, 0);
     world.start(0);
     world.start(1);
-    world.run_for(5000).await;
+    world.run_for(SEVERAL_ELECTIONS_MS).await;
     assert_eq!(world.leader(), None);
 
     world.start(2);
@@ -79,7 +84,7 @@ async fn restart_without_a_quorum_reports_the_latest_voters() {
     world.kill_all().await;
     world.start(0);
     world.start(1);
-    world.run_for(5_000).await;
+    world.run_for(SEVERAL_ELECTIONS_MS).await;
     assert_eq!(world.nodes[0].app.status.voters(), 4);
 }
 
@@ -114,11 +119,14 @@ async fn removed_follower_is_notified() {
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn removed_leader_without_successor_begins_no_epoch() {
+    /// A removed leader steps down after one failure timeout. The rest is a margin.
+    const OBSERVATION_MS: u64 = 3 * FAILURE_TIMEOUT_MS;
+
     // The follower must leave during the removal, which the latencies of only some seeds allow.
     for seed in 0..6 {
         let mut world = World::running(2, seed).await;
         world.nodes[0].app.idle = true;
-        world.run_for(1000).await;
+        world.run_for(PROPAGATION_MS).await;
 
         let app = &world.nodes[0].app;
         let epochs = app.epochs;
@@ -132,7 +140,7 @@ async fn removed_leader_without_successor_begins_no_epoch() {
 
         // The only possible successor begins to stop.
         world.request(1, RaftRequest::Leave);
-        world.run_for(3000).await;
+        world.run_for(OBSERVATION_MS).await;
 
         let app = &world.nodes[0].app;
         assert_eq!(app.epoch, None);
@@ -153,7 +161,7 @@ async fn lost_disk_cannot_vote_until_added() {
     world.nodes[0].files = empty_files();
     world.start(0);
     world.start(2);
-    world.run_for(5000).await;
+    world.run_for(SEVERAL_ELECTIONS_MS).await;
     assert_eq!(world.leader(), None);
 
     // The two nodes that have kept their disks elect a leader, and leave node 0 out.
@@ -178,19 +186,21 @@ async fn add_busy_node(world: &mut World) -> Result<(), ChangeError> {
 
 #[tokio::test(start_paused = true)]
 async fn new_member_is_a_learner_until_it_has_caught_up() {
+    /// A member's health reflects the last failure timeout, and the probes take time to report it.
+    const HEALTH_DELAY_MS: u64 = FAILURE_TIMEOUT_MS + PROPAGATION_MS;
+
     let mut world = World::running(1, 0).await;
-    let state = |world: &World| {
-        let member = &world.nodes[0].app.status.members[1];
-        (member.is_voter(), member.health)
-    };
+    let member = |world: &World| world.nodes[0].app.status.members[1].clone();
 
     add_busy_node(&mut world).await.unwrap();
-    world.run_for(2000).await;
-    assert_eq!(state(&world), (false, Some(MemberHealth::Lagging)));
+    world.run_for(HEALTH_DELAY_MS).await;
+    assert!(!member(&world).is_voter());
+    assert_eq!(member(&world).health, Some(MemberHealth::Lagging));
 
     world.kill(1).await;
-    world.run_for(2000).await;
-    assert_eq!(state(&world), (false, Some(MemberHealth::Unreachable)));
+    world.run_for(HEALTH_DELAY_MS).await;
+    assert!(!member(&world).is_voter());
+    assert_eq!(member(&world).health, Some(MemberHealth::Unreachable));
 
     world.start(1);
     world.settle(0, 2).await;
@@ -198,10 +208,13 @@ async fn new_member_is_a_learner_until_it_has_caught_up() {
 
 #[tokio::test(start_paused = true)]
 async fn refuses_seventeenth_member() {
+    const MAX_MEMBERS: usize = 16;
+
     let mut world = World::running(1, 0).await;
     world.nodes[0].app.idle = true;
 
-    for index in 1..16 {
+    // The new members stay learners, so the quorum does not need them and they can be stopped.
+    for index in 1..MAX_MEMBERS {
         add_busy_node(&mut world).await.unwrap();
         world.kill(index).await;
     }
@@ -216,8 +229,9 @@ async fn refuses_unsafe_changes() {
 
     // Node 3 belongs to another cluster.
     world.add_node();
-    let mut storage = crate::Storage::open_disk(world.nodes[3].files.clone(), "3", 3).unwrap();
-    let cluster = crate::storage::Write::Cluster(crate::types::ClusterIdentity::new(7));
+    let member_id = 3;
+    let mut storage = Storage::open_disk(world.nodes[3].files.clone(), "3", member_id).unwrap();
+    let cluster = Write::Cluster(ClusterIdentity::new(7));
     storage.writer.append(&[cluster]).unwrap();
     world.start(3);
 

@@ -1,6 +1,6 @@
 //! Followers that catch up through the log or a snapshot.
 
-use crate::tests::world::World;
+use crate::tests::world::{PREEMPT_DELAY_MS, World};
 use crate::types::lock;
 
 #[tokio::test(start_paused = true)]
@@ -14,7 +14,7 @@ async fn follower_is_not_synced_until_it_has_applied_the_log() {
     world.start(0);
     // Node 0 stores its entries but does not apply them, so it must not preempt node 1.
     world.nodes[0].app.busy = true;
-    world.run_for(10_000).await;
+    world.run_for(5 * PREEMPT_DELAY_MS).await;
     assert_eq!(world.nodes[1].app.epoch, epoch);
     assert!(!world.nodes[1].app.status.members[0].is_synced());
 
@@ -28,6 +28,8 @@ async fn leader_changes_during_snapshot() {
     // Node 2 stops before its snapshot reaches `OLD_INDEX`. The others compact beyond `NEW_INDEX`.
     const OLD_INDEX: u64 = 30;
     const NEW_INDEX: u64 = 40;
+    /// A snapshot of about `NEW_INDEX` entries has more chunks than this.
+    const MAX_DELIVERED_CHUNKS: usize = 8;
 
     for seed in 0..3 {
         let mut world = World::running(3, seed).await;
@@ -38,9 +40,10 @@ async fn leader_changes_during_snapshot() {
             .until(|world| world.nodes[1].app.status.snapshot_index > NEW_INDEX)
             .await;
 
-        // Wait until the transfer has begun. The snapshot has well over eight chunks.
+        // Wait until the transfer has begun.
         world.start(2);
-        let chunks = lock(&world.network).chunks_sent + world.rng.usize(1..8);
+        let delivered = world.rng.usize(1..MAX_DELIVERED_CHUNKS);
+        let chunks = lock(&world.network).chunks_sent + delivered;
         world
             .until(|world| lock(&world.network).chunks_sent >= chunks)
             .await;
