@@ -1,31 +1,48 @@
-//! Shared locks and semaphores across restarts and changes of the active node.
+//! Shared locks and semaphores: keys with many holders, restarts and changes of the active node.
 
+use super::connections::HELLO;
 use super::harness::{FAILURE_TIMEOUT, Harness, Pair, STARTUP, assert_prefix};
+use super::merge::REPLICATION;
 use crate::journal::{self, JournalConfig};
 use crate::{Config, Input, Node};
 
-const HELLO: &str = "H 1 id=00112233445566778899aabbccddeeff";
-
-/// Gives a read-write lock and a semaphore two holders each, and waiters. Returns the first token.
-fn populate(server: &mut Harness) -> u64 {
-    let client = server.connect();
-    server.request(client, HELLO);
-    let first = server.acquire(client, "A rw 60 0 mode=shared #1");
-    for line in [
-        "A rw 60 0 mode=shared #2",
-        "A sem 60 0 limit=2 #3",
-        "A sem 60 0 limit=5 weight=3 #4",
-        "A rw 60 0 value=writer campaign=1 #5",
-        "A rw 60 0 mode=shared #6",
-        "A sem 60 0 limit=5 weight=2 #7",
-    ] {
-        server.request(client, line);
-    }
-    first
+/// The tokens of the holders that [`verify`] releases.
+struct Tokens {
+    first_reader: u64,
+    second_reader: u64,
+    first_permit: u64,
 }
 
-/// Checks that the holders and waiters of [`populate`] are intact. Their tokens are consecutive.
-fn verify(server: &mut Harness, first: u64) {
+/// Gives the read-write lock `rw` and the semaphore `sem` two holders each, and waiters.
+fn populate(server: &mut Harness) -> Tokens {
+    let client = server.connect();
+    server.request(client, HELLO);
+
+    let first_reader = server.acquire(client, "A rw 60 0 mode=shared #1");
+    let second_reader = server.acquire(client, "A rw 60 0 mode=shared #2");
+    let first_permit = server.acquire(client, "A sem 60 0 limit=2 #3");
+    server.acquire(client, "A sem 60 0 limit=5 weight=3 #4");
+
+    // A writer waits, and a reader behind it. The semaphore holds a weight of 4, so 2 more exceed
+    // the limit.
+    server.request(client, "A rw 60 0 value=writer campaign=1 #5");
+    server.request(client, "A rw 60 0 mode=shared #6");
+    server.request(client, "A sem 60 0 limit=5 weight=2 #7");
+
+    Tokens {
+        first_reader,
+        second_reader,
+        first_permit,
+    }
+}
+
+/// Checks that the holders and waiters of [`populate`] are intact.
+fn verify(server: &mut Harness, tokens: Tokens) {
+    let Tokens {
+        first_reader,
+        second_reader,
+        first_permit,
+    } = tokens;
     let client = server.connect();
     let mut request = |line: &str| server.request(client, line);
     request(HELLO);
@@ -33,66 +50,69 @@ fn verify(server: &mut Harness, first: u64) {
     // Retries find their grant, or their position in the queue.
     assert_eq!(
         request("A rw 60 0 mode=shared #1.1"),
-        format!("A rw {first} #1.1")
+        format!("A rw {first_reader} #1.1")
     );
     assert_eq!(request("A rw 60 0 mode=shared #6.1"), "");
     assert_eq!(
         request("A rw 60 0 #5.1\nA sem 60 0 limit=5 weight=2 #7.1"),
         ""
     );
+
+    // The key `sem` is still a semaphore, so it cannot be acquired as a lock.
     assert_prefix(&request("A sem 60 0"), "E A sem conflict ");
 
     // The writer is granted the lock once both readers have left, and keeps its value.
-    assert_eq!(request(&format!("R rw {first}")), "R rw ok");
-    assert!(request(&format!("R rw {}", first + 1)).ends_with(" #5.1\nR rw ok"));
+    assert_eq!(request(&format!("R rw {first_reader}")), "R rw ok");
+    assert!(request(&format!("R rw {second_reader}")).ends_with(" #5.1\nR rw ok"));
     assert!(request("O rw #8").ends_with(" value=writer #8"));
 
     // The semaphore's waiter fits once the first permit is released.
-    assert!(request(&format!("R sem {}", first + 2)).ends_with(" #7.1\nR sem ok"));
+    assert!(request(&format!("R sem {first_permit}")).ends_with(" #7.1\nR sem ok"));
     assert!(request("I sem").contains(" limit=5 weight=3 holders=2 held_weight=5 "));
     server.node.engine().check_invariants();
 }
 
 #[test]
 fn holders_and_waiters_survive_restart() {
+    /// Enough milliseconds for a restarted node to become active and to write its snapshot.
+    const RECOVERY: u64 = 100;
+
     let mut server = Harness::start(|_| {});
-    let first = populate(&mut server);
+    let tokens = populate(&mut server);
 
     // The first restart replays the log, and the second loads a snapshot.
     for seed in [1, 2] {
-        let recovered =
-            journal::recover(JournalConfig::default(), server.now, &server.disk.files());
-        server.node = Node::new(
-            Config::default(),
-            server.now,
-            recovered.expect("valid journal"),
-            [seed; 32],
-        );
+        let files = server.disk.files();
+        let recovered = journal::recover(JournalConfig::default(), server.now, &files);
+        let recovered = recovered.expect("valid journal");
+        server.node = Node::new(Config::default(), server.now, recovered, [seed; 32]);
         server.sockets.clear();
-        server.advance(100);
+        server.advance(RECOVERY);
     }
 
-    verify(&mut server, first);
+    verify(&mut server, tokens);
 }
 
 #[test]
 fn holders_and_waiters_survive_handoff_and_failover() {
+    /// Enough milliseconds for a failover, but less than the `failover_grace` of 2 s, for which
+    /// waiters keep their positions.
+    const TAKEOVER: u64 = FAILURE_TIMEOUT + 800;
+
     for graceful in [true, false] {
         let mut pair = Pair::new(|_| {});
         pair.run(STARTUP);
-        let first = populate(&mut pair.nodes[0]);
-        pair.run(50);
+        let tokens = populate(&mut pair.nodes[0]);
+        pair.run(REPLICATION);
 
         if graceful {
             pair.nodes[0].input(Input::Shutdown);
         } else {
             pair.isolate(0);
         }
+        pair.run(TAKEOVER);
 
-        // This is long enough for a failover, but within the `failover_grace` of 2 s for waiters.
-        pair.run(FAILURE_TIMEOUT + 800);
-
-        verify(&mut pair.nodes[1], first);
+        verify(&mut pair.nodes[1], tokens);
     }
 }
 
@@ -100,7 +120,12 @@ fn holders_and_waiters_survive_handoff_and_failover() {
 fn grants_and_lists_many_readers() {
     /// The default `cleanup_batch_size`.
     const BATCH: usize = 256;
+    /// Several batches, of which the last is not full.
     const READERS: usize = 1000;
+    /// The readers that the listing skips.
+    const SKIPPED: u64 = 10;
+    /// The limit of the listing. It is more than the 64 rows that the node lists in one step.
+    const ROWS: usize = 200;
 
     let mut server = Harness::start(|_| {});
     let client = server.connect();
@@ -117,13 +142,14 @@ fn grants_and_lists_many_readers() {
     );
     assert_eq!(replies.lines().count(), READERS + 1);
 
-    // A listing skips the first ten readers, and ends with the number of all holders.
-    let rows = server.request(client, &format!("B k 200 after={}", writer + 10));
-    let rows = rows
+    // The readers have the tokens after the writer's. A listing ends with the number of them all.
+    let after = writer + SKIPPED;
+    let listing = server.request(client, &format!("B k {ROWS} after={after}"));
+    let rows = listing
         .strip_suffix(&format!("B k {READERS}"))
         .expect("last line");
-    assert_eq!(rows.lines().count(), 200);
-    for (row, token) in rows.lines().zip(writer + 11..) {
+    assert_eq!(rows.lines().count(), ROWS);
+    for (row, token) in rows.lines().zip(after + 1..) {
         assert_prefix(row, &format!("b k {token} "));
     }
 }

@@ -16,22 +16,28 @@ pub(super) fn hello(server: &mut Harness, fields: &str) -> SocketId {
 
 #[test]
 fn ended_grant_is_sent_to_the_newest_connections_of_its_client_and_user() {
+    /// The number of a client's connections that are notified.
+    const NOTIFIED: usize = 4;
+
     let user = |name: &str| {
         let password = Credential::Password(Secret::new("pw"));
         User::new(name.to_owned(), vec![password], &Permission::ALL, None)
     };
     let mut server = Harness::start(|config| config.users = Some(vec![user("app"), user("root")]));
-    let holders = [(); 5].map(|()| hello(&mut server, " auth=app:pw"));
+
+    // All connections have the same client ID, but the last one belongs to another user.
+    let oldest = hello(&mut server, " auth=app:pw");
+    let newest = [(); NOTIFIED].map(|()| hello(&mut server, " auth=app:pw"));
     let other = hello(&mut server, " auth=root:pw");
 
-    // Only the four newest connections are notified, so the oldest is not.
+    // That user ends the grant by a release, a forced release or an attach, and is not notified.
     for (opcode, rest) in [("R", ""), ("R", " force=1"), ("D", " 30")] {
-        let token = server.acquire(holders[0], "A k 30 -");
+        let token = server.acquire(oldest, "A k 30 -");
         let reply = server.request(other, &format!("{opcode} k {token}{rest}"));
         assert!(reply.starts_with(opcode) && !reply.contains('!'), "{reply}");
 
-        assert_eq!(server.read(holders[0]), "");
-        for &holder in &holders[1..] {
+        assert_eq!(server.read(oldest), "");
+        for holder in newest {
             assert_eq!(server.read(holder), format!("! ended k {token}"));
         }
     }

@@ -1,6 +1,6 @@
 //! Requests that wait for a change of leader.
 
-use super::harness::{Harness, Pair, SETTLE, STARTUP, assert_prefix};
+use super::harness::{HANDOFF, Harness, Pair, SETTLE, STARTUP, assert_prefix};
 use crate::Input;
 
 /// More than the 512 observers that the node answers in one step.
@@ -105,7 +105,7 @@ fn handoff_redirects_observers() {
     }
 
     pair.nodes[0].input(Input::Shutdown);
-    pair.run(500);
+    pair.run(HANDOFF);
     let replies = pair.nodes[0].read(observer);
     assert_eq!(replies.matches("M O k b:1 #").count(), MANY);
 }
@@ -118,7 +118,8 @@ fn merge_notifies_and_redirects() {
     pair.run(SETTLE);
 
     // Each side of the split brain has an observer, and only node 1 has a leader.
-    let [a, b] = pair.nodes.each_mut().map(Harness::connect);
+    let a = pair.nodes[0].connect();
+    let b = pair.nodes[1].connect();
     let token = pair.nodes[1].acquire(b, "A k 60 0 value=b campaign=1");
     assert_eq!(pair.nodes[0].request(a, "O k - #1"), "");
     assert_eq!(pair.nodes[1].request(b, &format!("O k {token} #1")), "");

@@ -7,6 +7,18 @@ use super::steps::fill;
 use crate::Input;
 use fairlock_protocol::Millis;
 
+/// A pause, in milliseconds, that outlasts the leases of 1 s in these tests. The node misses their
+/// deadline by more than 500 ms, from which it concludes that it was paused.
+const PAUSE: u64 = 2000;
+
+/// Moves the clock without running the node.
+///
+/// [`Harness::pause`] would also run the node until it is idle. The node would then find no input
+/// and expire its leases, before a test could pass it a request.
+fn skip(server: &mut Harness, millis: u64) {
+    server.now.time = server.now.time.after(Millis(millis));
+}
+
 #[test]
 fn idle_timeout_waits_for_input_after_a_pause() {
     let mut server = Harness::start(|_| {});
@@ -35,8 +47,8 @@ fn input_during_pause_precedes_expiry() {
     let token = server.acquire(client, "A k 1 -");
     server.acquire(client, "A other 1 -");
 
-    // Both leases end during a pause, and the timer fires before the renewal is read.
-    server.now.time = server.now.time.after(Millis(60_000));
+    // Both leases end during a minute's pause, and the timer fires before the renewal is read.
+    skip(&mut server, 60_000);
     server.node.handle(server.now, Input::Timeout);
 
     assert_eq!(server.request(client, &format!("K k {token} 5")), "K k ok");
@@ -45,24 +57,29 @@ fn input_during_pause_precedes_expiry() {
 
 #[test]
 fn leases_expire_after_a_pause_under_load() {
-    // Expiry waits for up to 100 ms after a pause, but always for one whole round. Rounds of
-    // 600 ms each look like another pause.
-    for (round_millis, rounds) in [(10, 11), (600, 2)] {
+    /// The milliseconds for which expiry waits after a pause, if input keeps arriving.
+    const MAX_DELAY: u64 = 100;
+    const FAST_ROUND: u64 = 10;
+    /// A round that is so slow that it looks like another pause.
+    const SLOW_ROUND: u64 = 600;
+
+    // A round is one iteration of the driver's loop. The first starts the delay, and the lease
+    // expires in the first round that finds the delay over.
+    for round_millis in [FAST_ROUND, SLOW_ROUND] {
+        let rounds = 1 + MAX_DELAY.div_ceil(round_millis);
+
         let mut server = Harness::start(|_| {});
         let socket = server.connect();
         server.acquire(socket, "A k 1 -");
-        server.now.time = server.now.time.after(Millis(2000));
+        skip(&mut server, PAUSE);
 
         // Input arrives in every round, so the node never catches up.
         for _ in 0..rounds {
             assert_eq!(server.node.status().stats.held, 1);
-            let data = b"P\n";
-            server
-                .node
-                .handle(server.now, Input::Received { socket, data });
+            server.receive_in_step(socket, "P\n");
             server.node.handle(server.now, Input::Timeout);
             server.drain_outputs();
-            server.now.time = server.now.time.after(Millis(round_millis));
+            skip(&mut server, round_millis);
         }
         assert_eq!(server.node.status().stats.held, 0);
     }
@@ -78,7 +95,7 @@ fn pause_is_detected_during_batched_work() {
 
     // The lease ends during a pause, while the node is still removing the client's waiters.
     server.node.handle(server.now, Input::Closed(client));
-    server.now.time = server.now.time.after(Millis(2000));
+    skip(&mut server, PAUSE);
     server.node.handle(server.now, Input::Timeout);
 
     assert_eq!(server.request(holder, &format!("K k {token} 5")), "K k ok");

@@ -1,15 +1,24 @@
 //! Grants that only one side of a split brain has ended or renewed, and which of them survive the
 //! merge (Clustering 13 and 19).
+//!
+//! A *rival* is a grant of the other side that conflicts with a holder, and can outrank it.
 
-use super::harness::{Pair, SETTLE, STARTUP};
-use super::merge::{acquire, held, request};
+use super::harness::{HANDOFF, Pair, SETTLE, STARTUP};
+use super::merge::{REPLICATION, acquire_many, held, request};
+use super::network::FAILOVER;
 use crate::Input;
 use fairlock_protocol::Role;
 
 /// A `backlog_bytes` that keeps all records of a test.
 const LARGE_BACKLOG: usize = 1 << 20;
-/// A `backlog_bytes` that the records of 20 grants exceed.
+/// A `backlog_bytes` that the records of [`FILLER_KEYS`] grants exceed.
 const SMALL_BACKLOG: usize = 500;
+const FILLER_KEYS: usize = 20;
+
+/// The milliseconds that a partition lasts. The standby takes over after a third of them.
+const PARTITION: u64 = 3000;
+
+const HELLO: &str = "H 1 id=00000000000000000000000000000007";
 
 /// Starts a pair in which `active` serves. After a split brain, node 1 always merges into node 0.
 fn start_with_active(active: usize, backlog_bytes: usize) -> Pair {
@@ -22,40 +31,48 @@ fn start_with_active(active: usize, backlog_bytes: usize) -> Pair {
     if active == 1 {
         request(&mut pair.nodes[0], "G handoff b:1");
     }
-    pair.run(500);
+    pair.run(HANDOFF);
     assert_eq!(pair.nodes[active].node.role(), Role::Active);
     pair
 }
 
+/// Renews a grant of the key `k` on node 0, and returns the reply.
+fn renew(pair: &mut Pair, token: u64) -> String {
+    request(&mut pair.nodes[0], &format!("K k {token} 1"))
+}
+
 #[test]
 fn grant_to_abandoned_attempt_is_no_rival() {
-    let hello = format!("H 1 id={:032}", 7);
+    /// The holder's lease, in seconds. It outlasts the failover, but not the partition after that.
+    const LEASE: u64 = 4;
+
+    // Only the backlog of the merging node matters, and that node has the retry only if `old` is 0.
     for (old, backlog_bytes) in [(0, LARGE_BACKLOG), (0, SMALL_BACKLOG), (1, LARGE_BACKLOG)] {
+        let new = 1 - old;
+
+        // The later attempt keeps waiting, times out, or is a cancellation.
         for retry in ["A k 30 0 #1.1", "A k 30 0.1 #1.1", "C k #1.1"] {
-            // A client waits behind a leader whose lease is 4 s.
+            // A client waits behind a holder.
             let mut pair = start_with_active(old, backlog_bytes);
             let client = pair.nodes[old].connect();
-            let leader = pair.nodes[old].acquire(client, "A k 4 -");
-            request(&mut pair.nodes[old], &format!("{hello}\nA k 30 0 #1"));
-            pair.run(10);
+            let holder = pair.nodes[old].acquire(client, &format!("A k {LEASE} -"));
+            request(&mut pair.nodes[old], &format!("{HELLO}\nA k 30 0 #1"));
+            pair.run(REPLICATION);
 
-            // After a failover, it retries or cancels on the new node, where the leader renews.
+            // After a failover, it retries or cancels on the new node, where the holder renews.
             pair.isolate(old);
-            pair.run(2000);
-            let renewal = format!("K k {leader} 600");
-            let new = 1 - old;
+            pair.run(FAILOVER);
+            let renewal = format!("K k {holder} 600");
             request(
                 &mut pair.nodes[new],
-                &format!("{hello}\n{retry}\n{renewal}"),
+                &format!("{HELLO}\n{retry}\n{renewal}"),
             );
 
-            // The old node grants the key to the first attempt, with a higher token. The other
-            // keys push the retry out of the smaller backlog.
-            pair.run(3000);
-            for n in 0..20 {
-                acquire(&mut pair.nodes[new], &format!("k{n}"));
-            }
-            assert!(held(&pair.nodes[old])[0] > leader);
+            // The lease expires on the old node, which grants the key to the first attempt, with a
+            // higher token. The other keys push the retry out of the smaller backlog.
+            pair.run(PARTITION);
+            acquire_many(&mut pair.nodes[new], FILLER_KEYS);
+            assert!(held(&pair.nodes[old])[0] > holder);
 
             pair.blocked.clear();
             pair.run(SETTLE);
@@ -65,6 +82,7 @@ fn grant_to_abandoned_attempt_is_no_rival() {
     }
 }
 
+/// The merge leaves three permits for a limit of two. By tokens alone, the oldest would lose.
 #[test]
 fn lease_that_an_isolated_standby_restarted_is_no_rival() {
     for active in [0, 1] {
@@ -73,18 +91,19 @@ fn lease_that_an_isolated_standby_restarted_is_no_rival() {
         let oldest = pair.nodes[active].acquire(client, "A k 600 - limit=2");
         let dead = pair.nodes[active].acquire(client, "A k 10 - limit=2");
 
-        // The permit expires on the active node, while the standby takes over and restarts it.
+        // The partition starts 2 s before the lease of 10 s ends. The standby takes over in time to
+        // restart the lease, while the active node expires it and grants the permit again.
         pair.run(8000);
         pair.isolate(active);
-        pair.run(3000);
+        pair.run(PARTITION);
         let newest = pair.nodes[active].acquire(client, "A k 600 - limit=2");
 
         pair.blocked.clear();
         pair.run(SETTLE);
 
-        let replies = [oldest, dead, newest]
-            .map(|token| request(&mut pair.nodes[0], &format!("K k {token} 1")));
-        assert_eq!(replies, ["K k ok", "K k stale", "K k ok"], "{active}");
+        assert_eq!(renew(&mut pair, oldest), "K k ok", "{active}");
+        assert_eq!(renew(&mut pair, dead), "K k stale", "{active}");
+        assert_eq!(renew(&mut pair, newest), "K k ok", "{active}");
     }
 }
 
@@ -95,39 +114,49 @@ fn grant_that_a_disconnect_has_ended_is_no_rival() {
     let client = pair.nodes[0].connect();
     let worker = pair.nodes[0].connect();
     let oldest = pair.nodes[0].acquire(client, "A k 600 - limit=2");
-    pair.nodes[0].request(worker, &format!("H 1 id={:032}", 7));
+    pair.nodes[0].request(worker, HELLO);
     let dead = pair.nodes[0].acquire(worker, "A k 60 - limit=2 release_after_disconnect=1");
-    pair.run(100);
+    pair.run(REPLICATION);
 
-    // The worker's permit ends during a partition, and is granted again.
+    // The worker's permit ends 1 s into a partition, and is granted again.
     pair.isolate(0);
     pair.nodes[0].input(Input::Eof(worker));
-    pair.run(3000);
+    pair.run(PARTITION);
     let newest = pair.nodes[0].acquire(client, "A k 600 - limit=2");
 
     pair.blocked.clear();
     pair.run(SETTLE);
 
-    let replies =
-        [oldest, dead, newest].map(|token| request(&mut pair.nodes[0], &format!("K k {token} 1")));
-    assert_eq!(replies, ["K k ok", "K k stale", "K k ok"]);
+    assert_eq!(renew(&mut pair, oldest), "K k ok");
+    assert_eq!(renew(&mut pair, dead), "K k stale");
+    assert_eq!(renew(&mut pair, newest), "K k ok");
 }
 
+/// A merge ignores the restart of a lease. It must not ignore a renewal, even one that ends before
+/// the restarted lease and so has moved no deadline.
 #[test]
 fn renewal_within_a_restarted_lease_survives_merge() {
+    /// In seconds, like [`RENEWAL`].
+    const LEASE: u64 = 20;
+    const RENEWAL: u64 = 10;
+    /// The milliseconds that are left of the original lease at the renewal.
+    const LEFT: u64 = 2000;
+    /// The milliseconds before the end of the renewed lease at which the grant is checked.
+    const MARGIN: u64 = 100;
+
     let mut pair = start_with_active(0, LARGE_BACKLOG);
     let client = pair.nodes[0].connect();
-    let token = pair.nodes[0].acquire(client, "A k 20 -");
+    let token = pair.nodes[0].acquire(client, &format!("A k {LEASE} -"));
+    pair.run(LEASE * 1000 - PARTITION - LEFT);
 
-    // Node 1 takes over with a few seconds of the lease left, and restarts it.
-    pair.run(15_000);
+    // Node 1 takes over and restarts the lease. The holder then renews it there.
     pair.isolate(0);
-    pair.run(3000);
-    let renewal = format!("K k {token} 10");
+    pair.run(PARTITION);
+    let renewal = format!("K k {token} {RENEWAL}");
     assert_eq!(request(&mut pair.nodes[1], &renewal), "K k ok");
 
-    // The original lease ends 2 s from now. Check just before the renewed one ends, after 10 s.
+    // After the merge, the grant outlasts the original lease, and lasts as long as the renewal.
     pair.blocked.clear();
-    pair.run(9900);
+    pair.run(RENEWAL * 1000 - MARGIN);
     assert_eq!(held(&pair.nodes[0]), [token]);
 }

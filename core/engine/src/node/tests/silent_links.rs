@@ -45,7 +45,9 @@ fn long_discovery_is_reported() {
 fn receiver_reports_silent_connection() {
     let mut network = Network::cluster("ab", "ab");
     // Only the connection that `a` has dialed goes silent, for longer than the failure timeout.
-    network.connections.retain(|[(from, _), _]| *from != 'a');
+    network
+        .connections
+        .retain(|connection| connection.dialer.host != 'a');
     network.run(FAILURE_TIMEOUT + 600);
     network.assert_keeps_serving("a");
 }

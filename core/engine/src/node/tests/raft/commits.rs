@@ -2,14 +2,6 @@
 
 use super::*;
 
-/// Commits proposals until the node makes no more.
-#[track_caller]
-fn commit_all(node: &mut Harness) {
-    while !node.raft.is_empty() {
-        commit(node);
-    }
-}
-
 #[test]
 fn batches_requests_during_commit() {
     let mut node = leader();
@@ -28,28 +20,38 @@ fn batches_requests_during_commit() {
 
 #[test]
 fn batches_are_bounded_in_bytes() {
+    /// One client could not fill a batch: a connection stops at 256 KiB of uncommitted bytes.
+    const CLIENTS: usize = 20;
+    const KEYS_PER_CLIENT: usize = 400;
+    const KEYS: usize = CLIENTS * KEYS_PER_CLIENT;
+    /// All keys together have 4 MB, so they need several batches.
+    const KEY_BYTES: usize = 500;
+    /// A batch is closed at 1 MiB, which one step can exceed by the records of 512 expirations, or
+    /// about 0.3 MB.
+    const BATCH_LIMIT: usize = 1_400_000;
+
+    let assert_bounded = |batches: &[Bytes]| {
+        let sizes = Vec::from_iter(batches.iter().map(Bytes::len));
+        assert!(sizes.iter().sum::<usize>() > KEYS * KEY_BYTES, "{sizes:?}");
+        assert!(sizes.iter().all(|size| *size < BATCH_LIMIT), "{sizes:?}");
+    };
+
+    // All keys are requested before anything is committed.
     let mut node = leader();
-    let clients = [(); 20].map(|()| node.connect());
-
-    // 8000 keys of 500 bytes make 4 MB. A batch is closed at 1 MiB, which one step can exceed by
-    // the records of 512 expirations, or about 0.3 MB.
-    for (index, client) in clients.into_iter().enumerate() {
-        for key in 0..400 {
-            node.request(client, &format!("A {:0500} 1 -", index * 400 + key));
-        }
+    let clients = [(); CLIENTS].map(|()| node.connect());
+    for key in 0..KEYS {
+        let client = clients[key / KEYS_PER_CLIENT];
+        node.request(client, &format!("A {key:0KEY_BYTES$} 1 -"));
     }
+    let grants = commit_all(&mut node);
+    assert_bounded(&grants);
+    assert_eq!(node.node.status().stats.held, KEYS as u64);
 
-    // First the grants, then the expirations.
-    for (millis, held) in [(0, 8000), (1000, 0)] {
-        node.advance(millis);
-        let mut sizes = Vec::new();
-        while !node.raft.is_empty() {
-            sizes.push(commit(&mut node).len());
-        }
-        assert!(sizes.iter().sum::<usize>() > 4_000_000, "{sizes:?}");
-        assert!(sizes.iter().all(|size| *size < 1_400_000), "{sizes:?}");
-        assert_eq!(node.node.status().stats.held, held);
-    }
+    // Their leases of 1 s expire at the same time.
+    node.advance(1000);
+    let expirations = commit_all(&mut node);
+    assert_bounded(&expirations);
+    assert_eq!(node.node.status().stats.held, 0);
 }
 
 #[test]
@@ -67,12 +69,12 @@ fn half_used_term_is_replaced() {
     let engine = &mut node.node.store.engine;
     engine.advance_term(node.now.time, term).unwrap();
 
+    // The second grant is in the next term, which is the upper 32 bits of its token.
     let client = node.connect();
     for (key, term) in [("a", number), ("b", number + 1)] {
         assert_eq!(node.request(client, &format!("A {key} 30 0")), "");
         commit_all(&mut node);
-        let reply = node.read(client);
-        let token: u64 = reply.rsplit(' ').next().unwrap().parse().unwrap();
+        let token = token_in(&node.read(client));
         assert_eq!(token >> 32, u64::from(term));
     }
 }
@@ -157,15 +159,18 @@ fn unsent_grant_of_an_earlier_epoch_is_not_revoked() {
 /// The commit of a later epoch must not release the replies to entries that were lost.
 #[test]
 fn uncommitted_replies_close_connection() {
-    for epochs in [1, 2] {
+    for last_epoch in [2, 3] {
+        // The first grant is proposed at once, and the second waits for the next batch.
         let mut node = leader();
-        let clients = [node.connect(), node.connect(), node.connect()];
-        node.request(clients[0], "A a 30 0\nP");
-        node.request(clients[1], "A b 30 0");
+        let proposed = node.connect();
+        let batched = node.connect();
+        let idle = node.connect();
+        node.request(proposed, "A a 30 0\nP");
+        node.request(batched, "A b 30 0");
 
         // Within one step, the node loses its uncommitted entries and is elected again, once or
         // twice.
-        for epoch in 2..2 + epochs {
+        for epoch in 2..=last_epoch {
             for event in [
                 RaftEvent::SteppedDown,
                 RaftEvent::Reset(Box::default()),
@@ -174,14 +179,19 @@ fn uncommitted_replies_close_connection() {
                 node.node.handle(node.now, Input::Raft(event));
             }
         }
+
+        // The proposal of the first epoch is lost, and that of the last one commits.
         node.raft.clear();
         node.advance(0);
         commit(&mut node);
 
         // Only the connections that were owed a reply are closed.
-        assert_eq!(clients.map(|client| node.read(client)), [""; 3]);
-        let closed = clients.map(|client| node.sockets[&client].write_closed);
-        assert_eq!(closed, [true, true, false]);
+        for client in [proposed, batched, idle] {
+            assert_eq!(node.read(client), "");
+        }
+        assert!(node.sockets[&proposed].write_closed);
+        assert!(node.sockets[&batched].write_closed);
+        assert!(!node.sockets[&idle].write_closed);
         assert_eq!(node.node.status().stats.held, 0);
     }
 }
@@ -192,9 +202,7 @@ fn listing_ends_with_its_epoch() {
     for subject in ["L -", "W k"] {
         let mut node = leader();
         let socket = node.connect();
-        let request = format!("{subject} 10\n");
-        let data = request.as_bytes();
-        node.node.handle(node.now, Input::Received { socket, data });
+        node.receive_in_step(socket, &format!("{subject} 10\n"));
 
         node.input(Input::Raft(RaftEvent::SteppedDown));
         assert_prefix(&node.read(socket), &format!("E {subject} unavailable "));

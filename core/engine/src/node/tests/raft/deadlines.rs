@@ -4,23 +4,40 @@ use super::*;
 
 /// The milliseconds that [`leader_with_deadlines`] grants.
 const LEASE: u64 = 60_000;
-/// How many of them are left when it returns.
-const LEFT: u64 = LEASE - 10_000;
+/// The seconds for which it then runs.
+const ELAPSED_SECONDS: u64 = 10;
+/// The milliseconds that are left when it returns.
+const LEFT: u64 = LEASE - ELAPSED_SECONDS * 1000;
 
-/// Returns a leader and its log, 10 s after it granted a lease and a `min_hold` of 60 s each.
+/// The milliseconds that are left of the two grants of [`leader_with_deadlines`].
+#[derive(PartialEq, Debug)]
+struct Remaining {
+    lease: u64,
+    min_hold: u64,
+}
+
+impl Remaining {
+    fn both(millis: u64) -> Self {
+        Self {
+            lease: millis,
+            min_hold: millis,
+        }
+    }
+}
+
+/// Returns a leader and its log, some time after it granted a lease and a `min_hold` of 60 s each.
 fn leader_with_deadlines() -> (Harness, Vec<Bytes>) {
     let mut node = follower();
     node.input(Input::Raft(RaftEvent::BecameLeader { epoch: 1 }));
     let mut log = vec![commit(&mut node)];
 
+    // The grants come an arbitrary time after the first entry, so that the two cannot be confused.
     let client = node.connect();
     node.advance(3000);
     node.request(client, "A lease 60 0\nA hold 1 0 min_hold=60");
 
-    for _ in 0..10 {
-        while !node.raft.is_empty() {
-            log.push(commit(&mut node));
-        }
+    for _ in 0..ELAPSED_SECONDS {
+        log.extend(commit_all(&mut node));
         node.advance(1000);
     }
     (node, log)
@@ -32,42 +49,56 @@ fn catch_up(node: &mut Harness, log: &[Bytes]) {
     node.input(Input::Raft(RaftEvent::Apply(payloads.collect())));
 }
 
-/// Returns the milliseconds left of the lease and the `min_hold` of [`leader_with_deadlines`].
-fn remaining(node: &Harness) -> [u64; 2] {
-    ["lease", "hold"].map(|key| {
+fn remaining(node: &Harness) -> Remaining {
+    let millis_left = |key: &str| {
         let key = fairlock_protocol::KeyRef::parse(key.as_bytes()).unwrap();
         let row = node.node.engine().table().inspect(node.now.time, key);
         row.unwrap().remaining.0
-    })
+    };
+    Remaining {
+        lease: millis_left("lease"),
+        min_hold: millis_left("hold"),
+    }
+}
+
+/// Makes a follower the leader, after an election of `millis` without a quorum.
+fn elect_after(node: &mut Harness, millis: u64) {
+    set_quorum(node, false);
+    node.advance(millis);
+    set_quorum(node, true);
+    node.input(Input::Raft(RaftEvent::BecameLeader { epoch: 2 }));
 }
 
 #[test]
-fn prompt_handoff_keeps_deadlines() {
+fn handoff_keeps_deadlines_unless_it_is_an_outage() {
+    const PROMPT: u64 = 100;
+    const SLOW: u64 = OUTAGE + 2000;
+    /// An arbitrary difference between the leaders' clocks, which are unrelated.
+    const CLOCK_OFFSET: u64 = 777_000;
+    /// The milliseconds by which a timer may be late. A margin: timers have a tick of 1 ms.
+    const TIMER_MARGIN: u64 = 20;
+
     let (mut old, mut log) = leader_with_deadlines();
     old.input(Input::Raft(RaftEvent::Freeze));
     log.push(commit(&mut old));
 
-    // A long delay is an outage, which restarts the lease but not the `min_hold`.
-    for (delay, lease) in [(100, LEFT - 100), (OUTAGE + 2000, LEASE)] {
-        let hold = LEFT - delay;
+    // An outage restarts the lease, but not the `min_hold`.
+    for (delay, lease) in [(PROMPT, LEFT - PROMPT), (SLOW, LEASE)] {
+        let min_hold = LEFT - delay;
 
-        // The new leader's clock is unrelated to that of the old one.
         let mut new = follower();
-        new.advance(777_000);
+        new.advance(CLOCK_OFFSET);
         set_quorum(&mut new, true);
         catch_up(&mut new, &log);
 
-        set_quorum(&mut new, false);
-        new.advance(delay);
-        set_quorum(&mut new, true);
-        new.input(Input::Raft(RaftEvent::BecameLeader { epoch: 2 }));
-        assert_eq!(remaining(&new), [lease, hold]);
+        elect_after(&mut new, delay);
+        assert_eq!(remaining(&new), Remaining { lease, min_hold });
         new.node.engine().check_invariants();
 
         // Both keys are held just before the earlier deadline, and free just after the later one.
-        new.advance(hold - 1);
+        new.advance(min_hold - 1);
         assert_eq!(new.node.status().stats.held, 2);
-        new.advance(lease - hold + 20);
+        new.advance(lease - min_hold + TIMER_MARGIN);
         assert_eq!(new.node.status().stats.held, 0);
     }
 }
@@ -80,17 +111,13 @@ fn failover_restarts_leases_only_after_an_outage() {
         set_quorum(&mut new, true);
         catch_up(&mut new, &log);
 
-        // An idle log is no outage.
+        // An idle log is no outage, even if it is idle for much longer than one.
         new.advance(20_000);
-        let [before, _] = remaining(&new);
+        let before = remaining(&new).lease;
 
-        set_quorum(&mut new, false);
-        new.advance(outage);
-        set_quorum(&mut new, true);
-        new.input(Input::Raft(RaftEvent::BecameLeader { epoch: 2 }));
-
+        elect_after(&mut new, outage);
         let expected = if is_restarted { LEASE } else { before - outage };
-        assert_eq!(remaining(&new)[0], expected);
+        assert_eq!(remaining(&new).lease, expected);
     }
 }
 
@@ -106,38 +133,52 @@ fn handoff_recovered_from_disk_restarts_leases() {
     let payloads = log.into_iter().map(|payload| (written, payload));
     new.input(Input::Raft(RaftEvent::Apply(payloads.collect())));
     new.input(Input::Raft(RaftEvent::BecameLeader { epoch: 2 }));
-    assert_eq!(remaining(&new)[0], LEASE);
+    assert_eq!(remaining(&new).lease, LEASE);
 }
 
 #[test]
 fn snapshot_keeps_deadlines() {
+    /// An arbitrary time between the last entry and the snapshot, in milliseconds.
+    const COMPACTION_DELAY: u64 = 7000;
+    /// The log index at which the snapshot is taken. Only the order of the indexes matters.
+    const INDEX: u64 = 0;
+    /// The smallest chunks, so that the snapshot has several.
+    const CHUNK_BYTES: usize = 1;
+
     let (mut old, log) = leader_with_deadlines();
     let mut compactor = follower();
-    let mut new = follower();
     catch_up(&mut compactor, &log);
 
-    // The time of the compaction must not count in addition to the time in later entries.
-    compactor.advance(7000);
-
+    // A follower takes a snapshot, and a new member loads it. The delay must not count in addition
+    // to the time in later entries.
+    compactor.advance(COMPACTION_DELAY);
+    let mut new = follower();
     let mut cursor = SnapshotCursor::default();
     let mut loader = SnapshotLoader::default();
     let table = compactor.node.engine().table();
-    while let Some(chunk) = cursor.next_chunk(table, compactor.now.time, 1) {
-        loader.load_chunk(new.now.time, 0, &chunk).unwrap();
+    while let Some(chunk) = cursor.next_chunk(table, compactor.now.time, CHUNK_BYTES) {
+        loader.load_chunk(new.now.time, INDEX, &chunk).unwrap();
     }
 
+    // The leader hands off, and its last entry follows the snapshot.
     old.input(Input::Raft(RaftEvent::Freeze));
-    loader.apply(new.now.time, 1, &commit(&mut old)).unwrap();
+    let last_entry = commit(&mut old);
+    loader.apply(new.now.time, INDEX + 1, &last_entry).unwrap();
+
     let table = Box::new(loader.finish().unwrap());
     new.input(Input::Raft(RaftEvent::Reset(table)));
     new.input(Input::Raft(RaftEvent::BecameLeader { epoch: 2 }));
-    assert_eq!(remaining(&new), [LEFT; 2]);
+    assert_eq!(remaining(&new), Remaining::both(LEFT));
 }
 
+/// A voter that has just caught up cannot tell how old the last entry is.
 #[test]
 fn new_voter_keeps_deadlines_in_failover() {
-    let (mut old, mut log) = leader_with_deadlines();
+    /// The milliseconds that the election takes, which are too few for an outage.
+    const ELECTION: u64 = OUTAGE / 2;
 
+    // The leader logs the current time when the voter appears.
+    let (mut old, mut log) = leader_with_deadlines();
     let status = RaftStatus {
         synced: true,
         members: vec![MemberStatus {
@@ -158,10 +199,9 @@ fn new_voter_keeps_deadlines_in_failover() {
     let mut new = follower();
     catch_up(&mut new, &log);
     new.input(Input::Raft(RaftEvent::Status(status)));
-    assert_eq!(remaining(&new), [LEFT; 2]);
+    assert_eq!(remaining(&new), Remaining::both(LEFT));
 
-    // The election takes less than an outage.
-    new.advance(1500);
+    new.advance(ELECTION);
     new.input(Input::Raft(RaftEvent::BecameLeader { epoch: 2 }));
-    assert_eq!(remaining(&new), [LEFT - 1500; 2]);
+    assert_eq!(remaining(&new), Remaining::both(LEFT - ELECTION));
 }

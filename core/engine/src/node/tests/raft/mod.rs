@@ -4,7 +4,7 @@ mod commits;
 mod deadlines;
 mod status;
 
-use super::harness::{FAILURE_TIMEOUT, Harness, RECONNECT_GRACE, assert_prefix};
+use super::harness::{FAILURE_TIMEOUT, Harness, RECONNECT_GRACE, assert_prefix, token_in};
 use crate::journal::Durability;
 use crate::locks::{SnapshotCursor, SnapshotLoader, Term};
 use crate::raft::{MemberStatus, RaftEvent, RaftRequest, RaftStatus};
@@ -36,11 +36,23 @@ pub(super) fn leader() -> Harness {
 /// Commits the pending proposal, and returns its payload.
 #[track_caller]
 pub(super) fn commit(node: &mut Harness) -> Bytes {
-    let [RaftRequest::Propose { data: payload, .. }] = &take(&mut node.raft)[..] else {
-        panic!("expected one proposal");
+    let requests = take(&mut node.raft);
+    let [RaftRequest::Propose { data: payload, .. }] = &requests[..] else {
+        panic!("expected one proposal, found {requests:?}");
     };
+
     node.input(Input::Raft(RaftEvent::Committed));
     payload.clone()
+}
+
+/// Commits proposals until the node makes no more, and returns their payloads.
+#[track_caller]
+pub(super) fn commit_all(node: &mut Harness) -> Vec<Bytes> {
+    let mut payloads = Vec::new();
+    while !node.raft.is_empty() {
+        payloads.push(commit(node));
+    }
+    payloads
 }
 
 fn set_quorum(node: &mut Harness, has_quorum: bool) {

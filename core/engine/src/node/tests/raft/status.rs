@@ -25,11 +25,10 @@ fn follower_lists_reachable_voters_only_without_a_quorum() {
             members: vec![member(1, true), member(2, false)],
             ..RaftStatus::default()
         })));
-        let nodes = node.node.status().nodes;
-        assert_eq!(
-            Vec::from_iter(nodes.iter().map(|node| node.alive)),
-            expected
-        );
+
+        let listed = node.node.status().nodes;
+        let alive = Vec::from_iter(listed.iter().map(|member| member.alive));
+        assert_eq!(alive, expected);
     }
 }
 
@@ -89,13 +88,14 @@ fn empty_node_reports_its_fault_instead_of_advice() {
 
 #[test]
 fn counts_commit_times_and_leader_changes() {
+    // The leader's first entry commits at once, and its second after 0.25 s.
     let mut node = leader();
     let client = node.connect();
     node.request(client, "I k");
     node.advance(250);
     commit(&mut node);
 
-    // Only terms 1 and 3 have a leader.
+    // A quorum implies a leader, so only terms 1 and 3 have one.
     for (term, has_quorum) in [(1, true), (1, false), (1, true), (2, false), (3, true)] {
         node.input(Input::Raft(RaftEvent::Status(RaftStatus {
             term,
@@ -104,7 +104,6 @@ fn counts_commit_times_and_leader_changes() {
         })));
     }
 
-    // The other commit is the leader's first entry, which took no time.
     let counters = node.counters();
     let times = &counters.raft_commit_times;
     assert_eq!(times.count(), 2);
