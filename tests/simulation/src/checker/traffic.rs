@@ -17,6 +17,9 @@ use fairlock_protocol::{KeyRef, LeaderRef, Millis, Mode, Opcode, Reply, Token, V
 
 /// The duration of a renewal that only verifies a lock or changes an option. It extends no lease.
 const SHORTEST_RENEWAL: Millis = Millis(1);
+/// A renewal for at least this long is one of a long lease. Any value between the short leases and
+/// what remains of a long one at the end of a run would do.
+const LONG_RENEWAL: Millis = Millis(LONG_LEASE.0 / 2);
 
 impl Checker {
     /// Records the requests that a client has added to a send buffer.
@@ -77,19 +80,7 @@ impl Checker {
         }
 
         if request.opcode == Opcode::Release {
-            if let Some(token) = request.token {
-                self.release_read(now, token);
-            }
-
-            // A client cannot tell which of two active nodes will remain.
-            let is_sole_active = self.model.is_raft() || !self.model.allowed().split_brain;
-            let is_target = request
-                .token
-                .is_some_and(|token| self.targets.contains(token));
-            if !request.deferred && is_sole_active && !is_target {
-                let result = self.calls.check_release(request, node.engine().table());
-                self.check(now, Property::KeepsGrant, result);
-            }
+            self.release_read(now, request, node);
         }
 
         if let Some(acquire) = request.acquire {
@@ -100,8 +91,9 @@ impl Checker {
         }
     }
 
-    /// Checks a release that a node has read.
-    fn release_read(&mut self, now: Micros, token: Token) {
+    /// Checks and records a release that `node` has read.
+    fn release_read(&mut self, now: Micros, request: Pending, node: &Node) {
+        let token = request.token.expect("a release");
         self.targets.mark_delivered(token);
         self.unsent_releases.retain(|hold| hold.token != token);
 
@@ -111,6 +103,13 @@ impl Checker {
         {
             let message = format!("{hold:?} was released although its holder did not ask");
             self.fail(now, Property::Releases, message);
+        }
+
+        // A client cannot tell which of two active nodes will remain.
+        let is_sole_active = self.model.is_raft() || !self.model.allowed().split_brain;
+        if !request.deferred && is_sole_active && !self.targets.contains(token) {
+            let result = self.calls.check_release(request, node.engine().table());
+            self.check(now, Property::KeepsGrant, result);
         }
     }
 
@@ -171,16 +170,8 @@ impl Checker {
                 holder,
                 ..
             } => {
-                self.coverage.hit(Case::WaitTimeout);
-                // The reply names no holder while the key is reserved for a waiter (Locks 8), which
-                // may have claimed it before the reply was written.
-                let table = node.engine().table();
-                let is_in_use = table.queue_length(key) + table.holder_count(key) > 0;
-                if let Some(acquire) = request.acquire
-                    && (position.is_some() || holder.is_some() || is_in_use)
-                {
-                    self.calls.found_busy(acquire.lease);
-                }
+                let reports_contention = position.is_some() || holder.is_some();
+                self.timed_out(request, key, reports_contention, node);
             }
             Reply::Cancelled { found, .. } => self.coverage.add(Case::Cancel, found),
             Reply::Redirect {
@@ -188,11 +179,47 @@ impl Checker {
             } => {
                 self.losses.redirected(now, request, address);
                 self.coverage.hit(Case::Redirect);
-                self.coverage.add(
-                    Case::ObserverRedirected,
-                    opcode == Opcode::Observe && !request.deferred,
-                );
+                let was_observing = opcode == Opcode::Observe && !request.deferred;
+                self.coverage.add(Case::ObserverRedirected, was_observing);
             }
+            Reply::Members { .. } => self.coverage.hit(Case::HandoffConfirmed),
+            Reply::Error { .. } => self.error(now, request, reply, node),
+            _ => {}
+        }
+
+        if let Some(acquire) = request.acquire {
+            // After any reply but a grant, a waiter keeps its position only if it retries in time.
+            self.fifo.disconnect(now, acquire.id, FAILOVER_GRACE);
+        }
+    }
+
+    /// Records the end of a wait, and whether the use of the key explains it.
+    fn timed_out(
+        &mut self,
+        request: Pending,
+        key: KeyRef<'_>,
+        reports_contention: bool,
+        node: &Node,
+    ) {
+        self.coverage.hit(Case::WaitTimeout);
+
+        // The reply names no holder while the key is reserved for a waiter (Locks 8), which may
+        // have claimed it before the reply was written.
+        let table = node.engine().table();
+        let is_in_use = table.queue_length(key) + table.holder_count(key) > 0;
+        if let Some(acquire) = request.acquire
+            && (reports_contention || is_in_use)
+        {
+            self.calls.found_busy(acquire.lease);
+        }
+    }
+
+    /// Records an error reply that the run can cause. Any other is a violation.
+    fn error(&mut self, now: Micros, request: Pending, reply: Reply<'_>, node: &Node) {
+        // Only a new holder, waiter or observer counts towards a quota (Limits 8).
+        let uses_quota = request.opcode == Opcode::Acquire || request.known.is_some();
+
+        match reply {
             Reply::Error {
                 code: "unavailable",
                 ..
@@ -202,26 +229,11 @@ impl Checker {
                     self.service.interrupted(now, request.node);
                 }
             }
-            // Only a new holder, waiter or observer counts towards a quota (Limits 8).
-            Reply::Error { code: "busy", .. }
-                if self.has_quota
-                    && (request.opcode == Opcode::Acquire || request.known.is_some()) =>
-            {
+            Reply::Error { code: "busy", .. } if self.has_quota && uses_quota => {
                 self.coverage.hit(Case::QuotaReached)
             }
-            Reply::Members { .. } => self.coverage.hit(Case::HandoffConfirmed),
-            Reply::Error { .. } if request.opcode == Opcode::Members => {
-                self.coverage.hit(Case::HandoffRefused)
-            }
-            Reply::Error { .. } => {
-                self.fail(now, Property::Replies, format!("unexpected {reply:?}"))
-            }
-            _ => {}
-        }
-
-        if let Some(acquire) = request.acquire {
-            // After any reply but a grant, a waiter keeps its position only if it retries in time.
-            self.fifo.disconnect(now, acquire.id, FAILOVER_GRACE);
+            _ if request.opcode == Opcode::Members => self.coverage.hit(Case::HandoffRefused),
+            _ => self.fail(now, Property::Replies, format!("unexpected {reply:?}")),
         }
     }
 
@@ -250,7 +262,7 @@ impl Checker {
         self.expiries.renewed(now, token, duration);
 
         // Every copy of a long lease outlasts the run, whether or not it has this renewal.
-        if duration > SHORTEST_RENEWAL && duration.0 < LONG_LEASE.0 / 2 {
+        if duration > SHORTEST_RENEWAL && duration < LONG_RENEWAL {
             let until = request.read_at + duration.0 * MS;
             self.survivors.extended(token, until, position);
             self.grants
@@ -272,6 +284,7 @@ impl Checker {
         };
         self.calls.granted(now, acquire.lease, token);
 
+        // The node must not grant a key for which it still has a conflicting holder.
         let holder = |token| {
             self.holders
                 .working(now)
@@ -290,12 +303,7 @@ impl Checker {
             self.fail(now, Property::GrantsOnlyFreeKeys, message);
         }
 
-        let is_new = self.issued(now, request, token, node.log().last());
-        self.coverage.hit(if is_new {
-            Case::Grant
-        } else {
-            Case::RepeatedGrant
-        });
+        self.issued(now, request, token, node.log().last());
 
         let key = key.to_key();
         let result = self.fifo.check_grant(
@@ -315,13 +323,7 @@ impl Checker {
         let acquire = request.acquire.expect("an attach");
         let old = request.token.expect("an attach");
         self.targets.mark_delivered(old);
-
-        let is_new = self.issued(now, request, token, position);
-        self.coverage.hit(if is_new {
-            Case::Attached
-        } else {
-            Case::AttachRetried
-        });
+        self.issued(now, request, token, position);
 
         // The client counts the new lease from its request, so the commit has used up part of it.
         let for_new_token = Pending {
@@ -338,8 +340,8 @@ impl Checker {
         self.check(now, Property::Attach, result);
     }
 
-    /// Checks and records the token in a reply. Returns false if it had been sent before.
-    fn issued(&mut self, now: Micros, request: Pending, token: Token, position: Position) -> bool {
+    /// Checks and records the token in the reply to an acquire or an attach.
+    fn issued(&mut self, now: Micros, request: Pending, token: Token, position: Position) {
         let acquire = request.acquire.expect("an acquire or attach");
 
         let unique = self
@@ -365,7 +367,14 @@ impl Checker {
         } else {
             self.expiries.renewed(now, token, acquire.lease);
         }
-        is_new
+
+        let case = match (request.opcode, is_new) {
+            (Opcode::Attach, true) => Case::Attached,
+            (Opcode::Attach, false) => Case::AttachRetried,
+            (_, true) => Case::Grant,
+            (_, false) => Case::RepeatedGrant,
+        };
+        self.coverage.hit(case);
     }
 
     /// Records a reply that confirms the end of the grant that `request` names.
@@ -408,11 +417,8 @@ impl Checker {
         self.coverage.hit(Case::LeaderObserved);
         self.check_not_ended(now, leader.token, request.read_at);
         if leader.value.map(ValueRef::decode).as_deref() != Some(CANDIDATE) {
-            self.fail(
-                now,
-                Property::Observers,
-                format!("wrong value in {leader:?}"),
-            );
+            let message = format!("wrong value in {leader:?}");
+            self.fail(now, Property::Observers, message);
         }
     }
 

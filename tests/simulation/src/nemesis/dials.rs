@@ -3,7 +3,7 @@
 //! The checkers treat them as a partition. A node that starts behind a closed port has expectations
 //! of its own (Misconfiguration 3).
 
-use super::{GRANT_TIME, Nemesis, Result};
+use super::{GRANT_TIME, Nemesis, PAUSES, POLL_INTERVAL, Result};
 use crate::checker::Property;
 use crate::coverage::Case;
 use crate::fault::{Fault, Firewall};
@@ -78,13 +78,11 @@ impl Nemesis<'_> {
         let end = self.world.now() + duration;
         self.world.set_light_load(true);
         while self.world.now() < end {
-            let now = self.world.now();
             if self.world.serving().contains(&node) {
                 let message = format!("node {node} serves although its peers cannot dial it");
-                let checker = self.world.checker();
-                checker.fail(now, Property::SingleActive, message);
+                return self.fail(Property::SingleActive, message);
             }
-            self.world.run_for(100 * MS)?;
+            self.world.run_for(POLL_INTERVAL)?;
         }
         self.world.set_light_load(false);
         Ok(())
@@ -107,7 +105,8 @@ impl Nemesis<'_> {
 
         self.wait_scaled(0..6 * SECOND)?;
 
-        for _ in 0..self.rng.u8(..3) {
+        let operations = self.rng.u8(..3);
+        for _ in 0..operations {
             self.operate_with_blocked_dials()?;
             self.wait_scaled(0..6 * SECOND)?;
         }
@@ -184,11 +183,12 @@ impl Nemesis<'_> {
                 && socket.is_dialer()
                 && dials.contains(&(from, to))
             {
-                self.world.inject(match (from, firewall) {
+                let fault = match (from, firewall) {
                     (Host::Node(_), _) if resets_peers => Fault::Reset(socket),
                     (_, Firewall::Drop) => Fault::Silence(socket),
                     (_, Firewall::Reject) => Fault::Reject(socket),
-                });
+                };
+                self.world.inject(fault);
             }
         }
     }
@@ -215,8 +215,8 @@ impl Nemesis<'_> {
             }
             (7, _) => self.hand_off()?,
             (8, _) => {
-                let longest = self.world.plan().scale(4 * SECOND);
-                let duration = self.rng.u64(100 * MS..longest);
+                let longest = self.world.plan().scale(PAUSES.end);
+                let duration = self.rng.u64(PAUSES.start..longest);
                 self.world.inject(Fault::Pause(node, duration));
             }
             _ => self.break_connection()?,
@@ -230,9 +230,7 @@ impl Nemesis<'_> {
             return Ok(());
         }
 
-        while self.world.node(node).is_some() {
-            self.world.run_for(100 * MS)?;
-        }
+        self.await_exit(node)?;
         self.wait(0..3 * SECOND)?;
         self.world.hit(Case::RestartedWithBlockedDials);
         self.world.inject(Fault::Start(node));
@@ -244,7 +242,7 @@ impl Nemesis<'_> {
     fn wait_scaled(&mut self, duration: Range<Micros>) -> Result {
         let timeout = self.world.plan().config.cluster.timing.failure_timeout;
         let default = Timing::default().failure_timeout;
-        let duration = self.rng.u64(duration) * timeout.0 / default.0;
-        self.world.run_for(duration)
+        let unscaled = self.rng.u64(duration);
+        self.world.run_for(unscaled * timeout.0 / default.0)
     }
 }

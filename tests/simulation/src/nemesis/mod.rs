@@ -33,6 +33,25 @@ type Result = std::result::Result<(), Violation>;
 const GRANT_TIME: Micros = 15 * SECOND;
 /// How long the clients keep their full load while the nemesis waits for the cluster to settle.
 const FULL_LOAD_TIME: Micros = 2500 * MS;
+/// How often the nemesis checks a condition for which it waits.
+const POLL_INTERVAL: Micros = 100 * MS;
+/// How long the nemesis waits for a node to step down once a partition heals.
+const MERGE_WAIT: Micros = 1500 * MS;
+/// The longest time for which two active nodes meet only through a standby. It is well above the
+/// checker's `RIVAL_TIMEOUT`, within which one of them must stop serving.
+const MAX_BRIDGE_TIME: Micros = 12 * SECOND;
+/// How long the nemesis usually waits for the cluster to settle. This is an empirical margin.
+const SETTLE_LIMIT: Micros = 20 * SECOND;
+
+/// The range of a wait that is always zero.
+const NO_WAIT: Range<Micros> = 0..1;
+/// The usual pauses of a node, which may or may not outlast `failure_timeout`.
+const PAUSES: Range<Micros> = 100 * MS..4 * SECOND;
+/// A crash in the middle of a step comes after fewer outputs than this.
+const MAX_OUTPUTS_BEFORE_CRASH: u32 = 12;
+/// The steps of a wall clock, in seconds. The first exceeds the clock's reading, and so sets it to
+/// zero.
+const CLOCK_STEPS: [i64; 4] = [-50_000_000, -1000, -2, 1000];
 
 /// Chooses and injects the faults of one run.
 pub(crate) struct Nemesis<'a> {
@@ -62,35 +81,25 @@ impl<'a> Nemesis<'a> {
         let end = self.rng.u64(6 * SECOND..20 * SECOND);
         let end = self.world.plan().scale(end);
 
-        if profile != Profile::Chaos || !one_in(&mut self.rng, 4) {
+        // Chaos does not let the cluster settle between episodes, and sometimes not at the start.
+        let is_chaos = profile == Profile::Chaos;
+        let disrupts_start = is_chaos && one_in(&mut self.rng, 4);
+        if !disrupts_start {
             self.settle()?;
         }
 
         while self.world.now() < end {
-            if profile != Profile::Chaos {
+            if is_chaos {
+                self.episode(profile)?;
+                self.wait_in_chaos(max_gap)?;
+            } else {
                 self.wait(0..2 * SECOND)?;
-            }
-            match profile {
-                Profile::RollingRestarts => self.rolling_restart()?,
-                Profile::SingleFaults => self.single_fault()?,
-                Profile::Partitions => self.flapping_partition()?,
-                Profile::Merges => self.disrupted_merge()?,
-                Profile::Outages => self.outage()?,
-                Profile::Chaos => self.any_fault()?,
-                Profile::SlowPaths => self.slow_episode()?,
-                Profile::Ordinary => self.ordinary_operations()?,
-                Profile::Balancer => self.fault_behind_balancer()?,
-                Profile::Dials => self.blocked_dials()?,
-            }
-
-            // Only in chaos does the next fault come before the cluster has recovered.
-            match profile {
-                Profile::Chaos if one_in(&mut self.rng, 4) => self.wait_round_trips()?,
-                Profile::Chaos => self.wait(0..max_gap)?,
-                _ => self.settle()?,
+                self.episode(profile)?;
+                self.settle()?;
             }
         }
 
+        // Some runs end with a scenario of their own.
         if profile == Profile::SingleFaults && self.world.plan().calls_by_token {
             self.lose_notifications()?;
         }
@@ -98,6 +107,38 @@ impl<'a> Nemesis<'a> {
             self.power_off_one_side()?;
         }
 
+        self.repair();
+        self.world.set_light_load(true);
+        Ok(())
+    }
+
+    /// Injects the next fault of `profile`, or its next group of related faults.
+    fn episode(&mut self, profile: Profile) -> Result {
+        match profile {
+            Profile::RollingRestarts => self.rolling_restart(),
+            Profile::SingleFaults => self.single_fault(),
+            Profile::Partitions => self.flapping_partition(),
+            Profile::Merges => self.disrupted_merge(),
+            Profile::Outages => self.outage(),
+            Profile::Chaos => self.any_fault(),
+            Profile::SlowPaths => self.slow_episode(),
+            Profile::Ordinary => self.ordinary_operations(),
+            Profile::Balancer => self.fault_behind_balancer(),
+            Profile::Dials => self.blocked_dials(),
+        }
+    }
+
+    /// Waits for up to `max_gap`, or for only a few round trips.
+    fn wait_in_chaos(&mut self, max_gap: Micros) -> Result {
+        if one_in(&mut self.rng, 4) {
+            self.wait_round_trips()
+        } else {
+            self.wait(0..max_gap)
+        }
+    }
+
+    /// Ends all faults of the network and the disks, and any overload. Stopped nodes stay down.
+    fn repair(&mut self) {
         self.world.inject(Fault::Heal);
         for node in 0..self.nodes {
             self.world.inject(Fault::Disk(node, DiskState::Healthy));
@@ -105,14 +146,12 @@ impl<'a> Nemesis<'a> {
             self.world.inject(Fault::SlowDisk(node, 0));
             self.world.inject(Fault::Overload(node, false));
         }
-        self.world.set_light_load(true);
-        Ok(())
     }
 
     /// Requests a handoff, and usually follows the redirect, which suspends preemption.
     fn hand_off(&mut self) -> Result {
         let target = self.rng.usize(..self.nodes);
-        let active = self.rng.choice(self.world.serving()).unwrap_or(0);
+        let active = self.serving_node();
         self.world.inject(Fault::Handoff(active, target));
         self.wait_round_trips()?;
 
@@ -143,15 +182,25 @@ impl<'a> Nemesis<'a> {
     ) -> Result {
         let deadline = self.world.now() + limit;
         while !condition(self.world) {
-            let now = self.world.now();
-            if now >= deadline {
-                let checker = self.world.checker();
-                checker.fail(now, Property::Availability, problem.to_owned());
+            if self.world.now() >= deadline {
+                return self.fail(Property::Availability, problem.to_owned());
             }
-            // This returns any recorded violation, which ends the loop.
-            self.world.run_for(100 * MS)?;
+            self.world.run_for(POLL_INTERVAL)?;
         }
         Ok(())
+    }
+
+    /// Reports `problem` unless `condition` already holds.
+    fn expect_now(&mut self, problem: &str, condition: impl Fn(&mut World) -> bool) -> Result {
+        self.expect_within(0, problem, condition)
+    }
+
+    /// Records a violation, and returns the first one of the run.
+    fn fail(&mut self, property: Property, message: String) -> Result {
+        let now = self.world.now();
+        let checker = self.world.checker();
+        checker.fail(now, property, message);
+        checker.result()
     }
 
     /// Checks that every client gets a free key within `limit`.
@@ -177,18 +226,33 @@ impl<'a> Nemesis<'a> {
         let stopped = self.stopped_node();
         let roll = self.rng.u8(..10);
 
-        let fault = match (stopped, roll) {
-            (Some(stopped), ..2) if !self.raft => return self.misconfigure(stopped),
-            (Some(stopped), ..7) => Fault::Start(stopped),
-            (Some(_), _) | (_, ..4) => return self.crash(node),
-            (_, 4..7) => Fault::Pause(node, self.rng.u64(100 * MS..4 * SECOND)),
-            (_, 7) => Fault::Stop(node),
-            (_, 8) if self.raft && self.rng.bool() => return self.depose(),
-            (_, 8) => return self.break_connection(),
-            _ => self.client_fault(),
-        };
-        self.world.inject(fault);
+        match (roll, stopped) {
+            (0..2, Some(stopped)) if !self.raft => self.misconfigure(stopped)?,
+            (0..7, Some(stopped)) => self.world.inject(Fault::Start(stopped)),
+            (_, Some(_)) => self.crash(node)?,
+
+            (0..4, None) => self.crash(node)?,
+            (4..7, None) => self.pause(node),
+            (7, None) => self.world.inject(Fault::Stop(node)),
+            (8, None) => {
+                let deposes = self.raft && self.rng.bool();
+                if deposes {
+                    self.depose()?;
+                } else {
+                    self.break_connection()?;
+                }
+            }
+            (_, None) => {
+                let fault = self.client_fault();
+                self.world.inject(fault);
+            }
+        }
         Ok(())
+    }
+
+    fn pause(&mut self, node: usize) {
+        let duration = self.rng.u64(PAUSES);
+        self.world.inject(Fault::Pause(node, duration));
     }
 
     /// Runs a node with a contradictory peer list for longer than `discovery_timeout`, and corrects
@@ -206,7 +270,7 @@ impl<'a> Nemesis<'a> {
 
     /// Replaces a Raft leader without its knowledge, so that it keeps executing requests.
     fn depose(&mut self) -> Result {
-        let leader = self.rng.choice(self.world.serving()).unwrap_or(0);
+        let leader = self.serving_node();
         for peer in (0..self.nodes).filter(|peer| *peer != leader) {
             self.world
                 .inject(Fault::Cut(Host::Node(peer), Host::Node(leader)));
@@ -222,7 +286,7 @@ impl<'a> Nemesis<'a> {
 
     fn partition_and_heal(&mut self) -> Result {
         self.partition_for_a_while()?;
-        self.heal(|_| Ok(()))
+        self.heal()
     }
 
     fn partition_for_a_while(&mut self) -> Result {
@@ -236,7 +300,7 @@ impl<'a> Nemesis<'a> {
         self.partition();
         self.wait(3 * SECOND..8 * SECOND)?;
 
-        let survivor = Host::Node(self.rng.choice(self.world.serving()).unwrap_or(0));
+        let survivor = Host::Node(self.serving_node());
         let links = self.world.network().impaired_links();
         let is_cut_off =
             |host| links.contains(&(survivor, host)) || links.contains(&(host, survivor));
@@ -253,49 +317,62 @@ impl<'a> Nemesis<'a> {
         check_fenced_work(self.world)
     }
 
-    /// Heals all links at once, one direction first, one at a time, or those between the active
-    /// nodes last. `meanwhile` runs once.
-    fn heal(&mut self, meanwhile: fn(&mut Self) -> Result) -> Result {
+    fn heal(&mut self) -> Result {
+        self.heal_with(|_| Ok(()))
+    }
+
+    /// Heals some or all links, runs `meanwhile`, and then heals the rest.
+    fn heal_with(&mut self, meanwhile: fn(&mut Self) -> Result) -> Result {
         let mut links = self.world.network().impaired_links();
         self.rng.shuffle(&mut links);
         let ascending = self.rng.bool();
+        let roll = self.rng.u8(..4);
 
-        // Keep only the links that heal before `meanwhile` runs.
-        // `max_gap` limits the wait before each of them, and `last_gap` the wait before the rest.
-        let mut max_gap = 1;
-        let mut last_gap = 0..2500 * MS;
         let serving: Vec<_> = self.world.serving().into_iter().map(Host::Node).collect();
-        match self.rng.u8(..4) {
+        let has_rivals_and_standby = serving.len() > 1 && self.nodes > serving.len();
+        let bridges_rivals = roll == 3 && has_rivals_and_standby;
+        match roll {
+            // All links heal at once.
+            0 => self.world.inject(Fault::Heal),
+            // One direction heals first.
+            1 => {
+                links.retain(|(from, to)| (from < to) == ascending);
+                self.heal_links(&links, NO_WAIT)?;
+            }
             // The active nodes meet only through a standby at first.
-            3 if serving.len() > 1 && self.nodes > serving.len() => {
+            _ if bridges_rivals => {
                 self.world.hit(Case::RivalsBridged);
                 links.retain(|(from, to)| !(serving.contains(from) && serving.contains(to)));
-                last_gap = 0..12 * SECOND;
+                self.heal_links(&links, NO_WAIT)?;
             }
-            // All links heal at once.
-            0 => {
-                self.world.inject(Fault::Heal);
-                links.clear();
-            }
-            // One direction heals first.
-            1 => links.retain(|(from, to)| (from < to) == ascending),
             // Some links heal one at a time, within 3 s in total.
             _ => {
-                links.truncate(self.rng.usize(..=links.len()));
-                max_gap = 3 * SECOND / (links.len() as u64 + 1);
+                let count = self.rng.usize(..=links.len());
+                let max_gap = 3 * SECOND / (count as u64 + 1);
+                self.heal_links(&links[..count], 0..max_gap)?;
             }
         }
 
-        for &(from, to) in &links {
-            self.wait(0..max_gap)?;
-            self.world.inject(Fault::HealLink(from, to));
-        }
         meanwhile(self)?;
 
         if !self.world.network().impaired_links().is_empty() {
-            self.wait(last_gap)?;
+            let longest = if bridges_rivals {
+                MAX_BRIDGE_TIME
+            } else {
+                2500 * MS
+            };
+            self.wait(0..longest)?;
         }
         self.world.inject(Fault::Heal);
+        Ok(())
+    }
+
+    /// Heals `links` in order, and waits for `gap` before each.
+    fn heal_links(&mut self, links: &[(Host, Host)], gap: Range<Micros>) -> Result {
+        for &(from, to) in links {
+            self.wait(gap.clone())?;
+            self.world.inject(Fault::HealLink(from, to));
+        }
         Ok(())
     }
 
@@ -308,17 +385,7 @@ impl<'a> Nemesis<'a> {
         }
         self.wait(SECOND..4 * SECOND)?;
 
-        self.heal(|nemesis| {
-            if !one_in(&mut nemesis.rng, 4) {
-                nemesis.wait_for_merge()?;
-            }
-            nemesis.disrupt()?;
-            while one_in(&mut nemesis.rng, 3) {
-                nemesis.wait_round_trips()?;
-                nemesis.disrupt()?;
-            }
-            Ok(())
-        })?;
+        self.heal_with(Self::disrupt_healing)?;
 
         while let Some(node) = self.stopped_node() {
             self.wait(0..SECOND)?;
@@ -327,7 +394,22 @@ impl<'a> Nemesis<'a> {
         Ok(())
     }
 
-    /// Waits until a node has stepped down and is probably merging or resyncing.
+    /// Injects one or more faults in quick succession, usually once the merge has begun.
+    fn disrupt_healing(&mut self) -> Result {
+        if !one_in(&mut self.rng, 4) {
+            self.wait_for_merge()?;
+        }
+
+        self.disrupt()?;
+        while one_in(&mut self.rng, 3) {
+            self.wait_round_trips()?;
+            self.disrupt()?;
+        }
+        Ok(())
+    }
+
+    /// Waits until a node has stepped down and is probably merging or resyncing. Gives up after
+    /// [`MERGE_WAIT`], or at once if there is no split brain.
     fn wait_for_merge(&mut self) -> Result {
         let active = |world: &World| {
             let nodes = (0..world.plan().nodes).filter_map(|node| world.node(node));
@@ -336,13 +418,13 @@ impl<'a> Nemesis<'a> {
 
         let before = active(self.world);
         let latency = self.world.plan().latency.end;
-        let deadline = self.world.now() + 1500 * MS;
+        let deadline = self.world.now() + MERGE_WAIT;
         while before > 1 && self.world.now() < deadline {
             self.world.run_for(latency / 2)?;
             if active(self.world) < before {
                 self.world.hit(Case::FaultDuringMerge);
-                let longest = pick(&mut self.rng, &[1, 2 * latency, 8 * latency]);
-                return self.wait(0..longest);
+                let delay = pick(&mut self.rng, &[NO_WAIT, 0..2 * latency, 0..8 * latency]);
+                return self.wait(delay);
             }
         }
         Ok(())
@@ -356,30 +438,33 @@ impl<'a> Nemesis<'a> {
 
         match (roll, stopped) {
             (..3, Some(stopped)) => self.world.inject(Fault::Start(stopped)),
-            (..4, _) => {
-                let duration = self.rng.u64(100 * MS..4 * SECOND);
-                self.world.inject(Fault::Pause(node, duration));
-            }
+            (..4, _) => self.pause(node),
             (4..6, _) => self.world.inject(Fault::Stop(node)),
             (6, _) => self.hand_off()?,
             (7..9, _) => self.crash(node)?,
             (9, _) => self.partition(),
             _ if self.raft => self.world.inject(Fault::Elect(node)),
-            _ => {
-                for socket in self.world.network().open_sockets() {
-                    if self.world.network().is_peer_link(socket) && one_in(&mut self.rng, 3) {
-                        self.world.inject(Fault::Reset(socket));
-                    }
-                }
-            }
+            _ => self.reset_some_peer_links(),
         }
         Ok(())
+    }
+
+    fn reset_some_peer_links(&mut self) {
+        let mut sockets = self.world.network().open_sockets();
+        sockets.retain(|socket| self.world.network().is_peer_link(*socket));
+
+        for socket in sockets {
+            if one_in(&mut self.rng, 3) {
+                self.world.inject(Fault::Reset(socket));
+            }
+        }
     }
 
     /// Partitions and heals the cluster, or deposes a Raft leader. Sometimes interrupts the
     /// recovery with further network faults.
     fn flapping_partition(&mut self) -> Result {
-        if self.raft && self.rng.bool() {
+        let deposes = self.raft && self.rng.bool();
+        if deposes {
             self.depose()?;
         } else {
             self.partition_and_heal()?;
@@ -400,39 +485,45 @@ impl<'a> Nemesis<'a> {
     fn any_fault(&mut self) -> Result {
         let node = self.target();
         let stopped = self.stopped_node();
+        let [from, to] = self.random_link(node);
+        let roll = self.rng.u8(..38);
+
         let rng = &mut self.rng;
-
-        let client = Host::Client(rng.usize(..self.world.plan().clients));
-        let other = Host::Node(rng.usize(..self.nodes));
-        let mut link = [Host::Node(node), pick(rng, &[client, other])];
-        rng.shuffle(&mut link);
-
-        let fault = match (rng.u8(..38), stopped) {
+        let fault = match (roll, stopped) {
+            // Starts, elections and replaced disks
             (0..8, Some(stopped)) => Fault::Start(stopped),
             (0..2, None) if self.raft => return self.depose(),
             (8, _) if self.raft => Fault::Elect(node),
-            (8, Some(stopped)) => pick(
-                rng,
-                &[Fault::WipeDisk(stopped), Fault::RestoreDisk(stopped)],
-            ),
+            (8, Some(stopped)) => {
+                let replacements = [Fault::WipeDisk(stopped), Fault::RestoreDisk(stopped)];
+                pick(rng, &replacements)
+            }
+
+            // Processes
             (9..12, _) => return self.crash(node),
             (12..14, _) => Fault::Stop(node),
             (14..16, _) => Fault::Pause(node, rng.u64(20 * MS..1500 * MS)),
             (16, _) => Fault::Pause(node, rng.u64(SECOND..12 * SECOND)),
+
+            // Links
             (17..19, _) if self.nodes > 1 => {
                 self.partition();
                 return Ok(());
             }
-            (19, _) => Fault::Cut(link[0], link[1]),
-            (20, _) => Fault::Slow(link[0], link[1], rng.u64(20 * MS..900 * MS)),
+            (19, _) => Fault::Cut(from, to),
+            (20, _) => Fault::Slow(from, to, rng.u64(20 * MS..900 * MS)),
             (21..25, _) => Fault::Heal,
-            (25, _) => Fault::Disk(
-                node,
-                DiskState::Failing(pick(rng, &[Full, ReadOnly, SyncFails])),
-            ),
+
+            // Disks and clocks
+            (25, _) => {
+                let error = pick(rng, &[Full, ReadOnly, SyncFails]);
+                Fault::Disk(node, DiskState::Failing(error))
+            }
             (26, _) => Fault::Disk(node, DiskState::Stalled),
             (27..31, _) => Fault::Disk(node, DiskState::Healthy),
-            (31, _) => Fault::StepWallClock(node, pick(rng, &[-50_000_000, -1000, -2, 1000])),
+            (31, _) => Fault::StepWallClock(node, pick(rng, &CLOCK_STEPS)),
+
+            // Clients, handoffs and connections. The last arm also gets every unused roll.
             (32..34, _) => self.client_fault(),
             (34..36, _) => return self.hand_off(),
             _ => return self.break_connection(),
@@ -441,12 +532,25 @@ impl<'a> Nemesis<'a> {
         Ok(())
     }
 
+    /// Returns one direction of the link between `node` and a random client or node.
+    fn random_link(&mut self, node: usize) -> [Host; 2] {
+        let client = Host::Client(self.rng.usize(..self.world.plan().clients));
+        let peer = Host::Node(self.rng.usize(..self.nodes));
+        let other = pick(&mut self.rng, &[client, peer]);
+
+        let mut link = [Host::Node(node), other];
+        self.rng.shuffle(&mut link);
+        link
+    }
+
     /// Crashes a node, in half of the cases in the middle of a step.
     fn crash(&mut self, node: usize) -> Result {
         let crash = self.crash_kind();
         if self.rng.bool() {
-            let outputs = self.rng.u32(..12);
+            let outputs = self.rng.u32(..MAX_OUTPUTS_BEFORE_CRASH);
             self.world.inject(Fault::CrashAfter(node, crash, outputs));
+
+            // An idle node may not produce that many outputs. It then crashes between two steps.
             let deadline = self.world.now() + SECOND;
             while self.world.node(node).is_some() && self.world.now() < deadline {
                 self.world.run_for(MS)?;
@@ -481,7 +585,8 @@ impl<'a> Nemesis<'a> {
         if one_in(&mut self.rng, 3) {
             nodes.truncate(2);
         }
-        let (left, right) = nodes.split_at(self.rng.usize(1..nodes.len()));
+        let split = self.rng.usize(1..nodes.len());
+        let (left, right) = nodes.split_at(split);
 
         let symmetric = !one_in(&mut self.rng, 4);
         for a in left.iter().copied().map(Host::Node) {
@@ -493,11 +598,18 @@ impl<'a> Nemesis<'a> {
             }
         }
 
-        // The partition affects either no clients or all of them.
-        let clients = pick(&mut self.rng, &[0, self.world.plan().clients]);
-        for client in (0..clients).map(Host::Client) {
+        let affects_clients = pick(&mut self.rng, &[false, true]);
+        if affects_clients {
+            self.partition_clients(left, right);
+        }
+    }
+
+    /// Cuts each client off from one side of a partition, or from neither.
+    fn partition_clients(&mut self, left: &[usize], right: &[usize]) {
+        for client in (0..self.world.plan().clients).map(Host::Client) {
             let symmetric = self.rng.bool();
-            for node in pick(&mut self.rng, &[left, right, &[]]) {
+            let unreachable = pick(&mut self.rng, &[left, right, &[]]);
+            for node in unreachable {
                 self.world.inject(Fault::Cut(Host::Node(*node), client));
                 if symmetric {
                     self.world.inject(Fault::Cut(client, Host::Node(*node)));
@@ -515,18 +627,22 @@ impl<'a> Nemesis<'a> {
 
         for socket in self.world.network().open_sockets() {
             let (from, to) = self.world.network().route(socket);
-            if matches!(from, Host::Client(_))
-                && to == Host::Node(active)
-                && !one_in(&mut self.rng, 4)
-            {
+            let is_client_of_active = matches!(from, Host::Client(_)) && to == Host::Node(active);
+            let goes_silent = is_client_of_active && !one_in(&mut self.rng, 4);
+            if goes_silent {
                 self.world.inject(Fault::Silence(socket));
             }
         }
 
         let node = self.world.node(active).expect("a serving node");
         let mut grants = Vec::from_iter(node.engine().table().grants(Time(0)));
-        grants.retain(|grant| is_long(&grant.key) && self.rng.bool());
+        grants.retain(|grant| is_long(&grant.key));
         for grant in grants {
+            let is_released = self.rng.bool();
+            if !is_released {
+                continue;
+            }
+
             let line = format!(
                 "R {} {} force=1",
                 grant.key.encoded().escape_ascii(),
@@ -537,6 +653,7 @@ impl<'a> Nemesis<'a> {
             self.world.request(active, &line)?;
         }
 
+        // Give the holders some time to notice, before the run moves on.
         self.wait(2 * SECOND..4 * SECOND)
     }
 
@@ -547,15 +664,19 @@ impl<'a> Nemesis<'a> {
             return Ok(());
         };
 
-        if self.world.network().is_client_end(socket) && self.rng.bool() {
+        let goes_silent = self.world.network().is_client_end(socket) && self.rng.bool();
+        if goes_silent {
             self.world.inject(Fault::Silence(socket));
             return Ok(());
         }
 
-        if self.rng.bool() {
+        let stalls = self.rng.bool();
+        if stalls {
             let duration = self.rng.u64(50 * MS..2 * SECOND);
             self.world.inject(Fault::Stall(socket, duration));
-            if self.rng.bool() {
+
+            let only_stalls = self.rng.bool();
+            if only_stalls {
                 return Ok(());
             }
             self.wait(0..duration)?;
@@ -582,8 +703,8 @@ impl<'a> Nemesis<'a> {
             // Allows for a network that is 20 s late, a `discovery_timeout` of 30 s and slow disks.
             Profile::Ordinary => 80 * SECOND,
             // Adds the default `discovery_timeout`, which these runs may have.
-            Profile::Dials => 30 * SECOND + self.world.plan().scale(20 * SECOND),
-            _ => 20 * SECOND,
+            Profile::Dials => 30 * SECOND + self.world.plan().scale(SETTLE_LIMIT),
+            _ => SETTLE_LIMIT,
         };
         let deadline = start + limit;
 
@@ -594,10 +715,18 @@ impl<'a> Nemesis<'a> {
             }
             let is_late = self.world.now() > start + FULL_LOAD_TIME;
             self.world.set_light_load(is_late);
-            self.world.run_for(100 * MS)?;
+            self.world.run_for(POLL_INTERVAL)?;
         }
 
         self.world.set_light_load(false);
+        Ok(())
+    }
+
+    /// Runs until a node that has been stopped or crashed has exited.
+    fn await_exit(&mut self, node: usize) -> Result {
+        while self.world.node(node).is_some() {
+            self.world.run_for(POLL_INTERVAL)?;
+        }
         Ok(())
     }
 
@@ -624,6 +753,11 @@ impl<'a> Nemesis<'a> {
             Some(active) if prefers_active => active,
             _ => any,
         }
+    }
+
+    /// Returns a random node that serves, or node 0 if none does.
+    fn serving_node(&mut self) -> usize {
+        self.rng.choice(self.world.serving()).unwrap_or(0)
     }
 
     /// Returns a random node that is not running.

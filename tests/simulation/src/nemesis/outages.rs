@@ -29,12 +29,13 @@ impl Nemesis<'_> {
         self.partition_for_a_while()?;
         let node = self.rng.usize(..self.nodes);
         self.crash(node)?;
-        self.heal(|_| Ok(()))
+        self.heal()
     }
 
     /// Makes `node` hand off, by a stop or a request, and crashes any node meanwhile.
     fn crash_during_handoff(&mut self, node: usize) -> Result {
-        let handoff = Fault::Handoff(node, self.rng.usize(..self.nodes));
+        let target = self.rng.usize(..self.nodes);
+        let handoff = Fault::Handoff(node, target);
         let cause = pick(&mut self.rng, &[Fault::Stop(node), handoff]);
         self.world.inject(cause);
         self.wait_round_trips()?;
@@ -45,7 +46,10 @@ impl Nemesis<'_> {
 
     /// Restarts any node, and crashes `node` during that node's recovery or resync.
     fn crash_during_resync(&mut self, node: usize) -> Result {
-        let restarted = self.stopped_node().unwrap_or(self.rng.usize(..self.nodes));
+        let stopped = self.stopped_node();
+        let any = self.rng.usize(..self.nodes);
+        let restarted = stopped.unwrap_or(any);
+
         self.crash(restarted)?;
         self.wait(0..SECOND)?;
         self.world.inject(Fault::Start(restarted));
@@ -67,7 +71,7 @@ impl Nemesis<'_> {
         self.partition();
         self.start_all()?;
         self.wait(4 * SECOND..9 * SECOND)?;
-        self.heal(|_| Ok(()))
+        self.heal()
     }
 
     /// Stops `node`, and ends its handoff with the election of a node that has just restarted.

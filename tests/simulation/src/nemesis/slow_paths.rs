@@ -8,11 +8,15 @@ use crate::time::{MS, Micros, SECOND};
 
 /// The pause of a single node that its clients must tolerate like a slow path.
 const TOLERATED_PAUSE: Micros = 3500 * MS;
+/// The longest time for which a path that clients must tolerate delivers nothing.
+const TOLERATED_GAP: Micros = 4 * SECOND;
+/// Outlasts a silent connection, which the client closes after 10 s.
+const SILENCE_TIME: Micros = 12 * SECOND;
 
-/// The slow paths of an episode that also cuts them for a while. The arguments are the round trip
-/// in ms, the jitter in ms and the loss in percent.
+/// The slow paths of an episode that also cuts them for a while. See [`path`] for the units.
 const PATHS_WITH_GAPS: &[Path] = &[path(0, 0, 0), path(300, 0, 0), path(300, 900, 0)];
-/// The slow paths of any other episode.
+/// The slow paths of any other episode. Those that lose more than the 2% of Clients 4 have much
+/// shorter round trips than its 2.5 s.
 const PATHS_WITHOUT_GAPS: &[Path] = &[
     path(80, 0, 5),
     path(600, 0, 2),
@@ -50,8 +54,7 @@ impl Nemesis<'_> {
             }
             (1, Some(socket)) => {
                 self.world.inject(Fault::Silence(socket));
-                // Longer than the network's `USER_TIMEOUT` of 10 s.
-                self.world.run_for(12 * SECOND)
+                self.world.run_for(SILENCE_TIME)
             }
             // The requests arrive after they have been retried, completed or cancelled.
             (2 | 3, Some(socket)) => {
@@ -79,6 +82,7 @@ impl Nemesis<'_> {
             self.world.inject(Fault::SlowPath(client, path));
         }
 
+        // Without gaps, no links are cut, and the rounds below only let the time pass.
         let mut links = Vec::new();
         if has_gaps {
             for client in clients.map(Host::Client) {
@@ -88,16 +92,19 @@ impl Nemesis<'_> {
             }
         }
 
-        for _ in 0..self.rng.u8(1..=3) {
+        let rounds = self.rng.u8(1..=3);
+        for _ in 0..rounds {
             for &(from, to) in &links {
                 self.world.inject(Fault::Cut(from, to));
             }
-            self.wait(SECOND..4 * SECOND)?;
+            self.wait(SECOND..TOLERATED_GAP)?;
+
             for &(from, to) in &links {
                 self.world.inject(Fault::HealLink(from, to));
             }
             self.wait(2 * SECOND..5 * SECOND)?;
         }
+
         self.world.inject(Fault::Heal);
         Ok(())
     }

@@ -38,13 +38,17 @@ impl Log {
         }
     }
 
+    /// Commits the pending proposal, if there is one.
     pub(super) fn commit(&mut self) {
-        self.batches.extend(self.proposed.take());
+        let batch = self.proposed.take();
+        self.batches.extend(batch);
     }
 
     /// Begins an epoch, after committing or discarding the last proposal of the previous one.
     pub(super) fn begin(&mut self, commit: bool, coverage: &mut Coverage) {
-        match self.proposed.take().filter(|data| !data.is_empty()) {
+        let in_doubt = self.proposed.take();
+        // An empty batch changes no table, so its fate does not matter.
+        match in_doubt.filter(|data| !data.is_empty()) {
             Some(data) if commit => {
                 coverage.hit(Case::InDoubtCommitted);
                 self.batches.push(data);
@@ -131,18 +135,20 @@ impl LogCopy {
         }
     }
 
-    /// Replaces the snapshot if the batches after it exceed `min_bytes`. Returns whether it did.
-    pub(super) fn compact(&mut self, now: Time, log: &Log, min_bytes: usize) -> bool {
+    /// Returns whether the node is up to date, and the batches after the snapshot exceed
+    /// `min_bytes`.
+    pub(super) fn needs_compaction(&self, log: &Log, min_bytes: usize) -> bool {
         let batches = &log.batches[self.snapshot_index..self.applied];
-        let due = self.delivered == Some(self.applied)
-            && batches.iter().map(Bytes::len).sum::<usize>() > min_bytes;
-        if due {
-            self.snapshot = encode(&self.restore(log), now);
-            self.times.drain(..batches.len());
-            self.snapshot_index = self.applied;
-            self.snapshot_time = now;
-        }
-        due
+        let bytes: usize = batches.iter().map(Bytes::len).sum();
+        self.delivered == Some(self.applied) && bytes > min_bytes
+    }
+
+    /// Replaces the snapshot with one that includes all applied batches.
+    pub(super) fn compact(&mut self, now: Time, log: &Log) {
+        self.snapshot = encode(&self.restore(log), now);
+        self.times.drain(..self.applied - self.snapshot_index);
+        self.snapshot_index = self.applied;
+        self.snapshot_time = now;
     }
 
     /// Omits the node's own batch, which ends at `index`, from the next update.
@@ -157,9 +163,12 @@ impl LogCopy {
         self.delivered = None;
     }
 
-    /// Returns the event that brings the node up to date.
+    /// Returns the event that brings the node up to date, and counts it as delivered.
     pub(super) fn take_update(&mut self, log: &Log) -> Option<RaftEvent> {
-        match self.delivered.replace(self.applied) {
+        let previous = self.delivered;
+        self.delivered = Some(self.applied);
+
+        match previous {
             None => Some(RaftEvent::Reset(Box::new(self.restore(log)))),
             Some(from) if from == self.applied => None,
             Some(from) => Some(RaftEvent::Apply(self.batches(log, from).collect())),

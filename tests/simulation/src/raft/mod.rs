@@ -23,11 +23,19 @@ use fairlock_engine::locks::LockTable;
 use fairlock_engine::raft::{RaftEvent, RaftRequest};
 use fastrand::Rng;
 use log::{Log, LogCopy};
-use replica::{Phase, Progress, Replica, Thread, View, Write};
+use replica::{Commit, Contact, HandoffRequest, Phase, Progress, Replica, Thread, View, Write};
 use std::ops::Range;
 
 /// The time between the periodic steps of a replica.
 const TICK: Range<Micros> = 20 * MS..120 * MS;
+/// The time before a thread reacts to a change of leader.
+const REACTION_DELAY: Range<Micros> = 0..MS;
+/// The time before a thread runs after it has been started, resumed or asked to leave.
+const WAKE_DELAY: Range<Micros> = 0..2 * MS;
+/// When the nodes of a new cluster start their first election.
+const FIRST_ELECTION: Range<Micros> = 0..300 * MS;
+/// How far the wall clock may have jumped ahead while a node was down.
+const CLOCK_STEP: Range<Micros> = 0..2 * SECOND;
 
 /// The replicas of all nodes. There are none in priority mode.
 pub(crate) struct RaftModel {
@@ -94,26 +102,10 @@ impl RaftModel {
 
         self.now = now;
         match event {
-            FaultEvent::Started { node, .. } => {
-                // In half of the starts, the wall clock has jumped ahead.
-                let distance = self.rng.u64(..2 * SECOND);
-                let clock_step = if self.rng.bool() { distance } else { 0 };
-                self.replicas[node].copy.restart(clock_step);
-
-                self.follow(node, None);
-                // A new cluster holds its first election early.
-                if now == 0 {
-                    self.replicas[node].thread.timer = self.rng.u64(..300 * MS);
-                }
-                self.wake(node);
-            }
+            FaultEvent::Started { node, .. } => self.start(node),
             FaultEvent::Stopped(node) => self.exit(node, Crash::Kill),
             FaultEvent::Crashed(node, crash) => self.exit(node, crash),
-            // Only the node's own thread hangs, so its events pile up.
-            FaultEvent::Paused(_) if one_in(&mut self.rng, 3) => {
-                self.coverage.hit(Case::NodeBlocked)
-            }
-            FaultEvent::Paused(node) => self.replicas[node].thread.awake = false,
+            FaultEvent::Paused(node) => self.pause(node),
             FaultEvent::Resumed(node) => self.wake(node),
             FaultEvent::DiskFailed(node) => self.replicas[node].disk_failed = true,
             FaultEvent::DiskRepaired(node) => self.replicas[node].disk_failed = false,
@@ -134,48 +126,40 @@ impl RaftModel {
         self.now = now;
 
         let phase = self.replicas[node].thread.phase;
-        match (request, phase) {
-            (
-                RaftRequest::Propose { epoch, data },
-                Phase::Leading(current) | Phase::Freezing(current, _),
-            ) if epoch == current => {
-                self.log.propose(epoch, data, &mut self.coverage);
-                self.start_write(network, node);
-            }
-            (RaftRequest::Frozen { epoch }, Phase::Freezing(current, successor))
-                if epoch == current =>
-            {
-                let pending = self.replicas[node].thread.write.is_some();
-                assert!(!pending, "node {node} froze with a proposal pending");
-
-                let mut until = now;
-                if let Some(successor) = successor {
-                    self.transfer(network, node, successor);
-                    until += self.failure_timeout();
+        match request {
+            RaftRequest::Propose { epoch, data } => match phase {
+                Phase::Leading(current) | Phase::Freezing { epoch: current, .. }
+                    if epoch == current =>
+                {
+                    self.log.propose(epoch, data, &mut self.coverage);
+                    self.start_write(network, node);
                 }
-                self.replicas[node].thread.phase = Phase::Transferring(until);
+                _ => self.coverage.hit(Case::RequestAfterEpoch),
+            },
+            RaftRequest::Frozen { epoch } => match phase {
+                Phase::Freezing {
+                    epoch: current,
+                    successor,
+                } if epoch == current => {
+                    self.begin_transfer(network, node, successor);
+                }
+                _ => self.coverage.hit(Case::RequestAfterEpoch),
+            },
+            RaftRequest::Handoff { epoch, target } if phase == Phase::Leading(epoch) => {
+                let request = HandoffRequest {
+                    target: target as usize,
+                    deadline: now + self.failure_timeout(),
+                };
+                self.replicas[node].thread.requested = Some(request);
             }
-            (RaftRequest::Handoff { epoch, target }, Phase::Leading(current))
-                if epoch == current =>
-            {
-                let deadline = now + self.failure_timeout();
-                self.replicas[node].thread.requested = Some((target as usize, deadline));
-            }
-            (
-                RaftRequest::Propose { .. }
-                | RaftRequest::Frozen { .. }
-                | RaftRequest::Handoff { .. },
-                _,
-            ) => {
-                self.coverage.hit(Case::RequestAfterEpoch);
-            }
-            (RaftRequest::Leave, _) => {
+            RaftRequest::Handoff { .. } => self.coverage.hit(Case::RequestAfterEpoch),
+            RaftRequest::Leave => {
                 self.replicas[node].thread.leaving = true;
                 self.wake(node);
             }
             // Any node can win the model's elections, overloaded or not.
-            (RaftRequest::Overloaded(_), _) => {}
-            (request, _) => unreachable!("{request:?} is not simulated"),
+            RaftRequest::Overloaded(_) => {}
+            request => unreachable!("{request:?} is not simulated"),
         }
     }
 
@@ -223,22 +207,39 @@ impl RaftModel {
         }
 
         let view = self.view(node);
-        let nodes = self.replicas.len();
-        if let Some(status) = self.replicas[node].thread.update_view(view, node, nodes) {
-            self.send(node, status);
-        }
+        self.report_status(node, view);
         self.advance_phase(network, node, view.leader);
 
-        let replica = &mut self.replicas[node];
-        let time = replica.time(now);
-        let min_bytes = self.plan.journal.compaction_bytes;
-        if one_in(&mut self.rng, 8) && replica.copy.compact(time, &self.log, min_bytes as usize) {
-            self.coverage.hit(Case::Compaction);
+        if one_in(&mut self.rng, 8) {
+            self.compact_if_needed(node);
         }
 
-        let thread = &mut replica.thread;
+        let next_tick = now + self.rng.u64(TICK);
+        let thread = &mut self.replicas[node].thread;
         let write = thread.write.map_or(NEVER, |write| write.due);
-        thread.next_step = (now + self.rng.u64(TICK)).min(thread.timer).min(write);
+        thread.next_step = next_tick.min(thread.timer).min(write);
+    }
+
+    /// Sends `node` its status if `view` differs from the last one.
+    fn report_status(&mut self, node: usize, view: View) {
+        let thread = &mut self.replicas[node].thread;
+        if thread.reported_view == Some(view) {
+            return;
+        }
+        thread.reported_view = Some(view);
+
+        let status = view.status(node, self.replicas.len());
+        self.send(node, RaftEvent::Status(status));
+    }
+
+    fn compact_if_needed(&mut self, node: usize) {
+        let replica = &mut self.replicas[node];
+        let min_bytes = self.plan.journal.compaction_bytes as usize;
+        if replica.copy.needs_compaction(&self.log, min_bytes) {
+            let time = replica.time(self.now);
+            replica.copy.compact(time, &self.log);
+            self.coverage.hit(Case::Compaction);
+        }
     }
 
     /// Begins, freezes and ends epochs, in the order of `core/raft/src/replica.rs`.
@@ -246,12 +247,13 @@ impl RaftModel {
         let Thread { phase, leaving, .. } = self.replicas[node].thread;
         let leads = leader == Some(node);
 
-        self.replicas[node].thread.phase = match phase {
+        match phase {
             Phase::Following if leads && !leaving => {
                 self.start_write(network, node);
-                Phase::Beginning
+                self.replicas[node].thread.phase = Phase::Beginning;
             }
             Phase::Following => {
+                // A leaving node that has been elected passes the leadership on.
                 if leads && let Some(successor) = self.choose_successor(network, node) {
                     self.transfer(network, node, successor);
                 }
@@ -259,62 +261,88 @@ impl RaftModel {
                 if one_in(&mut self.rng, 4) {
                     self.deliver(node);
                 }
-                return;
             }
             Phase::Beginning if !leads => {
                 self.replicas[node].thread.write = None;
-                Phase::Following
+                self.replicas[node].thread.phase = Phase::Following;
             }
-            Phase::Leading(_) | Phase::Freezing(..) if !leads => {
-                self.coverage.hit(Case::LeadershipLost);
-                self.coverage.add(
-                    Case::HandoffInterrupted,
-                    matches!(phase, Phase::Freezing(..)),
-                );
-
-                self.replicas[node].thread.write = None;
-                self.replicas[node].copy.mark_diverged();
-                self.send(node, RaftEvent::SteppedDown);
-                self.deliver(node);
-                Phase::Following
-            }
+            Phase::Leading(_) | Phase::Freezing { .. } if !leads => self.lose_leadership(node),
             Phase::Leading(epoch) => {
                 let successor = self.choose_successor(network, node);
-                if !leaving && successor.is_none() {
+                if leaving || successor.is_some() {
+                    self.send(node, RaftEvent::Freeze);
+                    self.replicas[node].thread.phase = Phase::Freezing { epoch, successor };
+                } else {
                     self.answer_request(node);
-                    return;
                 }
-                self.send(node, RaftEvent::Freeze);
-                Phase::Freezing(epoch, successor)
             }
-            Phase::Transferring(until) if self.now >= until || leader.is_some() => {
-                self.coverage.hit(match leader {
-                    Some(leader) if leader != node => Case::Handoff,
-                    _ => Case::HandoffFailed,
-                });
+            Phase::Transferring { deadline } if self.now >= deadline || leader.is_some() => {
+                self.end_transfer(node, leader);
+            }
+            Phase::Beginning | Phase::Freezing { .. } | Phase::Transferring { .. } => {}
+        }
+    }
 
-                let requested = self.replicas[node].thread.requested;
-                if !leaving && requested.is_some_and(|(target, _)| leader != Some(target)) {
-                    self.send(node, RaftEvent::HandoffEnded(Err(HandoffError::Failed)));
-                }
-                self.send(node, RaftEvent::SteppedDown);
-                Phase::Following
-            }
-            Phase::Beginning | Phase::Freezing(..) | Phase::Transferring(_) => return,
-        };
+    /// Ends the epoch of a leader that has lost its majority, and replaces its table.
+    fn lose_leadership(&mut self, node: usize) {
+        let Replica { thread, copy, .. } = &mut self.replicas[node];
+        let was_freezing = matches!(thread.phase, Phase::Freezing { .. });
+        self.coverage.hit(Case::LeadershipLost);
+        self.coverage.add(Case::HandoffInterrupted, was_freezing);
+
+        thread.phase = Phase::Following;
+        thread.write = None;
+        copy.mark_diverged();
+
+        self.send(node, RaftEvent::SteppedDown);
+        self.deliver(node);
+    }
+
+    /// Hands off once the node has frozen. Without a successor, there is nothing to wait for.
+    fn begin_transfer(&mut self, network: &Network, node: usize, successor: Option<usize>) {
+        let pending = self.replicas[node].thread.write.is_some();
+        assert!(!pending, "node {node} froze with a proposal pending");
+
+        let mut deadline = self.now;
+        if let Some(successor) = successor {
+            self.transfer(network, node, successor);
+            deadline += self.failure_timeout();
+        }
+        self.replicas[node].thread.phase = Phase::Transferring { deadline };
+    }
+
+    /// Ends a handoff, after which `node` knows `leader` as the leader.
+    fn end_transfer(&mut self, node: usize, leader: Option<usize>) {
+        self.coverage.hit(match leader {
+            Some(leader) if leader != node => Case::Handoff,
+            _ => Case::HandoffFailed,
+        });
+
+        let Thread {
+            requested, leaving, ..
+        } = self.replicas[node].thread;
+        let missed_target = requested.is_some_and(|request| leader != Some(request.target));
+        if missed_target && !leaving {
+            self.send(node, RaftEvent::HandoffEnded(Err(HandoffError::Failed)));
+        }
+
+        self.send(node, RaftEvent::SteppedDown);
+        self.replicas[node].thread.phase = Phase::Following;
     }
 
     /// Ends a requested handoff that does not need a transfer, or whose target is not ready.
     fn answer_request(&mut self, node: usize) {
         let thread = &mut self.replicas[node].thread;
         let result = match thread.requested {
-            Some((target, _)) if target == node => Ok(()),
-            Some((_, deadline)) if self.now >= deadline => Err(HandoffError::NotReady),
+            Some(request) if request.target == node => Ok(()),
+            Some(request) if self.now >= request.deadline => Err(HandoffError::NotReady),
             _ => return,
         };
 
         thread.requested = None;
-        thread.pinned |= result.is_ok();
+        if result.is_ok() {
+            thread.pinned = true;
+        }
         self.send(node, RaftEvent::HandoffEnded(result));
     }
 
@@ -331,33 +359,60 @@ impl RaftModel {
 
     /// Commits the pending entry, or lets the leader learn that it was committed.
     fn advance_write(&mut self, network: &Network, node: usize) {
-        let Thread { write, phase, .. } = self.replicas[node].thread;
-        let Some(mut write) = write.filter(|write| write.due <= self.now) else {
+        let write = self.replicas[node].thread.write;
+        let Some(write) = write.filter(|write| write.due <= self.now) else {
             return;
         };
 
-        let Some((epoch, index)) = write.committed else {
-            write.due = self.now + self.rng.u64(TICK);
-            // A majority in this term proves that no other node has begun an epoch.
-            if self.replicate(network, node) {
-                match phase {
-                    Phase::Beginning => self.log.begin(self.rng.bool(), &mut self.coverage),
-                    _ => self.log.commit(),
-                }
-                write.due = self.now + self.delay(network, node);
-                write.committed = Some((self.log.epoch(), self.log.len()));
-            }
-            self.replicas[node].thread.write = Some(write);
-            return;
-        };
+        match write.committed {
+            None => self.try_commit(network, node),
+            Some(commit) => self.acknowledge(node, commit),
+        }
+    }
 
-        self.coverage
-            .add(Case::LateAcknowledgement, epoch != self.log.epoch());
+    /// Commits the pending entry if it reaches a majority, and otherwise schedules a retry.
+    fn try_commit(&mut self, network: &Network, node: usize) {
+        let retry_at = self.now + self.rng.u64(TICK);
+        let has_majority = self.reaches_majority(network, node);
+        self.replicate(network, node);
+        if !has_majority {
+            self.replicas[node].thread.write = Some(Write {
+                due: retry_at,
+                committed: None,
+            });
+            return;
+        }
+
+        // A majority in this term proves that no other node has begun an epoch.
+        if self.replicas[node].thread.phase == Phase::Beginning {
+            let commits_last_proposal = self.rng.bool();
+            self.log.begin(commits_last_proposal, &mut self.coverage);
+        } else {
+            self.log.commit();
+        }
+
+        let due = self.now + self.delay(network, node);
+        let commit = Commit {
+            epoch: self.log.epoch(),
+            index: self.log.len(),
+        };
+        self.replicas[node].thread.write = Some(Write {
+            due,
+            committed: Some(commit),
+        });
+    }
+
+    /// Lets `node` learn that its entry was committed.
+    fn acknowledge(&mut self, node: usize, commit: Commit) {
+        let Commit { epoch, index } = commit;
+        let is_late = epoch != self.log.epoch();
+        self.coverage.add(Case::LateAcknowledgement, is_late);
+
         let replica = &mut self.replicas[node];
         replica.thread.write = None;
         replica.copy.apply_until(replica.time(self.now), index);
 
-        if phase == Phase::Beginning {
+        if replica.thread.phase == Phase::Beginning {
             replica.thread.phase = Phase::Leading(epoch);
             replica.thread.requested = None;
             self.deliver(node);
@@ -368,16 +423,26 @@ impl RaftModel {
         }
     }
 
-    /// Contacts the followers. Returns whether a majority has acknowledged this leader.
-    fn replicate(&mut self, network: &Network, node: usize) -> bool {
+    /// Returns whether `node` believes that it leads, and a majority would acknowledge it now.
+    fn reaches_majority(&self, network: &Network, node: usize) -> bool {
+        let Replica { term, thread, .. } = &self.replicas[node];
+        let followers = (0..self.replicas.len())
+            .filter(|peer| self.extra_delay(network, node, *peer).is_some())
+            .filter(|peer| self.replicas[*peer].term <= *term)
+            .count();
+
+        // The leader counts itself.
+        thread.peers.is_some() && followers + 1 >= self.plan.quorum()
+    }
+
+    /// Contacts the followers, and steps down if one of them has a higher term.
+    fn replicate(&mut self, network: &Network, node: usize) {
         let now = self.now;
         let term = self.replicas[node].term;
         let Some(mut peers) = self.replicas[node].thread.peers else {
-            return false;
+            return;
         };
 
-        // The leader counts itself.
-        let mut acknowledgements = 1;
         let mut highest_term = term;
         for (peer, progress) in peers.iter_mut().enumerate().take(self.replicas.len()) {
             if self.extra_delay(network, node, peer).is_none() {
@@ -388,7 +453,6 @@ impl RaftModel {
                 continue;
             }
 
-            acknowledgements += 1;
             let recent = progress.filter(|progress| self.is_recent(progress.acknowledged_at));
             *progress = Some(Progress {
                 synced_since: recent.map_or(now, |progress| progress.synced_since),
@@ -407,8 +471,6 @@ impl RaftModel {
             replica.term = highest_term;
             self.follow(node, None);
         }
-
-        acknowledgements >= self.plan.quorum()
     }
 
     /// Brings a follower's copy of the log up to that of the leader.
@@ -462,14 +524,20 @@ impl RaftModel {
     fn follow(&mut self, node: usize, leader: Option<usize>) {
         let timeout = self.failure_timeout();
         let thread = &mut self.replicas[node].thread;
-        if thread.contact.map(|(leader, _)| leader) != leader {
-            thread.next_step = thread.next_step.min(self.now + self.rng.u64(..MS));
+        if thread.contact.map(|contact| contact.leader) != leader {
+            let reacts_at = self.now + self.rng.u64(REACTION_DELAY);
+            thread.next_step = thread.next_step.min(reacts_at);
         }
 
         thread.peers = None;
         thread.forced = false;
-        thread.pinned &= leader.is_none();
-        thread.contact = leader.map(|leader| (leader, self.now));
+        thread.contact = leader.map(|leader| Contact {
+            leader,
+            at: self.now,
+        });
+        if leader.is_some() {
+            thread.pinned = false;
+        }
 
         // An election starts after 1.25 to 1.5 times `failure_timeout` (Raft mode 6).
         thread.timer = self.now + self.rng.u64(timeout * 5 / 4..timeout * 3 / 2);
@@ -479,9 +547,10 @@ impl RaftModel {
     fn choose_successor(&self, network: &Network, node: usize) -> Option<usize> {
         let thread = &self.replicas[node].thread;
         let timing = self.plan.config.cluster.timing;
-        let (mut candidates, delay) = match thread.requested {
+        // Only a preemption requires the successor to have been synced for some time.
+        let (mut candidates, min_synced_time) = match thread.requested {
             _ if thread.leaving => (0..self.replicas.len(), 0),
-            Some((target, _)) => (target..target + 1, 0),
+            Some(HandoffRequest { target, .. }) => (target..target + 1, 0),
             None if timing.preempt && !thread.pinned => (0..node, timing.preempt_delay.0 * MS),
             None => return None,
         };
@@ -490,7 +559,7 @@ impl RaftModel {
         candidates.find(|&peer| {
             let is_synced = peers[peer].is_some_and(|progress| {
                 self.is_recent(progress.acknowledged_at)
-                    && self.now >= progress.synced_since + delay
+                    && self.now >= progress.synced_since + min_synced_time
             });
             is_synced
                 && self.extra_delay(network, node, peer).is_some()
@@ -521,7 +590,30 @@ impl RaftModel {
     fn wake(&mut self, node: usize) {
         let thread = &mut self.replicas[node].thread;
         thread.awake = true;
-        thread.next_step = self.now + self.rng.u64(..2 * MS);
+        thread.next_step = self.now + self.rng.u64(WAKE_DELAY);
+    }
+
+    fn start(&mut self, node: usize) {
+        // In half of the starts, the wall clock has jumped ahead.
+        let distance = self.rng.u64(CLOCK_STEP);
+        let clock_step = if self.rng.bool() { distance } else { 0 };
+        self.replicas[node].copy.restart(clock_step);
+
+        self.follow(node, None);
+        let is_new_cluster = self.now == 0;
+        if is_new_cluster {
+            self.replicas[node].thread.timer = self.rng.u64(FIRST_ELECTION);
+        }
+        self.wake(node);
+    }
+
+    fn pause(&mut self, node: usize) {
+        if one_in(&mut self.rng, 3) {
+            // Only the node's own thread hangs, so its events pile up.
+            self.coverage.hit(Case::NodeBlocked);
+        } else {
+            self.replicas[node].thread.awake = false;
+        }
     }
 
     fn exit(&mut self, node: usize, crash: Crash) {
@@ -530,7 +622,9 @@ impl RaftModel {
         // Followers stop redirecting to a leader whose connection closes.
         if crash == Crash::Kill {
             for Replica { thread, .. } in &mut self.replicas {
-                thread.contact.take_if(|(leader, _)| *leader == node);
+                if thread.contact.is_some_and(|contact| contact.leader == node) {
+                    thread.contact = None;
+                }
             }
         }
     }
@@ -542,14 +636,14 @@ impl RaftModel {
             progress.is_some_and(|progress| self.is_recent(progress.acknowledged_at))
         });
         let count = followers.iter().filter(|alive| **alive).count();
-        let contact = thread.contact.filter(|(_, time)| self.is_recent(*time));
+        let contact = thread.contact.filter(|contact| self.is_recent(contact.at));
 
         View {
             term: *term,
             leader: if count + 1 >= self.plan.quorum() {
                 Some(node)
             } else {
-                contact.map(|(leader, _)| leader)
+                contact.map(|contact| contact.leader)
             },
             followers,
             pinned: thread.pinned,
@@ -580,6 +674,8 @@ impl RaftModel {
         let peers = 0..self.replicas.len();
         let slowest = peers.filter_map(|peer| self.extra_delay(network, node, peer));
         let slowest = slowest.max().unwrap_or(0);
+
+        // The extra delay is that of a round trip, and this message travels one way.
         slowest / 2
             + self.rng.u64(self.plan.latency.clone())
             + self.rng.u64(self.plan.disk_latency.clone())

@@ -14,6 +14,8 @@ use std::collections::VecDeque;
 const USUAL_DELAY: Micros = 200;
 /// The longest delay of a rebuilt table, and of any event while the node is busy.
 const LONG_DELAY: Micros = 40 * MS;
+/// One in this many events finds the node busy.
+const BUSY_ONE_IN: u32 = 32;
 
 /// One node's part in the model. All but `thread` outlives its process.
 pub(super) struct Replica {
@@ -40,18 +42,44 @@ pub(super) enum Phase {
     Beginning,
     /// Leading the epoch with this number.
     Leading(u64),
-    /// Waiting for the node's last batch, to hand off to this successor.
-    Freezing(u64, Option<usize>),
-    /// Waiting until this time for the successor to lead.
-    Transferring(Micros),
+    /// Waiting for the node's last batch, to hand off to `successor` if there is one.
+    Freezing {
+        epoch: u64,
+        successor: Option<usize>,
+    },
+    /// Waiting for the successor to lead.
+    Transferring { deadline: Micros },
 }
 
 /// An entry on its way to a majority and back.
 #[derive(Clone, Copy)]
 pub(super) struct Write {
+    /// When it reaches the followers or, once it is committed, when the leader learns of that.
     pub(super) due: Micros,
-    /// The epoch and the length of the log, once the entry is committed.
-    pub(super) committed: Option<(u64, usize)>,
+    pub(super) committed: Option<Commit>,
+}
+
+/// The state of the log just after an entry was committed.
+#[derive(Clone, Copy)]
+pub(super) struct Commit {
+    pub(super) epoch: u64,
+    /// The length of the log.
+    pub(super) index: usize,
+}
+
+/// An administrator's request for a handoff.
+#[derive(Clone, Copy)]
+pub(super) struct HandoffRequest {
+    pub(super) target: usize,
+    /// When the request fails if the target is still not ready.
+    pub(super) deadline: Micros,
+}
+
+/// A message from a leader.
+#[derive(Clone, Copy)]
+pub(super) struct Contact {
+    pub(super) leader: usize,
+    pub(super) at: Micros,
 }
 
 /// The part of the status that changes.
@@ -63,6 +91,45 @@ pub(super) struct View {
     /// The followers that acknowledge this node.
     pub(super) followers: [bool; MAX_NODES],
     pub(super) pinned: bool,
+}
+
+impl View {
+    /// Returns the status that `node`, one of `nodes`, reports with this view.
+    pub(super) fn status(self, node: usize, nodes: usize) -> RaftStatus {
+        let health = |index: usize| {
+            if index == node || self.followers[index] {
+                MemberHealth::Synced
+            } else {
+                MemberHealth::Unreachable
+            }
+        };
+        let member = |index| MemberStatus {
+            id: index as u64,
+            address: node_address(index),
+            advertise: node_address(index),
+            role: if self.leader == Some(index) {
+                MemberRole::Leader
+            } else {
+                MemberRole::Follower
+            },
+            is_self: index == node,
+            is_reachable: true,
+            health: (self.leader == Some(node)).then_some(health(index)),
+            lag: None,
+        };
+
+        let other_leader = self.leader.filter(|leader| *leader != node);
+        RaftStatus {
+            cluster_id: Some(ClusterId(1)),
+            term: self.term,
+            has_quorum: self.leader.is_some(),
+            synced: self.leader.is_some(),
+            preemption_suspended: self.pinned,
+            leader: other_leader.map(node_address),
+            members: (0..nodes).map(member).collect(),
+            ..RaftStatus::default()
+        }
+    }
 }
 
 /// A peer as seen from the leader.
@@ -77,30 +144,33 @@ pub(super) struct Progress {
 pub(super) struct Thread {
     /// False while the process is down or paused.
     pub(super) awake: bool,
+    /// Whether the node is shutting down.
     pub(super) leaving: bool,
-    /// The successor that an administrator has chosen in this epoch, and the deadline for it.
-    pub(super) requested: Option<(usize, Micros)>,
+    /// The handoff that an administrator has requested in this epoch.
+    pub(super) requested: Option<HandoffRequest>,
     /// Whether an administrator has chosen this leader.
     pub(super) pinned: bool,
     pub(super) phase: Phase,
     pub(super) write: Option<Write>,
     /// Set while this node believes that it is the leader of its term.
     pub(super) peers: Option<[Option<Progress>; MAX_NODES]>,
-    /// The sender and time of the last message from a leader.
-    pub(super) contact: Option<(usize, Micros)>,
+    /// The last message from a leader.
+    pub(super) contact: Option<Contact>,
     /// When to start an election or, as the leader, to send heartbeats.
     pub(super) timer: Micros,
     /// Whether the next election is a transfer, in which voters depose a live leader.
     pub(super) forced: bool,
     pub(super) next_step: Micros,
-    view: Option<View>,
+    /// The view of the last status that was sent to the node.
+    pub(super) reported_view: Option<View>,
+    /// The events for the node, with their earliest arrival times.
     events: VecDeque<(Micros, RaftEvent)>,
 }
 
 impl Thread {
     /// Queues an event. A busy node receives it late, but always in order.
     pub(super) fn send(&mut self, now: Micros, rng: &mut Rng, event: RaftEvent) {
-        let slow = matches!(event, RaftEvent::Reset(_)) || one_in(rng, 32);
+        let slow = matches!(event, RaftEvent::Reset(_)) || one_in(rng, BUSY_ONE_IN);
         let max_delay = if slow { LONG_DELAY } else { USUAL_DELAY };
         let delay = rng.u64(..max_delay);
         self.events.push_back((now + delay, event));
@@ -111,56 +181,9 @@ impl Thread {
     }
 
     pub(super) fn poll_event(&mut self, now: Micros) -> Option<RaftEvent> {
-        let (due, _) = self.events.front()?;
-        if *due > now {
+        if self.next_event() > now {
             return None;
         }
         self.events.pop_front().map(|(_, event)| event)
-    }
-
-    /// Returns the status of `node`, one of `nodes`, if it has changed.
-    pub(super) fn update_view(
-        &mut self,
-        view: View,
-        node: usize,
-        nodes: usize,
-    ) -> Option<RaftEvent> {
-        if self.view.replace(view) == Some(view) {
-            return None;
-        }
-
-        let health = |index: usize| {
-            if index == node || view.followers[index] {
-                MemberHealth::Synced
-            } else {
-                MemberHealth::Unreachable
-            }
-        };
-        let member = |index| MemberStatus {
-            id: index as u64,
-            address: node_address(index),
-            advertise: node_address(index),
-            role: if view.leader == Some(index) {
-                MemberRole::Leader
-            } else {
-                MemberRole::Follower
-            },
-            is_self: index == node,
-            is_reachable: true,
-            health: (view.leader == Some(node)).then_some(health(index)),
-            lag: None,
-        };
-
-        let other_leader = view.leader.filter(|leader| *leader != node);
-        Some(RaftEvent::Status(RaftStatus {
-            cluster_id: Some(ClusterId(1)),
-            term: view.term,
-            has_quorum: view.leader.is_some(),
-            synced: view.leader.is_some(),
-            preemption_suspended: view.pinned,
-            leader: other_leader.map(node_address),
-            members: (0..nodes).map(member).collect(),
-            ..RaftStatus::default()
-        }))
     }
 }
