@@ -1,4 +1,4 @@
-/* The life of a lock handle: acquire, renew, detach and release. */
+/* The calls on a lock handle, from its acquire to its release. */
 
 #define _XOPEN_SOURCE 700
 #include "support.h"
@@ -43,7 +43,7 @@ static void binary_keys(void)
         size_t length;
     } keys[] = {
         {KEY("a\0b")},
-        {"a\0b", 1},
+        {"a\0b", 1}, /* The length counts, although the bytes continue. */
         {KEY("a\nb %")},
         {KEY("\xff\xfe")},
         {longest, sizeof longest},
@@ -58,11 +58,13 @@ static void binary_keys(void)
         size_t length;
         OK(fairlock_try_acquire(client, keys[i].key, keys[i].length, NULL, &locks[i]));
         CHECK(locks[i] != NULL);
+
         const char *key = fairlock_lock_key(locks[i], &length);
         CHECK(length == keys[i].length);
         CHECK(memcmp(key, keys[i].key, length) == 0);
         CHECK(key[length] == '\0');
     }
+
     for (int i = 0; i < KEYS; i++)
         OK(fairlock_release(locks[i]));
 
@@ -108,15 +110,18 @@ static void deadline(void)
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
     CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_acquire(client, KEY("k"), &options, &none));
 
+    /* A future deadline does not end the wait early. */
     options.deadline_ms = fairlock_now_ms() + 100;
     CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_acquire(client, KEY("k"), &options, &none));
     CHECK(fairlock_now_ms() >= options.deadline_ms);
 
-    /* A deadline suits neither try_acquire nor `wait_ms`, and must be in range. */
+    /* A deadline conflicts with try_acquire and with `wait_ms`. */
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT,
                  fairlock_try_acquire(client, KEY("k"), &options, &none));
     options.wait_ms = 1;
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("k"), &options, &none));
+
+    /* It must also be in range. */
     options.wait_ms = 0;
     options.deadline_ms = UINT64_MAX;
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("k"), &options, &none));
@@ -181,6 +186,8 @@ static void manual_renewal(void)
     /* A renewal never shortens the lease. */
     OK(fairlock_lock_renew(lock, 1000));
     CHECK(fairlock_lock_remaining_ms(lock) > LEASE_MS + SLACK_MS);
+
+    /* The lease of a renewal must be in range. */
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_lock_renew(lock, UINT64_MAX));
 
     /* A renewal by token needs the current token. */
@@ -230,6 +237,7 @@ static void detached_lock_stays_held(void)
     CHECK_STATUS(FAIRLOCK_WOULD_BLOCK, fairlock_try_acquire(client, KEY("k"), NULL, &none));
     CHECK(none == NULL);
 
+    /* The token releases the lock, but only once. */
     OK(fairlock_release_token(client, KEY("k"), token));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release_token(client, KEY("k"), token));
 
@@ -248,15 +256,19 @@ static void min_hold_lasts_until_a_forced_release(void)
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
     OK(fairlock_release(lock));
 
+    /* The minimum hold keeps the key locked after the release. */
     int locked;
     int released;
     OK(fairlock_locked(client, KEY("k"), &locked));
     CHECK(locked == 1);
+
+    /* A forced release ends it. */
     OK(fairlock_force_release(client, KEY("k"), &released));
     CHECK(released == 1);
-
     OK(fairlock_locked(client, KEY("k"), &locked));
     CHECK(locked == 0);
+
+    /* A second one finds no grant. */
     OK(fairlock_force_release(client, KEY("k"), &released));
     CHECK(released == 0);
 
@@ -274,6 +286,8 @@ static void fence_sql_outlives_its_lock(void)
     fairlock_fence_sql *sqlite;
 
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
+
+    /* The dialect must be a supported one. */
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_lock_fence_sql(lock, "oracle", &unknown));
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_lock_fence_sql(lock, NULL, &unknown));
     CHECK(unknown == NULL);
@@ -282,6 +296,7 @@ static void fence_sql_outlives_its_lock(void)
     OK(fairlock_lock_fence_sql(lock, "sqlite", &sqlite));
     OK(fairlock_release(lock));
 
+    /* The statements are still readable, although the release has freed the lock. */
     CHECK(strstr(mysql->table, "CREATE TABLE"));
     CHECK(strstr(mysql->claim, "x'6b'")); /* "k" in hexadecimal. */
     CHECK(strstr(mysql->check, "FOR UPDATE"));

@@ -39,9 +39,12 @@ static void logs_acquire_and_release(void)
 
 static void count_lost_locks(void *data, const fairlock_log_record *record)
 {
+    /* Only the records of `log_locks` have an outcome, and that option is off. */
     CHECK_STR("", record->outcome);
+
     if (strcmp(record->event, "lock_lost") == 0) {
         CHECK(record->level == FAIRLOCK_LOG_WARN);
+        /* The message includes the namespace, and the key omits it. */
         CHECK(strstr(record->message, "app:k") != NULL);
         CHECK_STR("k", record->key);
         event_signal(data);
@@ -60,6 +63,7 @@ static void lock_attached_in_a_namespace_logs_its_loss(void)
     options.on_log_data = &logged;
     OK(fairlock_client_open(fairlock_server_address(server), &options, &client));
 
+    /* The client with the namespace takes over "app:k", which it knows as "k". */
     fairlock_lock *lock;
     OK(fairlock_acquire(plain, "app:k", FAIRLOCK_NUL_TERMINATED, NULL, &lock));
     uint64_t token = fairlock_lock_detach(lock);
@@ -67,10 +71,13 @@ static void lock_attached_in_a_namespace_logs_its_loss(void)
     CHECK_STR("k", fairlock_lock_key(lock, NULL));
     OK(fairlock_lock_check(lock));
 
+    /* After a forced release, the lock is lost and the loss is logged. */
     OK(fairlock_force_release(plain, KEY("app:k"), NULL));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_lock_renew(lock, 0));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_lock_check(lock));
     event_wait(&logged, 1);
+
+    /* Neither the handle nor the detached token is of any further use. */
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_attach(client, KEY("k"), token, NULL, &lock));
 

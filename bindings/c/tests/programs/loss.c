@@ -3,6 +3,7 @@
 #define _XOPEN_SOURCE 700
 #include "support.h"
 
+/* Waits without a limit for another thread to release the lock, and frees one reference to it. */
 static void *wait_until_released(void *lock)
 {
     fairlock_lost_reason reason;
@@ -22,14 +23,17 @@ static void wait_lost_reports_timeout_release_and_expiry(void)
     fairlock_lock *lock;
     pthread_t thread;
 
+    /* While the lock is held, a limited wait times out, and the thread keeps waiting. */
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     pthread_create(&thread, NULL, wait_until_released, fairlock_lock_retain(lock));
     CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_lock_wait_lost(lock, 20, &reason));
     CHECK(reason == FAIRLOCK_LOST_NONE);
 
+    /* The release ends the thread's wait. */
     OK(fairlock_release(lock));
     pthread_join(thread, NULL);
 
+    /* An explicit lease is not renewed, so its expiry ends a wait. */
     options.lease_ms = SHORT_LEASE_MS;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
     OK(fairlock_lock_wait_lost(lock, TIMEOUT_MS, &reason));
@@ -62,7 +66,7 @@ static void on_lost_runs_once(void)
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     fairlock_lock *lock;
 
-    /* Lease expiry. */
+    /* An explicit lease is not renewed, so its expiry runs the callback. */
     options.lease_ms = SHORT_LEASE_MS;
     options.on_lost = record_loss;
     options.on_lost_data = &expired;
@@ -76,6 +80,8 @@ static void on_lost_runs_once(void)
     OK(fairlock_lock_on_lost(lock, record_loss, &late));
     event_wait(&late.event, 1);
     CHECK(late.reason == FAIRLOCK_LOST_EXPIRED);
+
+    /* Calls that fail because of the loss run neither callback again. */
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_lock_renew(lock, 0));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
     CHECK(fairlock_last_lost_reason() == FAIRLOCK_LOST_EXPIRED);
@@ -113,16 +119,22 @@ static void on_lost_is_replaceable(void)
     /* Long enough for a busy machine to replace the callbacks first. */
     options.lease_ms = 3000;
     options.on_lost = record_loss;
+
+    /* The first lock has its callback replaced. */
     options.on_lost_data = &first;
     OK(fairlock_acquire(client, KEY("a"), &options, &lock));
     OK(fairlock_lock_on_lost(lock, record_loss, &second));
 
+    /* The second is released before it expires. */
     options.on_lost_data = &never;
     OK(fairlock_acquire(client, KEY("b"), &options, &released));
     OK(fairlock_release(released));
+
+    /* The third has its callback removed. */
     OK(fairlock_acquire(client, KEY("c"), &options, &cleared));
     OK(fairlock_lock_on_lost(cleared, NULL, NULL));
 
+    /* The first and the third expire. */
     event_wait(&second.event, 1);
     while (fairlock_lock_held(cleared))
         sleep_ms(1);
@@ -131,6 +143,7 @@ static void on_lost_is_replaceable(void)
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(cleared));
 
+    /* Only the replacement has run. */
     fairlock_client_close(client);
     CHECK(event_count(&first.event) == 0);
     CHECK(event_count(&second.event) == 1);

@@ -1,4 +1,4 @@
-/* Semaphores, lock sets and elections. */
+/* The kinds of grant besides a plain lock: permits, sets of keys, and leaderships. */
 
 #define _XOPEN_SOURCE 700
 #include "support.h"
@@ -7,6 +7,7 @@ static void permits_in_a_set(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
+    /* The set is "a" and "b", because its length cuts "bx" to one byte. */
     const char *const keys[] = {"bx", "a"};
     const size_t lengths[] = {1, FAIRLOCK_NUL_TERMINATED};
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
@@ -37,6 +38,7 @@ static void permits_in_a_set(void)
     CHECK_STATUS(FAIRLOCK_REFUSED, fairlock_acquire(client, KEY("b"), NULL, &none));
     CHECK_STR("conflict", fairlock_last_code());
 
+    /* A listing of one row has the older holder of "b", which is the set, but counts both. */
     fairlock_result *result;
     OK(fairlock_holders(client, KEY("b"), 1, &result));
     CHECK(fairlock_result_count(result) == 2);
@@ -71,6 +73,8 @@ static void election(void)
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
     struct event elected = EVENT_INIT;
+
+    /* A known token of 0 stands for no leader, so this waits for the first one. */
     OK(fairlock_observe_async(client, KEY("e"), 0, on_leader, &elected));
 
     /* A campaign cannot be shared. */
@@ -80,9 +84,11 @@ static void election(void)
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT,
                  fairlock_campaign(client, KEY("e"), KEY("v"), &shared, &lock));
 
+    /* A successful campaign notifies the observer. */
     OK(fairlock_campaign(client, KEY("e"), KEY("10.0.0.5"), NULL, &lock));
     event_wait(&elected, 1);
 
+    /* A query finds the same leader. */
     fairlock_result *first;
     fairlock_result *second;
     OK(fairlock_get_leader(client, KEY("e"), &first));
@@ -90,6 +96,7 @@ static void election(void)
     CHECK(leader->token == fairlock_lock_token(lock));
     CHECK(leader->value_length == strlen("10.0.0.5"));
 
+    /* After the resignation, an observer that knows this leader sees that there is none. */
     OK(fairlock_resign(lock));
     OK(fairlock_observe(client, KEY("e"), leader->token, &second));
     CHECK(fairlock_result_leader(second) == NULL);

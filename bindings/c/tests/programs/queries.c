@@ -20,6 +20,8 @@ static void value_is_published(void)
 
     options.value_length = 3;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
+
+    /* The published value keeps its embedded NUL. */
     OK(fairlock_inspect(client, KEY("k"), &result));
     const fairlock_held_lock *held = fairlock_result_lock(result, 0);
     CHECK(held->value_length == 3);
@@ -63,6 +65,7 @@ static void check_inspect(fairlock_client *client, uint64_t token)
     CHECK_STR("operator", held->name);
     CHECK(strncmp(held->address, "127.0.0.1:", strlen("127.0.0.1:")) == 0);
 
+    /* The accessors for other queries find nothing in this result. */
     CHECK(fairlock_result_waiter(result, 0) == NULL);
     CHECK(fairlock_result_node(result) == NULL);
     fairlock_result_free(result);
@@ -151,6 +154,7 @@ static void queries(void)
         snprintf(key, sizeof key, "page:%d", i);
         OK(fairlock_acquire(client, key, strlen(key), NULL, &locks[i]));
     }
+
     pthread_t waiter;
     pthread_create(&waiter, NULL, wait_for_lock, client);
     wait_for_queue(client, KEY("page:0"), 1);

@@ -171,6 +171,8 @@ void cancel_frees_lambda()
 
     CancelToken token(fairlock_cancel_token_new());
     fairlock_cancel_token *previous = fairlock_use_cancel_token(token.get());
+
+    // The key is held, so all of these calls wait.
     std::atomic<int> cancelled{0};
     const int calls = 50;
     for (int i = 0; i < calls; i++)

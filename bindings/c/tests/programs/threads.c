@@ -87,11 +87,13 @@ static void waiter_keeps_output_until_it_returns(void)
     struct mutex mutex = {open_client(server), NULL};
     pthread_t thread;
 
+    /* This thread holds the lock, and the other one waits for it. */
     lock_mutex(&mutex);
     pthread_create(&thread, NULL, lock_mutex, &mutex);
     wait_for_queue(mutex.client, KEY("k"), 1);
     CHECK(mutex.held != NULL);
 
+    /* The release lets the waiter store its own lock, which the second release frees. */
     OK(fairlock_release(mutex.held));
     pthread_join(thread, NULL);
     OK(fairlock_release(mutex.held));
@@ -150,6 +152,7 @@ static void *open_and_close(void *server)
     return NULL;
 }
 
+/* The library's threads stop with its last client or lock, which races with opening the next. */
 static void concurrent_open_close(void)
 {
     fairlock_server *server = start_server();

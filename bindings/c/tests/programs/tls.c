@@ -3,7 +3,10 @@
 #define _XOPEN_SOURCE 700
 #include "support.h"
 
-/* The result stays valid for the next BUFFERS - 1 calls. */
+/*
+ * Returns the path of a test certificate or key. It stays valid for the next BUFFERS - 1 calls,
+ * which suffices because no test needs more than three paths at a time.
+ */
 static const char *cert_path(const char *name)
 {
     enum { BUFFERS = 8 };
@@ -116,15 +119,19 @@ static void handshake_errors(void)
 static void invalid_tls_options(void)
 {
     fairlock_client *client;
+
+    /* The CA file does not exist. */
     fairlock_client_options options = options_with_ca(cert_path("no-such.pem"));
     CHECK(fairlock_client_open("localhost", &options, &client) == FAIRLOCK_INVALID_ARGUMENT);
     CHECK(strstr(fairlock_last_error(), "no-such.pem") != NULL);
 
+    /* The mode is none of the FAIRLOCK_TLS_ constants. */
     options = options_with_ca(NULL);
     options.tls = 7;
     CHECK(fairlock_client_open("localhost", &options, &client) == FAIRLOCK_INVALID_ARGUMENT);
     CHECK(strstr(fairlock_last_error(), "invalid tls value 7") != NULL);
 
+    /* The server's certificate has expired. */
     fairlock_server *server;
     const char *const settings[] = {"tls_cert", cert_path("expired.pem"),
                                     "tls_key", cert_path("expired.key"), NULL};

@@ -6,7 +6,7 @@
 #include <fnmatch.h>
 #include <poll.h>
 
-/* Redirects stderr to a pipe. */
+/* A redirection of stderr to a pipe. While it lasts, it hides the message of a failed check too. */
 struct capture {
     int original;
     int pipe[2];
@@ -62,11 +62,14 @@ static void disconnected_holder_is_reported_on_stderr(void)
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     /* Outlasts the 5 s after which a waiter looks for the reason of its wait. */
     options.lease_ms = TIMEOUT_MS;
+
+    /* The holder disconnects, and leaves its grant behind. */
     fairlock_lock *lock;
     OK(fairlock_acquire(holder, KEY("orphan"), &options, &lock));
     fairlock_lock_detach(lock);
     fairlock_client_close(holder);
 
+    /* Another client waits for the key, and warns. */
     struct orphan_waiter waiter = {open_client(server), fairlock_cancel_token_new()};
     struct capture capture = capture_stderr();
     pthread_t thread;
@@ -86,6 +89,7 @@ static void rejected_login_is_reported_on_stderr(void)
     fairlock_server *server;
     OK(fairlock_server_start(NULL, settings, &server));
 
+    /* The client has no secret. It connects in the background, so the warning needs no call. */
     struct capture capture = capture_stderr();
     fairlock_client *client = open_client_at(fairlock_server_address(server));
     expect_line(capture, "*wrong or missing secret*");
@@ -105,6 +109,7 @@ static void *campaign_without_server(void *token)
     return NULL;
 }
 
+/* A campaign retries forever instead of failing, so only a warning reveals the outage. */
 static void outage_of_campaign_is_reported_on_stderr(void)
 {
     struct capture capture = capture_stderr();
