@@ -72,7 +72,7 @@ static void binary_keys(void)
     OK(fairlock_server_stop(server));
 }
 
-static void try_acquire(void)
+static void try_acquire_reports_the_holder(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
@@ -96,22 +96,23 @@ static void try_acquire(void)
     OK(fairlock_server_stop(server));
 }
 
-static void deadline(void)
+static void deadline_limits_the_wait(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     fairlock_lock *lock;
     fairlock_lock *none;
-    int64_t overdrawn_budget = -1000000000000;
+    const uint64_t decades_ms = 1000000000000; /* About 32 years. */
+    const uint64_t short_wait_ms = 100;
 
     /* A past deadline makes one attempt, however far in the past it is. */
-    options.deadline_ms = fairlock_now_ms() + (uint64_t)overdrawn_budget;
+    options.deadline_ms = fairlock_now_ms() - decades_ms;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
     CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_acquire(client, KEY("k"), &options, &none));
 
     /* A future deadline does not end the wait early. */
-    options.deadline_ms = fairlock_now_ms() + 100;
+    options.deadline_ms = fairlock_now_ms() + short_wait_ms;
     CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_acquire(client, KEY("k"), &options, &none));
     CHECK(fairlock_now_ms() >= options.deadline_ms);
 
@@ -161,7 +162,9 @@ static void manual_renewal(void)
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     fairlock_lock *lock;
 
-    enum { LEASE_MS = 20000, LONGER_MS = 50000, PAUSE_MS = 200 };
+    /* Even after SLACK_MS, the longer lease has more left than LEASE_MS + SLACK_MS. */
+    enum { LEASE_MS = 20000, LONGER_MS = LEASE_MS + 3 * SLACK_MS, SHORTER_MS = 1000 };
+    enum { PAUSE_MS = 200 };
     options.lease_ms = LEASE_MS;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
 
@@ -184,30 +187,35 @@ static void manual_renewal(void)
     CHECK(fairlock_lock_lease_ms(lock) == LEASE_MS);
 
     /* A renewal never shortens the lease. */
-    OK(fairlock_lock_renew(lock, 1000));
+    OK(fairlock_lock_renew(lock, SHORTER_MS));
     CHECK(fairlock_lock_remaining_ms(lock) > LEASE_MS + SLACK_MS);
 
     /* The lease of a renewal must be in range. */
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_lock_renew(lock, UINT64_MAX));
 
     /* A renewal by token needs the current token. */
-    OK(fairlock_renew_token(client, KEY("k"), fairlock_lock_token(lock), 60000));
-    CHECK_STATUS(FAIRLOCK_LOCK_LOST,
-                 fairlock_renew_token(client, KEY("k"), fairlock_lock_token(lock) - 1, 1000));
-    OK(fairlock_release(lock));
+    uint64_t token = fairlock_lock_token(lock);
+    OK(fairlock_renew_token(client, KEY("k"), token, LONGER_MS));
+    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_renew_token(client, KEY("k"), token - 1, LONGER_MS));
 
+    OK(fairlock_release(lock));
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
 
+/*
+ * Closing the last client waits for the library's threads to stop. A held lock still needs them, so
+ * then the close must neither stop them nor wait.
+ */
 static void lock_outlives_client(void)
 {
     fairlock_server *server = start_server();
     const double join_timeout = 1; /* The seconds for which a close waits for the threads. */
     double elapsed = join_timeout;
 
-    /* The lock still needs the threads, so a close that waited would time out in every attempt. */
-    for (int attempt = 0; attempt < 5 && elapsed >= join_timeout; attempt++) {
+    /* A busy machine can delay one close, but a close that waited would be slow every time. */
+    enum { MAX_ATTEMPTS = 5 };
+    for (int attempt = 0; attempt < MAX_ATTEMPTS && elapsed >= join_timeout; attempt++) {
         fairlock_client *client = open_client(server);
         fairlock_lock *lock;
         OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
@@ -331,8 +339,8 @@ int main(int argc, char **argv)
     static const struct test tests[] = {
         TEST(acquire_and_release),
         TEST(binary_keys),
-        TEST(try_acquire),
-        TEST(deadline),
+        TEST(try_acquire_reports_the_holder),
+        TEST(deadline_limits_the_wait),
         TEST(last_reference_releases),
         TEST(manual_renewal),
         TEST(lock_outlives_client),

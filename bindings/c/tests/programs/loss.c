@@ -26,7 +26,8 @@ static void wait_lost_reports_timeout_release_and_expiry(void)
     /* While the lock is held, a limited wait times out, and the thread keeps waiting. */
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     pthread_create(&thread, NULL, wait_until_released, fairlock_lock_retain(lock));
-    CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_lock_wait_lost(lock, 20, &reason));
+    const uint64_t short_wait_ms = 20;
+    CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_lock_wait_lost(lock, short_wait_ms, &reason));
     CHECK(reason == FAIRLOCK_LOST_NONE);
 
     /* The release ends the thread's wait. */
@@ -44,15 +45,18 @@ static void wait_lost_reports_timeout_release_and_expiry(void)
     OK(fairlock_server_stop(server));
 }
 
+/* The calls of a loss callback: their number, and the reason of the latest. */
 struct loss {
     struct event event;
-    int reason;
+    fairlock_lost_reason reason;
 };
+
+#define LOSS_INIT {EVENT_INIT, FAIRLOCK_LOST_NONE}
 
 static void record_loss(void *data, fairlock_lost_reason reason)
 {
     struct loss *loss = data;
-    loss->reason = (int)reason;
+    loss->reason = reason;
     event_signal(&loss->event);
 }
 
@@ -60,9 +64,9 @@ static void on_lost_runs_once(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
-    struct loss taken = {EVENT_INIT, 0};
-    struct loss expired = {EVENT_INIT, 0};
-    struct loss late = {EVENT_INIT, 0};
+    struct loss taken = LOSS_INIT;
+    struct loss expired = LOSS_INIT;
+    struct loss late = LOSS_INIT;
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     fairlock_lock *lock;
 
@@ -89,7 +93,7 @@ static void on_lost_runs_once(void)
     CHECK(event_count(&late.event) == 1);
 
     /* A release by token is reported at once. No renewal is due before the test times out. */
-    options.lease_ms = 600000;
+    options.lease_ms = 10 * TIMEOUT_MS;
     options.keep_alive = 1;
     options.on_lost_data = &taken;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
@@ -108,9 +112,9 @@ static void on_lost_is_replaceable(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
-    struct loss first = {EVENT_INIT, 0};
-    struct loss second = {EVENT_INIT, 0};
-    struct loss never = {EVENT_INIT, 0};
+    struct loss first = LOSS_INIT;
+    struct loss second = LOSS_INIT;
+    struct loss never = LOSS_INIT;
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     fairlock_lock *lock;
     fairlock_lock *released;
@@ -136,8 +140,7 @@ static void on_lost_is_replaceable(void)
 
     /* The first and the third expire. */
     event_wait(&second.event, 1);
-    while (fairlock_lock_held(cleared))
-        sleep_ms(1);
+    OK(fairlock_lock_wait_lost(cleared, TIMEOUT_MS, NULL));
 
     CHECK(event_count(&first.event) == 0);
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));

@@ -5,11 +5,15 @@
 
 static void permits_in_a_set(void)
 {
+    /* The limit has room for two grants of this weight, but not for three. */
+    enum { LIMIT = 5, WEIGHT = 2 };
+
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
     /* The set is "a" and "b", because its length cuts "bx" to one byte. */
     const char *const keys[] = {"bx", "a"};
     const size_t lengths[] = {1, FAIRLOCK_NUL_TERMINATED};
+    const size_t key_count = sizeof keys / sizeof *keys;
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     fairlock_lock *set;
     fairlock_lock *permit;
@@ -20,19 +24,19 @@ static void permits_in_a_set(void)
                  fairlock_acquire_all(client, keys, NULL, 0, NULL, &none));
 
     /* These values would be valid if they were truncated to 32 bits. */
-    options.limit = ((uint64_t)1 << 32) + 2;
+    const uint64_t overflow = (uint64_t)1 << 32;
+    options.limit = overflow + LIMIT;
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("b"), &options, &none));
-    options.limit = 5;
-    options.weight = ((uint64_t)1 << 32) + 2;
+    options.limit = LIMIT;
+    options.weight = overflow + WEIGHT;
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("b"), &options, &none));
 
-    /* The set is "a" and "b". Two permits of weight 2 leave no room for a third on "b". */
-    options.weight = 2;
-    OK(fairlock_acquire_all(client, keys, lengths, 2, &options, &set));
+    /* The set and a single permit leave no room on "b" for a second set. */
+    options.weight = WEIGHT;
+    OK(fairlock_acquire_all(client, keys, lengths, key_count, &options, &set));
     OK(fairlock_acquire(client, KEY("b"), &options, &permit));
-
     CHECK_STATUS(FAIRLOCK_WOULD_BLOCK,
-                 fairlock_try_acquire_all(client, keys, lengths, 2, &options, &none));
+                 fairlock_try_acquire_all(client, keys, lengths, key_count, &options, &none));
 
     /* An exclusive request conflicts with permits. */
     CHECK_STATUS(FAIRLOCK_REFUSED, fairlock_acquire(client, KEY("b"), NULL, &none));
@@ -46,10 +50,10 @@ static void permits_in_a_set(void)
     const fairlock_held_lock *first = fairlock_result_lock(result, 0);
     CHECK(first->token == fairlock_lock_token_for(set, KEY("b")));
     CHECK(first->mode == FAIRLOCK_PERMIT);
-    CHECK(first->limit == 5);
+    CHECK(first->limit == LIMIT);
     CHECK(first->holders == 2);
-    CHECK(first->weight == 2);
-    CHECK(first->held_weight == 4);
+    CHECK(first->weight == WEIGHT);
+    CHECK(first->held_weight == 2 * WEIGHT);
     fairlock_result_free(result);
 
     OK(fairlock_release(set));
@@ -61,14 +65,16 @@ static void permits_in_a_set(void)
     OK(fairlock_server_stop(server));
 }
 
+#define LEADER_VALUE "10.0.0.5"
+
 static void on_leader(void *data, fairlock_status status, const fairlock_leader *leader)
 {
     OK(status);
-    CHECK_STR("10.0.0.5", leader->value);
+    CHECK_STR(LEADER_VALUE, leader->value);
     event_signal(data);
 }
 
-static void election(void)
+static void observer_sees_campaign_and_resignation(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
@@ -85,7 +91,7 @@ static void election(void)
                  fairlock_campaign(client, KEY("e"), KEY("v"), &shared, &lock));
 
     /* A successful campaign notifies the observer. */
-    OK(fairlock_campaign(client, KEY("e"), KEY("10.0.0.5"), NULL, &lock));
+    OK(fairlock_campaign(client, KEY("e"), KEY(LEADER_VALUE), NULL, &lock));
     event_wait(&elected, 1);
 
     /* A query finds the same leader. */
@@ -94,7 +100,7 @@ static void election(void)
     OK(fairlock_get_leader(client, KEY("e"), &first));
     const fairlock_leader *leader = fairlock_result_leader(first);
     CHECK(leader->token == fairlock_lock_token(lock));
-    CHECK(leader->value_length == strlen("10.0.0.5"));
+    CHECK(leader->value_length == strlen(LEADER_VALUE));
 
     /* After the resignation, an observer that knows this leader sees that there is none. */
     OK(fairlock_resign(lock));
@@ -111,7 +117,7 @@ int main(int argc, char **argv)
 {
     static const struct test tests[] = {
         TEST(permits_in_a_set),
-        TEST(election),
+        TEST(observer_sees_campaign_and_resignation),
         {NULL, NULL},
     };
     return run_tests(tests, argc, argv);

@@ -10,22 +10,24 @@ static void value_is_published(void)
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     fairlock_lock *lock;
     fairlock_result *result;
+    const char value[] = "a\0b";
+    const size_t value_length = sizeof value - 1;
 
     /* A length needs a value, and a value needs a length. */
-    options.value_length = 3;
+    options.value_length = value_length;
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("k"), &options, &lock));
-    options.value = "a\0b";
+    options.value = value;
     options.value_length = 0;
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("k"), &options, &lock));
 
-    options.value_length = 3;
+    options.value_length = value_length;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
 
     /* The published value keeps its embedded NUL. */
     OK(fairlock_inspect(client, KEY("k"), &result));
     const fairlock_held_lock *held = fairlock_result_lock(result, 0);
-    CHECK(held->value_length == 3);
-    CHECK(memcmp(held->value, "a\0b", sizeof "a\0b") == 0); /* Includes a terminator. */
+    CHECK(held->value_length == value_length);
+    CHECK(memcmp(held->value, value, sizeof value) == 0); /* Includes a terminator. */
     fairlock_result_free(result);
     OK(fairlock_release(lock));
 
@@ -33,7 +35,10 @@ static void value_is_published(void)
     OK(fairlock_server_stop(server));
 }
 
-/* queries() holds the keys "page:0" to "page:4", and queues one waiter for the first. */
+/*
+ * The checks below expect a client that is named "operator". It holds the keys "page:0" to
+ * "page:4", and has one waiter for the first. The keys fill two pages and part of a third.
+ */
 enum { LOCKS = 5, PAGE = 2 };
 
 static void *wait_for_lock(void *client)
@@ -74,7 +79,8 @@ static void check_inspect(fairlock_client *client, uint64_t token)
 static void check_waiters(fairlock_client *client)
 {
     fairlock_result *result;
-    OK(fairlock_waiters(client, KEY("page:0"), 0, &result));
+    const uint32_t default_limit = 0;
+    OK(fairlock_waiters(client, KEY("page:0"), default_limit, &result));
 
     const fairlock_waiter *first = fairlock_result_waiter(result, 0);
     CHECK(first != NULL);
@@ -95,15 +101,17 @@ static void check_pagination(fairlock_client *client)
 
     do {
         fairlock_result *result;
-        OK(fairlock_locks(client, KEY("page:"), pages == 0 ? NULL : after, after_length, PAGE,
-                          &result));
+        const char *cursor = pages == 0 ? NULL : after;
+        OK(fairlock_locks(client, KEY("page:"), cursor, after_length, PAGE, &result));
+        pages += 1;
+        CHECK(pages <= LOCKS); /* Ends the loop if the cursor does not advance. */
+
         for (size_t i = 0; fairlock_result_lock(result, i) != NULL; i++) {
             CHECK(i < PAGE);
             seen += 1;
         }
-        pages += 1;
-        CHECK(pages <= LOCKS);
 
+        /* The cursor belongs to the result, so copy it. The last page has none. */
         const void *next = fairlock_result_next(result, &after_length);
         if (next != NULL)
             memcpy(after, next, after_length);
@@ -139,7 +147,7 @@ static void check_node_status(fairlock_client *client, const fairlock_server *se
     fairlock_result_free(result);
 }
 
-static void queries(void)
+static void queries_describe_the_server_state(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client;
@@ -175,7 +183,7 @@ int main(int argc, char **argv)
 {
     static const struct test tests[] = {
         TEST(value_is_published),
-        TEST(queries),
+        TEST(queries_describe_the_server_state),
         {NULL, NULL},
     };
     return run_tests(tests, argc, argv);

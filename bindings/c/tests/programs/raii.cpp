@@ -135,7 +135,7 @@ void status_as_exception()
     Lock lock = acquire(client, "k");
 
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-    options.wait_ms = 20;
+    options.wait_ms = 20; // The key stays held, so any wait times out.
     try {
         acquire(client, "k", options);
         CHECK(!"two holders");
@@ -147,19 +147,22 @@ void status_as_exception()
 
 void lambda_callback()
 {
+    // Closing the client waits for the callback, so the promise outlives its use there.
+    std::promise<Lock> promise;
+    std::future<Lock> granted = promise.get_future();
     Server server = start();
     Client client = open(server);
 
-    std::promise<Lock> promise;
-    acquire_async(client, std::string("a\0b", 3), [&](fairlock_status status, Lock lock) {
+    const std::string binary_key = {'a', '\0', 'b'};
+    acquire_async(client, binary_key, [&](fairlock_status status, Lock lock) {
         CHECK_STATUS(FAIRLOCK_OK, status);
         promise.set_value(std::move(lock));
     });
 
-    Lock lock = promise.get_future().get();
+    Lock lock = granted.get();
     std::size_t length = 0;
     const char *key = fairlock_lock_key(lock.get(), &length);
-    CHECK(std::string(key, length) == std::string("a\0b", 3));
+    CHECK(std::string(key, length) == binary_key);
 }
 
 // Valgrind reports a closure whose callback never runs.

@@ -3,7 +3,8 @@
 #define _XOPEN_SOURCE 700
 #include "support.h"
 
-enum { THREADS = 8, ROUNDS = 50 };
+/* The counts in this file are arbitrary. They only need to make the threads overlap. */
+enum { THREADS = 8, ROUNDS = 50, ROUNDS_PER_SLEEP = 8 };
 
 struct shared {
     fairlock_client *client;
@@ -18,7 +19,7 @@ static void *increment(void *data)
         OK(fairlock_acquire(shared->client, KEY("counter"), NULL, &lock));
         long seen = shared->counter;
         /* Widen the window in which a second holder would lose an update. */
-        if (i % 8 == 0)
+        if (i % ROUNDS_PER_SLEEP == 0)
             sleep_ms(1);
         shared->counter = seen + 1;
         OK(fairlock_release(lock));
@@ -68,15 +69,16 @@ static void release_from_other_thread(void)
     OK(fairlock_server_stop(server));
 }
 
-struct mutex {
+/* A client, and the variable that receives its lock. */
+struct lock_slot {
     fairlock_client *client;
     fairlock_lock *held;
 };
 
-static void *lock_mutex(void *data)
+static void *acquire_into_slot(void *data)
 {
-    struct mutex *mutex = data;
-    OK(fairlock_acquire(mutex->client, KEY("k"), NULL, &mutex->held));
+    struct lock_slot *slot = data;
+    OK(fairlock_acquire(slot->client, KEY("k"), NULL, &slot->held));
     return NULL;
 }
 
@@ -84,39 +86,40 @@ static void *lock_mutex(void *data)
 static void waiter_keeps_output_until_it_returns(void)
 {
     fairlock_server *server = start_server();
-    struct mutex mutex = {open_client(server), NULL};
+    struct lock_slot slot = {open_client(server), NULL};
     pthread_t thread;
 
     /* This thread holds the lock, and the other one waits for it. */
-    lock_mutex(&mutex);
-    pthread_create(&thread, NULL, lock_mutex, &mutex);
-    wait_for_queue(mutex.client, KEY("k"), 1);
-    CHECK(mutex.held != NULL);
+    acquire_into_slot(&slot);
+    pthread_create(&thread, NULL, acquire_into_slot, &slot);
+    wait_for_queue(slot.client, KEY("k"), 1);
+    CHECK(slot.held != NULL);
 
     /* The release lets the waiter store its own lock, which the second release frees. */
-    OK(fairlock_release(mutex.held));
+    OK(fairlock_release(slot.held));
     pthread_join(thread, NULL);
-    OK(fairlock_release(mutex.held));
-    CHECK(is_free(mutex.client, KEY("k")));
+    OK(fairlock_release(slot.held));
+    CHECK(is_free(slot.client, KEY("k")));
 
-    fairlock_client_close(mutex.client);
+    fairlock_client_close(slot.client);
     OK(fairlock_server_stop(server));
 }
 
 static void *read_lock(void *lock)
 {
-    for (int i = 0; i < 200; i++) {
+    enum { READS = 200, READS_PER_RENEWAL = 50 };
+    for (int i = 0; i < READS; i++) {
         CHECK_STR("shared", fairlock_lock_key(lock, NULL));
         CHECK(fairlock_lock_token(lock) != 0);
         CHECK(fairlock_lock_held(lock));
         CHECK(fairlock_lock_remaining_ms(lock) > 0);
-        if (i % 50 == 0)
+        if (i % READS_PER_RENEWAL == 0)
             OK(fairlock_lock_renew(lock, 0));
     }
     return NULL;
 }
 
-static void shared_lock_handle(void)
+static void threads_read_and_renew_one_handle(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
@@ -137,7 +140,8 @@ static void shared_lock_handle(void)
 
 static void *open_and_close(void *server)
 {
-    for (int i = 0; i < 10; i++) {
+    enum { CLIENTS = 10 };
+    for (int i = 0; i < CLIENTS; i++) {
         fairlock_client *client = open_client(server);
         fairlock_lock *lock;
         OK(fairlock_acquire(client, KEY("short"), NULL, &lock));
@@ -173,7 +177,7 @@ int main(int argc, char **argv)
         TEST(mutual_exclusion),
         TEST(release_from_other_thread),
         TEST(waiter_keeps_output_until_it_returns),
-        TEST(shared_lock_handle),
+        TEST(threads_read_and_renew_one_handle),
         TEST(concurrent_open_close),
         {NULL, NULL},
     };

@@ -36,18 +36,15 @@ static fairlock_server *start_tls_server(const char *certificate, const char *ke
     return server;
 }
 
-/* Connects and, unless `expected` is NULL, checks that the last error contains it. */
-static fairlock_status try_connect(const fairlock_server *server, fairlock_client_options options,
-                                   const char *expected)
+/* Checks that connecting fails with `status`, and with an error that contains `message`. */
+static void check_connect_fails(const fairlock_server *server, fairlock_client_options options,
+                                fairlock_status status, const char *message)
 {
     fairlock_client *client;
     OK(fairlock_client_open(fairlock_server_address(server), &options, &client));
-    fairlock_status status = fairlock_client_wait_connected(client);
-    if (expected != NULL)
-        check(strstr(fairlock_last_error(), expected) != NULL, fairlock_last_error(), __FILE__,
-              __LINE__);
+    CHECK_STATUS(status, fairlock_client_wait_connected(client));
+    CHECK(strstr(fairlock_last_error(), message) != NULL);
     fairlock_client_close(client);
-    return status;
 }
 
 static fairlock_client_options options_with_ca(const char *ca)
@@ -72,7 +69,9 @@ static void acquire_over_tls(void)
     fairlock_lock *lock;
     OK(fairlock_client_open(fairlock_server_address(server), &options, &client));
 
-    for (int i = 0; i < 50; i++) {
+    /* An arbitrary number of rounds shows that the connection keeps working after the handshake. */
+    enum { ROUNDS = 50 };
+    for (int i = 0; i < ROUNDS; i++) {
         OK(fairlock_acquire(client, KEY("order:42"), NULL, &lock));
         CHECK(fairlock_lock_token(lock) > 0);
         OK(fairlock_release(lock));
@@ -86,33 +85,43 @@ static void mutual_tls(void)
 {
     fairlock_server *server =
         start_tls_server(cert_path("server.pem"), cert_path("server.key"), cert_path("ca.pem"));
+
+    /* A client with a certificate connects. */
     fairlock_client_options options = options_with_ca(cert_path("ca.pem"));
     options.cert_file = cert_path("client.pem");
     options.key_file = cert_path("client.key");
-    OK(try_connect(server, options, NULL));
+    fairlock_client *client;
+    OK(fairlock_client_open(fairlock_server_address(server), &options, &client));
+    OK(fairlock_client_wait_connected(client));
+    fairlock_client_close(client);
 
+    /* A client without one does not. */
     options = options_with_ca(cert_path("ca.pem"));
-    CHECK(try_connect(server, options, "requires a client certificate") ==
-          FAIRLOCK_CONNECTION_FAILED);
+    check_connect_fails(server, options, FAIRLOCK_CONNECTION_FAILED,
+                        "requires a client certificate");
+
     OK(fairlock_server_stop(server));
 }
 
 static void handshake_errors(void)
 {
+    /* The client's CA has not signed the server's certificate. */
     fairlock_server *untrusted =
         start_tls_server(cert_path("stranger.pem"), cert_path("stranger.key"), NULL);
     fairlock_client_options options = options_with_ca(cert_path("ca.pem"));
-    CHECK(try_connect(untrusted, options, "not signed by a trusted CA") ==
-          FAIRLOCK_CONNECTION_FAILED);
+    check_connect_fails(untrusted, options, FAIRLOCK_CONNECTION_FAILED,
+                        "not signed by a trusted CA");
 
+    /* Only the server uses TLS. */
     options = options_with_ca(NULL);
     options.tls = FAIRLOCK_TLS_OFF;
-    CHECK(try_connect(untrusted, options, "this port requires TLS") == FAIRLOCK_REFUSED);
+    check_connect_fails(untrusted, options, FAIRLOCK_REFUSED, "this port requires TLS");
     OK(fairlock_server_stop(untrusted));
 
+    /* Only the client uses TLS. */
     fairlock_server *plain = start_server();
     options = options_with_ca(cert_path("ca.pem"));
-    CHECK(try_connect(plain, options, "does not use TLS") == FAIRLOCK_CONNECTION_FAILED);
+    check_connect_fails(plain, options, FAIRLOCK_CONNECTION_FAILED, "does not use TLS");
     OK(fairlock_server_stop(plain));
 }
 
@@ -122,20 +131,20 @@ static void invalid_tls_options(void)
 
     /* The CA file does not exist. */
     fairlock_client_options options = options_with_ca(cert_path("no-such.pem"));
-    CHECK(fairlock_client_open("localhost", &options, &client) == FAIRLOCK_INVALID_ARGUMENT);
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_client_open("localhost", &options, &client));
     CHECK(strstr(fairlock_last_error(), "no-such.pem") != NULL);
 
     /* The mode is none of the FAIRLOCK_TLS_ constants. */
     options = options_with_ca(NULL);
     options.tls = 7;
-    CHECK(fairlock_client_open("localhost", &options, &client) == FAIRLOCK_INVALID_ARGUMENT);
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_client_open("localhost", &options, &client));
     CHECK(strstr(fairlock_last_error(), "invalid tls value 7") != NULL);
 
     /* The server's certificate has expired. */
     fairlock_server *server;
     const char *const settings[] = {"tls_cert", cert_path("expired.pem"),
                                     "tls_key", cert_path("expired.key"), NULL};
-    CHECK(fairlock_server_start(NULL, settings, &server) == FAIRLOCK_SERVER_ERROR);
+    CHECK_STATUS(FAIRLOCK_SERVER_ERROR, fairlock_server_start(NULL, settings, &server));
     CHECK(strstr(fairlock_last_error(), "certificate: expired") != NULL);
 }
 

@@ -6,6 +6,12 @@
 #include <fnmatch.h>
 #include <poll.h>
 
+/* No server listens on this port. */
+#define DEAD_ADDRESS "127.0.0.1:1"
+
+/* A generous limit on the wait for a warning. Only a failing test reaches it. */
+enum { WARNING_TIMEOUT_MS = TIMEOUT_MS / 2 };
+
 /* A redirection of stderr to a pipe. While it lasts, it hides the message of a failed check too. */
 struct capture {
     int original;
@@ -20,24 +26,47 @@ static struct capture capture_stderr(void)
     return capture;
 }
 
-/* Waits for one line, which can arrive in several writes, and restores stderr. */
-static void expect_line(struct capture capture, const char *pattern)
+static void restore_stderr(struct capture capture)
 {
-    char line[512] = "";
-    struct pollfd output = {.fd = capture.pipe[0], .events = POLLIN};
-    const int timeout_ms = TIMEOUT_MS / 2;
-    for (char *next = line; next < line + sizeof line - 1; next++) {
-        if (poll(&output, 1, timeout_ms) != 1)
-            break;
-        if (read(output.fd, next, 1) != 1 || *next == '\n')
-            break;
-    }
-
     CHECK(dup2(capture.original, STDERR_FILENO) >= 0);
     CHECK(close(capture.original) == 0);
     CHECK(close(capture.pipe[0]) == 0);
     CHECK(close(capture.pipe[1]) == 0);
-    CHECK(fnmatch(pattern, line, 0) == 0);
+}
+
+/* Reads one line, which can arrive in several writes. After a timeout, the line is incomplete. */
+static void read_line(int fd, char *line, size_t size)
+{
+    struct pollfd input = {.fd = fd, .events = POLLIN};
+    size_t length = 0;
+
+    while (length < size - 1) {
+        int ready = poll(&input, 1, WARNING_TIMEOUT_MS);
+        if (ready != 1)
+            break;
+
+        char byte;
+        ssize_t count = read(fd, &byte, 1);
+        if (count != 1 || byte == '\n')
+            break;
+
+        line[length] = byte;
+        length += 1;
+    }
+    line[length] = '\0';
+}
+
+/* Ends the capture after its first line, and checks that the line matches the glob `pattern`. */
+static void finish_capture(struct capture capture, const char *pattern)
+{
+    char line[512];
+    read_line(capture.pipe[0], line, sizeof line);
+    restore_stderr(capture);
+
+    if (fnmatch(pattern, line, 0) != 0) {
+        fprintf(stderr, "the warning is \"%s\", expected \"%s\"\n", line, pattern);
+        abort();
+    }
 }
 
 struct orphan_waiter {
@@ -74,7 +103,7 @@ static void disconnected_holder_is_reported_on_stderr(void)
     struct capture capture = capture_stderr();
     pthread_t thread;
     CHECK(pthread_create(&thread, NULL, wait_for_orphan, &waiter) == 0);
-    expect_line(capture, "*disconnected*orphan*");
+    finish_capture(capture, "*disconnected*orphan*");
 
     fairlock_cancel(waiter.token);
     CHECK(pthread_join(thread, NULL) == 0);
@@ -92,7 +121,7 @@ static void rejected_login_is_reported_on_stderr(void)
     /* The client has no secret. It connects in the background, so the warning needs no call. */
     struct capture capture = capture_stderr();
     fairlock_client *client = open_client_at(fairlock_server_address(server));
-    expect_line(capture, "*wrong or missing secret*");
+    finish_capture(capture, "*wrong or missing secret*");
 
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
@@ -100,10 +129,11 @@ static void rejected_login_is_reported_on_stderr(void)
 
 static void *campaign_without_server(void *token)
 {
-    fairlock_client *client = open_client_at("127.0.0.1:1");
+    fairlock_client *client = open_client_at(DEAD_ADDRESS);
     fairlock_lock *lock;
     fairlock_use_cancel_token(token);
-    CHECK(fairlock_campaign(client, KEY("leader"), KEY("me"), NULL, &lock) == FAIRLOCK_CANCELLED);
+    CHECK_STATUS(FAIRLOCK_CANCELLED,
+                 fairlock_campaign(client, KEY("leader"), KEY("me"), NULL, &lock));
     fairlock_use_cancel_token(NULL);
     fairlock_client_close(client);
     return NULL;
@@ -116,7 +146,7 @@ static void outage_of_campaign_is_reported_on_stderr(void)
     fairlock_cancel_token *token = fairlock_cancel_token_new();
     pthread_t thread;
     CHECK(pthread_create(&thread, NULL, campaign_without_server, token) == 0);
-    expect_line(capture, "*127.0.0.1:1*");
+    finish_capture(capture, "*" DEAD_ADDRESS "*");
 
     fairlock_cancel(token);
     CHECK(pthread_join(thread, NULL) == 0);
