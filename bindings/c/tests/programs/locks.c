@@ -82,9 +82,11 @@ static void try_acquire_reports_the_holder(void)
     OK(fairlock_try_acquire(client, KEY("k"), NULL, &lock));
     CHECK(lock != NULL);
     CHECK_STATUS(FAIRLOCK_WOULD_BLOCK, fairlock_try_acquire(client, KEY("k"), NULL, &second));
+    CHECK(second == NULL);
     CHECK_STR("k", fairlock_last_holder()->key);
 
     /* Another kind of failure clears the last holder. */
+    second = (fairlock_lock *)client;
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_try_acquire(NULL, KEY("k"), NULL, &second));
     CHECK(fairlock_last_holder() == NULL);
     CHECK(second == NULL);

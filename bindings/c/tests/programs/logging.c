@@ -3,35 +3,50 @@
 #define _XOPEN_SOURCE 700
 #include "support.h"
 
-static void count_timings(void *data, const fairlock_log_record *record)
+struct lock_records {
+    struct event acquires;
+    struct event releases;
+};
+
+static void count_lock_records(void *data, const fairlock_log_record *record)
 {
-    if (record->key != NULL) {
-        int is_acquire = strcmp(record->event, "acquire") == 0;
-        CHECK_STR(is_acquire ? "granted" : "released", record->outcome);
-        CHECK(record->level == FAIRLOCK_LOG_DEBUG);
-        CHECK(record->key_length == 1);
-        CHECK(record->token != 0);
-        CHECK(!is_acquire || record->duration_ms > 0);
-        event_signal(data);
+    struct lock_records *logged = data;
+    if (record->key == NULL)
+        return; /* The record is not about a lock. */
+
+    CHECK(record->level == FAIRLOCK_LOG_DEBUG);
+    CHECK_STR("k", record->key);
+    CHECK(record->key_length == strlen("k"));
+    CHECK(record->token != 0);
+
+    if (strcmp(record->event, "acquire") == 0) {
+        CHECK_STR("granted", record->outcome);
+        CHECK(record->duration_ms > 0);
+        event_signal(&logged->acquires);
+    } else {
+        CHECK_STR("release", record->event);
+        CHECK_STR("released", record->outcome);
+        event_signal(&logged->releases);
     }
 }
 
 static void logs_acquire_and_release(void)
 {
     fairlock_server *server = start_server();
-    struct event logged = EVENT_INIT;
+    struct lock_records logged = {EVENT_INIT, EVENT_INIT};
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
     fairlock_client *client;
     fairlock_lock *lock;
 
-    options.on_log = count_timings;
+    options.on_log = count_lock_records;
     options.on_log_data = &logged;
     options.log_locks = 1;
     OK(fairlock_client_open(fairlock_server_address(server), &options, &client));
 
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     OK(fairlock_release(lock));
-    event_wait(&logged, 2); /* One record for each call. */
+    event_wait(&logged.acquires, 1);
+    event_wait(&logged.releases, 1);
 
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));

@@ -197,13 +197,17 @@ void mutual_exclusion()
 
     const int thread_count = 4;
     const int increments = 25;
-    long counter = 0;
+    long counter = 0; // Protected only by the distributed lock.
+
     std::vector<std::thread> threads;
     for (int i = 0; i < thread_count; i++)
         threads.emplace_back([&] {
             for (int j = 0; j < increments; j++) {
                 Lock lock = acquire(client, "counter");
-                counter++;
+                long seen = counter;
+                // Widen the window in which a second holder would lose an update.
+                sleep_ms(1);
+                counter = seen + 1;
             }
         });
 

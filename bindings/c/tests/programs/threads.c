@@ -44,36 +44,39 @@ static void mutual_exclusion(void)
     OK(fairlock_server_stop(server));
 }
 
-static void *release_lock(void *lock)
-{
-    OK(fairlock_release(lock));
-    return NULL;
-}
-
-static void release_from_other_thread(void)
-{
-    fairlock_server *server = start_server();
-    fairlock_client *client = open_client(server);
-    fairlock_lock *lock;
-    pthread_t thread;
-
-    OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
-    pthread_create(&thread, NULL, release_lock, lock);
-    /* Blocking here must not prevent the other thread from using the same client. */
-    fairlock_lock *next;
-    OK(fairlock_acquire(client, KEY("k"), NULL, &next));
-    pthread_join(thread, NULL);
-    OK(fairlock_release(next));
-
-    fairlock_client_close(client);
-    OK(fairlock_server_stop(server));
-}
-
 /* A client, and the variable that receives its lock. */
 struct lock_slot {
     fairlock_client *client;
     fairlock_lock *held;
 };
+
+static void *release_once_awaited(void *data)
+{
+    struct lock_slot *slot = data;
+    wait_for_queue(slot->client, KEY("k"), 1);
+    OK(fairlock_release(slot->held));
+    return NULL;
+}
+
+/* A thread that is blocked in an acquire must not keep another one from using the same client. */
+static void release_from_other_thread(void)
+{
+    fairlock_server *server = start_server();
+    struct lock_slot slot = {open_client(server), NULL};
+    pthread_t thread;
+
+    OK(fairlock_acquire(slot.client, KEY("k"), NULL, &slot.held));
+    pthread_create(&thread, NULL, release_once_awaited, &slot);
+
+    /* This blocks until the other thread has seen the request and released the first lock. */
+    fairlock_lock *next;
+    OK(fairlock_acquire(slot.client, KEY("k"), NULL, &next));
+    pthread_join(thread, NULL);
+    OK(fairlock_release(next));
+
+    fairlock_client_close(slot.client);
+    OK(fairlock_server_stop(server));
+}
 
 static void *acquire_into_slot(void *data)
 {
