@@ -1,5 +1,8 @@
 package fairlock_test
 
+// Tests what holds for a client as a whole: it checks its arguments, is safe for concurrent use,
+// needs few threads and little memory, and survives a panic of its session.
+
 import (
 	"context"
 	"errors"
@@ -86,6 +89,7 @@ func TestGoroutinesExcludeEachOtherWhileSomeCancel(t *testing.T) {
 	wantEqual(t, client.Tracked(), 0)
 }
 
+// This test is not parallel, because it counts the threads of the whole process.
 func TestWaitersNeedNoThreads(t *testing.T) {
 	client := fairlocktest.NewClient(t)
 	lock := must(client.Acquire(t.Context(), "k"))

@@ -7,6 +7,8 @@ import (
 	"fairlock.example/fairlock"
 )
 
+// Go's timers stop during a system suspend, but leases do not. The session must notice the expiry
+// without waiting for the timer of its next protocol event.
 func TestLeaseEndsDuringSuspend(t *testing.T) {
 	t.Parallel()
 	server := newMock(t)
@@ -36,11 +38,11 @@ func TestSuspendClockAddsForwardJumpsOfWallClock(t *testing.T) {
 	for _, reading := range []struct{ monotonic, wall, want time.Duration }{
 		// A gap of less than 100 ms between the clocks is not a suspend.
 		{monotonic: 1 * s, wall: 1*s + time.Millisecond, want: 1 * s},
-		// The system was suspended for 60 s.
+		// The wall clock gains 60 s on the monotonic clock, so the system was suspended.
 		{monotonic: 2 * s, wall: 62*s + time.Millisecond, want: (2 + 60) * s},
-		// The wall clock was set back.
+		// The wall clock was set back, which changes nothing.
 		{monotonic: 3 * s, wall: -100 * s, want: (3 + 60) * s},
-		// The system was suspended for another 10 s.
+		// From there it advances by 11 s within 1 s, so the system was suspended for another 10 s.
 		{monotonic: 4 * s, wall: -89 * s, want: (4 + 60 + 10) * s},
 	} {
 		wantEqual(t, clock.Read(reading.monotonic, reading.wall), reading.want)

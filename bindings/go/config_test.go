@@ -1,5 +1,7 @@
 package fairlock_test
 
+// Tests Config: its validation, its defaults, its secrets and its DialContext.
+
 import (
 	"context"
 	"crypto/tls"
@@ -16,6 +18,7 @@ import (
 )
 
 func TestInvalidConfig(t *testing.T) {
+	// Each key is a part of the expected message. go.mod serves as a file that exists but is not PEM.
 	for want, config := range map[string]fairlock.Config{
 		"invalid server address":                    {Servers: "a:b"},
 		"ConnectTimeout must not be negative":       {ConnectTimeout: -1},
@@ -60,6 +63,7 @@ func TestPrintedClientShowsNoSecret(t *testing.T) {
 		{Servers: "fairlock://user:hunter2@" + address},
 	} {
 		client := newClient(t, config)
+		// fmt reads fields without a lock, so first stop the goroutines that write them.
 		client.Close()
 		client.AwaitStop()
 
@@ -81,7 +85,7 @@ func TestPrintedConfigShowsNoSecret(t *testing.T) {
 
 	for _, config := range []fairlock.Config{
 		{Servers: "lock-a", Secret: "hunter2"},
-		{Servers: "fairlock://user:p@hunter2@lock-a"},
+		{Servers: "fairlock://user:p@hunter2@lock-a"}, // The password contains an @.
 		{Servers: "lock-a", TLS: identity},
 	} {
 		for _, value := range []any{config, &config, struct{ Locks fairlock.Config }{config}} {
@@ -93,6 +97,7 @@ func TestPrintedConfigShowsNoSecret(t *testing.T) {
 			// The address appears once for each verb, and once in the log record.
 			wantEqual(t, strings.Count(out.String(), "lock-a"), len(verbs)+1)
 
+			// No format shows the secret, including JSON.
 			slog.New(slog.NewJSONHandler(&out, nil)).Info("start", "config", value)
 			if strings.Contains(out.String(), "hunter2") {
 				t.Errorf("%T shows the secret:\n%s", value, &out)
@@ -112,7 +117,9 @@ func TestDialFunctionCarriesTLSWithClientCertificate(t *testing.T) {
 	roots := x509.NewCertPool()
 	roots.AddCert(serverCert.Leaf)
 	config := fairlock.Config{
-		Servers: "localhost", TLS: &tls.Config{RootCAs: roots}, RetryFor: -1,
+		Servers:  "localhost",
+		TLS:      &tls.Config{RootCAs: roots},
+		RetryFor: -1, // Do not retry.
 		DialContext: func(_ context.Context, network, address string) (net.Conn, error) {
 			// The function receives the unresolved name, with the default port.
 			if address != "localhost:7420" {
@@ -125,17 +132,24 @@ func TestDialFunctionCarriesTLSWithClientCertificate(t *testing.T) {
 	// The server requires a client certificate.
 	wantError(t, newClient(t, config).Connect(t.Context()), fairlock.ErrConnectionFailed)
 
+	// The files add one to the tls.Config.
 	config.CertFile = clientCert.file
 	config.KeyFile = clientCert.keyFile
 	wantError(t, newClient(t, config).Connect(t.Context()), nil)
 }
 
+// A server listens only on loopback by default, so the error suggests that as the reason why
+// another host has refused the connection.
 func TestRefusalByRemoteAddressMentionsLoopback(t *testing.T) {
 	t.Parallel()
 	dialClosedPort := func(_ context.Context, network, _ string) (net.Conn, error) {
 		return net.Dial(network, "127.0.0.1:1")
 	}
-	client := newClient(t, fairlock.Config{Servers: "locks.example", DialContext: dialClosedPort, RetryFor: -1})
+	client := newClient(t, fairlock.Config{
+		Servers:     "locks.example",
+		DialContext: dialClosedPort,
+		RetryFor:    -1, // Do not retry.
+	})
 
 	wantText(t, client.Connect(t.Context()), "listens only on loopback")
 }

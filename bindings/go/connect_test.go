@@ -1,5 +1,8 @@
 package fairlock_test
 
+// Tests how a client handles connections and lookups that fail. SetLookup affects every new client,
+// so the tests that call it are not parallel.
+
 import (
 	"context"
 	"crypto/tls"
@@ -24,16 +27,20 @@ func addresses(texts ...string) (ips []netip.Addr) {
 	return ips
 }
 
+// A paused server still accepts connections. If every attempt started with its address, the client
+// would never reach the others.
 func TestRotatesPastPausedServer(t *testing.T) {
 	server := newMock(t)
 	_, port, _ := net.SplitHostPort(server.addr)
-	// The kernel completes connections that nobody accepts.
+	// This listener stands for the paused server: the kernel completes connections to it.
 	listen(t, "127.0.0.2:"+port)
 
 	fairlock.SetLookup(t, func(context.Context, string) ([]netip.Addr, error) {
+		// The paused server comes first. Only the addresses of the first family take turns.
 		return addresses("127.0.0.2", "127.0.0.1", "::1"), nil
 	})
 
+	// An attempt at the paused server lasts for ConnectTimeout, so RetryFor allows many attempts.
 	client := newClient(t, fairlock.Config{
 		Servers: "locks.test:" + port, ConnectTimeout: time.Second, RetryFor: timeout,
 	})
@@ -48,6 +55,7 @@ func TestReconnectsToLastAddressesDuringDNSOutage(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			server := newMock(t)
 			_, port, _ := net.SplitHostPort(server.addr)
+
 			var isDown, wasAsked atomic.Bool
 			fairlock.SetLookup(t, func(ctx context.Context, _ string) ([]netip.Addr, error) {
 				if !isDown.Load() {
@@ -59,10 +67,12 @@ func TestReconnectsToLastAddressesDuringDNSOutage(t *testing.T) {
 				return nil, errors.New("no name server")
 			})
 
+			// The first connections fill the cache.
 			client := newClient(t, fairlock.Config{Servers: "locks.test:" + port})
 			mustSucceed(client.Connect(t.Context()))
 			server.awaitConnections(t)
 
+			// During the outage, the client tries a lookup, and then uses the cached addresses.
 			isDown.Store(true)
 			server.reconnect(t)
 			receive(t, server.hellos)
@@ -109,7 +119,7 @@ func TestResetsSilentConnection(t *testing.T) {
 	listener := listen(t, "127.0.0.1:0")
 	newClient(t, fairlock.Config{Servers: listener.Addr().String()})
 
-	// The client gives up on a handshake that gets no reply.
+	// The handshake gets no reply, so the client gives up after the default ConnectTimeout.
 	_, err := io.ReadAll(must(listener.Accept()))
 	wantError(t, err, syscall.ECONNRESET)
 }

@@ -1,5 +1,7 @@
 package fairlock_test
 
+// Tests how the deadline or the cancellation of a context affects a call.
+
 import (
 	"context"
 	"errors"
@@ -51,6 +53,7 @@ func TestDeadlineTellsContentionFromOutage(t *testing.T) {
 
 func TestDeadlineWithoutReplyIsNotContention(t *testing.T) {
 	t.Parallel()
+	// The mock completes the handshake, but never replies to the acquire.
 	client := newClient(t, fairlock.Config{Servers: newMock(t).addr})
 	mustSucceed(client.Connect(t.Context()))
 
@@ -64,19 +67,28 @@ func TestDeadlineWithoutReplyIsNotContention(t *testing.T) {
 func TestDistantDeadlineChangesNothing(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)
+
+	// The deadline is beyond the longest wait.
 	wantError(t, doWithin(client, overACentury, "k"), nil)
 
+	// The key is held, and the Wait ends first.
 	must(client.Acquire(t.Context(), "k")).Detach()
 	err := doWithin(client, time.Hour, "k", fairlock.Wait(10*time.Millisecond))
 	wantError(t, err, fairlock.ErrWaitTimeout)
 	wantEqual(t, errors.Is(err, context.DeadlineExceeded), false)
 }
 
+// The client implements ConnectTimeout with a context of its own. That context's error must not
+// reach the caller, which would take it for the end of its own context.
 func TestConnectTimeoutIsNotTheCallersDeadline(t *testing.T) {
 	t.Parallel()
 	// A listener that never accepts stalls the TLS handshake.
 	silent := "fairlocks://" + listen(t, "127.0.0.1:0").Addr().String()
-	client := newClient(t, fairlock.Config{Servers: silent, ConnectTimeout: 500 * time.Millisecond, RetryFor: -1})
+	client := newClient(t, fairlock.Config{
+		Servers:        silent,
+		ConnectTimeout: 500 * time.Millisecond, // Any timeout will do.
+		RetryFor:       -1,                     // Do not retry.
+	})
 
 	err := client.Connect(t.Context())
 	wantError(t, err, fairlock.ErrConnectionFailed)
@@ -87,7 +99,7 @@ func TestContextBoundsOnlyTheWait(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)
 	ctx, cancel := context.WithCancel(t.Context())
-	const lease = 3 * time.Second
+	const lease = 3 * time.Second // Long enough for a busy machine to renew it in time.
 	lock := must(client.Acquire(ctx, "k", fairlock.Lease(lease), fairlock.KeepAlive()))
 
 	// Cancellation ends a wait.

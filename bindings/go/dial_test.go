@@ -9,6 +9,8 @@ import (
 	"time"
 )
 
+// A waiter keeps its place in the queue only if it reconnects within the server's reconnect_grace.
+// A name server that hangs must not use up that time.
 func TestSlowLookupLeavesHalfOfReconnectGrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d, err := newDialer(t.Context(), Config{}, settings{connectTimeout: 3 * time.Second})
@@ -75,6 +77,7 @@ func TestDialFollowsSlowLookupToNewAddress(t *testing.T) {
 		}
 
 		// The dial starts with the cached address, and moves on when its own lookup returns.
+		// It calls dialHost, because dial would leave the lookup to the custom function.
 		socket, err := d.dialHost(ctx, "locks.test", "1", 0)
 		if err != nil {
 			t.Fatal(err)

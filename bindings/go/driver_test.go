@@ -18,6 +18,8 @@ import (
 	"fairlock.example/fairlock/fairlocktest"
 )
 
+// After a pause, an acquire can have both an overdue timeout and a grant in its socket. The grant
+// must win, whether or not the client can poll the socket directly.
 func TestRepliesPrecedeTimeoutsAfterPause(t *testing.T) {
 	t.Parallel()
 	const wait = 200 * time.Millisecond
@@ -76,6 +78,7 @@ func TestBusyProcessKeepsConnections(t *testing.T) {
 	plain := fairlocktest.Start(t)
 	secure := fairlocktest.Start(t, "--tls-cert", cert.file, "--tls-key", cert.keyFile)
 
+	// One client holds a lock over TCP, and another over TLS.
 	var locks []*fairlock.Lock
 	logs := make(recorder, 100)
 	for _, config := range []fairlock.Config{
@@ -96,8 +99,8 @@ func TestBusyProcessKeepsConnections(t *testing.T) {
 		}
 	})
 
+	// Nothing was logged. Another round trip first lets the logger catch up.
 	for _, lock := range locks {
-		// Another round trip lets the logger catch up.
 		wantError(t, lock.Renew(ctx), nil)
 	}
 	if len(logs) > 0 {
@@ -105,7 +108,8 @@ func TestBusyProcessKeepsConnections(t *testing.T) {
 	}
 }
 
-// See session.callers. The cost of a long queue at a mutex shows only in timings.
+// The timer and the connections must not wait for the mutex behind every caller; see
+// session.callers. That delay would show only in timings, so this test inspects the stacks.
 func TestCallersDoNotQueueAtMutex(t *testing.T) {
 	const callers = 10
 	client := fairlocktest.NewClient(t)
@@ -130,9 +134,11 @@ func TestCallersDoNotQueueAtMutex(t *testing.T) {
 func TestLossIsReportedWhileTimeoutsWait(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)
+	// An explicit lease is not renewed, so it expires during the stall.
 	lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(time.Second)))
 
-	// Timeouts wait until the connections have been read.
+	// The session postpones its timeouts until it has read the connections. The expiry must end the
+	// lock's context regardless.
 	resume := client.StallReads()
 	defer resume()
 	receive(t, lock.Context().Done())

@@ -23,8 +23,11 @@ func TestObserverFollowsLeaderUntilClose(t *testing.T) {
 		leader, err, _ := next()
 		return must(leader, err)
 	}
+
+	// The election has no leader at first.
 	wantEqual(t, observe(), nil)
 
+	// The observer sees the leader come and go.
 	err := client.Election("e").Lead(ctx, "10.0.0.5:80", func(ctx context.Context, lock *fairlock.Lock) error {
 		want := fairlock.Leader{Value: "10.0.0.5:80", Token: lock.Token(), Name: "alpha"}
 		wantEqual(t, *observe(), want)
@@ -46,6 +49,7 @@ func TestObserverFollowsLeaderUntilClose(t *testing.T) {
 	wantEqual(t, more, false)
 }
 
+// The context of the body ends when the caller's does.
 func TestLeadEndsWithCaller(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -61,9 +65,12 @@ func TestLeadThatRacesWithCloseResigns(t *testing.T) {
 	server := fairlocktest.Start(t)
 	client := server.NewClient(t)
 
+	// The client is closed after the grant, but before the body would start.
 	ctx := &hookContext{Context: t.Context(), hook: func() { client.Close() }}
 	err := client.Election("e").Lead(ctx, "", func(context.Context, *fairlock.Lock) error { panic("the body ran") })
 	wantEqual(t, wantError(t, err, fairlock.ErrLockLost).Reason, fairlock.LostClosed)
+
+	// The key is free without waiting for an expiry.
 	wantEqual(t, must(server.NewClient(t).Locked(t.Context(), "e")), false)
 }
 
@@ -82,6 +89,7 @@ func TestEveryCloseWaitsForLeadToResign(t *testing.T) {
 	})
 	receive(t, leading)
 
+	// Several goroutines close the client at once. Each finds the key free when its Close returns.
 	const closers = 3
 	held := make(chan bool)
 	for range closers {
