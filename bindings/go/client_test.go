@@ -23,28 +23,43 @@ func TestInvalidArguments(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)
 	ctx := t.Context()
-	acquire := func(options ...fairlock.Option) error { return client.Do(ctx, "k", nothing, options...) }
-	// These select the error from the results of a call.
-	second := func(_ any, err error) error { return err }
-	third := func(_, _ any, err error) error { return err }
-
-	for want, err := range map[string]error{
-		"key must be 1 to 512 bytes":          client.Do(ctx, "", nothing),
-		"must have 1 to 1024 keys":            client.DoAll(ctx, nil, nothing),
-		"the function is nil":                 client.Do(ctx, "k", nil),
-		"the lock is nil":                     (*fairlock.Lock)(nil).Release(ctx),
-		"Wait must not be negative, got -1s":  acquire(fairlock.Wait(-time.Second)),
-		"Lease must be between 1 ms":          acquire(fairlock.Lease(0)),
-		"at least 1 s with KeepAlive":         acquire(fairlock.Lease(time.Millisecond), fairlock.KeepAlive()),
-		"Limit is out of range, got -1":       acquire(fairlock.Limit(-1)),
-		"weight requires limit":               acquire(fairlock.Weight(2)),
-		"invalid token 0":                     second(client.Attach(ctx, "k", 0)),
-		"value must be at most 512 bytes":     second(client.Election("k").Campaign(ctx, strings.Repeat("x", 513))),
-		"limit must be between 1 and 100000":  third(client.Holders(ctx, "k", 0)),
-		"Lease must not be negative, got -1n": second(client.Renew(ctx, "k", 1, -1)),
-	} {
-		wantText(t, wantError(t, err, fairlock.ErrInvalidArgument), want)
+	acquire := func(options ...fairlock.Option) error {
+		return client.Do(ctx, "k", nothing, options...)
 	}
+	wantInvalid := func(err error, message string) {
+		t.Helper()
+		wantText(t, wantError(t, err, fairlock.ErrInvalidArgument), message)
+	}
+
+	// Keys, functions and locks.
+	wantInvalid(client.Do(ctx, "", nothing), "key must be 1 to 512 bytes")
+	wantInvalid(client.DoAll(ctx, nil, nothing), "must have 1 to 1024 keys")
+	wantInvalid(client.Do(ctx, "k", nil), "the function is nil")
+	wantInvalid((*fairlock.Lock)(nil).Release(ctx), "the lock is nil")
+
+	// Options.
+	wantInvalid(acquire(fairlock.Wait(-time.Second)), "Wait must not be negative, got -1s")
+	wantInvalid(acquire(fairlock.Lease(0)), "Lease must be between 1 ms")
+	wantInvalid(
+		acquire(fairlock.Lease(time.Millisecond), fairlock.KeepAlive()),
+		"at least 1 s with KeepAlive",
+	)
+	wantInvalid(acquire(fairlock.Limit(-1)), "Limit is out of range, got -1")
+	wantInvalid(acquire(fairlock.Weight(2)), "weight requires limit")
+
+	// The arguments of other calls.
+	_, err := client.Attach(ctx, "k", 0)
+	wantInvalid(err, "invalid token 0")
+
+	const maxValueBytes = 512
+	_, err = client.Election("k").Campaign(ctx, strings.Repeat("x", maxValueBytes+1))
+	wantInvalid(err, "value must be at most 512 bytes")
+
+	_, _, err = client.Holders(ctx, "k", 0)
+	wantInvalid(err, "limit must be between 1 and 100000")
+
+	_, err = client.Renew(ctx, "k", 1, -time.Nanosecond)
+	wantInvalid(err, "Lease must not be negative, got -1ns")
 
 	// The options of a failed call do not apply to the next one.
 	wantError(t, acquire(fairlock.Option{}), nil)
@@ -59,22 +74,31 @@ func TestGoroutinesExcludeEachOtherWhileSomeCancel(t *testing.T) {
 	// A grant that is left behind must not expire before the final check.
 	longLease := fairlock.Lease(time.Hour)
 
-	var workers sync.WaitGroup
+	// Only the distributed lock protects lastToken.
 	var lastToken uint64
-	for worker := range 16 {
+	body := func(_ context.Context, lock *fairlock.Lock) error {
+		previous := lastToken
+		runtime.Gosched() // Give a second holder the chance to run.
+		if lastToken != previous || lock.Token() <= previous {
+			t.Errorf("token %d overlaps or follows %d", lock.Token(), lastToken)
+		}
+		lastToken = lock.Token()
+		return nil
+	}
+
+	// Each worker has twice the timeout of the previous one, from 16 µs to 0.5 s, so that some calls
+	// give up and some succeed.
+	const (
+		workerCount     = 16
+		callsPerWorker  = 30
+		shortestTimeout = 16 * time.Microsecond
+	)
+	var workers sync.WaitGroup
+	for worker := range workerCount {
 		workers.Go(func() {
-			for range 30 {
-				// The timeouts range from 16 µs to 0.5 s, so that some calls give up and some succeed.
-				ctx, cancel := context.WithTimeout(t.Context(), time.Microsecond<<(worker+4))
-				err := client.Do(ctx, "k", func(_ context.Context, lock *fairlock.Lock) error {
-					previous := lastToken
-					runtime.Gosched()
-					if lastToken != previous || lock.Token() <= previous {
-						t.Errorf("token %d overlaps or follows %d", lock.Token(), lastToken)
-					}
-					lastToken = lock.Token()
-					return nil
-				}, longLease)
+			for range callsPerWorker {
+				ctx, cancel := context.WithTimeout(t.Context(), shortestTimeout<<worker)
+				err := client.Do(ctx, "k", body, longLease)
 				cancel()
 				if err != nil && !errors.Is(err, context.DeadlineExceeded) {
 					t.Error(err)
@@ -96,21 +120,27 @@ func TestWaitersNeedNoThreads(t *testing.T) {
 
 	ctx, cancel := context.WithCancel(t.Context())
 	var waiters sync.WaitGroup
-	queued := 0
-	threadsWith := func(count int) int {
-		for ; queued < count; queued++ {
+	addWaiters := func(count int) {
+		for range count {
 			waiters.Go(func() { client.Do(ctx, "k", nothing) })
 		}
-		awaitWaiters(t, client, "k", count)
-		return pprof.Lookup("threadcreate").Count()
 	}
+	const few, many = 10, 2_000
+	threads := pprof.Lookup("threadcreate")
 
-	few := threadsWith(10)
-	many := threadsWith(2_000)
-	// The runtime starts threads for idle processors and system calls as it sees fit.
+	addWaiters(few)
+	awaitWaiters(t, client, "k", few)
+	before := threads.Count()
+
+	addWaiters(many - few)
+	awaitWaiters(t, client, "k", many)
+	after := threads.Count()
+
+	// The runtime starts threads for idle processors and system calls as it sees fit. The slack is a
+	// margin for those, and is far less than a thread per waiter.
 	slack := runtime.GOMAXPROCS(0) + 2
-	if many > few+slack {
-		t.Errorf("got %d threads with 10 waiters, and %d with 2,000", few, many)
+	if after > before+slack {
+		t.Errorf("got %d threads with %d waiters, and %d with %d", before, few, after, many)
 	}
 
 	cancel()
@@ -120,33 +150,46 @@ func TestWaitersNeedNoThreads(t *testing.T) {
 
 func TestMemoryIsReused(t *testing.T) {
 	t.Parallel()
-	const wasmPageBytes = 64 << 10
 	client := fairlocktest.NewClient(t)
-	// A round's 500 keys of 500 bytes would fill almost four pages if they leaked.
-	sizeAfterRound := func() int {
-		for i := range 500 {
-			mustSucceed(client.Do(t.Context(), fmt.Sprint(strings.Repeat("k", 500), i), nothing))
+
+	// The keys of a round would fill almost four pages if they leaked.
+	const (
+		wasmPageBytes = 64 << 10
+		keysPerRound  = 500
+		prefixBytes   = 500
+	)
+	prefix := strings.Repeat("k", prefixBytes)
+	runRound := func() {
+		for i := range keysPerRound {
+			mustSucceed(client.Do(t.Context(), fmt.Sprint(prefix, i), nothing))
 		}
-		return client.MemoryBytes()
 	}
 
-	first := sizeAfterRound()
-	second := sizeAfterRound()
-	if second > first+wasmPageBytes {
-		t.Fatalf("memory grew from %d to %d bytes", first, second)
+	// The first round grows the memory to its working size.
+	runRound()
+	before := client.MemoryBytes()
+
+	runRound()
+	after := client.MemoryBytes()
+	if after > before+wasmPageBytes {
+		t.Fatalf("memory grew from %d to %d bytes", before, after)
 	}
 }
 
 func TestPanicInSessionEndsLocksButNotTheClient(t *testing.T) {
 	t.Parallel()
-	logs := make(recorder, 100)
-	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Logger: logs.logger(slog.LevelError)})
+	logs := newRecorder()
+	client := newClient(t, fairlock.Config{
+		Servers: fairlocktest.Start(t).Addr,
+		Logger:  logs.logger(slog.LevelError),
+	})
 
 	// A panic ends the session's locks and waits.
 	var waiter <-chan error
 	err := client.Do(t.Context(), "k", func(ctx context.Context, lock *fairlock.Lock) error {
 		waiter = acquireLater(t.Context(), client, "k")
 		awaitWaiters(t, client, "k", 1)
+
 		// The panic happens on the timer's goroutine.
 		client.Corrupt()
 		receive(t, ctx.Done())
@@ -162,6 +205,8 @@ func TestPanicInSessionEndsLocksButNotTheClient(t *testing.T) {
 
 	// A panic during a call becomes the error of that call.
 	wantText(t, client.Panic(), "index out of bounds")
+
+	// A client that is closed after a panic does not start another session.
 	client.Close()
 	wantError(t, client.Do(t.Context(), "other", nothing), fairlock.ErrClosed)
 }

@@ -12,18 +12,29 @@ import (
 func TestLeaseEndsDuringSuspend(t *testing.T) {
 	t.Parallel()
 	server := newMock(t)
-	client := newClient(t, fairlock.Config{Servers: server.addr, ConnectTimeout: time.Hour})
-	go func() { receive(t, server.requests).grant() }()
-	lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(time.Hour)))
 
-	// Let the timers of the call expire. The next one is for an idle ping, so a session that waited
-	// for it would notice the suspend too late.
-	const idlePingInterval = 5 * time.Second
-	const settle = 1200 * time.Millisecond // A call in flight has a ping interval of 1 s.
-	const margin = 800 * time.Millisecond
+	// These are so long that their timers cannot wake the session during the test.
+	const lease, connectTimeout = time.Hour, time.Hour
+	client := newClient(t, fairlock.Config{Servers: server.addr, ConnectTimeout: connectTimeout})
+
+	var lock *fairlock.Lock
+	acquired := background(func() (err error) {
+		lock, err = client.Acquire(t.Context(), "k", fairlock.Lease(lease))
+		return err
+	})
+	receive(t, server.requests).grant()
+	mustSucceed(receive(t, acquired))
+
+	// Let the timer fire that the call has set for its next ping.
+	const busyPingInterval = time.Second
+	const settle = busyPingInterval + 200*time.Millisecond
 	time.Sleep(settle)
-	client.Suspend(time.Hour)
+	client.Suspend(lease)
 
+	// The next protocol event is an idle ping. The wait ends a margin before it is due, so that the
+	// ping cannot be what reveals the expiry.
+	const idlePingInterval = 5 * time.Second
+	const margin = 800 * time.Millisecond
 	select {
 	case <-lock.Context().Done():
 		wantEqual(t, wantError(t, lock.Err(), fairlock.ErrLockLost).Reason, fairlock.LostExpired)

@@ -6,7 +6,6 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -18,12 +17,14 @@ import (
 )
 
 func TestInvalidConfig(t *testing.T) {
+	const maxNameBytes = 128
+
 	// Each key is a part of the expected message. go.mod serves as a file that exists but is not PEM.
 	for want, config := range map[string]fairlock.Config{
 		"invalid server address":                    {Servers: "a:b"},
 		"ConnectTimeout must not be negative":       {ConnectTimeout: -1},
 		"RetryFor must be at most 1 year":           {RetryFor: overACentury},
-		"name must be 1 to 128 bytes":               {Name: strings.Repeat("x", 129)},
+		"name must be 1 to 128 bytes":               {Name: strings.Repeat("x", maxNameBytes+1)},
 		"SecretFile are mutually exclusive":         {Secret: "a", SecretFile: "b"},
 		"cannot read secret file":                   {SecretFile: "missing"},
 		"go.mod contains no certificate":            {CAFile: "go.mod"},
@@ -38,7 +39,9 @@ func TestInvalidConfig(t *testing.T) {
 func TestZeroClientUsesEnvironment(t *testing.T) {
 	cert := newCertificate(t)
 	secret := writeFile(t, cert.file+".secret", "a-long-enough-secret")
-	server := fairlocktest.Start(t, "--tls-cert", cert.file, "--tls-key", cert.keyFile, "--secret-file", secret)
+	server := fairlocktest.Start(t,
+		"--tls-cert", cert.file, "--tls-key", cert.keyFile, "--secret-file", secret)
+
 	t.Setenv("FAIRLOCK_SERVERS", "fairlocks://"+server.Addr)
 	t.Setenv("FAIRLOCK_CA_FILE", cert.file)
 	t.Setenv("FAIRLOCK_SERVER_NAME", "localhost")
@@ -123,7 +126,7 @@ func TestDialFunctionCarriesTLSWithClientCertificate(t *testing.T) {
 		DialContext: func(_ context.Context, network, address string) (net.Conn, error) {
 			// The function receives the unresolved name, with the default port.
 			if address != "localhost:7420" {
-				return nil, errors.New(address)
+				return nil, fmt.Errorf("unexpected address %s", address)
 			}
 			return net.Dial(network, server.addr)
 		},

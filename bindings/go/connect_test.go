@@ -81,6 +81,8 @@ func TestReconnectsToLastAddressesDuringDNSOutage(t *testing.T) {
 	}
 }
 
+// A TLS mismatch is a configuration error that retrying cannot fix, so it is logged as a warning. A
+// handshake that fails because of an outage is not.
 func TestWarnsOfTLSMismatchOnly(t *testing.T) {
 	t.Parallel()
 	trusted := newCertificate(t)
@@ -90,26 +92,38 @@ func TestWarnsOfTLSMismatchOnly(t *testing.T) {
 		return serveMock(tls.NewListener(listen(t, "127.0.0.1:0"), config)).addr
 	}
 
-	// A proxy does this while its server is down.
+	// This listener closes every connection, as a proxy does while its server is down.
 	closing := listen(t, "127.0.0.1:0")
 	go func() {
-		for conn, err := closing.Accept(); err == nil; conn, err = closing.Accept() {
+		for {
+			conn, err := closing.Accept()
+			if err != nil {
+				return
+			}
 			conn.Close()
 		}
 	}()
 
-	for address, level := range map[string]string{
-		serve(other, tls.NoClientCert):           "WARN", // an untrusted certificate
-		serve(trusted, tls.RequireAnyClientCert): "WARN", // no client certificate
-		fairlocktest.Start(t).Addr:               "WARN", // a server without TLS
-		closing.Addr().String():                  "DEBUG",
+	for _, server := range []struct{ address, wantLevel string }{
+		// An untrusted certificate.
+		{address: serve(other, tls.NoClientCert), wantLevel: "WARN"},
+		// A demand for a client certificate, which the client lacks.
+		{address: serve(trusted, tls.RequireAnyClientCert), wantLevel: "WARN"},
+		// A server without TLS.
+		{address: fairlocktest.Start(t).Addr, wantLevel: "WARN"},
+		// An outage.
+		{address: closing.Addr().String(), wantLevel: "DEBUG"},
 	} {
-		logs := make(recorder, 100)
+		// The client connects in the background, so it logs the failure without a call.
+		logs := newRecorder()
 		newClient(t, fairlock.Config{
-			Servers: address, CAFile: trusted.file, TLS: &tls.Config{ServerName: "localhost"},
-			Logger: logs.logger(slog.LevelDebug), ConnectTimeout: timeout,
+			Servers:        server.address,
+			CAFile:         trusted.file,
+			TLS:            &tls.Config{ServerName: "localhost"},
+			Logger:         logs.logger(slog.LevelDebug),
+			ConnectTimeout: timeout,
 		})
-		wantText(t, logs.await(t, "connect_failed"), "level="+level)
+		wantText(t, logs.await(t, "connect_failed"), "level="+server.wantLevel)
 	}
 }
 

@@ -13,37 +13,60 @@ import (
 	"fairlock.example/fairlock/fairlocktest"
 )
 
+// shortDeadline is for a call that cannot succeed. Its exact length does not matter.
+const shortDeadline = 100 * time.Millisecond
+
+// timeOutOnHeldKey lets the deadline of an acquire pass, and returns the resulting ErrWaitTimeout.
+//
+// The call outlasts its deadline by only 50 ms to receive the server's reply. A busy machine can
+// miss that, and the error is then a plain DeadlineExceeded, so the function tries again.
+func timeOutOnHeldKey(
+	t *testing.T, client *fairlock.Client, key string, option fairlock.Option,
+) *fairlock.Error {
+	t.Helper()
+	start := time.Now()
+	for time.Since(start) < timeout {
+		err := doWithin(client, shortDeadline, key, option)
+		details := wantError(t, err, context.DeadlineExceeded)
+		wantEqual(t, errors.Is(err, fairlock.ErrConnectionFailed), false)
+		if errors.Is(err, fairlock.ErrWaitTimeout) {
+			return details
+		}
+	}
+
+	t.Fatal("no call has failed with ErrWaitTimeout")
+	return nil
+}
+
 func TestDeadlineTellsContentionFromOutage(t *testing.T) {
 	t.Parallel()
 	server := fairlocktest.Start(t)
+	// Every limit other than the context's deadline is an hour, so that only the context ends a call.
 	client := newClient(t, fairlock.Config{Servers: server.Addr, RetryFor: time.Hour})
 	token := must(client.Acquire(t.Context(), "k", fairlock.Lease(time.Hour))).Detach()
 
 	// While the key is held, the deadline ends the call as a timeout, whatever the options.
-	for _, option := range []fairlock.Option{{}, fairlock.Wait(time.Hour), fairlock.Deadline(time.Now().Add(time.Hour))} {
-		var timeout *fairlock.Error
-		// The call outlasts its deadline by 50 ms to receive the server's reply, which a busy
-		// machine can miss.
-		eventually(t, func() bool {
-			err := doWithin(client, 100*time.Millisecond, "k", option)
-			timeout = wantError(t, err, context.DeadlineExceeded)
-			wantEqual(t, errors.Is(err, fairlock.ErrConnectionFailed), false)
-			return errors.Is(err, fairlock.ErrWaitTimeout)
-		})
-		wantEqual(t, timeout.Key, "k")
-		wantEqual(t, timeout.Holder.Token, token)
+	for _, option := range []fairlock.Option{
+		{},
+		fairlock.Wait(time.Hour),
+		fairlock.Deadline(time.Now().Add(time.Hour)),
+	} {
+		details := timeOutOnHeldKey(t, client, "k", option)
+		wantEqual(t, details.Key, "k")
+		wantEqual(t, details.Holder.Token, token)
 	}
 	awaitWaiters(t, client, "k", 0)
 
-	// During an outage, it ends the call as a connection failure.
+	// During an outage, it ends the call as a connection failure. This deadline is longer, to leave
+	// the client time to notice the outage.
 	server.Kill()
 	err := doWithin(client, time.Second, "k")
 	wantError(t, err, context.DeadlineExceeded, fairlock.ErrConnectionFailed)
 	wantEqual(t, errors.Is(err, fairlock.ErrWaitTimeout), false)
-	_, ok := errors.AsType[*net.OpError](err)
-	wantEqual(t, ok, true)
+	_, hasNetworkCause := errors.AsType[*net.OpError](err)
+	wantEqual(t, hasNetworkCause, true)
 
-	// So does a cancellation.
+	// So does the cancellation of a call that the session has received.
 	ctx, cancel := context.WithCancel(t.Context())
 	waiter := acquireLater(ctx, client, "k")
 	eventually(t, func() bool { return client.Tracked() == 1 })
@@ -57,7 +80,7 @@ func TestDeadlineWithoutReplyIsNotContention(t *testing.T) {
 	client := newClient(t, fairlock.Config{Servers: newMock(t).addr})
 	mustSucceed(client.Connect(t.Context()))
 
-	err := doWithin(client, 100*time.Millisecond, "k")
+	err := doWithin(client, shortDeadline, "k")
 	wantError(t, err, context.DeadlineExceeded)
 	wantEqual(t, errors.Is(err, fairlock.ErrWaitTimeout), false)
 }
@@ -113,9 +136,12 @@ func TestContextBoundsOnlyTheWait(t *testing.T) {
 	wantEqual(t, err, context.Canceled)
 	wantEqual(t, must(client.Locked(t.Context(), "free")), false)
 
-	// The lock is still renewed, so it outlasts its lease. It can also be released.
-	pastLease := fairlock.Wait(lease + 500*time.Millisecond)
-	wantError(t, client.Do(t.Context(), "k", nothing, pastLease), fairlock.ErrWaitTimeout)
+	// The lock is still renewed, so another acquire times out although it waits beyond the lease.
+	const margin = 500 * time.Millisecond
+	err = client.Do(t.Context(), "k", nothing, fairlock.Wait(lease+margin))
+	wantError(t, err, fairlock.ErrWaitTimeout)
+
+	// The cancelled context does not prevent the release.
 	wantError(t, lock.Release(ctx), nil)
 	wantEqual(t, must(client.Locked(t.Context(), "k")), false)
 }

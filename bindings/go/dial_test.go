@@ -9,14 +9,22 @@ import (
 	"time"
 )
 
+// newDefaultDialer returns a dialer for plain TCP with the default connect timeout.
+func newDefaultDialer(t *testing.T) *dialer {
+	t.Helper()
+	const defaultConnectTimeout = 3 * time.Second
+	d, err := newDialer(t.Context(), Config{}, settings{connectTimeout: defaultConnectTimeout})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return d
+}
+
 // A waiter keeps its place in the queue only if it reconnects within the server's reconnect_grace.
 // A name server that hangs must not use up that time.
 func TestSlowLookupLeavesHalfOfReconnectGrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d, err := newDialer(t.Context(), Config{}, settings{connectTimeout: 3 * time.Second})
-		if err != nil {
-			t.Fatal(err)
-		}
+		d := newDefaultDialer(t)
 
 		// Every lookup but the first hangs.
 		lookups := 0
@@ -28,9 +36,11 @@ func TestSlowLookupLeavesHalfOfReconnectGrace(t *testing.T) {
 			return []netip.Addr{netip.IPv6Loopback()}, nil
 		}
 
+		// A search through a load balancer dials several times in a row. The first lookup fills the
+		// cache, and the other dials fall back to it.
+		const dials = 4
 		start := time.Now()
-		// A search through a load balancer dials several times in a row.
-		for range 4 {
+		for range dials {
 			if ips, err := d.resolve(t.Context(), "locks.test"); len(ips) == 0 {
 				t.Fatal(err)
 			}
@@ -47,10 +57,7 @@ func TestSlowLookupLeavesHalfOfReconnectGrace(t *testing.T) {
 
 func TestDialFollowsSlowLookupToNewAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d, err := newDialer(t.Context(), Config{}, settings{connectTimeout: 3 * time.Second})
-		if err != nil {
-			t.Fatal(err)
-		}
+		d := newDefaultDialer(t)
 
 		// Each lookup is slow, and returns a new address: first 192.0.2.1, and then 192.0.2.2.
 		ip := netip.MustParseAddr("192.0.2.0")
@@ -59,9 +66,11 @@ func TestDialFollowsSlowLookupToNewAddress(t *testing.T) {
 			ip = ip.Next()
 			return []netip.Addr{ip}, nil
 		}
+
 		// The first address never answers.
+		const port = "7420"
 		d.custom = func(ctx context.Context, _, address string) (net.Conn, error) {
-			if address == "192.0.2.1:1" {
+			if address == net.JoinHostPort("192.0.2.1", port) {
 				<-ctx.Done()
 				return nil, ctx.Err()
 			}
@@ -77,8 +86,9 @@ func TestDialFollowsSlowLookupToNewAddress(t *testing.T) {
 		}
 
 		// The dial starts with the cached address, and moves on when its own lookup returns.
-		// It calls dialHost, because dial would leave the lookup to the custom function.
-		socket, err := d.dialHost(ctx, "locks.test", "1", 0)
+		// Call dialHost directly, because dial would leave the lookup to the custom function.
+		const rotation = 0
+		socket, err := d.dialHost(ctx, "locks.test", port, rotation)
 		if err != nil {
 			t.Fatal(err)
 		}

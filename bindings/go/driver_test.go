@@ -25,6 +25,9 @@ func TestRepliesPrecedeTimeoutsAfterPause(t *testing.T) {
 	const wait = 200 * time.Millisecond
 	// An acquire times out this long after its wait if it has no reply.
 	const replyGrace = time.Second
+	// These margins are arbitrary.
+	const overdueBy = 300 * time.Millisecond
+	const loopbackDelay = 50 * time.Millisecond
 
 	for _, config := range []fairlock.Config{{}, {DialContext: dialWrapped}} {
 		server := newMock(t)
@@ -40,9 +43,9 @@ func TestRepliesPrecedeTimeoutsAfterPause(t *testing.T) {
 
 		client.Pause(func() {
 			// The timer gets in line for the session before the reader does.
-			time.Sleep(wait + replyGrace + 300*time.Millisecond)
+			time.Sleep(wait + replyGrace + overdueBy)
 			request.grant()
-			time.Sleep(50 * time.Millisecond) // Let the grant reach the client's socket.
+			time.Sleep(loopbackDelay) // Let the grant reach the client's socket.
 		})
 		wantError(t, receive(t, acquired), nil)
 	}
@@ -58,16 +61,24 @@ func dialWrapped(_ context.Context, network, address string) (net.Conn, error) {
 
 // whileBusy calls f while every goroutine that becomes runnable waits for a second or more.
 func whileBusy(f func()) {
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	processors := runtime.GOMAXPROCS(1)
+	defer runtime.GOMAXPROCS(processors)
+
+	// On one processor, each spinning goroutine runs for a whole time slice.
+	const (
+		timeSlice     = 10 * time.Millisecond
+		runQueueDelay = 1500 * time.Millisecond
+		spinners      = int(runQueueDelay / timeSlice)
+	)
 	var done atomic.Bool
 	defer done.Store(true)
-	// On one processor, each of these runs for a time slice of at least 10 ms.
-	for range 150 {
+	for range spinners {
 		go func() {
 			for !done.Load() {
 			}
 		}()
 	}
+
 	f()
 }
 
@@ -80,7 +91,7 @@ func TestBusyProcessKeepsConnections(t *testing.T) {
 
 	// One client holds a lock over TCP, and another over TLS.
 	var locks []*fairlock.Lock
-	logs := make(recorder, 100)
+	logs := newRecorder()
 	for _, config := range []fairlock.Config{
 		{Servers: plain.Addr},
 		{Servers: secure.Addr, CAFile: cert.file, TLS: &tls.Config{ServerName: "localhost"}},
@@ -91,6 +102,7 @@ func TestBusyProcessKeepsConnections(t *testing.T) {
 		locks = append(locks, lock)
 	}
 
+	// The renewals need several turns of the scheduler, so they get more than the usual timeout.
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	whileBusy(func() {
@@ -123,7 +135,8 @@ func TestCallersDoNotQueueAtMutex(t *testing.T) {
 
 		// One caller waits for the mutex, and the others wait for the semaphore.
 		queued := regexp.MustCompile(`\[chan send]:\n.*\(\*session\)\.enter`)
-		buffer := make([]byte, 1<<20)
+		const maxDumpBytes = 1 << 20
+		buffer := make([]byte, maxDumpBytes)
 		eventually(t, func() bool {
 			stacks := buffer[:runtime.Stack(buffer, true)]
 			return len(queued.FindAll(stacks, -1)) == callers-1
@@ -131,7 +144,7 @@ func TestCallersDoNotQueueAtMutex(t *testing.T) {
 	})
 }
 
-func TestLossIsReportedWhileTimeoutsWait(t *testing.T) {
+func TestExpiryIsReportedWhileReadsStall(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)
 	// An explicit lease is not renewed, so it expires during the stall.

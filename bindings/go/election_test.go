@@ -49,13 +49,14 @@ func TestObserverFollowsLeaderUntilClose(t *testing.T) {
 	wantEqual(t, more, false)
 }
 
-// The context of the body ends when the caller's does.
-func TestLeadEndsWithCaller(t *testing.T) {
+func TestCallersCancellationReachesBodyOfLead(t *testing.T) {
 	t.Parallel()
+	client := fairlocktest.NewClient(t)
 	ctx, cancel := context.WithCancel(t.Context())
-	err := fairlocktest.NewClient(t).Election("e").Lead(ctx, "", func(ctx context.Context, _ *fairlock.Lock) error {
+
+	err := client.Election("e").Lead(ctx, "", func(leading context.Context, _ *fairlock.Lock) error {
 		cancel()
-		return ctx.Err()
+		return leading.Err()
 	})
 	wantEqual(t, err, context.Canceled)
 }
@@ -67,7 +68,9 @@ func TestLeadThatRacesWithCloseResigns(t *testing.T) {
 
 	// The client is closed after the grant, but before the body would start.
 	ctx := &hookContext{Context: t.Context(), hook: func() { client.Close() }}
-	err := client.Election("e").Lead(ctx, "", func(context.Context, *fairlock.Lock) error { panic("the body ran") })
+	err := client.Election("e").Lead(ctx, "", func(context.Context, *fairlock.Lock) error {
+		panic("the body ran")
+	})
 	wantEqual(t, wantError(t, err, fairlock.ErrLockLost).Reason, fairlock.LostClosed)
 
 	// The key is free without waiting for an expiry.
@@ -84,7 +87,9 @@ func TestEveryCloseWaitsForLeadToResign(t *testing.T) {
 	go client.Election("e").Lead(t.Context(), "", func(ctx context.Context, _ *fairlock.Lock) error {
 		close(leading)
 		<-ctx.Done()
-		time.Sleep(100 * time.Millisecond) // The work takes a moment to stop.
+		// The work takes a moment to stop, well within the 1 s for which Close waits.
+		const windDown = 100 * time.Millisecond
+		time.Sleep(windDown)
 		return nil
 	})
 	receive(t, leading)
