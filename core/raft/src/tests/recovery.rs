@@ -9,6 +9,7 @@ use crate::types::{ClusterIdentity, LogCommand, Snapshot, SnapshotData, Snapshot
 use std::io;
 use std::sync::Arc;
 
+/// Opens the storage of node "a", whose member ID is 1 if the disk is new.
 fn recover(disk: &Arc<MemoryDisk>) -> io::Result<Storage> {
     Storage::open_disk(disk.clone(), "a", 1)
 }
@@ -56,6 +57,7 @@ fn run(disk: &Arc<MemoryDisk>, mut completed: impl FnMut(&Storage)) -> io::Resul
         let mut storage = recover(disk)?;
         completed(&storage);
 
+        // Vote in a new term, and append the entries.
         let vote = Write::Vote(Vote::new(start, 1).into());
         let entries = (start..start + 5).map(|index| Write::entry(entry(index, LogCommand::Begin)));
         for writes in [vec![vote], entries.collect()] {
@@ -67,10 +69,12 @@ fn run(disk: &Arc<MemoryDisk>, mut completed: impl FnMut(&Storage)) -> io::Resul
         write_snapshot(&storage.files, &snapshot(start + 2))?;
         storage.machine.snapshot = Some((tokio::time::Instant::now(), snapshot(start + 2)));
         completed(&storage);
+
         storage.log.apply(Write::Purge(log_id(start + 1).into()));
         storage.writer.replace(&storage.log.to_writes())?;
         completed(&storage);
 
+        // Append to the log that the purge has replaced.
         for write in [
             Write::Cluster(ClusterIdentity::new(7)),
             Write::Truncate(start + 4),
@@ -104,6 +108,7 @@ fn assert_refused(files: Contents, name: &str) {
 #[test]
 fn recovers_state_only_for_its_owner() {
     let disk = MemoryDisk::with_files(used_files());
+
     let error = Storage::open_disk(disk.clone(), "b", 2).err().unwrap();
     assert_eq!(
         error.to_string(),
@@ -112,7 +117,7 @@ fn recovers_state_only_for_its_owner() {
     );
 
     // Recovery rewrites the log, so the second pass reads another file. The expected values are
-    // those that the second half of `run` has written.
+    // those that the second half of `run` has written. The stored ID overrides the proposed one.
     for _ in 0..2 {
         let storage = Storage::open_disk(disk.clone(), "a", 2).unwrap();
         assert_eq!(storage.id, 1);
@@ -205,6 +210,7 @@ fn newer_format_is_not_reported_as_damage() {
 
 #[test]
 fn missing_files_are_refused() {
+    // Even a node that has only been started has all three files.
     let unused = Arc::default();
     recover(&unused).unwrap();
 
@@ -239,12 +245,15 @@ fn outdated_files_are_refused() {
     }
 }
 
+/// Each frame records the last one that was fsynced before it. Without that, the damage would pass
+/// for a torn write, and acknowledged records would be dropped.
 #[test]
 fn later_frame_reveals_damage_after_power_loss() {
     let disk = Arc::<MemoryDisk>::default();
     let mut storage = recover(&disk).unwrap();
     let before = disk.files();
 
+    // Append two frames.
     for cluster in [1, 2] {
         storage
             .writer

@@ -119,7 +119,7 @@ pub(crate) struct End<T> {
 }
 
 impl<T> Drop for End<T> {
-    /// The channel may be closing.
+    /// Wakes the receivers, because this may close the channel.
     fn drop(&mut self) {
         self.waiters.notify_waiters();
     }
@@ -169,6 +169,8 @@ impl<T: OptionalSend + OptionalSync> WatchSender<OrderedWatch, T> for End<watch:
 
 impl<T: OptionalSend + OptionalSync> WatchReceiver<OrderedWatch, T> for End<watch::Receiver<T>> {
     async fn changed(&mut self) -> Result<(), RecvError> {
+        // Poll tokio's receiver without staying in its queue. An exhausted task budget would make
+        // that poll miss a change, so the budget is applied to the whole wait instead.
         let changed = async {
             loop {
                 match unconstrained(self.inner.changed()).now_or_never() {

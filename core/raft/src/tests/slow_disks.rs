@@ -150,6 +150,7 @@ async fn handoff_outlasts_the_writes_of_its_votes() {
     // in a row outlast the election timeout.
     let mut world = slow_cluster(800).await;
     let term = world.nodes[0].app.status.term;
+
     assert_eq!(world.hand_off(2).await, None);
     world.until(|world| world.leader().is_some()).await;
     assert_eq!(world.leader(), Some(2));
@@ -196,6 +197,8 @@ async fn new_member_is_listed_only_once_committed() {
     world.add_node();
     world.start(3);
     world.request(0, RaftRequest::Change(MembershipChange::Add("3".into())));
+
+    // The change is in the leader's log, but no fsync of it has ended.
     world.run_for(SLOW_FSYNC_MS * 3 / 4).await;
     assert_eq!(members(&world), 3);
 
@@ -212,6 +215,7 @@ async fn probes_continue_while_a_vote_hangs() {
     world.start(2);
     world.run_for(1000).await;
 
+    // Node 1 requests its vote on the probe connection, and the write of that vote hangs.
     world.nodes[2].files.set_fsync_time(FOREVER);
     world.request(0, RaftRequest::Leave);
     world.until(|world| world.leader() == Some(1)).await;
@@ -227,6 +231,7 @@ async fn probes_continue_while_a_vote_hangs() {
 async fn snapshot_is_sent_once_however_long_its_write_takes() {
     let mut world = World::running(3, 0).await;
 
+    // Node 2 misses several compactions, and so needs a snapshot.
     world.kill(2).await;
     world.commit(50).await;
     world.nodes[0].app.idle = true;

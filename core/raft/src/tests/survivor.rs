@@ -7,6 +7,8 @@ use crate::{Host, Storage, Survivor};
 /// Replaces a stopped node's files with those of a new cluster, and returns its state.
 fn recover(world: &mut World, index: usize, term: u32) -> Vec<u64> {
     let old = std::mem::replace(&mut world.nodes[index].files, empty_files());
+
+    // Reading must leave the old files unchanged.
     let before = old.files();
     let survivor = Survivor::read_disk(old.clone()).unwrap();
     assert_eq!(old.files(), before);
@@ -46,6 +48,7 @@ async fn any_member_can_start_a_new_cluster() {
         world.run_for(3000).await;
         world.isolate(LEADER);
         world.run_for(300).await;
+
         let status = world.nodes[survivor].app.status.clone();
         assert!(status.snapshot_index > 0);
         assert!(!status.members[LEARNER].is_voter());
@@ -55,6 +58,7 @@ async fn any_member_can_start_a_new_cluster() {
         world.heal();
         lock(&world.network).dial_times.clear();
 
+        // The new cluster has everything that the survivor has stored, whether committed or not.
         let list = recover(&mut world, survivor, 100);
         assert!(list.starts_with(&known));
         match survivor {
@@ -87,6 +91,7 @@ async fn only_the_latest_recovery_keeps_running() {
         recover(&mut world, 0, 100);
         recover(&mut world, 1, 101);
 
+        // Both start, in either order, without knowing of each other.
         world.isolate(0);
         for index in order {
             // The world expects a single history, so neither may be extended.
@@ -95,6 +100,7 @@ async fn only_the_latest_recovery_keeps_running() {
             world.run_for(3000).await;
         }
 
+        // Node 0 stops once the two are in contact.
         world.heal();
         let error = world.failure(0).await.to_string();
         assert!(error.contains("with that of 1;"), "{error}");

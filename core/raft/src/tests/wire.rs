@@ -9,6 +9,8 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::{EntryPayload, Membership};
 use std::collections::BTreeMap;
 
+/// A successor's vote request overrides the lease of the leader that has named it. If the request
+/// arrives after another leader was elected, it must count as an ordinary one.
 #[test]
 fn delayed_transfer_does_not_override_the_lease_of_a_later_leader() {
     let leader = Vote::new_committed(1, 1);
@@ -89,15 +91,18 @@ fn probe_and_its_response_may_gain_last_fields() {
     let later: LaterReport = (report.clone(), true, 300);
     let decoded: ProbeReport = decode(&encode(&later)).unwrap();
     assert_eq!(encode(&decoded), response);
+
     let later = LaterMessage::Probe(padding.clone(), later);
     let decoded: PeerMessage = decode(&encode(&later)).unwrap();
     assert_eq!(encode(&decoded), request);
 
-    // The later release appends a zero byte for each field that it has added.
+    // The later release can decode this release's messages, if it first appends a zero byte for
+    // each field that it has added.
     let padded = |message: &[u8]| [message, &[0; 2]].concat();
     let as_before: LaterReport = (report, false, 0);
     let decoded: LaterReport = decode(&padded(&response)).unwrap();
     assert_eq!(encode(&decoded), encode(&as_before));
+
     let decoded: LaterMessage = decode(&padded(&request)).unwrap();
     let expected = LaterMessage::Probe(padding, as_before);
     assert_eq!(encode(&decoded), encode(&expected));

@@ -8,6 +8,8 @@ fn replies_are_matched_by_tag() {
     let first = h.acquire("k", wait_ms(5000));
     h.acquire("other", wait_ms(5000));
     let second = h.acquire("k", wait_ms(1000));
+
+    // Both requests for `k` share a connection, so only their tags distinguish the replies.
     let lines = h.all_lines();
     assert_eq!(
         lines,
@@ -18,6 +20,7 @@ fn replies_are_matched_by_tag() {
         ]
     );
 
+    // The replies arrive in reverse order.
     h.reply(1, "T k #3");
     assert_eq!(h.error(second), ErrorKind::WaitTimeout);
     h.reply(1, "A k 9 #1");
@@ -30,6 +33,7 @@ fn try_acquire_reports_not_acquired() {
     let call = h.acquire("k", Wait::No);
     let (slot, line) = h.all_lines().pop().expect("sent");
     assert_eq!(line, "A k 30 - #1");
+
     h.reply(slot, "T k #1");
     assert!(matches!(
         h.result(call),
@@ -47,10 +51,11 @@ fn remaining_wait_is_rounded_up() {
     let mut h = Harness::new(&["a:1", "b:1"]);
     h.accept_as(0, "active", "a:1", "a:1,b:1");
     h.accept_as(1, "standby", "a:1", "a:1,b:1");
+
     h.acquire("k", wait_ms(10));
     assert_eq!(h.line(0), "A k 30 0.01 #1");
 
-    // 1.7 ms of the wait are left.
+    // After 8,300 µs, 1.7 ms of the wait are left for the retry.
     h.advance(8 * MS + 300);
     h.disconnect(0);
     assert_eq!(h.line(1), "A k 30 0.002 #1.1");
@@ -63,7 +68,7 @@ fn remaining_wait_is_never_zero() {
     let call = h.acquire("k", wait_ms(500));
     let (slot, _) = h.all_lines().pop().expect("sent");
 
-    // The wait is over, but the client still tries to get a reply.
+    // The wait is over, but the client still tries to get a reply for `REPLY_GRACE`.
     h.advance(600 * MS);
     h.disconnect(slot);
     assert_eq!(h.line(1 - slot), "A k 30 0.001 #1.1");
@@ -71,6 +76,7 @@ fn remaining_wait_is_never_zero() {
     assert_eq!(h.error(call), ErrorKind::WaitTimeout);
 }
 
+/// `WaitTimeout` would mean that another client holds the lock, but no server has reported that.
 #[test]
 fn wait_that_ends_without_active_node_is_no_timeout() {
     let mut h = Harness::new(&["a:1", "b:1"]);
@@ -80,6 +86,7 @@ fn wait_that_ends_without_active_node_is_no_timeout() {
     let call = h.acquire("k", wait_ms(2000));
     h.disconnect(0);
 
+    // The standby refuses the retry just as the wait ends.
     h.advance_alive(2 * SECOND);
     h.reply(1, "E A k unavailable #1.1 no quorum");
     h.advance(0);

@@ -23,6 +23,8 @@ fn assert_released(h: &mut Harness) {
     assert!(line.starts_with("R k 100 "), "{line}");
 }
 
+/// An attach that succeeds replaces the lock's grant, so no release may be sent while it is
+/// pending. Each failure must make the lock need its release again.
 #[test]
 fn own_lock_is_released_after_its_attach_fails() {
     release_after_two_failed_attaches(refuse_attach);
@@ -86,7 +88,7 @@ fn own_lock_is_released_after_a_stale_attach() {
     assert_released(&mut h);
 }
 
-/// A lock whose handle was only collected is left to expire.
+/// In contrast, a lock whose handle was freed by a garbage collector is left to expire.
 #[test]
 fn lock_dropped_during_its_attach_is_released_if_that_fails() {
     for is_dropped in [true, false] {

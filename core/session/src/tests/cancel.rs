@@ -9,10 +9,12 @@ fn local_timeout_cancels_request() {
     let (slot, line) = h.all_lines().pop().expect("sent");
     assert_eq!(line, "A k 30 0.5 #1");
 
+    // The server never answers, so the call fails after its wait and the grace period.
     h.advance_alive(500 * MS + REPLY_GRACE - 1);
     assert_eq!(h.result(call), None);
     h.advance(1);
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
+
     let cancels = h.all_lines();
     assert_eq!(cancels.len(), 1);
     assert_eq!(cancels[0].1, "C k #1.1");
@@ -22,6 +24,7 @@ fn local_timeout_cancels_request() {
     let (other, line) = h.all_lines().pop().expect("a retransmission");
     assert_eq!(line, "C k #1.1");
     assert_ne!(other, cancels[0].0, "over another connection");
+
     h.reply(other, "C k none #1.1");
     h.advance(4 * SECOND);
     let all = h.all_lines();
@@ -75,6 +78,7 @@ fn cancel_releases_racing_grant() {
     assert!(h.session.cx.router.is_empty());
 }
 
+/// On another connection, the cancel can overtake the acquire, so it has the next attempt's tag.
 #[test]
 fn resent_cancel_uses_next_attempt() {
     let mut h = Harness::connected(&["a:1"]);

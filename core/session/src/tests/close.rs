@@ -9,6 +9,7 @@ fn close_fails_calls_that_name_no_lock() {
     let waiting = h.acquire("waiting", Wait::Forever);
     let key = Key::new(b"k").expect("a key");
     let query = h.submit(Command::Inspect { key });
+    // Discard their requests, which are never answered.
     h.all_lines();
 
     let closing = [h.submit(Command::Close), h.submit(Command::Close)];
@@ -95,6 +96,7 @@ fn lost_lock_keeps_closed_session_for_the_rest_of_its_lease() {
         }
         assert!(h.finished);
 
+        // A release after the end of the session starts nothing.
         h.submit(Command::ReleaseLock { lock });
         assert_eq!(h.session.poll_timeout(), None);
     }
@@ -151,12 +153,13 @@ fn lock_outlives_close() {
     let late = h.acquire("late", Wait::Forever);
     assert_eq!(h.error(late), ErrorKind::Closed);
 
-    // The lock is still renewed, both automatically and on request.
+    // The lock is still renewed automatically.
     for _ in 0..4 {
         h.advance(SECOND);
         answer(&mut h, "K k ok");
     }
 
+    // It can also be renewed on request, and another close does not abort that call.
     let renewal = h.submit(Command::RenewLock { lock, lease: None });
     h.submit(Command::Close);
     answer(&mut h, "K k ok");
@@ -212,6 +215,7 @@ fn close_tells_a_leader_to_stop_but_keeps_its_key() {
     assert_eq!(h.lost.len(), 1);
 }
 
+/// `Close` completes when the leader has released its key, or else after `CLOSE_TIMEOUT`.
 #[test]
 fn close_waits_for_resignation() {
     for resigns in [true, false] {
@@ -235,6 +239,8 @@ fn close_waits_for_resignation() {
     }
 }
 
+/// An open client keeps renewing a lock whose handle was freed by a garbage collector. A closed one
+/// must not, or its session would never end.
 #[test]
 fn collected_lock_expires_after_close() {
     for is_collected_first in [true, false] {
@@ -323,6 +329,7 @@ fn closed_session_ends_however_its_last_lock_does() {
 fn full_session_accepts_release_and_close() {
     let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 60_000, false);
+
     for _ in 0..crate::session::MAX_IN_FLIGHT {
         h.acquire("k", Wait::Forever);
     }
@@ -331,6 +338,7 @@ fn full_session_accepts_release_and_close() {
     let code = ErrorCode::Busy;
     assert_eq!(h.error(rejected), ErrorKind::Refused { code });
 
+    // Neither call is refused. Both wait for the server's replies.
     let releasing = h.submit(Command::ReleaseLock { lock: grant.lock });
     let closing = h.submit(Command::Close);
     assert_eq!(h.result(releasing), None);

@@ -81,11 +81,14 @@ fn single_node_waits_briefly_for_the_others() {
     let mut h = Harness::new(&["a:1", "b:1"]);
     h.acquire("k", Wait::Forever);
     h.hello(0, "active", "a:1", 1);
+
+    // The node is not chosen yet, so its notification must not cause a third dial.
     h.reply(0, "N x:1");
 
     h.advance(BRIEF_WAIT - MS);
     assert_eq!(h.all_lines(), []);
     assert_eq!(h.sockets.len(), 2);
+
     h.advance(MS);
     assert!(h.line(0).starts_with("A k "));
 }
@@ -94,11 +97,15 @@ fn single_node_waits_briefly_for_the_others() {
 #[test]
 fn first_answer_redials_the_other_addresses() {
     let mut h = Harness::new(&["a:1", "b:1"]);
+
+    // The next regular dial of the second address is still far off.
     h.refuse(1);
     h.advance(SECOND);
 
     h.hello(0, "active", "a:1", 1);
     h.acquire("k", Wait::Forever);
+
+    // It is redialed nevertheless, and its vote causes a tie.
     h.hello(1, "active", "b:1", 2);
     assert_eq!(h.all_lines(), []);
     assert_eq!(h.count_logs("connected"), 0);
@@ -112,6 +119,7 @@ fn refused_server_does_not_change_routing() {
     h.hello(0, "standby", PEERS, 1);
     h.hello(1, "active", PEERS, 1);
 
+    // All requests go to the majority's active node, and the third server's peers are not dialed.
     for key in ["k", "l", "m"] {
         h.acquire(key, Wait::Forever);
     }
@@ -123,6 +131,8 @@ fn refused_server_does_not_change_routing() {
 fn grant_after_a_foreign_id_is_discarded() {
     let mut h = Harness::new(&["a:1", "b:1"]);
     h.hello(0, "standby", "a:1,b:1", 1);
+
+    // The second server has no cluster ID yet, so the client uses it.
     h.accept(1);
     let call = h.acquire("k", Wait::Forever);
     let request = h.line(1);
@@ -140,6 +150,7 @@ fn new_id_on_an_open_connection_verifies_locks() {
     h.hello(0, "active", "a:1", 1);
     let held = h.hold("k", 30_000, false);
 
+    // The server repeats its hello with another ID, so it may have lost the lock.
     h.hello(0, "active", "a:1", 2);
     assert_eq!(h.count_logs("cluster_changed"), 1);
     let verification = h.line(0);
@@ -166,6 +177,8 @@ fn grant_commits_the_client_to_a_single_node() {
 #[test]
 fn outvoted_client_moves_its_requests() {
     let mut h = Harness::new(&ABC);
+
+    // Only a stray single node is up. The client holds one lock there, and waits for another.
     h.refuse(1);
     h.refuse(2);
     h.hello(0, "active", "a:1", 2);
@@ -177,6 +190,7 @@ fn outvoted_client_moves_its_requests() {
     h.hello(1, "standby", PEERS, 1);
     h.hello(2, "active", PEERS, 1);
 
+    // The client resends the acquire, verifies the lock, and leaves the stray node.
     let lines = h.lines(2);
     assert!(
         lines.iter().any(|line| line.starts_with("A l ")),
