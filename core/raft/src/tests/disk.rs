@@ -98,12 +98,15 @@ impl MemoryDisk {
         lock(&self.0).uncreatable_file = Some(name);
     }
 
-    /// Sets the duration of a running replica's fsyncs, and returns the previous one. Those in
-    /// progress end at once.
-    pub(super) fn set_fsync_time(&self, time: Duration) -> Duration {
+    pub(super) fn fsync_time(&self) -> Duration {
+        lock(&self.0).fsync_time
+    }
+
+    /// Sets the duration of a running replica's fsyncs. Those in progress end at once.
+    pub(super) fn set_fsync_time(&self, time: Duration) {
         let mut state = lock(&self.0);
         state.fsync_time_changed.notify_waiters();
-        std::mem::replace(&mut state.fsync_time, time)
+        state.fsync_time = time;
     }
 
     /// Makes all writes fail after this many more operations, as if the process had been killed.

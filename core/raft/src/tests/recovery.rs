@@ -9,6 +9,9 @@ use crate::types::{ClusterIdentity, LogCommand, Snapshot, SnapshotData, Snapshot
 use std::io;
 use std::sync::Arc;
 
+/// The ID of the cluster that [`run`] joins.
+const CLUSTER_ID: u64 = 7;
+
 /// Opens the storage of node "a", whose member ID is 1 if the disk is new.
 fn recover(disk: &Arc<MemoryDisk>) -> io::Result<Storage> {
     Storage::open_disk(disk.clone(), "a", 1)
@@ -52,32 +55,37 @@ fn run(disk: &Arc<MemoryDisk>, mut completed: impl FnMut(&Storage)) -> io::Resul
         storage.writer.append(writes)
     };
 
-    // Each half appends five entries from `start` on, and finally truncates the last of them.
+    // Each half appends five entries from `start` on, and finally truncates the last of them. The
+    // purge stays one entry behind the snapshot, so that the two overlap.
     for start in [0, 4] {
+        let last_purged = start + 1;
+        let last_in_snapshot = start + 2;
+        let last = start + 4;
+
         let mut storage = recover(disk)?;
         completed(&storage);
 
         // Vote in a new term, and append the entries.
         let vote = Write::Vote(Vote::new(start, 1).into());
-        let entries = (start..start + 5).map(|index| Write::entry(entry(index, LogCommand::Begin)));
+        let entries = (start..=last).map(|index| Write::entry(entry(index, LogCommand::Begin)));
         for writes in [vec![vote], entries.collect()] {
             append(&mut storage, &writes)?;
             completed(&storage);
         }
 
         // Compact: write a snapshot, and then purge the log.
-        write_snapshot(&storage.files, &snapshot(start + 2))?;
-        storage.machine.snapshot = Some((tokio::time::Instant::now(), snapshot(start + 2)));
+        write_snapshot(&storage.files, &snapshot(last_in_snapshot))?;
+        storage.machine.snapshot = Some((tokio::time::Instant::now(), snapshot(last_in_snapshot)));
         completed(&storage);
 
-        storage.log.apply(Write::Purge(log_id(start + 1).into()));
+        storage.log.apply(Write::Purge(log_id(last_purged).into()));
         storage.writer.replace(&storage.log.to_writes())?;
         completed(&storage);
 
         // Append to the log that the purge has replaced.
         for write in [
-            Write::Cluster(ClusterIdentity::new(7)),
-            Write::Truncate(start + 4),
+            Write::Cluster(ClusterIdentity::new(CLUSTER_ID)),
+            Write::Truncate(last),
         ] {
             append(&mut storage, &[write])?;
             completed(&storage);
@@ -121,7 +129,7 @@ fn recovers_state_only_for_its_owner() {
     for _ in 0..2 {
         let storage = Storage::open_disk(disk.clone(), "a", 2).unwrap();
         assert_eq!(storage.id, 1);
-        assert_eq!(storage.cluster, Some(ClusterIdentity::new(7)));
+        assert_eq!(storage.cluster, Some(ClusterIdentity::new(CLUSTER_ID)));
         assert_eq!(storage.log.vote, Some(Vote::new(4, 1)));
         assert_eq!(storage.log.purged, Some(log_id(5)));
         assert_eq!(Vec::from_iter(storage.log.entries.into_keys()), [6, 7]);
@@ -132,6 +140,12 @@ fn recovers_state_only_for_its_owner() {
 
 #[test]
 fn crash_at_every_step_keeps_completed_writes() {
+    /// An empirical lower bound on the disk operations of a whole run. A run that ends with fewer
+    /// means that `stop_after` has missed some.
+    const MIN_OPERATIONS: usize = 80;
+    /// How many random outcomes of a power loss to try at each operation.
+    const POWER_LOSSES: usize = 30;
+
     // The state after each step of an uninterrupted run.
     let mut states = Vec::new();
     run(&Arc::default(), |storage| states.push(describe(storage))).unwrap();
@@ -141,17 +155,22 @@ fn crash_at_every_step_keeps_completed_writes() {
         let disk = Arc::<MemoryDisk>::default();
         let mut steps: usize = 0;
         disk.stop_after(Some(operations));
-        if run(&disk, |_| steps += 1).is_ok() {
-            // A whole run has more operations than this, so a smaller number means that
-            // `stop_after` has missed some.
-            assert!(operations > 80, "{operations}");
+        let result = run(&disk, |_| steps += 1);
+        if result.is_ok() {
+            assert!(operations > MIN_OPERATIONS, "{operations}");
             return;
         }
 
-        // Whether the process or the power fails, the interrupted step is either done or not.
+        // A power loss leaves a random part of the writes, and a crash of the process leaves all.
         disk.stop_after(None);
-        let power_losses = Vec::from_iter((0..30).map(|_| disk.after_power_loss(&mut rng)));
-        for disk in power_losses.into_iter().chain([disk]) {
+        let mut outcomes = Vec::new();
+        for _ in 0..POWER_LOSSES {
+            outcomes.push(disk.after_power_loss(&mut rng));
+        }
+        outcomes.push(disk);
+
+        for disk in outcomes {
+            // The interrupted step is either done or not.
             let state = describe(&recover(&disk).unwrap());
             let allowed = &states[steps.saturating_sub(1)..=steps];
             assert!(allowed.contains(&state), "after {operations}: {state}");
@@ -233,14 +252,16 @@ fn missing_files_are_refused() {
 
 #[test]
 fn outdated_files_are_refused() {
+    /// The step of `run` that follows its first purge, and so lies between the two compactions.
+    const OUTDATED_STEP: usize = 5;
+
     let disk = Arc::<MemoryDisk>::default();
     let mut versions = Vec::new();
     run(&disk, |_| versions.push(disk.files())).unwrap();
 
-    // Version 5 is from between the two compactions.
     for name in [LOG, SNAPSHOT] {
         let mut files = disk.files();
-        files.insert(name.to_owned(), versions[5][name].clone());
+        files.insert(name.to_owned(), versions[OUTDATED_STEP][name].clone());
         assert_refused(files, name);
     }
 }

@@ -1,15 +1,23 @@
 //! Clusters whose disks are slow but work.
 
-use super::world::{FOREVER, HANDOFF_MS, World};
+use super::world::{
+    FAILURE_TIMEOUT_MS, FOREVER, HANDOFF_MS, IN_FLIGHT_ENTRIES, PREEMPT_DELAY_MS,
+    PROBE_VALIDITY_MS, PROPAGATION_MS, World,
+};
 use crate::types::lock;
 use fairlock_engine::raft::{MembershipChange, RaftRequest};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// A write counts as slow once it outlasts the failure timeout. This is twice as long.
-const SLOW_FSYNC_MS: u64 = 2000;
+const SLOW_FSYNC_MS: u64 = 2 * FAILURE_TIMEOUT_MS;
+/// Enough for a slow disk to finish the write in progress and the next one, with a margin.
+const DRAIN_MS: u64 = 2 * SLOW_FSYNC_MS + PROPAGATION_MS;
+/// This many commits include at least one that was not in flight when the wait began.
+const NEW_COMMITS: usize = IN_FLIGHT_ENTRIES + 1;
 
-/// The duration of each node's fsyncs, in milliseconds.
+/// The duration of each node's fsyncs, in milliseconds. The values are below, at and above the
+/// failure timeout, and affect a minority, a majority or all of the nodes.
 const DISKS: [&[u64]; 7] = [
     &[600; 3],
     &[1000; 3],
@@ -34,17 +42,22 @@ fn start(disks: &[u64], seed: u64) -> World {
 
 /// Waits for a leader that commits, and checks that it then keeps its epoch under load.
 async fn await_stable_leader(world: &mut World, event: &str) -> usize {
-    let start = Instant::now();
-    world.until(|world| world.leader().is_some()).await;
-    println!("{event}: a leader after {:?}", start.elapsed());
-    // A loose bound: an election and its first commit wait for several fsyncs of up to 2 s each.
-    assert!(start.elapsed().as_secs() < 30);
+    /// A loose bound: an election and its first commit wait for several fsyncs in a row.
+    const MAX_ELECTION_MS: u64 = 15 * SLOW_FSYNC_MS;
+    /// A margin for a preemption, which also waits for several fsyncs.
+    const PREEMPTION_MS: u64 = 15_000;
+    /// Long enough for several more preemptions, if there were any.
+    const OBSERVATION_MS: u64 = 5 * PREEMPT_DELAY_MS;
 
-    // Leaves time for a preemption.
-    world.run_for(15_000).await;
+    let took = world.millis_until(|world| world.leader().is_some()).await;
+    println!("{event}: a leader after {took} ms");
+    assert!(took < MAX_ELECTION_MS, "{event}: {took} ms");
+
+    world.run_for(PREEMPTION_MS).await;
     let leader = world.leader().expect(event);
     let epoch = world.nodes[leader].app.epoch;
-    world.run_for(10_000).await;
+
+    world.run_for(OBSERVATION_MS).await;
     world.commit(2).await;
     assert_eq!(world.nodes[leader].app.epoch, epoch, "{event}");
     leader
@@ -53,7 +66,8 @@ async fn await_stable_leader(world: &mut World, event: &str) -> usize {
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn cluster_forms_fails_over_and_restarts() {
-    for (seed, disks) in fairlock_test_seeds::seeds(0..7).zip(DISKS.iter().cycle()) {
+    for (seed, disks) in fairlock_test_seeds::seeds(0..DISKS.len() as u64).zip(DISKS.iter().cycle())
+    {
         println!("disks {disks:?}");
         let mut world = start(disks, seed);
         let leader = await_stable_leader(&mut world, "bootstrap").await;
@@ -94,14 +108,18 @@ async fn slow_cluster(millis: u64) -> World {
 
 #[tokio::test(start_paused = true)]
 async fn leader_stays_if_every_disk_is_slow() {
+    const COMMITS: u64 = 10;
+    /// Each commit waits for one fsync, and a quarter is added as a margin. Two fsyncs in a row
+    /// would exceed this.
+    const LIMIT: Duration = Duration::from_millis(COMMITS * SLOW_FSYNC_MS * 5 / 4);
+
     let mut world = slow_cluster(SLOW_FSYNC_MS).await;
     let epoch = world.nodes[0].app.epoch;
 
     let start = Instant::now();
-    world.commit(10).await;
+    world.commit(COMMITS as usize).await;
     assert_eq!(world.nodes[0].app.epoch, epoch);
-    // Each of the ten commits waits for one fsync, which makes 20 s. Two in a row would make 40 s.
-    assert!(start.elapsed().as_secs() < 25, "{:?}", start.elapsed());
+    assert!(start.elapsed() < LIMIT, "{:?}", start.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
@@ -110,7 +128,7 @@ async fn leader_commits_through_followers_while_its_write_hangs() {
     let epoch = world.nodes[0].app.epoch;
 
     world.nodes[0].files.set_fsync_time(FOREVER);
-    world.commit(3).await;
+    world.commit(NEW_COMMITS).await;
     assert_eq!(world.nodes[0].app.epoch, epoch);
 }
 
@@ -120,11 +138,12 @@ async fn slow_node_is_the_last_choice_of_successor() {
     world.nodes[1]
         .files
         .set_fsync_time(Duration::from_millis(SLOW_FSYNC_MS));
-    world.commit(3).await;
+    world.commit(NEW_COMMITS).await;
 
-    // Without new entries, the slow node catches up.
+    // Without new entries, the slow node catches up. Wait for one fsync first, so that its probes
+    // have reported the slow disk.
     world.nodes[0].app.idle = true;
-    world.run_for(3000).await;
+    world.run_for(SLOW_FSYNC_MS + PROPAGATION_MS).await;
     world
         .until(|world| world.nodes[0].app.status.members[1].is_synced())
         .await;
@@ -146,9 +165,11 @@ async fn election_outlasts_the_writes_of_its_votes() {
 
 #[tokio::test(start_paused = true)]
 async fn handoff_outlasts_the_writes_of_its_votes() {
-    // These disks do not yet count as slow, which would disqualify the target. But the two fsyncs
-    // in a row outlast the election timeout.
-    let mut world = slow_cluster(800).await;
+    /// These disks do not yet count as slow, which would disqualify the target. But the two fsyncs
+    /// in a row outlast the election timeout.
+    const FSYNC_MS: u64 = FAILURE_TIMEOUT_MS * 4 / 5;
+
+    let mut world = slow_cluster(FSYNC_MS).await;
     let term = world.nodes[0].app.status.term;
 
     assert_eq!(world.hand_off(2).await, None);
@@ -162,14 +183,14 @@ async fn handoff_outlasts_the_writes_of_its_votes() {
 #[tokio::test(start_paused = true)]
 async fn stopping_leader_hands_off_to_a_slow_node() {
     let mut world = slow_cluster(SLOW_FSYNC_MS).await;
-    world.commit(3).await;
+    world.commit(NEW_COMMITS).await;
     world.request(0, RaftRequest::Leave);
     world.until(|world| world.has_leader_other_than(0)).await;
 }
 
 /// An addition or a removal must not fail because its commits outlast the failure timeout.
 #[tokio::test(start_paused = true)]
-async fn members_change() {
+async fn membership_changes_outlast_slow_commits() {
     let mut world = slow_cluster(SLOW_FSYNC_MS).await;
 
     world.add_node();
@@ -192,7 +213,7 @@ async fn new_member_is_listed_only_once_committed() {
 
     // A proposal in flight would delay the start of the change.
     world.nodes[0].app.idle = true;
-    world.run_for(5000).await;
+    world.run_for(DRAIN_MS).await;
 
     world.add_node();
     world.start(3);
@@ -213,15 +234,17 @@ async fn probes_continue_while_a_vote_hangs() {
     world.kill(2).await;
     lock(&world.network).dial_times.insert(2, FOREVER);
     world.start(2);
-    world.run_for(1000).await;
+    world.run_for(PROPAGATION_MS).await;
 
     // Node 1 requests its vote on the probe connection, and the write of that vote hangs.
     world.nodes[2].files.set_fsync_time(FOREVER);
     world.request(0, RaftRequest::Leave);
     world.until(|world| world.leader() == Some(1)).await;
 
-    for _ in 0..40 {
-        world.run_for(100).await;
+    // If the probes had stopped, the last one would expire within this time.
+    const SAMPLE_MS: u64 = 100;
+    for _ in 0..2 * PROBE_VALIDITY_MS / SAMPLE_MS {
+        world.run_for(SAMPLE_MS).await;
         assert!(world.nodes[1].app.status.members[2].is_reachable);
     }
 }
@@ -229,24 +252,37 @@ async fn probes_continue_while_a_vote_hangs() {
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn snapshot_is_sent_once_however_long_its_write_takes() {
+    /// The limit that applies to all other calls.
+    const CALL_LIMIT_MS: u64 = 120_000;
+    /// The snapshot's two fsyncs together outlast that limit.
+    const FSYNC_MS: u64 = CALL_LIMIT_MS / 2 + 10_000;
+    /// A node compacts its log after about ten entries.
+    const MISSED_ENTRIES: usize = 50;
+    /// A generous margin for the others to finish their compactions.
+    const COMPACTION_MS: u64 = 5000;
+    /// A generous margin for all chunks to arrive.
+    const TRANSFER_MS: u64 = 10_000;
+
     let mut world = World::running(3, 0).await;
 
     // Node 2 misses several compactions, and so needs a snapshot.
     world.kill(2).await;
-    world.commit(50).await;
+    world.commit(MISSED_ENTRIES).await;
     world.nodes[0].app.idle = true;
-    world.run_for(5000).await;
+    world.run_for(COMPACTION_MS).await;
 
-    // The snapshot's two fsyncs outlast the limit of 120 s that applies to all other calls.
-    world.nodes[2].files.set_fsync_time(Duration::from_secs(70));
+    // It receives the snapshot, and begins to write it.
+    world.nodes[2]
+        .files
+        .set_fsync_time(Duration::from_millis(FSYNC_MS));
     world.start(2);
-    world.run_for(10_000).await;
+    world.run_for(TRANSFER_MS).await;
     let chunks_sent = lock(&world.network).chunks_sent;
     assert!(chunks_sent > 0);
 
-    // Wait for 120 s, in steps that are shorter than the world's deadline.
+    // Wait for the limit to pass, in thirds, which are shorter than the world's deadline.
     for _ in 0..3 {
-        world.run_for(40_000).await;
+        world.run_for(CALL_LIMIT_MS / 3).await;
     }
     assert_eq!(lock(&world.network).chunks_sent, chunks_sent);
 }

@@ -96,15 +96,21 @@ fn wait_that_ends_without_active_node_is_no_timeout() {
 /// Processes that are restored from one memory snapshot have the same client ID.
 #[test]
 fn clones_of_a_session_use_different_tags() {
-    let tags = [0, 1 << 40, u64::MAX].map(|entropy| {
+    // The first tag is a quarter of the entropy, plus one. Even the highest leaves room to count.
+    let cases = [
+        (0, "#1.1"),
+        (1 << 40, "#274877906945.1"),
+        (u64::MAX, "#4611686018427387904.1"),
+    ];
+    for (entropy, expected) in cases {
         let mut h = Harness::connected(&["a:1"]);
         h.session.reseed_tags(entropy);
         h.acquire("k", Wait::Forever);
         let (slot, _) = h.all_lines().pop().expect("an acquire");
+
+        // A retry keeps the number of the tag.
         h.disconnect(slot);
         let (_, retry) = h.all_lines().pop().expect("a retry");
-        tag(&retry).to_owned()
-    });
-    // The first tag is a quarter of the entropy, plus one.
-    assert_eq!(tags, ["#1.1", "#274877906945.1", "#4611686018427387904.1"]);
+        assert_eq!(tag(&retry), expected);
+    }
 }

@@ -2,73 +2,85 @@
 
 use super::*;
 
+/// The token with which [`Harness::hold`] grants a lock.
+const OWN_TOKEN: u64 = 100;
+
 const DENIED: ErrorKind = ErrorKind::Refused {
     code: ErrorCode::Denied,
 };
 
-/// Starts to attach to the client's own lock. Returns the call, its slot and a refusal of it.
-fn start_attach(h: &mut Harness) -> (CallId, PoolSlot, String) {
-    let call = h.submit(attach("k", 100));
-    let (slot, line) = h.all_lines().pop().expect("an attach");
-    (
-        call,
-        slot,
-        format!("E D k denied {} no permission", tag(&line)),
-    )
+/// An attach that has been sent, and has no reply yet.
+struct PendingAttach {
+    call: CallId,
+    slot: PoolSlot,
+    tag: String,
+}
+
+impl PendingAttach {
+    /// Starts to attach to the client's own lock.
+    fn start(h: &mut Harness) -> Self {
+        let call = h.submit(attach("k", OWN_TOKEN));
+        let (slot, line) = h.all_lines().pop().expect("an attach");
+        let tag = tag(&line).to_owned();
+        Self { call, slot, tag }
+    }
+
+    fn refuse(self, h: &mut Harness) {
+        h.reply(
+            self.slot,
+            &format!("E D k denied {} no permission", self.tag),
+        );
+        assert_eq!(h.error(self.call), DENIED);
+    }
+
+    fn cancel(self, h: &mut Harness) {
+        h.cancel(self.call);
+        assert_eq!(h.error(self.call), ErrorKind::Cancelled);
+    }
+}
+
+fn is_release(line: &str) -> bool {
+    line.starts_with(&format!("R k {OWN_TOKEN} "))
 }
 
 #[track_caller]
 fn assert_released(h: &mut Harness) {
     let (_, line) = h.all_lines().pop().expect("a release");
-    assert!(line.starts_with("R k 100 "), "{line}");
+    assert!(is_release(&line), "{line}");
 }
 
 /// An attach that succeeds replaces the lock's grant, so no release may be sent while it is
 /// pending. Each failure must make the lock need its release again.
 #[test]
 fn own_lock_is_released_after_its_attach_fails() {
-    release_after_two_failed_attaches(refuse_attach);
-    release_after_two_failed_attaches(cancel_attach);
-    release_during_second_refused_attach();
-}
+    // The application releases the lock after two refusals, or after two cancellations.
+    for fail in [PendingAttach::refuse, PendingAttach::cancel] {
+        let mut h = Harness::connected(&["a:1"]);
+        let lock = h.hold("k", 30_000, false).lock;
 
-fn refuse_attach(h: &mut Harness) {
-    let (call, slot, refusal) = start_attach(h);
-    assert_eq!(h.all_lines(), []);
-    h.reply(slot, &refusal);
-    assert_eq!(h.error(call), DENIED);
-}
+        for _ in 0..2 {
+            let pending = PendingAttach::start(&mut h);
+            assert_eq!(h.all_lines(), []);
+            fail(pending, &mut h);
+        }
+        assert_eq!(h.all_lines(), []);
 
-fn cancel_attach(h: &mut Harness) {
-    let (call, ..) = start_attach(h);
-    assert_eq!(h.all_lines(), []);
-    h.cancel(call);
-    assert_eq!(h.error(call), ErrorKind::Cancelled);
-}
+        h.submit(Command::ReleaseLock { lock });
+        assert_released(&mut h);
+    }
 
-fn release_after_two_failed_attaches(fail_attach: fn(&mut Harness)) {
+    // It releases the lock while the second attach is pending.
     let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold("k", 30_000, false).lock;
-
-    fail_attach(&mut h);
-    fail_attach(&mut h);
+    let first = PendingAttach::start(&mut h);
     assert_eq!(h.all_lines(), []);
+    first.refuse(&mut h);
 
-    h.submit(Command::ReleaseLock { lock });
-    assert_released(&mut h);
-}
-
-fn release_during_second_refused_attach() {
-    let mut h = Harness::connected(&["a:1"]);
-    let lock = h.hold("k", 30_000, false).lock;
-    refuse_attach(&mut h);
-
-    let (call, slot, refusal) = start_attach(&mut h);
+    let second = PendingAttach::start(&mut h);
     h.submit(Command::ReleaseLock { lock });
     assert_eq!(h.all_lines(), [], "a release could overtake a retry");
 
-    h.reply(slot, &refusal);
-    assert_eq!(h.error(call), DENIED);
+    second.refuse(&mut h);
     assert_released(&mut h);
 }
 
@@ -78,11 +90,10 @@ fn own_lock_is_released_after_a_stale_attach() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold("k", 30_000, false).lock;
 
-    let call = h.submit(attach("k", 100));
-    let (slot, line) = h.all_lines().pop().expect("an attach");
-    h.reply(slot, &format!("D k stale {}", tag(&line)));
+    let pending = PendingAttach::start(&mut h);
+    h.reply(pending.slot, &format!("D k stale {}", pending.tag));
     let reason = LostReason::Taken;
-    assert_eq!(h.error(call), ErrorKind::LockLost { reason });
+    assert_eq!(h.error(pending.call), ErrorKind::LockLost { reason });
 
     h.submit(Command::ReleaseLock { lock });
     assert_released(&mut h);
@@ -94,8 +105,7 @@ fn lock_dropped_during_its_attach_is_released_if_that_fails() {
     for is_dropped in [true, false] {
         let mut h = Harness::connected(&["a:1"]);
         let lock = h.hold("k", 30_000, false).lock;
-        let call = h.submit(attach("k", 100));
-        h.all_lines();
+        let pending = PendingAttach::start(&mut h);
 
         if is_dropped {
             h.session.drop_lock(lock, h.now);
@@ -104,11 +114,9 @@ fn lock_dropped_during_its_attach_is_released_if_that_fails() {
         }
         assert_eq!(h.all_lines(), [], "a release could overtake a retry");
 
-        h.cancel(call);
-        let is_released = h
-            .all_lines()
-            .iter()
-            .any(|(_, line)| line.starts_with("R k 100 "));
+        pending.cancel(&mut h);
+        let lines = h.all_lines();
+        let is_released = lines.iter().any(|(_, line)| is_release(line));
         assert_eq!(is_released, is_dropped);
         assert_eq!(h.session.lock_count(), 0);
     }

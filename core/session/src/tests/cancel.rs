@@ -1,6 +1,10 @@
 //! Acquires that are cancelled or time out must leave nothing behind, here or on the server.
 
 use super::*;
+use crate::session::MAX_IN_FLIGHT;
+
+/// Many retransmission intervals, but too short for an idle connection to send a ping.
+const QUIET_PERIOD: Micros = PING_INTERVAL - SECOND;
 
 #[test]
 fn local_timeout_cancels_request() {
@@ -15,18 +19,17 @@ fn local_timeout_cancels_request() {
     h.advance(1);
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
 
-    let cancels = h.all_lines();
-    assert_eq!(cancels.len(), 1);
-    assert_eq!(cancels[0].1, "C k #1.1");
+    let [(first, line)] = h.all_lines().try_into().expect("one cancel");
+    assert_eq!(line, "C k #1.1");
 
     // The cancel is retransmitted until it is answered.
     h.advance(RETRANSMIT_INTERVAL);
     let (other, line) = h.all_lines().pop().expect("a retransmission");
     assert_eq!(line, "C k #1.1");
-    assert_ne!(other, cancels[0].0, "over another connection");
+    assert_ne!(other, first, "over another connection");
 
     h.reply(other, "C k none #1.1");
-    h.advance(4 * SECOND);
+    h.advance(QUIET_PERIOD);
     let all = h.all_lines();
     assert!(
         !all.iter().any(|(_, line)| line.starts_with('C')),
@@ -72,8 +75,8 @@ fn cancel_releases_racing_grant() {
     h.reply(slot, "C k ok #1");
     h.reply(slot, "R k stale #2");
 
-    // Nothing is retransmitted. The wait ends before the `PING_INTERVAL`, so no ping is sent.
-    h.advance(4 * SECOND);
+    // Nothing is retransmitted.
+    h.advance(QUIET_PERIOD);
     assert!(h.all_lines().is_empty());
     assert!(h.session.cx.router.is_empty());
 }
@@ -109,26 +112,34 @@ fn unsent_call_needs_no_cancel() {
 
 #[test]
 fn failed_calls_leak_nothing() {
+    enum Ending {
+        Timeout,
+        Cancel,
+        Refusal,
+    }
+
+    /// The calls exceed the limit on those in flight, so a leak would also get them refused.
+    const ROUNDS: usize = 2 * MAX_IN_FLIGHT;
+
     let mut h = Harness::connected(&["a:1"]);
-    // Both kinds of wait meet each of three endings: a timeout, a cancel and a refusal.
-    for round in 0..10_000 {
-        let wait = if round % 2 == 0 {
-            Wait::No
-        } else {
-            wait_ms(50)
-        };
-        let call = h.acquire("k", wait);
-        let (slot, line) = h.all_lines().pop().expect("sent");
-        match round % 3 {
-            0 => h.reply(slot, &format!("T k {}", tag(&line))),
-            1 => {
-                h.cancel(call);
-                let cancel = h.line(slot);
-                h.reply(slot, &format!("C k ok {}", tag(&cancel)));
+    for _ in 0..ROUNDS {
+        for wait in [Wait::No, wait_ms(50)] {
+            for ending in [Ending::Timeout, Ending::Cancel, Ending::Refusal] {
+                let call = h.acquire("k", wait);
+                let (slot, line) = h.all_lines().pop().expect("sent");
+
+                match ending {
+                    Ending::Timeout => h.reply(slot, &format!("T k {}", tag(&line))),
+                    Ending::Cancel => {
+                        h.cancel(call);
+                        let cancel = h.line(slot);
+                        h.reply(slot, &format!("C k ok {}", tag(&cancel)));
+                    }
+                    Ending::Refusal => h.reply(slot, &format!("E A k busy {} full", tag(&line))),
+                }
+                assert!(h.result(call).is_some());
             }
-            _ => h.reply(slot, &format!("E A k busy {} full", tag(&line))),
         }
-        assert!(h.result(call).is_some());
     }
 
     let session = &h.session;
@@ -142,10 +153,11 @@ fn failed_calls_leak_nothing() {
 #[test]
 fn cancelled_calls_leave_connection_queue() {
     let mut h = Harness::new(&["a:1"]);
-    for _ in 0..1000 {
+    for _ in 0..MAX_IN_FLIGHT {
         let call = h.acquire("k", Wait::Forever);
         h.cancel(call);
         assert!(h.result(call).is_some());
     }
+
     assert!(h.session.cx.scheduler.awaiting_connection().is_empty());
 }

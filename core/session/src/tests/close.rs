@@ -3,6 +3,54 @@
 use super::*;
 use crate::ErrorExt;
 
+/// The lease of a lock that the session renews.
+const LEASE: Micros = 3 * SECOND;
+/// A lease is renewed after a third of it.
+const RENEW_INTERVAL: Micros = LEASE / 3;
+
+/// Holds `k` with a renewed [`LEASE`].
+fn hold_renewed(h: &mut Harness, target: fn(Key) -> Target) -> LockId {
+    let call = h.submit(renewed(target));
+    answer(h, "A k 100");
+    h.grant(call).lock
+}
+
+/// Like `hold_renewed`, and closes the client.
+fn close_holding(h: &mut Harness, target: fn(Key) -> Target) -> LockId {
+    let lock = hold_renewed(h, target);
+    h.submit(Command::Close);
+    assert_eq!(h.all_lines(), []);
+    lock
+}
+
+/// Returns a command that acquires `k` with a renewed [`LEASE`].
+fn renewed(target: fn(Key) -> Target) -> Command {
+    let options = AcquireOptions {
+        lease: Some(Duration::from_micros(LEASE)),
+        keep_alive: Some(true),
+        ..AcquireOptions::default()
+    };
+    let key = Key::new(b"k").expect("a key");
+    options.command(target(key)).expect("valid options")
+}
+
+/// Replies to the only unread request, which must have the same opcode as `reply`.
+#[track_caller]
+fn answer(h: &mut Harness, reply: &str) {
+    let [(slot, line)] = h.all_lines().try_into().expect("one request");
+    assert_eq!(line[..1], reply[..1], "{line}");
+    h.reply(slot, &format!("{reply} {}", tag(&line)));
+}
+
+/// Answers the automatic renewals of `k` for longer than its lease.
+#[track_caller]
+fn assert_still_renewed(h: &mut Harness) {
+    for _ in 0..=LEASE / RENEW_INTERVAL {
+        h.advance(RENEW_INTERVAL);
+        answer(h, "K k ok");
+    }
+}
+
 #[test]
 fn close_fails_calls_that_name_no_lock() {
     let mut h = Harness::connected(&["a:1"]);
@@ -19,7 +67,9 @@ fn close_fails_calls_that_name_no_lock() {
     assert_eq!(h.error(late), ErrorKind::Closed);
 
     // Closing waits for the reply to the cancellation of the acquire.
-    assert_eq!(closing.map(|call| h.result(call)), [None, None]);
+    for call in closing {
+        assert_eq!(h.result(call), None);
+    }
     answer(&mut h, "C waiting ok");
     assert!(h.finished && h.sockets.is_empty());
     assert_eq!(h.session.poll_timeout(), None);
@@ -77,12 +127,16 @@ fn close_before_connect_is_immediate() {
 
 #[test]
 fn lost_lock_keeps_closed_session_for_the_rest_of_its_lease() {
+    const LONG_LEASE: Micros = 8 * SECOND;
+    /// A lock counts as lost once only this much of its lease remains.
+    const LAST_EIGHTH: Micros = LONG_LEASE / 8;
+
     for is_released in [true, false] {
         let mut h = Harness::connected(&["a:1"]);
-        let lock = h.hold("k", 8_000, false).lock;
+        let lock = h.hold("k", LONG_LEASE / MS, false).lock;
 
-        // Skip to the last eighth of the lease without running any timer.
-        h.now += 7 * SECOND;
+        // Skip ahead without running any timer, so that the close itself finds the lock lost.
+        h.now += LONG_LEASE - LAST_EIGHTH;
         h.submit(Command::Close);
         assert_eq!(h.lost, [(lock, LostReason::Expired)]);
         assert!(h.all_lines().is_empty() && !h.finished);
@@ -91,8 +145,7 @@ fn lost_lock_keeps_closed_session_for_the_rest_of_its_lease() {
             h.submit(Command::ReleaseLock { lock });
             answer(&mut h, "R k ok");
         } else {
-            // The last eighth of the lease passes.
-            h.advance(SECOND);
+            h.advance(LAST_EIGHTH);
         }
         assert!(h.finished);
 
@@ -100,40 +153,6 @@ fn lost_lock_keeps_closed_session_for_the_rest_of_its_lease() {
         h.submit(Command::ReleaseLock { lock });
         assert_eq!(h.session.poll_timeout(), None);
     }
-}
-
-/// Holds `k` with a renewed lease of 3 s.
-fn hold_renewed(h: &mut Harness, target: fn(Key) -> Target) -> LockId {
-    let call = h.submit(renewed(target));
-    answer(h, "A k 100");
-    h.grant(call).lock
-}
-
-/// Like `hold_renewed`, and closes the client.
-fn close_holding(h: &mut Harness, target: fn(Key) -> Target) -> LockId {
-    let lock = hold_renewed(h, target);
-    h.submit(Command::Close);
-    assert_eq!(h.all_lines(), []);
-    lock
-}
-
-/// Returns a command that acquires `k` with a renewed lease of 3 s.
-fn renewed(target: fn(Key) -> Target) -> Command {
-    let options = AcquireOptions {
-        lease: Some(Duration::from_secs(3)),
-        keep_alive: Some(true),
-        ..AcquireOptions::default()
-    };
-    let key = Key::new(b"k").expect("a key");
-    options.command(target(key)).expect("valid options")
-}
-
-/// Replies to the only unread request, which must have the same opcode as `reply`.
-#[track_caller]
-fn answer(h: &mut Harness, reply: &str) {
-    let [(slot, line)] = h.all_lines().try_into().expect("one request");
-    assert_eq!(line[..1], reply[..1], "{line}");
-    h.reply(slot, &format!("{reply} {}", tag(&line)));
 }
 
 #[test]
@@ -154,10 +173,7 @@ fn lock_outlives_close() {
     assert_eq!(h.error(late), ErrorKind::Closed);
 
     // The lock is still renewed automatically.
-    for _ in 0..4 {
-        h.advance(SECOND);
-        answer(&mut h, "K k ok");
-    }
+    assert_still_renewed(&mut h);
 
     // It can also be renewed on request, and another close does not abort that call.
     let renewal = h.submit(Command::RenewLock { lock, lease: None });
@@ -190,7 +206,7 @@ fn close_does_not_fail_the_exit_of_a_scope() {
 }
 
 #[test]
-fn close_tells_a_leader_to_stop_but_keeps_its_key() {
+fn close_ends_leadership_but_keeps_the_key() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = close_holding(&mut h, Target::Campaign);
 
@@ -202,10 +218,7 @@ fn close_tells_a_leader_to_stop_but_keeps_its_key() {
     assert_eq!(h.result(wait), Some(Ok(CallOutcome::Ended(Some(loss)))));
 
     // The key stays renewed until the leader has stopped working.
-    for _ in 0..4 {
-        h.advance(SECOND);
-        answer(&mut h, "K k ok");
-    }
+    assert_still_renewed(&mut h);
 
     let exit = h.submit(Command::FinishLock { lock });
     assert_eq!(h.result(exit), None, "waits for the release");
@@ -246,6 +259,7 @@ fn collected_lock_expires_after_close() {
     for is_collected_first in [true, false] {
         let mut h = Harness::connected(&["a:1"]);
         let lock = hold_renewed(&mut h, Target::Key);
+
         if !is_collected_first {
             h.submit(Command::Close);
         }
@@ -253,11 +267,11 @@ fn collected_lock_expires_after_close() {
         assert_eq!(is_still_renewed, is_collected_first);
         h.submit(Command::Close);
 
-        // The lease of 3 s runs out without a renewal.
-        h.advance(2 * SECOND);
+        // The lease runs out without a renewal.
+        h.advance(LEASE - RENEW_INTERVAL);
         assert!(h.all_lines().is_empty() && !h.finished);
 
-        h.advance(SECOND);
+        h.advance(RENEW_INTERVAL);
         assert_eq!(h.lost, [(lock, LostReason::Expired)]);
         assert!(h.finished && h.session.lock_count() == 0);
     }
@@ -279,21 +293,32 @@ fn exit_completes_releases_and_leaves_held_locks() {
 }
 
 #[test]
-fn exit_names_held_locks_unless_close_has() {
-    for state in ["open", "dropped", "closed"] {
+fn held_locks_are_logged_once_by_close_or_exit() {
+    /// What the application has done with its client before the exit.
+    #[derive(Debug)]
+    enum Client {
+        Open,
+        Dropped,
+        ClosedAndDropped,
+    }
+
+    for client in [Client::Open, Client::Dropped, Client::ClosedAndDropped] {
         let mut h = Harness::connected(&["a:1"]);
         hold_renewed(&mut h, Target::Key);
-        if state == "closed" {
-            h.submit(Command::Close);
-        }
-        if state != "open" {
-            h.session.drain(h.now);
+        match client {
+            Client::Open => {}
+            Client::Dropped => h.session.drain(h.now),
+            Client::ClosedAndDropped => {
+                h.submit(Command::Close);
+                h.session.drain(h.now);
+            }
         }
 
         h.submit(Command::Exit);
         let warnings = h.logs.iter().filter(|log| log.event == "locks_held");
-        let [warning] = Vec::from_iter(warnings).try_into().expect(state);
-        assert!(warning.message.ends_with(r#": "k""#), "{}", warning.message);
+        let messages = Vec::from_iter(warnings.map(|log| &log.message));
+        assert_eq!(messages.len(), 1, "{client:?}: {messages:?}");
+        assert!(messages[0].ends_with(r#": "k""#), "{messages:?}");
     }
 }
 
@@ -317,7 +342,7 @@ fn closed_session_ends_however_its_last_lock_does() {
     // The lock is lost, and then released.
     let mut h = Harness::connected(&["a:1"]);
     let lock = close_holding(&mut h, Target::Key);
-    h.advance(SECOND);
+    h.advance(RENEW_INTERVAL);
     answer(&mut h, "K k stale");
     assert_eq!(h.lost, [(lock, LostReason::Taken)]);
     h.submit(Command::ReleaseLock { lock });

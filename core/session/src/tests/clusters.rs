@@ -4,6 +4,8 @@ use super::*;
 
 const ABC: [&str; 3] = ["a:1", "b:1", "c:1"];
 const PEERS: &str = "a:1,b:1,c:1";
+const CLUSTER: u64 = 1;
+const OTHER_CLUSTER: u64 = 2;
 
 impl Harness {
     /// Sends a hello with the cluster ID `id`, after opening the socket if necessary.
@@ -31,12 +33,12 @@ fn independent_servers_receive_no_request() {
     let call = h.acquire("k", Wait::Forever);
 
     // Each server has its own cluster ID. They keep answering for longer than `retry_for`.
-    for _ in 0..40 {
+    for _ in 0..(RETRY_FOR + SECOND) / MIN_RECONNECT_DELAY {
         for slot in h.slots() {
             h.hello(slot, "active", ABC[slot], slot as u64);
             assert_eq!(h.all_lines(), []);
         }
-        h.advance(100 * MS);
+        h.advance(MIN_RECONNECT_DELAY);
     }
 
     let error = h.result(call).unwrap().unwrap_err();
@@ -46,14 +48,14 @@ fn independent_servers_receive_no_request() {
         let expected = format!("{address}: {reason} {id:016x}");
         assert!(error.to_string().contains(&expected), "{error}");
     }
-    assert_eq!(h.count_logs("cluster_mismatch"), 3);
+    assert_eq!(h.count_logs("cluster_mismatch"), ABC.len());
 }
 
 #[test]
 fn dead_address_delays_first_call_by_200_ms() {
     let mut h = Harness::new(&["a:1", "b:1"]);
     h.acquire("k", Wait::Forever);
-    h.hello(0, "active", "a:1,b:1", 1);
+    h.hello(0, "active", "a:1,b:1", CLUSTER);
 
     h.advance(BRIEF_WAIT - MS);
     assert_eq!(h.all_lines(), []);
@@ -68,11 +70,12 @@ fn short_wait_outlasts_the_choice() {
     for (wait, sent) in [(50, "0.001"), (200, "0.001"), (1000, "0.8")] {
         let mut h = Harness::new(&["a:1", "b:1"]);
         let call = h.acquire("k", Wait::For(Millis(wait)));
-        h.hello(0, "active", "a:1,b:1", 1);
+        h.hello(0, "active", "a:1,b:1", CLUSTER);
 
         h.advance(BRIEF_WAIT);
         assert!(h.result(call).is_none());
-        assert_eq!(h.line(0).split(' ').nth(3), Some(sent));
+        let line = h.line(0);
+        assert_eq!(line, format!("A k 30 {sent} {}", tag(&line)));
     }
 }
 
@@ -80,7 +83,7 @@ fn short_wait_outlasts_the_choice() {
 fn single_node_waits_briefly_for_the_others() {
     let mut h = Harness::new(&["a:1", "b:1"]);
     h.acquire("k", Wait::Forever);
-    h.hello(0, "active", "a:1", 1);
+    h.hello(0, "active", "a:1", CLUSTER);
 
     // The node is not chosen yet, so its notification must not cause a third dial.
     h.reply(0, "N x:1");
@@ -102,11 +105,11 @@ fn first_answer_redials_the_other_addresses() {
     h.refuse(1);
     h.advance(SECOND);
 
-    h.hello(0, "active", "a:1", 1);
+    h.hello(0, "active", "a:1", CLUSTER);
     h.acquire("k", Wait::Forever);
 
     // It is redialed nevertheless, and its vote causes a tie.
-    h.hello(1, "active", "b:1", 2);
+    h.hello(1, "active", "b:1", OTHER_CLUSTER);
     assert_eq!(h.all_lines(), []);
     assert_eq!(h.count_logs("connected"), 0);
 }
@@ -115,9 +118,9 @@ fn first_answer_redials_the_other_addresses() {
 fn refused_server_does_not_change_routing() {
     let mut h = Harness::new(&ABC);
     // The third server is outvoted by the other two.
-    h.hello(2, "active", "c:1,x:1,y:1", 2);
-    h.hello(0, "standby", PEERS, 1);
-    h.hello(1, "active", PEERS, 1);
+    h.hello(2, "active", "c:1,x:1,y:1", OTHER_CLUSTER);
+    h.hello(0, "standby", PEERS, CLUSTER);
+    h.hello(1, "active", PEERS, CLUSTER);
 
     // All requests go to the majority's active node, and the third server's peers are not dialed.
     for key in ["k", "l", "m"] {
@@ -130,7 +133,7 @@ fn refused_server_does_not_change_routing() {
 #[test]
 fn grant_after_a_foreign_id_is_discarded() {
     let mut h = Harness::new(&["a:1", "b:1"]);
-    h.hello(0, "standby", "a:1,b:1", 1);
+    h.hello(0, "standby", "a:1,b:1", CLUSTER);
 
     // The second server has no cluster ID yet, so the client uses it.
     h.accept(1);
@@ -138,8 +141,11 @@ fn grant_after_a_foreign_id_is_discarded() {
     let request = h.line(1);
 
     // The grant arrives in the same read as a hello from another cluster.
-    let hello = "H 1 role=active node=b:1 active=b:1 peers=b:1 server=0 cluster=0000000000000002";
+    let fields = format!("peers=b:1 server=0 cluster={OTHER_CLUSTER:016x}");
+    let hello = format!("H 1 role=active node=b:1 active=b:1 {fields}");
     h.reply(1, &format!("{hello}\nA k 100 {}", tag(&request)));
+
+    // The call continues on the server of the client's own cluster.
     assert!(h.result(call).is_none());
     assert!(h.lines(0)[0].starts_with("A k "));
 }
@@ -147,11 +153,11 @@ fn grant_after_a_foreign_id_is_discarded() {
 #[test]
 fn new_id_on_an_open_connection_verifies_locks() {
     let mut h = Harness::new(&["a:1"]);
-    h.hello(0, "active", "a:1", 1);
+    h.hello(0, "active", "a:1", CLUSTER);
     let held = h.hold("k", 30_000, false);
 
     // The server repeats its hello with another ID, so it may have lost the lock.
-    h.hello(0, "active", "a:1", 2);
+    h.hello(0, "active", "a:1", OTHER_CLUSTER);
     assert_eq!(h.count_logs("cluster_changed"), 1);
     let verification = h.line(0);
     assert!(verification.starts_with("K k 100 0.001 "));
@@ -164,12 +170,12 @@ fn new_id_on_an_open_connection_verifies_locks() {
 fn grant_commits_the_client_to_a_single_node() {
     let mut h = Harness::new(&["a:1", "b:1"]);
     h.refuse(1);
-    h.hello(0, "active", "a:1", 1);
+    h.hello(0, "active", "a:1", CLUSTER);
     h.hold("k", 30_000, false);
 
     // Another single node starts later, and is found by the next regular dial.
     h.advance(RECONNECT_INTERVAL + SECOND);
-    h.hello(1, "active", "b:1", 2);
+    h.hello(1, "active", "b:1", OTHER_CLUSTER);
     h.acquire("l", Wait::Forever);
     assert!(h.line(0).starts_with("A l "));
 }
@@ -181,14 +187,14 @@ fn outvoted_client_moves_its_requests() {
     // Only a stray single node is up. The client holds one lock there, and waits for another.
     h.refuse(1);
     h.refuse(2);
-    h.hello(0, "active", "a:1", 2);
+    h.hello(0, "active", "a:1", OTHER_CLUSTER);
     h.hold("k", 30_000, false);
     h.acquire("l", Wait::Forever);
 
     // The other two servers turn out to be a cluster with another ID.
     h.advance(RECONNECT_INTERVAL + SECOND);
-    h.hello(1, "standby", PEERS, 1);
-    h.hello(2, "active", PEERS, 1);
+    h.hello(1, "standby", PEERS, CLUSTER);
+    h.hello(2, "active", PEERS, CLUSTER);
 
     // The client resends the acquire, verifies the lock, and leaves the stray node.
     let lines = h.lines(2);
