@@ -20,8 +20,8 @@ test('Client.connect returns a client that reports the status of its node', asyn
   const client = await Client.connect([server.address, server.address])
   t.after(() => client.close())
 
-  assert.equal((await client.status()).role, 'active')
   const status = await client.status()
+  assert.equal(status.role, 'active')
   assert.equal(status.node, server.address)
   assert.deepEqual(status.standbys, [])
   assert.deepEqual(status.peers, [status.node])
@@ -93,6 +93,7 @@ test('listings default to 1000 rows', async (t) => {
   await client.waiters('k', { limit: 5 })
   await client.locks()
 
+  // Compare the listing requests, without their tags.
   const requests = mock.lines
     .filter((line) => 'WL'.includes(line[0]))
     .map((line) => line.replace(/ #.*/, ''))
@@ -103,15 +104,21 @@ test('list, renew and release by token', async (t) => {
   const holder = newClient(t, server, { name: 'holder' })
   const operator = newClient(t, server)
   const prefix = `${newKey()}/`
-  const locks = []
-  for (let index = 0; index < 7; index++) locks.push(await holder.acquire(`${prefix}${index}`))
 
-  // Seven locks make two full pages and a partial one.
+  // The locks fill two pages and part of a third.
+  const pageSize = 3
+  const lockCount = 2 * pageSize + 1
+  const locks = []
+  for (let index = 0; index < lockCount; index++) {
+    locks.push(await holder.acquire(`${prefix}${index}`))
+  }
+
+  // Another client finds each of them exactly once.
   const seen = []
   let after
   do {
-    const page = await operator.locks({ prefix, after, limit: 3 })
-    assert.ok(page.locks.length <= 3)
+    const page = await operator.locks({ prefix, after, limit: pageSize })
+    assert.ok(page.locks.length <= pageSize)
     seen.push(...page.locks)
     after = page.next ?? undefined
   } while (after !== undefined)
@@ -120,8 +127,10 @@ test('list, renew and release by token', async (t) => {
     locks.map((lock) => [lock.key, lock.token, 'holder']).sort(),
   )
 
-  for (const { key, token } of seen)
+  // The listed tokens suffice to renew and release the locks.
+  for (const { key, token } of seen) {
     assert.equal(await operator.renew(key, token, { leaseMs: 60_000 }), true)
+  }
   for (const { key, token } of seen) assert.equal(await operator.release(key, token), true)
 
   // The tokens are no longer valid.
@@ -133,17 +142,21 @@ test('list, renew and release by token', async (t) => {
 test('a stream of results does not starve timers', async (t) => {
   const client = newClient(t, server)
   await client.status()
+
+  const callMs = 20
   let fired = false
   setTimeout(() => {
     fired = true
-  }, 50)
+  }, 2.5 * callMs)
 
   // The timer is due after three calls, and the client yields to timers at every eighth wake-up.
+  // The limit is several times their sum, and far below the 1,000 wake-ups that Node would allow.
+  const maxCalls = 50
   for (let calls = 0; !fired; calls++) {
-    assert.ok(calls < 50, 'the timer did not fire')
+    assert.ok(calls < maxCalls, 'the timer did not fire')
     const status = client.status()
     // Block, so that the result is ready before control returns to the event loop.
-    block(20)
+    block(callMs)
     await status
   }
 })

@@ -64,10 +64,10 @@ for (const method of ['stop', 'kill']) {
 }
 
 test('freeAddress returns distinct unused addresses', async () => {
-  const addresses = new Set(Array.from({ length: 20 }, () => Server.freeAddress()))
-  assert.equal(addresses.size, 20)
+  const addresses = Array.from({ length: 20 }, () => Server.freeAddress())
+  assert.equal(new Set(addresses).size, addresses.length)
 
-  const client = new Client({ servers: [...addresses][0], retryForMs: 0 })
+  const client = new Client({ servers: addresses[0], retryForMs: 0 })
   await assert.rejects(client.status(), { code: 'ERR_CONNECTION_FAILED' })
   await client.close()
 })

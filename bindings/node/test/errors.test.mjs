@@ -15,18 +15,39 @@ import {
 const { FairlockError, Server } = fairlock
 const server = await startServer()
 
-/** Checks what all errors have in common. `reason` is the server's code for a `Refused`. */
-function assertError(error, name, code, reason) {
+// The properties that each class of error must have.
+const WAIT_TIMEOUT = { name: 'WaitTimeout', code: 'ERR_WAIT_TIMEOUT', isRetryable: true }
+const CONNECTION_FAILED = {
+  name: 'ConnectionFailed',
+  code: 'ERR_CONNECTION_FAILED',
+  isRetryable: true,
+}
+const REFUSED = { name: 'Refused', code: 'ERR_REFUSED', isRetryable: false }
+const LOCK_LOST = { name: 'LockLost', code: 'ERR_LOCK_LOST', isRetryable: false }
+const RELEASE_UNCONFIRMED = {
+  name: 'ReleaseUnconfirmed',
+  code: 'ERR_RELEASE_UNCONFIRMED',
+  isRetryable: true,
+}
+const CLIENT_CLOSED = { name: 'ClientClosed', code: 'ERR_CLOSED', isRetryable: false }
+const SERVER_ERROR = { name: 'ServerError', code: 'ERR_SERVER', isRetryable: false }
+
+/** A message of this length or less would be a bare code, not an explanation. */
+const BARE_MESSAGE_LENGTH = 10
+
+/** Checks the `expected` properties, and what all errors have in common. */
+function assertError(error, expected) {
+  const { name, reason, ...properties } = expected
   assert.equal(error.name, name, String(error.stack))
-  assert.equal(error.code, code)
+  assert.equal(error.reason, reason) // Only a `LockLost` has one.
+  for (const [property, value] of Object.entries(properties)) {
+    assert.equal(error[property], value, `${property} is ${error[property]}`)
+  }
+
   assert.ok(error instanceof fairlock[name], `instance of ${name}`)
   assert.ok(error instanceof FairlockError && error instanceof Error)
-  assert.equal(name === 'Refused' ? error.serverCode : error.reason, reason)
 
-  const retryable = ['WaitTimeout', 'ConnectionFailed', 'ReleaseUnconfirmed'].includes(name)
-  assert.equal(error.isRetryable, retryable || reason === 'busy')
-
-  assert.ok(error.message.length > 10, error.message)
+  assert.ok(error.message.length > BARE_MESSAGE_LENGTH, error.message)
   assert.ok(error.stack.startsWith(`${name}: `), error.stack)
 }
 
@@ -35,11 +56,12 @@ test('WaitTimeout after waitMs', async (t) => {
   const key = newKey()
   const lock = await client.acquire(key)
 
+  const waitMs = 50
   const start = performance.now()
-  const error = await rejection(client.acquire(key, { waitMs: 50 }))
-  assertError(error, 'WaitTimeout', 'ERR_WAIT_TIMEOUT')
+  const error = await rejection(client.acquire(key, { waitMs }))
+  assertError(error, WAIT_TIMEOUT)
   assert.ok(error.message.includes(key), error.message)
-  assert.ok(performance.now() - start >= 49, 'never early') // Allows 1 ms for rounding.
+  assert.ok(performance.now() - start >= waitMs - 1, 'never early') // Allows 1 ms for rounding.
 
   assert.equal((await client.inspect(key)).waiters, 0)
   assert.equal(await lock.release(), true)
@@ -49,6 +71,10 @@ test('ConnectionFailed lists each address', async (t) => {
   const dead = [Server.freeAddress(), Server.freeAddress()]
   const client = newClient(t, dead, { retryForMs: 0 })
 
+  // Without retries, a call fails once each address has refused a new connection. The client
+  // redials 100 ms after the previous failure. The rest of the limit is margin for a busy machine.
+  const maxCallMs = 5_000
+
   for (const call of [
     () => client.acquire('k'),
     () => client.tryAcquire('k'),
@@ -57,35 +83,37 @@ test('ConnectionFailed lists each address', async (t) => {
   ]) {
     const start = performance.now()
     const error = await rejection(call())
-    assertError(error, 'ConnectionFailed', 'ERR_CONNECTION_FAILED')
+    const elapsedMs = performance.now() - start
+
+    assertError(error, CONNECTION_FAILED)
     for (const address of dead) assert.ok(error.message.includes(address), error.message)
     assert.match(error.message, /refused/i)
-    // Each call waits for a new connection attempt, which starts early for a waiting call.
-    assert.ok(performance.now() - start < 5_000)
+    assert.ok(elapsedMs < maxCallMs, `the call took ${elapsedMs} ms`)
   }
 
   const error = await rejection(fairlock.Client.connect({ servers: dead, retryForMs: 0 }))
-  assertError(error, 'ConnectionFailed', 'ERR_CONNECTION_FAILED')
+  assertError(error, CONNECTION_FAILED)
 })
 
 test('Refused carries known and unknown codes', async (t) => {
-  let reason
-  // In an error reply the tag precedes the message.
-  const mock = await mockServer(t, ([opcode, key], _reply, socket, tag) =>
-    socket.write(`E ${opcode} ${key} ${reason}${tag} because\n`),
-  )
+  // The client does not know the code `quota`.
+  for (const serverCode of ['denied', 'busy', 'internal', 'quota']) {
+    const mock = await mockServer(t, ([opcode, key], reply) => {
+      reply(`E ${opcode} ${key} ${serverCode}`, 'because')
+    })
+    const client = newClient(t, mock)
 
-  const client = newClient(t, mock)
-  for (reason of ['denied', 'busy', 'internal', 'quota']) {
-    assertError(await rejection(client.acquire('k')), 'Refused', 'ERR_REFUSED', reason)
-    assertError(await rejection(client.inspect('k')), 'Refused', 'ERR_REFUSED', reason)
+    const expected = { ...REFUSED, serverCode, isRetryable: serverCode === 'busy' }
+    assertError(await rejection(client.acquire('k')), expected)
+    assertError(await rejection(client.inspect('k')), expected)
   }
 })
 
 test('Refused for a wrong secret, but not for the right one as text or bytes', async (t) => {
   const secured = await startServer({ secret: 'sesame' })
   const unauthenticated = newClient(t, secured, { secret: 'wrong' })
-  assertError(await rejection(unauthenticated.acquire(newKey())), 'Refused', 'ERR_REFUSED', 'auth')
+  const error = await rejection(unauthenticated.acquire(newKey()))
+  assertError(error, { ...REFUSED, serverCode: 'auth' })
 
   for (const secret of ['sesame', Buffer.from('sesame')]) {
     const lock = await newClient(t, secured, { secret }).acquire(newKey())
@@ -105,18 +133,20 @@ test('LockLost after a forced release', async (t) => {
   const operator = newClient(t, server)
   const lock = await client.acquire(newKey())
   assert.equal(await operator.release(lock.key, lock.token), true)
-  assertError(await rejection(lock.renew()), 'LockLost', 'ERR_LOCK_LOST', 'taken')
+
+  assertError(await rejection(lock.renew()), { ...LOCK_LOST, reason: 'taken' })
   assert.equal(lock.held, false)
   assert.equal(await lock.release(), false)
 })
 
 test('ReleaseUnconfirmed without a reply', async (t) => {
+  // The mock grants each acquire (A) with an arbitrary token, and ignores the release.
   const silent = await mockServer(t, ([opcode, key], reply) => {
     if (opcode === 'A') reply(`A ${key} 1234`)
   })
   const client = newClient(t, silent)
   const lock = await client.acquire('k')
-  assertError(await rejection(lock.release()), 'ReleaseUnconfirmed', 'ERR_RELEASE_UNCONFIRMED')
+  assertError(await rejection(lock.release()), RELEASE_UNCONFIRMED)
 })
 
 test('ClientClosed for pending and later calls', async (t) => {
@@ -128,10 +158,10 @@ test('ClientClosed for pending and later calls', async (t) => {
   await waitForWaiters(other, key, 1)
 
   await client.close()
-  assertError(await waiting, 'ClientClosed', 'ERR_CLOSED')
-  assertError(await rejection(client.acquire(key)), 'ClientClosed', 'ERR_CLOSED')
-  assertError(await rejection(client.tryAcquire(key)), 'ClientClosed', 'ERR_CLOSED')
-  assertError(await rejection(client.inspect(key)), 'ClientClosed', 'ERR_CLOSED')
+  assertError(await waiting, CLIENT_CLOSED)
+  assertError(await rejection(client.acquire(key)), CLIENT_CLOSED)
+  assertError(await rejection(client.tryAcquire(key)), CLIENT_CLOSED)
+  assertError(await rejection(client.inspect(key)), CLIENT_CLOSED)
 
   // Closing is idempotent, and the cancelled request leaves the queue.
   await client.close()
@@ -141,7 +171,7 @@ test('ClientClosed for pending and later calls', async (t) => {
 
 test('ServerError for an address in use', async () => {
   const error = await rejection(Server.start({ listen: server.address }))
-  assertError(error, 'ServerError', 'ERR_SERVER')
+  assertError(error, SERVER_ERROR)
 })
 
 test('validation errors have the caller in their stack', async (t) => {
@@ -160,7 +190,7 @@ test('server errors have the caller in their stack', async (t) => {
     await client.acquire(lock.key, { waitMs: 10 })
   }
   const error = await rejection(callerFunction())
-  assertError(error, 'WaitTimeout', 'ERR_WAIT_TIMEOUT')
+  assertError(error, WAIT_TIMEOUT)
   assert.match(error.stack, /callerFunction/)
   await lock.release()
 })

@@ -27,6 +27,18 @@ for (const name of fs.readdirSync(expectedDir)) {
   outputs[name.replace('.txt', '.mjs')] = fs.readFileSync(path.join(expectedDir, name), 'utf8')
 }
 
+/** This only ends a program that hangs, so it is generous. */
+const PROGRAM_TIMEOUT_MS = 120_000
+
+/** Runs a file of the project against the server. Rejects unless it exits with status 0. */
+function runProgram(name) {
+  return run(process.execPath, ['--unhandled-rejections=strict', name], {
+    cwd: dir,
+    env: { ...process.env, FAIRLOCK_SERVERS: server.address },
+    timeout: PROGRAM_TIMEOUT_MS,
+  })
+}
+
 test('every example has expected output', () => {
   const names = fs.readdirSync(examples).filter((name) => name.endsWith('.mjs'))
   // `tests/run recipes` runs the election, which does not end by itself.
@@ -41,14 +53,9 @@ test('README snippets run and exit', async () => {
   const samples = [...blocks].map(([, code]) => code)
   assert.ok(samples.length > 0)
 
-  const env = { ...process.env, FAIRLOCK_SERVERS: server.address }
   for (const sample of samples) {
     fs.writeFileSync(path.join(dir, 'sample.mjs'), sample)
-    await run(process.execPath, ['--unhandled-rejections=strict', 'sample.mjs'], {
-      cwd: dir,
-      env,
-      timeout: 120_000,
-    })
+    await runProgram('sample.mjs')
   }
 })
 
@@ -62,7 +69,8 @@ test('a client uses only the variables that were set before it was created', asy
     process.env.FAIRLOCK_NAMESPACE = 'shop:'
     console.log(await client.locked('job') ? 'held' : 'free')`
 
-  // Only a client with the namespace sees that `job` is held.
+  // Only a client with the namespace sees that `job` is held. The script sets it too late, whereas
+  // `--env-file` sets it before the script starts.
   const env = { FAIRLOCK_SERVERS: server.address }
   assert.equal((await runScript(source, { env })).output, 'free\n')
   assert.equal((await runScript(source, { env, args: [`--env-file=${file}`] })).output, 'held\n')
@@ -90,11 +98,7 @@ test("the README's line for hot reloading lets the new code lead", async () => {
 
 for (const [name, expected] of Object.entries(outputs)) {
   test(name, async () => {
-    const { stdout, stderr } = await run(
-      process.execPath,
-      ['--unhandled-rejections=strict', name],
-      { cwd: dir, env: { ...process.env, FAIRLOCK_SERVERS: server.address }, timeout: 120_000 },
-    )
+    const { stdout, stderr } = await runProgram(name)
     assert.equal(stdout.replace(/token \d+/g, 'token N'), expected)
     // Only the example that loses a lock on purpose may print a warning.
     assert.match(stderr, name === 'protected_resource.mjs' ? /FairlockWarning: lock lost/ : /^$/)

@@ -9,6 +9,7 @@ import {
   eventually,
   newClient,
   newKey,
+  RENEWED_LEASE_MS,
   sleep,
   startServer,
   subscribeDuring,
@@ -29,6 +30,18 @@ function collectGarbageUntil(condition) {
   }, String(condition))
 }
 
+/** As in lib/lock.js: the age by which a lock is registered for finalization. */
+const REGISTRATION_DELAY_MS = 100
+
+/** Collects garbage several times, with pauses of `totalMs` in all, during which finalizers run. */
+async function collectGarbageRepeatedly({ totalMs = 25 } = {}) {
+  const rounds = 5
+  for (let round = 0; round < rounds; round++) {
+    collectGarbage()
+    await sleep(totalMs / rounds)
+  }
+}
+
 test('GC keeps a lock and its listeners, and warns', async (t) => {
   const key = newKey()
   const events = []
@@ -41,7 +54,7 @@ test('GC keeps a lock and its listeners, and warns', async (t) => {
   }
 
   // `then` drops the lock, to which this function would otherwise keep a reference.
-  const options = { leaseMs: 3_000, keepAlive: true, onLost }
+  const options = { leaseMs: RENEWED_LEASE_MS, keepAlive: true, onLost }
   await new Client(server.address).acquire(key, options).then(() => {})
   await collectGarbageUntil(() => events.length > 0)
 
@@ -68,19 +81,19 @@ test('GC of a lock with the default renewal warns that it is not being renewed',
 
 test('GC of a released lock affects no other lock', async (t) => {
   const client = newClient(t, server)
-  const use = async () => {
+  const lockCount = 10
+
+  // Release locks that are old enough to have finalizers, which must not free any other handle.
+  const holdAndRelease = async () => {
     const lock = await client.acquire(newKey())
-    // Longer than the 100 ms after which a lock is registered for finalization.
-    await sleep(150)
+    await sleep(1.5 * REGISTRATION_DELAY_MS)
     await lock.release()
   }
-  await Promise.all(Array.from({ length: 10 }, use))
+  await Promise.all(Array.from({ length: lockCount }, holdAndRelease))
 
-  const later = await Promise.all(Array.from({ length: 10 }, () => client.acquire(newKey())))
-  for (let round = 0; round < 5; round++) {
-    collectGarbage()
-    await sleep(5)
-  }
+  // Collect them while newer locks are held.
+  const later = await Promise.all(Array.from({ length: lockCount }, () => client.acquire(newKey())))
+  await collectGarbageRepeatedly()
 
   for (const lock of later) assert.equal((await client.inspect(lock.key)).token, lock.token)
   for (const lock of later) assert.equal(await lock.release(), true)
@@ -89,14 +102,11 @@ test('GC of a released lock affects no other lock', async (t) => {
 test('a held lock keeps its client alive', async () => {
   // Only the lock refers to the client.
   const acquire = async () =>
-    new Client(server.address).acquire(newKey(), { leaseMs: 3_000, keepAlive: true })
+    new Client(server.address).acquire(newKey(), { leaseMs: RENEWED_LEASE_MS, keepAlive: true })
   const lock = await acquire()
 
-  // Together, the rounds take longer than the lease.
-  for (let round = 0; round < 5; round++) {
-    collectGarbage()
-    await sleep(750)
-  }
+  // The lock outlasts its lease only if the client keeps renewing it.
+  await collectGarbageRepeatedly({ totalMs: 1.25 * RENEWED_LEASE_MS })
   assert.equal(lock.held, true)
   assert.equal(await lock.release(), true)
 })
@@ -110,12 +120,9 @@ test('a pending call keeps its client alive', async (t) => {
   const acquire = () => new Client(server.address).acquire(key)
   const waiting = acquire()
   await collectGarbageUntil(async () => (await waiterCount(client, key)) === 1)
+  await collectGarbageRepeatedly()
 
-  for (let round = 0; round < 5; round++) {
-    collectGarbage()
-    await sleep(5)
-  }
-
+  // The call is still queued, and receives the grant.
   await lock.release()
   const next = await waiting
   await next.release()

@@ -13,6 +13,16 @@ import { Client, Server } from '../index.mjs'
 
 export const packageDir = path.join(path.dirname(fileURLToPath(import.meta.url)), '..')
 
+/** The library's default. */
+export const DEFAULT_LEASE_MS = 30_000
+/** For tests that wait for an expiry. A lease must exceed a round trip, even on a busy machine. */
+export const SHORT_LEASE_MS = 500
+/** For tests that outlast a renewed lease. A renewal, due after a third of it, may be 2 s late. */
+export const RENEWED_LEASE_MS = 3_000
+/** Bounds a wait that should end promptly. It is generous, yet shorter than the default lease. */
+export const TIMEOUT_MS = 20_000
+const POLL_INTERVAL_MS = 5
+
 /** Starts a server that stops after the enclosing test or file. */
 export async function startServer(options) {
   const server = await Server.start({ listen: '127.0.0.1:0', ...options })
@@ -28,9 +38,6 @@ export function newClient(t, server, options) {
   return client
 }
 
-/** For tests that wait for an expiry. A lease must exceed a round trip, even on a busy machine. */
-export const SHORT_LEASE_MS = 500
-
 /** Blocks the event loop. */
 export const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms)
 
@@ -42,17 +49,14 @@ export function newKey() {
   return `key-${process.pid}-${lastKey}`
 }
 
-/**
- * Polls until `condition` returns a truthy value, and returns that value. The timeout suits a busy
- * machine, yet is shorter than the default lease.
- */
-export async function eventually(condition, label = String(condition), timeoutMs = 20_000) {
+/** Polls until `condition` returns a truthy value, and returns that value. */
+export async function eventually(condition, label = String(condition), timeoutMs = TIMEOUT_MS) {
   const end = Date.now() + timeoutMs
   for (;;) {
     const value = await condition()
     if (value) return value
     if (Date.now() > end) assert.fail(`timed out after ${timeoutMs} ms: ${label}`)
-    await sleep(5)
+    await sleep(POLL_INTERVAL_MS)
   }
 }
 
@@ -113,12 +117,21 @@ export async function runScript(source, { env, args = [], timeoutMs = SCRIPT_TIM
   const [code, signal] = await once(child, 'close')
   clearTimeout(timer)
   assert.ok(!child.killed, `the script timed out after ${timeoutMs} ms:\n${output}${errors}`)
-  return { code, signal, output, errors, ms: performance.now() - start }
+  return { code, signal, output, errors, elapsedMs: performance.now() - start }
+}
+
+/** Splits a request into its fields and its tag, such as `#7`. The tag is optional. */
+function parseRequest(line) {
+  const fields = line.split(' ')
+  const last = fields.at(-1)
+  if (!last.startsWith('#')) return { fields }
+  return { fields: fields.slice(0, -1), tag: last }
 }
 
 /**
- * Starts a mock server that handles hellos and pings, and passes every other request to
- * `handler(fields, reply, socket, tag)`. `fields` excludes the tag; `reply(text)` appends it.
+ * Starts a mock server that handles hellos (H) and pings (P), and passes every other request to
+ * `handler(fields, reply)`. `reply(text, message)` sends `text`, the request's tag, and the message
+ * if the reply is an error. The returned `lines` collects all requests.
  */
 export async function mockServer(t, handler) {
   const lines = []
@@ -126,9 +139,12 @@ export async function mockServer(t, handler) {
 
   function handleLine(socket, line) {
     lines.push(line)
-    const fields = line.split(' ')
-    const tag = fields.at(-1).startsWith('#') ? ` ${fields.pop()}` : ''
-    const reply = (text) => socket.write(`${text}${tag}\n`)
+
+    const { fields, tag } = parseRequest(line)
+    const reply = (text, message) => {
+      const parts = [text, tag, message].filter((part) => part !== undefined)
+      socket.write(`${parts.join(' ')}\n`)
+    }
 
     if (fields[0] === 'H') {
       socket.write(
@@ -137,14 +153,14 @@ export async function mockServer(t, handler) {
     } else if (fields[0] === 'P') {
       reply('P')
     } else {
-      handler(fields, reply, socket, tag)
+      handler(fields, reply)
     }
   }
 
   const server = net.createServer((socket) => {
     sockets.add(socket)
     socket.on('close', () => sockets.delete(socket))
-    socket.on('error', () => {})
+    socket.on('error', () => {}) // A client may reset its connection.
 
     let rest = ''
     socket.on('data', (data) => {

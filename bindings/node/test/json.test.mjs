@@ -36,7 +36,9 @@ test('the cursor of a page survives JSON', async (t) => {
   await client.withLockAll(['a', 'b'], async () => {
     const first = roundTrip(await client.locks({ limit: 1 }))
     const second = await client.locks({ after: first.next })
-    assert.deepEqual([...first.locks, ...second.locks].map(({ key }) => key).sort(), ['a', 'b'])
+
+    const keys = [...first.locks, ...second.locks].map(({ key }) => key)
+    assert.deepEqual(keys.sort(), ['a', 'b'])
   })
 })
 
@@ -52,11 +54,11 @@ test('a URL authenticates and its secret is not shown', async (t) => {
 
 test('printing an object shows no secret', async (t) => {
   const secret = 'hunter2-hunter2-hunter2'
-  const server = await startServer({ secret })
-  const { address } = server
+  const secured = await startServer({ secret })
+  const { address } = secured
 
-  const everything = { showHidden: true, getters: true, depth: null }
-  const values = [server]
+  // Collect one object of each class, with the secret given as an option and in a URL.
+  const values = [secured]
   for (const client of [
     newClient(t, address, { secret }),
     newClient(t, `fairlock://${secret}@${address}`),
@@ -64,21 +66,24 @@ test('printing an object shows no secret', async (t) => {
     values.push(client, client.election('e'), await client.acquire(newKey()))
   }
 
+  const everything = { showHidden: true, getters: true, depth: null }
   for (const value of values) {
-    const raw = inspect(value, { ...everything, customInspect: false })
-    assert.doesNotMatch(inspect(value, everything) + raw + JSON.stringify(value), /hunter2/)
+    assert.doesNotMatch(inspect(value, everything), /hunter2/)
+    assert.doesNotMatch(inspect(value, { ...everything, customInspect: false }), /hunter2/)
+    assert.doesNotMatch(JSON.stringify(value), /hunter2/)
   }
 })
 
 test('util.inspect prints a short summary, without the secret', async (t) => {
   const client = newClient(t, server, { name: 'me', secret: 'sesame' })
-  const plain = newClient(t, server)
-  const lock = await plain.acquire('order:42')
-  assert.equal(inspect(lock), `Lock { key: 'order:42', token: ${lock.token}n, held: true }`)
+  assert.equal(inspect(client), `Client { servers: [ '${server.address}' ], name: 'me' }`)
 
+  const lock = await newClient(t, server).acquire('order:42')
+  assert.equal(inspect(lock), `Lock { key: 'order:42', token: ${lock.token}n, held: true }`)
   await lock.release()
   assert.equal(inspect(lock), `Lock { key: 'order:42', token: ${lock.token}n, held: false }`)
-  assert.equal(inspect(client), `Client { servers: [ '${server.address}' ], name: 'me' }`)
+
+  // A nested lock is summarized too, and abbreviated beyond the depth limit.
   assert.equal(
     inspect({ one: { lock } }, { breakLength: Infinity }),
     `{ one: { lock: Lock { key: 'order:42', token: ${lock.token}n, held: false } } }`,

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict'
 import test from 'node:test'
-import { newClient, newKey, rejection, startServer } from './helpers.mjs'
+import { DEFAULT_LEASE_MS, newClient, newKey, rejection, startServer } from './helpers.mjs'
 
 const MAX_KEY_BYTES = 512
 
@@ -93,7 +93,7 @@ test('ignores undefined options and copies binary keys', async (t) => {
 
   const lock = await promise
   assert.equal(lock.key, text)
-  assert.equal(lock.leaseMs, 30_000) // The default.
+  assert.equal(lock.leaseMs, DEFAULT_LEASE_MS)
   assert.equal((await client.inspect(text)).token, lock.token)
   await lock.release()
 })

@@ -5,9 +5,11 @@ import test from 'node:test'
 import { Lock } from '../index.mjs'
 import {
   block,
+  DEFAULT_LEASE_MS,
   newClient,
   newKey,
   rejection,
+  RENEWED_LEASE_MS,
   sleep,
   startServer,
   waiterCount,
@@ -16,7 +18,11 @@ import {
 
 const server = await startServer()
 
+// Two leases that differ from the default. No test waits for them to expire.
+const CUSTOM_LEASE_MS = 20_000
 const LONG_LEASE_MS = 600_000
+/** A lock with `RENEWED_LEASE_MS` survives this long only if it is renewed. */
+const BLOCKED_MS = 1.5 * RENEWED_LEASE_MS
 /** More time than a test takes, even on a busy machine. */
 const MAX_ELAPSED_MS = 100_000
 
@@ -90,34 +96,40 @@ test('acquire, inspect, release', async (t) => {
 
 test('a released lock retains its properties, and cannot affect newer locks', async (t) => {
   const client = newClient(t, server)
+
+  // A renewal does not change `leaseMs`.
   const first = await client.acquire(newKey())
-  const other = await client.acquire(newKey(), { leaseMs: 20_000 })
+  const other = await client.acquire(newKey(), { leaseMs: CUSTOM_LEASE_MS })
   const renewed = await client.acquire(newKey())
-  await renewed.renew({ leaseMs: 40_000 })
+  await renewed.renew({ leaseMs: LONG_LEASE_MS })
   const leases = [first, other, renewed].map((lock) => lock.leaseMs)
-  // The default lease is 30 s, and a renewal does not change the property.
-  assert.deepEqual(leases, [30_000, 20_000, 30_000])
+  assert.deepEqual(leases, [DEFAULT_LEASE_MS, CUSTOM_LEASE_MS, DEFAULT_LEASE_MS])
   const { token } = first
 
   // Release `first` twice concurrently, and again below.
   const releases = [first.release(), first.release(), other.release(), renewed.release()]
   assert.deepEqual(await Promise.all(releases), [true, true, true, true])
 
-  // Nothing that is done with the released locks may affect these newer ones.
+  // If the addon reused the handles of the released locks, these newer locks would receive them.
   const later = await Promise.all(Array.from({ length: 5 }, () => client.acquire(newKey())))
+
+  // Each method behaves as for a released lock.
   assert.equal(await first.release(), true)
   assert.equal((await rejection(first.renew())).name, 'RangeError')
-  assert.deepEqual([first.held, first.remainingMs, first.token], [false, 0, token])
-  assert.deepEqual(
-    [first, other, renewed].map((lock) => lock.leaseMs),
-    leases,
-  )
   assert.equal(first.lostSignal.aborted, false)
   assert.equal(await first.waitLost(), 'released')
   assert.throws(() => first.check(), { name: 'RangeError', message: /released/ })
   assert.equal(first.detach(), token)
   await first[Symbol.asyncDispose]()
 
+  // The properties still describe the released locks.
+  assert.deepEqual([first.held, first.remainingMs, first.token], [false, 0, token])
+  assert.deepEqual(
+    [first, other, renewed].map((lock) => lock.leaseMs),
+    leases,
+  )
+
+  // None of that has affected the newer locks.
   for (const lock of later) assert.equal(lock.held, true)
   for (const lock of later) assert.equal(await lock.release(), true)
 })
@@ -158,11 +170,12 @@ test('each of many concurrent acquires receives its own grant', async (t) => {
 
 test('renew during release is rejected', async (t) => {
   const client = newClient(t, server)
-  const lock = await client.acquire(newKey(), { leaseMs: 20_000 })
+  const lock = await client.acquire(newKey(), { leaseMs: CUSTOM_LEASE_MS })
+
   const released = lock.release()
-  assert.equal((await rejection(lock.renew({ leaseMs: 50_000 }))).name, 'RangeError')
+  assert.equal((await rejection(lock.renew({ leaseMs: LONG_LEASE_MS }))).name, 'RangeError')
   assert.equal(await released, true)
-  assert.equal(lock.leaseMs, 20_000)
+  assert.equal(lock.leaseMs, CUSTOM_LEASE_MS)
 })
 
 test('waiters are served in FIFO order', async (t) => {
@@ -170,9 +183,11 @@ test('waiters are served in FIFO order', async (t) => {
   const key = newKey()
   const first = await client.acquire(key)
 
+  // Queue the waiters one at a time, so that their order is known.
+  const positions = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10]
   const order = []
   const calls = []
-  for (let position = 1; position <= 10; position++) {
+  for (const position of positions) {
     calls.push(
       client.withLock(key, () => {
         order.push(position)
@@ -181,8 +196,9 @@ test('waiters are served in FIFO order', async (t) => {
     await waitForWaiters(client, key, position)
   }
 
+  // A listing counts all waiters, and shows the oldest ones.
   const queue = await client.waiters(key, { limit: 3 })
-  assert.equal(queue.count, 10)
+  assert.equal(queue.count, positions.length)
   assert.deepEqual(
     queue.first.map((waiter) => waiter.position),
     [1, 2, 3],
@@ -191,7 +207,7 @@ test('waiters are served in FIFO order', async (t) => {
 
   await first.release()
   await Promise.all(calls)
-  assert.deepEqual(order, [1, 2, 3, 4, 5, 6, 7, 8, 9, 10])
+  assert.deepEqual(order, positions)
 })
 
 test('tryAcquire returns null for a held key', async (t) => {
@@ -252,21 +268,28 @@ test('withLock releases and propagates the result', async (t) => {
 
 test('renew extends the lease, and rejects invalid options', async (t) => {
   const client = newClient(t, server)
-  const lock = await client.acquire(newKey(), { leaseMs: 20_000 })
-  await sleep(100)
-  assert.ok(lock.remainingMs <= 20_000 - 100)
+  const lock = await client.acquire(newKey(), { leaseMs: CUSTOM_LEASE_MS })
 
+  // Use up more of the lease than the check of the renewal tolerates.
+  const usedMs = 100
+  const toleranceMs = usedMs / 2
+  await sleep(usedMs)
+  assert.ok(lock.remainingMs <= CUSTOM_LEASE_MS - usedMs)
+
+  // The new lease counts from the request, however late the reply is.
   const start = performance.now()
   await lock.renew()
-  // The new lease counts from the request, however late the reply is.
-  const toleranceMs = 50
-  assert.ok(lock.remainingMs + (performance.now() - start) > 20_000 - toleranceMs)
+  const { remainingMs } = lock
+  const elapsedMs = performance.now() - start
+  assert.ok(remainingMs + elapsedMs > CUSTOM_LEASE_MS - toleranceMs)
 
   await lock.renew({ leaseMs: LONG_LEASE_MS })
   assert.ok(lock.remainingMs > LONG_LEASE_MS - MAX_ELAPSED_MS)
 
-  for (const leaseMs of [0, -1, NaN])
+  // Invalid options fail the call, and leave the lock held.
+  for (const leaseMs of [0, -1, NaN]) {
     assert.equal((await rejection(lock.renew({ leaseMs }))).name, 'RangeError')
+  }
   assert.equal((await rejection(lock.renew({ lease: 1 }))).name, 'TypeError')
   assert.equal((await rejection(lock.renew(1_000))).name, 'TypeError')
   assert.equal(await lock.release(), true)
@@ -276,12 +299,14 @@ test('keepAlive survives a blocked event loop', async (t) => {
   const client = newClient(t, server)
   const other = newClient(t, server)
   const key = newKey()
-  const lock = await client.acquire(key, { leaseMs: 3_000, keepAlive: true })
+  const lock = await client.acquire(key, { leaseMs: RENEWED_LEASE_MS, keepAlive: true })
   const { lostSignal } = lock
   const waiting = other.acquire(key)
 
-  block(4_500) // Longer than the lease.
+  block(BLOCKED_MS)
   assert.equal(lock.held, true)
+
+  // Let the event loop deliver a loss, if there is one.
   await sleep(20)
   assert.equal(lostSignal.aborted, false)
 
@@ -293,15 +318,20 @@ test('keepAlive survives a blocked event loop', async (t) => {
 test('keepAlive survives a blocked loop that starts calls', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
-  // Warm up the connections.
-  for (let round = 0; round < 20; round++) await client.withLock(newKey(), () => {})
 
-  const lock = await client.acquire(key, { leaseMs: 3_000, keepAlive: true })
+  // Start from a client that is connected and has been busy. The number of calls is arbitrary.
+  const warmUpCalls = 20
+  for (let round = 0; round < warmUpCalls; round++) await client.withLock(newKey(), () => {})
+
+  const lock = await client.acquire(key, { leaseMs: RENEWED_LEASE_MS, keepAlive: true })
+
+  // The loop never yields, so the results pile up. They must not hold back the renewals.
+  const callIntervalMs = 10
   const attempts = []
-  const end = performance.now() + 4_500 // Longer than the lease.
+  const end = performance.now() + BLOCKED_MS
   while (performance.now() < end) {
     attempts.push(client.tryAcquire(key))
-    block(10)
+    block(callIntervalMs)
   }
 
   assert.equal(lock.held, true)

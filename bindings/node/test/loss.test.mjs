@@ -19,6 +19,12 @@ import {
 
 const server = await startServer()
 
+/** Releases `lock` by force, and makes sure with a renewal that its client has detected this. */
+async function takeAway(client, lock) {
+  await client.forceRelease(lock.key)
+  await rejection(lock.renew())
+}
+
 test('an expired lock is not held at the next grant, and is reported once', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
@@ -36,26 +42,29 @@ test('an expired lock is not held at the next grant, and is reported once', asyn
 
   // `onLost` runs first, and then the signal's listeners.
   await eventually(() => lock.lostSignal.aborted)
-  assert.deepEqual([events[0], lock.lostSignal.reason.reason], ['expired', 'expired'])
+  assert.deepEqual(events, ['expired', 'signal'])
+  assert.equal(lock.lostSignal.reason.reason, 'expired')
   assert.equal(lock.lostSignal.reason.key, key)
   assert.throws(() => lock.lostSignal.throwIfAborted(), LockLost)
-  assert.deepEqual(events.slice(1), ['signal'])
 
+  // The release must not report the loss again. No event marks that, so wait briefly.
   assert.equal(await lock.release(), false)
   assert.equal(await second.release(), true)
   await sleep(50)
-  assert.equal(events.length, 2)
+  assert.deepEqual(events, ['expired', 'signal'])
 })
 
 test('a released lock is never lost', async (t) => {
   const client = newClient(t, server)
   const events = []
-  const lock = await client.acquire(newKey(), { leaseMs: 2_000, onLost: () => events.push('lost') })
+  // The release must come before the expiry, even on a busy machine.
+  const leaseMs = 2_000
+  const lock = await client.acquire(newKey(), { leaseMs, onLost: () => events.push('lost') })
   const { lostSignal } = lock
   await lock.release()
 
   // This lease ends after the first one would have.
-  const later = await client.acquire(newKey(), { leaseMs: 2_000 })
+  const later = await client.acquire(newKey(), { leaseMs })
   await later.waitLost()
   assert.equal(lostSignal.aborted, false)
   assert.deepEqual(events, [])
@@ -71,17 +80,22 @@ test('lostSignal reflects an earlier loss', async (t) => {
 
 test('waitLost tells a loss from a release, and can be aborted', async (t) => {
   const client = newClient(t, server)
-  for (const [expected, end] of [
-    ['released', (lock) => lock.release()],
-    ['released', (lock) => lock.detach()],
-    ['taken', (lock) => client.forceRelease(lock.key).then(() => rejection(lock.renew()))],
-  ]) {
+  const cases = [
+    { end: (lock) => lock.release(), expected: 'released' },
+    { end: (lock) => lock.detach(), expected: 'released' },
+    { end: (lock) => takeAway(client, lock), expected: 'taken' },
+  ]
+
+  for (const { end, expected } of cases) {
     const lock = await client.acquire(newKey())
     const waiting = lock.waitLost()
+
+    // Aborting one wait affects neither the other wait nor the lock.
     const signal = AbortSignal.timeout(1)
     await assert.rejects(lock.waitLost({ signal }), { name: 'TimeoutError' })
     assert.equal(lock.held, true)
 
+    // The pending wait and a later one have the same result.
     await end(lock)
     assert.deepEqual([await waiting, await lock.waitLost()], [expected, expected])
   }
@@ -95,13 +109,14 @@ test('a loss is reported before its log record, in the context of the acquire', 
   subscribeDuring(t, 'fairlock', (record) => {
     if (record.key === key) events.push(record.event)
   })
+
   const onLost = () => events.push(storage.getStore())
   const lock = await storage.run('request', () => client.acquire(key, { onLost }))
   const waiting = lock.waitLost().then((end) => events.push(end))
 
-  const losing = client.forceRelease(key).then(() => rejection(lock.renew()))
-  await Promise.all([losing, waiting])
+  await Promise.all([takeAway(client, lock), waiting])
 
+  // The order is `onLost` with the acquire's store, then `waitLost`, then the log record.
   await eventually(() => events.length === 3)
   assert.deepEqual(events, ['request', 'taken', 'lock_lost'])
 })
@@ -116,6 +131,7 @@ test('a loss is reported before its log record while earlier records are publish
     if (record.key === earlierKey) earlierRecords.push(record)
     if (record.key === key) events.push(record.event)
   })
+
   const onLost = (reason) => events.push(reason)
   const locks = await Promise.all([
     client.acquire(earlierKey, { leaseMs: SHORT_LEASE_MS }),
@@ -140,7 +156,8 @@ test('a loss is reported before its log record while fairlock:locks has a subscr
   subscribeDuring(t, 'fairlock', (record) => {
     if (record.key === key) events.push(record.event)
   })
-  // A batch publishes at most one record of this channel, so let that of the connection pass first.
+
+  // A batch publishes at most one record of `fairlock`, so let that of the connection pass first.
   await client.status()
   const onLost = (reason) => events.push(reason)
   const lock = await client.acquire(key, { leaseMs: SHORT_LEASE_MS, onLost })
@@ -155,13 +172,13 @@ test('a loss is reported before its log record while fairlock:locks has a subscr
 
 test('onLost runs after acquire resolves', async (t) => {
   const client = newClient(t, server)
-  await client.status()
+  await client.status() // Connect first, so that the grant arrives promptly.
+
+  // `onLost` reads `lock`, which throws if the assignment below has not run yet. The wrapper adds
+  // an `await` between the acquire and that assignment, as applications do.
   const events = []
-  const acquire = async () =>
-    await client.acquire(newKey(), {
-      leaseMs: SHORT_LEASE_MS,
-      onLost: (reason) => events.push([reason, lock.held]),
-    })
+  const onLost = (reason) => events.push({ reason, held: lock.held })
+  const acquire = async () => await client.acquire(newKey(), { leaseMs: SHORT_LEASE_MS, onLost })
 
   const granted = acquire()
   // Block the event loop until the lease has expired.
@@ -169,27 +186,31 @@ test('onLost runs after acquire resolves', async (t) => {
   const lock = await granted
 
   await eventually(() => events.length > 0)
-  assert.deepEqual(events, [['expired', false]])
+  assert.deepEqual(events, [{ reason: 'expired', held: false }])
   assert.equal(lock.lostSignal.reason.reason, 'expired')
 })
 
 test('onLost can start new calls', async (t) => {
   const client = newClient(t, server)
-  for (let round = 0; round < 3; round++) {
+  const callCount = 5
+
+  // The composition of a batch depends on timing, so repeat the scenario.
+  const rounds = 3
+  for (let round = 0; round < rounds; round++) {
     const started = []
     const lock = await client.acquire(newKey(), {
       leaseMs: SHORT_LEASE_MS,
       onLost: () => {
-        for (let index = 0; index < 5; index++) started.push(client.tryAcquire(newKey()))
+        for (let index = 0; index < callCount; index++) started.push(client.tryAcquire(newKey()))
       },
     })
 
     // Blocking the event loop puts the loss and these results in one batch.
-    const calls = Array.from({ length: 5 }, () => client.inspect(newKey()))
+    const calls = Array.from({ length: callCount }, () => client.inspect(newKey()))
     block(SHORT_LEASE_MS)
 
     for (const state of await Promise.all(calls)) assert.equal(state.held, false)
-    await eventually(() => started.length === 5)
+    await eventually(() => started.length === callCount)
     for (const granted of await Promise.all(started)) assert.equal(await granted.release(), true)
     assert.equal(lock.held, false)
   }

@@ -11,34 +11,42 @@ import {
   newClient,
   newKey,
   rejection,
+  sleep,
   startServer,
   waitForWaiters,
 } from './helpers.mjs'
 
 const server = await startServer()
+
 const pairs = Number(process.env.FAIRLOCK_TEST_PAIRS ?? 20_000)
 /** With the default number of pairs, a leak of 160 bytes for each exceeds this. */
 const TOLERANCE_BYTES = 3 * 1024 * 1024
+/** The rounds in which the heap and the allocator may still grow to their working size. */
+const WARM_UP_ROUNDS = 2
+/** Growth in this many consecutive rounds counts as a leak. */
+const MEASURED_ROUNDS = 4
 
+// Obtain `gc()` without a command-line flag. Only new contexts have the function.
 setFlagsFromString('--expose-gc')
 const collectGarbage = runInNewContext('gc')
 
 async function residentBytes() {
-  for (let round = 0; round < 3; round++) {
+  // Finalizers run after a collection and can create more garbage, so pause and repeat.
+  const collections = 3
+  const pauseMs = 10
+  for (let count = 0; count < collections; count++) {
     collectGarbage()
-    await new Promise((resolve) => setTimeout(resolve, 10))
+    await sleep(pauseMs)
   }
   return process.memoryUsage().rss
 }
 
 async function assertNoLeak(t, work) {
-  // Warm up.
-  await work()
-  await work()
+  for (let round = 0; round < WARM_UP_ROUNDS; round++) await work()
 
   let before = await residentBytes()
   let minGrowth = Infinity
-  for (let round = 0; round < 4 && minGrowth >= TOLERANCE_BYTES; round++) {
+  for (let round = 0; round < MEASURED_ROUNDS && minGrowth >= TOLERANCE_BYTES; round++) {
     await work()
     const after = await residentBytes()
     t.diagnostic(`${Math.round(before / 1024)} KiB, then ${Math.round(after / 1024)} KiB`)
@@ -53,19 +61,22 @@ async function assertNoLeak(t, work) {
 /** Calls `task` with each index below `count`, with `concurrency` calls in flight. */
 async function repeat(count, task, concurrency = 64) {
   let next = 0
-  await Promise.all(
-    Array.from({ length: concurrency }, async () => {
-      while (next < count) await task(next++)
-    }),
-  )
+  async function runTasks() {
+    while (next < count) {
+      const index = next
+      next++
+      await task(index)
+    }
+  }
+  await Promise.all(Array.from({ length: concurrency }, runTasks))
 }
 
-test(`${pairs} acquire-release pairs per round`, async (t) => {
+test(`${pairs} acquire-release pairs per round leak no memory`, async (t) => {
   const client = newClient(t, server)
   const prefix = newKey()
   async function acquireAndRelease(index) {
     const lock = await client.acquire(`${prefix}/${index}`)
-    // Some locks have a listener that refers back to them.
+    // An arbitrary share of the locks has a listener that refers back to its lock.
     if (index % 7 === 0) lock.lostSignal.addEventListener('abort', () => lock)
     await lock.release()
   }
@@ -100,7 +111,7 @@ test('finished calls are not promoted to the old generation', async (t) => {
   assert.ok(promoted / pairs < maxBytesPerPair, `promoted ${promoted / pairs} bytes per pair`)
 })
 
-test('aborted and timed-out acquires with one long-lived signal', async (t) => {
+test('aborted and timed-out acquires with one long-lived signal leak no memory', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const forever = new AbortController()
@@ -117,23 +128,30 @@ test('aborted and timed-out acquires with one long-lived signal', async (t) => {
     assert.equal(error.name, aborted ? 'AbortError' : 'WaitTimeout')
   }
 
+  // With this many calls, the tolerance amounts to about 5 KiB for each.
+  const callsPerRound = 600
   await client.withLock(key, { keepAlive: true }, async () => {
-    await assertNoLeak(t, () => repeat(600, failToAcquire))
+    await assertNoLeak(t, () => repeat(callsPerRound, failToAcquire))
     await waitForWaiters(client, key, 0)
   })
 })
 
-test('creating and closing clients', async (t) => {
+test('closed clients leak no memory and no connections', async (t) => {
   async function useClient() {
     // `newClient` would keep a reference to the client until the test ends.
     const client = new Client({ servers: server.address })
     await client.withLock(newKey(), () => {})
     await client.close()
   }
-  const concurrency = 8
-  await assertNoLeak(t, () => repeat(150, useClient, concurrency))
 
-  // The server has closed their connections too, of which there were hundreds.
+  // With this many clients, the tolerance amounts to about 20 KiB for each.
+  const clientsPerRound = 150
+  const concurrency = 8
+  await assertNoLeak(t, () => repeat(clientsPerRound, useClient, concurrency))
+
+  // The server has closed their connections too. A leak would leave hundreds, so the limit can
+  // generously allow for the client that asks.
+  const connectionLimit = 10
   const client = newClient(t, server)
-  await eventually(async () => (await client.status()).connections < 10)
+  await eventually(async () => (await client.status()).connections < connectionLimit)
 })

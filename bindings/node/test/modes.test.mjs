@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict'
 import test from 'node:test'
-import { eventually, newClient, newKey, startServer, waiterCount } from './helpers.mjs'
+import { newClient, newKey, startServer, waitForWaiters } from './helpers.mjs'
 
 const MAX_VALUE_BYTES = 512
 
@@ -24,7 +24,8 @@ test('readers share a key but do not overtake a writer', async (t) => {
   )
 
   for (const reader of readers) await reader.release()
-  assert.ok((await writer).token > readers[1].token)
+  const writeLock = await writer
+  assert.ok(writeLock.token > readers[1].token)
 })
 
 test('a semaphore counts weights against the limit of each request', async (t) => {
@@ -95,20 +96,27 @@ test('an observer follows the leader until it is aborted', async (t) => {
   const election = client.election(key)
   const stop = new AbortController()
   const observer = election.observe({ signal: stop.signal })
-  // Resolves with the value of the next leader, or undefined if there is none.
-  const next = async () => (await observer.next()).value?.value
-  assert.equal(await next(), undefined)
+  async function nextLeaderValue() {
+    const { value: leader } = await observer.next()
+    return leader?.value
+  }
 
-  const [value, first] = await Promise.all([next(), election.campaign('first')])
+  // At first there is no leader.
+  assert.equal(await nextLeaderValue(), undefined)
+
+  // The first candidate wins at once.
+  const [value, first] = await Promise.all([nextLeaderValue(), election.campaign('first')])
   assert.equal(value, 'first')
 
+  // The second waits, and leads once the first resigns.
   const second = election.campaign('second')
-  await eventually(() => waiterCount(client, key))
-  assert.deepEqual(await Promise.all([next(), first.resign()]), ['second', true])
+  await waitForWaiters(client, key, 1)
+  assert.deepEqual(await Promise.all([nextLeaderValue(), first.resign()]), ['second', true])
   assert.equal((await election.leader()).token, (await second).token)
 
+  // The abort ends a pending wait for the next change.
   setImmediate(() => stop.abort())
-  await assert.rejects(next(), { name: 'AbortError' })
+  await assert.rejects(nextLeaderValue(), { name: 'AbortError' })
 })
 
 test('a campaign with a past deadline tries once, and invalid ones are rejected', async (t) => {
@@ -116,6 +124,7 @@ test('a campaign with a past deadline tries once, and invalid ones are rejected'
   const lock = await election.campaign('first', { deadline: 0 })
   await assert.rejects(election.campaign('second', { deadline: 0 }), { name: 'WaitTimeout' })
 
+  // `deadline` excludes `waitMs`, and the length of the value is limited.
   await assert.rejects(election.campaign('second', { deadline: 0, waitMs: 5 }), RangeError)
   const longValue = 'x'.repeat(MAX_VALUE_BYTES + 1)
   await assert.rejects(election.campaign(longValue), /at most 512 bytes long, got 513/)

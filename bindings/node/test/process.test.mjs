@@ -8,6 +8,7 @@ import {
   runScript,
   sleep,
   startServer,
+  TIMEOUT_MS,
   waiterCount,
   waitForWaiters,
 } from './helpers.mjs'
@@ -21,8 +22,8 @@ const client = new Client('${server.address}')
 const HELD_WARNING = /^FairlockWarning: .* stay held .*\n$/
 
 /** Runs a script, and checks that it exits by itself with status 0 and the given output. */
-async function assertCleanExit(code, { output = '', errors = /^$/, ...options } = {}) {
-  const result = await runScript(code, options)
+async function assertCleanExit(source, { output = '', errors = /^$/, ...options } = {}) {
+  const result = await runScript(source, options)
   assert.match(result.errors, errors)
   assert.equal(result.signal, null)
   assert.equal(result.code, 0)
@@ -36,6 +37,7 @@ test('the addon loads lazily', async () => {
     import fs from 'node:fs'
 
     const loaded = () => fs.readFileSync('/proc/self/maps', 'utf8').includes('fairlock.')
+    // The import has all the classes, of which there are more than ten, even without the addon.
     const hasExports = Object.keys(fairlock).length > 10
     const loadedByImport = loaded()
     fairlock.Server.freeAddress()
@@ -81,11 +83,8 @@ test('a held lock neither prevents exit nor is released by it, and causes a warn
 
     // There is exactly one warning, and it names the key.
     const warnings = errors.match(/FairlockWarning: .* stay held .*/g)
-    assert.deepEqual(
-      warnings?.map((warning) => warning.endsWith(`"${key}"`)),
-      [true],
-      errors,
-    )
+    assert.equal(warnings?.length, 1, errors)
+    assert.ok(warnings[0].endsWith(`"${key}"`), errors)
   }
 })
 
@@ -95,9 +94,11 @@ test('exit finishes releases and undoes undelivered grants', async (t) => {
   await assertCleanExit(`${prelude}
     const locks = await Promise.all([...'abcdefgh'].map((key) => client.acquire('${prefix}' + key)))
 
-    // Block the event loop, so that this grant arrives but is not delivered.
+    // Block the event loop, so that this grant arrives but is not delivered. An ordinary release
+    // would keep the key held for minHoldMs, so the key is free only if the grant is undone.
     client.acquire('${prefix}undelivered', { minHoldMs: 60_000 })
-    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 200)
+    const replyMs = 200
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, replyMs)
 
     for (const lock of locks) lock.release()
     process.exit()
@@ -125,7 +126,7 @@ test('log subscribers do not inherit the context of the first client', async () 
     storage.run('request', () => new Client('${server.address}'))
 
     // The timer keeps the process alive until the first record arrives.
-    const timer = setTimeout(() => {}, 20_000)
+    const timer = setTimeout(() => {}, ${TIMEOUT_MS})
     const store = new Promise((resolve) => subscribe('fairlock', () => resolve(storage.getStore())))
     console.log(await store.finally(() => clearTimeout(timer)))
   `
@@ -145,7 +146,10 @@ test('a pending acquire prevents exit', async (t) => {
 
   const running = assertCleanExit(source, { output: 'acquired\n' })
   await waitForWaiters(client, key, 1)
-  await sleep(300)
+
+  // Give the script time to exit by mistake, which would remove its request from the queue.
+  const timeToExitMs = 300
+  await sleep(timeToExitMs)
   assert.equal(await waiterCount(client, key), 1)
 
   await lock.release()
@@ -156,9 +160,12 @@ test('an aborted acquire allows exit', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const source = `${prelude}
-    const signal = AbortSignal.timeout(50)
+    const abortAfterMs = 50
+    const signal = AbortSignal.timeout(abortAfterMs)
     client.acquire('${key}', { signal }).catch((error) => console.log(error.name))
-    setTimeout(() => {}, 100)
+
+    // The signal's own timer does not keep the process alive. This one outlasts it.
+    setTimeout(() => {}, 2 * abortAfterMs)
   `
 
   await client.withLock(key, { keepAlive: true }, async () => {
@@ -174,6 +181,8 @@ test('process.exit ends a process with a server, a held lock and a pending acqui
     const server = await Server.start({ listen: '127.0.0.1:0' })
     const lock = await client.acquire('${newKey()}', { keepAlive: true })
     client.acquire('${key}')
+
+    // The delay lets the request reach the queue.
     setTimeout(() => process.exit(0), 50)
   `
 
@@ -218,7 +227,7 @@ test('a server prevents exit until stop or unref', async () => {
 test('short scripts exit cleanly', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
-  const scripts = () => [
+  const newScripts = () => [
     // A lock is still held.
     { source: `globalThis.lock = await client.acquire('${newKey()}')`, errors: HELD_WARNING },
     // An acquire is pending.
@@ -242,12 +251,14 @@ test('short scripts exit cleanly', async (t) => {
     },
   ]
 
+  // Holding `key` makes the scripts' acquires of it wait. Each round gives the race another chance.
+  const rounds = 3
   await client.withLock(key, { keepAlive: true }, async () => {
     const elapsed = []
-    for (let round = 0; round < 3; round++) {
-      for (const { source, errors } of scripts()) {
-        const { ms } = await assertCleanExit(prelude + source, { errors })
-        elapsed.push(ms)
+    for (let round = 0; round < rounds; round++) {
+      for (const { source, errors } of newScripts()) {
+        const { elapsedMs } = await assertCleanExit(prelude + source, { errors })
+        elapsed.push(elapsedMs)
       }
     }
     t.diagnostic(`slowest of ${elapsed.length}: ${Math.round(Math.max(...elapsed))} ms`)
@@ -285,7 +296,12 @@ test('GC does not stop a running server', async () => {
     // Only the address outlives this function.
     const start = async () => (await Server.start({ listen: '127.0.0.1:0' })).unref().address
     const address = await start()
-    for (let round = 0; round < 3; round++) await setTimeout(10).then(() => gc())
+
+    // Collect a few times, and let finalizers run in between.
+    for (let round = 0; round < 3; round++) {
+      await setTimeout(10)
+      gc()
+    }
 
     const { role } = await new Client(address).status()
     console.log(role)
