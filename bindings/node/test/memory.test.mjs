@@ -2,6 +2,7 @@
 // one round with little growth is enough to pass.
 
 import assert from 'node:assert/strict'
+import { getEventListeners } from 'node:events'
 import test from 'node:test'
 import { GCProfiler, setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
@@ -134,6 +135,9 @@ test('aborted and timed-out acquires with one long-lived signal leak no memory',
     await assertNoLeak(t, () => repeat(callsPerRound, failToAcquire))
     await waitForWaiters(client, key, 0)
   })
+
+  // That tolerance would hide a leaked subscription, which leaves a listener on the signal.
+  assert.deepEqual(getEventListeners(forever.signal, 'abort'), [])
 })
 
 test('closed clients leak no memory and no connections', async (t) => {
