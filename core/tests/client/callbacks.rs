@@ -46,7 +46,8 @@ fn retrying_callback_does_not_recurse() {
     let server = server();
     let client = client(&server);
 
-    // Both kinds of error are known without a round trip.
+    // An empty key and a closed client both fail without a round trip, so a naive client would run
+    // the callback inside `submit`.
     assert_eq!(
         retry_on_small_stack(&client, ""),
         ErrorKind::InvalidArgument

@@ -23,9 +23,11 @@ fn scope_reports_loss_unless_body_fails() {
         }))
     };
 
+    // The body has succeeded, so the scope reports the loss.
     let error = run(Ok(())).unwrap_err();
     assert_eq!((error.kind(), error.key_bytes()), (&TAKEN, Some(&b"k"[..])));
 
+    // The body's own error takes precedence.
     let failure = Error::new(ErrorKind::StaleToken, "body");
     assert_eq!(run(Err(failure.clone())), Err(failure));
     assert_eq!(client.force_release("k").block(), Ok(false));
@@ -35,7 +37,8 @@ fn scope_reports_loss_unless_body_fails() {
 fn scope_renews_only_without_lease() {
     let server = server();
     let client = blocking::Client::from(client(&server));
-    // `max_hold` is valid only with renewal.
+
+    // `max_hold` is valid only with renewal, so its acceptance shows that this scope renews.
     assert_eq!(
         client.with_lock(
             "k",
@@ -45,6 +48,7 @@ fn scope_renews_only_without_lease() {
         Ok(())
     );
 
+    // An explicit lease turns renewal off.
     let result = client.with_lock(
         "k",
         |acquire| acquire.lease(TIMEOUT).max_hold(TIMEOUT),
@@ -60,6 +64,7 @@ fn attaches_detached_lock() {
     let first = client(&server);
     let second = client(&server);
 
+    // A detached handle no longer holds the lock, and neither `finish` nor `close` releases it.
     let original = first.acquire("k").block().unwrap();
     let token = original.detach();
     let error = original.check().unwrap_err();
@@ -67,6 +72,7 @@ fn attaches_detached_lock() {
     assert_eq!(original.finish().block(), Ok(()));
     first.close().block().unwrap();
 
+    // Attaching replaces the token, so it succeeds only once.
     let lock = second.attach("k", token).block().unwrap();
     assert!(lock.token() > token);
     assert_eq!(
@@ -99,6 +105,7 @@ fn dropped_attach_leaves_grant() {
 fn dropped_acquire_ends_min_hold() {
     let server = server();
     let client = client(&server);
+
     let mut acquire = client.acquire("k").min_hold(TIMEOUT).into_future();
     acquire.start();
     // Calls for one key complete in order, so the lock has reached the future.
@@ -106,6 +113,7 @@ fn dropped_acquire_ends_min_hold() {
     drop(acquire);
     assert_eq!(client.locked("k").block(), Ok(false));
 
+    // The same holds for `try_acquire`.
     let mut acquire = client.try_acquire("k").min_hold(TIMEOUT).into_future();
     acquire.start();
     assert_eq!(client.locked("k").block(), Ok(true));
@@ -122,6 +130,7 @@ fn scope_does_not_start_with_lost_lock() {
     let acquire = client.acquire("k").lease(Duration::from_millis(300));
     let acquire = acquire.on_lost(move |_| lost.send(()).unwrap());
 
+    // The blocker keeps the first poll from completing the acquire.
     let mut scope =
         Box::pin(acquire.run(async |_| -> Result<(), fairlock::Error> {
             panic!("the body ran without the lock")
@@ -172,6 +181,7 @@ fn namespace_is_hidden_from_results() {
         .build()
         .unwrap();
 
+    // The server stores this client's `k` as `app:k`, so it does not conflict with the other `k`.
     let _others = ["k", "app:"].map(|key| plain.acquire(key).block().unwrap());
     let lock = client.acquire("k").block().unwrap();
     assert_eq!(lock.key_bytes(), b"k");
@@ -186,6 +196,7 @@ fn namespace_is_hidden_from_results() {
     keys.sort();
     assert_eq!(keys, [&b""[..], b"k"]);
 
+    // Errors and log records name the key without its namespace.
     assert_eq!(plain.force_release("app:k").block(), Ok(true));
     assert_eq!(
         lock.renew().block().unwrap_err().key_bytes(),
@@ -208,6 +219,8 @@ fn collected_lock_lasts_until_exit() {
     let holder = builder.group(&group).build().unwrap();
     let (lost, was_lost) = mpsc::channel();
 
+    // The garbage collector takes both locks and their client. The leases outlast all waits of
+    // this test, so expiry cannot explain a release.
     for key in ["taken", "k"] {
         let acquire = holder.acquire(key).lease(10 * TIMEOUT).keep_alive();
         let acquire = acquire.release_after_disconnect(Duration::from_millis(100));
@@ -218,11 +231,13 @@ fn collected_lock_lasts_until_exit() {
     }
     drop(holder);
 
+    // A collected lock stays held, and still reports its loss.
     let client = client(&server);
     assert_eq!(client.force_release("taken").block(), Ok(true));
     assert_eq!(was_lost.recv_timeout(TIMEOUT), Ok(LostReason::Taken));
     assert_eq!(client.locked("k").block(), Ok(true));
 
+    // The exit closes the connections.
     group.exit();
     eventually("the release after the disconnect", || {
         client.locked("k").block() == Ok(false)
@@ -255,6 +270,6 @@ fn body_that_never_starts_keeps_no_min_hold() {
         "{error}"
     );
 
-    // A remaining minimum hold would outlast the read timeout of this request.
+    // This request waits without a limit. A remaining minimum hold would outlast its read timeout.
     other.acquire("A k 30 0");
 }

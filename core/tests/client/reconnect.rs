@@ -14,6 +14,7 @@ fn long_wait_survives_repeated_disconnects() {
     let holder = client(&server);
     let held = holder.acquire("k").keep_alive().block().unwrap();
 
+    // `Listed` keeps the waiter from bypassing the proxy once it knows the server's own address.
     let proxy = Proxy::start(server.address());
     let waiter = Client::builder()
         .servers(proxy.address().to_string())
@@ -30,8 +31,9 @@ fn long_wait_survives_repeated_disconnects() {
         holder.waiters("k", 1).block().unwrap().count == 1
     });
 
+    // The two disconnects are a little more than `RETRY_FOR` apart. If they counted as one outage,
+    // the second would fail the call.
     assert!(proxy.disconnect() > 0);
-    // If both failures counted as one outage, the second would exhaust `retry_for`.
     result.recv_timeout(RETRY_FOR + RETRY_FOR / 10).unwrap_err();
     assert!(proxy.disconnect() > 0);
 

@@ -42,6 +42,7 @@ fn scripted() -> (SocketAddr, Lines) {
     (address, lines)
 }
 
+/// No further event follows an EOF that arrives with data, so the driver must not overlook it.
 #[test]
 fn detects_eof_that_arrives_with_data() {
     let (address, lines) = scripted();
@@ -61,6 +62,7 @@ fn detects_eof_that_arrives_with_data() {
     writeln!(stream, "I x free 0 {tag}").unwrap();
     busy_rx.recv_timeout(TIMEOUT).unwrap();
 
+    // This thread writes the request itself. It has the default lease, and no limit on the wait.
     let _acquire = client.acquire("k").submit(|_| ());
     let (mut stream, line) = lines.recv_timeout(TIMEOUT).unwrap();
     assert!(line.starts_with("A k 30 0 #"), "{line}");
@@ -71,12 +73,14 @@ fn detects_eof_that_arrives_with_data() {
     std::thread::sleep(Duration::from_millis(100));
     resume.send(()).unwrap();
 
-    // The client retries on another connection, sooner than its next ping (5 s) would fail.
+    // The client retries on another connection, sooner than its next ping (5 s) would fail. The
+    // suffix is the attempt number.
     let (_, again) = lines.recv_timeout(Duration::from_secs(4)).unwrap();
     assert_eq!(again, format!("{line}.1"));
 }
 
-/// The copies of a process that are restored from one snapshot would all count from the same tag.
+/// Processes that are restored from one memory snapshot share a client ID. If they also continued
+/// from the same tag, the server could give them the same grant.
 #[test]
 fn idle_client_does_not_continue_its_tags() {
     let (address, lines) = scripted();
@@ -102,6 +106,8 @@ fn idle_client_does_not_continue_its_tags() {
 fn errors_and_log_records_escape_server_text() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
+    // The server rejects every hello. Its message contains two terminal control sequences and a
+    // right-to-left override.
     std::thread::spawn(move || {
         for mut stream in listener.incoming().map_while(Result::ok) {
             let _ = BufReader::new(&stream).read_line(&mut String::new());

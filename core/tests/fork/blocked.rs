@@ -32,7 +32,7 @@ fn logging_client(server: &Server, on_log: impl Fn(&LogRecord) + Send + Sync + '
     builder.on_log(on_log).build().unwrap()
 }
 
-/// Loses a lock, which logs `lock_lost`.
+/// Acquires `key` and loses it by a forced release, which logs `lock_lost`.
 fn lose(client: &Client, key: &str, on_lost: impl FnOnce(LostReason) + Send + 'static) {
     let lock = client.acquire(key).on_lost(on_lost).block().unwrap();
     assert_eq!(client.force_release(key).block(), Ok(true));
@@ -51,7 +51,8 @@ fn blocked_callbacks_do_not_stop_renewals() {
         let lock = client.acquire("k").lease(LEASE).keep_alive();
         let lock = lock.block().unwrap();
 
-        // Each kind of callback starts although the previous kinds are blocked.
+        // The logger blocks on the record of the new connection. A completion callback and then a
+        // loss callback start nevertheless, and block too.
         blocked.recv_timeout(TIMEOUT).unwrap();
         client.inspect("k").submit(|_| drop(Hang(done)));
         blocked.recv_timeout(TIMEOUT).unwrap();
@@ -93,12 +94,14 @@ fn callbacks_may_make_blocking_calls() {
         let client = client(&server);
         let (tx, results) = channel();
 
+        // A completion callback.
         let inner = client.clone();
         let done = tx.clone();
         let locked = move |_| done.send(inner.locked("k").block().map(drop)).unwrap();
         client.inspect("k").submit(locked);
         assert_eq!(results.recv_timeout(TIMEOUT), Ok(Ok(())));
 
+        // A loss callback. The lock is already lost, so it runs at once.
         let lock = client.acquire("k").block().unwrap();
         assert_eq!(client.force_release("k").block(), Ok(true));
         lock.renew().block().unwrap_err();
@@ -219,6 +222,7 @@ fn debug_records_leave_room_for_warnings() {
 #[test]
 fn blocked_subscriber_does_not_stop_the_server() {
     forked(|| {
+        // The subscriber blocks once the pipe is full, because the test reads it only at the end.
         let (reader, writer) = std::io::pipe().unwrap();
         let writer = Mutex::new(writer);
         let subscriber = tracing_subscriber::fmt().with_writer(writer);

@@ -101,6 +101,7 @@ fn child_cannot_use_parent_locks() {
         .on_lost(|reason| panic!("lost: {reason}"))
         .block()
         .unwrap();
+    // The child takes and drops its copy of the lock. The parent's copy stays in the option.
     let mut lock = Some(lock);
 
     forked(|| {
@@ -163,6 +164,7 @@ fn fork_in_callback_steals_no_replies() {
     let server = server();
     let client = client(&server);
 
+    // The child has only the callback's thread, and exits when that thread ends.
     let (tx, children) = mpsc::channel();
     let _cancel = client.inspect("k").submit(move |_| {
         // SAFETY: the child only returns from this callback.
@@ -241,6 +243,7 @@ fn dropped_lock_is_released_before_exit() {
     let proxy = Proxy::start(server.address());
 
     forked(|| {
+        // The child exits right after the drops, and neither closes nor drops its client.
         let client = Client::new(proxy.address().to_string()).unwrap();
         let locks: Vec<_> = (0..20).map(|n| hold(&client, &n.to_string())).collect();
         drop(locks);
@@ -286,6 +289,7 @@ fn daemon_keeps_its_descriptors() {
     let client = Client::new(&address).unwrap();
     let reserved = fairlock::Server::free_address().unwrap();
     let lock = hold(&client, "parent");
+    // The child takes its copies of these values. The parent's copies stay in the option.
     let mut inherited = Some((server, client, lock));
 
     forked(|| {
@@ -298,6 +302,7 @@ fn daemon_keeps_its_descriptors() {
         let sockets = || pairs.iter().flat_map(|(left, right)| [left, right]);
         sockets().for_each(|mut socket| socket.write_all(b"x").unwrap());
 
+        // Use the library with inherited objects and with new ones.
         let builder = fairlock::Server::builder().listen(reserved.to_string());
         let own_server = builder.start_blocking().unwrap();
         for client in [client, Client::new(reserved.to_string()).unwrap()] {
@@ -314,6 +319,7 @@ fn daemon_keeps_its_descriptors() {
             assert_eq!(socket.read(&mut [0]).unwrap_err().kind(), WouldBlock);
         }
     });
+
     let (_server, _client, lock) = inherited.unwrap();
     assert_eq!(lock.release().block(), Ok(true));
 }
@@ -333,9 +339,10 @@ fn child_does_not_keep_server_open() {
     let server = start("127.0.0.1:0");
     let address = server.address();
     let mut connection = TcpStream::connect(address).unwrap();
-    // Connections are accepted in order.
+    // Connections are accepted in order, so this reply shows that `connection` was accepted.
     client(&server).status().block().unwrap();
 
+    // The child only sleeps, for longer than the parent waits for the EOF below.
     let (mut started, child_started) = std::io::pipe().unwrap();
     // SAFETY: the child makes only async-signal-safe calls.
     let child = unsafe { libc::fork() };
@@ -357,6 +364,7 @@ fn child_does_not_keep_server_open() {
     // The pipe closes once the child has returned from `fork`.
     assert_eq!(started.read(&mut [0]).unwrap(), 0);
 
+    // The connection closes, and a new server can use the same address and data directory.
     server.kill().unwrap();
     connection.set_read_timeout(Some(TIMEOUT)).unwrap();
     assert_eq!(connection.read(&mut [0]).unwrap(), 0);

@@ -28,6 +28,7 @@ fn tracing_enables_acquire_and_release_events() {
         let client = client(&server);
         let early = client.acquire("early").block().unwrap();
 
+        // The subscriber is installed after the client was created and `early` was acquired.
         let writer = output.clone();
         tracing_subscriber::fmt()
             .with_max_level(tracing::Level::DEBUG)

@@ -17,6 +17,7 @@ pub(crate) fn unprivileged(test: impl FnOnce()) {
     });
 }
 
+/// Runs `body` while this process cannot start a thread.
 fn without_threads<T>(body: impl FnOnce() -> T) -> T {
     let previous = swap_thread_limit(0);
     assert!(std::thread::Builder::new().spawn(|| ()).is_err());
@@ -25,6 +26,7 @@ fn without_threads<T>(body: impl FnOnce() -> T) -> T {
     result
 }
 
+/// Sets the soft limit on the user's processes and threads, and returns the previous one.
 fn swap_thread_limit(new: libc::rlim_t) -> libc::rlim_t {
     // SAFETY: a limit is plain data, and the system calls have valid arguments.
     unsafe {
@@ -53,6 +55,8 @@ fn client_resolves_a_name_after_the_limit_ends() {
 
         let client = without_threads(|| {
             let client = Client::new(format!("localhost:{}", server.address().port())).unwrap();
+
+            // Resolving the name needs a thread, so the call fails when its short wait ends.
             let wait = std::time::Duration::from_millis(500);
             let error = client.acquire("k").wait(wait).block().unwrap_err();
             assert!(
@@ -104,6 +108,7 @@ fn server_reloads_after_the_limit_ends() {
             assert!(accepts(&server, "old"));
         });
 
+        // The failed reload does not prevent the next one.
         dir.write("secret", "new");
         server.reload();
         eventually("the new secret", || accepts(&server, "new"));

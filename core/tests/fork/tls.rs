@@ -33,6 +33,7 @@ fn parent_and_child_keep_working() {
             assert!(parents.unwrap().is_none());
             assert_eq!(own.release().block(), Ok(true));
         });
+
         // The child has not disturbed the parent's TLS session.
         let mine = client.acquire("between").wait(TIMEOUT).block();
         assert_eq!(mine.unwrap().release().block(), Ok(true));

@@ -19,7 +19,7 @@ fn acquires_in_every_call_style() {
     let lock = client.acquire("a").block().unwrap();
     assert_eq!(lock.key_bytes(), b"a");
     assert!(lock.is_held());
-    // The default lease is 30 s, less the client's safety margin.
+    // The default lease is 30 s. The bound leaves room for the client's safety margin.
     assert!(lock.remaining() + start.elapsed() > Duration::from_secs(25));
     let first = lock.token();
     assert!(client.try_acquire("a").block().unwrap().is_none());
@@ -125,18 +125,20 @@ fn detached_lock_stays_held() {
     drop(client);
 
     let other = crate::support::client(&server);
-    // Leave a wrongly sent release time to arrive.
+    // Nothing signals that no release was sent, so leave a wrong one time to arrive.
     std::thread::sleep(Duration::from_millis(50));
     let KeyState::Held(held) = other.inspect("k").block().unwrap() else {
         panic!("it was released");
     };
     assert_eq!(held.token, token);
 
+    // The token suffices to renew the lock.
     assert_eq!(
         other.renew("k", token, Duration::from_secs(60)).block(),
         Ok(true)
     );
 
+    // After a release, the token is stale.
     assert_eq!(other.release("k", token).block(), Ok(true));
     assert_eq!(other.release("k", token).block(), Ok(false));
     assert_eq!(
@@ -163,6 +165,7 @@ async fn blocking_client_works_inside_runtime() {
     }
 }
 
+/// An unused lock is dropped, and so released at once. This test compiles only if that warns.
 #[test]
 #[deny(unfulfilled_lint_expectations)]
 fn locks_are_must_use() {
@@ -186,6 +189,8 @@ async fn attached_scope_sets_the_lease_and_releases() -> Result<(), fairlock::Er
     let lease = Duration::from_secs(3600);
     let attach = other.attach("k", token).lease(lease);
     let scope = attach.run(async |lock| Ok::<_, fairlock::Error>(lock.remaining()));
+
+    // Half an hour is far more than the owner's default lease of 30 s.
     assert!(scope.await? > lease / 2);
     assert!(!other.locked("k").await?);
     Ok(())

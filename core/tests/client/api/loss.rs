@@ -93,6 +93,8 @@ fn callback_may_own_lock() {
     let client = client(&server);
     let hold = |key: &str| client.acquire(key).wait(TIMEOUT).block().unwrap();
 
+    // Each stage disposes of a callback that owns `inner`. The next `hold("inner")` succeeds only
+    // if that has released it.
     let outer = hold("outer");
     let inner = hold("inner");
     outer.on_lost(move |_| drop(inner));
@@ -153,10 +155,13 @@ fn wait_lost_resolves_after_release() {
     assert_finishes("wait_lost() did not resolve", || {
         let server = server();
         let lock = client(&server).acquire("k").block().unwrap();
+
+        // The call resolves both during the release and after it.
         let results = pollster::block_on(async { tokio::join!(lock.wait_lost(), lock.release()) });
         assert_eq!(results, (Ok(LockEnd::Released), Ok(true)));
         assert_eq!(lock.wait_lost().block(), Ok(LockEnd::Released));
 
+        // Dropping a blocking lock also resolves a call that was created earlier.
         let lock = fairlock::blocking::Lock::from(client(&server).acquire("k").block().unwrap());
         assert_eq!(lock.wait_lost(Duration::ZERO), Ok(None));
         let waiting = fairlock::Lock::wait_lost(&lock);

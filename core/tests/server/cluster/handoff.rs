@@ -1,4 +1,8 @@
 //! Redirects, and locks that move to another node.
+//!
+//! The lines are those of `docs/protocol.md`. The main requests are `A key lease wait` (acquire),
+//! `R` (release), `K` (renew) and `I` (inspect). `M` is a redirect, and `N` announces a new active
+//! node.
 
 use super::connect_with_id;
 use crate::nodes::Cluster;
@@ -22,6 +26,7 @@ fn standbys_redirect_to_first_node() {
         let expected = format!("H 1 role=standby node={address} active={first} peers={list} ");
         assert!(hello.starts_with(&expected), "{hello}");
 
+        // A standby redirects every request except the ping.
         for (line, expected) in [
             ("A k 30 5 #1", format!("M A k {first} #1")),
             ("A k 30 -", format!("M A k {first}")),
@@ -37,6 +42,7 @@ fn standbys_redirect_to_first_node() {
         }
     }
 
+    // The node to which they redirect grants the lock.
     token(&RawClient::connect(first).request("A k 30 5"));
 }
 
@@ -45,6 +51,7 @@ fn shutdown_hands_off_locks_and_queues() {
     let mut cluster = Cluster::running(Priority, 3);
     let first = cluster.addresses[0];
     let second = cluster.addresses[1];
+
     let mut holder = connect_with_id(first, 'a');
     let mut waiter = connect_with_id(first, 'b');
     let mut watcher = connect_with_id(second, 'c');
@@ -59,6 +66,7 @@ fn shutdown_hands_off_locks_and_queues() {
     waiter.expect_eof();
     assert_eq!(watcher.read_line(), format!("N {second}"));
 
+    // Both clients follow. The holder's token is valid there, and its release passes the key on.
     let mut waiter = connect_with_id(second, 'b');
     waiter.send_line("A k 30 0 #1");
     let mut holder = connect_with_id(second, 'a');
@@ -154,16 +162,19 @@ fn returning_node_preempts_with_all_locks() {
     let mut cluster = Cluster::running(Priority, 2);
     let held = token(&connect_with_id(cluster.addresses[0], 'a').request("A k 30 5 #1"));
 
+    // Node 1 takes over the lock.
     cluster.stop(0);
     cluster.wait_for(1, "role=active");
     let mut client = connect_with_id(cluster.addresses[1], 'a');
     let reply = client.request("I k");
     assert!(reply.starts_with(&format!("I k held {held} ")), "{reply}");
 
+    // Node 0 has the higher priority, so it becomes active again when it returns.
     cluster.start_node(0, |_| {});
     assert_eq!(client.read_line(), format!("N {}", cluster.addresses[0]));
     cluster.until_synced(0);
 
+    // It started without any state, yet has the lock and continues the tokens.
     let mut client = connect_with_id(cluster.addresses[0], 'a');
     assert_eq!(client.request(&format!("K k {held} 30 #2")), "K k ok #2");
     let next = token(&client.request("A other 30 5 #3"));

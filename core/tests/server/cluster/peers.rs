@@ -1,4 +1,7 @@
 //! Which connections a node admits as peers.
+//!
+//! A peer handshake consists of `J` lines. The last reply has a `version` field if the node has
+//! admitted the peer. An *incarnation* identifies one run of a node.
 
 use crate::nodes::Cluster;
 use fairlock::Server;

@@ -1,4 +1,7 @@
-//! A node's address, and the requests that arrive during discovery.
+//! Starting a node: binding its address, and then *discovery*, in which it waits for its peers.
+//!
+//! The lines are those of `docs/protocol.md`: `A key lease wait` (acquire), `R` (release),
+//! `I` (inspect), `L prefix limit` (list), `P` (ping), `H` (hello) and `E` (error).
 
 use super::connect_with_id;
 use crate::nodes::Cluster;
@@ -42,6 +45,7 @@ fn name_of_running_node_fails_startup() {
     let mut cluster = Cluster::planned(Priority, 2);
     cluster.start_node(0, |_| {});
 
+    // A second server listens elsewhere, but claims to be node 0.
     let mut settings = Settings::default();
     settings.ephemeral = true;
     settings.listen = Some("127.0.0.1:0".into());
@@ -95,13 +99,14 @@ fn requests_are_deferred_during_discovery() {
     client.send_line("P #4");
     client.send_line("A k 30 - #5");
 
-    // Only the ping and the requests that cannot wait get a reply during discovery.
+    // Only the ping and the acquires with a wait of 1 ms or none get a reply during discovery.
     assert_eq!(client.read_line(), "P #4");
     assert!(client.read_line().starts_with("E A k unavailable #2 "));
     let refused = client.read_line();
     assert!(refused.starts_with("E A k unavailable #5 "), "{refused}");
 
-    // The new hello is followed by the grant, the row and end of the list, and a notification.
+    // Once active, the node repeats its hello. Four lines follow: the grant, the row and the end of
+    // the list, and the notification of the active node.
     assert!(client.read_line().starts_with("H 1 role=active"));
     let rest: Vec<String> = (0..4).map(|_| client.read_line()).collect();
     token(&rest[0]);
@@ -148,6 +153,7 @@ fn shutdown_during_discovery_rejects_requests() {
     let _silent = TcpListener::bind(cluster.addresses[0]).expect("bind");
     cluster.start_node(1, |_| {});
 
+    // The reply to the ping shows that the node has received and deferred the other requests.
     let mut client = connect_with_id(cluster.addresses[1], 'a');
     client.send_line("R k 5 #1");
     client.send_line("I k #2");
