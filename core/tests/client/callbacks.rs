@@ -7,10 +7,13 @@ use fairlock_test_support::TIMEOUT;
 use std::cell::Cell;
 use std::sync::mpsc::{Sender, channel};
 
+const SMALL_STACK_BYTES: usize = 256 * 1024;
+
 /// Enough to overflow the small stack if each retry nested in the previous one.
 const ATTEMPTS: u32 = 20_000;
 
 thread_local! {
+    /// Whether this thread is running a callback of `request`.
     static INSIDE: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -18,13 +21,16 @@ thread_local! {
 fn request(client: Client, key: &'static str, attempts: u32, done: Sender<ErrorKind>) {
     let again = client.clone();
     let _cancel = client.acquire(key).submit(move |result| {
-        assert!(!INSIDE.replace(true), "inside another callback");
+        assert!(!INSIDE.get(), "inside another callback");
+        INSIDE.set(true);
+
         let error = result.unwrap_err();
         if attempts > 1 {
             request(again, key, attempts - 1, done);
         } else {
             done.send(error.kind().clone()).unwrap();
         }
+
         INSIDE.set(false);
     });
 }
@@ -33,7 +39,7 @@ fn retry_on_small_stack(client: &Client, key: &'static str) -> ErrorKind {
     let client = client.clone();
     let (done, last_error) = channel();
     std::thread::Builder::new()
-        .stack_size(256 * 1024)
+        .stack_size(SMALL_STACK_BYTES)
         .spawn(move || request(client, key, ATTEMPTS, done))
         .unwrap()
         .join()
@@ -59,12 +65,14 @@ fn retrying_callback_does_not_recurse() {
 
 #[test]
 fn panicking_callback_is_contained() {
+    const LATER_CALLS: u32 = 3;
+
     let server = server();
     let client = client(&server);
     client.acquire("k").submit(|_| panic!("intentional panic"));
 
     // The panic has released the lock, and later callbacks still run.
-    for _ in 0..3 {
+    for _ in 0..LATER_CALLS {
         let (tx, rx) = channel();
         client
             .acquire("k")

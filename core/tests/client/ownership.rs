@@ -1,12 +1,13 @@
-//! Scopes, detached locks, namespaces, and what the bindings do at collection and exit.
+//! Which owner releases a grant: a scope, a handle, a dropped future, or the exit of the process.
 
 use crate::support::{client, server};
 use fairlock::__internal::queue::ClientGroup;
 use fairlock::__internal::{Block, ErrorExt};
-use fairlock::{Client, Error, ErrorKind, LostReason, blocking};
+use fairlock::{Client, Error, ErrorKind, KeyState, LostReason, blocking};
 use fairlock_test_support::{RawClient, TIMEOUT, eventually, until};
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 const TAKEN: ErrorKind = ErrorKind::LockLost {
     reason: LostReason::Taken,
@@ -25,7 +26,8 @@ fn scope_reports_loss_unless_body_fails() {
 
     // The body has succeeded, so the scope reports the loss.
     let error = run(Ok(())).unwrap_err();
-    assert_eq!((error.kind(), error.key_bytes()), (&TAKEN, Some(&b"k"[..])));
+    assert_eq!(error.kind(), &TAKEN);
+    assert_eq!(error.key_bytes(), Some(&b"k"[..]));
 
     // The body's own error takes precedence.
     let failure = Error::new(ErrorKind::StaleToken, "body");
@@ -59,6 +61,36 @@ fn scope_renews_only_without_lease() {
 }
 
 #[test]
+fn detached_lock_stays_held() {
+    let server = server();
+    let owner = client(&server);
+    let token = owner.acquire("k").block().unwrap().detach();
+    drop(owner);
+
+    let other = client(&server);
+    // Nothing signals that no release was sent, so leave a wrong one time to arrive.
+    std::thread::sleep(Duration::from_millis(50));
+    let KeyState::Held(held) = other.inspect("k").block().unwrap() else {
+        panic!("it was released");
+    };
+    assert_eq!(held.token, token);
+
+    // The token suffices to renew the lock.
+    assert_eq!(
+        other.renew("k", token, Duration::from_secs(60)).block(),
+        Ok(true)
+    );
+
+    // After a release, the token is stale.
+    assert_eq!(other.release("k", token).block(), Ok(true));
+    assert_eq!(other.release("k", token).block(), Ok(false));
+    assert_eq!(
+        other.renew("k", token, Duration::from_secs(60)).block(),
+        Ok(false)
+    );
+}
+
+#[test]
 fn attaches_detached_lock() {
     let server = server();
     let first = client(&server);
@@ -82,6 +114,23 @@ fn attaches_detached_lock() {
     assert_eq!(lock.release().block(), Ok(true));
 }
 
+#[tokio::test]
+async fn attached_scope_sets_the_lease_and_releases() -> Result<(), Error> {
+    let server = server();
+    let owner = Client::connect(server.address().to_string()).await?;
+    let token = owner.acquire("k").await?.detach();
+
+    let other = Client::connect(server.address().to_string()).await?;
+    let lease = Duration::from_secs(3600);
+    let attach = other.attach("k", token).lease(lease);
+    let scope = attach.run(async |lock| Ok::<_, Error>(lock.remaining()));
+
+    // Half an hour is far more than the owner's default lease of 30 s.
+    assert!(scope.await? > lease / 2);
+    assert!(!other.locked("k").await?);
+    Ok(())
+}
+
 #[test]
 fn dropped_attach_leaves_grant() {
     let server = server();
@@ -89,9 +138,9 @@ fn dropped_attach_leaves_grant() {
     let token = client.acquire("k").block().unwrap().detach();
 
     let mut attach = Box::pin(client.attach("k", token).into_future());
-    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    let mut context = Context::from_waker(Waker::noop());
     // A fast reply can complete the future during its first poll.
-    if let std::task::Poll::Ready(lock) = attach.as_mut().poll(&mut context) {
+    if let Poll::Ready(lock) = attach.as_mut().poll(&mut context) {
         lock.unwrap().detach();
     }
 
@@ -126,16 +175,15 @@ fn scope_does_not_start_with_lost_lock() {
     let server = server();
     let client = client(&server);
     let blocker = client.acquire("k").block().unwrap();
-    let (lost, was_lost) = std::sync::mpsc::channel();
+    let (lost, was_lost) = mpsc::channel();
     let acquire = client.acquire("k").lease(Duration::from_millis(300));
     let acquire = acquire.on_lost(move |_| lost.send(()).unwrap());
 
     // The blocker keeps the first poll from completing the acquire.
-    let mut scope =
-        Box::pin(acquire.run(async |_| -> Result<(), fairlock::Error> {
-            panic!("the body ran without the lock")
-        }));
-    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    let mut scope = Box::pin(
+        acquire.run(async |_| -> Result<(), Error> { panic!("the body ran without the lock") }),
+    );
+    let mut context = Context::from_waker(Waker::noop());
     assert!(scope.as_mut().poll(&mut context).is_pending());
 
     // The lock is granted and expires before the scope is polled again.
@@ -143,72 +191,6 @@ fn scope_does_not_start_with_lost_lock() {
     was_lost.recv_timeout(TIMEOUT).unwrap();
     let error = pollster::block_on(scope).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::LockLost { .. }));
-}
-
-#[test]
-fn acquire_tries_once_and_waits_until_its_deadline() {
-    let server = server();
-    let client = client(&server);
-    // A free key is granted although the deadline has passed.
-    let _lock = client
-        .acquire("k")
-        .deadline(Instant::now())
-        .block()
-        .unwrap();
-
-    // A held key times out, but not before the deadline.
-    for delay in [0, 200] {
-        let deadline = Instant::now() + Duration::from_millis(delay);
-        let error = client.acquire("k").deadline(deadline).block().unwrap_err();
-        assert_eq!(error.kind(), &ErrorKind::WaitTimeout);
-        assert!(Instant::now() >= deadline);
-    }
-}
-
-#[test]
-fn namespace_is_hidden_from_results() {
-    let server = server();
-    let plain = client(&server);
-    let (sender, logged_keys) = mpsc::channel();
-    let client = Client::builder()
-        .servers(format!("fairlock://{}", server.address()))
-        .namespace("app:")
-        .on_log(move |record| {
-            if let Some(key) = record.key.clone() {
-                let _ = sender.send(key);
-            }
-        })
-        .build()
-        .unwrap();
-
-    // The server stores this client's `k` as `app:k`, so it does not conflict with the other `k`.
-    let _others = ["k", "app:"].map(|key| plain.acquire(key).block().unwrap());
-    let lock = client.acquire("k").block().unwrap();
-    assert_eq!(lock.key_bytes(), b"k");
-
-    // The other client's `app:` is the empty key of the namespace. Its `k` is outside.
-    let mut page = client.locks("", None, 1).block().unwrap();
-    let mut keys = Vec::new();
-    while let Some(after) = page.next {
-        keys.push(page.locks[0].key_bytes.clone());
-        page = client.locks("", Some(&after), 1).block().unwrap();
-    }
-    keys.sort();
-    assert_eq!(keys, [&b""[..], b"k"]);
-
-    // Errors and log records name the key without its namespace.
-    assert_eq!(plain.force_release("app:k").block(), Ok(true));
-    assert_eq!(
-        lock.renew().block().unwrap_err().key_bytes(),
-        Some(&b"k"[..])
-    );
-    assert_eq!(logged_keys.recv_timeout(TIMEOUT).unwrap(), b"k");
-
-    // The namespace takes 4 of a key's 512 bytes.
-    for key in [&b""[..], &[b'x'; 509]] {
-        let error = client.acquire(key).block().unwrap_err();
-        assert!(error.to_string().contains("1 to 508 bytes"), "{error}");
-    }
 }
 
 #[test]
@@ -249,17 +231,18 @@ fn body_that_never_starts_keeps_no_min_hold() {
     let server = server();
     let client = client(&server);
     let mut other = RawClient::connect(server.address());
+    // Another client holds the key, so that the first poll cannot complete the acquire.
     let token = other.acquire("A k 600 0");
 
     let run = client
         .acquire("k")
         .lease(Duration::from_secs(1))
-        .min_hold(Duration::from_secs(600))
+        .min_hold(30 * TIMEOUT)
         .run(async |_| Ok::<_, Error>(()));
 
     // The task sends its request, and is not polled again until the lease has expired.
     let mut run = std::pin::pin!(run);
-    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    let mut context = Context::from_waker(Waker::noop());
     assert!(run.as_mut().poll(&mut context).is_pending());
     other.request(&format!("R k {token}"));
     until(&mut other, "I k", |reply| reply.contains("state=expired"));

@@ -4,48 +4,70 @@ use fairlock::Client;
 use fairlock_test_support::TIMEOUT;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::sync::mpsc::{Receiver, channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-/// Each request, with the connection on which to reply.
-type Lines = Receiver<(TcpStream, String)>;
+/// A line that the client has sent.
+struct Request {
+    line: String,
+    /// The connection on which to reply.
+    stream: TcpStream,
+}
+
+impl Request {
+    /// Returns the tag, without its `#`.
+    fn tag(&self) -> &str {
+        self.line.rsplit('#').next().unwrap()
+    }
+
+    fn reply(&self, line: &str) {
+        writeln!(&self.stream, "{line}").unwrap();
+    }
+}
 
 /// Starts a server that accepts every hello, and passes all other requests to the test.
-fn scripted() -> (SocketAddr, Lines) {
+fn scripted() -> (SocketAddr, Receiver<Request>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let (tx, lines) = channel();
+    let (tx, requests) = channel();
 
     std::thread::spawn(move || {
         for stream in listener.incoming() {
-            let mut stream = stream.unwrap();
+            let stream = stream.unwrap();
             let tx = tx.clone();
-            std::thread::spawn(move || {
-                let reader = BufReader::new(stream.try_clone().unwrap());
-                for line in reader.lines().map_while(Result::ok) {
-                    if line.starts_with('H') {
-                        let hello = format!(
-                            "H 1 role=active node={address} active={address} \
-                             peers={address} server=0\n"
-                        );
-                        stream.write_all(hello.as_bytes()).unwrap();
-                    } else {
-                        let stream = stream.try_clone().unwrap();
-                        if tx.send((stream, line)).is_err() {
-                            return;
-                        }
-                    }
-                }
-            });
+            std::thread::spawn(move || serve(stream, address, &tx));
         }
     });
-    (address, lines)
+    (address, requests)
+}
+
+/// Serves one connection, until it closes or the test ends.
+fn serve(mut stream: TcpStream, address: SocketAddr, requests: &Sender<Request>) {
+    let hello =
+        format!("H 1 role=active node={address} active={address} peers={address} server=0\n");
+
+    let reader = BufReader::new(stream.try_clone().unwrap());
+    for line in reader.lines().map_while(Result::ok) {
+        if line.starts_with('H') {
+            stream.write_all(hello.as_bytes()).unwrap();
+            continue;
+        }
+
+        let stream = stream.try_clone().unwrap();
+        let sent = requests.send(Request { line, stream });
+        if sent.is_err() {
+            return;
+        }
+    }
 }
 
 /// No further event follows an EOF that arrives with data, so the driver must not overlook it.
 #[test]
 fn detects_eof_that_arrives_with_data() {
-    let (address, lines) = scripted();
+    // A margin for activity on loopback sockets whose end the test cannot observe.
+    const SETTLE_TIME: Duration = Duration::from_millis(100);
+
+    let (address, requests) = scripted();
     let client = Client::new(address.to_string()).unwrap();
 
     // Block the driver in a callback, so that it sees the data and the EOF in one event.
@@ -55,43 +77,45 @@ fn detects_eof_that_arrives_with_data() {
         busy.send(()).unwrap();
         let _ = wait.recv_timeout(TIMEOUT);
     });
-    let (mut stream, line) = lines.recv_timeout(TIMEOUT).unwrap();
-    let tag = line.rsplit(' ').next().unwrap().to_owned();
+    let inspect = requests.recv_timeout(TIMEOUT).unwrap();
+
     // A client with a single address opens a second connection. Leave it time to do so first.
-    std::thread::sleep(Duration::from_millis(100));
-    writeln!(stream, "I x free 0 {tag}").unwrap();
+    std::thread::sleep(SETTLE_TIME);
+    inspect.reply(&format!("I x free 0 #{}", inspect.tag()));
     busy_rx.recv_timeout(TIMEOUT).unwrap();
 
     // This thread writes the request itself. It has the default lease, and no limit on the wait.
     let _acquire = client.acquire("k").submit(|_| ());
-    let (mut stream, line) = lines.recv_timeout(TIMEOUT).unwrap();
-    assert!(line.starts_with("A k 30 0 #"), "{line}");
+    let acquire = requests.recv_timeout(TIMEOUT).unwrap();
+    assert!(acquire.line.starts_with("A k 30 0 #"), "{}", acquire.line);
 
     // Send an unrelated reply and the EOF, and leave both time to arrive.
-    writeln!(stream, "P #999").unwrap();
-    stream.shutdown(std::net::Shutdown::Write).unwrap();
-    std::thread::sleep(Duration::from_millis(100));
+    acquire.reply("P #999");
+    acquire.stream.shutdown(std::net::Shutdown::Write).unwrap();
+    std::thread::sleep(SETTLE_TIME);
     resume.send(()).unwrap();
 
     // The client retries on another connection, sooner than its next ping (5 s) would fail. The
     // suffix is the attempt number.
-    let (_, again) = lines.recv_timeout(Duration::from_secs(4)).unwrap();
-    assert_eq!(again, format!("{line}.1"));
+    let retry = requests.recv_timeout(Duration::from_secs(4)).unwrap();
+    assert_eq!(retry.line, format!("{}.1", acquire.line));
 }
 
 /// Processes that are restored from one memory snapshot share a client ID. If they also continued
 /// from the same tag, the server could give them the same grant.
 #[test]
 fn idle_client_does_not_continue_its_tags() {
-    let (address, lines) = scripted();
+    let (address, requests) = scripted();
     let client = Client::new(address.to_string()).unwrap();
     let next_tag = || {
         let (sender, result) = channel();
         let acquire = client.try_acquire("k");
         let _call = acquire.submit(move |result| drop(sender.send(result)));
-        let (mut stream, line) = lines.recv_timeout(TIMEOUT).unwrap();
-        let tag: u64 = line.rsplit('#').next().unwrap().parse().unwrap();
-        writeln!(stream, "T k #{tag}").unwrap();
+
+        // Reply with a timeout, which leaves the client idle again.
+        let request = requests.recv_timeout(TIMEOUT).unwrap();
+        let tag: u64 = request.tag().parse().unwrap();
+        request.reply(&format!("T k #{tag}"));
         assert!(result.recv_timeout(TIMEOUT).unwrap().unwrap().is_none());
         tag
     };

@@ -3,13 +3,14 @@
 use crate::support::{client, server};
 use fairlock::__internal::Block;
 use fairlock::{Client, LogRecord, LostReason, Server};
-use fairlock_test_support::{RawClient, TIMEOUT, eventually, forked, token};
+use fairlock_test_support::{RawClient, TIMEOUT, forked, token};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::Duration;
 
+/// Short enough to wait for, and long enough that a loaded machine renews it in time.
 const LEASE: Duration = Duration::from_secs(3);
 
 /// The capacity of the process's log queue.
@@ -44,19 +45,19 @@ fn blocked_callbacks_do_not_stop_renewals() {
     let server = server();
     forked(|| {
         let (tx, blocked) = channel();
-        let log = tx.clone();
-        let lost = tx.clone();
-        let done = tx;
-        let client = logging_client(&server, move |_| drop(Hang(log.clone())));
+        let hang = move || drop(Hang(tx.clone()));
+        let hang_in_logger = hang.clone();
+        let client = logging_client(&server, move |_| hang_in_logger());
         let lock = client.acquire("k").lease(LEASE).keep_alive();
         let lock = lock.block().unwrap();
 
         // The logger blocks on the record of the new connection. A completion callback and then a
         // loss callback start nevertheless, and block too.
         blocked.recv_timeout(TIMEOUT).unwrap();
-        client.inspect("k").submit(|_| drop(Hang(done)));
+        let hang_in_completion = hang.clone();
+        client.inspect("k").submit(move |_| hang_in_completion());
         blocked.recv_timeout(TIMEOUT).unwrap();
-        lose(&client, "lost", |_| drop(Hang(lost)));
+        lose(&client, "lost", move |_| hang());
         blocked.recv_timeout(TIMEOUT).unwrap();
 
         // Only renewals can keep the lock for this long.
@@ -112,7 +113,7 @@ fn callbacks_may_make_blocking_calls() {
 
 #[test]
 fn dropped_log_records_are_reported() {
-    // More losses than the queue can hold.
+    // Together, 1,100 losses, which is more than `MAX_QUEUED_LOGS`.
     const THREADS: u32 = 22;
     const LOSSES_PER_THREAD: u32 = 50;
 
@@ -122,9 +123,9 @@ fn dropped_log_records_are_reported() {
         let gate = Arc::new(Mutex::new(()));
         let closed_gate = gate.lock().unwrap();
         let (tx, records) = channel();
-        let inner = gate.clone();
+        let logger_gate = gate.clone();
         let client = logging_client(&server, move |record| {
-            drop(inner.lock());
+            drop(logger_gate.lock());
             drop(tx.send(record.clone()));
         });
 
@@ -140,20 +141,22 @@ fn dropped_log_records_are_reported() {
             }
         });
 
+        // Every loss is either logged or counted as dropped.
         drop(closed_gate);
         let mut logged = 0;
         let mut dropped = 0;
-        eventually("every loss to be logged or counted", || {
-            for record in records.try_iter() {
-                logged += u32::from(record.event == "lock_lost");
-                if record.event == "log_dropped" {
+        while logged + dropped < THREADS * LOSSES_PER_THREAD {
+            let record = records.recv_timeout(TIMEOUT).unwrap();
+            match record.event {
+                "lock_lost" => logged += 1,
+                "log_dropped" => {
                     // The count is the second word of the message.
                     let count = record.message.split(' ').nth(1).unwrap();
                     dropped += count.parse::<u32>().unwrap();
                 }
+                _ => {}
             }
-            logged + dropped >= THREADS * LOSSES_PER_THREAD
-        });
+        }
         assert!(logged <= MAX_QUEUED_LOGS, "the queue is unbounded");
     });
 }
@@ -191,11 +194,16 @@ fn close_and_exit_deliver_log_records() {
 
 #[test]
 fn debug_records_leave_room_for_warnings() {
+    // Each round logs an acquire and a release. In total, that exceeds `MAX_QUEUED_LOGS`.
+    const ROUNDS: u32 = 600;
+
     forked(|| {
         let server = server();
+
+        // The logger blocks until the gate opens.
         let gate = Arc::new(Mutex::new(()));
+        let closed_gate = gate.lock().unwrap();
         let (sender, events) = channel();
-        let closed = gate.lock().unwrap();
         let logger_gate = gate.clone();
         let builder = Client::builder().servers(server.address().to_string());
         let builder = builder.log_locks(true).on_log(move |record| {
@@ -204,13 +212,13 @@ fn debug_records_leave_room_for_warnings() {
         });
         let client = builder.build().unwrap();
 
-        // Each round logs an acquire and a release, which together exceed `MAX_QUEUED_LOGS`.
-        for _ in 0..600 {
+        for _ in 0..ROUNDS {
             drop(client.acquire("k").block().unwrap());
         }
         lose(&client, "lost", drop);
 
-        drop(closed);
+        // The warning arrives, although earlier records were dropped.
+        drop(closed_gate);
         let mut seen = Vec::new();
         while seen.last() != Some(&"lock_lost") {
             seen.push(events.recv_timeout(TIMEOUT).unwrap());
@@ -221,6 +229,11 @@ fn debug_records_leave_room_for_warnings() {
 
 #[test]
 fn blocked_subscriber_does_not_stop_the_server() {
+    // Each forced release logs a line. 3,000 lines overflow the pipe (64 KiB) and the queue
+    // (`MAX_QUEUED_LOGS`).
+    const BATCHES: usize = 30;
+    const BATCH_SIZE: usize = 100;
+
     forked(|| {
         // The subscriber blocks once the pipe is full, because the test reads it only at the end.
         let (reader, writer) = std::io::pipe().unwrap();
@@ -234,18 +247,22 @@ fn blocked_subscriber_does_not_stop_the_server() {
         let mut holder = RawClient::connect(server.address());
         let mut breaker = RawClient::connect(server.address());
 
-        // Each forced release logs a line. 3,000 lines overflow the pipe (64 KiB) and the queue
-        // (`MAX_QUEUED_LOGS`).
-        for _ in 0..30 {
-            holder.send("A k 60 - mode=shared\n".repeat(100).as_bytes());
-            let releases =
-                (0..100).map(|_| format!("R k {} force=1\n", token(&holder.read_line())));
-            breaker.send(String::from_iter(releases).as_bytes());
-            for _ in 0..100 {
+        // One client acquires shared locks, and the other releases them by force.
+        for _ in 0..BATCHES {
+            holder.send("A k 60 - mode=shared\n".repeat(BATCH_SIZE).as_bytes());
+            let mut releases = String::new();
+            for _ in 0..BATCH_SIZE {
+                let granted = token(&holder.read_line());
+                releases += &format!("R k {granted} force=1\n");
+            }
+
+            breaker.send(releases.as_bytes());
+            for _ in 0..BATCH_SIZE {
                 assert_eq!(breaker.read_line(), "R k ok");
             }
         }
 
+        // Reading unblocks the subscriber. The first lines arrive, and then a report of the rest.
         let mut lines = BufReader::new(reader).lines().map(Result::unwrap);
         assert!(lines.any(|line| line.contains("released by force key=\"k\" token=")));
         assert!(lines.any(|line| line.contains("log lines were dropped")));

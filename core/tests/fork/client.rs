@@ -8,6 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Barrier, mpsc};
 use std::time::{Duration, Instant};
 
+/// A bound on the descriptor numbers in use. It is the usual soft limit on open files.
+#[cfg(target_os = "linux")]
+const DESCRIPTOR_LIMIT: std::os::fd::RawFd = 1024;
+
 /// Cleans up when a test ends, even by a panic.
 struct OnDrop<F: FnMut()>(F);
 
@@ -25,6 +29,10 @@ fn is_held(client: &Client, key: &str) -> bool {
     matches!(client.inspect(key).block(), Ok(KeyState::Held(_)))
 }
 
+fn queue_length(client: &Client, key: &str) -> u64 {
+    client.waiters(key, 1).block().unwrap().count
+}
+
 #[test]
 fn inherited_client_works_in_child() {
     let server = server();
@@ -33,20 +41,20 @@ fn inherited_client_works_in_child() {
         .name("both")
         .build()
         .unwrap();
-    let lock = hold(&client, "parents");
+    let lock = hold(&client, "parent");
 
     forked(|| {
-        let mine = hold(&client, "childs");
-        assert!(client.try_acquire("parents").block().unwrap().is_none());
+        let mine = hold(&client, "child");
+        assert!(client.try_acquire("parent").block().unwrap().is_none());
         assert_eq!(mine.release().block(), Ok(true));
-        let mine = pollster::block_on(async { client.acquire("childs").await }).unwrap();
+        let mine = pollster::block_on(async { client.acquire("child").await }).unwrap();
         drop(mine);
     });
 
     assert!(lock.is_held());
-    assert!(is_held(&client, "parents"));
+    assert!(is_held(&client, "parent"));
     assert_eq!(lock.release().block(), Ok(true));
-    drop(hold(&client, "childs"));
+    drop(hold(&client, "child"));
 }
 
 #[test]
@@ -57,7 +65,7 @@ fn default_name_has_own_pid() {
         assert_eq!(lock.release().block(), Ok(true));
         match state {
             KeyState::Held(held) => String::from_utf8(held.name.unwrap()).unwrap(),
-            _ => panic!("it is held"),
+            _ => panic!("the key is not held"),
         }
     }
 
@@ -77,26 +85,29 @@ fn default_name_has_own_pid() {
 fn new_client_works_in_child() {
     let server = server();
     let address = server.address().to_string();
-    let parents = Client::new(address.as_str()).unwrap();
-    drop(hold(&parents, "warm"));
+    let parent_client = Client::new(address.as_str()).unwrap();
+    drop(hold(&parent_client, "warm"));
 
     forked(|| {
         let client = Client::new(address.as_str()).unwrap();
-        let lock = hold(&client, "childs");
+        let lock = hold(&client, "child");
         assert_eq!(lock.release().block(), Ok(true));
         client.close().block().unwrap();
     });
 
-    drop(hold(&parents, "childs"));
+    drop(hold(&parent_client, "child"));
 }
 
 #[test]
 fn child_cannot_use_parent_locks() {
+    // Short enough to wait for, and long enough that a loaded machine renews it in time.
+    const LEASE: Duration = Duration::from_secs(3);
+
     let server = server();
     let client = client(&server);
     let lock = client
         .acquire("k")
-        .lease(Duration::from_secs(3))
+        .lease(LEASE)
         .keep_alive()
         .on_lost(|reason| panic!("lost: {reason}"))
         .block()
@@ -116,7 +127,7 @@ fn child_cannot_use_parent_locks() {
     });
 
     // Outlast the lease, which only the parent's renewals can extend.
-    std::thread::sleep(Duration::from_secs(4));
+    std::thread::sleep(LEASE + Duration::from_secs(1));
     let lock = lock.unwrap();
     assert!(lock.is_held(), "renewal stopped in the parent");
     assert!(is_held(&client, "k"));
@@ -126,15 +137,18 @@ fn child_cannot_use_parent_locks() {
 /// A child must not deadlock on a mutex that another thread held at the moment of the fork.
 #[test]
 fn forks_under_load() {
+    const LOAD_THREADS: usize = 3;
+    // Each fork is another chance to catch a thread that holds a mutex.
+    const FORKS: u32 = 30;
+
     let server = server();
     let client = client(&server);
-    // Three threads and this one.
-    let started = Barrier::new(4);
+    let started = Barrier::new(LOAD_THREADS + 1);
     let stop = AtomicBool::new(false);
 
     std::thread::scope(|scope| {
         let _stop = OnDrop(|| stop.store(true, Relaxed));
-        for index in 0..3 {
+        for index in 0..LOAD_THREADS {
             let client = &client;
             let started = &started;
             let stop = &stop;
@@ -150,7 +164,7 @@ fn forks_under_load() {
 
         // A fork while a thread is starting can hang the child in the standard library.
         started.wait();
-        for _ in 0..30 {
+        for _ in 0..FORKS {
             forked(|| {
                 let lock = hold(&client, "child");
                 assert_eq!(lock.release().block(), Ok(true));
@@ -161,6 +175,9 @@ fn forks_under_load() {
 
 #[test]
 fn fork_in_callback_steals_no_replies() {
+    // A child that still read from the parent's socket would win the race for some of the replies.
+    const CALLS: u32 = 200;
+
     let server = server();
     let client = client(&server);
 
@@ -176,8 +193,7 @@ fn fork_in_callback_steals_no_replies() {
     });
     let child = children.recv_timeout(TIMEOUT).unwrap();
 
-    // A child that still read from the parent's socket would win the race for some of the replies.
-    for index in 0..200 {
+    for index in 0..CALLS {
         let (tx, answers) = mpsc::channel();
         let _cancel = client
             .acquire(format!("k{index}"))
@@ -230,22 +246,22 @@ fn pending_calls_do_not_delay_exit() {
     assert_eq!(held.release().block(), Ok(true));
 }
 
-fn queue_length(client: &Client, key: &str) -> u64 {
-    client.waiters(key, 1).block().unwrap().count
-}
-
 #[test]
 fn dropped_lock_is_released_before_exit() {
+    // More than the 4 calls in flight up to which any caller writes its own request.
+    const LOCKS: u32 = 20;
+
     let server = server();
     let observer = client(&server);
     // An exit with unread replies resets the connections. Without the proxy, the server would
-    // discard any releases that it has received but not yet executed (Clients 12).
+    // discard any releases that it has received but not yet executed (Clients 12 in
+    // `docs/semantics.md`).
     let proxy = Proxy::start(server.address());
 
     forked(|| {
         // The child exits right after the drops, and neither closes nor drops its client.
         let client = Client::new(proxy.address().to_string()).unwrap();
-        let locks: Vec<_> = (0..20).map(|n| hold(&client, &n.to_string())).collect();
+        let locks: Vec<_> = (0..LOCKS).map(|n| hold(&client, &n.to_string())).collect();
         drop(locks);
         std::mem::forget(client);
     });
@@ -268,8 +284,8 @@ fn child_closes_inherited_sockets() {
         let fd = unsafe { BorrowedFd::borrow_raw(fd) };
         rustix::net::getpeername(fd) == Ok(Some(server.address().into()))
     };
-    forked(|| assert!(!(0..1024).any(is_connected)));
-    assert!((0..1024).any(is_connected));
+    forked(|| assert!(!(0..DESCRIPTOR_LIMIT).any(is_connected)));
+    assert!((0..DESCRIPTOR_LIMIT).any(is_connected));
 }
 
 /// The child reuses every inherited descriptor number, as a daemon does.
@@ -278,6 +294,9 @@ fn child_closes_inherited_sockets() {
 fn daemon_keeps_its_descriptors() {
     use std::io::{ErrorKind::WouldBlock, Read, Write};
     use std::os::unix::net::UnixStream;
+
+    // Far more descriptors than the parent has open.
+    const SOCKET_PAIRS: usize = 100;
 
     if !fairlock_test_support::can_reserve_ports() {
         return fairlock_test_support::skip("only Linux lets a child bind a reserved port");
@@ -294,13 +313,19 @@ fn daemon_keeps_its_descriptors() {
 
     forked(|| {
         let (server, client, lock) = inherited.take().unwrap();
-        for fd in 3..1024 {
+        for fd in libc::STDERR_FILENO + 1..DESCRIPTOR_LIMIT {
             // SAFETY: the test does not use the owners again, and the library must not.
             unsafe { libc::close(fd) };
         }
-        let pairs: Vec<_> = (0..100).map(|_| UnixStream::pair().unwrap()).collect();
+
+        // New sockets take the free numbers. Each has one unread byte.
+        let pairs: Vec<_> = (0..SOCKET_PAIRS)
+            .map(|_| UnixStream::pair().unwrap())
+            .collect();
         let sockets = || pairs.iter().flat_map(|(left, right)| [left, right]);
-        sockets().for_each(|mut socket| socket.write_all(b"x").unwrap());
+        for mut socket in sockets() {
+            socket.write_all(b"x").unwrap();
+        }
 
         // Use the library with inherited objects and with new ones.
         let builder = fairlock::Server::builder().listen(reserved.to_string());

@@ -36,7 +36,10 @@ fn tracing_enables_acquire_and_release_events() {
             .init();
 
         drop(early);
-        let token = client.acquire("k").block().unwrap().token();
+        let lock = client.acquire("k").block().unwrap();
+        let token = lock.token();
+        drop(lock);
+
         let logged = |text: &str| output.0.lock().unwrap().contains(text);
         let fields = |event| format!("event=\"{event}\" key=\"k\" token={token} seconds=");
         eventually("a release", || logged(&fields("release")));

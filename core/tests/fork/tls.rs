@@ -4,8 +4,11 @@ use fairlock::__internal::Block;
 use fairlock::{Client, Server};
 use fairlock_test_support::{TIMEOUT, TempDir, certificates, forked};
 
+/// A child that used the inherited TLS session would break it for the parent.
 #[test]
 fn parent_and_child_keep_working() {
+    const FORKS: u32 = 10;
+
     // The `ring` feature may be off.
     #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
     let provider = rustls::crypto::ring::default_provider();
@@ -24,13 +27,13 @@ fn parent_and_child_keep_working() {
         .build()
         .unwrap();
 
-    let lock = client.acquire("parents").block().unwrap();
-    for round in 0..10 {
+    let lock = client.acquire("parent").block().unwrap();
+    for round in 0..FORKS {
         forked(|| {
-            let own = client.acquire(format!("childs {round}")).wait(TIMEOUT);
+            let own = client.acquire(format!("child {round}")).wait(TIMEOUT);
             let own = own.block().unwrap();
-            let parents = client.try_acquire("parents").block();
-            assert!(parents.unwrap().is_none());
+            let attempt = client.try_acquire("parent").block();
+            assert!(attempt.unwrap().is_none());
             assert_eq!(own.release().block(), Ok(true));
         });
 

@@ -3,10 +3,10 @@
 use crate::support::{client, server};
 use fairlock::__internal::Block;
 use fairlock::__internal::protocol::limits::KEY_BYTES;
-use fairlock::{Client, KeyState, Lock, Server};
+use fairlock::{Client, ErrorKind, Lock, Server};
 use fairlock_test_support::TIMEOUT;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::mpsc;
+use std::sync::{Mutex, mpsc};
 use std::time::{Duration, Instant};
 
 #[test]
@@ -72,22 +72,30 @@ fn accepts_binary_keys() {
 
 #[test]
 fn threads_exclude_each_other() {
+    const THREADS: u32 = 8;
+    const ROUNDS: u32 = 200;
+
     let server = server();
     let client = client(&server);
-    let inside = AtomicU32::new(0);
-    let last = std::sync::Mutex::new(0);
+    let holders = AtomicU32::new(0);
+    let last_token = Mutex::new(0);
+
+    let critical_section = |token: u64| {
+        let other_holders = holders.fetch_add(1, Ordering::SeqCst);
+        assert_eq!(other_holders, 0);
+
+        let previous = std::mem::replace(&mut *last_token.lock().unwrap(), token);
+        assert!(token > previous, "{token} after {previous}");
+
+        holders.fetch_sub(1, Ordering::SeqCst);
+    };
 
     std::thread::scope(|scope| {
-        for _ in 0..8 {
+        for _ in 0..THREADS {
             scope.spawn(|| {
-                for _ in 0..200 {
+                for _ in 0..ROUNDS {
                     let lock = client.acquire("k").wait(TIMEOUT).block().unwrap();
-                    assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0);
-                    let mut last = last.lock().unwrap();
-                    assert!(lock.token().get() > *last);
-                    *last = lock.token().get();
-                    drop(last);
-                    inside.fetch_sub(1, Ordering::SeqCst);
+                    critical_section(lock.token().get());
                     assert_eq!(lock.release().block(), Ok(true));
                 }
             });
@@ -97,58 +105,30 @@ fn threads_exclude_each_other() {
 
 #[test]
 fn renews_while_executor_is_blocked() {
+    // Long enough that a loaded machine does not delay a renewal past it.
+    const LEASE: Duration = Duration::from_secs(3);
+
     let server = server();
     let client = client(&server);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .unwrap();
+
     runtime.block_on(async {
-        let lock = client
-            .acquire("k")
-            .lease(Duration::from_secs(3))
-            .keep_alive()
-            .await
-            .unwrap();
+        let lock = client.acquire("k").lease(LEASE).keep_alive().await.unwrap();
 
         // This blocks the executor's only thread for longer than the lease.
-        std::thread::sleep(Duration::from_secs(5));
+        std::thread::sleep(LEASE + Duration::from_secs(2));
         assert!(lock.is_held());
         assert_eq!(lock.release().await, Ok(true));
     });
 }
 
-#[test]
-fn detached_lock_stays_held() {
-    let server = server();
-    let client = client(&server);
-    let token = client.acquire("k").block().unwrap().detach();
-    drop(client);
-
-    let other = crate::support::client(&server);
-    // Nothing signals that no release was sent, so leave a wrong one time to arrive.
-    std::thread::sleep(Duration::from_millis(50));
-    let KeyState::Held(held) = other.inspect("k").block().unwrap() else {
-        panic!("it was released");
-    };
-    assert_eq!(held.token, token);
-
-    // The token suffices to renew the lock.
-    assert_eq!(
-        other.renew("k", token, Duration::from_secs(60)).block(),
-        Ok(true)
-    );
-
-    // After a release, the token is stale.
-    assert_eq!(other.release("k", token).block(), Ok(true));
-    assert_eq!(other.release("k", token).block(), Ok(false));
-    assert_eq!(
-        other.renew("k", token, Duration::from_secs(60)).block(),
-        Ok(false)
-    );
-}
-
 #[tokio::test]
 async fn blocking_client_works_inside_runtime() {
+    // More than the 128 operations that tokio's cooperative budget allows without yielding.
+    const ROUNDS: u32 = 200;
+
     let server = Server::builder()
         .listen("127.0.0.1:0")
         .ephemeral()
@@ -156,8 +136,8 @@ async fn blocking_client_works_inside_runtime() {
         .await
         .unwrap();
     let client = fairlock::blocking::Client::connect(server.address()).unwrap();
-    // More operations than tokio's cooperative budget allows without yielding.
-    for _ in 0..200 {
+
+    for _ in 0..ROUNDS {
         let lock = client.acquire("k").unwrap();
         assert!(client.try_acquire("k").unwrap().is_none());
         lock.renew().unwrap();
@@ -179,19 +159,69 @@ fn locks_are_must_use() {
     };
 }
 
-#[tokio::test]
-async fn attached_scope_sets_the_lease_and_releases() -> Result<(), fairlock::Error> {
+#[test]
+fn acquire_tries_once_and_waits_until_its_deadline() {
     let server = server();
-    let owner = Client::connect(server.address().to_string()).await?;
-    let token = owner.acquire("k").await?.detach();
+    let client = client(&server);
 
-    let other = Client::connect(server.address().to_string()).await?;
-    let lease = Duration::from_secs(3600);
-    let attach = other.attach("k", token).lease(lease);
-    let scope = attach.run(async |lock| Ok::<_, fairlock::Error>(lock.remaining()));
+    // A free key is granted although the deadline has passed.
+    let _lock = client
+        .acquire("k")
+        .deadline(Instant::now())
+        .block()
+        .unwrap();
 
-    // Half an hour is far more than the owner's default lease of 30 s.
-    assert!(scope.await? > lease / 2);
-    assert!(!other.locked("k").await?);
-    Ok(())
+    // A held key times out, but not before the deadline.
+    for delay_ms in [0, 200] {
+        let deadline = Instant::now() + Duration::from_millis(delay_ms);
+        let error = client.acquire("k").deadline(deadline).block().unwrap_err();
+        assert_eq!(error.kind(), &ErrorKind::WaitTimeout);
+        assert!(Instant::now() >= deadline);
+    }
+}
+
+#[test]
+fn namespace_is_hidden_from_results() {
+    let server = server();
+    let plain = client(&server);
+    let (sender, logged_keys) = mpsc::channel();
+    let client = Client::builder()
+        .servers(format!("fairlock://{}", server.address()))
+        .namespace("app:")
+        .on_log(move |record| {
+            if let Some(key) = record.key.clone() {
+                let _ = sender.send(key);
+            }
+        })
+        .build()
+        .unwrap();
+
+    // The server stores this client's `k` as `app:k`, so it does not conflict with the other `k`.
+    let _others = ["k", "app:"].map(|key| plain.acquire(key).block().unwrap());
+    let lock = client.acquire("k").block().unwrap();
+    assert_eq!(lock.key_bytes(), b"k");
+
+    // The other client's `app:` is the empty key of the namespace. Its `k` is outside.
+    let mut page = client.locks("", None, 1).block().unwrap();
+    let mut keys = Vec::new();
+    while let Some(after) = page.next {
+        keys.push(page.locks[0].key_bytes.clone());
+        page = client.locks("", Some(&after), 1).block().unwrap();
+    }
+    keys.sort();
+    assert_eq!(keys, [&b""[..], b"k"]);
+
+    // Errors and log records name the key without its namespace.
+    assert_eq!(plain.force_release("app:k").block(), Ok(true));
+    assert_eq!(
+        lock.renew().block().unwrap_err().key_bytes(),
+        Some(&b"k"[..])
+    );
+    assert_eq!(logged_keys.recv_timeout(TIMEOUT).unwrap(), b"k");
+
+    // The namespace takes 4 of a key's 512 bytes.
+    for key in [&b""[..], &[b'x'; 509]] {
+        let error = client.acquire(key).block().unwrap_err();
+        assert!(error.to_string().contains("1 to 508 bytes"), "{error}");
+    }
 }

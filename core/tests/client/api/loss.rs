@@ -5,60 +5,54 @@ use crate::support::{client, server};
 use fairlock::__internal::Block;
 use fairlock::{Client, ErrorKind, LockEnd, LostReason};
 use fairlock_test_support::{TIMEOUT, eventually};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
+use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 #[test]
 fn reports_each_loss_once() {
+    // Short enough to wait for, and long enough that a loaded machine renews it in time.
+    const LEASE: Duration = Duration::from_secs(3);
+
     let server = server();
     let client = client(&server);
     let operator = Client::new(server.address().to_string()).unwrap();
-    let losses = Arc::new(std::sync::Mutex::new(Vec::new()));
-    let acquire = |key: &'static str, keep_alive: bool| {
+
+    let losses = Arc::new(Mutex::new(Vec::new()));
+    let record_loss = |key: &'static str| {
         let losses = losses.clone();
-        let acquire = client
-            .acquire(key)
-            .lease(Duration::from_secs(3))
-            .on_lost(move |reason| losses.lock().unwrap().push((key, reason)));
-        let acquire = if keep_alive {
-            acquire.keep_alive()
-        } else {
-            acquire
-        };
-        acquire.block().unwrap()
+        move |reason: LostReason| losses.lock().unwrap().push((key, reason))
     };
+    let acquire = |key: &'static str| client.acquire(key).lease(LEASE).on_lost(record_loss(key));
 
     // Each key is named after the way in which its lock ends.
-    let expired = acquire("expired", false);
-    let taken = acquire("taken", true);
-    let released = acquire("released", true);
-    let reported = losses.clone();
+    let expired = acquire("expired").block().unwrap();
+    let taken = acquire("taken").keep_alive().block().unwrap();
+    let released = acquire("released").keep_alive().block().unwrap();
     let campaign = client.election("closed").campaign("v");
-    let campaign =
-        campaign.on_lost(move |reason| reported.lock().unwrap().push(("closed", reason)));
-    let closed = campaign.block().unwrap();
+    let closed = campaign.on_lost(record_loss("closed")).block().unwrap();
 
+    // A thread waits for the expiry, and then finds the lock unusable.
     let waiting = std::thread::spawn(move || {
-        let reason = expired.wait_lost().block().unwrap();
-        assert!(!expired.is_held() && expired.remaining().is_zero());
+        let end = expired.wait_lost().block().unwrap();
+        assert!(!expired.is_held());
+        assert!(expired.remaining().is_zero());
         assert_eq!(expired.release().block(), Ok(false));
+
         let error = expired.renew().block().unwrap_err();
-        assert_eq!(
-            error.kind(),
-            &ErrorKind::LockLost {
-                reason: LostReason::Expired
-            }
-        );
-        reason
+        let reason = LostReason::Expired;
+        assert_eq!(error.kind(), &ErrorKind::LockLost { reason });
+        end
     });
 
+    // A release by another client is a loss, but the holder's own release is not.
     assert_eq!(operator.release("taken", taken.token()).block(), Ok(true));
     assert_eq!(released.release().block(), Ok(true));
     assert_eq!(waiting.join().unwrap(), LockEnd::Lost(LostReason::Expired));
     eventually("the forced release", || taken.lost_reason().is_some());
     assert_eq!(taken.release().block(), Ok(false));
 
-    // Closing the client loses the lock, but leaves the key held until it is released.
+    // Closing the client loses the campaign, but leaves the key held until it is released.
     client.close().block().unwrap();
     assert_eq!(closed.lost_reason(), Some(LostReason::Closed));
     assert!(!is_free(&operator, "closed"));
@@ -68,12 +62,9 @@ fn reports_each_loss_once() {
     // A callback that is added after the loss runs too.
     let (late, late_rx) = mpsc::channel();
     closed.on_lost(move |reason| late.send(reason).unwrap());
-    assert_eq!(
-        late_rx.recv_timeout(TIMEOUT),
-        Ok(LostReason::Closed),
-        "at once"
-    );
+    assert_eq!(late_rx.recv_timeout(TIMEOUT), Ok(LostReason::Closed));
 
+    // Loss callbacks run in order on one thread, so all earlier ones have finished.
     let mut losses = losses.lock().unwrap().clone();
     losses.sort_by_key(|(key, _)| *key);
     assert_eq!(
@@ -105,7 +96,7 @@ fn callback_may_own_lock() {
     let acquire = client.acquire("blocked").on_lost(move |_| drop(inner));
     assert_finishes("a future is dropped with its callback", move || {
         let mut future = std::pin::pin!(acquire.into_future());
-        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        let mut context = Context::from_waker(Waker::noop());
         assert!(future.as_mut().poll(&mut context).is_pending());
     });
 
@@ -129,25 +120,30 @@ fn callback_may_own_lock() {
 
 #[test]
 fn dropped_lost_future_frees_waker() {
-    struct Count;
-    impl std::task::Wake for Count {
-        fn wake(self: Arc<Count>) {}
+    /// A waker whose copies `Arc::strong_count` can count.
+    struct Counted;
+
+    impl Wake for Counted {
+        fn wake(self: Arc<Counted>) {}
     }
+
+    const FUTURES: u32 = 100;
 
     let server = server();
     let lock = client(&server).acquire("k").block().unwrap();
-    let count = Arc::new(Count);
+    let counted = Arc::new(Counted);
 
-    for _ in 0..100 {
-        let waker = std::task::Waker::from(count.clone());
-        let mut context = std::task::Context::from_waker(&waker);
+    for _ in 0..FUTURES {
+        let waker = Waker::from(counted.clone());
+        let mut context = Context::from_waker(&waker);
         let mut lost = std::pin::pin!(lock.wait_lost().into_future());
         assert!(lost.as_mut().poll(&mut context).is_pending());
         assert!(lost.as_mut().poll(&mut context).is_pending());
-        // The references are `count`, `waker`, and one copy in the future.
-        assert_eq!(Arc::strong_count(&count), 3, "one for this future");
+
+        // The references are `counted`, `waker`, and one copy for both polls of this future.
+        assert_eq!(Arc::strong_count(&counted), 3);
     }
-    assert_eq!(Arc::strong_count(&count), 1);
+    assert_eq!(Arc::strong_count(&counted), 1);
 }
 
 #[test]

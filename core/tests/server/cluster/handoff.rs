@@ -8,10 +8,10 @@ use super::connect_with_id;
 use crate::nodes::Cluster;
 use fairlock::__internal::Block;
 use fairlock::server::ClusterMode::Priority;
-use fairlock::{Client, FollowRedirects, Role, Server};
+use fairlock::{Client, Error, FollowRedirects, Lock, Role, Server};
 use fairlock_test_support::{RawClient, TIMEOUT, eventually, token};
-use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::sync::mpsc::{self, Receiver};
+use std::time::Duration;
 
 #[test]
 fn standbys_redirect_to_first_node() {
@@ -47,7 +47,7 @@ fn standbys_redirect_to_first_node() {
 }
 
 #[test]
-fn shutdown_hands_off_locks_and_queues() {
+fn shutdown_hands_off_locks_and_redirects_waiters() {
     let mut cluster = Cluster::running(Priority, 3);
     let first = cluster.addresses[0];
     let second = cluster.addresses[1];
@@ -77,6 +77,37 @@ fn shutdown_hands_off_locks_and_queues() {
     assert!(reply.starts_with(&format!("I k held {next} ")), "{reply}");
 }
 
+/// Returns whether the node at `address` is active with `count` synced standbys.
+fn is_active_with_standbys(address: &str, count: usize) -> bool {
+    // Ask only this node, and fail at once if it is down.
+    let client = Client::builder()
+        .servers(address)
+        .follow_redirects(FollowRedirects::Listed)
+        .retry_for(Duration::ZERO)
+        .build()
+        .expect("a client");
+
+    let status = client.status().block();
+    status.is_ok_and(|status| status.role == Role::Active && status.standbys.len() == count)
+}
+
+fn wait_for_standbys(peers: &[String], count: usize) {
+    eventually(&format!("{count} synced standbys"), || {
+        peers
+            .iter()
+            .any(|peer| is_active_with_standbys(peer, count))
+    });
+}
+
+/// Starts to acquire `k`, and returns the channel on which the result arrives.
+fn enqueue(client: &Client) -> Receiver<Result<Lock, Error>> {
+    let (sender, result) = mpsc::channel();
+    client
+        .acquire("k")
+        .submit(move |lock| drop(sender.send(lock)));
+    result
+}
+
 #[test]
 fn client_survives_handoff_and_failover() {
     let peers: Vec<String> = (0..3)
@@ -84,77 +115,40 @@ fn client_survives_handoff_and_failover() {
         .collect();
     let start = |node: &String| {
         let builder = Server::builder().cluster(&peers, node);
-        Some(builder.start_blocking().expect("start the server"))
+        builder.start_blocking().expect("start the server")
     };
-    let mut nodes: Vec<Option<Server>> = peers.iter().map(start).collect();
+    let first_node = start(&peers[0]);
+    let second_node = start(&peers[1]);
+    let _third_node = start(&peers[2]);
 
-    let cluster = Client::new(&peers).expect("a client");
-    let wait_for_standbys = |count: usize| {
-        let started = Instant::now();
-        loop {
-            let mut statuses = peers.iter().filter_map(|peer| {
-                let one = Client::builder().servers(peer);
-                let one = one.follow_redirects(FollowRedirects::Listed);
-                let one = one.retry_for(Duration::ZERO).build();
-                one.and_then(|one| one.status().block()).ok()
-            });
-            let is_ready = statuses
-                .any(|status| status.role == Role::Active && status.standbys.len() == count);
-            if is_ready {
-                return;
-            }
-            assert!(
-                started.elapsed() < TIMEOUT,
-                "expected {count} synced standbys"
-            );
-        }
-    };
-    wait_for_standbys(2);
+    let holder = Client::new(&peers).expect("a client");
+    wait_for_standbys(&peers, 2);
+    let lock = holder.acquire("k").block().expect("acquire");
 
-    let lock = cluster.acquire("k").block().expect("acquire");
-    let enqueue = |client: &Client| {
-        let (sender, granted) = mpsc::channel();
-        client
-            .acquire("k")
-            .submit(move |lock| drop(sender.send(lock)));
-        granted
-    };
-
-    let second = Client::new(&peers).expect("a client");
-    let third = Client::new(&peers).expect("a client");
-    let waiters = || cluster.waiters("k", 1).block().expect("reply").count;
-    let second_grant = enqueue(&second);
+    // Two more clients queue for the key, one after the other.
+    let first_waiter = Client::new(&peers).expect("a client");
+    let second_waiter = Client::new(&peers).expect("a client");
+    let waiters = || holder.waiters("k", 1).block().expect("reply").count;
+    let first_result = enqueue(&first_waiter);
     eventually("the first waiter", || waiters() >= 1);
-    let third_grant = enqueue(&third);
+    let second_result = enqueue(&second_waiter);
     eventually("the second waiter", || waiters() >= 2);
 
-    // A handoff.
-    nodes[0]
-        .take()
-        .expect("node is running")
-        .stop_blocking()
-        .expect("graceful shutdown");
-    wait_for_standbys(1);
+    // After a handoff, the lock is still held, and passes to the first waiter.
+    first_node.stop_blocking().expect("graceful shutdown");
+    wait_for_standbys(&peers, 1);
     assert!(lock.is_held());
-    assert!(lock.release().block().expect("reply"), "lock was lost");
-    let granted = second_grant
-        .recv_timeout(TIMEOUT)
-        .expect("grant before the timeout");
-    let granted = granted.expect("first waiter's grant");
-    assert!(granted.token() > lock.token());
+    assert_eq!(lock.release().block(), Ok(true));
+    let result = first_result.recv_timeout(TIMEOUT).expect("a result");
+    let first_grant = result.expect("first waiter's grant");
+    assert!(first_grant.token() > lock.token());
 
-    // A failover.
-    nodes[1]
-        .take()
-        .expect("node is running")
-        .kill()
-        .expect("kill the server");
-    assert!(granted.release().block().expect("reply"), "lock was lost");
-    let last = third_grant
-        .recv_timeout(TIMEOUT)
-        .expect("grant before the timeout");
-    let last = last.expect("second waiter's grant");
-    assert!(last.token() > granted.token());
+    // After a failover, that grant is still held, and passes to the second waiter.
+    second_node.kill().expect("kill the server");
+    assert_eq!(first_grant.release().block(), Ok(true));
+    let result = second_result.recv_timeout(TIMEOUT).expect("a result");
+    let second_grant = result.expect("second waiter's grant");
+    assert!(second_grant.token() > first_grant.token());
 }
 
 #[test]
@@ -170,7 +164,7 @@ fn returning_node_preempts_with_all_locks() {
     assert!(reply.starts_with(&format!("I k held {held} ")), "{reply}");
 
     // Node 0 has the higher priority, so it becomes active again when it returns.
-    cluster.start_node(0, |_| {});
+    cluster.start(0);
     assert_eq!(client.read_line(), format!("N {}", cluster.addresses[0]));
     cluster.until_synced(0);
 

@@ -9,6 +9,36 @@ use fairlock::server::ClusterMode::Priority;
 use fairlock::server::Secret;
 use fairlock_test_support::{RawClient, field, token};
 use std::io::{ErrorKind, Read};
+use std::net::SocketAddr;
+
+/// The `max_connections` of a node that the test fills with clients.
+const MAX_CONNECTIONS: u32 = 2;
+
+/// Opens `MAX_CONNECTIONS` client connections, and waits until the node has admitted them.
+fn fill_with_clients(address: SocketAddr) -> Vec<RawClient> {
+    let mut clients: Vec<RawClient> = (0..MAX_CONNECTIONS)
+        .map(|_| RawClient::connect(address))
+        .collect();
+    for client in &mut clients {
+        client.expect_no_reply();
+    }
+    clients
+}
+
+/// Repeats a handshake with a full node until the reply contains `expected`.
+#[track_caller]
+fn assert_handshake_reply(address: SocketAddr, secret: &str, fields: &str, expected: &str) {
+    // Above the limit, the handshake deadline is only 200 ms, which a loaded machine can miss.
+    const ATTEMPTS: u32 = 20;
+
+    for _ in 0..ATTEMPTS {
+        let reply = RawClient::connect(address).peer_handshake(secret, fields);
+        if reply.contains(expected) {
+            return;
+        }
+    }
+    panic!("no reply contained {expected:?}");
+}
 
 #[test]
 fn incompatible_peers_are_rejected() {
@@ -23,8 +53,9 @@ fn incompatible_peers_are_rejected() {
         assert!(reply.starts_with("E ? - syntax"), "{line}: {reply}");
     }
 
+    // The test poses as the second node, on a cluster without a secret.
     let request = format!("mode=priority node={second} list={list} public={second} to={first}");
-    let duplicate = format!("{request} incarnation=1");
+    let wrong_incarnation = format!("{request} incarnation=1");
     let handshake = |address, fields: &str| RawClient::connect(address).peer_handshake("", fields);
 
     // The incarnation is required.
@@ -38,12 +69,12 @@ fn incompatible_peers_are_rejected() {
         (&format!("node={first}"), "another%20process"),
         ("", "another%20process"),
     ] {
-        let reply = handshake(first, &format!("{change} {duplicate}"));
+        let reply = handshake(first, &format!("{change} {wrong_incarnation}"));
         assert!(field(&reply, "error").contains(expected), "{reply}");
     }
 
     // The real peer's rejection reveals its incarnation.
-    let reply = handshake(second, &duplicate);
+    let reply = handshake(second, &wrong_incarnation);
     let request = format!("{request} incarnation={}", field(&reply, "incarnation"));
 
     // An impostor is admitted with it, but is dropped for a frame of an impossible length.
@@ -56,7 +87,7 @@ fn incompatible_peers_are_rejected() {
     // A single node accepts no peers.
     let single = Server::builder().listen("127.0.0.1:0").start_blocking();
     let single = single.expect("start the server");
-    let reply = handshake(single.address(), &duplicate);
+    let reply = handshake(single.address(), &wrong_incarnation);
     assert!(reply.contains("has%20no%20peers"), "{reply}");
 
     // The cluster is unharmed.
@@ -66,15 +97,19 @@ fn incompatible_peers_are_rejected() {
 
 #[test]
 fn connection_flood_does_not_block_peers() {
-    let mut cluster = Cluster::planned(Priority, 2);
-    cluster.start_node(0, |settings| settings.max_connections = 2);
-    let address = cluster.addresses[0];
-    let mut admitted: Vec<RawClient> = (0..2).map(|_| RawClient::connect(address)).collect();
-    admitted.iter_mut().for_each(RawClient::expect_no_reply);
+    const FLOODS: u32 = 20;
+    // More than the 64 sockets that a cluster node keeps above its limit.
+    const FLOOD_SIZE: u32 = 200;
 
-    // A cluster node keeps 64 sockets above its limit. Each flood is larger than that.
-    for _ in 0..20 {
-        let silent: Vec<RawClient> = (0..200).map(|_| RawClient::connect(address)).collect();
+    let mut cluster = Cluster::planned(Priority, 2);
+    cluster.start_node(0, |settings| settings.max_connections = MAX_CONNECTIONS);
+    let address = cluster.addresses[0];
+    let _admitted = fill_with_clients(address);
+
+    for _ in 0..FLOODS {
+        let silent: Vec<RawClient> = (0..FLOOD_SIZE)
+            .map(|_| RawClient::connect(address))
+            .collect();
         let mut peer = RawClient::connect(address);
         let handshake = format!(
             "mode=priority node={} list={} public={} to={address} incarnation=1",
@@ -89,22 +124,24 @@ fn connection_flood_does_not_block_peers() {
 
 #[test]
 fn only_authenticated_peers_exceed_the_limit() {
+    // Fewer than the 64 sockets that a cluster node keeps above its limit, so none is evicted.
+    const PARTIAL_HANDSHAKES: u32 = 20;
+
     let mut cluster = Cluster::planned(Priority, 2);
     cluster.start_node(0, |settings| {
-        settings.max_connections = 2;
+        settings.max_connections = MAX_CONNECTIONS;
         settings.cluster_secret = Some(Secret::new("open sesame"));
     });
     let address = cluster.addresses[0];
-    let mut admitted: Vec<RawClient> = (0..2).map(|_| RawClient::connect(address)).collect();
-    admitted.iter_mut().for_each(RawClient::expect_no_reply);
-    let connect = |prefix: &str| {
-        let mut peer = RawClient::connect(address);
-        peer.send(prefix.as_bytes());
-        peer
-    };
+    let mut admitted = fill_with_clients(address);
 
-    // A connection that only starts a peer handshake is not admitted.
-    let partial: Vec<RawClient> = (0..20).map(|_| connect("J ")).collect();
+    // A connection that only starts a peer handshake is closed instead of admitted.
+    let mut partial = Vec::new();
+    for _ in 0..PARTIAL_HANDSHAKES {
+        let mut peer = RawClient::connect(address);
+        peer.send(b"J ");
+        partial.push(peer);
+    }
     for peer in partial {
         let mut reply = String::new();
         match peer.socket().read_to_string(&mut reply) {
@@ -115,26 +152,21 @@ fn only_authenticated_peers_exceed_the_limit() {
             Err(error) => assert_eq!(error.kind(), ErrorKind::ConnectionReset),
         }
     }
-    assert!(admitted[0].request("S").contains(" connections=2 "));
+    let status = admitted[0].request("S");
+    assert_eq!(field(&status, "connections"), MAX_CONNECTIONS.to_string());
 
+    // A complete handshake succeeds only with the cluster secret.
     let handshake = format!(
         "mode=priority node={} list={} public=a:1 to={address} incarnation=1",
         cluster.addresses[1],
         cluster.list()
     );
+    let rejection = "E ? - auth wrong or missing cluster secret";
+    assert_handshake_reply(address, "wrong", &handshake, rejection);
+    assert_handshake_reply(address, "open sesame", &handshake, " version=");
 
-    // Above the limit, the handshake deadline is only 200 ms, so retry on a busy machine.
-    let is_answered_with = |secret: &str, expected: &str| {
-        (0..20).any(|_| {
-            let reply = connect("").peer_handshake(secret, &handshake);
-            reply.contains(expected)
-        })
-    };
-    assert!(is_answered_with(
-        "wrong",
-        "E ? - auth wrong or missing cluster secret"
-    ));
-    assert!(is_answered_with("open sesame", " version="));
-
-    admitted.iter_mut().for_each(RawClient::expect_no_reply);
+    // The peer has displaced no client.
+    for client in &mut admitted {
+        client.expect_no_reply();
+    }
 }

@@ -13,14 +13,27 @@ use std::io::ErrorKind;
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
+/// Short enough to wait for, and long enough that a loaded machine sends its requests in time.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Accepts connections at node 0's address but never replies, which keeps node 1 in discovery.
+fn silent_peer(cluster: &Cluster) -> TcpListener {
+    TcpListener::bind(cluster.addresses[0]).expect("bind")
+}
+
 #[test]
 fn free_address_is_reserved_for_its_node() {
+    const ADDRESSES: usize = 100;
+
     fairlock_test_support::allow_open_files(4096);
-    let addresses = [(); 100].map(|()| Server::free_address().expect("a free address"));
+
+    // No address is returned twice.
+    let addresses = [(); ADDRESSES].map(|()| Server::free_address().expect("a free address"));
     for (index, address) in addresses.iter().enumerate() {
         assert!(!addresses[..index].contains(address));
     }
 
+    // Until its server starts, an address behaves like that of a node that is down.
     if fairlock_test_support::can_reserve_ports() {
         for address in addresses {
             let refused = TcpStream::connect(address).expect_err("no listener");
@@ -43,7 +56,7 @@ fn free_address_is_reserved_for_its_node() {
 #[test]
 fn name_of_running_node_fails_startup() {
     let mut cluster = Cluster::planned(Priority, 2);
-    cluster.start_node(0, |_| {});
+    cluster.start(0);
 
     // A second server listens elsewhere, but claims to be node 0.
     let mut settings = Settings::default();
@@ -86,10 +99,9 @@ fn loopback_listener_with_remote_peer_fails() {
 #[test]
 fn requests_are_deferred_during_discovery() {
     let mut cluster = Cluster::planned(Priority, 2);
-    // A peer that accepts connections but never replies.
-    let _silent = TcpListener::bind(cluster.addresses[0]).expect("bind");
+    let _silent = silent_peer(&cluster);
     cluster.start_node(1, |settings| {
-        settings.discovery_timeout = Duration::from_secs(3);
+        settings.discovery_timeout = DISCOVERY_TIMEOUT;
     });
 
     let mut client = connect_with_id(cluster.addresses[1], 'a');
@@ -118,10 +130,9 @@ fn requests_are_deferred_during_discovery() {
 #[test]
 fn deferred_lists_keep_their_order() {
     let mut cluster = Cluster::planned(Priority, 2);
-    // A peer that accepts connections but never replies.
-    let _silent = TcpListener::bind(cluster.addresses[0]).expect("bind");
+    let _silent = silent_peer(&cluster);
     cluster.start_node(1, |settings| {
-        settings.discovery_timeout = Duration::from_secs(3);
+        settings.discovery_timeout = DISCOVERY_TIMEOUT;
     });
     let mut client = RawClient::connect(cluster.addresses[1]);
 
@@ -149,9 +160,9 @@ fn deferred_lists_keep_their_order() {
 #[test]
 fn shutdown_during_discovery_rejects_requests() {
     let mut cluster = Cluster::planned(Priority, 2);
-    // A peer that accepts connections but never replies.
-    let _silent = TcpListener::bind(cluster.addresses[0]).expect("bind");
-    cluster.start_node(1, |_| {});
+    let _silent = silent_peer(&cluster);
+    // The default `discovery_timeout` of 30 s outlasts the test.
+    cluster.start(1);
 
     // The reply to the ping shows that the node has received and deferred the other requests.
     let mut client = connect_with_id(cluster.addresses[1], 'a');
