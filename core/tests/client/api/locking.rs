@@ -87,6 +87,8 @@ fn threads_exclude_each_other() {
         let previous = std::mem::replace(&mut *last_token.lock().unwrap(), token);
         assert!(token > previous, "{token} after {previous}");
 
+        // Widen the window in which a second holder would be noticed.
+        std::thread::yield_now();
         holders.fetch_sub(1, Ordering::SeqCst);
     };
 
