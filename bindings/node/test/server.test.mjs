@@ -10,6 +10,7 @@ import native from '../lib/native.js'
 import { newKey, packageDir } from './helpers.mjs'
 
 test('starts on a free port, serves, stops', async () => {
+  // The other settings only check that sizes with a unit and plain numbers are accepted.
   const server = await Server.start({
     listen: '127.0.0.1:0',
     maxMemory: '1MiB',
@@ -22,6 +23,7 @@ test('starts on a free port, serves, stops', async () => {
   assert.equal(await client.withLock(newKey(), () => 5), 5)
   await client.close()
 
+  // `stop` is idempotent, both during the shutdown and after it.
   await Promise.all([server.stop(), server.stop()])
   await server.stop()
 
@@ -82,6 +84,7 @@ test('settings that only the command uses are unknown', async () => {
     logFormat: 'json',
     logLevel: 'debug',
   })) {
+    // A server that starts by mistake must not keep the process alive.
     const startAndStop = Server.start({ [name]: value }).then((server) => server.stop())
     await assert.rejects(startAndStop, { name: 'TypeError', message: /^unknown option/ }, name)
   }

@@ -13,6 +13,7 @@ let dir
 const file = (name) => path.join(dir, name)
 const identity = (name) => ({ tlsCert: file(`${name}.pem`), tlsKey: file(`${name}.key`) })
 
+// Generate a CA and the identities. The CA has not signed `stranger`.
 before(() => {
   dir = fs.mkdtempSync(path.join(os.tmpdir(), 'fairlock-tls-'))
   execFileSync(process.env.FAIRLOCK_TEST_CERTIFICATES, [dir])

@@ -43,6 +43,7 @@ test('every form of acquire is traced once, but no campaign or attach', async (t
   const client = newClient(t, server, { namespace: `${newKey()}:` })
   const ended = collect(t)
 
+  // A trace names the first key of a set, in byte order.
   const locks = [
     await client.acquire('a'),
     await client.tryAcquire('b', { shared: true }),
@@ -54,6 +55,7 @@ test('every form of acquire is traced once, but no campaign or attach', async (t
     await client.withLockAll(['h', 'g'], (lock) => lock),
   ]
 
+  // None of these calls is traced.
   const leadership = await client.election('leader').campaign('me')
   await leadership.resign()
   const attached = await client.attach('a', locks[0].detach())
@@ -257,6 +259,8 @@ test('fairlock:locks reports the acquires that start while it has a subscriber',
   const client = newClient(t, server)
   const key = newKey()
   const records = []
+
+  // Neither this acquire nor its detach has a record, because it precedes the subscription.
   const early = await client.acquire(key)
   subscribeDuring(t, 'fairlock:locks', (record) => {
     if (record.key === key) records.push(record)

@@ -28,6 +28,7 @@ test('the fixture passes tsc --strict', async (t) => {
     )
   }
 
+  // The extension selects the module system.
   const program = fs.readFileSync(path.join(packageDir, 'test/fixtures/types.ts'), 'utf8')
   fs.writeFileSync(path.join(dir, 'module.mts'), program)
   fs.writeFileSync(path.join(dir, 'common.cts'), program)
@@ -47,6 +48,7 @@ test('the fixture passes tsc --strict', async (t) => {
     'false',
   ]
 
+  // An error carries `stdout` too, with the diagnostics of tsc. Only an error has a `code`.
   const { stdout, code } = await run(
     process.execPath,
     [path.join(tools, 'node_modules/typescript/bin/tsc'), ...options, 'module.mts', 'common.cts'],
@@ -72,6 +74,7 @@ test('declared members match the classes', () => {
   for (const name of ['Client', 'Lock', 'Election', 'Server']) {
     const body = new RegExp(`^export class ${name}\\b[^]*?^}`, 'm').exec(types)[0]
 
+    // Take the first word of each member. A static member or a constructor yields only a keyword.
     const declared = new Set(
       [...body.matchAll(/^ {2}(?:readonly )?(\w+)[ :<(]/gm)].map((match) => match[1]),
     )

@@ -25,6 +25,8 @@ test('a loss that is found at exit causes a warning', async () => {
   const { errors } = await runScript(`${prelude}
     const lock = await client.acquire('${newKey()}')
     await client.forceRelease(lock.key)
+
+    // The disposal is not awaited, so the event loop never handles its result.
     lock[Symbol.asyncDispose]()
     process.exit()
   `)
@@ -47,6 +49,7 @@ test('a node that rejects the login causes a warning', async () => {
 })
 
 test('a campaign that reaches no server causes a warning', async () => {
+  // A campaign retries forever instead of failing, so the script ends it at the first warning.
   const { errors } = await runScript(`
     import { Client } from '../index.mjs'
 

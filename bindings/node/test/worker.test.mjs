@@ -30,6 +30,7 @@ function startWorker(code, workerData = {}) {
     main()
   `
   const worker = new Worker(source, { eval: true, workerData })
+  // An error in a worker fails the running test.
   worker.on('error', (error) => {
     throw error
   })
@@ -45,6 +46,8 @@ test('a client reads the process.env of its worker', async () => {
 })
 
 test('only the resource of napi-rs looks like an open handle to jest', async () => {
+  // Jest can report an async resource that has no `hasRef`. A worker loads the package afresh, so
+  // its hook sees all resources that the package creates.
   const source = `
     const { createHook } = require('node:async_hooks')
     const { parentPort } = require('node:worker_threads')
@@ -62,6 +65,7 @@ test('only the resource of napi-rs looks like an open handle to jest', async () 
   `
   const worker = new Worker(source, { eval: true })
 
+  // Promises and ticks are short-lived, and napi-rs creates `CustomGC` for every addon.
   const [types] = await once(worker, 'message')
   const reported = types.filter((type) => !['CustomGC', 'PROMISE', 'TickObject'].includes(type))
   assert.deepEqual(reported, ['napi_rs_threadsafe_function'])
@@ -74,6 +78,8 @@ test('workers exclude each other', async (t) => {
   const increments = 50
   const counter = new Int32Array(new SharedArrayBuffer(4))
   const holders = new Int32Array(new SharedArrayBuffer(4))
+
+  // Each worker checks that it is the only holder, and yields while it holds the lock.
   const code = `
     const { key, counter, holders } = workerData
     for (let round = 0; round < ${increments}; round++) {
@@ -105,6 +111,7 @@ test('the end of a worker releases no lock', async (t) => {
   const client = newClient(t, server)
   for (const ending of ['', 'process.exit()']) {
     const key = newKey()
+    // The worker reports through shared memory whether the lock is held during its exit.
     const held = new Int32Array(new SharedArrayBuffer(4))
     const code = `
       const lock = await client.acquire(workerData.key)
@@ -113,6 +120,7 @@ test('the end of a worker releases no lock', async (t) => {
       })
       ${ending}
     `
+
     await once(startWorker(code, { key, held }), 'exit')
     assert.equal(held[0], 1, `held at exit: ${ending}`)
     assert.equal(await client.locked(key), true, ending)
@@ -126,7 +134,7 @@ test('the end of a worker stops renewal and closes its connections', async (t) =
     const key = newKey()
     const code = `
       globalThis.lock = await client.acquire(workerData.key, workerData.options)
-      lock.lostSignal
+      lock.lostSignal // The getter starts to watch for a loss, which must not prevent exit.
     `
     assert.deepEqual(await once(startWorker(code, { key, options }), 'exit'), [0])
     await eventually(async () => !(await client.locked(key)))
@@ -154,6 +162,8 @@ test('termination cancels a pending acquire', async (t) => {
 test('termination undoes a grant that a blocked worker never received', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
+
+  // An ordinary release would keep the key held for `minHoldMs`, longer than the test waits.
   const code = `
     client.acquire(workerData.key, { minHoldMs: 60_000 })
     for (;;) {}

@@ -26,18 +26,23 @@ def timeout(limit: float = TIMEOUT) -> Any:
 
 
 async def eventually(condition: Callable[[], Coroutine[Any, Any, object]]) -> None:
+    """Poll until `condition` is true."""
     async with timeout():
         while not await condition():
             await asyncio.sleep(0.002)
 
 
 async def has_state(client: fairlock.AsyncClient, key: str | bytes, **expected: object) -> bool:
+    """Return whether the attributes of `client.inspect(key)` have the `expected` values."""
     state = await client.inspect(key)
     return all(getattr(state, name) == value for name, value in expected.items())
 
 
 def both(test: Callable[[Any, fairlock.Client], Coroutine[Any, Any, None]]) -> Any:
-    """Run `test(scope, other)` with each client. `scope` is an async version of `client.lock`."""
+    """Make a test that runs `test(scope, other)` with both the blocking and the asyncio client.
+
+    `scope` is the client's `lock` method, adapted to `async with`. `other` is a second client.
+    """
 
     @pytest.mark.parametrize("api", ["blocking", "asyncio"])
     def run_test(api: str, address: str, client: fairlock.Client, other: fairlock.Client) -> None:
@@ -56,4 +61,5 @@ def both(test: Callable[[Any, fairlock.Client], Coroutine[Any, Any, None]]) -> A
 
 
 async def resolve(result: Any) -> Any:
+    """Return the value of a call of either client, awaiting it if necessary."""
     return await result if inspect.isawaitable(result) else result

@@ -134,7 +134,10 @@ def run(
     timeout: float = SCRIPT_TIMEOUT,
     strict: bool = True,
 ) -> subprocess.CompletedProcess[str]:
-    """Run a script in a subprocess. `strict` turns warnings into errors."""
+    """Run a script in a subprocess, with `address` as its `FAIRLOCK_SERVERS`.
+
+    `strict` turns warnings into errors.
+    """
     process = start(source, address, *arguments, strict=strict)
     try:
         out, error = process.communicate(timeout=timeout)
@@ -159,7 +162,7 @@ def start(
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
-        start_new_session=True,
+        start_new_session=True,  # Creates the process group that `kill` signals.
     )
     _scripts.append(process)
     return process
@@ -172,6 +175,7 @@ def kill(process: "subprocess.Popen[str]") -> str:
 
     assert process.stdout is not None
     assert process.stderr is not None
+    # The pipes are closed if the test has already called communicate().
     if process.stdout.closed or process.stderr.closed:
         return ""
     return "".join(process.communicate())
@@ -206,7 +210,8 @@ class FakeServer:
     """A server whose replies are scripted by the test.
 
     `respond` receives the fields of a request. It returns a reply, "" for no reply, or `None` for
-    the default, which handles only handshakes, pings and cancellations.
+    the default, which handles only handshakes, pings and cancellations. `lines` collects the
+    requests of all connections.
     """
 
     def __init__(self, respond: Callable[[list[str]], str | None]) -> None:
@@ -224,7 +229,7 @@ class FakeServer:
         while True:
             try:
                 connection, _ = self.listener.accept()
-            except OSError:
+            except OSError:  # close() has shut the listener down.
                 return
 
             self.sockets.append(connection)

@@ -1,4 +1,7 @@
-"""Argument validation. Invalid calls must fail before a request is sent, with a helpful message."""
+"""Misuse of the API: invalid arguments, and names that do not exist.
+
+An invalid call must fail before a request is sent, with a helpful message.
+"""
 
 import asyncio
 import math
@@ -18,7 +21,7 @@ MAX_TOKEN = 2**63 - 1
 
 @pytest.fixture
 def idle_server(fake_server: Any) -> Iterator[FakeServer]:
-    """A server that fails the test if it receives anything but handshakes and pings."""
+    """A server that fails the test if it receives anything but handshakes (H) and pings (P)."""
     server = fake_server(lambda fields: None)
     yield server
     assert [line for line in server.lines if line[0] not in "HP"] == []
@@ -330,6 +333,7 @@ def test_error_message(
 
 
 def test_names_from_redis_py_have_hints(client: Any) -> None:
+    # The first argument is a key, or for `Client` a host name.
     cases: list[tuple[Any, dict[str, Any], str]] = [
         (fairlock.Client, {"host": "localhost"}, "servers="),
         (client.lock, {"timeout": 5}, "lease="),
@@ -347,6 +351,7 @@ def test_names_from_redis_py_have_hints(client: Any) -> None:
 
 
 def test_scope_attribute_error_has_hint(idle_server: FakeServer) -> None:
+    """`client.lock()` returns a scope, which is easily mistaken for a lock."""
     for name in ["acquire", "release", "token"]:
         with pytest.raises(
             AttributeError, match=r"'LockScope' .* use `with client\.lock.*client\.acquire"
@@ -361,6 +366,7 @@ def test_scope_attribute_error_has_hint(idle_server: FakeServer) -> None:
 
 
 def test_campaign_attribute_error_has_hint(idle_server: FakeServer) -> None:
+    """`campaign()` returns a scope, which is easily mistaken for the leadership."""
     for client_type, prefix in [(fairlock.Client, ""), (fairlock.AsyncClient, "async ")]:
         client: Any = client_type(idle_server.address)
         with pytest.raises(AttributeError, match=rf"`{prefix}with election\.campaign.* as lead"):

@@ -1,4 +1,4 @@
-"""The asyncio client's operations."""
+"""The API of the asyncio client. Cancellation, loss and event loops have their own files."""
 
 import asyncio
 import inspect
@@ -34,6 +34,8 @@ def test_lock_lifecycle(run_loop: Any, address: str) -> None:
                 await lock.renew(2 * DEFAULT_LEASE)
                 assert lock.lease == DEFAULT_LEASE
                 assert lock.remaining > DEFAULT_LEASE
+
+            # A second release repeats the result of the one that ended the block.
             assert await lock.release() is True
 
             # After a release by token, the lock's own release reports that it was not held.
@@ -113,8 +115,10 @@ def test_client_creates_no_tasks(run_loop: Any, address: str) -> None:
 def test_discarded_lock_stays_held(address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
+            # The result is not assigned, so the lock is garbage collected at once.
             with pytest.warns(RuntimeWarning, match="discarded"):
                 await client.try_acquire("key")
+
             with pytest.raises(fairlock.WaitTimeout):
                 await client.acquire("key", wait=0.1)
             assert await client.force_release("key")

@@ -96,7 +96,7 @@ def test_cancelled_release_continues(run_loop: Any, address: str) -> None:
         async with fairlock.AsyncClient(address) as client:
             lock = await client.acquire("key")
             task = asyncio.create_task(lock.release())
-            await asyncio.sleep(0)
+            await asyncio.sleep(0)  # The task's first step submits the release.
 
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
@@ -140,6 +140,7 @@ def test_wait_for_timeout_leaves_the_queue(run_loop: Any, address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
             async with client.lock("key"):
+                # The two errors are distinct classes before Python 3.11.
                 with pytest.raises((asyncio.TimeoutError, TimeoutError)):
                     await asyncio.wait_for(client.acquire("key"), 0.05)
                 await eventually(lambda: has_state(client, "key", waiters=0))

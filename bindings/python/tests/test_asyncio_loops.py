@@ -1,4 +1,4 @@
-"""Clients on event loops that block, stop or close."""
+"""How clients work with event loops that block, stop, close, are interrupted or share a client."""
 
 import asyncio
 import contextlib
@@ -80,6 +80,7 @@ def test_grant_for_closed_loop_is_released(address: str, client: fairlock.Client
     while not client.inspect("key").waiters:
         loop.run_until_complete(asyncio.sleep(0.002))
 
+    # The key passes to the dead task's request, and must not stay there.
     loop.close()
     held.release()
     with client.lock("key", wait=TIMEOUT):
@@ -141,6 +142,7 @@ def test_task_of_closed_loop_is_no_deadlock(
         if state == "cancelled":
             task.cancel()
         if state == "lost":
+            # The task enters its block, and then loses the lock.
             blocker.release()
             while not locks:
                 loop.run_until_complete(asyncio.sleep(0.002))
@@ -152,9 +154,10 @@ def test_task_of_closed_loop_is_no_deadlock(
         with pytest.raises(fairlock.WouldDeadlock):
             enter_blocking_scope(client)
 
+        # A closed loop cannot, so the scope now acquires the key.
         loop.close()
         gc.collect()
-        blocker.release()
+        blocker.release()  # This does nothing in the state "lost", which has released it above.
         enter_blocking_scope(client)
 
 
@@ -287,13 +290,15 @@ def test_signal_handler_that_raises_loses_no_wakeup(
     """The handler raises after the wakeup has been read, but before the result is dispatched."""
 
     def read_and_raise(dispatcher: _LoopDispatcher) -> bool:
-        monkeypatch.undo()
+        monkeypatch.undo()  # Raise only once.
         dispatcher.read_wakeup()
         raise TimeoutError("raised by a signal handler")
 
     async def main() -> None:
+        # The loop would log the exception.
         asyncio.get_running_loop().set_exception_handler(lambda *_: None)
         monkeypatch.setattr(_LoopDispatcher, "read_wakeup", read_and_raise)
+
         client = fairlock.AsyncClient(address)
         assert not await asyncio.wait_for(client.locked("key"), TIMEOUT)
         await client.close()
@@ -304,6 +309,7 @@ def test_signal_handler_that_raises_loses_no_wakeup(
 def test_corked_release_is_sent_while_loop_blocks(
     run_loop: Any, address: str, client: fairlock.Client
 ) -> None:
+    """Corked requests wait for `uncork()`, but must also be sent if the loop never calls it."""
     acquired = threading.Event()
 
     def wait() -> None:
