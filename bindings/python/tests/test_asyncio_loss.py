@@ -1,7 +1,6 @@
 """How the asyncio client reports a lost lock: `on_lost` and `wait_lost()`."""
 
 import asyncio
-import concurrent.futures
 import contextvars
 import threading
 from typing import Any
@@ -14,6 +13,8 @@ from conftest import SHORT_LEASE, TIMEOUT, until
 
 
 def test_wait_lost_wakes_every_waiter(run_loop: Any, address: str) -> None:
+    waiter_count = 3
+
     async def main() -> None:
         async with (
             fairlock.AsyncClient(address) as client,
@@ -21,15 +22,16 @@ def test_wait_lost_wakes_every_waiter(run_loop: Any, address: str) -> None:
         ):
             reasons: list[str] = []
             lock = await client.acquire("key", on_lost=reasons.append)
-            waiting = [asyncio.create_task(lock.wait_lost()) for _ in range(3)]
+            waiting = [asyncio.create_task(lock.wait_lost()) for _ in range(waiter_count)]
 
-            # Cancelling some waits must not affect the others.
-            for _ in range(3):
+            # Cancelling as many further waits must not affect these.
+            for _ in range(waiter_count):
                 with pytest.raises((asyncio.TimeoutError, TimeoutError)):
-                    await asyncio.wait_for(lock.wait_lost(), 0.01)
+                    await asyncio.wait_for(lock.wait_lost(), timeout=0.01)
 
+            # A loss ends every wait, including a later one.
             await operator.release("key", lock.token)
-            assert await asyncio.gather(*waiting) == ["taken"] * 3
+            assert await asyncio.gather(*waiting) == ["taken"] * waiter_count
             assert await lock.wait_lost() == "taken"
             assert reasons == ["taken"]
             assert await lock.release() is False
@@ -49,39 +51,42 @@ def test_wait_lost_wakes_every_waiter(run_loop: Any, address: str) -> None:
 
 @pytest.mark.parametrize("lost", [True, False])
 def test_wait_lost_on_several_loops(address: str, lost: bool) -> None:
-    loops = [asyncio.new_event_loop() for _ in range(3)]
+    """One loop acquires the lock and another ends it. That must wake the waiters of all loops."""
+    acquiring_loop = asyncio.new_event_loop()
+    ending_loop = asyncio.new_event_loop()
+    observing_loop = asyncio.new_event_loop()
+
+    loops = [acquiring_loop, ending_loop, observing_loop]
     threads = [threading.Thread(target=loop.run_forever, daemon=True) for loop in loops]
     for thread in threads:
         thread.start()
 
-    def on(loop: asyncio.AbstractEventLoop, work: Any) -> "concurrent.futures.Future[Any]":
-        return asyncio.run_coroutine_threadsafe(work, loop)
-
-    async def noop() -> None:
-        pass
+    def run_on(loop: asyncio.AbstractEventLoop, work: Any) -> Any:
+        return asyncio.run_coroutine_threadsafe(work, loop).result(TIMEOUT)
 
     with fairlock.Client(address) as operator:
         client = fairlock.AsyncClient(address)
-        lock = on(loops[0], client.acquire("key")).result(TIMEOUT)
+        lock = run_on(acquiring_loop, client.acquire("key"))
 
+        # Start two waits on each loop.
         waiting = []
         for loop in [*loops, *loops]:
-            waiting.append(on(loop, lock.wait_lost()))
+            waiting.append(asyncio.run_coroutine_threadsafe(lock.wait_lost(), loop))
             # Tasks start in order, so the wait has begun once this returns.
-            on(loop, noop()).result(TIMEOUT)
+            run_on(loop, asyncio.sleep(0))
 
         if lost:
             assert operator.release("key", lock.token)
             # The renewal fails whether or not the server's notification has arrived.
             with pytest.raises(fairlock.LockLost):
-                on(loops[2], lock.renew()).result(TIMEOUT)
+                run_on(ending_loop, lock.renew())
         else:
-            assert on(loops[2], lock.release()).result(TIMEOUT) is True
+            assert run_on(ending_loop, lock.release()) is True
 
         expected = "taken" if lost else "released"
         assert [waiter.result(TIMEOUT) for waiter in waiting] == [expected] * len(waiting)
-        assert on(loops[1], lock.wait_lost()).result(TIMEOUT) == expected
-        on(loops[0], client.close()).result(TIMEOUT)
+        assert run_on(observing_loop, lock.wait_lost()) == expected
+        run_on(acquiring_loop, client.close())
 
     for loop, thread in zip(loops, threads, strict=True):
         loop.call_soon_threadsafe(loop.stop)
@@ -90,32 +95,37 @@ def test_wait_lost_on_several_loops(address: str, lost: bool) -> None:
 
 
 def test_on_lost_runs_on_loop_in_callers_context(address: str) -> None:
+    request = contextvars.ContextVar[str]("request")
+
     async def main() -> None:
         called = asyncio.Event()
-        thread = threading.get_ident()
+        seen: dict[str, object] = {}
 
         def on_lost(reason: str) -> None:
-            assert asyncio.get_running_loop() is loop
-            assert threading.get_ident() == thread
-            assert request.get() == 42
+            seen["thread"] = threading.get_ident()
+            seen["loop"] = asyncio.get_running_loop()
+            seen["request"] = request.get(None)
             called.set()
 
-        loop = asyncio.get_running_loop()
-        request = contextvars.ContextVar[int]("request")
-
-        async with fairlock.AsyncClient(address) as client:
+        async with timeout(), fairlock.AsyncClient(address) as client:
             # The loop starts to watch for results here, in a context that lacks the value.
             await client.connect()
-            request.set(42)
+            request.set("the caller's")
 
             lock = await client.acquire("key", lease=SHORT_LEASE, on_lost=on_lost)
             await called.wait()
             assert not lock.held
 
+        assert seen["thread"] == threading.get_ident()
+        assert seen["loop"] is asyncio.get_running_loop()
+        assert seen["request"] == "the caller's"
+
     asyncio.run(main())
 
 
 def test_on_lost_exception_does_not_stall_batch(run_loop: Any, address: str) -> None:
+    keys = ["a", "b", "c"]
+
     def fail(reason: str) -> None:
         raise ArithmeticError(reason)
 
@@ -125,16 +135,14 @@ def test_on_lost_exception_does_not_stall_batch(run_loop: Any, address: str) -> 
         loop.set_exception_handler(lambda _, context: reported.append(type(context["exception"])))
 
         async with timeout(), fairlock.AsyncClient(address) as client:
-            locks = [
-                await client.acquire(f"key:{n}", lease=SHORT_LEASE, on_lost=fail) for n in range(3)
-            ]
+            locks = [await client.acquire(key, lease=SHORT_LEASE, on_lost=fail) for key in keys]
             waiters = asyncio.gather(*(lock.wait_lost() for lock in locks))
             await asyncio.sleep(0)  # Starts the waits.
 
             # Block the loop so that all results arrive in one batch.
             until(lambda: all(lock.lost_reason for lock in locks))
 
-            assert await waiters == ["expired"] * 3
-        assert reported == [ArithmeticError] * 3
+            assert await waiters == ["expired"] * len(keys)
+        assert reported == [ArithmeticError] * len(keys)
 
     run_loop(main())

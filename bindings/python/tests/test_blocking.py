@@ -9,7 +9,14 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import fairlock
-from conftest import MAX_KEY_BYTES, TIMEOUT, until
+from conftest import DEFAULT_LEASE, MAX_KEY_BYTES, TIMEOUT, until
+
+# Outlasts any test, and is easy to tell from the default lease.
+LONG_LEASE = 600
+# A lower bound on what is left of a fresh `LONG_LEASE`, with a wide margin for a busy machine.
+MOST_OF_LONG_LEASE = 500
+# Short enough for a test to outwait, but long enough to be renewed in time on a busy machine.
+RENEWED_LEASE = 3
 
 
 def test_connect(client: fairlock.Client) -> None:
@@ -18,10 +25,14 @@ def test_connect(client: fairlock.Client) -> None:
 
 
 def test_lock_lifecycle(client: fairlock.Client, other: fairlock.Client) -> None:
-    with client.lock("order:42", lease=600, wait=60) as lock:
+    with client.lock("order:42", lease=LONG_LEASE, wait=TIMEOUT) as lock:
         assert isinstance(lock, fairlock.Lock)
-        assert (lock.key, lock.lease, lock.held, lock.lost_reason) == ("order:42", 600, True, None)
-        assert 500 < lock.remaining <= 600
+        assert lock.key == "order:42"
+        assert lock.lease == LONG_LEASE
+        assert lock.held is True
+        assert lock.lost_reason is None
+        assert MOST_OF_LONG_LEASE < lock.remaining <= LONG_LEASE
+
         state = other.inspect("order:42")
         assert state.held
         assert state.token == lock.token
@@ -63,12 +74,16 @@ def test_keys_are_text_and_bytes(client: fairlock.Client) -> None:
     longest = "k" * MAX_KEY_BYTES
     keys: list[str | bytes] = ["a", "ключ ☃", "with space\n%", b"a", b"\x00\xff", longest]
     for key in keys:
+        exact = key.encode() if isinstance(key, str) else key
+        text = exact.decode(errors="replace")
+
         with client.lock(key) as lock:
-            exact = key.encode() if isinstance(key, str) else key
             with pytest.raises(fairlock.WaitTimeout) as error:
                 client.acquire(key, blocking=False)
+
+            # The lock, a query and an error each report the key in both forms.
             for result in lock, client.holders(key).first[0], error.value:
-                assert (result.key, result.key_bytes) == (exact.decode(errors="replace"), exact)
+                assert (result.key, result.key_bytes) == (text, exact)
 
     # Text and its UTF-8 encoding are the same key.
     with client.lock("same") as lock:
@@ -96,12 +111,15 @@ def test_scope_is_reusable_but_not_reentrant(client: fairlock.Client) -> None:
 def test_discarded_lock_stays_held(address: str, other: fairlock.Client) -> None:
     reasons: list[str] = []
     with pytest.warns(RuntimeWarning, match="a lock was discarded") as caught:
-        fairlock.Client(address).acquire("key", lease=3, keep_alive=True, on_lost=reasons.append)
+        # Neither the lock nor its client is kept.
+        fairlock.Client(address).acquire(
+            "key", lease=RENEWED_LEASE, keep_alive=True, on_lost=reasons.append
+        )
     assert caught[0].filename == __file__
 
     # The wait outlasts the lease, so the discarded lock is still being renewed.
     with pytest.raises(fairlock.WaitTimeout):
-        other.acquire("key", wait=3.2)
+        other.acquire("key", wait=RENEWED_LEASE + 0.2)
 
     assert other.force_release("key")
     until(lambda: reasons == ["taken"])
@@ -111,18 +129,21 @@ def test_discards_share_one_entry_in_the_warning_registry(client: fairlock.Clien
     """`warnings` keeps every distinct text forever, so the text must not contain the key."""
     with pytest.warns(RuntimeWarning) as caught:
         for key in "a", "b":
-            client.acquire(key, lease=60)
+            client.acquire(key, lease=LONG_LEASE)
     assert len({str(warning.message) for warning in caught}) == 1
 
 
 def test_asynchronous_exception_ends_wait(client: fairlock.Client, other: fairlock.Client) -> None:
     """Time limits such as Dramatiq's raise an exception in another thread in this way."""
     with other.lock("key"), ThreadPoolExecutor(1) as pool:
-        thread = ctypes.c_ulong(pool.submit(threading.get_ident).result())
-        waiting = pool.submit(client.acquire, "key", wait=60)
+        thread_id = pool.submit(threading.get_ident).result()
+        # The limit only frees the pool's thread if the test fails.
+        waiting = pool.submit(client.acquire, "key", wait=3 * TIMEOUT)
         until(lambda: other.inspect("key").waiters == 1)
 
-        ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, ctypes.py_object(ZeroDivisionError))
+        ctypes.pythonapi.PyThreadState_SetAsyncExc(
+            ctypes.c_ulong(thread_id), ctypes.py_object(ZeroDivisionError)
+        )
         assert isinstance(waiting.exception(TIMEOUT), ZeroDivisionError)
         until(lambda: other.inspect("key").waiters == 0)
 
@@ -131,10 +152,10 @@ def test_detach_and_attach(client: fairlock.Client, other: fairlock.Client) -> N
     token = client.acquire("key").detach()
     client.close()
 
-    with other.attach("key", token, lease=60) as lock:
+    with other.attach("key", token, lease=LONG_LEASE) as lock:
         lock.check()
         assert lock.token > token
-        assert lock.remaining > 40  # More than the original, default lease of 30 s.
+        assert lock.remaining > MOST_OF_LONG_LEASE  # The original lease was the default.
 
     # The exit has released the lock, so neither it nor the old token is usable.
     assert not other.locked("key")
@@ -146,37 +167,40 @@ def test_detach_and_attach(client: fairlock.Client, other: fairlock.Client) -> N
 
 
 def test_renew_extends_but_never_shortens(client: fairlock.Client) -> None:
-    lock = client.acquire("key", lease=50)
-    lock.renew(600)
-    assert lock.lease == 50  # Only this renewal is longer.
-    assert lock.remaining > 500
+    lock = client.acquire("key", lease=DEFAULT_LEASE)
+    lock.renew(LONG_LEASE)
+    assert lock.lease == DEFAULT_LEASE  # Only this renewal is longer.
+    assert lock.remaining > MOST_OF_LONG_LEASE
 
     # A renewal with the shorter lease does not shorten the remaining time.
     lock.renew()
     remaining = client.inspect("key").remaining
     assert remaining is not None
-    assert remaining > 500
+    assert remaining > MOST_OF_LONG_LEASE
     lock.release()
 
 
 def test_try_acquire(client: fairlock.Client, other: fairlock.Client) -> None:
-    lock = client.try_acquire("key", lease=600)
+    lock = client.try_acquire("key", lease=LONG_LEASE)
     assert lock is not None
-    assert lock.lease == 600
+    assert lock.lease == LONG_LEASE
     assert other.try_acquire("key") is None
 
     lock.release()
-    with other.try_acquire("key") or pytest.fail("the key is free"):
-        pass
+    successor = other.try_acquire("key")
+    assert successor is not None
+    assert successor.release()
 
 
 def test_wait_never_ends_before_its_deadline(
     client: fairlock.Client, other: fairlock.Client
 ) -> None:
+    # An infinite deadline is valid.
     assert client.acquire("key", deadline=math.inf).release()
 
     # A past deadline still makes one attempt.
     with client.lock("key", deadline=time.monotonic() - 1):
+        # These deadlines are in the past, less than a millisecond away, and ordinary.
         for seconds in (-1, 0.0001, 0.2):
             deadline = time.monotonic() + seconds
             with pytest.raises(fairlock.WaitTimeout):
@@ -205,8 +229,8 @@ def test_keep_alive_while_gil_is_held(client: fairlock.Client, other: fairlock.C
     sleep_with_gil = ctypes.PyDLL(None).sleep
 
     reasons: list[str] = []
-    with client.lock("key", lease=3, keep_alive=True, on_lost=reasons.append) as lock:
-        sleep_with_gil(5)  # Longer than the lease.
+    with client.lock("key", lease=RENEWED_LEASE, keep_alive=True, on_lost=reasons.append) as lock:
+        sleep_with_gil(RENEWED_LEASE + 2)  # Without a renewal, the lease would expire.
         assert lock.held
         assert other.inspect("key").token == lock.token
     assert reasons == []

@@ -19,7 +19,8 @@ class BackgroundAcquire:
         self.thread.start()
 
     def wait(self, client: fairlock.Client, key: str) -> None:
-        self.lock = client.acquire(key, wait=60)
+        # The limit spans a failover. It only ends the thread if the test fails.
+        self.lock = client.acquire(key, wait=3 * TIMEOUT)
 
     def granted(self) -> fairlock.Lock:
         self.thread.join(TIMEOUT)
@@ -31,7 +32,9 @@ def check_status(cluster: Cluster, client: fairlock.Client, other: fairlock.Clie
     """Check that the cluster is healthy, and that both clients have reached it."""
     status = client.status()
     assert status.peers == cluster.addresses
-    assert (status.voters, status.preemption_suspended, status.problem) == (None, False, None)
+    assert status.voters is None  # Only a Raft cluster has voters.
+    assert status.preemption_suspended is False
+    assert status.problem is None
     assert status.version == fairlock.__version__
 
     assert status.cluster_id is not None
@@ -68,7 +71,7 @@ def test_lock_and_queue_survive_failover(fairlock_cluster: Cluster, method: str)
 
 
 def test_restarted_node_preempts() -> None:
-    with Cluster(2, failover_grace=5) as cluster, fairlock.Client(cluster.addresses) as client:
+    with Cluster(2) as cluster, fairlock.Client(cluster.addresses) as client:
         first, second = cluster.addresses
         lock = client.acquire("order:42")
 
@@ -85,7 +88,7 @@ def test_cluster_with_a_secret_restarts_from_its_data_dir(tmp_path: Path) -> Non
         Cluster(2, secret="sesame", data_dir=tmp_path) as cluster,
         fairlock.Client(cluster.addresses, secret="sesame") as client,
     ):
-        token = client.acquire("key", lease=600).detach()
+        token = client.acquire("key", lease=600).detach()  # The lease outlasts the test.
 
         # Stop the standby first, so that the active node does not hand off.
         for address in reversed(cluster.addresses):
@@ -119,16 +122,17 @@ def test_cluster_logs_in_as_a_user(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     """)
 
     monkeypatch.setenv("FAIRLOCK_SECRET", "billing:open sesame")
-    with Cluster(2, users_file=users, cluster_secret="s" * 16) as cluster:
+    with Cluster(2, users_file=users, cluster_secret="secret-of-the-peers") as cluster:
         assert cluster.active() == cluster.addresses[0]
 
 
 def test_free_addresses_are_unique_and_closed() -> None:
-    addresses = {fairlock.Server.free_address() for _ in range(20)}
-    assert len(addresses) == 20
+    count = 20
+    addresses = [fairlock.Server.free_address() for _ in range(count)]
+    assert len(set(addresses)) == count
 
     with (
-        fairlock.Client(addresses.pop(), retry_for=0) as client,
+        fairlock.Client(addresses[0], retry_for=0) as client,
         pytest.raises(fairlock.ConnectionFailed),
     ):
         client.status()

@@ -6,6 +6,8 @@ import pytest
 
 import fairlock
 
+CLIENT_TYPES = (fairlock.Client, fairlock.AsyncClient)
+
 
 def test_namespace(address: str, other: fairlock.Client) -> None:
     with fairlock.Client(address, namespace="app:") as client, client.lock("key") as lock:
@@ -28,8 +30,10 @@ def test_secret_in_url_is_used_but_not_shown() -> None:
 @pytest.mark.parametrize("in_url", [True, False])
 def test_secret_is_neither_pickled_nor_shown(address: str, in_url: bool) -> None:
     servers = f"fairlock://user:hunter2@{address}" if in_url else address
-    for kind in (fairlock.Client, fairlock.AsyncClient):
-        client = kind(servers, secret=None if in_url else "hunter2")
+    secret = None if in_url else "hunter2"
+
+    for client_type in CLIENT_TYPES:
+        client = client_type(servers, secret=secret)
         for value in (client, client.lock("key"), client.election("key")):
             with pytest.raises(TypeError, match="secret_file") as caught:
                 pickle.dumps(value)
@@ -54,9 +58,9 @@ def test_invalid_environment_is_rejected(
     """The error names the variable, or for a misspelled one, its correct spelling."""
     monkeypatch.delenv("FAIRLOCK_SERVERS", raising=False)
     monkeypatch.setenv(variable, "perhaps")
-    for client in [fairlock.Client, fairlock.AsyncClient]:
+    for client_type in CLIENT_TYPES:
         with pytest.raises(ValueError, match=named):
-            client()
+            client_type()
 
 
 @pytest.mark.parametrize(
@@ -64,9 +68,9 @@ def test_invalid_environment_is_rejected(
 )
 def test_password_in_address_is_redacted(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FAIRLOCK_SERVERS", url)
-    for client in [fairlock.Client, fairlock.AsyncClient]:
+    for client_type in CLIENT_TYPES:
         # `None` selects the environment variable.
         for servers in (url, ["localhost", url], None):
             with pytest.raises(ValueError) as caught:
-                client(servers)
+                client_type(servers)
             assert "hunter2" not in str(caught.value)

@@ -9,7 +9,7 @@ from typing import TypeVar
 import pytest
 
 import fairlock
-from conftest import until
+from conftest import DEFAULT_LEASE, TIMEOUT, until
 
 T = TypeVar("T")
 
@@ -25,25 +25,31 @@ def copy_of(original: T) -> T:
 def test_clients_and_scopes_can_be_pickled_but_locks_cannot(
     address: str, other: fairlock.Client
 ) -> None:
+    lease = 10 * DEFAULT_LEASE  # Shows that the scope's options are copied.
     client = fairlock.Client(address, namespace="app:", name="original")
-    copy, scope = pickle.loads(pickle.dumps((client, client.lock("key", lease=600))))
+    copy = copy_of(client)
+    scope = copy_of(client.lock("key", lease=lease))
+
     with copy, scope as lock:
         assert copy.locked("key")
-        assert lock.lease == 600
+        assert lock.lease == lease
         assert other.inspect("app:key").name == "original"
         with pytest.raises(TypeError, match="detach"):
             pickle.dumps(lock)
 
-    assert type(pickle.loads(pickle.dumps(fairlock.AsyncClient(address)))) is fairlock.AsyncClient
-    assert type(pickle.loads(pickle.dumps(client.lock(str)))) is fairlock.LockScope
+    assert type(copy_of(fairlock.AsyncClient(address))) is fairlock.AsyncClient
+
+    # A decorator's key can be a function, such as `str`.
+    assert type(copy_of(client.lock(str))) is fairlock.LockScope
 
 
 def test_copies_share_connections_until_collected(client: fairlock.Client) -> None:
     until(lambda: client.status().connections == CONNECTIONS)
 
     # All copies together count as one more client.
-    copies = [copy_of(client) for _ in range(20)]
-    assert not any(copy.locked("key") for copy in copies)
+    copy_count = 20
+    copies = [copy_of(client) for _ in range(copy_count)]
+    assert not any(copy.locked("key") for copy in copies)  # Each copy needs a connection.
     assert client.status().connections <= 2 * CONNECTIONS
 
     del copies
@@ -74,7 +80,8 @@ def test_closing_the_last_copy_fails_pending_calls(client: fairlock.Client) -> N
     first = copy_of(client)
     last = copy_of(client)
     with ThreadPoolExecutor() as pool, client.lock("key"):
-        acquire = pool.submit(last.acquire, "key", wait=30)
+        # The limit only frees the pool's thread if the test fails.
+        acquire = pool.submit(last.acquire, "key", wait=2 * TIMEOUT)
         until(lambda: client.inspect("key").waiters == 1)
 
         first.close()
@@ -87,13 +94,16 @@ def test_closing_the_last_copy_fails_pending_calls(client: fairlock.Client) -> N
 
 def test_threads_open_and_close_copies(client: fairlock.Client) -> None:
     """A new copy must not get the connections that another thread's last copy is closing."""
+    # The race is narrow, so repeat it. Neither number is critical.
+    thread_count = 8
+    task_count = 200
 
     def task(number: int) -> None:
         with copy_of(client) as copy, copy.lock(f"key:{number}"):
             pass
 
-    with ThreadPoolExecutor(8) as pool:
-        list(pool.map(task, range(200)))
+    with ThreadPoolExecutor(thread_count) as pool:
+        list(pool.map(task, range(task_count)))  # Raises the exception of a failed task.
 
 
 def test_closing_an_async_copy_does_not_fail_the_others(address: str) -> None:

@@ -11,6 +11,14 @@ import pytest
 import fairlock
 
 
+def generator() -> Iterator[None]:
+    yield
+
+
+async def async_generator() -> AsyncIterator[None]:
+    yield
+
+
 @pytest.mark.parametrize("client_type", [fairlock.Client, fairlock.AsyncClient])
 def test_decorator_locks_a_key_computed_from_the_arguments(
     client_type: type[fairlock.Client], address: str, other: fairlock.Client
@@ -25,32 +33,51 @@ def test_decorator_locks_a_key_computed_from_the_arguments(
         await asyncio.sleep(0)
         return holds(order)
 
-    async def main() -> None:
+    async def ship_concurrently() -> None:
+        # The first two calls compete for one key.
         assert all(await asyncio.gather(ship(1), ship(order=1), ship(2)))
 
-    assert scope(holds)(order=1)
-    asyncio.run(main())
+    # Either client can decorate both regular and `async` functions.
+    decorated_holds = scope(holds)
+    assert decorated_holds(order=1)
+    asyncio.run(ship_concurrently())
+
     assert ship.__name__ == "ship"
     assert other.locks().locks == []
 
 
 def test_decorator_misuse(client: fairlock.Client) -> None:
-    def generator() -> Iterator[None]:
-        yield
-
+    scope = client.lock("key")
     with pytest.raises(TypeError, match="generator"):
-        client.lock("key")(generator)
+        scope(generator)
 
     # A wrapper of a generator function is rejected only if its result is still lazy.
-    wrap = functools.wraps(generator)
-    for lazy in (contextlib.contextmanager(generator), wrap(lambda: generator())):
+    @functools.wraps(generator)
+    def forwarding() -> Any:
+        return generator()
+
+    @functools.wraps(generator)
+    def consuming() -> Any:
+        return list(generator())
+
+    lazy_wrappers: list[Callable[[], Any]] = [contextlib.contextmanager(generator), forwarding]
+    for wrapper in lazy_wrappers:
+        decorated = scope(wrapper)
         with pytest.raises(TypeError, match="generator"):
-            client.lock("key")(lazy)()
-    assert client.lock("key")(wrap(lambda: list(generator())))() == [None]
+            decorated()
 
-    with pytest.raises(TypeError, match="coroutine"):
-        client.lock("key")(lambda: asyncio.sleep(0))().close()
+    decorated = scope(consuming)
+    assert decorated() == [None]
 
+    # A regular function must not return a coroutine.
+    @scope
+    def returns_coroutine() -> Any:
+        return asyncio.sleep(0)
+
+    with pytest.raises(TypeError, match="returned <coroutine"):
+        returns_coroutine()
+
+    # A `with` statement has no arguments from which to compute a key.
     with pytest.raises(TypeError, match="decorator"), client.lock(lambda: "key"):
         pass
 
@@ -58,34 +85,30 @@ def test_decorator_misuse(client: fairlock.Client) -> None:
 def test_decorator_rejects_deferred_result(client: fairlock.Client) -> None:
     """A generator or coroutine would run after the decorator has released the lock."""
 
-    def generator() -> Iterator[None]:
-        yield
+    @client.lock("key")
+    def identity(result: Any) -> Any:
+        return result
 
-    async def async_generator() -> AsyncIterator[None]:
-        yield
+    @client.lock("key")
+    async def async_identity(result: Any) -> Any:
+        return result
 
     async def main() -> None:
+        # A regular function may not return a task either. The decorator cancels it.
         task = asyncio.create_task(asyncio.sleep(0))
-        decorated: Callable[[Any], Any] = client.lock("key")(lambda result: result)
         for result in (generator(), async_generator(), task):
             with pytest.raises(TypeError, match="without the lock"):
-                decorated(result)
-
-        @client.lock("key")
-        async def identity(result: Any) -> Any:
-            return result
+                identity(result)
+        await asyncio.wait([task])
+        assert task.cancelled()
 
         for deferred in (generator(), async_generator(), asyncio.sleep(0)):
             with pytest.raises(TypeError, match="without the lock"):
-                await identity(deferred)
+                await async_identity(deferred)
 
-        # A coroutine may return a task. The blocking decorator cancelled this one above.
-        assert await identity(task) is task
-        await asyncio.wait([task])
-        assert task.cancelled()
+        # An `async` function may return a task, and any function may return a plain iterator.
+        assert await async_identity(task) is task
+        assert list(identity(iter([1]))) == [1]
         assert not client.locked("key")
-
-        # A plain iterator is allowed.
-        assert list(decorated(iter([1]))) == [1]
 
     asyncio.run(main())

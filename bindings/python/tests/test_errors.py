@@ -4,7 +4,7 @@ import asyncio
 import pickle
 import socket
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -15,6 +15,9 @@ from conftest import SHORT_LEASE, FakeServer, until
 Responder = Callable[[list[str]], "str | None"]
 MakeServer = Callable[[Responder], FakeServer]
 Call = Callable[[Any], Any]
+
+# The seconds for which a call retries by default while it reaches no server.
+DEFAULT_RETRY_FOR = 3
 
 
 def raised_by(call: Call, *servers: str, **options: Any) -> list[BaseException]:
@@ -28,9 +31,7 @@ def raised_by(call: Call, *servers: str, **options: Any) -> list[BaseException]:
     async def main() -> None:
         async with fairlock.AsyncClient(servers, **options) as client:
             with pytest.raises(Exception) as error:
-                result = call(client)
-                assert isinstance(result, Awaitable)
-                await result
+                await call(client)
             raised.append(error.value)
 
     asyncio.run(main())
@@ -51,33 +52,40 @@ def refusing(code: str) -> Responder:
 
 
 def test_wait_timeout(client: fairlock.Client, address: str) -> None:
+    wait = 0.2
     with client.lock("key"):
         start_time = time.monotonic()
-        for error in raised_by(lambda client: client.acquire("key", wait=0.2), address):
+        for error in raised_by(lambda client: client.acquire("key", wait=wait), address):
             assert type(error) is fairlock.WaitTimeout
             assert isinstance(error, TimeoutError)
             assert error.is_retryable
 
         # Each of the two clients has waited.
-        assert time.monotonic() - start_time >= 2 * 0.2
+        assert time.monotonic() - start_time >= 2 * wait
         assert client.inspect("key").waiters == 0
 
 
 def test_connection_failed_is_prompt_and_lists_addresses() -> None:
     # Find a port on which nothing listens.
     with socket.create_server(("127.0.0.1", 0)) as closed:
-        port = closed.getsockname()[1]
+        host, port = closed.getsockname()
+    address = f"{host}:{port}"
 
     start_time = time.monotonic()
-    for error in raised_by(lambda client: client.acquire("key"), f"127.0.0.1:{port}", retry_for=0):
+    acquire_errors = raised_by(lambda client: client.acquire("key"), address, retry_for=0)
+    connect_errors = raised_by(lambda client: client.connect(), address, retry_for=0)
+    elapsed = time.monotonic() - start_time
+
+    for error in acquire_errors:
         assert type(error) is fairlock.ConnectionFailed
         assert isinstance(error, ConnectionError)
-        assert f"127.0.0.1:{port}" in str(error)
-    for error in raised_by(lambda client: client.connect(), f"127.0.0.1:{port}", retry_for=0):
+        assert address in str(error)
+    for error in connect_errors:
         assert type(error) is fairlock.ConnectionFailed
 
-    # With the default `retry_for` of 3 s, the four calls would take 12 s.
-    assert time.monotonic() - start_time < 10
+    # The four calls would take `4 * DEFAULT_RETRY_FOR` if they ignored the option.
+    margin = 2
+    assert elapsed < 4 * DEFAULT_RETRY_FOR - margin
 
 
 @pytest.mark.parametrize("code", ["denied", "busy", "internal", "syntax", "toolong", "quota"])
@@ -108,8 +116,12 @@ def test_authentication() -> None:
 
 
 def test_lease_above_max_lease() -> None:
-    with fairlock.Server(max_lease=10) as server:
-        for error in raised_by(lambda client: client.acquire("key", lease=11), server.address):
+    max_lease = 10
+    too_long = max_lease + 1
+    with fairlock.Server(max_lease=max_lease) as server:
+        for error in raised_by(
+            lambda client: client.acquire("key", lease=too_long), server.address
+        ):
             assert type(error) is ValueError
 
 
@@ -144,8 +156,13 @@ def test_failed_release_at_scope_exit_is_logged(
 ) -> None:
     """The release times out, and the exit must not raise `ReleaseUnconfirmed`."""
 
+    token = 77
+
     def grant_but_never_release(fields: list[str]) -> str | None:
-        return f"A silent 77 {fields[-1]}" if fields[0] == "A" else None
+        match fields:
+            case ["A", key, *_, tag]:
+                return f"A {key} {token} {tag}"
+        return None
 
     server = fake_server(grant_but_never_release)
     with fairlock.Client(server.address).lock("silent"):
@@ -187,8 +204,7 @@ def test_client_closed(address: str) -> None:
     asyncio.run(main())
 
 
-def test_server_error(fairlock_server: fairlock.Server) -> None:
-    """The address is already in use."""
+def test_address_in_use_raises_server_error(fairlock_server: fairlock.Server) -> None:
     with pytest.raises(fairlock.ServerError):
         fairlock.Server(fairlock_server.address)
 
@@ -221,8 +237,11 @@ def test_exceptions_have_their_bases_and_can_be_pickled(name: str, bases: tuple[
 
 
 def test_attributes_survive_pickling() -> None:
-    assert pickle.loads(pickle.dumps(fairlock.Refused("text", "busy"))).code == "busy"
-    assert pickle.loads(pickle.dumps(fairlock.LockLost("text", "taken"))).reason == "taken"
+    refused = pickle.loads(pickle.dumps(fairlock.Refused("text", "busy")))
+    assert refused.code == "busy"
+
+    lost = pickle.loads(pickle.dumps(fairlock.LockLost("text", "taken")))
+    assert lost.reason == "taken"
 
 
 def test_attributes_survive_rays_wrapper(client: fairlock.Client, other: fairlock.Client) -> None:

@@ -18,11 +18,15 @@ FRAGMENTS = [code for code in SNIPPETS if code not in PROGRAMS + TESTS]
 OUTPUTS = {path.stem: path.read_text() for path in (EXAMPLES.parent / "expected").glob("*.txt")}
 
 
+def mask_tokens(output: str) -> str:
+    return re.sub(r"token \d+", "token N", output)
+
+
 def output_of(program: str, address: str) -> str:
     """Run a program that must succeed, and return its output with the tokens masked."""
     result = run(program, address)
     assert (result.returncode, result.stderr) == (0, "")
-    return re.sub(r"token \d+", "token N", result.stdout)
+    return mask_tokens(result.stdout)
 
 
 @pytest.mark.parametrize("name", OUTPUTS)
@@ -30,7 +34,7 @@ def output_of(program: str, address: str) -> str:
 def test_examples(address: str, name: str) -> None:
     environment = {**os.environ, "FAIRLOCK_SERVERS": address}
     out = run_python(*STRICT, EXAMPLES / f"{name}.py", env=environment)
-    assert re.sub(r"token \d+", "token N", out) == OUTPUTS[name]
+    assert mask_tokens(out) == OUTPUTS[name]
 
 
 def test_all_examples_are_tested() -> None:
@@ -66,6 +70,8 @@ db.execute("CREATE TABLE invoices AS SELECT 42 AS id, 7 AS total, NULL AS pdf")
 {"".join(FRAGMENTS)}
 
 ship(42)
+
+# The fenced snippet has stored the rendered total.
 assert db.execute("SELECT pdf FROM invoices").fetchone() == ("7",)
 db.close()
 """

@@ -3,6 +3,7 @@
 import os
 import re
 import signal
+import statistics
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from subprocess import CompletedProcess
@@ -11,29 +12,42 @@ from textwrap import dedent
 import pytest
 
 import fairlock
-from conftest import TIMEOUT, FakeServer, run, start, until
+from conftest import SHORT_LEASE, TIMEOUT, FakeServer, run, start, until
 
 # The seconds for which an exit waits for releases and cancellations that are in flight.
 EXIT_TIMEOUT = 1
 # The approximate number of exits, which the scenarios share.
 EXITS = int(os.environ.get("FAIRLOCK_TEST_EXITS", "60"))
 
-PREAMBLE = "import asyncio, os, sys, threading, time, fairlock\n"
+PREAMBLE = f"""
+import asyncio, os, sys, threading, time, fairlock
 
-# A finalizer that releases the GIL, so that daemon threads wake up during shutdown. `on_lost` lets
-# the main thread exit, and then sleeps for less time than the finalizer.
+SHORT_LEASE = {SHORT_LEASE}
+"""
+
+# Installs a finalizer that releases the GIL, so that daemon threads wake up during shutdown. A
+# scenario can end with `started.wait()`, to exit just as another thread pauses.
 SLOW_SHUTDOWN = """
+SHUTDOWN_SECONDS = 0.1
+# A pause that begins with the shutdown also ends during it.
+PAUSE_SECONDS = 0.03
+# This many callbacks in a row, with one pause each, outlast the shutdown.
+CALLBACKS = 9
+
 class Slow:
-    # The shutdown may have cleared the global `time` by now.
-    def __del__(self, sleep=time.sleep):
-        sleep(0.1)
+    # Bind the globals now, because the shutdown may clear them first.
+    def __del__(self, sleep=time.sleep, seconds=SHUTDOWN_SECONDS):
+        sleep(seconds)
 
 sys.slow = Slow()
 started = threading.Event()
 
-def on_lost(reason):
+def start_exit_and_pause():
     started.set()
-    time.sleep(0.03)
+    time.sleep(PAUSE_SECONDS)
+
+def on_lost(reason):
+    start_exit_and_pause()
 """
 
 
@@ -87,9 +101,10 @@ SCENARIOS = {
                 with client.lock(sys.argv[1]):
                     pass
 
-        for _ in range(3):
+        thread_count = 3
+        for _ in range(thread_count):
             threading.Thread(target=work, daemon=True).start()
-        time.sleep(0.02)
+        time.sleep(0.02)  # Lets the threads start to compete for the key.
     """,
     # These two never reach the `print` that `TIMED` appends, so they start its timer themselves.
     "sys.exit in a scope": """
@@ -135,15 +150,16 @@ SCENARIOS = {
     # The interpreter shuts down while these callbacks have released the GIL.
     "inside on_lost": with_slow_shutdown("""
         client = fairlock.Client()
-        locks = [client.acquire(f"{sys.argv[1]}:{n}", lease=0.5, on_lost=on_lost) for n in range(9)]
+        keys = [f"{sys.argv[1]}:{n}" for n in range(CALLBACKS)]
+        locks = [client.acquire(key, lease=SHORT_LEASE, on_lost=on_lost) for key in keys]
         started.wait()
     """),
     "inside on_lost on an event loop": with_slow_shutdown("""
         async def main():
             client = fairlock.AsyncClient()
-            keys = [f"{sys.argv[1]}:{n}" for n in range(9)]
-            locks = [await client.acquire(key, lease=0.5, on_lost=on_lost) for key in keys]
-            await asyncio.sleep(60)
+            keys = [f"{sys.argv[1]}:{n}" for n in range(CALLBACKS)]
+            locks = [await client.acquire(key, lease=SHORT_LEASE, on_lost=on_lost) for key in keys]
+            await asyncio.sleep(60)  # The process exits long before this ends.
 
         threading.Thread(target=lambda: asyncio.run(main()), daemon=True).start()
         started.wait()
@@ -167,8 +183,9 @@ SCENARIOS = {
     # If the native module called the Python function `current_task`, it would stall there.
     "looking up the current task": with_slow_shutdown("""
         def stall(frame, event, argument):
-            while frame.f_code.co_name == "current_task":
-                on_lost(None)
+            if frame.f_code.co_name == "current_task":
+                while True:
+                    start_exit_and_pause()
 
         async def main():
             scope = fairlock.AsyncClient().lock(sys.argv[1])
@@ -188,14 +205,14 @@ SCENARIOS = {
     "inside wait_lost": with_slow_shutdown("""
         lock = fairlock.Client().acquire(sys.argv[1])
         threading.Thread(target=lock.wait_lost, daemon=True).start()
-        time.sleep(0.05)
+        time.sleep(0.05)  # Lets the thread begin its wait.
     """),
     # The conversion never ends, and keeps releasing the GIL.
     "converting an argument": with_slow_shutdown("""
         class Lease:
             def __float__(self):
                 while True:
-                    on_lost(None)
+                    start_exit_and_pause()
 
         def acquire():
             fairlock.Client().acquire("k", lease=Lease())
@@ -218,7 +235,7 @@ process = subprocess.Popen(command, stdout=subprocess.PIPE)
 # The script prints one byte after its last statement.
 process.stdout.read(1)
 start_time = time.monotonic()
-code = process.wait(20)
+code = process.wait({timeout})
 print(time.monotonic() - start_time)
 process.stdout.close()
 sys.exit(code)
@@ -233,11 +250,15 @@ def unexpected(stderr: str) -> list[str]:
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_exit_is_prompt_and_clean(address: str, client: fairlock.Client, scenario: str) -> None:
     runs = EXITS // len(SCENARIOS) + 1
-    script = TIMED.format(script=PREAMBLE + dedent(SCENARIOS[scenario]))
+    script = TIMED.format(script=PREAMBLE + dedent(SCENARIOS[scenario]), timeout=TIMEOUT)
 
     def run_script(number: int) -> CompletedProcess[str]:
-        return run(script, address, f"key:{number}", strict=number == 0)
+        # Cover both settings: the first run turns warnings into errors, and the others have the
+        # default filters, as an application does.
+        is_first_run = number == 0
+        return run(script, address, f"key:{number}", strict=is_first_run)
 
+    # The lease outlasts the test. Only two scripts run at a time, because their exits are timed.
     durations = []
     with client.lock("blocked", lease=600), ThreadPoolExecutor(2) as pool:
         for result in pool.map(run_script, range(runs)):
@@ -245,14 +266,12 @@ def test_exit_is_prompt_and_clean(address: str, client: fairlock.Client, scenari
             durations.append(float(result.stdout))
 
     # No scenario may run into the timeout. The median tolerates outliers on a busy machine.
-    assert sorted(durations)[len(durations) // 2] < EXIT_TIMEOUT, durations
+    assert statistics.median_high(durations) < EXIT_TIMEOUT, durations
 
 
 def test_exit_during_endless_callback(address: str) -> None:
     """If Rust invoked the callback, this would abort the process in a release build."""
     source = """
-        import threading, time, fairlock
-
         running = threading.Event()
 
         def on_lost(reason):
@@ -260,11 +279,13 @@ def test_exit_during_endless_callback(address: str) -> None:
             while True:
                 time.sleep(0.001)
 
-        lock = fairlock.Client().acquire("key", lease=0.5, on_lost=on_lost)
+        lock = fairlock.Client().acquire("key", lease=SHORT_LEASE, on_lost=on_lost)
         running.wait()
     """
-    for _ in range(5):
-        result = run(source, address)
+    # The callback has to wake up during the shutdown, which a single run can miss.
+    attempts = 5
+    for _ in range(attempts):
+        result = run(PREAMBLE + dedent(source), address)
         assert (result.returncode, unexpected(result.stderr)) == (0, [])
 
 
@@ -280,7 +301,7 @@ def test_exit_releases_no_lock(address: str, client: fairlock.Client) -> None:
         def work():
             with client.lock("running"):
                 entered.set()
-                time.sleep(60)
+                time.sleep(60)  # The process exits long before this ends.
 
         threading.Thread(target=work, daemon=True).start()
         entered.wait()
@@ -311,8 +332,13 @@ def test_exit_handler_can_release(address: str, client: fairlock.Client) -> None
 
 
 def test_exit_finishes_a_started_release(fake_server: Callable[..., FakeServer]) -> None:
+    token = 7
+
     def grant_but_never_release(fields: list[str]) -> str | None:
-        return f"A {fields[1]} 7 {fields[-1]}" if fields[0] == "A" else None
+        match fields:
+            case ["A", key, *_, tag]:
+                return f"A {key} {token} {tag}"
+        return None
 
     source = """
         async def main():
@@ -326,7 +352,7 @@ def test_exit_finishes_a_started_release(fake_server: Callable[..., FakeServer])
     assert run(PREAMBLE + dedent(source), server.address).returncode == 0
 
     # The server never replies, so only a process that waits repeats its request.
-    until(lambda: sum(line.startswith("R key 7") for line in server.lines) > 1)
+    until(lambda: sum(line.startswith(f"R key {token}") for line in server.lines) > 1)
 
 
 def test_exit_undoes_an_undelivered_grant(address: str, client: fairlock.Client) -> None:
@@ -349,7 +375,7 @@ def test_exit_undoes_an_undelivered_grant(address: str, client: fairlock.Client)
 
 def test_exit_flushes_log(address: str) -> None:
     source = """
-        lock = fairlock.Client().acquire("key", lease=0.5)
+        lock = fairlock.Client().acquire("key", lease=SHORT_LEASE)
         lock.wait_lost()
     """
     assert "expired" in run(PREAMBLE + dedent(source), address).stderr

@@ -61,17 +61,19 @@ def test_failed_rollback_closes_the_connection(
     """The block raises `LookupError`. Only an interrupt of the rollback replaces that error."""
 
     class Connection(sqlite3.Connection):
+        fail_next_statement = False
+
         def cursor(self, *args: Any) -> Any:
-            if failures:
-                raise failures.pop()
+            if self.fail_next_statement:
+                self.fail_next_statement = False
+                raise failure
             return super().cursor(*args)
 
-    failures: list[type[BaseException]] = []
     with closing(Connection(":memory:", isolation_level=None)) as db, client.lock("key") as lock:
         db.execute(lock.fence_sql("sqlite").table)
 
         with pytest.raises(raised), fenced(db, lock):
-            failures.append(failure)  # The next statement is the rollback.
+            db.fail_next_statement = True  # That statement is the rollback.
             raise LookupError
 
         with pytest.raises(sqlite3.ProgrammingError, match="closed"):
