@@ -41,11 +41,11 @@ def test_secret_is_neither_pickled_nor_shown(address: str, in_url: bool) -> None
 
 
 def test_servers_from_environment(
-    fairlock_server: fairlock.Server, monkeypatch: pytest.MonkeyPatch
+    address: str, other: fairlock.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("FAIRLOCK_SERVERS", fairlock_server.address)
+    monkeypatch.setenv("FAIRLOCK_SERVERS", address)
     with fairlock.Client() as client, client.lock("key"):
-        pass
+        assert other.locked("key")
 
 
 @pytest.mark.parametrize(

@@ -240,8 +240,8 @@ def test_attributes_survive_pickling() -> None:
     refused = pickle.loads(pickle.dumps(fairlock.Refused("text", "busy")))
     assert refused.code == "busy"
 
-    lost = pickle.loads(pickle.dumps(fairlock.LockLost("text", "taken")))
-    assert lost.reason == "taken"
+    lost = pickle.loads(pickle.dumps(fairlock.LockLost("text", "expired")))
+    assert lost.reason == "expired"
 
 
 def test_attributes_survive_rays_wrapper(client: fairlock.Client, other: fairlock.Client) -> None:
