@@ -22,6 +22,7 @@ client = fairlock.Client()
 client.acquire("warm-up").release()
 """
 
+# Each stage hangs, or fails an assertion, if its call blocks the hub instead of yielding to it.
 SCENARIO = """
 import logging, os, queue, time
 
@@ -134,11 +135,12 @@ def test_every_kind_of_call_cooperates_with_the_hub(
     assert result.stderr.count("Traceback") == gevent_errors, result.stderr
 
 
+# Raises once between reading a wake-up and draining the queue, as a signal handler can.
 INTERRUPTED = """
 from fairlock._green import HubDispatcher
 
 def read_and_raise(dispatcher):
-    del HubDispatcher.read_wakeup
+    del HubDispatcher.read_wakeup  # Restores the inherited method.
     dispatcher.read_wakeup()
     raise TimeoutError("raised by a signal handler")
 
@@ -173,10 +175,12 @@ asyncio.run(main())
 @pytest.mark.parametrize("library", PATCH)
 @pytest.mark.slow
 def test_asyncio_api_loads_after_patching(address: str, library: str) -> None:
+    """Patching replaces `socket.socket`, and the wake-up socket must pass for the new class."""
     result = run(PATCH[library] + ASYNCIO, address, strict=False)
     assert (result.returncode, result.stdout) == (0, "True\n"), result.stderr
 
 
+# Defines `in_pool`, which calls a function on a native thread and returns its result.
 POOL = {
     "gevent": "in_pool = green.get_hub().threadpool.apply\n",
     "eventlet": "from eventlet.tpool import execute as in_pool\n",
@@ -230,6 +234,7 @@ print(*lost)
 
 @pytest.mark.slow
 def test_idle_pool_thread_silences_no_loss_in_another(address: str) -> None:
+    """The thread that created the client is idle, so the second must run its own callback."""
     result = run(PATCH["gevent"] + ONLY_POOL_THREADS, address, strict=False)
     assert (result.returncode, result.stdout) == (0, "taken\n"), result.stderr
 

@@ -33,6 +33,7 @@ class Meter(Base):
 
 @contextmanager
 def new_engine() -> Iterator[sa.Engine]:
+    """Yield an in-memory database with one meter, whose id is 1."""
     engine = sa.create_engine("sqlite://")
     Base.metadata.create_all(engine)
     with engine.begin() as connection:
@@ -43,6 +44,7 @@ def new_engine() -> Iterator[sa.Engine]:
 
 @pytest.fixture
 def db(monkeypatch: pytest.MonkeyPatch) -> Iterator[Session]:
+    """A session whose engine is watched. The test's end restores the module's global state."""
     monkeypatch.setattr(_late_commit, "is_enabled", False)
     monkeypatch.setattr(_late_commit, "_warned", set())
     with new_engine() as engine, Session(engine) as session:
@@ -82,6 +84,7 @@ def after_a_commit(db: Session) -> None:
     db.flush()
 
 
+# The ways in which a block can leave a write uncommitted.
 WRITES: dict[str, Callable[[Session], object]] = {
     "unflushed": increment,
     "savepoint": in_savepoint,
@@ -104,10 +107,12 @@ def test_reports_a_block_once(client: Client, db: Session, reports: Reports, wri
 
 
 def test_reports_each_block_of_a_transaction(client: Client, db: Session, reports: Reports) -> None:
+    # A block on a lock from `acquire` is reported.
     expected = [next_line("acquired")]
     with client.acquire("acquired"):
         increment(db)
 
+    # A reentered lock is reported only for its outermost block.
     async def main() -> None:
         async with fairlock.AsyncClient(client._core.servers) as async_client:
             expected.append(next_line())
@@ -117,6 +122,7 @@ def test_reports_each_block_of_a_transaction(client: Client, db: Session, report
 
     asyncio.run(main())
 
+    # The block that encloses the commit is not reported.
     with client.lock("still held"):
         WRITES["text"](db)
         assert reports() == expected
@@ -149,11 +155,14 @@ def test_ignores_a_transaction_that_ends_in_time(
         with client.lock("key", reentrant=True):
             increment(db)
         end(db)
+
+    # This write belongs to a new transaction, which has run nothing inside the block.
     db.add(Meter())
     assert reports() == []
 
 
 def test_ignores_a_refresh_after_the_commit(client: Client, db: Session, reports: Reports) -> None:
+    """Reading an expired object begins a second transaction, which a later write then joins."""
     with client.lock("key"):
         increment(db)
         db.commit()
@@ -166,6 +175,7 @@ def test_ignores_a_refresh_after_the_commit(client: Client, db: Session, reports
 def test_autocommit_needs_a_flush(
     client: Client, db: Session, reports: Reports, flushes: bool
 ) -> None:
+    """A flush commits the write inside the block. Otherwise it is sent only after the release."""
     db.connection(execution_options={"isolation_level": "AUTOCOMMIT"})
     expected = next_line()
     with client.lock("key"):
@@ -248,6 +258,7 @@ def test_rejects_a_session(db: Session) -> None:
 
 
 def test_rejects_an_old_sqlalchemy(monkeypatch: pytest.MonkeyPatch) -> None:
+    """SQLAlchemy added `detect_autocommit_setting` in 2.0.43, the oldest supported version."""
     monkeypatch.delattr(sa.Dialect, "detect_autocommit_setting")
     monkeypatch.delitem(sys.modules, "fairlock.sqlalchemy")
     with pytest.raises(ImportError, match="requires SQLAlchemy"):

@@ -50,6 +50,7 @@ def rss_growth(work: Callable[[], object]) -> int:
 def test_acquire_release_memory(client: fairlock.Client) -> None:
     def work() -> None:
         for number in range(PAIRS // ROUNDS):
+            # The callback is never called, but its registration must be freed too.
             with client.lock(f"key:{number}", on_lost=print):
                 pass
 
@@ -97,6 +98,7 @@ def test_cancelled_calls_memory(address: str) -> None:
 
 
 def test_clients_close_their_sockets(address: str) -> None:
+    # This client keeps the shared I/O thread running, so that its descriptors are in the baseline.
     long_lived = fairlock.Client(address)
     long_lived.connect()
     open_before = descriptors()

@@ -75,6 +75,7 @@ def test_on_lost_exception_is_reported(
     until(lambda: reported == [ArithmeticError])
     assert lock.release() is False
 
+    # The client still works.
     with client.lock("key"):
         pass
 
@@ -106,6 +107,7 @@ def test_on_lost_has_callers_context(client: fairlock.Client) -> None:
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs RLIMIT_AS and /proc")
 def test_on_lost_when_threads_are_exhausted(address: str) -> None:
+    """The callback thread must start with the acquire, because it may fail to start at the loss."""
     source = """
         import resource, time
         import fairlock
@@ -175,8 +177,10 @@ def test_blocked_log_handler_does_not_delay_on_lost(client: fairlock.Client) -> 
     handler = Handler()
     logging.getLogger("fairlock").addHandler(handler)
     try:
+        # The warning about the first lock's expiry blocks the handler.
         client.acquire("first", lease=SHORT_LEASE)
         assert blocked.wait(TIMEOUT)
+
         client.acquire("second", lease=SHORT_LEASE, on_lost=lambda _: lost.set())
         assert lost.wait(TIMEOUT)
     finally:

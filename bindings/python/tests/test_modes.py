@@ -30,7 +30,7 @@ def test_readers_share_a_key(client: fairlock.Client, other: fairlock.Client) ->
 
 def test_semaphore(client: fairlock.Client, other: fairlock.Client) -> None:
     with ThreadPoolExecutor() as pool:
-        # The two holders have a total weight of 4.
+        # Each request brings its own limit. The weights of 1 and 3 fill the second one's limit.
         with client.semaphore("k", 2), other.semaphore("k", 4, weight=3):
             assert other.try_acquire("k", limit=4) is None
 
@@ -39,6 +39,7 @@ def test_semaphore(client: fairlock.Client, other: fairlock.Client) -> None:
                 other.acquire("k")
             assert (refused.value.code, refused.value.key) == ("conflict", "k")
 
+            # A third request has to wait, and the queries show both the holders and the waiter.
             third = pool.submit(other.acquire, "k", limit=4, weight=3)
             until(lambda: client.inspect("k").waiters)
             state = client.inspect("k")
@@ -49,10 +50,12 @@ def test_semaphore(client: fairlock.Client, other: fairlock.Client) -> None:
             waiter = client.waiters("k").first[0]
             assert (waiter.mode, waiter.limit, waiter.weight) == ("permit", 4, 3)
 
+        # The holders have left, so the waiter is granted.
         assert third.result().release()
 
 
 def test_lock_set(client: fairlock.Client, other: fairlock.Client) -> None:
+    # The keys are sorted and deduplicated. The scope is reusable although the iterator is not.
     scope = client.lock_all(iter(["c", "b", "c"]))
     with scope as locks:
         assert (locks.key, locks.keys) == ("b", ("b", "c"))
@@ -102,9 +105,11 @@ def test_reentry_needs_compatible_mode(client: fairlock.Client) -> None:
 
 def test_reentry_needs_same_keys(client: fairlock.Client) -> None:
     with client.lock_all(["b", "c"]) as locks:
+        # The same set is reentered, and a disjoint set is acquired.
         with client.lock_all(["c", "b"], reentrant=True) as nested, client.lock_all(["a", "d"]):
             assert nested is locks
 
+        # A subset and a partial overlap are both rejected.
         for scope in client.lock("c", reentrant=True), client.lock_all(["a", "c"], reentrant=True):
             with pytest.raises(fairlock.WouldDeadlock, match="overlapping") as error, scope:
                 pass
@@ -137,6 +142,8 @@ def test_election(client: fairlock.Client, other: fairlock.Client) -> None:
     election = client.election("k")
     leaders = other.election("k").observe()
     assert next(leaders) is None
+
+    # A value that is not UTF-8 is replaced in the text, but keeps its exact bytes.
     for text, exact in ("host:80", b"host:80"), ("\ufffd", b"\xff"):
         with election.campaign(exact) as lock:
             leader = fairlock.Leader(text, lock.token, "test client")

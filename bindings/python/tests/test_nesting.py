@@ -20,6 +20,7 @@ async def test_nesting_raises(scope: Any, other: fairlock.Client) -> None:
         assert error.value.key == "key"
         assert outer.held
 
+        # After an early release, the key can be acquired again inside the outer block.
         await resolve(outer.release())
         async with scope("key") as inner:
             assert inner.token > outer.token
@@ -42,6 +43,7 @@ async def test_reentrant_block_reports_a_loss_at_exit_and_entry(
         with pytest.raises(fairlock.LockLost):
             async with scope("key", reentrant=True):
                 other.force_release("key")
+                # The failed renewal ensures that the client knows of the loss before the exit.
                 with contextlib.suppress(fairlock.LockLost):
                     await resolve(lock.renew())
 
@@ -58,11 +60,16 @@ def test_child_task_or_thread_does_not_reenter(client: fairlock.Client) -> None:
 
     @scope
     async def parent() -> None:
+        # A call in the same task reenters.
         await child()
+
+        # A new task or thread inherits the context, but competes for the key.
         with pytest.raises(fairlock.WaitTimeout):
             await asyncio.create_task(child())
         with pytest.raises(fairlock.WaitTimeout):
             await asyncio.to_thread(scope.__enter__)
+
+        # A blocking scope cannot share the lock of an asyncio scope.
         with pytest.raises(fairlock.WouldDeadlock), scope:
             pass
 
@@ -135,6 +142,7 @@ def test_blocking_scope_cannot_wait_for_task(client: fairlock.Client, holder: st
         done.set()
         await task
 
+        # Once the task has ended, the scope can be entered, and reentered, inside the loop.
         with scope as outer, scope as inner:
             assert inner is outer
 
@@ -170,6 +178,7 @@ def test_second_client_does_not_freeze_a_task(
                 await done.wait()
 
         async with fairlock.AsyncClient(address) as tasks:
+            # Queue the task behind a plain lock, which no scope knows about.
             blocker = await tasks.acquire("key", **mode)
             task = asyncio.create_task(hold())
             while not (await tasks.inspect("key")).waiters:
@@ -188,6 +197,7 @@ def test_second_client_does_not_freeze_a_task(
             with fairlock.Client(address, namespace="other:") as other, other.lock("key"):
                 pass
 
+            # Once the task has ended, the blocking call is allowed. The release is idempotent.
             await blocker.release()
             done.set()
             await task

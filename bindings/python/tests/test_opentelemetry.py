@@ -72,7 +72,8 @@ def sdk(client: fairlock.Client, caplog: pytest.LogCaptureFixture) -> Iterator[S
     yield sdk
     uninstrument()
 
-    # The next test must not receive the remaining records.
+    # The next test must not receive the remaining records. They are forwarded in order, so log one
+    # more and wait for it.
     with caplog.at_level(logging.DEBUG, "fairlock"):
         with fairlock.Client(client._core.servers) as last, last.lock("last"):
             pass
@@ -100,6 +101,7 @@ def test_each_blocking_acquire_creates_one_span(sdk: Sdk, address: str) -> None:
         decorated = client.lock("j")(fairlock.current_lock)
         locks += permit, both, decorated()
 
+        # An attach creates no span either.
         client.attach("a", locks[0].detach()).release()
         for lock in locks:
             lock.release()
@@ -129,6 +131,7 @@ def test_each_asyncio_acquire_creates_one_span(sdk: Sdk, address: str) -> None:
         decorated = client.lock("j")(current_lock)
         locks += permit, both, await decorated()
 
+        # An attach creates no span either.
         attached = await client.attach("a", locks[0].detach())
         await attached.release()
         for lock in locks:
@@ -210,6 +213,8 @@ def test_span_and_histogram_agree(
     other: fairlock.Client, client: fairlock.Client, sdk: Sdk, case: str
 ) -> None:
     outcome, acquire = CASES[case]
+
+    # The holder's own acquire must not be recorded.
     uninstrument()
     with other.lock("key"):
         sdk.instrument()
@@ -268,11 +273,12 @@ def test_uninstrument_lets_open_spans_end_but_starts_no_more(
 
     def finish() -> None:
         uninstrument()
-        uninstrument()
+        uninstrument()  # Idempotent.
         held.release()
 
     when_waiting(client, finish)
     with client.lock("untraced"):
+        # These are the spans of the holder and of the waiter.
         assert sdk.attributes("key") == ["key", "key"]
 
 
@@ -332,6 +338,8 @@ import warnings
 warnings.simplefilter("ignore", DeprecationWarning)
 """
 
+# Instruments a client before any SDK exists. After `start_sdk()`, each span prints its outcome and
+# the id of its parent.
 SETUP = """
 import os, threading, time
 import fairlock.opentelemetry
@@ -441,7 +449,7 @@ def test_fork_during_a_measurement(address: str) -> None:
         entered.wait()
 
         if os.fork() == 0:
-            entered = threading.Event()
+            entered = threading.Event()  # The inherited event is already set.
             with client.lock("child"):
                 print(entered.wait(10))
         else:
@@ -476,6 +484,8 @@ def test_blocked_histogram_stops_neither_a_fork_nor_the_exit(address: str) -> No
 
 
 def test_acquire_by_an_exporter_is_not_traced(sdk: Sdk, client: fairlock.Client) -> None:
+    """Its span would cause another export, and so on without end."""
+
     class LockingExporter(InMemorySpanExporter):
         def export(self, spans: Any) -> Any:
             with client.lock("exporter", blocking=False):
@@ -490,6 +500,7 @@ def test_acquire_by_an_exporter_is_not_traced(sdk: Sdk, client: fairlock.Client)
 def test_private_suppression_key_is_optional(
     sdk: Sdk, client: fairlock.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """Tracing must still work if a later OpenTelemetry removes this private name."""
     monkeypatch.delattr("opentelemetry.context._SUPPRESS_INSTRUMENTATION_KEY")
     with client.lock("job"):
         assert sdk.attributes("key") == ["job"]
@@ -499,7 +510,7 @@ def test_package_does_not_import_opentelemetry() -> None:
     script = """
         import sys, fairlock
 
-        fairlock.AsyncClient
+        fairlock.AsyncClient  # Loads the lazily imported modules too.
         print("opentelemetry" in sys.modules)
     """
     assert output_of(script, "") == ["False"]

@@ -29,6 +29,8 @@ def test_pytest_plugin(tmp_path: pathlib.Path) -> None:
 def test_pytest_isolation(tmp_path: pathlib.Path, client: fairlock.Client, address: str) -> None:
     """With `fairlock_isolate`, tests use their own server, and leave no locks to the next test."""
     (tmp_path / "pytest.ini").write_text("[pytest]\nfairlock_isolate = true")
+
+    # The project creates its client at import, and still uses it after the session has ended.
     conftest = """
         import atexit, fairlock, os
 
@@ -38,6 +40,8 @@ def test_pytest_isolation(tmp_path: pathlib.Path, client: fairlock.Client, addre
     """
     (tmp_path / "conftest.py").write_text(dedent(conftest))
 
+    # Each attempt leaves a holder and a waiter behind. The second attempt passes only if both were
+    # removed, and if the lock of the module's fixture was not.
     test_user = """
         import pytest, threading
         from conftest import client
@@ -57,15 +61,18 @@ def test_pytest_isolation(tmp_path: pathlib.Path, client: fairlock.Client, addre
     """
     (tmp_path / "test_user.py").write_text(dedent(test_user))
 
+    # The plugin must override these settings, with which the client could not connect.
     environment = {**os.environ, "FAIRLOCK_SERVERS": address, "FAIRLOCK_TLS": "true"}
     command = [sys.executable, "-m", "pytest"]
     result = subprocess.run(command, capture_output=True, text=True, cwd=tmp_path, env=environment)
+
     assert (result.returncode, result.stderr) == (0, "")
     assert "2 passed in" in result.stdout
     assert not client.locked("key")
 
 
 def test_pytest_plugin_loads_without_the_names_of_pytest_7() -> None:
+    """Any installed pytest loads the plugin, even one that is too old to export these types."""
     source = """
         import pytest
 

@@ -12,6 +12,7 @@ import pytest
 import fairlock
 from conftest import until
 
+# The documented default of `limit` in a listing.
 DEFAULT_ROWS = 1000
 
 
@@ -80,6 +81,7 @@ def test_default_row_limit(fake_server: Any) -> None:
         client.locks()
     asyncio.run(query())
 
+    # Drop each request's tag, which is its last field. Both clients send the same two requests.
     requests = [line.rsplit(" ", 1)[0] for line in server.lines if line[0] in "WL"]
     assert requests == [f"W key {DEFAULT_ROWS}", f"L - {DEFAULT_ROWS}"] * 2
 

@@ -41,6 +41,7 @@ def test_close_ends_a_leaders_loop(client: fairlock.Client, other: fairlock.Clie
         with client.election("key").campaign("value") as leadership:
             client.close()
             assert leadership.wait_lost() == "closed"
+            # The key stays held until the leader's block ends.
             assert other.locked("key")
 
     other.acquire("key", wait=TIMEOUT).release()
@@ -86,6 +87,7 @@ async def test_exit_raises_after_forced_release(scope: Any, other: fairlock.Clie
 
 @both
 async def test_exit_reports_loss_of_unnamed_lock(scope: Any, other: fairlock.Client) -> None:
+    """Without `as lock`, only the scope keeps the lock, and the record of its loss, alive."""
     with pytest.raises(fairlock.LockLost, match="expired"):
         async with scope("key", lease=SHORT_LEASE):
             while fairlock.current_lock().held:
@@ -139,6 +141,8 @@ async def test_min_hold_outlasts_the_block(scope: Any, other: fairlock.Client) -
 
 
 def test_open_block_does_not_keep_its_task_alive(client: fairlock.Client) -> None:
+    """Nothing else refers to the task. Collecting it closes its coroutine, which ends the block."""
+
     async def hold(entered: asyncio.Event) -> None:
         with client.lock("key"):
             entered.set()

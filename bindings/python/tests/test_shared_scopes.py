@@ -30,8 +30,11 @@ def test_scope_moves_between_threads(client: fairlock.Client) -> None:
     scope = client.lock("key")
     with ThreadPoolExecutor(1) as thread:
         contextvars.copy_context().run(scope.__enter__)
+
+        # The block is open in another context, so this thread's next request must not reenter it.
         with pytest.raises(fairlock.WaitTimeout):
             client.lock("key", blocking=False, reentrant=True).__enter__()
+
         thread.submit(scope.__exit__, None, None, None).result()
     assert not client.locked("key")
 
@@ -46,6 +49,7 @@ def test_ambiguous_exit_raises(client: fairlock.Client) -> None:
         assert own.held
         assert moved.held
 
+    # The `with` statement has ended its own block. With one block left, an exit is unambiguous.
     assert moved.held
     assert not own.held
     scope.__exit__(None, None, None)
@@ -63,6 +67,7 @@ def test_exit_spares_inherited_block(address: str) -> None:
                 async with scope as lock:
                     yield lock
 
+            # Another task enters the generator's block, and leaves it open.
             abandoned = generator()
             await asyncio.ensure_future(anext(abandoned))
 
@@ -71,6 +76,8 @@ def test_exit_spares_inherited_block(address: str) -> None:
                 with pytest.raises(RuntimeError, match="2 open blocks"):
                     await asyncio.ensure_future(abandoned.aclose())
                 assert own.held
+
+            # End the generator's block, which is now the only one.
             await scope.__aexit__(None, None, None)
 
     asyncio.run(main())
