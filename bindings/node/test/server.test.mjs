@@ -44,8 +44,10 @@ test('tokens increase across restarts in a data directory, which the server lock
   const dataDir = fs.mkdtempSync(path.join(os.tmpdir(), 'fairlock-test-'))
   t.after(() => fs.rmSync(dataDir, { recursive: true }))
 
+  // The last run starts from a directory that a restarted server has written.
+  const runs = 3
   let last = 0n
-  for (let round = 0; round < 3; round++) {
+  for (let run = 0; run < runs; run++) {
     const server = await Server.start({ listen: '127.0.0.1:0', dataDir })
     const client = new Client(server.address)
     await client.withLock('k', (lock) => {
@@ -98,8 +100,10 @@ test('ServerOptions lists every setting', () => {
 })
 
 test('servers take free ports by default', async (t) => {
-  const servers = [await Server.start()]
-  t.after(() => Promise.all(servers.map((server) => server.stop())))
-  servers.push(await Server.start())
-  assert.notEqual(servers[0].address, servers[1].address)
+  const first = await Server.start()
+  t.after(() => first.stop())
+  const second = await Server.start()
+  t.after(() => second.stop())
+
+  assert.notEqual(first.address, second.address)
 })

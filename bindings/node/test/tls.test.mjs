@@ -7,7 +7,7 @@ import os from 'node:os'
 import path from 'node:path'
 import { after, before, test } from 'node:test'
 import { Client, Server } from '../index.mjs'
-import { newClient, rejection } from './helpers.mjs'
+import { newClient, rejection, startServer } from './helpers.mjs'
 
 let dir
 const file = (name) => path.join(dir, name)
@@ -20,14 +20,15 @@ before(() => {
 })
 after(() => fs.rmSync(dir, { recursive: true }))
 
-async function startServer(t, settings) {
-  const server = await Server.start({ listen: '127.0.0.1:0', ...settings })
-  t.after(() => server.stop())
-  return server
+/** Returns the error of a single attempt to connect to `server` over TLS, with no certificate. */
+function connectionError(server) {
+  return rejection(
+    Client.connect({ servers: server.address, caFile: file('ca.pem'), retryForMs: 0 }),
+  )
 }
 
 test('locks over TLS', async (t) => {
-  const client = newClient(t, await startServer(t, identity('server')), {
+  const client = newClient(t, await startServer(identity('server')), {
     caFile: file('ca.pem'),
     serverName: 'localhost',
   })
@@ -37,46 +38,47 @@ test('locks over TLS', async (t) => {
     assert.equal(await client.tryAcquire('order:42'), null)
   })
 
+  // Many pipelined requests are all answered too. The exact number does not matter.
+  const burstSize = 300
   const locks = await Promise.all(
-    Array.from({ length: 300 }, (_, number) => client.acquire(`key ${number}`)),
+    Array.from({ length: burstSize }, (_, number) => client.acquire(`key ${number}`)),
   )
   await Promise.all(locks.map((lock) => lock.release()))
 })
 
 test('mutual TLS', async (t) => {
-  const server = await startServer(t, {
+  const server = await startServer({
     ...identity('server'),
     tlsClientCa: file('ca.pem'),
     tlsClientAuth: 'required',
   })
-  const caFile = file('ca.pem')
 
   const known = newClient(t, server, {
-    caFile,
+    caFile: file('ca.pem'),
     certFile: file('client.pem'),
     keyFile: file('client.key'),
   })
   const lock = await known.acquire('k')
   await lock.release()
 
-  const error = await rejection(Client.connect({ servers: server.address, caFile, retryForMs: 0 }))
+  const error = await connectionError(server)
   assert.equal(error.code, 'ERR_CONNECTION_FAILED')
   assert.match(error.message, /requires a client certificate; set certFile and keyFile/)
 })
 
-test('handshake failures are explained', async (t) => {
-  const caFile = file('ca.pem')
-  const untrusted = await startServer(t, identity('stranger'))
-  let error = await rejection(Client.connect({ servers: untrusted.address, caFile, retryForMs: 0 }))
-  assert.match(error.message, /not signed by a trusted CA/)
+test('handshake failures are explained', async () => {
+  // The client does not trust the server's certificate.
+  const untrusted = await startServer(identity('stranger'))
+  assert.match((await connectionError(untrusted)).message, /not signed by a trusted CA/)
 
-  const plain = await startServer(t, {})
-  error = await rejection(Client.connect({ servers: plain.address, caFile, retryForMs: 0 }))
-  assert.match(error.message, /does not use TLS/)
+  // Only the client uses TLS.
+  const plain = await startServer()
+  assert.match((await connectionError(plain)).message, /does not use TLS/)
 
-  error = await rejection(Client.connect({ servers: untrusted.address, tls: false }))
-  assert.equal(error.code, 'ERR_REFUSED')
-  assert.match(error.message, /this port \w+ TLS.*caFile/)
+  // Only the server uses TLS.
+  const refusal = await rejection(Client.connect({ servers: untrusted.address, tls: false }))
+  assert.equal(refusal.code, 'ERR_REFUSED')
+  assert.match(refusal.message, /this port \w+ TLS.*caFile/)
 })
 
 test('invalid TLS options are rejected, with the name of the file or option', async () => {

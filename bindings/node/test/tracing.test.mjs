@@ -20,13 +20,17 @@ import {
 const server = await startServer()
 const channel = diagnostics.tracingChannel('fairlock:acquire')
 
+/** As in lib/log.js: the number of acquire and release records that the addon buffers. */
+const MAX_LOCK_RECORDS = 5_000
+
+/** Subscribes to the tracing channel until the test ends. */
 function subscribe(t, subscribers) {
   channel.subscribe(subscribers)
   t.after(() => channel.unsubscribe(subscribers))
 }
 
 /** Returns an array that receives the context of each acquire that ends. */
-function collect(t) {
+function collectTraces(t) {
   const ended = []
   subscribe(t, { asyncEnd: (context) => ended.push({ ...context }) })
   return ended
@@ -41,7 +45,7 @@ function collectRecords(t) {
 
 test('every form of acquire is traced once, but no campaign or attach', async (t) => {
   const client = newClient(t, server, { namespace: `${newKey()}:` })
-  const ended = collect(t)
+  const ended = collectTraces(t)
 
   // A trace names the first key of a set, in byte order.
   const locks = [
@@ -84,7 +88,7 @@ test('the outcome is that of the acquire record', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const held = await newClient(t, server).acquire(key)
-  const ended = collect(t)
+  const ended = collectTraces(t)
   const records = collectRecords(t)
 
   /** Starts an acquire, and runs `action` once it is queued. */
@@ -96,33 +100,52 @@ test('the outcome is that of the acquire record', async (t) => {
     await waitForWaiters(client, key, 0)
   }
 
-  const abort = (reason) => {
+  function abortWith(reason) {
     const controller = new AbortController()
     return interrupt(client, () => controller.abort(reason), { signal: controller.signal })
   }
 
   const closing = newClient(t, server)
   const unreachable = newClient(t, '127.0.0.1:1', { retryForMs: 0 })
+  // Even on a busy machine, a call reaches the queue of `key` within this time.
+  const waitMs = 1_000
   const cases = [
-    ['not_acquired', () => client.tryAcquire(key)],
-    ['timeout', () => rejection(client.acquire(key, { waitMs: 1 }))],
-    ['not_acquired', () => rejection(client.acquire(key, { deadline: 0 }))],
-    ['timeout', () => rejection(client.acquire(key, { deadline: performance.now() + 1_000 }))],
-    ['timeout', () => rejection(client.acquireAll([key, 'a'], { waitMs: 1_000 }))],
-    ['cancelled', () => abort(null)],
-    ['cancelled', () => abort(Object.assign(new LockLost(), { key: 'another' }))],
-    ['cancelled', () => interrupt(closing, () => closing.close())],
-    ['failed', () => rejection(client.acquire(key, { limit: 2 }))],
-    ['failed', () => rejection(unreachable.acquire(key))],
+    { outcome: 'not_acquired', acquire: () => client.tryAcquire(key) },
+    // A past deadline makes the call a try.
+    { outcome: 'not_acquired', acquire: () => rejection(client.acquire(key, { deadline: 0 })) },
+
+    { outcome: 'timeout', acquire: () => rejection(client.acquire(key, { waitMs: 1 })) },
+    {
+      outcome: 'timeout',
+      acquire: () => rejection(client.acquire(key, { deadline: performance.now() + waitMs })),
+    },
+    // The trace names the key that timed out, although "a" is the first of the set.
+    { outcome: 'timeout', acquire: () => rejection(client.acquireAll([key, 'a'], { waitMs })) },
+
+    // The reason of an abort can be any value, even the error of another lock.
+    { outcome: 'cancelled', acquire: () => abortWith(null) },
+    {
+      outcome: 'cancelled',
+      acquire: () => abortWith(Object.assign(new LockLost(), { key: 'another' })),
+    },
+    { outcome: 'cancelled', acquire: () => interrupt(closing, () => closing.close()) },
+
+    // The server refuses a permit for a key that is held as a lock.
+    { outcome: 'failed', acquire: () => rejection(client.acquire(key, { limit: 2 })) },
+    { outcome: 'failed', acquire: () => rejection(unreachable.acquire(key)) },
   ]
 
-  for (const [outcome, acquire] of cases) {
+  // Each case has exactly one trace and one record, and they agree.
+  const summarize = (entries) =>
+    entries.map((entry) => ({ key: entry.key, outcome: entry.outcome }))
+  for (const { outcome, acquire } of cases) {
     await acquire()
     await eventually(() => records.length > 0)
-    for (const actual of [ended, records]) {
-      const summary = actual.splice(0).map((each) => [each.key, each.outcome])
-      assert.deepEqual(summary, [[key, outcome]], String(acquire))
-    }
+    assert.deepEqual(summarize(ended), [{ key, outcome }], String(acquire))
+    assert.deepEqual(summarize(records), [{ key, outcome }], String(acquire))
+
+    ended.length = 0
+    records.length = 0
   }
 
   // These fail before they have a record.
@@ -169,18 +192,18 @@ test('tracing does not change errors', async (t) => {
     () => client.acquire('key', { signal: 1 }),
   ]
 
+  // Invalid calls fail in the same way with and without a subscriber.
   const errors = () => Promise.all(calls.map((call) => rejection(call())))
   const untraced = await errors()
-  const ended = collect(t)
+  const ended = collectTraces(t)
   assert.deepEqual(await errors(), untraced)
 
-  await client.withLock(newKey(), async function caller({ key }) {
-    try {
-      await client.acquire(key, { waitMs: 1 })
-    } catch (error) {
-      assert.match(error.stack, /at async caller/)
-    }
-  })
+  // A traced call that times out still has its caller in the stack.
+  async function callerFunction(key) {
+    await client.acquire(key, { waitMs: 1 })
+  }
+  const error = await client.withLock(newKey(), ({ key }) => rejection(callerFunction(key)))
+  assert.match(error.stack, /at async callerFunction/)
   assert.ok(ended.at(-1).error instanceof WaitTimeout)
 })
 
@@ -207,9 +230,9 @@ test('the records of locks keep up with a busy client', async (t) => {
   const client = newClient(t, server)
   const records = collectRecords(t)
 
-  // These cause twice the 5,000 records that the addon can buffer.
+  // Each round has two records, so these cause twice as many as the addon can buffer.
   const workers = 50
-  const rounds = 100
+  const rounds = MAX_LOCK_RECORDS / workers
   async function work(key) {
     for (let round = 0; round < rounds; round++) await client.withLock(key, () => {})
   }
@@ -222,37 +245,57 @@ test('the records of locks keep up with a busy client', async (t) => {
 })
 
 test('a burst of records is kept, and a larger one causes a warning', async () => {
-  // The addon buffers 5,000 records. Detaching 1,000 keys stays below that, and 6,000 exceed it.
+  // Detaching a key causes one record, so only the larger burst overflows the buffer.
+  const smallBurst = 1_000
+  const largeBurst = MAX_LOCK_RECORDS + smallBurst
+  // This only ends a hung script. The locks must not expire before it.
+  const timeoutMs = 300_000
+
   const source = `
-    const { subscribe } = await import('node:diagnostics_channel')
-    const { Client } = await import(${JSON.stringify(new URL('../index.mjs', import.meta.url))})
+    import { subscribe } from 'node:diagnostics_channel'
+    import { Client } from '../index.mjs'
 
     let records = 0
     subscribe('fairlock:locks', () => records++)
-    process.removeAllListeners('warning').on('warning', ({ code }) => console.log(code))
+    process.removeAllListeners('warning')
+    process.on('warning', ({ code }) => console.log(code))
 
     let lastKey = 0
-    const keys = () => Array.from({ length: 20 }, () => 'burst-' + lastKey++)
+    function newKey() {
+      lastKey++
+      return 'burst-' + lastKey
+    }
 
-    // A round locks 1000 keys, in 50 sets of 20. Each key has two records.
-    for (const thousands of [1, 6]) {
+    // A set takes a round trip for each key, so acquire many small ones at once.
+    const keysPerSet = 20
+    const concurrentSets = ${smallBurst} / keysPerSet
+    function acquireSet(client) {
+      const keys = Array.from({ length: keysPerSet }, newKey)
+      return client.acquireAll(keys, { leaseMs: ${2 * timeoutMs} })
+    }
+
+    async function causeBurst(keyCount) {
       const client = new Client()
-      const locks = []
-      // A set takes a round trip for each key, so acquire many small ones at once.
-      const acquire = () => client.acquireAll(keys(), { leaseMs: 600_000 })
-      for (let round = 0; round < thousands; round++)
-        locks.push(...(await Promise.all(Array.from({ length: 50 }, acquire))))
+      const sets = []
+      while (sets.length * keysPerSet < keyCount) {
+        const acquires = Array.from({ length: concurrentSets }, () => acquireSet(client))
+        sets.push(...(await Promise.all(acquires)))
+      }
 
       // These records all arise before the event loop can publish one.
-      for (const lock of locks) lock.detach()
+      for (const set of sets) set.detach()
       await client.close()
-      if (thousands === 1) console.log(records)
     }
+
+    await causeBurst(${smallBurst})
+    console.log(records)
+    await causeBurst(${largeBurst})
   `
 
+  // Each key of the small burst has two records: one of its acquire, and one of its detach.
   const env = { FAIRLOCK_SERVERS: server.address }
-  const { output } = await runScript(source, { env, timeoutMs: 300_000 })
-  assert.equal(output, '2000\nFAIRLOCK_LOG_DROPPED\n')
+  const { output } = await runScript(source, { env, timeoutMs })
+  assert.equal(output, `${2 * smallBurst}\nFAIRLOCK_LOG_DROPPED\n`)
 })
 
 test('fairlock:locks reports the acquires that start while it has a subscriber', async (t) => {
@@ -266,11 +309,14 @@ test('fairlock:locks reports the acquires that start while it has a subscriber',
     if (record.key === key) records.push(record)
   })
 
+  // Make a failed attempt, and hold an attached lock for a known time.
   await client.tryAcquire(key)
   const attached = await client.attach(key, early.detach())
   const minHeldMs = 50
   await sleep(minHeldMs + 10) // A timer may fire slightly early.
   await attached.release()
+
+  // Run a scope and a campaign.
   await client.withLock(key, () => {})
   const leadership = await client.election(key).campaign('v')
   await leadership.resign()

@@ -65,8 +65,9 @@ test('types, ESM and CommonJS export the same names', () => {
 
   assert.deepEqual(Object.keys(common).sort(), classes)
   assert.deepEqual(Object.keys(fairlock).sort(), classes)
-  for (const name of classes)
+  for (const name of classes) {
     assert.equal(fairlock[name], common[name], 'ESM and CommonJS share each class')
+  }
 })
 
 test('declared members match the classes', () => {

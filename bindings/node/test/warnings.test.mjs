@@ -38,7 +38,11 @@ test('a node that rejects the login causes a warning', async () => {
     import { createServer } from 'node:net'
     import { Client } from '../index.mjs'
 
-    const node = createServer((socket) => socket.on('error', () => {}).end('E H - auth no\\n'))
+    // The node answers the hello (H) with an error (E) that has the code "auth".
+    const node = createServer((socket) => {
+      socket.on('error', () => {})
+      socket.end('E H - auth no\\n')
+    })
     await new Promise((resolve) => node.listen(0, '127.0.0.1', resolve))
 
     const client = new Client({ servers: '127.0.0.1:' + node.address().port })

@@ -10,12 +10,17 @@ import {
   newClient,
   newKey,
   packageDir,
+  RENEWED_LEASE_MS,
   startServer,
+  TIMEOUT_MS,
   waitForWaiters,
 } from './helpers.mjs'
 
 const server = await startServer()
-const rounds = Number(process.env.FAIRLOCK_TEST_WORKERS ?? 100)
+const exitingWorkers = Number(process.env.FAIRLOCK_TEST_WORKERS ?? 100)
+
+/** Returns an array of one integer that all threads share. */
+const sharedInteger = () => new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT))
 
 /** Runs `code` in a worker, as the body of an async function that can use `client`. */
 function startWorker(code, workerData = {}) {
@@ -76,15 +81,16 @@ test('workers exclude each other', async (t) => {
   const key = newKey()
   const workerCount = 4
   const increments = 50
-  const counter = new Int32Array(new SharedArrayBuffer(4))
-  const holders = new Int32Array(new SharedArrayBuffer(4))
+  const counter = sharedInteger()
+  const holders = sharedInteger()
 
   // Each worker checks that it is the only holder, and yields while it holds the lock.
   const code = `
     const { key, counter, holders } = workerData
     for (let round = 0; round < ${increments}; round++) {
       await client.withLock(key, async () => {
-        if (Atomics.add(holders, 0, 1) !== 0) throw new Error('mutual exclusion violated')
+        const otherHolders = Atomics.add(holders, 0, 1)
+        if (otherHolders !== 0) throw new Error('mutual exclusion violated')
         await new Promise(setImmediate)
         counter[0]++
         Atomics.sub(holders, 0, 1)
@@ -112,11 +118,11 @@ test('the end of a worker releases no lock', async (t) => {
   for (const ending of ['', 'process.exit()']) {
     const key = newKey()
     // The worker reports through shared memory whether the lock is held during its exit.
-    const held = new Int32Array(new SharedArrayBuffer(4))
+    const held = sharedInteger()
     const code = `
       const lock = await client.acquire(workerData.key)
       process.on('exit', () => {
-        workerData.held[0] = lock.held
+        workerData.held[0] = Number(lock.held)
       })
       ${ending}
     `
@@ -129,8 +135,12 @@ test('the end of a worker releases no lock', async (t) => {
 
 test('the end of a worker stops renewal and closes its connections', async (t) => {
   const client = newClient(t, server)
-  // The first lock expires without renewal. The second is released when its connection closes.
-  for (const options of [{ leaseMs: 3_000, keepAlive: true }, { releaseAfterDisconnectMs: 100 }]) {
+  for (const options of [
+    // This lock expires once its renewal stops.
+    { leaseMs: RENEWED_LEASE_MS, keepAlive: true },
+    // This one has the default lease, which outlasts the wait below. Only a disconnect ends it.
+    { releaseAfterDisconnectMs: 100 },
+  ]) {
     const key = newKey()
     const code = `
       globalThis.lock = await client.acquire(workerData.key, workerData.options)
@@ -181,7 +191,8 @@ test('workers leak no file descriptors', async () => {
   const runWorker = () => once(startWorker(code, { key: newKey() }), 'exit')
 
   // The first workers may open descriptors that the process keeps.
-  for (let round = 0; round < 3; round++) await runWorker()
+  const warmUpWorkers = 3
+  for (let round = 0; round < warmUpWorkers; round++) await runWorker()
   const before = openFiles()
 
   // A leak of one descriptor for each worker would exceed the tolerance.
@@ -190,38 +201,47 @@ test('workers leak no file descriptors', async () => {
   await eventually(() => openFiles() < before + workers / 2)
 })
 
-test(`${rounds} workers exit at different stages`, async (t) => {
+test(`${exitingWorkers} workers that exit at different stages leave no waiter`, async (t) => {
   const client = newClient(t, server)
-  const hot = newKey()
+  const heldKey = newKey()
   const scripts = [
+    // The worker has released its lock.
     `await client.withLock(workerData.key, () => {})`,
+    // It holds a lock, and watches for its loss.
     `globalThis.lock = await client.acquire(workerData.key)
     lock.lostSignal`,
-    `client.acquire(workerData.hot)
+    // It is terminated while an acquire is pending.
+    `client.acquire(workerData.heldKey)
     parentPort.postMessage('terminate me')`,
+    // It exits while a grant may be in flight.
     `client.acquire(workerData.key)
     process.exit()`,
+    // It closes a client that it has never used.
     `client.close()`,
+    // It aborts a pending acquire.
     `const controller = new AbortController()
-    client.acquire(workerData.hot, { signal: controller.signal }).catch(() => {})
+    client.acquire(workerData.heldKey, { signal: controller.signal }).catch(() => {})
     setImmediate(() => controller.abort())`,
   ]
 
   let started = 0
   async function runWorkers() {
-    while (started < rounds) {
+    while (started < exitingWorkers) {
       const script = scripts[started % scripts.length]
       started++
-      const worker = startWorker(script, { key: newKey(), hot })
+
+      const worker = startWorker(script, { key: newKey(), heldKey })
       const exit = once(worker, 'exit')
       worker.once('message', () => worker.terminate())
       await exit
     }
   }
 
-  await client.withLock(hot, { keepAlive: true }, async () => {
-    await Promise.all(Array.from({ length: 4 }, runWorkers))
-    await waitForWaiters(client, hot, 0)
+  // Several workers run at once, so that exits overlap with the calls of other workers.
+  const concurrency = 4
+  await client.withLock(heldKey, { keepAlive: true }, async () => {
+    await Promise.all(Array.from({ length: concurrency }, runWorkers))
+    await waitForWaiters(client, heldKey, 0)
   })
   assert.equal((await client.status()).waiting, 0)
 })
@@ -229,18 +249,25 @@ test(`${rounds} workers exit at different stages`, async (t) => {
 test('termination under load leaves no lock that is renewed', async (t) => {
   const client = newClient(t, server)
   const prefix = `${newKey()}/`
+
+  // With many loops, a termination finds calls at every stage, and each round is another sample.
+  const loops = 64
+  const rounds = 20
+  // A lock that is no longer renewed expires well within the final wait.
+  const leaseMs = TIMEOUT_MS / 4
   const source = `
-    const options = { leaseMs: 5_000, keepAlive: true }
+    const options = { leaseMs: ${leaseMs}, keepAlive: true }
     async function loop(key) {
       for (;;) await client.withLock(key, options, (lock) => lock.lostSignal)
     }
 
+    // Connect first, so that the loops are under way when the timer fires.
     await client.status()
-    for (let index = 0; index < 64; index++) loop(workerData.prefix + index)
+    for (let index = 0; index < ${loops}; index++) loop(workerData.prefix + index)
     setTimeout(() => parentPort.postMessage('busy'), 10)
   `
 
-  for (let round = 0; round < 20; round++) {
+  for (let round = 0; round < rounds; round++) {
     const worker = startWorker(source, { prefix: `${prefix}${round}/` })
     await once(worker, 'message')
     await worker.terminate()

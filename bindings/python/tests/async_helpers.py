@@ -10,26 +10,21 @@ from typing import Any
 import pytest
 
 import fairlock
-from conftest import TIMEOUT
+from conftest import POLL_INTERVAL, TIMEOUT
 
 
 def timeout(limit: float = TIMEOUT) -> Any:
     """Like `asyncio.timeout()`, but without a limit on Python 3.10, which lacks it."""
     if sys.version_info >= (3, 11):
         return asyncio.timeout(limit)
-
-    class NoLimit:
-        async def __aenter__(self) -> None: ...
-        async def __aexit__(self, *_: object) -> None: ...
-
-    return NoLimit()
+    return contextlib.nullcontext()
 
 
 async def eventually(condition: Callable[[], Coroutine[Any, Any, object]]) -> None:
     """Poll until `condition` is true."""
     async with timeout():
         while not await condition():
-            await asyncio.sleep(0.002)
+            await asyncio.sleep(POLL_INTERVAL)
 
 
 async def has_state(client: fairlock.AsyncClient, key: str | bytes, **expected: object) -> bool:
@@ -53,7 +48,8 @@ def both(test: Callable[[Any, fairlock.Client], Coroutine[Any, Any, None]]) -> A
 
         async def main() -> None:
             async with fairlock.AsyncClient(address) as async_client:
-                await test(blocking if api == "blocking" else async_client.lock, other)
+                scope: Any = blocking if api == "blocking" else async_client.lock
+                await test(scope, other)
 
         asyncio.run(main())
 

@@ -45,6 +45,9 @@ SHORT_LEASE = 0.5
 SCRIPT_TIMEOUT = 28
 # Bounds a wait that should end promptly. It is generous, because the machine may be busy.
 TIMEOUT = 20
+# Only ends a hung run of a tool such as mypy. It equals the timeout of a test in pyproject.toml.
+TOOL_TIMEOUT = 300
+POLL_INTERVAL = 0.005
 
 PACKAGE = pathlib.Path(__file__).parent.parent
 ROOT = PACKAGE.parent.parent
@@ -53,6 +56,7 @@ EXAMPLES = ROOT / "examples" / "python"
 # Interpreter flags that turn warnings into errors.
 STRICT = ["-X", "dev", "-W", "error"]
 
+# The processes that `start` has created during the current test.
 _scripts: "list[subprocess.Popen[str]]" = []
 
 
@@ -61,7 +65,8 @@ def stop_scripts() -> Iterator[None]:
     """Kill the scripts that a test leaves running, and add their output to its report."""
     yield
     while _scripts:
-        with _scripts.pop() as process:
+        process = _scripts.pop()
+        with process:
             print(kill(process), end="")
 
 
@@ -124,7 +129,7 @@ def until(condition: Callable[[], object], timeout: float = TIMEOUT) -> None:
     deadline = time.monotonic() + timeout
     while not condition():
         assert time.monotonic() < deadline, "timed out waiting for the condition"
-        time.sleep(0.005)
+        time.sleep(POLL_INTERVAL)
 
 
 def run(
@@ -192,7 +197,7 @@ def expect_line(process: "subprocess.Popen[str]", line: str) -> None:
 def run_python(*command: str | os.PathLike[str], **options: Any) -> str:
     """Run the interpreter, check that it succeeds, and return its output."""
     result = subprocess.run(
-        [sys.executable, *command], capture_output=True, text=True, timeout=300, **options
+        [sys.executable, *command], capture_output=True, text=True, timeout=TOOL_TIMEOUT, **options
     )
     assert result.returncode == 0, result.stdout + result.stderr
     return str(result.stdout)
@@ -222,8 +227,9 @@ class FakeServer:
         self.address = f"{host}:{port}"
 
         self.sockets: list[socket.socket] = []
-        self.threads = [threading.Thread(target=self.accept)]
-        self.threads[0].start()
+        self.connection_threads: list[threading.Thread] = []
+        self.accept_thread = threading.Thread(target=self.accept)
+        self.accept_thread.start()
 
     def accept(self) -> None:
         while True:
@@ -234,23 +240,22 @@ class FakeServer:
 
             self.sockets.append(connection)
             thread = threading.Thread(target=self.serve, args=(connection,))
-            self.threads.append(thread)
+            self.connection_threads.append(thread)
             thread.start()
 
     def serve(self, connection: socket.socket) -> None:
-        with connection, connection.makefile("rb") as lines:
-            try:
-                for line in lines:
-                    fields = line.decode().split()
-                    self.lines.append(line.decode().rstrip())
+        # An error means that the client or close() has ended the connection.
+        with connection, connection.makefile("rb") as lines, contextlib.suppress(OSError):
+            for line in lines:
+                request = line.decode().rstrip()
+                self.lines.append(request)
 
-                    reply = self.respond(fields)
-                    if reply is None:
-                        reply = self.default_reply(fields)
-                    if reply:
-                        connection.sendall(f"{reply}\n".encode())
-            except OSError:
-                return
+                fields = request.split()
+                reply = self.respond(fields)
+                if reply is None:
+                    reply = self.default_reply(fields)
+                if reply:
+                    connection.sendall(f"{reply}\n".encode())
 
     def default_reply(self, fields: list[str]) -> str:
         """Reply to a handshake (H), a ping (P) or a cancellation (C)."""
@@ -268,19 +273,18 @@ class FakeServer:
         # Unlike close(), shutdown() interrupts a blocked accept().
         self.listener.shutdown(socket.SHUT_RDWR)
         self.listener.close()
-        self.threads[0].join()
+        self.accept_thread.join()
 
         for connection in self.sockets:
-            try:
+            with contextlib.suppress(OSError):  # The connection may have ended already.
                 connection.shutdown(socket.SHUT_RDWR)
-            except OSError:
-                pass
-        for thread in self.threads:
+        for thread in self.connection_threads:
             thread.join()
 
 
 @pytest.fixture
 def fake_server() -> Iterator[Callable[[Callable[[list[str]], str | None]], FakeServer]]:
+    """Returns a function that starts a `FakeServer`, which is closed after the test."""
     servers: list[FakeServer] = []
 
     def make(respond: Callable[[list[str]], str | None]) -> FakeServer:

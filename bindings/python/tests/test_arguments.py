@@ -12,11 +12,14 @@ from typing import Any
 import pytest
 
 import fairlock
-from conftest import MAX_KEY_BYTES, FakeServer
+from conftest import DEFAULT_LEASE, MAX_KEY_BYTES, FakeServer
 
+# The library's limits.
 MAX_NAME_BYTES = 128
 MAX_ROWS = 100_000
 MAX_TOKEN = 2**63 - 1
+
+VALID_TOKEN = 1
 
 
 @pytest.fixture
@@ -27,7 +30,7 @@ def idle_server(fake_server: Any) -> Iterator[FakeServer]:
     assert [line for line in server.lines if line[0] not in "HP"] == []
 
 
-async def _never_awaited(reason: str) -> None:
+async def _async_callback(reason: str) -> None:
     raise AssertionError(reason)
 
 
@@ -43,44 +46,50 @@ INVALID_KEYS = [
     (bytearray(b"key"), TypeError),
 ]
 INVALID_OPTIONS: list[tuple[dict[str, Any], type[Exception]]] = [
-    ({"lease": math.nan}, ValueError),
-    ({"lease": -1}, ValueError),
-    ({"lease": math.inf}, ValueError),
-    ({"lease": 1e300}, ValueError),
-    ({"lease": 1e12}, ValueError),  # The limit is 1 year.
+    # The lease.
     ({"lease": 0}, ValueError),
     ({"lease": 0.0}, ValueError),
+    ({"lease": -1}, ValueError),
+    ({"lease": timedelta(seconds=-1)}, ValueError),
+    ({"lease": math.nan}, ValueError),
+    ({"lease": math.inf}, ValueError),
+    ({"lease": 1e12}, ValueError),  # The limit is 1 year.
+    ({"lease": 1e300}, ValueError),  # Too large for a Rust `Duration`.
+    ({"lease": 10**400}, ValueError),  # Too large for a float.
     ({"lease": "30"}, TypeError),
-    ({"lease": 10**400}, ValueError),
-    ({"wait": math.nan}, ValueError),
+    ({"lease": True}, TypeError),
+    # The limits of a wait.
     ({"wait": -0.001}, ValueError),
     ({"wait": -math.inf}, ValueError),
+    ({"wait": math.nan}, ValueError),
+    ({"wait": 1e300}, ValueError),
+    ({"wait": "5"}, TypeError),
     ({"wait": True}, TypeError),
     ({"wait": False}, TypeError),
-    ({"wait": 5, "blocking": False}, ValueError),
-    ({"blocking": 0}, TypeError),
-    ({"lease": True}, TypeError),
-    ({"lease": timedelta(seconds=-1)}, ValueError),
-    ({"min_hold": -1}, ValueError),
-    ({"reentrant": 1}, TypeError),
-    ({"raise_on_lost": 0}, TypeError),
-    ({"wait": 1e300}, ValueError),
     ({"deadline": math.nan}, ValueError),
     ({"deadline": 1.8e9}, ValueError),  # A time.time() value.
     ({"deadline": 9e18}, ValueError),
     ({"deadline": timedelta(seconds=5)}, TypeError),
+    ({"blocking": 0}, TypeError),
+    # Those limits exclude each other.
+    ({"wait": 5, "blocking": False}, ValueError),
     ({"deadline": 1, "wait": 0}, ValueError),
     ({"deadline": 1, "blocking": False}, ValueError),
-    ({"wait": "5"}, TypeError),
-    ({"max_hold": math.nan}, ValueError),
-    ({"max_hold": -1}, ValueError),
-    ({"release_after_disconnect": 0}, ValueError),
-    ({"max_hold": 0, "keep_alive": True}, ValueError),
-    ({"max_hold": 10, "lease": 5}, ValueError),  # `lease` turns keep-alive off.
+    # Renewal, and the end of the hold.
     ({"keep_alive": True, "lease": 0.5}, ValueError),  # Keep-alive requires 1 s.
     ({"keep_alive": "yes"}, TypeError),
+    ({"max_hold": math.nan}, ValueError),
+    ({"max_hold": -1}, ValueError),
+    ({"max_hold": 0, "keep_alive": True}, ValueError),
+    ({"max_hold": 10, "lease": 5}, ValueError),  # `lease` turns keep-alive off.
+    ({"min_hold": -1}, ValueError),
+    ({"release_after_disconnect": 0}, ValueError),
+    # Flags and callbacks.
+    ({"reentrant": 1}, TypeError),
+    ({"raise_on_lost": 0}, TypeError),
     ({"on_lost": 1}, TypeError),
-    ({"on_lost": _never_awaited}, TypeError),
+    ({"on_lost": _async_callback}, TypeError),  # Nothing would await it.
+    # Unknown names.
     ({"lesae": 30}, TypeError),
     ({"timeout": 30}, TypeError),
 ]
@@ -124,11 +133,15 @@ def test_invalid_key(idle_server: FakeServer, key: Any, error: type[Exception]) 
     with pytest.raises(error), client.lock(key):
         pass
     with pytest.raises(error):
-        client.lock(lambda: key)(lambda: None)()
+        client.release(key, VALID_TOKEN)
     with pytest.raises(error):
-        client.release(key, 1)
+        client.renew(key, VALID_TOKEN, DEFAULT_LEASE)
+
+    # A decorator computes its key at each call.
+    decorator = client.lock(lambda: key)
+    decorated = decorator(lambda: None)
     with pytest.raises(error):
-        client.renew(key, 1, 30)
+        decorated()
 
     async def main() -> None:
         async with fairlock.AsyncClient(idle_server.address) as client:
@@ -159,7 +172,8 @@ def test_invalid_acquire_option(
         pass
 
     # try_acquire() does not have these two options.
-    with pytest.raises(TypeError if options.keys() & {"wait", "deadline"} else error):
+    is_unknown = "wait" in options or "deadline" in options
+    with pytest.raises(TypeError if is_unknown else error):
         client.try_acquire("key", **options)
 
     async def main() -> None:
@@ -186,7 +200,7 @@ def test_invalid_token(idle_server: FakeServer, token: int) -> None:
     with pytest.raises(ValueError):
         client.release("key", token)
     with pytest.raises(ValueError):
-        client.renew("key", token, 30)
+        client.renew("key", token, DEFAULT_LEASE)
 
 
 def test_token_must_be_an_int(idle_server: FakeServer) -> None:
@@ -223,11 +237,12 @@ def test_invalid_server_setting(settings: dict[str, Any], error: type[Exception]
 def test_valid_durations_are_accepted(client: fairlock.Client) -> None:
     for wait in (None, math.inf, timedelta(seconds=5)):
         with client.lock("key", wait=wait, lease=timedelta(minutes=5)) as lock:
-            assert lock.lease == 300
+            assert lock.lease == 5 * 60
 
-    with client.lock("key", wait=0, lease=30):
+    # A wait may be zero, and `max_hold` may be shorter than the lease.
+    with client.lock("key", wait=0, lease=DEFAULT_LEASE):
         pass
-    with client.lock("key", wait=5, lease=86400, keep_alive=True, max_hold=3):
+    with client.lock("key", wait=5, lease=24 * 60 * 60, keep_alive=True, max_hold=3):
         pass
 
 

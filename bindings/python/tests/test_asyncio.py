@@ -8,23 +8,28 @@ import pytest
 
 import fairlock
 from async_helpers import eventually, has_state
-from conftest import DEFAULT_LEASE, run
+from conftest import DEFAULT_LEASE, TIMEOUT, run
 
 
 def test_lock_lifecycle(run_loop: Any, address: str) -> None:
+    long_lease = 600
+    max_elapsed = 100  # More time than the test takes, even on a busy machine.
+
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
             await client.connect()
 
-            async with client.lock("order:42", lease=600, wait=60) as lock:
+            # Within a scope, the lock and the server agree that the key is held.
+            async with client.lock("order:42", lease=long_lease, wait=TIMEOUT) as lock:
                 assert isinstance(lock, fairlock.AsyncLock)
-                assert (lock.key, lock.lease, lock.held) == ("order:42", 600, True)
-                assert 500 < lock.remaining <= 600
+                assert (lock.key, lock.lease, lock.held) == ("order:42", long_lease, True)
+                assert long_lease - max_elapsed < lock.remaining <= long_lease
+                assert repr(lock) == f"<fairlock.AsyncLock 'order:42' token {lock.token} held>"
+
                 state = await client.inspect("order:42")
                 assert state.held
                 assert state.token == lock.token
                 assert await client.try_acquire("order:42") is None
-                assert f"<fairlock.AsyncLock 'order:42' token {lock.token} held>" == repr(lock)
 
             assert not lock.held
             assert not (await client.inspect("order:42")).held
@@ -39,27 +44,29 @@ def test_lock_lifecycle(run_loop: Any, address: str) -> None:
             assert await lock.release() is True
 
             # After a release by token, the lock's own release reports that it was not held.
-            lock_or_none = await client.try_acquire("order:42")
-            assert lock_or_none is not None
-            assert await client.renew("order:42", lock_or_none.token, 70) is True
-            assert await client.release("order:42", lock_or_none.token) is True
-            assert await lock_or_none.release() is False
+            tried = await client.try_acquire("order:42")
+            assert tried is not None
+            assert await client.renew("order:42", tried.token, long_lease) is True
+            assert await client.release("order:42", tried.token) is True
+            assert await tried.release() is False
 
     run_loop(main())
 
 
 def test_admin_queries(address: str) -> None:
+    key = b"\xff"  # Not valid UTF-8, so it must be passed on as bytes.
+
     async def main() -> None:
         async with fairlock.AsyncClient(address, name="me") as client:
-            lock = await client.acquire(b"\xff")
-            waiting = asyncio.create_task(client.acquire(b"\xff"))
-            await eventually(lambda: has_state(client, b"\xff", waiters=1))
+            lock = await client.acquire(key)
+            waiting = asyncio.create_task(client.acquire(key))
+            await eventually(lambda: has_state(client, key, waiters=1))
 
-            waiters = await client.waiters(b"\xff", limit=5)
+            waiters = await client.waiters(key, limit=5)
             assert (waiters.count, waiters.first[0].name) == (1, "me")
 
-            page = await client.locks(b"\xff")
-            assert [(held.key_bytes, held.token) for held in page.locks] == [(b"\xff", lock.token)]
+            page = await client.locks(key)
+            assert [(held.key_bytes, held.token) for held in page.locks] == [(key, lock.token)]
             assert (await client.status()).waiting == 1
 
             waiting.cancel()
@@ -72,7 +79,7 @@ def test_scope_releases_on_exception_and_is_reusable(run_loop: Any, address: str
         async with fairlock.AsyncClient(address) as client:
             with pytest.raises(ZeroDivisionError):
                 async with client.lock("key"):
-                    1 / 0  # noqa: B018
+                    raise ZeroDivisionError
             assert await has_state(client, "key", held=False)
 
             # A scope can be entered again after its exit, but not before.
@@ -82,6 +89,7 @@ def test_scope_releases_on_exception_and_is_reusable(run_loop: Any, address: str
                     with pytest.raises(fairlock.WouldDeadlock):
                         await scope.__aenter__()
 
+            # The rejected entries have left no block to exit.
             with pytest.raises(RuntimeError, match="not been entered"):
                 await scope.__aexit__(None, None, None)
 

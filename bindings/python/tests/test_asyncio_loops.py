@@ -7,39 +7,61 @@ import os
 import threading
 import time
 import weakref
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple
 
 import pytest
 
 import fairlock
 from async_helpers import eventually, has_state, timeout
-from conftest import LOOPS, TIMEOUT, until
+from conftest import LOOPS, POLL_INTERVAL, TIMEOUT, until
 from fairlock import _native
 from fairlock._event_loop import _LoopDispatcher, get_dispatcher
+
+# A renewal is due after a third of this lease, so it may be 2 s late on a busy machine.
+RENEWED_LEASE = 3
+# A lock with that lease survives this long only if it is renewed.
+HOLD_TIME = 1.5 * RENEWED_LEASE
+
+
+def run_until(loop: asyncio.AbstractEventLoop, condition: Callable[[], object]) -> None:
+    """Run `loop` until `condition` is true, and leave it stopped."""
+    while not condition():
+        loop.run_until_complete(asyncio.sleep(POLL_INTERVAL))
+
+
+def allow_abandoning(task: asyncio.Task[Any]) -> None:
+    """Keep asyncio from logging an error if `task` is destroyed while it is pending."""
+    task._log_destroy_pending = False  # type: ignore[attr-defined]
 
 
 def test_closed_loops_leak_no_descriptors(address: str) -> None:
     client = fairlock.AsyncClient(address)
-
-    async def main() -> None:
-        async with client.lock("key"):
-            pass
-        await asyncio.gather(*(work(f"key:{number}") for number in range(20)))
+    # Both numbers are arbitrary: one leaked descriptor for any loop changes the count.
+    concurrent_tasks = 20
+    loops_per_kind = 3
 
     async def work(key: str) -> None:
         async with client.lock(key):
             await asyncio.sleep(0)
 
+    async def main() -> None:
+        async with client.lock("key"):
+            pass
+        await asyncio.gather(*(work(f"key:{number}") for number in range(concurrent_tasks)))
+
+    # Count the open descriptors after each loop that is closed by hand.
     counts = []
-    for kind in [*LOOPS.values()] * 3:
-        loop = kind()
+    for new_loop in list(LOOPS.values()) * loops_per_kind:
+        loop = new_loop()
         loop.run_until_complete(main())
         loop.close()
         del loop
         gc.collect()
         counts.append(len(os.listdir("/proc/self/fd")))
-    for _ in range(3):
+
+    # Do the same for the loops of asyncio.run().
+    for _ in range(loops_per_kind):
         asyncio.run(main())
         gc.collect()
         counts.append(len(os.listdir("/proc/self/fd")))
@@ -54,16 +76,16 @@ def test_collected_loop_cancels_its_calls(address: str, client: fairlock.Client)
     async_client = fairlock.AsyncClient(address)
     held = client.acquire("key")
 
-    def use() -> "weakref.ref[asyncio.AbstractEventLoop]":
+    def abandon_queued_acquire() -> "weakref.ref[asyncio.AbstractEventLoop]":
         loop = asyncio.new_event_loop()
         task = loop.create_task(async_client.acquire("key"))
-        while not client.inspect("key").waiters:
-            loop.run_until_complete(asyncio.sleep(0.002))
-        task._log_destroy_pending = False  # type: ignore[attr-defined]
+        allow_abandoning(task)
+        run_until(loop, lambda: client.inspect("key").waiters)
         loop.close()
         return weakref.ref(loop)
 
-    loop = use()
+    # The pending call does not keep its loop alive.
+    loop = abandon_queued_acquire()
     gc.collect()
     assert loop() is None
 
@@ -77,8 +99,8 @@ def test_grant_for_closed_loop_is_released(address: str, client: fairlock.Client
 
     loop = asyncio.new_event_loop()
     task = loop.create_task(async_client.acquire("key"))
-    while not client.inspect("key").waiters:
-        loop.run_until_complete(asyncio.sleep(0.002))
+    allow_abandoning(task)
+    run_until(loop, lambda: client.inspect("key").waiters)
 
     # The key passes to the dead task's request, and must not stay there.
     loop.close()
@@ -86,18 +108,21 @@ def test_grant_for_closed_loop_is_released(address: str, client: fairlock.Client
     with client.lock("key", wait=TIMEOUT):
         pass
 
-    # Destroy the pending task without a warning.
-    task._log_destroy_pending = False  # type: ignore[attr-defined]
+    # The task is destroyed only now, so that its destruction cannot have caused the release.
     del task
     gc.collect()
     asyncio.run(async_client.close())
 
 
+class QueuedTask(NamedTuple):
+    task: asyncio.Task[None]
+    # Receives the lock once the task has entered its block.
+    locks: list[fairlock.AsyncLock]
+
+
 @contextlib.contextmanager
-def queued_task(
-    address: str, loop: asyncio.AbstractEventLoop
-) -> Iterator[tuple[asyncio.Task[None], list[fairlock.AsyncLock]]]:
-    """Start a task that waits for "key", adds its lock to the list, and never leaves its block."""
+def queued_task(address: str, loop: asyncio.AbstractEventLoop) -> Iterator[QueuedTask]:
+    """Start a task that never leaves its block on "key", and run `loop` until it is queued."""
     client = fairlock.AsyncClient(address)
     locks: list[fairlock.AsyncLock] = []
 
@@ -108,12 +133,12 @@ def queued_task(
 
     coroutine = hold()
     task = loop.create_task(coroutine)
-    task._log_destroy_pending = False  # type: ignore[attr-defined]
+    allow_abandoning(task)
     while not loop.run_until_complete(client.inspect("key")).waiters:
         pass
 
     try:
-        yield task, locks
+        yield QueuedTask(task, locks)
     finally:
         with contextlib.suppress(RuntimeError):  # The scope's exit has no loop.
             coroutine.close()
@@ -138,17 +163,16 @@ def test_task_of_closed_loop_is_no_deadlock(
     """A blocking scope refuses to wait behind a task of its thread, unless that task is dead."""
     loop = LOOPS[kind]()
     blocker = client.acquire("key")
-    with queued_task(address, loop) as (task, locks):
+    with queued_task(address, loop) as queued:
         if state == "cancelled":
-            task.cancel()
+            queued.task.cancel()  # The loop is stopped, so the task does not handle this.
         if state == "lost":
             # The task enters its block, and then loses the lock.
             blocker.release()
-            while not locks:
-                loop.run_until_complete(asyncio.sleep(0.002))
+            run_until(loop, lambda: queued.locks)
             assert client.force_release("key")
             with pytest.raises(fairlock.LockLost):
-                loop.run_until_complete(locks[0].renew())
+                loop.run_until_complete(queued.locks[0].renew())
 
         # A loop that has only stopped can still resume its task.
         with pytest.raises(fairlock.WouldDeadlock):
@@ -168,14 +192,18 @@ def test_grant_that_closed_loop_keeps_is_a_deadlock(
     """The dead task holds the key and can never release it."""
     loop = asyncio.new_event_loop()
     blocker = client.acquire("key")
-    with queued_task(address, loop) as (task, _):
+    with queued_task(address, loop) as queued:
         blocker.release()
 
-        # The grant reaches the task's future or stays in the dispatcher, but the task never runs.
-        dispatcher = get_dispatcher(loop) if kept_by == "dispatcher" else None
-        while not dispatcher and not task._fut_waiter.done():  # type: ignore[attr-defined]
-            loop.stop()
-            loop.run_forever()  # Runs one iteration.
+        dispatcher = None
+        if kept_by == "dispatcher":
+            # This reference keeps the dispatcher, and the grant in its queue, after the close.
+            dispatcher = get_dispatcher(loop)
+        else:
+            # Run one iteration at a time, so that the future has the grant before the task resumes.
+            while not queued.task._fut_waiter.done():  # type: ignore[attr-defined]
+                loop.stop()
+                loop.run_forever()
         loop.close()
 
         assert client.locked("key")
@@ -191,11 +219,14 @@ def test_client_outlives_its_first_loop(run_loop: Any, address: str) -> None:
             return client
 
     async def use() -> None:
-        # After a missed wake-up, each call would hang, or wait a second or more for a ping.
-        for _ in range(20):
+        # After a missed wake-up, each call would hang, or wait a second or more for a ping. With
+        # two calls in each round, those waits would add up to twice the timeout.
+        rounds = TIMEOUT
+        for _ in range(rounds):
             async with client.lock("key"):
                 pass
 
+    # Each call of `run_loop` has its own loop.
     client = run_loop(make())
     for _ in range(2):
         run_loop(asyncio.wait_for(use(), TIMEOUT))
@@ -203,27 +234,31 @@ def test_client_outlives_its_first_loop(run_loop: Any, address: str) -> None:
 
 
 def test_keep_alive_after_first_loop_stops(address: str) -> None:
+    """The loop on which the client connected stays open, but never runs again."""
     first = asyncio.new_event_loop()
+    warm_up_rounds = 20  # An arbitrary amount of traffic on that loop.
+    attempt_interval = 0.01
 
     async def connect() -> fairlock.AsyncClient:
         client = fairlock.AsyncClient(address)
         await client.connect()
-        for _ in range(20):
+        for _ in range(warm_up_rounds):
             async with client.lock("other"):
                 pass
         return client
 
     async def main(client: fairlock.AsyncClient) -> None:
-        async with client, client.lock("key", lease=3, keep_alive=True) as lock:
-            deadline = time.monotonic() + 4.5  # Longer than the lease.
+        async with client, client.lock("key", lease=RENEWED_LEASE, keep_alive=True) as lock:
+            # Keep the client busy with attempts that must all fail.
+            deadline = time.monotonic() + HOLD_TIME
             attempts = []
             while time.monotonic() < deadline:
                 attempts.append(asyncio.create_task(client.try_acquire("key")))
-                await asyncio.sleep(0.01)
+                await asyncio.sleep(attempt_interval)
 
             completed = sum(task.done() for task in attempts)
             assert lock.held
-            # The most recent calls may still be in flight.
+            # The results arrive on this loop. Half is a generous allowance for those in flight.
             assert completed > len(attempts) / 2
             async with timeout():
                 assert await asyncio.gather(*attempts) == [None] * len(attempts)
@@ -328,8 +363,11 @@ def test_corked_release_is_sent_while_loop_blocks(
             _native.cork()
             release = lock.release()
             release.send(None)
-            # This blocks the loop. After 5 s, a ping would flush the release anyway.
-            assert acquired.wait(3)
+
+            # This blocks the loop. The limit is below the 5 s after which an idle connection sends
+            # a ping, which would flush the release anyway.
+            flush_timeout = 3
+            assert acquired.wait(flush_timeout)
             thread.join()
 
             release.close()
@@ -341,8 +379,8 @@ def test_corked_release_is_sent_while_loop_blocks(
 def test_keep_alive_while_loop_blocks(address: str, client: fairlock.Client) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as async_client:
-            async with async_client.lock("key", lease=3, keep_alive=True) as lock:
-                time.sleep(4.5)  # Longer than the lease.
+            async with async_client.lock("key", lease=RENEWED_LEASE, keep_alive=True) as lock:
+                time.sleep(HOLD_TIME)
                 assert lock.held
                 assert client.inspect("key").token == lock.token
 
