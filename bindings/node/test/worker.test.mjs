@@ -105,6 +105,7 @@ test('workers exclude each other', async (t) => {
   // The main thread competes too.
   for (let round = 0; round < increments; round++) {
     await client.withLock(key, () => {
+      assert.equal(Atomics.load(holders, 0), 0, 'mutual exclusion violated')
       counter[0]++
     })
   }
