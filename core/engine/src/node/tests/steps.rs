@@ -99,11 +99,13 @@ fn withdrawing_permissions_takes_bounded_steps() {
     let mut server = Harness::start(|config| config.users = Some(user(&Permission::ALL)));
     let client = server.connect();
 
+    // A reader holds the key, and a writer waits. Denying the writer first would grant the key to
+    // the readers that wait behind it.
     server.request(client, "H 1 auth=app:pw\nA k 30 - mode=shared\nA k 30 0");
-    // Denying the writer first would grant the key to these.
     fill(&mut server, client, |_| "A k 30 0 mode=shared".into());
     fill(&mut server, client, |n| format!("O free - #{n}"));
 
+    // The readers, the observers and the writer are all denied.
     let denied = steps(&mut server, Input::UsersReloaded(user(&[])), |server| {
         server.read(client).matches(" denied ").count()
     });
@@ -117,6 +119,8 @@ fn stepping_down_takes_bounded_steps() {
     let client = server.connect();
     server.request(holder, "A k 30 -");
 
+    // The client has observers and waiters. The waiters are committed in between, because their
+    // uncommitted records would stop the connection.
     fill(&mut server, client, |n| format!("O free - #{n}"));
     for _ in 0..ITEMS / 100 {
         server.request(client, &["A k 30 0"; 100].join("\n"));
@@ -139,6 +143,9 @@ fn releasing_delayed_replies_takes_bounded_steps() {
     let client = server.connect();
     let observer = server.connect();
     fill(&mut server, observer, |n| format!("O k - #{n}"));
+
+    // This commits the grant. The observers that were answered after its proposal wait for the next
+    // commit, which releases all of their replies together.
     server.request(client, "A k 30 - campaign=1");
     commit(&mut server);
 
@@ -184,6 +191,7 @@ fn revoking_unsent_grants_takes_bounded_steps() {
     server.set_window(client, Some(0));
     server.request(holder, &format!("R k {token}"));
 
+    // A revocation takes effect only after `reconnect_grace`, so count the steps instead.
     let step_count = steps(&mut server, Input::Closed(client), |_| 0).len();
     assert!(step_count >= ITEMS / REVOCATION_LIMIT);
 

@@ -1,4 +1,7 @@
 //! The age of terms, and their renewal while a peer is absent (Fencing tokens 3).
+//!
+//! Nodes exchange messages only in `Group::run`, so a node that is advanced on its own is
+//! partitioned from its peers. Its wall clock starts at 1, and moves only when a test sets it.
 
 use super::harness::{FAILURE_TIMEOUT, Group, Harness, Pair, STARTUP, assert_prefix};
 use crate::Config;

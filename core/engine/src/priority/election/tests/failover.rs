@@ -2,7 +2,8 @@
 
 use super::scenario::*;
 
-/// Node 1 has missed an entry that node 2 has.
+/// Node 1 is partitioned from the active node 0, and has missed an entry that node 2 has. It has
+/// not taken over, because node 2 still reaches node 0.
 fn lagging_standby() -> Scenario {
     let mut sim = Scenario::converged(3);
     sim.link(Partition, 0, 1);
@@ -19,6 +20,8 @@ fn crash_needs_no_timeout() {
         sim.node(Crash, node - 1);
         assert_eq!(sim.until_serving(node), 0);
         assert_eq!(sim.promotions()[node], (node, PromotionReason::Failover));
+
+        // Let the remaining standby sync before the next crash.
         sim.run(0);
     }
 }
@@ -121,6 +124,8 @@ fn witness_counts_across_reconnect() {
     assert_eq!(sim.promotions().len(), 1);
 }
 
+/// Node 1 must believe the witness that node 0 is active, although it has seen only an earlier
+/// process of that node.
 #[test]
 fn witness_overrides_old_incarnation() {
     let mut sim = Scenario::converged(3);
@@ -138,6 +143,7 @@ fn witness_overrides_old_incarnation() {
     sim.run(100);
     assert_eq!(sim.mode(1), ServingMode::Redirect(id(0)));
 
+    // It keeps following node 0 even when it could take over.
     sim.step(Step::RepairDisk(1));
     sim.always(SETTLE, |sim| sim.world.serving() == [0]);
 }
@@ -223,6 +229,7 @@ fn skips_node_with_bad_disk() {
         let pending_writes = usize::from(disk == Disk::Hung);
         assert_eq!(sim.world.node_mut(1).writes.len(), pending_writes);
 
+        // The next test of the disk finds it repaired, and node 1 preempts node 2.
         sim.step(Step::RepairDisk(1));
         assert!(sim.until_serving(1) <= DISK_RETRY_INTERVAL);
     }

@@ -38,6 +38,7 @@ pub(super) fn check(before: &World, step: Step, after: &World) -> Result<(), Str
         );
     }
 
+    // A timer that is still due after its tick would make the driver spin.
     if let Step::Tick(node) = step
         && let Some(deadline) = after.node(node).and_then(Node::deadline)
     {
@@ -67,7 +68,9 @@ fn check_term(before: &World, after: &World, new: &NewTerm) -> Result<(), String
         "node {node} starts term {term} but knows of {known}"
     );
 
-    // Two nodes that start empty within a second may share a term. Their IDs differ.
+    // With a wall clock and no split brain, the term also exceeds those in which other nodes have
+    // served. A first start is exempt: two nodes that start empty within a second may share a term,
+    // and their node IDs keep their tokens apart.
     let has_predecessor = new
         .reason
         .is_some_and(|reason| reason != PromotionReason::Start);
@@ -92,6 +95,7 @@ fn check_replica(before: &World, after: &World, new: &NewTerm) -> Result<(), Str
     let NewTerm { node, replica, .. } = *new;
 
     if new.reason == Some(PromotionReason::Handoff) {
+        // The predecessor wrote the last entry. Its log is final if it is still active.
         let predecessor = before
             .node(replica.position.node.into())
             .filter(|node| node.is_active());
@@ -139,12 +143,15 @@ fn check_not_rejected(after: &World, new: &NewTerm) -> Result<(), String> {
     Ok(())
 }
 
-/// Even in a partition, no node takes over while a reachable peer can reach the active node.
+/// Even in a partition, no node takes over while it reaches a *witness*: a peer that is in direct
+/// contact with the serving node.
 fn check_no_witness(before: &World, after: &World, new: &NewTerm) -> Result<(), String> {
+    // A term advance and a handoff do not replace a node that seems to have failed.
     if matches!(new.reason, None | Some(PromotionReason::Handoff)) {
         return Ok(());
     }
 
+    // The receiver of a drained link has every message, so its view of the sender is current.
     let open = |from, to| {
         let state = before.link(from, to).state;
         !state.is_faulty() && state.connection.is_some()

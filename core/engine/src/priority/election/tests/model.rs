@@ -1,7 +1,15 @@
 //! Exhaustive checks of small clusters.
 //!
-//! In a budget, `.node(n, actions)` and `.link(n, faults)` allow each of those `n` times, on any
-//! node or link.
+//! Each test names a starting state and a budget. [`check`] asserts the invariants in every state
+//! that it can reach, and that the cluster converges once the faults end.
+//!
+//! - `Budget::faults(n)` allows `n` faults in total. A requested handoff counts as one.
+//! - `.node(n, actions)` and `.link(n, faults)` allow each of those `n` times, on any node or link.
+//! - `.reorderings(n)` lets only `n` steps per instant overtake an older one. Without it, the steps
+//!   happen in any order.
+//!
+//! The numbers only limit the size of a search. For the same reason, some tests search their faults
+//! one after another.
 //!
 //! `FAIRLOCK_MODEL_FAULTS=n` adds `n` faults to every search, which takes far longer. Some
 //! combinations have infinitely many states and are left to the simulator: terms rise without bound
@@ -27,6 +35,7 @@ const TIMING: Timing = Timing {
     preempt: true,
 };
 
+/// Three nodes have started, and have not yet exchanged a message.
 fn starting() -> World {
     let mut world = World::new(3, TIMING);
     for node in 0..3 {
@@ -35,6 +44,7 @@ fn starting() -> World {
     world
 }
 
+/// Node 0 serves, and the other two are synced.
 fn converged() -> World {
     let mut world = starting();
     for _ in 0..200 {
@@ -122,11 +132,14 @@ fn partition_and_crash() {
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn split_brain_across_a_standby() {
+    // Node 1 takes over from the isolated node 0.
     let mut world = converged();
     world.apply(Step::Node(Isolate, 0));
     while world.serving() != [0, 1] {
         world.apply(world.ready_steps()[0]);
     }
+
+    // The two active nodes can reach each other only through node 2.
     world.apply(Step::Heal);
     world.apply(Step::Link(Partition, 0, 1));
 
@@ -147,7 +160,7 @@ fn exclusion_and_failure() {
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn exclusion_of_a_new_node() {
-    // The full wait for a peer must exceed the shortened one of three failure timeouts.
+    // The full wait for a peer must exceed the shortened one of three failure timeouts, or 4.5 s.
     let timing = Timing {
         discovery_timeout: Millis(5500),
         ..TIMING
@@ -160,6 +173,7 @@ fn exclusion_of_a_new_node() {
         world.apply(world.ready_steps()[0]);
     }
 
+    // The serving node rejects node 1, which must wait for it even if it then stops.
     world.apply(Step::Node(Misconfigure, 1));
     world.apply(Step::Node(Start, 1));
 
@@ -177,6 +191,7 @@ fn grants_during_faults() {
     check(&converged(), budget.reorderings(1));
 }
 
+/// Without a wall clock, only the disk and the peers keep a restarted node from reusing a term.
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn restart_without_wall_clock() {

@@ -27,6 +27,8 @@ fn replaced_node_steps_down() {
 #[test]
 fn steps_down_despite_higher_term() {
     let mut sim = Scenario::converged(2);
+
+    // Node 0 advances its term without node 1 learning of that.
     sim.link(Partition, 0, 1);
     sim.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
     sim.run(0);
@@ -47,6 +49,7 @@ fn steps_down_even_if_replacement_fails() {
     sim.run(LONG_PAUSE);
 
     // Node 2 takes over from node 1 after a failure timeout. Node 0 must not serve meanwhile.
+    // The check ends before node 0 could preempt node 2.
     sim.node(Pause, 1);
     sim.step(Step::Resume(0));
     sim.always(FAILURE_TIMEOUT * 5 / 2, |sim| {
@@ -98,6 +101,7 @@ fn earlier_refusal_is_discarded() {
     sim.until_serving(1);
     sim.run(FAILURE_TIMEOUT);
 
+    // The reset discards node 1's messages, so only a new dial can show node 0 that it is active.
     sim.link(Reset, 0, 1);
     sim.step(Step::Resume(0));
     sim.always(FAILURE_TIMEOUT / 2, |sim| sim.world.serving() == [1]);
@@ -127,6 +131,7 @@ fn probes_peers_that_were_down() {
     sim.until_serving(1);
     sim.run(FAILURE_TIMEOUT);
 
+    // The reset discards node 1's messages, so only a new dial can show node 0 that it is active.
     sim.link(Reset, 0, 1);
     sim.step(Step::Resume(0));
     sim.always(FAILURE_TIMEOUT / 2, |sim| sim.world.serving() == [1]);
@@ -153,8 +158,8 @@ fn yields_to_standby_of_paused_replacement() {
     sim.run(LONG_PAUSE);
     let newest = sim.election(1).replica().position;
 
+    // Node 0 resumes later, so node 2 gives up on node 1 before node 0 does.
     sim.node(Pause, 1);
-    // Node 2 gives up on node 1 before node 0 does.
     sim.run(FAILURE_TIMEOUT / 2);
 
     sim.step(Step::Resume(0));
@@ -170,6 +175,7 @@ fn yields_to_restarted_replacement() {
         sim.node(Pause, 0);
         sim.run(LONG_PAUSE);
 
+        // Node 1 is no longer active after its restart, but its journal is the newer one.
         sim.reboot(1);
         sim.step(Step::Resume(0));
         sim.until(|sim| sim.mode(0) != ServingMode::Freeze);
@@ -179,7 +185,7 @@ fn yields_to_restarted_replacement() {
             sim.assert_converges();
             assert_eq!(sim.promotions()[2], (1, PromotionReason::Restart));
         } else {
-            // Node 0 takes over without waiting out the discovery timeout.
+            // Node 0 takes over without waiting out the discovery timeout. The bound is a margin.
             sim.node(Crash, 1);
             assert!(sim.until_serving(0) <= 3 * FAILURE_TIMEOUT);
         }
@@ -239,6 +245,7 @@ fn term_write_during_the_check_does_not_hide_newer_replica() {
     assert!(sim.world.node_mut(2).log.contains(&newest));
 }
 
+/// The write completes during the leadership check, which must delay the advance but not drop it.
 #[test]
 fn term_advance_is_repeated_after_the_check() {
     let mut sim = Scenario::converged(2);

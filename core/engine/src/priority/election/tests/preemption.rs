@@ -18,7 +18,8 @@ fn preempts_after_delay() {
 fn preemption_backs_off() {
     let mut sim = Scenario::converged(3);
 
-    // Each crash doubles the delay, until a long time without one resets it.
+    // Each crash doubles the delay. An uptime of `PREEMPT_RESET` resets it, and the crash that ends
+    // such an uptime does not count.
     for (uptime, delay) in [
         (0, 2 * PREEMPT_DELAY),
         (0, 4 * PREEMPT_DELAY),
@@ -39,6 +40,7 @@ fn silence_restarts_preemption_delay() {
     // The delay is doubled, because node 0 has crashed before.
     let delay = 2 * PREEMPT_DELAY;
 
+    // Node 0 is silent for longer than the whole delay, and none of that time counts.
     sim.link(Stall, 0, 1);
     sim.run(delay + FAILURE_TIMEOUT);
     sim.step(Step::Heal);
@@ -63,6 +65,7 @@ fn overloaded_node_does_not_preempt() {
     sim.inject(0, ElectionEvent::Overloaded(true));
     sim.always(LONG_RUN, |sim| sim.world.serving() == [1]);
 
+    // The delay has elapsed in the meantime.
     sim.inject(0, ElectionEvent::Overloaded(false));
     assert_eq!(sim.until_serving(0), 0);
 }
@@ -82,10 +85,13 @@ fn failing_journal_delays_preemption() {
 #[test]
 fn failed_term_write_delays_preemption() {
     let mut sim = Scenario::converged(2);
+
+    // Node 0 must advance its term but cannot write it, so it hands off.
     sim.node(FailDisk, 0);
     sim.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
     sim.until_serving(1);
 
+    // The delay is doubled. This is a lower bound, because the node must also notice the repair.
     sim.step(Step::RepairDisk(0));
     assert!(sim.until_serving(0) >= 2 * PREEMPT_DELAY);
 }
@@ -93,6 +99,8 @@ fn failed_term_write_delays_preemption() {
 #[test]
 fn graceful_restart_does_not_delay_preemption() {
     let mut sim = Scenario::converged(2);
+
+    // The delay grows neither after the first restart nor after the second.
     for _ in 0..2 {
         sim.node(Shutdown, 0);
         sim.until(|sim| sim.world.node(0).is_none());

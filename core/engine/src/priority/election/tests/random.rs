@@ -24,12 +24,15 @@ fn random_walks(allowed: fn(Step) -> bool) {
     }
 }
 
+/// None of these steps excuses a split brain, so the invariants fail if two nodes ever serve.
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn random_crashes_never_split() {
     random_walks(|step| matches!(step, Step::Node(Crash | Start | Grant, _)));
 }
 
+/// Allows every step, except for wiped disks and for link faults other than partitions. The
+/// exhaustive search covers those.
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn converges_after_random_faults() {
