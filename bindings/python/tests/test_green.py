@@ -2,7 +2,7 @@
 
 import pytest
 
-from conftest import run
+from conftest import SHORT_LEASE, TIMEOUT, run
 
 PATCH = {
     "gevent": """
@@ -15,8 +15,11 @@ import eventlet as green
 green.monkey_patch()
 """,
 }
-CLIENT = """
+CLIENT = f"""
 import fairlock
+
+SHORT_LEASE = {SHORT_LEASE}
+TIMEOUT = {TIMEOUT}
 
 client = fairlock.Client()
 client.acquire("warm-up").release()
@@ -40,30 +43,33 @@ def work(number):
         green.sleep(0.001)
         order.append(number)
 
-for number in range(5):
+workers = 5
+for number in range(workers):
     green.spawn(work, number)
-until(lambda: len(order) == 2 * 5)
+until(lambda: len(order) == 2 * workers)
 assert order[::2] == order[1::2], order  # Each number appears twice in a row.
 
-# Scope exit yields.
+# Scope exit yields, so a greenlet that is spawned in the block has run by the next statement.
+ran = []
 with scope:
-    green.spawn(order.clear)
-assert not order
+    green.spawn(ran.append, True)
+assert ran
 
 # Timeouts and kills leave the queue.
 with scope:
     waiter = green.spawn(client.acquire, "key")
     until(lambda: client.inspect("key").waiters == 1)
     waiter.kill()
-    with green.Timeout(0.05, False):
+    with green.Timeout(0.05, False):  # With `False`, a timeout ends the block silently.
         client.acquire("key")
     until(lambda: client.inspect("key").waiters == 0)
 
 # A timeout of up to 1 ms interrupts the scope at various points, and must not leak the lock.
-for number in range(50):
-    with green.Timeout(number / 50000, False), scope:
+steps = 50
+for step in range(steps):
+    with green.Timeout(0.001 * step / steps, False), scope:
         pass
-client.acquire("key", wait=10).release()
+client.acquire("key", wait=TIMEOUT / 2).release()  # Ends well before a leaked lease would.
 
 # wait_lost() yields.
 lock = client.acquire("key")
@@ -97,21 +103,23 @@ logging.getLogger("fairlock").addFilter(lambda record: logged.append(record.fair
 
 def lose(key):
     seen = []
-    lock = client.acquire(key, lease=0.5, on_lost=lambda _: seen.append(client.status()))
+    lock = client.acquire(key, lease=SHORT_LEASE, on_lost=lambda _: seen.append(client.status()))
     assert lock.wait_lost() == "expired"
     until(lambda: seen and key in logged)
 
-if (pid := os.fork()) == 0:
+pid = os.fork()
+if pid == 0:
     if green.__name__ == "eventlet":
         green.hubs.use_hub()  # As gunicorn does.
     lose("child")
     os._exit(0)
 lose("parent")
-assert os.waitpid(pid, 0)[1] == 0
+_, status = os.waitpid(pid, 0)
+assert status == 0
 
 # An idle client does not keep the hub running.
 if green.__name__ == "gevent":
-    assert green.wait(timeout=10)
+    assert green.wait(timeout=TIMEOUT)
 print("done")
 """
 
@@ -146,7 +154,7 @@ def read_and_raise(dispatcher):
 
 HubDispatcher.read_wakeup = read_and_raise
 green.sleep(0)  # Start the hub.
-with green.Timeout(20):
+with green.Timeout(TIMEOUT):
     print(client.locked("key"), client.locked("key"))
 """
 
@@ -194,12 +202,14 @@ in_pool(lambda: client.acquire("first", on_lost=print).release())
 lost = []
 logged = []
 logging.getLogger("fairlock").addFilter(lambda record: logged.append(record.fairlock_key))
-locks = [client.acquire("main", on_lost=lost.append)]
-locks.append(in_pool(lambda: client.acquire("pool", on_lost=lost.append)))
+main_lock = client.acquire("main", on_lost=lost.append)
+pool_lock = in_pool(lambda: client.acquire("pool", on_lost=lost.append))
 
-for lock in locks:
-    fairlock.Client().force_release(lock.key)
-while len(lost) < 2 or not {"main", "pool"} <= set(logged):
+# Both losses must reach their callbacks and the log.
+keys = [main_lock.key, pool_lock.key]
+for key in keys:
+    fairlock.Client().force_release(key)
+while len(lost) < len(keys) or not all(key in logged for key in keys):
     green.sleep(0.002)
 print(*lost)
 """
@@ -246,7 +256,7 @@ logged = []
 logging.getLogger("fairlock").addFilter(lambda record: logged.append(record.fairlock_key))
 
 def job():
-    lock = client.acquire("key", lease=0.5, on_lost=lost.append)
+    lock = client.acquire("key", lease=SHORT_LEASE, on_lost=lost.append)
     while not lost or "key" not in logged:
         native_sleep(0.002)
 
@@ -269,17 +279,20 @@ STUCK_HANDLER = """
 import logging, os, threading, time
 from fairlock import _callbacks
 
-_callbacks._FORK_TIMEOUT = 600  # A fork that waits then fails the test.
+FOREVER = 600  # Longer than a script may run.
+_callbacks._FORK_TIMEOUT = FOREVER  # A fork that waits then fails the test.
 entered = threading.Event()
 
 def write(record):
     entered.set()
-    time.sleep(600)
+    time.sleep(FOREVER)
 
 logging.getLogger("fairlock").addFilter(write)
-lock = client.acquire("key", lease=0.5)
-assert entered.wait(20)
-if os.fork():
+lock = client.acquire("key", lease=SHORT_LEASE)  # Its expiry is logged.
+assert entered.wait(TIMEOUT)
+
+pid = os.fork()
+if pid != 0:
     print("forked", flush=True)
 os._exit(0)
 """

@@ -53,14 +53,13 @@ def db(monkeypatch: pytest.MonkeyPatch) -> Iterator[Session]:
 
 
 @pytest.fixture
-def reports(db: Session, caplog: pytest.LogCaptureFixture) -> Reports:
-    """Return a function that commits, and returns the key and place of each warning."""
+def reports(caplog: pytest.LogCaptureFixture) -> Reports:
+    """Return a function that returns the key and place of each warning so far."""
 
-    def commit() -> list[str]:
-        db.commit()
+    def reported() -> list[str]:
         return [text.split(" was released")[0] for text in caplog.messages if "SQLAlchemy" in text]
 
-    return commit
+    return reported
 
 
 def next_line(key: str = "key") -> str:
@@ -70,6 +69,11 @@ def next_line(key: str = "key") -> str:
 
 def increment(db: Session) -> None:
     db.get_one(Meter, 1).units += 1
+
+
+def increment_in_sql(db: Session) -> None:
+    """Unlike `increment`, send the write at once."""
+    db.execute(sa.text("UPDATE meters SET units = units + 1"))
 
 
 def in_savepoint(db: Session) -> None:
@@ -90,7 +94,7 @@ WRITES: dict[str, Callable[[Session], object]] = {
     "savepoint": in_savepoint,
     "after a commit": after_a_commit,
     "returning": lambda db: db.scalars(sa.update(Meter).values(units=1).returning(Meter.id)).all(),
-    "text": lambda db: db.execute(sa.text("UPDATE meters SET units = units + 1")),
+    "text": increment_in_sql,
     "driver": lambda db: db.connection().exec_driver_sql("UPDATE meters SET units = units + 1"),
 }
 
@@ -102,11 +106,14 @@ def test_reports_a_block_once(client: Client, db: Session, reports: Reports, wri
         expected = next_line()
         with client.lock(key):
             WRITES[write](db)
+        db.commit()
         assert reports() == [expected]
     assert db.get_one(Meter, 1).units > 0
 
 
-def test_reports_each_block_of_a_transaction(client: Client, db: Session, reports: Reports) -> None:
+def test_reports_each_block_of_a_transaction(
+    address: str, client: Client, db: Session, reports: Reports
+) -> None:
     # A block on a lock from `acquire` is reported.
     expected = [next_line("acquired")]
     with client.acquire("acquired"):
@@ -114,27 +121,33 @@ def test_reports_each_block_of_a_transaction(client: Client, db: Session, report
 
     # A reentered lock is reported only for its outermost block.
     async def main() -> None:
-        async with fairlock.AsyncClient(client._core.servers) as async_client:
+        async with fairlock.AsyncClient(address) as async_client:
             expected.append(next_line())
             async with async_client.lock("key"):
                 async with async_client.lock("key", reentrant=True):
-                    WRITES["text"](db)
+                    increment_in_sql(db)
 
     asyncio.run(main())
 
     # The block that encloses the commit is not reported.
     with client.lock("still held"):
-        WRITES["text"](db)
+        increment_in_sql(db)
+        db.commit()
         assert reports() == expected
 
 
 def test_reports_decorated_functions(client: Client, db: Session, reports: Reports) -> None:
     async def write() -> None:
-        WRITES["text"](db)
+        increment_in_sql(db)
 
-    client.lock("key")(increment)(db)
-    asyncio.run(client.lock("key")(write)())
+    decorate = client.lock("key")
+    locked_increment = decorate(increment)
+    locked_write = decorate(write)
+    locked_increment(db)
+    asyncio.run(locked_write())
+    db.commit()
 
+    # The place of a decorated function is its definition.
     lines = increment.__code__.co_firstlineno, write.__code__.co_firstlineno
     assert reports() == [f"lock 'key' ({__file__}:{line})" for line in lines]
 
@@ -143,7 +156,8 @@ def test_reports_at_most_100_places(client: Client, db: Session, reports: Report
     max_places = 100
     # Each line of the source is a place of its own.
     source = "with client.lock('key'): write(db)\n" * (max_places + 1)
-    exec(source, {"client": client, "db": db, "write": WRITES["text"]})
+    exec(source, {"client": client, "db": db, "write": increment_in_sql})
+    db.commit()
     assert len(reports()) == max_places
 
 
@@ -158,6 +172,7 @@ def test_ignores_a_transaction_that_ends_in_time(
 
     # This write belongs to a new transaction, which has run nothing inside the block.
     db.add(Meter())
+    db.commit()
     assert reports() == []
 
 
@@ -168,6 +183,7 @@ def test_ignores_a_refresh_after_the_commit(client: Client, db: Session, reports
         db.commit()
         db.get_one(Meter, 1)
     db.add(Meter())
+    db.commit()
     assert reports() == []
 
 
@@ -184,12 +200,14 @@ def test_autocommit_needs_a_flush(
             db.flush()
 
     db.add(Meter())
+    db.commit()
     assert reports() == ([] if flushes else [expected])
 
 
 def test_ignores_a_read(client: Client, db: Session, reports: Reports) -> None:
     with client.lock("key"):
         db.get_one(Meter, 1)
+    db.commit()
     assert reports() == []
 
 
@@ -197,6 +215,7 @@ def test_ignores_a_read(client: Client, db: Session, reports: Reports) -> None:
 def test_ignores_other_modes(client: Client, db: Session, reports: Reports, mode: Any) -> None:
     with client.lock("key", **mode):
         increment(db)
+    db.commit()
     assert reports() == []
 
 
@@ -204,6 +223,7 @@ def test_ignores_a_lost_lock(client: Client, db: Session, reports: Reports) -> N
     with pytest.raises(fairlock.LockLost), client.lock("key"):
         increment(db)
         client.force_release("key")
+    db.commit()
     assert reports() == []
 
 
@@ -211,6 +231,7 @@ def test_ignores_work_after_an_early_release(client: Client, db: Session, report
     with client.lock("key") as lock:
         lock.release()
         increment(db)
+    db.commit()
     assert reports() == []
 
 
@@ -219,14 +240,18 @@ def test_ignores_a_fenced_transaction(client: Client, db: Session, reports: Repo
         db.execute(sa.text(lock.fence_sql("sqlite").table))
         db.commit()
         with fenced(db, lock):
-            WRITES["text"](db)
+            increment_in_sql(db)
             lock.release()
+    db.commit()
     assert reports() == []
 
 
+@pytest.mark.usefixtures("db")  # Enables the warning, but for another engine.
 def test_ignores_other_engines(client: Client, reports: Reports) -> None:
-    with new_engine() as engine, Session(engine) as db, db.begin(), client.lock("key"):
-        increment(db)
+    with new_engine() as engine, Session(engine) as unwatched:
+        with client.lock("key"):
+            increment(unwatched)
+        unwatched.commit()
     assert reports() == []
 
 
@@ -238,7 +263,9 @@ def test_locks_are_not_watched_by_default(client: Client) -> None:
 def test_dialect_need_not_detect_autocommit(client: Client, db: Session, reports: Reports) -> None:
     dialect = db.get_bind().dialect
     with mock.patch.object(dialect, "detect_autocommit_setting", side_effect=NotImplementedError):
-        client.lock("key")(increment)(db)
+        with client.lock("key"):
+            increment(db)
+    db.commit()
     assert len(reports()) == 1
 
 

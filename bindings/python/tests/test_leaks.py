@@ -13,22 +13,26 @@ from conftest import until
 
 # The number of acquire-release pairs, which a test divides among its rounds.
 PAIRS = int(os.environ.get("FAIRLOCK_TEST_PAIRS", "20000"))
-ROUNDS = 4
-# In bytes. Growth is measured over half of the rounds, so by default this tolerates about 400 bytes
-# per pair. Finding a smaller leak needs more pairs.
+# The first rounds warm up caches, and the growth is measured over the others.
+WARM_UP_ROUNDS = 2
+MEASURED_ROUNDS = 2
+PAIRS_PER_ROUND = PAIRS // (WARM_UP_ROUNDS + MEASURED_ROUNDS)
+# An empirical margin for the allocators, in bytes. By default, it tolerates about 400 bytes per
+# measured pair. Finding a smaller leak needs more pairs.
 MAX_GROWTH = 4 << 20
 
 
 def rss() -> int:
     with open("/proc/self/statm") as file:
-        return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+        _size, resident_pages, *_ = file.read().split()
+    return int(resident_pages) * os.sysconf("SC_PAGE_SIZE")
 
 
 def io_threads() -> int:
     """Count the client's background threads, excluding those of the embedded server."""
     names = []
     for thread in os.listdir("/proc/self/task"):
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError):  # The thread may have exited meanwhile.
             names.append(pathlib.Path(f"/proc/self/task/{thread}/comm").read_text())
     return names.count("fairlock\n")
 
@@ -38,18 +42,22 @@ def descriptors() -> int:
 
 
 def rss_growth(work: Callable[[], object]) -> int:
-    """Return the RSS growth in bytes, ignoring the first rounds, which warm up caches."""
-    sizes = []
-    for _ in range(ROUNDS):
-        work()
-        gc.collect()
-        sizes.append(rss())
-    return sizes[-1] - sizes[ROUNDS // 2 - 1]
+    """Call `work` once per round, and return the RSS growth of the measured rounds in bytes."""
+
+    def run_rounds(count: int) -> None:
+        for _ in range(count):
+            work()
+            gc.collect()
+
+    run_rounds(WARM_UP_ROUNDS)
+    before = rss()
+    run_rounds(MEASURED_ROUNDS)
+    return rss() - before
 
 
 def test_acquire_release_memory(client: fairlock.Client) -> None:
     def work() -> None:
-        for number in range(PAIRS // ROUNDS):
+        for number in range(PAIRS_PER_ROUND):
             # The callback is never called, but its registration must be freed too.
             with client.lock(f"key:{number}", on_lost=print):
                 pass
@@ -61,17 +69,17 @@ def test_failed_try_acquire_memory(client: fairlock.Client, other: fairlock.Clie
     with other.lock("key"):
 
         def work() -> None:
-            for _ in range(PAIRS // ROUNDS):
+            for _ in range(PAIRS_PER_ROUND):
                 assert client.try_acquire("key") is None
 
         assert rss_growth(work) < MAX_GROWTH
 
 
 def test_asyncio_memory(address: str) -> None:
-    workers = 64
+    workers = 64  # Many, so that results arrive in batches.
 
     async def pairs(client: fairlock.AsyncClient, worker: int) -> None:
-        for number in range(PAIRS // workers // ROUNDS):
+        for number in range(PAIRS_PER_ROUND // workers):
             async with client.lock(f"key:{worker}:{number}", on_lost=print):
                 pass
 
@@ -83,14 +91,17 @@ def test_asyncio_memory(address: str) -> None:
 
 
 def test_cancelled_calls_memory(address: str) -> None:
-    cancellations = PAIRS // ROUNDS // 10  # Each takes several iterations of the loop.
+    # A cancellation takes several iterations of the event loop, so run a tenth as many. By default,
+    # the test therefore finds only a leak of more than about 4 KB per repetition.
+    repetitions = PAIRS_PER_ROUND // 10
 
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client, client.lock("key") as lock:
-            for _ in range(cancellations):
+            for _ in range(repetitions):
+                # Neither call can complete while the lock is held.
                 for call in [client.acquire("key"), lock.wait_lost()]:
                     task = asyncio.ensure_future(call)
-                    await asyncio.sleep(0)
+                    await asyncio.sleep(0)  # Starts the call.
                     task.cancel()
                     await asyncio.wait([task])
 
@@ -103,16 +114,20 @@ def test_clients_close_their_sockets(address: str) -> None:
     long_lived.connect()
     open_before = descriptors()
 
-    for _ in range(20):
-        clients = [fairlock.Client(address) for _ in range(5)]
+    # Repeat, so that a leak outweighs any descriptors that earlier tests are still closing.
+    rounds = 20
+    closed_clients = 3
+    dropped_clients = 2
+    for _ in range(rounds):
+        clients = [fairlock.Client(address) for _ in range(closed_clients + dropped_clients)]
         for client in clients:
             with client.lock("key"):
                 pass
         assert io_threads() == 1
 
-        for client in clients[:3]:
+        # Close some clients, and leave the others to the garbage collector.
+        for client in clients[:closed_clients]:
             client.close()
-        # The other two are garbage collected.
         del client, clients
         gc.collect()
 
@@ -124,7 +139,8 @@ def test_clients_share_one_thread(address: str) -> None:
     fairlock.Client(address).close()  # Starts the log thread.
     before = threading.active_count()
 
-    clients = [fairlock.Client(address) for _ in range(20)]
+    client_count = 20
+    clients = [fairlock.Client(address) for _ in range(client_count)]
     for client in clients:
         client.connect()
     assert threading.active_count() == before

@@ -13,12 +13,13 @@ from typing import Any
 import pytest
 
 import fairlock
-from conftest import SHORT_LEASE, TIMEOUT, run, until
+from conftest import DEFAULT_LEASE, SHORT_LEASE, TIMEOUT, run, until
 
 
 def test_on_lost_is_called_once(client: fairlock.Client, other: fairlock.Client) -> None:
     reasons: list[str] = []
-    taken = client.acquire("key", lease=30, on_lost=reasons.append)
+    # An explicit lease is not renewed, and only the second one is short enough to expire.
+    taken = client.acquire("key", lease=DEFAULT_LEASE, on_lost=reasons.append)
     expired = client.acquire("short", lease=SHORT_LEASE, on_lost=reasons.append)
     until(lambda: reasons == ["expired"])
     assert not expired.held
@@ -34,30 +35,31 @@ def test_on_lost_is_called_once(client: fairlock.Client, other: fairlock.Client)
     # Neither a release nor closing the client calls it.
     client.acquire("key", on_lost=reasons.append).release()
     client.close()
-    time.sleep(0.05)
+    time.sleep(0.05)  # There is no event to wait for, so allow a wrong call some time to happen.
     assert reasons == ["expired", "taken"]
 
 
 def test_on_lost_has_application_signal_mask(client: fairlock.Client) -> None:
     """The I/O thread blocks all signals. A callback's subprocesses must not inherit that mask."""
 
-    masks: SimpleQueue[Any] = SimpleQueue()
-    lock = client.acquire(
-        "key",
-        lease=SHORT_LEASE,
-        on_lost=lambda reason: masks.put(signal.pthread_sigmask(signal.SIG_BLOCK, ())),
-    )
+    def current_mask() -> object:
+        return signal.pthread_sigmask(signal.SIG_BLOCK, ())  # Blocks no further signal.
 
-    assert masks.get(timeout=TIMEOUT) == signal.pthread_sigmask(signal.SIG_BLOCK, ())
+    masks: SimpleQueue[object] = SimpleQueue()
+    lock = client.acquire("key", lease=SHORT_LEASE, on_lost=lambda _: masks.put(current_mask()))
+
+    assert masks.get(timeout=TIMEOUT) == current_mask()
     assert not lock.held
 
 
 def test_on_lost_is_not_called_after_release(client: fairlock.Client) -> None:
     reasons: list[str] = []
-    with client.lock("key", lease=2, on_lost=reasons.append):
+    lease = 2  # Long enough for the block to end first, even on a busy machine.
+    with client.lock("key", lease=lease, on_lost=reasons.append):
         pass
+
     # Callbacks run in order, and this lease ends later.
-    client.acquire("later", lease=2, on_lost=lambda _: reasons.append("later"))
+    client.acquire("later", lease=lease, on_lost=lambda _: reasons.append("later"))
     until(lambda: "later" in reasons)
     assert reasons == ["later"]
 
@@ -93,28 +95,30 @@ def test_sys_exit_in_on_lost_is_reported(
 
 
 def test_on_lost_has_callers_context(client: fairlock.Client) -> None:
-    request = contextvars.ContextVar[int]("request")
+    request = contextvars.ContextVar[str]("request")
     seen: SimpleQueue[object] = SimpleQueue()
-    request.set(42)
-    with client.lock(
-        "key",
-        on_lost=lambda _: seen.put((request.get(), fairlock.current_lock())),
-        raise_on_lost=False,
-    ) as lock:
+
+    def on_lost(reason: str) -> None:
+        seen.put(request.get())
+        seen.put(fairlock.current_lock())
+
+    request.set("the caller's")
+    with client.lock("key", on_lost=on_lost, raise_on_lost=False) as lock:
         client.force_release("key")
-        assert seen.get(timeout=TIMEOUT) == (42, lock)
+        assert seen.get(timeout=TIMEOUT) == "the caller's"
+        assert seen.get(timeout=TIMEOUT) is lock
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs RLIMIT_AS and /proc")
 def test_on_lost_when_threads_are_exhausted(address: str) -> None:
     """The callback thread must start with the acquire, because it may fail to start at the loss."""
-    source = """
+    source = f"""
         import resource, time
         import fairlock
 
         reasons = []
         client = fairlock.Client()
-        locks = [client.acquire(f"key:{n}", on_lost=reasons.append) for n in range(3)]
+        locks = [client.acquire(key, on_lost=reasons.append) for key in ("a", "b", "c")]
 
         # Leave 1 MiB of address space, which is too little for another thread stack.
         with open("/proc/self/statm") as statm:
@@ -124,11 +128,12 @@ def test_on_lost_when_threads_are_exhausted(address: str) -> None:
 
         for lock in locks:
             client.force_release(lock.key)
-        deadline = time.monotonic() + 20
-        while len(reasons) < 3:
+
+        deadline = time.monotonic() + {TIMEOUT}
+        while len(reasons) < len(locks):
             assert time.monotonic() < deadline, reasons
             time.sleep(0.01)
-        assert reasons == ["taken"] * 3, reasons
+        assert reasons == ["taken"] * len(locks), reasons
         print("done")
     """
     result = run(source, address)
@@ -199,7 +204,8 @@ def test_callbacks_share_one_thread(address: str) -> None:
 
     def on_lost(reason: str) -> None:
         first.set()
-        assert resume.wait(120)
+        # The limit only frees the shared thread for later tests if this one fails.
+        assert resume.wait(6 * TIMEOUT)
         reasons.append(reason)
 
     # The first callback blocks, and the others wait for it instead of starting threads.
@@ -209,7 +215,8 @@ def test_callbacks_share_one_thread(address: str) -> None:
         assert client.force_release(lock.key)
     assert first.wait(TIMEOUT)
     until(lambda: all(lock.lost_reason == "taken" for lock in locks))
-    assert (callback_threads(), reasons) == (1, [])
+    assert callback_threads() == 1
+    assert reasons == []
 
     resume.set()
     until(lambda: reasons == ["taken"] * count)
@@ -231,19 +238,24 @@ def test_wait_lost_returns_reason(client: fairlock.Client) -> None:
 
 
 def test_wait_lost_timeout(client: fairlock.Client) -> None:
+    timeout = 0.25
     with client.lock("key") as lock:
         assert lock.wait_lost(0) is None
+
         start_time = time.monotonic()
-        assert lock.wait_lost(timeout=0.25) is None
-        assert time.monotonic() - start_time >= 0.25
+        assert lock.wait_lost(timeout=timeout) is None
+        assert time.monotonic() - start_time >= timeout
         assert lock.held
 
 
 def test_wait_lost_ends_on_release(client: fairlock.Client) -> None:
-    lock = client.acquire("key", lease=600)
+    lock = client.acquire("key")
+
+    # The delay lets the wait begin first. The result is the same if it does not.
     timer = threading.Timer(0.1, lock.release)
     timer.start()
     assert lock.wait_lost() == "released"
     assert not lock.held
+
     timer.join()
     assert lock.wait_lost(0) == "released"

@@ -7,8 +7,10 @@ from typing import Any
 import pytest
 
 import fairlock
-from conftest import until
+from conftest import TIMEOUT, until
 
+# The library's limits.
+MAX_PERMITS = 2**32 - 1
 MAX_VALUE_BYTES = 512
 
 
@@ -82,9 +84,11 @@ def test_lock_set_decorator(client: fairlock.Client) -> None:
 
 
 def test_reentry_needs_compatible_mode(client: fairlock.Client) -> None:
+    exclusive: dict[str, Any] = {}
+    shared = {"shared": True}
     modes: list[dict[str, Any]] = [
-        {},
-        {"shared": True},
+        exclusive,
+        shared,
         {"limit": 2},
         {"limit": 3},
         {"limit": 3, "weight": 2},
@@ -95,7 +99,7 @@ def test_reentry_needs_compatible_mode(client: fairlock.Client) -> None:
             for inner in modes:
                 scope = client.lock("k", reentrant=True, **inner)
                 # An exclusive lock also covers a shared one.
-                if inner == outer or (outer, inner) == ({}, {"shared": True}):
+                if inner == outer or (outer == exclusive and inner == shared):
                     with scope as nested:
                         assert nested is lock
                 else:
@@ -120,7 +124,7 @@ def test_reentry_needs_same_keys(client: fairlock.Client) -> None:
     ("scope", "error", "message"),
     [
         (lambda c: c.semaphore("k", 0), ValueError, "limit"),
-        (lambda c: c.semaphore("k", 2**32), ValueError, "limit"),
+        (lambda c: c.semaphore("k", MAX_PERMITS + 1), ValueError, "limit"),
         (lambda c: c.semaphore("k", 2, weight=0), ValueError, "weight"),
         (lambda c: c.semaphore("k", 2, weight=3), ValueError, "weight"),
         (lambda c: c.semaphore("k", None), TypeError, "limit"),
@@ -151,7 +155,7 @@ def test_election(client: fairlock.Client, other: fairlock.Client) -> None:
             assert (other.inspect("k").value, other.inspect("k").value_bytes) == (text, exact)
 
             assert lock.resign()
-            assert lock.wait_lost(timeout=1) == "released"
+            assert lock.wait_lost(timeout=TIMEOUT) == "released"
             assert next(leaders) is None
 
 

@@ -81,28 +81,40 @@ async def test_task_does_not_reenter_at_a_finished_tasks_address(
     scope: Any, other: fairlock.Client
 ) -> None:
     """CPython reuses addresses, so `id()` cannot identify the task that owns a block."""
+    # The allocator decides when an address is reused, so both numbers are merely generous.
+    max_attempts = 100
+    tasks_per_attempt = 50
 
-    async def begin_block(key: str) -> tuple[int, contextvars.Context]:
+    async def begin_block(stack: contextlib.AsyncExitStack, key: str) -> contextvars.Context:
+        """Leave a block open on `stack`, and return the context that it encloses."""
         await stack.enter_async_context(scope(key))
-        return id(asyncio.current_task()), contextvars.copy_context()
+        return contextvars.copy_context()
 
-    async def enter_if_at(address: int, key: str) -> bool:
-        if id(asyncio.current_task()) != address:
-            return False
-        # A blocking scope cannot wait for another task.
+    async def check_cannot_reenter(owner_id: int, key: str) -> None:
+        if id(asyncio.current_task()) != owner_id:
+            return
+        # An asyncio scope finds the key busy. A blocking scope cannot wait for another task.
         with pytest.raises((fairlock.WaitTimeout, fairlock.WouldDeadlock)):
             async with scope(key, reentrant=True, blocking=False):
                 pytest.fail("entered the block of another task")
-        return True
 
     async with contextlib.AsyncExitStack() as stack:
-        for attempt in range(100):
+        for attempt in range(max_attempts):
+            # A task begins a block, finishes, and is freed.
             key = f"key:{attempt}"
-            address, context = await asyncio.create_task(begin_block(key))
+            owner = asyncio.create_task(begin_block(stack, key))
+            owner_id = id(owner)
+            context = await owner
+            del owner
             await asyncio.sleep(0)  # The loop refers to the task until this step ends.
 
-            tasks = [context.run(asyncio.create_task, enter_if_at(address, key)) for _ in range(50)]
-            if any(await asyncio.gather(*tasks)):
+            # New tasks inherit its context. The test is complete once one also has its address.
+            tasks = [
+                context.run(asyncio.create_task, check_cannot_reenter(owner_id, key))
+                for _ in range(tasks_per_attempt)
+            ]
+            await asyncio.gather(*tasks)
+            if any(id(task) == owner_id for task in tasks):
                 return
     pytest.fail("no task reused the address")
 
@@ -129,11 +141,16 @@ def test_blocking_scope_cannot_wait_for_task(client: fairlock.Client, holder: st
             entered.set()
             await done.wait()
 
-        async def hold() -> None:
+        async def hold_in_blocking_scope() -> None:
             with scope:
                 await work()
 
-        task = asyncio.create_task(hold() if holder == "blocking" else scope(work)())
+        @scope
+        async def hold_in_asyncio_scope() -> None:
+            await work()
+
+        hold = hold_in_blocking_scope if holder == "blocking" else hold_in_asyncio_scope
+        task = asyncio.create_task(hold())
         await entered.wait()
 
         with pytest.raises(fairlock.WouldDeadlock, match="event loop"), scope:
@@ -173,15 +190,15 @@ def test_second_client_does_not_freeze_a_task(
         done = asyncio.Event()
 
         async def hold() -> None:
-            async with tasks.lock("key", **mode):
+            async with async_client.lock("key", **mode):
                 entered.set()
                 await done.wait()
 
-        async with fairlock.AsyncClient(address) as tasks:
+        async with fairlock.AsyncClient(address) as async_client:
             # Queue the task behind a plain lock, which no scope knows about.
-            blocker = await tasks.acquire("key", **mode)
+            blocker = await async_client.acquire("key", **mode)
             task = asyncio.create_task(hold())
-            while not (await tasks.inspect("key")).waiters:
+            while not (await async_client.inspect("key")).waiters:
                 pass
 
             if state == "held":
@@ -212,7 +229,7 @@ def test_second_client_can_hold_beside_a_task(
     address: str, client: fairlock.Client, mode: Any
 ) -> None:
     async def main() -> None:
-        async with fairlock.AsyncClient(address) as tasks, tasks.lock("key", **mode):
+        async with fairlock.AsyncClient(address) as async_client, async_client.lock("key", **mode):
             with client.lock("key", **mode):
                 assert client.holders("key").count == 2
 

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from textwrap import dedent
-from typing import Any
+from typing import Any, NamedTuple
 from unittest import mock
 
 import pytest
@@ -27,7 +27,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 import fairlock
-from conftest import run, until
+from conftest import TIMEOUT, run, until
 from fairlock.opentelemetry import instrument, uninstrument
 
 pytestmark = pytest.mark.slow
@@ -53,7 +53,8 @@ class Sdk:
         return [span.attributes.get(f"fairlock.{name}") for span in self.spans()]
 
     def metrics(self) -> dict[str, Any]:
-        if (data := self.reader.get_metrics_data()) is None:
+        data = self.reader.get_metrics_data()
+        if data is None:
             return {}
         return {m.name: m for m in data.resource_metrics[0].scope_metrics[0].metrics}
 
@@ -92,14 +93,16 @@ def test_each_blocking_acquire_creates_one_span(sdk: Sdk, address: str) -> None:
             client.try_acquire_all([b"f", b"e\xff"]),
         ]
 
-        with client.semaphore("g", 2) as permit, client.lock_all(["i", "h"]) as both:
-            assert len(sdk.spans()) == len(locks) + 2  # A span ends at the grant.
+        with client.semaphore("g", 2) as permit, client.lock_all(["i", "h"]) as lock_set:
+            locks += [permit, lock_set]
+            assert len(sdk.spans()) == len(locks)  # A span ends at the grant.
             assert trace.get_current_span() is request
             # Reentries and campaigns create no span.
             with client.lock_all(["h", "i"], reentrant=True), client.election("x").campaign("me"):
                 pass
+
         decorated = client.lock("j")(fairlock.current_lock)
-        locks += permit, both, decorated()
+        locks.append(decorated())
 
         # An attach creates no span either.
         client.attach("a", locks[0].detach()).release()
@@ -121,15 +124,17 @@ def test_each_asyncio_acquire_creates_one_span(sdk: Sdk, address: str) -> None:
             await client.try_acquire_all([b"f", b"e\xff"]),
         ]
 
-        async with client.semaphore("g", 2) as permit, client.lock_all(["i", "h"]) as both:
-            assert len(sdk.spans()) == len(locks) + 2  # A span ends at the grant.
+        async with client.semaphore("g", 2) as permit, client.lock_all(["i", "h"]) as lock_set:
+            locks += [permit, lock_set]
+            assert len(sdk.spans()) == len(locks)  # A span ends at the grant.
             assert trace.get_current_span() is request
             # Reentries and campaigns create no span.
             async with client.lock_all(["h", "i"], reentrant=True):
                 async with client.election("x").campaign("me"):
                     pass
+
         decorated = client.lock("j")(current_lock)
-        locks += permit, both, await decorated()
+        locks.append(await decorated())
 
         # An attach creates no span either.
         attached = await client.attach("a", locks[0].detach())
@@ -145,12 +150,22 @@ def test_each_asyncio_acquire_creates_one_span(sdk: Sdk, address: str) -> None:
 
 
 def check_spans(sdk: Sdk, locks: list[Any], request: trace.Span) -> None:
-    """Check that each lock has one span, which is a child of `request`."""
-    keys = ["a", "b", "c", "e\ufffd", "g", "h", "j"]
-    for span, key, lock in zip(sdk.spans(), keys, locks, strict=True):
+    """Check that each lock of the two tests above has one span, which is a child of `request`."""
+    # A span has the smallest key of a set, as text and without the namespace.
+    modes_by_key = {
+        "a": "exclusive",
+        "b": "shared",
+        "c": "exclusive",
+        "e\ufffd": "exclusive",
+        "g": "permit",
+        "h": "exclusive",
+        "j": "exclusive",
+    }
+
+    for span, key, lock in zip(sdk.spans(), modes_by_key, locks, strict=True):
         assert dict(span.attributes) == {
             "fairlock.key": key,
-            "fairlock.mode": {"b": "shared", "g": "permit"}.get(key, "exclusive"),
+            "fairlock.mode": modes_by_key[key],
             "fairlock.outcome": "granted",
             "fairlock.token": str(lock.token_for(lock.key_bytes)),
         }
@@ -172,14 +187,18 @@ def interrupt(client: fairlock.Client, error: BaseException) -> None:
 def when_waiting(client: fairlock.Client, action: Callable[[], object]) -> None:
     """Acquire "key", and run `action` on another thread once the call is queued."""
     with ThreadPoolExecutor(1) as pool:
+        # The pool has one thread, so it runs these in order.
         pool.submit(until, lambda: client.inspect("key").waiters)
         pool.submit(action)
         client.acquire("key")
 
 
 def cancel_task(client: fairlock.Client) -> None:
+    @client.lock("key")
+    async def locked() -> None: ...
+
     async def main() -> None:
-        task = asyncio.create_task(client.lock("key")(asyncio.sleep)(0))
+        task = asyncio.create_task(locked())
         await asyncio.to_thread(until, lambda: client.inspect("key").waiters)
         task.cancel()
         await asyncio.wait([task])
@@ -192,19 +211,31 @@ def unreachable(_: object) -> None:
         client.acquire("key")
 
 
+class Case(NamedTuple):
+    outcome: str
+    acquire: Callable[[fairlock.Client], object]
+
+
+# Long enough to reach the server on a busy machine, so that the timeout can name the holder.
+WAIT = 0.5
+
 # The expected outcome of each way to fail while another client holds "key".
-CASES: dict[str, tuple[str, Callable[[fairlock.Client], object]]] = {
-    "try": ("not_acquired", lambda client: client.try_acquire("key")),
-    "non-blocking": ("not_acquired", lambda client: client.acquire("key", blocking=False)),
-    "past deadline": ("not_acquired", lambda client: client.acquire("key", deadline=1)),
-    "deadline": ("timeout", lambda client: client.acquire("key", deadline=time.monotonic() + 0.5)),
-    "set": ("timeout", lambda client: client.acquire_all(["a", "key"], wait=0.5)),
-    "ctrl+c": ("cancelled", lambda client: interrupt(client, KeyboardInterrupt())),
-    "time limit": ("cancelled", lambda client: interrupt(client, TimeoutError())),
-    "task": ("cancelled", cancel_task),
-    "close": ("cancelled", lambda client: when_waiting(client, client.close)),
-    "conflict": ("failed", lambda client: client.acquire("key", limit=2)),
-    "outage": ("failed", unreachable),
+CASES = {
+    "try": Case("not_acquired", lambda client: client.try_acquire("key")),
+    "non-blocking": Case("not_acquired", lambda client: client.acquire("key", blocking=False)),
+    "past deadline": Case(
+        "not_acquired", lambda client: client.acquire("key", deadline=time.monotonic() - 1)
+    ),
+    "deadline": Case(
+        "timeout", lambda client: client.acquire("key", deadline=time.monotonic() + WAIT)
+    ),
+    "set": Case("timeout", lambda client: client.acquire_all(["a", "key"], wait=WAIT)),
+    "ctrl+c": Case("cancelled", lambda client: interrupt(client, KeyboardInterrupt())),
+    "time limit": Case("cancelled", lambda client: interrupt(client, TimeoutError())),
+    "task": Case("cancelled", cancel_task),
+    "close": Case("cancelled", lambda client: when_waiting(client, client.close)),
+    "conflict": Case("failed", lambda client: client.acquire("key", limit=2)),
+    "outage": Case("failed", unreachable),
 }
 
 
@@ -242,8 +273,9 @@ def test_histograms_do_not_change_the_log(
     caplog.handler.setLevel(logging.NOTSET)
     sdk.instrument()  # A second call counts nothing twice.
 
+    hold_seconds = 0.05
     with client.lock("measured"):
-        time.sleep(0.05)
+        time.sleep(hold_seconds)
 
     # Locks that earlier tests left held may expire meanwhile, and their clients still log.
     until(lambda: sdk.counts("fairlock.client.hold").get("released") == 1)
@@ -253,9 +285,12 @@ def test_histograms_do_not_change_the_log(
     hold = sdk.metrics()["fairlock.client.hold"]
     [point] = [p for p in hold.data.data_points if p.attributes == {"outcome": "released"}]
     assert hold.unit == "s"
-    assert 0.05 <= point.sum < 30  # In milliseconds, it would be at least 50.
-    assert point.explicit_bounds[:2] == (0.001, 0.005)
+    # The upper bound is generous, but a sum in milliseconds would be at least 50.
+    assert hold_seconds <= point.sum < 30
+    assert point.explicit_bounds[:2] == (0.001, 0.005)  # Our own buckets, not the SDK's.
 
+    # The records behind the measurements reach the log only at the debug level. Other loggers, such
+    # as the SDK's, must stay silent.
     def events() -> list[str]:
         return [
             getattr(record, "fairlock_event", record.name)
@@ -263,7 +298,8 @@ def test_histograms_do_not_change_the_log(
             if record.name != "fairlock" or vars(record)["fairlock_key"] == "measured"
         ]
 
-    until(lambda: events() == (["acquire", "release"] if level == logging.DEBUG else []))
+    expected = ["acquire", "release"] if level == logging.DEBUG else []
+    until(lambda: events() == expected)
 
 
 def test_uninstrument_lets_open_spans_end_but_starts_no_more(
@@ -284,9 +320,16 @@ def test_uninstrument_lets_open_spans_end_but_starts_no_more(
 
 def use_lock(client: fairlock.Client, is_async: bool) -> object:
     """Run a decorated function that returns True."""
-    if is_async:
-        return asyncio.run(client.lock("key")(asyncio.sleep)(0, True))
-    return client.lock("key")(lambda: True)()
+
+    @client.lock("key")
+    def function() -> bool:
+        return True
+
+    @client.lock("key")
+    async def async_function() -> bool:
+        return True
+
+    return asyncio.run(async_function()) if is_async else function()
 
 
 @pytest.mark.parametrize("is_async", [False, True])
@@ -340,7 +383,7 @@ warnings.simplefilter("ignore", DeprecationWarning)
 
 # Instruments a client before any SDK exists. After `start_sdk()`, each span prints its outcome and
 # the id of its parent.
-SETUP = """
+SETUP = f"""
 import os, threading, time
 import fairlock.opentelemetry
 from opentelemetry import metrics, trace
@@ -349,20 +392,33 @@ from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import ConsoleSpanExporter, SimpleSpanProcessor
 
+TIMEOUT = {TIMEOUT}
+
 client = fairlock.Client()
 fairlock.opentelemetry.instrument()
 
 def show_span(span):
-    return f"{span.attributes['fairlock.outcome']} in {span.parent and span.parent.span_id}\\n"
+    outcome = span.attributes["fairlock.outcome"]
+    parent_id = span.parent.span_id if span.parent else None
+    return f"{{outcome}} in {{parent_id}}\\n"
 
 reader = InMemoryMetricReader()
 
+def holds():
+    '''Return the first data point of the histogram of hold times, if it has one.'''
+    data = reader.get_metrics_data()
+    if data is None:
+        return None
+    for metric in data.resource_metrics[0].scope_metrics[0].metrics:
+        if metric.name == "fairlock.client.hold":
+            return metric.data.data_points[0]
+    return None
+
 def wait_for_holds(count):
     while True:
-        data = reader.get_metrics_data()
-        for metric in data.resource_metrics[0].scope_metrics[0].metrics if data else ():
-            if metric.name == "fairlock.client.hold" and metric.data.data_points[0].count == count:
-                return metric.data.data_points[0]
+        point = holds()
+        if point is not None and point.count == count:
+            return
         time.sleep(0.005)
 
 def start_sdk():
@@ -384,7 +440,9 @@ def test_sdk_can_start_later(address: str) -> None:
         start_sdk()
         with client.lock("key"):
             pass
-        print(wait_for_holds(1).explicit_bounds[0])  # The first of our own bucket boundaries.
+
+        wait_for_holds(1)
+        print(holds().explicit_bounds[0])  # The first of our own bucket boundaries.
     """
     assert output_of(SETUP + dedent(script), address) == ["granted in None", "0.001"]
 
@@ -410,17 +468,19 @@ def test_greenlets_have_their_own_parents(address: str) -> None:
     script = """
         start_sdk()
 
-        def request(number):
-            parent = trace.NonRecordingSpan(
-                trace.SpanContext(1, number, False, trace.TraceFlags(1))
+        def request(span_id, timeout):
+            sampled = trace.TraceFlags(trace.TraceFlags.SAMPLED)
+            context = trace.SpanContext(
+                trace_id=1, span_id=span_id, is_remote=False, trace_flags=sampled
             )
-            with trace.use_span(parent), gevent.Timeout(0.2 if number == 1 else None, False):
+            with trace.use_span(trace.NonRecordingSpan(context)), gevent.Timeout(timeout, False):
                 client.acquire("key").release()
 
         with client.lock("key"):
-            greenlets = [gevent.spawn(request, number) for number in (1, 2)]
-            greenlets[0].join()
-        gevent.joinall(greenlets)
+            impatient = gevent.spawn(request, span_id=1, timeout=0.2)
+            patient = gevent.spawn(request, span_id=2, timeout=None)
+            impatient.join()
+        patient.join()
         wait_for_holds(2)
     """
     lines = output_of(PATCH_GEVENT + SETUP + dedent(script), address)
@@ -440,7 +500,7 @@ def test_fork_during_a_measurement(address: str) -> None:
         def record(*_):
             with mutex:
                 entered.set()
-                time.sleep(0.3)
+                time.sleep(0.3)  # A fork waits for up to 1 s.
 
         meters = mock.Mock()
         meters.get_meter().create_histogram().record = record
@@ -451,7 +511,7 @@ def test_fork_during_a_measurement(address: str) -> None:
         if os.fork() == 0:
             entered = threading.Event()  # The inherited event is already set.
             with client.lock("child"):
-                print(entered.wait(10))
+                print(entered.wait(TIMEOUT))
         else:
             os.wait()
             lock.release()
@@ -477,7 +537,8 @@ def test_blocked_histogram_stops_neither_a_fork_nor_the_exit(address: str) -> No
 
         if os.fork() == 0:
             os._exit(0)
-        print(os.wait()[1])
+        _, status = os.wait()
+        print(status)
         lock.release()
     """
     assert output_of(IGNORE_FORK_WARNING + SETUP + dedent(script), address) == ["0"]

@@ -10,16 +10,24 @@ from typing import Any
 import pytest
 
 import fairlock
-from conftest import until
+from conftest import DEFAULT_LEASE, until
 
 # The documented default of `limit` in a listing.
 DEFAULT_ROWS = 1000
 
 
+def list_pages(client: fairlock.Client, limit: int) -> list[fairlock.LockPage]:
+    pages = [client.locks(limit=limit)]
+    while pages[-1].next is not None:
+        pages.append(client.locks(after=pages[-1].next, limit=limit))
+    return pages
+
+
 def test_operator_lists_renews_and_releases_locks(
     client: fairlock.Client, other: fairlock.Client
 ) -> None:
-    locks = [client.acquire(f"job:{number}") for number in range(3)]
+    # Hold three jobs and a binary key, with one waiter for the first job.
+    locks = [client.acquire(key) for key in ("job:0", "job:1", "job:2")]
     binary = client.acquire(b"\xff")
     waiting = threading.Thread(target=lambda: other.acquire("job:0").release(), daemon=True)
     waiting.start()
@@ -29,6 +37,7 @@ def test_operator_lists_renews_and_releases_locks(
     assert waiters.count == 1
     assert [(waiter.position, waiter.name) for waiter in waiters.first] == [(1, "other client")]
 
+    # A prefix selects only the jobs.
     page = client.locks("job:")
     assert sorted((lock.key, lock.token, lock.waiters) for lock in page.locks) == [
         ("job:0", locks[0].token, 1),
@@ -38,23 +47,17 @@ def test_operator_lists_renews_and_releases_locks(
     assert page.next is None
 
     # Pages of one row list each key once.
-    keys: list[object] = []
-    after: str | None = None
-    while True:
-        page = client.locks(after=after, limit=1)
-        assert len(page.locks) <= 1
-        keys += [lock.key_bytes for lock in page.locks]
-        if page.next is None:
-            break
-        after = page.next
-    assert len(keys) == 4
-    assert set(keys) == {b"job:0", b"job:1", b"job:2", b"\xff"}
+    pages = list_pages(client, limit=1)
+    assert all(len(page.locks) <= 1 for page in pages)
+    keys = [lock.key_bytes for page in pages for lock in page.locks]
+    assert sorted(keys) == [b"job:0", b"job:1", b"job:2", b"\xff"]
 
     status = client.status()
-    assert (status.role, status.held, status.waiting) == ("active", 4, 1)
+    assert (status.role, status.held, status.waiting) == ("active", len(keys), 1)
 
     # An operator can renew and release a lock by its token.
-    assert client.renew("job:1", locks[1].token, 90) is True
+    assert client.renew("job:1", locks[1].token, lease=3 * DEFAULT_LEASE) is True
+
     assert client.release("job:0", locks[0].token) is True
     assert client.release("job:0", locks[0].token) is False
     waiting.join()
@@ -64,7 +67,7 @@ def test_operator_lists_renews_and_releases_locks(
 def test_default_row_limit(fake_server: Any) -> None:
     def list_nothing(fields: list[str]) -> str | None:
         """Reply with no rows to a request for waiters (W) or locks (L)."""
-        if fields[0] not in "WL":
+        if fields[0] not in ("W", "L"):
             return None
         command, key, *_, tag = fields
         return f"{command} {key} 0 {tag}"
@@ -82,7 +85,7 @@ def test_default_row_limit(fake_server: Any) -> None:
     asyncio.run(query())
 
     # Drop each request's tag, which is its last field. Both clients send the same two requests.
-    requests = [line.rsplit(" ", 1)[0] for line in server.lines if line[0] in "WL"]
+    requests = [line.rsplit(" ", 1)[0] for line in server.lines if line.startswith(("W", "L"))]
     assert requests == [f"W key {DEFAULT_ROWS}", f"L - {DEFAULT_ROWS}"] * 2
 
 
@@ -90,8 +93,11 @@ def test_results_are_frozen(client: fairlock.Client) -> None:
     state: Any = client.inspect("key")
     with pytest.raises(dataclasses.FrozenInstanceError):
         state.held = True
+
+    # Unlike a named tuple, a result cannot be unpacked, so adding a field breaks no caller.
     with pytest.raises(TypeError):
         iter(state)
+
     assert pickle.loads(pickle.dumps(state)) == state
 
 

@@ -15,25 +15,35 @@ from conftest import DEFAULT_LEASE, SHORT_LEASE, TIMEOUT, until
 
 @pytest.mark.slow
 def test_lock_without_a_lease_renews_itself(client: fairlock.Client) -> None:
+    # A lock is renewed after a third of its lease. Just then, a renewed lock has nearly its whole
+    # lease left, and any other has two thirds. The margins allow for a busy machine.
+    margin = 5
+    renewed = DEFAULT_LEASE - margin
+    not_renewed = DEFAULT_LEASE * 2 / 3 + 1
+
+    def remaining_on_server(key: str) -> float:
+        return client.inspect(key).remaining or 0
+
     with (
         client.lock("explicit", lease=DEFAULT_LEASE) as explicit,
         client.lock("disabled", keep_alive=False) as disabled,
         client.acquire("acquired") as acquired,
         client.lock("default") as default,
     ):
+        # A discarded lock is renewed only if the caller has asked for that.
         with pytest.warns(RuntimeWarning, match="is not being renewed"):
             client.acquire("forgotten")
         with pytest.warns(RuntimeWarning, match="is still being renewed"):
             client.acquire("kept", keep_alive=True)
 
-        # A lock is renewed after a third of its lease. The margins allow for a busy machine.
-        renewed = DEFAULT_LEASE - 5
-        not_renewed = DEFAULT_LEASE * 2 / 3 + 1
-        until(lambda: (client.inspect("kept").remaining or 0) > explicit.remaining + 5)
+        # Wait for the renewal of "kept", which was acquired last.
+        until(lambda: remaining_on_server("kept") > explicit.remaining + margin)
 
-        assert min(default.remaining, acquired.remaining) > renewed
-        assert max(explicit.remaining, disabled.remaining) < not_renewed
-        assert 0 < (client.inspect("forgotten").remaining or 0) < not_renewed
+        assert default.remaining > renewed
+        assert acquired.remaining > renewed
+        assert explicit.remaining < not_renewed
+        assert disabled.remaining < not_renewed
+        assert 0 < remaining_on_server("forgotten") < not_renewed
 
 
 def test_close_ends_a_leaders_loop(client: fairlock.Client, other: fairlock.Client) -> None:
@@ -162,7 +172,13 @@ def test_open_block_does_not_keep_its_task_alive(client: fairlock.Client) -> Non
 @pytest.mark.parametrize("end", ["release", "detach", "lose"])
 def test_entry_needs_held_lock(client: fairlock.Client, address: str, end: str) -> None:
     async def end_lock(lock: Any) -> None:
-        await resolve(lock.wait_lost() if end == "lose" else getattr(lock, end)())
+        match end:
+            case "release":
+                await resolve(lock.release())
+            case "detach":
+                lock.detach()
+            case "lose":
+                await resolve(lock.wait_lost())
 
     async def main() -> None:
         error = fairlock.LockLost if end == "lose" else ValueError
@@ -190,6 +206,8 @@ async def test_interrupted_entry_ends_min_hold(scope: Any, other: fairlock.Clien
         with pytest.raises(KeyboardInterrupt):
             async with scope("key", min_hold=600, on_lost=print):
                 pytest.fail("ran after the interrupt")
+
+    # The block never ran, so the key is free long before `min_hold` would end.
     other.acquire("key", wait=TIMEOUT).release()
 
 
@@ -201,6 +219,7 @@ def test_entry_fails_if_grant_was_lost(address: str, other: fairlock.Client) -> 
                 async with client.lock("key", lease=SHORT_LEASE, raise_on_lost=False):
                     pytest.fail("ran without the lock")
 
+            # The task is granted the key as this block ends.
             with other.lock("key"):
                 task = asyncio.create_task(work())
                 while not (await client.inspect("key")).waiters:
@@ -216,15 +235,15 @@ def test_entry_fails_if_grant_was_lost(address: str, other: fairlock.Client) -> 
 def test_blocking_entry_fails_if_grant_was_lost(
     client: fairlock.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def delayed(call: Any) -> Any:
+    def run_and_outwait_lease(call: Any) -> Any:
+        """Stands in for a thread that is delayed between the grant and the scope's check."""
         lock = call.block(None)
         until(lambda: not lock.held)
         return lock
 
-    monkeypatch.setattr("fairlock._lock.run", delayed)
+    monkeypatch.setattr("fairlock._lock.run", run_and_outwait_lease)
     with (
         pytest.raises(fairlock.LockLost),
         client.lock("key", lease=SHORT_LEASE, raise_on_lost=False),
     ):
         pytest.fail("ran without the lock")
-    monkeypatch.undo()

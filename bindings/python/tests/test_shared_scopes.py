@@ -14,15 +14,20 @@ import fairlock
 def test_shared_scope_exits_own_lock(client: fairlock.Client, loser_exits_first: bool) -> None:
     """Two threads share a scope, and the first loses its lock to the second."""
     scope = client.lock("key")
-    with ThreadPoolExecutor(1) as thread:
+    with ThreadPoolExecutor(1) as winner:
         with pytest.raises(fairlock.LockLost), scope:
             client.force_release("key")
-            second = thread.submit(scope.__enter__).result()
+            winners_lock = winner.submit(scope.__enter__).result()
             if not loser_exits_first:
-                assert thread.submit(scope.__exit__, None, None, None).exception() is None
+                winner.submit(scope.__exit__, None, None, None).result()
 
-        # The loser's exit never releases the second lock, so only that lock's own exit frees it.
-        assert second.held == client.locked("key") == loser_exits_first
+        # The loser's exit never releases the winner's lock, so only the winner's own exit frees it.
+        if loser_exits_first:
+            assert winners_lock.held
+            assert client.locked("key")
+        else:
+            assert not winners_lock.held
+            assert not client.locked("key")
 
 
 def test_scope_moves_between_threads(client: fairlock.Client) -> None:
