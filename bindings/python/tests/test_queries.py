@@ -57,6 +57,9 @@ def test_operator_lists_renews_and_releases_locks(
 
     # An operator can renew and release a lock by its token.
     assert client.renew("job:1", locks[1].token, lease=3 * DEFAULT_LEASE) is True
+    remaining = client.inspect("job:1").remaining
+    assert remaining is not None
+    assert remaining > DEFAULT_LEASE
 
     assert client.release("job:0", locks[0].token) is True
     assert client.release("job:0", locks[0].token) is False

@@ -25,9 +25,10 @@ def test_shared_scope_exits_own_lock(client: fairlock.Client, loser_exits_first:
         if loser_exits_first:
             assert winners_lock.held
             assert client.locked("key")
-        else:
-            assert not winners_lock.held
-            assert not client.locked("key")
+            winner.submit(scope.__exit__, None, None, None).result()
+
+        assert not winners_lock.held
+        assert not client.locked("key")
 
 
 def test_scope_moves_between_threads(client: fairlock.Client) -> None:
