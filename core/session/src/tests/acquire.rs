@@ -40,10 +40,10 @@ fn try_acquire_reports_not_acquired() {
         Some(Ok(CallOutcome::NotAcquired(_)))
     ));
 
-    // Nothing is left to retry or to cancel.
-    h.advance(20 * SECOND);
-    let all = h.all_lines();
-    assert!(all.iter().all(|(_, line)| line.starts_with('P')), "{all:?}");
+    // Nothing is retried or cancelled, long after either would have ended. The server answers the
+    // pings, because a connection that fails discards its unread requests.
+    h.advance_alive(4 * RETRANSMIT_TIMEOUT);
+    assert_eq!(h.all_lines(), []);
 }
 
 #[test]

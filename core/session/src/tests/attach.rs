@@ -112,6 +112,7 @@ fn lock_dropped_during_its_attach_is_released_if_that_fails() {
         } else {
             h.session.handle_collected(lock, h.now);
         }
+        h.pump();
         assert_eq!(h.all_lines(), [], "a release could overtake a retry");
 
         pending.cancel(&mut h);
