@@ -125,7 +125,7 @@ fn file_errors_give_location_and_hint() {
         assert_eq!(has_hint, expect_hint, "{text}: {message}");
     }
 
-    // Errors from the validation of values have a location too.
+    // All other errors have a location too.
     for text in [
         "max_lease = nan",
         "max_lease = inf",
@@ -135,9 +135,12 @@ fn file_errors_give_location_and_hint() {
         "max_connections = 0",
         "max_connections = 99999999999999999999",
         "listen = \"nowhere\"",
+        // A public address requires authentication.
         "listen = \"0.0.0.0:7420\"",
+        // Invalid TOML.
         "listen = ",
         "listen = \"127.0.0.1:1\"\nlisten = \"127.0.0.1:2\"",
+        // Settings that exclude each other.
         "ephemeral = true\ndata_dir = \"x\"",
         "secret = \"x\"\nsecret_file = \"y\"",
     ] {
@@ -194,7 +197,7 @@ fn reports_overrides_without_values() {
     );
 }
 
-/// `data_dir` and `ephemeral` exclude each other.
+/// `data_dir` and `ephemeral` exclude each other, so the one from the higher source must win.
 #[test]
 fn precedence_between_alternatives() {
     let settings = merge(vec![

@@ -19,6 +19,7 @@ fn public_address_requires_secret() {
         outcome(command)
     };
 
+    // The server does not start without a secret, or with one that it cannot read.
     let refused = serve(&[]);
     assert_eq!(refused.code, exit::USAGE, "{refused:?}");
     assert!(
@@ -32,6 +33,7 @@ fn public_address_requires_secret() {
     assert_eq!(missing.code, exit::FAILED, "{missing:?}");
     assert!(missing.err.contains("/nowhere/secret"), "{missing:?}");
 
+    // With a secret, it starts and requires that secret.
     let dir = TempDir::new("admin-secret");
     let file = dir.write("secret", "open sesame\n");
     let server = AdminServer::start(&["--admin", "0.0.0.0:0", "--admin-secret-file", &file], &[]);
@@ -54,6 +56,8 @@ fn only_probes_skip_authentication() {
         &["--admin", "127.0.0.1:0"],
         &[("FAIRLOCK_ADMIN_SECRET", "s3same")],
     );
+
+    // Without the secret, even an unknown path is refused. A prefix of the secret does not suffice.
     for path in [
         "/",
         "/metrics",
@@ -75,11 +79,12 @@ fn only_probes_skip_authentication() {
         assert_eq!(wrong.status, 401, "{path}");
     }
 
+    // The probes need no secret.
     for path in ["/healthz", "/readyz"] {
         assert_eq!(server.get(path).status, 200, "{path}");
     }
 
-    // The Basic credentials are `x:s3same`.
+    // Both schemes work, and no response reveals the secret. The Basic credentials are `x:s3same`.
     for line in [
         "Authorization: Basic eDpzM3NhbWU=",
         "Authorization: Bearer s3same",

@@ -4,6 +4,7 @@ use super::{AdminServer, hold, send_acquire};
 use fairlock_test_support::eventually;
 use serde_json::{Value, json};
 
+/// A key or a client's name must not be able to forge a log line or to control a terminal.
 #[test]
 fn expiry_is_logged_escaped_and_listed() {
     let mut server = AdminServer::single();
@@ -18,6 +19,7 @@ fn expiry_is_logged_escaped_and_listed() {
         "{line}"
     );
 
+    // The endpoint returns the original text.
     let incident = &server.json("/incidents.json?key=a%0Ab")["incidents"][0];
     assert_eq!(
         json!([
@@ -29,6 +31,7 @@ fn expiry_is_logged_escaped_and_listed() {
     );
 }
 
+/// Many JSON parsers read numbers as doubles, which cannot hold every 64-bit integer.
 #[test]
 fn json_log_has_tokens_as_strings() {
     let mut server = AdminServer::start(&["--admin", "127.0.0.1:0", "--log-format", "json"], &[]);
@@ -43,6 +46,8 @@ fn incidents_are_filtered_and_paged() {
     let server = AdminServer::single();
     let mut holder = server.client();
     let mut operator = server.client();
+
+    // Each forced release is an incident.
     for key in ["a", "ab", "b"] {
         let token = hold(&mut holder, key.as_bytes());
         operator.send(format!("R {key} {token} force=1\n").as_bytes());
@@ -68,6 +73,7 @@ fn incidents_are_filtered_and_paged() {
     assert_eq!(server.get("/incidents.json?kind=other").status, 400);
 }
 
+/// A leader is meant to keep its key. Having a value does not make a holder a leader.
 #[test]
 fn stuck_lock_is_reported_but_leader_is_not() {
     let server = AdminServer::single();
@@ -82,7 +88,7 @@ fn stuck_lock_is_reported_but_leader_is_not() {
         server.json("/status.json")["oldest_locks"][0]["key"] == "stuck"
     });
 
-    // Two waits time out, which makes a streak of failures.
+    // It takes two timeouts behind one holder to make a streak of failures.
     for _ in 0..2 {
         send_acquire(&mut client, b"stuck", "600 0.01");
         client.read_line();

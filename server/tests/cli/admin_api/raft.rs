@@ -76,6 +76,7 @@ fn shows_members_and_quorum() {
     assert_eq!(metric("has_quorum"), 0.0);
     assert_eq!(first.json("/status.json")["not_ready_reason"], "no quorum");
 
+    // The commands report the same reason.
     let status = run("status");
     assert!(
         status.code == exit::FAILED && status.err.contains("no quorum"),

@@ -1,4 +1,4 @@
-//! Checks that the series in `docs/operations.md` and the alert rules exist in a real scrape.
+//! Compares the metrics in `docs/operations.md` and the alert rules with a real scrape.
 
 use super::{AdminServer, Scrape, hold};
 use fairlock_test_support::{TempDir, certificates, free_address};
@@ -171,6 +171,7 @@ fn all_limits_are_documented() {
     );
 }
 
+/// If the helpers above accepted everything, `documented_metrics_exist` could not fail.
 #[test]
 fn matcher_detects_missing_series() {
     let scrape = AdminServer::single().scrape();
@@ -197,6 +198,7 @@ fn matcher_detects_missing_series() {
         assert_eq!(selectors[0].exists_in(&scrape), exists, "{text}");
     }
 
+    // A file name is not a selector.
     let file_name = "credentials_file: /etc/prometheus/fairlock_admin_secret";
     assert!(find_selectors(file_name).is_empty());
 }
