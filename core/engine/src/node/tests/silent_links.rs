@@ -1,18 +1,18 @@
 //! Peers whose connections go silent without closing, or which cannot be reached at all.
 
 use super::harness::{DISCOVERY_TIMEOUT, FAILURE_TIMEOUT};
-use super::network::{ELECTION, Network, STEP};
+use super::network::{CONVERGE, ELECTION, Network, REDIAL, STABLE, STEP};
 
 /// The old connections stay silent after the partition, so the nodes must dial new ones.
 #[test]
 fn split_brain_ends_without_retransmission() {
     let mut network = Network::cluster("ab", "ab");
     network.partitioned = true;
-    network.run(5 * FAILURE_TIMEOUT);
+    network.run(STABLE);
     assert_eq!(network.serving(), "ab");
 
     network.partitioned = false;
-    network.run(500);
+    network.run(REDIAL);
     assert_eq!(network.serving(), "a");
 }
 
@@ -23,13 +23,13 @@ fn long_discovery_is_reported() {
         ..Network::default()
     };
     network.start('b', 'b', "abc");
-    network.run(500);
+    network.run(FAILURE_TIMEOUT / 2);
     let reason = network.host('b').node.status().not_ready;
     assert_eq!(reason.unwrap(), "starting, no active node found yet");
 
     // The node explains its wait once that exceeds the failure timeout. It rounds up the remaining
     // 1.5 s of the discovery timeout.
-    network.run(1000);
+    network.run(FAILURE_TIMEOUT);
     network.assert_blocked('b', "waiting up to 2s more for a:1, c:1, which");
     network.assert_blocked('b', "`discovery_timeout`");
 
@@ -44,11 +44,14 @@ fn long_discovery_is_reported() {
 #[test]
 fn receiver_reports_silent_connection() {
     let mut network = Network::cluster("ab", "ab");
-    // Only the connection that `a` has dialed goes silent, for longer than the failure timeout.
+
+    // Only the connection that `a` has dialed goes silent.
     network
         .connections
         .retain(|connection| connection.dialer.host != 'a');
-    network.run(FAILURE_TIMEOUT + 600);
+
+    // The standby notices after the failure timeout, and redials.
+    network.run(FAILURE_TIMEOUT + REDIAL);
     network.assert_keeps_serving("a");
 }
 
@@ -61,18 +64,21 @@ fn empty_replacement_is_not_listed_as_standby() {
     };
     assert_eq!(standbys(&mut network), "b:1");
 
-    // The standby is replaced by an empty node, which the active node cannot dial yet.
-    network.hosts.remove(&'b');
+    // The standby loses power, and is down for longer than the failure timeout.
+    network.crash('b');
     network.connections.clear();
     network.moved = Some('b');
-    network.run(3000);
+    network.run(3 * FAILURE_TIMEOUT);
+
+    // It is replaced by an empty node, which the active node cannot dial yet.
     network.start('b', 'b', "ab");
     for _ in 0..ELECTION / STEP {
         network.run(STEP);
         assert_eq!(standbys(&mut network), "-");
     }
 
+    // The new node syncs once it can be dialed.
     network.moved = None;
-    network.run(1000);
+    network.run(CONVERGE);
     assert_eq!(standbys(&mut network), "b:1");
 }

@@ -1,7 +1,7 @@
 //! Bounds on the work of one step, and backpressure. Work is counted, never timed.
 
 use super::harness::{Harness, RECONNECT_GRACE};
-use super::raft::{commit, leader};
+use super::raft::{commit, commit_all, leader};
 use crate::acl::{Credential, Permission, User};
 use crate::journal::{DiskQueue, Durability};
 use crate::raft::RaftEvent;
@@ -10,6 +10,8 @@ use crate::{Config, Input, SocketId};
 
 /// The size of each test's backlog, which is more than one step may process.
 const ITEMS: usize = 6000;
+/// The number of requests that a test sends at a time. It divides [`ITEMS`].
+const CHUNK: usize = 100;
 /// The most requests that a sweep over the connections processes in one step.
 const SWEEP_LIMIT: usize = 512;
 /// The most delayed replies that the gate releases in one step.
@@ -22,7 +24,7 @@ const HELLO: &str = "H 1 id=11111111111111111111111111111111";
 /// Sends `ITEMS` requests that get no reply.
 pub(super) fn fill(server: &mut Harness, client: SocketId, line: impl Fn(usize) -> String) {
     let lines = Vec::from_iter((0..ITEMS).map(line));
-    for lines in lines.chunks(100) {
+    for lines in lines.chunks(CHUNK) {
         assert_eq!(server.request(client, &lines.join("\n")), "");
     }
 }
@@ -33,19 +35,19 @@ fn steps(
     input: Input<'_>,
     mut work: impl FnMut(&mut Harness) -> usize,
 ) -> Vec<usize> {
-    let mut next = Some(input);
     let mut steps = Vec::new();
-    while let Some(input) = next {
-        server.node.handle(server.now, input);
+    server.node.handle(server.now, input);
+    loop {
         server.drain_outputs();
         steps.push(work(server));
 
+        // A node that has work left requests an immediate timeout.
         let timeout = server.node.poll_timeout();
-        next = timeout
-            .filter(|&time| time <= server.now.time)
-            .map(|_| Input::Timeout);
+        if timeout.is_none_or(|time| time > server.now.time) {
+            return steps;
+        }
+        server.node.handle(server.now, Input::Timeout);
     }
-    steps
 }
 
 /// Measures the work of a step as the number of replies to `client`.
@@ -69,7 +71,9 @@ fn closing_observers_takes_bounded_steps() {
     let mut left = ITEMS;
     let removed = steps(&mut server, Input::Closed(client), |server| {
         let observers = server.node.status().stats.observers as usize;
-        std::mem::replace(&mut left, observers) - observers
+        let removed = left - observers;
+        left = observers;
+        removed
     });
     assert_spread(&removed, ITEMS, SWEEP_LIMIT);
 }
@@ -122,11 +126,9 @@ fn stepping_down_takes_bounded_steps() {
     // The client has observers and waiters. The waiters are committed in between, because their
     // uncommitted records would stop the connection.
     fill(&mut server, client, |n| format!("O free - #{n}"));
-    for _ in 0..ITEMS / 100 {
-        server.request(client, &["A k 30 0"; 100].join("\n"));
-        while !server.raft.is_empty() {
-            commit(&mut server);
-        }
+    for _ in 0..ITEMS / CHUNK {
+        server.request(client, &["A k 30 0"; CHUNK].join("\n"));
+        commit_all(&mut server);
     }
 
     let sent = steps(
@@ -165,13 +167,21 @@ fn releasing_delayed_grants_takes_bounded_steps() {
     server.stalled = Some(DiskQueue::Sync);
 
     // A single connection would be backpressured, and resuming it causes further steps.
-    let clients = [(); ITEMS / 100].map(|()| server.connect());
+    let clients = [(); ITEMS / CHUNK].map(|()| server.connect());
     for client in clients {
-        let lines = ["A k 30 - mode=shared"; 100].join("\n");
+        let lines = ["A k 30 - mode=shared"; CHUNK].join("\n");
         assert_eq!(server.request(client, &lines), "");
     }
 
-    let grants = |server: &mut Harness| clients.iter().map(|&client| replies(client)(server)).sum();
+    let grants = |server: &mut Harness| {
+        let mut grants = 0;
+        for client in clients {
+            grants += server.read(client).lines().count();
+        }
+        grants
+    };
+
+    // Complete the fsyncs one at a time.
     let mut sent = Vec::new();
     while let Some(fsync) = server.disk.finish(DiskQueue::Sync) {
         sent.extend(steps(&mut server, Input::Disk(fsync), grants));
@@ -202,6 +212,14 @@ fn revoking_unsent_grants_takes_bounded_steps() {
 /// Retries of a queued acquire get no reply, but each adds a record.
 #[test]
 fn uncommitted_records_stop_only_their_connection() {
+    /// A connection stops at 256 KiB of uncommitted records. The rest is a margin for the turn
+    /// that crosses that limit.
+    const MAX_NAME_BYTES: usize = 300 << 10;
+    /// The same limit for a whole Raft batch, with a wider margin.
+    const MAX_BATCH_BYTES: usize = 400 << 10;
+    /// The length of the client's name, which each record contains.
+    const NAME_LEN: usize = 128;
+
     let mut fsync = Harness::new(Config::default(), Durability::Fsync);
     fsync.advance(0);
     fsync.stalled = Some(DiskQueue::Sync);
@@ -209,14 +227,13 @@ fn uncommitted_records_stop_only_their_connection() {
     for mut server in [fsync, leader()] {
         let flooder = server.connect();
         let other = server.connect();
-        let name = "n".repeat(128);
+        let name = "n".repeat(NAME_LEN);
         server.request(flooder, &format!("{HELLO} name={name}\nA k 30 -"));
 
-        // The connection stops soon after 256 KiB of records, each of which holds the name. The
-        // bounds here and below leave room for the turn that crosses that limit.
+        // The connection stops partway through the flood.
         server.request(flooder, &["A k 9 0 #1"; ITEMS].join("\n"));
         let executed = server.counters().lines as usize;
-        assert!(executed * name.len() < 300 << 10, "{executed}");
+        assert!(executed * NAME_LEN < MAX_NAME_BYTES, "{executed}");
         assert_eq!(server.node.read_capacity(flooder), 0);
 
         // Other connections are unaffected.
@@ -225,9 +242,9 @@ fn uncommitted_records_stop_only_their_connection() {
 
         // The flood continues once its records are durable.
         server.resume_disk();
-        while !server.raft.is_empty() {
-            assert!(commit(&mut server).len() < 400 << 10);
-        }
+        let batches = commit_all(&mut server);
+        assert!(batches.iter().all(|batch| batch.len() < MAX_BATCH_BYTES));
+
         // The three other lines are the hello and the two tries.
         assert_eq!(server.counters().lines as usize, ITEMS + 3);
     }

@@ -10,16 +10,21 @@ use std::collections::{HashSet, VecDeque};
 
 /// Catches a state space that has become infinite.
 const MAX_STATES: usize = 1_500_000;
+/// Catches a livelock, in which the clock never advances. An empirical margin.
 const MAX_CONVERGENCE_STEPS: usize = 5000;
-/// Exceeds the sum of the model's delays.
+/// Exceeds the sum of all timeouts and delays in any `Timing` of the `model` tests.
 const MAX_CONVERGENCE_TIME: Millis = Millis(16_000);
+
+// The numbers of variants, which follow from the last one.
+const NODE_ACTIONS: usize = NodeAction::FailDisk as usize + 1;
+const LINK_FAULTS: usize = LinkFault::Replay as usize + 1;
 
 /// How many more times each action may occur in one execution.
 #[derive(Clone, Copy, Hash, Default)]
 pub(super) struct Budget {
     faults: u8,
-    node: [u8; NodeAction::FailDisk as usize + 1],
-    link: [u8; LinkFault::Replay as usize + 1],
+    node: [u8; NODE_ACTIONS],
+    link: [u8; LINK_FAULTS],
     /// How many steps per instant may overtake an older one. `None` is unlimited.
     reorderings: Option<u8>,
 }
@@ -54,6 +59,7 @@ impl Budget {
         self
     }
 
+    /// Returns the counter that limits `step`, if there is one.
     fn counter(&mut self, step: Step) -> Option<&mut u8> {
         match step {
             Step::Node(action, _) => Some(&mut self.node[action as usize]),
@@ -64,14 +70,26 @@ impl Budget {
 
     /// Returns the budget that is left after `step`, or `None` if it does not allow the step.
     fn spend(mut self, step: Step) -> Option<Self> {
-        self.faults = self.faults.checked_sub(step.is_fault().into())?;
+        if step.is_fault() {
+            self.faults = self.faults.checked_sub(1)?;
+        }
         if let Some(counter) = self.counter(step) {
             *counter = counter.checked_sub(1)?;
         }
         Some(self)
     }
+
+    /// Returns the budget that is left after a step has overtaken an older one, or `None` if it
+    /// does not allow that.
+    fn spend_reordering(mut self) -> Option<Self> {
+        if let Some(count) = self.reorderings {
+            self.reorderings = Some(count.checked_sub(1)?);
+        }
+        Some(self)
+    }
 }
 
+/// Returns the number of faults that the environment adds to every budget.
 fn extra_faults() -> u8 {
     std::env::var("FAIRLOCK_MODEL_FAULTS").map_or(0, |count| count.parse().expect("a small number"))
 }
@@ -83,75 +101,158 @@ pub(super) fn check(root: &World, budget: Budget) {
     } else {
         usize::MAX
     };
-    let ordered = budget.reorderings.is_some();
-    let mut visited = HashSet::new();
-    let mut converging = HashSet::new();
-    // Each action's counter is cleared when the action first occurs.
-    let mut unused = budget;
-    let mut tree = SearchTree {
-        root,
-        edges: Vec::new(),
-    };
 
-    let mut queue = VecDeque::from([(None, root.clone(), budget)]);
-    while let Some((state, world, remaining)) = queue.pop_front() {
-        let ready = world.ready_steps();
-        if ready == [Step::AdvanceTime]
-            && let Err(error) = check_convergence(&world, &mut converging)
-        {
-            tree.fail(state, &error);
-        }
-
-        // Every ready step but the oldest overtakes another.
-        let ready = ready
-            .into_iter()
-            .enumerate()
-            .map(|(rank, step)| (step, rank > 0));
-        let optional = optional_steps(&world).into_iter().map(|step| (step, false));
-        for (step, overtakes) in ready.chain(optional) {
-            let Some(mut remaining) = remaining.spend(step) else {
-                continue;
-            };
-            match &mut remaining.reorderings {
-                Some(0) if overtakes => continue,
-                Some(count) if overtakes => *count -= 1,
-                count if step == Step::AdvanceTime => *count = budget.reorderings,
-                _ => {}
-            }
-
-            if let Some(counter) = unused.counter(step) {
-                *counter = 0;
-            }
-
-            let mut next = world.clone();
-            next.apply(step);
-            if let Err(error) = invariants::check(&world, step, &next) {
-                let state = tree.add(state, step);
-                tree.fail(state, &error);
-            }
-
-            if visited.insert(fingerprint(&next, ordered, remaining)) {
-                queue.push_back((tree.add(state, step), next, remaining));
-            }
-        }
-
-        if visited.len() > max_states {
-            tree.fail(state, "too many states");
+    let mut search = Search::new(root, budget);
+    while let Some(state) = search.queue.pop_front() {
+        search.expand(&state);
+        if search.visited.len() > max_states {
+            search.tree.fail(state.id, "too many states");
         }
     }
 
+    // Otherwise, a test would not cover what its budget suggests.
     assert_eq!(
-        (unused.node, unused.link),
+        (search.unused.node, search.unused.link),
         Default::default(),
         "an allowed action never occurred"
     );
-    println!("{} states", visited.len());
+    println!("{} states", search.visited.len());
+}
+
+/// A state that the search has reached.
+struct State {
+    id: StateId,
+    world: World,
+    remaining: Budget,
+}
+
+struct Search<'a> {
+    /// The budget at the root.
+    budget: Budget,
+    /// A copy of that budget, in which each action's counter is cleared when the action occurs.
+    unused: Budget,
+    tree: SearchTree<'a>,
+    /// The states whose successors have not been visited yet.
+    queue: VecDeque<State>,
+    /// The fingerprints of the states that have been reached.
+    visited: HashSet<u64>,
+    /// The fingerprints of the states that are known to converge.
+    converging: HashSet<u64>,
+}
+
+impl<'a> Search<'a> {
+    fn new(root: &'a World, budget: Budget) -> Self {
+        let first = State {
+            id: None,
+            world: root.clone(),
+            remaining: budget,
+        };
+        Self {
+            budget,
+            unused: budget,
+            tree: SearchTree {
+                root,
+                edges: Vec::new(),
+            },
+            queue: VecDeque::from([first]),
+            visited: HashSet::new(),
+            converging: HashSet::new(),
+        }
+    }
+
+    /// Takes every step from `state` that its budget allows.
+    fn expand(&mut self, state: &State) {
+        // Liveness is checked whenever nothing is left to do in an instant.
+        let ready = state.world.ready_steps();
+        if ready == [Step::AdvanceTime] {
+            self.check_convergence(state);
+        }
+
+        // Every ready step but the oldest overtakes another.
+        self.take_step(state, ready[0], state.remaining);
+        if let Some(remaining) = state.remaining.spend_reordering() {
+            for &step in &ready[1..] {
+                self.take_step(state, step, remaining);
+            }
+        }
+
+        for step in optional_steps(&state.world) {
+            self.take_step(state, step, state.remaining);
+        }
+    }
+
+    /// Applies `step` if `budget` allows it, checks the invariants, and queues the resulting state
+    /// if it is new.
+    fn take_step(&mut self, state: &State, step: Step, budget: Budget) {
+        let Some(mut remaining) = budget.spend(step) else {
+            return;
+        };
+        // The limit on reorderings applies to each instant separately.
+        if step == Step::AdvanceTime {
+            remaining.reorderings = self.budget.reorderings;
+        }
+        if let Some(counter) = self.unused.counter(step) {
+            *counter = 0;
+        }
+
+        let mut world = state.world.clone();
+        world.apply(step);
+        if let Err(error) = invariants::check(&state.world, step, &world) {
+            let id = self.tree.add(state.id, step);
+            self.tree.fail(id, &error);
+        }
+
+        let ordered = self.budget.reorderings.is_some();
+        let is_new = self.visited.insert(fingerprint(&world, ordered, remaining));
+        if is_new {
+            let id = self.tree.add(state.id, step);
+            self.queue.push_back(State {
+                id,
+                world,
+                remaining,
+            });
+        }
+    }
+
+    /// Liveness: once faults end, the highest-priority node serves and the others replicate from
+    /// it. This follows a single execution, which always takes the oldest step.
+    fn check_convergence(&mut self, state: &State) {
+        let mut world = state.world.clone();
+        world.end_faults();
+
+        let deadline = world.now.after(MAX_CONVERGENCE_TIME);
+        let mut path = Vec::new();
+        for steps in 0.. {
+            if world.has_converged() {
+                break;
+            }
+            if world.now > deadline || steps > MAX_CONVERGENCE_STEPS {
+                let error = format!("the cluster does not converge, and ends in\n{world}");
+                self.tree.fail(state.id, &error);
+            }
+
+            // Stop early at the end of an instant from which an earlier check has converged.
+            let step = world.ready_steps()[0];
+            if step == Step::AdvanceTime {
+                let hash = fingerprint(&world, false, ());
+                if self.converging.contains(&hash) {
+                    break;
+                }
+                path.push(hash);
+            }
+            world.apply(step);
+        }
+
+        self.converging.extend(path);
+    }
 }
 
 /// Returns the faults, repairs and external events that are possible in this state.
 pub(super) fn optional_steps(world: &World) -> Vec<Step> {
     use LinkFault::*;
     use NodeAction::*;
+
+    // The capacity only saves reallocations, because this runs for every state.
     let mut steps = Vec::with_capacity(64);
     let mut add = |possible: bool, step| {
         if possible {
@@ -174,6 +275,7 @@ pub(super) fn optional_steps(world: &World) -> Vec<Step> {
             continue;
         };
 
+        // Actions on a node that is up.
         let running = node.is_running();
         let leaving = matches!(node.election.mode(), ServingMode::Leave(_));
         let healthy = host.disk == Disk::Healthy;
@@ -187,6 +289,7 @@ pub(super) fn optional_steps(world: &World) -> Vec<Step> {
         add(healthy, Step::Node(FailDisk, index));
         add(!healthy, Step::RepairDisk(index));
 
+        // Faults of its links. The symmetric ones are added only once per pair.
         for to in world.others(index) {
             let link = world.link(index, to);
             let reverse = world.link(to, index);
@@ -204,62 +307,35 @@ pub(super) fn optional_steps(world: &World) -> Vec<Step> {
     steps
 }
 
-/// Liveness: once faults end, the highest-priority node serves and the others replicate from it.
-///
-/// `converging` holds the fingerprints of the states that are already known to converge.
-fn check_convergence(world: &World, converging: &mut HashSet<u64>) -> Result<(), String> {
-    let mut world = world.clone();
-    world.end_faults();
-
-    let deadline = world.now.after(MAX_CONVERGENCE_TIME);
-    let mut path = Vec::new();
-    for steps in 0.. {
-        if world.has_converged() {
-            break;
-        }
-        if world.now > deadline || steps > MAX_CONVERGENCE_STEPS {
-            return Err(format!(
-                "the cluster does not converge, and ends in\n{world}"
-            ));
-        }
-
-        let step = world.ready_steps()[0];
-        if step == Step::AdvanceTime {
-            let state = fingerprint(&world, false, ());
-            if converging.contains(&state) {
-                break;
-            }
-            path.push(state);
-        }
-        world.apply(step);
-    }
-
-    converging.extend(path);
-    Ok(())
-}
-
 /// An index into [`SearchTree::edges`], or `None` for the root.
 type StateId = Option<usize>;
 
+/// How the search first reached a state.
+struct Edge {
+    parent: StateId,
+    step: Step,
+}
+
+/// The path to every state. It stores no worlds, because the steps can be replayed from the root.
 struct SearchTree<'a> {
     root: &'a World,
-    /// Each state's parent, and the step from there.
-    edges: Vec<(StateId, Step)>,
+    edges: Vec<Edge>,
 }
 
 impl SearchTree<'_> {
     fn add(&mut self, parent: StateId, step: Step) -> StateId {
-        self.edges.push((parent, step));
+        self.edges.push(Edge { parent, step });
         Some(self.edges.len() - 1)
     }
 
     /// Prints the steps that lead to `state` and what each one changed, then panics.
     fn fail(&self, state: StateId, error: &str) -> ! {
-        let path: Vec<usize> = std::iter::successors(state, |state| self.edges[*state].0).collect();
+        let path: Vec<usize> =
+            std::iter::successors(state, |state| self.edges[*state].parent).collect();
         let mut world = self.root.clone();
         print!("{world}");
 
-        for step in path.into_iter().rev().map(|state| self.edges[state].1) {
+        for step in path.into_iter().rev().map(|state| self.edges[state].step) {
             match step {
                 Step::Deliver(from, to) | Step::Link(LinkFault::Lose, from, to) => {
                     println!("{step:?} {:?}", world.link(from, to).packets[0].1);

@@ -2,6 +2,9 @@
 
 use super::scenario::*;
 
+/// A short time. I/O is instant in the model, so this covers all that does not wait for a timer.
+const MOMENT: u64 = 100;
+
 /// Node 1 is partitioned from the active node 0, and has missed an entry that node 2 has. It has
 /// not taken over, because node 2 still reaches node 0.
 fn lagging_standby() -> Scenario {
@@ -28,14 +31,18 @@ fn crash_needs_no_timeout() {
 
 #[test]
 fn aborted_handshakes_are_retried_quickly() {
+    /// How long the exiting process aborts handshakes, before its port refuses connections.
+    const EXIT_TIME: u64 = 10;
+    /// The delay doubles with each attempt, so the redials come 1, 3, 7 and 15 ms after the crash.
+    const NEXT_REDIAL: u64 = 15;
+
     let mut sim = Scenario::converged(3);
     sim.world.link_mut(1, 0).state.dial_error = Some(LinkEvent::HandshakeAborted);
     sim.node(Crash, 0);
-    sim.run(10);
+    sim.run(EXIT_TIME);
 
-    // The delay doubles with each attempt, so the redials come 1, 3, 7 and 15 ms after the crash.
     sim.world.link_mut(1, 0).state.dial_error = None;
-    assert_eq!(sim.until_serving(1), 15 - 10);
+    assert_eq!(sim.until_serving(1), NEXT_REDIAL - EXIT_TIME);
 }
 
 #[test]
@@ -60,17 +67,22 @@ fn synced_standby_beats_rebooted_active() {
 
 #[test]
 fn rebooted_peer_gets_its_own_failure_timeout() {
+    /// The last heartbeat can precede the crash by up to an interval. With a little more to spare,
+    /// the failure timeout has not elapsed after this time.
+    const DOWNTIME: u64 = FAILURE_TIMEOUT - HEARTBEAT_INTERVAL - 50;
+
+    // Node 0 crashes unnoticed.
     let mut sim = Scenario::converged(2);
-    // Node 0 crashes unnoticed, and restarts before the failure timeout has elapsed.
     sim.link(Partition, 0, 1);
     sim.node(Crash, 0);
-    sim.run(FAILURE_TIMEOUT - 300);
+    sim.run(DOWNTIME);
     sim.step(Step::Heal);
 
     // Node 1 reaches the new process, which may have newer entries, but receives no heartbeat.
     sim.world.link_mut(0, 1).state.dial_error = Some(LinkEvent::Rejected);
     sim.node(Start, 0);
 
+    // The timeout starts again with node 1's next dial, which is at most an interval away.
     let elapsed = sim.until_serving(1);
     let expected = FAILURE_TIMEOUT..=FAILURE_TIMEOUT + HEARTBEAT_INTERVAL;
     assert!(expected.contains(&elapsed), "{elapsed} ms");
@@ -84,6 +96,8 @@ fn crash_loop_delays_failover_only_once() {
     for refused_at_first in [false, true] {
         let mut sim = Scenario::converged(3);
         let inject = |sim: &mut Scenario, event| sim.inject(1, ElectionEvent::Link(id(2), event));
+
+        // The active node goes silent. So does node 2, whose crash loop the test then injects.
         sim.node(Pause, 0);
         sim.node(Pause, 2);
         if refused_at_first {
@@ -120,7 +134,7 @@ fn witness_counts_across_reconnect() {
     let mut sim = Scenario::converged(3);
     sim.link(Reset, 1, 2);
     sim.inject(1, ElectionEvent::Link(id(0), LinkEvent::Refused));
-    sim.run(100);
+    sim.run(MOMENT);
     assert_eq!(sim.promotions().len(), 1);
 }
 
@@ -140,7 +154,7 @@ fn witness_overrides_old_incarnation() {
     sim.reboot(0);
     sim.until_serving(2);
     sim.until_serving(0);
-    sim.run(100);
+    sim.run(MOMENT);
     assert_eq!(sim.mode(1), ServingMode::Redirect(id(0)));
 
     // It keeps following node 0 even when it could take over.
@@ -152,11 +166,16 @@ fn witness_overrides_old_incarnation() {
 /// for the new process because of that.
 #[test]
 fn restarted_peer_is_not_assumed_active() {
+    /// Far shorter than the failure timeout, so the old heartbeat is still recent.
+    const DOWNTIME: u64 = 50;
+
     let mut sim = Scenario::converged(3);
     sim.node(Crash, 0);
-    sim.run(50);
+    sim.run(DOWNTIME);
+
+    // The check ends long before node 0 may preempt node 1.
     sim.node(Start, 0);
-    sim.always(500, |sim| sim.world.serving() == [1]);
+    sim.always(2 * HEARTBEAT_INTERVAL, |sim| sim.world.serving() == [1]);
 }
 
 #[test]
@@ -172,6 +191,9 @@ fn candidate_fetches_missed_entries() {
 
 #[test]
 fn waits_for_merge_if_catch_up_times_out() {
+    /// An arbitrary part of the wait for the merge.
+    const WAITED: u64 = 150;
+
     let mut sim = lagging_standby();
     sim.node(Crash, 0);
     sim.until(|sim| sim.election(1).node_state() == NodeState::Candidate);
@@ -179,7 +201,7 @@ fn waits_for_merge_if_catch_up_times_out() {
     // Node 2 stops before it has sent the missed entry. The catch-up times out after a heartbeat
     // interval. Node 1 is then promoted, but waits up to a failure timeout for node 2's merge.
     sim.node(Pause, 2);
-    sim.always(HEARTBEAT_INTERVAL + 150, |sim| {
+    sim.always(HEARTBEAT_INTERVAL + WAITED, |sim| {
         sim.world.serving().is_empty()
     });
     assert!(sim.is_active(1));
@@ -226,7 +248,7 @@ fn skips_node_with_bad_disk() {
         sim.run(5 * DISK_RETRY_INTERVAL);
         let failures = sim.count(|e| matches!(e, Effect::Notice(Notice::TermWriteFailed(_))));
         assert_eq!(failures, 1);
-        let pending_writes = usize::from(disk == Disk::Hung);
+        let pending_writes = if disk == Disk::Hung { 1 } else { 0 };
         assert_eq!(sim.world.node_mut(1).writes.len(), pending_writes);
 
         // The next test of the disk finds it repaired, and node 1 preempts node 2.

@@ -1,4 +1,7 @@
 //! Hashes a world so that states with the same future are equal, and an idle cluster is a cycle.
+//!
+//! The search stores only these 64-bit hashes. A collision would make it skip a state, but could
+//! not make it report a false violation.
 
 use super::world::{Packet, World, id};
 use crate::cluster::NodeId;
@@ -6,10 +9,25 @@ use crate::priority::election::normalize::{Normalize, Normalizer};
 use crate::priority::message::{ElectionMessage, HandoffStep};
 use std::hash::{Hash, Hasher};
 
+/// The initial state of the hash, which is arbitrary: the first 64 bits of the fraction of π.
+const SEED: u64 = 0x243f_6a88_85a3_08d3;
+/// 2⁶⁴ divided by the golden ratio.
+const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// A packet in flight, or a term write if `from` equals `to`. These sort from oldest to newest.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PendingIo {
+    sequence: u32,
+    from: usize,
+    to: usize,
+}
+
+/// Hashes `world` together with `extra`, such as the remaining budget.
+///
 /// `ordered` includes the global order of packets and writes, which matters if the search limits
 /// reordering.
 pub(super) fn fingerprint(world: &World, ordered: bool, extra: impl Hash) -> u64 {
-    let mut hasher = WordHasher(0x243f_6a88_85a3_08d3);
+    let mut hasher = WordHasher(SEED);
     let stable_for = world.stable_since.map(|since| world.now.since(since));
     (extra, &world.hosts, world.split_allowed, stable_for).hash(&mut hasher);
 
@@ -19,7 +37,9 @@ pub(super) fn fingerprint(world: &World, ordered: bool, extra: impl Hash) -> u64
             .map_or(0, |node| node.election.cx.last_round)
     };
     let last_rounds: Vec<u64> = (0..world.nodes.len()).map(last_round).collect();
-    let mut order = Vec::new();
+
+    // Sequence numbers grow forever, so they are left out of the hash, and only collected here.
+    let mut pending = Vec::new();
     for from in 0..world.nodes.len() {
         let normalizer = Normalizer {
             now: world.now,
@@ -28,6 +48,7 @@ pub(super) fn fingerprint(world: &World, ordered: bool, extra: impl Hash) -> u64
             last_rounds: &last_rounds,
         };
 
+        // Hash a copy of the node, with relative times and rounds.
         let mut node = world.node(from).cloned();
         if let Some(node) = &mut node {
             node.election.normalize(&normalizer);
@@ -35,11 +56,17 @@ pub(super) fn fingerprint(world: &World, ordered: bool, extra: impl Hash) -> u64
             normalizer.ages(&mut node.paused_at, world.timing.failure_timeout);
             normalizer.ages(&mut node.rejected_at, world.timing.discovery_timeout);
             for (sequence, _) in &mut node.writes {
-                order.push((std::mem::take(sequence), from, from));
+                pending.push(PendingIo {
+                    sequence: *sequence,
+                    from,
+                    to: from,
+                });
+                *sequence = 0;
             }
         }
         node.hash(&mut hasher);
 
+        // Hash its links, with relative rounds in the packets.
         for to in world.others(from) {
             let link = world.link(from, to);
             (link.state, link.packets.len()).hash(&mut hasher);
@@ -48,14 +75,14 @@ pub(super) fn fingerprint(world: &World, ordered: bool, extra: impl Hash) -> u64
                     normalize_round(message, id(to), &normalizer);
                 }
                 packet.hash(&mut hasher);
-                order.push((sequence, from, to));
+                pending.push(PendingIo { sequence, from, to });
             }
         }
     }
 
     if ordered {
-        order.sort_unstable();
-        for (_, from, to) in order {
+        pending.sort_unstable();
+        for PendingIo { from, to, .. } in pending {
             (from, to).hash(&mut hasher);
         }
     }
@@ -63,6 +90,8 @@ pub(super) fn fingerprint(world: &World, ordered: bool, extra: impl Hash) -> u64
     hasher.finish()
 }
 
+/// Makes the round in `message` relative to the node that issued it. That is the receiver for an
+/// answer, and the sender for a request.
 fn normalize_round(message: &mut ElectionMessage, receiver: NodeId, n: &Normalizer<'_>) {
     match message {
         ElectionMessage::Heartbeat(_) => {}
@@ -111,7 +140,11 @@ impl Hasher for WordHasher {
 
     #[inline]
     fn write_u64(&mut self, word: u64) {
-        let product = u128::from(self.0 ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        self.0 = ((product >> 64) as u64 ^ product as u64).wrapping_add(word.rotate_left(32) | 1);
+        let product = u128::from(self.0 ^ word).wrapping_mul(MULTIPLIER.into());
+        let folded = (product >> 64) as u64 ^ product as u64;
+
+        // The product is zero if the word equals the state. The addend is never zero, so the hash
+        // does not then get stuck at zero.
+        self.0 = folded.wrapping_add(word.rotate_left(32) | 1);
     }
 }

@@ -68,9 +68,9 @@ fn check_term(before: &World, after: &World, new: &NewTerm) -> Result<(), String
         "node {node} starts term {term} but knows of {known}"
     );
 
-    // With a wall clock and no split brain, the term also exceeds those in which other nodes have
-    // served. A first start is exempt: two nodes that start empty within a second may share a term,
-    // and their node IDs keep their tokens apart.
+    // With a wall clock and no split brain, the term of a promotion also exceeds those in which
+    // other nodes have served. A first start is exempt: two nodes that start empty within a second
+    // may share a term, and their node IDs keep their tokens apart.
     let has_predecessor = new
         .reason
         .is_some_and(|reason| reason != PromotionReason::Start);

@@ -35,6 +35,9 @@ const TIMING: Timing = Timing {
     preempt: true,
 };
 
+/// Enough steps for three starting nodes to converge. The value is empirical.
+const STARTUP_STEPS: usize = 200;
+
 /// Three nodes have started, and have not yet exchanged a message.
 fn starting() -> World {
     let mut world = World::new(3, TIMING);
@@ -47,11 +50,25 @@ fn starting() -> World {
 /// Node 0 serves, and the other two are synced.
 fn converged() -> World {
     let mut world = starting();
-    for _ in 0..200 {
+    for _ in 0..STARTUP_STEPS {
         world.apply(world.ready_steps()[0]);
     }
     assert!(world.has_converged(), "{world}");
     world
+}
+
+/// Takes the oldest ready step until exactly `nodes` serve.
+fn run_until_serving(world: &mut World, nodes: &[usize]) {
+    /// Turns a hang into a failure. It is far more than any test needs.
+    const MAX_STEPS: usize = 100_000;
+
+    for _ in 0..MAX_STEPS {
+        if world.serving() == nodes {
+            return;
+        }
+        world.apply(world.ready_steps()[0]);
+    }
+    panic!("nodes {nodes:?} never serve in\n{world}");
 }
 
 #[test]
@@ -135,9 +152,7 @@ fn split_brain_across_a_standby() {
     // Node 1 takes over from the isolated node 0.
     let mut world = converged();
     world.apply(Step::Node(Isolate, 0));
-    while world.serving() != [0, 1] {
-        world.apply(world.ready_steps()[0]);
-    }
+    run_until_serving(&mut world, &[0, 1]);
 
     // The two active nodes can reach each other only through node 2.
     world.apply(Step::Heal);
@@ -169,9 +184,7 @@ fn exclusion_of_a_new_node() {
     world.journals = true;
 
     world.apply(Step::Node(Start, 0));
-    while world.serving().is_empty() {
-        world.apply(world.ready_steps()[0]);
-    }
+    run_until_serving(&mut world, &[0]);
 
     // The serving node rejects node 1, which must wait for it even if it then stops.
     world.apply(Step::Node(Misconfigure, 1));

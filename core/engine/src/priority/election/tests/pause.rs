@@ -2,11 +2,13 @@
 
 use super::scenario::*;
 
+/// A short time. I/O is instant in the model, so this covers all that does not wait for a timer.
+const MOMENT: u64 = 100;
 /// Long enough for a standby to take over.
 const LONG_PAUSE: u64 = 2 * FAILURE_TIMEOUT;
 /// Long enough for the node to notice, which takes half the failure timeout, but not for a
 /// failover.
-const SHORT_PAUSE: u64 = FAILURE_TIMEOUT / 2 + 100;
+const SHORT_PAUSE: u64 = FAILURE_TIMEOUT / 2 + MOMENT;
 
 #[test]
 fn replaced_node_steps_down() {
@@ -15,7 +17,7 @@ fn replaced_node_steps_down() {
     sim.run(LONG_PAUSE);
 
     sim.step(Step::Resume(0));
-    sim.always(100, |sim| {
+    sim.always(MOMENT, |sim| {
         sim.mode(0) != ServingMode::Serve && sim.is_active(1)
     });
     assert_eq!(sim.mode(0), ServingMode::Redirect(id(1)));
@@ -38,7 +40,7 @@ fn steps_down_despite_higher_term() {
 
     sim.step(Step::Heal);
     sim.step(Step::Resume(0));
-    sim.always(100, |sim| sim.is_active(1));
+    sim.always(MOMENT, |sim| sim.is_active(1));
     assert_eq!(sim.mode(0), ServingMode::Redirect(id(1)));
 }
 
@@ -72,13 +74,17 @@ fn resumes_once_peers_reply() {
 
 #[test]
 fn pause_delays_the_end_of_discovery_by_one_timeout() {
+    const PAUSE: u64 = 5 * FAILURE_TIMEOUT;
+    /// How far into the second pause the discovery timeout ends.
+    const TIMEOUT_AT: u64 = 1000;
+    /// The time before each pause.
+    const RUN: u64 = (DISCOVERY_TIMEOUT - PAUSE - TIMEOUT_AT) / 2;
+
     let mut sim = Scenario::new(2);
     sim.node(Isolate, 1);
     sim.node(Start, 1);
 
-    // The discovery timeout ends a second into the pause that follows the second run.
-    const PAUSE: u64 = 5000;
-    const RUN: u64 = (DISCOVERY_TIMEOUT - PAUSE - 1000) / 2;
+    // Neither of two pauses restarts the discovery.
     for _ in 0..2 {
         sim.run(RUN);
         sim.node(Pause, 1);
@@ -144,7 +150,7 @@ fn does_not_revive_failed_peer() {
     for node in [1, 2] {
         sim.inject(node, ElectionEvent::PauseDetected);
         assert_eq!(sim.world.view(node, 0), None);
-        sim.always(FAILURE_TIMEOUT + 100, |sim| {
+        sim.always(FAILURE_TIMEOUT + MOMENT, |sim| {
             sim.is_active(1) && sim.mode(2) == ServingMode::Redirect(id(1))
         });
         assert_eq!(sim.world.serving(), [0, 1]);
@@ -192,27 +198,36 @@ fn yields_to_restarted_replacement() {
     }
 }
 
-/// The write times out during the pause, so its completion starts no term.
-#[test]
-fn term_advance_does_not_hide_newer_replica() {
-    let mut sim = Scenario::converged(3);
-    sim.node(Isolate, 0);
-    sim.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
-    sim.node(Pause, 0);
-
-    sim.run(LONG_PAUSE);
-    let newest = sim.election(1).replica().position;
-    sim.node(Pause, 1);
-    sim.run(FAILURE_TIMEOUT / 2);
-
+/// Resumes node 0, completes its term write, and runs until it either steps down or serves.
+///
+/// The node reaches only node 2, so only that node's replica can show it that it was replaced.
+fn resume_with_pending_write(sim: &mut Scenario) {
     sim.step(Step::Heal);
-    // Only node 2 can tell node 0 that it was replaced.
     sim.link(Reset, 0, 1);
     sim.link(Partition, 0, 1);
 
     sim.step(Step::Resume(0));
     sim.step(Step::FinishWrite(0));
     sim.until(|sim| !sim.is_active(0) || sim.mode(0) == ServingMode::Serve);
+}
+
+/// The write times out during the pause, so its completion starts no term.
+#[test]
+fn term_advance_does_not_hide_newer_replica() {
+    let mut sim = Scenario::converged(3);
+
+    // Node 0 starts to write a new term, and is paused.
+    sim.node(Isolate, 0);
+    sim.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
+    sim.node(Pause, 0);
+
+    // Node 1 replaces it, and is then paused too.
+    sim.run(LONG_PAUSE);
+    let newest = sim.election(1).replica().position;
+    sim.node(Pause, 1);
+    sim.run(FAILURE_TIMEOUT / 2);
+
+    resume_with_pending_write(&mut sim);
     assert!(!sim.is_active(0), "{}", sim.world);
     assert_eq!(sim.term_advances(), 0);
 
@@ -226,19 +241,13 @@ fn term_write_during_the_check_does_not_hide_newer_replica() {
     let mut sim = Scenario::split(3);
     let newest = sim.election(1).replica().position;
 
+    // Node 0 starts to write a new term, and both active nodes are paused.
     sim.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
     sim.node(Pause, 0);
     sim.node(Pause, 1);
     sim.run(SHORT_PAUSE);
 
-    sim.step(Step::Heal);
-    // Only node 2 can tell node 0 that it was replaced.
-    sim.link(Reset, 0, 1);
-    sim.link(Partition, 0, 1);
-
-    sim.step(Step::Resume(0));
-    sim.step(Step::FinishWrite(0));
-    sim.until(|sim| !sim.is_active(0) || sim.mode(0) == ServingMode::Serve);
+    resume_with_pending_write(&mut sim);
     assert!(!sim.is_active(0), "{}", sim.world);
 
     sim.until_serving(2);

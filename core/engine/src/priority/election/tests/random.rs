@@ -4,17 +4,28 @@
 use super::checker::optional_steps;
 use super::scenario::*;
 
+// These two numbers only trade coverage for run time.
+const WALKS: u64 = 200;
+const STEPS_PER_WALK: usize = 40;
+
+const MIN_NODES: usize = 2;
+const MAX_NODES: usize = 5;
+
 /// Takes random steps that are `allowed`, and checks that the cluster converges afterwards.
 fn random_walks(allowed: fn(Step) -> bool) {
-    for seed in 0..200 {
+    for seed in 0..WALKS {
         println!("seed {seed}");
         let mut rng = fastrand::Rng::with_seed(seed);
-        let mut sim = Scenario::converged(rng.usize(2..=5));
+        let size = rng.usize(MIN_NODES..=MAX_NODES);
+        let mut sim = Scenario::converged(size);
 
-        for _ in 0..40 {
+        for _ in 0..STEPS_PER_WALK {
             let mut steps = optional_steps(&sim.world);
             steps.retain(|step| allowed(*step));
-            sim.step(steps[rng.usize(..steps.len())]);
+            let step = steps[rng.usize(..steps.len())];
+            sim.step(step);
+
+            // Half of the steps follow at once. The others can come at any stage of the recovery.
             if rng.bool() {
                 sim.run(rng.u64(..SETTLE));
             }
