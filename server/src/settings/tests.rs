@@ -2,17 +2,17 @@
 
 use super::*;
 
-/// Merges values without run-time defaults.
-fn merge(values: Vec<GivenValue>) -> Result<Settings, Failure> {
-    super::merge(values, |_| Ok(()))
-}
-
 const SAMPLE: &str = include_str!("../../../fairlock.sample.toml");
+
+/// Merges values without run-time defaults, such as the data directory.
+fn load(values: Vec<GivenValue>) -> Result<Settings, Failure> {
+    merge(values, |_| Ok(()))
+}
 
 /// Loads `text` as the file `f.toml`, and returns the settings or the error message.
 fn load_file(text: &str) -> Result<Settings, String> {
     parse_file(Path::new("f.toml"), text)
-        .and_then(merge)
+        .and_then(load)
         .map_err(|failure| failure.message)
 }
 
@@ -21,6 +21,22 @@ fn given(source: SettingSource, name: &'static str, text: &str) -> GivenValue {
         name,
         text: text.to_owned(),
         source,
+    }
+}
+
+fn in_file(line: usize) -> SettingSource {
+    let path = PathBuf::from("f.toml");
+    SettingSource::File { path, line }
+}
+
+/// Turns `# name = value` into an assignment, and returns any other line unchanged.
+fn uncomment(line: &str) -> &str {
+    let Some(comment) = line.strip_prefix("# ") else {
+        return line;
+    };
+    match comment.split_once(" = ") {
+        Some((name, _)) if !name.contains(' ') => comment,
+        _ => line,
     }
 }
 
@@ -39,19 +55,9 @@ fn sample_matches_defaults() {
     assert_eq!(load_file(SAMPLE).as_ref(), Ok(&Settings::default()));
 
     // The sample's assignments are commented out.
-    let uncommented: String = SAMPLE
-        .lines()
-        .map(|line| {
-            let assignment = line.strip_prefix("# ").filter(|rest| {
-                rest.split_once(" = ")
-                    .is_some_and(|(name, _)| !name.contains(' '))
-            });
-            format!("{}\n", assignment.unwrap_or(line))
-        })
-        .collect();
-
+    let lines: Vec<&str> = SAMPLE.lines().map(uncomment).collect();
     let values =
-        parse_file(Path::new("fairlock.sample.toml"), &uncommented).expect("a valid sample");
+        parse_file(Path::new("fairlock.sample.toml"), &lines.join("\n")).expect("a valid sample");
 
     // Each public setting appears once, with its default if it has one.
     let defaults = Settings::default();
@@ -62,6 +68,7 @@ fn sample_matches_defaults() {
             .find(|value| value.name == setting.name)
             .unwrap_or_else(|| panic!("the sample lacks {}", setting.name));
         if let Some(default) = defaults.show(setting.name) {
+            // Parse the value, because the sample may spell it in another unit.
             let mut copy = Settings::default();
             copy.set(setting.name, &shown.text)
                 .expect("a valid default");
@@ -151,17 +158,13 @@ fn file_errors_give_location_and_hint() {
 
 #[test]
 fn arguments_override_environment_which_overrides_file() {
-    let in_file = || SettingSource::File {
-        path: PathBuf::from("f.toml"),
-        line: 1,
-    };
-    let settings = merge(vec![
+    let settings = load(vec![
         given(SettingSource::Argument, "max_connections", "3"),
         given(SettingSource::Environment, "max_connections", "2"),
         given(SettingSource::Environment, "max_lease", "2"),
-        given(in_file(), "max_connections", "1"),
-        given(in_file(), "max_lease", "1"),
-        given(in_file(), "drain_timeout", "1"),
+        given(in_file(1), "max_connections", "1"),
+        given(in_file(2), "max_lease", "1"),
+        given(in_file(3), "drain_timeout", "1"),
     ])
     .expect("no conflict");
 
@@ -173,10 +176,6 @@ fn arguments_override_environment_which_overrides_file() {
 /// Only a value in the file that another source changes is reported, with the source that wins.
 #[test]
 fn reports_overrides_without_values() {
-    let in_file = |line| SettingSource::File {
-        path: PathBuf::from("f.toml"),
-        line,
-    };
     let lines = overridden(&[
         given(in_file(1), "listen", "127.0.0.1:1"),
         given(in_file(2), "max_connections", "1"),
@@ -200,21 +199,21 @@ fn reports_overrides_without_values() {
 /// `data_dir` and `ephemeral` exclude each other, so the one from the higher source must win.
 #[test]
 fn precedence_between_alternatives() {
-    let settings = merge(vec![
+    let settings = load(vec![
         given(SettingSource::Environment, "data_dir", "/somewhere"),
         given(SettingSource::Argument, "ephemeral", "true"),
     ])
     .expect("the argument wins");
     assert!(settings.ephemeral && settings.data_dir.is_none());
 
-    let settings = merge(vec![
+    let settings = load(vec![
         given(SettingSource::Environment, "ephemeral", "true"),
         given(SettingSource::Argument, "data_dir", "/somewhere"),
     ])
     .expect("the argument wins");
     assert!(!settings.ephemeral && settings.data_dir.is_some());
 
-    let failure = merge(vec![
+    let failure = load(vec![
         given(SettingSource::Argument, "data_dir", "/somewhere"),
         given(SettingSource::Argument, "ephemeral", "true"),
     ])

@@ -71,7 +71,7 @@ fn only_probes_skip_authentication() {
         assert!(
             response
                 .header("www-authenticate")
-                .is_some_and(|request| request.starts_with("Basic ")),
+                .is_some_and(|challenge| challenge.starts_with("Basic ")),
             "{path}"
         );
 
@@ -100,22 +100,20 @@ fn only_probes_skip_authentication() {
 /// The `Host` check protects the port against DNS rebinding.
 #[test]
 fn rejects_unknown_host() {
+    const MISDIRECTED_REQUEST: u16 = 421;
+
     let server = AdminServer::single();
     let with_host = |host: &str| {
-        exchange(
-            &server.admin,
-            &format!("GET /status.json HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"),
-        )
-        .status
+        let head =
+            format!("GET /status.json HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+        exchange(&server.admin, &head).status
     };
 
     assert_eq!(with_host("localhost:1"), 200);
-    // 421 is Misdirected Request. A request without a host gets it too.
-    assert_eq!(with_host("rebound.example"), 421);
-    assert_eq!(
-        exchange(&server.admin, "GET / HTTP/1.0\r\n\r\n").status,
-        421
-    );
+    assert_eq!(with_host("rebound.example"), MISDIRECTED_REQUEST);
+
+    let without_host = exchange(&server.admin, "GET / HTTP/1.0\r\n\r\n");
+    assert_eq!(without_host.status, MISDIRECTED_REQUEST);
 }
 
 #[test]
@@ -150,25 +148,24 @@ fn responses_have_security_headers_and_a_fresh_nonce() {
         );
     }
 
-    // Checks that the page uses the nonce in its policy, and returns that nonce.
-    let nonce = |response: &Response| {
-        let policy = response
-            .header("content-security-policy")
-            .expect("a policy");
-        let (_, rest) = policy.split_once("script-src 'nonce-").expect("a nonce");
-        let nonce = rest.split_once('\'').expect("its end").0.to_owned();
-
-        let attribute = format!("nonce=\"{nonce}\"");
-        let uses = response.text().matches(&attribute).count();
+    // The page's style and script carry the policy's nonce, and no placeholder is left.
+    let pages = [server.get("/"), server.get("/")];
+    for page in &pages {
+        let attribute = format!("nonce=\"{}\"", policy_nonce(page));
+        let uses = page.text().matches(&attribute).count();
         assert_eq!(uses, 2, "the style and the script");
+        assert!(!page.text().contains("{{nonce}}"));
+    }
 
-        assert!(!response.text().contains("{{nonce}}"));
-        nonce
-    };
+    assert_ne!(policy_nonce(&pages[0]), policy_nonce(&pages[1]));
+}
 
-    assert_ne!(
-        nonce(&server.get("/")),
-        nonce(&server.get("/")),
-        "nonce is not reused"
-    );
+/// Returns the nonce that the response's policy requires of scripts.
+fn policy_nonce(response: &Response) -> &str {
+    let policy = response
+        .header("content-security-policy")
+        .expect("a policy");
+    let (_, rest) = policy.split_once("script-src 'nonce-").expect("a nonce");
+    let (nonce, _) = rest.split_once('\'').expect("a closing quote");
+    nonce
 }

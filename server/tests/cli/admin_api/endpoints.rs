@@ -1,105 +1,117 @@
 //! The JSON endpoints that list locks, holders and waiters.
 
 use super::{AdminServer, HOLD_SECONDS, hold, send_acquire};
-use fairlock_test_support::{eventually, fairlock, outcome};
+use fairlock::__internal::protocol::limits::KEY_BYTES;
+use fairlock_test_support::{eventually, fairlock, outcome, wait_for};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// The number of rows on a page if the request has no `limit`.
+const DEFAULT_LIMIT: usize = 100;
+/// The highest valid `limit`.
+const MAX_LIMIT: usize = 1000;
+
+fn rows(list: &Value) -> &[Value] {
+    list.as_array().expect("a list")
+}
+
+/// Returns the key of each row. They must be valid UTF-8.
+fn keys(list: &Value) -> Vec<&str> {
+    let keys = rows(list)
+        .iter()
+        .map(|row| row["key"].as_str().expect("a key"));
+    keys.collect()
+}
+
+fn seconds(time: &Value) -> f64 {
+    time.as_f64().expect("seconds")
+}
 
 #[test]
 fn contended_keys_oldest_locks_and_waiters_are_listed() {
+    /// A generous bound on the seconds between a grant and its listing.
+    const MAX_ELAPSED: f64 = 100.0;
+
     let server = AdminServer::single();
     let mut holder = server.client();
     holder.request("H 1 name=holder%20one");
-    let tokens: Vec<String> = [&b"old"[..], b"middle", b"young"]
-        .iter()
-        .map(|key| hold(&mut holder, key))
-        .collect();
+    let old_token = hold(&mut holder, b"old");
+    hold(&mut holder, b"middle");
+    hold(&mut holder, b"young");
 
+    // Two requests wait for `middle`, and one for `young`.
     let mut waiter = server.client();
     for key in ["middle", "young", "middle"] {
         waiter.send_line(&format!("A {key} 30 60"));
     }
 
-    let keys = |list: &Value| -> Vec<String> {
-        list.as_array()
-            .expect("a list")
-            .iter()
-            .map(|row| row["key"].as_str().expect("text").to_owned())
-            .collect()
-    };
-    let mut status = Value::Null;
-    eventually("both lists are right", || {
-        status = server.json("/status.json");
-        keys(&status["contended_keys"]) == ["middle", "young"]
-            && keys(&status["oldest_locks"]) == ["old", "middle", "young"]
+    let status = wait_for("both lists are right", || {
+        let status = server.json("/status.json");
+        let is_right = keys(&status["contended_keys"]) == ["middle", "young"]
+            && keys(&status["oldest_locks"]) == ["old", "middle", "young"];
+        is_right.then_some(status)
     });
-
-    // The lists cover all keys.
     assert_eq!(status["scan_complete"], true);
 
     // The contended keys are the second and third of the oldest locks.
-    for (index, waiters) in [2, 1].into_iter().enumerate() {
-        let queue = &status["contended_keys"][index];
-        assert_eq!(queue["waiters"], waiters);
-        assert_eq!(
-            queue["holder_age"],
-            status["oldest_locks"][index + 1]["age"]
-        );
-    }
+    let contended = &status["contended_keys"];
+    let oldest = &status["oldest_locks"];
+    assert_eq!(contended[0]["waiters"], 2);
+    assert_eq!(contended[0]["holder_age"], oldest[1]["age"]);
+    assert_eq!(contended[1]["waiters"], 1);
+    assert_eq!(contended[1]["holder_age"], oldest[2]["age"]);
 
-    let oldest = &status["oldest_locks"][0];
-    assert_eq!(
-        (&oldest["token"], &oldest["name"]),
-        (&json!(tokens[0]), &json!("holder one"))
-    );
-    assert!(oldest["age"].as_f64().is_some_and(|age| age > 0.0));
-    // Only a small part of the lease can have passed.
-    let remaining = oldest["remaining"].as_f64().expect("seconds");
-    assert!(remaining > HOLD_SECONDS - 100.0 && remaining <= HOLD_SECONDS);
+    // A lock's row describes its holder.
+    let old = &oldest[0];
+    assert_eq!(old["token"], old_token);
+    assert_eq!(old["name"], "holder one");
+    assert!(seconds(&old["age"]) > 0.0, "{old}");
+    let elapsed = HOLD_SECONDS - seconds(&old["remaining"]);
+    assert!((0.0..MAX_ELAPSED).contains(&elapsed), "{old}");
 
-    // The waiters of one key are listed in order, and `count` ignores `limit`.
-    let queue = server.json("/waiters.json?key=middle");
-    assert_eq!(
-        (&queue["key"], &queue["count"]),
-        (&json!("middle"), &json!(2))
-    );
-    let rows = queue["waiters"].as_array().expect("rows");
-    assert_eq!(
-        rows.iter().map(|row| &row["position"]).collect::<Vec<_>>(),
-        [&json!(1), &json!(2)]
-    );
-    let waited = |row: &Value| row["waited"].as_f64().expect("seconds");
-    assert!(waited(&rows[0]) >= waited(&rows[1]));
-
-    let first = server.json("/waiters.json?key=middle&limit=1");
-    assert_eq!(
-        (&first["count"], first["waiters"].as_array().map(Vec::len)),
-        (&json!(2), Some(1))
-    );
-    assert_eq!(
-        server.json("/waiters.json?key=nobody")["waiters"],
-        json!([])
-    );
+    assert_lists_two_waiters(&server, "middle");
+    let unknown = server.json("/waiters.json?key=nobody");
+    assert_eq!(unknown["waiters"], json!([]));
 
     // The metrics summarize the same lists.
     let scrape = server.scrape();
     assert_eq!(scrape.value("fairlock_longest_queue_requests"), 2.0);
-    let oldest = scrape.value("fairlock_oldest_hold_seconds");
-    assert!(oldest > 0.0 && oldest < HOLD_SECONDS, "{oldest}");
+    let age = scrape.value("fairlock_oldest_hold_seconds");
+    assert!(age > 0.0 && age < HOLD_SECONDS, "{age}");
     eventually("a wait is reported", || {
         server.scrape().value("fairlock_oldest_wait_seconds") > 0.0
     });
 
     // A released lock leaves the list.
-    holder.request(&format!("R old {}", tokens[0]));
+    holder.request(&format!("R old {old_token}"));
     eventually("the lock is no longer listed", || {
         keys(&server.json("/status.json")["oldest_locks"])[0] != "old"
     });
 }
 
+fn assert_lists_two_waiters(server: &AdminServer, key: &str) {
+    let queue = server.json(&format!("/waiters.json?key={key}"));
+    assert_eq!(queue["key"], key);
+    assert_eq!(queue["count"], 2);
+
+    let [first, second] = rows(&queue["waiters"]) else {
+        panic!("expected two waiters: {queue}");
+    };
+    assert_eq!(first["position"], 1);
+    assert_eq!(second["position"], 2);
+    assert!(seconds(&first["waited"]) >= seconds(&second["waited"]));
+
+    // `limit` shortens the list, but does not affect `count`.
+    let page = server.json(&format!("/waiters.json?key={key}&limit=1"));
+    assert_eq!(rows(&page["waiters"]).len(), 1);
+    assert_eq!(page["count"], 2);
+}
+
 #[test]
 fn pagination_lists_each_key_once() {
+    const LIMIT: usize = 100;
     /// The keys with each of the two prefixes, which fill two and a half pages.
-    const KEYS: usize = 250;
+    const KEYS: usize = 2 * LIMIT + LIMIT / 2;
 
     let server = AdminServer::single();
     let mut client = server.client();
@@ -108,58 +120,59 @@ fn pagination_lists_each_key_once() {
         hold(&mut client, format!("b:{number}").as_bytes());
     }
 
-    let mut seen: Vec<String> = Vec::new();
-    let mut path = "/locks.json?prefix=a:&limit=100".to_owned();
+    // Follow `next` to the last page.
+    let first_page = format!("/locks.json?prefix=a:&limit={LIMIT}");
+    let mut path = first_page.clone();
+    let mut seen = Vec::new();
     loop {
         let page = server.json(&path);
-        let rows = page["locks"].as_array().expect("rows");
-        assert!(rows.len() <= 100);
-        seen.extend(
-            rows.iter()
-                .map(|row| row["key"].as_str().expect("text").to_owned()),
-        );
+        let listed = keys(&page["locks"]);
+        assert!(listed.len() <= LIMIT);
+        seen.extend(listed.into_iter().map(str::to_owned));
+
         let Some(next) = page["next"]["key"].as_str() else {
             break;
         };
-        path = format!("/locks.json?prefix=a:&limit=100&after={next}");
+        path = format!("{first_page}&after={next}");
     }
-
     assert_eq!(seen.len(), KEYS);
+    assert!(seen.iter().all(|key| key.starts_with("a:")));
 
     // No key appears twice.
     seen.sort();
     seen.dedup();
     assert_eq!(seen.len(), KEYS);
-    assert!(seen.iter().all(|key| key.starts_with("a:")));
 
-    assert_eq!(
-        server.json("/locks.json")["locks"].as_array().map(Vec::len),
-        Some(100),
-        "default page size"
-    );
+    let default_page = server.json("/locks.json");
+    assert_eq!(rows(&default_page["locks"]).len(), DEFAULT_LIMIT);
 }
 
 /// Keys that attempt injection or are not valid UTF-8.
 fn hostile_keys() -> Vec<Vec<u8>> {
-    let mut keys: Vec<Vec<u8>> = (0..=255).map(|byte| vec![byte]).collect();
-    keys.push((0..=255).collect());
+    // Every byte alone, and all of them together.
+    let mut keys: Vec<Vec<u8>> = (0..=u8::MAX).map(|byte| vec![byte]).collect();
+    keys.push((0..=u8::MAX).collect());
+
     keys.extend([
+        // The syntax of HTML, SQL, the page's template and a URL.
         b"</script><script>alert(1)</script>".to_vec(),
         b"\"><img src=x onerror=alert(1)>".to_vec(),
         b"'; DROP TABLE locks; --".to_vec(),
         b"{{nonce}}".to_vec(),
+        b"?key=a&key_hex=61#%2e%2e/..".to_vec(),
+        // Characters that change the text direction, end a line or are invisible.
         "\u{202e}gnp.exe\u{2066}".as_bytes().to_vec(),
         "a\u{0}b\r\nX-Header: y".as_bytes().to_vec(),
         "\u{feff}\u{2028}\u{2029}".as_bytes().to_vec(),
+        // Long keys. Only the last length matters: it is the maximum.
         "🔒".repeat(63).as_bytes().to_vec(),
         vec![b'x'; 255],
-        vec![0xff; 512],
-        b"?key=a&key_hex=61#%2e%2e/..".to_vec(),
+        vec![0xff; KEY_BYTES],
     ]);
     keys
 }
 
-/// Decodes a row's key.
+/// Decodes a row's key, which is in `key` if it is valid UTF-8, and in `key_hex` otherwise.
 fn bytes_of(row: &Value) -> Vec<u8> {
     match (row["key"].as_str(), row["key_hex"].as_str()) {
         (Some(text), None) => text.as_bytes().to_vec(),
@@ -167,7 +180,7 @@ fn bytes_of(row: &Value) -> Vec<u8> {
             .step_by(2)
             .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex digits"))
             .collect(),
-        both => panic!("{both:?}"),
+        _ => panic!("expected either key or key_hex: {row}"),
     }
 }
 
@@ -178,114 +191,107 @@ fn binary_keys_round_trip() {
     let hello = client.request("H 1 name=</script>\"'<b>%0A");
     assert!(hello.starts_with("H 1 "));
 
+    let mut tokens = BTreeMap::new();
+    for key in hostile_keys() {
+        let token = hold(&mut client, &key);
+        tokens.insert(key, token);
+    }
+
     // The list shows every key with its token, and the client's name unchanged.
-    let mut tokens: Vec<(Vec<u8>, String)> = hostile_keys()
-        .into_iter()
-        .map(|key| (key.clone(), hold(&mut client, &key)))
-        .collect();
-
-    let page = server.json("/locks.json?limit=1000");
-    let rows = page["locks"].as_array().expect("rows");
-    let mut listed: Vec<(Vec<u8>, String)> = rows
-        .iter()
-        .map(|row| {
-            (
-                bytes_of(row),
-                row["token"].as_str().expect("text").to_owned(),
-            )
-        })
-        .collect();
-    tokens.sort();
-    listed.sort();
+    let page = server.json(&format!("/locks.json?limit={MAX_LIMIT}"));
+    let mut listed = BTreeMap::new();
+    for row in rows(&page["locks"]) {
+        assert_eq!(row["name"], "</script>\"'<b>\n");
+        let token = row["token"].as_str().expect("a token");
+        let duplicate = listed.insert(bytes_of(row), token.to_owned());
+        assert_eq!(duplicate, None, "{row}");
+    }
     assert_eq!(listed, tokens);
-    assert!(rows.iter().all(|row| row["name"] == "</script>\"'<b>\n"));
 
+    // Each key gets one waiter, whose wait of 0 has no time limit.
     let mut waiter = server.client();
-    for (key, _) in &tokens {
+    for key in tokens.keys() {
         send_acquire(&mut waiter, key, "30 0");
     }
     eventually("all requests are queued", || {
         server.json("/status.json")["waiting"] == tokens.len()
     });
 
-    // Both spellings of a key work as a key and as a prefix.
-    for (key, _) in &tokens {
+    // Both encodings of a key work as a key and as a prefix.
+    for key in tokens.keys() {
         let hex: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
         let percent: String = key.iter().map(|byte| format!("%{byte:02X}")).collect();
+
         for query in [format!("key_hex={hex}"), format!("key={percent}")] {
             let queue = server.json(&format!("/waiters.json?{query}"));
-            assert_eq!(
-                (bytes_of(&queue), &queue["count"]),
-                (key.clone(), &json!(1)),
-                "{query}"
-            );
+            assert_eq!(bytes_of(&queue), *key, "{query}");
+            assert_eq!(queue["count"], 1, "{query}");
+        }
 
-            let found = server.json(&format!(
-                "/locks.json?{}&limit=1000",
-                query.replacen("key", "prefix", 1)
-            ));
-            let found = found["locks"].as_array().expect("rows");
-            assert!(found.iter().any(|row| bytes_of(row) == *key), "{query}");
-            assert!(
-                found.iter().all(|row| bytes_of(row).starts_with(key)),
-                "{query}"
-            );
+        for query in [format!("prefix_hex={hex}"), format!("prefix={percent}")] {
+            let page = server.json(&format!("/locks.json?{query}&limit={MAX_LIMIT}"));
+            let found: Vec<Vec<u8>> = rows(&page["locks"]).iter().map(bytes_of).collect();
+            assert!(found.contains(key), "{query}");
+            assert!(found.iter().all(|other| other.starts_with(key)), "{query}");
         }
     }
 }
 
+/// Returns a lock's row without the fields that change from one request to the next.
+fn without_times(row: &Value) -> Value {
+    let mut fields = row.as_object().expect("a row").clone();
+    fields.remove("age");
+    fields.remove("remaining");
+    Value::Object(fields)
+}
+
 #[test]
 fn semaphore_appears_in_lists_and_metrics() {
+    /// The exact number does not matter.
+    const PERMITS: usize = 70;
+
     let server = AdminServer::single();
     let mut client = server.client();
 
-    // 70 holders fill the semaphore. Then one request waits, and one observes the key.
-    for number in 0..70 {
-        client.request(&format!("A k 600 - limit=70 value=v%20{number}"));
+    // The holders take all permits. Then one request waits, and one observes the key.
+    for number in 1..=PERMITS {
+        client.request(&format!("A k 600 - limit={PERMITS} value=v%20{number}"));
     }
-    client.send_line("A k 600 0 limit=70");
+    client.send_line(&format!("A k 600 0 limit={PERMITS}"));
     client.send_line("O k - #1");
     client.expect_no_reply();
 
+    // The lists of locks and of waiters show the mode.
     let lock = &server.json("/locks.json")["locks"][0];
-    assert_eq!(
-        json!([lock["mode"], lock["limit"], lock["holder_count"]]),
-        json!(["permit", 70, 70])
-    );
-    assert_eq!(
-        server.json("/waiters.json?key=k")["waiters"][0]["mode"],
-        "permit"
-    );
+    assert_eq!(lock["mode"], "permit");
+    assert_eq!(lock["limit"], PERMITS);
+    assert_eq!(lock["holder_count"], PERMITS);
+    let queue = server.json("/waiters.json?key=k");
+    assert_eq!(queue["waiters"][0]["mode"], "permit");
 
-    let printed = |command: &[&str]| -> Value {
-        let mut command = fairlock(command);
-        command.args(["--json", "--servers", &server.address]);
-        serde_json::from_str(&outcome(command).out).expect("JSON")
-    };
-    let without_times = |row: &Value| {
-        let mut row = row.as_object().expect("a row").clone();
-        for time in ["age", "remaining"] {
-            assert!(row.remove(time).is_some_and(|time| time.is_f64()));
-        }
-        row
-    };
+    // `fairlock locks` prints the same fields.
+    let output = outcome(fairlock(["locks", "--json", "--servers", &server.address]));
+    let list: Value = serde_json::from_str(&output.out).expect("JSON");
+    let printed = &list["locks"][0];
+    for row in [printed, lock] {
+        assert!(row["age"].is_f64() && row["remaining"].is_f64(), "{row}");
+    }
+    assert_eq!(without_times(printed), without_times(lock));
 
-    assert_eq!(
-        without_times(&printed(&["locks"])["locks"][0]),
-        without_times(lock),
-        "the command prints the same fields"
-    );
+    // The first page of holders ends one short, so the second one has only the last holder.
+    let limit = PERMITS - 1;
+    let first = server.json(&format!("/holders.json?key=k&limit={limit}"));
+    assert_eq!(first["count"], PERMITS);
+    assert_eq!(first["holders"][limit - 1]["value"], format!("v {limit}"));
 
-    // The first page ends one holder short.
-    let page = server.json("/holders.json?key=k&limit=69");
-    assert_eq!(page["count"], 70);
-    assert_eq!(page["holders"][68]["value"], "v 68");
-    let next = page["next"].as_str().expect("a token");
-    let page = server.json(&format!("/holders.json?key=k&after={next}"));
-    assert_eq!(page["holders"][0]["value"], "v 69");
-    assert_eq!(page["next"], Value::Null);
+    let next = first["next"].as_str().expect("a token");
+    let second = server.json(&format!("/holders.json?key=k&after={next}"));
+    assert_eq!(second["holders"][0]["value"], format!("v {PERMITS}"));
+    assert_eq!(second["next"], Value::Null);
 
+    // The metrics count the holders and the observer.
     let scrape = server.scrape();
-    assert_eq!(scrape.value("fairlock_holders{mode=\"permit\"}"), 70.0);
+    let holders = scrape.value("fairlock_holders{mode=\"permit\"}");
+    assert_eq!(holders, PERMITS as f64);
     assert_eq!(scrape.value("fairlock_observers"), 1.0);
 }

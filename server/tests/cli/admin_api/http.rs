@@ -2,8 +2,11 @@
 
 use fairlock_test_support::TIMEOUT;
 use serde_json::Value;
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
+
+/// The empty line between the headers and the body.
+const END_OF_HEAD: &[u8] = b"\r\n\r\n";
 
 #[derive(Debug)]
 pub(super) struct Response {
@@ -14,11 +17,15 @@ pub(super) struct Response {
 }
 
 impl Response {
+    /// Returns the value of a header, whose name must be in lower case. Panics on a duplicate.
     pub(super) fn header(&self, name: &str) -> Option<&str> {
-        let mut found = self.headers.iter().filter(|(other, _)| other == name);
-        let first = found.next().map(|(_, value)| value.as_str());
-        assert!(found.next().is_none(), "{name} is duplicated");
-        first
+        let found: Vec<_> = self
+            .headers
+            .iter()
+            .filter(|(other, _)| other == name)
+            .collect();
+        assert!(found.len() <= 1, "{name} is duplicated");
+        found.first().map(|(_, value)| value.as_str())
     }
 
     pub(super) fn text(&self) -> &str {
@@ -31,10 +38,19 @@ impl Response {
     }
 }
 
+/// Opens a connection whose reads fail after [`TIMEOUT`].
 pub(super) fn connect(address: &str) -> TcpStream {
     let socket = TcpStream::connect(address).expect("connect");
     socket.set_read_timeout(Some(TIMEOUT)).expect("set timeout");
     socket
+}
+
+/// Asserts that the server closes the connection without sending any data.
+pub(super) fn expect_closed(socket: &mut TcpStream) {
+    match socket.read(&mut [0]) {
+        Ok(count) => assert_eq!(count, 0),
+        Err(error) => assert_eq!(error.kind(), ErrorKind::ConnectionReset),
+    }
 }
 
 /// Sends a raw request and reads until the server closes the connection.
@@ -44,28 +60,30 @@ pub(super) fn exchange(address: &str, head: &str) -> Response {
     read_response(&mut socket)
 }
 
+/// Reads until the server closes the connection.
 pub(super) fn read_response(socket: &mut TcpStream) -> Response {
     let mut bytes = Vec::new();
     socket.read_to_end(&mut bytes).expect("read response");
 
     let end = bytes
-        .windows(4)
-        .position(|four| four == b"\r\n\r\n")
+        .windows(END_OF_HEAD.len())
+        .position(|window| window == END_OF_HEAD)
         .unwrap_or_else(|| panic!("incomplete response: {:?}", String::from_utf8_lossy(&bytes)));
     let head = std::str::from_utf8(&bytes[..end]).expect("UTF-8 headers");
+    let body = bytes[end + END_OF_HEAD.len()..].to_vec();
+
     let mut lines = head.split("\r\n");
-    let status = lines.next().and_then(|line| line.split(' ').nth(1));
+    let status_line = lines.next().expect("a status line");
+    let status = status_line.split(' ').nth(1).expect("a status");
     let headers = lines.map(|line| {
         let (name, value) = line.split_once(": ").expect("a header");
         (name.to_ascii_lowercase(), value.to_owned())
     });
 
     Response {
-        status: status
-            .and_then(|status| status.parse().ok())
-            .expect("a status"),
+        status: status.parse().expect("a status code"),
         headers: headers.collect(),
-        body: bytes[end + 4..].to_vec(),
+        body,
     }
 }
 

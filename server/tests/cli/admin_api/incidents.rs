@@ -21,14 +21,9 @@ fn expiry_is_logged_escaped_and_listed() {
 
     // The endpoint returns the original text.
     let incident = &server.json("/incidents.json?key=a%0Ab")["incidents"][0];
-    assert_eq!(
-        json!([
-            incident["kind"],
-            incident["key"],
-            incident["client"]["name"]
-        ]),
-        json!(["expired", "a\nb", "job\u{1b}[2J"])
-    );
+    assert_eq!(incident["kind"], "expired");
+    assert_eq!(incident["key"], "a\nb");
+    assert_eq!(incident["client"]["name"], "job\u{1b}[2J");
 }
 
 /// Many JSON parsers read numbers as doubles, which cannot hold every 64-bit integer.
@@ -50,8 +45,7 @@ fn incidents_are_filtered_and_paged() {
     // Each forced release is an incident.
     for key in ["a", "ab", "b"] {
         let token = hold(&mut holder, key.as_bytes());
-        operator.send(format!("R {key} {token} force=1\n").as_bytes());
-        operator.read_line();
+        operator.request(&format!("R {key} {token} force=1"));
     }
 
     // Incidents are listed newest first. The oldest is the node's role change, which has no key.
@@ -67,7 +61,8 @@ fn incidents_are_filtered_and_paged() {
         let page = server.json(&format!("/incidents.json?{query}"));
         let incidents = page["incidents"].as_array().expect("a list").iter();
         let found: Value = incidents.map(|incident| incident["key"].clone()).collect();
-        assert_eq!((found, &page["next"]), (keys, &next), "{query}");
+        assert_eq!(found, keys, "{query}");
+        assert_eq!(page["next"], next, "{query}");
     }
 
     assert_eq!(server.get("/incidents.json?kind=other").status, 400);
@@ -84,7 +79,7 @@ fn stuck_lock_is_reported_but_leader_is_not() {
     client.read_line();
 
     // The leader is older, but it is not listed.
-    eventually("the scan", || {
+    eventually("the stuck lock is listed first", || {
         server.json("/status.json")["oldest_locks"][0]["key"] == "stuck"
     });
 
@@ -93,5 +88,10 @@ fn stuck_lock_is_reported_but_leader_is_not() {
         send_acquire(&mut client, b"stuck", "600 0.01");
         client.read_line();
     }
-    assert!(server.scrape().samples["fairlock_longest_failure_streak_seconds"] > 0.0);
+    assert!(
+        server
+            .scrape()
+            .value("fairlock_longest_failure_streak_seconds")
+            > 0.0
+    );
 }

@@ -4,6 +4,14 @@ use super::{AdminServer, Scrape, hold};
 use fairlock_test_support::{RawClient, eventually};
 use serde_json::json;
 
+/// The wait of the acquire that times out, in seconds.
+const SHORT_WAIT: f64 = 0.05;
+/// The lease of the lock that expires, in seconds.
+const SHORT_LEASE: f64 = 0.05;
+/// A generous bound on the seconds from a release to the next grant. It catches only a wrong unit
+/// or starting point.
+const MAX_RELEASE_TO_GRANT: f64 = 10.0;
+
 #[test]
 fn counters_match_requests() {
     let server = AdminServer::single();
@@ -11,7 +19,7 @@ fn counters_match_requests() {
     let mut one = server.client();
     let mut two = server.client();
 
-    send_requests_of_every_kind(&server, &mut one, &mut two);
+    send_requests(&server, &mut one, &mut two);
 
     let after = server.scrape();
     after.assert_monotonic(&before);
@@ -25,14 +33,14 @@ fn counters_match_requests() {
 }
 
 /// Causes three grants: `k` is released once and then stays held, and `short` expires.
-fn send_requests_of_every_kind(server: &AdminServer, one: &mut RawClient, two: &mut RawClient) {
+fn send_requests(server: &AdminServer, one: &mut RawClient, two: &mut RawClient) {
     let hello = one.request("H 1 id=00000000000000000000000000000001 name=worker");
     assert!(hello.starts_with("H 1 "));
 
     // One acquire is granted, one finds the key held, one times out, and one waits for the release.
     let token = hold(one, b"k");
     assert_eq!(two.request("A k 30 -"), "T k");
-    assert_eq!(two.request("A k 30 0.05"), "T k");
+    assert_eq!(two.request(&format!("A k 30 {SHORT_WAIT}")), "T k");
     two.send_line("A k 30 60");
     eventually("the request is queued", || {
         server.json("/status.json")["waiting"] == 1
@@ -46,7 +54,7 @@ fn send_requests_of_every_kind(server: &AdminServer, one: &mut RawClient, two: &
     assert_eq!(two.request(&format!("K k {next} 60")), "K k ok");
     assert_eq!(two.request(&format!("K k {token} 60")), "K k stale");
 
-    // One request of each remaining kind, and two invalid ones.
+    // One each of cancel, inspect, waiters, list, ping and status.
     assert_eq!(one.request("C k #77"), "C k none #77");
     assert!(one.request("I k").starts_with("I k held"));
     assert!(one.request("W k 5").starts_with("W k 0"));
@@ -55,10 +63,13 @@ fn send_requests_of_every_kind(server: &AdminServer, one: &mut RawClient, two: &
     assert!(one.read_line().starts_with("L "));
     assert_eq!(one.request("P"), "P");
     assert!(one.request("S").starts_with("S "));
+
+    // An unknown opcode, and a lease above `max_lease`.
     assert!(one.request("X").starts_with("E ? - syntax"));
     assert!(one.request("A k 999999999 -").starts_with("E A k lease"));
 
-    let short = one.request("A short 0.05 -");
+    // One lock is left to expire.
+    let short = one.request(&format!("A short {SHORT_LEASE} -"));
     assert!(short.starts_with("A short "));
     eventually("the lease expires", || {
         server.json("/status.json")["totals"]["expired"] == 1
@@ -124,9 +135,8 @@ fn assert_lock_and_node_metrics(scrape: &Scrape) {
     }
 
     // The expired lock was held for its full lease.
-    assert!(scrape.value("fairlock_hold_seconds_sum") >= 0.05);
-    // The generous bound catches only a wrong unit or starting point.
-    assert!(scrape.value("fairlock_release_to_grant_seconds_sum") < 10.0);
+    assert!(scrape.value("fairlock_hold_seconds_sum") >= SHORT_LEASE);
+    assert!(scrape.value("fairlock_release_to_grant_seconds_sum") < MAX_RELEASE_TO_GRANT);
 
     for series in [
         "process_resident_memory_bytes",
@@ -153,16 +163,19 @@ fn assert_status_totals(server: &AdminServer) {
         status["totals"]["failed_waits"],
         json!({"timeout": 1, "cancelled": 0, "disconnected": 0})
     );
+    assert_eq!(status["nodes"], json!([]), "no peers");
+    assert_eq!(status["histograms"]["wait"]["count"], 3);
 
+    // Two requests have waited for `k`: one was granted, and one timed out.
     eventually("the ended waits are listed", || {
         let row = &server.json("/status.json")["contended_keys"][0];
         let is_counted = row["key"] == "k" && row["grants"] == 1 && row["failed_waits"] == 1;
-        is_counted && row["waited"].as_f64() >= Some(0.05)
+        let waited = row["waited"].as_f64();
+        is_counted && waited.is_some_and(|seconds| seconds >= SHORT_WAIT)
     });
-    assert_eq!(status["nodes"], json!([]), "no peers");
-    assert_eq!(status["histograms"]["wait"]["count"], 3);
 }
 
+/// A client that does not ask for OpenMetrics gets the classic Prometheus text format.
 #[test]
 fn classic_format_matches_openmetrics() {
     let server = AdminServer::single();
@@ -175,31 +188,35 @@ fn classic_format_matches_openmetrics() {
     );
     let openmetrics = server.scrape();
 
-    let mut kinds = 0;
+    // Each family has the same type in both formats, and has no other metadata than its help.
+    let mut families = 0;
     let mut samples = Vec::new();
     for line in classic.text().lines() {
         let words: Vec<&str> = line.splitn(4, ' ').collect();
         match words[..] {
             ["#", "TYPE", name, kind] => {
-                let family = name.strip_suffix("_total").filter(|_| kind == "counter");
-                assert_eq!(family.is_some(), kind == "counter", "{line}");
-                assert_eq!(
-                    openmetrics.families[family.unwrap_or(name)].kind,
-                    kind,
-                    "{line}"
-                );
-                kinds += 1;
+                // Only the classic format includes `_total` in the name of a counter's family.
+                let family = match kind {
+                    "counter" => name.strip_suffix("_total").expect(line),
+                    _ => name,
+                };
+                assert_eq!(openmetrics.families[family].kind, kind, "{line}");
+                families += 1;
             }
             ["#", "HELP", name, _] => {
-                let next = format!("# TYPE {name} ");
-                assert!(classic.text().contains(&next), "{line}");
+                let type_line = format!("# TYPE {name} ");
+                assert!(classic.text().contains(&type_line), "{line}");
             }
             ["#", ..] => panic!("{line}"),
-            _ => samples.push(line.rsplit_once(' ').expect("a value").0),
+            _ => {
+                let (series, _) = line.rsplit_once(' ').expect("a value");
+                samples.push(series);
+            }
         }
     }
 
-    assert_eq!(kinds, openmetrics.families.len());
+    // Both formats have the same families and series.
+    assert_eq!(families, openmetrics.families.len());
     samples.sort_unstable();
     assert_eq!(samples, openmetrics.samples.keys().collect::<Vec<_>>());
 }

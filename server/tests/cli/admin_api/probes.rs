@@ -4,21 +4,19 @@ use super::{AdminServer, hold};
 use crate::exit;
 use fairlock_test_support::{Process, RawClient, eventually, fairlock, free_address, outcome};
 use rustix::process::Signal;
-use serde_json::json;
 use std::net::TcpListener;
 
 #[test]
-fn probes_during_shutdown() {
+fn draining_node_is_healthy_but_not_ready() {
+    // The drain timeout outlasts the test.
     let server = AdminServer::start(&["--admin", "127.0.0.1:0", "--drain-timeout", "60"], &[]);
     let ready = server.get("/readyz");
     assert_eq!((ready.status, ready.text()), (200, "ready: active\n"));
-    assert_eq!(
-        (server.get("/healthz").status, server.get("/healthz").text()),
-        (200, "ok\n")
-    );
+    let health = server.get("/healthz");
+    assert_eq!((health.status, health.text()), (200, "ok\n"));
 
-    let mut client = server.client();
     // The unread replies keep the server draining.
+    let mut client = server.client();
     client.leave_replies_unread();
     server.process.signal(Signal::TERM);
 
@@ -36,9 +34,11 @@ fn cluster_node_is_ready_only_once_it_has_a_role() {
     check_active_node_and_standby();
 }
 
-fn start_node(peers: &str, node: &str) -> AdminServer {
+/// Starts the node that is `node` in `peers`, with extra arguments.
+fn start_node(peers: &str, node: &str, arguments: &[&str]) -> AdminServer {
     let mut command = fairlock(["--peers", peers, "--node", node]);
     command.args(["--ephemeral", "--admin", "127.0.0.1:0"]);
+    command.args(arguments);
     AdminServer::from_process(Process::start(command))
 }
 
@@ -47,10 +47,10 @@ fn check_node_that_waits_for_a_peer() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let first = silent.local_addr().expect("bound").to_string();
     let own = free_address().to_string();
-    let mut starting = start_node(&format!("{first},{own}"), &own);
-
-    // The probe, the log and `status` give the same reason.
+    let mut starting = start_node(&format!("{first},{own}"), &own, &[]);
     assert_eq!(starting.get("/readyz").status, 503);
+
+    // The log, the probe and `status` give the same reason. It follows a varying number of seconds.
     let reason = format!("s more for {first}, which may be active");
     let logged = starting.process.wait_for_stderr("not serving yet");
     assert!(logged.contains(&reason), "{logged}");
@@ -60,6 +60,7 @@ fn check_node_that_waits_for_a_peer() {
     assert_eq!(status.code, exit::FAILED);
     assert!(status.err.contains(&reason), "{}", status.err);
 
+    // The node is alive nevertheless.
     assert_eq!(starting.get("/healthz").status, 200);
     assert_eq!(starting.json("/status.json")["ready"], false);
 }
@@ -68,8 +69,8 @@ fn check_active_node_and_standby() {
     let first = free_address().to_string();
     let second = free_address().to_string();
     let list = format!("{first},{second}");
-    let active = start_node(&list, &first);
-    let standby = start_node(&list, &second);
+    let active = start_node(&list, &first, &[]);
+    let standby = start_node(&list, &second, &[]);
 
     eventually("both are ready", || {
         [&active, &standby]
@@ -80,37 +81,35 @@ fn check_active_node_and_standby() {
     assert_eq!(standby.get("/readyz").text(), "ready: standby\n");
 
     hold(&mut RawClient::connect(&first), b"k");
-    eventually("the standby has caught up", || {
-        let status = active.json("/status.json");
-        let seen = status["nodes"].as_array().expect("nodes");
-        assert_eq!(
-            (&seen[0]["address"], &seen[0]["local"], &seen[0]["active"]),
-            (&json!(first), &json!(true), &json!(true))
-        );
-        assert_eq!(
-            (&seen[1]["address"], &seen[1]["local"], &seen[1]["active"]),
-            (&json!(second), &json!(false), &json!(false))
-        );
-        for node in seen {
-            assert_eq!(node["version"], env!("CARGO_PKG_VERSION"));
-        }
-        seen[1]["role"] == "standby" && seen[1]["synced"] == true && seen[1]["lag"] == 0
-    });
 
-    let metrics = active.scrape();
-    for (series, value) in [
-        (format!("fairlock_peer_up{{peer=\"{second}\"}}"), 1.0),
-        (format!("fairlock_peer_synced{{peer=\"{second}\"}}"), 1.0),
-        (
-            format!("fairlock_replication_lag_entries{{peer=\"{second}\"}}"),
-            0.0,
-        ),
-        ("fairlock_peer_problem".to_owned(), 0.0),
-        ("fairlock_role{role=\"active\"}".to_owned(), 1.0),
-    ] {
-        assert_eq!(metrics.value(&series), value, "{series}");
+    // The active node lists itself and then the standby.
+    let status = active.json("/status.json");
+    let nodes = status["nodes"].as_array().expect("nodes");
+    assert_eq!(nodes[0]["address"], first);
+    assert_eq!(nodes[0]["local"], true);
+    assert_eq!(nodes[0]["active"], true);
+    assert_eq!(nodes[1]["address"], second);
+    assert_eq!(nodes[1]["local"], false);
+    assert_eq!(nodes[1]["active"], false);
+    for node in nodes {
+        assert_eq!(node["version"], env!("CARGO_PKG_VERSION"));
     }
 
+    eventually("the standby has caught up", || {
+        let peer = &active.json("/status.json")["nodes"][1];
+        peer["role"] == "standby" && peer["synced"] == true && peer["lag"] == 0
+    });
+
+    // The active node's metrics agree.
+    let metrics = active.scrape();
+    let of_standby = |name: &str| metrics.value(&format!("{name}{{peer=\"{second}\"}}"));
+    assert_eq!(of_standby("fairlock_peer_up"), 1.0);
+    assert_eq!(of_standby("fairlock_peer_synced"), 1.0);
+    assert_eq!(of_standby("fairlock_replication_lag_entries"), 0.0);
+    assert_eq!(metrics.value("fairlock_peer_problem"), 0.0);
+    assert_eq!(metrics.value("fairlock_role{role=\"active\"}"), 1.0);
+
+    // The standby reports the active node and the replicated lock.
     let status = standby.json("/status.json");
     assert_eq!(status["role"], "standby");
     assert_eq!(status["active"], first);
@@ -127,15 +126,10 @@ fn metrics_report_a_peer_that_cannot_be_dialed() {
     let first = free_address().to_string();
     let second = free_address().to_string();
     let list = format!("{first},{second}");
-    let start = |node: &str, listen: &str| {
-        let mut command = fairlock(["--peers", &list, "--node", node, "--listen", listen]);
-        command.args(["--ephemeral", "--admin", "127.0.0.1:0"]);
-        AdminServer::from_process(Process::start(command))
-    };
 
     // The second node listens on another port than the one in `peers`.
-    let healthy = start(&first, &first);
-    let _misplaced = start(&second, "127.0.0.1:0");
+    let healthy = start_node(&list, &first, &["--listen", &first]);
+    let _misplaced = start_node(&list, &second, &["--listen", "127.0.0.1:0"]);
     eventually("the gauge rises", || {
         healthy.scrape().value("fairlock_peer_problem") == 1.0
     });

@@ -17,12 +17,17 @@ pub(super) fn start(dir: &TempDir, peers: &[String], index: usize) -> AdminServe
 #[test]
 fn shows_members_and_quorum() {
     let dir = TempDir::new("raft");
-    let names = [(); 3].map(|()| free_address().to_string());
-    let first = start(&dir, &names[..2], 0);
-    let second = start(&dir, &names[..2], 1);
-    let third = start(&dir, &names, 2);
-    let run = |line: &str| outcome(fairlock(line.split(' ').chain(["--servers", &names[0]])));
-    let metric = |name: &str| first.scrape().samples[&format!("fairlock_raft_{name}")];
+    let addresses: [String; 3] = std::array::from_fn(|_| free_address().to_string());
+    let first = start(&dir, &addresses[..2], 0);
+    let second = start(&dir, &addresses[..2], 1);
+    let third = start(&dir, &addresses, 2);
+
+    let run = |line: &str| {
+        outcome(fairlock(
+            line.split(' ').chain(["--servers", &addresses[0]]),
+        ))
+    };
+    let metric = |name: &str| first.scrape().value(&format!("fairlock_raft_{name}"));
 
     // The first two nodes form the cluster. The third is not a member yet.
     eventually("a leader", || first.get("/readyz").status == 200);
@@ -31,12 +36,12 @@ fn shows_members_and_quorum() {
     // `add` needs an address, and `remove` needs a member.
     assert_eq!(run("member add").code, exit::USAGE);
     assert_eq!(
-        run(&format!("member remove {}", names[2])).code,
+        run(&format!("member remove {}", addresses[2])).code,
         exit::REFUSED
     );
 
     // The third node joins.
-    let added = run(&format!("member add --json {}", names[2]));
+    let added = run(&format!("member add --json {}", addresses[2]));
     let added: Value = serde_json::from_str(&added.out).expect(&added.err);
     assert_eq!(added["members"][2]["role"], "follower");
     eventually("a synced follower", || third.get("/readyz").status == 200);
@@ -50,8 +55,9 @@ fn shows_members_and_quorum() {
     // The admin endpoints report the three voters.
     assert_eq!(second.json("/status.json")["raft"]["voters"], 3);
     let status = first.json("/status.json");
-    let versions = [0, 1, 2].map(|index| &status["nodes"][index]["version"]);
-    assert_eq!(versions, [env!("CARGO_PKG_VERSION"); 3]);
+    for index in 0..addresses.len() {
+        assert_eq!(status["nodes"][index]["version"], env!("CARGO_PKG_VERSION"));
+    }
     assert_eq!(metric("has_quorum"), 1.0);
     assert_eq!(metric("voters"), 3.0);
     assert!(metric("leader_changes_total") >= 1.0);
@@ -60,8 +66,8 @@ fn shows_members_and_quorum() {
     assert!(metric("fsync_seconds_sum") > 0.0);
 
     // The third node leaves again.
-    assert_eq!(run(&format!("member remove {}", names[2])).code, 0);
-    eventually("the removed node to be told", || {
+    assert_eq!(run(&format!("member remove {}", addresses[2])).code, 0);
+    eventually("the removed node reports its removal", || {
         let reason = &third.json("/status.json")["not_ready_reason"];
         reason
             .as_str()
@@ -78,14 +84,11 @@ fn shows_members_and_quorum() {
 
     // The commands report the same reason.
     let status = run("status");
-    assert!(
-        status.code == exit::FAILED && status.err.contains("no quorum"),
-        "{status:?}"
-    );
+    assert_eq!(status.code, exit::FAILED, "{status:?}");
+    assert!(status.err.contains("no quorum"), "{status:?}");
+
     let list = run("member list");
-    assert!(
-        list.code == exit::UNREACHABLE && list.err.contains("no quorum"),
-        "{list:?}"
-    );
+    assert_eq!(list.code, exit::UNREACHABLE, "{list:?}");
+    assert!(list.err.contains("no quorum"), "{list:?}");
     assert!(list.err.contains("fairlock recover"), "{list:?}");
 }

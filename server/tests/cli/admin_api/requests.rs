@@ -1,18 +1,31 @@
 //! Invalid requests, and the limits on headers and connections.
 
-use super::AdminServer;
-use super::http::{connect, exchange, read_response, request};
+use super::http::{connect, exchange, expect_closed, read_response, request};
+use super::{AdminServer, MAX_ADMIN_CONNECTIONS};
 use socket2::{Domain, Socket, Type};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-/// The admin port's limit on connections.
-const MAX_CONNECTIONS: usize = 64;
+// The admin port's limits on the headers of a request.
+const MAX_HEADER_BYTES: usize = 16 << 10;
+const MAX_HEADERS: usize = 64;
+/// The server also closes an idle connection after this time.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Asserts that the server still answers a probe on this connection.
+#[track_caller]
+fn assert_serves_probe(socket: &mut TcpStream) {
+    let request = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+    socket.write_all(request).expect("write");
+    assert_eq!(read_response(socket).status, 200);
+}
 
 #[test]
 fn rejects_invalid_requests() {
     let server = AdminServer::single();
+
+    // Only GET and HEAD are allowed.
     for path in ["/", "/status.json", "/metrics", "/healthz"] {
         for method in ["POST", "PUT", "DELETE", "PATCH", "OPTIONS"] {
             let response = request(&server.admin, method, path, &["Content-Length: 0"]);
@@ -27,6 +40,7 @@ fn rejects_invalid_requests() {
         assert_eq!((head.status, head.body.len()), (200, 0), "{path}");
     }
 
+    // The error for an unknown path points to the existing ones.
     let unknown = server.get("/admin.php");
     assert_eq!(unknown.status, 404);
     assert!(
@@ -35,6 +49,7 @@ fn rejects_invalid_requests() {
             .is_some_and(|error| error.contains("/status.json"))
     );
 
+    // A parameter is out of range, misspelled, missing or malformed.
     for path in [
         "/locks.json?limit=0",
         "/locks.json?prefx=a",
@@ -51,13 +66,14 @@ fn rejects_invalid_requests() {
 fn limits_size_number_and_duration_of_headers() {
     let server = AdminServer::single();
 
-    // The request line exceeds the limit of 16 KiB.
+    // The request line far exceeds the limit on bytes.
     let long = format!(
         "GET /?{} HTTP/1.1\r\nHost: localhost\r\n\r\n",
-        "x".repeat(64 << 10)
+        "x".repeat(4 * MAX_HEADER_BYTES)
     );
     let mut socket = connect(&server.admin);
-    // The server may close the connection before the write completes.
+    // The server closes the connection with unread input. The resulting reset can fail the write,
+    // and can discard the response.
     let _ = socket.write_all(long.as_bytes());
     let mut response = Vec::new();
     let _ = socket.read_to_end(&mut response);
@@ -67,17 +83,18 @@ fn limits_size_number_and_duration_of_headers() {
         "{response}"
     );
 
-    // The number of headers exceeds the limit of 64.
-    let many: String = (0..100)
+    // There are too many headers.
+    let many: String = (0..2 * MAX_HEADERS)
         .map(|number| format!("x-{number}: y\r\n"))
         .collect();
-    let many = exchange(
+    let response = exchange(
         &server.admin,
         &format!("GET / HTTP/1.1\r\nHost: localhost\r\n{many}\r\n"),
     );
-    assert_eq!(many.status, 431);
+    assert_eq!(response.status, 431);
 
-    // The headers never end, so the server gives up after its limit of 10 s.
+    // The headers never end. The server's `HEADER_TIMEOUT` is shorter than the read timeout that
+    // `connect` sets, so the read succeeds only if the server gives up.
     let mut slow = connect(&server.admin);
     slow.write_all(b"GET /healthz HTTP/1.1\r\nHost:")
         .expect("write");
@@ -89,28 +106,23 @@ fn limits_size_number_and_duration_of_headers() {
 
 #[test]
 fn connection_limit_evicts_oldest() {
-    /// The server closes an idle connection after this time, even without an eviction.
-    const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-
     let server = AdminServer::single();
     let begin = Instant::now();
-    let mut idle: Vec<TcpStream> = (0..MAX_CONNECTIONS)
+    let mut idle: Vec<TcpStream> = (0..MAX_ADMIN_CONNECTIONS)
         .map(|_| connect(&server.admin))
         .collect();
 
     // The port is full, so this request evicts a connection.
     assert_eq!(server.get("/healthz").status, 200);
-    match idle[0].read(&mut [0]) {
-        Ok(count) => assert_eq!(count, 0),
-        Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset),
-    }
-    assert!(begin.elapsed() < HEADER_TIMEOUT, "it only timed out");
+    expect_closed(&mut idle[0]);
+    assert!(
+        begin.elapsed() < HEADER_TIMEOUT,
+        "closed by the timeout, not evicted"
+    );
 
     // Newer connections stay open.
-    let mut last = idle.pop().expect("one of them");
-    last.write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
-        .expect("write");
-    assert_eq!(read_response(&mut last).status, 200);
+    let newest = idle.last_mut().expect("a connection");
+    assert_serves_probe(newest);
 }
 
 /// A probe is idle until its request arrives, which with TLS takes a round trip.
@@ -119,10 +131,11 @@ fn flood_from_one_address_spares_a_probe_from_another() {
     if std::net::TcpListener::bind("127.0.0.2:0").is_err() {
         return fairlock_test_support::skip("a second client address needs 127.0.0.2");
     }
+
     let server = AdminServer::single();
     let source: SocketAddr = "127.0.0.2:0".parse().unwrap();
     let target: SocketAddr = server.admin.parse().unwrap();
-    let stranger = |_| {
+    let connect_from_source = |_| {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&source.into()).unwrap();
         socket.connect(&target.into()).unwrap();
@@ -132,21 +145,23 @@ fn flood_from_one_address_spares_a_probe_from_another() {
     // The probe has the oldest connection. The server accepts connections in order, so it has seen
     // the whole flood once it answers a later one.
     let mut probe = connect(&server.admin);
-    let _flood: Vec<Socket> = (0..MAX_CONNECTIONS).map(stranger).collect();
+    let _flood: Vec<Socket> = (0..MAX_ADMIN_CONNECTIONS)
+        .map(connect_from_source)
+        .collect();
     assert_eq!(server.get("/healthz").status, 200);
 
-    probe
-        .write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
-        .expect("write");
-    assert_eq!(read_response(&mut probe).status, 200);
+    assert_serves_probe(&mut probe);
 }
 
 /// A rejected request must leave its connection idle. Otherwise the probe would be the only idle
-/// connection, and the next stranger would evict it.
+/// connection, and the next new connection would evict it.
 #[test]
-fn probe_displaces_connections_without_credentials() {
+fn probe_displaces_connections_of_rejected_requests() {
+    /// Few enough that the probe's connection does not become the oldest.
+    const LATER_CONNECTIONS: usize = 8;
+
     let server = AdminServer::single();
-    let stranger = |_| {
+    let connect_rejected = |_| {
         let mut socket = connect(&server.admin);
         // The host is not allowed.
         let request = b"GET / HTTP/1.1\r\nHost: stranger\r\n\r\n";
@@ -155,13 +170,10 @@ fn probe_displaces_connections_without_credentials() {
         socket
     };
 
-    // The port is full before the probe connects, and more strangers arrive before its request.
-    let _earlier: Vec<TcpStream> = (0..MAX_CONNECTIONS).map(stranger).collect();
+    // The port is full before the probe connects, and more clients connect before its request.
+    let _earlier: Vec<TcpStream> = (0..MAX_ADMIN_CONNECTIONS).map(connect_rejected).collect();
     let mut probe = connect(&server.admin);
-    let _later: Vec<TcpStream> = (0..8).map(stranger).collect();
+    let _later: Vec<TcpStream> = (0..LATER_CONNECTIONS).map(connect_rejected).collect();
 
-    probe
-        .write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
-        .expect("write");
-    assert_eq!(read_response(&mut probe).status, 200);
+    assert_serves_probe(&mut probe);
 }

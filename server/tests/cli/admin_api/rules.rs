@@ -1,7 +1,11 @@
 //! Compares the metrics in `docs/operations.md` and the alert rules with a real scrape.
 
 use super::{AdminServer, Scrape, hold};
+use fairlock::__internal::engine::metrics::Limit;
 use fairlock_test_support::{TempDir, certificates, free_address};
+
+const ALERT_RULES: &str = include_str!("../../../../packaging/helm/files/prometheus-rules.yaml");
+const OPERATIONS: &str = include_str!("../../../../docs/operations.md");
 
 /// A PromQL series selector, such as `fairlock_role{role="active"}`.
 #[derive(Debug)]
@@ -110,7 +114,10 @@ fn has_family(scrape: &Scrape, name: &str) -> bool {
 
 #[test]
 fn documented_metrics_exist() {
-    // Some series exist only with TLS, or only in Raft mode.
+    /// A rough lower bound for each file. Finding fewer means that the extraction is broken.
+    const MIN_SELECTORS: usize = 20;
+
+    // Some series exist only with TLS.
     let dir = TempDir::new("rules");
     certificates::write_all(dir.path());
     let certificate = dir.file("server.pem");
@@ -125,20 +132,18 @@ fn documented_metrics_exist() {
     ];
     let tls = AdminServer::start(&arguments, &[]).scrape();
 
-    let server = AdminServer::single();
     // Request counters appear only after the first request.
+    let server = AdminServer::single();
     hold(&mut server.client(), b"k");
     let single = server.scrape();
 
-    let peers = [(); 2].map(|()| free_address().to_string());
+    // Some series exist only in Raft mode. They appear even though the peer never starts.
+    let peers = [free_address().to_string(), free_address().to_string()];
     let raft = super::raft::start(&dir, &peers, 0).scrape();
 
-    let rules = include_str!("../../../../packaging/helm/files/prometheus-rules.yaml");
-    let operations = include_str!("../../../../docs/operations.md");
-    for text in [rules, operations] {
+    for text in [ALERT_RULES, OPERATIONS] {
         let selectors = find_selectors(text);
-        // Finding few selectors would mean that the extraction is broken.
-        assert!(selectors.len() >= 20, "only {selectors:?}");
+        assert!(selectors.len() >= MIN_SELECTORS, "only {selectors:?}");
         for selector in &selectors {
             let scrapes = [&single, &raft, &tls];
             assert!(
@@ -152,23 +157,18 @@ fn documented_metrics_exist() {
 #[test]
 fn all_limits_are_documented() {
     let scrape = AdminServer::single().scrape();
-    let operations = include_str!("../../../../docs/operations.md");
-    let limits = scrape
+    let counters: Vec<&String> = scrape
         .samples
         .keys()
-        .filter(|series| series.starts_with("fairlock_limits_reached_total{"));
+        .filter(|series| series.starts_with("fairlock_limits_reached_total{"))
+        .collect();
+    assert_eq!(counters.len(), Limit::ALL.len());
 
-    let mut count = 0;
-    for series in limits {
+    // Each limit has a row in a table.
+    for series in counters {
         let limit = series.split('"').nth(1).expect("a label value");
-        assert!(operations.contains(&format!("\n| `{limit}` |")), "{series}");
-        count += 1;
+        assert!(OPERATIONS.contains(&format!("\n| `{limit}` |")), "{series}");
     }
-
-    assert_eq!(
-        count,
-        fairlock::__internal::engine::metrics::Limit::ALL.len()
-    );
 }
 
 /// If the helpers above accepted everything, `documented_metrics_exist` could not fail.
