@@ -73,10 +73,8 @@ fn incidents_are_filtered_and_paged() {
 fn stuck_lock_is_reported_but_leader_is_not() {
     let server = AdminServer::single();
     let mut client = server.client();
-    send_acquire(&mut client, b"leader", "600 - campaign=1");
-    client.read_line();
-    send_acquire(&mut client, b"stuck", "600 - value=note");
-    client.read_line();
+    client.acquire("A leader 600 - campaign=1");
+    client.acquire("A stuck 600 - value=note");
 
     // The leader is older, but it is not listed.
     eventually("the stuck lock is listed first", || {
@@ -85,8 +83,8 @@ fn stuck_lock_is_reported_but_leader_is_not() {
 
     // It takes two timeouts behind one holder to make a streak of failures.
     for _ in 0..2 {
-        send_acquire(&mut client, b"stuck", "600 0.01");
-        client.read_line();
+        let reply = client.request("A stuck 600 0.01");
+        assert!(reply.starts_with("T stuck"), "{reply}");
     }
     assert!(
         server

@@ -35,9 +35,9 @@ fn assert_reached_once(server: &AdminServer, limit: &str) {
 #[test]
 fn memory_limit_is_counted_once() {
     const MAX_MEMORY: f64 = 64.0 * 1024.0;
-    /// An upper bound on the charge for one request below: the engine's `REQUEST_BYTES` of 1344,
-    /// plus three copies of a key of at most six bytes, rounded up.
-    const REQUEST_MEMORY: f64 = 1364.0;
+    /// The highest charge for one request below: the engine's `REQUEST_BYTES`, plus three copies of
+    /// a key of at most four bytes.
+    const REQUEST_MEMORY: f64 = 1344.0 + 3.0 * 4.0;
     /// Far more than the 50 or so requests that fit.
     const MAX_REQUESTS: usize = 1000;
 
