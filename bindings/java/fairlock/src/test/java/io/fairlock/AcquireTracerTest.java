@@ -15,6 +15,7 @@ import java.util.concurrent.TimeoutException;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 
+/** Tests the spans that a tracer sees. Each test must consume every span that it causes. */
 class AcquireTracerTest extends Fixture {
   private record Span(Thread caller, String key, Mode mode, Result result) {}
 
@@ -37,6 +38,7 @@ class AcquireTracerTest extends Fixture {
     assertEquals(List.of(), List.copyOf(spans));
   }
 
+  /** Checks that the next span has already ended with a grant, and started on this thread. */
   private void assertGranted(String key, Mode mode, long token) {
     var result = new Result(key, "granted", token, null, null);
     assertEquals(new Span(Thread.currentThread(), key, mode, result), spans.poll());
@@ -102,6 +104,7 @@ class AcquireTracerTest extends Fixture {
   @Test
   void heldKeyIsAnErrorOnlyAfterAWait() throws Exception {
     try (var held = other.lock("k")) {
+      // A call that does not wait has no error. The span of a set names its first key.
       traced.tryLock("k");
       assertEnded("k", "not_acquired");
 
@@ -111,6 +114,8 @@ class AcquireTracerTest extends Fixture {
       traced.reentrantLock("k").tryLock(0, MILLISECONDS);
       assertEnded("k", "not_acquired");
 
+      // A timeout has an error, and names the key that was held and its holder. The wait leaves a
+      // busy machine time to acquire "a" and to reach "k".
       var briefly = DEFAULTS.maxWait(Duration.ofSeconds(1));
       var timeout =
           assertThrows(
@@ -165,6 +170,7 @@ class AcquireTracerTest extends Fixture {
 
   @Test
   void failingTracerDoesNotAffectTheCall() throws Exception {
+    // The key selects whether the tracer throws at the start of the span or at its end.
     AcquireTracer failing =
         (key, mode) -> {
           if (key.equals("start")) {
@@ -177,6 +183,7 @@ class AcquireTracerTest extends Fixture {
 
     try (var client = builder().tracer(failing).build()) {
       for (String key : List.of("start", "end")) {
+        // Both kinds of call still get the lock, and a timeout keeps its own exception.
         client.lock(key).close();
         try (var lock = client.async().lock(key).get()) {
           var briefly = DEFAULTS.maxWait(Duration.ofMillis(200));

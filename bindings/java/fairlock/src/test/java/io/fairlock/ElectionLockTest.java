@@ -18,12 +18,13 @@ class ElectionLockTest extends Fixture {
     FencedLock leader = client.election("k").asLock("alpha", DEFAULTS);
     FencedLock follower = other.election("k").asLock("beta", DEFAULTS);
 
+    // The first candidate wins, and publishes its value.
     assertTrue(leader.tryLock());
     assertFalse(follower.tryLock());
     assertFalse(follower.tryLock(1, TimeUnit.MILLISECONDS));
     assertEquals("alpha", other.election("k").leader().orElseThrow().value());
 
-    // Closing a client ends only its campaigns.
+    // Closing the leader's client loses the leadership. The unlock reports that, and resigns.
     client.close();
     assertEquals(LostReason.CLOSED, assertThrows(LockLostException.class, leader::unlock).reason());
 
@@ -34,6 +35,7 @@ class ElectionLockTest extends Fixture {
 
   @Test
   void lockOfAnElectionLogsTheFirstFailureOfEachOutage() throws Exception {
+    // No server listens here, except briefly at the end of each outage.
     String address = Server.freeAddress();
     var outages = new LinkedBlockingQueue<String>();
     Consumer<LogRecord> listener =
@@ -59,6 +61,8 @@ class ElectionLockTest extends Fixture {
           assertTrue(leader.tryLock(30, TimeUnit.SECONDS));
           leader.unlock();
         }
+
+        // The other failures were not logged.
         assertNull(outages.peek());
       }
     }

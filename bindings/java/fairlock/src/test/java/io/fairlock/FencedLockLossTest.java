@@ -30,6 +30,8 @@ class FencedLockLossTest extends Fixture {
     for (Consumer<FencedLock> learn : waysToLearn) {
       FencedLock lost = lockTwiceAndLose();
       learn.accept(lost);
+
+      // The new hold does not inherit the count of the lost one, so one unlock frees the key.
       assertTrue(lost.tryLock());
       lost.unlock();
       assertFalse(other.locked("k"));
@@ -39,6 +41,8 @@ class FencedLockLossTest extends Fixture {
   @Test
   void everyOutstandingUnlockReportsTheLoss() throws Exception {
     FencedLock lost = lockTwiceAndLose();
+
+    // Learning of the loss, even through another instance, does not cancel the outstanding unlocks.
     assertThrows(LockLostException.class, lock::tryLock);
 
     // The thread locked twice, so only a third unlock is unbalanced.
@@ -49,6 +53,7 @@ class FencedLockLossTest extends Fixture {
 
   @Test
   void guardedUnlockFreesTheKeyAfterAStaleToken() throws Exception {
+    // The locked work either does not notice the loss, or learns of it from token().
     List<Runnable> bodies =
         List.of(() -> {}, () -> assertThrows(LockLostException.class, lock::token));
     for (Runnable body : bodies) {
@@ -74,6 +79,8 @@ class FencedLockLossTest extends Fixture {
   @Test
   void expiredHoldIsKeptOnlyByItsInstance() throws Exception {
     LockOptions brief = DEFAULTS.lease(Duration.ofSeconds(1));
+
+    // Two threads leave a lock to expire. Only this one keeps its instance.
     FencedLock kept = client.reentrantLock("k", brief);
     kept.lock();
 
@@ -84,9 +91,12 @@ class FencedLockLossTest extends Fixture {
     var thread = new WeakReference<>(task.thread);
     task = null;
     awaitCollection(thread);
+
+    // The other lease began earlier, so it has expired too. Its instance still reports that.
     assertThrows(LockLostException.class, kept::unlock);
   }
 
+  /** Returns a new instance for "k" whose hold is lost. This thread has not learned of that yet. */
   private FencedLock lockTwiceAndLose() throws Exception {
     var loss = new CompletableFuture<LostReason>();
     FencedLock lost = client.reentrantLock("k", DEFAULTS.onLost(loss::complete));
@@ -97,6 +107,10 @@ class FencedLockLossTest extends Fixture {
     return lost;
   }
 
+  /**
+   * Locks {@link #lock}, and reports that a database has rejected its token. The client then treats
+   * the lock as lost, although the server still has the grant.
+   */
   private void lockWithStaleToken() {
     lock.lock();
     assertThrows(

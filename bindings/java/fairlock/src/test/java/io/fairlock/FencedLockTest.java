@@ -13,6 +13,7 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.Test;
 
+/** Tests how a {@link FencedLock} ties a grant to a thread, and when that thread can reenter it. */
 class FencedLockTest extends Fixture {
   private final FencedLock lock = client.reentrantLock("k");
 
@@ -56,10 +57,12 @@ class FencedLockTest extends Fixture {
     assertTrue(sql.check().contains("fencing token " + lock.token()));
     assertNotNull(sql.reset());
 
+    // PostgreSQL needs no reset, and H2 is not supported.
     assertNull(lock.fenceSql("postgresql").reset());
     assertThrows(IllegalArgumentException.class, () -> lock.fenceSql("h2"));
     lock.unlock();
 
+    // A shared grant cannot fence a transaction.
     try (var reader = client.lock("k", DEFAULTS.shared())) {
       assertThrows(IllegalArgumentException.class, () -> reader.fenceSql("mysql"));
     }
@@ -85,8 +88,11 @@ class FencedLockTest extends Fixture {
   void sharedHoldIsNotUpgraded() {
     FencedLock reader = client.reentrantLock("k", DEFAULTS.shared());
     reader.lock();
+
+    // A try fails. A call that would wait for this thread's own grant throws instead.
     assertFalse(lock.tryLock());
     assertThrows(IllegalStateException.class, () -> lock.tryLock(1, TimeUnit.SECONDS));
+
     reader.unlock();
   }
 
@@ -120,6 +126,7 @@ class FencedLockTest extends Fixture {
       held.unlock();
     }
 
+    // A read-write lock chooses the modes itself.
     assertThrows(
         IllegalArgumentException.class, () -> client.readWriteLock("k", DEFAULTS.shared()));
   }
@@ -163,11 +170,13 @@ class FencedLockTest extends Fixture {
             });
     awaitWaiters("k", 2);
 
+    // Both are interrupted, and one leaves the queue.
     stubborn.thread.interrupt();
     yielding.thread.interrupt();
     assertFails(InterruptedException.class, yielding);
     awaitWaiters("k", 1);
 
+    // The other gets the lock, and its interrupt flag is still set.
     held.close();
     assertTrue(stubborn.get());
   }
@@ -176,10 +185,12 @@ class FencedLockTest extends Fixture {
   void heldLockSurvivesCollectionAndClose() throws Exception {
     FencedLock temporary = client.reentrantLock("k");
     temporary.lock();
+
     var reference = new WeakReference<>(temporary);
     temporary = null;
     awaitCollection(reference);
 
+    // Another instance finds the hold, even after the client has been closed.
     client.close();
     assertTrue(lock.isHeldByCurrentThread());
     lock.unlock();

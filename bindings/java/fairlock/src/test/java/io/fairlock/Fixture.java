@@ -12,7 +12,12 @@ import java.util.function.BooleanSupplier;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Timeout;
 
-/** Gives each test an embedded server, a client, and a second client that competes with it. */
+/**
+ * Gives each test an embedded server, a client, and a second client that competes with it.
+ *
+ * <p>Most waits in the tests have no limit of their own. The timeout of ten minutes only ends a
+ * test that hangs, so it is generous.
+ */
 @Timeout(600)
 abstract class Fixture {
   static final LockOptions DEFAULTS = LockOptions.defaults();
@@ -43,6 +48,7 @@ abstract class Fixture {
     }
   }
 
+  /** Runs the garbage collector until it has cleared the reference. */
   static void awaitCollection(Reference<?> reference) throws InterruptedException {
     await(
         () -> {
@@ -51,12 +57,13 @@ abstract class Fixture {
         });
   }
 
+  /** Waits for the future to fail with the given type of exception, and returns that exception. */
   static <E extends Throwable> E assertFails(Class<E> type, Future<?> future) {
     ExecutionException failure = assertThrows(ExecutionException.class, future::get);
     return assertInstanceOf(type, failure.getCause());
   }
 
-  /** A task on its own thread. */
+  /** A task that starts at once on its own thread, which a test can interrupt. */
   static final class Task<T> extends FutureTask<T> {
     final Thread thread = new Thread(this);
 

@@ -17,6 +17,7 @@ class LogTest extends Fixture {
     var records = new LinkedBlockingQueue<LogRecord>();
     Consumer<LogRecord> listener =
         record -> {
+          // Only acquires and releases have an outcome.
           if (record.outcome() != null) {
             records.add(record);
           }
@@ -60,15 +61,18 @@ class LogTest extends Fixture {
         logging.lock("k").close();
       }
 
+      // A loss is reported although the logger is still blocked.
       var lost = new CompletableFuture<LostReason>();
       LockHandle lock = logging.lock("k", DEFAULTS.onLost(lost::complete));
       other.forceRelease("k");
       assertEquals(LostReason.TAKEN, lost.get());
       assertFalse(lock.release());
 
+      // Once it runs again, the logger learns that records were dropped.
       unblock.complete(null);
       dropped.await();
     } finally {
+      // Do not leave the logger's thread blocked if the test fails.
       unblock.complete(null);
     }
   }

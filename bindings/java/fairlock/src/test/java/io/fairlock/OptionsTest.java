@@ -48,6 +48,7 @@ class OptionsTest extends Fixture {
 
   @Test
   void optionsAreValues() {
+    // The order of the calls does not matter. The numbers are arbitrary.
     Consumer<LostReason> listener = reason -> {};
     LockOptions options = DEFAULTS.limit(2).deadlineNanoTime(7).onLost(listener);
     LockOptions same = DEFAULTS.onLost(listener).deadlineNanoTime(7).limit(2);
@@ -81,6 +82,7 @@ class OptionsTest extends Fixture {
     }
   }
 
+  /** FOREVER is accepted although it exceeds the limit of a year. */
   @Test
   void foreverIsAValidWait() throws Exception {
     LockHandle lock = client.lock("k", DEFAULTS.maxWait(ChronoUnit.FOREVER.getDuration()));

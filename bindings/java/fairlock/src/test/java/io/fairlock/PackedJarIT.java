@@ -45,7 +45,7 @@ class PackedJarIT extends Fixture {
   @TempDir Path directory;
   private final List<Process> processes = new ArrayList<>();
 
-  /** The command through which processes start. */
+  /** A prefix for the command of every process that the test starts from now on. */
   private List<String> wrapper = List.of();
 
   @AfterEach
@@ -58,6 +58,7 @@ class PackedJarIT extends Fixture {
     Process holder = start(HoldLock.class, "-Dfairlock.native.dir=" + directory);
     assertEquals("held", holder.inputReader().readLine());
 
+    // The library was loaded from the directory, which is empty again.
     String mappings = Files.readString(Path.of("/proc/" + holder.pid() + "/maps"));
     assertTrue(mappings.contains(directory.toString()));
     assertEquals(0, directory.toFile().list().length);
@@ -84,6 +85,7 @@ class PackedJarIT extends Fixture {
     String python = System.getenv("FAIRLOCK_TEST_PYTHON");
     Assumptions.assumeTrue(python != null, "needs FAIRLOCK_TEST_PYTHON");
 
+    // HoldLock holds the same emoji. JNI's modified UTF-8 would encode it as a different key.
     String script = "import fairlock; print(fairlock.Client().try_acquire('\\U0001F512'))";
     Process holder = start(HoldLock.class);
     assertEquals("held", holder.inputReader().readLine());
@@ -92,12 +94,14 @@ class PackedJarIT extends Fixture {
 
   @Test
   void noexecDirectoryIsExplained() throws Exception {
+    // Each process gets a mount namespace in which this directory is mounted noexec.
     Path noexec = Files.createDirectory(directory.resolve("noexec"));
     String mount = "mount -t tmpfs -o noexec none \"$0\" && exec \"$@\"";
     wrapper =
         List.of("unshare", "--map-root-user", "--mount", "sh", "-c", mount, noexec.toString());
     Assumptions.assumeTrue(run(List.of("true")).waitFor() == 0, "needs mount namespaces");
 
+    // The library cannot be loaded from there.
     String temporary = "-Djava.io.tmpdir=" + noexec;
     assertLoadFails(start(HoldLock.class, temporary), noexec.toString());
 
@@ -117,12 +121,14 @@ class PackedJarIT extends Fixture {
     Process exiting = start(ShutdownHook.class, "-Dhow=" + how);
     assertEquals("held", exiting.inputReader().readLine());
 
+    // The program exits by itself, unless it waits for a signal. Its hook then takes a second lock.
     if (how.equals("signal")) {
       exiting.toHandle().destroy();
     }
     assertEquals("locked in the hook", exiting.inputReader().readLine());
     assertEquals(2, client.status().held()); // The keys are "main" and "hook".
 
+    // Closing the input lets the hook release its lock. The other one stays held, with a warning.
     String output = remainingOutput(exiting);
     assertTrue(output.matches("fairlock: .* stay held .*: \"main\"\n"), output);
     assertTrue(client.locked("main"));
@@ -190,9 +196,11 @@ class PackedJarIT extends Fixture {
   @ValueSource(strings = {"-DfirstCall=true", "-DfirstCall=false"})
   @EnabledOnOs(OS.LINUX)
   void clientRecoversFromTheThreadLimit(String phase) throws Exception {
+    // The program needs large stacks. The JVM would log each thread that it fails to start.
     assertEquals("", finish(start(ThreadLimit.class, phase, "-Xss1g", "-Xlog:disable")));
   }
 
+  /** Starts a program with the jar on its class path, and with further options for the JVM. */
   private Process start(Class<?> program, String... options) throws IOException {
     var arguments = new ArrayList<>(List.of(options));
     arguments.addAll(
@@ -212,6 +220,7 @@ class PackedJarIT extends Fixture {
     return run(command);
   }
 
+  /** Starts a command that uses this test's server. Its output includes its standard error. */
   private Process run(List<String> command) throws IOException {
     var builder =
         new ProcessBuilder(Stream.concat(wrapper.stream(), command.stream()).toList())
@@ -232,8 +241,11 @@ class PackedJarIT extends Fixture {
     return output;
   }
 
+  /** Like {@link #finish}, but accepts any exit status. */
   private static String remainingOutput(Process process) throws Exception {
     process.getOutputStream().close();
+    // Wait before reading, because the test's timeout can interrupt a wait but not a read. The
+    // output is short enough to fit in the pipe.
     process.waitFor();
 
     var output = new StringBuilder();
@@ -241,6 +253,7 @@ class PackedJarIT extends Fixture {
     return output.toString();
   }
 
+  /** Checks that the process prints an error that names the cause and both remedies. */
   private static void assertLoadFails(Process process, String expected) throws Exception {
     String output = remainingOutput(process);
     for (String part :
@@ -258,7 +271,7 @@ class PackedJarIT extends Fixture {
     return library;
   }
 
-  /** Returns a JDK that has virtual threads. */
+  /** Returns a JDK that has virtual threads, or skips the test if there is none. */
   private static Path recentJdk() {
     String home = System.getenv("FAIRLOCK_RECENT_JDK");
     Assumptions.assumeTrue(

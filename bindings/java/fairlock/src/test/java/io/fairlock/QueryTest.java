@@ -19,10 +19,12 @@ import org.junit.jupiter.api.Test;
 class QueryTest extends Fixture {
   @Test
   void queriesDescribeHoldersAndWaiters() throws Exception {
+    // The holder takes four of five permits, so a request for two must wait.
     LockHandle lock = client.lock("gpu", DEFAULTS.limit(5).weight(4));
     other.async().lock("gpu", DEFAULTS.limit(5).weight(2));
     awaitWaiters("gpu", 1);
 
+    // The holder. Its times and its address vary, so the expected record copies them.
     KeyState state = client.inspect("gpu");
     HeldLock held = state.holder();
     assertEquals(
@@ -43,10 +45,13 @@ class QueryTest extends Fixture {
             "first",
             held.address()),
         held);
+
+    // The grant is fresh, so this detects a swap of the two times.
     assertTrue(held.age().compareTo(held.remaining()) < 0);
     assertEquals(1, state.waiters());
     assertEquals(lock.token(), client.holders("gpu").first().get(0).token());
 
+    // The waiter.
     Waiter waiter = client.waiters("gpu").first().get(0);
     assertEquals(
         new Waiter(
@@ -59,8 +64,11 @@ class QueryTest extends Fixture {
             "other",
             waiter.address()),
         waiter);
-    assertEquals(new KeyState(null, 0), client.inspect("free"));
 
+    // A key that is not held.
+    assertEquals(new KeyState(/* holder= */ null, /* waiters= */ 0), client.inspect("free"));
+
+    // The server.
     Status status = client.status();
     assertEquals("active", status.role());
     assertEquals(1, status.held());
@@ -75,6 +83,7 @@ class QueryTest extends Fixture {
     LockHandle set = client.lockAll(List.of("b", "aé"));
     assertEquals(List.of("aé", "b"), set.keys());
 
+    // Two pages of one row have both keys, in an unspecified order.
     LockPage page = client.locks("", null, 1);
     HeldLock first = page.locks().get(0);
     HeldLock second = client.locks("", page.next(), 1).locks().get(0);
@@ -82,6 +91,7 @@ class QueryTest extends Fixture {
         Map.of("aé", set.tokenFor("aé"), "b", set.tokenFor("b")),
         Map.of(first.key(), first.token(), second.key(), second.token()));
 
+    // Another set cannot share a key with it.
     assertEquals(Optional.empty(), other.tryLockAll(List.of("b", "c")));
   }
 
@@ -89,7 +99,7 @@ class QueryTest extends Fixture {
   void listingPagesThroughKeysThatAreNotText() throws Exception {
     var address = URI.create("//" + server.address());
     try (var socket = new Socket(address.getHost(), address.getPort())) {
-      // The client cannot send these keys, which are the bytes 0xfe and 0xff.
+      // The client cannot send the keys 0xfe and 0xff, so acquire them with "A key lease wait".
       socket.getOutputStream().write("A \u00fe 30 -\nA \u00ff 30 -\n".getBytes(ISO_8859_1));
       await(() -> client.locks("").locks().size() == 2);
 

@@ -9,6 +9,8 @@ import java.util.concurrent.CountDownLatch;
 public final class SafepointPause {
   private static final long LEASE_MILLIS = 1000;
   private static final long MIN_PAUSE_MILLIS = 3 * LEASE_MILLIS;
+
+  /** Receives the result of the loop, so that the JIT cannot remove it. */
   private static volatile long sink;
 
   public static void main(String[] arguments) throws Exception {
@@ -31,6 +33,7 @@ public final class SafepointPause {
         millis = pause(rounds);
       }
 
+      // This would throw if the lease had expired during the pause.
       lock.renew();
       System.out.println("held after a pause of over 3 s");
     }
@@ -59,6 +62,7 @@ public final class SafepointPause {
     return millis;
   }
 
+  /** Runs a counted loop. With the options in PackedJarIT, its compiled code has no safepoint. */
   private static long spin(int rounds) {
     double value = 2;
     for (int i = 0; i < rounds; i++) {

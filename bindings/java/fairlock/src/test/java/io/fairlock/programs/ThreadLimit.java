@@ -23,7 +23,9 @@ public final class ThreadLimit {
   private static final int HEADROOM_BYTES = 900 << 20;
 
   public static void main(String[] arguments) throws Exception {
+    // Turn logging off, because the test expects no output.
     System.setProperty("java.util.logging.config.file", "/dev/null");
+
     if (Boolean.getBoolean("firstCall")) {
       firstCall();
     } else {
@@ -31,6 +33,7 @@ public final class ThreadLimit {
     }
   }
 
+  /** The first client cannot start the library's threads. That must not break later clients. */
   private static void firstCall() throws Exception {
     denyThreads();
     try {
@@ -45,21 +48,26 @@ public final class ThreadLimit {
     }
   }
 
+  /** A completion and a loss listener that get no thread must be postponed, not dropped. */
   private static void callbacks() throws Exception {
     var lost = new CompletableFuture<LostReason>();
     var options = LockOptions.defaults().lease(Duration.ofSeconds(1)).onLost(lost::complete);
     try (var client = FairlockClient.builder().build()) {
+      // Connect while threads can still start.
       client.locked("key");
 
+      // Blocking calls keep working. The second one waits until the first lease has expired.
       denyThreads();
       var locked = client.async().locked("key");
       var lock = client.lock("key", options);
-      // This waits until the first lease has expired.
       client.lock("key").close();
 
+      // Both callbacks run once threads can start again.
       limitAddressSpace("unlimited");
       locked.get(20, SECONDS);
       lost.get(20, SECONDS);
+
+      // The handle must not be collected before its listener has run.
       Reference.reachabilityFence(lock);
     }
   }
