@@ -17,6 +17,9 @@ import org.junit.jupiter.api.Test;
 
 /** Tests the spans that a tracer sees. Each test must consume every span that it causes. */
 class AcquireTracerTest extends Fixture {
+  /** For a call that cannot succeed. The exact length of its wait does not matter. */
+  private static final LockOptions SHORT_WAIT = DEFAULTS.maxWait(Duration.ofMillis(300));
+
   private record Span(Thread caller, String key, Mode mode, Result result) {}
 
   private final BlockingQueue<Span> spans = new LinkedBlockingQueue<>();
@@ -40,7 +43,7 @@ class AcquireTracerTest extends Fixture {
 
   /** Checks that the next span has already ended with a grant, and started on this thread. */
   private void assertGranted(String key, Mode mode, long token) {
-    var result = new Result(key, "granted", token, null, null);
+    var result = new Result(key, "granted", token, /* holder= */ null, /* error= */ null);
     assertEquals(new Span(Thread.currentThread(), key, mode, result), spans.poll());
   }
 
@@ -56,7 +59,7 @@ class AcquireTracerTest extends Fixture {
   }
 
   private void assertEnded(String key, String outcome) throws InterruptedException {
-    assertEnded(new Result(key, outcome, null, null, null));
+    assertEnded(new Result(key, outcome, /* token= */ null, /* holder= */ null, /* error= */ null));
   }
 
   @Test
@@ -116,14 +119,15 @@ class AcquireTracerTest extends Fixture {
 
       // A timeout has an error, and names the key that was held and its holder. The wait leaves a
       // busy machine time to acquire "a" and to reach "k".
-      var briefly = DEFAULTS.maxWait(Duration.ofSeconds(1));
-      var timeout =
+      var oneSecond = DEFAULTS.maxWait(Duration.ofSeconds(1));
+      var setTimeout =
           assertThrows(
-              WaitTimeoutException.class, () -> traced.lockAll(List.of("k", "a"), briefly));
-      assertEnded(new Result("k", "timeout", null, "other", timeout));
+              WaitTimeoutException.class, () -> traced.lockAll(List.of("k", "a"), oneSecond));
+      assertEnded(new Result("k", "timeout", /* token= */ null, "other", setTimeout));
 
-      timeout = assertFails(WaitTimeoutException.class, traced.async().lock("k", briefly));
-      assertEnded(new Result("k", "timeout", null, "other", timeout));
+      var asyncTimeout =
+          assertFails(WaitTimeoutException.class, traced.async().lock("k", oneSecond));
+      assertEnded(new Result("k", "timeout", /* token= */ null, "other", asyncTimeout));
     }
   }
 
@@ -131,9 +135,8 @@ class AcquireTracerTest extends Fixture {
   void outageIsAFailure() throws Exception {
     server.kill();
 
-    var briefly = DEFAULTS.maxWait(Duration.ofMillis(300));
-    var outage = assertThrows(ConnectionFailedException.class, () -> traced.lock("k", briefly));
-    assertEnded(new Result("k", "failed", null, null, outage));
+    var outage = assertThrows(ConnectionFailedException.class, () -> traced.lock("k", SHORT_WAIT));
+    assertEnded(new Result("k", "failed", /* token= */ null, /* holder= */ null, outage));
   }
 
   @Test
@@ -186,8 +189,7 @@ class AcquireTracerTest extends Fixture {
         // Both kinds of call still get the lock, and a timeout keeps its own exception.
         client.lock(key).close();
         try (var lock = client.async().lock(key).get()) {
-          var briefly = DEFAULTS.maxWait(Duration.ofMillis(200));
-          assertThrows(WaitTimeoutException.class, () -> client.lock(key, briefly));
+          assertThrows(WaitTimeoutException.class, () -> client.lock(key, SHORT_WAIT));
         }
         assertFalse(other.locked(key));
       }

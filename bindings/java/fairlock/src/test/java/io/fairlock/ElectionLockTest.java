@@ -13,6 +13,17 @@ import org.junit.jupiter.api.Test;
 
 /** Tests the {@link FencedLock} that campaigns in an election. */
 class ElectionLockTest extends Fixture {
+  /** The second outage shows that logging resumes after a success. */
+  private static final int OUTAGES = 2;
+
+  private static final int ATTEMPTS_PER_OUTAGE = 3;
+
+  /** An attempt without a server fails however long it waits. */
+  private static final long ATTEMPT_MILLIS = 50;
+
+  /** A generous limit for reaching a server that has just started. */
+  private static final long RECONNECT_SECONDS = 30;
+
   @Test
   void lockOfAnElectionCampaigns() throws Exception {
     FencedLock leader = client.election("k").asLock("alpha", DEFAULTS);
@@ -28,8 +39,7 @@ class ElectionLockTest extends Fixture {
     client.close();
     assertEquals(LostReason.CLOSED, assertThrows(LockLostException.class, leader::unlock).reason());
 
-    // The wait is shorter than the default lease of 30 s, so an expiry cannot free the key.
-    assertTrue(follower.tryLock(20, TimeUnit.SECONDS));
+    assertTrue(follower.tryLock(RELEASE_TIMEOUT.toSeconds(), TimeUnit.SECONDS));
     follower.unlock();
   }
 
@@ -47,18 +57,19 @@ class ElectionLockTest extends Fixture {
 
     try (var candidate = FairlockClient.builder().servers(address).onLog(listener).build()) {
       FencedLock leader = candidate.election("k").asLock("alpha", DEFAULTS);
-      for (int outage = 0; outage < 2; outage++) {
+      for (int outage = 0; outage < OUTAGES; outage++) {
         // Several attempts fail, and only the first is logged.
-        for (int attempt = 0; attempt < 3; attempt++) {
+        for (int attempt = 0; attempt < ATTEMPTS_PER_OUTAGE; attempt++) {
           assertThrows(
-              ConnectionFailedException.class, () -> leader.tryLock(50, TimeUnit.MILLISECONDS));
+              ConnectionFailedException.class,
+              () -> leader.tryLock(ATTEMPT_MILLIS, TimeUnit.MILLISECONDS));
         }
         String message = outages.take();
         assertTrue(message.contains(address), message);
 
         // A successful attempt ends the outage.
         try (var started = Server.builder().listen(address).start()) {
-          assertTrue(leader.tryLock(30, TimeUnit.SECONDS));
+          assertTrue(leader.tryLock(RECONNECT_SECONDS, TimeUnit.SECONDS));
           leader.unlock();
         }
 

@@ -62,7 +62,7 @@ class FencedLockLossTest extends Fixture {
 
       // A caller that guards its unlock with this check would skip it, so the check frees the key.
       assertFalse(lock.isHeldByCurrentThread());
-      other.lock("k", DEFAULTS.maxWait(Duration.ofSeconds(20))).close();
+      assertBecomesFree("k");
       assertThrows(LockLostException.class, lock::unlock);
     }
   }

@@ -100,12 +100,14 @@ class FencedLockTest extends Fixture {
   @Test
   void tryLockAcceptsAnyTime() throws Exception {
     try (var held = other.lock("k")) {
-      for (long millis : new long[] {Long.MIN_VALUE, 0, 20}) {
+      long shortWaitMillis = 20;
+      for (long millis : new long[] {Long.MIN_VALUE, 0, shortWaitMillis}) {
         assertFalse(lock.tryLock(millis, TimeUnit.MILLISECONDS));
       }
     }
 
-    for (long days : new long[] {0, 365, Long.MAX_VALUE}) {
+    long maxWaitDays = 365;
+    for (long days : new long[] {0, maxWaitDays, Long.MAX_VALUE}) {
       assertTrue(lock.tryLock(days, TimeUnit.DAYS));
       lock.unlock();
     }
@@ -114,21 +116,26 @@ class FencedLockTest extends Fixture {
   @Test
   void holdInOneModeIsNotAHoldInTheOther() {
     FencedLock reader = client.readWriteLock("k").readLock();
-    // Each of the two modes is held in turn.
-    for (var pair : List.of(List.of(reader, lock), List.of(lock, reader))) {
-      FencedLock held = pair.get(0);
-      FencedLock free = pair.get(1);
-      held.lock();
-      assertFalse(free.isHeldByCurrentThread());
-      assertThrows(IllegalMonitorStateException.class, free::token);
-      assertThrows(IllegalMonitorStateException.class, free::unlock);
-      assertEquals(held == lock ? Mode.EXCLUSIVE : Mode.SHARED, other.inspect("k").holder().mode());
-      held.unlock();
-    }
+
+    reader.lock();
+    assertNotHeld(lock);
+    assertEquals(Mode.SHARED, other.inspect("k").holder().mode());
+    reader.unlock();
+
+    lock.lock();
+    assertNotHeld(reader);
+    assertEquals(Mode.EXCLUSIVE, other.inspect("k").holder().mode());
+    lock.unlock();
 
     // A read-write lock chooses the modes itself.
     assertThrows(
         IllegalArgumentException.class, () -> client.readWriteLock("k", DEFAULTS.shared()));
+  }
+
+  private static void assertNotHeld(FencedLock lock) {
+    assertFalse(lock.isHeldByCurrentThread());
+    assertThrows(IllegalMonitorStateException.class, lock::token);
+    assertThrows(IllegalMonitorStateException.class, lock::unlock);
   }
 
   @Test
@@ -153,7 +160,7 @@ class FencedLockTest extends Fixture {
   @Test
   void onlyLockInterruptiblyLeavesTheQueue() throws Exception {
     LockHandle held = other.lock("k");
-    var stubborn =
+    var uninterruptible =
         new Task<>(
             () -> {
               lock.lock();
@@ -162,7 +169,7 @@ class FencedLockTest extends Fixture {
             });
     awaitWaiters("k", 1);
 
-    var yielding =
+    var interruptible =
         new Task<>(
             () -> {
               lock.lockInterruptibly();
@@ -171,14 +178,14 @@ class FencedLockTest extends Fixture {
     awaitWaiters("k", 2);
 
     // Both are interrupted, and one leaves the queue.
-    stubborn.thread.interrupt();
-    yielding.thread.interrupt();
-    assertFails(InterruptedException.class, yielding);
+    uninterruptible.thread.interrupt();
+    interruptible.thread.interrupt();
+    assertFails(InterruptedException.class, interruptible);
     awaitWaiters("k", 1);
 
     // The other gets the lock, and its interrupt flag is still set.
     held.close();
-    assertTrue(stubborn.get());
+    assertTrue(uninterruptible.get());
   }
 
   @Test

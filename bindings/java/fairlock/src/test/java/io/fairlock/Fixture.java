@@ -4,6 +4,7 @@ import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import java.lang.ref.Reference;
+import java.time.Duration;
 import java.util.concurrent.Callable;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
@@ -21,6 +22,14 @@ import org.junit.jupiter.api.Timeout;
 @Timeout(600)
 abstract class Fixture {
   static final LockOptions DEFAULTS = LockOptions.defaults();
+
+  /**
+   * Limits the wait for a key that is being released. It suits a busy machine, yet is shorter than
+   * the default lease of 30 s, so that an expiry cannot hide a leaked grant.
+   */
+  static final Duration RELEASE_TIMEOUT = Duration.ofSeconds(20);
+
+  private static final long POLL_MILLIS = 5;
 
   final Server server = Server.builder().listen("127.0.0.1:0").start();
   final FairlockClient client = builder().name("first").build();
@@ -41,10 +50,15 @@ abstract class Fixture {
     await(() -> other.waiters(key).count() == count);
   }
 
+  /** Checks that the other client can lock the key within {@link #RELEASE_TIMEOUT}. */
+  void assertBecomesFree(String key) throws InterruptedException {
+    other.lock(key, DEFAULTS.maxWait(RELEASE_TIMEOUT)).close();
+  }
+
   /** Polls until the condition holds. The timeout of the test ends the wait. */
   static void await(BooleanSupplier condition) throws InterruptedException {
     while (!condition.getAsBoolean()) {
-      Thread.sleep(5);
+      Thread.sleep(POLL_MILLIS);
     }
   }
 

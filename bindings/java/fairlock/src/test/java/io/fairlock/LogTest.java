@@ -56,8 +56,9 @@ class LogTest extends Fixture {
         };
 
     try (var logging = builder().logLocks(true).onLog(listener).build()) {
-      // Each round logs two records, which overflows the queue of 1,024.
-      for (int i = 0; i < 600; i++) {
+      // Each round logs two records, and the 1,200 of them overflow the queue of 1,024.
+      int rounds = 600;
+      for (int round = 0; round < rounds; round++) {
         logging.lock("k").close();
       }
 

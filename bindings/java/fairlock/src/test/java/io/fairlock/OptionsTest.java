@@ -10,40 +10,43 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.time.temporal.ChronoUnit;
 import java.util.List;
-import java.util.Map;
-import java.util.concurrent.Callable;
 import java.util.function.Consumer;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.function.Executable;
 
 /** Tests how options are validated, compared and printed. */
 class OptionsTest extends Fixture {
   @Test
   void invalidArgumentsNameTheJavaOption() {
-    // A wait is at most a year.
+    Duration second = Duration.ofSeconds(1);
     Duration overAYear = Duration.ofDays(400);
 
-    // Each key is a part of the expected message.
-    Map<String, Callable<?>> calls =
-        Map.of(
-            "unpaired surrogate", () -> client.tryLock("a\ud83d"),
-            "lease must not be negative", () -> DEFAULTS.lease(Duration.ofSeconds(-1)),
-            "maxHold requires keepAlive",
-                () -> client.lock("k", DEFAULTS.keepAlive(false).maxHold(Duration.ofSeconds(1))),
-            "maxWait and deadlineNanoTime do not apply",
-                () -> client.tryLock("k", DEFAULTS.maxWait(Duration.ofSeconds(1))),
-            "maxWait and deadlineNanoTime cannot",
-                () -> client.lock("k", DEFAULTS.deadlineNanoTime(0).maxWait(Duration.ofSeconds(1))),
-            "maxWait must be", () -> client.lock("k", DEFAULTS.maxWait(overAYear)),
-            "limit must be positive", () -> client.lock("k", DEFAULTS.limit(-1)),
-            "token must be positive", () -> client.release("k", -1),
-            "certFile", () -> builder().certFile(Path.of("client.pem")).build(),
-            "no_such_setting", () -> Server.builder().set("no_such_setting", "1").start());
+    // Values that are invalid by themselves.
+    assertInvalid("unpaired surrogate", () -> client.tryLock("a\ud83d"));
+    assertInvalid("lease must not be negative", () -> DEFAULTS.lease(second.negated()));
+    assertInvalid("maxWait must be", () -> client.lock("k", DEFAULTS.maxWait(overAYear)));
+    assertInvalid("limit must be positive", () -> client.lock("k", DEFAULTS.limit(-1)));
+    assertInvalid("token must be positive", () -> client.release("k", -1));
 
-    calls.forEach(
-        (expected, call) -> {
-          String message = assertThrows(IllegalArgumentException.class, call::call).getMessage();
-          assertTrue(message.contains(expected), message);
-        });
+    // Options that conflict with each other or with the call.
+    assertInvalid(
+        "maxHold requires keepAlive",
+        () -> client.lock("k", DEFAULTS.keepAlive(false).maxHold(second)));
+    assertInvalid(
+        "maxWait and deadlineNanoTime do not apply",
+        () -> client.tryLock("k", DEFAULTS.maxWait(second)));
+    assertInvalid(
+        "maxWait and deadlineNanoTime cannot",
+        () -> client.lock("k", DEFAULTS.deadlineNanoTime(0).maxWait(second)));
+
+    // A certificate without its key, and an unknown setting of the server.
+    assertInvalid("certFile", () -> builder().certFile(Path.of("client.pem")).build());
+    assertInvalid("no_such_setting", () -> Server.builder().set("no_such_setting", "1").start());
+  }
+
+  private static void assertInvalid(String partOfMessage, Executable call) {
+    String message = assertThrows(IllegalArgumentException.class, call).getMessage();
+    assertTrue(message.contains(partOfMessage), message);
   }
 
   @Test

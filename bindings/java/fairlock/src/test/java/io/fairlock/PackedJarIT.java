@@ -193,11 +193,13 @@ class PackedJarIT extends Fixture {
   }
 
   @ParameterizedTest
-  @ValueSource(strings = {"-DfirstCall=true", "-DfirstCall=false"})
+  @ValueSource(booleans = {true, false})
   @EnabledOnOs(OS.LINUX)
-  void clientRecoversFromTheThreadLimit(String phase) throws Exception {
+  void clientRecoversFromTheThreadLimit(boolean firstCall) throws Exception {
     // The program needs large stacks. The JVM would log each thread that it fails to start.
-    assertEquals("", finish(start(ThreadLimit.class, phase, "-Xss1g", "-Xlog:disable")));
+    Process limited =
+        start(ThreadLimit.class, "-DfirstCall=" + firstCall, "-Xss1g", "-Xlog:disable");
+    assertEquals("", finish(limited));
   }
 
   /** Starts a program with the jar on its class path, and with further options for the JVM. */

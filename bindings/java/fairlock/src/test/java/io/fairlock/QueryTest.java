@@ -79,7 +79,7 @@ class QueryTest extends Fixture {
   }
 
   @Test
-  void eachKeyOfASetIsListedOnItsOwnPageAndIsHeld() throws Exception {
+  void setIsListedAsOneLockPerKey() throws Exception {
     LockHandle set = client.lockAll(List.of("b", "aé"));
     assertEquals(List.of("aé", "b"), set.keys());
 

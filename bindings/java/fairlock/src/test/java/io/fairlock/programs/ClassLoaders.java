@@ -9,6 +9,8 @@ import java.nio.file.Path;
 
 /** Deploys an application twice, as a servlet container does, and undeploys one of them. */
 public final class ClassLoaders {
+  private static final long POLL_MILLIS = 50;
+
   public static void main(String[] arguments) throws Exception {
     // Turn logging off, because closing a client before its lock logs a warning.
     System.setProperty("java.util.logging.config.file", "/dev/null");
@@ -23,7 +25,7 @@ public final class ClassLoaders {
     leaving = null;
     while (!loader.refersTo(null)) {
       System.gc();
-      Thread.sleep(50);
+      Thread.sleep(POLL_MILLIS);
     }
 
     // A redeployment gets a new copy of the library, and the other application keeps its lock.

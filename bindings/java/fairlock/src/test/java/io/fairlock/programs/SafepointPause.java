@@ -10,25 +10,34 @@ public final class SafepointPause {
   private static final long LEASE_MILLIS = 1000;
   private static final long MIN_PAUSE_MILLIS = 3 * LEASE_MILLIS;
 
+  /** A fifth above the minimum, so that the next attempt is unlikely to fall just short. */
+  private static final long TARGET_PAUSE_MILLIS = MIN_PAUSE_MILLIS + MIN_PAUSE_MILLIS / 5;
+
+  /** Limits the growth of the loop, because a short pause says little about its speed. */
+  private static final long MAX_GROWTH = 4;
+
+  // These are empirical. The warm-up must make the JIT compile the loop.
+  private static final int WARM_UP_CALLS = 20_000;
+  private static final int WARM_UP_ROUNDS = 100;
+  private static final int INITIAL_ROUNDS = 100_000_000;
+  private static final long HEAD_START_MILLIS = 50;
+
   /** Receives the result of the loop, so that the JIT cannot remove it. */
   private static volatile long sink;
 
   public static void main(String[] arguments) throws Exception {
-    // Call the loop often enough for the JIT to compile it.
-    for (int i = 0; i < 20_000; i++) {
-      sink = spin(100);
+    for (int i = 0; i < WARM_UP_CALLS; i++) {
+      sink = spin(WARM_UP_ROUNDS);
     }
 
     var options = LockOptions.defaults().lease(Duration.ofMillis(LEASE_MILLIS)).keepAlive(true);
     try (var client = FairlockClient.builder().build();
         var lock = client.lock("paused", options)) {
       // The speed of the loop is unknown, so it grows until the pause is long enough.
-      int rounds = 100_000_000;
+      int rounds = INITIAL_ROUNDS;
       long millis = pause(rounds);
       while (millis <= MIN_PAUSE_MILLIS) {
-        // Aim a fifth above the minimum, but grow at most fourfold at a time.
-        long target = MIN_PAUSE_MILLIS + MIN_PAUSE_MILLIS / 5;
-        long factor = Math.min(4, target / Math.max(1, millis) + 1);
+        long factor = Math.min(MAX_GROWTH, TARGET_PAUSE_MILLIS / Math.max(1, millis) + 1);
         rounds = Math.toIntExact(rounds * factor);
         millis = pause(rounds);
       }
@@ -52,11 +61,11 @@ public final class SafepointPause {
     started.await();
 
     // The loop cannot announce that it has begun, because a call would be a safepoint.
-    Thread.sleep(50);
+    Thread.sleep(HEAD_START_MILLIS);
 
     long start = System.nanoTime();
     System.gc();
-    long millis = (System.nanoTime() - start) / 1_000_000;
+    long millis = Duration.ofNanos(System.nanoTime() - start).toMillis();
 
     spinner.join();
     return millis;

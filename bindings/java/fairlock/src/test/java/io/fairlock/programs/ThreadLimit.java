@@ -22,6 +22,9 @@ public final class ThreadLimit {
   /** Less than one stack of 1 GiB. */
   private static final int HEADROOM_BYTES = 900 << 20;
 
+  /** A generous limit, which only a dropped callback reaches. */
+  private static final long CALLBACK_TIMEOUT_SECONDS = 20;
+
   public static void main(String[] arguments) throws Exception {
     // Turn logging off, because the test expects no output.
     System.setProperty("java.util.logging.config.file", "/dev/null");
@@ -64,8 +67,8 @@ public final class ThreadLimit {
 
       // Both callbacks run once threads can start again.
       limitAddressSpace("unlimited");
-      locked.get(20, SECONDS);
-      lost.get(20, SECONDS);
+      locked.get(CALLBACK_TIMEOUT_SECONDS, SECONDS);
+      lost.get(CALLBACK_TIMEOUT_SECONDS, SECONDS);
 
       // The handle must not be collected before its listener has run.
       Reference.reachabilityFence(lock);

@@ -9,10 +9,13 @@ import java.util.concurrent.Future;
 /** Queues 10,000 virtual threads for one key, and prints how many got it. */
 public final class VirtualThreads {
   private static final int COUNT = 10_000;
+  private static final long POLL_MILLIS = 20;
+
+  /** Only the distributed lock keeps the increments from overlapping. */
   private static volatile int granted;
 
   public static void main(String[] arguments) throws Exception {
-    // The tests are compiled for Java 17.
+    // This needs reflection, because the tests are compiled for Java 17.
     var threads =
         (ExecutorService) Executors.class.getMethod("newVirtualThreadPerTaskExecutor").invoke(null);
 
@@ -24,14 +27,15 @@ public final class VirtualThreads {
               threads.submit(
                   () -> {
                     try (var lock = client.lock("k")) {
-                      return ++granted;
+                      granted++;
                     }
+                    return null;
                   }));
         }
 
         // A thread that pinned the carrier would keep the others from joining the queue.
         while (client.inspect("k").waiters() < COUNT) {
-          Thread.sleep(20);
+          Thread.sleep(POLL_MILLIS);
         }
       }
 
