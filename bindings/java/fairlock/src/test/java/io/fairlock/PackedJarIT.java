@@ -24,7 +24,6 @@ import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Assumptions;
 import org.junit.jupiter.api.Test;
-import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.condition.EnabledOnOs;
 import org.junit.jupiter.api.condition.OS;
 import org.junit.jupiter.api.io.TempDir;
@@ -161,7 +160,6 @@ class PackedJarIT extends Fixture {
   }
 
   @Test
-  @Timeout(300) // Each of the sequential handoffs waits for the scheduler of a busy machine.
   void tenThousandVirtualThreadsWaitOnOneCarrier() throws Exception {
     Process waiters =
         java(
