@@ -16,8 +16,17 @@ import {
   waitForWaiters,
 } from './helpers.mjs'
 
+/** For a call that cannot complete. The exact length does not matter. */
+const SHORT_TIMEOUT_MS = 30
+
 const server = await startServer()
 const listeners = (signal) => getEventListeners(signal, 'abort').length
+
+/** Busy-waits, which is precise enough for a fraction of a millisecond. */
+function spin(ms) {
+  const deadline = performance.now() + ms
+  while (performance.now() < deadline) continue
+}
 
 test('an aborted signal sends nothing', async (t) => {
   const mock = await mockServer(t, () => {})
@@ -70,6 +79,7 @@ test('accepts a polyfilled signal', async (t) => {
   const key = newKey()
   const lock = await client.acquire(key)
 
+  // This signal has no `reason`, so the client supplies an AbortError.
   class Signal extends EventTarget {
     aborted = false
   }
@@ -89,14 +99,17 @@ test('rejects with any abort reason', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const lock = await client.acquire(key)
+
   for (const reason of ['text', 7, null, false]) {
     const controller = new AbortController()
     const waiting = rejection(client.acquire(key, { signal: controller.signal }))
     await waitForWaiters(client, key, 1)
+
     controller.abort(reason)
     assert.equal(await waiting, reason)
     await waitForWaiters(client, key, 0)
   }
+
   await lock.release()
 })
 
@@ -106,7 +119,7 @@ test('a timeout inside AbortSignal.any rejects with its reason', async (t) => {
   const lock = await client.acquire(key)
 
   // Node 20 can collect a timeout signal that only `any` refers to.
-  const timeout = AbortSignal.timeout(30)
+  const timeout = AbortSignal.timeout(SHORT_TIMEOUT_MS)
   const signal = AbortSignal.any([timeout, new AbortController().signal])
 
   const error = await rejection(client.acquire(key, { signal }))
@@ -120,53 +133,56 @@ test('abort immediately after the call leaks no lock', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
 
-  for (let round = 0; round < 20; round++) {
+  // The key is free, so the server may grant a request before it receives the cancellation. The
+  // number of rounds is arbitrary.
+  const rounds = 20
+  for (let round = 0; round < rounds; round++) {
     const controller = new AbortController()
     const call = rejection(client.acquire(key, { signal: controller.signal }))
     controller.abort('cancelled')
     assert.equal(await call, 'cancelled')
   }
+
   await eventually(async () => (await client.inspect(key)).held === false)
 })
 
 test('abort racing with the grant leaks no lock', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
+  // Shorter than the default lease, so that a grant that leaked in an earlier round fails the test.
+  const waitMs = 20_000
+
+  // The rounds vary whether the grant arrives before, with or after the abort. They cover every
+  // combination of a delay and a schedule about three times.
   const rounds = 100
-  const outcomes = { lock: 0, reason: 0 }
+  const delaysMs = [0, 0.1, 0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9]
+  const schedules = [
+    (abort) => setImmediate(abort),
+    (abort, released) => released.then(abort),
+    (abort) => abort(),
+  ]
+
   for (let round = 0; round < rounds; round++) {
-    // The wait is shorter than the default lease, so a grant that leaked earlier fails the test.
-    const lock = await client.acquire(key, { waitMs: 20_000 })
+    const lock = await client.acquire(key, { waitMs })
+
+    // The waiter must either get the lock or reject with the abort reason.
     const controller = new AbortController()
-    const next = client.acquire(key, { signal: controller.signal }).then(
-      async (lock) => {
-        outcomes.lock++
-        await lock.release()
-      },
-      (error) => {
-        assert.equal(error, controller.signal.reason)
-        outcomes.reason++
-      },
+    const waiter = client.acquire(key, { signal: controller.signal }).then(
+      (granted) => granted.release(),
+      (error) => assert.equal(error, controller.signal.reason),
     )
 
     const released = lock.release()
-    // Vary whether the grant arrives before, with or after the abort. The spin takes up to 0.9 ms.
-    const deadline = performance.now() + (round % 10) / 10
-    while (performance.now() < deadline) continue
-    if (round % 3 === 0) setImmediate(() => controller.abort())
-    else if (round % 3 === 1) released.then(() => controller.abort())
-    else controller.abort()
+    spin(delaysMs[round % delaysMs.length])
+    const schedule = schedules[round % schedules.length]
+    schedule(() => controller.abort(), released)
 
-    await Promise.all([next, released])
+    await Promise.all([waiter, released])
     assert.equal(listeners(controller.signal), 0)
   }
 
-  assert.equal(outcomes.lock + outcomes.reason, rounds)
-  const state = await eventually(async () => {
-    const state = await client.inspect(key)
-    return !state.held && state
-  })
-  assert.equal(state.waiters, 0)
+  await eventually(async () => !(await client.locked(key)))
+  assert.equal((await client.inspect(key)).waiters, 0)
 })
 
 test('abort after the grant has no effect', async (t) => {
@@ -189,9 +205,12 @@ test('a loss aborts an acquire that is granted in the same batch', async (t) => 
   // The long lease does not expire during the test, so only an undone grant frees the key.
   const inner = rejection(client.acquire(key, { signal: outer.lostSignal, leaseMs: 600_000 }))
 
-  // Block the event loop until the grant and the loss are both queued.
-  while (outer.held) block(10)
-  block(100)
+  // Block the event loop until the grant and the loss are both queued. `held` turns false without
+  // the event loop, and an arbitrary margin then lets the addon queue the loss.
+  const pollMs = 10
+  const marginMs = 100
+  while (outer.held) block(pollMs)
+  block(marginMs)
 
   assert.equal(await inner, outer.lostSignal.reason)
   await eventually(async () => !(await client.locked(key)))
@@ -201,19 +220,23 @@ test('mass abort leaves no waiters', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const lock = await client.acquire(key)
-  const controllers = Array.from({ length: 300 }, () => new AbortController())
+
+  const waiters = 300
+  const controllers = Array.from({ length: waiters }, () => new AbortController())
   const calls = controllers.map(({ signal }) => rejection(client.acquire(key, { signal })))
-  await waitForWaiters(client, key, controllers.length)
+  await waitForWaiters(client, key, waiters)
 
   for (const controller of controllers) controller.abort()
   const reasons = await Promise.all(calls)
-  for (const [index, { signal }] of controllers.entries())
+  for (const [index, { signal }] of controllers.entries()) {
     assert.equal(reasons[index], signal.reason)
+  }
   await waitForWaiters(client, key, 0)
 
   assert.equal(await lock.release(), true)
   const state = await client.inspect(key)
-  assert.deepEqual([state.held, state.waiters], [false, 0])
+  assert.equal(state.held, false)
+  assert.equal(state.waiters, 0)
 })
 
 test('a shared signal causes no leak warning', async (t) => {
@@ -221,12 +244,15 @@ test('a shared signal causes no leak warning', async (t) => {
   const warnings = []
   const onWarning = (warning) => warnings.push(warning)
   process.on('warning', onWarning)
+  t.after(() => process.off('warning', onWarning))
 
   const key = newKey()
   const lock = await client.acquire(key)
   const controller = new AbortController()
-  // Node.js warns if a signal has more than 10 listeners.
-  const calls = Array.from({ length: 50 }, () =>
+
+  // Node.js warns if a signal has more than 10 listeners, so there are far more calls than that.
+  const callCount = 50
+  const calls = Array.from({ length: callCount }, () =>
     rejection(client.acquire(key, { signal: controller.signal })),
   )
   await waitForWaiters(client, key, calls.length)
@@ -236,7 +262,6 @@ test('a shared signal causes no leak warning', async (t) => {
   await waitForWaiters(client, key, 0)
   await lock.release()
 
-  process.off('warning', onWarning)
   assert.deepEqual(warnings, [])
   assert.equal(listeners(controller.signal), 0)
 })
@@ -255,7 +280,9 @@ test('renewals and queries can be aborted', async (t) => {
     (signal) => client.inspect('k', { signal }),
     (signal) => client.locks({ signal }),
   ]) {
-    assert.equal((await rejection(call(AbortSignal.timeout(20)))).name, 'TimeoutError')
+    const error = await rejection(call(AbortSignal.timeout(SHORT_TIMEOUT_MS)))
+    assert.equal(error.name, 'TimeoutError')
   }
+
   assert.equal(await lock.release(), true)
 })

@@ -9,7 +9,11 @@ import { mockServer, newClient, newKey, rejection, startServer } from './helpers
 const MAX_KEY_BYTES = 512
 const MAX_NAME_BYTES = 128
 const MAX_SECRET_BYTES = 512
+const MIN_KEEP_ALIVE_LEASE_MS = 1_000
 const OVER_A_YEAR_MS = 366 * 24 * 60 * 60 * 1_000
+
+/** No server listens here. Validation needs none. */
+const DEAD_ADDRESS = '127.0.0.1:1'
 
 const invalidDurations = [NaN, -1, -0.001, Infinity, -Infinity, 1e300, Number.MAX_VALUE]
 const nonNumbers = ['1', 1n, true, null, {}, [], () => {}, Symbol('x')]
@@ -40,54 +44,56 @@ const badKeys = {
   ],
 }
 
-/** Yields the arguments that the acquiring method `name` rejects, as `[kind, key, options]`. */
-function* invalidAcquireArguments(name) {
-  const outOfRange = (options) => ['RangeError', 'k', options]
-  const wrongType = (options) => ['TypeError', 'k', options]
+/** Yields the options that the acquiring method `name` rejects with a RangeError. */
+function* outOfRangeOptions(name) {
+  for (const leaseMs of [...invalidDurations, 0, OVER_A_YEAR_MS]) yield { leaseMs }
+  for (const maxHoldMs of [...invalidDurations, 0]) yield { maxHoldMs, keepAlive: true }
+  for (const minHoldMs of invalidDurations) yield { minHoldMs }
 
-  for (const [kind, keys] of Object.entries(badKeys)) {
-    for (const key of keys) yield [kind, key, {}]
-  }
+  // Values that are valid only in another combination.
+  yield { keepAlive: true, leaseMs: MIN_KEEP_ALIVE_LEASE_MS - 1 }
+  yield { leaseMs: 5_000, maxHoldMs: 1_000 } // `maxHoldMs` needs `keepAlive`.
 
-  // Durations.
-  for (const leaseMs of [...invalidDurations, 0, OVER_A_YEAR_MS]) yield outOfRange({ leaseMs })
-  for (const maxHoldMs of [...invalidDurations, 0]) yield outOfRange({ maxHoldMs, keepAlive: true })
-  yield outOfRange({ keepAlive: true, leaseMs: 999 }) // `keepAlive` needs at least 1 s.
-  for (const value of nonNumbers) {
-    yield wrongType({ leaseMs: value })
-    yield wrongType({ maxHoldMs: value })
-  }
-  yield outOfRange({ leaseMs: 5_000, maxHoldMs: 1_000 }) // `maxHoldMs` needs `keepAlive`.
-  for (const minHoldMs of invalidDurations) yield outOfRange({ minHoldMs })
-
-  // Other options.
-  for (const keepAlive of [1, 'yes', null]) yield wrongType({ keepAlive })
-  for (const onLost of [1, 'f', null, {}]) yield wrongType({ onLost })
-  const incompleteSignal = { aborted: false, throwIfAborted() {}, addEventListener() {} }
-  for (const signal of [1, 'abort', null, {}, new AbortController(), incompleteSignal]) {
-    yield wrongType({ signal })
-  }
-
-  // Options that are not an object, or that have an unknown name.
-  if (name !== 'withLock') {
-    for (const options of [null, 1, 'lease', [], () => {}]) yield wrongType(options)
-  }
-  for (const option of ['lease', 'LeaseMs', 'wait', 'timeout', '__proto__x', 'toString']) {
-    yield wrongType({ [option]: 1 })
-  }
-
-  // Waits.
   if (name === 'tryAcquire') {
-    yield outOfRange({ waitMs: 1 })
+    yield { waitMs: 1 } // A try does not wait.
   } else {
+    // An infinite wait is valid.
     const invalidWaits = invalidDurations.filter((ms) => ms !== Infinity)
-    for (const waitMs of [...invalidWaits, OVER_A_YEAR_MS]) yield outOfRange({ waitMs })
-    for (const deadline of [NaN, Date.now(), 1e300]) yield outOfRange({ deadline })
-    for (const waitMs of nonNumbers) yield wrongType({ waitMs })
+    for (const waitMs of [...invalidWaits, OVER_A_YEAR_MS]) yield { waitMs }
+
+    // A deadline is on the clock of `performance.now()`, on which `Date.now()` is decades ahead.
+    for (const deadline of [NaN, Date.now(), 1e300]) yield { deadline }
   }
 }
 
-/** Yields invalid calls as `[kind, label, call]`, where `kind` names the expected error. */
+/** Yields the options that the acquiring method `name` rejects with a TypeError. */
+function* wronglyTypedOptions(name) {
+  for (const value of nonNumbers) {
+    yield { leaseMs: value }
+    yield { maxHoldMs: value }
+    if (name !== 'tryAcquire') yield { waitMs: value }
+  }
+  for (const keepAlive of [1, 'yes', null]) yield { keepAlive }
+  for (const onLost of [1, 'f', null, {}]) yield { onLost }
+
+  const incompleteSignal = { aborted: false, throwIfAborted() {}, addEventListener() {} }
+  for (const signal of [1, 'abort', null, {}, new AbortController(), incompleteSignal]) {
+    yield { signal }
+  }
+
+  // Options that are not an object. In `withLock`, this argument can also be the body.
+  if (name !== 'withLock') yield* [null, 1, 'lease', [], () => {}]
+
+  // Unknown names.
+  for (const option of ['lease', 'LeaseMs', 'wait', 'timeout', '__proto__x', 'toString']) {
+    yield { [option]: 1 }
+  }
+}
+
+/** Describes a `call` that must reject with an error whose name is `kind`. */
+const invalid = (kind, label, call) => ({ kind, label, call })
+
+/** Yields invalid calls of the methods that acquire one key. */
 function* invalidAcquires(client) {
   const methods = {
     acquire: (key, options) => client.acquire(key, options),
@@ -95,60 +101,70 @@ function* invalidAcquires(client) {
     withLock: (key, options) =>
       client.withLock(key, options, () => assert.fail('the body must not run')),
   }
+
   for (const [name, method] of Object.entries(methods)) {
-    for (const [kind, key, options] of invalidAcquireArguments(name)) {
-      yield [kind, `${name}(${inspect(key)}, ${inspect(options)})`, () => method(key, options)]
+    const invalidCall = (kind, key, options) =>
+      invalid(kind, `${name}(${inspect(key)}, ${inspect(options)})`, () => method(key, options))
+
+    for (const [kind, keys] of Object.entries(badKeys)) {
+      for (const key of keys) yield invalidCall(kind, key, {})
     }
+    for (const options of outOfRangeOptions(name)) yield invalidCall('RangeError', 'k', options)
+    for (const options of wronglyTypedOptions(name)) yield invalidCall('TypeError', 'k', options)
   }
 
   for (const body of [undefined, null, 1, {}]) {
-    yield ['TypeError', 'withLock body', () => client.withLock('k', {}, body)]
+    yield invalid('TypeError', 'withLock body', () => client.withLock('k', {}, body))
   }
 }
 
-/** Like `invalidAcquires`, for the other methods. */
-function* invalidAdminCalls(client) {
-  const tokens = {
+/** Yields invalid calls of the other methods. */
+function* invalidOtherCalls(client) {
+  for (const [kind, keys] of Object.entries(badKeys)) {
+    for (const key of keys) {
+      yield invalid(kind, 'inspect', () => client.inspect(key))
+      yield invalid(kind, 'waiters', () => client.waiters(key))
+      yield invalid(kind, 'release', () => client.release(key, 1n))
+      yield invalid(kind, 'renew', () => client.renew(key, 1n, { leaseMs: 1 }))
+
+      const isValidPrefix = key === undefined || key?.length === 0
+      if (!isValidPrefix) yield invalid(kind, 'locks', () => client.locks({ prefix: key }))
+    }
+  }
+
+  // A token is positive and below 2^63.
+  const badTokens = {
     RangeError: [0n, -1n, 2n ** 63n, 2n ** 64n + 1n, -(2n ** 64n), '', '0', '1.0'],
     TypeError: [1, null, undefined, {}],
   }
-
-  for (const [kind, keys] of Object.entries(badKeys)) {
-    for (const key of keys) {
-      yield [kind, 'inspect', () => client.inspect(key)]
-      yield [kind, 'waiters', () => client.waiters(key)]
-      yield [kind, 'release', () => client.release(key, 1n)]
-      yield [kind, 'renew', () => client.renew(key, 1n, { leaseMs: 1 })]
-      if (key !== undefined && key?.length !== 0)
-        yield [kind, 'locks', () => client.locks({ prefix: key })]
+  for (const [kind, tokens] of Object.entries(badTokens)) {
+    for (const token of tokens) {
+      yield invalid(kind, 'release token', () => client.release('k', token))
+      yield invalid(kind, 'attach token', () => client.attach('k', token))
+      yield invalid(kind, 'renew token', () => client.renew('k', token, { leaseMs: 1 }))
     }
   }
 
-  for (const [kind, values] of Object.entries(tokens)) {
-    for (const token of values) {
-      yield [kind, 'release token', () => client.release('k', token)]
-      yield [kind, 'attach token', () => client.attach('k', token)]
-      yield [kind, 'renew token', () => client.renew('k', token, { leaseMs: 1 })]
-    }
+  for (const leaseMs of [...invalidDurations, 0]) {
+    yield invalid('RangeError', 'renew leaseMs', () => client.renew('k', 1n, { leaseMs }))
   }
-
-  for (const leaseMs of [...invalidDurations, 0])
-    yield ['RangeError', 'renew leaseMs', () => client.renew('k', 1n, { leaseMs })]
   for (const limit of [0, -1, 1.5, NaN, Infinity, 1e9]) {
-    yield ['RangeError', `waiters limit ${limit}`, () => client.waiters('k', { limit })]
-    yield ['RangeError', `locks limit ${limit}`, () => client.locks({ limit })]
+    yield invalid('RangeError', `waiters limit ${limit}`, () => client.waiters('k', { limit }))
+    yield invalid('RangeError', `locks limit ${limit}`, () => client.locks({ limit }))
   }
 
-  yield ['TypeError', 'renew without a lease', () => client.renew('k', 1n)]
-  yield ['TypeError', 'acquireAll key', () => client.acquireAll('k')]
-  yield ['TypeError', 'acquireAll keys', () => client.acquireAll(['k', 1])]
-  yield ['TypeError', 'waiters limit', () => client.waiters('k', { limit: '1' })]
-  yield ['TypeError', 'locks option', () => client.locks({ prefixes: 'k' })]
-  yield ['TypeError', 'locks options', () => client.locks('k')]
-  yield ['TypeError', 'status option', () => client.status({ key: 'k' })]
+  yield invalid('TypeError', 'renew without a lease', () => client.renew('k', 1n))
+  yield invalid('TypeError', 'acquireAll key', () => client.acquireAll('k'))
+  yield invalid('TypeError', 'acquireAll keys', () => client.acquireAll(['k', 1]))
+  yield invalid('TypeError', 'waiters limit', () => client.waiters('k', { limit: '1' }))
+  yield invalid('TypeError', 'locks option', () => client.locks({ prefixes: 'k' }))
+  yield invalid('TypeError', 'locks options', () => client.locks('k'))
+  yield invalid('TypeError', 'status option', () => client.status({ key: 'k' }))
 }
 
-async function assertRejects(kind, label, call) {
+const ERROR_CODES = { TypeError: 'ERR_INVALID_ARG_TYPE', RangeError: 'ERR_OUT_OF_RANGE' }
+
+async function assertRejects({ kind, label, call }) {
   let promise
   assert.doesNotThrow(() => {
     promise = call()
@@ -156,20 +172,19 @@ async function assertRejects(kind, label, call) {
 
   const error = await rejection(promise)
   assert.equal(error.name, kind, `${label}: ${error.stack}`)
-  assert.equal(
-    error.code,
-    kind === 'TypeError' ? 'ERR_INVALID_ARG_TYPE' : 'ERR_OUT_OF_RANGE',
-    label,
-  )
-  assert.ok(error.message.length > 5)
+  assert.equal(error.code, ERROR_CODES[kind], label)
+
+  // An arbitrary minimum, which rules out an empty or placeholder message.
+  const minMessageLength = 6
+  assert.ok(error.message.length >= minMessageLength, label)
 }
 
 test('invalid arguments reject before sending', async (t) => {
   const mock = await mockServer(t, () => {})
   const client = newClient(t, mock)
 
-  for (const [kind, label, call] of [...invalidAcquires(client), ...invalidAdminCalls(client)])
-    await assertRejects(kind, label, call)
+  for (const call of invalidAcquires(client)) await assertRejects(call)
+  for (const call of invalidOtherCalls(client)) await assertRejects(call)
 
   // The server received only hellos and pings.
   assert.deepEqual(
@@ -226,54 +241,62 @@ test('invalid client options throw', () => {
 })
 
 test('messages use JavaScript names and units', async (t) => {
-  const client = newClient(t, '127.0.0.1:1')
-  const table = [
-    [() => client.acquire('k', { leaseMs: 0 }), /^leaseMs must be between 1 ms and 1 year, got 0$/],
-    [
-      () => client.acquire('k', { leaseMs: 999, keepAlive: true }),
-      /^leaseMs must be at least 1 s with keepAlive, got 999$/,
-    ],
-    [
-      () => client.acquire('k', { waitMs: OVER_A_YEAR_MS }),
-      /^waitMs must be 0 \(no limit\) or .*, got 31622400000$/,
-    ],
-    [() => client.acquire('k', { maxHoldMs: 0, keepAlive: true }), /^maxHoldMs must be .*, got 0$/],
-    [
-      () => client.acquire('k', { releaseAfterDisconnectMs: 0 }),
-      /^releaseAfterDisconnectMs must be .*, got 0$/,
-    ],
-    [async () => new Client({ connectTimeoutMs: 0 }), /^connectTimeoutMs must be .*, got 0$/],
-    [
-      async () => new Client({ secret: 'a', secretFile: 'b' }),
-      /^secret and secretFile are mutually exclusive/,
-    ],
-    [async () => new Client({ certFile: 'a' }), /^certFile and keyFile must be set together/],
-    [async () => new Client({ tls: false, caFile: 'a' }), /^caFile is set, but tls is disabled/],
-    [async () => new Client({ secretFile: '/no/ca_file' }), /\/no\/ca_file/],
-    [
-      () => Server.start({ maxLease: 60 }),
-      /unknown option "maxLease"; did you mean .*\bmaxLeaseMs\b/,
-    ],
-    [() => Server.start({ xyz: 60 }), /unknown option "xyz"; expected one of .*\bmaxLeaseMs\b/],
-  ]
+  const client = newClient(t, DEAD_ADDRESS)
+  const assertAcquireFails = (options, message) =>
+    assert.rejects(client.acquire('k', options), { message })
+  const assertClientFails = (options, message) =>
+    assert.throws(() => new Client(options), { message })
+  const assertServerFails = (options, message) => assert.rejects(Server.start(options), { message })
 
-  for (const [call, expected] of table) assert.match((await rejection(call())).message, expected)
+  await assertAcquireFails({ leaseMs: 0 }, /^leaseMs must be between 1 ms and 1 year, got 0$/)
+  await assertAcquireFails(
+    { leaseMs: MIN_KEEP_ALIVE_LEASE_MS - 1, keepAlive: true },
+    /^leaseMs must be at least 1 s with keepAlive, got 999$/,
+  )
+  await assertAcquireFails(
+    { waitMs: OVER_A_YEAR_MS },
+    new RegExp(`^waitMs must be 0 \\(no limit\\) or .*, got ${OVER_A_YEAR_MS}$`),
+  )
+  await assertAcquireFails({ maxHoldMs: 0, keepAlive: true }, /^maxHoldMs must be .*, got 0$/)
+  await assertAcquireFails(
+    { releaseAfterDisconnectMs: 0 },
+    /^releaseAfterDisconnectMs must be .*, got 0$/,
+  )
+
+  assertClientFails({ connectTimeoutMs: 0 }, /^connectTimeoutMs must be .*, got 0$/)
+  assertClientFails(
+    { secret: 'a', secretFile: 'b' },
+    /^secret and secretFile are mutually exclusive/,
+  )
+  assertClientFails({ certFile: 'a' }, /^certFile and keyFile must be set together/)
+  assertClientFails({ tls: false, caFile: 'a' }, /^caFile is set, but tls is disabled/)
+
+  // A value that contains the Rust name of an option is shown unchanged.
+  assertClientFails({ secretFile: '/no/ca_file' }, /\/no\/ca_file/)
+
+  await assertServerFails(
+    { maxLease: 60 },
+    /unknown option "maxLease"; did you mean .*\bmaxLeaseMs\b/,
+  )
+  await assertServerFails({ xyz: 60 }, /unknown option "xyz"; expected one of .*\bmaxLeaseMs\b/)
 })
 
 test('misplaced options and invalid environment variables are rejected', async (t) => {
-  const client = newClient(t, '127.0.0.1:1')
-  assert.throws(() => new Client('127.0.0.1:1', { secret: 'x' }), {
+  const client = newClient(t, DEAD_ADDRESS)
+
+  // Client options cannot follow the address. The message shows the correct form.
+  assert.throws(() => new Client(DEAD_ADDRESS, { secret: 'x' }), {
     name: 'TypeError',
     message: /new Client\(\{ servers, \.\.\. \}\)/,
   })
 
-  const connectError = await rejection(Client.connect('127.0.0.1:1', { secret: 'x' }))
+  const connectError = await rejection(Client.connect(DEAD_ADDRESS, { secret: 'x' }))
   assert.equal(connectError.name, 'TypeError')
   assert.match(connectError.message, /Client\.connect\(\{ servers, \.\.\. \}\)/)
 
-  const releaseError = await rejection(
-    client.release('k', 1n, { signal: AbortSignal.timeout(1000) }),
-  )
+  // A release takes no options, not even a signal.
+  const { signal } = new AbortController()
+  const releaseError = await rejection(client.release('k', 1n, { signal }))
   assert.equal(releaseError.name, 'TypeError')
 
   // The first variable has an invalid value, and the second is misspelled.
@@ -338,7 +361,7 @@ test('private constructors throw', () => {
 })
 
 test('errors name the replacement of a wrong argument', async (t) => {
-  const client = newClient(t, '127.0.0.1:1')
+  const client = newClient(t, DEAD_ADDRESS)
   await assert.rejects(client.acquire('k', { blocking: false }), /use tryAcquire/)
   await assert.rejects(client.acquire('k', { mode: 'shared' }), /use shared/)
   await assert.rejects(client.acquire('k', { waitMs: -1 }), /use deadline$/)
@@ -347,8 +370,7 @@ test('errors name the replacement of a wrong argument', async (t) => {
 })
 
 test('withLock explains swapped arguments', async (t) => {
-  const client = new Client('127.0.0.1:1')
-  t.after(() => client.close())
+  const client = newClient(t, DEAD_ADDRESS)
   await assert.rejects(
     client.withLock('k', () => {}, { waitMs: 1 }),
     {
@@ -361,6 +383,8 @@ test('withLock explains swapped arguments', async (t) => {
 test('a password in an address is not echoed', (t) => {
   const isRedacted = (error) => error instanceof RangeError && !inspect(error).includes('hunter2')
   t.after(() => delete process.env.FAIRLOCK_SERVERS)
+
+  // Each address is invalid, so that an error could quote it.
   for (const address of [
     'fairlock://billing:hunter2@localhost:7420/0',
     'billing:hunter2@localhost',
@@ -368,6 +392,7 @@ test('a password in an address is not echoed', (t) => {
   ]) {
     assert.throws(() => new Client(address), isRedacted)
     assert.throws(() => new Client(['localhost', address]), isRedacted)
+
     process.env.FAIRLOCK_SERVERS = address
     assert.throws(() => new Client(), isRedacted)
   }
@@ -379,7 +404,7 @@ test('options from the getters of a class are not coerced', async (t) => {
       return 'false'
     }
   }
-  await assert.rejects(newClient(t, '127.0.0.1:1').acquire('k', new Options()), {
+  await assert.rejects(newClient(t, DEAD_ADDRESS).acquire('k', new Options()), {
     name: 'TypeError',
     message: "shared must be a boolean, got string ('false')",
   })
@@ -406,7 +431,8 @@ test('each option of an acquire reaches the addon as itself', async (t) => {
   }
 
   // Without `keepAlive`, this lease would be valid.
-  await assert.rejects(client.acquire(newKey(), { keepAlive: true, leaseMs: 999 }), {
+  const leaseMs = MIN_KEEP_ALIVE_LEASE_MS - 1
+  await assert.rejects(client.acquire(newKey(), { keepAlive: true, leaseMs }), {
     message: /^leaseMs must be at least 1 s with keepAlive/,
   })
 
@@ -416,24 +442,26 @@ test('each option of an acquire reaches the addon as itself', async (t) => {
 })
 
 test('type errors show the value unless it may be a secret', async (t) => {
-  const client = newClient(t, '127.0.0.1:1')
+  const client = newClient(t, DEAD_ADDRESS)
   await assert.rejects(client.acquire('k', { leaseMs: '30' }), {
     message: "leaseMs must be a number, got string ('30')",
   })
   await assert.rejects(client.release('k', 7), /token must be .*, got number \(7\)$/)
   await assert.rejects(Server.start({ maxConnections: '7' }), /maxConnections must be .*7/)
 
+  // A secret with the wrong type, or in the wrong place.
+  const secret = 314159
   for (const call of [
-    async () => new Client({ secret: 314159 }),
-    async () => new Client({ servers: [new URL('fairlock://:314159@a')] }),
-    async () => new Client({ tls: { key: '314159' } }),
-    () => Client.connect('127.0.0.1:1', '314159'),
-    () => Server.start({ secret: 314159 }),
-    () => Server.start({ secret: 314159n }),
+    async () => new Client({ secret }),
+    async () => new Client({ servers: [new URL(`fairlock://:${secret}@a`)] }),
+    async () => new Client({ tls: { key: String(secret) } }),
+    () => Client.connect(DEAD_ADDRESS, String(secret)),
+    () => Server.start({ secret }),
+    () => Server.start({ secret: BigInt(secret) }),
   ]) {
     const error = await rejection(call())
     assert.equal(error.name, 'TypeError')
-    assert.doesNotMatch(error.message, /314159/)
+    assert.ok(!error.message.includes(String(secret)), error.message)
   }
 })
 
@@ -450,6 +478,7 @@ test('methods that return a lock reject a function', async (t) => {
     (...rest) => client.attach(key, 1n, ...rest),
     (...rest) => client.election(key).campaign('value', ...rest),
   ]) {
+    // The function comes after the options, in their place, or before them.
     for (const rest of [[{}, body], [undefined, body], [body], [body, {}]]) {
       await assert.rejects(method(...rest), { name: 'TypeError', message: /use withLock/ })
     }
