@@ -11,7 +11,6 @@ import {
   newKey,
   rejection,
   SHORT_LEASE_MS,
-  sleep,
   startServer,
   waitForWaiters,
 } from './helpers.mjs'
@@ -29,8 +28,20 @@ function spin(ms) {
 }
 
 test('an aborted signal sends nothing', async (t) => {
-  const mock = await mockServer(t, () => {})
+  // The mock answers the calls for the key "probe", and records every other request.
+  const unexpected = []
+  const mock = await mockServer(t, (fields, reply) => {
+    const [opcode, key] = fields
+    if (key !== 'probe') unexpected.push(fields)
+    else if (opcode === 'A') reply('A probe 77')
+    else if (opcode === 'R') reply('R probe ok')
+  })
   const client = newClient(t, mock)
+  const roundTrip = () => client.withLock('probe', () => {})
+
+  // Connect first, so that a request would be sent at once.
+  await roundTrip()
+
   const reason = new Error('cancelled')
   const signal = AbortSignal.abort(reason)
 
@@ -44,12 +55,9 @@ test('an aborted signal sends nothing', async (t) => {
     assert.equal(await rejection(call()), reason)
   }
 
-  await sleep(50)
-  // The server received only hellos and pings.
-  assert.deepEqual(
-    mock.lines.filter((line) => !/^[HP] ?/.test(line)),
-    [],
-  )
+  // Give any request time to arrive.
+  await roundTrip()
+  assert.deepEqual(unexpected, [])
   assert.equal(listeners(signal), 0)
 })
 
@@ -192,7 +200,7 @@ test('abort after the grant has no effect', async (t) => {
   assert.equal(listeners(controller.signal), 0)
 
   controller.abort()
-  await sleep(20)
+  await lock.renew() // This would reject if the abort had ended the grant.
   assert.equal(lock.held, true)
   assert.equal(lock.lostSignal.aborted, false)
   assert.equal(await lock.release(), true)

@@ -180,17 +180,26 @@ async function assertRejects({ kind, label, call }) {
 }
 
 test('invalid arguments reject before sending', async (t) => {
-  const mock = await mockServer(t, () => {})
+  // The mock answers the calls for the key "probe", and records every other request.
+  const unexpected = []
+  const mock = await mockServer(t, (fields, reply) => {
+    const [opcode, key] = fields
+    if (key !== 'probe') unexpected.push(fields)
+    else if (opcode === 'A') reply('A probe 77')
+    else if (opcode === 'R') reply('R probe ok')
+  })
   const client = newClient(t, mock)
+  const roundTrip = () => client.withLock('probe', () => {})
+
+  // Connect first, so that a request would be sent at once.
+  await roundTrip()
 
   for (const call of invalidAcquires(client)) await assertRejects(call)
   for (const call of invalidOtherCalls(client)) await assertRejects(call)
 
-  // The server received only hellos and pings.
-  assert.deepEqual(
-    mock.lines.filter((line) => !/^[HP] ?/.test(line)),
-    [],
-  )
+  // Give any request time to arrive.
+  await roundTrip()
+  assert.deepEqual(unexpected, [])
 })
 
 test('invalid client options throw', () => {
