@@ -30,11 +30,17 @@ function spin(ms) {
 test('an aborted signal sends nothing', async (t) => {
   // The mock answers the calls for the key "probe", and records every other request.
   const unexpected = []
+  let token = 77 // Arbitrary.
   const mock = await mockServer(t, (fields, reply) => {
     const [opcode, key] = fields
-    if (key !== 'probe') unexpected.push(fields)
-    else if (opcode === 'A') reply('A probe 77')
-    else if (opcode === 'R') reply('R probe ok')
+    if (key !== 'probe') {
+      unexpected.push(fields)
+    } else if (opcode === 'A') {
+      token++
+      reply(`A probe ${token}`)
+    } else if (opcode === 'R') {
+      reply('R probe ok')
+    }
   })
   const client = newClient(t, mock)
   const roundTrip = () => client.withLock('probe', () => {})
