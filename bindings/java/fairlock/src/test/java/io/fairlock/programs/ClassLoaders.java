@@ -18,8 +18,7 @@ public final class ClassLoaders {
     AutoCloseable staying = deploy("staying");
     AutoCloseable leaving = deploy("leaving");
 
-    // This loop never ends if anything, such as a thread of the library, keeps the loader
-    // reachable.
+    // This loop never ends if anything, such as a library thread, keeps the loader reachable.
     var loader = new WeakReference<>(leaving.getClass().getClassLoader());
     leaving.close();
     leaving = null;
