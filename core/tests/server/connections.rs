@@ -1,4 +1,7 @@
 //! Half-closed, slow, idle and excess connections.
+//!
+//! The lines are those of `docs/protocol.md`: `A key lease wait` (acquire), `R` (release),
+//! `I` (inspect), `L` (list), `P` (ping) and `S` (status). A wait of 0 has no limit.
 
 use crate::nodes::{server, server_with};
 use fairlock::__internal::engine::metrics::Limit;
@@ -12,6 +15,7 @@ use std::time::{Duration, Instant};
 fn half_close_delivers_pending_replies() {
     let server = server();
     let mut client = RawClient::connect(server.address());
+    // The second acquire waits behind the first, and the last line is incomplete.
     client.send(b"A k 30 5\nP #1\nA k 30 0\nhalf a li");
     client.shutdown_write();
 
@@ -19,8 +23,8 @@ fn half_close_delivers_pending_replies() {
     assert_eq!(client.read_line(), "P #1");
     client.expect_eof();
 
-    let mut other = RawClient::connect(server.address());
     // The lock outlives the connection, but the waiter does not.
+    let mut other = RawClient::connect(server.address());
     until_waiting(&mut other, "k", 0);
     assert!(other.request("I k").starts_with("I k held "));
 }
@@ -54,6 +58,7 @@ fn slow_consumer_is_disconnected() {
         bystander.expect_no_reply();
     }
 
+    // Only the holder and the bystander remain.
     until(&mut holder, "S", |reply| reply.contains(" connections=2 "));
     let node = view(&server).status().expect("server running");
     assert_eq!(node.counters.limit(Limit::OutputBuffer), 1);
@@ -131,6 +136,7 @@ fn idle_timeout_requires_client_id() {
         }
     });
 
+    // Only the silent client with an ID is disconnected.
     silent.expect_eof();
     assert!(started.elapsed() >= idle_timeout);
     let node = view(&server).status().expect("server running");
@@ -163,6 +169,7 @@ fn excess_connection_is_rejected() {
     let node = view(&server).status().expect("server running");
     assert_eq!(node.counters.limit(Limit::Connections), 1);
 
+    // A new client is admitted once another has left.
     clients.pop();
     until(&mut clients[0], "S", |reply| {
         reply.contains(" connections=2 ")

@@ -15,6 +15,7 @@ fn shutdown_rejects_waiters() {
     let mut idle = RawClient::connect(server.address());
     idle.expect_no_reply();
 
+    // The waiter receives an error, and both connections close.
     let started = Instant::now();
     let stopping = std::thread::spawn(move || server.stop_blocking());
     let reply = client.read_line();
@@ -30,7 +31,7 @@ fn shutdown_rejects_waiters() {
     assert!(started.elapsed() < TIMEOUT);
 }
 
-/// A client that never reads its replies delays the shutdown only until `drain_timeout`.
+/// A client that never reads its replies must not block the shutdown forever.
 #[test]
 fn shutdown_times_out_slow_consumer() {
     let server = server_with(|settings| {
@@ -78,6 +79,7 @@ fn address_in_use_error() {
 
 #[test]
 fn async_start_and_stop() {
+    // The server has its own thread, so the caller's runtime needs neither I/O nor timers.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .expect("a runtime");
@@ -99,6 +101,8 @@ fn async_start_and_stop() {
 fn secret_file_is_trimmed_and_validated() {
     let dir = TempDir::new("secret");
     let path = dir.join("secret");
+
+    // The line ending is not part of the secret.
     std::fs::write(&path, "sesame\r\n").expect("write file");
     let file = path.clone();
     let server = server_with(move |settings| settings.secret_file = Some(file));
@@ -106,6 +110,7 @@ fn secret_file_is_trimmed_and_validated() {
     assert!(reply.starts_with("H 1 "));
     drop(server);
 
+    // A file without a secret fails the startup, and the error names it.
     for content in ["", "\n"] {
         std::fs::write(&path, content).expect("write file");
         let builder = Server::builder().listen("127.0.0.1:0").secret_file(&path);
@@ -116,6 +121,7 @@ fn secret_file_is_trimmed_and_validated() {
         );
     }
 
+    // So does a missing file.
     std::fs::remove_file(&path).expect("remove file");
     let builder = Server::builder().listen("127.0.0.1:0").secret_file(&path);
     let error = builder.start_blocking().expect_err("no file");

@@ -1,4 +1,8 @@
 //! Multi-row replies: `L` and `W`.
+//!
+//! The lines are those of `docs/protocol.md`: `L prefix limit` lists held keys, and `W key limit`
+//! lists waiters. Each row starts with the lower-case opcode, and the last line with the upper-case
+//! one. `A key lease wait` acquires a lock.
 
 use crate::nodes::{server, server_with};
 use fairlock::server::ByteSize;
@@ -43,6 +47,7 @@ fn rows(client: &mut RawClient, line: &str) -> Vec<String> {
         let fields: Vec<&str> = reply.split(' ').collect();
         match fields[0] {
             "l" => {
+                // The opcode, key, token, remaining time, waiters, name, address and age.
                 assert_eq!(fields.len(), 8, "{reply}");
                 keys.push(fields[1].to_owned());
             }
@@ -149,6 +154,8 @@ fn waiters_are_listed_in_order() {
         let position = number.to_string();
         let name = format!("n{number}");
         let address = waiters[number - 1].local().to_string();
+
+        // A row is `w key position waited name address #tag`.
         assert_eq!(fields[..3], ["w", "k", &position]);
         assert!(fields[3].parse::<f64>().is_ok(), "{reply}");
         assert_eq!(fields[4..], [&name, &address, "#9"]);

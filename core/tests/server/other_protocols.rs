@@ -20,8 +20,10 @@ fn malformed_first_line_closes_connection() {
         "POST / HTTP/1.1",
         "PRI * HTTP/2.0",
         "GET /",
+        // This one starts like an acquire.
         "A / RTSP/1.0",
         "",
+        // SMTP, Redis and a binary protocol.
         "EHLO host",
         "*1",
         "\0\x01",
@@ -31,6 +33,8 @@ fn malformed_first_line_closes_connection() {
     for line in others {
         assert_closes(RawClient::connect(server.address()), line);
     }
+
+    // A page can choose its HTTP method, including one that equals an opcode.
     for method in 'A'..='Z' {
         assert_closes(
             RawClient::connect(server.address()),
@@ -38,6 +42,7 @@ fn malformed_first_line_closes_connection() {
         );
     }
 
+    // None of the acquires was executed.
     assert_eq!(
         RawClient::connect(server.address()).request("I injected"),
         "I injected free 0"

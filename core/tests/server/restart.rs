@@ -1,4 +1,7 @@
 //! The data directory, and the order of fencing tokens across restarts.
+//!
+//! The lines are those of `docs/protocol.md`: `A key lease wait` acquires a lock, and the hello
+//! `H 1 seen=token` reports the highest token that a client has received.
 
 use crate::nodes::server;
 use fairlock::{Server, ServerError};
@@ -76,6 +79,7 @@ fn corrupt_term_file_is_rejected() {
     let good = fs::read_to_string(&path).expect("read term file");
     assert!(good.starts_with("fairlock term file"), "{good}");
 
+    // Each damaged file fails the startup, and is left as it is.
     let mut flipped = good.clone().into_bytes();
     flipped[good.len() / 2] ^= 1;
     let flipped = String::from_utf8(flipped).expect("ASCII");
@@ -130,6 +134,7 @@ fn data_dir_is_exclusive() {
     let dir = TempDir::new("shared");
     let first = start(dir.path()).expect("start server");
 
+    // A second server fails, names the process of the first, and changes nothing.
     let before = fs::read(dir.join("term")).expect("read term file");
     let error = start(dir.path()).expect_err("in use");
     assert!(matches!(error, ServerError::DataDirInUse { .. }), "{error}");
@@ -217,6 +222,7 @@ fn term_advances_are_rate_limited() {
         "{terms:?}"
     );
 
+    // The final term is on disk.
     let text = fs::read_to_string(dir.join("term")).expect("read term file");
     assert!(text.contains(&format!("\nterm {last}\n")), "{text}");
 }

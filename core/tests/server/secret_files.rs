@@ -1,4 +1,6 @@
 //! Reloading of secret files by servers and clients.
+//!
+//! The password of the user `a` is `of-a`, and so on.
 
 use crate::nodes::server_with;
 use crate::users::user;
@@ -49,7 +51,7 @@ fn invalid_file_keeps_its_contents_and_holds_back_no_other() {
         assert!(accepts(&server, "a:of-a"));
     }
 
-    // The users file is still invalid.
+    // A valid secret takes effect although the users file is still invalid.
     dir.write("secret", "new");
     server.reload();
     eventually("the new secret", || accepts(&server, "new"));
@@ -74,6 +76,7 @@ fn hung_file_holds_back_no_other() {
     std::fs::remove_file(&secret).expect("remove file");
     std::os::unix::fs::symlink(&fifo, &secret).expect("create link");
 
+    // The users file is reloaded, and the previous secret stays in use.
     dir.write("users", &user("b", &[], &[]));
     assert_reload_fails(&server, "timed out reading");
     eventually("the new user", || accepts(&server, "b:of-b"));
@@ -136,6 +139,7 @@ fn client_reads_its_file_for_each_connection() {
     assert_eq!(error.kind(), &ErrorKind::Refused { code });
     while logs.recv_timeout(TIMEOUT).expect("a warning") != "reload_failed" {}
 
+    // The client recovers once its file has the new secret, and still holds its lock.
     dir.write("client", "two");
     eventually("the recovery", || client.inspect("k").block().is_ok());
     assert_eq!(lock.release().block(), Ok(true));

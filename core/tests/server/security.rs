@@ -1,4 +1,8 @@
 //! Isolation between users.
+//!
+//! The lines are those of `docs/protocol.md`: `A key lease wait` (acquire), `K` (renew),
+//! `R` (release) and `C` (cancel). `T` means that an acquire was not granted. A client ID and a
+//! `#tag` identify a request, so Mallory copies both from Alice.
 
 use crate::nodes::{Cluster, server_with};
 use crate::users::{UsersFile, user};
@@ -8,6 +12,7 @@ use fairlock_test_support::{RawClient, TempDir, token, until};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+/// Alice and Mallory may lock every key. Only `root` has every permission.
 fn users_file(test: &str) -> UsersFile {
     let entries = [
         user("alice", &[""], &["lock"]),
@@ -64,16 +69,19 @@ fn wait_active_with_standby(address: SocketAddr) {
 
 /// Checks that the grant of `k` belongs to request 1 of Alice's client 1, then releases it.
 fn assert_alice_owns(address: SocketAddr, held: u64) {
+    // Mallory can neither retry nor cancel the request.
     assert_eq!(request(address, "mallory", '1', "A k 60 - #1"), "T k #1");
     assert_eq!(request(address, "mallory", '1', "C k #1"), "C k none #1");
 
-    // A retry sets the owner again, so check the recovered owner first.
+    // Any client of Alice can renew the lock, and her retry returns the same token. The retry sets
+    // the owner again, so it comes second.
     assert_eq!(
         request(address, "alice", '2', &format!("K k {held} 60")),
         "K k ok"
     );
     assert_eq!(token(&request(address, "alice", '1', "A k 60 - #1")), held);
 
+    // Only Alice can use the token.
     for line in [format!("K k {held} 60"), format!("R k {held}")] {
         let reply = request(address, "mallory", '1', &line);
         assert!(reply.contains(" denied "), "{reply}");
@@ -89,7 +97,8 @@ fn client_ids_are_scoped_to_users() {
     let mut alice = login(server.address(), "alice", '1');
     let mut mallory = login(server.address(), "mallory", '1');
 
-    // A shared deduplication entry would drop Alice's first attempt as a stale retry.
+    // Mallory sends attempt 9 of request 1. If the users shared a deduplication entry, the server
+    // would drop Alice's first attempt as outdated.
     assert_eq!(mallory.request("C k #1.9"), "C k none #1.9");
 
     let held = alice.acquire("A k 60 - #1");
@@ -100,6 +109,7 @@ fn client_ids_are_scoped_to_users() {
     assert_eq!(mallory.request("A k 60 - #2"), "T k #2");
     assert_eq!(mallory.request("C k #2"), "C k none #2");
 
+    // The request is still queued, so a release grants it.
     request(server.address(), "alice", '1', &format!("R k {held}"));
     assert!(token(&alice.read_line()) > held);
 }
@@ -139,6 +149,7 @@ fn ownership_survives_handoff() {
     assert_alice_owns(second, held);
 }
 
+/// The `seen` field of a hello raises the tokens of all keys, including those of other users.
 #[test]
 fn seen_requires_unrestricted_credentials() {
     let users = users_file("seen-field");

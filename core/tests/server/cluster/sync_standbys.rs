@@ -1,4 +1,7 @@
 //! Grants that wait for a standby.
+//!
+//! The lines are those of `docs/protocol.md`: `A key lease wait` (acquire), `R` (release),
+//! `I` (inspect) and `P` (ping).
 
 use super::connect_with_id;
 use crate::nodes::Cluster;
@@ -40,6 +43,8 @@ fn grants_wait_for_the_standby() {
         "R k0 ok #2"
     );
     token(&waiter.read_line());
+
+    // The waiter has released the other client's lock, so that client is notified.
     assert_eq!(client.read_line(), format!("! ended k0 {}", tokens[0]));
 
     // A retry gets the same token.
@@ -56,9 +61,12 @@ fn grants_without_enough_standbys() {
     cluster.wait_for(0, "role=active");
 
     let mut client = connect_with_id(cluster.addresses[0], 'a');
+
+    // No standby has ever connected.
     token(&client.request("A k 30 5 #1"));
     assert!(client.request("I k").starts_with("I k held"));
 
+    // Grants continue once a standby has joined.
     cluster.start_node(1, one_sync_standby);
     cluster.until_synced(0);
     token(&client.request("A other 30 5 #2"));
@@ -74,6 +82,7 @@ fn standby_restart_does_not_block_grants() {
     let mut client = connect_with_id(cluster.addresses[0], 'a');
     token(&client.request("A first 30 5 #1"));
 
+    // A grant waits neither for a standby that has left, nor for its old connection after a restart.
     cluster.stop(1);
     token(&client.request("A second 30 5 #2"));
 

@@ -27,6 +27,7 @@ impl UsersFile {
         self.0.write("users.toml", text);
     }
 
+    /// Starts a server with these users, and with `secret` as its shared secret.
     pub(crate) fn server(&self, secret: Option<&str>) -> Server {
         server_with(|settings| {
             settings.users_file = Some(self.path());
@@ -43,6 +44,7 @@ pub(crate) fn user(name: &str, key_prefixes: &[&str], permissions: &[&str]) -> S
     )
 }
 
+/// Logs in as the [`user`] `name`, with a client ID that repeats `digit`.
 fn hello(server: &Server, name: &str, digit: char) -> RawClient {
     let mut client = RawClient::connect(server.address());
     let id = digit.to_string().repeat(32);

@@ -1,4 +1,7 @@
 //! Logins with hashed passwords, which the server checks in the background.
+//!
+//! The lines are those of `docs/protocol.md`: `H` (hello), `A key lease wait` (acquire),
+//! `R` (release), `I` (inspect), `P` (ping) and `E` (error).
 
 use super::{UsersFile, hello, user};
 use fairlock::__internal::engine::metrics::Limit;
@@ -54,7 +57,7 @@ fn pipelined_requests_wait_for_auth() {
     anonymous.expect_eof();
 }
 
-/// Neither waits for the reply nor consumes it.
+/// Returns whether a `busy` error has arrived. This neither waits for a reply nor consumes it.
 fn has_busy_reply(client: &RawClient) -> bool {
     let socket = client.socket();
     let mut reply = [0; 16];
@@ -81,7 +84,8 @@ fn password_flood_spares_cached_users() {
     log_in();
 
     // The flood far exceeds the 64 password checks that the server queues for one host.
-    // A full listen backlog delays a connection, and the queue must not drain meanwhile.
+    // Connect all clients before any sends its hello. A full listen backlog can delay a connection,
+    // and the queue must not drain meanwhile.
     let mut flood = Vec::from_iter((0..400).map(|_| RawClient::connect(server.address())));
     for (number, client) in flood.iter_mut().enumerate() {
         client.send_line(&format!("H 1 auth=h:{number}"));
