@@ -3,13 +3,17 @@
 //! The lines are those of `docs/protocol.md`: `A key lease wait` (acquire), `R` (release),
 //! `I` (inspect), `L` (list), `P` (ping) and `S` (status). A wait of 0 has no limit.
 
-use crate::nodes::{server, server_with};
+use crate::nodes::{allow_many_sockets, server, server_with};
 use fairlock::__internal::engine::metrics::Limit;
+use fairlock::__internal::protocol::limits::ROWS_MAX;
 use fairlock::__internal::server::view;
 use fairlock::server::ByteSize;
 use fairlock_test_support::{RawClient, TIMEOUT, field, token, until, until_waiting};
-use std::io::Read;
+use std::io::{Read, Write};
 use std::time::{Duration, Instant};
+
+/// A `max_output_buffer` that a test can fill quickly.
+const SMALL_OUTPUT_BUFFER: ByteSize = ByteSize(64 << 10);
 
 #[test]
 fn half_close_delivers_pending_replies() {
@@ -29,30 +33,47 @@ fn half_close_delivers_pending_replies() {
     assert!(other.request("I k").starts_with("I k held "));
 }
 
+/// Reads and discards input until the connection ends or is reset.
+fn discard_until_closed(client: &RawClient) {
+    let started = Instant::now();
+    let mut sink = vec![0; 128 << 10];
+    while let Ok(1..) = client.socket().read(&mut sink) {
+        assert!(started.elapsed() < TIMEOUT);
+    }
+}
+
 #[test]
 fn slow_consumer_is_disconnected() {
-    let server = server_with(|settings| settings.max_output_buffer = ByteSize(64 << 10));
+    // The grants amount to 1 MB, far more than the output buffer and the small socket buffers hold.
+    const KEYS: usize = 2000;
+    const KEY_PADDING: usize = 480;
+    const RELEASES_PER_BATCH: usize = 200;
+
+    let server = server_with(|settings| settings.max_output_buffer = SMALL_OUTPUT_BUFFER);
     let mut holder = RawClient::connect(server.address());
     let mut slow = RawClient::with_small_buffers(server.address());
 
-    // The holder takes every key, and the slow client queues for each. The grants amount to 1 MB,
-    // far more than the output buffer and the small socket buffers hold.
-    let pad = "k".repeat(480);
-    let count = 2000;
-    let acquires = String::from_iter((0..count).map(|key| format!("A {pad}{key} 3600 0\n")));
+    // The holder takes every key.
+    let pad = "k".repeat(KEY_PADDING);
+    let acquires = String::from_iter((0..KEYS).map(|key| format!("A {pad}{key} 3600 0\n")));
     holder.send(acquires.as_bytes());
-    let releases = (0..count).map(|key| format!("R {pad}{key} {}\n", token(&holder.read_line())));
-    let releases = Vec::from_iter(releases);
+    let mut releases = Vec::new();
+    for key in 0..KEYS {
+        let held = token(&holder.read_line());
+        releases.push(format!("R {pad}{key} {held}\n"));
+    }
+
+    // The slow client queues for each.
     slow.send(acquires.as_bytes());
     until(&mut holder, "S", |reply| {
-        reply.contains(&format!(" waiting={count} "))
+        reply.contains(&format!(" waiting={KEYS} "))
     });
 
     // Each release grants a key to the slow client, until its output buffer overflows.
     let mut bystander = RawClient::connect(server.address());
-    for block in releases.chunks(200) {
-        holder.send(block.concat().as_bytes());
-        for _ in block {
+    for batch in releases.chunks(RELEASES_PER_BATCH) {
+        holder.send(batch.concat().as_bytes());
+        for _ in batch {
             assert!(holder.read_line().ends_with(" ok"));
         }
         bystander.expect_no_reply();
@@ -64,11 +85,7 @@ fn slow_consumer_is_disconnected() {
     assert_eq!(node.counters.limit(Limit::OutputBuffer), 1);
 
     // The server closes the connection and revokes the unsent grants.
-    let started = Instant::now();
-    let mut sink = vec![0; 128 << 10];
-    while slow.socket().read(&mut sink).is_ok_and(|count| count > 0) {
-        assert!(started.elapsed() < TIMEOUT);
-    }
+    discard_until_closed(&slow);
     until(&mut holder, "S", |reply| reply.contains(" waiting=0 "));
 
     // The grants that reached the socket stay held. Their number depends on the kernel, so require
@@ -76,35 +93,40 @@ fn slow_consumer_is_disconnected() {
     let reply = holder.request("S");
     let held: usize = field(&reply, "held").parse().expect("a number");
     assert!(
-        held < count * 9 / 10,
+        held < KEYS * 9 / 10,
         "unsent grants are still held: {reply}"
     );
 }
 
 #[test]
 fn backpressure_loses_no_replies() {
-    let server = server_with(|settings| settings.max_output_buffer = ByteSize(64 << 10));
+    // Each reply repeats the key, so they amount to over 1.5 MB, far above `max_output_buffer`.
+    const REQUESTS: usize = 3000;
+    const KEY_LENGTH: usize = 500;
+    // Nothing signals that the buffers are full, so the probes span half a second.
+    const PROBES: u32 = 50;
+    const PROBE_INTERVAL: Duration = Duration::from_millis(10);
+
+    let server = server_with(|settings| settings.max_output_buffer = SMALL_OUTPUT_BUFFER);
     let mut client = RawClient::with_small_buffers(server.address());
-    let key = "k".repeat(500);
+    let key = "k".repeat(KEY_LENGTH);
     let held = client.acquire(&format!("A {key} 3600 5"));
 
+    // A thread pipelines the requests, and nobody reads the replies yet.
     let mut writer = client.socket().try_clone().expect("clone socket");
-    // The replies amount to more than 1.5 MB, far above `max_output_buffer`.
-    let count = 3000;
     let sender = std::thread::spawn(move || {
-        let lines = format!("I {key}\n").repeat(count);
-        std::io::Write::write_all(&mut writer, lines.as_bytes()).expect("write");
+        let lines = format!("I {key}\n").repeat(REQUESTS);
+        writer.write_all(lines.as_bytes()).expect("write");
     });
 
     // Other clients are served while backpressure blocks the sender.
     let mut other = RawClient::connect(server.address());
-    for _ in 0..50 {
-        // Nothing signals that the buffers are full, so leave the sender time to fill them.
-        std::thread::sleep(Duration::from_millis(10));
+    for _ in 0..PROBES {
+        std::thread::sleep(PROBE_INTERVAL);
         other.expect_no_reply();
     }
 
-    for _ in 0..count {
+    for _ in 0..REQUESTS {
         assert!(client.read_line().contains(&format!(" held {held} ")));
     }
     sender.join().expect("sender thread");
@@ -132,7 +154,7 @@ fn idle_timeout_requires_client_id() {
     let pings = std::thread::spawn(move || {
         for _ in 0..PINGS {
             std::thread::sleep(idle_timeout / PINGS_PER_TIMEOUT);
-            std::io::Write::write_all(&mut writer, b"P\n").expect("write");
+            writer.write_all(b"P\n").expect("write");
         }
     });
 
@@ -151,29 +173,30 @@ fn idle_timeout_requires_client_id() {
 
 #[test]
 fn excess_connection_is_rejected() {
-    let server = server_with(|settings| settings.max_connections = 3);
-    let mut clients: Vec<RawClient> = (0..3)
+    const MAX_CONNECTIONS: u32 = 3;
+
+    let server = server_with(|settings| settings.max_connections = MAX_CONNECTIONS);
+    let mut clients: Vec<RawClient> = (0..MAX_CONNECTIONS)
         .map(|_| RawClient::connect(server.address()))
         .collect();
     for client in &mut clients {
         client.expect_no_reply();
     }
 
-    let mut fourth = RawClient::connect(server.address());
-    let reply = fourth.read_line();
+    let mut excess = RawClient::connect(server.address());
+    let reply = excess.read_line();
     assert!(
         reply.starts_with("E ? - busy ") && reply.contains("max_connections"),
         "{reply}"
     );
-    fourth.expect_eof();
+    excess.expect_eof();
     let node = view(&server).status().expect("server running");
     assert_eq!(node.counters.limit(Limit::Connections), 1);
 
     // A new client is admitted once another has left.
     clients.pop();
-    until(&mut clients[0], "S", |reply| {
-        reply.contains(" connections=2 ")
-    });
+    let remaining = format!(" connections={} ", clients.len());
+    until(&mut clients[0], "S", |reply| reply.contains(&remaining));
     RawClient::connect(server.address()).expect_no_reply();
 }
 
@@ -188,8 +211,8 @@ fn full_server_evicts_silent_connections() {
     let mut partial = connect();
     partial.send(b"P #1");
 
-    // Four sockets may exceed the limit, so the last two of these six each evict the oldest
-    // connection that has sent no line.
+    // The limit of three is reached. Four more sockets may exceed it, so the last two of these six
+    // each evict the oldest connection that has sent no complete line.
     let mut late: Vec<RawClient> = (0..6).map(|_| connect()).collect();
     silent.expect_eof();
     partial.expect_eof();
@@ -206,14 +229,38 @@ fn full_server_evicts_silent_connections() {
     assert_eq!(node.counters.limit(Limit::Connections), 3);
 }
 
+/// Releases every held lock, by the tokens in a listing.
+fn release_all(client: &mut RawClient) {
+    client.send_line(&format!("L - {ROWS_MAX}"));
+    let mut releases = Vec::new();
+    loop {
+        let reply = client.read_line();
+        match reply.split(' ').collect::<Vec<_>>()[..] {
+            ["l", key, token, ..] => releases.push(format!("R {key} {token}\n")),
+            ["L", ..] => break,
+            _ => panic!("{reply}"),
+        }
+    }
+
+    client.send(releases.concat().as_bytes());
+    for _ in releases {
+        assert!(client.read_line().ends_with(" ok"));
+    }
+}
+
 #[test]
 fn connection_churn_leaves_no_waiters() {
-    fairlock_test_support::allow_open_files(4096);
+    const CLIENTS: usize = 1000;
+    // The second round reuses whatever the first has freed.
+    const ROUNDS: u32 = 2;
+
+    allow_many_sockets();
     let server = server();
     let mut watcher = RawClient::connect(server.address());
 
-    for _ in 0..2 {
-        let mut clients: Vec<RawClient> = (0..1000)
+    for _ in 0..ROUNDS {
+        // Each client takes a key of its own, and asks for one that all of them want.
+        let mut clients: Vec<RawClient> = (0..CLIENTS)
             .map(|_| RawClient::connect(server.address()))
             .collect();
         for (number, client) in clients.iter_mut().enumerate() {
@@ -222,35 +269,15 @@ fn connection_churn_leaves_no_waiters() {
         for client in &mut clients {
             token(&client.read_line());
         }
-        // The clients and the watcher.
-        until(&mut watcher, "S", |reply| {
-            reply.contains(" connections=1001 ")
-        });
+        let with_watcher = format!(" connections={} ", CLIENTS + 1);
+        until(&mut watcher, "S", |reply| reply.contains(&with_watcher));
 
+        // The waiters disappear with their connections, but the locks remain.
         drop(clients);
         until(&mut watcher, "S", |reply| {
             reply.contains(" connections=1 ") && reply.contains(" waiting=0 ")
         });
 
-        // Release everything for the next round.
-        let reply = watcher.request("I shared");
-        if let Some(held) = reply.strip_prefix("I shared held ") {
-            let token = held.split(' ').next().expect("a token");
-            watcher.request(&format!("R shared {token}"));
-        }
-        watcher.send_line("L own 100000");
-        let mut releases = Vec::new();
-        loop {
-            let reply = watcher.read_line();
-            let fields: Vec<&str> = reply.split(' ').collect();
-            if fields[0] == "L" {
-                break;
-            }
-            releases.push(format!("R {} {}", fields[1], fields[2]));
-        }
-        watcher.send_line(&releases.join("\n"));
-        for _ in releases {
-            assert!(watcher.read_line().ends_with(" ok"));
-        }
+        release_all(&mut watcher);
     }
 }

@@ -3,7 +3,7 @@
 use crate::nodes::{server, server_with};
 use fairlock::{Server, ServerError};
 use fairlock_test_support::{RawClient, TIMEOUT, TempDir};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 #[test]
 fn shutdown_rejects_waiters() {
@@ -35,7 +35,8 @@ fn shutdown_rejects_waiters() {
 #[test]
 fn shutdown_times_out_slow_consumer() {
     let server = server_with(|settings| {
-        settings.drain_timeout = std::time::Duration::from_millis(300);
+        // Shorter than the default, only to save time.
+        settings.drain_timeout = Duration::from_millis(300);
     });
     let mut client = RawClient::connect(server.address());
     client.leave_replies_unread();
@@ -65,7 +66,7 @@ fn default_address_is_a_free_port() {
 }
 
 #[test]
-fn address_in_use_error() {
+fn address_in_use_is_reported() {
     let server = server();
     let address = server.address();
 
@@ -78,7 +79,7 @@ fn address_in_use_error() {
 }
 
 #[test]
-fn async_start_and_stop() {
+fn starts_and_stops_asynchronously() {
     // The server has its own thread, so the caller's runtime needs neither I/O nor timers.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()

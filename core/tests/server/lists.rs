@@ -15,15 +15,20 @@ const ALL_ROWS: usize = 100_000;
 /// The length of a long key, without its number.
 const PADDING: usize = 400;
 
+/// Far more than the 64 rows that the server writes per step, so that a listing resumes often.
+const MANY_ROWS: usize = 5000;
+
 /// Acquires `count` long keys, which all start with `x`.
 fn hold_long_keys(client: &mut RawClient, count: usize) {
+    const BATCH_SIZE: usize = 1000;
+
     let pad = "x".repeat(PADDING);
     let acquires = Vec::from_iter((0..count).map(|key| format!("A {pad}{key} 3600 5\n")));
 
     // Read the grants in between, so that they do not fill the buffers and block the sender.
-    for block in acquires.chunks(1000) {
-        client.send(block.concat().as_bytes());
-        for _ in block {
+    for batch in acquires.chunks(BATCH_SIZE) {
+        client.send(batch.concat().as_bytes());
+        for _ in batch {
             token(&client.read_line());
         }
     }
@@ -64,7 +69,8 @@ fn rows(client: &mut RawClient, line: &str) -> Vec<String> {
 fn list_filters_by_prefix() {
     let server = server();
     let mut client = RawClient::connect(server.address());
-    for key in ["a", "ab", "abc", "b", "-", "-x", "%20"] {
+    let held = ["a", "ab", "abc", "b", "-", "-x", "%20"];
+    for key in held {
         client.acquire(&format!("A {key} 30 5"));
     }
 
@@ -73,46 +79,56 @@ fn list_filters_by_prefix() {
     assert_eq!(listed(&mut client, "L ab 100"), keys(["ab", "abc"]));
     // A plain `-` would be the empty prefix.
     assert_eq!(listed(&mut client, "L %2D 100"), keys(["-", "-x"]));
-    assert_eq!(rows(&mut client, "L - 100").len(), 7);
+    assert_eq!(rows(&mut client, "L - 100").len(), held.len());
+
+    // A limit cuts the listing short, and an unused prefix lists nothing.
     assert_eq!(rows(&mut client, "L - 2").len(), 2);
     assert_eq!(rows(&mut client, "L zzz 2").len(), 0);
 }
 
 #[test]
 fn pages_cover_every_key_once() {
+    const KEYS: usize = 1000;
+    // This does not divide the number of keys, so the last page is partial.
+    const PAGE_SIZE: usize = 77;
+
     let server = server();
     let mut client = RawClient::connect(server.address());
     let mut lines = String::new();
-    for number in 0..1000 {
+    for number in 0..KEYS {
         lines.push_str(&format!("A key{number} 3600 5\n"));
     }
     client.send(lines.as_bytes());
-    for _ in 0..1000 {
+    for _ in 0..KEYS {
         token(&client.read_line());
     }
 
-    // The page size does not divide the number of keys, so the last page is partial.
+    // Each page continues after the last key of the previous one.
     let mut seen = BTreeSet::new();
     let mut after = String::new();
     loop {
-        let page = rows(&mut client, &format!("L key 77{after}"));
+        let page = rows(&mut client, &format!("L key {PAGE_SIZE}{after}"));
         let Some(last) = page.last() else { break };
         after = format!(" after={last}");
         for key in page {
-            assert!(seen.insert(key.clone()), "{key} twice");
+            assert!(!seen.contains(&key), "{key} twice");
+            seen.insert(key);
         }
     }
-    assert_eq!(seen.len(), 1000);
+    assert_eq!(seen.len(), KEYS);
 }
 
 #[test]
 fn long_list_reaches_slow_reader() {
+    // Each listing exceeds 1.2 MB, far more than the socket buffers and the output buffer hold.
+    const KEYS: usize = 3000;
+    // Enough steps of 64 rows to write a whole listing, if the buffers had room for it.
+    const ROUND_TRIPS: u32 = 50;
+
     let server = server_with(|settings| settings.max_output_buffer = ByteSize(256 << 10));
     let mut client = RawClient::connect(server.address());
-    let count = 3000;
-    hold_long_keys(&mut client, count);
+    hold_long_keys(&mut client, KEYS);
 
-    // Each listing exceeds 1.2 MB, far more than the socket buffers and the output buffer hold.
     let mut reader = RawClient::with_small_buffers(server.address());
     reader.send_line(&format!(
         "L - {ALL_ROWS} #1\nP #2\nL - {ALL_ROWS} #3\nL x {ALL_ROWS}"
@@ -120,15 +136,15 @@ fn long_list_reaches_slow_reader() {
 
     // Other clients are served while the reader is stalled. Each round trip also lets the server
     // write more rows, until the buffers are full.
-    for _ in 0..50 {
+    for _ in 0..ROUND_TRIPS {
         client.expect_no_reply();
     }
 
     // Each reply is complete before the next one starts.
-    assert_listing(&mut reader, count, &format!("L - {count} #1"));
+    assert_listing(&mut reader, KEYS, &format!("L - {KEYS} #1"));
     assert_eq!(reader.read_line(), "P #2");
-    assert_listing(&mut reader, count, &format!("L - {count} #3"));
-    assert_listing(&mut reader, count, &format!("L x {count}"));
+    assert_listing(&mut reader, KEYS, &format!("L - {KEYS} #3"));
+    assert_listing(&mut reader, KEYS, &format!("L x {KEYS}"));
 }
 
 #[test]
@@ -169,36 +185,32 @@ fn long_queue_is_listed_completely() {
     let mut client = RawClient::connect(server.address());
     client.acquire("A k 3600 5");
 
-    // The server writes 64 rows per step, so the listing has to resume many times.
-    let count = 5000;
     let mut waiter = RawClient::connect(server.address());
-    let lines: String = (0..count)
+    let lines: String = (0..MANY_ROWS)
         .map(|number| format!("A k 60 0 #{number}\n"))
         .collect();
     waiter.send(lines.as_bytes());
-    until_waiting(&mut client, "k", count);
+    until_waiting(&mut client, "k", MANY_ROWS);
 
     client.send_line(&format!("W k {ALL_ROWS}"));
-    for number in 1..=count {
+    for number in 1..=MANY_ROWS {
         let reply = client.read_line();
         assert!(reply.starts_with(&format!("w k {number} ")), "{reply}");
     }
-    assert_eq!(client.read_line(), format!("W k {count}"));
+    assert_eq!(client.read_line(), format!("W k {MANY_ROWS}"));
 }
 
 #[test]
 fn list_completes_after_half_close() {
     let server = server();
     let mut client = RawClient::connect(server.address());
+    hold_long_keys(&mut client, MANY_ROWS);
 
-    // The server writes 64 rows per step, so it sees the end of the input long before the last row.
-    let count = 5000;
-    hold_long_keys(&mut client, count);
-
+    // The server sees the end of the input long before it writes the last row.
     let mut reader = RawClient::connect(server.address());
     reader.send_line(&format!("L - {ALL_ROWS}"));
     reader.shutdown_write();
 
-    assert_listing(&mut reader, count, &format!("L - {count}"));
+    assert_listing(&mut reader, MANY_ROWS, &format!("L - {MANY_ROWS}"));
     reader.expect_eof();
 }

@@ -25,10 +25,12 @@ fn start(dir: &Path) -> Result<Server, ServerError> {
 
 #[test]
 fn tokens_increase_across_restarts() {
+    // Restarts within one second move the term ahead of the wall clock.
+    const RESTARTS: u32 = 6;
+
     let dir = TempDir::new("increase");
     let mut last = 0;
-    // Restarts within one second move the term ahead of the wall clock.
-    for round in 0..6 {
+    for round in 0..RESTARTS {
         let server = start(dir.path()).expect("start server");
         let mut client = RawClient::connect(server.address());
         let token = client.acquire(&format!("A k{round} 30 5"));
@@ -36,6 +38,7 @@ fn tokens_increase_across_restarts() {
         last = client.acquire(&format!("A l{round} 30 5"));
         drop(client);
 
+        // Alternate between a crash and a graceful shutdown.
         if round % 2 == 0 {
             server.kill().expect("kill server");
         } else {
@@ -62,8 +65,11 @@ fn cluster_id_lasts_as_long_as_the_data_directory() {
 
 #[test]
 fn ephemeral_tokens_increase_within_a_second() {
+    // A restart normally takes milliseconds, so several of them fall within one second.
+    const RESTARTS: u32 = 5;
+
     let mut last = 0;
-    for _ in 0..5 {
+    for _ in 0..RESTARTS {
         let server = server();
         let token = RawClient::connect(server.address()).acquire("A k 30 5");
         assert!(token > last, "{token} after {last}");
@@ -94,14 +100,11 @@ fn corrupt_term_file_is_rejected() {
         fs::write(&path, content).expect("write file");
         let error = start(dir.path()).expect_err("corrupt");
         assert!(matches!(error, ServerError::TermFile { .. }), "{error}");
+
+        let message = error.to_string();
         // An older copy would move the term backwards, so the error must not suggest one.
-        assert!(!error.to_string().contains("restore"), "{error}");
-        assert!(
-            error
-                .to_string()
-                .contains(path.to_str().expect("UTF-8 path")),
-            "{error}"
-        );
+        assert!(!message.contains("restore"), "{message}");
+        assert!(message.contains(&dir.file("term")), "{message}");
         assert_eq!(fs::read_to_string(&path).expect("read file"), content);
     }
 
@@ -164,24 +167,28 @@ fn unusable_data_dir_is_reported() {
 
 #[test]
 fn seen_token_advances_term_unless_implausible() {
+    // The server ignores a term that is more than a year (31,536,000 s) ahead of the wall clock.
+    const PLAUSIBLE_LEAD: u64 = 1000;
+    const IMPLAUSIBLE_LEAD: u64 = 40_000_000;
+
     let server = server();
     let mut client = RawClient::connect(server.address());
     let token_now = client.acquire("A k 30 5");
 
-    let seen = token_now + (1000 << TERM_SHIFT);
+    let seen = token_now + (PLAUSIBLE_LEAD << TERM_SHIFT);
     let mut other = RawClient::connect(server.address());
     other.send(format!("H 1 seen={seen}\nA l 30 5\n").as_bytes());
     assert!(other.read_line().starts_with("H 1 "));
     assert!(token(&other.read_line()) > seen);
 
-    // A term more than a year (31,536,000 s) ahead of the wall clock is ignored.
-    let implausible = token_now + (40_000_000 << TERM_SHIFT);
+    let implausible = token_now + (IMPLAUSIBLE_LEAD << TERM_SHIFT);
     let mut forger = RawClient::connect(server.address());
     forger.send(format!("H 1 seen={implausible}\nA m 30 5\n").as_bytes());
     assert!(forger.read_line().starts_with("H 1 "));
     assert!(token(&forger.read_line()) < implausible);
 }
 
+/// Each advance writes the term file, so clients must not be able to trigger one per connection.
 #[test]
 fn term_advances_are_rate_limited() {
     const CLIENTS: u64 = 200;
@@ -199,19 +206,21 @@ fn term_advances_are_rate_limited() {
         let mut other = RawClient::connect(server.address());
         let seen = first + ((step * TERMS_PER_CLIENT) << TERM_SHIFT);
         other.request(&format!("H 1 seen={seen}"));
-        terms.insert(term(other.acquire(&format!("A l{step} 30 5"))));
+        let granted = other.acquire(&format!("A l{step} 30 5"));
+        terms.insert(term(granted));
     }
 
     // The server ends up just above the highest of them.
     let last = term(first) + CLIENTS * TERMS_PER_CLIENT + 1;
     let deadline = Instant::now() + TIMEOUT;
     for number in 0.. {
-        let term = term(client.acquire(&format!("A m{number} 30 5")));
-        terms.insert(term);
-        if term == last {
+        let granted = client.acquire(&format!("A m{number} 30 5"));
+        let current = term(granted);
+        terms.insert(current);
+        if current == last {
             break;
         }
-        assert!(Instant::now() < deadline, "{term} instead of {last}");
+        assert!(Instant::now() < deadline, "{current} instead of {last}");
     }
 
     // It advanced at most once per second. The bound adds one for the immediate first advance, and

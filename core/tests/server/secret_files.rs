@@ -25,8 +25,14 @@ fn assert_reload_fails(server: &Server, expected: &str) {
     });
 }
 
+#[cfg(unix)]
+fn create_fifo(path: &str) {
+    let status = std::process::Command::new("mkfifo").arg(path).status();
+    assert!(status.expect("run mkfifo").success());
+}
+
 #[test]
-fn invalid_file_keeps_its_contents_and_holds_back_no_other() {
+fn invalid_file_revokes_nothing_and_blocks_no_other_reload() {
     let dir = TempDir::new("secret-files");
     let secret = dir.write("secret", "old");
     let users = dir.write("users", &user("a", &[], &[]));
@@ -60,7 +66,7 @@ fn invalid_file_keeps_its_contents_and_holds_back_no_other() {
 
 #[test]
 #[cfg(unix)]
-fn hung_file_holds_back_no_other() {
+fn hung_file_blocks_no_other_reload() {
     let dir = TempDir::new("secret-files");
     let secret = dir.write("secret", "old");
     let users = dir.write("users", &user("a", &[], &[]));
@@ -71,8 +77,7 @@ fn hung_file_holds_back_no_other() {
 
     // Opening a FIFO blocks like a hung file system.
     let fifo = dir.file("fifo");
-    let created = std::process::Command::new("mkfifo").arg(&fifo).status();
-    assert!(created.expect("run mkfifo").success());
+    create_fifo(&fifo);
     std::fs::remove_file(&secret).expect("remove file");
     std::os::unix::fs::symlink(&fifo, &secret).expect("create link");
 
@@ -83,7 +88,7 @@ fn hung_file_holds_back_no_other() {
     assert!(accepts(&server, "old"));
     assert!(!accepts(&server, "a:of-a"));
 
-    // The hung read ends, and finds that the file has changed.
+    // Opening the FIFO for writing ends the hung read, which finds that the file has changed.
     std::fs::rename(dir.write("next", "new"), &secret).expect("replace file");
     let writer = std::fs::File::options().read(true).write(true).open(&fifo);
     drop(writer.expect("open FIFO"));
@@ -98,8 +103,7 @@ fn file_that_becomes_a_pipe_is_read_once() {
     let server = server_with(|settings| settings.secret_file = Some((&secret).into()));
 
     std::fs::remove_file(&secret).expect("remove file");
-    let created = std::process::Command::new("mkfifo").arg(&secret).status();
-    assert!(created.expect("run mkfifo").success());
+    create_fifo(&secret);
     let fifo = secret.clone();
     std::thread::spawn(move || std::fs::write(fifo, "piped"));
 
@@ -118,26 +122,34 @@ fn file_that_becomes_a_pipe_is_read_once() {
 fn client_reads_its_file_for_each_connection() {
     let dir = TempDir::new("secret-files");
     // A client uses only the first line of its file.
-    let own = dir.write("client", "one\n\nx");
-    let theirs = dir.write("server", "one");
-    let server = server_with(|settings| settings.secret_file = Some(theirs.into()));
+    let client_file = dir.write("client", "one\n\nx");
+    let server_file = dir.write("server", "one");
+    let server = server_with(|settings| settings.secret_file = Some(server_file.into()));
+
     let (sender, logs) = mpsc::channel();
     let client = Client::builder()
         .servers(server.address())
-        .secret_file(&own)
+        .secret_file(&client_file)
         .on_log(move |record| _ = sender.send(record.event))
         .build()
         .expect("valid options");
     let lock = client.acquire("k").block().expect("acquire");
 
     // The server changes first, and the client's file is missing for a while.
-    std::fs::remove_file(&own).expect("remove file");
+    std::fs::remove_file(&client_file).expect("remove file");
     dir.write("server", "two");
     server.reload();
     let error = wait_for("the rejection", || client.inspect("k").block().err());
     let code = ErrorCode::Auth;
     assert_eq!(error.kind(), &ErrorKind::Refused { code });
-    while logs.recv_timeout(TIMEOUT).expect("a warning") != "reload_failed" {}
+
+    // The client logs that it cannot read its file.
+    loop {
+        let event = logs.recv_timeout(TIMEOUT).expect("a warning");
+        if event == "reload_failed" {
+            break;
+        }
+    }
 
     // The client recovers once its file has the new secret, and still holds its lock.
     dir.write("client", "two");

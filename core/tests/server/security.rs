@@ -28,19 +28,19 @@ fn users_file(test: &str) -> UsersFile {
 
 /// Authenticates as `name`, with a client ID that repeats `digit`.
 fn login(address: SocketAddr, name: &str, digit: char) -> RawClient {
-    let mut peer = RawClient::connect(address);
+    let mut client = RawClient::connect(address);
     let id = digit.to_string().repeat(32);
-    let reply = peer.request(&format!("H 1 id={id} auth={name}:of-{name}"));
+    let reply = client.request(&format!("H 1 id={id} auth={name}:of-{name}"));
     assert!(reply.starts_with("H 1 "), "{reply}");
-    peer
+    client
 }
 
 /// Sends one request on a new connection and returns the reply, skipping notifications.
 fn request(address: SocketAddr, name: &str, digit: char, line: &str) -> String {
-    let mut peer = login(address, name, digit);
-    let mut reply = peer.request(line);
+    let mut client = login(address, name, digit);
+    let mut reply = client.request(line);
     while reply.starts_with("N ") || reply.starts_with("H ") {
-        reply = peer.read_line();
+        reply = client.read_line();
     }
     reply
 }
@@ -51,6 +51,7 @@ fn start_with_users(cluster: &mut Cluster, index: usize, users: &UsersFile, data
         settings.ephemeral = false;
         settings.data_dir = Some(data.join(&index.to_string()));
         settings.cluster_secret = Some(Secret::new("cluster"));
+        // The default of 30 s is longer than a test waits.
         settings.discovery_timeout = Duration::from_secs(1);
     });
 }
@@ -128,7 +129,9 @@ fn ownership_survives_restart() {
     let server = start();
     let held = token(&request(server.address(), "alice", '1', "A k 60 - #1"));
     server.stop_blocking().expect("clean shutdown");
-    assert_alice_owns(start().address(), held);
+
+    let restarted = start();
+    assert_alice_owns(restarted.address(), held);
 }
 
 #[test]
@@ -153,19 +156,22 @@ fn ownership_survives_handoff() {
 #[test]
 fn seen_requires_unrestricted_credentials() {
     let users = users_file("seen-field");
-    for (auth, honoured) in [
+    for (auth, raises_tokens) in [
         ("mallory:of-mallory", false),
         ("root:of-root", true),
         ("shared", true),
     ] {
         let server = users.server(Some("shared"));
         let mut alice = login(server.address(), "alice", '1');
-        // A day ahead: the upper half of a token is its term, which follows the clock's seconds.
-        let seen = alice.acquire("A before 60 -") + (86_400 << 32);
+        let before = alice.acquire("A before 60 -");
 
+        // A day ahead: the upper half of a token is its term, which follows the clock's seconds.
+        let seen = before + (86_400 << 32);
         let reply =
             RawClient::connect(server.address()).request(&format!("H 1 seen={seen} auth={auth}"));
         assert!(reply.starts_with("H 1 "), "{reply}");
-        assert_eq!(alice.acquire("A after 60 -") > seen, honoured, "{auth}");
+
+        let after = alice.acquire("A after 60 -");
+        assert_eq!(after > seen, raises_tokens, "{auth}");
     }
 }

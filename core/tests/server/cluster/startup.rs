@@ -4,7 +4,7 @@
 //! `I` (inspect), `L prefix limit` (list), `P` (ping), `H` (hello) and `E` (error).
 
 use super::connect_with_id;
-use crate::nodes::Cluster;
+use crate::nodes::{Cluster, allow_many_sockets};
 use fairlock::Server;
 use fairlock::server::ClusterMode::Priority;
 use fairlock::server::Settings;
@@ -25,7 +25,7 @@ fn silent_peer(cluster: &Cluster) -> TcpListener {
 fn free_address_is_reserved_for_its_node() {
     const ADDRESSES: usize = 100;
 
-    fairlock_test_support::allow_open_files(4096);
+    allow_many_sockets();
 
     // No address is returned twice.
     let addresses = [(); ADDRESSES].map(|()| Server::free_address().expect("a free address"));

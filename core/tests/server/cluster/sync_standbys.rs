@@ -20,14 +20,17 @@ fn one_sync_standby(settings: &mut Settings) {
 /// first. Only grants wait, so the other reply overtakes the grant.
 #[test]
 fn grants_wait_for_the_standby() {
+    const GRANTS: u32 = 100;
+
     let mut cluster = Cluster::planned(Priority, 2);
     cluster.start_node(0, one_sync_standby);
     cluster.start_node(1, one_sync_standby);
     cluster.until_synced(0);
 
+    // The reply to each ping overtakes the grant that was requested before it.
     let mut client = connect_with_id(cluster.addresses[0], 'a');
     let mut tokens = Vec::new();
-    for number in 0..100 {
+    for number in 0..GRANTS {
         client.send(format!("A k{number} 30 5 #{number}\nP\n").as_bytes());
         assert_eq!(client.read_line(), "P");
         tokens.push(token(&client.read_line()));
@@ -55,7 +58,7 @@ fn grants_wait_for_the_standby() {
 }
 
 #[test]
-fn grants_without_enough_standbys() {
+fn grants_do_not_wait_for_a_missing_standby() {
     let mut cluster = Cluster::planned(Priority, 2);
     cluster.start_node(0, one_sync_standby);
     cluster.wait_for(0, "role=active");

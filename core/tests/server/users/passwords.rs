@@ -4,18 +4,31 @@
 //! `R` (release), `I` (inspect), `P` (ping) and `E` (error).
 
 use super::{UsersFile, hello, user};
+use crate::nodes::allow_many_sockets;
 use fairlock::__internal::engine::metrics::Limit;
 use fairlock::__internal::protocol::ErrorCode;
 use fairlock::__internal::server::{hash_secret, view};
-use fairlock_test_support::{RawClient, wait_for};
+use fairlock_test_support::{RawClient, token, wait_for};
+
+/// Returns the entry of the user `h`, whose password `of-h` is stored as a hash.
+fn hashed_user() -> String {
+    let hash = hash_secret(b"of-h").expect("hash");
+    format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkey_prefixes = [\"\"]\n")
+}
+
+/// Reads the grant of `key` to the request `tag`, and returns its token.
+fn read_grant(client: &mut RawClient, key: &str, tag: u32) -> u64 {
+    let reply = client.read_line();
+    let granted = token(&reply);
+    assert_eq!(reply, format!("A {key} {granted} #{tag}"));
+    granted
+}
 
 #[test]
 fn pipelined_requests_wait_for_auth() {
-    let hash = hash_secret(b"of-h").expect("hash");
-    let text = format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkey_prefixes = [\"\"]\n");
     let file = UsersFile::new(
         "pipelined",
-        &(text + &user("root", &[""], &["inspect", "lock"])),
+        &(hashed_user() + &user("root", &[""], &["inspect", "lock"])),
     );
     let server = file.server(None);
 
@@ -35,20 +48,15 @@ fn pipelined_requests_wait_for_auth() {
         let mut client = RawClient::connect(server.address());
         client.send(head.as_bytes());
         client.send(format!("{rest}{pipelined}").as_bytes());
+
         assert!(client.read_line().starts_with("H 1 role=active"));
-        let tokens = [("k", 1), ("l", 2)].map(|(key, tag)| {
-            let reply = client.read_line();
-            let token = reply.strip_prefix(&format!("A {key} "));
-            let token = token.and_then(|rest| rest.strip_suffix(&format!(" #{tag}")));
-            token.unwrap_or_else(|| panic!("{reply}")).to_owned()
-        });
+        let first = read_grant(&mut client, "k", 1);
+        let second = read_grant(&mut client, "l", 2);
         assert_eq!(client.read_line(), "P #3");
-        for (key, token) in ["k", "l"].into_iter().zip(tokens) {
-            assert_eq!(
-                client.request(&format!("R {key} {token}")),
-                format!("R {key} ok")
-            );
-        }
+
+        // Free the keys for the next round.
+        assert_eq!(client.request(&format!("R k {first}")), "R k ok");
+        assert_eq!(client.request(&format!("R l {second}")), "R l ok");
     }
 
     // A request without a hello is rejected.
@@ -69,10 +77,11 @@ fn has_busy_reply(client: &RawClient) -> bool {
 
 #[test]
 fn password_flood_spares_cached_users() {
-    fairlock_test_support::allow_open_files(4096);
-    let hash = hash_secret(b"of-h").expect("hash");
-    let text = format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkey_prefixes = [\"\"]\n");
-    let file = UsersFile::new("flood", &(text + &user("root", &[""], &["lock"])));
+    // Far more than the 64 password checks that the server queues for one host.
+    const FLOOD_SIZE: usize = 400;
+
+    allow_many_sockets();
+    let file = UsersFile::new("flood", &(hashed_user() + &user("root", &[""], &["lock"])));
     let server = file.server(None);
 
     let log_in = || {
@@ -83,32 +92,30 @@ fn password_flood_spares_cached_users() {
     // The first login caches the password.
     log_in();
 
-    // The flood far exceeds the 64 password checks that the server queues for one host.
     // Connect all clients before any sends its hello. A full listen backlog can delay a connection,
     // and the queue must not drain meanwhile.
-    let mut flood = Vec::from_iter((0..400).map(|_| RawClient::connect(server.address())));
+    let mut flood = Vec::from_iter((0..FLOOD_SIZE).map(|_| RawClient::connect(server.address())));
     for (number, client) in flood.iter_mut().enumerate() {
         client.send_line(&format!("H 1 auth=h:{number}"));
     }
 
-    // The node may read the connections in any order.
+    // Some clients are refused and disconnected. The node may read the connections in any order.
     let index = wait_for("a busy reply", || flood.iter().position(has_busy_reply));
     let mut refused = flood.remove(index);
     refused.read_line();
     refused.expect_eof();
 
+    // Each refusal is counted both as an error and as a reached limit.
     let node = view(&server).status().expect("server running");
-    let busy = node
-        .counters
-        .errors()
-        .find(|(code, _)| *code == ErrorCode::Busy);
-    let busy = busy.expect("busy counter").1;
+    let mut errors = node.counters.errors();
+    let (_, busy) = errors
+        .find(|(code, _)| *code == ErrorCode::Busy)
+        .expect("busy counter");
     assert!(busy > 0);
     assert_eq!(node.counters.limit(Limit::AuthQueue), busy);
 
     // The cached password and a plain one still work.
     log_in();
-
     let mut root = hello(&server, "root", '1');
     root.acquire("A k 30 -");
 

@@ -1,0 +1,104 @@
+//! Losing the leader or the majority.
+
+use crate::nodes::Cluster;
+use fairlock::server::ClusterMode::Raft;
+use fairlock_test_support::{RawClient, token, until, until_waiting};
+
+#[test]
+fn failover_keeps_locks_and_queue() {
+    let mut cluster = Cluster::running(Raft, 3);
+    let mut holder = cluster.connect(0);
+    assert!(holder.request("S").ends_with(" mode=raft voters=3"));
+    let held = holder.acquire("A k 60 0");
+    assert_eq!(
+        cluster.connect(2).request("I k"),
+        format!("M I k {}", cluster.addresses[0])
+    );
+
+    // The waiters `a` and `b` queue in that order.
+    let mut waiters = Vec::new();
+    for id in ['a', 'b'] {
+        let mut waiter = RawClient::with_id(cluster.addresses[0], id);
+        waiter.send_line("A k 60 0 #1");
+        waiters.push(waiter);
+        until_waiting(&mut holder, "k", waiters.len());
+    }
+    cluster.kill(0);
+
+    // The waiters retry in the opposite order, but keep their positions.
+    let mut holder = cluster.until_active(1, 1);
+    let retry = |id| {
+        let mut waiter = RawClient::with_id(cluster.addresses[1], id);
+        waiter.send_line("A k 60 0 #1.1");
+        assert_eq!(waiter.request("P"), "P");
+        waiter
+    };
+    let _second = retry('b');
+    let mut first = retry('a');
+
+    assert_eq!(holder.request(&format!("R k {held}")), "R k ok");
+    assert!(token(&first.read_line()) > held);
+}
+
+#[test]
+fn graceful_stop_redirects_waiters() {
+    let mut cluster = Cluster::running(Raft, 3);
+    let mut client = cluster.connect(0);
+    let held = client.acquire("A k 60 0");
+    client.send_line("A k 60 0");
+    until_waiting(&mut client, "k", 1);
+
+    cluster.stop(0);
+    assert_eq!(
+        client.read_line(),
+        format!("M A k {}", cluster.addresses[1])
+    );
+
+    // The node returns and leads again, with the lock.
+    cluster.start(0);
+    assert_eq!(
+        cluster.until_active(0, 2).request(&format!("R k {held}")),
+        "R k ok"
+    );
+}
+
+#[test]
+fn minority_confirms_nothing() {
+    let mut cluster = Cluster::running(Raft, 3);
+    let mut client = cluster.connect(0);
+    let held = client.acquire("A k 60 0");
+
+    cluster.kill(1);
+    cluster.kill(2);
+    // The leader can commit neither request, so it closes the connection without a reply. It then
+    // steps down, and has only the committed lock.
+    client.send_line(&format!("K k {held} 1\nA other 60 0"));
+    client.expect_eof();
+    until(&mut cluster.connect(0), "S", |status| {
+        ["role=standby", "active=-", "held=1"]
+            .iter()
+            .all(|field| status.contains(field))
+    });
+
+    // With a majority again, the lock is still held.
+    cluster.start(2);
+    assert_eq!(
+        cluster.until_active(0, 1).request(&format!("R k {held}")),
+        "R k ok"
+    );
+}
+
+#[test]
+fn minority_answers_no_read() {
+    let mut cluster = Cluster::running(Raft, 3);
+    let mut client = cluster.connect(0);
+    // This reply shows that all earlier records are committed. Otherwise the next read would have
+    // to wait for them anyway.
+    client.request("I k");
+
+    // The leader cannot confirm that it still leads, so it closes the connection without a reply.
+    cluster.kill(1);
+    cluster.kill(2);
+    client.send_line("I k");
+    client.expect_eof();
+}
