@@ -52,8 +52,8 @@ impl Random {
 enum Origin {
     /// All connections that have sent this client ID.
     ClientId(u64),
-    /// A connection without a client ID.
-    Anonymous,
+    /// One connection without a client ID.
+    Anonymous { client: u64, connection: u32 },
 }
 
 /// Identifies an acquire and its retries, which may all receive the same token.
@@ -91,16 +91,19 @@ impl RandomClient {
             held: HashMap::new(),
             grants: Vec::new(),
         };
-        for _ in 0..CONNECTIONS_PER_CLIENT {
-            client.use_connection(RawClient::connect(address));
+        for index in 0..CONNECTIONS_PER_CLIENT {
+            client.use_connection(RawClient::connect(address), index);
         }
         client.grants
     }
 
-    fn use_connection(&mut self, mut connection: RawClient) {
+    fn use_connection(&mut self, mut connection: RawClient, index: u32) {
         let is_anonymous = self.random.one_in(3);
         let origin = if is_anonymous {
-            Origin::Anonymous
+            Origin::Anonymous {
+                client: self.number,
+                connection: index,
+            }
         } else {
             Origin::ClientId(self.number)
         };
@@ -195,8 +198,6 @@ impl RandomClient {
                 let token = token.parse().expect("a token");
                 self.held.insert(key.to_owned(), token);
 
-                // All anonymous acquires count as one request.
-                let tag = if origin == Origin::Anonymous { "" } else { tag };
                 let tag = tag.to_owned();
                 let request = RequestId { origin, tag };
                 self.grants.push(Grant { token, request });
