@@ -85,7 +85,7 @@ fn standby_restart_does_not_block_grants() {
     let mut client = connect_with_id(cluster.addresses[0], 'a');
     token(&client.request("A first 30 5 #1"));
 
-    // A grant waits neither for a standby that has left, nor for its old connection after a restart.
+    // Grants continue while the standby is down, and after it has returned.
     cluster.stop(1);
     token(&client.request("A second 30 5 #2"));
 
