@@ -1,4 +1,5 @@
-//! Argument parsing. An invalid argument gives exit code 64, an error on stderr and no output.
+//! Parsing of arguments and environment variables, and the help that describes them. An invalid
+//! argument gives exit code 64, an error on stderr and no output.
 
 use crate::exit;
 use fairlock::__internal::protocol::limits::KEY_BYTES;
@@ -138,11 +139,14 @@ fn check_acquire_and_queries() {
 }
 
 fn check_run() {
+    // The command is missing, or does not follow `--`.
     invalid(&["run", "k"], "<KEY> -- <COMMAND>");
     for line in ["run k true", "run k df -h", "run k ssh host -- true"] {
         let args: Vec<_> = line.split(' ').collect();
         invalid(&args, "fairlock run KEY [--also KEY]... -- COMMAND");
     }
+
+    // A key is empty.
     invalid(&["run", "k", "--also", "", "--", "true"], "--also");
     invalid(&["run", "", "--", "true"], "KEY");
 
@@ -152,6 +156,7 @@ fn check_run() {
         "--no-keep-alive",
     );
 
+    // Options conflict, or their values are out of range.
     invalid(
         &["run", "--max-hold=1", "--no-keep-alive", "k", "--", "true"],
         "--max-hold",
@@ -187,10 +192,12 @@ fn check_bench() {
 }
 
 fn check_connection_options() {
+    // The URL's scheme contradicts `--tls`.
     invalid(
         &["status", "--servers=fairlock://a", "--tls"],
         "fairlocks://",
     );
+
     invalid(
         &["acquire", "--servers", "not an address:x", "k"],
         "not an address",
@@ -218,6 +225,7 @@ fn check_unknown_words() {
     invalid(&["frobnicate"], "frobnicate");
     invalid(&["acquier", "k"], "acquire");
     invalid(&["--frobnicate"], "--frobnicate");
+    // There is no such option, because its value would appear in the process list.
     invalid(&["--secret", "x"], "--secret");
 }
 
@@ -229,6 +237,7 @@ fn check_server_settings() {
 
     invalid(&["--data-dir", "--secret-file=x"], "a value is required");
     invalid(&["--listen", "nowhere"], "--listen");
+    // A public address requires authentication.
     invalid(&["--listen", "0.0.0.0:0", "--ephemeral"], "--listen");
     invalid(&["--ephemeral=perhaps"], "--ephemeral");
     invalid(&["--ephemeral", "--data-dir", "/tmp/x"], "--ephemeral");

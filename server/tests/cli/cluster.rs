@@ -20,6 +20,8 @@ fn run(cluster: &Cluster, args: &[&str]) -> String {
     outcome.out.trim_end().to_owned()
 }
 
+/// After a split brain, a key has two grants. The one that lost the conflict still blocks the key,
+/// so it must be released too.
 #[test]
 fn bulk_release_includes_outranked_grants() {
     let mut cluster = Cluster::stopped(2, &["--discovery-timeout=0.5"]);
@@ -39,6 +41,7 @@ fn bulk_release_includes_outranked_grants() {
     cluster.start_node(0);
     acquire_on(&cluster, 0);
 
+    // The nodes meet, and the grant with the lower token is outranked.
     cluster.node(1).resume();
     eventually("the conflict", || {
         run(&cluster, &["inspect", "job"]).contains("outranked")
@@ -65,6 +68,7 @@ fn status_and_logs_show_failover() {
     assert_eq!(nodes[2]["version"], env!("CARGO_PKG_VERSION"));
     assert_eq!(nodes[0]["term"], nodes[2]["term"], "{nodes:?}");
 
+    // The logs show the same roles.
     cluster.until_logged(0, "role changed from=starting to=active term=");
     let follows = format!("from=starting to=standby active={first:?}");
     cluster.until_logged(2, &follows);
@@ -78,6 +82,7 @@ fn status_and_logs_show_failover() {
     assert_eq!(nodes[1]["role"], "active");
     assert_eq!(nodes[1]["held"], 1);
 
+    // The logs show the failover and its cause.
     for message in ["peer connection lost", "failover, this node is now active"] {
         let line = cluster.until_logged(1, &format!("WARN {message}"));
         assert!(line.contains(" peer=") || line.contains(" term="), "{line}");
@@ -136,6 +141,7 @@ fn rolling_restart_keeps_locks_and_queue() {
     cluster.start_node(0);
     cluster.until_synced(0);
 
+    // The same request is still queued, and the original token still releases the lock to it.
     wait_for_waiter(&cluster, 0);
     assert!(!waiting.has_exited());
 
@@ -172,6 +178,7 @@ fn status_watch_forgets_removed_peers() {
     let mut rows = || watch.line().matches("\"server\":").count();
     assert_eq!(rows(), 3);
 
+    // A server without peers replaces the cluster at the watched address.
     for index in 0..3 {
         cluster.kill(index);
     }

@@ -70,12 +70,14 @@ fn status_and_log_name_a_node_that_cannot_be_dialed() {
             status.code == exit::FAILED && status.err.contains(&expected)
         });
 
+        // The problem ends once the node listens on the right port.
         drop(misplaced);
         cluster.start_node(2);
         eventually("the report ends", || status().code == 0);
     }
 }
 
+/// Two nodes with the same `advertise` address cannot be told apart by clients.
 #[test]
 fn shared_advertise_fails_status_and_handoff() {
     for mode in ["--cluster-mode=priority", "--cluster-mode=raft"] {
@@ -91,24 +93,29 @@ fn shared_advertise_fails_status_and_handoff() {
             status.code == exit::FAILED && status.err.contains("both advertise 127.0.0.1:1")
         });
 
+        // Once the standby is listed, the address names both nodes.
         cluster.until(0, |status| status.contains("standbys=127.0.0.1:1"));
         let handoff = outcome(fairlock(["handoff", "127.0.0.1:1", &servers]));
         assert!(handoff.err.contains("is ambiguous"), "{handoff:?}");
     }
 }
 
+/// `status` must not mistake two active nodes with the same `advertise` address for one node.
 #[test]
 fn shared_advertise_hides_no_split_brain_after_a_restart() {
     let mut cluster = Cluster::stopped(2, &["--advertise=127.0.0.1:1"]);
     for index in 0..2 {
         cluster.start_node(index);
     }
+
+    // The nodes form one cluster, and then both crash.
     cluster.until(0, |status| status.contains("standbys=127.0.0.1:1"));
     for index in 0..2 {
         cluster.kill(index);
     }
 
-    // On other ports, the nodes never learn each other's `advertise`.
+    // On other ports, the nodes cannot reach each other. Both become active, and neither learns the
+    // other's `advertise`.
     let nodes = [0, 1].map(|index| {
         let mut command = cluster.command(index);
         command.arg("--listen=127.0.0.1:0");
@@ -132,7 +139,8 @@ fn status_and_run_report_a_node_that_rejects_the_login() {
     assert_eq!(status.code, exit::FAILED, "{status:?}");
     assert!(status.err.contains(&rejecting.address), "{status:?}");
 
-    // `run` warns of the rejection, although the healthy node serves it.
+    // `run` warns of the rejection, although the healthy node serves it. The job keeps `run` alive
+    // until the rejection has arrived.
     let mut run = Process::start(fairlock(["run", &servers, "k", "--", "sleep", "60"]));
     run.wait_for_stderr(&rejecting.address);
 
@@ -146,6 +154,8 @@ fn status_and_run_report_a_node_that_rejects_the_login() {
 fn status_accepts_a_busy_node() {
     let healthy = Server::start();
     let busy = Node::ephemeral(&["--max-connections=1"]);
+
+    // The round trip ensures that the node has accepted the only connection that it allows.
     let mut occupant = busy.connect();
     occupant.expect_no_reply();
 

@@ -39,6 +39,7 @@ fn port_in_use_fails_startup() {
     assert!(output.err.contains(&expected), "{output:?}");
 }
 
+/// The conflict must be reported as a usage error, rather than as a failure to bind.
 #[test]
 fn rejects_port_shared_with_listen() {
     let free = free_address().port();
@@ -62,12 +63,14 @@ fn rejects_port_shared_with_listen() {
     let same = ["--listen", &address, "--admin", &address];
     assert_conflict(&same, "`listen`", &address);
 
+    // A wildcard overlaps every address. It is public, so it needs `--insecure`.
     let wildcard_admin = ["--listen", &address, "--admin", &wildcard, "--insecure"];
     assert_conflict(&wildcard_admin, "`listen`", &address);
 
     let wildcard_listen = ["--listen", &wildcard, "--admin", &address, "--insecure"];
     assert_conflict(&wildcard_listen, "`listen`", &wildcard);
 
+    // Without `--listen`, the server listens on `--node`, or else on the default address.
     let in_cluster = ["--peers", &peers, "--node", &address, "--admin", &address];
     assert_conflict(&in_cluster, "`node`", &address);
 

@@ -69,6 +69,7 @@ fn https(client: ClientConnection, address: &str, path: &str, token: &str) -> io
     Ok(status.parse().expect("a status code"))
 }
 
+/// `--tls-client-ca` applies only to the lock port.
 #[test]
 fn needs_the_secret_but_no_client_certificate() {
     let dir = certificate_dir();
@@ -88,6 +89,7 @@ fn follows_a_reload() {
     assert!(is_trusted_by("ca.pem"));
     assert!(!is_trusted_by("other-ca.pem"));
 
+    // Switch to a certificate that the other CA has signed.
     std::fs::rename(dir.join("stranger.pem"), dir.join("server.pem")).unwrap();
     std::fs::rename(dir.join("stranger.key"), dir.join("server.key")).unwrap();
     server.process.signal(Signal::HUP);
@@ -150,12 +152,12 @@ fn stalled_handshakes_block_neither_probes_nor_locks() {
         assert!(elapsed < HANDSHAKE_TIMEOUT, "{length} bytes: {elapsed:?}");
     }
 
-    // The server closes the last one too, although no new connection displaces it.
+    // Nothing evicts the last one, but the handshake timeout closes it before this read times out.
     let mut last = stalled.pop().unwrap();
     last.read_to_end(&mut Vec::new()).unwrap();
 }
 
-/// The warning is due if a public port takes a secret in plain text, although the node has a
+/// The node warns only if a public port takes a secret in plain text, although the node has a
 /// certificate that it could use.
 #[test]
 fn warns_once_of_an_unencrypted_secret() {

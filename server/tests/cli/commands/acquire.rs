@@ -41,6 +41,7 @@ fn acquire_renew_release() {
     );
     assert_eq!(server.state("order:42"), KeyState::FREE);
 
+    // The token is now stale.
     for command in ["release", "renew"] {
         let stale = server.run(&[command, "order:42", &token]);
         assert_eq!(stale.code, exit::LOST, "{stale:?}");
@@ -58,10 +59,12 @@ fn acquire_and_run_publish_a_value() {
     let state = json(&server.run(&["inspect", "--json", "k"]).out);
     assert_eq!(state["value"], "job 7");
 
+    // The command lists its own lock. The value is in the last column.
     let binary = env!("CARGO_BIN_EXE_fairlock");
     let listed = server.run(&["run", "--value=note", "l", "--", binary, "locks"]);
     assert!(listed.out.ends_with("  note\n"), "{listed:?}");
 
+    // A value above the limit is rejected.
     let long = "v".repeat(VALUE_BYTES + 1);
     assert_eq!(
         server.run(&["acquire", "--value", &long, "m"]).code,
@@ -111,6 +114,8 @@ fn waiter_acquires_after_release() {
 fn signal_cancels_acquire() {
     let server = Server::start();
     server.acquire("k");
+
+    // After cancelling, the command raises SIGINT and SIGTERM again. After SIGHUP, it exits.
     for (signal, code) in [
         (Signal::INT, exit::killed_by(Signal::INT)),
         (Signal::TERM, exit::killed_by(Signal::TERM)),
@@ -120,6 +125,7 @@ fn signal_cancels_acquire() {
         eventually("the request is queued", || {
             server.state("k") == KeyState::with_waiters(1)
         });
+
         waiting.signal(signal);
         assert_eq!(waiting.wait().code, code);
         assert_eq!(server.state("k"), KeyState::HELD);
@@ -142,6 +148,7 @@ fn acquire_releases_on_output_error() {
     assert_eq!(server.state("k"), KeyState::FREE);
 }
 
+/// The options of `flock(1)` keep their meaning, so that scripts are easy to port.
 #[test]
 fn accepts_flock_options() {
     let server = Server::start();

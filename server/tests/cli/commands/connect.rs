@@ -98,7 +98,7 @@ fn authenticates_with_shared_secret() {
         }
     }
 
-    // The variable takes precedence over the file that the environment names.
+    // Either variable works, and `FAIRLOCK_SECRET` takes precedence over `FAIRLOCK_SECRET_FILE`.
     for environment in [
         &[("FAIRLOCK_SECRET", "open sesame")][..],
         &[("FAIRLOCK_SECRET_FILE", &right)],
@@ -125,14 +125,17 @@ fn authenticates_with_shared_secret() {
     }
 }
 
+/// A hostile server must not be able to control the user's terminal.
 #[test]
 fn escapes_server_error_text() {
+    // The fake server's error has a color sequence and a right-to-left override.
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("local address").to_string();
     std::thread::spawn(move || {
         for socket in listener.incoming() {
             let mut socket = socket.expect("accept");
             let _ = socket.write_all(b"E H - auth go \x1b[31maway \xe2\x80\xae!\n");
+            // Closing with the hello unread would reset the connection and could discard the error.
             let _ = socket.read(&mut [0; 256]);
         }
     });
@@ -159,6 +162,7 @@ fn secret_variables_are_trimmed_like_files() {
     };
     let node = fairlock_test_support::Node::spawn(serve("sesame \n"));
 
+    // A client uses the first line that is not empty.
     for (secret, code) in [
         ("sesame ", 0),
         ("\nsesame \r\nnext\n", 0),
@@ -189,6 +193,7 @@ fn applies_name_and_namespace() {
     expect_exit(&server, "--namespace app: acquire --name deployer job", 0);
     assert!(expect_exit(&server, "inspect app:job", 0).contains("deployer"));
 
+    // A listing omits the namespace, and the keys outside it.
     server.acquire("other");
     let mut command = server.fairlock(["locks"]);
     command.env("FAIRLOCK_NAMESPACE", "app:");

@@ -13,11 +13,13 @@ use std::os::unix::ffi::OsStrExt;
 #[test]
 fn locks_fits_a_terminal_but_not_a_pipe() {
     let server = Server::start();
+    // The fields are realistic, and together too long for a row of 80 columns.
     let key = "prod:tenant:5b1e7c52-9d0a-4f6e-8c3b-2a7d94e1f0c6:inventory:sku-1138";
     let name = "checkout-api-7d9f8b6c5d-x2k4q:1";
     let value = "celery task 5b1e";
     let token = server.run(&["acquire", "--name", name, "--value", value, key]);
 
+    // A pipe gets every field in full.
     let piped = server.run(&["locks"]).out;
     for field in [key, name, token.out.trim(), value] {
         assert!(piped.lines().any(|line| line.contains(field)), "{piped}");
@@ -88,6 +90,7 @@ fn inspect_prints_text_and_json() {
 #[test]
 fn holder_that_has_exited_is_shown_as_disconnected() {
     let server = Server::start();
+    // The `acquire` command exits, and leaves its lock held.
     server.acquire("k");
     eventually("the server has seen the close", || {
         json(&server.run(&["inspect", "--json", "k"]).out)["state"] == "disconnected"
@@ -128,6 +131,8 @@ fn waiters_are_listed_in_order() {
     assert_eq!(server.run(&["waiters", "k"]).out, "no waiters for k\n");
 
     server.acquire("k");
+
+    // Each request is queued before the next one starts, which fixes their order.
     let mut waiting = Vec::new();
     for count in 1..=3 {
         waiting.push(Process::start(server.fairlock(["acquire", "k"])));
@@ -136,6 +141,7 @@ fn waiters_are_listed_in_order() {
         });
     }
 
+    // A client's default name ends with its process ID.
     let queue = json(&server.run(&["waiters", "--json", "k"]).out);
     assert_eq!(queue["count"], 3);
     assert_eq!(queue["key"], "k");
@@ -176,6 +182,7 @@ fn locks_escapes_binary_keys_and_filters_by_prefix() {
         assert_eq!(outcome(command).code, 0);
     }
 
+    // JSON has each key unchanged, or in hexadecimal if it is not valid UTF-8.
     let list = json(&server.run(&["locks", "--json"]).out);
     assert_eq!(list["count"], 5);
     let rows = list["locks"].as_array().expect("rows");
@@ -186,6 +193,7 @@ fn locks_escapes_binary_keys_and_filters_by_prefix() {
     assert!(has("key_hex", "612fff"));
     assert!(rows.iter().all(|row| row["token"].is_string()));
 
+    // The table quotes spaces, and percent-encodes whatever is not printable.
     let table = server.run(&["locks", "--prefix", "a/"]).out;
     assert_eq!(
         table.lines().count(),
@@ -207,6 +215,7 @@ fn locks_escapes_binary_keys_and_filters_by_prefix() {
     );
 }
 
+/// Keys are percent-encoded in the protocol, but a key in an argument is taken literally.
 #[test]
 fn suggests_decoded_key() {
     let server = Server::start();
@@ -240,6 +249,7 @@ fn suggests_decoded_key() {
         assert_eq!(server.run(&["inspect", silent]).err, "", "{silent}");
     }
 
+    // The output quotes the key as the hint does.
     let held = server.run(&["inspect", "key with spaces"]).out;
     assert!(held.starts_with("'key with spaces' is held\n"), "{held}");
 }
@@ -293,7 +303,8 @@ fn broken_pipe_is_not_an_error() {
 #[test]
 fn broken_pipe_does_not_hide_a_missing_leader() {
     let server = Server::start();
-    // A watch ends successfully when its reader has gone.
+    // The election `e` has no leader, so a query fails. A watch ends successfully when its reader
+    // has gone.
     for (option, code) in [("--json", exit::FAILED), ("--watch", 0)] {
         let mut command = server.fairlock(["leader", option, "e"]);
         command.stdout(closed_pipe());

@@ -19,6 +19,7 @@ fn status_shows_down_nodes() {
         "{status}"
     );
 
+    // Nothing listens on port 1. The command succeeds, because the active node answers.
     let both = format!("{},127.0.0.1:1", server.address);
     let table = outcome(fairlock(["status", "--servers", &both]));
     assert_eq!(table.code, 0, "{table:?}");
@@ -56,6 +57,7 @@ fn status_lists_all_errors() {
 
 #[test]
 fn status_fails_on_two_clusters() {
+    // Each server creates a cluster ID of its own.
     let one = Server::start();
     let other = Server::start();
     let both = format!("{},{}", one.address, other.address);
@@ -67,6 +69,7 @@ fn status_fails_on_two_clusters() {
         let begin = "fairlock: the servers belong to different clusters";
         assert!(output.err.starts_with(begin), "{output:?}");
 
+        // The output shows both IDs, and the error says which server has which.
         for server in [&one, &other] {
             let status = json(&outcome(server.fairlock(["status", "--json"])).out);
             let id = status["nodes"][0]["cluster_id"].as_str().unwrap();
@@ -76,6 +79,7 @@ fn status_fails_on_two_clusters() {
         }
     }
 
+    // One server alone is healthy.
     let alone = outcome(fairlock(["status", "--servers", &one.address]));
     assert_eq!((alone.code, alone.err.as_str()), (0, ""), "{alone:?}");
 }
@@ -84,9 +88,12 @@ fn status_fails_on_two_clusters() {
 fn status_watches_until_interrupted() {
     let server = Server::start();
     let mut watching = Process::start(server.fairlock(["status", "--json", "--watch"]));
+
+    // A second report shows that the command repeats.
     for _ in 0..2 {
         assert_eq!(json(&watching.line())["nodes"][0]["role"], "active");
     }
+
     watching.signal(Signal::INT);
     assert_eq!(watching.wait().code, exit::killed_by(Signal::INT));
 }
