@@ -7,11 +7,14 @@ use fairlock_test_support::{Process, TempDir, fairlock, outcome};
 #[test]
 fn min_hold_runs_job_once() {
     let server = Server::start();
+
+    // With `-n -E 0`, a job whose key is held is skipped without an error.
     let job = "run -n -E 0 --min-hold 1h k -- echo ran";
     assert_eq!(expect_exit(&server, job, 0), "ran\n");
     // The minimum hold time keeps the key, so the second job is skipped.
     assert_eq!(expect_exit(&server, job, 0), "");
 
+    // A forced release ends the minimum hold time, so a second one finds the key free.
     expect_exit(&server, "release --force k", 0);
     assert!(
         expect_exit(&server, "release --force k", exit::LOST).ends_with("lock k is not held\n")
@@ -25,8 +28,9 @@ fn min_hold_runs_job_once() {
 #[test]
 fn min_hold_survives_restart() {
     let dir = TempDir::new("min-hold");
-    // The job runs only on the first server. The first restart reads a segment, and the second one
-    // a snapshot if it was completed.
+
+    // Each iteration ends by killing its server, and the job runs only on the first one. The first
+    // restart reads a segment, and the second one a snapshot if it was completed.
     for code in [0, exit::NOT_ACQUIRED, exit::NOT_ACQUIRED] {
         let mut server = Process::start(fairlock([
             "--listen=127.0.0.1:0",
@@ -55,6 +59,8 @@ fn min_hold_survives_restart() {
 fn min_hold_is_limited_by_max_lease() {
     let dir = TempDir::new("units");
     let file = dir.write("units.toml", "max_lease = \"1.5m\"");
+
+    // Both the flag and the file set a limit of 90 s.
     for arguments in [["--max-lease", "1.5m"], ["--config", &file]] {
         let server = Server::start_with(&arguments, &[]);
         let refused = server.run(&["acquire", "--min-hold", "91s", "k"]);
@@ -64,10 +70,12 @@ fn min_hold_is_limited_by_max_lease() {
                 .contains("min_hold exceeds max_lease of 90 seconds"),
             "{refused:?}"
         );
+
         expect_exit(&server, "acquire --min-hold 90s k", 0);
     }
 }
 
+/// `--max-hold` ends the renewals, so the command is stopped shortly before its lease expires.
 #[test]
 fn max_hold_stops_command() {
     let output = expect_exit(

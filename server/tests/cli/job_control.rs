@@ -10,7 +10,7 @@ use std::time::Instant;
 const CTRL_C: &str = "\x03";
 const CTRL_Z: &str = "\x1a";
 
-/// An interactive bash, in which the function `f` runs the binary.
+/// An interactive bash, in which the function `f` runs the binary. script(1) provides its terminal.
 struct Shell {
     process: Process,
 }
@@ -85,7 +85,7 @@ fn ctrl_c_reaches_command_once() {
     let server = Server::start();
     let mut shell = Shell::start(&server);
 
-    // The command appends an `x` to `n` for each SIGINT, and allows time for a duplicate to arrive.
+    // The command adds an `x` to `n` for each SIGINT, and allows time for a duplicate to arrive.
     shell.send(
         "f run k -- sh -c 'trap \"echo hit; n=x\\$n\" INT; echo ready-now; \
          while [ \"$n\" = \"\" ]; do sleep 0.01; done; sleep 0.3; echo count-$n; exit 7'\n",
@@ -106,6 +106,7 @@ fn ctrl_c_reaches_command_once() {
     shell.expect_line("alive-4");
 }
 
+/// Bash continues a script after Ctrl+C, unless the interrupted command ends by SIGINT itself.
 #[test]
 fn ctrl_c_ends_calling_script() {
     if skip_without("script") {
@@ -125,6 +126,8 @@ fn ctrl_c_ends_calling_script() {
     ] {
         let mut shell = Shell::start(&server);
         shell.send(&format!("bash -c '{binary} {arguments}; echo next-step'\n"));
+
+        // Interrupt either the wait for the held key, or the running command.
         if arguments.contains("held") {
             eventually("the request is queued", || {
                 server.state("held") == KeyState::with_waiters(1)
@@ -178,12 +181,14 @@ fn session_leader_forwards_hangup() {
     let mut terminal = Process::start(command);
     assert_eq!(terminal.line().trim_end(), "ready");
 
+    // Killing `script` closes the terminal. The lease outlasts the test, so it cannot free the key.
     drop(terminal);
     eventually("the lock is released", || {
         server.state("k") == KeyState::FREE
     });
 }
 
+/// On a terminal, a wait is reported after 5 s.
 #[test]
 fn long_wait_reports_holder() {
     if skip_without("script") {
@@ -239,11 +244,13 @@ fn suspends_and_resumes_command() {
     shell.send("f run k -- sh -c 'echo ready-$$; read line; echo line-$line; exit 3'\n");
     shell.suspend_command();
 
+    // The shell has the terminal again, and the suspended job keeps its lock.
     shell.send("echo shell-$((3+3)); jobs\n");
     shell.expect_line("shell-6");
     shell.expect_line("Stopped");
     assert_eq!(server.state("k"), KeyState::HELD);
 
+    // `fg` prints the job's command line, and the command then reads from the terminal.
     shell.send("fg\n");
     shell.expect_line("fairlock");
     shell.send("typed\n");
@@ -272,6 +279,7 @@ fn suspends_and_resumes_wait() {
     shell.send(CTRL_Z);
     shell.expect_line("Stopped");
 
+    // `fg` prints the job's command line, and `run` continues to wait.
     shell.send("fg\n");
     shell.expect_line("fairlock");
     eventually("the request is queued", || {
@@ -282,6 +290,7 @@ fn suspends_and_resumes_wait() {
     shell.expect_line("it-ran");
 }
 
+/// A suspended `run` cannot renew the lease. Its command must not resume without the lock.
 #[test]
 fn expiry_kills_suspended_command() {
     if skip_without("script") {
@@ -329,6 +338,8 @@ fn nested_runs_share_terminal() {
     shell.expect_line("outer-two");
 }
 
+/// The kernel stops a background job that reads from the terminal. `run` must stop with its
+/// command, or the shell would list the job as running.
 #[test]
 fn background_read_stops_until_fg() {
     if skip_without("script") {
@@ -353,12 +364,14 @@ fn background_read_stops_until_fg() {
         }
     });
 
+    // `fg` prints the job's command line, and the read then succeeds.
     shell.send("fg\n");
     shell.expect_line("run");
     shell.send("typed\n");
     shell.expect_line("line-typed");
 }
 
+/// A script must still be able to read from the terminal after its `run` has exited.
 #[test]
 fn returns_terminal_to_script() {
     if skip_without("script") {

@@ -1,4 +1,5 @@
-//! Shared locks, semaphores, lock sets and elections.
+//! The alternatives to an exclusive lock on one key: shared locks, semaphores, lock sets and
+//! elections.
 
 use crate::exit;
 use crate::support::{KeyState, Server};
@@ -36,6 +37,7 @@ fn semaphore_lists_holders_and_weights() {
     );
     assert_eq!(server.run(&["acquire", "k"]).code, exit::REFUSED);
 
+    // `inspect` shows the weights, and lists the holders from the oldest.
     let state = inspect(&server, "k");
     assert_eq!(state["weight"], 1, "the oldest holder's");
     assert_eq!(state["held_weight"], 3);
@@ -47,9 +49,11 @@ fn semaphore_lists_holders_and_weights() {
         );
         assert!(server.run(&["inspect", "k"]).out.contains(token));
     }
-    // The row describes the oldest holder, and so shows its limit.
+
+    // `locks` shows the total weight, and the limit of the oldest holder.
     assert!(server.run(&["locks"]).out.contains("permit(3/2)"));
 
+    // A weight of 3 more would exceed a limit of 5, so this request waits.
     let _waiter = Process::start(server.fairlock(["acquire", "--limit=5", "--weight=3", "k"]));
     eventually("a waiter", || {
         server.state("k") == KeyState::with_waiters(1)
@@ -66,6 +70,8 @@ fn losing_one_key_stops_command() {
     let script = "echo $FAIRLOCK_TOKENS; exec sleep 600";
     let mut run =
         Process::start(server.fairlock(["run", "--also=a", "b", "--", "sh", "-c", script]));
+
+    // The positional key's token comes first.
     let tokens = run.line();
     let (b, a) = tokens.trim().split_once(' ').expect("two tokens");
     assert_eq!(inspect(&server, "a")["token"], a);
@@ -85,6 +91,7 @@ fn nested_upgrade_is_a_deadlock() {
     assert!(outcome.err.contains("deadlock"), "{outcome:?}");
 }
 
+/// Unlike an acquire, a campaign does not give up after `--retry-for`.
 #[test]
 fn candidate_outlasts_outage() {
     let address = free_address().to_string();
@@ -106,12 +113,14 @@ fn leader_watch_follows_election() {
     // An empty line means that there is no leader.
     assert_eq!(watch.line().trim(), "");
 
+    // The watch reports a leader, and then its exit.
     let leader = Process::start(server.fairlock(["elect", "e", "node one", "--", "sleep", "600"]));
     assert_eq!(watch.line().trim(), "node one");
 
     leader.signal(rustix::process::Signal::TERM);
     assert_eq!(watch.line().trim(), "");
 
+    // An ordinary lock on the election's key does not count.
     let token = server.run(&["acquire", "e"]).out;
     assert_eq!(
         server.run(&["leader", "e"]).code,
@@ -120,6 +129,7 @@ fn leader_watch_follows_election() {
     );
     assert_eq!(server.run(&["release", "e", token.trim()]).code, 0);
 
+    // A raw client campaigns without a value.
     let mut candidate = RawClient::connect(&server.address);
     candidate.request("A e 30 0 campaign=1");
     assert_eq!(watch.line().trim(), "-", "a leader without a value");

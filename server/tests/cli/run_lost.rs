@@ -11,17 +11,19 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::time::{Duration, Instant};
 
-// Both scripts print their pid first.
+/// Prints its pid, and then runs until SIGTERM, which it reports.
 const HANDLES_SIGTERM: &str =
     "trap 'echo terminated; exit 0' TERM; echo $$; while :; do sleep 0.01; done";
 
+/// Prints its pid, and then runs until it is killed.
 const IGNORES_SIGTERM: &str = "trap '' TERM; echo $$; while :; do sleep 0.01; done";
 
 /// Scripts with their leases in seconds. SIGTERM comes about 1/8 of the lease before the expiry and
 /// SIGKILL 1/16, so each script has a margin of about 0.5 s for scheduling delays.
 const SCRIPTS_AND_LEASES: [(&str, u64); 2] = [(HANDLES_SIGTERM, 4), (IGNORES_SIGTERM, 8)];
 
-/// Runs `script` under lock `k`. Returns `run`, and the pid that the script prints first.
+/// Runs `script` under lock `k`. Returns `run`, which leads a new process group, and the pid that
+/// the script prints first.
 fn start(server: &Server, options: &[&str], script: &str) -> (Process, rustix::process::Pid) {
     let mut command = server.fairlock(["run"]);
     command.args(options).args(["k", "--", "sh", "-c", script]);
@@ -110,6 +112,8 @@ fn loss_stops_a_child_in_another_session() {
     }
 }
 
+/// A server may still have the grant of a lost lock, so `run` tries to release it before exiting.
+/// Here the server is gone, and the error message proves the attempt.
 #[test]
 fn waits_for_the_release_after_a_loss() {
     let server = Server::start();
@@ -215,6 +219,7 @@ fn wait_on_paused_server_is_bounded() {
     const GIVE_UP_LIMIT: Duration = Duration::from_secs(10);
 
     let server = Server::start();
+
     // `--wait` bounds the wait.
     server.signal(Signal::STOP);
     let started = Instant::now();
@@ -276,6 +281,7 @@ fn watchdog_covers_paused_process_group() {
         IGNORES_SIGTERM.replace("$$", "\\$\\$")
     );
     let (mut process, first) = start(&server, &["--lease", "2"], &script);
+
     // The pids of the watchdog and of the inner shell arrive in either order.
     let pids = [first, pid(process.line().parse().expect("pid"))];
     eventually("the watchdog has its own session", || {
@@ -290,6 +296,7 @@ fn watchdog_covers_paused_process_group() {
     assert_eq!(process.wait().code, exit::LOST);
 }
 
+/// Only the watchdog signals the job, so `run` must resume it to stop the command.
 #[test]
 fn paused_watchdog_is_resumed() {
     let server = Server::start();
@@ -336,6 +343,7 @@ fn blocked_stderr_delays_neither_sigterm_nor_exit() {
     assert_eq!(process.status().code(), Some(exit::LOST));
 }
 
+/// A pause of `run` that is far shorter than the lease is no reason to stop the command.
 #[test]
 fn survives_short_pause() {
     let dir = TempDir::new("moment");
@@ -354,6 +362,7 @@ fn survives_short_pause() {
     assert_eq!((outcome.code, outcome.err.as_str()), (5, ""), "{outcome:?}");
 }
 
+/// A stopped process runs its handler only if it also receives SIGCONT.
 #[test]
 fn stopped_command_receives_sigterm() {
     let server = Server::start();
@@ -380,6 +389,8 @@ fn server_crash_stops_command() {
     assert!(!is_alive(leader));
 }
 
+/// The command releases the lock itself and exits at once, so `run` may learn of the loss only from
+/// its own release.
 #[test]
 fn reports_loss_detected_at_release() {
     let server = Server::start();

@@ -65,6 +65,7 @@ fn address_passwords_are_redacted() {
         "127.0.0.1:1?password=needle",
         "127.0.0.1:1?password=needle@needle",
     ] {
+        // An address with a password is a usage error anywhere on the command line.
         let inline = format!("--servers={address}");
         let misspelled = format!("--servers:{address}");
         let cases: &[&[&str]] = &[

@@ -62,7 +62,8 @@ fn examples_run() {
         ),
         ("Admin page", "true".to_owned(), "# TYPE fairlock_"),
     ] {
-        // The last block is the client's command, which is retried until the servers are up.
+        // The last block is the client's command, which is retried until the servers are up. It
+        // ends with a newline, which terminates the loop's condition.
         let mut blocks = code_blocks(heading, "sh");
         let client = blocks.pop().expect("client command");
         let setup = blocks.concat();

@@ -22,6 +22,7 @@ fn prints_address_and_working_example() {
         "{address}"
     );
 
+    // The example works as printed.
     let hint = server.line();
     let command = hint
         .strip_prefix("try it: fairlock ")
@@ -43,10 +44,13 @@ fn signals_shut_down_gracefully() {
     for signal in [Signal::INT, Signal::TERM] {
         let server = Server::start();
         let mut client = RawClient::connect(&server.address);
+
+        // The client's second request waits for its own lock.
         client.acquire("A k 30 5");
         client.send_line("A k 30 0 #1");
         client.expect_no_reply();
 
+        // The shutdown fails the waiting request before it closes the connection.
         server.signal(signal);
         let reply = client.read_line();
         assert!(reply.starts_with("E A k unavailable #1 "), "{reply}");
@@ -105,6 +109,7 @@ fn survives_closed_stderr() {
 #[test]
 fn logs_overridden_settings() {
     let dir = TempDir::new("overruled");
+    // The first setting moves `listen` to line 2, and is not overridden.
     let file = dir.write("f.toml", "max_connections = 5\nlisten = \"127.0.0.1:1\"\n");
     let mut command = fairlock(["--config", &file, "--ephemeral"]);
     command.env("FAIRLOCK_LISTEN", "127.0.0.1:0");
@@ -124,6 +129,7 @@ fn flags_override_env_and_file() {
         "fairlock.toml",
         "listen = \"127.0.0.1:0\"\nephemeral = true\nmax_lease = 5\n",
     );
+
     // Returns the exit code of an acquire with `lease`, on a new server.
     let acquire = |environment: &[(&str, &str)], arguments: &[&str], lease: &str| {
         let mut command = fairlock(["--config", &file]);

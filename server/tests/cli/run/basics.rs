@@ -32,6 +32,7 @@ fn exports_key_and_token() {
     let outcome = server.run(&["run", "a key", "--", "sh", "-c", &text]);
     assert_eq!(outcome.code, 0, "{outcome:?}");
 
+    // The exported token is the one that the server reports for the key.
     let mut lines = outcome.out.lines();
     let token = lines
         .next()
@@ -58,6 +59,7 @@ fn command_inherits_stdin() {
     assert_eq!((outcome.code, outcome.out.as_str()), (0, "through\n"));
 }
 
+/// The job never ran, so not even `--min-hold` may keep the key.
 #[test]
 fn spawn_failure_releases_lock() {
     let dir = TempDir::new("not-executable");

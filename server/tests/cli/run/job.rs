@@ -1,4 +1,6 @@
 //! Which processes belong to the job, and how they end with `run` or its watchdog.
+//!
+//! The watchdog is the parent of the command, so a script prints its pid with `echo $PPID`.
 
 use super::{pid_of, script};
 use crate::exit;
@@ -30,6 +32,7 @@ fn background_process_delays_release() {
     let mut process = Process::start(server.fairlock(script(&text)));
     let leader = pid_of(&process.line());
 
+    // The command exits at once, but its background process runs until the file `gate` exists.
     eventually("the command exits", || !is_alive(leader));
     let note = process.wait_for_stderr("command exited");
     assert!(note.contains("holding the lock"), "{note}");
@@ -45,6 +48,8 @@ fn does_not_wait_for_new_session() {
     let dir = TempDir::new("session");
     let gate = dir.file("gate");
     let server = Server::start();
+
+    // The command exits once its child is in a new session. The child runs until `gate` exists.
     let text = format!(
         "setsid sh -c ': > {gate}.ready; while ! [ -e {gate} ]; do sleep 0.01; done; \
          echo free > {gate}.done' >/dev/null 2>&1 </dev/null & \
@@ -87,7 +92,7 @@ fn start_tree(server: &Server) -> (Process, Pid, [Pid; 3]) {
     let members = [next_pid(), next_pid(), next_pid()];
     assert!(members.into_iter().all(is_alive));
 
-    // It leaves the group just after starting the command.
+    // The watchdog leaves the process group of `run` just after it has started the command.
     eventually("the watchdog has its own session", || {
         leads_session(watchdog)
     });
@@ -113,6 +118,8 @@ fn sigkill_kills_whole_job() {
         kill(process.pid(), Signal::KILL).expect("send signal");
         eventually("the watchdog exits", || !is_alive(watchdog));
         assert!(!members.into_iter().any(is_alive));
+
+        // The killed `run` could not release the lock, which the next iteration needs.
         assert_eq!(server.run(&["release", "--force", "k"]).code, 0);
     }
 }
@@ -174,6 +181,7 @@ fn keeps_lock_while_processes_cannot_be_listed() {
     process.wait_for_stderr("holding the lock");
     assert_eq!(server.state("k"), KeyState::HELD);
 
+    // With its limit restored, the watchdog sees the last process exit.
     prlimit(Some(watchdog), Resource::Nofile, limit).expect("set limit");
     kill_process(child, Signal::KILL).expect("send signal");
     assert_eq!(
@@ -199,7 +207,7 @@ fn command_dies_with_run_and_watchdog() {
 #[test]
 fn signal_reaches_processes_that_are_being_forked() {
     let server = Server::start();
-    // The signal arrives while most of the 300 processes are still to be forked.
+    // The script reports after 20 of its 300 forks, so that the signal arrives during the rest.
     let text = "for i in $(seq 300); do sleep 600 & [ $i = 20 ] && echo ready; done; wait";
     let mut process = Process::start(server.fairlock(script(text)));
     assert_eq!(process.line(), "ready");
@@ -235,6 +243,7 @@ fn killing_run_kills_child_in_another_session() {
     eventually("the child is killed", || !is_alive(child));
 }
 
+/// The child has left the session, but its parent has not, so SIGTERM makes it part of the job.
 #[test]
 fn sigterm_stops_child_in_another_session() {
     let server = Server::start();
@@ -276,10 +285,12 @@ fn reload_by_sighup_leaves_daemon_outside_job() {
     kill_process(daemon, Signal::KILL).expect("kill");
 }
 
-/// `su` and `runuser` suspend themselves when they see that their child has stopped.
+/// The watchdog pauses the job while it sends a signal. No parent may notice that, because `su` and
+/// `runuser` suspend themselves when they see that their child has stopped.
 #[test]
 fn parent_does_not_see_its_child_paused() {
     let server = Server::start();
+    // With `set -m`, bash also stops waiting for a child that is paused, and reports that in `$?`.
     let text = r#"bash -c 'set -m; trap : TERM; sh -c "echo; exec sleep 60"; echo $?' & wait"#;
     // The race is rare. Each round must report SIGTERM (143), and not a stop.
     for _ in 0..50 {

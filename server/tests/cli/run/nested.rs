@@ -25,12 +25,14 @@ fn locks_can_be_nested() {
 #[test]
 fn nested_run_forwards_signal_once() {
     let server = Server::start();
-    // The command appends an `x` to `n` for each SIGTERM, and allows time for a duplicate.
+    // The command adds an `x` to `n` for each SIGTERM, and allows time for a duplicate.
     let text = "trap 'n=x$n' TERM; echo $PPID; until [ $n ]; do :; done; sleep 0.5; echo $n";
     let binary = env!("CARGO_BIN_EXE_fairlock");
     let mut command = server.fairlock(["run", "outer", "--", binary]);
     command.args(script(text));
     let mut process = Process::start(command);
+
+    // The outer watchdog recognizes a nested job by the inner watchdog's session.
     let watchdog = pid_of(&process.line());
     eventually("the watchdog has its own session", || {
         leads_session(watchdog)
@@ -93,6 +95,8 @@ fn detects_self_deadlock() {
     assert_eq!(outcome(other).code, 0);
 }
 
+/// The inner set can acquire `a` before it waits for `k`. Neither the lease nor the minimum hold
+/// time may then keep `a`.
 #[test]
 fn self_deadlock_frees_the_other_keys() {
     let server = Server::start();
@@ -104,6 +108,7 @@ fn self_deadlock_frees_the_other_keys() {
     assert_eq!(server.state("a"), KeyState::FREE);
 }
 
+/// The error quotes the wait of the request, which must be the whole `--wait`.
 #[test]
 fn deadlock_check_does_not_use_up_the_wait() {
     let server = Server::start();
@@ -117,10 +122,13 @@ fn deadlock_check_does_not_use_up_the_wait() {
     }
 }
 
+/// The check is a query, which the client retries for all of `--retry-for`. `run` must not wait for
+/// its result.
 #[test]
 fn wait_limits_the_deadlock_check_during_an_outage() {
     let server = Server::start();
     let mut nested = server.fairlock(["run", "--wait=0.2", "--retry-for=1h", "k", "--", "true"]);
+    // These variables imitate an enclosing `run`, and so enable the check.
     nested
         .env("FAIRLOCK_KEY", "outer")
         .env("FAIRLOCK_TOKENS", "1");

@@ -35,6 +35,8 @@ fn forwards_signals() {
     }
 }
 
+/// A process of the job that shares the process group of `run` may have signalled that whole group,
+/// so its signal is not forwarded. A signal from any other process of the job must be.
 #[test]
 fn forwards_signal_from_its_job() {
     let server = Server::start();
@@ -54,6 +56,7 @@ fn signal_cancels_wait() {
     let server = Server::start();
     let token = server.acquire("k");
 
+    // `run` ends by the signal itself only for SIGINT and SIGTERM.
     for (signal, code) in [
         (Signal::INT, exit::killed_by(Signal::INT)),
         (Signal::TERM, exit::killed_by(Signal::TERM)),
@@ -135,6 +138,8 @@ fn signal_reaches_workers_only_after_the_command_exits() {
     let dir = TempDir::new("workers");
     let server = Server::start();
     let gate = dir.file("gate");
+
+    // The command handles both signals and keeps running. Its worker would exit on either.
     let text = format!(
         "trap 'echo supervisor' TERM USR1; \
          sh -c 'trap \"echo worker; exit\" TERM USR1; echo ready; while :; do sleep 0.01; done' & \
@@ -148,6 +153,7 @@ fn signal_reaches_workers_only_after_the_command_exits() {
         assert_eq!(process.line(), "supervisor");
     }
 
+    // Once the command has exited, the worker receives the SIGTERM.
     dir.write("gate", "");
     let outcome = process.wait();
     let result = (outcome.code, outcome.out.as_str());
@@ -161,6 +167,7 @@ fn documented_trap_forwards_the_signal_and_the_exit_code() {
     let worker =
         "worker() { trap 'echo stopped; exit 7' TERM; echo ready; while :; do sleep 0.01; done; }";
     let snippet = snippet.expect("a snippet");
+
     // The worker and its parent each report that their trap is set.
     let snippet = snippet.replacen("wait $pid", "echo ready; wait $pid", 1);
     let text = format!("set -e; {worker}\n{snippet}");
@@ -196,6 +203,7 @@ fn group_signal_reaches_the_command_once() {
 
     kill_process_group(process.pid(), Signal::TERM).expect("send signal");
     assert_eq!(process.line(), "TERM");
+
     // A copy of the first signal would be forwarded before this one.
     process.signal(Signal::USR1);
     assert_eq!(process.line(), "USR1");
@@ -205,6 +213,7 @@ fn group_signal_reaches_the_command_once() {
     assert_eq!((outcome.out.as_str(), outcome.err.as_str()), ("", ""));
 }
 
+/// Bash ignores a SIGINT that its foreground command survives, so both must receive the signal.
 #[test]
 fn sigint_stops_a_script_without_a_terminal() {
     let server = Server::start();
@@ -230,7 +239,9 @@ fn sigint_reaches_each_process_once_without_a_terminal() {
         "trap 'echo INT' INT; trap 'echo TERM; exit' TERM; echo ready; \
          while :; do sleep 0.01; done",
     );
-    // The shell makes background processes ignore SIGINT. `timeout` starts another group.
+
+    // After SIGINT, the command reads a line before it exits. The shell makes background processes
+    // ignore SIGINT, which `env` undoes for the worker. `timeout` starts another process group.
     let text = format!(
         "trap 'read line; exit 3' INT; \
          env --default-signal=INT sh {worker} & \
@@ -242,7 +253,7 @@ fn sigint_reaches_each_process_once_without_a_terminal() {
     command.env("FAIRLOCK_SERVERS", &server.address);
     let mut process = Process::start(command);
 
-    // The two lines arrive in either order. The pid sorts first.
+    // The worker's line and the pid of `timeout` arrive in either order. The pid sorts first.
     let mut lines = [process.line(), process.line()];
     lines.sort();
     assert_eq!(lines[1], "ready");
@@ -256,6 +267,7 @@ fn sigint_reaches_each_process_once_without_a_terminal() {
     process.input("exit\n");
     eventually("the other group is interrupted", || !is_alive(outside));
 
+    // End the worker. A second SIGINT would have printed another line before `TERM`.
     process.signal(Signal::TERM);
     let outcome = process.wait();
     assert_eq!((outcome.code, outcome.out.as_str()), (3, "TERM\n"));
@@ -278,6 +290,7 @@ fn documented_unit_stops_the_command_through_run() {
     assert_eq!(setting("KillMode="), Some("mixed"));
     assert_eq!(setting("After="), Some("network.target fairlock.service"));
 
+    // Run the documented command, a campaign for the key `worker`, with a script as its program.
     let command = setting("ExecStart=/usr/local/bin/fairlock ").expect("a command");
     let (options, _) = command.split_once(" -- ").expect("a program");
     let text = "trap 'echo cleaned; exit' TERM; echo ready; while :; do sleep 0.01; done";
