@@ -7,28 +7,8 @@ use fairlock_test_support::{TempDir, fairlock, outcome};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
-#[test]
-fn errors_truncate_long_arguments() {
-    let long = "k\u{e9}".repeat(2000) + "/end";
-    let option = format!("--{long}");
-
-    for (args, needle) in [
-        (&["inspect", &long][..], "key must be at most 512 bytes"),
-        (&["locks", "--prefix", &long], "prefix must be at most"),
-        (&["release", "k", &long], "token must be an integer"),
-        (&["acquire", "--lease", &long, "k"], "--lease"),
-        (&["status", &option], "unexpected argument"),
-        (&[&long], "unrecognized"),
-    ] {
-        let outcome = outcome(fairlock(args));
-        assert_eq!(outcome.code, exit::USAGE, "{outcome:?}");
-        assert!(outcome.err.contains(needle), "{outcome:?}");
-        assert!(outcome.err.contains("k\u{e9}k"), "{outcome:?}");
-        assert!(outcome.err.contains("/end"), "{outcome:?}");
-        // The argument alone has over 4,000 characters.
-        assert!(outcome.err.chars().count() < 300, "{outcome:?}");
-    }
-}
+/// An address on which nothing listens.
+const NO_SERVER: &str = "127.0.0.1:1";
 
 /// Asserts that the arguments cause a usage error that contains `needle`.
 #[track_caller]
@@ -245,6 +225,35 @@ fn check_server_settings() {
 }
 
 #[test]
+fn errors_truncate_long_arguments() {
+    /// Room for the message and the usage hint, but not for much of the argument.
+    const MAX_ERROR_CHARS: usize = 300;
+
+    // The argument is far longer than any valid key. Its two-byte character would expose a cut
+    // within a character.
+    let long = "k\u{e9}".repeat(4 * KEY_BYTES) + "/end";
+    let option = format!("--{long}");
+
+    for (args, needle) in [
+        (&["inspect", &long][..], "key must be at most 512 bytes"),
+        (&["locks", "--prefix", &long], "prefix must be at most"),
+        (&["release", "k", &long], "token must be an integer"),
+        (&["acquire", "--lease", &long, "k"], "--lease"),
+        (&["status", &option], "unexpected argument"),
+        (&[&long], "unrecognized"),
+    ] {
+        let outcome = outcome(fairlock(args));
+        assert_eq!(outcome.code, exit::USAGE, "{outcome:?}");
+        assert!(outcome.err.contains(needle), "{outcome:?}");
+
+        // The error omits only the middle of the argument.
+        assert!(outcome.err.contains("k\u{e9}k"), "{outcome:?}");
+        assert!(outcome.err.contains("/end"), "{outcome:?}");
+        assert!(outcome.err.chars().count() < MAX_ERROR_CHARS, "{outcome:?}");
+    }
+}
+
+#[test]
 fn setting_errors_name_their_source() {
     let dir = TempDir::new("settings");
     for (text, expected) in [
@@ -331,7 +340,7 @@ fn errors_name_the_env_variable() {
 #[test]
 fn accepts_non_utf8_keys() {
     let key = OsString::from_vec(vec![0xFF, b'\n', 0x01]);
-    let mut command = fairlock(["inspect", "--servers", "127.0.0.1:1"]);
+    let mut command = fairlock(["inspect", "--servers", NO_SERVER]);
     command.arg(key);
     assert_eq!(outcome(command).code, exit::UNREACHABLE);
 }
@@ -368,7 +377,7 @@ fn prints_help_and_version() {
 /// reach the server shows that parsing succeeded.
 #[test]
 fn ignores_empty_and_run_variables() {
-    let mut command = fairlock(["status", "--servers", "127.0.0.1:1"]);
+    let mut command = fairlock(["status", "--servers", NO_SERVER]);
     command
         .env("FAIRLOCK_KEY", "a")
         .env("FAIRLOCK_TOKEN", "x")
@@ -378,6 +387,9 @@ fn ignores_empty_and_run_variables() {
 
 #[test]
 fn short_help_omits_uncommon_options() {
+    /// The short help must fit on a screen of this height.
+    const SCREEN_LINES: usize = 40;
+
     for (command, common, uncommon) in [
         ("serve", "--peers", "--max-connections"),
         ("run", "--servers", "--ca-file"),
@@ -385,8 +397,7 @@ fn short_help_omits_uncommon_options() {
         let short = outcome(fairlock([command, "-h"])).out;
         let long = outcome(fairlock([command, "--help"])).out;
 
-        // The short help fits on a screen.
-        assert!(short.lines().count() <= 40, "{short}");
+        assert!(short.lines().count() <= SCREEN_LINES, "{short}");
         assert!(
             short.contains(common) && !short.contains(uncommon),
             "{short}"

@@ -2,21 +2,52 @@
 
 use crate::exit;
 use crate::support::{Server, closed_pipe};
-use fairlock_test_support::{Process, fairlock, outcome};
+use fairlock_test_support::{Outcome, Process, RawClient, TIMEOUT, eventually, fairlock, outcome};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::ops::Range;
+
+/// Makes the server refuse the `held` workload, which needs a lease of 10 minutes.
+const MAX_LEASE_BELOW_HELD: &str = "--max-lease=5m";
+
+/// Parses the standard output of a command that was run with `--json`.
+#[track_caller]
+fn json(outcome: &Outcome) -> Value {
+    serde_json::from_str(&outcome.out).unwrap_or_else(|error| panic!("{error}: {outcome:?}"))
+}
+
+fn has_bench_locks(server: &Server) -> bool {
+    server.run(&["locks"]).out.contains("bench:")
+}
+
+/// Asserts that a workload's latency percentiles are in order and, where certain, above zero.
+fn assert_plausible_latency(workload: &Value) {
+    let latency = |name: &str| workload["latency_us"][name].as_f64().expect("a latency");
+    assert!(latency("p50") <= latency("p99"), "{workload}");
+    assert!(latency("p99") <= latency("max"), "{workload}");
+
+    // The delay of an expiry is measured from the grant's arrival, which can be late on a busy
+    // host. It may therefore be zero.
+    if workload["name"] != "expiry" {
+        assert!(latency("p50") > 0.0, "{workload}");
+    }
+}
 
 #[test]
 fn bench_runs_all_workloads_and_cleans_up() {
+    /// Well below the defaults, to keep the test short.
+    const COUNT: u32 = 2000;
+    /// The default number of connections in `hot-key`.
+    const HOT_KEY_WORKERS: u32 = 16;
+
     let server = Server::start();
-    let outcome = server.run(&["bench", "--seconds", "0.2", "--count", "2000", "--json"]);
+    let count = COUNT.to_string();
+    let outcome = server.run(&["bench", "--seconds", "0.2", "--count", &count, "--json"]);
     assert_eq!(outcome.code, 0, "{outcome:?}");
 
-    let report: Value = serde_json::from_str(&outcome.out).expect("JSON");
+    let report = json(&outcome);
     let workloads = report["workloads"].as_array().expect("workloads");
     let names: Vec<&str> = workloads
         .iter()
@@ -41,79 +72,79 @@ fn bench_runs_all_workloads_and_cleans_up() {
             "{workload}"
         );
         assert!(workload["noise"]["reliable"].is_boolean());
-        // This workload measures no latency.
-        if workload["name"] == "held" {
-            continue;
+        // Only `held` measures no latency.
+        if workload["name"] != "held" {
+            assert_plausible_latency(workload);
         }
-
-        let latency = |name: &str| workload["latency_us"][name].as_f64().expect("a latency");
-        // The delay is measured from the grant's arrival, which can be late on a busy host.
-        let may_be_zero = workload["name"] == "expiry";
-        assert!(may_be_zero || latency("p50") > 0.0, "{workload}");
-        assert!(
-            latency("p50") <= latency("p99") && latency("p99") <= latency("max"),
-            "{workload}"
-        );
     }
 
     let named = |name: &str| {
         let found = workloads.iter().find(|row| row["name"] == name);
         found.expect("a workload")
     };
+
     // The workers of `hot-key` take turns, so their grants differ by at most one.
     let fairness = &named("hot-key")["fairness"];
     let grants = |name: &str| fairness[name].as_u64().expect("a number");
-    assert_eq!(fairness["workers"], 16);
+    assert_eq!(fairness["workers"], HOT_KEY_WORKERS);
     assert!(
         grants("max_grants") - grants("min_grants") <= 1,
         "unfair distribution: {fairness}"
     );
+
+    // No lease expires before its time.
     assert_eq!(named("expiry")["early_expiries"], 0);
 
     // These workloads are sized by `--count`.
     for name in ["held", "queue", "expiry"] {
-        assert_eq!(named(name)["pairs"], 2000, "{name}");
+        assert_eq!(named(name)["pairs"], COUNT, "{name}");
     }
 
     // The benchmark leaves no lock behind.
-    let list: Value = serde_json::from_str(&server.run(&["locks", "--json"]).out).expect("JSON");
+    let list = json(&server.run(&["locks", "--json"]));
     assert_eq!(list["count"], 0);
 }
 
+/// The benchmark must load the server as a real client does. The test plays the server.
 #[test]
 fn bench_sends_client_id_unique_tags_and_pings() {
+    /// The length of most of a real client's random tags.
+    const TAG_DIGITS: usize = 19;
+
     let listener = TcpListener::bind("127.0.0.1:0").expect("a listener");
     let address = listener.local_addr().expect("an address").to_string();
     let arguments = ["bench", "--workload", "single", "--servers", &address];
     let _bench = Process::start(fairlock(arguments));
     let (socket, _) = listener.accept().expect("a connection");
-    let mut lines = BufReader::new(&socket).lines();
-    let mut receive = || lines.next().expect("a request").expect("a line");
-    let send = |line: &str| writeln!(&socket, "{line}").expect("an open connection");
+    socket.set_read_timeout(Some(TIMEOUT)).expect("set timeout");
+    let mut connection = RawClient::over(socket);
 
-    let hello = receive();
+    let hello = connection.read_line();
     assert!(hello.contains(" id="), "{hello}");
-    send("H 1 role=active node=a:1 active=a:1 peers=a:1 server=0.1.0");
+    connection.send_line("H 1 role=active node=a:1 active=a:1 peers=a:1 server=0.1.0");
 
+    // Answer two pairs of an acquire and a release.
     let mut tags = BTreeSet::new();
     for reply in ["A k 1", "R k ok", "A k 2", "R k ok"] {
-        let request = receive();
+        let request = connection.read_line();
         let (_, tag) = request.split_once('#').expect("a tag");
-        // Most of a real client's random tags have 19 digits too.
-        assert_eq!(tag.len(), 19, "{request}");
+        assert_eq!(tag.len(), TAG_DIGITS, "{request}");
         let is_new = tags.insert(tag.to_owned());
         assert!(is_new, "{request}");
-        send(&format!("{reply} #{tag}"));
+        connection.send_line(&format!("{reply} #{tag}"));
     }
 
     // While the next acquire has no reply, a ping keeps the connection alive.
-    assert!(receive().starts_with("A "));
-    assert_eq!(receive(), "P");
+    assert!(connection.read_line().starts_with("A "));
+    assert_eq!(connection.read_line(), "P");
 }
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn bench_measures_memory() {
+    /// The wide range only tells a measurement from zero or from a wrong unit.
+    const PLAUSIBLE_BYTES: Range<f64> = 20.0..1000.0;
+
     let server = Server::start();
     let outcome = server.run(&[
         "bench",
@@ -125,13 +156,12 @@ fn bench_measures_memory() {
     ]);
     assert_eq!(outcome.code, 0, "{outcome:?}");
 
-    let report: Value = serde_json::from_str(&outcome.out).expect("JSON");
+    let report = json(&outcome);
     let workloads = report["workloads"].as_array().expect("workloads");
     assert_eq!(workloads.len(), 2, "{report}");
     for workload in workloads {
         let bytes = workload["bytes_per_entry"].as_f64().expect("a number");
-        // The wide range only tells a measurement from zero or from a wrong unit.
-        assert!((20.0..1000.0).contains(&bytes), "{workload}");
+        assert!(PLAUSIBLE_BYTES.contains(&bytes), "{workload}");
     }
 }
 
@@ -139,16 +169,15 @@ fn bench_measures_memory() {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn bench_warns_about_cpu_noise() {
     let server = Server::start();
-    let busy = AtomicBool::new(true);
+
+    // This thread keeps one CPU busy for as long as the benchmark runs.
     let outcome = std::thread::scope(|scope| {
-        scope.spawn(|| {
-            while busy.load(Ordering::Relaxed) {
-                std::hint::spin_loop();
-            }
-        });
-        let outcome = server.run(&["bench", "--workload", "single", "--seconds", "1"]);
-        busy.store(false, Ordering::Relaxed);
-        outcome
+        let bench =
+            scope.spawn(|| server.run(&["bench", "--workload", "single", "--seconds", "1"]));
+        while !bench.is_finished() {
+            std::hint::spin_loop();
+        }
+        bench.join().expect("the benchmark ends")
     });
 
     assert_eq!(outcome.code, 0, "{outcome:?}");
@@ -174,6 +203,7 @@ fn bench_runs_custom_workload() {
     ]);
     assert_eq!(outcome.code, 0, "{outcome:?}");
 
+    // The row after the header starts with the name, the connections and the depth.
     let line = outcome.out.lines().nth(1).expect("one workload");
     let cells: Vec<&str> = line.split_whitespace().collect();
     assert_eq!(cells[..3], ["custom", "20", "50"], "{outcome:?}");
@@ -182,16 +212,26 @@ fn bench_runs_custom_workload() {
 
 #[test]
 fn bench_keeps_fixed_rate() {
+    const RATE: f64 = 200.0;
+    /// An empirical margin. Starts are random, and a busy host delays some.
+    const ACCEPTED: Range<f64> = 0.5 * RATE..1.4 * RATE;
+
     let server = Server::start();
-    let outcome = server.run(&["bench", "--rate=200", "--seconds=1", "--json"]);
-    let report: Value = serde_json::from_str(&outcome.out).expect("JSON");
+    let outcome = server.run(&["bench", &format!("--rate={RATE}"), "--seconds=1", "--json"]);
+
+    let report = json(&outcome);
     let rate = report["workloads"][0]["pairs_per_second"].as_f64();
-    // Starts are random, and a busy host delays some, so the rate is only roughly 200.
-    assert!((100.0..280.0).contains(&rate.expect("a rate")), "{report}");
+    assert!(ACCEPTED.contains(&rate.expect("a rate")), "{report}");
 }
 
 #[test]
 fn bench_reports_unsustained_rate() {
+    /// The index of `MAX` among the table's columns.
+    const MAX_COLUMN: usize = 8;
+    /// Most of the second for which the benchmark runs.
+    const MIN_MICROS: f64 = 900_000.0;
+
+    // No server can sustain a billion pairs per second.
     let server = Server::start();
     let outcome = server.run(&["bench", "--rate=1000000000", "--seconds=1"]);
     assert_eq!(outcome.code, 0, "{outcome:?}");
@@ -199,34 +239,31 @@ fn bench_reports_unsustained_rate() {
 
     // Every start was planned for the first instant, so the latency is the time since then.
     let row = outcome.out.lines().nth(1).expect("one workload");
-    let max_column = 8;
-    let max = row.split_whitespace().nth(max_column).expect("the maximum");
+    let max = row.split_whitespace().nth(MAX_COLUMN).expect("the maximum");
     let max_micros: f64 = max.parse().expect("microseconds");
-    assert!(max_micros > 900_000.0, "not most of the second: {row}");
+    assert!(max_micros > MIN_MICROS, "{row}");
 }
 
 #[test]
 fn interrupted_bench_prints_results() {
+    /// Differs from the default, to check `--key-bytes` too.
+    const KEY_BYTES: usize = 45;
+
+    // The first workload would outlast the test.
     let server = Server::start();
-    let bench = Process::start(server.fairlock([
-        "bench",
-        "--seconds",
-        "1000",
-        "--key-bytes",
-        "45",
-        "--json",
-    ]));
-    fairlock_test_support::eventually("the benchmark holds a 45-byte key", || {
-        let list: Value =
-            serde_json::from_str(&server.run(&["locks", "--json"]).out).expect("JSON");
-        list["locks"][0]["key"].as_str().map(str::len) == Some(45)
+    let mut command = server.fairlock(["bench", "--seconds", "1000", "--json"]);
+    command.args(["--key-bytes", &KEY_BYTES.to_string()]);
+    let bench = Process::start(command);
+    eventually("the benchmark holds a key of that length", || {
+        let list = json(&server.run(&["locks", "--json"]));
+        list["locks"][0]["key"].as_str().map(str::len) == Some(KEY_BYTES)
     });
 
     bench.signal(Signal::INT);
     let outcome = bench.wait();
     assert_eq!(outcome.code, exit::because_of(Signal::INT), "{outcome:?}");
 
-    let report: Value = serde_json::from_str(&outcome.out).expect("JSON");
+    let report = json(&outcome);
     assert_eq!(report["interrupted"], true);
     assert_eq!(report["workloads"].as_array().map(Vec::len), Some(1));
 }
@@ -234,13 +271,13 @@ fn interrupted_bench_prints_results() {
 #[test]
 fn bench_releases_its_locks_after_a_hangup() {
     let server = Server::start();
+    // The count is high, so that the signal arrives while the workload is running.
     let bench = Process::start(server.fairlock(["bench", "--workload=held", "--count=100000"]));
-    let holds_locks = || server.run(&["locks"]).out.contains("bench:");
-    fairlock_test_support::eventually("the benchmark holds a lock", holds_locks);
+    eventually("the benchmark holds a lock", || has_bench_locks(&server));
 
     bench.signal(Signal::HUP);
     bench.wait();
-    assert!(!holds_locks());
+    assert!(!has_bench_locks(&server));
 }
 
 #[test]
@@ -259,16 +296,13 @@ fn refused_bench_releases_its_locks() {
         let outcome = outcome(command);
         assert_eq!(outcome.code, exit::REFUSED, "{options}: {outcome:?}");
         // `expiry` leaves its short leases to expire.
-        fairlock_test_support::eventually(options, || {
-            !server.run(&["locks"]).out.contains("bench:")
-        });
+        eventually(options, || !has_bench_locks(&server));
     }
 }
 
 #[test]
 fn failed_bench_prints_earlier_results() {
-    // The `held` workload needs a lease of 10 minutes, so the server refuses it.
-    let server = Server::start_with(&["--max-lease=5m"], &[]);
+    let server = Server::start_with(&[MAX_LEASE_BELOW_HELD], &[]);
     let outcome = server.run(&[
         "bench",
         "--seconds=0.1",
@@ -281,7 +315,7 @@ fn failed_bench_prints_earlier_results() {
 
 #[test]
 fn broken_pipe_does_not_hide_a_failed_bench() {
-    let server = Server::start_with(&["--max-lease=5m"], &[]);
+    let server = Server::start_with(&[MAX_LEASE_BELOW_HELD], &[]);
     let mut command = server.fairlock(["bench", "--seconds=0.1"]);
     command.args(["--workload=single", "--workload=held"]);
     command.stdout(closed_pipe());

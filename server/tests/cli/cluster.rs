@@ -3,7 +3,10 @@
 use fairlock_test_support::{Cluster, Process, eventually, fairlock, outcome};
 use serde_json::Value;
 
-/// Runs `fairlock status` with only this node's address.
+/// A lease that outlasts any test.
+const LONG_LEASE: &str = "--lease=1h";
+
+/// Runs `fairlock status` with only this node's address, and returns the nodes that it lists.
 fn status_via(cluster: &Cluster, index: usize) -> Vec<Value> {
     let servers = &cluster.servers()[index];
     let status = outcome(fairlock(["status", "--json", "--servers", servers]));
@@ -12,6 +15,7 @@ fn status_via(cluster: &Cluster, index: usize) -> Vec<Value> {
     status["nodes"].as_array().expect("a list").clone()
 }
 
+/// Runs a client command that must succeed, and returns its output.
 fn run(cluster: &Cluster, args: &[&str]) -> String {
     let mut command = fairlock(args);
     command.env("FAIRLOCK_SERVERS", cluster.list());
@@ -20,17 +24,26 @@ fn run(cluster: &Cluster, args: &[&str]) -> String {
     outcome.out.trim_end().to_owned()
 }
 
+/// Waits until the node `active` is active and has one queued request.
+fn wait_for_waiter(cluster: &Cluster, active: usize) {
+    eventually("the request is queued", || {
+        let node = &status_via(cluster, active)[active];
+        node["role"] == "active" && node["waiting"] == 1
+    });
+}
+
 /// After a split brain, a key has two grants. The one that lost the conflict still blocks the key,
 /// so it must be released too.
 #[test]
 fn bulk_release_includes_outranked_grants() {
+    // The short timeout lets a node become active soon without its peer.
     let mut cluster = Cluster::stopped(2, &["--discovery-timeout=0.5"]);
 
     let acquire_on = |cluster: &Cluster, index: usize| {
         let servers = format!("--servers={}", cluster.address(index));
         run(
             cluster,
-            &["acquire", &servers, "--retry-for=30", "--lease=1h", "job"],
+            &["acquire", &servers, "--retry-for=30", LONG_LEASE, "job"],
         );
     };
 
@@ -57,7 +70,7 @@ fn status_and_logs_show_failover() {
     let first = cluster.address(0).to_string();
     let second = cluster.address(1).to_string();
     let third = cluster.address(2).to_string();
-    let token = run(&cluster, &["acquire", "--lease", "600", "k"]);
+    let token = run(&cluster, &["acquire", LONG_LEASE, "k"]);
 
     // One standby's address suffices to list all nodes.
     let nodes = status_via(&cluster, 2);
@@ -111,17 +124,10 @@ fn status_and_logs_show_failover() {
 #[test]
 fn rolling_restart_keeps_locks_and_queue() {
     let mut cluster = Cluster::start(3);
-    let held = run(&cluster, &["acquire", "--lease", "600", "k"]);
-    let mut waiting = fairlock(["acquire", "--lease", "600", "k"]);
-    waiting.env("FAIRLOCK_SERVERS", cluster.list());
-    let mut waiting = Process::start(waiting);
-    let wait_for_waiter = |cluster: &Cluster, active: usize| {
-        eventually("the request is queued", || {
-            let node = &status_via(cluster, active)[active];
-            node["role"] == "active" && node["waiting"] == 1
-        });
-    };
-
+    let held = run(&cluster, &["acquire", LONG_LEASE, "k"]);
+    let mut command = fairlock(["acquire", LONG_LEASE, "k"]);
+    command.env("FAIRLOCK_SERVERS", cluster.list());
+    let mut waiting = Process::start(command);
     wait_for_waiter(&cluster, 0);
 
     // The standbys restart first.
@@ -169,19 +175,26 @@ fn status_reports_paused_node() {
     );
 }
 
+/// Counts the nodes in a line that `status --json` has printed.
+fn count_nodes(report: &str) -> usize {
+    report.matches("\"server\":").count()
+}
+
 #[test]
 fn status_watch_forgets_removed_peers() {
     let mut cluster = Cluster::start(3);
     let first = cluster.address(0).to_string();
     let arguments = ["status", "--json", "--watch", "--servers", &first];
     let mut watch = Process::start(fairlock(arguments));
-    let mut rows = || watch.line().matches("\"server\":").count();
-    assert_eq!(rows(), 3);
+    assert_eq!(count_nodes(&watch.line()), 3);
 
     // A server without peers replaces the cluster at the watched address.
     for index in 0..3 {
         cluster.kill(index);
     }
     let _alone = Process::start(fairlock(["--listen", &first, "--ephemeral"]));
-    eventually("only the remaining node is listed", || rows() == 1);
+    eventually("only the remaining node is listed", || {
+        let report = watch.line();
+        count_nodes(&report) == 1
+    });
 }

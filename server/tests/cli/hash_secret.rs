@@ -1,13 +1,12 @@
 //! `fairlock hash-secret`.
 
 use crate::exit;
-use fairlock_test_support::{Outcome, Process, TIMEOUT, clean_command, fairlock, outcome};
+use fairlock_test_support::{Outcome, Process, eventually, fairlock, outcome};
 use nix::pty::openpty;
 use rustix::process::Signal;
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::process::Stdio;
-use std::time::Instant;
 
 /// Runs the command with `secret` as its input.
 pub(crate) fn hash(secret: &str) -> Outcome {
@@ -21,6 +20,7 @@ pub(crate) fn hash(secret: &str) -> Outcome {
 
 #[test]
 fn hash_secret_reads_stdin() {
+    // The output names the algorithm and its cost parameters, and does not reveal the password.
     for (input, secret) in [
         ("sesame\n", "sesame"),
         ("a b\r\n", "a b"),
@@ -54,47 +54,58 @@ fn hash_secret_reads_stdin() {
     );
 }
 
+/// Appends the output of a non-blocking terminal to `screen` until the new part contains `text`.
+fn read_until(terminal: &mut File, text: &str, screen: &mut String) {
+    let start = screen.len();
+    eventually(&format!("the terminal shows {text:?}"), || {
+        let mut bytes = Vec::new();
+        let error = terminal
+            .read_to_end(&mut bytes)
+            .expect_err("an open terminal");
+        assert_eq!(error.kind(), ErrorKind::WouldBlock);
+        screen.push_str(&String::from_utf8_lossy(&bytes));
+
+        screen[start..].contains(text)
+    });
+}
+
 #[test]
 fn hash_secret_prompts_without_echo() {
-    for (first, second, code) in [
+    const PROMPTS: [&str; 2] = ["Password: ", "Confirm password: "];
+
+    for (answers, code) in [
         // Backspace deletes a character, and Ctrl+U the whole line.
-        ("sesamx\x7fe\n", "wrong\x15sesame\n", 0),
-        ("sesame\n", "sesamE\n", exit::USAGE),
-        // Ctrl+C.
-        ("ses\x03", "", exit::because_of(Signal::INT)),
+        (&["sesamx\x7fe\n", "wrong\x15sesame\n"][..], 0),
+        // The confirmation differs.
+        (&["sesame\n", "sesamE\n"], exit::USAGE),
+        // Ctrl+C ends the command at the first prompt.
+        (&["ses\x03"], exit::because_of(Signal::INT)),
     ] {
         let terminal = openpty(None, None).expect("a terminal");
-        let copy = || terminal.slave.try_clone().expect("a descriptor");
-        let mut command = clean_command(env!("CARGO_BIN_EXE_fairlock"), ["hash-secret"]);
-        command.stdin(copy()).stderr(copy());
+        let slave = || terminal.slave.try_clone().expect("a descriptor");
+        let mut command = fairlock(["hash-secret"]);
+        command.stdin(slave()).stderr(slave());
         let process = Process::start(command);
 
+        // A missing prompt must fail the test instead of blocking it.
         let mut master = File::from(terminal.master);
-        let mut seen = String::new();
-        for (prompt, typed) in [("Password: ", first), ("Confirm password: ", second)] {
-            if typed.is_empty() {
-                continue;
-            }
-            let begin = Instant::now();
-            while !seen.ends_with(prompt) {
-                let mut bytes = [0; 256];
-                let count = master.read(&mut bytes).expect("read prompt");
-                seen.push_str(&String::from_utf8_lossy(&bytes[..count]));
-                assert!(begin.elapsed() < TIMEOUT, "{seen}");
-            }
-            master.write_all(typed.as_bytes()).expect("write");
+        rustix::io::ioctl_fionbio(&master, true).expect("set non-blocking");
+
+        let mut screen = String::new();
+        for (prompt, answer) in PROMPTS.into_iter().zip(answers) {
+            read_until(&mut master, prompt, &mut screen);
+            assert!(screen.ends_with(prompt), "{screen}");
+            master.write_all(answer.as_bytes()).expect("write");
         }
 
         let outcome = process.wait();
-        assert_eq!(outcome.code, code, "{outcome:?} {seen}");
-        assert_eq!(
-            outcome.out.starts_with("secret_hash = \"$argon2id$"),
-            code == 0
-        );
+        assert_eq!(outcome.code, code, "{outcome:?} {screen}");
+        let has_hash = outcome.out.starts_with("secret_hash = \"$argon2id$");
+        assert_eq!(has_hash, code == 0, "{outcome:?}");
 
-        let mut rest = [0; 1024];
-        let count = master.read(&mut rest).expect("read output");
-        seen.push_str(&String::from_utf8_lossy(&rest[..count]));
-        assert!(!seen.to_lowercase().contains("ses"), "{seen}");
+        // The command ends the line after the last answer, so any echo precedes that newline.
+        // Every answer contains "ses".
+        read_until(&mut master, "\n", &mut screen);
+        assert!(!screen.to_lowercase().contains("ses"), "{screen}");
     }
 }

@@ -65,7 +65,7 @@ fn status_and_log_name_a_node_that_cannot_be_dialed() {
         );
 
         cluster.until_logged(0, &expected);
-        eventually("status reports the dial", || {
+        eventually("status reports the failed connection", || {
             let status = status();
             status.code == exit::FAILED && status.err.contains(&expected)
         });
@@ -161,10 +161,8 @@ fn status_accepts_a_busy_node() {
 
     let servers = format!("--servers={},{}", healthy.address, busy.address());
     let status = outcome(fairlock(["status", &servers]));
-    assert!(
-        status.code == 0 && status.out.contains(" busy "),
-        "{status:?}"
-    );
+    assert_eq!(status.code, 0, "{status:?}");
+    assert!(status.out.contains(" busy "), "{status:?}");
 }
 
 #[test]
@@ -201,7 +199,9 @@ fn logs_peer_handshake_failures() {
         std::thread::spawn(move || {
             let mut connections = Vec::new();
             for connection in listener.incoming() {
-                connections.extend(connection.ok().filter(|_| stays_open));
+                if stays_open {
+                    connections.push(connection);
+                }
             }
         });
 
@@ -221,19 +221,15 @@ fn logs_peer_handshake_failures() {
 #[test]
 fn raft_node_logs_rejection_during_outage() {
     let dir = TempDir::new("raft-rejection");
-    let addresses = [(); 3].map(|()| free_address().to_string());
+    let addresses: [String; 3] = std::array::from_fn(|_| free_address().to_string());
     let start = |index: usize| {
+        // Each node has a different cluster secret.
+        let secret = format!("secret number {index}");
+        let secret_file = dir.write(&format!("secret-{index}"), &secret);
+
         let mut command = fairlock(["--cluster-mode", "raft", "--peers", &addresses.join(",")]);
-        let secret = dir.write(
-            &format!("secret-{index}"),
-            &format!("secret number {index}"),
-        );
-        command.args([
-            "--node",
-            &addresses[index],
-            "--cluster-secret-file",
-            &secret,
-        ]);
+        command.args(["--node", &addresses[index]]);
+        command.args(["--cluster-secret-file", &secret_file]);
         command.args(["--data-dir", &dir.file(&index.to_string())]);
         Process::start(command)
     };

@@ -1,7 +1,7 @@
 //! The admin endpoint over TLS, which the `admin_tls` setting enables.
 
-use super::AdminServer;
 use super::http::{connect, get};
+use super::{AdminServer, MAX_ADMIN_CONNECTIONS};
 use crate::exit;
 use fairlock_test_support::{Process, TempDir, certificates, eventually, fairlock, outcome};
 use rustix::process::Signal;
@@ -15,11 +15,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_rustls::rustls;
 
+/// The options for a certificate from [`certificate_dir`], which `ca.pem` has signed.
 const CERTIFICATE: &str = "--tls-cert server.pem --tls-key server.key";
 
 /// The time after which the admin endpoint closes a connection that has not finished its handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Returns a directory with the test certificates and the file `secret`.
 fn certificate_dir() -> TempDir {
     let dir = TempDir::new("admin-tls");
     certificates::write_all(dir.path());
@@ -27,7 +29,8 @@ fn certificate_dir() -> TempDir {
     dir
 }
 
-fn command(dir: &TempDir, options: &str) -> Command {
+/// Returns a server command that runs in `dir`, so that `options` can name its files.
+fn server_command(dir: &TempDir, options: &str) -> Command {
     let mut command = fairlock(["--ephemeral", "--listen", "127.0.0.1:0"]);
     command.args(options.split_whitespace());
     command.current_dir(dir.path());
@@ -36,7 +39,7 @@ fn command(dir: &TempDir, options: &str) -> Command {
 
 fn start(dir: &TempDir, options: &str) -> AdminServer {
     let options = format!("{CERTIFICATE} --admin 127.0.0.1:0 --admin-tls {options}");
-    AdminServer::from_process(Process::start(command(dir, &options)))
+    AdminServer::from_process(Process::start(server_command(dir, &options)))
 }
 
 /// Returns a client that trusts the CA in the file `ca`, and has no certificate.
@@ -69,6 +72,11 @@ fn https(client: ClientConnection, address: &str, path: &str, token: &str) -> io
     Ok(status.parse().expect("a status code"))
 }
 
+/// Requests `/healthz` as a client that trusts the CA in the file `ca`.
+fn probe(dir: &TempDir, ca: &str, server: &AdminServer) -> io::Result<u16> {
+    https(tls_client(dir, ca), &server.admin, "/healthz", "unused")
+}
+
 /// `--tls-client-ca` applies only to the lock port.
 #[test]
 fn needs_the_secret_but_no_client_certificate() {
@@ -82,10 +90,10 @@ fn needs_the_secret_but_no_client_certificate() {
 }
 
 #[test]
-fn follows_a_reload() {
+fn reload_replaces_the_certificate() {
     let dir = certificate_dir();
     let server = start(&dir, "");
-    let is_trusted_by = |ca| https(tls_client(&dir, ca), &server.admin, "/healthz", "-").is_ok();
+    let is_trusted_by = |ca| probe(&dir, ca, &server).is_ok();
     assert!(is_trusted_by("ca.pem"));
     assert!(!is_trusted_by("other-ca.pem"));
 
@@ -101,7 +109,7 @@ fn follows_a_reload() {
 #[test]
 fn requires_a_certificate() {
     let dir = certificate_dir();
-    let refused = outcome(command(&dir, "--admin 127.0.0.1:0 --admin-tls"));
+    let refused = outcome(server_command(&dir, "--admin 127.0.0.1:0 --admin-tls"));
 
     assert_eq!(refused.code, exit::USAGE, "{refused:?}");
     for text in ["--admin-tls", "requires", "cert"] {
@@ -123,24 +131,27 @@ fn refuses_plain_http() {
 
 #[test]
 fn stalled_handshakes_block_neither_probes_nor_locks() {
+    /// The connections that stall at each point. They exceed the port's limit by half.
+    const FLOOD: usize = MAX_ADMIN_CONNECTIONS * 3 / 2;
+    /// An arbitrary part of the ClientHello.
+    const PARTIAL_BYTES: usize = 10;
+
     let dir = certificate_dir();
     let server = start(&dir, "");
     let mut hello = Vec::new();
     tls_client(&dir, "ca.pem").write_tls(&mut hello).unwrap();
 
-    // Connections stall before, within and after the ClientHello. Each kind alone exceeds the
-    // port's limit of 64.
+    // Connections stall before, within and after the ClientHello.
     let mut stalled: Vec<TcpStream> = Vec::new();
-    for length in [0, 10, hello.len()] {
+    for length in [0, PARTIAL_BYTES, hello.len()] {
         let started = Instant::now();
-        for _ in 0..100 {
+        for _ in 0..FLOOD {
             let mut socket = connect(&server.admin);
             socket.write_all(&hello[..length]).unwrap();
             stalled.push(socket);
         }
 
-        let probe = https(tls_client(&dir, "ca.pem"), &server.admin, "/healthz", "-");
-        assert_eq!(probe.unwrap(), 200);
+        assert_eq!(probe(&dir, "ca.pem", &server).unwrap(), 200);
 
         let key = format!("key-{length}");
         let mut acquire = fairlock(["acquire", &key, "--servers", &server.address]);
@@ -171,7 +182,7 @@ fn warns_once_of_an_unencrypted_secret() {
         (format!("0.0.0.0:0 --insecure {CERTIFICATE}"), 0),
         (format!("0.0.0.0:0 {secret}"), 0),
     ] {
-        let mut node = Process::start(command(&dir, &format!("--admin {options}")));
+        let mut node = Process::start(server_command(&dir, &format!("--admin {options}")));
         node.line_after("listening on ");
         node.signal(Signal::TERM);
 

@@ -6,10 +6,14 @@ use crate::support::{KeyState, Server, expect_exit};
 use fairlock::__internal::protocol::limits::VALUE_BYTES;
 use fairlock_test_support::{Process, eventually, outcome};
 use rustix::process::Signal;
-use serde_json::Value;
 
 #[test]
 fn acquire_renew_release() {
+    /// The renewed lease in seconds. It far exceeds the default of 30.
+    const LEASE: f64 = 100.0;
+    /// The seconds that may pass between the renewal and the query.
+    const MAX_ELAPSED: f64 = 10.0;
+
     let server = Server::start();
     let token = server.acquire("order:42");
     // A double cannot hold every integer of this size, so JSON must carry tokens as strings.
@@ -19,20 +23,17 @@ fn acquire_renew_release() {
     );
     assert_eq!(server.state("order:42"), KeyState::HELD);
 
-    let renewed = server.run(&["renew", "--lease", "100", "order:42", &token]);
+    let renewed = server.run(&["renew", "--lease", &LEASE.to_string(), "order:42", &token]);
     assert_eq!(
         (renewed.code, renewed.out.as_str(), renewed.err.as_str()),
         (0, "", "")
     );
-    // The renewal has replaced the default lease with one of 100 s.
+
+    // The renewal has replaced the lease, and kept the token.
     let state = json(&server.run(&["inspect", "--json", "order:42"]).out);
-    assert!(
-        state["remaining"]
-            .as_f64()
-            .is_some_and(|remaining| remaining > 90.0),
-        "{state}"
-    );
-    assert_eq!(state["token"], Value::String(token.clone()));
+    let remaining = state["remaining"].as_f64().expect("seconds");
+    assert!(remaining > LEASE - MAX_ELAPSED, "{state}");
+    assert_eq!(state["token"], token);
 
     let released = server.run(&["release", "order:42", &token]);
     assert_eq!(
@@ -166,11 +167,8 @@ fn accepts_flock_options() {
         ("acquire -w 0.5 -E 9 k", 9),
         ("acquire -n -E 0 k", 0),
     ] {
+        let output = expect_exit(&server, line, code);
         // A conflict is silent exactly if its exit code is 0.
-        assert_eq!(
-            expect_exit(&server, line, code).is_empty(),
-            code == 0,
-            "{line}"
-        );
+        assert_eq!(output.is_empty(), code == 0, "{line}: {output}");
     }
 }

@@ -23,6 +23,7 @@ fn unreachable_server_exits_69() {
     // Each command retries for seconds, so they run concurrently.
     let processes = commands.map(|args| {
         let mut command = fairlock(args);
+        // Nothing listens on port 1.
         command.env("FAIRLOCK_SERVERS", "127.0.0.1:1");
         (args, Process::start(command))
     });
@@ -66,7 +67,7 @@ fn authenticates_with_shared_secret() {
     let right = dir.write("right", "open sesame\n");
     let wrong = dir.write("wrong", "open barley\n");
     let server = Server::start_with(&[], &[("FAIRLOCK_SECRET", "open sesame")]);
-    let with = |environment: &[(&str, &str)], args: &[&str]| {
+    let run_with = |environment: &[(&str, &str)], args: &[&str]| {
         let mut command = server.fairlock(args);
         command.envs(environment.iter().copied());
         outcome(command)
@@ -86,7 +87,7 @@ fn authenticates_with_shared_secret() {
             &[("FAIRLOCK_SECRET", "open barley")],
             &[("FAIRLOCK_SECRET_FILE", &wrong)],
         ] {
-            let outcome = with(environment, args);
+            let outcome = run_with(environment, args);
             assert_eq!(
                 (outcome.code, outcome.out.as_str()),
                 (exit::REFUSED, ""),
@@ -107,7 +108,7 @@ fn authenticates_with_shared_secret() {
             ("FAIRLOCK_SECRET_FILE", &wrong),
         ],
     ] {
-        let outcome = with(environment, &["status"]);
+        let outcome = run_with(environment, &["status"]);
         assert_eq!(outcome.code, 0, "{environment:?}: {outcome:?}");
     }
 
@@ -117,7 +118,7 @@ fn authenticates_with_shared_secret() {
             ("FAIRLOCK_SECRET", "open barley"),
             ("FAIRLOCK_SECRET_FILE", file),
         ];
-        let outcome = with(&environment, &["status", "--secret-file", &right]);
+        let outcome = run_with(&environment, &["status", "--secret-file", &right]);
         assert_eq!(
             outcome.code, 0,
             "the flag must override {environment:?}: {outcome:?}"
@@ -180,10 +181,8 @@ fn secret_variables_are_trimmed_like_files() {
         ("a\nb", "FAIRLOCK_SECRET_FILE"),
     ] {
         let result = outcome(serve(secret));
-        assert!(
-            result.code == exit::USAGE && result.err.contains(error),
-            "{result:?}"
-        );
+        assert_eq!(result.code, exit::USAGE, "{result:?}");
+        assert!(result.err.contains(error), "{result:?}");
     }
 }
 
@@ -218,6 +217,7 @@ fn url_in_environment_carries_secret() {
             );
             let output = outcome(command);
             assert_eq!(output.code, code, "{line}: {output:?}");
+            // Neither the right secret nor the wrong one is printed.
             assert!(!format!("{output:?}").contains("sesame"), "{output:?}");
         }
     }

@@ -3,12 +3,41 @@
 use super::json;
 use crate::exit;
 use crate::support::{KeyState, Server, closed_pipe};
+use fairlock::__internal::DEFAULT_ROWS;
 use fairlock_test_support::{Process, eventually, fairlock, outcome};
 use nix::pty::{Winsize, openpty};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::os::unix::ffi::OsStrExt;
+
+/// Runs `locks` on a terminal of this width. Returns the lines up to the first exclusive lock.
+fn locks_on_terminal(server: &Server, columns: u16) -> Vec<String> {
+    let size = Winsize {
+        ws_col: columns,
+        ws_row: 24,
+        ws_xpixel: 0,
+        ws_ypixel: 0,
+    };
+    let terminal = openpty(&size, None).expect("a terminal");
+
+    let mut command = fairlock(["--servers", &server.address, "locks"]);
+    command.stdout(terminal.slave.try_clone().expect("a descriptor"));
+    let status = command.status().expect("run");
+    assert!(status.success());
+
+    // The terminal stays open, so a read beyond the last row would block.
+    let mut screen = Vec::new();
+    for line in BufReader::new(File::from(terminal.master)).lines() {
+        let line = line.expect("a line");
+        let is_last = line.contains("exclusive");
+        screen.push(line);
+        if is_last {
+            break;
+        }
+    }
+    screen
+}
 
 #[test]
 fn locks_fits_a_terminal_but_not_a_pipe() {
@@ -17,38 +46,22 @@ fn locks_fits_a_terminal_but_not_a_pipe() {
     let key = "prod:tenant:5b1e7c52-9d0a-4f6e-8c3b-2a7d94e1f0c6:inventory:sku-1138";
     let name = "checkout-api-7d9f8b6c5d-x2k4q:1";
     let value = "celery task 5b1e";
-    let token = server.run(&["acquire", "--name", name, "--value", value, key]);
+    let acquired = server.run(&["acquire", "--name", name, "--value", value, key]);
 
     // A pipe gets every field in full.
     let piped = server.run(&["locks"]).out;
-    for field in [key, name, token.out.trim(), value] {
+    for field in [key, name, acquired.out.trim(), value] {
         assert!(piped.lines().any(|line| line.contains(field)), "{piped}");
     }
 
     // A narrow terminal keeps the whole key, and a wide one the name and the value too.
     for (columns, fields) in [(80, &[key][..]), (120, &[key, name, value])] {
-        let size = Winsize {
-            ws_col: columns,
-            ws_row: 24,
-            ws_xpixel: 0,
-            ws_ypixel: 0,
-        };
-        let terminal = openpty(&size, None).expect("a terminal");
-        let mut command = fairlock(["--servers", &server.address, "locks"]);
-        command.stdout(terminal.slave.try_clone().expect("a descriptor"));
-        assert!(command.status().expect("run").success());
-
-        // Read up to the lock's row, because the terminal stays open.
-        let mut screen = String::new();
-        for line in BufReader::new(File::from(terminal.master)).lines() {
-            let line = line.expect("a line");
+        let screen = locks_on_terminal(&server, columns);
+        for line in &screen {
             assert!(line.chars().count() <= columns.into(), "{line}");
-            screen += &line;
-            if line.contains("exclusive") {
-                break;
-            }
         }
 
+        let screen = screen.concat();
         assert!(
             fields.iter().all(|field| screen.contains(field)),
             "{screen}"
@@ -127,6 +140,8 @@ fn released_lock_with_min_hold_is_not_shown_as_live() {
 
 #[test]
 fn waiters_are_listed_in_order() {
+    const WAITERS: u64 = 3;
+
     let server = Server::start();
     assert_eq!(server.run(&["waiters", "k"]).out, "no waiters for k\n");
 
@@ -134,7 +149,7 @@ fn waiters_are_listed_in_order() {
 
     // Each request is queued before the next one starts, which fixes their order.
     let mut waiting = Vec::new();
-    for count in 1..=3 {
+    for count in 1..=WAITERS {
         waiting.push(Process::start(server.fairlock(["acquire", "k"])));
         eventually("the request is queued", || {
             server.state("k") == KeyState::with_waiters(count)
@@ -143,12 +158,12 @@ fn waiters_are_listed_in_order() {
 
     // A client's default name ends with its process ID.
     let queue = json(&server.run(&["waiters", "--json", "k"]).out);
-    assert_eq!(queue["count"], 3);
+    assert_eq!(queue["count"], WAITERS);
     assert_eq!(queue["key"], "k");
-    for (position, process) in (1..).zip(&waiting) {
-        let row = &queue["waiters"][position - 1];
+    for (index, process) in waiting.iter().enumerate() {
+        let row = &queue["waiters"][index];
         let id = format!(":{}", process.pid().as_raw_nonzero());
-        assert_eq!(row["position"], position);
+        assert_eq!(row["position"], index + 1);
         assert!(
             row["name"].as_str().is_some_and(|name| name.ends_with(&id)),
             "{row}"
@@ -158,7 +173,7 @@ fn waiters_are_listed_in_order() {
     let table = server.run(&["waiters", "k"]).out;
     assert_eq!(
         table.lines().count(),
-        1 + 3,
+        1 + waiting.len(),
         "a header and the rows: {table}"
     );
 }
@@ -240,8 +255,8 @@ fn suggests_decoded_key() {
     ] {
         let output = server.run(arguments);
         assert_eq!(output.code, code, "{output:?}");
-        let warnings = format!("looks percent-encoded; did you mean {suggestion}?\n");
-        assert!(output.err.contains(&warnings), "{output:?}");
+        let hint = format!("looks percent-encoded; did you mean {suggestion}?\n");
+        assert!(output.err.contains(&hint), "{output:?}");
     }
 
     // There is no hint if the decoded key is not held, or if the key itself is.
@@ -256,9 +271,10 @@ fn suggests_decoded_key() {
 
 #[test]
 fn locks_paginates() {
-    // The command fetches 1000 locks at a time, so the last page is partial.
-    const COUNT: usize = 2500;
+    /// The command fetches `DEFAULT_ROWS` locks at a time, so this makes two and a half pages.
+    const COUNT: usize = DEFAULT_ROWS as usize * 5 / 2;
 
+    // Send all acquires before waiting for the first grant. The locks stay held until the end.
     let server = Server::start();
     let client = fairlock::Client::new(server.address.as_str()).expect("an address");
     let (sender, granted) = std::sync::mpsc::channel();
@@ -274,6 +290,7 @@ fn locks_paginates() {
         .collect::<Result<_, _>>()
         .expect("acquire");
 
+    // The keys increase strictly, so none is listed twice.
     let list = json(&server.run(&["locks", "--json"]).out);
     let keys: Vec<&str> = list["locks"]
         .as_array()

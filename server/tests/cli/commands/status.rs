@@ -5,7 +5,6 @@ use crate::exit;
 use crate::support::Server;
 use fairlock_test_support::{Process, fairlock, outcome};
 use rustix::process::Signal;
-use serde_json::Value;
 
 #[test]
 fn status_shows_down_nodes() {
@@ -13,11 +12,8 @@ fn status_shows_down_nodes() {
     server.acquire("k");
     let status = json(&server.run(&["status", "--json"]).out);
     let node = &status["nodes"][0];
-    assert_eq!(
-        (&node["role"], &node["held"]),
-        (&Value::from("active"), &Value::from(1)),
-        "{status}"
-    );
+    assert_eq!(node["role"], "active", "{status}");
+    assert_eq!(node["held"], 1, "{status}");
 
     // Nothing listens on port 1. The command succeeds, because the active node answers.
     let both = format!("{},127.0.0.1:1", server.address);
