@@ -96,10 +96,10 @@ fn status_and_logs_show_failover() {
     assert_eq!(nodes[1]["held"], 1);
 
     // The logs show the failover and its cause.
-    for message in ["peer connection lost", "failover, this node is now active"] {
-        let line = cluster.until_logged(1, &format!("WARN {message}"));
-        assert!(line.contains(" peer=") || line.contains(" term="), "{line}");
-    }
+    let line = cluster.until_logged(1, "WARN peer connection lost");
+    assert!(line.contains(" peer="), "{line}");
+    let line = cluster.until_logged(1, "WARN failover, this node is now active");
+    assert!(line.contains(" term="), "{line}");
     let line = cluster.until_logged(1, "from=standby to=active term=");
     assert!(line.ends_with("reason=\"active node failed\""), "{line}");
     let follows = format!("from=standby to=standby active={second:?}");

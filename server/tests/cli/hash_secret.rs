@@ -1,12 +1,16 @@
 //! `fairlock hash-secret`.
 
 use crate::exit;
+use fairlock::__internal::protocol::limits::SECRET_BYTES;
 use fairlock_test_support::{Outcome, Process, eventually, fairlock, outcome};
 use nix::pty::openpty;
 use rustix::process::Signal;
 use std::fs::File;
 use std::io::{ErrorKind, Read, Write};
 use std::process::Stdio;
+
+/// Leaves room for a one-byte user name and the colon in `user:password`.
+const MAX_PASSWORD_BYTES: usize = SECRET_BYTES - 2;
 
 /// Runs the command with `secret` as its input.
 pub(crate) fn hash(secret: &str) -> Outcome {
@@ -37,8 +41,8 @@ fn hash_secret_reads_stdin() {
         assert!(!hashed.out.contains(secret));
     }
 
-    // An empty password is refused, and so is one above the limit of 510 bytes.
-    for input in ["", "\n", &"x".repeat(600)] {
+    // An empty password is refused, and so is one above the limit.
+    for input in ["", "\n", &"x".repeat(MAX_PASSWORD_BYTES + 1)] {
         let refused = hash(input);
         assert_eq!(
             (refused.code, refused.out.as_str()),

@@ -45,20 +45,21 @@ fn warns_about_client_env_typos() {
     let mut command = server.fairlock(["inspect", "k"]);
     command
         .env("FAIRLOCK_SERVER", "127.0.0.1:1")
-        // Kubernetes sets such variables for a service named fairlock. They cause no warning.
-        .env("FAIRLOCK_PORT_7420_TCP", "tcp://10.0.0.1:7420")
-        .env("FAIRLOCK_SECRET_FILES", "x");
+        .env("FAIRLOCK_SECRET_FILES", "x")
+        // Kubernetes sets such a variable for a service named fairlock. It causes no warning.
+        .env("FAIRLOCK_PORT_7420_TCP", "tcp://10.0.0.1:7420");
 
     let outcome = outcome(command);
     assert_eq!(outcome.code, 0, "{outcome:?}");
-    let warnings: Vec<&str> = outcome.err.lines().collect();
-    assert_eq!(warnings.len(), 2, "{outcome:?}");
-    assert!(
-        outcome
-            .err
-            .contains("ignoring unknown variable FAIRLOCK_SERVER; did you mean FAIRLOCK_SERVERS?"),
-        "{outcome:?}"
-    );
+
+    let warnings = [
+        "ignoring unknown variable FAIRLOCK_SERVER; did you mean FAIRLOCK_SERVERS?",
+        "ignoring unknown variable FAIRLOCK_SECRET_FILES; did you mean FAIRLOCK_SECRET_FILE?",
+    ];
+    for warning in warnings {
+        assert!(outcome.err.contains(warning), "{outcome:?}");
+    }
+    assert_eq!(outcome.err.lines().count(), warnings.len(), "{outcome:?}");
 }
 
 #[test]
