@@ -16,9 +16,8 @@ fn min_hold_runs_job_once() {
 
     // A forced release ends the minimum hold time, so a second one finds the key free.
     expect_exit(&server, "release --force k", 0);
-    assert!(
-        expect_exit(&server, "release --force k", exit::LOST).ends_with("lock k is not held\n")
-    );
+    let output = expect_exit(&server, "release --force k", exit::LOST);
+    assert!(output.ends_with("lock k is not held\n"), "{output}");
 
     // The key is free after the minimum hold time, long before the lease would end.
     expect_exit(&server, "run --lease 1h --min-hold 200ms k -- true", 0);
@@ -37,20 +36,11 @@ fn min_hold_survives_restart() {
             "--data-dir",
             &dir.file("data"),
         ]));
-        let servers = server
-            .line()
-            .trim_end()
-            .replace("listening on ", "--servers=");
+        let address = server.line_after("listening on ");
 
-        let job = outcome(fairlock([
-            &servers,
-            "run",
-            "-n",
-            "--min-hold=1h",
-            "k",
-            "--",
-            "true",
-        ]));
+        let mut command = fairlock([format!("--servers={address}")]);
+        command.args(["run", "-n", "--min-hold=1h", "k", "--", "true"]);
+        let job = outcome(command);
         assert_eq!(job.code, code, "{job:?}");
     }
 }
@@ -78,10 +68,8 @@ fn min_hold_is_limited_by_max_lease() {
 /// `--max-hold` ends the renewals, so the command is stopped shortly before its lease expires.
 #[test]
 fn max_hold_stops_command() {
-    let output = expect_exit(
-        &Server::start(),
-        "run --lease 3s --max-hold 100ms k -- sleep 600",
-        exit::LOST,
-    );
+    let server = Server::start();
+    let job = "run --lease 3s --max-hold 100ms k -- sleep 600";
+    let output = expect_exit(&server, job, exit::LOST);
     assert!(output.contains("lost lock k"), "{output}");
 }

@@ -1,5 +1,6 @@
 //! Job control of `fairlock run`, tested with an interactive bash on a pseudo-terminal.
 
+use crate::exit;
 use crate::support::{KeyState, Server};
 use fairlock_test_support::{
     Process, TIMEOUT, clean_command, eventually, is_stopped, pid, skip_without,
@@ -9,6 +10,9 @@ use std::time::Instant;
 
 const CTRL_C: &str = "\x03";
 const CTRL_Z: &str = "\x1a";
+
+/// The output of `echo code-$?` after a command that ended by SIGINT, which is signal 2: 128 + 2.
+const INTERRUPTED: &str = "code-130";
 
 /// An interactive bash, in which the function `f` runs the binary. script(1) provides its terminal.
 struct Shell {
@@ -62,6 +66,18 @@ impl Shell {
         }
     }
 
+    /// Runs `jobs`, and returns all unread output up to the end of the list.
+    fn jobs(&mut self) -> String {
+        self.send("jobs; echo listed-$((1+2))\n");
+
+        let mut output = String::new();
+        while !output.contains("listed-3") {
+            output += &self.process.line();
+            output.push('\n');
+        }
+        output
+    }
+
     /// Presses Ctrl+Z once the command has printed `ready-$$`, and waits for the job to stop.
     fn suspend_command(&mut self) {
         let line = self.expect_line("ready-");
@@ -97,9 +113,9 @@ fn ctrl_c_reaches_command_once() {
     let count = shell.expect_line("count-");
     assert_eq!(count.trim_end(), "count-x");
 
-    // `run` ends by SIGINT whatever the command's code, which the shell reports as 128 + 2.
+    // `run` ends by SIGINT whatever the command's code.
     shell.send("echo code-$?\n");
-    shell.expect_line("code-130");
+    shell.expect_line(INTERRUPTED);
 
     // The interrupt did not end the shell.
     shell.send("echo alive-$((2+2))\n");
@@ -139,7 +155,7 @@ fn ctrl_c_ends_calling_script() {
         shell.send(CTRL_C);
         shell.send("echo code-$?\n");
         let line = shell.expect_any(&["next-step", "code-"]);
-        assert!(line.contains("code-130"), "{arguments}: {line}");
+        assert!(line.contains(INTERRUPTED), "{arguments}: {line}");
         assert_eq!(server.state("held"), KeyState::HELD);
         assert_eq!(server.state("k"), KeyState::FREE);
     }
@@ -209,7 +225,7 @@ fn long_wait_reports_holder() {
 
         shell.send(CTRL_C);
         shell.send("echo code-$?\n");
-        shell.expect_line("code-130");
+        shell.expect_line(INTERRUPTED);
     }
 }
 
@@ -308,9 +324,9 @@ fn expiry_kills_suspended_command() {
 
     shell.send("fg; echo code-$?\n");
     shell.send("typed\n");
-    // 74 is the exit code for a lost lock.
-    let line = shell.expect_any(&["code-74", "it-wrote"]);
-    assert!(line.contains("code-74"), "{line}");
+    let lost = format!("code-{}", exit::LOST);
+    let line = shell.expect_any(&[&lost, "it-wrote"]);
+    assert!(line.contains(&lost), "{line}");
 }
 
 #[test]
@@ -353,15 +369,7 @@ fn background_read_stops_until_fg() {
     eventually("the lock is held", || server.state("k") == KeyState::HELD);
 
     eventually("the shell lists it as stopped", || {
-        shell.send("jobs; echo listed-$((1+2))\n");
-        let mut stopped = false;
-        loop {
-            let line = shell.process.line();
-            stopped |= line.contains("Stopped");
-            if line.contains("listed-3") {
-                return stopped;
-            }
-        }
+        shell.jobs().contains("Stopped")
     });
 
     // `fg` prints the job's command line, and the read then succeeds.

@@ -4,6 +4,7 @@
 use crate::exit;
 use crate::support::{KeyState, Server};
 use fairlock_test_support::{Process, RawClient, eventually, fairlock, free_address};
+use rustix::process::Signal;
 use serde_json::Value;
 
 fn inspect(server: &Server, key: &str) -> Value {
@@ -41,13 +42,11 @@ fn semaphore_lists_holders_and_weights() {
     let state = inspect(&server, "k");
     assert_eq!(state["weight"], 1, "the oldest holder's");
     assert_eq!(state["held_weight"], 3);
-    assert!(server.run(&["inspect", "k"]).out.contains("2 of 4"));
+    let details = server.run(&["inspect", "k"]).out;
+    assert!(details.contains("2 of 4"), "{details}");
     for (index, token) in tokens.iter().enumerate() {
-        assert_eq!(
-            inspect(&server, "k")["holders"][index]["token"],
-            token.trim()
-        );
-        assert!(server.run(&["inspect", "k"]).out.contains(token));
+        assert_eq!(state["holders"][index]["token"], token.trim());
+        assert!(details.contains(token), "{details}");
     }
 
     // `locks` shows the total weight, and the limit of the oldest holder.
@@ -73,10 +72,10 @@ fn losing_one_key_stops_command() {
 
     // The positional key's token comes first.
     let tokens = run.line();
-    let (b, a) = tokens.trim().split_once(' ').expect("two tokens");
-    assert_eq!(inspect(&server, "a")["token"], a);
+    let (token_b, token_a) = tokens.trim().split_once(' ').expect("two tokens");
+    assert_eq!(inspect(&server, "a")["token"], token_a);
 
-    assert_eq!(server.run(&["release", "b", b]).code, 0);
+    assert_eq!(server.run(&["release", "b", token_b]).code, 0);
     assert_eq!(run.status().code(), Some(exit::LOST));
     assert_eq!(server.state("a"), KeyState::FREE);
 }
@@ -117,7 +116,7 @@ fn leader_watch_follows_election() {
     let leader = Process::start(server.fairlock(["elect", "e", "node one", "--", "sleep", "600"]));
     assert_eq!(watch.line().trim(), "node one");
 
-    leader.signal(rustix::process::Signal::TERM);
+    leader.signal(Signal::TERM);
     assert_eq!(watch.line().trim(), "");
 
     // An ordinary lock on the election's key does not count.

@@ -4,8 +4,8 @@
 use crate::exit;
 use crate::support::{KeyState, Server, leads_session};
 use fairlock_test_support::{Process, TempDir, eventually, is_alive, pid};
-use rustix::process::{Signal, kill_process, kill_process_group};
-use std::io::Write;
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use std::io::{ErrorKind, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
@@ -24,32 +24,43 @@ const SCRIPTS_AND_LEASES: [(&str, u64); 2] = [(HANDLES_SIGTERM, 4), (IGNORES_SIG
 
 /// Runs `script` under lock `k`. Returns `run`, which leads a new process group, and the pid that
 /// the script prints first.
-fn start(server: &Server, options: &[&str], script: &str) -> (Process, rustix::process::Pid) {
+fn start(server: &Server, options: &[&str], script: &str) -> (Process, Pid) {
     let mut command = server.fairlock(["run"]);
     command.args(options).args(["k", "--", "sh", "-c", script]);
     command.process_group(0);
     let mut process = Process::start(command);
-    let leader = pid(process.line().parse().expect("pid"));
-    (process, leader)
+    let first_pid = pid(process.line().parse().expect("pid"));
+    (process, first_pid)
 }
 
-fn token(server: &Server) -> String {
+/// Returns a command line that runs `script` in another shell, which expands its variables.
+fn in_new_shell(script: &str) -> String {
+    format!("sh -c \"{}\"", script.replace('$', "\\$"))
+}
+
+/// Takes lock `k` from its holder by releasing the holder's token.
+fn release_by_token(server: &Server) {
     let outcome = server.run(&["inspect", "--json", "k"]);
     let state: serde_json::Value = serde_json::from_str(&outcome.out).expect("JSON");
-    state["token"].as_str().expect("held lock").to_owned()
+    let token = state["token"].as_str().expect("held lock");
+    assert_eq!(server.run(&["release", "k", token]).code, 0);
 }
 
 #[test]
 fn killed_run_frees_its_key_after_the_disconnect_delay() {
-    let server = Server::start();
-    let options = ["--lease", "1h", "--release-after-disconnect", "2"];
-    let (process, leader) = start(&server, &options, IGNORES_SIGTERM);
+    const DELAY: Duration = Duration::from_secs(2);
 
+    let server = Server::start();
+    let delay = DELAY.as_secs().to_string();
+    let options = ["--lease", "1h", "--release-after-disconnect", &delay];
+    let (process, command) = start(&server, &options, IGNORES_SIGTERM);
+
+    // The wait covers the delay on a busy machine, and is far shorter than the lease.
     let killed_at = Instant::now();
     process.signal(Signal::KILL);
     assert_eq!(server.run(&["acquire", "--wait", "20", "k"]).code, 0);
-    assert!(killed_at.elapsed() >= Duration::from_secs(2));
-    assert!(!is_alive(leader));
+    assert!(killed_at.elapsed() >= DELAY);
+    assert!(!is_alive(command));
 }
 
 /// A paused `run` would not notice that its connections break, so the watchdog must not wait for
@@ -74,9 +85,9 @@ fn forced_release_stops_command() {
         (&["--lease", "1h"][..], exit::LOST),
         (&["--lease", "3", "--lost-code", "7"], 7),
     ] {
-        let (process, leader) = start(&server, options, HANDLES_SIGTERM);
+        let (process, command) = start(&server, options, HANDLES_SIGTERM);
 
-        assert_eq!(server.run(&["release", "k", &token(&server)]).code, 0);
+        release_by_token(&server);
         let outcome = process.wait();
         assert_eq!(
             (outcome.code, outcome.out.as_str()),
@@ -84,29 +95,29 @@ fn forced_release_stops_command() {
             "{outcome:?}"
         );
         assert!(outcome.err.contains("lost lock k"), "{outcome:?}");
-        assert!(!is_alive(leader));
+        assert!(!is_alive(command));
     }
 }
 
 #[test]
 fn escalates_to_sigkill() {
     let server = Server::start();
-    let (process, leader) = start(&server, &["--lease", "3"], IGNORES_SIGTERM);
+    let (process, command) = start(&server, &["--lease", "3"], IGNORES_SIGTERM);
 
-    assert_eq!(server.run(&["release", "k", &token(&server)]).code, 0);
+    release_by_token(&server);
     let outcome = process.wait();
     assert_eq!(outcome.code, exit::LOST, "{outcome:?}");
-    assert!(!is_alive(leader));
+    assert!(!is_alive(command));
 }
 
 #[test]
 fn loss_stops_a_child_in_another_session() {
     let server = Server::start();
-    for child in [HANDLES_SIGTERM, IGNORES_SIGTERM] {
-        let script = format!("setsid sh -c \"{}\" & wait", child.replace('$', "\\$"));
+    for child_script in [HANDLES_SIGTERM, IGNORES_SIGTERM] {
+        let script = format!("setsid {} & wait", in_new_shell(child_script));
         let (mut process, child) = start(&server, &["--lease", "3"], &script);
 
-        assert_eq!(server.run(&["release", "k", &token(&server)]).code, 0);
+        release_by_token(&server);
         assert_eq!(process.status().code(), Some(exit::LOST));
         assert!(!is_alive(child));
     }
@@ -118,10 +129,10 @@ fn loss_stops_a_child_in_another_session() {
 fn waits_for_the_release_after_a_loss() {
     let server = Server::start();
     let options = ["--lease", "1h", "--release-after-disconnect", "1"];
-    let (mut process, leader) = start(&server, &options, HANDLES_SIGTERM);
+    let (mut process, command) = start(&server, &options, HANDLES_SIGTERM);
 
     server.signal(Signal::KILL);
-    eventually("the job is stopped", || !is_alive(leader));
+    eventually("the job is stopped", || !is_alive(command));
     process.wait_for_stderr("cannot release the lost lock");
     assert_eq!(process.wait().code, exit::LOST);
 }
@@ -131,7 +142,9 @@ fn loss_names_the_option_that_ended_the_renewals() {
     let server = Server::start();
     for option in [&["--max-hold", "0.1"][..], &["--no-keep-alive"]] {
         let options = [&["--lease", "1"], option].concat();
-        let outcome = start(&server, &options, HANDLES_SIGTERM).0.wait();
+        let (process, _) = start(&server, &options, HANDLES_SIGTERM);
+
+        let outcome = process.wait();
         assert!(outcome.err.contains(option[0]), "{outcome:?}");
     }
 }
@@ -142,13 +155,13 @@ fn on_lost_ignore_keeps_running() {
     let gate = dir.file("gate");
     let server = Server::start();
     let script = format!("echo $$; while ! [ -e {gate} ]; do sleep 0.01; done; exit 5");
-    let (mut process, leader) = start(&server, &["--lease", "1", "--on-lost", "ignore"], &script);
+    let (mut process, command) = start(&server, &["--lease", "1", "--on-lost", "ignore"], &script);
 
-    assert_eq!(server.run(&["release", "k", &token(&server)]).code, 0);
+    release_by_token(&server);
     process.wait_for_stderr("continues without the lock");
     // Outlast the lease to check that the watchdog does not fire either.
     std::thread::sleep(Duration::from_millis(1500));
-    assert!(is_alive(leader));
+    assert!(is_alive(command));
 
     dir.write("gate", "");
     assert_eq!(process.wait().code, 5);
@@ -156,9 +169,12 @@ fn on_lost_ignore_keeps_running() {
 
 #[test]
 fn lease_is_a_limit_without_keep_alive() {
+    // SIGTERM is due after about 7/8 of the lease of 1 s, which is 875 ms. This is rounded down.
+    const EARLIEST_STOP: Duration = Duration::from_millis(800);
+
     let server = Server::start();
     let started = Instant::now();
-    let (process, leader) = start(
+    let (process, command) = start(
         &server,
         &["--lease", "1", "--no-keep-alive"],
         HANDLES_SIGTERM,
@@ -170,12 +186,11 @@ fn lease_is_a_limit_without_keep_alive() {
         (exit::LOST, "terminated\n"),
         "{outcome:?}"
     );
-    // SIGTERM is due after 7/8 of the lease, which is 875 ms.
     assert!(
-        started.elapsed() > Duration::from_millis(800),
+        started.elapsed() > EARLIEST_STOP,
         "stopped before the last eighth of the lease"
     );
-    assert!(!is_alive(leader));
+    assert!(!is_alive(command));
 
     // A lease below 1 s is too short to renew, but is accepted without renewals.
     let done = server.run(&[
@@ -194,11 +209,11 @@ fn lease_is_a_limit_without_keep_alive() {
 fn paused_server_stops_command_in_time() {
     let server = Server::start();
     for (script, lease) in SCRIPTS_AND_LEASES {
-        let (process, leader) = start(&server, &["--lease", &lease.to_string()], script);
+        let (process, command) = start(&server, &["--lease", &lease.to_string()], script);
 
         server.signal(Signal::STOP);
         let paused = Instant::now();
-        eventually("the command exits", || !is_alive(leader));
+        eventually("the command exits", || !is_alive(command));
         let elapsed = paused.elapsed();
         server.signal(Signal::CONT);
 
@@ -255,11 +270,11 @@ fn wait_on_paused_server_is_bounded() {
 fn watchdog_covers_paused_run() {
     let server = Server::start();
     for (script, lease) in SCRIPTS_AND_LEASES {
-        let (process, leader) = start(&server, &["--lease", &lease.to_string()], script);
+        let (process, command) = start(&server, &["--lease", &lease.to_string()], script);
 
         process.signal(Signal::STOP);
         let stopped = Instant::now();
-        eventually("the command exits", || !is_alive(leader));
+        eventually("the command exits", || !is_alive(command));
         let elapsed = stopped.elapsed();
 
         process.signal(Signal::CONT);
@@ -276,14 +291,13 @@ fn watchdog_covers_paused_run() {
 fn watchdog_covers_paused_process_group() {
     let server = Server::start();
     // timeout(1) moves to another process group, which keeps running.
-    let script = format!(
-        "timeout 600 sh -c \"{}\" & echo $PPID; wait",
-        IGNORES_SIGTERM.replace("$$", "\\$\\$")
-    );
+    let inner = in_new_shell(IGNORES_SIGTERM);
+    let script = format!("timeout 600 {inner} & echo $PPID; wait");
     let (mut process, first) = start(&server, &["--lease", "2"], &script);
 
     // The pids of the watchdog and of the inner shell arrive in either order.
-    let pids = [first, pid(process.line().parse().expect("pid"))];
+    let second = pid(process.line().parse().expect("pid"));
+    let pids = [first, second];
     eventually("the watchdog has its own session", || {
         pids.into_iter().any(leads_session)
     });
@@ -318,19 +332,32 @@ fn loss_stops_background_process_despite_close() {
     assert!(!is_alive(child));
 }
 
+/// Fills the socket's buffer, so that every further write blocks until the peer reads.
+fn fill(socket: &mut UnixStream) {
+    socket.set_nonblocking(true).expect("set mode");
+    loop {
+        match socket.write(&[0; 1024]) {
+            Ok(_) => {}
+            Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+            Err(error) => panic!("cannot fill the socket: {error}"),
+        }
+    }
+    socket.set_nonblocking(false).expect("set mode");
+}
+
 #[test]
 fn blocked_stderr_delays_neither_sigterm_nor_exit() {
-    let server = Server::start();
+    // Without help from `run`, the watchdog would act after 7/8 of the lease, or almost 8 s.
+    const LEASE: &str = "9s";
+    const SIGTERM_LIMIT: Duration = Duration::from_secs(7);
 
-    // Fill the socket, so that every write to it blocks.
+    let server = Server::start();
     let (mut stderr, _unread) = UnixStream::pair().expect("socket pair");
-    stderr.set_nonblocking(true).expect("set mode");
-    while stderr.write(&[0; 1024]).is_ok() {}
-    stderr.set_nonblocking(false).expect("set mode");
+    fill(&mut stderr);
 
     // The command exits at once, and leaves the handler in the background.
     let script = format!("({HANDLES_SIGTERM}) 2>/dev/null &");
-    let mut command = server.fairlock(["run", "--lease", "9", "k", "--", "sh", "-c", &script]);
+    let mut command = server.fairlock(["run", "--lease", LEASE, "k", "--", "sh", "-c", &script]);
     command.stderr(OwnedFd::from(stderr));
     let mut process = Process::start(command);
     process.line();
@@ -338,8 +365,7 @@ fn blocked_stderr_delays_neither_sigterm_nor_exit() {
     assert_eq!(server.run(&["release", "--force", "k"]).code, 0);
     let released = Instant::now();
     assert_eq!(process.line(), "terminated");
-    // Without help from `run`, the watchdog would act after 7/8 of the lease, or almost 8 s.
-    assert!(released.elapsed() < Duration::from_secs(7));
+    assert!(released.elapsed() < SIGTERM_LIMIT);
     assert_eq!(process.status().code(), Some(exit::LOST));
 }
 
@@ -350,13 +376,13 @@ fn survives_short_pause() {
     let gate = dir.file("gate");
     let server = Server::start();
     let script = format!("echo $$; while ! [ -e {gate} ]; do sleep 0.01; done; exit 5");
-    let (process, leader) = start(&server, &["--lease", "20"], &script);
+    let (process, command) = start(&server, &["--lease", "20"], &script);
 
     process.signal(Signal::STOP);
     std::thread::sleep(Duration::from_millis(200));
     process.signal(Signal::CONT);
 
-    assert!(is_alive(leader));
+    assert!(is_alive(command));
     dir.write("gate", "");
     let outcome = process.wait();
     assert_eq!((outcome.code, outcome.err.as_str()), (5, ""), "{outcome:?}");
@@ -366,10 +392,10 @@ fn survives_short_pause() {
 #[test]
 fn stopped_command_receives_sigterm() {
     let server = Server::start();
-    let (process, leader) = start(&server, &["--lease", "3"], HANDLES_SIGTERM);
+    let (process, command) = start(&server, &["--lease", "3"], HANDLES_SIGTERM);
 
-    kill_process(leader, Signal::STOP).expect("send signal");
-    assert_eq!(server.run(&["release", "k", &token(&server)]).code, 0);
+    kill_process(command, Signal::STOP).expect("send signal");
+    release_by_token(&server);
     let outcome = process.wait();
     assert_eq!(
         (outcome.code, outcome.out.as_str()),
@@ -381,12 +407,12 @@ fn stopped_command_receives_sigterm() {
 #[test]
 fn server_crash_stops_command() {
     let server = Server::start();
-    let (process, leader) = start(&server, &["--lease", "2"], HANDLES_SIGTERM);
+    let (process, command) = start(&server, &["--lease", "2"], HANDLES_SIGTERM);
 
     drop(server);
     let outcome = process.wait();
     assert_eq!(outcome.code, exit::LOST, "{outcome:?}");
-    assert!(!is_alive(leader));
+    assert!(!is_alive(command));
 }
 
 /// The command releases the lock itself and exits at once, so `run` may learn of the loss only from

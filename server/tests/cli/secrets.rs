@@ -2,41 +2,53 @@
 
 use crate::exit;
 use crate::hash_secret::hash;
+use fairlock::__internal::protocol::limits::SECRET_BYTES;
 use fairlock_test_support::{
-    Process, TIMEOUT, TempDir, eventually, fairlock, free_address, outcome,
+    Outcome, Process, RawClient, TIMEOUT, TempDir, eventually, fairlock, free_address, outcome,
 };
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
-use std::process::Command;
 
 /// Part of every secret in these tests.
 const NEEDLE: &str = "needle";
 
-/// Collected output, labelled with its source.
+/// A rough lower bound on the output that a complete transcript has. The logs and the help alone
+/// are longer, so less means that output was not captured.
+const MIN_TRANSCRIPT_BYTES: usize = 5000;
+
+/// Everything that was shown to a user or to a client.
 #[derive(Default)]
-struct Transcript(Vec<(String, String)>);
+struct Transcript {
+    entries: Vec<Entry>,
+}
+
+struct Entry {
+    source: &'static str,
+    text: String,
+}
 
 impl Transcript {
-    fn add(&mut self, source: &str, text: impl Into<String>) {
-        self.0.push((source.to_owned(), text.into()));
+    fn add(&mut self, source: &'static str, text: impl Into<String>) {
+        let text = text.into();
+        self.entries.push(Entry { source, text });
     }
 
-    fn run(&mut self, source: &str, command: Command) -> i32 {
-        let outcome = outcome(command);
+    fn add_output(&mut self, source: &'static str, outcome: Outcome) {
         self.add(source, outcome.out + &outcome.err);
-        outcome.code
     }
 
     fn assert_no_secret(&self) {
-        for (source, text) in &self.0 {
+        for Entry { source, text } in &self.entries {
             let found = text.lines().find(|line| line.contains(NEEDLE));
             assert_eq!(found, None, "shown by: {source}");
         }
 
-        // The logs and the help alone are longer, so less means that output was not captured.
-        let total: usize = self.0.iter().map(|(_, text)| text.len()).sum();
-        assert!(total > 5000, "only {total} bytes of output were checked");
+        let total: usize = self.entries.iter().map(|entry| entry.text.len()).sum();
+        assert!(
+            total > MIN_TRANSCRIPT_BYTES,
+            "only {total} bytes of output were checked"
+        );
     }
 }
 
@@ -44,10 +56,11 @@ impl Transcript {
 fn request(address: &str, line: &str) -> String {
     let mut socket = TcpStream::connect(address).expect("connect");
     socket.set_read_timeout(Some(TIMEOUT)).expect("set timeout");
+
+    // The replies end with that to the ping, unless the server closes the connection first.
     writeln!(socket, "{line}\nP").expect("write");
-    let mut lines = BufReader::new(socket).lines();
     let mut text = String::new();
-    while let Some(Ok(line)) = lines.next() {
+    for line in BufReader::new(socket).lines().map_while(Result::ok) {
         text += &line;
         if line == "P" {
             break;
@@ -126,98 +139,104 @@ fn secrets_are_never_printed() {
     transcript.assert_no_secret();
 }
 
+/// A server process that logs to a file.
+struct Node {
+    process: Process,
+    log_file: String,
+}
+
+impl Node {
+    /// Starts a node with secrets in each kind of file and in a misspelled variable.
+    fn start(dir: &TempDir, address: &str, peers: &str, log_name: &str) -> Node {
+        let log_file = dir.file(log_name);
+        let mut command = fairlock(["--ephemeral", "--node", address, "--peers", peers]);
+        command
+            .args(["--config", &dir.file("fairlock.toml")])
+            .args(["--users-file", &dir.file("users.toml")])
+            .args(["--cluster-secret-file", &dir.file("cluster")])
+            // The first node starts alone, and need not wait long for its peer.
+            .args(["--discovery-timeout", "0.2"])
+            .args(["--log-level", "info"])
+            .env("FAIRLOCK_SECRE", "needle-misspelled")
+            .stderr(std::fs::File::create(&log_file).expect("write file"));
+
+        let process = Process::start(command);
+        Node { process, log_file }
+    }
+}
+
 fn record_cluster(dir: &TempDir, transcript: &mut Transcript) {
     let hash = hash("needle-hashed").out;
     transcript.add("hash-secret", hash.as_str());
 
-    // Two nodes, with secrets in each kind of file and in a misspelled variable.
-    let users = |secret: &str| {
-        format!(
-            "[[user]]\nname = \"plain\"\nsecret = \"{secret}\"\nkey_prefixes = [\"k\"]\n\
-             [[user]]\nname = \"hashed\"\n{hash}\
-             key_prefixes = [\"\"]\npermissions = [\"inspect\"]\n"
-        )
-    };
-    let users_file = dir.write("users.toml", &users("needle-plain"));
-    let peers_secret = dir.write("cluster", "needle-cluster\n");
-    let config = dir.write("fairlock.toml", "secret = \"needle-server\"\n");
+    let users = format!(
+        "[[user]]\nname = \"plain\"\nsecret = \"needle-plain\"\nkey_prefixes = [\"k\"]\n\
+         [[user]]\nname = \"hashed\"\n{hash}\
+         key_prefixes = [\"\"]\npermissions = [\"inspect\"]\n"
+    );
+    dir.write("users.toml", &users);
+    dir.write("cluster", "needle-cluster\n");
+    dir.write("fairlock.toml", "secret = \"needle-server\"\n");
+
+    // Each node prints a line once it is listening.
     let one = free_address().to_string();
     let two = free_address().to_string();
-    let list = format!("{one},{two}");
-    let arguments = [
-        "--config",
-        &config,
-        "--users-file",
-        &users_file,
-        "--cluster-secret-file",
-        &peers_secret,
-        "--ephemeral",
-        "--peers",
-        &list,
-        "--discovery-timeout",
-        "0.2",
-        "--log-level",
-        "info",
-    ];
-
-    let logs = [dir.file("log-1"), dir.file("log-2")];
-    let start = |node: &str, log: &str| {
-        let mut command = fairlock(arguments);
-        command
-            .args(["--node", node])
-            .env("FAIRLOCK_SECRE", "needle-misspelled")
-            .stderr(std::fs::File::create(log).expect("write file"));
-        Process::start(command)
-    };
-    let log = |index: usize| std::fs::read_to_string(&logs[index]).expect("read log");
-    let mut server = start(&one, &logs[0]);
-    transcript.add("server", server.line());
-    let mut standby = start(&two, &logs[1]);
-    transcript.add("server", standby.line());
+    let peers = format!("{one},{two}");
+    let mut active = Node::start(dir, &one, &peers, "log-1");
+    transcript.add("server", active.process.line());
+    let mut standby = Node::start(dir, &two, &peers, "log-2");
+    transcript.add("server", standby.process.line());
 
     record_commands(&one, transcript);
     record_invalid_hellos(&one, transcript);
 
     // Peer handshakes with a client's secret.
     for secret in ["plain:needle-plain", "needle-server"] {
-        let fields = format!("mode=priority node={two} to={one} incarnation=1 list={list}");
-        let reply = fairlock_test_support::RawClient::connect(&one).peer_handshake(secret, &fields);
+        let fields = format!("mode=priority node={two} to={one} incarnation=1 list={peers}");
+        let reply = RawClient::connect(&one).peer_handshake(secret, &fields);
         assert!(reply.starts_with("E ? - auth "), "{reply}");
         transcript.add("reply", reply);
     }
 
-    // Failed reloads. The first file has lost its beginning, with the table header.
-    let broken = [
-        &users("needle-plain")[10..],
+    reload_invalid_users(dir, &active, &users);
+    record_shutdown(active, transcript);
+    record_shutdown(standby, transcript);
+}
+
+/// Makes the node log errors about users files that contain secrets.
+fn reload_invalid_users(dir: &TempDir, node: &Node, valid: &str) {
+    let truncated = valid.strip_prefix("[[user]]\nn").expect("a table header");
+    let files = [
+        truncated,
         "secret = needle",
         "[[user]]\nnonsense = \"needle\"\n",
     ];
-    for (index, text) in broken.into_iter().enumerate() {
+
+    for (earlier_failures, text) in files.into_iter().enumerate() {
         dir.write("users.toml", text);
-        server.signal(Signal::HUP);
+        node.process.signal(Signal::HUP);
         eventually("the reload error is logged", || {
-            log(0).matches("reload failed").count() > index
+            let log = std::fs::read_to_string(&node.log_file).expect("read log");
+            log.matches("reload failed").count() > earlier_failures
         });
     }
+}
 
-    // The process list, and the remaining output of both nodes.
-    for process in [&server, &standby] {
-        let proc_dir = format!("/proc/{}", process.pid().as_raw_nonzero());
-        let arguments = std::fs::read(format!("{proc_dir}/cmdline")).expect("read cmdline");
-        transcript.add("process list", String::from_utf8_lossy(&arguments));
-    }
+/// Records the node's entry in the process list, stops it, and records its output and its log.
+fn record_shutdown(node: Node, transcript: &mut Transcript) {
+    let path = format!("/proc/{}/cmdline", node.process.pid().as_raw_nonzero());
+    let arguments = std::fs::read(path).expect("read cmdline");
+    transcript.add("process list", String::from_utf8_lossy(&arguments));
 
-    for process in [server, standby] {
-        process.signal(Signal::TERM);
-        let end = process.wait();
-        assert_eq!(end.code, 0, "{end:?}");
-        transcript.add("server", end.out);
-    }
+    node.process.signal(Signal::TERM);
+    let end = node.process.wait();
+    assert_eq!(end.code, 0, "{end:?}");
+    transcript.add("server", end.out);
 
-    for index in [0, 1] {
-        assert!(log(index).contains("FAIRLOCK_SECRE;"), "{}", log(index));
-        transcript.add("log", log(index));
-    }
+    // The node has warned about the misspelled variable, so it could have quoted its value.
+    let log = std::fs::read_to_string(&node.log_file).expect("read log");
+    assert!(log.contains("FAIRLOCK_SECRE;"), "{log}");
+    transcript.add("log", log);
 }
 
 /// Runs commands that the server accepts, and others that it refuses.
@@ -243,8 +262,9 @@ fn record_commands(server: &str, transcript: &mut Transcript) {
         ("needle-cluster", &["inspect", "k"], exit::REFUSED),
         ("needle", &["status"], exit::REFUSED),
     ] {
-        let code = transcript.run("client", client(secret, arguments));
-        assert_eq!(code, expected, "{secret} {arguments:?}");
+        let output = outcome(client(secret, arguments));
+        assert_eq!(output.code, expected, "{secret} {arguments:?}");
+        transcript.add_output("client", output);
     }
 }
 
@@ -269,19 +289,19 @@ fn record_invalid_hellos(server: &str, transcript: &mut Transcript) {
 }
 
 fn record_config_errors(dir: &TempDir, transcript: &mut Transcript) {
-    // A secret has at most 512 bytes.
-    let long = format!("secret = \"needle{}\"\n", "x".repeat(600));
+    let too_long = format!("secret = \"needle{}\"\n", "x".repeat(SECRET_BYTES));
     let both = "secret = \"needle\"\nsecret_file = \"/none\"\n";
     for text in [
-        &long,
+        &too_long,
         both,
         "secret = needle\n",
         "cluster_secret = [\"needle\"]\n",
         "secret = \"needle",
     ] {
         let config = dir.write("broken.toml", text);
-        let code = transcript.run("config", fairlock(["--config", &config, "--ephemeral"]));
-        assert_eq!(code, exit::USAGE, "{text}");
+        let output = outcome(fairlock(["--config", &config, "--ephemeral"]));
+        assert_eq!(output.code, exit::USAGE, "{text}");
+        transcript.add_output("config", output);
     }
 }
 
@@ -289,5 +309,8 @@ fn record_help(transcript: &mut Transcript) {
     let mut help = fairlock(["serve", "--help"]);
     help.env("FAIRLOCK_SECRET", "needle")
         .env("FAIRLOCK_CLUSTER_SECRET", "needle");
-    assert_eq!(transcript.run("help", help), 0);
+
+    let output = outcome(help);
+    assert_eq!(output.code, 0, "{output:?}");
+    transcript.add_output("help", output);
 }

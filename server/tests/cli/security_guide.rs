@@ -2,6 +2,7 @@
 
 use fairlock_test_support::{TempDir, clean_command, outcome, skip_without};
 use std::net::TcpListener;
+use std::ops::Range;
 use std::path::Path;
 
 const GUIDE: &str = include_str!("../../../docs/security.md");
@@ -18,13 +19,46 @@ pub(crate) fn code_blocks(heading: &str, language: &str) -> Vec<&'static str> {
         .collect()
 }
 
-/// Finds ten free ports below the ephemeral range that differ only in their last digit.
+/// Finds ten free ports that differ only in their last digit. Returns their address without it.
 fn free_port_prefix() -> String {
-    // The ports are between 20000 and 31999. Concurrent runs start at different ones.
-    (2000 + std::process::id() % 1000..3200)
+    // Ports 20000 to 31999, which are below the ephemeral range.
+    const PREFIXES: Range<u32> = 2000..3200;
+    // Concurrent runs start at different prefixes, which leaves at least 200 to try.
+    const STARTING_POINTS: u32 = 1000;
+
+    let first = PREFIXES.start + std::process::id() % STARTING_POINTS;
+    (first..PREFIXES.end)
         .map(|prefix| format!("127.0.0.1:{prefix}"))
         .find(|prefix| (0..10).all(|digit| TcpListener::bind(format!("{prefix}{digit}")).is_ok()))
         .expect("ten free ports")
+}
+
+/// Returns a shell condition that holds once the active node has two standbys. One node can grant
+/// locks alone, so a working client does not show that the nodes have connected to each other.
+fn two_standbys(credentials: &str) -> String {
+    format!(
+        r#"fairlock status --json --servers $nodes --ca-file ca.pem {credentials} |
+        tr -d ' \n' | grep -q '"standbys":\["[^"]*","'"#
+    )
+}
+
+/// Joins the shell blocks of a section into a script that stops its servers on exit. The last block
+/// is the client's command, which is retried until it and the condition `ready` both succeed.
+fn section_script(heading: &str, ready: &str) -> String {
+    // Half the timeout of `outcome`, so that a failure shows the script's output.
+    const RETRY_SECONDS: u32 = 30;
+
+    let blocks = code_blocks(heading, "sh");
+    let (client, setup) = blocks.split_last().expect("client command");
+    let setup = setup.concat();
+
+    // `client` ends with a newline, which terminates the loop's condition.
+    format!(
+        r#"PATH="$BIN_DIR:$PATH"
+        trap 'kill $(jobs -p); wait' EXIT
+        {setup}
+        until {ready} && {client} do ((SECONDS < {RETRY_SECONDS})); sleep 0.1; done"#
+    )
 }
 
 #[test]
@@ -43,43 +77,25 @@ fn examples_run() {
         .expect("parent directory");
     let ports = free_port_prefix();
 
-    // One node can grant locks alone, so also check that the nodes have connected to each other.
-    let two_standbys = |credentials| {
-        format!(
-            r#"fairlock status --json --servers $nodes --ca-file ca.pem {credentials} |
-            tr -d ' \n' | grep -q '"standbys":\["[^"]*","'"#
-        )
-    };
+    let tls_ready = two_standbys("--secret-file secret");
+    let mutual_tls_ready = two_standbys("--cert-file client.pem --key-file client.key");
 
+    // The sections share a directory, because later ones use the files that earlier ones create.
     for (heading, ready, expected) in [
-        ("Shared secret", "true".to_owned(), "acquired"),
-        ("Users and permissions", "true".to_owned(), "acquired"),
-        ("TLS", two_standbys("--secret-file secret"), "acquired"),
-        (
-            "Mutual TLS",
-            two_standbys("--cert-file client.pem --key-file client.key"),
-            "acquired",
-        ),
-        ("Admin page", "true".to_owned(), "# TYPE fairlock_"),
+        ("Shared secret", "true", "acquired"),
+        ("Users and permissions", "true", "acquired"),
+        ("TLS", tls_ready.as_str(), "acquired"),
+        ("Mutual TLS", mutual_tls_ready.as_str(), "acquired"),
+        ("Admin page", "true", "# TYPE fairlock_"),
     ] {
-        // The last block is the client's command, which is retried until the servers are up. It
-        // ends with a newline, which terminates the loop's condition.
-        let mut blocks = code_blocks(heading, "sh");
-        let client = blocks.pop().expect("client command");
-        let setup = blocks.concat();
-        let script = format!(
-            r#"PATH="$BIN_DIR:$PATH"
-            trap 'kill $(jobs -p); wait' EXIT
-            {setup}
-            until {ready} && {client} do ((SECONDS < 30)); sleep 0.1; done"#
-        );
-
         // The examples use ports 7420 to 7429, which are replaced with free ones.
-        let mut command = clean_command("bash", ["-ec", &script.replace("127.0.0.1:742", &ports)]);
+        let script = section_script(heading, ready).replace("127.0.0.1:742", &ports);
+        let mut command = clean_command("bash", ["-ec", &script]);
         command
             .current_dir(dir.path())
             .env("BIN_DIR", bin_dir)
             .env("no_proxy", "*");
+
         let result = outcome(command);
         assert!(
             result.code == 0 && result.out.contains(expected),

@@ -2,10 +2,9 @@
 
 use crate::exit;
 use crate::support::Server;
-use fairlock_test_support::{Process, RawClient, TIMEOUT, TempDir, fairlock, outcome};
+use fairlock::__internal::protocol::limits::TOKEN_END;
+use fairlock_test_support::{Process, RawClient, TempDir, clean_command, fairlock, outcome};
 use rustix::process::Signal;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 
 #[test]
 fn prints_address_and_working_example() {
@@ -15,20 +14,16 @@ fn prints_address_and_working_example() {
         "127.0.0.1:0",
         "--ephemeral",
     ]));
-    let address = server.line();
-    let address = address.strip_prefix("listening on ").expect("address line");
+    let address = server.line_after("listening on ");
     assert!(
         address.starts_with("127.0.0.1:") && !address.ends_with(":0"),
         "{address}"
     );
 
     // The example works as printed.
-    let hint = server.line();
-    let command = hint
-        .strip_prefix("try it: fairlock ")
-        .expect("example command");
+    let command = server.line_after("try it: fairlock ");
     let script = format!("{} {command}", env!("CARGO_BIN_EXE_fairlock"));
-    let tried = outcome(fairlock_test_support::clean_command("sh", ["-c", &script]));
+    let tried = outcome(clean_command("sh", ["-c", &script]));
     assert_eq!(
         (tried.code, tried.out.as_str()),
         (0, "I hold the lock\n"),
@@ -78,30 +73,22 @@ fn second_signal_does_not_abort_shutdown() {
     assert_eq!(outcome.code, 0, "{outcome:?}");
 }
 
-/// The implausible `seen` value makes the server write a log line.
 #[test]
 fn survives_closed_stderr() {
-    let arguments = ["--listen", "127.0.0.1:0", "--ephemeral"];
-    let mut command = fairlock(arguments);
+    let mut command = fairlock(["--listen", "127.0.0.1:0", "--ephemeral"]);
     let (reader, writer) = std::io::pipe().expect("a pipe");
     command.stderr(writer);
     let mut process = Process::start(command);
-    let line = process.line();
-    let address = line.strip_prefix("listening on ").expect("address line");
+    let address = process.line_after("listening on ");
     drop(reader);
 
-    let request = |line: &[u8]| {
-        let mut client = TcpStream::connect(address).expect("connect");
-        client.set_read_timeout(Some(TIMEOUT)).expect("set timeout");
-        client.write_all(line).expect("write");
-        let mut reply = [0; 1];
-        client.read_exact(&mut reply).expect("read reply");
-        reply
-    };
+    // The highest possible token is implausible as `seen`, so the server writes a log line.
+    let hello = format!("H 1 seen={}", TOKEN_END - 1);
+    let reply = RawClient::connect(&address).request(&hello);
+    assert!(reply.starts_with("H "), "{reply}");
 
-    assert_eq!(request(b"H 1 seen=9223372036854775807\n"), *b"H");
-    assert_eq!(request(b"A a 1000 -\n"), *b"A");
-
+    // It still grants locks, and shuts down normally.
+    RawClient::connect(&address).acquire("A a 1000 -");
     process.signal(Signal::TERM);
     assert_eq!(process.wait().code, 0);
 }
@@ -135,17 +122,10 @@ fn flags_override_env_and_file() {
         let mut command = fairlock(["--config", &file]);
         command.args(arguments).envs(environment.iter().copied());
         let mut server = Process::start(command);
-        let line = server.line();
-        let address = line.strip_prefix("listening on ").expect("address line");
-        outcome(fairlock([
-            "acquire",
-            "--servers",
-            address,
-            "--lease",
-            lease,
-            "k",
-        ]))
-        .code
+        let address = server.line_after("listening on ");
+
+        let client = fairlock(["acquire", "--servers", &address, "--lease", lease, "k"]);
+        outcome(client).code
     };
 
     // The file allows 5 s.

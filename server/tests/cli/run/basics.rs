@@ -82,14 +82,21 @@ fn spawn_failure_releases_lock() {
 
 #[test]
 fn failed_set_is_released_before_exit() {
+    // An exit that does not wait for the releases loses them only in some runs. Many long keys and
+    // several rounds make that likely. The exact values do not matter.
+    const ROUNDS: usize = 10;
+    const KEYS: usize = 900;
+    const KEY_DIGITS: usize = 400;
+
     let server = Server::start();
     server.run(&["acquire", "--lease=1h", "z"]);
 
-    // The set acquires `z` last, and so fails with many long keys to release. An exit that does not
-    // wait loses the releases only in some runs.
-    for round in 0..10 {
+    // The set acquires `z` last, and so fails with all other keys to release.
+    for round in 0..ROUNDS {
         let mut command = server.fairlock(["run", "-n", "--lease=1h", "z"]);
-        command.args((0..900).map(|number| format!("--also=file:{round}:{number:0400}")));
+        for number in 0..KEYS {
+            command.arg(format!("--also=file:{round}:{number:0KEY_DIGITS$}"));
+        }
         command.args(["--", "true"]);
         assert_eq!(outcome(command).code, exit::NOT_ACQUIRED);
     }
@@ -105,11 +112,12 @@ fn timeout_code_is_configurable() {
     server.acquire("k");
 
     for wait in [&["--no-wait"][..], &["--wait", "0.5"]] {
-        for (custom, code) in [(None, exit::NOT_ACQUIRED), (Some("3"), 3), (Some("0"), 0)] {
-            let mut args = vec!["run"];
-            args.extend(wait);
-            args.extend(custom.iter().flat_map(|custom| ["--timeout-code", custom]));
-            args.extend(["k", "--", "echo", "it ran"]);
+        for (option, code) in [
+            (&[][..], exit::NOT_ACQUIRED),
+            (&["--timeout-code", "3"], 3),
+            (&["--timeout-code", "0"], 0),
+        ] {
+            let args = [&["run"][..], wait, option, &["k", "--", "echo", "it ran"]].concat();
             let outcome = server.run(&args);
 
             assert_eq!(
@@ -130,13 +138,15 @@ fn timeout_code_is_configurable() {
 
 #[test]
 fn commands_run_in_fifo_order() {
+    const COMMANDS: u64 = 5;
+
     let dir = TempDir::new("order");
     let log = dir.file("log");
     let server = Server::start();
     let held = server.acquire("k");
 
     let mut waiting = Vec::new();
-    for number in 1..=5 {
+    for number in 1..=COMMANDS {
         let text = format!("echo begin {number} >>{log}; echo end {number} >>{log}");
         waiting.push(Process::start(server.fairlock(script(&text))));
         eventually("the request is queued", || {
@@ -149,7 +159,7 @@ fn commands_run_in_fifo_order() {
         assert_eq!(process.wait().code, 0);
     }
 
-    let expected: String = (1..=5)
+    let expected: String = (1..=COMMANDS)
         .map(|number| format!("begin {number}\nend {number}\n"))
         .collect();
     assert_eq!(std::fs::read_to_string(&log).expect("read log"), expected);

@@ -30,10 +30,10 @@ fn background_process_delays_release() {
     let text =
         format!("(while ! [ -e {gate} ]; do sleep 0.01; done) >/dev/null 2>&1 & echo $$; exit 5");
     let mut process = Process::start(server.fairlock(script(&text)));
-    let leader = pid_of(&process.line());
+    let command = pid_of(&process.line());
 
     // The command exits at once, but its background process runs until the file `gate` exists.
-    eventually("the command exits", || !is_alive(leader));
+    eventually("the command exits", || !is_alive(command));
     let note = process.wait_for_stderr("command exited");
     assert!(note.contains("holding the lock"), "{note}");
     assert_eq!(server.state("k"), KeyState::HELD);
@@ -79,45 +79,60 @@ fn close_leaves_background_process_running() {
     kill_process(service, Signal::KILL).expect("send signal");
 }
 
-/// Starts a job with an orphan and with a process in another process group. Returns `run`, the
-/// watchdog and the members, beginning with the command.
-fn start_tree(server: &Server) -> (Process, Pid, [Pid; 3]) {
-    let text = "echo $PPID; echo $$; (sleep 600 & echo $!); \
-                timeout 600 sh -c 'echo $$; exec sleep 600'; exit";
-    let mut command = server.fairlock(script(text));
-    command.process_group(0);
-    let mut process = Process::start(command);
-    let mut next_pid = || pid_of(&process.line());
-    let watchdog = next_pid();
-    let members = [next_pid(), next_pid(), next_pid()];
-    assert!(members.into_iter().all(is_alive));
+/// A running job with an orphan and with a process in another process group.
+struct Job {
+    /// `fairlock run`, which leads a new process group.
+    run: Process,
+    watchdog: Pid,
+    /// The command, the orphan and the process in the other group.
+    members: [Pid; 3],
+}
 
-    // The watchdog leaves the process group of `run` just after it has started the command.
-    eventually("the watchdog has its own session", || {
-        leads_session(watchdog)
-    });
-    (process, watchdog, members)
+impl Job {
+    fn start(server: &Server) -> Job {
+        // The final `exit` keeps the shell from replacing itself with `timeout`.
+        let text = "echo $PPID; echo $$; (sleep 600 & echo $!); \
+                    timeout 600 sh -c 'echo $$; exec sleep 600'; exit";
+        let mut command = server.fairlock(script(text));
+        command.process_group(0);
+        let mut run = Process::start(command);
+
+        let mut next_pid = || pid_of(&run.line());
+        let watchdog = next_pid();
+        let members = [next_pid(), next_pid(), next_pid()];
+        assert!(members.into_iter().all(is_alive));
+
+        // The watchdog leaves the process group of `run` just after it has started the command.
+        eventually("the watchdog has its own session", || {
+            leads_session(watchdog)
+        });
+        Job {
+            run,
+            watchdog,
+            members,
+        }
+    }
 }
 
 #[test]
 fn sigterm_reaches_whole_job() {
     let server = Server::start();
-    let (process, _, members) = start_tree(&server);
+    let job = Job::start(&server);
 
-    process.signal(Signal::TERM);
-    assert_eq!(process.wait().code, exit::killed_by(Signal::TERM));
-    assert!(!members.into_iter().any(is_alive));
+    job.run.signal(Signal::TERM);
+    assert_eq!(job.run.wait().code, exit::killed_by(Signal::TERM));
+    assert!(!job.members.into_iter().any(is_alive));
 }
 
 #[test]
 fn sigkill_kills_whole_job() {
     let server = Server::start();
     for kill in [kill_process, kill_process_group] {
-        let (process, watchdog, members) = start_tree(&server);
+        let job = Job::start(&server);
 
-        kill(process.pid(), Signal::KILL).expect("send signal");
-        eventually("the watchdog exits", || !is_alive(watchdog));
-        assert!(!members.into_iter().any(is_alive));
+        kill(job.run.pid(), Signal::KILL).expect("send signal");
+        eventually("the watchdog exits", || !is_alive(job.watchdog));
+        assert!(!job.members.into_iter().any(is_alive));
 
         // The killed `run` could not release the lock, which the next iteration needs.
         assert_eq!(server.run(&["release", "--force", "k"]).code, 0);
@@ -127,14 +142,14 @@ fn sigkill_kills_whole_job() {
 #[test]
 fn killing_watchdog_kills_whole_job() {
     let server = Server::start();
-    let (mut process, watchdog, members) = start_tree(&server);
+    let mut job = Job::start(&server);
 
-    kill_process(watchdog, Signal::KILL).expect("send signal");
+    kill_process(job.watchdog, Signal::KILL).expect("send signal");
     assert_eq!(
-        process.status().code(),
+        job.run.status().code(),
         Some(exit::because_of(Signal::KILL))
     );
-    assert!(!members.into_iter().any(is_alive));
+    assert!(!job.members.into_iter().any(is_alive));
     assert_eq!(server.state("k"), KeyState::FREE);
 }
 
@@ -236,7 +251,7 @@ fn killing_run_kills_child_in_another_session() {
     let server = Server::start();
     // This is how `su -c` runs its command.
     let text = "setsid sh -c 'echo $$; exec sleep 600' & wait";
-    let mut process = Process::start(server.fairlock(["run", "k", "--", "sh", "-c", text]));
+    let mut process = Process::start(server.fairlock(script(text)));
     let child = pid_of(&process.line());
 
     process.signal(Signal::KILL);
@@ -282,22 +297,26 @@ fn reload_by_sighup_leaves_daemon_outside_job() {
     process.signal(Signal::HUP);
     assert_eq!(process.status().code(), Some(0));
     assert!(is_alive(daemon));
-    kill_process(daemon, Signal::KILL).expect("kill");
+    kill_process(daemon, Signal::KILL).expect("send signal");
 }
 
 /// The watchdog pauses the job while it sends a signal. No parent may notice that, because `su` and
 /// `runuser` suspend themselves when they see that their child has stopped.
 #[test]
 fn parent_does_not_see_its_child_paused() {
+    // A single round rarely hits the race. The count is a compromise with the test's duration.
+    const ROUNDS: usize = 50;
+
     let server = Server::start();
     // With `set -m`, bash also stops waiting for a child that is paused, and reports that in `$?`.
     let text = r#"bash -c 'set -m; trap : TERM; sh -c "echo; exec sleep 60"; echo $?' & wait"#;
-    // The race is rare. Each round must report SIGTERM (143), and not a stop.
-    for _ in 0..50 {
+    let terminated = format!("{}\n", exit::because_of(Signal::TERM));
+
+    for _ in 0..ROUNDS {
         let mut process = Process::start(server.fairlock(script(text)));
         process.line();
         process.signal(Signal::TERM);
-        assert_eq!(process.wait().out, "143\n");
+        assert_eq!(process.wait().out, terminated);
     }
 }
 

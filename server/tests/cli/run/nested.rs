@@ -46,13 +46,15 @@ fn nested_run_forwards_signal_once() {
 fn detects_self_deadlock() {
     let server = Server::start();
     let binary = env!("CARGO_BIN_EXE_fairlock");
-    let inside = |inner: &str| {
-        let text = format!("{binary} {inner}; echo $?");
-        server.run(&["run", "k", "--", "sh", "-c", &text])
-    };
-    let indirect = format!("run a -- {binary} run b -- {binary} acquire k");
 
-    // The script prints the inner exit code: 64 for a usage error, and 75 for a timeout.
+    // Runs a `fairlock` command under lock `k`.
+    let inside = |inner: &str| {
+        let text = format!("{binary} {inner}");
+        server.run(&script(&text))
+    };
+
+    // A request that waits for `k` is refused, even through other `run` commands.
+    let indirect = format!("run a -- {binary} run b -- {binary} acquire k");
     for inner in [
         "run k -- true",
         "run --wait 1h k -- true",
@@ -61,7 +63,8 @@ fn detects_self_deadlock() {
         &indirect,
     ] {
         let refused = inside(inner);
-        assert_eq!(refused.out, "64\n", "{refused:?}");
+        assert_eq!(refused.code, exit::USAGE, "{refused:?}");
+        assert_eq!(refused.out, "", "{refused:?}");
         assert!(
             refused.err.contains("deadlock: an enclosing"),
             "{refused:?}"
@@ -71,23 +74,27 @@ fn detects_self_deadlock() {
     // A request that does not wait cannot deadlock.
     for inner in ["run --no-wait k -- true", "acquire --no-wait k"] {
         let timed_out = inside(inner);
-        assert_eq!(timed_out.out, "75\n", "{timed_out:?}");
+        assert_eq!(timed_out.code, exit::NOT_ACQUIRED, "{timed_out:?}");
+        assert_eq!(timed_out.out, "", "{timed_out:?}");
     }
 
-    // Permits deadlock only if the enclosing commands leave too few of them.
+    // Permits deadlock only if the enclosing commands leave too few of them. Each `{permit}` is a
+    // `run` that holds one of two.
     let permit = format!("run --limit 2 gpu -- {binary}");
     let within_limit = inside(&format!("{permit} {permit} status"));
-    assert_eq!(
-        within_limit.out.lines().last(),
-        Some("0"),
-        "{within_limit:?}"
-    );
-    let refused = inside(&format!("{permit} {permit} {permit} status"));
-    assert_eq!(refused.out, "64\n", "{refused:?}");
-    let refused = inside(&format!("{permit} run --limit 2 --weight 2 gpu -- true"));
-    assert_eq!(refused.out, "64\n", "{refused:?}");
-    let raised = inside(&format!("{permit} run --limit 3 --weight 2 gpu -- true"));
-    assert_eq!(raised.out, "0\n", "{raised:?}");
+    assert_eq!(within_limit.code, 0, "{within_limit:?}");
+
+    for (inner, code) in [
+        (format!("{permit} {permit} {permit} status"), exit::USAGE),
+        (
+            format!("{permit} run --limit 2 --weight 2 gpu -- true"),
+            exit::USAGE,
+        ),
+        (format!("{permit} run --limit 3 --weight 2 gpu -- true"), 0),
+    ] {
+        let nested = inside(&inner);
+        assert_eq!((nested.code, nested.out.as_str()), (code, ""), "{nested:?}");
+    }
 
     // An inherited token that holds nothing is no deadlock.
     let mut other = server.fairlock(["run", "k", "--", "true"]);
@@ -101,8 +108,8 @@ fn detects_self_deadlock() {
 fn self_deadlock_frees_the_other_keys() {
     let server = Server::start();
     let binary = env!("CARGO_BIN_EXE_fairlock");
-    let script = format!("{binary} run --min-hold=1h --lease=1h a --also k -- true");
-    let refused = server.run(&["run", "k", "--", "sh", "-c", &script]);
+    let text = format!("{binary} run --min-hold=1h --lease=1h a --also k -- true");
+    let refused = server.run(&script(&text));
     assert_eq!(refused.code, exit::USAGE);
     assert!(refused.err.contains("deadlock"), "{refused:?}");
     assert_eq!(server.state("a"), KeyState::FREE);
@@ -116,8 +123,8 @@ fn deadlock_check_does_not_use_up_the_wait() {
     let binary = env!("CARGO_BIN_EXE_fairlock");
 
     for inner in ["run --wait=2 k -- true", "acquire --wait=2 k"] {
-        let script = format!("{binary} {inner}");
-        let nested = server.run(&["run", "outer", "--", "sh", "-c", &script]);
+        let text = format!("{binary} {inner}");
+        let nested = server.run(&["run", "outer", "--", "sh", "-c", &text]);
         assert!(nested.err.contains("timed out after 2s"), "{nested:?}");
     }
 }

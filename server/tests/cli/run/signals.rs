@@ -5,7 +5,7 @@ use crate::exit;
 use crate::support::{KeyState, Server};
 use fairlock_test_support::{Process, TempDir, clean_command, eventually, is_alive, outcome};
 use rustix::process::{Signal, kill_process_group};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 #[test]
 fn forwards_signals() {
@@ -164,11 +164,11 @@ fn signal_reaches_workers_only_after_the_command_exits() {
 fn documented_trap_forwards_the_signal_and_the_exit_code() {
     let guide = include_str!("../../../../docs/cli.md");
     let snippet = guide.split("\n\n").find(|block| block.contains("worker &"));
-    let worker =
-        "worker() { trap 'echo stopped; exit 7' TERM; echo ready; while :; do sleep 0.01; done; }";
     let snippet = snippet.expect("a snippet");
 
     // The worker and its parent each report that their trap is set.
+    let worker =
+        "worker() { trap 'echo stopped; exit 7' TERM; echo ready; while :; do sleep 0.01; done; }";
     let snippet = snippet.replacen("wait $pid", "echo ready; wait $pid", 1);
     let text = format!("set -e; {worker}\n{snippet}");
 
@@ -181,12 +181,16 @@ fn documented_trap_forwards_the_signal_and_the_exit_code() {
     assert_eq!((outcome.code, outcome.out.as_str()), (7, "stopped\n"));
 }
 
-/// Starts `run` in a new session, which has no terminal, as a service manager does.
-fn start_service(server: &Server, arguments: &[&str]) -> Process {
+/// Returns a command that runs in a new session, which has no terminal, as a service does.
+fn service(server: &Server, arguments: &[&str]) -> Command {
     let mut command = clean_command("setsid", [env!("CARGO_BIN_EXE_fairlock")]);
     command.args(arguments);
     command.env("FAIRLOCK_SERVERS", &server.address);
-    Process::start(command)
+    command
+}
+
+fn start_service(server: &Server, arguments: &[&str]) -> Process {
+    Process::start(service(server, arguments))
 }
 
 #[test]
@@ -248,24 +252,23 @@ fn sigint_reaches_each_process_once_without_a_terminal() {
          timeout 600 sh -c 'echo $PPID; exec sleep 600' & wait"
     );
 
-    let mut command = clean_command("setsid", [env!("CARGO_BIN_EXE_fairlock")]);
-    command.args(script(&text)).stdin(Stdio::piped());
-    command.env("FAIRLOCK_SERVERS", &server.address);
+    let mut command = service(&server, &script(&text));
+    command.stdin(Stdio::piped());
     let mut process = Process::start(command);
 
     // The worker's line and the pid of `timeout` arrive in either order. The pid sorts first.
     let mut lines = [process.line(), process.line()];
     lines.sort();
     assert_eq!(lines[1], "ready");
-    let outside = pid_of(&lines[0]);
+    let other_group = pid_of(&lines[0]);
 
     // The worker is interrupted at once, but the other group only after the command has exited.
     process.signal(Signal::INT);
     assert_eq!(process.line(), "INT");
-    assert!(is_alive(outside));
+    assert!(is_alive(other_group));
 
     process.input("exit\n");
-    eventually("the other group is interrupted", || !is_alive(outside));
+    eventually("the other group is interrupted", || !is_alive(other_group));
 
     // End the worker. A second SIGINT would have printed another line before `TERM`.
     process.signal(Signal::TERM);
