@@ -5,6 +5,7 @@ use crate::support::Server;
 use fairlock::__internal::protocol::limits::TOKEN_END;
 use fairlock_test_support::{Process, RawClient, TempDir, clean_command, fairlock, outcome};
 use rustix::process::Signal;
+use std::time::Duration;
 
 #[test]
 fn prints_address_and_working_example() {
@@ -57,8 +58,13 @@ fn signals_shut_down_gracefully() {
     }
 }
 
+/// timeout(1) delivers one stop request as two signals, so the second must not cut the drain short.
 #[test]
 fn second_signal_does_not_abort_shutdown() {
+    // Time for the server to act on a signal. A busy machine can only make the test miss an exit.
+    const REACTION_TIME: Duration = Duration::from_millis(500);
+
+    // The unread replies keep the server draining until the client disconnects.
     let server = Server::start_with(&["--drain-timeout", "60"], &[]);
     let mut client = RawClient::connect(&server.address);
     client.leave_replies_unread();
@@ -66,7 +72,10 @@ fn second_signal_does_not_abort_shutdown() {
     let mut process = server.process();
     process.signal(Signal::TERM);
     process.wait_for_stderr("leaving");
+
     process.signal(Signal::INT);
+    std::thread::sleep(REACTION_TIME);
+    assert!(!process.has_exited());
 
     drop(client);
     let outcome = process.wait();

@@ -96,10 +96,18 @@ fn detects_self_deadlock() {
         assert_eq!((nested.code, nested.out.as_str()), (code, ""), "{nested:?}");
     }
 
-    // An inherited token that holds nothing is no deadlock.
-    let mut other = server.fairlock(["run", "k", "--", "true"]);
-    other.env("FAIRLOCK_KEY", "k").env("FAIRLOCK_TOKEN", "1");
-    assert_eq!(outcome(other).code, 0);
+    // An inherited token that holds nothing is no deadlock, so the command waits for the holder.
+    let token = server.acquire("k");
+    let mut command = server.fairlock(["run", "k", "--", "true"]);
+    command.env("FAIRLOCK_KEY", "k").env("FAIRLOCK_TOKENS", "1");
+    let waiting = Process::start(command);
+    eventually("the request is queued", || {
+        server.state("k") == KeyState::with_waiters(1)
+    });
+
+    assert_eq!(server.run(&["release", "k", &token]).code, 0);
+    let finished = waiting.wait();
+    assert_eq!(finished.code, 0, "{finished:?}");
 }
 
 /// The inner set can acquire `a` before it waits for `k`. Neither the lease nor the minimum hold

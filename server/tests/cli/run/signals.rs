@@ -6,6 +6,7 @@ use crate::support::{KeyState, Server};
 use fairlock_test_support::{Process, TempDir, clean_command, eventually, is_alive, outcome};
 use rustix::process::{Signal, kill_process_group};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 #[test]
 fn forwards_signals() {
@@ -86,6 +87,9 @@ fn signal_cancels_wait() {
 
 #[test]
 fn ignored_signal_keeps_lock() {
+    // Time for `run` to act on a signal. It exceeds the 100 ms in which a repetition is dropped.
+    const REACTION_TIME: Duration = Duration::from_millis(200);
+
     let dir = TempDir::new("ignores");
     let gate = dir.file("gate");
     let server = Server::start();
@@ -94,10 +98,13 @@ fn ignored_signal_keeps_lock() {
     let mut process = Process::start(server.fairlock(script(&text)));
     assert_eq!(process.line(), "ready");
 
-    process.signal(Signal::TERM);
-    process.signal(Signal::TERM);
-    assert_eq!(server.state("k"), KeyState::HELD);
-    assert!(!process.has_exited());
+    // Not even a second signal makes `run` give up on its command.
+    for _ in 0..2 {
+        process.signal(Signal::TERM);
+        std::thread::sleep(REACTION_TIME);
+        assert_eq!(server.state("k"), KeyState::HELD);
+        assert!(!process.has_exited());
+    }
 
     dir.write("gate", "");
     assert_eq!(process.wait().code, 6);
