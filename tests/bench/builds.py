@@ -54,6 +54,7 @@ class Build:
         return self.directory / "libfairlock_java.so"
 
     def has(self, language):
+        """Returns whether the build includes the library of `language`."""
         paths = {
             "python": self.python_path,
             "node": self.node_path,
@@ -64,12 +65,14 @@ class Build:
 
 
 def cargo_build(*packages):
+    """Builds the crates `fairlock-NAME`, unless BUILD=no."""
     if os.environ.get("BUILD") != "no":
         selection = [f"--package=fairlock-{name}" for name in packages]
         subprocess.run(["cargo", "build", "--profile", PROFILE, *selection], cwd=ROOT, check=True)
 
 
 def build_generator():
+    """Builds the load generator, and returns its path."""
     cargo_build("bench")
     return OUTPUT / "fairlock-load"
 
@@ -78,6 +81,8 @@ def java_libraries():
     """Downloads Redisson, Curator and ZooKeeper if necessary, and returns their class path."""
     pom = CLIENTS / "java/pom.xml"
     directory = Path(os.environ["CACHE"], "bench-java")
+
+    # A copy of the POM, written last, records which versions the directory has.
     installed = directory / "pom.xml"
     if not installed.exists() or installed.read_text() != pom.read_text():
         shutil.rmtree(directory, ignore_errors=True)
@@ -102,8 +107,13 @@ def extract(packages, pattern, member, destination):
 
 
 def build_working_tree(directory, languages, packages):
-    """Takes the Rust binaries from the directory `packages`, if there is one."""
+    """Installs the server and the libraries of `languages` in `directory`, and returns the Build.
+
+    The Rust binaries come from the release packages in the directory `packages`, or from Cargo if
+    that is None.
+    """
     if not packages:
+        # The Go library is built by its own script, below.
         cargo_build("server", *(language for language in languages if language != "go"))
 
     def copy_binary(name, destination):

@@ -32,6 +32,7 @@ fn invalid_config_fails_without_creating_data() {
 fn assert_refused(dir: &TempDir, arguments: &[&str], code: i32, fragments: &[&str]) {
     let data = dir.file("data");
     let mut command = fairlock(["serve", "--data-dir", &data]);
+    // Listen on a free port, unless the case is about the address.
     let sets_address = |flag: &&str| flag.starts_with("--listen") || flag.starts_with("--node");
     if !arguments.iter().any(sets_address) {
         command.args(["--listen", "127.0.0.1:0"]);
@@ -71,6 +72,7 @@ fn check_tls_files(dir: &TempDir) {
     let broken = dir.write("broken.pem", text);
     refused(&broken, &key, &["TLS file", &broken, "malformed PEM file"]);
 
+    // The key belongs to another certificate.
     let wrong_key = dir.file("client.key");
     refused(
         &certificate,
@@ -100,6 +102,7 @@ fn check_config_file(dir: &TempDir) {
         assert_refused(dir, &["--config", &file], exit::USAGE, &fragments);
     };
 
+    // A misspelled name, a wrong type, a missing value, a value out of range, and a duplicate.
     refused(
         "max_lease = 5\n\nmax_leese = 5\n",
         &[
@@ -191,6 +194,8 @@ fn check_users_file(dir: &TempDir) {
         format!("{valid}permissions = [\"lok\"]\n"),
         &["line 5", "unknown permission `lok`", "release_others"],
     );
+
+    // A second entry, from line 6, repeats the name or the password of the first.
     refused(format!("{valid}\n{valid}"), &["line 7", "duplicate user a"]);
     let renamed = valid.replace("\"a\"", "\"b\"");
     refused(
@@ -210,6 +215,7 @@ fn check_users_file(dir: &TempDir) {
 }
 
 fn check_secret_files(dir: &TempDir) {
+    // The trailing newline is not part of a secret, so the first file is empty.
     let too_long = "x".repeat(SECRET_BYTES + 1);
     let length_error = format!("between 1 and {SECRET_BYTES}");
     for text in ["\n", &too_long] {

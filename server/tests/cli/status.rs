@@ -12,6 +12,7 @@ fn status(cluster: &Cluster) -> Outcome {
     outcome(command)
 }
 
+/// Repeats `fairlock status` until its outcome is the wanted one, and returns that outcome.
 fn until_status(cluster: &Cluster, wanted: impl Fn(&Outcome) -> bool) -> Outcome {
     wait_for("the status", || Some(status(cluster)).filter(&wanted))
 }
@@ -79,18 +80,21 @@ fn single_node_does_not_warn_of_partitions() {
 
 #[test]
 fn stopped_voter_does_not_count_as_synced() {
-    // The leader lists a stopped follower for this long.
+    // The leader lists a stopped follower until the failure timeout, which is long enough for
+    // `status` to run in the meantime.
     let mut cluster = start(&["--cluster-mode", "raft", "--failure-timeout", "5s"]);
     until_status(&cluster, |status| status.out.contains("3 of 3 voters"));
 
     cluster.kill(standby(&cluster));
 
+    // `status` finds the node down itself, and does not rely on the leader's list.
     let table = status(&cluster).out;
     assert!(table.contains(" down "), "{table}");
     assert!(table.contains("2 of 3 voters synced"), "{table}");
     assert!(table.contains("the leader lists 1 more"), "{table}");
 }
 
+/// A standby restarts with the wrong cluster secret, first with its data and then without.
 #[test]
 fn names_the_cause_of_a_raft_rejection() {
     let mut cluster = start(&["--cluster-mode", "raft"]);
@@ -106,6 +110,7 @@ fn names_the_cause_of_a_raft_rejection() {
         }
         start_node(&mut cluster, index, "wrong");
 
+        // `status` fails, and names the secret as the cause.
         let failed = until_status(&cluster, |status| status.err.contains(&problem));
         let warning = failed.err.lines().find(|line| line.contains(&problem));
         assert_eq!(failed.code, exit::FAILED);

@@ -5,7 +5,7 @@ use rustix::process::{Pid, Signal};
 use std::ffi::OsStr;
 use std::process::Command;
 
-/// An ephemeral server process on a free port.
+/// An ephemeral server process on a free port, which is killed on drop.
 pub(crate) struct Server {
     process: Process,
     pub(crate) address: String,
@@ -16,6 +16,7 @@ impl Server {
         Server::start_with(&[], &[])
     }
 
+    /// Starts a server with extra arguments and variables, and waits until it listens.
     pub(crate) fn start_with(arguments: &[&str], environment: &[(&str, &str)]) -> Server {
         let mut command = fairlock(["--listen", "127.0.0.1:0", "--ephemeral"]);
         command.args(arguments).envs(environment.iter().copied());
@@ -39,16 +40,18 @@ impl Server {
         outcome(self.fairlock(arguments))
     }
 
-    /// Acquires a lock and returns its token.
+    /// Acquires a lock with the default lease of 30 s, which nothing renews. Returns its token.
     pub(crate) fn acquire(&self, key: &str) -> String {
         let outcome = self.run(&["acquire", key]);
         assert_eq!(outcome.code, 0, "{outcome:?}");
         outcome.out.trim_end().to_owned()
     }
 
+    /// Queries a key with `fairlock inspect`.
     pub(crate) fn state(&self, key: &str) -> KeyState {
         let outcome = self.run(&["inspect", "--json", key]);
         assert_eq!(outcome.code, 0, "{outcome:?}");
+
         let state: serde_json::Value = serde_json::from_str(&outcome.out).expect("JSON");
         let waiters = state["waiters"].as_u64().expect("a number of waiters");
         KeyState {
@@ -61,6 +64,7 @@ impl Server {
         self.process.signal(signal);
     }
 
+    /// Converts the server into its process, to read its log or to wait for its exit.
     pub(crate) fn process(self) -> Process {
         self.process
     }
@@ -103,7 +107,8 @@ pub(crate) fn closed_pipe() -> std::io::PipeWriter {
     writer
 }
 
-/// Runs a command line, checks its exit code, and returns its stdout followed by its stderr.
+/// Runs a command line, checks its exit code, and returns its stdout followed by its stderr. The
+/// line is split at every space, without quoting.
 #[track_caller]
 pub(crate) fn expect_exit(server: &Server, line: &str, code: i32) -> String {
     let output = outcome(server.fairlock(line.split(' ')));

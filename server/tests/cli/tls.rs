@@ -5,12 +5,14 @@ use crate::support::Server;
 use fairlock_test_support::{Process, TempDir, certificates, eventually, fairlock, outcome};
 use rustix::process::Signal;
 
+/// Returns a directory with the files that [`certificates::write_all`] describes.
 fn certificate_dir(name: &str) -> TempDir {
     let dir = TempDir::new(name);
     certificates::write_all(dir.path());
     dir
 }
 
+/// Starts a server with the certificate `server.pem` in `dir`.
 fn start(dir: &TempDir, extra_args: &[&str]) -> Server {
     let certificate = dir.file("server.pem");
     let key = dir.file("server.key");
@@ -25,6 +27,7 @@ fn exposed_node_warns_of_missing_protection() {
     std::fs::write(dir.file("secret"), "open sesame").unwrap();
     let tls = "--tls-cert server.pem --tls-key server.key";
 
+    // The listen address and other options, and the protection that the one warning must name.
     for (options, missing) in [
         ("127.0.0.1:0", None),
         ("0.0.0.0:0 --insecure", Some("TLS or authentication")),
@@ -54,6 +57,8 @@ fn status_reports_a_node_that_fails_tls() {
     let dir = certificate_dir("tls-status");
     let healthy = start(&dir, &[]);
     let ca = dir.file("ca.pem");
+
+    // This certificate is signed by the same CA, but for another host name.
     let certificate = dir.file("elsewhere.pem");
     let key = dir.file("elsewhere.key");
     let misnamed = Server::start_with(&["--tls-cert", &certificate, "--tls-key", &key], &[]);
@@ -108,6 +113,7 @@ fn client_uses_tls_flags_and_env_and_explains_failures() {
     let key = dir.file("client.key");
     let server = start(&dir, &["--tls-client-ca", &ca]);
 
+    // The files can be given as flags.
     let arguments = [
         "--ca-file",
         &ca,
@@ -126,6 +132,7 @@ fn client_uses_tls_flags_and_env_and_explains_failures() {
     bench.extend(arguments);
     assert_eq!(server.run(&bench).code, 0);
 
+    // They can also come from the environment.
     let mut status = server.fairlock(["status"]);
     status.env("FAIRLOCK_CA_FILE", &ca);
     status.env("FAIRLOCK_CERT_FILE", &certificate);
@@ -157,6 +164,7 @@ fn sighup_reloads_certificates() {
     let status = |ca: &str| server.run(&["status", "--ca-file", &dir.file(ca)]).code;
     assert_eq!(status("ca.pem"), 0);
 
+    // The new certificate is signed by another CA, which shows when the server uses it.
     std::fs::copy(dir.file("stranger.pem"), dir.file("server.pem")).expect("copied");
     std::fs::copy(dir.file("stranger.key"), dir.file("server.key")).expect("copied");
     server.signal(Signal::HUP);
@@ -177,6 +185,7 @@ fn sighup_reloads_certificates() {
     assert_eq!(process.wait().code, 0);
 }
 
+/// There is nothing to reload, but the signal's default action would kill the server.
 #[test]
 fn sighup_without_tls_is_harmless() {
     let server = Server::start();
@@ -193,6 +202,8 @@ fn url_scheme_selects_tls() {
     for command in ["status", "locks"] {
         let trusted = server.run(&[command, "--servers", &url, "--ca-file", &dir.file("ca.pem")]);
         assert_eq!(trusted.code, 0, "{trusted:?}");
+
+        // Without the CA file, the scheme still selects TLS, so the certificate is rejected.
         let untrusted = server.run(&[command, "--servers", &url]);
         assert!(untrusted.err.contains("certificate"), "{untrusted:?}");
     }

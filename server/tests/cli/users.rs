@@ -51,11 +51,13 @@ fn locks_are_listed_and_released_by_user() {
         rows.collect()
     };
 
+    // Each user holds a key alone, and they share a third. A login is `name:password`.
     run("a:a", "acquire --lease 1h --min-hold 1h x:job");
     run("a:a", "acquire --lease 1h --shared x:doc");
     run("b:b", "acquire --lease 1h --shared x:doc");
     run("b:b", "acquire --lease 1h y:job");
 
+    // User `a` waits for the key of `b`. The queries name the user of each waiter and holder.
     let mut waiter = server.fairlock(["acquire", "y:job"]);
     waiter.env("FAIRLOCK_SECRET", "a:a");
     let _waiter = Process::start(waiter);
@@ -65,6 +67,7 @@ fn locks_are_listed_and_released_by_user() {
     assert!(run("root", "waiters --json y:job").contains(r#""user":"a""#));
     assert!(run("root", "inspect y:job").contains("user     b\n"));
 
+    // The row of a shared key describes its oldest holder.
     assert_eq!(table("locks"), ["x:doc a", "x:job a", "y:job b"]);
     assert_eq!(table("locks --user a"), ["x:doc a", "x:job a"]);
 
@@ -74,18 +77,21 @@ fn locks_are_listed_and_released_by_user() {
         ["x:doc a", "x:doc b", "x:job a"]
     );
 
+    // A release by user spares the other holder of the shared key.
     assert_eq!(
         run("root", "release --force --user a --yes"),
         "released 2 of 2 locks\n"
     );
     assert_eq!(table("locks"), ["x:doc b", "y:job b"]);
 
+    // With a prefix too, a lock must match both.
     assert_eq!(
         run("root", "release --force --user b --prefix x: --yes"),
         "released 1 of 1 locks\n"
     );
     assert_eq!(table("locks"), ["y:job b"]);
 
+    // A release that matches no lock fails.
     let nothing = as_user(&server, "root", &["release", "--force", "--user", "a"]);
     assert_eq!(nothing.code, exit::LOST, "{nothing:?}");
 }
@@ -105,6 +111,7 @@ fn broken_pipe_does_not_hide_a_denied_bulk_release() {
         command.stdout(closed_pipe());
         outcome(command)
     };
+
     let denied = release("a:a");
     assert_eq!(denied.code, exit::REFUSED, "{denied:?}");
     assert!(
@@ -165,12 +172,14 @@ fn documented_users_file_works() {
     assert_eq!(other.code, 0, "another client of the same user: {other:?}");
     let released = as_user(&server, on_call, &["release", "order:42", token]);
     assert_eq!(released.code, 0, "{released:?}");
+
     assert_eq!(
         server.run(&["status"]).code,
         exit::REFUSED,
         "without a secret"
     );
 
+    // The log names both the holder and the user that released the lock.
     let line = server.process().wait_for_stderr("lock released by force");
     assert!(
         line.contains(" user=\"billing\"") && line.contains(" by_user=\"on-call\""),
@@ -204,6 +213,7 @@ fn sighup_reloads_users() {
     let server = Server::start_with(&["--users-file", &file], &[]);
     assert_eq!(as_user(&server, "a:x", &["inspect", "k"]).code, 0);
 
+    // The password changes from `x` to `y`, which is stored as a hash.
     let hashed = hash("y\n");
     assert_eq!(hashed.code, 0, "{hashed:?}");
     dir.write("users.toml", &user("a", hashed.out.trim(), "\"\"", all));
@@ -227,6 +237,7 @@ fn sighup_reloads_users() {
         line.contains(&format!("users file {file}, line 3: unknown field `nam`")),
         "{line}"
     );
+
     let mut inspect = fairlock(["inspect", "k"]);
     inspect
         .env("FAIRLOCK_SERVERS", address)
@@ -234,6 +245,7 @@ fn sighup_reloads_users() {
     assert_eq!(outcome(inspect).code, 0);
 }
 
+/// The shared secret is unrestricted, so such a user would have every permission.
 #[test]
 fn reload_refuses_user_whose_login_is_the_shared_secret() {
     let dir = TempDir::new("users-shared");
@@ -290,6 +302,7 @@ fn queries_require_permission() {
         assert_denied(name, client.waiters(key, 10).block());
     }
 
+    // Listing and acquiring each need their own permission.
     for client in [&locker, &inspector] {
         assert_denied("locks", client.locks("", None, 10).block());
     }
@@ -298,6 +311,7 @@ fn queries_require_permission() {
         inspector.acquire("a:k").block().map(|lock| lock.token()),
     );
 
+    // Each user can do what it is permitted to.
     let queue = inspector.waiters("a:k", 10).block().expect("permitted");
     assert_eq!(queue.count, 0);
     assert!(inspector.inspect("a:k").block().is_ok());
@@ -343,6 +357,7 @@ fn reload_cancels_only_denied_waiters() {
         lost.join().expect("no panic").map(|lock| lock.token()),
     );
 
+    // The other request stays queued, and is granted in its turn.
     assert!(!allowed.is_finished());
     let [_, both] = held;
     assert!(both.release().block().expect("release"));
@@ -361,6 +376,7 @@ fn reload_cancels_only_denied_waiters() {
     renewed.renew().block().expect("held lock");
     assert!(renewed.is_held());
 
+    // The server logs that it has applied the reload to the open connections.
     let mut process = server.process();
     process.wait_for_stderr("connections_updated=");
 }
@@ -375,6 +391,7 @@ fn revoked_user_is_disconnected() {
     let file = dir.write("users.toml", &text);
     let server = Server::start_with(&["--users-file", &file], &[]);
 
+    // Users `a` and `b` wait for a key that root holds.
     let root_client = client(&server, "root:x");
     let held = root_client.acquire("k").block().expect("permitted");
     let waiting = ["a:y", "b:v"].map(|secret| {
@@ -430,6 +447,7 @@ fn warns_about_world_readable_secrets() {
         process.wait().err
     };
 
+    // Each file that everyone can read causes exactly one warning.
     let log = start(0o644);
     for file in [&users, &secret, &config, &key] {
         let lines: Vec<&str> = log.lines().filter(|line| line.contains(file)).collect();

@@ -26,21 +26,25 @@ fn failed_acquire_names_holder() {
     }
 }
 
+/// A job that would wait forever must leave a trace in its log.
 #[test]
 fn unlimited_wait_names_holder_without_a_terminal() {
     let server = Server::start();
     server.run(&["--name", "worker-7", "acquire", "--lease=1h", "k"]);
     let start = |line: &str| Process::start(server.fairlock(line.split(' ')));
+
     // A limited wait and a candidate get no notice.
     let quiet = ["run --wait=1h k -- true", "elect k value -- true"].map(start);
     let unlimited = ["run k -- true", "acquire k"].map(start);
 
     // The notice comes after 40 s, which would use up most of the timeout of `wait_for_stderr`.
     std::thread::sleep(Duration::from_secs(38));
+    // Each of these commands is killed after its notice, so that it cannot take the lock later.
     for mut command in unlimited {
         command.wait_for_stderr(r#"held by "worker-7""#);
     }
 
+    // The other two have waited as long. They now run, and have printed nothing.
     server.run(&["release", "--force", "k"]);
     for command in quiet {
         assert_eq!(command.wait().err, "");

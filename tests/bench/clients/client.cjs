@@ -17,6 +17,7 @@ const libraries = {
     return (key) => client.acquire(key)
   },
 
+  // The plain Redis recipe, which does not wait. If the key was held, the release reports that.
   async ioredis(options = {}) {
     const redis = new (require('ioredis'))(address, options)
     return async (key) => {
