@@ -24,6 +24,7 @@ fn only_one_attach_succeeds() {
     let new = attach(&mut node, b, old.token, tag(1, 0)).unwrap();
     assert!(new > old.token);
 
+    // The old token is stale, for other clients and for other requests of the new holder.
     assert_eq!(attach(&mut node, c, old.token, tag(1, 0)), None);
     assert_eq!(attach(&mut node, b, old.token, tag(2, 0)), None);
     assert!(!node.renew("k", old, LEASE));
@@ -39,6 +40,8 @@ fn retry_returns_new_token_and_renews() {
     let (mut node, [a, b]) = setup();
     let old = node.hold(a, "k").token;
     let new = attach(&mut node, b, old, tag(1, 0));
+
+    // Most of the lease passes, so that a renewal is visible.
     node.advance(NEW_LEASE - 100);
 
     // The retry reaches either the same node or its successor.
@@ -88,6 +91,7 @@ fn keeps_mode_value_and_min_hold() {
     node.expect_grant_after(MIN_HOLD - 4000, a);
 }
 
+/// The other side of a split brain still has the grant as it was before the attach.
 #[test]
 fn merge_does_not_restore_old_token() {
     let (mut node, [a, b]) = setup();
@@ -161,14 +165,14 @@ fn retry_ends_one_grant_although_attaches_reuse_its_tag() {
         granted(node.submit(a, "k", options, Wait::No, tag))
     };
 
-    // Ten holders get the same tag, and then a short lease that runs out.
+    // All attaches use the same tag. Their short leases run out, so the grants are only retained.
     for _ in 0..10 {
         let old = acquire(&mut node, None).token;
         attach(&mut node, a, old, tag(1, 0)).unwrap();
     }
     node.advance(2 * NEW_LEASE);
 
-    // The retry replaces one of the retained grants with a new one.
+    // An acquire with that tag counts as a retry, and replaces one of the grants with a new one.
     acquire(&mut node, tag(1, 0));
     assert_eq!(node.row("k").holders, 10);
 }

@@ -135,6 +135,7 @@ fn loser_is_reported_once_and_stays_stale() {
     node.advance(0);
     assert_eq!(node.ended(), []);
 
+    // The loser is now the only holder, but its token is stale here and after a failover.
     assert_eq!(node.attach(b, "k", loser.token), None);
     assert!(!node.renew("k", loser, LEASE));
 
@@ -143,6 +144,8 @@ fn loser_is_reported_once_and_stays_stale() {
     assert!(!standby.renew("k", loser, LEASE));
 }
 
+/// The higher grant is still in the table, because `finish_merge` has not run since its tombstone
+/// arrived. It must not outrank the lower one.
 #[test]
 fn released_grant_is_no_rival_before_the_merge_removes_it() {
     let (mut node, []) = setup();
@@ -158,6 +161,8 @@ fn released_grant_is_no_rival_before_the_merge_removes_it() {
 #[test]
 fn grant_that_the_other_side_outranked_becomes_stale() {
     let (mut node, []) = setup();
+
+    // The same grant is merged twice: first as valid, then as outranked.
     for outranked in [false, true] {
         node.merge(&Grant {
             outranked,
@@ -211,6 +216,7 @@ fn retry_does_not_receive_outranked_grant() {
     assert_ne!(granted(node.request(a, "k", tag(1, 1))).token, loser.token);
 }
 
+/// The active node fails after the merge, but before it has scanned the key for conflicts.
 #[test]
 fn successor_resolves_unfinished_merge() {
     let (mut node, []) = setup();

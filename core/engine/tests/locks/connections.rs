@@ -51,7 +51,7 @@ fn retry_ends_with_its_own_wait() {
     for (retry, millis) in [(wait(100), 100), (Wait::No, 0)] {
         let (mut node, [a, b]) = setup();
         node.hold(a, "k");
-        // Recovery from a journal can move a deadline this far beyond the client's.
+        // The deadline in the table is later than the retry's, as it can be after a recovery.
         node.acquire(b, "k", LEASE, wait(2000), tag(1, 0));
 
         node.disconnect(b, &[]);
@@ -89,10 +89,12 @@ fn key_is_reserved_during_grace() {
     node.disconnect(b, &[]);
     node.release_holder("k");
 
+    // The key has no holder, but no other client may take it.
     assert_eq!(node.try_acquire(c, "k"), WouldBlock);
     node.queue(c, "k", None);
     assert_eq!(node.engine.table().inspect(node.now, key("k")), None);
 
+    // The disconnected waiter returns, and is served first.
     let b = node.connect(2);
     granted(node.request(b, "k", tag(1, 1)));
     node.release_holder("k");
@@ -129,8 +131,7 @@ fn closed_connection_id_is_ignored() {
 
 #[test]
 fn undelivered_grant_is_revoked() {
-    // The grace counts from when the reply is known to be lost, however long after the close that
-    // is.
+    // The grace period starts when the reply is known to be lost, even long after the close.
     for send_time in [0, 5000] {
         let (mut node, [a, b]) = setup();
         let grant = node.hold(a, "k");
@@ -163,6 +164,7 @@ fn retry_or_renewal_prevents_revocation() {
     node.request(same_address, "after", tag(1, 1));
     assert!(node.renew("renewed", grants[2], 1));
 
+    // The grace period is long over, and no lease has expired yet.
     node.advance(LEASE / 2);
     assert!(grants.iter().all(|&grant| node.engine.table().holds(grant)));
 }
@@ -180,6 +182,7 @@ fn shutdown_keeps_queue_for_restart() {
     assert!(!node.engine.reject_waiters(node.now, b, reason, 1));
     assert_eq!(node.completions(), [(b, WaitOutcome::Rejected(reason)); 2]);
 
+    // Unlike other disconnected waiters, both stay in the table beyond the grace period.
     node.disconnect(b, &[]);
     node.advance(2 * GRACE);
     assert_eq!(node.standby().row("k").waiters, 2);

@@ -41,14 +41,17 @@ fn timer_starts_with_the_last_connection_and_stops_when_the_client_returns() {
     let (mut node, first, grant, waiter) = held();
     let second = node.connect(1);
 
+    // The client still has a connection.
     node.disconnect(first, &[]);
     node.advance(2 * DELAY);
 
+    // It loses the last one, and returns just in time.
     node.disconnect(second, &[]);
     node.advance(DELAY - 1);
     let third = node.connect(1);
     node.advance(2 * DELAY);
 
+    // It leaves for good, and the delay starts from the beginning.
     node.disconnect(third, &[]);
     node.expect_grant_after(DELAY, waiter);
     assert_eq!(node.ended(), [(grant.token, EndCause::Disconnected)]);
@@ -71,6 +74,8 @@ fn timeout_of_a_replaced_connection_does_not_disable_the_option() {
     let (mut node, dead, grant, waiter) = held();
     let current = node.connect(1);
     renew(&mut node, current, grant, DELAY);
+
+    // The client has used the option on its new connection, which it closes itself.
     node.engine.disconnect(node.now, dead, ClosedBy::Node);
     node.disconnect(current, &[]);
     node.expect_grant_after(DELAY, waiter);

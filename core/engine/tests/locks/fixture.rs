@@ -14,16 +14,16 @@ pub(crate) use fairlock_protocol::{
 pub(crate) const LEASE: u64 = 30_000;
 /// The default `reconnect_grace`.
 pub(crate) const GRACE: u64 = 500;
-/// How long waiters keep their positions after a promotion.
+/// How long waiters keep their positions after a promotion by the fixture.
 pub(crate) const FAILOVER_GRACE: u64 = 2000;
-/// The sender of a request for which the sender does not matter.
+/// A connection that is not open, for releases whose sender does not matter.
 pub(crate) const CLOSED: ConnectionId = ConnectionId {
     index: 0,
     generation: 0,
 };
 /// The time left on the lease of a [`foreign`] grant.
 pub(crate) const FOREIGN_REMAINING: u64 = 20_000;
-/// The work that one step may do when the clock advances.
+/// The work that one step may do when the clock advances. Any value that makes progress would do.
 const STEP_BUDGET: usize = 1000;
 
 /// An engine and its clock. Most operations check the invariants afterwards.
@@ -32,7 +32,7 @@ pub(crate) struct Fixture {
     pub(crate) now: Time,
 }
 
-/// Returns a fixture with a connection for each of the clients 1 to `N`.
+/// Returns an engine that is active in term 1, and a connection for each of the clients 1 to `N`.
 pub(crate) fn setup<const N: usize>() -> (Fixture, [ConnectionId; N]) {
     setup_with(|_| {})
 }
@@ -55,6 +55,7 @@ pub(crate) fn setup_with<const N: usize>(
 }
 
 impl Fixture {
+    /// Makes the engine active in the next term.
     pub(crate) fn promote(&mut self, leases: Leases) {
         let term = term(self.engine.highest_term() + 1);
         self.engine
@@ -73,6 +74,7 @@ impl Fixture {
         standby
     }
 
+    /// Takes the pending records and applies them to `standby`, whose clock is set to this one.
     pub(crate) fn replicate_to(&mut self, standby: &mut Fixture) {
         let payload = self.engine.take_records().unwrap_or_default();
         standby.now = self.now;
@@ -80,6 +82,7 @@ impl Fixture {
         standby.engine.check_invariants();
     }
 
+    /// Returns the whole table in a form that can be compared.
     pub(crate) fn contents(&self) -> Vec<Record> {
         self.engine.table().to_records(self.now)
     }
@@ -207,6 +210,7 @@ impl Fixture {
         self.checked(examined)
     }
 
+    /// Runs a whole merge of one grant. It also ends every grant that has a tombstone.
     pub(crate) fn merge(&mut self, grant: &Grant) {
         self.engine.merge(self.now, Record::Granted(grant.clone()));
         assert_eq!(self.engine.finish_merge(self.now, 0, usize::MAX), None);
@@ -260,14 +264,17 @@ impl Fixture {
     /// Asserts that `expected` receives a grant after exactly `delay`.
     #[track_caller]
     pub(crate) fn expect_grant_after(&mut self, delay: u64, expected: ConnectionId) {
+        // A timer that is not due must not fire even if the engine is polled.
         self.advance(delay - 1);
         self.handle_timeout(STEP_BUDGET);
         assert_eq!(self.completions(), []);
+
         self.advance(1);
         self.expect_grant(expected);
     }
 
     #[track_caller]
+    /// Asserts that no completion, key, deduplication entry or timer is left.
     pub(crate) fn assert_empty(&mut self) {
         assert_eq!(self.completions(), []);
         let stats = self.engine.stats();
@@ -311,7 +318,8 @@ pub(crate) fn term(number: u32) -> Term {
 }
 
 /// Returns a grant that node 1 issued in term 1 for request 1 of `client`. Its token is higher than
-/// the fixture's own in that term, because the fixture is node 0.
+/// the fixture's own in that term, because the fixture is node 0. `counter` only orders such grants
+/// among themselves.
 pub(crate) fn foreign(client: u8, name: &str, counter: u64) -> Grant {
     let id = Some(ClientId([client; 16]));
     Grant {

@@ -48,6 +48,8 @@ fn journal_seeds_and_bit_flips() {
     let mut recovered = 0;
     for seed in seeds("journal") {
         recovered += journal::check(&seed).unwrap_or(0);
+
+        // A damaged journal may be rejected, so these runs only must not panic.
         for bit in 0..seed.len() * 8 {
             let mut damaged = seed.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);

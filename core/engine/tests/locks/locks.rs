@@ -76,6 +76,8 @@ fn stale_tokens_have_no_effect() {
 fn renewal_never_shortens() {
     let (mut node, [a]) = setup();
     let grant = node.hold(a, "k");
+
+    // A renewal for less than the remaining time succeeds, but changes nothing.
     assert!(node.renew("k", grant, 1));
 
     node.advance(LEASE - 1);
@@ -138,7 +140,7 @@ fn failed_requests_leave_no_state() {
     node.hold(a, "k");
 
     // One request would block, one times out, one is cancelled, and one is cancelled but never
-    // sent.
+    // sent. All are first attempts, which need no deduplication entry.
     node.acquire(b, "k", LEASE, Wait::No, tag(1, 0));
     node.acquire(b, "k", LEASE, wait(1), tag(2, 0));
     node.queue(b, "k", tag(3, 0));

@@ -42,6 +42,8 @@ fn same_token_keeps_later_deadline() {
         .table()
         .grant(node.now, key("k"), token)
         .unwrap();
+
+    // The other side's copy of the grant ends earlier, and then later.
     for (remaining, expected) in [(1, LEASE), (2 * LEASE, 2 * LEASE)] {
         grant.remaining = Millis(remaining);
         node.merge(&grant);
@@ -60,6 +62,7 @@ fn same_token_keeps_later_attempt() {
             .unwrap()
     };
 
+    // The own copy has attempt 1. The other side's has an earlier one, and then a later one.
     for (attempt, expected) in [(0, 1), (2, 2)] {
         let mut theirs = copy(&node);
         theirs.tag = tag(1, attempt);
@@ -81,6 +84,7 @@ fn retry_waits_for_other_holder() {
             node.merge(&theirs);
         }
         node.queue(b, "k", tag(1, 1));
+        // In the second case this repeats the merge, which must not change the outcome.
         node.merge(&theirs);
 
         assert_eq!(node.completions(), []);
@@ -89,6 +93,7 @@ fn retry_waits_for_other_holder() {
     }
 }
 
+/// The client has retried on the other side, and has received the key there.
 #[test]
 fn grant_replaces_superseded_waiter() {
     let (mut node, [a, b]) = setup();
@@ -157,12 +162,15 @@ fn key_freed_by_merge_is_granted_only_after_pause() {
     node.queue(b, "k", None);
     node.engine.set_paused(true);
 
-    // The sweep of the table takes two steps, and the key is granted only after the pause.
+    // The other side has released both grants. The sweep of the table takes two steps: the first
+    // slot, and then the other grant and the waiter.
     node.engine
         .merge(node.now, Record::TokensReleased { first, last });
     assert_eq!(node.engine.finish_merge(node.now, 0, 1), Some(1));
     assert_eq!(node.engine.stats().held, 1);
     assert_eq!(node.engine.finish_merge(node.now, 1, 2), None);
+
+    // The key is free, but its waiter is not served while the engine is paused.
     node.advance(1);
     assert_eq!(node.engine.stats().held, 0);
 
@@ -188,6 +196,7 @@ fn release_must_match_key_and_user() {
                 node.merge(&grant);
             }
 
+            // The merge either brings the grant or, if it is already here, sweeps the table.
             let release = StaleRelease::new(key(name), only_user, false);
             node.engine.remember_release(node.now, grant.token, release);
             node.merge(&grant);
@@ -204,6 +213,7 @@ fn release_of_unissued_token_is_ignored() {
     let release = StaleRelease::new(key("k"), None, false);
     node.engine.remember_release(node.now, next, release);
 
+    // The token is issued, and survives the sweep that follows any merge.
     node.hold(a, "k");
     node.merge(&foreign(2, "other", 1));
     assert_eq!(node.row("k").token, next);

@@ -98,6 +98,7 @@ fn force_cancel_and_revocation_free_key() {
     }
 }
 
+/// The retry shows that the client never received the grant, so the key is not retained for it.
 #[test]
 fn retry_after_expiry_is_a_new_request() {
     let (mut node, [a, b], _) = contended(SHORT_LEASE);
@@ -106,6 +107,7 @@ fn retry_after_expiry_is_a_new_request() {
     node.expect_grant(b);
 }
 
+/// The client gets an error instead of the grant, so the key is not retained for it.
 #[test]
 fn reply_delayed_past_expiry_frees_key() {
     let (mut node, [_, b], grant) = contended(SHORT_LEASE);
@@ -121,8 +123,10 @@ fn released_grant_ignores_late_attempts() {
     for delay in [0, SHORT_LEASE] {
         let (mut node, [a, b], grant) = contended(SHORT_LEASE);
         node.advance(delay);
+        // After the lease, the release reports a stale token, but it is still recorded.
         assert_eq!(node.release("k", grant), delay == 0);
 
+        // No cancel, retry or revocation frees the key early.
         assert!(!node.cancel(a, "k", tag(1, 1)));
         assert_eq!(request(&mut node, a, LEASE, 2), Queued);
         node.disconnect(a, &[grant]);
@@ -166,12 +170,16 @@ fn survives_snapshot() {
     let mut loader = SnapshotLoader::default();
     loader.load_chunk(node.now, 1, &chunk.unwrap()).unwrap();
     node.engine.install(loader.finish().unwrap());
+    // Discard the redirect that the waiter got when `install` demoted the engine.
     node.completions();
     node.promote(Leases::Restart);
 
+    // The released grant is still retained, for the rest of its minimum hold time.
     assert!(!node.renew("k", grant, LEASE));
     assert_eq!(request(&mut node, b, LEASE, 1), Queued);
     node.expect_grant_after(MIN_HOLD - 100, b);
+
+    // The waiter has kept its own minimum hold time.
     node.release_holder("k");
     assert_eq!(node.row("k").remaining, Millis(MIN_HOLD));
 }
