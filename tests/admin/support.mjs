@@ -4,12 +4,15 @@ import net from 'node:net'
 import { createInterface } from 'node:readline'
 import { text } from 'node:stream/consumers'
 
+// A lease that outlasts every test, in seconds.
+export const LEASE = 600
+
 export class Server {
   // Starts `fairlock serve`, without a data directory unless the options name one.
   static async start(options, environment = {}) {
+    const storage = options.includes('--data-dir') ? [] : ['--ephemeral']
     const server = new Server()
-    if (!options.includes('--data-dir')) options = ['--ephemeral', ...options]
-    server.process = spawn(process.env.FAIRLOCK_BIN, ['serve', ...options], {
+    server.process = spawn(process.env.FAIRLOCK_BIN, ['serve', ...storage, ...options], {
       env: { ...process.env, ...environment },
       stdio: ['ignore', 'pipe', 'pipe'],
     })
@@ -17,7 +20,7 @@ export class Server {
     server.exited = new Promise((resolve) => server.process.once('exit', resolve))
 
     // The server prints its two addresses once it is listening.
-    const lines = createInterface({ input: server.process.stdout })[Symbol.asyncIterator]()
+    const lines = linesOf(server.process.stdout)
     const readAddress = async (prefix) => {
       const { value } = await lines.next()
       if (value === undefined) throw new Error(`the server exited:\n${await log}`)
@@ -39,15 +42,17 @@ export class Server {
 }
 
 export class Client {
-  static async connect(address, name, auth) {
+  // Connects and sends a hello with the client's name and, optionally, its secret.
+  static async connect(address, name, secret) {
+    const [host, port] = address.split(':')
     const client = new Client()
-    const port = Number(address.split(':').pop())
-    client.socket = net.connect(port, '127.0.0.1')
+    client.socket = net.connect(Number(port), host)
     // receive() reports a closed connection as undefined.
     client.socket.on('error', () => {})
-    client.lines = createInterface({ input: client.socket })[Symbol.asyncIterator]()
+    client.lines = linesOf(client.socket)
 
-    await client.request(`H 1 name=${encode(Buffer.from(name))}${auth ? ` auth=${auth}` : ''}`)
+    const auth = secret ? ` auth=${secret}` : ''
+    await client.request(`H 1 name=${encode(name)}${auth}`)
     return client
   }
 
@@ -64,16 +69,15 @@ export class Client {
     return this.receive()
   }
 
-  // Acquires a free key, and returns the token. The lease is in seconds.
-  async acquire(key, lease = 600) {
+  // Acquires a free key. The lease is in seconds.
+  async acquire(key, lease = LEASE) {
     const reply = await this.request(`A ${encode(key)} ${lease} -`)
     if (!reply.startsWith('A ')) throw new Error(reply)
-    return reply.split(' ').pop()
   }
 
   // Joins the key's queue, with no limit on the wait.
   enqueue(key) {
-    this.send(`A ${encode(key)} 600 0`)
+    this.send(`A ${encode(key)} ${LEASE} 0`)
   }
 
   close() {
@@ -81,11 +85,14 @@ export class Client {
   }
 }
 
-// Percent-encodes a UTF-8 key for the wire protocol.
-export function encode(key) {
-  const text = Buffer.from(key).toString('utf8')
-  return text.replace(
-    /[\0-\x20\x7f%]/g,
-    (char) => '%' + char.charCodeAt(0).toString(16).toUpperCase().padStart(2, '0'),
-  )
+function linesOf(stream) {
+  return createInterface({ input: stream })[Symbol.asyncIterator]()
+}
+
+// Percent-encodes control characters, spaces and `%`, as the protocol requires in keys and names.
+function encode(value) {
+  return value.replace(/[\0-\x20\x7f%]/g, (char) => {
+    const hex = char.charCodeAt(0).toString(16).toUpperCase()
+    return `%${hex.padStart(2, '0')}`
+  })
 }

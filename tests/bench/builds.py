@@ -12,15 +12,27 @@ ROOT = Path(__file__).resolve().parents[2]
 CLIENTS = ROOT / "tests/bench/clients"
 # The programs that each language needs, besides Rust and Python.
 LANGUAGES = {"python": [], "node": ["node"], "go": ["go"], "java": ["java", "javac", "mvn"]}
-# For each file of Cargo's output, the package that has it, and its path there.
-PACKAGED = {
-    "fairlock": ("fairlock-*-linux-gnu.tar.gz", "*/fairlock"),
-    "libfairlock_python.so": ("fairlock-*-abi3-manylinux*.whl", "fairlock/_native.abi3.so"),
-    "libfairlock_node.so": ("fairlock-linux-*-gnu-*.tgz", "package/fairlock.node"),
-    "libfairlock_java.so": ("jni/*-linux-gnu", "libfairlock_java.so"),
-}
 PROFILE = os.environ.get("FAIRLOCK_PROFILE", "release")
 OUTPUT = Path(os.environ["CARGO_TARGET_DIR"], "debug" if PROFILE == "dev" else PROFILE).resolve()
+
+
+@dataclass(frozen=True)
+class PackagedFile:
+    """Where the release packages have a file. Both fields are glob patterns."""
+
+    package: str
+    member: str
+
+
+# The keys are the names of the files in Cargo's output.
+PACKAGED = {
+    "fairlock": PackagedFile("fairlock-*-linux-gnu.tar.gz", "*/fairlock"),
+    "libfairlock_python.so": PackagedFile(
+        "fairlock-*-abi3-manylinux*.whl", "fairlock/_native.abi3.so"
+    ),
+    "libfairlock_node.so": PackagedFile("fairlock-linux-*-gnu-*.tgz", "package/fairlock.node"),
+    "libfairlock_java.so": PackagedFile("jni/*-linux-gnu", "libfairlock_java.so"),
+}
 
 
 @dataclass(frozen=True)
@@ -92,18 +104,22 @@ def java_libraries():
     return directory / "*"
 
 
-def extract(packages, pattern, member, destination):
-    """Copies a file out of the archive or directory in `packages` that matches `pattern`."""
-    matches = list(packages.glob(pattern))
+def extract(packages, file, destination):
+    """Copies a PackagedFile out of its archive or directory in `packages`."""
+    matches = list(packages.glob(file.package))
     if len(matches) != 1:
-        sys.exit(f"expected one {pattern} in {packages}, found {len(matches)}")
+        sys.exit(f"expected one {file.package} in {packages}, found {len(matches)}")
     [package] = matches
 
-    with tempfile.TemporaryDirectory() as contents:
+    with tempfile.TemporaryDirectory() as scratch:
         if package.is_file():
-            shutil.unpack_archive(package, contents, "zip" if package.suffix == ".whl" else None)
-            package = Path(contents)
-        shutil.copy(next(package.glob(member)), destination)
+            # shutil does not know that a wheel is a zip archive.
+            archive_format = "zip" if package.suffix == ".whl" else None
+            shutil.unpack_archive(package, scratch, archive_format)
+            contents = Path(scratch)
+        else:
+            contents = package
+        shutil.copy(next(contents.glob(file.member)), destination)
 
 
 def build_working_tree(directory, languages, packages):
@@ -118,7 +134,7 @@ def build_working_tree(directory, languages, packages):
 
     def copy_binary(name, destination):
         if packages:
-            extract(packages, *PACKAGED[name], destination)
+            extract(packages, PACKAGED[name], destination)
         else:
             shutil.copy(OUTPUT / name, destination)
 

@@ -15,7 +15,6 @@ const IN_CLUSTER: [&str; 2] = ["--peers=127.0.0.1:1,127.0.0.1:2", "--node=127.0.
 #[test]
 fn invalid_config_fails_without_creating_data() {
     let dir = TempDir::new("bad-input");
-    std::fs::write(dir.file("not-text"), [0xFF, 0xFE]).expect("write file");
 
     check_tls_files(&dir);
     check_config_file(&dir);
@@ -129,10 +128,13 @@ fn check_config_file(dir: &TempDir) {
     }
 }
 
-/// Returns paths that cannot be read as text, each with a fragment of the reason.
+/// Prepares paths that cannot be read as text, and returns each with a fragment of the reason.
 fn unreadable_paths(dir: &TempDir) -> [(String, &'static str); 3] {
+    let not_text = dir.file("not-text");
+    std::fs::write(&not_text, [0xFF, 0xFE]).expect("write file");
+
     [
-        (dir.file("not-text"), "UTF-8"),
+        (not_text, "UTF-8"),
         (dir.file("missing"), "No such file"),
         (dir.path().display().to_string(), "directory"),
     ]
@@ -247,8 +249,12 @@ fn check_listen_address(dir: &TempDir) {
 
 #[test]
 fn rejects_invalid_peer_lists() {
-    // A cluster has at most 16 nodes.
-    let many: Vec<String> = (1..=17).map(|port| format!("a:{port}")).collect();
+    const MAX_NODES: usize = 16;
+
+    let addresses = Vec::from_iter((1..=MAX_NODES + 1).map(|port| format!("a:{port}")));
+    let too_many = format!("--peers {} --node a:1", addresses.join(","));
+    let too_many_error = format!("{} peers listed, at most {MAX_NODES}", addresses.len());
+
     for (args, expected) in [
         (
             "--peers a:1,b:2 --node c:3",
@@ -258,10 +264,7 @@ fn rejects_invalid_peer_lists() {
             "--peers a:1,b:2,a:1 --node b:2",
             "--peers is `a:1,b:2,a:1`: a:1 appears twice",
         ),
-        (
-            &*format!("--peers {} --node a:1", many.join(",")),
-            "17 peers listed, at most 16",
-        ),
+        (too_many.as_str(), too_many_error.as_str()),
         ("--peers a:1,,b:2 --node a:1", "--peers is `a:1,,b:2`"),
         ("--peers a:1,b --node a:1", "\"b\" is not an address"),
         (
@@ -319,11 +322,7 @@ fn rejects_empty_secret() {
         command.env(name, "");
         let outcome = outcome(command);
         assert_eq!(outcome.code, exit::USAGE, "{name}: {outcome:?}");
-        assert!(
-            outcome
-                .err
-                .starts_with(&format!("fairlock: {name} is empty: ")),
-            "{outcome:?}"
-        );
+        let prefix = format!("fairlock: {name} is empty: ");
+        assert!(outcome.err.starts_with(&prefix), "{outcome:?}");
     }
 }

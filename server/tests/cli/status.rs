@@ -4,35 +4,41 @@ use crate::exit;
 use fairlock_test_support::{Cluster, Outcome, Process, fairlock, outcome, wait_for};
 use rustix::process::Signal;
 
+const NODES: usize = 3;
+const CLIENT_SECRET: &str = "sesame";
+const CLUSTER_SECRET: &str = "right";
 const PARTITION_WARNING: &str = "WARN in priority mode, a network partition can grant a key twice";
 
 fn status(cluster: &Cluster) -> Outcome {
     let mut command = fairlock(["status", "--servers", &cluster.list()]);
-    command.env("FAIRLOCK_SECRET", "sesame");
+    command.env("FAIRLOCK_SECRET", CLIENT_SECRET);
     outcome(command)
 }
 
 /// Repeats `fairlock status` until its outcome is the wanted one, and returns that outcome.
 fn until_status(cluster: &Cluster, wanted: impl Fn(&Outcome) -> bool) -> Outcome {
-    wait_for("the status", || Some(status(cluster)).filter(&wanted))
+    wait_for("the status", || {
+        let outcome = status(cluster);
+        wanted(&outcome).then_some(outcome)
+    })
 }
 
 fn start_node(cluster: &mut Cluster, index: usize, cluster_secret: &str) {
     let mut command = cluster.command(index);
-    command.env("FAIRLOCK_SECRET", "sesame");
+    command.env("FAIRLOCK_SECRET", CLIENT_SECRET);
     command.env("FAIRLOCK_CLUSTER_SECRET", cluster_secret);
     cluster.start_node_with(index, command);
 }
 
-/// Starts three nodes, and waits until `status` finds no problem.
+/// Starts the nodes, and waits until `status` finds no problem.
 fn start(arguments: &[&str]) -> Cluster {
-    let mut cluster = Cluster::stopped(3, arguments);
-    for index in 0..3 {
-        start_node(&mut cluster, index, "right");
+    let mut cluster = Cluster::stopped(NODES, arguments);
+    for index in 0..NODES {
+        start_node(&mut cluster, index, CLUSTER_SECRET);
     }
 
     until_status(&cluster, |status| {
-        status.code == 0 && status.out.matches(" standby ").count() == 2
+        status.code == 0 && status.out.matches(" standby ").count() == NODES - 1
     });
     cluster
 }
@@ -106,15 +112,16 @@ fn names_the_cause_of_a_raft_rejection() {
         until_status(&cluster, |status| status.out.contains("3 of 3 voters"));
         cluster.stop(index);
         if !keeps_data {
-            std::fs::remove_dir_all(cluster.data_dir(index)).unwrap();
+            std::fs::remove_dir_all(cluster.data_dir(index)).expect("remove the data");
         }
         start_node(&mut cluster, index, "wrong");
 
         // `status` fails, and names the secret as the cause.
         let failed = until_status(&cluster, |status| status.err.contains(&problem));
         let warning = failed.err.lines().find(|line| line.contains(&problem));
+        let warning = warning.expect("the problem's line");
         assert_eq!(failed.code, exit::FAILED);
-        assert!(warning.unwrap().contains("secret"), "{failed:?}");
+        assert!(warning.contains("secret"), "{failed:?}");
 
         // The leader drops the node after `failure_timeout`. By then, the healthy nodes' dials have
         // been rejected too, but only the faulty node may raise an alert.
@@ -125,7 +132,7 @@ fn names_the_cause_of_a_raft_rejection() {
 
         // The node withdraws its report once the secret is right.
         cluster.stop(index);
-        start_node(&mut cluster, index, "right");
+        start_node(&mut cluster, index, CLUSTER_SECRET);
         until_status(&cluster, |status| !status.err.contains("cannot connect"));
     }
 }

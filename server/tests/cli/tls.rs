@@ -4,6 +4,7 @@ use crate::exit;
 use crate::support::Server;
 use fairlock_test_support::{Process, TempDir, certificates, eventually, fairlock, outcome};
 use rustix::process::Signal;
+use std::time::Duration;
 
 /// Returns a directory with the files that [`certificates::write_all`] describes.
 fn certificate_dir(name: &str) -> TempDir {
@@ -24,7 +25,7 @@ fn start(dir: &TempDir, extra_args: &[&str]) -> Server {
 #[test]
 fn exposed_node_warns_of_missing_protection() {
     let dir = certificate_dir("tls-exposed");
-    std::fs::write(dir.file("secret"), "open sesame").unwrap();
+    dir.write("secret", "open sesame");
     let tls = "--tls-cert server.pem --tls-key server.key";
 
     // The listen address and other options, and the protection that the one warning must name.
@@ -69,10 +70,8 @@ fn status_reports_a_node_that_fails_tls() {
     ] {
         let servers = format!("--servers={},{}", healthy.address, node.address);
         let status = outcome(fairlock(["status", &servers, "--ca-file", &ca]));
-        assert!(
-            status.code == exit::FAILED && status.err.contains(reason),
-            "{status:?}"
-        );
+        assert_eq!(status.code, exit::FAILED, "{status:?}");
+        assert!(status.err.contains(reason), "{status:?}");
         assert!(status.out.contains(" error "), "{status:?}");
     }
 }
@@ -86,11 +85,9 @@ fn tls_error_has_no_connectivity_hint() {
 
     let refused = server.run(&["locks", "--ca-file", &other]);
     assert_eq!(refused.code, exit::UNREACHABLE, "{refused:?}");
-    assert!(
-        refused.err.contains("certificate")
-            && !refused.err.contains("check that the server is running"),
-        "{refused:?}"
-    );
+    assert!(refused.err.contains("certificate"), "{refused:?}");
+    let hint = "check that the server is running";
+    assert!(!refused.err.contains(hint), "{refused:?}");
 }
 
 #[test]
@@ -165,8 +162,8 @@ fn sighup_reloads_certificates() {
     assert_eq!(status("ca.pem"), 0);
 
     // The new certificate is signed by another CA, which shows when the server uses it.
-    std::fs::copy(dir.file("stranger.pem"), dir.file("server.pem")).expect("copied");
-    std::fs::copy(dir.file("stranger.key"), dir.file("server.key")).expect("copied");
+    std::fs::copy(dir.file("stranger.pem"), dir.file("server.pem")).expect("copy file");
+    std::fs::copy(dir.file("stranger.key"), dir.file("server.key")).expect("copy file");
     server.signal(Signal::HUP);
     eventually("the new certificate is used", || {
         status("other-ca.pem") == 0
@@ -175,7 +172,7 @@ fn sighup_reloads_certificates() {
     process.wait_for_stderr("reloaded file setting=tls_cert");
 
     // An invalid file is reported, and does not stop the server.
-    std::fs::write(dir.file("server.pem"), "nonsense").expect("written");
+    dir.write("server.pem", "nonsense");
     process.signal(Signal::HUP);
     let line = process.wait_for_stderr("reload failed");
     assert!(line.contains("server.pem: no certificate found"), "{line}");
@@ -214,7 +211,7 @@ fn warns_before_the_certificate_expires() {
     let dir = TempDir::new("expiring");
     let options = certificates::CertOptions {
         // An hour and a half, which the warning rounds down.
-        expiry: certificates::Expiry::After(std::time::Duration::from_secs(90 * 60)),
+        expiry: certificates::Expiry::After(Duration::from_secs(90 * 60)),
         ..Default::default()
     };
     let certificate = dir.file("server.pem");
@@ -224,6 +221,6 @@ fn warns_before_the_certificate_expires() {
     let mut server = start(&dir, &[]).process();
     let line = server.wait_for_stderr("TLS certificate expires soon");
     assert!(line.contains(" WARN "), "{line}");
-    let mut fields = line.split_whitespace();
-    assert!(fields.any(|field| field == "hours_left=1"), "{line}");
+    let fields = Vec::from_iter(line.split_whitespace());
+    assert!(fields.contains(&"hours_left=1"), "{line}");
 }

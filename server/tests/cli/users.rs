@@ -5,16 +5,40 @@ use crate::hash_secret::hash;
 use crate::security_guide::code_blocks;
 use crate::support::{Server, closed_pipe};
 use fairlock::__internal::Block;
-use fairlock::{Client, Error, ErrorKind};
+use fairlock::{Client, Error, ErrorCode, ErrorKind};
 use fairlock_test_support::{Outcome, Process, TempDir, eventually, fairlock, outcome};
 use rustix::process::Signal;
 use std::time::Duration;
 
-/// Returns an entry of a users file. All arguments but `name` are TOML.
-fn user(name: &str, secret: &str, keys: &str, permissions: &str) -> String {
+/// The key prefixes of a user without a restriction on keys.
+const ALL_KEYS: &[&str] = &[""];
+
+/// The row limit of a listing, which is more than any test here needs.
+const ROW_LIMIT: u32 = 10;
+
+/// Returns an entry of a users file. The user's login is `name:password`.
+fn user(name: &str, password: &str, prefixes: &[&str], permissions: &[&str]) -> String {
+    let secret = format!("secret = \"{password}\"");
+    user_with_secret_line(name, &secret, prefixes, permissions)
+}
+
+/// Like [`user`], but the entry has only the hash of the password.
+fn hashed_user(name: &str, password: &str, prefixes: &[&str], permissions: &[&str]) -> String {
+    let hashed = hash(&format!("{password}\n"));
+    assert_eq!(hashed.code, 0, "{hashed:?}");
+    user_with_secret_line(name, hashed.out.trim(), prefixes, permissions)
+}
+
+fn user_with_secret_line(
+    name: &str,
+    secret: &str,
+    prefixes: &[&str],
+    permissions: &[&str],
+) -> String {
+    // The debug format of these slices is valid TOML.
     format!(
         "[[user]]\nname = \"{name}\"\n{secret}\n\
-         key_prefixes = [{keys}]\npermissions = [{permissions}]\n"
+         key_prefixes = {prefixes:?}\npermissions = {permissions:?}\n"
     )
 }
 
@@ -31,7 +55,7 @@ fn locks_are_listed_and_released_by_user() {
     const USER_COLUMN: usize = 6;
 
     let dir = TempDir::new("users-bulk");
-    let entry = |name| user(name, &format!("secret = \"{name}\""), "\"\"", "\"lock\"");
+    let entry = |name| user(name, name, ALL_KEYS, &["lock"]);
     let file = dir.write("users.toml", &(entry("a") + &entry("b")));
     let server = Server::start_with(&["--users-file", &file], &[("FAIRLOCK_SECRET", "root")]);
 
@@ -99,7 +123,7 @@ fn locks_are_listed_and_released_by_user() {
 #[test]
 fn broken_pipe_does_not_hide_a_denied_bulk_release() {
     let dir = TempDir::new("users-bulk");
-    let entry = user("a", "secret = \"a\"", "\"\"", "\"list\"");
+    let entry = user("a", "a", ALL_KEYS, &["list"]);
     let file = dir.write("users.toml", &entry);
     let server = Server::start_with(&["--users-file", &file], &[("FAIRLOCK_SECRET", "root")]);
     let acquired = as_user(&server, "root", &["acquire", "--lease", "1h", "x:job"]);
@@ -190,17 +214,12 @@ fn documented_users_file_works() {
 #[test]
 fn users_file_allows_public_listener() {
     let dir = TempDir::new("users-beyond");
-    let file = dir.write("users.toml", &user("a", "secret = \"x\"", "\"\"", ""));
-    let mut command = fairlock(["--listen", "0.0.0.0:0", "--ephemeral"]);
-    assert_eq!(outcome(command).code, exit::USAGE);
+    let file = dir.write("users.toml", &user("a", "x", ALL_KEYS, &[]));
+    let public = ["--listen", "0.0.0.0:0", "--ephemeral"];
+    assert_eq!(outcome(fairlock(public)).code, exit::USAGE);
 
-    command = fairlock([
-        "--listen",
-        "0.0.0.0:0",
-        "--ephemeral",
-        "--users-file",
-        &file,
-    ]);
+    let mut command = fairlock(public);
+    command.args(["--users-file", &file]);
     let mut server = Process::start(command);
     assert!(server.line().starts_with("listening on 0.0.0.0:"));
 }
@@ -208,15 +227,13 @@ fn users_file_allows_public_listener() {
 #[test]
 fn sighup_reloads_users() {
     let dir = TempDir::new("users-hup");
-    let all = "\"lock\", \"inspect\"";
-    let file = dir.write("users.toml", &user("a", "secret = \"x\"", "\"\"", all));
+    let permissions = &["lock", "inspect"];
+    let file = dir.write("users.toml", &user("a", "x", ALL_KEYS, permissions));
     let server = Server::start_with(&["--users-file", &file], &[]);
     assert_eq!(as_user(&server, "a:x", &["inspect", "k"]).code, 0);
 
     // The password changes from `x` to `y`, which is stored as a hash.
-    let hashed = hash("y\n");
-    assert_eq!(hashed.code, 0, "{hashed:?}");
-    dir.write("users.toml", &user("a", hashed.out.trim(), "\"\"", all));
+    dir.write("users.toml", &hashed_user("a", "y", ALL_KEYS, permissions));
     server.signal(Signal::HUP);
     eventually("the new secret is accepted", || {
         as_user(&server, "a:y", &["inspect", "k"]).code == 0
@@ -249,13 +266,10 @@ fn sighup_reloads_users() {
 #[test]
 fn reload_refuses_user_whose_login_is_the_shared_secret() {
     let dir = TempDir::new("users-shared");
-    let file = dir.write("users.toml", &user("a", "secret = \"x\"", "\"\"", ""));
+    let file = dir.write("users.toml", &user("a", "x", ALL_KEYS, &[]));
     let server = Server::start_with(&["--users-file", &file], &[("FAIRLOCK_SECRET", "b:y")]);
 
-    dir.write(
-        "users.toml",
-        &user("b", hash("y\n").out.trim(), "\"b\"", ""),
-    );
+    dir.write("users.toml", &hashed_user("b", "y", &["b"], &[]));
     server.signal(Signal::HUP);
     // If the hash is slow, the server first reports a timeout.
     let line = server
@@ -264,6 +278,7 @@ fn reload_refuses_user_whose_login_is_the_shared_secret() {
     assert!(line.contains("reload failed"), "{line}");
 }
 
+/// Connects a library client with the given credentials.
 fn client(server: &Server, secret: &str) -> Client {
     let client = Client::builder().servers(&server.address).secret(secret);
     let client = client.build().expect("options");
@@ -274,7 +289,7 @@ fn client(server: &Server, secret: &str) -> Client {
 fn assert_denied<T: std::fmt::Debug>(what: &str, result: Result<T, Error>) {
     let error = result.expect_err(what);
     let denied = ErrorKind::Refused {
-        code: fairlock::ErrorCode::Denied,
+        code: ErrorCode::Denied,
     };
     assert_eq!(error.kind(), &denied, "{what}: {error}");
 }
@@ -282,9 +297,9 @@ fn assert_denied<T: std::fmt::Debug>(what: &str, result: Result<T, Error>) {
 #[test]
 fn queries_require_permission() {
     let dir = TempDir::new("users-look");
-    let text = user("locker", "secret = \"x\"", "\"\"", "\"lock\"")
-        + &user("inspector", "secret = \"y\"", "\"a:\"", "\"inspect\"")
-        + &user("lister", "secret = \"z\"", "\"a:\"", "\"list\"");
+    let text = user("locker", "x", ALL_KEYS, &["lock"])
+        + &user("inspector", "y", &["a:"], &["inspect"])
+        + &user("lister", "z", &["a:"], &["list"]);
     let file = dir.write("users.toml", &text);
     let server = Server::start_with(&["--users-file", &file], &[]);
     let locker = client(&server, "locker:x");
@@ -299,12 +314,12 @@ fn queries_require_permission() {
         ("lister", &lister, "a:k"),
     ] {
         assert_denied(name, client.inspect(key).block());
-        assert_denied(name, client.waiters(key, 10).block());
+        assert_denied(name, client.waiters(key, ROW_LIMIT).block());
     }
 
     // Listing and acquiring each need their own permission.
     for client in [&locker, &inspector] {
-        assert_denied("locks", client.locks("", None, 10).block());
+        assert_denied("locks", client.locks("", None, ROW_LIMIT).block());
     }
     assert_denied(
         "acquire",
@@ -312,10 +327,16 @@ fn queries_require_permission() {
     );
 
     // Each user can do what it is permitted to.
-    let queue = inspector.waiters("a:k", 10).block().expect("permitted");
+    let queue = inspector
+        .waiters("a:k", ROW_LIMIT)
+        .block()
+        .expect("permitted");
     assert_eq!(queue.count, 0);
     assert!(inspector.inspect("a:k").block().is_ok());
-    let page = lister.locks("", None, 10).block().expect("permitted");
+    let page = lister
+        .locks("", None, ROW_LIMIT)
+        .block()
+        .expect("permitted");
     assert_eq!(page.locks.len(), 1);
     assert!(lock.release().block().expect("release"));
 }
@@ -323,43 +344,45 @@ fn queries_require_permission() {
 #[test]
 fn reload_cancels_only_denied_waiters() {
     let dir = TempDir::new("users-rights");
-    let root = user("root", "secret = \"x\"", "\"\"", "\"lock\", \"inspect\"");
-    let a = |keys: &str| user("a", "secret = \"y\"", keys, "\"lock\"") + &root;
-    let file = dir.write("users.toml", &a("\"old:\", \"both:\""));
+    let root = user("root", "x", ALL_KEYS, &["lock", "inspect"]);
+    let users = |prefixes: &[&str]| user("a", "y", prefixes, &["lock"]) + &root;
+    let file = dir.write("users.toml", &users(&["old:", "both:"]));
     let server = Server::start_with(&["--users-file", &file], &[]);
 
     // User `a` holds one key, and waits for two that root holds.
-    let root = client(&server, "root:x");
-    let held = ["old:k", "both:k"].map(|key| root.acquire(key).block().expect("permitted"));
+    let root_client = client(&server, "root:x");
+    let _old = root_client.acquire("old:k").block().expect("permitted");
+    let both = root_client.acquire("both:k").block().expect("permitted");
+
     let a_client = client(&server, "a:y");
-    let renewed = a_client
+    let kept = a_client
         .acquire("both:kept")
         .lease(Duration::from_secs(600))
-        .keep_alive();
-    let renewed = renewed.block().expect("permitted");
+        .keep_alive()
+        .block()
+        .expect("permitted");
 
-    let waiting = ["old:k", "both:k"].map(|key| {
+    let [revoked, allowed] = ["old:k", "both:k"].map(|key| {
         let client = a_client.clone();
         std::thread::spawn(move || client.acquire(key).block())
     });
-    eventually("both requests are queued", || {
-        ["old:k", "both:k"]
-            .iter()
-            .all(|key| root.waiters(key, 1).block().expect("permitted").count == 1)
-    });
+    for key in ["old:k", "both:k"] {
+        eventually("the request is queued", || {
+            let queue = root_client.waiters(key, ROW_LIMIT).block();
+            queue.expect("permitted").count == 1
+        });
+    }
 
     // The reload replaces the prefix `old:` by `new:`.
-    dir.write("users.toml", &a("\"both:\", \"new:\""));
+    dir.write("users.toml", &users(&["both:", "new:"]));
     server.signal(Signal::HUP);
-    let [lost, allowed] = waiting;
     assert_denied(
         "revoked prefix",
-        lost.join().expect("no panic").map(|lock| lock.token()),
+        revoked.join().expect("no panic").map(|lock| lock.token()),
     );
 
     // The other request stays queued, and is granted in its turn.
     assert!(!allowed.is_finished());
-    let [_, both] = held;
     assert!(both.release().block().expect("release"));
     let lock = allowed.join().expect("no panic").expect("still queued");
     assert!(lock.release().block().expect("release"));
@@ -373,8 +396,8 @@ fn reload_cancels_only_denied_waiters() {
         "revoked prefix",
         a_client.try_acquire("old:other").block().map(|_| ()),
     );
-    renewed.renew().block().expect("held lock");
-    assert!(renewed.is_held());
+    kept.renew().block().expect("held lock");
+    assert!(kept.is_held());
 
     // The server logs that it has applied the reload to the open connections.
     let mut process = server.process();
@@ -384,10 +407,8 @@ fn reload_cancels_only_denied_waiters() {
 #[test]
 fn revoked_user_is_disconnected() {
     let dir = TempDir::new("users-gone");
-    let root = user("root", "secret = \"x\"", "\"\"", "\"lock\", \"inspect\"");
-    let text = user("a", "secret = \"y\"", "\"\"", "\"lock\"")
-        + &user("b", "secret = \"v\"", "\"\"", "\"lock\"")
-        + &root;
+    let root = user("root", "x", ALL_KEYS, &["lock", "inspect"]);
+    let text = user("a", "y", ALL_KEYS, &["lock"]) + &user("b", "v", ALL_KEYS, &["lock"]) + &root;
     let file = dir.write("users.toml", &text);
     let server = Server::start_with(&["--users-file", &file], &[]);
 
@@ -399,20 +420,20 @@ fn revoked_user_is_disconnected() {
         std::thread::spawn(move || client.acquire("k").block().map(|lock| lock.token()))
     });
     eventually("both requests are queued", || {
-        let queue = root_client.waiters("k", 1).block().expect("permitted");
+        let queue = root_client
+            .waiters("k", ROW_LIMIT)
+            .block()
+            .expect("permitted");
         queue.count == 2
     });
 
     // User `a` is removed, and the password of `b` changes.
-    dir.write(
-        "users.toml",
-        &(user("b", "secret = \"z\"", "\"\"", "\"lock\"") + &root),
-    );
+    dir.write("users.toml", &(user("b", "z", ALL_KEYS, &["lock"]) + &root));
     server.signal(Signal::HUP);
     for waiting in waiting {
         let error = waiting.join().expect("no panic").expect_err("revoked");
         let auth = ErrorKind::Refused {
-            code: fairlock::ErrorCode::Auth,
+            code: ErrorCode::Auth,
         };
         assert_eq!(error.kind(), &auth, "{error}");
     }
@@ -424,18 +445,20 @@ fn warns_about_world_readable_secrets() {
     use std::os::unix::fs::PermissionsExt;
 
     let dir = TempDir::new("users-mode");
-    let users = dir.write("users.toml", &user("a", "secret = \"x\"", "\"\"", ""));
+    let users = dir.write("users.toml", &user("a", "x", ALL_KEYS, &[]));
     let secret = dir.write("secret", "y\n");
     let config = dir.write("config.toml", "cluster_secret = \"z\"\n");
     fairlock_test_support::certificates::write_all(dir.path());
     let certificate = dir.file("server.pem");
     let key = dir.file("server.key");
 
-    let start = |mode: u32| {
+    // Starts and stops a server whose secret files have `mode`, and returns its log.
+    let log_with_mode = |mode: u32| {
         for file in [&users, &secret, &config, &key] {
             let permissions = std::fs::Permissions::from_mode(mode);
             std::fs::set_permissions(file, permissions).expect("chmod");
         }
+
         let arguments = ["--users-file", &users, "--secret-file", &secret];
         let env = [
             ("FAIRLOCK_CONFIG", &*config),
@@ -448,7 +471,7 @@ fn warns_about_world_readable_secrets() {
     };
 
     // Each file that everyone can read causes exactly one warning.
-    let log = start(0o644);
+    let log = log_with_mode(0o644);
     for file in [&users, &secret, &config, &key] {
         let lines: Vec<&str> = log.lines().filter(|line| line.contains(file)).collect();
         assert!(
@@ -458,15 +481,14 @@ fn warns_about_world_readable_secrets() {
     }
 
     // Access by the group causes no warning.
-    assert!(!start(0o640).contains(" mode="));
+    assert!(!log_with_mode(0o640).contains(" mode="));
 }
 
 /// A prefix is literal, so a `*` in it is almost certainly a mistake.
 #[test]
 fn warns_about_wildcard_prefix() {
     let dir = TempDir::new("users-star");
-    let text = user("starry", "secret = \"x\"", "\"order:*\"", "")
-        + &user("plain", "secret = \"y\"", "\"order:\"", "");
+    let text = user("starry", "x", &["order:*"], &[]) + &user("plain", "y", &["order:"], &[]);
     let users = dir.write("users.toml", &text);
 
     let process = Server::start_with(&["--users-file", &users], &[]).process();

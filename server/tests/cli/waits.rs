@@ -1,14 +1,14 @@
 //! How a failed or long acquire is explained.
 
 use crate::exit;
-use crate::support::Server;
+use crate::support::{Server, expect_exit};
 use fairlock_test_support::Process;
 use std::time::Duration;
 
 #[test]
 fn failed_acquire_names_holder() {
     let server = Server::start();
-    server.run(&["--name", "worker-7", "acquire", "k"]);
+    expect_exit(&server, "--name worker-7 acquire k", 0);
 
     for (option, expected) in [
         (
@@ -29,23 +29,26 @@ fn failed_acquire_names_holder() {
 /// A job that would wait forever must leave a trace in its log.
 #[test]
 fn unlimited_wait_names_holder_without_a_terminal() {
+    // The notice comes after 40 s, which would use up most of the timeout of `wait_for_stderr`.
+    // The test sleeps through nearly all of that time first.
+    const ALMOST_NOTICE_DELAY: Duration = Duration::from_secs(38);
+
     let server = Server::start();
-    server.run(&["--name", "worker-7", "acquire", "--lease=1h", "k"]);
+    expect_exit(&server, "--name worker-7 acquire --lease=1h k", 0);
     let start = |line: &str| Process::start(server.fairlock(line.split(' ')));
 
     // A limited wait and a candidate get no notice.
     let quiet = ["run --wait=1h k -- true", "elect k value -- true"].map(start);
     let unlimited = ["run k -- true", "acquire k"].map(start);
+    std::thread::sleep(ALMOST_NOTICE_DELAY);
 
-    // The notice comes after 40 s, which would use up most of the timeout of `wait_for_stderr`.
-    std::thread::sleep(Duration::from_secs(38));
     // Each of these commands is killed after its notice, so that it cannot take the lock later.
     for mut command in unlimited {
         command.wait_for_stderr(r#"held by "worker-7""#);
     }
 
     // The other two have waited as long. They now run, and have printed nothing.
-    server.run(&["release", "--force", "k"]);
+    expect_exit(&server, "release --force k", 0);
     for command in quiet {
         assert_eq!(command.wait().err, "");
     }

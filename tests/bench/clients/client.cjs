@@ -3,9 +3,15 @@
 
 'use strict'
 
+const assert = require('node:assert')
 const { randomUUID } = require('node:crypto')
 const { createInterface } = require('node:readline')
 const { setTimeout: sleep } = require('node:timers/promises')
+
+// The default lease of fairlock, so that the plain Redis lock has the same.
+const LEASE_MS = 30_000
+// How long the `contend` workload holds its key.
+const HOLD_MS = 1
 
 const [library, address] = process.argv.slice(2)
 
@@ -19,10 +25,11 @@ const libraries = {
 
   // The plain Redis recipe, which does not wait. If the key was held, the release reports that.
   async ioredis(options = {}) {
-    const redis = new (require('ioredis'))(address, options)
+    const Redis = require('ioredis')
+    const redis = new Redis(address, options)
     return async (key) => {
       const token = randomUUID()
-      await redis.set(key, token, 'PX', 30_000, 'NX')
+      await redis.set(key, token, 'PX', LEASE_MS, 'NX')
       return { release: () => redis.call('delex', key, 'IFEQ', token) }
     }
   },
@@ -30,8 +37,9 @@ const libraries = {
   'ioredis-pipelining': () => libraries.ioredis({ enableAutoPipelining: true }),
 
   async 'redis-semaphore'() {
-    const redis = new (require('ioredis'))(address)
+    const Redis = require('ioredis')
     const { Mutex } = require('redis-semaphore')
+    const redis = new Redis(address)
     return async (key) => {
       const mutex = new Mutex(redis, key)
       await mutex.acquire()
@@ -42,37 +50,69 @@ const libraries = {
 
 const prefix = `bench:${process.pid.toString(16).padStart(6, '0')}`
 // Starts at eight digits, so that all keys have 20 bytes.
-let nextKey = 10_000_000
+let keyNumber = 10_000_000
 
-// Times each wait if the tasks contend, and otherwise each pair of an acquire and a release.
-async function measure(acquire, contend, tasks, seconds) {
-  const start = performance.now()
+function newKey() {
+  const key = prefix + keyNumber
+  keyNumber += 1
+  return key
+}
 
-  async function work() {
-    const micros = []
+const toMicros = (millis) => Math.round(millis * 1000)
+
+// Each workload runs one task until the time `end`, and returns its samples in microseconds. It
+// takes at least one sample.
+const workloads = {
+  // Times each pair of an acquire and a release.
+  async pairs(acquire, end) {
+    const samples = []
     let before = performance.now()
     do {
-      const lock = await acquire(contend ? 'contended' : prefix + nextKey++)
-      const granted = contend && performance.now()
-      if (contend) await sleep(1)
-      if (!(await lock.release())) throw new Error('a lock was not held')
+      const lock = await acquire(newKey())
+      const wasHeld = await lock.release()
+      assert(wasHeld, 'a lock was not held')
 
       const now = performance.now()
-      micros.push(Math.round(((contend ? granted : now) - before) * 1000))
+      samples.push(toMicros(now - before))
       before = now
-    } while (before - start < seconds * 1000)
-    return micros
-  }
+    } while (before < end)
+    return samples
+  },
 
-  const micros = await Promise.all(Array.from({ length: tasks }, work))
+  // Times each wait for the one key that all tasks use.
+  async contend(acquire, end) {
+    const samples = []
+    let before = performance.now()
+    do {
+      const lock = await acquire('contended')
+      samples.push(toMicros(performance.now() - before))
+
+      await sleep(HOLD_MS)
+      const wasHeld = await lock.release()
+      assert(wasHeld, 'a lock was not held')
+      before = performance.now()
+    } while (before < end)
+    return samples
+  },
+}
+
+// Runs `tasks` copies of a workload, and prints the two lines of the reply.
+async function measure(acquire, workload, tasks, seconds) {
+  const start = performance.now()
+  const end = start + seconds * 1000
+  const running = Array.from({ length: tasks }, () => workload(acquire, end))
+  const samples = await Promise.all(running)
+
   console.log(String((performance.now() - start) / 1000))
-  console.log(JSON.stringify(micros))
+  console.log(JSON.stringify(samples))
 }
 
 libraries[library]().then(async (acquire) => {
   for await (const line of createInterface(process.stdin)) {
     const [workload, tasks, seconds] = line.split(' ')
-    await measure(acquire, workload === 'contend', Number(tasks), Number(seconds))
+    await measure(acquire, workloads[workload], Number(tasks), Number(seconds))
   }
+
+  // The open connections would keep the process running.
   process.exit()
 })
