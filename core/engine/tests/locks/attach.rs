@@ -63,6 +63,7 @@ fn retry_returns_new_token_and_renews() {
 
 #[test]
 fn keeps_mode_value_and_min_hold() {
+    const BEFORE_ATTACH: u64 = 4000;
     let (mut node, [a, b]) = setup();
     let options = GrantOptions {
         min_hold: Millis(MIN_HOLD),
@@ -72,7 +73,7 @@ fn keeps_mode_value_and_min_hold() {
     };
     let old = granted(node.submit(a, "k", options, Wait::No, None));
     node.queue(a, "k", None);
-    node.advance(4000);
+    node.advance(BEFORE_ATTACH);
 
     let new = attach(&mut node, b, old.token, None).unwrap();
     let row = node.row("k");
@@ -88,7 +89,7 @@ fn keeps_mode_value_and_min_hold() {
     );
 
     // The minimum hold time still counts from the original grant.
-    node.expect_grant_after(MIN_HOLD - 4000, a);
+    node.expect_grant_after(MIN_HOLD - BEFORE_ATTACH, a);
 }
 
 /// The other side of a split brain still has the grant as it was before the attach.
@@ -110,8 +111,8 @@ fn only_winner_of_conflict_can_be_attached() {
     let loser = node.hold(a, "k").token;
     let winner = foreign(3, "k", 5);
     node.merge(&winner);
-    node.engine.advance_term(node.now, term(2)).unwrap();
-    node.advance(0);
+    node.advance_term();
+    node.run_due_work();
 
     assert_eq!(attach(&mut node, b, loser, tag(1, 0)), None);
     let new = attach(&mut node, b, winner.token, tag(2, 0)).unwrap();
@@ -125,12 +126,14 @@ fn attach_during_conflict_scan_leaves_one_holder() {
     let lower = node.hold(a, "k").token;
     let higher = foreign(3, "k", 5);
     node.merge(&higher);
-    node.engine.advance_term(node.now, term(2)).unwrap();
+    node.advance_term();
 
-    // A conflict scan gets half of the budget. It gets only as far as the higher token.
-    node.handle_timeout(4);
+    // The conflict scan spends one unit to start and one to visit the higher token, and then stops.
+    // It gets half of the step's budget.
+    let scan_budget = 2;
+    node.handle_timeout(2 * scan_budget);
     let new = attach(&mut node, b, lower, tag(1, 0)).unwrap();
-    node.advance(0);
+    node.run_due_work();
 
     // The new token is from term 2, so it now outranks the merged one.
     let mut renew = |token| node.engine.renew(node.now, key("k"), token, Millis(1));
@@ -145,9 +148,9 @@ fn leader_stays_the_leader() {
         campaign: true,
         ..Millis(LEASE).into()
     };
-    let result = node.submit(a, "k", options, Wait::No, None);
+    let old = granted(node.submit(a, "k", options, Wait::No, None));
 
-    let new = attach(&mut node, b, granted(result).token, None);
+    let new = attach(&mut node, b, old.token, None);
     let standby = node.standby();
     let leader = standby.engine.table().leader(key("k"));
     assert_eq!(leader.map(|leader| leader.token), new);
@@ -155,6 +158,7 @@ fn leader_stays_the_leader() {
 
 #[test]
 fn retry_ends_one_grant_although_attaches_reuse_its_tag() {
+    const HOLDERS: u64 = 10;
     let (mut node, [a]) = setup();
     let acquire = |node: &mut Fixture, tag| {
         let options = GrantOptions {
@@ -166,7 +170,7 @@ fn retry_ends_one_grant_although_attaches_reuse_its_tag() {
     };
 
     // All attaches use the same tag. Their short leases run out, so the grants are only retained.
-    for _ in 0..10 {
+    for _ in 0..HOLDERS {
         let old = acquire(&mut node, None).token;
         attach(&mut node, a, old, tag(1, 0)).unwrap();
     }
@@ -174,5 +178,5 @@ fn retry_ends_one_grant_although_attaches_reuse_its_tag() {
 
     // An acquire with that tag counts as a retry, and replaces one of the grants with a new one.
     acquire(&mut node, tag(1, 0));
-    assert_eq!(node.row("k").holders, 10);
+    assert_eq!(node.row("k").holders, HOLDERS);
 }

@@ -25,14 +25,13 @@ fn valid(node: &Fixture) -> Vec<bool> {
     holders.map(|row| row.state == GrantState::Held).collect()
 }
 
-/// Returns a loser of client 1, and the winner that was merged.
-fn conflict(node: &mut Fixture, connection: ConnectionId) -> (GrantId, Grant) {
-    let loser = node.hold(connection, "k");
+/// Merges an exclusive grant of `k` that outranks the node's own, and returns it.
+fn merge_winner(node: &mut Fixture) -> Grant {
     let winner = foreign(3, "k", 5);
     node.merge(&winner);
-    node.engine.advance_term(node.now, term(2)).unwrap();
-    node.advance(0);
-    (loser, winner)
+    node.advance_term();
+    node.run_due_work();
+    winner
 }
 
 #[test]
@@ -60,7 +59,7 @@ fn higher_token_wins() {
     for (modes, expected) in cases {
         let (mut node, []) = setup();
         merge_all(&mut node, modes);
-        node.advance(0);
+        node.run_due_work();
         assert_eq!(valid(&node), *expected, "{modes:?}");
         assert_eq!(node.standby().contents(), node.contents());
     }
@@ -78,20 +77,21 @@ fn request_is_not_its_own_rival() {
             });
         }
 
-        node.advance(0);
+        node.run_due_work();
         assert_eq!(valid(&node), [true, true]);
     }
 }
 
 #[test]
 fn ended_grant_is_no_rival() {
+    const PAUSE: u64 = 10;
     let retained = Grant {
         retained: Some(EndReason::Released),
-        min_hold: Millis(20_000),
+        min_hold: Millis(FOREIGN_REMAINING),
         ..foreign(3, "k", 5)
     };
     let expired = Grant {
-        remaining: Millis(10),
+        remaining: Millis(PAUSE),
         ..foreign(3, "k", 5)
     };
 
@@ -106,7 +106,7 @@ fn ended_grant_is_no_rival() {
         node.engine.set_paused(true);
         node.merge(&leader);
         node.merge(&higher);
-        node.advance(10);
+        node.advance(PAUSE);
         node.engine.set_paused(false);
         node.advance(1);
 
@@ -118,7 +118,8 @@ fn ended_grant_is_no_rival() {
 #[test]
 fn loser_is_reported_once_and_stays_stale() {
     let (mut node, [a, b]) = setup();
-    let (loser, winner) = conflict(&mut node, a);
+    let loser = node.hold(a, "k");
+    let winner = merge_winner(&mut node);
     let by = winner.owner.clone();
     assert_eq!(node.ended(), [(loser.token, EndCause::Outranked { by })]);
 
@@ -128,11 +129,8 @@ fn loser_is_reported_once_and_stays_stale() {
         outranked: false,
         ..copy.unwrap()
     });
-    let released = node
-        .engine
-        .release(node.now, CLOSED, key("k"), winner.token);
-    assert!(released);
-    node.advance(0);
+    assert!(node.release_token("k", winner.token));
+    node.run_due_work();
     assert_eq!(node.ended(), []);
 
     // The loser is now the only holder, but its token is stale here and after a failover.
@@ -154,7 +152,7 @@ fn released_grant_is_no_rival_before_the_merge_removes_it() {
     let last = foreign(3, "k", 2).token;
     let tombstone = Record::TokensReleased { first: last, last };
     node.engine.merge(node.now, tombstone);
-    node.advance(0);
+    node.run_due_work();
     assert_eq!(node.ended(), []);
 }
 
@@ -176,13 +174,11 @@ fn grant_that_the_other_side_outranked_becomes_stale() {
 fn loser_blocks_waiters_until_it_releases_or_expires() {
     for releases in [false, true] {
         let (mut node, [a, b]) = setup();
-        let (loser, winner) = conflict(&mut node, a);
+        let loser = node.hold(a, "k");
+        let winner = merge_winner(&mut node);
         node.queue(b, "k", None);
 
-        let released = node
-            .engine
-            .release(node.now, CLOSED, key("k"), winner.token);
-        assert!(released);
+        assert!(node.release_token("k", winner.token));
         assert_eq!(node.completions(), []);
 
         if releases {
@@ -194,11 +190,9 @@ fn loser_blocks_waiters_until_it_releases_or_expires() {
         }
 
         // The loser's end is not reported a second time.
-        let ended = node
-            .ended()
-            .into_iter()
-            .filter(|ended| ended.0 == loser.token);
-        assert_eq!(ended.count(), 1);
+        let ended = node.ended();
+        let reports = ended.iter().filter(|(token, _)| *token == loser.token);
+        assert_eq!(reports.count(), 1);
     }
 }
 
@@ -206,14 +200,11 @@ fn loser_blocks_waiters_until_it_releases_or_expires() {
 fn retry_does_not_receive_outranked_grant() {
     let (mut node, [a]) = setup();
     let loser = granted(node.request(a, "k", tag(1, 0)));
-    let winner = foreign(3, "k", 5);
-    node.merge(&winner);
-    node.engine.advance_term(node.now, term(2)).unwrap();
-    node.advance(0);
+    let winner = merge_winner(&mut node);
+    node.release_token("k", winner.token);
 
-    node.engine
-        .release(node.now, CLOSED, key("k"), winner.token);
-    assert_ne!(granted(node.request(a, "k", tag(1, 1))).token, loser.token);
+    let retried = granted(node.request(a, "k", tag(1, 1)));
+    assert_ne!(retried.token, loser.token);
 }
 
 /// The active node fails after the merge, but before it has scanned the key for conflicts.
@@ -223,22 +214,25 @@ fn successor_resolves_unfinished_merge() {
     merge_all(&mut node, &[Exclusive, Exclusive]);
     let mut standby = node.standby();
     standby.promote(Leases::Restart);
-    standby.advance(0);
+    standby.run_due_work();
     assert_eq!(valid(&standby), [false, true]);
 }
 
 #[test]
 fn many_losers_take_many_steps() {
+    const READERS: usize = 100;
+    const BUDGET: usize = READERS / 5;
     let (mut node, []) = setup();
-    let mut modes = vec![Shared; 100];
+    let mut modes = vec![Shared; READERS];
     modes.push(Exclusive);
     merge_all(&mut node, &modes);
 
-    // With a budget of 20, one step outranks only some of the 100 readers.
-    assert!(node.handle_timeout(20));
-    let first = node.ended().len();
-    assert!((1..20).contains(&first), "{first}");
+    // One step outranks some of the readers, but stays within its budget.
+    assert!(node.handle_timeout(BUDGET));
+    let in_first_step = node.ended().len();
+    assert!((1..BUDGET).contains(&in_first_step), "{in_first_step}");
 
-    node.advance(0);
-    assert_eq!(first + node.ended().len(), 100);
+    node.run_due_work();
+    let in_later_steps = node.ended().len();
+    assert_eq!(in_first_step + in_later_steps, READERS);
 }

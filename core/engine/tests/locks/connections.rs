@@ -2,6 +2,20 @@
 
 use crate::fixture::*;
 
+/// The number of waiters that a close cleans up at once, in the tests of incremental cleanup.
+const BATCH: u64 = 2;
+
+fn setup_with_small_batches<const N: usize>() -> (Fixture, [ConnectionId; N]) {
+    setup_with(|config| config.cleanup_batch_size = BATCH as u32)
+}
+
+/// Queues untagged waiters, which get no grace period when their connection closes.
+fn queue_untagged(node: &mut Fixture, from: ConnectionId, name: &str, count: u64) {
+    for _ in 0..count {
+        node.queue(from, name, None);
+    }
+}
+
 #[test]
 fn grant_outlives_connection() {
     let (mut node, [a]) = setup();
@@ -30,17 +44,19 @@ fn reconnect_keeps_position() {
 
 #[test]
 fn reconnect_keeps_deadline() {
+    const WAIT: u64 = 1000;
+    const LEFT_AT_RETRY: u64 = 100;
     let (mut node, [a, b]) = setup();
     node.hold(a, "k");
-    node.acquire(b, "k", LEASE, wait(1000), tag(1, 0));
-    node.advance(1000 - 100);
+    node.acquire(b, "k", LEASE, wait(WAIT), tag(1, 0));
+    node.advance(WAIT - LEFT_AT_RETRY);
 
-    // The retry asks for a longer wait, but only 100 ms of the first one are left.
+    // The retry asks for a longer wait, but gets only the rest of the first one.
     node.disconnect(b, &[]);
     let b = node.connect(2);
-    node.acquire(b, "k", LEASE, wait(5000), tag(1, 1));
+    node.acquire(b, "k", LEASE, wait(5 * WAIT), tag(1, 1));
 
-    node.advance(100 - 1);
+    node.advance(LEFT_AT_RETRY - 1);
     assert_eq!(node.completions(), []);
     node.advance(1);
     assert_eq!(node.completions(), [(b, WaitOutcome::TimedOut)]);
@@ -48,11 +64,13 @@ fn reconnect_keeps_deadline() {
 
 #[test]
 fn retry_ends_with_its_own_wait() {
-    for (retry, millis) in [(wait(100), 100), (Wait::No, 0)] {
+    const FIRST_WAIT: u64 = 2000;
+    const RETRY_WAIT: u64 = 100;
+    for (retry, millis) in [(wait(RETRY_WAIT), RETRY_WAIT), (Wait::No, 0)] {
         let (mut node, [a, b]) = setup();
         node.hold(a, "k");
         // The deadline in the table is later than the retry's, as it can be after a recovery.
-        node.acquire(b, "k", LEASE, wait(2000), tag(1, 0));
+        node.acquire(b, "k", LEASE, wait(FIRST_WAIT), tag(1, 0));
 
         node.disconnect(b, &[]);
         let b = node.connect(2);
@@ -103,7 +121,8 @@ fn key_is_reserved_during_grace() {
 
 #[test]
 fn reservation_ends_with_grace_or_wait() {
-    for (limit, delay) in [(Wait::Forever, GRACE), (wait(100), 100)] {
+    const SHORT_WAIT: u64 = GRACE / 5;
+    for (limit, delay) in [(Wait::Forever, GRACE), (wait(SHORT_WAIT), SHORT_WAIT)] {
         let (mut node, [a, b, c]) = setup();
         node.hold(a, "k");
         node.acquire(b, "k", LEASE, limit, tag(1, 0));
@@ -122,7 +141,9 @@ fn closed_connection_id_is_ignored() {
     node.disconnect(a, &[]);
 
     // A new connection reuses the slot of the closed one.
-    assert_eq!(node.connect(1).index, a.index);
+    let successor = node.connect(1);
+    assert_eq!(successor.index, a.index);
+
     assert_eq!(node.try_acquire(a, "other"), StaleRetry);
     assert!(!node.cancel(a, "k", tag(1, 0)));
     assert_eq!(node.engine.disconnect(node.now, a, ClosedBy::Client), None);
@@ -132,7 +153,7 @@ fn closed_connection_id_is_ignored() {
 #[test]
 fn undelivered_grant_is_revoked() {
     // The grace period starts when the reply is known to be lost, even long after the close.
-    for send_time in [0, 5000] {
+    for since_close in [0, 10 * GRACE] {
         let (mut node, [a, b]) = setup();
         let grant = node.hold(a, "k");
         node.queue(b, "k", None);
@@ -141,7 +162,7 @@ fn undelivered_grant_is_revoked() {
             .engine
             .disconnect(node.now, a, ClosedBy::Client)
             .unwrap();
-        node.advance(send_time);
+        node.advance(since_close);
         node.engine.revoke_undelivered(node.now, &owner, grant);
 
         node.expect_grant_after(GRACE, b);
@@ -153,16 +174,18 @@ fn undelivered_grant_is_revoked() {
 #[test]
 fn retry_or_renewal_prevents_revocation() {
     let (mut node, [a]) = setup();
-    let same_address = node.connect(1);
-    let grants =
-        ["before", "after", "renewed"].map(|name| granted(node.request(a, name, tag(1, 0))));
+    let same_client = node.connect(1);
+    let before = granted(node.request(a, "before", tag(1, 0)));
+    let after = granted(node.request(a, "after", tag(1, 0)));
+    let renewed = granted(node.request(a, "renewed", tag(1, 0)));
+    let grants = [before, after, renewed];
 
     // The client retries one grant before the close, retries one after it, and renews one.
-    node.request(same_address, "before", tag(1, 1));
+    node.request(same_client, "before", tag(1, 1));
     node.disconnect(a, &grants);
     node.advance(GRACE - 1);
-    node.request(same_address, "after", tag(1, 1));
-    assert!(node.renew("renewed", grants[2], 1));
+    node.request(same_client, "after", tag(1, 1));
+    assert!(node.renew("renewed", renewed, 1));
 
     // The grace period is long over, and no lease has expired yet.
     node.advance(LEASE / 2);
@@ -198,7 +221,8 @@ fn denies_only_forbidden_keys() {
     node.queue(c, "k0", None);
 
     // All three waiters of `b` are examined, and the two for `k0` are denied.
-    assert_eq!(node.deny(b, |k| k != key("k0")), 3);
+    let examined = node.deny(b, |k| k != key("k0"));
+    assert_eq!(examined, 3);
     assert_eq!(
         node.completions(),
         [(b, WaitOutcome::Rejected(RejectReason::Denied)); 2]
@@ -212,65 +236,84 @@ fn denies_only_forbidden_keys() {
 
 #[test]
 fn cleanup_is_batched() {
-    let (mut node, [a, b, c]) = setup_with(|config| config.cleanup_batch_size = 2);
+    // The cleanup gets half of a step's budget.
+    const PER_STEP: u64 = 4;
+    const BUDGET: usize = 2 * PER_STEP as usize;
+    // They take the close, one whole step and part of a second.
+    const CLOSED_WAITERS: u64 = BATCH + 2 * PER_STEP - 1;
+    const ALL_WAITERS: u64 = CLOSED_WAITERS + 1;
+
+    let (mut node, [a, b, c]) = setup_with_small_batches();
     node.hold(a, "k");
-    (0..9).for_each(|_| node.queue(b, "k", None));
+    queue_untagged(&mut node, b, "k", CLOSED_WAITERS);
     node.queue(c, "k", None);
 
-    // Of the ten waiters, nine must go. The close removes only one batch of two.
+    // The close removes only one batch, and postpones the rest.
     node.disconnect(b, &[]);
     let stats = node.engine.stats();
-    assert_eq!(stats.waiting, 10 - 2);
+    assert_eq!(stats.waiting, ALL_WAITERS - BATCH);
     assert_eq!(stats.connections, 2);
-    assert_eq!(node.engine.poll_timeout(), Some(Time(0)));
+    assert_eq!(node.engine.poll_timeout(), Some(Time::IMMEDIATELY));
 
     // The key is not granted to a waiter that is about to be removed, nor past the queue.
     node.release_holder("k");
     assert_eq!(node.try_acquire(a, "k"), WouldBlock);
 
-    // The cleanup gets half of the budget, so each step removes up to four more.
-    assert!(node.handle_timeout(8));
-    assert_eq!(node.engine.stats().waiting, 10 - 2 - 4);
+    assert!(node.handle_timeout(BUDGET));
+    assert_eq!(node.engine.stats().waiting, ALL_WAITERS - BATCH - PER_STEP);
     assert_eq!(node.completions(), []);
-    assert!(!node.handle_timeout(8));
+
+    assert!(!node.handle_timeout(BUDGET));
     node.expect_grant(c);
 }
 
 #[test]
 fn retry_and_timeout_during_cleanup() {
-    let (mut node, [a, b]) = setup_with(|config| config.cleanup_batch_size = 2);
+    const RETRIED: u64 = BATCH + 1;
+    const TIMED_OUT: u64 = 6;
+    const WAIT: u64 = 10;
+    // Too small for one step to finish the cleanup, so that it alternates with the timers.
+    const BUDGET: usize = 3;
+
+    let (mut node, [a, b]) = setup_with_small_batches();
     node.hold(a, "k");
-    for number in 1..=9 {
-        node.acquire(b, "k", LEASE, wait(10), tag(number, 0));
+    for number in 1..=RETRIED + TIMED_OUT {
+        node.acquire(b, "k", LEASE, wait(WAIT), tag(number, 0));
     }
     node.disconnect(b, &[]);
 
-    // The close has handled only one batch of two, so the retries arrive during the cleanup.
+    // The close has handled only one batch, so the last retry finds a waiter that is still bound
+    // to the closed connection.
     let b = node.connect(2);
-    for number in 1..=3 {
+    for number in 1..=RETRIED {
         node.release_holder("k");
         granted(node.request(b, "k", tag(number, 1)));
     }
 
-    // The other six waits end during the cleanup. With their connection closed, none gets a reply.
-    node.now = node.now.after(Millis(10));
-    while node.handle_timeout(3) {}
+    // The other waits end during the cleanup. With their connection closed, none gets a reply.
+    node.advance_without_timers(WAIT);
+    while node.handle_timeout(BUDGET) {}
     assert_eq!(node.completions(), []);
     assert_eq!(node.engine.stats().waiting, 0);
 }
 
 #[test]
 fn churn_does_not_starve_cleanup() {
-    let (mut node, [a, b]) = setup_with(|config| config.cleanup_batch_size = 2);
+    const OLD_WAITERS: u64 = 5;
+    // More than enough, if the closed connections take turns.
+    const LATER_CLOSES: u64 = 2 * OLD_WAITERS;
+
+    let (mut node, [a, b]) = setup_with_small_batches();
     node.hold(a, "old");
     node.hold(a, "new");
-    (0..5).for_each(|_| node.queue(b, "old", None));
+    queue_untagged(&mut node, b, "old", OLD_WAITERS);
     node.disconnect(b, &[]);
 
-    // Connections that close later must not postpone the cleanup of the first.
-    for _ in 0..10 {
+    // No timer runs, so only the later closes clean up. Each brings a whole batch of its own, and
+    // would never reach the first connection if its own waiters went first.
+    for _ in 0..LATER_CLOSES {
         let c = node.connect(3);
-        (0..2).for_each(|_| node.queue(c, "new", None));
+        queue_untagged(&mut node, c, "new", BATCH);
         node.disconnect(c, &[]);
     }
     assert_eq!(node.row("old").waiters, 0);

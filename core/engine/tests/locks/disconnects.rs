@@ -3,6 +3,12 @@
 use crate::fixture::*;
 
 const DELAY: u64 = 2000;
+/// The delay that leaves the option off in an acquire, and turns it off in a renewal.
+const OFF: u64 = 0;
+/// The number of grants that end together in the tests of batching.
+const MANY: usize = 1000;
+/// The budget of a step that can end only some of them.
+const BUDGET: usize = MANY / 10;
 
 fn options(delay: u64) -> GrantOptions {
     GrantOptions {
@@ -11,34 +17,28 @@ fn options(delay: u64) -> GrantOptions {
     }
 }
 
-/// Acquires `name`, with a tag that is derived from the name.
-fn request(
-    node: &mut Fixture,
-    from: ConnectionId,
-    name: &str,
-    options: GrantOptions,
-) -> AcquireResult {
-    let number = name.bytes().map(u64::from).sum();
-    node.submit(from, name, options, Wait::Forever, tag(number, 0))
+/// Acquires `k` with a tag, so that the request survives a disconnect if it has to wait.
+fn request(node: &mut Fixture, from: ConnectionId, options: GrantOptions) -> AcquireResult {
+    node.submit(from, "k", options, Wait::Forever, tag(1, 0))
 }
 
-/// Returns client 1's connection and grant of `k`, and a connection that waits for the key.
-fn held() -> (Fixture, ConnectionId, GrantId, ConnectionId) {
-    let (mut node, [holder, waiter]) = setup();
-    let grant = granted(request(&mut node, holder, "k", options(DELAY)));
+/// Grants `k` to `holder` with `DELAY`, and queues `waiter` for it.
+fn hold_contended(node: &mut Fixture, holder: ConnectionId, waiter: ConnectionId) -> GrantId {
+    let grant = granted(request(node, holder, options(DELAY)));
     node.queue(waiter, "k", None);
-    (node, holder, grant, waiter)
+    grant
 }
 
-/// Changes the grant's delay, as a renewal does. A delay of 0 turns the option off.
-fn renew(node: &mut Fixture, from: ConnectionId, grant: GrantId, delay: u64) {
+/// Changes the grant's delay, as a renewal does.
+fn set_delay(node: &mut Fixture, from: ConnectionId, grant: GrantId, delay: u64) {
     node.engine
         .set_release_after_disconnect(from, key("k"), grant.token, Millis(delay));
 }
 
 #[test]
 fn timer_starts_with_the_last_connection_and_stops_when_the_client_returns() {
-    let (mut node, first, grant, waiter) = held();
+    let (mut node, [first, waiter]) = setup();
+    let grant = hold_contended(&mut node, first, waiter);
     let second = node.connect(1);
 
     // The client still has a connection.
@@ -61,8 +61,11 @@ fn timer_starts_with_the_last_connection_and_stops_when_the_client_returns() {
 fn lease_applies_if_the_node_closed_a_connection_that_the_client_may_rely_on() {
     use ClosedBy::{Client, Node};
     for (first_by, second_by) in [(Node, Client), (Client, Node), (Node, Node)] {
-        let (mut node, first, _, waiter) = held();
+        let (mut node, [first, waiter]) = setup();
+        hold_contended(&mut node, first, waiter);
         let second = node.connect(1);
+
+        // The option was used only on the first connection, and the second is the last to close.
         node.engine.disconnect(node.now, first, first_by);
         node.engine.disconnect(node.now, second, second_by);
         node.expect_grant_after(LEASE, waiter);
@@ -71,9 +74,10 @@ fn lease_applies_if_the_node_closed_a_connection_that_the_client_may_rely_on() {
 
 #[test]
 fn timeout_of_a_replaced_connection_does_not_disable_the_option() {
-    let (mut node, dead, grant, waiter) = held();
+    let (mut node, [dead, waiter]) = setup();
+    let grant = hold_contended(&mut node, dead, waiter);
     let current = node.connect(1);
-    renew(&mut node, current, grant, DELAY);
+    set_delay(&mut node, current, grant, DELAY);
 
     // The client has used the option on its new connection, which it closes itself.
     node.engine.disconnect(node.now, dead, ClosedBy::Node);
@@ -83,14 +87,18 @@ fn timeout_of_a_replaced_connection_does_not_disable_the_option() {
 
 #[test]
 fn other_clients_cannot_affect_the_timer() {
-    let (mut node, holder, grant, waiter) = held();
+    let (mut node, [holder, waiter]) = setup();
+    let grant = hold_contended(&mut node, holder, waiter);
 
     // The impostor has the holder's client ID, but not its user.
     let impostor = node.engine.connect("host:9");
     let client = Some(ClientId([1; 16]));
     assert!(node.engine.hello(impostor, client, None, NameRef::NONE));
-    for (from, delay) in [(impostor, 0), (impostor, 1), (waiter, 0), (waiter, 1)] {
-        renew(&mut node, from, grant, delay);
+
+    // Both other clients try to turn the option off, and to shorten the delay.
+    for from in [impostor, waiter] {
+        set_delay(&mut node, from, grant, OFF);
+        set_delay(&mut node, from, grant, 1);
     }
 
     node.disconnect(holder, &[]);
@@ -99,9 +107,10 @@ fn other_clients_cannot_affect_the_timer() {
 
 #[test]
 fn turning_the_option_off_is_final() {
-    let (mut node, holder, grant, waiter) = held();
-    renew(&mut node, holder, grant, 0);
-    renew(&mut node, holder, grant, DELAY);
+    let (mut node, [holder, waiter]) = setup();
+    let grant = hold_contended(&mut node, holder, waiter);
+    set_delay(&mut node, holder, grant, OFF);
+    set_delay(&mut node, holder, grant, DELAY);
     node.disconnect(holder, &[]);
     node.expect_grant_after(LEASE, waiter);
 }
@@ -110,7 +119,7 @@ fn turning_the_option_off_is_final() {
 fn attach_and_demotion_drop_the_option() {
     for by_attach in [true, false] {
         let (mut node, [holder, waiter]) = setup();
-        let token = granted(request(&mut node, holder, "k", options(DELAY))).token;
+        let token = granted(request(&mut node, holder, options(DELAY))).token;
         node.disconnect(holder, &[]);
 
         if by_attach {
@@ -133,7 +142,7 @@ fn waiter_keeps_the_option_and_min_hold_applies() {
         min_hold: Millis(3 * DELAY),
         ..options(DELAY)
     };
-    assert_eq!(request(&mut node, b, "k", options), Queued);
+    assert_eq!(request(&mut node, b, options), Queued);
     node.queue(a, "k", None);
 
     node.release_holder("k");
@@ -149,35 +158,40 @@ fn waiter_keeps_the_option_and_min_hold_applies() {
 #[test]
 fn mass_expiry_does_not_delay_the_timer() {
     let (mut node, [a, b]) = setup();
-    node.request_many(a, 1000);
+    node.request_many(a, MANY);
     granted(node.submit(b, "job", options(DELAY), Wait::No, None));
 
-    // The timer becomes due together with the 1000 leases.
+    // The timer becomes due together with all the leases, and fires in the first step.
     node.advance(LEASE - DELAY);
     node.disconnect(b, &[]);
-    node.now = node.now.after(Millis(DELAY));
-    assert!(node.handle_timeout(100));
+    node.advance_without_timers(DELAY);
+    assert!(node.handle_timeout(BUDGET));
     assert_eq!(node.engine.stats().released_after_disconnect, 1);
 }
 
 #[test]
 fn many_grants_end_in_batches_after_their_own_delays() {
+    const DELAYS: [u64; 3] = [OFF, DELAY, 2 * DELAY];
+    const TOTAL: usize = DELAYS.len() * MANY;
+    let held = |node: &Fixture| node.engine.stats().held as usize;
+
     let (mut node, [a]) = setup();
-    // A third of the grants lack the option, and the others have one of two delays.
-    for index in 0..3000 {
-        let options = options([0, DELAY, 2 * DELAY][index % 3]);
+    for index in 0..TOTAL {
+        let options = options(DELAYS[index % DELAYS.len()]);
         granted(node.submit(a, &index.to_string(), options, Wait::No, None));
     }
 
-    // A budget of 100 ends at most 100 of the 1000 grants that are due.
+    // One step ends some of the grants that are due, but stays within its budget.
     node.disconnect(a, &[]);
-    node.now = node.now.after(Millis(DELAY));
-    assert!(node.handle_timeout(100));
-    assert!((3000 - 100..3000).contains(&node.engine.stats().held));
+    node.advance_without_timers(DELAY);
+    assert!(node.handle_timeout(BUDGET));
+    assert!((TOTAL - BUDGET..TOTAL).contains(&held(&node)));
 
-    // The rest of those end before the longer delay has elapsed, and the next 1000 after it.
+    // The rest of those end before the longer delay has elapsed.
     node.advance(DELAY - 1);
-    assert_eq!(node.engine.stats().held, 2000);
+    assert_eq!(held(&node), 2 * MANY);
+
+    // Well after the longer delay, only the grants without the option are left.
     node.advance(DELAY - 1);
-    assert_eq!(node.engine.stats().held, 1000);
+    assert_eq!(held(&node), MANY);
 }

@@ -24,7 +24,17 @@ pub(crate) const CLOSED: ConnectionId = ConnectionId {
 /// The time left on the lease of a [`foreign`] grant.
 pub(crate) const FOREIGN_REMAINING: u64 = 20_000;
 /// The work that one step may do when the clock advances. Any value that makes progress would do.
-const STEP_BUDGET: usize = 1000;
+pub(crate) const STEP_BUDGET: usize = 1000;
+/// The time at which a test starts. It is a day after the clock's origin, so that merged grants can
+/// be older than the test.
+const START: Time = Time(0).after(Millis(24 * 60 * 60 * 1000));
+/// A token has 32 bits of term, 4 bits of node and 28 bits of counter.
+pub(crate) const TERM_SHIFT: u32 = 32;
+pub(crate) const NODE_SHIFT: u32 = 28;
+pub(crate) const MAX_COUNTER: u32 = (1 << NODE_SHIFT) - 1;
+/// The hash seeds differ, as they do between real nodes.
+const ACTIVE_SEED: u64 = 1;
+const STANDBY_SEED: u64 = 2;
 
 /// An engine and its clock. Most operations check the invariants afterwards.
 pub(crate) struct Fixture {
@@ -43,9 +53,8 @@ pub(crate) fn setup_with<const N: usize>(
     let mut config = EngineConfig::default();
     configure(&mut config);
     let mut fixture = Fixture {
-        engine: Engine::new(config, 1),
-        // A day after the clock's origin, so that merged grants can be older than the test.
-        now: Time(86_400_000_000),
+        engine: Engine::new(config, ACTIVE_SEED),
+        now: START,
     };
     // A restart at this instant would extend the grants that tests merge.
     fixture.promote(Leases::Exact);
@@ -64,10 +73,16 @@ impl Fixture {
         self.engine.check_invariants();
     }
 
+    /// Starts the next term, as a node must after a merge, so that its new tokens are the highest.
+    pub(crate) fn advance_term(&mut self) {
+        let term = term(self.engine.highest_term() + 1);
+        self.engine.advance_term(self.now, term).unwrap();
+    }
+
     /// Returns a new standby that has applied all records so far.
     pub(crate) fn standby(&mut self) -> Fixture {
         let mut standby = Fixture {
-            engine: Engine::new(EngineConfig::default(), 2),
+            engine: Engine::new(EngineConfig::default(), STANDBY_SEED),
             now: self.now,
         };
         self.replicate_to(&mut standby);
@@ -177,16 +192,19 @@ impl Fixture {
     }
 
     pub(crate) fn release(&mut self, name: &str, grant: GrantId) -> bool {
-        let released = self
-            .engine
-            .release(self.now, CLOSED, key(name), grant.token);
+        self.release_token(name, grant.token)
+    }
+
+    pub(crate) fn release_token(&mut self, name: &str, token: Token) -> bool {
+        let released = self.engine.release(self.now, CLOSED, key(name), token);
         self.checked(released)
     }
 
+    /// Releases the holder that [`Self::row`] shows.
+    #[track_caller]
     pub(crate) fn release_holder(&mut self, name: &str) {
         let token = self.row(name).token;
-        assert!(self.engine.release(self.now, CLOSED, key(name), token));
-        self.engine.check_invariants();
+        assert!(self.release_token(name, token));
     }
 
     pub(crate) fn renew(&mut self, name: &str, grant: GrantId, lease: u64) -> bool {
@@ -225,6 +243,16 @@ impl Fixture {
             self.handle_timeout(STEP_BUDGET);
         }
         self.now = end;
+    }
+
+    /// Runs all work that is due, such as conflict scans, without advancing the clock.
+    pub(crate) fn run_due_work(&mut self) {
+        self.advance(0);
+    }
+
+    /// Advances the clock, but leaves the timers that become due to [`Self::handle_timeout`].
+    pub(crate) fn advance_without_timers(&mut self, duration: u64) {
+        self.now = self.now.after(Millis(duration));
     }
 
     /// Runs the timers that are due, and returns whether `budget` left some of their work undone.
@@ -282,6 +310,7 @@ impl Fixture {
         assert_eq!(self.engine.poll_timeout(), None);
     }
 
+    /// Checks the invariants after an operation, and passes its result on.
     fn checked<T>(&self, result: T) -> T {
         self.engine.check_invariants();
         result
@@ -324,7 +353,7 @@ pub(crate) fn foreign(client: u8, name: &str, counter: u64) -> Grant {
     let id = Some(ClientId([client; 16]));
     Grant {
         key: key(name).to_key(),
-        token: Token::new(1 << 32 | 1 << 28 | counter).unwrap(),
+        token: Token::new(1 << TERM_SHIFT | 1 << NODE_SHIFT | counter).unwrap(),
         owner: Owner::new(id, login(client), NameRef::NONE, "far:1").into(),
         tag: tag(1, 0),
         lease: Millis(LEASE),

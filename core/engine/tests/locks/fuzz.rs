@@ -10,10 +10,13 @@ mod line;
 
 use std::fs;
 
-/// About 15,000 steps each.
+/// The number and the size of the random inputs. Both only trade coverage against running time.
 const MODEL_RUNS: u64 = 70;
+const MODEL_INPUT_BYTES: usize = 60_000;
 
-fn seeds(target: &str) -> impl Iterator<Item = Vec<u8>> {
+/// Reads a target's saved seeds. It prints each path as it goes, so that the output of a failed
+/// test ends with the seed that caused the failure.
+fn saved_seeds(target: &str) -> impl Iterator<Item = Vec<u8>> {
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fuzz/seeds");
     fs::read_dir(format!("{root}/{target}"))
         .unwrap()
@@ -28,7 +31,7 @@ fn seeds(target: &str) -> impl Iterator<Item = Vec<u8>> {
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn line_seeds() {
     let mut count = 0;
-    for data in seeds("line") {
+    for data in saved_seeds("line") {
         line::check(&data);
         count += 1;
     }
@@ -38,7 +41,7 @@ fn line_seeds() {
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn engine_seeds() {
-    let steps: usize = seeds("engine").map(|data| engine::check(&data)).sum();
+    let steps: usize = saved_seeds("engine").map(|data| engine::check(&data)).sum();
     assert!(steps > 0);
 }
 
@@ -46,7 +49,7 @@ fn engine_seeds() {
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn journal_seeds_and_bit_flips() {
     let mut recovered = 0;
-    for seed in seeds("journal") {
+    for seed in saved_seeds("journal") {
         recovered += journal::check(&seed).unwrap_or(0);
 
         // A damaged journal may be rejected, so these runs only must not panic.
@@ -64,7 +67,7 @@ fn journal_seeds_and_bit_flips() {
 fn matches_reference_model() {
     for seed in fairlock_test_seeds::seeds(1..MODEL_RUNS + 1) {
         println!("FAIRLOCK_SEED={seed}");
-        let mut data = vec![0; 60_000];
+        let mut data = vec![0; MODEL_INPUT_BYTES];
         fastrand::Rng::with_seed(seed).fill(&mut data);
         engine::check(&data);
     }

@@ -35,21 +35,23 @@ fn hands_over_in_fifo_order() {
 
 #[test]
 fn lease_never_expires_early() {
+    const SHORT_LEASE: u64 = 7;
+    const MICROS_PER_MILLI: u64 = 1000;
     let (mut node, [a, b]) = setup();
 
     // The clock counts microseconds, and timers milliseconds. The lease starts between two ticks.
     node.now.0 += 1;
-    granted(node.acquire(a, "k", 7, Wait::No, None));
+    granted(node.acquire(a, "k", SHORT_LEASE, Wait::No, None));
     node.queue(b, "k", None);
 
-    // One microsecond before the lease of 7 ms ends.
-    node.now.0 += 7000 - 1;
-    node.handle_timeout(100);
+    // This tick is one microsecond before the end of the lease.
+    node.now.0 += SHORT_LEASE * MICROS_PER_MILLI - 1;
+    node.handle_timeout(STEP_BUDGET);
     assert_eq!(node.completions(), []);
 
     // The timer fires at the next tick.
-    node.now.0 += 1000;
-    node.handle_timeout(100);
+    node.now.0 += MICROS_PER_MILLI;
+    node.handle_timeout(STEP_BUDGET);
     node.expect_grant(b);
 }
 
@@ -74,18 +76,20 @@ fn stale_tokens_have_no_effect() {
 
 #[test]
 fn renewal_never_shortens() {
+    const RENEWAL: u64 = 5000;
+    const REST: u64 = 1000;
     let (mut node, [a]) = setup();
     let grant = node.hold(a, "k");
 
     // A renewal for less than the remaining time succeeds, but changes nothing.
     assert!(node.renew("k", grant, 1));
-
     node.advance(LEASE - 1);
-    assert!(node.renew("k", grant, 5000));
 
-    node.advance(4000);
-    assert_eq!(node.row("k").remaining, Millis(1000));
-    node.advance(1000);
+    // A renewal for more than the remaining time sets a new deadline.
+    assert!(node.renew("k", grant, RENEWAL));
+    node.advance(RENEWAL - REST);
+    assert_eq!(node.row("k").remaining, Millis(REST));
+    node.advance(REST);
     node.assert_empty();
 }
 
@@ -123,12 +127,14 @@ fn unlimited_wait_lasts_years() {
 
 #[test]
 fn later_waiter_times_out_first() {
+    const LONG_WAIT: u64 = 200;
+    const SHORT_WAIT: u64 = 100;
     let (mut node, [a, b, c]) = setup();
     node.hold(a, "k");
-    node.acquire(b, "k", LEASE, wait(200), None);
-    node.acquire(c, "k", LEASE, wait(100), None);
+    node.acquire(b, "k", LEASE, wait(LONG_WAIT), None);
+    node.acquire(c, "k", LEASE, wait(SHORT_WAIT), None);
 
-    node.advance(150);
+    node.advance(SHORT_WAIT.midpoint(LONG_WAIT));
     assert_eq!(node.completions(), [(c, WaitOutcome::TimedOut)]);
     node.release_holder("k");
     node.expect_grant(b);
@@ -155,14 +161,22 @@ fn failed_requests_leave_no_state() {
 
 #[test]
 fn mass_expiry_does_not_delay_other_users() {
+    // Users take turns among the due timers that a step has moved to its backlog. It moves 64 for
+    // each unit of budget, so one step reaches the timers behind this flood.
+    const FLOOD: usize = 2000;
+    const BUDGET: usize = 50;
+
     for flood_of_waits in [false, true] {
         let (mut node, [flooder, holder, waiter]) = setup();
 
-        // One user has 2000 leases, or as many waits for one key, that all end after `LEASE`.
-        let lease = if flood_of_waits { 2 * LEASE } else { LEASE };
-        for number in 0..2000 {
-            let name = format!("k{}", if flood_of_waits { 0 } else { number });
-            node.submit(flooder, &name, Millis(lease), wait(LEASE), None);
+        // One user has many leases, or many waits for one key, that all end after `LEASE`.
+        if flood_of_waits {
+            // The first request is granted, and outlasts the waits of the others.
+            for _ in 0..FLOOD {
+                node.submit(flooder, "k0", Millis(2 * LEASE), wait(LEASE), None);
+            }
+        } else {
+            node.request_many(flooder, FLOOD);
         }
 
         // Another user's leases end a millisecond later, and all timers are then due at once.
@@ -170,22 +184,19 @@ fn mass_expiry_does_not_delay_other_users() {
         let renewed = granted(node.acquire(holder, "renewed", LEASE + 1, Wait::No, None));
         node.queue(waiter, "job", None);
         node.advance(LEASE - 1);
-        node.now = node.now.after(Millis(2));
+        node.advance_without_timers(2);
 
-        // The other user's requests are served long before the flood has been processed.
-        assert!(node.handle_timeout(50));
+        // The first step fills the backlog, and a lease that waits there can still be renewed.
+        assert!(node.handle_timeout(BUDGET));
         assert!(node.renew("renewed", renewed, LEASE));
-        assert!(node.handle_timeout(50));
-        let served = node
-            .completions()
-            .into_iter()
-            .filter(|&(to, _)| to == waiter);
-        assert!(matches!(
-            Vec::from_iter(served)[..],
-            [(_, WaitOutcome::Granted(_))]
-        ));
 
-        // The flooder keeps only its long lease, if it has one.
+        // The second step expires the other lease, long before the flood has been processed.
+        assert!(node.handle_timeout(BUDGET));
+        let mut served = node.completions();
+        served.retain(|&(to, _)| to == waiter);
+        assert!(matches!(served[..], [(_, WaitOutcome::Granted(_))]));
+
+        // Only "job" and "renewed" are left, and the flooder's long lease if it has one.
         node.advance(1);
         let stats = node.engine.stats();
         assert_eq!(stats.held, 2 + u64::from(flood_of_waits));
@@ -195,17 +206,21 @@ fn mass_expiry_does_not_delay_other_users() {
 
 #[test]
 fn mass_expiry_respects_budget() {
-    let (mut node, [a, b]) = setup();
-    node.request_many(a, 10_000);
-    node.request_many(b, 10_000);
+    const BUDGET: usize = 100;
+    const STEPS: usize = 100;
 
-    // Each of the 10,000 expirations grants its key to a waiter.
+    // Every key has a holder and a waiter, and all leases become due at once.
+    let (mut node, [a, b]) = setup();
+    node.request_many(a, STEPS * BUDGET);
+    node.request_many(b, STEPS * BUDGET);
     node.advance(LEASE - 1);
-    node.now = node.now.after(Millis(1));
-    // A budget of 100 therefore takes 100 calls, and only the last reports that nothing is left.
-    for call in 1..=100 {
-        assert_eq!(node.engine.handle_timeout(node.now, 100), call < 100);
-        assert_eq!(node.completions().len(), 100);
+    node.advance_without_timers(1);
+
+    // Each expiration costs one unit, and grants its key to the waiter.
+    for step in 1..=STEPS {
+        let more = node.engine.handle_timeout(node.now, BUDGET);
+        assert_eq!(more, step < STEPS);
+        assert_eq!(node.completions().len(), BUDGET);
     }
     node.engine.check_invariants();
 }

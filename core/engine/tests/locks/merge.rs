@@ -10,10 +10,11 @@ fn key_stays_held_until_both_grants_end() {
     node.queue(b, "k", None);
 
     node.merge(&theirs);
-    assert_eq!((node.row("k").token, node.row("k").holders), (own.token, 2));
+    assert_eq!(node.row("k").token, own.token);
+    assert_eq!(node.row("k").holders, 2);
     assert_eq!(node.standby().contents(), node.contents());
 
-    node.engine.advance_term(node.now, term(2)).unwrap();
+    node.advance_term();
     assert!(node.release("k", own));
     node.expect_grant_after(theirs.remaining.0, b);
 }
@@ -105,12 +106,8 @@ fn grant_replaces_superseded_waiter() {
     node.merge(&theirs);
 
     assert_eq!(node.completions(), []);
-    assert!(
-        node.engine
-            .table()
-            .grant_id(key("k"), theirs.token)
-            .is_some()
-    );
+    let merged = node.engine.table().grant_id(key("k"), theirs.token);
+    assert!(merged.is_some());
     assert_eq!(node.row("k").waiters, 0);
 }
 
@@ -148,7 +145,9 @@ fn only_release_leaves_tombstone() {
 
     node.release("released", released);
     node.advance(LEASE);
-    copies.iter().for_each(|grant| node.merge(grant));
+    for grant in &copies {
+        node.merge(grant);
+    }
 
     assert_eq!(node.engine.stats().held, 1);
     assert_eq!(node.row("expired").token, expired.token);
@@ -175,7 +174,7 @@ fn key_freed_by_merge_is_granted_only_after_pause() {
     assert_eq!(node.engine.stats().held, 0);
 
     node.engine.set_paused(false);
-    node.advance(0);
+    node.run_due_work();
     node.expect_grant(b);
 }
 
@@ -200,7 +199,9 @@ fn release_must_match_key_and_user() {
             let release = StaleRelease::new(key(name), only_user, false);
             node.engine.remember_release(node.now, grant.token, release);
             node.merge(&grant);
-            assert_eq!(node.engine.stats().held == 0, ends);
+
+            let ended = node.engine.stats().held == 0;
+            assert_eq!(ended, ends, "{name}, {only_user:?}, {grant_first}");
         }
     }
 }
@@ -209,7 +210,8 @@ fn release_must_match_key_and_user() {
 #[test]
 fn release_of_unissued_token_is_ignored() {
     let (mut node, [a]) = setup();
-    let next = Token::new(node.hold(a, "first").token.get() + 1).unwrap();
+    let first = node.hold(a, "first").token;
+    let next = Token::new(first.get() + 1).unwrap();
     let release = StaleRelease::new(key("k"), None, false);
     node.engine.remember_release(node.now, next, release);
 

@@ -3,7 +3,10 @@
 use crate::fixture::*;
 
 const MIN_HOLD: u64 = 10_000;
+/// A lease that ends within the minimum hold time, unlike the default one.
 const SHORT_LEASE: u64 = 1000;
+/// The time that passes after a grant, so that a restart of its minimum hold time would show.
+const ELAPSED: u64 = 100;
 
 /// Sends an attempt of the client's request 1 for `k`, with `MIN_HOLD`.
 fn request(node: &mut Fixture, from: ConnectionId, lease: u64, attempt: u32) -> AcquireResult {
@@ -15,31 +18,37 @@ fn request(node: &mut Fixture, from: ConnectionId, lease: u64, attempt: u32) -> 
     node.submit(from, "k", options, Wait::Forever, tag(1, attempt))
 }
 
-/// Returns a fixture in which the first connection holds `k` and the second waits for it.
-fn contended(lease: u64) -> (Fixture, [ConnectionId; 2], GrantId) {
-    let (mut node, [a, b]) = setup();
-    let grant = granted(request(&mut node, a, lease, 0));
-    node.queue(b, "k", None);
-    (node, [a, b], grant)
+/// Grants `k` to `holder` with `MIN_HOLD`, and queues `waiter` for it.
+fn hold_contended(
+    node: &mut Fixture,
+    holder: ConnectionId,
+    waiter: ConnectionId,
+    lease: u64,
+) -> GrantId {
+    let grant = granted(request(node, holder, lease, 0));
+    node.queue(waiter, "k", None);
+    grant
 }
 
 #[test]
 fn release_retains_key() {
-    let (mut node, [_, b], grant) = contended(LEASE);
-    node.advance(100);
+    let (mut node, [a, b]) = setup();
+    let grant = hold_contended(&mut node, a, b, LEASE);
+    node.advance(ELAPSED);
     assert!(node.release("k", grant));
     assert!(!node.release("k", grant));
     assert!(!node.renew("k", grant, LEASE));
 
-    assert_eq!(node.row("k").remaining, Millis(MIN_HOLD - 100));
-    node.expect_grant_after(MIN_HOLD - 100, b);
+    assert_eq!(node.row("k").remaining, Millis(MIN_HOLD - ELAPSED));
+    node.expect_grant_after(MIN_HOLD - ELAPSED, b);
     let stats = node.engine.stats();
     assert_eq!((stats.released, stats.expired), (1, 0));
 }
 
 #[test]
 fn expiry_retains_key() {
-    let (mut node, [_, b], grant) = contended(SHORT_LEASE);
+    let (mut node, [a, b]) = setup();
+    let grant = hold_contended(&mut node, a, b, SHORT_LEASE);
     node.advance(SHORT_LEASE);
     assert!(!node.renew("k", grant, LEASE));
     assert!(!node.release("k", grant));
@@ -51,7 +60,8 @@ fn expiry_retains_key() {
 
 #[test]
 fn late_release_frees_key() {
-    let (mut node, [_, b], grant) = contended(LEASE);
+    let (mut node, [a, b]) = setup();
+    let grant = hold_contended(&mut node, a, b, LEASE);
     node.advance(MIN_HOLD);
     assert!(node.release("k", grant));
     node.expect_grant(b);
@@ -65,34 +75,38 @@ fn counts_from_grant() {
     assert_eq!(request(&mut node, a, LEASE, 0), Queued);
     node.expect_grant_after(LEASE, a);
 
-    node.advance(100);
+    node.advance(ELAPSED);
     let grant = granted(request(&mut node, a, LEASE, 1));
     assert!(node.release("k", grant));
-    assert_eq!(node.row("k").remaining, Millis(MIN_HOLD - 100));
+    assert_eq!(node.row("k").remaining, Millis(MIN_HOLD - ELAPSED));
 }
 
 #[test]
 fn force_cancel_and_revocation_free_key() {
-    let endings: [fn(&mut Fixture, ConnectionId, GrantId); 3] = [
-        |node, _, grant| {
-            assert!(
-                node.engine
-                    .force_release(node.now, CLOSED, key("k"), grant.token)
-            )
-        },
-        |node, a, _| assert!(node.cancel(a, "k", tag(1, 1))),
-        |node, a, grant| {
-            node.disconnect(a, &[grant]);
-            node.advance(GRACE);
-        },
-    ];
+    enum Ending {
+        ForcedRelease,
+        Cancel,
+        Revocation,
+    }
 
-    // The grant ends at once, just before its lease expires, or when it is already retained.
-    for end in endings {
+    for ending in [Ending::ForcedRelease, Ending::Cancel, Ending::Revocation] {
+        // The grant ends at once, just before its lease expires, or when it is already retained.
         for delay in [0, SHORT_LEASE - 1, SHORT_LEASE] {
-            let (mut node, [a, b], grant) = contended(SHORT_LEASE);
+            let (mut node, [a, b]) = setup();
+            let grant = hold_contended(&mut node, a, b, SHORT_LEASE);
             node.advance(delay);
-            end(&mut node, a, grant);
+
+            match ending {
+                Ending::ForcedRelease => {
+                    let token = grant.token;
+                    assert!(node.engine.force_release(node.now, CLOSED, key("k"), token));
+                }
+                Ending::Cancel => assert!(node.cancel(a, "k", tag(1, 1))),
+                Ending::Revocation => {
+                    node.disconnect(a, &[grant]);
+                    node.advance(GRACE);
+                }
+            }
             node.expect_grant(b);
         }
     }
@@ -101,7 +115,8 @@ fn force_cancel_and_revocation_free_key() {
 /// The retry shows that the client never received the grant, so the key is not retained for it.
 #[test]
 fn retry_after_expiry_is_a_new_request() {
-    let (mut node, [a, b], _) = contended(SHORT_LEASE);
+    let (mut node, [a, b]) = setup();
+    hold_contended(&mut node, a, b, SHORT_LEASE);
     node.advance(SHORT_LEASE);
     assert_eq!(request(&mut node, a, LEASE, 1), Queued);
     node.expect_grant(b);
@@ -110,7 +125,8 @@ fn retry_after_expiry_is_a_new_request() {
 /// The client gets an error instead of the grant, so the key is not retained for it.
 #[test]
 fn reply_delayed_past_expiry_frees_key() {
-    let (mut node, [_, b], grant) = contended(SHORT_LEASE);
+    let (mut node, [a, b]) = setup();
+    let grant = hold_contended(&mut node, a, b, SHORT_LEASE);
     node.advance(SHORT_LEASE);
     assert!(!node.engine.restart_lease(node.now, grant));
     node.advance(1);
@@ -121,7 +137,8 @@ fn reply_delayed_past_expiry_frees_key() {
 #[test]
 fn released_grant_ignores_late_attempts() {
     for delay in [0, SHORT_LEASE] {
-        let (mut node, [a, b], grant) = contended(SHORT_LEASE);
+        let (mut node, [a, b]) = setup();
+        let grant = hold_contended(&mut node, a, b, SHORT_LEASE);
         node.advance(delay);
         // After the lease, the release reports a stale token, but it is still recorded.
         assert_eq!(node.release("k", grant), delay == 0);
@@ -138,19 +155,20 @@ fn released_grant_ignores_late_attempts() {
 fn survives_failover_and_handoff() {
     for leases in [Leases::Restart, Leases::Exact] {
         for released in [false, true] {
-            let (mut node, _, grant) = contended(LEASE);
+            let (mut node, [a, b]) = setup();
+            let grant = hold_contended(&mut node, a, b, LEASE);
             if released {
                 node.release("k", grant);
             }
 
             let mut standby = node.standby();
-            standby.advance(100);
+            standby.advance(ELAPSED);
             standby.promote(leases);
 
             assert_eq!(standby.release("k", grant), !released);
             let c = standby.connect(3);
             standby.queue(c, "k", None);
-            standby.expect_grant_after(MIN_HOLD - 100, c);
+            standby.expect_grant_after(MIN_HOLD - ELAPSED, c);
         }
     }
 }
@@ -160,7 +178,7 @@ fn survives_snapshot() {
     let (mut node, [a, b]) = setup();
     let grant = granted(request(&mut node, a, LEASE, 0));
     assert_eq!(request(&mut node, b, LEASE, 0), Queued);
-    node.advance(100);
+    node.advance(ELAPSED);
     node.release("k", grant);
 
     let chunk = SnapshotCursor::default().next_chunk(node.engine.table(), node.now, usize::MAX);
@@ -168,7 +186,10 @@ fn survives_snapshot() {
     // The clock of the new node reads less than the age of the grant.
     node.now = Time(0);
     let mut loader = SnapshotLoader::default();
-    loader.load_chunk(node.now, 1, &chunk.unwrap()).unwrap();
+    let log_index = 1;
+    loader
+        .load_chunk(node.now, log_index, &chunk.unwrap())
+        .unwrap();
     node.engine.install(loader.finish().unwrap());
     // Discard the redirect that the waiter got when `install` demoted the engine.
     node.completions();
@@ -177,7 +198,7 @@ fn survives_snapshot() {
     // The released grant is still retained, for the rest of its minimum hold time.
     assert!(!node.renew("k", grant, LEASE));
     assert_eq!(request(&mut node, b, LEASE, 1), Queued);
-    node.expect_grant_after(MIN_HOLD - 100, b);
+    node.expect_grant_after(MIN_HOLD - ELAPSED, b);
 
     // The waiter has kept its own minimum hold time.
     node.release_holder("k");
@@ -189,11 +210,16 @@ fn survives_snapshot() {
 fn merge_prefers_release_then_lease() {
     let released = Some(EndReason::Released);
     let expired = Some(EndReason::Expired);
-    let copy = |retained| Grant {
+    let copy = |retained: Option<EndReason>| Grant {
         retained,
-        tag: tag(1, 0).filter(|_| retained != released),
+        // A release removes the tag, so that no retry finds the grant.
+        tag: if retained == released {
+            None
+        } else {
+            tag(1, 0)
+        },
         min_hold: Millis(MIN_HOLD),
-        remaining: Millis(retained.map_or(LEASE, |_| MIN_HOLD)),
+        remaining: Millis(if retained.is_some() { MIN_HOLD } else { LEASE }),
         ..foreign(1, "k", 5)
     };
 
@@ -204,7 +230,6 @@ fn merge_prefers_release_then_lease() {
             for retained in order {
                 node.merge(&copy(retained));
             }
-            node.engine.check_invariants();
 
             let grants: Vec<_> = node.standby().engine.table().grants(node.now).collect();
             assert_eq!(grants, [copy(winner)], "{order:?}");
