@@ -191,7 +191,9 @@ fn many_grants_end_in_batches_after_their_own_delays() {
     node.advance(DELAY - 1);
     assert_eq!(held(&node), 2 * MANY);
 
-    // Well after the longer delay, only the grants without the option are left.
-    node.advance(DELAY - 1);
+    // Once it has, only the grants without the option are left, and they stay.
+    node.advance(1);
+    assert_eq!(held(&node), MANY);
+    node.advance(DELAY);
     assert_eq!(held(&node), MANY);
 }

@@ -147,14 +147,14 @@ fn failed_requests_leave_no_state() {
 
     // One request would block, one times out, one is cancelled, and one is cancelled but never
     // sent. All are first attempts, which need no deduplication entry.
-    node.acquire(b, "k", LEASE, Wait::No, tag(1, 0));
-    node.acquire(b, "k", LEASE, wait(1), tag(2, 0));
+    assert_eq!(node.acquire(b, "k", LEASE, Wait::No, tag(1, 0)), WouldBlock);
+    assert_eq!(node.acquire(b, "k", LEASE, wait(1), tag(2, 0)), Queued);
     node.queue(b, "k", tag(3, 0));
     assert!(node.cancel(b, "k", tag(3, 0)));
     assert!(!node.cancel(b, "k", tag(4, 0)));
-
     node.advance(1);
-    node.completions();
+    assert_eq!(node.completions(), [(b, WaitOutcome::TimedOut)]);
+
     node.release_holder("k");
     node.assert_empty();
 }
