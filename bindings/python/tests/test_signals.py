@@ -21,7 +21,7 @@ except KeyboardInterrupt:
     print("interrupted", flush=True)
     with client.lock("another key"):
         print("still usable", flush=True)
-sys.stdin.read()
+sys.stdin.read()  # Stay connected, because a disconnect would also remove the waiter.
 """
 
 
@@ -46,6 +46,7 @@ def test_sigint_while_connecting() -> None:
     source = """
         import fairlock
 
+        # Nothing listens on this port, so the call retries until it is interrupted.
         client = fairlock.Client("127.0.0.1:1", retry_for=60)
         try:
             print("ready", flush=True)  # The signal can arrive before this call returns.
@@ -55,7 +56,8 @@ def test_sigint_while_connecting() -> None:
     """
     process = start(source)
     expect_line(process, "ready")
-    # Without a server, nothing indicates that the call has started.
+    # Without a server, nothing indicates that the call has started. If the signal comes too early,
+    # the test checks less but still passes.
     time.sleep(0.3)
 
     process.send_signal(signal.SIGINT)
@@ -131,9 +133,11 @@ def test_interrupted_scope_releases_referenced_lock(address: str) -> None:
 
         signal.signal(signal.SIGALRM, signal.default_int_handler)
         scope = fairlock.Client().lock("key", wait=20)
+        # Connect and bind `lock` before the first interrupt.
         with scope as lock:
             pass
 
+        # Each delay interrupts the inner loop at another point.
         for microseconds in range(1, 1001):
             try:
                 signal.setitimer(signal.ITIMER_REAL, microseconds / 1e6)
@@ -152,6 +156,7 @@ def test_signal_interrupts_wait_lost(address: str) -> None:
         import signal, fairlock
 
         signal.signal(signal.SIGALRM, signal.default_int_handler)
+        # The lease outlasts the test, so only the signal can end the wait.
         lock = fairlock.Client().acquire("key", lease=600)
         try:
             signal.setitimer(signal.ITIMER_REAL, 0.2)

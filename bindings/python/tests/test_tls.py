@@ -15,6 +15,7 @@ from fairlock.testing import Cluster
 
 @pytest.fixture(scope="module")
 def files(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A directory with `ca.pem`, and with `NAME.pem` and `NAME.key` for each certificate."""
     directory = tmp_path_factory.mktemp("certificates")
     authority = trustme.CA()
     authority.cert_pem.write_to_path(str(directory / "ca.pem"))
@@ -118,6 +119,7 @@ def test_invalid_tls_options(files: Path) -> None:
 
 @pytest.mark.slow
 def test_handshake_timeout(files: Path) -> None:
+    """The kernel completes the TCP handshake, but nothing answers the TLS handshake."""
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         silent.listen()

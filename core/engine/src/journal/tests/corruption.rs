@@ -49,6 +49,7 @@ fn truncation_is_tolerated_only_after_the_snapshot() {
     }
 }
 
+/// Damage to the last frame is indistinguishable from a torn write.
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn bit_flip_is_tolerated_only_in_the_last_frame() {
@@ -78,6 +79,7 @@ fn error_names_file_and_offset() {
     );
 }
 
+/// After a power loss, a file can have its new length without its new data.
 #[test]
 fn trailing_zeros_are_ignored() {
     let (node, _) = populate(Durability::Write, 8);
@@ -140,6 +142,7 @@ fn other_version_is_rejected() {
     }
 }
 
+/// The checksum shows that the frame is complete, so dropping it would lose a written record.
 #[test]
 fn unknown_frame_is_not_a_torn_write() {
     let node = Harness::with_keys(Durability::Write, 1);
@@ -154,6 +157,8 @@ fn unknown_frame_is_not_a_torn_write() {
 #[test]
 fn other_node_is_rejected() {
     let mut node = Harness::with_keys(Durability::Write, 1);
+
+    // The restart stores the node's name in the new files.
     node.config.node = Some("a:1".to_owned());
     assert_eq!(
         node.restart(),
@@ -162,6 +167,7 @@ fn other_node_is_rejected() {
     );
     node.settle();
 
+    // Neither a single node nor another member accepts them.
     let files = node.disk.files();
     for other in [None, Some("b:1".to_owned())] {
         node.config.node = other;
@@ -176,6 +182,8 @@ fn only_a_term_or_an_entry_counts_as_state() {
     let changes: [fn(&mut Harness); 2] = [|node| node.journal.persist_term(1), Harness::promote];
     for change in changes {
         let mut node = Harness::new(config(Durability::Write));
+
+        // The restart loses the unwritten first entry, and creates files for an empty table.
         assert_eq!(node.restart(), Position::default());
         node.settle();
         assert!(holds_no_state(None, &node.disk.files()));

@@ -126,7 +126,8 @@ impl Workload {
         }
     }
 
-    /// Records which replies the commit gate would have sent.
+    /// Updates the positions that must survive, as if every reply that the journal allows had been
+    /// sent.
     fn acknowledge(&mut self) {
         let node = &self.node;
         let at = |index| {
@@ -184,7 +185,7 @@ fn synced_entries_survive_power_loss() {
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn outdated_journal_is_never_recovered() {
-    // On a read-only disk, the journal cannot be discarded.
+    // `Fault::ReadOnly` is left out, because it prevents the discard of an outdated journal.
     run_all(Durability::Write, &[Fault::Full, Fault::SyncFails]);
 }
 
@@ -240,6 +241,7 @@ fn compaction_survives_power_loss_at_every_step() {
     }
 }
 
+/// A node in a crash loop must neither fill its disk nor lose an fsynced grant.
 #[test]
 fn interrupted_starts_leave_few_snapshots() {
     for durability in [Durability::Write, Durability::Fsync] {
@@ -285,6 +287,8 @@ fn interrupted_starts_leave_few_snapshots() {
     }
 }
 
+/// Pruning removes the temporary snapshots of interrupted starts. Its fsyncs must not run inline,
+/// and replies must not wait for them.
 #[test]
 fn pruning_snapshots_delays_no_reply() {
     let mut node = Harness::with_keys(Durability::Write, 5);

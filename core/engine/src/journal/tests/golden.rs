@@ -1,4 +1,7 @@
 //! The stored records and data directories of priority mode.
+//!
+//! The values are arbitrary, but are part of the samples in `tests/golden`. Fields have different
+//! values, so that a change of their order shows.
 
 use super::*;
 use crate::acl::{Credential, User};
@@ -15,7 +18,7 @@ use std::sync::Arc;
 const NODE: &str = "127.0.0.1:7421";
 const TERM: u32 = 7;
 const WALL: u32 = 900;
-/// Beside the node's files, the records that describe the table that they contain.
+/// An extra file in the stored directory. It has the table that recovery must produce, as records.
 const EXPECTED: &str = "expected-table";
 
 fn key(text: &str) -> Key {

@@ -13,7 +13,9 @@ use crate::time::{Now, Time};
 use fairlock_protocol::{Key, KeyRef, Millis, Token, Wait};
 use std::collections::BTreeMap;
 
+/// Long enough that no lease ends during a test.
 const LEASE: Millis = Millis(3_600_000);
+/// Arbitrary, but late enough that recovery can subtract the age of an entry.
 const START: Now = Now {
     time: Time(1 << 40),
     wall: 1000,
@@ -22,11 +24,13 @@ const START: Now = Now {
 fn config(durability: Durability) -> JournalConfig {
     JournalConfig {
         durability,
+        // With small chunks, even the snapshot of a few keys takes several jobs.
         chunk_bytes: 100,
         ..JournalConfig::default()
     }
 }
 
+/// Returns the part of a table that the tests compare after a recovery.
 fn grants(table: &LockTable) -> BTreeMap<Token, Key> {
     table
         .grants(START.time)
@@ -48,6 +52,7 @@ struct Harness {
 }
 
 impl Harness {
+    /// Returns an active node with an empty disk. No disk job has run yet.
     fn new(config: JournalConfig) -> Self {
         let recovered = recover(config.clone(), START, &FileContents::new()).unwrap();
         let mut harness = Self {
@@ -93,6 +98,7 @@ impl Harness {
         harness
     }
 
+    /// Starts the next term, which appends one entry.
     fn promote(&mut self) {
         self.position.term += 1;
         let term = Term {
@@ -120,7 +126,8 @@ impl Harness {
         self.journal.append(self.now, &entry);
     }
 
-    /// Acquires the key if it is free, and releases it otherwise.
+    /// Acquires the key if it is free, and releases it otherwise. Either appends one entry, but
+    /// only a grant requests an fsync.
     fn toggle(&mut self, key: u32) {
         let now = self.now.time;
         let key = format!("key-{key}");
@@ -169,13 +176,15 @@ impl Harness {
         self.journal.poll_job(self.now, self.engine.table())
     }
 
+    /// Executes an inline job. A background job waits until its queue is run.
     fn submit(&mut self, job: DiskJob) {
         if let Some(completion) = self.disk.submit(job) {
             self.journal.complete(self.now, completion);
         }
     }
 
-    /// Runs until there is no more work, while all other background queues are stalled.
+    /// Runs inline jobs and those of `queues` until none is left. The other background queues
+    /// receive their jobs, but are stalled.
     fn run(&mut self, queues: &[DiskQueue]) {
         loop {
             while let Some(job) = self.poll_job() {
@@ -193,7 +202,8 @@ impl Harness {
         self.run(&DiskQueue::BACKGROUND);
     }
 
-    /// Advances to the journal's timeout, and returns how far away that was.
+    /// Advances to the journal's timeout, and returns how far away that was. The journal notices
+    /// the timeout when it is next polled.
     fn expire_timer(&mut self) -> Millis {
         let before = self.now.time;
         self.now.time = self.journal.poll_timeout().unwrap();

@@ -7,6 +7,7 @@ const STALL_TIMEOUT: Millis = Millis(10_000);
 /// The time between a failed job and its retry.
 const RETRY_DELAY: Millis = Millis(5000);
 
+/// An empty table needs no snapshot, so replies wait only for the inline write of the segment.
 #[test]
 fn first_start_needs_no_background_work() {
     let mut node = Harness::new(config(Durability::Write));
@@ -114,6 +115,7 @@ fn failed_compaction_keeps_the_journal() {
     node.settle();
     node.disk.set_fault(None);
 
+    // New entries still become durable.
     node.promote();
     node.toggle(9);
     node.settle();
@@ -125,6 +127,8 @@ fn failed_compaction_keeps_the_journal() {
 #[test]
 fn write_error_discards_the_journal_until_retry() {
     let mut node = Harness::with_keys(Durability::Write, 5);
+
+    // The node keeps granting, and removes the files that lack the new grant.
     node.disk.set_fault(Some(Fault::Full));
     node.toggle(9);
     node.settle();
@@ -133,6 +137,7 @@ fn write_error_discards_the_journal_until_retry() {
     assert_eq!(node.journal.synced_index(), node.position.index);
     assert!(node.disk.files().is_empty());
 
+    // The retry writes the whole table again.
     node.disk.set_fault(None);
     assert_eq!(node.expire_timer(), RETRY_DELAY);
     node.settle();
@@ -179,6 +184,7 @@ fn node_that_rejects_grants_frees_its_journal_once_no_key_is_held() {
         assert_eq!(node.after_power_loss(0), acknowledged);
     }
 
+    // Its release lets the node discard the journal.
     node.toggle(0);
     node.settle();
     assert!(node.journal.rejects_grants());
@@ -186,6 +192,7 @@ fn node_that_rejects_grants_frees_its_journal_once_no_key_is_held() {
     assert_eq!(node.disk.files().len(), 1);
     assert_eq!(node.after_kill(), Position::default());
 
+    // Once the disk has space, the next retry succeeds.
     node.disk.set_fault(None);
     node.expire_timer();
     node.settle();
@@ -193,6 +200,7 @@ fn node_that_rejects_grants_frees_its_journal_once_no_key_is_held() {
     assert_eq!(node.after_power_loss(0), node.position);
 }
 
+/// The journal is discarded to free its space only after a retry has failed too.
 #[test]
 fn transient_error_keeps_the_journal_of_an_empty_table() {
     let mut node = Harness::with_keys(Durability::Fsync, 1);
@@ -205,6 +213,7 @@ fn transient_error_keeps_the_journal_of_an_empty_table() {
     assert_eq!(node.after_kill(), acknowledged);
 }
 
+/// The table has not changed since the start, so the files are not outdated.
 #[test]
 fn start_on_full_disk_keeps_the_journal() {
     let mut node = Harness::with_keys(Durability::Write, 5);
@@ -219,6 +228,7 @@ fn start_on_full_disk_keeps_the_journal() {
 fn stalled_fsync_rejects_grants_until_it_ends() {
     let mut node = Harness::with_keys(Durability::Fsync, 5);
 
+    // The grant's fsync times out, so the grant is not reported as synced.
     node.toggle(9);
     node.run(&[]);
     assert_eq!(node.expire_timer(), STALL_TIMEOUT);
@@ -226,6 +236,7 @@ fn stalled_fsync_rejects_grants_until_it_ends() {
     assert!(node.journal.rejects_grants());
     assert_eq!(node.journal.synced_index(), node.position.index - 1);
 
+    // The retry starts as soon as the fsync ends, without a delay.
     node.settle();
     assert!(node.journal.is_healthy());
     assert_eq!(node.journal.synced_index(), node.position.index);
@@ -250,6 +261,8 @@ fn failed_close_keeps_what_a_kill_keeps() {
     for durability in [Durability::Write, Durability::Fsync] {
         for fault in [None, Some(Fault::SyncFails)] {
             let mut node = Harness::with_keys(durability, 5);
+
+            // The node closes while the snapshot of a new table is written, but not yet fsynced.
             node.replace(3);
             node.run(&[DiskQueue::Snapshot]);
             node.toggle(9);
@@ -273,6 +286,9 @@ fn failed_close_keeps_what_a_kill_keeps() {
 #[test]
 fn term_write_bypasses_stalled_snapshot_and_never_decreases() {
     let mut node = Harness::new(config(Durability::Fsync));
+
+    // The first snapshot stalls, because only the term queue runs. A request for a lower term
+    // succeeds too.
     for term in [9, 4] {
         node.journal.persist_term(term);
         node.run(&[]);
@@ -281,11 +297,13 @@ fn term_write_bypasses_stalled_snapshot_and_never_decreases() {
         assert_eq!(node.journal.poll_term(), Some((term, Ok(()))));
     }
 
+    // A request for the stored term is written again, so it detects a failed disk.
     node.disk.set_fault(Some(Fault::Full));
     node.journal.persist_term(9);
     node.run(&[DiskQueue::Term]);
     assert!(matches!(node.journal.poll_term(), Some((9, Err(_)))));
 
+    // Neither the lower term nor the failed write has changed the file.
     let recovered = recover(node.config, START, &node.disk.files()).unwrap();
     assert_eq!(recovered.term, Some(9));
 }
@@ -321,6 +339,7 @@ fn entry_appended_during_a_write_is_not_reported_as_written() {
 fn entries_appended_during_inline_jobs_are_recovered() {
     for replaced in [false, true] {
         let mut node = Harness::new(JournalConfig {
+            // Compact as often as possible, so that some of the inline jobs create a segment.
             compaction_bytes: 1,
             ..config(Durability::Write)
         });
@@ -329,6 +348,7 @@ fn entries_appended_during_inline_jobs_are_recovered() {
             node.replace(3);
         }
 
+        // The second entry of each round arrives between the start and the end of an inline job.
         for key in 0..20 {
             node.toggle(key);
             let job = node.poll_job().unwrap();
@@ -341,10 +361,12 @@ fn entries_appended_during_inline_jobs_are_recovered() {
     }
 }
 
+/// The snapshot replaces the old segment, and no reply waits for an fsync, so it would be wasted.
 #[test]
 fn compaction_does_not_fsync_the_segment_that_it_deletes() {
     let mut node = Harness::before_compaction(Durability::Write);
 
+    // Run the compaction to its end, and collect the files that it fsyncs.
     let mut synced = Vec::new();
     while let Some(job) = node.poll_job() {
         for operation in &job.operations {
@@ -367,6 +389,8 @@ fn compaction_does_not_fsync_the_segment_that_it_deletes() {
 #[test]
 fn close_during_a_compaction_fsyncs_both_segments() {
     let mut node = Harness::before_compaction(Durability::Write);
+
+    // The compaction stops before the snapshot's rename, so recovery needs the old segment.
     node.run(&[DiskQueue::Snapshot]);
     node.toggle(0);
     node.run(&[DiskQueue::Sync]);
@@ -379,6 +403,7 @@ fn close_during_a_compaction_fsyncs_both_segments() {
     }
 }
 
+/// Recovery restarts all leases. That must not apply to grants that a standby receives afterwards.
 #[test]
 fn recovery_of_empty_table_does_not_extend_later_grants() {
     let mut active = Harness::with_keys(Durability::Write, 0);

@@ -8,7 +8,7 @@ const REJECTED: &str = "E H - auth wrong or missing secret";
 fn password_checks_are_shared_and_cached() {
     let mut server = start();
 
-    // Two logins with the same password wait for one check.
+    // Two logins with the same password wait for one check. So does the ping after each hello.
     let clients = [(); 2].map(|()| hello(&mut server, "auth=app:pw\nP").0);
     assert_eq!(server.checks.len(), 1);
     run_checks(&mut server);
@@ -20,7 +20,7 @@ fn password_checks_are_shared_and_cached() {
     server.input(Input::UsersReloaded(vec![user("app", "pw", &[])]));
     assert_prefix(&hello(&mut server, "auth=app:pw").1, "H 1 ");
 
-    // It is discarded when the password changes.
+    // It is discarded when the password changes, so the next login waits for a check again.
     server.input(Input::UsersReloaded(vec![user("app", "new", &[])]));
     assert_eq!(server.read(clients[0]), "E ? - auth credentials revoked");
     assert_eq!(hello(&mut server, "auth=app:pw").1, "");
@@ -37,6 +37,7 @@ fn password_check_outlasts_its_connection() {
     assert_prefix(&hello(&mut server, "auth=app:pw").1, "H 1 ");
 }
 
+/// Both hellos arrive while no client counts towards the limit, but only one may be accepted.
 #[test]
 fn connection_limit_applies_after_the_password_check() {
     let mut server = Harness::start(|config| {
@@ -61,6 +62,7 @@ fn removing_a_credential_closes_only_its_connections() {
         Input::UsersReloaded(vec![user])
     }
 
+    // The credential is a shared secret, a plain password or a hashed one.
     let shared: Reload =
         |values| Input::SecretsReloaded(values.iter().map(|value| Secret::new(*value)).collect());
     let cases: [(&str, Reload); 3] = [
@@ -74,6 +76,7 @@ fn removing_a_credential_closes_only_its_connections() {
         server.input(reload(&["old"]));
         let old = login(&mut server, &format!("{auth}old"));
 
+        // During a rotation, both credentials are valid.
         server.input(reload(&["old", "new"]));
         let new = login(&mut server, &format!("{auth}new"));
 
@@ -81,6 +84,7 @@ fn removing_a_credential_closes_only_its_connections() {
         server.input(reload(&["new", "old"]));
         let token = server.acquire(old, "A k 30 -");
 
+        // Removing the old one closes its connection, and the other can still renew the lock.
         server.input(reload(&["new"]));
         assert_eq!(server.read(old), "E ? - auth credentials revoked");
         assert_eq!(server.request(new, &format!("K k {token} 30")), "K k ok");
@@ -123,6 +127,7 @@ fn shared_secret_that_becomes_a_login_is_revoked() {
     assert_eq!(server.read(client), "E ? - auth credentials revoked");
 }
 
+/// The error also ends the connection, so the valid hello and the acquire after it are ignored.
 #[test]
 fn malformed_hello_is_a_syntax_error() {
     let mut server = Harness::start(|config| config.secrets = vec![Secret::new("sesame")]);
@@ -157,6 +162,7 @@ fn decoy_hash_never_authenticates() {
     assert_eq!(server.node.engine().stats().held, 0);
 }
 
+/// A check that began before a reload has compared the password with the old hash.
 #[test]
 fn reload_repeats_running_checks() {
     let mut server = start();

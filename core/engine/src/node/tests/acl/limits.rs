@@ -15,6 +15,7 @@ fn fill(server: &mut Harness, client: SocketId, request: &str) -> String {
 
 #[test]
 fn restricted_user_gets_half_of_max_memory() {
+    // The memory is used by exclusive holders, waiters, shared holders or observers.
     for request in [
         "A k{} 30 -",
         "A k 30 0",

@@ -1,4 +1,13 @@
 //! Authentication, permissions and per-user limits.
+//!
+//! Requests and replies are lines of the protocol in `docs/protocol.md`. Their opcodes are:
+//!
+//! - `H` hello, `P` ping, `S` status, `G` members, `E` error, `T` timeout
+//! - `A` acquire, `R` release, `K` renew, `D` attach, `C` cancel
+//! - `I` inspect, `W` waiters, `B` holders, `O` observe, `L` list
+//!
+//! `A k 30 -` acquires `k` for 30 s without waiting, and `A k 30 0` waits without a limit. The tag
+//! `#1.2` marks attempt 2 of the client's request 1.
 
 mod authentication;
 mod limits;
@@ -19,6 +28,7 @@ fn user(name: &str, password: &str, permissions: &[Permission]) -> User {
     User::new(name.to_owned(), vec![credential], permissions, None)
 }
 
+/// Starts a single node. The user `root` is unrestricted, and `app` may only lock.
 fn start() -> Harness {
     let users = vec![
         user("root", "pw", &Permission::ALL),
@@ -43,6 +53,7 @@ fn hello(server: &mut Harness, fields: &str) -> (SocketId, String) {
     (client, reply)
 }
 
+/// Connects, completes any password check, and asserts that the hello is accepted.
 fn login(server: &mut Harness, fields: &str) -> SocketId {
     let (client, reply) = hello(server, fields);
     run_checks(server);

@@ -18,6 +18,7 @@ fn client_ids_are_scoped_to_users() {
     assert_prefix(&replies, "T k #1.1\nC k none #1.2\nE R k denied ");
 }
 
+/// A hello reports the highest token that the client has seen. A forged one could use up the terms.
 #[test]
 fn only_unrestricted_users_advance_term() {
     let mut server = start();
@@ -169,6 +170,8 @@ fn observers_and_holder_listings_need_inspect() {
     assert_eq!(server.read(root), "");
 }
 
+/// A node remembers the release of an unknown token, in case a merge brings that grant later.
+/// This must not let a user release another's lock.
 #[test]
 fn remembered_releases_are_authorized() {
     let mut pair = Pair::new(|config| {
@@ -179,6 +182,8 @@ fn remembered_releases_are_authorized() {
         ]);
     });
     pair.run(STARTUP);
+
+    // After a partition, both nodes are active.
     pair.isolate(0);
     pair.run(SETTLE);
 
