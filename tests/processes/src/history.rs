@@ -3,9 +3,12 @@
 //!
 //! Under faults, three rules apply:
 //!
-//! 1. Every lost lock has a witness, which the report names.
+//! 1. Every lost lock has a *witness*: a fault or a competing grant that explains the loss.
 //! 2. Every overlap of incompatible holders ends within [`RECOVERY`] of the repair.
 //! 3. A holder may work until it releases its lock or its lease ends, even after a loss.
+//!
+//! `tests/processes/README.md` lists the witnesses, and the anomalies that each fault excuses.
+//! Citations such as "Clustering 20" refer to the rules of `docs/semantics.md`.
 
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
@@ -25,7 +28,7 @@ pub fn now() -> Timestamp {
 /// A second in nanoseconds.
 pub const SECOND: u64 = 1_000_000_000;
 const MILLISECOND: u64 = 1_000_000;
-/// How late a timeout may be on a loaded machine.
+/// How late a timeout may be. This is a margin for loaded machines, not a guarantee.
 const SLACK: u64 = 8 * SECOND;
 /// How long the effects of a fault may outlast its repair (Clustering 20).
 pub const RECOVERY: u64 = 10 * SECOND;
@@ -35,7 +38,7 @@ pub const RECOVERY: u64 = 10 * SECOND;
 pub struct Attempt {
     /// The ID of the client. The server receives a client's requests for a key in call order.
     pub client: u64,
-    /// The key.
+    /// The requested key. A lock set has one `Attempt` for each key, all with the same `invoked`.
     pub key: String,
     /// The mode.
     #[serde(default)]
@@ -410,6 +413,7 @@ struct Division {
 }
 
 impl Division {
+    /// Returns the split brains during which some client had to leave its node.
     fn find(history: &[Attempt], windows: &[FaultWindow]) -> Vec<Division> {
         let mut divisions = Vec::new();
         for &window in windows {
@@ -425,7 +429,8 @@ impl Division {
         divisions
     }
 
-    /// Returns whether one side made this grant: it arrived by `time`, or predates the merge.
+    /// Returns whether one side made this grant: it arrived by `time`, or its term predates the
+    /// merge. If no grant followed the division, only the time of arrival counts.
     fn made(&self, grant: &Attempt, time: Timestamp) -> bool {
         self.window.overlaps(grant.invoked, grant.returned)
             && (grant.returned <= time || grant.term() < self.next_term)
@@ -475,13 +480,15 @@ impl Checker<'_> {
 
     /// Returns what explains the loss of a lock, which its application noticed at `lost`.
     fn witness(&self, loser: &Attempt, lost: Timestamp) -> Option<&'static str> {
-        // A renewal is due after a third of the lease, and too late after seven eighths.
+        // A renewal is due after a third of the lease, and too late after seven eighths. It takes
+        // an outage of over half the lease to cover the time in between.
         let starved = loser.lease.is_some_and(|lease| {
             let renewed = lease.valid_until - lease.duration;
             lease.valid_until <= lost
                 && self.outage(loser.client, renewed, lost) >= lease.duration / 2
         });
 
+        // The client detects an expiry by itself, so only a lack of service can explain one.
         let lost_by_client = loser
             .lost
             .as_ref()
@@ -525,7 +532,8 @@ impl Checker<'_> {
         })
     }
 
-    /// Returns the other calls that had requested a lost lock's key, in each division that it met.
+    /// Returns the other calls that had requested a lost lock's key during a division, each with
+    /// that division. Only divisions between the acquire and the loss count.
     fn contenders(
         &self,
         loser: &Attempt,
@@ -547,6 +555,8 @@ impl Checker<'_> {
     fn has_rival(&self, loser: &Attempt, lost: Timestamp) -> bool {
         let is_earlier =
             |release: &Release| release.outcome == Ok(true) && release.returned < loser.invoked;
+
+        // A call without a grant is no rival, because `None` is less than any token.
         let rivals: Vec<&Attempt> = self
             .contenders(loser, lost)
             .filter(|(division, call)| call.token() > loser.token() && division.made(call, lost))
@@ -647,6 +657,7 @@ impl Checker<'_> {
         self.violation(rule, witness.is_some(), || format!("{attempt:?}"));
     }
 
+    /// No two grants have the same token, whatever the faults.
     fn check_unique_tokens(&mut self) {
         let mut seen = HashSet::new();
         for attempt in self.history {
@@ -979,7 +990,7 @@ mod tests {
         hold
     }
 
-    /// A split brain from second 10 to 20, in which client 2 cannot reach node 0.
+    /// A split brain and an outage from second 10 to 20, in which client 2 cannot reach node 0.
     fn division() -> Vec<FaultWindow> {
         let mut left = window(Effect::LeftNode(Some(0)), 10, 20);
         left.client = Some(2);
@@ -1030,6 +1041,7 @@ mod tests {
         assert_eq!(violated_rules(&history, &[]).len(), 1);
     }
 
+    /// Two holders get the same token and write the same value, during a partition.
     #[test]
     fn no_fault_excuses_broken_fencing() {
         let history = [grant("a", 1, 0, 1, 2), grant("a", 1, 3, 4, 5)];
@@ -1050,8 +1062,11 @@ mod tests {
             lose(hold(1, 1, 0, [14, 14, 21]), "taken", 20),
             hold(2, 2, 1, [12, 12, 25]),
         ];
+
+        // Each side grants the key, and the lower token arrives later. A division explains that.
         assert_witness(&history, &division(), "lost to a rival");
 
+        // An outage of the same length does not.
         assert_eq!(
             violated_rules(&history, &[window(Effect::Outage, 10, 20)]),
             [NO_WITNESS, "token regression", OVERLAP]
@@ -1070,11 +1085,16 @@ mod tests {
             .map(|effect| window(effect, 10, 20))
         };
 
+        // Node 0 made the grant. Neither the absence of node 1 nor a division without a rival
+        // explains the loss.
         assert_eq!(violated_rules(&history, &offline(1)), [NO_WITNESS]);
         assert_eq!(violated_rules(&history, &division()), [NO_WITNESS]);
+
+        // The absence of node 0 does.
         assert_witness(&history, &offline(0), "lost with its node");
     }
 
+    /// Two nodes are active, but no client had a reason to move to the second one.
     #[test]
     fn cut_between_nodes_excuses_no_overlap() {
         let history = [hold(1, 1, 0, [11, 11, 15]), hold(2, 2, 1, [12, 12, 15])];
@@ -1130,6 +1150,7 @@ mod tests {
         assert_eq!(violated_rules(&released_at(30), &division()), [OVERLAP]);
     }
 
+    /// Only the key `a` of the set has a rival, which explains the loss of both keys.
     #[test]
     fn set_is_lost_with_any_key() {
         let contested = lose(hold(1, 1, 0, [11, 11, 21]), "taken", 20);
@@ -1168,6 +1189,7 @@ mod tests {
         ];
         let changed_sides = |from| vec![window(Effect::ChangedSides(at(19)), from, 20)];
 
+        // The grant is much older than each of these faults, so the next node had it.
         for windows in [
             division(),
             vec![FaultWindow::crash(0, at(20))],
@@ -1192,6 +1214,8 @@ mod tests {
         // Half of the lease is 7.5 s. This outage has lasted 8 s by second 20.
         let long = window(Effect::Outage, 12, 25);
         assert_witness(&expired_at(20), &[long], "lost without service");
+
+        // The outage does not excuse the next grant, at second 21, if the lease ends after it.
         assert_eq!(violated_rules(&expired_at(22), &[long]), [OVERLAP]);
 
         // A shorter outage is no witness, and neither is another client's.

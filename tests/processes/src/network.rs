@@ -116,6 +116,7 @@ impl Network {
 
     /// Drops all packets in one direction.
     pub fn block(&self, from: Host, to: Host) {
+        // The receiver drops the packets if it is a node, and otherwise the sender does.
         match (from, to) {
             (_, Host::Node(index)) => {
                 self.nft(
@@ -129,6 +130,7 @@ impl Network {
                     &format!("add rule inet faults out ip daddr {} drop", self.ip(to)),
                 );
             }
+            // The test process has no packet filter.
             (Host::Clients, Host::Clients) => {}
         }
     }

@@ -1,4 +1,4 @@
-//! Logging under abuse.
+//! The log stays short and well-formed under abuse, and an unread log never blocks the node.
 
 use fairlock_test_support::{Node, RawClient, TIMEOUT, TempDir, serve, until, wait_for};
 use rustix::process::Signal;
@@ -7,7 +7,7 @@ use std::io::{PipeReader, Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
 
-/// A cluster whose other node never runs.
+/// A cluster whose other node never runs. It lets a test send peer handshakes.
 const PEERS: &str = "127.0.0.1:1,127.0.0.1:2";
 
 /// Each forced release logs one line. This exceeds a pipe's capacity plus the 8,192 lines of the
@@ -21,6 +21,7 @@ struct LoggedNode {
 }
 
 impl LoggedNode {
+    /// Starts the first node of [`PEERS`], and waits until it is active.
     fn start(name: &str, arguments: &[&str]) -> LoggedNode {
         let dir = TempDir::new(name);
         let log = File::create(dir.join("log")).expect("create log file");
@@ -163,6 +164,7 @@ fn log_level_filters_events() {
     let quiet = LoggedNode::start("level", &["--log-level", "error"]);
     abuse(&quiet.node, 5);
 
+    // `abuse` causes a warning about TLS before this error, so the log would have it by now.
     let log = quiet.wait_for_log("rejected peer connection");
     assert!(log.lines().all(|line| line.contains(" ERROR ")), "{log}");
 }
@@ -209,6 +211,7 @@ fn unread_log_drops_and_counts_lines() {
 
 #[test]
 fn unread_log_does_not_prevent_exit() {
+    // The read end stays open, so that the node's writes block instead of failing.
     let (mut node, _log) = node_with_full_log();
     node.signal(Signal::TERM);
     assert!(node.status().success());

@@ -1,4 +1,5 @@
-//! A connection that closes with 100,000 queued requests.
+//! A connection closes with 100,000 queued requests. Removing them must neither delay a bystander
+//! nor leak memory.
 
 use crate::{MAX_P99, MIB, assert_memory_released, status};
 use fairlock_processes::bystander::Bystander;

@@ -65,6 +65,7 @@ fn unread_replies_are_bounded() {
     assert_memory_released(&node, "unread replies", before, peak, 4 * MIB);
 }
 
+/// Many clients pipeline status requests as fast as they can, and never read a reply.
 #[test]
 fn flooding_clients_do_not_starve_others() {
     const READERS: u64 = 1000;

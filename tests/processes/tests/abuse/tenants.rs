@@ -132,6 +132,7 @@ fn other_user_is_served_during_floods(mode: &str) {
         // The flood and three debug builds may share one core with other tests.
         "--failure-timeout",
         "5",
+        // Whichever node becomes active first must stay active.
         "--preempt=false",
     ];
     let mut cluster = Cluster::stopped(3, &arguments);
