@@ -46,17 +46,21 @@ fn renews_earlier_keys_and_rolls_back() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire_set();
 
+    // The first key takes 250 ms of the 4 s wait, which leaves 3.75 s for the second.
     h.advance(250 * MS);
     h.respond("A a 3 4 ", "A a 1");
 
     // While the call waits for `b`, it renews `a` after a third of the lease.
     h.advance(750 * MS);
     h.respond("K a 1 3 ", "K a ok");
+
+    // The wait for `b` times out.
     h.respond("A b 3 3.75 ", "T b");
     let error = h.result(call).unwrap().unwrap_err();
     assert_eq!(error.kind(), &ErrorKind::WaitTimeout);
     assert_eq!(error.key_bytes(), Some(&b"b"[..]));
 
+    // The client releases `a`, and keeps no state.
     h.respond("R a 1", "R a ok");
     assert_eq!(h.session.lock_count(), 0);
     assert_eq!(h.session.in_flight(), 0);
@@ -68,10 +72,13 @@ fn loss_while_waiting_fails_set() {
     let call = h.acquire_set();
     h.respond("A a", "A a 1");
 
+    // The renewal of `a` is due after a third of the lease, and finds the key taken.
     h.advance(SECOND);
     h.respond("K a", "K a stale");
     let reason = LostReason::Taken;
     assert_eq!(h.error(call), ErrorKind::LockLost { reason });
+
+    // The client cancels its request for `b`.
     h.request("C b");
 }
 
@@ -86,6 +93,7 @@ fn losing_one_key_loses_set() {
     assert_eq!(h.error(renew), ErrorKind::LockLost { reason });
     assert_eq!(h.status(lock).lost, Some(LostReason::Taken));
 
+    // The server still has the grant of `a`. It can be released even while the client is closing.
     h.submit(Command::Close);
     h.submit(Command::ReleaseLock { lock });
     h.request("R a 1");
@@ -108,9 +116,12 @@ fn release_of_taken_set_waits_for_every_key() {
     for is_scope in [false, true] {
         let mut h = Harness::connected(&["a:1"]);
         let lock = h.hold_set();
+
+        // The server reports that the grant of `a` has ended, and the verification confirms it.
         h.reply(0, "! ended a 1");
         h.respond("K a 1", "K a stale");
 
+        // Leaving a scope fails with the loss. An explicit release returns `Stale`.
         let (release, expected) = if is_scope {
             let loss = h.session.loss(lock).unwrap();
             (Command::FinishLock { lock }, Err(loss))
@@ -134,6 +145,7 @@ fn unconfirmed_release_of_taken_set_reports_the_loss() {
     h.respond("K a 1", "K a stale");
 
     let call = h.submit(Command::ReleaseLock { lock });
+    // The server answers neither release.
     h.advance(RETRANSMIT_TIMEOUT);
     assert_eq!(h.result(call), Some(Ok(CallOutcome::Stale)));
 }
@@ -153,6 +165,7 @@ fn release_waits_for_every_key() {
 #[test]
 fn each_logged_key_has_one_acquire_and_one_release() {
     type End = fn(&mut Harness, LockId);
+    // The outcome that the log reports, and a way to end the hold.
     let ends: [(&str, End); 4] = [
         ("released", |h, lock| {
             h.submit(Command::ReleaseLock { lock });

@@ -5,6 +5,7 @@ use super::*;
 /// `WaitTimeout` would tell the caller that someone else holds the key.
 #[test]
 fn frozen_server_is_not_contention() {
+    // The waits, in ms, end before the connection stalls, around that time, and after it is closed.
     for wait in [1, 500, 2000, 5000, 20_000] {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.acquire("k", wait_ms(wait));
@@ -32,8 +33,9 @@ fn frozen_server_fails_attach_and_query_after_five_seconds() {
 
 #[test]
 fn error_does_not_understate_silence() {
-    // Either connection may have been replaced last when the call fails.
     let mut silences = Vec::new();
+
+    // Either connection may have been replaced last when the call fails, depending on `retry_for`.
     for retry_for in (2000..8000).step_by(500) {
         let mut h = retrying_for(retry_for);
         h.accept_all();
@@ -60,6 +62,7 @@ fn probe_does_not_shorten_the_time_of_a_call() {
 
     // The first connection is about to stall, and the client then pings the second one at once.
     let call = h.acquire("second", Wait::No);
+
     // The call still gets its own time to detect a stall, and then `retry_for`.
     h.advance(STALL_AFTER + RETRY_FOR - 100 * MS);
     assert_eq!(h.result(call), None);
@@ -100,6 +103,7 @@ fn retry_for_bounds_try_after_one_attempt_per_connection() {
 
         h.advance(STALL_AFTER);
         assert_eq!(h.line(0), "P #3", "the other connection is tried");
+
         let (error, elapsed) = failure(&mut h, call);
         assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
         assert_eq!(elapsed, after_stall);

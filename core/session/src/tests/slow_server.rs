@@ -16,6 +16,7 @@ fn run_slowly(h: &mut Harness, round_trip: Micros, time: Micros) -> Vec<String> 
         for (slot, line) in h.all_lines() {
             let reply = match &line[..1] {
                 "P" => line,
+                // The status requests after a stall and the checks of the holders go unanswered.
                 "S" | "B" => continue,
                 "K" => format!("K held ok {}", tag(&line)),
                 _ => {
@@ -29,6 +30,7 @@ fn run_slowly(h: &mut Harness, round_trip: Micros, time: Micros) -> Vec<String> 
         h.advance(50 * MS);
         let now = h.now;
         for (_, id, reply) in replies.extract_if(.., |(due, ..)| *due <= now) {
+            // A reply is lost if the client has closed its connection in the meantime.
             if h.session.send_buffer(id).is_some() {
                 h.reply(id.slot, &reply);
             }
@@ -103,7 +105,7 @@ fn try_waits_for_slow_server_that_answers_pings() {
 
 #[test]
 fn waiter_outlasts_pause_of_server() {
-    // The pause starts anywhere between two pings.
+    // The pause starts anywhere between two pings. The times, in ms, cover two ping intervals.
     for queued_for in (0..2000).step_by(100) {
         let mut h = Harness::impatient(&["a:1"]);
         let call = h.acquire("k", Wait::Forever);
@@ -115,8 +117,9 @@ fn waiter_outlasts_pause_of_server() {
         assert_eq!(h.resets, 0);
         assert_eq!(h.dials.len(), 3, "one spare connection");
 
+        // The server resumes, and either connection may answer first. The client then runs for
+        // twice `SILENCE_TIMEOUT`, so a connection that it still considers stalled would be reset.
         h.accept_all();
-        // Either connection may answer first.
         h.advance_alive(20 * SECOND);
         assert_eq!(h.result(call), None);
         assert_eq!(h.resets, 0);

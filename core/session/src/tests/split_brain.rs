@@ -1,4 +1,7 @@
 //! The choice between two nodes of a priority cluster that both claim to be active (Clients 16).
+//!
+//! The *own node* is the one that the client uses. A *rival* is another node that is reported to be
+//! active. The slot of each node is its index in `NODES`.
 
 use super::*;
 
@@ -11,6 +14,7 @@ impl Harness {
         self.send_hello(slot, active, fields);
     }
 
+    /// Answers the client's hello. The field `peers_hash` marks the sender as a priority node.
     fn send_hello(&mut self, slot: PoolSlot, active: &str, fields: &str) {
         let node = &self.sockets[&slot].address;
         let role = if node == active { "active" } else { "standby" };
@@ -38,7 +42,8 @@ impl Harness {
         }
     }
 
-    /// Returns the connection that a new request uses.
+    /// Sends and completes a new request, and returns the slot that it used. Discards all other
+    /// unread requests.
     fn next_route(&mut self) -> PoolSlot {
         self.acquire("probe", Wait::No);
         let mut lines = self.all_lines().into_iter();
@@ -73,6 +78,7 @@ fn split() -> Harness {
 
 #[test]
 fn stays_with_node_that_answers() {
+    // The report comes from the rival itself, or from a standby.
     for announcer in [1, 2] {
         let mut h = healthy();
         h.hold("held", 60_000, false);
@@ -198,6 +204,8 @@ fn failure_of_cancelled_acquire_does_not_move_client() {
 fn pause_of_client_is_no_missed_ping() {
     let mut h = healthy();
     h.reply(1, "N b:1");
+
+    // The process is suspended for longer than the own node has to answer. No timer fires.
     h.now += 3 * SECOND;
     h.advance_alive(SECOND);
     assert_eq!(h.next_route(), 0);
@@ -205,7 +213,7 @@ fn pause_of_client_is_no_missed_ping() {
 
 #[test]
 fn slow_path_gets_more_time() {
-    // The handshake shows a round trip of 1.5 s.
+    // The handshake with the first node shows a round trip of 1.5 s.
     let mut h = Harness::new(&NODES[..2]);
     h.connect(0);
     h.advance(1_500 * MS);
@@ -221,10 +229,13 @@ fn slow_path_gets_more_time() {
 
 #[test]
 fn announcement_ends_with_its_connection_or_a_correction() {
+    // The rival's connection breaks, or the rival reports that the first node is active after all.
     let endings: [fn(&mut Harness); 2] = [|h| h.disconnect(1), |h| h.reply(1, "N a:1")];
     for end in endings {
         let mut h = split();
         end(&mut h);
+
+        // The own node crashes. The client would now move to a rival that it still remembered.
         h.disconnect(0);
         h.refuse(0);
         assert_eq!(h.logged_failovers(), 0);
@@ -237,7 +248,7 @@ fn announcement_after_a_correction_restarts_the_ping_timeout() {
     h.reply(1, "N b:1");
     h.reply(1, "N a:1");
 
-    // The silence counts from the second announcement.
+    // Most of `TAKEOVER_SILENCE` passes, but the silence counts from the second announcement.
     h.advance(600 * MS);
     h.reply(1, "N b:1");
     h.advance_answering(&[1], TAKEOVER_SILENCE - 10 * MS);
@@ -254,6 +265,8 @@ fn new_client_chooses_node_that_has_been_active_longer() {
             let mut h = Harness::new(&NODES);
             h.acquire("k", Wait::Forever);
 
+            // The first two nodes are both active, and the third follows the second. All hellos
+            // arrive within `BRIEF_WAIT`.
             for slot in order {
                 h.advance(10 * MS);
                 match slot {
@@ -272,6 +285,8 @@ fn new_client_chooses_node_that_has_been_active_longer() {
 
 #[test]
 fn new_client_waits_for_silent_node_only_if_its_peer_misses_it() {
+    // A hello with `active_for` shows that the sender cannot reach a peer, which may be active too.
+    // The first node never answers.
     for (fields, wait) in [("", 0), ("active_for=2", BRIEF_WAIT)] {
         let mut h = Harness::new(&NODES);
         h.acquire("k", Wait::Forever);
@@ -287,6 +302,8 @@ fn new_client_waits_for_silent_node_only_if_its_peer_misses_it() {
 #[test]
 fn running_client_ignores_older_node() {
     let mut h = Harness::new(&NODES[..2]);
+
+    // The client chooses the second node, because the first does not answer within `BRIEF_WAIT`.
     h.greet(1, "b:1", "active_for=2");
     h.advance(SECOND);
     h.hold("k", 60_000, false);
@@ -304,6 +321,7 @@ fn first_redirect_is_no_failover() {
     h.greet(2, "a:1", "");
     h.advance(SECOND);
 
+    // Only the standbys are connected, and one of them redirects the request.
     h.acquire("k", Wait::Forever);
     let (slot, _) = h.all_lines().pop().expect("an acquire");
     h.reply(slot, "M A k a:1 #1");
@@ -316,10 +334,13 @@ fn first_redirect_is_no_failover() {
 #[test]
 fn reset_does_not_return_client_to_previous_node() {
     let mut h = healthy();
+
+    // The first node is silent for long enough to lose the client, and then recovers.
     h.reply(1, "N b:1");
     h.advance_answering(&[1], SECOND);
     h.advance_alive(SECOND);
 
+    // While the client redials the second node, it sends nothing to the first.
     h.hold("k", 60_000, false);
     h.disconnect(1);
     assert_eq!(h.all_lines(), []);
@@ -334,11 +355,14 @@ fn hello_replaces_suspect_node_for_good() {
     h.acquire("k", Wait::Forever);
     h.advance_alive(DECLINE_TIMEOUT);
 
+    // The own node declines the request, which makes it suspect. The second node then reconnects
+    // as an active node.
     h.disconnect(1);
     h.reply(0, "E A k unavailable #1 no active node");
     h.greet(1, "b:1", "");
 
-    // A sign of life from the previous node does not bring the client back.
+    // A reply from the previous node does not bring the client back. Connections of the same rank
+    // would take turns, so the test sends two requests.
     h.reply(0, "R earlier ok #99");
     assert_eq!(h.next_route(), 1);
     assert_eq!(h.next_route(), 1);
@@ -349,6 +373,7 @@ fn new_client_waits_beyond_a_majority_of_standbys() {
     let mut h = Harness::new(&["a:1", "b:1", "c:1", "d:1", "e:1"]);
     h.acquire("k", Wait::Forever);
 
+    // Four of the five nodes name the second as active before the first answers.
     for slot in 2..5 {
         h.greet(slot, "b:1", "");
     }
@@ -362,6 +387,7 @@ fn brief_stall_at_announcement_does_not_move_client() {
     let mut h = healthy();
     h.advance_alive(3 * SECOND);
 
+    // The idle time so far is longer than `TAKEOVER_SILENCE`, but does not count as silence.
     h.reply(1, "N b:1");
     h.advance_answering(&[1], TAKEOVER_SILENCE - 50 * MS);
     h.advance_alive(SECOND);
@@ -385,6 +411,7 @@ fn node_that_declines_during_merge_keeps_client_for_two_seconds() {
     let start = h.now;
     h.acquire("k", Wait::No);
 
+    // The own node declines every attempt, until the client moves.
     while h.logged_failovers() == 0 {
         assert!(h.now - start < DECLINE_TIMEOUT + 500 * MS);
         h.advance_alive(100 * MS);
@@ -406,11 +433,14 @@ fn late_reply_during_outage_of_standby_does_not_move_client() {
     h.greet(1, "a:1", "");
     let lock = h.hold("k", 60_000, false).lock;
 
-    // The standby has been silent for long enough to stall.
+    // The standby is silent for long enough to stall.
     h.advance_answering(&[0], PING_INTERVAL + STALL_DELAY + SECOND);
+
+    // The own node's reply to a release is late.
     h.submit(Command::ReleaseLock { lock });
     h.advance(RETRANSMIT_INTERVAL + 100 * MS);
 
+    // The standby returns as a rival.
     h.reply(1, "N b:1");
     assert_eq!(h.next_route(), 0);
     assert_eq!(h.logged_failovers(), 0);
@@ -423,6 +453,7 @@ fn queries_do_not_keep_client_on_node_that_declines_grants() {
     let start = h.now;
     h.acquire("k", Wait::Forever);
 
+    // The client must move soon after `DECLINE_TIMEOUT`, although every query succeeds.
     while h.logged_failovers() == 0 {
         assert!(h.now - start < DECLINE_TIMEOUT + 500 * MS);
         let key = Key::new(b"other").expect("a key");
@@ -446,9 +477,11 @@ fn declines_of_previous_node_do_not_count_against_the_next() {
     h.acquire("k", Wait::Forever);
     let line = h.line(0);
 
+    // The first node declines so late that the client moves to the second.
     h.advance_alive(DECLINE_TIMEOUT);
     h.reply(0, &format!("E A k unavailable {} failed", tag(&line)));
 
+    // The second node gets its own `DECLINE_TIMEOUT`, so the retry stays there.
     let line = h.line(1);
     h.reply(1, &format!("E A k unavailable {} merging", tag(&line)));
     assert!(h.line(1).starts_with("A k "));
@@ -470,6 +503,7 @@ fn former_node_cannot_verify_lock() {
     let mut h = healthy();
     let lock = h.hold("k", 60_000, false).lock;
 
+    // After the reconnect, the client verifies its lock with a renewal.
     h.disconnect(0);
     h.disconnect(1);
     h.disconnect(2);

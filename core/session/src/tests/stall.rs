@@ -6,6 +6,8 @@ use super::*;
 fn request_moves_to_connection_that_answers_first() {
     for wait in [Wait::No, wait_ms(5000), Wait::Forever] {
         let mut h = Harness::connected(&["a:1"]);
+
+        // The timers count from the request, and not from the earlier handshake.
         h.advance(SECOND / 2);
         h.acquire("k", wait);
         let (slot, _) = h.all_lines().pop().expect("sent");
@@ -48,7 +50,8 @@ fn request_moves_from_silent_standby_to_another() {
     assert_eq!(h.line(0), "A k 30 0 #1.1");
 }
 
-/// Returns a call whose first attempt is on the stalled connection 1, and its second on 0.
+/// Starts an acquire and lets its connection stall. Attempt `#1` is then pending in slot 1, and
+/// attempt `#1.1` in slot 0.
 fn moved_call(h: &mut Harness) -> CallId {
     let call = h.acquire("k", Wait::Forever);
     h.advance(STALL_AFTER);
@@ -112,6 +115,7 @@ fn grants_after_cancel_share_a_pending_release() {
     h.cancel(call);
     h.all_lines();
 
+    // The first grant that arrives is released. The second needs no release of its own.
     h.reply(0, "A k 100 #1.1");
     let release = h.line(0);
     assert!(release.starts_with("R k 100 "), "{release}");
@@ -127,13 +131,15 @@ fn grants_after_cancel_share_a_pending_release() {
 
 #[test]
 fn spare_connection_to_same_node_is_no_failover() {
+    // The node becomes active after these hellos, so the spare's hello is the first with that role.
     let mut h = Harness::new(&["a:1"]);
     for slot in [0, 1] {
         h.accept_as(slot, "starting", "-", "a:1");
     }
 
     let call = h.acquire("k", Wait::Forever);
-    // The connection stalls, and the client dials a spare one in slot 2.
+
+    // Both connections stall, and the client dials a spare one.
     h.advance(STALL_AFTER + SECOND);
     h.accept(2);
     let ping = h.line(2);
@@ -151,7 +157,7 @@ fn refused_spare_connection_is_redialed_after_backoff() {
     let mut h = Harness::connected(&["a:1"]);
     h.acquire("k", Wait::Forever);
 
-    // The connection stalls, and the client dials a spare one in slot 2.
+    // Both connections stall, and the client dials a spare one.
     h.advance(STALL_AFTER + SECOND);
     h.refuse(2);
 
@@ -183,6 +189,7 @@ fn spare_connection_stays_open_for_release_after_disconnect() {
     h.grant(call);
     let spare = h.sockets[&2].id;
 
+    // The other connections recover, which would normally close the spare.
     h.advance_alive(20 * SECOND);
     assert_eq!(h.sockets.get(&2).map(|socket| socket.id), Some(spare));
     assert_eq!(h.lost, []);

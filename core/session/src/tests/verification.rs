@@ -1,9 +1,11 @@
 //! Verifying held locks after a reconnect, a failover or a notification (Clients 15).
+//!
+//! The notification is `! ended key token`, with which a server reports that a grant has ended.
 
 use super::reconnect::{Cluster, NODES};
 use super::*;
 
-/// Reconnects, and returns the slot and the tag of the verification.
+/// Breaks and restores both connections, and returns the slot and the tag of the verification.
 fn reconnect(h: &mut Harness) -> (PoolSlot, String) {
     h.disconnect(0);
     h.disconnect(1);
@@ -36,6 +38,7 @@ fn only_stale_verification_loses_lock() {
 
 #[test]
 fn new_active_node_verifies_locks() {
+    // An announcement or a redirect names a node that the client has yet to connect to.
     for notice in ["N c:1", "M A l c:1 #2"] {
         let mut h = Cluster::default().client(&NODES[..2]);
         h.hold("k", 30_000, false);
@@ -43,6 +46,8 @@ fn new_active_node_verifies_locks() {
 
         h.reply(0, notice);
         h.accept(2);
+
+        // The first request at that node is the retry of the acquire.
         assert_eq!(h.lines(2)[1..], ["K k 100 0.001 #3"]);
     }
 }
@@ -130,8 +135,8 @@ fn verification_does_not_affect_timers() {
         let mut h = Harness::connected(&["a:1"]);
         let lock = h.hold("k", 1000, keep_alive).lock;
 
+        // The verification is never answered. The loss is due after seven eighths of the lease.
         reconnect(&mut h);
-        // The loss is due after seven eighths of the lease.
         h.advance(875 * MS);
         assert_eq!(h.lost, [(lock, reason)]);
         assert_eq!(h.session.in_flight(), 0);
@@ -159,6 +164,7 @@ fn lock_is_verified_once_if_one_of_two_seeds_cannot_reconnect() {
     let mut h = Harness::connected(&["a:1"]);
     h.hold("k", 30_000, false);
 
+    // The first failed redial causes a verification on the other connection.
     h.disconnect(0);
     h.refuse(0);
     let line = h.line(1);
@@ -197,6 +203,7 @@ fn reconnect_verifies_locks_after_an_unlisted_node_was_active() {
     }
     h.hold("k", 600_000, false);
 
+    // The client may not follow this announcement. It reconnects once its node is active again.
     for slot in [0, 1] {
         h.reply(slot, "N b:1");
     }
@@ -218,8 +225,11 @@ fn replacing_a_silent_connection_verifies_locks() {
     h.accept_as(1, "standby", "a:1", "a:1,b:1");
     let lock = h.hold("k", 600_000, false).lock;
 
-    // The first connection loses `! ended`. This call makes the client dial a spare.
+    // The grant ends, but the connection to the active node is silent, so the client is not
+    // notified. This call makes the client dial a spare, which gets slot 2.
     h.acquire("other", Wait::Forever);
+
+    // Only the standby and the spare answer, until the client has closed the silent connection.
     let until = h.now + SILENCE_TIMEOUT + SECOND;
     while h.now < until {
         h.advance(100 * MS);

@@ -1,7 +1,10 @@
+//! Parsing and validation of the server settings.
+
 use super::*;
 use crate::server::error::ServerError;
 use fairlock_protocol::limits::SECRET_BYTES;
 
+/// Applies `change` to the default settings, and returns the error from `Settings::check`.
 fn refused(change: impl FnOnce(&mut Settings)) -> SettingError {
     let mut settings = Settings::default();
     change(&mut settings);
@@ -73,8 +76,11 @@ fn public_admin_requires_secret() {
     });
     assert_eq!(error.name, "admin");
 
+    // The endpoint is off by default.
     let mut settings = Settings::default();
     assert!(settings.admin_addresses().is_ok_and(|none| none.is_empty()));
+
+    // With its own secret, it may be public.
     settings.admin = Some("0.0.0.0:0".to_owned());
     settings.admin_secret = Some(Secret::new("x"));
     settings.check().expect("valid settings");
@@ -129,6 +135,8 @@ fn parse_error_names_setting_and_value() {
         assert_eq!((error.name.as_str(), error.value.as_str()), (name, text));
         assert!(!error.expected.is_empty());
     }
+
+    // A rejected value changes nothing.
     assert_eq!(settings, Settings::default());
 }
 
@@ -283,6 +291,7 @@ fn check_does_not_resolve_names() {
     };
     settings.check().expect("valid settings");
 
+    // The names fail only once they are resolved.
     for (found, name) in [
         (settings.listen_addresses(), "listen"),
         (settings.admin_addresses(), "admin"),
@@ -301,6 +310,7 @@ fn check_does_not_resolve_names() {
     assert_eq!(error.name, "admin");
 }
 
+/// The unknown name may be a misspelled `secret`.
 #[test]
 fn unknown_setting_redacts_value() {
     let error = Settings::default()
@@ -312,6 +322,8 @@ fn unknown_setting_redacts_value() {
     );
 }
 
+/// Peers are fully trusted, so a cluster whose clients use passwords or certificates needs a
+/// secret for its peers. Even `insecure` does not waive that.
 #[test]
 fn client_credentials_do_not_authenticate_peers() {
     for (users, certificates) in [(true, false), (false, true), (true, true)] {

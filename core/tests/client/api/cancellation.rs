@@ -67,6 +67,7 @@ fn blocking_call_is_interruptible() {
     let client = client(&server);
     let held = client.acquire("k").block().unwrap();
 
+    // The acquire waits behind `held`, until a check returns false.
     let mut checks = 0;
     let start = Instant::now();
     let result = client
@@ -118,6 +119,7 @@ fn close_fails_pending_calls() {
     let client = client(&server);
     let lock = client.acquire("k").block().unwrap();
 
+    // One call waits with a callback, and another blocks a thread.
     let (tx, done) = mpsc::channel();
     let _cancel = client.acquire("k").submit(move |result| {
         tx.send(result.map(drop)).unwrap();
@@ -129,6 +131,7 @@ fn close_fails_pending_calls() {
     let other = Client::new(server.address().to_string()).unwrap();
     eventually("two waiters", || waiters(&other, "k") == 2);
 
+    // Both fail, and so does a later call.
     client.close().block().unwrap();
     for result in [done.recv_timeout(TIMEOUT).unwrap(), blocked.join().unwrap()] {
         assert_eq!(result.unwrap_err().kind(), &ErrorKind::Closed);
@@ -141,6 +144,7 @@ fn close_fails_pending_calls() {
     // Closing is idempotent.
     client.close().block().unwrap();
 
+    // A closed client can still release its lock.
     drop(lock);
     eventually("a free key", || is_free(&other, "k"));
 }
@@ -165,6 +169,7 @@ fn closes_with_last_reference() {
     eventually("the connections to close", || connections() <= before + 1);
 }
 
+/// A client and its unfinished calls leave no lock behind, whichever of them is dropped first.
 #[test]
 fn drop_order_is_irrelevant() {
     let server = server();

@@ -102,6 +102,7 @@ fn connection_error_has_io_source() {
 fn debug_output_shows_no_secret() {
     const SECRET: &str = "hunter2";
 
+    // Collect the output of the server's types.
     let mut settings = fairlock::server::Settings::default();
     for name in ["secret", "admin_secret", "cluster_secret"] {
         settings.set(name, SECRET).unwrap();
@@ -110,6 +111,7 @@ fn debug_output_shows_no_secret() {
     let server = builder.clone().start_blocking().unwrap();
     let mut text = format!("{settings:?} {builder:?} {server:?}");
 
+    // Add that of the client's types, with the secret as an option and as part of the URL.
     let address = server.address().to_string();
     for builder in [
         Client::builder().servers(&address).secret(SECRET),
@@ -123,6 +125,7 @@ fn debug_output_shows_no_secret() {
         text += &format!("{:?}", acquire.block().unwrap());
     }
 
+    // A derived `Debug` would print the secret as a list of byte values.
     let bytes = format!("{:?}", SECRET.as_bytes());
     assert!(!text.contains(SECRET) && !text.contains(&bytes), "{text}");
 }
