@@ -15,14 +15,13 @@ impl Harness {
     /// Takes the unread request that starts with `prefix`.
     #[track_caller]
     pub(super) fn request(&mut self, prefix: &str) -> (PoolSlot, String) {
-        let found = self.sockets.iter_mut().find_map(|(slot, socket)| {
-            let index = socket
-                .lines
-                .iter()
-                .position(|line| line.starts_with(prefix))?;
-            Some((*slot, socket.lines.remove(index)))
-        });
-        found.expect(prefix)
+        for (&slot, socket) in &mut self.sockets {
+            let lines = &mut socket.lines;
+            if let Some(index) = lines.iter().position(|line| line.starts_with(prefix)) {
+                return (slot, lines.remove(index));
+            }
+        }
+        panic!("no request starts with {prefix:?}");
     }
 
     /// Takes the unread request that starts with `prefix`, and answers it with `reply`.

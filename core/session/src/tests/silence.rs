@@ -36,8 +36,8 @@ fn error_does_not_understate_silence() {
     let mut silences = Vec::new();
 
     // Either connection may have been replaced last when the call fails, depending on `retry_for`.
-    for retry_for in (2000..8000).step_by(500) {
-        let mut h = retrying_for(retry_for);
+    for retry_for_ms in (2000..8000).step_by(500) {
+        let mut h = retrying_for(retry_for_ms);
         h.accept_all();
         let call = h.acquire("k", Wait::Forever);
 
@@ -56,18 +56,20 @@ fn error_does_not_understate_silence() {
 
 #[test]
 fn probe_does_not_shorten_the_time_of_a_call() {
+    const MARGIN: Micros = 100 * MS;
+
     let mut h = Harness::connected(&["a:1"]);
     h.acquire("first", Wait::No);
-    h.advance(STALL_AFTER - 100 * MS);
+    h.advance(STALL_AFTER - MARGIN);
 
     // The first connection is about to stall, and the client then pings the second one at once.
     let call = h.acquire("second", Wait::No);
 
     // The call still gets its own time to detect a stall, and then `retry_for`.
-    h.advance(STALL_AFTER + RETRY_FOR - 100 * MS);
+    h.advance(STALL_AFTER + RETRY_FOR - MARGIN);
     assert_eq!(h.result(call), None);
 
-    h.advance(100 * MS);
+    h.advance(MARGIN);
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
 }
 

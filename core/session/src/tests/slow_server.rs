@@ -6,33 +6,49 @@ use std::collections::VecDeque;
 /// A round trip just below the longest that an idle connection survives.
 const SLOWEST_ROUND_TRIP: Micros = SILENCE_TIMEOUT - PING_INTERVAL - 500 * MS;
 
-/// Runs for `time` on a path that delays the replies to pings and renewals by `round_trip`, and on
-/// which no dial succeeds. Returns the other requests.
-fn run_slowly(h: &mut Harness, round_trip: Micros, time: Micros) -> Vec<String> {
-    let until = h.now + time;
+/// The longest that a test runs. It spans several silence timeouts, and two leases of 30 s.
+const RUN_TIME: Micros = 60 * SECOND;
+
+/// A reply that is on its way to the client.
+struct DelayedReply {
+    due: Timestamp,
+    connection: PoolConnectionId,
+    line: String,
+}
+
+/// Runs for `RUN_TIME` on a path that delays the replies to pings and renewals by `round_trip`, and
+/// on which no dial succeeds. Returns the other requests.
+fn run_slowly(h: &mut Harness, round_trip: Micros) -> Vec<String> {
+    let until = h.now + RUN_TIME;
     let mut replies = Vec::new();
     let mut others = Vec::new();
+
     while h.now < until {
-        for (slot, line) in h.all_lines() {
-            let reply = match &line[..1] {
-                "P" => line,
+        for (slot, request) in h.all_lines() {
+            let line = match &request[..1] {
+                "P" => request,
+                "K" => format!("K held ok {}", tag(&request)),
                 // The status requests after a stall and the checks of the holders go unanswered.
                 "S" | "B" => continue,
-                "K" => format!("K held ok {}", tag(&line)),
                 _ => {
-                    others.push(line);
+                    others.push(request);
                     continue;
                 }
             };
-            replies.push((h.now + round_trip, h.sockets[&slot].id, reply));
+            replies.push(DelayedReply {
+                due: h.now + round_trip,
+                connection: h.sockets[&slot].id,
+                line,
+            });
         }
 
         h.advance(50 * MS);
         let now = h.now;
-        for (_, id, reply) in replies.extract_if(.., |(due, ..)| *due <= now) {
+        for reply in replies.extract_if(.., |reply| reply.due <= now) {
             // A reply is lost if the client has closed its connection in the meantime.
-            if h.session.send_buffer(id).is_some() {
-                h.reply(id.slot, &reply);
+            let is_open = h.session.send_buffer(reply.connection).is_some();
+            if is_open {
+                h.reply(reply.connection.slot, &reply.line);
             }
         }
     }
@@ -47,28 +63,24 @@ fn slow_path_costs_neither_position_nor_lock() {
         STALL_AFTER + 500 * MS,
         SLOWEST_ROUND_TRIP,
     ] {
-        for servers in [&["a:1"][..], &["a:1", "b:1"]] {
+        // The second connection leads to the same node, or to a standby.
+        for (servers, second_role) in [(&["a:1"][..], "active"), (&["a:1", "b:1"], "standby")] {
             let mut h = Harness::new(servers);
             h.accept(0);
-            let role = if servers.len() > 1 {
-                "standby"
-            } else {
-                "active"
-            };
-            h.accept_as(1, role, "a:1", &servers.join(","));
+            h.accept_as(1, second_role, "a:1", &servers.join(","));
             let established = [0, 1].map(|slot| h.sockets[&slot].id);
 
             h.hold("held", 30_000, true);
             let calls = ["k", "l"].map(|key| h.acquire(key, Wait::Forever));
 
-            let requests = run_slowly(&mut h, round_trip, 60 * SECOND);
+            let requests = run_slowly(&mut h, round_trip);
             assert_eq!(requests.len(), 2, "nothing is resent: {requests:?}");
             assert_eq!(calls.map(|call| h.result(call)), [None, None]);
             assert_eq!([0, 1].map(|slot| h.sockets[&slot].id), established);
             assert_eq!(h.lost, []);
 
             // Apart from the first two dials, each server gets at most one per reconnect interval.
-            let intervals = (60 * SECOND / RECONNECT_INTERVAL) as usize;
+            let intervals = (RUN_TIME / RECONNECT_INTERVAL) as usize;
             assert!(h.dials[2..].len() <= servers.len() * intervals);
         }
     }
@@ -77,7 +89,7 @@ fn slow_path_costs_neither_position_nor_lock() {
 #[test]
 fn idle_client_does_not_dial_slow_server() {
     let mut h = Harness::connected(&["a:1"]);
-    run_slowly(&mut h, SLOWEST_ROUND_TRIP, 60 * SECOND);
+    run_slowly(&mut h, SLOWEST_ROUND_TRIP);
     assert_eq!(h.dials.len(), 2, "only the first two dials");
 }
 
@@ -118,12 +130,25 @@ fn waiter_outlasts_pause_of_server() {
         assert_eq!(h.dials.len(), 3, "one spare connection");
 
         // The server resumes, and either connection may answer first. The client then runs for
-        // twice `SILENCE_TIMEOUT`, so a connection that it still considers stalled would be reset.
+        // long enough to reset any connection that it still considers stalled.
         h.accept_all();
-        h.advance_alive(20 * SECOND);
+        h.advance_alive(2 * SILENCE_TIMEOUT);
         assert_eq!(h.result(call), None);
         assert_eq!(h.resets, 0);
         assert_eq!(h.sockets.len(), 2, "the spare connection is closed");
+    }
+}
+
+/// Returns the reply with which a ping or a request for the key `k` succeeds.
+fn successful_reply(request: &str) -> String {
+    let tag = tag(request);
+    match &request[..1] {
+        "P" => request.to_owned(),
+        "A" => format!("A k 100 {tag}"),
+        "D" => format!("D k 101 {tag}"),
+        "I" => format!("I k free 0 {tag}"),
+        "B" => format!("B k 0 {tag}"),
+        opcode => format!("{opcode} k ok {tag}"),
     }
 }
 
@@ -131,26 +156,26 @@ fn waiter_outlasts_pause_of_server() {
 /// behind the results on their connection. Returns how long the call took to succeed.
 fn run_with_slow_commits(h: &mut Harness, call: CallId, commit_time: Micros) -> Micros {
     let start = h.now;
-    let mut queues = BTreeMap::<_, VecDeque<_>>::new();
+    let mut queues = BTreeMap::<PoolSlot, VecDeque<DelayedReply>>::new();
+
     loop {
+        // Queue a reply to each request.
         h.accept_all();
-        for (slot, line) in h.all_lines() {
-            let (delay, reply) = match &line[..1] {
-                "P" => (0, line),
-                "A" => (commit_time, format!("A k 100 {}", tag(&line))),
-                "D" => (commit_time, format!("D k 101 {}", tag(&line))),
-                "I" => (commit_time, format!("I k free 0 {}", tag(&line))),
-                "B" => (commit_time, format!("B k 0 {}", tag(&line))),
-                opcode => (commit_time, format!("{opcode} k ok {}", tag(&line))),
-            };
-            let queue = queues.entry(slot).or_default();
-            queue.push_back((h.now + delay, reply));
+        for (slot, request) in h.all_lines() {
+            let is_ping = request.starts_with('P');
+            let delay = if is_ping { 0 } else { commit_time };
+            queues.entry(slot).or_default().push_back(DelayedReply {
+                due: h.now + delay,
+                connection: h.sockets[&slot].id,
+                line: successful_reply(&request),
+            });
         }
 
-        for (&slot, queue) in &mut queues {
-            while queue.front().is_some_and(|(due, _)| *due <= h.now) {
-                let (_, reply) = queue.pop_front().expect("a reply");
-                h.reply(slot, &reply);
+        // Deliver the replies of each connection in order.
+        for queue in queues.values_mut() {
+            while queue.front().is_some_and(|reply| reply.due <= h.now) {
+                let reply = queue.pop_front().expect("a reply");
+                h.reply(reply.connection.slot, &reply.line);
             }
         }
 
@@ -158,7 +183,7 @@ fn run_with_slow_commits(h: &mut Harness, call: CallId, commit_time: Micros) -> 
             result.expect("a success");
             return h.now - start;
         }
-        assert!(h.now < start + 60 * SECOND, "the call never ends");
+        assert!(h.now < start + RUN_TIME, "the call never ends");
         h.advance(10 * MS);
     }
 }
@@ -194,7 +219,9 @@ fn slow_commits_do_not_move_a_request_forever() {
             let mut h = Harness::connected(&["a:1"]);
             let call = h.submit(command);
             let elapsed = run_with_slow_commits(&mut h, call, commit_time);
-            // The first attempt, the last one, and the renewal of a grant that was delayed.
+
+            // A call needs at most three commits: its first attempt, its last one, and the renewal
+            // that confirms a delayed grant.
             assert!(elapsed <= 3 * commit_time);
         }
     }

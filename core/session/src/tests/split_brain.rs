@@ -7,6 +7,16 @@ use super::*;
 
 const NODES: [&str; 3] = ["a:1", "b:1", "c:1"];
 
+/// A lease that outlasts each test, in ms.
+const LONG_LEASE_MS: u64 = 60_000;
+
+/// How far before or after a deadline a test checks the client.
+const MARGIN: Micros = 10 * MS;
+
+/// The latest time at which the client must have left a node that declines every attempt. It allows
+/// for the backoff between two attempts, and for the steps of 100 ms in which the tests advance.
+const LATEST_MOVE: Micros = DECLINE_TIMEOUT + 500 * MS;
+
 impl Harness {
     /// Completes the handshake of a priority node that names `active`, with further `fields`.
     fn greet(&mut self, slot: PoolSlot, active: &str, fields: &str) {
@@ -29,14 +39,14 @@ impl Harness {
             self.advance(MS);
             for &slot in slots {
                 let lines = &mut self.sockets.get_mut(&slot).expect("open").lines;
-                let probes = lines.extract_if(.., |line| line.starts_with(['P', 'S']));
-                for probe in probes.collect::<Vec<_>>() {
-                    let status = format!(
-                        "S role=active node={0} active={0} term=1 held=0 waiting=0 connections=1 \
-                         standbys=- server=0",
-                        NODES[slot]
-                    );
-                    self.reply(slot, if probe == "S" { &status } else { &probe });
+                let probes =
+                    Vec::from_iter(lines.extract_if(.., |line| line.starts_with(['P', 'S'])));
+                for probe in probes {
+                    let reply = match probe.as_str() {
+                        "S" => active_status(NODES[slot]),
+                        ping => ping.to_owned(),
+                    };
+                    self.reply(slot, &reply);
                 }
             }
         }
@@ -57,6 +67,19 @@ impl Harness {
         let records = self.logs.iter();
         records.filter(|record| record.event == "failover").count()
     }
+}
+
+/// Returns the reply of an active `node` to a status request.
+fn active_status(node: &str) -> String {
+    format!(
+        "S role=active node={node} active={node} term=1 held=0 waiting=0 connections=1 \
+         standbys=- server=0"
+    )
+}
+
+/// Returns the reply that declines the acquire of `k` with this `tag`.
+fn unavailable(tag: &str, reason: &str) -> String {
+    format!("E A k unavailable {tag} {reason}")
 }
 
 /// A client of a healthy cluster whose first node is active.
@@ -81,7 +104,7 @@ fn stays_with_node_that_answers() {
     // The report comes from the rival itself, or from a standby.
     for announcer in [1, 2] {
         let mut h = healthy();
-        h.hold("held", 60_000, false);
+        h.hold("held", LONG_LEASE_MS, false);
         h.acquire("k", Wait::Forever);
         h.line(0);
 
@@ -101,40 +124,46 @@ fn leaves_node_that_misses_prompt_ping() {
     h.advance(TAKEOVER_SILENCE + 50 * MS);
 
     h.reply(1, "N b:1");
-    h.advance_answering(&[1], PROMPT_PING_TIMEOUT - 10 * MS);
+    h.advance_answering(&[1], PROMPT_PING_TIMEOUT - MARGIN);
     assert_eq!(h.lines(1), [""; 0]);
 
     // A second announcement does not extend the time.
     h.reply(2, "N b:1");
-    h.advance_answering(&[1], 20 * MS);
+    h.advance_answering(&[1], 2 * MARGIN);
     assert_eq!(h.line(1), "A k 30 0 #1.1");
     assert_eq!(h.logged_failovers(), 1);
 }
 
 #[test]
 fn leaves_node_that_fails_later() {
-    // The node steps down, redirects, declines, falls silent, or crashes.
-    let failures: [fn(&mut Harness, &str); 5] = [
-        |h, _| h.reply(0, "N b:1"),
-        |h, tag| h.reply(0, &format!("M A k b:1 {tag}")),
-        |h, tag| {
+    /// Makes the own node fail, given the tag of the pending acquire.
+    type Fail = fn(&mut Harness, &str);
+
+    let failures: [(&str, Fail); 5] = [
+        ("steps down", |h, _| h.reply(0, "N b:1")),
+        ("redirects", |h, tag| {
+            h.reply(0, &format!("M A k b:1 {tag}"))
+        }),
+        ("declines", |h, tag| {
             h.advance_alive(DECLINE_TIMEOUT);
-            h.reply(0, &format!("E A k unavailable {tag} no active node"));
-        },
-        |h, _| h.advance_answering(&[1], STALL_AFTER + PROMPT_PING_TIMEOUT + 50 * MS),
-        |h, _| {
+            h.reply(0, &unavailable(tag, "no active node"));
+        }),
+        ("falls silent", |h, _| {
+            h.advance_answering(&[1], STALL_AFTER + PROMPT_PING_TIMEOUT + 50 * MS);
+        }),
+        ("crashes", |h, _| {
             h.disconnect(0);
             h.refuse(0);
-        },
+        }),
     ];
 
-    for (case, fail) in failures.into_iter().enumerate() {
+    for (failure, fail) in failures {
         let mut h = split();
         h.acquire("k", Wait::Forever);
         let line = h.line(0);
 
         fail(&mut h, tag(&line));
-        assert!(h.line(1).starts_with("A k "), "case {case}");
+        assert!(h.line(1).starts_with("A k "), "the node {failure}");
         assert_eq!(h.next_route(), 1);
         assert_eq!(h.logged_failovers(), 1);
     }
@@ -170,7 +199,7 @@ fn does_not_wait_for_node_that_has_failed_to_reconnect() {
 #[test]
 fn late_reply_sends_nothing_to_other_nodes() {
     for mut h in [healthy(), split()] {
-        let lock = h.hold("k", 60_000, false).lock;
+        let lock = h.hold("k", LONG_LEASE_MS, false).lock;
         h.submit(Command::ReleaseLock { lock });
 
         // The release is retransmitted several times, but the connection does not stall.
@@ -191,10 +220,7 @@ fn failure_of_cancelled_acquire_does_not_move_client() {
     h.advance_alive(DECLINE_TIMEOUT);
 
     h.cancel(call);
-    h.reply(
-        0,
-        &format!("E A k unavailable {} lease expired", tag(&line)),
-    );
+    h.reply(0, &unavailable(tag(&line), "lease expired"));
     h.advance_alive(10 * MS);
     assert_eq!(h.next_route(), 0);
     assert_eq!(h.logged_failovers(), 0);
@@ -251,10 +277,10 @@ fn announcement_after_a_correction_restarts_the_ping_timeout() {
     // Most of `TAKEOVER_SILENCE` passes, but the silence counts from the second announcement.
     h.advance(600 * MS);
     h.reply(1, "N b:1");
-    h.advance_answering(&[1], TAKEOVER_SILENCE - 10 * MS);
+    h.advance_answering(&[1], TAKEOVER_SILENCE - MARGIN);
     assert_eq!(h.logged_failovers(), 0);
 
-    h.advance_answering(&[1], 20 * MS);
+    h.advance_answering(&[1], 2 * MARGIN);
     assert_eq!(h.logged_failovers(), 1);
 }
 
@@ -293,7 +319,9 @@ fn new_client_waits_for_silent_node_only_if_its_peer_misses_it() {
 
         h.greet(1, "b:1", fields);
         h.greet(2, "b:1", "");
-        assert_eq!(h.sockets[&1].lines.is_empty(), wait > 0);
+        let is_waiting = h.sockets[&1].lines.is_empty();
+        assert_eq!(is_waiting, wait > 0);
+
         h.advance(wait);
         assert_eq!(h.line(1), "A k 30 0 #1");
     }
@@ -306,7 +334,7 @@ fn running_client_ignores_older_node() {
     // The client chooses the second node, because the first does not answer within `BRIEF_WAIT`.
     h.greet(1, "b:1", "active_for=2");
     h.advance(SECOND);
-    h.hold("k", 60_000, false);
+    h.hold("k", LONG_LEASE_MS, false);
 
     h.greet(0, "a:1", "active_for=86400");
     h.advance_alive(SECOND);
@@ -341,7 +369,7 @@ fn reset_does_not_return_client_to_previous_node() {
     h.advance_alive(SECOND);
 
     // While the client redials the second node, it sends nothing to the first.
-    h.hold("k", 60_000, false);
+    h.hold("k", LONG_LEASE_MS, false);
     h.disconnect(1);
     assert_eq!(h.all_lines(), []);
 
@@ -358,7 +386,7 @@ fn hello_replaces_suspect_node_for_good() {
     // The own node declines the request, which makes it suspect. The second node then reconnects
     // as an active node.
     h.disconnect(1);
-    h.reply(0, "E A k unavailable #1 no active node");
+    h.reply(0, &unavailable("#1", "no active node"));
     h.greet(1, "b:1", "");
 
     // A reply from the previous node does not bring the client back. Connections of the same rank
@@ -413,13 +441,10 @@ fn node_that_declines_during_merge_keeps_client_for_two_seconds() {
 
     // The own node declines every attempt, until the client moves.
     while h.logged_failovers() == 0 {
-        assert!(h.now - start < DECLINE_TIMEOUT + 500 * MS);
+        assert!(h.now - start < LATEST_MOVE, "the client has stayed");
         h.advance_alive(100 * MS);
         for line in h.lines(0) {
-            h.reply(
-                0,
-                &format!("E A k unavailable {} no active node", tag(&line)),
-            );
+            h.reply(0, &unavailable(tag(&line), "no active node"));
         }
     }
 
@@ -431,7 +456,7 @@ fn late_reply_during_outage_of_standby_does_not_move_client() {
     let mut h = Harness::new(&NODES[..2]);
     h.greet(0, "a:1", "");
     h.greet(1, "a:1", "");
-    let lock = h.hold("k", 60_000, false).lock;
+    let lock = h.hold("k", LONG_LEASE_MS, false).lock;
 
     // The standby is silent for long enough to stall.
     h.advance_answering(&[0], PING_INTERVAL + STALL_DELAY + SECOND);
@@ -455,7 +480,7 @@ fn queries_do_not_keep_client_on_node_that_declines_grants() {
 
     // The client must move soon after `DECLINE_TIMEOUT`, although every query succeeds.
     while h.logged_failovers() == 0 {
-        assert!(h.now - start < DECLINE_TIMEOUT + 500 * MS);
+        assert!(h.now - start < LATEST_MOVE, "the client has stayed");
         let key = Key::new(b"other").expect("a key");
         h.submit(Command::Inspect { key });
         h.advance_alive(100 * MS);
@@ -464,7 +489,7 @@ fn queries_do_not_keep_client_on_node_that_declines_grants() {
             let reply = if line.starts_with('I') {
                 format!("I other free 0 {}", tag(&line))
             } else {
-                format!("E A k unavailable {} journal write failed", tag(&line))
+                unavailable(tag(&line), "journal write failed")
             };
             h.reply(0, &reply);
         }
@@ -479,11 +504,11 @@ fn declines_of_previous_node_do_not_count_against_the_next() {
 
     // The first node declines so late that the client moves to the second.
     h.advance_alive(DECLINE_TIMEOUT);
-    h.reply(0, &format!("E A k unavailable {} failed", tag(&line)));
+    h.reply(0, &unavailable(tag(&line), "failed"));
 
     // The second node gets its own `DECLINE_TIMEOUT`, so the retry stays there.
     let line = h.line(1);
-    h.reply(1, &format!("E A k unavailable {} merging", tag(&line)));
+    h.reply(1, &unavailable(tag(&line), "merging"));
     assert!(h.line(1).starts_with("A k "));
 }
 
@@ -501,7 +526,7 @@ fn answer_renewal_on_both_sides(h: &mut Harness) {
 #[test]
 fn former_node_cannot_verify_lock() {
     let mut h = healthy();
-    let lock = h.hold("k", 60_000, false).lock;
+    let lock = h.hold("k", LONG_LEASE_MS, false).lock;
 
     // After the reconnect, the client verifies its lock with a renewal.
     h.disconnect(0);

@@ -2,6 +2,20 @@
 
 use super::*;
 
+/// The time from a request until both connections to a silent server have stalled. The client pings
+/// the second connection when the first one stalls.
+const BOTH_STALL_AFTER: Micros = STALL_AFTER + STALL_DELAY;
+
+/// The slot of the spare connection of a client with a single address.
+const SPARE: PoolSlot = 2;
+
+/// Completes the handshake of the spare and answers its ping, which moves the requests to it.
+fn accept_spare(h: &mut Harness) {
+    h.accept(SPARE);
+    let ping = h.line(SPARE);
+    h.reply(SPARE, &ping);
+}
+
 #[test]
 fn request_moves_to_connection_that_answers_first() {
     for wait in [Wait::No, wait_ms(5000), Wait::Forever] {
@@ -72,23 +86,28 @@ fn cancel_covers_attempt_on_stalled_connection() {
 
 #[test]
 fn late_grant_on_stalled_connection_is_no_second_grant() {
-    for end in ["none", "detach", "exit"] {
+    // The client must not release the grant, even after a detach or while it exits.
+    type Event = fn(&mut Harness, LockId);
+    let events: [(&str, Event); 3] = [
+        ("none", |_, _| {}),
+        ("detach", |h, lock| h.session.detach_lock(lock, h.now)),
+        ("exit", |h, _| {
+            // The exit cancels this acquire, which keeps the connections open.
+            h.acquire("l", Wait::Forever);
+            h.submit(Command::Exit);
+            h.all_lines();
+        }),
+    ];
+
+    for (name, event) in events {
         let mut h = Harness::connected(&["a:1"]);
         let call = moved_call(&mut h);
         h.reply(0, "A k 100 #1.1");
         let lock = h.grant(call).lock;
-
-        if end == "detach" {
-            h.session.detach_lock(lock, h.now);
-        } else if end == "exit" {
-            // The cancel keeps the connections open.
-            h.acquire("l", Wait::Forever);
-            h.submit(Command::Exit);
-            h.all_lines();
-        }
+        event(&mut h, lock);
 
         h.reply(1, "A k 100 #1");
-        assert_eq!(h.all_lines(), [], "{end}");
+        assert_eq!(h.all_lines(), [], "{name}");
     }
 }
 
@@ -140,15 +159,17 @@ fn spare_connection_to_same_node_is_no_failover() {
     let call = h.acquire("k", Wait::Forever);
 
     // Both connections stall, and the client dials a spare one.
-    h.advance(STALL_AFTER + SECOND);
-    h.accept(2);
-    let ping = h.line(2);
-    h.reply(2, &ping);
+    h.advance(BOTH_STALL_AFTER);
+    accept_spare(&mut h);
 
     h.reply(1, "A k 100 #1");
-    assert_eq!(h.lines(2), ["A k 30 0 #1.1"], "the grant is not released");
+    assert_eq!(
+        h.lines(SPARE),
+        ["A k 30 0 #1.1"],
+        "the grant is not released"
+    );
 
-    h.reply(2, "A k 100 #1.1");
+    h.reply(SPARE, "A k 100 #1.1");
     h.grant(call);
 }
 
@@ -158,17 +179,15 @@ fn refused_spare_connection_is_redialed_after_backoff() {
     h.acquire("k", Wait::Forever);
 
     // Both connections stall, and the client dials a spare one.
-    h.advance(STALL_AFTER + SECOND);
-    h.refuse(2);
+    h.advance(BOTH_STALL_AFTER);
+    h.refuse(SPARE);
 
     h.advance(EARLIEST_RECONNECT - 1);
-    assert!(!h.sockets.contains_key(&2));
+    assert!(!h.sockets.contains_key(&SPARE));
 
     h.advance(LATEST_RECONNECT - EARLIEST_RECONNECT + 1);
-    h.accept(2);
-    let ping = h.line(2);
-    h.reply(2, &ping);
-    assert_eq!(h.line(2), "A k 30 0 #1.1");
+    accept_spare(&mut h);
+    assert_eq!(h.line(SPARE), "A k 30 0 #1.1");
 }
 
 #[test]
@@ -181,16 +200,14 @@ fn spare_connection_stays_open_for_release_after_disconnect() {
     let call = h.submit(command);
 
     // The grant arrives on a spare connection. Closing that would start the option's timer.
-    h.advance(STALL_AFTER + SECOND);
-    h.accept(2);
-    let ping = h.line(2);
-    h.reply(2, &ping);
-    h.reply(2, "A k 100 #1.1");
+    h.advance(BOTH_STALL_AFTER);
+    accept_spare(&mut h);
+    h.reply(SPARE, "A k 100 #1.1");
     h.grant(call);
-    let spare = h.sockets[&2].id;
+    let spare = h.sockets[&SPARE].id;
 
     // The other connections recover, which would normally close the spare.
     h.advance_alive(20 * SECOND);
-    assert_eq!(h.sockets.get(&2).map(|socket| socket.id), Some(spare));
+    assert_eq!(h.sockets.get(&SPARE).map(|socket| socket.id), Some(spare));
     assert_eq!(h.lost, []);
 }

@@ -5,6 +5,9 @@
 use super::reconnect::{Cluster, NODES};
 use super::*;
 
+/// A lease that outlasts each test, in ms.
+const LONG_LEASE_MS: u64 = 600_000;
+
 /// Breaks and restores both connections, and returns the slot and the tag of the verification.
 fn reconnect(h: &mut Harness) -> (PoolSlot, String) {
     h.disconnect(0);
@@ -25,11 +28,15 @@ fn only_stale_verification_loses_lock() {
     h.advance(SECOND);
     let before = h.status(lock);
 
-    for reply in ["K k ok #", "E K k denied # no permission"] {
-        let (slot, tag) = reconnect(&mut h);
-        h.reply(slot, &reply.replace('#', &tag));
-        assert_eq!(h.status(lock), before);
-    }
+    // A successful verification does not extend the lease.
+    let (slot, tag) = reconnect(&mut h);
+    h.reply(slot, &format!("K k ok {tag}"));
+    assert_eq!(h.status(lock), before);
+
+    // A refused one does not show that the lock is lost.
+    let (slot, tag) = reconnect(&mut h);
+    h.reply(slot, &format!("E K k denied {tag} no permission"));
+    assert_eq!(h.status(lock), before);
 
     let (slot, tag) = reconnect(&mut h);
     h.reply(slot, &format!("K k stale {tag}"));
@@ -55,7 +62,7 @@ fn new_active_node_verifies_locks() {
 #[test]
 fn loss_of_active_node_verifies_locks_on_another() {
     let mut h = Cluster::default().client(&NODES[..2]);
-    h.hold("k", 600_000, false);
+    h.hold("k", LONG_LEASE_MS, false);
     h.disconnect(0);
     assert_eq!(h.lines(1), ["K k 100 0.001 #2"]);
 }
@@ -64,7 +71,7 @@ fn loss_of_active_node_verifies_locks_on_another() {
 fn verification_restores_renewals() {
     // 2 s after a renewal, the verification asks for the rest of it. With `keep_alive`, it asks for
     // at least the full lease of 30 s.
-    for (keep_alive, renewal, expected) in [
+    for (keep_alive, renewal_ms, expected) in [
         (false, 600_000, "598"),
         (false, 30_000, "28"),
         (true, 600_000, "598"),
@@ -72,7 +79,7 @@ fn verification_restores_renewals() {
     ] {
         let mut h = Harness::connected(&["a:1"]);
         let lock = h.hold("k", 30_000, keep_alive).lock;
-        let lease = Some(Millis(renewal));
+        let lease = Some(Millis(renewal_ms));
         h.submit(Command::RenewLock { lock, lease });
         let (slot, line) = h.all_lines().pop().expect("a renewal");
         h.reply(slot, &format!("K k ok {}", tag(&line)));
@@ -117,8 +124,8 @@ fn stale_lock_is_released_only_by_its_holder() {
         h.reply(slot, &format!("K k stale {}", tag(&line)));
         assert_eq!(h.lost, [(lock, LostReason::Taken)]);
 
+        // Nothing is sent for 40 s, which is beyond the end of the lease.
         event(&mut h, lock);
-        // Nothing is sent, even after the lease of 30 s has ended.
         for _ in 0..40 {
             assert_eq!(h.all_lines(), []);
             h.advance_alive(SECOND);
@@ -148,14 +155,21 @@ fn refused_verification_does_not_hide_a_notification() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold("k", 30_000, false).lock;
 
-    // The client retries after `busy`. After `denied`, it believes the notification.
-    h.reply(0, "! ended k 100");
-    for code in ["busy", "denied"] {
-        assert_eq!(h.lost, []);
+    let refuse_verification = |h: &mut Harness, code: &str| {
         let (slot, line) = h.all_lines().pop().expect("a verification");
         h.reply(slot, &format!("E K k {code} {} no", tag(&line)));
         h.advance(VERIFY_INTERVAL);
-    }
+    };
+
+    h.reply(0, "! ended k 100");
+    assert_eq!(h.lost, []);
+
+    // The client retries after `busy`.
+    refuse_verification(&mut h, "busy");
+    assert_eq!(h.lost, []);
+
+    // After `denied`, it believes the notification.
+    refuse_verification(&mut h, "denied");
     assert_eq!(h.lost, [(lock, LostReason::Taken)]);
 }
 
@@ -183,7 +197,7 @@ fn reconnect_verifies_locks_of_a_node_that_was_not_active_in_its_hello() {
     for slot in [0, 1] {
         h.accept_as(slot, "starting", "-", "a:1");
     }
-    h.hold("k", 600_000, false);
+    h.hold("k", LONG_LEASE_MS, false);
 
     for slot in [0, 1] {
         h.disconnect(slot);
@@ -201,7 +215,7 @@ fn reconnect_verifies_locks_after_an_unlisted_node_was_active() {
     for slot in [0, 1] {
         h.accept_as(slot, "active", "a:1", "a:1,b:1");
     }
-    h.hold("k", 600_000, false);
+    h.hold("k", LONG_LEASE_MS, false);
 
     // The client may not follow this announcement. It reconnects once its node is active again.
     for slot in [0, 1] {
@@ -220,26 +234,30 @@ fn reconnect_verifies_locks_after_an_unlisted_node_was_active() {
 
 #[test]
 fn replacing_a_silent_connection_verifies_locks() {
+    const STANDBY: PoolSlot = 1;
+    const SPARE: PoolSlot = 2;
+
     let mut h = Harness::new(&["a:1", "b:1"]);
     h.accept_as(0, "active", "a:1", "a:1,b:1");
-    h.accept_as(1, "standby", "a:1", "a:1,b:1");
-    let lock = h.hold("k", 600_000, false).lock;
+    h.accept_as(STANDBY, "standby", "a:1", "a:1,b:1");
+    let lock = h.hold("k", LONG_LEASE_MS, false).lock;
 
     // The grant ends, but the connection to the active node is silent, so the client is not
-    // notified. This call makes the client dial a spare, which gets slot 2.
+    // notified. This call makes the client dial a spare.
     h.acquire("other", Wait::Forever);
 
     // Only the standby and the spare answer, until the client has closed the silent connection.
     let until = h.now + SILENCE_TIMEOUT + SECOND;
     while h.now < until {
         h.advance(100 * MS);
-        if h.sockets.get(&2).is_some_and(|spare| !spare.connected) {
-            h.accept_as(2, "active", "a:1", "a:1,b:1");
+        if h.sockets.get(&SPARE).is_some_and(|spare| !spare.connected) {
+            h.accept_as(SPARE, "active", "a:1", "a:1,b:1");
         }
+
         for (slot, line) in h.all_lines() {
             match (slot, &line[..1]) {
-                (1 | 2, "P") => h.reply(slot, &line),
-                (2, "K") => h.reply(slot, &format!("K k stale {}", tag(&line))),
+                (STANDBY | SPARE, "P") => h.reply(slot, &line),
+                (SPARE, "K") => h.reply(slot, &format!("K k stale {}", tag(&line))),
                 _ => {}
             }
         }

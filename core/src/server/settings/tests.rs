@@ -27,47 +27,68 @@ fn defaults_round_trip_and_have_help() {
     assert_eq!(copy, defaults);
 }
 
+/// The timers of a cluster, in milliseconds.
+#[derive(PartialEq, Debug)]
+struct TimersMs {
+    heartbeat_interval: u64,
+    preempt_delay: u64,
+    discovery_timeout: u64,
+    failover_wait: u64,
+}
+
+impl TimersMs {
+    fn of(settings: &Settings) -> TimersMs {
+        let timing = settings.timing();
+        TimersMs {
+            heartbeat_interval: timing.heartbeat_interval.0,
+            preempt_delay: timing.preempt_delay.0,
+            discovery_timeout: timing.discovery_timeout.0,
+            failover_wait: timing.failover_wait_timeout().0,
+        }
+    }
+}
+
 #[test]
 fn timers_follow_failure_timeout() {
-    // The heartbeat interval, preempt delay, discovery timeout and failover wait, in ms.
-    let timers = |settings: &Settings| {
-        let timing = settings.timing();
-        [
-            timing.heartbeat_interval,
-            timing.preempt_delay,
-            timing.discovery_timeout,
-            timing.failover_wait_timeout(),
-        ]
-        .map(|millis| millis.0)
-    };
-
-    // All but the discovery timeout are multiples of the failure timeout: 1/4, 2 and 5.
+    // The heartbeat interval, the preempt delay and the failover wait are 1/4, 2 and 5 times the
+    // failure timeout. The discovery timeout is independent of it.
     let mut settings = Settings::default();
     settings.set("failure_timeout", "4").expect("valid setting");
-    assert_eq!(timers(&settings), [1000, 8000, 30_000, 20_000]);
+    let mut expected = TimersMs {
+        heartbeat_interval: 1000,
+        preempt_delay: 8000,
+        discovery_timeout: 30_000,
+        failover_wait: 20_000,
+    };
+    assert_eq!(TimersMs::of(&settings), expected);
 
     settings
         .set("discovery_timeout", "1m")
         .expect("valid setting");
-    assert_eq!(timers(&settings), [1000, 8000, 60_000, 20_000]);
+    expected.discovery_timeout = 60_000;
+    assert_eq!(TimersMs::of(&settings), expected);
 
+    // The default failure timeout is 1 s.
     let mut settings = Settings::default();
-    assert_eq!(timers(&settings), [250, 2000, 30_000, 5000]);
+    let mut expected = TimersMs {
+        heartbeat_interval: 250,
+        preempt_delay: 2000,
+        discovery_timeout: 30_000,
+        failover_wait: 5000,
+    };
+    assert_eq!(TimersMs::of(&settings), expected);
 
     // With TLS, the preempt delay is at least `RECONNECT_WINDOW`.
     settings.set("tls_cert", "node.pem").expect("valid setting");
-    assert_eq!(timers(&settings), [250, 4000, 30_000, 5000]);
+    expected.preempt_delay = 4000;
+    assert_eq!(TimersMs::of(&settings), expected);
 }
 
 #[test]
 fn public_admin_requires_secret() {
     let error = refused(|settings| settings.admin = Some("0.0.0.0:0".to_owned()));
     assert_eq!(error.name, "admin");
-    assert!(
-        error.expected.contains("admin_secret_file"),
-        "{}",
-        error.expected
-    );
+    assert!(error.expected.contains("admin_secret_file"), "{error}");
 
     // The client secret does not protect the admin endpoint.
     let error = refused(|settings| {
@@ -142,112 +163,54 @@ fn parse_error_names_setting_and_value() {
 
 #[test]
 fn rejects_invalid_settings() {
-    for (name, error) in [
-        // A public address needs authentication.
-        ("listen", refused(|s| s.listen = Some("0.0.0.0:0".into()))),
-        ("listen", refused(|s| s.listen = Some("[::]:0".into()))),
-        // Malformed addresses.
-        ("listen", refused(|s| s.listen = Some("localhost".into()))),
-        ("listen", refused(|s| s.listen = Some("::1:7420".into()))),
-        (
-            "listen",
-            refused(|s| s.listen = Some("127.0.0.1:99999".into())),
-        ),
-        (
-            "advertise",
-            refused(|s| s.advertise = Some("nowhere".into())),
-        ),
-        ("admin", refused(|s| s.admin = Some("nowhere".into()))),
-        // Both sizes must be at least 64 KiB, and `busy_poll` at most 1,000,000 µs.
-        (
-            "max_memory",
-            refused(|s| s.max_memory = Some(ByteSize(256))),
-        ),
-        ("max_lease", refused(|s| s.max_lease = Duration::ZERO)),
-        ("max_connections", refused(|s| s.max_connections = 0)),
-        (
-            "max_output_buffer",
-            refused(|s| s.max_output_buffer = ByteSize(1)),
-        ),
-        ("busy_poll", refused(|s| s.busy_poll = 2_000_000)),
-        ("secret", refused(|s| s.secret = Some(Secret::new("")))),
-        (
-            "secret",
-            refused(|s| s.secret = Some(Secret::new([b'x'; SECRET_BYTES + 1]))),
-        ),
-        // Settings that exclude each other.
-        (
-            "ephemeral",
-            refused(|s| {
-                s.ephemeral = true;
-                s.data_dir = Some("x".into());
-            }),
-        ),
-        (
-            "secret_file",
-            refused(|s| {
-                s.secret = Some(Secret::new("x"));
-                s.secret_file = Some("x".into());
-            }),
-        ),
-        (
-            "admin_secret_file",
-            refused(|s| {
-                s.admin_secret = Some(Secret::new("x"));
-                s.admin_secret_file = Some("y".into());
-            }),
-        ),
-    ] {
+    /// Asserts that `change` causes an error about the setting `name`.
+    #[track_caller]
+    fn rejects(name: &str, change: impl FnOnce(&mut Settings)) {
+        let error = refused(change);
         assert_eq!(error.name, name, "{error}");
     }
-}
 
-type Change = fn(&mut Settings);
+    // A public address needs authentication.
+    rejects("listen", |s| s.listen = Some("0.0.0.0:0".into()));
+    rejects("listen", |s| s.listen = Some("[::]:0".into()));
+
+    // Malformed addresses.
+    rejects("listen", |s| s.listen = Some("localhost".into()));
+    rejects("listen", |s| s.listen = Some("::1:7420".into()));
+    rejects("listen", |s| s.listen = Some("127.0.0.1:99999".into()));
+    rejects("advertise", |s| s.advertise = Some("nowhere".into()));
+    rejects("admin", |s| s.admin = Some("nowhere".into()));
+
+    // Values out of range. Both sizes must be at least 64 KiB, and `busy_poll` at most 1 s, in µs.
+    rejects("max_memory", |s| s.max_memory = Some(ByteSize(256)));
+    rejects("max_output_buffer", |s| s.max_output_buffer = ByteSize(1));
+    rejects("busy_poll", |s| s.busy_poll = 2_000_000);
+    rejects("max_lease", |s| s.max_lease = Duration::ZERO);
+    rejects("max_connections", |s| s.max_connections = 0);
+
+    // A secret that is empty or too long.
+    let too_long = Secret::new([b'x'; SECRET_BYTES + 1]);
+    rejects("secret", |s| s.secret = Some(Secret::new("")));
+    rejects("secret", |s| s.secret = Some(too_long));
+
+    // Settings that exclude each other.
+    rejects("ephemeral", |s| {
+        s.ephemeral = true;
+        s.data_dir = Some("x".into());
+    });
+    rejects("secret_file", |s| {
+        s.secret = Some(Secret::new("x"));
+        s.secret_file = Some("x".into());
+    });
+    rejects("admin_secret_file", |s| {
+        s.admin_secret = Some(Secret::new("x"));
+        s.admin_secret_file = Some("y".into());
+    });
+}
 
 #[test]
 fn rejects_invalid_cluster() {
-    // The setting that the error names, a part of its reason, and the change that spoils `good`.
-    let cases: [(&str, &str, Change); 14] = [
-        ("node", "must be one of `peers`", |s| {
-            s.node = Some("d:1".into())
-        }),
-        ("node", "required when `peers` is set", |s| s.node = None),
-        ("node", "requires `peers`", |s| s.peers = None),
-        ("peers", "twice", |s| {
-            s.peers = Some("127.0.0.1:1,b:1,b:1".into())
-        }),
-        ("peers", "not an address", |s| {
-            s.peers = Some("127.0.0.1:1,b".into())
-        }),
-        ("peers", "malformed IPv6", |s| {
-            s.peers = Some("127.0.0.1:1,[::1%1]:1".into())
-        }),
-        ("advertise", "malformed IPv6", |s| {
-            s.advertise = Some("[::1%1]:1".into())
-        }),
-        ("advertise", "255 bytes", |s| {
-            s.advertise = Some(format!("a:{:0300}", 1))
-        }),
-        ("peers", "at most 16", |s| {
-            let all: Vec<String> = (1..=17).map(|port| format!("127.0.0.1:{port}")).collect();
-            s.peers = Some(all.join(","));
-        }),
-        ("sync_standbys", "only 2 other", |s| s.sync_standbys = 3),
-        ("failure_timeout", "between 0.05 and 600 seconds", |s| {
-            s.failure_timeout = Duration::from_millis(40)
-        }),
-        ("cluster_secret", "between 1 and", |s| {
-            s.cluster_secret = Some(Secret::new(""))
-        }),
-        ("users_file", "cluster_secret", |s| {
-            s.users_file = Some("x".into())
-        }),
-        ("cluster_secret_file", "conflicts with", |s| {
-            s.cluster_secret = Some(Secret::new("x"));
-            s.cluster_secret_file = Some("x".into());
-        }),
-    ];
-
+    // A cluster of three nodes. The `-` keeps the position of a node that was removed.
     let good = Settings {
         peers: Some("127.0.0.1:1,b:1,-,c:1".into()),
         node: Some("127.0.0.1:1".into()),
@@ -256,13 +219,61 @@ fn rejects_invalid_cluster() {
     good.check().expect("valid settings");
     assert_eq!(good.listen_address(), "127.0.0.1:1");
 
-    for (name, reason, mutate) in cases {
+    // Asserts that `change` to that cluster causes an error about `name` that mentions `reason`.
+    let rejects = |name: &str, reason: &str, change: fn(&mut Settings)| {
         let mut settings = good.clone();
-        mutate(&mut settings);
+        change(&mut settings);
         let error = settings.check().expect_err(reason);
         assert_eq!(error.name, name, "{error}");
         assert!(error.expected.contains(reason), "{error}");
-    }
+    };
+
+    // `node` and `peers` must agree.
+    rejects("node", "must be one of `peers`", |s| {
+        s.node = Some("d:1".into())
+    });
+    rejects("node", "required when `peers` is set", |s| s.node = None);
+    rejects("node", "requires `peers`", |s| s.peers = None);
+
+    // Duplicate or malformed addresses.
+    rejects("peers", "twice", |s| {
+        s.peers = Some("127.0.0.1:1,b:1,b:1".into())
+    });
+    rejects("peers", "not an address", |s| {
+        s.peers = Some("127.0.0.1:1,b".into())
+    });
+    rejects("peers", "malformed IPv6", |s| {
+        s.peers = Some("127.0.0.1:1,[::1%1]:1".into())
+    });
+    rejects("advertise", "malformed IPv6", |s| {
+        s.advertise = Some("[::1%1]:1".into())
+    });
+
+    // Values beyond the limits that the errors state.
+    rejects("advertise", "255 bytes", |s| {
+        // The port is valid, but has 300 digits with its leading zeros.
+        s.advertise = Some(format!("a:{:0300}", 1));
+    });
+    rejects("peers", "at most 16", |s| {
+        let all: Vec<String> = (1..=17).map(|port| format!("127.0.0.1:{port}")).collect();
+        s.peers = Some(all.join(","));
+    });
+    rejects("sync_standbys", "only 2 other", |s| s.sync_standbys = 3);
+    rejects("failure_timeout", "between 0.05 and 600 seconds", |s| {
+        s.failure_timeout = Duration::from_millis(40);
+    });
+
+    // A cluster secret that is empty, missing, or given twice.
+    rejects("cluster_secret", "between 1 and", |s| {
+        s.cluster_secret = Some(Secret::new(""))
+    });
+    rejects("users_file", "cluster_secret", |s| {
+        s.users_file = Some("x".into())
+    });
+    rejects("cluster_secret_file", "conflicts with", |s| {
+        s.cluster_secret = Some(Secret::new("x"));
+        s.cluster_secret_file = Some("x".into());
+    });
 }
 
 #[test]

@@ -3,15 +3,31 @@
 use super::{assert_finishes, is_free, waiters};
 use crate::support::{client, server};
 use fairlock::__internal::Block;
-use fairlock::{Client, ErrorKind};
+use fairlock::{Client, ErrorKind, Lock};
 use fairlock_test_support::{TIMEOUT, eventually};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// Cancellations race with grants. The delays sweep from 0 to 400 µs, and in every other round
-/// another client holds the key.
+/// Returns a delay that grows by `step_micros` with each round, and wraps around at `max_micros`.
+fn sweep(round: u64, step_micros: u64, max_micros: u64) -> Duration {
+    Duration::from_micros(round * step_micros % max_micros)
+}
+
+/// Acquires `k` in even rounds, so that the request under test is queued instead of granted.
+fn hold_in_even_round(client: &Client, round: u64) -> Option<Lock> {
+    if !round.is_multiple_of(2) {
+        return None;
+    }
+    Some(client.acquire("k").wait(TIMEOUT).block().unwrap())
+}
+
+/// Cancellations race with grants. The test cannot control that race, so it varies the timing over
+/// many rounds. The number of rounds and the delays are empirical.
 #[test]
 fn cancellation_never_leaks_locks() {
+    const ROUNDS: u64 = 300;
+    const MAX_DELAY_MICROS: u64 = 400;
+
     let server = server();
     let client = client(&server);
     let other = Client::new(server.address().to_string()).unwrap();
@@ -21,29 +37,31 @@ fn cancellation_never_leaks_locks() {
         .unwrap();
 
     // Cancel by dropping the future.
-    for round in 0..300_u64 {
-        let held = (round % 2 == 0).then(|| other.acquire("k").wait(TIMEOUT).block().unwrap());
-        let time = Duration::from_micros(round * 7 % 400);
+    for round in 0..ROUNDS {
+        let held = hold_in_even_round(&other, round);
+        let delay = sweep(round, 7, MAX_DELAY_MICROS);
         runtime.block_on(async {
             let waiting = client.acquire("k");
-            let _ = tokio::time::timeout(time, waiting.into_future()).await;
+            let _ = tokio::time::timeout(delay, waiting.into_future()).await;
         });
         drop(held);
     }
     eventually("a free key", || is_free(&other, "k"));
 
     // Cancel through the handle of a callback. Doing so twice is harmless.
-    for round in 0..300_u64 {
-        let held = (round % 2 == 0).then(|| other.acquire("k").wait(TIMEOUT).block().unwrap());
+    for round in 0..ROUNDS {
+        let held = hold_in_even_round(&other, round);
         let (tx, done) = mpsc::channel();
         let pending = client.acquire("k").submit(move |result| {
-            tx.send(result.map(drop).map_err(|error| error.kind().clone()))
+            // A lock that was granted before the cancel is released here.
+            let result = result.map(drop);
+            tx.send(result.map_err(|error| error.kind().clone()))
                 .unwrap();
         });
 
         // Every third round cancels at once.
         if round % 3 != 0 {
-            std::thread::sleep(Duration::from_micros(round * 11 % 400));
+            std::thread::sleep(sweep(round, 11, MAX_DELAY_MICROS));
         }
         pending.cancel();
         pending.cancel();
@@ -61,6 +79,7 @@ fn cancellation_never_leaks_locks() {
 
 #[test]
 fn blocking_call_is_interruptible() {
+    /// Enough checks for the request to reach the server before it is cancelled.
     const CHECKS: u32 = 40;
 
     let server = server();
@@ -156,8 +175,9 @@ fn closes_with_last_reference() {
     let connections = || observer.status().block().unwrap().connections;
     let before = connections();
 
+    // Use enough clients that leaked connections would exceed the allowance below.
     for _ in 0..20 {
-        let client = crate::support::client(&server);
+        let client = client(&server);
         let lock = client.acquire("k").wait(TIMEOUT).block().unwrap();
         drop(client);
         assert!(lock.is_held(), "the lock keeps its client alive");
@@ -172,18 +192,21 @@ fn closes_with_last_reference() {
 /// A client and its unfinished calls leave no lock behind, whichever of them is dropped first.
 #[test]
 fn drop_order_is_irrelevant() {
+    // Both values are empirical. The delay varies how far the calls have got.
+    const ROUNDS: u64 = 100;
+    const MAX_DELAY_MICROS: u64 = 500;
+
     let server = server();
     let observer = client(&server);
 
-    for round in 0..100_u64 {
-        let client = crate::support::client(&server);
+    for round in 0..ROUNDS {
+        let client = client(&server);
         let pending = client.acquire("k").submit(|_| {});
-        let waiting = client.acquire("k");
-        let future = waiting.into_future();
+        let future = client.acquire("k").into_future();
         let closing = client.close().into_future();
 
-        // The delay sweeps from 0 to 500 µs. Each round drops another value first.
-        std::thread::sleep(Duration::from_micros(round * 17 % 500));
+        // Each round drops another value first. The rest are dropped at its end.
+        std::thread::sleep(sweep(round, 17, MAX_DELAY_MICROS));
         match round % 4 {
             0 => drop(future),
             1 => drop(pending),

@@ -3,71 +3,64 @@
 use crate::support::client;
 use fairlock::__internal::Block;
 use fairlock::__internal::protocol::limits::{KEY_BYTES, ROWS_MAX};
-use fairlock::{Client, ErrorKind, Lock, Server, Token};
+use fairlock::{Client, ErrorKind, Server, Token};
+use std::error::Error as _;
+use std::fmt::Debug;
 use std::time::Duration;
+
+/// An address at which nothing listens.
+const CLOSED_PORT: &str = "127.0.0.1:1";
+
+#[track_caller]
+fn assert_invalid<T: Debug>(result: Result<T, fairlock::Error>) {
+    let error = result.unwrap_err();
+    assert_eq!(error.kind(), &ErrorKind::InvalidArgument, "{error}");
+}
 
 #[test]
 fn validates_arguments_locally() {
-    // Nothing listens here, so a request that was sent would fail with `ConnectionFailed`.
-    let client = Client::new("127.0.0.1:1").unwrap();
+    // A request that was sent would fail with `ConnectionFailed`.
+    let client = Client::new(CLOSED_PORT).unwrap();
 
-    let bad = |result: Result<Lock, fairlock::Error>| {
-        let error = result.unwrap_err();
-        assert_eq!(error.kind(), &ErrorKind::InvalidArgument, "{error}");
-    };
-    let second = Duration::from_secs(1);
-    bad(client.acquire("").block());
-    bad(client.acquire([b'x'; KEY_BYTES + 1]).block());
-    bad(client.acquire("k").lease(Duration::ZERO).block());
-    bad(client.acquire("k").lease(Duration::MAX).block());
-    bad(client.acquire("k").wait(Duration::MAX / 2).block());
+    // Keys and times that are out of range.
+    assert_invalid(client.acquire("").block());
+    assert_invalid(client.acquire([b'x'; KEY_BYTES + 1]).block());
+    assert_invalid(client.acquire("k").lease(Duration::ZERO).block());
+    assert_invalid(client.acquire("k").lease(Duration::MAX).block());
+    assert_invalid(client.acquire("k").wait(Duration::MAX / 2).block());
 
     // Renewal needs a lease of at least 1 s, and `max_hold` needs renewal.
-    bad(client.acquire("k").lease(second / 2).keep_alive().block());
-    bad(client.acquire("k").lease(second).max_hold(second).block());
+    let second = Duration::from_secs(1);
+    assert_invalid(client.acquire("k").lease(second / 2).keep_alive().block());
+    assert_invalid(client.acquire("k").lease(second).max_hold(second).block());
 
     // The default lease is renewed, but `max_hold` must also be positive.
-    bad(client.acquire("k").max_hold(Duration::ZERO).block());
+    assert_invalid(client.acquire("k").max_hold(Duration::ZERO).block());
 
-    let kind = |error: fairlock::Error| error.kind().clone();
-    assert_eq!(
-        client.waiters("k", 0).block().map_err(kind),
-        Err(ErrorKind::InvalidArgument)
-    );
-    assert_eq!(
-        client.locks("", None, ROWS_MAX + 1).block().map_err(kind),
-        Err(ErrorKind::InvalidArgument)
-    );
+    // Limits on the rows of a listing.
+    assert_invalid(client.waiters("k", 0).block());
+    assert_invalid(client.locks("", None, ROWS_MAX + 1).block());
+
+    // Calls that take a token check their key and lease too.
     let token = Token::new(1).unwrap();
-    assert_eq!(
-        client.release("", token).block().map_err(kind),
-        Err(ErrorKind::InvalidArgument)
-    );
-    assert_eq!(
-        client
-            .renew("k", token, Duration::ZERO)
-            .block()
-            .map_err(kind),
-        Err(ErrorKind::InvalidArgument)
-    );
+    assert_invalid(client.release("", token).block());
+    assert_invalid(client.renew("k", token, Duration::ZERO).block());
 }
 
 #[test]
 fn rejects_lease_above_server_limit() {
+    const MAX_LEASE: Duration = Duration::from_secs(60);
+
     let server = Server::builder()
         .listen("127.0.0.1:0")
         .ephemeral()
-        .max_lease(Duration::from_secs(60))
+        .max_lease(MAX_LEASE)
         .start_blocking()
         .unwrap();
     let client = client(&server);
 
-    let error = client
-        .acquire("k")
-        .lease(Duration::from_secs(61))
-        .block()
-        .unwrap_err();
-    assert_eq!(error.kind(), &ErrorKind::InvalidArgument, "{error}");
+    let too_long = MAX_LEASE + Duration::from_secs(1);
+    assert_invalid(client.acquire("k").lease(too_long).block());
 }
 
 #[test]
@@ -91,10 +84,11 @@ fn connection_error_lists_addresses() {
 
 #[test]
 fn connection_error_has_io_source() {
-    let client = Client::new("127.0.0.1:1").unwrap();
+    let client = Client::new(CLOSED_PORT).unwrap();
     let error = client.connected().block().unwrap_err();
-    let cause = std::iter::successors(std::error::Error::source(&error), |error| error.source())
-        .find_map(|error| error.downcast_ref::<std::io::Error>());
+
+    let mut sources = std::iter::successors(error.source(), |&error| error.source());
+    let cause = sources.find_map(|error| error.downcast_ref::<std::io::Error>());
     assert_eq!(cause.unwrap().kind(), std::io::ErrorKind::ConnectionRefused);
 }
 
@@ -122,7 +116,9 @@ fn debug_output_shows_no_secret() {
         let call = client.status();
         let election = client.election("k");
         text += &format!("{builder:?} {client:?} {acquire:?} {call:?} {election:?}");
-        text += &format!("{:?}", acquire.block().unwrap());
+
+        let lock = acquire.block().unwrap();
+        text += &format!("{lock:?}");
     }
 
     // A derived `Debug` would print the secret as a list of byte values.
