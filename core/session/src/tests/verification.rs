@@ -144,7 +144,10 @@ fn verification_does_not_affect_timers() {
 
         // The verification is never answered. The loss is due after seven eighths of the lease.
         reconnect(&mut h);
-        h.advance(875 * MS);
+        h.advance(875 * MS - 1);
+        assert_eq!(h.lost, []);
+
+        h.advance(1);
         assert_eq!(h.lost, [(lock, reason)]);
         assert_eq!(h.session.in_flight(), 0);
     }
