@@ -7,10 +7,12 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+/// The most that one read takes from a client.
 const CHUNK_BYTES: usize = 16 * 1024;
+/// Bounds the delayed data of a connection to 16 MiB. Beyond that, the proxy stops reading.
 const MAX_CHUNKS: usize = 1024;
 
-/// Forwards connections to `server`. Requests take the whole `delay`, and replies none.
+/// Forwards connections to `server`. Only requests are delayed, so a round trip grows by `delay`.
 pub(crate) fn serve(address: &str, server: &str, delay: Duration) -> io::Result<()> {
     for client in TcpListener::bind(address)?.incoming() {
         let client = client?;
@@ -20,6 +22,7 @@ pub(crate) fn serve(address: &str, server: &str, delay: Duration) -> io::Result<
 
         delay_requests(client.try_clone()?, server.try_clone()?, delay);
         thread::spawn(move || {
+            // An error means that one side has disconnected, just as the end of the stream does.
             let _ = io::copy(&mut &server, &mut &client);
             client.shutdown(Shutdown::Both)
         });

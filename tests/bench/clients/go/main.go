@@ -38,7 +38,7 @@ var libraries = map[string]func(address string) locker{
 		client := redsync.New(goredis.NewPool(redis.NewClient(&redis.Options{Addr: address})))
 		return func(key string, body func()) error {
 			mutex := client.NewMutex(key)
-			// Lock gives up after 32 attempts.
+			// Lock gives up on a taken key after 32 attempts, but a contender must keep waiting.
 			for err := mutex.Lock(); err != nil; err = mutex.Lock() {
 				if _, taken := errors.AsType[*redsync.ErrTaken](err); !taken {
 					return err
@@ -53,11 +53,13 @@ var libraries = map[string]func(address string) locker{
 
 func main() {
 	withLock := libraries[os.Args[1]](os.Args[2])
+
 	prefix := fmt.Sprintf("bench:%06x", os.Getpid())
 	var nextKey atomic.Int64
 	// Starts at eight digits, so that all keys have 20 bytes.
 	nextKey.Store(10_000_000)
 
+	// Each function runs one step of its workload, and returns the time to report for it.
 	workloads := map[string]func() time.Duration{
 		"pairs": func() time.Duration {
 			start := time.Now()
@@ -79,19 +81,22 @@ func main() {
 		var tasks int
 		var seconds float64
 		if _, err := fmt.Scan(&workload, &tasks, &seconds); err != nil {
-			return
+			return // The input has ended.
 		}
 		measure(workloads[workload], tasks, seconds)
 	}
 }
 
 // measure repeats step in concurrent tasks, and prints the elapsed time and each step's result.
+// Every task takes at least one step.
 func measure(step func() time.Duration, tasks int, seconds float64) {
 	micros := make([][]int64, tasks)
 	start := time.Now()
+
 	var group sync.WaitGroup
 	for task := range tasks {
 		group.Go(func() {
+			// A local slice keeps the tasks from writing to the same cache line.
 			var own []int64
 			for len(own) == 0 || time.Since(start).Seconds() < seconds {
 				own = append(own, step().Microseconds())
