@@ -8,6 +8,10 @@ import pytest
 import fairlock
 from conftest import TIMEOUT, expect_line, run, start, until
 
+# Time for a call to start blocking, where no event shows that it has. A signal that arrives earlier
+# makes a test check less, but does not fail it.
+CALL_START = 0.3
+
 ACQUIRE = """
 import sys, time, fairlock
 
@@ -56,9 +60,7 @@ def test_sigint_while_connecting() -> None:
     """
     process = start(source)
     expect_line(process, "ready")
-    # Without a server, nothing indicates that the call has started. If the signal comes too early,
-    # the test checks less but still passes.
-    time.sleep(0.3)
+    time.sleep(CALL_START)
 
     process.send_signal(signal.SIGINT)
     expect_line(process, "interrupted")
@@ -91,15 +93,20 @@ def test_handler_without_exception_keeps_waiting(address: str, client: fairlock.
 def test_sigint_races_with_grant(address: str, client: fairlock.Client) -> None:
     """The lock must be released wherever the `with` statement is interrupted."""
     source = """
-        import os, signal, sys, threading, time, fairlock
+        import signal, sys, threading, time, fairlock
+
+        # The delays go from 0 to 1 ms, so that the signal arrives at different points of the loop.
+        DELAYS = [step * 20e-6 for step in range(50)]
+        # The lease outlasts the test, so a missed release blocks the next acquire.
+        LEASE = 3600
 
         client = fairlock.Client()
         client.connect()
         interrupts = 0
         main = threading.main_thread().ident
 
-        while interrupts < 100:
-            delay = (interrupts % 50) / 50000  # From 0 to 1 ms, in steps of 20 microseconds.
+        while interrupts < int(sys.argv[1]):
+            delay = DELAYS[interrupts % len(DELAYS)]
 
             def interrupt():
                 time.sleep(delay)
@@ -111,7 +118,7 @@ def test_sigint_races_with_grant(address: str, client: fairlock.Client) -> None:
                 try:
                     timer.start()
                     while True:
-                        with client.lock("key", lease=3600):
+                        with client.lock("key", lease=LEASE):
                             pass
                 finally:
                     timer.join()
@@ -119,9 +126,12 @@ def test_sigint_races_with_grant(address: str, client: fairlock.Client) -> None:
                 interrupts += 1
         print(interrupts, flush=True)
     """
-    process = start(source, address)
-    out, error = process.communicate(timeout=120)
-    assert (out, error, process.returncode) == ("100\n", "", 0)
+    interrupts = 100  # Each delay is used twice.
+    hang_timeout = 120  # A generous margin for a busy machine.
+    process = start(source, address, str(interrupts))
+    out, error = process.communicate(timeout=hang_timeout)
+    assert (out, error, process.returncode) == (f"{interrupts}\n", "", 0)
+
     until(lambda: not client.inspect("key").held)
     assert client.inspect("key").waiters == 0
 
@@ -129,15 +139,15 @@ def test_sigint_races_with_grant(address: str, client: fairlock.Client) -> None:
 def test_interrupted_scope_releases_referenced_lock(address: str) -> None:
     """The variables outlive the statement, so garbage collection cannot hide a missed release."""
     source = """
-        import signal, fairlock
+        import signal, sys, fairlock
 
         signal.signal(signal.SIGALRM, signal.default_int_handler)
-        scope = fairlock.Client().lock("key", wait=20)
+        scope = fairlock.Client().lock("key", wait=float(sys.argv[1]))
         # Connect and bind `lock` before the first interrupt.
         with scope as lock:
             pass
 
-        # Each delay interrupts the inner loop at another point.
+        # The delays of up to 1 ms interrupt the inner loop at different points.
         for microseconds in range(1, 1001):
             try:
                 signal.setitimer(signal.ITIMER_REAL, microseconds / 1e6)
@@ -147,24 +157,24 @@ def test_interrupted_scope_releases_referenced_lock(address: str) -> None:
             except KeyboardInterrupt:
                 assert not lock.held
     """
-    result = run(source, address)
+    result = run(source, address, str(TIMEOUT))
     assert (result.returncode, result.stderr) == (0, "")
 
 
 def test_signal_interrupts_wait_lost(address: str) -> None:
     source = """
-        import signal, fairlock
+        import signal, sys, fairlock
 
         signal.signal(signal.SIGALRM, signal.default_int_handler)
         # The lease outlasts the test, so only the signal can end the wait.
         lock = fairlock.Client().acquire("key", lease=600)
         try:
-            signal.setitimer(signal.ITIMER_REAL, 0.2)
+            signal.setitimer(signal.ITIMER_REAL, float(sys.argv[1]))
             lock.wait_lost()
         except KeyboardInterrupt:
             print(lock.held)
     """
-    assert run(source, address).stdout == "True\n"
+    assert run(source, address, str(CALL_START)).stdout == "True\n"
 
 
 def test_sigint_in_asyncio_run(address: str, client: fairlock.Client) -> None:

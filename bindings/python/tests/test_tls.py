@@ -12,6 +12,11 @@ import trustme
 import fairlock
 from fairlock.testing import Cluster
 
+# With TLS, the secret that authenticates peers must have at least 16 bytes.
+CLUSTER_SECRET = "s" * 16
+# An arbitrary number of requests that are in flight on one connection at the same time.
+CONCURRENT_REQUESTS = 200
+
 
 @pytest.fixture(scope="module")
 def files(tmp_path_factory: pytest.TempPathFactory) -> Path:
@@ -35,6 +40,15 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def test_lock_over_tls(files: Path) -> None:
+    async def lock_concurrently(address: str) -> None:
+        ca_file = str(files / "ca.pem")
+        async with fairlock.AsyncClient(
+            address, ca_file=ca_file, server_name="localhost"
+        ) as client:
+            keys = [f"key {n}" for n in range(CONCURRENT_REQUESTS)]
+            locks = await asyncio.gather(*(client.acquire(key) for key in keys))
+            await asyncio.gather(*(lock.release() for lock in locks))
+
     with (
         fairlock.Server(tls_cert=files / "server.pem", tls_key=files / "server.key") as server,
         fairlock.Client(server.address, ca_file=files / "ca.pem") as client,
@@ -43,13 +57,7 @@ def test_lock_over_tls(files: Path) -> None:
             assert lock.token > 0
             assert client.try_acquire("order:42") is None
 
-        async def work() -> None:
-            options = {"ca_file": str(files / "ca.pem"), "server_name": "localhost"}
-            async with fairlock.AsyncClient(server.address, **options) as client:  # type: ignore[arg-type]
-                locks = await asyncio.gather(*(client.acquire(f"key {n}") for n in range(200)))
-                await asyncio.gather(*(lock.release() for lock in locks))
-
-        asyncio.run(work())
+        asyncio.run(lock_concurrently(server.address))
 
 
 def test_mutual_tls(files: Path) -> None:
@@ -58,8 +66,12 @@ def test_mutual_tls(files: Path) -> None:
         tls_key=files / "server.key",
         tls_client_ca=files / "ca.pem",
     ) as server:
-        identity = {"cert_file": files / "client.pem", "key_file": files / "client.key"}
-        with fairlock.Client(server.address, ca_file=files / "ca.pem", **identity) as client:  # type: ignore[arg-type]
+        with fairlock.Client(
+            server.address,
+            ca_file=files / "ca.pem",
+            cert_file=files / "client.pem",
+            key_file=files / "client.key",
+        ) as client:
             client.acquire("k").release()
 
         with (
@@ -70,10 +82,11 @@ def test_mutual_tls(files: Path) -> None:
 
 
 def test_cluster_with_mutual_tls(files: Path) -> None:
+    """`Cluster` waits until the standby is in sync, so the nodes must accept each other."""
     cert = files / "server.pem"
     key = files / "server.key"
     ca = files / "ca.pem"
-    with Cluster(2, tls_cert=cert, tls_key=key, tls_client_ca=ca, secret="s" * 16) as cluster:
+    with Cluster(2, tls_cert=cert, tls_key=key, tls_client_ca=ca, secret=CLUSTER_SECRET) as cluster:
         assert cluster.active() == cluster.addresses[0]
 
 

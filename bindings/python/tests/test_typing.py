@@ -11,14 +11,12 @@ from fairlock import testing
 ALLOWLIST = PACKAGE / "tests" / "stubtest_allowlist.txt"
 
 
-@pytest.mark.timeout(300)
 @pytest.mark.slow
 def test_stubs_match_runtime() -> None:
     options = ["--allowlist", str(ALLOWLIST), "--ignore-unused-allowlist"]
     run_python("-m", "mypy.stubtest", "fairlock", *options, cwd=PACKAGE)
 
 
-@pytest.mark.timeout(300)
 @pytest.mark.slow
 def test_mypy_strict(tmp_path: pathlib.Path) -> None:
     # The runs share a new cache, so that the standard library is analysed only once.
