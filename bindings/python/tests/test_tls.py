@@ -1,7 +1,6 @@
 """TLS options reach the Rust client, whose own tests cover their behaviour in depth."""
 
 import asyncio
-import os
 import socket
 from datetime import datetime
 from pathlib import Path
@@ -124,9 +123,7 @@ def test_invalid_tls_options(files: Path) -> None:
         fairlock.Client("localhost", tls="yes")  # type: ignore[arg-type]
 
     # The server checks its certificate when it starts.
-    with pytest.raises(
-        OSError if os.name == "nt" else fairlock.Error, match="invalid certificate: expired"
-    ):
+    with pytest.raises(fairlock.ServerError, match="invalid certificate: expired"):
         fairlock.Server(tls_cert=files / "expired.pem", tls_key=files / "expired.key")
 
 
