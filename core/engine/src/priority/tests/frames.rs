@@ -72,6 +72,7 @@ fn rejects_indirect_reply_from_impossible_node() {
     assert_eq!(decode(MAX_NODE + 1), Err(PeerFrameError::InvalidField));
 }
 
+/// A later release can append fields to a frame, and still run in one cluster with this release.
 #[test]
 fn frame_may_gain_last_fields() {
     // A tuple is encoded like a heartbeat that has more fields.

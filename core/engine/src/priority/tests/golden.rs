@@ -1,4 +1,7 @@
 //! The stored samples of peer handshakes, and of the frames of priority mode.
+//!
+//! The values are arbitrary, but are part of the samples in `tests/golden`. Fields have different
+//! values, so that a change of their order shows.
 
 use super::*;
 use crate::cluster::auth::{HandshakeStep, InboundHandshake, OutboundHandshake};
@@ -84,6 +87,7 @@ fn frames_are_unchanged() {
         Frame::Merge { from, to, message: MergeMessage::Done { round } },
     ];
 
+    // On a connection, each frame also has a length prefix.
     let mut stream = Vec::new();
     frames.iter().for_each(|frame| frame.encode(&mut stream));
     samples.add_bytes("stream", &stream);
@@ -122,6 +126,7 @@ fn handshakes_are_unchanged() {
     let priority = config.handshake("127.0.0.1:7420,b:2", "b:2", 17, true);
     let raft = PeerHandshake::raft("a:1", "b:2");
 
+    // Every supported version has an acceptance and a rejection in each cluster mode.
     for highest in FORMATS.lowest..=FORMATS.highest {
         for (request, standing, outcome) in [
             (priority, Standing::Active, Ok(highest)),

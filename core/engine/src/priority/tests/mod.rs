@@ -14,6 +14,7 @@ use crate::time::Now;
 use bytes::BytesMut;
 use fairlock_protocol::{Key, Token, Wait};
 
+/// Long enough that no lease ends unless a test waits for it.
 const LEASE: Millis = Millis(60_000);
 /// A small, valid frame.
 const FRAME: Frame = Frame::Election(message::ElectionMessage::Probe { round: 1 });
@@ -22,7 +23,7 @@ const BACKLOG_BYTES: usize = 10_000;
 /// The unsent bytes at which an outbox is full.
 const OUTBOX_WINDOW: usize = 4 << 20;
 
-/// The state that a node lends to its cluster.
+/// A node's clock, engine and log, on which the components under test operate.
 struct Host {
     id: u8,
     now: Time,
@@ -31,6 +32,7 @@ struct Host {
 }
 
 impl Host {
+    /// Returns an inactive, empty host. Its start time is arbitrary, and its seed is its ID.
     fn new(id: u8) -> Self {
         Self {
             id,
@@ -40,6 +42,7 @@ impl Host {
         }
     }
 
+    /// Returns a host that is active in `term`, and so has one log entry.
     fn active(id: u8, term: u32) -> Self {
         let mut host = Self::new(id);
         host.promote(term);
@@ -57,10 +60,12 @@ impl Host {
         }
     }
 
+    /// Advances the clock, without running any timer.
     fn sleep(&mut self, millis: u64) {
         self.now = self.now.after(Millis(millis));
     }
 
+    /// Starts the term `number`, and appends its first entry.
     fn promote(&mut self, number: u32) {
         let term = Term {
             number,
@@ -88,6 +93,7 @@ impl Host {
         entry
     }
 
+    /// Grants a free key to a new connection, and appends the entry.
     fn acquire(&mut self, name: &str) -> Token {
         let connection = self.engine.connect("client:1");
         let result = self.engine.acquire(
@@ -106,6 +112,7 @@ impl Host {
         grant.token
     }
 
+    /// Returns the tokens of all grants, in ascending order.
     fn tokens(&self) -> Vec<Token> {
         let mut tokens: Vec<_> = self
             .engine

@@ -76,6 +76,8 @@ impl Scenario {
         scenario.run(FAILURE_TIMEOUT);
         scenario.node(Start, 0);
         scenario.until(|sim| sim.election(0).replica().synced);
+
+        // Deliver the heartbeat that reports the sync.
         scenario.run(0);
         scenario
     }
@@ -90,10 +92,12 @@ impl Scenario {
         }
     }
 
+    /// Applies `action` to a node, as one step.
     pub(super) fn node(&mut self, action: NodeAction, node: usize) {
         self.step(Step::Node(action, node));
     }
 
+    /// Applies `fault` to a link, as one step.
     pub(super) fn link(&mut self, fault: LinkFault, from: usize, to: usize) {
         self.step(Step::Link(fault, from, to));
     }
@@ -114,6 +118,7 @@ impl Scenario {
     /// Restarts a node without closing its connections, like a power cycle.
     pub(super) fn reboot(&mut self, node: usize) {
         self.node(Crash, node);
+        // Drop the notifications of the closed connections, and anything else that it has sent.
         for other in self.world.others(node) {
             self.world.link_mut(node, other).packets.clear();
         }
@@ -179,6 +184,7 @@ impl Scenario {
         self.election(node).mode()
     }
 
+    /// Returns whether `node` has the active role. It may be frozen or paused, and so not serve.
     pub(super) fn is_active(&self, node: usize) -> bool {
         self.election(node).serving_term().is_some()
     }

@@ -18,6 +18,7 @@ fn lower_priority_steps_down() {
     sim.assert_converges();
 }
 
+/// In the shared term, the loser's tokens may exceed the winner's.
 #[test]
 fn winner_leaves_a_term_that_both_have_used() {
     let mut sim = Scenario::new(2);
@@ -36,6 +37,7 @@ fn winner_freezes_until_term_is_persisted() {
     let mut sim = Scenario::split(2);
     sim.world.hosts[0].disk = Disk::Hung;
 
+    // Node 1 steps down, but node 0 cannot yet advance past node 1's term.
     sim.step(Step::Heal);
     sim.run(100);
     assert_eq!(sim.mode(0), ServingMode::Freeze);
@@ -60,6 +62,7 @@ fn steps_down_for_rival_behind_standby() {
     let mut sim = bridged(3);
     let highest = sim.term(0).max(sim.term(1));
 
+    // Node 1 learns of node 0 from the next heartbeat of node 2, and steps down.
     assert!(sim.until_serving(0) <= HEARTBEAT_INTERVAL);
     sim.run(2 * HEARTBEAT_INTERVAL);
     let term = sim.term(0);
@@ -97,6 +100,8 @@ fn losers_standby_does_not_take_over() {
 fn outdated_report_demotes_no_node() {
     let mut sim = Scenario::converged(3);
     let report = sim.election(2).heartbeat();
+
+    // Node 1 replaces node 0, which then crashes.
     sim.node(Isolate, 0);
     sim.until(|sim| sim.world.serving() == [0, 1]);
     sim.node(Crash, 0);
@@ -109,6 +114,7 @@ fn outdated_report_demotes_no_node() {
     }
 }
 
+/// Two active nodes that cannot resolve their split brain must not keep outbidding each other.
 #[test]
 fn rivals_without_a_path_stop_advancing() {
     let mut sim = bridged(3);
@@ -158,6 +164,7 @@ fn only_heartbeat_revives_peer() {
         sim.always(100, |sim| sim.world.serving() == [0, 1]);
     }
 
+    // A heartbeat does.
     let heartbeat = sim.election(0).heartbeat();
     sim.inject_heartbeat(0, 1, heartbeat);
     assert_eq!(sim.world.view(1, 0), Some(heartbeat));
@@ -196,6 +203,7 @@ fn stale_heartbeats_demote_only_one() {
     sim.node(Pause, 0);
     sim.run(2 * FAILURE_TIMEOUT);
 
+    // Node 1 has taken over, and receives a heartbeat from before the pause as node 0 resumes.
     sim.inject_heartbeat(0, 1, stale);
     sim.step(Step::Resume(0));
     sim.run(100);
@@ -211,6 +219,8 @@ fn replacement_stays_active_if_the_paused_node_missed_its_heartbeats() {
     sim.node(Pause, 0);
     sim.run(2 * FAILURE_TIMEOUT);
 
+    // Node 0 resumes without the heartbeats that announced the takeover, and node 1 receives one
+    // from before the pause. Node 0 must learn that it was replaced before it answers the probe.
     sim.world.link_mut(1, 0).packets.clear();
     sim.inject_heartbeat(0, 1, stale);
     sim.step(Step::Resume(0));

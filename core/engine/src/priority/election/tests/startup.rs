@@ -5,6 +5,7 @@ use super::scenario::*;
 /// The wait for absent peers once a client has returned.
 const RESTART_GRACE: u64 = 5000;
 
+/// Makes every later dial between two nodes end in a rejection, while the dialed node is up.
 fn reject_each_other(sim: &mut Scenario, a: usize, b: usize) {
     for (from, to) in [(a, b), (b, a)] {
         sim.world.link_mut(from, to).state.dial_error = Some(LinkEvent::Rejected);
@@ -57,6 +58,7 @@ fn waits_for_silent_peer() {
     assert_eq!(sim.until_serving(1), remaining);
 }
 
+/// Without journals, a peer that is down has no state to wait for.
 #[test]
 fn does_not_wait_for_refusing_peers() {
     let mut sim = Scenario::new(3);
@@ -68,6 +70,8 @@ fn does_not_wait_for_refusing_peers() {
 fn newest_journal_wins() {
     let mut sim = Scenario::converged(2);
     sim.world.journals = true;
+
+    // Node 1 takes over, which gives it the newer journal.
     sim.node(Pause, 0);
     sim.until_serving(1);
 
@@ -78,6 +82,8 @@ fn newest_journal_wins() {
     sim.run(2 * FAILURE_TIMEOUT);
     sim.node(Start, 1);
     sim.until_serving(1);
+
+    // Only node 1 is promoted after the initial promotion and the failover.
     assert_eq!(sim.promotions()[2..], [(1, PromotionReason::Restart)]);
 }
 
@@ -85,6 +91,8 @@ fn newest_journal_wins() {
 fn waits_for_newer_journal_of_leaving_peer() {
     let mut sim = Scenario::converged(2);
     sim.world.journals = true;
+
+    // Node 0 grants a lock while node 1 is down, and then begins to shut down.
     sim.node(Crash, 1);
     sim.run(0);
     sim.node(Grant, 0);
@@ -93,12 +101,14 @@ fn waits_for_newer_journal_of_leaving_peer() {
     // Node 1 lacks the grant, so it waits until node 0 returns.
     sim.node(Start, 1);
     sim.always(LONG_RUN, |sim| sim.world.serving().is_empty());
+
     sim.node(Start, 0);
     sim.assert_converges();
     assert_eq!(sim.promotions()[1..], [(0, PromotionReason::Restart)]);
 }
 
-/// A node that stops during a renewal has persisted a term that it never used.
+/// A node that stops during a term renewal has persisted a term that it never used. That term must
+/// not count as a sign that a peer has newer state.
 #[test]
 fn returning_client_ends_wait_after_an_interrupted_renewal() {
     let mut sim = Scenario::converged(2);
@@ -116,7 +126,7 @@ fn returning_client_ends_wait_after_an_interrupted_renewal() {
     assert_eq!(sim.until_serving(0), RESTART_GRACE);
 }
 
-/// What the last heartbeat of an absent peer says, relative to the starting node's journal.
+/// How far the last heartbeat of an absent peer is ahead of the starting node's journal.
 #[derive(Default)]
 struct PeerLead {
     terms: u32,
@@ -194,6 +204,7 @@ fn waits_while_rejected() {
     sim.node(Start, 0);
     sim.always(2 * DISCOVERY_TIMEOUT, |sim| sim.world.serving() == [1]);
 
+    // Once the peer is down, there is nothing to wait for, because it has no journal.
     sim.node(Crash, 1);
     assert_eq!(sim.until_serving(0), 0);
 }
@@ -202,12 +213,15 @@ fn waits_while_rejected() {
 fn each_rejection_restarts_the_wait() {
     let mut sim = Scenario::converged(2);
     sim.world.journals = true;
+
+    // Node 1 restarts, and is rejected for longer than discovery would take.
     sim.node(Crash, 1);
     reject_each_other(&mut sim, 0, 1);
     sim.node(Start, 1);
     sim.run(2 * DISCOVERY_TIMEOUT);
 
-    // The wait counts from the last rejection, which came shortly before the crash.
+    // The wait counts from the last rejection, which came at most one failure timeout before the
+    // crash.
     sim.node(Crash, 0);
     let waited = sim.until_serving(1);
     let expected = DISCOVERY_TIMEOUT - FAILURE_TIMEOUT..=DISCOVERY_TIMEOUT;
@@ -234,6 +248,8 @@ fn one_rejecting_node_blocks_startup() {
 fn rejection_does_not_block_synced_standby() {
     let mut sim = Scenario::converged(2);
     reject_each_other(&mut sim, 0, 1);
+
+    // Node 0 returns at once, so no dial is refused, and node 1 takes over after the timeout.
     sim.node(Crash, 0);
     sim.node(Start, 0);
     assert_eq!(sim.until_serving(1), FAILURE_TIMEOUT);

@@ -41,11 +41,13 @@ fn term_of_a_rivals_standby_only_bounds_the_next_term() {
     let mut sim = reported_by_standby(1, HIGH_TERM);
     assert_eq!(sim.term_advances(), 0);
 
+    // An advance for another reason exceeds the reported term.
     sim.inject(0, ElectionEvent::LowOnTokens(true));
     sim.run(0);
     assert_eq!(sim.term(0), HIGH_TERM + 1);
 }
 
+/// A node is excluded while an active peer rejects it. That peer may have issued higher tokens.
 #[test]
 fn excluded_node_starts_a_term_when_it_resumes() {
     let mut sim = Scenario::converged(1);
@@ -106,6 +108,7 @@ fn failover_exceeds_a_term_started_for_more_tokens() {
     let mut sim = Scenario::converged(2);
     let first = sim.term(0);
 
+    // Node 0 keeps serving while it writes the new term, which takes no time.
     sim.inject(0, ElectionEvent::LowOnTokens(true));
     sim.always(0, |sim| sim.world.serving() == [0]);
     sim.inject(0, ElectionEvent::LowOnTokens(false));
@@ -170,6 +173,8 @@ fn term_far_behind_the_wall_clock_is_not_used() {
     assert!(sim.term(0) >= 100);
 }
 
+/// A renewal is an optional term advance. Completing it could overtake the successor's term, and
+/// so fail the handoff.
 #[test]
 fn renewal_does_not_delay_a_handoff() {
     let mut sim = Scenario::converged(2);
