@@ -25,11 +25,18 @@ from measure import Bench
 from sections import SECTIONS
 from systems import CORES, BenchmarkError, Redis
 
-# In cores.
+# In cores. An empirical limit, above which a section is marked as unreliable.
 MAX_BACKGROUND_LOAD = 0.15
+DEFAULT_ROUNDS = 5
+DEFAULT_SECONDS = 1
+# The defaults with --quick.
+QUICK_ROUNDS = 1
+QUICK_SECONDS = 0.05
+# The sections that need the client libraries.
+CLIENT_SECTIONS = {"clients", "network", "contention"}
 
 
-def parse_arguments():
+def argument_parser():
     def path(text):
         return Path(text).resolve()
 
@@ -57,51 +64,69 @@ def parse_arguments():
         help="use the binaries of `packaging/build --out DIR`",
     )
     add("--generator", type=path, metavar="FILE", help="use a prebuilt fairlock-load")
-    add("--rounds", type=int, help="samples per result (default: 5)")
+    add("--rounds", type=int, help=f"samples per result (default: {DEFAULT_ROUNDS})")
     add(
-        "--seconds", type=float, help="duration of most samples; the longer ones scale (default: 1)"
+        "--seconds",
+        type=float,
+        help=f"duration of most samples; the longer ones scale (default: {DEFAULT_SECONDS})",
     )
     add("--quick", action="store_true", help="only check that everything runs; keeps the chart")
+    return parser
+
+
+def parse_arguments():
+    parser = argument_parser()
     options = parser.parse_intermixed_args()
 
-    options.sections = options.sections or list(SECTIONS)
-    for name in set(options.sections) - set(SECTIONS):
-        parser.error(f"unknown section {name!r}")
+    if not options.sections:
+        options.sections = list(SECTIONS)
+    if options.rounds is None:
+        options.rounds = QUICK_ROUNDS if options.quick else DEFAULT_ROUNDS
+    if options.seconds is None:
+        options.seconds = QUICK_SECONDS if options.quick else DEFAULT_SECONDS
+    if not options.save and CLIENT_SECTIONS.isdisjoint(options.sections):
+        options.languages = []
 
-    for name, full, quick in [("rounds", 5, 1), ("seconds", 1, 0.05)]:
-        if getattr(options, name) is None:
-            setattr(options, name, quick if options.quick else full)
-        elif not getattr(options, name) > 0:
-            parser.error(f"--{name} must be positive")
+    check_options(parser, options)
+    return options
 
+
+def check_options(parser, options):
+    """Exits with a usage error if an option is invalid, or needs something that is missing."""
+    for name in options.sections:
+        if name not in SECTIONS:
+            parser.error(f"unknown section {name!r}")
+
+    if options.rounds <= 0:
+        parser.error("--rounds must be positive")
+    if not options.seconds > 0:  # Also rejects NaN.
+        parser.error("--seconds must be positive")
     if options.build and options.packages:
         parser.error("--build and --packages exclude each other")
     if options.save and options.save.exists():
         parser.error(f"{options.save} already exists")
 
-    if not options.save and not {"clients", "network", "contention"} & set(options.sections):
-        options.languages = []
     for language in options.languages:
         if language not in LANGUAGES:
             parser.error(f"unknown language {language!r}")
         for program in LANGUAGES[language]:
             if not shutil.which(program):
                 parser.error(f"{language} needs {program}; install it or use --languages")
-        # A baseline is left out of the rows for which it has no client.
+        # A baseline may lack a client. It is then left out of that language's rows.
         if options.build and not Build(options.build).has(language):
             parser.error(f"{options.build} has no {language} client")
 
-    for directory in filter(None, [options.build, options.baseline]):
-        if not Build(directory).server.exists():
+    for directory in [options.build, options.baseline]:
+        if directory and not Build(directory).server.exists():
             parser.error(f"{Build(directory).server} does not exist")
-    return options
 
 
 def describe(bench):
     """Returns a line with the machine's cores, the programs' versions and the sample sizes."""
 
     def version(command):
-        return re.search(r"\d+(\.\d+)+", subprocess.check_output(command, text=True))[0]
+        output = subprocess.check_output(command, text=True)
+        return re.search(r"\d+(\.\d+)+", output)[0]
 
     commands = {
         "Redis": [Redis.program, "--version"],
@@ -122,33 +147,55 @@ def background_load():
     """Returns the number of cores that other processes keep busy."""
 
     def idle_seconds():
-        lines = (line.split() for line in Path("/proc/stat").read_text().splitlines())
         cores = {f"cpu{core}" for core in CORES}
-        # The columns `idle` and `iowait`.
-        ticks = sum(int(line[4]) + int(line[5]) for line in lines if line[0] in cores)
+        ticks = 0
+        for line in Path("/proc/stat").read_text().splitlines():
+            name, *columns = line.split()
+            if name in cores:
+                _user, _nice, _system, idle, iowait, *_ = columns
+                ticks += int(idle) + int(iowait)
         return ticks / os.sysconf("SC_CLK_TCK")
 
-    interval = 0.5
+    seconds = 0.5
     before = idle_seconds()
-    time.sleep(interval)
-    return len(CORES) - (idle_seconds() - before) / interval
+    time.sleep(seconds)
+    return len(CORES) - (idle_seconds() - before) / seconds
 
 
 def run_section(bench, name):
-    """Returns whether it succeeded. A failure does not discard the other sections."""
-    print(f"\n## {SECTIONS[name].__doc__}")
-    if not bench.quick and (load := background_load()) > MAX_BACKGROUND_LOAD:
-        print(f"\n**Unreliable: other processes used {load:.0%} of a core.**")
+    section = SECTIONS[name]
+    print(f"\n## {section.__doc__}")
+
+    if not bench.quick:
+        load = background_load()
+        if load > MAX_BACKGROUND_LOAD:
+            print(f"\n**Unreliable: other processes used {load:.0%} of a core.**")
 
     start = time.monotonic()
-    try:
-        for block in SECTIONS[name](bench):
-            print(f"\n{block}")
-    except BenchmarkError as error:
-        print(f"\n**Failed: {error}**")
-        return False
+    for block in section(bench):
+        print(f"\n{block}")
     print(f"{name} took {time.monotonic() - start:.0f} s", file=sys.stderr)
-    return True
+
+
+def prepare_bench(options, scratch):
+    """Builds the programs that the options do not supply."""
+    if options.build:
+        build = Build(options.build)
+    else:
+        build = build_working_tree(Path(scratch, "build"), options.languages, options.packages)
+
+    builds = {"fairlock": build}
+    if options.baseline:
+        builds["Baseline"] = Build(options.baseline)
+
+    return Bench(
+        builds=builds,
+        generator=options.generator or build_generator(),
+        languages=options.languages,
+        rounds=options.rounds,
+        seconds=options.seconds,
+        quick=options.quick,
+    )
 
 
 def main():
@@ -158,29 +205,29 @@ def main():
         return 0
 
     sys.stdout.reconfigure(line_buffering=True)
-    # Unwinding stops the servers.
+    # Exiting with an exception stops the servers. The status is the one that a shell would report.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
-    _, open_files = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (open_files, open_files))
 
+    # Some workloads open 10,000 connections.
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+
+    # The servers' data directories are created there.
     Path(os.environ["CARGO_TARGET_DIR"]).mkdir(parents=True, exist_ok=True)
 
+    status = 0
     with tempfile.TemporaryDirectory("-bench") as scratch:
-        if options.build:
-            builds = {"fairlock": Build(options.build)}
-        else:
-            build = build_working_tree(Path(scratch, "build"), options.languages, options.packages)
-            builds = {"fairlock": build}
-        if options.baseline:
-            builds["Baseline"] = Build(options.baseline)
-        generator = options.generator or build_generator()
-
-        bench = Bench(
-            builds, generator, options.languages, options.rounds, options.seconds, options.quick
-        )
+        bench = prepare_bench(options, scratch)
         print(describe(bench))
-        results = [run_section(bench, name) for name in options.sections]
-    return 0 if all(results) else 1
+
+        # A failure does not prevent the remaining sections.
+        for name in options.sections:
+            try:
+                run_section(bench, name)
+            except BenchmarkError as error:
+                print(f"\n**Failed: {error}**")
+                status = 1
+    return status
 
 
 if __name__ == "__main__":

@@ -4,13 +4,17 @@ import json
 import subprocess
 import sys
 import time
+from collections import deque
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 
-from systems import LOAD_CORE, BenchmarkError, cpu_seconds, proc_field, settle, spawn
+from systems import LOAD_CORE, BenchmarkError, cpu_seconds, rss_bytes, settle, spawn
 
+# A sample that fails this many times in a row fails its section.
 ATTEMPTS = 3
+# A quick run divides the numbers of keys, connections and so on by this.
+QUICK_DIVISOR = 1000
 
 
 class Samples(list):
@@ -27,8 +31,23 @@ class Samples(list):
         return [a / b for a, b in zip(self.values(metric), other.values(metric), strict=True)]
 
 
+@dataclass(frozen=True)
+class Clocks:
+    """The real time, and the CPU time of the server and of the load generator, in seconds."""
+
+    real: float
+    server: float
+    generator: float
+
+    @classmethod
+    def read(cls, server, generator):
+        return cls(time.monotonic(), cpu_seconds(server), cpu_seconds(generator))
+
+
 @dataclass
 class Bench:
+    """The programs and settings of one run."""
+
     # By column heading: "fairlock", and optionally "Baseline".
     builds: dict
     generator: Path
@@ -39,51 +58,63 @@ class Bench:
 
     def size(self, count):
         """Scales a count down for a quick run."""
-        return max(count // 1000, 1) if self.quick else count
+        return max(count // QUICK_DIVISOR, 1) if self.quick else count
 
     def interleave(self, label, subjects, take_sample):
-        """Returns the `Samples` of each subject, by name. Each round starts with another one."""
+        """Returns the `Samples` of each subject, by name. The subjects take turns to go first."""
         results = {name: Samples() for name in subjects}
-        order = list(subjects)
+        order = deque(subjects)
         for _ in range(self.rounds):
             for name in order:
                 sample = retry(take_sample, subjects[name])
                 results[name].append(sample)
-                values = " ".join(f"{key}={value:.6g}" for key, value in sample.items() if value)
-                print(f"{label}, {name}: {values}", file=sys.stderr)
-            order.append(order.pop(0))
+                log_sample(f"{label}, {name}", sample)
+            order.rotate(-1)
         return results
 
     def load(self, system, workload, core=LOAD_CORE, **options):
-        """Runs a workload against the system's leader. CPU use is a fraction of one core."""
-        address, server = system.leader()
-        command = [self.generator, "run", system.protocol, address, workload]
+        """Runs a workload against the system's leader, and returns a sample.
+
+        `options` become options of the generator. In the sample, `server_cpu` and `generator_cpu`
+        are fractions of one core, `cpu_per_pair` is in microseconds, and `rss` is in bytes.
+        """
+        leader = system.leader()
+        server = leader.process
+        command = [self.generator, "run", system.protocol, leader.address, workload]
         for name, value in {"seconds": self.seconds, **options}.items():
             command += ["--" + name.replace("_", "-"), value]
 
         with spawn(command, core, stdout=subprocess.PIPE, text=True) as generator:
-
-            def counters_at_next_line():
-                generator.stdout.readline()
-                return time.monotonic(), cpu_seconds(server), cpu_seconds(generator)
-
             # The generator prints a line before and after its measurement.
-            start = counters_at_next_line()
-            stop = counters_at_next_line()
-            rss = proc_field(server, "status", "VmRSS") * 1024 if server.poll() is None else 0
+            generator.stdout.readline()
+            start = Clocks.read(server, generator)
+            generator.stdout.readline()
+            stop = Clocks.read(server, generator)
+
+            # If the server has died, the generator's failure is reported below.
+            rss = rss_bytes(server) if server.poll() is None else 0
             output = generator.stdout.read()
+
         if generator.returncode != 0:
             raise BenchmarkError(f"the workload {workload} failed against {server.args[0]}")
         settle(system.processes)
 
         sample = json.loads(output)
-        seconds, server_cpu, generator_cpu = (b - a for a, b in zip(start, stop, strict=True))
+        seconds = stop.real - start.real
+        server_seconds = stop.server - start.server
+        generator_seconds = stop.generator - start.generator
         return sample | {
-            "server_cpu": server_cpu / seconds,
-            "generator_cpu": generator_cpu / seconds,
-            "cpu_per_pair": server_cpu / sample["pairs"] * 1e6,
+            "server_cpu": server_seconds / seconds,
+            "generator_cpu": generator_seconds / seconds,
+            "cpu_per_pair": server_seconds / sample["pairs"] * 1e6,
             "rss": rss,
         }
+
+
+def log_sample(label, sample):
+    # A metric that does not apply to the workload is zero or None.
+    values = " ".join(f"{metric}={value:.6g}" for metric, value in sample.items() if value)
+    print(f"{label}: {values}", file=sys.stderr)
 
 
 def retry(take_sample, subject):

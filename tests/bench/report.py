@@ -2,6 +2,36 @@
 
 import math
 from statistics import median
+from typing import NamedTuple
+
+# The layout of the chart, in pixels.
+WIDTH = 736
+HEADING_X = 16
+NAME_X = 82
+AXIS_X = 264  # Where the axis starts.
+DECADE = 68  # The length of a factor of ten.
+TITLE_Y = 22
+LEGEND_Y = 48
+FIRST_ROW_Y = 92
+ROW_HEIGHT = 22
+GROUP_GAP = 12
+
+# The axis has a tick at every power of ten, starting at this number of microseconds.
+AXIS_START = 10
+TICK_LABELS = ["10 µs", "100 µs", "1 ms", "10 ms", "100 ms", "1 s", "10 s"]
+
+BLUE = "#2563eb"
+GREY = "#9ca3af"
+BOLD = ' font-weight="bold"'
+CAPTION = ' text-anchor="middle" font-size="11" fill="#4b5563"'
+
+
+class Waits(NamedTuple):
+    """How long the clients of one lock waited, in microseconds."""
+
+    p50: float
+    p99: float
+    longest: float
 
 
 def number(value, digits=3):
@@ -22,7 +52,10 @@ def with_range(values, show=number):
 
 
 def ratio_with_range(ratios):
-    return with_range(ratios, lambda ratio: f"{ratio:.{2 if ratio < 10 else 1}f}")
+    def show(ratio):
+        return f"{ratio:.2f}" if ratio < 10 else f"{ratio:.1f}"
+
+    return with_range(ratios, show)
 
 
 def percent(fraction):
@@ -43,67 +76,101 @@ def mebibytes(size):
 
 def table(rows):
     """Each row maps headings to cells. The first row has all the headings."""
+
+    def line(cells):
+        return "| " + " | ".join(cells) + " |"
+
     headings = list(rows[0])
-    cells = [[row.get(heading, "Not measured") for heading in headings] for row in rows]
-    header, *body = ("| " + " | ".join(line) + " |" for line in [headings, *cells])
-    return "\n".join([header, "|---" * len(headings) + "|", *body])
+    lines = [line(headings), "|---" * len(headings) + "|"]
+    for row in rows:
+        lines.append(line(row.get(heading, "Not measured") for heading in headings))
+    return "\n".join(lines)
 
 
 def waits_chart(groups):
-    """Returns an SVG image of waits. Each group maps names to p50, p99 and maximum microseconds."""
-    # All lengths are in pixels.
-    width = 736
-    left = 264  # The position of 10 µs, where the axis starts.
-    decade = 68  # The length of a factor of ten.
-    top = 92
-    step = 22  # The height of a row.
-    gap = 12  # The space between two groups.
-    bottom = top + sum(step * len(group) + gap for group in groups.values()) - 20
-
-    def x(micros):
-        return round(left + decade * math.log10(max(micros, 10) / 10))
-
-    def text(x, y, content, style=""):
-        return f'<text x="{x}" y="{y + 4}"{style}>{content}</text>'
-
-    def mark(y, p50, p99, longest, colour):
-        line = f'stroke="{colour}" stroke-width="2"'
-        return [
-            f'<path d="M{p50} {y}H{longest}v-6v12" fill="none" {line}/>',
-            f'<path d="M{p50} {y}H{p99}" stroke="{colour}" stroke-width="10"/>',
-            f'<circle cx="{p50}" cy="{y}" r="5" fill="#fff" {line}/>',
-        ]
-
-    bold = ' font-weight="bold"'
-    caption = ' text-anchor="middle" font-size="11" fill="#4b5563"'
-
-    # The title and the legend.
-    title = "Wait for a key that eight clients hold for 1 ms each (logarithmic scale)"
-    lines = [text(16, 22, title, bold), *mark(48, left + 20, left + 100, left + 180, "#9ca3af")]
-    for index, label in enumerate(["median", "p99", "longest"]):
-        lines.append(text(left + 20 + 80 * index, 63, label, caption))
-
-    # The axis and its grid.
-    for power, label in enumerate(["10 µs", "100 µs", "1 ms", "10 ms", "100 ms", "1 s", "10 s"], 1):
-        lines.append(f'<path d="M{x(10**power)} {top - 14}V{bottom}" stroke="#e5e7eb"/>')
-        lines.append(text(x(10**power), bottom + 12, label, caption))
-
-    # A row for each lock.
-    y = top
+    """Returns an SVG image. `groups` maps each heading to the `Waits` of its locks, by name."""
+    rows = []
+    y = FIRST_ROW_Y
     for heading, group in groups.items():
-        lines.append(text(16, y, heading, bold))
+        rows.append(text(HEADING_X, y, heading, BOLD))
         for name, waits in group.items():
-            lines.append(text(82, y, name))
-            lines += mark(y, *map(x, waits), "#2563eb" if name == "fairlock" else "#9ca3af")
-            lines.append(text(x(waits[-1]) + 10, y, duration(waits[-1])))
-            y += step
-        y += gap
+            rows += waits_row(y, name, waits)
+            y += ROW_HEIGHT
+        y += GROUP_GAP
 
-    height = bottom + 30
-    lines = [f'<rect width="{width}" height="{height}" fill="#fff"/>', *lines]
+    # The axis is just below the last row, and leaves room for its labels.
+    axis_y = y - 20
+    height = axis_y + 30
+
+    title = "Wait for a key that eight clients hold for 1 ms each (logarithmic scale)"
+    elements = [
+        f'<rect width="{WIDTH}" height="{height}" fill="#fff"/>',
+        text(HEADING_X, TITLE_Y, title, BOLD),
+        *legend(),
+        *grid(axis_y),
+        *rows,
+    ]
     return (
-        f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}"'
-        f' viewBox="0 0 {width} {height}" font-family="sans-serif" font-size="13">\n'
-        + "".join(f"  {line}\n" for line in lines)
+        f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}"'
+        f' viewBox="0 0 {WIDTH} {height}" font-family="sans-serif" font-size="13">\n'
+        + "".join(f"  {element}\n" for element in elements)
         + "</svg>\n"
     )
+
+
+def legend():
+    spacing = 80
+    p50_x = AXIS_X + 20
+    p99_x = p50_x + spacing
+    longest_x = p99_x + spacing
+    caption_y = LEGEND_Y + 15
+    return [
+        *box_plot(LEGEND_Y, p50_x, p99_x, longest_x, GREY),
+        text(p50_x, caption_y, "median", CAPTION),
+        text(p99_x, caption_y, "p99", CAPTION),
+        text(longest_x, caption_y, "longest", CAPTION),
+    ]
+
+
+def grid(axis_y):
+    top_y = FIRST_ROW_Y - 14
+    label_y = axis_y + 12
+    elements = []
+    for index, label in enumerate(TICK_LABELS):
+        x = AXIS_X + index * DECADE
+        elements.append(f'<path d="M{x} {top_y}V{axis_y}" stroke="#e5e7eb"/>')
+        elements.append(text(x, label_y, label, CAPTION))
+    return elements
+
+
+def waits_row(y, name, waits):
+    colour = BLUE if name == "fairlock" else GREY
+    longest_x = position(waits.longest)
+    label_x = longest_x + 10
+    return [
+        text(NAME_X, y, name),
+        *box_plot(y, position(waits.p50), position(waits.p99), longest_x, colour),
+        text(label_x, y, duration(waits.longest)),
+    ]
+
+
+def position(micros):
+    """Returns the x coordinate of a wait. One that is too short for the axis is at its start."""
+    decades = math.log10(max(micros, AXIS_START) / AXIS_START)
+    return round(AXIS_X + DECADE * decades)
+
+
+def box_plot(y, p50_x, p99_x, longest_x, colour):
+    """Draws a whisker to the longest wait, a bar to the p99, and a circle at the median."""
+    stroke = f'stroke="{colour}" stroke-width="2"'
+    return [
+        f'<path d="M{p50_x} {y}H{longest_x}v-6v12" fill="none" {stroke}/>',
+        f'<path d="M{p50_x} {y}H{p99_x}" stroke="{colour}" stroke-width="10"/>',
+        f'<circle cx="{p50_x}" cy="{y}" r="5" fill="#fff" {stroke}/>',
+    ]
+
+
+def text(x, y, content, style=""):
+    """Draws text that is vertically centred on `y`."""
+    baseline = y + 4
+    return f'<text x="{x}" y="{baseline}"{style}>{content}</text>'

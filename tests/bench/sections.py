@@ -1,11 +1,17 @@
-"""The sections of docs/performance.md. Each function yields blocks of Markdown."""
+"""The sections of docs/performance.md.
+
+Each function in `SECTIONS` yields blocks of Markdown, and its docstring is the section's heading.
+A pair is one acquire and one release. A peer is a system or library that fairlock is compared with.
+"""
 
 import shutil
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from typing import NamedTuple
 
 from builds import LANGUAGES, ROOT
 from report import (
+    Waits,
     duration,
     mebibytes,
     number,
@@ -28,46 +34,116 @@ from systems import (
 )
 from workers import CONTENDERS, WARM_UP, Workers
 
+
+class Peer(NamedTuple):
+    """Another client library, and the class of its server."""
+
+    label: str
+    system: type
+
+
+class ClientGroup(NamedTuple):
+    """The peers in one language, and the labels of the rows for one task and for many."""
+
+    language: str
+    peers: list
+    one_task: str
+    many_tasks: str
+
+
+class Comparison(NamedTuple):
+    """One row of a table of clients. `results` has `Samples` for each build, and for "Peer"."""
+
+    label: str
+    peer: str
+    results: dict
+
+
 WAITS_CHART = ROOT / "docs/waits.svg"
-# By the names that the programs in clients/ use: the label, and the server.
+# By the names that the programs in clients/ use.
 PEERS = {
-    "redis-py": ("redis-py `Lock`", Redis),
-    "python-redis-lock": ("python-redis-lock", Redis),
-    "postgresql": ("PostgreSQL advisory lock", PostgreSQL),
-    "ioredis": ("ioredis", Redis),
-    "ioredis-pipelining": ("ioredis, `enableAutoPipelining`", Redis),
-    "redis-semaphore": ("redis-semaphore", Redis),
-    "redsync": ("redsync", Redis),
-    "redisson": ("Redisson `RLock`", Redis),
-    "redisson-fair": ("Redisson fair lock", Redis),
-    "curator": ("Curator", ZooKeeper),
+    "redis-py": Peer("redis-py `Lock`", Redis),
+    "python-redis-lock": Peer("python-redis-lock", Redis),
+    "postgresql": Peer("PostgreSQL advisory lock", PostgreSQL),
+    "ioredis": Peer("ioredis", Redis),
+    "ioredis-pipelining": Peer("ioredis, `enableAutoPipelining`", Redis),
+    "redis-semaphore": Peer("redis-semaphore", Redis),
+    "redsync": Peer("redsync", Redis),
+    "redisson": Peer("Redisson `RLock`", Redis),
+    "redisson-fair": Peer("Redisson fair lock", Redis),
+    "curator": Peer("Curator", ZooKeeper),
 }
-# The language, its peers, and the labels for 1 and 64 tasks.
+MANY_TASKS = 64
 REDIS_CLIENTS = [
-    ("python", ["redis-py"], "Python, blocking", "Python, asyncio with 64 tasks"),
-    (
-        "node",
-        ["ioredis", "ioredis-pipelining"],
-        "Node.js, one call at a time",
-        "Node.js, 64 calls in flight",
+    ClientGroup(
+        language="python",
+        peers=["redis-py"],
+        one_task="Python, blocking",
+        many_tasks=f"Python, asyncio with {MANY_TASKS} tasks",
     ),
-    ("go", ["redsync"], "Go, one goroutine", "Go, 64 goroutines"),
-    ("java", ["redisson"], "Java, one thread", "Java, 64 threads"),
+    ClientGroup(
+        language="node",
+        peers=["ioredis", "ioredis-pipelining"],
+        one_task="Node.js, one call at a time",
+        many_tasks=f"Node.js, {MANY_TASKS} calls in flight",
+    ),
+    ClientGroup(
+        language="go",
+        peers=["redsync"],
+        one_task="Go, one goroutine",
+        many_tasks=f"Go, {MANY_TASKS} goroutines",
+    ),
+    ClientGroup(
+        language="java",
+        peers=["redisson"],
+        one_task="Java, one thread",
+        many_tasks=f"Java, {MANY_TASKS} threads",
+    ),
 ]
-# In microseconds. Forwarding and the timer's slack bring the added round-trip time to about 0.5 ms.
-DELAY = 330
+CONTENTION_PEERS = {
+    "python": ["postgresql", "python-redis-lock", "redis-py"],
+    "node": ["redis-semaphore"],
+    "go": ["redsync"],
+    "java": ["redisson-fair", "redisson"],
+}
+LANGUAGE_NAMES = {"python": "Python", "node": "Node.js", "go": "Go", "java": "Java"}
+
+# Empirical fractions of a language's `WARM_UP`: for one task, after the warm-up with many, and for
+# the pairs that precede Java's contention.
+ONE_TASK_WARM_UP = 0.25
+CONTENTION_WARM_UP = 0.75
+
+# Forwarding and the timer's slack bring the added round-trip time to about 0.5 ms.
+DELAY_MICROS = 330
+BUSY_POLL_MICROS = 150
 # The default admits fewer than a million locks.
 LARGE_BUDGET = ("--max-memory", "4GiB")
+# The nodes are not pinned to cores.
 THREE_NODES = {"size": 3, "cores": [None] * 3}
+
+# The latency section's pairs per second, for single servers and for clusters.
+SINGLE_SERVER_RATES = [5000, 10_000, 20_000]
+RAFT_RATE = 1000
+# With pipelines this deep, a stalled server does not delay the sending of requests.
+LATENCY_DEPTH = 64
 # fairlock compacts its journal at this size, and Redis rewrites its append-only file.
 COMPACTION_BYTES = 64 << 20
 # A pair adds between these numbers of bytes to either file.
 MIN_PAIR_BYTES = 125
 MAX_PAIR_BYTES = 200
+# The log reaches `COMPACTION_BYTES` within this fraction of a run, and so near its middle.
+COMPACTION_DEADLINE = 0.6
+# The generator stops a few milliseconds late, which is megabytes when it pipelines. It therefore
+# writes this much of a log without pipelining.
+PIPELINING_MARGIN_BYTES = 8 << 20
+
+# Callgrind also counts the server's startup, so that cost is spread over this many pairs.
+COUNTED_PAIRS = 50_000
 
 
 @contextmanager
 def running(systems):
+    """Starts all systems of a dictionary, and stops them afterwards."""
     with ExitStack() as stack:
         for system in systems.values():
             stack.enter_context(system)
@@ -75,6 +151,7 @@ def running(systems):
 
 
 def fairlocks(bench, *arguments, **options):
+    """Returns a fairlock system for each build, by column heading."""
     return {name: Fairlock(build, *arguments, **options) for name, build in bench.builds.items()}
 
 
@@ -87,6 +164,7 @@ def rates(results):
 
 
 def ratios(bench, results, peer):
+    """Returns the cells that compare each build's rate with that of `peer`."""
     headings = {"fairlock": "Ratio", "Baseline": "Baseline's ratio"}
     return {
         headings[name]: ratio_with_range(results[name].ratios(results[peer]))
@@ -106,7 +184,7 @@ def server(bench):
     """Server throughput"""
     peers = {"Redis": Redis(), "Redis with AOF": RedisAof()}
     default = fairlocks(bench)
-    polling = fairlocks(bench, "--busy-poll", "150")
+    polling = fairlocks(bench, "--busy-poll", BUSY_POLL_MICROS)
     rows = []
     cpu_rows = []
 
@@ -119,9 +197,13 @@ def server(bench):
         ]:
             results = bench.interleave(label, ours | peers, partial(bench.load, workload=workload))
             cpu_rows.append({"CPU use: server / load generator": label} | cpu_use(results))
-            samples = results.pop("fairlock")
-            cells = {f"To {n}": ratio_with_range(samples.ratios(s)) for n, s in results.items()}
-            rows.append({"Workload": label, "fairlock": number(samples.median("rate"))} | cells)
+
+            fairlock = results["fairlock"]
+            row = {"Workload": label, "fairlock": number(fairlock.median("rate"))}
+            for name, samples in results.items():
+                if name != "fairlock":
+                    row[f"To {name}"] = ratio_with_range(fairlock.ratios(samples))
+            rows.append(row)
 
     yield table(rows)
     yield table(cpu_rows)
@@ -129,17 +211,19 @@ def server(bench):
 
 def fill_log(bench, system, size):
     """Grows the log to `size` bytes, in shrinking steps."""
-    while (missing := size - system.log_bytes()) > 0:
-        # The generator stops a few milliseconds late, which is megabytes when it pipelines.
-        workload = "pipelined" if missing > 8 << 20 else "connections"
+    missing = size - system.log_bytes()
+    while missing > 0:
+        workload = "pipelined" if missing > PIPELINING_MARGIN_BYTES else "connections"
         bench.load(system, workload, pairs=missing // MAX_PAIR_BYTES + 1)
+        missing = size - system.log_bytes()
 
 
 def latency(bench):
     """Latency at a fixed rate"""
+    # Longer than most samples, because a run must span a compaction.
     seconds = 5 * bench.seconds
-    # With pipelines this deep, a stalled server does not delay the sending of requests.
-    load = partial(bench.load, workload="connections", depth=64, seconds=seconds)
+    load = partial(bench.load, workload="connections", depth=LATENCY_DEPTH, seconds=seconds)
+    metrics = {"p50": "p50", "p99": "p99", "p99.9": "p999", "CPU per pair": "cpu_per_pair"}
     rows = []
     ratio_rows = []
 
@@ -148,32 +232,38 @@ def latency(bench):
             if not system.log_files:
                 return load(system, rate=rate)
 
-            # The log reaches its limit near the middle of the run.
-            size = COMPACTION_BYTES - int(0.6 * seconds * rate * MIN_PAIR_BYTES)
-            fill_log(bench, system, bench.size(size))
+            headroom = int(COMPACTION_DEADLINE * seconds * rate * MIN_PAIR_BYTES)
+            initial_size = COMPACTION_BYTES - headroom
+            fill_log(bench, system, bench.size(initial_size))
+
             sample = load(system, rate=rate)
-            if not bench.quick and 0 < size <= system.log_bytes():
+
+            # A compaction starts a new file. A quick run writes too little to cause one, and a very
+            # long run starts with an empty log, so there is no size to compare with.
+            if not bench.quick and initial_size > 0 and system.log_bytes() >= initial_size:
                 raise BenchmarkError(f"{system.protocol} did not compact its log during the run")
             return sample
 
     def add_rows(label, results, peer):
-        metrics = {"p50": "p50", "p99": "p99", "p99.9": "p999", "CPU per pair": "cpu_per_pair"}
-        ours = results["fairlock"]
-        theirs = results[peer]
         for name, samples in results.items():
             row = {"Rate": label, "System": name, "Achieved": number(samples.median("rate"))}
-            rows.append(row | {h: duration(samples.median(m)) for h, m in metrics.items()})
-        cells = {h: ratio_with_range(ours.ratios(theirs, m)) for h, m in metrics.items()}
-        ratio_rows.append({"Rate": label, "Ratio to": peer} | cells)
+            for heading, metric in metrics.items():
+                row[heading] = duration(samples.median(metric))
+            rows.append(row)
+
+        ratio_row = {"Rate": label, "Ratio to": peer}
+        for heading, metric in metrics.items():
+            ratio_row[heading] = ratio_with_range(results["fairlock"].ratios(results[peer], metric))
+        ratio_rows.append(ratio_row)
 
     systems = fairlocks(bench) | {"Redis with AOF": RedisAof(), "Redis": Redis()}
-    for rate in [5000, 10_000, 20_000]:
+    for rate in SINGLE_SERVER_RATES:
         results = bench.interleave(rate, systems, partial(through_compaction, rate=rate))
         add_rows(f"{rate:,}", results, "Redis with AOF")
 
     with running(raft_clusters(bench)) as systems:
-        results = bench.interleave("Raft", systems, partial(load, rate=1000, core=None))
-    add_rows("1,000, Raft mode", results, "etcd")
+        results = bench.interleave("Raft", systems, partial(load, rate=RAFT_RATE, core=None))
+    add_rows(f"{RAFT_RATE:,}, Raft mode", results, "etcd")
 
     yield table(rows)
     yield table(ratio_rows)
@@ -186,14 +276,15 @@ def instructions(bench):
 
     def sample(build, workload):
         with Callgrind(build) as system:
-            pairs = bench.load(system, workload, pairs=bench.size(50_000))["pairs"]
+            pairs = bench.load(system, workload, pairs=bench.size(COUNTED_PAIRS))["pairs"]
             return {"instructions": system.stop_and_count() / pairs}
 
     rows = []
     for workload in ["connections", "pipelined"]:
         results = bench.interleave(workload, bench.builds, partial(sample, workload=workload))
         cells = {name: with_range(s.values("instructions")) for name, s in results.items()}
-        if baseline := results.get("Baseline"):
+        if "Baseline" in results:
+            baseline = results["Baseline"]
             cells["Ratio"] = ratio_with_range(results["fairlock"].ratios(baseline, "instructions"))
         rows.append({"Workload": f"`{workload}`"} | cells)
     yield table(rows)
@@ -221,6 +312,8 @@ def memory(bench):
     rows = []
 
     def add_row(workload, label, cell, others=None, **options):
+        """Measures a new system of each build and of `others`. `cell` formats its samples."""
+
         def sample(factory):
             # A used server would reuse its freed memory.
             with factory() as system:
@@ -253,54 +346,62 @@ def memory(bench):
 
 
 @contextmanager
-def libraries(bench, language, peers, raft=False, processes=1, delay=0):
-    """Starts fairlock's client and its peers in one language, each with its own servers."""
+def libraries(bench, language, peers, raft=False, processes=1, delay_micros=0):
+    """Starts fairlock's client and its peers in one language, each with its own servers.
+
+    Yields their `Workers`, by label.
+    """
     layout = THREE_NODES if raft else {"cores": [None]}
     arguments = ["--cluster-mode", "raft"] if raft else []
-    subjects = {
-        name: (build, "fairlock", Fairlock(build, *arguments, **layout))
-        for name, build in bench.builds.items()
-        if build.has(language)
-    }
-    for peer in peers:
-        label, server = PEERS[peer]
-        subjects[label] = bench.builds["fairlock"], peer, server(**layout)
 
     with ExitStack() as stack:
 
         def start(build, library, system):
             stack.enter_context(system)
-            if delay:
-                system = stack.enter_context(Proxy(bench.generator, system, delay))
+            if delay_micros:
+                system = stack.enter_context(Proxy(bench.generator, system, delay_micros))
             return stack.enter_context(Workers(build, language, library, system, processes))
 
-        yield {name: start(*subject) for name, subject in subjects.items()}
+        subjects = {}
+        for name, build in bench.builds.items():
+            if build.has(language):
+                subjects[name] = start(build, "fairlock", Fairlock(build, *arguments, **layout))
+        for library in peers:
+            peer = PEERS[library]
+            subjects[peer.label] = start(bench.builds["fairlock"], library, peer.system(**layout))
+        yield subjects
 
 
 def compare_clients(bench, language, peers, workloads, **options):
-    """Yields a label, a peer and their results. `workloads` maps labels to numbers of tasks."""
+    """Returns a `Comparison` for each workload and peer. `workloads` maps labels to task counts."""
     if language not in bench.languages:
-        return
-    warm_up = 0 if bench.quick else WARM_UP[language]
+        return []
+
+    comparisons = []
     with libraries(bench, language, peers, **options) as subjects:
+        warm_up = 0 if bench.quick else WARM_UP[language]
         for workers in subjects.values():
-            workers.pairs(64, warm_up)
-            workers.pairs(1, warm_up / 4)
+            workers.pairs(MANY_TASKS, warm_up)
+            workers.pairs(1, warm_up * ONE_TASK_WARM_UP)
 
         for label, tasks in workloads.items():
-            results = bench.interleave(label, subjects, lambda w: w.pairs(tasks, bench.seconds))
+            sample = partial(Workers.pairs, tasks=tasks, seconds=bench.seconds)
+            results = bench.interleave(label, subjects, sample)
+
             ours = {name: results[name] for name in bench.builds if name in results}
-            for name, _ in map(PEERS.get, peers):
-                yield label, name, ours | {"Peer": results[name]}
+            for library in peers:
+                peer = PEERS[library].label
+                comparisons.append(Comparison(label, peer, ours | {"Peer": results[peer]}))
+    return comparisons
 
 
 def client_table(bench, comparisons):
     return table(
         [
-            {"Client": label, "Compared with": peer}
-            | rates(results)
-            | ratios(bench, results, "Peer")
-            for label, peer, results in comparisons
+            {"Client": comparison.label, "Compared with": comparison.peer}
+            | rates(comparison.results)
+            | ratios(bench, comparison.results, "Peer")
+            for comparison in comparisons
         ]
     )
 
@@ -308,11 +409,15 @@ def client_table(bench, comparisons):
 def clients(bench):
     """Clients"""
     comparisons = []
-    for language, peers, one, many in REDIS_CLIENTS:
-        comparisons += compare_clients(bench, language, peers, {one: 1, many: 64})
+    for group in REDIS_CLIENTS:
+        workloads = {group.one_task: 1, group.many_tasks: MANY_TASKS}
+        comparisons += compare_clients(bench, group.language, group.peers, workloads)
 
-    # ZooKeeper acknowledges a lock once a majority has it on disk, and so does only Raft mode.
-    workloads = {"Java in Raft mode, one thread": 1, "Java in Raft mode, 64 threads": 64}
+    # ZooKeeper acknowledges a lock once a majority has it on disk. Only Raft mode does the same.
+    workloads = {
+        "Java in Raft mode, one thread": 1,
+        f"Java in Raft mode, {MANY_TASKS} threads": MANY_TASKS,
+    }
     comparisons += compare_clients(bench, "java", ["curator"], workloads, raft=True)
     yield client_table(bench, comparisons)
 
@@ -325,70 +430,82 @@ def network(bench):
         delayed = bench.load(proxy, "single", core=None)["p50"]
         return {"added": delayed - direct}
 
+    # First measure how much the proxy really adds.
     servers = fairlocks(bench, cores=[None]) | {"Redis": Redis(cores=[None])}
-    proxies = {name: Proxy(bench.generator, server, DELAY) for name, server in servers.items()}
+    proxies = {
+        name: Proxy(bench.generator, system, DELAY_MICROS) for name, system in servers.items()
+    }
     with running(servers), running(proxies):
         results = bench.interleave("round trip", proxies, round_trip)
     added = {name: duration(samples.median("added")) for name, samples in results.items()}
     yield table([{"Measurement": "Added round-trip time"} | added])
 
     comparisons = []
-    for language, peers, one, _ in REDIS_CLIENTS:
-        comparisons += compare_clients(bench, language, peers, {one: 1}, delay=DELAY)
-    for label, _, results in comparisons:
-        # A client could follow a redirect to the server's own address.
-        if any(min(samples.values("p50")) < 2 * DELAY for samples in results.values()):
-            raise BenchmarkError(f"a pair took less than two round trips: {label}")
+    for group in REDIS_CLIENTS:
+        comparisons += compare_clients(
+            bench, group.language, group.peers, {group.one_task: 1}, delay_micros=DELAY_MICROS
+        )
+
+    # A client could bypass the proxy, by following a redirect to the server's own address.
+    for comparison in comparisons:
+        for samples in comparison.results.values():
+            if min(samples.values("p50")) < 2 * DELAY_MICROS:
+                raise BenchmarkError(f"a pair took less than two round trips: {comparison.label}")
     yield client_table(bench, comparisons)
+
+
+def measure_contention(bench, language, seconds):
+    """Returns the `Samples` of each lock in one language, by label."""
+    # Eight JVMs would spend the run compiling, so one JVM has all the clients.
+    processes = 1 if language == "java" else CONTENDERS
+
+    with libraries(bench, language, CONTENTION_PEERS[language], processes=processes) as subjects:
+        # Warm up. A contended key yields too few calls to trigger Java's optimizing compiler.
+        for workers in subjects.values():
+            if language == "java" and not bench.quick:
+                workers.pairs(MANY_TASKS, WARM_UP[language] * CONTENTION_WARM_UP)
+            workers.contend(bench.seconds)
+
+        label = f"{LANGUAGE_NAMES[language]} contention"
+        return bench.interleave(label, subjects, partial(Workers.contend, seconds=seconds))
 
 
 def contention(bench):
     """Contention"""
-    rows = []
-    waits = {}
     # A wait can hardly be longer than its round, and the unfair locks starve a client for seconds.
     seconds = 3 * bench.seconds
+    rows = []
+    chart_groups = {}
 
-    for language, heading, peers in [
-        ("python", "Python", ["postgresql", "python-redis-lock", "redis-py"]),
-        ("node", "Node.js", ["redis-semaphore"]),
-        ("go", "Go", ["redsync"]),
-        ("java", "Java", ["redisson-fair", "redisson"]),
-    ]:
+    for language, heading in LANGUAGE_NAMES.items():
         if language not in bench.languages:
             continue
 
-        # Eight JVMs would spend the run compiling, so one JVM has all the clients.
-        processes = 1 if language == "java" else CONTENDERS
-        with libraries(bench, language, peers, processes=processes) as subjects:
-            for workers in subjects.values():
-                if language == "java" and not bench.quick:
-                    # A contended key yields too few calls to trigger the optimizing compiler.
-                    workers.pairs(64, WARM_UP[language] * 0.75)
-                workers.contend(seconds / 3)
-            results = bench.interleave(
-                f"{heading} contention", subjects, lambda w: w.contend(seconds)
+        chart_groups[heading] = {}
+        for name, samples in measure_contention(bench, language, seconds).items():
+            waits = Waits(
+                p50=samples.median("p50"),
+                p99=samples.median("p99"),
+                longest=max(samples.values("max")),
             )
-
-        for name, samples in results.items():
-            p50 = samples.median("p50")
-            p99 = samples.median("p99")
-            longest = max(samples.values("max"))
             if name != "Baseline":
-                waits.setdefault(heading, {})[name.replace("`", "")] = p50, p99, longest
+                plain_name = name.replace("`", "")
+                chart_groups[heading][plain_name] = waits
+
             rows.append(
                 {
                     "Language": heading,
                     "Lock": name,
                     "Grants per second": with_range(samples.values("rate")),
-                    "Median wait": duration(p50),
+                    "Median wait": duration(waits.p50),
                     "p99 wait": with_range(samples.values("p99"), duration),
-                    "Longest wait": duration(longest),
-                    "Most / fewest grants": number(samples.median("spread"), 2),
+                    "Longest wait": duration(waits.longest),
+                    "Most / fewest grants": number(samples.median("spread"), digits=2),
                 }
             )
 
-    image = waits_chart(waits)
+    # Every run draws the chart, to check that code. Only a complete run replaces the file.
+    image = waits_chart(chart_groups)
     if not bench.quick and bench.languages == list(LANGUAGES):
         WAITS_CHART.write_text(image)
 
@@ -421,18 +538,21 @@ def scaling(bench):
         )
 
     def with_connections(count):
-        # Each of many connections completes only a few pairs per second.
-        seconds = bench.seconds * (2 if count > 1000 else 1)
+        # Each of thousands of connections completes only a few pairs per second, so run longer.
+        seconds = 2 * bench.seconds if count > 1000 else bench.seconds
         with Fairlock(build) as system:
             return bench.load(system, "connections", connections=count, seconds=seconds)
 
     counts = {count: count for count in map(bench.size, [1, 100, 10_000])}
-    yield scaling_table("Connections", bench.interleave("connections", counts, with_connections))
+    results = bench.interleave("connections", counts, with_connections)
+    yield scaling_table("Connections", results)
 
     sizes = map(bench.size, [1000, 1_000_000])
     with running({size: Fairlock(build, *LARGE_BUDGET) for size in sizes}) as systems:
+        # This workload leaves its keys held.
         for size, system in systems.items():
             bench.load(system, "held", count=size)
+
         # With a million keys, a cycle of compaction takes seconds. A round must span several.
         sample = partial(bench.load, workload="pipelined", seconds=8 * bench.seconds)
         results = bench.interleave("held keys", systems, sample)

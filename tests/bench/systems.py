@@ -10,12 +10,22 @@ import tempfile
 import time
 from http.client import HTTPConnection
 from pathlib import Path
+from typing import NamedTuple
 
 from builds import java_libraries
 
 HOST = "127.0.0.1"
+# In seconds. The timeouts are generous, and only end a wait for a broken server.
 START_TIMEOUT = 60
-# Clients and servers read their settings from these variables.
+PROBE_TIMEOUT = 5
+PROBE_INTERVAL = 0.02
+# Empirical: processes count as idle if they use less than this fraction of a core for one interval.
+IDLE_LOAD = 0.2
+IDLE_INTERVAL = 0.03
+SETTLE_TIMEOUT = 15
+# How much of a server's output an error quotes.
+LOG_TAIL_CHARACTERS = 2000
+# Omits the variables from which fairlock and etcd would read settings.
 ENVIRONMENT = {k: v for k, v in os.environ.items() if not k.startswith(("FAIRLOCK_", "ETCD_"))}
 CORES = sorted(os.sched_getaffinity(0))
 # The first core handles most interrupts, so the server gets the last.
@@ -27,29 +37,42 @@ class BenchmarkError(Exception):
     pass
 
 
+class Node(NamedTuple):
+    address: str
+    process: subprocess.Popen
+
+
 def spawn(command, core=None, env=ENVIRONMENT, **options):
+    """Starts a process, and pins it to `core` unless that is None."""
     pin = None if core is None else lambda: os.sched_setaffinity(0, [core])
     return subprocess.Popen(list(map(str, command)), env=env, preexec_fn=pin, **options)
 
 
 def cpu_seconds(process):
     # The clock ID that clock_getcpuclockid(3) returns. It is finer than the ticks in procfs.
-    return time.clock_gettime(~process.pid << 3 | 2)
+    # Linux builds it from the process ID and the type of clock, in MAKE_PROCESS_CPUCLOCK.
+    cpuclock_sched = 2
+    return time.clock_gettime(~process.pid << 3 | cpuclock_sched)
 
 
 def settle(processes):
-    """Waits for background work, such as a compaction, that would slow the next measurement."""
-    # Idle means less than a fifth of a core over 30 ms. Give up after about 15 s.
-    for _ in range(500):
+    """Waits for background work, such as a compaction, that would slow the next measurement.
+
+    Returns after `SETTLE_TIMEOUT` even if the processes are still busy.
+    """
+    deadline = time.monotonic() + SETTLE_TIMEOUT
+    while time.monotonic() < deadline:
         before = sum(map(cpu_seconds, processes))
-        time.sleep(0.03)
-        if sum(map(cpu_seconds, processes)) - before < 0.006:
+        time.sleep(IDLE_INTERVAL)
+        used = sum(map(cpu_seconds, processes)) - before
+        if used < IDLE_LOAD * IDLE_INTERVAL:
             return
 
 
-def proc_field(process, file, name):
-    text = Path(f"/proc/{process.pid}/{file}").read_text()
-    return int(re.search(rf"^{name}:\s*(\d+)", text, re.M)[1])
+def rss_bytes(process):
+    status = Path(f"/proc/{process.pid}/status").read_text()
+    kibibytes = int(re.search(r"^VmRSS:\s*(\d+)", status, re.M)[1])
+    return kibibytes * 1024
 
 
 def free_addresses(count):
@@ -60,8 +83,16 @@ def free_addresses(count):
     return [f"{HOST}:{port}" for port in ports]
 
 
+def port_of(address):
+    return address.split(":")[1]
+
+
+def connect(address):
+    return socket.create_connection(address.split(":"), timeout=PROBE_TIMEOUT)
+
+
 def request(address, line):
-    with socket.create_connection(address.split(":"), timeout=5) as connection:
+    with connect(address) as connection:
         connection.sendall(line.encode() + b"\n")
         return connection.makefile().readline()
 
@@ -69,16 +100,23 @@ def request(address, line):
 class System:
     """A server or a cluster. As a context manager, it runs with an empty data directory."""
 
+    # The load generator's name for the protocol, if it supports this system.
     protocol = None
+    # A pattern for the files to which a single node appends its writes, if there are any.
     log_files = None
+    # The user to run as, if not the current one.
     user = None
     stop_signal = signal.SIGKILL
     # Not /tmp, which may be in memory and would make fsync free.
     parent_directory = os.environ["CARGO_TARGET_DIR"]
 
     def __init__(self, size=1, cores=(SERVER_CORE,)):
+        """`cores` has an entry for each node: the core to pin it to, or None."""
         self.size = size
         self.cores = cores
+
+    def prepare(self, index):
+        """Creates the files that a node needs before it starts."""
 
     def command(self, index):
         raise NotImplementedError
@@ -98,15 +136,8 @@ class System:
 
         try:
             for index in range(self.size):
-                with open(self.directory / f"log-{index}", "w") as log:
-                    options = {
-                        "cwd": self.directory,
-                        "stdout": log,
-                        "stderr": log,
-                        "user": self.user,
-                    }
-                    self.processes.append(spawn(self.command(index), self.cores[index], **options))
-            self.leader()
+                self.start_node(index)
+            self.leader()  # Waits until the system is ready.
         except BaseException:
             self.__exit__()
             raise
@@ -118,25 +149,43 @@ class System:
             process.wait()
         shutil.rmtree(self.directory)
 
+    def start_node(self, index):
+        self.prepare(index)
+        with self.output_file(index).open("w") as output:
+            process = spawn(
+                self.command(index),
+                self.cores[index],
+                cwd=self.directory,
+                stdout=output,
+                stderr=output,
+                user=self.user,
+            )
+        self.processes.append(process)
+
+    def output_file(self, index):
+        return self.directory / f"output-{index}"
+
     def leader(self):
-        """Waits until a node serves requests, and returns its address and process."""
+        """Waits until a node serves requests, and returns that `Node`."""
         deadline = time.monotonic() + START_TIMEOUT
         while True:
-            nodes = zip(self.addresses, self.processes, strict=False)
-            for index, (address, process) in enumerate(nodes):
+            for index, process in enumerate(self.processes):
                 if process.poll() is not None or time.monotonic() > deadline:
-                    log = (self.directory / f"log-{index}").read_text()[-2000:]
-                    raise BenchmarkError(f"{process.args[0]} is not serving:\n{log}")
+                    tail = self.output_file(index).read_text()[-LOG_TAIL_CHARACTERS:]
+                    raise BenchmarkError(f"{process.args[0]} is not serving:\n{tail}")
+
+                address = self.addresses[index]
                 try:
                     if self.is_serving(address):
-                        return address, process
+                        return Node(address, process)
                 except OSError:
-                    pass
-            time.sleep(0.02)
+                    pass  # The node is still starting.
+            time.sleep(PROBE_INTERVAL)
 
     def log_bytes(self):
         """Returns the size of the newest file of a single node's log."""
-        return max(self.directory.glob(self.log_files)).stat().st_size
+        newest = max(self.directory.glob(self.log_files))
+        return newest.stat().st_size
 
 
 class Fairlock(System):
@@ -158,10 +207,16 @@ class Fairlock(System):
         # In priority mode, another node can be active until the first one preempts it.
         if "raft" not in self.arguments and address != self.addresses[0]:
             return False
+
         status = request(address, "S")
-        # A cluster would be faster without one of its standbys.
-        standbys = re.search(r" role=active .* standbys=(\S+)", status)
-        return bool(standbys) and standbys[1].count(":") == self.size - 1
+        active = re.search(r" role=active .* standbys=(\S+)", status)
+        if not active:
+            return False
+
+        # Wait for all standbys, because a cluster would be faster without one of them. The field
+        # lists their addresses, each with one colon.
+        standbys = active[1].count(":")
+        return standbys == self.size - 1
 
 
 class Callgrind(Fairlock):
@@ -175,8 +230,10 @@ class Callgrind(Fairlock):
         """Returns the number of instructions that all threads have executed in user space."""
         [process] = self.processes
         process.terminate()
-        if status := process.wait():
+        status = process.wait()
+        if status != 0:
             raise BenchmarkError(f"the server exited with status {status} under callgrind")
+
         profile = (self.directory / "profile").read_text()
         return int(re.search(r"^totals: (\d+)", profile, re.M)[1])
 
@@ -187,7 +244,7 @@ class Redis(System):
     arguments = ()
 
     def command(self, index):
-        port = self.addresses[index].split(":")[1]
+        port = port_of(self.addresses[index])
         return [self.program, "--bind", HOST, "--port", port, "--save", "", *self.arguments]
 
     def is_serving(self, address):
@@ -217,20 +274,24 @@ class Etcd(System):
         ]
 
     def is_serving(self, address):
-        connection = HTTPConnection(address, timeout=5)
+        connection = HTTPConnection(address, timeout=PROBE_TIMEOUT)
         connection.request("GET", "/metrics", headers={"Connection": "close"})
         return b"\netcd_server_is_leader 1\n" in connection.getresponse().read()
 
 
 class ZooKeeper(System):
-    def command(self, index):
+    def config_file(self, index):
+        return self.directory / str(index) / "zoo.cfg"
+
+    def prepare(self, index):
         data = self.directory / str(index)
         data.mkdir()
         (data / "myid").write_text(str(index))
+
         settings = {
             "dataDir": data,
             "clientPortAddress": HOST,
-            "clientPort": self.addresses[index].split(":")[1],
+            "clientPort": port_of(self.addresses[index]),
             "admin.enableServer": "false",
             "4lw.commands.whitelist": "mntr",
             # These have no defaults. The values are those of ZooKeeper's sample configuration.
@@ -238,16 +299,19 @@ class ZooKeeper(System):
             "initLimit": 10,
             "syncLimit": 5,
         }
-
         for n, address in enumerate(self.peer_addresses):
-            settings[f"server.{n}"] = f"{address}:{self.election_addresses[n].split(':')[1]}"
-        config = data / "zoo.cfg"
-        config.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
+            settings[f"server.{n}"] = f"{address}:{port_of(self.election_addresses[n])}"
+
+        config = "".join(f"{name}={value}\n" for name, value in settings.items())
+        self.config_file(index).write_text(config)
+
+    def command(self, index):
         main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
-        return ["java", "-cp", java_libraries(), main, config]
+        return ["java", "-cp", java_libraries(), main, self.config_file(index)]
 
     def is_serving(self, address):
-        with socket.create_connection(address.split(":"), timeout=5) as connection:
+        with connect(address) as connection:
+            # Only the leader reports its followers.
             connection.sendall(b"mntr")
             return f"zk_synced_followers\t{self.size - 1}\n" in connection.makefile().read()
 
@@ -262,14 +326,17 @@ class PostgreSQL(System):
 
     @staticmethod
     def program(name):
-        path = shutil.which(name) or max(
-            Path("/usr/lib/postgresql").glob(f"*/bin/{name}"), default=0
-        )
-        if not path:
-            raise BenchmarkError("PostgreSQL is not installed")
-        return path
+        path = shutil.which(name)
+        if path:
+            return path
 
-    def command(self, index):
+        # Debian keeps the server's programs out of the PATH.
+        versions = list(Path("/usr/lib/postgresql").glob(f"*/bin/{name}"))
+        if not versions:
+            raise BenchmarkError("PostgreSQL is not installed")
+        return max(versions)
+
+    def prepare(self, index):
         shutil.chown(self.directory, self.user or os.geteuid())
         initdb = [
             self.program("initdb"),
@@ -281,7 +348,8 @@ class PostgreSQL(System):
         options = {"cwd": self.directory, "user": self.user, "stdout": subprocess.DEVNULL}
         subprocess.run(initdb, check=True, **options)
 
-        port = self.addresses[index].split(":")[1]
+    def command(self, index):
+        port = port_of(self.addresses[index])
         return [self.program("postgres"), "-D", "data", "-h", HOST, "-p", port, "-k", ""]
 
     def is_serving(self, address):
@@ -300,9 +368,9 @@ class Proxy(System):
         self.protocol = server.protocol
 
     def command(self, index):
-        target = self.server.leader()[0]
+        target = self.server.leader().address
         return [self.generator, "delay", self.addresses[index], target, self.micros]
 
     def is_serving(self, address):
-        socket.create_connection(address.split(":"), timeout=5).close()
+        connect(address).close()
         return True

@@ -13,13 +13,22 @@ import json
 import math
 import subprocess
 import sys
+from typing import NamedTuple
 
 from builds import CLIENTS, java_libraries
 from systems import ENVIRONMENT, BenchmarkError, settle, spawn
 
 CONTENDERS = 8
-# In seconds. The compilers of Node.js and Java need this long to optimize.
+# In seconds, and empirical. The JIT compilers of Node.js and Java need this long to optimize.
 WARM_UP = {"python": 0.2, "node": 1, "go": 0.2, "java": 12}
+
+
+class Reply(NamedTuple):
+    """The combined replies of all processes to one command."""
+
+    elapsed_seconds: float
+    # A list of microseconds for each task.
+    micros: list
 
 
 class Workers:
@@ -47,7 +56,7 @@ class Workers:
         }[self.language]
 
     def __enter__(self):
-        command = [*self.command(), self.library, self.system.leader()[0]]
+        command = [*self.command(), self.library, self.system.leader().address]
         node_path = f"{self.build.node_path}:{ENVIRONMENT['NODE_PATH']}"
         env = ENVIRONMENT | {"PYTHONPATH": self.build.python_path, "NODE_PATH": node_path}
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
@@ -60,30 +69,40 @@ class Workers:
             process.wait()
 
     def run(self, workload, tasks, seconds):
-        """Returns the elapsed seconds, and the microseconds of each task."""
+        """Divides the tasks among the processes, and returns their `Reply`."""
         try:
             for process in self.processes:
                 print(workload, tasks // self.count, seconds, file=process.stdin, flush=True)
-            elapsed = max(float(process.stdout.readline()) for process in self.processes)
-            micros = [task for p in self.processes for task in json.loads(p.stdout.readline())]
+
+            elapsed = []
+            for process in self.processes:
+                elapsed.append(float(process.stdout.readline()))
+
+            # Parse the long lines only now, so that this takes no CPU time from a measurement.
+            micros = []
+            for process in self.processes:
+                micros += json.loads(process.stdout.readline())
         except (OSError, ValueError) as error:
             raise BenchmarkError(f"the {self.language} client of {self.library} failed") from error
+
         settle(self.processes + self.system.processes)
-        return elapsed, micros
+        return Reply(max(elapsed), micros)
 
     def pairs(self, tasks, seconds):
-        elapsed, micros = self.run("pairs", tasks, seconds)
-        return {"rate": sum(map(len, micros)) / elapsed} | percentiles(micros)
+        reply = self.run("pairs", tasks, seconds)
+        pairs = sum(len(task) for task in reply.micros)
+        return {"rate": pairs / reply.elapsed_seconds} | percentiles(reply.micros)
 
     def contend(self, seconds):
-        _, micros = self.run("contend", CONTENDERS, seconds)
-        grants = list(map(len, micros))
-        # Each contender's last turn ends after the round, which is how its last wait gets measured.
+        reply = self.run("contend", CONTENDERS, seconds)
+        grants = [len(task) for task in reply.micros]
+        # Each contender completes its last wait after the round, so that grant does not count.
         rate = (sum(grants) - CONTENDERS) / seconds
-        return {"rate": rate, "spread": max(grants) / min(grants)} | percentiles(micros)
+        return {"rate": rate, "spread": max(grants) / min(grants)} | percentiles(reply.micros)
 
 
-def percentiles(lists):
-    values = sorted(value for values in lists for value in values)
+def percentiles(micros):
+    """Returns the nearest-rank percentiles of all tasks together."""
+    values = sorted(value for task in micros for value in task)
     ranks = {"p50": 0.5, "p99": 0.99, "max": 1}
     return {name: values[math.ceil(rank * len(values)) - 1] for name, rank in ranks.items()}

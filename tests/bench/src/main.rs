@@ -34,7 +34,7 @@ use exit::Failure;
 use fairlock::__internal::net::Address;
 use host::Process;
 use redis::Redis;
-use serde_json::json;
+use serde_json::{Value, json};
 use stats::Measurements;
 use std::process::ExitCode;
 use std::rc::Rc;
@@ -44,8 +44,11 @@ use task::{LoadTask, WorkloadState};
 use tokio::task::{JoinSet, LocalSet};
 use workload::{Kind, Workload, WorkloadName};
 
+/// How often to check whether a phase is over.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a timed workload runs before it is measured, unless the measurement is shorter.
 const WARM_UP: Duration = Duration::from_millis(200);
+/// Fails a run whose server hangs. It is far longer than any workload waits for a reply.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Parser)]
@@ -65,12 +68,16 @@ struct Options {
     protocol: Protocol,
     address: String,
     workload: WorkloadName,
+    /// Number of connections, instead of the workload's default
     #[arg(long)]
     connections: Option<u32>,
+    /// Number of keys or waiters in a fixed-size workload
     #[arg(long)]
     count: Option<u32>,
+    /// Requests in flight per connection
     #[arg(long)]
     depth: Option<u32>,
+    /// Pairs per second, instead of as many as possible
     #[arg(long)]
     rate: Option<u32>,
     /// Duration of a timed workload, after the warm-up
@@ -79,6 +86,12 @@ struct Options {
     /// Stop after this many pairs instead, without a warm-up
     #[arg(long)]
     pairs: Option<u64>,
+}
+
+impl Options {
+    fn duration(&self) -> Duration {
+        Duration::from_secs_f64(self.seconds)
+    }
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -98,6 +111,7 @@ async fn main() -> ExitCode {
             micros,
         } => delay::serve(&address, &server, Duration::from_micros(micros)).map_err(Failure::other),
     };
+
     let Err(failure) = result else {
         return ExitCode::SUCCESS;
     };
@@ -126,6 +140,7 @@ async fn run(options: &Options) -> Result<(), Failure> {
     // Created before connecting, so that the memory per waiter includes its connection.
     let server = Process::listening_on(&options.address);
     let shared = Rc::new(WorkloadState::new(workload, server));
+
     let target = &target;
     let contended = workload.kind == Kind::HotKey;
     let tasks = match options.protocol {
@@ -134,8 +149,13 @@ async fn run(options: &Options) -> Result<(), Failure> {
         Protocol::Etcd => spawn(workload, &shared, || Etcd::open(target, contended)).await,
     }?;
 
+    // The time spent connecting must not count as a stall.
     shared.last_reply.set(Instant::now());
-    Load { shared, tasks }.measure(&workload, options).await
+    let mut load = Load { shared, tasks };
+    load.warm_up(options).await?;
+    let sample = load.measure(options).await?;
+    println!("{sample}");
+    Ok(())
 }
 
 type Tasks = JoinSet<Result<(), Failure>>;
@@ -175,20 +195,24 @@ struct Load {
 }
 
 impl Load {
-    async fn measure(&mut self, workload: &Workload, options: &Options) -> Result<(), Failure> {
-        let duration = Duration::from_secs_f64(options.seconds);
-        if workload.is_timed() && options.pairs.is_none() {
-            self.run_for(duration.min(WARM_UP)).await?;
+    async fn warm_up(&mut self, options: &Options) -> Result<(), Failure> {
+        if self.shared.workload.is_timed() && options.pairs.is_none() {
+            self.run_for(options.duration().min(WARM_UP)).await?;
             self.shared.stats.replace(Measurements::new());
         }
+        Ok(())
+    }
 
+    /// Runs the workload to its end, and returns the sample. Latencies are in microseconds.
+    async fn measure(&mut self, options: &Options) -> Result<Value, Failure> {
+        // The harness reads the CPU clocks when it sees `start` and `stop`.
         println!("start");
         let start = Instant::now();
         if let Some(pairs) = options.pairs {
             self.run_until(|shared| shared.stats.borrow().pairs >= pairs)
                 .await?;
-        } else if workload.is_timed() {
-            self.run_for(duration).await?;
+        } else if self.shared.workload.is_timed() {
+            self.run_for(options.duration()).await?;
         } else {
             self.run_until(|shared| !shared.is_running()).await?;
         }
@@ -196,14 +220,13 @@ impl Load {
         let seconds = start.elapsed().as_secs_f64();
         println!("stop");
 
-        // The last requests face less competition, so they would flatter the percentiles.
+        // The requests still in flight face less competition, and would lower the percentiles.
         let latency = self.shared.stats.borrow().latency.clone();
-        self.run_until(|_| false).await?;
-        self.shared.refusal.take().map_or(Ok(()), Err)?;
+        self.join_tasks().await?;
 
         let stats = self.shared.stats.borrow();
         let micros = |quantile| latency.value_at_quantile(quantile) as f64 / 1000.0;
-        let result = json!({
+        Ok(json!({
             "pairs": stats.pairs,
             "rate": stats.pairs as f64 / seconds,
             "p50": micros(0.5),
@@ -211,9 +234,14 @@ impl Load {
             "p999": micros(0.999),
             "bytes": stats.bytes_per_entry,
             "early": stats.early_expiries,
-        });
-        println!("{result}");
-        Ok(())
+        }))
+    }
+
+    /// Waits for all tasks to finish. Fails if the server refused any request.
+    async fn join_tasks(&mut self) -> Result<(), Failure> {
+        self.run_until(|_| false).await?;
+        let refusal = self.shared.refusal.take();
+        refusal.map_or(Ok(()), Err)
     }
 
     /// Runs for `duration`, and then until at least one pair has completed.
@@ -223,10 +251,11 @@ impl Load {
             .await
     }
 
-    /// Returns early once all tasks have finished.
+    /// Runs the tasks until `done` returns true, or all of them have finished.
     async fn run_until(&mut self, done: impl Fn(&WorkloadState) -> bool) -> Result<(), Failure> {
         while !done(&self.shared) {
-            match tokio::time::timeout(POLL_INTERVAL, self.tasks.join_next()).await {
+            let joined = tokio::time::timeout(POLL_INTERVAL, self.tasks.join_next()).await;
+            match joined {
                 Ok(Some(result)) => result.expect("benchmark task panicked")?,
                 Ok(None) => break,
                 Err(_) if self.shared.last_reply.get().elapsed() > STALL_TIMEOUT => {

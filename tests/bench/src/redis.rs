@@ -11,13 +11,20 @@ use std::collections::VecDeque;
 
 /// As long as the random value that redis-py stores.
 const OWNER: &[u8] = b"5f0c6e1d9a7b4c3e8d2f1a0b9c8d7e6f";
-/// Redis issues no tokens.
+/// A placeholder, because Redis issues no tokens.
 const TOKEN: Token = Token::new(1).expect("valid token");
 
 pub(crate) struct Redis {
     stream: PipelinedStream,
-    /// For each request in flight, the reply that means success, and its meaning.
-    pending: VecDeque<(&'static [u8], LockReply)>,
+    /// The requests in flight, in the order in which Redis answers them.
+    pending: VecDeque<Pending>,
+}
+
+struct Pending {
+    /// The line with which Redis reports success.
+    success: &'static [u8],
+    /// The reply to return in that case.
+    reply: LockReply,
 }
 
 impl Redis {
@@ -27,6 +34,11 @@ impl Redis {
             pending: VecDeque::new(),
         })
     }
+
+    fn send(&mut self, command: &[&[u8]], success: &'static [u8], reply: LockReply) {
+        encode(&mut self.stream.output, command);
+        self.pending.push_back(Pending { success, reply });
+    }
 }
 
 impl LockConnection for Redis {
@@ -34,26 +46,24 @@ impl LockConnection for Redis {
         let mut buffer = itoa::Buffer::new();
         let lease = buffer.format(lease.0).as_bytes();
         let command: [&[u8]; 6] = [b"SET", key.bytes(), OWNER, b"NX", b"PX", lease];
-        encode(&mut self.stream.output, &command);
-        self.pending
-            .push_back((b"+OK", LockReply::Granted { id, token: TOKEN }));
+        self.send(&command, b"+OK", LockReply::Granted { id, token: TOKEN });
     }
 
     fn release(&mut self, id: usize, key: &Key, _: Token) {
         let command: [&[u8]; 4] = [b"DELEX", key.bytes(), b"IFEQ", OWNER];
-        encode(&mut self.stream.output, &command);
-        self.pending.push_back((b":1", LockReply::Released { id }));
+        // The reply is the number of deleted keys.
+        self.send(&command, b":1", LockReply::Released { id });
     }
 
     fn ping(&mut self) {
-        encode(&mut self.stream.output, &[b"PING"]);
-        self.pending.push_back((b"+PONG", LockReply::Pong));
+        self.send(&[b"PING"], b"+PONG", LockReply::Pong);
     }
 
     async fn recv(&mut self) -> Result<LockReply, Failure> {
         let line = self.stream.read_line().await?;
-        match self.pending.pop_front() {
-            Some((success, reply)) if line == success => Ok(reply),
+        let oldest = self.pending.pop_front();
+        match oldest {
+            Some(Pending { success, reply }) if line == success => Ok(reply),
             _ => Err(Failure::other(format!(
                 "unexpected reply from Redis: {line:?}"
             ))),
@@ -68,6 +78,7 @@ fn encode(output: &mut BytesMut, arguments: &[&[u8]]) {
         output.extend_from_slice(itoa::Buffer::new().format(length).as_bytes());
         output.extend_from_slice(b"\r\n");
     };
+
     header(output, b'*', arguments.len());
     for argument in arguments {
         header(output, b'$', argument.len());

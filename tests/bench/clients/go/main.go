@@ -19,40 +19,56 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
+// holdTime is how long a contender holds the key.
+const holdTime = time.Millisecond
+
 // A locker calls body while it holds key.
 type locker func(key string, body func()) error
 
 var libraries = map[string]func(address string) locker{
-	"fairlock": func(address string) locker {
-		client, err := fairlock.New(fairlock.Config{Servers: address})
-		check(err)
-		return func(key string, body func()) error {
-			return client.Do(context.Background(), key, func(context.Context, *fairlock.Lock) error {
-				body()
-				return nil
-			})
-		}
-	},
+	"fairlock": connectFairlock,
+	"redsync":  connectRedsync,
+}
 
-	"redsync": func(address string) locker {
-		client := redsync.New(goredis.NewPool(redis.NewClient(&redis.Options{Addr: address})))
-		return func(key string, body func()) error {
-			mutex := client.NewMutex(key)
-			// Lock gives up on a taken key after 32 attempts, but a contender must keep waiting.
-			for err := mutex.Lock(); err != nil; err = mutex.Lock() {
-				if _, taken := errors.AsType[*redsync.ErrTaken](err); !taken {
-					return err
-				}
-			}
+func connectFairlock(address string) locker {
+	client, err := fairlock.New(fairlock.Config{Servers: address})
+	check(err)
+
+	return func(key string, body func()) error {
+		return client.Do(context.Background(), key, func(context.Context, *fairlock.Lock) error {
 			body()
-			_, err := mutex.Unlock()
-			return err
+			return nil
+		})
+	}
+}
+
+func connectRedsync(address string) locker {
+	pool := goredis.NewPool(redis.NewClient(&redis.Options{Addr: address}))
+	client := redsync.New(pool)
+
+	return func(key string, body func()) error {
+		mutex := client.NewMutex(key)
+		// Lock gives up on a taken key after 32 attempts, but a contender must keep waiting.
+		for {
+			err := mutex.Lock()
+			if err == nil {
+				break
+			}
+			if _, taken := errors.AsType[*redsync.ErrTaken](err); !taken {
+				return err
+			}
 		}
-	},
+
+		body()
+		_, err := mutex.Unlock()
+		return err
+	}
 }
 
 func main() {
-	withLock := libraries[os.Args[1]](os.Args[2])
+	library := os.Args[1]
+	address := os.Args[2]
+	withLock := libraries[library](address)
 
 	prefix := fmt.Sprintf("bench:%06x", os.Getpid())
 	var nextKey atomic.Int64
@@ -63,14 +79,15 @@ func main() {
 	workloads := map[string]func() time.Duration{
 		"pairs": func() time.Duration {
 			start := time.Now()
-			check(withLock(prefix+strconv.FormatInt(nextKey.Add(1), 10), func() {}))
+			number := nextKey.Add(1)
+			check(withLock(prefix+strconv.FormatInt(number, 10), func() {}))
 			return time.Since(start)
 		},
 		"contend": func() (wait time.Duration) {
 			start := time.Now()
 			check(withLock("contended", func() {
 				wait = time.Since(start)
-				time.Sleep(time.Millisecond)
+				time.Sleep(holdTime)
 			}))
 			return wait
 		},

@@ -6,6 +6,7 @@ import java.util.Scanner;
 import java.util.concurrent.Callable;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.Lock;
 import java.util.function.Function;
@@ -18,18 +19,30 @@ import org.redisson.api.RedissonClient;
 import org.redisson.config.Config;
 
 /** The Java benchmark client. tests/bench/workers.py describes its commands and replies. */
-@SuppressWarnings("try")
 final class Client {
   private static final String PREFIX = "bench:%06x".formatted(ProcessHandle.current().pid());
   // Starts at eight digits, so that all keys have 20 bytes.
   private static final AtomicLong NEXT_KEY = new AtomicLong(10_000_000);
+  // How long a contender holds the key.
+  private static final long HOLD_MILLIS = 1;
+  // Curator has no default retry policy. These are the values of its introductory example.
+  private static final int CURATOR_BACKOFF_MILLIS = 1000;
+  private static final int CURATOR_RETRIES = 3;
 
   private interface Locker {
     /** Acquires a key, and returns the action that releases it. */
     AutoCloseable lock(String key) throws Exception;
   }
 
+  private interface Step {
+    /** Runs one step of a workload, and returns the nanoseconds to report for it. */
+    long run() throws Exception;
+  }
+
   public static void main(String[] arguments) throws Exception {
+    String library = arguments[0];
+    String address = arguments[1];
+
     // The libraries' threads would keep the JVM alive, and the harness waiting for a reply.
     Thread.currentThread()
         .setUncaughtExceptionHandler(
@@ -40,52 +53,74 @@ final class Client {
 
     List<Locker> clients = new ArrayList<>();
     ExecutorService threads = Executors.newCachedThreadPool();
-    for (var input = new Scanner(System.in); input.hasNext(); ) {
-      boolean contend = input.next().equals("contend");
+    var input = new Scanner(System.in);
+    while (input.hasNext()) {
+      String workload = input.next();
       int tasks = Integer.parseInt(input.next());
       double seconds = Double.parseDouble(input.next());
 
       // Redisson queues the threads of one client locally, so contenders must not share one.
-      while (clients.size() < (contend ? tasks : 1)) {
-        clients.add(connect(arguments[0], arguments[1]));
+      boolean contend = workload.equals("contend");
+      int clientsNeeded = contend ? tasks : 1;
+      while (clients.size() < clientsNeeded) {
+        clients.add(connect(library, address));
       }
 
-      long start = System.nanoTime();
-      List<Callable<LongStream>> work = new ArrayList<>();
+      List<Step> steps = new ArrayList<>();
       for (int task = 0; task < tasks; task++) {
         Locker client = clients.get(contend ? task : 0);
-        work.add(
-            () -> {
-              var micros = LongStream.builder();
-              do {
-                micros.add((contend ? contend(client) : pair(client)) / 1000);
-              } while (System.nanoTime() - start < seconds * 1e9);
-              return micros.build();
-            });
+        steps.add(() -> contend ? contend(client) : pair(client));
       }
-      var results = threads.invokeAll(work);
-      System.out.println((System.nanoTime() - start) / 1e9);
-
-      List<String> lists = new ArrayList<>();
-      for (var result : results) {
-        lists.add(Arrays.toString(result.get().toArray()));
-      }
-      System.out.println(lists);
+      measure(threads, steps, seconds);
     }
+
+    // Returning would not stop the other threads.
     System.exit(0);
+  }
+
+  /** Repeats each step on its own thread, and prints the elapsed time and all the results. */
+  private static void measure(ExecutorService threads, List<Step> steps, double seconds)
+      throws Exception {
+    long start = System.nanoTime();
+    long end = start + (long) (seconds * 1e9);
+    List<Callable<LongStream>> tasks = new ArrayList<>();
+    for (Step step : steps) {
+      tasks.add(() -> repeatUntil(end, step));
+    }
+    var results = threads.invokeAll(tasks);
+    System.out.println((System.nanoTime() - start) / 1e9);
+
+    // Java formats arrays and lists of numbers as JSON does.
+    List<String> lists = new ArrayList<>();
+    for (var result : results) {
+      lists.add(Arrays.toString(result.get().toArray()));
+    }
+    System.out.println(lists);
+  }
+
+  /** Runs the step at least once, and returns its results in microseconds. */
+  private static LongStream repeatUntil(long end, Step step) throws Exception {
+    var micros = LongStream.builder();
+    do {
+      long nanos = step.run();
+      micros.add(TimeUnit.NANOSECONDS.toMicros(nanos));
+    } while (System.nanoTime() - end < 0);
+    return micros.build();
   }
 
   private static long pair(Locker client) throws Exception {
     long start = System.nanoTime();
-    client.lock(PREFIX + NEXT_KEY.incrementAndGet()).close();
+    String key = PREFIX + NEXT_KEY.incrementAndGet();
+    client.lock(key).close();
     return System.nanoTime() - start;
   }
 
+  @SuppressWarnings("try")
   private static long contend(Locker client) throws Exception {
     long start = System.nanoTime();
     try (var held = client.lock("contended")) {
       long wait = System.nanoTime() - start;
-      Thread.sleep(1);
+      Thread.sleep(HOLD_MILLIS);
       return wait;
     }
   }
@@ -114,10 +149,15 @@ final class Client {
     return Redisson.create(config);
   }
 
-  /** Each thread reuses one path, because a new one costs extra requests to create its parent. */
+  /**
+   * Ignores the key, and so does not support {@code contend}. Each thread reuses one path, because
+   * a new one costs extra requests to create its parent.
+   */
   private static Locker curator(String address) {
-    var client = CuratorFrameworkFactory.newClient(address, new ExponentialBackoffRetry(1000, 3));
+    var retry = new ExponentialBackoffRetry(CURATOR_BACKOFF_MILLIS, CURATOR_RETRIES);
+    var client = CuratorFrameworkFactory.newClient(address, retry);
     client.start();
+
     return key -> {
       var mutex = new InterProcessMutex(client, "/" + Thread.currentThread().getName());
       mutex.acquire();
