@@ -2,7 +2,6 @@ import io.fairlock.FairlockClient;
 import io.fairlock.LockHandle;
 import io.fairlock.LockOptions;
 import java.time.Duration;
-import java.util.Arrays;
 import java.util.Collections;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
@@ -12,12 +11,18 @@ import java.util.concurrent.Executors;
 public final class Driver {
   private static final int THREADS = 100;
   private static final int PAIRS = 30_000;
+  // Lets all threads start before any of them spins.
+  private static final Duration START_DELAY = Duration.ofSeconds(1);
+  private static final Duration PAIR_LEASE = Duration.ofHours(1);
 
   public static void main(String[] arguments) throws Exception {
+    // The first argument names the API, which the workload already implies.
+    String workload = arguments[1];
     var lease = Duration.ofSeconds(Long.parseLong(arguments[2]));
+
     try (var client = FairlockClient.builder().build();
         var lock = client.lock("held", LockOptions.defaults().lease(lease).keepAlive(true))) {
-      if (arguments[1].equals("spin")) {
+      if (workload.equals("spin")) {
         spin(lease);
       } else {
         burst(client);
@@ -27,10 +32,10 @@ public final class Driver {
   }
 
   private static void spin(Duration duration) throws InterruptedException {
-    long end = System.nanoTime() + duration.plusSeconds(1).toNanos();
+    long end = System.nanoTime() + START_DELAY.plus(duration).toNanos();
     Callable<Void> task =
         () -> {
-          Thread.sleep(1000);
+          Thread.sleep(START_DELAY.toMillis());
           while (System.nanoTime() - end < 0) {}
           return null;
         };
@@ -41,12 +46,12 @@ public final class Driver {
   }
 
   private static void burst(FairlockClient client) {
-    var options = LockOptions.defaults().lease(Duration.ofHours(1));
+    var options = LockOptions.defaults().lease(PAIR_LEASE);
     var pairs = new CompletableFuture<?>[PAIRS];
-    Arrays.setAll(
-        pairs,
-        key ->
-            client.async().lock(String.valueOf(key), options).thenCompose(LockHandle::closeAsync));
+    for (int key = 0; key < PAIRS; key++) {
+      var acquired = client.async().lock(String.valueOf(key), options);
+      pairs[key] = acquired.thenCompose(LockHandle::closeAsync);
+    }
     CompletableFuture.allOf(pairs).join();
   }
 }

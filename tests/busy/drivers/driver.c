@@ -9,8 +9,15 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { THREADS = 100, PAIRS = 30000, HOUR_MS = 3600 * 1000 };
+enum {
+    THREADS = 100,
+    PAIRS = 30000,
+    /* Lets all threads start before any of them spins. */
+    START_DELAY_SECONDS = 1,
+    PAIR_LEASE_MS = 3600 * 1000
+};
 
+/* Posted once for each completed pair. */
 static sem_t released;
 
 static void check(fairlock_status status)
@@ -30,7 +37,7 @@ static double now(void)
 
 static void *spin_until(void *end)
 {
-    sleep(1);
+    sleep(START_DELAY_SECONDS);
     while (now() < *(double *)end) {
     }
     return NULL;
@@ -38,11 +45,14 @@ static void *spin_until(void *end)
 
 static void spin(int seconds)
 {
-    double end = now() + 1 + seconds;
+    double end = now() + START_DELAY_SECONDS + seconds;
     pthread_t threads[THREADS];
-    for (int i = 0; i < THREADS; i++)
-        if (pthread_create(&threads[i], NULL, spin_until, &end) != 0)
+    for (int i = 0; i < THREADS; i++) {
+        int error = pthread_create(&threads[i], NULL, spin_until, &end);
+        if (error != 0)
             abort();
+    }
+
     for (int i = 0; i < THREADS; i++)
         pthread_join(threads[i], NULL);
 }
@@ -62,20 +72,24 @@ static void on_acquire(void *data, fairlock_status status, fairlock_lock *lock)
 static void burst(fairlock_client *client)
 {
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-    options.lease_ms = HOUR_MS;
+    options.lease_ms = PAIR_LEASE_MS;
     sem_init(&released, 0, 0);
 
-    for (int i = 0; i < PAIRS; i++)
-        check(fairlock_acquire_async(client, &i, sizeof i, &options, on_acquire, &released));
+    /* Keys are binary, so the bytes of the counter make a distinct one. */
+    for (int key = 0; key < PAIRS; key++)
+        check(fairlock_acquire_async(client, &key, sizeof key, &options, on_acquire, &released));
+
     for (int i = 0; i < PAIRS; i++)
         sem_wait(&released);
 }
 
 int main(int argc, char **argv)
 {
-    int lease = atoi(argv[argc - 1]);
+    const char *workload = argv[argc - 2];
+    int lease_seconds = atoi(argv[argc - 1]);
+
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-    options.lease_ms = 1000 * lease;
+    options.lease_ms = 1000 * lease_seconds;
     options.keep_alive = 1;
 
     fairlock_client *client;
@@ -83,11 +97,12 @@ int main(int argc, char **argv)
     check(fairlock_client_open(NULL, NULL, &client));
     check(fairlock_acquire(client, "held", FAIRLOCK_NUL_TERMINATED, &options, &lock));
 
-    if (strcmp(argv[1], "spin") == 0)
-        spin(lease);
+    if (strcmp(workload, "spin") == 0)
+        spin(lease_seconds);
     else
         burst(client);
 
+    /* Fails if the lock was lost. */
     check(fairlock_release(lock));
     fairlock_client_close(client);
     return 0;
