@@ -19,7 +19,8 @@
 //! retry.
 //!
 //! Connections are identified by their slots. The configured addresses have the first slots, in
-//! order, and a single address has slots 0 and 1. Discovered nodes follow.
+//! order, and a single address has slots 0 and 1. Discovered nodes follow. Equally good
+//! connections take turns, starting with slot 1.
 
 mod acquire;
 mod attach;
@@ -91,6 +92,7 @@ const STALL_AFTER: Micros = BUSY_PING_INTERVAL + STALL_DELAY;
 struct Harness {
     session: Session,
     now: Timestamp,
+    /// The open connections and the connection attempts.
     sockets: BTreeMap<PoolSlot, Socket>,
     /// The result of each completed call, until the test takes it.
     results: BTreeMap<CallId, Option<Result<CallOutcome, Error>>>,
@@ -136,6 +138,7 @@ impl Harness {
         let mut config = default_config(servers);
         configure(&mut config);
 
+        // The origin is arbitrary, but far from `Timestamp::ZERO`, to which timestamps default.
         let now = Timestamp(1_000 * SECOND);
         let mut harness = Harness {
             session: Session::new(config, now),
@@ -282,6 +285,7 @@ impl Harness {
         self.accept_as(slot, "active", &node, &node)
     }
 
+    /// Completes every pending connection attempt with `accept`.
     fn accept_all(&mut self) {
         for slot in self.slots() {
             if !self.sockets[&slot].connected {
@@ -290,6 +294,7 @@ impl Harness {
         }
     }
 
+    /// Delivers a line from the server.
     fn reply(&mut self, slot: PoolSlot, line: &str) {
         let id = self.sockets[&slot].id;
         let bytes = format!("{line}\n");
@@ -374,6 +379,8 @@ impl Harness {
     }
 
     /// Acquires a lock and grants it with token 100. With `keep_alive`, the session renews it.
+    ///
+    /// Discards all unread requests.
     fn hold(&mut self, key: &str, lease_ms: u64, keep_alive: bool) -> Grant {
         let mut command = acquire(key, lease_ms, Wait::Forever);
         if let Command::Acquire { options, .. } = &mut command {

@@ -34,6 +34,7 @@ fn one_key_uses_one_connection() {
     submit_all(&mut h);
     assert_eq!(opcodes(&mut h, 1), "AKIRA");
 
+    // Another key is free to take the other connection.
     h.acquire("other", Wait::Forever);
     assert_eq!(opcodes(&mut h, 0), "A");
 }
@@ -43,11 +44,13 @@ fn retries_keep_call_order() {
     let mut h = Harness::connected(&["a:1", "b:1", "c:1"]);
     submit_all(&mut h);
 
+    // Each disconnect moves all requests to the next connection.
     h.disconnect(1);
     assert_eq!(opcodes(&mut h, 2), "AKIRA");
     h.disconnect(2);
     assert_eq!(opcodes(&mut h, 0), "AKIRA");
 
+    // A failover moves them to the new active node, as soon as that is connected.
     h.reply(0, "N b:1");
     h.accept(1);
     assert_eq!(opcodes(&mut h, 1), "AKIRA");
@@ -67,6 +70,7 @@ fn new_call_does_not_overtake_redirect() {
     h.reply(1, "M A k a:1 #2");
     h.reply(1, "M A k a:1 #3");
 
+    // The fourth call goes straight to the active node, behind the redirected ones.
     h.acquire("k", Wait::Forever);
     assert_eq!(h.lines(0), [1, 2, 3, 4].map(|n| format!("A k 30 0 #{n}")));
 }
@@ -78,7 +82,8 @@ fn retransmission_does_not_move_key() {
     h.acquire("k", Wait::Forever);
     h.submit(Command::ReleaseLock { lock });
 
-    // Only the copy of the release takes the other connection.
+    // Only the copy of the release takes the other connection. The next acquire follows the first
+    // acquire and the original release.
     h.advance(RETRANSMIT_INTERVAL);
     h.acquire("k", Wait::Forever);
     assert_eq!(opcodes(&mut h, 0), "ARA");

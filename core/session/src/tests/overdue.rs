@@ -1,4 +1,7 @@
 //! Releases and cancels that an outage outlasts.
+//!
+//! Such a request is *overdue* once it has had no confirmation for `RETRANSMIT_TIMEOUT`. Its call
+//! fails, but the session keeps the request and sends it again later (Clients 10).
 
 use super::*;
 
@@ -22,7 +25,7 @@ fn come_back(h: &mut Harness) -> PoolSlot {
     slot
 }
 
-/// Confirms releases and cancels until none is left, and returns them without their tags.
+/// Confirms releases and cancels until none is left. Returns them sorted and without their tags.
 fn confirm_all(h: &mut Harness, slot: PoolSlot) -> Vec<String> {
     let mut requests = Vec::new();
     loop {
@@ -53,6 +56,7 @@ fn every_kind_of_release_arrives_after_outage() {
     stay_down(&mut h, SECOND);
     assert_eq!(h.lost, [(lost, LostReason::Unconfirmed)]);
 
+    // During the outage, the application gives up each lock in a different way.
     let release = h.submit(Command::ReleaseLock { lock: released });
     h.session.drop_lock(dropped, h.now);
     h.submit(Command::FinishLock { lock: lost });
@@ -67,6 +71,7 @@ fn every_kind_of_release_arrives_after_outage() {
     assert_eq!(h.error(release), ErrorKind::ReleaseUnconfirmed);
     assert_eq!(h.session.in_flight(), 0);
 
+    // The server returns, and receives all of them.
     let slot = come_back(&mut h);
     assert_eq!(
         confirm_all(&mut h, slot),

@@ -64,7 +64,7 @@ fn queries() -> [Query; 4] {
 const STATUS_OF_A: &str = "S role=active node=a:1 active=a:1 term=1 held=0 waiting=0 connections=1 standbys=b:1 server=0.1.0";
 const STATUS_OF_B: &str = "S role=active node=b:1 active=b:1 term=2 held=0 waiting=0 connections=1 standbys=- server=0.1.0";
 
-/// Appends the request's tag, except to a status reply.
+/// Appends the request's tag, except to a status reply, which has none in the protocol.
 fn tagged(line: &str, request: &str) -> String {
     if line.starts_with('S') {
         line.to_owned()
@@ -81,6 +81,7 @@ fn answer(h: &mut Harness, slot: PoolSlot, request: &str, row: &str, end: &str) 
     h.reply(slot, &tagged(end, request));
 }
 
+/// A request is superseded when the client resends it to another node before it has been answered.
 #[test]
 fn superseded_reply_is_ignored() {
     for whole in [false, true] {
@@ -131,6 +132,7 @@ fn superseded_error_is_ignored() {
         h.reply(1, "N b:1");
         let second = h.line(1);
 
+        // The first node refuses the query after the client has left it.
         let opcode = &first[..1];
         let refusal = match opcode {
             "S" => "E S - denied no".to_owned(),
@@ -144,6 +146,7 @@ fn superseded_error_is_ignored() {
     }
 }
 
+/// The first request is never answered, because its connection breaks.
 #[test]
 fn lost_attempt_leaks_no_tag() {
     for query in queries() {
@@ -219,6 +222,8 @@ fn decodes_page_of_locks(h: &mut Harness) {
     let Some(Ok(CallOutcome::Locks(page))) = h.result(call) else {
         panic!("no page");
     };
+
+    // The page is full, so the listing continues after its last key.
     assert_eq!(page.next.as_deref(), Some(&b"k"[..]));
 }
 
@@ -235,5 +240,7 @@ fn decodes_status(h: &mut Harness) {
         panic!("no status");
     };
     assert_eq!((status.term, status.held), (3, 1));
+
+    // The peers come from the hello.
     assert_eq!(status.peers, ["a:1"]);
 }
