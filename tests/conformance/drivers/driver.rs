@@ -14,6 +14,7 @@ use std::task::{self, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+/// The options of `open`.
 const CLIENT_OPTIONS: &[&str] = &[
     "servers=",
     "url_prefix=",
@@ -26,6 +27,9 @@ const CLIENT_OPTIONS: &[&str] = &[
     "follow_redirects=",
     "log=",
 ];
+
+/// The options and flags of the other commands. `cancellable` has no effect in this driver, which
+/// can cancel any call.
 const CALL_OPTIONS: &[&str] = &[
     "lease=",
     "wait=",
@@ -46,13 +50,16 @@ const CALL_OPTIONS: &[&str] = &[
 struct Context {
     run_id: String,
     client: Option<Client>,
+    /// The granted locks, by the operation that acquired them.
     locks: Arc<Mutex<HashMap<String, Arc<Lock>>>>,
+    /// The started calls, by operation.
     calls: HashMap<String, Arc<Call>>,
 }
 
 /// A command line without its run ID.
 struct Command<'a> {
     verb: &'a str,
+    /// Identifies the operation in its results and in later commands.
     op: &'a str,
     arguments: Vec<&'a str>,
 }
@@ -227,6 +234,7 @@ impl Context {
             "acquire_all" => client.acquire_all(command.arguments[0].split(',').map(decode)),
             "attach" => client.attach(key, command.token()).into_acquire(),
             "campaign" => client.election(key).campaign(decode(command.arguments[1])),
+            // In Rust, a scope is the lifetime of a `Lock`, so `enter_scope` is a plain acquire.
             _ => client.acquire(key),
         };
 
@@ -310,11 +318,13 @@ impl Context {
         self.client.as_ref().expect("client is open")
     }
 
+    /// Returns the lock of the operation that the first argument names.
     fn lock(&self, command: &Command<'_>) -> Arc<Lock> {
         let locks = self.locks.lock().expect("mutex poisoned");
         locks[command.arguments[0]].clone()
     }
 
+    /// Like [`Self::lock`], but also removes the lock, so that the caller can drop it.
     fn take(&self, command: &Command<'_>) -> Arc<Lock> {
         let mut locks = self.locks.lock().expect("mutex poisoned");
         locks

@@ -119,6 +119,8 @@ impl Drop for DriverProcess {
 
 impl Shared {
     /// Waits for `ready` or process exit, so that startup time does not count against a scenario.
+    ///
+    /// A timeout is not an error here, because the scenario then fails to create its client.
     fn wait_until_ready(&self) {
         let (ready, changed) = &self.ready;
         let guard = ready.lock().expect("mutex poisoned");

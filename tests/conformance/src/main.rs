@@ -77,6 +77,7 @@ struct Arguments {
 struct Run<'a> {
     scenario: &'a Scenario,
     language: &'a str,
+    /// The result of the latest attempt, or `None` before the first.
     outcome: Option<Outcome>,
     /// Whether the run failed, and a measured delay could explain that.
     inconclusive: bool,
@@ -95,6 +96,7 @@ impl Run<'_> {
     }
 }
 
+/// Exits with 1 if the scenarios did not pass, and with 2 if they could not be run.
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     match run(&arguments) {
@@ -186,6 +188,7 @@ fn rerun_inconclusive(runs: &mut [Run<'_>], pool: &DriverPool) {
     }
 }
 
+/// Parses the `.scenario` files of a directory, in the order of their names.
 fn read_scenarios(directory: &Path) -> Result<Vec<Scenario>, String> {
     let with_context = |error: std::io::Error| format!("{}: {error}", directory.display());
     let mut files: Vec<PathBuf> = std::fs::read_dir(directory)
@@ -254,6 +257,7 @@ impl DriverPool {
         })
     }
 
+    /// Runs a scenario once. A driver that cannot be started fails the first step.
     fn execute(&self, scenario: &Scenario, language: &str) -> Outcome {
         let run_id = self.next_run_id.fetch_add(1, Ordering::Relaxed);
         match self.driver(scenario, language) {

@@ -78,7 +78,8 @@ impl Executor<'_> {
     }
 
     /// Returns a connection's state. Events can mention connections out of order, so this also
-    /// creates the state of all those with a lower index.
+    /// creates the state of all those with a lower index. Their `node` is a placeholder until their
+    /// `Connected` event arrives.
     pub(super) fn connection_mut(&mut self, connection: usize) -> &mut ConnectionState {
         while self.connections.len() <= connection {
             self.connections.push(ConnectionState {

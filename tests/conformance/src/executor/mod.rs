@@ -23,6 +23,8 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
+// The durations below are empirical margins.
+
 /// Timeout of an expectation without a time window.
 const STEP_TIMEOUT: Duration = Duration::from_secs(6);
 
@@ -71,6 +73,7 @@ pub(crate) struct Failure {
 
 enum StepError {
     Failed(String),
+    /// The expected event arrived, but after its time window.
     Late(String),
 }
 
@@ -105,6 +108,7 @@ struct Executor<'a> {
     trace: Vec<String>,
 }
 
+/// A mock node's settings, and the connections that it has seen.
 struct Node {
     name: String,
     address: SocketAddr,

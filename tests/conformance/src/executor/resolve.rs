@@ -82,6 +82,9 @@ impl Executor<'_> {
     }
 
     /// Resolves `selector` to exactly one connection, binding its label if necessary.
+    ///
+    /// A connection that already has a label takes precedence, even for a wildcard. Otherwise,
+    /// exactly one candidate must remain that the server has not closed.
     pub(super) fn resolve_connection(&mut self, selector: &Selector) -> Result<usize, StepError> {
         self.recv_ready_events()?;
         if let Some(name) = selector.node() {

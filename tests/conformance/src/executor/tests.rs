@@ -8,8 +8,14 @@ use std::net::TcpStream;
 use std::sync::Mutex;
 use std::sync::mpsc::Sender;
 
-/// A client with one raw connection. Its commands are `send OP LINE` (with `_` for spaces),
-/// `send_after OP MS LINE`, `recv OP`, `report OP TEXT`, `reset OP` and `wait OP MS`.
+/// A client with one raw connection. Besides `open`, it has these commands:
+///
+/// - `send LINE` sends a line, in which `_` stands for a space.
+/// - `send_after MS LINE` sends a line later, from another thread.
+/// - `recv` reports the next line from the server as its result.
+/// - `report TEXT` reports the text as its result.
+/// - `reset` resets the connection.
+/// - `wait MS` blocks the executor, as a slow machine would.
 #[derive(Default)]
 struct FakeDriver {
     events: Mutex<Option<Sender<Event>>>,
@@ -142,17 +148,25 @@ fn matching_scenario_passes() {
     assert_passes(
         "node a
          client a nowait
+
+         # A request matches a range and binds a tag, which the reply uses.
          do 1 send A_k_30_4.9_#7
          a.x < A k 30 4.5..5 #one
          a.x > A k 9 #one
+
+         # The client reads the automatic handshake reply, and then the scenario's reply.
          do 2 recv
          expect 2 H ...
          do 3 recv
          expect 3 A k 9 #one
+
+         # The server notices a reset, and results still arrive after it.
          do 4 reset
          a.x reset by client
          do 5 report done
          expect 5 done
+
+         # Nothing else has happened.
          a accepted 1
          quiet 50ms",
     );
@@ -231,6 +245,7 @@ fn late_differs_from_missing() {
         "{delayed:?}"
     );
 
+    // The client never sends the request.
     let missing = expect_failure(
         "node a
          client a nowait
@@ -293,12 +308,14 @@ fn unconsumed_event_fails() {
 
 #[test]
 fn closed_listener_refuses_and_reopens() {
+    // `FakeDriver` reports a failed connect as the result of operation 1.
     assert_passes(
         "node a listener=closed
          client a nowait
          expect 1 ConnectionRefused",
     );
 
+    // A node that has stopped listening can listen on its port again.
     assert_passes(
         "node a
          node a listener=closed
@@ -322,18 +339,23 @@ fn reset_connection_is_counted() {
 
 #[test]
 fn automatic_replies() {
-    // The renewal is ignored, so the reply to the ping comes next.
     assert_passes(
         "node a auto=R:stale,A:redirect:{a},K:ignore
          client a nowait
          do 1 recv
          expect 1 H ...
+
+         # A release gets the configured status.
          do 2 send R_k_5_#7
          do 3 recv
          expect 3 R k stale #7
+
+         # An acquire is redirected.
          do 4 send A_k_30_0_#8
          do 5 recv
          expect 5 M A k * #8
+
+         # A renewal is ignored, so the reply to the ping comes next.
          do 6 send K_k_5_30_#9
          do 7 send P
          do 8 recv
