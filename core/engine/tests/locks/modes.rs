@@ -3,6 +3,7 @@
 use crate::fixture::*;
 use Mode::{Exclusive, Shared};
 
+/// One permit of a semaphore that has `limit` of them.
 fn permit(limit: u32) -> Mode {
     permits(1, limit)
 }
@@ -34,6 +35,8 @@ fn recipients(node: &mut Fixture) -> Vec<ConnectionId> {
 #[test]
 fn readers_do_not_overtake_writer() {
     let (mut node, [a, b, c, d]) = setup();
+
+    // Two readers hold the key, and two writers wait with readers behind each.
     let readers = [a, b].map(|from| granted(request(&mut node, from, Shared, None)));
     for (from, mode) in [
         (c, Exclusive),
@@ -45,11 +48,13 @@ fn readers_do_not_overtake_writer() {
         assert_eq!(request(&mut node, from, mode, None), Queued);
     }
 
+    // The first writer follows the last of the holders.
     node.release("k", readers[1]);
     assert_eq!(node.completions(), []);
     node.release("k", readers[0]);
     let writer = node.expect_grant(c);
 
+    // The readers behind it are granted together, but not the one behind the second writer.
     node.release("k", writer);
     assert_eq!(recipients(&mut node), [d, a]);
 }
@@ -89,10 +94,12 @@ fn disconnected_reader_keeps_its_turn() {
     request(&mut node, a, Shared, tag(1, 0));
     request(&mut node, b, Shared, None);
 
+    // The second reader does not overtake the first while that is disconnected.
     node.disconnect(a, &[]);
     node.release("k", writer);
     assert_eq!(node.completions(), []);
 
+    // The first reader's retry is granted, which unblocks the second.
     let a = node.connect(1);
     let first = granted(request(&mut node, a, Shared, tag(1, 1)));
     assert!(node.expect_grant(b).token > first.token);
@@ -102,6 +109,8 @@ fn disconnected_reader_keeps_its_turn() {
 #[test]
 fn light_requests_do_not_overtake_heavy_one() {
     let (mut node, [a, heavy, b]) = setup();
+
+    // Two of three permits are held. A request for all three waits, with lighter ones behind it.
     let held = [a, a].map(|from| granted(request(&mut node, from, permit(3), None)));
     assert_eq!(request(&mut node, heavy, permits(3, 3), None), Queued);
     for (from, weight) in [(b, 1), (a, 2), (b, 1)] {
@@ -135,6 +144,7 @@ fn each_request_has_its_own_limit() {
 fn retry_and_attach_do_not_check_the_limit_again() {
     let (mut node, [a, b]) = setup();
     let old = granted(request(&mut node, a, permits(2, 2), tag(1, 0)));
+    // The held weight is now 8, which is far above the first holder's limit.
     granted(request(&mut node, b, permits(6, 8), None));
 
     assert_eq!(
@@ -201,6 +211,7 @@ fn request_with_conflicting_mode_is_rejected_without_effect() {
         );
         assert!(!node.engine.has_records());
 
+        // The other mode is accepted once the key is free.
         node.release("k", grant);
         granted(request(&mut node, a, other, None));
     }
@@ -216,6 +227,7 @@ fn retained_permit_counts() {
     let first = granted(node.submit(a, "k", options, Wait::No, tag(1, 0)));
     granted(request(&mut node, a, permit(3), tag(2, 0)));
 
+    // The released permits are retained, so all three are still in use.
     node.release("k", first);
     request(&mut node, b, permit(3), None);
     node.expect_grant_after(100, b);
@@ -230,6 +242,7 @@ fn merge_over_limit_blocks_grants() {
         ..foreign(3, "k", 5)
     });
 
+    // Three permits are held under a limit of two, so one release is not enough.
     request(&mut node, b, permit(2), None);
     node.release("k", own[0]);
     assert_eq!(node.completions(), []);
@@ -237,6 +250,7 @@ fn merge_over_limit_blocks_grants() {
     node.expect_grant(b);
 }
 
+/// A second request in the own mode would be granted, if it were not for the merged grant.
 #[test]
 fn merged_mode_blocks_grants() {
     for (own, mode) in [(Shared, Exclusive), (permit(5), permits(4, 6))] {
@@ -254,6 +268,7 @@ fn merged_mode_blocks_grants() {
     }
 }
 
+/// A retry gets its grant back only if a merge has not added an incompatible holder.
 #[test]
 fn retry_needs_compatible_holders() {
     // The mode of the own grant, that of the merged one, and whether they can coexist.

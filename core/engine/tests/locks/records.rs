@@ -9,7 +9,7 @@ fn inconsistent_records_are_rejected() {
     node.queue(b, "k", tag(1, 0));
     let mut standby = node.standby();
 
-    // Duplicates of the holder and the waiter, and records about things that do not exist.
+    // The standby knows neither this token nor this owner.
     let Grant {
         token,
         owner,
@@ -18,10 +18,14 @@ fn inconsistent_records_are_rejected() {
     } = foreign(3, "k", 1);
     let k = || key("k").to_key();
     let waiter = WaiterId(1);
+
+    // The holder and the waiter must not be added twice.
     let mut records = node.contents();
     records.retain(|record| matches!(record, Record::Granted(_) | Record::Enqueued(_)));
     records.extend([
+        // The table already has another seed.
         Record::Seeded { seed: 99 },
+        // These three name the unknown token.
         Record::Released { key: k(), token },
         Record::Expired {
             key: key("other").to_key(),
@@ -33,11 +37,13 @@ fn inconsistent_records_are_rejected() {
             lease,
             remaining: lease,
         },
+        // The waiter exists, but the key is still held.
         Record::WaiterGranted {
             key: k(),
             waiter,
             token,
         },
+        // There is no second waiter, and no deduplication entry.
         Record::Dequeued {
             key: k(),
             waiter: WaiterId(2),
@@ -45,6 +51,7 @@ fn inconsistent_records_are_rejected() {
         Record::DedupRemoved {
             request: owner.request_id(tag(1, 0)).unwrap(),
         },
+        // The waiter belongs to another client.
         Record::WaiterRetried {
             key: k(),
             waiter,

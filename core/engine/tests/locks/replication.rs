@@ -7,6 +7,7 @@ fn standby_is_passive() {
     let (mut node, [a]) = setup();
     let grant = granted(node.request(a, "k", tag(1, 0)));
 
+    // No request, merge, revocation or timer may change the standby's table.
     let mut standby = node.standby();
     let a = standby.connect(1);
     let no_tokens = Rejected(RejectReason::TokensExhausted);
@@ -95,6 +96,7 @@ fn promotion_gives_waiters_a_grace() {
     node.queue(a, "k", None);
     node.queue(a, "k", tag(1, 0));
     node.queue(b, "k", tag(1, 0));
+    // This leaves a deduplication entry, which must survive the failover too.
     node.cancel(b, "other", tag(9, 3));
 
     // The waiter without a tag cannot be retried, so it is dropped.
@@ -119,12 +121,14 @@ fn demotion_redirects_and_keeps_table() {
     node.release_holder("k");
     let standby = node.standby();
 
+    // `b` has been granted the key, but its reply has not been taken, so it is redirected too.
     node.engine.demote();
     assert_eq!(
         node.completions(),
         [b, c].map(|to| (to, WaitOutcome::Redirected))
     );
 
+    // A close would remove this waiter from an active engine.
     node.disconnect(c, &[]);
     assert_eq!(node.contents(), standby.contents());
     assert_eq!(node.engine.poll_timeout(), None);
@@ -154,6 +158,7 @@ fn pause_postpones_records() {
     node.queue(b, "k", None);
     node.engine.take_records();
 
+    // A close, an expiry and the restart of a lease would each create a record.
     node.engine.set_paused(true);
     node.disconnect(b, &[]);
     node.advance(LEASE);
@@ -161,6 +166,7 @@ fn pause_postpones_records() {
     assert!(node.engine.restart_lease(node.now, grant));
     assert!(!node.engine.has_records());
 
+    // The close and the expiry take effect after the pause.
     node.engine.set_paused(false);
     node.advance(0);
     node.assert_empty();
@@ -181,6 +187,7 @@ fn restarted_lease_is_replicated() {
     node.replicate_to(&mut standby);
     assert_eq!(standby.row("k").remaining, Millis(LEASE));
 
+    // A grant that has ended is not confused with the next grant of its key.
     node.release_holder("k");
     node.hold(a, "k");
     assert!(!node.engine.restart_lease(node.now, grant));

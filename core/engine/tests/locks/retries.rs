@@ -23,10 +23,12 @@ fn older_attempt_is_dropped() {
     node.hold(a, "k");
     node.queue(b, "k", tag(1, 2));
 
+    // The older attempt arrives while the request waits.
     assert_eq!(node.request(late, "k", tag(1, 1)), StaleRetry);
     node.release_holder("k");
     let grant = node.expect_grant(b);
 
+    // It arrives again after the grant. Only a repeat of the latest attempt gets the token.
     assert_eq!(node.request(late, "k", tag(1, 1)), StaleRetry);
     assert_eq!(node.request(late, "k", tag(1, 2)), Granted(grant));
 }
@@ -81,6 +83,7 @@ fn cancel_removes_only_own_waiter() {
     node.queue(b, "k", tag(1, 0));
     node.queue(c, "k", tag(1, 0));
 
+    // The tag matches, but the client or the key does not.
     for (from, name) in [(a, "k"), (anonymous, "k"), (b, "other")] {
         assert!(!node.cancel(from, name, tag(1, 0)));
     }

@@ -8,9 +8,12 @@ fn line_framing() {
         Ok(Some((line, consumed)))
     }
 
+    // A line is incomplete until its newline arrives.
     assert_eq!(split_line(b""), Ok(None));
     assert_eq!(split_line(b"P"), Ok(None));
     assert_eq!(split_line(b"P\r"), Ok(None));
+
+    // The newline and at most one carriage return are consumed, but are not part of the line.
     assert_eq!(split_line(b"P\nS\n"), line(b"P", 2));
     assert_eq!(split_line(b"P\r\nS"), line(b"P", 3));
     assert_eq!(split_line(b"P\r\r\n"), line(b"P\r", 4));
@@ -36,6 +39,7 @@ fn take_line_consumes_complete_lines() {
     assert_eq!(take_line(&mut buffer), Ok(None));
     assert_eq!(buffer, "I k");
 
+    // The rest reaches the limit without a newline.
     buffer.resize(limits::LINE_BYTES, b'k');
     assert_eq!(take_line(&mut buffer), Err(LineTooLong));
 }

@@ -1,10 +1,13 @@
 //! Parsing and encoding of replies, including those of newer servers.
+//!
+//! `docs/protocol.md` defines the lines. The first field is the kind of reply, and `#7` is a tag.
 
 use super::text;
 use crate::*;
 
 /// Well-formed replies in their canonical encoding.
 const REPLIES: &[&str] = &[
+    // Grants and timeouts.
     "A order:42 123695058124800001",
     "A order:42 123695058124800001 #7.1",
     "T café%20bar",
@@ -12,6 +15,7 @@ const REPLIES: &[&str] = &[
     "T k position=2",
     "T k token=7 remaining=1.5 waiters=0 name=- address=a:1 age=3 #7",
     "T k position=2 token=7 remaining=1.5 waiters=1 name=worker address=a:1 mode=shared holders=2 age=3 #7",
+    // Results of release, renew, attach and cancel.
     "R k ok",
     "R k stale #7",
     "K k ok #7",
@@ -20,45 +24,55 @@ const REPLIES: &[&str] = &[
     "D k stale",
     "C k ok #7.1",
     "C k none #7",
+    // Inspections.
     "I k free 0 #7",
     "I k free 12",
     "I k held 5 29.998 3 worker%20one 127.0.0.1:4711 age=0.002 #7",
     "I k held 5 0 0 - [::1]:4711 age=0",
-    "w k 1 0.5 %2D 127.0.0.1:4711 #7",
     "I k held 5 1 0 - a:1 mode=shared holders=2 value=#7 age=1 user=café state=released #7",
+    // Lists of waiters: rows, and the end.
+    "w k 1 0.5 %2D 127.0.0.1:4711 #7",
     "w k 1 0.5 - a:1 limit=3 user=billing",
     "w k 1 0.5 - a:1 limit=3 weight=2",
+    "W k 100000 #7",
+    // Lists of holders.
     "b k 5 1 0 - a:1 limit=3 holders=2 age=1 state=expired #7",
     "b k 5 1 0 - a:1 limit=3 weight=2 holders=2 held_weight=3 age=1 #7",
     "b k 5 1 0 - a:1 age=1 state=disconnected #7",
     "B k 2 #7",
-    "O k - #7",
-    "O k 5 - #7",
-    "O k 5 value=n value=a%20b #7",
-    "H 1 role=active node=a:1 active=- peers=a:1 server=1",
-    "H 1 role=active node=a:1 active=- peers=a:1,b:1 server=1 cluster=00c0ffee00c0ffee peers_hash=7",
-    "H 1 role=active node=a:1 active=a:1 peers=a:1,b:1 server=1 peers_hash=7 active_for=99999999.5",
-    "S role=active node=a:1 active=- term=1 held=0 waiting=0 connections=1 standbys=- server=0.1.0 cluster=00c0ffee00c0ffee",
-    "W k 100000 #7",
+    // Lists of locks.
+    "l k 5 1 0 - 127.0.0.1:4711 age=1 #7",
+    "L - 17 #7",
+    "L %2D 0",
+    // Lists of members.
     "g a:1 17 learner lagging 5 #7",
     "g a:1 17 leader synced 0",
     "g a:1 17 follower isolated 0",
     "g a:1 17 follower unreachable 5",
     "G 1 #7",
-    "S role=standby node=a:1 active=- term=1 held=0 waiting=0 connections=1 standbys=- server=0.1.0 mode=raft voters=3",
-    "l k 5 1 0 - 127.0.0.1:4711 age=1 #7",
-    "L - 17 #7",
-    "L %2D 0",
+    // Observed leaders.
+    "O k - #7",
+    "O k 5 - #7",
+    "O k 5 value=n value=a%20b #7",
+    // Handshakes.
+    "H 1 role=active node=a:1 active=- peers=a:1 server=1",
+    "H 1 role=active node=a:1 active=- peers=a:1,b:1 server=1 cluster=00c0ffee00c0ffee peers_hash=7",
+    "H 1 role=active node=a:1 active=a:1 peers=a:1,b:1 server=1 peers_hash=7 active_for=99999999.5",
     "H 1 role=active node=127.0.0.1:7420 active=127.0.0.1:7420 peers=127.0.0.1:7420 server=0.1.0",
     "H 1 role=standby node=b:1 active=- peers=a:1,-,b:1 server=0.1.0",
+    // Pongs and statuses.
     "P",
     "P #7",
+    "S role=active node=a:1 active=- term=1 held=0 waiting=0 connections=1 standbys=- server=0.1.0 cluster=00c0ffee00c0ffee",
+    "S role=standby node=a:1 active=- term=1 held=0 waiting=0 connections=1 standbys=- server=0.1.0 mode=raft voters=3",
     "S role=leaving node=a:1 active=b:1 term=28771200 held=1 waiting=2 connections=3 standbys=b:1,c:1 server=0.1.0",
     "S role=starting node=a:1 active=- term=0 held=0 waiting=0 connections=0 standbys=- server=0.1.0",
+    // Redirects and notifications.
     "M A order:42 10.0.0.1:7420 #7",
     "M L - 10.0.0.1:7420",
     "N 10.0.0.1:7420",
     "! ended k 5",
+    // Errors.
     "E A - key key is empty",
     "E ? - syntax #7 unknown operation",
     "E L %2D busy #7.1 more than 5 lists",
@@ -79,8 +93,10 @@ fn replies_round_trip() {
 #[test]
 fn malformed_replies_are_rejected() {
     for line in [
+        // Empty lines.
         "",
         " ",
+        // Grants with a missing or invalid token, an extra field, or a misplaced or unnamed option.
         "A",
         "A k",
         "A k 0",
@@ -90,11 +106,13 @@ fn malformed_replies_are_rejected() {
         "A k 1 =1",
         "A k x=1 1",
         "A k -1",
+        // Timeouts with a missing key, a stray field, or an invalid or incomplete option.
         "T",
         "T k 7",
         "T k position=x",
         "T k held",
         "T k token=7 age=3",
+        // Results with a missing or wrong word, an extra field, or a bad or missing tag.
         "R k",
         "R k no",
         "R k ok ok",
@@ -102,6 +120,7 @@ fn malformed_replies_are_rejected() {
         "D k ok",
         "C k ok",
         "C k ok #7 #8",
+        // Inspections and lists with missing or invalid fields.
         "I k",
         "I k free",
         "I k free x",
@@ -112,6 +131,7 @@ fn malformed_replies_are_rejected() {
         "l k 5 1 0 - a:1 age=1 #x",
         "l k 5 1 0 - a:1 age=1 user=\x1b",
         "L - x",
+        // Handshakes, pongs and statuses with missing, extra or empty fields.
         "H",
         "H 1",
         "H 2 role=active",
@@ -119,6 +139,7 @@ fn malformed_replies_are_rejected() {
         "S",
         "S role=active",
         "S role=active node=a:1 active=- term=1 held=0 waiting=0 connections=0 standbys= server=1",
+        // Redirects and notifications with missing or extra fields, or an unknown opcode.
         "M A k",
         "M X k a:1",
         "M ? k a:1",
@@ -126,11 +147,13 @@ fn malformed_replies_are_rejected() {
         "N a:1 b:1",
         "!",
         "! ended k",
+        // Errors with missing fields, a long opcode or a bad tag.
         "E",
         "E A",
         "E A k",
         "E AA k syntax x",
         "E A k syntax #x y",
+        // Unknown kinds of reply.
         "Q k",
         "a k 1",
         "\u{0}",
@@ -142,7 +165,8 @@ fn malformed_replies_are_rejected() {
 #[test]
 fn unknown_reply_fields_are_ignored() {
     for line in REPLIES {
-        // New fields precede the tag, and the message of an error.
+        // New fields precede the tag. In an error they also precede the description, so they go at
+        // the fourth space, after `E`, the opcode, the key and the code.
         let end = match line.strip_prefix("E ") {
             Some(_) => line.match_indices(' ').nth(3).map(|(at, _)| at),
             None => line.rfind(" #"),

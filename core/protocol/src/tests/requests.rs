@@ -1,5 +1,7 @@
 //! Parsing and encoding of requests.
 //!
+//! `docs/protocol.md` defines the lines. The first field is the opcode, and `#7` is a tag.
+//!
 //! The large numbers are at or just above a limit: 31536000 s (365 days) for a lease or wait,
 //! 100000 for rows, 2⁶³ - 1 for a token, and 2³² - 1 or 2⁶⁴ - 1 for the other integers.
 
@@ -21,6 +23,7 @@ fn reencode(line: &[u8]) -> String {
 #[test]
 fn requests_round_trip() {
     for line in [
+        // Acquire. A key may look like a tag, a dash or an option.
         "A order:42 30 5",
         "A order:42 0.25 0 #7",
         "A k 0.001 - #18446744073709551615.4294967295",
@@ -35,12 +38,8 @@ fn requests_round_trip() {
         "A k 30 5 mode=shared",
         "A k 30 5 min_hold=1 limit=4294967295 value=a%20b #7",
         "A k 30 5 limit=4294967295 weight=4294967295 value=v #7",
-        "B k 10",
-        "B k 10 after=5 #7",
-        "B k 10 after=5 quiet=1 #7",
-        "O #7 #7",
-        "O k - #7",
-        "O k 5 #7.1",
+        "A k 30 5 min_hold=1 release_after_disconnect=0.5 #7",
+        // Release, renew, attach and cancel.
         "R k 1",
         "R k 1 force=1",
         "R k 1 force=1 #7",
@@ -49,25 +48,34 @@ fn requests_round_trip() {
         "K k 5 0.5",
         "K k 5 30 release_after_disconnect=2 #7",
         "K k 5 0.001 release_after_disconnect=0",
-        "A k 30 5 min_hold=1 release_after_disconnect=0.5 #7",
         "D k 5 30 #7.1",
         "C k #7",
         "C k #7.2",
         "C #1 #1",
+        // Inspect and observe.
         "I k",
         "I #7",
         "I k #7",
+        "O #7 #7",
+        "O k - #7",
+        "O k 5 #7.1",
+        // List holders, waiters and locks.
+        "B k 10",
+        "B k 10 after=5 #7",
+        "B k 10 after=5 quiet=1 #7",
         "W k 1",
-        "G list",
-        "G add [::1]:7420 #7",
-        "G remove a.example:1",
-        "G handoff a:1 #7",
         "W k 100000 #1",
         "L - 10",
         "L %2D 1 after=- #2",
         "L order: 5 after=order:9",
         "L after=a 5",
         "L k 1 #3",
+        // List or change the members.
+        "G list",
+        "G add [::1]:7420 #7",
+        "G remove a.example:1",
+        "G handoff a:1 #7",
+        // Hello, ping and status.
         "H 1",
         "H 1 id=0123456789abcdef0123456789abcdef",
         "H 1 name=%2D seen=5 auth=a%20b",
