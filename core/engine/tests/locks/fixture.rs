@@ -34,7 +34,7 @@ pub(crate) const NODE_SHIFT: u32 = 28;
 pub(crate) const MAX_COUNTER: u32 = (1 << NODE_SHIFT) - 1;
 /// The hash seeds differ, as they do between real nodes.
 const ACTIVE_SEED: u64 = 1;
-const STANDBY_SEED: u64 = 2;
+pub(crate) const STANDBY_SEED: u64 = 2;
 
 /// An engine and its clock. Most operations check the invariants afterwards.
 pub(crate) struct Fixture {
@@ -100,6 +100,19 @@ impl Fixture {
     /// Returns the whole table in a form that can be compared.
     pub(crate) fn contents(&self) -> Vec<Record> {
         self.engine.table().to_records(self.now)
+    }
+
+    /// Returns a copy of the table that has passed through a snapshot of a single chunk.
+    pub(crate) fn table_from_snapshot(&self) -> LockTable {
+        let mut cursor = SnapshotCursor::default();
+        let chunk = cursor.next_chunk(self.engine.table(), self.now, usize::MAX);
+
+        let log_index = 1;
+        let mut loader = SnapshotLoader::default();
+        loader
+            .load_chunk(self.now, log_index, &chunk.unwrap())
+            .unwrap();
+        loader.finish().unwrap()
     }
 
     /// Opens a connection for a client, whose ID and user are derived from its number.

@@ -63,25 +63,34 @@ fn readers_do_not_overtake_writer() {
 fn departing_head_unblocks_the_queue() {
     const WAIT: u64 = 1000;
 
-    // The head cancels, times out, disconnects or is denied.
-    let departures: [fn(&mut Fixture, ConnectionId); 4] = [
-        |node, writer| assert!(node.cancel(writer, "k", tag(1, 1))),
-        |node, _| node.advance(WAIT),
-        |node, writer| {
-            node.disconnect(writer, &[]);
-            node.advance(GRACE);
-        },
-        |node, writer| _ = node.deny(writer, |_| false),
-    ];
-    for depart in departures {
+    enum Departure {
+        Cancel,
+        Timeout,
+        Disconnect,
+        Denial,
+    }
+    use Departure::{Cancel, Denial, Disconnect, Timeout};
+
+    for departure in [Cancel, Timeout, Disconnect, Denial] {
         for (light, heavy) in [(Shared, Exclusive), (permit(3), permits(3, 3))] {
-            let (mut node, [a, b, writer]) = setup();
+            // Only the heavy request at the head keeps the two behind it from joining the holder.
+            let (mut node, [a, b, head]) = setup();
             request(&mut node, a, light, None);
-            node.submit(writer, "k", options(heavy), wait(WAIT), tag(1, 0));
+            node.submit(head, "k", options(heavy), wait(WAIT), tag(1, 0));
             request(&mut node, b, light, None);
             request(&mut node, a, light, None);
 
-            depart(&mut node, writer);
+            match departure {
+                Cancel => assert!(node.cancel(head, "k", tag(1, 1))),
+                Timeout => node.advance(WAIT),
+                Disconnect => {
+                    node.disconnect(head, &[]);
+                    node.advance(GRACE);
+                }
+                Denial => {
+                    node.deny(head, |_| false);
+                }
+            }
             assert_eq!(recipients(&mut node), [b, a]);
         }
     }
@@ -187,8 +196,7 @@ fn held_weight_does_not_overflow() {
         mode,
         ..foreign(3, "k", 5)
     });
-    let row = node.engine.table().inspect(node.now, key("k")).unwrap();
-    assert_eq!(row.held_weight, 2 * u64::from(u32::MAX));
+    assert_eq!(node.row("k").held_weight, 2 * u64::from(u32::MAX));
 }
 
 #[test]
@@ -219,9 +227,10 @@ fn request_with_conflicting_mode_is_rejected_without_effect() {
 
 #[test]
 fn retained_permit_counts() {
+    const MIN_HOLD: u64 = 100;
     let (mut node, [a, b]) = setup();
     let options = GrantOptions {
-        min_hold: Millis(100),
+        min_hold: Millis(MIN_HOLD),
         ..options(permits(2, 3))
     };
     let first = granted(node.submit(a, "k", options, Wait::No, tag(1, 0)));
@@ -230,7 +239,7 @@ fn retained_permit_counts() {
     // The released permits are retained, so all three are still in use.
     node.release("k", first);
     request(&mut node, b, permit(3), None);
-    node.expect_grant_after(100, b);
+    node.expect_grant_after(MIN_HOLD, b);
 }
 
 #[test]
@@ -255,7 +264,9 @@ fn merge_over_limit_blocks_grants() {
 fn merged_mode_blocks_grants() {
     for (own, mode) in [(Shared, Exclusive), (permit(5), permits(4, 6))] {
         let (mut node, [a, b]) = setup();
-        node.engine.advance_term(node.now, term(2)).unwrap();
+
+        // The own grant is from a later term, so the merged one does not outrank it.
+        node.advance_term();
         request(&mut node, a, own, None);
 
         let theirs = Grant {
@@ -296,50 +307,54 @@ fn retry_needs_compatible_holders() {
 
 #[test]
 fn keys_take_turns_granting_readers() {
-    let (mut node, [a, b]) = setup_with(|config| config.cleanup_batch_size = 10);
+    const BATCH: usize = 10;
+    const READERS: usize = 3 * BATCH;
+
+    // The readers of `a` wait for one key, and those of `b` for another.
+    let (mut node, [a, b]) = setup_with(|config| config.cleanup_batch_size = BATCH as u32);
     for (from, name) in [(a, "j"), (b, "k")] {
         node.hold(from, name);
-        for _ in 0..30 {
+        for _ in 0..READERS {
             node.submit(from, name, options(Shared), Wait::Forever, None);
         }
     }
 
-    // The first key grants a whole batch of ten at once, and the second only one reader.
+    // The first key fills a batch of replies at once, so the second grants only one reader.
     node.release_holder("j");
     node.release_holder("k");
-    assert_eq!(recipients(&mut node).len(), 10 + 1);
+    assert_eq!(recipients(&mut node).len(), BATCH + 1);
+
+    // A late reader does not overtake the queue. The keys now have two and three batches left.
     assert_eq!(request(&mut node, b, Shared, None), Queued);
 
-    // The keys alternate until the first has granted its other 20 readers. The second has 30 left.
+    // Each step grants one batch, and the keys alternate while both have waiters.
     for next in [a, b, a, b, b] {
-        node.handle_timeout(1000);
-        assert_eq!(recipients(&mut node), [next; 10]);
+        node.handle_timeout(STEP_BUDGET);
+        assert_eq!(recipients(&mut node), [next; BATCH]);
     }
-    // Both keys have 30 readers, and one came later.
-    assert_eq!(node.engine.stats().holders.shared, 2 * 30 + 1);
+    assert_eq!(node.engine.stats().holders.shared, 2 * READERS as u64 + 1);
 }
 
 #[test]
 fn snapshot_keeps_modes_and_values() {
     let (mut node, [a]) = setup();
     // Two holders and a waiter, each with its own value and tag.
-    for value in [b"1", b"2", b"3"] {
+    for (number, value) in [(1, b"1"), (2, b"2"), (3, b"3")] {
         let options = GrantOptions {
-            value: Value::new(value).ok(),
+            value: Some(Value::new(value).unwrap()),
             ..options(permit(2))
         };
-        node.submit(a, "k", options, Wait::Forever, tag(value[0].into(), 0));
+        node.submit(a, "k", options, Wait::Forever, tag(number, 0));
     }
 
-    let chunk = SnapshotCursor::default().next_chunk(node.engine.table(), node.now, usize::MAX);
-    let mut loader = SnapshotLoader::default();
-    loader.load_chunk(node.now, 1, &chunk.unwrap()).unwrap();
-    node.engine.install(loader.finish().unwrap());
+    let table = node.table_from_snapshot();
+    node.engine.install(table);
     node.promote(Leases::Restart);
 
     // The first holder leaves, and the waiter's retry takes its place.
     node.release_holder("k");
-    granted(request(&mut node, a, permit(2), tag(b'3'.into(), 1)));
+    granted(request(&mut node, a, permit(2), tag(3, 1)));
     let rows = node.engine.table().holders(node.now, key("k"), None);
-    assert!(rows.map(|row| row.value.unwrap().decode()).eq([b"2", b"3"]));
+    let values: Vec<_> = rows.map(|row| row.value.unwrap().decode()).collect();
+    assert_eq!(values, [b"2", b"3"]);
 }

@@ -85,7 +85,8 @@ fn fields_cannot_inject_lines() {
     // Decodes the record after replacing the first occurrence of `byte` with a newline.
     let with_newline = |byte| {
         let mut damaged = payload.clone();
-        *damaged.iter_mut().find(|b| **b == byte).unwrap() = b'\n';
+        let at = payload.iter().position(|&other| other == byte).unwrap();
+        damaged[at] = b'\n';
         decode(&damaged).next().unwrap()
     };
 

@@ -2,6 +2,9 @@
 
 use crate::fixture::*;
 
+/// A small part of a lease.
+const SECOND: u64 = 1000;
+
 #[test]
 fn standby_is_passive() {
     let (mut node, [a]) = setup();
@@ -27,13 +30,13 @@ fn standby_is_passive() {
 
 #[test]
 fn promotion_restarts_or_keeps_leases() {
-    for (leases, remaining) in [(Leases::Restart, LEASE), (Leases::Exact, 1000)] {
+    for (leases, remaining) in [(Leases::Restart, LEASE), (Leases::Exact, SECOND)] {
         let (mut old, [a]) = setup();
         old.hold(a, "k");
         let mut new = old.standby();
         old.engine.demote();
 
-        new.advance(LEASE - 1000);
+        new.advance(LEASE - SECOND);
         new.promote(leases);
         new.replicate_to(&mut old);
         assert_eq!(old.contents(), new.contents());
@@ -64,29 +67,33 @@ fn restarted_lease_survives_a_short_renewal_and_a_snapshot() {
     let mut new = old.standby();
 
     // The original lease ends between the promotion and the renewal.
-    new.advance(LEASE - 1000);
+    new.advance(LEASE - SECOND);
     new.promote(Leases::Restart);
-    new.advance(2000);
+    new.advance(2 * SECOND);
     assert!(new.renew("k", grant, 1));
 
+    // The chunks are as small as possible.
+    let chunk_bytes = 1;
+    let log_index = 0;
     let mut cursor = SnapshotCursor::default();
     let mut loader = SnapshotLoader::default();
-    while let Some(chunk) = cursor.next_chunk(new.engine.table(), new.now, 1) {
-        loader.load_chunk(new.now, 0, &chunk).unwrap();
+    while let Some(chunk) = cursor.next_chunk(new.engine.table(), new.now, chunk_bytes) {
+        loader.load_chunk(new.now, log_index, &chunk).unwrap();
     }
+
     let table = loader.finish().unwrap();
     let copy = table.grant(new.now, key("k"), grant.token).unwrap();
-    assert_eq!(copy.remaining, Millis(LEASE - 2000));
+    assert_eq!(copy.remaining, Millis(LEASE - 2 * SECOND));
 }
 
 #[test]
 fn restart_also_extends_merged_grants() {
     let (mut node, []) = setup();
     node.promote(Leases::Restart);
-    node.advance(1000);
+    node.advance(SECOND);
     // The merged lease counts as restarted at the promotion, a second ago.
     node.merge(&foreign(2, "k", 1));
-    assert_eq!(node.row("k").remaining, Millis(LEASE - 1000));
+    assert_eq!(node.row("k").remaining, Millis(LEASE - SECOND));
 }
 
 #[test]
@@ -162,13 +169,13 @@ fn pause_postpones_records() {
     node.engine.set_paused(true);
     node.disconnect(b, &[]);
     node.advance(LEASE);
-    assert!(!node.handle_timeout(100));
+    assert!(!node.handle_timeout(STEP_BUDGET));
     assert!(node.engine.restart_lease(node.now, grant));
     assert!(!node.engine.has_records());
 
     // The close and the expiry take effect after the pause.
     node.engine.set_paused(false);
-    node.advance(0);
+    node.run_due_work();
     node.assert_empty();
 }
 
@@ -182,7 +189,7 @@ fn restarted_lease_is_replicated() {
     assert!(node.engine.restart_lease(node.now, grant));
     assert!(!node.engine.has_records());
 
-    node.advance(1000);
+    node.advance(SECOND);
     assert!(node.engine.restart_lease(node.now, grant));
     node.replicate_to(&mut standby);
     assert_eq!(standby.row("k").remaining, Millis(LEASE));
@@ -195,30 +202,36 @@ fn restarted_lease_is_replicated() {
 
 #[test]
 fn promotion_is_batched() {
-    const BUDGET: u64 = 200;
+    const KEYS: u64 = 1000;
+    const BUDGET: u64 = KEYS / 5;
 
-    // Each of 1000 keys has a holder and a waiter.
+    // Each key has a holder and an untagged waiter.
     let (mut old, [a]) = setup();
-    old.request_many(a, 1000);
-    old.request_many(a, 1000);
+    old.request_many(a, KEYS as usize);
+    old.request_many(a, KEYS as usize);
 
     let mut new = old.standby();
     new.advance(LEASE - 1);
     new.promote(Leases::Restart);
 
-    // Every lease has restarted at once, but the waiters that cannot be retried leave in batches.
-    assert_eq!(new.row("k999").remaining, Millis(LEASE));
-    let mut waiting = 1000;
-    while new.handle_timeout(BUDGET as usize) {
+    // Every lease has restarted at once, even that of the last key.
+    let last_key = format!("k{}", KEYS - 1);
+    assert_eq!(new.row(&last_key).remaining, Millis(LEASE));
+
+    // The waiters cannot be retried, and no step removes more of them than its budget.
+    let mut more = true;
+    let mut waiting = KEYS;
+    while more {
+        more = new.handle_timeout(BUDGET as usize);
         let left = new.engine.stats().waiting;
         assert!(waiting - left <= BUDGET);
         waiting = left;
     }
-    assert!(waiting <= BUDGET);
-    assert_eq!(new.engine.stats().waiting, 0);
+    assert_eq!(waiting, 0);
 
+    // Every holder has got a timer for its restarted lease.
     new.advance(LEASE - 1);
-    assert_eq!(new.engine.stats().held, 1000);
+    assert_eq!(new.engine.stats().held, KEYS);
     new.advance(1);
     new.assert_empty();
 }
@@ -236,43 +249,50 @@ fn merged_grant_keeps_its_deadline_until_leases_restart() {
 
 #[test]
 fn redirects_are_batched_while_table_changes() {
-    let (mut old, [a]) = setup_with(|config| config.cleanup_batch_size = 10);
+    const BATCH: u64 = 10;
+    const WAITERS: u64 = 10 * BATCH;
+    const CANCELLED: u64 = WAITERS / 2;
+
+    /// Takes at most a batch of redirects, and returns the numbers of their requests.
+    fn take_redirects(node: &mut Fixture) -> Vec<u64> {
+        let mut numbers = Vec::new();
+        while let Some(done) = node.engine.poll_completion() {
+            assert_eq!(done.key.as_ref(), key("k"));
+            assert_eq!(done.outcome, WaitOutcome::Redirected);
+            numbers.push(done.tag.unwrap().number);
+        }
+        assert!(numbers.len() as u64 <= BATCH);
+        numbers
+    }
+
+    let (mut old, [a]) = setup_with(|config| config.cleanup_batch_size = BATCH as u32);
     old.hold(a, "k");
-    for number in 0..100 {
+    for number in 0..WAITERS {
         old.queue(a, "k", tag(number, 0));
     }
     let mut new = old.standby();
 
-    let mut numbers = Vec::new();
-    let mut drain = |node: &mut Fixture| {
-        let batch = Vec::from_iter(std::iter::from_fn(|| node.engine.poll_completion()));
-        assert!(batch.len() <= 10);
-        for done in batch {
-            assert_eq!(
-                (done.key.as_ref(), done.outcome),
-                (key("k"), WaitOutcome::Redirected)
-            );
-            numbers.push(done.tag.unwrap().number);
-        }
-    };
-
+    // The demotion redirects the first batch.
     old.engine.demote();
-    drain(&mut old);
+    let mut redirected = take_redirects(&mut old);
 
-    // A waiter's slot is reused, and then the table is replaced.
+    // The new active node cancels a waiter and reuses its slot, which the old one replicates.
     new.promote(Leases::Exact);
     let a = new.connect(1);
-    assert!(new.cancel(a, "k", tag(50, 0)));
+    assert!(new.cancel(a, "k", tag(CANCELLED, 0)));
     new.hold(a, "other");
     new.replicate_to(&mut old);
-    drain(&mut old);
+    redirected.extend(take_redirects(&mut old));
+
+    // The table is replaced before the remaining batches.
     old.engine.install(LockTable::default());
     while old.engine.has_redirects() {
         old.engine.redirect_waiters();
-        drain(&mut old);
+        redirected.extend(take_redirects(&mut old));
     }
 
     // Each waiter is redirected once. The cancelled one comes early, before its slot is reused.
-    let expected = (0..10).chain([50]).chain(10..50).chain(51..100);
-    assert_eq!(numbers, Vec::from_iter(expected));
+    let rest = (BATCH..WAITERS).filter(|&number| number != CANCELLED);
+    let expected: Vec<_> = (0..BATCH).chain([CANCELLED]).chain(rest).collect();
+    assert_eq!(redirected, expected);
 }

@@ -9,8 +9,9 @@ const DEDUP_RETENTION: u64 = 600_000;
 fn retry_returns_grant_and_renews() {
     let (mut node, [a]) = setup();
     let grant = node.request(a, "k", tag(1, 0));
+    node.advance(LEASE / 3);
+
     // The first retry renews the lease, and the second does not shorten it.
-    node.advance(9000);
     assert_eq!(node.request(a, "k", tag(1, 1)), grant);
     assert_eq!(node.acquire(a, "k", 1, Wait::No, tag(1, 2)), grant);
     assert_eq!(node.row("k").remaining, Millis(LEASE));
@@ -49,14 +50,16 @@ fn dedup_entry_expires() {
 
 #[test]
 fn every_outcome_is_deduplicated() {
+    const SHORT_TIME: u64 = 5;
+    const REQUESTS: u64 = 6;
     let (mut node, [a, b]) = setup();
     node.hold(a, "k");
 
     // Requests 1 to 3 would block, time out and expire.
     node.acquire(b, "k", LEASE, Wait::No, tag(1, 1));
-    node.acquire(b, "k", LEASE, wait(5), tag(2, 1));
-    granted(node.acquire(b, "expires", 5, Wait::No, tag(3, 1)));
-    node.advance(5);
+    node.acquire(b, "k", LEASE, wait(SHORT_TIME), tag(2, 1));
+    granted(node.acquire(b, "expires", SHORT_TIME, Wait::No, tag(3, 1)));
+    node.advance(SHORT_TIME);
 
     // Requests 4 to 6 are cancelled, cancelled before they arrive, and disconnected.
     node.queue(b, "k", tag(4, 0));
@@ -68,11 +71,11 @@ fn every_outcome_is_deduplicated() {
 
     // Their earlier attempts are dropped, but not another client's requests with those numbers.
     let b = node.connect(2);
-    for number in 1..=6 {
+    for number in 1..=REQUESTS {
         assert_eq!(node.request(b, "k", tag(number, 0)), StaleRetry);
         node.queue(a, "k", tag(number, 0));
     }
-    assert_eq!(node.engine.stats().stale_retries_dropped, 6);
+    assert_eq!(node.engine.stats().stale_retries_dropped, REQUESTS);
 }
 
 #[test]

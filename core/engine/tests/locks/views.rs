@@ -4,6 +4,12 @@ use crate::fixture::*;
 use fairlock_protocol::Prefix;
 use std::collections::BTreeSet;
 
+const SECOND: u64 = 1000;
+/// The rows per step of a listing for which their number does not matter.
+const PAGE: usize = 100;
+/// The number of entries to request from a ranking of `TopKeysScan`.
+const TOP: usize = 3;
+
 /// Lists all keys in steps of up to `limit` rows, and pauses the cursor after some of the steps.
 fn list(node: &Fixture, prefix: &str, after: Option<&Key>, limit: usize) -> Vec<Key> {
     let mut cursor = ListCursor::new(
@@ -21,6 +27,8 @@ fn list(node: &Fixture, prefix: &str, after: Option<&Key>, limit: usize) -> Vec<
         if !more {
             return keys;
         }
+
+        // A pause discards the cursor's buffer, which must not change the result.
         if keys.len() % 2 == 1 {
             cursor.pause();
         }
@@ -29,31 +37,31 @@ fn list(node: &Fixture, prefix: &str, after: Option<&Key>, limit: usize) -> Vec<
 
 #[test]
 fn inspect_describes_holder() {
+    const ELAPSED: u64 = 10 * SECOND;
     let (mut node, [a, b]) = setup();
     let grant = node.hold(a, "k");
     node.queue(b, "k", None);
-    node.advance(10_000);
+    node.advance(ELAPSED);
 
     let row = node.row("k");
-    assert_eq!(
-        (row.key, row.token, row.waiters),
-        (key("k"), grant.token, 1)
-    );
-    assert_eq!((row.remaining.0, row.held_for.0), (LEASE - 10_000, 10_000));
+    assert_eq!(row.key, key("k"));
+    assert_eq!(row.token, grant.token);
+    assert_eq!(row.waiters, 1);
+    assert_eq!(row.remaining, Millis(LEASE - ELAPSED));
+    assert_eq!(row.held_for, Millis(ELAPSED));
     assert_eq!(row.owner.name().encoded(), b"worker");
     assert_eq!(row.owner.address(), "host:1");
 }
 
 #[test]
 fn listing_and_inspection_describe_oldest_holder() {
-    let (mut node, clients) = setup::<2>();
-    let [oldest, _] = clients.map(|client| {
-        let options = GrantOptions {
-            mode: Mode::Shared,
-            ..Millis(LEASE).into()
-        };
-        granted(node.submit(client, "k", options, Wait::No, None)).token
-    });
+    let (mut node, [a, b]) = setup();
+    let shared = GrantOptions {
+        mode: Mode::Shared,
+        ..Millis(LEASE).into()
+    };
+    let oldest = granted(node.submit(a, "k", shared.clone(), Wait::No, None)).token;
+    granted(node.submit(b, "k", shared, Wait::No, None));
 
     let mut cursor = ListCursor::new(Prefix::ALL, None);
     let mut rows = Vec::new();
@@ -69,6 +77,7 @@ fn listing_and_inspection_describe_oldest_holder() {
 
 #[test]
 fn queue_cursor_survives_departures() {
+    // A holder and four waiters arrive 100 ms apart, so each row shows which waiter it is.
     let (mut node, clients) = setup::<5>();
     for client in clients {
         node.request(client, "k", tag(1, 0));
@@ -96,45 +105,65 @@ fn queue_cursor_survives_departures() {
 
 #[test]
 fn paging_resumes_after_failover() {
-    let (mut node, [a]) = setup();
-    node.request_many(a, 20_000);
-    let all = list(&node, "", None, 100);
-    assert_eq!(all.len(), 20_000);
-    assert_eq!(BTreeSet::from_iter(&all).len(), 20_000);
+    // A listing goes through 512 shards, so each has about 40 keys.
+    const KEYS: usize = 20_000;
+    // Pages below that size end within a shard, and odd ones make `list` pause there.
+    const SMALL_PAGE: usize = 33;
+    const TINY_PAGE: usize = 7;
+    // Arbitrary positions in the listing.
+    const EARLY: usize = 77;
+    const LATE: usize = 12_345;
 
+    // The first node lists every key once.
+    let (mut node, [a]) = setup();
+    node.request_many(a, KEYS);
+    let all = list(&node, "", None, PAGE);
+    assert_eq!(all.len(), KEYS);
+    assert_eq!(BTreeSet::from_iter(&all).len(), KEYS);
+
+    // Its successor continues in the same order after any of them.
     let mut node = node.standby();
     node.promote(Leases::Restart);
-    for index in [0, 77, 12_345, 19_999] {
-        assert_eq!(list(&node, "", Some(&all[index]), 33), all[index + 1..]);
+    for index in [0, EARLY, LATE, KEYS - 1] {
+        let rest = list(&node, "", Some(&all[index]), SMALL_PAGE);
+        assert_eq!(rest, all[index + 1..]);
     }
 
+    // A prefix keeps that order too.
     let matching = all.iter().filter(|key| key.encoded().starts_with(b"k1"));
-    assert!(matching.eq(&list(&node, "k1", None, 7)));
-    assert_eq!(list(&node, "none", None, 7), []);
+    assert!(matching.eq(&list(&node, "k1", None, TINY_PAGE)));
+    assert_eq!(list(&node, "none", None, TINY_PAGE), []);
 
     // A listing also resumes at the right place after a key that has been freed.
-    let freed = &all[77];
+    let freed = &all[EARLY];
     node.release_holder(std::str::from_utf8(freed.bytes()).unwrap());
-    assert_eq!(list(&node, "", Some(freed), 100), all[78..]);
+    assert_eq!(list(&node, "", Some(freed), PAGE), all[EARLY + 1..]);
 }
 
+/// A key that stays held is listed exactly once, and a freed one is not listed afterwards.
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn paging_tolerates_changes() {
+    const KEYS: usize = 1000;
+    // Small, so that the table changes hundreds of times during the listing.
+    const ROWS_PER_STEP: usize = 3;
+
     let (mut node, [a]) = setup();
-    node.request_many(a, 1000);
-    let mut unseen = BTreeSet::from_iter(list(&node, "", None, 100));
+    node.request_many(a, KEYS);
+    let mut unseen = BTreeSet::from_iter(list(&node, "", None, PAGE));
 
     let mut cursor = ListCursor::new(Prefix::ALL, None);
     for step in 0.. {
-        let more = cursor.next_rows(node.engine.table(), node.now, 3, |row| {
+        let more = cursor.next_rows(node.engine.table(), node.now, ROWS_PER_STEP, |row| {
             let name = &*row.key.bytes();
-            assert!(unseen.remove(name) || name.starts_with(b"new"));
+            let was_unseen = unseen.remove(name);
+            assert!(was_unseen || name.starts_with(b"new"));
         });
         if !more {
             break;
         }
 
+        // One old key is freed, whether or not it has been listed, and one new key is held.
         let name = format!("k{step}");
         node.release_holder(&name);
         unseen.remove(name.as_bytes());
@@ -145,13 +174,17 @@ fn paging_tolerates_changes() {
 
 #[test]
 fn top_keys_are_found_incrementally() {
+    // A step scans 4096 keys, so a round takes three. Each step finds at least one of the queues.
+    const KEYS: usize = 10_000;
     let (mut node, [a]) = setup();
-    node.request_many(a, 10_000);
+    node.request_many(a, KEYS);
     for (name, length) in [("k9999", 3), ("k5000", 2), ("k1", 5), ("k8", 1)] {
-        (0..length).for_each(|_| node.queue(a, name, None));
+        for _ in 0..length {
+            node.queue(a, name, None);
+        }
     }
 
-    // A step scans 4096 of the 10,000 slots, so a round takes three.
+    // The scan completes one round, and starts the next.
     let mut scan = TopKeysScan::default();
     for rounds in [0, 0, 1, 1] {
         scan.step(node.engine.table());
@@ -162,9 +195,9 @@ fn top_keys_are_found_incrementally() {
     node.release_holder("k1");
     let queues =
         [("k1", 4), ("k9999", 3), ("k5000", 2)].map(|(name, length)| (key(name).to_key(), length));
-    assert_eq!(scan.longest_queues(node.engine.table(), 3), queues);
+    assert_eq!(scan.longest_queues(node.engine.table(), TOP), queues);
     assert_eq!(
-        scan.oldest_grants(node.engine.table(), node.now, 3),
+        scan.oldest_grants(node.engine.table(), node.now, TOP),
         ["k0", "k2", "k3"].map(|name| node.row(name))
     );
 }
@@ -182,21 +215,21 @@ fn oldest_wait_omits_campaigns() {
 
     // The campaign has waited 3 s in the end, the waiter for `k` 2 s, and the last waiter 1 s.
     for name in ["k", "election"] {
-        node.advance(1000);
+        node.advance(SECOND);
         node.queue(b, name, None);
     }
-    node.advance(1000);
+    node.advance(SECOND);
 
     let mut scan = TopKeysScan::default();
     scan.step(node.engine.table());
     assert_eq!(
         scan.oldest_wait(node.engine.table(), node.now),
-        Millis(2000)
+        Millis(2 * SECOND)
     );
     node.release_holder("k");
     assert_eq!(
         scan.oldest_wait(node.engine.table(), node.now),
-        Millis(1000)
+        Millis(SECOND)
     );
 }
 
@@ -218,20 +251,27 @@ fn longest_queues_omit_healthy_elections() {
     let mut scan = TopKeysScan::default();
     scan.step(node.engine.table());
     let queues = ["blocked", "mixed"].map(|name| (key(name).to_key(), 1));
-    assert_eq!(scan.longest_queues(node.engine.table(), 3), queues);
+    assert_eq!(scan.longest_queues(node.engine.table(), TOP), queues);
 }
 
 #[test]
 fn counters_and_histograms() {
+    // The charge for a request is a fixed part, and three copies of its key.
+    const CHARGE: u64 = 1344 + 3 * "other".len() as u64;
+
+    // One waiter stays, and one times out after a few milliseconds.
     let (mut node, [a, b]) = setup();
-    // The first grant is renewed and released. One waiter times out, and the other's grant expires.
     let grant = node.hold(a, "k");
     node.queue(b, "k", None);
     node.acquire(b, "k", LEASE, wait(5), None);
-    node.advance(10_000);
+
+    // The first grant is renewed, and released after 15 s in all.
+    node.advance(10 * SECOND);
     node.renew("k", grant, LEASE);
-    node.advance(5000);
+    node.advance(5 * SECOND);
     node.release("k", grant);
+
+    // The waiter's grant expires, and a third grant stays held.
     node.advance(LEASE);
     node.hold(a, "other");
 
@@ -243,9 +283,8 @@ fn counters_and_histograms() {
         },
         keys: 1,
         connections: 2,
-        // One request of 1344 bytes, and three copies of its key.
-        memory_used: 1344 + 3 * 5,
-        max_memory: 4 << 30,
+        memory_used: CHARGE,
+        max_memory: EngineConfig::default().max_memory,
         granted: 3,
         waiter_grants: 1,
         // Timed out, cancelled, disconnected.

@@ -34,19 +34,22 @@ fn key_encoding_is_canonical() {
 
 #[test]
 fn keys_are_compact_and_behave_alike_inline_and_on_the_heap() {
-    assert!(size_of::<Key>() <= 32);
+    // Every lock contains a key, so its size matters. This leaves 8 bytes above the current size.
+    const MAX_SIZE: usize = 32;
+    // The longest key that is stored inline.
+    const INLINE_BYTES: usize = 22;
+    assert!(size_of::<Key>() <= MAX_SIZE);
 
-    // Keys of up to 22 bytes are stored inline.
-    for length in [1, 22, 23, 24, 25, limits::KEY_BYTES] {
+    let around_the_limit = INLINE_BYTES..=INLINE_BYTES + 3;
+    for length in around_the_limit.chain([1, limits::KEY_BYTES]) {
         let bytes = vec![b'k'; length];
         let key = Key::new(&bytes).expect("a key");
         assert_eq!(*key.encoded(), *bytes);
         assert_eq!(key.bytes(), bytes);
         assert_eq!(key, key.clone());
-        assert_eq!(
-            key.cmp(&Key::new(b"j").expect("a key")),
-            std::cmp::Ordering::Greater
-        );
+
+        let lower = Key::new(b"j").expect("a key");
+        assert_eq!(key.cmp(&lower), std::cmp::Ordering::Greater);
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::*;
 
 #[test]
-fn line_framing() {
+fn split_line_strips_terminator_and_limits_length() {
     fn line(line: &[u8], consumed: usize) -> Result<Option<(&[u8], usize)>, LineTooLong> {
         Ok(Some((line, consumed)))
     }

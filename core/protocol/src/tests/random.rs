@@ -3,7 +3,16 @@
 use super::text;
 use crate::*;
 
-/// The words from which the random lines are made.
+/// The number of random lines. It only trades coverage against running time.
+const LINES: usize = 200_000;
+/// Most random lines are malformed. This floor is arbitrary, and only shows that not all are.
+const MIN_WELL_FORMED: usize = 100;
+const MAX_WORDS: usize = 7;
+/// One line in this many has a random byte.
+const DAMAGE_ONE_IN: usize = 4;
+
+/// The words from which the random lines are made: opcodes, kinds of reply, and valid and invalid
+/// fields.
 const WORDS: &[&[u8]] = &[
     b"A",
     b"R",
@@ -58,7 +67,7 @@ const WORDS: &[&[u8]] = &[
     b"server=1",
 ];
 
-/// A seeded xorshift generator.
+/// Marsaglia's xorshift64 generator.
 struct Random(u64);
 
 impl Random {
@@ -70,13 +79,14 @@ impl Random {
     }
 }
 
-/// Returns up to seven words. In one line of four, one byte is replaced by a random one.
+/// Returns a few words, in which one byte is sometimes replaced by a random one.
 fn random_line(random: &mut Random) -> Vec<u8> {
-    let count = 1 + random.below(7);
+    let count = 1 + random.below(MAX_WORDS);
     let words = (0..count).map(|_| WORDS[random.below(WORDS.len())]);
     let mut line = words.collect::<Vec<_>>().join(&b' ');
 
-    if random.below(4) == 0 && !line.is_empty() {
+    let is_damaged = random.below(DAMAGE_ONE_IN) == 0;
+    if is_damaged && !line.is_empty() {
         let at = random.below(line.len());
         line[at] = random.below(256) as u8;
     }
@@ -97,7 +107,7 @@ fn random_lines_round_trip() {
     let mut requests = 0;
     let mut replies = 0;
 
-    for step in 0..200_000 {
+    for step in 0..LINES {
         let line = random_line(&mut random);
         let context = || format!("step {step}: {:?}", text(&line));
 
@@ -121,7 +131,6 @@ fn random_lines_round_trip() {
         }
     }
 
-    // Most random lines are malformed, but not all.
-    assert!(requests > 100, "{requests}");
-    assert!(replies > 100, "{replies}");
+    assert!(requests > MIN_WELL_FORMED, "{requests}");
+    assert!(replies > MIN_WELL_FORMED, "{replies}");
 }

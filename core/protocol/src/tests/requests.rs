@@ -268,10 +268,10 @@ fn malformed_requests_are_rejected() {
         let (head, tail) = got.split_at(expected.len().min(got.len()));
         assert_eq!(head, expected, "{line:?} got {got:?}");
 
-        assert!(
-            tail.starts_with(' ') && !tail.starts_with(" #") && tail.len() > 2,
-            "{line:?} got {got:?}: expected a trailing description"
-        );
+        // A description follows, rather than nothing or an unexpected tag.
+        let description = tail.strip_prefix(' ').unwrap_or_default();
+        assert!(description.len() > 1, "{line:?} got {got:?}");
+        assert!(!description.starts_with('#'), "{line:?} got {got:?}");
     }
 
     // Keys that are one byte too long, plain and escaped.
