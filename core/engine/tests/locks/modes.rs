@@ -174,13 +174,13 @@ fn retry_and_attach_do_not_check_the_limit_again() {
 fn higher_limit_does_not_hide_merge_over_lower_limit() {
     let (mut node, [a]) = setup();
     let first = granted(request(&mut node, a, permit(1), tag(1, 0)));
-    let high = request(&mut node, a, permit(8), tag(2, 0));
+    let high = granted(request(&mut node, a, permit(8), tag(2, 0)));
     node.merge(&Grant {
         mode: permit(1),
         ..foreign(3, "k", 5)
     });
 
-    assert_eq!(request(&mut node, a, permit(8), tag(2, 1)), high);
+    assert_eq!(request(&mut node, a, permit(8), tag(2, 1)), Granted(high));
     assert_eq!(request(&mut node, a, permit(1), tag(1, 1)), Queued);
     assert!(!node.engine.table().holds(first));
 }

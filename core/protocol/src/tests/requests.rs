@@ -87,13 +87,17 @@ fn requests_round_trip() {
         assert_eq!(reencode(line.as_bytes()), line);
     }
 
-    // The longest keys, plain and escaped, and a key that is not UTF-8.
+    // The longest keys, plain and escaped.
     let longest = [b"I ", LONG_KEY].concat();
     assert_eq!(reencode(&longest), text(&longest));
     let escaped = [b"I ".to_vec(), b"%00".repeat(limits::KEY_BYTES)].concat();
     assert_eq!(reencode(&escaped), text(&escaped));
-    let not_text = b"I \xFF\xFE\x80";
-    assert_eq!(reencode(not_text), text(not_text));
+
+    // A key that is not UTF-8 is compared as bytes, because `text` replaces invalid ones.
+    let request = Request::parse(b"I \xFF\xFE\x80").expect("a request");
+    let mut out = Vec::new();
+    request.encode(&mut out);
+    assert_eq!(out, b"I \xFF\xFE\x80\n");
 }
 
 #[test]
