@@ -1,4 +1,4 @@
-"""Checks the links of all Markdown files and API references, and builds the book."""
+"""Checks that everything the documentation refers to exists, in the sources and in the book."""
 
 import re
 import subprocess
@@ -34,11 +34,13 @@ def links(path):
 
 
 def anchors(path):
+    """Return the fragments that link to a page's headings."""
     headings = re.findall(r"^#+ (.+)", prose(path), re.M)
     return {re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings}
 
 
 def resolves(page, link):
+    """Return whether a link's file and section exist. External links are not checked."""
     url = urlsplit(link)
     if url.scheme:
         return True
@@ -65,6 +67,7 @@ def test_published_readme_has_absolute_links(page):
 
 
 def test_c_readme_links_to_packaged_files():
+    """A link to any other part of the repository would be broken in the C package."""
     packaged = ("#", "http", "include/", "../../docs/", "../../examples/c")
     urls = links(ROOT / "bindings/c/README.md")
     assert urls
@@ -72,10 +75,13 @@ def test_c_readme_links_to_packaged_files():
 
 
 def test_packaged_guides_link_only_to_each_other():
+    """Packages include docs/ without the rest of the repository."""
     for page in ROOT.glob("docs/**/*.md"):
+        # These pages only point to the README that replaces them in the book.
         if page.stem in GUIDES:
             assert links(page) == [f"../{GUIDES[page.stem]}/README.md"]
             continue
+
         for url in map(urlsplit, links(page)):
             assert url.scheme or (page.parent / url.path).resolve().is_relative_to(ROOT / "docs")
 
@@ -107,6 +113,7 @@ def test_cited_pages_and_sections_exist():
 
 
 def test_guarantees_name_existing_suites_and_mutants():
+    # A guarantee is a row that starts in bold. Its last two columns list the suites and mutants.
     rows = re.findall(r"^\| \*\*.*\|(.*)\|(.*)\|$", prose(ROOT / "docs/guarantees.md"), re.M)
     assert rows
 
@@ -125,6 +132,7 @@ def test_summary_lists_every_page():
 
 @pytest.fixture(scope="module")
 def book(tmp_path_factory):
+    """The directory of the book, which must build without a warning."""
     directory = tmp_path_factory.mktemp("book")
     command = [ROOT / "packaging/build-docs", directory]
     result = subprocess.run(command, capture_output=True, text=True)

@@ -1,4 +1,10 @@
-"""Replays each transcript of docs/protocol.md against a new server."""
+"""Replays each transcript of docs/protocol.md against a new server.
+
+A transcript has two connections, `a` and `b`. A comment on the line before it changes the setup:
+
+    <!-- test: secret TEXT -->   the server requires this secret
+    <!-- test: cluster -->       `a` connects to the active node of a cluster, and `b` to a standby
+"""
 
 import re
 
@@ -7,10 +13,12 @@ import pytest
 from conftest import blocks, wait_until
 
 TRANSCRIPTS = [block for block in blocks("docs/protocol.md") if block.language == "transcript"]
+# The documented tokens have 18 digits, unlike any other number in a transcript.
 TOKEN = re.compile(r"\b\d{18}\b")
 
 
 def start_cluster(sandbox):
+    """Start two nodes, and return the active one once the other is its standby."""
     peers = "--peers 127.0.0.1:7420,127.0.0.1:7421"
     active = sandbox.serve(f"{peers} --node 127.0.0.1:7420")
     sandbox.serve(f"{peers} --node 127.0.0.1:7421 --data-dir standby")

@@ -77,9 +77,11 @@ def mask_tokens(text):
 @pytest.mark.parametrize("block", EXCERPTS, ids=lambda block: block.location)
 def test_excerpt(block):
     """The block appears, line for line, in one of the examples in its language."""
-    # The source may indent all lines by the same amount.
+    # The source may indent all lines by the same amount. The lookahead captures the indentation of
+    # the first line, and `\1` requires it before each line that is not empty.
     lines = [r"(?:\1)" + re.escape(line) if line else "" for line in block.code.splitlines()]
     pattern = re.compile("^(?=([ \t]*))" + "\n".join(lines) + "$", re.M)
+
     sources = EXAMPLES[block.language]
     assert any(pattern.search(path.read_text()) for path in ROOT.glob(sources)), sources
 
@@ -97,10 +99,13 @@ def test_shell(sandbox, page):
     shell.stdin.write("trap 'echo \"COMMAND FAILED: $BASH_COMMAND\"' ERR\n")
 
     def run(code):
-        # The default port is mapped only if the command names it.
+        """Run a block in the page's shell, and return its standard output."""
+        # `map_ports` can replace the default port only if the command names it.
         code = re.sub(
             r"fairlock serve(?=( --admin \S+)? &)", r"\g<0> --listen 127.0.0.1:7420", code
         )
+
+        # Without the redirection, a command could read the rest of the shell's input.
         shell.stdin.write(f"{{\n{sandbox.map_ports(code)}}} </dev/null\necho END OF BLOCK\n")
         shell.stdin.flush()
 
@@ -115,6 +120,8 @@ def test_shell(sandbox, page):
         pattern = sandbox.map_ports(block.argument)
         if block.directive == "until":
             wait_until(lambda: run(block.code), pattern)
+
+        # Without a directive, the pattern is empty and matches any output.
         output = run(block.code)
         assert "COMMAND FAILED" not in output, f"{block.location}:\n{output}"
         assert re.search(pattern, output), f"{block.location}:\n{output}"
@@ -136,6 +143,7 @@ def test_demo_prints_what_the_readme_shows(sandbox):
 
 
 def test_shielded_scope_outlives_its_caller(sandbox):
+    """Runs examples/recipes/shielding/shield.rs, which has no file in examples/expected."""
     sandbox.serve()
     program = Path(os.environ["CARGO_TARGET_DIR"], "debug", "shield")
     output = subprocess.check_output(program, env=sandbox.env, text=True, timeout=TIMEOUT)

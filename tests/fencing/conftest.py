@@ -1,4 +1,7 @@
-"""The servers and the workers start on first use, and are shared by all tests."""
+"""Fixtures for the fencing tests. holders.py describes workers and the reference holder.
+
+The servers and the workers start on first use, and are shared by all tests.
+"""
 
 import contextlib
 import functools
@@ -29,6 +32,7 @@ WORKERS = {
     "java-spring": MOST,
     "go": ALL,
 }
+# Builds the workers in the background, one at a time.
 BUILDER = ThreadPoolExecutor(1)
 KEYS = (f"account:{number}" for number in itertools.count())
 # A token's term counts seconds, and lies above its low 32 bits (Fencing tokens 1 and 3).
@@ -95,6 +99,7 @@ def nodes(cleanup):
             return lock.token
 
     def advance(node, hours):
+        """Report a later token in a hello, so that the node passes it (Fencing tokens 6)."""
         seen = token(node) + hours * TOKENS_PER_HOUR
         with socket.create_connection(tuple(node.address.split(":"))) as connection:
             connection.sendall(f"H 1 seen={seen}\n".encode())
@@ -103,6 +108,7 @@ def nodes(cleanup):
     addresses = start_nodes(cleanup, 3)
     clients = [cleanup.enter_context(fairlock.Client(a, retry_for=60)) for a in addresses]
     nodes = list(map(Node, addresses, clients))
+
     # Terms near the wall clock would overtake each other when they are renewed (Fencing tokens 3).
     advance(nodes[1], hours=24)
     advance(nodes[2], hours=48)
@@ -123,6 +129,7 @@ def client(nodes):
 
 @pytest.fixture(scope="session")
 def databases(cleanup):
+    """Return a function that finds or starts the database of a name."""
     return functools.cache(lambda dialect: DATABASES[dialect](cleanup))
 
 
@@ -135,7 +142,10 @@ def db(databases, dialect):
 
 @pytest.fixture
 def without_table(db):
-    """Request this before `reference`, whose open transactions would block the cleanup."""
+    """Drop the fence table, and restore it after the test.
+
+    Request this before `reference`, whose open transactions would block the cleanup.
+    """
     db.sql("DROP TABLE fairlock_fence")
     yield
     db.sql("DROP TABLE IF EXISTS fairlock_fence")
@@ -144,6 +154,7 @@ def without_table(db):
 
 @pytest.fixture
 def key():
+    """A key that no other test uses."""
     return next(KEYS)
 
 
@@ -162,6 +173,7 @@ def autocommit():
 
 @pytest.fixture
 def force_release(client):
+    """Return a function that takes a key away from a worker or a reference holder."""
     return lambda key: client.force_release(NAMESPACE + key)
 
 
@@ -186,7 +198,10 @@ def reference(db, client):
 
 @pytest.fixture
 def deadlock(db, reference, background):
-    """Return a function that makes a fenced transaction on MariaDB the victim of a deadlock."""
+    """Return a function that makes a fenced transaction on MySQL the victim of a deadlock.
+
+    Its argument is a function that runs a statement in that transaction.
+    """
 
     def cause(execute):
         rival = reference()
@@ -194,10 +209,15 @@ def deadlock(db, reference, background):
         # InnoDB rolls back the transaction that has written less.
         for balance in range(20):
             rival.write(balance)
+
+        # The rival has the account's row, and waits for the victim's row of the fence table.
         blocked = background(rival.sql, "SELECT token FROM fairlock_fence FOR UPDATE")
         wait_for(db.has_waiters)
+
+        # The victim closes the cycle. The type of the error depends on its driver.
         with pytest.raises(Exception, match="Deadlock"):
             execute("UPDATE account SET balance = 0")
+
         blocked.result()
         rival.rollback()
 
@@ -243,7 +263,7 @@ def workers(request, running, db, server):
             running[name, db] = worker
             assert worker.receive() == "ready"
 
-            # Loading code could exceed the idle limit of a test with a short lease.
+            # Warm up, because loading code could exceed the idle limit of a short lease.
             worker.deposit(next(KEYS))
             db.clear()
         return running[name, db]
@@ -276,6 +296,7 @@ def commit_gate(db):
     if db.dialect == "mysql":
         return lambda: gate("FLUSH TABLES WITH READ LOCK", "UNLOCK TABLES")
 
+    # On PostgreSQL, a deferred trigger runs during the commit and waits for an advisory lock.
     if not db.sql("SELECT to_regproc('gate')"):
         db.sql("""
             CREATE FUNCTION gate() RETURNS trigger LANGUAGE plpgsql

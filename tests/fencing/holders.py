@@ -15,6 +15,8 @@ prints `ready`, and answers each line of input with `ok [VALUE]`, `stale MESSAGE
     commit, rollback                   leave the transaction normally, or by raising an error
     cancel                             leave it normally, but cancel the helper 100 ms later, as a
                                        disconnected caller would, and release the lock
+
+Some workers have further commands, which only the tests of their own libraries use.
 """
 
 import dataclasses
@@ -41,22 +43,28 @@ class WorkerError(Exception):
 
 
 class Holder:
-    """A deposit reads the balance, and later writes it back with an entry in the ledger."""
+    """Makes deposits of 1. Each reads the balance, and later stores the sum and a ledger entry.
+
+    An update was lost if the ledger has more entries than the balance accounts for.
+    """
 
     def read(self):
         return int(self.sql("SELECT balance FROM account WHERE id = 1"))
 
     def write(self, balance):
+        """Deposit 1 on top of `balance`, which the caller has read earlier."""
         self.sql(f"UPDATE account SET balance = {balance + 1} WHERE id = 1")
         self.sql("INSERT INTO ledger VALUES (1)")
 
     def load(self, fenced=True):
+        """Like `read`, in a transaction of its own."""
         self.begin(fenced)
         balance = self.read()
         self.commit()
         return balance
 
     def save(self, balance, fenced=True):
+        """Like `write`, in a transaction of its own."""
         self.begin(fenced)
         self.write(balance)
         self.commit()
@@ -68,6 +76,8 @@ class Holder:
 
 
 class Worker(Holder):
+    """Sends each operation to a worker process, as a command."""
+
     def __init__(self, command, server):
         self.process = subprocess.Popen(
             command,
@@ -82,6 +92,7 @@ class Worker(Holder):
         return self.process.stdout.readline().decode().strip()
 
     def call(self, command):
+        """Send a command and return its value. Raise `Stale` or `WorkerError` if it fails."""
         self.process.stdin.write(f"{command}\n".encode())
         reply = self.receive()
         print(f"{command} -> {reply}")
@@ -121,7 +132,10 @@ class Worker(Holder):
 
 
 class Reference(Holder):
-    """Follows "Any driver or ORM" in docs/fencing.md. Its client has no namespace."""
+    """Follows "Any driver or ORM" in docs/fencing.md.
+
+    Its client has no namespace, so it prefixes each key with that of the workers.
+    """
 
     def __init__(self, database, client, isolation=None):
         self.dialect = database.dialect
@@ -141,6 +155,7 @@ class Reference(Holder):
 
     def assume(self, key, token):
         """Act as the holder of a token that no server has granted."""
+        # Only a held lock has statements, so take those of a spare key and edit them.
         with self.client.lock(str(uuid.uuid4()), lease=LONG_LEASE) as lock:
             template = lock.fence_sql(self.dialect)
 
@@ -169,6 +184,7 @@ class Reference(Holder):
             self.is_claimed = True
 
     def check(self):
+        """Begin a transaction and check the token. If it is stale, roll back and raise `Stale`."""
         self.sql("BEGIN")
         try:
             self.sql(self.fence.check)

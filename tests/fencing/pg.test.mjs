@@ -14,6 +14,7 @@ const ADMIN_SHUTDOWN = '57P01'
 
 const pg = createRequire(import.meta.url)('pg')
 const connectionString = process.argv.at(-1)
+// With one connection, a query after `fenced` sees any transaction that it has left open.
 const pool = new pg.Pool({ connectionString, max: 1 })
 const client = new Client({ namespace: 'node/' })
 const lock = await client.acquire('job')
@@ -41,6 +42,7 @@ test('a client is passed to the body and stays usable', async (t) => {
   const fail = () => insert(db).then(() => Promise.reject(failure))
   await assert.rejects(fenced(db, lock, fail), failure)
 
+  // Only the failed body was rolled back, and no call has left a listener behind.
   await fenced(db, lock, insert)
   assert.equal(await count(), 2)
   assert.equal(db.listenerCount('error'), 0)
@@ -50,7 +52,7 @@ test('a branch that outlives the body cannot write', async () => {
   let branch
   const body = (db) => {
     branch = db.query('SELECT 1').then(() => insert(db))
-    branch.catch(() => {})
+    branch.catch(() => {}) // Avoids an unhandled rejection until the test awaits it.
     throw new Error('failure')
   }
 
@@ -89,6 +91,7 @@ test('a nested call on the same pool is refused until the body ends', async (t) 
   const single = new pg.Pool({ connectionString, max: 1, connectionTimeoutMillis: 5000 })
   t.after(() => single.end())
 
+  // `later` inherits the body's async context, but starts after the body has ended.
   let later
   const outer = fenced(single, lock, async () => {
     await assert.rejects(fenced(single, lock, unreachable), /^RangeError.*nested/)
@@ -128,6 +131,7 @@ for (const end of ['COMMIT', 'ROLLBACK']) {
 }
 
 test('a chained transaction is not committed', async () => {
+  // AND CHAIN begins an unfenced transaction at once, so the connection never appears idle.
   const body = (db) => db.query('COMMIT AND CHAIN').then(() => insert(db))
   await assert.rejects(fenced(pool, lock, body), /ended early/)
   assert.equal(await count(), 0)
@@ -147,6 +151,7 @@ test('a lock claims its key in each database', async (t) => {
   const other = await connect(t)
   await other.query('SET search_path = pg_temp')
   await other.query(lock.fenceSql('postgresql').table)
+
   // The second table is empty, so its check passes only after a claim of its own.
   for (const db of [pool, other]) await fenced(db, lock, () => {})
 })
@@ -181,7 +186,8 @@ test('the isolation level is an option', async (t) => {
 test('the idle limit is reported, and does not crash the process', async (t) => {
   const short = await client.acquire('idle', { leaseMs: 1000, keepAlive: true })
   t.after(() => short.release())
-  // `events.once` would add an error listener.
+
+  // `events.once` would add an error listener, which would hide the lack of one in `fenced`.
   const event = (db, name) => new Promise((resolve) => db.once(name, resolve))
   const idleUntil = (name) => (db) => event(db, name).then(() => insert(db))
 
@@ -239,6 +245,7 @@ test('the body cannot return its open transaction to the pool', async () => {
 
 test('StaleToken has the key of a set that was claimed, without the namespace', async () => {
   const scope = client.withLockAll(['b', 'a'], async (set) => {
+    // Imitate a later holder of `b`.
     await pool.query("INSERT INTO fairlock_fence VALUES ('node/b', $1)", [set.tokenFor('b') + 1n])
     const isStale = (error) => error instanceof StaleToken && error.key === 'b'
     await assert.rejects(fenced(pool, set, unreachable), isStale)
@@ -248,7 +255,7 @@ test('StaleToken has the key of a set that was claimed, without the namespace', 
 
 test('the error for a missing table has a cause', async (t) => {
   const db = await connect(t)
-  await db.query('SET search_path = pg_catalog')
+  await db.query('SET search_path = pg_catalog') // Hides the fence table.
   const hasCause = (error) => error.cause.code === UNDEFINED_TABLE
   await assert.rejects(fenced(db, lock, unreachable), hasCause)
 })

@@ -23,6 +23,7 @@ IS_ROOT = os.geteuid() == 0
 
 @functools.cache
 def table_sql(dialect):
+    """Return the core's statement that creates the fence table. Only a held lock provides it."""
     with fairlock.Server() as server, fairlock.Client(server.address) as client:
         with client.lock("any") as lock:
             return lock.fence_sql(dialect).table
@@ -89,7 +90,20 @@ class Connection:
 
 
 class Database:
-    """A running database with the fence table, a balance, and a ledger of deposits."""
+    """A running database with the fence table, a balance, and a ledger of deposits.
+
+    A subclass provides:
+
+        dialect                 the argument for `fence_sql`
+        start(cleanup, fsync)   start the server, and set `url`
+        connect(isolation)      return a new `Connection`
+        has_waiters()           return whether a transaction is waiting for a lock
+
+    Except for SQLite, which has no idle limit, it also provides:
+
+        show_limit              the query for a connection's idle limit
+        limit(seconds)          return that query's result for a limit of this length
+    """
 
     def __init__(self, cleanup, fsync=False):
         self.directory = cleanup.enter_context(tempfile.TemporaryDirectory())
@@ -146,7 +160,6 @@ class PostgreSQL(Database):
         return connection
 
     def limit(self, seconds):
-        """Return the value of `show_limit` for an idle limit of this length."""
         return f"{seconds}s"
 
     def has_waiters(self, count=1):

@@ -1,6 +1,7 @@
 """Runs every language's helper through the hazards, against a rival that runs the core's SQL.
 
 A test with `fenced=False` is a control: the same steps in ordinary transactions lose an update.
+The `slow` holder is the one that loses its lock, and the `fast` one is its successor.
 """
 
 import contextlib
@@ -42,6 +43,7 @@ def test_pause_past_the_lease(db, worker, reference, key, fenced):
     balance = worker.load(fenced)
     overtake(worker, balance, reference(), key, fenced)
 
+    # The refused deposit succeeds with a new grant.
     if fenced:
         worker.deposit(key)
     assert db.totals() == {"deposits": 2, "lost": 0 if fenced else 1}
@@ -55,6 +57,8 @@ def test_forced_release(db, worker, reference, key, force_release, fenced):
 
         assert force_release(key)
         overtake(slow, balance, fast, key, fenced)
+
+        # The refused deposit succeeds with a new grant.
         if fenced:
             slow.deposit(key)
 
@@ -63,6 +67,7 @@ def test_forced_release(db, worker, reference, key, force_release, fenced):
 
 @with_control
 def test_split_brain_on_the_lower_side(db, worker, reference, nodes, key, fenced):
+    """The worker's node issues lower tokens than the rival's, and both grant the key."""
     higher = reference(client=nodes[2].client)
     worker.lock(key)
     balance = worker.load(fenced)
@@ -81,6 +86,7 @@ def test_split_brain_on_the_lower_side(db, worker, reference, nodes, key, fenced
 
 @with_control
 def test_split_brain_on_the_higher_side(db, worker, reference, nodes, key, fenced):
+    """The rival gets the later grant but the lower token, so it cannot displace the worker."""
     lower = reference(client=nodes[0].client)
     token = int(worker.lock(key))
     balance = worker.load(fenced)
@@ -98,16 +104,20 @@ def test_split_brain_on_the_higher_side(db, worker, reference, nodes, key, fence
 def test_successor_waits_for_an_open_transaction(
     db, worker, reference, key, force_release, background, fenced
 ):
-    """Also covers a read before the lock, whose snapshot must not reach the transaction."""
+    """Otherwise the successor would read the balance before the former holder's commit."""
     for slow, fast in (worker, reference()), (reference(), worker):
         slow.lock(key)
         slow.begin(fenced)
         slow.write(slow.read())
+
+        # The snapshot of this read before the lock must not reach the successor's transaction.
         fast.read()
 
         assert force_release(key)
         fast.lock(key)
+
         if fenced:
+            # The successor's claim waits for the commit, so its read includes that deposit.
             begun = background(fast.begin)
             wait_for(lambda: begun.done() or db.has_waiters())
             slow.commit()
@@ -115,6 +125,7 @@ def test_successor_waits_for_an_open_transaction(
             fast.write(fast.read())
             fast.commit()
         else:
+            # Nothing delays the successor's read, so its write overwrites that deposit.
             balance = fast.read()
             slow.commit()
             fast.save(balance, fenced)
@@ -127,7 +138,10 @@ def test_successor_waits_for_an_open_transaction(
 
 @with_idle_limit
 def test_disconnect_during_a_slow_commit(db, worker, reference, key, commit_gate, background):
-    """The control is in test_sql.py, because some drivers abort a commit that is cancelled."""
+    """A cancelled holder releases its lock during its commit, which the successor must wait for.
+
+    The control is in test_sql.py, because some drivers abort a commit that is cancelled.
+    """
     limit = worker.sql(db.show_limit)
     worker.lock(key)
     worker.begin()
@@ -138,15 +152,17 @@ def test_disconnect_during_a_slow_commit(db, worker, reference, key, commit_gate
         worker.cancel()
         successor.lock(key)
         loaded = background(successor.load)
-        # On MariaDB, the gate blocks the successor too.
+
+        # Wait for two waiters: the commit at the gate, and the successor behind it. On MySQL and
+        # MariaDB, the gate itself blocks the successor.
         if db.dialect == "postgresql":
             wait_for(lambda: loaded.done() or db.has_waiters(2))
 
     successor.save(loaded.result())
     successor.release()
 
+    # The worker is still usable. Its cancelled commit may or may not have been stored.
     worker.deposit(key)
-    # The cancelled commit may or may not have been stored.
     assert db.totals() in ({"deposits": 2, "lost": 0}, {"deposits": 3, "lost": 0})
     assert worker.sql(db.show_limit) == limit
 
@@ -159,6 +175,8 @@ def test_idle_limit_ends_a_paused_transaction(db, worker, reference, key):
 
     # The rival's claim waits until the idle limit ends the worker's transaction.
     reference().deposit(key)
+
+    # Each driver has its own error for a closed connection.
     with pytest.raises(WorkerError):
         worker.commit()
     worker.release()
@@ -180,6 +198,7 @@ def test_rollback_keeps_the_claim_and_allows_a_retry(db, worker, reference, key,
     worker.rollback()
     assert db.totals()["deposits"] == 0
 
+    # The claim has survived the rollback.
     with pytest.raises(Stale):
         earlier.save(balance)
 
@@ -210,6 +229,7 @@ def test_writes_after_a_swallowed_deadlock_are_rolled_back(
 
 @pytest.mark.dialects("mysql")
 def test_error_after_ddl_names_it(db, worker, key):
+    """On MySQL, DDL commits the transaction, which the application may not expect."""
     worker.lock(key)
     worker.begin()
     worker.sql("TRUNCATE ledger")
@@ -293,6 +313,7 @@ def test_claim_that_times_out_explains_the_wait(db, worker, reference, key, forc
     with pytest.raises(WorkerError, match="another holder's open transaction"):
         worker.begin()
 
+    # The same grant can claim the key once that transaction has ended.
     worker.sql(f"SET SESSION {setting} = DEFAULT")
     stuck.commit()
     worker.save(worker.load())
@@ -312,9 +333,11 @@ def test_fencing_adds_at_most_two_statements_and_one_claim(db, worker, key):
         worker.begin()
         worker.sql(f"UPDATE account SET balance = {worker.read()}")
         worker.commit()
+
         statements = db.admin.rows("SELECT query, calls FROM pg_stat_statements")
         executed = sum(calls for query, calls in statements if "pg_stat" not in query)
         assert 0 < executed <= limit
+
     worker.release()
 
 
@@ -358,9 +381,11 @@ def test_missing_table_error_has_the_statement(db, worker, key, without_table):
     with pytest.raises(WorkerError, match=re.escape(table)):
         worker.begin()
 
+    # The failure leaves the connection's idle limit at the default.
     if db.dialect != "sqlite":
         assert worker.sql(db.show_limit) == str(db.sql(db.show_limit))
 
+    # The same grant works once the table exists.
     db.sql(table)
     worker.save(worker.load())
     worker.release()
@@ -378,6 +403,7 @@ def test_table_without_a_unique_name_is_refused(db, worker, key, without_table):
         worker.load()
     worker.release()
 
+    # The remedy in the error message works.
     db.sql("DROP TABLE fairlock_fence")
     db.sql(table)
     # An SQLite connection keeps the old schema until it runs a statement.
@@ -395,6 +421,7 @@ def test_row_has_the_namespace_and_the_exact_token(db, worker, key):
 
 
 def test_every_key_of_a_set_is_fenced(db, worker, reference, key, force_release):
+    """A successor on either key makes the whole set stale."""
     keys = [f"{key}:b", f"{key}:a"]
     for taken in keys:
         worker.lock(",".join(keys))

@@ -76,7 +76,7 @@ def test_java_with_hikari_without_autocommit(db, workers, running, name, key):
     query = "SELECT balance FROM account"
     settings = ["schema public", f"connectionInitSql {query}", f"connectionTestQuery {query}"]
 
-    # Other tests need a worker with the ordinary pool.
+    # The command `pool` replaces the worker's pool, so withdraw the worker from the other tests.
     with contextlib.closing(running.pop((name, db))) as worker:
         for setting in ["poolName plain", *settings]:
             worker.call(f"pool {setting}")
@@ -87,10 +87,12 @@ def test_java_with_hikari_without_autocommit(db, workers, running, name, key):
 
 @pytest.mark.dialects("mysql")
 def test_spring_keeps_the_idle_limit_until_the_commit(db, workers, key):
+    """Spring runs callbacks between the body and the commit, and a holder can pause in one."""
     worker = workers("java-spring")
     worker.lock(key, lease=45)
     worker.begin()
 
+    # The query runs in a `beforeCommit` callback.
     worker.call("pause-before-commit")
     limit = worker.sql(db.show_limit)
     worker.commit()

@@ -1,4 +1,7 @@
-"""Runs the programs that need a database library: tests in Node.js and Go, and the C example."""
+"""Runs the fencing tests that are whole programs in other languages: Node.js, Go and C.
+
+Unlike a worker, each program runs its own scenario, so these tests only build and start it.
+"""
 
 import contextlib
 import os
@@ -57,6 +60,7 @@ def test_c_example(server, tmp_path):
     expected = Path("examples/expected/protected_resource.txt").read_text()
     assert re.sub(r"token \d+", "token N", output) == expected
 
+    # The table has the namespace, and the last token that the program printed.
     token = int(re.findall(r"token (\d+)", output)[-1])
     with contextlib.closing(sqlite3.connect(database)) as connection:
         rows = connection.execute("SELECT name, token FROM fairlock_fence").fetchall()

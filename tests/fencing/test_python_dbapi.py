@@ -90,12 +90,15 @@ def test_dbapi_stale_token_names_the_key(db, connection, server, key):
     binary = key.encode() + b"\xff\0'\\"
     with fairlock.Client(server, namespace=NAMESPACE) as client:
         with pytest.raises(fairlock.LockLost), client.lock_all([key, binary]) as lock:
+            # The first transaction claims both keys.
             with fairlock.dbapi.fenced(connection, lock):
                 pass
 
+            # Imitate a later holder of only the binary key.
             name = NAMESPACE.encode() + binary
             db.sql("UPDATE fairlock_fence SET token = token + 1 WHERE name = ?", name)
 
+            # This also loses the lock, so the enclosing block raises `LockLost` as it ends.
             with pytest.raises(fairlock.StaleToken) as error:
                 with fairlock.dbapi.fenced(connection, lock):
                     pytest.fail("the block ran")
@@ -105,6 +108,7 @@ def test_dbapi_stale_token_names_the_key(db, connection, server, key):
 
 @each_driver
 def test_dbapi_refusal_leaves_the_open_transaction(db, connection, lock):
+    # Autocommit is off, so this opens a transaction.
     deposit(connection)
     with refused(), fairlock.dbapi.fenced(connection, lock):
         pass
@@ -151,6 +155,7 @@ def test_dbapi_accepts_a_traced_connection(db, connection, lock):
 
 @only_postgresql
 def test_psycopg2_connection_in_its_own_with_block(db, lock):
+    """Inside `with connection`, psycopg2 ignores autocommit, on which the claim would rely."""
     with contextlib.closing(psycopg2.connect(db.url)) as connection, connection:
         with fairlock.dbapi.fenced(connection, lock):
             deposit(connection)
@@ -169,6 +174,7 @@ def test_lock_does_not_keep_a_connection_alive(db, lock):
 @pytest.mark.dialects("sqlite")
 def test_grant_claims_once_in_each_database(db, client, key):
     def enter(name):
+        """Run a fenced transaction on a new connection, with a new handle of the same grant."""
         with contextlib.closing(sqlite3.connect(name)) as connection:
             if name == ":memory:":
                 connection.execute(lock.fence_sql("sqlite").table)
@@ -176,6 +182,7 @@ def test_grant_claims_once_in_each_database(db, client, key):
                 with fairlock.dbapi.fenced(connection, inner):
                     pass
 
+    # The stale token at the end loses the lock.
     with pytest.raises(fairlock.LockLost), client.lock(key) as lock:
         # The in-memory databases have the same name, but each is new and needs its own claim.
         for name in db.path, ":memory:", ":memory:":
@@ -211,6 +218,7 @@ def test_mysql_snapshot_from_an_earlier_query(db, connection, client, reference,
 @only_pymysql
 @each_mode
 def test_pymysql_rolls_back_behind_an_unread_error(db, connection, autocommit, lock):
+    """An unbuffered cursor leaves the error unread, so the first attempt to roll back fails."""
     # The subquery returns too many rows, but only for the last row of the result.
     rows = "SELECT (SELECT 1 FROM seq_1_to_2 WHERE outer_rows.seq = 3) FROM seq_1_to_3 outer_rows"
 
@@ -220,6 +228,7 @@ def test_pymysql_rolls_back_behind_an_unread_error(db, connection, autocommit, l
             cursor.execute(rows)
             raise LookupError
 
+    # This would store the deposit if its transaction were still open.
     connection.commit()
     assert db.totals()["deposits"] == 0
     assert connection.get_autocommit() == autocommit
@@ -251,6 +260,7 @@ def test_mysql_stores_no_write_before_an_unread_failure(db, driver, autocommit, 
 @only_pymysql
 @each_mode
 def test_pymysql_reconnects_in_its_own_mode(db, connection, autocommit, lock):
+    """PyMySQL reconnects in the mode that was set last, which must not be the helper's."""
     with pytest.raises(pymysql.OperationalError), fairlock.dbapi.fenced(connection, lock):
         db.sql(f"KILL {connection.thread_id()}")
         deposit(connection)
@@ -265,10 +275,13 @@ def test_pymysql_reconnects_in_its_own_mode(db, connection, autocommit, lock):
 def test_pymysql_reconnects_in_its_own_mode_after_a_claim(
     db, connection, autocommit, client, key, reference, force_release, background
 ):
+    """The connection breaks during the claim, for which the helper turns autocommit on."""
+
     def kill_waiter():
         wait_for(db.has_waiters)
         db.sql(f"KILL {connection.thread_id()}")
 
+    # An earlier holder's open transaction makes the claim wait.
     earlier = reference()
     earlier.lock(key)
     earlier.begin()
