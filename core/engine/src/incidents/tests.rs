@@ -4,11 +4,18 @@ use super::*;
 use crate::record::UserId;
 use IncidentKind::{Denied, Expired, ForcedRelease, LoginFailed};
 use fairlock_protocol::NameRef;
+use std::num::NonZeroU64;
 
+/// The arbitrary key with which sources are hashed.
+const SEED: u64 = 1;
+/// The time of every incident, so that no log rate recovers during a test.
+const NOW: Time = Time(1);
 /// The number of incidents about holders that one source may log at once.
 const LOG_BURST: u64 = 100;
 /// A number of incidents that far exceeds [`LOG_BURST`].
 const MANY: u64 = 2000;
+/// The users of these tests, in the order of their IDs.
+const USERS: [&str; 3] = ["flood", "holder", "admin"];
 
 /// Returns an incident of a client that has no user.
 fn incident(kind: IncidentKind, key: &str, name: &str, address: &str) -> Incident {
@@ -16,22 +23,24 @@ fn incident(kind: IncidentKind, key: &str, name: &str, address: &str) -> Inciden
     Incident {
         key: Key::new(key.as_bytes()).ok(),
         client: Some(Arc::new(Owner::new(None, None, name, address))),
-        ..Incident::new(Time(1), kind)
+        ..Incident::new(NOW, kind)
     }
 }
 
-/// Returns an incident of a user's lock, whose client has a new name and host each time.
-///
-/// The user's ID is the length of its name, so different users need names of different lengths.
+/// Returns an incident of `user`, whose client has a different name and host for each `n`. The key
+/// is the user's name.
 fn of_user(kind: IncidentKind, user: &str, n: usize) -> Incident {
+    let index = USERS.iter().position(|known| *known == user);
+    let id = NonZeroU64::MIN.saturating_add(index.expect("a known user") as u64);
+    let login = Some((UserId(id), user));
+
     let name = format!("name-{n}");
-    let address = format!("host-{n}:1");
     let name = NameRef::parse(name.as_bytes()).expect("a name");
-    let login = std::num::NonZeroU64::new(user.len() as u64).map(|id| (UserId(id), user));
+    let address = format!("host-{n}:1");
     Incident {
         key: Key::new(user.as_bytes()).ok(),
         client: Some(Arc::new(Owner::new(None, login, name, &address))),
-        ..Incident::new(Time(1), kind)
+        ..Incident::new(NOW, kind)
     }
 }
 
@@ -51,11 +60,12 @@ fn omitted(incidents: &Incidents, kind: IncidentKind) -> u64 {
 
 #[test]
 fn keeps_the_latest_of_many_sources() {
+    /// The number of incidents beyond the capacity.
     const EXCESS: usize = 500;
-    /// The last incidents have one source, but are fewer than the 100 that make a source noisy.
-    const REPEATED: usize = 50;
+    /// The last incidents have one source, but stay within its share, so none of them is evicted.
+    const REPEATED: usize = SOURCE_SHARE / 2;
 
-    let mut incidents = Incidents::new(1);
+    let mut incidents = Incidents::new(SEED);
     for n in 0..CAPACITY + EXCESS {
         let name = format!("app-{}", n.min(CAPACITY + EXCESS - REPEATED));
         incidents.record(incident(Expired, "k", &name, "a:1"));
@@ -74,6 +84,9 @@ fn keeps_the_latest_of_many_sources() {
 #[test]
 fn flood_displaces_only_itself() {
     type Flood = fn(usize) -> Incident;
+    const ROUNDS: usize = 3;
+    const QUIET_KINDS: [IncidentKind; 2] = [Expired, Denied];
+
     // Floods from one user, one client name or one host, and failed logins from many hosts.
     let floods: [Flood; 5] = [
         |n| of_user(Expired, "flood", n),
@@ -83,11 +96,11 @@ fn flood_displaces_only_itself() {
         |n| incident(LoginFailed, "flood", "app", &format!("host-{n}:1")),
     ];
 
-    // A quiet client has two incidents before each of three floods.
     for flood in floods {
-        let mut incidents = Incidents::new(1);
-        for _ in 0..3 {
-            for kind in [Expired, Denied] {
+        // In each round, a quiet client has its incidents, and then a flood fills the history.
+        let mut incidents = Incidents::new(SEED);
+        for _ in 0..ROUNDS {
+            for kind in QUIET_KINDS {
                 let before = omitted(&incidents, kind);
                 incidents.record(incident(kind, "quiet", "app", "a:1"));
                 assert_eq!(omitted(&incidents, kind), before, "it is logged");
@@ -95,18 +108,26 @@ fn flood_displaces_only_itself() {
             (0..CAPACITY).for_each(|n| incidents.record(flood(n)));
         }
 
-        assert_eq!(count(&incidents, "quiet"), 6);
-        assert_eq!(count(&incidents, "flood"), CAPACITY - 6);
-        assert!(omitted(&incidents, flood(0).kind) >= 3 * CAPACITY as u64 - LOG_BURST);
+        // The history has all of the quiet client's incidents.
+        let quiet = ROUNDS * QUIET_KINDS.len();
+        assert_eq!(count(&incidents, "quiet"), quiet);
+        assert_eq!(count(&incidents, "flood"), CAPACITY - quiet);
+
+        // The log has at most one burst of the flood.
+        let flooded = (ROUNDS * CAPACITY) as u64;
+        assert!(omitted(&incidents, flood(0).kind) >= flooded - LOG_BURST);
     }
 }
 
 #[test]
 fn logs_every_forced_release_and_summarizes_the_rest() {
-    let mut incidents = Incidents::new(1);
+    let mut incidents = Incidents::new(SEED);
+
+    // No forced release is omitted, so no summary is due.
     (0..MANY).for_each(|_| incidents.record(incident(ForcedRelease, "k", "app", "a:1")));
     assert_eq!(incidents.poll_timeout(), None);
 
+    // Expirations beyond the burst are omitted, and counted until the summary.
     (0..MANY).for_each(|_| incidents.record(incident(Expired, "k", "app", "a:1")));
     let due = incidents.poll_timeout().expect("a summary");
     incidents.handle_timeout(Time(due.0 - 1));
@@ -117,10 +138,12 @@ fn logs_every_forced_release_and_summarizes_the_rest() {
     assert_eq!(incidents.poll_timeout(), None);
 }
 
+/// Any user can release its own locks by force, and could flood the log that way. Releasing another
+/// user's lock is privileged, and is always logged.
 #[test]
 fn limits_forced_releases_only_of_a_users_own_locks() {
     for (releaser, expected) in [("holder", MANY - LOG_BURST), ("admin", 0)] {
-        let mut incidents = Incidents::new(1);
+        let mut incidents = Incidents::new(SEED);
         for n in 0..MANY as usize {
             incidents.record(Incident {
                 by: of_user(ForcedRelease, releaser, n).client,

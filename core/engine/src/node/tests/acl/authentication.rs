@@ -9,32 +9,33 @@ fn password_checks_are_shared_and_cached() {
     let mut server = start();
 
     // Two logins with the same password wait for one check. So does the ping after each hello.
-    let clients = [(); 2].map(|()| hello(&mut server, "auth=app:pw\nP").0);
+    let first = hello(&mut server, "auth=app:pw\nP").client;
+    let second = hello(&mut server, "auth=app:pw\nP").client;
     assert_eq!(server.checks.len(), 1);
     run_checks(&mut server);
-    for client in clients {
+    for client in [first, second] {
         assert!(server.read(client).ends_with("\nP"));
     }
 
     // The result stays cached across a reload that keeps the password.
     server.input(Input::UsersReloaded(vec![user("app", "pw", &[])]));
-    assert_prefix(&hello(&mut server, "auth=app:pw").1, "H 1 ");
+    assert_prefix(&hello(&mut server, "auth=app:pw").reply, "H 1 ");
 
     // It is discarded when the password changes, so the next login waits for a check again.
     server.input(Input::UsersReloaded(vec![user("app", "new", &[])]));
-    assert_eq!(server.read(clients[0]), "E ? - auth credentials revoked");
-    assert_eq!(hello(&mut server, "auth=app:pw").1, "");
+    assert_eq!(server.read(first), "E ? - auth credentials revoked");
+    assert_eq!(hello(&mut server, "auth=app:pw").reply, "");
 }
 
 /// The result is cached, so a client that gave up on a slow check succeeds with its next login.
 #[test]
 fn password_check_outlasts_its_connection() {
     let mut server = start();
-    let (impatient, _) = hello(&mut server, "auth=app:pw");
+    let impatient = hello(&mut server, "auth=app:pw").client;
     server.input(Input::Closed(impatient));
 
     run_checks(&mut server);
-    assert_prefix(&hello(&mut server, "auth=app:pw").1, "H 1 ");
+    assert_prefix(&hello(&mut server, "auth=app:pw").reply, "H 1 ");
 }
 
 /// Both hellos arrive while no client counts towards the limit, but only one may be accepted.
@@ -44,8 +45,8 @@ fn connection_limit_applies_after_the_password_check() {
         config.users = Some(vec![user("app", "pw", &[])]);
         config.max_connections = 1;
     });
-    let first = hello(&mut server, "auth=app:pw").0;
-    let second = hello(&mut server, "auth=app:pw").0;
+    let first = hello(&mut server, "auth=app:pw").client;
+    let second = hello(&mut server, "auth=app:pw").client;
 
     run_checks(&mut server);
     assert_prefix(&server.read(first), "H 1 ");
@@ -89,9 +90,8 @@ fn removing_a_credential_closes_only_its_connections() {
         assert_eq!(server.read(old), "E ? - auth credentials revoked");
         assert_eq!(server.request(new, &format!("K k {token} 30")), "K k ok");
 
-        let (again, reply) = hello(&mut server, &format!("{auth}old"));
-        run_checks(&mut server);
-        assert_eq!(reply + &server.read(again), REJECTED);
+        let again = try_login(&mut server, &format!("{auth}old"));
+        assert_eq!(again.reply, REJECTED);
     }
 }
 
@@ -104,7 +104,7 @@ fn checks_are_padded_with_hashes_that_never_authenticate() {
     let mut server = Harness::start(|config| config.users = Some(users));
 
     for auth in ["auth=app:two", "auth=unknown:two", "auth=rotating:pw"] {
-        let (client, _) = hello(&mut server, auth);
+        let client = hello(&mut server, auth).client;
         // Every check has as many hashes as the user with the most.
         assert_eq!(server.checks[0].hashes.len(), 2);
         run_checks(&mut server);
@@ -137,8 +137,8 @@ fn malformed_hello_is_a_syntax_error() {
         "auth=sesame x",
         "auth=sesame #4711",
     ] {
-        let (_, reply) = hello(&mut server, &format!("{fields}\nH 1 auth=sesame\nA k 30 -"));
-
+        let lines = format!("{fields}\nH 1 auth=sesame\nA k 30 -");
+        let reply = hello(&mut server, &lines).reply;
         assert_prefix(&reply, "E H - syntax ");
 
         // The error must not quote any part of the line, which may belong to the secret.
@@ -154,7 +154,7 @@ fn malformed_hello_is_a_syntax_error() {
 #[test]
 fn decoy_hash_never_authenticates() {
     let mut server = start();
-    let (client, _) = hello(&mut server, "auth=unknown:pw\nA k 30 -");
+    let client = hello(&mut server, "auth=unknown:pw\nA k 30 -").client;
     assert_eq!(server.checks[0].password, server.checks[0].hashes[0]);
 
     run_checks(&mut server);
@@ -166,8 +166,8 @@ fn decoy_hash_never_authenticates() {
 #[test]
 fn reload_repeats_running_checks() {
     let mut server = start();
-    let (old, _) = hello(&mut server, "auth=app:pw");
-    let (new, _) = hello(&mut server, "auth=app:new");
+    let old = hello(&mut server, "auth=app:pw").client;
+    let new = hello(&mut server, "auth=app:new").client;
 
     server.input(Input::UsersReloaded(vec![user("app", "new", &[])]));
     run_checks(&mut server);
@@ -183,22 +183,27 @@ fn password_checks_are_bounded_per_network() {
     const CHECKS: usize = 64;
     /// The number of its connections that may wait for them.
     const WAITING: usize = 4096;
+    /// The number of networks that together exhaust the limits of the node.
+    const NETWORKS: usize = 4;
 
     for (distinct, limit) in [(true, CHECKS), (false, WAITING)] {
         let mut server = start();
-        for network in 0..5 {
-            let admitted = (0..=limit).filter(|host| {
+        for network in 0..=NETWORKS {
+            // One host more than the limit tries to log in. No check completes.
+            let mut admitted = 0;
+            for host in 0..=limit {
                 let client = server.connect_from(&format!("[1:{network}::{host}]:1"));
                 let password = if distinct { client.0 } else { 0 };
                 let reply = server.request(client, &format!("H 1 auth=app:{password}"));
-                if !reply.is_empty() {
+                if reply.is_empty() {
+                    admitted += 1;
+                } else {
                     assert_prefix(&reply, "E H - busy too many pending authentications");
                 }
-                reply.is_empty()
-            });
+            }
 
-            // Four networks exhaust the limits of the node.
-            assert_eq!(admitted.count(), if network < 4 { limit } else { 0 });
+            let expected = if network < NETWORKS { limit } else { 0 };
+            assert_eq!(admitted, expected, "network {network}");
         }
     }
 }

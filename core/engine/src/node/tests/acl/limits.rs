@@ -5,9 +5,14 @@ use super::*;
 /// A `max_memory` that one call of [`fill`] exceeds.
 const MAX_MEMORY: u64 = 65_536;
 
-/// Sends 200 requests, in which `{}` stands for a number, and returns the first error.
+/// Sends enough requests to exceed a memory limit, and returns the first error. In `request`, `{}`
+/// stands for the request's number.
 fn fill(server: &mut Harness, client: SocketId, request: &str) -> String {
-    let lines = (1..=200).map(|number| request.replace("{}", &number.to_string()));
+    // A request counts as more than 1000 bytes. A deferred one counts as more than 250, but its
+    // limit is an eighth of `MAX_MEMORY`.
+    const REQUESTS: usize = 200;
+
+    let lines = (1..=REQUESTS).map(|number| request.replace("{}", &number.to_string()));
     let replies = server.request(client, &Vec::from_iter(lines).join("\n"));
     let error = replies.lines().find(|reply| reply.starts_with("E "));
     error.expect("a request is rejected").to_owned()
@@ -32,21 +37,17 @@ fn restricted_user_gets_half_of_max_memory() {
         let root = login(&mut server, "auth=root:pw");
 
         // The limit covers all connections of the user.
-        let user_limit = " user's max_memory reached: 32768 bytes";
-        assert!(
-            fill(&mut server, app, request).ends_with(user_limit),
-            "{request}"
-        );
-        let reply = server.request(second, "A other 30 -");
-        assert!(reply.ends_with(user_limit));
+        let user_limit = format!(" user's max_memory reached: {} bytes", MAX_MEMORY / 2);
+        let error = fill(&mut server, app, request);
+        assert!(error.ends_with(&user_limit), "{request}: {error}");
+        let error = server.request(second, "A other 30 -");
+        assert!(error.ends_with(&user_limit), "{request}: {error}");
 
         // An unrestricted user can use the rest.
         server.acquire(root, "A other 30 -");
-        let reply = fill(&mut server, root, "A root{} 30 -");
-        assert!(
-            reply.ends_with(" busy max_memory reached: 65536 bytes"),
-            "{reply}"
-        );
+        let node_limit = format!(" busy max_memory reached: {MAX_MEMORY} bytes");
+        let error = fill(&mut server, root, "A root{} 30 -");
+        assert!(error.ends_with(&node_limit), "{request}: {error}");
 
         let hits = |limit| server.counters().limit(limit);
         assert!(hits(Limit::UserMemory) > 0);
@@ -75,10 +76,11 @@ fn reload_changes_user_limits() {
     let token = server.acquire(app, "A k 30 -");
     let limited = |bytes| {
         let app = user("app", "pw", &[Permission::Lock]);
-        Input::UsersReloaded(vec![app.with_limits(Some(bytes), Some(Millis(10_000)))])
+        let max_lease = Millis(10_000);
+        Input::UsersReloaded(vec![app.with_limits(Some(bytes), Some(max_lease))])
     };
 
-    // The first memory limit leaves no room for a second lock, and the next one does.
+    // A lock counts as more than 1000 bytes, so only the second limit leaves room for another.
     server.input(limited(1000));
     let reply = server.request(app, "A j 10 -");
     assert_eq!(reply, "E A j busy user's max_memory reached: 1000 bytes");
@@ -114,6 +116,13 @@ fn deferred_requests_are_bounded_per_user() {
     let b = login(&mut server, "auth=b:pw");
 
     // A user gets half of `max_memory`, and may defer a quarter of that.
-    assert!(fill(&mut server, a, "A k 30 0").ends_with(" exceed 8192 bytes"));
+    let limit = MAX_MEMORY / 2 / 4;
+    let error = fill(&mut server, a, "A k 30 0");
+    assert!(
+        error.ends_with(&format!(" exceed {limit} bytes")),
+        "{error}"
+    );
+
+    // Another user's request is still deferred, and so gets no reply yet.
     assert_eq!(server.request(b, "A k 30 0"), "");
 }

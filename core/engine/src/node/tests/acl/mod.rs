@@ -15,7 +15,7 @@ mod permissions;
 
 use super::harness::{DEFAULT_DISCOVERY_TIMEOUT, Harness, Pair, SETTLE, STARTUP, assert_prefix};
 use crate::acl::{Credential, Permission, User};
-use crate::cluster::Membership;
+use crate::cluster::{Membership, RESTART_GRACE};
 use crate::journal::{DiskQueue, Durability};
 use crate::metrics::Limit;
 use crate::secret::Secret;
@@ -46,17 +46,32 @@ fn run_checks(server: &mut Harness) {
     }
 }
 
-/// Connects and sends a hello. The reply is empty while the password check is pending.
-fn hello(server: &mut Harness, fields: &str) -> (SocketId, String) {
-    let client = server.connect();
-    let reply = server.request(client, &format!("H 1 {fields}"));
-    (client, reply)
+/// A new connection that has sent its hello.
+struct Hello {
+    client: SocketId,
+    /// The immediate reply, which is empty while a password check is pending.
+    reply: String,
 }
 
-/// Connects, completes any password check, and asserts that the hello is accepted.
-fn login(server: &mut Harness, fields: &str) -> SocketId {
-    let (client, reply) = hello(server, fields);
+/// Connects and sends a hello with `fields`. Further requests can follow them on new lines.
+fn hello(server: &mut Harness, fields: &str) -> Hello {
+    let client = server.connect();
+    let reply = server.request(client, &format!("H 1 {fields}"));
+    Hello { client, reply }
+}
+
+/// Like [`hello`], but completes any password check, so that the reply is final.
+fn try_login(server: &mut Harness, fields: &str) -> Hello {
+    let Hello { client, mut reply } = hello(server, fields);
     run_checks(server);
-    assert_prefix(&(reply + &server.read(client)), "H 1 ");
+    reply += &server.read(client);
+    Hello { client, reply }
+}
+
+/// Logs in, and asserts that the hello is accepted.
+#[track_caller]
+fn login(server: &mut Harness, fields: &str) -> SocketId {
+    let Hello { client, reply } = try_login(server, fields);
+    assert_prefix(&reply, "H 1 ");
     client
 }

@@ -4,13 +4,14 @@ use super::*;
 
 /// A token whose term, in the upper 32 bits, is far ahead of the node's.
 const FUTURE_TOKEN: u64 = 1000 << 32;
+/// An arbitrary client ID, which has 32 hexadecimal digits.
+const CLIENT_ID: &str = "11111111111111111111111111111111";
 
 #[test]
 fn client_ids_are_scoped_to_users() {
     let mut server = start();
-    let id = "1".repeat(32);
-    let root = login(&mut server, &format!("id={id} auth=root:pw"));
-    let app = login(&mut server, &format!("id={id} auth=app:pw"));
+    let root = login(&mut server, &format!("id={CLIENT_ID} auth=root:pw"));
+    let app = login(&mut server, &format!("id={CLIENT_ID} auth=app:pw"));
     let token = server.acquire(root, "A k 30 - #1");
 
     // With the same client ID, another user can neither retry, cancel nor release the grant.
@@ -45,21 +46,22 @@ fn only_users_that_may_lock_influence_discovery() {
     let known = first_run.acquire(client, "A k 30 -");
     let unknown = known + 1;
 
-    // After a restart, a client with a known token shortens that wait to 5 s, unless another
-    // client has a token that the journal lacks. A viewer's token has neither effect.
+    // After a restart, a client with a known token shortens that wait to `RESTART_GRACE`, unless
+    // another client has a token that the journal lacks. A viewer's token has neither effect.
     for (hellos, ends_early) in [
         (&[("viewer", known)][..], false),
         (&[("app", known), ("viewer", unknown)], true),
         (&[("app", known), ("app", unknown)], false),
     ] {
         let disk = first_run.disk.clone();
-        let server = &mut Harness::recover(config.clone(), Durability::Write, 1, disk);
+        let seed = 1;
+        let server = &mut Harness::recover(config.clone(), Durability::Write, seed, disk);
         for (name, seen) in hellos {
             login(server, &format!("seen={seen} auth={name}:pw"));
         }
 
-        // This is just after the shortened wait.
-        server.advance(6000);
+        // Stop a second after the shortened wait, which is long before the full one ends.
+        server.advance(RESTART_GRACE.0 + 1000);
         assert_eq!(server.node.engine().is_active(), ends_early, "{hellos:?}");
     }
 }
@@ -79,16 +81,18 @@ fn deferred_request_uses_reloaded_permissions() {
 
 #[test]
 fn reload_interrupts_listing() {
+    /// Listing this many keys takes many steps, each of 64 rows.
+    const KEYS: usize = 1000;
+
     let mut server = start();
     let client = login(&mut server, "auth=root:pw");
-    // The listing of these keys takes many steps, each of 64 rows.
-    for key in 0..1000 {
+    for key in 0..KEYS {
         server.acquire(client, &format!("A {key} 30 -"));
     }
 
     // The blocked socket stalls the listing, and the user loses its permissions meanwhile.
     server.set_window(client, Some(0));
-    server.request(client, "L - 1000");
+    server.request(client, &format!("L - {KEYS}"));
     server.input(Input::UsersReloaded(vec![user("root", "pw", &[])]));
 
     server.set_window(client, None);
@@ -123,27 +127,34 @@ fn replicated_state_changes_only_with_permission() {
     });
     pair.run(STARTUP);
 
-    // One grant is held, and another has expired.
+    // One grant is held, and another has outlasted its lease of 1 ms.
     let server = &mut pair.nodes[0];
-    let id = "1".repeat(32);
-    let app = login(server, &format!("id={id} auth=app:pw"));
+    let app = login(server, &format!("id={CLIENT_ID} auth=app:pw"));
     let token = server.acquire(app, "A k 30 - #1");
     let stale = server.acquire(app, "A expired 0.001 -");
     server.advance(2);
 
-    // No request of a viewer with the same client ID adds a record to the log.
+    // A viewer logs in with the same client ID and a future token.
     let before = server.node.log().last();
-    let fields = format!("id={id} seen={FUTURE_TOKEN} auth=viewer:pw");
+    let fields = format!("id={CLIENT_ID} seen={FUTURE_TOKEN} auth=viewer:pw");
     let viewer = login(server, &fields);
-    let mut lines = vec!["C k #1.1\nC free #2.1\nA k 30 - #3.1\nA free 30 0".to_owned()];
-    lines.push("I k\nW k 1\nB k 1\nL - 1\nO free - #4\nC free #4.1\nG list\nS".to_owned());
+
+    // Neither that nor any of its requests adds a record to the log.
+    let mut lines = vec![
+        // Cancellations and acquires.
+        "C k #1.1\nC free #2.1\nA k 30 - #3.1\nA free 30 0".to_owned(),
+        // Queries, and an observer that is then cancelled.
+        "I k\nW k 1\nB k 1\nL - 1\nO free - #4\nC free #4.1\nG list\nS".to_owned(),
+    ];
     for grant in [format!("k {token}"), format!("expired {stale}")] {
-        lines.push(format!(
-            "R {grant}\nR {grant} force=1\nK {grant} 60\nD {grant} 60 #5.1"
-        ));
+        // Releases, a renewal and an attach.
+        lines.push(format!("R {grant}\nR {grant} force=1"));
+        lines.push(format!("K {grant} 60\nD {grant} 60 #5.1"));
     }
     for line in lines {
-        assert!(!server.request(viewer, &line).contains("syntax"), "{line}");
+        // A malformed request would add no record either, and so prove nothing.
+        let replies = server.request(viewer, &line);
+        assert!(!replies.contains("syntax"), "{line}");
         assert_eq!(server.node.log().last(), before, "{line}");
     }
 
@@ -166,6 +177,8 @@ fn observers_and_holder_listings_need_inspect() {
     let users = ["app", "root"].map(|name| user(name, "pw", &[Permission::Lock]));
     server.input(Input::UsersReloaded(users.into()));
     assert_prefix(&server.read(root), "E O k denied #1 ");
+
+    // It is not notified of a later change.
     server.acquire(app, "A k 30 -");
     assert_eq!(server.read(root), "");
 }
