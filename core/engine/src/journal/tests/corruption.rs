@@ -6,9 +6,13 @@ use crate::journal::format::SECTOR_BYTES;
 const SEGMENT: FileId = FileId::Segment(1);
 const SNAPSHOT: FileId = FileId::Snapshot(1);
 
+/// The number of entries in a segment. It is small, because some tests damage every byte in turn.
+const ENTRIES: u32 = 8;
+
 /// Returns a node with `entries` after its snapshot, and the position at each segment length.
 fn populate(durability: Durability, entries: u32) -> (Harness, BTreeMap<usize, Position>) {
-    let mut node = Harness::with_keys(durability, 5);
+    let mut node = Harness::with_keys(durability, HELD_KEYS);
+    // The term is arbitrary. It adds a term file to the files that the tests damage.
     node.journal.persist_term(18_000_000);
 
     let mut ends = BTreeMap::from([(node.disk.files()[&SEGMENT].len(), node.position)]);
@@ -34,7 +38,7 @@ fn recover_edited(
 
 #[test]
 fn truncation_is_tolerated_only_after_the_snapshot() {
-    let (node, ends) = populate(Durability::Write, 8);
+    let (node, ends) = populate(Durability::Write, ENTRIES);
     for (file, bytes) in node.disk.files() {
         for len in 0..bytes.len() {
             // A truncated segment recovers its last complete entry. Other files must be whole.
@@ -53,7 +57,7 @@ fn truncation_is_tolerated_only_after_the_snapshot() {
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn bit_flip_is_tolerated_only_in_the_last_frame() {
-    let (node, ends) = populate(Durability::Write, 8);
+    let (node, ends) = populate(Durability::Write, ENTRIES);
     let (last_frame, previous) = ends.into_iter().nth_back(1).unwrap();
 
     for (file, bytes) in node.disk.files() {
@@ -67,11 +71,14 @@ fn bit_flip_is_tolerated_only_in_the_last_frame() {
 
 #[test]
 fn error_names_file_and_offset() {
-    let (node, ends) = populate(Durability::Write, 8);
-    let offset = *ends.keys().nth(3).unwrap();
+    const FRAME_HEADER_BYTES: usize = 12;
 
-    // Damage the body of a frame in the middle of the segment, past its header of 12 bytes.
-    let error = recover_edited(&node, SEGMENT, |bytes| bytes[offset + 15] ^= 1).unwrap_err();
+    // Damage the body of a frame in the middle of the segment.
+    let (node, ends) = populate(Durability::Write, ENTRIES);
+    let offset = *ends.keys().nth(ends.len() / 2).unwrap();
+    let body = offset + FRAME_HEADER_BYTES;
+    let error = recover_edited(&node, SEGMENT, |bytes| bytes[body] ^= 1).unwrap_err();
+
     let reason = "invalid data followed by valid records";
     assert_eq!(
         error.to_string(),
@@ -82,33 +89,34 @@ fn error_names_file_and_offset() {
 /// After a power loss, a file can have its new length without its new data.
 #[test]
 fn trailing_zeros_are_ignored() {
-    let (node, _) = populate(Durability::Write, 8);
-    assert_eq!(
-        recover_edited(&node, SEGMENT, |bytes| bytes.extend([0; 5000])),
-        Ok(node.position)
-    );
+    let (node, _) = populate(Durability::Write, ENTRIES);
+    let zeros = [0; 10 * SECTOR_BYTES];
+    let result = recover_edited(&node, SEGMENT, |bytes| bytes.extend(zeros));
+    assert_eq!(result, Ok(node.position));
 }
 
 #[test]
 fn zeroed_sector_is_tolerated_only_if_unsynced() {
+    /// The frames of this many entries extend well beyond the second sector.
+    const MANY_ENTRIES: u32 = 40;
+
     let erase_second_sector = |bytes: &mut Vec<u8>| bytes[SECTOR_BYTES..2 * SECTOR_BYTES].fill(0);
 
     // Without fsyncs, a power loss can leave such a hole. The log then ends before it.
-    // The frames of 40 entries extend well beyond the second sector.
-    let (node, ends) = populate(Durability::Write, 40);
+    let (node, ends) = populate(Durability::Write, MANY_ENTRIES);
     let (_, &before_hole) = ends.range(..=SECTOR_BYTES).next_back().unwrap();
     let result = recover_edited(&node, SEGMENT, erase_second_sector);
     assert_eq!(result, Ok(before_hole));
 
     // With fsyncs, the later frames show that the missing ones were durable.
-    let (node, _) = populate(Durability::Fsync, 40);
+    let (node, _) = populate(Durability::Fsync, MANY_ENTRIES);
     let error = recover_edited(&node, SEGMENT, erase_second_sector).unwrap_err();
     assert!(error.to_string().ends_with("fsynced records are missing"));
 }
 
 #[test]
 fn missing_file_is_rejected() {
-    let mut node = Harness::with_keys(Durability::Write, 5);
+    let mut node = Harness::with_keys(Durability::Write, HELD_KEYS);
     // The restart writes a second snapshot and segment.
     node.restart();
     node.settle();
@@ -160,11 +168,8 @@ fn other_node_is_rejected() {
 
     // The restart stores the node's name in the new files.
     node.config.node = Some("a:1".to_owned());
-    assert_eq!(
-        node.restart(),
-        node.position,
-        "a single node can join a cluster"
-    );
+    let recovered = node.restart();
+    assert_eq!(recovered, node.position, "a single node can join a cluster");
     node.settle();
 
     // Neither a single node nor another member accepts them.
@@ -173,38 +178,5 @@ fn other_node_is_rejected() {
         node.config.node = other;
         let error = node.recover(&files).unwrap_err();
         assert!(matches!(error.problem, FormatError::OtherNode(owner, _) if owner == "a:1"));
-    }
-}
-
-/// A Raft node can start in a directory that has no state of the other mode (Raft mode 14).
-#[test]
-fn only_a_term_or_an_entry_counts_as_state() {
-    let changes: [fn(&mut Harness); 2] = [|node| node.journal.persist_term(1), Harness::promote];
-    for change in changes {
-        let mut node = Harness::new(config(Durability::Write));
-
-        // The restart loses the unwritten first entry, and creates files for an empty table.
-        assert_eq!(node.restart(), Position::default());
-        node.settle();
-        assert!(holds_no_state(None, &node.disk.files()));
-
-        change(&mut node);
-        node.settle();
-        assert!(!holds_no_state(None, &node.disk.files()));
-    }
-}
-
-#[test]
-fn wall_clock_affects_ages_but_not_leases() {
-    let node = Harness::with_keys(Durability::Write, 1);
-
-    // The wall clock counts whole seconds, so a difference of 61 proves an age of only 60 s.
-    // A clock that has gone back proves none.
-    for (wall, age) in [(START.wall + 61, 60_000), (START.wall - 500, 0), (0, 0)] {
-        let now = Now { wall, ..START };
-        let recovered = recover(node.config.clone(), now, &node.disk.files()).unwrap();
-        let table = recovered.table;
-        let grant = table.grants(now.time).next().unwrap();
-        assert_eq!((grant.remaining, grant.age), (LEASE, Millis(age)));
     }
 }

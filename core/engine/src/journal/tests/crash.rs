@@ -3,10 +3,19 @@
 use super::*;
 use fastrand::Rng;
 
+// The size of the random tests, which only trades run time for coverage.
+const WORKLOADS: u64 = 30;
 const STEPS: usize = 400;
 
+/// The number of keys that a workload toggles. They are few, so that releases are frequent too.
+const KEYS: u32 = 12;
+/// The first interrupted start that prunes. It recovers the temporary snapshot of the second start,
+/// and finds that of the first.
+const FIRST_PRUNING_START: u32 = 3;
+
+/// Runs the random workloads, on a disk that suffers any of `faults` from time to time.
 fn run_all(durability: Durability, faults: &[Fault]) {
-    for seed in fairlock_test_seeds::seeds(0..30) {
+    for seed in fairlock_test_seeds::seeds(0..WORKLOADS) {
         println!("FAIRLOCK_SEED={seed}");
         Workload::new(durability, seed).run(faults);
     }
@@ -30,6 +39,7 @@ impl Workload {
     fn new(durability: Durability, seed: u64) -> Self {
         Self {
             node: Harness::new(JournalConfig {
+                // A handful of entries reach this, so a workload has many compactions.
                 compaction_bytes: 400,
                 ..config(durability)
             }),
@@ -41,6 +51,7 @@ impl Workload {
         }
     }
 
+    /// Runs the workload, and checks after every step what a crash at that moment would leave.
     fn run(mut self, faults: &[Fault]) {
         for _ in 0..STEPS {
             self.step(faults);
@@ -50,7 +61,8 @@ impl Workload {
             self.acknowledge();
 
             self.check_kill(self.node.after_kill());
-            assert!(self.node.after_power_loss(self.rng.u64(..)) >= self.synced);
+            let seed = self.rng.u64(..);
+            assert!(self.node.after_power_loss(seed) >= self.synced);
         }
 
         // The journal recovers once the faults end.
@@ -63,6 +75,7 @@ impl Workload {
         }
         assert!(node.journal.is_healthy());
 
+        // A graceful shutdown makes everything durable.
         node.journal.close();
         node.settle();
         assert!(node.journal.is_closed());
@@ -75,6 +88,8 @@ impl Workload {
 
     /// Checks recovery from a kill in the middle of `job`, and then submits it.
     fn run_job(&mut self, job: DiskJob) {
+        // A node that rejects grants may discard its journal only once no key is held. The earlier
+        // grants then no longer have to survive.
         let discards_journal = matches!(
             job.operations[..],
             [FileOperation::Rename(_, FileId::Discarded(_))]
@@ -84,73 +99,88 @@ impl Workload {
             self.grants_ended = true;
             self.acknowledge();
         }
+        self.may_be_empty |= self.node.journal.is_failed();
 
         let mut torn = self.node.disk.clone();
         torn.kill_during(job.clone(), self.rng.u64(..));
-        self.may_be_empty |= self.node.journal.is_failed();
         self.check_kill(self.node.recover(&torn.files()).unwrap());
 
         self.node.submit(job);
         self.acknowledge();
     }
 
-    /// Performs one random action. The ranges are percentages.
+    /// Performs one random action. The ranges are percentages. Most steps advance the disk, because
+    /// a snapshot takes many operations.
     fn step(&mut self, faults: &[Fault]) {
+        /// A replacement has fewer keys than this.
+        const REPLACEMENT_KEYS: u32 = 8;
+        /// One such wait ends a retry delay, and two exceed [`STALL_TIMEOUT`].
+        const WAIT: Millis = Millis(RETRY_DELAY.0 + 1000);
+
         let node = &mut self.node;
         let rng = &mut self.rng;
 
         match rng.u8(..100) {
-            0 => node.replace(rng.u32(..8)),
+            0 => node.replace(rng.u32(..REPLACEMENT_KEYS)),
             1 | 2 => {
-                if rng.bool() {
+                let loses_power = rng.bool();
+                if loses_power {
                     node.disk.power_loss(rng.u64(..));
                 }
-                self.written = self.written.min(node.restart());
+
+                // The crash may have lost entries, which no later recovery can bring back.
+                let recovered = node.restart();
+                self.written = self.written.min(recovered);
                 node.promote();
             }
             3 => node.disk.set_fault(rng.choice(faults).copied()),
             4..=8 => node.disk.set_fault(None),
-            // This exceeds the journal's retry delay of 5 s.
-            9..=12 => node.now.time = node.now.time.after(Millis(6000)),
-            13..=35 => node.toggle(rng.u32(..12)),
-            _ => {
-                let queue = if rng.u8(..3) == 0 {
-                    DiskQueue::Sync
-                } else {
-                    DiskQueue::Snapshot
-                };
-                if let Some(completion) = node.disk.step(queue) {
-                    node.journal.complete(node.now, completion);
-                }
-            }
+            9..=12 => node.now.time = node.now.time.after(WAIT),
+            13..=35 => node.toggle(rng.u32(..KEYS)),
+            _ => match rng.u8(..3) {
+                0 => node.step(DiskQueue::Sync),
+                _ => node.step(DiskQueue::Snapshot),
+            },
         }
     }
 
     /// Updates the positions that must survive, as if every reply that the journal allows had been
     /// sent.
     fn acknowledge(&mut self) {
-        let node = &self.node;
-        let at = |index| {
-            let position = Position {
-                index,
-                ..node.position
-            };
-            node.history.contains_key(&position).then_some(position)
-        };
+        let journal = &self.node.journal;
 
-        self.grants_ended &= node.journal.is_failed();
+        // The end of a failure makes grants possible again.
+        if !journal.is_failed() {
+            self.grants_ended = false;
+        }
+
         if self.grants_ended {
             self.synced = Position::default();
-        } else if node.journal.durability() == Durability::Fsync {
-            self.synced = at(node.journal.synced_index()).unwrap_or(self.synced);
+        } else if journal.durability() == Durability::Fsync
+            && let Some(position) = self.position_in_term(journal.synced_index())
+        {
+            self.synced = position;
         }
 
-        if node.journal.rejects_grants() {
+        // A node that rejects grants keeps only what it has fsynced.
+        if journal.rejects_grants() {
             self.written = self.synced;
-        } else if let Some(position) = at(node.journal.written_index()) {
+        } else if let Some(position) = self.position_in_term(journal.written_index()) {
             self.written = position;
-            self.may_be_empty = node.journal.is_failed();
+            self.may_be_empty = journal.is_failed();
         }
+    }
+
+    /// Returns the position of the entry at `index`, or `None` if the current term has none there.
+    fn position_in_term(&self, index: u64) -> Option<Position> {
+        let position = Position {
+            index,
+            ..self.node.position
+        };
+        self.node
+            .history
+            .contains_key(&position)
+            .then_some(position)
     }
 
     /// Checks that a recovery after SIGKILL has lost nothing that was acknowledged.
@@ -201,14 +231,19 @@ fn synced_entries_survive_disk_errors() {
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn compaction_survives_power_loss_at_every_step() {
+    /// A compaction has many unsynced files and renames at once, and so more possible outcomes.
+    const SEEDS: u64 = 4 * POWER_LOSSES;
+
     for durability in [Durability::Write, Durability::Fsync] {
         let mut node = Harness::before_compaction(durability);
         let compacted = node.position.index;
-        let mut keys = (0..12).cycle();
 
         // Each round advances the compaction by one file operation per queue.
-        loop {
+        for key in (0..KEYS).cycle() {
             node.run(&[]);
+
+            // Even without fsyncs of grants, the old segment's entries must be durable by the time
+            // it is removed.
             let is_replaced = !node.disk.files().contains_key(&FileId::Segment(1));
             let required = match durability {
                 Durability::Fsync => node.journal.synced_index(),
@@ -216,27 +251,21 @@ fn compaction_survives_power_loss_at_every_step() {
                 _ => 0,
             };
 
-            for seed in 0..200 {
-                let mut disk = node.disk.clone();
-                disk.power_loss(seed);
-                let files = disk.files();
+            for seed in 0..SEEDS {
+                let files = node.files_after_power_loss(seed);
                 assert!(node.recover(&files).unwrap().index >= required);
                 // The next term, and with it every new token, exceeds this one.
-                let recovered = recover(node.config.clone(), START, &files).unwrap();
-                assert_eq!(recovered.term, Some(1));
+                assert_eq!(node.recover_term(&files), Some(1));
             }
             if is_replaced {
                 break;
             }
 
             // The snapshot overlaps these entries.
-            node.toggle(keys.next().unwrap());
+            node.toggle(key);
             node.run(&[]);
-            for queue in [DiskQueue::Sync, DiskQueue::Snapshot] {
-                if let Some(completion) = node.disk.step(queue) {
-                    node.journal.complete(node.now, completion);
-                }
-            }
+            node.step(DiskQueue::Sync);
+            node.step(DiskQueue::Snapshot);
         }
     }
 }
@@ -244,45 +273,58 @@ fn compaction_survives_power_loss_at_every_step() {
 /// A node in a crash loop must neither fill its disk nor lose an fsynced grant.
 #[test]
 fn interrupted_starts_leave_few_snapshots() {
+    /// Every so many starts, one is that of a standby, which receives a new table.
+    const STANDBY_PERIOD: u32 = 5;
+    /// Enough operations on the sync queue for a standby to finish its pruning.
+    const STANDBY_OPERATIONS: u32 = 10;
+    /// The other starts take turns to run this many operations on the sync queue before the kill.
+    const OPERATIONS: [u32; 7] = [0, 2, 4, 6, 8, 10, 12];
+    /// Both cycles repeat together after this many starts.
+    const STARTS: u32 = STANDBY_PERIOD * OPERATIONS.len() as u32;
+    /// The durable snapshot, the temporary one that a start recovers, and the one that it writes.
+    const MAX_SNAPSHOTS: usize = 3;
+    /// Fewer than [`POWER_LOSSES`], because they are tried after every operation.
+    const SEEDS: u64 = 20;
+
     for durability in [Durability::Write, Durability::Fsync] {
-        let mut node = Harness::with_keys(durability, 5);
+        let mut node = Harness::with_keys(durability, HELD_KEYS);
         let mut synced = node.position;
 
-        // The cycles of five and of seven starts below repeat together after 35.
-        for start in 0..35 {
-            assert_eq!(node.restart(), node.position);
+        for start in 0..STARTS {
+            // Each start recovers everything, and grants another key.
+            let recovered = node.restart();
+            assert_eq!(recovered, node.position);
             node.promote();
-            node.toggle(100 + start);
+            node.toggle(FREE_KEY + start);
             node.run(&[]);
 
-            // Every fifth start is that of a standby, which receives a new table.
-            let is_standby = start % 5 == 4;
+            let is_standby = (start + 1).is_multiple_of(STANDBY_PERIOD);
             if is_standby {
-                node.replace(4);
+                node.replace(HELD_KEYS);
             }
 
-            // Each start is killed at another point, and always before its snapshot's rename.
-            let operations = if is_standby { 10 } else { start % 7 * 2 };
+            let operations = if is_standby {
+                STANDBY_OPERATIONS
+            } else {
+                OPERATIONS[start as usize % OPERATIONS.len()]
+            };
             for _ in 0..operations {
                 node.run(&[]);
-                if let Some(completion) = node.disk.step(DiskQueue::Sync) {
-                    node.journal.complete(node.now, completion);
-                }
+                node.step(DiskQueue::Sync);
 
-                // Such a grant depends on the temporary snapshot of an earlier start.
-                if durability == Durability::Fsync
-                    && node.journal.synced_index() == node.position.index
-                {
+                // A grant that is synced now depends on the temporary snapshot of an earlier start.
+                let is_synced = node.journal.synced_index() == node.position.index;
+                if durability == Durability::Fsync && is_synced {
                     synced = node.position;
                 }
-                assert!((0..20).all(|seed| node.after_power_loss(seed) >= synced));
+                assert!((0..SEEDS).all(|seed| node.after_power_loss(seed) >= synced));
             }
 
+            // The snapshot is never renamed, because the fsync that must come first is stalled.
             node.run(&[DiskQueue::Snapshot]);
-            // Without pruning, every start would leave one more temporary snapshot.
             let files = node.disk.files().into_keys();
             let snapshots = files.filter(|file| !matches!(file, FileId::Segment(_)));
-            assert!(snapshots.count() <= 3);
+            assert!(snapshots.count() <= MAX_SNAPSHOTS);
         }
     }
 }
@@ -291,27 +333,27 @@ fn interrupted_starts_leave_few_snapshots() {
 /// and replies must not wait for them.
 #[test]
 fn pruning_snapshots_delays_no_reply() {
-    let mut node = Harness::with_keys(Durability::Write, 5);
+    let mut node = Harness::with_keys(Durability::Write, HELD_KEYS);
     let mut pruned = false;
 
-    // Each start leaves a temporary snapshot, which a later one prunes.
-    for start in 0..4 {
+    // Each start leaves a temporary snapshot. The last two starts have one to prune.
+    for start in 1..=FIRST_PRUNING_START + 1 {
         node.restart();
         node.promote();
-        node.toggle(100 + start);
+        node.toggle(FREE_KEY + start);
 
         while let Some(job) = node.poll_job() {
             let is_fsync = |operation: &_| matches!(operation, FileOperation::Sync(_));
             assert!(job.queue != DiskQueue::Inline || !job.operations.iter().any(is_fsync));
 
             // Pruning begins with an fsync of the recovered snapshot.
-            pruned |= matches!(
-                job.operations[..],
-                [FileOperation::Sync(FileId::TempSnapshot(_))]
-            );
+            if let [FileOperation::Sync(FileId::TempSnapshot(_))] = job.operations[..] {
+                pruned = true;
+            }
             node.submit(job);
         }
 
+        // The grant counts as written, although no background job has run.
         assert_eq!(node.journal.written_index(), node.position.index);
         node.run(&[DiskQueue::Snapshot]);
     }
@@ -321,32 +363,36 @@ fn pruning_snapshots_delays_no_reply() {
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn term_write_is_atomic_and_durable() {
+    const OLD: u32 = 7;
+    const NEW: u32 = 8;
+
     let mut node = Harness::with_keys(Durability::Write, 0);
-    node.journal.persist_term(7);
+    node.journal.persist_term(OLD);
     node.settle();
 
-    node.journal.persist_term(8);
+    node.journal.persist_term(NEW);
     node.run(&[]);
     assert!(node.disk.is_busy(DiskQueue::Term));
 
     // A power loss leaves either term, and the new one once its write is complete.
     while node.disk.is_busy(DiskQueue::Term) {
-        let done = node.disk.step(DiskQueue::Term).is_some();
-        for seed in 0..50 {
-            let mut disk = node.disk.clone();
-            disk.power_loss(seed);
-            let recovered = recover(node.config.clone(), START, &disk.files()).unwrap();
-            let term = recovered.term;
-            assert!(term == Some(8) || (term == Some(7) && !done), "{term:?}");
+        node.step(DiskQueue::Term);
+        let done = !node.disk.is_busy(DiskQueue::Term);
+        for seed in 0..POWER_LOSSES {
+            let term = node.recover_term(&node.files_after_power_loss(seed));
+            assert!(
+                term == Some(NEW) || (term == Some(OLD) && !done),
+                "{term:?}"
+            );
         }
     }
 }
 
 #[test]
 fn pruning_that_times_out_and_then_fails_is_one_failure() {
-    let mut node = Harness::with_keys(Durability::Fsync, 5);
+    let mut node = Harness::with_keys(Durability::Fsync, HELD_KEYS);
     // Interrupted starts leave temporary snapshots to prune.
-    for _ in 0..3 {
+    for _ in 0..FIRST_PRUNING_START {
         node.restart();
         node.promote();
         node.run(&[DiskQueue::Snapshot]);

@@ -18,6 +18,10 @@ use std::sync::Arc;
 const NODE: &str = "127.0.0.1:7421";
 const TERM: u32 = 7;
 const WALL: u32 = 900;
+/// The index at which the stored snapshot was taken. One entry follows it.
+const SNAPSHOT_INDEX: u64 = 40;
+/// The number of the stored snapshot and of its segment.
+const FILE_NUMBER: u64 = 2;
 /// An extra file in the stored directory. It has the table that recovery must produce, as records.
 const EXPECTED: &str = "expected-table";
 
@@ -25,6 +29,7 @@ fn key(text: &str) -> Key {
     Key::new(text.as_bytes()).unwrap()
 }
 
+/// Returns a token of [`TERM`], which takes the upper 32 bits.
 fn token(counter: u64) -> Token {
     Token::new(u64::from(TERM) << 32 | counter).unwrap()
 }
@@ -78,9 +83,15 @@ fn modes() -> [Mode; 3] {
     [Mode::Exclusive, Mode::Shared, permit]
 }
 
-/// A valid history with every type of record: those of a snapshot, and those that follow it.
+/// A valid history with every type of record.
+struct History {
+    snapshot: Vec<Record>,
+    /// The records that follow the snapshot.
+    changes: Vec<Record>,
+}
+
 #[rustfmt::skip]
-fn history() -> [Vec<Record>; 2] {
+fn history() -> History {
     let [exclusive, shared, permit] = modes();
     let client = ClientId([2; 16]);
     let user = owner().user;
@@ -123,7 +134,7 @@ fn history() -> [Vec<Record>; 2] {
         Record::Outranked { key: key("doc"), token: token(3) },
     ];
 
-    [snapshot, changes]
+    History { snapshot, changes }
 }
 
 fn encode(records: &[Record]) -> Vec<u8> {
@@ -142,40 +153,47 @@ fn position(index: u64) -> Position {
     }
 }
 
-/// Returns a data directory with a snapshot at index 40, and a segment with one more entry.
+/// Returns a data directory with a snapshot, a segment with one more entry, and a term file.
 fn create_directory() -> Tree {
-    let [records, changes] = history();
+    let history = history();
     let mut engine = Engine::new(EngineConfig::default(), 1);
-    engine.apply(START.time, &encode(&records)).unwrap();
+    engine
+        .apply(START.time, &encode(&history.snapshot))
+        .unwrap();
 
-    let mut snapshot = encode_header(Some(NODE), position(40));
+    let mut snapshot = encode_header(Some(NODE), position(SNAPSHOT_INDEX));
+    // A segment has the same header as its snapshot.
     let mut segment = snapshot.clone();
 
     // With the smallest chunks, the shard of every key is part of the file.
     let mut cursor = SnapshotCursor::default();
-    let index = 40;
+    let index = SNAPSHOT_INDEX;
     let wall = WALL;
     while let Some(chunk) = cursor.next_chunk(engine.table(), START.time, 1) {
         JournalFrame::Chunk { index, wall }.encode(&chunk, &mut snapshot);
     }
 
     let entry = JournalFrame::Entry {
-        position: position(41),
+        position: position(SNAPSHOT_INDEX + 1),
         wall,
-        synced: 39,
+        synced: SNAPSHOT_INDEX - 1,
     };
-    entry.encode(&encode(&changes), &mut segment);
+    entry.encode(&encode(&history.changes), &mut segment);
 
     let mut tree = Tree::from([
         (FileId::Term.to_string(), encode_term(TERM + 1)),
-        (format!("journal/{}", FileId::Snapshot(2)), snapshot),
-        (format!("journal/{}", FileId::Segment(2)), segment),
+        (
+            format!("journal/{}", FileId::Snapshot(FILE_NUMBER)),
+            snapshot,
+        ),
+        (format!("journal/{}", FileId::Segment(FILE_NUMBER)), segment),
     ]);
     tree.insert(EXPECTED.to_owned(), encode(&recover_directory(&tree)));
     tree
 }
 
-/// Recovers a directory of [`create_directory`], and returns its table as records.
+/// Recovers a directory of [`create_directory`], checks its term, position and counts, and returns
+/// its table as records.
 fn recover_directory(tree: &Tree) -> Vec<Record> {
     let files = tree.iter().filter(|(name, _)| *name != EXPECTED);
     let files = files.map(|(name, bytes)| match name.strip_prefix("journal/") {
@@ -190,7 +208,7 @@ fn recover_directory(tree: &Tree) -> Vec<Record> {
     let recovered = recover(config, START, &files.collect()).unwrap();
 
     assert_eq!(recovered.term, Some(TERM + 1));
-    assert_eq!(recovered.position, position(41));
+    assert_eq!(recovered.position, position(SNAPSHOT_INDEX + 1));
 
     // The history leaves one holder on each of its three keys, and the last waiter for `job`.
     assert_eq!(recovered.table.held(), 3);
@@ -209,8 +227,9 @@ fn data_directories_are_recovered() {
 
 #[test]
 fn records_are_unchanged() {
+    let History { snapshot, changes } = history();
     let mut samples = Samples::default();
-    samples.add_enum("Record", history().concat());
+    samples.add_enum("Record", [snapshot, changes].concat());
     samples.add_enum("Mode", modes());
     samples.add_enum("EndReason", [EndReason::Released, EndReason::Expired]);
 

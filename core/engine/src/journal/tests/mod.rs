@@ -2,7 +2,9 @@
 
 mod corruption;
 mod crash;
+mod disk_errors;
 mod golden;
+mod restart;
 mod writer;
 
 use super::format::FormatError;
@@ -20,6 +22,25 @@ const START: Now = Now {
     time: Time(1 << 40),
     wall: 1000,
 };
+
+/// The number of keys that a node holds, in tests for which it does not matter.
+const HELD_KEYS: u32 = 5;
+/// This key and all higher ones are free in a new node, so toggling one is a grant.
+const FREE_KEY: u32 = 100;
+
+/// The time after which the journal counts a pending job as failed.
+const STALL_TIMEOUT: Millis = Millis(10_000);
+/// The time between a failed job and its retry.
+const RETRY_DELAY: Millis = Millis(5000);
+
+/// A compaction threshold that a few entries reach.
+const COMPACTION_BYTES: u64 = 1000;
+/// Enough entries to exceed [`COMPACTION_BYTES`], because each takes more than 50 bytes.
+const ENTRIES_PER_COMPACTION: u32 = COMPACTION_BYTES as u32 / 50;
+
+/// The number of random outcomes with which a power loss is tried. It only trades run time for
+/// coverage.
+const POWER_LOSSES: u64 = 50;
 
 fn config(durability: Durability) -> JournalConfig {
     JournalConfig {
@@ -62,7 +83,7 @@ impl Harness {
             journal: recovered.journal,
             engine: Engine::new(EngineConfig::default(), 1),
             position: Position::default(),
-            history: BTreeMap::from([Default::default()]),
+            history: BTreeMap::from([(Position::default(), BTreeMap::new())]),
         };
 
         harness.promote();
@@ -81,16 +102,15 @@ impl Harness {
 
     /// Returns a node with term file 1 and snapshot 1, whose segment has just become too large.
     fn before_compaction(durability: Durability) -> Self {
-        const COMPACTION_BYTES: usize = 1000;
         let mut harness = Self::new(JournalConfig {
-            compaction_bytes: COMPACTION_BYTES as u64,
+            compaction_bytes: COMPACTION_BYTES,
             ..config(durability)
         });
         harness.journal.persist_term(1);
         harness.settle();
 
-        // Each entry takes more than 50 bytes.
-        for key in 0..COMPACTION_BYTES as u32 / 50 {
+        // Write the entries, but poll no further job, because that would start the compaction.
+        for key in 0..ENTRIES_PER_COMPACTION {
             harness.toggle(key);
         }
         let append = harness.poll_job().unwrap();
@@ -183,6 +203,20 @@ impl Harness {
         }
     }
 
+    /// Executes one operation of the job on `queue`, if there is one.
+    fn step(&mut self, queue: DiskQueue) {
+        if let Some(completion) = self.disk.step(queue) {
+            self.journal.complete(self.now, completion);
+        }
+    }
+
+    /// Executes the rest of the job on `queue`, if there is one.
+    fn finish(&mut self, queue: DiskQueue) {
+        if let Some(completion) = self.disk.finish(queue) {
+            self.journal.complete(self.now, completion);
+        }
+    }
+
     /// Runs inline jobs and those of `queues` until none is left. The other background queues
     /// receive their jobs, but are stalled.
     fn run(&mut self, queues: &[DiskQueue]) {
@@ -190,10 +224,11 @@ impl Harness {
             while let Some(job) = self.poll_job() {
                 self.submit(job);
             }
-            match queues.iter().find_map(|queue| self.disk.finish(*queue)) {
-                Some(completion) => self.journal.complete(self.now, completion),
-                None => return,
-            }
+
+            let Some(&queue) = queues.iter().find(|queue| self.disk.is_busy(**queue)) else {
+                return;
+            };
+            self.finish(queue);
         }
     }
 
@@ -224,8 +259,18 @@ impl Harness {
 
     /// Returns the position that the node would recover after a power loss now.
     fn after_power_loss(&self, seed: u64) -> Position {
+        self.recover(&self.files_after_power_loss(seed)).unwrap()
+    }
+
+    /// Returns the files that a power loss now would leave. `seed` decides which writes are lost.
+    fn files_after_power_loss(&self, seed: u64) -> FileContents {
         let mut disk = self.disk.clone();
         disk.power_loss(seed);
-        self.recover(&disk.files()).unwrap()
+        disk.files()
+    }
+
+    /// Returns the term that the node would recover from `files`.
+    fn recover_term(&self, files: &FileContents) -> Option<u32> {
+        recover(self.config.clone(), self.now, files).unwrap().term
     }
 }
