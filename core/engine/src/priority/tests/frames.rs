@@ -77,6 +77,8 @@ fn rejects_indirect_reply_from_impossible_node() {
 fn frame_may_gain_last_fields() {
     // A tuple is encoded like a heartbeat that has more fields.
     type Later = (Frame, bool, u64, Option<String>);
+    const NEW_FIELDS: usize = 3;
+
     let heartbeat = message::Heartbeat {
         overloaded: true,
         ..Default::default()
@@ -93,7 +95,7 @@ fn frame_may_gain_last_fields() {
 
     // The later release reads this one's frames by appending a zero byte for each new field.
     let body = &encode(&frame)[size_of::<u32>()..];
-    let padded = [body, &[0; 3]].concat();
+    let padded = [body, &[0; NEW_FIELDS]].concat();
     let decoded: Later = postcard::from_bytes(&padded).unwrap();
     assert_eq!(decoded, (frame, false, 0, None));
 }

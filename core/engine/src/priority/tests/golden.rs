@@ -101,29 +101,35 @@ fn frames_are_unchanged() {
     samples.check("priority-messages.txt");
 }
 
-/// Runs both sides of a handshake, and returns its lines.
-fn exchange(request: &PeerHandshake<'_>, verdict: HandshakeVerdict) -> [Vec<u8>; 4] {
+/// Runs both sides of a handshake, and returns all of its lines in order.
+fn exchange(request: &PeerHandshake<'_>, verdict: HandshakeVerdict) -> Vec<u8> {
+    // Both sides send a nonce, and the dialer answers with its proof of the secret.
     let secrets = [Secret::new("sesame")];
     let (mut dialer, greeting) =
-        OutboundHandshake::start(secrets.first().cloned(), [1; 32], request);
+        OutboundHandshake::start(secrets.first().cloned(), DIALER_NONCE, request);
     let (listener, challenge) =
-        InboundHandshake::start(greeting.trim_ascii_end(), [2; 32]).unwrap();
+        InboundHandshake::start(greeting.trim_ascii_end(), LISTENER_NONCE).unwrap();
     let Ok(HandshakeStep::Send(proof)) = dialer.receive(&challenge) else {
         panic!("no proof")
     };
 
+    // Each side decodes what the other has sent.
     let verified = listener.verify(&secrets, proof.trim_ascii_end()).unwrap();
     assert_eq!(PeerHandshake::parse(verified.request), Some(*request));
     let answer = verified.answer(&verdict);
-    assert_eq!(dialer.receive(&answer), Ok(HandshakeStep::Done(verdict)));
-    [greeting, challenge, proof, answer]
+    let last_step = dialer.receive(&answer);
+    assert_eq!(last_step, Ok(HandshakeStep::Done(verdict)));
+
+    [greeting, challenge, proof, answer].concat()
 }
 
 #[test]
 fn handshakes_are_unchanged() {
     let mut samples = Samples::default();
     let config = ClusterConfig::default();
-    let priority = config.handshake("127.0.0.1:7420,b:2", "b:2", 17, true);
+    let incarnation = 17;
+    let silent = true;
+    let priority = config.handshake("127.0.0.1:7420,b:2", "b:2", incarnation, silent);
     let raft = PeerHandshake::raft("a:1", "b:2");
 
     // Every supported version has an acceptance and a rejection in each cluster mode.
@@ -144,7 +150,7 @@ fn handshakes_are_unchanged() {
                 standing,
             };
             let lines = exchange(&request, HandshakeVerdict { responder, outcome });
-            samples.add_bytes("handshake", &lines.concat());
+            samples.add_bytes("handshake", &lines);
         }
     }
 

@@ -9,6 +9,7 @@ mod single_node;
 use super::frame::{Frame, MAX_DATA_FRAME};
 use super::outbox::Outbox;
 use super::*;
+use crate::cluster::auth::Nonce;
 use crate::locks::{AcquireResult, Engine, EngineConfig, Leases, Term};
 use crate::time::Now;
 use bytes::BytesMut;
@@ -22,6 +23,9 @@ const FRAME: Frame = Frame::Election(message::ElectionMessage::Probe { round: 1 
 const BACKLOG_BYTES: usize = 10_000;
 /// The unsent bytes at which an outbox is full.
 const OUTBOX_WINDOW: usize = 4 << 20;
+// The two nonces of a handshake. They are part of the samples in `tests/golden`.
+const DIALER_NONCE: Nonce = [1; 32];
+const LISTENER_NONCE: Nonce = [2; 32];
 
 /// A node's clock, engine and log, on which the components under test operate.
 struct Host {
@@ -72,8 +76,9 @@ impl Host {
             node: self.id,
             first_counter: 0,
         };
+        let grace = LEASE;
         self.engine
-            .promote(self.now, term, Leases::Exact, LEASE)
+            .promote(self.now, term, Leases::Exact, grace)
             .unwrap();
         self.seal();
     }

@@ -294,7 +294,7 @@ pub(super) fn optional_steps(world: &World) -> Vec<Step> {
             let link = world.link(index, to);
             let reverse = world.link(to, index);
             let connected = link.state.connection.or(reverse.state.connection).is_some();
-            let has_message = matches!(link.packets.first(), Some((_, Packet::Election(_))));
+            let has_message = matches!(link.next_packet(), Some(Packet::Election(_)));
             add(!link.state.blocked, Step::Link(Block, index, to));
             add(!link.state.stalled, Step::Link(Stall, index, to));
             add(index < to, Step::Link(Partition, index, to));
@@ -338,7 +338,7 @@ impl SearchTree<'_> {
         for step in path.into_iter().rev().map(|state| self.edges[state].step) {
             match step {
                 Step::Deliver(from, to) | Step::Link(LinkFault::Lose, from, to) => {
-                    println!("{step:?} {:?}", world.link(from, to).packets[0].1);
+                    println!("{step:?} {:?}", world.link(from, to).packets[0].packet);
                 }
                 _ => println!("{step:?}"),
             }

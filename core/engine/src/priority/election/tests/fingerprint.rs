@@ -55,13 +55,13 @@ pub(super) fn fingerprint(world: &World, ordered: bool, extra: impl Hash) -> u64
             normalizer.deadlines(&mut node.sync_retry);
             normalizer.ages(&mut node.paused_at, world.timing.failure_timeout);
             normalizer.ages(&mut node.rejected_at, world.timing.discovery_timeout);
-            for (sequence, _) in &mut node.writes {
+            for write in &mut node.writes {
                 pending.push(PendingIo {
-                    sequence: *sequence,
+                    sequence: write.sequence,
                     from,
                     to: from,
                 });
-                *sequence = 0;
+                write.sequence = 0;
             }
         }
         node.hash(&mut hasher);
@@ -70,7 +70,9 @@ pub(super) fn fingerprint(world: &World, ordered: bool, extra: impl Hash) -> u64
         for to in world.others(from) {
             let link = world.link(from, to);
             (link.state, link.packets.len()).hash(&mut hasher);
-            for &(sequence, mut packet) in &link.packets {
+            for in_flight in &link.packets {
+                let sequence = in_flight.sequence;
+                let mut packet = in_flight.packet;
                 if let Packet::Election(message) = &mut packet {
                     normalize_round(message, id(to), &normalizer);
                 }

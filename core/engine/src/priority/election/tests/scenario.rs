@@ -5,6 +5,7 @@ pub(super) use super::step::LinkFault::*;
 pub(super) use super::step::NodeAction::*;
 pub(super) use super::step::Step;
 use super::step::{LinkFault, NodeAction};
+use super::world::NodeEffect;
 pub(super) use super::world::{Disk, Packet, World, id};
 pub(super) use crate::cluster::{HandoffError, Timing};
 use crate::priority::election::PriorityElection;
@@ -32,10 +33,16 @@ pub(super) const LONG_RUN: u64 = 20_000;
 /// A term far above those that the nodes reach by themselves.
 pub(super) const HIGH_TERM: u32 = 1000;
 
+/// How long [`Scenario::until`] waits. It is twice the longest delay of a preemption.
+const MAX_WAIT: u64 = 600_000;
+/// The number of steps after which a run counts as a livelock. A margin, not a derived bound.
+const MAX_STEPS: usize = 1_000_000;
+
 /// A [`World`], and the effects that its nodes have had so far.
 pub(super) struct Scenario {
     pub(super) world: World,
-    effects: Vec<(usize, Effect)>,
+    /// Kept outside the world, which is cloned for every step.
+    effects: Vec<NodeEffect>,
 }
 
 impl Scenario {
@@ -141,11 +148,8 @@ impl Scenario {
     #[track_caller]
     pub(super) fn until(&mut self, condition: impl Fn(&Self) -> bool) -> u64 {
         let start = self.world.now;
-        assert!(
-            self.try_until(600_000, condition),
-            "timed out in\n{}",
-            self.world
-        );
+        let holds = self.try_until(MAX_WAIT, condition);
+        assert!(holds, "timed out in\n{}", self.world);
         self.world.now.since(start).0
     }
 
@@ -163,8 +167,8 @@ impl Scenario {
         to: usize,
         wanted: fn(HandoffStep) -> bool,
     ) {
-        self.until(|sim| match sim.world.link(from, to).packets.first() {
-            Some((_, Packet::Election(ElectionMessage::Handoff { step, .. }))) => wanted(*step),
+        self.until(|sim| match sim.world.link(from, to).next_packet() {
+            Some(Packet::Election(ElectionMessage::Handoff { step, .. })) => wanted(step),
             _ => false,
         });
     }
@@ -197,7 +201,7 @@ impl Scenario {
     pub(super) fn count(&self, wanted: fn(Effect) -> bool) -> usize {
         self.effects
             .iter()
-            .filter(|(_, effect)| wanted(*effect))
+            .filter(|recorded| wanted(recorded.effect))
             .count()
     }
 
@@ -209,26 +213,27 @@ impl Scenario {
     pub(super) fn promotions(&self) -> Vec<(usize, PromotionReason)> {
         self.effects
             .iter()
-            .filter_map(|(node, effect)| match effect {
-                Effect::Promote { reason, .. } => Some((*node, *reason)),
+            .filter_map(|recorded| match recorded.effect {
+                Effect::Promote { reason, .. } => Some((recorded.node, reason)),
                 _ => None,
             })
             .collect()
     }
 
     fn collect_effects(&mut self) {
-        self.effects
-            .append(self.world.effects.get_or_insert_default());
+        let new = self.world.effects.as_mut().expect("recording is enabled");
+        self.effects.append(new);
     }
 
     /// Runs until `condition` holds or `millis` have passed, and returns whether it holds.
     fn try_until(&mut self, millis: u64, condition: impl Fn(&Self) -> bool) -> bool {
         let end = self.world.now.after(Millis(millis));
-        for _ in 0..1_000_000 {
+        for _ in 0..MAX_STEPS {
             if condition(self) {
                 return true;
             }
 
+            // Take the oldest step, but do not let the clock pass the end.
             let step = self.world.ready_steps()[0];
             if step == Step::AdvanceTime && self.world.next_deadline().is_none_or(|at| at > end) {
                 self.world.now = end;

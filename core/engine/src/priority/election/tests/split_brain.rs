@@ -2,6 +2,11 @@
 
 use super::scenario::*;
 
+/// Shorter than a heartbeat interval, and so than every timeout.
+const MOMENT: u64 = 100;
+/// Long enough for every earlier heartbeat and probe to expire.
+const SEVERAL_TIMEOUTS: u64 = 5 * FAILURE_TIMEOUT;
+
 #[test]
 fn lower_priority_steps_down() {
     let mut sim = Scenario::split(3);
@@ -39,7 +44,7 @@ fn winner_freezes_until_term_is_persisted() {
 
     // Node 1 steps down, but node 0 cannot yet advance past node 1's term.
     sim.step(Step::Heal);
-    sim.run(100);
+    sim.run(MOMENT);
     assert_eq!(sim.mode(0), ServingMode::Freeze);
     assert_eq!(sim.mode(1), ServingMode::Redirect(id(0)));
 
@@ -63,7 +68,10 @@ fn steps_down_for_rival_behind_standby() {
     let highest = sim.term(0).max(sim.term(1));
 
     // Node 1 learns of node 0 from the next heartbeat of node 2, and steps down.
-    assert!(sim.until_serving(0) <= HEARTBEAT_INTERVAL);
+    let elapsed = sim.until_serving(0);
+    assert!(elapsed <= HEARTBEAT_INTERVAL);
+
+    // Node 0 learns of node 1's term the same way, with up to one heartbeat interval for each hop.
     sim.run(2 * HEARTBEAT_INTERVAL);
     let term = sim.term(0);
     assert!(term > highest);
@@ -93,7 +101,8 @@ fn losers_standby_does_not_take_over() {
 
     // The forwarded report does not outlive the active node.
     sim.node(Crash, 0);
-    assert!(sim.until(|sim| sim.is_active(2)) < HEARTBEAT_INTERVAL);
+    let elapsed = sim.until(|sim| sim.is_active(2));
+    assert!(elapsed < HEARTBEAT_INTERVAL);
 }
 
 #[test]
@@ -105,12 +114,13 @@ fn outdated_report_demotes_no_node() {
     sim.node(Isolate, 0);
     sim.until(|sim| sim.world.serving() == [0, 1]);
     sim.node(Crash, 0);
-    sim.run(5 * FAILURE_TIMEOUT);
+    sim.run(SEVERAL_TIMEOUTS);
 
-    // The replayed heartbeat names node 0, which is long gone, as active.
-    for _ in 0..3 * FAILURE_TIMEOUT / 100 {
+    // The replayed heartbeat names node 0, which is long gone, as active. It keeps arriving for
+    // several times as long as a probe of node 0 takes to time out.
+    for _ in 0..3 * FAILURE_TIMEOUT / MOMENT {
         sim.inject_heartbeat(2, 1, report);
-        sim.always(100, |sim| sim.world.serving() == [1]);
+        sim.always(MOMENT, |sim| sim.world.serving() == [1]);
     }
 }
 
@@ -119,6 +129,7 @@ fn outdated_report_demotes_no_node() {
 fn rivals_without_a_path_stop_advancing() {
     let mut sim = bridged(3);
     sim.until(|sim| sim.world.link(1, 2).state.connection.is_some());
+
     // Node 0 learns of node 1's term through node 2, but node 1 learns nothing of node 0.
     sim.link(Block, 2, 1);
     sim.run(2 * FAILURE_TIMEOUT);
@@ -127,7 +138,7 @@ fn rivals_without_a_path_stop_advancing() {
     let term_1 = sim.term(1);
     assert!(term_0 > term_1);
 
-    sim.always(5 * FAILURE_TIMEOUT, |sim| sim.world.serving() == [0, 1]);
+    sim.always(SEVERAL_TIMEOUTS, |sim| sim.world.serving() == [0, 1]);
     assert_eq!((sim.term(0), sim.term(1)), (term_0, term_1));
 }
 
@@ -161,7 +172,7 @@ fn only_heartbeat_revives_peer() {
     for message in handoffs.into_iter().chain(others) {
         sim.inject(1, ElectionEvent::Received(id(0), message));
         assert_eq!(sim.world.view(1, 0), None, "{message:?}");
-        sim.always(100, |sim| sim.world.serving() == [0, 1]);
+        sim.always(MOMENT, |sim| sim.world.serving() == [0, 1]);
     }
 
     // A heartbeat does.
@@ -176,21 +187,24 @@ fn stays_active_if_rival_restarts() {
     sim.inject_heartbeat(0, 1, sim.election(0).heartbeat());
     assert_eq!(sim.mode(1), ServingMode::Freeze);
 
-    // The rival's new process answers node 1's probe, and is not active.
+    // The rival's new process answers node 1's probe, and is not active. Node 1 serves again
+    // well before the probe would time out.
     sim.reboot(0);
     sim.step(Step::Heal);
-    sim.always(500, |sim| sim.is_active(1));
+    sim.always(FAILURE_TIMEOUT / 2, |sim| sim.is_active(1));
     assert_eq!(sim.world.serving(), [1]);
 }
 
 #[test]
 fn steps_down_if_probe_times_out() {
     let mut sim = Scenario::split(2);
-    // Further heartbeats do not extend the probe's wait of one failure timeout.
-    for _ in 0..FAILURE_TIMEOUT / 100 {
+
+    // Node 0's heartbeats arrive, but the partition drops the probe. Further heartbeats do not
+    // extend the probe's wait of one failure timeout.
+    for _ in 0..FAILURE_TIMEOUT / MOMENT {
         sim.inject_heartbeat(0, 1, sim.election(0).heartbeat());
         assert_eq!(sim.mode(1), ServingMode::Freeze);
-        sim.run(100);
+        sim.run(MOMENT);
     }
     assert_eq!(sim.mode(1), ServingMode::Redirect(id(0)));
 }
@@ -206,7 +220,7 @@ fn stale_heartbeats_demote_only_one() {
     // Node 1 has taken over, and receives a heartbeat from before the pause as node 0 resumes.
     sim.inject_heartbeat(0, 1, stale);
     sim.step(Step::Resume(0));
-    sim.run(100);
+    sim.run(MOMENT);
     let step_downs = sim.count(|effect| matches!(effect, Effect::StepDown { .. }));
     assert_eq!(step_downs, 1);
     assert_eq!(sim.world.serving().len(), 1);
@@ -224,6 +238,6 @@ fn replacement_stays_active_if_the_paused_node_missed_its_heartbeats() {
     sim.world.link_mut(1, 0).packets.clear();
     sim.inject_heartbeat(0, 1, stale);
     sim.step(Step::Resume(0));
-    sim.always(100, |sim| sim.is_active(1));
+    sim.always(MOMENT, |sim| sim.is_active(1));
     assert_eq!(sim.mode(0), ServingMode::Redirect(id(1)));
 }

@@ -4,12 +4,33 @@ use super::scenario::*;
 
 /// The wait for absent peers once a client has returned.
 const RESTART_GRACE: u64 = 5000;
+/// How long a node with an empty journal waits for peers that refuse connections.
+const SHORT_DISCOVERY_TIMEOUT: u64 = 3 * FAILURE_TIMEOUT;
+/// The incarnation in an injected heartbeat. No process of the model has it.
+const UNKNOWN_INCARNATION: u64 = 99;
 
 /// Makes every later dial between two nodes end in a rejection, while the dialed node is up.
 fn reject_each_other(sim: &mut Scenario, a: usize, b: usize) {
     for (from, to) in [(a, b), (b, a)] {
         sim.world.link_mut(from, to).state.dial_error = Some(LinkEvent::Rejected);
     }
+}
+
+/// Both nodes have journals and are down. Dials to node 1 get no answer, so it may be running.
+fn outage_with_silent_peer() -> Scenario {
+    let mut sim = Scenario::converged(2);
+    sim.world.journals = true;
+    sim.node(Crash, 1);
+    sim.node(Crash, 0);
+    sim.node(Isolate, 1);
+    sim
+}
+
+/// Notifies `node` that a client has returned with a token from its journal.
+fn return_client(sim: &mut Scenario, node: usize) {
+    let now = sim.world.now;
+    let election = &mut sim.world.node_mut(node).election;
+    election.record_returning_client(now);
 }
 
 #[test]
@@ -39,19 +60,23 @@ fn highest_priority_wins() {
         }
         assert_eq!(sim.until_serving(0), 0, "{order:?}");
 
-        sim.run(5 * FAILURE_TIMEOUT);
+        // No other node is promoted, before or after.
+        sim.run(LONG_RUN);
         assert_eq!(sim.promotions(), [(0, PromotionReason::Start)], "{order:?}");
     }
 }
 
 #[test]
 fn waits_for_silent_peer() {
+    /// An arbitrary point during discovery.
+    const ELAPSED: u64 = 1000;
+
     let mut sim = Scenario::new(2);
     sim.node(Isolate, 1);
     sim.node(Start, 1);
-    sim.run(1000);
+    sim.run(ELAPSED);
 
-    let remaining = DISCOVERY_TIMEOUT - 1000;
+    let remaining = DISCOVERY_TIMEOUT - ELAPSED;
     let (peers, end) = sim.election(1).discovery().expect("waiting");
     assert!(peers.contains(id(0)));
     assert_eq!(end.since(sim.world.now).0, remaining);
@@ -75,7 +100,8 @@ fn newest_journal_wins() {
     sim.node(Pause, 0);
     sim.until_serving(1);
 
-    // After a full outage, the node with the older journal starts first.
+    // After a full outage, the node with the older journal starts first. It waits for longer
+    // than a failover would take.
     sim.node(Crash, 0);
     sim.node(Crash, 1);
     sim.node(Start, 0);
@@ -111,18 +137,11 @@ fn waits_for_newer_journal_of_leaving_peer() {
 /// not count as a sign that a peer has newer state.
 #[test]
 fn returning_client_ends_wait_after_an_interrupted_renewal() {
-    let mut sim = Scenario::converged(2);
-    sim.world.journals = true;
-    sim.node(Crash, 1);
-    sim.node(Crash, 0);
-    sim.node(Isolate, 1);
-
+    let mut sim = outage_with_silent_peer();
     sim.world.hosts[0].term += 1;
     sim.node(Start, 0);
 
-    let now = sim.world.now;
-    let node = sim.world.node_mut(0);
-    node.election.record_returning_client(now);
+    return_client(&mut sim, 0);
     assert_eq!(sim.until_serving(0), RESTART_GRACE);
 }
 
@@ -137,22 +156,15 @@ struct PeerLead {
 
 /// Returns how long a restarted node waits for that peer once a client has returned.
 fn wait_after_client_returns(lead: PeerLead) -> u64 {
-    let mut sim = Scenario::converged(2);
-    sim.world.journals = true;
-    sim.node(Crash, 1);
-    sim.node(Crash, 0);
-    sim.node(Isolate, 1);
+    let mut sim = outage_with_silent_peer();
     sim.node(Start, 0);
-
-    let mut replica = sim.election(0).replica();
-    let now = sim.world.now;
-    let node = sim.world.node_mut(0);
-    node.election.record_returning_client(now);
+    return_client(&mut sim, 0);
 
     // The peer's last heartbeat arrives just before a reset, so its state may have changed.
+    let mut replica = sim.election(0).replica();
     replica.position.index += lead.entries;
     let heartbeat = Heartbeat {
-        incarnation: 99,
+        incarnation: UNKNOWN_INCARNATION,
         state: NodeState::Leaving,
         term: replica.position.term + lead.terms,
         replica,
@@ -167,10 +179,8 @@ fn wait_after_client_returns(lead: PeerLead) -> u64 {
 
 #[test]
 fn returning_client_ends_wait_unless_a_peer_knows_newer_state() {
-    assert_eq!(
-        wait_after_client_returns(PeerLead::default()),
-        RESTART_GRACE
-    );
+    let same_state = PeerLead::default();
+    assert_eq!(wait_after_client_returns(same_state), RESTART_GRACE);
 
     let newer_term = PeerLead {
         terms: 1,
@@ -263,7 +273,7 @@ fn does_not_redirect_to_unlisted_node() {
 
     // The peer follows node 7, which is not in this node's list.
     let heartbeat = Heartbeat {
-        incarnation: 99,
+        incarnation: UNKNOWN_INCARNATION,
         state: NodeState::Standby,
         active: Some((id(7), 1)),
         ..Heartbeat::default()
@@ -281,9 +291,9 @@ fn empty_node_waits_for_journals() {
     sim.world.journals = true;
     (0..3).for_each(|node| sim.node(Crash, node));
 
-    // The others return within the three failure timeouts for which a new node waits.
+    // The others return while the empty node is still waiting.
     sim.node(StartWiped, 2);
-    sim.run(2 * FAILURE_TIMEOUT);
+    sim.run(SHORT_DISCOVERY_TIMEOUT - FAILURE_TIMEOUT);
     sim.node(Start, 0);
     sim.node(Start, 1);
 
@@ -296,6 +306,5 @@ fn empty_node_serves_alone_after_discovery() {
     let mut sim = Scenario::new(3);
     sim.world.journals = true;
     sim.node(Start, 2);
-    // A new node waits only three failure timeouts for peers that refuse connections.
-    assert_eq!(sim.until_serving(2), 3 * FAILURE_TIMEOUT);
+    assert_eq!(sim.until_serving(2), SHORT_DISCOVERY_TIMEOUT);
 }

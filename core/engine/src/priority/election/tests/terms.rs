@@ -1,6 +1,7 @@
 //! Term advances that peers, clients or the token counter cause.
 
 use super::scenario::*;
+use super::world::WALL_SECONDS_PER_START;
 
 /// How long after a term advance a node waits before it acts on the terms that clients have
 /// reported to its peers.
@@ -62,14 +63,19 @@ fn excluded_node_starts_a_term_when_it_resumes() {
 
 #[test]
 fn reported_terms_are_rate_limited() {
+    // Ten reports arrive per interval, for ten intervals.
+    const REPORT_INTERVAL: u64 = REPORTED_TERM_INTERVAL / 10;
     const REPORTS: u32 = 100;
-    const REPORT_INTERVAL: u64 = 100;
+    /// Each report exceeds the term that the previous one may have caused.
+    const TERM_STEP: u32 = 10;
 
-    // Each report exceeds the term that the previous one may have caused.
     let mut sim = Scenario::converged(2);
     let start = sim.world.now;
     for report in 0..=REPORTS {
-        sim.inject(1, ElectionEvent::TermReported(HIGH_TERM + 10 * report));
+        sim.inject(
+            1,
+            ElectionEvent::TermReported(HIGH_TERM + TERM_STEP * report),
+        );
         sim.run(REPORT_INTERVAL);
         assert_eq!(sim.mode(0), ServingMode::Serve);
     }
@@ -78,7 +84,7 @@ fn reported_terms_are_rate_limited() {
     sim.run(REPORTED_TERM_INTERVAL);
     let intervals = sim.world.now.since(start).0 / REPORTED_TERM_INTERVAL;
     assert!(sim.term_advances() as u64 <= 1 + intervals);
-    assert!(sim.term(0) > HIGH_TERM + 10 * REPORTS);
+    assert!(sim.term(0) > HIGH_TERM + TERM_STEP * REPORTS);
 }
 
 #[test]
@@ -113,7 +119,8 @@ fn failover_exceeds_a_term_started_for_more_tokens() {
     sim.always(0, |sim| sim.world.serving() == [0]);
     sim.inject(0, ElectionEvent::LowOnTokens(false));
     sim.always(SETTLE, |sim| sim.world.serving() == [0]);
-    assert_eq!((sim.term(0), sim.term_advances()), (first + 1, 1));
+    assert_eq!(sim.term(0), first + 1);
+    assert_eq!(sim.term_advances(), 1);
 
     sim.node(Crash, 0);
     sim.until_serving(1);
@@ -127,6 +134,7 @@ fn finish_write_late(sim: &mut Scenario, node: usize) {
     sim.until(|sim| !sim.world.node(node).expect("up").writes.is_empty());
     sim.run(4 * FAILURE_TIMEOUT);
 
+    // The disk stays hung, so no later write can take the place of this one.
     sim.step(Step::FinishWrite(node));
     sim.run(0);
 }
@@ -166,11 +174,11 @@ fn term_far_behind_the_wall_clock_is_not_used() {
     sim.node(Start, 0);
     sim.run(DISK_RETRY_INTERVAL / 2);
 
-    // The node tests its disk by writing term 1, while the model's wall clock reads 100. An unused
-    // term may be at most 30 s behind.
+    // The first write has failed. The node then tests its disk by writing term 1, which it must not
+    // use, because that is more than 30 s behind the wall clock.
     sim.step(Step::RepairDisk(0));
     sim.until_serving(0);
-    assert!(sim.term(0) >= 100);
+    assert!(sim.term(0) >= WALL_SECONDS_PER_START);
 }
 
 /// A renewal is an optional term advance. Completing it could overtake the successor's term, and
