@@ -32,6 +32,24 @@ const MILLISECOND: u64 = 1_000_000;
 const SLACK: u64 = 8 * SECOND;
 /// How long the effects of a fault may outlast its repair (Clustering 20).
 pub const RECOVERY: u64 = 10 * SECOND;
+/// How long before a fault its window starts. Replication is asynchronous, so a fault can lose
+/// earlier grants. The value is a margin, not a guarantee.
+pub const BEFORE_FAULT: u64 = SECOND;
+/// How long the window of a crash lasts after it: a margin of four default failure timeouts.
+const AFTER_CRASH: u64 = 4 * SECOND;
+/// How long a client still waits for the server's reply at the end of its wait (Clients 6).
+const REPLY_GRACE: u64 = SECOND;
+/// The longest wait that counts as short, in milliseconds. A short wait can end while the client
+/// is still moving to another node.
+pub(crate) const SHORT_WAIT_MS: u64 = 20;
+
+// From high to low, a token consists of a term, a node and a counter (Fencing tokens 1).
+const TERM_SHIFT: u32 = 32;
+const NODE_SHIFT: u32 = 28;
+const NODE_MASK: u64 = 0xf;
+
+/// The reason of a loss that the server reported.
+const TAKEN: &str = "taken";
 
 /// An acquire call and, if it succeeded, the release or loss of the lock.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -55,8 +73,8 @@ pub struct Attempt {
     pub outcome: Outcome,
     /// The release, if any.
     pub release: Option<Release>,
-    /// When and why the lock was lost.
-    pub lost: Option<(Timestamp, String)>,
+    /// The loss, if the client reported one.
+    pub lost: Option<Loss>,
     /// The lease, unless it outlasts the test.
     pub lease: Option<Lease>,
     /// The value to which the holder incremented the key's fenced counter.
@@ -81,13 +99,13 @@ pub enum Mode {
     },
 }
 
-impl Mode {
-    fn permits(self) -> Option<(u32, u32)> {
-        match self {
-            Mode::Permit { weight, limit } => Some((weight, limit)),
-            Mode::Exclusive | Mode::Shared => None,
-        }
-    }
+/// The loss of a lock.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Loss {
+    /// When the application noticed it.
+    pub at: Timestamp,
+    /// The name of the client's [`LostReason`](fairlock::LostReason).
+    pub reason: String,
 }
 
 /// A lease as its holder observed it.
@@ -125,35 +143,6 @@ pub struct Release {
 }
 
 impl Attempt {
-    /// Returns whether this call may hold its key together with `holders`.
-    fn is_compatible(&self, holders: &[&Attempt]) -> bool {
-        let Some((weight, limit)) = self.mode.permits() else {
-            let is_reader = |attempt: &Attempt| attempt.mode == Mode::Shared;
-            return holders
-                .iter()
-                .all(|holder| is_reader(holder) && is_reader(self));
-        };
-
-        // Permits that were held before this call were counted against its limit. Overlapping calls
-        // can be admitted in any order, and the last one counted all the others.
-        let mut earlier = weight;
-        let mut all = weight;
-        let mut highest = limit;
-        for holder in holders {
-            let Some((weight, limit)) = holder.mode.permits() else {
-                return false;
-            };
-            all += weight;
-            if holder.returned < self.invoked {
-                earlier += weight;
-            } else {
-                highest = highest.max(limit);
-            }
-        }
-
-        earlier <= limit && all <= highest
-    }
-
     /// Starts the record of a call for an exclusive lock.
     #[must_use]
     pub fn start(client: u64, key: &str, wait_ms: Option<u64>) -> Attempt {
@@ -183,7 +172,10 @@ impl Attempt {
     /// Records a loss when it is first seen.
     pub fn record_loss(&mut self, reason: Option<fairlock::LostReason>) {
         if self.lost.is_none() {
-            self.lost = reason.map(|reason| (now(), reason.as_str().to_owned()));
+            self.lost = reason.map(|reason| Loss {
+                at: now(),
+                reason: reason.as_str().to_owned(),
+            });
         }
     }
 
@@ -207,20 +199,54 @@ impl Attempt {
         }
     }
 
-    /// Returns the term of the grant (Fencing tokens 1).
+    /// Returns the term of the grant.
     fn term(&self) -> Option<u64> {
-        self.token().map(|token| token >> 32)
+        self.token().map(|token| token >> TERM_SHIFT)
     }
 
     /// Returns the node that made the grant, in priority mode.
     fn node(&self) -> Option<usize> {
-        self.token().map(|token| (token >> 28 & 0xf) as usize)
+        self.token()
+            .map(|token| ((token >> NODE_SHIFT) & NODE_MASK) as usize)
+    }
+
+    /// Returns whether this call may hold its key together with `holders`.
+    fn is_compatible(&self, holders: &[&Attempt]) -> bool {
+        match self.mode {
+            Mode::Exclusive => holders.is_empty(),
+            Mode::Shared => holders.iter().all(|holder| holder.mode == Mode::Shared),
+            Mode::Permit { weight, limit } => self.permits_fit(weight, limit, holders),
+        }
+    }
+
+    /// Returns whether a semaphore can have admitted both this call and `holders`.
+    ///
+    /// Permits that were held before this call were counted against its limit. Overlapping calls
+    /// can be admitted in any order, and the last one counted all the others.
+    fn permits_fit(&self, own_weight: u32, own_limit: u32, holders: &[&Attempt]) -> bool {
+        let mut earlier_weight = 0;
+        let mut overlapping_weight = 0;
+        let mut highest_limit = own_limit;
+        for holder in holders {
+            let Mode::Permit { weight, limit } = holder.mode else {
+                return false;
+            };
+            if holder.returned < self.invoked {
+                earlier_weight += weight;
+            } else {
+                overlapping_weight += weight;
+                highest_limit = highest_limit.max(limit);
+            }
+        }
+
+        own_weight + earlier_weight <= own_limit
+            && own_weight + earlier_weight + overlapping_weight <= highest_limit
     }
 
     /// Returns when the application learned that the lock was lost.
     fn lost_at(&self) -> Option<Timestamp> {
         match (&self.lost, &self.release, &self.outcome) {
-            (Some((at, _)), _, _) => Some(*at),
+            (Some(loss), _, _) => Some(loss.at),
             (_, Some(release), _) if release.outcome == Ok(false) => Some(release.returned),
             // A set lost one key while it waited for the next.
             (_, _, Outcome::Failed(text)) if text.contains("Taken") => Some(self.returned),
@@ -293,14 +319,18 @@ impl FaultWindow {
     /// The window around a node's crash or pause, which may lose its unreplicated grants.
     #[must_use]
     pub fn crash(node: usize, at: Timestamp) -> FaultWindow {
-        FaultWindow::new(Effect::LeftNode(Some(node)), at - SECOND, at + 4 * SECOND)
+        FaultWindow::new(
+            Effect::LeftNode(Some(node)),
+            at - BEFORE_FAULT,
+            at + AFTER_CRASH,
+        )
     }
 
     /// The windows of a partition in which clients may move between active nodes.
     #[must_use]
     pub fn partition(from: Timestamp, to: Timestamp) -> [FaultWindow; 2] {
         [Effect::SplitBrain, Effect::LeftNode(None)]
-            .map(|effect| FaultWindow::new(effect, from - SECOND, to))
+            .map(|effect| FaultWindow::new(effect, from - BEFORE_FAULT, to))
     }
 
     fn overlaps(&self, from: Timestamp, to: Timestamp) -> bool {
@@ -333,8 +363,11 @@ impl Report {
     /// Panics if there are violations or fewer than `min_grants` grants.
     #[track_caller]
     pub fn assert_valid(&self, min_grants: usize) {
+        /// One fault can cause very many violations, so the message shows only the first ones.
+        const MAX_SHOWN: usize = 20;
+
         println!("{self}");
-        let violations = &self.violations[..self.violations.len().min(20)];
+        let violations = &self.violations[..self.violations.len().min(MAX_SHOWN)];
         assert!(
             violations.is_empty(),
             "{} violations, including\n{}",
@@ -362,40 +395,53 @@ impl fmt::Display for Report {
 /// Checks a history.
 #[must_use]
 pub fn check(history: &[Attempt], windows: &[FaultWindow]) -> Report {
+    let grants: Vec<&Attempt> = history
+        .iter()
+        .filter(|call| call.token().is_some())
+        .collect();
+    let not_acquired = history
+        .iter()
+        .filter(|call| call.outcome == Outcome::NotAcquired);
     let mut checker = Checker {
         history,
         windows,
         divisions: Division::find(history, windows),
         report: Report {
             calls: history.len(),
+            grants: grants.len(),
+            not_acquired: not_acquired.count(),
+            longest_gap: longest_gap(&grants),
             ..Report::default()
         },
     };
 
+    // Check the rules that apply across keys.
     checker.check_calls();
-    checker.check_unique_tokens();
-    checker.check_token_order();
+    checker.check_unique_tokens(&grants);
+    checker.check_token_order(&grants);
 
+    // Check the grants of each key, in the order of their arrival.
     let mut keys: BTreeMap<&str, Vec<&Attempt>> = BTreeMap::new();
-    for attempt in history.iter().filter(|attempt| attempt.token().is_some()) {
-        keys.entry(&attempt.key).or_default().push(attempt);
+    for &grant in &grants {
+        keys.entry(&grant.key).or_default().push(grant);
     }
     for grants in keys.values_mut() {
+        grants.sort_by_key(|grant| grant.returned);
         checker.check_exclusion(grants);
         checker.check_counter(grants);
         checker.check_fifo(grants);
     }
 
-    let mut times: Vec<Timestamp> = history
-        .iter()
-        .filter(|attempt| attempt.token().is_some())
-        .map(|attempt| attempt.returned)
-        .collect();
-    times.sort_unstable();
-    let gaps = times.windows(2).map(|pair| pair[1] - pair[0]);
-    checker.report.longest_gap = gaps.max().unwrap_or(0);
-
     checker.report
+}
+
+/// Returns the longest time in which no grant arrived.
+fn longest_gap(grants: &[&Attempt]) -> u64 {
+    let mut times: Vec<Timestamp> = grants.iter().map(|grant| grant.returned).collect();
+    times.sort_unstable();
+
+    let gaps = times.windows(2).map(|pair| pair[1] - pair[0]);
+    gaps.max().unwrap_or(0)
 }
 
 /// Returns whether an outage can cause an error. A set fails if an earlier key's lease expires.
@@ -445,13 +491,14 @@ struct Checker<'a> {
 }
 
 impl Checker<'_> {
-    /// Counts an anomaly if it is `tolerated`, and otherwise reports it with `text`.
-    fn violation(&mut self, rule: &'static str, tolerated: bool, text: impl FnOnce() -> String) {
-        if tolerated {
-            *self.report.tolerated.entry(rule).or_default() += 1;
-        } else {
-            self.report.violations.push(format!("{rule}: {}", text()));
-        }
+    /// Counts an anomaly that a fault explains.
+    fn tolerate(&mut self, kind: &'static str) {
+        *self.report.tolerated.entry(kind).or_default() += 1;
+    }
+
+    /// Reports an anomaly that no fault explains.
+    fn violation(&mut self, kind: &str, details: String) {
+        self.report.violations.push(format!("{kind}: {details}"));
     }
 
     /// Returns the windows that affected a client between two times.
@@ -489,10 +536,7 @@ impl Checker<'_> {
         });
 
         // The client detects an expiry by itself, so only a lack of service can explain one.
-        let lost_by_client = loser
-            .lost
-            .as_ref()
-            .is_some_and(|(_, reason)| reason != "taken");
+        let lost_by_client = loser.lost.as_ref().is_some_and(|loss| loss.reason != TAKEN);
 
         if starved {
             Some("lost without service")
@@ -517,12 +561,15 @@ impl Checker<'_> {
             .map_or(grant.returned, |release| release.returned);
 
         self.during(grant.client, grant.invoked, end).any(|window| {
+            // A grant from before the window was replicated in time.
             let is_recent = window.from <= grant.returned;
             match window.effect {
-                Effect::LeftNode(node) => {
-                    is_recent && node.zip(grant.node()).is_none_or(|(left, own)| left == own)
+                Effect::LeftNode(None) => is_recent,
+                Effect::LeftNode(Some(left)) => {
+                    is_recent && grant.node().is_none_or(|own| own == left)
                 }
                 Effect::ChangedSides(at) => {
+                    // As in `witness`, it takes half the lease to miss a renewal.
                     let needed_renewal =
                         |lease: Lease| window.from + lease.duration / 2 <= window.to;
                     at <= end && (is_recent || grant.lease.is_some_and(needed_renewal))
@@ -553,7 +600,7 @@ impl Checker<'_> {
 
     /// Returns whether applications received grants that outrank a lock (Clustering 19).
     fn has_rival(&self, loser: &Attempt, lost: Timestamp) -> bool {
-        let is_earlier =
+        let ended_before_acquire =
             |release: &Release| release.outcome == Ok(true) && release.returned < loser.invoked;
 
         // A call without a grant is no rival, because `None` is less than any token.
@@ -561,7 +608,7 @@ impl Checker<'_> {
             .contenders(loser, lost)
             .filter(|(division, call)| call.token() > loser.token() && division.made(call, lost))
             .map(|(_, call)| call)
-            .filter(|call| !call.release.as_ref().is_some_and(is_earlier))
+            .filter(|call| !call.release.as_ref().is_some_and(ended_before_acquire))
             .collect();
 
         !loser.is_compatible(&rivals)
@@ -587,28 +634,33 @@ impl Checker<'_> {
 
     /// An acquire fails only because of a fault.
     fn check_outcome(&mut self, attempt: &Attempt) {
-        match &attempt.outcome {
-            Outcome::Granted(_) => self.report.grants += 1,
-            Outcome::NotAcquired => self.report.not_acquired += 1,
+        let Outcome::Failed(error) = &attempt.outcome else {
+            return;
+        };
+        if attempt.lost_at().is_some() {
             // `check_loss` covers this failure.
-            Outcome::Failed(_) if attempt.lost_at().is_some() => {}
-            Outcome::Failed(text) => {
-                // These calls can end before the client reaches a new active node (Clients 6).
-                // The short waits of `load::Worker` are at most 20 ms.
-                let took = attempt.returned - attempt.invoked;
-                let gave_up = match attempt.wait_ms {
-                    None => self.during_call(attempt).next().is_some(),
-                    Some(wait) => (1..=20).contains(&wait) && took >= wait * MILLISECOND,
-                };
-
-                let outage = self.outage(attempt.client, attempt.invoked, attempt.returned);
-                let tolerated = (gave_up && text.contains("ConnectionFailed"))
-                    || (outage > 0 && is_unavailable(text));
-                self.violation("acquire failed", tolerated, || {
-                    format!("{text}: {attempt:?}")
-                });
-            }
+            return;
         }
+
+        if self.excuses_failure(attempt, error) {
+            self.tolerate("acquire failed");
+        } else {
+            self.violation("acquire failed", format!("{error}: {attempt:?}"));
+        }
+    }
+
+    /// Returns whether an acquire was allowed to fail with `error`.
+    fn excuses_failure(&self, attempt: &Attempt, error: &str) -> bool {
+        // Tries and short waits can end before the client reaches a new active node (Clients 6).
+        let took = attempt.returned - attempt.invoked;
+        let gave_up = match attempt.wait_ms {
+            None => self.during_call(attempt).next().is_some(),
+            Some(wait_ms @ 1..=SHORT_WAIT_MS) => took >= wait_ms * MILLISECOND,
+            Some(_) => false,
+        };
+
+        let outage = self.outage(attempt.client, attempt.invoked, attempt.returned);
+        (gave_up && error.contains("ConnectionFailed")) || (outage > 0 && is_unavailable(error))
     }
 
     /// A limited wait does not time out before its limit, and does not last much longer.
@@ -620,24 +672,27 @@ impl Checker<'_> {
         let took = attempt.returned - attempt.invoked;
 
         if attempt.outcome == Outcome::NotAcquired && took < wait {
-            self.violation("early timeout", false, || format!("{attempt:?}"));
+            self.violation("early timeout", format!("{attempt:?}"));
         }
-        // The client waits one more second for the server's reply (Clients 6).
-        if took > wait + SECOND + SLACK {
-            self.violation("late timeout", false, || format!("{attempt:?}"));
+        if took > wait + REPLY_GRACE + SLACK {
+            self.violation("late timeout", format!("{attempt:?}"));
         }
     }
 
     /// A release fails only during an outage.
     fn check_release(&mut self, attempt: &Attempt) {
-        if let Some(release) = &attempt.release
-            && let Err(text) = &release.outcome
-        {
-            let outage = self.outage(attempt.client, release.invoked, release.returned);
-            let tolerated = outage > 0 && is_unavailable(text);
-            self.violation("release failed", tolerated, || {
-                format!("{text}: {attempt:?}")
-            });
+        let Some(release) = &attempt.release else {
+            return;
+        };
+        let Err(error) = &release.outcome else {
+            return;
+        };
+
+        let outage = self.outage(attempt.client, release.invoked, release.returned);
+        if outage > 0 && is_unavailable(error) {
+            self.tolerate("release failed");
+        } else {
+            self.violation("release failed", format!("{error}: {attempt:?}"));
         }
     }
 
@@ -651,53 +706,70 @@ impl Checker<'_> {
         let witness = self
             .history
             .iter()
-            .filter(|key| key.client == attempt.client && key.invoked == attempt.invoked)
-            .find_map(|key| self.witness(key, lost));
-        let rule = witness.unwrap_or("loss without a witness");
-        self.violation(rule, witness.is_some(), || format!("{attempt:?}"));
+            .filter(|entry| entry.client == attempt.client && entry.invoked == attempt.invoked)
+            .find_map(|entry| self.witness(entry, lost));
+
+        match witness {
+            Some(witness) => self.tolerate(witness),
+            None => self.violation("loss without a witness", format!("{attempt:?}")),
+        }
     }
 
     /// No two grants have the same token, whatever the faults.
-    fn check_unique_tokens(&mut self) {
+    fn check_unique_tokens(&mut self, grants: &[&Attempt]) {
         let mut seen = HashSet::new();
-        for attempt in self.history {
-            if let Some(token) = attempt.token()
-                && !seen.insert(token)
-            {
-                self.violation("duplicate token", false, || format!("{attempt:?}"));
+        for grant in grants {
+            if seen.contains(&grant.token()) {
+                self.violation("duplicate token", format!("{grant:?}"));
             }
+            seen.insert(grant.token());
         }
     }
 
-    /// The applications that work at the same time have compatible modes.
-    fn check_exclusion(&mut self, grants: &mut [&Attempt]) {
-        grants.sort_by_key(|attempt| attempt.returned);
+    /// The applications that work at the same time have compatible modes. `grants` are those of
+    /// one key, in the order of their arrival.
+    fn check_exclusion(&mut self, grants: &[&Attempt]) {
         let mut holders: Vec<&Attempt> = Vec::new();
-        // A paused client can receive a grant whose lease has already ended.
-        for next in grants
-            .iter()
-            .filter(|grant| grant.works_until() > grant.returned)
-        {
-            holders.retain(|holder| holder.works_until() > next.returned);
-            if !next.is_compatible(&holders) {
-                // Only the loss of the earlier of two grants explains the later one.
-                let mut known = holders.clone();
-                known.retain(|holder| {
-                    let delayed = next.token() < holder.token() && self.left_behind(next);
-                    !delayed && !self.left_behind(holder)
-                });
-
-                let made_next = |division: &Division| division.made(next, division.window.to);
-                let tolerated = next.is_compatible(&known) || self.divisions.iter().any(made_next);
-                let text = || format!("{holders:?}\n  and {next:?}");
-                self.violation("overlapping holders", tolerated, text);
-                if tolerated && self.outlasts_recovery(next, &holders) {
-                    self.violation("lasting overlap", false, text);
-                }
+        for &next in grants {
+            // A paused client can receive a grant whose lease has already ended.
+            if next.works_until() <= next.returned {
+                continue;
             }
 
+            holders.retain(|holder| holder.works_until() > next.returned);
+            if !next.is_compatible(&holders) {
+                self.check_overlap(next, &holders);
+            }
             holders.push(next);
         }
+    }
+
+    /// An overlap of `next` with incompatible `holders` needs a fault, and ends after the repair.
+    fn check_overlap(&mut self, next: &Attempt, holders: &[&Attempt]) {
+        let details = || format!("{holders:?}\n  and {next:?}");
+        if !self.excuses_overlap(next, holders) {
+            self.violation("overlapping holders", details());
+            return;
+        }
+
+        self.tolerate("overlapping holders");
+        if self.outlasts_recovery(next, holders) {
+            self.violation("lasting overlap", details());
+        }
+    }
+
+    /// Returns whether a fault may have hidden the incompatible grants from each other's nodes.
+    fn excuses_overlap(&self, next: &Attempt, holders: &[&Attempt]) -> bool {
+        // Only the loss of the earlier of two grants explains the later one. `next` arrived last,
+        // but a lower token shows that it may have been granted first.
+        let mut known = holders.to_vec();
+        known.retain(|holder| {
+            let next_was_lost = next.token() < holder.token() && self.left_behind(next);
+            !next_was_lost && !self.left_behind(holder)
+        });
+
+        let made_next = |division: &Division| division.made(next, division.window.to);
+        next.is_compatible(&known) || self.divisions.iter().any(made_next)
     }
 
     /// Returns whether the clients of an overlap still held their locks long after the repair.
@@ -718,48 +790,54 @@ impl Checker<'_> {
     fn check_counter(&mut self, grants: &[&Attempt]) {
         let mut seen = HashSet::new();
         for grant in grants {
-            if let Some(value) = grant.wrote
-                && !seen.insert(value)
-            {
-                self.violation("lost update", false, || format!("{grant:?}"));
+            let Some(value) = grant.wrote else {
+                continue;
+            };
+            if seen.contains(&value) {
+                self.violation("lost update", format!("{grant:?}"));
             }
+            seen.insert(value);
         }
     }
 
     /// A call that starts after a grant of any key has returned gets a greater token.
-    fn check_token_order(&mut self) {
-        let mut grants: Vec<&Attempt> = self
-            .history
-            .iter()
-            .filter(|attempt| attempt.token().is_some())
-            .collect();
-        grants.sort_by_key(|attempt| attempt.invoked);
+    fn check_token_order(&mut self, grants: &[&Attempt]) {
+        let mut by_start = grants.to_vec();
+        by_start.sort_by_key(|grant| grant.invoked);
+        let mut by_arrival = by_start.clone();
+        by_arrival.sort_by_key(|grant| grant.returned);
 
-        let mut returned: Vec<&Attempt> = grants.to_vec();
-        returned.sort_by_key(|attempt| attempt.returned);
-        let mut earlier = returned.into_iter().peekable();
+        let mut pending = by_arrival.as_slice();
         let mut highest: Option<&Attempt> = None;
-
-        for attempt in grants.iter() {
-            while let Some(before) = earlier.next_if(|before| before.returned < attempt.invoked) {
-                if highest.is_none_or(|highest| highest.token() < before.token()) {
-                    highest = Some(before);
+        for attempt in by_start {
+            // Find the highest token that had arrived when this call started.
+            let arrived = pending.partition_point(|grant| grant.returned < attempt.invoked);
+            for &grant in &pending[..arrived] {
+                if highest.is_none_or(|highest| highest.token() < grant.token()) {
+                    highest = Some(grant);
                 }
             }
+            pending = &pending[arrived..];
 
-            if let Some(before) = highest.filter(|before| before.token() > attempt.token()) {
-                let tolerated = self
-                    .during_call(attempt)
-                    .any(|window| window.effect == Effect::SplitBrain);
-                self.violation("token regression", tolerated, || {
-                    format!("{before:?}\n  before {attempt:?}")
-                });
+            let Some(before) = highest.filter(|before| before.token() > attempt.token()) else {
+                continue;
+            };
+            let in_split_brain = self
+                .during_call(attempt)
+                .any(|window| window.effect == Effect::SplitBrain);
+            if in_split_brain {
+                self.tolerate("token regression");
+            } else {
+                self.violation(
+                    "token regression",
+                    format!("{before:?}\n  before {attempt:?}"),
+                );
             }
         }
     }
 
     /// One client's requests for a key are granted in submission order.
-    fn check_fifo(&mut self, grants: &mut [&Attempt]) {
+    fn check_fifo(&mut self, grants: &[&Attempt]) {
         let mut clients: BTreeMap<u64, Vec<&Attempt>> = BTreeMap::new();
         for attempt in grants.iter().filter(|attempt| attempt.sent.is_some()) {
             clients.entry(attempt.client).or_default().push(attempt);
@@ -768,18 +846,26 @@ impl Checker<'_> {
         for queue in clients.values_mut() {
             queue.sort_by_key(|attempt| attempt.invoked);
             for pair in queue.windows(2) {
-                let first = pair[0];
-                let second = pair[1];
-                let follows = first.sent.is_some_and(|sent| sent <= second.invoked);
-                if follows && first.token() > second.token() {
-                    let faults = self.during(first.client, first.invoked, second.invoked);
-                    let tolerated = faults.count() > 0
-                        || self.outage(first.client, first.invoked, second.returned) > 0;
-                    self.violation("FIFO violation", tolerated, || {
-                        format!("{first:?}\n  after {second:?}")
-                    });
-                }
+                self.check_fifo_pair(pair[0], pair[1]);
             }
+        }
+    }
+
+    /// Checks two consecutive requests. Only a fault between them or an outage may reorder them.
+    fn check_fifo_pair(&mut self, first: &Attempt, second: &Attempt) {
+        let follows = first.sent.is_some_and(|sent| sent <= second.invoked);
+        if !follows || first.token() <= second.token() {
+            return;
+        }
+
+        let faults = self
+            .during(first.client, first.invoked, second.invoked)
+            .count();
+        let outage = self.outage(first.client, first.invoked, second.returned);
+        if faults > 0 || outage > 0 {
+            self.tolerate("FIFO violation");
+        } else {
+            self.violation("FIFO violation", format!("{first:?}\n  after {second:?}"));
         }
     }
 }
@@ -788,12 +874,27 @@ impl Checker<'_> {
 mod tests {
     use super::*;
 
+    /// The origin of the tests' times. It leaves room for windows that start earlier.
     const START: Timestamp = 100 * SECOND;
     const NO_WITNESS: &str = "loss without a witness";
     const OVERLAP: &str = "overlapping holders";
+    const VALID: [&str; 0] = [];
+
+    /// The term and the node of a grant.
+    struct Origin {
+        term: u64,
+        node: u64,
+    }
+
+    /// The node that is active at first.
+    const FIRST_SIDE: Origin = Origin { term: 1, node: 0 };
+    /// The node that takes over during a split brain.
+    const SECOND_SIDE: Origin = Origin { term: 2, node: 1 };
+    /// The first node, after the merge.
+    const MERGED: Origin = Origin { term: 3, node: 0 };
 
     /// A grant to client 1 and its release. The times are in nanoseconds after `START`.
-    fn grant(key: &str, token: u64, invoked: u64, returned: u64, released: u64) -> Attempt {
+    fn grant(key: &str, token: u64, [invoked, returned, released]: [u64; 3]) -> Attempt {
         Attempt {
             invoked: START + invoked,
             sent: Some(START + invoked),
@@ -822,134 +923,6 @@ mod tests {
         report.violations.iter().map(rule).collect()
     }
 
-    #[test]
-    fn accepts_valid_history() {
-        let history = [
-            grant("a", 1, 0, 1, 2),
-            grant("a", 2, 1, 3, 4),
-            grant("b", 3, 0, 9, 10),
-        ];
-
-        let report = check(&history, &[]);
-        assert_eq!(report.violations, Vec::<String>::new());
-        assert_eq!(report.calls, 3);
-        assert_eq!(report.grants, 3);
-        // The grants returned at 1, 3 and 9.
-        assert_eq!(report.longest_gap, 6);
-    }
-
-    #[test]
-    fn detects_each_violation() {
-        let good = grant("a", 1, 0, 1, 2);
-        let with = |change: &dyn Fn(&mut Attempt)| {
-            let mut attempt = good.clone();
-            change(&mut attempt);
-            attempt
-        };
-
-        let cases: [(&str, Vec<Attempt>); 11] = [
-            (
-                "duplicate token",
-                vec![good.clone(), grant("b", 1, 3, 4, 5)],
-            ),
-            (
-                "overlapping holders",
-                vec![grant("a", 1, 0, 1, 5), grant("a", 2, 0, 3, 6)],
-            ),
-            (
-                "token regression",
-                vec![
-                    grant("a", 2, 0, 1, 2),
-                    by_other_client(grant("a", 1, 3, 4, 5)),
-                ],
-            ),
-            (
-                "FIFO violation",
-                vec![grant("a", 2, 0, 7, 8), grant("a", 1, 1, 5, 6)],
-            ),
-            // An unlimited wait fails.
-            (
-                "acquire failed",
-                vec![with(&|attempt| {
-                    attempt.outcome = Outcome::Failed("x".into())
-                })],
-            ),
-            // A try-acquire fails.
-            (
-                "acquire failed",
-                vec![with(&|attempt| {
-                    attempt.wait_ms = None;
-                    attempt.outcome = Outcome::Failed("x".into());
-                })],
-            ),
-            (
-                "early timeout",
-                vec![with(&|attempt| {
-                    attempt.wait_ms = Some(1);
-                    attempt.outcome = Outcome::NotAcquired;
-                })],
-            ),
-            (
-                "late timeout",
-                vec![with(&|attempt| {
-                    attempt.wait_ms = Some(1);
-                    attempt.returned += 2 * SECOND + SLACK;
-                })],
-            ),
-            // The client reports a loss.
-            (
-                NO_WITNESS,
-                vec![with(&|attempt| {
-                    attempt.lost = Some((START + 2, "taken".into()))
-                })],
-            ),
-            // Only the release reveals a loss.
-            (
-                NO_WITNESS,
-                vec![with(&|attempt| {
-                    attempt.release.as_mut().expect("released").outcome = Ok(false);
-                })],
-            ),
-            (
-                "release failed",
-                vec![with(&|attempt| {
-                    attempt.release.as_mut().expect("released").outcome = Err("x".into());
-                })],
-            ),
-        ];
-
-        for (rule, history) in cases {
-            assert_eq!(violated_rules(&history, &[]), [rule]);
-        }
-    }
-
-    #[test]
-    fn tolerates_only_expected_anomalies() {
-        // A crash excuses an overlap, but only within its window.
-        let two = [grant("a", 1, 0, 1, 5), grant("a", 2, 0, 3, 6)];
-        assert_eq!(
-            violated_rules(&two, &[FaultWindow::crash(0, START)]),
-            [""; 0]
-        );
-
-        let far = FaultWindow::crash(0, START + 2 * SECOND);
-        assert_eq!(violated_rules(&two, &[far]), ["overlapping holders"]);
-
-        // Only a split brain excuses a token regression.
-        let regression = [
-            grant("a", 2, 0, 1, 2),
-            by_other_client(grant("a", 1, 3, 4, 5)),
-        ];
-        assert_eq!(
-            violated_rules(&regression, &[FaultWindow::crash(0, START)]),
-            ["token regression"]
-        );
-        assert_eq!(
-            violated_rules(&regression, &FaultWindow::partition(START, START + 9)),
-            [""; 0]
-        );
-    }
-
     /// A window for all clients. Its times are in seconds after `START`.
     fn window(effect: Effect, from: u64, to: u64) -> FaultWindow {
         FaultWindow::new(effect, at(from), at(to))
@@ -959,9 +932,11 @@ mod tests {
         START + second * SECOND
     }
 
-    /// A hold with a renewed lease of 15 s. Its times are in seconds.
-    fn hold(client: u64, term: u64, node: u64, [invoked, returned, released]: [u64; 3]) -> Attempt {
-        let token = term << 32 | node << 28 | returned;
+    /// A hold of the key `a`, with a renewed lease of 15 s. Its times are in seconds after `START`.
+    fn hold(client: u64, origin: Origin, [invoked, returned, released]: [u64; 3]) -> Attempt {
+        // The time of the grant serves as the token's counter.
+        let token = (origin.term << TERM_SHIFT) | (origin.node << NODE_SHIFT) | returned;
+        let times = [invoked, returned, released].map(|second| second * SECOND);
         Attempt {
             client,
             lease: Some(Lease {
@@ -969,22 +944,21 @@ mod tests {
                 valid_until: at(released + 1),
                 last_held: at(released),
             }),
-            ..grant(
-                "a",
-                token,
-                invoked * SECOND,
-                returned * SECOND,
-                released * SECOND,
-            )
+            ..grant("a", token, times)
         }
     }
 
     /// Makes the client of `hold` learn at `second` that it has lost the lock.
     fn lose(mut hold: Attempt, reason: &str, second: u64) -> Attempt {
-        hold.lost = Some((at(second), reason.into()));
+        hold.lost = Some(Loss {
+            at: at(second),
+            reason: reason.into(),
+        });
+
         let lease = hold.lease.as_mut().expect("a lease");
         lease.last_held = at(second);
-        if reason != "taken" {
+        // Every other reason means that the lease has ended.
+        if reason != TAKEN {
             lease.valid_until = at(second);
         }
         hold
@@ -1010,12 +984,111 @@ mod tests {
     }
 
     #[test]
-    fn checks_modes() {
+    fn accepts_valid_history() {
+        let history = [
+            grant("a", 1, [0, 1, 2]),
+            grant("a", 2, [1, 3, 4]),
+            grant("b", 3, [0, 9, 10]),
+        ];
+
+        let report = check(&history, &[]);
+        assert_eq!(report.violations, Vec::<String>::new());
+        assert_eq!(report.calls, 3);
+        assert_eq!(report.grants, 3);
+        // The grants returned at 1, 3 and 9.
+        assert_eq!(report.longest_gap, 6);
+    }
+
+    #[test]
+    fn detects_each_violation() {
+        let rules = |history: &[Attempt]| violated_rules(history, &[]);
+        let valid = grant("a", 1, [0, 1, 2]);
+
+        // Two grants conflict with each other.
+        let same_token = [valid.clone(), grant("b", 1, [3, 4, 5])];
+        assert_eq!(rules(&same_token), ["duplicate token"]);
+        let held_together = [grant("a", 1, [0, 1, 5]), grant("a", 2, [0, 3, 6])];
+        assert_eq!(rules(&held_together), [OVERLAP]);
+        let later_is_lower = [
+            grant("a", 2, [0, 1, 2]),
+            by_other_client(grant("a", 1, [3, 4, 5])),
+        ];
+        assert_eq!(rules(&later_is_lower), ["token regression"]);
+        let overtaken = [grant("a", 2, [0, 7, 8]), grant("a", 1, [1, 5, 6])];
+        assert_eq!(rules(&overtaken), ["FIFO violation"]);
+
+        // An unlimited wait or a try-acquire fails.
+        for wait_ms in [Some(0), None] {
+            let mut failed = valid.clone();
+            failed.wait_ms = wait_ms;
+            failed.outcome = Outcome::Failed("x".into());
+            assert_eq!(rules(&[failed]), ["acquire failed"]);
+        }
+
+        // A wait of 1 ms times out after 1 ns.
+        let mut early = valid.clone();
+        early.wait_ms = Some(1);
+        early.outcome = Outcome::NotAcquired;
+        assert_eq!(rules(&[early]), ["early timeout"]);
+
+        // A wait of 1 ms lasts about a second longer than the checker allows.
+        let mut late = valid.clone();
+        late.wait_ms = Some(1);
+        late.returned += REPLY_GRACE + SLACK + SECOND;
+        assert_eq!(rules(&[late]), ["late timeout"]);
+
+        // The client reports a loss.
+        let mut lost = valid.clone();
+        lost.lost = Some(Loss {
+            at: START + 2,
+            reason: TAKEN.into(),
+        });
+        assert_eq!(rules(&[lost]), [NO_WITNESS]);
+
+        // Only the release reveals a loss.
+        let mut stale = valid.clone();
+        stale.release.as_mut().expect("released").outcome = Ok(false);
+        assert_eq!(rules(&[stale]), [NO_WITNESS]);
+
+        // The release fails.
+        let mut unreleased = valid;
+        unreleased.release.as_mut().expect("released").outcome = Err("x".into());
+        assert_eq!(rules(&[unreleased]), ["release failed"]);
+    }
+
+    #[test]
+    fn tolerates_only_expected_anomalies() {
+        // A crash excuses an overlap, but only within its window.
+        let two = [grant("a", 1, [0, 1, 5]), grant("a", 2, [0, 3, 6])];
+        assert_eq!(violated_rules(&two, &[FaultWindow::crash(0, START)]), VALID);
+
+        let far = FaultWindow::crash(0, START + 2 * BEFORE_FAULT);
+        assert_eq!(violated_rules(&two, &[far]), [OVERLAP]);
+
+        // Only a split brain excuses a token regression.
+        let regression = [
+            grant("a", 2, [0, 1, 2]),
+            by_other_client(grant("a", 1, [3, 4, 5])),
+        ];
+        assert_eq!(
+            violated_rules(&regression, &[FaultWindow::crash(0, START)]),
+            ["token regression"]
+        );
+        assert_eq!(
+            violated_rules(&regression, &FaultWindow::partition(START, START + 9)),
+            VALID
+        );
+    }
+
+    #[test]
+    fn only_compatible_modes_may_overlap() {
         use Mode::{Exclusive, Permit, Shared};
+
+        // Counts the violations if all calls start together, and hold the key at the same time.
         let overlaps = |modes: &[Mode]| {
             let hold = |(&mode, token)| Attempt {
                 mode,
-                ..grant("a", token, 0, token, 9)
+                ..grant("a", token, [0, token, 9])
             };
             let history: Vec<_> = modes.iter().zip(1..).map(hold).collect();
             violated_rules(&history, &[]).len()
@@ -1030,12 +1103,14 @@ mod tests {
         assert_eq!(overlaps(&[permits(1, 2); 3]), 1);
         assert_eq!(overlaps(&[permits(2, 3); 2]), 1);
         assert_eq!(overlaps(&[permits(1, 2), Shared]), 1);
+
+        // Three permits are valid here, because the lower limit may have been admitted first.
         assert_eq!(overlaps(&[permits(2, 3), permits(1, 2)]), 0);
 
-        // The lower limit cannot have been admitted first if it was requested after the grant.
+        // That is impossible if it was requested after the other grant.
         let held = |mode, token, invoked| Attempt {
             mode,
-            ..grant("a", token, invoked, invoked + 1, 9)
+            ..grant("a", token, [invoked, invoked + 1, 9])
         };
         let history = [held(permits(2, 3), 1, 0), held(permits(1, 2), 2, 2)];
         assert_eq!(violated_rules(&history, &[]).len(), 1);
@@ -1044,7 +1119,7 @@ mod tests {
     /// Two holders get the same token and write the same value, during a partition.
     #[test]
     fn no_fault_excuses_broken_fencing() {
-        let history = [grant("a", 1, 0, 1, 2), grant("a", 1, 3, 4, 5)];
+        let history = [grant("a", 1, [0, 1, 2]), grant("a", 1, [3, 4, 5])];
         let history = history.map(|grant| Attempt {
             wrote: Some(1),
             ..grant
@@ -1059,8 +1134,8 @@ mod tests {
     #[test]
     fn outage_excuses_no_split_brain() {
         let history = [
-            lose(hold(1, 1, 0, [14, 14, 21]), "taken", 20),
-            hold(2, 2, 1, [12, 12, 25]),
+            lose(hold(1, FIRST_SIDE, [14, 14, 21]), TAKEN, 20),
+            hold(2, SECOND_SIDE, [12, 12, 25]),
         ];
 
         // Each side grants the key, and the lower token arrives later. A division explains that.
@@ -1075,7 +1150,7 @@ mod tests {
 
     #[test]
     fn returning_standby_is_no_witness() {
-        let history = [lose(hold(1, 1, 0, [12, 12, 20]), "taken", 20)];
+        let history = [lose(hold(1, FIRST_SIDE, [12, 12, 20]), TAKEN, 20)];
         let offline = |node| {
             [
                 Effect::SplitBrain,
@@ -1097,7 +1172,10 @@ mod tests {
     /// Two nodes are active, but no client had a reason to move to the second one.
     #[test]
     fn cut_between_nodes_excuses_no_overlap() {
-        let history = [hold(1, 1, 0, [11, 11, 15]), hold(2, 2, 1, [12, 12, 15])];
+        let history = [
+            hold(1, FIRST_SIDE, [11, 11, 15]),
+            hold(2, SECOND_SIDE, [12, 12, 15]),
+        ];
         assert_eq!(
             violated_rules(&history, &[window(Effect::SplitBrain, 10, 20)]),
             [OVERLAP]
@@ -1108,18 +1186,18 @@ mod tests {
     fn grant_that_nobody_received_is_no_witness() {
         let with = |waiter| {
             [
-                lose(hold(1, 1, 0, [0, 0, 20]), "taken", 20),
+                lose(hold(1, FIRST_SIDE, [0, 0, 20]), TAKEN, 20),
                 waiter,
-                hold(3, 3, 0, [30, 30, 31]),
+                hold(3, MERGED, [30, 30, 31]),
             ]
         };
 
         // A waiter that was granted after the merge, in term 3, is no rival.
-        let successor = hold(2, 3, 0, [5, 21, 22]);
+        let successor = hold(2, MERGED, [5, 21, 22]);
         assert_eq!(violated_rules(&with(successor), &division()), [NO_WITNESS]);
 
         // One whose grant from the other side, in term 2, arrived late is a rival.
-        let delayed = hold(2, 2, 1, [5, 21, 22]);
+        let delayed = hold(2, SECOND_SIDE, [5, 21, 22]);
         assert_witness(&with(delayed), &division(), "lost to a rival");
 
         // A waiter that gave up explains the loss only if its client changed sides.
@@ -1131,7 +1209,9 @@ mod tests {
         let history = with(cancelled);
         let mut windows = division();
         assert_eq!(violated_rules(&history, &windows), [NO_WITNESS]);
-        windows[2].effect = Effect::ChangedSides(at(14));
+
+        let of_waiter = windows.iter_mut().find(|window| window.client == Some(2));
+        of_waiter.expect("a window of client 2").effect = Effect::ChangedSides(at(14));
         assert_witness(&history, &windows, "lost to an unused grant");
     }
 
@@ -1139,9 +1219,9 @@ mod tests {
     fn loser_keeps_key_while_it_works() {
         let released_at = |second| {
             [
-                lose(hold(1, 1, 0, [11, 11, second]), "taken", 20),
-                hold(2, 2, 1, [12, 12, 22]),
-                hold(3, 3, 0, [15, 26, 27]),
+                lose(hold(1, FIRST_SIDE, [11, 11, second]), TAKEN, 20),
+                hold(2, SECOND_SIDE, [12, 12, 22]),
+                hold(3, MERGED, [15, 26, 27]),
             ]
         };
 
@@ -1153,30 +1233,30 @@ mod tests {
     /// Only the key `a` of the set has a rival, which explains the loss of both keys.
     #[test]
     fn set_is_lost_with_any_key() {
-        let contested = lose(hold(1, 1, 0, [11, 11, 21]), "taken", 20);
+        let contested = lose(hold(1, FIRST_SIDE, [11, 11, 21]), TAKEN, 20);
         let other = Attempt {
             key: "b".into(),
             outcome: Outcome::Granted(1),
             ..contested.clone()
         };
-        let history = [contested, other, hold(2, 2, 1, [12, 12, 22])];
+        let history = [contested, other, hold(2, SECOND_SIDE, [12, 12, 22])];
 
         assert_eq!(check(&history, &division()).tolerated["lost to a rival"], 2);
     }
 
     #[test]
     fn overlap_ends_after_repair() {
-        let told_at = |second| {
+        let notified_at = |second| {
             [
-                lose(hold(1, 1, 0, [11, 11, 35]), "taken", second),
-                hold(2, 2, 1, [12, 12, 40]),
+                lose(hold(1, FIRST_SIDE, [11, 11, 35]), TAKEN, second),
+                hold(2, SECOND_SIDE, [12, 12, 40]),
             ]
         };
 
         // The repair is at second 20, and `RECOVERY` is 10 s.
-        assert_witness(&told_at(30), &division(), "lost to a rival");
+        assert_witness(&notified_at(30), &division(), "lost to a rival");
         assert_eq!(
-            violated_rules(&told_at(31), &division()),
+            violated_rules(&notified_at(31), &division()),
             ["lasting overlap"]
         );
     }
@@ -1184,8 +1264,8 @@ mod tests {
     #[test]
     fn replicated_grant_is_lost_only_with_its_renewals() {
         let history = [
-            lose(hold(2, 1, 0, [0, 0, 25]), "taken", 25),
-            hold(1, 3, 0, [22, 22, 23]),
+            lose(hold(2, FIRST_SIDE, [0, 0, 25]), TAKEN, 25),
+            hold(1, MERGED, [22, 22, 23]),
         ];
         let changed_sides = |from| vec![window(Effect::ChangedSides(at(19)), from, 20)];
 
@@ -1206,8 +1286,8 @@ mod tests {
     fn expiry_needs_half_a_lease_without_service() {
         let expired_at = |second| {
             [
-                lose(hold(1, 1, 0, [0, 0, 25]), "unconfirmed", second),
-                hold(2, 1, 0, [5, 21, 22]),
+                lose(hold(1, FIRST_SIDE, [0, 0, 25]), "unconfirmed", second),
+                hold(2, FIRST_SIDE, [5, 21, 22]),
             ]
         };
 

@@ -1,15 +1,15 @@
 //! Workloads that run Rust and Python clients during faults and record their history.
 
-use crate::history::{Attempt, Outcome, Release, now};
+use crate::history::{Attempt, Outcome, Release, SHORT_WAIT_MS, Timestamp, now};
 use fairlock::__internal::Block;
 use fairlock::{Client, Error, ErrorKind, Lock};
-use fairlock_test_support::{TIMEOUT, skip};
+use fairlock_test_support::{skip, wait_for};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -19,6 +19,31 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
 const LEASE: Duration = Duration::from_secs(20);
 /// The clients' default `retry_for`.
 pub const RETRY_FOR: Duration = Duration::from_secs(3);
+
+/// The pause between two polls, which avoids a busy loop.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The number of keys that all workers compete for. `python/load.py` uses the same ones.
+const SHARED_KEYS: u64 = 3;
+/// A wait limit that outlasts every injected fault, in milliseconds.
+const LONG_WAIT_MS: u64 = 20_000;
+/// The limits of a worker's hold and of its pause between calls, in microseconds. The values are
+/// arbitrary, but short enough to keep the shared keys contended.
+const MAX_HOLD_MICROS: u64 = 1500;
+const MAX_PAUSE_MICROS: u64 = 2000;
+
+/// Polls until `condition` holds, for at most [`LOAD_TIMEOUT`].
+#[track_caller]
+fn wait_until(what: &str, condition: impl Fn() -> bool) {
+    let started = Instant::now();
+    while !condition() {
+        assert!(
+            started.elapsed() < LOAD_TIMEOUT,
+            "timed out waiting for {what}"
+        );
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
 
 /// A shared history of calls.
 #[derive(Clone, Default)]
@@ -46,42 +71,23 @@ impl Recorder {
 
     /// Waits for `count` more grants.
     pub fn wait_for_grants(&self, count: usize) {
-        let started = Instant::now();
-        let before = self.grants();
-
-        while self.grants() < before + count {
-            assert!(
-                started.elapsed() < LOAD_TIMEOUT,
-                "timed out waiting for grants"
-            );
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        let target = self.grants() + count;
+        wait_until("grants", || self.grants() >= target);
     }
 
     /// Waits until `clients` clients have each received `count` more grants. Use this between
     /// restarts, so that a client in reconnect backoff does not miss the server's entire uptime.
     pub fn wait_for_grants_per_client(&self, clients: usize, count: usize) {
-        let started = Instant::now();
         let before = self.grants_per_client();
-        let count_for = |grants: &BTreeMap<u64, usize>, client: u64| {
-            grants.get(&client).copied().unwrap_or_default()
-        };
+        let target = |client: &u64| before.get(client).copied().unwrap_or(0) + count;
 
-        loop {
-            let now = self.grants_per_client();
-            let served = now
-                .keys()
-                .filter(|client| count_for(&now, **client) >= count_for(&before, **client) + count);
-            if served.count() >= clients {
-                return;
-            }
-
-            assert!(
-                started.elapsed() < LOAD_TIMEOUT,
-                "timed out waiting for grants to every client"
-            );
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        wait_until("grants to every client", || {
+            let grants = self.grants_per_client();
+            let served = grants
+                .iter()
+                .filter(|&(client, &total)| total >= target(client));
+            served.count() >= clients
+        });
     }
 
     fn grants_per_client(&self) -> BTreeMap<u64, usize> {
@@ -154,16 +160,18 @@ impl Load {
 
         let id = next_client_id();
         for thread in 0..threads {
+            // Each worker has its own sequence, as long as a client has at most 256 threads.
+            let seed = (id << 8) | thread as u64;
             let worker = Worker {
                 client: client.clone(),
                 id,
                 own_key: format!("own-{id}-{thread}"),
-                rng: fastrand::Rng::with_seed(id << 8 | thread as u64),
+                rng: fastrand::Rng::with_seed(seed),
                 recorder: self.recorder.clone(),
             };
             let stop = self.stop.clone();
-            self.threads
-                .push(std::thread::spawn(move || worker.run(&stop)));
+            let handle = std::thread::spawn(move || worker.run(&stop));
+            self.threads.push(handle);
         }
     }
 
@@ -184,23 +192,22 @@ impl Load {
     #[must_use]
     pub fn finish(mut self) -> Vec<Attempt> {
         self.stop.store(true, Ordering::Relaxed);
-        let started = Instant::now();
+        wait_until("the clients to stop", || {
+            self.threads.iter().all(JoinHandle::is_finished)
+        });
         for thread in self.threads.drain(..) {
-            while !thread.is_finished() {
-                assert!(started.elapsed() < LOAD_TIMEOUT, "a client is stuck");
-                std::thread::sleep(Duration::from_millis(2));
-            }
             thread.join().expect("client thread");
         }
 
         let mut history = self.recorder.take();
-        if let Some(python) = self.python.take() {
+        if let Some(python) = self.python {
             history.extend(python.finish());
         }
         history
     }
 }
 
+/// A thread of a [`Load`].
 struct Worker {
     client: Client,
     id: u64,
@@ -212,40 +219,43 @@ struct Worker {
 impl Worker {
     fn run(mut self, stop: &AtomicBool) {
         while !stop.load(Ordering::Relaxed) {
-            // A tenth of the calls are try-acquires, a tenth have a short wait, three tenths have a
-            // long one, and the rest wait without limit.
-            let kind = self.rng.u64(..10);
-            let key = match self.rng.u64(..2) {
-                0 => self.own_key.clone(),
-                _ => format!("shared-{}", self.rng.u64(..3)),
-            };
-            let wait_ms = match kind {
+            let tenth = self.rng.u64(..10);
+            let key = self.random_key();
+            let wait_ms = match tenth {
+                // A tenth of the calls are try-acquires, and half wait without limit.
                 0 => None,
-                1 => Some(1 + self.rng.u64(..20)),
-                2..=4 => Some(20_000),
+                1 => Some(1 + self.rng.u64(..SHORT_WAIT_MS)),
+                2..=4 => Some(LONG_WAIT_MS),
                 _ => Some(0),
             };
 
-            let keep_alive = kind < 5;
-
-            let attempt = self.acquire_and_release(key, wait_ms, keep_alive);
+            let attempt = self.acquire_and_release(key, wait_ms);
             self.recorder.add(attempt);
-            std::thread::sleep(Duration::from_micros(self.rng.u64(..2000)));
+            self.sleep_up_to(MAX_PAUSE_MICROS);
         }
     }
 
-    fn acquire_and_release(
-        &mut self,
-        key: String,
-        wait_ms: Option<u64>,
-        keep_alive: bool,
-    ) -> Attempt {
+    /// Returns the worker's own key or a shared one, with equal probability.
+    fn random_key(&mut self) -> String {
+        match self.rng.u64(..2) {
+            0 => self.own_key.clone(),
+            _ => format!("shared-{}", self.rng.u64(..SHARED_KEYS)),
+        }
+    }
+
+    fn sleep_up_to(&mut self, micros: u64) {
+        std::thread::sleep(Duration::from_micros(self.rng.u64(..micros)));
+    }
+
+    /// Makes one call. `wait_ms` has the meaning of [`Attempt::wait_ms`].
+    fn acquire_and_release(&mut self, key: String, wait_ms: Option<u64>) -> Attempt {
         let mut attempt = Attempt::start(self.id, &key, wait_ms);
         let lock = match wait_ms {
             None => self.client.try_acquire(&key).lease(LEASE).block(),
             Some(wait) => {
                 let mut acquire = self.client.acquire(&key).lease(LEASE);
-                if keep_alive {
+                // To cover both kinds of lock, only those with a limited wait are renewed.
+                if wait > 0 {
                     acquire = acquire.keep_alive();
                 }
                 let wait = Duration::from_millis(wait);
@@ -255,7 +265,7 @@ impl Worker {
 
         attempt.complete(outcome(&lock));
         if let Ok(Some(lock)) = lock {
-            std::thread::sleep(Duration::from_micros(self.rng.u64(..1500)));
+            self.sleep_up_to(MAX_HOLD_MICROS);
             release(&lock, &mut attempt);
         }
         attempt
@@ -288,8 +298,7 @@ pub struct LockQueue {
     holder: Lock,
     held: Attempt,
     recorder: Recorder,
-    /// The number of waiters that have not finished.
-    pending: Arc<(Mutex<usize>, Condvar)>,
+    pending: Arc<Pending>,
 }
 
 impl LockQueue {
@@ -328,9 +337,9 @@ impl LockQueue {
     /// Adds `count` waiters.
     pub fn enqueue(&self, count: usize) {
         for _ in 0..count {
-            *self.pending.0.lock().expect("mutex is not poisoned") += 1;
+            self.pending.add();
 
-            let sent = Arc::new(AtomicU64::new(0));
+            let sent = Arc::new(OnceLock::new());
             let waiter = Waiter {
                 attempt: Attempt::start(self.id, &self.key, Some(0)),
                 sent: sent.clone(),
@@ -340,7 +349,7 @@ impl LockQueue {
 
             let acquire = self.client.acquire(&self.key).lease(LEASE);
             acquire.submit(move |result| waiter.complete(result));
-            sent.store(now(), Ordering::Relaxed);
+            sent.set(now()).expect("set only here");
         }
     }
 
@@ -348,13 +357,7 @@ impl LockQueue {
     #[must_use]
     pub fn finish(mut self) -> Vec<Attempt> {
         release(&self.holder, &mut self.held);
-
-        let (pending, done) = &*self.pending;
-        let remaining = pending.lock().expect("mutex is not poisoned");
-        let (remaining, waited) = done
-            .wait_timeout_while(remaining, LOAD_TIMEOUT, |remaining| *remaining > 0)
-            .expect("mutex is not poisoned");
-        assert!(!waited.timed_out(), "{remaining} requests are stuck");
+        self.pending.wait_until_finished();
 
         let mut history = self.recorder.take();
         history.push(self.held);
@@ -362,49 +365,69 @@ impl LockQueue {
     }
 }
 
+/// Counts the waiters that have not finished.
+#[derive(Default)]
+struct Pending {
+    count: Mutex<usize>,
+    decreased: Condvar,
+}
+
+impl Pending {
+    fn add(&self) {
+        *self.count.lock().expect("mutex is not poisoned") += 1;
+    }
+
+    fn remove(&self) {
+        *self.count.lock().expect("mutex is not poisoned") -= 1;
+        self.decreased.notify_all();
+    }
+
+    fn wait_until_finished(&self) {
+        let count = self.count.lock().expect("mutex is not poisoned");
+        let (count, waited) = self
+            .decreased
+            .wait_timeout_while(count, LOAD_TIMEOUT, |count| *count > 0)
+            .expect("mutex is not poisoned");
+        assert!(!waited.timed_out(), "{count} requests are stuck");
+    }
+}
+
 /// A queued request.
 struct Waiter {
     attempt: Attempt,
-    /// When `submit` returned, or zero until then.
-    sent: Arc<AtomicU64>,
+    /// When `submit` returned. The callback can run before that.
+    sent: Arc<OnceLock<Timestamp>>,
     recorder: Recorder,
-    pending: Arc<(Mutex<usize>, Condvar)>,
+    pending: Arc<Pending>,
 }
 
 impl Waiter {
-    fn complete(self, result: Result<Lock, Error>) {
+    /// Records the result of the acquire, and releases the lock. Waiting for the release would
+    /// delay the client's other callbacks, so a second callback records it.
+    fn complete(mut self, result: Result<Lock, Error>) {
         let result = result.map(Some);
-        let mut attempt = self.attempt;
-        attempt.complete(outcome(&result));
-        // Zero if the callback ran before `submit` returned.
-        attempt.sent = Some(self.sent.load(Ordering::Relaxed)).filter(|sent| *sent > 0);
-
-        let Waiter {
-            recorder, pending, ..
-        } = self;
-        let finish = move |attempt| {
-            recorder.add(attempt);
-            *pending.0.lock().expect("mutex is not poisoned") -= 1;
-            pending.1.notify_all();
-        };
+        self.attempt.complete(outcome(&result));
+        self.attempt.sent = self.sent.get().copied();
 
         let Ok(Some(lock)) = result else {
-            finish(attempt);
+            self.finish();
             return;
         };
 
         let invoked = now();
         lock.release().submit(move |outcome| {
-            let release = Release {
+            self.attempt.release = Some(Release {
                 invoked,
                 returned: now(),
                 outcome: outcome.map_err(|error| format!("{error:?}")),
-            };
-            finish(Attempt {
-                release: Some(release),
-                ..attempt
             });
+            self.finish();
         });
+    }
+
+    fn finish(self) {
+        self.recorder.add(self.attempt);
+        self.pending.remove();
     }
 }
 
@@ -415,25 +438,14 @@ struct Python {
 }
 
 impl Python {
-    /// Records a skip and returns `None` if the package is not installed. That is an error if
-    /// `FAIRLOCK_TEST_PYTHON` is set, as it is by `tests/run`.
+    /// Starts the clients. Records a skip and returns `None` if the package is not installed.
     fn start(servers: &[String], retry_for: Duration) -> Option<Python> {
-        let configured = std::env::var_os("FAIRLOCK_TEST_PYTHON").map(PathBuf::from);
-        let required = configured.is_some();
-        let python = configured.or_else(default_interpreter)?;
-
-        let works = Command::new(&python)
-            .args(["-c", "import fairlock"])
-            .stderr(Stdio::null())
-            .status()
-            .is_ok_and(|status| status.success());
-        if !works {
-            assert!(!required, "{} has no fairlock", python.display());
+        let Some(python) = find_interpreter() else {
             skip(
                 "Python clients: the package is not installed (bindings/python/test.sh --install)",
             );
             return None;
-        }
+        };
 
         let script = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("python/load.py");
         let mut process = Command::new(python)
@@ -445,6 +457,7 @@ impl Python {
             .spawn()
             .expect("spawn Python");
 
+        // The script prints this line once it has started its workers.
         let mut output = BufReader::new(process.stdout.take().expect("piped stream"));
         let mut line = String::new();
         output.read_line(&mut line).expect("read stdout");
@@ -452,6 +465,7 @@ impl Python {
         Some(Python { process, output })
     }
 
+    /// Stops the clients, and returns the history that they print.
     fn finish(mut self) -> Vec<Attempt> {
         let mut input = self.process.stdin.take().expect("piped stream");
         input.write_all(b"stop\n").expect("process is running");
@@ -462,18 +476,9 @@ impl Python {
         });
         let history: Vec<Attempt> = history.collect();
 
-        let started = Instant::now();
-        let status = loop {
-            if let Some(status) = self.process.try_wait().expect("child process") {
-                break status;
-            }
-            assert!(
-                started.elapsed() < TIMEOUT,
-                "timed out waiting for Python to exit"
-            );
-            std::thread::sleep(Duration::from_millis(2));
-        };
-
+        let status = wait_for("Python to exit", || {
+            self.process.try_wait().expect("child process")
+        });
         assert!(status.success(), "{status}");
         history
     }
@@ -487,13 +492,35 @@ impl Drop for Python {
     }
 }
 
+/// Returns an interpreter that has the package.
+///
+/// Panics if `FAIRLOCK_TEST_PYTHON`, which `tests/run` sets, names one that does not.
+fn find_interpreter() -> Option<PathBuf> {
+    let Some(python) = std::env::var_os("FAIRLOCK_TEST_PYTHON").map(PathBuf::from) else {
+        return default_interpreter().filter(|python| has_package(python));
+    };
+    assert!(has_package(&python), "{} has no fairlock", python.display());
+    Some(python)
+}
+
+fn has_package(python: &Path) -> bool {
+    Command::new(python)
+        .args(["-c", "import fairlock"])
+        .stderr(Stdio::null())
+        .status()
+        .is_ok_and(|status| status.success())
+}
+
 /// Returns the interpreter of the virtual environment that `bindings/python/test.sh` creates.
 fn default_interpreter() -> Option<PathBuf> {
-    let environment = std::env::var_os("FAIRLOCK_VENV").map(PathBuf::from);
-    let environment = environment.or_else(|| {
-        let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-        let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".cache"));
-        Some(cache.or_else(home)?.join("fairlock/venv"))
-    })?;
-    Some(environment.join("bin/python"))
+    let path_in = |variable: &str| std::env::var_os(variable).map(PathBuf::from);
+    if let Some(environment) = path_in("FAIRLOCK_VENV") {
+        return Some(environment.join("bin/python"));
+    }
+
+    let cache = match path_in("XDG_CACHE_HOME") {
+        Some(cache) => cache,
+        None => path_in("HOME")?.join(".cache"),
+    };
+    Some(cache.join("fairlock/venv/bin/python"))
 }

@@ -6,13 +6,39 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+/// The port of every node. Each has its own address, so the ports cannot conflict.
 const PORT: u16 = 7420;
+/// The last octet of the test process's address. Those of the nodes count up from 1.
+const CLIENTS_OCTET: u8 = 254;
+
+/// Returns a number that the networks of concurrent tests are unlikely to share.
+fn next_network_number() -> u32 {
+    /// Further networks of a process take the numbers of the next process ID.
+    const NUMBERS_PER_PROCESS: u32 = 8;
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+
+    let index = NEXT.fetch_add(1, Ordering::Relaxed);
+    std::process::id() * NUMBERS_PER_PROCESS + index
+}
+
+/// Maps a network's number to a subnet in an arbitrary private range, from 10.180.0.0/24 to
+/// 10.239.249.0/24.
+fn subnet(number: u32) -> Ipv4Addr {
+    const LOWEST_SECOND_OCTET: u32 = 180;
+    const SECOND_OCTETS: u32 = 60;
+    const THIRD_OCTETS: u32 = 250;
+
+    let second = LOWEST_SECOND_OCTET + number % SECOND_OCTETS;
+    let third = number / SECOND_OCTETS % THIRD_OCTETS;
+    Ipv4Addr::new(10, second as u8, third as u8, 0)
+}
 
 /// The namespaces and the bridge, deleted on drop. Drop the nodes first.
 pub struct Network {
     /// A unique prefix for interface and namespace names.
     name: String,
-    subnet: [u8; 2],
+    /// The address of the /24 subnet.
+    subnet: Ipv4Addr,
     size: usize,
 }
 
@@ -29,24 +55,15 @@ impl Network {
     /// Creates the network. Without the privileges, records a skip and returns `None`.
     #[must_use]
     pub fn create(size: usize) -> Option<Network> {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        // Tests run in parallel, so derive the name and the subnet from the process ID. The subnets
-        // range from 10.180.0.0/24 to 10.239.249.0/24.
-        let number = std::process::id() * 8 + NEXT.fetch_add(1, Ordering::Relaxed);
+        let number = next_network_number();
         let network = Network {
+            // Six digits leave room for suffixes within the 15 bytes of an interface name.
             name: format!("flk{}", number % 1_000_000),
-            subnet: [180 + (number % 60) as u8, (number / 60 % 250) as u8],
+            subnet: subnet(number),
             size,
         };
 
-        let bridge = &network.name;
-        let own = format!("{}/24", network.ip(Host::Clients));
-        let steps = [
-            format!("link add {bridge} type bridge"),
-            format!("addr add {own} dev {bridge}"),
-            format!("link set {bridge} up"),
-        ];
-        if !steps.iter().all(|step| run_quietly("ip", step)) || !run_quietly("nft", "list tables") {
+        if network.set_up().is_err() {
             skip("partitions: network namespaces and nft need root");
             return None;
         }
@@ -57,6 +74,18 @@ impl Network {
         Some(network)
     }
 
+    /// Creates the bridge, and checks that `nft` works. Both fail without the privileges.
+    fn set_up(&self) -> Result<(), String> {
+        let bridge = &self.name;
+        let address = self.ip(Host::Clients);
+        run("ip", &format!("link add {bridge} type bridge"))?;
+        run("ip", &format!("addr add {address}/24 dev {bridge}"))?;
+        run("ip", &format!("link set {bridge} up"))?;
+
+        run("nft", "list tables")
+    }
+
+    /// Creates a node's namespace, connects it to the bridge and adds an empty packet filter.
     fn add_host(&self, index: usize) {
         let bridge = &self.name;
         let namespace = self.namespace(index);
@@ -72,7 +101,7 @@ impl Network {
             format!("-n {namespace} link set {inner} up"),
             format!("-n {namespace} link set lo up"),
         ] {
-            assert!(run_quietly("ip", &step), "ip {step}");
+            run("ip", &step).expect("configure the network");
         }
 
         for step in [
@@ -91,9 +120,10 @@ impl Network {
     fn ip(&self, host: Host) -> Ipv4Addr {
         let last = match host {
             Host::Node(index) => 1 + index as u8,
-            Host::Clients => 254,
+            Host::Clients => CLIENTS_OCTET,
         };
-        Ipv4Addr::new(10, self.subnet[0], self.subnet[1], last)
+        let [first, second, third, _] = self.subnet.octets();
+        Ipv4Addr::new(first, second, third, last)
     }
 
     /// Returns the nodes' listen addresses.
@@ -190,22 +220,31 @@ impl Network {
 
     fn nft(&self, index: usize, step: &str) {
         let step = format!("netns exec {} nft {step}", self.namespace(index));
-        assert!(run_quietly("ip", &step), "ip {step}");
+        run("ip", &step).expect("configure the network");
     }
 }
 
 impl Drop for Network {
     fn drop(&mut self) {
+        // After a failed `create`, some of these do not exist.
         for index in 0..self.size {
-            run_quietly("ip", &format!("netns del {}", self.namespace(index)));
+            let _ = run("ip", &format!("netns del {}", self.namespace(index)));
         }
-        run_quietly("ip", &format!("link del {}", self.name));
+        let _ = run("ip", &format!("link del {}", self.name));
     }
 }
 
-fn run_quietly(program: &str, arguments: &str) -> bool {
-    let mut command = Command::new(program);
-    command.args(arguments.split(' ')).stdout(Stdio::null());
-    command.stderr(Stdio::null());
-    command.status().is_ok_and(|status| status.success())
+/// Runs a program with space-separated arguments, and discards its output.
+fn run(program: &str, arguments: &str) -> Result<(), String> {
+    let status = Command::new(program)
+        .args(arguments.split(' '))
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .status();
+
+    match status {
+        Ok(status) if status.success() => Ok(()),
+        Ok(status) => Err(format!("{program} {arguments}: {status}")),
+        Err(error) => Err(format!("{program} {arguments}: {error}")),
+    }
 }

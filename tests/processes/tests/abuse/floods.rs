@@ -1,56 +1,52 @@
 //! Floods of connections and requests. None may delay a bystander, or leak memory or connections.
 
-use crate::{MAX_P99, MIB, assert_memory_released};
+use crate::{FLOOD_DURATION, MIB, Memory, assert_not_delayed};
 use fairlock_processes::bystander::Bystander;
 use fairlock_protocol::limits::NAME_BYTES;
 use fairlock_test_support::{Node, RawClient, until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-/// Repeats `action` on two threads for three seconds, and checks latency and memory. Each call of
+/// The number of flooding threads.
+const THREADS: usize = 2;
+
+/// How much the node's memory may grow during a flood, and how much of that may remain.
+const MAX_GROWTH: u64 = 32 * MIB;
+const MAX_RETAINED: u64 = 8 * MIB;
+
+/// Repeats `action` on several threads, and checks latency, memory and connections. Each call of
 /// `action` receives a unique number.
 fn flood(label: &str, node: &Node, action: impl Fn(usize) + Sync) {
-    // Warm up, to exclude one-time allocations.
+    // Warm up, to exclude one-time allocations. The flood never reaches this number.
     action(usize::MAX);
-    let before = node.rss();
+    let mut memory = Memory::baseline(node);
     let bystander = Bystander::start(node);
 
-    let stop = Instant::now() + Duration::from_secs(3);
-    let mut peak = before;
-    let count: usize = std::thread::scope(|scope| {
-        let flooding: Vec<_> = (0..2)
-            .map(|thread| {
-                let action = &action;
-                scope.spawn(move || {
-                    let mut count = 0;
-                    while Instant::now() < stop {
-                        action(2 * count + thread);
-                        count += 1;
-                    }
-                    count
-                })
-            })
-            .collect();
-
+    let stop = Instant::now() + FLOOD_DURATION;
+    let repeat_action = |thread: usize| {
+        let mut count = 0;
         while Instant::now() < stop {
-            peak = peak.max(node.rss());
-            std::thread::sleep(Duration::from_millis(20));
+            action(THREADS * count + thread);
+            count += 1;
         }
-
-        let counts = flooding.into_iter().map(|thread| thread.join());
-        counts.map(|count| count.expect("flooding thread")).sum()
+        println!("{label}: {count} times on thread {thread}");
+    };
+    std::thread::scope(|scope| {
+        for thread in 0..THREADS {
+            scope.spawn(move || repeat_action(thread));
+        }
+        memory.sample_until(stop);
     });
-    println!("{label}: {count} times");
 
-    let latencies = bystander.finish(label);
-    assert!(latencies.p99 < MAX_P99, "{latencies:?}");
-    assert!(peak < before + 32 * MIB, "{peak} after {before}");
+    assert_not_delayed(bystander, label);
+    memory.assert_growth_below(MAX_GROWTH);
 
+    // Only the monitor stays connected.
     let mut monitor = node.connect();
     until(&mut monitor, "S", |reply| reply.contains(" connections=1 "));
-    assert_memory_released(node, label, before, peak, 8 * MIB);
+    memory.assert_released(label, MAX_RETAINED);
 }
 
 #[test]
@@ -61,6 +57,7 @@ fn connection_churn() {
     });
 }
 
+/// The node must not keep the ID or the name of every client that has disconnected.
 #[test]
 fn unique_client_ids() {
     let node = Node::ephemeral(&[]);
@@ -74,6 +71,7 @@ fn unique_client_ids() {
 
 #[test]
 fn repeated_hellos() {
+    /// The number of hellos that each connection pipelines.
     const HELLOS: usize = 1000;
 
     let node = Node::ephemeral(&[]);
@@ -90,21 +88,29 @@ fn repeated_hellos() {
     });
 }
 
+/// Returns 64 KiB from Marsaglia's xorshift64 generator.
+fn garbage(seed: u64) -> Vec<u8> {
+    const BYTES: usize = 64 << 10;
+
+    // The state must not be zero.
+    let mut state = seed | 1;
+    let mut bytes = Vec::with_capacity(BYTES);
+    for _ in 0..BYTES {
+        state ^= state << 13;
+        state ^= state >> 7;
+        state ^= state << 17;
+        bytes.push((state >> 32) as u8);
+    }
+    bytes
+}
+
 #[test]
 fn random_bytes() {
     let node = Node::ephemeral(&[]);
     flood("garbage", &node, |number| {
-        // 64 KiB from a xorshift generator, whose seed must not be zero.
-        let mut state = number as u64 | 1;
-        let bytes: Vec<u8> = (0..64 << 10)
-            .map(|_| {
-                state ^= state << 13;
-                state ^= state >> 7;
-                state ^= state << 17;
-                (state >> 32) as u8
-            })
-            .collect();
+        let bytes = garbage(number as u64);
 
+        // Another thread discards the replies, so that they cannot block the write.
         let socket = TcpStream::connect(node.address()).expect("connect");
         let mut reader = socket.try_clone().expect("clone socket");
         let reading = std::thread::spawn(move || {
@@ -113,7 +119,7 @@ fn random_bytes() {
             let _ = reader.read_to_end(&mut rest);
         });
 
-        // A valid first line keeps the connection open.
+        // A valid first line keeps the connection open, but the garbage may still close it.
         let _ = (&socket).write_all(b"P\n");
         let _ = (&socket).write_all(&bytes);
         let _ = socket.shutdown(std::net::Shutdown::Write);
@@ -124,14 +130,17 @@ fn random_bytes() {
 /// Each hello asks for a higher term. The node starts at most one per second, so it keeps serving.
 #[test]
 fn increasing_seen_terms() {
+    /// The upper 32 bits of a token are its term.
+    const TERM_SHIFT: u32 = 32;
+
     let node = Node::ephemeral(&[]);
-    // The upper 32 bits of a token are its term.
-    let term = node.connect().acquire("A k 1 5") >> 32;
+    let term = node.connect().acquire("A k 1 5") >> TERM_SHIFT;
     let next_term = AtomicU64::new(term + 1);
 
     flood("higher terms", &node, |_| {
         let mut client = RawClient::connect(node.address());
-        let seen = next_term.fetch_add(1, Ordering::Relaxed) << 32 | 1;
+        let term = next_term.fetch_add(1, Ordering::Relaxed);
+        let seen = (term << TERM_SHIFT) | 1;
         let reply = client.request(&format!("H 1 seen={seen}"));
         assert!(reply.starts_with("H 1 "), "{reply}");
     });

@@ -1,11 +1,11 @@
 //! The log stays short and well-formed under abuse, and an unread log never blocks the node.
 
-use fairlock_test_support::{Node, RawClient, TIMEOUT, TempDir, serve, until, wait_for};
+use fairlock_protocol::limits::{LINE_BYTES, TOKEN_END};
+use fairlock_test_support::{Node, TIMEOUT, TempDir, serve, until, wait_for};
 use rustix::process::Signal;
 use std::fs::File;
 use std::io::{PipeReader, Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
 
 /// A cluster whose other node never runs. It lets a test send peer handshakes.
 const PEERS: &str = "127.0.0.1:1,127.0.0.1:2";
@@ -13,6 +13,9 @@ const PEERS: &str = "127.0.0.1:1,127.0.0.1:2";
 /// Each forced release logs one line. This exceeds a pipe's capacity plus the 8,192 lines of the
 /// server's log queue.
 const FORCED_RELEASES: u64 = 10_000;
+
+/// How often a test repeats each event if it does not test the rate limit. The value is arbitrary.
+const FEW_REPEATS: usize = 5;
 
 /// A node whose log goes to a file.
 struct LoggedNode {
@@ -25,7 +28,7 @@ impl LoggedNode {
     fn start(name: &str, arguments: &[&str]) -> LoggedNode {
         let dir = TempDir::new(name);
         let log = File::create(dir.join("log")).expect("create log file");
-        let mut command: Command = serve();
+        let mut command = serve();
         command
             .args(["--ephemeral", "--listen", "127.0.0.1:0"])
             .args(["--peers", PEERS, "--node", "127.0.0.1:1"])
@@ -48,57 +51,70 @@ impl LoggedNode {
     }
 }
 
-fn repeat(count: usize, mut action: impl FnMut()) {
-    (0..count).for_each(|_| action());
-}
-
-/// Triggers each event that an unauthenticated client can cause, `count` times.
-fn abuse(node: &Node, count: usize) {
-    let send = |bytes: &[u8]| {
+/// Sends `bytes` on each of `count` connections, and waits until the node has closed each one.
+fn send_repeatedly(node: &Node, count: usize, bytes: &[u8]) {
+    for _ in 0..count {
         let mut socket = TcpStream::connect(node.address()).expect("connect");
         socket
             .set_read_timeout(Some(TIMEOUT))
             .expect("set socket option");
+
+        // The node may reset the connection at any point.
         let _ = socket.write_all(bytes);
         let _ = socket.shutdown(std::net::Shutdown::Write);
-        let mut response = Vec::new();
-        let _ = socket.read_to_end(&mut response);
-    };
+        let _ = socket.read_to_end(&mut Vec::new());
+    }
+}
 
-    // TLS on a plaintext port, then invalid peer handshakes, one with terminal escapes.
-    repeat(count, || {
-        send(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03")
-    });
-    repeat(count, || send(b"J nonce=\x1b[31m\rroot\n"));
+/// Triggers each event that an unauthenticated client can cause, `count` times.
+fn abuse(node: &Node, count: usize) {
+    let send = |bytes: &[u8]| send_repeatedly(node, count, bytes);
     let handshake = |fields: &str| {
         let fields = format!("mode=priority {fields} public=a:1 to=127.0.0.1:1 incarnation=1");
-        node.connect().peer_handshake("", &fields);
+        for _ in 0..count {
+            node.connect().peer_handshake("", &fields);
+        }
     };
-    repeat(count, || handshake("node=\x1b[31m\rroot list=a:1"));
-    repeat(count, || handshake("node=a:1 list=a:1,b:1"));
 
-    // A peer impostor that disconnects at once, then an implausible term.
-    repeat(count, || {
-        handshake(&format!("node=127.0.0.1:2 list={PEERS},a:1"))
-    });
-    repeat(count, || send(b"H 1 seen=9223372036854775807\n"));
+    // The start of a TLS ClientHello, on a plaintext port.
+    send(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03");
 
-    // Client errors that should not be logged.
-    repeat(count, || {
-        send(b"P\nA \xff\x1b]0;x\x07 30 5\nnonsense\n\0\n")
-    });
-    repeat(count, || send(&[b'x'; 5000])); // Exceeds the line limit.
-    repeat(count, || send(b"H 1 name=%1B[2J%0A\nA k%0A 30 5\n"));
-    repeat(count, || send(b""));
+    // Peer handshakes: two with terminal escapes, and one from another cluster.
+    send(b"J nonce=\x1b[31m\rroot\n");
+    handshake("node=\x1b[31m\rroot list=a:1");
+    handshake("node=a:1 list=a:1,b:1");
+
+    // A peer impostor that disconnects at once.
+    handshake(&format!("node=127.0.0.1:2 list={PEERS},a:1"));
+
+    // A hello with the highest possible token, whose term is implausible.
+    send(format!("H 1 seen={}\n", TOKEN_END - 1).as_bytes());
+
+    // Requests that should not be logged: invalid ones, an overlong line, escaped control
+    // characters in a name and a key, and an empty connection.
+    send(b"P\nA \xff\x1b]0;x\x07 30 5\nnonsense\n\0\n");
+    send(&[b'x'; LINE_BYTES + 1]);
+    send(b"H 1 name=%1B[2J%0A\nA k%0A 30 5\n");
+    send(b"");
 }
 
 #[test]
 fn logs_are_rate_limited() {
-    let logged = LoggedNode::start("short", &["--max-connections", "50"]);
-    abuse(&logged.node, 300);
+    /// Without the rate limit, each kind of event would add this many lines.
+    const REPEATS: usize = 300;
+    /// Each kind may log a burst of three lines, and then one every ten seconds. This is a margin
+    /// above their sum, and far below `REPEATS`.
+    const MAX_LINES: usize = 40;
+    const MAX_CONNECTIONS: usize = 50;
 
-    // Exceed `max_connections`.
-    let many: Vec<TcpStream> = (0..300)
+    let logged = LoggedNode::start(
+        "short",
+        &["--max-connections", &MAX_CONNECTIONS.to_string()],
+    );
+    abuse(&logged.node, REPEATS);
+
+    // Exceed `max_connections` several times over. This event is logged last.
+    let many: Vec<TcpStream> = (0..6 * MAX_CONNECTIONS)
         .map(|_| TcpStream::connect(logged.node.address()).expect("connect"))
         .collect();
     drop(many);
@@ -106,10 +122,9 @@ fn logs_are_rate_limited() {
     let log = logged.wait_for_log("max_connections");
     println!("{log}");
     let lines = log.lines().count();
-    // Each kind of event may log a burst of three lines, and then one every ten seconds. Without
-    // the rate limit, each would add 300 lines.
-    assert!(lines <= 40, "{lines} lines");
+    assert!(lines <= MAX_LINES, "{lines} lines");
 
+    // The rate limit does not hide any of these events completely.
     for expected in [
         "TLS handshake failed",
         "rejected peer connection",
@@ -126,13 +141,13 @@ fn logs_are_rate_limited() {
 #[test]
 fn json_logs_are_valid() {
     let logged = LoggedNode::start("json", &["--log-format", "json"]);
-    abuse(&logged.node, 5);
-    until(
-        &mut RawClient::connect(logged.node.address()),
-        "S",
-        |reply| reply.contains(" connections=1 "),
-    );
+    abuse(&logged.node, FEW_REPEATS);
+    // The node has processed every event once only this connection is left.
+    until(&mut logged.node.connect(), "S", |reply| {
+        reply.contains(" connections=1 ")
+    });
 
+    // Every line is an object with the common fields.
     let log = logged.wait_for_log("ignored implausible term");
     let mut events = Vec::new();
     for line in log.lines() {
@@ -144,6 +159,7 @@ fn json_logs_are_valid() {
         events.push(event);
     }
 
+    // The details of an event are fields too, and not part of its message.
     assert!(
         events
             .iter()
@@ -162,7 +178,7 @@ fn json_logs_are_valid() {
 #[test]
 fn log_level_filters_events() {
     let quiet = LoggedNode::start("level", &["--log-level", "error"]);
-    abuse(&quiet.node, 5);
+    abuse(&quiet.node, FEW_REPEATS);
 
     // `abuse` causes a warning about TLS before this error, so the log would have it by now.
     let log = quiet.wait_for_log("rejected peer connection");
@@ -205,7 +221,7 @@ fn unread_log_drops_and_counts_lines() {
     let reported: u64 = counts.sum();
     let written = log.matches("released by force").count() as u64;
 
-    assert!(reported >= dropped);
+    assert!(reported >= dropped, "{reported} of {dropped} were reported");
     assert_eq!(written + reported, FORCED_RELEASES);
 }
 

@@ -1,56 +1,70 @@
 //! A connection closes with 100,000 queued requests. Removing them must neither delay a bystander
 //! nor leak memory.
 
-use crate::{MAX_P99, MIB, assert_memory_released, status};
+use crate::{MIB, Memory, assert_not_delayed, until_status};
 use fairlock_processes::bystander::Bystander;
-use fairlock_test_support::{Node, RawClient};
+use fairlock_test_support::{Node, RawClient, token};
 use std::time::{Duration, Instant};
 
 /// The number of queued requests.
-const DEPTH: usize = 100_000;
+const DEPTH: u64 = 100_000;
 
 /// The number of requests in each write.
-const BATCH: usize = 1000;
+const BATCH: u64 = 1000;
+
+/// How long the bystander gets to start its requests before the connection closes.
+const HEAD_START: Duration = Duration::from_millis(100);
+
+/// How much of the queue's memory the node may keep.
+const MAX_RETAINED: u64 = 8 * MIB;
+
+/// Sends `DEPTH` requests for the key `k` on a new connection, with the client ID `id` if given.
+fn fill_queue(node: &Node, id: Option<&str>) -> RawClient {
+    let mut client = node.connect();
+    if let Some(id) = id {
+        client.request(&format!("H 1 id={id}"));
+    }
+
+    // Each request has its own tag, so that none counts as a retry.
+    for batch in 0..DEPTH / BATCH {
+        let lines: String = (1..=BATCH)
+            .map(|number| format!("A k 600 0 #{}\n", batch * BATCH + number))
+            .collect();
+        client.send(lines.as_bytes());
+    }
+    client
+}
 
 /// Queues `DEPTH` requests on a connection with the client ID `id`, and closes it. Checks that the
 /// waiter behind them is granted next, and no sooner than `grace`.
-fn deep_queue(label: &str, id: Option<&str>, grace: Duration) {
+fn check_abandoned_queue(label: &str, id: Option<&str>, grace: Duration) {
     let node = Node::with_metrics(&[]);
     let mut holder = node.connect();
     let held = holder.acquire("A k 600 5");
-    let before = node.rss();
+    let mut memory = Memory::baseline(&node);
 
     // One connection fills the queue, and another waits behind it.
-    let mut deep = node.connect();
-    if let Some(id) = id {
-        deep.request(&format!("H 1 id={id}"));
-    }
-    for batch in 0..DEPTH / BATCH {
-        let lines: String = (0..BATCH)
-            .map(|number| format!("A k 600 0 #{}\n", batch * BATCH + number + 1))
-            .collect();
-        deep.send(lines.as_bytes());
-    }
-    while status(&mut holder, "waiting") < DEPTH as u64 {}
+    let deep = fill_queue(&node, id);
+    until_status(&mut holder, "waiting", |count| count >= DEPTH);
     let mut last = RawClient::with_id(node.address(), 'b');
     last.send_line("A k 600 0 #1");
-    while status(&mut holder, "waiting") <= DEPTH as u64 {}
-    let peak = node.rss();
+    until_status(&mut holder, "waiting", |count| count > DEPTH);
+    memory.sample();
 
     let bystander = Bystander::start(&node);
-    std::thread::sleep(Duration::from_millis(100));
+    std::thread::sleep(HEAD_START);
 
-    // Only the holder, the last waiter and the bystander stay connected.
-    let started = Instant::now();
+    // Three connections remain: the holder, the last waiter and the bystander.
+    let closed_at = Instant::now();
     drop(deep);
-    while status(&mut holder, "connections") > 3 {}
+    until_status(&mut holder, "connections", |count| count <= 3);
 
     // The release skips all the abandoned requests.
     let waiter_grants = || node.metric("fairlock_waiter_grants_total");
     let waiter_grants_before = waiter_grants();
     assert_eq!(holder.request(&format!("R k {held}")), "R k ok");
-    let next = fairlock_test_support::token(&last.read_line());
-    let took = started.elapsed();
+    let next = token(&last.read_line());
+    let took = closed_at.elapsed();
     println!("{label}: next waiter granted after {took:?}");
 
     assert!(next > held);
@@ -61,15 +75,15 @@ fn deep_queue(label: &str, id: Option<&str>, grace: Duration) {
     );
     assert!(took >= grace, "{took:?}");
 
-    while status(&mut holder, "waiting") > 0 {}
-    let latencies = bystander.finish(label);
-    assert!(latencies.p99 < MAX_P99);
-    assert_memory_released(&node, label, before, peak, 8 * MIB);
+    // The node discards the requests and frees their memory.
+    until_status(&mut holder, "waiting", |count| count == 0);
+    assert_not_delayed(bystander, label);
+    memory.assert_released(label, MAX_RETAINED);
 }
 
 #[test]
 fn deep_queue_cleanup_does_not_block() {
-    deep_queue("anonymous queue", None, Duration::ZERO);
+    check_abandoned_queue("anonymous queue", None, Duration::ZERO);
 }
 
 #[test]
@@ -77,6 +91,7 @@ fn deep_queue_expires_after_reconnect_grace() {
     /// The default of `reconnect_grace`, which applies only to a client with an ID.
     const GRACE: Duration = Duration::from_millis(500);
 
+    // A client ID has 32 hex digits.
     let id = "a".repeat(32);
-    deep_queue("queue with client id", Some(&id), GRACE);
+    check_abandoned_queue("queue with client id", Some(&id), GRACE);
 }

@@ -1,7 +1,8 @@
 //! One restricted user floods a cluster with each kind of request, while another uses it.
 
+use crate::MIB;
 use fairlock_protocol::limits::NAME_BYTES;
-use fairlock_test_support::{Cluster, RawClient, TempDir, field, token, wait_for};
+use fairlock_test_support::{Cluster, RawClient, TempDir, field, wait_for};
 use rustix::net::sockopt::set_socket_linger;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Shutdown, SocketAddr};
@@ -24,17 +25,28 @@ key_prefixes = ["o"]
 permissions = ["lock"]
 "#;
 
+const NODES: usize = 3;
+
 /// The number of connections in each flood.
 const CONNECTIONS: usize = 4;
 
-/// A flood lasts until the node has executed `LINES` requests of each connection, and the other
-/// user has then completed this many more rounds of calls.
-const ROUNDS: usize = 5;
+/// The number of times that the node must execute each connection's template during a flood.
 const LINES: usize = 1000;
+/// A divisor of [`LINES`], so that a write ends exactly there.
 const LINES_PER_WRITE: usize = 250;
+/// The number of rounds of calls that the other user must then complete while the flood goes on.
+const ROUNDS: usize = 5;
 
 /// Limits a flood in case the other user gets no answer.
 const MAX_WRITES: usize = 4000;
+
+/// The limit for each node's memory after all floods. It is a generous margin.
+const MAX_RSS: u64 = 256 * MIB;
+
+// The client IDs. Each flooding connection has its own, from `FIRST_FLOOD_ID` upwards.
+const OTHER_ID: usize = 1;
+const HOLDER_ID: usize = 2;
+const FIRST_FLOOD_ID: usize = 10;
 
 /// Connects as `user`, with the client ID `id`, and reports `seen` as the highest token so far.
 fn login(address: SocketAddr, user: &str, id: usize, seen: u64) -> RawClient {
@@ -48,18 +60,26 @@ fn login(address: SocketAddr, user: &str, id: usize, seen: u64) -> RawClient {
     client
 }
 
+/// Connects as the other user, which reports the lowest possible token.
+fn login_other(address: SocketAddr) -> RawClient {
+    login(address, "other", OTHER_ID, 1)
+}
+
 /// Sends `template` repeatedly, with `{n}` replaced by a counter, until the socket is shut down.
 fn flood(client: &RawClient, template: &str) {
     for write in 0..MAX_WRITES {
-        let numbers = write * LINES_PER_WRITE + 1..=(write + 1) * LINES_PER_WRITE;
-        let mut lines: String = numbers
+        let first = write * LINES_PER_WRITE + 1;
+        let last = (write + 1) * LINES_PER_WRITE;
+        let mut lines: String = (first..=last)
             .map(|n| template.replace("{n}", &n.to_string()) + "\n")
             .collect();
         // The reply to this ping tells `read_replies` that `LINES` requests were executed.
-        if (write + 1) * LINES_PER_WRITE == LINES {
+        if last == LINES {
             lines.push_str("P #0\n");
         }
-        if client.socket().write_all(lines.as_bytes()).is_err() {
+
+        let written = client.socket().write_all(lines.as_bytes());
+        if written.is_err() {
             break;
         }
     }
@@ -70,10 +90,13 @@ fn read_replies(client: &RawClient, executed: &AtomicUsize) {
     let mut lines = BufReader::new(client.socket())
         .lines()
         .map_while(Result::ok);
-    // A connection that fails counts too, so that the test cannot hang.
     let answered = lines.any(|line| line == "P #0");
+
+    // A connection that fails counts too, so that the test cannot hang.
     executed.fetch_add(1, Relaxed);
     assert!(answered, "the flood was not executed");
+
+    // Keep reading, so that unread replies do not stop the flood.
     lines.for_each(drop);
 }
 
@@ -93,33 +116,44 @@ impl Drop for StopOnDrop<'_> {
 /// Returns the template of each flood. The flooder holds `f` with the token `own`, and the other
 /// user holds `o-held` with the token `held`.
 fn templates(own: u64, held: u64) -> Vec<String> {
+    // With the counter appended, this stays below the limit of 512 bytes for a key.
     let long = "f".repeat(500);
     let stale = own - 1;
     vec![
-        // Acquires: a retry, new waiters, tries, large grants, shared grants and a forbidden key.
+        // Acquires that retry one request.
         "A f 9 0 #1".to_owned(),
+        // Acquires that each add a waiter.
         "A f 9 0 #{n}".to_owned(),
+        // Tries of a held key.
         "A f 9 - #{n}.1".to_owned(),
+        // Large grants that expire soon.
         format!("A {long}{{n}} 0.05 - value={long}"),
+        // Shared grants.
         "A f-shared 0.5 - mode=shared".to_owned(),
+        // Acquires of a forbidden key.
         "A o-held 9 0".to_owned(),
-        // A renewal, a stale release, a forbidden release, a stale attach and cancellations.
+        // Renewals.
         format!("K f {own} 3600"),
+        // Stale releases, and forced releases of a forbidden key.
         format!("R f{{n}} {stale}"),
         format!("R o-held {held} force=1"),
+        // Attaches with a stale token.
         format!("D f {stale} 9 #{{n}}"),
+        // Cancellations, for an allowed and a forbidden key.
         "C f #{n}.1".to_owned(),
         "C o-held #{n}.1".to_owned(),
-        // Observers, queries, and the requests without a key, the last of which is invalid.
+        // Observers of long keys.
         format!("O {long}{{n}} - #{{n}}"),
+        // Queries of one key, and listings of a prefix without keys.
         "I f\nW f 10\nB f 10".to_owned(),
         "L f-none 1".to_owned(),
+        // The requests without a key, the last of which is invalid.
         "H 1\nP\nS\nG list\n?".to_owned(),
     ]
 }
 
-fn other_user_is_served_during_floods(mode: &str) {
-    let dir = TempDir::new("users");
+/// Starts a cluster with [`USERS`]. Its configuration files are written to `dir`.
+fn start_cluster(mode: &str, dir: &TempDir) -> Cluster {
     let users = dir.write("users.toml", USERS);
     let secret = dir.write("cluster-secret", "0123456789abcdef0123456789abcdef");
     let arguments = [
@@ -135,73 +169,100 @@ fn other_user_is_served_during_floods(mode: &str) {
         // Whichever node becomes active first must stay active.
         "--preempt=false",
     ];
-    let mut cluster = Cluster::stopped(3, &arguments);
-    (0..3).for_each(|index| cluster.start_node(index));
 
+    let mut cluster = Cluster::stopped(NODES, &arguments);
+    for index in 0..NODES {
+        cluster.start_node(index);
+    }
+    cluster
+}
+
+/// Waits until a node is active and has two synced standbys, and returns its address.
+/// [`Cluster::until_synced`] cannot do that, because it does not log in.
+fn wait_for_active(cluster: &Cluster) -> SocketAddr {
     // Use new connections, because older ones are notified when the cluster has formed.
-    let address = wait_for("two synced standbys", || {
-        (0..3).map(|index| cluster.address(index)).find(|&address| {
-            let status = login(address, "other", 1, 1).request("S");
-            status.contains("role=active")
-                && status.starts_with("S ")
-                && field(&status, "standbys").contains(',')
-        })
-    });
+    let is_ready = |address: &SocketAddr| {
+        let status = login_other(*address).request("S");
+        status.starts_with("S ")
+            && status.contains("role=active")
+            && field(&status, "standbys").contains(',')
+    };
 
-    let mut other = login(address, "other", 1, 1);
-    let status = other.request("S");
+    wait_for("two synced standbys", || {
+        (0..NODES)
+            .map(|index| cluster.address(index))
+            .find(is_ready)
+    })
+}
+
+/// Floods the node with `template` on each of `flooders`, and meanwhile repeats `round`.
+fn during_flood(flooders: &[RawClient], template: &str, mut round: impl FnMut()) {
+    let executed = AtomicUsize::new(0);
+    thread::scope(|scope| {
+        let _stop = StopOnDrop(flooders);
+        for client in flooders {
+            scope.spawn(|| flood(client, template));
+            scope.spawn(|| read_replies(client, &executed));
+        }
+
+        while executed.load(Relaxed) < flooders.len() {
+            round();
+        }
+        for _ in 0..ROUNDS {
+            round();
+        }
+    });
+}
+
+/// No flood may make the other user's calls fail, cause a failover or exhaust a node's memory.
+fn check_floods(mode: &str) {
+    let dir = TempDir::new("users");
+    let cluster = start_cluster(mode, &dir);
+    let address = wait_for_active(&cluster);
+
+    let mut other = login_other(address);
+    let before = other.request("S");
     let held = other.acquire("A o-held 30 5");
 
-    // From an unrestricted user, a token from 1,000 terms ahead would start a new term.
+    // From an unrestricted user, a token from 1,000 terms ahead would start a new term. The term is
+    // in the upper 32 bits.
     let seen = held + (1000 << 32);
-    let own = login(address, "flooder", 2, seen).acquire("A f 3600 5");
+    let own = login(address, "flooder", HOLDER_ID, seen).acquire("A f 3600 5");
 
-    for (kind, template) in templates(own, held).iter().enumerate() {
-        let label = &template[..template.len().min(20)];
-        // Each connection has its own client ID, above those in use so far.
-        let ids = (0..CONNECTIONS).map(|connection| 10 + kind * CONNECTIONS + connection);
-        let flooders = Vec::from_iter(ids.map(|id| login(address, "flooder", id, seen)));
-        let executed = AtomicUsize::new(0);
+    for (index, template) in templates(own, held).iter().enumerate() {
+        // A failed test shows the start of each template so far.
+        println!("flooding with {template:.20}");
+        let first_id = FIRST_FLOOD_ID + index * CONNECTIONS;
+        let flooders: Vec<RawClient> = (first_id..first_id + CONNECTIONS)
+            .map(|id| login(address, "flooder", id, seen))
+            .collect();
 
-        thread::scope(|scope| {
-            let _stop = StopOnDrop(&flooders);
-            for client in &flooders {
-                scope.spawn(|| flood(client, template));
-                scope.spawn(|| read_replies(client, &executed));
-            }
-
-            let mut rounds = 0;
-            while rounds < ROUNDS {
-                if executed.load(Relaxed) == CONNECTIONS {
-                    rounds += 1;
-                }
-
-                let renewal = other.request(&format!("K o-held {held} 30"));
-                assert_eq!(renewal, "K o-held ok", "{label}");
-
-                let granted = token(&other.request("A o 30 -"));
-                let release = other.request(&format!("R o {granted}"));
-                assert_eq!(release, "R o ok", "{label}");
-            }
+        // The other user can still renew, acquire and release.
+        during_flood(&flooders, template, || {
+            assert_eq!(other.request(&format!("K o-held {held} 30")), "K o-held ok");
+            let granted = other.acquire("A o 30 -");
+            assert_eq!(other.request(&format!("R o {granted}")), "R o ok");
         });
 
         // The flood caused no failover and no new term.
         let after = other.request("S");
         for name in ["role", "term"] {
-            assert_eq!(field(&after, name), field(&status, name), "{label}");
+            assert_eq!(field(&after, name), field(&before, name), "{name}");
         }
     }
 
-    let rss = (0..3).map(|index| cluster.node(index).rss()).max();
-    assert!(rss < Some(256 * crate::MIB), "{rss:?}");
+    for index in 0..NODES {
+        let rss = cluster.node(index).rss();
+        assert!(rss < MAX_RSS, "node {index} uses {rss} bytes");
+    }
 }
 
 #[test]
-fn priority_mode() {
-    other_user_is_served_during_floods("priority");
+fn other_user_is_served_in_priority_mode() {
+    check_floods("priority");
 }
 
 #[test]
-fn raft_mode() {
-    other_user_is_served_during_floods("raft");
+fn other_user_is_served_in_raft_mode() {
+    check_floods("raft");
 }

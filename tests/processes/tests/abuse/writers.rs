@@ -1,6 +1,6 @@
 //! Clients that send slowly, send incomplete lines, or send nothing.
 
-use crate::{MAX_P99, MIB, assert_memory_released, connect_small_buffer, status};
+use crate::{KIB, MIB, Memory, assert_not_delayed, connect_small_buffer, until_status};
 use fairlock_processes::bystander::Bystander;
 use fairlock_test_support::{Node, RawClient, serve, until};
 use std::io::{Read, Write};
@@ -14,21 +14,20 @@ fn slow_writers_are_cheap() {
     let node = Node::ephemeral(&[]);
     let mut monitor = node.connect();
     let mut writers: Vec<TcpStream> = (0..WRITERS).map(|_| connect_small_buffer(&node)).collect();
-    while status(&mut monitor, "connections") <= WRITERS {}
+    until_status(&mut monitor, "connections", |count| count > WRITERS);
 
-    let before = node.rss();
+    let mut memory = Memory::baseline(&node);
     let used = node.cpu_time();
     let bystander = Bystander::start(&node);
 
     // Each writer sends one byte every 300 ms, and never finishes its line.
     let line = b"A a-key-that-takes-its-time 30 5 #1";
-    let mut peak = before;
     for byte in line.iter().take(10) {
         let started = Instant::now();
         for writer in &mut writers {
             writer.write_all(&[*byte]).expect("send request");
         }
-        peak = peak.max(node.rss());
+        memory.sample();
         std::thread::sleep(Duration::from_millis(300).saturating_sub(started.elapsed()));
     }
     println!(
@@ -36,13 +35,12 @@ fn slow_writers_are_cheap() {
         node.cpu_time() - used
     );
 
-    let latencies = bystander.finish("slow writers");
-    assert!(latencies.p99 < MAX_P99);
+    assert_not_delayed(bystander, "slow writers");
     // About 8 KiB per writer, which is twice the limit for a line.
-    assert!(peak < before + 8 * MIB);
+    memory.assert_growth_below(8 * MIB);
 
     drop(writers);
-    assert_memory_released(&node, "slow writers", before, peak, 4 * MIB);
+    memory.assert_released("slow writers", 4 * MIB);
 }
 
 #[test]
@@ -51,11 +49,10 @@ fn overlong_lines_are_dropped() {
     const CLIENTS: u64 = 100;
 
     let node = Node::with_metrics(&[]);
-    let before = node.rss();
+    let mut memory = Memory::baseline(&node);
     let bystander = Bystander::start(&node);
 
     let overlong = vec![b'A'; 64 << 10];
-    let mut peak = before;
     for _ in 0..ROUNDS {
         let mut sockets: Vec<TcpStream> =
             (0..CLIENTS).map(|_| connect_small_buffer(&node)).collect();
@@ -63,7 +60,7 @@ fn overlong_lines_are_dropped() {
             // The server may close the connection during the write.
             let _ = socket.write_all(&overlong);
         }
-        peak = peak.max(node.rss());
+        memory.sample();
 
         for socket in &mut sockets {
             let mut response = Vec::new();
@@ -76,11 +73,10 @@ fn overlong_lines_are_dropped() {
     let series = "fairlock_connections_dropped_total{reason=\"line_too_long\"}";
     assert_eq!(node.metric(series), ROUNDS * CLIENTS);
 
-    let latencies = bystander.finish("overlong lines");
-    assert!(latencies.p99 < MAX_P99);
+    assert_not_delayed(bystander, "overlong lines");
     // The clients send about 6 MiB per round, so keeping three rounds of input would exceed this.
-    assert!(peak < before + 16 * MIB);
-    assert_memory_released(&node, "overlong lines", before, peak, 4 * MIB);
+    memory.assert_growth_below(16 * MIB);
+    memory.assert_released("overlong lines", 4 * MIB);
 }
 
 #[test]
@@ -94,27 +90,26 @@ fn partial_lines_use_proportional_memory() {
     let node = Node::ephemeral(&[]);
     let mut monitor = node.connect();
     let partial = vec![b'A'; PARTIAL_BYTES];
-    let mut before = node.rss();
 
     // The first round includes one-time costs, such as paging in code.
     for slack in [3 * MIB, MIB] {
+        let mut memory = Memory::baseline(&node);
         let mut sockets: Vec<TcpStream> =
             (0..CLIENTS).map(|_| connect_small_buffer(&node)).collect();
         for socket in &mut sockets {
             socket.write_all(&partial).expect("send request");
         }
-        while status(&mut monitor, "connections") <= CLIENTS {}
+        until_status(&mut monitor, "connections", |count| count > CLIENTS);
         monitor.expect_no_reply();
 
-        let peak = node.rss();
-        let per_client = (peak - before) / CLIENTS;
+        memory.sample();
+        let per_client = memory.growth() / CLIENTS;
         println!("{per_client} bytes per partial line of {PARTIAL_BYTES} bytes");
-        assert!(peak < before + CLIENTS * MAX_BYTES_PER_CLIENT + MIB);
+        memory.assert_growth_below(CLIENTS * MAX_BYTES_PER_CLIENT + MIB);
 
         drop(sockets);
         until(&mut monitor, "S", |reply| reply.contains(" connections=1 "));
-        assert_memory_released(&node, "partial lines", before, peak, slack);
-        before = node.rss();
+        memory.assert_released("partial lines", slack);
     }
 }
 
@@ -130,13 +125,13 @@ fn unauthenticated_connections_time_out() {
     let node = Node::spawn_with_metrics(command);
     let mut monitor = RawClient::connect(node.address());
     monitor.request("H 1 auth=sesame");
-    let before = node.rss();
+    let mut memory = Memory::baseline(&node);
 
     let mut good = RawClient::connect(node.address());
     good.request("H 1 auth=sesame");
     let bystander = Bystander::with_client(good);
     let silent: Vec<TcpStream> = (0..SILENT).map(|_| connect_small_buffer(&node)).collect();
-    let peak = node.rss();
+    memory.sample();
 
     // Only the monitor and the bystander stay connected.
     let started = Instant::now();
@@ -145,13 +140,12 @@ fn unauthenticated_connections_time_out() {
     assert!(started.elapsed() < 2 * HANDSHAKE_TIMEOUT);
     assert_eq!(node.limit_hits("handshake_timeout"), SILENT);
 
-    let latencies = bystander.finish("silent connections");
-    assert!(latencies.p99 < MAX_P99);
+    assert_not_delayed(bystander, "silent connections");
 
     drop(silent);
     // The incident history keeps an entry for each timeout, which pins about 1 KiB of the heap.
-    let slack = 4 * MIB + SILENT * 1024;
-    assert_memory_released(&node, "silent connections", before, peak, slack);
+    let slack = 4 * MIB + SILENT * KIB;
+    memory.assert_released("silent connections", slack);
 }
 
 /// Without a secret, a connection that has sent nothing is evicted only if its socket is needed.
@@ -173,7 +167,7 @@ fn silent_connections_are_evicted_when_full() {
     // Silent connections fill the slots left by the monitor, the bystander and the early clients.
     let free = LIMIT - 2 - EARLY;
     let silent: Vec<TcpStream> = (0..free).map(|_| connect_small_buffer(&node)).collect();
-    while status(&mut monitor, "connections") < LIMIT {}
+    until_status(&mut monitor, "connections", |count| count >= LIMIT);
     assert_eq!(node.limit_hits("max_connections"), 0, "evicted too early");
 
     // Late clients displace silent connections, but no client that has sent a request.
@@ -185,7 +179,6 @@ fn silent_connections_are_evicted_when_full() {
         .chain(&mut late)
         .for_each(RawClient::expect_no_reply);
 
-    let latencies = bystander.finish("silence without a secret");
-    assert!(latencies.p99 < MAX_P99);
+    assert_not_delayed(bystander, "silence without a secret");
     drop(silent);
 }
