@@ -62,6 +62,7 @@ fn overlong_lines_are_dropped() {
         }
         memory.sample();
 
+        // The server closes every connection.
         for socket in &mut sockets {
             let mut response = Vec::new();
             // Closing with unread input causes a reset, which can discard the error reply.
@@ -100,6 +101,7 @@ fn partial_lines_use_proportional_memory() {
             socket.write_all(&partial).expect("send request");
         }
         until_status(&mut monitor, "connections", |count| count > CLIENTS);
+        // One more round trip gives the node a turn to read the last lines.
         monitor.expect_no_reply();
 
         memory.sample();
@@ -127,6 +129,7 @@ fn unauthenticated_connections_time_out() {
     monitor.request("H 1 auth=sesame");
     let mut memory = Memory::baseline(&node);
 
+    // The bystander authenticates, and the other connections send nothing.
     let mut good = RawClient::connect(node.address());
     good.request("H 1 auth=sesame");
     let bystander = Bystander::with_client(good);
@@ -137,6 +140,7 @@ fn unauthenticated_connections_time_out() {
     let started = Instant::now();
     until(&mut monitor, "S", |reply| reply.contains(" connections=2 "));
     println!("all were closed after {:?}", started.elapsed());
+    // The factor is a margin for loaded machines.
     assert!(started.elapsed() < 2 * HANDSHAKE_TIMEOUT);
     assert_eq!(node.limit_hits("handshake_timeout"), SILENT);
 
@@ -158,6 +162,8 @@ fn silent_connections_are_evicted_when_full() {
     const MAX_EXCESS: u64 = 4;
 
     let node = Node::with_metrics(&["--max-connections", &LIMIT.to_string()]);
+
+    // `expect_no_reply` sends a ping, after which a connection is no longer silent.
     let mut monitor = node.connect();
     monitor.expect_no_reply();
     let bystander = Bystander::start(&node);
@@ -174,6 +180,8 @@ fn silent_connections_are_evicted_when_full() {
     let mut late: Vec<RawClient> = (0..LATE).map(|_| node.connect()).collect();
     late.iter_mut().for_each(RawClient::expect_no_reply);
     assert!(node.limit_hits("max_connections") >= LATE - MAX_EXCESS);
+
+    // All of those clients are still connected.
     early
         .iter_mut()
         .chain(&mut late)

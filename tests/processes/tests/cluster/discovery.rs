@@ -28,6 +28,7 @@ fn waiter_fails_over_to_discovered_node() {
     cluster.until(0, |status| field(status, "waiting") == "1");
     cluster.until(1, |status| field(status, "waiting") == "1");
 
+    // The holder releases the lock on the next active node, which the waiter must have found.
     cluster.node(0).pause();
     let paused_at = Instant::now();
     assert!(held.release().block().expect("release after failover"));
@@ -46,6 +47,8 @@ fn new_client_skips_paused_address() {
     let dir = TempDir::new("names");
     let names = "127.0.0.1 cluster\n127.0.0.2 cluster\n127.0.0.3 cluster\n";
     let hosts = dir.write("hosts", names);
+
+    // Runs a program in its own mount namespace, in which that file replaces `/etc/hosts`.
     let with_hosts_file = |program: &str| {
         let script = "mount --bind \"$0\" /etc/hosts && exec \"$@\"";
         clean_command("unshare", ["--mount", "sh", "-c", script, &hosts, program])
@@ -58,6 +61,7 @@ fn new_client_skips_paused_address() {
         return skip("multi-address host name: replacing /etc/hosts needs root");
     }
 
+    // A host name has no ports, so the nodes share one, each on its own loopback address.
     let port = free_address().port();
     let addresses = [1, 2, 3].map(|host| SocketAddr::from(([127, 0, 0, host], port)));
     let mut cluster = Cluster::at(addresses.to_vec(), &[], |_| Vec::new());

@@ -46,6 +46,7 @@ impl Disk {
         assert!(status.expect("run command").success());
     }
 
+    /// Removes the read-only file system again.
     fn make_writable(&self) {
         let status = Command::new("umount").arg(&self.0).status();
         assert!(status.expect("run command").success());
@@ -112,6 +113,7 @@ fn handoff_command_skips_node_that_cannot_write_its_term() {
     // A directory in place of the temporary file fails the write, and needs no root.
     fs::create_dir(cluster.data_dir(1).join("term.tmp")).expect("create directory");
 
+    // The command names no target. Node 1 is next in priority, but node 2 becomes active.
     let servers = cluster.servers();
     let handoff = outcome(fairlock(["handoff", "--servers", &servers[0]]));
     assert_eq!(handoff.code, 0, "{handoff:?}");

@@ -1,4 +1,4 @@
-//! Crashes and pauses.
+//! Nodes that crash or pause: the cluster fails over if it must, and otherwise does not.
 
 use crate::Mode;
 use fairlock::__internal::Block;
@@ -26,6 +26,7 @@ fn clients_survive_active_crash(mode: Mode) {
     queue.enqueue(20);
     load.recorder().wait_for_grants(300);
 
+    // The active node crashes twice. Each time, the next one in priority takes over.
     let mut crashes = Vec::new();
     for index in [0, 1] {
         crashes.push(FaultWindow::crash(index, now()));
@@ -45,6 +46,7 @@ fn standby_crashes_do_not_affect_clients(mode: Mode) {
     let load = mode.load(&servers, 3, 4);
     load.recorder().wait_for_grants(100);
 
+    // Two standbys crash, and return in the opposite order.
     for index in [1, 2] {
         cluster.kill(index);
         load.recorder().wait_for_grants(200);
@@ -54,6 +56,7 @@ fn standby_crashes_do_not_affect_clients(mode: Mode) {
         load.recorder().wait_for_grants(200);
     }
 
+    // No fault window excuses any anomaly.
     cluster.until_synced(0);
     check(&load.finish(), &[]).assert_valid(500);
 }
@@ -66,6 +69,7 @@ fn paused_active_is_replaced(mode: Mode) {
     queue.enqueue(20);
     load.recorder().wait_for_grants(300);
 
+    // Node 1 takes over from the paused node.
     let paused_at = now();
     cluster.node(0).pause();
     cluster.until(1, |status| field(status, "role") == "active");
@@ -74,6 +78,7 @@ fn paused_active_is_replaced(mode: Mode) {
     println!("failover took {} ms", took.as_millis());
     load.recorder().wait_for_grants(300);
 
+    // Node 0 resumes, and finds that it has been replaced.
     cluster.node(0).resume();
     if mode == Mode::Priority {
         cluster.until_logged(0, "process was paused");
@@ -132,6 +137,8 @@ fn idle_single_node_reports_no_pause() {
 fn recovers_from_full_outage(mode: Mode) {
     let mut cluster = mode.start(3, &[]);
     let servers = cluster.servers();
+
+    // The lease of this grant is short, so that the key is free again after the outage.
     let before = RawClient::connect(cluster.address(0)).acquire("A k 0.05 5");
     let client = fairlock::Client::builder()
         .servers(servers)

@@ -1,5 +1,6 @@
 //! Graceful shutdown, preemption and `fairlock handoff`, which must cause no client errors or
-//! anomalies.
+//! anomalies. The clients therefore keep their default `retry_for` in both modes, and no fault
+//! window excuses anything.
 
 use crate::Mode;
 use fairlock_processes::history::check;
@@ -25,6 +26,7 @@ fn shutdown_preserves_locks_and_queues(mode: Mode) {
     queue.enqueue(20);
     load.recorder().wait_for_grants(300);
 
+    // The active node stops twice, and more waiters join the queue on each successor.
     for index in [0, 1] {
         let took = cluster.stop(index);
         println!("node {index} stopped in {took:?}");
@@ -45,6 +47,7 @@ fn rolling_restart_does_not_affect_clients(mode: Mode) {
     let queue = LockQueue::hold(&servers, "queue", LEASE);
     queue.enqueue(10);
 
+    // The standbys restart first, and the active node last.
     for index in [2, 1, 0] {
         load.recorder().wait_for_grants(150);
         cluster.stop(index);
@@ -67,11 +70,13 @@ fn higher_priority_node_preempts(mode: Mode) {
     cluster.stop(0);
     cluster.until_synced(1);
 
+    // The clients start while node 1 is active.
     let load = Load::start(&servers, 3, 4);
     let queue = LockQueue::hold(&servers, "queue", LEASE);
     queue.enqueue(20);
     load.recorder().wait_for_grants(200);
 
+    // Node 0 returns and takes over.
     cluster.start_node(0);
     cluster.until_synced(0);
     load.recorder().wait_for_grants(200);
@@ -86,12 +91,14 @@ fn preemption_can_be_disabled(mode: Mode) {
     cluster.stop(0);
     cluster.until_synced(1);
 
+    // Node 0 returns, and remains a standby.
     cluster.start_node(0);
     cluster.until_synced(1);
     // Longer than the preemption delay, which is 2 s by default.
     std::thread::sleep(Duration::from_secs(3));
     cluster.until_synced(1);
 
+    // It still takes over when the active node stops.
     cluster.stop(1);
     cluster.until(0, |status| field(status, "role") == "active");
 }
@@ -102,6 +109,7 @@ fn command_moves_the_role(mode: Mode) {
     let load = Load::start(&servers, 3, 4);
     let queue = LockQueue::hold(&servers, "queue", LEASE);
 
+    // Runs a command that knows only the address of node 1, whichever node is active.
     let run = |arguments: &[&str]| {
         let mut command = fairlock(arguments);
         command.args(["--servers", &servers[1]]);

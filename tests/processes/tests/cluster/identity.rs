@@ -4,6 +4,7 @@ use fairlock::__internal::Block;
 use fairlock::{Client, ErrorKind};
 use fairlock_test_support::{Cluster, Node, field};
 
+/// Each server could grant the same key, so a client that lists several must use none of them.
 #[test]
 fn independent_servers_grant_nothing() {
     let nodes = [(); 3].map(|()| Node::ephemeral(&[]));
@@ -20,6 +21,7 @@ fn independent_servers_grant_nothing() {
         }
     }
 
+    // Every call fails with an error that names the servers and the cause.
     for result in results.iter().take(calls.len()) {
         let error = result.expect_err("no cluster to use");
         assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
@@ -44,6 +46,7 @@ fn survivor_without_its_disk_serves_old_and_new_clients() {
     let status = cluster.until(2, |status| field(status, "role") == "active");
     assert_ne!(field(&status, "cluster"), id);
 
+    // The old client accepts the new ID, and its lock excludes a new client.
     let _held = old.acquire("l").block().expect("the survivor serves");
     let new = Client::new(cluster.servers()).expect("addresses");
     let second = new.try_acquire("l").block().expect("the survivor serves");

@@ -6,6 +6,7 @@ use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
+/// The file of a node's second snapshot until the rename that completes it.
 const SECOND_SNAPSHOT: &str = "journal/0000000002.snapshot.tmp";
 
 /// Waits until one of `nodes` is active, and returns its index.
@@ -60,6 +61,7 @@ fn newest_journal_wins_in_any_start_order() {
             cluster.start_node(index);
         }
 
+        // The recovered state includes the changes that node 0 missed.
         let mut client = RawClient::connect(cluster.address(active(&cluster, &[0, 1, 2])));
         for (key, token) in [("old", old), ("new", new)] {
             assert_held(&mut client, key, token);
@@ -90,6 +92,7 @@ fn first_grants_survive_immediate_kill() {
         cluster.kill(1);
         std::fs::remove_dir_all(cluster.data_dir(1)).expect("remove directory");
 
+        // The journal of node 0 alone has everything that it acknowledged.
         cluster.start_node(0);
         cluster.start_node(1);
         let mut client = RawClient::connect(cluster.address(active(&cluster, &[0, 1])));
@@ -151,6 +154,7 @@ fn grants_survive_kill_before_snapshot_rename() {
         return skip("delayed snapshot rename: needs strace");
     };
 
+    // Node 1 installs the snapshot and replicates one more grant.
     cluster.node(1).resume();
     cluster.until_synced(0);
     let mut client = RawClient::connect(cluster.address(0));
@@ -224,6 +228,8 @@ fn tokens_increase_despite_late_journal() {
     assert!(last > first, "{last} after {first}");
 }
 
+/// This loss of a lock is documented: node 0 starts after node 1 has stopped waiting for it
+/// (Durability 7).
 #[test]
 fn late_journal_is_replaced_with_warning() {
     let mut cluster = Cluster::start_with(2, &["--discovery-timeout", "0.5"]);
@@ -235,6 +241,7 @@ fn late_journal_is_replaced_with_warning() {
     cluster.start_node(1);
     active(&cluster, &[1]);
 
+    // Node 0 discards its lock, and stays without it when it becomes active again.
     cluster.start_node(0);
     cluster.until_logged(
         0,

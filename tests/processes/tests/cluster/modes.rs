@@ -13,6 +13,7 @@ const LEASE: Duration = Duration::from_secs(600);
 
 #[test]
 fn survive_in_priority_mode() -> TestResult {
+    // With asynchronous replication, the crash could lose the latest grants.
     survive_faults(&["--sync-standbys", "2"])
 }
 
@@ -41,6 +42,7 @@ fn survive_faults(arguments: &[&str]) -> TestResult {
     let job = client.acquire("job").min_hold(LEASE).block()?;
     job.release().block()?;
 
+    // `scheduler` has a leader and an observer.
     let election = client.election("scheduler");
     let mut lock = election.campaign("first").lease(LEASE).block()?;
     let leaders = observe(&client, "scheduler");
@@ -65,6 +67,7 @@ fn survive_faults(arguments: &[&str]) -> TestResult {
     for (name, inject) in faults {
         inject(&mut cluster);
 
+        // Every holder still has its lock, and the keys still exclude others.
         for holder in &holders {
             holder.renew().block()?;
         }
@@ -92,7 +95,7 @@ fn survive_faults(arguments: &[&str]) -> TestResult {
     Ok(client.close().block()?)
 }
 
-/// Reports each leader until the client closes.
+/// Reports each leader, but no vacancy, until the client closes.
 fn observe(client: &Client, key: &str) -> Receiver<Leader> {
     let client = fairlock::blocking::Client::from(client.clone());
     let leaders = client.election(key).observe().map_while(Result::ok);

@@ -1,4 +1,5 @@
-//! Network partitions and packet loss.
+//! Network partitions and packet loss. Without root, `Network::create` records a skip, and each
+//! test returns at once.
 
 use crate::Mode;
 use fairlock::blocking::Client;
@@ -26,6 +27,7 @@ in_both_modes!(
 
 /// Starts three nodes, each in its own namespace.
 fn start_cluster(mode: Mode, network: &Network) -> Cluster {
+    // The addresses are not on loopback, so a node without authentication needs `--insecure`.
     let arguments = [mode.argument(), "--insecure"];
     let mut cluster = Cluster::at(network.addresses(), &arguments, network.prefix());
     for index in 0..3 {
@@ -46,6 +48,7 @@ fn isolated_active_is_replaced(mode: Mode) {
     queue.enqueue(10);
     load.recorder().wait_for_grants(200);
 
+    // Node 0 loses its peers and its clients, and node 1 takes over.
     let from = now();
     for other in [Node(1), Node(2), Clients] {
         network.partition(Node(0), other);
@@ -53,6 +56,7 @@ fn isolated_active_is_replaced(mode: Mode) {
     cluster.until(1, |status| field(status, "role") == "active");
     load.recorder().wait_for_grants(200);
 
+    // After the repair, node 0 is the only active node again.
     network.heal();
     cluster.until_synced(0);
     let windows = FaultWindow::partition(from, now() + RETRANSMIT_DELAY);
@@ -90,6 +94,7 @@ fn split_brain_merges_locks() {
     before.enqueue(5);
     load.recorder().wait_for_grants(200);
 
+    // After the repair, node 0 is the only active node again.
     network.heal();
     cluster.until_synced(0);
     let windows = FaultWindow::partition(from, now() + RETRANSMIT_DELAY);
@@ -103,6 +108,7 @@ fn split_brain_merges_locks() {
     let split = FaultWindow::new(Effect::SplitBrain, from - SECOND, now());
     check(&history, &[split]).assert_valid(23);
 
+    // The load's clients may have used both sides, so more anomalies are allowed for them.
     history.extend(load.finish());
     check(&history, &windows).assert_valid(500);
 }
@@ -172,6 +178,7 @@ fn raft_minority_grants_nothing() {
     // The former leader has refused the request, deferred it or closed the connection.
     minority.socket().set_nonblocking(true).expect("set mode");
     let mut reply = String::new();
+    // The read ends with `WouldBlock` or a closed connection, and keeps what had arrived.
     let _ = minority.socket().read_to_string(&mut reply);
     assert!(!reply.lines().any(|line| line.starts_with("A ")), "{reply}");
 
@@ -209,7 +216,7 @@ fn raft_leader_with_closed_port_hands_off() {
     cluster.until(1, |status| field(status, "role") == "active");
     load.recorder().wait_for_grants(200);
 
-    // Its messages cannot reach the closed node, which must not conclude that the handoff failed.
+    // Node 1 cannot reach the closed node, which must not conclude that the handoff failed.
     cluster.until_logged(0, "role changed from=active");
     let log = cluster.log(0);
     assert!(!log.contains("handoff failed"), "{log}");
@@ -290,6 +297,7 @@ fn recovers_from_asymmetric_partitions(mode: Mode) {
     let load = mode.load(&servers, 2, 4);
     load.recorder().wait_for_grants(100);
 
+    // First node 0 receives nothing from its peers, and then they receive nothing from it.
     let mut windows = Vec::new();
     for inbound in [true, false] {
         let from = now();
@@ -351,6 +359,7 @@ fn tolerates_packet_loss(mode: Mode) {
     }
     std::thread::sleep(Duration::from_secs(4));
 
+    // Lost heartbeats may have caused a failover, so the loss counts as a partition.
     network.heal();
     cluster.until_synced(0);
     let windows = FaultWindow::partition(from, now() + RETRANSMIT_DELAY);

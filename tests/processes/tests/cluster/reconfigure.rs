@@ -11,6 +11,7 @@ use std::thread;
 use std::time::Duration;
 use {Config::*, Expected::*};
 
+/// Much shorter than the default of 30 s, because the tests wait until it has passed.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Long enough for a peer to notice that a node has stopped.
@@ -149,10 +150,12 @@ fn undoing_a_change_keeps_locks(mode: Mode) {
     let size = mode.size_to_survive(1);
     let mut hosts = Hosts::start(mode, size, SECRET);
 
+    // One standby gets the new secret, and a lock is acquired meanwhile.
     hosts.restart(size - 1, NEW_SECRET);
     hosts.acquire(SECRET, "midway");
     hosts.outlast_discovery();
 
+    // Every node restarts with the old secret.
     (0..size).for_each(|index| hosts.restart(index, SECRET));
     hosts.assert_held(SECRET);
 }
@@ -164,6 +167,7 @@ fn last_node_keeps_locks_if_it_lists_only_itself() {
     hosts.acquire(Plain, "midway");
     hosts.cluster.stop(1);
 
+    // Node 1 has both locks. It restarts as the refusal `LIST_ITSELF` advises.
     let node = hosts.cluster.address(1).to_string();
     let mut alone = hosts.serve(1, OtherSize);
     alone.args(["--node", &node, "--peers", &node]);
@@ -171,11 +175,13 @@ fn last_node_keeps_locks_if_it_lists_only_itself() {
     hosts.assert_held(Plain);
 }
 
-/// Nodes that each use the default data directory of their own account.
+/// Nodes that use the default data directory, each under its own `XDG_STATE_HOME`.
 struct Hosts {
     cluster: Cluster,
     mode: Mode,
+    /// One unused address for each node.
     new_addresses: Vec<String>,
+    /// The working directory of all commands, with the files that their options name.
     dir: TempDir,
 }
 
@@ -198,6 +204,7 @@ impl Hosts {
         };
         (0..size).for_each(|index| hosts.start_node(index, config));
 
+        // Use the command, because a raw connection would lack the secret and TLS.
         let mut watch = Process::start(hosts.client(config, &["status", "--json", "--watch"]));
         eventually("synced standbys", || {
             let status: Value = serde_json::from_str(&watch.line()).expect("JSON");
