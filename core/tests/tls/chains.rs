@@ -1,4 +1,6 @@
 //! The limits on certificate chains (Limits 9).
+//!
+//! A chain may have four intermediates, of which two may share a subject with another.
 
 use crate::support::{Fixture, refused, start};
 use fairlock::__internal::Block;
@@ -20,7 +22,8 @@ const EXCESSIVE: [(&[&str], &str); 3] = [
     (&["a", "a", "b", "b"], "4 intermediates that share"),
 ];
 
-/// Replaces the CA and the server's identity, and adds the valid identity `chain`.
+/// Creates a fixture with a new root CA. The root signs the identity `server` directly, and the
+/// identity `chain` through one intermediate for each of `subjects`.
 fn with_chain(subjects: &[&str]) -> Fixture {
     let fixture = Fixture::new();
     let issue = |authority: &Authority, name| {
@@ -74,6 +77,8 @@ fn server_rejects_an_excessive_chain() {
             let server = start(builder.tls_client_ca(fixture.dir.join("ca.pem"))).unwrap();
             let mut stream = fixture.dial(&server, "ca.pem", Some("chain")).unwrap();
 
+            // In TLS 1.3, the client finishes its handshake before the server has verified it. So
+            // the alert may arrive only when the client reads.
             let sent = stream.write_all(b"P\n");
             let error = sent.and_then(|()| stream.read(&mut [0])).unwrap_err();
             assert!(error.to_string().contains("CertificateUnknown"), "{error}");
@@ -86,6 +91,7 @@ fn own_excessive_chain_fails_at_startup() {
     for (subjects, expected) in EXCESSIVE {
         let fixture = with_chain(subjects);
         let [certificate, key] = fixture.identity("chain");
+        // The server only supplies an address. The client fails before it connects.
         let client = fixture.options(&fixture.server());
         let client = client.cert_file(certificate).key_file(key).build();
 

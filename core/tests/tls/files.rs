@@ -8,6 +8,7 @@ use fairlock_test_support::certificates::{Authority, CertOptions, ExtendedKeyUsa
 use std::fs;
 use std::path::Path;
 
+/// Returns the file that keeps a server from starting, and the problem with it.
 fn startup_error(certificate: &Path, key: &Path) -> (std::path::PathBuf, String) {
     let server = Server::builder()
         .listen("127.0.0.1:0")
@@ -30,6 +31,7 @@ fn server_rejects_invalid_identity() {
         assert!(problem.contains(expected), "{problem}");
     };
 
+    // Files that are missing, or that cannot be parsed.
     check(&broken, &key, &broken, "No such file");
     fs::write(&broken, "hello").unwrap();
     check(&broken, &key, &broken, "no certificate found");
@@ -52,6 +54,7 @@ fn server_rejects_invalid_identity() {
     fs::write(&broken, garbage).unwrap();
     check(&certificate, &broken, &broken, "invalid private key");
 
+    // Files that are well-formed, but unsuitable.
     let [_, other_key] = fixture.identity("stranger");
     check(
         &certificate,
@@ -74,12 +77,15 @@ fn server_rejects_invalid_identity() {
 fn server_rejects_missing_ca_files() {
     let fixture = Fixture::new();
     let none = fixture.dir.join("none.pem");
+
+    // The CA for clients.
     let builder = fixture.builder("server").tls_client_ca(&none);
     let Err(ServerError::TlsFile { path, .. }) = start(builder) else {
         panic!("it started");
     };
     assert_eq!(path, none);
 
+    // The CA for peers, which is checked even on a node without peers.
     let mut settings = Settings::default();
     settings.listen = Some("127.0.0.1:0".into());
     settings.tls_ca = Some(none.clone());
@@ -98,6 +104,7 @@ fn accepts_unrelated_certificate_after_the_leaf() {
     let extra = Authority::new("between");
     let between = fixture.dir.join("between.pem");
     extra.write(&between);
+
     let mut chain = fs::read(&certificate).unwrap();
     chain.extend(fs::read(&between).unwrap());
     fs::write(&certificate, chain).unwrap();
@@ -114,6 +121,7 @@ fn rejects_incomplete_settings() {
         settings.check().unwrap_err().name
     };
 
+    // A certificate and its key need each other, and a CA needs both.
     assert_eq!(refused(&|s| s.tls_cert = Some("x".into())), "tls_cert");
     assert_eq!(refused(&|s| s.tls_key = Some("x".into())), "tls_key");
     assert_eq!(
@@ -122,6 +130,7 @@ fn rejects_incomplete_settings() {
     );
     assert_eq!(refused(&|s| s.tls_ca = Some("x".into())), "tls_ca");
 
+    // Verifying clients needs a certificate, a key and a CA for clients.
     for auth in [ClientAuth::Optional, ClientAuth::Required] {
         assert_eq!(
             refused(&|s| s.tls_client_auth = Some(auth)),
@@ -147,6 +156,8 @@ fn required_client_certs_allow_public_listen() {
         settings.tls_client_auth = auth;
         settings.check().map_err(|error| error.name)
     };
+
+    // With a CA for clients, certificates are required by default.
     assert_eq!(check(None), Ok(()));
     assert_eq!(check(Some(ClientAuth::Required)), Ok(()));
     assert_eq!(check(Some(ClientAuth::Optional)), Err("listen".into()));
@@ -165,6 +176,7 @@ fn client_rejects_invalid_files() {
         }
     };
 
+    // A CA file that is missing, or has no certificate.
     let base = || Client::builder().servers("localhost:1");
     refused(base().ca_file(file("no.pem")), &["no.pem", "No such file"]);
     refused(
@@ -172,6 +184,7 @@ fn client_rejects_invalid_files() {
         &["client.key", "no certificate"],
     );
 
+    // Half of an identity.
     let ca = || base().ca_file(file("ca.pem"));
     refused(
         ca().cert_file(file("client.pem")),
@@ -182,6 +195,7 @@ fn client_rejects_invalid_files() {
         &["key_file", "cert_file"],
     );
 
+    // An identity that is complete, but invalid.
     let mixed = ca()
         .cert_file(file("client.pem"))
         .key_file(file("server.key"));
@@ -191,6 +205,7 @@ fn client_rejects_invalid_files() {
         .key_file(file("expired.key"));
     refused(expired, &["expired.pem", "certificate: expired "]);
 
+    // A malformed option, and two that conflict.
     refused(ca().server_name("not a name"), &["server_name"]);
     refused(ca().tls(false), &["ca_file", "tls"]);
 }
@@ -209,6 +224,7 @@ fn server_only_certificate_is_no_client_identity() {
     };
     ca.issue(options, &pem, &key);
 
+    // The server trusts the issuer, so the certificate's purpose is the only reason to reject it.
     let builder = fixture.builder("server").tls_client_ca(&ca_file);
     let server = start(builder).unwrap();
     let client = fixture.options(&server).cert_file(&pem).key_file(&key);
@@ -223,6 +239,7 @@ fn server_only_certificate_is_no_client_identity() {
 
 #[test]
 fn version_1_certificate_is_accepted_in_ca_file_but_not_as_identity() {
+    /// A self-signed certificate in X.509 version 1, which has no extensions.
     const VERSION_1: &str = "\
 -----BEGIN CERTIFICATE-----
 MIIBFzCBvwIUYe8bSxuoVrj2bPGQm9LX1P7SW4swCgYIKoZIzj0EAwIwDjEMMAoG

@@ -85,6 +85,7 @@ fn rejects_unknown_ca() {
     assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
     assert_message(&error, "not signed by a trusted CA");
 
+    // A client that trusts the other CA connects to the same server.
     let stranger = Client::builder()
         .servers(server.address().to_string())
         .ca_file(fixture.dir.join("other-ca.pem"));
@@ -100,6 +101,7 @@ fn verifies_host_name() {
         "valid for db.example, not for 127.0.0.1",
     );
 
+    // `server_name` replaces the host of the address in that check.
     let expected = fixture.options(&server).server_name("db.example");
     expected.build().unwrap().connected().block().unwrap();
 }
@@ -185,6 +187,7 @@ fn detects_plaintext_client() {
     let error = refused(Client::builder().servers(server.address().to_string()));
     assert_message(&error, "this port requires TLS");
 
+    // The server sends that error in plaintext, and closes the connection.
     let mut socket = TcpStream::connect(server.address()).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket.write_all(b"A k 30 5\n").unwrap();
@@ -195,6 +198,7 @@ fn detects_plaintext_client() {
     fixture.client(&server).connected().block().unwrap();
 }
 
+/// Waits until the server closes `socket`, and returns the time since `begin`.
 fn time_until_closed(mut socket: TcpStream, begin: Instant) -> Duration {
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut rest = Vec::new();
@@ -209,6 +213,7 @@ fn time_until_closed(mut socket: TcpStream, begin: Instant) -> Duration {
 fn stalled_handshake_times_out() {
     let fixture = Fixture::new();
     let server = fixture.server();
+
     // Connections stall before, at the start of and within the ClientHello. One more stalls after
     // the server's answer.
     let beginnings = [
@@ -245,6 +250,7 @@ fn malformed_handshake_closes_connection() {
 
     let begin = Instant::now();
     let mut socket = TcpStream::connect(server.address()).unwrap();
+    // The header of a handshake record with five bytes, followed by text instead of a ClientHello.
     socket
         .write_all(b"\x16\x03\x01\x00\x05hello, hello, hello")
         .unwrap();
@@ -283,6 +289,7 @@ fn client_displaces_stalled_handshake() {
 #[test]
 fn reports_handshake_timeout() {
     let fixture = Fixture::new();
+    // The kernel accepts connections for this listener, but nothing answers the ClientHello.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let client = Client::builder()
         .servers(listener.local_addr().unwrap())
@@ -300,6 +307,7 @@ fn reports_eof_during_handshake() {
     let address = listener.local_addr().unwrap();
     std::thread::spawn(move || {
         for mut socket in listener.incoming().map_while(Result::ok) {
+            // Read the ClientHello first, because closing with unread data would send a reset.
             let _ = socket.read(&mut [0; 4096]);
         }
     });

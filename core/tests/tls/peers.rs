@@ -10,8 +10,10 @@ use fairlock_test_support::{TIMEOUT, eventually};
 use std::fs;
 use std::time::Duration;
 
+/// A short `discovery_timeout`, for a node that must start without its peer.
 const DISCOVERY: Duration = Duration::from_millis(500);
-/// This also limits the dials, and a dev build needs much CPU time for a TLS handshake.
+/// Longer than the default, because the timeout of a dial follows from it, and a TLS handshake is
+/// slow in a dev build.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(4);
 
 fn addresses() -> [String; 2] {
@@ -25,6 +27,8 @@ fn node(fixture: &Fixture, addresses: &[String; 2], own: usize, identity: &str) 
     node_with(settings, fixture, addresses, own, identity)
 }
 
+/// Starts the node at index `own`. It verifies both its clients and its peer with `ca.pem`, unless
+/// `settings` has a `tls_ca` for the peer.
 fn node_with(
     mut settings: Settings,
     fixture: &Fixture,
@@ -47,6 +51,7 @@ fn node_with(
         .unwrap()
 }
 
+/// Creates a client with a valid certificate, which trusts the authority in the file `ca`.
 fn client(fixture: &Fixture, address: &str, ca: &str) -> Client {
     let [certificate, key] = fixture.identity("client");
     let client = Client::builder()
@@ -66,6 +71,7 @@ fn replicates_and_hands_off() {
     let first = node_with(Settings::default(), &fixture, &addresses, 0, "server");
     let second = node_with(Settings::default(), &fixture, &addresses, 1, "server");
 
+    // The first node grants a lock, and replicates it to the second.
     let client = client(&fixture, &addresses.join(","), "ca.pem");
     let lock = client.acquire("k").block().unwrap();
     let direct = self::client(&fixture, &addresses[0], "ca.pem");
@@ -74,6 +80,7 @@ fn replicates_and_hands_off() {
         status.standbys == [addresses[1].clone()]
     });
 
+    // After the handoff, the second node has the lock.
     first.stop_blocking().unwrap();
     eventually(
         "the handoff",
@@ -98,7 +105,8 @@ fn untrusted_peer_does_not_serve() {
     let first_client = client(&fixture, &addresses[0], "ca.pem");
     serves_alone(&first_client);
 
-    // Even after the time for an election, the second node grants nothing.
+    // The second node has a certificate from another CA. It grants nothing even after the time for
+    // an election, which is a failure timeout and a discovery. Two more discoveries are a margin.
     let _second = node(&fixture, &addresses, 1, "stranger");
     let second_client = client(&fixture, &addresses[1], "other-ca.pem");
     let election = FAILURE_TIMEOUT + 3 * DISCOVERY;
@@ -133,6 +141,7 @@ fn refuses_to_reload_a_certificate_that_peers_would_reject() {
             // The certificate file and the key file each report the error.
             errors.len() == 2 && errors.iter().all(|error| error.contains(reason))
         });
+        // The node still presents its old certificate.
         assert!(fixture.peer(&node, "ca.pem").is_ok());
     };
 
@@ -151,11 +160,13 @@ fn refuses_to_reload_a_certificate_that_peers_would_reject() {
         .write("ca.pem", &(read("ca.pem") + &read("new-ca.pem")));
     assert_refused("elsewhere");
 
+    // A certificate from the new CA with the right name is accepted.
     issue(CertOptions::default());
     eventually("the reload", || errors().is_empty());
     assert!(fixture.peer(&node, "new-ca.pem").is_ok());
 }
 
+/// A pipe can be read only once, but a reload needs the CA to check the new certificate.
 #[cfg(target_os = "linux")]
 #[test]
 fn reloads_a_certificate_without_reopening_a_piped_ca() {
@@ -169,11 +180,13 @@ fn reloads_a_certificate_without_reopening_a_piped_ca() {
     let bundle = read("ca.pem") + &read("new-ca.pem");
     fixture.dir.write("ca.pem", &bundle);
 
+    // The CA for peers is a pipe. Its path is removed after startup, so reopening it would fail.
     let (reader, mut writer) = std::io::pipe().unwrap();
     writer.write_all(bundle.as_bytes()).unwrap();
     drop(writer);
     let link = fixture.dir.join("piped-ca.pem");
     std::os::unix::fs::symlink(format!("/dev/fd/{}", reader.as_raw_fd()), &link).unwrap();
+
     let mut settings = Settings::default();
     settings.tls_ca = Some(link.clone());
     let node = node_with(settings, &fixture, &addresses(), 0, "server");

@@ -8,7 +8,7 @@ use fairlock_test_support::certificates::{Authority, CertOptions, Expiry};
 use fairlock_test_support::{TIMEOUT, eventually};
 use std::fs;
 
-/// Replaces each file atomically.
+/// Copies the certificate and key of `from` over those of `to`. Replaces each file atomically.
 fn replace_identity(fixture: &Fixture, from: &str, to: &str) {
     for (from, to) in fixture.identity(from).iter().zip(fixture.identity(to)) {
         let sibling = to.with_extension("new");
@@ -17,6 +17,7 @@ fn replace_identity(fixture: &Fixture, from: &str, to: &str) {
     }
 }
 
+/// Returns whether the certificate that `server` now presents is signed by `ca`.
 fn trusts(fixture: &Fixture, server: &Server, ca: &str) -> bool {
     fixture.peer(server, ca).is_ok()
 }
@@ -40,6 +41,8 @@ impl Bystander {
         eventually("the waiter", || {
             client.waiters("watched", 1).block().unwrap().count == 1
         });
+        // The client opens two connections. Both must exist before the certificate changes, because
+        // it does not trust the new one.
         eventually("both connections", || {
             client.status().block().unwrap().connections == 2
         });
@@ -107,6 +110,7 @@ fn reports_certificate_expiry() {
     eventually("the intermediate", || end() == Some(YEAR_2039));
 }
 
+/// The server watches its files, so it needs no call to `reload`.
 #[test]
 fn reloads_changed_files() {
     let fixture = Fixture::new();
@@ -153,6 +157,7 @@ fn invalid_files_keep_old_config() {
         eventually("the restored files", is_valid);
     }
 
+    // The failures do not prevent a later rotation.
     replace_identity(&fixture, "stranger", "server");
     server.reload();
     eventually("the new certificate", || {
@@ -205,7 +210,7 @@ fn client_reloads_on_reconnect() {
     let again = start(fixture.builder("server").listen(&address)).unwrap();
     eventually("a connection", || client.inspect("k").block().is_ok());
 
-    // It trusts a new CA without being told to reload.
+    // Once the file has a new CA, the client trusts that without an explicit reload.
     again.stop_blocking().unwrap();
     fs::copy(fixture.dir.join("other-ca.pem"), &trusted).unwrap();
     let _other = start(fixture.builder("stranger").listen(&address)).unwrap();
@@ -231,6 +236,7 @@ fn hung_reload_does_not_block_client() {
     server.kill().unwrap();
     let _server = start(fixture.builder("server").listen(address)).unwrap();
     eventually("a connection", || {
+        // Cancel a call that hangs, so that the test fails instead of blocking.
         client
             .inspect("k")
             .block_interruptible(TIMEOUT, || false)
@@ -244,12 +250,14 @@ fn pipe_is_read_once_while_other_files_reload() {
     use std::io::Write;
     use std::os::fd::AsRawFd;
 
+    // Returns the path of a pipe with `contents`, and the descriptor that keeps the path valid.
     let pipe = |contents: &[u8]| {
         let (reader, mut writer) = std::io::pipe().unwrap();
         writer.write_all(contents).unwrap();
         (format!("/dev/fd/{}", reader.as_raw_fd()), reader)
     };
 
+    // The server's key and secret are pipes, which a second read would find empty.
     let fixture = Fixture::new();
     let [certificate, key] = fixture.identity("server");
     let (key, _key_pipe) = pipe(&fs::read(key).unwrap());
@@ -258,6 +266,8 @@ fn pipe_is_read_once_while_other_files_reload() {
     let builder = fixture.builder("server").tls(certificate, key);
     let server = start(builder.tls_client_ca(&trusted).secret_file(&secret)).unwrap();
 
+    // The reload of the client CA succeeds. The clients get the secret from the same path, because
+    // the process remembers the contents of each pipe.
     fs::copy(fixture.dir.join("ca.pem"), trusted).unwrap();
     server.reload();
     let [certificate, key] = fixture.identity("client");

@@ -20,7 +20,8 @@ pub(crate) struct Fixture {
 
 impl Fixture {
     pub(crate) fn new() -> Fixture {
-        // The `ring` feature may be off. This fails if another test has installed the provider.
+        // Without the `ring` feature, fairlock needs a default provider. Installing one fails if
+        // another test has already done so, which is harmless.
         let _ = CryptoProvider::clone(&provider()).install_default();
 
         let dir = TempDir::new("tls");
@@ -28,6 +29,7 @@ impl Fixture {
         Fixture { dir }
     }
 
+    /// Configures a server on a free port, with the certificate and key named `identity`.
     pub(crate) fn builder(&self, identity: &str) -> ServerBuilder {
         let [certificate, key] = self.identity(identity);
         Server::builder()
@@ -44,10 +46,12 @@ impl Fixture {
         ]
     }
 
+    /// Starts a server with a valid certificate, which does not verify its clients.
     pub(crate) fn server(&self) -> Server {
         start(self.builder("server")).unwrap()
     }
 
+    /// Configures a client of `server` that trusts `ca.pem`, and has no certificate.
     pub(crate) fn options(&self, server: &Server) -> ClientBuilder {
         Client::builder()
             .servers(server.address().to_string())
@@ -83,7 +87,8 @@ impl Fixture {
         (chain.map(Result::unwrap).collect(), key)
     }
 
-    /// Starts a server that does not check its own certificate, and returns its address.
+    /// Starts a plain rustls server that only performs handshakes, and returns its address. Unlike
+    /// a fairlock server, it starts even if its certificate is invalid.
     pub(crate) fn foreign_server(&self, identity: &str) -> String {
         let (chain, key) = self.read_identity(identity);
         let config = rustls::ServerConfig::builder_with_provider(provider())
@@ -100,13 +105,15 @@ impl Fixture {
             for socket in listener.incoming().map_while(Result::ok) {
                 let connection = rustls::ServerConnection::new(config.clone()).unwrap();
                 let mut stream = rustls::StreamOwned::new(connection, socket);
+                // The read drives the handshake, which the client is expected to abort.
                 let _ = stream.read(&mut [0; 100]);
             }
         });
         address
     }
 
-    /// Connects without starting the handshake, and without checking its own certificate.
+    /// Connects a plain rustls client, without starting the handshake. Unlike a fairlock client, it
+    /// presents `identity` even if that is invalid.
     pub(crate) fn dial(
         &self,
         server: &Server,

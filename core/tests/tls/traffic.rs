@@ -73,6 +73,7 @@ fn slow_reader_gets_every_reply_and_row() {
         assert_eq!(peer.read_line(), format!("I {key} free 0 #{number}"));
     }
 
+    // Acquire the keys for the lists, and read the grants of each block before sending the next.
     for block in 0..BLOCKS {
         for number in 0..KEYS_PER_BLOCK {
             peer.send_line(&format!("A {}{block}-{number} 3600 -", "y".repeat(500)));
@@ -130,6 +131,7 @@ fn mixes_blocking_calls_and_futures() {
                         format!("k{thread}")
                     };
                     let lock = client.acquire(key).wait(TIMEOUT);
+                    // Every third round uses a future, so each kind of call gets each kind of key.
                     let lock = if round % 3 == 0 {
                         pollster::block_on(async { lock.await })
                     } else {
@@ -150,6 +152,8 @@ fn shutdown_sends_close_notify() {
     let fixture = Fixture::new();
     let server = fixture.server();
     let client = fixture.client(&server);
+
+    // The raw connection waits for a held key.
     let lock = client.acquire("k").block().unwrap();
     let mut peer = fixture.peer(&server, "ca.pem").unwrap();
     peer.send(b"A k 30 0\n");

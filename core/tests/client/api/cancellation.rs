@@ -9,6 +9,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 /// Returns a delay that grows by `step_micros` with each round, and wraps around at `max_micros`.
+/// The tests choose a step that is coprime to the maximum, so that no delay repeats.
 fn sweep(round: u64, step_micros: u64, max_micros: u64) -> Duration {
     Duration::from_micros(round * step_micros % max_micros)
 }

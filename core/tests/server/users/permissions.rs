@@ -1,4 +1,13 @@
 //! The requests that a user may send, and the keys that it may see.
+//!
+//! | Permission                 | Opcodes                                                |
+//! |----------------------------|--------------------------------------------------------|
+//! | `lock`                     | `A` acquire, `R` release, `K` renew, `D` attach        |
+//! | `release_others`           | `R`, `K` and `D`, also for the grants of other users   |
+//! | `inspect`                  | `I` inspect, `W` waiters, `B` holders, `O` observe     |
+//! | `list`                     | `L` list, with any prefix, because rows are filtered   |
+//! | All of these, on every key | `G` members                                            |
+//! | None                       | `C` cancel, `P` ping, `S` status                       |
 
 use super::{UsersFile, hello, user};
 use fairlock::Server;
@@ -10,6 +19,7 @@ fn assert_permissions(server: &Server, name: &str, key: &str, allowed: &str) {
     const NEED_NO_PERMISSION: &str = "CPS";
 
     let mut client = hello(server, name, '1');
+    // The numbers are arbitrary. No grant has the token 5, so a permitted use of it gets `stale`.
     for line in [
         format!("A {key} 30 -"),
         format!("A {key} 600.5 0.001 #1"),
@@ -31,6 +41,7 @@ fn assert_permissions(server: &Server, name: &str, key: &str, allowed: &str) {
         let context = format!("{name}: {line}: {reply}");
 
         if !allowed.contains(opcode) && !NEED_NO_PERMISSION.contains(opcode) {
+            // The error repeats the key and the tag of the request, if it has them.
             let subject = if opcode == "G" { "-" } else { key };
             let tag = line.find(" #").map_or("", |start| &line[start..]);
             let denial = format!("E {opcode} {subject} denied{tag} ");
@@ -39,6 +50,7 @@ fn assert_permissions(server: &Server, name: &str, key: &str, allowed: &str) {
             // The request is authorized, but only a Raft cluster has members.
             assert!(reply.starts_with("E G - member "), "{context}");
         } else if opcode == "A" {
+            // Free the key for the next request.
             let release = format!("R {key} {}", token(&reply));
             assert_eq!(client.request(&release), format!("R {key} ok"));
         } else {
@@ -93,6 +105,7 @@ fn grants_belong_to_users() {
     let mut holder = hello(&server, "a", '1');
     let token = holder.acquire("A k 30 - #1");
 
+    // Another user can neither release nor renew the grant, although it knows the token.
     let mut other = hello(&server, "b", '2');
     let release = format!("R k {token}");
     let renew = format!("K k {token} 60");
@@ -105,12 +118,15 @@ fn grants_belong_to_users() {
         );
     }
 
+    // Another client of the same user can, and the holder is notified. Once the grant has ended,
+    // its token is merely stale for everyone.
     let mut same_user = hello(&server, "a", '3');
     assert_eq!(same_user.request(&renew), "K k ok");
     assert_eq!(same_user.request(&release), "R k ok");
     assert_eq!(holder.read_line(), format!("! ended k {token}"));
     assert_eq!(other.request(&release), "R k stale");
 
+    // `release_others` covers every grant, but does not allow an acquire.
     let token = holder.acquire("A k 30 - #2");
     let mut operator = hello(&server, "operator", '4');
     assert_eq!(operator.request(&format!("K k {token} 60")), "K k ok");
@@ -134,11 +150,13 @@ fn list_is_filtered_by_key_prefixes() {
     let file = UsersFile::new("list", &text);
     let server = file.server(None);
 
+    // The last three keys are outside the prefixes, although two of them start with `a`.
     let mut root = hello(&server, "root", '1');
     for key in ["a:1", "a:2", "b:1", "c:1", "a%20:", "a"] {
         root.acquire(&format!("A {key} 30 -"));
     }
 
+    // The prefix `-` requests all keys.
     for (name, prefix, keys) in [
         ("some", "-", &["a:1", "a:2", "b:1"][..]),
         ("some", "a", &["a:1", "a:2"]),

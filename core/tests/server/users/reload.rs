@@ -49,6 +49,7 @@ fn reload_restricts_open_connections() {
     file.write(&(user("a", &["l"], &["lock", "inspect"]) + &root));
     server.reload();
 
+    // The waiter for the forbidden key is rejected. The other one is served in its turn.
     assert_eq!(
         a.read_line(),
         "E A k2 denied #3 no permission to lock this key"
@@ -62,6 +63,7 @@ fn reload_restricts_open_connections() {
         "the permitted waiter stays queued: {granted}"
     );
 
+    // New requests follow the new file, even those for a lock that `a` already holds.
     assert!(a.request("A k 30 -").starts_with("E A k denied "));
     assert!(
         a.request("I l").starts_with("I l held "),
@@ -96,6 +98,7 @@ fn revoked_user_keeps_locks_but_not_waiters() {
     let file = UsersFile::new("removed", &before);
     let server = file.server(None);
 
+    // Each of the two users holds a lock of its own, and waits for `k`.
     let mut root_client = hello(&server, "root", '3');
     let mut clients = [("a", '1'), ("removed", '2')].map(|(name, digit)| {
         let mut client = hello(&server, name, digit);
@@ -116,6 +119,7 @@ fn revoked_user_keeps_locks_but_not_waiters() {
         client.expect_eof();
     }
 
+    // Their waiters are gone, but their locks remain.
     until_queued(&mut root_client, "k", 0);
     for (name, _, token) in &clients {
         let held = root_client.request(&format!("I of-{name}"));
@@ -141,6 +145,8 @@ fn revoked_user_keeps_locks_but_not_waiters() {
     assert_eq!(a.request(&format!("R of-a {token}")), "R of-a ok");
 }
 
+/// A client must not escape a revocation by leaving its replies unread, so that the server stops
+/// reading from it.
 #[test]
 fn revocation_applies_to_blocked_client() {
     let root = user("root", &[""], &["lock", "inspect"]);
@@ -148,6 +154,7 @@ fn revocation_applies_to_blocked_client() {
     let file = UsersFile::new("unread", &(removed + &root));
     let server = file.server(None);
 
+    // The user that will be removed waits for `k`.
     let mut root_client = hello(&server, "root", '3');
     let token = root_client.acquire("A k 30 -");
     let mut removed = RawClient::connect(server.address());
@@ -176,6 +183,7 @@ fn revocation_applies_to_blocked_client() {
         }
     }
 
+    // The reload removes the waiter, so the release leaves the key free.
     file.write(&root);
     server.reload();
     until_queued(&mut root_client, "k", 0);
