@@ -14,9 +14,10 @@ import (
 )
 
 func TestExamplesPrintExpectedOutput(t *testing.T) {
-	files, _ := filepath.Glob("../expected/*.txt")
+	// Each file has the output of the example with the same name.
+	files, err := filepath.Glob("../expected/*.txt")
 	if len(files) == 0 {
-		t.Fatal("no expected output")
+		t.Fatalf("found no expected output (error: %v)", err)
 	}
 	t.Setenv("FAIRLOCK_SERVERS", fairlocktest.Start(t).Addr)
 
@@ -32,6 +33,7 @@ func TestExamplesPrintExpectedOutput(t *testing.T) {
 			cmd.Stderr = t.Output()
 			output, err := cmd.Output()
 
+			// Tokens differ from run to run.
 			got := regexp.MustCompile(`token \d+`).ReplaceAllString(string(output), "token N")
 			if err != nil || got != string(want) {
 				t.Errorf("got %v and:\n%s\nwant:\n%s", err, got, want)
@@ -40,52 +42,72 @@ func TestExamplesPrintExpectedOutput(t *testing.T) {
 	}
 }
 
+// A candidate is a running leader_election example.
+type candidate struct {
+	cmd    *exec.Cmd
+	output *bufio.Scanner
+}
+
+// startCandidate runs program until the test ends.
+func startCandidate(t *testing.T, program, name string) *candidate {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), program, name)
+	stdout, err := cmd.StdoutPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	return &candidate{cmd: cmd, output: bufio.NewScanner(stdout)}
+}
+
+// expect reads the candidate's next line of output, which must be want.
+func (c *candidate) expect(t *testing.T, want string) {
+	t.Helper()
+	if !c.output.Scan() {
+		t.Fatalf("the output ended (error: %v), want %q", c.output.Err(), want)
+	}
+	if got := c.output.Text(); got != want {
+		t.Fatalf("got %q, want %q", got, want)
+	}
+}
+
 func TestLeaderCampaignsAgainAndResignsOnInterrupt(t *testing.T) {
 	server := fairlocktest.Start(t)
 	t.Setenv("FAIRLOCK_SERVERS", server.Addr)
+
+	// Build the program, because a signal to `go run` would not reach it.
 	program := filepath.Join(t.TempDir(), "candidate")
-	if output, err := exec.Command("go", "build", "-o", program, "./leader_election").CombinedOutput(); err != nil {
+	build := exec.Command("go", "build", "-o", program, "./leader_election")
+	if output, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, output)
 	}
 
-	// start runs a candidate, and returns a function that checks its next line of output.
-	start := func(name string) (*exec.Cmd, func(string)) {
-		cmd := exec.CommandContext(t.Context(), program, name)
-		stdout, _ := cmd.StdoutPipe()
-		if err := cmd.Start(); err != nil {
-			t.Fatal(err)
-		}
-		lines := bufio.NewScanner(stdout)
-		return cmd, func(want string) {
-			t.Helper()
-			if !lines.Scan() || lines.Text() != want {
-				t.Fatalf("got %q, want %q", lines.Text(), want)
-			}
-		}
-	}
-
-	alpha, expectAlpha := start("alpha")
-	expectAlpha("alpha is a candidate")
-	expectAlpha("alpha is the leader")
+	alpha := startCandidate(t, program, "alpha")
+	alpha.expect(t, "alpha is a candidate")
+	alpha.expect(t, "alpha is the leader")
 
 	// A deposed leader pauses for a second, and then campaigns again.
 	deposed := time.Now()
 	if _, err := server.NewClient(t).ForceRelease(t.Context(), "leader"); err != nil {
 		t.Fatal(err)
 	}
-	expectAlpha("alpha steps down")
-	expectAlpha("alpha is the leader")
+	alpha.expect(t, "alpha steps down")
+	alpha.expect(t, "alpha is the leader")
 	if time.Since(deposed) < time.Second {
 		t.Error("campaigned without a pause")
 	}
 
 	// An interrupted leader hands over, and exits successfully.
-	_, expectBeta := start("beta")
-	expectBeta("beta is a candidate")
-	alpha.Process.Signal(os.Interrupt)
-	expectAlpha("alpha steps down")
-	expectBeta("beta is the leader")
-	if err := alpha.Wait(); err != nil {
+	beta := startCandidate(t, program, "beta")
+	beta.expect(t, "beta is a candidate")
+	if err := alpha.cmd.Process.Signal(os.Interrupt); err != nil {
+		t.Fatal(err)
+	}
+	alpha.expect(t, "alpha steps down")
+	beta.expect(t, "beta is the leader")
+	if err := alpha.cmd.Wait(); err != nil {
 		t.Fatal(err)
 	}
 }

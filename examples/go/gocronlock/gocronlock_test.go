@@ -12,8 +12,17 @@ import (
 	"github.com/go-co-op/gocron/v2"
 )
 
-// schedule runs a job every 10 ms, which sends name to runs if the test is receiving.
+const (
+	jobInterval = 10 * time.Millisecond
+	// longMinHold outlasts every test.
+	longMinHold = time.Hour
+	// shortMinHold makes a Locker give up after 100 ms, long before the client stops retrying.
+	shortMinHold = 200 * time.Millisecond
+)
+
+// schedule runs a job every jobInterval. The job sends name to runs, unless that would block.
 func schedule(t *testing.T, name string, runs chan<- string, option gocron.SchedulerOption) {
+	t.Helper()
 	scheduler, err := gocron.NewScheduler(option)
 	if err != nil {
 		t.Fatal(err)
@@ -25,7 +34,8 @@ func schedule(t *testing.T, name string, runs chan<- string, option gocron.Sched
 		default:
 		}
 	})
-	if _, err = scheduler.NewJob(gocron.DurationJob(10*time.Millisecond), task, gocron.WithName("job")); err != nil {
+	_, err = scheduler.NewJob(gocron.DurationJob(jobInterval), task, gocron.WithName("job"))
+	if err != nil {
 		t.Fatal(err)
 	}
 
@@ -35,17 +45,19 @@ func schedule(t *testing.T, name string, runs chan<- string, option gocron.Sched
 
 func TestLockerRunsJobOnce(t *testing.T) {
 	server := fairlocktest.Start(t)
+	// The buffer keeps the runs that occur while the test is not receiving.
 	runs := make(chan string, 10)
 	for _, name := range []string{"a", "b"} {
-		schedule(t, name, runs, gocron.WithDistributedLocker(Locker{server.NewClient(t), time.Hour}))
+		locker := Locker{Client: server.NewClient(t), MinHold: longMinHold}
+		schedule(t, name, runs, gocron.WithDistributedLocker(locker))
 	}
 
-	// Both schedulers try every 10 ms, but the first run keeps the key for its MinHold of an hour.
+	// The first run keeps the key for its MinHold, so the next 30 tries of each scheduler fail.
 	<-runs
 	select {
 	case name := <-runs:
 		t.Fatalf("%s ran the job again", name)
-	case <-time.After(300 * time.Millisecond):
+	case <-time.After(30 * jobInterval):
 	}
 }
 
@@ -54,7 +66,9 @@ func TestLockerRunsJobOnce(t *testing.T) {
 func TestLockerGivesUpAtItsDeadline(t *testing.T) {
 	server := fairlocktest.Start(t)
 	server.Kill()
-	_, err := Locker{server.NewClient(t), 200 * time.Millisecond}.Lock(t.Context(), "job")
+	locker := Locker{Client: server.NewClient(t), MinHold: shortMinHold}
+
+	_, err := locker.Lock(t.Context(), "job")
 	if !errors.Is(err, context.DeadlineExceeded) {
 		t.Fatalf("got %v, want an error at the deadline", err)
 	}
@@ -62,20 +76,24 @@ func TestLockerGivesUpAtItsDeadline(t *testing.T) {
 
 func TestLockerLogsErrorsButNotContention(t *testing.T) {
 	server := fairlocktest.Start(t)
-	locker := Locker{server.NewClient(t), time.Hour}
+	locker := Locker{Client: server.NewClient(t), MinHold: longMinHold}
 
+	// The locker uses the default logger of slog, which writes to that of the log package.
 	var output strings.Builder
 	original := log.Writer()
 	log.SetOutput(&output)
 
+	// The second attempt meets contention.
 	_, first := locker.Lock(t.Context(), "contended")
 	_, second := locker.Lock(t.Context(), "contended")
 	if first != nil || second == nil {
 		t.Errorf("got %v and %v, want only the second attempt to find the key held", first, second)
 	}
 
+	// Without a server, an attempt fails with an error.
 	server.Kill()
-	_, err := Locker{server.NewClient(t), 200 * time.Millisecond}.Lock(t.Context(), "report")
+	impatient := Locker{Client: server.NewClient(t), MinHold: shortMinHold}
+	_, err := impatient.Lock(t.Context(), "report")
 	log.SetOutput(original)
 
 	logged := output.String()
@@ -85,6 +103,14 @@ func TestLockerLogsErrorsButNotContention(t *testing.T) {
 }
 
 func TestElectorFollowsLeadership(t *testing.T) {
+	const (
+		// checkedRuns is how many consecutive runs must come from the leader.
+		checkedRuns = 10
+		// overlapRuns is how many runs are ignored after a change, because the old leader may start
+		// a job before it learns of the loss. The number is an empirical margin.
+		overlapRuns = 10
+	)
+
 	server := fairlocktest.Start(t)
 	runs := make(chan string)
 	for _, name := range []string{"a", "b"} {
@@ -95,27 +121,30 @@ func TestElectorFollowsLeadership(t *testing.T) {
 	}
 
 	admin := server.NewClient(t)
-	ctx := context.Background()
 	successor := map[string]string{"a": "b", "b": "a"}
 	leader := <-runs
+
 	// The second change shows that a deposed leader campaigns again.
 	for range 2 {
-		for range 10 {
+		for range checkedRuns {
 			if name := <-runs; name != leader {
 				t.Fatalf("%s ran a job while %s was the leader", name, leader)
 			}
 		}
 
-		if _, err := admin.ForceRelease(ctx, "cron"); err != nil {
+		if _, err := admin.ForceRelease(t.Context(), "cron"); err != nil {
 			t.Fatal(err)
 		}
-		for <-runs == leader {
-			// Wait for the successor's first job.
+		leader = successor[leader]
+
+		// Wait for the new leader's first job, and then for the end of the overlap.
+		for name := range runs {
+			if name == leader {
+				break
+			}
 		}
-		// The old leader may start a job before it learns of the loss.
-		for range 10 {
+		for range overlapRuns {
 			<-runs
 		}
-		leader = successor[leader]
 	}
 }

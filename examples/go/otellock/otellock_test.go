@@ -28,6 +28,13 @@ import (
 	"go.opentelemetry.io/otel/trace"
 )
 
+const (
+	// timeout limits each wait for an event, and suits a loaded machine.
+	timeout      = 20 * time.Second
+	pollInterval = 5 * time.Millisecond
+)
+
+// A fixture is an instrumented client named "shop", with its server and the telemetry it produces.
 type fixture struct {
 	server  *fairlocktest.Server
 	client  *fairlock.Client
@@ -36,7 +43,9 @@ type fixture struct {
 	log     bytes.Buffer
 }
 
+// start replaces the global OpenTelemetry providers, so the tests cannot run in parallel.
 func start(t *testing.T) *fixture {
+	t.Helper()
 	f := &fixture{
 		server:  fairlocktest.Start(t),
 		spans:   tracetest.NewSpanRecorder(),
@@ -44,9 +53,9 @@ func start(t *testing.T) *fixture {
 	}
 	otel.SetTracerProvider(sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(f.spans)))
 	otel.SetMeterProvider(sdkmetric.NewMeterProvider(sdkmetric.WithReader(f.metrics)))
+
 	logger := slog.New(slog.NewTextHandler(&f.log, nil))
 	config := fairlock.Config{Servers: f.server.Addr, Name: "shop", Logger: logger}
-
 	client, err := otellock.New(config)
 	check(t, err)
 	t.Cleanup(func() { client.Close() })
@@ -64,17 +73,42 @@ func check(t *testing.T, err error) {
 // awaitCounts waits until the histograms have exactly these counts, by name and attributes.
 func (f *fixture) awaitCounts(t *testing.T, want map[string]uint64) {
 	t.Helper()
-	got := make(map[string]uint64)
-	for start := time.Now(); !maps.Equal(got, want); time.Sleep(5 * time.Millisecond) {
-		if time.Since(start) > 20*time.Second {
-			t.Fatalf("got counts %v, want %v", got, want)
-		}
+	deadline := time.Now().Add(timeout)
+	for {
+		got := make(map[string]uint64)
 		for name, point := range f.points(t) {
 			got[name] = point.Count
 		}
+		if maps.Equal(got, want) {
+			return
+		}
+
+		if time.Now().After(deadline) {
+			t.Fatalf("got counts %v, want %v", got, want)
+		}
+		time.Sleep(pollInterval)
 	}
 }
 
+// awaitWaiters waits until key has at least count waiters.
+func awaitWaiters(t *testing.T, client *fairlock.Client, key string, count int) {
+	t.Helper()
+	deadline := time.Now().Add(timeout)
+	for {
+		state, err := client.Inspect(t.Context(), key)
+		check(t, err)
+		if int(state.Waiters) >= count {
+			return
+		}
+
+		if time.Now().After(deadline) {
+			t.Fatalf("got %d waiters, want %d", state.Waiters, count)
+		}
+		time.Sleep(pollInterval)
+	}
+}
+
+// points returns the data points of fairlock's histograms, by name and attributes.
 func (f *fixture) points(t *testing.T) map[string]metricdata.HistogramDataPoint[float64] {
 	var data metricdata.ResourceMetrics
 	check(t, f.metrics.Collect(t.Context(), &data))
@@ -93,6 +127,8 @@ func (f *fixture) points(t *testing.T) map[string]metricdata.HistogramDataPoint[
 	return points
 }
 
+// wantSpan checks that span is an internal span with this status and these attributes. The
+// attributes are sorted by name, and lack the prefix "fairlock.".
 func wantSpan(t *testing.T, span sdktrace.ReadOnlySpan, status codes.Code, attributes string) {
 	t.Helper()
 	set := attribute.NewSet(span.Attributes()...)
@@ -107,6 +143,7 @@ func TestConcurrentRequestsHaveTheirOwnSpans(t *testing.T) {
 	const requests = 20
 	f := start(t)
 
+	// Each request increments a counter under the lock, and records its token by its span's ID.
 	var count atomic.Int64
 	var tokens sync.Map
 	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -133,20 +170,20 @@ func TestConcurrentRequestsHaveTheirOwnSpans(t *testing.T) {
 	var callers sync.WaitGroup
 	for range requests {
 		callers.Go(func() {
-			if response, err := http.Get(web.URL); err != nil {
+			response, err := http.Get(web.URL)
+			if err != nil {
 				t.Error(err)
-			} else {
-				response.Body.Close()
+				return
 			}
+			response.Body.Close()
 		})
 	}
-	for state := (fairlock.KeyState{}); state.Waiters < requests; time.Sleep(5 * time.Millisecond) {
-		state, err = other.Inspect(t.Context(), "counter")
-		check(t, err)
-	}
+	awaitWaiters(t, other, "counter", requests)
 	check(t, gate.Release(t.Context()))
 	callers.Wait()
 
+	// Each acquire span has the token of its parent request. Deleting the token ensures that no
+	// request has two spans.
 	waits := 0
 	for _, span := range f.spans.Ended() {
 		if span.Name() == "fairlock.acquire" {
@@ -175,7 +212,8 @@ func TestTimeoutAndLossAppearInSpansMetricsAndLog(t *testing.T) {
 	lock, err := f.client.Acquire(ctx, key)
 	check(t, err)
 
-	// After the span of that grant, a failed try is not an error, but a timeout is.
+	// Both calls fail, as their spans show. A failed try is not an error, but a timeout is. The
+	// first span belongs to the grant above.
 	const wait = 200 * time.Millisecond
 	f.client.TryAcquire(ctx, key, fairlock.Shared())
 	f.client.Acquire(ctx, key, fairlock.Wait(wait))
@@ -183,6 +221,7 @@ func TestTimeoutAndLossAppearInSpansMetricsAndLog(t *testing.T) {
 	wantSpan(t, spans[1], codes.Unset, "key=k\uFFFD,mode=shared,outcome=not_acquired")
 	wantSpan(t, spans[2], codes.Error, "holder=shop,key=k\uFFFD,mode=exclusive,outcome=timeout")
 
+	// Another client takes the lock away.
 	_, err = f.server.NewClient(t).ForceRelease(ctx, key)
 	check(t, err)
 	<-lock.Context().Done()
@@ -201,7 +240,7 @@ func TestTimeoutAndLossAppearInSpansMetricsAndLog(t *testing.T) {
 		t.Errorf("got a wait of %v s, want %v", seconds, wait)
 	}
 
-	// The loss is logged before the hold is recorded.
+	// The loss is logged before the hold is recorded, so the log already has it.
 	f.client.Close()
 	log := f.log.String()
 	if !strings.Contains(log, "event=lock_lost") || strings.Contains(log, "level=DEBUG") {
