@@ -20,6 +20,23 @@ GUIDES = {
     "rust": "core",
     "c": "bindings/c",
 }
+# A text from the API reference of each language, in the order of the links in docs/api.md.
+API_REFERENCES = {
+    "python": 'id="AsyncLock.token"',
+    "node": "Client.html",
+    "go": "func (c *Client) Do(",
+    "java": "FairlockClient.html",
+    "rust": "struct.Server.html",
+    "c": "fairlock_acquire",
+}
+# A citation of a page in API documentation, with the titles of any sections before or after it.
+CITATION = re.compile(
+    r'((?:"[A-Z][^"]*",? (?:and |under |in ))*)'  # "Leases" and "Durability" in
+    r"`?(docs/[\w/-]+\.md)`?"  # docs/semantics.md
+    r'(, "[A-Z][^"]*")?'  # , "Leases"
+)
+# Building the book compiles the API references. This only ends a build that hangs, in seconds.
+BOOK_TIMEOUT = 1200
 
 
 def prose(path):
@@ -30,7 +47,9 @@ def prose(path):
 def links(path):
     """Return the targets of a page's inline links and link definitions."""
     text = re.sub(r"`[^`\n]*`", "code", prose(path))
-    return re.findall(r"\]\(([^)\s]+)", text) + re.findall(r"^\[[^]^]+\]: (\S+)", text, re.M)
+    inline = re.findall(r"\]\(([^)\s]+)", text)
+    defined = re.findall(r"^\[[^]^]+\]: (\S+)", text, re.M)
+    return inline + defined
 
 
 def anchors(path):
@@ -86,29 +105,33 @@ def test_packaged_guides_link_only_to_each_other():
             assert url.scheme or (page.parent / url.path).resolve().is_relative_to(ROOT / "docs")
 
 
+def citations(source):
+    """Yield each page that a source file cites, and the titles of the cited sections."""
+    # Join the lines of comments, because a citation may wrap.
+    text = re.sub(r"\s*\n\s*(//[/!]?|\*|#)? *", " ", (ROOT / source).read_text())
+    for before, page, after in CITATION.findall(text):
+        yield page, re.findall(r'"([^"]+)"', before + after)
+
+
 def test_cited_pages_and_sections_exist():
-    """API documentation cites `"Section" in docs/page.md`, or `docs/page.md, "Section"`."""
     command = ["git", "grep", "-l", "docs/", "--", "core", "server", "bindings"]
-    citation = re.compile(
-        r'((?:"[A-Z][^"]*",? (?:and |under |in ))*)`?(docs/[\w/-]+\.md)`?(, "[A-Z][^"]*")?'
-    )
+    sources = subprocess.check_output(command, cwd=ROOT, text=True).splitlines()
 
     broken = []
-    sections = 0
-    for source in subprocess.check_output(command, cwd=ROOT, text=True).splitlines():
-        # Join the lines of comments, because a citation may wrap.
-        text = re.sub(r"\s*\n\s*(//[/!]?|\*|#)? *", " ", (ROOT / source).read_text())
-        for before, page, after in citation.findall(text):
+    sections_checked = 0
+    for source in sources:
+        for page, sections in citations(source):
             if not (ROOT / page).is_file():
-                broken.append((source, page))
+                broken.append(f"{source}: {page}")
                 continue
-            for section in re.findall(r'"([^"]+)"', before + after):
-                sections += 1
+
+            for section in sections:
+                sections_checked += 1
                 anchor = section.lower().replace("'", "").replace(" ", "-")
                 if not resolves(ROOT / page, "#" + anchor):
-                    broken.append((source, page, section))
+                    broken.append(f'{source}: "{section}" in {page}')
 
-    assert sections > 0
+    assert sections_checked > 0
     assert not broken
 
 
@@ -141,42 +164,42 @@ def book(tmp_path_factory):
     return directory
 
 
-@pytest.mark.timeout(1200)
+def resolves_in_book(page, link):
+    """Like `resolves`, for a page of HTML."""
+    url = urlsplit(link)
+    if url.scheme:
+        return True
+    target = page.parent / url.path if url.path else page
+    if not target.is_file():
+        return False
+    return not url.fragment or f'id="{url.fragment}"' in target.read_text()
+
+
+@pytest.mark.timeout(BOOK_TIMEOUT)
 class TestBook:
     def test_links(self, book):
         broken = []
         for chapter in links(ROOT / "docs/SUMMARY.md"):
             page = (book / chapter).with_suffix(".html")
             for link in re.findall(r'<a [^>]*href="([^"]+)"', page.read_text()):
-                url = urlsplit(link)
-                target = page.parent / url.path if url.path else page
-                found = target.is_file() and (
-                    not url.fragment or f'id="{url.fragment}"' in target.read_text()
-                )
-                if not url.scheme and not found:
-                    broken.append((chapter, link))
+                if not resolves_in_book(page, link):
+                    broken.append(f"{chapter}: {link}")
         assert not broken
 
     @pytest.mark.parametrize("chapter", GUIDES)
     def test_guide_is_the_readme(self, book, chapter):
         html = (book / f"{chapter}.html").read_text()
-        assert anchors(ROOT / GUIDES[chapter] / "README.md") <= set(re.findall('id="(.*?)"', html))
-        assert 'href="fencing.html"' in html.split("<main>")[1].split("</main>")[0]
+        ids = set(re.findall('id="(.*?)"', html))
+        assert anchors(ROOT / GUIDES[chapter] / "README.md") <= ids
+
+        # Every README links to the fencing guide. That link must now lead to the book's chapter.
+        content = html.split("<main>")[1].split("</main>")[0]
+        assert 'href="fencing.html"' in content
 
     def test_api_references(self, book):
         references = re.findall(r'href="(api/[^"]+)"', (book / "api.html").read_text())
-        # A text from each reference, in the order of the links.
-        names = [
-            'id="AsyncLock.token"',
-            "Client.html",
-            "func (c *Client) Do(",
-            "FairlockClient.html",
-            "struct.Server.html",
-            "fairlock_acquire",
-        ]
-
-        for reference, name in zip(references, names, strict=True):
-            assert name in (book / reference).read_text()
+        for reference, text in zip(references, API_REFERENCES.values(), strict=True):
+            assert text in (book / reference).read_text(), reference
 
         # The references' links back to the guides resolve.
         for language in ("python", "node", "rust"):

@@ -15,20 +15,23 @@ from conftest import blocks, wait_until
 TRANSCRIPTS = [block for block in blocks("docs/protocol.md") if block.language == "transcript"]
 # The documented tokens have 18 digits, unlike any other number in a transcript.
 TOKEN = re.compile(r"\b\d{18}\b")
+# The ports in the transcripts, which the sandbox maps to free ones.
+ACTIVE_PORT = 7420
+STANDBY_PORT = 7421
 
 
 def start_cluster(sandbox):
     """Start two nodes, and return the active one once the other is its standby."""
-    peers = "--peers 127.0.0.1:7420,127.0.0.1:7421"
-    active = sandbox.serve(f"{peers} --node 127.0.0.1:7420")
-    sandbox.serve(f"{peers} --node 127.0.0.1:7421 --data-dir standby")
-    connection = sandbox.connect(7420)
+    peers = f"--peers 127.0.0.1:{ACTIVE_PORT},127.0.0.1:{STANDBY_PORT}"
+    active = sandbox.serve(f"{peers} --node 127.0.0.1:{ACTIVE_PORT}")
+    sandbox.serve(f"{peers} --node 127.0.0.1:{STANDBY_PORT} --data-dir standby")
+    connection = sandbox.connect(ACTIVE_PORT)
 
     def status():
         connection.write(b"S\n")
         return connection.readline().decode()
 
-    wait_until(status, "role=active .* standbys=127")
+    wait_until(status, "role=active .* standbys=127")  # The start of the standby's address.
     return active
 
 
@@ -38,18 +41,40 @@ def reply_pattern(text):
     An ellipsis stands for the rest of a word, or at the end for the rest of the line.
     """
     pattern = TOKEN.sub(r"(\\d+)", re.escape(text))
-    return re.sub("…$", ".+", pattern).replace("…", r"\S+") + "\n"
+    pattern = re.sub("…$", ".+", pattern)
+    return pattern.replace("…", r"\S+") + "\n"
+
+
+def expect_reply(connection, text, tokens):
+    """Read the reply that `text` documents, and record the tokens that it is the first to have."""
+    reply = connection.readline().decode() or "(closed)\n"
+    match = re.fullmatch(reply_pattern(text), reply)
+    assert match, f"expected {text!r}, received {reply!r}"
+
+    for documented, issued in zip(TOKEN.findall(text), match.groups(), strict=True):
+        if documented not in tokens:
+            tokens[documented] = issued
+        assert tokens[documented] == issued, text
+
+
+def send_request(connection, text, tokens):
+    """Send the request that `text` documents, with the tokens that the server has issued."""
+    request = TOKEN.sub(lambda token: tokens[token[0]], text)
+    connection.write(f"{request}\n".encode())
 
 
 @pytest.mark.parametrize("block", TRANSCRIPTS, ids=lambda block: block.location)
 def test_transcript(sandbox, block):
     if block.directive == "secret":
         sandbox.env["FAIRLOCK_SECRET"] = block.argument
-    cluster = block.directive == "cluster"
-    active = start_cluster(sandbox) if cluster else sandbox.serve()
-    connections = {"a": sandbox.connect(7420), "b": sandbox.connect(7421 if cluster else 7420)}
-    tokens = {}  # Maps each documented token to the one that the server issued.
+    is_cluster = block.directive == "cluster"
+    active = start_cluster(sandbox) if is_cluster else sandbox.serve()
+    connections = {
+        "a": sandbox.connect(ACTIVE_PORT),
+        "b": sandbox.connect(STANDBY_PORT if is_cluster else ACTIVE_PORT),
+    }
 
+    tokens = {}  # Maps each documented token to the one that the server issued.
     for line in sandbox.map_ports(block.code).splitlines():
         if line == "(the active node shuts down)":
             active.terminate()
@@ -59,19 +84,15 @@ def test_transcript(sandbox, block):
         name, direction, text = re.fullmatch(r"(\w)([<>]) (.+)", line).groups()
         connection = connections[name]
         if direction == "<":
-            reply = connection.readline().decode() or "(closed)\n"
-            match = re.fullmatch(reply_pattern(text), reply)
-            assert match, f"expected {line!r}, received {reply!r}"
-            for documented, issued in zip(TOKEN.findall(text), match.groups(), strict=True):
-                assert tokens.setdefault(documented, issued) == issued, line
+            expect_reply(connection, text, tokens)
         elif text == "(closed)":
             connection.close()
         else:
-            connection.write(TOKEN.sub(lambda token: tokens[token[0]], text).encode() + b"\n")
+            send_request(connection, text, tokens)
 
     # The issued tokens are distinct, and in the same order as the documented ones.
     issued = [int(tokens[documented]) for documented in sorted(tokens)]
     assert issued == sorted(set(issued))
 
-    # A server issues only tokens that a double represents exactly (Fencing tokens 1).
+    # The documented tokens are realistic: a double represents each exactly (Fencing tokens 1).
     assert all(float(documented) == int(documented) for documented in tokens)

@@ -1,4 +1,4 @@
-"""Checks every code block of PAGES, and runs the Rust examples.
+"""Checks every code block of PAGES, and the output of the demo and the Rust examples.
 
 The `sh` blocks of a page run in order in one shell, and every command must succeed. A comment on
 the line before a block adds a directive:
@@ -57,11 +57,14 @@ EXAMPLES = {
 }
 
 # The README's one `text` block is the demo's output, which has its own test.
-EXCERPTS = [b for page in PAGES for b in blocks(page) if b.language not in ("sh", "transcript")]
-[DEMO_OUTPUT] = [b for b in blocks("README.md") if b.language == "text"]
-EXCERPTS.remove(DEMO_OUTPUT)
-EXCERPTS += [b for b in blocks("bindings/go/README.md") if b.language == "go"]
-EXCERPTS = [b for b in EXCERPTS if b.directive != "example"]
+[DEMO_OUTPUT] = [block for block in blocks("README.md") if block.language == "text"]
+
+
+def excerpts():
+    """Return the blocks that must appear in a file in examples/."""
+    found = [b for page in PAGES for b in blocks(page) if b.language not in ("sh", "transcript")]
+    found += [b for b in blocks("bindings/go/README.md") if b.language == "go"]
+    return [b for b in found if b != DEMO_OUTPUT and b.directive != "example"]
 
 
 def shell_blocks(page):
@@ -74,7 +77,14 @@ def mask_tokens(text):
     return re.sub(r"token \d+", "token N", text)
 
 
-@pytest.mark.parametrize("block", EXCERPTS, ids=lambda block: block.location)
+def run_rust_example(sandbox, name):
+    """Run an example against a new server, and return its output."""
+    sandbox.serve()
+    program = Path(os.environ["CARGO_TARGET_DIR"], "debug", name)
+    return subprocess.check_output(program, env=sandbox.env, text=True, timeout=TIMEOUT)
+
+
+@pytest.mark.parametrize("block", excerpts(), ids=lambda block: block.location)
 def test_excerpt(block):
     """The block appears, line for line, in one of the examples in its language."""
     # The source may indent all lines by the same amount. The lookahead captures the indentation of
@@ -110,7 +120,7 @@ def test_shell(sandbox, page):
         shell.stdin.flush()
 
         output = ""
-        while (line := shell.stdout.readline()) != "END OF BLOCK\n":
+        for line in iter(shell.stdout.readline, "END OF BLOCK\n"):
             assert line, f"the shell exited:\n{output}"
             output += line
         return output
@@ -129,9 +139,7 @@ def test_shell(sandbox, page):
 
 @pytest.mark.parametrize("name", sorted(p.stem for p in ROOT.glob("examples/expected/*.txt")))
 def test_rust_example(sandbox, name):
-    sandbox.serve()
-    program = Path(os.environ["CARGO_TARGET_DIR"], "debug", name)
-    output = subprocess.check_output(program, env=sandbox.env, text=True, timeout=TIMEOUT)
+    output = run_rust_example(sandbox, name)
     expected = (ROOT / f"examples/expected/{name}.txt").read_text()
     assert mask_tokens(output) == expected
 
@@ -144,7 +152,5 @@ def test_demo_prints_what_the_readme_shows(sandbox):
 
 def test_shielded_scope_outlives_its_caller(sandbox):
     """Runs examples/recipes/shielding/shield.rs, which has no file in examples/expected."""
-    sandbox.serve()
-    program = Path(os.environ["CARGO_TARGET_DIR"], "debug", "shield")
-    output = subprocess.check_output(program, env=sandbox.env, text=True, timeout=TIMEOUT)
+    output = run_rust_example(sandbox, "shield")
     assert output == "caller cancelled\norder 42 shipped\nnext holder acquired the lock\n"

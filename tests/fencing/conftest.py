@@ -18,30 +18,44 @@ from holders import NAMESPACE, Reference, Worker
 from polling import wait_for
 from servers import DATABASES, start_nodes, table_sql
 
-ALL = tuple(DATABASES)
+ALL_DATABASES = tuple(DATABASES)
 # MySQL differs from MariaDB in its SQL, which the core writes, so two helpers are enough for it.
-MOST = ("postgresql", "mariadb", "sqlite")
+WITHOUT_MYSQL = ("postgresql", "mariadb", "sqlite")
 # The workers of workers.sh that run a helper, and the databases that each is tested with.
 WORKERS = {
-    "python-dbapi": ALL,
-    "python-django": MOST,
-    "python-sqlalchemy": MOST,
-    "python-sqlalchemy-async": MOST,
+    "python-dbapi": ALL_DATABASES,
+    "python-django": WITHOUT_MYSQL,
+    "python-sqlalchemy": WITHOUT_MYSQL,
+    "python-sqlalchemy-async": WITHOUT_MYSQL,
     "node": ("postgresql",),
-    "java-jdbc": MOST,
-    "java-spring": MOST,
-    "go": ALL,
+    "java-jdbc": WITHOUT_MYSQL,
+    "java-spring": WITHOUT_MYSQL,
+    "go": ALL_DATABASES,
 }
 # Builds the workers in the background, one at a time.
 BUILDER = ThreadPoolExecutor(1)
 KEYS = (f"account:{number}" for number in itertools.count())
 # A token's term counts seconds, and lies above its low 32 bits (Fencing tokens 1 and 3).
 TOKENS_PER_HOUR = 3600 << 32
+# How long a client retries a request, in seconds. Generous, for a loaded machine.
+RETRY_FOR = 60
+# The lease of `lock` in seconds, and so the idle limit of its transactions. Generous too.
+LOCK_LEASE = 45
+# More threads than any test needs at once.
+BACKGROUND_THREADS = 8
+# Far more writes than the victim of a test's deadlock has made.
+RIVAL_WRITES = 20
 
 
 class Node(NamedTuple):
     address: str
     client: fairlock.Client
+
+
+class Nodes(NamedTuple):
+    lower: Node
+    middle: Node
+    higher: Node
 
 
 def pytest_configure(config):
@@ -51,24 +65,37 @@ def pytest_configure(config):
     config.addinivalue_line("markers", "dialects(*names): run only on databases of these dialects")
 
 
-def pytest_generate_tests(metafunc):
-    """Run a test with each worker if it uses `worker`, and on each database if it uses `db`."""
-    marker = metafunc.definition.get_closest_marker("dialects")
-    dialects = [name for name in ALL if not marker or DATABASES[name].dialect in marker.args]
-
-    # The arguments that the test parametrizes itself are left alone.
-    own = set()
-    for mark in metafunc.definition.iter_markers("parametrize"):
+def parametrized_names(test):
+    """Return the arguments that a test parametrizes itself."""
+    result = set()
+    for mark in test.iter_markers("parametrize"):
         names = mark.args[0]
-        own.update(names.replace(",", " ").split() if isinstance(names, str) else names)
-    if "dialect" not in metafunc.fixturenames or "dialect" in own:
+        result.update(names.replace(",", " ").split() if isinstance(names, str) else names)
+    return result
+
+
+def pytest_generate_tests(metafunc):
+    """Run a test on each database if it uses `db`, and with each worker if it uses `worker`.
+
+    Those fixtures depend on `db_name` and `worker_name`, which a test can also parametrize itself.
+    """
+    missing = set(metafunc.fixturenames) - parametrized_names(metafunc.definition)
+    if "db_name" not in missing:
         return
 
-    if "language" in metafunc.fixturenames and "language" not in own:
-        pairs = [(name, d) for name in WORKERS for d in WORKERS[name] if d in dialects]
-        metafunc.parametrize(("language", "dialect"), pairs)
+    marker = metafunc.definition.get_closest_marker("dialects")
+    db_names = [name for name in DATABASES if not marker or DATABASES[name].dialect in marker.args]
+
+    if "worker_name" in missing:
+        pairs = [
+            (worker_name, db_name)
+            for worker_name, supported in WORKERS.items()
+            for db_name in supported
+            if db_name in db_names
+        ]
+        metafunc.parametrize(("worker_name", "db_name"), pairs)
     else:
-        metafunc.parametrize("dialect", dialects)
+        metafunc.parametrize("db_name", db_names)
 
 
 def pytest_collection_modifyitems(items):
@@ -80,8 +107,8 @@ def pytest_collection_modifyitems(items):
 def build_workers(request):
     """Build the selected workers while the tests that need none run."""
     for item in request.session.items:
-        if "language" in item.fixturenames:
-            build_worker(item.callspec.params["language"])
+        if "worker_name" in item.fixturenames:
+            build_worker(item.callspec.params["worker_name"])
 
 
 @pytest.fixture(scope="session")
@@ -92,7 +119,7 @@ def cleanup():
 
 @pytest.fixture(scope="session")
 def nodes(cleanup):
-    """Three active nodes of one cluster, in the order of their tokens."""
+    """Three active nodes of one cluster, named after the order of their tokens."""
 
     def token(node):
         with node.client.lock("probe") as lock:
@@ -106,36 +133,36 @@ def nodes(cleanup):
             wait_for(lambda: token(node) > seen)
 
     addresses = start_nodes(cleanup, 3)
-    clients = [cleanup.enter_context(fairlock.Client(a, retry_for=60)) for a in addresses]
-    nodes = list(map(Node, addresses, clients))
+    clients = [cleanup.enter_context(fairlock.Client(a, retry_for=RETRY_FOR)) for a in addresses]
+    nodes = Nodes(*map(Node, addresses, clients))
 
     # Terms near the wall clock would overtake each other when they are renewed (Fencing tokens 3).
-    advance(nodes[1], hours=24)
-    advance(nodes[2], hours=48)
+    advance(nodes.middle, hours=24)
+    advance(nodes.higher, hours=48)
     return nodes
 
 
 @pytest.fixture(scope="session")
 def server(nodes):
     """The address of the node that all tests use. The other two are for split brains."""
-    return nodes[1].address
+    return nodes.middle.address
 
 
 @pytest.fixture(scope="session")
 def client(nodes):
     """A client of `server`, without a namespace."""
-    return nodes[1].client
+    return nodes.middle.client
 
 
 @pytest.fixture(scope="session")
 def databases(cleanup):
     """Return a function that finds or starts the database of a name."""
-    return functools.cache(lambda dialect: DATABASES[dialect](cleanup))
+    return functools.cache(lambda name: DATABASES[name](cleanup))
 
 
 @pytest.fixture
-def db(databases, dialect):
-    database = databases(dialect)
+def db(databases, db_name):
+    database = databases(db_name)
     database.clear()
     return database
 
@@ -161,7 +188,7 @@ def key():
 @pytest.fixture
 def lock(client, key):
     """A held lock, without a namespace."""
-    with client.lock(key, lease=45) as lock:
+    with client.lock(key, lease=LOCK_LEASE) as lock:
         yield lock
 
 
@@ -180,7 +207,7 @@ def force_release(client):
 @pytest.fixture
 def background():
     """Submit a call that blocks. After a failure, closing the connections ends it."""
-    pool = ThreadPoolExecutor(8)
+    pool = ThreadPoolExecutor(BACKGROUND_THREADS)
     yield pool.submit
     pool.shutdown(wait=False)
 
@@ -207,7 +234,7 @@ def deadlock(db, reference, background):
         rival = reference()
         rival.begin(fenced=False)
         # InnoDB rolls back the transaction that has written less.
-        for balance in range(20):
+        for balance in range(RIVAL_WRITES):
             rival.write(balance)
 
         # The rival has the account's row, and waits for the victim's row of the fence table.
@@ -235,7 +262,11 @@ def build_worker(name):
 
 
 def worker_command(name):
-    return build_worker(name).result().splitlines()
+    """Wait until a worker is built, and return its command. Skip the test without a toolchain."""
+    command = build_worker(name).result().splitlines()
+    if not command:
+        pytest.skip("the toolchain is missing")
+    return command
 
 
 @pytest.fixture(scope="session")
@@ -255,11 +286,7 @@ def workers(request, running, db, server):
     def get(name):
         used.add((name, db))
         if (name, db) not in running:
-            command = worker_command(name)
-            if not command:
-                pytest.skip("the toolchain is missing")
-
-            worker = Worker([*command, db.url], server)
+            worker = Worker([*worker_command(name), db.url], server)
             running[name, db] = worker
             assert worker.receive() == "ready"
 
@@ -268,18 +295,18 @@ def workers(request, running, db, server):
             db.clear()
         return running[name, db]
 
-    failures = request.session.testsfailed
+    earlier_failures = request.session.testsfailed
     yield get
 
     # A failed test may leave a worker inside a transaction.
-    if request.session.testsfailed > failures:
+    if request.session.testsfailed > earlier_failures:
         for entry in used & running.keys():
             running.pop(entry).close()
 
 
 @pytest.fixture
-def worker(workers, language):
-    return workers(language)
+def worker(workers, worker_name):
+    return workers(worker_name)
 
 
 @pytest.fixture
@@ -287,11 +314,11 @@ def commit_gate(db):
     """Return a context manager in which the commits of deposits block."""
 
     @contextlib.contextmanager
-    def gate(close, open):
+    def gate(block, unblock):
         with contextlib.closing(db.connect()) as connection:
-            connection.sql(close)
+            connection.sql(block)
             yield
-            connection.sql(open)
+            connection.sql(unblock)
 
     if db.dialect == "mysql":
         return lambda: gate("FLUSH TABLES WITH READ LOCK", "UNLOCK TABLES")

@@ -11,47 +11,73 @@ import socket
 import statistics
 import threading
 import time
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import fairlock
 from fairlock.dbapi import fenced
 from servers import DATABASES, start_nodes
 
-ROUNDS = 1000
+TIMED_ROUNDS = 1000
+# The number of round trips hardly varies, so a few rounds are enough to count them.
+COUNTED_ROUNDS = 9
+# The time that the relay adds to a round trip, in seconds.
 DELAY = 0.001
+BUFFER_SIZE = 65536
+
+
+class Costs(NamedTuple):
+    """The cost of each kind of transaction, in seconds or in round trips."""
+
+    plain: float
+    first_fenced: float  # Includes the grant's claim.
+    later_fenced: float
 
 
 class Relay:
-    """Forwards one connection to a database, and delays each request."""
+    """Forwards `connection` to a database. Counts each request as a round trip, and delays it."""
 
     def __init__(self, database):
         self.trips = 0
         listener = socket.create_server(("127.0.0.1", 0))
-        target = urlsplit(database.url).port
-        port = listener.getsockname()[1]
-        threading.Thread(target=self.run, args=(listener, target), daemon=True).start()
+        database_port = urlsplit(database.url).port
+        threading.Thread(target=self.run, args=(listener, database_port), daemon=True).start()
 
-        remote = copy.copy(database)
-        remote.url = database.url.replace(f":{target}/", f":{port}/")
-        remote.port = port
-        self.connection = remote.connect()
+        # Connect as the database would, but to the relay's port.
+        _, relay_port = listener.getsockname()
+        relayed = copy.copy(database)
+        relayed.url = database.url.replace(f":{database_port}/", f":{relay_port}/")
+        relayed.port = relay_port
+        self.connection = relayed.connect()
 
-    def run(self, listener, port):
-        with listener, listener.accept()[0] as near:
-            with socket.create_connection(("127.0.0.1", port)) as far:
-                while True:
-                    [source, *_] = select.select([near, far], [], [])[0]
-                    if not (data := source.recv(65536)):
-                        return
-                    if source is near:
-                        self.trips += 1
-                        time.sleep(DELAY)
-                    destination = far if source is near else near
-                    destination.sendall(data)
+    def run(self, listener, database_port):
+        with listener:
+            client, _ = listener.accept()
+        with client, socket.create_connection(("127.0.0.1", database_port)) as server:
+            self.forward(client, server)
+
+    def forward(self, client, server):
+        """Copy data in both directions until either side closes its socket."""
+        while True:
+            readable, _, _ = select.select([client, server], [], [])
+            source = readable[0]
+            data = source.recv(BUFFER_SIZE)
+            if not data:
+                return
+
+            if source is client:
+                self.trips += 1
+                time.sleep(DELAY)
+                server.sendall(data)
+            else:
+                client.sendall(data)
 
 
-def measure(connection, client, clock=time.perf_counter, count=ROUNDS):
-    """Return the median cost of each kind. They alternate, so that noise affects all alike."""
+def measure(connection, client, meter=time.perf_counter, rounds=TIMED_ROUNDS):
+    """Return the median by which each kind of transaction advances `meter`.
+
+    The kinds alternate, so that noise affects all alike.
+    """
 
     @contextlib.contextmanager
     def plain():
@@ -59,37 +85,67 @@ def measure(connection, client, clock=time.perf_counter, count=ROUNDS):
         yield
         connection.sql("COMMIT")
 
-    def timed(transaction):
-        start = clock()
+    def cost(transaction):
+        start = meter()
         with transaction:
             balance = connection.sql("SELECT balance FROM account WHERE id = 1")
             connection.sql("UPDATE account SET balance = ? WHERE id = 1", balance + 1)
-        return clock() - start
+        return meter() - start
 
-    rounds = []
-    for _ in range(count):
+    plain_costs = []
+    first_costs = []
+    later_costs = []
+    for _ in range(rounds):
         with client.lock("account:1") as lock:
-            transactions = plain(), fenced(connection.raw, lock), fenced(connection.raw, lock)
-            rounds.append([timed(transaction) for transaction in transactions])
-    return map(statistics.median, zip(*rounds, strict=True))
+            # Create the context managers outside the measurement.
+            first = fenced(connection.raw, lock)
+            later = fenced(connection.raw, lock)
+
+            plain_costs.append(cost(plain()))
+            first_costs.append(cost(first))
+            later_costs.append(cost(later))
+
+    return Costs(
+        plain=statistics.median(plain_costs),
+        first_fenced=statistics.median(first_costs),
+        later_fenced=statistics.median(later_costs),
+    )
 
 
-def report(name, plain, first, later):
-    print(f"| {name} | {plain * 1000:.2f} ms | {first / plain:.1f}× | {later / plain:.1f}× |")
+def print_times(name, times):
+    first = times.first_fenced / times.plain
+    later = times.later_fenced / times.plain
+    print(f"| {name} | {times.plain * 1000:.2f} ms | {first:.1f}× | {later:.1f}× |")
 
 
-print("| Database | Plain | A grant's first fenced | Later ones |\n|---|---|---|---|")
-for kind in DATABASES.values():
-    with contextlib.ExitStack() as cleanup:
-        address = start_nodes(cleanup, 2)[0]
-        client = cleanup.enter_context(fairlock.Client(address))
-        database = kind(cleanup, fsync=True)
-        name = kind.__name__
-        report(name, *measure(database.admin, client))
+def report(database_type, cleanup):
+    """Start a database, and print its rows of the table."""
+    # `start_nodes` starts a cluster, but one of its nodes is enough here.
+    address, _ = start_nodes(cleanup, 2)
+    client = cleanup.enter_context(fairlock.Client(address))
+    database = database_type(cleanup, fsync=True)
+    name = database_type.__name__
+    print_times(name, measure(database.admin, client))
 
-        if database.dialect != "sqlite":
-            relay = Relay(database)
-            cleanup.callback(relay.connection.close)
-            report(f"{name}, 1 ms away", *measure(relay.connection, client))
-            trips = measure(relay.connection, client, lambda: relay.trips, count=9)
-            print(f"| {name}, round trips | {' | '.join(map(str, trips))} |")
+    # SQLite runs in this process, so it has no round trips.
+    if database.dialect == "sqlite":
+        return
+
+    relay = Relay(database)
+    cleanup.callback(relay.connection.close)
+    print_times(f"{name}, 1 ms away", measure(relay.connection, client))
+
+    trips = measure(relay.connection, client, meter=lambda: relay.trips, rounds=COUNTED_ROUNDS)
+    print(f"| {name}, round trips | {trips.plain} | {trips.first_fenced} | {trips.later_fenced} |")
+
+
+def main():
+    print("| Database | Plain | A grant's first fenced | Later ones |")
+    print("|---|---|---|---|")
+    for database_type in DATABASES.values():
+        with contextlib.ExitStack() as cleanup:
+            report(database_type, cleanup)
+
+
+if __name__ == "__main__":
+    main()

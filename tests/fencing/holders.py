@@ -88,7 +88,8 @@ class Worker(Holder):
         )
 
     def receive(self):
-        assert select.select([self.process.stdout], [], [], TIMEOUT)[0], "the worker hangs"
+        readable, _, _ = select.select([self.process.stdout], [], [], TIMEOUT)
+        assert readable, "the worker hangs"
         return self.process.stdout.readline().decode().strip()
 
     def call(self, command):
@@ -106,7 +107,8 @@ class Worker(Holder):
         return value
 
     def lock(self, keys, lease=LONG_LEASE, shared=False):
-        return self.call(f"lock {keys} {round(lease * 1000)}{' shared' if shared else ''}")
+        command = f"lock {keys} {round(lease * 1000)}"
+        return self.call(f"{command} shared" if shared else command)
 
     def release(self):
         self.call("release")
@@ -143,6 +145,8 @@ class Reference(Holder):
         self.connection = database.connect(isolation)
         self.sql = self.connection.sql
         self.close = self.connection.close
+        self.key = None
+        self.token = None
         self.fence = None
         self.is_claimed = False
 
@@ -150,8 +154,11 @@ class Reference(Holder):
         lock = self.client.acquire(NAMESPACE + key, lease=lease)
         self.fence = lock.fence_sql(self.dialect)
         self.is_claimed = False
-        self.grant = (lock.key, lock.detach())
-        return lock.token
+
+        # A detached lock is never renewed or reported as lost, like that of a paused process.
+        self.key = lock.key
+        self.token = lock.detach()
+        return self.token
 
     def assume(self, key, token):
         """Act as the holder of a token that no server has granted."""
@@ -169,7 +176,7 @@ class Reference(Holder):
         self.is_claimed = False
 
     def release(self):
-        self.client.release(*self.grant)
+        self.client.release(self.key, self.token)
 
     def begin(self, fenced=True):
         if fenced:

@@ -12,6 +12,12 @@ const IDLE_IN_TRANSACTION_TIMEOUT = '25P03'
 const UNDEFINED_TABLE = '42P01'
 const ADMIN_SHUTDOWN = '57P01'
 
+// Only ends a wait that would otherwise last forever.
+const HANG_TIMEOUT_MS = 5000
+// A query that sleeps for SLOW_QUERY_SECONDS outlasts this timeout, and that of a query behind it.
+const QUERY_TIMEOUT_MS = 50
+const SLOW_QUERY_SECONDS = 2
+
 const pg = createRequire(import.meta.url)('pg')
 const connectionString = process.argv.at(-1)
 // With one connection, a query after `fenced` sees any transaction that it has left open.
@@ -30,6 +36,12 @@ async function connect(t) {
   await db.connect()
   t.after(() => db.end())
   return db
+}
+
+/** A body that times out. The ROLLBACK is queued behind its query, so that times out too. */
+function timeOut(db) {
+  db.connectionParameters.query_timeout = QUERY_TIMEOUT_MS
+  return db.query(`SELECT pg_sleep(${SLOW_QUERY_SECONDS})`)
 }
 
 test('a client is passed to the body and stays usable', async (t) => {
@@ -88,7 +100,7 @@ test('an aborted transaction is refused', async (t) => {
 
 test('a nested call on the same pool is refused until the body ends', async (t) => {
   // Without the refusal, the nested call would wait for the only connection.
-  const single = new pg.Pool({ connectionString, max: 1, connectionTimeoutMillis: 5000 })
+  const single = new pg.Pool({ connectionString, max: 1, connectionTimeoutMillis: HANG_TIMEOUT_MS })
   t.after(() => single.end())
 
   // `later` inherits the body's async context, but starts after the body has ended.
@@ -106,7 +118,7 @@ test('a nested call on the same pool is refused until the body ends', async (t) 
 test('a nested call with the same lock on another connection is refused', async (t) => {
   const other = await connect(t)
   // Without the refusal, the nested call would wait for its caller's row.
-  await other.query("SET lock_timeout = '5s'")
+  await other.query(`SET lock_timeout = ${HANG_TIMEOUT_MS}`)
   const nested = () => fenced(other, lock, unreachable)
   await assert.rejects(fenced(pool, lock, nested), /^RangeError.*nested/)
 })
@@ -165,7 +177,10 @@ test('concurrent calls on one client are refused', async (t) => {
 })
 
 test('an ignored error is not reported as a commit', async () => {
-  const body = (db) => insert(db).then(() => db.query('SELECT 1 / 0').catch(() => {}))
+  const body = async (db) => {
+    await insert(db)
+    await db.query('SELECT 1 / 0').catch(() => {})
+  }
   await assert.rejects(fenced(pool, lock, body), /rolled back/)
   assert.equal(await count(), 0)
 })
@@ -184,6 +199,7 @@ test('the isolation level is an option', async (t) => {
 })
 
 test('the idle limit is reported, and does not crash the process', async (t) => {
+  // The lease gives the shortest possible idle limit.
   const short = await client.acquire('idle', { leaseMs: 1000, keepAlive: true })
   t.after(() => short.release())
 
@@ -213,26 +229,17 @@ test('a pool keeps its connection unless it is broken', async () => {
 test('a connection that cannot roll back leaves the pool', async (t) => {
   const impatient = new pg.Pool({ connectionString })
   t.after(() => impatient.end())
-  // The ROLLBACK is queued behind the sleep, so it times out too.
-  const hang = (db) => {
-    db.connectionParameters.query_timeout = 50
-    return db.query('SELECT pg_sleep(2)')
-  }
 
-  await assert.rejects(fenced(impatient, lock, hang), /timeout/)
+  await assert.rejects(fenced(impatient, lock, timeOut), /timeout/)
   assert.equal(impatient.totalCount, 0)
 })
 
 test('a client that cannot roll back is closed', async (t) => {
   const db = await connect(t)
-  // The ROLLBACK is queued behind the sleep, so it times out too.
-  const hang = () => {
-    db.connectionParameters.query_timeout = 50
-    return db.query('SELECT pg_sleep(2)')
-  }
 
-  await assert.rejects(fenced(db, lock, hang), /timeout/)
+  await assert.rejects(fenced(db, lock, timeOut), /timeout/)
 
+  // Without the timeout, the insert can fail only because the client is closed.
   db.connectionParameters.query_timeout = 0
   await assert.rejects(insert(db), /not queryable/)
 })
@@ -250,6 +257,7 @@ test('StaleToken has the key of a set that was claimed, without the namespace', 
     const isStale = (error) => error instanceof StaleToken && error.key === 'b'
     await assert.rejects(fenced(pool, set, unreachable), isStale)
   })
+
   await assert.rejects(scope, { code: 'ERR_LOCK_LOST', reason: 'taken', key: 'b' })
 })
 
@@ -261,8 +269,13 @@ test('the error for a missing table has a cause', async (t) => {
 })
 
 test('the error for an ORM points to fenceSql', async () => {
-  // The shapes of Prisma, Drizzle, Knex, and of Sequelize or mysql2.
-  for (const orm of [{ $transaction() {} }, { query: {} }, () => {}, { query() {}, on() {} }]) {
+  const shapes = {
+    prisma: { $transaction() {} },
+    drizzle: { query: {} },
+    knex: () => {},
+    sequelizeOrMysql2: { query() {}, on() {} },
+  }
+  for (const orm of Object.values(shapes)) {
     await assert.rejects(fenced(orm, lock, unreachable), /^TypeError.*lock\.fenceSql/)
   }
 })

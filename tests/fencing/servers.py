@@ -19,6 +19,9 @@ from polling import wait_for
 
 ERRORS = (psycopg.Error, pymysql.Error, sqlite3.Error)
 IS_ROOT = os.geteuid() == 0
+# Both in seconds, and generous for a loaded machine.
+STARTUP_TIMEOUT = 120
+SQLITE_BUSY_TIMEOUT = 60
 
 
 @functools.cache
@@ -108,7 +111,7 @@ class Database:
     def __init__(self, cleanup, fsync=False):
         self.directory = cleanup.enter_context(tempfile.TemporaryDirectory())
         self.start(cleanup, fsync)
-        self.admin = wait_for(self.connect, self.dialect, timeout=120, ignore=ERRORS)
+        self.admin = wait_for(self.connect, self.dialect, timeout=STARTUP_TIMEOUT, ignore=ERRORS)
         cleanup.callback(self.admin.close)
         self.sql = self.admin.sql
 
@@ -125,7 +128,8 @@ class Database:
     def totals(self):
         """Return the number of committed deposits, and how many of them the balance lacks."""
         deposits = self.sql("SELECT count(*) FROM ledger")
-        return {"deposits": deposits, "lost": deposits - self.sql("SELECT balance FROM account")}
+        balance = self.sql("SELECT balance FROM account")
+        return {"deposits": deposits, "lost": deposits - balance}
 
     def fence(self):
         """Return the stored token of each key."""
@@ -242,7 +246,9 @@ class SQLite(Database):
         connection.close()
 
     def connect(self, isolation=None):
-        raw = sqlite3.connect(self.path, 60, isolation_level=None, check_same_thread=False)
+        raw = sqlite3.connect(
+            self.path, timeout=SQLITE_BUSY_TIMEOUT, isolation_level=None, check_same_thread=False
+        )
         raw.execute(f"PRAGMA synchronous = {'full' if self.fsync else 'off'}")
         return Connection(raw, "?")
 

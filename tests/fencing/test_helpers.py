@@ -5,6 +5,7 @@ The `slow` holder is the one that loses its lock, and the `fast` one is its succ
 """
 
 import contextlib
+import math
 import re
 
 import pytest
@@ -68,7 +69,7 @@ def test_forced_release(db, worker, reference, key, force_release, fenced):
 @with_control
 def test_split_brain_on_the_lower_side(db, worker, reference, nodes, key, fenced):
     """The worker's node issues lower tokens than the rival's, and both grant the key."""
-    higher = reference(client=nodes[2].client)
+    higher = reference(client=nodes.higher.client)
     worker.lock(key)
     balance = worker.load(fenced)
     overtake(worker, balance, higher, key, fenced)
@@ -87,7 +88,7 @@ def test_split_brain_on_the_lower_side(db, worker, reference, nodes, key, fenced
 @with_control
 def test_split_brain_on_the_higher_side(db, worker, reference, nodes, key, fenced):
     """The rival gets the later grant but the lower token, so it cannot displace the worker."""
-    lower = reference(client=nodes[0].client)
+    lower = reference(client=nodes.lower.client)
     token = int(worker.lock(key))
     balance = worker.load(fenced)
 
@@ -156,7 +157,7 @@ def test_disconnect_during_a_slow_commit(db, worker, reference, key, commit_gate
         # Wait for two waiters: the commit at the gate, and the successor behind it. On MySQL and
         # MariaDB, the gate itself blocks the successor.
         if db.dialect == "postgresql":
-            wait_for(lambda: loaded.done() or db.has_waiters(2))
+            wait_for(lambda: loaded.done() or db.has_waiters(count=2))
 
     successor.save(loaded.result())
     successor.release()
@@ -169,7 +170,7 @@ def test_disconnect_during_a_slow_commit(db, worker, reference, key, commit_gate
 
 @with_idle_limit
 def test_idle_limit_ends_a_paused_transaction(db, worker, reference, key):
-    worker.lock(key, lease=1)
+    worker.lock(key, lease=1)  # Gives the shortest possible idle limit.
     worker.begin()
     worker.write(0)
 
@@ -323,7 +324,7 @@ def test_claim_that_times_out_explains_the_wait(db, worker, reference, key, forc
 @pytest.mark.dialects("postgresql")
 def test_fencing_adds_at_most_two_statements_and_one_claim(db, worker, key):
     ordinary = 4  # BEGIN, SELECT, UPDATE and COMMIT.
-    fenced = ordinary + 2
+    fenced = ordinary + 2  # The check of the token, and the test that the transaction is intact.
     db.sql("CREATE EXTENSION IF NOT EXISTS pg_stat_statements")
     worker.lock(key)
 
@@ -354,12 +355,13 @@ def test_lost_lock_without_a_successor_commits(db, worker, key, force_release):
 @with_idle_limit
 def test_idle_limit_is_the_lease_and_does_not_leak(db, worker, key):
     before = worker.sql(db.show_limit)
-    worker.lock(key, lease=44.2)
+    lease = 44.2  # Rounding down, or to the nearest second, would give another limit.
+    worker.lock(key, lease=lease)
 
     # The limit is rounded up to whole seconds, and ends with the transaction.
     for leave in worker.commit, worker.rollback:
         worker.begin()
-        assert worker.sql(db.show_limit) == str(db.limit(45))
+        assert worker.sql(db.show_limit) == str(db.limit(math.ceil(lease)))
         leave()
         assert worker.sql(db.show_limit) == before
 
@@ -444,8 +446,8 @@ def test_shared_lock_is_refused(db, worker, key):
 
 
 @pytest.mark.dialects("postgresql")
-def test_two_languages_fence_each_other(db, language, worker, workers, key, force_release):
-    other = workers("node" if language.startswith("python") else "python-dbapi")
+def test_two_languages_fence_each_other(db, worker_name, worker, workers, key, force_release):
+    other = workers("node" if worker_name.startswith("python") else "python-dbapi")
     for slow, fast in (worker, other), (other, worker):
         slow.lock(key)
         balance = slow.load()

@@ -68,28 +68,32 @@ def test_java_refuses_a_nested_call(db, workers, name, key):
     assert db.totals() == {"deposits": 1, "lost": 0}
 
 
-@pytest.mark.parametrize("dialect", ["postgresql", "mariadb", "sqlite"])
+@pytest.mark.parametrize("db_name", ["postgresql", "mariadb", "sqlite"])
 @pytest.mark.parametrize("name", ["java-jdbc", "java-spring"])
 def test_java_with_hikari_without_autocommit(db, workers, running, name, key):
     """Each of `settings` can leave a transaction open on a new connection."""
-    workers(name)
     query = "SELECT balance FROM account"
     settings = ["schema public", f"connectionInitSql {query}", f"connectionTestQuery {query}"]
+    baseline = "poolName plain"  # Has no effect on connections.
 
     # The command `pool` replaces the worker's pool, so withdraw the worker from the other tests.
-    with contextlib.closing(running.pop((name, db))) as worker:
-        for setting in ["poolName plain", *settings]:
+    worker = workers(name)
+    del running[name, db]
+
+    with contextlib.closing(worker):
+        for setting in [baseline, *settings]:
             worker.call(f"pool {setting}")
             worker.deposit(key)
 
-    assert db.totals() == {"deposits": 4, "lost": 0}
+    assert db.totals() == {"deposits": 1 + len(settings), "lost": 0}
 
 
 @pytest.mark.dialects("mysql")
 def test_spring_keeps_the_idle_limit_until_the_commit(db, workers, key):
     """Spring runs callbacks between the body and the commit, and a holder can pause in one."""
     worker = workers("java-spring")
-    worker.lock(key, lease=45)
+    lease = 45
+    worker.lock(key, lease=lease)
     worker.begin()
 
     # The query runs in a `beforeCommit` callback.
@@ -98,4 +102,4 @@ def test_spring_keeps_the_idle_limit_until_the_commit(db, workers, key):
     worker.commit()
     worker.release()
 
-    assert limit == "45"
+    assert limit == str(lease)

@@ -16,30 +16,38 @@ from conftest import worker_command
 from holders import NAMESPACE
 
 
+def node_command(worker_name):
+    """Return the command that runs Node.js with the packages of a worker."""
+    *command, _script = worker_command(worker_name)
+    return command
+
+
 @pytest.mark.dialects("postgresql")
 def test_node_pg(db, server):
-    *node, _worker = worker_command("node") or pytest.skip("the toolchain is missing")
+    node = node_command("node")
     env = os.environ | {"FAIRLOCK_SERVERS": server}
     subprocess.run([*node, "tests/fencing/pg.test.mjs", db.url], env=env, check=True)
 
 
 def test_pglite_with_fake_timers(client, key):
     """With a frozen clock, the check must not conclude that it runs outside a transaction."""
-    *node, _worker = worker_command("node-drizzle") or pytest.skip("the toolchain is missing")
+    node = node_command("node-drizzle")  # Its packages include PGlite.
+
+    # Runs each argument as a statement, and fails with the message of any error.
     program = """
         Date.now = () => 1_800_000_000_123
         const db = new (require('@electric-sql/pglite').PGlite)()
         const run = async () => { for (const sql of process.argv.slice(1)) await db.query(sql) }
         run().catch((error) => { throw error.message }).then(() => db.close())
     """
+
     with client.lock(key) as lock:
         sql = lock.fence_sql("postgresql")
     subprocess.run([*node, "-e", program, sql.table, sql.claim, "BEGIN", sql.check], check=True)
 
 
 def test_go_sqlfence(db, server):
-    if not worker_command("go"):
-        pytest.skip("the toolchain is missing")
+    worker_command("go")  # Building the worker also generates files that the Go binding needs.
     env = os.environ | {"FAIRLOCK_SERVERS": server, "DATABASE_URL": db.url}
     command = "go -C tests/fencing/workers/go test -tags libsqlite3 -count 1 -timeout 2m"
     subprocess.run(command.split(), env=env, check=True)

@@ -57,9 +57,9 @@ DRIVERS = {
 POSTGRESQL = [("postgresql", "psycopg"), ("postgresql", "psycopg2")]
 MYSQL = [("mariadb", "pymysql"), ("mariadb", "mysqlclient")]
 each_driver = pytest.mark.parametrize(
-    ("dialect", "driver"), [*POSTGRESQL, *MYSQL, ("sqlite", "sqlite3")]
+    ("db_name", "driver"), [*POSTGRESQL, *MYSQL, ("sqlite", "sqlite3")]
 )
-only_pymysql = pytest.mark.parametrize(("dialect", "driver"), [("mariadb", "pymysql")])
+only_pymysql = pytest.mark.parametrize(("db_name", "driver"), [("mariadb", "pymysql")])
 
 
 @pytest.fixture
@@ -165,10 +165,10 @@ def test_psycopg2_connection_in_its_own_with_block(db, lock):
 @only_postgresql
 def test_lock_does_not_keep_a_connection_alive(db, lock):
     with psycopg.connect(db.url) as connection, fairlock.dbapi.fenced(connection, lock):
-        reference = weakref.ref(connection)
+        weak = weakref.ref(connection)
     del connection
     gc.collect()
-    assert reference() is None
+    assert weak() is None
 
 
 @pytest.mark.dialects("sqlite")
@@ -194,7 +194,7 @@ def test_grant_claims_once_in_each_database(db, client, key):
             enter(db.path)
 
 
-@pytest.mark.parametrize(("dialect", "driver"), MYSQL)
+@pytest.mark.parametrize(("db_name", "driver"), MYSQL)
 @with_control
 def test_mysql_snapshot_from_an_earlier_query(db, connection, client, reference, key, fenced):
     """The query opens a snapshot, which hides the deposit that the previous holder makes."""
@@ -234,7 +234,7 @@ def test_pymysql_rolls_back_behind_an_unread_error(db, connection, autocommit, l
     assert connection.get_autocommit() == autocommit
 
 
-@pytest.mark.parametrize(("dialect", "driver"), MYSQL)
+@pytest.mark.parametrize(("db_name", "driver"), MYSQL)
 @each_mode
 @pytest.mark.parametrize(
     "failure",
@@ -299,7 +299,7 @@ def test_pymysql_reconnects_in_its_own_mode_after_a_claim(
     assert db.totals()["deposits"] == (1 if autocommit else 0)
 
 
-@pytest.mark.parametrize(("dialect", "driver"), POSTGRESQL)
+@pytest.mark.parametrize(("db_name", "driver"), POSTGRESQL)
 def test_dbapi_reports_an_aborted_transaction(db, connection, lock):
     with pytest.raises(connection.Error, match="aborted"), fairlock.dbapi.fenced(connection, lock):
         deposit(connection)

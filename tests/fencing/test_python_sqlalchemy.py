@@ -213,7 +213,7 @@ def test_change_between_blocks_is_refused_without_advising_a_commit(session, loc
             pass
 
 
-@pytest.mark.parametrize("dialect", ["mariadb"])
+@pytest.mark.parametrize("db_name", ["mariadb"])
 def test_sqlalchemy_reports_a_commit_although_the_reset_fails(db, engine, session, lock, caplog):
     @sa.event.listens_for(engine, "before_cursor_execute")
     def fail_reset(_connection, _cursor, statement, *_):
@@ -228,7 +228,7 @@ def test_sqlalchemy_reports_a_commit_although_the_reset_fails(db, engine, sessio
     assert "after_commit hooks" in caplog.text
 
 
-@pytest.mark.parametrize("dialect", ["mariadb"])
+@pytest.mark.parametrize("db_name", ["mariadb"])
 def test_sqlalchemy_reports_a_commit_although_the_connection_breaks(db, session, lock, caplog):
     with fairlock.sqlalchemy.fenced(session, lock):
         orm_deposit(session)

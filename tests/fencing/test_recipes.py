@@ -19,7 +19,7 @@ MYSQL = [("node-knex", "mysql"), ("node-knex", "mariadb")]
 
 
 def each(recipes):
-    return pytest.mark.parametrize(("language", "dialect"), recipes)
+    return pytest.mark.parametrize(("worker_name", "db_name"), recipes)
 
 
 @each(POSTGRESQL + MYSQL)

@@ -19,7 +19,7 @@ CONFIGURATIONS = [
     *((name, level) for name in ("mariadb", "mysql") for level in ["read uncommitted", *LEVELS]),
     ("sqlite", None),
 ]
-each_level = pytest.mark.parametrize(("dialect", "isolation"), CONFIGURATIONS)
+each_level = pytest.mark.parametrize(("db_name", "isolation"), CONFIGURATIONS)
 GUIDE = Path("docs/fencing.md").read_text()
 PRUNE = "DELETE FROM fairlock_fence WHERE token < ?"
 SEED = int(os.environ.get("FAIRLOCK_SEED", "0").partition("..")[0])
@@ -99,7 +99,7 @@ def test_table_without_a_unique_name_fails_closed(db, without_table, reference, 
         slow.save(balance)
 
 
-@pytest.mark.parametrize("dialect", ["postgresql", "mariadb"])
+@pytest.mark.parametrize("db_name", ["postgresql", "mariadb"])
 def test_check_fails_outside_a_transaction(db, reference, key):
     holder = reference()
     holder.lock(key)
@@ -402,7 +402,7 @@ def test_pruning_does_not_readmit_a_holder(db, reference, key, cutoff):
 
 def test_emptying_the_table_admits_a_cluster_with_lower_tokens(db, reference, nodes, key):
     reference().deposit(key)
-    moved = reference(client=nodes[0].client)
+    moved = reference(client=nodes.lower.client)
     moved.lock(key)
     with pytest.raises(Stale):
         moved.load()
