@@ -35,6 +35,8 @@ def test_java_reports_the_rollback_after_a_swallowed_error(db, workers, name, ke
         worker.commit()
     worker.release()
 
+    assert db.totals()["deposits"] == 0
+
 
 @pytest.mark.dialects("postgresql")
 def test_spring_allows_rollback_only_after_an_error(db, workers, key):

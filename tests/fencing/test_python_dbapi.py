@@ -285,7 +285,7 @@ def test_pymysql_reconnects_in_its_own_mode_after_a_claim(
     earlier = reference()
     earlier.lock(key)
     earlier.begin()
-    force_release(key)
+    assert force_release(key)
 
     with client.lock(NAMESPACE + key) as lock:
         killed = background(kill_waiter)
