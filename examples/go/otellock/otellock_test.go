@@ -97,7 +97,7 @@ func awaitWaiters(t *testing.T, client *fairlock.Client, key string, count int) 
 	for {
 		state, err := client.Inspect(t.Context(), key)
 		check(t, err)
-		if int(state.Waiters) >= count {
+		if state.Waiters >= count {
 			return
 		}
 
