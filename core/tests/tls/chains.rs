@@ -9,6 +9,9 @@ use fairlock::server::ClientAuth;
 use fairlock_test_support::certificates::{Authority, CertOptions};
 use std::io::{Read, Write};
 
+/// The intermediates never expire in practice.
+const EXPIRY_YEAR: i32 = 4096;
+
 /// The subjects of intermediates, and the error that they cause.
 const EXCESSIVE: [(&[&str], &str); 3] = [
     (
@@ -35,8 +38,7 @@ fn with_chain(subjects: &[&str]) -> Fixture {
     authority.write(&fixture.dir.join("ca.pem"));
     issue(&authority, "server");
     for subject in subjects {
-        // The second argument is the year of expiry.
-        authority = authority.intermediate(subject, 4096);
+        authority = authority.intermediate(subject, EXPIRY_YEAR);
     }
     issue(&authority, "chain");
     fixture
@@ -45,12 +47,12 @@ fn with_chain(subjects: &[&str]) -> Fixture {
 #[test]
 fn accepts_a_chain_at_the_limits() {
     let fixture = with_chain(&["a", "a", "b", "c"]);
-    let builder = fixture.builder("chain");
+    let builder = fixture.server_builder("chain");
     let server = start(builder.tls_client_ca(fixture.dir.join("ca.pem"))).unwrap();
 
     let [certificate, key] = fixture.identity("chain");
     let client = fixture
-        .options(&server)
+        .client_builder(&server)
         .cert_file(certificate)
         .key_file(key);
     client.build().unwrap().connected().block().unwrap();
@@ -73,14 +75,16 @@ fn server_rejects_an_excessive_chain() {
     for (subjects, _) in EXCESSIVE {
         let fixture = with_chain(subjects);
         for auth in [ClientAuth::Optional, ClientAuth::Required] {
-            let builder = fixture.builder("server").tls_client_auth(auth);
+            let builder = fixture.server_builder("server").tls_client_auth(auth);
             let server = start(builder.tls_client_ca(fixture.dir.join("ca.pem"))).unwrap();
             let mut stream = fixture.dial(&server, "ca.pem", Some("chain")).unwrap();
 
             // In TLS 1.3, the client finishes its handshake before the server has verified it. So
             // the alert may arrive only when the client reads.
-            let sent = stream.write_all(b"P\n");
-            let error = sent.and_then(|()| stream.read(&mut [0])).unwrap_err();
+            let error = match stream.write_all(b"P\n") {
+                Ok(()) => stream.read(&mut [0]).unwrap_err(),
+                Err(error) => error,
+            };
             assert!(error.to_string().contains("CertificateUnknown"), "{error}");
         }
     }
@@ -92,11 +96,13 @@ fn own_excessive_chain_fails_at_startup() {
         let fixture = with_chain(subjects);
         let [certificate, key] = fixture.identity("chain");
         // The server only supplies an address. The client fails before it connects.
-        let client = fixture.options(&fixture.server());
+        let client = fixture.client_builder(&fixture.server());
         let client = client.cert_file(certificate).key_file(key).build();
 
         for error in [
-            start(fixture.builder("chain")).unwrap_err().to_string(),
+            start(fixture.server_builder("chain"))
+                .unwrap_err()
+                .to_string(),
             client.unwrap_err().to_string(),
         ] {
             let expected = format!("chain.pem: the chain has {expected}");

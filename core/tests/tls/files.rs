@@ -1,22 +1,32 @@
 //! Which certificate files, key files and TLS settings are accepted, and the errors for the others.
 
-use crate::support::{Fixture, start};
+use crate::support::{Fixture, refused, start};
 use fairlock::__internal::Block;
 use fairlock::server::{ClientAuth, Settings};
-use fairlock::{Client, ErrorKind, Server, ServerError};
+use fairlock::{Client, ClientBuilder, ErrorKind, Server, ServerBuilder, ServerError};
 use fairlock_test_support::certificates::{Authority, CertOptions, ExtendedKeyUsagePurpose};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-/// Returns the file that keeps a server from starting, and the problem with it.
-fn startup_error(certificate: &Path, key: &Path) -> (std::path::PathBuf, String) {
-    let server = Server::builder()
-        .listen("127.0.0.1:0")
-        .tls(certificate, key);
+/// The contents of a [`ServerError::TlsFile`].
+struct FileError {
+    path: PathBuf,
+    problem: String,
+}
+
+/// Returns the error of a server that fails to start because of a file.
+#[track_caller]
+fn startup_error(server: ServerBuilder) -> FileError {
     match start(server) {
-        Err(ServerError::TlsFile { path, problem }) => (path, problem),
+        Err(ServerError::TlsFile { path, problem }) => FileError { path, problem },
         other => panic!("{other:?}"),
     }
+}
+
+fn server_with_identity(certificate: &Path, key: &Path) -> ServerBuilder {
+    Server::builder()
+        .listen("127.0.0.1:0")
+        .tls(certificate, key)
 }
 
 #[test]
@@ -26,7 +36,7 @@ fn server_rejects_invalid_identity() {
     let broken = fixture.dir.join("broken.pem");
     // Checks that startup fails with an error about `file`.
     let check = |certificate: &Path, key: &Path, file: &Path, expected: &str| {
-        let (path, problem) = startup_error(certificate, key);
+        let FileError { path, problem } = startup_error(server_with_identity(certificate, key));
         assert_eq!(path, file, "{problem}");
         assert!(problem.contains(expected), "{problem}");
     };
@@ -76,67 +86,66 @@ fn server_rejects_invalid_identity() {
 #[test]
 fn server_rejects_missing_ca_files() {
     let fixture = Fixture::new();
-    let none = fixture.dir.join("none.pem");
+    let missing = fixture.dir.join("missing.pem");
 
     // The CA for clients.
-    let builder = fixture.builder("server").tls_client_ca(&none);
-    let Err(ServerError::TlsFile { path, .. }) = start(builder) else {
-        panic!("it started");
-    };
-    assert_eq!(path, none);
+    let builder = fixture.server_builder("server").tls_client_ca(&missing);
+    assert_eq!(startup_error(builder).path, missing);
 
     // The CA for peers, which is checked even on a node without peers.
     let mut settings = Settings::default();
     settings.listen = Some("127.0.0.1:0".into());
-    settings.tls_ca = Some(none.clone());
+    settings.tls_ca = Some(missing.clone());
     let [certificate, key] = fixture.identity("server");
     let builder = Server::builder().settings(settings).tls(certificate, key);
-    let Err(ServerError::TlsFile { path, .. }) = start(builder) else {
-        panic!("it started");
-    };
-    assert_eq!(path, none);
+    assert_eq!(startup_error(builder).path, missing);
 }
 
 #[test]
 fn accepts_unrelated_certificate_after_the_leaf() {
     let fixture = Fixture::new();
     let [certificate, _] = fixture.identity("server");
-    let extra = Authority::new("between");
-    let between = fixture.dir.join("between.pem");
-    extra.write(&between);
+    let unrelated = fixture.dir.join("unrelated.pem");
+    Authority::new("unrelated").write(&unrelated);
 
     let mut chain = fs::read(&certificate).unwrap();
-    chain.extend(fs::read(&between).unwrap());
+    chain.extend(fs::read(&unrelated).unwrap());
     fs::write(&certificate, chain).unwrap();
 
-    let server = start(fixture.builder("server")).unwrap();
+    let server = start(fixture.server_builder("server")).unwrap();
     fixture.client(&server).connected().block().unwrap();
 }
 
 #[test]
 fn rejects_incomplete_settings() {
-    let refused = |change: &dyn Fn(&mut Settings)| {
+    let invalid_setting = |change: &dyn Fn(&mut Settings)| {
         let mut settings = Settings::default();
         change(&mut settings);
         settings.check().unwrap_err().name
     };
 
     // A certificate and its key need each other, and a CA needs both.
-    assert_eq!(refused(&|s| s.tls_cert = Some("x".into())), "tls_cert");
-    assert_eq!(refused(&|s| s.tls_key = Some("x".into())), "tls_key");
     assert_eq!(
-        refused(&|s| s.tls_client_ca = Some("x".into())),
+        invalid_setting(&|s| s.tls_cert = Some("x".into())),
+        "tls_cert"
+    );
+    assert_eq!(
+        invalid_setting(&|s| s.tls_key = Some("x".into())),
+        "tls_key"
+    );
+    assert_eq!(
+        invalid_setting(&|s| s.tls_client_ca = Some("x".into())),
         "tls_client_ca"
     );
-    assert_eq!(refused(&|s| s.tls_ca = Some("x".into())), "tls_ca");
+    assert_eq!(invalid_setting(&|s| s.tls_ca = Some("x".into())), "tls_ca");
 
     // Verifying clients needs a certificate, a key and a CA for clients.
     for auth in [ClientAuth::Optional, ClientAuth::Required] {
         assert_eq!(
-            refused(&|s| s.tls_client_auth = Some(auth)),
+            invalid_setting(&|s| s.tls_client_auth = Some(auth)),
             "tls_client_auth"
         );
-        let without_ca = refused(&|s| {
+        let without_ca = invalid_setting(&|s| {
             s.tls_cert = Some("x".into());
             s.tls_key = Some("x".into());
             s.tls_client_auth = Some(auth);
@@ -168,7 +177,7 @@ fn required_client_certs_allow_public_listen() {
 fn client_rejects_invalid_files() {
     let fixture = Fixture::new();
     let file = |name: &str| fixture.dir.join(name);
-    let refused = |builder: fairlock::ClientBuilder, expected: &[&str]| {
+    let assert_invalid = |builder: ClientBuilder, expected: &[&str]| {
         let error = builder.build().unwrap_err();
         assert_eq!(error.kind(), &ErrorKind::InvalidArgument);
         for expected in expected {
@@ -178,19 +187,19 @@ fn client_rejects_invalid_files() {
 
     // A CA file that is missing, or has no certificate.
     let base = || Client::builder().servers("localhost:1");
-    refused(base().ca_file(file("no.pem")), &["no.pem", "No such file"]);
-    refused(
+    assert_invalid(base().ca_file(file("no.pem")), &["no.pem", "No such file"]);
+    assert_invalid(
         base().ca_file(file("client.key")),
         &["client.key", "no certificate"],
     );
 
     // Half of an identity.
     let ca = || base().ca_file(file("ca.pem"));
-    refused(
+    assert_invalid(
         ca().cert_file(file("client.pem")),
         &["cert_file", "key_file"],
     );
-    refused(
+    assert_invalid(
         ca().key_file(file("client.key")),
         &["key_file", "cert_file"],
     );
@@ -199,25 +208,25 @@ fn client_rejects_invalid_files() {
     let mixed = ca()
         .cert_file(file("client.pem"))
         .key_file(file("server.key"));
-    refused(mixed, &["server.key", "does not match", "client.pem"]);
+    assert_invalid(mixed, &["server.key", "does not match", "client.pem"]);
     let expired = ca()
         .cert_file(file("expired.pem"))
         .key_file(file("expired.key"));
-    refused(expired, &["expired.pem", "certificate: expired "]);
+    assert_invalid(expired, &["expired.pem", "certificate: expired "]);
 
     // A malformed option, and two that conflict.
-    refused(ca().server_name("not a name"), &["server_name"]);
-    refused(ca().tls(false), &["ca_file", "tls"]);
+    assert_invalid(ca().server_name("not a name"), &["server_name"]);
+    assert_invalid(ca().tls(false), &["ca_file", "tls"]);
 }
 
 #[test]
 fn server_only_certificate_is_no_client_identity() {
     let fixture = Fixture::new();
     let ca = Authority::new("ca of servers");
-    let ca_file = fixture.dir.join("s-ca.pem");
+    let ca_file = fixture.dir.join("servers-ca.pem");
     ca.write(&ca_file);
 
-    let [pem, key] = fixture.identity("s");
+    let [pem, key] = fixture.identity("server-only");
     let options = CertOptions {
         purposes: vec![ExtendedKeyUsagePurpose::ServerAuth],
         ..CertOptions::default()
@@ -225,16 +234,14 @@ fn server_only_certificate_is_no_client_identity() {
     ca.issue(options, &pem, &key);
 
     // The server trusts the issuer, so the certificate's purpose is the only reason to reject it.
-    let builder = fixture.builder("server").tls_client_ca(&ca_file);
+    let builder = fixture.server_builder("server").tls_client_ca(&ca_file);
     let server = start(builder).unwrap();
-    let client = fixture.options(&server).cert_file(&pem).key_file(&key);
-    let error = crate::support::refused(client);
-    assert!(
-        error
-            .to_string()
-            .contains("rejected the client certificate"),
-        "{error}"
-    );
+    let client = fixture
+        .client_builder(&server)
+        .cert_file(&pem)
+        .key_file(&key);
+    let error = refused(client).to_string();
+    assert!(error.contains("rejected the client certificate"), "{error}");
 }
 
 #[test]
@@ -259,6 +266,6 @@ B2FTuburHGYLUC29MuwwDhr+TJkvmggBs+dqoF5+Hvw5zzs+aoK5AXWqHc2rblJg
 
     let [certificate, key] = fixture.identity("server");
     fs::write(&certificate, VERSION_1).unwrap();
-    let (_, problem) = startup_error(&certificate, &key);
+    let FileError { problem, .. } = startup_error(server_with_identity(&certificate, &key));
     assert!(problem.contains("version 3"), "{problem}");
 }

@@ -4,7 +4,7 @@ use crate::support::{Fixture, refused, start};
 use fairlock::__internal::Block;
 use fairlock::__internal::engine::metrics::Limit;
 use fairlock::__internal::server::view;
-use fairlock::server::ClientAuth;
+use fairlock::server::{ClientAuth, Settings};
 use fairlock::{Client, ErrorKind, Server};
 use fairlock_test_support::{RawClient, TIMEOUT};
 use std::io::{Read, Write};
@@ -15,73 +15,90 @@ use std::time::{Duration, Instant};
 /// timed out.
 const EARLIEST_TIMEOUT: Duration = Duration::from_millis(4500);
 
+#[track_caller]
+fn assert_message(error: &fairlock::Error, expected: &str) {
+    assert!(error.to_string().contains(expected), "{error}");
+}
+
+/// Starts a server with a valid certificate, and with changes to the default settings.
+fn server_with(fixture: &Fixture, configure: impl FnOnce(&mut Settings)) -> Server {
+    let mut settings = Settings::default();
+    settings.listen = Some("127.0.0.1:0".to_owned());
+    configure(&mut settings);
+
+    let [certificate, key] = fixture.identity("server");
+    start(Server::builder().settings(settings).tls(certificate, key)).unwrap()
+}
+
+/// Connects, and sends only the first two bytes of a handshake record.
+fn stalled_handshake(server: &Server) -> TcpStream {
+    let mut socket = TcpStream::connect(server.address()).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    socket.write_all(b"\x16\x03").unwrap();
+    socket
+}
+
 #[test]
 fn handshake_limit_evicts_oldest() {
+    const MAX_HANDSHAKES: u32 = 3;
+    /// Above `MAX_HANDSHAKES + 1`, so that this limit does not cause the first eviction.
+    const MAX_CONNECTIONS: u32 = 5;
+    /// Far above both limits.
+    const FLOOD: u32 = 200;
+
     let fixture = Fixture::new();
-    let [certificate, key] = fixture.identity("server");
-    let mut settings = fairlock::server::Settings::default();
-    settings.listen = Some("127.0.0.1:0".to_owned());
-    settings.tls_cert = Some(certificate);
-    settings.tls_key = Some(key);
-    settings.max_handshakes = 3;
-    settings.max_connections = 5;
-    let server = start(Server::builder().settings(settings)).unwrap();
+    let server = server_with(&fixture, |settings| {
+        settings.max_handshakes = MAX_HANDSHAKES;
+        settings.max_connections = MAX_CONNECTIONS;
+    });
 
-    let stalled = |_| {
-        let mut socket = TcpStream::connect(server.address()).unwrap();
-        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-        // The first two bytes of a handshake record.
-        socket.write_all(&[0x16, 3]).unwrap();
-        socket
-    };
-
+    // Start one handshake more than the limit allows.
     let begin = Instant::now();
-    let mut first: Vec<TcpStream> = (0..3).map(stalled).collect();
-    let mut fourth = stalled(3);
+    let mut oldest = stalled_handshake(&server);
+    let mut others = Vec::from_iter((0..MAX_HANDSHAKES).map(|_| stalled_handshake(&server)));
 
-    // The fourth handshake evicts the first, and only that one.
-    match first[0].read(&mut [0; 10]) {
+    // The last one evicts the oldest, and only that one.
+    match oldest.read(&mut [0]) {
         Ok(count) => assert_eq!(count, 0),
         Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset),
     }
     assert!(begin.elapsed() < EARLIEST_TIMEOUT);
-    for socket in first[1..].iter_mut().chain([&mut fourth]) {
+    for socket in &mut others {
         socket.set_nonblocking(true).unwrap();
-        let error = socket.read(&mut [0; 10]).unwrap_err();
+        let error = socket.read(&mut [0]).unwrap_err();
         assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock);
     }
 
     // A flood does not keep a real client out.
-    let _flood: Vec<TcpStream> = (0..200).map(stalled).collect();
-    let mut peer = fixture.peer(&server, "ca.pem").unwrap();
-    assert!(peer.request("A k 30 5").starts_with("A k "));
+    let _flood = Vec::from_iter((0..FLOOD).map(|_| stalled_handshake(&server)));
+    let mut raw = fixture.raw_client(&server, "ca.pem").unwrap();
+    assert!(raw.request("A k 30 5").starts_with("A k "));
 }
 
 #[test]
 fn answered_handshakes_are_not_evicted_and_block_no_others() {
-    let fixture = Fixture::new();
-    let mut settings = fairlock::server::Settings::default();
-    settings.listen = Some("127.0.0.1:0".to_owned());
-    settings.max_handshakes = 2;
-    let [certificate, key] = fixture.identity("server");
-    let server = start(Server::builder().settings(settings).tls(certificate, key)).unwrap();
+    const MAX_HANDSHAKES: u32 = 2;
+    const SLOW_CLIENTS: u32 = MAX_HANDSHAKES + 3;
 
-    // More handshakes than `max_handshakes` wait for the client's next message.
-    let slow: Vec<_> = (0..5).map(|_| fixture.answered(&server)).collect();
+    let fixture = Fixture::new();
+    let server = server_with(&fixture, |settings| {
+        settings.max_handshakes = MAX_HANDSHAKES
+    });
+
+    // More handshakes than the limit wait for the client's next message, and all of them complete.
+    let slow: Vec<_> = (0..SLOW_CLIENTS)
+        .map(|_| fixture.begin_handshake(&server))
+        .collect();
     for stream in slow {
         assert_eq!(RawClient::over(stream).request("P"), "P");
     }
 }
 
-fn assert_message(error: &fairlock::Error, expected: &str) {
-    assert!(error.to_string().contains(expected), "{error}");
-}
-
 #[test]
 fn rejects_unknown_ca() {
     let fixture = Fixture::new();
-    let server = start(fixture.builder("stranger")).unwrap();
-    let error = refused(fixture.options(&server));
+    let server = start(fixture.server_builder("stranger")).unwrap();
+    let error = refused(fixture.client_builder(&server));
     assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
     assert_message(&error, "not signed by a trusted CA");
 
@@ -95,14 +112,14 @@ fn rejects_unknown_ca() {
 #[test]
 fn verifies_host_name() {
     let fixture = Fixture::new();
-    let server = start(fixture.builder("elsewhere")).unwrap();
+    let server = start(fixture.server_builder("elsewhere")).unwrap();
     assert_message(
-        &refused(fixture.options(&server)),
+        &refused(fixture.client_builder(&server)),
         "valid for db.example, not for 127.0.0.1",
     );
 
     // `server_name` replaces the host of the address in that check.
-    let expected = fixture.options(&server).server_name("db.example");
+    let expected = fixture.client_builder(&server).server_name("db.example");
     expected.build().unwrap().connected().block().unwrap();
 }
 
@@ -119,53 +136,54 @@ fn rejects_expired_certificate() {
 #[test]
 fn client_auth_modes() {
     let fixture = Fixture::new();
-    let with = |auth| {
-        let builder = fixture.builder("server").tls_client_auth(auth);
+    let start_with = |auth| {
+        let builder = fixture.server_builder("server").tls_client_auth(auth);
         start(builder.tls_client_ca(fixture.dir.join("ca.pem"))).unwrap()
     };
-    let [certificate, key] = fixture.identity("client");
-    let [stranger, stranger_key] = fixture.identity("stranger");
-    let connects = |server: &Server, identity: Option<(&std::path::Path, &std::path::Path)>| {
-        let mut options = fixture.options(server).retry_for(Duration::ZERO);
-        if let Some((certificate, key)) = identity {
+    let connect = |server: &Server, identity: Option<&str>| {
+        let mut options = fixture.client_builder(server).retry_for(Duration::ZERO);
+        if let Some(name) = identity {
+            let [certificate, key] = fixture.identity(name);
             options = options.cert_file(certificate).key_file(key);
         }
         let client = options.build().unwrap();
         client.connected().block()
     };
-    let good = Some((&*certificate, &*key));
-    let wrong = Some((&*stranger, &*stranger_key));
 
-    let off = with(ClientAuth::Off);
+    // Only the first of these identities is signed by `ca.pem`.
+    let good = Some("client");
+    let wrong = Some("stranger");
+
+    let off = start_with(ClientAuth::Off);
     for identity in [None, good, wrong] {
-        connects(&off, identity).unwrap();
+        connect(&off, identity).unwrap();
     }
 
-    let optional = with(ClientAuth::Optional);
-    connects(&optional, None).unwrap();
-    connects(&optional, good).unwrap();
-    let error = connects(&optional, wrong).unwrap_err();
+    let optional = start_with(ClientAuth::Optional);
+    connect(&optional, None).unwrap();
+    connect(&optional, good).unwrap();
+    let error = connect(&optional, wrong).unwrap_err();
     assert_message(&error, "the server rejected the client certificate");
 
-    let required = with(ClientAuth::Required);
-    connects(&required, good).unwrap();
+    let required = start_with(ClientAuth::Required);
+    connect(&required, good).unwrap();
     assert_message(
-        &connects(&required, None).unwrap_err(),
+        &connect(&required, None).unwrap_err(),
         "the server requires a client certificate; set cert_file and key_file",
     );
     assert_message(
-        &connects(&required, wrong).unwrap_err(),
+        &connect(&required, wrong).unwrap_err(),
         "the server rejected the client certificate",
     );
 
     // With a client CA, certificates are required by default.
     let by_default = fixture
-        .builder("server")
+        .server_builder("server")
         .tls_client_ca(fixture.dir.join("ca.pem"));
     let by_default = start(by_default).unwrap();
-    let error = connects(&by_default, None).unwrap_err();
+    let error = connect(&by_default, None).unwrap_err();
     assert_message(&error, "the server requires a client certificate");
-    connects(&by_default, good).unwrap();
+    connect(&by_default, good).unwrap();
 }
 
 #[test]
@@ -173,7 +191,7 @@ fn detects_plaintext_server() {
     let fixture = Fixture::new();
     let plain = Server::builder().listen("127.0.0.1:0").start_blocking();
     let plain = plain.unwrap();
-    let error = refused(fixture.options(&plain));
+    let error = refused(fixture.client_builder(&plain));
     assert_message(&error, "the server does not use TLS on this port");
 
     let client = Client::new(plain.address().to_string()).unwrap();
@@ -232,7 +250,7 @@ fn stalled_handshake_times_out() {
             time_until_closed(socket, begin)
         })
     });
-    let answered = fixture.answered(&server).sock;
+    let answered = fixture.begin_handshake(&server).sock;
     let answered = std::thread::spawn(move || time_until_closed(answered, begin));
 
     for thread in stalled.into_iter().chain([answered]) {
@@ -267,18 +285,18 @@ fn client_displaces_stalled_handshake() {
     const EXCESS_SOCKETS: u32 = 4;
 
     let fixture = Fixture::new();
-    let mut settings = fairlock::server::Settings::default();
-    settings.listen = Some("127.0.0.1:0".into());
-    settings.max_connections = MAX_CONNECTIONS;
-    let [certificate, key] = fixture.identity("server");
-    let server = Server::builder().settings(settings).tls(certificate, key);
-    let server = start(server).unwrap();
+    let server = server_with(&fixture, |settings| {
+        settings.max_connections = MAX_CONNECTIONS
+    });
 
     // Silent sockets take every place, so the client evicts the oldest of them.
     let mut silent: Vec<TcpStream> = (0..MAX_CONNECTIONS + EXCESS_SOCKETS)
         .map(|_| TcpStream::connect(server.address()).unwrap())
         .collect();
-    fixture.peer(&server, "ca.pem").unwrap().expect_no_reply();
+    fixture
+        .raw_client(&server, "ca.pem")
+        .unwrap()
+        .expect_no_reply();
 
     silent[0].set_read_timeout(Some(TIMEOUT)).unwrap();
     assert_eq!(silent[0].read(&mut [0]).unwrap(), 0);

@@ -52,7 +52,7 @@ fn node_with(
 }
 
 /// Creates a client with a valid certificate, which trusts the authority in the file `ca`.
-fn client(fixture: &Fixture, address: &str, ca: &str) -> Client {
+fn new_client(fixture: &Fixture, address: &str, ca: &str) -> Client {
     let [certificate, key] = fixture.identity("client");
     let client = Client::builder()
         .servers(address)
@@ -64,6 +64,12 @@ fn client(fixture: &Fixture, address: &str, ca: &str) -> Client {
     client.build().unwrap()
 }
 
+/// Returns the error of each file that the node has failed to reload.
+fn reload_errors(node: &Server) -> Vec<String> {
+    let files = view(node).reload_status().into_iter();
+    files.filter_map(|(_, file)| file.error).collect()
+}
+
 #[test]
 fn replicates_and_hands_off() {
     let fixture = Fixture::new();
@@ -72,9 +78,9 @@ fn replicates_and_hands_off() {
     let second = node_with(Settings::default(), &fixture, &addresses, 1, "server");
 
     // The first node grants a lock, and replicates it to the second.
-    let client = client(&fixture, &addresses.join(","), "ca.pem");
+    let client = new_client(&fixture, &addresses.join(","), "ca.pem");
     let lock = client.acquire("k").block().unwrap();
-    let direct = self::client(&fixture, &addresses[0], "ca.pem");
+    let direct = new_client(&fixture, &addresses[0], "ca.pem");
     eventually("a synced standby", || {
         let status = direct.status().block().unwrap();
         status.standbys == [addresses[1].clone()]
@@ -94,7 +100,7 @@ fn replicates_and_hands_off() {
 fn untrusted_peer_does_not_serve() {
     let fixture = Fixture::new();
     let addresses = addresses();
-    let serves_alone = |client: &Client| {
+    let until_serving_alone = |client: &Client| {
         eventually("an active node without standbys", || {
             matches!(client.status().block(), Ok(status)
                 if status.role == Role::Active && status.standbys.is_empty())
@@ -102,23 +108,23 @@ fn untrusted_peer_does_not_serve() {
     };
 
     let first = node(&fixture, &addresses, 0, "server");
-    let first_client = client(&fixture, &addresses[0], "ca.pem");
-    serves_alone(&first_client);
+    let first_client = new_client(&fixture, &addresses[0], "ca.pem");
+    until_serving_alone(&first_client);
 
     // The second node has a certificate from another CA. It grants nothing even after the time for
     // an election, which is a failure timeout and a discovery. Two more discoveries are a margin.
     let _second = node(&fixture, &addresses, 1, "stranger");
-    let second_client = client(&fixture, &addresses[1], "other-ca.pem");
+    let second_client = new_client(&fixture, &addresses[1], "other-ca.pem");
     let election = FAILURE_TIMEOUT + 3 * DISCOVERY;
-    let asked = second_client.acquire("k").wait(election).block();
-    assert!(asked.is_err(), "both nodes grant");
+    let result = second_client.acquire("k").wait(election).block();
+    assert!(result.is_err(), "both nodes grant");
     // The cause is the node's role, and not the client's connection to it.
     assert_eq!(second_client.status().block().unwrap().role, Role::Starting);
-    serves_alone(&first_client);
+    until_serving_alone(&first_client);
 
     // It takes over once the first has stopped.
     first.stop_blocking().unwrap();
-    serves_alone(&second_client);
+    until_serving_alone(&second_client);
 }
 
 #[test]
@@ -126,10 +132,6 @@ fn refuses_to_reload_a_certificate_that_peers_would_reject() {
     let fixture = Fixture::new();
     let node = node(&fixture, &addresses(), 0, "server");
     let read = |name| fs::read_to_string(fixture.dir.join(name)).unwrap();
-    let errors = || {
-        let files = view(&node).reload_status().into_iter();
-        Vec::from_iter(files.filter_map(|(_, file)| file.error))
-    };
 
     let [certificate, key] = fixture.identity("server");
     let authority = Authority::new("new ca");
@@ -137,12 +139,12 @@ fn refuses_to_reload_a_certificate_that_peers_would_reject() {
     let issue = |options| authority.issue(options, &certificate, &key);
     let assert_refused = |reason: &str| {
         eventually(reason, || {
-            let errors = errors();
+            let errors = reload_errors(&node);
             // The certificate file and the key file each report the error.
             errors.len() == 2 && errors.iter().all(|error| error.contains(reason))
         });
         // The node still presents its old certificate.
-        assert!(fixture.peer(&node, "ca.pem").is_ok());
+        assert!(fixture.raw_client(&node, "ca.pem").is_ok());
     };
 
     // The nodes do not trust the new CA yet.
@@ -162,8 +164,8 @@ fn refuses_to_reload_a_certificate_that_peers_would_reject() {
 
     // A certificate from the new CA with the right name is accepted.
     issue(CertOptions::default());
-    eventually("the reload", || errors().is_empty());
-    assert!(fixture.peer(&node, "new-ca.pem").is_ok());
+    eventually("the reload", || reload_errors(&node).is_empty());
+    assert!(fixture.raw_client(&node, "new-ca.pem").is_ok());
 }
 
 /// A pipe can be read only once, but a reload needs the CA to check the new certificate.
@@ -196,7 +198,7 @@ fn reloads_a_certificate_without_reopening_a_piped_ca() {
     authority.issue(CertOptions::default(), &certificate, &key);
     node.reload();
     eventually("the new certificate", || {
-        fixture.peer(&node, "new-ca.pem").is_ok()
+        fixture.raw_client(&node, "new-ca.pem").is_ok()
     });
 }
 
@@ -217,7 +219,7 @@ fn refuses_a_short_peer_secret() {
         builder.start_blocking()
     };
 
-    let assert_refused = |error: String, source: &str| {
+    let assert_refused = |error: &str, source: &str| {
         for part in [source, "at least 16 bytes", "openssl rand -hex 32"] {
             assert!(error.contains(part), "{error}");
         }
@@ -225,9 +227,11 @@ fn refuses_a_short_peer_secret() {
     };
 
     let refusal = |configure: &dyn Fn(&mut Settings)| start(configure).unwrap_err().to_string();
+
+    // Peers use `cluster_secret`, or `secret` if that is unset.
     let short = || Some(Secret::new("fifteen-bytes-1"));
-    assert_refused(refusal(&|s| s.secret = short()), "setting `secret`");
-    assert_refused(refusal(&|s| s.cluster_secret = short()), "cluster_secret");
+    assert_refused(&refusal(&|s| s.secret = short()), "setting `secret`");
+    assert_refused(&refusal(&|s| s.cluster_secret = short()), "cluster_secret");
 
     // Every secret in a file must be long enough.
     let both = "sixteen-byte-key\n\nfifteen-bytes-1";
@@ -237,21 +241,15 @@ fn refuses_a_short_peer_secret() {
         s.secret = short();
         s.cluster_secret_file = Some(file.clone().into());
     };
-    assert_refused(refusal(&use_file), "peer-secrets");
+    assert_refused(&refusal(&use_file), "peer-secrets");
 
     // A reload is checked too.
     fixture.dir.write("peer-secrets", "sixteen-byte-key");
     let node = start(&use_file).unwrap();
     fixture.dir.write("peer-secrets", both);
     node.reload();
-    let error = || {
-        view(&node)
-            .reload_status()
-            .into_iter()
-            .find_map(|(_, file)| file.error)
-    };
-    eventually("the refusal", || error().is_some());
-    assert_refused(error().unwrap(), "peer-secrets");
+    eventually("the refusal", || !reload_errors(&node).is_empty());
+    assert_refused(&reload_errors(&node)[0], "peer-secrets");
 }
 
 #[test]
@@ -265,7 +263,7 @@ fn raft_cluster_commits_over_tls() {
         node_with(settings, &fixture, &addresses, own, "server")
     });
 
-    let client = client(&fixture, &addresses.join(","), "ca.pem");
+    let client = new_client(&fixture, &addresses.join(","), "ca.pem");
     let lock = client.acquire("k").block().unwrap();
     assert_eq!(lock.release().block(), Ok(true));
     assert_eq!(client.status().block().unwrap().voters, Some(2));

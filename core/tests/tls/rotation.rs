@@ -18,8 +18,8 @@ fn replace_identity(fixture: &Fixture, from: &str, to: &str) {
 }
 
 /// Returns whether the certificate that `server` now presents is signed by `ca`.
-fn trusts(fixture: &Fixture, server: &Server, ca: &str) -> bool {
-    fixture.peer(server, ca).is_ok()
+fn is_signed_by(fixture: &Fixture, server: &Server, ca: &str) -> bool {
+    fixture.raw_client(server, ca).is_ok()
 }
 
 /// A held lock and a waiting request, which a reload must not disturb.
@@ -67,17 +67,17 @@ fn reload_keeps_open_connections() {
     let server = fixture.server();
     let bystander = Bystander::new(&fixture, &server);
     // Unlike the bystander's client, this one cannot hide a closed connection by reconnecting.
-    let mut raw = fixture.peer(&server, "ca.pem").unwrap();
+    let mut raw = fixture.raw_client(&server, "ca.pem").unwrap();
     assert_eq!(raw.request("P"), "P");
-    assert!(!trusts(&fixture, &server, "other-ca.pem"));
+    assert!(!is_signed_by(&fixture, &server, "other-ca.pem"));
 
     replace_identity(&fixture, "stranger", "server");
     server.reload();
 
     eventually("the new certificate", || {
-        trusts(&fixture, &server, "other-ca.pem")
+        is_signed_by(&fixture, &server, "other-ca.pem")
     });
-    assert!(!trusts(&fixture, &server, "ca.pem"));
+    assert!(!is_signed_by(&fixture, &server, "ca.pem"));
     assert_eq!(raw.request("P"), "P");
     bystander.assert_undisturbed();
 }
@@ -91,8 +91,8 @@ fn reports_certificate_expiry() {
 
     let fixture = Fixture::new();
     let server = fixture.server();
-    let end = || view(&server).certificate_expiry();
-    assert_eq!(end(), Some(YEAR_4096)); // The default of `CertOptions`.
+    let expiry = || view(&server).certificate_expiry();
+    assert_eq!(expiry(), Some(YEAR_4096)); // The default of `CertOptions`.
 
     let [certificate, key] = fixture.identity("server");
     let options = CertOptions {
@@ -101,13 +101,13 @@ fn reports_certificate_expiry() {
     };
     Authority::new("another").issue(options, &certificate, &key);
     server.reload();
-    eventually("the new certificate", || end() == Some(YEAR_2040));
+    eventually("the new certificate", || expiry() == Some(YEAR_2040));
 
     // An intermediate that expires earlier limits the chain.
     let issuer = Authority::new("root").intermediate("issuer", 2039);
     issuer.issue(CertOptions::default(), &certificate, &key);
     server.reload();
-    eventually("the intermediate", || end() == Some(YEAR_2039));
+    eventually("the intermediate", || expiry() == Some(YEAR_2039));
 }
 
 /// The server watches its files, so it needs no call to `reload`.
@@ -119,7 +119,7 @@ fn reloads_changed_files() {
 
     replace_identity(&fixture, "stranger", "server");
     eventually("the new certificate", || {
-        trusts(&fixture, &server, "other-ca.pem")
+        is_signed_by(&fixture, &server, "other-ca.pem")
     });
     bystander.assert_undisturbed();
 }
@@ -133,7 +133,7 @@ fn invalid_files_keep_old_config() {
     let good_key = fs::read(&key).unwrap();
 
     // A malformed, a missing and an expired certificate, one for another key, and a missing key.
-    let bad: [&dyn Fn(); 5] = [
+    let faults: [&dyn Fn(); 5] = [
         &|| fs::write(&certificate, "no certificate").unwrap(),
         &|| fs::remove_file(&certificate).unwrap(),
         &|| replace_identity(&fixture, "expired", "server"),
@@ -144,12 +144,21 @@ fn invalid_files_keep_old_config() {
         &|| fs::remove_file(&key).unwrap(),
     ];
 
-    let is_valid = || view(&server).reload_status()[0].1.error.is_none();
-    for spoil in bad {
-        spoil();
+    // The certificate and its key are loaded together, so either file reports the errors of both.
+    let is_valid = || {
+        let files = view(&server).reload_status();
+        let (_, first_file) = &files[0];
+        first_file.error.is_none()
+    };
+
+    for inject_fault in faults {
+        inject_fault();
         server.reload();
         eventually("the error", || !is_valid());
-        assert!(trusts(&fixture, &server, "ca.pem"), "the old one stays");
+        assert!(
+            is_signed_by(&fixture, &server, "ca.pem"),
+            "the old one stays"
+        );
 
         fs::write(&certificate, &good_certificate).unwrap();
         fs::write(&key, &good_key).unwrap();
@@ -161,7 +170,7 @@ fn invalid_files_keep_old_config() {
     replace_identity(&fixture, "stranger", "server");
     server.reload();
     eventually("the new certificate", || {
-        trusts(&fixture, &server, "other-ca.pem")
+        is_signed_by(&fixture, &server, "other-ca.pem")
     });
 }
 
@@ -170,12 +179,12 @@ fn reloads_client_ca() {
     let fixture = Fixture::new();
     let clients = fixture.dir.join("clients.pem");
     fs::copy(fixture.dir.join("ca.pem"), &clients).unwrap();
-    let server = start(fixture.builder("server").tls_client_ca(&clients)).unwrap();
+    let server = start(fixture.server_builder("server").tls_client_ca(&clients)).unwrap();
 
     let options = |identity: &str| {
         let [certificate, key] = fixture.identity(identity);
         fixture
-            .options(&server)
+            .client_builder(&server)
             .cert_file(certificate)
             .key_file(key)
     };
@@ -207,13 +216,13 @@ fn client_reloads_on_reconnect() {
     // While its CA file is invalid, the client keeps the previous contents.
     server.stop_blocking().unwrap();
     fs::write(&trusted, "no certificate").unwrap();
-    let again = start(fixture.builder("server").listen(&address)).unwrap();
+    let restarted = start(fixture.server_builder("server").listen(&address)).unwrap();
     eventually("a connection", || client.inspect("k").block().is_ok());
 
     // Once the file has a new CA, the client trusts that without an explicit reload.
-    again.stop_blocking().unwrap();
+    restarted.stop_blocking().unwrap();
     fs::copy(fixture.dir.join("other-ca.pem"), &trusted).unwrap();
-    let _other = start(fixture.builder("stranger").listen(&address)).unwrap();
+    let _other = start(fixture.server_builder("stranger").listen(&address)).unwrap();
     eventually("a connection", || client.inspect("k").block().is_ok());
 }
 
@@ -234,7 +243,7 @@ fn hung_reload_does_not_block_client() {
     // The reconnection starts a reload, which hangs. The client uses the previous contents.
     let address = server.address().to_string();
     server.kill().unwrap();
-    let _server = start(fixture.builder("server").listen(address)).unwrap();
+    let _server = start(fixture.server_builder("server").listen(address)).unwrap();
     eventually("a connection", || {
         // Cancel a call that hangs, so that the test fails instead of blocking.
         client
@@ -263,7 +272,7 @@ fn pipe_is_read_once_while_other_files_reload() {
     let (key, _key_pipe) = pipe(&fs::read(key).unwrap());
     let (secret, _secret_pipe) = pipe(b"sesame");
     let trusted = fixture.dir.join("other-ca.pem");
-    let builder = fixture.builder("server").tls(certificate, key);
+    let builder = fixture.server_builder("server").tls(certificate, key);
     let server = start(builder.tls_client_ca(&trusted).secret_file(&secret)).unwrap();
 
     // The reload of the client CA succeeds. The clients get the secret from the same path, because
@@ -272,7 +281,7 @@ fn pipe_is_read_once_while_other_files_reload() {
     server.reload();
     let [certificate, key] = fixture.identity("client");
     eventually("the new CA", || {
-        let options = fixture.options(&server).secret_file(&secret);
+        let options = fixture.client_builder(&server).secret_file(&secret);
         let client = options.cert_file(&certificate).key_file(&key).build();
         client.unwrap().connected().block().is_ok()
     });

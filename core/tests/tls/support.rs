@@ -30,7 +30,7 @@ impl Fixture {
     }
 
     /// Configures a server on a free port, with the certificate and key named `identity`.
-    pub(crate) fn builder(&self, identity: &str) -> ServerBuilder {
+    pub(crate) fn server_builder(&self, identity: &str) -> ServerBuilder {
         let [certificate, key] = self.identity(identity);
         Server::builder()
             .listen("127.0.0.1:0")
@@ -48,11 +48,11 @@ impl Fixture {
 
     /// Starts a server with a valid certificate, which does not verify its clients.
     pub(crate) fn server(&self) -> Server {
-        start(self.builder("server")).unwrap()
+        start(self.server_builder("server")).unwrap()
     }
 
     /// Configures a client of `server` that trusts `ca.pem`, and has no certificate.
-    pub(crate) fn options(&self, server: &Server) -> ClientBuilder {
+    pub(crate) fn client_builder(&self, server: &Server) -> ClientBuilder {
         Client::builder()
             .servers(server.address().to_string())
             .ca_file(self.dir.join("ca.pem"))
@@ -60,11 +60,15 @@ impl Fixture {
     }
 
     pub(crate) fn client(&self, server: &Server) -> Client {
-        self.options(server).build().unwrap()
+        self.client_builder(server).build().unwrap()
     }
 
     /// Completes a TLS handshake, trusting the authority in the file `ca`.
-    pub(crate) fn peer(&self, server: &Server, ca: &str) -> std::io::Result<RawClient<TlsStream>> {
+    pub(crate) fn raw_client(
+        &self,
+        server: &Server,
+        ca: &str,
+    ) -> std::io::Result<RawClient<TlsStream>> {
         let mut stream = self.dial(server, ca, None)?;
         while stream.conn.is_handshaking() {
             stream.conn.complete_io(&mut stream.sock)?;
@@ -73,7 +77,7 @@ impl Fixture {
     }
 
     /// Sends a ClientHello, and waits for the answer without reading it.
-    pub(crate) fn answered(&self, server: &Server) -> TlsStream {
+    pub(crate) fn begin_handshake(&self, server: &Server) -> TlsStream {
         let mut stream = self.dial(server, "ca.pem", None).unwrap();
         stream.conn.write_tls(&mut stream.sock).unwrap();
         assert_eq!(stream.sock.peek(&mut [0]).unwrap(), 1);

@@ -11,13 +11,20 @@ use std::time::Duration;
 /// Detached locks are not renewed, so their lease must outlast the test.
 const LEASE: Duration = Duration::from_secs(3600);
 
+/// Returns a distinct key of more than 400 bytes for each `number`.
+fn long_key(number: u32) -> String {
+    format!("{}{number}", "k".repeat(400))
+}
+
 #[test]
 fn accepts_dns_and_ip_names() {
     let fixture = Fixture::new();
     let server = fixture.server();
     let port = server.address().port();
     for host in ["localhost", "127.0.0.1"] {
-        let client = fixture.options(&server).servers(format!("{host}:{port}"));
+        let client = fixture
+            .client_builder(&server)
+            .servers(format!("{host}:{port}"));
         let client = client.build().unwrap();
         drop(client.acquire(host).wait(TIMEOUT).block().unwrap());
     }
@@ -26,16 +33,16 @@ fn accepts_dns_and_ip_names() {
 #[test]
 fn pipelines_requests() {
     // 2 MB of requests, which span many TLS records of at most 16 KiB.
-    const MANY: u32 = 5000;
+    const LOCKS: u32 = 5000;
 
     let fixture = Fixture::new();
     let server = fixture.server();
     let client = fixture.client(&server);
 
     let done = Arc::new(AtomicU32::new(0));
-    for number in 0..MANY {
+    for number in 0..LOCKS {
         let done = done.clone();
-        let key = format!("{}{number}", "k".repeat(400));
+        let key = long_key(number);
         let _cancel = client.acquire(key).lease(LEASE).submit(move |result| {
             result.unwrap().detach();
             done.fetch_add(1, Ordering::SeqCst);
@@ -43,16 +50,18 @@ fn pipelines_requests() {
     }
 
     // Each grant has its own timeout, so a slow machine need only make progress.
-    for count in 1..=MANY {
+    for count in 1..=LOCKS {
         eventually("the next grant", || done.load(Ordering::SeqCst) >= count);
     }
-    let page = client.locks("", None, MANY).block().unwrap();
-    assert_eq!(page.locks.len(), MANY as usize);
+    let page = client.locks("", None, LOCKS).block().unwrap();
+    assert_eq!(page.locks.len(), LOCKS as usize);
 }
 
 #[test]
 fn slow_reader_gets_every_reply_and_row() {
-    const MANY: usize = 4000;
+    // The comments below state the amounts of data that these numbers produce.
+    const KEY_BYTES: usize = 500;
+    const QUERIES: usize = 4000;
     const BLOCKS: usize = 30;
     const KEYS_PER_BLOCK: usize = 100;
     const KEYS: usize = BLOCKS * KEYS_PER_BLOCK;
@@ -60,82 +69,95 @@ fn slow_reader_gets_every_reply_and_row() {
 
     let fixture = Fixture::new();
     let server = fixture.server();
-    let mut peer = fixture.peer(&server, "ca.pem").unwrap();
+    let mut raw = fixture.raw_client(&server, "ca.pem").unwrap();
 
     // 2 MB of short replies, which are read only after every request has been sent.
-    let key = "x".repeat(500);
+    let key = "x".repeat(KEY_BYTES);
     let mut requests = String::new();
-    for number in 0..MANY {
+    for number in 0..QUERIES {
         requests.push_str(&format!("I {key} #{number}\n"));
     }
-    peer.send(requests.as_bytes());
-    for number in 0..MANY {
-        assert_eq!(peer.read_line(), format!("I {key} free 0 #{number}"));
+    raw.send(requests.as_bytes());
+    for number in 0..QUERIES {
+        assert_eq!(raw.read_line(), format!("I {key} free 0 #{number}"));
     }
 
     // Acquire the keys for the lists, and read the grants of each block before sending the next.
+    let padding = "y".repeat(KEY_BYTES);
+    let lease = LEASE.as_secs();
     for block in 0..BLOCKS {
         for number in 0..KEYS_PER_BLOCK {
-            peer.send_line(&format!("A {}{block}-{number} 3600 -", "y".repeat(500)));
+            raw.send_line(&format!("A {padding}{block}-{number} {lease} -"));
         }
         for _ in 0..KEYS_PER_BLOCK {
-            token(&peer.read_line());
+            token(&raw.read_line());
         }
     }
 
     // The lists amount to more than 12 MB, above the default `max_output_buffer` of 8 MiB. Nothing
     // signals that the buffers are full, so leave the server time to fill them.
-    peer.send(format!("L - {KEYS}\n").repeat(LISTS).as_bytes());
+    raw.send(format!("L - {KEYS}\n").repeat(LISTS).as_bytes());
     std::thread::sleep(Duration::from_millis(300));
     for _ in 0..LISTS {
         for _ in 0..KEYS {
-            assert!(peer.read_line().starts_with("l y"));
+            assert!(raw.read_line().starts_with("l y"));
         }
-        assert_eq!(peer.read_line(), format!("L - {KEYS}"));
+        assert_eq!(raw.read_line(), format!("L - {KEYS}"));
     }
 }
 
 #[test]
 fn receives_large_reply() {
+    // A list of these keys exceeds 80 KB, several times the client's read buffer of 16 KiB.
+    const LOCKS: u32 = 200;
+    // Above `LOCKS`, so that one page has them all.
+    const PAGE_SIZE: u32 = 1000;
+    // The way in which a reply is split across reads varies, so the test repeats the listing.
+    const LISTS: u32 = 50;
+
     let fixture = Fixture::new();
     let server = fixture.server();
     let client = fixture.client(&server);
 
-    // A list of these keys exceeds 80 KB, several times the client's read buffer of 16 KiB.
-    for number in 0..200 {
-        let key = format!("{}{number}", "k".repeat(400));
+    for number in 0..LOCKS {
+        let key = long_key(number);
         client.acquire(key).lease(LEASE).block().unwrap().detach();
     }
 
-    for _ in 0..50 {
-        let page = client.locks("", None, 1000).block().unwrap();
-        assert_eq!(page.locks.len(), 200);
+    for _ in 0..LISTS {
+        let page = client.locks("", None, PAGE_SIZE).block().unwrap();
+        assert_eq!(page.locks.len(), LOCKS as usize);
     }
 }
 
 #[test]
 fn mixes_blocking_calls_and_futures() {
+    // The numbers are arbitrary, and only need to cause contention.
+    const THREADS: u32 = 8;
+    const ROUNDS: u32 = 60;
+
     let fixture = Fixture::new();
     let server = fixture.server();
     let client = fixture.client(&server);
 
     std::thread::scope(|scope| {
-        for thread in 0..8 {
+        for thread in 0..THREADS {
             let client = &client;
             scope.spawn(move || {
-                for round in 0..60 {
+                for round in 0..ROUNDS {
                     // Every other round contends for the key that all threads share.
                     let key = if round % 2 == 0 {
                         "shared".to_owned()
                     } else {
                         format!("k{thread}")
                     };
-                    let lock = client.acquire(key).wait(TIMEOUT);
+                    let acquire = client.acquire(key).wait(TIMEOUT);
+
                     // Every third round uses a future, so each kind of call gets each kind of key.
                     let lock = if round % 3 == 0 {
-                        pollster::block_on(async { lock.await })
+                        pollster::block_on(async { acquire.await })
                     } else {
-                        lock.block()
+                        acquire.block()
                     };
                     assert_eq!(lock.unwrap().release().block(), Ok(true));
                 }
@@ -155,15 +177,15 @@ fn shutdown_sends_close_notify() {
 
     // The raw connection waits for a held key.
     let lock = client.acquire("k").block().unwrap();
-    let mut peer = fixture.peer(&server, "ca.pem").unwrap();
-    peer.send(b"A k 30 0\n");
+    let mut raw = fixture.raw_client(&server, "ca.pem").unwrap();
+    raw.send(b"A k 30 0\n");
     eventually("the waiter", || {
         client.waiters("k", 1).block().unwrap().count == 1
     });
 
     server.stop_blocking().unwrap();
-    assert!(peer.read_line().starts_with("E A k unavailable"));
+    assert!(raw.read_line().starts_with("E A k unavailable"));
     // Without a `close_notify` alert, rustls would report an unexpected EOF as an error.
-    peer.expect_eof();
+    raw.expect_eof();
     drop(lock);
 }

@@ -142,6 +142,23 @@ fn grants_belong_to_users() {
     assert_eq!(another.request(&format!("R k {token}")), "R k ok");
 }
 
+/// Returns the keys that a listing of `prefix` shows, in sorted order.
+fn list(client: &mut RawClient, prefix: &str) -> Vec<String> {
+    // The limit is above the number of keys in the test.
+    let mut line = client.request(&format!("L {prefix} 100"));
+    let mut keys = Vec::new();
+    while let Some(row) = line.strip_prefix("l ") {
+        let key = row.split(' ').next().unwrap_or_default();
+        keys.push(key.to_owned());
+        line = client.read_line();
+    }
+
+    // The final count must not reveal the hidden keys either.
+    assert_eq!(line, format!("L {prefix} {}", keys.len()));
+    keys.sort();
+    keys
+}
+
 #[test]
 fn list_is_filtered_by_key_prefixes() {
     let text = user("some", &["a:", "b:"], &["list"])
@@ -164,17 +181,6 @@ fn list_is_filtered_by_key_prefixes() {
         ("none", "-", &[]),
     ] {
         let mut reader = hello(&server, name, '2');
-        reader.send_line(&format!("L {prefix} 100"));
-        let mut found = Vec::new();
-        let last = loop {
-            let line = reader.read_line();
-            match line.strip_prefix("l ") {
-                Some(row) => found.push(row.split(' ').next().unwrap_or_default().to_owned()),
-                None => break line,
-            }
-        };
-        found.sort();
-        assert_eq!(found, keys, "{name} {prefix}");
-        assert_eq!(last, format!("L {prefix} {}", keys.len()));
+        assert_eq!(list(&mut reader, prefix), keys, "{name} {prefix}");
     }
 }

@@ -6,6 +6,9 @@ use fairlock::Server;
 use fairlock_test_support::{RawClient, eventually, until};
 use std::io::Write;
 
+/// The number of hex digits in a client ID.
+const CLIENT_ID_DIGITS: usize = 32;
+
 /// Requests a reload, and waits until the server has rejected the file.
 fn reload_invalid_file(server: &Server) {
     server.reload();
@@ -28,7 +31,7 @@ fn until_queued(client: &mut RawClient, key: &str, count: usize) {
 fn reload_restricts_open_connections() {
     let all = &["lock", "inspect", "list"];
     let root = user("root", &[""], all);
-    let file = UsersFile::new("less", &(user("a", &["k", "l"], &["lock"]) + &root));
+    let file = UsersFile::new("restricted", &(user("a", &["k", "l"], &["lock"]) + &root));
     let server = file.server(None);
 
     // User `a` holds `k` and `l`, and waits for `k2` and `l2`.
@@ -90,6 +93,26 @@ fn reload_restricts_open_connections() {
     assert!(root_client.request("I l").starts_with("I l held "));
 }
 
+/// A client of `user` that holds the key `of-{user}`.
+struct Holder {
+    user: &'static str,
+    client: RawClient,
+    token: u64,
+}
+
+impl Holder {
+    /// Connects with a client ID that repeats `digit`, and acquires the key.
+    fn new(server: &Server, user: &'static str, digit: char) -> Holder {
+        let mut client = hello(server, user, digit);
+        let token = client.acquire(&format!("A of-{user} 30 - #1"));
+        Holder {
+            user,
+            client,
+            token,
+        }
+    }
+}
+
 #[test]
 fn revoked_user_keeps_locks_but_not_waiters() {
     let root = user("root", &[""], &["lock", "inspect"]);
@@ -100,13 +123,12 @@ fn revoked_user_keeps_locks_but_not_waiters() {
 
     // Each of the two users holds a lock of its own, and waits for `k`.
     let mut root_client = hello(&server, "root", '3');
-    let mut clients = [("a", '1'), ("removed", '2')].map(|(name, digit)| {
-        let mut client = hello(&server, name, digit);
-        let token = client.acquire(&format!("A of-{name} 30 - #1"));
-        (name, client, token)
-    });
+    let mut holders = [
+        Holder::new(&server, "a", '1'),
+        Holder::new(&server, "removed", '2'),
+    ];
     root_client.acquire("A k 30 -");
-    for (_, client, _) in &mut clients {
+    for Holder { client, .. } in &mut holders {
         client.send_line("A k 30 0 #2");
     }
     until_queued(&mut root_client, "k", 2);
@@ -114,22 +136,22 @@ fn revoked_user_keeps_locks_but_not_waiters() {
     // The password of `a` changes, and the other user is removed.
     file.write(&(a.replace("of-a", "another") + &root));
     server.reload();
-    for (_, client, _) in &mut clients {
+    for Holder { client, .. } in &mut holders {
         assert!(client.read_line().starts_with("E ? - auth "));
         client.expect_eof();
     }
 
     // Their waiters are gone, but their locks remain.
     until_queued(&mut root_client, "k", 0);
-    for (name, _, token) in &clients {
-        let held = root_client.request(&format!("I of-{name}"));
+    for Holder { user, token, .. } in &holders {
+        let held = root_client.request(&format!("I of-{user}"));
         assert!(
-            held.starts_with(&format!("I of-{name} held {token} ")),
+            held.starts_with(&format!("I of-{user} held {token} ")),
             "{held}"
         );
     }
 
-    // The old passwords fail, and the new one gives `a` access to its lock.
+    // The old passwords fail.
     for auth in ["removed:of-removed", "a:of-a"] {
         let mut client = RawClient::connect(server.address());
         assert_eq!(
@@ -137,12 +159,40 @@ fn revoked_user_keeps_locks_but_not_waiters() {
             "E H - auth wrong or missing secret"
         );
     }
+
+    // The new password gives `a` access to its lock. It reconnects with the client ID from above.
     let mut a = RawClient::connect(server.address());
-    let id = "1".repeat(32);
+    let id = "1".repeat(CLIENT_ID_DIGITS);
     let reply = a.request(&format!("H 1 id={id} auth=a:another"));
     assert!(reply.starts_with("H 1 "));
-    let (_, _, token) = &clients[0];
+    let token = holders[0].token;
     assert_eq!(a.request(&format!("R of-a {token}")), "R of-a ok");
+}
+
+/// Sends status requests on `client` without reading the replies, until backpressure has filled the
+/// socket buffers in both directions. `other` is another connection to the same server.
+///
+/// This must not sleep, because the kernel closes a connection that is full for 10 s.
+fn fill_socket_buffers(client: &RawClient, other: &mut RawClient) {
+    /// This many failed writes in a row indicate that the buffers stay full. It is empirical.
+    const FAILURES_WHEN_FULL: u32 = 100;
+    const REQUESTS_PER_WRITE: usize = 1024;
+
+    let requests = "S\n".repeat(REQUESTS_PER_WRITE);
+    let mut socket = client.socket();
+    socket.set_nonblocking(true).expect("set socket option");
+
+    let mut failures = 0;
+    while failures < FAILURES_WHEN_FULL {
+        let written = socket.write(requests.as_bytes());
+        if written.is_ok() {
+            failures = 0;
+        } else {
+            failures += 1;
+            // The round trip gives the server a chance to read more.
+            other.expect_no_reply();
+        }
+    }
 }
 
 /// A client must not escape a revocation by leaving its replies unread, so that the server stops
@@ -163,25 +213,7 @@ fn revocation_applies_to_blocked_client() {
     removed.send_line("A k 30 0");
     until_queued(&mut root_client, "k", 1);
 
-    let lines = "S\n".repeat(1 << 10);
-    removed
-        .socket()
-        .set_nonblocking(true)
-        .expect("set socket option");
-
-    // Write until backpressure has filled the socket buffers in both directions, which many failed
-    // writes in a row indicate. Be quick, because the kernel closes a connection that is full for
-    // 10 s.
-    let mut failed_writes = 0;
-    while failed_writes < 100 {
-        if removed.socket().write(lines.as_bytes()).is_ok() {
-            failed_writes = 0;
-        } else {
-            failed_writes += 1;
-            // The round trip gives the server a chance to read more.
-            root_client.expect_no_reply();
-        }
-    }
+    fill_socket_buffers(&removed, &mut root_client);
 
     // The reload removes the waiter, so the release leaves the key free.
     file.write(&root);
@@ -195,7 +227,7 @@ fn revocation_applies_to_blocked_client() {
 
 #[test]
 fn users_file_is_watched() {
-    let file = UsersFile::new("seen", &user("a", &[""], &["lock"]));
+    let file = UsersFile::new("watched", &user("a", &[""], &["lock"]));
     let server = file.server(None);
     let mut a = hello(&server, "a", '1');
     a.acquire("A k 30 -");
