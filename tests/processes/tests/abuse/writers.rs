@@ -2,14 +2,27 @@
 
 use crate::{KIB, MIB, Memory, assert_not_delayed, connect_small_buffer, until_status};
 use fairlock_processes::bystander::Bystander;
+use fairlock_protocol::limits::LINE_BYTES;
 use fairlock_test_support::{Node, RawClient, serve, until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+/// The memory that a client with an incomplete line may cost. Twice the limit for a line leaves
+/// room for the connection itself.
+const MAX_BYTES_PER_CLIENT: u64 = 2 * LINE_BYTES as u64;
+
+/// How much memory the node may keep after the clients have disconnected.
+const MAX_RETAINED: u64 = 4 * MIB;
+
+/// Lines that arrive one byte at a time neither delay a bystander nor take much memory.
 #[test]
 fn slow_writers_are_cheap() {
     const WRITERS: u64 = 1000;
+    /// The start of a request, which no writer ever finishes.
+    const PARTIAL_LINE: &[u8] = b"A slow-key";
+    /// Spreads those bytes over three seconds.
+    const BYTE_INTERVAL: Duration = Duration::from_millis(300);
 
     let node = Node::ephemeral(&[]);
     let mut monitor = node.connect();
@@ -17,42 +30,39 @@ fn slow_writers_are_cheap() {
     until_status(&mut monitor, "connections", |count| count > WRITERS);
 
     let mut memory = Memory::baseline(&node);
-    let used = node.cpu_time();
+    let cpu_before = node.cpu_time();
     let bystander = Bystander::start(&node);
 
-    // Each writer sends one byte every 300 ms, and never finishes its line.
-    let line = b"A a-key-that-takes-its-time 30 5 #1";
-    for byte in line.iter().take(10) {
+    for byte in PARTIAL_LINE {
         let started = Instant::now();
         for writer in &mut writers {
             writer.write_all(&[*byte]).expect("send request");
         }
         memory.sample();
-        std::thread::sleep(Duration::from_millis(300).saturating_sub(started.elapsed()));
+        std::thread::sleep(BYTE_INTERVAL.saturating_sub(started.elapsed()));
     }
-    println!(
-        "{:?} of CPU time for 10,000 single-byte writes",
-        node.cpu_time() - used
-    );
+    println!("{:?} of CPU time", node.cpu_time() - cpu_before);
 
     assert_not_delayed(bystander, "slow writers");
-    // About 8 KiB per writer, which is twice the limit for a line.
-    memory.assert_growth_below(8 * MIB);
+    memory.assert_growth_below((WRITERS * MAX_BYTES_PER_CLIENT).next_multiple_of(MIB));
 
     drop(writers);
-    memory.assert_released("slow writers", 4 * MIB);
+    memory.assert_released("slow writers", MAX_RETAINED);
 }
 
 #[test]
 fn overlong_lines_are_dropped() {
     const ROUNDS: u64 = 20;
     const CLIENTS: u64 = 100;
+    const OVERLONG_BYTES: usize = 16 * LINE_BYTES;
+    /// The clients send about 6 MiB per round, so keeping three rounds of input would exceed this.
+    const MAX_GROWTH: u64 = 16 * MIB;
 
     let node = Node::with_metrics(&[]);
     let mut memory = Memory::baseline(&node);
     let bystander = Bystander::start(&node);
 
-    let overlong = vec![b'A'; 64 << 10];
+    let overlong = vec![b'A'; OVERLONG_BYTES];
     for _ in 0..ROUNDS {
         let mut sockets: Vec<TcpStream> =
             (0..CLIENTS).map(|_| connect_small_buffer(&node)).collect();
@@ -75,9 +85,8 @@ fn overlong_lines_are_dropped() {
     assert_eq!(node.metric(series), ROUNDS * CLIENTS);
 
     assert_not_delayed(bystander, "overlong lines");
-    // The clients send about 6 MiB per round, so keeping three rounds of input would exceed this.
-    memory.assert_growth_below(16 * MIB);
-    memory.assert_released("overlong lines", 4 * MIB);
+    memory.assert_growth_below(MAX_GROWTH);
+    memory.assert_released("overlong lines", MAX_RETAINED);
 }
 
 #[test]
@@ -85,8 +94,8 @@ fn partial_lines_use_proportional_memory() {
     const CLIENTS: u64 = 2000;
     /// Just below the limit of 4,096 bytes for a line.
     const PARTIAL_BYTES: usize = 4000;
-    /// Twice that limit, which leaves room for the connection itself.
-    const MAX_BYTES_PER_CLIENT: u64 = 8192;
+    /// The extra MiB is a margin for memory that does not depend on the number of clients.
+    const MAX_GROWTH: u64 = CLIENTS * MAX_BYTES_PER_CLIENT + MIB;
 
     let node = Node::ephemeral(&[]);
     let mut monitor = node.connect();
@@ -107,7 +116,7 @@ fn partial_lines_use_proportional_memory() {
         memory.sample();
         let per_client = memory.growth() / CLIENTS;
         println!("{per_client} bytes per partial line of {PARTIAL_BYTES} bytes");
-        memory.assert_growth_below(CLIENTS * MAX_BYTES_PER_CLIENT + MIB);
+        memory.assert_growth_below(MAX_GROWTH);
 
         drop(sockets);
         until(&mut monitor, "S", |reply| reply.contains(" connections=1 "));
@@ -148,7 +157,7 @@ fn unauthenticated_connections_time_out() {
 
     drop(silent);
     // The incident history keeps an entry for each timeout, which pins about 1 KiB of the heap.
-    let slack = 4 * MIB + SILENT * KIB;
+    let slack = MAX_RETAINED + SILENT * KIB;
     memory.assert_released("silent connections", slack);
 }
 
@@ -156,6 +165,7 @@ fn unauthenticated_connections_time_out() {
 #[test]
 fn silent_connections_are_evicted_when_full() {
     const LIMIT: u64 = 500;
+    /// The numbers of real clients that connect before and after the silent connections.
     const EARLY: u64 = 10;
     const LATE: u64 = 50;
     /// The number of sockets that the server keeps above its limit.

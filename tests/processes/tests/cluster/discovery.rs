@@ -9,8 +9,8 @@ use std::net::SocketAddr;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// How long a waiting client would take to detect the failure from silence alone.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a waiting client would take to detect the failure from silence alone (Clients 4).
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The client learns the standbys' addresses from the active node.
 #[test]
@@ -37,7 +37,7 @@ fn waiter_fails_over_to_discovered_node() {
 
     let took = paused_at.elapsed();
     println!("granted by another node after {took:?}");
-    assert!(took < IDLE_TIMEOUT, "{took:?}");
+    assert!(took < SILENCE_TIMEOUT, "{took:?}");
     drop(lock);
 }
 
@@ -54,10 +54,8 @@ fn new_client_skips_paused_address() {
         clean_command("unshare", ["--mount", "sh", "-c", script, &hosts, program])
     };
 
-    if !with_hosts_file("true")
-        .status()
-        .is_ok_and(|status| status.success())
-    {
+    let probe = with_hosts_file("true").status();
+    if !probe.is_ok_and(|status| status.success()) {
         return skip("multi-address host name: replacing /etc/hosts needs root");
     }
 
@@ -65,7 +63,9 @@ fn new_client_skips_paused_address() {
     let port = free_address().port();
     let addresses = [1, 2, 3].map(|host| SocketAddr::from(([127, 0, 0, host], port)));
     let mut cluster = Cluster::at(addresses.to_vec(), &[], |_| Vec::new());
-    (0..3).for_each(|index| cluster.start_node(index));
+    for index in 0..addresses.len() {
+        cluster.start_node(index);
+    }
     cluster.until_synced(0);
 
     cluster.node(0).pause();

@@ -4,9 +4,17 @@ use fairlock_processes::history::{FaultWindow, check, now};
 use fairlock_processes::load::Load;
 use fairlock_test_support::{Cluster, fairlock, field, outcome, skip};
 use std::fs;
-use std::io::Write;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+/// The size of the load. It only has to keep the cluster busy.
+const CLIENTS: usize = 2;
+const THREADS: usize = 4;
+
+/// The number of grants that show that the clients are served in one stage of a test. The value is
+/// arbitrary. A history must have at least the grants of all its stages.
+const GRANTS_PER_STAGE: usize = 200;
 
 /// A small tmpfs. Mounting it needs root.
 struct Disk(PathBuf);
@@ -30,10 +38,11 @@ impl Disk {
     /// Grows a file until a write fails.
     fn fill(&self) {
         let mut file = fs::File::create(self.0.join("filler")).expect("create filler");
-        while file.write_all(&[7; 4096]).is_ok() {}
+        // The input is endless, so the copy ends with an error.
+        let _ = io::copy(&mut io::repeat(b'x'), &mut file);
     }
 
-    fn empty(&self) {
+    fn free_space(&self) {
         fs::remove_file(self.0.join("filler")).expect("remove filler");
     }
 
@@ -77,8 +86,8 @@ fn check_failover(inject_fault: impl Fn(&Disk), repair: impl Fn(&Disk)) {
     }
     cluster.until_synced(0);
     let servers = cluster.servers();
-    let load = Load::start(&servers, 2, 4);
-    load.recorder().wait_for_grants(100);
+    let load = Load::start(&servers, CLIENTS, THREADS);
+    load.recorder().wait_for_grants(GRANTS_PER_STAGE);
 
     // Node 1 is next in priority, but cannot persist a new term.
     inject_fault(&disk);
@@ -86,19 +95,19 @@ fn check_failover(inject_fault: impl Fn(&Disk), repair: impl Fn(&Disk)) {
     cluster.kill(0);
     cluster.until(2, |status| field(status, "role") == "active");
     cluster.until_logged(1, "cannot persist term");
-    load.recorder().wait_for_grants(200);
+    load.recorder().wait_for_grants(GRANTS_PER_STAGE);
     assert_eq!(field(&cluster.status(1), "role"), "standby");
 
     // Once node 1 can write again, it preempts node 2.
     repair(&disk);
     cluster.until_synced(1);
-    load.recorder().wait_for_grants(100);
-    check(&load.finish(), &[crash]).assert_valid(300);
+    load.recorder().wait_for_grants(GRANTS_PER_STAGE);
+    check(&load.finish(), &[crash]).assert_valid(3 * GRANTS_PER_STAGE);
 }
 
 #[test]
 fn failover_skips_node_with_full_disk() {
-    check_failover(Disk::fill, Disk::empty);
+    check_failover(Disk::fill, Disk::free_space);
 }
 
 #[test]
@@ -109,7 +118,6 @@ fn failover_skips_node_with_read_only_disk() {
 #[test]
 fn handoff_command_skips_node_that_cannot_write_its_term() {
     let cluster = Cluster::start(3);
-    cluster.until_synced(0);
     // A directory in place of the temporary file fails the write, and needs no root.
     fs::create_dir(cluster.data_dir(1).join("term.tmp")).expect("create directory");
 

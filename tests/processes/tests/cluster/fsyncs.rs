@@ -1,22 +1,23 @@
-//! Fsyncs that strace makes fail.
+//! Fsyncs that strace makes fail. A kill keeps the page cache, so only a failing fsync shows that a
+//! node calls and checks it.
 
 use crate::Mode;
-use crate::journals::attach_strace;
+use crate::strace::Strace;
 use fairlock_test_support::{Cluster, RawClient, binary, clean_command, outcome, skip};
 
-/// A kill keeps the page cache, so only a failing fsync shows that a node calls and checks it.
+/// With `journal_sync = "batch"`, a node acknowledges a grant only after its fsync (Durability 2).
 #[test]
 fn failed_fsync_prevents_grant_with_batch() {
     let cluster = Cluster::start_with(1, &["--journal-sync=batch"]);
     let mut client = RawClient::connect(cluster.address(0));
     client.acquire("A first 600 5");
-    let Some(mut strace) = attach_strace(&cluster, 0, &["--inject=fdatasync:error=EIO"]) else {
+
+    // From here on, every fsync of the journal fails.
+    let Some(_strace) = Strace::attach(cluster.node(0), &["--inject=fdatasync:error=EIO"]) else {
         return skip("failed fsync: needs strace");
     };
 
     let reply = client.request("A k 600 5");
-    drop(cluster);
-    strace.wait().expect("strace ends with the node");
     assert!(reply.starts_with("E A k unavailable"), "{reply}");
 }
 
@@ -33,8 +34,10 @@ fn failed_fsync_stops_raft_node() {
     // A start replaces the log, with one call for the file and one for the directory.
     for call in ["fdatasync", "fsync"] {
         let inject = format!("--inject={call}:error=EIO");
+        // With `-D`, the node is the direct child, so `outcome` waits for its exit.
         let mut command = clean_command("strace", ["-Df", "-o", "/dev/null", &inject]);
         command.arg(binary()).args(cluster.command(1).get_args());
+
         let error = outcome(command).err;
         assert!(error.contains("cannot write `log`"), "{call}: {error}");
     }

@@ -8,60 +8,72 @@ use fairlock_processes::load::{Load, LockQueue};
 use fairlock_test_support::{fairlock, field, outcome};
 use std::time::Duration;
 
+/// The size of the load. It only has to keep the cluster busy.
+const CLIENTS: usize = 3;
+const THREADS: usize = 4;
+
+/// The number of grants that show that the clients are served in one stage of a test. The value is
+/// arbitrary. A history must have at least the grants of all its stages.
+const GRANTS_PER_STAGE: usize = 300;
+
+/// The lease of a lock that is held across the handoffs. It outlasts each of them.
 const LEASE: Duration = Duration::from_secs(20);
+/// The number of requests that wait for that lock at first, and that join them around a handoff.
+const WAITERS: usize = 20;
+const MORE_WAITERS: usize = 10;
 
 in_both_modes!(
     shutdown_preserves_locks_and_queues,
     rolling_restart_does_not_affect_clients,
     higher_priority_node_preempts,
     preemption_can_be_disabled,
-    command_moves_the_role,
+    handoff_command_changes_the_active_node,
 );
 
 fn shutdown_preserves_locks_and_queues(mode: Mode) {
     let mut cluster = mode.start(mode.size_to_survive(2), &[]);
     let servers = cluster.servers();
-    let load = Load::start(&servers, 3, 4).with_python(&servers);
+    let load = Load::start(&servers, CLIENTS, THREADS).with_python(&servers);
     let queue = LockQueue::hold(&servers, "queue", LEASE);
-    queue.enqueue(20);
-    load.recorder().wait_for_grants(300);
+    queue.enqueue(WAITERS);
+    load.recorder().wait_for_grants(GRANTS_PER_STAGE);
 
     // The active node stops twice, and more waiters join the queue on each successor.
     for index in [0, 1] {
         let took = cluster.stop(index);
         println!("node {index} stopped in {took:?}");
-        queue.enqueue(10);
-        load.recorder().wait_for_grants(300);
+        queue.enqueue(MORE_WAITERS);
+        load.recorder().wait_for_grants(GRANTS_PER_STAGE);
         cluster.until(index + 1, |status| field(status, "role") == "active");
     }
 
     let mut history = queue.finish();
     history.extend(load.finish());
-    check(&history, &[]).assert_valid(500);
+    check(&history, &[]).assert_valid(3 * GRANTS_PER_STAGE);
 }
 
 fn rolling_restart_does_not_affect_clients(mode: Mode) {
     let mut cluster = mode.start(3, &[]);
     let servers = cluster.servers();
-    let load = Load::start(&servers, 3, 4).with_python(&servers);
+    let load = Load::start(&servers, CLIENTS, THREADS).with_python(&servers);
     let queue = LockQueue::hold(&servers, "queue", LEASE);
-    queue.enqueue(10);
+    queue.enqueue(WAITERS);
 
     // The standbys restart first, and the active node last.
     for index in [2, 1, 0] {
-        load.recorder().wait_for_grants(150);
+        load.recorder().wait_for_grants(GRANTS_PER_STAGE);
         cluster.stop(index);
-        load.recorder().wait_for_grants(150);
+        load.recorder().wait_for_grants(GRANTS_PER_STAGE);
         cluster.start_node(index);
-        queue.enqueue(5);
+        queue.enqueue(MORE_WAITERS);
         // Node 0 becomes active again, and the others rejoin as standbys.
         cluster.until_synced(0);
     }
-    load.recorder().wait_for_grants(150);
+    load.recorder().wait_for_grants(GRANTS_PER_STAGE);
 
     let mut history = queue.finish();
     history.extend(load.finish());
-    check(&history, &[]).assert_valid(800);
+    check(&history, &[]).assert_valid(7 * GRANTS_PER_STAGE);
 }
 
 fn higher_priority_node_preempts(mode: Mode) {
@@ -71,22 +83,25 @@ fn higher_priority_node_preempts(mode: Mode) {
     cluster.until_synced(1);
 
     // The clients start while node 1 is active.
-    let load = Load::start(&servers, 3, 4);
+    let load = Load::start(&servers, CLIENTS, THREADS);
     let queue = LockQueue::hold(&servers, "queue", LEASE);
-    queue.enqueue(20);
-    load.recorder().wait_for_grants(200);
+    queue.enqueue(WAITERS);
+    load.recorder().wait_for_grants(GRANTS_PER_STAGE);
 
     // Node 0 returns and takes over.
     cluster.start_node(0);
     cluster.until_synced(0);
-    load.recorder().wait_for_grants(200);
+    load.recorder().wait_for_grants(GRANTS_PER_STAGE);
 
     let mut history = queue.finish();
     history.extend(load.finish());
-    check(&history, &[]).assert_valid(400);
+    check(&history, &[]).assert_valid(2 * GRANTS_PER_STAGE);
 }
 
 fn preemption_can_be_disabled(mode: Mode) {
+    /// Longer than the preemption delay, which is 2 s by default.
+    const OBSERVATION: Duration = Duration::from_secs(3);
+
     let mut cluster = mode.start(mode.size_to_survive(1), &["--preempt=false"]);
     cluster.stop(0);
     cluster.until_synced(1);
@@ -94,8 +109,7 @@ fn preemption_can_be_disabled(mode: Mode) {
     // Node 0 returns, and remains a standby.
     cluster.start_node(0);
     cluster.until_synced(1);
-    // Longer than the preemption delay, which is 2 s by default.
-    std::thread::sleep(Duration::from_secs(3));
+    std::thread::sleep(OBSERVATION);
     cluster.until_synced(1);
 
     // It still takes over when the active node stops.
@@ -103,10 +117,10 @@ fn preemption_can_be_disabled(mode: Mode) {
     cluster.until(0, |status| field(status, "role") == "active");
 }
 
-fn command_moves_the_role(mode: Mode) {
+fn handoff_command_changes_the_active_node(mode: Mode) {
     let cluster = mode.start(3, &[]);
     let servers = cluster.servers();
-    let load = Load::start(&servers, 3, 4);
+    let load = Load::start(&servers, CLIENTS, THREADS);
     let queue = LockQueue::hold(&servers, "queue", LEASE);
 
     // Runs a command that knows only the address of node 1, whichever node is active.
@@ -118,14 +132,15 @@ fn command_moves_the_role(mode: Mode) {
         outcome.out
     };
 
-    // Without a target, the command chooses the standby with the highest priority. The third round
-    // names the node that is already active.
-    for (target, active) in [(None, 1), (Some(2), 2), (Some(2), 2), (None, 0)] {
-        queue.enqueue(5);
-        load.recorder().wait_for_grants(100);
+    // Hands off to `target`, and checks that the node `active` takes over.
+    let hand_off = |target: Option<usize>, active: usize| {
+        queue.enqueue(MORE_WAITERS);
+        load.recorder().wait_for_grants(GRANTS_PER_STAGE);
 
         let mut arguments = vec!["handoff"];
-        arguments.extend(target.map(|index: usize| servers[index].as_str()));
+        if let Some(target) = target {
+            arguments.push(servers[target].as_str());
+        }
         assert_eq!(run(&arguments), format!("{} is active\n", servers[active]));
         assert_eq!(field(&cluster.status(active), "role"), "active");
 
@@ -133,9 +148,17 @@ fn command_moves_the_role(mode: Mode) {
         let suspended = run(&["status"]).contains("preemption: suspended");
         assert_eq!(suspended, active != 0);
         cluster.until_synced(active);
-    }
+    };
+
+    // Without a target, the command chooses the standby with the highest priority.
+    hand_off(None, 1);
+    // A named target takes over, and naming it again changes nothing.
+    hand_off(Some(2), 2);
+    hand_off(Some(2), 2);
+    // The standby with the highest priority is now node 0.
+    hand_off(None, 0);
 
     let mut history = queue.finish();
     history.extend(load.finish());
-    check(&history, &[]).assert_valid(400);
+    check(&history, &[]).assert_valid(4 * GRANTS_PER_STAGE);
 }

@@ -7,26 +7,40 @@ use fairlock_test_support::{Cluster, Node, field};
 /// Each server could grant the same key, so a client that lists several must use none of them.
 #[test]
 fn independent_servers_grant_nothing() {
-    let nodes = [(); 3].map(|()| Node::ephemeral(&[]));
-    let addresses = Vec::from_iter(nodes.iter().map(|node| node.address().to_string()));
-    let clients = [(); 2].map(|()| Client::new(addresses.clone()).expect("addresses"));
+    const SERVERS: usize = 3;
+    const CLIENTS: usize = 2;
+    /// A client distributes its requests round-robin, so each has several for every server.
+    const KEYS: usize = 20;
 
+    let nodes: Vec<Node> = (0..SERVERS).map(|_| Node::ephemeral(&[])).collect();
+    let addresses: Vec<String> = nodes
+        .iter()
+        .map(|node| node.address().to_string())
+        .collect();
+    let clients: Vec<Client> = (0..CLIENTS)
+        .map(|_| Client::new(addresses.clone()).expect("addresses"))
+        .collect();
+
+    // The clients request the same keys.
     let (sender, results) = std::sync::mpsc::channel();
-    let mut calls = Vec::new();
     for client in &clients {
-        for key in 0..20 {
+        for key in 0..KEYS {
             let sender = sender.clone();
-            let report = move |result| drop(sender.send(result));
-            calls.push(client.acquire(format!("job{key}")).submit(report));
+            client.acquire(format!("job{key}")).submit(move |result| {
+                let _ = sender.send(result);
+            });
         }
     }
 
     // Every call fails with an error that names the servers and the cause.
-    for result in results.iter().take(calls.len()) {
+    for result in results.iter().take(CLIENTS * KEYS) {
         let error = result.expect_err("no cluster to use");
         assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
+
         let message = error.to_string();
-        assert!(addresses.iter().all(|a| message.contains(a)), "{message}");
+        for address in &addresses {
+            assert!(message.contains(address), "{message}");
+        }
         assert!(message.contains("not one cluster"), "{message}");
     }
 }
@@ -40,7 +54,9 @@ fn survivor_without_its_disk_serves_old_and_new_clients() {
     lock.release().block().expect("release");
 
     // Node 2 restarts alone and empty, so it forms a cluster with a new ID.
-    (0..3).for_each(|index| cluster.kill(index));
+    for index in 0..3 {
+        cluster.kill(index);
+    }
     std::fs::remove_dir_all(cluster.data_dir(2)).expect("remove data directory");
     cluster.start_node(2);
     let status = cluster.until(2, |status| field(status, "role") == "active");

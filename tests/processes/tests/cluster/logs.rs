@@ -1,40 +1,51 @@
-//! The debug log.
+//! The debug log must be usable in production: it explains a failover, does not grow with the
+//! traffic, and reveals no secret.
 
 use crate::Mode;
 use fairlock_test_support::{RawClient, TempDir, field};
 use std::time::Duration;
 
-in_both_modes!(debug_log_explains_a_failover);
+/// Part of every secret, so that the test can search the log for all of them.
+const NEEDLE: &str = "needle";
 
-fn debug_log_explains_a_failover(mode: Mode) {
+/// The traffic, which lasts at least three seconds, or twelve heartbeat intervals.
+const REQUEST_PAIRS: usize = 300;
+const PAIR_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A margin for periodic summaries during the traffic. A line for each request would make 600.
+const MAX_ADDED_LINES: usize = 30;
+
+in_both_modes!(debug_log_is_informative_short_and_safe);
+
+fn debug_log_is_informative_short_and_safe(mode: Mode) {
     let dir = TempDir::new("debug-log");
-    let path = dir.join("secret");
-    std::fs::write(&path, "needle-secret").expect("write secret");
-    let secret = format!("--cluster-secret-file={}", path.display());
+    let path = dir.write("secret", &format!("{NEEDLE}-secret"));
+    let secret = format!("--cluster-secret-file={path}");
     let mut cluster = mode.start(3, &[&secret, "--log-level=debug"]);
 
+    // Node 1 takes over.
     cluster.kill(0);
     cluster.until(1, |status| field(status, "role") == "active");
     cluster.until_synced(1);
 
+    // A client sends a password, and a name with a newline and an escape character.
     let mut client = RawClient::connect(cluster.address(1));
-    client.request("H 1 name=worker%0A%1B auth=needle-password");
+    client.request(&format!("H 1 name=worker%0A%1B auth={NEEDLE}-password"));
     let identified = cluster.until_logged(1, "client identified");
-    assert!(identified.contains("worker"));
+    assert!(identified.contains("worker"), "{identified}");
 
-    // Heartbeats, requests and the dials of the failed node add no line each. A line for every
-    // request would make 600, and the limit leaves room only for periodic summaries.
+    // Heartbeats, requests and the dials of the failed node add no line each.
     let before = cluster.log(1).lines().count();
-    for _ in 0..300 {
+    for _ in 0..REQUEST_PAIRS {
         let token = client.acquire("A key 60 -");
         client.request(&format!("R key {token}"));
-        std::thread::sleep(Duration::from_millis(10));
+        std::thread::sleep(PAIR_INTERVAL);
     }
-
     let log = cluster.log(1);
     let added: Vec<_> = log.lines().skip(before).collect();
-    assert!(added.len() < 30, "{added:#?}");
+    assert!(added.len() < MAX_ADDED_LINES, "{added:#?}");
 
+    // The log shows the steps of the failover.
     let mode_events: &[&str] = match mode {
         Mode::Priority => &["persisting term", "replica is synced", "standby accepted"],
         Mode::Raft => &["epoch began", " openraft::"],
@@ -44,7 +55,7 @@ fn debug_log_explains_a_failover(mode: Mode) {
     }
 
     // Secrets and the client's control characters never reach the log.
-    assert!(!log.contains("needle"), "{log}");
+    assert!(!log.contains(NEEDLE), "{log}");
     assert!(
         !log.contains(|c: char| c.is_control() && c != '\n'),
         "{log:?}"

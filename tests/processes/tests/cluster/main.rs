@@ -40,6 +40,7 @@ mod rotation;
 mod stalls;
 #[cfg(target_os = "linux")]
 mod storms;
+mod strace;
 mod upgrade;
 
 use fairlock_processes::history::FaultWindow;
@@ -47,6 +48,7 @@ use fairlock_processes::load::{Load, LockQueue, RETRY_FOR};
 use fairlock_test_support::{Cluster, TIMEOUT};
 use std::time::Duration;
 
+/// The `cluster_mode` of a test.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
     Priority,
@@ -61,6 +63,7 @@ impl Mode {
         }
     }
 
+    /// Starts a cluster, and waits until node 0 is active and the others are synced.
     fn start(self, size: usize, arguments: &[&str]) -> Cluster {
         Cluster::start_with(size, &[&[self.argument()], arguments].concat())
     }
@@ -83,7 +86,7 @@ impl Mode {
         LockQueue::hold_with_retry(servers, key, lease, self.retry_for())
     }
 
-    /// Returns the size of the smallest cluster that still serves after losing that many nodes.
+    /// Returns the size of the smallest cluster that still serves after losing `failures` nodes.
     fn size_to_survive(self, failures: usize) -> usize {
         match self {
             Mode::Priority => failures + 1,

@@ -24,8 +24,12 @@ const NOT_ACQUIRED: i32 = 75;
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Config {
     Plain,
-    /// The options of the nodes, and those that their clients then need.
-    With(&'static str, &'static str),
+    With {
+        /// The extra options of the nodes.
+        node: &'static str,
+        /// The options that their clients then need.
+        client: &'static str,
+    },
     NewPorts,
     /// A single node gets a peer, and a cluster node has none.
     OtherSize,
@@ -35,73 +39,128 @@ enum Config {
 /// The result of restarting a node with a new configuration.
 #[derive(Clone, Copy, Debug)]
 enum Expected {
+    /// The node starts, and the cluster keeps every lock.
     Kept,
     /// The node does not start, and its error contains this advice.
     Refused(&'static str),
 }
 
-const SECRET: Config = With("--secret-file=old", "--secret-file=old");
-const NEW_SECRET: Config = With("--secret-file=new", "--secret-file=new");
-const CLUSTER_SECRET: Config = With("--cluster-secret-file=new", "");
-const USERS: Config = With(
-    "--users-file=users --cluster-secret-file=new",
-    "--secret-file=login",
-);
-const TLS: Config = With(
-    "--tls-cert=server.pem --tls-key=server.key --tls-ca=ca.pem",
-    "--ca-file=ca.pem",
-);
-const NEW_CA: Config = With(
-    "--tls-cert=stranger.pem --tls-key=stranger.key --tls-ca=other-ca.pem",
-    "--ca-file=other-ca.pem",
-);
-const TUNED: Config = With(
-    "--journal-sync=batch --max-lease=60 --failure-timeout=2",
-    "",
-);
+const SECRET: Config = With {
+    node: "--secret-file=old",
+    client: "--secret-file=old",
+};
+const NEW_SECRET: Config = With {
+    node: "--secret-file=new",
+    client: "--secret-file=new",
+};
+const CLUSTER_SECRET: Config = With {
+    node: "--cluster-secret-file=new",
+    client: "",
+};
+const USERS: Config = With {
+    node: "--users-file=users --cluster-secret-file=new",
+    client: "--secret-file=login",
+};
+const TLS: Config = With {
+    node: "--tls-cert=server.pem --tls-key=server.key --tls-ca=ca.pem",
+    client: "--ca-file=ca.pem",
+};
+const NEW_CA: Config = With {
+    node: "--tls-cert=stranger.pem --tls-key=stranger.key --tls-ca=other-ca.pem",
+    client: "--ca-file=other-ca.pem",
+};
+const TUNED: Config = With {
+    node: "--journal-sync=batch --max-lease=60 --failure-timeout=2",
+    client: "",
+};
 
 const RECOVER: Expected = Refused("`fairlock recover");
 const LIST_ITSELF: Expected = Refused("set both `node` and `peers` to");
 const START_EMPTY: Expected = Refused("an empty directory");
 
-/// The old and the new configuration, and the results for one node, two nodes and Raft mode.
-const CHANGES: [(Config, Config, [Expected; 3]); 12] = [
-    (Plain, SECRET, [Kept; 3]),
-    (SECRET, NEW_SECRET, [Kept; 3]),
-    (SECRET, Plain, [Kept; 3]),
-    (SECRET, USERS, [Kept; 3]),
-    (Plain, CLUSTER_SECRET, [Kept; 3]),
-    (Plain, TLS, [Kept; 3]),
-    (TLS, NEW_CA, [Kept; 3]),
-    (TLS, Plain, [Kept; 3]),
-    (Plain, TUNED, [Kept; 3]),
-    (Plain, NewPorts, [Kept, RECOVER, RECOVER]),
-    (Plain, OtherSize, [Kept, LIST_ITSELF, START_EMPTY]),
-    (Plain, OtherMode, [RECOVER, RECOVER, START_EMPTY]),
+/// A change of configuration, and its result in each kind of cluster.
+struct Change {
+    old: Config,
+    new: Config,
+    one_node: Expected,
+    two_nodes: Expected,
+    raft: Expected,
+}
+
+/// Returns a change that every kind of cluster accepts.
+const fn accepted(old: Config, new: Config) -> Change {
+    Change {
+        old,
+        new,
+        one_node: Kept,
+        two_nodes: Kept,
+        raft: Kept,
+    }
+}
+
+const CHANGES: &[Change] = &[
+    accepted(Plain, SECRET),
+    accepted(SECRET, NEW_SECRET),
+    accepted(SECRET, Plain),
+    accepted(SECRET, USERS),
+    accepted(Plain, CLUSTER_SECRET),
+    accepted(Plain, TLS),
+    accepted(TLS, NEW_CA),
+    accepted(TLS, Plain),
+    accepted(Plain, TUNED),
+    Change {
+        old: Plain,
+        new: NewPorts,
+        one_node: Kept,
+        two_nodes: RECOVER,
+        raft: RECOVER,
+    },
+    Change {
+        old: Plain,
+        new: OtherSize,
+        one_node: Kept,
+        two_nodes: LIST_ITSELF,
+        raft: START_EMPTY,
+    },
+    Change {
+        old: Plain,
+        new: OtherMode,
+        one_node: RECOVER,
+        two_nodes: RECOVER,
+        raft: START_EMPTY,
+    },
 ];
 
 #[test]
-fn one_node() {
-    try_changes(Mode::Priority, 1);
+fn changes_lose_no_lock_with_one_node() {
+    try_changes(Mode::Priority, 1, |change| change.one_node);
 }
 
 #[test]
-fn two_nodes() {
-    try_changes(Mode::Priority, 2);
+fn changes_lose_no_lock_with_two_nodes() {
+    try_changes(Mode::Priority, 2, |change| change.two_nodes);
 }
 
 #[test]
-fn raft() {
-    try_changes(Mode::Raft, 3);
+fn changes_lose_no_lock_in_raft_mode() {
+    try_changes(Mode::Raft, 3, |change| change.raft);
 }
 
-/// Tries all `CHANGES`. The cluster's size, from 1 to 3, also selects the column of results.
-fn try_changes(mode: Mode, size: usize) {
-    // The trials mostly wait, so several run at a time.
-    for changes in CHANGES.chunks(4) {
+/// Tries each of the [`CHANGES`] on its own cluster of `size` nodes.
+fn try_changes(mode: Mode, size: usize, expected: fn(&Change) -> Expected) {
+    /// The trials mostly wait, so several run at a time.
+    const CONCURRENT_TRIALS: usize = 4;
+
+    for changes in CHANGES.chunks(CONCURRENT_TRIALS) {
         thread::scope(|scope| {
-            for &(old, new, expected) in changes {
-                let trial = move || try_change(mode, size, old, new, expected[size - 1]);
+            for change in changes {
+                let Change { old, new, .. } = *change;
+                let trial = move || match expected(change) {
+                    Kept => check_accepted(mode, size, old, new),
+                    Refused(advice) => check_refused(mode, size, old, new, advice),
+                };
+
+                // A panic prints the thread's name, which identifies the change.
                 let thread = thread::Builder::new().name(format!("{old:?} to {new:?}"));
                 thread.spawn_scoped(scope, trial).expect("start thread");
             }
@@ -109,25 +168,25 @@ fn try_changes(mode: Mode, size: usize) {
     }
 }
 
-/// Changes a new cluster from `old` to `new`, and checks that it keeps its locks.
-fn try_change(mode: Mode, size: usize, old: Config, new: Config, expected: Expected) {
+/// Checks that a node refuses `new` with `advice`, and that `old` still works afterwards.
+fn check_refused(mode: Mode, size: usize, old: Config, new: Config, advice: &str) {
     let mut hosts = Hosts::start(mode, size, old);
     let last = size - 1;
 
-    // After a refusal, the old configuration still works.
-    if let Refused(advice) = expected {
-        hosts.cluster.stop(last);
-        let refusal = outcome(hosts.serve(last, new));
-        assert!(
-            refusal.code == 1 && refusal.err.contains(advice),
-            "{refusal:?}"
-        );
+    hosts.cluster.stop(last);
+    let refusal = outcome(hosts.serve(last, new));
+    assert_eq!(refusal.code, 1, "{refusal:?}");
+    assert!(refusal.err.contains(advice), "{refusal:?}");
 
-        hosts.start_node(last, old);
-        hosts.acquire(old, "midway");
-        hosts.assert_held(old);
-        return;
-    }
+    hosts.start_node(last, old);
+    hosts.acquire(old, "midway");
+    hosts.assert_held(old);
+}
+
+/// Changes a new cluster from `old` to `new`, and checks that it keeps its locks.
+fn check_accepted(mode: Mode, size: usize, old: Config, new: Config) {
+    let mut hosts = Hosts::start(mode, size, old);
+    let last = size - 1;
 
     // The last node changes first, and a lock is acquired while the configurations differ.
     if size > 1 {
@@ -156,7 +215,9 @@ fn undoing_a_change_keeps_locks(mode: Mode) {
     hosts.outlast_discovery();
 
     // Every node restarts with the old secret.
-    (0..size).for_each(|index| hosts.restart(index, SECRET));
+    for index in 0..size {
+        hosts.restart(index, SECRET);
+    }
     hosts.assert_held(SECRET);
 }
 
@@ -202,7 +263,9 @@ impl Hosts {
             new_addresses: (0..size).map(|_| free_address().to_string()).collect(),
             dir,
         };
-        (0..size).for_each(|index| hosts.start_node(index, config));
+        for index in 0..size {
+            hosts.start_node(index, config);
+        }
 
         // Use the command, because a raw connection would lack the secret and TLS.
         let mut watch = Process::start(hosts.client(config, &["status", "--json", "--watch"]));
@@ -224,41 +287,41 @@ impl Hosts {
         }
     }
 
+    /// Returns the `peers` list of `config`. With fewer than two entries, the node gets none.
+    fn peers(&self, config: Config) -> Vec<String> {
+        let addresses = self.addresses(config);
+        match config {
+            // `serve` sets a mode only with peers, so a single node gets one for that change too.
+            OtherSize | OtherMode if addresses.len() == 1 => {
+                vec![addresses[0].clone(), self.new_addresses[0].clone()]
+            }
+            OtherSize => Vec::new(),
+            _ => addresses,
+        }
+    }
+
     /// Returns the command that starts a node with `config`.
     fn serve(&self, index: usize, config: Config) -> Command {
-        let mut peers = self.addresses(config);
-        let node = peers[index].clone();
-        match config {
-            OtherSize | OtherMode if peers.len() == 1 => peers.push(self.new_addresses[0].clone()),
-            OtherSize => peers.clear(),
-            _ => {}
-        }
-
-        let mode = match (config, self.mode) {
-            (OtherMode, Mode::Priority) => Mode::Raft,
-            (OtherMode, Mode::Raft) => Mode::Priority,
-            (_, mode) => mode,
-        };
-
-        let mut command = fairlock(["serve", "--listen", &node]);
+        let node = self.addresses(config)[index].clone();
+        let discovery_timeout = format!("--discovery-timeout={}", DISCOVERY_TIMEOUT.as_secs());
+        let mut command = fairlock(["serve", "--listen", &node, &discovery_timeout]);
         command
-            .arg(format!(
-                "--discovery-timeout={}",
-                DISCOVERY_TIMEOUT.as_secs()
-            ))
             .current_dir(self.dir.path())
             .env_remove("STATE_DIRECTORY")
             .env("XDG_STATE_HOME", self.cluster.data_dir(index));
+
+        let peers = self.peers(config);
         if peers.len() > 1 {
-            command.args([
-                mode.argument(),
-                "--node",
-                &node,
-                "--peers",
-                &peers.join(","),
-            ]);
+            let mode = match (config, self.mode) {
+                (OtherMode, Mode::Priority) => Mode::Raft,
+                (OtherMode, Mode::Raft) => Mode::Priority,
+                (_, mode) => mode,
+            };
+            command.arg(mode.argument());
+            command.args(["--node", &node, "--peers", &peers.join(",")]);
         }
-        if let With(options, _) = config {
+
+        if let With { node: options, .. } = config {
             command.args(options.split_whitespace());
         }
         command
@@ -288,13 +351,17 @@ impl Hosts {
         command
             .current_dir(self.dir.path())
             .env("FAIRLOCK_SERVERS", self.addresses(config).join(","));
-        if let With(_, options) = config {
+        if let With {
+            client: options, ..
+        } = config
+        {
             command.args(options.split_whitespace());
         }
         command
     }
 
     fn acquire(&self, config: Config, key: &str) {
+        // The lease outlasts the test, and the retries outlast `DISCOVERY_TIMEOUT`.
         let arguments = ["acquire", "--lease=1h", "--retry-for=15", key];
         let grant = outcome(self.client(config, &arguments));
         assert_eq!(grant.code, 0, "{grant:?}");
