@@ -2,7 +2,7 @@
 
 use fairlock::__internal::Block;
 use fairlock::{Client, ErrorKind};
-use fairlock_test_support::{Cluster, Node, field};
+use fairlock_test_support::{Cluster, Node, TIMEOUT, field};
 
 /// Each server could grant the same key, so a client that lists several must use none of them.
 #[test]
@@ -33,7 +33,8 @@ fn independent_servers_grant_nothing() {
     }
 
     // Every call fails with an error that names the servers and the cause.
-    for result in results.iter().take(CLIENTS * KEYS) {
+    for _ in 0..CLIENTS * KEYS {
+        let result = results.recv_timeout(TIMEOUT).expect("acquire completes");
         let error = result.expect_err("no cluster to use");
         assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
 

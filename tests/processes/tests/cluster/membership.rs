@@ -1,6 +1,6 @@
 //! Peers that a node must reject: with a wrong secret, a conflicting list, or malformed traffic.
 
-use fairlock_test_support::{Cluster, RawClient, TempDir, fairlock, field, outcome};
+use fairlock_test_support::{Cluster, RawClient, TempDir, clean_command, fairlock, field, outcome};
 use std::ffi::OsStr;
 use std::io::{Read, Write};
 use std::process::Command;
@@ -15,9 +15,7 @@ fn with_option(command: &Command, option: &str, value: &str) -> Command {
     let position = arguments.iter().position(|argument| *argument == option);
     arguments[position.expect("the command has the option") + 1] = OsStr::new(value);
 
-    let mut changed = Command::new(command.get_program());
-    changed.args(arguments);
-    changed
+    clean_command(command.get_program(), arguments)
 }
 
 /// Asserts that a rejected node does not serve, long after its discovery timeout.
