@@ -66,20 +66,17 @@ struct Command<'a> {
 
 fn main() {
     let mut contexts: HashMap<String, Context> = HashMap::new();
-    report("ready");
+    print_line("ready");
 
     for line in std::io::stdin().lock().lines().map_while(Result::ok) {
-        let mut words = line.split(' ');
-        let run_id = words.next().unwrap_or_default().to_owned();
-        let command = Command {
-            verb: words.next().unwrap_or_default(),
-            op: words.next().unwrap_or_default(),
-            arguments: words.collect(),
-        };
+        let (run_id, command) = line.split_once(' ').expect("a run ID and a command");
+        let run_id = run_id.to_owned();
+        let command = Command::parse(command);
 
         if command.verb == "end" {
-            // Close the client so that it stops reconnecting.
-            if let Some(client) = contexts.remove(&run_id).and_then(|context| context.client) {
+            let context = contexts.remove(&run_id);
+            if let Some(client) = context.and_then(|context| context.client) {
+                // Close the client so that it stops reconnecting.
                 client.close().submit(|_| ());
             }
             continue;
@@ -97,54 +94,29 @@ impl Context {
     fn execute(&mut self, command: &Command<'_>) {
         let report = self.reporter(command.op);
         if let Some(word) = command.unknown_option() {
-            return report(&format!("unknown option {word}"));
+            report(&format!("unknown option {word}"));
+            return;
         }
 
         match command.verb {
+            // The client and its process.
             "open" => self.open(command),
-            "acquire" | "acquire_all" | "attach" | "campaign" | "enter_scope" => {
-                self.acquire(command)
+            "close" => {
+                let close = self.client().close();
+                self.run(command.op, close, |()| "closed".to_owned());
             }
-            "try" => self.run_acquire(self.client().try_acquire(command.key()), command),
+            "exit" => std::process::exit(0),
             "cancel" => {
                 if let Some(call) = self.calls.get(command.op) {
                     call.cancel();
                 }
             }
-            "release" => {
-                let release = self.lock(command).release();
-                self.run(command.op, release, |held| format!("released {held}"));
+
+            // Calls that take a key.
+            "acquire" | "acquire_all" | "attach" | "campaign" | "enter_scope" => {
+                self.acquire(command)
             }
-            "renew" => {
-                let lock = self.lock(command);
-                let call = match command.time("lease") {
-                    Some(lease) => lock.renew_for(lease),
-                    None => lock.renew(),
-                };
-                self.run(command.op, call, |()| "renewed".to_owned());
-            }
-            "wait_lost" => {
-                let call = self.lock(command).wait_lost();
-                self.run(command.op, call, |end| format!("ended {end}"));
-            }
-            "remaining" => {
-                let remaining = self.lock(command).remaining();
-                report(&format!("remaining {}", remaining.as_millis()));
-            }
-            "held" => report(&format!("held {}", self.lock(command).is_held())),
-            "exit_scope" => {
-                let finish = self.take(command).finish();
-                self.run(command.op, finish, |()| "exited".to_owned());
-            }
-            "check" => report(&format_check(self.lock(command).check())),
-            "detach" => {
-                let token = self.lock(command).detach();
-                report(&format!("token {token}"));
-            }
-            "token" => {
-                let token = self.lock(command).token_for(command.arguments[1]);
-                report(&format!("token {}", token.expect("a key of the set")));
-            }
+            "try" => self.run_acquire(self.client().try_acquire(command.key()), command),
             "locked" => {
                 let call = self.client().locked(command.key());
                 self.run(command.op, call, |locked| format!("locked {locked}"));
@@ -161,23 +133,59 @@ impl Context {
                 let mut observer = self.client().election(command.key()).observe();
                 let observe = async move {
                     loop {
-                        report(&format_leader(observer.recv().await?));
+                        let leader = observer.recv().await?;
+                        report(&format_leader(leader));
                     }
                 };
+                // The loop ends only with an error, so there is no value to format.
                 self.run(command.op, observe, |()| String::new());
+            }
+
+            // Calls on a granted lock.
+            "release" => {
+                let release = self.lock(command).release();
+                self.run(command.op, release, |held| format!("released {held}"));
+            }
+            "renew" => {
+                let lock = self.lock(command);
+                let call = match command.time("lease") {
+                    Some(lease) => lock.renew_for(lease),
+                    None => lock.renew(),
+                };
+                self.run(command.op, call, |()| "renewed".to_owned());
+            }
+            "wait_lost" => {
+                let call = self.lock(command).wait_lost();
+                self.run(command.op, call, |end| format!("ended {end}"));
+            }
+            "detach" => {
+                let token = self.lock(command).detach();
+                report(&format!("token {token}"));
+            }
+
+            // The local state of a granted lock.
+            "remaining" => {
+                let remaining = self.lock(command).remaining();
+                report(&format!("remaining {}", remaining.as_millis()));
+            }
+            "held" => report(&format!("held {}", self.lock(command).is_held())),
+            "check" => report(&format_check(self.lock(command).check())),
+            "token" => {
+                let token = self.lock(command).token_for(command.arguments[1]);
+                report(&format!("token {}", token.expect("a key of the set")));
+            }
+
+            // The end of a lock's scope.
+            "exit_scope" => {
+                let finish = self.take(command).finish();
+                self.run(command.op, finish, |()| "exited".to_owned());
             }
             "fail_scope" => {
                 // A scope that returns early drops its lock.
-                let scope = |_lock: Arc<Lock>| -> Result<(), &'static str> { Err("scope") };
-                if let Err(error) = scope(self.take(command)) {
-                    report(&format!("error {error}"));
-                }
+                drop(self.take(command));
+                report("error scope");
             }
-            "close" => {
-                let close = self.client().close();
-                self.run(command.op, close, |()| "closed".to_owned());
-            }
-            "exit" => std::process::exit(0),
+
             other => report(&format!("unknown verb {other}")),
         }
     }
@@ -283,16 +291,28 @@ impl Context {
         }
 
         let acquire = acquire.on_lost(self.loss_reporter(command.op));
-        let granted = self.granted(command.op);
-        self.run(command.op, acquire, move |lock| granted(lock.into()));
+        let locks = self.locks.clone();
+        let op = command.op.to_owned();
+        self.run(command.op, acquire, move |lock: T| {
+            let lock: Option<Lock> = lock.into();
+            let text = format_grant(lock.as_ref());
+
+            // Store the lock before the result is reported, because the next command may use it.
+            if let Some(lock) = lock {
+                let mut locks = locks.lock().expect("mutex poisoned");
+                locks.insert(op, Arc::new(lock));
+            }
+            text
+        });
     }
 
-    /// Awaits a call on a new thread and reports its result.
+    /// Awaits a call on a new thread and reports its result. `on_success` returns the text to
+    /// report for a value.
     fn run<T>(
         &mut self,
         op: &str,
         call: impl IntoFuture<Output = Result<T, Error>> + Send + 'static,
-        format_value: impl FnOnce(T) -> String + Send + 'static,
+        on_success: impl FnOnce(T) -> String + Send + 'static,
     ) {
         let report = self.reporter(op);
         let (sender, receiver) = std::sync::mpsc::channel();
@@ -301,17 +321,17 @@ impl Context {
                 thread: thread::current(),
                 cancelled: AtomicBool::new(false),
             });
-            let _ = sender.send(handle.clone());
+            sender.send(handle.clone()).expect("receiver is waiting");
+
             match handle.block_on(call.into_future()) {
-                Some(Ok(value)) => report(&format_value(value)),
+                Some(Ok(value)) => report(&on_success(value)),
                 Some(Err(error)) => report(&format_error(&error)),
                 None => report("error cancelled"),
             }
         });
 
-        if let Ok(call) = receiver.recv() {
-            self.calls.insert(op.to_owned(), call);
-        }
+        let handle = receiver.recv().expect("thread sends its handle");
+        self.calls.insert(op.to_owned(), handle);
     }
 
     fn client(&self) -> &Client {
@@ -335,27 +355,12 @@ impl Context {
     /// Returns a function that reports a result of `op`.
     fn reporter(&self, op: &str) -> impl Fn(&str) + Send + Sync + use<> {
         let prefix = format!("{} {op}", self.run_id);
-        move |text| report(&format!("{prefix} {text}"))
+        move |text| print_line(&format!("{prefix} {text}"))
     }
 
     fn loss_reporter(&self, op: &str) -> impl FnOnce(LostReason) + Send + use<> {
         let report = self.reporter(op);
         move |reason| report(&format!("lost {reason}"))
-    }
-
-    /// Returns a function that stores the lock of `op`, and formats the result.
-    fn granted(&self, op: &str) -> impl FnOnce(Option<Lock>) -> String + Send + use<> {
-        let locks = self.locks.clone();
-        let op = op.to_owned();
-        move |lock| match lock {
-            Some(lock) => {
-                let text = format!("granted {} {}", encode(lock.key_bytes()), lock.token());
-                let mut locks = locks.lock().expect("mutex poisoned");
-                locks.insert(op, Arc::new(lock));
-                text
-            }
-            None => "none".to_owned(),
-        }
     }
 }
 
@@ -392,7 +397,18 @@ impl Wake for Call {
     }
 }
 
-impl Command<'_> {
+impl<'a> Command<'a> {
+    fn parse(text: &'a str) -> Self {
+        let mut words = text.split(' ');
+        let verb = words.next().unwrap_or_default();
+        let op = words.next().unwrap_or_default();
+        Command {
+            verb,
+            op,
+            arguments: words.collect(),
+        }
+    }
+
     fn key(&self) -> Vec<u8> {
         decode(self.arguments[0])
     }
@@ -420,8 +436,9 @@ impl Command<'_> {
     }
 
     fn option(&self, name: &str) -> Option<&str> {
-        let mut all = std::iter::once(self.op).chain(self.arguments.iter().copied());
-        all.find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
+        self.arguments
+            .iter()
+            .find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
     }
 
     /// Parses an option given in milliseconds.
@@ -431,9 +448,16 @@ impl Command<'_> {
     }
 }
 
-fn report(line: &str) {
+fn print_line(line: &str) {
     // A write fails only if the runner has exited, which also closes stdin.
     let _ = writeln!(std::io::stdout().lock(), "{line}");
+}
+
+fn format_grant(lock: Option<&Lock>) -> String {
+    match lock {
+        Some(lock) => format!("granted {} {}", encode(lock.key_bytes()), lock.token()),
+        None => "none".to_owned(),
+    }
 }
 
 fn format_check(result: Result<(), Error>) -> String {
@@ -448,52 +472,44 @@ fn format_leader(leader: Option<Leader>) -> String {
 }
 
 fn format_error(error: &Error) -> String {
-    let kind = match error.kind() {
-        ErrorKind::WaitTimeout => match error.holder() {
-            None => "wait_timeout",
-            Some(holder) => {
-                let name = String::from_utf8_lossy(holder.name.as_deref().unwrap_or_default());
-                let age = holder.age.as_millis();
-                let position = error.position().unwrap_or(0);
-                return format!(
-                    "error wait_timeout {} {name} {age} {position}",
-                    holder.key()
-                );
-            }
-        },
-        ErrorKind::ConnectionFailed => "connection_failed",
-        ErrorKind::InvalidArgument => "invalid_argument",
-        ErrorKind::Refused { .. } => {
-            return format!("error refused {}", error.code().unwrap_or_default());
-        }
-        ErrorKind::LockLost { reason } => return format!("error lock_lost {reason}"),
-        ErrorKind::ReleaseUnconfirmed => "release_unconfirmed",
-        ErrorKind::Closed => "closed",
-        ErrorKind::Forked => "forked",
-        ErrorKind::Cancelled => "cancelled",
-        other => return format!("error {other:?}"),
+    let description = match error.kind() {
+        ErrorKind::WaitTimeout => format_wait_timeout(error),
+        ErrorKind::Refused { .. } => format!("refused {}", error.code().unwrap_or_default()),
+        ErrorKind::LockLost { reason } => format!("lock_lost {reason}"),
+        ErrorKind::ConnectionFailed => "connection_failed".to_owned(),
+        ErrorKind::InvalidArgument => "invalid_argument".to_owned(),
+        ErrorKind::ReleaseUnconfirmed => "release_unconfirmed".to_owned(),
+        ErrorKind::Closed => "closed".to_owned(),
+        ErrorKind::Forked => "forked".to_owned(),
+        ErrorKind::Cancelled => "cancelled".to_owned(),
+        other => format!("{other:?}"),
+    };
+    format!("error {description}")
+}
+
+fn format_wait_timeout(error: &Error) -> String {
+    let Some(holder) = error.holder() else {
+        return "wait_timeout".to_owned();
     };
 
-    format!("error {kind}")
+    let name = String::from_utf8_lossy(holder.name.as_deref().unwrap_or_default());
+    let age = holder.age.as_millis();
+    let position = error.position().unwrap_or(0);
+    format!("wait_timeout {} {name} {age} {position}", holder.key())
 }
 
 /// Decodes percent escapes.
 fn decode(text: &str) -> Vec<u8> {
     let mut out = Vec::new();
-    let mut bytes = text.bytes();
-    while let Some(byte) = bytes.next() {
-        let mut digit = || {
-            let digit = bytes
-                .next()
-                .map(char::from)
-                .and_then(|digit| digit.to_digit(16));
-            digit.expect("valid escape")
-        };
-        out.push(match byte {
-            b'%' => (digit() << 4 | digit()) as u8,
-            byte => byte,
-        });
+    let mut rest = text;
+    while let Some((plain, escape)) = rest.split_once('%') {
+        let (digits, after) = escape.split_at(2);
+        out.extend_from_slice(plain.as_bytes());
+        out.push(u8::from_str_radix(digits, 16).expect("valid escape"));
+        rest = after;
     }
+
+    out.extend_from_slice(rest.as_bytes());
     out
 }
 

@@ -15,10 +15,14 @@ use std::time::{Duration, Instant};
 /// Maximum time to wait for a driver to print `ready`.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The driver process is no longer running.
+#[derive(Debug)]
+pub(crate) struct Exited;
+
 /// Controls the client under test. The runner's own tests use a fake implementation.
 pub(crate) trait Driver {
-    /// Routes the results of a run to `events`. Returns false if the driver has exited.
-    fn attach(&self, run_id: u64, events: Sender<Event>) -> bool;
+    /// Routes the results of a run to `events`.
+    fn attach(&self, run_id: u64, events: Sender<Event>) -> Result<(), Exited>;
     /// Sends one command line.
     fn send(&self, run_id: u64, command: &str);
     /// Stops or continues the driver, with all its runs.
@@ -35,12 +39,14 @@ pub(crate) struct DriverProcess {
     shared: Arc<Shared>,
 }
 
+/// The state that the threads reading the driver's output also use.
 #[derive(Debug, Default)]
 struct Shared {
     /// The event channel of each run. `None` after the process has exited.
     runs: Mutex<Option<HashMap<u64, Sender<Event>>>>,
     /// Set when the driver prints `ready` or exits.
-    ready: (Mutex<bool>, Condvar),
+    ready: Mutex<bool>,
+    ready_changed: Condvar,
     stderr: Mutex<String>,
 }
 
@@ -56,17 +62,23 @@ impl DriverProcess {
         let output = child.stdout.take().expect("stdio is piped");
         let stderr = child.stderr.take().expect("stdio is piped");
 
-        let shared = Arc::new(Shared::default());
-        *shared.runs.lock().expect("mutex poisoned") = Some(HashMap::new());
+        let shared = Arc::new(Shared {
+            runs: Mutex::new(Some(HashMap::new())),
+            ..Shared::default()
+        });
 
-        let reader = shared.clone();
-        let collector = thread::spawn(move || reader.collect_stderr(stderr));
-        let reader = shared.clone();
-        thread::spawn(move || {
-            reader.route_results(BufReader::new(output));
-            // `notify_exit` reports the whole of stderr.
-            let _ = collector.join();
-            reader.notify_exit();
+        let stderr_reader = thread::spawn({
+            let shared = shared.clone();
+            move || shared.collect_stderr(stderr)
+        });
+        thread::spawn({
+            let shared = shared.clone();
+            move || {
+                shared.route_results(BufReader::new(output));
+                // `notify_exit` reports the whole of stderr.
+                let _ = stderr_reader.join();
+                shared.notify_exit();
+            }
         });
 
         shared.wait_until_ready();
@@ -83,10 +95,11 @@ impl DriverProcess {
 }
 
 impl Driver for DriverProcess {
-    fn attach(&self, run_id: u64, events: Sender<Event>) -> bool {
+    fn attach(&self, run_id: u64, events: Sender<Event>) -> Result<(), Exited> {
         let mut runs = self.shared.runs.lock().expect("mutex poisoned");
-        runs.as_mut()
-            .is_some_and(|runs| runs.insert(run_id, events).is_none())
+        let runs = runs.as_mut().ok_or(Exited)?;
+        runs.insert(run_id, events);
+        Ok(())
     }
 
     fn send(&self, run_id: u64, command: &str) {
@@ -122,41 +135,49 @@ impl Shared {
     ///
     /// A timeout is not an error here, because the scenario then fails to create its client.
     fn wait_until_ready(&self) {
-        let (ready, changed) = &self.ready;
-        let guard = ready.lock().expect("mutex poisoned");
-        let waited = changed.wait_timeout_while(guard, STARTUP_TIMEOUT, |ready| !*ready);
+        let guard = self.ready.lock().expect("mutex poisoned");
+        let waited = self
+            .ready_changed
+            .wait_timeout_while(guard, STARTUP_TIMEOUT, |ready| !*ready);
         drop(waited.expect("mutex poisoned"));
     }
 
     fn set_ready(&self) {
-        let (ready, changed) = &self.ready;
-        *ready.lock().expect("mutex poisoned") = true;
-        changed.notify_all();
+        *self.ready.lock().expect("mutex poisoned") = true;
+        self.ready_changed.notify_all();
     }
 
-    /// Forwards each line `RUN_ID OP TEXT` to its run, until the driver closes its stdout.
+    /// Handles the driver's output until it closes its stdout.
     fn route_results(&self, output: impl BufRead) {
         for line in output.lines().map_while(Result::ok) {
-            let at = Instant::now();
             if line == "ready" {
                 self.set_ready();
-                continue;
+            } else {
+                self.route_result(&line);
             }
+        }
+    }
 
-            let runs = self.runs.lock().expect("mutex poisoned");
-            let mut words = line.splitn(3, ' ');
-            let run_id: Option<u64> = words.next().and_then(|word| word.parse().ok());
-            let op = words.next();
-            let text = words.next();
-            let events = run_id.and_then(|run_id| runs.as_ref()?.get(&run_id));
+    /// Forwards a line `RUN_ID OP TEXT` to its run. Drops any other output, and the results of runs
+    /// that have finished.
+    fn route_result(&self, line: &str) {
+        let at = Instant::now();
 
-            if let (Some(events), Some(op), Some(text)) = (events, op, text) {
-                let kind = EventKind::Result {
-                    op: op.to_owned(),
-                    text: text.to_owned(),
-                };
-                let _ = events.send(Event { at, kind });
-            }
+        let words: Vec<&str> = line.splitn(3, ' ').collect();
+        let [run_id, op, text] = words[..] else {
+            return;
+        };
+        let Ok(run_id) = run_id.parse::<u64>() else {
+            return;
+        };
+
+        let runs = self.runs.lock().expect("mutex poisoned");
+        if let Some(events) = runs.as_ref().and_then(|runs| runs.get(&run_id)) {
+            let kind = EventKind::Result {
+                op: op.to_owned(),
+                text: text.to_owned(),
+            };
+            let _ = events.send(Event { at, kind });
         }
     }
 

@@ -11,13 +11,13 @@ mod stream;
 
 use clap::Parser;
 use driver::DriverProcess;
-use executor::{Outcome, execute};
+use executor::{Failure, Outcome, execute};
 use load::LoadMonitor;
 use scenario::Scenario;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -88,11 +88,17 @@ impl Run<'_> {
     fn execute(&mut self, pool: &DriverPool) {
         let start = Instant::now();
         let outcome = pool.execute(self.scenario, self.language);
+
+        let runner_starved = pool.load.stalled_since(start);
         // A lagging step is the only sign that the driver was starved and this process was not.
-        let starved =
-            pool.load.stalled_since(start) || (outcome.lagged && load::cpu_pressure_is_high());
-        self.inconclusive = outcome.is_inconclusive(starved);
+        let driver_starved = outcome.lagged && load::cpu_pressure_is_high();
+        self.inconclusive = outcome.is_inconclusive(runner_starved || driver_starved);
         self.outcome = Some(outcome);
+    }
+
+    /// Returns the failure of the latest attempt.
+    fn failure(&self) -> Option<&Failure> {
+        self.outcome.as_ref()?.failure.as_ref()
     }
 }
 
@@ -170,19 +176,17 @@ fn rerun_inconclusive(runs: &mut [Run<'_>], pool: &DriverPool) {
     let mut confirmed_failures: Vec<&str> = Vec::new();
     for run in runs {
         let name = run.scenario.name.as_str();
-        for _ in 0..MAX_RERUNS {
-            if run.inconclusive && !confirmed_failures.contains(&name) {
-                report::rerun(run);
-                run.reruns += 1;
-                run.execute(pool);
-            }
+        if confirmed_failures.contains(&name) {
+            continue;
         }
 
-        if run
-            .outcome
-            .as_ref()
-            .is_some_and(|outcome| outcome.failure.is_some())
-        {
+        while run.inconclusive && run.reruns < MAX_RERUNS {
+            report::rerun(run);
+            run.reruns += 1;
+            run.execute(pool);
+        }
+
+        if run.failure().is_some() {
             confirmed_failures.push(name);
         }
     }
@@ -263,7 +267,7 @@ impl DriverPool {
         match self.driver(scenario, language) {
             Ok(driver) => execute(scenario, &*driver, run_id, self.slack),
             Err(reason) => Outcome {
-                failure: Some(executor::Failure {
+                failure: Some(Failure {
                     step: 0,
                     reason,
                     late: false,
@@ -298,13 +302,15 @@ impl DriverPool {
 
 /// Executes the runs in order, on `jobs` threads.
 fn run_all(runs: &mut [Run<'_>], pool: &DriverPool, jobs: usize) {
-    let next = AtomicUsize::new(0);
-    let slots: Vec<Mutex<&mut Run<'_>>> = runs.iter_mut().map(Mutex::new).collect();
+    let queue = Mutex::new(runs.iter_mut());
+    // The mutex is unlocked before the run starts.
+    let next_run = || queue.lock().expect("mutex poisoned").next();
+
     thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             scope.spawn(|| {
-                while let Some(slot) = slots.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    slot.lock().expect("each slot has one worker").execute(pool);
+                while let Some(run) = next_run() {
+                    run.execute(pool);
                 }
             });
         }

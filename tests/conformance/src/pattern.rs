@@ -4,11 +4,15 @@
 //! requests.
 
 use std::collections::HashMap;
+use std::fmt;
+use std::ops::RangeInclusive;
+
+/// A client ID is 128 bits, in hexadecimal.
+const CLIENT_ID_DIGITS: usize = 32;
 
 /// A pattern for a request line or driver result.
 #[derive(Debug)]
 pub(crate) struct Pattern {
-    text: String,
     fields: Vec<Field>,
 }
 
@@ -17,7 +21,7 @@ enum Field {
     Literal(String),
     Any,
     Rest,
-    Range(f64, f64),
+    Range(RangeInclusive<f64>),
     Tag {
         name: String,
         attempt: Attempt,
@@ -33,132 +37,151 @@ enum Attempt {
     Any,
 }
 
+impl Attempt {
+    fn matches(self, actual: u32) -> bool {
+        self == Attempt::Any || self == Attempt::Number(actual)
+    }
+}
+
+/// A request's tag: `#NUMBER` for attempt 0, and otherwise `#NUMBER.ATTEMPT`.
+#[derive(Clone, Copy, Debug)]
+struct Tag {
+    number: u64,
+    attempt: u32,
+}
+
+impl Tag {
+    fn parse(word: &str) -> Option<Tag> {
+        let (number, attempt) = split_attempt(word.strip_prefix('#')?);
+        Some(Tag {
+            number: number.parse().ok()?,
+            attempt: attempt.parse().ok()?,
+        })
+    }
+}
+
+impl fmt::Display for Tag {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.attempt {
+            0 => write!(f, "#{}", self.number),
+            attempt => write!(f, "#{}.{attempt}", self.number),
+        }
+    }
+}
+
 /// The tags and client ID captured so far.
 #[derive(Debug, Default)]
 pub(crate) struct Bindings {
-    tags: HashMap<String, u64>,
-    last_attempt: HashMap<String, u32>,
-    last_tag: Option<String>,
+    /// The tag that each variable matched last. Only its attempt can change.
+    tags: HashMap<String, Tag>,
+    last_tag: Option<Tag>,
     id: Option<String>,
 }
 
 impl Pattern {
     pub(crate) fn parse(text: &str) -> Result<Pattern, String> {
         Ok(Pattern {
-            text: text.to_owned(),
             fields: text.split(' ').map(field).collect::<Result<_, _>>()?,
         })
     }
 
-    /// Returns the source text.
-    pub(crate) fn text(&self) -> &str {
-        &self.text
-    }
-
-    /// Returns whether `line` matches. Updates `bindings` only if it does.
-    pub(crate) fn matches(&self, line: &str, bindings: &mut Bindings) -> bool {
+    /// Returns the values that the variables would take, or `None` if `line` does not match.
+    pub(crate) fn captures(&self, line: &str, bindings: &Bindings) -> Option<Captures> {
+        let words: Vec<&str> = line.split(' ').collect();
         let mut captures = Vec::new();
-        let mut words = line.split(' ');
-        for field in &self.fields {
+        for (index, field) in self.fields.iter().enumerate() {
             if matches!(field, Field::Rest) {
-                words.by_ref().for_each(drop);
-                break;
+                return Some(Captures(captures));
             }
-            let Some(word) = words.next() else {
-                return false;
-            };
-            if !field.matches(word, bindings, &mut captures) {
-                return false;
+
+            let word = words.get(index)?;
+            if !field.matches(word, bindings) {
+                return None;
             }
-        }
-        if words.next().is_some() {
-            return false;
+            captures.extend(field.capture(word));
         }
 
-        for capture in captures {
-            bindings.bind(capture);
-        }
-        true
+        (words.len() == self.fields.len()).then_some(Captures(captures))
     }
 }
 
-/// A value to bind if the whole line matches.
+/// The tags and client ID of a matching line, for [`Bindings::bind`].
+pub(crate) struct Captures(Vec<Capture>);
+
 enum Capture {
+    /// `name` is `None` for `#?`.
     Tag {
         name: Option<String>,
-        number: u64,
-        attempt: u32,
+        tag: Tag,
     },
     Id(String),
 }
 
 impl Field {
-    fn matches(&self, word: &str, bindings: &Bindings, captures: &mut Vec<Capture>) -> bool {
+    fn matches(&self, word: &str, bindings: &Bindings) -> bool {
         match self {
             Field::Literal(text) => text == word,
             Field::Any => !word.is_empty(),
             Field::Rest => true,
-            Field::Range(from, to) => word
+            Field::Range(range) => word
                 .parse::<f64>()
-                .is_ok_and(|number| (*from..=*to).contains(&number)),
-            Field::AnyTag => {
-                let Some((number, attempt)) = tag(word) else {
-                    return false;
-                };
-                captures.push(Capture::Tag {
-                    name: None,
-                    number,
-                    attempt,
-                });
-                true
-            }
-            Field::Tag { name, attempt } => {
-                let Some((number, actual)) = tag(word) else {
-                    return false;
-                };
+                .is_ok_and(|number| range.contains(&number)),
+            Field::AnyTag => Tag::parse(word).is_some(),
+            Field::Tag { name, attempt } => Tag::parse(word).is_some_and(|tag| {
+                bindings.allows_tag(name, tag.number) && attempt.matches(tag.attempt)
+            }),
+            Field::Id(prefix) => word
+                .strip_prefix(prefix.as_str())
+                .is_some_and(|id| is_client_id(id) && bindings.allows_id(id)),
+        }
+    }
 
-                // A variable keeps its number, and no two variables share one.
-                let consistent = match bindings.tags.get(name) {
-                    Some(known) => *known == number,
-                    None => !bindings.tags.values().any(|other| *other == number),
-                };
-                captures.push(Capture::Tag {
-                    name: Some(name.clone()),
-                    number,
-                    attempt: actual,
-                });
-
-                consistent && (*attempt == Attempt::Any || *attempt == Attempt::Number(actual))
-            }
+    /// Returns the value that this field captures from a matching word, if it captures any.
+    fn capture(&self, word: &str) -> Option<Capture> {
+        match self {
+            Field::AnyTag => Some(Capture::Tag {
+                name: None,
+                tag: Tag::parse(word)?,
+            }),
+            Field::Tag { name, .. } => Some(Capture::Tag {
+                name: Some(name.clone()),
+                tag: Tag::parse(word)?,
+            }),
             Field::Id(prefix) => {
-                let Some(id) = word.strip_prefix(prefix.as_str()) else {
-                    return false;
-                };
-                captures.push(Capture::Id(id.to_owned()));
-
-                let well_formed = id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
-                well_formed && bindings.id.as_ref().is_none_or(|known| known == id)
+                let id = word.strip_prefix(prefix.as_str())?;
+                Some(Capture::Id(id.to_owned()))
             }
+            Field::Literal(_) | Field::Any | Field::Rest | Field::Range(_) => None,
         }
     }
 }
 
 impl Bindings {
-    fn bind(&mut self, capture: Capture) {
-        match capture {
-            Capture::Tag {
-                name,
-                number,
-                attempt,
-            } => {
-                self.last_tag = Some(format_tag(number, attempt));
-                if let Some(name) = name {
-                    self.last_attempt.insert(name.clone(), attempt);
-                    self.tags.insert(name, number);
+    pub(crate) fn bind(&mut self, Captures(captures): Captures) {
+        for capture in captures {
+            match capture {
+                Capture::Tag { name, tag } => {
+                    self.last_tag = Some(tag);
+                    if let Some(name) = name {
+                        self.tags.insert(name, tag);
+                    }
                 }
+                Capture::Id(id) => self.id = Some(id),
             }
-            Capture::Id(id) => self.id = Some(id),
         }
+    }
+
+    /// A variable keeps its number, and no two variables share one.
+    fn allows_tag(&self, name: &str, number: u64) -> bool {
+        match self.tags.get(name) {
+            Some(known) => known.number == number,
+            None => self.tags.values().all(|other| other.number != number),
+        }
+    }
+
+    /// The client keeps its ID.
+    fn allows_id(&self, id: &str) -> bool {
+        self.id.as_ref().is_none_or(|known| known == id)
     }
 
     /// Replaces tag variables with their values. `#1.?` uses the last matched attempt, and `#?` the
@@ -166,16 +189,16 @@ impl Bindings {
     pub(crate) fn substitute(&self, line: &str) -> Result<String, String> {
         let mut out = String::new();
         let mut rest = line;
-        while let Some(at) = rest.find('#') {
-            out.push_str(&rest[..at]);
-            let end = rest[at + 1..]
-                .find(|c: char| !(c.is_ascii_alphanumeric() || c == '.' || c == '?'))
-                .map_or(rest.len(), |length| at + 1 + length);
-            match &rest[at + 1..end] {
+        while let Some((before, variable)) = rest.split_once('#') {
+            let length = variable.find(|c| !is_tag_character(c));
+            let (name, after) = variable.split_at(length.unwrap_or(variable.len()));
+
+            out.push_str(before);
+            match name {
                 "" => out.push('#'),
                 name => out.push_str(&self.tag_for(name)?),
             }
-            rest = &rest[end..];
+            rest = after;
         }
 
         out.push_str(rest);
@@ -187,25 +210,23 @@ impl Bindings {
             return Ok(format!("#{literal}"));
         }
         if name == "?" {
-            return self
-                .last_tag
-                .clone()
-                .ok_or_else(|| "no tag has been matched yet".to_owned());
+            let tag = self.last_tag.ok_or("no tag has been matched yet")?;
+            return Ok(tag.to_string());
         }
 
-        let (name, attempt) = name.split_once('.').unwrap_or((name, "0"));
-        let number = self
+        let (name, attempt) = split_attempt(name);
+        let known = self
             .tags
             .get(name)
             .ok_or_else(|| format!("tag #{name} is unbound"))?;
         let attempt = match attempt {
-            "?" => self.last_attempt.get(name).copied().unwrap_or(0),
+            "?" => known.attempt,
             attempt => attempt
                 .parse()
                 .map_err(|_| format!("invalid attempt number: {attempt}"))?,
         };
 
-        Ok(format_tag(*number, attempt))
+        Ok(Tag { attempt, ..*known }.to_string())
     }
 
     /// Replaces bound tags and the client ID with their variable names, for failure messages.
@@ -218,8 +239,8 @@ impl Bindings {
     }
 
     fn normalize_word(&self, word: &str) -> String {
-        if let Some((number, attempt)) = tag(word) {
-            return match self.tags.iter().find(|(_, known)| **known == number) {
+        if let Some(Tag { number, attempt }) = Tag::parse(word) {
+            return match self.tags.iter().find(|(_, known)| known.number == number) {
                 Some((name, _)) if attempt == 0 => format!("#{name}"),
                 Some((name, _)) => format!("#{name}.{attempt}"),
                 None => word.to_owned(),
@@ -233,26 +254,22 @@ impl Bindings {
     }
 }
 
-fn format_tag(number: u64, attempt: u32) -> String {
-    match attempt {
-        0 => format!("#{number}"),
-        attempt => format!("#{number}.{attempt}"),
-    }
+fn is_client_id(text: &str) -> bool {
+    text.len() == CLIENT_ID_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Parses `#NUMBER` or `#NUMBER.ATTEMPT`.
-fn tag(word: &str) -> Option<(u64, u32)> {
-    let text = word.strip_prefix('#')?;
-    match text.split_once('.') {
-        None => Some((text.parse().ok()?, 0)),
-        Some((number, attempt)) => Some((number.parse().ok()?, attempt.parse().ok()?)),
-    }
+/// Splits `7.2` into the number or variable, and the attempt, which defaults to 0.
+fn split_attempt(tag: &str) -> (&str, &str) {
+    tag.split_once('.').unwrap_or((tag, "0"))
 }
 
 /// Distinguishes a tag variable from a key such as `#-`.
 fn is_tag_name(name: &str) -> bool {
-    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'.' || byte == b'?';
-    !name.is_empty() && name.bytes().all(allowed)
+    !name.is_empty() && name.chars().all(is_tag_character)
+}
+
+fn is_tag_character(character: char) -> bool {
+    character.is_ascii_alphanumeric() || character == '.' || character == '?'
 }
 
 fn field(text: &str) -> Result<Field, String> {
@@ -267,7 +284,7 @@ fn field(text: &str) -> Result<Field, String> {
         if tag == "?" {
             return Ok(Field::AnyTag);
         }
-        let (name, attempt) = tag.split_once('.').unwrap_or((tag, "0"));
+        let (name, attempt) = split_attempt(tag);
         let attempt = match attempt {
             "?" => Attempt::Any,
             number => Attempt::Number(number.parse().map_err(|_| format!("invalid tag: {text}"))?),
@@ -285,7 +302,7 @@ fn field(text: &str) -> Result<Field, String> {
     if let Some((from, to)) = text.split_once("..")
         && let (Ok(from), Ok(to)) = (from.parse(), to.parse())
     {
-        return Ok(Field::Range(from, to));
+        return Ok(Field::Range(from..=to));
     }
 
     Ok(Field::Literal(text.to_owned()))
@@ -295,23 +312,37 @@ fn field(text: &str) -> Result<Field, String> {
 mod tests {
     use super::*;
 
-    fn matches(pattern: &str, line: &str, bindings: &mut Bindings) -> bool {
-        Pattern::parse(pattern)
-            .expect("valid pattern")
-            .matches(line, bindings)
+    fn captures(pattern: &str, line: &str, bindings: &Bindings) -> Option<Captures> {
+        let pattern = Pattern::parse(pattern).expect("valid pattern");
+        pattern.captures(line, bindings)
+    }
+
+    fn matches(pattern: &str, line: &str, bindings: &Bindings) -> bool {
+        captures(pattern, line, bindings).is_some()
+    }
+
+    /// Asserts that the line matches, and binds the pattern's variables.
+    #[track_caller]
+    fn bind(pattern: &str, line: &str, bindings: &mut Bindings) {
+        let captures = captures(pattern, line, bindings).expect("line should match");
+        bindings.bind(captures);
     }
 
     #[test]
     fn matches_fields() {
-        let bindings = &mut Bindings::default();
+        let bindings = &Bindings::default();
+
+        // The number of fields must agree.
         assert!(matches("A k 30 0", "A k 30 0", bindings));
         assert!(!matches("A k 30 0", "A k 30", bindings));
         assert!(!matches("A k 30", "A k 30 0", bindings));
 
+        // A range matches only the numbers within it.
         assert!(matches("A k 30 4.5..5", "A k 30 4.831", bindings));
         assert!(!matches("A k 30 4.5..5", "A k 30 5.1", bindings));
         assert!(!matches("A k 30 4.5..5", "A k 30 -", bindings));
 
+        // `...` matches all remaining fields, and `*` matches one.
         assert!(matches("H 1 ...", "H 1 id=x name=y", bindings));
         assert!(matches("K k 1 *", "K k 1 30", bindings));
     }
@@ -321,15 +352,15 @@ mod tests {
         let bindings = &mut Bindings::default();
 
         // `#1` binds to 7. After that, it matches no other number, and no other variable matches 7.
-        assert!(matches("A k #1", "A k #7", bindings));
-        assert!(matches("A k #1.1", "A k #7.1", bindings));
+        bind("A k #1", "A k #7", bindings);
+        bind("A k #1.1", "A k #7.1", bindings);
         assert!(!matches("A k #1.1", "A k #7.2", bindings));
         assert!(!matches("A k #1", "A k #8", bindings));
         assert!(!matches("A k #2", "A k #7", bindings));
 
         // `?` matches any attempt, or any tag.
-        assert!(matches("A k #2.?", "A k #8.3", bindings));
-        assert!(matches("R k #?", "R k #9", bindings));
+        bind("A k #2.?", "A k #8.3", bindings);
+        bind("R k #?", "R k #9", bindings);
 
         // Replies use the bound values.
         assert_eq!(bindings.substitute("A k 1 #1").as_deref(), Ok("A k 1 #7"));
@@ -338,32 +369,37 @@ mod tests {
             Ok("A k 1 #7.4\nT k #8.3\n")
         );
         assert_eq!(bindings.substitute("R k ok #?").as_deref(), Ok("R k ok #9"));
+
+        // A reply can have a literal tag, but no unbound variable.
         assert_eq!(
             bindings.substitute("R k ok #raw77").as_deref(),
             Ok("R k ok #77")
+        );
+        assert_eq!(
+            bindings.substitute("R k ok #5"),
+            Err("tag #5 is unbound".to_owned())
         );
 
         // `#-` is a key rather than a variable.
         assert_eq!(bindings.substitute("A #- 1 #1").as_deref(), Ok("A #- 1 #7"));
         assert!(matches("A #- #1", "A #- #7", bindings));
 
-        assert_eq!(
-            bindings.substitute("R k ok #5"),
-            Err("tag #5 is unbound".to_owned())
-        );
+        // Failure messages show the variable in place of its number.
         assert_eq!(bindings.normalize("A k #8.3"), "A k #2.3");
     }
 
     #[test]
     fn client_id_binds_once() {
         let bindings = &mut Bindings::default();
-        let one = "0123456789abcdef0123456789abcdef";
-        let two = "f123456789abcdef0123456789abcdef";
+        let hello = "H 1 id=0123456789abcdef0123456789abcdef";
+        let other_hello = "H 1 id=f123456789abcdef0123456789abcdef";
 
+        // A malformed ID does not match, even while the variable is unbound.
         assert!(!matches("H 1 id=<id>", "H 1 id=12", bindings));
-        assert!(matches("H 1 id=<id>", &format!("H 1 id={one}"), bindings));
-        assert!(matches("H 1 id=<id>", &format!("H 1 id={one}"), bindings));
-        assert!(!matches("H 1 id=<id>", &format!("H 1 id={two}"), bindings));
-        assert_eq!(bindings.normalize(&format!("H 1 id={one}")), "H 1 id=<id>");
+
+        bind("H 1 id=<id>", hello, bindings);
+        assert!(matches("H 1 id=<id>", hello, bindings));
+        assert!(!matches("H 1 id=<id>", other_hello, bindings));
+        assert_eq!(bindings.normalize(hello), "H 1 id=<id>");
     }
 }

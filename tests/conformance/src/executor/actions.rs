@@ -11,6 +11,21 @@ use std::collections::{BTreeMap, VecDeque};
 use std::thread;
 use std::time::Instant;
 
+/// The operation under which the driver reports the result of `open`.
+const OPEN_OP: &str = "c";
+
+impl Node {
+    fn setting(&self, key: &str) -> Option<&str> {
+        self.settings.get(key).map(String::as_str)
+    }
+
+    /// Returns whether the node accepts connections and completes handshakes automatically.
+    fn is_up(&self) -> bool {
+        let accepts = !matches!(self.setting("listener"), Some("closed" | "reset"));
+        accepts && self.setting("hello").is_none()
+    }
+}
+
 impl Executor<'_> {
     /// Creates the node if it is new, and adds `settings` to its earlier ones.
     pub(super) fn set_node(
@@ -21,21 +36,7 @@ impl Executor<'_> {
         let node = match self.matching_nodes(name).as_slice() {
             [node] => *node,
             [_, ..] => return Err(Failed(format!("ambiguous node {name}"))),
-            [] => {
-                let address = self
-                    .server
-                    .add_node()
-                    .map_err(|error| Failed(error.to_string()))?;
-                self.nodes.push(Node {
-                    name: name.to_owned(),
-                    address,
-                    settings: BTreeMap::new(),
-                    accepted: 0,
-                    handshakes: 0,
-                    connects: VecDeque::new(),
-                });
-                self.nodes.len() - 1
-            }
+            [] => self.add_node(name)?,
         };
 
         self.nodes[node].settings.extend(settings.clone());
@@ -44,88 +45,88 @@ impl Executor<'_> {
             .configure(node, behaviour)
             .map_err(|error| Failed(format!("node {name}: {error}")))?;
 
-        self.last = Instant::now();
+        self.last_step_at = Instant::now();
         Ok(())
     }
 
+    /// Creates a node without settings, and returns its index.
+    fn add_node(&mut self, name: &str) -> Result<usize, StepError> {
+        let address = self
+            .server
+            .add_node()
+            .map_err(|error| Failed(error.to_string()))?;
+        self.nodes.push(Node {
+            name: name.to_owned(),
+            address,
+            settings: BTreeMap::new(),
+            accepted: 0,
+            handshakes: 0,
+            connects: VecDeque::new(),
+        });
+        Ok(self.nodes.len() - 1)
+    }
+
     /// Translates a node's settings for the mock server.
-    pub(super) fn behaviour(&self, node: usize) -> Result<Behaviour, StepError> {
+    fn behaviour(&self, node: usize) -> Result<Behaviour, StepError> {
         let node = &self.nodes[node];
-        let setting = |key: &str, default: &str| {
-            let value = node.settings.get(key).map_or(default, String::as_str);
-            self.expand_addresses(value)
-        };
 
-        let own_address = format!("{{{}}}", node.name);
-        let role = setting("role", "active");
-        let cluster = node.settings.get("cluster");
-        let cluster = cluster.map_or_else(String::new, |id| format!(" cluster={id:0>16}"));
-        let accepting_hello = format!(
-            "H 1 role={role} node={} active={} peers={} server=test{cluster}",
-            self.expand_addresses(&own_address),
-            setting("active", if role == "active" { &own_address } else { "-" }),
-            setting("peers", &own_address),
-        );
-
-        let hello = match node.settings.get("hello").map(String::as_str) {
-            Some("manual") => None,
-            Some(code) => Some(format!("E H - {code} rejected by the mock server")),
-            None => Some(accepting_hello),
-        };
-
-        let is_manual = |key| {
-            node.settings
-                .get(key)
-                .is_some_and(|value| value == "manual")
-        };
-        let listener = match node.settings.get("listener").map(String::as_str) {
+        let listener = match node.setting("listener") {
             None | Some("open") => ListenerMode::Open,
             Some("reset") => ListenerMode::Reset,
             Some("closed") => ListenerMode::Closed,
             Some(other) => return Err(Failed(format!("unknown listener mode {other}"))),
         };
+        let tls = node
+            .setting("tls")
+            .map(|name| self.certificates().server_config(name));
+
+        let hello = match node.setting("hello") {
+            Some("manual") => None,
+            Some(code) => Some(format!("E H - {code} rejected by the mock server")),
+            None => Some(self.accepting_hello(node)),
+        };
+        let auto = self.expand_addresses(node.setting("auto").unwrap_or_default());
 
         Ok(Behaviour {
             listener,
-            tls: node
-                .settings
-                .get("tls")
-                .map(|name| self.certificates().server_config(name)),
+            tls,
             hello,
-            pings: !is_manual("pings"),
-            verifications: !is_manual("verifications"),
-            ignore_resets: setting("resets", "") == "ignore",
-            auto_replies: self.auto_replies(&setting("auto", ""))?,
+            pings: node.setting("pings") != Some("manual"),
+            verifications: node.setting("verifications") != Some("manual"),
+            ignore_resets: node.setting("resets") == Some("ignore"),
+            auto_replies: parse_auto_replies(&auto)?,
         })
+    }
+
+    /// Returns the reply that accepts a handshake. By default, it describes a single active node.
+    fn accepting_hello(&self, node: &Node) -> String {
+        let address = node.address.to_string();
+        let role = node.setting("role").unwrap_or("active");
+        let default_active = if role == "active" {
+            address.as_str()
+        } else {
+            "-"
+        };
+        let active = node.setting("active").unwrap_or(default_active);
+        let peers = node.setting("peers").unwrap_or(&address);
+
+        // A cluster ID has 16 hexadecimal digits, and scenarios omit the leading zeros.
+        let cluster = match node.setting("cluster") {
+            Some(id) => format!(" cluster={id:0>16}"),
+            None => String::new(),
+        };
+
+        self.expand_addresses(&format!(
+            "H 1 role={role} node={address} active={active} peers={peers} server=test{cluster}"
+        ))
     }
 
     fn certificates(&self) -> &Certificates {
         self.certificates.get_or_init(Certificates::new)
     }
 
-    /// Parses a list such as `R:ok,K:ignore,A:redirect:ADDRESS`.
-    pub(super) fn auto_replies(&self, text: &str) -> Result<Vec<(char, AutoReply)>, StepError> {
-        let rules = text.split(',').filter(|rule| !rule.is_empty());
-        rules
-            .map(|rule| {
-                let (opcode, reply) = rule.split_once(':').unwrap_or((rule, ""));
-                let opcode = opcode
-                    .chars()
-                    .next()
-                    .ok_or_else(|| Failed(format!("auto={text}")))?;
-                let reply = match reply.split_once(':') {
-                    Some(("redirect", address)) => AutoReply::Redirect(address.to_owned()),
-                    Some(("error", code)) => AutoReply::Error(code.to_owned()),
-                    _ if reply == "ignore" => AutoReply::Ignore,
-                    _ => AutoReply::Status(reply.to_owned()),
-                };
-                Ok((opcode, reply))
-            })
-            .collect()
-    }
-
-    /// Replaces each `{name}` with that node's address.
-    pub(super) fn expand_addresses(&self, text: &str) -> String {
+    /// Replaces each `{name}` with that node's address, or with `name` if it is not a node.
+    fn expand_addresses(&self, text: &str) -> String {
         let mut out = String::new();
         let mut rest = text;
         while let Some((before, name)) = rest.split_once('{') {
@@ -154,12 +155,26 @@ impl Executor<'_> {
             .map(|name| self.server_address(name))
             .collect::<Result<_, _>>()?;
 
-        // Strip the host from `localhost:a`.
-        let nodes: Vec<&str> = nodes
-            .iter()
-            .map(|name| name.rsplit(':').next().unwrap_or(name))
-            .collect();
+        let servers = servers.join(",");
+        let options = self.client_options(options);
+        self.send_command(&format!("open {OPEN_OP} servers={servers} {options}"));
 
+        let opened = Pattern::parse("open").expect("valid pattern");
+        self.expect_result(OPEN_OP, &opened, Instant::now() + STEP_TIMEOUT)?;
+
+        if wait {
+            // Strip the host from `localhost:a`.
+            let names: Vec<&str> = nodes
+                .iter()
+                .map(|name| name.rsplit(':').next().unwrap_or(name))
+                .collect();
+            self.wait_for_handshakes(&names)?;
+        }
+        Ok(())
+    }
+
+    /// Completes the path of `ca_file=`, and supplies a default for `name=`.
+    fn client_options(&self, options: &[String]) -> String {
         let mut options = options.join(" ");
         if options.contains("ca_file=") {
             let directory = self.certificates().directory().display();
@@ -168,51 +183,42 @@ impl Executor<'_> {
         if !options.contains("name=") {
             options.push_str(" name=conformance");
         }
-
-        self.send_command(&format!(
-            "open c servers={} {}",
-            servers.join(","),
-            options.trim()
-        ));
-        let opened = Pattern::parse("open").expect("valid pattern");
-        self.expect_result("c", &opened, Instant::now() + STEP_TIMEOUT)?;
-
-        if wait {
-            self.wait_for_handshakes(&nodes)?;
-        }
-        Ok(())
+        options.trim().to_owned()
     }
 
     /// Waits until the client has connected to each of `nodes` that is up.
     fn wait_for_handshakes(&mut self, nodes: &[&str]) -> Result<(), StepError> {
-        // A client with a single address opens two connections to it.
-        let connections_per_node = if nodes.len() == 1 { 2 } else { 1 };
         let deadline = Instant::now() + STEP_TIMEOUT + self.slack;
-        let missing = |this: &Self| {
-            nodes.iter().any(|name| {
-                let node = this.nodes.iter().find(|node| node.name == *name);
-                node.is_some_and(|node| this.is_up(node) && node.handshakes < connections_per_node)
-            })
-        };
-        while missing(self) {
-            if !self.recv_event(deadline)? {
+        while !self.has_all_handshakes(nodes) {
+            let Some(event) = self.recv_event(deadline)? else {
                 return Err(Failed("timed out waiting for handshakes".to_owned()));
-            }
+            };
+            self.record_event(event)?;
         }
 
-        // Keep the connect events of discovered peers, because the scenario may expect them.
+        // Consume these connections. Those to discovered peers stay queued, because the scenario
+        // may expect them.
         for name in nodes {
             let node = self.node(name)?;
             self.nodes[node].connects.clear();
         }
 
         thread::sleep(HANDSHAKE_DELAY);
-        self.last = Instant::now();
+        self.last_step_at = Instant::now();
         Ok(())
     }
 
+    fn has_all_handshakes(&self, names: &[&str]) -> bool {
+        // A client with a single address opens two connections to it.
+        let connections_per_node = if names.len() == 1 { 2 } else { 1 };
+        self.nodes
+            .iter()
+            .filter(|node| names.contains(&node.name.as_str()) && node.is_up())
+            .all(|node| node.handshakes >= connections_per_node)
+    }
+
     /// Converts `a` or `localhost:a` to an address for the client.
-    pub(super) fn server_address(&self, name: &str) -> Result<String, StepError> {
+    fn server_address(&self, name: &str) -> Result<String, StepError> {
         match name.split_once(':') {
             None => Ok(self.nodes[self.node(name)?].address.to_string()),
             Some((host, name)) => {
@@ -222,15 +228,7 @@ impl Executor<'_> {
         }
     }
 
-    /// Returns whether the node accepts connections and completes handshakes automatically.
-    pub(super) fn is_up(&self, node: &Node) -> bool {
-        let is =
-            |key: &str, value: &str| node.settings.get(key).is_some_and(|actual| actual == value);
-        !is("listener", "closed")
-            && !is("listener", "reset")
-            && !node.settings.contains_key("hello")
-    }
-
+    /// Sends `text`, after replacing its node names and tag variables.
     pub(super) fn send(&mut self, to: &Selector, text: &str) -> Result<(), StepError> {
         let connection = self.resolve_connection(to)?;
         let text = self
@@ -239,13 +237,14 @@ impl Executor<'_> {
             .map_err(Failed)?;
 
         self.server.send(connection, &scenario::bytes(&text));
-        self.last = Instant::now();
+        self.last_step_at = Instant::now();
         Ok(())
     }
 
+    /// Closes one connection, or for a wildcard all those that the server has not closed yet.
     pub(super) fn disconnect(&mut self, to: &Selector, mode: CloseMode) -> Result<(), StepError> {
         let connections = if to.is_wildcard() {
-            self.recv_ready_events()?;
+            self.record_ready_events()?;
             let mut all = self.candidates(to)?;
             all.retain(|index| !self.connections[*index].closed_by_server);
             all
@@ -259,10 +258,34 @@ impl Executor<'_> {
                 CloseMode::Reset => self.server.reset(connection),
                 CloseMode::HalfClose => self.server.half_close(connection),
             }
-            self.connections[connection].closed_by_server |= mode != CloseMode::HalfClose;
+
+            // After a half-close, the scenario still sees the client disconnect.
+            if mode != CloseMode::HalfClose {
+                self.connections[connection].closed_by_server = true;
+            }
         }
 
-        self.last = Instant::now();
+        self.last_step_at = Instant::now();
         Ok(())
     }
+}
+
+/// Parses a list such as `R:ok,K:ignore,A:redirect:ADDRESS` into opcodes and their replies.
+fn parse_auto_replies(text: &str) -> Result<Vec<(char, AutoReply)>, StepError> {
+    let mut rules = Vec::new();
+    for rule in text.split(',').filter(|rule| !rule.is_empty()) {
+        let (opcode, reply) = rule.split_once(':').unwrap_or((rule, ""));
+        let Some(opcode) = opcode.chars().next() else {
+            return Err(Failed(format!("missing opcode in auto={text}")));
+        };
+
+        let reply = match reply.split_once(':') {
+            Some(("redirect", address)) => AutoReply::Redirect(address.to_owned()),
+            Some(("error", code)) => AutoReply::Error(code.to_owned()),
+            _ if reply == "ignore" => AutoReply::Ignore,
+            _ => AutoReply::Status(reply.to_owned()),
+        };
+        rules.push((opcode, reply));
+    }
+    Ok(rules)
 }

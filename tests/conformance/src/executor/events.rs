@@ -1,93 +1,88 @@
 //! Sorts incoming events into queues.
 
 use super::StepError::Failed;
-use super::{ConnectionState, Executor, Item, StepError};
+use super::{ConnectionState, Executor, Item, StepError, Timed};
 use crate::pattern::Pattern;
-use crate::server::EventKind;
-use std::collections::VecDeque;
+use crate::server::{Event, EventKind};
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::Instant;
 
 impl Executor<'_> {
-    /// Receives and queues one event. Returns false on timeout.
-    pub(super) fn recv_event(&mut self, deadline: Instant) -> Result<bool, StepError> {
+    /// Returns the next event, or `None` if none arrives before `deadline`.
+    pub(super) fn recv_event(&self, deadline: Instant) -> Result<Option<Event>, StepError> {
         if let Some(reason) = &self.driver_exit {
             return Err(Failed(format!("driver exited: {reason}")));
         }
 
-        let event = match self
-            .events
-            .recv_timeout(deadline.saturating_duration_since(Instant::now()))
-        {
-            Ok(event) => event,
-            Err(RecvTimeoutError::Timeout) => return Ok(false),
-            Err(RecvTimeoutError::Disconnected) => {
-                return Err(Failed("event channel closed".to_owned()));
-            }
-        };
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        match self.events.recv_timeout(timeout) {
+            Ok(event) => Ok(Some(event)),
+            Err(RecvTimeoutError::Timeout) => Ok(None),
+            Err(RecvTimeoutError::Disconnected) => Err(Failed("event channel closed".to_owned())),
+        }
+    }
+
+    /// Queues an event for later steps, or counts it. Fails on a malformed handshake.
+    pub(super) fn record_event(&mut self, Event { at, kind }: Event) -> Result<(), StepError> {
         self.first_event.get_or_insert_with(Instant::now);
 
-        match event.kind {
+        match kind {
             EventKind::Connected { node, connection } => {
                 self.nodes[node].accepted += 1;
-                self.nodes[node].connects.push_back(event.at);
+                self.nodes[node].connects.push_back(at);
                 if let Some(connection) = connection {
                     self.connection_mut(connection).node = node;
                 }
             }
             EventKind::Hello { connection, line } => {
                 let expected = Pattern::parse("H 1 id=<id> ...").expect("valid pattern");
-                if !expected.matches(&line, &mut self.bindings) {
+                let Some(captures) = expected.captures(&line, &self.bindings) else {
                     return Err(Failed(format!("malformed handshake: {line}")));
-                }
+                };
+                self.bindings.bind(captures);
 
                 let node = self.connection_mut(connection).node;
                 self.nodes[node].handshakes += 1;
             }
             EventKind::Line { connection, line } => {
-                self.connection_mut(connection)
-                    .queue
-                    .push_back((event.at, Item::Line(line)));
+                let state = self.connection_mut(connection);
+                let value = Item::Line(line);
+                state.queue.push_back(Timed { at, value });
             }
             EventKind::Disconnected { connection, reset } => {
+                // The reader thread also reports the end of a connection that the scenario closed.
                 let state = self.connection_mut(connection);
                 if !state.closed_by_server {
-                    state
-                        .queue
-                        .push_back((event.at, Item::Disconnected { reset }));
+                    let value = Item::Disconnected { reset };
+                    state.queue.push_back(Timed { at, value });
                 }
             }
             EventKind::Result { op, text } => {
                 self.server.log_line(&format!("result {op} {text}"));
-                self.results
-                    .entry(op)
-                    .or_default()
-                    .push_back((event.at, text));
+                let queue = self.results.entry(op).or_default();
+                queue.push_back(Timed { at, value: text });
             }
             EventKind::DriverExited { .. } if self.expects_exit => {}
             EventKind::DriverExited { reason } => self.driver_exit = Some(reason),
         }
 
-        Ok(true)
+        Ok(())
     }
 
-    /// Queues the events that have already arrived.
-    pub(super) fn recv_ready_events(&mut self) -> Result<(), StepError> {
-        while self.recv_event(Instant::now())? {}
+    /// Records the events that have already arrived.
+    pub(super) fn record_ready_events(&mut self) -> Result<(), StepError> {
+        while let Some(event) = self.recv_event(Instant::now())? {
+            self.record_event(event)?;
+        }
         Ok(())
     }
 
     /// Returns a connection's state. Events can mention connections out of order, so this also
     /// creates the state of all those with a lower index. Their `node` is a placeholder until their
     /// `Connected` event arrives.
-    pub(super) fn connection_mut(&mut self, connection: usize) -> &mut ConnectionState {
+    fn connection_mut(&mut self, connection: usize) -> &mut ConnectionState {
         while self.connections.len() <= connection {
-            self.connections.push(ConnectionState {
-                node: 0,
-                label: None,
-                queue: VecDeque::new(),
-                closed_by_server: false,
-            });
+            self.connections.push(ConnectionState::default());
         }
         &mut self.connections[connection]
     }
@@ -106,14 +101,14 @@ impl Executor<'_> {
                 .get(state.node)
                 .map_or("?", |node| node.name.as_str());
             let label = state.label.as_deref().unwrap_or("?");
-            for (_, item) in &state.queue {
-                unconsumed.push(format!("{node}.{label} {}", self.describe(item)));
+            for item in &state.queue {
+                unconsumed.push(format!("{node}.{label} {}", self.describe(&item.value)));
             }
         }
 
         for (op, queue) in &self.results {
-            for (_, text) in queue {
-                unconsumed.push(format!("result {op} {text}"));
+            for result in queue {
+                unconsumed.push(format!("result {op} {}", result.value));
             }
         }
 

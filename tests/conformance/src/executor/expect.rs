@@ -2,10 +2,17 @@
 
 use super::StepError::Failed;
 use super::{Executor, Item, StepError};
-use crate::pattern::Pattern;
+use crate::pattern::{Captures, Pattern};
 use crate::scenario::Selector;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
+
+/// A queued request that matches a pattern.
+struct MatchingRequest {
+    /// The index in its connection's queue.
+    position: usize,
+    captures: Captures,
+}
 
 impl Executor<'_> {
     /// Waits for a matching request, and returns when it arrived. Unless `unordered` is set, it
@@ -17,31 +24,45 @@ impl Executor<'_> {
         pattern: &Pattern,
         deadline: Instant,
     ) -> Result<Instant, StepError> {
-        let depth = if unordered { usize::MAX } else { 1 };
         loop {
-            for index in self.candidates(selector)? {
-                let mut queue = self.connections[index].queue.iter().take(depth);
-                let found = queue.position(|(_, item)| {
-                    matches!(item, Item::Line(line) if pattern.matches(line, &mut self.bindings))
-                });
-                if let Some(position) = found {
-                    return Ok(self.take(selector, index, position));
+            for connection in self.candidates(selector)? {
+                if let Some(request) = self.find_request(connection, unordered, pattern) {
+                    self.bindings.bind(request.captures);
+                    return Ok(self.consume(selector, connection, request.position));
                 }
-
                 if !unordered {
-                    self.reject_unexpected(selector, index)?;
+                    self.reject_unexpected(selector, connection)?;
                 }
             }
 
-            if !self.recv_event(deadline)? {
-                return Err(Failed(format!(
-                    "no matching request; {}",
-                    self.describe_pending()
-                )));
-            }
+            let Some(event) = self.recv_event(deadline)? else {
+                return Err(self.failure_with_pending("no matching request"));
+            };
+            self.record_event(event)?;
         }
     }
 
+    /// Searches the head of a connection's queue, or all of it if `unordered` is set.
+    fn find_request(
+        &self,
+        connection: usize,
+        unordered: bool,
+        pattern: &Pattern,
+    ) -> Option<MatchingRequest> {
+        let queue = &self.connections[connection].queue;
+        let depth = if unordered { queue.len() } else { 1 };
+        for (position, item) in queue.iter().enumerate().take(depth) {
+            if let Item::Line(line) = &item.value
+                && let Some(captures) = pattern.captures(line, &self.bindings)
+            {
+                return Some(MatchingRequest { position, captures });
+            }
+        }
+        None
+    }
+
+    /// Waits for the client to disconnect, and returns when it did. If `reset` is set, a graceful
+    /// close is a failure. Otherwise, either kind is accepted.
     pub(super) fn expect_disconnect(
         &mut self,
         selector: &Selector,
@@ -49,122 +70,123 @@ impl Executor<'_> {
         deadline: Instant,
     ) -> Result<Instant, StepError> {
         loop {
-            for index in self.candidates(selector)? {
-                match self.connections[index].queue.front() {
-                    Some((_, Item::Disconnected { reset: false })) if reset => {
+            for connection in self.candidates(selector)? {
+                let head = self.connections[connection].queue.front();
+                match head.map(|item| &item.value) {
+                    Some(Item::Disconnected { reset: false }) if reset => {
                         return Err(Failed(
                             "expected a reset, but the client closed gracefully".to_owned(),
                         ));
                     }
-                    Some((_, Item::Disconnected { .. })) => {
-                        return Ok(self.take(selector, index, 0));
+                    Some(Item::Disconnected { .. }) => {
+                        return Ok(self.consume(selector, connection, 0));
                     }
-                    _ => self.reject_unexpected(selector, index)?,
+                    _ => self.reject_unexpected(selector, connection)?,
                 }
             }
 
-            if !self.recv_event(deadline)? {
-                return Err(Failed(format!(
-                    "connection is still open; {}",
-                    self.describe_pending()
-                )));
-            }
+            let Some(event) = self.recv_event(deadline)? else {
+                return Err(self.failure_with_pending("connection is still open"));
+            };
+            self.record_event(event)?;
         }
     }
 
-    /// Consumes a queued event, binds the names in `selector`, and returns when the event arrived.
-    pub(super) fn take(
-        &mut self,
-        selector: &Selector,
-        connection: usize,
-        position: usize,
-    ) -> Instant {
+    /// Removes a queued event, binds the names in `selector`, and returns when the event arrived.
+    fn consume(&mut self, selector: &Selector, connection: usize, position: usize) -> Instant {
         self.bind(selector, connection);
         let queue = &mut self.connections[connection].queue;
-        let (at, _) = queue.remove(position).expect("index is in range");
-        at
+        let item = queue.remove(position).expect("index is in range");
+        item.at
     }
 
     /// Fails if a named connection has a queued event. Called after that event failed to match.
-    pub(super) fn reject_unexpected(
-        &self,
-        selector: &Selector,
-        connection: usize,
-    ) -> Result<(), StepError> {
+    ///
+    /// A wildcard or an unbound label may still match on another connection, so it does not fail.
+    fn reject_unexpected(&self, selector: &Selector, connection: usize) -> Result<(), StepError> {
         let state = &self.connections[connection];
         match state.queue.front() {
-            Some((_, item)) if state.label.is_some() && !selector.is_wildcard() => {
-                Err(Failed(format!("unexpected event: {}", self.describe(item))))
+            Some(item) if state.label.is_some() && !selector.is_wildcard() => {
+                let description = self.describe(&item.value);
+                Err(Failed(format!("unexpected event: {description}")))
             }
             _ => Ok(()),
         }
     }
 
+    /// Waits for the next result of `op`, which must match, and returns when it arrived.
     pub(super) fn expect_result(
         &mut self,
         op: &str,
         pattern: &Pattern,
         deadline: Instant,
     ) -> Result<Instant, StepError> {
-        loop {
-            if let Some((at, text)) = self.results.get_mut(op).and_then(VecDeque::pop_front) {
-                if !pattern.matches(&text, &mut self.bindings) {
-                    return Err(Failed(format!("unexpected result: {text}")));
-                }
-                return Ok(at);
-            }
-
-            if !self.recv_event(deadline)? {
-                return Err(Failed(format!(
-                    "timed out waiting for a result; {}",
-                    self.describe_pending()
-                )));
-            }
+        while self.results.get(op).is_none_or(VecDeque::is_empty) {
+            let Some(event) = self.recv_event(deadline)? else {
+                return Err(self.failure_with_pending("timed out waiting for a result"));
+            };
+            self.record_event(event)?;
         }
+
+        let queue = self.results.get_mut(op).expect("a result is queued");
+        let result = queue.pop_front().expect("a result is queued");
+        let Some(captures) = pattern.captures(&result.value, &self.bindings) else {
+            return Err(Failed(format!("unexpected result: {}", result.value)));
+        };
+        self.bindings.bind(captures);
+        Ok(result.at)
     }
 
+    /// Waits for a connection to `node` that no step has consumed, and returns when it arrived.
     pub(super) fn expect_connect(
         &mut self,
         node: &str,
         deadline: Instant,
     ) -> Result<Instant, StepError> {
         let node = self.node(node)?;
-        loop {
-            if let Some(at) = self.nodes[node].connects.pop_front() {
-                return Ok(at);
-            }
-            if !self.recv_event(deadline)? {
+        while self.nodes[node].connects.is_empty() {
+            let Some(event) = self.recv_event(deadline)? else {
                 return Err(Failed("timed out waiting for a connection".to_owned()));
-            }
+            };
+            self.record_event(event)?;
         }
+
+        let at = self.nodes[node].connects.pop_front();
+        Ok(at.expect("a connection is queued"))
     }
 
+    /// Fails if `node` has an unconsumed connection, or gets one within `time` of the previous step.
     pub(super) fn expect_no_connect(
         &mut self,
         node: &str,
         time: Duration,
     ) -> Result<(), StepError> {
         let node = self.node(node)?;
-        let start = self.last;
-        let deadline = start + time;
-        loop {
-            let more = self.recv_event(deadline)?;
-            if let Some(at) = self.nodes[node].connects.pop_front()
-                && at < deadline
-            {
-                let after = at.saturating_duration_since(start).as_millis();
-                return Err(Failed(format!("unexpected connection after {after} ms")));
-            }
+        let deadline = self.last_step_at + time;
+        while let Some(event) = self.recv_event(deadline)? {
+            self.record_event(event)?;
+            self.reject_connect_before(node, deadline)?;
+        }
 
-            if !more {
-                self.last = Instant::now();
-                return Ok(());
+        // An earlier step may have left a connection in the queue.
+        self.reject_connect_before(node, deadline)?;
+        self.last_step_at = Instant::now();
+        Ok(())
+    }
+
+    fn reject_connect_before(&mut self, node: usize, deadline: Instant) -> Result<(), StepError> {
+        let connect = self.nodes[node].connects.pop_front();
+        match connect {
+            Some(at) if at < deadline => {
+                let after = at.saturating_duration_since(self.last_step_at).as_millis();
+                Err(Failed(format!("unexpected connection after {after} ms")))
             }
+            _ => Ok(()),
         }
     }
 
     pub(super) fn expect_accepted(&mut self, node: &str, count: usize) -> Result<(), StepError> {
-        self.recv_ready_events()?;
+        self.record_ready_events()?;
 
         let node = &self.nodes[self.node(node)?];
         if node.accepted != count {
@@ -175,22 +197,29 @@ impl Executor<'_> {
         Ok(())
     }
 
+    /// Fails if a request, result or disconnect is unconsumed, or arrives within `time`.
     pub(super) fn expect_quiet(&mut self, time: Duration) -> Result<(), StepError> {
         let deadline = Instant::now() + time;
-        loop {
-            let more = self.recv_event(deadline)?;
-
-            if self.has_pending() {
-                return Err(Failed(format!(
-                    "expected no events; {}",
-                    self.describe_pending()
-                )));
-            }
-
-            if !more {
-                self.last = Instant::now();
-                return Ok(());
-            }
+        while let Some(event) = self.recv_event(deadline)? {
+            self.record_event(event)?;
+            self.reject_pending()?;
         }
+
+        // An earlier step may have left an event in a queue.
+        self.reject_pending()?;
+        self.last_step_at = Instant::now();
+        Ok(())
+    }
+
+    fn reject_pending(&self) -> Result<(), StepError> {
+        if self.has_pending() {
+            return Err(self.failure_with_pending("expected no events"));
+        }
+        Ok(())
+    }
+
+    /// Returns a failure that also lists the unconsumed events.
+    fn failure_with_pending(&self, reason: &str) -> StepError {
+        Failed(format!("{reason}; {}", self.describe_pending()))
     }
 }

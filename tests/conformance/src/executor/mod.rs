@@ -12,14 +12,14 @@ mod tests;
 
 use crate::driver::Driver;
 use crate::pattern::Bindings;
-use crate::scenario::{Action, Scenario, Step, Window};
+use crate::scenario::{Action, Expected, Scenario, Step, Window};
 use crate::server::{Event, MockServer};
 use crate::stream::Certificates;
 use StepError::{Failed, Late};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::SocketAddr;
-use std::sync::mpsc::{Receiver, channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -27,6 +27,12 @@ use std::time::{Duration, Instant};
 
 /// Timeout of an expectation without a time window.
 const STEP_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// How long to keep waiting after a time window, to distinguish a late event from a missing one.
+const LATE_EVENT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A step lags if it finishes more than this long after it was due.
+const LAG_THRESHOLD: Duration = Duration::from_millis(40);
 
 /// Tolerance for early events, because timestamps are taken on different threads.
 const EARLY_TOLERANCE: Duration = Duration::from_millis(40);
@@ -71,6 +77,14 @@ pub(crate) struct Failure {
     pub(crate) late: bool,
 }
 
+impl Failure {
+    fn new(step: usize, error: StepError) -> Failure {
+        let late = matches!(error, Late(_));
+        let (Failed(reason) | Late(reason)) = error;
+        Failure { step, reason, late }
+    }
+}
+
 enum StepError {
     Failed(String),
     /// The expected event arrived, but after its time window.
@@ -88,14 +102,14 @@ struct Executor<'a> {
     nodes: Vec<Node>,
     connections: Vec<ConnectionState>,
     /// The unconsumed results of each operation.
-    results: HashMap<String, VecDeque<(Instant, String)>>,
+    results: HashMap<String, VecDeque<Timed<String>>>,
     bindings: Bindings,
     /// The node bound to each upper-case name.
     variables: HashMap<String, usize>,
     /// The connection that [`Selector::Last`](crate::scenario::Selector::Last) selects.
     last_connection: Option<usize>,
     /// The time of the previous step, from which a time window counts by default.
-    last: Instant,
+    last_step_at: Instant,
     marks: HashMap<String, Instant>,
     /// Why the driver exited, if it did so unexpectedly.
     driver_exit: Option<String>,
@@ -105,6 +119,8 @@ struct Executor<'a> {
     certificates: OnceCell<Certificates>,
     /// When the current step received its first event.
     first_event: Option<Instant>,
+    /// See [`Outcome::lagged`].
+    lagged: bool,
     trace: Vec<String>,
 }
 
@@ -119,12 +135,19 @@ struct Node {
     connects: VecDeque<Instant>,
 }
 
+#[derive(Default)]
 struct ConnectionState {
     node: usize,
     /// The `x` of `a.x`, once a step has bound it.
     label: Option<String>,
-    queue: VecDeque<(Instant, Item)>,
+    queue: VecDeque<Timed<Item>>,
     closed_by_server: bool,
+}
+
+/// A queued value, and when it arrived.
+struct Timed<T> {
+    at: Instant,
+    value: T,
 }
 
 /// An unconsumed event on a connection.
@@ -142,97 +165,85 @@ pub(crate) fn execute(
     slack: Duration,
 ) -> Outcome {
     let (sender, events) = channel();
-    let mut executor = Executor {
-        driver,
-        run_id,
-        slack,
-        events,
-        server: MockServer::new(sender.clone()),
-        nodes: Vec::new(),
-        connections: Vec::new(),
-        results: HashMap::new(),
-        bindings: Bindings::default(),
-        variables: HashMap::new(),
-        last_connection: None,
-        last: Instant::now(),
-        marks: HashMap::new(),
-        driver_exit: None,
-        expects_exit: false,
-        certificates: OnceCell::new(),
-        first_event: None,
-        trace: Vec::new(),
-    };
-    if !driver.attach(run_id, sender) {
+    let mut executor = Executor::new(driver, run_id, slack, sender.clone(), events);
+    let attached = driver.attach(run_id, sender);
+    if attached.is_err() {
         executor.driver_exit = Some("before the run started".to_owned());
     }
 
-    let mut failure = None;
-    let mut lagged = false;
-    for (index, step) in scenario.steps.iter().enumerate() {
-        executor.server.log_line(&format!("-- {}", step.text));
-        let due = executor.due(step);
-        executor.first_event = None;
-        let result = executor.step(step);
-
-        // Time spent waiting for an event that never comes is no sign of a slow machine.
-        let finished = match result {
-            Ok(()) => Some(Instant::now()),
-            Err(_) => executor.first_event,
-        };
-        lagged |= finished.is_some_and(|at| at > due + EARLY_TOLERANCE);
-
-        if let Err(error) = result {
-            failure = Some(fail(index, error));
-            break;
-        }
-    }
-
-    if failure.is_none()
-        && let Err(error) = executor.expect_quiet(FINAL_QUIET_PERIOD)
-    {
-        failure = Some(fail(scenario.steps.len(), error));
-    }
-
+    let failure = executor.run(&scenario.steps).err();
     driver.detach(run_id);
+
     Outcome {
         log: executor.server.log(),
         trace: executor.trace,
         failure,
-        lagged,
+        lagged: executor.lagged,
         driver_exited: executor.driver_exit.is_some(),
     }
 }
 
-fn fail(step: usize, error: StepError) -> Failure {
-    let (reason, late) = match error {
-        Failed(reason) => (reason, false),
-        Late(reason) => (reason, true),
-    };
-    Failure { step, reason, late }
-}
+impl<'a> Executor<'a> {
+    fn new(
+        driver: &'a dyn Driver,
+        run_id: u64,
+        slack: Duration,
+        sender: Sender<Event>,
+        events: Receiver<Event>,
+    ) -> Self {
+        Executor {
+            driver,
+            run_id,
+            slack,
+            events,
+            server: MockServer::new(sender),
+            nodes: Vec::new(),
+            connections: Vec::new(),
+            results: HashMap::new(),
+            bindings: Bindings::default(),
+            variables: HashMap::new(),
+            last_connection: None,
+            last_step_at: Instant::now(),
+            marks: HashMap::new(),
+            driver_exit: None,
+            expects_exit: false,
+            certificates: OnceCell::new(),
+            first_event: None,
+            lagged: false,
+            trace: Vec::new(),
+        }
+    }
 
-impl Executor<'_> {
+    /// Runs the steps, and then checks that no event is left.
+    fn run(&mut self, steps: &[Step]) -> Result<(), Failure> {
+        for (index, step) in steps.iter().enumerate() {
+            self.server.log_line(&format!("-- {}", step.text));
+            let due = self.due(step);
+            self.first_event = None;
+            let result = self.step(step);
+
+            // Time spent waiting for an event that never comes is no sign of a slow machine.
+            let finished = match result {
+                Ok(()) => Some(Instant::now()),
+                Err(_) => self.first_event,
+            };
+            self.lagged |= finished.is_some_and(|at| at > due + LAG_THRESHOLD);
+
+            result.map_err(|error| Failure::new(index, error))?;
+        }
+
+        self.expect_quiet(FINAL_QUIET_PERIOD)
+            .map_err(|error| Failure::new(steps.len(), error))
+    }
+
     fn step(&mut self, step: &Step) -> Result<(), StepError> {
-        let start = match &step.since {
-            None => self.last,
-            Some(mark) => *self
-                .marks
-                .get(mark)
-                .ok_or_else(|| Failed(format!("unknown mark {mark}")))?,
-        };
-        let deadline = self.deadline(start, step.when);
-
-        let (at, text) = match &step.action {
-            Action::Mark { name } => {
-                self.marks.insert(name.clone(), self.last);
-                return Ok(());
-            }
-            Action::Node { name, settings } => return self.set_node(name, settings),
+        match &step.action {
+            // Actions of the client.
             Action::Open {
                 nodes,
                 options,
                 wait,
-            } => return self.open(nodes, options, *wait),
+            } => self.open(nodes, options, *wait)?,
             Action::Do {
                 op,
                 verb,
@@ -242,56 +253,80 @@ impl Executor<'_> {
                 self.expects_exit |= verb == "exit";
                 let flag = if *cancellable { " cancellable" } else { "" };
                 self.send_command(&format!("{verb} {op} {}{flag}", arguments.join(" ")));
-                return Ok(());
             }
-            Action::Send { connection, bytes } => return self.send(connection, bytes),
-            Action::Disconnect { connection, mode } => return self.disconnect(connection, *mode),
             Action::Pause { paused } => {
                 self.driver.set_paused(*paused);
-                self.last = Instant::now();
-                return Ok(());
+                self.last_step_at = Instant::now();
             }
-            Action::Quiet { time } => return self.expect_quiet(*time),
+
+            // Actions of the server.
+            Action::Node { name, settings } => self.set_node(name, settings)?,
+            Action::Send { connection, bytes } => self.send(connection, bytes)?,
+            Action::Disconnect { connection, mode } => self.disconnect(connection, *mode)?,
+
+            // Checks.
+            Action::Expect(expected) => self.expect_event(step, expected)?,
+            Action::Quiet { time } => self.expect_quiet(*time)?,
+            Action::NoConnect { node, time } => self.expect_no_connect(node, *time)?,
+            Action::Accepted { node, count } => self.expect_accepted(node, *count)?,
+
+            // Time.
+            Action::Mark { name } => {
+                self.marks.insert(name.clone(), self.last_step_at);
+            }
             Action::Sleep { time } => {
                 thread::sleep(*time);
-                self.last = Instant::now();
-                return Ok(());
+                self.last_step_at = Instant::now();
             }
-            Action::NoConnect { node, time } => return self.expect_no_connect(node, *time),
-            Action::Accepted { node, count } => return self.expect_accepted(node, *count),
-            Action::Expect { op, pattern } => {
-                let at = self.expect_result(op, pattern, deadline)?;
-                (at, format!("expect {op} {}", pattern.text()))
-            }
-            Action::Receive {
+        }
+        Ok(())
+    }
+
+    /// Waits for the step's event, and checks that it arrived within the step's time window.
+    fn expect_event(&mut self, step: &Step, expected: &Expected) -> Result<(), StepError> {
+        let start = self.window_start(step)?;
+        let deadline = match step.when {
+            Some(window) => start + window.to + self.slack + LATE_EVENT_TIMEOUT,
+            None => Instant::now() + STEP_TIMEOUT + self.slack,
+        };
+
+        let at = match expected {
+            Expected::Result { op, pattern } => self.expect_result(op, pattern, deadline)?,
+            Expected::Request {
                 connection,
                 unordered,
                 pattern,
-            } => {
-                let at = self.expect_request(connection, *unordered, pattern, deadline)?;
-                (at, format!("{connection} < {}", pattern.text()))
+            } => self.expect_request(connection, *unordered, pattern, deadline)?,
+            Expected::Disconnect { connection, reset } => {
+                self.expect_disconnect(connection, *reset, deadline)?
             }
-            Action::Disconnected { connection, reset } => {
-                let at = self.expect_disconnect(connection, *reset, deadline)?;
-                (at, step.text.clone())
-            }
-            Action::Connects { node } => {
-                let at = self.expect_connect(node, deadline)?;
-                (at, format!("{node} connects"))
-            }
+            Expected::Connect { node } => self.expect_connect(node, deadline)?,
         };
 
-        self.check_time(start, step.when, at)?;
-        self.last = at;
-        self.trace.push(text);
+        if let Some(window) = step.when {
+            self.check_window(window, at.saturating_duration_since(start))?;
+        }
+
+        self.last_step_at = at;
+        self.trace.push(step.text.clone());
         Ok(())
+    }
+
+    /// Returns the time from which the step's time window counts.
+    fn window_start(&self, step: &Step) -> Result<Instant, StepError> {
+        let Some(mark) = &step.since else {
+            return Ok(self.last_step_at);
+        };
+        let at = self.marks.get(mark).copied();
+        at.ok_or_else(|| Failed(format!("unknown mark {mark}")))
     }
 
     /// Returns the earliest time at which a step that starts now would finish on an idle machine.
     fn due(&self, step: &Step) -> Instant {
         if let Some(window) = step.when {
-            let mark = step.since.as_ref().and_then(|mark| self.marks.get(mark));
-            return *mark.unwrap_or(&self.last) + window.from;
+            // The step itself reports an unknown mark.
+            let start = self.window_start(step).unwrap_or(self.last_step_at);
+            return start + window.from;
         }
 
         let duration = match step.action {
@@ -304,43 +339,20 @@ impl Executor<'_> {
         Instant::now() + duration
     }
 
-    /// Returns when to stop waiting for an expected event.
-    fn deadline(&self, start: Instant, when: Option<Window>) -> Instant {
-        match when {
-            // Wait past the window to distinguish a late event from a missing one.
-            Some(window) => start + window.to + self.slack + STEP_TIMEOUT / 2,
-            None => Instant::now() + STEP_TIMEOUT + self.slack,
-        }
-    }
-
-    fn check_time(
-        &self,
-        start: Instant,
-        when: Option<Window>,
-        at: Instant,
-    ) -> Result<(), StepError> {
-        let Some(window) = when else { return Ok(()) };
-        let elapsed = at.saturating_duration_since(start);
-
+    fn check_window(&self, window: Window, elapsed: Duration) -> Result<(), StepError> {
+        let ms = elapsed.as_millis();
         if elapsed + EARLY_TOLERANCE < window.from {
-            return Err(Failed(format!(
-                "arrived too early, after {} ms",
-                elapsed.as_millis()
-            )));
+            return Err(Failed(format!("arrived too early, after {ms} ms")));
         }
         if elapsed > window.to + self.slack {
-            return Err(Late(format!(
-                "arrived too late, after {} ms",
-                elapsed.as_millis()
-            )));
+            return Err(Late(format!("arrived too late, after {ms} ms")));
         }
-
         Ok(())
     }
 
     fn send_command(&mut self, command: &str) {
         self.server.log_line(&format!("do {command}"));
-        self.last = Instant::now();
+        self.last_step_at = Instant::now();
         self.driver.send(self.run_id, command.trim_end());
     }
 }

@@ -25,16 +25,14 @@ impl Executor<'_> {
             return vec![*node];
         }
 
-        let bound = |node: &usize| self.variables.values().any(|other| other == node);
-        (0..self.nodes.len())
-            .filter(|node| {
-                if is_variable(name) {
-                    !bound(node)
-                } else {
-                    self.nodes[*node].name == name
-                }
-            })
-            .collect()
+        let all = 0..self.nodes.len();
+        if is_variable(name) {
+            // Different variables stand for different nodes.
+            let is_bound = |node: &usize| self.variables.values().any(|other| other == node);
+            all.filter(|node| !is_bound(node)).collect()
+        } else {
+            all.filter(|node| self.nodes[*node].name == name).collect()
+        }
     }
 
     /// Binds the names in `selector` to this connection and its node.
@@ -65,18 +63,18 @@ impl Executor<'_> {
             }
         };
 
-        let all = (0..self.connections.len())
+        let on_nodes = (0..self.connections.len())
             .filter(|index| nodes.contains(&self.connections[*index].node));
         let Selector::Labelled { label, .. } = selector else {
-            return Ok(all.collect());
+            return Ok(on_nodes.collect());
         };
 
-        let named = |index: &usize| self.connections[*index].label.as_ref() == Some(label);
-        if let Some(index) = all.clone().find(named) {
+        let has_this_label = |index: &usize| self.connections[*index].label.as_ref() == Some(label);
+        if let Some(index) = on_nodes.clone().find(has_this_label) {
             return Ok(vec![index]);
         }
 
-        Ok(all
+        Ok(on_nodes
             .filter(|index| self.connections[*index].label.is_none())
             .collect())
     }
@@ -86,15 +84,15 @@ impl Executor<'_> {
     /// A connection that already has a label takes precedence, even for a wildcard. Otherwise,
     /// exactly one candidate must remain that the server has not closed.
     pub(super) fn resolve_connection(&mut self, selector: &Selector) -> Result<usize, StepError> {
-        self.recv_ready_events()?;
+        self.record_ready_events()?;
         if let Some(name) = selector.node() {
             // Fail if the node is unknown or ambiguous.
             self.node(name)?;
         }
 
         let mut candidates = self.candidates(selector)?;
-        let named = |index: &&usize| self.connections[**index].label.is_some();
-        if let Some(found) = candidates.iter().find(named) {
+        let is_labelled = |index: &&usize| self.connections[**index].label.is_some();
+        if let Some(found) = candidates.iter().find(is_labelled) {
             return Ok(*found);
         }
 

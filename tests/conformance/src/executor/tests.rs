@@ -1,12 +1,12 @@
 //! Checks that the executor accepts correct behaviour and detects each kind of failure.
 
 use super::*;
+use crate::driver::Exited;
 use crate::scenario;
 use crate::server::EventKind;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::Mutex;
-use std::sync::mpsc::Sender;
 
 /// A client with one raw connection. Besides `open`, it has these commands:
 ///
@@ -80,9 +80,14 @@ impl FakeDriver {
         let stream = self.stream.lock().expect("mutex poisoned");
         let mut stream = stream.as_ref().expect("connected");
 
+        // Read single bytes, so that the following line stays in the socket.
         let mut line = Vec::new();
-        let mut byte = [0];
-        while stream.read(&mut byte).expect("read reply") == 1 && byte[0] != b'\n' {
+        loop {
+            let mut byte = [0];
+            let length = stream.read(&mut byte).expect("read reply");
+            if length == 0 || byte[0] == b'\n' {
+                break;
+            }
             line.push(byte[0]);
         }
         String::from_utf8_lossy(&line).into_owned()
@@ -90,9 +95,9 @@ impl FakeDriver {
 }
 
 impl Driver for FakeDriver {
-    fn attach(&self, _: u64, events: Sender<Event>) -> bool {
+    fn attach(&self, _: u64, events: Sender<Event>) -> Result<(), Exited> {
         *self.events.lock().expect("mutex poisoned") = Some(events);
-        true
+        Ok(())
     }
 
     fn set_paused(&self, _: bool) {}
@@ -125,10 +130,17 @@ fn milliseconds(text: &str) -> Duration {
 /// How long after its time window an event is still accepted.
 const SLACK: Duration = Duration::from_millis(150);
 
+/// A scenario whose request comes late, because 400 ms exceeds the window of 10 ms plus `SLACK`.
+const LATE_REQUEST: &str = "node a
+                            client a nowait
+                            do 1 send_after 400 A
+                            +10ms a.x < A";
+
 fn run(steps: &str) -> Outcome {
     let text = format!("== it\ncovers Clients\n{steps}");
     let scenarios = scenario::parse("test", &text).expect("valid scenario");
-    execute(&scenarios[0], &FakeDriver::default(), 1, SLACK)
+    let run_id = 1;
+    execute(&scenarios[0], &FakeDriver::default(), run_id, SLACK)
 }
 
 #[track_caller]
@@ -173,7 +185,7 @@ fn matching_scenario_passes() {
 }
 
 #[test]
-fn manual_handshake() {
+fn manual_handshake_is_left_to_the_scenario() {
     // The server must forward the handshake, and send no reply of its own before the scenario's.
     assert_passes(
         "node a hello=manual
@@ -231,13 +243,7 @@ fn early_event_fails() {
 
 #[test]
 fn late_differs_from_missing() {
-    // 400 ms exceeds the window of 10 ms plus `SLACK`.
-    let delayed = expect_failure(
-        "node a
-         client a nowait
-         do 1 send_after 400 A
-         +10ms a.x < A",
-    );
+    let delayed = expect_failure(LATE_REQUEST);
     assert_eq!(delayed.step, 3);
     assert!(delayed.late);
     assert!(
@@ -262,32 +268,35 @@ fn late_differs_from_missing() {
 
 #[test]
 fn only_a_delay_makes_a_failure_inconclusive() {
+    const STARVED: bool = true;
+    const NOT_STARVED: bool = false;
+
     // Waiting for an event that never comes is not a delay.
     let missing = run("+10ms expect 1 granted");
     assert!(missing.failure.is_some());
     assert!(!missing.lagged);
-    assert!(!missing.is_inconclusive(false));
+    assert!(!missing.is_inconclusive(NOT_STARVED));
 
-    // The first step takes 100 ms, which exceeds `EARLY_TOLERANCE`.
+    // A late event is a delay even without starvation.
+    let late = run(LATE_REQUEST);
+    assert!(late.is_inconclusive(NOT_STARVED), "{late:?}");
+
+    // A wrong result needs starvation to explain it, even after a step has lagged. The first step
+    // takes 100 ms, which exceeds `LAG_THRESHOLD`.
     let steps = "do 1 wait 100
                  do 2 report none
                  expect 2 granted";
-    let mut wrong = run(steps);
+    let wrong = run(steps);
     assert!(wrong.lagged);
-    assert!(wrong.is_inconclusive(true));
-    assert!(!wrong.is_inconclusive(false));
-
-    // A late event is a delay even without starvation. 400 ms exceeds 10 ms plus `SLACK`.
-    let steps = "node a
-                 client a nowait
-                 do 1 send_after 400 A
-                 +10ms a.x < A";
-    let late = run(steps);
-    assert!(late.is_inconclusive(false), "{late:?}");
+    assert!(wrong.is_inconclusive(STARVED));
+    assert!(!wrong.is_inconclusive(NOT_STARVED));
 
     // Starvation does not explain a crash.
-    wrong.driver_exited = true;
-    assert!(!wrong.is_inconclusive(true));
+    let crashed = Outcome {
+        driver_exited: true,
+        ..wrong
+    };
+    assert!(!crashed.is_inconclusive(STARVED));
 }
 
 #[test]
@@ -338,7 +347,7 @@ fn reset_connection_is_counted() {
 }
 
 #[test]
-fn automatic_replies() {
+fn automatic_replies_follow_the_rule_for_each_opcode() {
     assert_passes(
         "node a auto=R:stale,A:redirect:{a},K:ignore
          client a nowait

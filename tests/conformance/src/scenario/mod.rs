@@ -82,18 +82,8 @@ pub(crate) enum Action {
         arguments: Vec<String>,
         cancellable: bool,
     },
-    /// `expect 2 released true`: expect a result.
-    Expect { op: String, pattern: Pattern },
-    /// `a.x < A k 30 0 #1`: expect a request.
-    Receive {
-        connection: Selector,
-        unordered: bool,
-        pattern: Pattern,
-    },
-    /// `a.x closed by client` or `a.x reset by client`: expect a disconnect.
-    Disconnected { connection: Selector, reset: bool },
-    /// `a connects`: expect a new connection.
-    Connects { node: String },
+    /// Wait for an event. Only this action can have a time window.
+    Expect(Expected),
     /// `a no connect for 2s`: expect no new connection.
     NoConnect { node: String, time: Duration },
     /// `a accepted 2`: check the total number of accepted connections.
@@ -113,6 +103,23 @@ pub(crate) enum Action {
     Quiet { time: Duration },
     /// `sleep 300ms`: wait, leaving events queued.
     Sleep { time: Duration },
+}
+
+/// An event that a step waits for.
+#[derive(Debug)]
+pub(crate) enum Expected {
+    /// `expect 2 released true`: the next result of an operation.
+    Result { op: String, pattern: Pattern },
+    /// `a.x < A k 30 0 #1`: a request. With `<~`, it need not be the next on its connection.
+    Request {
+        connection: Selector,
+        unordered: bool,
+        pattern: Pattern,
+    },
+    /// `a.x closed by client` or `a.x reset by client`: a disconnect.
+    Disconnect { connection: Selector, reset: bool },
+    /// `a connects`: a new connection.
+    Connect { node: String },
 }
 
 /// How the server closes a connection.

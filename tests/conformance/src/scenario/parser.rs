@@ -1,6 +1,6 @@
 //! The parser for `scenarios/*.scenario`.
 
-use super::{Action, CloseMode, Scenario, Selector, Step, Window};
+use super::{Action, CloseMode, Expected, Scenario, Selector, Step, Window};
 use crate::LANGUAGES;
 use crate::pattern::Pattern;
 use std::collections::BTreeSet;
@@ -125,14 +125,7 @@ fn step(line: usize, content: &str) -> Result<Step, String> {
     }
 
     let action = action(rest)?;
-    let expects_event = matches!(
-        action,
-        Action::Expect { .. }
-            | Action::Receive { .. }
-            | Action::Disconnected { .. }
-            | Action::Connects { .. }
-    );
-    if when.is_some() && !expects_event {
+    if when.is_some() && !matches!(action, Action::Expect(_)) {
         return Err("only an expected event can have a time window".to_owned());
     }
 
@@ -184,10 +177,10 @@ fn action(text: &str) -> Result<Action, String> {
         },
         "expect" => {
             let (op, result) = rest.trim().split_once(' ').ok_or("expect needs a result")?;
-            Ok(Action::Expect {
+            Ok(Action::Expect(Expected::Result {
                 op: op.to_owned(),
                 pattern: Pattern::parse(result.trim())?,
-            })
+            }))
         }
         "pause" | "resume" => Ok(Action::Pause {
             paused: subject == "pause",
@@ -212,7 +205,7 @@ fn node_action(node: &str, words: &[String]) -> Result<Action, String> {
     let node = node.to_owned();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     match words.as_slice() {
-        ["connects"] => Ok(Action::Connects { node }),
+        ["connects"] => Ok(Action::Expect(Expected::Connect { node })),
         ["no", "connect", "for", duration] => Ok(Action::NoConnect {
             node,
             time: time(duration)?,
@@ -228,11 +221,11 @@ fn node_action(node: &str, words: &[String]) -> Result<Action, String> {
 fn connection_action(connection: Selector, rest: &str) -> Result<Action, String> {
     let (verb, argument) = rest.split_once(' ').unwrap_or((rest, ""));
     match (verb, argument) {
-        ("<" | "<~", line) => Ok(Action::Receive {
+        ("<" | "<~", line) => Ok(Action::Expect(Expected::Request {
             connection,
             unordered: verb == "<~",
             pattern: Pattern::parse(line.trim())?,
-        }),
+        })),
         (">", line) => Ok(Action::Send {
             connection,
             bytes: format!("{line}\n"),
@@ -241,14 +234,14 @@ fn connection_action(connection: Selector, rest: &str) -> Result<Action, String>
             connection,
             bytes: unescape(line)?,
         }),
-        ("closed", "by client") => Ok(Action::Disconnected {
+        ("closed", "by client") => Ok(Action::Expect(Expected::Disconnect {
             connection,
             reset: false,
-        }),
-        ("reset", "by client") => Ok(Action::Disconnected {
+        })),
+        ("reset", "by client") => Ok(Action::Expect(Expected::Disconnect {
             connection,
             reset: true,
-        }),
+        })),
         ("close", "") => Ok(Action::Disconnect {
             connection,
             mode: CloseMode::Close,
