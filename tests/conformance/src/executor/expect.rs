@@ -155,7 +155,8 @@ impl Executor<'_> {
         Ok(at.expect("a connection is queued"))
     }
 
-    /// Fails if `node` has an unconsumed connection, or gets one within `time` of the previous step.
+    /// Fails if `node` has an unconsumed connection, or gets one within `time` of the previous
+    /// step. A later connection stays queued.
     pub(super) fn expect_no_connect(
         &mut self,
         node: &str,
@@ -174,10 +175,9 @@ impl Executor<'_> {
         Ok(())
     }
 
-    fn reject_connect_before(&mut self, node: usize, deadline: Instant) -> Result<(), StepError> {
-        let connect = self.nodes[node].connects.pop_front();
-        match connect {
-            Some(at) if at < deadline => {
+    fn reject_connect_before(&self, node: usize, deadline: Instant) -> Result<(), StepError> {
+        match self.nodes[node].connects.front() {
+            Some(&at) if at < deadline => {
                 let after = at.saturating_duration_since(self.last_step_at).as_millis();
                 Err(Failed(format!("unexpected connection after {after} ms")))
             }

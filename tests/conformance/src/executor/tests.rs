@@ -116,7 +116,7 @@ impl Driver for FakeDriver {
             ["send_after", _, ms, line] => self.write_later(line, milliseconds(ms)),
             ["wait", _, ms] => thread::sleep(milliseconds(ms)),
             ["reset", _] => self.reset(),
-            _ => {}
+            _ => panic!("unknown command: {command}"),
         }
     }
 
