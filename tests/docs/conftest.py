@@ -13,6 +13,7 @@ from typing import NamedTuple
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
+# Seconds to wait for anything that should happen. It is a generous margin for a loaded machine.
 TIMEOUT = 30
 # Exit codes of the `fairlock` command, from docs/cli.md.
 UNREACHABLE = 69
@@ -74,9 +75,11 @@ class Sandbox:
         }
 
     def map_ports(self, text):
+        """Replace the documented ports in `text` with the sandbox's ports."""
         return re.sub(r"\b74[23]\d\b", lambda port: str(self.ports[int(port[0])]), text)
 
     def spawn(self, *command, **options):
+        """Start a process. It and its process group are killed when the sandbox is closed."""
         process = subprocess.Popen(
             command, cwd=self.home, env=self.env, text=True, start_new_session=True, **options
         )
@@ -97,6 +100,8 @@ class Sandbox:
         return server
 
     def connect(self, port):
+        """Connect to a documented port, and return the connection as an unbuffered file."""
+        # The file keeps the connection open after the socket object is closed.
         with socket.create_connection(("127.0.0.1", self.ports[port]), TIMEOUT) as connection:
             return self.cleanup.enter_context(connection.makefile("rwb", buffering=0))
 

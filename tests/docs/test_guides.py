@@ -28,7 +28,7 @@ GUIDES = {
     "c": ("report.c", "bindings/c/README.md"),
 }
 PIPES = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-# The first test of each language builds its program.
+# The first test of each language builds its program, so the timeout is a generous 20 minutes.
 pytestmark = pytest.mark.timeout(1200)
 
 
@@ -45,6 +45,8 @@ class Cluster:
         self.steps = examples(DEPLOYMENT)
         (sandbox.home / "cluster.sh").write_text(self.localize(self.steps["cluster.sh"]))
         self.shell(self.steps["credentials"])
+
+        # The application's files, which `localize` moves from /etc/myapp to the home directory.
         self.shell("cp credentials/ca.pem ca.pem; cp credentials/login secret")
 
     def localize(self, text):
@@ -52,7 +54,7 @@ class Cluster:
         text = re.sub(r"(?<=:)742[09]\b", lambda port: self.sandbox.map_ports(port[0]), text)
         replacements = {
             **HOSTS,
-            "DNS:": "IP:",
+            "DNS:": "IP:",  # The certificates name addresses in place of hosts.
             "/etc/fairlock": str(self.sandbox.home / "credentials"),
             "/etc/myapp": str(self.sandbox.home),
         }
@@ -61,6 +63,7 @@ class Cluster:
         return text
 
     def shell(self, code):
+        """Run commands after the guide's cluster.sh, and return their standard output."""
         return subprocess.check_output(
             ["bash", "-ec", ". ./cluster.sh\n" + self.localize(code)],
             cwd=self.sandbox.home,
@@ -73,6 +76,7 @@ class Cluster:
 
     @contextlib.contextmanager
     def running(self, mode="priority"):
+        """Run three nodes with empty data directories. Yield once the cluster is healthy."""
         configuration = self.steps["fairlock.toml"].replace('"raft"', f'"{mode}"')
         with contextlib.ExitStack() as stack:
             for host in HOSTS:
@@ -80,6 +84,8 @@ class Cluster:
                 path.write_text(self.localize(re.sub(r"HOST|0\.0\.0\.0", host, configuration)))
                 data = self.sandbox.home / f"data-{host}"
                 node = self.sandbox.spawn("fairlock", "serve", "--config", path, "--data-dir", data)
+
+                # The callbacks run in reverse order.
                 stack.callback(shutil.rmtree, data, ignore_errors=True)
                 stack.callback(node.wait)
                 stack.callback(node.kill)
@@ -112,6 +118,7 @@ def start_report(request, cluster):
 
 
 def output_of(process):
+    """Close the process's input, expect it to succeed, and return its stdout and stderr."""
     output = "".join(process.communicate(timeout=TIMEOUT))
     assert process.returncode == 0, output
     return output
@@ -133,6 +140,8 @@ def wait_for_renewal(fairlock, key, lease):
 def test_cluster_needs_tls_and_the_secret(cluster, mode):
     with cluster.running(mode):
         assert int(cluster.fairlock("acquire report")) > 0
+
+        # cluster.sh exports both variables, and the same request fails without either one.
         for variable in "FAIRLOCK_CA_FILE", "FAIRLOCK_SECRET_FILE":
             with pytest.raises(subprocess.CalledProcessError) as failure:
                 cluster.shell(f"env -u {variable} fairlock acquire other")
@@ -166,6 +175,7 @@ def test_report_is_not_written_while_the_key_is_busy(cluster, start_report):
 
 
 def test_report_is_not_written_while_the_cluster_is_down(start_report):
+    # No node listens outside of `cluster.running()`.
     output = output_of(start_report(pages=2))
     assert "cannot connect;" in output
     assert "page 0" not in output
@@ -194,11 +204,14 @@ def test_script_that_locks_itself_is_renewed_and_skips_a_second_run(sandbox):
     script.write_text(examples("docs/migration.md")["script"] + "cat\n")
     script.chmod(0o755)
 
+    # The first run takes the lock and keeps it.
     first = sandbox.spawn("./job.sh", stdin=subprocess.PIPE, **PIPES)
     assert "working" in first.stdout.readline()
     wait_for_renewal(fairlock, "job", lease=30)  # The script uses the default lease.
 
+    # A second run succeeds without doing the work.
     second = sandbox.spawn("./job.sh", stdin=subprocess.PIPE, **PIPES)
     assert "working" not in output_of(second)
 
+    # The first run succeeds once its input is closed.
     output_of(first)

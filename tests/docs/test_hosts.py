@@ -28,12 +28,17 @@ ExecStart=/usr/local/bin/prometheus --config.file /etc/prometheus/prometheus.yml
 User=prometheus
 StateDirectory=prometheus
 """
+# The steps of docs/runbooks/change-mode.md that lead from Raft mode to priority mode.
 TO_PRIORITY = ["to-priority", "start-priority", "raise-term"]
+# A generous 20 minutes, because a test installs a cluster and may build the client.
 pytestmark = pytest.mark.timeout(1200)
 
 
 def steps(page, *names):
-    """Return the blocks with these names. `bash -e` alone would ignore a failed `a && b`."""
+    """Return a script of the page's blocks with these names, in the order of the names.
+
+    A check follows each block, because `bash -e` alone would ignore a failed `a && b`.
+    """
     found = [block for block in blocks(f"docs/{page}.md") if block.directive == "example"]
     assert set(names) <= {block.argument for block in found}
     chosen = [block.code for name in names for block in found if block.argument == name]
@@ -59,9 +64,11 @@ class Site:
 
         self.boot("operator")
         self.run(f"ip link add lan type bridge; ip address add {ADDRESSES['operator']}/24 dev lan")
+        # Without an address of its own, a bridge takes one from its ports, which come and go.
         self.run("ip link set lan address 02:00:00:00:00:01 up")
 
     def boot(self, name, *options):
+        """Start a machine in new namespaces. The options are passed to `unshare`."""
         machine = subprocess.Popen(
             ["unshare", "--net", "--mount", *options, SCRIPTS / "boot"],
             stdin=subprocess.PIPE,
@@ -72,11 +79,13 @@ class Site:
         self.cleanup.enter_context(machine)
         self.cleanup.callback(self.power_off, machine)
 
+        # The boot script copies its input to /etc/hosts.
         machine.stdin.writelines(f"{address} {host}\n" for host, address in ADDRESSES.items())
         machine.stdin.close()
         assert machine.stdout.readline() == "booted\n"
 
         self.machines[name] = machine
+        # hosts/ssh finds the machine's namespaces through this file.
         (self.home / name).write_text(str(machine.pid))
 
     def power_off(self, machine):
@@ -91,6 +100,8 @@ class Site:
                 self.power_off(self.machines[name])
 
             self.boot(name, "--pid", "--fork", "--kill-child")
+
+            # A replacement keeps the MAC address, so that the other hosts' ARP caches stay valid.
             mac = f"02:00:00:00:01:{NAMES.index(name):02}"
             self.run(f"""
                 ip link add {name} type veth peer eth0 address {mac} netns {self.machines[name].pid}
@@ -135,6 +146,7 @@ class Site:
         wait_until(lambda: self.run(listing("query").strip() + " || true"), r',"3"\]')
 
     def add_application(self):
+        """Add the application's host, and give it its credentials as in the guide."""
         self.add("app")
         self.run("ssh root@app 'systemd-sysusers --inline \"g myapp\"'")
         self.run(steps("deployment", "application"))
@@ -148,6 +160,7 @@ class Site:
         return int(self.run("fairlock acquire held --lease 1h --retry-for 30"))
 
     def renew(self, token):
+        """Wait until the lock of `hold` can be renewed, which shows that it has survived."""
         renew = f"fairlock renew held {token} --lease 1h && echo renewed || true"
         wait_until(lambda: self.run(renew), "renewed")
 
@@ -162,7 +175,7 @@ class Site:
 
 @pytest.fixture(scope="module")
 def archive(tmp_path_factory):
-    """The files of the server's archive that install.sh reads."""
+    """An archive with those files of a server release that install.sh reads."""
     missing = [tool for tool in ("ip", "curl", "systemd-sysusers") if not shutil.which(tool)]
     probe = ["unshare", "--net", "--mount", "true"]
     if missing or not PROMETHEUS or subprocess.run(probe).returncode != 0:
@@ -186,6 +199,7 @@ def archive(tmp_path_factory):
 
 @pytest.fixture
 def site(archive, tmp_path):
+    """A running Raft cluster of three hosts, installed as in the guide."""
     with contextlib.ExitStack() as cleanup:
         site = Site(tmp_path, cleanup)
         (tmp_path / "fairlock.tar.gz").symlink_to(archive)
@@ -208,18 +222,22 @@ def client(tmp_path_factory):
 
 
 def test_walk_through(site, client):
+    # The service runs under its own account.
     owner = site.run("ssh root@lock-a stat -c %U /var/lib/fairlock/raft")
     assert owner == "fairlock\n"
 
+    # Prometheus scrapes the nodes, and has loaded the alerts.
     site.monitor()
     site.wait_for_scrapes()
     assert "FairlockNoActiveNode" in site.run("curl -fsS http://monitor:9090/api/v1/rules")
 
+    # The application can lock its own keys, and no others.
     site.add_application()
     first = site.report(client)
     denied = "FAIRLOCK_SECRET_FILE=credentials/login fairlock acquire other 2>&1 || true"
     assert "denied" in site.run(denied)
 
+    # It still works after a failover.
     site.run(steps("deployment", "failover"))
     # A token's term lies above its low 32 bits.
     second = site.report(client)
@@ -231,6 +249,7 @@ def test_ssh_does_not_consume_pasted_commands():
     pages = ["docs/deployment.md", *(ROOT / "docs/runbooks").glob("*.md")]
     lines = [line for page in pages for line in (ROOT / page).read_text().splitlines()]
 
+    # These are the calls without `-n`. Each must be a command that is given its input.
     readers = [line for line in lines if "ssh root@" in line]
     assert readers
     assert all(re.search(r"/dev/stdin|tar -x|cat >", line) for line in readers), readers
@@ -245,6 +264,8 @@ def test_upgrade(site):
 def test_upgrade_stops_at_a_node_that_cannot_rejoin(site):
     """The leader still lists the previous process, so only the node itself can tell."""
     token = site.hold()
+
+    # The new configuration names a cluster secret that the other nodes do not share.
     site.run("""
         for host in lock-b lock-c; do
             openssl rand -hex 32 | send $host fairlock /etc/fairlock/wrong-secret
@@ -256,6 +277,7 @@ def test_upgrade_stops_at_a_node_that_cannot_rejoin(site):
     with pytest.raises(subprocess.CalledProcessError):
         site.run(steps("runbooks/upgrade", "upgrade"))
 
+    # The runbook upgrades lock-c first. It must stop there, before it restarts lock-b.
     assert "wrong-secret" in site.run("ssh root@lock-c cat /etc/fairlock/fairlock.toml")
     assert site.run("ssh root@lock-b cat /run/fairlock.pid") == process
     site.renew(token)
@@ -265,6 +287,8 @@ def test_rotate(site, client):
     site.monitor()
     site.add_application()
     token = site.hold()
+
+    # Save the files' owners and modes, and the original credentials.
     owners = "ssh root@lock-a 'stat -c \"%n %U %G %a\" /etc/fairlock/*'"
     before = site.run(owners)
     site.run("cp -r credentials first")
@@ -275,6 +299,7 @@ def test_rotate(site, client):
     with pytest.raises(subprocess.CalledProcessError):
         site.run(steps("runbooks/rotate", "functions") + "accept new && rm -r old new")
 
+    # Replacing the files has kept their owners and modes.
     assert site.run(owners) == before
 
     # The old credentials no longer work, and the application has the new ones.

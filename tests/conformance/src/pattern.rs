@@ -19,13 +19,18 @@ pub(crate) struct Pattern {
 #[derive(Debug)]
 enum Field {
     Literal(String),
+    /// `*`: any field.
     Any,
+    /// `...`: all remaining fields, if there are any.
     Rest,
+    /// `1.5..2`: a number in this range.
     Range(RangeInclusive<f64>),
+    /// `#1`, `#1.2` or `#1.?`: a tag variable and an attempt.
     Tag {
         name: String,
         attempt: Attempt,
     },
+    /// `#?`: any tag.
     AnyTag,
     /// A prefix such as `id=`, followed by the client ID.
     Id(String),
@@ -205,6 +210,7 @@ impl Bindings {
         Ok(out)
     }
 
+    /// Returns the tag for `name`, which is the text after a `#`.
     fn tag_for(&self, name: &str) -> Result<String, String> {
         if let Some(literal) = name.strip_prefix("raw") {
             return Ok(format!("#{literal}"));

@@ -102,6 +102,7 @@ struct Node {
     behaviour: Arc<Mutex<Behaviour>>,
 }
 
+/// The state that the accept and reader threads also use.
 #[derive(Debug)]
 struct Shared {
     /// Indexed by connection. An entry is `None` once the server has closed it.
@@ -419,6 +420,7 @@ fn handling(behaviour: &Behaviour, line: &str, first: bool) -> Handling {
     Handling::Reply(reply.trim_end().to_owned())
 }
 
+/// Binds a socket to a free port that is not yet in [`USED_PORTS`].
 fn reserve_unused_port() -> io::Result<(Socket, SocketAddr)> {
     loop {
         let socket = reusable_socket()?;
@@ -432,6 +434,7 @@ fn reserve_unused_port() -> io::Result<(Socket, SocketAddr)> {
     }
 }
 
+/// Returns a socket with `SO_REUSEADDR`, which lets a node's listener bind its reserved port.
 fn reusable_socket() -> io::Result<Socket> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     socket.set_reuse_address(true)?;

@@ -23,6 +23,7 @@ impl Certificates {
         self.0.path()
     }
 
+    /// Returns a configuration that presents `NAME.pem`, and requests no client certificate.
     pub(crate) fn server_config(&self, name: &str) -> Arc<ServerConfig> {
         let file = |extension| self.directory().join(name).with_extension(extension);
         let certificate = CertificateDer::from_pem_file(file("pem")).expect("a known certificate");
@@ -35,7 +36,8 @@ impl Certificates {
     }
 }
 
-/// One thread reads while others write.
+/// An accepted connection. Unlike with `rustls::StreamOwned`, one thread can block in a read while
+/// others write.
 #[derive(Debug)]
 pub(crate) struct Stream {
     pub(crate) tcp: TcpStream,
@@ -49,6 +51,7 @@ impl Stream {
         Self { tcp, tls }
     }
 
+    /// Completes the TLS handshake, if the stream uses TLS.
     pub(crate) fn handshake(&self) -> io::Result<()> {
         if let Some(tls) = &self.tls {
             let mut tls = tls.lock().expect("mutex poisoned");
@@ -63,7 +66,9 @@ impl Stream {
         let Some(tls) = &self.tls else {
             return (&self.tcp).read(buffer);
         };
+
         loop {
+            // `WouldBlock` means that rustls has no decrypted data, and needs more from the socket.
             match tls.lock().expect("mutex poisoned").reader().read(buffer) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 result => return result,

@@ -73,6 +73,7 @@ pub(crate) enum Action {
     Open {
         nodes: Vec<String>,
         options: Vec<String>,
+        /// Whether to wait for the client's handshakes.
         wait: bool,
     },
     /// `do 2 release 1`: start an operation.
@@ -80,6 +81,7 @@ pub(crate) enum Action {
         op: String,
         verb: String,
         arguments: Vec<String>,
+        /// Whether a `cancel` or `close` step may interrupt the operation.
         cancellable: bool,
     },
     /// Wait for an event. Only this action can have a time window.

@@ -72,6 +72,7 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Scenario>, String> {
     Ok(scenarios)
 }
 
+/// Returns how long the step waits by design.
 fn estimated_duration(step: &Step) -> Duration {
     let delay = match step.action {
         Action::Quiet { time } | Action::Sleep { time } | Action::NoConnect { time, .. } => time,
@@ -138,6 +139,7 @@ fn step(line: usize, content: &str) -> Result<Step, String> {
     })
 }
 
+/// Parses a step without its time window. It starts with a keyword, a connection or a node.
 fn action(text: &str) -> Result<Action, String> {
     let (subject, rest) = text.split_once(' ').unwrap_or((text, ""));
     let words: Vec<String> = rest.split_whitespace().map(str::to_owned).collect();
