@@ -15,11 +15,16 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 # Seconds to wait for anything that should happen. It is a generous margin for a loaded machine.
 TIMEOUT = 30
+POLL_INTERVAL = 0.05
 # Exit codes of the `fairlock` command, from docs/cli.md.
 UNREACHABLE = 69
 REFUSED = 77
 CODE_BLOCK = re.compile(
-    r"^(?:<!-- test: (\w+) ?([^\n]*) -->\n)? *```([^\n]*)\n(.*?)^ *```$", re.M | re.S
+    r"^(?:<!-- test: (?P<directive>\w+) ?(?P<argument>[^\n]*) -->\n)?"
+    r" *```(?P<language>[^\n]*)\n"
+    r"(?P<code>.*?)"
+    r"^ *```$",
+    re.M | re.S,
 )
 
 
@@ -38,7 +43,7 @@ def blocks(page):
     text = (ROOT / page).read_text()
     for match in CODE_BLOCK.finditer(text):
         line = text.count("\n", 0, match.start()) + 1
-        yield Block(f"{page}:{line}", *match.groups(""))
+        yield Block(location=f"{page}:{line}", **match.groupdict(default=""))
 
 
 def wait_until(probe, pattern):
@@ -50,7 +55,7 @@ def wait_until(probe, pattern):
             return
 
         assert time.monotonic() < deadline, f"no match for {pattern!r} in:\n{output}"
-        time.sleep(0.05)
+        time.sleep(POLL_INTERVAL)
 
 
 class Sandbox:
@@ -96,7 +101,8 @@ class Sandbox:
         """Start a node, and wait until it listens."""
         arguments = self.map_ports(arguments).split()
         server = self.spawn("fairlock", "serve", *arguments, stdout=subprocess.PIPE)
-        assert "listening on" in server.stdout.readline()
+        first_line = server.stdout.readline()
+        assert "listening on" in first_line
         return server
 
     def connect(self, port):

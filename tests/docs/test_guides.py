@@ -1,7 +1,8 @@
 """Runs the blocks that are marked `<!-- test: example NAME -->`.
 
 The steps of docs/deployment.md start a cluster with secrets and TLS. Each guide's `connect` and
-`errors` examples then fill a template, whose argument is the number of pages to write.
+`errors` examples then fill a template. The resulting program writes a report under a lock, and its
+argument is the number of pages in that report.
 """
 
 import contextlib
@@ -9,32 +10,47 @@ import json
 import re
 import shutil
 import subprocess
+import time
 from string import Template
+from typing import NamedTuple
 
 import pytest
 
-from conftest import REFUSED, ROOT, TIMEOUT, Sandbox, blocks, wait_until
+from conftest import POLL_INTERVAL, REFUSED, ROOT, TIMEOUT, Sandbox, blocks, wait_until
 
 DEPLOYMENT = "docs/deployment.md"
 HOSTS = {"lock-a": "127.0.0.2", "lock-b": "127.0.0.3", "lock-c": "127.0.0.4"}
-# A template, and the pages that have its examples.
+
+
+class Guide(NamedTuple):
+    """A program in templates/, and the documents whose examples complete it."""
+
+    program: str
+    documents: list[str]
+
+
 GUIDES = {
-    "book": ("report.py", DEPLOYMENT, "docs/getting-started.md"),
-    "python": ("report.py", "bindings/python/README.md"),
-    "node": ("report.mjs", "bindings/node/README.md"),
-    "go": ("report.go", "bindings/go/README.md"),
-    "java": ("Report.java", "bindings/java/README.md"),
-    "rust": ("report.rs", "core/README.md"),
-    "c": ("report.c", "bindings/c/README.md"),
+    "book": Guide("report.py", [DEPLOYMENT, "docs/getting-started.md"]),
+    "python": Guide("report.py", ["bindings/python/README.md"]),
+    "node": Guide("report.mjs", ["bindings/node/README.md"]),
+    "go": Guide("report.go", ["bindings/go/README.md"]),
+    "java": Guide("Report.java", ["bindings/java/README.md"]),
+    "rust": Guide("report.rs", ["core/README.md"]),
+    "c": Guide("report.c", ["bindings/c/README.md"]),
 }
 PIPES = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
 # The first test of each language builds its program, so the timeout is a generous 20 minutes.
 pytestmark = pytest.mark.timeout(1200)
 
 
-def examples(*pages):
-    """Return the code of these pages' named examples, by name."""
-    return {b.argument: b.code for page in pages for b in blocks(page) if b.directive == "example"}
+def examples(*documents):
+    """Return the code of these documents' named examples, by name. A later example wins."""
+    return {
+        block.argument: block.code
+        for document in documents
+        for block in blocks(document)
+        if block.directive == "example"
+    }
 
 
 class Cluster:
@@ -51,6 +67,7 @@ class Cluster:
 
     def localize(self, text):
         """Replace the guide's hosts, ports and paths with those of the sandbox."""
+        # Clients and peers use port 7420, and the admin port is 7429.
         text = re.sub(r"(?<=:)742[09]\b", lambda port: self.sandbox.map_ports(port[0]), text)
         replacements = {
             **HOSTS,
@@ -81,7 +98,10 @@ class Cluster:
         with contextlib.ExitStack() as stack:
             for host in HOSTS:
                 path = self.sandbox.home / f"{host}.toml"
-                path.write_text(self.localize(re.sub(r"HOST|0\.0\.0\.0", host, configuration)))
+                # The nodes share their ports, so each must listen on its own address only.
+                own_configuration = re.sub(r"HOST|0\.0\.0\.0", host, configuration)
+                path.write_text(self.localize(own_configuration))
+
                 data = self.sandbox.home / f"data-{host}"
                 node = self.sandbox.spawn("fairlock", "serve", "--config", path, "--data-dir", data)
 
@@ -90,6 +110,7 @@ class Cluster:
                 stack.callback(node.wait)
                 stack.callback(node.kill)
 
+            # All three nodes have a role, and the command succeeds.
             probe = "fairlock status && echo healthy || true"
             wait_until(lambda: self.shell(probe), r"(?s)(:\d+ +(active|standby) .*){3}healthy")
             yield
@@ -106,13 +127,15 @@ def cluster(tmp_path_factory):
 @pytest.fixture(scope="module", params=GUIDES)
 def start_report(request, cluster):
     """Return a function that starts a guide's program."""
-    name, *pages = GUIDES[request.param]
-    template = Template((ROOT / f"tests/docs/templates/{name}.in").read_text())
+    guide = GUIDES[request.param]
+    template = Template((ROOT / f"tests/docs/templates/{guide.program}.in").read_text())
+    source = template.substitute(examples(*guide.documents))
+
     directory = cluster.sandbox.home / request.param
     directory.mkdir()
-    (directory / name).write_text(cluster.localize(template.substitute(examples(*pages))))
+    (directory / guide.program).write_text(cluster.localize(source))
 
-    build = [ROOT / "tests/docs/build-example", name]
+    build = [ROOT / "tests/docs/build-example", guide.program]
     command = subprocess.check_output(build, cwd=directory, text=True).splitlines()
     return lambda pages: cluster.sandbox.spawn(*command, str(pages), **PIPES)
 
@@ -126,14 +149,19 @@ def output_of(process):
 
 def wait_for_renewal(fairlock, key, lease):
     """Wait until the grant extends clearly beyond its first lease, which is in seconds."""
+    # Without a renewal, the age and the remaining time add up to the lease, within this margin.
+    margin = 1
 
-    def state():
+    deadline = time.monotonic() + TIMEOUT
+    while True:
         grant = json.loads(fairlock(f"inspect --json {key}"))
-        # Without a renewal, the age and the remaining time add up to the lease, within a second.
-        assert grant["remaining"] <= lease + 1
-        return "renewed" if grant["age"] + grant["remaining"] > lease + 2 else str(grant)
+        # A longer lease than the caller expects would look like a renewal.
+        assert grant["remaining"] <= lease + margin
+        if grant["age"] + grant["remaining"] > lease + 2 * margin:
+            return
 
-    wait_until(state, "renewed")
+        assert time.monotonic() < deadline, f"the lease was not renewed: {grant}"
+        time.sleep(POLL_INTERVAL)
 
 
 @pytest.mark.parametrize("mode", ["priority", "raft"])
@@ -151,7 +179,8 @@ def test_cluster_needs_tls_and_the_secret(cluster, mode):
 def test_status_looks_as_in_the_guide(cluster):
     def layout(text):
         """Hide the cluster ID, the versions, the numbers and the padding."""
-        return re.sub(r"(?<= )([\d.]+|[0-9a-f]{16})(?=\s)", "N", re.sub(" +", " ", text))
+        unpadded = re.sub(" +", " ", text)
+        return re.sub(r"(?<= )([\d.]+|[0-9a-f]{16})(?=\s)", "N", unpadded)
 
     expected = layout(cluster.localize(cluster.steps["healthy"]))
     with cluster.running("raft"):
@@ -168,7 +197,9 @@ def test_report_is_written_and_its_lock_released(cluster, start_report):
 
 def test_report_is_not_written_while_the_key_is_busy(cluster, start_report):
     with cluster.running():
+        # The lease far outlasts the `TIMEOUT` within which the program must finish.
         cluster.fairlock("acquire report --lease 600")
+
         output = output_of(start_report(pages=2))
         assert "the key is busy;" in output
         assert "page 0" not in output
@@ -184,8 +215,10 @@ def test_report_is_not_written_while_the_cluster_is_down(start_report):
 
 def test_short_lease_is_renewed_until_the_lock_is_lost(cluster, start_report):
     with cluster.running():
+        # At about 50 ms for each page, the report is still unfinished when the lock is lost.
         report = start_report(pages=10_000)
-        assert report.stdout.readline() == "page 0\n"
+        first_line = report.stdout.readline()
+        assert first_line == "page 0\n"
 
         # Every guide's example requests a lease of 10 s.
         wait_for_renewal(cluster.fairlock, "report", lease=10)
@@ -206,7 +239,8 @@ def test_script_that_locks_itself_is_renewed_and_skips_a_second_run(sandbox):
 
     # The first run takes the lock and keeps it.
     first = sandbox.spawn("./job.sh", stdin=subprocess.PIPE, **PIPES)
-    assert "working" in first.stdout.readline()
+    first_line = first.stdout.readline()
+    assert "working" in first_line
     wait_for_renewal(fairlock, "job", lease=30)  # The script uses the default lease.
 
     # A second run succeeds without doing the work.

@@ -51,6 +51,11 @@ def listing(name):
     return code
 
 
+def term_of(token):
+    """A token's term lies above its low 32 bits."""
+    return token >> 32
+
+
 class Site:
     """The hosts, and the operator's machine, which has the bridge that connects them."""
 
@@ -82,7 +87,8 @@ class Site:
         # The boot script copies its input to /etc/hosts.
         machine.stdin.writelines(f"{address} {host}\n" for host, address in ADDRESSES.items())
         machine.stdin.close()
-        assert machine.stdout.readline() == "booted\n"
+        first_line = machine.stdout.readline()
+        assert first_line == "booted\n"
 
         self.machines[name] = machine
         # hosts/ssh finds the machine's namespaces through this file.
@@ -126,7 +132,7 @@ class Site:
         for host in sorted(name for name in self.machines if name.startswith("lock-")):
             print(host, self.run(f"ssh root@{host} cat /run/fairlock.log || true"), sep="\n")
 
-    def monitor(self):
+    def add_monitor(self):
         """Add a host that runs Prometheus, configured as in the guide."""
         self.add("monitor")
         self.run(f"""
@@ -151,48 +157,72 @@ class Site:
         self.run("ssh root@app 'systemd-sysusers --inline \"g myapp\"'")
         self.run(steps("deployment", "application"))
 
-    def report(self, command):
+    def write_report(self, command):
         """Run the fenced client, and return its token."""
-        return int(self.run(f"ssh root@app 'cd /var/lib && {command}'").split()[-1])
+        output = self.run(f"ssh root@app 'cd /var/lib && {command}'")
+        return int(output.split()[-1])
 
-    def hold(self):
+    def hold_lock(self):
         """Acquire a lock that should survive the test's procedure, and return its token."""
         return int(self.run("fairlock acquire held --lease 1h --retry-for 30"))
 
-    def renew(self, token):
-        """Wait until the lock of `hold` can be renewed, which shows that it has survived."""
+    def check_lock_survived(self, token):
+        """Wait until the lock of `hold_lock` can be renewed."""
         renew = f"fairlock renew held {token} --lease 1h && echo renewed || true"
         wait_until(lambda: self.run(renew), "renewed")
 
-    def check(self, token, hosts=("lock-a", "lock-b", "lock-c")):
+    def check_recovered(self, token, hosts=("lock-a", "lock-b", "lock-c")):
         """Check that the hosts form a healthy cluster, and that the lock has survived."""
         for host in hosts:
             self.run(f"ready {host}")
+
+        # All three nodes have a role, and the command succeeds.
         probe = "fairlock status && echo healthy || true"
         wait_until(lambda: self.run(probe), r"(?s)(:7420 +(active|standby) .*){3}healthy")
-        self.renew(token)
+
+        self.check_lock_survived(token)
+
+
+def skip_unless_hosts_can_run():
+    """Skip the test if a tool or a privilege is missing, and record why in $FAIRLOCK_SKIPPED."""
+    has_tools = PROMETHEUS and all(
+        shutil.which(tool) for tool in ("ip", "curl", "systemd-sysusers")
+    )
+    if has_tools:
+        probe = subprocess.run(["unshare", "--net", "--mount", "true"])
+        if probe.returncode == 0:
+            return
+
+    reason = "the hosts need root, ip, curl, systemd-sysusers and Prometheus"
+    if path := os.environ.get("FAIRLOCK_SKIPPED"):
+        with open(path, "a") as file:
+            file.write(f"docs: {reason}\n")
+    pytest.skip(reason)
 
 
 @pytest.fixture(scope="module")
 def archive(tmp_path_factory):
     """An archive with those files of a server release that install.sh reads."""
-    missing = [tool for tool in ("ip", "curl", "systemd-sysusers") if not shutil.which(tool)]
-    probe = ["unshare", "--net", "--mount", "true"]
-    if missing or not PROMETHEUS or subprocess.run(probe).returncode != 0:
-        reason = "the hosts need root, ip, curl, systemd-sysusers and Prometheus"
-        if path := os.environ.get("FAIRLOCK_SKIPPED"):
-            with open(path, "a") as file:
-                file.write(f"docs: {reason}\n")
-        pytest.skip(reason)
+    skip_unless_hosts_can_run()
 
-    patterns = "*.md LICENSE-* fairlock.sample.toml docs core/README.md bindings/*/README.md"
-    patterns += " bindings/c/include examples/c packaging"
+    patterns = [
+        "*.md",
+        "LICENSE-*",
+        "fairlock.sample.toml",
+        "docs",
+        "core/README.md",
+        "bindings/*/README.md",
+        "bindings/c/include",
+        "examples/c",
+        "packaging",
+    ]
     path = tmp_path_factory.mktemp("release") / "fairlock.tar.gz"
     with tarfile.open(path, "w:gz", compresslevel=0, dereference=True) as tar:
         tar.add(os.environ["FAIRLOCK_BIN"], "release/fairlock")
-        for pattern in patterns.split():
+        for pattern in patterns:
             for file in ROOT.glob(pattern):
                 tar.add(file, f"release/{file.relative_to(ROOT)}")
+
     yield path
     path.unlink()
 
@@ -227,21 +257,20 @@ def test_walk_through(site, client):
     assert owner == "fairlock\n"
 
     # Prometheus scrapes the nodes, and has loaded the alerts.
-    site.monitor()
+    site.add_monitor()
     site.wait_for_scrapes()
     assert "FairlockNoActiveNode" in site.run("curl -fsS http://monitor:9090/api/v1/rules")
 
     # The application can lock its own keys, and no others.
     site.add_application()
-    first = site.report(client)
+    first = site.write_report(client)
     denied = "FAIRLOCK_SECRET_FILE=credentials/login fairlock acquire other 2>&1 || true"
     assert "denied" in site.run(denied)
 
     # It still works after a failover.
     site.run(steps("deployment", "failover"))
-    # A token's term lies above its low 32 bits.
-    second = site.report(client)
-    assert second >> 32 > first >> 32, "the failover has started a new term"
+    second = site.write_report(client)
+    assert term_of(second) > term_of(first), "the failover has started a new term"
 
 
 def test_ssh_does_not_consume_pasted_commands():
@@ -255,15 +284,15 @@ def test_ssh_does_not_consume_pasted_commands():
     assert all(re.search(r"/dev/stdin|tar -x|cat >", line) for line in readers), readers
 
 
-def test_upgrade(site):
-    token = site.hold()
+def test_upgrade_keeps_locks(site):
+    token = site.hold_lock()
     site.run(steps("runbooks/upgrade", "upgrade"))
-    site.check(token)
+    site.check_recovered(token)
 
 
 def test_upgrade_stops_at_a_node_that_cannot_rejoin(site):
     """The leader still lists the previous process, so only the node itself can tell."""
-    token = site.hold()
+    token = site.hold_lock()
 
     # The new configuration names a cluster secret that the other nodes do not share.
     site.run("""
@@ -272,21 +301,21 @@ def test_upgrade_stops_at_a_node_that_cannot_rejoin(site):
         done
         sed -i s/cluster-secret/wrong-secret/ fairlock.toml
     """)
-    process = site.run("ssh root@lock-b cat /run/fairlock.pid")
+    lock_b_pid = site.run("ssh root@lock-b cat /run/fairlock.pid")
 
     with pytest.raises(subprocess.CalledProcessError):
         site.run(steps("runbooks/upgrade", "upgrade"))
 
     # The runbook upgrades lock-c first. It must stop there, before it restarts lock-b.
     assert "wrong-secret" in site.run("ssh root@lock-c cat /etc/fairlock/fairlock.toml")
-    assert site.run("ssh root@lock-b cat /run/fairlock.pid") == process
-    site.renew(token)
+    assert site.run("ssh root@lock-b cat /run/fairlock.pid") == lock_b_pid
+    site.check_lock_survived(token)
 
 
-def test_rotate(site, client):
-    site.monitor()
+def test_rotation_revokes_old_credentials_and_keeps_locks(site, client):
+    site.add_monitor()
     site.add_application()
-    token = site.hold()
+    token = site.hold_lock()
 
     # Save the files' owners and modes, and the original credentials.
     owners = "ssh root@lock-a 'stat -c \"%n %U %G %a\" /etc/fairlock/*'"
@@ -311,62 +340,69 @@ def test_rotate(site, client):
         with pytest.raises(subprocess.CalledProcessError) as failure:
             site.run(f"FAIRLOCK_{old} fairlock inspect report")
         assert failure.value.returncode == exit_code, old
-    site.report(client)
+    site.write_report(client)
 
     # A restarted node can read its files, and a restarted Prometheus has no old samples.
     site.run("ssh root@lock-c systemctl restart fairlock")
-    site.check(token)
+    site.check_recovered(token)
     site.run("ssh root@monitor 'systemctl stop prometheus; rm -r /var/lib/prometheus'")
     site.run("ssh root@monitor systemctl start prometheus")
     site.wait_for_scrapes()
 
 
 @pytest.mark.parametrize("mode", ["priority", "raft"])
-def test_replace_node(site, mode):
+def test_replacing_a_node_keeps_locks(site, mode):
     page = "runbooks/replace-node"
     if mode == "priority":
         site.run(steps("runbooks/change-mode", *TO_PRIORITY))
-    token = site.hold()
+    token = site.hold_lock()
 
     # Maintenance keeps the node's data.
     maintenance = ["priority"] if mode == "priority" else ["raft", "raft-return"]
     site.run(steps(page, *maintenance))
-    site.check(token)
+    site.check_recovered(token)
 
     # A new disk loses it.
     new_disk = ["priority"] if mode == "priority" else ["raft", "raft-add", "raft-return"]
     erase = "ssh root@lock-a 'rm -r /var/lib/fairlock/*'"
     site.run(steps(page, *new_disk).replace("# Do the work.", erase))
-    site.check(token)
+    site.check_recovered(token)
 
     # Another host takes the place of lock-c.
     site.add("lock-d")
     site.run(steps(page, f"{mode}-address"))
-    site.check(token, ["lock-a", "lock-b", "lock-d"])
+    site.check_recovered(token, ["lock-a", "lock-b", "lock-d"])
 
 
-def test_lost_majority(site):
-    token = site.hold()
+def test_recovery_from_a_lost_majority_keeps_locks(site):
+    token = site.hold_lock()
     site.add("lock-b", "lock-c")  # Empty hosts replace two of the three.
     site.run(steps("runbooks/lost-majority", "recover"))
-    site.check(token)
+    site.check_recovered(token)
 
 
-def test_change_mode(site):
+def test_mode_changes_keep_tokens_increasing(site):
     page = "runbooks/change-mode"
+
+    # The guide installs a Raft cluster, so first change to priority mode.
     site.run(steps(page, *TO_PRIORITY))
-    token = site.hold()
+    token = site.hold_lock()
 
     # A repeated step must leave the files of running nodes, which the conversion needs.
     site.run(steps(page, "start-priority"))
 
+    # Locks survive the change to Raft mode.
     site.run(steps(page, "to-raft"))
-    site.check(token)
+    site.check_recovered(token)
     assert "3 of 3 voters" in site.run("fairlock status")
+
     # The conversion has moved the term an hour ahead, so the way back has to raise it.
     raft_token = int(site.run("fairlock acquire other"))
 
     # Each step runs in a new shell, as it might after the wait for the leases.
     for step in TO_PRIORITY:
         site.run(steps(page, step))
-    assert site.hold() > raft_token
+
+    # Locks do not survive this direction, so the same key can be acquired again.
+    priority_token = site.hold_lock()
+    assert priority_token > raft_token

@@ -7,12 +7,15 @@ use crate::stream::Stream;
 use rustls::ServerConfig;
 use socket2::{Domain, Socket, Type};
 use std::collections::BTreeSet;
-use std::io;
+use std::io::{self, BufRead, BufReader};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpStream};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
+
+/// Far more than the connections that the one client of a run opens at once.
+const LISTEN_BACKLOG: i32 = 64;
 
 /// A timestamped observation from the mock server or the driver.
 #[derive(Debug)]
@@ -29,6 +32,9 @@ pub(crate) enum EventKind {
         connection: Option<usize>,
     },
     /// A handshake that was answered automatically.
+    ///
+    /// A first line that is not a handshake is also reported here, unless it is left to the
+    /// scenario. The executor rejects it.
     Hello { connection: usize, line: String },
     /// A request for the scenario to handle.
     Line { connection: usize, line: String },
@@ -53,6 +59,13 @@ pub(crate) enum ListenerMode {
     Reset,
     /// Refuse them.
     Closed,
+}
+
+/// Handles all requests with one opcode.
+#[derive(Clone, Debug)]
+pub(crate) struct AutoRule {
+    pub(crate) opcode: char,
+    pub(crate) reply: AutoReply,
 }
 
 /// An automatic reply to one type of request.
@@ -83,7 +96,7 @@ pub(crate) struct Behaviour {
     /// Whether to hide it from the scenario when the client resets a connection.
     pub(crate) ignore_resets: bool,
     /// Automatic replies by opcode. Matching requests are hidden from the scenario.
-    pub(crate) auto_replies: Vec<(char, AutoReply)>,
+    pub(crate) auto_replies: Vec<AutoRule>,
 }
 
 /// The nodes and connections of one run.
@@ -100,6 +113,15 @@ struct Node {
     _reservation: Socket,
     listener: Option<Arc<Socket>>,
     behaviour: Arc<Mutex<Behaviour>>,
+}
+
+impl Node {
+    /// Wakes the accept thread, which then exits. The port stays reserved.
+    fn stop_listening(&mut self) {
+        if let Some(listener) = self.listener.take() {
+            let _ = listener.shutdown(Shutdown::Both);
+        }
+    }
 }
 
 /// The state that the accept and reader threads also use.
@@ -152,15 +174,12 @@ impl MockServer {
         let node = &mut self.nodes[index];
         *node.behaviour.lock().expect("mutex poisoned") = behaviour;
 
-        if !open && let Some(listener) = node.listener.take() {
-            // Wake the accept thread. The port stays reserved.
-            let _ = listener.shutdown(Shutdown::Both);
-        }
-
-        if open && node.listener.is_none() {
+        if !open {
+            node.stop_listening();
+        } else if node.listener.is_none() {
             let listener = Arc::new(reusable_socket()?);
             listener.bind(&node.address.into())?;
-            listener.listen(64)?;
+            listener.listen(LISTEN_BACKLOG)?;
             node.listener = Some(listener.clone());
 
             let behaviour = node.behaviour.clone();
@@ -226,9 +245,7 @@ impl MockServer {
 impl Drop for MockServer {
     fn drop(&mut self) {
         for node in &mut self.nodes {
-            if let Some(listener) = node.listener.take() {
-                let _ = listener.shutdown(Shutdown::Both);
-            }
+            node.stop_listening();
         }
 
         for stream in self.shared.streams().drain(..).flatten() {
@@ -295,70 +312,94 @@ fn accept(node: usize, listener: &Socket, behaviour: Arc<Mutex<Behaviour>>, shar
 
         let behaviour = behaviour.clone();
         let shared = shared.clone();
-        thread::spawn(move || read(connection, &stream, &behaviour, &shared));
+        let reader = Reader {
+            connection,
+            stream,
+            behaviour,
+            shared,
+        };
+        thread::spawn(move || reader.run());
     }
 }
 
-/// Answers or forwards the requests of a connection until it ends.
-fn read(connection: usize, stream: &Stream, behaviour: &Mutex<Behaviour>, shared: &Shared) {
-    if let Err(error) = stream.handshake() {
-        let _ = stream.tcp.shutdown(Shutdown::Both);
-        shared.log_traffic(connection, "TLS handshake failed:", &error.to_string());
-        return;
-    }
+/// The reader thread of a connection.
+struct Reader {
+    connection: usize,
+    stream: Arc<Stream>,
+    behaviour: Arc<Mutex<Behaviour>>,
+    shared: Arc<Shared>,
+}
 
-    let mut pending = Vec::new();
-    let mut chunk = [0; 4096];
-    let mut first = true;
-    loop {
-        let length = match stream.read(&mut chunk) {
-            Ok(0) => {
-                shared.log_traffic(connection, "closed by client", "");
-                shared.emit(EventKind::Disconnected {
-                    connection,
-                    reset: false,
-                });
-                return;
-            }
-            Ok(length) => length,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(_) => {
-                shared.log_traffic(connection, "reset by client", "");
-                if !behaviour.lock().expect("mutex poisoned").ignore_resets {
-                    shared.emit(EventKind::Disconnected {
-                        connection,
-                        reset: true,
-                    });
-                }
-                return;
-            }
-        };
+impl Reader {
+    /// Answers or forwards the requests of the connection until it ends.
+    fn run(&self) {
+        if let Err(error) = self.stream.handshake() {
+            let _ = self.stream.tcp.shutdown(Shutdown::Both);
+            self.log("TLS handshake failed:", &error.to_string());
+            return;
+        }
 
-        pending.extend_from_slice(&chunk[..length]);
-        while let Some(end) = pending.iter().position(|byte| *byte == b'\n') {
-            let line = String::from_utf8_lossy(&pending[..end]).into_owned();
-            pending.drain(..=end);
-            shared.log_traffic(connection, "<", &line);
+        let connection = self.connection;
+        let mut input = BufReader::new(&*self.stream);
+        let mut first = true;
+        while let Some(line) = self.read_line(&mut input) {
+            self.log("<", &line);
+            let handling = handling(&self.behaviour(), &line, first);
 
-            let handling = handling(&behaviour.lock().expect("mutex poisoned"), &line, first);
-            let mut refused = false;
             if let Handling::Reply(reply) = &handling {
-                refused = reply.starts_with("E ");
-                shared.log_traffic(connection, "> (auto)", reply);
-                let _ = stream.write_all(format!("{reply}\n").as_bytes());
+                self.log("> (auto)", reply);
+                let _ = self.stream.write_all(format!("{reply}\n").as_bytes());
             }
 
             if matches!(handling, Handling::Forward) {
-                shared.emit(EventKind::Line { connection, line });
+                self.shared.emit(EventKind::Line { connection, line });
             } else if first {
-                shared.emit(EventKind::Hello { connection, line });
-                if refused {
-                    let _ = stream.tcp.shutdown(Shutdown::Both);
-                    return;
-                }
+                self.shared.emit(EventKind::Hello { connection, line });
+            }
+
+            // A rejected handshake ends the connection.
+            if first && handling.is_error() {
+                let _ = self.stream.tcp.shutdown(Shutdown::Both);
+                return;
             }
             first = false;
         }
+    }
+
+    /// Returns the next complete line. If the connection ends first, reports the disconnect.
+    fn read_line(&self, input: &mut impl BufRead) -> Option<String> {
+        let mut bytes = Vec::new();
+        let result = input.read_until(b'\n', &mut bytes);
+        if let Some(line) = bytes.strip_suffix(b"\n") {
+            return Some(String::from_utf8_lossy(line).into_owned());
+        }
+
+        self.report_disconnect(result.is_err());
+        None
+    }
+
+    fn report_disconnect(&self, reset: bool) {
+        let event = if reset {
+            "reset by client"
+        } else {
+            "closed by client"
+        };
+        self.log(event, "");
+
+        let hidden = reset && self.behaviour().ignore_resets;
+        if !hidden {
+            let connection = self.connection;
+            self.shared
+                .emit(EventKind::Disconnected { connection, reset });
+        }
+    }
+
+    fn behaviour(&self) -> MutexGuard<'_, Behaviour> {
+        self.behaviour.lock().expect("mutex poisoned")
+    }
+
+    fn log(&self, event: &str, text: &str) {
+        self.shared.log_traffic(self.connection, event, text);
     }
 }
 
@@ -372,6 +413,12 @@ enum Handling {
     Forward,
 }
 
+impl Handling {
+    fn is_error(&self) -> bool {
+        matches!(self, Handling::Reply(reply) if reply.starts_with("E "))
+    }
+}
+
 /// Decides how to handle a request. `first` is set for the first line of a connection.
 fn handling(behaviour: &Behaviour, line: &str, first: bool) -> Handling {
     if first && line.starts_with("H ") {
@@ -382,7 +429,9 @@ fn handling(behaviour: &Behaviour, line: &str, first: bool) -> Handling {
     }
 
     let rules = &behaviour.auto_replies;
-    let rule = rules.iter().find(|(opcode, _)| line.starts_with(*opcode));
+    let rule = rules.iter().find(|rule| line.starts_with(rule.opcode));
+
+    // A ping is echoed, unless a rule for `P` overrides that.
     if rule.is_none() && (line == "P" || line.starts_with("P ")) {
         return if behaviour.pings {
             Handling::Reply(line.to_owned())
@@ -391,7 +440,7 @@ fn handling(behaviour: &Behaviour, line: &str, first: bool) -> Handling {
         };
     }
 
-    // A verification is a renewal for 1 ms.
+    // A verification is a renewal for 1 ms. A rule for `K` does not override its confirmation.
     let fields: Vec<&str> = line.split(' ').collect();
     if behaviour.verifications
         && let ["K", key, _, "0.001", tag] = fields[..]
@@ -399,9 +448,14 @@ fn handling(behaviour: &Behaviour, line: &str, first: bool) -> Handling {
         return Handling::Reply(format!("K {key} ok {tag}"));
     }
 
-    let Some((_, rule)) = rule else {
-        return Handling::Forward;
-    };
+    match rule {
+        Some(rule) => auto_reply(&rule.reply, &fields),
+        None => Handling::Forward,
+    }
+}
+
+/// Completes an automatic reply with the opcode, key and tag from the fields of a request.
+fn auto_reply(reply: &AutoReply, fields: &[&str]) -> Handling {
     let opcode = fields[0];
     let key = fields.get(1).unwrap_or(&"-");
     let tag = fields
@@ -409,7 +463,7 @@ fn handling(behaviour: &Behaviour, line: &str, first: bool) -> Handling {
         .filter(|field| field.starts_with('#'))
         .unwrap_or(&"");
 
-    let reply = match rule {
+    let reply = match reply {
         AutoReply::Status(status) => format!("{opcode} {key} {status} {tag}"),
         AutoReply::Redirect(address) => format!("M {opcode} {key} {address} {tag}"),
         AutoReply::Error(code) => {

@@ -46,8 +46,10 @@ pub(crate) struct Stream {
 
 impl Stream {
     pub(crate) fn new(tcp: TcpStream, tls: Option<Arc<ServerConfig>>) -> Self {
-        let accept = |config| Mutex::new(ServerConnection::new(config).expect("a valid config"));
-        let tls = tls.map(accept);
+        let tls = tls.map(|config| {
+            let connection = ServerConnection::new(config).expect("a valid config");
+            Mutex::new(connection)
+        });
         Self { tcp, tls }
     }
 
@@ -62,26 +64,6 @@ impl Stream {
         Ok(())
     }
 
-    pub(crate) fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Some(tls) = &self.tls else {
-            return (&self.tcp).read(buffer);
-        };
-
-        loop {
-            // `WouldBlock` means that rustls has no decrypted data, and needs more from the socket.
-            match tls.lock().expect("mutex poisoned").reader().read(buffer) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                result => return result,
-            }
-
-            // Wait for data without the mutex, which writers need.
-            self.tcp.peek(&mut [0])?;
-            let mut tls = tls.lock().expect("mutex poisoned");
-            tls.read_tls(&mut &self.tcp)?;
-            tls.process_new_packets().map_err(io::Error::other)?;
-        }
-    }
-
     pub(crate) fn write_all(&self, bytes: &[u8]) -> io::Result<()> {
         let Some(tls) = &self.tls else {
             return (&self.tcp).write_all(bytes);
@@ -93,5 +75,28 @@ impl Stream {
             tls.write_tls(&mut &self.tcp)?;
         }
         Ok(())
+    }
+}
+
+impl Read for &Stream {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let Some(tls) = &self.tls else {
+            return (&self.tcp).read(buffer);
+        };
+
+        loop {
+            // `WouldBlock` means that rustls has no decrypted data, and needs more from the socket.
+            let result = tls.lock().expect("mutex poisoned").reader().read(buffer);
+            match result {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                result => return result,
+            }
+
+            // Wait for data without the mutex, which writers need.
+            self.tcp.peek(&mut [0])?;
+            let mut tls = tls.lock().expect("mutex poisoned");
+            tls.read_tls(&mut &self.tcp)?;
+            tls.process_new_packets().map_err(io::Error::other)?;
+        }
     }
 }

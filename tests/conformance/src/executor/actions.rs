@@ -5,7 +5,7 @@ use super::{Executor, HANDSHAKE_DELAY, Node, STEP_TIMEOUT, StepError};
 use crate::pattern::Pattern;
 use crate::scenario;
 use crate::scenario::{CloseMode, Selector};
-use crate::server::{AutoReply, Behaviour, ListenerMode};
+use crate::server::{AutoReply, AutoRule, Behaviour, ListenerMode};
 use crate::stream::Certificates;
 use std::collections::{BTreeMap, VecDeque};
 use std::thread;
@@ -236,7 +236,7 @@ impl Executor<'_> {
             .substitute(&self.expand_addresses(text))
             .map_err(Failed)?;
 
-        self.server.send(connection, &scenario::bytes(&text));
+        self.server.send(connection, &scenario::to_bytes(&text));
         self.last_step_at = Instant::now();
         Ok(())
     }
@@ -270,8 +270,8 @@ impl Executor<'_> {
     }
 }
 
-/// Parses a list such as `R:ok,K:ignore,A:redirect:ADDRESS` into opcodes and their replies.
-fn parse_auto_replies(text: &str) -> Result<Vec<(char, AutoReply)>, StepError> {
+/// Parses a list such as `R:ok,K:ignore,A:redirect:ADDRESS`.
+fn parse_auto_replies(text: &str) -> Result<Vec<AutoRule>, StepError> {
     let mut rules = Vec::new();
     for rule in text.split(',').filter(|rule| !rule.is_empty()) {
         let (opcode, reply) = rule.split_once(':').unwrap_or((rule, ""));
@@ -285,7 +285,7 @@ fn parse_auto_replies(text: &str) -> Result<Vec<(char, AutoReply)>, StepError> {
             _ if reply == "ignore" => AutoReply::Ignore,
             _ => AutoReply::Status(reply.to_owned()),
         };
-        rules.push((opcode, reply));
+        rules.push(AutoRule { opcode, reply });
     }
     Ok(rules)
 }

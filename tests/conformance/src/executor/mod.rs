@@ -261,7 +261,7 @@ impl<'a> Executor<'a> {
 
             // Actions of the server.
             Action::Node { name, settings } => self.set_node(name, settings)?,
-            Action::Send { connection, bytes } => self.send(connection, bytes)?,
+            Action::Send { connection, text } => self.send(connection, text)?,
             Action::Disconnect { connection, mode } => self.disconnect(connection, *mode)?,
 
             // Checks.

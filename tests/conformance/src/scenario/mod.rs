@@ -2,7 +2,7 @@
 
 mod parser;
 
-pub(crate) use parser::{bytes, parse};
+pub(crate) use parser::{parse, to_bytes};
 
 use crate::pattern::Pattern;
 use std::collections::BTreeMap;
@@ -90,8 +90,8 @@ pub(crate) enum Action {
     NoConnect { node: String, time: Duration },
     /// `a accepted 2`: check the total number of accepted connections.
     Accepted { node: String, count: usize },
-    /// `a.x > A k 100 #1`: send a reply.
-    Send { connection: Selector, bytes: String },
+    /// `a.x > A k 100 #1`: send a reply. [`to_bytes`] encodes the text.
+    Send { connection: Selector, text: String },
     /// `a.x close`, `a.x reset` or `a.x half-close`: disconnect the client.
     Disconnect {
         connection: Selector,

@@ -6,60 +6,16 @@ use crate::pattern::Pattern;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+/// The languages that drive the session themselves. The others share Rust's driver.
+const SESSION_LANGUAGES: [&str; 2] = ["rust", "go"];
+
 /// Parses the contents of a scenario file. `file` is used in error messages.
 pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Scenario>, String> {
-    let mut scenarios: Vec<Scenario> = Vec::new();
-    for (index, raw) in text.lines().enumerate() {
-        let line = raw.trim_end();
+    let mut scenarios = Vec::new();
+    for (index, line) in text.lines().enumerate() {
         let number = index + 1;
-        let with_context = |text: String| format!("{file}:{number}: {text}");
-        let content = line.trim_start();
-        if content.is_empty() || content.starts_with('#') {
-            continue;
-        }
-
-        if let Some(name) = content.strip_prefix("== ") {
-            scenarios.push(Scenario {
-                name: name.trim().to_owned(),
-                covers: String::new(),
-                skip: Vec::new(),
-                steps: Vec::new(),
-                estimated_duration: Duration::ZERO,
-            });
-            continue;
-        }
-
-        let scenario = scenarios
-            .last_mut()
-            .ok_or_else(|| with_context("step before the first `== name`".to_owned()))?;
-        if let Some(covers) = content.strip_prefix("covers ") {
-            covers.trim().clone_into(&mut scenario.covers);
-            continue;
-        }
-
-        if content == "skip-bindings" {
-            // Rust and Go drive the session themselves. The others share Rust's driver.
-            let bindings = LANGUAGES
-                .into_iter()
-                .filter(|name| !["rust", "go"].contains(name));
-            scenario.skip.extend(bindings.map(str::to_owned));
-            continue;
-        }
-
-        if let Some(skip) = content.strip_prefix("skip ") {
-            // The reason after the colon is required, but only as documentation.
-            let (languages, _) = skip
-                .split_once(':')
-                .ok_or_else(|| with_context("skip needs a reason".to_owned()))?;
-            scenario
-                .skip
-                .extend(languages.split_whitespace().map(str::to_owned));
-            continue;
-        }
-
-        scenario
-            .steps
-            .push(step(number, content).map_err(with_context)?);
+        add_line(&mut scenarios, number, line.trim())
+            .map_err(|error| format!("{file}:{number}: {error}"))?;
     }
 
     for scenario in &mut scenarios {
@@ -72,6 +28,44 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Scenario>, String> {
     Ok(scenarios)
 }
 
+/// Starts a new scenario, or adds a property or a step to the last one.
+fn add_line(scenarios: &mut Vec<Scenario>, number: usize, line: &str) -> Result<(), String> {
+    if line.is_empty() || line.starts_with('#') {
+        return Ok(());
+    }
+
+    if let Some(name) = line.strip_prefix("== ") {
+        scenarios.push(Scenario {
+            name: name.trim().to_owned(),
+            covers: String::new(),
+            skip: Vec::new(),
+            steps: Vec::new(),
+            estimated_duration: Duration::ZERO,
+        });
+        return Ok(());
+    }
+
+    let scenario = scenarios
+        .last_mut()
+        .ok_or("step before the first `== name`")?;
+    if let Some(covers) = line.strip_prefix("covers ") {
+        covers.trim().clone_into(&mut scenario.covers);
+    } else if line == "skip-bindings" {
+        let bindings = LANGUAGES
+            .into_iter()
+            .filter(|name| !SESSION_LANGUAGES.contains(name));
+        scenario.skip.extend(bindings.map(str::to_owned));
+    } else if let Some(skip) = line.strip_prefix("skip ") {
+        // The reason is required, but only as documentation.
+        let (languages, _reason) = skip.split_once(':').ok_or("skip needs a reason")?;
+        let languages = languages.split_whitespace().map(str::to_owned);
+        scenario.skip.extend(languages);
+    } else {
+        scenario.steps.push(step(number, line)?);
+    }
+    Ok(())
+}
+
 /// Returns how long the step waits by design.
 fn estimated_duration(step: &Step) -> Duration {
     let delay = match step.action {
@@ -82,6 +76,8 @@ fn estimated_duration(step: &Step) -> Duration {
 }
 
 /// Flags operations that a later step interrupts, because some drivers start them differently.
+///
+/// A `cancel` interrupts the operation that it names, and a `close` may interrupt any `acquire`.
 fn mark_cancellable(steps: &mut [Step]) {
     let mut cancelled = BTreeSet::new();
     let mut closes = false;
@@ -114,14 +110,16 @@ fn step(line: usize, content: &str) -> Result<Step, String> {
     let mut since = None;
     let mut rest = content;
     if let Some(timed) = content.strip_prefix('+') {
-        let (mut time, after) = timed
+        let (timing, after) = timed
             .split_once(' ')
             .ok_or("expected a step after the time window")?;
-        if let Some((before, mark)) = time.split_once('@') {
-            time = before;
-            since = Some(mark.to_owned());
+        match timing.split_once('@') {
+            Some((range, mark)) => {
+                when = Some(window(range)?);
+                since = Some(mark.to_owned());
+            }
+            None => when = Some(window(timing)?),
         }
-        when = Some(window(time)?);
         rest = after.trim_start();
     }
 
@@ -230,11 +228,11 @@ fn connection_action(connection: Selector, rest: &str) -> Result<Action, String>
         })),
         (">", line) => Ok(Action::Send {
             connection,
-            bytes: format!("{line}\n"),
+            text: format!("{line}\n"),
         }),
         (">>", line) => Ok(Action::Send {
             connection,
-            bytes: unescape(line)?,
+            text: unescape(line)?,
         }),
         ("closed", "by client") => Ok(Action::Expect(Expected::Disconnect {
             connection,
@@ -286,16 +284,15 @@ fn window(text: &str) -> Result<Window, String> {
 
 fn time(text: &str) -> Result<Duration, String> {
     let invalid = || format!("invalid duration: {text}");
-    let (number, unit) = match text.strip_suffix("ms") {
+    let (number, unit_in_seconds) = match text.strip_suffix("ms") {
         Some(number) => (number, 0.001),
         None => (text.strip_suffix('s').ok_or_else(invalid)?, 1.0),
     };
     let number: f64 = number.parse().map_err(|_| invalid())?;
-    Ok(Duration::from_secs_f64(number * unit))
+    Ok(Duration::from_secs_f64(number * unit_in_seconds))
 }
 
-/// Expands `\r`, `\n`, `\\`, `\xHH` and `\*N;` (N copies of the previous character). Bytes above
-/// 0x7F become private-use characters, which [`bytes`] converts back.
+/// Expands `\r`, `\n`, `\\`, `\xHH` and `\*N;` (N copies of the previous character).
 fn unescape(text: &str) -> Result<String, String> {
     let mut out = String::new();
     let mut rest = text.chars();
@@ -312,12 +309,7 @@ fn unescape(text: &str) -> Result<String, String> {
             Some('x') => {
                 let digits: String = rest.by_ref().take(2).collect();
                 let byte = u8::from_str_radix(&digits, 16).map_err(|_| format!("\\x{digits}"))?;
-                let character = if byte < 0x80 {
-                    u32::from(byte)
-                } else {
-                    RAW_BYTE + u32::from(byte)
-                };
-                out.push(char::from_u32(character).expect("no surrogate is in that range"));
+                out.push(byte_to_char(byte));
             }
             Some('*') => {
                 let digits: String = rest.by_ref().take_while(|digit| *digit != ';').collect();
@@ -331,14 +323,22 @@ fn unescape(text: &str) -> Result<String, String> {
     Ok(out)
 }
 
-/// The start of the private-use characters that stand for raw bytes.
-const RAW_BYTE: u32 = 0xF700;
+/// A reply stays a `String` until its variables are replaced, and a `String` cannot hold arbitrary
+/// bytes. So a byte above 0x7F is stored as the private-use character at this offset from it.
+const RAW_BYTE_OFFSET: u32 = 0xF700;
+
+fn byte_to_char(byte: u8) -> char {
+    if byte.is_ascii() {
+        return char::from(byte);
+    }
+    char::from_u32(RAW_BYTE_OFFSET + u32::from(byte)).expect("no surrogate is in that range")
+}
 
 /// Converts the output of [`unescape`] to raw bytes.
-pub(crate) fn bytes(text: &str) -> Vec<u8> {
+pub(crate) fn to_bytes(text: &str) -> Vec<u8> {
     let mut out = Vec::new();
     for character in text.chars() {
-        match u32::from(character).checked_sub(RAW_BYTE) {
+        match u32::from(character).checked_sub(RAW_BYTE_OFFSET) {
             Some(byte @ 0x80..=0xFF) => out.push(byte as u8),
             _ => out.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes()),
         }
@@ -351,9 +351,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unescapes_raw_bytes() {
+    fn expands_escapes() {
+        // A character is encoded as UTF-8, but `\xff` becomes a single byte.
         let text = unescape("é\\xff\\n").expect("valid escapes");
-        assert_eq!(bytes(&text), [0xC3, 0xA9, 0xFF, b'\n']);
+        assert_eq!(to_bytes(&text), [0xC3, 0xA9, 0xFF, b'\n']);
+
+        // The count includes the character before the escape.
         assert_eq!(unescape("ax\\*3;b").as_deref(), Ok("axxxb"));
     }
 
@@ -379,6 +382,8 @@ mod tests {
         assert_eq!(scenario.covers, "Clients");
         assert_eq!(scenario.steps.len(), 9);
         assert!(scenario.interrupts());
+
+        // The estimate adds up the starts of the two time windows and the quiet period.
         assert_eq!(
             scenario.estimated_duration,
             Duration::from_millis(200 + 2700 + 1500)
@@ -403,10 +408,11 @@ mod tests {
             }
         ));
 
+        // A reply loses its indentation, and gains a newline.
         let reply = &scenario.steps[4];
         assert!(matches!(
             &reply.action,
-            Action::Send { bytes, .. } if bytes == "A k 100 #1\n"
+            Action::Send { text, .. } if text == "A k 100 #1\n"
         ));
     }
 
