@@ -1,108 +1,59 @@
 //! The warnings that explain a long wait, and the checks of the holders behind them (Locks 7).
+//!
+//! A waiting client checks the holders after 5 s, and whenever the wait has doubled. A check is the
+//! request `B key limit`, which is answered with a row `b` for each holder and a final `B`.
 
 use super::*;
+use fairlock_protocol::{Mode, Permits};
+use std::ops::RangeInclusive;
 
 /// The least time between two warnings that explain a wait.
 const WAIT_WARNING_INTERVAL: Micros = 60 * SECOND;
+/// A lease that outlasts every test.
+const LONG_LEASE_MS: u64 = 600_000;
+/// A limited wait that outlasts every test.
+const BOUNDED_WAIT: Wait = Wait::For(Millis(600_000));
+/// A time well past the only chance of a wait to log a `self_wait` warning.
+const PAST_SELF_WAIT: Micros = 4 * WAIT_WARNING;
 
 /// Returns a campaign for `k` with an unlimited wait.
 fn campaign() -> Command {
-    let Command::Acquire { key, options } = acquire("k", 30_000, Wait::Forever) else {
-        unreachable!()
-    };
-    Command::Campaign { key, options }
-}
-
-/// Advances by `time`, in whole seconds, while the server answers pings. Counts the new `self_wait`
-/// warnings, which must concern `k`.
-fn self_waits_after(h: &mut Harness, time: Micros) -> usize {
-    for _ in 0..time / SECOND {
-        h.advance(SECOND);
-        for (slot, line) in h.all_lines() {
-            if line.starts_with('P') {
-                h.reply(slot, &line);
-            }
-        }
+    Command::Campaign {
+        key: Key::new(b"k").expect("a key"),
+        options: plain_options(30_000, Wait::Forever),
     }
+}
 
-    let logs = h.logs.drain(..).filter(|log| log.event == "self_wait");
-    let messages: Vec<_> = logs.map(|log| log.message).collect();
-    for message in &messages {
-        assert!(message.contains(r#"(key "k")"#), "{message}");
+/// Advances time while the server answers pings, and discards all other requests.
+fn keep_waiting(h: &mut Harness, time: Micros) {
+    h.advance_alive(time);
+    h.all_lines();
+}
+
+/// Checks that there have been `count` warnings of a `self_wait` so far, all about `k`.
+#[track_caller]
+fn assert_self_waits(h: &Harness, count: usize) {
+    let logs = Vec::from_iter(h.logs.iter().filter(|log| log.event == "self_wait"));
+    assert_eq!(logs.len(), count);
+    for log in logs {
+        assert!(log.message.contains(r#"(key "k")"#), "{}", log.message);
     }
-    messages.len()
 }
 
-#[test]
-fn wait_for_own_lock_warns_once_a_minute() {
-    let mut h = Harness::connected(&["a:1"]);
-    h.hold("k", 600_000, false);
-    for key in ["k", "k", "other"] {
-        h.acquire(key, Wait::Forever);
-    }
-
-    // One warning covers both waiters for `k`.
-    assert_eq!(self_waits_after(&mut h, WAIT_WARNING - SECOND), 0);
-    assert_eq!(self_waits_after(&mut h, SECOND), 1);
-
-    // The limit also applies to other keys.
-    h.hold("second", 600_000, false);
-    h.acquire("second", Wait::Forever);
-    let until_next_wait = WAIT_WARNING_INTERVAL - WAIT_WARNING - SECOND;
-    assert_eq!(self_waits_after(&mut h, until_next_wait), 0);
-
-    // A wait has only one chance to warn, after `WAIT_WARNING`. Start two, a second apart.
-    h.acquire("k", Wait::Forever);
-    assert_eq!(self_waits_after(&mut h, SECOND), 0);
-    h.acquire("k", Wait::Forever);
-
-    // The first is due a second before the interval ends, and the second exactly at its end.
-    assert_eq!(self_waits_after(&mut h, WAIT_WARNING - SECOND), 0);
-    assert_eq!(self_waits_after(&mut h, SECOND), 1);
-}
-
-#[test]
-fn campaign_for_own_key_does_not_warn() {
-    let mut h = Harness::connected(&["a:1"]);
-    h.hold("k", 600_000, false);
-
-    h.submit(campaign());
-
-    let (_, request) = &h.all_lines()[0];
-    assert_eq!(request, "A k 30 0 campaign=1 #2");
-    assert_eq!(self_waits_after(&mut h, 4 * WAIT_WARNING), 0);
-}
-
-#[test]
-fn wait_for_permit_does_not_warn() {
-    let mut h = Harness::connected(&["a:1"]);
-    let mut command = acquire("k", 600_000, Wait::Forever);
-    if let Command::Acquire { options, .. } = &mut command {
-        options.mode =
-            fairlock_protocol::Mode::Permit(fairlock_protocol::Permits::new(1, 1).unwrap());
-    }
-
-    let call = h.submit(command.clone());
-    let (slot, line) = h.all_lines().pop().unwrap();
-    h.reply(slot, &format!("A k 1 {}", tag(&line)));
-    h.grant(call);
-
-    h.submit(command);
-    assert_eq!(self_waits_after(&mut h, 2 * WAIT_WARNING), 0);
-}
-
-/// Advances by `seconds` while the server answers pings, and answers each `B` with one holder for
-/// each of `states`. Returns the seconds at which a `B` was sent.
-fn holder_checks(h: &mut Harness, seconds: u64, states: &[&str]) -> Vec<u64> {
-    let mut times = Vec::new();
-    for second in 1..=seconds {
+/// Runs through the given `seconds` of a wait, and returns the second of each check of the holders.
+///
+/// The server answers pings, and lists one holder for each of `states`. A holder is named after its
+/// state, so that a warning shows which one it describes.
+fn serve_checks(h: &mut Harness, seconds: RangeInclusive<u64>, states: &[&str]) -> Vec<u64> {
+    let mut checks = Vec::new();
+    for second in seconds {
         h.advance_alive(SECOND);
         for (slot, line) in h.all_lines() {
             let ["B", key, "100", "quiet=1", tag] = line.split(' ').collect::<Vec<_>>()[..] else {
                 continue;
             };
 
-            times.push(second);
+            checks.push(second);
             for state in states {
                 let row = format!("b {key} 7 22 1 {state} b:1 age=8 state={state} {tag}");
                 h.reply(slot, &row);
@@ -110,12 +61,80 @@ fn holder_checks(h: &mut Harness, seconds: u64, states: &[&str]) -> Vec<u64> {
             h.reply(slot, &format!("B {key} {} {tag}", states.len()));
         }
     }
-    times
+    checks
 }
 
-fn warnings(h: &mut Harness) -> Vec<String> {
-    let warnings = h.logs.drain(..).filter(|log| log.level == LogLevel::Warn);
-    warnings.map(|log| log.message).collect()
+/// Returns the messages of all warnings so far.
+fn warnings(h: &Harness) -> Vec<&str> {
+    let warnings = h.logs.iter().filter(|log| log.level == LogLevel::Warn);
+    warnings.map(|log| log.message.as_str()).collect()
+}
+
+#[test]
+fn wait_for_own_lock_warns_once_a_minute() {
+    let mut h = Harness::connected(&["a:1"]);
+    h.hold("k", LONG_LEASE_MS, false);
+    for key in ["k", "k", "other"] {
+        h.acquire(key, Wait::Forever);
+    }
+
+    // One warning covers both waiters for `k`.
+    keep_waiting(&mut h, WAIT_WARNING - SECOND);
+    assert_self_waits(&h, 0);
+    keep_waiting(&mut h, SECOND);
+    assert_self_waits(&h, 1);
+
+    // The limit also applies to other keys.
+    h.hold("second", LONG_LEASE_MS, false);
+    h.acquire("second", Wait::Forever);
+    keep_waiting(&mut h, WAIT_WARNING_INTERVAL - WAIT_WARNING - SECOND);
+    assert_self_waits(&h, 1);
+
+    // A wait has only one chance to warn, after `WAIT_WARNING`. Start two, a second apart.
+    h.acquire("k", Wait::Forever);
+    keep_waiting(&mut h, SECOND);
+    h.acquire("k", Wait::Forever);
+
+    // The first is due a second before the interval ends, and the second exactly at its end.
+    keep_waiting(&mut h, WAIT_WARNING - SECOND);
+    assert_self_waits(&h, 1);
+    keep_waiting(&mut h, SECOND);
+    assert_self_waits(&h, 2);
+}
+
+#[test]
+fn campaign_for_own_key_does_not_warn() {
+    let mut h = Harness::connected(&["a:1"]);
+    h.hold("k", LONG_LEASE_MS, false);
+
+    h.submit(campaign());
+    let (_, request) = h.all_lines().remove(0);
+    assert_eq!(request, "A k 30 0 campaign=1 #2");
+
+    keep_waiting(&mut h, PAST_SELF_WAIT);
+    assert_self_waits(&h, 0);
+}
+
+/// The tasks of one client routinely wait for each other's permits.
+#[test]
+fn wait_for_permit_does_not_warn() {
+    let only_permit = Command::Acquire {
+        key: Key::new(b"k").expect("a key"),
+        options: AcquireRequest {
+            mode: Mode::Permit(Permits::new(1, 1).unwrap()),
+            ..plain_options(LONG_LEASE_MS, Wait::Forever)
+        },
+    };
+
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.submit(only_permit.clone());
+    let (slot, line) = h.all_lines().pop().unwrap();
+    h.reply(slot, &format!("A k 1 {}", tag(&line)));
+    h.grant(call);
+
+    h.submit(only_permit);
+    keep_waiting(&mut h, PAST_SELF_WAIT);
+    assert_self_waits(&h, 0);
 }
 
 #[test]
@@ -123,16 +142,18 @@ fn wait_for_disconnected_holder_repeats_its_warning_after_the_rate_limit() {
     let mut h = Harness::connected(&["a:1"]);
     h.acquire("k", Wait::Forever);
     let states = ["held", "disconnected", "disconnected"];
-
-    assert_eq!(holder_checks(&mut h, 79, &states), [5]);
     let warning = "waiting for a lock held by \"disconnected\" at b:1 for 8.0s (disconnected; its \
                    lease ends in 22.0s) (key \"k\")";
-    assert_eq!(warnings(&mut h), [warning]);
 
     // The checks at 10, 20 and 40 s are skipped, because a warning is allowed only once a minute.
+    let checks = serve_checks(&mut h, 1..=79, &states);
+    assert_eq!(checks, [5]);
+    assert_eq!(warnings(&h), [warning]);
+
     // The check at 80 s is the first that may warn again.
-    assert_eq!(holder_checks(&mut h, 1, &states), [1]);
-    assert_eq!(warnings(&mut h), [warning]);
+    let checks = serve_checks(&mut h, 80..=80, &states);
+    assert_eq!(checks, [80]);
+    assert_eq!(warnings(&h), [warning, warning]);
 }
 
 #[test]
@@ -141,12 +162,14 @@ fn wait_is_quiet_until_the_holder_disconnects() {
     for states in [&["held"][..], &["released"], &[]] {
         let mut h = Harness::connected(&["a:1"]);
         h.acquire("k", Wait::Forever);
-        // The holders are checked after 5 s, and whenever the wait has doubled.
-        assert_eq!(holder_checks(&mut h, 39, states), [5, 10, 20]);
-        assert_eq!(warnings(&mut h), [""; 0]);
 
-        holder_checks(&mut h, 1, &["disconnected"]);
-        assert_eq!(warnings(&mut h).len(), 1);
+        let checks = serve_checks(&mut h, 1..=39, states);
+        assert_eq!(checks, [5, 10, 20]);
+        assert_eq!(warnings(&h), [""; 0]);
+
+        // The holder disconnects just before the next check.
+        serve_checks(&mut h, 40..=40, &["disconnected"]);
+        assert_eq!(warnings(&h).len(), 1);
     }
 }
 
@@ -163,13 +186,14 @@ fn unlimited_wait_warns_once() {
         h.acquire("k", Wait::Forever);
 
         // An unlimited wait counts as long after 40 s.
-        holder_checks(&mut h, 40, states);
+        serve_checks(&mut h, 1..=40, states);
         let warning = format!(r#"still waiting after 40s for a lock{holder} (key "k")"#);
-        assert_eq!(warnings(&mut h), [warning]);
+        assert_eq!(warnings(&h), [warning.as_str()]);
 
-        // The next check is 160 s into the wait, when a warning is allowed again.
-        assert_eq!(holder_checks(&mut h, 120, states), [120]);
-        assert_eq!(warnings(&mut h), [""; 0]);
+        // The rate limit skips the check at 80 s. The next one would be allowed to warn again.
+        let checks = serve_checks(&mut h, 41..=160, states);
+        assert_eq!(checks, [160]);
+        assert_eq!(warnings(&h), [warning.as_str()]);
     }
 }
 
@@ -178,38 +202,49 @@ fn unlimited_wait_warns_once() {
 /// check, and no long wait would ever be reported.
 #[test]
 fn quiet_wait_does_not_take_the_check_of_a_long_wait() {
+    const UNLIMITED_WAITS: usize = 100;
+
     let mut h = Harness::connected(&["a:1"]);
-    h.acquire("bounded", wait_ms(600_000));
-    for key in 0..100 {
+    h.acquire("bounded", BOUNDED_WAIT);
+    for key in 0..UNLIMITED_WAITS {
         h.acquire(&format!("k{key}"), Wait::Forever);
     }
 
-    // At 40 s, the bounded wait checks first, and then one of the unlimited waits.
-    assert_eq!(holder_checks(&mut h, 45, &["held"]), [5, 10, 20, 40, 40]);
-    assert_eq!(warnings(&mut h).len(), 1);
+    // At 40 s, the bounded wait checks first, and then one of the unlimited waits. None of the
+    // others follows in the next seconds.
+    let checks = serve_checks(&mut h, 1..=45, &["held"]);
+    assert_eq!(checks, [5, 10, 20, 40, 40]);
+    assert_eq!(warnings(&h).len(), 1);
 }
 
 #[test]
 fn rate_limit_postpones_the_warning_of_a_long_wait() {
     let mut h = Harness::connected(&["a:1"]);
-    h.hold("k", 600_000, false);
+    h.hold("k", LONG_LEASE_MS, false);
     h.acquire("k", Wait::Forever);
-    assert_eq!(self_waits_after(&mut h, WAIT_WARNING), 1);
+
+    // The warning at 5 s starts the rate limit.
+    keep_waiting(&mut h, WAIT_WARNING);
+    assert_self_waits(&h, 1);
+    h.logs.clear();
 
     // The wait becomes long at 40 s. The next check that may warn is at 80 s.
-    assert_eq!(holder_checks(&mut h, 75, &["held"]), [75]);
+    let checks = serve_checks(&mut h, 6..=80, &["held"]);
+    assert_eq!(checks, [80]);
     let events: Vec<_> = h.logs.iter().map(|log| log.event).collect();
     assert_eq!(events, ["long_wait"]);
 }
 
 #[test]
 fn campaign_and_bounded_wait_for_live_holder_are_quiet() {
-    let bounded = acquire("k", 30_000, wait_ms(600_000));
-    for command in [campaign(), bounded] {
+    for command in [campaign(), acquire("k", 30_000, BOUNDED_WAIT)] {
         let mut h = Harness::connected(&["a:1"]);
         h.submit(command);
-        assert_eq!(holder_checks(&mut h, 80, &["held"]), [5, 10, 20, 40, 80]);
-        assert_eq!(warnings(&mut h), [""; 0]);
+
+        // An unlimited wait for a lock would warn at 40 s.
+        let checks = serve_checks(&mut h, 1..=80, &["held"]);
+        assert_eq!(checks, [5, 10, 20, 40, 80]);
+        assert_eq!(warnings(&h), [""; 0]);
     }
 }
 
@@ -217,23 +252,27 @@ fn campaign_and_bounded_wait_for_live_holder_are_quiet() {
 fn campaign_warns_of_a_disconnected_leader() {
     let mut h = Harness::connected(&["a:1"]);
     h.submit(campaign());
-    holder_checks(&mut h, 5, &["disconnected"]);
-    assert_eq!(warnings(&mut h).len(), 1);
+    serve_checks(&mut h, 1..=5, &["disconnected"]);
+    assert_eq!(warnings(&h).len(), 1);
 }
 
 #[test]
 fn many_waiters_check_holders_once_a_second() {
+    const BATCHES: u64 = 10;
+    const WAITS_PER_BATCH: u64 = 90;
+
+    // The waits start in the first 2 s.
     let mut h = Harness::connected(&["a:1"]);
-    // Start 900 waits in ten batches, which takes 2 s.
-    for key in 0..900 {
-        h.acquire(&format!("k{key}"), Wait::Forever);
-        if key % 90 == 89 {
-            h.advance_alive(200 * MS);
+    for batch in 0..BATCHES {
+        for number in 0..WAITS_PER_BATCH {
+            h.acquire(&format!("k{batch}-{number}"), Wait::Forever);
         }
+        h.advance_alive(2 * SECOND / BATCHES);
     }
 
-    // The checks are 5 s and 6 s after the first batch, which was 2 s ago.
-    assert_eq!(holder_checks(&mut h, 7, &["held"]), [3, 4]);
+    // Their first checks are due between 5 s and 7 s, and their second checks from 10 s on.
+    let checks = serve_checks(&mut h, 3..=9, &["held"]);
+    assert_eq!(checks, [5, 6]);
 }
 
 #[test]
@@ -242,12 +281,12 @@ fn holder_check_that_fails_or_comes_too_late_is_ignored() {
     // answers the acquire, it then stays in flight for `REPLY_GRACE`.
     let wait = wait_ms((WAIT_WARNING + HOLDER_CHECK_TIMEOUT) / MS);
 
-    // `#1` is the tag of the acquire, and `#2` stands for that of the check.
-    let row = "b k 7 22 1 w b:1 age=8 state=disconnected #2";
+    // `#1` is the tag of the acquire, and `TAG` stands for that of the check.
+    let row = "b k 7 22 1 w b:1 age=8 state=disconnected TAG";
     for (case, replies, in_flight) in [
-        ("refused", &["E B k denied #2 no"][..], 1),
+        ("refused", &["E B k denied TAG no"][..], 1),
         ("unanswered", &[], 1),
-        ("answered after the wait", &["T k #1", row, "B k 1 #2"], 0),
+        ("answered after the wait", &["T k #1", row, "B k 1 TAG"], 0),
     ] {
         let mut h = Harness::connected(&["a:1"]);
         h.acquire("k", wait);
@@ -256,12 +295,12 @@ fn holder_check_that_fails_or_comes_too_late_is_ignored() {
         assert_eq!(line, format!("B k 100 quiet=1 {}", tag(&line)));
 
         for reply in replies {
-            h.reply(slot, &reply.replace("#2", tag(&line)));
+            h.reply(slot, &reply.replace("TAG", tag(&line)));
         }
 
         h.advance_alive(HOLDER_CHECK_TIMEOUT);
         assert_eq!(h.all_lines(), [], "{case}");
         assert_eq!(h.session.in_flight(), in_flight, "{case}");
-        assert_eq!(warnings(&mut h), [""; 0], "{case}");
+        assert_eq!(warnings(&h), [""; 0], "{case}");
     }
 }

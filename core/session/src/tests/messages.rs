@@ -3,6 +3,25 @@
 use super::*;
 use crate::ErrorExt;
 
+/// An outage that outlasts `retry_for` by an arbitrary margin.
+const LONG_OUTAGE: Micros = RETRY_FOR + 2 * SECOND;
+
+/// Returns the error message of an acquire that reaches neither of two servers. The dial of the
+/// first is refused, and that of the second ends with `failure`.
+fn message_after_failed_dials(servers: [&str; 2], failure: ConnectionError) -> String {
+    let mut h = Harness::new(&servers);
+    let call = h.acquire("k", Wait::Forever);
+
+    h.refuse(0);
+    let id = h.sockets[&1].id;
+    h.session.handle_disconnected(id, failure, h.now);
+    h.pump();
+
+    h.advance(RETRY_FOR);
+    let error = h.result(call).expect("completed").expect_err("no server");
+    error.to_string()
+}
+
 #[test]
 fn timeout_message_names_key_and_wait() {
     let mut h = Harness::connected(&["a:1"]);
@@ -21,13 +40,15 @@ fn timeout_message_describes_holder() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", wait_ms(300));
     let (slot, _) = h.all_lines().pop().expect("sent");
-    h.reply(
-        slot,
-        "T k position=2 token=7 remaining=4 waiters=1 name=w%0A7 address=b:1 holders=3 age=12.34 user=app state=released #1",
-    );
 
+    // The holder's name contains a line break, which the message must escape.
+    let timeout = "T k position=2 token=7 remaining=4 waiters=1 name=w%0A7 address=b:1 holders=3 \
+                   age=12.34 user=app state=released #1";
+    h.reply(slot, timeout);
+
+    let error = h.result(call).expect("completed").expect_err("timed out");
     assert_eq!(
-        h.result(call).unwrap().unwrap_err().to_string(),
+        error.to_string(),
         "timed out after 0.3s waiting for lock \"k\" at position 2, held by \"w\\n7\" (user app) at \
          b:1 for 12.3s (released; its minimum hold time ends in 4.0s), and by 2 more"
     );
@@ -41,19 +62,8 @@ fn error_lists_each_address() {
     let call = h.acquire("k", wait_ms(20_000));
 
     h.disconnect(0);
-    let broken = h.now;
-    let error = loop {
-        for slot in [0, 1] {
-            if h.sockets.contains_key(&slot) {
-                h.refuse(slot);
-            }
-        }
-        if let Some(result) = h.result(call) {
-            break result.expect_err("never granted");
-        }
-        assert!(h.now < broken + 7 * SECOND, "call did not complete");
-        h.advance(10 * MS);
-    };
+    h.advance_refusing(LONG_OUTAGE);
+    let error = h.result(call).expect("completed").expect_err("no server");
 
     // The last error of `a:1` is either the reset or a refusal.
     let text = error.to_string();
@@ -72,13 +82,7 @@ fn error_names_retry_for_if_it_cut_the_wait_short() {
         let mut h = Harness::new(&["a:1"]);
         let call = h.acquire("k", wait);
 
-        // Refuse every dial for 5 s, which is longer than `retry_for`.
-        for _ in 0..100 {
-            for slot in h.slots() {
-                h.refuse(slot);
-            }
-            h.advance(50 * MS);
-        }
+        h.advance_refusing(LONG_OUTAGE);
 
         let error = h.result(call).expect("a result").expect_err("no server");
         assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
@@ -96,19 +100,7 @@ fn tls_failure_omits_server_hint() {
             false,
         ),
     ] {
-        let mut h = Harness::new(&["a:1", "b:1"]);
-        let call = h.acquire("k", Wait::Forever);
-
-        h.refuse(0);
-        let id = h.sockets[&1].id;
-        h.session.handle_disconnected(id, failure, h.now);
-        h.pump();
-
-        h.advance(RETRY_FOR);
-        let Some(Err(error)) = h.result(call) else {
-            panic!("there is no server");
-        };
-        let text = error.to_string();
+        let text = message_after_failed_dials(["a:1", "b:1"], failure);
         assert!(text.contains(message), "{text}");
         assert_eq!(
             text.contains("check that the server is running"),
@@ -118,12 +110,14 @@ fn tls_failure_omits_server_hint() {
     }
 }
 
+/// A remote server that listens only on loopback refuses connections, so the message suggests that.
 #[test]
 fn only_refusal_by_remote_address_mentions_loopback() {
     // The kind of an error counts even if its message is localized.
     let translated = io::Error::new(io::ErrorKind::ConnectionRefused, "Verbindung verweigert");
     let refused = io_error("connect: connection refused");
     let dns_refused = ConnectionError::unresolved(io::Error::other("connection refused"));
+
     for (address, failure, has_hint) in [
         ("a:1", &refused, true),
         ("10.0.0.5:1", &refused, true),
@@ -135,34 +129,26 @@ fn only_refusal_by_remote_address_mentions_loopback() {
         ("a:1", &io_error("no route to host"), false),
         ("a:1", &dns_refused, false),
     ] {
-        let mut h = Harness::new(&["127.0.0.1:1", address]);
-        let call = h.acquire("k", Wait::Forever);
-
-        h.refuse(0);
-        let id = h.sockets[&1].id;
-        h.session.handle_disconnected(id, failure.clone(), h.now);
-        h.pump();
-
-        h.advance(RETRY_FOR);
-        let Some(Err(error)) = h.result(call) else {
-            panic!("there is no server");
-        };
-        let text = error.to_string();
+        let text = message_after_failed_dials(["127.0.0.1:1", address], failure.clone());
         assert_eq!(text.contains("only on loopback"), has_hint, "{text}");
     }
 }
 
 #[test]
 fn lease_shorter_than_round_trip_is_named() {
+    const LEASE_MS: u64 = 2;
+    const ROUND_TRIP: Micros = 5 * MS;
+    // Enough to outlast `retry_for` several times over.
+    const ROUNDS: u64 = 3 * RETRY_FOR / ROUND_TRIP;
+
     for wait in [Wait::No, wait_ms(100), Wait::Forever] {
         let mut h = Harness::connected(&["a:1"]);
-        let call = h.submit(acquire("k", 2, wait));
+        let call = h.submit(acquire("k", LEASE_MS, wait));
 
-        // The lease is 2 ms and the round trip 5 ms, so every grant has expired before it is
-        // confirmed. The server keeps this up for 9.5 s, which outlasts `retry_for`.
-        for token in 100..2000 {
+        // Every grant has expired before the client can confirm it.
+        for token in 1..=ROUNDS {
             let lines = h.all_lines();
-            h.advance(5 * MS);
+            h.advance(ROUND_TRIP);
             for (slot, line) in lines {
                 let reply = match &line[..1] {
                     "A" => format!("A k {token} {}", tag(&line)),

@@ -1,34 +1,50 @@
 //! Releases of grants with a minimum hold time, which is ended only if the grant was never used.
+//!
+//! A release ends the minimum hold if it has the field `force=1`.
 
 use super::*;
 
-/// Sends an acquire with a minimum hold time. Returns its call, connection and granting reply.
-fn acquire_with_min_hold(h: &mut Harness) -> (CallId, PoolSlot, String) {
+/// The start of a release whose tag directly follows the token, so that it has no `force`.
+const PLAIN_RELEASE: &str = "R k 100 #";
+const FORCED_RELEASE: &str = "R k 100 force=1 ";
+
+/// An acquire that the server has not answered yet.
+struct SentAcquire {
+    call: CallId,
+    slot: PoolSlot,
+    /// The reply that grants it.
+    grant: String,
+}
+
+fn acquire_with_min_hold(h: &mut Harness) -> SentAcquire {
     let options = AcquireOptions {
         min_hold: Duration::from_secs(60),
         ..AcquireOptions::default()
     };
     let key = Key::new(b"k").unwrap();
     let call = h.submit(options.command(Target::Key(key)).unwrap());
+
     let (slot, request) = h.all_lines().remove(0);
-    (call, slot, format!("A k 100 {}", tag(&request)))
+    let grant = format!("A k 100 {}", tag(&request));
+    SentAcquire { call, slot, grant }
 }
 
+/// A driver discards a lock that never reached its caller. A dropped lock may have been used.
 #[test]
 fn discarded_grant_ends_its_minimum_hold() {
-    for (discard, expected) in [(false, "R k 100 #"), (true, "R k 100 force=1 ")] {
+    for (discard, expected) in [(false, PLAIN_RELEASE), (true, FORCED_RELEASE)] {
         let mut h = Harness::connected(&["a:1"]);
-        let (call, slot, grant) = acquire_with_min_hold(&mut h);
-        h.reply(slot, &grant);
-        let lock = h.grant(call).lock;
+        let sent = acquire_with_min_hold(&mut h);
+        h.reply(sent.slot, &sent.grant);
+        let lock = h.grant(sent.call).lock;
 
         if discard {
             h.session.discard_lock(lock, h.now);
         } else {
             h.session.drop_lock(lock, h.now);
         }
-
         h.pump();
+
         let (_, release) = h.all_lines().remove(0);
         assert!(release.starts_with(expected), "{release}");
     }
@@ -37,40 +53,41 @@ fn discarded_grant_ends_its_minimum_hold() {
 /// The release can overtake the cancel, which has no effect on a released grant.
 #[test]
 fn grant_after_cancel_ends_its_minimum_hold() {
-    for is_confirmed in [false, true] {
+    for is_cancel_answered in [false, true] {
         let mut h = Harness::connected(&["a:1"]);
-        let (call, slot, grant) = acquire_with_min_hold(&mut h);
+        let sent = acquire_with_min_hold(&mut h);
 
-        h.cancel(call);
-        let cancel = h.line(slot);
-        if is_confirmed {
-            h.reply(slot, &format!("C k none {}", tag(&cancel)));
+        h.cancel(sent.call);
+        let cancel = h.line(sent.slot);
+        if is_cancel_answered {
+            h.reply(sent.slot, &format!("C k none {}", tag(&cancel)));
         }
 
-        h.reply(slot, &grant);
+        h.reply(sent.slot, &sent.grant);
         let (_, release) = h.all_lines().remove(0);
-        assert!(release.starts_with("R k 100 force=1 "), "{release}");
+        assert!(release.starts_with(FORCED_RELEASE), "{release}");
     }
 }
 
 #[test]
 fn duplicate_of_used_grant_keeps_its_minimum_hold() {
+    // The client remembers a cancelled acquire, whose grant it would release with `force`.
     let mut h = Harness::connected(&["a:1"]);
-    let (cancelled, ..) = acquire_with_min_hold(&mut h);
-    h.cancel(cancelled);
+    let cancelled = acquire_with_min_hold(&mut h);
+    h.cancel(cancelled.call);
     h.all_lines();
 
-    let (call, slot, grant) = acquire_with_min_hold(&mut h);
-    h.reply(slot, &grant);
-    let lock = h.grant(call).lock;
-
+    // A second acquire is granted, and its lock is released as usual.
+    let used = acquire_with_min_hold(&mut h);
+    h.reply(used.slot, &used.grant);
+    let lock = h.grant(used.call).lock;
     h.session.drop_lock(lock, h.now);
     h.pump();
     let (slot, release) = h.all_lines().remove(0);
     h.reply(slot, &format!("R k ok {}", tag(&release)));
 
-    // The cancelled request did not receive this grant, so its duplicate needs no force.
-    h.reply(slot, &grant);
+    // A duplicate of that grant must not be mistaken for a grant of the cancelled acquire.
+    h.reply(slot, &used.grant);
     let (_, release) = h.all_lines().remove(0);
-    assert!(release.starts_with("R k 100 #"), "{release}");
+    assert!(release.starts_with(PLAIN_RELEASE), "{release}");
 }

@@ -87,6 +87,8 @@ const EARLIEST_RECONNECT: Micros = RECONNECT_INTERVAL * 9 / 10;
 const LATEST_RECONNECT: Micros = RECONNECT_INTERVAL * 11 / 10;
 /// The time from a request until its connection stalls, if nothing is received.
 const STALL_AFTER: Micros = BUSY_PING_INTERVAL + STALL_DELAY;
+/// How often a scripted server looks for dials and requests while time passes.
+const POLL_INTERVAL: Micros = 10 * MS;
 
 /// Drives a session and records its output.
 struct Harness {
@@ -227,7 +229,7 @@ impl Harness {
     fn advance_alive(&mut self, time: Micros) {
         let until = self.now + time;
         while self.now < until {
-            self.advance((until - self.now).min(10 * MS));
+            self.advance((until - self.now).min(POLL_INTERVAL));
             for slot in self.slots() {
                 let lines = &mut self.sockets.get_mut(&slot).expect("open").lines;
                 let pings: Vec<_> = lines.extract_if(.., |line| line.starts_with('P')).collect();
@@ -236,6 +238,27 @@ impl Harness {
                 }
             }
         }
+    }
+
+    /// Advances time while every connection attempt is refused.
+    fn advance_refusing(&mut self, time: Micros) {
+        let until = self.now + time;
+        self.refuse_all();
+        while self.now < until {
+            self.advance((until - self.now).min(POLL_INTERVAL));
+            self.refuse_all();
+        }
+    }
+
+    /// Advances time until a session without connections dials, and returns the slot of that dial.
+    #[track_caller]
+    fn advance_until_dial(&mut self) -> PoolSlot {
+        let deadline = self.now + LATEST_RECONNECT;
+        while self.sockets.is_empty() {
+            assert!(self.now < deadline, "the session does not reconnect");
+            self.advance(MS);
+        }
+        self.slots()[0]
     }
 
     /// Returns the slots that have a connection or a connection attempt.
@@ -250,6 +273,13 @@ impl Harness {
             self.session
                 .handle_disconnected(socket.id, io_error("connection refused"), self.now);
             self.pump();
+        }
+    }
+
+    /// Fails every pending connection attempt.
+    fn refuse_all(&mut self) {
+        for slot in self.slots() {
+            self.refuse(slot);
         }
     }
 
@@ -420,31 +450,34 @@ fn io_error(message: &str) -> ConnectionError {
     ConnectionError::io(io::Error::other(message))
 }
 
-fn acquire(key: &str, lease_ms: u64, wait: Wait) -> Command {
-    Command::Acquire {
-        key: Key::new(key.as_bytes()).expect("a key"),
-        options: AcquireRequest {
-            mode: Default::default(),
-            value: None,
-            lease: Millis(lease_ms),
-            wait,
-            renewal: Renewal::Off,
-            min_hold: None,
-            release_after_disconnect: None,
-            max_hold: None,
-            log: false,
-        },
+/// Returns the options of an exclusive lock that the session does not renew.
+fn plain_options(lease_ms: u64, wait: Wait) -> AcquireRequest {
+    AcquireRequest {
+        mode: Default::default(),
+        value: None,
+        lease: Millis(lease_ms),
+        wait,
+        renewal: Renewal::Off,
+        min_hold: None,
+        release_after_disconnect: None,
+        max_hold: None,
+        log: false,
     }
 }
 
+fn acquire(key: &str, lease_ms: u64, wait: Wait) -> Command {
+    Command::Acquire {
+        key: Key::new(key.as_bytes()).expect("a key"),
+        options: plain_options(lease_ms, wait),
+    }
+}
+
+/// Returns an attach to the grant with the token `number`, with a lease of 30 s.
 fn attach(key: &str, number: u64) -> Command {
-    let Command::Acquire { key, options } = acquire(key, 30_000, Wait::No) else {
-        unreachable!()
-    };
     Command::Attach {
-        key,
+        key: Key::new(key.as_bytes()).expect("a key"),
         token: token(number),
-        options,
+        options: plain_options(30_000, Wait::No),
     }
 }
 
@@ -474,12 +507,15 @@ fn retrying_for(millis: u64) -> Harness {
 
 /// Runs until a call completes, and returns its error and how long that took.
 fn failure(h: &mut Harness, call: CallId) -> (Error, Micros) {
+    // This only keeps a broken test from hanging.
+    const TIME_LIMIT: Micros = 60 * SECOND;
+
     let start = h.now;
     loop {
         if let Some(result) = h.result(call) {
             return (result.expect_err("no reply"), h.now - start);
         }
-        assert!(h.now < start + 60 * SECOND, "the call never ends");
+        assert!(h.now < start + TIME_LIMIT, "the call never ends");
         h.advance(MS);
     }
 }

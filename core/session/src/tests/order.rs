@@ -2,6 +2,9 @@
 
 use super::*;
 
+/// The opcodes of the calls of `submit_all`: acquire, renew, inspect, release and acquire.
+const CALL_ORDER: &str = "AKIRA";
+
 /// Submits one call of each kind for the key `k`.
 fn submit_all(h: &mut Harness) {
     let key = || Key::new(b"k").expect("a key");
@@ -32,7 +35,7 @@ fn opcodes(h: &mut Harness, slot: PoolSlot) -> String {
 fn one_key_uses_one_connection() {
     let mut h = Harness::connected(&["a:1"]);
     submit_all(&mut h);
-    assert_eq!(opcodes(&mut h, 1), "AKIRA");
+    assert_eq!(opcodes(&mut h, 1), CALL_ORDER);
 
     // Another key is free to take the other connection.
     h.acquire("other", Wait::Forever);
@@ -46,14 +49,14 @@ fn retries_keep_call_order() {
 
     // Each disconnect moves all requests to the next connection.
     h.disconnect(1);
-    assert_eq!(opcodes(&mut h, 2), "AKIRA");
+    assert_eq!(opcodes(&mut h, 2), CALL_ORDER);
     h.disconnect(2);
-    assert_eq!(opcodes(&mut h, 0), "AKIRA");
+    assert_eq!(opcodes(&mut h, 0), CALL_ORDER);
 
     // A failover moves them to the new active node, as soon as that is connected.
     h.reply(0, "N b:1");
     h.accept(1);
-    assert_eq!(opcodes(&mut h, 1), "AKIRA");
+    assert_eq!(opcodes(&mut h, 1), CALL_ORDER);
 }
 
 #[test]

@@ -2,123 +2,130 @@
 
 use super::*;
 
-/// Runs a server that confirms every request while `is_up` returns true.
-fn serve(h: &mut Harness, is_up: impl Fn(Timestamp) -> bool, until: Timestamp) {
+/// The number of random seeds per scenario. The seed decides the jitter of the reconnects.
+const SEEDS: u64 = 50;
+/// How long the server is down for a quick restart.
+const RESTART: Micros = 50 * MS;
+
+/// Plays a server until the time `until`. It is down whenever `is_down` returns true.
+fn serve(h: &mut Harness, is_down: impl Fn(Timestamp) -> bool, until: Timestamp) {
     while h.now < until {
-        let up = is_up(h.now);
-        for slot in h.slots() {
-            let Some(socket) = h.sockets.get(&slot) else {
-                continue;
-            };
-            match (socket.connected, up) {
-                (true, false) => h.disconnect(slot),
-                (false, false) => h.refuse(slot),
-                (false, true) => {
-                    h.accept(slot);
-                }
-                (true, true) => {}
-            }
+        if is_down(h.now) {
+            drop_connections(h);
+        } else {
+            h.accept_all();
+            confirm_requests(h);
         }
-
-        if up {
-            for (slot, line) in h.all_lines() {
-                let fields: Vec<&str> = line.split(' ').collect();
-                let reply = match fields[0] {
-                    opcode @ ("K" | "R" | "C") => {
-                        format!("{opcode} {} ok {}", fields[1], tag(&line))
-                    }
-                    "P" => line.clone(),
-                    other => panic!("{other}"),
-                };
-                if h.sockets.contains_key(&slot) {
-                    h.reply(slot, &reply);
-                }
-            }
-        }
-
         h.advance(MS);
+    }
+}
+
+/// Breaks the established connections, and refuses the dials.
+fn drop_connections(h: &mut Harness) {
+    for slot in h.slots() {
+        if h.sockets[&slot].connected {
+            h.disconnect(slot);
+        } else {
+            h.refuse(slot);
+        }
+    }
+}
+
+/// Answers the pings, and confirms the renewals, releases and cancels.
+fn confirm_requests(h: &mut Harness) {
+    for (slot, line) in h.all_lines() {
+        let reply = match &line[..1] {
+            "K" | "R" | "C" => format!("{} ok {}", opcode_and_key(&line), tag(&line)),
+            "P" => line,
+            _ => panic!("unexpected request: {line}"),
+        };
+        h.reply(slot, &reply);
     }
 }
 
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn keep_alive_survives_short_restart() {
-    let mut lost = Vec::new();
-    for lease in [1_000, 2_000, 3_000, 4_000, 5_000, 6_000] {
-        let mut losses = 0;
-        for seed in 0..50 {
+    for lease_ms in [1_000, 2_000, 3_000, 4_000, 5_000, 6_000] {
+        let lease = lease_ms * MS;
+        let renewal_interval = lease / 3;
+
+        for seed in 0..SEEDS {
             let mut h = Harness::with(&["a:1"], |config| config.seed = seed);
             h.accept_all();
-            h.hold("k", lease, true);
+            h.hold("k", lease_ms, true);
 
-            // The server is down for 50 ms. The seeds spread that over one interval of renewal.
-            let down_at = h.now + seed * lease * MS / (3 * 50);
-            let outage = down_at..down_at + 50 * MS;
-            serve(
-                &mut h,
-                |now| !outage.contains(&now),
-                down_at + 2 * lease * MS,
-            );
-            losses += usize::from(!h.lost.is_empty());
+            // The seeds also spread the restarts evenly over one renewal interval.
+            let down_at = h.now + renewal_interval * seed / SEEDS;
+            let outage = down_at..down_at + RESTART;
+            // After two leases, the lock is still held only if the renewals have resumed.
+            let until = down_at + 2 * lease;
+            serve(&mut h, |now| outage.contains(&now), until);
+
+            assert_eq!(h.lost, [], "lease of {lease_ms} ms, seed {seed}");
         }
-        lost.push((lease, losses));
     }
-
-    assert!(
-        lost.iter().all(|(_, losses)| *losses == 0),
-        "lost of 50: {lost:?}"
-    );
 }
 
+/// A release that waited for the regular reconnect would run into the second outage, and would time
+/// out before the reconnect after that.
 #[test]
 fn release_survives_two_restarts() {
-    let mut failed = 0;
-    for seed in 0..50 {
+    for seed in 0..SEEDS {
         let mut h = Harness::with(&["a:1"], |config| config.seed = seed);
         h.accept_all();
         let grant = h.hold("k", 60_000, false);
 
+        // The second outage covers every possible time of the regular reconnect, with margins.
         let begin = h.now;
-        let call = h.submit(Command::ReleaseLock { lock: grant.lock });
-        // The second outage covers the time of the regular reconnect.
+        let first_outage = begin..begin + RESTART;
         let second_outage =
-            begin + EARLIEST_RECONNECT - 100 * MS..begin + LATEST_RECONNECT + 50 * MS;
-        let is_down = |now| now < begin + 50 * MS || second_outage.contains(&now);
-        serve(&mut h, |now| !is_down(now), begin + 6 * SECOND);
-        failed += usize::from(h.result(call) != Some(Ok(CallOutcome::Confirmed)));
-    }
+            begin + EARLIEST_RECONNECT - 2 * RESTART..begin + LATEST_RECONNECT + RESTART;
+        let is_down = |now| first_outage.contains(&now) || second_outage.contains(&now);
 
-    assert_eq!(failed, 0, "failed releases out of 50");
+        let call = h.submit(Command::ReleaseLock { lock: grant.lock });
+        serve(&mut h, is_down, begin + RETRANSMIT_TIMEOUT + SECOND);
+        let result = h.result(call);
+        assert_eq!(result, Some(Ok(CallOutcome::Confirmed)), "seed {seed}");
+    }
 }
 
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn waiting_call_finds_starting_server() {
-    // In milliseconds: the outage, `retry_for`, and the longest delay after the server has started.
-    // The client redials after a quarter of the outage so far, but after 100 ms at its start and
-    // near the end of `retry_for`. Each delay has a margin of 10 ms.
-    for (outage, retry_for, delay) in [
-        (10, 3_000, 110),
-        (1_000, 3_000, 260),
-        (2_850, 3_000, 110),
-        (8_000, 10_000, 2_010),
-        (9_850, 10_000, 110),
+    // Allows for the steps of `serve`.
+    const MARGIN: Micros = 10 * MS;
+    const LONG_RETRY_FOR: Micros = 10 * SECOND;
+
+    // The client redials after a quarter of the outage so far, but after `MIN_RECONNECT_DELAY` at
+    // the start of the outage and near the end of `retry_for`.
+    for (outage, retry_for, redial_delay) in [
+        (10 * MS, RETRY_FOR, MIN_RECONNECT_DELAY),
+        (SECOND, RETRY_FOR, SECOND / 4),
+        (RETRY_FOR - 150 * MS, RETRY_FOR, MIN_RECONNECT_DELAY),
+        (8 * SECOND, LONG_RETRY_FOR, 8 * SECOND / 4),
+        (
+            LONG_RETRY_FOR - 150 * MS,
+            LONG_RETRY_FOR,
+            MIN_RECONNECT_DELAY,
+        ),
     ] {
-        for seed in 0..50 {
+        for seed in 0..SEEDS {
             let mut h = Harness::with(&["a:1"], |config| {
                 config.seed = seed;
-                config.retry_for = Duration::from_millis(retry_for);
+                config.retry_for = Duration::from_micros(retry_for);
             });
 
-            let up_at = h.now + outage * MS;
+            let up_at = h.now + outage;
             let call = h.submit(Command::Connect);
-            serve(&mut h, |now| now >= up_at, up_at + delay * MS);
+            serve(&mut h, |now| now < up_at, up_at + redial_delay + MARGIN);
 
             let result = h.result(call);
             assert_eq!(
                 result,
                 Some(Ok(CallOutcome::Done)),
-                "{outage} ms, seed {seed}"
+                "outage of {} ms, seed {seed}",
+                outage / MS
             );
         }
     }
@@ -135,6 +142,7 @@ fn call_survives_crash_behind_load_balancer() {
         h.reply(slot, &hello("n0:1"));
     }
 
+    // The request waits in the queue of `n0:1`, on slot 1.
     let call = h.acquire("k", Wait::Forever);
     h.advance(SECOND);
 
@@ -146,6 +154,7 @@ fn call_survives_crash_behind_load_balancer() {
     h.connect(1);
     h.reply(1, &hello("n1:1"));
 
+    // The new node receives a retry.
     assert_eq!(h.result(call), None);
     assert!(h.line(1).starts_with("A k 30 0 #1."));
 }

@@ -10,27 +10,32 @@ enum Resumption {
     CallOnly,
 }
 
-/// Pauses and resumes the process, and returns whether the session has logged a warning.
-fn warns_after_pause(mut h: Harness, pause: Micros, resumption: Resumption) -> bool {
-    let disconnect = |h: &mut Harness| {
-        h.reply(0, "N a:1");
-        h.disconnect(0);
-        h.disconnect(1);
-    };
-
+/// Pauses the process for `pause`, and resumes it for long enough to run the timers that are due.
+fn pause_and_resume(h: &mut Harness, pause: Micros, resumption: Resumption) {
     h.now += pause;
+
     match resumption {
         Resumption::CallThenDisconnect => {
             h.acquire("l", Wait::Forever);
-            disconnect(&mut h);
+            find_connections_closed(h);
         }
-        Resumption::Disconnect => disconnect(&mut h),
+        Resumption::Disconnect => find_connections_closed(h),
         Resumption::CallOnly => {
             h.acquire("l", Wait::Forever);
         }
     }
-
     h.advance(MS);
+}
+
+/// Breaks both connections. One first delivers a notification from the time of the pause, which
+/// must not make that connection count as alive.
+fn find_connections_closed(h: &mut Harness) {
+    h.reply(0, "N a:1");
+    h.disconnect(0);
+    h.disconnect(1);
+}
+
+fn has_warned(h: &Harness) -> bool {
     h.logs.iter().any(|log| log.level == LogLevel::Warn)
 }
 
@@ -38,30 +43,31 @@ fn warns_after_pause(mut h: Harness, pause: Micros, resumption: Resumption) -> b
 #[test]
 fn lost_connection_warns_unless_idle_process_slept_past_the_idle_timeout() {
     use Resumption::{CallOnly, CallThenDisconnect, Disconnect};
-    let long = MAX_SILENCE + 5 * SECOND;
-    let short = MAX_SILENCE / 5;
-    let idle = || Harness::connected(&["a:1"]);
-    let waiting = || {
-        let mut h = idle();
-        h.acquire("k", Wait::Forever);
-        h
-    };
+    const LONG_PAUSE: Micros = MAX_SILENCE + 5 * SECOND;
+    const SHORT_PAUSE: Micros = MAX_SILENCE / 5;
 
+    // A long pause ends the connections, however the process resumes. Only a waiter is affected.
     for resumption in [CallThenDisconnect, Disconnect, CallOnly] {
-        assert!(
-            !warns_after_pause(idle(), long, resumption),
-            "{resumption:?}"
-        );
-        assert!(
-            warns_after_pause(waiting(), long, resumption),
-            "{resumption:?}"
-        );
+        let mut idle = Harness::connected(&["a:1"]);
+        pause_and_resume(&mut idle, LONG_PAUSE, resumption);
+        assert!(!has_warned(&idle), "{resumption:?}");
+
+        let mut waiting = Harness::connected(&["a:1"]);
+        waiting.acquire("k", Wait::Forever);
+        pause_and_resume(&mut waiting, LONG_PAUSE, resumption);
+        assert!(has_warned(&waiting), "{resumption:?}");
     }
 
     // A short pause explains no disconnect, and causes none.
-    assert!(warns_after_pause(idle(), short, CallThenDisconnect));
-    assert!(warns_after_pause(idle(), short, Disconnect));
-    assert!(!warns_after_pause(idle(), short, CallOnly));
+    for (resumption, warns) in [
+        (CallThenDisconnect, true),
+        (Disconnect, true),
+        (CallOnly, false),
+    ] {
+        let mut idle = Harness::connected(&["a:1"]);
+        pause_and_resume(&mut idle, SHORT_PAUSE, resumption);
+        assert_eq!(has_warned(&idle), warns, "{resumption:?}");
+    }
 }
 
 #[test]
@@ -72,9 +78,12 @@ fn waiter_outlasts_own_pause() {
 
     // The pause is long enough for a stall, but no ping was sent that could be late.
     h.now += STALL_AFTER + 1500 * MS;
-    h.advance_alive(3 * SECOND);
+
+    // The process runs again for longer than a stall takes to detect, and its pings are answered.
+    h.advance_alive(STALL_AFTER + SECOND);
 
     // The wait has passed `WAIT_WARNING`, so the holders are checked. The acquire is not resent.
+    // Pings have used the tags 2 to 4.
     let holder_check = (1, "B k 100 quiet=1 #5".to_owned());
     assert_eq!(h.resets, 0);
     assert_eq!(h.all_lines(), [holder_check]);

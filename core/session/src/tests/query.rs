@@ -17,8 +17,8 @@ fn key() -> Key {
 /// A query and its replies, all untagged.
 struct Query {
     command: Command,
-    /// A row that precedes the final reply. It is empty if the query has no rows.
-    row: &'static str,
+    /// A row that precedes the final reply. It is `None` if the query has no rows.
+    row: Option<&'static str>,
     /// The final reply of the node that the client leaves.
     old_end: &'static str,
     /// The final reply that the call should return.
@@ -29,7 +29,7 @@ fn queries() -> [Query; 4] {
     [
         Query {
             command: Command::Inspect { key: key() },
-            row: "",
+            row: None,
             old_end: "I k free 1",
             end: "I k free 2",
         },
@@ -38,7 +38,7 @@ fn queries() -> [Query; 4] {
                 key: key(),
                 limit: 10,
             },
-            row: "w k 1 0.5 me c:9",
+            row: Some("w k 1 0.5 me c:9"),
             old_end: "W k 1",
             end: "W k 2",
         },
@@ -48,21 +48,23 @@ fn queries() -> [Query; 4] {
                 after: None,
                 limit: 10,
             },
-            row: "l k 100 20 0 me c:9 age=1",
+            row: Some("l k 100 20 0 me c:9 age=1"),
             old_end: "L - 1",
             end: "L - 2",
         },
         Query {
             command: Command::Status,
-            row: "",
+            row: None,
             old_end: STATUS_OF_A,
             end: STATUS_OF_B,
         },
     ]
 }
 
-const STATUS_OF_A: &str = "S role=active node=a:1 active=a:1 term=1 held=0 waiting=0 connections=1 standbys=b:1 server=0.1.0";
-const STATUS_OF_B: &str = "S role=active node=b:1 active=b:1 term=2 held=0 waiting=0 connections=1 standbys=- server=0.1.0";
+const STATUS_OF_A: &str = "S role=active node=a:1 active=a:1 term=1 held=0 waiting=0 \
+                           connections=1 standbys=b:1 server=0.1.0";
+const STATUS_OF_B: &str = "S role=active node=b:1 active=b:1 term=2 held=0 waiting=0 \
+                           connections=1 standbys=- server=0.1.0";
 
 /// Appends the request's tag, except to a status reply, which has none in the protocol.
 fn tagged(line: &str, request: &str) -> String {
@@ -73,49 +75,47 @@ fn tagged(line: &str, request: &str) -> String {
     }
 }
 
-/// Replies to `request` with `row`, unless that is empty, and then with `end`.
-fn answer(h: &mut Harness, slot: PoolSlot, request: &str, row: &str, end: &str) {
-    if !row.is_empty() {
+/// Replies to `request` with `row`, if there is one, and then with `end`.
+fn answer(h: &mut Harness, slot: PoolSlot, request: &str, row: Option<&str>, end: &str) {
+    if let Some(row) = row {
         h.reply(slot, &tagged(row, request));
     }
     h.reply(slot, &tagged(end, request));
 }
 
+/// Returns the result that `query` has without a failover.
+fn undisturbed_result(query: &Query) -> Result<CallOutcome, Error> {
+    let mut h = pair();
+    let call = h.submit(query.command.clone());
+    let request = h.line(0);
+    answer(&mut h, 0, &request, query.row, query.end);
+    h.result(call).expect("an answer")
+}
+
 /// A request is superseded when the client resends it to another node before it has been answered.
 #[test]
 fn superseded_reply_is_ignored() {
-    for whole in [false, true] {
+    for repeats_row in [false, true] {
         for query in queries() {
-            let Query {
-                command,
-                row,
-                old_end,
-                end,
-            } = query;
-
-            // The expected result is that of an undisturbed query.
-            let mut baseline = pair();
-            let call = baseline.submit(command.clone());
-            let request = baseline.line(0);
-            answer(&mut baseline, 0, &request, row, end);
-            let expected = baseline.result(call).expect("an answer");
+            let expected = undisturbed_result(&query);
 
             // The first node sends a row, and the query then moves to the second node.
             let mut h = pair();
-            let call = h.submit(command);
+            let call = h.submit(query.command);
             let first = h.line(0);
-            if !row.is_empty() {
+            if let Some(row) = query.row {
                 h.reply(0, &tagged(row, &first));
             }
             h.reply(1, "N b:1");
             let second = h.line(1);
 
             // The first node finishes its reply, or sends the whole reply again.
-            let row_of_first = if whole { row } else { "" };
-            answer(&mut h, 0, &first, row_of_first, old_end);
+            let row_of_first = if repeats_row { query.row } else { None };
+            answer(&mut h, 0, &first, row_of_first, query.old_end);
             assert_eq!(h.result(call), None, "{first}");
 
-            answer(&mut h, 1, &second, row, end);
+            // Only the second node's reply counts.
+            answer(&mut h, 1, &second, query.row, query.end);
             assert_eq!(h.result(call), Some(expected), "{second}");
             assert!(h.session.cx.router.is_empty());
             assert_eq!(h.session.in_flight(), 0);
@@ -186,7 +186,8 @@ fn decodes_key_state(h: &mut Harness) {
     let KeyState::Held(held) = state else {
         panic!("free");
     };
-    assert_eq!((held.waiters, held.name), (2, Some(b"me too".to_vec())));
+    assert_eq!(held.waiters, 2);
+    assert_eq!(held.name, Some(b"me too".to_vec()));
     assert_eq!(held.remaining, Duration::from_millis(1500));
 }
 
@@ -202,7 +203,8 @@ fn decodes_waiters(h: &mut Harness) {
     let Some(Ok(CallOutcome::Waiters(waiters))) = h.result(call) else {
         panic!("no waiters");
     };
-    assert_eq!((waiters.count, waiters.first.len()), (9, 1));
+    assert_eq!(waiters.count, 9);
+    assert_eq!(waiters.first.len(), 1);
 }
 
 fn decodes_page_of_locks(h: &mut Harness) {
@@ -233,13 +235,15 @@ fn decodes_status(h: &mut Harness) {
     assert_eq!(line, "S");
     h.reply(
         slot,
-        "S role=active node=a:1 active=a:1 term=3 held=1 waiting=2 connections=3 standbys=- server=0.1.0",
+        "S role=active node=a:1 active=a:1 term=3 held=1 waiting=2 connections=3 \
+         standbys=- server=0.1.0",
     );
 
     let Some(Ok(CallOutcome::Status(status))) = h.result(call) else {
         panic!("no status");
     };
-    assert_eq!((status.term, status.held), (3, 1));
+    assert_eq!(status.term, 3);
+    assert_eq!(status.held, 1);
 
     // The peers come from the hello.
     assert_eq!(status.peers, ["a:1"]);

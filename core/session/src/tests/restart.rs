@@ -3,15 +3,6 @@
 use super::*;
 
 impl Harness {
-    /// Refuses all pending connection attempts.
-    fn refuse_all(&mut self) {
-        for slot in self.slots() {
-            if !self.sockets[&slot].connected {
-                self.refuse(slot);
-            }
-        }
-    }
-
     fn disconnect_all(&mut self) {
         // The request is on connection 1 and is retried on 0 before that breaks too.
         for slot in [1, 0] {
