@@ -167,9 +167,11 @@ fn wait_is_quiet_until_the_holder_disconnects() {
         assert_eq!(checks, [5, 10, 20]);
         assert_eq!(warnings(&h), [""; 0]);
 
-        // The holder disconnects just before the next check.
+        // The holder disconnects just before the next check. The wait has become long by then, but
+        // the warning must be about the holder.
         serve_checks(&mut h, 40..=40, &["disconnected"]);
         assert_eq!(warnings(&h).len(), 1);
+        assert!(warnings(&h)[0].starts_with("waiting for a lock held by"));
     }
 }
 

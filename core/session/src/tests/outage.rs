@@ -159,23 +159,31 @@ fn call_survives_crash_behind_load_balancer() {
     assert!(h.line(1).starts_with("A k 30 0 #1."));
 }
 
+/// Unlike an acquire, an observer does not give up after `retry_for`.
 #[test]
 fn observer_survives_outage() {
+    // Far longer than any timeout of the session.
+    const OUTAGE: Micros = 600 * SECOND;
+
+    // The request `O key token` waits until the leader has another token.
     let mut h = Harness::connected(&["a:1"]);
     let call = h.submit(Command::Observe {
         key: Key::new(b"e").unwrap(),
         known: Some(token(7)),
     });
+    h.request("O e 7");
 
-    h.advance(600 * SECOND);
+    // The server falls silent, so the connections and all later dials time out.
+    h.advance(OUTAGE);
+    assert!(h.sockets.values().all(|socket| !socket.connected));
     assert_eq!(h.result(call), None);
 
-    while h.sockets.is_empty() {
-        h.advance(MS);
-    }
+    // The client is still dialing. It repeats the request when the server returns.
+    h.advance_until_dial();
     h.accept_all();
     let (slot, line) = h.request("O e 7");
 
+    // The call can still be cancelled.
     h.cancel(call);
     assert_eq!(h.line(slot), format!("C e {}", tag(&line)));
 }
