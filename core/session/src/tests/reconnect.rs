@@ -193,6 +193,7 @@ fn call_replaces_silent_connections() {
             let mut cluster = Cluster::default();
             let mut h = cluster.client(&NODES[..seeds]);
 
+            // All existing connections fall silent.
             cluster.active = active;
             cluster.blocked = blocked.clone();
             cluster.nodes.clear();
@@ -210,6 +211,7 @@ fn call_leaves_silent_node_for_one_that_announced_nothing() {
     let mut cluster = Cluster::default();
     let mut h = cluster.client(&NODES[..2]);
 
+    // `a:1` falls silent. `b:1` becomes active, but sends no notification.
     cluster.active = 1;
     cluster.blocked = vec![0];
     cluster.nodes.retain(|_, node| *node != 0);
@@ -277,6 +279,7 @@ fn standbys_alone_are_connection_error() {
     for fail_fast in [false, true] {
         // One wait is shorter than `retry_for`, and the others are longer.
         for wait in [wait_ms(2000), wait_ms(5000), Wait::Forever] {
+            // The client reaches two standbys, but not the active node to which they redirect it.
             let mut cluster = Cluster {
                 blocked: vec![0],
                 fail_fast,
@@ -299,6 +302,7 @@ fn calls_leave_minority() {
             let mut cluster = Cluster::default();
             let mut h = cluster.client(&NODES[..seeds]);
 
+            // A partition cuts off the active node and one standby, and the others elect `e:1`.
             cluster.active = 4;
             cluster.minority = vec![0, 1];
             cluster.fail_fast = true;
@@ -316,6 +320,7 @@ fn keep_alive_leaves_minority() {
         let mut h = cluster.client(&NODES[..seeds]);
         h.hold("k", 1000, true);
 
+        // A partition cuts off the active node and one standby, and the others elect `e:1`.
         cluster.active = 4;
         cluster.minority = vec![0, 1];
         cluster.fail_fast = fail_fast;
@@ -327,6 +332,7 @@ fn keep_alive_leaves_minority() {
 
 #[test]
 fn keep_alive_behind_load_balancer_leaves_minority() {
+    // The balancer leads to nodes 1 and 2 first, and no node can be dialed directly.
     let mut cluster = Cluster {
         active: 1,
         blocked: (0..5).collect(),
@@ -336,6 +342,7 @@ fn keep_alive_behind_load_balancer_leaves_minority() {
     let mut h = cluster.client(&["lb:1"]);
     h.hold("k", 3000, true);
 
+    // A partition cuts off both of those nodes.
     cluster.active = 4;
     cluster.minority = vec![1, 2];
     cluster.run(&mut h, 20 * SECOND);
@@ -368,13 +375,17 @@ fn waiter_survives_quick_failovers() {
     }
 }
 
+/// During a partition, two nodes may claim to be active. The client stays with the one that it has
+/// used, even if the other comes first in its list.
 #[test]
 fn second_active_node_gets_no_requests() {
     let mut h = Harness::new(&NODES[..2]);
+    // At first, only `b:1` answers.
     h.accept_as(1, "active", "b:1", "a:1,b:1");
     h.advance(SECOND / 2);
     h.hold("k", 600_000, false);
 
+    // `a:1` answers late.
     h.accept_as(0, "active", "a:1", "a:1,b:1");
     for key in ["l", "m"] {
         h.acquire(key, Wait::Forever);

@@ -41,6 +41,7 @@ fn redirect_opens_new_connection() {
     h.grant(call);
 }
 
+/// The node was active, so it may have passed the request on to its successor before redirecting it.
 #[test]
 fn acquire_that_ends_after_a_redirect_is_cancelled() {
     for is_cancelled in [true, false] {
@@ -49,6 +50,7 @@ fn acquire_that_ends_after_a_redirect_is_cancelled() {
         let (slot, _) = h.all_lines().pop().expect("sent");
         h.reply(slot, "M A k z:9 #1");
 
+        // The call ends while the client is still dialing `z:9`.
         if is_cancelled {
             h.cancel(call);
             assert_eq!(h.error(call), ErrorKind::Cancelled);
@@ -86,6 +88,7 @@ fn only_requests_that_the_active_node_had_need_a_cancel() {
     redirect(&mut h);
     assert_eq!(h.all_lines(), []);
 
+    // The late call just ends, which leaves the two early ones in flight.
     h.cancel(late);
     assert_eq!(h.session.in_flight(), 2);
     for call in early {
@@ -108,6 +111,7 @@ fn result_after_a_redirect_needs_no_cancel() {
 #[test]
 fn advertised_address_reuses_connection() {
     let mut h = Harness::new(&["localhost:1"]);
+    // The node behind `localhost:1` advertises another address.
     h.accept_as(0, "standby", "-", "10.0.0.1:1");
     h.connect(1);
     h.reply(
@@ -115,6 +119,7 @@ fn advertised_address_reuses_connection() {
         "H 1 role=active node=10.0.0.1:1 active=10.0.0.1:1 peers=10.0.0.1:1 server=0",
     );
 
+    // A redirect to that address needs no dial.
     h.acquire("k", Wait::Forever);
     let (slot, line) = h.all_lines().pop().expect("sent");
     h.reply(slot, &format!("M A k 10.0.0.1:1 {}", tag(&line)));
@@ -173,6 +178,7 @@ fn forbidden_redirect_demotes_sender() {
     h.acquire("k", Wait::Forever);
     let line = h.line(0);
 
+    // The client may not dial `z:9`, but the redirect shows that `a:1` is no longer active.
     h.reply(0, &format!("M A k z:9 {}", tag(&line)));
     h.advance(BACKOFF_STEP);
     assert!(h.line(1).starts_with('A'), "retried on the other node");

@@ -1,4 +1,7 @@
 //! Replays of recent releases on a new active node, which may not have received them.
+//!
+//! A node is assumed to have replicated a release if it still sends data `REPLAY_WINDOW` after
+//! confirming it (Clients 10).
 
 use super::release::release;
 use super::*;
@@ -114,7 +117,7 @@ fn failed_redial_causes_no_replay_until_another_node_is_active() {
     let (slot, line) = h.all_lines().pop().expect("a release");
     h.reply(slot, &format!("R k ok {}", tag(&line)));
 
-    // Both connections to A break, and then both redials fail.
+    // Both connections to `a:1` break, and then both redials fail.
     h.disconnect(0);
     h.disconnect(1);
     h.refuse(0);
@@ -125,12 +128,15 @@ fn failed_redial_causes_no_replay_until_another_node_is_active() {
     assert!(h.line(2).starts_with("R k 100 #"));
 }
 
+/// Thousands of replays could otherwise delay the verification of a held lock.
 #[test]
 fn verification_after_a_redirect_precedes_the_replay() {
     let mut h = released_on_cluster();
     h.hold("held", 60_000, false);
     h.acquire("other", Wait::Forever);
     let acquire = h.line(0);
+
+    // A redirect reveals the failover.
     h.reply(0, &format!("M A other b:1 {}", tag(&acquire)));
 
     let requests = Vec::from_iter(h.lines(1).iter().map(|line| opcode_and_key(line)));
@@ -161,6 +167,7 @@ fn late_reply_during_a_failover_drops_no_replay() {
     // The replay window ends while the client is dialing the new node.
     h.advance(1500 * MS);
     h.reply(0, "P");
+    // A timeout is when the session drops the releases that count as replicated.
     h.session.handle_timeout(h.now);
 
     h.accept_as(2, "active", "c:1", "a:1,b:1,c:1");
@@ -200,6 +207,7 @@ fn replayed_release_expires_behind_a_later_one() {
 fn second_failover_replays_release_again() {
     let mut h = released_on_cluster();
 
+    // Two failovers follow each other within the replay window.
     for (slot, node) in [(1, "b:1"), (0, "a:1")] {
         h.advance(SECOND);
         h.reply(slot, &format!("N {node}"));
@@ -211,6 +219,7 @@ fn second_failover_replays_release_again() {
     // A replay does not restart the replay window, of which 2 s have passed.
     h.advance(REPLAY_WINDOW - 2 * SECOND + 200 * MS);
     h.reply(0, "P");
+    // A timeout is when the session drops the releases that count as replicated.
     h.session.handle_timeout(h.now);
     h.reply(1, "N b:1");
     assert!(h.all_lines().is_empty());
@@ -221,14 +230,17 @@ fn redirected_replay_is_repeated_on_the_node_that_redirected_it() {
     let mut h = released_on_cluster();
     h.advance(SECOND);
 
+    // The connection to `a:1` breaks. The standby redirects the replay back to that node.
     h.disconnect(0);
     let line = h.line(1);
     h.reply(1, &format!("M R k a:1 {}", tag(&line)));
 
+    // `a:1` is still active, and confirms the replay.
     h.accept_as(0, "active", "a:1", "a:1,b:1");
     let line = h.line(0);
     h.reply(0, &format!("R k ok {}", tag(&line)));
 
+    // The standby never executed the replay, so it needs another when it takes over.
     h.reply(1, "N b:1");
     assert!(h.line(1).starts_with("R k 100 #"));
 }

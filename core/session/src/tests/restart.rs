@@ -146,6 +146,7 @@ fn call_fails_if_server_stays_down() {
     assert!(error.to_string().contains("connection refused"), "{error}");
 }
 
+/// A handshake alone does not end an outage, or the call would wait for as long as the loop lasts.
 #[test]
 fn call_fails_during_crash_loop() {
     let mut h = Harness::connected(&["a:1"]);
@@ -241,6 +242,7 @@ fn falls_back_to_discovered_node() {
     let call = h.acquire("k", Wait::Forever);
     let (slot, line) = h.all_lines().pop().expect("sent");
 
+    // The client discovers `b:1` through a redirect.
     h.reply(slot, &format!("M A k b:1 {}", tag(&line)));
     h.accept(2);
     assert_eq!(h.line(2), "A k 30 0 #1");
@@ -254,6 +256,7 @@ fn falls_back_to_discovered_node() {
     h.refuse_all();
     h.advance(BACKOFF_STEP);
 
+    // The discovered node is the only one left.
     let line = h.lines(2).remove(0);
     assert!(line.starts_with("A k 30 0 #1."), "{line}");
     h.reply(2, &format!("A k 7 {}", tag(&line)));
@@ -311,6 +314,7 @@ fn cancel_during_outage_is_sent_later() {
             assert_eq!(h.error(call), ErrorKind::Cancelled);
         }
 
+        // The server returns. The cancel covers both attempts of the acquire, `#1` and `#1.1`.
         h.accept(1);
         assert_eq!(h.line(1), "C k #1.2");
 

@@ -8,6 +8,8 @@ fn disconnect_retries_on_next_connection() {
     let call = h.acquire("k", wait_ms(5000));
     assert_eq!(h.line(1), "A k 30 5 #1");
 
+    // Each retry asks only for the rest of the wait. Without `retry_for`, the call tries each
+    // connection once.
     h.advance(1500 * MS);
     h.disconnect(1);
     assert_eq!(h.line(2), "A k 30 3.5 #1.1", "remaining wait");
@@ -27,6 +29,7 @@ fn only_unavailable_is_retried() {
     let mut h = Harness::impatient(&["a:1", "b:1"]);
     let call = h.acquire("k", Wait::Forever);
 
+    // Without `retry_for`, the call tries each connection once.
     let line = h.line(1);
     h.reply(
         1,
@@ -47,6 +50,7 @@ fn only_unavailable_is_retried() {
         assert_eq!(h.error(call), kind);
     }
 
+    // So do the errors about an argument, which have a kind of their own.
     for code in ["lease", "wait", "key"] {
         let call = h.acquire("k", Wait::Forever);
         let (slot, line) = h.all_lines().pop().expect("sent");
@@ -133,6 +137,7 @@ fn pong_from_active_node_ends_outage() {
 #[test]
 fn pong_from_other_node_does_not_end_outage() {
     let mut h = Harness::new(&["a:1", "b:1"]);
+    // Both nodes are standbys, and the active node never answers.
     h.accept_as(0, "standby", "x:1", "-");
     h.accept_as(1, "standby", "x:1", "-");
 
@@ -179,6 +184,7 @@ fn revocation_fails_a_call_only_if_new_connections_are_rejected() {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.acquire("k", Wait::Forever);
 
+        // The server revokes the old secret, which closes both connections.
         h.session.set_secret(b"new");
         for slot in [0, 1] {
             h.reply(slot, "E ? - auth credentials revoked");
