@@ -332,6 +332,22 @@ impl Harness {
         self.pump();
     }
 
+    /// Takes the unread requests of all connections, and answers them in order. Those with `opcode`
+    /// receive the line that `reply` makes of their tag, and are returned. The others are taken for
+    /// pings and echoed.
+    fn reply_to_each(&mut self, opcode: char, reply: impl Fn(&str) -> String) -> Vec<String> {
+        let mut answered = Vec::new();
+        for (slot, line) in self.all_lines() {
+            if line.starts_with(opcode) {
+                self.reply(slot, &reply(tag(&line)));
+                answered.push(line);
+            } else {
+                self.reply(slot, &line);
+            }
+        }
+        answered
+    }
+
     /// Takes the only unread request on a connection.
     #[track_caller]
     fn line(&mut self, slot: PoolSlot) -> String {

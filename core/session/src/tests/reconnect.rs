@@ -4,6 +4,14 @@ use super::*;
 
 pub(super) const NODES: [&str; 5] = ["a:1", "b:1", "c:1", "d:1", "e:1"];
 
+/// Enough time for the scripted cluster to complete the first dials, and those of discovered nodes.
+const SETUP_TIME: Micros = 5 * POLL_INTERVAL;
+/// How soon a call must succeed if its connection falls silent and a healthy one is at hand: the
+/// time to detect the stall, and an empirical margin for the switch.
+const SWITCH_TIME: Micros = STALL_AFTER + 500 * MS;
+/// How long a partition lasts. This spans many leases, and the timeout of a silent connection.
+const PARTITION_TIME: Micros = 2 * SILENCE_TIMEOUT;
+
 /// Returns a sample of the calls that the client resends, all for the key `k`.
 fn commands() -> [Command; 6] {
     let key = || Key::new(b"k").expect("a key");
@@ -32,13 +40,16 @@ fn commands() -> [Command; 6] {
 pub(super) struct Cluster {
     /// The index of the active node in `NODES`.
     active: usize,
-    /// Nodes that know no active node. They defer requests, or reject them with `fail_fast`.
+    /// Nodes that know no active node, and therefore defer requests.
     minority: Vec<usize>,
-    /// Nodes whose own addresses drop connection attempts, or refuse them with `fail_fast`.
+    /// Whether those nodes decline requests as `unavailable` instead.
+    minority_declines: bool,
+    /// Nodes whose own addresses drop connection attempts.
     blocked: Vec<usize>,
-    fail_fast: bool,
-    /// The number of connections through the load balancer so far.
-    balanced: usize,
+    /// Whether those addresses refuse connection attempts instead.
+    blocked_refuse: bool,
+    /// The number of connections through the load balancer so far. The first leads to node 1.
+    balancer_dials: usize,
     /// The node of each connection. Requests on other connections are dropped.
     nodes: BTreeMap<PoolConnectionId, usize>,
 }
@@ -47,16 +58,16 @@ impl Cluster {
     /// Creates a client, and runs until it has connected.
     pub(super) fn client(&mut self, servers: &[&str]) -> Harness {
         let mut h = Harness::new(servers);
-        self.run(&mut h, 50 * MS);
+        self.run(&mut h, SETUP_TIME);
         h
     }
 
     /// Accepts the client's dials and answers its requests for `time`.
     fn run(&mut self, h: &mut Harness, time: Micros) {
-        for _ in 0..time / (10 * MS) {
+        for _ in 0..time / POLL_INTERVAL {
             for slot in h.slots() {
                 if !h.sockets[&slot].connected {
-                    self.accept(h, slot);
+                    self.handle_dial(h, slot);
                 }
             }
 
@@ -67,23 +78,30 @@ impl Cluster {
                 }
             }
 
-            h.advance(10 * MS);
+            h.advance(POLL_INTERVAL);
         }
     }
 
     /// Handles a dial, either of a node's own address or of the load balancer.
-    fn accept(&mut self, h: &mut Harness, slot: PoolSlot) {
-        let socket = &h.sockets[&slot];
-        let node = match NODES.iter().position(|node| *node == socket.address) {
-            Some(node) if !self.blocked.contains(&node) => node,
-            Some(_) if self.fail_fast => return h.refuse(slot),
-            Some(_) => return,
-            None => {
-                self.balanced += 1;
-                self.balanced % NODES.len()
+    fn handle_dial(&mut self, h: &mut Harness, slot: PoolSlot) {
+        let address = &h.sockets[&slot].address;
+        match NODES.iter().position(|node| node == address) {
+            Some(node) if self.blocked.contains(&node) => {
+                if self.blocked_refuse {
+                    h.refuse(slot);
+                }
             }
-        };
-        self.nodes.insert(socket.id, node);
+            Some(node) => self.accept(h, slot, node),
+            None => {
+                self.balancer_dials += 1;
+                self.accept(h, slot, self.balancer_dials % NODES.len());
+            }
+        }
+    }
+
+    /// Completes the handshake as `node`.
+    fn accept(&mut self, h: &mut Harness, slot: PoolSlot, node: usize) {
+        self.nodes.insert(h.sockets[&slot].id, node);
 
         let (role, active) = match node {
             _ if node == self.active => ("active", NODES[node]),
@@ -101,25 +119,30 @@ impl Cluster {
     fn reply(&self, node: usize, line: &str) -> Option<String> {
         let opcode = &line[..1];
         let tag = tag(line);
-        Some(match opcode {
+        let in_minority = self.minority.contains(&node);
+
+        let reply = match opcode {
             "P" => line.to_owned(),
             "S" => format!(
                 "S role=standby node={} active={} term=1 held=0 waiting=0 connections=1 \
                  standbys=- server=0",
                 NODES[node], NODES[self.active]
             ),
-            _ if self.minority.contains(&node) => self
-                .fail_fast
-                .then(|| format!("E {opcode} k unavailable {tag} none"))?,
+            _ if in_minority && self.minority_declines => {
+                format!("E {opcode} k unavailable {tag} none")
+            }
+            _ if in_minority => return None,
             _ if node != self.active => format!("M {opcode} k {} {tag}", NODES[self.active]),
             "A" => format!("A k 100 {tag}"),
             "D" => format!("D k 100 {tag}"),
             "I" => format!("I k free 0 {tag}"),
             _ => format!("{opcode} k ok {tag}"),
-        })
+        };
+        Some(reply)
     }
 
-    /// Checks that `call` succeeds within a second.
+    /// Runs for a second, and checks that `call` has succeeded. That is too soon for a stall or a
+    /// regular reconnect to have helped.
     #[track_caller]
     fn assert_succeeds(&mut self, h: &mut Harness, call: CallId) {
         self.run(h, SECOND);
@@ -172,14 +195,14 @@ fn call_leaves_silent_connection() {
                 ..Cluster::default()
             };
             let mut h = Harness::with(servers, |config| config.follow_redirects = follow);
-            cluster.run(&mut h, 50 * MS);
+            cluster.run(&mut h, SETUP_TIME);
 
             let call = h.submit(command);
             // The connection with the request falls silent.
             let used = h.sockets.values().find(|socket| !socket.lines.is_empty());
             cluster.nodes.remove(&used.expect("a request").id);
 
-            cluster.run(&mut h, STALL_AFTER + 500 * MS);
+            cluster.run(&mut h, SWITCH_TIME);
             h.grant(call);
         }
     }
@@ -189,9 +212,9 @@ fn call_leaves_silent_connection() {
 fn call_replaces_silent_connections() {
     // In the second case, the client also misses a failover.
     for (active, blocked) in [(0, vec![]), (3, vec![0])] {
-        for seeds in [1, 3] {
+        for addresses in [1, 3] {
             let mut cluster = Cluster::default();
-            let mut h = cluster.client(&NODES[..seeds]);
+            let mut h = cluster.client(&NODES[..addresses]);
 
             // All existing connections fall silent.
             cluster.active = active;
@@ -217,7 +240,7 @@ fn call_leaves_silent_node_for_one_that_announced_nothing() {
     cluster.nodes.retain(|_, node| *node != 0);
 
     let call = h.acquire("k", Wait::No);
-    cluster.run(&mut h, STALL_AFTER + 500 * MS);
+    cluster.run(&mut h, SWITCH_TIME);
     h.grant(call);
 }
 
@@ -240,7 +263,7 @@ fn call_ends_backoff_of_discovered_address() {
 
     // Every node goes down.
     cluster.blocked = (0..NODES.len()).collect();
-    cluster.fail_fast = true;
+    cluster.blocked_refuse = true;
     for slot in h.slots() {
         h.disconnect(slot);
     }
@@ -249,46 +272,52 @@ fn call_ends_backoff_of_discovered_address() {
     cluster.run(&mut h, SECOND);
 
     // Only the last node, which the client has discovered, comes back.
-    cluster.active = 4;
-    cluster.blocked = (0..4).collect();
+    let last = NODES.len() - 1;
+    cluster.active = last;
+    cluster.blocked = (0..last).collect();
     cluster.assert_succeeds(&mut h, call);
 }
 
 #[test]
 fn redials_load_balancer() {
     use FollowRedirects::{Any, Listed};
-    for (fail_fast, follow) in [(true, Any), (false, Any), (true, Listed)] {
+    for (blocked_refuse, follow) in [(true, Any), (false, Any), (true, Listed)] {
         for command in commands() {
             // The balancer leads to the four standbys first, and no node can be dialed directly.
             let mut cluster = Cluster {
-                blocked: (0..5).collect(),
-                fail_fast,
+                blocked: (0..NODES.len()).collect(),
+                blocked_refuse,
                 ..Cluster::default()
             };
             let mut h = Harness::with(&["lb:1"], |config| config.follow_redirects = follow);
 
             let call = h.submit(command);
             cluster.assert_succeeds(&mut h, call);
-            assert_eq!(cluster.balanced, 5, "stops at the active node");
+            assert_eq!(
+                cluster.balancer_dials,
+                NODES.len(),
+                "stops at the active node"
+            );
         }
     }
 }
 
 #[test]
 fn standbys_alone_are_connection_error() {
-    for fail_fast in [false, true] {
+    for blocked_refuse in [false, true] {
         // One wait is shorter than `retry_for`, and the others are longer.
         for wait in [wait_ms(2000), wait_ms(5000), Wait::Forever] {
             // The client reaches two standbys, but not the active node to which they redirect it.
             let mut cluster = Cluster {
                 blocked: vec![0],
-                fail_fast,
+                blocked_refuse,
                 ..Cluster::default()
             };
             let mut h = cluster.client(&NODES[..3]);
 
             let call = h.acquire("k", wait);
-            cluster.run(&mut h, 30 * SECOND);
+            // Keep running long after the call has failed, so that any redial would show.
+            cluster.run(&mut h, 10 * RECONNECT_INTERVAL);
             assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
             assert_eq!(cluster.nodes.len(), 2, "standbys are not redialed");
         }
@@ -297,15 +326,15 @@ fn standbys_alone_are_connection_error() {
 
 #[test]
 fn calls_leave_minority() {
-    for seeds in [1, 5] {
+    for addresses in [1, NODES.len()] {
         for command in commands() {
             let mut cluster = Cluster::default();
-            let mut h = cluster.client(&NODES[..seeds]);
+            let mut h = cluster.client(&NODES[..addresses]);
 
             // A partition cuts off the active node and one standby, and the others elect `e:1`.
             cluster.active = 4;
             cluster.minority = vec![0, 1];
-            cluster.fail_fast = true;
+            cluster.minority_declines = true;
 
             let call = h.submit(command);
             cluster.assert_succeeds(&mut h, call);
@@ -315,18 +344,19 @@ fn calls_leave_minority() {
 
 #[test]
 fn keep_alive_leaves_minority() {
-    for (seeds, fail_fast) in [(1, false), (1, true), (5, false), (5, true)] {
+    let all = NODES.len();
+    for (addresses, declines) in [(1, false), (1, true), (all, false), (all, true)] {
         let mut cluster = Cluster::default();
-        let mut h = cluster.client(&NODES[..seeds]);
+        let mut h = cluster.client(&NODES[..addresses]);
         h.hold("k", 1000, true);
 
         // A partition cuts off the active node and one standby, and the others elect `e:1`.
         cluster.active = 4;
         cluster.minority = vec![0, 1];
-        cluster.fail_fast = fail_fast;
+        cluster.minority_declines = declines;
 
-        cluster.run(&mut h, 20 * SECOND);
-        assert_eq!(h.lost, [], "{seeds} seeds, fail_fast: {fail_fast}");
+        cluster.run(&mut h, PARTITION_TIME);
+        assert_eq!(h.lost, [], "{addresses} addresses, declines: {declines}");
     }
 }
 
@@ -335,8 +365,9 @@ fn keep_alive_behind_load_balancer_leaves_minority() {
     // The balancer leads to nodes 1 and 2 first, and no node can be dialed directly.
     let mut cluster = Cluster {
         active: 1,
-        blocked: (0..5).collect(),
-        fail_fast: true,
+        blocked: (0..NODES.len()).collect(),
+        blocked_refuse: true,
+        minority_declines: true,
         ..Cluster::default()
     };
     let mut h = cluster.client(&["lb:1"]);
@@ -345,22 +376,26 @@ fn keep_alive_behind_load_balancer_leaves_minority() {
     // A partition cuts off both of those nodes.
     cluster.active = 4;
     cluster.minority = vec![1, 2];
-    cluster.run(&mut h, 20 * SECOND);
+    cluster.run(&mut h, PARTITION_TIME);
     assert_eq!(h.lost, []);
 }
 
 /// The failovers are a second apart and outlast `retry_for`, which each of them restarts.
 #[test]
 fn waiter_survives_quick_failovers() {
+    // Nothing answers pings here, so each node is replaced just before its connection could stall.
+    const TERM: Micros = STALL_DELAY - MS;
+    const FAILOVERS: u64 = 10 * RETRY_FOR / TERM;
+
     for crash in [true, false] {
         let mut h = Cluster::default().client(&NODES[..2]);
         let call = h.acquire("k", Wait::Forever);
 
-        for round in 0..30 {
+        for round in 0..FAILOVERS as usize {
             let old = round % 2;
             let new = 1 - old;
             let line = h.lines(old).pop().expect("the request");
-            h.advance(SECOND - MS);
+            h.advance(TERM);
 
             if crash {
                 h.disconnect(old);

@@ -5,6 +5,8 @@ use super::*;
 
 /// The transmissions of one attempt: the request, and the eight redirects that it may follow.
 const SENDS_PER_ATTEMPT: usize = 1 + 8;
+/// Bounds the loops that wait for a call to fail. Every call here fails long before.
+const TIME_LIMIT: Micros = 10 * SECOND;
 
 #[test]
 fn redirect_is_followed_and_remembered() {
@@ -18,8 +20,8 @@ fn redirect_is_followed_and_remembered() {
     h.reply(0, "A k 100 #1");
     h.grant(call);
 
-    // Later calls go straight to the active node.
-    for _ in 0..5 {
+    // Later calls go straight to the active node, even when it would be another connection's turn.
+    for _ in 0..2 * h.sockets.len() {
         h.acquire("x", Wait::Forever);
         h.line(0);
     }
@@ -137,34 +139,22 @@ fn listed_mode_ignores_unlisted_redirect() {
 
     let call = h.acquire("k", Wait::Forever);
     let begin = h.now;
-    let mut attempts = 0;
-    loop {
-        for (slot, line) in h.all_lines() {
-            if line.starts_with('A') {
-                attempts += 1;
-                h.reply(slot, &format!("M A k z:9 {}", tag(&line)));
-            } else {
-                h.reply(slot, &line);
-            }
-        }
-
+    let mut sends = 0;
+    while !h.results.contains_key(&call) {
+        assert!(h.now < begin + TIME_LIMIT, "call did not complete");
+        let acquires = h.reply_to_each('A', |tag| format!("M A k z:9 {tag}"));
+        sends += acquires.len();
         assert_eq!(h.sockets.len(), 2, "no new connection");
-        if let Some(result) = h.result(call) {
-            let error = result.expect_err("no active node");
-            assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
-            assert!(error.to_string().contains("z:9"), "{error}");
-            break;
-        }
-
         h.advance(MS);
-        assert!(h.now < begin + 10 * SECOND);
     }
 
-    assert_eq!(
-        attempts,
-        2 * SENDS_PER_ATTEMPT,
-        "one attempt per connection"
-    );
+    let error = h
+        .result(call)
+        .expect("completed")
+        .expect_err("no active node");
+    assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
+    assert!(error.to_string().contains("z:9"), "{error}");
+    assert_eq!(sends, 2 * SENDS_PER_ATTEMPT, "one attempt per connection");
 }
 
 #[test]
@@ -189,21 +179,21 @@ fn redirect_loop_is_bounded() {
     let mut h = Harness::impatient(&["a:1", "b:1"]);
     let call = h.acquire("k", Wait::Forever);
 
+    // Each node redirects to the other. Time passes only while the client backs off.
     let begin = h.now;
     let mut times = Vec::new();
     while !h.results.contains_key(&call) {
-        while let Some((slot, line)) = h
-            .all_lines()
-            .into_iter()
-            .find(|(_, line)| line.starts_with('A'))
-        {
-            times.push((h.now - begin) / MS);
-            let other = ["b:1", "a:1"][slot];
-            h.reply(slot, &format!("M A k {other} {}", tag(&line)));
-        }
+        assert!(h.now < begin + TIME_LIMIT, "call did not complete");
 
-        h.advance(MS);
-        assert!(h.now < begin + 10 * SECOND);
+        let lines = h.all_lines();
+        match lines.iter().find(|(_, line)| line.starts_with('A')) {
+            Some((slot, line)) => {
+                times.push((h.now - begin) / MS);
+                let other = ["b:1", "a:1"][*slot];
+                h.reply(*slot, &format!("M A k {other} {}", tag(line)));
+            }
+            None => h.advance(MS),
+        }
     }
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
 
@@ -218,6 +208,11 @@ fn redirect_loop_is_bounded() {
 
 #[test]
 fn redirect_to_unreachable_node_backs_off() {
+    // Empirical tolerances for a gap, which the loop below measures in steps of 1 ms.
+    const EARLY: Micros = 2 * MS;
+    const LATE: Micros = 5 * MS;
+
+    // The active node fails with the request.
     let mut h = cluster();
     h.reply(1, "N a:1");
     let call = h.acquire("k", Wait::Forever);
@@ -225,81 +220,71 @@ fn redirect_to_unreachable_node_backs_off() {
     h.disconnect(0);
     h.refuse(0);
 
+    // The standbys keep redirecting to it. Stop shortly before the call would give up.
     let begin = h.now;
     let mut times = Vec::new();
-    while h.now < begin + RETRY_FOR - 100 * MS {
-        for (slot, line) in h.all_lines() {
-            if line.starts_with('A') {
-                assert_eq!(line, "A k 30 0 #1.1");
-                times.push((h.now - begin) / MS);
-                h.reply(slot, &format!("M A k a:1 {}", tag(&line)));
-            } else {
-                h.reply(slot, &line);
-            }
+    while h.now < begin + RETRY_FOR - MAX_BACKOFF / 2 {
+        let acquires = h.reply_to_each('A', |tag| format!("M A k a:1 {tag}"));
+        for line in acquires {
+            assert_eq!(line, "A k 30 0 #1.1");
+            times.push(h.now - begin);
         }
 
-        if h.sockets.contains_key(&0) {
-            h.refuse(0);
-        }
+        h.refuse_all();
         h.advance(MS);
         assert_eq!(h.result(call), None);
     }
-
     assert_eq!(
         times[..2],
-        [0, 1],
+        [0, MS],
         "no delay until every connection was attempted"
     );
-    // The later gaps grow from `BACKOFF_STEP` to `MAX_BACKOFF`, within a few steps of this loop.
+
+    // The later gaps grow from `BACKOFF_STEP` to `MAX_BACKOFF`.
     let gaps = Vec::from_iter(times[1..].windows(2).map(|pair| pair[1] - pair[0]));
-    let expected = BACKOFF_STEP / MS - 2..=MAX_BACKOFF / MS + 5;
+    let expected = BACKOFF_STEP - EARLY..=MAX_BACKOFF + LATE;
     assert!(gaps.iter().all(|gap| expected.contains(gap)), "{times:?}");
     let last_gap = *gaps.last().expect("a later retry");
-    assert!(last_gap >= MAX_BACKOFF / MS - 2, "{times:?}");
+    assert!(last_gap >= MAX_BACKOFF - EARLY, "{times:?}");
 
-    // The standby becomes active.
-    h.advance(MAX_BACKOFF + 50 * MS);
-    let (slot, line) = h
-        .all_lines()
-        .into_iter()
-        .rfind(|(_, line)| line.starts_with('A'))
-        .expect("a request");
+    // A standby becomes active, and grants the next retry.
+    h.advance(MAX_BACKOFF + LATE);
+    let (slot, line) = h.request("A k ");
     h.reply(slot, &format!("A k 100 {}", tag(&line)));
     h.grant(call);
 }
 
 #[test]
 fn unreachable_redirects_fail_after_retry_for() {
+    // An empirical allowance for the steps of the loop below.
+    const MARGIN: Micros = 50 * MS;
+
     let mut h = Harness::connected(&["a:1", "b:1"]);
     h.disconnect(1);
     h.refuse(1);
 
+    // `a:1` redirects every attempt to `b:1`, which refuses every dial.
     let call = h.acquire("k", Wait::Forever);
     let begin = h.now;
     while !h.results.contains_key(&call) {
-        for (slot, line) in h.all_lines() {
-            if line.starts_with('A') {
-                h.reply(slot, &format!("M A k b:1 {}", tag(&line)));
-            } else {
-                h.reply(slot, &line);
-            }
-        }
-
-        if h.sockets.contains_key(&1) {
-            h.refuse(1);
-        }
+        assert!(h.now < begin + TIME_LIMIT, "call did not complete");
+        h.reply_to_each('A', |tag| format!("M A k b:1 {tag}"));
+        h.refuse_all();
         h.advance(MS);
-        assert!(h.now < begin + 10 * SECOND, "call did not complete");
     }
 
     // The call fails with its first attempt after `retry_for`.
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
     let elapsed = h.now - begin;
-    assert!((RETRY_FOR..RETRY_FOR + MAX_BACKOFF + 50 * MS).contains(&elapsed));
+    assert!((RETRY_FOR..RETRY_FOR + MAX_BACKOFF + MARGIN).contains(&elapsed));
 }
 
+/// The old node keeps taking its role back. The call would never end if each of those announcements
+/// restarted `retry_for`.
 #[test]
 fn handoff_to_unreachable_node_fails_despite_preemption() {
+    const ANNOUNCEMENT_INTERVAL: Micros = RETRY_FOR * 2 / 3;
+
     let mut h = Harness::connected(&["a:1", "b:1"]);
     h.disconnect(1);
     h.refuse(1);
@@ -307,34 +292,30 @@ fn handoff_to_unreachable_node_fails_despite_preemption() {
     let change = fairlock_protocol::MemberChange::Handoff("b:1".to_owned());
     let call = h.submit(Command::Members(Some(change)));
 
-    // Each step takes 1 ms. Node `a:1` redirects the handoff, and announces itself every 2 s. That
-    // is within `retry_for`, so the call would never end if each announcement restarted it.
-    for step in 1..5000 {
-        if let Some(result) = h.result(call) {
-            let error = result.expect_err("never confirmed");
-            assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
-            assert!(step > RETRY_FOR / MS, "{error}");
-            assert!(error.to_string().contains("b:1: "), "{error}");
-            return;
-        }
-
-        for (slot, line) in h.all_lines() {
-            if line.starts_with('G') {
-                h.reply(slot, &format!("M G - b:1 {}", tag(&line)));
-            } else {
-                h.reply(slot, &line);
-            }
-        }
-
-        if step % 2000 == 0 {
+    // `a:1` redirects the handoff (`G`) to `b:1`, which refuses every dial. The call must end before
+    // a `retry_for` that started with the first announcement would.
+    let begin = h.now;
+    let deadline = begin + ANNOUNCEMENT_INTERVAL + RETRY_FOR;
+    let mut announce_at = begin + ANNOUNCEMENT_INTERVAL;
+    while !h.results.contains_key(&call) {
+        h.reply_to_each('G', |tag| format!("M G - b:1 {tag}"));
+        if h.now >= announce_at {
             h.reply(0, "N a:1");
+            announce_at += ANNOUNCEMENT_INTERVAL;
         }
-        if h.sockets.contains_key(&1) {
-            h.refuse(1);
-        }
+
+        h.refuse_all();
         h.advance(MS);
+        assert!(h.now < deadline, "call did not complete");
     }
-    panic!("the call did not complete");
+
+    let error = h
+        .result(call)
+        .expect("completed")
+        .expect_err("never confirmed");
+    assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
+    assert!(h.now >= begin + RETRY_FOR, "{error}");
+    assert!(error.to_string().contains("b:1: "), "{error}");
 }
 
 #[test]

@@ -3,8 +3,13 @@
 //! A node is assumed to have replicated a release if it still sends data `REPLAY_WINDOW` after
 //! confirming it (Clients 10).
 
-use super::release::release;
+use super::release::{LEASE_MS, release};
 use super::*;
+
+/// A time after which a release has been retransmitted exactly once.
+const ONE_RETRANSMISSION: Micros = RETRANSMIT_INTERVAL * 5 / 4;
+/// How far a test stays from the end of the replay window, on either side.
+const MARGIN: Micros = 100 * MS;
 
 /// Starts to release `k` on the active node `a:1`, whose standby is `b:1`.
 fn releasing_on_cluster() -> Harness {
@@ -12,7 +17,7 @@ fn releasing_on_cluster() -> Harness {
     h.accept_as(0, "active", "a:1", "a:1,b:1");
     h.accept_as(1, "standby", "a:1", "a:1,b:1");
     h.reply(1, "N a:1");
-    let grant = h.hold("k", 60_000, false);
+    let grant = h.hold("k", LEASE_MS, false);
     release(&mut h, grant.lock);
     h
 }
@@ -37,12 +42,9 @@ fn failover_replays_only_recent_releases() {
         h.all_lines();
 
         h.reply(1, "N b:1");
-        let again = h
-            .lines(1)
-            .iter()
-            .filter(|line| line.starts_with("R k 100"))
-            .count();
-        assert_eq!(again, expected);
+        let lines = h.lines(1);
+        let replays = lines.iter().filter(|line| line.starts_with("R k 100"));
+        assert_eq!(replays.count(), expected);
     }
 }
 
@@ -78,7 +80,8 @@ fn replays_after_disconnect() {
     assert_eq!(cancel, "C k #1.1");
     h.reply(1, "C k ok #1.1");
 
-    h.advance(4 * SECOND);
+    // Neither request is sent again, during the replay window or after it.
+    h.advance(REPLAY_WINDOW + SECOND);
     let all = h.all_lines();
     assert!(
         !all.iter().any(|(_, line)| line.starts_with(['R', 'C'])),
@@ -89,7 +92,7 @@ fn replays_after_disconnect() {
 #[test]
 fn second_address_of_a_single_node_causes_no_replay() {
     let mut h = Harness::connected(&["a:1", "b:1"]);
-    let grant = h.hold("k", 60_000, false);
+    let grant = h.hold("k", LEASE_MS, false);
     release(&mut h, grant.lock);
     let (slot, line) = h.all_lines().pop().expect("a release");
     h.reply(slot, &format!("R k ok {}", tag(&line)));
@@ -112,7 +115,7 @@ fn failed_redial_causes_no_replay_until_another_node_is_active() {
     h.accept_as(2, "standby", "a:1", "a:1,b:1");
     h.reply(2, "N a:1");
 
-    let grant = h.hold("k", 60_000, false);
+    let grant = h.hold("k", LEASE_MS, false);
     release(&mut h, grant.lock);
     let (slot, line) = h.all_lines().pop().expect("a release");
     h.reply(slot, &format!("R k ok {}", tag(&line)));
@@ -132,7 +135,7 @@ fn failed_redial_causes_no_replay_until_another_node_is_active() {
 #[test]
 fn verification_after_a_redirect_precedes_the_replay() {
     let mut h = released_on_cluster();
-    h.hold("held", 60_000, false);
+    h.hold("held", LEASE_MS, false);
     h.acquire("other", Wait::Forever);
     let acquire = h.line(0);
 
@@ -165,7 +168,7 @@ fn late_reply_during_a_failover_drops_no_replay() {
     h.reply(1, "N c:1");
 
     // The replay window ends while the client is dialing the new node.
-    h.advance(1500 * MS);
+    h.advance(SECOND + MARGIN);
     h.reply(0, "P");
     // A timeout is when the session drops the releases that count as replicated.
     h.session.handle_timeout(h.now);
@@ -179,7 +182,7 @@ fn late_reply_during_a_failover_drops_no_replay() {
 #[test]
 fn replayed_release_expires_behind_a_later_one() {
     let release_on_b = |h: &mut Harness, key: &str| {
-        let grant = h.hold(key, 60_000, false);
+        let grant = h.hold(key, LEASE_MS, false);
         release(h, grant.lock);
         let line = h.line(1);
         h.reply(1, &format!("R {key} ok {}", tag(&line)));
@@ -217,7 +220,7 @@ fn second_failover_replays_release_again() {
     }
 
     // A replay does not restart the replay window, of which 2 s have passed.
-    h.advance(REPLAY_WINDOW - 2 * SECOND + 200 * MS);
+    h.advance(REPLAY_WINDOW - 2 * SECOND + MARGIN);
     h.reply(0, "P");
     // A timeout is when the session drops the releases that count as replicated.
     h.session.handle_timeout(h.now);
@@ -252,11 +255,11 @@ fn failover_during_stale_wait_replays_release() {
     h.accept_as(0, "active", "a:1", "a:1,b:1");
     h.accept_as(1, "active", "a:1", "a:1,b:1");
     h.accept_as(2, "standby", "a:1", "a:1,b:1");
-    let grant = h.hold("k", 60_000, false);
+    let grant = h.hold("k", LEASE_MS, false);
     let call = release(&mut h, grant.lock);
     let (slot, line) = h.all_lines().pop().expect("a release");
 
-    h.advance(RETRANSMIT_INTERVAL + 50 * MS);
+    h.advance(ONE_RETRANSMISSION);
     h.reply(slot, &format!("R k stale {}", tag(&line)));
     h.all_lines();
     assert_eq!(h.result(call), None);
@@ -270,11 +273,11 @@ fn release_with_many_stale_replies_is_replayed_once() {
     let mut h = Harness::new(&["a:1", "b:1"]);
     h.accept_as(0, "active", "a:1", "a:1,b:1");
     h.accept_as(1, "standby", "a:1", "a:1,b:1");
-    let grant = h.hold("k", 60_000, false);
+    let grant = h.hold("k", LEASE_MS, false);
     release(&mut h, grant.lock);
 
     // The release is retransmitted several times.
-    h.advance_alive(900 * MS);
+    h.advance_alive(4 * RETRANSMIT_INTERVAL);
     let releases = h.lines(0);
     assert!(releases.len() > 1);
     for line in releases {
@@ -293,20 +296,21 @@ fn ok_after_stale_restarts_the_replay_window() {
     for slot in [0, 1] {
         h.accept_as(slot, "active", "a:1", "a:1,b:1");
     }
-    let grant = h.hold("k", 60_000, false);
+    let grant = h.hold("k", LEASE_MS, false);
     release(&mut h, grant.lock);
 
-    h.advance(RETRANSMIT_INTERVAL + 50 * MS);
+    h.advance(ONE_RETRANSMISSION);
     let first = h.line(0);
     let second = h.line(1);
 
+    // The retransmission has overtaken the first transmission, but its `ok` arrives later.
     h.reply(0, &format!("R k stale {}", tag(&first)));
-    h.advance(200 * MS);
+    h.advance(2 * MARGIN);
     h.reply(1, &format!("R k ok {}", tag(&second)));
 
     // Fail over within the replay window of the `ok`, but after that of the `stale`.
     h.accept_as(2, "standby", "a:1", "a:1,b:1");
-    h.advance_alive(REPLAY_WINDOW - 100 * MS);
+    h.advance_alive(REPLAY_WINDOW - MARGIN);
     h.all_lines();
     h.reply(2, "N b:1");
     assert!(h.lines(2).iter().any(|line| line.starts_with("R k 100 ")));
@@ -317,6 +321,10 @@ fn ok_after_stale_restarts_the_replay_window() {
 /// tag, and must not do that.
 #[test]
 fn reply_to_earlier_cancel_does_not_date_a_grant() {
+    const SHORT_LEASE_MS: u64 = 4_000;
+    // A grant whose lease may have started more than an eighth of it ago is renewed before use.
+    const GRANT_DELAY: Micros = SHORT_LEASE_MS * MS / 8 + 100 * MS;
+
     let mut h = releasing_on_cluster();
 
     // The release is stale, so the client cancels the acquire as well.
@@ -334,9 +342,10 @@ fn reply_to_earlier_cancel_does_not_date_a_grant() {
     h.advance(RETRANSMIT_INTERVAL);
     assert!(h.lines(1).contains(&cancel), "a retransmission");
 
-    let call = h.submit(acquire("other", 4_000, Wait::Forever));
+    // An acquire follows the retransmitted cancel, and waits.
+    let call = h.submit(acquire("other", SHORT_LEASE_MS, Wait::Forever));
     let request = h.line(1);
-    h.advance(600 * MS);
+    h.advance(GRANT_DELAY);
 
     // The replayed release starts a new cancel, which receives the reply to the retransmission.
     h.reply(1, "C k none #1.1");
@@ -344,7 +353,7 @@ fn reply_to_earlier_cancel_does_not_date_a_grant() {
     h.reply(1, "C k none #1.1");
     h.all_lines();
 
-    // The lease of 4 s still counts from the request, 600 ms ago.
+    // The lease still counts from the request, so the client renews the grant first.
     h.reply(1, &format!("A other 101 {}", tag(&request)));
     assert_eq!(
         h.result(call),

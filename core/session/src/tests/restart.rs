@@ -2,27 +2,39 @@
 
 use super::*;
 
-impl Harness {
-    fn disconnect_all(&mut self) {
-        // The request is on connection 1 and is retried on 0 before that breaks too.
-        for slot in [1, 0] {
-            self.disconnect(slot);
-        }
-    }
+/// Breaks both connections to a single server. The first request is on connection 1, and is retried
+/// on connection 0 before that breaks too.
+fn disconnect_both(h: &mut Harness) {
+    h.disconnect(1);
+    h.disconnect(0);
+}
 
-    /// Accepts the next connection attempt and returns the request sent on it.
-    fn line_after_reconnect(&mut self) -> (PoolSlot, String) {
-        let from = self.now;
-        self.advance(BACKOFF_STEP);
-        while self.sockets.is_empty() {
-            assert!(self.now < from + 4 * SECOND, "no reconnect");
-            self.advance(10 * MS);
-        }
+/// Accepts the next connection attempt, and returns its slot and the request sent on it.
+#[track_caller]
+fn request_after_reconnect(h: &mut Harness) -> (PoolSlot, String) {
+    // Let the backoff of the request end, so that it is sent right after the handshake.
+    h.advance(BACKOFF_STEP);
 
-        let slot = *self.sockets.keys().next().expect("a connection");
-        self.accept(slot);
-        (slot, self.line(slot))
+    let slot = h.advance_until_dial();
+    h.accept(slot);
+    (slot, h.line(slot))
+}
+
+/// Keeps the server up for `time`, with the only request in its queue. Returns that request's slot.
+fn stay_up(h: &mut Harness, time: Micros) -> PoolSlot {
+    let mut queued_on = None;
+    for _ in 0..time / POLL_INTERVAL {
+        h.accept_all();
+        for (slot, line) in h.all_lines() {
+            if line.starts_with('P') {
+                h.reply(slot, &line);
+            } else {
+                queued_on = Some(slot);
+            }
+        }
+        h.advance(POLL_INTERVAL);
     }
+    queued_on.expect("a request")
 }
 
 #[test]
@@ -42,36 +54,25 @@ fn call_survives_restart() {
 
         if stop == Stop::RejectWaiters {
             // A graceful shutdown rejects waiters before it closes the connections.
-            while let Some((slot, line)) = h.all_lines().pop() {
+            // The client retries at once on its other connection, and is rejected there too.
+            for slot in [1, 0] {
+                let line = h.lines(slot).remove(0);
                 let refusal = format!("E A k unavailable {} this node is stopping", tag(&line));
                 h.reply(slot, &refusal);
             }
         }
 
-        // The request is retried on the second connection before that breaks too.
-        h.disconnect(1);
-        h.disconnect(0);
+        disconnect_both(&mut h);
         if stop == Stop::LastHandshake {
             h.accept_as(0, "leaving", "-", "a:1");
             h.advance(MS);
             h.disconnect(0);
         }
 
-        let broken = h.now;
-        for slot in [0, 1] {
-            if h.sockets.contains_key(&slot) {
-                h.refuse(slot);
-            }
-        }
-        while h.sockets.is_empty() {
-            assert!(h.now < broken + 4 * SECOND, "no reconnect");
-            assert_eq!(h.result(call), None, "{stop:?}");
-            h.advance(10 * MS);
-        }
-
-        let slot = *h.sockets.keys().next().expect("a connection");
-        h.accept(slot);
-        let line = h.line(slot);
+        // The first dials come too early, and the next one finds the new server.
+        h.refuse_all();
+        let (slot, line) = request_after_reconnect(&mut h);
+        assert_eq!(h.result(call), None, "{stop:?}");
         assert!(
             line.starts_with("A k 30 ") && line.contains(" #1"),
             "same tag: {line}"
@@ -83,29 +84,35 @@ fn call_survives_restart() {
 
 #[test]
 fn call_survives_repeated_restarts() {
+    struct Case {
+        restarts: u32,
+        uptime: Micros,
+        /// Whether the server completes one more handshake while it is stopping.
+        greets_while_stopping: bool,
+    }
+
     // In both cases, the restarts together last much longer than `retry_for`.
-    for (restarts, uptime, greets_while_stopping) in [(20, SECOND, false), (5, 8 * SECOND, true)] {
+    let frequent = Case {
+        restarts: 20,
+        uptime: SECOND,
+        greets_while_stopping: false,
+    };
+    let rare = Case {
+        restarts: 5,
+        uptime: 8 * SECOND,
+        greets_while_stopping: true,
+    };
+
+    for case in [frequent, rare] {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.acquire("k", Wait::Forever);
 
-        for restart in 0..restarts {
-            // The server is up, and the request waits in its queue.
-            let mut queued_on = 0;
-            let until = h.now + uptime;
-            while h.now < until {
-                h.accept_all();
-                for (slot, line) in h.all_lines() {
-                    if line.starts_with('P') {
-                        h.reply(slot, &line);
-                    } else {
-                        queued_on = slot;
-                    }
-                }
-                h.advance(100 * MS);
-            }
+        for restart in 0..case.restarts {
+            let queued_on = stay_up(&mut h, case.uptime);
 
+            // The server stops, and closes the connection with the request first.
             h.disconnect(queued_on);
-            if greets_while_stopping {
+            if case.greets_while_stopping {
                 h.accept(queued_on);
             }
             for slot in [1 - queued_on, queued_on] {
@@ -115,7 +122,12 @@ fn call_survives_repeated_restarts() {
             }
 
             h.refuse_all();
-            assert_eq!(h.result(call), None, "restart {restart} of {restarts}");
+            assert_eq!(
+                h.result(call),
+                None,
+                "restart {restart} of {}",
+                case.restarts
+            );
         }
     }
 }
@@ -125,47 +137,42 @@ fn call_fails_if_server_stays_down() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
 
-    h.disconnect(1);
-    h.disconnect(0);
-    let broken = h.now;
-    let error = loop {
-        for slot in [0, 1] {
-            if h.sockets.contains_key(&slot) {
-                h.refuse(slot);
-            }
-        }
-        if let Some(result) = h.result(call) {
-            break result.expect_err("never granted");
-        }
-        assert!(h.now < broken + 7 * SECOND, "call did not complete");
-        h.advance(10 * MS);
-    };
+    disconnect_both(&mut h);
+    h.advance_refusing(RETRY_FOR - MS);
+    assert_eq!(h.result(call), None);
 
+    // The call fails after `retry_for`, at the latest with the next regular reconnect.
+    h.advance_refusing(RECONNECT_INTERVAL);
+    let error = h
+        .result(call)
+        .expect("completed")
+        .expect_err("never granted");
     assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
-    assert!(h.now >= broken + RETRY_FOR);
     assert!(error.to_string().contains("connection refused"), "{error}");
 }
 
 /// A handshake alone does not end an outage, or the call would wait for as long as the loop lasts.
 #[test]
 fn call_fails_during_crash_loop() {
+    // The server crashes this long after each handshake, and answers nothing until then.
+    const UPTIME: Micros = 100 * MS;
+    const DOWNTIME: Micros = 500 * MS;
+    // This only keeps the test from hanging.
+    const TIME_LIMIT: Micros = 20 * SECOND;
+
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
 
     let began = h.now;
     let mut down_until = began;
-    let error = loop {
-        if let Some(result) = h.result(call) {
-            break result.expect_err("never granted");
-        }
-        assert!(h.now < began + 20 * SECOND, "call did not complete");
+    while !h.results.contains_key(&call) {
+        assert!(h.now < began + TIME_LIMIT, "call did not complete");
 
-        // The server crashes 100 ms after each handshake, and restarts 500 ms later.
         for slot in [0, 1] {
             match h.sockets.get(&slot) {
                 Some(socket) if socket.connected => {
                     h.disconnect(slot);
-                    down_until = h.now + 500 * MS;
+                    down_until = h.now + DOWNTIME;
                 }
                 Some(_) if h.now < down_until => h.refuse(slot),
                 Some(_) => {
@@ -174,46 +181,44 @@ fn call_fails_during_crash_loop() {
                 None => {}
             }
         }
-        h.advance(100 * MS);
-    };
+        h.advance(UPTIME);
+    }
 
-    assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
+    assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
     assert!(h.now >= began + RETRY_FOR);
 }
 
 #[test]
 fn campaign_outlasts_outage() {
-    let Command::Acquire { key, options } = acquire("k", 30_000, Wait::Forever) else {
-        unreachable!()
-    };
     let mut h = Harness::connected(&["a:1"]);
-    let call = h.submit(Command::Campaign { key, options });
+    let call = h.submit(Command::Campaign {
+        key: Key::new(b"k").expect("a key"),
+        options: plain_options(30_000, Wait::Forever),
+    });
 
-    // The outage lasts for a minute.
-    h.disconnect_all();
-    for _ in 0..600 {
-        h.refuse_all();
-        h.advance(100 * MS);
-    }
-    h.refuse_all();
-
+    // An acquire would give up many times over. The campaign only logs the outage, once.
+    disconnect_both(&mut h);
+    h.advance_refusing(20 * RETRY_FOR);
     let outages = h.logs.iter().filter(|record| record.event == "outage");
     assert_eq!(outages.count(), 1);
 
-    let (slot, line) = h.line_after_reconnect();
+    let (slot, line) = request_after_reconnect(&mut h);
     h.reply(slot, &format!("A k 7 {}", tag(&line)));
     assert_eq!(h.grant(call).token, token(7));
 }
 
 #[test]
 fn wait_expiring_in_outage_is_connection_error() {
+    const SHORT_WAIT_MS: u64 = 100;
+
     // The server is down.
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", wait_ms(2000));
     h.advance(SECOND);
-    h.disconnect_all();
+    disconnect_both(&mut h);
     h.refuse_all();
 
+    // The call ends with its wait, to the microsecond.
     h.advance(SECOND - 1);
     assert_eq!(h.result(call), None);
     h.advance(1);
@@ -221,9 +226,10 @@ fn wait_expiring_in_outage_is_connection_error() {
 
     // The server declines every attempt.
     let mut h = Harness::connected(&["a:1"]);
-    let call = h.acquire("k", wait_ms(100));
+    let call = h.acquire("k", wait_ms(SHORT_WAIT_MS));
 
-    for _ in 0..150 {
+    // Run for a little longer than the wait, but far less than `REPLY_GRACE`.
+    for _ in 0..SHORT_WAIT_MS * 3 / 2 {
         for (slot, line) in h.all_lines() {
             if line.starts_with('A') {
                 h.reply(slot, &format!("E A k unavailable {} none", tag(&line)));
@@ -269,7 +275,7 @@ fn retry_for_expires_on_time() {
     h.accept_all();
     let call = h.acquire("k", Wait::Forever);
 
-    h.disconnect_all();
+    disconnect_both(&mut h);
     h.advance(SECOND - 1);
     assert_eq!(h.result(call), None);
     h.advance(1);
@@ -283,10 +289,10 @@ fn try_acquire_and_query_survive_restart() {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.submit(command);
 
-        h.disconnect_all();
+        disconnect_both(&mut h);
         h.refuse_all();
 
-        let (slot, line) = h.line_after_reconnect();
+        let (slot, line) = request_after_reconnect(&mut h);
         if line.starts_with('A') {
             assert!(line.starts_with("A k 30 - #1."), "{line}");
             h.reply(slot, &format!("T k {}", tag(&line)));
@@ -303,7 +309,7 @@ fn cancel_during_outage_is_sent_later() {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.acquire("k", Wait::Forever);
 
-        h.disconnect_all();
+        disconnect_both(&mut h);
         h.refuse(0);
 
         if close {
@@ -318,8 +324,9 @@ fn cancel_during_outage_is_sent_later() {
         h.accept(1);
         assert_eq!(h.line(1), "C k #1.2");
 
+        // Nothing is left of the call, or comes back later as a replay.
         h.reply(1, "C k ok #1.2");
-        h.advance(4 * SECOND);
+        h.advance(REPLAY_WINDOW + SECOND);
         assert!(h.session.cx.router.is_empty());
         assert_eq!(h.session.in_flight(), 0);
     }
@@ -327,19 +334,27 @@ fn cancel_during_outage_is_sent_later() {
 
 #[test]
 fn call_survives_restart_of_last_node() {
-    for seed in 0..10 {
+    // The seed decides the jitter, and thus whether a regular reconnect falls within `retry_for`.
+    const SEEDS: u64 = 10;
+
+    for seed in 0..SEEDS {
+        // Only the first of three nodes is up.
         let mut h = Harness::with(&["a:1", "b:1", "c:1"], |config| config.seed = seed);
         h.accept(0);
         h.refuse_all();
         let call = h.acquire("k", Wait::Forever);
         assert_eq!(h.line(0), "A k 30 0 #1");
 
+        // That node restarts, and the immediate reconnect fails.
         h.advance(SECOND);
         h.disconnect(0);
-        // The immediate reconnect fails.
         h.refuse(0);
+
+        // The call must last until the node is dialed again, while the others stay down.
+        let deadline = h.now + LATEST_RECONNECT;
         while !h.sockets.contains_key(&0) {
-            h.advance(10 * MS);
+            assert!(h.now < deadline, "no reconnect with seed {seed}");
+            h.advance(POLL_INTERVAL);
             for slot in [1, 2] {
                 if h.sockets.contains_key(&slot) {
                     h.refuse(slot);

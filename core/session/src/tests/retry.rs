@@ -61,28 +61,29 @@ fn only_unavailable_is_retried() {
 
 #[test]
 fn retry_for_extends_attempts() {
-    let mut h = Harness::with(&["a:1"], |config| {
-        config.retry_for = Duration::from_secs(10)
-    });
+    const LONG_RETRY_FOR: Micros = 10 * SECOND;
+
+    let mut h = retrying_for(LONG_RETRY_FOR / MS);
     h.accept_all();
     let call = h.acquire("k", Wait::Forever);
 
+    // The server declines every attempt until just before `retry_for` ends.
     let begin = h.now;
     let mut attempts = 0;
-    while h.now < begin + 10 * SECOND - MS {
-        for (slot, line) in h.all_lines() {
-            if line.starts_with('A') {
-                attempts += 1;
-                h.reply(slot, &format!("E A k unavailable {} none", tag(&line)));
-            } else {
-                h.reply(slot, &line);
-            }
-        }
+    while h.now < begin + LONG_RETRY_FOR - MS {
+        let acquires = h.reply_to_each('A', |tag| format!("E A k unavailable {tag} none"));
+        attempts += acquires.len() as u64;
         assert_eq!(h.result(call), None);
         h.advance(MS);
     }
-    // The backoff soon reaches `MAX_BACKOFF`, which allows 50 attempts in 10 s.
-    assert!((50..200).contains(&attempts), "{attempts} attempts");
+
+    // The backoff soon reaches `MAX_BACKOFF`. The upper bound is loose, and only rules out a backoff
+    // that does not grow.
+    let fewest = LONG_RETRY_FOR / MAX_BACKOFF;
+    assert!(
+        (fewest..4 * fewest).contains(&attempts),
+        "{attempts} attempts"
+    );
 
     // The first failure after `retry_for` is final.
     h.advance(MAX_BACKOFF);
@@ -91,46 +92,51 @@ fn retry_for_extends_attempts() {
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
 }
 
-/// Ends each attempt of a waiting call with `fail` after a second, in which the ping that follows
-/// it is answered. Returns how long the call lasts, unless that exceeds a minute.
-fn endure(mut h: Harness, mut fail: impl FnMut(&mut Harness, PoolSlot, &str)) -> Option<Micros> {
-    let call = h.acquire("k", Wait::Forever);
+/// How long `fail_attempts` lets each attempt last.
+const ATTEMPT_TIME: Micros = SECOND;
+
+/// Ends each attempt of `call` with `fail` after `ATTEMPT_TIME`, in which the ping that follows it
+/// is answered. Stops when the call completes, or has lasted many times `retry_for`. Returns the
+/// time that has passed.
+fn fail_attempts(
+    h: &mut Harness,
+    call: CallId,
+    fail: impl Fn(&mut Harness, PoolSlot, &str),
+) -> Micros {
+    // Long enough for the backoff of a retry to end.
+    const SEND_TIME: Micros = MAX_BACKOFF;
+    const TIME_LIMIT: Micros = 20 * RETRY_FOR;
+
     let began = h.now;
-    while h.now < began + 60 * SECOND {
-        h.advance(200 * MS);
-        let (pings, requests): (Vec<_>, _) = h
-            .all_lines()
-            .into_iter()
-            .partition(|(_, line)| line.starts_with('P'));
-        for (slot, ping) in pings {
-            h.reply(slot, &ping);
+    while !h.results.contains_key(&call) && h.now < began + TIME_LIMIT {
+        h.advance(SEND_TIME);
+        let mut requests = Vec::new();
+        for (slot, line) in h.all_lines() {
+            if line.starts_with('P') {
+                h.reply(slot, &line);
+            } else {
+                requests.push((slot, line));
+            }
         }
 
-        h.advance(800 * MS);
+        h.advance(ATTEMPT_TIME - SEND_TIME);
         for (slot, request) in requests {
-            fail(&mut h, slot, &request);
-        }
-
-        if let Some(result) = h.result(call) {
-            assert_eq!(
-                *result.expect_err("failed").kind(),
-                ErrorKind::ConnectionFailed
-            );
-            return Some(h.now - began);
+            fail(h, slot, &request);
         }
     }
-    None
+    h.now - began
 }
 
 /// Every attempt fails, but each was accepted first, so `retry_for` keeps starting anew.
 #[test]
 fn pong_from_active_node_ends_outage() {
-    for h in [Harness::connected(&["a:1"]), Harness::impatient(&["a:1"])] {
-        let lasted = endure(h, |h, slot, _| {
+    for mut h in [Harness::connected(&["a:1"]), Harness::impatient(&["a:1"])] {
+        let call = h.acquire("k", Wait::Forever);
+        fail_attempts(&mut h, call, |h, slot, _| {
             h.disconnect(slot);
             h.accept_all();
         });
-        assert_eq!(lasted, None);
+        assert_eq!(h.result(call), None);
     }
 }
 
@@ -141,13 +147,15 @@ fn pong_from_other_node_does_not_end_outage() {
     h.accept_as(0, "standby", "x:1", "-");
     h.accept_as(1, "standby", "x:1", "-");
 
-    let lasted = endure(h, |h, slot, _| {
+    let call = h.acquire("k", Wait::Forever);
+    let lasted = fail_attempts(&mut h, call, |h, slot, _| {
         h.disconnect(slot);
         h.accept_as(slot, "standby", "x:1", "-");
     });
-    // The outage starts after a second. A disconnect counts from the time of its request, so the
-    // call gets one more attempt after `retry_for`.
-    assert_eq!(lasted, Some(SECOND + RETRY_FOR + SECOND));
+    assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
+    // The outage starts when the first attempt fails. A disconnect counts from the time of its
+    // request, so the call gets one more attempt after `retry_for`.
+    assert_eq!(lasted, ATTEMPT_TIME + RETRY_FOR + ATTEMPT_TIME);
 
     // This node was active at the handshake, and has lost its quorum since.
     let mut h = Harness::with(&["a:1"], |config| {
@@ -156,31 +164,40 @@ fn pong_from_other_node_does_not_end_outage() {
     h.accept_as(0, "active", "a:1", "a:1,b:1");
     h.accept_as(1, "active", "a:1", "a:1,b:1");
 
-    let lasted = endure(h, |h, slot, request| {
+    let call = h.acquire("k", Wait::Forever);
+    let lasted = fail_attempts(&mut h, call, |h, slot, request| {
         h.reply(slot, &format!("E A k unavailable {} none", tag(request)));
     });
-    assert_eq!(lasted, Some(SECOND + RETRY_FOR));
+    assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
+    assert_eq!(lasted, ATTEMPT_TIME + RETRY_FOR);
 }
 
 #[test]
 fn slowly_detected_failure_is_not_final() {
-    let mut h = Harness::with(&["a:1"], |config| config.retry_for = Duration::from_secs(1));
+    const SHORT_RETRY_FOR: Micros = SECOND;
+    const DETECTION_TIME: Micros = SHORT_RETRY_FOR + 900 * MS;
+
+    let mut h = retrying_for(SHORT_RETRY_FOR / MS);
     h.accept_all();
     let call = h.acquire("k", Wait::Forever);
+
+    // The first connection breaks and returns. Meanwhile, the request has moved to the second.
     h.disconnect(1);
     h.accept(1);
-    // The other connection is half-open, which takes longer than `retry_for` to detect.
-    h.advance(STALL_AFTER - 100 * MS);
+
+    // That one is half-open, and the client notices only well after `retry_for` has ended.
+    h.advance(DETECTION_TIME);
     h.disconnect(0);
     h.advance(BACKOFF_STEP);
 
+    // The call gets another attempt.
     assert_eq!(h.result(call), None);
     assert!(h.lines(1).contains(&"A k 30 0 #1.2".to_owned()));
 }
 
 #[test]
 fn revocation_fails_a_call_only_if_new_connections_are_rejected() {
-    for rotated in [true, false] {
+    for accepts_new_secret in [true, false] {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.acquire("k", Wait::Forever);
 
@@ -191,16 +208,18 @@ fn revocation_fails_a_call_only_if_new_connections_are_rejected() {
         }
         assert_eq!(h.result(call), None);
 
-        if rotated {
-            assert!(h.accept(0).contains(" auth=new"));
-            h.advance(SECOND / 2);
+        // The client redials with the new secret. The call continues when its backoff has ended.
+        if accepts_new_secret {
+            let hello = h.accept(0);
+            assert!(hello.contains(" auth=new"), "{hello}");
+            h.advance(MAX_BACKOFF);
             assert!(h.lines(0).iter().any(|line| line.starts_with("A k ")));
         } else {
             for slot in [0, 1] {
                 h.connect(slot);
                 h.reply(slot, "E H - auth wrong secret");
             }
-            h.advance(SECOND / 2);
+            h.advance(MAX_BACKOFF);
             let code = ErrorCode::Auth;
             assert_eq!(h.error(call), ErrorKind::Refused { code });
         }
