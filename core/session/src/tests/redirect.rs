@@ -320,24 +320,24 @@ fn handoff_to_unreachable_node_fails_despite_preemption() {
 
 #[test]
 fn accepted_request_resets_redirect_count() {
+    // Far more redirects than a request may follow in a row.
+    const REDIRECTS: usize = 5 * SENDS_PER_ATTEMPT;
+    // Long enough for a ping, whose pong shows that the node has accepted the request.
+    const QUEUED_TIME: Micros = 2 * BUSY_PING_INTERVAL;
+
     let mut h = Harness::connected(&["a:1", "b:1"]);
     let call = h.acquire("k", Wait::Forever);
-    let (mut slot, mut line) = h.all_lines().pop().expect("an acquire");
+    let (mut slot, mut line) = h.request("A k ");
 
-    // Far more redirects than a request may follow in a row, with a long wait after each.
-    for _ in 0..40 {
+    for _ in 0..REDIRECTS {
+        // The retry is immediate, as after a first redirect.
         let other = ["b:1", "a:1"][slot];
         h.reply(slot, &format!("M A k {other} {}", tag(&line)));
-        (slot, line) = h.all_lines().pop().expect("an immediate retry");
-        assert!(line.starts_with('A'), "{line}");
+        (slot, line) = h.request("A k ");
 
-        let until = h.now + 7 * SECOND;
-        while h.now < until {
-            h.advance(MS);
-            for (slot, ping) in h.all_lines() {
-                h.reply(slot, &ping);
-            }
-        }
+        h.advance_alive(QUEUED_TIME);
+        // Discard any request of this period, so that only a later one counts as the next retry.
+        h.all_lines();
         assert_eq!(h.result(call), None);
     }
 
