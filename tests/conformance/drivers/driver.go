@@ -45,10 +45,12 @@ type run struct {
 type command struct {
 	verb, op  string
 	arguments []string
-	options   map[string]string
+	// options also has each flag, with an empty value.
+	options map[string]string
 }
 
-// A startContext reports when a call starts to wait, which it does once its request is queued.
+// A startContext reports when a call starts to wait. The client calls Done for that, once it has
+// queued the request.
 type startContext struct {
 	context.Context
 	started func()
@@ -59,7 +61,7 @@ func (c startContext) Done() <-chan struct{} {
 	return c.Context.Done()
 }
 
-// A keyLog reports the warnings about one key.
+// A keyLog reports the warnings about one key. The embedded handler supplies the other methods.
 type keyLog struct {
 	slog.Handler
 	run *run
@@ -171,6 +173,7 @@ func (c command) has(name string) bool {
 	return ok
 }
 
+// number returns the value of an option, or zero if it is absent.
 func (c command) number(name string) int {
 	number, _ := strconv.Atoi(c.options[name])
 	return number
@@ -230,7 +233,8 @@ func (r *run) start(c command) {
 	<-started
 }
 
-// execute runs a command, and returns the text to report unless the error is not nil.
+// execute runs a command, and returns the text to report. An error takes precedence over the text.
+// The text is empty if the command has already reported its result.
 func (r *run) execute(ctx startContext, c command) (string, error) {
 	options := c.lockOptions()
 	granted := func(lock *fairlock.Lock, err error) (string, error) {
@@ -275,6 +279,7 @@ func (r *run) execute(ctx startContext, c command) (string, error) {
 		}
 		return "unreachable", nil
 	case "close":
+		// Close takes no context, so it cannot signal that it has started.
 		ctx.started()
 		return "closed", r.client.Close()
 	}
@@ -316,6 +321,7 @@ func (r *run) executeOn(ctx startContext, lock *fairlock.Lock, c command) (strin
 			return "", ctx.Err()
 		}
 	case "exit_scope", "fail_scope":
+		// The release at the end of a scope may block, so let the next command start.
 		ctx.started()
 		if exit, ok := r.scopes.Load(c.arguments[0]); ok {
 			return "exited", exit.(func() error)()
@@ -341,6 +347,7 @@ func (r *run) open(c command) (err error) {
 		RetryFor:       c.duration("retry_for"),
 		ListedOnly:     c.options["follow_redirects"] == "listed",
 	}
+
 	if c.options["retry_for"] == "0" {
 		// Zero would select the default.
 		config.RetryFor = -1
@@ -353,6 +360,7 @@ func (r *run) open(c command) (err error) {
 	return err
 }
 
+// granted stores a lock and reports its grant. It later reports a loss, too.
 func (r *run) granted(op string, lock *fairlock.Lock) {
 	r.locks.Store(op, lock)
 	r.report(op, fmt.Sprint("granted ", encode(lock.Key()), " ", lock.Token()))
@@ -386,6 +394,7 @@ func (r *run) enterScope(ctx context.Context, c command) (string, error) {
 	return "", nil
 }
 
+// endReason returns why a lock that has ended was lost, or "released".
 func endReason(lock *fairlock.Lock) string {
 	if loss, ok := errors.AsType[*fairlock.Error](context.Cause(lock.Context())); ok {
 		return string(loss.Reason)
@@ -437,6 +446,7 @@ func decode(encoded string) string {
 	return decoded
 }
 
+// encode percent-encodes spaces, control characters and the percent sign.
 func encode(key string) string {
 	var encoded strings.Builder
 	for _, b := range []byte(key) {
