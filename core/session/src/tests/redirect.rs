@@ -43,7 +43,7 @@ fn redirect_opens_new_connection() {
     h.grant(call);
 }
 
-/// The node was active, so it may have passed the request on to its successor before redirecting it.
+/// The node was active, so it may have passed the request on to its successor before the redirect.
 #[test]
 fn acquire_that_ends_after_a_redirect_is_cancelled() {
     for is_cancelled in [true, false] {
@@ -292,8 +292,8 @@ fn handoff_to_unreachable_node_fails_despite_preemption() {
     let change = fairlock_protocol::MemberChange::Handoff("b:1".to_owned());
     let call = h.submit(Command::Members(Some(change)));
 
-    // `a:1` redirects the handoff (`G`) to `b:1`, which refuses every dial. The call must end before
-    // a `retry_for` that started with the first announcement would.
+    // `a:1` redirects the handoff (`G`) to `b:1`, which refuses every dial. The call must end
+    // before a `retry_for` that started with the first announcement would.
     let begin = h.now;
     let deadline = begin + ANNOUNCEMENT_INTERVAL + RETRY_FOR;
     let mut announce_at = begin + ANNOUNCEMENT_INTERVAL;

@@ -77,8 +77,8 @@ fn retry_for_extends_attempts() {
         h.advance(MS);
     }
 
-    // The backoff soon reaches `MAX_BACKOFF`. The upper bound is loose, and only rules out a backoff
-    // that does not grow.
+    // The backoff soon reaches `MAX_BACKOFF`. The upper bound is loose, and only rules out a
+    // backoff that does not grow.
     let fewest = LONG_RETRY_FOR / MAX_BACKOFF;
     assert!(
         (fewest..4 * fewest).contains(&attempts),
