@@ -18,15 +18,25 @@ import pytest
 
 # The number of calls in a burst, as in the drivers.
 PAIRS = 30_000
-# In seconds.
-DEFAULT_LEASE = 30
+# An acquire and a release for each call.
+BURST_REQUESTS = 2 * PAIRS
+# A generous margin for renewals and retransmissions. It still catches a flood.
+MAX_BURST_REQUESTS = 2 * BURST_REQUESTS
+
+# In seconds. A shorter lease is stricter, and also shortens the spinning. These two are empirical
+# margins for a loaded machine.
 SPIN_LEASE = 6
 BURST_LEASE = 10
+# Go needs the default lease, because its client takes turns with the other goroutines, and a round
+# of them takes about 2 s.
+GO_SPIN_LEASE = 30
 # Only ends a driver that hangs.
 TIMEOUT = 300
 
 
 class Server:
+    """A running server, whose addresses are in the first two lines of its output."""
+
     def __init__(self, output):
         self.address = output.readline().split("listening on ")[1].strip()
         self.admin = output.readline().split("admin on ")[1].strip()
@@ -36,6 +46,7 @@ class Server:
         connection = HTTPConnection(self.admin)
         connection.request("GET", "/metrics")
         metrics = connection.getresponse().read().decode()
+
         counters = re.findall(r"^fairlock_requests_total{(.*)} (\d+)$", metrics, re.MULTILINE)
         return {labels: int(count) for labels, count in counters}
 
@@ -53,44 +64,44 @@ def server():
 
 @pytest.fixture
 def driver(language):
-    """Build the driver of a language, and return its command."""
+    """Build the driver of the test's `language` parameter, and return its command."""
     script = f"""
         . packaging/common.sh && . tests/conformance/drivers.sh || exit
-        ! has_toolchain {language} busy || driver_command {language} busy
+        if has_toolchain {language} busy; then driver_command {language} busy; fi
     """
     command = subprocess.check_output(["bash", "-c", script], text=True).splitlines()
-    return command or pytest.skip("the toolchain is missing")
+    if not command:
+        pytest.skip("the toolchain is missing")
+    return command
 
 
-def run(server, *command):
-    """Run a driver, which must succeed. Return the server's counts of requests."""
+def run_driver(server, *command):
+    """Run a driver against the server, and return its exit status."""
     environment = os.environ | {"FAIRLOCK_SERVERS": server.address}
-    status = subprocess.run(map(str, command), env=environment, timeout=TIMEOUT).returncode
-    requests = server.requests()
-    print(requests)
-    assert status == 0
-    return requests
+    return subprocess.run(map(str, command), env=environment, timeout=TIMEOUT).returncode
 
 
 @pytest.mark.parametrize(
     "language", ["rust", "python", "python-asyncio", "node", "go", "java", "c"]
 )
 def test_lock_survives_100_busy_threads_on_one_core(language, driver, server):
-    # A shorter lease is both stricter and faster. Go needs the default one, because its client
-    # takes turns with the other goroutines, and a round of them takes about 2 s.
-    lease = DEFAULT_LEASE if language == "go" else SPIN_LEASE
+    lease = GO_SPIN_LEASE if language == "go" else SPIN_LEASE
     core = min(os.sched_getaffinity(0))
 
-    requests = run(server, "taskset", "--cpu-list", core, *driver, "spin", lease)
+    status = run_driver(server, "taskset", "--cpu-list", core, *driver, "spin", lease)
 
+    requests = server.requests()
+    assert status == 0, f"the driver lost its lock or failed, after {requests}"
     # The server omits counters that are zero, so this shows that the client renewed the lock.
     assert any("renew" in labels for labels in requests)
 
 
 # The blocking APIs would need 30,000 threads.
 @pytest.mark.parametrize("language", ["rust", "python-asyncio", "node", "go", "java-async", "c"])
-def test_burst_sends_at_most_twice_the_requests_needed_and_costs_no_lock(driver, server):
+def test_burst_neither_loses_a_lock_nor_floods_the_server(driver, server):
+    status = run_driver(server, *driver, "burst", BURST_LEASE)
+
+    requests = server.requests()
+    assert status == 0, f"the driver lost its lock or failed, after {requests}"
     # A client that takes its own backlog for a stalled server could multiply it by retransmitting.
-    needed = 2 * PAIRS  # An acquire and a release for each key.
-    requests = run(server, *driver, "burst", BURST_LEASE)
-    assert needed <= sum(requests.values()) <= 2 * needed
+    assert BURST_REQUESTS <= sum(requests.values()) <= MAX_BURST_REQUESTS, requests

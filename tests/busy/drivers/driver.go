@@ -16,6 +16,7 @@ import (
 const (
 	goroutines = 100
 	pairs      = 30_000
+	pairLease  = time.Hour
 )
 
 func spin(duration time.Duration) {
@@ -23,7 +24,8 @@ func spin(duration time.Duration) {
 	end := time.Now().Add(duration)
 	for range goroutines {
 		group.Go(func() {
-			for sum := [32]byte{}; time.Now().Before(end); {
+			var sum [sha256.Size]byte
+			for time.Now().Before(end) {
 				sum = sha256.Sum256(sum[:])
 			}
 		})
@@ -36,27 +38,32 @@ func burst(ctx context.Context, client *fairlock.Client) {
 	nothing := func(context.Context, *fairlock.Lock) error { return nil }
 	for key := range pairs {
 		group.Go(func() {
-			check(client.Do(ctx, strconv.Itoa(key), nothing, fairlock.Lease(time.Hour)))
+			check(client.Do(ctx, strconv.Itoa(key), nothing, fairlock.Lease(pairLease)))
 		})
 	}
 	group.Wait()
 }
 
 func main() {
+	workload := os.Args[1]
 	lease, err := time.ParseDuration(os.Args[2] + "s")
 	check(err)
+
 	client, err := fairlock.New(fairlock.Config{})
 	check(err)
 
 	work := func(ctx context.Context, _ *fairlock.Lock) error {
-		if os.Args[1] == "spin" {
+		if workload == "spin" {
 			spin(lease)
 		} else {
 			burst(ctx, client)
 		}
 		return nil
 	}
-	check(client.Do(context.Background(), "held", work, fairlock.Lease(lease), fairlock.KeepAlive()))
+
+	// Do fails if the lock was lost.
+	err = client.Do(context.Background(), "held", work, fairlock.Lease(lease), fairlock.KeepAlive())
+	check(err)
 }
 
 func check(err error) {
