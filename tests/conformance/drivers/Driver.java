@@ -68,9 +68,17 @@ public final class Driver {
           "value=",
           "cancellable");
 
+  /** How many words precede the options, for the verbs that do not have exactly one. */
+  private static final Map<String, Integer> OPERAND_COUNTS =
+      Map.of("open", 0, "attach", 2, "campaign", 2, "token", 2);
+
+  private static final char DELETE = 0x7f;
+
   private static boolean useAsync;
 
   private final Consumer<String> output;
+
+  // These maps have the operation's name as their key.
   private final Map<String, LockHandle> locks = new ConcurrentHashMap<>();
   private final Map<String, Operation> pending = new ConcurrentHashMap<>();
 
@@ -79,6 +87,7 @@ public final class Driver {
 
   private volatile FairlockClient client;
 
+  /** The error with which {@code fail_scope} leaves a scope. */
   private static final class ScopeException extends RuntimeException {}
 
   private Driver(Consumer<String> output) {
@@ -93,18 +102,26 @@ public final class Driver {
     var input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
     var runs = new HashMap<String, Driver>();
     out.println("ready");
-    String line;
-    while ((line = input.readLine()) != null) {
+
+    for (String line = input.readLine(); line != null; line = input.readLine()) {
       String[] words = line.split(" ", 2);
       String runId = words[0];
       String command = words[1];
+      String verb = command.split(" ")[0];
+      if (verb.equals("exit")) {
+        System.exit(0);
+      }
 
-      Driver run =
-          runs.computeIfAbsent(runId, id -> new Driver(text -> out.println(id + " " + text)));
-      if (command.equals("end")) {
-        runs.remove(runId).end();
+      if (!runs.containsKey(runId)) {
+        runs.put(runId, new Driver(text -> out.println(runId + " " + text)));
+      }
+      Driver run = runs.get(runId);
+
+      if (verb.equals("end")) {
+        runs.remove(runId);
+        run.end();
       } else {
-        run.start(command);
+        run.handle(command);
       }
     }
   }
@@ -120,8 +137,7 @@ public final class Driver {
   /** Loads the classes, which would otherwise delay the first scenarios. */
   private static void warmUp() throws InterruptedException {
     try (var server = Server.builder().listen("127.0.0.1:0").start()) {
-      var run = new Driver(text -> {});
-      for (String command :
+      List<String> commands =
           List.of(
               "open 0 servers=" + server.address(),
               "acquire 1 k lease=5000",
@@ -129,75 +145,84 @@ public final class Driver {
               "try 3 k",
               "renew 4 1",
               "release 5 1",
-              "close 6")) {
-        run.start(command).join();
+              "close 6");
+
+      var run = new Driver(text -> {});
+      for (String command : commands) {
+        Operation operation = run.new Operation(command);
+        operation.start();
+        operation.join();
       }
     }
   }
 
-  /** Returns once the call has started, so that calls keep the order of the commands. */
-  private Thread start(String command) {
-    if (command.split(" ")[0].equals("exit")) {
-      System.exit(0);
-    }
+  /** Starts or cancels an operation. */
+  private void handle(String command) {
+    var operation = new Operation(command);
+    Optional<String> unknown = operation.unknownOption();
 
-    String[] words = command.split(" ", -1);
-    var operation = new Operation(words);
-    Optional<String> unknown = unknownOption(words);
     if (unknown.isPresent()) {
       operation.report("unknown option " + unknown.get());
-      return null;
-    }
-
-    if (operation.verb.equals("cancel")) {
+    } else if (operation.verb.equals("cancel")) {
       Optional.ofNullable(pending.get(operation.name)).ifPresent(Operation::cancel);
-      return null;
+    } else {
+      start(operation);
     }
+  }
 
+  /** Returns once the call waits or has finished, so that calls keep the order of the commands. */
+  private void start(Operation operation) {
     pending.put(operation.name, operation);
     operation.start();
     while (operation.isAlive() && operation.getState() != Thread.State.WAITING) {
       Thread.yield();
     }
-    return operation;
-  }
-
-  /** Returns the first word after the command's operands that is not an option. */
-  private static Optional<String> unknownOption(String[] words) {
-    List<String> known = words[0].equals("open") ? CLIENT_OPTIONS : CALL_OPTIONS;
-    int operands =
-        Map.of("open", 0, "attach", 2, "campaign", 2, "token", 2).getOrDefault(words[0], 1);
-    return Arrays.stream(words)
-        .skip(2 + operands)
-        .filter(word -> !word.isEmpty() && !known.contains(word.replaceFirst("=.*", "=")))
-        .findFirst();
   }
 
   /** One command, which runs on its own thread. */
   private final class Operation extends Thread {
     final String verb;
     final String name;
-    final List<String> flags = new ArrayList<>();
+    final List<String> arguments;
+
+    /** The operands, followed by the flags. */
+    final List<String> positional = new ArrayList<>();
+
     final Map<String, String> options = new HashMap<>();
 
     /** Orders the report of a loss after that of the grant. */
     final CompletableFuture<Void> reported = new CompletableFuture<>();
 
+    /** The asynchronous call that the thread waits for, if it has made one. */
     volatile CompletableFuture<?> future;
 
-    Operation(String[] words) {
+    Operation(String command) {
       setDaemon(true);
-      verb = words[0];
-      name = words[1];
 
-      for (String word : Arrays.asList(words).subList(2, words.length)) {
+      // The negative limit keeps trailing empty words.
+      List<String> words = Arrays.asList(command.split(" ", -1));
+      verb = words.get(0);
+      name = words.get(1);
+      arguments = words.subList(2, words.size());
+
+      for (String word : arguments) {
         String[] option = word.split("=", 2);
         if (option.length == 2) {
           options.put(option[0], option[1]);
         } else {
-          flags.add(word);
+          positional.add(word);
         }
       }
+    }
+
+    /** Returns the first word after the operands that is not an option. */
+    Optional<String> unknownOption() {
+      List<String> known = verb.equals("open") ? CLIENT_OPTIONS : CALL_OPTIONS;
+      int operands = OPERAND_COUNTS.getOrDefault(verb, 1);
+      return arguments.stream()
+          .skip(operands)
+          .filter(word -> !word.isEmpty() && !known.contains(word.replaceFirst("=.*", "=")))
+          .findFirst();
     }
 
     @Override
@@ -205,8 +230,10 @@ public final class Driver {
       String result;
       try {
         result = execute();
+      } catch (ExecutionException e) {
+        result = "error " + describe(e.getCause());
       } catch (Exception e) {
-        result = "error " + describe(e instanceof ExecutionException ? e.getCause() : e);
+        result = "error " + describe(e);
       }
 
       pending.remove(name, this);
@@ -227,62 +254,55 @@ public final class Driver {
     }
 
     /** Makes a call whose blocking form responds to an interrupt. */
-    <T> T waiting(Callable<T> blocking, Supplier<CompletableFuture<T>> async) throws Exception {
-      return useAsync ? get(async.get()) : blocking.call();
+    <T> T callInterruptibly(Callable<T> blocking, Supplier<CompletableFuture<T>> async)
+        throws Exception {
+      return useAsync ? await(async.get()) : blocking.call();
     }
 
     /** Makes a call that only its asynchronous form can cancel. */
     <T> T call(Callable<T> blocking, Supplier<CompletableFuture<T>> async) throws Exception {
-      return flags.contains("cancellable") ? get(async.get()) : waiting(blocking, async);
+      return useAsync || isCancellable() ? await(async.get()) : blocking.call();
     }
 
-    <T> T get(CompletableFuture<T> started) throws Exception {
+    /** Like {@link #call}, for a call that has no value. */
+    void callVoid(Runnable blocking, Supplier<CompletableFuture<?>> async) throws Exception {
+      if (useAsync || isCancellable()) {
+        await(async.get());
+      } else {
+        blocking.run();
+      }
+    }
+
+    boolean isCancellable() {
+      return positional.contains("cancellable");
+    }
+
+    /** Waits for a future, and makes it available to {@link #cancel}. */
+    <T> T await(CompletableFuture<T> started) throws Exception {
       future = started;
       return started.get();
     }
 
+    /** Returns the decoded operand, or an empty string if it is missing. */
+    String operand(int index) {
+      return index < positional.size() ? decode(positional.get(index)) : "";
+    }
+
+    /** Executes the command, and returns the text to report. */
     String execute() throws Exception {
       if (verb.equals("open")) {
         client = builder().build();
         return "open";
       }
 
-      AsyncClient async = client == null ? null : client.async();
-      String first = flags.isEmpty() ? "" : flags.get(0);
-      String key = decode(first);
-      LockHandle lock = locks.get(first);
-      LockOptions with = lockOptions();
+      AsyncClient async = client.async();
+      String key = operand(0);
 
       switch (verb) {
-        case "acquire":
-          return granted(waiting(() -> client.lock(key, with), () -> async.lock(key, with)));
+        case "acquire", "acquire_all", "attach", "campaign", "enter_scope":
+          return granted(acquire(key));
         case "try":
-          return call(() -> client.tryLock(key, with), () -> async.tryLock(key, with))
-              .map(this::granted)
-              .orElse("none");
-        case "acquire_all":
-          List<String> keys = Arrays.stream(first.split(",")).map(Driver::decode).toList();
-          return granted(
-              waiting(() -> client.lockAll(keys, with), () -> async.lockAll(keys, with)));
-        case "attach":
-          return granted(
-              call(
-                  () -> client.attach(key, token(), with), () -> async.attach(key, token(), with)));
-        case "campaign":
-          Election election = client.election(key);
-          String value = decode(flags.get(1));
-          return granted(
-              waiting(
-                  () -> election.campaign(value, with), () -> election.campaignAsync(value, with)));
-        case "enter_scope":
-          return granted(waiting(() -> client.lock(key, with), () -> withLock(key, with)));
-        case "check":
-          lock.check();
-          return "passed";
-        case "detach":
-          return "token " + lock.detach();
-        case "token":
-          return "token " + lock.tokenFor(decode(flags.get(1)));
+          return tryAcquire(key).map(this::granted).orElse("none");
         case "locked":
           return "locked " + call(() -> client.locked(key), () -> async.locked(key));
         case "force_release":
@@ -292,50 +312,98 @@ public final class Driver {
         case "observe":
           Election.Observer observer = client.election(key).observe();
           while (true) {
-            report(describe(waiting(observer::next, observer::nextAsync)));
+            report(describe(callInterruptibly(observer::next, observer::nextAsync)));
           }
+        case "close":
+          callVoid(client::close, async::close);
+          return "closed";
+        default:
+          return executeOnLock(operand(0));
+      }
+    }
+
+    LockHandle acquire(String key) throws Exception {
+      AsyncClient async = client.async();
+      LockOptions settings = lockOptions();
+
+      switch (verb) {
+        case "acquire_all":
+          String[] encodedKeys = positional.get(0).split(",");
+          List<String> keys = Arrays.stream(encodedKeys).map(Driver::decode).toList();
+          return callInterruptibly(
+              () -> client.lockAll(keys, settings), () -> async.lockAll(keys, settings));
+        case "attach":
+          long token = Long.parseUnsignedLong(operand(1));
+          return call(
+              () -> client.attach(key, token, settings), () -> async.attach(key, token, settings));
+        case "campaign":
+          Election election = client.election(key);
+          String value = operand(1);
+          return callInterruptibly(
+              () -> election.campaign(value, settings),
+              () -> election.campaignAsync(value, settings));
+        case "enter_scope":
+          // In the blocking API, a scope is a lock that exit_scope closes.
+          return callInterruptibly(() -> client.lock(key, settings), () -> withLock(key, settings));
+        default:
+          return callInterruptibly(
+              () -> client.lock(key, settings), () -> async.lock(key, settings));
+      }
+    }
+
+    Optional<LockHandle> tryAcquire(String key) throws Exception {
+      AsyncClient async = client.async();
+      LockOptions settings = lockOptions();
+      return call(() -> client.tryLock(key, settings), () -> async.tryLock(key, settings));
+    }
+
+    /** Like {@link #execute}, for a command on the lock that operation {@code owner} acquired. */
+    String executeOnLock(String owner) throws Exception {
+      LockHandle lock = locks.get(owner);
+
+      switch (verb) {
+        case "check":
+          lock.check();
+          return "passed";
+        case "detach":
+          return "token " + lock.detach();
+        case "token":
+          return "token " + lock.tokenFor(operand(1));
         case "release":
           return "released " + call(lock::release, lock::releaseAsync);
         case "renew":
-          Duration lease = options.containsKey("lease") ? millis(options.get("lease")) : null;
-          return lease == null
-              ? run("renewed", lock::renew, lock::renewAsync)
-              : run("renewed", () -> lock.renew(lease), () -> lock.renewAsync(lease));
+          renew(lock);
+          return "renewed";
         case "wait_lost":
-          return "ended "
-              + waiting(lock::waitLost, lock::waitLostAsync)
-                  .map(Driver::describe)
-                  .orElse("released");
+          Optional<LostReason> reason = callInterruptibly(lock::waitLost, lock::waitLostAsync);
+          return "ended " + reason.map(Driver::describe).orElse("released");
         case "remaining":
           return "remaining " + lock.remaining().toMillis();
         case "held":
           return "held " + lock.isHeld();
         case "exit_scope":
-          return run("exited", lock::close, scopes.getOrDefault(first, lock::closeAsync));
+          callVoid(lock::close, scopes.getOrDefault(owner, lock::closeAsync));
+          return "exited";
         case "fail_scope":
           try (lock) {
             throw new ScopeException();
           }
-        case "close":
-          return run("closed", client::close, async::close);
         default:
           return "unknown verb " + verb;
       }
     }
 
-    /** Makes a call that has no value, and returns {@code result}. */
-    String run(String result, Runnable blocking, Supplier<CompletableFuture<?>> async)
-        throws Exception {
-      if (useAsync || flags.contains("cancellable")) {
-        get(async.get());
+    void renew(LockHandle lock) throws Exception {
+      if (options.containsKey("lease")) {
+        Duration lease = millis(options.get("lease"));
+        callVoid(() -> lock.renew(lease), () -> lock.renewAsync(lease));
       } else {
-        blocking.run();
+        callVoid(lock::renew, lock::renewAsync);
       }
-      return result;
     }
 
     /** Completes with the lock once the body of {@code withLock} runs. */
-    CompletableFuture<LockHandle> withLock(String key, LockOptions with) {
+    CompletableFuture<LockHandle> withLock(String key, LockOptions settings) {
       var entered = new CompletableFuture<LockHandle>();
       var body = new CompletableFuture<Void>();
       CompletableFuture<Void> scope =
@@ -343,7 +411,7 @@ public final class Driver {
               .async()
               .withLock(
                   key,
-                  with,
+                  settings,
                   lock -> {
                     entered.complete(lock);
                     return body;
@@ -365,13 +433,10 @@ public final class Driver {
       return entered;
     }
 
+    /** Stores a lock for later commands, and returns the text to report. */
     String granted(LockHandle lock) {
       locks.put(name, lock);
       return "granted " + encode(lock.key()) + " " + lock.token();
-    }
-
-    long token() {
-      return Long.parseUnsignedLong(flags.get(1));
     }
 
     FairlockClient.Builder builder() {
@@ -387,13 +452,7 @@ public final class Driver {
               case "ca_file" -> builder.caFile(Path.of(value));
               case "connect_timeout" -> builder.connectTimeout(millis(value));
               case "retry_for" -> builder.retryFor(millis(value));
-              case "log" ->
-                  builder.onLog(
-                      record -> {
-                        if (value.equals(record.key())) {
-                          output.accept("log " + record.event() + " " + record.message());
-                        }
-                      });
+              case "log" -> reportWarnings(builder, value);
               case "follow_redirects" ->
                   builder.followRedirects(
                       FairlockClient.Redirect.valueOf(value.toUpperCase(Locale.ROOT)));
@@ -403,34 +462,44 @@ public final class Driver {
       return builder;
     }
 
+    void reportWarnings(FairlockClient.Builder builder, String key) {
+      builder.onLog(
+          record -> {
+            if (key.equals(record.key())) {
+              output.accept("log " + record.event() + " " + record.message());
+            }
+          });
+    }
+
     LockOptions lockOptions() {
-      LockOptions with =
+      LockOptions settings =
           LockOptions.defaults()
               .onLost(reason -> reported.thenRun(() -> report("lost " + describe(reason))));
-      if (flags.contains("keep_alive")) {
-        with = with.keepAlive(true);
+      if (positional.contains("keep_alive")) {
+        settings = settings.keepAlive(true);
       }
-      if (flags.contains("shared")) {
-        with = with.shared();
+      if (positional.contains("shared")) {
+        settings = settings.shared();
       }
 
       for (Map.Entry<String, String> option : options.entrySet()) {
         String value = option.getValue();
-        with =
+        settings =
             switch (option.getKey()) {
-              case "lease" -> with.lease(millis(value));
-              case "wait" -> with.maxWait(millis(value));
-              case "deadline" -> with.deadlineNanoTime(System.nanoTime() + millis(value).toNanos());
-              case "min_hold" -> with.minHold(millis(value));
-              case "max_hold" -> with.maxHold(millis(value));
-              case "release_after_disconnect" -> with.releaseAfterDisconnect(millis(value));
-              case "limit" -> with.limit(Integer.parseInt(value));
-              case "value" -> with.value(decode(value));
-              case "weight" -> with.weight(Integer.parseInt(value));
-              default -> with;
+              case "lease" -> settings.lease(millis(value));
+              case "wait" -> settings.maxWait(millis(value));
+              case "deadline" ->
+                  settings.deadlineNanoTime(System.nanoTime() + millis(value).toNanos());
+              case "min_hold" -> settings.minHold(millis(value));
+              case "max_hold" -> settings.maxHold(millis(value));
+              case "release_after_disconnect" -> settings.releaseAfterDisconnect(millis(value));
+              case "limit" -> settings.limit(Integer.parseInt(value));
+              case "value" -> settings.value(decode(value));
+              case "weight" -> settings.weight(Integer.parseInt(value));
+              default -> settings;
             };
       }
-      return with;
+      return settings;
     }
   }
 
@@ -457,7 +526,11 @@ public final class Driver {
   private static String encode(String text) {
     var encoded = new StringBuilder();
     for (char c : text.toCharArray()) {
-      encoded.append(c <= ' ' || c == '%' || c == 0x7f ? "%%%02X".formatted((int) c) : c);
+      if (c <= ' ' || c == '%' || c == DELETE) {
+        encoded.append("%%%02X".formatted((int) c));
+      } else {
+        encoded.append(c);
+      }
     }
     return encoded.toString();
   }

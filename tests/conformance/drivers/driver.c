@@ -2,7 +2,7 @@
  * The C conformance driver. See ../README.md for the commands.
  *
  * Each call blocks its own thread. Acquires marked `cancellable` use the callback API instead,
- * because they must have started before the next command runs.
+ * because they must have started before the next command runs. A campaign always uses it.
  */
 #define _POSIX_C_SOURCE 200809L
 
@@ -11,19 +11,28 @@
 #include <inttypes.h>
 #include <limits.h>
 #include <pthread.h>
+#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
+/* Unless a size is derived, it is simply more than any scenario needs. */
 enum {
     MAX_OPERATIONS = 32,
     MAX_WORDS = 24,
+    OPERATION_NAME_SIZE = 8,
+    RUN_ID_SIZE = 24,
+    LOG_KEY_SIZE = 24,
+    SERVERS_SIZE = 1024,
     /* A key or value has at most 512 bytes, and an escape has three. */
-    ENCODED_SIZE = 3 * 512 + 1,
-    /* Adds room for a word and a token. */
-    RESULT_SIZE = ENCODED_SIZE + 40
+    ENCODED_SIZE = 3 * 512 + 1
 };
+
+/* The positions of a command's words. The options follow the operands. */
+enum { VERB, OPERATION, FIRST_OPERAND, SECOND_OPERAND };
+
+enum { ASCII_DELETE = 0x7F };
 
 static const char *const CLIENT_OPTIONS[] = {
     "servers=", "url_prefix=", "namespace=", "name=", "secret=", "ca_file=",
@@ -39,74 +48,100 @@ struct context;
 /* An operation, with its acquired lock and its cancellation token. */
 struct operation {
     struct context *context;
-    char name[8];
+    char name[OPERATION_NAME_SIZE];
     fairlock_lock *lock;
     fairlock_cancel_token *token;
 };
 
 /* The state of one scenario run. */
 struct context {
-    char run_id[24];
+    char run_id[RUN_ID_SIZE];
     /* The key whose warnings are reported. */
-    char log_key[24];
+    char log_key[LOG_KEY_SIZE];
     fairlock_client *client;
     /* The number of threads that are using the client. */
-    int blocking;
+    int threads;
     struct operation operations[MAX_OPERATIONS];
-    int count;
+    int operation_count;
     struct context *next;
 };
 
-/* A parsed `run_id verb op argument...` line. `words` point into `line`. */
+/* A parsed `run_id verb op argument...` line. `words` point into `line`, after the run ID. */
 struct command {
     struct context *context;
     struct operation *operation;
     char *line;
     char *words[MAX_WORDS];
-    int count;
+    int word_count;
 };
 
+/* Protects the operations and thread counts of all contexts, and the removal of their clients. */
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 
-static void report(const struct operation *operation, const char *text) {
-    /*
-     * One write to a pipe is atomic. This avoids stdio, because exit() flushes a stream without
-     * locking it, and so repeats a line that another thread is writing.
-     */
+/*
+ * Prints a line with one write, which is atomic on a pipe. This avoids stdio, because exit()
+ * flushes a stream without locking it, and so repeats a line that another thread is writing.
+ */
+__attribute__((format(printf, 1, 2)))
+static void print_line(const char *format, ...) {
     char line[PIPE_BUF];
-    int length = snprintf(line, sizeof line, "%s %s %s\n", operation->context->run_id, operation->name, text);
-    if (length >= PIPE_BUF || write(STDOUT_FILENO, line, (size_t)length) != length) abort();
+    va_list arguments;
+    va_start(arguments, format);
+    int length = vsnprintf(line, sizeof line, format, arguments);
+    va_end(arguments);
+    if (length >= PIPE_BUF) abort();
+
+    ssize_t written = write(STDOUT_FILENO, line, (size_t)length);
+    if (written != length) abort();
 }
 
-static void report_status(const struct operation *operation, fairlock_status status) {
-    char text[128];
+/* Reports a result of an operation. The arguments are those of printf(). */
+__attribute__((format(printf, 2, 3)))
+static void report(const struct operation *operation, const char *format, ...) {
+    char text[PIPE_BUF];
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(text, sizeof text, format, arguments);
+    va_end(arguments);
+
+    print_line("%s %s %s\n", operation->context->run_id, operation->name, text);
+}
+
+static void report_timeout(const struct operation *operation) {
+    const fairlock_held_lock *holder = fairlock_last_holder();
+    if (holder == NULL) {
+        report(operation, "error wait_timeout");
+        return;
+    }
+    report(operation, "error wait_timeout %s %s %" PRIu64 " %" PRIu64, holder->key, holder->name,
+           holder->age_ms, fairlock_last_position());
+}
+
+/* Must run on the thread that received `status`, because it reads that thread's last error. */
+static void report_error(const struct operation *operation, fairlock_status status) {
     switch (status) {
-    case FAIRLOCK_WAIT_TIMEOUT: {
-        const fairlock_held_lock *holder = fairlock_last_holder();
-        if (holder)
-            snprintf(text, sizeof text, "error wait_timeout %s %s %" PRIu64 " %" PRIu64, holder->key, holder->name,
-                     holder->age_ms, fairlock_last_position());
-        report(operation, holder ? text : "error wait_timeout");
-        return;
+    case FAIRLOCK_WAIT_TIMEOUT: report_timeout(operation); break;
+    case FAIRLOCK_CONNECTION_FAILED: report(operation, "error connection_failed"); break;
+    case FAIRLOCK_INVALID_ARGUMENT: report(operation, "error invalid_argument"); break;
+    case FAIRLOCK_REFUSED: report(operation, "error refused %s", fairlock_last_code()); break;
+    case FAIRLOCK_LOCK_LOST: {
+        const char *reason = fairlock_lost_reason_string(fairlock_last_lost_reason());
+        report(operation, "error lock_lost %s", reason);
+        break;
     }
-    case FAIRLOCK_CONNECTION_FAILED: report(operation, "error connection_failed"); return;
-    case FAIRLOCK_INVALID_ARGUMENT: report(operation, "error invalid_argument"); return;
-    case FAIRLOCK_REFUSED:
-        snprintf(text, sizeof text, "error refused %s", fairlock_last_code());
-        report(operation, text);
-        return;
-    case FAIRLOCK_LOCK_LOST:
-        snprintf(text, sizeof text, "error lock_lost %s", fairlock_lost_reason_string(fairlock_last_lost_reason()));
-        report(operation, text);
-        return;
-    case FAIRLOCK_RELEASE_UNCONFIRMED: report(operation, "error release_unconfirmed"); return;
-    case FAIRLOCK_CLOSED: report(operation, "error closed"); return;
-    case FAIRLOCK_FORKED: report(operation, "error forked"); return;
-    case FAIRLOCK_CANCELLED: report(operation, "error cancelled"); return;
-    default:
-        snprintf(text, sizeof text, "error %s", fairlock_status_string(status));
-        report(operation, text);
+    case FAIRLOCK_RELEASE_UNCONFIRMED: report(operation, "error release_unconfirmed"); break;
+    case FAIRLOCK_CLOSED: report(operation, "error closed"); break;
+    case FAIRLOCK_FORKED: report(operation, "error forked"); break;
+    case FAIRLOCK_CANCELLED: report(operation, "error cancelled"); break;
+    default: report(operation, "error %s", fairlock_status_string(status));
     }
+}
+
+/* Reports `text` on success, and the error otherwise. */
+static void report_result(const struct operation *operation, fairlock_status status,
+                          const char *text) {
+    if (status == FAIRLOCK_OK) report(operation, "%s", text);
+    else report_error(operation, status);
 }
 
 static int hex_digit(char c) {
@@ -132,7 +167,7 @@ static size_t decode(char *text) {
 static void encode(const char *key, size_t length, char *to) {
     for (size_t at = 0; at < length; at++) {
         unsigned char byte = (unsigned char)key[at];
-        if (byte <= 0x20 || byte == 0x7F || byte == '%') {
+        if (byte <= ' ' || byte == ASCII_DELETE || byte == '%') {
             to += sprintf(to, "%%%02X", byte);
         } else {
             *to++ = (char)byte;
@@ -141,94 +176,36 @@ static void encode(const char *key, size_t length, char *to) {
     *to = 0;
 }
 
-static const char *option(const struct command *command, const char *name) {
+/* Returns the value of an option, or NULL. It is part of the line, and may be decoded in place. */
+static char *option(const struct command *command, const char *name) {
     size_t length = strlen(name);
-    for (int at = 2; at < command->count; at++) {
-        const char *word = command->words[at];
+    for (int at = FIRST_OPERAND; at < command->word_count; at++) {
+        char *word = command->words[at];
         if (strncmp(word, name, length) == 0 && word[length] == '=') return word + length + 1;
     }
     return NULL;
 }
 
-static uint64_t milliseconds(const struct command *command, const char *name, uint64_t fallback) {
+/* Returns the value of a numeric option. If it is absent, returns 0, which selects the default. */
+static uint64_t number(const struct command *command, const char *name) {
     const char *text = option(command, name);
-    return text == NULL ? fallback : strtoull(text, NULL, 10);
+    return text == NULL ? 0 : strtoull(text, NULL, 10);
 }
 
 static int has_flag(const struct command *command, const char *flag) {
-    for (int at = 2; at < command->count; at++) {
+    for (int at = FIRST_OPERAND; at < command->word_count; at++) {
         if (strcmp(command->words[at], flag) == 0) return 1;
     }
     return 0;
 }
 
-/* Finds or creates the named operation. */
-static struct operation *get_operation(struct context *context, const char *name) {
-    pthread_mutex_lock(&mutex);
-    struct operation *found = NULL;
-    for (int at = 0; at < context->count; at++) {
-        if (strcmp(context->operations[at].name, name) == 0) found = &context->operations[at];
-    }
-
-    if (found == NULL && context->count < MAX_OPERATIONS) {
-        found = &context->operations[context->count++];
-        found->context = context;
-        found->token = fairlock_cancel_token_new();
-        snprintf(found->name, sizeof found->name, "%s", name);
-    }
-    pthread_mutex_unlock(&mutex);
-    return found;
-}
-
-static void on_lost(void *data, fairlock_lost_reason reason) {
-    char text[32];
-    snprintf(text, sizeof text, "lost %s", fairlock_lost_reason_string(reason));
-    report(data, text);
-}
-
-static void acquired(void *data, fairlock_status status, fairlock_lock *lock) {
-    struct operation *operation = data;
-    if (status == FAIRLOCK_WOULD_BLOCK) {
-        report(operation, "none");
-    } else if (status != FAIRLOCK_OK) {
-        report_status(operation, status);
-    } else {
-        size_t length;
-        const char *key = fairlock_lock_key(lock, &length);
-        char encoded[ENCODED_SIZE];
-        char text[RESULT_SIZE];
-        encode(key, length, encoded);
-        snprintf(text, sizeof text, "granted %s %llu", encoded, (unsigned long long)fairlock_lock_token(lock));
-
-        pthread_mutex_lock(&mutex);
-        operation->lock = lock;
-        pthread_mutex_unlock(&mutex);
-        report(operation, text);
-    }
-}
-
-static void released(struct operation *operation, fairlock_status status) {
-    if (status == FAIRLOCK_OK) report(operation, "released true");
-    else if (status == FAIRLOCK_LOCK_LOST) report(operation, "released false");
-    else report_status(operation, status);
-}
-
-/* Returns the lock that the command refers to. */
-static fairlock_lock *get_lock(const struct command *command) {
-    struct operation *owner = get_operation(command->context, command->words[2]);
-    pthread_mutex_lock(&mutex);
-    fairlock_lock *lock = owner->lock;
-    pthread_mutex_unlock(&mutex);
-    return lock;
-}
-
-/* Like get_lock(), but adds a reference, for a call that consumes one. */
-static fairlock_lock *retain_lock(const struct command *command) {
-    return fairlock_lock_retain(get_lock(command));
-}
-
 static int is(const struct command *command, const char *verb) {
-    return strcmp(command->words[0], verb) == 0;
+    return strcmp(command->words[VERB], verb) == 0;
+}
+
+static int is_asynchronous(const struct command *command) {
+    int acquires = is(command, "acquire") || is(command, "try") || is(command, "acquire_all");
+    return acquires && has_flag(command, "cancellable");
 }
 
 static int operand_count(const struct command *command) {
@@ -237,242 +214,410 @@ static int operand_count(const struct command *command) {
     return 1;
 }
 
+static int is_known(const char *word, const char *const *options) {
+    /* The length includes the `=` of an option, or the terminator of a flag. */
+    size_t length = strcspn(word, "=") + 1;
+    for (; *options != NULL; options++) {
+        if (strncmp(*options, word, length) == 0) return 1;
+    }
+    return 0;
+}
+
 /* Returns the first word after the operands that is not an option, or NULL. */
 static const char *unknown_option(const struct command *command) {
-    for (int at = 2 + operand_count(command); at < command->count; at++) {
-        const char *word = command->words[at];
-        const char *const *known = is(command, "open") ? CLIENT_OPTIONS : CALL_OPTIONS;
-        /* The length includes the `=` of an option, or the terminator of a flag. */
-        while (*known != NULL && strncmp(*known, word, strcspn(word, "=") + 1) != 0) known++;
-        if (*known == NULL) return word;
+    const char *const *options = is(command, "open") ? CLIENT_OPTIONS : CALL_OPTIONS;
+    for (int at = FIRST_OPERAND + operand_count(command); at < command->word_count; at++) {
+        if (!is_known(command->words[at], options)) return command->words[at];
     }
     return NULL;
 }
 
-static int is_asynchronous(const struct command *command) {
-    return has_flag(command, "cancellable") && (is(command, "acquire") || is(command, "try") || is(command, "acquire_all"));
-}
-
-/* Reports `text` on success, and the error otherwise. */
-static void report_result(const struct operation *operation, fairlock_status status, const char *text) {
-    if (status == FAIRLOCK_OK) report(operation, text);
-    else report_status(operation, status);
-}
-
-/* Reports the leader and, for `observe`, each change until a call fails. */
-static void observe(const struct command *command) {
-    fairlock_client *client = command->context->client;
-    fairlock_result *result;
-    fairlock_status status = fairlock_get_leader(client, command->words[2], FAIRLOCK_NUL_TERMINATED, &result);
-    while (status == FAIRLOCK_OK) {
-        char encoded[ENCODED_SIZE];
-        char text[RESULT_SIZE] = "leader none";
-        const fairlock_leader *leader = fairlock_result_leader(result);
-        uint64_t token = leader != NULL ? leader->token : 0;
-        if (leader != NULL) {
-            encode(leader->value, leader->value_length, encoded);
-            snprintf(text, sizeof text, "leader %llu %s", (unsigned long long)token, encoded);
-        }
-        fairlock_result_free(result);
-
-        report(command->operation, text);
-        if (is(command, "leader")) return;
-        status = fairlock_observe(client, command->words[2], FAIRLOCK_NUL_TERMINATED, token, &result);
+/* Finds or creates the named operation. */
+static struct operation *get_operation(struct context *context, const char *name) {
+    pthread_mutex_lock(&mutex);
+    struct operation *found = NULL;
+    for (int at = 0; at < context->operation_count; at++) {
+        if (strcmp(context->operations[at].name, name) == 0) found = &context->operations[at];
     }
-    report_status(command->operation, status);
+
+    if (found == NULL) {
+        if (context->operation_count == MAX_OPERATIONS) abort();
+        found = &context->operations[context->operation_count];
+        context->operation_count++;
+
+        found->context = context;
+        found->token = fairlock_cancel_token_new();
+        snprintf(found->name, sizeof found->name, "%s", name);
+    }
+    pthread_mutex_unlock(&mutex);
+    return found;
 }
 
-static fairlock_options lock_options(const struct command *command) {
+/* Returns the lock that an operation has acquired, or NULL. */
+static fairlock_lock *lock_of(const struct operation *operation) {
+    pthread_mutex_lock(&mutex);
+    fairlock_lock *lock = operation->lock;
+    pthread_mutex_unlock(&mutex);
+    return lock;
+}
+
+static void on_lost(void *operation, fairlock_lost_reason reason) {
+    report(operation, "lost %s", fairlock_lost_reason_string(reason));
+}
+
+static void on_log(void *data, const fairlock_log_record *record) {
+    const struct context *context = data;
+    if (record->key != NULL && strcmp(record->key, context->log_key) == 0)
+        print_line("%s log %s %s\n", context->run_id, record->event, record->message);
+}
+
+/* Stores and reports the result of an acquire, whether it blocked or used this as its callback. */
+static void acquired(void *data, fairlock_status status, fairlock_lock *lock) {
+    struct operation *operation = data;
+    if (status == FAIRLOCK_WOULD_BLOCK) {
+        report(operation, "none");
+        return;
+    }
+    if (status != FAIRLOCK_OK) {
+        report_error(operation, status);
+        return;
+    }
+
+    size_t length;
+    const char *key = fairlock_lock_key(lock, &length);
+    char encoded[ENCODED_SIZE];
+    encode(key, length, encoded);
+    uint64_t token = fairlock_lock_token(lock);
+
+    pthread_mutex_lock(&mutex);
+    operation->lock = lock;
+    pthread_mutex_unlock(&mutex);
+    report(operation, "granted %s %" PRIu64, encoded, token);
+}
+
+/* Reports an asynchronous call that failed to start, because its callback will not run. */
+static void started(const struct operation *operation, fairlock_status status) {
+    if (status != FAIRLOCK_OK) report_error(operation, status);
+}
+
+/* Decodes the command's value in place, so call this only once. */
+static fairlock_options lock_options(struct command *command) {
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-    options.lease_ms = milliseconds(command, "lease", 0);
-    options.wait_ms = milliseconds(command, "wait", 0);
-    options.max_hold_ms = milliseconds(command, "max_hold", 0);
+    options.lease_ms = number(command, "lease");
+    options.wait_ms = number(command, "wait");
+    options.max_hold_ms = number(command, "max_hold");
     options.keep_alive = has_flag(command, "keep_alive");
-    options.min_hold_ms = milliseconds(command, "min_hold", 0);
-    options.release_after_disconnect_ms = milliseconds(command, "release_after_disconnect", 0);
+    options.min_hold_ms = number(command, "min_hold");
+    options.release_after_disconnect_ms = number(command, "release_after_disconnect");
     options.shared = has_flag(command, "shared");
+    options.limit = number(command, "limit");
+    options.weight = number(command, "weight");
 
-    if (option(command, "limit") != NULL) options.limit = strtoull(option(command, "limit"), NULL, 10);
-    if (option(command, "weight") != NULL) options.weight = strtoull(option(command, "weight"), NULL, 10);
-    if (option(command, "deadline") != NULL) options.deadline_ms = fairlock_now_ms() + milliseconds(command, "deadline", 0);
+    if (option(command, "deadline") != NULL)
+        options.deadline_ms = fairlock_now_ms() + number(command, "deadline");
 
-    char *note = (char *)option(command, "value");
-    if (note != NULL) options.value_length = decode(note);
-    options.value = note;
+    char *value = option(command, "value");
+    if (value != NULL) options.value_length = decode(value);
+    options.value = value;
 
     options.on_lost = on_lost;
     options.on_lost_data = command->operation;
     return options;
 }
 
+/* Executes `acquire` or `try`. */
 static void acquire(struct command *command) {
+    fairlock_client *client = command->context->client;
     struct operation *operation = command->operation;
     fairlock_options options = lock_options(command);
-    int is_try = is(command, "try");
-    int cancellable = is_asynchronous(command);
-    char *key = command->words[2];
+    char *key = command->words[FIRST_OPERAND];
     size_t length = decode(key);
-    fairlock_client *client = command->context->client;
+    int is_try = is(command, "try");
 
-    fairlock_lock *lock = NULL;
     fairlock_status status;
-    if (is(command, "acquire_all")) {
-        const char *keys[MAX_WORDS];
-        size_t count = 0;
-        char *rest = NULL;
-        for (char *word = strtok_r(key, ",", &rest); word != NULL; word = strtok_r(NULL, ",", &rest)) {
-            keys[count++] = word;
-        }
-
-        if (cancellable) {
-            fairlock_acquire_all_async(client, keys, NULL, count, &options, acquired, operation);
-            return;
-        }
-        status = fairlock_acquire_all(client, keys, NULL, count, &options, &lock);
-    } else if (is(command, "attach")) {
-        uint64_t token = strtoull(command->words[3], NULL, 10);
-        status = fairlock_attach(client, key, length, token, &options, &lock);
-    } else if (is(command, "campaign")) {
-        char *value = command->words[3];
-        size_t value_length = decode(value);
-        fairlock_campaign_async(client, key, length, value, value_length, &options, acquired, operation);
-        return;
-    } else if (cancellable) {
-        status = is_try ? fairlock_try_acquire_async(client, key, length, &options, acquired, operation)
-                        : fairlock_acquire_async(client, key, length, &options, acquired, operation);
-        if (status != FAIRLOCK_OK) report_status(operation, status);
-        return;
-    } else if (is_try) {
-        status = fairlock_try_acquire(client, key, length, &options, &lock);
+    if (is_asynchronous(command)) {
+        if (is_try)
+            status = fairlock_try_acquire_async(client, key, length, &options, acquired, operation);
+        else
+            status = fairlock_acquire_async(client, key, length, &options, acquired, operation);
+        started(operation, status);
     } else {
-        status = fairlock_acquire(client, key, length, &options, &lock);
+        fairlock_lock *lock = NULL;
+        if (is_try) status = fairlock_try_acquire(client, key, length, &options, &lock);
+        else status = fairlock_acquire(client, key, length, &options, &lock);
+        acquired(operation, status, lock);
     }
-    acquired(operation, status, lock);
 }
 
-static void report_log(void *data, const fairlock_log_record *record) {
-    const struct context *context = data;
-    if (record->key != NULL && strcmp(record->key, context->log_key) == 0)
-        printf("%s log %s %s\n", context->run_id, record->event, record->message);
+static void acquire_all(struct command *command) {
+    fairlock_client *client = command->context->client;
+    struct operation *operation = command->operation;
+    fairlock_options options = lock_options(command);
+    int asynchronous = is_asynchronous(command);
+
+    char *list = command->words[FIRST_OPERAND];
+    decode(list);
+    const char *keys[MAX_WORDS];
+    size_t count = 0;
+    char *rest = NULL;
+    for (char *key = strtok_r(list, ",", &rest); key != NULL; key = strtok_r(NULL, ",", &rest)) {
+        keys[count++] = key;
+    }
+
+    if (asynchronous) {
+        fairlock_status status =
+            fairlock_acquire_all_async(client, keys, NULL, count, &options, acquired, operation);
+        started(operation, status);
+    } else {
+        fairlock_lock *lock = NULL;
+        fairlock_status status = fairlock_acquire_all(client, keys, NULL, count, &options, &lock);
+        acquired(operation, status, lock);
+    }
+}
+
+static void attach(struct command *command) {
+    fairlock_client *client = command->context->client;
+    fairlock_options options = lock_options(command);
+    char *key = command->words[FIRST_OPERAND];
+    size_t length = decode(key);
+    uint64_t token = strtoull(command->words[SECOND_OPERAND], NULL, 10);
+
+    fairlock_lock *lock = NULL;
+    fairlock_status status = fairlock_attach(client, key, length, token, &options, &lock);
+    acquired(command->operation, status, lock);
+}
+
+static void campaign(struct command *command) {
+    fairlock_client *client = command->context->client;
+    struct operation *operation = command->operation;
+    fairlock_options options = lock_options(command);
+    char *key = command->words[FIRST_OPERAND];
+    size_t key_length = decode(key);
+    char *value = command->words[SECOND_OPERAND];
+    size_t value_length = decode(value);
+
+    fairlock_status status = fairlock_campaign_async(client, key, key_length, value, value_length,
+                                                     &options, acquired, operation);
+    started(operation, status);
+}
+
+static void report_leader(const struct operation *operation, const fairlock_leader *leader) {
+    if (leader == NULL) {
+        report(operation, "leader none");
+        return;
+    }
+
+    char encoded[ENCODED_SIZE];
+    encode(leader->value, leader->value_length, encoded);
+    report(operation, "leader %" PRIu64 " %s", leader->token, encoded);
+}
+
+/* Reports the leader and, for `observe`, each change until a call fails. */
+static void observe(const struct command *command) {
+    fairlock_client *client = command->context->client;
+    const char *key = command->words[FIRST_OPERAND];
+
+    fairlock_result *result;
+    fairlock_status status = fairlock_get_leader(client, key, FAIRLOCK_NUL_TERMINATED, &result);
+    while (status == FAIRLOCK_OK) {
+        const fairlock_leader *leader = fairlock_result_leader(result);
+        uint64_t token = leader != NULL ? leader->token : 0;
+        report_leader(command->operation, leader);
+        fairlock_result_free(result);
+
+        if (is(command, "leader")) return;
+        status = fairlock_observe(client, key, FAIRLOCK_NUL_TERMINATED, token, &result);
+    }
+    report_error(command->operation, status);
+}
+
+static void query_locked(const struct command *command) {
+    fairlock_client *client = command->context->client;
+    const char *key = command->words[FIRST_OPERAND];
+
+    int locked = 0;
+    fairlock_status status = fairlock_locked(client, key, FAIRLOCK_NUL_TERMINATED, &locked);
+    report_result(command->operation, status, locked ? "locked true" : "locked false");
+}
+
+static void force_release(const struct command *command) {
+    fairlock_client *client = command->context->client;
+    const char *key = command->words[FIRST_OPERAND];
+
+    int held = 0;
+    fairlock_status status = fairlock_force_release(client, key, FAIRLOCK_NUL_TERMINATED, &held);
+    report_result(command->operation, status, held ? "released true" : "released false");
 }
 
 static void open_client(struct command *command) {
+    struct context *context = command->context;
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
 
-    char *name = (char *)option(command, "name");
-    char *secret = (char *)option(command, "secret");
+    char *name = option(command, "name");
+    char *secret = option(command, "secret");
     if (name != NULL) decode(name);
     if (secret != NULL) decode(secret);
     options.name = name;
     options.secret = secret;
     options.ca_file = option(command, "ca_file");
-
-    options.connect_timeout_ms = milliseconds(command, "connect_timeout", 0);
-    options.retry_for_ms = (int64_t)milliseconds(command, "retry_for", 0);
-    if (option(command, "retry_for") != NULL && options.retry_for_ms == 0) options.retry_for_ms = FAIRLOCK_NO_RETRY;
-    const char *redirects = option(command, "follow_redirects");
-    if (redirects != NULL && strcmp(redirects, "listed") == 0) options.follow_redirects = FAIRLOCK_FOLLOW_LISTED;
     options.key_namespace = option(command, "namespace");
+
+    options.connect_timeout_ms = number(command, "connect_timeout");
+    options.retry_for_ms = (int64_t)number(command, "retry_for");
+    /* An explicit zero must not select the default. */
+    if (option(command, "retry_for") != NULL && options.retry_for_ms == 0)
+        options.retry_for_ms = FAIRLOCK_NO_RETRY;
+
+    const char *redirects = option(command, "follow_redirects");
+    if (redirects != NULL && strcmp(redirects, "listed") == 0)
+        options.follow_redirects = FAIRLOCK_FOLLOW_LISTED;
 
     const char *log_key = option(command, "log");
     if (log_key != NULL) {
-        snprintf(command->context->log_key, sizeof command->context->log_key, "%s", log_key);
-        options.on_log = report_log;
-        options.on_log_data = command->context;
+        snprintf(context->log_key, sizeof context->log_key, "%s", log_key);
+        options.on_log = on_log;
+        options.on_log_data = context;
     }
 
     const char *prefix = option(command, "url_prefix");
-    char servers[1024];
-    snprintf(servers, sizeof servers, "%s%s", prefix != NULL ? prefix : "", option(command, "servers"));
-    fairlock_status status = fairlock_client_open(servers, &options, &command->context->client);
+    if (prefix == NULL) prefix = "";
+    char servers[SERVERS_SIZE];
+    snprintf(servers, sizeof servers, "%s%s", prefix, option(command, "servers"));
+
+    fairlock_status status = fairlock_client_open(servers, &options, &context->client);
     report_result(command->operation, status, "open");
 }
 
-static void report_token(const struct operation *operation, uint64_t token) {
-    char text[32];
-    snprintf(text, sizeof text, "token %" PRIu64, token);
-    report(operation, text);
+static void close_client(const struct command *command) {
+    pthread_mutex_lock(&mutex);
+    fairlock_client *client = command->context->client;
+    command->context->client = NULL;
+    pthread_mutex_unlock(&mutex);
+
+    fairlock_client_close(client);
+    report(command->operation, "closed");
+}
+
+/*
+ * A release or detach frees its handle, but later commands may still use the lock. These two
+ * functions therefore pass a new reference.
+ */
+static fairlock_status release(fairlock_lock *lock) {
+    return fairlock_release(fairlock_lock_retain(lock));
+}
+
+static uint64_t detach(fairlock_lock *lock) {
+    return fairlock_lock_detach(fairlock_lock_retain(lock));
+}
+
+/* Executes a command whose first operand is the operation that acquired a lock. */
+static void execute_on_lock(const struct command *command) {
+    const struct operation *operation = command->operation;
+    const struct operation *owner = get_operation(command->context, command->words[FIRST_OPERAND]);
+    fairlock_lock *lock = lock_of(owner);
+
+    if (is(command, "check")) {
+        report_result(operation, fairlock_lock_check(lock), "passed");
+    } else if (is(command, "detach")) {
+        uint64_t token = detach(lock);
+        report(operation, "token %" PRIu64, token);
+    } else if (is(command, "token")) {
+        const char *key = command->words[SECOND_OPERAND];
+        uint64_t token = fairlock_lock_token_for(lock, key, FAIRLOCK_NUL_TERMINATED);
+        report(operation, "token %" PRIu64, token);
+    } else if (is(command, "release")) {
+        fairlock_status status = release(lock);
+        if (status == FAIRLOCK_LOCK_LOST) report(operation, "released false");
+        else report_result(operation, status, "released true");
+    } else if (is(command, "renew")) {
+        fairlock_status status = fairlock_lock_renew(lock, number(command, "lease"));
+        report_result(operation, status, "renewed");
+    } else if (is(command, "wait_lost")) {
+        const uint64_t no_limit = 0;
+        fairlock_lost_reason reason = FAIRLOCK_LOST_RELEASED;
+        fairlock_status status = fairlock_lock_wait_lost(lock, no_limit, &reason);
+        if (status != FAIRLOCK_OK) report_error(operation, status);
+        else report(operation, "ended %s", fairlock_lost_reason_string(reason));
+    } else if (is(command, "remaining")) {
+        uint64_t remaining = fairlock_lock_remaining_ms(lock);
+        report(operation, "remaining %" PRIu64, remaining);
+    } else if (is(command, "held")) {
+        report(operation, "held %s", fairlock_lock_held(lock) ? "true" : "false");
+    } else if (is(command, "exit_scope")) {
+        fairlock_status status = release(lock);
+        report_result(operation, status, "exited");
+    } else if (is(command, "fail_scope")) {
+        /* C has no scopes. Cleanup code ignores the release status and keeps the first error. */
+        release(lock);
+        report(operation, "error scope");
+    } else {
+        report(operation, "unknown verb");
+    }
 }
 
 /* Executes one command. May block. */
 static void execute(struct command *command) {
-    struct operation *operation = command->operation;
-    char text[64];
-    fairlock_use_cancel_token(operation->token);
+    fairlock_use_cancel_token(command->operation->token);
 
     const char *unknown = unknown_option(command);
     if (unknown != NULL) {
-        snprintf(text, sizeof text, "unknown option %s", unknown);
-        report(operation, text);
-    } else if (is(command, "open")) {
-        open_client(command);
-    } else if (is(command, "acquire") || is(command, "try") || is(command, "acquire_all") || is(command, "attach") ||
-               is(command, "campaign")) {
-        acquire(command);
-    } else if (is(command, "leader") || is(command, "observe")) {
-        observe(command);
-    } else if (is(command, "check")) {
-        report_result(operation, fairlock_lock_check(get_lock(command)), "passed");
-    } else if (is(command, "detach")) {
-        report_token(operation, fairlock_lock_detach(retain_lock(command)));
-    } else if (is(command, "token")) {
-        const char *key = command->words[3];
-        report_token(operation, fairlock_lock_token_for(get_lock(command), key, FAIRLOCK_NUL_TERMINATED));
-    } else if (is(command, "locked")) {
-        int locked = 0;
-        fairlock_status status =
-            fairlock_locked(command->context->client, command->words[2], FAIRLOCK_NUL_TERMINATED, &locked);
-        report_result(operation, status, locked ? "locked true" : "locked false");
-    } else if (is(command, "force_release")) {
-        int was_held = 0;
-        fairlock_status status =
-            fairlock_force_release(command->context->client, command->words[2], FAIRLOCK_NUL_TERMINATED, &was_held);
-        report_result(operation, status, was_held ? "released true" : "released false");
-    } else if (is(command, "release")) {
-        released(operation, fairlock_release(retain_lock(command)));
-    } else if (is(command, "renew")) {
-        fairlock_status status = fairlock_lock_renew(get_lock(command), milliseconds(command, "lease", 0));
-        report_result(operation, status, "renewed");
-    } else if (is(command, "wait_lost")) {
-        fairlock_lost_reason reason = FAIRLOCK_LOST_RELEASED;
-        fairlock_status status = fairlock_lock_wait_lost(get_lock(command), 0, &reason);
-        snprintf(text, sizeof text, "ended %s", fairlock_lost_reason_string(reason));
-        report_result(operation, status, text);
-    } else if (is(command, "remaining")) {
-        uint64_t remaining = fairlock_lock_remaining_ms(get_lock(command));
-        snprintf(text, sizeof text, "remaining %llu", (unsigned long long)remaining);
-        report(operation, text);
-    } else if (is(command, "held")) {
-        report(operation, fairlock_lock_held(get_lock(command)) ? "held true" : "held false");
-    } else if (is(command, "exit_scope")) {
-        report_result(operation, fairlock_release(retain_lock(command)), "exited");
-    } else if (is(command, "fail_scope")) {
-        /* C has no scopes. Cleanup code ignores the release status and keeps the first error. */
-        fairlock_release(retain_lock(command));
-        report(operation, "error scope");
-    } else if (is(command, "close")) {
-        pthread_mutex_lock(&mutex);
-        fairlock_client *client = command->context->client;
-        command->context->client = NULL;
-        pthread_mutex_unlock(&mutex);
-        fairlock_client_close(client);
-        report(operation, "closed");
-    } else {
-        report(operation, "unknown verb");
+        report(command->operation, "unknown option %s", unknown);
+        return;
     }
+
+    if (is(command, "open")) open_client(command);
+    else if (is(command, "acquire") || is(command, "try")) acquire(command);
+    else if (is(command, "acquire_all")) acquire_all(command);
+    else if (is(command, "attach")) attach(command);
+    else if (is(command, "campaign")) campaign(command);
+    else if (is(command, "leader") || is(command, "observe")) observe(command);
+    else if (is(command, "locked")) query_locked(command);
+    else if (is(command, "force_release")) force_release(command);
+    else if (is(command, "close")) close_client(command);
+    else execute_on_lock(command);
+}
+
+static void free_command(struct command *command) {
+    free(command->line);
+    free(command);
+}
+
+static void spawn(void *(*function)(void *), void *data) {
+    pthread_t thread;
+    int error = pthread_create(&thread, NULL, function, data);
+    if (error != 0) abort();
+    pthread_detach(thread);
 }
 
 static void *execute_on_thread(void *data) {
     struct command *command = data;
     struct context *context = command->context;
     execute(command);
-    free(command->line);
-    free(command);
+    free_command(command);
 
     pthread_mutex_lock(&mutex);
-    context->blocking--;
+    context->threads--;
     pthread_mutex_unlock(&mutex);
     return NULL;
+}
+
+/* Starts or cancels an operation. Takes ownership of the command. */
+static void start(struct command *command) {
+    struct context *context = command->context;
+    command->operation = get_operation(context, command->words[OPERATION]);
+
+    if (is(command, "cancel")) {
+        fairlock_cancel(command->operation->token);
+        free_command(command);
+    } else if (is(command, "open") || is_asynchronous(command)) {
+        execute(command);
+        free_command(command);
+    } else {
+        pthread_mutex_lock(&mutex);
+        context->threads++;
+        pthread_mutex_unlock(&mutex);
+        spawn(execute_on_thread, command);
+    }
 }
 
 static void *close_on_thread(void *client) {
@@ -480,89 +625,71 @@ static void *close_on_thread(void *client) {
     return NULL;
 }
 
+/* Ends a run. The context is leaked on purpose: in-flight operations still refer to it. */
 static void end(struct context *context) {
-    /* The context is leaked on purpose: in-flight operations still refer to it. */
+    /* Closing frees the client, so it is leaked too if a thread is still using it. */
     pthread_mutex_lock(&mutex);
-    fairlock_client *client = context->blocking == 0 ? context->client : NULL;
+    fairlock_client *client = context->threads == 0 ? context->client : NULL;
     context->client = NULL;
     pthread_mutex_unlock(&mutex);
 
     /* A client stops reconnecting once it is closed and holds no lock. */
-    for (int at = 0; at < context->count; at++) {
-        pthread_mutex_lock(&mutex);
-        fairlock_lock *lock = context->operations[at].lock;
-        pthread_mutex_unlock(&mutex);
-        if (lock != NULL) fairlock_lock_detach(fairlock_lock_retain(lock));
+    for (int at = 0; at < context->operation_count; at++) {
+        fairlock_lock *lock = lock_of(&context->operations[at]);
+        if (lock != NULL) detach(lock);
     }
 
     /* Closing can block for a second, so use a thread. */
-    pthread_t thread;
-    if (client != NULL && pthread_create(&thread, NULL, close_on_thread, client) == 0) pthread_detach(thread);
+    if (client != NULL) spawn(close_on_thread, client);
 }
 
-/* Splits a copy of the line into the command's words, and returns its run ID. */
-static const char *parse(const char *line, struct command *command) {
-    command->line = strdup(line);
-    char *rest = NULL;
-    const char *run_id = strtok_r(command->line, " \n", &rest);
-
-    char *word = strtok_r(NULL, " \n", &rest);
-    while (word != NULL && command->count < MAX_WORDS) {
-        command->words[command->count++] = word;
-        word = strtok_r(NULL, " \n", &rest);
-    }
-    return run_id;
-}
-
-/* Finds the context of a run in the list, or adds one. */
-static struct context *get_context(struct context **contexts, const char *run_id) {
-    for (struct context *context = *contexts; context != NULL; context = context->next) {
+/* Finds the context of a run, or creates it. Only the main thread calls this. */
+static struct context *get_context(const char *run_id) {
+    static struct context *contexts;
+    for (struct context *context = contexts; context != NULL; context = context->next) {
         if (strcmp(context->run_id, run_id) == 0) return context;
     }
 
     struct context *context = calloc(1, sizeof *context);
     snprintf(context->run_id, sizeof context->run_id, "%s", run_id);
-    context->next = *contexts;
-    *contexts = context;
+    context->next = contexts;
+    contexts = context;
     return context;
 }
 
-int main(void) {
-    setvbuf(stdout, NULL, _IOLBF, 1 << 16);
-    puts("ready");
+/* Returns a new command, with its own copy of the line. */
+static struct command *parse(const char *line) {
+    struct command *command = calloc(1, sizeof *command);
+    command->line = strdup(line);
 
-    struct context *contexts = NULL;
+    char *rest = NULL;
+    const char *run_id = strtok_r(command->line, " \n", &rest);
+    command->context = get_context(run_id);
+
+    char *word = strtok_r(NULL, " \n", &rest);
+    while (word != NULL) {
+        if (command->word_count == MAX_WORDS) abort();
+        command->words[command->word_count++] = word;
+        word = strtok_r(NULL, " \n", &rest);
+    }
+    return command;
+}
+
+int main(void) {
+    print_line("ready\n");
+
     char *line = NULL;
     size_t size = 0;
     while (getline(&line, &size, stdin) > 0) {
-        struct command *command = calloc(1, sizeof *command);
-        const char *run_id = parse(line, command);
-        struct context *context = get_context(&contexts, run_id);
-        command->context = context;
-
+        struct command *command = parse(line);
         if (is(command, "exit")) exit(0);
+
         if (is(command, "end")) {
-            end(context);
+            end(command->context);
+            free_command(command);
         } else {
-            command->operation = get_operation(context, command->words[1]);
+            start(command);
         }
-
-        /* A command that may block gets a thread, which also frees it. */
-        int blocks =
-            !is(command, "end") && !is(command, "cancel") && !is(command, "open") && !is_asynchronous(command);
-        pthread_mutex_lock(&mutex);
-        context->blocking += blocks;
-        pthread_mutex_unlock(&mutex);
-        pthread_t thread;
-        if (blocks && pthread_create(&thread, NULL, execute_on_thread, command) == 0) {
-            pthread_detach(thread);
-            continue;
-        }
-
-        if (is(command, "cancel")) fairlock_cancel(command->operation->token);
-        else if (!is(command, "end")) execute(command);
-        free(command->line);
-        free(command);
     }
 
     free(line);

@@ -18,6 +18,9 @@ import (
 	"fairlock.example/fairlock"
 )
 
+const asciiDelete = 0x7f
+
+// errScope is the error with which fail_scope leaves a scope.
 var errScope = errors.New("scope")
 
 var clientOptions = []string{
@@ -110,11 +113,24 @@ func main() {
 			if r.client != nil {
 				go r.end()
 			}
-		} else if word := unknownOption(verb, words[3:]); word != "" {
-			r.report(words[2], "unknown option "+word)
-		} else {
-			r.start(parse(words[1:]))
+			continue
 		}
+
+		r.handle(verb, words[2], words[3:])
+	}
+}
+
+// handle starts or cancels the operation op. The words are its operands and options.
+func (r *run) handle(verb, op string, words []string) {
+	unknown := unknownOption(verb, words)
+	switch {
+	case unknown != "":
+		r.report(op, "unknown option "+unknown)
+	case verb == "cancel":
+		cancel, _ := r.cancels.Load(op)
+		cancel.(context.CancelFunc)()
+	default:
+		r.start(parse(verb, op, words))
 	}
 }
 
@@ -142,16 +158,21 @@ func unknownOption(verb string, words []string) string {
 	}
 
 	for at, word := range words {
-		if at >= operands && word != "" && !slices.Contains(known, strings.SplitAfter(word, "=")[0]) {
+		if at < operands || word == "" {
+			continue
+		}
+		// The name of an option includes its "=", which distinguishes it from a flag.
+		name := strings.SplitAfter(word, "=")[0]
+		if !slices.Contains(known, name) {
 			return word
 		}
 	}
 	return ""
 }
 
-func parse(words []string) command {
-	c := command{verb: words[0], op: words[1], options: map[string]string{}}
-	for _, word := range words[2:] {
+func parse(verb, op string, words []string) command {
+	c := command{verb: verb, op: op, options: map[string]string{}}
+	for _, word := range words {
 		name, value, isOption := strings.Cut(word, "=")
 		c.options[name] = value
 		if !isOption {
@@ -183,8 +204,9 @@ func (c command) duration(name string) time.Duration {
 	return time.Duration(c.number(name)) * time.Millisecond
 }
 
-func (c command) lockOptions() (options []fairlock.Option) {
-	for name, option := range map[string]fairlock.Option{
+// lockOptions returns the options that the command has. Their order does not matter.
+func (c command) lockOptions() []fairlock.Option {
+	all := map[string]fairlock.Option{
 		"lease":      fairlock.Lease(c.duration("lease")),
 		"wait":       fairlock.Wait(c.duration("wait")),
 		"deadline":   fairlock.Deadline(time.Now().Add(c.duration("deadline"))),
@@ -197,24 +219,21 @@ func (c command) lockOptions() (options []fairlock.Option) {
 		"value":      fairlock.Value(decode(c.options["value"])),
 
 		"release_after_disconnect": fairlock.ReleaseAfterDisconnect(c.duration("release_after_disconnect")),
-	} {
+	}
+
+	var given []fairlock.Option
+	for name, option := range all {
 		if c.has(name) {
-			options = append(options, option)
+			given = append(given, option)
 		}
 	}
-	return options
+	return given
 }
 
 func (r *run) report(op, text string) { fmt.Println(r.id, op, text) }
 
 // start returns once the command has sent its request or finished, which keeps the order of calls.
 func (r *run) start(c command) {
-	if c.verb == "cancel" {
-		cancel, _ := r.cancels.Load(c.op)
-		cancel.(context.CancelFunc)()
-		return
-	}
-
 	ctx, cancel := context.WithCancel(context.Background())
 	r.cancels.Store(c.op, cancel)
 
@@ -222,7 +241,7 @@ func (r *run) start(c command) {
 	proceed := sync.OnceFunc(func() { close(started) })
 	go func() {
 		defer proceed()
-		text, err := r.execute(startContext{ctx, proceed}, c)
+		text, err := r.execute(startContext{Context: ctx, started: proceed}, c)
 		if err != nil {
 			text = formatError(err)
 		}
@@ -239,6 +258,7 @@ func (r *run) execute(ctx startContext, c command) (string, error) {
 	options := c.lockOptions()
 	granted := func(lock *fairlock.Lock, err error) (string, error) {
 		if lock == nil {
+			// The call failed, or it was a try that found the key held.
 			return "none", err
 		}
 		r.granted(c.op, lock)
@@ -258,7 +278,8 @@ func (r *run) execute(ctx startContext, c command) (string, error) {
 	case "attach":
 		return granted(r.client.Attach(ctx, c.key(), c.token(), options...))
 	case "campaign":
-		return granted(r.client.Election(c.key()).Campaign(ctx, decode(c.arguments[1]), options...))
+		value := decode(c.arguments[1])
+		return granted(r.client.Election(c.key()).Campaign(ctx, value, options...))
 	case "enter_scope":
 		return r.enterScope(ctx, c)
 	case "locked":
@@ -323,17 +344,23 @@ func (r *run) executeOn(ctx startContext, lock *fairlock.Lock, c command) (strin
 	case "exit_scope", "fail_scope":
 		// The release at the end of a scope may block, so let the next command start.
 		ctx.started()
-		if exit, ok := r.scopes.Load(c.arguments[0]); ok {
-			return "exited", exit.(func() error)()
-		}
-		return "exited", lock.Do(ctx, func(context.Context, *fairlock.Lock) error {
-			if c.verb == "fail_scope" {
-				return errScope
-			}
-			return nil
-		})
+		return "exited", r.leaveScope(ctx, lock, c)
 	}
 	return "unknown verb " + c.verb, nil
+}
+
+// leaveScope ends the scope that enter_scope began. Any other lock gets a scope that ends at once.
+func (r *run) leaveScope(ctx context.Context, lock *fairlock.Lock, c command) error {
+	if exit, ok := r.scopes.Load(c.arguments[0]); ok {
+		return exit.(func() error)()
+	}
+
+	return lock.Do(ctx, func(context.Context, *fairlock.Lock) error {
+		if c.verb == "fail_scope" {
+			return errScope
+		}
+		return nil
+	})
 }
 
 func (r *run) open(c command) (err error) {
@@ -353,7 +380,7 @@ func (r *run) open(c command) (err error) {
 		config.RetryFor = -1
 	}
 	if c.has("log") {
-		config.Logger = slog.New(keyLog{slog.DiscardHandler, r, c.options["log"]})
+		config.Logger = slog.New(keyLog{Handler: slog.DiscardHandler, run: r, key: c.options["log"]})
 	}
 
 	r.client, err = fairlock.New(config)
@@ -375,17 +402,20 @@ func (r *run) granted(op string, lock *fairlock.Lock) {
 func (r *run) enterScope(ctx context.Context, c command) (string, error) {
 	exit := make(chan struct{})
 	exited := make(chan error)
+	endScope := sync.OnceValue(func() error {
+		close(exit)
+		return <-exited
+	})
+
 	entered := false
-	err := r.client.Do(ctx, c.key(), func(_ context.Context, lock *fairlock.Lock) error {
+	body := func(_ context.Context, lock *fairlock.Lock) error {
 		entered = true
-		r.scopes.Store(c.op, sync.OnceValue(func() error {
-			close(exit)
-			return <-exited
-		}))
+		r.scopes.Store(c.op, endScope)
 		r.granted(c.op, lock)
 		<-exit
 		return nil
-	}, c.lockOptions()...)
+	}
+	err := r.client.Do(ctx, c.key(), body, c.lockOptions()...)
 
 	if !entered {
 		return "", err
@@ -426,14 +456,15 @@ func formatError(err error) string {
 			holder.Key, holder.Name, holder.Age.Milliseconds(), details.Position)
 	}
 
-	for kind, name := range map[error]string{
+	names := map[error]string{
 		fairlock.ErrWaitTimeout:        "wait_timeout",
 		fairlock.ErrConnectionFailed:   "connection_failed",
 		fairlock.ErrReleaseUnconfirmed: "release_unconfirmed",
 		fairlock.ErrClosed:             "closed",
 		fairlock.ErrInvalidArgument:    "invalid_argument",
 		fairlock.ErrReleased:           "invalid_argument",
-	} {
+	}
+	for kind, name := range names {
 		if errors.Is(err, kind) {
 			return "error " + name
 		}
@@ -450,7 +481,7 @@ func decode(encoded string) string {
 func encode(key string) string {
 	var encoded strings.Builder
 	for _, b := range []byte(key) {
-		if b <= ' ' || b == '%' || b == 0x7f {
+		if b <= ' ' || b == '%' || b == asciiDelete {
 			fmt.Fprintf(&encoded, "%%%02X", b)
 		} else {
 			encoded.WriteByte(b)

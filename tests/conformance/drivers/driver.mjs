@@ -45,19 +45,42 @@ const CALL_OPTIONS = [
   'cancellable',
 ]
 
+/** How many words precede the options, for the verbs that do not have exactly one. */
+const OPERAND_COUNTS = { open: 0, attach: 2, campaign: 2, token: 2 }
+
 /** Returns the first word after the verb's operands that is not an option. */
 function unknownOption(verb, words) {
   const known = verb === 'open' ? CLIENT_OPTIONS : CALL_OPTIONS
-  const operands = { open: 0, attach: 2, campaign: 2, token: 2 }[verb] ?? 1
-  return words.slice(operands).find((word) => word && !known.includes(word.replace(/=.*/, '=')))
+  const operands = OPERAND_COUNTS[verb] ?? 1
+  const withoutValue = (word) => word.replace(/=.*/, '=')
+  return words.slice(operands).find((word) => word && !known.includes(withoutValue(word)))
 }
 
+/** Separates the `name=value` options from the operands and flags, which keep their order. */
+function parse(words) {
+  const positional = []
+  const options = {}
+  for (const word of words) {
+    const at = word.indexOf('=')
+    if (at === -1) positional.push(word)
+    else options[word.slice(0, at)] = word.slice(at + 1)
+  }
+  return { positional, options }
+}
+
+/** Converts an option's value, and leaves an absent one undefined. */
+const optionalNumber = (text) => text && Number(text)
+
+/** The error with which `fail_scope` leaves a scope. */
 class ScopeError extends Error {}
 
-const report = (line) => process.stdout.write(`${line}\n`)
+const print = (line) => process.stdout.write(`${line}\n`)
 
+const SPACE = 0x20
 const PERCENT = 0x25
+const DELETE = 0x7f
 
+/** Decodes percent escapes to a Buffer. */
 function decode(encoded) {
   const bytes = []
   const raw = Buffer.from(encoded)
@@ -72,8 +95,8 @@ function decode(encoded) {
   return Buffer.from(bytes)
 }
 
-/** Decodes a key to a string if it is valid UTF-8, otherwise to a Buffer. */
-function key(encoded) {
+/** Decodes a key or value to a string if it is valid UTF-8, otherwise to a Buffer. */
+function decodeKey(encoded) {
   const bytes = decode(encoded)
   const text = bytes.toString()
   return Buffer.from(text).equals(bytes) ? text : bytes
@@ -83,8 +106,9 @@ function key(encoded) {
 function encode(key) {
   const escaped = []
   for (const byte of Buffer.from(key)) {
-    if (byte <= 0x20 || byte === PERCENT || byte === 0x7f) {
-      escaped.push(...Buffer.from(`%${byte.toString(16).toUpperCase().padStart(2, '0')}`))
+    if (byte <= SPACE || byte === PERCENT || byte === DELETE) {
+      const hex = byte.toString(16).toUpperCase().padStart(2, '0')
+      escaped.push(PERCENT, ...Buffer.from(hex))
     } else {
       escaped.push(byte)
     }
@@ -116,21 +140,23 @@ function formatError(error) {
 /** The state of one scenario run. */
 class Context {
   client = null
+  // These maps have the operation's name as their key.
   locks = new Map()
-  /** The functions that end a `withLock` body. */
+  /** The functions that end a `withLock` body, and return the promise of `withLock`. */
   scopes = new Map()
-  aborts = new Map()
+  abortControllers = new Map()
 
   constructor(runId) {
     this.runId = runId
   }
 
   report(op, text) {
-    report(`${this.runId} ${op} ${text}`)
+    print(`${this.runId} ${op} ${text}`)
   }
 
   open(options) {
     if (options.log) logRuns.set(options.log, this)
+
     this.client = new Client({
       servers: options.url_prefix
         ? options.url_prefix + options.servers
@@ -139,27 +165,23 @@ class Context {
       name: options.name && decode(options.name).toString(),
       secret: options.secret && decode(options.secret).toString(),
       caFile: options.ca_file,
-      connectTimeoutMs: options.connect_timeout && Number(options.connect_timeout),
-      retryForMs: options.retry_for && Number(options.retry_for),
+      connectTimeoutMs: optionalNumber(options.connect_timeout),
+      retryForMs: optionalNumber(options.retry_for),
       followRedirects: options.follow_redirects,
     })
-    return 'open'
   }
 
-  granted(op, lock) {
-    if (lock === null) return 'none'
-    this.locks.set(op, lock)
-    return `granted ${encode(lock.keyBytes)} ${lock.token}`
-  }
-
-  take(op) {
-    const lock = this.locks.get(op)
-    this.locks.delete(op)
-    return lock
+  /** Lets the client stop reconnecting, which it does once it is closed and holds no lock. */
+  end() {
+    this.locks.forEach((lock) => lock.detach())
+    this.client?.close()
   }
 
   /** Emulates `await using`, which older Node versions cannot parse. */
-  async scope(lock, body) {
+  async using(op, body) {
+    const lock = this.locks.get(op)
+    this.locks.delete(op)
+
     try {
       body()
     } catch (error) {
@@ -169,146 +191,170 @@ class Context {
     await lock[Symbol.asyncDispose]()
   }
 
-  /** Resolves to the lock once the body of `withLock` runs. */
+  /** Resolves to the lock once the body of `withLock` runs. The body waits for `exit_scope`. */
   enterScope(op, key, options) {
-    return new Promise((resolve, reject) => {
-      const scope = this.client.withLock(
-        key,
-        options,
-        (lock) =>
-          new Promise((exit) => {
-            this.scopes.set(op, () => {
-              exit()
-              return scope
-            })
-            resolve(lock)
-          }),
-      )
-      scope.catch(reject)
+    return new Promise((entered, failed) => {
+      const body = (lock) =>
+        new Promise((endBody) => {
+          this.scopes.set(op, () => {
+            endBody()
+            return scope
+          })
+          entered(lock)
+        })
+
+      const scope = this.client.withLock(key, options, body)
+      scope.catch(failed)
     })
   }
 
-  lockOptions(op, flags, options, signal) {
-    return {
-      leaseMs: options.lease && Number(options.lease),
-      ...(options.wait && { waitMs: Number(options.wait) }),
-      ...(options.deadline && { deadline: performance.now() + Number(options.deadline) }),
-      ...(flags.includes('keep_alive') && { keepAlive: true }),
-      ...(flags.includes('shared') && { shared: true }),
-      ...(options.limit && { limit: Number(options.limit) }),
-      ...(options.weight && { weight: Number(options.weight) }),
-      ...(options.value && { value: key(options.value) }),
-      ...(options.min_hold && { minHoldMs: Number(options.min_hold) }),
-      ...(options.release_after_disconnect && {
-        releaseAfterDisconnectMs: Number(options.release_after_disconnect),
-      }),
-      maxHoldMs: options.max_hold && Number(options.max_hold),
+  lockOptions({ op, positional, options, signal }) {
+    const result = {
+      leaseMs: optionalNumber(options.lease),
+      maxHoldMs: optionalNumber(options.max_hold),
       onLost: (reason) => this.report(op, `lost ${reason}`),
       signal,
     }
+
+    if (options.wait) result.waitMs = Number(options.wait)
+    if (options.deadline) result.deadline = performance.now() + Number(options.deadline)
+    if (positional.includes('keep_alive')) result.keepAlive = true
+    if (positional.includes('shared')) result.shared = true
+    if (options.limit) result.limit = Number(options.limit)
+    if (options.weight) result.weight = Number(options.weight)
+    if (options.value) result.value = decodeKey(options.value)
+    if (options.min_hold) result.minHoldMs = Number(options.min_hold)
+    if (options.release_after_disconnect) {
+      result.releaseAfterDisconnectMs = Number(options.release_after_disconnect)
+    }
+    return result
   }
 
-  async call(verb, op, flags, options, signal) {
-    const [first, second] = flags
-    const lockOptions = this.lockOptions(op, flags, options, signal)
+  /** Starts a command that acquires a lock. Resolves to null if a `try` finds the key held. */
+  acquire(command) {
+    const [first, second] = command.positional
+    const key = decodeKey(first)
+    const options = this.lockOptions(command)
 
-    switch (verb) {
-      case 'open':
-        return this.open(options)
+    switch (command.verb) {
       case 'acquire':
-        return this.granted(op, await this.client.acquire(key(first), lockOptions))
+        return this.client.acquire(key, options)
       case 'try':
-        return this.granted(op, await this.client.tryAcquire(key(first), lockOptions))
+        return this.client.tryAcquire(key, options)
       case 'acquire_all':
-        return this.granted(
-          op,
-          await this.client.acquireAll(first.split(',').map(key), lockOptions),
-        )
+        return this.client.acquireAll(first.split(',').map(decodeKey), options)
       case 'attach':
-        return this.granted(op, await this.client.attach(key(first), second, lockOptions))
+        return this.client.attach(key, second, options)
       case 'campaign':
-        return this.granted(
-          op,
-          await this.client.election(key(first)).campaign(key(second), lockOptions),
-        )
+        return this.client.election(key).campaign(decodeKey(second), options)
       case 'enter_scope':
-        return this.granted(op, await this.enterScope(op, key(first), lockOptions))
-      case 'check':
-        this.locks.get(first).check()
-        return 'passed'
-      case 'detach':
-        return `token ${this.locks.get(first).detach()}`
-      case 'token':
-        return `token ${this.locks.get(first).tokenFor(second)}`
+        return this.enterScope(command.op, key, options)
+    }
+  }
+
+  /** Executes a command, and resolves to the text to report. */
+  async execute(command) {
+    const [first] = command.positional
+
+    switch (command.verb) {
+      case 'open':
+        this.open(command.options)
+        return 'open'
+      case 'acquire':
+      case 'try':
+      case 'acquire_all':
+      case 'attach':
+      case 'campaign':
+      case 'enter_scope': {
+        const lock = await this.acquire(command)
+        if (lock === null) return 'none'
+        this.locks.set(command.op, lock)
+        return `granted ${encode(lock.keyBytes)} ${lock.token}`
+      }
       case 'locked':
-        return `locked ${await this.client.locked(key(first))}`
+        return `locked ${await this.client.locked(decodeKey(first))}`
       case 'force_release':
-        return `released ${await this.client.forceRelease(key(first))}`
+        return `released ${await this.client.forceRelease(decodeKey(first))}`
       case 'leader':
-        return formatLeader(await this.client.election(key(first)).leader())
+        return formatLeader(await this.client.election(decodeKey(first)).leader())
       case 'observe':
-        for await (const leader of this.client.election(key(first)).observe()) {
-          this.report(op, formatLeader(leader))
+        for await (const leader of this.client.election(decodeKey(first)).observe()) {
+          this.report(command.op, formatLeader(leader))
         }
-        return 'unreachable'
-      case 'release': {
-        // A release cannot be cancelled, so just stop waiting for it.
-        const aborted = new Promise((resolve, reject) => {
-          signal.addEventListener('abort', () => reject(signal.reason), { once: true })
-        })
-        const released = await Promise.race([this.locks.get(first).release(), aborted])
-        return `released ${released}`
-      }
-      case 'renew':
-        await this.locks
-          .get(first)
-          .renew({ leaseMs: options.lease && Number(options.lease), signal })
-        return 'renewed'
-      case 'wait_lost':
-        return `ended ${await this.locks.get(first).waitLost({ signal })}`
-      case 'remaining':
-        return `remaining ${Math.floor(this.locks.get(first).remainingMs)}`
-      case 'held':
-        return `held ${this.locks.get(first).held}`
-      case 'exit_scope': {
-        const exit = this.scopes.get(first)
-        if (exit) await exit()
-        else await this.scope(this.take(first), () => {})
-        return 'exited'
-      }
-      case 'fail_scope':
-        await this.scope(this.take(first), () => {
-          throw new ScopeError('scope')
-        })
         return 'unreachable'
       case 'close':
         await this.client.close()
         return 'closed'
       default:
+        return this.executeOnLock(command)
+    }
+  }
+
+  /** Like `execute`, for the commands whose first operand is the operation that acquired a lock. */
+  async executeOnLock({ verb, positional, options, signal }) {
+    const [owner, key] = positional
+    const lock = this.locks.get(owner)
+
+    switch (verb) {
+      case 'check':
+        lock.check()
+        return 'passed'
+      case 'detach':
+        return `token ${lock.detach()}`
+      case 'token':
+        return `token ${lock.tokenFor(key)}`
+      case 'release': {
+        // A release cannot be cancelled, so just stop waiting for it.
+        const aborted = new Promise((resolve, reject) => {
+          signal.addEventListener('abort', () => reject(signal.reason), { once: true })
+        })
+        const released = await Promise.race([lock.release(), aborted])
+        return `released ${released}`
+      }
+      case 'renew':
+        await lock.renew({ leaseMs: optionalNumber(options.lease), signal })
+        return 'renewed'
+      case 'wait_lost':
+        return `ended ${await lock.waitLost({ signal })}`
+      case 'remaining':
+        return `remaining ${Math.floor(lock.remainingMs)}`
+      case 'held':
+        return `held ${lock.held}`
+      case 'exit_scope': {
+        // A lock that did not come from `enter_scope` gets a scope that ends at once.
+        const exit = this.scopes.get(owner)
+        if (exit) await exit()
+        else await this.using(owner, () => {})
+        return 'exited'
+      }
+      case 'fail_scope':
+        await this.using(owner, () => {
+          throw new ScopeError('scope')
+        })
+        return 'unreachable'
+      default:
         return `unknown verb ${verb}`
     }
   }
 
-  async execute(verb, op, words) {
-    if (verb === 'cancel') return this.aborts.get(op)?.abort()
+  /** Cancels the operation `op`, or runs it and reports its result. */
+  async handle(verb, op, words) {
+    if (verb === 'cancel') {
+      this.abortControllers.get(op)?.abort()
+      return
+    }
 
     const unknown = unknownOption(verb, words)
-    if (unknown) return this.report(op, `unknown option ${unknown}`)
+    if (unknown) {
+      this.report(op, `unknown option ${unknown}`)
+      return
+    }
 
-    const flags = words.filter((word) => !word.includes('='))
-    const options = Object.fromEntries(
-      words
-        .filter((word) => word.includes('='))
-        .map((word) => {
-          const at = word.indexOf('=')
-          return [word.slice(0, at), word.slice(at + 1)]
-        }),
-    )
-
-    const abort = new AbortController()
-    this.aborts.set(op, abort)
+    const controller = new AbortController()
+    this.abortControllers.set(op, controller)
+    const command = { verb, op, ...parse(words), signal: controller.signal }
     try {
-      this.report(op, await this.call(verb, op, flags, options, abort.signal))
+      this.report(op, await this.execute(command))
     } catch (error) {
       this.report(op, formatError(error))
     }
@@ -316,20 +362,19 @@ class Context {
 }
 
 const contexts = new Map()
-report('ready')
+print('ready')
 
 for await (const line of createInterface({ input: process.stdin })) {
   const [runId, verb, op, ...words] = line.split(' ')
   if (verb === 'exit') process.exit(0)
   if (verb === 'end') {
-    // A client stops reconnecting once it is closed and holds no lock.
-    contexts.get(runId)?.locks.forEach((lock) => lock.detach())
-    contexts.get(runId)?.client?.close()
+    contexts.get(runId)?.end()
     contexts.delete(runId)
     continue
   }
 
   if (!contexts.has(runId)) contexts.set(runId, new Context(runId))
-  contexts.get(runId).execute(verb, op, words)
+  // Not awaited, because operations run concurrently.
+  contexts.get(runId).handle(verb, op, words)
 }
 process.exit(0)

@@ -12,7 +12,8 @@ import sys
 import threading
 import time
 import warnings
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 from urllib.parse import unquote_to_bytes
 
@@ -44,16 +45,23 @@ CALL_OPTIONS = {
     "value=",
     "cancellable",
 }
+# How many words precede the options, for the verbs that do not have exactly one.
+OPERAND_COUNTS = {"open": 0, "attach": 2, "campaign": 2, "token": 2}
+# These never block, so both APIs execute them at once.
+IMMEDIATE_VERBS = {"remaining", "held", "detach", "token", "check"}
 
 # The run that reports the warnings about each key.
 LOG_RUNS: dict[object, str] = {}
 
 
 class KeyLog(logging.Handler):
+    """Reports the warnings about the keys in `LOG_RUNS`, and discards all others."""
+
     def emit(self, record: logging.LogRecord) -> None:
         fields = vars(record)
-        if run_id := LOG_RUNS.get(fields.get("fairlock_key")):
-            report(f"{run_id} log {fields['fairlock_event']} {record.getMessage()}")
+        run_id = LOG_RUNS.get(fields.get("fairlock_key"))
+        if run_id:
+            print_line(f"{run_id} log {fields['fairlock_event']} {record.getMessage()}")
 
 
 # Scenarios lose locks and connections on purpose, and may end with locks held.
@@ -74,8 +82,9 @@ class Command:
         self.arguments = rest[1:]
 
     def unknown_option(self) -> str | None:
+        """Returns the first word after the operands that is not an option."""
         known = CLIENT_OPTIONS if self.verb == "open" else CALL_OPTIONS
-        operands = {"open": 0, "attach": 2, "campaign": 2, "token": 2}.get(self.verb, 1)
+        operands = OPERAND_COUNTS.get(self.verb, 1)
         for word in self.arguments[operands:]:
             name, equals, _ = word.partition("=")
             if word and name + equals not in known:
@@ -85,7 +94,7 @@ class Command:
     def option(self, name: str) -> str | None:
         for word in self.arguments:
             if word.startswith(name + "="):
-                return word[len(name) + 1 :]
+                return word.removeprefix(name + "=")
         return None
 
     def seconds(self, name: str) -> float | None:
@@ -98,9 +107,9 @@ class Command:
 
     def client_options(self) -> dict[str, Any]:
         options: dict[str, Any] = {
-            "name": text(self.option("name")),
-            "namespace": text(self.option("namespace")),
-            "secret": text(self.option("secret")),
+            "name": decode_text(self.option("name")),
+            "namespace": decode_text(self.option("namespace")),
+            "secret": decode_text(self.option("secret")),
             "ca_file": self.option("ca_file"),
             "connect_timeout": self.seconds("connect_timeout"),
             "retry_for": self.seconds("retry_for"),
@@ -109,25 +118,25 @@ class Command:
         return {name: value for name, value in options.items() if value is not None}
 
     def lock_options(self) -> dict[str, Any]:
-        durations = ("lease", "wait", "min_hold", "max_hold", "release_after_disconnect")
-        options = {name: self.seconds(name) for name in durations}
-        given: dict[str, Any] = {
-            name: value for name, value in options.items() if value is not None
-        }
+        options: dict[str, Any] = {}
+        for name in ["lease", "wait", "min_hold", "max_hold", "release_after_disconnect"]:
+            seconds = self.seconds(name)
+            if seconds is not None:
+                options[name] = seconds
 
-        if (deadline := self.seconds("deadline")) is not None:
-            given["deadline"] = time.monotonic() + deadline
-        if "keep_alive" in self.arguments:
-            given["keep_alive"] = True
-        if "shared" in self.arguments:
-            given["shared"] = True
-        if limit := self.option("limit"):
-            given["limit"] = int(limit)
-        if weight := self.option("weight"):
-            given["weight"] = int(weight)
-        if value := self.option("value"):
-            given["value"] = decode(value)
-        return given
+        for name in ["keep_alive", "shared"]:
+            if name in self.arguments:
+                options[name] = True
+
+        for name, convert in {"limit": int, "weight": int, "value": decode}.items():
+            text = self.option(name)
+            if text:
+                options[name] = convert(text)
+
+        deadline = self.seconds("deadline")
+        if deadline is not None:
+            options["deadline"] = time.monotonic() + deadline
+        return options
 
 
 class Context:
@@ -136,15 +145,32 @@ class Context:
     def __init__(self, run_id: str) -> None:
         self.run_id = run_id
         self.client: Any = None
+        # Whether to discard all further results.
+        self.muted = False
+
+        # These have the operation's name as their key.
         self.locks: dict[str, Any] = {}
         self.scopes: dict[str, Any] = {}
         self.tasks: dict[str, asyncio.Task[None]] = {}
         self.completed: set[str] = set()
 
     def report(self, op: str, text: str) -> None:
-        if not text.startswith("lost "):
-            self.completed.add(op)
-        report(f"{self.run_id} {op} {text}")
+        """Reports the result of an operation, which can then no longer be cancelled."""
+        self.completed.add(op)
+        self.send(op, text)
+
+    def send(self, op: str, text: str) -> None:
+        if not self.muted:
+            print_line(f"{self.run_id} {op} {text}")
+
+    def open(self, command: Command, client_class: type) -> None:
+        log_key = command.option("log")
+        if log_key:
+            LOG_RUNS[log_key] = self.run_id
+
+        servers = (command.option("url_prefix") or "") + (command.option("servers") or "")
+        self.client = client_class(servers, **command.client_options())
+        self.report(command.op, "open")
 
     def granted(self, op: str, lock: Any) -> None:
         self.locks[op] = lock
@@ -157,17 +183,21 @@ class Context:
         """Returns the lock that the command's first argument names."""
         return self.locks[command.arguments[0]]
 
-    def end(self) -> None:
+    def detach_locks(self) -> None:
         """Stops renewing the run's locks, which would keep its closed client connected."""
         for lock in list(self.locks.values()):
             if lock is not None:
                 lock.detach()
 
     def on_lost(self, op: str) -> Callable[[str], None]:
-        return lambda reason: self.report(op, f"lost {reason}")
+        return lambda reason: self.send(op, f"lost {reason}")
 
     def acquire(self, command: Command, enter: str) -> Any:
-        """Returns a lock or, with asyncio, an awaitable. The method `enter` enters a scope."""
+        """Returns a lock or, with asyncio, an awaitable.
+
+        Some verbs use a context manager, which stays open until `exit_scope`. `enter` names the
+        method that enters it: `__enter__` or `__aenter__`.
+        """
         options = {**command.lock_options(), "on_lost": self.on_lost(command.op)}
         match command.verb:
             case "acquire":
@@ -179,40 +209,39 @@ class Context:
             case "acquire_all":
                 scope = self.client.lock_all(command.arguments[0].split(","), **options)
             case "campaign":
-                scope = self.client.election(command.key).campaign(
-                    decode(command.arguments[1]), **options
-                )
-            case _:
+                value = decode(command.arguments[1])
+                scope = self.client.election(command.key).campaign(value, **options)
+            case "enter_scope":
                 scope = self.client.lock(command.key, **options)
 
         self.scopes[command.op] = scope
         return getattr(scope, enter)()
 
-    def execute_immediate(self, command: Command) -> bool:
-        """Executes a non-blocking command. Returns False for any other command."""
-        if command.verb == "remaining":
-            remaining = self.lock(command).remaining
-            self.report(command.op, f"remaining {int(remaining * 1000)}")
-        elif command.verb == "held":
-            self.report(command.op, f"held {format_bool(self.lock(command).held)}")
-        elif command.verb == "detach":
-            token = self.lock(command).detach()
-            self.report(command.op, f"token {token}")
-        elif command.verb == "token":
-            token = self.lock(command).token_for(command.arguments[1])
-            self.report(command.op, f"token {token}")
-        elif command.verb == "check":
-            try:
-                self.lock(command).check()
-                self.report(command.op, "passed")
-            except Exception as error:
-                self.report(command.op, format_error(error))
-        else:
-            return False
-        return True
+    def execute_immediate(self, command: Command) -> None:
+        """Executes one of the `IMMEDIATE_VERBS`."""
+        op = command.op
+        match command.verb:
+            case "remaining":
+                milliseconds = int(self.lock(command).remaining * 1000)
+                self.report(op, f"remaining {milliseconds}")
+            case "held":
+                self.report(op, f"held {format_bool(self.lock(command).held)}")
+            case "detach":
+                token = self.lock(command).detach()
+                self.report(op, f"token {token}")
+            case "token":
+                token = self.lock(command).token_for(command.arguments[1])
+                self.report(op, f"token {token}")
+            case "check":
+                try:
+                    self.lock(command).check()
+                    self.report(op, "passed")
+                except Exception as error:
+                    self.report(op, format_error(error))
 
 
-def report(line: str) -> None:
+def print_line(line: str) -> None:
+    # Unlike `print`, this uses one write, so the lines of different threads do not interleave.
     sys.stdout.write(line + "\n")
     sys.stdout.flush()
 
@@ -225,11 +254,12 @@ def format_leader(leader: Any) -> str:
     return f"leader {leader.token} {encode(leader.value_bytes)}" if leader else "leader none"
 
 
-def text(encoded: str | None) -> str | None:
+def decode_text(encoded: str | None) -> str | None:
     return None if encoded is None else unquote_to_bytes(encoded).decode()
 
 
 def decode(encoded: str) -> str | bytes:
+    """Decodes a key or value to a string if it is valid UTF-8, otherwise to bytes."""
     key = unquote_to_bytes(encoded)
     try:
         return key.decode()
@@ -239,10 +269,13 @@ def decode(encoded: str) -> str | bytes:
 
 def encode(raw: bytes) -> str:
     """Percent-encodes spaces, control characters and the percent sign."""
-    escaped = (
-        b"%%%02X" % byte if byte <= 0x20 or byte in b"%\x7f" else bytes([byte]) for byte in raw
-    )
-    return b"".join(escaped).decode(errors="replace")
+    escaped = bytearray()
+    for byte in raw:
+        if byte <= ord(" ") or byte in b"%\x7f":
+            escaped += b"%%%02X" % byte
+        else:
+            escaped.append(byte)
+    return escaped.decode(errors="replace")
 
 
 def format_error(error: BaseException) -> str:
@@ -279,13 +312,10 @@ def sync_call(context: Context, command: Command) -> None:
     try:
         match command.verb:
             case "open":
-                if key := command.option("log"):
-                    LOG_RUNS[key] = command.run_id
-                servers = (command.option("url_prefix") or "") + (command.option("servers") or "")
-                context.client = fairlock.Client(servers, **command.client_options())
-                context.report(op, "open")
+                context.open(command, fairlock.Client)
             case "acquire" | "try" | "acquire_all" | "attach" | "campaign" | "enter_scope":
-                context.granted(op, context.acquire(command, "__enter__"))
+                lock = context.acquire(command, "__enter__")
+                context.granted(op, lock)
             case "locked":
                 locked = context.client.locked(command.key)
                 context.report(op, f"locked {format_bool(locked)}")
@@ -298,9 +328,6 @@ def sync_call(context: Context, command: Command) -> None:
             case "observe":
                 for leader in context.client.election(command.key).observe():
                     context.report(op, format_leader(leader))
-            case "exit_scope" if command.arguments[0] in context.scopes:
-                context.scopes.pop(command.arguments[0]).__exit__(None, None, None)
-                context.report(op, "exited")
             case "release":
                 released = context.lock(command).release()
                 context.report(op, f"released {format_bool(released)}")
@@ -310,12 +337,18 @@ def sync_call(context: Context, command: Command) -> None:
             case "renew":
                 context.lock(command).renew(command.seconds("lease"))
                 context.report(op, "renewed")
+            case "exit_scope" if command.arguments[0] in context.scopes:
+                scope = context.scopes.pop(command.arguments[0])
+                scope.__exit__(None, None, None)
+                context.report(op, "exited")
             case "exit_scope":
-                with context.locks.pop(command.arguments[0]):
+                lock = context.locks.pop(command.arguments[0])
+                with lock:
                     pass
                 context.report(op, "exited")
             case "fail_scope":
-                with context.locks.pop(command.arguments[0]):
+                lock = context.locks.pop(command.arguments[0])
+                with lock:
                     raise ScopeError
             case "close":
                 context.client.close()
@@ -326,47 +359,57 @@ def sync_call(context: Context, command: Command) -> None:
         context.report(op, format_error(error))
 
 
-def run_sync() -> None:
-    """Runs each call on a thread. Cancellable calls use the main thread, which handles SIGINT."""
-    main_queue: queue.SimpleQueue[tuple[Context, Command] | None] = queue.SimpleQueue()
+def read_sync_commands(main_calls: queue.SimpleQueue[Callable[[], None] | None]) -> None:
+    """Dispatches the commands. `main_calls` passes calls to the main thread, and None ends it."""
     contexts: dict[str, Context] = {}
 
-    def read() -> None:
-        for line in sys.stdin:
-            command = Command(line.rstrip("\n"))
-            context = contexts.setdefault(command.run_id, Context(command.run_id))
-            if word := command.unknown_option():
-                context.report(command.op, f"unknown option {word}")
-            elif command.verb == "end":
+    for line in sys.stdin:
+        command = Command(line.rstrip("\n"))
+        if command.run_id not in contexts:
+            contexts[command.run_id] = Context(command.run_id)
+        context = contexts[command.run_id]
+        unknown = command.unknown_option()
+
+        if unknown:
+            context.report(command.op, f"unknown option {unknown}")
+        elif command.verb == "end":
+            del contexts[command.run_id]
+            context.detach_locks()
+            if context.client is not None:
                 # Close the client so that it stops reconnecting.
-                finished = contexts.pop(command.run_id)
-                finished.end()
-                if finished.client is not None:
-                    threading.Thread(target=finished.client.close, daemon=True).start()
-            elif command.verb == "exit":
-                main_queue.put(None)
-                return
-            elif command.verb == "cancel":
-                # If the call has finished, the signal could interrupt the next one.
-                if command.op not in context.completed:
-                    os.kill(os.getpid(), signal.SIGINT)
-            elif command.verb == "open":
-                sync_call(context, command)
-            elif "cancellable" in command.arguments:
-                main_queue.put((context, command))
-            elif not context.execute_immediate(command):
-                threading.Thread(target=sync_call, args=(context, command), daemon=True).start()
+                threading.Thread(target=context.client.close, daemon=True).start()
+        elif command.verb == "exit":
+            main_calls.put(None)
+            return
+        elif command.verb == "cancel":
+            # If the call has finished, the signal could interrupt the next one.
+            if command.op not in context.completed:
+                os.kill(os.getpid(), signal.SIGINT)
+        elif command.verb == "open":
+            # The next command needs the client.
+            sync_call(context, command)
+        elif "cancellable" in command.arguments:
+            main_calls.put(partial(sync_call, context, command))
+        elif command.verb in IMMEDIATE_VERBS:
+            context.execute_immediate(command)
+        else:
+            threading.Thread(target=sync_call, args=(context, command), daemon=True).start()
 
-        # Exit without waiting for blocked calls.
-        os._exit(0)
+    # The input has ended. Exit without waiting for blocked calls.
+    os._exit(0)
 
-    threading.Thread(target=read, daemon=True).start()
+
+def run_sync() -> None:
+    """Runs each call on a thread. Cancellable calls use the main thread, which handles SIGINT."""
+    main_calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
+    threading.Thread(target=read_sync_commands, args=(main_calls,), daemon=True).start()
+
     while True:
         try:
-            job = main_queue.get()
-            if job is None:
+            call = main_calls.get()
+            if call is None:
                 break
-            sync_call(*job)
+            call()
         except KeyboardInterrupt:
             # The call finished before the signal arrived.
             continue
@@ -378,13 +421,10 @@ async def async_call(context: Context, command: Command) -> None:
     try:
         match command.verb:
             case "open":
-                if key := command.option("log"):
-                    LOG_RUNS[key] = command.run_id
-                servers = (command.option("url_prefix") or "") + (command.option("servers") or "")
-                context.client = fairlock.AsyncClient(servers, **command.client_options())
-                context.report(op, "open")
+                context.open(command, fairlock.AsyncClient)
             case "acquire" | "try" | "acquire_all" | "attach" | "campaign" | "enter_scope":
-                context.granted(op, await context.acquire(command, "__aenter__"))
+                lock = await context.acquire(command, "__aenter__")
+                context.granted(op, lock)
             case "locked":
                 locked = await context.client.locked(command.key)
                 context.report(op, f"locked {format_bool(locked)}")
@@ -397,9 +437,6 @@ async def async_call(context: Context, command: Command) -> None:
             case "observe":
                 async for leader in context.client.election(command.key).observe():
                     context.report(op, format_leader(leader))
-            case "exit_scope" if command.arguments[0] in context.scopes:
-                await context.scopes.pop(command.arguments[0]).__aexit__(None, None, None)
-                context.report(op, "exited")
             case "release":
                 released = await context.lock(command).release()
                 context.report(op, f"released {format_bool(released)}")
@@ -409,12 +446,18 @@ async def async_call(context: Context, command: Command) -> None:
             case "renew":
                 await context.lock(command).renew(command.seconds("lease"))
                 context.report(op, "renewed")
+            case "exit_scope" if command.arguments[0] in context.scopes:
+                scope = context.scopes.pop(command.arguments[0])
+                await scope.__aexit__(None, None, None)
+                context.report(op, "exited")
             case "exit_scope":
-                async with context.locks.pop(command.arguments[0]):
+                lock = context.locks.pop(command.arguments[0])
+                async with lock:
                     pass
                 context.report(op, "exited")
             case "fail_scope":
-                async with context.locks.pop(command.arguments[0]):
+                lock = context.locks.pop(command.arguments[0])
+                async with lock:
                     raise ScopeError
             case "close":
                 await context.client.close()
@@ -428,46 +471,56 @@ async def async_call(context: Context, command: Command) -> None:
 async def run_asyncio() -> None:
     """Runs each call as a task on one event loop."""
     loop = asyncio.get_running_loop()
-    lines: asyncio.Queue[str | None] = asyncio.Queue()
+    # None marks the end of the input.
+    commands: asyncio.Queue[Command | None] = asyncio.Queue()
 
     def read() -> None:
         for line in sys.stdin:
-            loop.call_soon_threadsafe(lines.put_nowait, line.rstrip("\n"))
+            command = Command(line.rstrip("\n"))
+            loop.call_soon_threadsafe(commands.put_nowait, command)
             # A thread that is reading stdin would abort the interpreter's shutdown.
-            if Command(line.rstrip("\n")).verb == "exit":
+            if command.verb == "exit":
                 return
-        loop.call_soon_threadsafe(lines.put_nowait, None)
+        loop.call_soon_threadsafe(commands.put_nowait, None)
 
     threading.Thread(target=read, daemon=True).start()
     contexts: dict[str, Context] = {}
 
-    while (line := await lines.get()) is not None:
-        command = Command(line)
-        context = contexts.setdefault(command.run_id, Context(command.run_id))
-        if word := command.unknown_option():
-            context.report(command.op, f"unknown option {word}")
+    while True:
+        command = await commands.get()
+        if command is None:
+            return
+
+        if command.run_id not in contexts:
+            contexts[command.run_id] = Context(command.run_id)
+        context = contexts[command.run_id]
+        unknown = command.unknown_option()
+
+        if unknown:
+            context.report(command.op, f"unknown option {unknown}")
         elif command.verb == "end":
-            finished = contexts.pop(command.run_id)
             # The run is over: discard further results and cancel the remaining tasks.
-            finished.report = lambda op, text: None  # type: ignore[method-assign]
+            finished = contexts.pop(command.run_id)
+            finished.muted = True
             for task in finished.tasks.values():
                 task.cancel()
-            finished.end()
+            finished.detach_locks()
             if finished.client is not None:
                 # Close the client so that it stops reconnecting.
                 finished.tasks["end"] = loop.create_task(finished.client.close())
         elif command.verb == "exit":
             # asyncio.run() cancels the remaining tasks, which is not a result.
-            context.report = lambda op, text: None  # type: ignore[method-assign]
+            context.muted = True
             return
         elif command.verb == "cancel":
             context.tasks[command.op].cancel()
-        elif not context.execute_immediate(command):
-            call: Coroutine[Any, Any, None] = async_call(context, command)
-            context.tasks[command.op] = loop.create_task(call)
+        elif command.verb in IMMEDIATE_VERBS:
+            context.execute_immediate(command)
+        else:
+            context.tasks[command.op] = loop.create_task(async_call(context, command))
 
 
-report("ready")
+print_line("ready")
 if sys.argv[1:] == ["sync"]:
     run_sync()
 elif sys.argv[1:] == ["asyncio"]:
