@@ -15,11 +15,38 @@ pub(crate) fn list(scenarios: &[Scenario]) {
 
 /// Prints the failure that a rerun is about to replace.
 pub(crate) fn rerun(run: &Run<'_>) {
-    if let Some(failure) = run.outcome.as_ref().and_then(|one| one.failure.as_ref()) {
+    if let Some(failure) = run.failure() {
         println!(
             "rerunning {} in {} after a delay: {}",
             run.scenario.name, run.language, failure.reason
         );
+    }
+}
+
+/// How a finished run is counted.
+enum Verdict<'a> {
+    Passed,
+    Failed(&'a Failure),
+    /// Every step passed, but the trace differs from that of another language.
+    Differs(Reference<'a>),
+}
+
+/// The first run of a scenario that passed, whose trace the other languages must match.
+#[derive(Clone, Copy)]
+struct Reference<'a> {
+    language: &'a str,
+    trace: &'a [String],
+}
+
+struct JudgedRun<'a> {
+    language: &'a str,
+    outcome: &'a Outcome,
+    verdict: Verdict<'a>,
+}
+
+impl JudgedRun<'_> {
+    fn has_passed(&self) -> bool {
+        matches!(self.verdict, Verdict::Passed)
     }
 }
 
@@ -31,72 +58,81 @@ pub(crate) fn all(
     verbose: bool,
     elapsed: Duration,
 ) -> bool {
-    let mut passed = 0;
-    let mut failed = 0;
+    let mut judged = Vec::new();
     for scenario in scenarios {
-        // The first language that passed, and its trace, which all others must match.
-        let mut reference: Option<(&str, &[String])> = None;
-        for run in runs
-            .iter()
-            .filter(|run| std::ptr::eq(run.scenario, scenario))
-        {
-            let Some(outcome) = &run.outcome else {
-                continue;
-            };
-            match &outcome.failure {
-                Some(failure) => {
-                    failed += 1;
-                    print_failure(scenario, run.language, outcome, failure);
-                }
-                None if reference.is_some_and(|(_, trace)| trace != outcome.trace) => {
-                    failed += 1;
-                    let (other, trace) = reference.unwrap_or_default();
-                    println!("\n✗ {}: {other} and {} differ", scenario.name, run.language);
-                    print_diff(trace, &outcome.trace);
-                }
-                None => {
-                    passed += 1;
-                    reference = reference.or(Some((run.language, &outcome.trace)));
-                    if verbose {
-                        println!(
-                            "\n✓ {} ({}) in {}",
-                            scenario.name, scenario.covers, run.language
-                        );
-                        print_log(outcome);
-                    }
-                }
-            }
+        for run in judge(scenario, runs) {
+            print_run(scenario, &run, verbose);
+            judged.push(run);
         }
     }
 
     println!();
     for language in languages {
-        let language_runs = runs.iter().filter(|run| run.language == *language);
-        let passing = language_runs.clone().filter(|run| has_passed(run)).count();
-        println!("{language:<16} {passing} of {}", language_runs.count());
+        let language_runs = judged.iter().filter(|run| run.language == *language);
+        let passed = language_runs.clone().filter(|run| run.has_passed()).count();
+        println!("{language:<16} {passed} of {}", language_runs.count());
     }
 
+    let reruns: usize = runs.iter().map(|run| run.reruns).sum();
+    let passed = judged.iter().filter(|run| run.has_passed()).count();
+    let failed = judged.len() - passed;
     println!(
         "{} scenarios, {} languages, {:.1} s",
         scenarios.len(),
         languages.len(),
         elapsed.as_secs_f64()
     );
-    println!(
-        "reruns: {}",
-        runs.iter().map(|run| run.reruns).sum::<usize>()
-    );
+    println!("reruns: {reruns}");
     println!("conformance: {passed} passed, {failed} failed");
 
     failed == 0 && passed > 0
 }
 
-fn has_passed(run: &Run<'_>) -> bool {
-    run.outcome
-        .as_ref()
-        .is_some_and(|outcome| outcome.failure.is_none())
+/// Returns the runs of `scenario` with their verdicts.
+fn judge<'a>(scenario: &Scenario, runs: &'a [Run<'_>]) -> Vec<JudgedRun<'a>> {
+    let mut judged = Vec::new();
+    let mut reference: Option<Reference<'a>> = None;
+    for run in runs.iter().filter(|run| run.scenario.name == scenario.name) {
+        let language = run.language;
+        let outcome = run.outcome.as_ref().expect("every run was executed");
+        let verdict = match (&outcome.failure, reference) {
+            (Some(failure), _) => Verdict::Failed(failure),
+            (None, Some(other)) if other.trace != outcome.trace => Verdict::Differs(other),
+            (None, _) => Verdict::Passed,
+        };
+
+        if reference.is_none() && outcome.failure.is_none() {
+            let trace = &outcome.trace;
+            reference = Some(Reference { language, trace });
+        }
+        judged.push(JudgedRun {
+            language,
+            outcome,
+            verdict,
+        });
+    }
+    judged
 }
 
+/// Prints a run that did not pass. If `verbose` is set, also prints one that did.
+fn print_run(scenario: &Scenario, run: &JudgedRun<'_>, verbose: bool) {
+    let name = &scenario.name;
+    let language = run.language;
+    match run.verdict {
+        Verdict::Failed(failure) => print_failure(scenario, language, run.outcome, failure),
+        Verdict::Differs(other) => {
+            println!("\n✗ {name}: {} and {language} differ", other.language);
+            print_diff(other.trace, &run.outcome.trace);
+        }
+        Verdict::Passed if verbose => {
+            println!("\n✓ {name} ({}) in {language}", scenario.covers);
+            print_log(run.outcome);
+        }
+        Verdict::Passed => {}
+    }
+}
+
+/// Prints the scenario with its failed step marked, and then the log.
 fn print_failure(scenario: &Scenario, language: &str, outcome: &Outcome, failure: &Failure) {
     println!("\n✗ {} ({}) in {language}", scenario.name, scenario.covers);
 
@@ -130,9 +166,8 @@ fn print_diff(one: &[String], other: &[String]) {
         let left = one.get(index);
         let right = other.get(index);
         if left != right {
-            let nothing = "(nothing)".to_owned();
-            println!("  - {}", left.unwrap_or(&nothing));
-            println!("  + {}", right.unwrap_or(&nothing));
+            println!("  - {}", left.map_or("(nothing)", String::as_str));
+            println!("  + {}", right.map_or("(nothing)", String::as_str));
         }
     }
 }
