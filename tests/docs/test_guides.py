@@ -95,6 +95,8 @@ class Cluster:
     def running(self, mode="priority"):
         """Run three nodes with empty data directories. Yield once the cluster is healthy."""
         configuration = self.steps["fairlock.toml"].replace('"raft"', f'"{mode}"')
+        assert f'cluster_mode = "{mode}"' in configuration
+
         with contextlib.ExitStack() as stack:
             for host in HOSTS:
                 path = self.sandbox.home / f"{host}.toml"

@@ -365,7 +365,9 @@ def test_replacing_a_node_keeps_locks(site, mode):
     # A new disk loses it.
     new_disk = ["priority"] if mode == "priority" else ["raft", "raft-add", "raft-return"]
     erase = "ssh root@lock-a 'rm -r /var/lib/fairlock/*'"
-    site.run(steps(page, *new_disk).replace("# Do the work.", erase))
+    script = steps(page, *new_disk).replace("# Do the work.", erase)
+    assert erase in script, "the runbook no longer has the placeholder"
+    site.run(script)
     site.check_recovered(token)
 
     # Another host takes the place of lock-c.
