@@ -39,6 +39,7 @@ def clean_env(extra=None):
 
 
 def run(*command, env=None, timeout=TIMEOUT, **options):
+    """Run a command that may fail, in `clean_env(env)`, and capture its output."""
     return subprocess.run(
         [str(word) for word in command],
         env=clean_env(env),
@@ -109,6 +110,7 @@ class Node:
         return self
 
     def stop(self):
+        """Send SIGTERM, and return the exit code."""
         self.process.send_signal(signal.SIGTERM)
         return self.process.wait(TIMEOUT)
 
@@ -162,8 +164,12 @@ def status_of(url, token=None):
 
 
 def dockerfile():
-    """Return the instructions and environment of the Dockerfile's final stage."""
+    """Return the instructions and environment of the Dockerfile's final stage.
+
+    Each instruction is a pair of its keyword and the rest of its line.
+    """
     text = (PACKAGING / "Dockerfile").read_text()
+    # Remove the comments, and join the continued lines.
     text = re.sub(r"^#.*\n", "", text, flags=re.M).replace("\\\n", " ")
     stage = text[text.rindex("\nFROM ") :].strip().splitlines()
     instructions = [line.split(None, 1) for line in stage if line.strip()]

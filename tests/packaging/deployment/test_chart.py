@@ -48,6 +48,7 @@ def test_chart_is_valid(tmp_path):
     for values in [{"auth": {"existingSecret": "a"}}, EVERYTHING | CUSTOM | RECOVER]:
         (tmp_path / "values.yaml").write_text(yaml.safe_dump(values))
         succeed(require("helm"), "lint", "--strict", CHART, "--values", tmp_path / "values.yaml")
+        # The validator has no schemas for the Prometheus Operator's custom resources.
         built_in += [item for item in render(values).values() if "coreos" not in item["apiVersion"]]
 
     (tmp_path / "all.yaml").write_text("---\n".join(map(yaml.safe_dump, built_in)))
@@ -84,10 +85,12 @@ def test_documented_yaml_is_valid(tmp_path):
     blocks = re.findall(
         r"^```yaml\n(.*?)^```", (ROOT / "docs/kubernetes.md").read_text(), re.M | re.S
     )
+    # One block is a client's manifest, and the others are values for the chart.
     (client,) = [block for block in blocks if block.startswith("apiVersion:")]
     blocks.remove(client)
 
     assert blocks
+    # `render` fails if the chart refuses the values.
     for block in blocks:
         render(yaml.safe_load(block))
 
@@ -120,6 +123,7 @@ def test_selectors_match_only_the_servers_of_their_release():
     job = resources["Job", "fairlock-1-preview"]["spec"]["template"]
 
     policy = resources["NetworkPolicy", "fairlock"]["spec"]
+    # CUSTOM has an empty `adminFrom`, which leaves only the rule for the clients' port.
     (clients,) = policy["ingress"]
     affinity = pod_of(render({}))["spec"]["affinity"]["podAntiAffinity"]
     (apart,) = affinity["requiredDuringSchedulingIgnoredDuringExecution"]
@@ -151,6 +155,7 @@ def test_default_ports_and_limits():
     assert restricted == {ports["fairlock"]: False, ports["admin"]: True}
 
     assert resources["PodDisruptionBudget", "fairlock"]["spec"]["maxUnavailable"] == 1
+    # Throttling would stall every request, and could trigger a failover.
     assert "cpu" not in container_of(resources)["resources"]["limits"]
 
     # The grace period must cover a graceful shutdown, which can take twice `drain_timeout`.
@@ -225,9 +230,10 @@ def test_alert_overrides_change_only_what_they_name():
         ({"settings": {"tls_cert": "x"}}, "use the values under tls"),
         ({"settings": {"peers": "x"}}, "the chart manages it"),
         ({"settings": {"max_memory": "lots"}}, '"lots" is not a size'),
-        # The container's default limit is 1 GiB.
+        # Three times 400 MiB, and four times 300 MiB, exceed the default limit of 1 GiB.
         ({"settings": {"max_memory": "400MiB"}}, "at least 3 times settings.max_memory (400MiB)"),
         (RAFT | {"settings": {"max_memory": "300MiB"}}, "at least 4 times"),
+        # In Kubernetes, the suffix `m` means thousandths.
         ({"resources": {"limits": {"memory": "512m"}}}, '"512m" is not a size'),
         ({"resources": {"limits": {"memory": "64Mi"}}}, "at least 256Mi"),
         ({"podLabels": {"app.kubernetes.io/name": "x"}}, "selects the pods"),
@@ -256,6 +262,7 @@ ALLOWED = None
 @pytest.mark.parametrize(
     ("before", "ready", "after", "refusal"),
     [
+        # A rolling update must not stop a second pod.
         ({}, ALL_READY, IMAGE, ALLOWED),
         (
             {},

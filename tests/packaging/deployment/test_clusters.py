@@ -1,4 +1,4 @@
-"""Validate the Compose files, and run their nodes as local processes."""
+"""Test how a cluster forms: from the Compose files, and while a peer is unresponsive."""
 
 import re
 import socket

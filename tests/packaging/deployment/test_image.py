@@ -86,6 +86,7 @@ def test_build_context_has_the_sources_but_no_secrets(tmp_path):
     ]:
         assert not in_context(excluded, rules), excluded
 
+    # Copy the files that Docker would send.
     files = succeed(
         "git", "-C", ROOT, "ls-files", "--cached", "--others", "--exclude-standard"
     ).splitlines()
@@ -142,12 +143,14 @@ def test_failed_journal_fails_status_but_no_healthcheck(tmp_path, start, journal
 
     # Limit the server's files to 10 bytes, so that its next write to the journal fails.
     resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (10, 10))
+    # The result is ignored, because only `batch` makes the node reject the grant.
     run(BINARY, "acquire", "--no-wait", "after", env=env)
 
     status = run(BINARY, "status", env=env)
     assert status.returncode == 1
     assert "journal writes are failing" in status.stderr
 
+    # The image's health check still passes, and Compose uses the same one.
     succeed(BINARY, *health_check()[1:], env=env)
     for service in yaml.safe_load((PACKAGING / "compose.yaml").read_text())["services"].values():
         assert service["healthcheck"]["test"] == ["CMD", *health_check()]
@@ -233,11 +236,13 @@ def test_documented_container_keeps_locks_across_a_restart(image, start):
     node = start([], env, program=inside(image, *command)).wait_until_listening()
     succeed(*inside(image, *health_check()), env=env)
 
+    # A client needs the secret to take a lock.
     without_secret = run(BINARY, "acquire", "--servers", address, "k")
     assert without_secret.returncode == EXIT_REFUSED, without_secret.stderr
     assert "auth" in without_secret.stderr
     token = succeed(BINARY, "acquire", "--lease", "1h", "k", env=client_env).strip()
 
+    # The release succeeds only if the restarted server still has the lock.
     assert node.stop() == 0
     start([], env, program=inside(image, *command)).wait_until_listening()
     succeed(BINARY, "release", "k", token, env=client_env)

@@ -79,6 +79,7 @@ def test_man_pages_cover_all_options(installed):
         missing = options - set(re.findall(r"--[\w-]+", page))
         assert not missing, f"{name}: {missing}"
 
+    # A formatted page shows an option together with its environment variable.
     text = succeed(
         require("man"),
         "--local-file",
@@ -99,7 +100,8 @@ def test_man_pages_lint(installed):
         *sorted((installed / "usr/share/man/man1").iterdir()),
     )
 
-    # The pages have no date, to keep builds reproducible.
+    # The pages have no date, to keep builds reproducible. A redundant paragraph macro in the
+    # generated pages is harmless too, because mandoc skips it.
     wrong = [
         line
         for line in (done.stdout + done.stderr).splitlines()
@@ -109,6 +111,7 @@ def test_man_pages_lint(installed):
 
 
 def complete_in_bash(installed, line):
+    """Call the registered completion function with the variables that bash would set."""
     script = f"""
         source {installed}/usr/share/bash-completion/completions/fairlock
         COMP_LINE={line!r} COMP_POINT=${{#COMP_LINE}}
@@ -162,6 +165,7 @@ def test_completions(installed, complete):
 
 
 def test_custom_prefix_prints_systemd_hint(tmp_path):
+    """systemd finds the unit by itself only under /usr and /usr/local."""
     env = {"DESTDIR": str(tmp_path), "BINARY": str(BINARY)}
     output = succeed(PACKAGING / "install.sh", "/opt/fairlock", env=env)
     assert "systemctl link /opt/fairlock/lib/systemd/system/fairlock.service" in output

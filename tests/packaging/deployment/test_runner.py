@@ -79,7 +79,7 @@ def test_failure_without_a_report_shows_the_end_of_the_log(tmp_path, monkeypatch
 
 
 def test_repeated_suite_does_not_hide_a_failure(tmp_path, monkeypatch):
-    # The directory can be created only once, so only the first run fails.
+    # `mkdir` succeeds only once, so its negation fails only the first run.
     fails_once = f'{PASSES}; ! mkdir "$LOGS/first"'
     assert run_stubs(tmp_path, monkeypatch, "style style", style=fails_once).returncode == 1
 
@@ -87,6 +87,8 @@ def test_repeated_suite_does_not_hide_a_failure(tmp_path, monkeypatch):
 def test_skip_does_not_excuse_another_empty_suite(tmp_path, monkeypatch):
     skips = 'echo reason >>"$FAIRLOCK_SKIPPED"'
     result = run_stubs(tmp_path, monkeypatch, "go style", go=skips, style="true")
+
+    # The summary lists each reason after the number of tests that it skipped.
     assert "1 reason\n" in result.stdout
     assert "broken: style\n" in result.stdout
 

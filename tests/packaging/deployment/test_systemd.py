@@ -45,6 +45,7 @@ def test_unit_verifies(installed):
     )
     assert (done.returncode, done.stdout + done.stderr) == (0, "")
 
+    # The check above means something only if systemd-analyze reports a mistake.
     broken = installed.parent / "broken.service"
     broken.write_text(installed.read_text().replace("RestartSec=3", "RestartSec=soon"))
     done = run("systemd-analyze", "verify", "--man=no", broken)
@@ -53,7 +54,7 @@ def test_unit_verifies(installed):
 
 def test_security_score(installed):
     require("systemd-analyze")
-    # The threshold is in tenths: an exposure score of at most 1.2.
+    # An empirical limit that catches a weakened sandbox. It is in tenths: a score of at most 1.2.
     succeed(
         "systemd-analyze", "security", "--offline=true", "--threshold=12", "--no-pager", installed
     )
@@ -201,6 +202,8 @@ def test_syscall_filter_allows_server(tmp_path, start):
     succeed(BINARY, "run", "k", "--", "true", env=client)
     succeed(BINARY, "bench", "--workload", "pipelined", "--seconds", "0.2", env=client)
 
+    # `node` is strace itself. Each line of the trace starts with a PID, and the first is the
+    # server's.
     pid = int(trace.read_text().split()[0])
     os.kill(pid, signal.SIGHUP)
     succeed(BINARY, "acquire", "k", env=client)

@@ -33,6 +33,7 @@ def run(program, *arguments, code=0, timeout=2400, **options):
 
 
 def build(directory, *arguments):
+    """Run packaging/build, and return `directory`, which then has the artifacts."""
     # An optimized build of every artifact can take an hour on a busy machine.
     run("bash", ROOT / "packaging/build", "--out", directory, *arguments, timeout=None)
     return directory
@@ -70,6 +71,7 @@ def check_pip_install(*arguments, interpreter=sys.executable):
 
 
 def npm_install(*packages):
+    """Install local packages into a new project in the current directory. Return npm's output."""
     Path("package.json").write_text("{}")
     return run("npm", "install", "--offline", "--no-audit", "--no-fund", *packages)
 
@@ -80,7 +82,9 @@ def pytest_configure(config):
 
 @pytest.fixture(autouse=True)
 def empty_directory(tmp_path, monkeypatch):
+    """Run each test in its own directory, without the caller's settings for fairlock."""
     monkeypatch.chdir(tmp_path)
     for name in list(os.environ):
+        # FAIRLOCK_PROFILE is a setting of packaging/build.
         if name.startswith("FAIRLOCK_") and name != "FAIRLOCK_PROFILE":
             monkeypatch.delenv(name)
