@@ -15,7 +15,7 @@ pub(crate) const WORKERS: u64 = 2;
 const KEYS: u64 = 3;
 /// How often the oldest key is replaced, which keeps each key's history short enough to search.
 const KEY_INTERVAL: Timestamp = 15 * SECOND;
-/// Outlasts the use of a key, because the model has no time.
+/// Outlasts the use of a key, because Porcupine's model does not let leases expire.
 const LEASE: Duration = Duration::from_secs(3600);
 
 /// A completed call, as `tests/linearizability/main.go` reads it.
@@ -46,11 +46,17 @@ enum Method {
 #[derive(Clone, Copy, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "kind", content = "token")]
 enum CallResult {
+    /// The call acquired the key with this token.
     Granted(u64),
+    /// This token held the key.
     HeldBy(u64),
+    /// Nobody held the key.
     Free,
+    /// The call's token did not hold the key.
     Stale,
+    /// The call's token no longer holds the key, but may have held it when the call began.
     Gone,
+    /// The call may or may not have taken effect.
     Failed,
 }
 

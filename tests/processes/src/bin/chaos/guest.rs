@@ -1,7 +1,9 @@
 //! A client in another language, controlled through its conformance driver.
 //!
-//! The times in the history are taken on this side of the pipe. They include each call and leave
-//! out the ends of each hold, so the checker cannot blame the guest for the delay.
+//! The times in the history are taken on this side of the pipe. The pipe's delay therefore makes
+//! calls look longer and holds look shorter, so it cannot make two holds appear to overlap.
+//!
+//! `tests/conformance/README.md` describes the driver's commands and results.
 
 use crate::workload::{Held, SHORT_LEASE};
 use fairlock_processes::history::{Attempt, Mode, Outcome, Release, now};

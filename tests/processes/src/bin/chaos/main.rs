@@ -18,7 +18,8 @@ use std::collections::BTreeMap;
 use std::process::exit;
 use std::time::{Duration, Instant};
 
-/// How long a run may exceed its duration.
+/// How long a run may exceed its duration before it counts as hung. This is a margin for the
+/// startup, the last round and the final checks.
 const OVERRUN: Duration = Duration::from_secs(240);
 
 /// Run a cluster under random faults and check the history of its clients
@@ -118,6 +119,7 @@ fn main() {
     let result = nemesis.run(&options.first, Instant::now() + options.duration);
     let mut windows = nemesis.windows();
     if options.is_strict() {
+        // Faults may interrupt the service, but they excuse no other anomaly.
         windows.retain(|window| window.effect == Effect::Outage);
     }
 

@@ -20,8 +20,10 @@ use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
-/// How long each step of a recovery may take.
+/// How long each step of a recovery may take. This is a margin for loaded machines: the
+/// specification allows 10 s (Clustering 20).
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a node may take to accept a connection or to reply before it counts as unavailable.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -64,6 +66,8 @@ impl Fault {
         self.changes_members() || self == Fault::ClosedPort
     }
 
+    /// Returns whether injecting this fault includes waiting for the cluster to serve again, or to
+    /// change its members. An earlier fault could prevent both.
     fn needs_healthy_cluster(self) -> bool {
         self.changes_members() || matches!(self, Fault::Survivor | Fault::ClosedPort)
     }
@@ -84,14 +88,19 @@ enum Target {
     Random,
 }
 
-/// The system under test. The network's first hosts are the nodes, and the rest are the clients.
+/// Runs the cluster and its clients, and injects the faults.
+///
+/// The network's first `size` hosts are the nodes, and the rest are the client processes.
 pub(crate) struct Nemesis {
     clients: Clients,
     cluster: Cluster,
     network: Network,
     mode: ClusterMode,
+    /// The number of nodes.
     size: usize,
+    /// The number of clients in other languages.
     guests: usize,
+    /// The faults from which the random rounds choose.
     faults: Vec<Fault>,
     rng: Rng,
     paused: BTreeSet<usize>,
@@ -100,6 +109,7 @@ pub(crate) struct Nemesis {
     round: Round,
     /// Locks that are held until the end of the round. See [`Nemesis::acquire_canaries`].
     canaries: Vec<Attempt>,
+    /// How often each fault has been injected.
     injected: BTreeMap<Fault, usize>,
     windows: Vec<FaultWindow>,
     stalls: Arc<Mutex<Vec<(Timestamp, Timestamp)>>>,
@@ -117,7 +127,7 @@ impl Nemesis {
         assert!(!faults.is_empty(), "{:?} need Raft mode", options.faults);
 
         let network = Network::create(size + CLIENTS).expect("create the network");
-        // `Cluster` would shorten the default timeout.
+        // 30 s is the server's default, which `Cluster` would otherwise shorten.
         let mut arguments = vec!["--insecure", "--discovery-timeout=30"];
         if is_raft {
             arguments.push("--cluster-mode=raft");
@@ -384,6 +394,7 @@ impl Nemesis {
         Ok(())
     }
 
+    /// Drops the packets from some hosts to others, and records which clients that cuts off.
     fn block(&mut self, from: &[usize], to: &[usize]) {
         self.log(&format!("block hosts {from:?} to {to:?}"));
         self.network.block_all(from, to);
@@ -516,6 +527,7 @@ impl Nemesis {
                 || field(active, "voters") == self.size.to_string())
     }
 
+    /// Waits until every worker with short holds has completed a new round.
     fn wait_for_progress(&self) -> Result<(), String> {
         let since = now();
         retry(|| self.clients.check_progress(since))?;
@@ -537,6 +549,7 @@ impl Nemesis {
         }
     }
 
+    /// Releases the canaries and adds them to the history, in which a stale release is a loss.
     fn release_canaries(&mut self) {
         let client = Client::new(self.cluster.servers()).expect("valid addresses");
         for mut attempt in self.canaries.drain(..) {

@@ -6,9 +6,11 @@ use fairlock_processes::history::{Effect, FaultWindow, RECOVERY, SECOND, Timesta
 /// The most that a connected standby is assumed to lag, in nanoseconds.
 pub(crate) const REPLICATION_LAG: u64 = SECOND / 2;
 
-/// A client's loss of contact with a node. `None` stands for all of them.
+/// A client's loss of contact with a node.
 struct Cut {
+    /// The client's ID, or `None` for all clients.
     client: Option<u64>,
+    /// The node's index, or `None` for all nodes.
     node: Option<usize>,
     /// When the injection of its fault began.
     from: Timestamp,
@@ -20,12 +22,14 @@ struct Cut {
 #[derive(Default)]
 pub(crate) struct Round {
     faults: Vec<Fault>,
-    /// Whether a single fault meets an active node 0, which no preemption or merge can replace.
+    /// Whether the round has a single fault, and began with node 0 as the only active node. That
+    /// node has the highest priority, so no preemption or merge can replace it.
     has_stable_active: bool,
     start: Timestamp,
     /// When the injection of the latest fault, or the repair, began.
     step: Timestamp,
     cuts: Vec<Cut>,
+    /// Whether a node was killed or paused.
     has_crash: bool,
 }
 
@@ -41,10 +45,12 @@ impl Round {
         }
     }
 
+    /// Marks the start of the next fault's injection, or of the repair.
     pub(crate) fn next_step(&mut self) {
         self.step = now();
     }
 
+    /// Records that the current step has cut a client off from a node. `None` stands for all.
     pub(crate) fn cut(&mut self, client: Option<u64>, node: Option<usize>) {
         self.cuts.push(Cut {
             client,

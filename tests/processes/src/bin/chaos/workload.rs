@@ -26,11 +26,17 @@ const PERMITS: [(u32, u32); 5] = [(1, 2), (2, 2), (1, 3), (1, 3), (2, 3)];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Workload {
+    /// Increments the fenced counter under an exclusive lock.
     Counter,
+    /// Holds one key in shared or exclusive mode.
     ReadWrite,
+    /// Holds permits of one semaphore.
     Semaphore,
+    /// Acquires two keys as a set, naming them in either order.
     Set,
+    /// See [`Worker::queue`].
     Queue,
+    /// See [`Worker::long_hold`].
     LongHold,
 }
 
@@ -134,9 +140,11 @@ fn is_running() -> bool {
 
 struct Worker {
     client: Client,
-    /// Replaces `client`.
+    /// If set, the worker acquires its locks through this guest instead of `client`.
     guest: Option<Arc<Guest>>,
+    /// The ID of the client or guest in the history.
     id: u64,
+    /// The worker's position among those of its client or guest.
     index: usize,
     rng: Rng,
 }
@@ -309,8 +317,10 @@ impl Worker {
 
 /// A lock of this process or of a guest.
 pub(crate) trait Held {
+    /// Returns each key with its token.
     fn tokens(&self) -> Vec<(String, u64)>;
     fn lease(&self) -> Duration;
+    /// Returns a lower bound on the rest of the lease, or zero if the lock is not held.
     fn remaining(&self) -> Duration;
     /// Releases the lock, and records the result.
     fn release(&self, attempt: &mut Attempt);
@@ -321,6 +331,7 @@ pub(crate) trait Held {
     }
 }
 
+// The calls on `self` resolve to the inherent methods of `Lock`, so they do not recurse.
 impl Held for Lock {
     fn tokens(&self) -> Vec<(String, u64)> {
         let text = |key| String::from_utf8_lossy(key).into_owned();
