@@ -272,7 +272,7 @@ fn earlier_pause_does_not_hide_a_split_brain() {
 
     // Node 1 pauses and resumes serving before the partition begins.
     pair.nodes[1].pause(LONG_PAUSE);
-    pair.run(FAILURE_TIMEOUT);
+    pair.run(FAILURE_TIMEOUT / 2);
 
     pair.isolate(0);
     pair.run(2 * FAILURE_TIMEOUT);
