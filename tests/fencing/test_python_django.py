@@ -35,7 +35,7 @@ from python_support import (
 
 @pytest.fixture
 def alias(db):
-    """Add the database to Django's settings, with ATOMIC_REQUESTS."""
+    """Add the database to Django's settings, with ATOMIC_REQUESTS, and return its alias."""
     if not settings.configured:
         settings.configure(ALLOWED_HOSTS=["*"], SECRET_KEY="test")
         django.setup()
@@ -46,6 +46,8 @@ def alias(db):
         url = sa.make_url(db.url)
         database = {"ENGINE": f"django.db.backends.{db.dialect}", "NAME": url.database}
         database |= {"HOST": url.host, "PORT": url.port, "USER": url.username}
+
+    # `configure_settings` fills in the defaults, but insists on a database named "default".
     configured = connections.configure_settings({"default": database | {"ATOMIC_REQUESTS": True}})
     connections.settings[db.dialect] = configured["default"]
     yield db.dialect
@@ -56,6 +58,7 @@ def alias(db):
 
 
 def post(view):
+    """Send a request to a view through Django's handler, which applies ATOMIC_REQUESTS."""
     with override_settings(ROOT_URLCONF=(path("", view),)):
         return Client().post("/")
 
@@ -83,20 +86,25 @@ def test_atomic_requests_is_refused_and_warned_about(
         with client.lock(NAMESPACE + key) as lock:
             with fairlock.django.fenced(alias, lock) if fenced else transaction.atomic(alias):
                 deposit(connections[alias])
+
+        # With ATOMIC_REQUESTS, the deposit is still uncommitted here.
         successor.lock(key)
         loads.append(successor.load())
         return HttpResponse()
 
+    # The helper refuses the request's transaction, and its message names the remedy.
     if fenced:
         with pytest.raises(ValueError, match="non_atomic_requests"):
             post(view)
         view = transaction.non_atomic_requests(alias)(view)
+
     post(view)
     successor.save(*loads)
     successor.release()
 
     assert db.totals() == {"deposits": 2, "lost": 0 if fenced else 1}
 
+    # In both cases, exactly one request released the lock inside its transaction.
     [warning] = warned
     assert key in str(warning.message)
     assert "non_atomic_requests" in str(warning.message)
@@ -106,6 +114,7 @@ def test_atomic_requests_is_refused_and_warned_about(
 @pytest.mark.dialects("sqlite")
 @pytest.mark.parametrize("form", ["scope", "decorator", "with", "release"])
 def test_release_inside_atomic_warns_once(alias, client, key, warned, form):
+    # The second round uses the lock at the same place, and must not warn again.
     for _ in range(2):
         with transaction.atomic(alias):
             if form == "decorator":
@@ -123,6 +132,8 @@ def test_release_inside_atomic_warns_once(alias, client, key, warned, form):
 
 @pytest.mark.dialects("sqlite")
 def test_each_place_inside_atomic_warns(alias, client, key, warned):
+    """A place is a line of the application, even if `contextlib` or a decorator enters the lock."""
+
     @client.lock(key)
     @transaction.atomic(alias)
     def refresh():
@@ -133,7 +144,7 @@ def test_each_place_inside_atomic_warns(alias, client, key, warned):
     def withdraw():
         pass
 
-    # Django also calls all views from one line.
+    # Like Django, call all views from one line. Calling each twice must add no warning.
     for view in [refresh, withdraw] * 2:
         with transaction.atomic(alias), contextlib.ExitStack() as stack:
             view()
@@ -157,10 +168,14 @@ def test_warnings_of_generated_code_are_limited(alias, client, key, warned):
 @pytest.mark.dialects("sqlite")
 def test_correct_use_of_atomic_does_not_warn(alias, client, key, warned):
     with client.lock(key):
+        # Looking for an open transaction has not created a connection.
         assert not connections.all(initialized_only=True)
+
+        # A reentrant lock ends with its outermost block, which is after the commit.
         with transaction.atomic(alias), client.lock(key, reentrant=True):
             pass
 
+    # A permit protects no data, and an `on_commit` callback releases after the commit.
     with transaction.atomic(alias), client.semaphore(f"{key}:permits", 2):
         transaction.on_commit(client.acquire(key).release, alias)
     assert not warned
@@ -183,6 +198,7 @@ def test_lock_neither_imports_nor_configures_django(server):
 def test_thread_outlives_a_cancelled_async_view(
     db, alias, server, reference, key, background, fenced
 ):
+    """Cancelling a view does not stop its thread, which then writes without the lock."""
     has_read = threading.Event()
     resume = threading.Event()
 
@@ -226,6 +242,7 @@ def test_django_model_declares_the_table(db, alias, lock, without_table):
     with connections[alias].schema_editor() as editor:
         editor.create_model(FairlockFence)
 
+    # The claim must update this row, which works only if the name is the primary key.
     db.sql("INSERT INTO fairlock_fence VALUES (?, 1)", lock.key_bytes)
     with fairlock.django.fenced(alias, lock):
         assert FairlockFence.objects.using(alias).get().token == lock.token
@@ -239,9 +256,11 @@ def test_django_refuses_manual_transactions(alias, lock):
 
 @only_postgresql
 def test_django_reports_a_transaction_that_cannot_commit(db, alias, lock):
+    # Django has marked the transaction for rollback.
     with pytest.raises(transaction.TransactionManagementError), fairlock.django.fenced(alias, lock):
         transaction.set_rollback(True, alias)
 
+    # PostgreSQL has aborted the transaction, and the block has swallowed the error.
     with pytest.raises(django.db.Error, match="aborted"), fairlock.django.fenced(alias, lock):
         with pytest.raises(django.db.IntegrityError):
             query(connections[alias], DUPLICATE)
@@ -249,6 +268,8 @@ def test_django_reports_a_transaction_that_cannot_commit(db, alias, lock):
 
 @pytest.mark.dialects("mysql")
 def test_django_on_commit_callback_leaks_no_limit(db, alias, lock):
+    """The callback's fenced block runs before the first one has returned."""
+
     def callback():
         with fairlock.django.fenced(alias, lock):
             deposit(connections[alias])
@@ -257,6 +278,8 @@ def test_django_on_commit_callback_leaks_no_limit(db, alias, lock):
         transaction.on_commit(callback, alias)
 
     assert db.totals()["deposits"] == 1
+
+    # The connection has the default idle limit, like one that has never been fenced.
     assert query(connections[alias], db.show_limit) == db.sql(db.show_limit)
 
 
@@ -279,6 +302,7 @@ def test_django_allows_the_transaction_of_a_test_case(db, alias, client, key, wa
             assert query(connections[alias], READ) == 1
             assert not warned
 
+            # The test's own `atomic()` still counts.
             with transaction.atomic(alias), client.lock(key):
                 assert warned
 
@@ -289,4 +313,5 @@ def test_django_allows_the_transaction_of_a_test_case(db, alias, client, key, wa
         Case.tearDownClass()
         Case.doClassCleanups()
 
+    # `TestCase` has rolled the deposit back.
     assert db.totals()["deposits"] == 0

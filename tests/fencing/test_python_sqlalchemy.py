@@ -38,11 +38,13 @@ class Account(orm.declarative_base()):
 
 
 def engine_url(db, **drivers):
+    """Return the URL for SQLAlchemy. `drivers` names the driver for each dialect."""
     address = f"/{db.path}" if db.dialect == "sqlite" else db.url.partition("://")[2]
     return f"{db.dialect}+{drivers[db.dialect]}://{address}"
 
 
 def engine_options(autocommit):
+    """With a pool of one connection, a test sees any state that the helper leaves behind."""
     mode = {"isolation_level": "AUTOCOMMIT"} if autocommit else {}
     return {"pool_size": 1, "max_overflow": 0, **mode}
 
@@ -73,6 +75,7 @@ def test_orm_read_before_the_lock(db, session, client, reference, key, fenced):
     reference().deposit(key)
 
     with client.lock(NAMESPACE + key) as lock:
+        # The read has left a transaction open.
         with refused(), fairlock.sqlalchemy.fenced(session, lock):
             pass
         session.commit()  # Keeps the cached object.
@@ -136,12 +139,15 @@ def test_sqlalchemy_owns_the_transaction(db, engine, lock, kind, autocommit):
 @each_mode
 @pytest.mark.parametrize("is_async", [False, True], ids=["blocking", "asyncio"])
 def test_late_commit_is_reported(db, engine, client, autocommit, is_async, caplog, monkeypatch):
+    # Each place is reported once in a process, so forget the reports of earlier cases.
     monkeypatch.setattr("fairlock._late_commit._warned", set())
 
     def work(connection):
+        # A fenced transaction commits before the release.
         with client.lock("fenced") as lock, fairlock.sqlalchemy.fenced(connection, lock):
             connection.execute(sa.text(ENTRY))
 
+        # This transaction commits late, but has written nothing.
         with client.lock("read"):
             for streams in False, not autocommit:  # A server-side cursor needs a transaction.
                 connection.scalar(sa.text(READ), execution_options={"stream_results": streams})
@@ -192,6 +198,7 @@ def test_async_sqlalchemy_owns_the_transaction(db, lock, kind, autocommit):
                 await target.execute(sa.text(ENTRY))
                 assert db.totals()["deposits"] == 0
 
+            # On PostgreSQL, an error aborts the transaction even if the block swallows it.
             if db.dialect == "postgresql":
                 with pytest.raises(sa.exc.DBAPIError, match="aborted"):
                     async with fairlock.sqlalchemy.fenced(target, lock):
@@ -215,6 +222,8 @@ def test_change_between_blocks_is_refused_without_advising_a_commit(session, loc
 
 @pytest.mark.parametrize("db_name", ["mariadb"])
 def test_sqlalchemy_reports_a_commit_although_the_reset_fails(db, engine, session, lock, caplog):
+    """An error after the commit is only logged, or the caller would repeat the write."""
+
     @sa.event.listens_for(engine, "before_cursor_execute")
     def fail_reset(_connection, _cursor, statement, *_):
         if statement == lock.fence_sql("mysql").reset:
@@ -224,6 +233,8 @@ def test_sqlalchemy_reports_a_commit_although_the_reset_fails(db, engine, sessio
         orm_deposit(session)
 
     assert db.totals() == {"deposits": 1, "lost": 0}
+
+    # The pool has discarded the connection that still had the short idle limit.
     assert session.scalar(sa.text(db.show_limit)) == db.sql(db.show_limit)
     assert "after_commit hooks" in caplog.text
 
@@ -232,6 +243,8 @@ def test_sqlalchemy_reports_a_commit_although_the_reset_fails(db, engine, sessio
 def test_sqlalchemy_reports_a_commit_although_the_connection_breaks(db, session, lock, caplog):
     with fairlock.sqlalchemy.fenced(session, lock):
         orm_deposit(session)
+
+        # This listener runs after the helper's, which sends COMMIT, and before SQLAlchemy's commit.
         kill = f"KILL {session.scalar(sa.text('SELECT connection_id()'))}"
         sa.event.listen(session.connection(), "commit", lambda _: db.sql(kill))
 
@@ -242,6 +255,8 @@ def test_sqlalchemy_reports_a_commit_although_the_connection_breaks(db, session,
 @each_mode
 @pytest.mark.parametrize("error", [ConnectionError, sa.exc.IntegrityError])
 def test_sqlalchemy_raises_the_error_of_an_after_commit_hook(db, engine, session, lock, error):
+    """The helper must not take it for a failure of its own cleanup, which it would only log."""
+
     def enqueue(_):
         if error is ConnectionError:
             raise ConnectionError("the task queue is down")
@@ -261,6 +276,7 @@ def test_session_on_a_connection_in_a_transaction_is_refused(engine, lock):
 
 
 def test_session_reports_a_swallowed_flush_error(db, session, lock):
+    """A failed flush rolls the transaction back, so the block must not appear to commit."""
     with ended_early(), fairlock.sqlalchemy.fenced(session, lock):
         session.execute(sa.text(ENTRY))
         session.add(Account(id=1, balance=0))
@@ -278,10 +294,12 @@ def test_session_that_ends_the_transaction_stores_nothing(db, session, lock, end
         orm_deposit(session)
         getattr(session, end)()
 
+    # The connection has its default idle limit again.
     if db.dialect != "sqlite":
         with session.begin():
             assert session.scalar(sa.text(db.show_limit)) == db.sql(db.show_limit)
 
+    # The session is still usable, and has discarded the change to the account.
     with fairlock.sqlalchemy.fenced(session, lock):
         if end != "close":  # Closing detaches the account from the session.
             assert account.balance == 0
@@ -314,6 +332,8 @@ def test_sqlalchemy_does_not_autocommit_after_a_deadlock(db, session, lock, dead
 @pytest.mark.dialects("postgresql", "mysql")
 def test_sqlalchemy_claims_in_autocommit_mode(db, engine, session, lock):
     """Otherwise a holder that pauses before the claim's commit would block its successor."""
+    # SQLAlchemy emits `commit` before it commits, so another connection can see the token at that
+    # point only if the claim has committed by itself.
     visible = []
     sa.event.listen(engine, "commit", lambda _: visible.append(db.fence()))
     with fairlock.sqlalchemy.fenced(session, lock):
@@ -322,6 +342,8 @@ def test_sqlalchemy_claims_in_autocommit_mode(db, engine, session, lock):
 
 @only_postgresql
 def test_sqlalchemy_with_a_statement_from_an_event_listener(db, session, lock):
+    """The statement begins a transaction, so psycopg cannot turn on autocommit for the claim."""
+
     @sa.event.listens_for(session, "after_begin")
     def set_tenant(session, transaction, connection):
         connection.exec_driver_sql("SET LOCAL app.tenant = 'a'")
@@ -341,6 +363,8 @@ def test_sqlalchemy_checks_despite_streamed_results(db, engine, lock):
         db.sql("UPDATE fairlock_fence SET token = token + 1")
         with pytest.raises(fairlock.StaleToken), fairlock.sqlalchemy.fenced(session, lock):
             pass
+
+    # The stale token has lost the lock.
     assert not lock.release()
 
 
@@ -348,6 +372,7 @@ def test_sqlalchemy_checks_despite_streamed_results(db, engine, lock):
 @pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
 def test_grants_leave_no_prepared_statements(db, client, key, driver):
     engine = create_async_engine(engine_url(db, postgresql=driver), **engine_options(False))
+    # The brackets keep this query from matching its own text.
     query = "SELECT count(*) FROM pg_prepared_statements WHERE statement ~ 'fairlock[_]fence'"
 
     async def main():
@@ -356,6 +381,7 @@ def test_grants_leave_no_prepared_statements(db, client, key, driver):
                 for _ in range(8):  # psycopg prepares a statement after five runs.
                     async with fairlock.sqlalchemy.fenced(connection, lock):
                         pass
+
             # asyncpg closes unused statements after it prepares the next one.
             gc.collect()
             await connection.scalar(sa.text("SELECT 1"))
@@ -367,6 +393,8 @@ def test_grants_leave_no_prepared_statements(db, client, key, driver):
 
 
 def test_declared_table_is_the_cores(db, engine):
+    """Alembic would drop the fence table, unless the models declare it as the core creates it."""
+
     def differences():
         options = {"include_name": lambda name, *_: name not in ("account", "ledger")}
         with engine.connect() as connection:
@@ -390,6 +418,7 @@ def test_sqlalchemy_isolation_level_applies(engine, lock):
 @pytest.mark.dialects("sqlite")
 @pytest.mark.parametrize("autocommit", [True])
 def test_sqlite_with_begin_from_an_event_listener(db, engine, session, lock):
+    """The application's listener has already sent BEGIN, so the helper must not send another."""
     sa.event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
     with fairlock.sqlalchemy.fenced(session, lock):
         orm_deposit(session)
@@ -414,6 +443,7 @@ def test_nested_call_on_a_second_connection_is_refused(db, session, client, lock
 
 @only_postgresql
 def test_task_is_nested_only_until_the_block_ends(db, lock):
+    """A task inherits the context of the block that creates it, and can outlive that block."""
     engine = create_async_engine(engine_url(db, postgresql="asyncpg"))
 
     async def write(after=None):

@@ -42,7 +42,9 @@ def test_pause_inside_a_transaction(db, worker, reference, key, fenced):
     worker.begin(fenced)
     balance = worker.read()
 
+    # The rival waits for the lease to expire, and if it is fenced, also for the idle limit.
     reference().deposit(key, fenced)
+
     if fenced:
         # Each driver has its own error for a closed connection. The control shows that these calls
         # succeed on an open one.
@@ -51,6 +53,7 @@ def test_pause_inside_a_transaction(db, worker, reference, key, fenced):
         with pytest.raises(WorkerError):
             worker.commit()
         worker.release()
+
         worker.deposit(key)
     else:
         worker.write(balance)
@@ -76,21 +79,25 @@ def test_recipe_and_helper_fence_each_other(db, worker, workers, key, force_rele
 
 @each(POSTGRESQL)
 def test_grants_leave_no_prepared_statements(db, worker, key):
+    """Each grant has different statements, which would fill a driver's cache."""
     for _ in range(3):
         worker.deposit(key)
 
+    # The brackets keep this query from matching its own text.
     query = "SELECT count(*) FROM pg_prepared_statements WHERE statement ~ 'fairlock[_]fence'"
     assert worker.sql(query) == "0"
 
 
 @each(MYSQL)
 def test_idle_limit_does_not_leak(db, worker, key):
+    """On MySQL, the recipe must restore the limit itself, just as a helper does."""
     test_helpers.test_idle_limit_is_the_lease_and_does_not_leak(db, worker, key)
 
 
 @each([("node-knex", "mysql")])
 def test_idle_limit_lasts_until_the_commit(db, worker, key, commit_gate, background):
     """Otherwise a holder that pauses before its commit would block the key for hours."""
+    # The idle limit of the connection that is running COMMIT.
     query = """
         SELECT variable_value FROM performance_schema.variables_by_thread
         JOIN performance_schema.threads USING (thread_id)
@@ -113,6 +120,7 @@ def test_idle_limit_lasts_until_the_commit(db, worker, key, commit_gate, backgro
 def test_query_that_outlives_a_failed_body_is_rolled_back(db, worker, key):
     worker.lock(key)
     worker.begin()
+    # The worker repeats the statement in the background, until it fails.
     worker.call("repeat INSERT INTO ledger VALUES (1)")
 
     worker.rollback()
@@ -133,6 +141,8 @@ def test_query_behind_a_deadlock_is_rolled_back(db, worker, key):
     worker.release()
 
     assert db.totals()["deposits"] == 0
+
+    # The recipe has turned autocommit on again.
     assert worker.call("sql SELECT @@autocommit") == "1"
 
 
@@ -148,6 +158,7 @@ def test_writes_after_the_transaction_has_ended_are_rolled_back(
     balance = worker.read()
     worker.call(f"sql {statement}")
 
+    # The transaction has ended, so nothing holds back a successor any more.
     assert force_release(key)
     reference().deposit(key)
 

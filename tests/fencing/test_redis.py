@@ -63,6 +63,7 @@ def test_read_rejects_earlier_holders(redis, key, earlier, later):
 
 
 def test_doubles_keep_the_order_of_tokens(redis, tokens, key):
+    """Lua's numbers and the scores of a sorted set are doubles."""
     is_lower = "return tonumber(ARGV[1]) < tonumber(ARGV[2])"
     for earlier, later in itertools.pairwise(tokens):
         assert redis.eval(is_lower, 0, earlier, later), (earlier, later)
@@ -73,5 +74,6 @@ def test_doubles_keep_the_order_of_tokens(redis, tokens, key):
 
 @pytest.mark.parametrize("function", ["tostring", "cjson.encode"])
 def test_printing_doubles_makes_tokens_equal(redis, tokens, function):
+    """Both functions print 14 significant digits, too few to tell successive tokens apart."""
     printed = {redis.eval(f"return {function}(tonumber(ARGV[1]))", 0, token) for token in tokens}
     assert len(printed) < len(tokens)

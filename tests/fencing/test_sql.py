@@ -22,6 +22,7 @@ CONFIGURATIONS = [
 each_level = pytest.mark.parametrize(("db_name", "isolation"), CONFIGURATIONS)
 GUIDE = Path("docs/fencing.md").read_text()
 PRUNE = "DELETE FROM fairlock_fence WHERE token < ?"
+# FAIRLOCK_SEED can be a range, of which only the first seed is used.
 SEED = int(os.environ.get("FAIRLOCK_SEED", "0").partition("..")[0])
 
 
@@ -70,12 +71,15 @@ def test_check_fails_without_a_claim(db, reference, key):
     holder.lock(key)
     with pytest.raises(Stale):
         holder.check()
-    # Some ORMs quote the statement in every error.
+
+    # Some ORMs quote the statement in every error, so with this phrase in it, every error would
+    # look like a stale token.
     assert "stale fencing token" not in holder.fence.check
 
 
 @pytest.mark.dialects("mysql")
 def test_check_fails_in_a_permissive_sql_mode(db, reference, key):
+    """Without strict mode, MySQL turns many errors into warnings. The key is never claimed."""
     holder = reference()
     holder.sql("SET SESSION sql_mode = ''")
     holder.lock(key)
@@ -105,7 +109,8 @@ def test_check_fails_outside_a_transaction(db, reference, key):
     holder.lock(key)
     holder.claim_once()
     with pytest.raises(ERRORS, match="inside a transaction"):
-        for _ in range(5):  # PostgreSQL misses a statement that starts on a whole millisecond.
+        # PostgreSQL misses a statement that starts on a whole millisecond, so try several times.
+        for _ in range(5):
             holder.sql(holder.fence.check)
 
 
@@ -123,6 +128,7 @@ def test_largest_set_with_hostile_keys(db, reference, client):
             key: lock.token_for(key) for key in keys
         }
 
+        # The check covers even the last key.
         db.sql("UPDATE fairlock_fence SET token = token + 1 WHERE name = ?", keys[-1])
         with pytest.raises(Stale):
             holder.load()
@@ -137,6 +143,7 @@ def test_other_keys_are_not_blocked(db, reference, key, background):
     holder.lock(key)
     holder.begin()
 
+    # These keys sort on either side of the holder's, where a gap lock would block them.
     for neighbour in f"{key}:after", f"0{key}":
         background(reference().deposit, neighbour).result(timeout=30)
     holder.commit()
@@ -202,7 +209,8 @@ def test_claim_gives_up_behind_a_holder_in_copy(db, reference, key):
     paused.lock(key, lease=1)
     paused.begin()
 
-    # These make the kernel end the connection if the holder's host is gone.
+    # These make the kernel end the connection if the holder's host is gone. Each is a quarter of
+    # the lease, rounded up to seconds.
     assert paused.sql("SHOW tcp_keepalives_idle") == "1"
     assert paused.sql("SHOW tcp_keepalives_interval") == "1"
 
@@ -211,6 +219,7 @@ def test_claim_gives_up_behind_a_holder_in_copy(db, reference, key):
         with pytest.raises(psycopg.errors.LockNotAvailable, match="fairlock_fence"):
             successor.load()
 
+    # The timeout has not leaked, and the claim succeeds once the transaction has ended.
     paused.rollback()
     assert successor.sql("SHOW lock_timeout") == "0"
     successor.save(successor.load())
@@ -240,6 +249,7 @@ def test_pause_during_a_large_result_does_not_block_forever(db, reference, key, 
     paused.lock(key, lease=1)
     paused.begin()
     paused.write(0)
+
     # A gigabyte, which is far more than the buffers of the sockets hold.
     query = b"SELECT repeat('x', 1000000) FROM generate_series(1, 1000)"
     paused.connection.raw.pgconn.send_query(query)
@@ -247,7 +257,7 @@ def test_pause_during_a_large_result_does_not_block_forever(db, reference, key, 
     successor = reference()
     background(successor.deposit, key).result(timeout=30)
     assert db.totals() == {"deposits": 1, "lost": 0}
-    assert successor.sql("SHOW tcp_user_timeout") == "0"
+    assert successor.sql("SHOW tcp_user_timeout") == "0"  # The fence's setting has not leaked.
 
 
 @each_level
@@ -324,7 +334,7 @@ def test_random_interleavings(db, reference, isolation, key, background, fenced)
 
 @pytest.mark.dialects("mysql")
 def test_control_read_before_the_lock_loses_an_update(db, reference, key):
-    """The helpers refuse to run inside such a transaction."""
+    """The first read's snapshot hides later commits. The helpers refuse such a transaction."""
     early = reference()
     early.begin(fenced=False)
     early.read()
@@ -347,6 +357,7 @@ def test_control_disconnect_during_a_slow_commit_loses_an_update(
     slow.begin(fenced=False)
     slow.write(slow.read())
 
+    # The holder releases its lock during its commit, so the successor reads the old balance.
     with commit_gate():
         committed = background(slow.commit)
         slow.release()
@@ -380,6 +391,7 @@ def test_pruning_does_not_readmit_a_holder(db, reference, key, cutoff):
     slow = reference()
     fast = reference()
 
+    # One key is no longer in use. On the other, `fast` overtakes `slow`.
     finished.assume("finished", 1)
     finished.load()
     slow.assume(key, 10)
@@ -402,11 +414,14 @@ def test_pruning_does_not_readmit_a_holder(db, reference, key, cutoff):
 
 def test_emptying_the_table_admits_a_cluster_with_lower_tokens(db, reference, nodes, key):
     reference().deposit(key)
+
+    # The node with lower tokens stands in for the new cluster.
     moved = reference(client=nodes.lower.client)
     moved.lock(key)
     with pytest.raises(Stale):
         moved.load()
 
+    # A grant claims only once, so the holder needs a new one.
     db.sql("DELETE FROM fairlock_fence")
     moved.release()
     moved.lock(key)

@@ -32,13 +32,19 @@ class Worker {
   final URI url;
   HikariDataSource pool;
   TransactionTemplate plain;
+
+  /** The latest transaction that Spring has begun. */
   TransactionStatus transaction;
+
   LockHandle lock;
+
+  /** The reply to `lost`. */
   CompletableFuture<String> lockEnd;
 
   /** The reply to `cancel`, which another thread prints while the commit may be blocked. */
   CompletableFuture<Void> cancellation;
 
+  /** Thrown by a transaction's body for the command `rollback`. */
   static class Rollback extends RuntimeException {}
 
   interface Command {
@@ -51,6 +57,7 @@ class Worker {
     connect(new Properties());
   }
 
+  /** Creates a pool of one connection, with the given properties of HikariCP. */
   void connect(Properties properties) {
     pool = new HikariDataSource();
     new HikariConfig(properties).copyStateTo(pool);
@@ -81,6 +88,7 @@ class Worker {
     }
   }
 
+  /** Runs a command, and returns the line that answers it. */
   static String reply(Command command) {
     try {
       return "ok " + command.run();
@@ -93,6 +101,10 @@ class Worker {
     }
   }
 
+  /**
+   * Runs a command and returns its value. `begin` returns only when its transaction has ended, so
+   * its result answers the command that ended it.
+   */
   String run(String line) throws Exception {
     String[] words = line.split(" ");
     switch (words[0]) {
@@ -174,6 +186,7 @@ class Worker {
     }
   }
 
+  /** Returns the first column of the first row, or the empty string if there is none. */
   static String sql(Connection connection, String line) throws SQLException {
     try (var statement = connection.createStatement()) {
       if (!statement.execute(line.substring("sql ".length()))) {

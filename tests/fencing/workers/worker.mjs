@@ -13,7 +13,15 @@ const require = createRequire(`${directory}/`)
 const poolOptions = { connectionString: process.argv.at(-1), max: 1, idleTimeoutMillis: 0 }
 const isStaleMessage = (error) => error.message.includes('stale fencing token')
 
-/** `fence` resolves to a runner of fenced transactions, and `plain` runs an ordinary one. */
+/**
+ * For each worker, a function that opens its driver or ORM with one connection, and returns:
+ *
+ * - `db`: the pool or the ORM's client.
+ * - `fence(db, lock)`: resolves to a function that runs a body in a fenced transaction.
+ * - `plain(body)`: runs a body in an ordinary transaction.
+ * - `query(db, text)`: resolves to the rows of a statement, on `db` or on the client of a body.
+ * - `isStale(error)`: whether the error reports a stale token.
+ */
 const stacks = {
   node() {
     const pool = new (require('pg').Pool)(poolOptions)
@@ -43,6 +51,7 @@ const stacks = {
     const db = require('drizzle-orm/node-postgres').drizzle(createPool(poolOptions))
     await db.select().from(fairlockFence) // Fails unless the model matches the table.
     const query = async (db, text) => (await db.execute(text)).rows
+    // Drizzle wraps the driver's error.
     const isStale = ({ cause }) => cause !== undefined && isStaleMessage(cause)
     return { db, fence, plain: (body) => db.transaction(body), query, isStale }
   },
@@ -58,6 +67,7 @@ const stacks = {
     })
     const query = async (db, text) => {
       const result = await db.raw(text)
+      // The first element of mysql2's result is the rows, or a summary if there are none.
       return isMysql ? [result[0]].flat() : result.rows
     }
     return { db, fence, plain: (body) => db.transaction(body), query, isStale: isStaleMessage }
@@ -68,6 +78,7 @@ const stack = await stacks[basename(directory)]()
 const client = await Client.connect()
 const rollbackError = new Error('rollback')
 let lock
+/** Resolves to the answer to `lost`. */
 let lockEnd
 /** The runner of fenced transactions, once the lock has needed one. */
 let runFenced
@@ -163,6 +174,7 @@ const commands = {
       if (error !== rollbackError) throw error
     }),
 
+  /** A promise cannot be cancelled, so this only stops waiting for the commit. */
   async cancel() {
     await Promise.race([leave(), sleep(100)])
     await lock.release()

@@ -15,6 +15,7 @@ import (
 	"fairlock.example/fairlock"
 )
 
+// errRollback is the error with which a transaction's function asks for a rollback.
 var errRollback = errors.New("rollback")
 
 var stacks = map[string]func(address string) stack{
@@ -29,6 +30,7 @@ type stack interface {
 	query(statement string) (string, error)
 	// transact calls fn in a fenced transaction, or in an ordinary one if lock is nil.
 	transact(ctx context.Context, lock *fairlock.Lock, fn func(queryFunc) error) error
+	// isStale reports whether err is about a stale token.
 	isStale(err error) bool
 }
 
@@ -39,7 +41,7 @@ type worker struct {
 	stack
 	client fairlock.Client
 	lock   *fairlock.Lock
-	open   *transaction
+	open   *transaction // Nil outside a transaction.
 }
 
 // A transaction is a call of transact whose function waits for a value from leave.
@@ -75,6 +77,7 @@ func (w *worker) acquire(words []string) (token string, err error) {
 	return fmt.Sprint(w.lock.Token()), nil
 }
 
+// release releases the lock. It succeeds even if the lock was lost.
 func (w *worker) release() error {
 	if err := w.lock.Release(context.Background()); !errors.Is(err, fairlock.ErrLockLost) {
 		return err
@@ -117,6 +120,7 @@ func (w *worker) leave(err error) *transaction {
 	return t
 }
 
+// execute runs a command, and returns the value for its answer.
 func (w *worker) execute(command, argument string) (string, error) {
 	switch command {
 	case "lock":

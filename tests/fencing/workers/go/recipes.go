@@ -1,3 +1,5 @@
+// The stacks for the recipes in examples/fencing/go.
+
 package main
 
 import (
@@ -20,6 +22,7 @@ type recipe[Fenced any] struct {
 	fenced Fenced
 }
 
+// claimOnce sets r.fenced to the result of claim, unless lock has already been claimed.
 func (r *recipe[Fenced]) claimOnce(lock *fairlock.Lock, claim func() (Fenced, error)) error {
 	if lock == r.lock {
 		return nil
@@ -32,6 +35,7 @@ func (r *recipe[Fenced]) claimOnce(lock *fairlock.Lock, claim func() (Fenced, er
 	return err
 }
 
+// isStale matches the text, because a recipe passes on the database's own error.
 func (*recipe[Fenced]) isStale(err error) bool {
 	return strings.Contains(err.Error(), "stale fencing token")
 }
@@ -70,6 +74,7 @@ type gormStack struct {
 }
 
 func openGORM(address string) stack {
+	// With PrepareStmt, GORM caches every statement, which the recipe must avoid for the fence's.
 	db := must(gorm.Open(postgres.Open(address), &gorm.Config{PrepareStmt: true, Logger: logger.Discard}))
 	must(db.DB()).SetMaxOpenConns(1)
 	return &gormStack{db: db}

@@ -1,3 +1,5 @@
+// The stack for package sqlfence, on database/sql.
+
 package main
 
 import (

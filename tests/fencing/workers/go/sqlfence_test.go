@@ -23,6 +23,8 @@ import (
 	"gorm.io/gorm"
 )
 
+// A fixture is a worker that holds a lock. Its pool has one connection, so all statements share
+// the same settings and temporary tables.
 type fixture struct {
 	worker
 	db      *sql.DB
@@ -55,6 +57,7 @@ func setUpOnly(t *testing.T, dialect sqlfence.Dialect) *fixture {
 	return f
 }
 
+// sql runs a statement outside a transaction, and fails the test on an error.
 func (f *fixture) sql(statement string) string {
 	f.t.Helper()
 	value, err := f.query(statement)
@@ -64,6 +67,7 @@ func (f *fixture) sql(statement string) string {
 	return value
 }
 
+// do calls fn in a transaction that is fenced with the fixture's lock.
 func (f *fixture) do(fn func(context.Context, *sql.Tx) error) error {
 	return f.dialect.Do(f.t.Context(), f.db, f.lock, nil, fn)
 }
@@ -110,6 +114,8 @@ func TestFailedResetDiscardsTheConnection(t *testing.T) {
 		_, err := tx.ExecContext(ctx, "SET @fairlock_autocommit = 7")
 		return err
 	})
+
+	// The failed reset left autocommit off, so it is on only if the connection was replaced.
 	if autocommit := f.sql("SELECT @@autocommit"); err != nil || autocommit != "1" {
 		t.Errorf("got %v, and autocommit is %s", err, autocommit)
 	}
@@ -118,6 +124,7 @@ func TestFailedResetDiscardsTheConnection(t *testing.T) {
 func TestClaimCommitsOnAConnectionWithoutAutocommit(t *testing.T) {
 	f := setUpOnly(t, sqlfence.MySQL)
 	f.sql("SET autocommit = 0")
+
 	// MySQL refuses to set the level while a claim is uncommitted.
 	options := &sql.TxOptions{Isolation: sql.LevelReadCommitted}
 	err := f.dialect.Do(t.Context(), f.db, f.lock, options, nothing)
@@ -219,6 +226,7 @@ func TestStaleTokenNamesTheKey(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	// Imitate a later holder of only the second key.
 	token, _ := f.lock.TokenFor("b")
 	f.sql(fmt.Sprint("UPDATE fairlock_fence SET token = token + 1 WHERE token = ", token))
 
@@ -291,15 +299,17 @@ func TestEachDatabaseIsClaimedWithoutPreparing(t *testing.T) {
 	f := setUpOnly(t, sqlfence.PostgreSQL)
 	other := must(sql.Open("pgx", f.newSchema("other")))
 	defer other.Close()
-	other.SetMaxOpenConns(1)
+	other.SetMaxOpenConns(1) // Prepared statements are visible only on their own connection.
 	must(other.Exec(must(f.lock.FenceSQL(fairlock.PostgreSQL)).Table))
 
+	// The second table is empty, so its check passes only after a claim of its own.
 	for _, db := range []*sql.DB{f.db, other} {
 		if err := f.dialect.Do(t.Context(), db, f.lock, nil, nothing); err != nil {
 			t.Fatal(err)
 		}
 	}
 
+	// The brackets keep this query from matching its own text.
 	query := "SELECT statement FROM pg_prepared_statements WHERE statement ~ 'fairlock[_]fence'"
 	if statement := must(scan(other.QueryRow(query))); statement != "" {
 		t.Errorf("pgx has prepared %s", statement)
@@ -363,6 +373,7 @@ func TestAccountsExampleReportsWhetherItCommitted(t *testing.T) {
 	loseLock := func() { must(f.client.ForceRelease(t.Context(), "account:1")) }
 	overtake := func() { f.sql("UPDATE fairlock_fence SET token = token + 1") }
 
+	// Each step tries to double the balance, and does something else between its read and write.
 	for _, step := range []struct {
 		meanwhile func()
 		err       error

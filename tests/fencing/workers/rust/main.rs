@@ -1,4 +1,6 @@
 //! The worker for the sqlx recipe. ../../holders.py describes the commands.
+//!
+//! It has only the commands that test_recipes.py needs on PostgreSQL.
 
 #[path = "../../../../examples/fencing/sqlx.rs"]
 mod recipe;
@@ -14,11 +16,13 @@ struct Worker {
     client: Client,
     pool: PgPool,
     lock: Option<Lock>,
+    /// The statements of `lock`, once it has claimed its key.
     fence: Option<FenceSql>,
     transaction: Option<PgTransaction<'static>>,
 }
 
 impl Worker {
+    /// Runs a command, and returns the value for its answer.
     async fn run(&mut self, line: &str) -> Result<String> {
         match line.split_once(' ').unwrap_or((line, "")) {
             ("lock", arguments) => return self.lock(arguments).await,
@@ -50,6 +54,7 @@ impl Worker {
         Ok(())
     }
 
+    /// Returns the first column of the first row, or the empty string if there is none.
     async fn sql(&mut self, statement: &str) -> Result<String> {
         let query = raw_sql(AssertSqlSafe(statement));
         let rows = match &mut self.transaction {
