@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import subprocess
 import sys
+import textwrap
 import threading
 import warnings
 
@@ -31,6 +32,9 @@ from python_support import (
     refused,
     with_control,
 )
+
+# Only ends a wait that would otherwise hang, in seconds.
+TIMEOUT = 60
 
 
 @pytest.fixture
@@ -80,7 +84,7 @@ def test_atomic_requests_is_refused_and_warned_about(
 ):
     """The request's transaction commits after the release, so a successor reads too early."""
     successor = reference()
-    loads = []
+    balances = []
 
     def view(request):
         with client.lock(NAMESPACE + key) as lock:
@@ -89,7 +93,7 @@ def test_atomic_requests_is_refused_and_warned_about(
 
         # With ATOMIC_REQUESTS, the deposit is still uncommitted here.
         successor.lock(key)
-        loads.append(successor.load())
+        balances.append(successor.load())
         return HttpResponse()
 
     # The helper refuses the request's transaction, and its message names the remedy.
@@ -99,7 +103,8 @@ def test_atomic_requests_is_refused_and_warned_about(
         view = transaction.non_atomic_requests(alias)(view)
 
     post(view)
-    successor.save(*loads)
+    [balance] = balances
+    successor.save(balance)
     successor.release()
 
     assert db.totals() == {"deposits": 2, "lost": 0 if fenced else 1}
@@ -118,7 +123,8 @@ def test_release_inside_atomic_warns_once(alias, client, key, warned, form):
     for _ in range(2):
         with transaction.atomic(alias):
             if form == "decorator":
-                client.lock(key)(lambda: None)()
+                decorated = client.lock(key)(lambda: None)
+                decorated()
             elif form == "release":
                 client.acquire(key).release()
             elif form == "scope":
@@ -177,20 +183,23 @@ def test_correct_use_of_atomic_does_not_warn(alias, client, key, warned):
 
     # A permit protects no data, and an `on_commit` callback releases after the commit.
     with transaction.atomic(alias), client.semaphore(f"{key}:permits", 2):
-        transaction.on_commit(client.acquire(key).release, alias)
+        lock = client.acquire(key)
+        transaction.on_commit(lock.release, alias)
     assert not warned
 
 
 def test_lock_neither_imports_nor_configures_django(server):
-    program = f"""if True:
+    program = f"""
         import sys, fairlock
         client = fairlock.Client({server!r})
         client.acquire("unconfigured").release()
         assert "django" not in sys.modules
+
+        # Import Django, but leave it without settings.
         import django.db.backends.sqlite3.base
         client.acquire("unconfigured").release()
     """
-    subprocess.run([sys.executable, "-c", program], check=True)
+    subprocess.run([sys.executable, "-c", textwrap.dedent(program)], check=True)
 
 
 @only_postgresql
@@ -207,7 +216,7 @@ def test_thread_outlives_a_cancelled_async_view(
             with fairlock.django.fenced(alias, lock) if fenced else transaction.atomic(alias):
                 balance = query(connection, READ)
                 has_read.set()
-                resume.wait(60)
+                resume.wait(TIMEOUT)
                 query(connection, f"UPDATE account SET balance = {balance + 1}")
                 query(connection, ENTRY)
 
@@ -217,7 +226,7 @@ def test_thread_outlives_a_cancelled_async_view(
 
     async def main():
         task = asyncio.create_task(view())
-        assert await asyncio.to_thread(has_read.wait, 60)
+        assert await asyncio.to_thread(has_read.wait, TIMEOUT)
 
         # The cancellation releases the lock while the thread is still in its transaction.
         successor = background(reference().deposit, key)

@@ -43,7 +43,7 @@ def engine_url(db, **drivers):
     return f"{db.dialect}+{drivers[db.dialect]}://{address}"
 
 
-def engine_options(autocommit):
+def engine_options(autocommit=False):
     """With a pool of one connection, a test sees any state that the helper leaves behind."""
     mode = {"isolation_level": "AUTOCOMMIT"} if autocommit else {}
     return {"pool_size": 1, "max_overflow": 0, **mode}
@@ -149,8 +149,9 @@ def test_late_commit_is_reported(db, engine, client, autocommit, is_async, caplo
 
         # This transaction commits late, but has written nothing.
         with client.lock("read"):
-            for streams in False, not autocommit:  # A server-side cursor needs a transaction.
-                connection.scalar(sa.text(READ), execution_options={"stream_results": streams})
+            connection.scalar(sa.text(READ), execution_options={"stream_results": False})
+            # Read again with a server-side cursor, unless the transaction that it needs is missing.
+            connection.scalar(sa.text(READ), execution_options={"stream_results": not autocommit})
         connection.commit()
 
         # Only this lock is released with an uncommitted write.
@@ -173,7 +174,9 @@ def test_late_commit_is_reported(db, engine, client, autocommit, is_async, caplo
         with engine.connect() as connection:
             work(connection)
 
-    keys = [text.split()[1] for text in caplog.messages if "before SQLAlchemy committed" in text]
+    # A report starts with `lock 'KEY'`. With autocommit, no write is ever left uncommitted.
+    reports = [text for text in caplog.messages if "before SQLAlchemy committed" in text]
+    keys = [report.split()[1] for report in reports]
     assert keys == ([] if autocommit else ["'late'"])
     assert db.totals()["deposits"] == 2
 
@@ -365,20 +368,22 @@ def test_sqlalchemy_checks_despite_streamed_results(db, engine, lock):
             pass
 
     # The stale token has lost the lock.
-    assert not lock.release()
+    was_held = lock.release()
+    assert not was_held
 
 
 @only_postgresql
 @pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
 def test_grants_leave_no_prepared_statements(db, client, key, driver):
-    engine = create_async_engine(engine_url(db, postgresql=driver), **engine_options(False))
+    engine = create_async_engine(engine_url(db, postgresql=driver), **engine_options())
     # The brackets keep this query from matching its own text.
     query = "SELECT count(*) FROM pg_prepared_statements WHERE statement ~ 'fairlock[_]fence'"
+    runs = 8  # More than the five after which psycopg prepares a statement.
 
     async def main():
         async with engine.connect() as connection:
             with client.lock(key) as lock:
-                for _ in range(8):  # psycopg prepares a statement after five runs.
+                for _ in range(runs):
                     async with fairlock.sqlalchemy.fenced(connection, lock):
                         pass
 
@@ -395,17 +400,22 @@ def test_grants_leave_no_prepared_statements(db, client, key, driver):
 def test_declared_table_is_the_cores(db, engine):
     """Alembic would drop the fence table, unless the models declare it as the core creates it."""
 
-    def differences():
+    def differences(metadata):
+        """Return the kind of each change that a generated migration would make."""
         options = {"include_name": lambda name, *_: name not in ("account", "ledger")}
         with engine.connect() as connection:
             context = MigrationContext.configure(connection, opts=options)
             changes = compare_metadata(context, metadata)
+
+        # A change is a tuple that starts with its kind. Those of one column come in a list.
         return [change[0][0] if isinstance(change, list) else change[0] for change in changes]
 
     metadata = sa.MetaData()
-    assert differences() == ["remove_table"]
-    runpy.run_path("examples/fencing/sqlalchemy_table.py")["declare_fence_table"](metadata)
-    assert differences() == []
+    assert differences(metadata) == ["remove_table"]
+
+    example = runpy.run_path("examples/fencing/sqlalchemy_table.py")
+    example["declare_fence_table"](metadata)
+    assert differences(metadata) == []
 
 
 @only_postgresql

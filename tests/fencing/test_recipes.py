@@ -10,16 +10,17 @@ from holders import WorkerError
 from polling import wait_for
 from test_helpers import overtake, with_control
 
-NAMES = ["python-asyncpg", "node-prisma", "node-drizzle", "node-knex", "go-pgx", "go-gorm"]
+RECIPES = ["python-asyncpg", "node-prisma", "node-drizzle", "node-knex", "go-pgx", "go-gorm"]
 POSTGRESQL = [
-    *((name, "postgresql") for name in NAMES),
+    *((name, "postgresql") for name in RECIPES),
     pytest.param("rust-sqlx", "postgresql", marks=pytest.mark.nightly),
 ]
 MYSQL = [("node-knex", "mysql"), ("node-knex", "mariadb")]
 
 
-def each(recipes):
-    return pytest.mark.parametrize(("worker_name", "db_name"), recipes)
+def each(pairs):
+    """Run a test for each pair of a worker and a database."""
+    return pytest.mark.parametrize(("worker_name", "db_name"), pairs)
 
 
 @each(POSTGRESQL + MYSQL)
@@ -38,7 +39,8 @@ def test_pause_between_transactions(db, worker, reference, key, force_release, f
 @with_control
 def test_pause_inside_a_transaction(db, worker, reference, key, fenced):
     """The idle limit closes the worker's connection, and the worker must survive that."""
-    worker.lock(key, lease=2)
+    lease = 2  # Short, because the test waits it out, but with time for the read.
+    worker.lock(key, lease=lease)
     worker.begin(fenced)
     balance = worker.read()
 
@@ -80,7 +82,8 @@ def test_recipe_and_helper_fence_each_other(db, worker, workers, key, force_rele
 @each(POSTGRESQL)
 def test_grants_leave_no_prepared_statements(db, worker, key):
     """Each grant has different statements, which would fill a driver's cache."""
-    for _ in range(3):
+    grants = 3
+    for _ in range(grants):
         worker.deposit(key)
 
     # The brackets keep this query from matching its own text.
@@ -103,7 +106,8 @@ def test_idle_limit_lasts_until_the_commit(db, worker, key, commit_gate, backgro
         JOIN performance_schema.threads USING (thread_id)
         WHERE variable_name = 'wait_timeout' AND processlist_info LIKE 'COMMIT%'
     """
-    worker.lock(key, lease=45)
+    lease = 45
+    worker.lock(key, lease=lease)
     worker.begin()
     worker.write(0)
 
@@ -113,7 +117,7 @@ def test_idle_limit_lasts_until_the_commit(db, worker, key, commit_gate, backgro
     committed.result()
     worker.release()
 
-    assert limit == "45"
+    assert limit == str(lease)
 
 
 @each(MYSQL)
@@ -135,15 +139,15 @@ def test_query_behind_a_deadlock_is_rolled_back(db, worker, key):
     worker.lock(key)
     worker.begin()
 
-    worker.call("sql ROLLBACK")  # What the server does to the victim of a deadlock.
-    worker.call("sql INSERT INTO ledger VALUES (1)")
+    worker.sql("ROLLBACK")  # What the server does to the victim of a deadlock.
+    worker.sql("INSERT INTO ledger VALUES (1)")
     worker.rollback()
     worker.release()
 
     assert db.totals()["deposits"] == 0
 
     # The recipe has turned autocommit on again.
-    assert worker.call("sql SELECT @@autocommit") == "1"
+    assert worker.sql("SELECT @@autocommit") == "1"
 
 
 @each(MYSQL)
@@ -156,7 +160,7 @@ def test_writes_after_the_transaction_has_ended_are_rolled_back(
     worker.lock(key)
     worker.begin()
     balance = worker.read()
-    worker.call(f"sql {statement}")
+    worker.sql(statement)
 
     # The transaction has ended, so nothing holds back a successor any more.
     assert force_release(key)

@@ -7,8 +7,9 @@ import pytest
 from examples.fencing.redis_fence import deposit, fenced
 from redis import ConnectionError, Redis, ResponseError
 
+from holders import LONG_LEASE
 from polling import wait_for
-from servers import reserve_port, spawn
+from servers import STARTUP_TIMEOUT, reserve_port, spawn
 
 
 @pytest.fixture(scope="session")
@@ -17,7 +18,7 @@ def redis(cleanup):
     command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
     spawn(cleanup, command, stdout=subprocess.DEVNULL)
     redis = cleanup.enter_context(Redis("127.0.0.1", port))
-    wait_for(redis.ping, "redis", timeout=120, ignore=ConnectionError)
+    wait_for(redis.ping, "redis", timeout=STARTUP_TIMEOUT, ignore=ConnectionError)
     return redis
 
 
@@ -33,7 +34,7 @@ def tokens(client, key):
 
 
 def test_former_holder_cannot_overwrite_a_deposit(redis, client, key):
-    paused = client.acquire(key, lease=60)
+    paused = client.acquire(key, lease=LONG_LEASE)
     balance = int(fenced(redis, paused.token, "HGET", key, "balance") or 0)
 
     assert client.force_release(key)

@@ -9,7 +9,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from holders import NAMESPACE, Stale
+from holders import LONG_LEASE, NAMESPACE, Stale
 from polling import wait_for
 from servers import ERRORS, table_sql
 
@@ -24,14 +24,19 @@ GUIDE = Path("docs/fencing.md").read_text()
 PRUNE = "DELETE FROM fairlock_fence WHERE token < ?"
 # FAIRLOCK_SEED can be a range, of which only the first seed is used.
 SEED = int(os.environ.get("FAIRLOCK_SEED", "0").partition("..")[0])
+# Only ends a call that would otherwise block for much longer, in seconds.
+TIMEOUT = 30
+# The limits of a lock set.
+MAX_KEYS = 1024
+MAX_KEY_BYTES = 512
 
 
 @each_level
 def test_claim_rejects_earlier_holders(db, reference, isolation, key):
     slow = reference(isolation)
     fast = reference(isolation)
-    slow.assume(key, 1)
-    fast.assume(key, 2)
+    slow.assume(key, token=1)
+    fast.assume(key, token=2)
 
     balance = slow.load()
     newer = fast.load()
@@ -51,8 +56,8 @@ def test_claim_rejects_earlier_holders(db, reference, isolation, key):
 def test_claim_waits_for_an_open_transaction(db, reference, isolation, key, background):
     slow = reference(isolation)
     fast = reference(isolation)
-    slow.assume(key, 1)
-    fast.assume(key, 2)
+    slow.assume(key, token=1)
+    fast.assume(key, token=2)
 
     slow.begin()
     balance = slow.read()
@@ -92,8 +97,8 @@ def test_table_without_a_unique_name_fails_closed(db, without_table, reference, 
     db.sql(table_sql(db.dialect).replace(" PRIMARY KEY", ""))
     slow = reference(isolation)
     fast = reference(isolation)
-    slow.assume(key, 1)
-    fast.assume(key, 2)
+    slow.assume(key, token=1)
+    fast.assume(key, token=2)
 
     # PostgreSQL and SQLite reject the first claim. MySQL adds a row for each claim, which makes the
     # check of `save` fail.
@@ -115,18 +120,17 @@ def test_check_fails_outside_a_transaction(db, reference, key):
 
 
 def test_largest_set_with_hostile_keys(db, reference, client):
-    # A set has at most 1,024 keys, of at most 512 bytes each.
-    keys = [b"%4d'); DROP TABLE ledger; --\\?%%s:\0\xff" % n for n in range(1024)]
-    keys = [key.ljust(512) for key in keys]
+    # Each key has an SQL injection, the placeholders of several drivers, and binary bytes.
+    keys = [b"%4d'); DROP TABLE ledger; --\\?%%s:\0\xff" % n for n in range(MAX_KEYS)]
+    keys = [key.ljust(MAX_KEY_BYTES) for key in keys]
     holder = reference()
 
     with client.lock_all(keys) as lock:
         holder.fence = lock.fence_sql(db.dialect)
         holder.save(holder.load())
         rows = db.admin.rows("SELECT name, token FROM fairlock_fence")
-        assert {bytes(name): token for name, token in rows} == {
-            key: lock.token_for(key) for key in keys
-        }
+        stored = {bytes(name): token for name, token in rows}
+        assert stored == {key: lock.token_for(key) for key in keys}
 
         # The check covers even the last key.
         db.sql("UPDATE fairlock_fence SET token = token + 1 WHERE name = ?", keys[-1])
@@ -145,7 +149,7 @@ def test_other_keys_are_not_blocked(db, reference, key, background):
 
     # These keys sort on either side of the holder's, where a gap lock would block them.
     for neighbour in f"{key}:after", f"0{key}":
-        background(reference().deposit, neighbour).result(timeout=30)
+        background(reference().deposit, neighbour).result(timeout=TIMEOUT)
     holder.commit()
 
 
@@ -156,7 +160,7 @@ def test_grants_leave_no_trace_in_pg_stat_statements(db, reference, key):
     holder = reference()
 
     # The grants differ in key, token and lease, none of which may create an entry.
-    grants = 19
+    grants = 19  # Arbitrary.
     for number in range(1, grants + 1):
         holder.lock(f"{key}:{number}", lease=number * 100)
         holder.load()
@@ -168,22 +172,24 @@ def test_grants_leave_no_trace_in_pg_stat_statements(db, reference, key):
 
 @pytest.mark.dialects("postgresql", "mysql")
 def test_stricter_idle_limit_is_kept(db, reference, key):
+    # The connection's own limits in seconds, both far shorter than the lease.
+    idle_limit = 50
+    tcp_limit = 40
     holder = reference()
     if db.dialect == "postgresql":
-        holder.sql("SET idle_in_transaction_session_timeout = '50s'")
-        holder.sql("SET tcp_user_timeout = '40s'")
+        holder.sql(f"SET idle_in_transaction_session_timeout = '{idle_limit}s'")
+        holder.sql(f"SET tcp_user_timeout = '{tcp_limit}s'")
     else:
-        holder.sql("SET SESSION wait_timeout = 50")
+        holder.sql(f"SET SESSION wait_timeout = {idle_limit}")
 
-    # This lease is far longer than the limits above.
-    holder.lock(key, lease=3600)
+    holder.lock(key, lease=LONG_LEASE)
     holder.begin()
-    assert holder.sql(db.show_limit) == db.limit(50)
+    assert holder.sql(db.show_limit) == db.limit(idle_limit)
     if db.dialect == "postgresql":
-        assert holder.sql("SHOW tcp_user_timeout") == "40000"
+        assert holder.sql("SHOW tcp_user_timeout") == str(tcp_limit * 1000)
 
     holder.commit()
-    assert holder.sql(db.show_limit) == db.limit(50)
+    assert holder.sql(db.show_limit) == db.limit(idle_limit)
 
 
 @pytest.mark.dialects("mysql")
@@ -191,11 +197,14 @@ def test_reset_undoes_any_number_of_checks(db, reference, key):
     holder = reference()
     before = holder.sql(db.show_limit)
 
-    holder.lock(key, lease=45)
+    # `begin` runs the first check. The second must not save the lease as the original limit.
+    lease = 45
+    holder.lock(key, lease=lease)
     holder.begin()
     holder.sql(holder.fence.check)
-    assert holder.sql(db.show_limit) == 45
+    assert holder.sql(db.show_limit) == lease
 
+    # `commit` runs the reset, and a second one must be harmless.
     holder.commit()
     holder.sql(holder.fence.reset)
     assert holder.sql(db.show_limit) == before
@@ -255,81 +264,118 @@ def test_pause_during_a_large_result_does_not_block_forever(db, reference, key, 
     paused.connection.raw.pgconn.send_query(query)
 
     successor = reference()
-    background(successor.deposit, key).result(timeout=30)
+    background(successor.deposit, key).result(timeout=TIMEOUT)
     assert db.totals() == {"deposits": 1, "lost": 0}
     assert successor.sql("SHOW tcp_user_timeout") == "0"  # The fence's setting has not leaked.
 
 
-@each_level
-@pytest.mark.parametrize("fenced", [True, False], ids=["fenced", "control"])
-def test_random_interleavings(db, reference, isolation, key, background, fenced):
-    """Four holders overlap all the time, with tokens that are unique but not in order."""
-    print(f"FAIRLOCK_SEED={SEED}")
-    holders = [reference(isolation) for _ in range(4)]
-    commits = []
-    enough_commits = 30
+class RandomHolder:
+    """Makes deposits with random tokens, pauses and rollbacks. Its times are empirical."""
 
-    def attempt(holder, rng):
-        def pause():
-            time.sleep(rng.choice([0, 0, 0.001, 0.004]))
+    PAUSES = [0, 0, 0.001, 0.004]  # In seconds.
+    COMMIT_PROBABILITY = 0.8
+    MAX_CLOCK_SKEW_MS = 20
+    BACKOFF_STEP = 0.02  # In seconds.
+    # A token is a time followed by the number of its attempt, which makes it unique.
+    MAX_ATTEMPTS = 1_000_000
 
-        def transaction(body):
-            if fenced:
-                holder.claim_once()
-                pause()
-                holder.check()
-            else:
-                holder.begin(fenced)
+    def __init__(self, holder, rng, fenced):
+        self.holder = holder
+        self.rng = rng
+        self.fenced = fenced
 
-            result = body()
-            pause()
+    def run(self, key, attempts, deposited, target):
+        """Try to deposit once for each number in `attempts`, until `deposited` has `target` items.
 
-            committed = rng.random() < 0.8
-            if committed:
-                holder.commit()
-            else:
-                holder.rollback()
-            pause()
-            return result, committed
-
-        # A value is also used if the transaction that read it was rolled back.
-        balance, _ = transaction(holder.read)
-        committed = False
-        while not committed:
-            _, committed = transaction(lambda: holder.write(balance))
-
-    def run(index):
-        holder = holders[index]
-        rng = random.Random(f"{SEED} {index}")
+        All holders share the list `deposited`, and add the numbers of their successful attempts.
+        """
         backoff = 0
-        for turn in range(index, 1_000_000, len(holders)):
-            if len(commits) >= enough_commits:
+        for attempt in attempts:
+            if len(deposited) >= target:
                 return
 
             # Tokens follow the clock only roughly, like those of two active nodes.
-            clock = time.monotonic_ns() // 1_000_000 + rng.randrange(20)
-            holder.assume(key, clock * 1_000_000 + turn)
+            clock_ms = time.monotonic_ns() // 1_000_000 + self.rng.randrange(self.MAX_CLOCK_SKEW_MS)
+            self.holder.assume(key, clock_ms * self.MAX_ATTEMPTS + attempt)
             try:
-                attempt(holder, rng)
-                commits.append(turn)
+                self.deposit()
+                deposited.append(attempt)
                 backoff = 0
             except Stale:
                 pass
             except ERRORS as error:
                 assert "serialize" in str(error) or "Deadlock" in str(error)
-                holder.rollback()
+                self.holder.rollback()
 
             # Without backoff, the holders would rarely let each other finish.
-            backoff += 0.02
-            time.sleep(rng.uniform(0, backoff))
+            backoff += self.BACKOFF_STEP
+            time.sleep(self.rng.uniform(0, backoff))
 
-    for done in [background(run, index) for index in range(len(holders))]:
-        done.result()
+    def deposit(self):
+        # The balance is used even if the transaction that read it is rolled back.
+        self.begin()
+        balance = self.holder.read()
+        self.pause()
+        self.end(commits=self.decide_to_commit())
+
+        # Repeat the write until its transaction commits.
+        commits = False
+        while not commits:
+            self.begin()
+            self.holder.write(balance)
+            self.pause()
+            commits = self.decide_to_commit()
+            self.end(commits)
+
+    def begin(self):
+        if self.fenced:
+            self.holder.claim_once()
+            self.pause()
+            self.holder.check()
+        else:
+            self.holder.begin(fenced=False)
+
+    def end(self, commits):
+        if commits:
+            self.holder.commit()
+        else:
+            self.holder.rollback()
+        self.pause()
+
+    def decide_to_commit(self):
+        return self.rng.random() < self.COMMIT_PROBABILITY
+
+    def pause(self):
+        time.sleep(self.rng.choice(self.PAUSES))
+
+
+@each_level
+@pytest.mark.parametrize("fenced", [True, False], ids=["fenced", "control"])
+def test_random_interleavings(db, reference, isolation, key, background, fenced):
+    """The holders overlap all the time, with tokens that are unique but not in order."""
+    print(f"FAIRLOCK_SEED={SEED}")
+    holder_count = 4
+    target = 30  # Enough deposits that, in practice, the control always loses one.
+    holders = [
+        RandomHolder(reference(isolation), random.Random(f"{SEED} {index}"), fenced)
+        for index in range(holder_count)
+    ]
+
+    deposited = []
+    runs = []
+    for index, holder in enumerate(holders):
+        attempts = range(index, RandomHolder.MAX_ATTEMPTS, holder_count)
+        runs.append(background(holder.run, key, attempts, deposited, target))
+    for run in runs:
+        run.result()
 
     totals = db.totals()
     print(totals)
-    assert totals["deposits"] == len(commits) >= enough_commits
-    assert (totals["lost"] == 0) == fenced
+    assert totals["deposits"] == len(deposited) >= target
+    if fenced:
+        assert totals["lost"] == 0
+    else:
+        assert totals["lost"] > 0
 
 
 @pytest.mark.dialects("mysql")
@@ -371,16 +417,21 @@ def test_control_disconnect_during_a_slow_commit_loses_an_update(
 
 @pytest.mark.dialects("postgresql", "mysql")
 def test_row_lock_is_enough_within_one_transaction(db, reference, background):
+    holder_count = 4
+    deposits_each = 20
+
     def run(holder):
-        for _ in range(20):
+        for _ in range(deposits_each):
             holder.begin(fenced=False)
-            holder.write(holder.sql("SELECT balance FROM account WHERE id = 1 FOR UPDATE"))
+            balance = holder.sql("SELECT balance FROM account WHERE id = 1 FOR UPDATE")
+            holder.write(balance)
             holder.commit()
 
-    for done in [background(run, reference()) for _ in range(4)]:
-        done.result()
+    futures = [background(run, reference()) for _ in range(holder_count)]
+    for future in futures:
+        future.result()
 
-    assert db.totals() == {"deposits": 4 * 20, "lost": 0}
+    assert db.totals() == {"deposits": holder_count * deposits_each, "lost": 0}
 
 
 @pytest.mark.parametrize("cutoff", ["old", "recent"])
@@ -392,11 +443,11 @@ def test_pruning_does_not_readmit_a_holder(db, reference, key, cutoff):
     fast = reference()
 
     # One key is no longer in use. On the other, `fast` overtakes `slow`.
-    finished.assume("finished", 1)
+    finished.assume("finished", token=1)
     finished.load()
-    slow.assume(key, 10)
+    slow.assume(key, token=10)
     balance = slow.load()
-    fast.assume(key, 11)
+    fast.assume(key, token=11)
     fast.save(fast.load())
 
     # The old cutoff removes only token 1, and the recent one also token 11.

@@ -26,6 +26,12 @@ import org.springframework.transaction.support.TransactionTemplate;
 
 /** Usage: Worker jdbc|spring URL. holders.py describes the commands. */
 class Worker {
+  /** How long SQLite waits for another connection's lock. Generous, for a loaded machine. */
+  static final int SQLITE_TIMEOUT_MS = 60_000;
+
+  /** How long `cancel` lets the commit run, as holders.py specifies. */
+  static final int CANCEL_DELAY_MS = 100;
+
   final Scanner input = new Scanner(System.in, StandardCharsets.UTF_8);
   final FairlockClient client = FairlockClient.builder().build();
   final boolean spring;
@@ -63,13 +69,17 @@ class Worker {
     new HikariConfig(properties).copyStateTo(pool);
     plain = new TransactionTemplate(new JdbcTransactionManager(pool));
 
-    String scheme = url.getScheme().replace("mysql", "mariadb");
-    pool.setJdbcUrl(
-        scheme.equals("sqlite")
-            ? "jdbc:sqlite:" + url.getPath() + "?busy_timeout=60000"
-            : "jdbc:" + scheme + "://" + url.getHost() + ":" + url.getPort() + url.getPath());
+    pool.setJdbcUrl(jdbcUrl());
     pool.setUsername(url.getUserInfo());
     pool.setMaximumPoolSize(1);
+  }
+
+  String jdbcUrl() {
+    if (url.getScheme().equals("sqlite")) {
+      return "jdbc:sqlite:" + url.getPath() + "?busy_timeout=" + SQLITE_TIMEOUT_MS;
+    }
+    String driver = url.getScheme().replace("mysql", "mariadb");
+    return "jdbc:" + driver + "://" + url.getHost() + ":" + url.getPort() + url.getPath();
   }
 
   public static void main(String[] args) {
@@ -106,43 +116,20 @@ class Worker {
    * its result answers the command that ended it.
    */
   String run(String line) throws Exception {
-    String[] words = line.split(" ");
-    switch (words[0]) {
+    String[] parts = line.split(" ", 2);
+    String argument = parts.length > 1 ? parts[1] : "";
+    switch (parts[0]) {
       case "lock" -> {
-        var options = LockOptions.defaults().lease(Duration.ofMillis(Long.parseLong(words[2])));
-        options = words.length > 3 ? options.shared() : options;
-        List<String> keys = List.of(words[1].split(","));
-        lock = keys.size() > 1 ? client.lockAll(keys, options) : client.lock(words[1], options);
-        lockEnd = lock.waitLostAsync().thenApply(loss -> loss.map(Enum::name).orElse("released"));
+        acquire(argument);
         return Long.toString(lock.token());
       }
       case "lost" -> {
         return lockEnd.get();
       }
       case "release" -> lock.release();
-      case "begin" -> {
-        TransactionCallback<String> body =
-            status -> {
-              transaction = status;
-              return body(DataSourceUtils.getConnection(pool));
-            };
-        if (words.length > 1) {
-          plain.execute(body);
-        } else if (spring) {
-          new FencedTransactionTemplate(plain).execute(lock, body);
-        } else {
-          FencedTransaction.of(lock).execute(pool, this::body);
-        }
-      }
+      case "begin" -> runTransaction(argument.equals("plain"));
       case "rollback-only" -> transaction.setRollbackOnly();
-      case "pool" -> {
-        // Replaces the pool with one that has no autocommit, and has the given property.
-        var properties = new Properties();
-        properties.setProperty("autoCommit", "false");
-        properties.setProperty(words[1], line.split(" ", 3)[2]);
-        pool.close();
-        connect(properties);
-      }
+      case "pool" -> replacePool(argument);
       case "sql" -> {
         try (Connection connection = pool.getConnection()) {
           return sql(connection, line);
@@ -151,6 +138,49 @@ class Worker {
       default -> throw new IllegalArgumentException(line);
     }
     return "";
+  }
+
+  /** Takes the arguments of `lock`: the keys, the lease and an optional mode. */
+  void acquire(String arguments) throws Exception {
+    String[] words = arguments.split(" ");
+    List<String> keys = List.of(words[0].split(","));
+    Duration lease = Duration.ofMillis(Long.parseLong(words[1]));
+    boolean isShared = words.length > 2;
+
+    var options = LockOptions.defaults().lease(lease);
+    if (isShared) {
+      options = options.shared();
+    }
+
+    lock = keys.size() > 1 ? client.lockAll(keys, options) : client.lock(keys.get(0), options);
+    lockEnd = lock.waitLostAsync().thenApply(loss -> loss.map(Enum::name).orElse("released"));
+  }
+
+  void runTransaction(boolean isPlain) throws Exception {
+    TransactionCallback<String> springBody =
+        status -> {
+          transaction = status;
+          return body(DataSourceUtils.getConnection(pool));
+        };
+
+    if (isPlain) {
+      plain.execute(springBody);
+    } else if (spring) {
+      new FencedTransactionTemplate(plain).execute(lock, springBody);
+    } else {
+      FencedTransaction.of(lock).execute(pool, this::body);
+    }
+  }
+
+  /** Replaces the pool with one that has no autocommit, and has the property `NAME VALUE`. */
+  void replacePool(String property) {
+    String[] nameAndValue = property.split(" ", 2);
+    var properties = new Properties();
+    properties.setProperty("autoCommit", "false");
+    properties.setProperty(nameAndValue[0], nameAndValue[1]);
+
+    pool.close();
+    connect(properties);
   }
 
   /** Answers `begin`, and then commands until one ends the transaction. */
@@ -162,28 +192,36 @@ class Worker {
         case "commit":
           return "";
         case "pause-before-commit":
-          // Only for Spring: leaves the body, and answers further commands inside the commit.
-          TransactionSynchronizationManager.registerSynchronization(
-              new TransactionSynchronization() {
-                @Override
-                public void beforeCommit(boolean readOnly) {
-                  body(connection);
-                }
-              });
+          resumeBeforeCommit(connection);
           return "";
         case "rollback":
           throw new Rollback();
         case "cancel":
-          var later = CompletableFuture.delayedExecutor(100, TimeUnit.MILLISECONDS);
-          cancellation =
-              CompletableFuture.runAsync(
-                  () -> System.out.println(reply(() -> run("release"))), later);
+          releaseDuringCommit();
           return "";
         default:
-          System.out.println(
-              reply(() -> line.startsWith("sql ") ? sql(connection, line) : run(line)));
+          Command command = () -> line.startsWith("sql ") ? sql(connection, line) : run(line);
+          System.out.println(reply(command));
       }
     }
+  }
+
+  /** Only for Spring: answers further commands after the body has ended, but before the commit. */
+  void resumeBeforeCommit(Connection connection) {
+    TransactionSynchronizationManager.registerSynchronization(
+        new TransactionSynchronization() {
+          @Override
+          public void beforeCommit(boolean readOnly) {
+            body(connection);
+          }
+        });
+  }
+
+  /** Releases the lock from another thread. The commit that is about to start continues. */
+  void releaseDuringCommit() {
+    var later = CompletableFuture.delayedExecutor(CANCEL_DELAY_MS, TimeUnit.MILLISECONDS);
+    Runnable release = () -> System.out.println(reply(() -> run("release")));
+    cancellation = CompletableFuture.runAsync(release, later);
   }
 
   /** Returns the first column of the first row, or the empty string if there is none. */

@@ -7,6 +7,9 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { Client, StaleToken } from '../../../bindings/node/index.mjs'
 import { fenced } from '../../../bindings/node/pg.mjs'
 
+// How long `cancel` lets the commit run, as holders.py specifies.
+const CANCEL_DELAY_MS = 100
+
 // Named after the worker. It has the worker's packages, and copies of the recipes.
 const directory = process.env.WORKER_DIRECTORY
 const require = createRequire(`${directory}/`)
@@ -24,7 +27,8 @@ const isStaleMessage = (error) => error.message.includes('stale fencing token')
  */
 const stacks = {
   node() {
-    const pool = new (require('pg').Pool)(poolOptions)
+    const { Pool } = require('pg')
+    const pool = new Pool(poolOptions)
     return {
       db: pool,
       fence: (db, lock) => (body) => fenced(db, lock, body),
@@ -36,9 +40,12 @@ const stacks = {
 
   async 'node-prisma'() {
     const { fence } = await import(`${directory}/prisma.mjs`)
-    const db = new (require('./client').PrismaClient)({
-      adapter: new (require('@prisma/adapter-pg').PrismaPg)(poolOptions),
-      // Prisma's own limits must not end a transaction before the fence does.
+    const { PrismaClient } = require('./client')
+    const { PrismaPg } = require('@prisma/adapter-pg')
+    const db = new PrismaClient({
+      adapter: new PrismaPg(poolOptions),
+      // Prisma's own limits must not end a transaction before the fence does. These are the
+      // TIMEOUT and the LONG_LEASE of holders.py, in milliseconds.
       transactionOptions: { maxWait: 60_000, timeout: 600_000 },
     })
     await db.fairlockFence.findMany() // Fails unless the model matches the table.
@@ -99,6 +106,30 @@ async function plainTransaction(pool, body) {
   }
 }
 
+/**
+ * Calls `run` with a body that stays open until `leave`. Resolves once the body has started, or
+ * rejects if `run` fails before that.
+ */
+function enter(run) {
+  return new Promise((entered, failed) => {
+    const body = (db) =>
+      new Promise((resolve, reject) => {
+        open = { db, resolve, reject, finished }
+        entered()
+      })
+
+    // `run` sends BEGIN before it calls the body, so `finished` is set by then.
+    const finished = run(body)
+    finished.catch(failed)
+  })
+}
+
+/** Whether fairlock/pg has closed the open body's connection because its transaction ended. */
+function hasEndedEarly() {
+  const socketError = open?.db.connection?.stream?.errored
+  return socketError?.message.includes('ended early') ?? false
+}
+
 /** Ends the open body, with an error if one is given. Returns the promise of the helper. */
 function leave(error) {
   const { resolve, reject, finished } = open
@@ -112,10 +143,12 @@ const commands = {
   async lock(argument) {
     const [list, leaseMs, mode] = argument.split(' ')
     const keys = list.split(',')
-    const options = { leaseMs: Number(leaseMs), ...(mode === 'shared' && { shared: true }) }
-    lock = await (keys.length > 1
-      ? client.acquireAll(keys, options)
-      : client.acquire(list, options))
+    const options = { leaseMs: Number(leaseMs) }
+    if (mode === 'shared') options.shared = true
+
+    if (keys.length > 1) lock = await client.acquireAll(keys, options)
+    else lock = await client.acquire(keys[0], options)
+
     runFenced = undefined
     lockEnd = lock.waitLost()
     return lock.token
@@ -128,19 +161,10 @@ const commands = {
   },
 
   async begin(mode) {
-    if (mode !== 'plain') runFenced ??= await stack.fence(stack.db, lock)
-    const run = mode === 'plain' ? stack.plain : runFenced
+    if (mode === 'plain') return enter(stack.plain)
 
-    // Answer once the body runs. It stays open until `leave`.
-    await new Promise((entered, failed) => {
-      const body = (db) =>
-        new Promise((resolve, reject) => {
-          open = { db, resolve, reject, finished }
-          entered()
-        })
-      const finished = run(body)
-      finished.catch(failed)
-    })
+    runFenced ??= await stack.fence(stack.db, lock)
+    return enter(runFenced)
   },
 
   async sql(text) {
@@ -148,8 +172,8 @@ const commands = {
       const [row = {}] = await stack.query(open?.db ?? stack.db, text)
       return Object.values(row)[0]
     } catch (error) {
-      // The helper has closed the connection, and reports the reason when its body ends.
-      if (open?.db.connection?.stream.errored?.message.includes('ended early')) await leave(error)
+      // The helper reports the reason only when its body ends, so `leave` then throws that instead.
+      if (hasEndedEarly()) await leave(error)
       throw error
     }
   },
@@ -169,14 +193,17 @@ const commands = {
     await leave()
   },
 
-  rollback: () =>
-    leave(rollbackError).catch((error) => {
+  async rollback() {
+    try {
+      await leave(rollbackError)
+    } catch (error) {
       if (error !== rollbackError) throw error
-    }),
+    }
+  },
 
   /** A promise cannot be cancelled, so this only stops waiting for the commit. */
   async cancel() {
-    await Promise.race([leave(), sleep(100)])
+    await Promise.race([leave(), sleep(CANCEL_DELAY_MS)])
     await lock.release()
   },
 }

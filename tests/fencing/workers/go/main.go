@@ -15,6 +15,9 @@ import (
 	"fairlock.example/fairlock"
 )
 
+// cancelDelay is how long the command cancel lets the commit run, as holders.py specifies.
+const cancelDelay = 100 * time.Millisecond
+
 // errRollback is the error with which a transaction's function asks for a rollback.
 var errRollback = errors.New("rollback")
 
@@ -44,12 +47,12 @@ type worker struct {
 	open   *transaction // Nil outside a transaction.
 }
 
-// A transaction is a call of transact whose function waits for a value from leave.
+// A transaction is a call of transact that runs in its own goroutine and spans several commands.
 type transaction struct {
 	query    queryFunc
 	cancel   context.CancelFunc
-	leave    chan error
-	finished chan error
+	leave    chan error // The transaction's function waits for this error, and returns it.
+	finished chan error // Receives the result of transact.
 }
 
 func must[T any](value T, err error) T {
@@ -79,10 +82,11 @@ func (w *worker) acquire(words []string) (token string, err error) {
 
 // release releases the lock. It succeeds even if the lock was lost.
 func (w *worker) release() error {
-	if err := w.lock.Release(context.Background()); !errors.Is(err, fairlock.ErrLockLost) {
-		return err
+	err := w.lock.Release(context.Background())
+	if errors.Is(err, fairlock.ErrLockLost) {
+		return nil
 	}
-	return nil
+	return err
 }
 
 // begin starts a transaction, and returns once its function runs or it has failed.
@@ -112,12 +116,44 @@ func (w *worker) begin(isPlain bool) error {
 	}
 }
 
-// leave makes the open transaction's function return err.
+// leave makes the open transaction's function return err, and returns that transaction.
 func (w *worker) leave(err error) *transaction {
 	t := w.open
 	w.open = nil
 	t.leave <- err
 	return t
+}
+
+func (w *worker) commit() error {
+	t := w.leave(nil)
+	return <-t.finished
+}
+
+// rollback fails unless the helper returns its function's error unchanged.
+func (w *worker) rollback() error {
+	t := w.leave(errRollback)
+	if err := <-t.finished; err != errRollback {
+		return fmt.Errorf("the helper returned %v", err)
+	}
+	return nil
+}
+
+// cancelCommit starts a commit, cancels its context and releases the lock. It does not wait for the
+// commit, which may be blocked.
+func (w *worker) cancelCommit() error {
+	t := w.leave(nil)
+	time.Sleep(cancelDelay)
+	t.cancel()
+	return w.release()
+}
+
+// waitLost waits until the lock is lost, and returns the reason.
+func (w *worker) waitLost() (string, error) {
+	<-w.lock.Context().Done()
+	if loss, ok := errors.AsType[*fairlock.Error](w.lock.Err()); ok {
+		return string(loss.Reason), nil
+	}
+	return "", w.lock.Err()
 }
 
 // execute runs a command, and returns the value for its answer.
@@ -128,11 +164,7 @@ func (w *worker) execute(command, argument string) (string, error) {
 	case "release":
 		return "", w.release()
 	case "lost":
-		<-w.lock.Context().Done()
-		if loss, ok := errors.AsType[*fairlock.Error](w.lock.Err()); ok {
-			return string(loss.Reason), nil
-		}
-		return "", w.lock.Err()
+		return w.waitLost()
 	case "begin":
 		return "", w.begin(argument == "plain")
 	case "sql":
@@ -141,27 +173,25 @@ func (w *worker) execute(command, argument string) (string, error) {
 		}
 		return w.query(argument)
 	case "commit":
-		return "", <-w.leave(nil).finished
+		return "", w.commit()
 	case "rollback":
-		if err := <-w.leave(errRollback).finished; err != errRollback {
-			return "", fmt.Errorf("the helper returned %v", err)
-		}
-		return "", nil
+		return "", w.rollback()
 	case "cancel":
-		t := w.leave(nil)
-		time.Sleep(100 * time.Millisecond)
-		t.cancel()
-		return "", w.release()
+		return "", w.cancelCommit()
 	}
 	return "", fmt.Errorf("unknown command %q", command)
 }
 
 func main() {
-	w := worker{stack: stacks[os.Args[1]](os.Args[2])}
+	openStack := stacks[os.Args[1]]
+	w := worker{stack: openStack(os.Args[2])}
 	fmt.Println("ready")
-	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+
+	lines := bufio.NewScanner(os.Stdin)
+	for lines.Scan() {
 		command, argument, _ := strings.Cut(lines.Text(), " ")
-		switch value, err := w.execute(command, argument); {
+		value, err := w.execute(command, argument)
+		switch {
 		case err == nil:
 			fmt.Println(strings.TrimSpace("ok " + value))
 		case w.isStale(err):

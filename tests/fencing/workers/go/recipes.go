@@ -27,12 +27,14 @@ func (r *recipe[Fenced]) claimOnce(lock *fairlock.Lock, claim func() (Fenced, er
 	if lock == r.lock {
 		return nil
 	}
+
 	fenced, err := claim()
-	if err == nil {
-		r.lock = lock
-		r.fenced = fenced
+	if err != nil {
+		return err
 	}
-	return err
+	r.lock = lock
+	r.fenced = fenced
+	return nil
 }
 
 // isStale matches the text, because a recipe passes on the database's own error.
@@ -75,7 +77,8 @@ type gormStack struct {
 
 func openGORM(address string) stack {
 	// With PrepareStmt, GORM caches every statement, which the recipe must avoid for the fence's.
-	db := must(gorm.Open(postgres.Open(address), &gorm.Config{PrepareStmt: true, Logger: logger.Discard}))
+	config := &gorm.Config{PrepareStmt: true, Logger: logger.Discard}
+	db := must(gorm.Open(postgres.Open(address), config))
 	must(db.DB()).SetMaxOpenConns(1)
 	return &gormStack{db: db}
 }

@@ -15,6 +15,10 @@ import (
 	_ "github.com/lib/pq"
 )
 
+// sqliteTimeoutMs is how long SQLite waits for another connection's lock. It is generous, for a
+// loaded machine.
+const sqliteTimeoutMs = "60000"
+
 type sqlStack struct {
 	db      *sql.DB
 	dialect sqlfence.Dialect
@@ -25,25 +29,28 @@ func openSQL(address string) sqlStack {
 	open := func(driver, source string, dialect sqlfence.Dialect) sqlStack {
 		db := must(sql.Open(driver, source))
 		db.SetMaxOpenConns(1)
-		return sqlStack{db, dialect}
+		return sqlStack{db: db, dialect: dialect}
 	}
 
-	switch u := must(url.Parse(address)); u.Scheme {
+	u := must(url.Parse(address))
+	switch u.Scheme {
 	case "mysql":
 		return open("mysql", fmt.Sprintf("%s@tcp(%s)%s", u.User, u.Host, u.Path), sqlfence.MySQL)
 	case "sqlite":
-		return open("sqlite3", u.Path+"?_busy_timeout=60000", sqlfence.SQLite)
+		return open("sqlite3", u.Path+"?_busy_timeout="+sqliteTimeoutMs, sqlfence.SQLite)
 	default:
 		return open("postgres", address+"?sslmode=disable", sqlfence.PostgreSQL)
 	}
 }
 
 // scan returns the first column of a row, or the empty string if there is no row.
-func scan(row interface{ Scan(...any) error }) (value string, err error) {
-	if err := row.Scan(&value); !errors.Is(err, sql.ErrNoRows) {
-		return value, err
+func scan(row interface{ Scan(...any) error }) (string, error) {
+	var value string
+	err := row.Scan(&value)
+	if errors.Is(err, sql.ErrNoRows) {
+		return "", nil
 	}
-	return "", nil
+	return value, err
 }
 
 func (s sqlStack) query(statement string) (string, error) { return scan(s.db.QueryRow(statement)) }

@@ -23,6 +23,13 @@ import (
 	"gorm.io/gorm"
 )
 
+const (
+	// longLeaseMs outlasts any test.
+	longLeaseMs = "600000"
+	// hangTimeout only ends a wait that would otherwise last forever.
+	hangTimeout = 5 * time.Second
+)
+
 // A fixture is a worker that holds a lock. Its pool has one connection, so all statements share
 // the same settings and temporary tables.
 type fixture struct {
@@ -37,7 +44,7 @@ func setUp(t *testing.T) *fixture {
 	s := openSQL(os.Getenv("DATABASE_URL"))
 	f := &fixture{worker: worker{stack: s}, db: s.db, dialect: s.dialect, t: t}
 	t.Setenv("FAIRLOCK_NAMESPACE", t.Name()+"/")
-	if _, err := f.acquire([]string{"b,a", "600000"}); err != nil {
+	if _, err := f.acquire([]string{"b,a", longLeaseMs}); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
@@ -74,6 +81,16 @@ func (f *fixture) do(fn func(context.Context, *sql.Tx) error) error {
 
 func nothing(context.Context, *sql.Tx) error { return nil }
 
+// errorOrPanic returns the error of fn, or the value with which it panics.
+func errorOrPanic(fn func() error) (result any) {
+	defer func() {
+		if cause := recover(); cause != nil {
+			result = cause
+		}
+	}()
+	return fn()
+}
+
 func TestCancellationAndPanicRollBackAndRestoreTheLimit(t *testing.T) {
 	f := setUp(t)
 	state := "SELECT count(*) FROM ledger"
@@ -83,26 +100,32 @@ func TestCancellationAndPanicRollBackAndRestoreTheLimit(t *testing.T) {
 	}
 	before := f.sql(state)
 
-	for want, interrupt := range map[any]func(cancel func()){
-		context.Canceled: func(cancel func()) { cancel() },
-		"panic":          func(func()) { panic("panic") },
-	} {
-		got := func() (result any) {
-			defer func() {
-				if cause := recover(); cause != nil {
-					result = cause
-				}
-			}()
-			ctx, cancel := context.WithCancel(t.Context())
-			defer cancel()
-			return f.dialect.Do(ctx, f.db, f.lock, nil, func(ctx context.Context, tx *sql.Tx) error {
-				_, err := tx.ExecContext(ctx, "INSERT INTO ledger VALUES (1)")
-				interrupt(cancel)
-				return err
-			})
-		}()
-		if after := f.sql(state); got != want || after != before {
-			t.Errorf("got %v and %q, want %v and %q", got, after, want, before)
+	tests := []struct {
+		name      string
+		interrupt func(cancel func())
+		want      any
+	}{
+		{name: "cancellation", interrupt: func(cancel func()) { cancel() }, want: context.Canceled},
+		{name: "panic", interrupt: func(func()) { panic("failure") }, want: "failure"},
+	}
+	for _, test := range tests {
+		ctx, cancel := context.WithCancel(t.Context())
+		insertAndInterrupt := func(ctx context.Context, tx *sql.Tx) error {
+			_, err := tx.ExecContext(ctx, "INSERT INTO ledger VALUES (1)")
+			test.interrupt(cancel)
+			return err
+		}
+
+		got := errorOrPanic(func() error {
+			return f.dialect.Do(ctx, f.db, f.lock, nil, insertAndInterrupt)
+		})
+		cancel()
+
+		if got != test.want {
+			t.Errorf("%s: got %v, want %v", test.name, got, test.want)
+		}
+		if after := f.sql(state); after != before {
+			t.Errorf("%s: the state is %q, want %q", test.name, after, before)
 		}
 	}
 }
@@ -148,52 +171,64 @@ func (c lossyConn) Write(packet []byte) (int, error) {
 	return len(packet), nil
 }
 
+// openLossy opens the MySQL database at HOST:PORT/NAME through a lossyConn.
+func openLossy(t *testing.T, address, statement string, dropped func()) *sql.DB {
+	config := mysql.NewConfig()
+	config.User = "root"
+	config.Addr, config.DBName, _ = strings.Cut(address, "/")
+	config.DialFunc = func(_ context.Context, _, address string) (net.Conn, error) {
+		conn, err := net.Dial("tcp", address)
+		if err != nil {
+			return nil, err
+		}
+		t.Cleanup(func() { conn.Close() })
+		return lossyConn{Conn: conn, statement: statement, dropped: dropped}, nil
+	}
+
+	connector, err := mysql.NewConnector(config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return sql.OpenDB(connector)
+}
+
 func TestCancellationEndsTheWaitForASilentServer(t *testing.T) {
 	address, isMySQL := strings.CutPrefix(os.Getenv("DATABASE_URL"), "mysql://root@")
 	if !isMySQL {
 		t.Skip("needs MySQL")
 	}
 
-	// The statements that get no reply, and the error that Do then returns.
-	for statement, want := range map[string]error{
-		"START TRANSACTION": context.Canceled,
-		"SET SESSION":       context.Canceled, // The fence's check.
-		"ROLLBACK":          errRollback,      // The function has already failed.
-	} {
-		// The name is sent as the namespace, so it must not match.
-		t.Run(strings.ToLower(statement), func(t *testing.T) {
+	tests := []struct {
+		name       string
+		unanswered string // Text from the statement that gets no reply.
+		want       error
+	}{
+		{name: "begin", unanswered: "START TRANSACTION", want: context.Canceled},
+		{name: "check", unanswered: "SET SESSION", want: context.Canceled},
+		// The function has already failed, so its error takes precedence.
+		{name: "rollback", unanswered: "ROLLBACK", want: errRollback},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			f := setUp(t)
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 
-			config := mysql.NewConfig()
-			config.User = "root"
-			config.Addr, config.DBName, _ = strings.Cut(address, "/")
-			config.DialFunc = func(_ context.Context, _, address string) (net.Conn, error) {
-				conn, err := net.Dial("tcp", address)
-				if err == nil {
-					t.Cleanup(func() { conn.Close() })
-				}
-				return lossyConn{conn, statement, cancel}, err
-			}
-			connector, err := mysql.NewConnector(config)
-			if err != nil {
-				t.Fatal(err)
-			}
-
+			// Dropping the statement also cancels the context.
+			db := openLossy(t, address, test.unanswered, cancel)
 			fail := func(context.Context, *sql.Tx) error { return errRollback }
 			finished := make(chan error, 1)
-			go func() { finished <- f.dialect.Do(ctx, sql.OpenDB(connector), f.lock, nil, fail) }()
+			go func() { finished <- f.dialect.Do(ctx, db, f.lock, nil, fail) }()
 
 			select {
 			case err := <-finished:
 				if ctx.Err() == nil {
 					t.Errorf("got %v before the statement was sent", err)
 				}
-				if !errors.Is(err, want) {
-					t.Errorf("got %v, want %v", err, want)
+				if !errors.Is(err, test.want) {
+					t.Errorf("got %v, want %v", err, test.want)
 				}
-			case <-time.After(5 * time.Second):
+			case <-time.After(hangTimeout):
 				t.Error("Do ignored its context")
 			}
 		})
@@ -235,7 +270,7 @@ func TestStaleTokenNamesTheKey(t *testing.T) {
 		t.Fatalf("got %v, want a stale token", err)
 	}
 	if stale, ok := errors.AsType[*fairlock.Error](err); !ok || stale.Key != "b" {
-		t.Errorf("got %#v", err)
+		t.Errorf("got %#v, want an error for the key b", err)
 	}
 }
 
@@ -272,8 +307,11 @@ func TestContextThatOutlivesItsTransactionIsNotNested(t *testing.T) {
 		later = context.WithoutCancel(ctx)
 		return nil
 	})
+	if err != nil {
+		t.Fatal(err)
+	}
 
-	if err := errors.Join(err, f.dialect.Do(later, f.db, f.lock, nil, nothing)); err != nil {
+	if err := f.dialect.Do(later, f.db, f.lock, nil, nothing); err != nil {
 		t.Error(err)
 	}
 }
@@ -283,7 +321,7 @@ func TestCommitOrRollbackInTheFunctionIsAnError(t *testing.T) {
 	for _, end := range []func(*sql.Tx) error{(*sql.Tx).Commit, (*sql.Tx).Rollback} {
 		err := f.do(func(_ context.Context, tx *sql.Tx) error { return end(tx) })
 		if !errors.Is(err, sql.ErrTxDone) || !strings.Contains(err.Error(), "ended early") {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want an error about the early end", err)
 		}
 	}
 }
@@ -297,10 +335,12 @@ func (f *fixture) newSchema(name string) (address string) {
 
 func TestEachDatabaseIsClaimedWithoutPreparing(t *testing.T) {
 	f := setUpOnly(t, sqlfence.PostgreSQL)
-	other := must(sql.Open("pgx", f.newSchema("other")))
+	address := f.newSchema("other")
+	other := must(sql.Open("pgx", address))
 	defer other.Close()
 	other.SetMaxOpenConns(1) // Prepared statements are visible only on their own connection.
-	must(other.Exec(must(f.lock.FenceSQL(fairlock.PostgreSQL)).Table))
+	fence := must(f.lock.FenceSQL(fairlock.PostgreSQL))
+	must(other.Exec(fence.Table))
 
 	// The second table is empty, so its check passes only after a claim of its own.
 	for _, db := range []*sql.DB{f.db, other} {
@@ -318,7 +358,8 @@ func TestEachDatabaseIsClaimedWithoutPreparing(t *testing.T) {
 
 func TestGORMModelMatchesTheTable(t *testing.T) {
 	f := setUpOnly(t, sqlfence.PostgreSQL)
-	db := must(gorm.Open(postgres.Open(f.newSchema("models"))))
+	address := f.newSchema("models")
+	db := must(gorm.Open(postgres.Open(address)))
 	defer must(db.DB()).Close()
 	if err := db.AutoMigrate(&gormfence.FairlockFence{}); err != nil {
 		t.Fatal(err)
@@ -327,16 +368,18 @@ func TestGORMModelMatchesTheTable(t *testing.T) {
 	columns := `SELECT string_agg(concat_ws(' ', column_name, data_type, is_nullable, column_default),
 		', ' ORDER BY column_name) FROM information_schema.columns
 		WHERE table_name = 'fairlock_fence' AND table_schema = `
-	if got, want := f.sql(columns+"'models'"), f.sql(columns+"'public'"); got != want {
+	got := f.sql(columns + "'models'")
+	want := f.sql(columns + "'public'")
+	if got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 
 	// The claim needs the primary key. Unlike the worker, this test runs without PrepareStmt.
 	fenced, err := gormfence.Claim(t.Context(), db, f.lock)
-	if err == nil {
-		err = fenced(t.Context(), func(*gorm.DB) error { return nil })
-	}
 	if err != nil {
+		t.Fatal(err)
+	}
+	if err := fenced(t.Context(), func(*gorm.DB) error { return nil }); err != nil {
 		t.Error(err)
 	}
 }

@@ -27,10 +27,10 @@ impl Worker {
         match line.split_once(' ').unwrap_or((line, "")) {
             ("lock", arguments) => return self.lock(arguments).await,
             ("sql", statement) => return self.sql(statement).await,
-            ("release", _) => drop(self.lock.take().ok_or("no lock")?.release().await?),
-            ("begin", "plain") => self.transaction = Some(self.pool.begin().await?),
+            ("release", _) => self.release().await?,
+            ("begin", "plain") => self.begin_plain().await?,
             ("begin", _) => self.begin_fenced().await?,
-            ("commit", _) => self.transaction.take().ok_or("not begun")?.commit().await?,
+            ("commit", _) => self.commit().await?,
             _ => panic!("unknown command: {line}"),
         }
         Ok(String::new())
@@ -40,17 +40,39 @@ impl Worker {
         let (key, lease_ms) = arguments.split_once(' ').ok_or("no lease")?;
         let lease = Duration::from_millis(lease_ms.parse()?);
         let lock = self.client.acquire(key).lease(lease).await?;
+        let token = lock.token();
+
+        self.lock = Some(lock);
         self.fence = None;
-        Ok(self.lock.insert(lock).token().to_string())
+        Ok(token.to_string())
+    }
+
+    async fn release(&mut self) -> Result<()> {
+        let lock = self.lock.take().ok_or("no lock")?;
+        lock.release().await?;
+        Ok(())
+    }
+
+    async fn begin_plain(&mut self) -> Result<()> {
+        self.transaction = Some(self.pool.begin().await?);
+        Ok(())
     }
 
     async fn begin_fenced(&mut self) -> Result<()> {
-        let lock = self.lock.as_ref().ok_or("no lock")?;
-        let fence = match &self.fence {
-            Some(fence) => fence,
-            None => self.fence.insert(recipe::claim(&self.pool, lock).await?),
-        };
+        // The recipe claims once for each lock.
+        if self.fence.is_none() {
+            let lock = self.lock.as_ref().ok_or("no lock")?;
+            self.fence = Some(recipe::claim(&self.pool, lock).await?);
+        }
+
+        let fence = self.fence.as_ref().expect("the key is claimed");
         self.transaction = Some(recipe::begin(&self.pool, fence).await?);
+        Ok(())
+    }
+
+    async fn commit(&mut self) -> Result<()> {
+        let transaction = self.transaction.take().ok_or("not begun")?;
+        transaction.commit().await?;
         Ok(())
     }
 
@@ -84,7 +106,8 @@ async fn main() -> Result<()> {
 
     println!("ready");
     for line in std::io::stdin().lines() {
-        match worker.run(&line?).await.map_err(|error| error.to_string()) {
+        let result = worker.run(&line?).await;
+        match result.map_err(|error| error.to_string()) {
             Ok(value) => println!("ok {value}"),
             Err(error) if error.contains("stale fencing token") => println!("stale {error}"),
             Err(error) => println!("error {error}"),
