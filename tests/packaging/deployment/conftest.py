@@ -121,8 +121,9 @@ def start():
     nodes = []
 
     def start(arguments, env, **options):
-        nodes.append(Node(arguments, env, **options))
-        return nodes[-1]
+        node = Node(arguments, env, **options)
+        nodes.append(node)
+        return node
 
     yield start
     for node in nodes:
@@ -134,7 +135,7 @@ def start():
 def wait_for_cluster(servers, env):
     """Wait until the first server is active and all others are synced."""
 
-    def condition():
+    def is_formed():
         done = run(BINARY, "status", "--json", env=env | {"FAIRLOCK_SERVERS": servers[0]})
         if done.returncode != 0:
             return False
@@ -144,7 +145,7 @@ def wait_for_cluster(servers, env):
                 return node["role"] == "active" and len(node["standbys"]) == len(servers) - 1
         return False
 
-    wait_for(condition, "cluster formation")
+    wait_for(is_formed, "cluster formation")
 
 
 def status_of(url, token=None):

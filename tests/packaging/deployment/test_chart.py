@@ -137,7 +137,9 @@ def test_selectors_match_only_the_servers_of_their_release():
         clients["from"][0]["podSelector"]["matchLabels"],
         apart["labelSelector"]["matchLabels"],
     ]:
-        assert [selects(selector, one) for one in [pod, other, job]] == [True, False, False]
+        assert selects(selector, pod)
+        assert not selects(selector, other)
+        assert not selects(selector, job)
 
 
 def test_default_ports_and_limits():
@@ -145,8 +147,9 @@ def test_default_ports_and_limits():
     ports = {port["name"]: port["containerPort"] for port in container_of(resources)["ports"]}
 
     # Each Service exposes a port of the container under the same number.
-    for (kind, _), item in resources.items():
-        for port in item["spec"]["ports"] if kind == "Service" else []:
+    services = [item for (kind, _), item in resources.items() if kind == "Service"]
+    for service in services:
+        for port in service["spec"]["ports"]:
             assert ports[port["targetPort"]] == port["port"]
 
     # Only the admin port restricts who may connect.
@@ -204,13 +207,15 @@ def test_alert_overrides_change_only_what_they_name():
 
     rules = by_name(render(values)["PrometheusRule", "fairlock"]["spec"])
 
-    source = by_name(yaml.safe_load((CHART / "files/prometheus-rules.yaml").read_text()))
-    del source["FairlockLongQueue"]
-    source["FairlockNodeDown"] |= overrides["FairlockNodeDown"]
-    for rule in source.values():
+    expected = by_name(yaml.safe_load((CHART / "files/prometheus-rules.yaml").read_text()))
+    del expected["FairlockLongQueue"]
+    expected["FairlockNodeDown"] |= overrides["FairlockNodeDown"]
+
+    # The chart also adapts every rule to the release, including an overridden one.
+    for rule in expected.values():
         rule["expr"] = rule["expr"].replace('job="fairlock"', f'job="{NAMESPACE}/fairlock"')
         rule["labels"] |= {"team": "a", "namespace": NAMESPACE}
-    assert rules == source
+    assert rules == expected
 
 
 @pytest.mark.parametrize(
@@ -256,7 +261,20 @@ def test_invalid_values_are_refused(values, message):
 IMAGE = {"image": {"tag": "next"}}
 # The ordinals of the three pods that the chart has by default.
 ALL_READY = [0, 1, 2]
+# In place of the message of a refusal.
 ALLOWED = None
+
+
+def live_resources(values, ready):
+    """Return the resources of an installed release, whose pods in `ready` are ready."""
+    resources = render(values)
+    # The value, in base64, is arbitrary.
+    resources["Secret", "fairlock"] = {"data": {"admin_secret": "YQ=="}}
+
+    for ordinal in range(resources["StatefulSet", "fairlock"]["spec"]["replicas"]):
+        condition = {"type": "Ready", "status": "True" if ordinal in ready else "False"}
+        resources["Pod", f"fairlock-{ordinal}"] = {"status": {"conditions": [condition]}}
+    return resources
 
 
 @pytest.mark.parametrize(
@@ -310,17 +328,11 @@ ALLOWED = None
 )
 def test_upgrade_checks(before, ready, after, refusal):
     """`ready` lists the ordinals of the ready pods. `before` and `after` are values."""
-    live = render(before) | {("Secret", "fairlock"): {"data": {"admin_secret": "YQ=="}}}
-    for ordinal in range(live["StatefulSet", "fairlock"]["spec"]["replicas"]):
-        live["Pod", f"fairlock-{ordinal}"] = {
-            "status": {"conditions": [{"type": "Ready", "status": str(ordinal in ready)}]}
-        }
-
-    with api_server(live) as options:
+    with api_server(live_resources(before, ready)) as options:
         done = template(after, *options)
 
-    if refusal:
+    if refusal is ALLOWED:
+        assert done.returncode == 0, done.stderr
+    else:
         assert done.returncode != 0, done.stderr
         assert refusal in done.stderr
-    else:
-        assert done.returncode == 0, done.stderr

@@ -1,6 +1,5 @@
 """Test how a cluster forms: from the Compose files, and while a peer is unresponsive."""
 
-import re
 import socket
 
 import pytest
@@ -22,47 +21,54 @@ COMPOSE = PACKAGING / "compose.yaml"
 COMPOSE_RAFT = PACKAGING / "compose.raft.yaml"
 BOTH_MODES = pytest.mark.parametrize("raft", [False, True], ids=["priority", "raft"])
 
+# The port on which the image listens, and the paths of the secrets inside a container.
+PORT = 7420
+CLIENT_SECRET = "/run/secrets/fairlock_secret"
+CLUSTER_SECRET = "/run/secrets/fairlock_cluster_secret"
 
-def start_cluster(tmp_path, start, environments, hosts, secrets):
-    """Start one node per environment and wait for the cluster to form.
 
-    `hosts` maps names to local addresses. `secrets` lists secret paths, the client secret first.
-    Return each node's local environment, by its address.
-    """
-    files = {secret: tmp_path / secret.replace("/", "_") for secret in secrets}
-    for secret, file in files.items():
-        file.write_text(f"open {secret}\n")
+def localize(env, hosts, paths):
+    """Return a container's environment with the addresses and paths of this machine."""
+    for host, address in hosts.items():
+        env = {key: value.replace(host, address) for key, value in env.items()}
 
-    instructions, image = dockerfile()
-    nodes = []
-    local_environments = {}
-    for name, env in environments.items():
-        data = tmp_path / name
-        data.mkdir()
+    own_address, _ = env["FAIRLOCK_NODE"].split(":")
+    env = {key: value.replace("0.0.0.0", own_address) for key, value in env.items()}
+    return {key: str(paths.get(value, value)) for key, value in env.items()}
 
-        # Substitute local addresses and paths for the container's.
-        env = image | env
-        for host, address in hosts.items():
-            env = {key: value.replace(host, address) for key, value in env.items()}
-        server = env["FAIRLOCK_NODE"]
-        env = {key: value.replace("0.0.0.0", server.split(":")[0]) for key, value in env.items()}
-        env = {key: re.sub(r"^/data$", str(data), value) for key, value in env.items()}
-        env = {key: str(files.get(value, value)) for key, value in env.items()}
 
-        local_environments[server] = env
-        nodes.append(start(command_of(instructions, "CMD"), env))
-    for node in nodes:
-        node.wait_until_listening()
+def local_environments(directory, services, hosts):
+    """Create the secrets and volumes in `directory`. Return each service's environment by name."""
+    secrets = {CLIENT_SECRET: directory / "secret", CLUSTER_SECRET: directory / "cluster_secret"}
+    for file in secrets.values():
+        file.write_text(f"open {file.name}\n")
 
-    servers = list(local_environments)
-    client = {"FAIRLOCK_SECRET_FILE": str(files[secrets[0]])}
-    wait_for_cluster(servers, client)
-    succeed(BINARY, "acquire", "k", env=client | {"FAIRLOCK_SERVERS": ",".join(servers)})
+    _, image_env = dockerfile()
+    environments = {}
+    for name, service in services.items():
+        volume = directory / name
+        volume.mkdir()
+        paths = secrets | {"/data": volume}
+        environments[name] = localize(image_env | service["environment"], hosts, paths)
+    return environments
 
-    for node in nodes:
-        # The server names a variable only to warn that it is misspelled.
-        assert not [line for line in node.log if "FAIRLOCK_" in line], "".join(node.log)
-    return local_environments
+
+def check_published_port(service):
+    """A node must advertise the address on the host that leads to its port."""
+    published, _, port = service["ports"][0].rpartition(":")
+    assert service["environment"]["FAIRLOCK_ADVERTISE"] == published
+    assert port == str(PORT)
+
+
+def check_health(service, env):
+    """Run a service's health check, which must pass."""
+    kind, program, *arguments = service["healthcheck"]["test"]
+    assert kind == "CMD"
+    assert program == "/usr/bin/fairlock"
+
+    # The check needs the active node, whose advertised address no container can reach.
+    assert env["FAIRLOCK_SERVERS"] == env["FAIRLOCK_PEERS"]
+    succeed(BINARY, *arguments, env=env)
 
 
 def test_compose_is_valid():
@@ -92,55 +98,58 @@ def test_compose_is_valid():
 
 @BOTH_MODES
 def test_compose_forms_cluster(tmp_path, start, raft):
-    compose = yaml.safe_load(COMPOSE.read_text())
-    environments = {}
+    services = yaml.safe_load(COMPOSE.read_text())["services"]
+    if raft:
+        overrides = yaml.safe_load(COMPOSE_RAFT.read_text())["services"]
+        for name, service in services.items():
+            service["environment"] |= overrides[name]["environment"]
+
+    # One loopback address stands in for both a service's host name and its published port.
     hosts = {}
-    for name, service in compose["services"].items():
+    for name, service in services.items():
         assert service["hostname"] == name
-        address = loopback()
-        hosts[name] = address
+        check_published_port(service)
+        hosts[name] = loopback()
+        hosts[service["environment"]["FAIRLOCK_ADVERTISE"]] = f"{hosts[name]}:{PORT}"
 
-        published = service["ports"][0]
-        host, _, container = published.rpartition(":")
-        # Nodes must advertise the published port.
-        assert service["environment"]["FAIRLOCK_ADVERTISE"] == host
-        assert container == "7420"
-        hosts[host] = f"{address}:{container}"
+    # Start the nodes with the image's command.
+    environments = local_environments(tmp_path, services, hosts)
+    instructions, _ = dockerfile()
+    nodes = [start(command_of(instructions, "CMD"), env) for env in environments.values()]
+    for node in nodes:
+        node.wait_until_listening()
 
-        environments[name] = service["environment"]
-        if raft:
-            overrides = yaml.safe_load(COMPOSE_RAFT.read_text())["services"][name]
-            environments[name] |= overrides["environment"]
-
-    secrets = ["/run/secrets/fairlock_secret", "/run/secrets/fairlock_cluster_secret"]
-    local_environments = start_cluster(tmp_path, start, environments, hosts, secrets)
+    # They form a cluster in the chosen mode, which grants a lock.
+    servers = [f"{hosts[name]}:{PORT}" for name in services]
+    client_env = {"FAIRLOCK_SECRET_FILE": environments["node-1"]["FAIRLOCK_SECRET_FILE"]}
+    wait_for_cluster(servers, client_env)
+    succeed(BINARY, "acquire", "k", env=client_env | {"FAIRLOCK_SERVERS": ",".join(servers)})
     assert (tmp_path / "node-1/raft").is_dir() == raft
 
-    for name, service in compose["services"].items():
-        kind, *health = service["healthcheck"]["test"]
-        assert kind == "CMD"
-        assert health[0] == "/usr/bin/fairlock"
-
-        env = local_environments[f"{hosts[name]}:7420"]
-        # The check needs the active node, whose advertised address no container can reach.
-        assert env["FAIRLOCK_SERVERS"] == env["FAIRLOCK_PEERS"]
-        succeed(BINARY, *health[1:], env=env)
+    for node in nodes:
+        # The server names a variable only to warn that it is misspelled.
+        assert "FAIRLOCK_" not in "".join(node.log)
+    for name, service in services.items():
+        check_health(service, environments[name])
 
 
 def test_not_ready_during_discovery(tmp_path, start):
-    one = loopback()
-    two = loopback()
+    peer = loopback()
+    host = loopback()
+    admin = f"{host}:7429"
     env = {
-        "FAIRLOCK_PEERS": f"{one}:7420,{two}:7420",
-        "FAIRLOCK_NODE": f"{two}:7420",
-        "FAIRLOCK_ADMIN": f"{two}:7429",
+        "FAIRLOCK_PEERS": f"{peer}:{PORT},{host}:{PORT}",
+        "FAIRLOCK_NODE": f"{host}:{PORT}",
+        "FAIRLOCK_ADMIN": admin,
         "FAIRLOCK_DATA_DIR": str(tmp_path),
+        # Seconds: a wide margin for the first two probes, but shorter than the default of 30.
         "FAIRLOCK_DISCOVERY_TIMEOUT": "5",
     }
 
     # An unresponsive peer keeps the node in discovery.
-    with socket.create_server((one, 7420)):
+    with socket.create_server((peer, PORT)):
         node = start(["serve"], env).wait_until_listening()
-        assert status_of(f"http://{two}:7429/healthz") == 200, node.log
-        assert status_of(f"http://{two}:7429/readyz") == 503
-        wait_for(lambda: status_of(f"http://{two}:7429/readyz") == 200, "readiness after discovery")
+        assert status_of(f"http://{admin}/healthz") == 200, node.log
+        assert status_of(f"http://{admin}/readyz") == 503
+
+        wait_for(lambda: status_of(f"http://{admin}/readyz") == 200, "readiness after discovery")

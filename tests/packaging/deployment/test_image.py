@@ -2,11 +2,11 @@
 
 import argparse
 import fnmatch
+import json
 import os
 import re
 import resource
 import shutil
-import subprocess
 
 import pytest
 import yaml
@@ -18,7 +18,6 @@ from conftest import (
     EXIT_USAGE,
     PACKAGING,
     ROOT,
-    clean_env,
     command_of,
     dockerfile,
     loopback,
@@ -28,6 +27,24 @@ from conftest import (
 )
 
 OPERATIONS = ROOT / "docs/operations.md"
+
+
+def instruction(keyword):
+    """Return the text after the last `keyword` in the Dockerfile's final stage."""
+    instructions, _ = dockerfile()
+    return [rest for word, rest in instructions if word == keyword][-1]
+
+
+def server_command():
+    """Return the command that a container runs by default."""
+    instructions, _ = dockerfile()
+    return command_of(instructions, "ENTRYPOINT") + command_of(instructions, "CMD")
+
+
+def health_check():
+    """Return the command of the image's health check."""
+    _options, command = instruction("HEALTHCHECK").split("CMD ")
+    return json.loads(command)
 
 
 def test_hadolint():
@@ -42,8 +59,8 @@ def test_pinned_base_and_non_root_user():
             base = base.replace("${" + name + "}", value)
         assert base == "scratch" or re.search(r":\d+\.\d+\.\d+-[a-z-]+$", base), base
 
-    instructions, _ = dockerfile()
-    user = [rest for word, rest in instructions if word == "USER"][-1]
+    # The user and the group are numeric, so that Kubernetes can verify that they are not root.
+    user = instruction("USER")
     assert re.fullmatch(r"[1-9]\d*:[1-9]\d*", user), user
 
 
@@ -54,28 +71,32 @@ def test_versions_match_binary():
         assert set(versions) == {version}, path
 
 
-def in_context(path, rules):
-    """Apply .dockerignore rules: the last one that matches the path or a parent wins."""
-    sent = True
+def matches(pattern, path):
+    """Return whether a .dockerignore pattern matches a path or one of its parents."""
+    if pattern == "**":
+        return True
+
     parts = path.split("/")
-    for rule in rules:
-        keep = rule.startswith("!")
-        pattern = rule.removeprefix("!")
-        for depth in range(1, len(parts) + 1):
-            # `**/x` matches at any depth, including the root.
-            above = "/".join(parts[:depth])
-            names = [above, *("/".join(parts[start:depth]) for start in range(1, depth))]
-            wanted = pattern.removeprefix("**/")
-            candidates = names if pattern.startswith("**/") else [above]
-            if pattern == "**" or any(fnmatch.fnmatchcase(name, wanted) for name in candidates):
-                sent = keep
-                break
-    return sent
+    # `**/x` matches at any depth, and other patterns only from the root.
+    starts = range(len(parts)) if pattern.startswith("**/") else [0]
+    names = [
+        "/".join(parts[start:end]) for start in starts for end in range(start + 1, len(parts) + 1)
+    ]
+    return any(fnmatch.fnmatchcase(name, pattern.removeprefix("**/")) for name in names)
+
+
+def in_context(path, rules):
+    """Apply .dockerignore rules: the last one that matches wins, and `!` includes the path."""
+    for rule in reversed(rules):
+        if matches(rule.removeprefix("!"), path):
+            return rule.startswith("!")
+    return True
 
 
 def test_build_context_has_the_sources_but_no_secrets(tmp_path):
     rules = (PACKAGING / "Dockerfile.dockerignore").read_text().splitlines()
     rules = [rule for rule in rules if rule and not rule.startswith("#")]
+
     for excluded in [
         "packaging/secret",
         ".git/config",
@@ -97,7 +118,7 @@ def test_build_context_has_the_sources_but_no_secrets(tmp_path):
 
     # The context must contain the workspace, its lock file and all included files.
     succeed("cargo", "tree", "--locked", "--offline", "--package", "fairlock-server", cwd=tmp_path)
-    assert (tmp_path / "packaging/image-root.sh").stat().st_mode & 0o111
+    assert (tmp_path / "packaging/image-root.sh").stat().st_mode & 0o111, "not executable"
     for source in [
         *(tmp_path / "core/src").rglob("*.rs"),
         *(tmp_path / "server/src").rglob("*.rs"),
@@ -121,15 +142,7 @@ def image(tmp_path):
 
 def inside(image, *command):
     """Wrap a command to run in the chroot as the image's user."""
-    instructions, _ = dockerfile()
-    user = [rest for word, rest in instructions if word == "USER"][-1]
-    return ["chroot", f"--userspec={user}", str(image), *command]
-
-
-def health_check():
-    instructions, _ = dockerfile()
-    health = next(rest for word, rest in instructions if word == "HEALTHCHECK")
-    return re.search(r"CMD (\[.*\])", health)[1].strip("[]").replace('"', "").split(", ")
+    return ["chroot", f"--userspec={instruction('USER')}", str(image), *command]
 
 
 @pytest.mark.parametrize("journal_sync", ["none", "batch"])
@@ -141,8 +154,9 @@ def test_failed_journal_fails_status_but_no_healthcheck(tmp_path, start, journal
     env = {"FAIRLOCK_SERVERS": address}
     succeed(BINARY, "acquire", "before", env=env)
 
-    # Limit the server's files to 10 bytes, so that its next write to the journal fails.
-    resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (10, 10))
+    # Limit the server's files to an arbitrary, tiny size, so that its next journal write fails.
+    max_file_bytes = 10
+    resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (max_file_bytes, max_file_bytes))
     # The result is ignored, because only `batch` makes the node reject the grant.
     run(BINARY, "acquire", "--no-wait", "after", env=env)
 
@@ -157,25 +171,25 @@ def test_failed_journal_fails_status_but_no_healthcheck(tmp_path, start, journal
 
 
 def test_image_serves_and_passes_healthcheck(image, start):
-    instructions, env = dockerfile()
+    _, env = dockerfile()
     host = loopback()
     (image / "run/secret").write_text("open sesame\n")
     env |= {"FAIRLOCK_SECRET_FILE": "/run/secret", "FAIRLOCK_LISTEN": f"{host}:7420"}
-    command = command_of(instructions, "ENTRYPOINT") + command_of(instructions, "CMD")
     health = health_check()
     client_env = env | {"FAIRLOCK_SERVERS": f"{host}:7420"}
 
     before_start = run(*inside(image, *health), env=client_env)
     assert before_start.returncode == EXIT_UNREACHABLE
 
-    node = start([], env, program=inside(image, *command)).wait_until_listening()
+    node = start([], env, program=inside(image, *server_command())).wait_until_listening()
     succeed(*inside(image, *health), env=client_env)
     succeed(*inside(image, "/usr/bin/fairlock", "acquire", "k"), env=client_env)
 
     # Data goes to the volume and is owned by the image's user.
-    volume = next(rest for word, rest in instructions if word == "VOLUME").strip('[]"')
+    (volume,) = json.loads(instruction("VOLUME"))
     assert env["STATE_DIRECTORY"] == volume
-    assert (image / volume.strip("/") / "term").stat().st_uid == 10001  # The Dockerfile's USER.
+    uid, _ = instruction("USER").split(":")
+    assert (image / volume.strip("/") / "term").stat().st_uid == int(uid)
 
     # Host name resolution works with only the image's libraries.
     (image / "etc/hosts").write_text(f"{host} here.example\n")
@@ -186,6 +200,7 @@ def test_image_serves_and_passes_healthcheck(image, start):
 
 
 def container_example(language):
+    """Return the first code block in `language` after the guide's heading "Containers"."""
     section = OPERATIONS.read_text().split("### Containers\n")[1]
     return re.search(f"```{language}\n(.*?)```", section, re.S)[1]
 
@@ -202,9 +217,8 @@ def documented_docker_run():
     for flag, key in [("-e", "environment"), ("-p", "ports"), ("-v", "volumes")]:
         parser.add_argument(flag, dest=key, action="append")
     parser.add_argument("image")
-    service = vars(parser.parse_args(arguments.removeprefix("run ").split()))
-    del service["d"]
-    del service["name"]
+    options = parser.parse_args(arguments.removeprefix("run ").split())
+    service = {key: getattr(options, key) for key in ["image", "environment", "ports", "volumes"]}
 
     variables = dict(pair.split("=", 1) for pair in exported.split("\0") if pair)
     return service, {name: variables[name] for name in service["environment"]}
@@ -222,7 +236,7 @@ def test_documented_compose_service_matches_docker_run(tmp_path):
 
 
 def test_documented_container_keeps_locks_across_a_restart(image, start):
-    instructions, env = dockerfile()
+    _, env = dockerfile()
     service, variables = documented_docker_run()
     port = env["FAIRLOCK_LISTEN"].removeprefix("0.0.0.0:")
     assert service["ports"] == [f"127.0.0.1:7420:{port}"], "the clients' default address"
@@ -231,9 +245,8 @@ def test_documented_container_keeps_locks_across_a_restart(image, start):
     address = f"{loopback()}:{port}"
     client_env = variables | {"FAIRLOCK_SERVERS": address}
     env |= client_env | {"FAIRLOCK_LISTEN": address}
-    command = command_of(instructions, "ENTRYPOINT") + command_of(instructions, "CMD")
 
-    node = start([], env, program=inside(image, *command)).wait_until_listening()
+    node = start([], env, program=inside(image, *server_command())).wait_until_listening()
     succeed(*inside(image, *health_check()), env=env)
 
     # A client needs the secret to take a lock.
@@ -244,16 +257,13 @@ def test_documented_container_keeps_locks_across_a_restart(image, start):
 
     # The release succeeds only if the restarted server still has the lock.
     assert node.stop() == 0
-    start([], env, program=inside(image, *command)).wait_until_listening()
+    start([], env, program=inside(image, *server_command())).wait_until_listening()
     succeed(BINARY, "release", "k", token, env=client_env)
 
 
 def test_image_requires_authentication(image):
-    instructions, env = dockerfile()
-    command = command_of(instructions, "ENTRYPOINT") + command_of(instructions, "CMD")
-    done = subprocess.run(
-        inside(image, *command), env=clean_env(env), capture_output=True, text=True, timeout=30
-    )
+    _, env = dockerfile()
+    done = run(*inside(image, *server_command()), env=env)
 
     assert done.returncode == EXIT_USAGE
     assert "secret_file" in done.stderr
@@ -261,13 +271,11 @@ def test_image_requires_authentication(image):
 
 
 def test_image_is_minimal(image):
-    names = {path.name for path in image.rglob("*") if path.is_file()}
-    assert not names & {"sh", "bash", "dash", "busybox", "ls", "apt"}
-
-    libraries = sum(
-        path.stat().st_size
-        for path in image.rglob("*")
-        if path.is_file() and path.name != "fairlock"
-    )
     # A loose budget for the C runtime, which the files of a distribution would exceed.
-    assert libraries < 8 << 20, f"{libraries} bytes beside the binary"
+    max_other_bytes = 8 << 20
+
+    files = [path for path in image.rglob("*") if path.is_file()]
+    assert not {file.name for file in files} & {"sh", "bash", "dash", "busybox", "ls", "apt"}
+
+    other_bytes = sum(file.stat().st_size for file in files if file.name != "fairlock")
+    assert other_bytes < max_other_bytes

@@ -22,8 +22,18 @@ def install_to_usr(destination):
     succeed(PACKAGING / "install.sh", "/usr", env=env)
 
 
+def path_with_fakes(directory, **scripts):
+    """Write shell scripts to `directory`, and return a PATH on which they replace programs."""
+    directory.mkdir()
+    for name, script in scripts.items():
+        (directory / name).write_text(f"#!/bin/sh\n{script}\n")
+        (directory / name).chmod(0o755)
+    return f"{directory}:{os.environ['PATH']}"
+
+
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory):
+    """An installation that the tests share, and therefore must not change."""
     directory = tmp_path_factory.mktemp("package")
     install_to_usr(directory)
     return directory
@@ -54,17 +64,22 @@ def test_installed_files(installed):
     assert "/usr/local" not in unit
 
 
-def test_keeps_existing_configuration(installed):
-    settings = installed / "etc/fairlock/fairlock.toml"
+def test_keeps_existing_configuration(tmp_path):
+    install_to_usr(tmp_path)
+    settings = tmp_path / "etc/fairlock/fairlock.toml"
     settings.write_text("max_connections = 5\n")
-    install_to_usr(installed)
+
+    install_to_usr(tmp_path)
     assert settings.read_text() == "max_connections = 5\n"
 
 
-def test_keeps_mode_of_existing_directory(installed):
-    (installed / "usr/bin").chmod(0o775)
-    install_to_usr(installed)
-    assert (installed / "usr/bin").stat().st_mode & 0o777 == 0o775
+def test_keeps_mode_of_existing_directory(tmp_path):
+    install_to_usr(tmp_path)
+    # `install -d` would reset this to 755.
+    (tmp_path / "usr/bin").chmod(0o775)
+
+    install_to_usr(tmp_path)
+    assert (tmp_path / "usr/bin").stat().st_mode & 0o777 == 0o775
 
 
 def test_man_pages_cover_all_options(installed):
@@ -175,11 +190,7 @@ def test_custom_prefix_prints_systemd_hint(tmp_path):
 
 def test_user_install_skips_system_files(tmp_path):
     """Covers a prefix under $HOME and a non-root user, simulated with a fake `id`."""
-    tools = tmp_path / "tools"
-    tools.mkdir()
-    (tools / "id").write_text("#!/bin/sh\necho 1000\n")
-    (tools / "id").chmod(0o755)
-    path = f"{tools}:{os.environ['PATH']}"
+    path = path_with_fakes(tmp_path / "tools", id="echo 1000")
 
     for prefix, env in [
         (tmp_path / "home/.local", {"HOME": str(tmp_path / "home")}),
@@ -198,16 +209,11 @@ def test_user_install_skips_system_files(tmp_path):
 
 def test_macos_install_skips_system_files(tmp_path):
     """Simulates its `uname`, and its `install`, which lacks GNU's -t and -D."""
-    gnu_options = 'case " $* " in *" -t "* | *" -D "*) exit 64 ;; esac'
-    for name, script in [
-        ("uname", "echo Darwin"),
-        ("install", f'{gnu_options}\nexec {shutil.which("install")} "$@"'),
-    ]:
-        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
-        (tmp_path / name).chmod(0o755)
+    reject_gnu_options = 'case " $* " in *" -t "* | *" -D "*) exit 64 ;; esac'
+    install = f'{reject_gnu_options}\nexec {shutil.which("install")} "$@"'
+    path = path_with_fakes(tmp_path / "tools", uname="echo Darwin", install=install)
 
     root = tmp_path / "root"
-    path = f"{tmp_path}:{os.environ['PATH']}"
     env = {"DESTDIR": str(root), "BINARY": str(BINARY), "PATH": path}
     succeed(PACKAGING / "install.sh", "/usr/local", env=env)
 

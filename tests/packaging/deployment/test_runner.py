@@ -14,9 +14,12 @@ PASSES = 'echo "1 passed, 0 failed"'
 def run_stubs(directory, monkeypatch, suites, **stubs):
     """Run a copy of tests/run, in which each keyword argument is the shell code of a suite."""
     script = (ROOT / "tests/run").read_text()
-    functions = "".join(f"suite_{name}() {{ {body}; }}\n" for name, body in stubs.items())
     script = script.replace('cd "$(dirname "$0")/.."', f"cd {ROOT}")
-    (directory / "run").write_text(script.replace("\nannounce\n", f"\n{functions}"))
+
+    # The script calls `announce` after it has defined its suites, and before it runs them.
+    functions = "".join(f"suite_{name}() {{ {body}; }}\n" for name, body in stubs.items())
+    script = script.replace("\nannounce\n", f"\n{functions}")
+    (directory / "run").write_text(script)
 
     monkeypatch.setenv("CARGO_TARGET_DIR", str(directory))
     monkeypatch.setenv("BUILD", "no")
@@ -62,14 +65,21 @@ REPORTS = {
 
 @pytest.mark.parametrize("runner", REPORTS)
 def test_run_ends_with_the_failures(tmp_path, monkeypatch, runner):
+    # This exceeds the 120 lines that tests/failures.awk prints if it finds no report.
     noise = "yes noise | head -n 200"
     body = f"{noise}; echo '{REPORTS[runner].format('the message')}'; {noise}"
     result = run_stubs(tmp_path, monkeypatch, "go style", go=body, style=PASSES)
 
     _, report = result.stdout.split("failures of go\n")
-    for text in "the message", "/go.log", "tests/run go", "test.sh -run NAME":
-        assert text in report
+    assert "the message" in report
     assert "noise" not in report
+
+    # The report names the log, and the commands that run the suite and one of its tests.
+    assert "/go.log" in report
+    assert "tests/run go" in report
+    assert "test.sh -run NAME" in report
+
+    # Each suite has one passing test.
     assert report.endswith("\n2 passed, 1 failed\n")
 
 
@@ -108,13 +118,14 @@ def test_skip_does_not_excuse_another_empty_suite(tmp_path, monkeypatch):
     ],
 )
 def test_macos_runs_the_portable_tests(tmp_path, monkeypatch, cargo, smoke, code, total):
+    # `cargo` and `smoke` are the shell code for `cargo test` and for the smoke tests.
     programs = {"uname": "echo Darwin", "cargo": f"[ $1 = build ] || {cargo}", "python3": smoke}
     for name, body in programs.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{body}\n")
         (tmp_path / name).chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
 
-    result = run_stubs(tmp_path, monkeypatch, "")
+    result = run_stubs(tmp_path, monkeypatch, suites="")
     assert result.returncode == code, result.stderr
     assert "not run: " in result.stdout
     assert result.stdout.endswith(f"\n{total}\n")

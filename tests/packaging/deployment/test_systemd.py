@@ -7,10 +7,13 @@ import socket
 
 import pytest
 
-from conftest import BINARY, EXIT_REFUSED, PACKAGING, loopback, require, run, skip, succeed
+from conftest import BINARY, EXIT_REFUSED, PACKAGING, TIMEOUT, loopback, require, run, skip, succeed
 
 UNIT = PACKAGING / "systemd/fairlock.service"
 SECRET = PACKAGING / "systemd/secret.conf"
+
+# More than any message that the server sends to systemd.
+MAX_NOTIFICATION_BYTES = 100
 
 
 def settings(path):
@@ -70,47 +73,55 @@ def test_sysusers_creates_user(tmp_path):
     assert re.findall(r"Creating group '?([\w-]+)", made.stderr) == [value("Group")]
 
 
-def start_like_unit(tmp_path, start, program):
-    """Start the server with the arguments and environment of the unit and its drop-in."""
+def localize(text, directory):
+    """Point the unit's state (%S), credentials (%d) and configuration at `directory`."""
+    text = text.replace("%S", str(directory))
+    text = text.replace("%d", f"{directory}/etc")
+    return text.replace("/etc/fairlock/", f"{directory}/etc/")
+
+
+def unit_arguments(directory):
+    _program, *arguments = value("ExecStart").split()
+    return [localize(word, directory) for word in arguments]
+
+
+@pytest.fixture
+def notify(tmp_path):
+    """The socket on which systemd would receive the server's notifications."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as receiver:
+        receiver.bind(str(tmp_path / "notify"))
+        receiver.settimeout(TIMEOUT)
+        yield receiver
+
+
+@pytest.fixture
+def env(tmp_path, notify):
+    """The environment of the unit and its drop-in. The files that they name are in `tmp_path`."""
     (tmp_path / "etc").mkdir()
     (tmp_path / "etc/secret").write_text("open sesame\n")
     sample = PACKAGING.parent / "fairlock.sample.toml"
     (tmp_path / "etc/fairlock.toml").write_text(sample.read_text())
 
-    substitutions = {
-        "%S": str(tmp_path),
-        "%d": str(tmp_path / "etc"),
-        "/etc/fairlock/": f"{tmp_path}/etc/",
+    # systemd sets these for a unit with a StateDirectory and `Type=notify`.
+    variables = {
+        "STATE_DIRECTORY": f"{tmp_path}/{value('StateDirectory')}",
+        "NOTIFY_SOCKET": notify.getsockname(),
     }
+    for name, text in settings(UNIT) + settings(SECRET):
+        if name == "Environment":
+            variable, _, content = text.partition("=")
+            variables[variable] = localize(content, tmp_path)
 
-    # As systemd does for a unit with a StateDirectory.
-    env = {"STATE_DIRECTORY": f"{tmp_path}/{value('StateDirectory')}"}
-    for path in [UNIT, SECRET]:
-        for name, text in settings(path):
-            if name == "Environment":
-                key, _, text = text.partition("=")
-                env[key] = text
-
-    arguments = value("ExecStart").split()[1:]
-    for shown, real in substitutions.items():
-        env = {key: text.replace(shown, real) for key, text in env.items()}
-        arguments = [word.replace(shown, real) for word in arguments]
-    env["FAIRLOCK_LISTEN"] = f"{loopback()}:7420"
-
-    socket_path = str(tmp_path / "notify")
-    notify = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-    notify.bind(socket_path)
-    notify.settimeout(30)
-    env["NOTIFY_SOCKET"] = socket_path
-    return start(arguments, env, program=program), env, notify
+    return variables | {"FAIRLOCK_LISTEN": f"{loopback()}:7420"}
 
 
-def test_start_reload_stop(tmp_path, start):
-    node, env, notify = start_like_unit(tmp_path, start, [BINARY])
+def test_start_reload_stop(tmp_path, start, env, notify):
+    node = start(unit_arguments(tmp_path), env)
     assert value("Type") == "notify"
-    assert notify.recv(100) == b"READY=1\n"
+    assert notify.recv(MAX_NOTIFICATION_BYTES) == b"READY=1\n"
     node.wait_until_listening()
 
+    # The server uses the secret of the drop-in, and the state directory.
     client = {"FAIRLOCK_SERVERS": env["FAIRLOCK_LISTEN"]}
     with_secret = client | {"FAIRLOCK_SECRET_FILE": env["FAIRLOCK_SECRET_FILE"]}
     without_secret = run(BINARY, "status", env=client)
@@ -123,18 +134,20 @@ def test_start_reload_stop(tmp_path, start):
     node.process.send_signal(getattr(signal, f"SIG{reload_signal}"))
     succeed(BINARY, "status", env=with_secret)
 
+    # It reports its shutdown.
     node.process.send_signal(signal.SIGTERM)
-    assert notify.recv(100) == b"STOPPING=1\n"
-    assert node.process.wait(30) == 0
+    assert notify.recv(MAX_NOTIFICATION_BYTES) == b"STOPPING=1\n"
+    assert node.process.wait(TIMEOUT) == 0
 
 
 def test_abstract_notify_socket(tmp_path, start):
+    """In NOTIFY_SOCKET, `@` stands for the zero byte that begins an abstract address."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
         notify.bind(f"\0{tmp_path}")
-        notify.settimeout(30)
+        notify.settimeout(TIMEOUT)
         env = {"NOTIFY_SOCKET": f"@{tmp_path}", "FAIRLOCK_LISTEN": f"{loopback()}:7420"}
-        start(["serve", "--ephemeral"], env, program=[BINARY])
-        assert notify.recv(100) == b"READY=1\n"
+        start(["serve", "--ephemeral"], env)
+        assert notify.recv(MAX_NOTIFICATION_BYTES) == b"READY=1\n"
 
 
 def test_unit_sets_no_environment():
@@ -168,7 +181,12 @@ def allowed_calls():
         calls = set()
         for group in text.removeprefix("~").split():
             calls |= expand(group)
-        allowed = allowed - calls if text.startswith("~") else allowed | calls
+
+        if text.startswith("~"):
+            allowed -= calls
+        else:
+            allowed |= calls
+
     # systemd always allows these.
     return allowed | {"execve", "exit", "exit_group", "getrlimit", "rt_sigreturn"}
 
@@ -177,24 +195,27 @@ def expand(group):
     """Return the system calls of a group such as `@system-service`, or the one named call."""
     if not group.startswith("@"):
         return {group}
+
     calls = set()
-    for line in succeed("systemd-analyze", "syscall-filter", "--no-pager", group).splitlines()[1:]:
+    listing = succeed("systemd-analyze", "syscall-filter", "--no-pager", group)
+    _heading, *lines = listing.splitlines()
+    for line in lines:
         word = line.split("#")[0].strip()
         if word:
             calls |= expand(word)
     return calls
 
 
-def test_syscall_filter_allows_server(tmp_path, start):
+def test_syscall_filter_allows_server(tmp_path, start, env, notify):
     require("systemd-analyze")
     trace = tmp_path / "trace"
-    program = [require("strace"), "-f", "-qq", "-o", trace, BINARY]
-    if run(*program[:-1], "true").returncode != 0:
+    strace = [require("strace"), "-f", "-qq", "-o", trace]
+    if run(*strace, "true").returncode != 0:
         skip("ptrace is not permitted")
 
     # Trace a start, some requests, a reload and a shutdown.
-    node, env, notify = start_like_unit(tmp_path, start, program)
-    assert notify.recv(100) == b"READY=1\n"
+    node = start(unit_arguments(tmp_path), env, program=[*strace, BINARY])
+    assert notify.recv(MAX_NOTIFICATION_BYTES) == b"READY=1\n"
     client = {
         "FAIRLOCK_SERVERS": env["FAIRLOCK_LISTEN"],
         "FAIRLOCK_SECRET_FILE": env["FAIRLOCK_SECRET_FILE"],
@@ -208,11 +229,13 @@ def test_syscall_filter_allows_server(tmp_path, start):
     os.kill(pid, signal.SIGHUP)
     succeed(BINARY, "acquire", "k", env=client)
     os.kill(pid, signal.SIGTERM)
-    assert node.process.wait(40) == 0
+    assert node.process.wait(TIMEOUT) == 0
 
-    lines = trace.read_text().splitlines()
-    called = {found[1] for line in lines if (found := re.match(r"\d+ +(\w+)\(", line))}
-    assert len(called) > 20, "the trace was parsed"
+    text = trace.read_text()
+    called = set(re.findall(r"^\d+ +(\w+)\(", text, re.M))
+    # The number is an arbitrary floor. An empty set would pass the next check.
+    assert len(called) > 20, "the trace was not parsed"
     assert called - allowed_calls() == set()
+
     # MemoryDenyWriteExecute forbids memory that is both writable and executable.
-    assert not [line for line in lines if "PROT_WRITE|PROT_EXEC" in line]
+    assert not [line for line in text.splitlines() if "PROT_WRITE|PROT_EXEC" in line]

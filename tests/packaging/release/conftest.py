@@ -14,10 +14,12 @@ WINDOWS = sys.platform == "win32"
 EXE = ".exe" if WINDOWS else ""
 # An exit code of `fairlock`, from server/src/exit.rs.
 EXIT_USAGE = 64
+# Seconds. An empirical margin for the commands that compile a source package on a busy machine.
+TIMEOUT = 40 * 60
 
 
-def run(program, *arguments, code=0, timeout=2400, **options):
-    """Check the exit code and return the output."""
+def run(program, *arguments, code=0, timeout=TIMEOUT, **options):
+    """Run a command, assert that it exits with `code`, and return its output and errors."""
     result = subprocess.run(
         [shutil.which(str(program)) or program, *arguments],
         stdin=subprocess.DEVNULL,
@@ -54,7 +56,9 @@ def unpack(archive, directory):
 def smoke(server, language, client):
     """Start the server executable and take locks with the client."""
     options = ["--fairlock", server, f"--{language}", client, f"Clients.test_{language}"]
-    assert "1 passed, 0 failed" in run(sys.executable, SMOKE / "run.py", *options)
+    output = run(sys.executable, SMOKE / "run.py", *options)
+    # A skipped test would also exit with 0.
+    assert "1 passed, 0 failed" in output
 
 
 def check_pip_install(*arguments, interpreter=sys.executable):
