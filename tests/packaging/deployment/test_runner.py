@@ -17,6 +17,7 @@ def run_stubs(directory, monkeypatch, suites, **stubs):
     script = script.replace('cd "$(dirname "$0")/.."', f"cd {ROOT}")
 
     # The script calls `announce` after it has defined its suites, and before it runs them.
+    assert "\nannounce\n" in script, "the real suites would run"
     functions = "".join(f"suite_{name}() {{ {body}; }}\n" for name, body in stubs.items())
     script = script.replace("\nannounce\n", f"\n{functions}")
     (directory / "run").write_text(script)
