@@ -26,19 +26,22 @@ OCI = "127.0.0.1:5000"
 IMAGE = f"{OCI}/owner/fairlock"
 PLATFORMS = re.findall(r"@fairlock/([\w-]+)", (ROOT / "bindings/node/lib/native.js").read_text())
 
-# No registry for Cargo or Maven runs locally, so these only record the uploads. An upload fails if
-# a file names it. Like the real command, `cargo info` downloads the crate.
+# No registry for Cargo or Maven runs locally, so these fake programs only record the uploads. The
+# upload of NAME fails if the file refuse-NAME exists. Like the real command, `cargo info` downloads
+# the crate.
 RECORDERS = {
     "cargo": """
         if [ "$1" = info ]; then
             cache=${CARGO_HOME:-$HOME/.cargo}/registry/cache/index
             mkdir -p "$cache" && exec cp "$WORK/crates/${2%@*}-${2#*@}.crate" "$cache"
         fi
+        # The last argument of `cargo publish` is the package.
         for name; do :; done
         [ ! -e "$WORK/refuse-$name" ] || exit 1
         cp "$WORK/dist/$name"-[0-9]*.crate "$WORK/crates" && echo "$name" >>"$WORK/uploads"
     """,
     "curl": """
+        # The requests to Maven's publisher API. The eighth argument of an upload is its bundle.
         case $* in
         */published*) ! grep -qx jars "$WORK/uploads" || echo '{"published":true}' ;;
         */upload*USER_MANAGED*) cp "${8#bundle=@}" "$WORK" && echo ID ;;
@@ -80,6 +83,7 @@ def assembled(tmp_path_factory):
         patch.chdir(tmp_path_factory.mktemp("assembled"))
         dist = Path(shutil.copytree(CLONE / "dist", "dist")).absolute()
 
+        # Pack empty binaries for the npm platforms that were not built.
         for name in ("", ".exe", "_node.dll"):
             Path(f"fairlock{name}").touch()
         for name in ("so", "dylib"):
@@ -88,6 +92,7 @@ def assembled(tmp_path_factory):
             if not (dist / f"fairlock-{platform}-{VERSION}.tgz").exists():
                 run("node", CLONE / "bindings/node/scripts/pack.js", dist, platform, ".")
 
+        # Add the images and the chart under the names that packaging/publish expects.
         write_image(dist / f"fairlock-image-{VERSION}-x86_64.tar.gz", "amd64")
         write_image(dist / f"fairlock-image-{VERSION}-aarch64.tar.gz", "arm64")
         run("helm", "package", CLONE / "packaging/helm")
@@ -189,6 +194,7 @@ def registries(home):
 
 
 def publish(*steps, code=0):
+    """Run the given steps of packaging/publish, or by default all of them."""
     return run(Path("checkout/packaging/publish").absolute(), "dist", *steps, code=code)
 
 
@@ -198,10 +204,12 @@ def recorded():
 
 
 def go_tag():
+    """Return the remote's listing of the Go module's tag, which is empty until it is pushed."""
     return run("git", "-C", "origin.git", "for-each-ref", "refs/tags/bindings")
 
 
 def npm_time(name):
+    """Return the time of publication in ISO 8601 format, which sorts chronologically."""
     with urllib.request.urlopen(f"{NPM}/{name}") as reply:
         return json.load(reply)["time"][VERSION]
 
@@ -220,6 +228,7 @@ def check_order_of_crates(dist, order):
 
 
 def check_bundle():
+    """Check that the bundle for Maven has all files, each with a signature and a checksum."""
     with zipfile.ZipFile("bundle.zip") as bundle:
         bundle.extractall("bundle")
     assert os.listdir("bundle") == ["io"]
@@ -295,10 +304,13 @@ def test_kubernetes_guide_ignores_a_later_chart(dist):
 
 def test_attestations_accompany_the_wheels(dist):
     files = [only(dist, "*.whl"), dist / f"fairlock-{VERSION}.tar.gz"]
+
+    # Invalid attestations prove that twine receives them. It wraps the lines of its error.
     for file in files:
         Path(f"{file}.publish.attestation").write_text("not JSON")
     assert "invalid JSON in attestation" in " ".join(publish("wheels", code=1).split())
 
+    # Valid ones are not uploaded as files of their own.
     for file in files:
         Path(f"{file}.publish.attestation").write_text("{}")
     publish("wheels")
@@ -319,7 +331,7 @@ def test_foreign_npm_package_stops_the_release(dist, name):
 
 @pytest.mark.parametrize("file", [".cargo_vcs_info.json", "Cargo.toml"])
 def test_foreign_crate_stops_the_release(dist, file):
-    """The crate names another commit, or none."""
+    """The published crate's .cargo_vcs_info.json names another commit, or is missing."""
     stem = f"fairlock-{VERSION}"
     Path(stem).mkdir()
     Path(stem, file).write_text(json.dumps({"git": {"sha1": "0" * 40}}))

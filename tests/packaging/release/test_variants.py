@@ -12,14 +12,17 @@ MUSL = f"{platform.machine()}-unknown-linux-musl"
 def test_free_threaded_wheel(tmp_path):
     wheel = only(build(tmp_path, "wheel-ft"), "*-cp314-cp314t-*.whl")
     python = check_pip_install("--no-index", wheel, interpreter=os.environ["RELEASE_FREE_THREADED"])
+
+    # Importing a module that does not declare support for free threading would enable the GIL.
     assert run(python, "-c", "import fairlock, sys; print(sys._is_gil_enabled())") == "False\n"
 
-    # Without the GIL, these tests call the client in parallel.
+    # Install the tools for the package's own tests.
     project = ROOT / "bindings/python"
     pinned = (project / "requirements.txt").read_text().splitlines()
     tools = [line for line in pinned if line.startswith(("pytest", "uvloop"))]
     run(sys.executable, "-m", "pip", "--python", python, "install", *tools)
 
+    # Without the GIL, the tests with threads call the client in parallel.
     modules = "asyncio", "blocking", "fork", "loss", "scopes"
     tests = [project / f"tests/test_{name}.py" for name in modules]
     environment = {**os.environ, "PYTHON_GIL": "0"}
@@ -30,9 +33,11 @@ def test_static_server(tmp_path):
     build(tmp_path, "--target", MUSL, "server")
     server = unpack(only(tmp_path, "*.tar.gz"), tmp_path / "unpacked") / "fairlock"
 
+    # The executable names neither a dynamic loader nor a shared library.
     headers = run("readelf", "--program-headers", "--dynamic", server)
     assert "INTERP" not in headers
     assert "NEEDED" not in headers
+
     run(sys.executable, SMOKE / "run.py", "--fairlock", server, "Server", "Run")
 
 

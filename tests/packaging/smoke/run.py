@@ -28,6 +28,7 @@ EXIT_NOT_FOUND = 127
 EXIT_CTRL_C = 130
 
 # A command for `fairlock run`. Its child connects to a port and lives until that connection closes.
+# The arguments are the port, and "wait" or "exit": whether the command waits for its child.
 PROCESS_TREE = """
 import subprocess, sys
 code = f"import socket; socket.create_connection(('127.0.0.1', {sys.argv[1]})).recv(1)"
@@ -56,6 +57,7 @@ def eventually(condition):
 
 
 def free_addresses(count):
+    """Returns distinct addresses on which nothing listens."""
     with ExitStack() as stack:
         bound = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
         return [f"127.0.0.1:{listener.getsockname()[1]}" for listener in bound]
@@ -108,25 +110,30 @@ class Case(unittest.TestCase):
         self.env = {name: os.environ[name] for name in os.environ if not name.startswith(excluded)}
 
     def spawn(self, *command, cwd=None, detach=False, **env):
+        """Starts a process that is killed after the test. `env` adds environment variables."""
         logs = Path(tempfile.mkdtemp(dir=self.dir))
         process = Process(command, logs, cwd=cwd, env=self.env | env, start_new_session=detach)
         self.addCleanup(process.crash)
         return process
 
     def start(self, *arguments, detach=False):
+        """Starts `fairlock`, whose default data directory is then inside `self.dir`."""
         home = {"LOCALAPPDATA" if WINDOWS else "HOME": str(self.dir)}
         return self.spawn(OPTIONS.fairlock, *arguments, detach=detach, **home)
 
     def cli(self, *arguments, code=0):
+        """Runs `fairlock`, checks its exit code, and returns its standard output."""
         return self.start(*arguments).finish(code)
 
     def serve(self, *arguments, listen="127.0.0.1:0"):
+        """Starts a server, and points `self.address` and all later commands at it."""
         server = self.start("serve", "--listen", listen, *arguments)
         self.address = server.expect(r"listening on (\S+)\n")[1]
         self.env["FAIRLOCK_SERVERS"] = self.address
         return server
 
     def inspect(self):
+        """Returns the state of the key `k`, which the tests lock."""
         return json.loads(self.cli("inspect", "--json", "k"))
 
 
@@ -135,6 +142,7 @@ class Server(Case):
         server = self.serve("--journal-sync", "batch")
         token = self.cli("acquire", "--lease", "300", "k")
 
+        # A restart compacts the journal, so the second one reads what the first has written.
         for _ in range(2):
             server.crash()
             self.assertNotIn("ERROR", server.output())
@@ -158,6 +166,7 @@ class Server(Case):
         token = self.cli("acquire", "--retry-for", "30", "--lease", "300", "k")
         eventually(lambda: self.cli("status", "--json").count('"held":1') == 2)
 
+        # The first peer is active. Its successor grants higher tokens, and keeps the lock.
         nodes[0].crash()
         self.assertGreater(int(self.cli("acquire", "--retry-for", "30", "other")), int(token))
         self.assertEqual(self.inspect()["token"], token)
@@ -210,6 +219,7 @@ class Run(Case):
         return run, grandchild
 
     def assert_exits(self, grandchild):
+        """Waits until the grandchild's exit closes or resets its connection."""
         with suppress(ConnectionError):
             self.assertEqual(grandchild.recv(1), b"")
 
@@ -230,12 +240,14 @@ class Run(Case):
     def test_background_process_delays_release(self):
         run, grandchild = self.start_tree(mode="exit")
         if run.expect("holding the lock|no subreapers")[0] == "no subreapers":
-            # Only an emulator may lack them.
+            # Without subreapers, `run` cannot follow the orphan. Only an emulator may lack them.
             self.assertIn("QEMU_LD_PREFIX", os.environ)
             return
 
+        # The command has exited, but its child still runs.
         self.assertTrue(self.inspect()["held"])
 
+        # Closing the connection ends the child.
         grandchild.close()
         run.finish()
         self.assertFalse(self.inspect()["held"])
@@ -272,10 +284,12 @@ class Run(Case):
 
 class Clients(Case):
     def check(self, *command, **options):
+        """Runs a client program against a new server. It prints "ok" if its checks pass."""
         self.serve("--ephemeral")
         self.assertEqual(self.spawn(*command, **options).finish(), "ok")
 
     def copy_library(self, name, destination):
+        """Copies a shared library from the build directory, and returns the new path."""
         pattern = {"win32": "{}.dll", "darwin": "lib{}.dylib"}.get(sys.platform, "lib{}.so")
         return str(shutil.copy(OPTIONS.build_dir / pattern.format(name), destination))
 
@@ -288,6 +302,7 @@ class Clients(Case):
         if not OPTIONS.python:
             self.skipTest("needs --python")
         if OPTIONS.build_dir:
+            # Assemble the package from its sources and Cargo's library.
             package = self.dir / "packages/fairlock"
             ignore = shutil.ignore_patterns("*.so", "*.pyd")
             source = BINDINGS / "python/python/fairlock"
@@ -318,6 +333,7 @@ if __name__ == "__main__":
     parser.add_argument("--python", help="the interpreter for client.py")
     parser.add_argument("--node", help="the runtime for client.mjs")
 
+    # The tests read this global variable.
     OPTIONS, rest = parser.parse_known_args()
     if OPTIONS.build_dir:
         OPTIONS.fairlock = OPTIONS.build_dir / ("fairlock.exe" if WINDOWS else "fairlock")
@@ -325,6 +341,7 @@ if __name__ == "__main__":
         # The parent may have disabled Ctrl+C, and child processes would inherit that.
         ctypes.windll.kernel32.SetConsoleCtrlHandler(None, False)
 
+    # Print the totals in the format that tests/run counts.
     result = unittest.main(argv=[sys.argv[0], *rest], exit=False, verbosity=2).result
     failed = len(result.failures) + len(result.errors)
     print(f"{result.testsRun - len(result.skipped) - failed} passed, {failed} failed")

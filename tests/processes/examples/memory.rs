@@ -202,6 +202,7 @@ impl Run {
     }
 }
 
+/// Connects to the active node with the longest client name. Each `%20` is one byte of the name.
 fn connect(cluster: &Cluster) -> RawClient {
     let mut client = RawClient::connect(cluster.address(0));
     let id = "a".repeat(32);

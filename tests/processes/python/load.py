@@ -1,5 +1,7 @@
 """Generates load with blocking and asyncio clients.
 
+Usage: load.py SERVERS RETRY_FOR
+
 Prints "working", runs until it reads a line from stdin, then prints one JSON object per call.
 """
 
@@ -115,6 +117,7 @@ async def run_task(
             if wait is None:
                 lock = await client.try_acquire(key, lease=LEASE)
             else:
+                # Unlike the other calls, this one covers automatic renewal.
                 lock = await client.acquire(key, lease=LEASE, wait=wait, keep_alive=True)
             attempt.completed(lock)
         except fairlock.Error as error:
