@@ -13,6 +13,7 @@ import urllib.request
 import zipfile
 from contextlib import ExitStack
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
@@ -20,9 +21,17 @@ from conftest import ROOT, only, run
 
 CLONE = Path(os.environ["RELEASE_CLONE"])
 VERSION = re.search(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.M)[1]
-PYPI = "http://127.0.0.1:8080"
-NPM = "http://127.0.0.1:4873"
-OCI = "127.0.0.1:5000"
+
+# The registries can use their default ports, because the network namespace is private.
+PYPI_PORT = 8080
+NPM_PORT = 4873
+OCI_PORT = 5000
+PYPI = f"http://127.0.0.1:{PYPI_PORT}"
+NPM = f"http://127.0.0.1:{NPM_PORT}"
+OCI = f"127.0.0.1:{OCI_PORT}"
+# Seconds for a registry to start; generous for a busy machine.
+START_TIMEOUT = 120
+
 IMAGE = f"{OCI}/owner/fairlock"
 PLATFORMS = re.findall(r"@fairlock/([\w-]+)", (ROOT / "bindings/node/lib/native.js").read_text())
 
@@ -132,6 +141,8 @@ def home(assembled, empty_directory, tmp_path, monkeypatch):
     }
     for name, value in variables.items():
         monkeypatch.setenv(name, str(value))
+    # twine and pypi-server are installed beside the interpreter.
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=":")
 
     token = f"{NPM.removeprefix('http:')}/:_authToken=unused"
     Path(".npmrc").write_text(f"registry={NPM}\n{token}\naudit=false\n")
@@ -140,24 +151,33 @@ def home(assembled, empty_directory, tmp_path, monkeypatch):
         f'[storage]\ndriver = "vfs"\ngraphroot = "{tmp_path}/graph"\nrunroot = "{tmp_path}/run"\n'
     )
 
+
+@pytest.fixture(autouse=True)
+def recorders(home, tmp_path, monkeypatch):
+    """Put the fake `cargo` and `curl` first on PATH."""
     Path("uploads").touch()
     Path("crates").mkdir()
     Path("bin").mkdir()
     for name, body in RECORDERS.items():
         Path("bin", name).write_text(f"#!/bin/sh{body}")
         Path("bin", name).chmod(0o755)
-    monkeypatch.setenv("PATH", f"{tmp_path}/bin:{Path(sys.executable).parent}", prepend=":")
+    monkeypatch.setenv("PATH", f"{tmp_path}/bin", prepend=":")
 
+
+@pytest.fixture(autouse=True)
+def signing_key(home):
+    """Create the key that signs the jars. Stop gpg's agent after the test."""
     run("gpg", "--batch", "--passphrase=", "--quick-generate-key", "test@example.org", "ed25519")
     yield
     run("gpgconf", "--kill", "all")
 
 
 def wait_for_port(port):
-    deadline = time.monotonic() + 120
+    deadline = time.monotonic() + START_TIMEOUT
     while True:
         try:
-            return socket.create_connection(("127.0.0.1", port)).close()
+            socket.create_connection(("127.0.0.1", port)).close()
+            return
         except ConnectionRefusedError:
             assert time.monotonic() < deadline, f"nothing listens on port {port}"
             time.sleep(0.1)
@@ -165,6 +185,7 @@ def wait_for_port(port):
 
 @pytest.fixture(autouse=True)
 def registries(home):
+    """Run empty registries for Python, npm and OCI in the test's directory."""
     request = "req -x509 -newkey rsa:2048 -nodes -keyout key.pem -out cert.pem -subj /CN=test"
     run("openssl", *request.split(), "-addext=subjectAltName=IP:127.0.0.1")
 
@@ -179,9 +200,9 @@ def registries(home):
 
     commands = {
         # Python's registry accepts an identical file again.
-        8080: "pypi-server run -i 127.0.0.1 -a . -P . --overwrite --disable-fallback pypi",
-        4873: "verdaccio --config npm.yaml --listen 127.0.0.1:4873",
-        5000: "docker-registry serve oci.yaml",
+        PYPI_PORT: "pypi-server run -i 127.0.0.1 -a . -P . --overwrite --disable-fallback pypi",
+        NPM_PORT: f"verdaccio --config npm.yaml --listen 127.0.0.1:{NPM_PORT}",
+        OCI_PORT: "docker-registry serve oci.yaml",
     }
 
     with ExitStack() as stack:
@@ -241,46 +262,56 @@ def check_bundle():
         assert Path(f"{file}.sha1").read_text() == hashlib.sha1(file.read_bytes()).hexdigest()
 
 
+def check_image_and_chart():
+    """Check that the image has both architectures, and that the published chart uses it."""
+    manifests = json.loads(run("buildah", "manifest", "inspect", f"{IMAGE}:{VERSION}"))["manifests"]
+    assert {entry["platform"]["architecture"] for entry in manifests} == {"amd64", "arm64"}
+
+    chart = [f"oci://{OCI}/owner/charts/fairlock", "--version", VERSION]
+    pods = run("helm", "template", "test", *chart, "--set=auth.existingSecret=test")
+    assert f'image: "{IMAGE}:{VERSION}"' in pods
+
+
+def check_go_tag():
+    """Check that the pushed tag has the generated code."""
+    generated = f"bindings/go/v{VERSION}:bindings/go/internal/core/core.go"
+    run("git", "-C", "origin.git", "cat-file", "-e", generated)
+
+
 def test_interrupted_release_continues(dist):
     # The first attempt stops at the last crate.
     Path("refuse-fairlock-server").touch()
     publish(code=1)
-    assert len(recorded()) == 5  # The other crates.
+    assert len(recorded()) == len(list(dist.glob("*.crate"))) - 1
     assert not os.listdir("pypi")
     assert not go_tag()
 
-    # As if the next attempt had stopped among the npm packages.
+    # Publish an arbitrary platform, as if the next attempt had stopped among the npm packages.
     run("npm", "publish", dist / f"fairlock-{PLATFORMS[1]}-{VERSION}.tgz")
 
     # The workflow's next attempt has a new checkout.
     Path("refuse-fairlock-server").unlink()
     shutil.rmtree("checkout")
     run("git", "clone", "origin.git", "checkout")
+    output = publish()
     # The verification step runs two smoke tests, for the Python and Node.js packages.
-    assert "2 passed, 0 failed" in publish()
+    assert "2 passed, 0 failed" in output
 
+    # Every registry now has its part of the release.
     uploads = recorded()
     *crates, jars = uploads
     check_order_of_crates(dist, crates)
     assert jars == "jars"
     check_bundle()
-
     assert set(os.listdir("pypi")) == {only(dist, "*.whl").name, f"fairlock-{VERSION}.tar.gz"}
+    check_image_and_chart()
+    check_go_tag()
 
     # The main npm package comes after those of the platforms, on which it depends.
     assert npm_time("fairlock") > max(npm_time(f"@fairlock%2f{name}") for name in PLATFORMS)
 
-    manifests = json.loads(run("buildah", "manifest", "inspect", f"{IMAGE}:{VERSION}"))["manifests"]
-    assert {entry["platform"]["architecture"] for entry in manifests} == {"amd64", "arm64"}
-    chart = [f"oci://{OCI}/owner/charts/fairlock", "--version", VERSION]
-    pods = run("helm", "template", "test", *chart, "--set=auth.existingSecret=test")
-    assert f'image: "{IMAGE}:{VERSION}"' in pods
-
-    tag = go_tag()
-    core = f"bindings/go/v{VERSION}:bindings/go/internal/core/core.go"
-    run("git", "-C", "origin.git", "cat-file", "-e", core)
-
     # A further attempt has nothing left to do.
+    tag = go_tag()
     publish()
     assert recorded() == uploads
     assert go_tag() == tag
@@ -308,7 +339,8 @@ def test_attestations_accompany_the_wheels(dist):
     # Invalid attestations prove that twine receives them. It wraps the lines of its error.
     for file in files:
         Path(f"{file}.publish.attestation").write_text("not JSON")
-    assert "invalid JSON in attestation" in " ".join(publish("wheels", code=1).split())
+    output = publish("wheels", code=1)
+    assert "invalid JSON in attestation" in " ".join(output.split())
 
     # Valid ones are not uploaded as files of their own.
     for file in files:
@@ -323,8 +355,10 @@ def test_foreign_npm_package_stops_the_release(dist, name):
     Path("foreign/package.json").write_text(json.dumps({"name": name, "version": VERSION}))
     run("npm", "publish", "./foreign")
 
-    assert f"{name}@{VERSION} that differs" in publish("crates", "npm", code=1)
-    # The registry still has only the foreign package.
+    output = publish("crates", "npm", code=1)
+    assert f"{name}@{VERSION} that differs" in output
+
+    # The registry still has only the foreign package, and the earlier step uploaded no crate.
     assert len(list(Path().glob("npm/**/*.tgz"))) == 1
     assert not recorded()
 
@@ -337,37 +371,47 @@ def test_foreign_crate_stops_the_release(dist, file):
     Path(stem, file).write_text(json.dumps({"git": {"sha1": "0" * 40}}))
     run("tar", "-czf", f"crates/{stem}.crate", stem)
 
-    assert f"fairlock@{VERSION} that was not built from" in publish("crates", code=1)
+    output = publish("crates", code=1)
+    assert f"fairlock@{VERSION} that was not built from" in output
     assert not recorded()
 
 
-SUMS = "(cd dist && sha256sum -- *fairlock* >SHA256SUMS)"
+class Fault(NamedTuple):
+    """A shell command that breaks the release, and a part of the resulting error."""
+
+    command: str
+    error: str
+
+
+UPDATE_SUMS = "(cd dist && sha256sum -- *fairlock* >SHA256SUMS)"
 COMMIT = "git -C checkout commit --quiet --all --allow-empty --message=later"
-# Each command injects a fault, and the output must have the text.
 FAULTS = {
-    "text": ("echo 'It is not published.' >>checkout/README.md", "placeholders"),
-    "changes": ("touch checkout/core/src/new.rs", "not a clean checkout"),
-    "commit": (COMMIT, "not a clean checkout"),
-    "build": (f"{COMMIT} && git -C checkout tag -f v{VERSION}", "was not built from"),
-    "checksum": (f"echo >>dist/fairlock-go-{VERSION}.tar.gz", "FAILED"),
-    "platform": (f"rm dist/*darwin-x64* && {SUMS}", "lacks the platform darwin-x64"),
-    "key": ("gpgconf --kill all && rm -r .gnupg", "secret key"),
-    "jars": ("touch refuse-jars", "did not accept the jars"),
-    "image": (f"rm dist/*image*aarch64* && {SUMS}", "aarch64.tar.gz: No such file"),
-    "chart": (
+    "text": Fault("echo 'It is not published.' >>checkout/README.md", "placeholders"),
+    "changes": Fault("touch checkout/core/src/new.rs", "not a clean checkout"),
+    "commit": Fault(COMMIT, "not a clean checkout"),
+    "build": Fault(f"{COMMIT} && git -C checkout tag -f v{VERSION}", "was not built from"),
+    "checksum": Fault(f"echo >>dist/fairlock-go-{VERSION}.tar.gz", "FAILED"),
+    "platform": Fault(f"rm dist/*darwin-x64* && {UPDATE_SUMS}", "lacks the platform darwin-x64"),
+    "key": Fault("gpgconf --kill all && rm -r .gnupg", "secret key"),
+    "jars": Fault("touch refuse-jars", "did not accept the jars"),
+    "image": Fault(f"rm dist/*image*aarch64* && {UPDATE_SUMS}", "aarch64.tar.gz: No such file"),
+    "chart": Fault(
         "tar -xzf dist/*chart* && sed -i 's/^  repository: .*/  repository: other/' */values.yaml"
-        f" && tar -czf dist/*chart* fairlock && {SUMS}",
+        f" && tar -czf dist/*chart* fairlock && {UPDATE_SUMS}",
         "the chart does not name",
     ),
-    "remote": ("git -C checkout remote set-url --push origin missing", "'missing' does not appear"),
+    "remote": Fault(
+        "git -C checkout remote set-url --push origin missing", "'missing' does not appear"
+    ),
 }
 
 
 @pytest.mark.parametrize("fault", FAULTS)
 def test_failed_check_publishes_nothing(dist, fault):
-    command, text = FAULTS[fault]
-    run("sh", "-ec", command)
-    assert text in run("sh", "-c", "! checkout/packaging/publish dist")
+    run("sh", "-ec", FAULTS[fault].command)
+    # The exit code depends on the program that fails, so `!` accepts any failure.
+    output = run("sh", "-c", "! checkout/packaging/publish dist")
+    assert FAULTS[fault].error in output
 
     assert not os.listdir("pypi")
     assert not list(Path().glob("npm/**/*.tgz"))

@@ -20,12 +20,22 @@ from pathlib import Path
 HERE = Path(__file__).absolute().parent
 BINDINGS = HERE.parents[2] / "bindings"
 WINDOWS = sys.platform == "win32"
-TIMEOUT = 60
 
-# Exit codes of `fairlock run`.
+# These times are in seconds. The first two are generous, because the tests also run in emulators.
+TIMEOUT = 60
+RETRY_FOR = 30
+# A lease that outlasts any test.
+LONG_LEASE = 300
+# A lease that a test waits out. `run` renews it in the background, so it leaves time for that.
+SHORT_LEASE = 3
+
+# Exit codes of `fairlock`.
+EXIT_FAILURE = 1
 EXIT_LOST = 74
 EXIT_NOT_FOUND = 127
 EXIT_CTRL_C = 130
+# How `subprocess` reports the end of `fairlock run` after `Process.interrupt`.
+INTERRUPTED = EXIT_CTRL_C if WINDOWS else -signal.SIGTERM
 
 # A command for `fairlock run`. Its child connects to a port and lives until that connection closes.
 # The arguments are the port, and "wait" or "exit": whether the command waits for its child.
@@ -50,10 +60,9 @@ assert kernel32.GenerateConsoleCtrlEvent(0, 0)
 
 def eventually(condition):
     deadline = time.monotonic() + TIMEOUT
-    while not (result := condition()):
+    while not condition():
         assert time.monotonic() < deadline, "timed out"
         time.sleep(0.05)
-    return result
 
 
 def free_addresses(count):
@@ -86,16 +95,16 @@ class Process(subprocess.Popen):
 
     def finish(self, code=0):
         """Waits for the exit, checks its code, and returns the standard output."""
-        assert self.wait(TIMEOUT) == code, f"exit code {self.returncode}\n{self.output()}"
+        self.wait(TIMEOUT)
+        assert self.returncode == code, f"exit code {self.returncode}\n{self.output()}"
         return self.out.read_text("utf-8").strip()
 
     def interrupt(self):
-        """Sends Ctrl+C or SIGTERM, and returns the exit code that reports it."""
+        """Sends Ctrl+C on Windows, and SIGTERM elsewhere."""
         if WINDOWS:
             subprocess.run([sys.executable, "-c", CTRL_C, str(self.pid)], check=True)
-            return EXIT_CTRL_C
-        self.terminate()
-        return -signal.SIGTERM
+        else:
+            self.terminate()
 
     def crash(self):
         self.kill()
@@ -140,7 +149,7 @@ class Case(unittest.TestCase):
 class Server(Case):
     def test_journal_restart(self):
         server = self.serve("--journal-sync", "batch")
-        token = self.cli("acquire", "--lease", "300", "k")
+        token = self.cli("acquire", f"--lease={LONG_LEASE}", "k")
 
         # A restart compacts the journal, so the second one reads what the first has written.
         for _ in range(2):
@@ -150,11 +159,13 @@ class Server(Case):
             self.assertEqual(self.inspect()["token"], token)
 
         self.cli("release", "k", token)
-        self.assertGreater(int(self.cli("acquire", "k")), int(token))
+        next_token = self.cli("acquire", "k")
+        self.assertGreater(int(next_token), int(token))
 
     def test_failover(self):
         addresses = free_addresses(2)
         peers = ",".join(addresses)
+        # Both timeouts exceed their defaults, so that a slow node is not taken for a failed one.
         options = ["--peers", peers, "--failure-timeout", "3", "--discovery-timeout", "60"]
         nodes = [
             self.serve(*options, "--node", node, "--data-dir", f"{self.dir}/{n}", listen=node)
@@ -163,12 +174,13 @@ class Server(Case):
         self.env["FAIRLOCK_SERVERS"] = peers
 
         # Replication is asynchronous, so wait until both nodes have the lock.
-        token = self.cli("acquire", "--retry-for", "30", "--lease", "300", "k")
-        eventually(lambda: self.cli("status", "--json").count('"held":1') == 2)
+        token = self.cli("acquire", f"--retry-for={RETRY_FOR}", f"--lease={LONG_LEASE}", "k")
+        eventually(lambda: self.cli("status", "--json").count('"held":1') == len(nodes))
 
         # The first peer is active. Its successor grants higher tokens, and keeps the lock.
         nodes[0].crash()
-        self.assertGreater(int(self.cli("acquire", "--retry-for", "30", "other")), int(token))
+        next_token = self.cli("acquire", f"--retry-for={RETRY_FOR}", "other")
+        self.assertGreater(int(next_token), int(token))
         self.assertEqual(self.inspect()["token"], token)
         self.assertNotIn("ERROR", nodes[1].output())
 
@@ -177,7 +189,7 @@ class Server(Case):
         # The first shares only the data directory, and the second only the port.
         for options in [["127.0.0.1:0"], [self.address, "--ephemeral"]]:
             second = self.start("serve", "--listen", *options)
-            second.finish(1)
+            second.finish(EXIT_FAILURE)
             second.expect("in use")
 
     def test_graceful_shutdown(self):
@@ -224,8 +236,13 @@ class Run(Case):
             self.assertEqual(grandchild.recv(1), b"")
 
     def test_environment_and_exit_code(self):
-        code = "from os import environ as e; print(e['FAIRLOCK_KEY'], e['FAIRLOCK_TOKEN']); exit(7)"
-        self.assertRegex(self.cli("run", "k", "--", sys.executable, "-c", code, code=7), r"^k \d+$")
+        exit_code = 7  # Arbitrary.
+        program = (
+            "import os; print(os.environ['FAIRLOCK_KEY'], os.environ['FAIRLOCK_TOKEN']); "
+            f"exit({exit_code})"
+        )
+        output = self.cli("run", "k", "--", sys.executable, "-c", program, code=exit_code)
+        self.assertRegex(output, r"^k \d+$")
         self.assertFalse(self.inspect()["held"])
 
     def test_missing_command(self):
@@ -234,8 +251,8 @@ class Run(Case):
 
     def test_renews_lease(self):
         # The command outlasts the lease, so `run` would report a loss unless it renews.
-        code = "import time; time.sleep(4)"
-        self.cli("run", "--lease", "3", "k", "--", sys.executable, "-c", code)
+        program = f"import time; time.sleep({SHORT_LEASE + 1})"
+        self.cli("run", f"--lease={SHORT_LEASE}", "k", "--", sys.executable, "-c", program)
 
     def test_background_process_delays_release(self):
         run, grandchild = self.start_tree(mode="exit")
@@ -253,7 +270,7 @@ class Run(Case):
         self.assertFalse(self.inspect()["held"])
 
     def test_loss_stops_descendants(self):
-        run, grandchild = self.start_tree("--lease", "3")
+        run, grandchild = self.start_tree(f"--lease={SHORT_LEASE}")
         self.server.crash()
         self.assert_exits(grandchild)
         run.finish(EXIT_LOST)
@@ -264,21 +281,21 @@ class Run(Case):
         self.assert_exits(grandchild)
 
     def test_interrupt_reaches_command(self):
-        code = "import time\nprint('ready', flush=True)\nwhile True: time.sleep(0.1)"
-        run = self.start("run", "k", "--", sys.executable, "-c", code)
+        program = "import time\nprint('ready', flush=True)\nwhile True: time.sleep(0.1)"
+        run = self.start("run", "k", "--", sys.executable, "-c", program)
         run.expect("ready")
 
-        expected_code = run.interrupt()
-        run.finish(expected_code)
+        run.interrupt()
+        run.finish(INTERRUPTED)
         self.assertFalse(self.inspect()["held"])
 
     def test_interrupt_cancels_wait(self):
-        self.cli("acquire", "--lease", "300", "k")
+        self.cli("acquire", f"--lease={LONG_LEASE}", "k")
         run = self.start("run", "k", "--", "not-reached")
         eventually(lambda: self.inspect()["waiters"] == 1)
 
-        expected_code = run.interrupt()
-        run.finish(expected_code)
+        run.interrupt()
+        run.finish(INTERRUPTED)
         self.assertEqual(self.inspect()["waiters"], 0)
 
 
@@ -286,7 +303,8 @@ class Clients(Case):
     def check(self, *command, **options):
         """Runs a client program against a new server. It prints "ok" if its checks pass."""
         self.serve("--ephemeral")
-        self.assertEqual(self.spawn(*command, **options).finish(), "ok")
+        client = self.spawn(*command, **options)
+        self.assertEqual(client.finish(), "ok")
 
     def copy_library(self, name, destination):
         """Copies a shared library from the build directory, and returns the new path."""

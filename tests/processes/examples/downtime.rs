@@ -5,22 +5,45 @@
 //! cargo build --release -p fairlock-server
 //! cargo run --release -p fairlock-processes --example downtime -- --json
 //! ```
-//!
-//! `--rounds N` sets how often each fault is injected, and `--raft` selects Raft mode.
 
+use clap::Parser;
 use fairlock::__internal::Block;
 use fairlock::Client;
 use fairlock_processes::history::{Timestamp, now};
 use fairlock_test_support::{Cluster, RawClient};
 use serde::Serialize;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+const NODES: usize = 3;
+/// The node that is active in a new cluster.
+const ACTIVE: usize = 0;
 const CLIENTS: usize = 8;
-/// How long the clients keep running after a fault.
+
+/// A client's pause between two locks. It limits the load, and adds to every gap.
+const CLIENT_PAUSE: Duration = Duration::from_micros(500);
+/// An empirical margin for the clients to connect and receive their first grants.
+const WARM_UP_TIME: Duration = Duration::from_millis(300);
+/// An empirical margin for a waiter to reach the standbys.
+const REPLICATION_TIME: Duration = Duration::from_millis(100);
+/// How long the clients keep running after a fault. The slowest failovers in `docs/performance.md`
+/// take 1.5 s.
 const OBSERVATION_TIME: Duration = Duration::from_millis(2500);
+
+#[derive(Parser)]
+struct Options {
+    /// How often to inject each fault
+    #[arg(long, default_value_t = 20)]
+    rounds: usize,
+    /// Run the cluster in Raft mode
+    #[arg(long)]
+    raft: bool,
+    /// Print the results as JSON
+    #[arg(long)]
+    json: bool,
+}
 
 #[derive(Serialize)]
 struct Results {
@@ -54,28 +77,24 @@ struct Percentiles {
 }
 
 fn main() {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let number = |name: &str, default: usize| {
-        let index = arguments.iter().position(|argument| argument == name);
-        index.map_or(default, |index| {
-            let number = arguments.get(index + 1).and_then(|text| text.parse().ok());
-            number.unwrap_or_else(|| panic!("{name} takes a number"))
-        })
-    };
-    let rounds = number("--rounds", 20);
+    let options = Options::parse();
 
     let results = Results {
-        rounds,
-        kill: downtime(rounds, Cluster::kill),
-        stop: downtime(rounds, |cluster, index| {
-            cluster.stop(index);
+        rounds: options.rounds,
+        kill: downtime(&options, |cluster| cluster.kill(ACTIVE)),
+        stop: downtime(&options, |cluster| {
+            cluster.stop(ACTIVE);
         }),
-        pause: downtime(rounds, |cluster, index| cluster.node(index).pause()),
-        pause_waiter: percentiles((0..rounds).map(|_| waiter_downtime()).collect()),
+        pause: downtime(&options, |cluster| cluster.node(ACTIVE).pause()),
+        pause_waiter: percentiles(
+            (0..options.rounds)
+                .map(|_| waiter_downtime(&options))
+                .collect(),
+        ),
         load_average: std::fs::read_to_string("/proc/loadavg").unwrap_or_default(),
     };
 
-    if arguments.iter().any(|argument| argument == "--json") {
+    if options.json {
         let text = serde_json::to_string_pretty(&results);
         println!("{}", text.expect("serialize results"));
     } else {
@@ -108,6 +127,7 @@ fn print_results(results: &Results) {
         );
     }
 
+    // `waiter_downtime` panics on any error, so it has none to report.
     line(
         "SIGSTOP: waiter on the paused node",
         &results.pause_waiter,
@@ -116,83 +136,91 @@ fn print_results(results: &Results) {
     print!("load average {}", results.load_average);
 }
 
-/// Clients that acquire and release private keys, and record the time of each grant.
+/// The outcome of one client's calls.
+#[derive(Default)]
+struct ClientLog {
+    grants: Vec<Timestamp>,
+    errors: usize,
+}
+
+/// Acquires and releases `key` until `stop` is set.
+fn run_client(servers: Vec<String>, key: &str, stop: &AtomicBool) -> ClientLog {
+    let client = Client::new(servers).expect("valid addresses");
+    let mut log = ClientLog::default();
+
+    while !stop.load(Ordering::Relaxed) {
+        match client.acquire(key).block() {
+            Ok(lock) => {
+                log.grants.push(now());
+                let released = lock.release().block();
+                if released.is_err() {
+                    log.errors += 1;
+                }
+            }
+            Err(_) => log.errors += 1,
+        }
+        std::thread::sleep(CLIENT_PAUSE);
+    }
+    log
+}
+
+/// Clients that each have their own thread and their own key.
 struct Clients {
     stop: Arc<AtomicBool>,
-    errors: Arc<AtomicUsize>,
-    threads: Vec<JoinHandle<Vec<Timestamp>>>,
+    threads: Vec<JoinHandle<ClientLog>>,
 }
 
 impl Clients {
     fn start(servers: &[String]) -> Clients {
         let stop: Arc<AtomicBool> = Arc::default();
-        let errors: Arc<AtomicUsize> = Arc::default();
-        let threads = (0..CLIENTS).map(|number| {
-            // Give each client a different first server.
+        let mut threads = Vec::new();
+
+        for number in 0..CLIENTS {
+            // Spread the clients' first choice over the servers.
             let mut servers = servers.to_vec();
-            let shift = number % servers.len();
-            servers.rotate_left(shift);
+            servers.rotate_left(number % NODES);
+
+            let key = format!("key-{number}");
             let stop = stop.clone();
-            let errors = errors.clone();
-
-            std::thread::spawn(move || {
-                let client = Client::new(servers).expect("valid addresses");
-                let mut granted = Vec::new();
-                while !stop.load(Ordering::Relaxed) {
-                    match client.acquire(format!("key-{number}")).block() {
-                        Ok(lock) => {
-                            granted.push(now());
-                            if lock.release().block().is_err() {
-                                errors.fetch_add(1, Ordering::Relaxed);
-                            }
-                        }
-                        Err(_) => {
-                            errors.fetch_add(1, Ordering::Relaxed);
-                        }
-                    }
-                    std::thread::sleep(Duration::from_micros(500));
-                }
-                granted
-            })
-        });
-
-        Clients {
-            threads: threads.collect(),
-            stop,
-            errors,
+            threads.push(std::thread::spawn(move || run_client(servers, &key, &stop)));
         }
+
+        Clients { stop, threads }
     }
 
-    /// Stops the clients. Returns the times of each client's grants, and the number of errors.
-    fn finish(self) -> (Vec<Vec<Timestamp>>, usize) {
+    /// Stops the clients, and returns their logs.
+    fn finish(self) -> Vec<ClientLog> {
         self.stop.store(true, Ordering::Relaxed);
-        let threads = self.threads.into_iter();
-        let granted = threads.map(|thread| thread.join().expect("client thread"));
-        (granted.collect(), self.errors.load(Ordering::Relaxed))
+        self.threads
+            .into_iter()
+            .map(|thread| thread.join().expect("client thread"))
+            .collect()
     }
 }
 
-/// Injects `fault` into the active node of a new cluster, `rounds` times.
-fn downtime(rounds: usize, fault: impl Fn(&mut Cluster, usize)) -> Downtime {
+/// Injects `fault` into a new cluster in each round, and measures the gaps between grants.
+fn downtime(options: &Options, fault: impl Fn(&mut Cluster)) -> Downtime {
     let mut per_client = Vec::new();
     let mut overall = Vec::new();
     let mut errors = 0;
 
-    for _ in 0..rounds {
-        let mut cluster = start_cluster();
+    for _ in 0..options.rounds {
+        let mut cluster = start_cluster(options);
         let clients = Clients::start(&cluster.servers());
-        std::thread::sleep(Duration::from_millis(300));
+        std::thread::sleep(WARM_UP_TIME);
 
-        let from = now();
-        fault(&mut cluster, 0);
+        let fault_time = now();
+        fault(&mut cluster);
         std::thread::sleep(OBSERVATION_TIME);
 
-        let (granted, failed) = clients.finish();
-        errors += failed;
-        per_client.extend(granted.iter().map(|times| longest_gap(times, from)));
-        let mut together = granted.concat();
-        together.sort_unstable();
-        overall.push(longest_gap(&together, from));
+        let mut all_grants = Vec::new();
+        for log in clients.finish() {
+            errors += log.errors;
+            per_client.push(longest_gap(&log.grants, fault_time));
+            all_grants.extend(log.grants);
+        }
+        all_grants.sort_unstable();
+        overall.push(longest_gap(&all_grants, fault_time));
     }
 
     Downtime {
@@ -202,47 +230,47 @@ fn downtime(rounds: usize, fault: impl Fn(&mut Cluster, usize)) -> Downtime {
     }
 }
 
-/// Returns the longest gap in milliseconds, starting with the last grant before `from`.
-fn longest_gap(times: &[Timestamp], from: Timestamp) -> f64 {
-    let last = times.partition_point(|at| *at < from).saturating_sub(1);
-    let gaps = times[last..].windows(2).map(|pair| pair[1] - pair[0]);
+/// Returns the longest gap between sorted `grants`, starting with the last one before `from`.
+fn longest_gap(grants: &[Timestamp], from: Timestamp) -> Duration {
+    let last = grants.partition_point(|at| *at < from).saturating_sub(1);
+    let gaps = grants[last..].windows(2).map(|pair| pair[1] - pair[0]);
     // A client without further grants was stalled for the whole observation.
-    gaps.max().unwrap_or(OBSERVATION_TIME.as_nanos() as u64) as f64 / 1e6
+    gaps.max().map_or(OBSERVATION_TIME, Duration::from_nanos)
 }
 
-/// Returns the milliseconds from pausing the active node until its waiter is granted.
-fn waiter_downtime() -> f64 {
-    let cluster = start_cluster();
+/// Returns the time from pausing the active node until its waiter is granted.
+fn waiter_downtime(options: &Options) -> Duration {
+    let cluster = start_cluster(options);
     let holder = Client::new(cluster.servers()).expect("valid addresses");
     let waiter = Client::new(cluster.servers()).expect("valid addresses");
     let lock = holder.acquire("k").block().expect("server is reachable");
 
-    let granted_at: Arc<Mutex<Option<Timestamp>>> = Arc::default();
+    // The callback takes the time, because the holder's release may return after the grant.
     let (send, receive) = std::sync::mpsc::channel();
-    let shared = granted_at.clone();
     waiter.acquire("k").submit(move |result| {
-        *shared.lock().expect("mutex is not poisoned") = Some(now());
-        let _ = send.send(result);
+        let _ = send.send((now(), result));
     });
 
-    let mut monitor = RawClient::connect(cluster.address(0));
+    let mut monitor = RawClient::connect(cluster.address(ACTIVE));
     fairlock_test_support::until_waiting(&mut monitor, "k", 1);
-    // Let the waiter replicate.
-    std::thread::sleep(Duration::from_millis(100));
+    std::thread::sleep(REPLICATION_TIME);
 
-    let from = now();
-    cluster.node(0).pause();
+    let paused_at = now();
+    cluster.node(ACTIVE).pause();
     lock.release().block().expect("release after failover");
-    let waited = receive.recv().expect("the callback is called");
-    drop(waited.expect("grant after failover"));
 
-    let granted_at = granted_at.lock().expect("mutex is not poisoned");
-    (granted_at.expect("grant time") - from) as f64 / 1e6
+    let (granted_at, result) = receive.recv().expect("the callback is called");
+    drop(result.expect("grant after failover"));
+    Duration::from_nanos(granted_at - paused_at)
 }
 
-fn percentiles(mut times: Vec<f64>) -> Percentiles {
-    times.sort_by(f64::total_cmp);
-    let at = |quantile: f64| times[((times.len() - 1) as f64 * quantile).round() as usize];
+fn percentiles(mut times: Vec<Duration>) -> Percentiles {
+    times.sort_unstable();
+    let at = |quantile: f64| {
+        let index = ((times.len() - 1) as f64 * quantile).round() as usize;
+        times[index].as_secs_f64() * 1000.0
+    };
+
     Percentiles {
         count: times.len(),
         p50: at(0.5),
@@ -251,7 +279,11 @@ fn percentiles(mut times: Vec<f64>) -> Percentiles {
     }
 }
 
-fn start_cluster() -> Cluster {
-    let is_raft = std::env::args().any(|argument| argument == "--raft");
-    Cluster::start_with(3, is_raft.then_some("--cluster-mode=raft").as_slice())
+fn start_cluster(options: &Options) -> Cluster {
+    let arguments: &[&str] = if options.raft {
+        &["--cluster-mode=raft"]
+    } else {
+        &[]
+    };
+    Cluster::start_with(NODES, arguments)
 }

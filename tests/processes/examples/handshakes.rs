@@ -17,8 +17,10 @@ use std::time::{Duration, Instant};
 
 const ROUNDS: usize = 3;
 
-/// The number of clients, each of which has two connections.
 const CLIENTS: u64 = 100;
+
+/// A client with a single server address opens two connections.
+const CONNECTIONS: u64 = 2 * CLIENTS;
 
 const FLOOD_TIME: Duration = Duration::from_secs(3);
 
@@ -29,8 +31,21 @@ const OPEN_DIALS: usize = 6000;
 /// A dial that finds the backlog full would otherwise stop the flood for a second.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(2);
 
+/// Enough for [`OPEN_DIALS`], with room for the process's other files.
+const OPEN_FILES: u64 = 8192;
+
+/// More than the size of a client's first TLS message.
+const MAX_HELLO_BYTES: usize = 4096;
+
+/// The rates of a flood, per second of the node's CPU time.
+struct FloodRates {
+    /// Only the answers that arrive before their dial is closed.
+    answers: f64,
+    dials: f64,
+}
+
 fn main() {
-    allow_open_files(8192);
+    allow_open_files(OPEN_FILES);
     let dir = TempDir::new("handshakes");
     certificates::write_all(dir.path());
 
@@ -45,6 +60,7 @@ fn main() {
         let certificate = dir.file("rsa.pem");
         let key = dir.file("rsa.key");
         certificates::write_rsa(bits, certificate.as_ref(), key.as_ref());
+        // The certificate is self-signed, so it is also the authority.
         measure(&format!("RSA {bits}"), &certificate, &certificate, &key);
     }
 }
@@ -54,21 +70,28 @@ fn measure(name: &str, ca: &str, certificate: &str, key: &str) {
     let start = || Node::with_metrics(&arguments);
     let hello = client_hello(ca);
 
-    let rounds = [(); ROUNDS].map(|()| {
-        let (answers, dials) = flood(&start(), &hello);
-        [connect(&start(), ca), answers, dials]
-    });
+    // Each measurement gets a new node.
+    let mut answer_rates = Vec::new();
+    let mut dial_rates = Vec::new();
+    let mut connection_rates = Vec::new();
+    for _ in 0..ROUNDS {
+        let rates = flood(&start(), &hello);
+        answer_rates.push(rates.answers);
+        dial_rates.push(rates.dials);
+        connection_rates.push(connect(&start(), ca));
+    }
 
-    // Take the median of each rate.
-    let [connections, answers, dials] = std::array::from_fn(|column| {
-        let mut rates = rounds.map(|rates| rates[column]);
-        rates.sort_by(f64::total_cmp);
-        rates[ROUNDS / 2]
-    });
-
+    let connections = median(connection_rates);
+    let answers = median(answer_rates);
+    let dials = median(dial_rates);
     println!(
         "{name}: {connections:.0} connections/s; {answers:.0} answers/s to {dials:.0} dials/s"
     );
+}
+
+fn median(mut rates: Vec<f64>) -> f64 {
+    rates.sort_by(f64::total_cmp);
+    rates[rates.len() / 2]
 }
 
 /// Returns the rate at which clients connect, including their hello.
@@ -82,22 +105,14 @@ fn connect(node: &Node, ca: &str) -> f64 {
     };
     let _clients: Vec<_> = (0..CLIENTS).map(connect).collect();
     eventually("all connections", || {
-        node.metric("fairlock_connections_open") == 2 * CLIENTS
+        node.metric("fairlock_connections_open") == CONNECTIONS
     });
 
-    (2 * CLIENTS) as f64 / (event_loop_time(node) - before).as_secs_f64()
+    CONNECTIONS as f64 / (event_loop_time(node) - before).as_secs_f64()
 }
 
-/// Dials as fast as possible. Returns the rates of the answers that arrive before their dial is
-/// closed, and of the dials.
-fn flood(node: &Node, hello: &[u8]) -> (f64, f64) {
-    let is_answered = |socket: TcpStream| {
-        // A reset leaves no port in `TIME_WAIT`.
-        rustix::net::sockopt::set_socket_linger(&socket, Some(Duration::ZERO)).expect("set linger");
-        socket.set_nonblocking(true).expect("set socket option");
-        socket.peek(&mut [0]).is_ok_and(|len| len > 0)
-    };
-
+/// Dials as fast as possible for [`FLOOD_TIME`], and sends `hello` on each connection.
+fn flood(node: &Node, hello: &[u8]) -> FloodRates {
     let start = Instant::now();
     let before = event_loop_time(node);
     let mut open = VecDeque::new();
@@ -112,8 +127,11 @@ fn flood(node: &Node, hello: &[u8]) -> (f64, f64) {
         let _ = socket.write_all(hello);
         open.push_back(socket);
         dials += 1;
+
         if open.len() > OPEN_DIALS {
-            answers += u32::from(open.pop_front().is_some_and(is_answered));
+            let oldest = open.pop_front().expect("the queue is not empty");
+            answers += u32::from(is_answered(&oldest));
+            reset(oldest);
         }
     }
 
@@ -121,10 +139,25 @@ fn flood(node: &Node, hello: &[u8]) -> (f64, f64) {
     node.pause();
     let seconds = (event_loop_time(node) - before).as_secs_f64();
     for socket in open {
-        answers += u32::from(is_answered(socket));
+        answers += u32::from(is_answered(&socket));
+        reset(socket);
     }
 
-    (f64::from(answers) / seconds, f64::from(dials) / seconds)
+    FloodRates {
+        answers: f64::from(answers) / seconds,
+        dials: f64::from(dials) / seconds,
+    }
+}
+
+/// Returns whether the node has sent anything, without waiting.
+fn is_answered(socket: &TcpStream) -> bool {
+    socket.set_nonblocking(true).expect("set socket option");
+    socket.peek(&mut [0]).is_ok_and(|len| len > 0)
+}
+
+/// Closes a connection with a reset, which leaves no port in `TIME_WAIT`.
+fn reset(socket: TcpStream) {
+    rustix::net::sockopt::set_socket_linger(&socket, Some(Duration::ZERO)).expect("set linger");
 }
 
 /// Records a client's first message. Replaying it costs the flood no cryptography.
@@ -134,7 +167,7 @@ fn client_hello(ca: &str) -> Vec<u8> {
     let _client = builder.ca_file(ca).build().expect("a client");
 
     let (mut socket, _) = listener.accept().expect("accept");
-    let mut hello = vec![0; 4096];
+    let mut hello = vec![0; MAX_HELLO_BYTES];
     let len = socket.read(&mut hello).expect("read");
     hello.truncate(len);
     hello

@@ -7,6 +7,7 @@
 //! It drives nodes without I/O, in virtual time. A step is one input and all the output that
 //! follows it. The defaults are a million items and 36-byte keys. It fails if a step exceeds 50 ms.
 
+use clap::Parser;
 use fairlock_engine::acl::{Credential, Permission, User};
 use fairlock_engine::cluster::{DialError, Membership};
 use fairlock_engine::io::MAX_READ;
@@ -18,6 +19,7 @@ use fairlock_engine::raft::{RaftEvent, RaftRequest};
 use fairlock_engine::secret::Secret;
 use fairlock_engine::time::{Now, Time};
 use fairlock_engine::{Config, Input, Node, Output, SocketId};
+use fairlock_protocol::limits::KEY_BYTES;
 use fairlock_protocol::{Millis, Role};
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::{BTreeMap, VecDeque};
@@ -25,21 +27,86 @@ use std::mem::take;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// The longest acceptable step.
+/// The longest acceptable step, as stated in `docs/performance.md`.
 const BOUND: Duration = Duration::from_millis(50);
 const ADDRESSES: [&str; 2] = ["a:1", "b:1"];
+/// An arbitrary start for the clock, far from [`Time::IMMEDIATELY`].
+const START_TIME: Time = Time(1 << 40);
 /// The virtual time that passes in each round.
 const ROUND_MICROS: u64 = 500;
 /// A slow disk, so that Raft batches fill up.
 const ROUNDS_PER_COMMIT: u64 = 40;
+/// Long enough that leases expire only when the clock jumps.
 const LEASE_SECONDS: u64 = 3600;
 /// How far the clock jumps to expire the leases: twice their length.
 const EXPIRY_JUMP: Millis = Millis(2 * 1000 * LEASE_SECONDS);
+/// A lease that outlasts [`EXPIRY_JUMP`].
+const LONG_LEASE_SECONDS: u64 = 4 * LEASE_SECONDS;
+/// The room for a number in front of a key.
+const MAX_NUMBER_DIGITS: usize = 12;
+
+#[derive(Parser)]
+struct Options {
+    /// The number of locks, holders, waiters or observers
+    #[arg(default_value_t = 1_000_000)]
+    items: usize,
+    /// The length of each key
+    #[arg(default_value_t = 36)]
+    key_bytes: usize,
+}
+
+impl Options {
+    /// Returns the key of the scenarios in which all items have the same one.
+    fn common_key(&self) -> String {
+        "k".repeat(self.key_bytes.min(KEY_BYTES - MAX_NUMBER_DIGITS))
+    }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Mode {
+    Priority,
+    Raft,
+}
+
+/// The kind of item that fills the table.
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    Locks,
+    Holders,
+    Waiters,
+    Observers,
+}
+
+impl Kind {
+    const ALL: [Self; 4] = [Self::Locks, Self::Holders, Self::Waiters, Self::Observers];
+
+    fn label(self) -> &'static str {
+        match self {
+            Self::Locks => "locks",
+            Self::Holders => "holders of one key",
+            Self::Waiters => "waiters for one key",
+            Self::Observers => "observers",
+        }
+    }
+
+    /// Returns the requests that add the items. A wait of `-` tries once, and 0 has no limit.
+    fn requests(self, options: &Options) -> impl Iterator<Item = String> {
+        let key = options.common_key();
+        let width = options.key_bytes;
+        (0..options.items).map(move |n| match self {
+            Self::Locks => format!("A {n:0width$} {LEASE_SECONDS} - #{n}"),
+            Self::Holders => format!("A {key} {LEASE_SECONDS} - mode=shared #{n}"),
+            Self::Waiters => format!("A {key} {LEASE_SECONDS} 0 #{n}"),
+            Self::Observers => format!("O {n:0width$} - #{n}"),
+        })
+    }
+}
 
 fn cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("a positive time")
 }
 
+/// Returns the only user, whose credentials [`World::send`] uses.
 fn users(permissions: &[Permission]) -> Vec<User> {
     let credential = Credential::Password(Secret::new("pw"));
     vec![User::new("app".into(), vec![credential], permissions, None)]
@@ -52,6 +119,7 @@ struct Server {
     outbound: BTreeMap<SocketId, Vec<u8>>,
     /// The outputs that complete in a later round.
     pending: Vec<Output>,
+    /// The longest step since the last report.
     longest: Duration,
 }
 
@@ -96,8 +164,9 @@ impl Server {
         for socket in Vec::from_iter(self.inbound.keys().copied()) {
             let capacity = self.node.read_capacity(socket).min(MAX_READ);
             let queue = self.inbound.get_mut(&socket).expect("listed above");
-            let data = &Vec::from_iter(queue.drain(..capacity.min(queue.len())));
-            if !data.is_empty() {
+            let len = capacity.min(queue.len());
+            if len > 0 {
+                let data = &Vec::from_iter(queue.drain(..len));
                 self.step(now, Input::Received { socket, data });
             }
         }
@@ -107,6 +176,21 @@ impl Server {
             self.step(now, Input::Timeout);
         }
     }
+
+    /// Returns whether the node has work left.
+    fn is_busy(&self) -> bool {
+        /// Less unread input than this, such as a heartbeat, does not count as work.
+        const IDLE_BYTES: usize = 1000;
+
+        !self.pending.is_empty()
+            || self.inbound.values().any(|bytes| bytes.len() > IDLE_BYTES)
+            || self.node.poll_timeout() == Some(Time::IMMEDIATELY)
+    }
+}
+
+/// Returns the index of the other node.
+fn peer_of(index: usize) -> usize {
+    1 - index
 }
 
 fn completed(queue: DiskQueue) -> Input<'static> {
@@ -123,23 +207,24 @@ struct Link {
 
 /// Up to two nodes. In Raft mode, node 0 leads and node 1 applies its batches.
 struct World {
-    raft: bool,
+    mode: Mode,
     now: Now,
     servers: [Option<Server>; 2],
     links: Vec<Link>,
     partitioned: bool,
     /// The number of lines that clients have received.
     replies: usize,
+    /// The longest step in any report so far.
     longest: Duration,
 }
 
 impl World {
     /// Starts node 0, and waits until it is active.
-    fn new(raft: bool) -> Self {
+    fn new(mode: Mode) -> Self {
         let mut world = Self {
-            raft,
+            mode,
             now: Now {
-                time: Time(1 << 40),
+                time: START_TIME,
                 wall: 1,
             },
             servers: [None, None],
@@ -150,7 +235,7 @@ impl World {
         };
 
         world.start(0);
-        if raft {
+        if mode == Mode::Raft {
             world.start(1);
             world.input(0, Input::Raft(RaftEvent::BecameLeader { epoch: 1 }));
         }
@@ -158,9 +243,10 @@ impl World {
         world
     }
 
+    /// Starts a node with an empty table, and without the limits that a million items would reach.
     fn start(&mut self, index: usize) {
         let mut config = Config {
-            raft: self.raft,
+            raft: self.mode == Mode::Raft,
             users: Some(users(&Permission::ALL)),
             idle_timeout: Millis(u64::MAX),
             max_output_buffer: u64::MAX,
@@ -170,10 +256,9 @@ impl World {
         config.cluster.membership = Membership::new(ADDRESSES, ADDRESSES[index]).expect("valid");
 
         let journal = JournalConfig {
-            durability: if self.raft {
-                Durability::Ephemeral
-            } else {
-                Durability::Write
+            durability: match self.mode {
+                Mode::Priority => Durability::Write,
+                Mode::Raft => Durability::Ephemeral,
             },
             ..JournalConfig::default()
         };
@@ -242,12 +327,20 @@ impl World {
         socket
     }
 
+    /// Adds items to a node over a new connection, and returns that connection.
+    fn fill(&mut self, index: usize, kind: Kind, options: &Options) -> SocketId {
+        let expected = self.requests(index) + options.items;
+        let socket = self.send(index, kind.requests(options));
+        self.run(|world| world.requests(index) >= expected);
+        socket
+    }
+
     /// Advances the time, and lets each node run once. Raft batches wait unless `commit` is set.
     fn round(&mut self, commit: bool) {
         self.now.time.0 += ROUND_MICROS;
         let now = self.now;
 
-        for index in 0..2 {
+        for index in 0..ADDRESSES.len() {
             let Some(server) = &mut self.servers[index] else {
                 continue;
             };
@@ -272,7 +365,7 @@ impl World {
 
         if !self.partitioned {
             let far = link.receiver_socket;
-            let inbound = &mut self.server(1 - index).inbound;
+            let inbound = &mut self.server(peer_of(index)).inbound;
             inbound.entry(far).or_default().extend(bytes);
         }
     }
@@ -280,7 +373,7 @@ impl World {
     /// Executes an output that a real driver passes to another thread.
     fn complete(&mut self, index: usize, output: Output, commit: bool) {
         let now = self.now;
-        let other = 1 - index;
+        let other = peer_of(index);
 
         match output {
             Output::Disk(job) => self.input(index, completed(job.queue)),
@@ -315,11 +408,10 @@ impl World {
 
     /// Runs until `done`, and then until the nodes have no work left.
     fn run(&mut self, mut done: impl FnMut(&mut Self) -> bool) {
+        /// An arbitrary limit that turns an endless run into a panic.
         const MAX_ROUNDS: u64 = 10_000_000;
         /// The number of consecutive rounds without work that end the run.
         const IDLE_ROUNDS: u32 = 10;
-        /// Less unread input than this, such as a heartbeat, does not count as work.
-        const IDLE_BYTES: usize = 1000;
 
         let mut reached = false;
         let mut idle_rounds = 0;
@@ -327,14 +419,7 @@ impl World {
             self.round(round % ROUNDS_PER_COMMIT == 0);
             reached = reached || done(self);
 
-            let busy = self.servers.iter().flatten().any(|server| {
-                !server.pending.is_empty()
-                    || server
-                        .inbound
-                        .values()
-                        .any(|bytes| bytes.len() > IDLE_BYTES)
-                    || server.node.poll_timeout() == Some(Time::IMMEDIATELY)
-            });
+            let busy = self.servers.iter().flatten().any(Server::is_busy);
             idle_rounds = if reached && !busy { idle_rounds + 1 } else { 0 };
             if idle_rounds == IDLE_ROUNDS {
                 return;
@@ -343,161 +428,151 @@ impl World {
         panic!("the operation does not finish");
     }
 
-    /// Like [`Self::run`], and prints the longest step since the previous report.
-    fn report(&mut self, items: &str, operation: &str, done: impl FnMut(&mut Self) -> bool) {
-        self.run(done);
-        let servers = self.servers.iter_mut().flatten();
-        let longest = servers
-            .map(|server| take(&mut server.longest))
-            .max()
-            .unwrap_or_default();
+    /// Prints the longest step since the previous report.
+    fn report(&mut self, items: &str, operation: &str) {
+        let mut longest = Duration::ZERO;
+        for server in self.servers.iter_mut().flatten() {
+            longest = longest.max(server.longest);
+            server.longest = Duration::ZERO;
+        }
         self.longest = self.longest.max(longest);
 
-        let mode = if self.raft { "Raft" } else { "priority" };
+        let mode = match self.mode {
+            Mode::Priority => "priority",
+            Mode::Raft => "Raft",
+        };
         let millis = longest.as_secs_f64() * 1000.0;
         println!("| {mode} | {items} | {operation} | {millis:.1} |");
     }
 }
 
-/// Measures one kind of item. `line` returns the request that adds the nth.
-fn measure(
-    raft: bool,
-    items: &str,
-    count: usize,
-    key: &str,
-    line: &dyn Fn(usize) -> String,
-) -> Duration {
-    let mut world = World::new(raft);
-    let lines = || (0..count).map(line);
-    let replicated = !line(0).starts_with('O');
-    let fill = |world: &mut World, index| {
-        let before = world.requests(index);
-        let socket = world.send(index, lines());
-        world.run(|world| world.requests(index) >= before + count);
-        socket
-    };
+/// Measures the operations that apply to every kind of item. Returns the longest step.
+fn measure(mode: Mode, kind: Kind, options: &Options) -> Duration {
+    let count = options.items;
+    let key = options.common_key();
+    let items = kind.label();
+    let mut world = World::new(mode);
 
-    let client = fill(&mut world, 0);
-    world.report(items, "create", |_| true);
+    let client = world.fill(0, kind, options);
+    world.report(items, "create");
 
-    // The hello and each of the three listings get at least one line.
-    let expected = world.replies + 4;
+    // List the keys with a prefix that none has, and all waiters and holders of the common key.
     let listings = [
         "L none 1".to_owned(),
         format!("W {key} {count}"),
         format!("B {key} {count}"),
     ];
+    // The hello and each listing get at least one line.
+    let expected_replies = world.replies + 1 + listings.len();
     world.send(0, listings);
-    world.report(items, "list", |world| world.replies >= expected);
+    world.run(|world| world.replies >= expected_replies);
+    world.report(items, "list");
 
-    if !raft {
-        world.start(1);
-        world.report(items, "sync a standby", |world| world.is_synced(1));
+    // Take node 0 out of service, once node 1 has its table.
+    match mode {
+        Mode::Priority => {
+            world.start(1);
+            world.run(|world| world.is_synced(1));
+            world.report(items, "sync a standby");
+
+            world.input(0, Input::Closed(client));
+            world.run(|world| world.stats(0).observers == 0);
+            world.report(items, "close the connection");
+
+            world.kill(0);
+        }
+        Mode::Raft => {
+            world.input(0, Input::Raft(RaftEvent::SteppedDown));
+            world.input(0, Input::Raft(RaftEvent::Reset(Box::default())));
+            world.run(|world| world.requests(0) == 0);
+            world.report(items, "step down and replace the table");
+
+            world.input(1, Input::Raft(RaftEvent::BecameLeader { epoch: 2 }));
+        }
     }
 
-    // The items of the first connection move to node 1, unless they are observers.
-    let inherited = if replicated { count } else { 0 };
-    if raft {
-        world.input(0, Input::Raft(RaftEvent::SteppedDown));
-        world.input(0, Input::Raft(RaftEvent::Reset(Box::default())));
-        world.report(items, "step down and replace the table", |world| {
-            world.requests(0) == 0
-        });
-        world.input(1, Input::Raft(RaftEvent::BecameLeader { epoch: 2 }));
-    } else {
-        world.input(0, Input::Closed(client));
-        world.report(items, "close the connection", |world| {
-            world.stats(0).observers == 0
-        });
-        world.kill(0);
-    }
-    world.report(items, "fail over", |world| world.is_active(1));
-    assert!(world.requests(1) <= inherited);
+    // Node 1 takes over. It inherits no observers, because they are not replicated.
+    world.run(|world| world.is_active(1));
+    world.report(items, "fail over");
+    let max_inherited = if kind == Kind::Observers { 0 } else { count };
+    assert!(world.requests(1) <= max_inherited);
 
     world.now.time = world.now.time.after(EXPIRY_JUMP);
-    world.report(items, "expire", |world| world.requests(1) == 0);
+    world.run(|world| world.requests(1) == 0);
+    world.report(items, "expire");
 
-    fill(&mut world, 1);
+    // Fill the table again. Withdrawing the user's permissions removes its waiters and observers.
+    world.fill(1, kind, options);
     world.input(1, Input::UsersReloaded(users(&[])));
-    world.report(items, "withdraw permissions", |world| {
-        world.stats(1).waiting + world.stats(1).observers == 0
-    });
+    world.run(|world| world.stats(1).waiting + world.stats(1).observers == 0);
+    world.report(items, "withdraw permissions");
+
     world.longest
 }
 
-/// Measures the operations that need a particular kind of item.
-fn measure_special(raft: bool, count: usize, key: &str) -> Duration {
-    let mut world = World::new(raft);
+/// Measures the operations that need a particular kind of item. Returns the longest step.
+fn measure_special(mode: Mode, options: &Options) -> Duration {
+    let count = options.items;
+    let key = options.common_key();
+    let mut world = World::new(mode);
+
+    // A new leader ends the wait of every observer, so only its own lock remains.
     world.send(0, (0..count).map(|n| format!("O {key} - #{n}")));
     world.run(|world| world.requests(0) == count);
     world.send(0, [format!("A {key} {LEASE_SECONDS} - campaign=1")]);
-    world.report("observers of one key", "notify", |world| {
-        world.requests(0) == 1
-    });
+    world.run(|world| world.requests(0) == 1);
+    world.report("observers of one key", "notify");
 
-    world.send(
-        0,
-        (0..count).map(|n| format!("A {key} {} 0 mode=shared #{n}", 4 * LEASE_SECONDS)),
-    );
+    // Shared requests queue behind the leader, and are all granted when its lease expires.
+    let waiters = (0..count).map(|n| format!("A {key} {LONG_LEASE_SECONDS} 0 mode=shared #{n}"));
+    world.send(0, waiters);
     world.run(|world| world.requests(0) == count + 1);
     world.now.time = world.now.time.after(EXPIRY_JUMP);
-    world.report("waiters for one key", "grant to all", |world| {
-        world.stats(0).waiting == 0
-    });
+    world.run(|world| world.stats(0).waiting == 0);
+    world.report("waiters for one key", "grant to all");
 
-    if !raft {
+    if mode == Mode::Priority {
+        // A partition makes the standby active too.
         world.start(1);
         world.run(|world| world.is_synced(1));
         world.partitioned = true;
         world.run(|world| world.is_active(1));
 
-        world.send(
-            1,
-            (0..count).map(|n| format!("A {n}{key} {LEASE_SECONDS} -")),
-        );
+        // It grants as many new locks as it has inherited.
+        let locks = (0..count).map(|n| format!("A {n}{key} {LEASE_SECONDS} -"));
+        world.send(1, locks);
         world.run(|world| world.requests(1) == 2 * count);
 
+        // After the partition, node 0 must have both sets.
         world.partitioned = false;
-        world.report("locks", "merge after a split brain", |world| {
-            world.is_synced(1)
-        });
+        world.run(|world| world.is_synced(1));
+        world.report("locks", "merge after a split brain");
         assert_eq!(world.requests(0), 2 * count);
     }
+
     world.longest
 }
 
 fn main() -> ExitCode {
-    let argument = |index, default| {
-        let text = std::env::args().nth(index);
-        text.map_or(default, |text| text.parse().expect("a number"))
-    };
+    let options = Options::parse();
+    println!(
+        "| Mode | {} items | Operation | Longest step (ms) |",
+        options.items
+    );
+    println!("|---|---|---|---|");
 
-    let count: usize = argument(1, 1_000_000);
-    let width: usize = argument(2, 36);
-    // Leave room for a number in front of the key.
-    let key = &"k".repeat(width.min(500));
-    let lease = LEASE_SECONDS;
-
-    let kinds: [(&str, &dyn Fn(usize) -> String); 4] = [
-        ("locks", &|n| format!("A {n:0width$} {lease} - #{n}")),
-        ("holders of one key", &|n| {
-            format!("A {key} {lease} - mode=shared #{n}")
-        }),
-        ("waiters for one key", &|n| {
-            format!("A {key} {lease} 0 #{n}")
-        }),
-        ("observers", &|n| format!("O {n:0width$} - #{n}")),
-    ];
-
-    println!("| Mode | {count} items | Operation | Longest step (ms) |\n|---|---|---|---|");
     let mut longest = Duration::ZERO;
-    for raft in [false, true] {
-        for (items, line) in kinds {
-            longest = longest.max(measure(raft, items, count, key, line));
+    for mode in [Mode::Priority, Mode::Raft] {
+        for kind in Kind::ALL {
+            longest = longest.max(measure(mode, kind, &options));
         }
-        longest = longest.max(measure_special(raft, count, key));
+        longest = longest.max(measure_special(mode, &options));
     }
 
     println!("\nlongest step: {longest:.1?}, bound: {BOUND:?}");
-    ExitCode::from(u8::from(longest > BOUND))
+    if longest > BOUND {
+        ExitCode::FAILURE
+    } else {
+        ExitCode::SUCCESS
+    }
 }

@@ -21,9 +21,26 @@ const MIB: u64 = 1 << 20;
 const NODES: usize = 3;
 /// The number of requests in each write.
 const BATCH: usize = 200;
-/// The bound for a node's size after all requests are cancelled.
-const MAX_IDLE_MIB: u64 = 64;
+/// One day, so that no lease expires during a run.
+const LEASE_SECONDS: u64 = 86_400;
+/// The number of digits that make each key unique.
+const KEY_DIGITS: usize = 8;
+const WAITERS_PER_KEY: usize = 1000;
+const HOLDERS_PER_SHARED_KEY: usize = 2;
+/// How often every request is retried before the first measurement. The number is arbitrary.
+const RETRY_ROUNDS: u32 = 3;
+/// A generous limit for transferring or recovering a full table.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+// These bounds are from "Sizing" in `docs/operations.md`.
+/// The peak size of a node in priority mode, as a multiple of `max_memory`.
+const MAX_PRIORITY_RATIO: f64 = 2.0;
+/// The same in Raft mode.
+const MAX_RAFT_RATIO: f64 = 3.0;
+/// The size of a node after all requests are cancelled.
+const MAX_IDLE_MIB: u64 = 64;
+/// The time in which a node must shrink to that size.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(40);
 
 #[derive(Parser)]
@@ -59,25 +76,46 @@ enum Workload {
 
 impl Workload {
     fn key(self, number: usize) -> String {
-        match self {
-            Self::Small => format!("{number:08}"),
-            Self::Large | Self::Observers => format!("{number:08}{}", "k".repeat(KEY_BYTES - 8)),
-            Self::Waiters => format!("{:08}", number / 1000),
-            Self::Shared => format!("{:08}", number / 2),
-        }
+        let id = match self {
+            Self::Small | Self::Large | Self::Observers => number,
+            Self::Waiters => number / WAITERS_PER_KEY,
+            Self::Shared => number / HOLDERS_PER_SHARED_KEY,
+        };
+        let padding = match self {
+            Self::Large | Self::Observers => "k".repeat(KEY_BYTES - KEY_DIGITS),
+            Self::Small | Self::Waiters | Self::Shared => String::new(),
+        };
+        format!("{id:0KEY_DIGITS$}{padding}")
     }
 
-    /// Returns a request without its tag.
+    /// Returns a request without its tag. An acquire waits without a limit.
     fn request(self, number: usize) -> String {
         let key = self.key(number);
         match self {
-            Self::Small => format!("A {key} 86400 0"),
-            Self::Large => format!("A {key} 86400 0 value={}", "v".repeat(VALUE_BYTES)),
-            Self::Waiters => format!("A {key} 86400 0 value=v"),
-            Self::Shared => format!("A {key} 86400 0 mode=shared"),
+            Self::Small => format!("A {key} {LEASE_SECONDS} 0"),
+            Self::Large => format!(
+                "A {key} {LEASE_SECONDS} 0 value={}",
+                "v".repeat(VALUE_BYTES)
+            ),
+            Self::Waiters => format!("A {key} {LEASE_SECONDS} 0 value=v"),
+            Self::Shared => format!("A {key} {LEASE_SECONDS} 0 mode=shared"),
             Self::Observers => format!("O {key} -"),
         }
     }
+
+    /// Returns the cancellation of a request, without its tag.
+    fn cancel(self, number: usize) -> String {
+        format!("C {}", self.key(number))
+    }
+}
+
+/// The highest peak size of any node, in bytes, at the end of each stage.
+struct Peaks {
+    serving: u64,
+    /// After a standby has caught up.
+    syncing: u64,
+    /// After all nodes have restarted, and the requests are cancelled.
+    recovery: u64,
 }
 
 /// One measurement of a workload.
@@ -107,8 +145,8 @@ impl Run {
         }
     }
 
-    /// Sends a line for each number, and returns whether any was rejected with `busy`.
-    fn send(&mut self, numbers: Range<usize>, line: fn(Workload, usize) -> String) -> bool {
+    /// Sends a tagged line for each number.
+    fn send_batch(&mut self, numbers: Range<usize>, line: fn(Workload, usize) -> String) {
         let attempt = match self.attempt {
             0 => String::new(),
             attempt => format!(".{attempt}"),
@@ -118,46 +156,58 @@ impl Run {
         // Waiters and observers get no reply, so another request marks the end of the batch.
         let lines = numbers.map(line).collect::<String>() + "I end\n";
         self.client.send(lines.as_bytes());
+    }
 
-        let mut busy = false;
+    /// Reads the replies to a batch, and returns the number of requests that exceeded the budget.
+    /// Panics on any other error or on a redirect.
+    fn read_replies(&mut self) -> usize {
+        let mut rejected = 0;
         loop {
-            match self.client.read_line() {
-                reply if reply.starts_with("I end ") => return busy,
-                reply if reply.contains("max_memory reached") => busy = true,
-                reply => assert!(!reply.starts_with(['E', 'M']), "{reply}"),
+            let reply = self.client.read_line();
+            if reply.starts_with("I end ") {
+                return rejected;
+            }
+
+            if reply.contains("max_memory reached") {
+                rejected += 1;
+            } else {
+                assert!(!reply.starts_with(['E', 'M']), "{reply}");
             }
         }
     }
 
     /// Sends new requests until the server rejects one.
     fn fill(&mut self) {
-        while !self.send(self.count..self.count + BATCH, Workload::request) {
+        let mut rejected = 0;
+        while rejected == 0 {
+            self.send_batch(self.count..self.count + BATCH, Workload::request);
             self.count += BATCH;
-        }
-        self.count += BATCH;
-    }
-
-    /// Sends `line` for every request again, `rounds` times.
-    fn repeat(&mut self, rounds: u32, line: fn(Workload, usize) -> String) {
-        for _ in 0..rounds {
-            self.attempt += 1;
-            for first in (0..self.count).step_by(BATCH) {
-                self.send(first..first + BATCH, line);
-            }
+            rejected = self.read_replies();
         }
     }
 
-    /// Allows more time than the tests do, because the table is large.
+    /// Sends `line` for every request, as its next attempt.
+    fn send_all(&mut self, line: fn(Workload, usize) -> String) {
+        self.attempt += 1;
+        for first in (0..self.count).step_by(BATCH) {
+            self.send_batch(first..first + BATCH, line);
+            // The budget is full, so rejections are expected.
+            self.read_replies();
+        }
+    }
+
+    /// Like [`Cluster::until_synced`] for node 0, but allows more time for the large table.
     fn until_synced(&self) {
         let start = Instant::now();
         loop {
             let status = self.cluster.status(0);
+            // Each standby is listed as `host:port`.
             let standbys = field(&status, "standbys").matches(':').count();
             if field(&status, "role") == "active" && standbys == NODES - 1 {
                 return;
             }
             assert!(start.elapsed() < SYNC_TIMEOUT, "{status}");
-            std::thread::sleep(Duration::from_millis(100));
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -167,25 +217,41 @@ impl Run {
         peaks.max().unwrap_or(0)
     }
 
-    /// Returns the peak sizes while serving, while a standby catches up, and during recovery.
-    fn measure_peaks(&mut self) -> [u64; 3] {
+    /// Runs the workload, and ends with all of its requests cancelled.
+    fn measure_peaks(&mut self) -> Peaks {
+        // Fill the budget. The retries then cause snapshots and compactions.
         self.fill();
-        self.repeat(3, Workload::request);
+        for _ in 0..RETRY_ROUNDS {
+            self.send_all(Workload::request);
+        }
         let serving = self.peak();
 
-        self.cluster.kill(NODES - 1);
-        self.repeat(1, Workload::request);
-        self.cluster.start_node(NODES - 1);
-        self.repeat(1, Workload::request);
+        // A standby misses one round of retries, and catches up during the next.
+        let standby = NODES - 1;
+        self.cluster.kill(standby);
+        self.send_all(Workload::request);
+        self.cluster.start_node(standby);
+        self.send_all(Workload::request);
         self.until_synced();
         let syncing = self.peak();
 
-        (0..NODES).for_each(|index| self.cluster.kill(index));
-        (0..NODES).for_each(|index| self.cluster.start_node(index));
+        // All nodes recover from their disks.
+        for index in 0..NODES {
+            self.cluster.kill(index);
+        }
+        for index in 0..NODES {
+            self.cluster.start_node(index);
+        }
         self.until_synced();
         self.client = connect(&self.cluster);
-        self.repeat(1, |workload, number| format!("C {}", workload.key(number)));
-        [serving, syncing, self.peak()]
+        self.send_all(Workload::cancel);
+        let recovery = self.peak();
+
+        Peaks {
+            serving,
+            syncing,
+            recovery,
+        }
     }
 
     /// Returns the size of the largest node, once it is within the bound or the time is up.
@@ -205,6 +271,7 @@ impl Run {
 /// Connects to the active node with the longest client name. Each `%20` is one byte of the name.
 fn connect(cluster: &Cluster) -> RawClient {
     let mut client = RawClient::connect(cluster.address(0));
+    // The ID, of 32 hexadecimal digits, is fixed so that a new connection can cancel old requests.
     let id = "a".repeat(32);
     let name = "%20".repeat(NAME_BYTES);
     client.request(&format!("H 1 id={id} name={name}"));
@@ -218,15 +285,20 @@ fn main() -> ExitCode {
 
     println!("mode      workload   requests  serving  syncing  recovery  idle (MiB)");
     for mode in &options.modes {
-        let bound = if mode == "raft" { 3.0 } else { 2.0 };
+        let bound = if mode == "raft" {
+            MAX_RAFT_RATIO
+        } else {
+            MAX_PRIORITY_RATIO
+        };
         for &workload in &options.workloads {
             let mut run = Run::start(mode, workload, max_memory);
-            let ratios = run
-                .measure_peaks()
-                .map(|peak| peak as f64 / max_memory as f64);
-            let [serving, syncing, recovery] = ratios;
+            let peaks = run.measure_peaks();
             let idle = run.measure_idle();
 
+            let ratio = |bytes: u64| bytes as f64 / max_memory as f64;
+            let serving = ratio(peaks.serving);
+            let syncing = ratio(peaks.syncing);
+            let recovery = ratio(peaks.recovery);
             println!(
                 "{mode:<9} {:<10} {:>8} {serving:>8.2} {syncing:>8.2} {recovery:>9.2} {:>11}",
                 format!("{workload:?}").to_lowercase(),
@@ -234,7 +306,7 @@ fn main() -> ExitCode {
                 idle / MIB,
             );
 
-            if ratios.iter().any(|&ratio| ratio > bound) || idle > MAX_IDLE_MIB * MIB {
+            if serving.max(syncing).max(recovery) > bound || idle > MAX_IDLE_MIB * MIB {
                 result = ExitCode::FAILURE;
             }
         }

@@ -11,26 +11,46 @@ import random
 import sys
 import threading
 import time
+from typing import NamedTuple
 
 import fairlock
 
+# These match the Rust clients in src/load.rs. The times are in seconds.
 LEASE = 20.0
+LONG_WAIT = 20.0
+SHARED_KEYS = 3
+
+# The remaining values are arbitrary. The times are short, to keep the shared keys contended.
 THREADS = 3
 TASKS = 6
+SHARED_KEY_PROBABILITY = 0.5
+SHORT_WAIT = 0.01
+MAX_HOLD = 0.001
+MAX_PAUSE = 0.002
+
+# Two special waits: a try-acquire, and a wait without a limit. Half of the calls have no limit.
+TRY = None
+UNLIMITED = 0.0
+WAITS = [TRY, SHORT_WAIT, LONG_WAIT, UNLIMITED, UNLIMITED, UNLIMITED]
 
 # The client IDs in the history, which are above those of the Rust clients.
 BLOCKING_CLIENT = 1_000_001
 ASYNC_CLIENT = 1_000_002
 
 
+class Request(NamedTuple):
+    key: str
+    wait: float | None
+
+
 class Attempt:
     """Records one call, in the format of `Attempt` in src/history.rs."""
 
-    def __init__(self, client: int, key: str, wait: float | None) -> None:
+    def __init__(self, client: int, request: Request) -> None:
         self.row = {
             "client": client,
-            "key": key,
-            "wait_ms": None if wait is None else round(wait * 1000),
+            "key": request.key,
+            "wait_ms": None if request.wait is TRY else round(request.wait * 1000),
             "invoked": time.monotonic_ns(),
             "sent": None,
             "returned": 0,
@@ -47,6 +67,7 @@ class Attempt:
 
     def failed(self, error: Exception) -> None:
         self.row["returned"] = time.monotonic_ns()
+        # A timeout is no failure, and keeps the outcome `not_acquired`.
         if not isinstance(error, fairlock.WaitTimeout):
             self.row["outcome"] = {"failed": f"{type(error).__name__}: {error}"}
 
@@ -67,73 +88,72 @@ class Attempt:
         }
 
 
-def random_request() -> tuple[str | None, float | None]:
-    """Return a key and a wait in seconds.
-
-    A key of `None` means the worker's own key. A wait of `None` means a try-acquire, and a wait of
-    0 has no limit.
-    """
-    key = f"shared-{random.randrange(3)}" if random.random() < 0.5 else None
-    return key, random.choice([None, 0.01, 20.0, 0.0, 0.0, 0.0])
+def random_request(own_key: str) -> Request:
+    """Return a request for a shared key, or for the key that only this worker uses."""
+    is_shared = random.random() < SHARED_KEY_PROBABILITY
+    key = f"shared-{random.randrange(SHARED_KEYS)}" if is_shared else own_key
+    return Request(key, random.choice(WAITS))
 
 
 def run_thread(client: fairlock.Client, own_key: str, stop: threading.Event, history: list) -> None:
     while not stop.is_set():
-        key, wait = random_request()
-        key = key or own_key
-        attempt = Attempt(BLOCKING_CLIENT, key, wait)
+        request = random_request(own_key)
+        attempt = Attempt(BLOCKING_CLIENT, request)
 
         try:
-            if wait is None:
-                lock = client.try_acquire(key, lease=LEASE)
+            if request.wait is TRY:
+                lock = client.try_acquire(request.key, lease=LEASE)
             else:
-                lock = client.acquire(key, lease=LEASE, wait=wait)
+                lock = client.acquire(request.key, lease=LEASE, wait=request.wait)
             attempt.completed(lock)
         except fairlock.Error as error:
             attempt.failed(error)
             lock = None
 
         if lock is not None:
-            time.sleep(random.random() / 1000)
+            time.sleep(random.uniform(0, MAX_HOLD))
             attempt.start_release()
             try:
-                attempt.released(lock.release())
+                was_held = lock.release()
+                attempt.released(was_held)
             except fairlock.Error as error:
                 attempt.release_failed(error)
 
         history.append(attempt.row)
-        time.sleep(random.random() / 500)
+        time.sleep(random.uniform(0, MAX_PAUSE))
 
 
 async def run_task(
     client: fairlock.AsyncClient, own_key: str, stop: threading.Event, history: list
 ) -> None:
     while not stop.is_set():
-        key, wait = random_request()
-        key = key or own_key
-        attempt = Attempt(ASYNC_CLIENT, key, wait)
+        request = random_request(own_key)
+        attempt = Attempt(ASYNC_CLIENT, request)
 
         try:
-            if wait is None:
-                lock = await client.try_acquire(key, lease=LEASE)
+            if request.wait is TRY:
+                lock = await client.try_acquire(request.key, lease=LEASE)
             else:
                 # Unlike the other calls, this one covers automatic renewal.
-                lock = await client.acquire(key, lease=LEASE, wait=wait, keep_alive=True)
+                lock = await client.acquire(
+                    request.key, lease=LEASE, wait=request.wait, keep_alive=True
+                )
             attempt.completed(lock)
         except fairlock.Error as error:
             attempt.failed(error)
             lock = None
 
         if lock is not None:
-            await asyncio.sleep(random.random() / 1000)
+            await asyncio.sleep(random.uniform(0, MAX_HOLD))
             attempt.start_release()
             try:
-                attempt.released(await lock.release())
+                was_held = await lock.release()
+                attempt.released(was_held)
             except fairlock.Error as error:
                 attempt.release_failed(error)
 
         history.append(attempt.row)
-        await asyncio.sleep(random.random() / 500)
+        await asyncio.sleep(random.uniform(0, MAX_PAUSE))
 
 
 async def run_tasks(
@@ -160,6 +180,7 @@ def main() -> None:
         threading.Thread(target=run_thread, args=(client, f"own-thread-{number}", stop, history))
         for number in range(THREADS)
     ]
+    # One more thread runs the event loop of the asyncio client.
     tasks = run_tasks(servers, retry_for, stop, history)
     threads.append(threading.Thread(target=asyncio.run, args=(tasks,)))
     for thread in threads:
@@ -177,4 +198,5 @@ def main() -> None:
         print(json.dumps(row))
 
 
-main()
+if __name__ == "__main__":
+    main()
