@@ -22,7 +22,9 @@ import fairlock
 from polling import wait_for
 
 RECIPES = Path(accounts.__file__).resolve().parents[1]
+# A PYTHONPATH with the directory of every recipe.
 RECIPE_MODULES = os.pathsep.join(str(path) for path in RECIPES.iterdir() if path.is_dir())
+# Ignores the environment's proxy settings, because all servers are local.
 urlopen = build_opener(ProxyHandler({})).open
 
 
@@ -47,6 +49,8 @@ def install_node_packages(sandbox):
 
     # Node.js resolves the link, so fairlock would not find its peer dependency beside it.
     sandbox.env["NODE_PATH"] = str(modules)
+
+    # Node.js loads a native addon only from a file with the extension `.node`.
     addon = Path(os.environ["FAIRLOCK_BIN"]).with_name("libfairlock_node.so")
     sandbox.env["FAIRLOCK_NODE_ADDON"] = str(shutil.copy(addon, sandbox.home / "fairlock.node"))
 
@@ -55,12 +59,15 @@ def import_recipe(name, sandbox, monkeypatch):
     """Import a recipe whose module-level client reads the sandbox's environment."""
     for variable, value in sandbox.env.items():
         monkeypatch.setenv(variable, value)
+
+    # An earlier test's import has a client for that test's server.
     sys.modules.pop(name, None)
     return importlib.import_module(name)
 
 
 @pytest.fixture
 def client(sandbox):
+    """Start a node at the sandbox's default address, and return a client for it."""
     sandbox.serve()
     with fairlock.Client(sandbox.env["FAIRLOCK_SERVERS"]) as client:
         yield client
@@ -78,6 +85,7 @@ def postgres():
 
         shutil.chown(data, user or os.geteuid())
         control("initdb", "-o", "--no-sync --auth=trust --username=postgres")
+        # The server runs without fsync (-F) and without TCP (-h ''), and has its socket in `data`.
         control("start", "-l", "log", "-o", f"-F -h '' -k {data}")
         yield data
         control("stop")
@@ -85,22 +93,27 @@ def postgres():
 
 @pytest.fixture
 def db(postgres, sandbox):
+    """Return a connection to a database with accounts 1 and 2, and point the sandbox at it."""
     sandbox.env.update(PGHOST=postgres, PGUSER="postgres")
     with psycopg.connect(host=postgres, user="postgres", autocommit=True) as db:
         db.execute((RECIPES / "accounts.sql").read_text())
         db.execute("INSERT INTO accounts (id) VALUES (1), (2)")
         yield db
+
+        # All tests share the server, so leave it empty.
         db.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
 
 
 @pytest.fixture
 def redis(sandbox):
+    """Start Redis, and return a client for it."""
     sandbox.spawn("redis-server", "--bind", "127.0.0.1", "--port", sandbox.map_ports("7430"))
     eventually(lambda: sandbox.connect(7430))
     with Redis("127.0.0.1", sandbox.ports[7430]) as redis:
         yield redis
 
 
+# Settings whose router sends reads to a broken replica, so a recipe must read from the primary.
 DJANGO_SETTINGS = """
 SECRET_KEY = "test"
 ALLOWED_HOSTS = ["*"]

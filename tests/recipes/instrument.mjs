@@ -32,7 +32,7 @@ async function useLock(key) {
   await client.close() // Publishes the remaining records.
 }
 
-// The SDK can start after the first lock.
+// The global SDK can be registered after `instrument`. It misses only the earlier lock.
 const first = newSdk()
 instrument()
 await useLock('early')
@@ -51,12 +51,14 @@ assert.deepEqual(await first.counts(), [1, 1])
 assert.deepEqual(second.keys, ['given'])
 assert.deepEqual(await second.counts(), [1, 1])
 
-// Open spans still end, and then no subscriber remains.
+// Spans that have started before `uninstrument` still end, and no new one starts. There are two, so
+// that the end of the first must not unsubscribe from the end of the second.
 const open = [useLock('open'), useLock('open')]
 uninstrument()
 uninstrument() // A second call does nothing.
 await Promise.all([...open, useLock('untraced')])
 assert.deepEqual(second.keys, ['given', 'open', 'open'])
 
+// After the last span has ended, no subscriber remains.
 const channels = ['start', 'asyncEnd'].map((event) => `tracing:fairlock:acquire:${event}`)
 assert.deepEqual([...channels, 'fairlock:locks'].filter(hasSubscribers), [])

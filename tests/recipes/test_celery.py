@@ -8,7 +8,8 @@ import pytest
 
 from harness import RECIPE_MODULES, eventually, import_recipe, spawn_python
 
-# A worker whose first export for a customer fails in the way that the customer's name selects.
+# A worker whose first export for a customer fails in the way that the customer's name selects. Each
+# run appends its token to a file that is named after the customer.
 FAULTY_WORKER = """
 import os, signal, tasks
 
@@ -32,13 +33,13 @@ import time, tasks
 
 tasks.app.conf.task_always_eager = True
 print(tasks.request_export("acme").get())
-time.sleep(0.2)  # Logging is asynchronous.
+time.sleep(0.2)  # Logging is asynchronous, so give a warning time to appear.
 """
 
 
 @pytest.fixture
 def tasks(sandbox, client, redis, monkeypatch):
-    """Import the Celery recipe."""
+    """Import the Celery recipe. The `client` and `redis` fixtures start its servers."""
     url = sandbox.map_ports("redis://127.0.0.1:7430")
     sandbox.env.update(CELERY_BROKER_URL=url, CELERY_RESULT_BACKEND=url)
     tasks = import_recipe("tasks", sandbox, monkeypatch)
@@ -50,6 +51,7 @@ def test_celery_with_retry_and_redelivery(sandbox, client, tasks):
     def runs(customer):
         return [int(token) for token in (sandbox.home / customer).read_text().split()]
 
+    # Queue three exports before any worker runs. A second request for a customer is refused.
     results = {name: tasks.request_export(name) for name in ("acme", "error", "crash")}
     assert tasks.request_export("acme") is None
 
@@ -65,6 +67,7 @@ def test_celery_with_retry_and_redelivery(sandbox, client, tasks):
     assert runs("crash") == [client.inspect("export:crash").token]
     client.force_release("export:crash")
 
+    # Every export succeeds and releases its key. Only a failure causes a second run.
     for name, result in results.items():
         assert result.get(timeout=60) == f"exported {name}"
         assert not client.locked(f"export:{name}")
@@ -83,6 +86,7 @@ def test_celery_releases_a_revoked_task(sandbox, client, tasks):
     control.add_consumer("celery")
 
     eventually(lambda: result.state == "REVOKED")
+    # The wait is far shorter than the task's lease of 600 s, so only a release can free the key.
     client.acquire("export:acme", wait=10).release()
 
 
@@ -95,16 +99,19 @@ def test_celery_releases_a_task_that_cannot_be_queued(client, tasks, monkeypatch
 
 def test_celery_worker_logs_a_wrong_address(sandbox, tasks, capfd):
     result = tasks.request_export("acme")
+
+    # Only the worker gets this address, on which nothing listens.
     address = sandbox.map_ports("127.0.0.1:7439")
     sandbox.env["FAIRLOCK_SERVERS"] = address
     spawn_python(sandbox, "celery --app tasks worker -c 1 --without-mingle")
 
     eventually(lambda: result.state == "RETRY")
-    # Celery stores the state before it sends the signal.
+    # Celery stores the state before it sends the signal on which the recipe logs, so poll again.
     eventually(lambda: address in capfd.readouterr().err)
 
 
 def test_eager_celery_task_logs_no_loss(sandbox, client):
+    """The task attaches a lock that its own client has detached, which must not count as a loss."""
     sandbox.env["PYTHONPATH"] = RECIPE_MODULES
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     process = sandbox.spawn(sys.executable, "-B", "-c", EAGER_PROGRAM, **pipes)

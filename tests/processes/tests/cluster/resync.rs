@@ -5,11 +5,16 @@ use fairlock_processes::network::Network;
 use fairlock_test_support::{Cluster, RawClient, field};
 use rustix::process::Signal;
 
+/// After a handoff, the remaining standby resyncs with the successor. It must keep its replica
+/// meanwhile, because that may become the only one.
 #[test]
 fn crash_right_after_handoff_loses_no_locks() {
+    /// Enough keys that a resync from an empty replica would be slow enough to observe.
     const KEYS: usize = 50_000;
+    /// The number of requests in flight.
     const BATCH: usize = 1000;
 
+    // Fill the table. The leases of 600 s outlast the test.
     let mut cluster = Cluster::start(3);
     let mut client = RawClient::connect(cluster.address(0));
     for batch in 0..KEYS / BATCH {
@@ -22,6 +27,7 @@ fn crash_right_after_handoff_loses_no_locks() {
         }
     }
 
+    // Once node 2 has all locks, node 0 shuts down and hands off to node 1.
     let complete = |status: &str| field(status, "held") == KEYS.to_string();
     cluster.until(2, complete);
     cluster.node(0).signal(Signal::TERM);
@@ -37,6 +43,8 @@ fn crash_right_after_handoff_loses_no_locks() {
     assert!(complete(&status), "{status}");
 }
 
+/// Node 2 stops on the losing side of a split brain. If a later restart of the cluster chose its
+/// journal, the locks that were granted after the merge would be lost.
 #[test]
 fn journal_from_losing_side_does_not_win() {
     let Some(network) = Network::create(3) else {

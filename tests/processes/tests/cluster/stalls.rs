@@ -15,6 +15,7 @@ in_both_modes!(stalled_active_node_is_replaced);
 struct Stall(Pid);
 
 impl Stall {
+    /// Stops the thread with ptrace, because SIGSTOP would stop the whole process.
     fn new(node: &Node) -> Self {
         let tasks = format!("/proc/{}/task", node.pid().as_raw_nonzero());
         let threads = fs::read_dir(tasks).expect("list threads").flatten();
@@ -40,18 +41,22 @@ impl Drop for Stall {
     }
 }
 
+/// The threads that still run must not make the node appear healthy to its peers.
 fn stalled_active_node_is_replaced(mode: Mode) {
+    // Node 0 is active, and has replicated a lock to its successor.
     let cluster = mode.start(3, &[]);
     let builder = Client::builder().servers(cluster.servers());
     let client = builder.retry_for(TIMEOUT).build().expect("a client");
     let lock = client.acquire("held").keep_alive().block().expect("free");
     cluster.until(1, |status| field(status, "held") == "1");
 
+    // Node 1 takes over. It grants new locks, and has kept the old one.
     let stall = Stall::new(cluster.node(0));
     cluster.until(1, |status| field(status, "role") == "active");
     drop(client.acquire("other").block().expect("free"));
     lock.renew().block().expect("still held");
 
+    // Node 0 has the highest priority, so it becomes active again, and the lock survives that too.
     drop(stall);
     cluster.until(0, |status| field(status, "role") == "active");
     lock.renew().block().expect("still held");
