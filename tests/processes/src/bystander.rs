@@ -6,7 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// A thread that acquires and releases an uncontended key every millisecond.
+/// The pause between two samples, so that the bystander adds little load of its own.
+const PAUSE: Duration = Duration::from_millis(1);
+
+/// A thread that repeatedly acquires and releases an uncontended key.
 pub struct Bystander {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<Vec<Duration>>,
@@ -38,18 +41,13 @@ impl Bystander {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let thread = std::thread::spawn(move || {
-            let mut latencies = Vec::new();
-            while !stopped.load(Ordering::Relaxed) || latencies.is_empty() {
-                let started = Instant::now();
-                let held = token(&client.request("A bystander 600 5"));
-                assert_eq!(
-                    client.request(&format!("R bystander {held}")),
-                    "R bystander ok"
-                );
-                latencies.push(started.elapsed());
-                std::thread::sleep(Duration::from_millis(1));
+            // Take at least one sample, even if the measurement is stopped at once.
+            let mut samples = Vec::new();
+            while samples.is_empty() || !stopped.load(Ordering::Relaxed) {
+                samples.push(time_pair(&mut client));
+                std::thread::sleep(PAUSE);
             }
-            latencies
+            samples
         });
         Bystander { stop, thread }
     }
@@ -58,12 +56,12 @@ impl Bystander {
     #[must_use]
     pub fn finish(self, label: &str) -> Latencies {
         self.stop.store(true, Ordering::Relaxed);
-        let mut latencies = self.thread.join().expect("bystander thread");
-        latencies.sort_unstable();
+        let mut samples = self.thread.join().expect("bystander thread");
+        samples.sort_unstable();
 
-        let percentile = |percent: usize| latencies[(latencies.len() - 1) * percent / 100];
+        let percentile = |percent: usize| samples[(samples.len() - 1) * percent / 100];
         let latencies = Latencies {
-            pairs: latencies.len(),
+            pairs: samples.len(),
             median: percentile(50),
             p99: percentile(99),
             max: percentile(100),
@@ -72,4 +70,16 @@ impl Bystander {
         println!("{label}: bystander {latencies:?}");
         latencies
     }
+}
+
+/// Acquires and releases the bystander's key, and returns how long both requests took.
+fn time_pair(client: &mut RawClient) -> Duration {
+    let started = Instant::now();
+
+    // The lease of 600 s outlasts any test. The key is free, so the wait of 5 s is never used.
+    let held = token(&client.request("A bystander 600 5"));
+    let reply = client.request(&format!("R bystander {held}"));
+    assert_eq!(reply, "R bystander ok");
+
+    started.elapsed()
 }

@@ -17,6 +17,10 @@ const KEYS: u64 = 3;
 const KEY_INTERVAL: Timestamp = 15 * SECOND;
 /// Outlasts the use of a key, because Porcupine's model does not let leases expire.
 const LEASE: Duration = Duration::from_secs(3600);
+/// The bound on the pause before a call, which limits the length of the history.
+const MAX_PAUSE_MS: u64 = 60;
+/// The bound on an acquire's wait. It spans several pauses, so other workers can release the key.
+const MAX_WAIT_MS: u64 = 300;
 
 /// A completed call, as `tests/linearizability/main.go` reads it.
 #[derive(Serialize, Deserialize)]
@@ -81,11 +85,13 @@ impl Caller {
 
     /// Pauses briefly, and makes a random call.
     pub(crate) fn call(&mut self) -> Call {
-        std::thread::sleep(Duration::from_millis(self.rng.u64(..60)));
-        let key = format!("mutex-{}", now() / KEY_INTERVAL + self.rng.u64(..KEYS));
+        let pause = Duration::from_millis(self.rng.u64(..MAX_PAUSE_MS));
+        std::thread::sleep(pause);
 
-        // Half of the calls need a token, if this worker has one.
-        let token = self.tokens.get(&key).copied().filter(|_| self.rng.bool());
+        let oldest_key = now() / KEY_INTERVAL;
+        let key = format!("mutex-{}", oldest_key + self.rng.u64(..KEYS));
+        let token = self.choose_token(&key);
+
         let invoked = now();
         let (method, result) = match token {
             Some(token) => self.call_by_token(&key, token),
@@ -109,12 +115,20 @@ impl Caller {
         }
     }
 
+    /// Returns the key's last known token for half of the calls, if this worker has one.
+    fn choose_token(&mut self, key: &str) -> Option<Token> {
+        let token = *self.tokens.get(key)?;
+        let uses_token = self.rng.bool();
+        uses_token.then_some(token)
+    }
+
+    /// Acquires, tries or inspects the key, with equal chances.
     fn call_by_key(&mut self, key: &str) -> (Method, CallResult) {
         let acquire = || self.client.acquire(key).lease(LEASE);
 
         match self.rng.u8(..3) {
             0 => {
-                let wait = Duration::from_millis(self.rng.u64(1..300));
+                let wait = Duration::from_millis(self.rng.u64(1..MAX_WAIT_MS));
                 (Method::Acquire, grant_result(acquire().wait(wait).block()))
             }
             // This does not queue either, but unlike `try_acquire` its refusal names the holder.
@@ -133,6 +147,8 @@ impl Caller {
         }
     }
 
+    /// Renews, attaches or releases the token. Half of the calls are releases, because only they
+    /// free the key.
     fn call_by_token(&mut self, key: &str, token: Token) -> (Method, CallResult) {
         match self.rng.u8(..4) {
             0 => {

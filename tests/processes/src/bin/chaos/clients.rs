@@ -19,14 +19,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 /// The number of client processes.
 pub(crate) const CLIENTS: usize = 3;
 
-/// A request from a client. The reply is an `Option<u64>`.
+/// A request from a client.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Message {
     /// Adds an acquire and its release to the history.
     Record(Box<Attempt>),
     /// Records a call for the check of linearizability.
     RecordCall(Call),
-    /// Asks whether to start another round. The reply is `None` to stop the worker.
+    /// Asks whether to start another round. The reply is `Ok` or `Stop`.
     Continue,
     /// Reports when the worker's last successful round started.
     Progress { worker: String, started: Timestamp },
@@ -34,6 +34,28 @@ pub(crate) enum Message {
     Read { token: u64 },
     /// Sets the counter, and returns the value unless the token is stale.
     Write { token: u64, value: u64 },
+}
+
+/// The reply to a [`Message`].
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Reply {
+    Ok,
+    /// The worker must not start another round.
+    Stop,
+    /// The value of the counter.
+    Value(u64),
+    /// The counter has refused the token.
+    Stale,
+}
+
+impl Reply {
+    /// Returns the value of the counter, unless the token was stale.
+    pub(crate) fn value(self) -> Option<u64> {
+        match self {
+            Reply::Value(value) => Some(value),
+            Reply::Ok | Reply::Stop | Reply::Stale => None,
+        }
+    }
 }
 
 /// The state that the threads serving the clients share.
@@ -51,34 +73,31 @@ struct State {
 
 impl State {
     /// Handles a client's message, and returns the reply.
-    fn handle(&mut self, message: Message) -> Option<u64> {
+    fn handle(&mut self, message: Message) -> Reply {
         match message {
             Message::Record(attempt) => {
                 self.record(*attempt);
-                None
+                Reply::Ok
             }
             Message::RecordCall(call) => {
                 write_json(&mut self.calls_file, &call);
-                None
+                Reply::Ok
             }
-            Message::Continue => (!self.stopping).then_some(0),
+            Message::Continue if self.stopping => Reply::Stop,
+            Message::Continue => Reply::Ok,
             Message::Progress { worker, started } => {
                 self.progress.insert(worker, started);
-                None
+                Reply::Ok
             }
+            Message::Read { token } if token < self.highest_token => Reply::Stale,
             Message::Read { token } => {
-                if token < self.highest_token {
-                    return None;
-                }
                 self.highest_token = token;
-                Some(self.counter)
+                Reply::Value(self.counter)
             }
-            Message::Write { token, value } => {
-                if token != self.highest_token {
-                    return None;
-                }
+            Message::Write { token, .. } if token != self.highest_token => Reply::Stale,
+            Message::Write { value, .. } => {
                 self.counter = value;
-                Some(value)
+                Reply::Value(value)
             }
         }
     }
@@ -108,56 +127,26 @@ impl Clients {
         options: &Options,
         prefix: impl Fn(usize) -> Vec<String>,
     ) -> Clients {
-        let Options { seed, guests, .. } = options;
-        let create =
-            |name: &str| File::create(std::env::temp_dir().join(name)).expect("create file");
         let state = Arc::new(Mutex::new(State {
             history: Vec::new(),
-            history_file: create("history.jsonl"),
-            calls_file: create("calls.jsonl"),
+            history_file: create_file("history.jsonl"),
+            calls_file: create_file("calls.jsonl"),
             progress: BTreeMap::new(),
             counter: 0,
             highest_token: 0,
             stopping: false,
         }));
 
-        let spawn = |index: usize| {
-            let prefix = prefix(index);
-            let mut process = Command::new(&prefix[0])
-                .args(&prefix[1..])
-                .arg(std::env::current_exe().expect("executable path"))
-                .args([format!("--client={index}"), format!("--seed={seed}")])
-                .args(options.is_strict().then_some("--strict"))
-                .args(
-                    guests
-                        .iter()
-                        .map(|(name, command)| format!("--guest={name}={command}")),
-                )
-                .env("FAIRLOCK_SERVERS", servers)
-                // Signals also reach the client's guests.
-                .process_group(0)
-                .stdin(Stdio::piped())
-                .stdout(Stdio::piped())
-                .stderr(create(&format!("client-{index}.log")))
-                .spawn()
-                .expect("spawn a client");
-
-            let mut replies = process.stdin.take().expect("piped stream");
-            let requests = BufReader::new(process.stdout.take().expect("piped stream"));
-            let state = state.clone();
-            std::thread::spawn(move || {
-                for line in requests.lines().map_while(Result::ok) {
-                    let message = serde_json::from_str(&line).expect("a message");
-                    let reply = state.lock().expect("mutex is not poisoned").handle(message);
-                    write_json(&mut replies, &reply);
-                }
-            });
-            process
-        };
+        let mut processes = Vec::new();
+        for index in 0..CLIENTS {
+            let mut process = spawn_client(index, &prefix(index), servers, options);
+            serve_client(&mut process, Arc::clone(&state));
+            processes.push(process);
+        }
 
         Clients {
-            processes: (0..CLIENTS).map(spawn).collect(),
-            reporting_workers: reporting_workers(guests.len()),
+            processes,
+            reporting_workers: reporting_workers(options.guests.len()),
             state,
         }
     }
@@ -166,6 +155,7 @@ impl Clients {
         self.state.lock().expect("mutex is not poisoned")
     }
 
+    /// Sends a signal to a client and its guests.
     pub(crate) fn signal(&self, index: usize, signal: Signal) {
         kill_process_group(Pid::from_child(&self.processes[index]), signal)
             .expect("process is running");
@@ -195,9 +185,13 @@ impl Clients {
         }
     }
 
-    /// Lets the workers finish their rounds. Fails until all clients have exited.
-    pub(crate) fn stop(&mut self) -> Result<(), String> {
+    /// Tells the workers to stop after their current rounds.
+    pub(crate) fn stop(&self) {
         self.state().stopping = true;
+    }
+
+    /// Fails while a client is running. Panics if one has exited with an error.
+    pub(crate) fn check_exited(&mut self) -> Result<(), String> {
         for (index, process) in self.processes.iter_mut().enumerate() {
             match process.try_wait().expect("child process") {
                 Some(status) => assert!(status.success(), "client {index}: {status}"),
@@ -206,4 +200,49 @@ impl Clients {
         }
         Ok(())
     }
+}
+
+/// Runs this program as a client, under the wrapper command `prefix`.
+fn spawn_client(index: usize, prefix: &[String], servers: &str, options: &Options) -> Child {
+    let mut command = Command::new(&prefix[0]);
+    command
+        .args(&prefix[1..])
+        .arg(std::env::current_exe().expect("executable path"))
+        .arg(format!("--client={index}"))
+        .arg(format!("--seed={}", options.seed));
+    if options.is_strict() {
+        command.arg("--strict");
+    }
+    for (name, driver) in &options.guests {
+        command.arg(format!("--guest={name}={driver}"));
+    }
+
+    command
+        .env("FAIRLOCK_SERVERS", servers)
+        // In a group of its own, the client can be paused together with its guests.
+        .process_group(0)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(create_file(&format!("client-{index}.log")))
+        .spawn()
+        .expect("spawn a client")
+}
+
+/// Starts a thread that answers a client's messages until the client exits.
+fn serve_client(process: &mut Child, state: Arc<Mutex<State>>) {
+    let requests = BufReader::new(process.stdout.take().expect("piped stream"));
+    let mut replies = process.stdin.take().expect("piped stream");
+
+    std::thread::spawn(move || {
+        for line in requests.lines().map_while(Result::ok) {
+            let message = serde_json::from_str(&line).expect("a message");
+            let reply = state.lock().expect("mutex is not poisoned").handle(message);
+            write_json(&mut replies, &reply);
+        }
+    });
+}
+
+/// Creates a file in the run's directory.
+pub(crate) fn create_file(name: &str) -> File {
+    File::create(std::env::temp_dir().join(name)).expect("create file")
 }

@@ -9,15 +9,21 @@ use crate::workload::{Held, SHORT_LEASE};
 use fairlock_processes::history::{Attempt, Mode, Outcome, Release, now};
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Write};
-use std::process::{ChildStdin, Command, Stdio};
+use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+/// A driver can serve many runs at once, but a guest needs only one.
+const RUN_ID: u32 = 1;
+
+/// The channel for the result of each pending operation, by the operation's name.
+type Pending = Mutex<HashMap<String, Sender<String>>>;
+
+/// A driver process with one client, which several workers share.
 pub(crate) struct Guest {
     input: Mutex<ChildStdin>,
-    /// Receives the result of each pending operation.
-    pending: Arc<Mutex<HashMap<String, Sender<String>>>>,
+    pending: Arc<Pending>,
 }
 
 impl Guest {
@@ -35,20 +41,10 @@ impl Guest {
             pending: Arc::default(),
         });
 
-        let output = BufReader::new(driver.stdout.take().expect("piped stream"));
+        let output = driver.stdout.take().expect("piped stream");
         let pending = guest.pending.clone();
         std::thread::spawn(move || {
-            for line in output.lines().map_while(Result::ok) {
-                // `remaining` and `release` reveal a loss, so its notification is not needed.
-                if let [_, op, result] = line.splitn(3, ' ').collect::<Vec<_>>()[..]
-                    && !result.starts_with("lost ")
-                {
-                    let caller = pending.lock().expect("not poisoned").remove(op);
-                    let _ = caller.expect("a pending call").send(result.to_owned());
-                }
-            }
-            // Fail the calls that will get no result.
-            pending.lock().expect("not poisoned").clear();
+            deliver_results(output, &pending);
             driver.wait().expect("a child process");
         });
 
@@ -66,7 +62,7 @@ impl Guest {
             .expect("not poisoned")
             .insert(op.to_owned(), sender);
 
-        let line = format!("1 {verb} {op} {arguments}\n");
+        let line = format!("{RUN_ID} {verb} {op} {arguments}\n");
         let mut input = self.input.lock().expect("not poisoned");
         input.write_all(line.as_bytes()).expect("a running driver");
         drop(input);
@@ -74,7 +70,10 @@ impl Guest {
         result.recv().expect("the driver has exited")
     }
 
-    /// Each worker has at most one lock, and names its operations after its number.
+    /// Acquires one key or a set, and waits without limit.
+    ///
+    /// A worker has at most one lock, so the worker's number is the name of the operation. Later
+    /// commands refer to the lock by that name.
     pub(crate) fn acquire(
         self: &Arc<Self>,
         worker: usize,
@@ -106,12 +105,34 @@ impl Guest {
             tokens: Vec::new(),
         };
         for key in keys {
-            let token = last_number(&lock.call("token", &format!(" {key}")));
-            lock.tokens.push(((*key).to_owned(), token));
+            let result = lock.call("token", &[*key]);
+            lock.tokens.push(((*key).to_owned(), last_number(&result)));
         }
 
         Ok(Box::new(lock))
     }
+}
+
+/// Passes each result to its caller until the driver closes its output.
+fn deliver_results(output: ChildStdout, pending: &Pending) {
+    for line in BufReader::new(output).lines().map_while(Result::ok) {
+        // Skip the first line, which is only `ready`.
+        let words: Vec<&str> = line.splitn(3, ' ').collect();
+        let [_run_id, op, result] = words[..] else {
+            continue;
+        };
+
+        // `remaining` and `release` reveal a loss, so its notification is not needed.
+        if result.starts_with("lost ") {
+            continue;
+        }
+
+        let caller = pending.lock().expect("not poisoned").remove(op);
+        let _ = caller.expect("a pending call").send(result.to_owned());
+    }
+
+    // Fail the calls that will get no result.
+    pending.lock().expect("not poisoned").clear();
 }
 
 struct GuestLock {
@@ -121,10 +142,15 @@ struct GuestLock {
 }
 
 impl GuestLock {
-    fn call(&self, verb: &str, arguments: &str) -> String {
-        let worker = self.worker;
-        self.guest
-            .call(verb, &format!("{worker}x"), &format!("{worker}{arguments}"))
+    /// Sends a command that names this lock, followed by `arguments`, and returns its result.
+    fn call(&self, verb: &str, arguments: &[&str]) -> String {
+        let lock = self.worker.to_string();
+        let mut words = vec![lock.as_str()];
+        words.extend_from_slice(arguments);
+
+        // The suffix keeps this operation's name apart from the acquire's, which names the lock.
+        let op = format!("{lock}x");
+        self.guest.call(verb, &op, &words.join(" "))
     }
 }
 
@@ -138,12 +164,12 @@ impl Held for GuestLock {
     }
 
     fn remaining(&self) -> Duration {
-        Duration::from_millis(last_number(&self.call("remaining", "")))
+        Duration::from_millis(last_number(&self.call("remaining", &[])))
     }
 
     fn release(&self, attempt: &mut Attempt) {
         let invoked = now();
-        let outcome = match self.call("release", "").as_str() {
+        let outcome = match self.call("release", &[]).as_str() {
             "released true" => Ok(true),
             "released false" => Ok(false),
             error => Err(rust_spelling(error)),
@@ -156,6 +182,7 @@ impl Held for GuestLock {
     }
 }
 
+/// Returns the number in a result such as `token 42`.
 fn last_number(result: &str) -> u64 {
     let number = result.rsplit(' ').next().and_then(|word| word.parse().ok());
     number.unwrap_or_else(|| panic!("expected a number, got {result:?}"))

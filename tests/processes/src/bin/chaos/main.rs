@@ -12,7 +12,7 @@ mod round;
 mod workload;
 
 use clap::{Parser, ValueEnum};
-use fairlock_processes::history::{Attempt, Effect, FaultWindow, check};
+use fairlock_processes::history::{Attempt, Effect, Report, check};
 use nemesis::{Fault, Nemesis};
 use std::collections::BTreeMap;
 use std::process::exit;
@@ -21,6 +21,8 @@ use std::time::{Duration, Instant};
 /// How long a run may exceed its duration before it counts as hung. This is a margin for the
 /// startup, the last round and the final checks.
 const OVERRUN: Duration = Duration::from_secs(240);
+/// Rust's usual exit code for a panic.
+const PANIC_EXIT_CODE: i32 = 101;
 
 /// Run a cluster under random faults and check the history of its clients
 #[derive(Parser)]
@@ -60,6 +62,18 @@ impl Options {
     fn is_strict(&self) -> bool {
         self.strict || self.mode == ClusterMode::Raft
     }
+
+    /// Panics if the options do not suit the cluster mode.
+    fn validate(&self) {
+        match self.mode {
+            ClusterMode::Priority => {
+                for fault in &self.first {
+                    assert!(!fault.needs_raft(), "{fault:?} needs Raft mode");
+                }
+            }
+            ClusterMode::Raft => assert!(self.nodes >= 3, "Raft mode needs at least 3 nodes"),
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -83,10 +97,11 @@ fn parse_guest(text: &str) -> Result<(String, String), &'static str> {
 
 fn main() {
     let options = Options::parse();
-    // A panic in any thread ends the run, with Rust's usual exit code for a panic.
+
+    // A panic in any thread ends the run.
     std::panic::set_hook(Box::new(|panic| {
         eprintln!("{panic}");
-        exit(101);
+        exit(PANIC_EXIT_CODE);
     }));
 
     if let Some(index) = options.client {
@@ -94,16 +109,7 @@ fn main() {
         return;
     }
 
-    if let Some(fault) = options.first.iter().find(|fault| fault.needs_raft()) {
-        assert!(
-            options.mode == ClusterMode::Raft,
-            "{fault:?} needs Raft mode"
-        );
-    }
-    assert!(
-        options.nodes >= 3 || options.mode == ClusterMode::Priority,
-        "Raft mode needs at least 3 nodes"
-    );
+    options.validate();
     assert_eq!(
         std::process::id(),
         1,
@@ -117,6 +123,7 @@ fn main() {
 
     let mut nemesis = Nemesis::start(&options);
     let result = nemesis.run(&options.first, Instant::now() + options.duration);
+
     let mut windows = nemesis.windows();
     if options.is_strict() {
         // Faults may interrupt the service, but they excuse no other anomaly.
@@ -132,34 +139,38 @@ fn main() {
         nemesis.stalls().len()
     );
 
-    let is_valid = report(&nemesis.history(), &windows, result.err());
-    exit(i32::from(!is_valid));
+    let history = nemesis.history();
+    let mut report = check(&history, &windows);
+    if let Err(error) = result {
+        report.violations.insert(0, error);
+    }
+
+    print_report(&report, &history);
+    exit(if report.violations.is_empty() { 0 } else { 1 });
 }
 
-/// Prints the totals and the first violations of each rule. Returns whether there were none.
-fn report(history: &[Attempt], windows: &[FaultWindow], error: Option<String>) -> bool {
-    let report = check(history, windows);
+/// Prints the first violations of each rule, and the totals.
+fn print_report(report: &Report, history: &[Attempt]) {
+    /// One fault can cause very many violations of the same rule.
+    const MAX_SHOWN_PER_RULE: usize = 3;
+    const OVERLAP_RULE: &str = "overlapping holders";
+
+    // Each violation has the form "rule: details".
     let mut violations: BTreeMap<&str, usize> = BTreeMap::new();
-    for violation in error.iter().chain(&report.violations) {
+    for violation in &report.violations {
         let rule = violation.split(':').next().unwrap_or_default();
         let count = violations.entry(rule).or_default();
         *count += 1;
-        if *count <= 3 {
+        if *count <= MAX_SHOWN_PER_RULE {
             println!("{violation}");
         }
     }
 
-    let overlaps =
-        |counts: &BTreeMap<&str, usize>| *counts.get("overlapping holders").unwrap_or(&0);
     let increments = history.iter().filter(|attempt| attempt.wrote.is_some());
+    let allowed = report.tolerated.get(OVERLAP_RULE).unwrap_or(&0);
+    let forbidden = violations.get(OVERLAP_RULE).unwrap_or(&0);
     println!("{report}");
     println!("fenced increments: {}", increments.count());
-    println!(
-        "overlaps: {} allowed, {} forbidden",
-        overlaps(&report.tolerated),
-        overlaps(&violations)
-    );
+    println!("overlaps: {allowed} allowed, {forbidden} forbidden");
     println!("violations: {violations:?}");
-
-    violations.is_empty()
 }

@@ -1,8 +1,8 @@
 //! Injects faults in rounds, checks recovery, and records which anomalies each round may cause.
 
-use crate::clients::{CLIENTS, Clients};
+use crate::clients::{CLIENTS, Clients, create_file};
 use crate::round::{REPLICATION_LAG, Round};
-use crate::workload::guest_ids;
+use crate::workload::{CANARY_ID, guest_ids};
 use crate::{ClusterMode, Options};
 use clap::ValueEnum;
 use fairlock::__internal::Block;
@@ -26,6 +26,36 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a node may take to accept a connection or to reply before it counts as unavailable.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The lease of a lock that must not expire. It outlasts any round.
+const LONG_LEASE_SECONDS: u32 = 600;
+
+/// The most faults that overlap in one round.
+const MAX_FAULTS_PER_ROUND: usize = 3;
+
+// Upper bounds for random sleeps. The exact values are arbitrary. They let a fault end before or
+// after the nodes' failure timeout (1 s) and the workers' short lease (2 s).
+
+/// The time before a round's first fault.
+const MAX_IDLE_MS: u64 = 1000;
+/// The time from a partition to the next fault or the repair.
+const MAX_PARTITION_MS: u64 = 5000;
+/// The time from any other fault to the next one or the repair.
+const MAX_FAULT_MS: u64 = 2500;
+/// The pause of a client.
+const MAX_CLIENT_PAUSE_MS: u64 = 5000;
+/// The time between the repairs of two hosts.
+const MAX_REPAIR_GAP_MS: u64 = 400;
+/// The time between two nodes in a restart of the cluster.
+const MAX_RESTART_GAP_MS: u64 = 1000;
+
+/// Nodes that reconnect further apart than this may merge late. It is half of the failure timeout,
+/// for which the active node defers requests while it awaits a merge (Clustering 17).
+const MAX_PROMPT_HEAL: u64 = SECOND / 2;
+/// A longer gap between two polls is a stall. After a pause of this length, which is half of the
+/// failure timeout, an active node checks whether it has been replaced (Clustering 15).
+const MIN_STALL: u64 = SECOND / 2;
+/// How long the window of a stall lasts after it: a margin of four failure timeouts.
+const AFTER_STALL: u64 = 4 * SECOND;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Fault {
@@ -88,6 +118,19 @@ enum Target {
     Random,
 }
 
+/// The result of a conclusive check.
+enum Verdict {
+    Passed,
+    Failed(String),
+}
+
+/// A period in which the machine did not schedule this process.
+#[derive(Clone, Copy)]
+pub(crate) struct Stall {
+    from: Timestamp,
+    to: Timestamp,
+}
+
 /// Runs the cluster and its clients, and injects the faults.
 ///
 /// The network's first `size` hosts are the nodes, and the rest are the client processes.
@@ -112,7 +155,7 @@ pub(crate) struct Nemesis {
     /// How often each fault has been injected.
     injected: BTreeMap<Fault, usize>,
     windows: Vec<FaultWindow>,
-    stalls: Arc<Mutex<Vec<(Timestamp, Timestamp)>>>,
+    stalls: Arc<Mutex<Vec<Stall>>>,
     log: File,
 }
 
@@ -139,8 +182,10 @@ impl Nemesis {
         );
 
         let prefix = network.prefix();
+        let clients = Clients::start(&cluster.list(), options, |index| prefix(size + index));
+
         Nemesis {
-            clients: Clients::start(&cluster.list(), options, |index| prefix(size + index)),
+            clients,
             cluster,
             network,
             mode: options.mode,
@@ -155,12 +200,13 @@ impl Nemesis {
             injected: BTreeMap::new(),
             windows: Vec::new(),
             stalls: watch_for_stalls(),
-            log: File::create(std::env::temp_dir().join("faults.log")).expect("create file"),
+            log: create_file("faults.log"),
         }
     }
 
     /// Injects the `first` faults, then random ones until `end`. Fails unless the system recovers.
     pub(crate) fn run(&mut self, first: &[Fault], end: Instant) -> Result<(), String> {
+        // The clients are already running, so the startup counts as an outage, even if it fails.
         for index in 0..self.size {
             self.cluster.start_node(index);
         }
@@ -175,33 +221,47 @@ impl Nemesis {
             self.round(&[*fault], Target::Active)?;
         }
 
+        // The rounds take their first faults from a shuffled list, so every kind gets its turn.
         let mut remaining = Vec::new();
         while Instant::now() < end {
             if remaining.is_empty() {
                 remaining.clone_from(&self.faults);
                 schedule.shuffle(&mut remaining);
             }
-
-            let mut faults = Vec::from_iter(remaining.pop());
-            // Each further fault joins the round with a chance of 40%.
-            while faults.len() < 3 && schedule.u8(..5) < 2 {
-                let fault = self.faults[schedule.usize(..self.faults.len())];
-                // Only the first fault of a round meets a healthy cluster.
-                if !fault.needs_healthy_cluster() {
-                    faults.push(fault);
-                }
-            }
+            let first_fault = remaining.pop().expect("at least one kind of fault");
+            let faults = self.choose_faults(first_fault, &mut schedule);
 
             self.rng = schedule.fork();
             self.round(&faults, Target::Random)?;
         }
 
-        retry(|| self.clients.stop())?;
+        // Once the clients have finished, no key may stay held, and no node may have panicked.
+        self.clients.stop();
+        retry(|| self.clients.check_exited())?;
         self.check_keys_are_free()?;
         match (0..self.size).find(|index| self.cluster.log(*index).contains("panicked")) {
             Some(index) => Err(format!("panic: see the log of node {index}")),
             None => Ok(()),
         }
+    }
+
+    /// Returns the faults of a round that starts with `first`.
+    fn choose_faults(&self, first: Fault, schedule: &mut Rng) -> Vec<Fault> {
+        let mut faults = vec![first];
+        while faults.len() < MAX_FAULTS_PER_ROUND {
+            // Each further fault joins the round with a chance of two in five.
+            let adds_fault = schedule.u8(..5) < 2;
+            if !adds_fault {
+                break;
+            }
+
+            // Only the first fault of a round meets a healthy cluster.
+            let fault = self.faults[schedule.usize(..self.faults.len())];
+            if !fault.needs_healthy_cluster() {
+                faults.push(fault);
+            }
+        }
+        faults
     }
 
     pub(crate) fn history(&self) -> Vec<Attempt> {
@@ -212,36 +272,41 @@ impl Nemesis {
         &self.injected
     }
 
-    pub(crate) fn stalls(&self) -> Vec<(Timestamp, Timestamp)> {
+    pub(crate) fn stalls(&self) -> Vec<Stall> {
         self.stalls.lock().expect("mutex is not poisoned").clone()
     }
 
     /// Returns the periods in which priority mode allows anomalies.
     pub(crate) fn windows(&self) -> Vec<FaultWindow> {
         let mut windows = self.windows.clone();
-        for (from, to) in self.stalls() {
+        for stall in self.stalls() {
             // A stall counts as a pause of any node, which a failover may follow.
-            let pause = |effect| FaultWindow::new(effect, from - REPLICATION_LAG, to + 4 * SECOND);
-            windows.extend([Effect::Outage, Effect::LeftNode(None)].map(pause));
+            let from = stall.from - REPLICATION_LAG;
+            let to = stall.to + AFTER_STALL;
+            windows.push(FaultWindow::new(Effect::Outage, from, to));
+            windows.push(FaultWindow::new(Effect::LeftNode(None), from, to));
         }
         windows
     }
 
     /// Injects overlapping faults into a healthy cluster, repairs them and waits for recovery.
     fn round(&mut self, faults: &[Fault], target: Target) -> Result<(), String> {
+        // Let these canaries reach the standbys, so that replication lag cannot excuse their loss.
         self.acquire_canaries();
         sleep(Duration::from_nanos(REPLICATION_LAG));
-        self.sleep_up_to(1000);
+        self.sleep_up_to(MAX_IDLE_MS);
 
-        self.round = Round::start(faults, &self.active_nodes());
+        let active = self.active_nodes();
+        self.round = Round::start(faults, &active);
+
         // The round's windows are recorded even if a step fails, so errors are returned last.
         let result = self.inject_and_repair(faults, target);
         let repaired = now();
         let result = result.and_then(|()| self.converge());
         let converged = now();
 
-        for (from, to) in self.stalls() {
-            self.round.stall(from, to);
+        for stall in self.stalls() {
+            self.round.stall(stall.from, stall.to);
         }
 
         let result = result.and_then(|()| self.wait_for_progress());
@@ -255,143 +320,193 @@ impl Nemesis {
     fn inject_and_repair(&mut self, faults: &[Fault], target: Target) -> Result<(), String> {
         for fault in faults {
             self.inject(*fault, target)?;
-            self.sleep_up_to(if fault.is_partition() { 5000 } else { 2500 });
+            let max_ms = if fault.is_partition() {
+                MAX_PARTITION_MS
+            } else {
+                MAX_FAULT_MS
+            };
+            self.sleep_up_to(max_ms);
             self.acquire_canaries();
             self.round.next_step();
         }
 
-        // Each host recovers separately, so links heal in one direction first.
-        let spread = [0, 400][self.rng.usize(..2)];
-        let mut first_healed = None;
-        for host in self.shuffled(0..self.size + CLIENTS) {
-            self.log(&format!("repair host {host}"));
-            if faults.iter().any(|fault| fault.is_partition()) {
-                self.network.heal_node(host);
-                if host < self.size {
-                    let first_healed = *first_healed.get_or_insert_with(now);
-                    if first_healed + SECOND / 2 < now() {
-                        self.round.delay_merge();
-                    }
-                }
-            }
-
-            if self.paused.remove(&host) {
-                self.cluster.node(host).resume();
-            } else if host < self.size && !self.cluster.is_started(host) {
-                self.cluster.start_node(host);
-            }
-            self.sleep_up_to(spread);
-        }
-
+        self.repair(faults);
         Ok(())
     }
 
+    /// Repairs one host after another, so links heal in one direction first.
+    fn repair(&mut self, faults: &[Fault]) {
+        let has_partition = faults.iter().any(|fault| fault.is_partition());
+        let max_gap_ms = self.zero_or(MAX_REPAIR_GAP_MS);
+        let mut first_node_healed: Option<Timestamp> = None;
+
+        for host in self.shuffled(0..self.size + CLIENTS) {
+            self.log(&format!("repair host {host}"));
+            let is_node = host < self.size;
+
+            if has_partition {
+                self.network.heal_node(host);
+            }
+            if has_partition && is_node {
+                match first_node_healed {
+                    None => first_node_healed = Some(now()),
+                    Some(first) if now() - first > MAX_PROMPT_HEAL => self.round.delay_merge(),
+                    Some(_) => {}
+                }
+            }
+
+            if self.paused.contains(&host) {
+                self.paused.remove(&host);
+                self.cluster.node(host).resume();
+            } else if is_node && !self.cluster.is_started(host) {
+                self.cluster.start_node(host);
+            }
+            self.sleep_up_to(max_gap_ms);
+        }
+    }
+
+    /// Injects one fault, unless no node is running.
     fn inject(&mut self, fault: Fault, target: Target) -> Result<(), String> {
-        // The first node is the target.
         let mut nodes = self.shuffled(0..self.size);
         let mut active = self.active_nodes();
         while target == Target::Active && active.is_empty() {
             self.converge()?;
             active = self.active_nodes();
         }
-        let prefer_active = target == Target::Active || self.rng.u8(..3) > 0;
-        // Running nodes come first, and among them any preferred active ones.
-        nodes.sort_by_key(|node| {
-            (
-                !self.is_running(*node),
-                !(prefer_active && active.contains(node)),
-            )
-        });
 
-        let target = nodes[0];
-        if !self.is_running(target) {
+        // Move the victim to the front: running nodes come first, and among them preferred ones.
+        let prefers_active = match target {
+            Target::Active => true,
+            // Two times in three.
+            Target::Random => self.rng.u8(..3) > 0,
+        };
+        nodes.sort_by_key(|node| {
+            let is_preferred = prefers_active && active.contains(node);
+            (!self.is_running(*node), !is_preferred)
+        });
+        let victim = nodes[0];
+        if !self.is_running(victim) {
             return Ok(());
         }
 
-        let clients = self.shuffled(self.size..self.size + CLIENTS);
+        let client_hosts = self.shuffled(self.size..self.size + CLIENTS);
         self.log(&format!("{fault:?}: nodes {nodes:?}, active {active:?}"));
         *self.injected.entry(fault).or_default() += 1;
 
         match fault {
-            Fault::Kill => self.kill(target),
-            Fault::Stop => self.stop(target),
-            Fault::Pause => {
-                self.cluster.node(target).pause();
-                self.paused.insert(target);
-                self.round.crash(target);
+            Fault::Kill => self.kill(victim),
+            Fault::Stop => self.stop(victim),
+            Fault::Pause => self.pause(victim),
+            Fault::PauseClient => self.pause_client(client_hosts[0] - self.size),
+            Fault::Partition => {
+                let [one, other] = self.choose_sides(&nodes, &client_hosts);
+                self.block(&one, &other);
+                self.block(&other, &one);
             }
-            Fault::PauseClient => {
-                let client = clients[0] - self.size;
-                self.log(&format!("pause client {client}"));
-                self.clients.signal(client, Signal::STOP);
-                self.cut_client(client, None);
-                self.sleep_up_to(5000);
-                self.clients.signal(client, Signal::CONT);
+            Fault::OneWay => {
+                let [from, to] = self.choose_sides(&nodes, &client_hosts);
+                self.block(&from, &to);
             }
-            Fault::Partition | Fault::OneWay => {
-                // Each side has a client. The last client reaches both.
-                let (minority, rest) = nodes.split_at(self.rng.usize(1..=self.size / 2));
-                let mut sides = [
-                    [minority, &clients[..1]].concat(),
-                    [rest, &clients[1..2]].concat(),
-                ];
-                self.rng.shuffle(&mut sides);
-                self.block(&sides[0], &sides[1]);
-                if fault == Fault::Partition {
-                    self.block(&sides[1], &sides[0]);
-                }
-            }
-            Fault::Partial => {
-                // The target keeps a link to one peer, unless it has only one.
-                let cut = self.rng.usize(1..=(self.size - 2).max(1));
-                let mut others = nodes[1..=cut].to_vec();
-                others.extend(&clients[..self.rng.usize(..CLIENTS)]);
-                self.block(&[target], &others);
-                self.block(&others, &[target]);
-            }
-            Fault::Isolate => {
-                let mut others = nodes[1..].to_vec();
-                if self.rng.bool() {
-                    others.extend(clients);
-                }
-                self.block(&others, &[target]);
-                self.block(&[target], &others);
-            }
+            Fault::Partial => self.cut_links(victim, &nodes[1..], &client_hosts),
+            Fault::Isolate => self.isolate(victim, &nodes[1..], &client_hosts),
             Fault::ClosedPort => {
-                let others = nodes[1..].iter().chain(&clients).copied();
-                self.network.close_port(target, others.map(Host::Node));
-                for client in clients {
-                    self.cut_client(client - self.size, Some(target));
-                }
+                self.close_port(victim, &nodes[1..], &client_hosts);
                 self.wait_for_progress()?;
             }
             Fault::Restart => self.restart(&nodes),
             Fault::Survivor => {
-                let survivors = match self.mode {
-                    ClusterMode::Priority => 1,
-                    ClusterMode::Raft => self.size / 2 + 1,
-                };
-                for node in &nodes[..self.size - survivors] {
-                    self.kill(*node);
-                }
+                self.kill_all_but_survivors(&nodes);
                 self.wait_for_progress()?;
             }
             Fault::Membership => {
-                retry(|| self.change_member("remove", target))?;
-                self.removed = Some(target);
-                if self.rng.bool() {
-                    self.replace_disk(target);
+                retry(|| self.change_member("remove", victim))?;
+                let loses_disk = self.rng.bool();
+                if loses_disk {
+                    self.replace_disk(victim);
                 }
-                self.start_adding(target);
+                self.schedule_adding(victim);
             }
             Fault::LostDisk => {
-                self.replace_disk(target);
-                self.removed = Some(target);
-                self.start_adding(target);
+                self.replace_disk(victim);
+                self.schedule_adding(victim);
             }
         }
 
         Ok(())
+    }
+
+    fn pause(&mut self, node: usize) {
+        self.cluster.node(node).pause();
+        self.paused.insert(node);
+        self.round.crash(node);
+    }
+
+    /// Pauses a client with its guests. Unlike a paused node, it resumes before the next fault.
+    fn pause_client(&mut self, client: usize) {
+        self.log(&format!("pause client {client}"));
+        self.clients.signal(client, Signal::STOP);
+        self.cut_client(client, None);
+
+        self.sleep_up_to(MAX_CLIENT_PAUSE_MS);
+        self.clients.signal(client, Signal::CONT);
+    }
+
+    /// Returns the hosts of two sides, in random order. The first node is on the side that has at
+    /// most half of the nodes. Each side has a client, and the last client reaches both.
+    fn choose_sides(&mut self, nodes: &[usize], client_hosts: &[usize]) -> [Vec<usize>; 2] {
+        let minority_size = self.rng.usize(1..=self.size / 2);
+        let (minority, rest) = nodes.split_at(minority_size);
+
+        let mut sides = [
+            [minority, &client_hosts[..1]].concat(),
+            [rest, &client_hosts[1..2]].concat(),
+        ];
+        self.rng.shuffle(&mut sides);
+        sides
+    }
+
+    /// Cuts a node off from some of its peers and clients. It keeps a link to one client, and to
+    /// one peer unless it has only one.
+    fn cut_links(&mut self, node: usize, peers: &[usize], client_hosts: &[usize]) {
+        let max_cut_peers = (peers.len() - 1).max(1);
+        let cut_peers = self.rng.usize(1..=max_cut_peers);
+        let cut_clients = self.rng.usize(..CLIENTS);
+
+        let others = [&peers[..cut_peers], &client_hosts[..cut_clients]].concat();
+        self.block(&[node], &others);
+        self.block(&others, &[node]);
+    }
+
+    fn isolate(&mut self, node: usize, peers: &[usize], client_hosts: &[usize]) {
+        let mut others = peers.to_vec();
+        let cuts_clients = self.rng.bool();
+        if cuts_clients {
+            others.extend_from_slice(client_hosts);
+        }
+
+        self.block(&others, &[node]);
+        self.block(&[node], &others);
+    }
+
+    fn close_port(&mut self, node: usize, peers: &[usize], client_hosts: &[usize]) {
+        // To the network, every host with its own namespace is a `Host::Node`, even a client.
+        let sources = peers.iter().chain(client_hosts).copied();
+        self.network.close_port(node, sources.map(Host::Node));
+
+        for host in client_hosts {
+            self.cut_client(host - self.size, Some(node));
+        }
+    }
+
+    /// Kills the first of `nodes`, and leaves just enough of them to serve.
+    fn kill_all_but_survivors(&mut self, nodes: &[usize]) {
+        let survivors = match self.mode {
+            ClusterMode::Priority => 1,
+            ClusterMode::Raft => self.size / 2 + 1,
+        };
+        for node in &nodes[..self.size - survivors] {
+            self.kill(*node);
+        }
     }
 
     /// Drops the packets from some hosts to others, and records which clients that cuts off.
@@ -437,8 +552,14 @@ impl Nemesis {
     }
 
     fn restart(&mut self, nodes: &[usize]) {
+        /// The first node to start may lack grants, so it has to wait for its peers (Clustering 3).
+        /// A longer gap after it gives it more time to serve too early.
+        const FIRST_GAP_FACTOR: u64 = 5;
+
+        // One restart in three is graceful.
         let graceful = self.rng.u8(..3) == 0;
-        let spread = [0, 1000][self.rng.usize(..2)];
+        let max_gap_ms = self.zero_or(MAX_RESTART_GAP_MS);
+
         for node in nodes {
             if self.cluster.is_started(*node) {
                 if graceful {
@@ -447,14 +568,14 @@ impl Nemesis {
                     self.kill(*node);
                 }
             }
-            self.sleep_up_to(spread);
+            self.sleep_up_to(max_gap_ms);
         }
 
         for (position, node) in self.shuffled(0..self.size).into_iter().enumerate() {
             self.log(&format!("start node {node}"));
             self.cluster.start_node(node);
-            // The first node may lack grants, so it has to wait for its peers (Clustering 3).
-            self.sleep_up_to(if position == 0 { 5 * spread } else { spread });
+            let factor = if position == 0 { FIRST_GAP_FACTOR } else { 1 };
+            self.sleep_up_to(factor * max_gap_ms);
         }
     }
 
@@ -464,14 +585,19 @@ impl Nemesis {
         self.cluster.start_node(node);
     }
 
-    /// Sometimes adds a node before the repair, so that later faults find the change in progress.
-    fn start_adding(&mut self, node: usize) {
-        if self.rng.bool() {
-            // `converge` repeats the request.
+    /// Has [`Self::converge`] add a node to the Raft cluster again. Half of the time, also sends
+    /// that request now, so that later faults find the change in progress.
+    fn schedule_adding(&mut self, node: usize) {
+        self.removed = Some(node);
+
+        let starts_now = self.rng.bool();
+        if starts_now {
+            // A failure is harmless, because `converge` repeats the request.
             let _ = self.change_member("add", node);
         }
     }
 
+    /// Asks the leader to `add` or `remove` a node.
     fn change_member(&self, verb: &str, node: usize) -> Result<(), String> {
         let line = format!("G {verb} {}", self.cluster.address(node));
         let reply = self
@@ -479,6 +605,7 @@ impl Nemesis {
             .first()
             .and_then(|leader| self.request(*leader, &line));
         self.log(&format!("{line}: {reply:?}"));
+
         match reply {
             // An earlier removal may have succeeded without a reply.
             Some(reply) if reply.starts_with("g ") || reply.contains("not a member") => Ok(()),
@@ -486,10 +613,12 @@ impl Nemesis {
         }
     }
 
-    /// Waits until one node is active and all others are its synced standbys.
+    /// Adds any removed node again, and waits until one node is active and all others are its
+    /// synced standbys.
     fn converge(&mut self) -> Result<(), String> {
-        if let Some(node) = self.removed.take() {
+        if let Some(node) = self.removed {
             retry(|| self.change_member("add", node))?;
+            self.removed = None;
         }
 
         retry(|| {
@@ -516,15 +645,23 @@ impl Nemesis {
             return false;
         }
 
-        let standbys = field(active, "standbys");
+        // The active node lists its synced standbys, or `-` if it has none.
+        let synced = match field(active, "standbys") {
+            "-" => 0,
+            list => list.split(',').count(),
+        };
         let follows = |status: &&String| {
             field(status, "role") == "standby" && field(status, "active") == field(active, "node")
         };
-        standbys != "-"
-            && standbys.split(',').count() == self.size - 1
-            && statuses.iter().filter(follows).count() == self.size - 1
-            && (self.mode == ClusterMode::Priority
-                || field(active, "voters") == self.size.to_string())
+        let followers = statuses.iter().filter(follows).count();
+
+        let peers = self.size - 1;
+        if synced != peers || followers != peers {
+            return false;
+        }
+
+        // A node that was added again must also have become a voter.
+        self.mode == ClusterMode::Priority || field(active, "voters") == self.size.to_string()
     }
 
     /// Waits until every worker with short holds has completed a new round.
@@ -540,8 +677,12 @@ impl Nemesis {
     fn acquire_canaries(&mut self) {
         for node in self.active_nodes() {
             let key = format!("canary-{}", now());
-            let mut attempt = Attempt::start(CLIENTS as u64, &key, Some(0));
-            let reply = self.request(node, &format!("A {key} 600 0"));
+
+            // A wait of 0 has no limit, both in the history and in the request.
+            let mut attempt = Attempt::start(CANARY_ID, &key, Some(0));
+            let reply = self.request(node, &format!("A {key} {LONG_LEASE_SECONDS} 0"));
+
+            // A node that is affected by a fault may grant nothing.
             if let Some(reply) = reply.filter(|reply| reply.starts_with("A ")) {
                 attempt.complete(Outcome::Granted(token(&reply)));
                 self.canaries.push(attempt);
@@ -563,28 +704,40 @@ impl Nemesis {
     /// Repeats [`Self::disconnect_holder`] until it is conclusive.
     fn check_release_after_disconnect(&self) -> Result<(), String> {
         let inconclusive = || "inconclusive: see the disconnected holders in faults.log".to_owned();
-        retry(|| self.disconnect_holder().ok_or_else(inconclusive))?
+        let verdict = retry(|| self.disconnect_holder().ok_or_else(inconclusive))?;
+
+        match verdict {
+            Verdict::Passed => Ok(()),
+            Verdict::Failed(violation) => Err(violation),
+        }
     }
 
     /// Disconnects the holder of a long lease. A waiter must get the lock after the delay.
     /// Returns `None` if the attempt proves nothing.
-    fn disconnect_holder(&self) -> Option<Result<(), String>> {
+    fn disconnect_holder(&self) -> Option<Verdict> {
+        /// The holder's `release_after_disconnect`.
         const DELAY: Duration = Duration::from_millis(200);
+        /// The waiter's wait, which is a margin: far above the delay, and far below the lease.
+        const WAIT_SECONDS: u32 = 5;
+        /// The waiter's lease. Nobody releases its lock.
+        const SHORT_LEASE_SECONDS: u32 = 1;
 
         let node = *self.active_nodes().first()?;
-        let term = || Some(field(&self.request(node, "S")?, "term").to_owned());
-        let term_before = term()?;
+        let term_before = self.term(node)?;
 
+        // The clock makes the key and the holder's client ID unique.
         let key = format!("disconnected-{}", now());
-        let id = now();
+        let hello = format!("H 1 id={:032x}", now());
         let delay = DELAY.as_secs_f64();
-        let lines = format!("H 1 id={id:032x}\nA {key} 600 0 release_after_disconnect={delay}");
+        let holder_lines =
+            format!("{hello}\nA {key} {LONG_LEASE_SECONDS} 0 release_after_disconnect={delay}");
+        let waiter_line = format!("A {key} {SHORT_LEASE_SECONDS} {WAIT_SECONDS}");
 
-        // Each exchange closes its connection.
+        // Each exchange closes its connection, so the holder disconnects right after its grant.
         let start = Instant::now();
-        let held = self.exchange(node, &lines, RECOVERY_TIMEOUT);
+        let held = self.exchange(node, &holder_lines, RECOVERY_TIMEOUT);
         let disconnected_after = start.elapsed();
-        let next = self.exchange(node, &format!("A {key} 1 5"), RECOVERY_TIMEOUT);
+        let next = self.exchange(node, &waiter_line, RECOVERY_TIMEOUT);
         let elapsed = start.elapsed();
         self.log(&format!(
             "holder {held:?} after {disconnected_after:?}, then {next:?} after {elapsed:?}"
@@ -598,22 +751,30 @@ impl Nemesis {
 
         let is_granted = next.starts_with("A ");
         if is_granted && elapsed < DELAY {
-            return Some(Err(format!("early release: {key} after {elapsed:?}")));
+            let violation = format!("early release: {key} after {elapsed:?}");
+            return Some(Verdict::Failed(violation));
         }
 
         // After a preemption in between, the lease applies.
-        if term()? != term_before {
+        if self.term(node)? != term_before {
             return None;
         }
 
-        if next == format!("T {key}") {
-            return Some(Err(format!(
-                "stuck key: {key} outlived its disconnected holder"
-            )));
+        // The waiter has sent no hello, so its timeout has no further fields.
+        let has_timed_out = next == format!("T {key}");
+        if has_timed_out {
+            let violation = format!("stuck key: {key} outlived its disconnected holder");
+            return Some(Verdict::Failed(violation));
         }
 
         // A slow first grant would hide an early release.
-        (is_granted && disconnected_after < DELAY / 2).then_some(Ok(()))
+        (is_granted && disconnected_after < DELAY / 2).then_some(Verdict::Passed)
+    }
+
+    /// Returns a node's term, if the node replies.
+    fn term(&self, node: usize) -> Option<String> {
+        let status = self.request(node, "S")?;
+        Some(field(&status, "term").to_owned())
     }
 
     /// Acquires every key in the history, after any unused grant has expired.
@@ -624,15 +785,17 @@ impl Nemesis {
             .into_iter()
             .map(|attempt| attempt.key)
             .collect();
-        keys.iter().try_for_each(|key| {
+
+        for key in &keys {
             retry(|| match client.try_acquire(key).block() {
                 Ok(Some(_)) => Ok(()),
-                _ => Err(format!(
-                    "stuck key: {key}: {:?}",
-                    client.inspect(key).block()
-                )),
-            })
-        })
+                _ => {
+                    let state = client.inspect(key).block();
+                    Err(format!("stuck key: {key}: {state:?}"))
+                }
+            })?;
+        }
+        Ok(())
     }
 
     fn is_running(&self, node: usize) -> bool {
@@ -670,6 +833,12 @@ impl Nemesis {
         hosts
     }
 
+    /// Returns 0 or `max_gap_ms` with equal chances, so that steps are back to back or spread out.
+    fn zero_or(&mut self, max_gap_ms: u64) -> u64 {
+        let choices = [0, max_gap_ms];
+        choices[self.rng.usize(..choices.len())]
+    }
+
     fn sleep_up_to(&mut self, milliseconds: u64) {
         sleep(Duration::from_millis(self.rng.u64(..=milliseconds)));
     }
@@ -699,21 +868,20 @@ fn retry<T>(mut step: impl FnMut() -> Result<T, String>) -> Result<T, String> {
 }
 
 /// Records the periods in which the machine did not schedule a thread.
-fn watch_for_stalls() -> Arc<Mutex<Vec<(Timestamp, Timestamp)>>> {
+fn watch_for_stalls() -> Arc<Mutex<Vec<Stall>>> {
     let stalls = Arc::new(Mutex::new(Vec::new()));
     let recorded = stalls.clone();
 
     std::thread::spawn(move || {
-        let mut last = now();
+        let mut from = now();
         loop {
             sleep(POLL_INTERVAL);
-            let from = std::mem::replace(&mut last, now());
-            if last - from > REPLICATION_LAG {
-                recorded
-                    .lock()
-                    .expect("mutex is not poisoned")
-                    .push((from, last));
+            let to = now();
+            if to - from > MIN_STALL {
+                let mut recorded = recorded.lock().expect("mutex is not poisoned");
+                recorded.push(Stall { from, to });
             }
+            from = to;
         }
     });
     stalls

@@ -94,55 +94,73 @@ impl Round {
 
     /// Returns the windows of a round whose clients have just recovered.
     pub(crate) fn finish(&self, repaired: Timestamp, converged: Timestamp) -> Vec<FaultWindow> {
-        let mut windows = Vec::new();
-        let mut add = |effect, client, from, to: Timestamp| {
-            // A slow recovery must not widen its own excuse.
-            let to = to.min(repaired + RECOVERY);
-            windows.push(FaultWindow {
-                effect,
-                client,
-                from,
-                to,
-                repaired,
-            });
+        let recovered = now();
+        let window = |effect, client, from, to: Timestamp| FaultWindow {
+            effect,
+            client,
+            from,
+            // The limit keeps a slow recovery from extending the window that excuses it.
+            to: to.min(repaired + RECOVERY),
+            repaired,
         };
+        let mut windows = Vec::new();
 
-        let mut node_faults = self.faults.clone();
-        node_faults.retain(|fault| *fault != Fault::PauseClient);
-        let is_combined = node_faults.len() > 1;
-        // Paused nodes can miss each other's terms, like the sides of a partition.
-        let is_split = node_faults
-            .iter()
-            .any(|fault| fault.is_partition() || (is_combined && *fault == Fault::Pause));
-
-        if node_faults.is_empty() {
+        // A client's pause is an outage only for that client.
+        if self.node_faults().count() == 0 {
             for cut in &self.cuts {
-                add(Effect::Outage, cut.client, cut.from, now());
+                windows.push(window(Effect::Outage, cut.client, cut.from, recovered));
             }
-        } else if !self.spares_clients() || is_split || node_faults[0].changes_members() {
-            add(Effect::Outage, None, self.start, now());
+            return windows;
         }
 
+        // Any other round is an outage for all, unless a standby only stopped, crashed or paused.
+        let changes_members = self.node_faults().any(Fault::changes_members);
+        if !self.spares_clients() || self.is_split_brain() || changes_members {
+            windows.push(window(Effect::Outage, None, self.start, recovered));
+        }
+
+        // Grants from shortly before the round may not have reached the standbys.
         let replicated = self.start - REPLICATION_LAG;
-        if is_split {
-            add(Effect::SplitBrain, None, replicated, converged);
+        if self.is_split_brain() {
+            windows.push(window(Effect::SplitBrain, None, replicated, converged));
         }
 
+        // Only a client that had to leave its node may have lost a lock.
         if self.spares_clients() {
             return windows;
         }
         for cut in &self.cuts {
-            if is_split {
-                let effect = if cut.from > self.start {
+            let left_node = Effect::LeftNode(cut.node);
+            if self.is_split_brain() {
+                let follows_first_fault = cut.from > self.start;
+                let effect = if follows_first_fault {
                     Effect::ChangedSides(cut.from)
                 } else {
-                    Effect::LeftNode(cut.node)
+                    left_node
                 };
-                add(effect, cut.client, replicated, converged);
-            } else if cut.node.is_some() && (self.has_crash || is_combined) {
-                add(Effect::LeftNode(cut.node), None, replicated, cut.to);
+                windows.push(window(effect, cut.client, replicated, converged));
+            } else if cut.node.is_some() && (self.has_crash || self.combines_node_faults()) {
+                // A graceful stop on its own does not get here: its handoff loses no grant.
+                windows.push(window(left_node, None, replicated, cut.to));
             }
         }
         windows
+    }
+
+    /// Returns the faults that affect the nodes or the network, rather than only a client.
+    fn node_faults(&self) -> impl Iterator<Item = Fault> {
+        let faults = self.faults.iter().copied();
+        faults.filter(|fault| *fault != Fault::PauseClient)
+    }
+
+    fn combines_node_faults(&self) -> bool {
+        self.node_faults().count() > 1
+    }
+
+    /// Returns whether several nodes may have been active at once.
+    fn is_split_brain(&self) -> bool {
+        // Paused nodes can miss each other's terms, like the sides of a partition.
+        let has_pause = self.faults.contains(&Fault::Pause);
+        self.node_faults().any(Fault::is_partition) || (has_pause && self.combines_node_faults())
     }
 }
