@@ -4,10 +4,17 @@
 use fairlock_test_support::{Node, RawClient, TIMEOUT, token, until};
 use std::time::{Duration, Instant};
 
+/// How late a timer or a reply may be. This is a margin for loaded machines.
 const MAX_DELAY: Duration = Duration::from_secs(2);
 
+/// Returns the timer durations to try, in milliseconds. The exact values do not matter: many short
+/// ones give an error in rounding many chances to fire early, and together they take about 5 s.
+fn durations_ms() -> impl Iterator<Item = u64> {
+    (3..180).step_by(3)
+}
+
 /// Prints the delays, and asserts that all are below `MAX_DELAY`.
-fn report(label: &str, mut delays: Vec<Duration>) {
+fn assert_not_late(label: &str, mut delays: Vec<Duration>) {
     delays.sort();
     let worst = delays.last().copied().expect("at least one sample");
     println!(
@@ -25,15 +32,17 @@ fn waits_never_time_out_early() {
     let mut client = node.connect();
 
     let mut delays = Vec::new();
-    for wait_ms in (1..60).map(|step| step * 3) {
+    for wait_ms in durations_ms() {
         let wait = Duration::from_millis(wait_ms);
         let started = Instant::now();
         assert_eq!(client.request(&format!("A k 60 0.{wait_ms:03}")), "T k");
         let waited = started.elapsed();
-        delays.push(waited.checked_sub(wait).expect("no early timeout"));
+
+        assert!(waited >= wait, "a wait of {wait:?} ended after {waited:?}");
+        delays.push(waited - wait);
     }
 
-    report("waits", delays);
+    assert_not_late("waits", delays);
 }
 
 #[test]
@@ -43,13 +52,16 @@ fn leases_never_expire_early() {
     let mut waiter = node.connect();
 
     let mut delays = Vec::new();
-    for lease_ms in (1..60).map(|step| step * 3) {
+    for lease_ms in durations_ms() {
         let lease = Duration::from_millis(lease_ms);
         let key = format!("k{lease_ms}");
+
+        // The lease starts between `started` and `granted`.
         let started = Instant::now();
         holder.acquire(&format!("A {key} 0.{lease_ms:03} 5"));
-
         let granted = Instant::now();
+
+        // The waiter gets the key when the lease expires.
         waiter.acquire(&format!("A {key} 60 0"));
         assert!(
             started.elapsed() >= lease,
@@ -58,13 +70,15 @@ fn leases_never_expire_early() {
         delays.push(granted.elapsed().saturating_sub(lease));
     }
 
-    report("leases", delays);
+    assert_not_late("leases", delays);
 }
 
 #[test]
 fn mass_expiry_grants_all_waiters() {
     const KEYS: usize = 10_000;
+    /// The number of the holder's requests in flight.
     const KEYS_PER_BLOCK: usize = 100;
+    /// Long enough that the waiters normally queue before the first lease expires.
     const LEASE: Duration = Duration::from_millis(1500);
 
     let node = Node::ephemeral(&[]);
@@ -88,17 +102,18 @@ fn mass_expiry_grants_all_waiters() {
         waiter.send(lines.as_bytes());
     }
 
+    // No waiter is granted its key before a lease has expired.
     let mut bystander = node.connect();
-    let mut slowest = Duration::ZERO;
-    let first = token(&waiter.read_line());
+    token(&waiter.read_line());
     assert!(started.elapsed() >= LEASE);
 
-    // The node stays responsive while the other leases expire.
+    // All other waiters get their keys too, and the node answers pings meanwhile.
     let receiver = std::thread::spawn(move || {
         for _ in 1..KEYS {
             token(&waiter.read_line());
         }
     });
+    let mut slowest = Duration::ZERO;
     while !receiver.is_finished() {
         let started = Instant::now();
         bystander.expect_no_reply();
@@ -106,7 +121,7 @@ fn mass_expiry_grants_all_waiters() {
     }
     receiver.join().expect("waiter thread");
 
-    println!("maximum bystander latency after token {first}: {slowest:?}");
+    println!("maximum bystander latency: {slowest:?}");
     assert!(slowest < MAX_DELAY);
 }
 
@@ -147,14 +162,22 @@ fn ping_during_pause_prevents_idle_timeout() {
 
 #[test]
 fn idle_node_uses_no_cpu() {
+    /// Enough pending leases that scanning them periodically would show in the CPU time.
+    const KEYS: usize = 100_000;
+    /// The number of requests in flight.
+    const KEYS_PER_BLOCK: usize = 1000;
+    /// The unit in which the kernel reports CPU time. Any work at all can add one.
+    const TICK: Duration = Duration::from_millis(10);
+
+    // The leases of an hour do not expire during the test.
     let node = Node::ephemeral(&[]);
     let mut client = node.connect();
-    for block in 0..100 {
-        let lines: String = (0..1000)
+    for block in 0..KEYS / KEYS_PER_BLOCK {
+        let lines: String = (0..KEYS_PER_BLOCK)
             .map(|number| format!("A {block}.{number} 3600 5\n"))
             .collect();
         client.send(lines.as_bytes());
-        for _ in 0..1000 {
+        for _ in 0..KEYS_PER_BLOCK {
             token(&client.read_line());
         }
     }
@@ -165,10 +188,9 @@ fn idle_node_uses_no_cpu() {
         let before = node.cpu_time();
         std::thread::sleep(Duration::from_secs(1));
         let used = node.cpu_time() - before;
-        println!("{used:?} in a second with 100,000 held keys");
+        println!("{used:?} in a second with {KEYS} held keys");
 
-        // The kernel counts CPU time in ticks of 10 ms.
-        if used <= Duration::from_millis(10) {
+        if used <= TICK {
             break;
         }
         assert!(

@@ -14,6 +14,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+/// The number of nodes in every cluster.
+const NODES: usize = 3;
+/// Outlasts every test.
 const LEASE: Duration = Duration::from_secs(600);
 /// A node address on which nothing listens.
 const ADDRESS: &str = "127.0.0.1:1";
@@ -49,13 +52,32 @@ fn row<'a>(result: &'a Outcome, name: &str) -> &'a str {
     value.unwrap_or_else(|| panic!("{result:?}")).trim()
 }
 
-/// Returns the Raft term and the index of the last entry in `dir`.
-fn last_entry(dir: &Path) -> Vec<u64> {
-    let result = inspect(dir);
-    let words = row(&result, "last entry:").split([' ', ',']);
-    Vec::from_iter(words.filter_map(|word| word.parse().ok()))
+/// A position in the Raft log. A later one compares as greater.
+#[derive(PartialEq, PartialOrd)]
+struct LogPosition {
+    term: u64,
+    index: u64,
 }
 
+/// Returns the position of the last entry in `dir`.
+fn last_entry(dir: &Path) -> LogPosition {
+    let result = inspect(dir);
+    let words = row(&result, "last entry:").split([' ', ',']);
+    let numbers: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
+
+    let [term, index, ..] = numbers[..] else {
+        panic!("{result:?}");
+    };
+    LogPosition { term, index }
+}
+
+/// Returns the token that, according to a recovery's output, all new tokens exceed.
+fn token_floor(result: &Outcome) -> u64 {
+    let floor = row(result, "new tokens:").strip_prefix("above ");
+    floor.expect("a lower bound").parse().expect("a token")
+}
+
+/// Asserts that a command exited with an error that contains `text`.
 #[track_caller]
 fn assert_fails(result: &Outcome, text: &str) {
     assert!(result.code > 0 && result.err.contains(text), "{result:?}");
@@ -69,7 +91,8 @@ fn add(cluster: &Cluster, leader: usize, address: &str) -> Outcome {
 
 /// Starts the other nodes empty and with their usual settings, and adds them.
 fn grow(cluster: &mut Cluster, leader: usize) {
-    for index in (0..3).filter(|index| *index != leader) {
+    for index in (0..NODES).filter(|index| *index != leader) {
+        // A node that has never run has no directory.
         let _ = fs::remove_dir_all(cluster.data_dir(index));
         cluster.start_node(index);
         let result = add(cluster, leader, &cluster.servers()[index]);
@@ -82,11 +105,16 @@ fn grow(cluster: &mut Cluster, leader: usize) {
 fn hold(cluster: &Cluster, count: usize) -> (Client, Vec<Lock>) {
     let builder = Client::builder().servers(cluster.servers());
     let client = builder.retry_for(TIMEOUT).build().expect("addresses");
-    let acquire = |key| client.acquire(format!("key{key}")).lease(LEASE).block();
-    let locks = Result::from_iter((0..count).map(acquire));
-    (client, locks.expect("free keys"))
+
+    let mut locks = Vec::new();
+    for number in 0..count {
+        let acquire = client.acquire(format!("key{number}")).lease(LEASE);
+        locks.push(acquire.block().expect("free"));
+    }
+    (client, locks)
 }
 
+/// Asserts that each lock can be renewed, and that its key cannot be acquired again.
 fn assert_held(client: &Client, locks: &[Lock]) {
     for lock in locks {
         lock.renew().block().expect("the lock is kept");
@@ -115,19 +143,42 @@ fn copy(from: &Path, to: &Path) {
     assert!(status.expect("run cp").success());
 }
 
+/// Kills node 0 last, so that no other node takes over.
+fn kill_all(cluster: &mut Cluster) {
+    for index in (0..NODES).rev() {
+        cluster.kill(index);
+    }
+}
+
 /// Returns a stopped cluster whose first node has one lock.
 fn stopped_with_lock(mode: Mode) -> Cluster {
-    let mut cluster = mode.start(3, &[]);
+    let mut cluster = mode.start(NODES, &[]);
     RawClient::connect(cluster.address(0)).acquire("A k 600 5");
-    (0..3).rev().for_each(|index| cluster.kill(index));
+    kill_all(&mut cluster);
     cluster
+}
+
+/// Returns a stopped Raft cluster at the addresses of `old`, and moves one node's data to it.
+fn move_to_raft(old: &Cluster, node: usize) -> Cluster {
+    let addresses = (0..NODES).map(|index| old.address(index)).collect();
+    let raft = Cluster::at(addresses, &[Mode::Raft.argument()], |_| Vec::new());
+    fs::rename(old.data_dir(node), raft.data_dir(node)).expect("move the directory");
+    raft
 }
 
 #[test]
 fn survivor_of_two_lost_disks_rebuilds_the_cluster() {
-    let mut cluster = Mode::Raft.start(3, &[]);
-    let (client, locks) = hold(&cluster, 20);
-    let status = cluster.until(2, |status| field(status, "held") == "20");
+    const KEYS: usize = 20;
+    /// A recovery starts this far above the survivor's term and the wall clock (Raft mode 15).
+    const SKIPPED_TERMS: u64 = 3600;
+    /// A margin for how far the lost nodes' term may be ahead of both.
+    const UNSEEN_TERMS: u64 = 100;
+
+    // Node 2, which will be the survivor, has all locks.
+    let mut cluster = Mode::Raft.start(NODES, &[]);
+    let (client, locks) = hold(&cluster, KEYS);
+    let held = KEYS.to_string();
+    let original = cluster.until(2, |status| field(status, "held") == held);
 
     // The directory of a running node is refused.
     assert_fails(&inspect(&cluster.data_dir(2)), "in use");
@@ -148,7 +199,7 @@ fn survivor_of_two_lost_disks_rebuilds_the_cluster() {
         fs::remove_dir_all(cluster.data_dir(index)).expect("destroy the disk");
     }
     cluster.start_node(2);
-    cluster.until(2, |status| field(status, "voters") == "3");
+    cluster.until(2, |status| field(status, "voters") == NODES.to_string());
     let down = outcome(fairlock(["status", "--servers", &cluster.list()]));
     assert_fails(&down, "fairlock recover");
     assert_fails(&add(&cluster, 2, ADDRESS), "fairlock recover");
@@ -156,15 +207,13 @@ fn survivor_of_two_lost_disks_rebuilds_the_cluster() {
 
     // An inspection changes nothing.
     let before = files(&cluster.data_dir(2));
-    assert_eq!(row(&inspect(&cluster.data_dir(2)), "held keys:"), "20");
+    assert_eq!(row(&inspect(&cluster.data_dir(2)), "held keys:"), held);
     assert_eq!(files(&cluster.data_dir(2)), before);
 
-    // The recovery skips 3,600 terms, which covers the tokens that the survivor never saw. Their
-    // term is later than any that it knows, so the check leaves a margin of 100 terms.
+    // The recovery skips enough terms to cover the tokens that the survivor never saw.
     let result = recover(&cluster.data_dir(2), &cluster.servers()[2]);
-    let floor = row(&result, "new tokens:    above").parse::<u64>();
-    let floor = floor.expect("a token");
-    assert!(floor > unseen.get() + 3500 * TERM);
+    let floor = token_floor(&result);
+    assert!(floor > unseen.get() + (SKIPPED_TERMS - UNSEEN_TERMS) * TERM);
 
     // Empty nodes that start first must not form a cluster of their own.
     cluster.start_node(0);
@@ -185,17 +234,18 @@ fn survivor_of_two_lost_disks_rebuilds_the_cluster() {
     for index in [0, 1] {
         cluster.until_logged(index, "is in a cluster; run `fairlock member add");
     }
-    // A node that cannot reach the other would log that instead.
+
+    // Stop them only after both have logged: one that cannot reach the other logs that instead.
     cluster.kill(0);
     cluster.kill(1);
     grow(&mut cluster, 2);
 
-    // The new members have the locks too.
+    // Without the survivor, the new members have its locks, its token floor and its cluster ID.
     cluster.kill(2);
     assert_held(&client, &locks);
     let next = client.acquire("next").block().expect("free").token();
     assert!(next.get() > floor);
-    let id = field(&status, "cluster");
+    let id = field(&original, "cluster");
     assert_eq!(field(&cluster.status(0), "cluster"), id);
 }
 
@@ -206,7 +256,9 @@ fn old_members_exit_instead_of_forming_a_quorum() {
     cluster.start_node(0);
     let before = cluster.until(0, |status| field(status, "role") == "active");
 
-    for process in [1, 2].map(|index| Process::start(cluster.command(index))) {
+    // The old members run at the same time, so they are a majority of the old cluster.
+    let old_members = [1, 2].map(|index| Process::start(cluster.command(index)));
+    for process in old_members {
         let result = process.wait();
         assert_fails(
             &result,
@@ -214,6 +266,7 @@ fn old_members_exit_instead_of_forming_a_quorum() {
         );
     }
 
+    // They have not caused an election.
     cluster.until_logged(0, "rejected a node from before the recovery");
     assert_eq!(field(&cluster.status(0), "term"), field(&before, "term"));
 }
@@ -221,7 +274,7 @@ fn old_members_exit_instead_of_forming_a_quorum() {
 in_both_modes!(needless_recovery_leaves_the_running_cluster_alone);
 
 fn needless_recovery_leaves_the_running_cluster_alone(mode: Mode) {
-    let mut cluster = mode.start(3, &[]);
+    let mut cluster = mode.start(NODES, &[]);
     let (client, mut locks) = hold(&cluster, 1);
     cluster.until(2, |status| field(status, "held") == "1");
 
@@ -230,17 +283,16 @@ fn needless_recovery_leaves_the_running_cluster_alone(mode: Mode) {
     recover(&cluster.data_dir(2), &cluster.servers()[2]);
     locks.push(client.acquire("newer").lease(LEASE).block().expect("free"));
 
-    let addresses = (0..3).map(|index| cluster.address(index)).collect();
-    let mut raft = Cluster::at(addresses, &[Mode::Raft.argument()], |_| Vec::new());
-    fs::rename(cluster.data_dir(2), raft.data_dir(2)).expect("move the directory");
-    // A service manager tries again.
+    // It refuses to start, also the second time, when a service manager tries again.
+    let mut raft = move_to_raft(&cluster, 2);
     for _ in 0..2 {
         assert_fails(&outcome(raft.command(2)), "the recovery is not needed");
     }
     assert_held(&client, &locks);
 
     // The refusal also holds while the others are unreachable, until the recovery is repeated.
-    (0..2).for_each(|index| cluster.kill(index));
+    cluster.kill(0);
+    cluster.kill(1);
     assert_fails(&outcome(raft.command(2)), "the recovery is not needed");
     recover(&raft.data_dir(2), &raft.servers()[2]);
     raft.start_node(2);
@@ -252,9 +304,7 @@ fn priority_nodes_stop_beside_a_raft_leader() {
     let mut old = stopped_with_lock(Mode::Priority);
 
     // Node 0 becomes a Raft cluster of its own.
-    let addresses = (0..3).map(|index| old.address(index)).collect();
-    let mut raft = Cluster::at(addresses, &[Mode::Raft.argument()], |_| Vec::new());
-    fs::rename(old.data_dir(0), raft.data_dir(0)).expect("move the directory");
+    let mut raft = move_to_raft(&old, 0);
     recover(&raft.data_dir(0), &raft.servers()[0]);
     raft.start_node(0);
     raft.until(0, |status| field(status, "role") == "active");
@@ -265,6 +315,7 @@ fn priority_nodes_stop_beside_a_raft_leader() {
     old.start_node(2);
     old.until_synced(1);
 
+    // When it returns, they stop serving and report why. The status line is percent-encoded.
     raft.start_node(0);
     for index in [1, 2] {
         old.until(index, |status| {
@@ -276,10 +327,10 @@ fn priority_nodes_stop_beside_a_raft_leader() {
 #[test]
 fn recovery_moves_the_cluster_to_new_addresses() {
     let mut old = stopped_with_lock(Mode::Raft);
-    let mut new = Cluster::stopped(3, &[Mode::Raft.argument()]);
+    let mut new = Cluster::stopped(NODES, &[Mode::Raft.argument()]);
     fs::rename(old.data_dir(0), new.data_dir(0)).expect("move the directory");
 
-    // A second recovery corrects the address.
+    // After a recovery with the wrong address, the node refuses to start. A second one corrects it.
     recover(&new.data_dir(0), ADDRESS);
     assert_fails(&outcome(new.command(0)), "belongs to node");
     recover(&new.data_dir(0), &new.servers()[0]);
@@ -299,25 +350,25 @@ fn recovery_moves_the_cluster_to_new_addresses() {
 
 #[test]
 fn priority_cluster_becomes_raft_cluster() {
-    let mut old = Mode::Priority.start(3, &[]);
+    let mut old = Mode::Priority.start(NODES, &[]);
     let (client, locks) = hold(&old, 3);
     let id = field(&old.status(0), "cluster").to_owned();
-    (0..3).rev().for_each(|index| old.kill(index));
+    kill_all(&mut old);
 
     // The directory cannot start in Raft mode until it is recovered.
-    let addresses = (0..3).map(|index| old.address(index)).collect();
-    let mut new = Cluster::at(addresses, &[Mode::Raft.argument()], |_| Vec::new());
-    fs::rename(old.data_dir(0), new.data_dir(0)).expect("move the directory");
+    let mut new = move_to_raft(&old, 0);
     assert_fails(&outcome(new.command(0)), "fairlock recover");
 
     recover(&new.data_dir(0), &new.servers()[0]);
     new.start_node(0);
     grow(&mut new, 0);
     assert_eq!(field(&new.status(0), "cluster"), id);
+
+    // After a failover, the same client still has its locks, and tokens keep increasing.
     new.kill(0);
     assert_held(&client, &locks);
     let next = client.acquire("next").block().expect("free").token();
-    assert!(next > locks[2].token());
+    assert!(next > locks.last().expect("a lock").token());
 }
 
 #[test]
@@ -345,11 +396,14 @@ fn unusable_directories_are_left_alone() {
     assert_eq!(files(&raft), before);
 }
 
+/// A recovery cannot move `raft` if that is a mount point. It must then undo its changes.
 #[test]
 fn mount_point_is_left_alone() {
     let cluster = stopped_with_lock(Mode::Raft);
     let data = cluster.data_dir(0);
     let raft = data.join("raft");
+
+    // Runs the arguments that follow in a private namespace, with `raft` mounted onto itself.
     let with_mount_point = || {
         let script = r#"mount --bind "$0" "$0" && exec "$@""#;
         let mut command = clean_command("unshare", ["-rm", "sh", "-c", script]);
@@ -370,11 +424,16 @@ fn mount_point_is_left_alone() {
     assert_eq!(files(&raft), before);
     assert!(!data.join("recovering").exists());
 
+    // The directory is not refused as interrupted.
     assert!(row(&inspect(&data), "last entry:").starts_with("Raft term "));
 }
 
 #[test]
 fn root_leaves_the_files_to_their_owner() {
+    // Any IDs other than root's will do.
+    const USER: u32 = 1234;
+    const GROUP: u32 = 5678;
+
     if !rustix::process::geteuid().is_root() {
         return skip("recovery of another user's directory: needs root");
     }
@@ -386,70 +445,101 @@ fn root_leaves_the_files_to_their_owner() {
     node.kill();
 
     let mut chown = Command::new("chown");
-    let status = chown.args(["-R", "1234:5678"]).arg(&data).status();
-    assert!(status.expect("run chown").success());
+    chown.arg("-R").arg(format!("{USER}:{GROUP}")).arg(&data);
+    assert!(chown.status().expect("run chown").success());
 
     assert_eq!(row(&recover(&data, ADDRESS), "held keys:"), "1");
     for path in files(&data).into_keys().chain([data.join("raft")]) {
         let metadata = fs::metadata(&path).expect("stat");
-        assert_eq!((metadata.uid(), metadata.gid()), (1234, 5678), "{path:?}");
+        assert_eq!((metadata.uid(), metadata.gid()), (USER, GROUP), "{path:?}");
     }
 }
 
-/// Runs a recovery that is killed at its `count`th system call that matches `calls`.
-fn kill_at(dir: &Path, calls: &str, count: usize) -> Outcome {
-    let inject = format!("inject=/^({calls}):signal=KILL:when={count}");
+/// Runs a recovery that is killed at its `count`th system call whose name starts with `call`.
+fn kill_at(dir: &Path, call: &str, count: usize) -> Outcome {
+    let inject = format!("inject=/^({call}):signal=KILL:when={count}");
     let mut command = clean_command("strace", ["-o", "/dev/null", "-e", &inject]);
     let recover = recover_command(dir, ADDRESS);
     command.arg(binary()).args(recover.get_args());
     outcome(command)
 }
 
-/// Kills the recovery of a copy of `source` at every step. Returns how often a server had to refuse
-/// the directory.
-fn kill_at_every_step(source: &Path) -> usize {
+/// Asserts that an inspection and a server both refuse `data` because of an interrupted recovery.
+fn assert_refused_as_interrupted(data: &Path, inspection: &Outcome) {
+    assert_fails(inspection, "was interrupted");
+
+    let mut server = serve();
+    server.args(["--listen", "127.0.0.1:0", "--data-dir"]);
+    server.arg(data);
+    assert_fails(&outcome(server), "was interrupted");
+}
+
+/// Asserts that the recovered directory `data` has a backup of every original file in `source`.
+fn assert_backed_up(source: &Path, data: &Path, step: &str) {
+    let backup = Vec::from_iter(files(&data.join("raft/previous")).into_values());
+    let staging = source.join("recovering");
+
+    for (path, contents) in files(source) {
+        // The lock file and the output of an earlier, interrupted run are not originals.
+        if path.ends_with("lock") || path.parent() == Some(&staging) {
+            continue;
+        }
+        assert!(backup.contains(&contents), "{step}: {path:?}");
+    }
+}
+
+/// Kills the recovery of a copy of `source` at every step, and asserts that its one lock and its
+/// files survive.
+fn assert_survives_kill_at_every_step(source: &Path) {
     let mut refusals = 0;
-    for calls in ["mkdir", "write", "rename", "unlink", "rmdir", "fsync"] {
+    for call in ["mkdir", "write", "rename", "unlink", "rmdir", "fsync"] {
+        // Kill at each such call in turn, until the recovery gets as far as its last rename.
         for count in 1.. {
+            let step = format!("{call} {count}");
             let dir = TempDir::new("recover");
             let data = dir.join("data");
             copy(source, &data);
-            let killed = kill_at(&data, calls, count);
+
+            let killed = kill_at(&data, call, count);
             assert!(matches!(killed.code, 0 | KILLED), "{killed:?}");
             let had_finished = data.join("raft/previous").exists();
 
             // The directory is either usable, or refused as interrupted.
-            let found = inspect(&data);
-            if found.code == 0 {
-                assert_eq!(row(&found, "held keys:"), "1", "{calls} {count}");
+            let inspection = inspect(&data);
+            if inspection.code == 0 {
+                assert_eq!(row(&inspection, "held keys:"), "1", "{step}");
             } else {
-                assert_fails(&found, "was interrupted");
-                let mut server = serve();
-                server.args(["--listen", "127.0.0.1:0", "--data-dir"]);
-                server.arg(&data);
-                assert_fails(&outcome(server), "was interrupted");
+                assert_refused_as_interrupted(&data, &inspection);
                 refusals += 1;
             }
 
             // A second run completes the recovery.
             recover(&data, ADDRESS);
-            assert_eq!(row(&inspect(&data), "held keys:"), "1", "{calls} {count}");
-
-            // It keeps a copy of every original file. The lock file and the output of an earlier,
-            // interrupted run do not count.
-            let kept = Vec::from_iter(files(&data.join("raft/previous")).into_values());
-            for (path, contents) in files(source) {
-                let is_new = path.parent() == Some(&source.join("recovering"));
-                let is_kept = is_new || path.ends_with("lock") || kept.contains(&contents);
-                assert!(is_kept, "{calls} {count}: {path:?}");
-            }
+            assert_eq!(row(&inspect(&data), "held keys:"), "1", "{step}");
+            assert_backed_up(source, &data, &step);
 
             if had_finished {
                 break;
             }
         }
     }
-    refusals
+
+    assert!(refusals > 0, "no kill interrupted the move of the files");
+}
+
+/// Returns a copy of `source`, in `dir`, whose recovery was killed after it had moved the journal.
+fn interrupted_after_moving_journal(source: &Path, dir: &TempDir) -> PathBuf {
+    let mut renames: usize = 1;
+    loop {
+        let data = dir.join(&renames.to_string());
+        copy(source, &data);
+        assert_eq!(kill_at(&data, "rename", renames).code, KILLED);
+
+        if !data.join("journal").exists() {
+            return data;
+        }
+        renames += 1;
+    }
 }
 
 in_both_modes!(kill_at_any_step_loses_nothing);
@@ -462,18 +552,12 @@ fn kill_at_any_step_loses_nothing(mode: Mode) {
 
     let cluster = stopped_with_lock(mode);
     let source = cluster.data_dir(0);
-    assert!(kill_at_every_step(&source) > 0);
+    assert_survives_kill_at_every_step(&source);
 
     if mode == Mode::Priority {
         // The second run can be killed too. This mode has several files to move back.
         let dir = TempDir::new("recover");
-        let half_moved_at = |count| {
-            let data = dir.join(&format!("{count}"));
-            copy(&source, &data);
-            assert_eq!(kill_at(&data, "rename", count).code, KILLED);
-            (!data.join("journal").exists()).then_some(data)
-        };
-        let half_moved = (1..).find_map(half_moved_at);
-        assert!(kill_at_every_step(&half_moved.expect("a directory")) > 0);
+        let interrupted = interrupted_after_moving_journal(&source, &dir);
+        assert_survives_kill_at_every_step(&interrupted);
     }
 }

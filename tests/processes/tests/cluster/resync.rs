@@ -28,19 +28,19 @@ fn crash_right_after_handoff_loses_no_locks() {
     }
 
     // Once node 2 has all locks, node 0 shuts down and hands off to node 1.
-    let complete = |status: &str| field(status, "held") == KEYS.to_string();
-    cluster.until(2, complete);
+    let has_all_locks = |status: &str| field(status, "held") == KEYS.to_string();
+    cluster.until(2, has_all_locks);
     cluster.node(0).signal(Signal::TERM);
 
     // Crash the successor as soon as the standby has resynced, or has dropped any lock to do so.
     let standby = cluster.address(2).to_string();
     cluster.until(1, |status| {
-        !complete(&cluster.status(2)) || field(status, "standbys").contains(&standby)
+        !has_all_locks(&cluster.status(2)) || field(status, "standbys").contains(&standby)
     });
     cluster.kill(1);
 
     let status = cluster.until(2, |status| field(status, "role") == "active");
-    assert!(complete(&status), "{status}");
+    assert!(has_all_locks(&status), "{status}");
 }
 
 /// Node 2 stops on the losing side of a split brain. If a later restart of the cluster chose its
@@ -51,7 +51,9 @@ fn journal_from_losing_side_does_not_win() {
         return;
     };
     let mut cluster = Cluster::at(network.addresses(), &["--insecure"], network.prefix());
-    (0..3).for_each(|index| cluster.start_node(index));
+    for index in 0..3 {
+        cluster.start_node(index);
+    }
     cluster.until_synced(0);
 
     // During a split brain, nodes 1 and 2 grant a lock.
@@ -72,7 +74,9 @@ fn journal_from_losing_side_does_not_win() {
     cluster.kill(0);
 
     // After a full restart, both locks must be there.
-    (0..3).for_each(|index| cluster.start_node(index));
+    for index in 0..3 {
+        cluster.start_node(index);
+    }
     cluster.until_synced(0);
     let mut client = RawClient::connect(cluster.address(0));
     for (key, token) in [("merged", merged), ("later", later)] {

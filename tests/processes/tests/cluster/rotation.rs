@@ -4,6 +4,7 @@ use crate::Mode;
 use fairlock::__internal::Block;
 use fairlock::Client;
 use fairlock_processes::history::check;
+use fairlock_processes::load::Load;
 use fairlock_test_support::certificates::{Authority, CertOptions};
 use fairlock_test_support::{
     Cluster, Process, RawClient, TempDir, eventually, fairlock, free_address, outcome,
@@ -16,7 +17,17 @@ use std::os::unix::fs::symlink;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
+const NODES: usize = 3;
+/// The holder's lease, which the test outlasts.
 const LEASE: Duration = Duration::from_secs(8);
+
+/// The grants to wait for after each change, so that the change hits busy clients.
+const GRANTS_PER_CHANGE: usize = 20;
+/// The three steps each wait after at least five changes.
+const MIN_GRANTS: usize = 3 * 5 * GRANTS_PER_CHANGE;
+
+/// Part of every secret and password, so that one search finds any of them in a log.
+const SECRET_MARKER: &str = "needle";
 
 /// The two generations of credentials.
 const OLD: usize = 0;
@@ -49,20 +60,21 @@ in_both_modes!(rotation_handoffs_and_restarts_do_not_affect_clients);
 /// A cluster with mutual TLS. Each host has a symbolic link to the files of its current step.
 struct Deployment {
     cluster: Cluster,
-    admin: [SocketAddr; 3],
+    admin: [SocketAddr; NODES],
     dir: TempDir,
 }
 
 impl Deployment {
     fn start(mode: Mode) -> Self {
         let mut this = Self {
-            cluster: Cluster::stopped(3, &[mode.argument()]),
-            admin: [(); 3].map(|()| free_address()),
+            cluster: Cluster::stopped(NODES, &[mode.argument()]),
+            admin: [(); NODES].map(|()| free_address()),
             dir: TempDir::new("rotation"),
         };
+
         this.write_steps();
         this.install("client", 0);
-        for node in 0..3 {
+        for node in 0..NODES {
             this.install(&format!("node{node}"), 0);
             this.start_node(node);
         }
@@ -77,21 +89,23 @@ impl Deployment {
             authorities[generation].write(&self.dir.join("ca"));
             fs::read_to_string(self.dir.join("ca")).expect("read file")
         });
-        let hashes = [OLD, NEW].map(|generation| hash(&format!("needle-{generation}")));
+        let hashes = [OLD, NEW].map(|generation| hash(&password(generation)));
 
         for (step, generations) in STEPS.into_iter().enumerate() {
             let dir = self.dir.join(&format!("step{step}"));
             fs::create_dir(&dir).expect("create directory");
 
+            // Concatenates one part for each generation that the step accepts.
             let join = |part: &dyn Fn(usize) -> String| -> String {
                 generations.iter().copied().map(part).collect()
             };
             let write = |name, text| fs::write(dir.join(name), text).expect("write file");
 
             for name in ["shared", "peers", "admin"] {
-                write(name, join(&|n| format!("needle-{name}-secret-{n}\n")));
+                write(name, join(&|n| secret(name, n) + "\n"));
             }
-            write("login", join(&|n| format!("app:needle-{n}\n\n")));
+            // Secrets of less than 16 bytes must be separated by a blank line.
+            write("login", join(&|n| format!("app:{}\n\n", password(n))));
             write("ca", join(&|n| certificates[n].clone()));
 
             let hashes = join(&|n| format!("{},", hashes[n]));
@@ -131,7 +145,7 @@ impl Deployment {
         });
     }
 
-    /// Returns an HTTP response.
+    /// Requests a node's metrics, and returns the whole HTTP response.
     fn scrape(&self, node: usize, secret: &str) -> String {
         let mut socket = TcpStream::connect(self.admin[node]).expect("connect");
         let request = format!("GET /metrics HTTP/1.0\r\nAuthorization: Bearer {secret}\r\n\r\n");
@@ -147,29 +161,32 @@ impl Deployment {
         let secrets = fs::read_to_string(self.dir.join("client/admin")).expect("read file");
         let response = self.scrape(node, secrets.lines().next().expect("a secret"));
         assert!(response.contains(" 200 OK"), "{response}");
+
         let samples = response.lines().filter(|line| line.starts_with(prefix));
-        let value = |line: &str| line.rsplit_once(' ')?.1.parse().ok();
+        let value = |line: &str| line.rsplit(' ').next()?.parse().ok();
         samples.filter_map(value).collect()
     }
 
     fn until_ready(&self) {
         eventually("all nodes to be active or synced", || {
-            (0..3).all(|node| self.metric(node, "fairlock_ready") == [1.0])
+            (0..NODES).all(|node| self.metric(node, "fairlock_ready") == [1.0])
         });
     }
 
-    fn client(&self, mode: Mode, secret: &str) -> Client {
+    /// Returns a client that authenticates with the file `secret_file` of the clients' step.
+    fn client(&self, mode: Mode, secret_file: &str) -> Client {
         let file = |name| self.dir.join("client").join(name);
         let builder = Client::builder()
             .servers(self.cluster.servers())
             .retry_for(mode.retry_for())
-            .secret_file(file(secret))
+            .secret_file(file(secret_file))
             .ca_file(file("ca"))
             .cert_file(file("cert"))
             .key_file(file("key"));
         builder.build().expect("valid options")
     }
 
+    /// Returns a `fairlock` command that uses the files of the clients' step.
     fn command(&self, arguments: &[&str]) -> Command {
         let file = |name| self.dir.join("client").join(name);
         let mut command = fairlock(arguments);
@@ -190,29 +207,84 @@ impl Deployment {
         assert_eq!(self.metric(target, "fairlock_role{role=\"active\"}"), [1.0]);
     }
 
-    fn assert_old_credentials_fail(&self) {
-        let old = self.dir.join("step0");
-        let identity = [("FAIRLOCK_CERT_FILE", "cert"), ("FAIRLOCK_KEY_FILE", "key")];
-        for (files, expected) in [
-            (
-                &[("FAIRLOCK_SECRET_FILE", "shared")][..],
-                "wrong or missing secret",
-            ),
-            (
-                &[("FAIRLOCK_SECRET_FILE", "login")],
-                "wrong or missing secret",
-            ),
-            (&[("FAIRLOCK_CA_FILE", "ca")], "invalid server certificate"),
-            (&identity, "rejected the client certificate"),
-        ] {
-            let mut command = self.command(&["inspect", "k"]);
-            command.envs(files.iter().map(|(name, file)| (name, old.join(file))));
-            let outcome = outcome(command);
-            assert!(outcome.err.contains(expected), "{outcome:?}");
+    /// Moves every host to `step`. The node `first` goes ahead, and hands off and restarts while it
+    /// differs from its peers, which tests the handshakes in both directions.
+    fn rotate(&mut self, step: usize, first: usize, load: &Load) {
+        let wait_for_grants = || load.recorder().wait_for_grants(GRANTS_PER_CHANGE);
+
+        self.update_node(first, step);
+        for target in [first, (first + 1) % NODES] {
+            self.hand_off(target);
+            wait_for_grants();
         }
 
-        assert!(self.scrape(0, "needle-admin-secret-0").contains(" 401 "));
+        self.cluster.stop(first);
+        wait_for_grants();
+        self.start_node(first);
+        self.until_ready();
+
+        // Make the clients connect to node 0 with their old secrets, which the last step revokes.
+        if step == 1 {
+            self.hand_off(0);
+            wait_for_grants();
+            // The grants say nothing about the holder and the job, which are mostly idle.
+            eventually("all clients to reconnect", || {
+                self.metric(0, "fairlock_connections_open")[0] >= CLIENTS
+            });
+        }
+
+        for node in (0..NODES).filter(|node| *node != first) {
+            self.update_node(node, step);
+            wait_for_grants();
+        }
+        self.install("client", step);
     }
+
+    /// Asserts that each old credential fails, even if all the others are current.
+    fn assert_old_credentials_fail(&self) {
+        let old = self.dir.join("step0");
+        let assert_fails = |files: &[(&str, &str)], expected: &str| {
+            let mut command = self.command(&["inspect", "k"]);
+            for (variable, file) in files {
+                command.env(variable, old.join(file));
+            }
+            let outcome = outcome(command);
+            assert!(outcome.err.contains(expected), "{outcome:?}");
+        };
+
+        for file in ["shared", "login"] {
+            assert_fails(&[("FAIRLOCK_SECRET_FILE", file)], "wrong or missing secret");
+        }
+        assert_fails(&[("FAIRLOCK_CA_FILE", "ca")], "invalid server certificate");
+        let identity = [("FAIRLOCK_CERT_FILE", "cert"), ("FAIRLOCK_KEY_FILE", "key")];
+        assert_fails(&identity, "rejected the client certificate");
+
+        assert!(self.scrape(0, &secret("admin", OLD)).contains(" 401 "));
+    }
+
+    /// Asserts that no log has a secret, or a failure before its last reload. Later failures come
+    /// from [`Self::assert_old_credentials_fail`].
+    fn assert_logs_are_clean(&self) {
+        for node in 0..NODES {
+            let log = self.cluster.log(node);
+            assert!(!log.contains(SECRET_MARKER), "a secret was logged");
+
+            let (during_rotation, _) = log.rsplit_once("reloaded file").expect("a reload");
+            for unwanted in ["reload failed", "rejected", "wrong or missing"] {
+                assert!(!during_rotation.contains(unwanted), "{unwanted}");
+            }
+        }
+    }
+}
+
+/// Returns one generation's secret for the file `name`.
+fn secret(name: &str, generation: usize) -> String {
+    format!("{SECRET_MARKER}-{name}-secret-{generation}")
+}
+
+/// Returns one generation's password for the user `app`.
+fn password(generation: usize) -> String {
+    format!("{SECRET_MARKER}-{generation}")
 }
 
 /// Returns a quoted password hash.
@@ -230,8 +302,9 @@ fn rotation_handoffs_and_restarts_do_not_affect_clients(mode: Mode) {
 
     // The load starts empty, because its clients need credentials.
     let mut load = mode.load(&[], 0, 0);
-    for secret in ["shared", "login"] {
-        load.add_client(&deployment.client(mode, secret), 2);
+    let threads = 2;
+    for secret_file in ["shared", "login"] {
+        load.add_client(&deployment.client(mode, secret_file), threads);
     }
 
     // A holder and a `fairlock run` job keep their locks throughout.
@@ -246,70 +319,41 @@ fn rotation_handoffs_and_restarts_do_not_affect_clients(mode: Mode) {
     let started = Instant::now();
 
     // Each step begins on another node.
-    for (step, restarted) in (1..STEPS.len()).zip(0..3) {
-        // Restarting while the nodes are one step apart tests the handshakes in both directions.
-        deployment.update_node(restarted, step);
-        for target in [restarted, (restarted + 1) % 3] {
-            deployment.hand_off(target);
-            load.recorder().wait_for_grants(20);
-        }
-
-        deployment.cluster.stop(restarted);
-        load.recorder().wait_for_grants(20);
-        deployment.start_node(restarted);
-        deployment.until_ready();
-
-        if step == 1 {
-            // Makes the clients reconnect to node 0 while they still have their old secrets.
-            deployment.hand_off(0);
-            load.recorder().wait_for_grants(20);
-            // The grants say nothing about the holder and the job, which are mostly idle.
-            eventually("all clients to reconnect", || {
-                deployment.metric(0, "fairlock_connections_open")[0] >= CLIENTS
-            });
-        }
-
-        for node in (0..3).filter(|node| *node != restarted) {
-            deployment.update_node(node, step);
-            load.recorder().wait_for_grants(20);
-        }
-        deployment.install("client", step);
+    for step in 1..STEPS.len() {
+        let first_node = step - 1;
+        deployment.rotate(step, first_node, &load);
     }
 
-    // The clients connected to node 0 with their old secrets, and it was active at the last step.
+    // The last step revoked the old secrets while node 0 was active. It closed their connections.
     let revoked = "fairlock_connections_dropped_total{reason=\"credentials_revoked\"}";
     assert!(deployment.metric(0, revoked)[0] >= CLIENTS);
 
     // Outlast the holder's lease, so that it depends on renewals.
     deployment.until_ready();
     while started.elapsed() < LEASE {
-        load.recorder().wait_for_grants(20);
+        load.recorder().wait_for_grants(GRANTS_PER_CHANGE);
     }
 
-    check(&load.finish(), &[]).assert_valid(300);
+    // The load saw no anomaly, and the old credentials no longer work.
+    check(&load.finish(), &[]).assert_valid(MIN_GRANTS);
     deployment.assert_old_credentials_fail();
+
+    // The holder and the job have kept their locks.
     assert_eq!(lock.release().block(), Ok(true));
     job.close_input();
     let job = job.wait();
     assert_eq!(job.code, 0, "{job:?}");
 
-    // No log has a secret, each of which contains "needle", or a failure before the last reload.
-    for node in 0..3 {
-        let log = deployment.cluster.log(node);
-        assert!(!log.contains("needle"), "a secret was logged");
-        let during_rotation = log.rsplit_once("reloaded file").expect("a reload").0;
-        for unwanted in ["reload failed", "rejected", "wrong or missing"] {
-            assert!(!during_rotation.contains(unwanted), "{unwanted}");
-        }
-    }
+    deployment.assert_logs_are_clean();
 }
 
 /// The node tests cover priority mode, where the node owns the peer connections.
 #[test]
 fn raft_node_refuses_unsafe_reloads_and_disconnects_a_removed_secret() {
+    // The nodes accept both secrets, and present the first.
     let dir = TempDir::new("rotation");
     let file = dir.write("secret", "old\n\nleaked");
-    let cluster = Mode::Raft.start(3, &["--cluster-secret-file", &file]);
+    let cluster = Mode::Raft.start(NODES, &["--cluster-secret-file", &file]);
     let to = cluster.address(0);
     let from = cluster.address(1);
     let handshake = |peer: &mut RawClient| {
@@ -319,7 +363,7 @@ fn raft_node_refuses_unsafe_reloads_and_disconnects_a_removed_secret() {
         )
     };
 
-    // An impostor connects with the leaked secret.
+    // An impostor of node 1 connects with the leaked secret. Only an accepted peer gets a version.
     let mut peer = RawClient::connect(to);
     let reply = handshake(&mut peer);
     assert!(reply.contains(" version="), "{reply}");

@@ -1,7 +1,7 @@
 //! A node whose journal cannot grow, and what it recovers afterwards.
 
-use crate::{Setup, assert_reply, list};
-use fairlock_test_support::{Node, free_address, until, until_waiting, wait_for};
+use crate::{Setup, assert_held, assert_reply, list};
+use fairlock_test_support::{Node, eventually, free_address, until, until_waiting};
 use rustix::process::{Resource, Rlimit, prlimit};
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -18,6 +18,7 @@ fn limit_file_size(node: &Node, bytes: Option<u64>) {
     prlimit(Some(node.pid()), Resource::Fsize, limit).expect("set soft limit");
 }
 
+/// Returns the whole response, whose status must be 200.
 fn http_get(admin: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(admin).expect("connect");
     let request = format!("GET {path} HTTP/1.0\r\nhost: {admin}\r\n\r\n");
@@ -32,87 +33,90 @@ fn http_get(admin: &str, path: &str) -> String {
     response
 }
 
+/// Asserts that the admin endpoints report a failing journal, but a ready and healthy node.
+fn assert_reports_failing_journal(admin: &str) {
+    let metrics = http_get(admin, "/metrics");
+    assert!(
+        metrics.contains("\nfairlock_journal_healthy 0\n"),
+        "{metrics}"
+    );
+
+    let errors = metrics
+        .lines()
+        .find_map(|line| line.strip_prefix("fairlock_journal_errors_total "));
+    assert!(errors.is_some_and(|count| count != "0"), "{metrics}");
+
+    let ready = http_get(admin, "/readyz");
+    assert!(
+        ready.contains("ready: active, but journal writes are failing"),
+        "{ready}"
+    );
+    assert!(http_get(admin, "/healthz").ends_with("ok\n"));
+}
+
+/// In the default `journal_sync` mode, a full disk costs durability but not availability.
 #[test]
 fn full_disk_discards_journal_until_repaired() {
+    /// The locks to acquire and release while the disk is full. The exact number does not matter.
+    const LOCKS: usize = 100;
+
     let setup = Setup::new("restart-full", &[]);
     let admin = free_address().to_string();
     let mut node = setup.start_logged(&["--admin", &admin]);
     let mut client = node.connect();
     let before = client.acquire("A before 600 5");
-    setup.segment();
+    setup.wait_for_compaction();
 
     // With a full disk, the node discards its journal and keeps serving.
     limit_file_size(&node, FULL_DISK);
-    for number in 0..100 {
+    for number in 0..LOCKS {
         let token = client.acquire(&format!("A key-{number} 600 5"));
         assert_eq!(
             client.request(&format!("R key-{number} {token}")),
             format!("R key-{number} ok")
         );
     }
-    wait_for("journal removal", || {
-        list(&setup.journal()).is_empty().then_some(())
-    });
-    // The failure is logged once, and not for each request.
-    assert_eq!(setup.wait_logged("journal write failed"), 1);
+    eventually("journal removal", || list(&setup.journal()).is_empty());
 
-    // It reports the problem, but stays ready and healthy.
-    let metrics = http_get(&admin, "/metrics");
-    assert!(
-        metrics.contains("\nfairlock_journal_healthy 0\n"),
-        "{metrics}"
-    );
-    assert!(
-        metrics.contains("\nfairlock_journal_errors_total "),
-        "{metrics}"
-    );
-    assert!(
-        !metrics.contains("\nfairlock_journal_errors_total 0\n"),
-        "{metrics}"
-    );
-
-    let ready = http_get(&admin, "/readyz");
-    assert!(
-        ready.contains("ready: active, but journal writes are failing"),
-        "{ready}"
-    );
-    assert!(http_get(&admin, "/healthz").ends_with("ok\n"));
+    // It logs the failure once, and not for each request, and reports it in its status.
+    setup.wait_logged("journal write failed");
+    assert_eq!(setup.count_logged("journal write failed"), 1);
+    assert_reports_failing_journal(&admin);
     assert!(client.request("S").contains(" problem=journal"));
 
-    let after = client.acquire("A after 600 5");
+    let during = client.acquire("A during 600 5");
 
-    // After the repair, the journal also covers the locks from the outage.
+    // Once the disk has room again, the node reports no problem.
     limit_file_size(&node, None);
     setup.wait_logged("journal writes resumed");
     assert!(!client.request("S").contains(" problem="));
     assert!(http_get(&admin, "/metrics").contains("\nfairlock_journal_healthy 1\n"));
     assert!(http_get(&admin, "/readyz").ends_with("ready: active\n"));
-    let last = client.acquire("A last 600 5");
+    let after = client.acquire("A after 600 5");
 
+    // The new journal also covers the locks from before the repair.
     node.kill();
     let node = setup.start();
     let mut client = node.connect();
-
-    for (key, token) in [("before", before), ("after", after), ("last", last)] {
-        assert_reply(
-            &mut client,
-            &format!("I {key}"),
-            &format!("I {key} held {token} "),
-        );
-    }
+    assert_held(&mut client, "before", before);
+    assert_held(&mut client, "during", during);
+    assert_held(&mut client, "after", after);
 }
 
+/// Batch mode promises that every acknowledged grant is durable, so it has to stop granting.
 #[test]
 fn full_disk_rejects_grants_in_batch_mode() {
     let setup = Setup::new("restart-full-batch", &["--journal-sync", "batch"]);
     let mut node = setup.start_logged(&[]);
+
+    // Two keys are held, and one of them has a waiter.
     let mut client = node.connect();
     let mut waiter = node.connect();
     let before = client.acquire("A before 600 5");
     let released = client.acquire("A released 600 5");
     waiter.send_line("A released 600 0");
     until_waiting(&mut client, "released", 1);
-    setup.segment();
+    setup.wait_for_compaction();
 
     // With a full disk, grants and renewals fail. The first grant is already in the table when its
     // write fails.
@@ -141,6 +145,7 @@ fn full_disk_rejects_grants_in_batch_mode() {
         until(&mut client, request, |reply| reply.contains(" free "));
     }
 
+    // Once the disk has room again, grants succeed.
     limit_file_size(&node, None);
     setup.wait_logged("journal writes resumed");
     let after = client.acquire("A after 600 5");
@@ -153,9 +158,10 @@ fn full_disk_rejects_grants_in_batch_mode() {
         "E K after unavailable",
     );
     node.kill();
+
     let node = setup.start();
     let mut client = node.connect();
-    assert_reply(&mut client, "I before", &format!("I before held {before} "));
-    assert_reply(&mut client, "I after", &format!("I after held {after} "));
+    assert_held(&mut client, "before", before);
+    assert_held(&mut client, "after", after);
     assert_reply(&mut client, "I released", "I released free ");
 }

@@ -1,6 +1,9 @@
 //! The locks, queues and terms that a restart keeps.
+//!
+//! A request with the tag `#1.2` is the second attempt of request `#1`. From the same client ID, it
+//! takes over that request's position in the queue.
 
-use crate::{Setup, assert_reply, list};
+use crate::{Setup, assert_held, assert_reply, list};
 use fairlock_processes::history::{FaultWindow, Outcome, check, now};
 use fairlock_processes::load::{Load, LockQueue};
 use fairlock_test_support::{Node, RawClient, TIMEOUT, TempDir, token, until_waiting};
@@ -9,32 +12,47 @@ use std::time::{Duration, Instant};
 
 #[test]
 fn kill_under_load_loses_nothing() {
+    // The exact values do not matter, as long as every kill hits busy clients.
+    const CLIENTS: usize = 3;
+    const THREADS: usize = 4;
+    const WAITERS: usize = 10;
+    const KILLS: usize = 5;
+    const GRANTS_PER_CLIENT: usize = 50;
+    /// Keeps an empty history from passing. The waits around the kills ensure more.
+    const MIN_GRANTS: usize = 600;
+    // Both outlast a restart on a loaded machine.
+    const RETRY_FOR: Duration = Duration::from_secs(30);
+    const LEASE: Duration = Duration::from_secs(20);
+
     let setup = Setup::new("restart-load", &[]);
     let mut node = setup.start();
     let servers = [setup.address.clone()];
-    let retry_for = Duration::from_secs(30);
-    let load = Load::start_with_retry(&servers, 3, 4, retry_for);
+    let load = Load::start_with_retry(&servers, CLIENTS, THREADS, RETRY_FOR);
+    let wait_for_grants = || {
+        load.recorder()
+            .wait_for_grants_per_client(CLIENTS, GRANTS_PER_CLIENT)
+    };
 
-    // Ten waiters queue behind a holder.
-    let line = LockQueue::hold_with_retry(&servers, "line", Duration::from_secs(20), retry_for);
-    for position in 1..=10 {
+    // Waiters queue behind a holder.
+    let queue = LockQueue::hold_with_retry(&servers, "queue", LEASE, RETRY_FOR);
+    for position in 1..=WAITERS {
         // The client has two connections, so wait for each request to be queued.
-        line.enqueue(1);
-        until_waiting(&mut node.connect(), "line", position);
+        queue.enqueue(1);
+        until_waiting(&mut node.connect(), "queue", position);
     }
 
-    // Kill and restart the node five times.
+    // Kill and restart the node. Every client is served before and after each kill.
     let mut crashes = Vec::new();
-    for _ in 0..5 {
-        load.recorder().wait_for_grants_per_client(3, 50);
+    for _ in 0..KILLS {
+        wait_for_grants();
         crashes.push(FaultWindow::crash(0, now()));
         node.kill();
         node = setup.start();
     }
-    load.recorder().wait_for_grants_per_client(3, 50);
+    wait_for_grants();
 
     // These waiters were queued before the first kill, so their order must be exact.
-    check(&line.finish(), &[]).assert_valid(10);
+    check(&queue.finish(), &[]).assert_valid(WAITERS);
 
     let mut history = load.finish();
     // Calls with a short wait can fail while the node is down.
@@ -49,11 +67,40 @@ fn kill_under_load_loses_nothing() {
         tolerated.is_empty() || tolerated == ["FIFO violation"],
         "{report:?}"
     );
-    report.assert_valid(600);
+    report.assert_valid(MIN_GRANTS);
+}
+
+/// Acquires and releases a block of long keys, which fill the journal quickly.
+fn grow_journal(client: &mut RawClient) {
+    /// The number of requests in flight.
+    const KEYS: usize = 1000;
+    /// With its number, a key stays just below the limit on its length.
+    const PADDING_BYTES: usize = 480;
+
+    let padding = "k".repeat(PADDING_BYTES);
+    let acquires: String = (0..KEYS)
+        .map(|number| format!("A {padding}-{number} 600 5\n"))
+        .collect();
+    client.send(acquires.as_bytes());
+
+    let mut releases = String::new();
+    for number in 0..KEYS {
+        let token = token(&client.read_line());
+        releases.push_str(&format!("R {padding}-{number} {token}\n"));
+    }
+
+    client.send(releases.as_bytes());
+    for _ in 0..KEYS {
+        assert!(client.read_line().ends_with(" ok"));
+    }
 }
 
 #[test]
 fn compaction_under_load_keeps_locks() {
+    /// A margin for writing two segments of 64 MiB on a loaded machine.
+    const FILL_TIMEOUT: Duration = TIMEOUT.saturating_mul(4);
+
+    // A holder and a waiter exist before the compactions.
     let setup = Setup::new("restart-compaction", &[]);
     let mut node = setup.start();
     let mut holder = RawClient::with_id(node.address(), '1');
@@ -62,36 +109,24 @@ fn compaction_under_load_keeps_locks() {
     waiter.send_line("A held 600 0 #1");
     until_waiting(&mut holder, "held", 1);
 
-    // Long keys fill the journal quickly.
+    // The first segment is number 1, so after two compactions the oldest file is number 3.
     let mut client = node.connect();
-    let pad = "k".repeat(480);
+    let third_file = setup.journal().join("0000000003");
     let started = Instant::now();
-    // The first segment is number 1, so this takes two compactions.
-    while list(&setup.journal())[0] < setup.journal().join("0000000003") {
-        assert!(started.elapsed() < 4 * TIMEOUT, "too few compactions");
-        let lines: String = (0..1000)
-            .map(|number| format!("A {pad}-{number} 600 5\n"))
-            .collect();
-        client.send(lines.as_bytes());
-
-        let mut release = String::new();
-        for number in 0..1000 {
-            let token = token(&client.read_line());
-            release.push_str(&format!("R {pad}-{number} {token}\n"));
-        }
-
-        client.send(release.as_bytes());
-        (0..1000).for_each(|_| assert!(client.read_line().ends_with(" ok")));
+    while list(&setup.journal())[0] < third_file {
+        assert!(started.elapsed() < FILL_TIMEOUT, "too few compactions");
+        grow_journal(&mut client);
         // Keep the holder's connection from becoming idle.
         holder.request("P");
     }
 
+    // A restart keeps the locks from before and after the compactions.
     let last = client.acquire("A last 600 5");
     node.kill();
     node = setup.start();
     let mut client = node.connect();
-    assert_reply(&mut client, "I held", &format!("I held held {held} "));
-    assert_reply(&mut client, "I last", &format!("I last held {last} "));
+    assert_held(&mut client, "held", held);
+    assert_held(&mut client, "last", last);
 
     // The waiter retries its request, and is granted the lock next.
     let mut waiter = RawClient::with_id(node.address(), '2');
@@ -106,16 +141,17 @@ fn waiters_keep_positions_within_grace() {
     let mut node = setup.start();
     let mut holder = node.connect();
     let held = holder.acquire("A k 600 5");
-    for (position, digit) in ['1', '2', '3'].into_iter().enumerate() {
+
+    // Three waiters queue, and stay connected until the kill.
+    let mut waiters = Vec::new();
+    for digit in ['1', '2', '3'] {
         let mut waiter = RawClient::with_id(node.address(), digit);
         waiter.send_line("A k 600 0 #1");
-        until_waiting(&mut holder, "k", position + 1);
-        // Keep the connection open until the kill.
-        std::mem::forget(waiter);
+        waiters.push(waiter);
+        until_waiting(&mut holder, "k", waiters.len());
     }
 
-    node.signal(Signal::KILL);
-    node.status();
+    node.kill();
     node = setup.start();
 
     // The waiters retry in reverse order, and the first one never does.
@@ -129,12 +165,16 @@ fn waiters_keep_positions_within_grace() {
     // The listing has the first waiter too, unless its `failover_grace` has already run out.
     assert_reply(&mut client, "W k 10", "w k 1");
     let mut rows = 1;
-    while !client.read_line().starts_with("W ") {
+    loop {
+        let line = client.read_line();
+        if line.starts_with("W ") {
+            break;
+        }
         rows += 1;
     }
     assert!((2..=3).contains(&rows));
 
-    // The first waiter loses its position.
+    // When that grace ends, the first waiter loses its position.
     until_waiting(&mut client, "k", 2);
 
     // The other two are granted in their original order.
@@ -154,6 +194,7 @@ fn graceful_stop_keeps_locks_and_queues() {
     waiter.send_line("A k 600 0 #1");
     until_waiting(&mut holder, "k", 1);
 
+    // The node fails the waiter's request, and exits once its clients have disconnected.
     node.signal(Signal::INT);
     assert!(waiter.read_line().starts_with("E A k unavailable #1"));
     drop((holder, waiter));
@@ -175,38 +216,51 @@ fn graceful_stop_keeps_locks_and_queues() {
     late.expect_no_reply();
 }
 
+/// Returns the keys in one page of a listing.
+fn list_page(node: &Node, request: &str) -> Vec<String> {
+    let mut client = node.connect();
+    client.send_line(request);
+
+    // Each row starts with `l` and its key. Any other line ends the page.
+    let mut keys = Vec::new();
+    loop {
+        let line = client.read_line();
+        let words: Vec<&str> = line.split(' ').collect();
+        let ["l", key, ..] = words[..] else {
+            return keys;
+        };
+        keys.push(key.to_owned());
+    }
+}
+
+/// Listings are not sorted, so paging depends on a restart keeping the order of the keys.
 #[test]
 fn paging_continues_across_restarts() {
-    // Returns the keys in one page of a listing.
-    let page = |node: &Node, request: &str| -> Vec<String> {
-        let mut client = node.connect();
-        client.send_line(request);
-        std::iter::from_fn(|| {
-            let line = client.read_line();
-            let key = line.strip_prefix("l ")?.split(' ').next()?;
-            Some(key.to_owned())
-        })
-        .collect()
-    };
+    const PAGE: usize = 100;
+    /// One page before the restarts, and one after each of the two.
+    const KEYS: usize = 3 * PAGE;
+    /// A limit that lists all keys at once.
+    const ALL: usize = 1000;
 
     let setup = Setup::new("restart-paging", &[]);
     let mut node = setup.start();
     let mut client = node.connect();
-    for number in 0..300 {
+    for number in 0..KEYS {
         client.acquire(&format!("A k{number} 600 5"));
     }
 
-    let all = page(&node, "L - 1000");
-    let mut paged = page(&node, "L - 100");
+    let all = list_page(&node, &format!("L - {ALL}"));
+    let mut paged = list_page(&node, &format!("L - {PAGE}"));
 
     // The first restart reads the keys from the segment, and the second from a snapshot.
-    for listed in [100, 200] {
-        setup.segment();
+    for listed in [PAGE, 2 * PAGE] {
+        setup.wait_for_compaction();
         node.kill();
         node = setup.start();
 
         let last = &paged[listed - 1];
-        paged.extend(page(&node, &format!("L - 100 after={last}")));
+        let page = list_page(&node, &format!("L - {PAGE} after={last}"));
+        paged.extend(page);
     }
 
     assert_eq!(paged, all);
@@ -216,19 +270,23 @@ fn paging_continues_across_restarts() {
 fn advanced_term_survives_kill() {
     /// The distance between tokens of consecutive terms.
     const TERM: u64 = 1 << 32;
+    /// Terms also follow the wall clock in seconds, which must not catch up during the test.
+    const TERMS_AHEAD: u64 = 1000;
+    /// Every round but the first checks a restart. The exact number does not matter.
+    const ROUNDS: usize = 5;
 
     let dir = TempDir::new("raise");
     let mut last = 0_u64;
-    for round in 0..5 {
+    for round in 0..ROUNDS {
         let mut node = Node::with_data_dir(dir.path());
 
         // No client has reported a token yet, so only the disk can supply the advanced term.
         let first = node.connect().acquire(&format!("A first{round} 30 5"));
         assert!(first > last, "{first} after {last}");
 
-        // A token from 1,000 terms ahead makes the node advance its term.
+        // A hello with a token from a later term makes the node advance its own.
         let mut client = node.connect();
-        let seen = first + 1000 * TERM;
+        let seen = first + TERMS_AHEAD * TERM;
         let reply = client.request(&format!("H 1 seen={seen}"));
         assert!(reply.starts_with("H 1 "), "{reply}");
 
