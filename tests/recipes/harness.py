@@ -27,10 +27,13 @@ RECIPE_MODULES = os.pathsep.join(str(path) for path in RECIPES.iterdir() if path
 # Ignores the environment's proxy settings, because all servers are local.
 urlopen = build_opener(ProxyHandler({})).open
 
+# How long to wait for any event, in seconds. This is a margin for loaded machines.
+TIMEOUT = 60
+
 
 def eventually(probe):
     """Poll until `probe` returns a true value, and return it. A server may still be starting."""
-    return wait_for(probe, timeout=60, ignore=(OSError, psycopg.OperationalError))
+    return wait_for(probe, timeout=TIMEOUT, ignore=(OSError, psycopg.OperationalError))
 
 
 def spawn_python(sandbox, arguments):
@@ -50,9 +53,11 @@ def install_node_packages(sandbox):
     # Node.js resolves the link, so fairlock would not find its peer dependency beside it.
     sandbox.env["NODE_PATH"] = str(modules)
 
-    # Node.js loads a native addon only from a file with the extension `.node`.
+    # Give the sandbox a copy of the addon, which is built beside the server binary.
     addon = Path(os.environ["FAIRLOCK_BIN"]).with_name("libfairlock_node.so")
-    sandbox.env["FAIRLOCK_NODE_ADDON"] = str(shutil.copy(addon, sandbox.home / "fairlock.node"))
+    copy = sandbox.home / "fairlock.node"
+    shutil.copy(addon, copy)
+    sandbox.env["FAIRLOCK_NODE_ADDON"] = str(copy)
 
 
 def import_recipe(name, sandbox, monkeypatch):

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from harness import RECIPE_MODULES, eventually, import_recipe, spawn_python
+from harness import RECIPE_MODULES, TIMEOUT, eventually, import_recipe, spawn_python
 
 # A worker whose first export for a customer fails in the way that the customer's name selects. Each
 # run appends its token to a file that is named after the customer.
@@ -49,6 +49,7 @@ def tasks(sandbox, client, redis, monkeypatch):
 
 def test_celery_with_retry_and_redelivery(sandbox, client, tasks):
     def runs(customer):
+        """Return the token of each run of a customer's export so far."""
         return [int(token) for token in (sandbox.home / customer).read_text().split()]
 
     # Queue three exports before any worker runs. A second request for a customer is refused.
@@ -59,7 +60,7 @@ def test_celery_with_retry_and_redelivery(sandbox, client, tasks):
     spawn_python(sandbox, "celery --app faulty worker --concurrency 2")
 
     # The key passes from the failed run to its retry, so a waiter gets it only after both.
-    with client.lock("export:error", wait=60):
+    with client.lock("export:error", wait=TIMEOUT):
         assert len(runs("error")) == 2
 
     # The redelivered task waits for the crashed worker's lease, which this cuts short.
@@ -69,7 +70,7 @@ def test_celery_with_retry_and_redelivery(sandbox, client, tasks):
 
     # Every export succeeds and releases its key. Only a failure causes a second run.
     for name, result in results.items():
-        assert result.get(timeout=60) == f"exported {name}"
+        assert result.get(timeout=TIMEOUT) == f"exported {name}"
         assert not client.locked(f"export:{name}")
     assert len(runs("acme")) == 1
     assert len(runs("crash")) == 2
@@ -82,7 +83,8 @@ def test_celery_releases_a_revoked_task(sandbox, client, tasks):
     eventually(lambda: control.ping(limit=1))
 
     result = tasks.request_export("acme")
-    assert control.revoke(result.id, reply=True, timeout=30, limit=1)
+    replies = control.revoke(result.id, reply=True, timeout=TIMEOUT, limit=1)
+    assert replies
     control.add_consumer("celery")
 
     eventually(lambda: result.state == "REVOKED")
@@ -115,4 +117,7 @@ def test_eager_celery_task_logs_no_loss(sandbox, client):
     sandbox.env["PYTHONPATH"] = RECIPE_MODULES
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     process = sandbox.spawn(sys.executable, "-B", "-c", EAGER_PROGRAM, **pipes)
-    assert process.communicate() == ("exported acme\n", "")
+
+    output, log = process.communicate()
+    assert output == "exported acme\n"
+    assert log == ""
