@@ -43,7 +43,13 @@ fn acquire_until_compacted(leader: &Server, client: &mut RawClient) -> Vec<u64> 
 
     let view = view(leader);
     let mut tokens = Vec::new();
-    while view.status().unwrap().raft.unwrap().snapshot_index == 0 {
+    let raft_status = || {
+        view.status()
+            .expect("a running node")
+            .raft
+            .expect("a Raft node")
+    };
+    while raft_status().snapshot_index == 0 {
         assert!(tokens.len() < MAX_KEYS, "the log was not compacted");
 
         let keys = tokens.len()..tokens.len() + BATCH_SIZE;
