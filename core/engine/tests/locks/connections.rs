@@ -185,6 +185,7 @@ fn retry_or_renewal_prevents_revocation() {
     node.disconnect(a, &grants);
     node.advance(GRACE - 1);
     node.request(same_client, "after", tag(1, 1));
+    // A renewal never shortens a lease, so this one for 1 ms leaves the deadline unchanged.
     assert!(node.renew("renewed", renewed, 1));
 
     // The grace period is long over, and no lease has expired yet.

@@ -140,11 +140,17 @@ fn light_requests_do_not_overtake_heavy_one() {
 #[test]
 fn each_request_has_its_own_limit() {
     let (mut node, [a, b]) = setup();
+
+    // The first holder's limit of 1 does not bind the second request, for which 1 + 3 <= 4.
     granted(request(&mut node, a, permit(1), None));
     let raised = granted(request(&mut node, a, permits(3, 4), None));
+
+    // The third request waits, because 4 + 1 > 2. The fourth would fit, as 4 + 1 <= 8, but it must
+    // not overtake the third.
     assert_eq!(request(&mut node, b, permit(2), None), Queued);
     assert_eq!(request(&mut node, a, permit(8), None), Queued);
 
+    // The held weight falls to 1, so both fit in turn: 1 + 1 <= 2, and then 2 + 1 <= 8.
     node.release("k", raised);
     assert_eq!(recipients(&mut node), [b, a]);
 }
@@ -262,6 +268,8 @@ fn merge_over_limit_blocks_grants() {
 /// A second request in the own mode would be granted, if it were not for the merged grant.
 #[test]
 fn merged_mode_blocks_grants() {
+    // With permits, the merged weight of 4 raises the held weight to 5. That is within the merged
+    // grant's limit of 6, but leaves no room for a request with a limit of 5.
     for (own, mode) in [(Shared, Exclusive), (permit(5), permits(4, 6))] {
         let (mut node, [a, b]) = setup();
 
@@ -280,16 +288,23 @@ fn merged_mode_blocks_grants() {
 }
 
 /// A retry gets its grant back only if a merge has not added an incompatible holder.
+///
+/// Holders are compatible if they could all have been admitted, in some order. For two permits,
+/// this means that their total weight is within the higher of their limits.
 #[test]
 fn retry_needs_compatible_holders() {
     // The mode of the own grant, that of the merged one, and whether they can coexist.
     for (own, mode, compatible) in [
         (Shared, Shared, true),
+        // A total weight of 2 fits a limit of 2, but not a limit of 1.
         (permit(2), permit(2), true),
         (permit(1), permit(1), false),
+        // It may exceed the own limit, because the own grant could have been admitted first.
         (permit(1), permit(2), true),
+        // A total weight of 4 exceeds both limits.
         (permit(3), permits(3, 3), false),
         (permit(2), permits(3, 3), false),
+        // An exclusive holder is compatible with no other.
         (Shared, Exclusive, false),
         (Exclusive, Shared, false),
     ] {
