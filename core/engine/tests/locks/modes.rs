@@ -316,7 +316,8 @@ fn retry_needs_compatible_holders() {
         });
 
         let expected = if compatible { first } else { Queued };
-        assert_eq!(request(&mut node, a, own, tag(1, 1)), expected);
+        let retry = request(&mut node, a, own, tag(1, 1));
+        assert_eq!(retry, expected, "own {own:?}, merged {mode:?}");
     }
 }
 
