@@ -203,7 +203,11 @@ static void reply_to_acquire_only(FILE *out, char op, const char *key, const cha
         fprintf(out, "A %s %d %s\n", key, MOCK_TOKEN, tag);
 }
 
-static void provoke_sigpipe_in_client(void)
+/*
+ * Checks that calls fail with a status once the server has gone. This is unlikely to provoke
+ * SIGPIPE: the client drops a connection as soon as it reads its end, and writes no more to it.
+ */
+static void call_after_server_has_gone(void)
 {
     struct mock_server mock;
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
@@ -217,7 +221,7 @@ static void provoke_sigpipe_in_client(void)
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     mock_stop(&mock);
 
-    /* The first write to a closed connection succeeds, and only a later one can raise SIGPIPE. */
+    /* The first call may still use the connection. A few more fail to dial the closed port. */
     enum { CALLS = 3 };
     for (int i = 0; i < CALLS; i++) {
         fairlock_lock *none;
@@ -268,11 +272,11 @@ static void provoke_sigpipe_in_server(void)
     OK(fairlock_server_stop(server));
 }
 
-/* SIGPIPE is fatal by default in C programs, so this test fails by being killed. */
-static void broken_connections_do_not_raise_sigpipe(void)
+/* SIGPIPE is fatal by default in C programs, so it would kill this test. */
+static void process_survives_broken_connections(void)
 {
     CHECK(signal(SIGPIPE, SIG_DFL) != SIG_ERR);
-    provoke_sigpipe_in_client();
+    call_after_server_has_gone();
     provoke_sigpipe_in_server();
 }
 
@@ -348,7 +352,7 @@ int main(int argc, char **argv)
         TEST(stale_reply_is_a_lost_lock),
         TEST(close_fails_a_waiting_call),
         TEST(address_in_use_is_a_server_error),
-        TEST(broken_connections_do_not_raise_sigpipe),
+        TEST(process_survives_broken_connections),
         {NULL, NULL},
     };
     return run_tests(tests, argc, argv);
