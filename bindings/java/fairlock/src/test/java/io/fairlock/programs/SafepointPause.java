@@ -71,7 +71,7 @@ public final class SafepointPause {
     return millis;
   }
 
-  /** Runs a counted loop. With the options in PackedJarIT, its compiled code has no safepoint. */
+  /** Runs a counted loop. With the options in JvmThreadsIT, its compiled code has no safepoint. */
   private static long spin(int rounds) {
     double value = 2;
     for (int i = 0; i < rounds; i++) {

@@ -1,0 +1,74 @@
+package io.fairlock;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import io.fairlock.programs.ClosedClient;
+import io.fairlock.programs.SafepointPause;
+import io.fairlock.programs.ThreadLimit;
+import io.fairlock.programs.VirtualThreads;
+import java.io.File;
+import java.nio.file.Path;
+import org.junit.jupiter.api.Assumptions;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.condition.EnabledOnOs;
+import org.junit.jupiter.api.condition.OS;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+
+/** How the client works with the JVM's threads: native calls, pauses, carriers and limits. */
+class JvmThreadsIT extends ChildJvmFixture {
+  @Test
+  void closedClientLeavesNoThreadInNativeCode() throws Exception {
+    assertEquals("waiting in Java\n", finish(start(ClosedClient.class)));
+  }
+
+  @Test
+  void oneSecondLeaseSurvivesASafepointPause() throws Exception {
+    // Without polls in counted loops, a collection waits for the loop, and all threads wait too.
+    Process paused =
+        start(
+            SafepointPause.class,
+            "-XX:-UseCountedLoopSafepoints",
+            "-XX:-TieredCompilation",
+            "-Xbatch",
+            "-XX:CompileCommand=quiet",
+            "-XX:CompileOnly=" + SafepointPause.class.getName() + "::spin");
+    assertEquals("held after a pause of over 3 s\n", finish(paused));
+  }
+
+  @Test
+  void tenThousandVirtualThreadsWaitOnOneCarrier() throws Exception {
+    Process waiters =
+        java(
+            recentJdk(),
+            "--enable-native-access=ALL-UNNAMED",
+            "-XX:TieredStopAtLevel=1",
+            "-Djdk.virtualThreadScheduler.parallelism=1",
+            "-Djdk.virtualThreadScheduler.maxPoolSize=1",
+            "-cp",
+            JAR + File.pathSeparator + PROGRAMS,
+            VirtualThreads.class.getName());
+    // On a slow machine, the client also warns of a long wait for its own lock.
+    String output = finish(waiters);
+    assertTrue(output.lines().anyMatch("10000"::equals), output);
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {true, false})
+  @EnabledOnOs(OS.LINUX)
+  void clientRecoversFromTheThreadLimit(boolean firstCall) throws Exception {
+    // The program needs large stacks. The JVM would log each thread that it fails to start.
+    Process limited =
+        start(ThreadLimit.class, "-DfirstCall=" + firstCall, "-Xss1g", "-Xlog:disable");
+    assertEquals("", finish(limited));
+  }
+
+  /** Returns a JDK that has virtual threads, or skips the test if there is none. */
+  private static Path recentJdk() {
+    String home = System.getenv("FAIRLOCK_RECENT_JDK");
+    Assumptions.assumeTrue(
+        home != null && !home.isEmpty(), "needs JDK 21 or later in FAIRLOCK_RECENT_JDK");
+    return Path.of(home);
+  }
+}
