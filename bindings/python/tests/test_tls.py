@@ -58,6 +58,15 @@ def test_lock_over_tls(files: Path) -> None:
 
         asyncio.run(lock_concurrently(server.address))
 
+        # The certificate also covers the address, so only a wrong name shows that the option works.
+        with (
+            fairlock.Client(
+                server.address, ca_file=files / "ca.pem", server_name="wrong.test", retry_for=0
+            ) as misnamed,
+            pytest.raises(fairlock.ConnectionFailed, match=r"wrong\.test"),
+        ):
+            misnamed.connect()
+
 
 def test_mutual_tls(files: Path) -> None:
     with fairlock.Server(
@@ -135,8 +144,11 @@ def test_handshake_timeout(files: Path) -> None:
         silent.listen()
         address = "{}:{}".format(*silent.getsockname())
 
+        # The dial times out just before `connect_timeout`, and names the step that stalled. On a
+        # busy machine, the session's own timeout can come first.
+        message = r"TLS handshake timed out|connect timed out after 0\.5s"
         with (
             fairlock.Client(address, ca_file=files / "ca.pem", connect_timeout=0.5) as client,
-            pytest.raises(fairlock.ConnectionFailed, match="timed out"),
+            pytest.raises(fairlock.ConnectionFailed, match=message),
         ):
             client.connect()
