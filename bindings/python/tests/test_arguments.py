@@ -138,8 +138,10 @@ def test_invalid_key(idle_server: FakeServer, key: Any, error: type[Exception]) 
         client.renew(key, VALID_TOKEN, DEFAULT_LEASE)
 
     # A decorator computes its key at each call.
-    decorator = client.lock(lambda: key)
-    decorated = decorator(lambda: None)
+    @client.lock(lambda: key)
+    def decorated() -> None:
+        pass
+
     with pytest.raises(error):
         decorated()
 
