@@ -20,6 +20,13 @@ fn clock_drift_does_not_make_a_lease_look_late() -> Result {
     run_seed(ClusterMode::Priority, Faults::Dials, 20270105001889).result
 }
 
+/// A node defers a renewal while it takes over, and the checker first sees the lease before the node
+/// has processed that renewal.
+#[test]
+fn deferred_renewal_does_not_make_a_lease_look_late() -> Result {
+    run_seed(ClusterMode::Raft, Faults::Ordinary, 20270106011534).result
+}
+
 /// A paused leader resumes, steps down and leads again before it handles a closed connection. The
 /// leader in between has delivered that connection's unsent grant, which must not be revoked.
 #[test]
