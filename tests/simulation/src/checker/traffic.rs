@@ -119,6 +119,9 @@ impl Checker {
         for line in lines.filter(|line| !line.is_empty()) {
             tracing::debug!("{:?} < {}", connection.socket, line.escape_ascii());
             let reply = Reply::parse(line).expect("a valid reply");
+            if let Reply::Hello(hello) = &reply {
+                self.clusters.hello(connection.node, hello);
+            }
             if let Reply::HolderRow { holder, tag } = reply
                 && self.replies.forces(connection, tag)
             {

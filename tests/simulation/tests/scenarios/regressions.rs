@@ -27,6 +27,13 @@ fn deferred_renewal_does_not_make_a_lease_look_late() -> Result {
     run_seed(ClusterMode::Raft, Faults::Ordinary, 20270106011534).result
 }
 
+/// The only live node has lost its state, and lists other peers. A client refuses it as another
+/// cluster, so its renewal waits until the first node returns.
+#[test]
+fn client_has_no_service_from_another_cluster() -> Result {
+    run_seed(ClusterMode::Priority, Faults::Mixed, 20270106006087).result
+}
+
 /// A paused leader resumes, steps down and leads again before it handles a closed connection. The
 /// leader in between has delivered that connection's unsent grant, which must not be revoked.
 #[test]
