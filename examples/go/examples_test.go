@@ -76,6 +76,7 @@ func (c *candidate) expect(t *testing.T, want string) {
 func TestLeaderCampaignsAgainAndResignsOnInterrupt(t *testing.T) {
 	server := fairlocktest.Start(t)
 	t.Setenv("FAIRLOCK_SERVERS", server.Addr)
+	client := server.NewClient(t)
 
 	// Build the program, because a signal to `go run` would not reach it.
 	program := filepath.Join(t.TempDir(), "candidate")
@@ -90,7 +91,7 @@ func TestLeaderCampaignsAgainAndResignsOnInterrupt(t *testing.T) {
 
 	// A deposed leader pauses for a second, and then campaigns again.
 	deposed := time.Now()
-	if _, err := server.NewClient(t).ForceRelease(t.Context(), "leader"); err != nil {
+	if _, err := client.ForceRelease(t.Context(), "leader"); err != nil {
 		t.Fatal(err)
 	}
 	alpha.expect(t, "alpha steps down")
@@ -99,15 +100,24 @@ func TestLeaderCampaignsAgainAndResignsOnInterrupt(t *testing.T) {
 		t.Error("campaigned without a pause")
 	}
 
-	// An interrupted leader hands over, and exits successfully.
+	// An interrupted leader exits successfully.
 	beta := startCandidate(t, program, "beta")
 	beta.expect(t, "beta is a candidate")
 	if err := alpha.cmd.Process.Signal(os.Interrupt); err != nil {
 		t.Fatal(err)
 	}
 	alpha.expect(t, "alpha steps down")
-	beta.expect(t, "beta is the leader")
 	if err := alpha.cmd.Wait(); err != nil {
 		t.Fatal(err)
 	}
+
+	// Check at once that it has resigned, because beta would also take over when the lease expires.
+	leader, err := client.Election("leader").Leader(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if leader != nil && leader.Value == "alpha" {
+		t.Fatal("alpha exited without resigning")
+	}
+	beta.expect(t, "beta is the leader")
 }
