@@ -8,6 +8,8 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import io.fairlock.FairlockClient;
 import io.fairlock.Server;
 import io.fairlock.StaleTokenException;
+import java.util.List;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.AutoClose;
@@ -16,6 +18,7 @@ import org.junit.jupiter.api.Timeout;
 import org.springframework.boot.SpringApplication;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.scheduling.concurrent.ThreadPoolTaskExecutor;
 import org.springframework.transaction.ConfigurableTransactionManager;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
@@ -88,13 +91,25 @@ class DepositsTest {
 
   @Test
   void listenerDepositsAfterTheCommit() throws Exception {
+    db.update("INSERT INTO accounts VALUES (2, 0)");
     var caller = context.getBean(TransactionTemplate.class);
+
+    // The opening of account 2 is rolled back, and then that of account 1 is committed.
+    caller.executeWithoutResult(
+        status -> {
+          context.publishEvent(new Bonuses.AccountOpened(2));
+          status.setRollbackOnly();
+        });
     caller.executeWithoutResult(status -> context.publishEvent(new Bonuses.AccountOpened(1)));
 
-    // The listener pays a bonus of 10 on another thread. If it never does, the test times out.
-    while (db.queryForObject("SELECT balance FROM accounts", Long.class) != 10) {
-      Thread.sleep(10);
-    }
+    // The listener pays on the executor's threads, so let them finish.
+    var executor = context.getBean(ThreadPoolTaskExecutor.class).getThreadPoolExecutor();
+    executor.shutdown();
+    assertTrue(executor.awaitTermination(30, TimeUnit.SECONDS));
+
+    // Only the committed account has received the bonus of 10.
+    var balances = db.queryForList("SELECT balance FROM accounts ORDER BY id", Long.class);
+    assertEquals(List.of(10L, 0L), balances);
   }
 
   /** Runs {@code action} after the given commit, counting from 1. */
