@@ -166,16 +166,21 @@ def test_blocking_scope_cannot_wait_for_task(client: fairlock.Client, holder: st
     asyncio.run(main())
 
 
-def test_nested_semaphore_hint(client: fairlock.Client) -> None:
+def test_nested_semaphore_advises_a_weight(client: fairlock.Client) -> None:
+    """Tasks that each hold one permit and wait for a second can deadlock. A weight takes both."""
     scope = client.semaphore("key", 2)
-    with scope, pytest.raises(fairlock.WouldDeadlock, match="weight="), scope:
-        pass
+    with scope:
+        with pytest.raises(fairlock.WouldDeadlock, match="weight="), scope:
+            pass
 
 
 def test_nested_campaign_does_not_advise_reentry(client: fairlock.Client) -> None:
     scope = client.election("key").campaign("me")
-    with scope, pytest.raises(fairlock.WouldDeadlock, match="a campaign cannot"), scope:
-        pass
+    with scope:
+        with pytest.raises(fairlock.WouldDeadlock, match="a campaign cannot") as error, scope:
+            pass
+
+    assert "reentrant" not in str(error.value)
 
 
 @pytest.mark.parametrize("state", ["held", "queued"])
