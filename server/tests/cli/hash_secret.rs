@@ -1,8 +1,9 @@
 //! `fairlock hash-secret`.
 
 use crate::exit;
+use crate::support::Server;
 use fairlock::__internal::protocol::limits::SECRET_BYTES;
-use fairlock_test_support::{Outcome, Process, eventually, fairlock, outcome};
+use fairlock_test_support::{Outcome, Process, TempDir, eventually, fairlock, outcome};
 use nix::pty::openpty;
 use rustix::process::Signal;
 use std::fs::File;
@@ -22,6 +23,20 @@ pub(crate) fn hash(secret: &str) -> Outcome {
     process.wait()
 }
 
+/// Returns whether a server accepts `password` from a user whose entry has `hash_line`.
+fn can_log_in(hash_line: &str, password: &str) -> bool {
+    let dir = TempDir::new("hash-secret");
+    let users = format!(
+        "[[user]]\nname = \"app\"\n{hash_line}key_prefixes = [\"\"]\npermissions = [\"lock\"]\n"
+    );
+    let file = dir.write("users.toml", &users);
+    let server = Server::start_with(&["--users-file", &file], &[]);
+
+    let mut command = server.fairlock(["acquire", "k"]);
+    command.env("FAIRLOCK_SECRET", format!("app:{password}"));
+    outcome(command).code == 0
+}
+
 #[test]
 fn hash_secret_reads_stdin() {
     // The output names the algorithm and its cost parameters, and does not reveal the password.
@@ -39,6 +54,11 @@ fn hash_secret_reads_stdin() {
             "{hashed:?}"
         );
         assert!(!hashed.out.contains(secret));
+    }
+
+    // The hash is that of the input without its final line break.
+    for input in ["a b", "a b\n", "a b\r\n"] {
+        assert!(can_log_in(&hash(input).out, "a b"), "{input:?}");
     }
 
     // An empty password is refused, and so is one above the limit.
