@@ -5,6 +5,10 @@ use crate::ErrorExt;
 
 /// An outage that outlasts `retry_for` by an arbitrary margin.
 const LONG_OUTAGE: Micros = RETRY_FOR + 2 * SECOND;
+/// A wait that outlasts the outage, so that `retry_for` ends the call.
+const LONG_WAIT_MS: u64 = 4 * LONG_OUTAGE / MS;
+/// A wait that ends before `retry_for` does.
+const SHORT_WAIT_MS: u64 = RETRY_FOR / 3 / MS;
 
 /// Returns the error message of an acquire that reaches neither of two servers. The dial of the
 /// first is refused, and that of the second ends with `failure`.
@@ -59,7 +63,7 @@ fn error_lists_each_address() {
     let mut h = Harness::new(&["a:1", "b:1"]);
     h.accept(0);
     h.refuse(1);
-    let call = h.acquire("k", wait_ms(20_000));
+    let call = h.acquire("k", wait_ms(LONG_WAIT_MS));
 
     h.disconnect(0);
     h.advance_refusing(LONG_OUTAGE);
@@ -75,8 +79,8 @@ fn error_lists_each_address() {
 fn error_names_retry_for_if_it_cut_the_wait_short() {
     for (wait, is_named) in [
         (Wait::Forever, true),
-        (wait_ms(60_000), true),
-        (wait_ms(1_000), false),
+        (wait_ms(LONG_WAIT_MS), true),
+        (wait_ms(SHORT_WAIT_MS), false),
         (Wait::No, false),
     ] {
         let mut h = Harness::new(&["a:1"]);
@@ -150,6 +154,7 @@ fn lease_shorter_than_round_trip_is_named() {
             let lines = h.all_lines();
             h.advance(ROUND_TRIP);
             for (slot, line) in lines {
+                // Grant acquires, echo pings, and reject renewals and releases.
                 let reply = match &line[..1] {
                     "A" => format!("A k {token} {}", tag(&line)),
                     "P" => line,
