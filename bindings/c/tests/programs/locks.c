@@ -108,7 +108,10 @@ static void deadline_limits_the_wait(void)
     const uint64_t decades_ms = 1000000000000; /* About 32 years. */
     const uint64_t short_wait_ms = 100;
 
-    /* A past deadline makes one attempt, however far in the past it is. */
+    /*
+     * A past deadline makes one attempt, however far in the past it is. The clock starts far
+     * above 0, so the subtraction does not wrap.
+     */
     options.deadline_ms = fairlock_now_ms() - decades_ms;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
     CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_acquire(client, KEY("k"), &options, &none));
