@@ -115,7 +115,7 @@ static void cancel_pending_call(void *data)
 }
 
 /* Each call has its own process, because closing would wait for the stalled server. */
-static void token_cancels_every_request(void)
+static void token_cancels_every_blocking_request(void)
 {
     for (enum call call = ACQUIRE; call < CALL_COUNT; call++)
         in_child(cancel_pending_call, &call);
@@ -295,7 +295,7 @@ static void pthread_cancel_is_postponed(void)
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
-        TEST(token_cancels_every_request),
+        TEST(token_cancels_every_blocking_request),
         TEST(freeing_a_token_deselects_it),
         TEST(token_cancels_calls_of_the_threads_that_use_it),
         TEST(pthread_cancel_is_postponed),

@@ -303,7 +303,7 @@ static void last_error_is_thread_local(void)
     CHECK(strstr(fairlock_last_error(), "client") != NULL);
 }
 
-static void status_reason_and_version_strings(void)
+static void status_reason_and_version_strings_match_the_header(void)
 {
     /* The statuses are literals, because their values are part of the ABI. */
     static const struct {
@@ -344,7 +344,7 @@ int main(int argc, char **argv)
 {
     static const struct test tests[] = {
         TEST(last_error_is_thread_local),
-        TEST(status_reason_and_version_strings),
+        TEST(status_reason_and_version_strings_match_the_header),
         TEST(expired_wait_is_a_timeout),
         TEST(unreachable_server_is_a_connection_failure),
         TEST(error_reply_is_a_refusal_with_its_code),

@@ -67,7 +67,7 @@ static void use_new_client(void *data)
     fairlock_client_close(client);
 }
 
-static void child_opens_client(void)
+static void child_can_open_a_new_client(void)
 {
     struct fixture fixture;
     setup(&fixture);
@@ -94,7 +94,7 @@ static void use_inherited_client(void *data)
     CHECK(event_count(&fixture->completed) == 1);
 }
 
-static void child_reuses_client(void)
+static void child_can_use_an_inherited_client(void)
 {
     struct fixture fixture;
     setup(&fixture);
@@ -123,7 +123,7 @@ static void use_inherited_handles(void *data)
     CHECK_STATUS(FAIRLOCK_FORKED, fairlock_server_stop(fixture->server));
 }
 
-static void child_cannot_use_inherited_handles(void)
+static void child_cannot_affect_the_parents_lock_request_or_server(void)
 {
     struct fixture fixture;
     setup(&fixture);
@@ -140,7 +140,7 @@ static void daemonize(void *data)
     use_inherited_client(data);
 }
 
-static void child_closes_descriptors(void)
+static void inherited_client_works_after_closing_all_descriptors(void)
 {
     struct fixture fixture;
     setup(&fixture);
@@ -306,10 +306,10 @@ static void child_attaches_a_detached_lock(void)
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
-        TEST(child_opens_client),
-        TEST(child_reuses_client),
-        TEST(child_closes_descriptors),
-        TEST(child_cannot_use_inherited_handles),
+        TEST(child_can_open_a_new_client),
+        TEST(child_can_use_an_inherited_client),
+        TEST(inherited_client_works_after_closing_all_descriptors),
+        TEST(child_cannot_affect_the_parents_lock_request_or_server),
         TEST(child_exit_keeps_locks),
         TEST(fork_under_load),
         TEST(fork_in_callback),

@@ -3,7 +3,7 @@
 #define _XOPEN_SOURCE 700
 #include "support.h"
 
-static void acquire_and_release(void)
+static void lock_describes_its_grant_and_release_frees_the_key(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
@@ -32,7 +32,7 @@ static void acquire_and_release(void)
     OK(fairlock_server_stop(server));
 }
 
-static void binary_keys(void)
+static void binary_keys_are_distinct_and_returned_intact(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
@@ -150,7 +150,8 @@ static void last_reference_releases(void)
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
 
     /* Freeing one of two references leaves the lock held. */
-    fairlock_lock_free(fairlock_lock_retain(lock));
+    fairlock_lock *reference = fairlock_lock_retain(lock);
+    fairlock_lock_free(reference);
     OK(fairlock_lock_renew(lock, 0));
 
     fairlock_lock_free(lock);
@@ -160,7 +161,7 @@ static void last_reference_releases(void)
     OK(fairlock_server_stop(server));
 }
 
-static void manual_renewal(void)
+static void renewal_extends_the_lease_and_never_shortens_it(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
@@ -246,7 +247,8 @@ static void detached_lock_stays_held(void)
 
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     uint64_t token = fairlock_lock_token(lock);
-    CHECK(fairlock_lock_detach(lock) == token);
+    uint64_t detached_token = fairlock_lock_detach(lock);
+    CHECK(detached_token == token);
     CHECK_STATUS(FAIRLOCK_WOULD_BLOCK, fairlock_try_acquire(client, KEY("k"), NULL, &none));
     CHECK(none == NULL);
 
@@ -342,12 +344,12 @@ static void last_free_releases_after_close(void)
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
-        TEST(acquire_and_release),
-        TEST(binary_keys),
+        TEST(lock_describes_its_grant_and_release_frees_the_key),
+        TEST(binary_keys_are_distinct_and_returned_intact),
         TEST(try_acquire_reports_the_holder),
         TEST(deadline_limits_the_wait),
         TEST(last_reference_releases),
-        TEST(manual_renewal),
+        TEST(renewal_extends_the_lease_and_never_shortens_it),
         TEST(lock_outlives_client),
         TEST(detached_lock_stays_held),
         TEST(min_hold_lasts_until_a_forced_release),

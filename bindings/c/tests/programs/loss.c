@@ -25,7 +25,8 @@ static void wait_lost_reports_timeout_release_and_expiry(void)
 
     /* While the lock is held, a limited wait times out, and the thread keeps waiting. */
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
-    pthread_create(&thread, NULL, wait_until_released, fairlock_lock_retain(lock));
+    fairlock_lock *reference = fairlock_lock_retain(lock);
+    pthread_create(&thread, NULL, wait_until_released, reference);
     const uint64_t short_wait_ms = 20;
     CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_lock_wait_lost(lock, short_wait_ms, &reason));
     CHECK(reason == FAIRLOCK_LOST_NONE);

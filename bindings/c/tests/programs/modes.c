@@ -3,7 +3,7 @@
 #define _XOPEN_SOURCE 700
 #include "support.h"
 
-static void permits_in_a_set(void)
+static void permits_of_a_set_count_against_the_limit(void)
 {
     /* The limit has room for two grants of this weight, but not for three. */
     enum { LIMIT = 5, WEIGHT = 2 };
@@ -116,7 +116,7 @@ static void observer_sees_campaign_and_resignation(void)
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
-        TEST(permits_in_a_set),
+        TEST(permits_of_a_set_count_against_the_limit),
         TEST(observer_sees_campaign_and_resignation),
         {NULL, NULL},
     };
