@@ -23,7 +23,7 @@ static void expired_wait_is_a_timeout(void)
 
     CHECK(waited >= (double)options.wait_ms / 1000);
     CHECK(none == NULL);
-    CHECK(strlen(fairlock_last_error()) > 0);
+    CHECK(strstr(fairlock_last_error(), "timed out") != NULL);
     CHECK_STR("", fairlock_last_code());
 
     /* The request has left the queue, so it is not granted after the release. */

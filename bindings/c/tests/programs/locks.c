@@ -84,6 +84,7 @@ static void try_acquire_reports_the_holder(void)
     CHECK_STATUS(FAIRLOCK_WOULD_BLOCK, fairlock_try_acquire(client, KEY("k"), NULL, &second));
     CHECK(second == NULL);
     CHECK_STR("k", fairlock_last_holder()->key);
+    CHECK(fairlock_last_holder()->token == fairlock_lock_token(lock));
 
     /* Another kind of failure clears the last holder. */
     second = (fairlock_lock *)client;
@@ -243,7 +244,7 @@ static void detached_lock_stays_held(void)
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
     fairlock_lock *lock;
-    fairlock_lock *none;
+    fairlock_lock *none = (fairlock_lock *)client; /* Not NULL, so that the call must reset it. */
 
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     uint64_t token = fairlock_lock_token(lock);
@@ -296,7 +297,7 @@ static void fence_sql_outlives_its_lock(void)
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
     fairlock_lock *lock;
-    fairlock_fence_sql *unknown;
+    fairlock_fence_sql *unknown = (fairlock_fence_sql *)client; /* A call must reset it to NULL. */
     fairlock_fence_sql *mysql;
     fairlock_fence_sql *sqlite;
 

@@ -19,7 +19,7 @@ static void wait_lost_reports_timeout_release_and_expiry(void)
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-    fairlock_lost_reason reason;
+    fairlock_lost_reason reason = FAIRLOCK_LOST_TAKEN; /* A timeout must reset it. */
     fairlock_lock *lock;
     pthread_t thread;
 

@@ -34,6 +34,7 @@ static void permits_of_a_set_count_against_the_limit(void)
     /* The set and a single permit leave no room on "b" for a second set. */
     options.weight = WEIGHT;
     OK(fairlock_acquire_all(client, keys, lengths, key_count, &options, &set));
+    CHECK(!is_free(client, KEY("a")));
     OK(fairlock_acquire(client, KEY("b"), &options, &permit));
     CHECK_STATUS(FAIRLOCK_WOULD_BLOCK,
                  fairlock_try_acquire_all(client, keys, lengths, key_count, &options, &none));
