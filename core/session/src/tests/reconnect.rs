@@ -268,6 +268,8 @@ fn call_ends_backoff_of_discovered_address() {
         h.disconnect(slot);
     }
 
+    // The call's dials are refused for a second. With the second that `assert_succeeds` allows,
+    // that is still less than `EARLIEST_RECONNECT` and `RETRY_FOR`.
     let call = h.acquire("k", Wait::Forever);
     cluster.run(&mut h, SECOND);
 
@@ -415,7 +417,7 @@ fn waiter_survives_quick_failovers() {
 #[test]
 fn second_active_node_gets_no_requests() {
     let mut h = Harness::new(&NODES[..2]);
-    // At first, only `b:1` answers.
+    // At first, only `b:1` answers. The client stops waiting for `a:1` after `BRIEF_WAIT`.
     h.accept_as(1, "active", "b:1", "a:1,b:1");
     h.advance(SECOND / 2);
     h.hold("k", 600_000, false);
