@@ -103,7 +103,7 @@ fn wait_for_own_lock_warns_once_a_minute() {
 }
 
 #[test]
-fn campaign_for_own_key_does_not_warn() {
+fn campaign_for_own_key_is_not_a_self_wait() {
     let mut h = Harness::connected(&["a:1"]);
     h.hold("k", LONG_LEASE_MS, false);
 
@@ -117,7 +117,7 @@ fn campaign_for_own_key_does_not_warn() {
 
 /// The tasks of one client routinely wait for each other's permits.
 #[test]
-fn wait_for_permit_does_not_warn() {
+fn wait_for_own_permit_is_not_a_self_wait() {
     let only_permit = Command::Acquire {
         key: Key::new(b"k").expect("a key"),
         options: AcquireRequest {

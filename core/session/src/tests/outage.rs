@@ -70,7 +70,7 @@ fn keep_alive_survives_short_restart() {
 /// A release that waited for the regular reconnect would run into the second outage, and would time
 /// out before the reconnect after that.
 #[test]
-fn release_survives_two_restarts() {
+fn release_reaches_server_between_two_outages() {
     for seed in 0..SEEDS {
         let mut h = Harness::with(&["a:1"], |config| config.seed = seed);
         h.accept_all();

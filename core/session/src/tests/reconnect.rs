@@ -281,7 +281,7 @@ fn call_ends_backoff_of_discovered_address() {
 }
 
 #[test]
-fn redials_load_balancer() {
+fn call_redials_load_balancer_until_it_reaches_the_active_node() {
     use FollowRedirects::{Any, Listed};
     for (blocked_refuse, follow) in [(true, Any), (false, Any), (true, Listed)] {
         for command in commands() {
