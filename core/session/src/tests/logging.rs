@@ -90,7 +90,7 @@ fn standby_that_fails_tls_warns_once_unless_interrupted() {
 
 #[test]
 fn drop_logs_lock_that_was_taken() {
-    for (reply, warnings) in [("ok", 0), ("stale", 1)] {
+    for (reply, expected) in [("ok", &[][..]), ("stale", &["lock_lost"])] {
         let mut h = Harness::connected(&["a:1"]);
         let lock = h.hold("k", 60_000, false).lock;
 
@@ -99,8 +99,9 @@ fn drop_logs_lock_that_was_taken() {
         let (slot, line) = h.all_lines().pop().unwrap();
         h.reply(slot, &format!("R k {reply} {}", tag(&line)));
 
-        let logs = h.logs.iter().filter(|log| log.level == LogLevel::Warn);
-        assert_eq!(logs.count(), warnings);
+        let warnings = h.logs.iter().filter(|log| log.level == LogLevel::Warn);
+        let events: Vec<_> = warnings.map(|log| log.event).collect();
+        assert_eq!(events, expected, "{reply}");
     }
 }
 
@@ -150,7 +151,14 @@ fn logs_the_wait_of_an_acquire_that_fails() {
 fn logs_no_acquire_or_release_by_default() {
     let mut h = Harness::connected(&["a:1"]);
     h.logs.clear();
-    let lock = h.hold("k", 30_000, false).lock;
+
+    let target = Target::Key(Key::new(b"k").expect("a key"));
+    let command = AcquireOptions::default().command(target).unwrap();
+    let call = h.submit(command);
+    let (slot, line) = h.all_lines().pop().expect("an acquire");
+    h.reply(slot, &format!("A k 100 {}", tag(&line)));
+    let lock = h.grant(call).lock;
+
     h.submit(Command::ReleaseLock { lock });
     assert_eq!(h.logs, []);
 }

@@ -256,6 +256,7 @@ fn campaign_warns_of_a_disconnected_leader() {
     h.submit(campaign());
     serve_checks(&mut h, 1..=5, &["disconnected"]);
     assert_eq!(warnings(&h).len(), 1);
+    assert!(warnings(&h)[0].starts_with(r#"waiting for a lock held by "disconnected""#));
 }
 
 #[test]
