@@ -39,6 +39,7 @@ fn replacement_needs_no_fsync() {
     assert_eq!(node.journal.written_index(), 0);
     assert_eq!(node.after_kill(), old);
 
+    // Writing the snapshot suffices, although the queue that fsyncs segments stays stalled.
     node.run(&[DiskQueue::Snapshot]);
     assert_eq!(node.journal.written_index(), node.position.index);
     assert_eq!(node.after_kill(), node.position);
@@ -139,7 +140,8 @@ fn entries_appended_during_inline_jobs_are_recovered() {
 
     for replaced in [false, true] {
         let mut node = Harness::new(JournalConfig {
-            // Compact as often as possible, so that some of the inline jobs create a segment.
+            // Compact as often as possible, so that a segment is created while an entry is
+            // buffered.
             compaction_bytes: 1,
             ..config(Durability::Write)
         });
@@ -149,6 +151,7 @@ fn entries_appended_during_inline_jobs_are_recovered() {
         }
 
         // The second entry of each round arrives between the start and the end of an inline job.
+        // After a replacement, the first of these jobs creates a segment.
         for key in 0..ROUNDS {
             node.toggle(key);
             let job = node.poll_job().unwrap();

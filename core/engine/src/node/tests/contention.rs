@@ -336,7 +336,8 @@ fn one_old_reader_is_stuck_but_one_old_permit_is_not() {
         let Scene { holder, waiter, .. } = scene;
         let server = &mut scene.server;
 
-        // One holder stays throughout, while others come and go.
+        // One holder stays throughout, while others come and go. The failures span more than
+        // `REPORT_AFTER`.
         server.acquire(holder, &format!("A other 3600 - {hold_options}"));
         for _ in 0..3 {
             server.acquire(holder, &format!("A other 5 - {hold_options}"));
@@ -392,7 +393,8 @@ fn streak_continues_from_one_stuck_holder_to_the_next() {
 fn stampede_every_minute_is_an_overload() {
     let mut scene = Scene::new();
 
-    // The failed waits add up to 50 s of each minute. Three rounds outlast `REPORT_AFTER`.
+    // The failed waits add up to 50 s of each minute. The rounds are within `MAX_OVERLOAD_GAP` of
+    // each other, and three of them outlast `REPORT_AFTER`.
     for _ in 0..3 {
         scene.grant();
         scene
@@ -408,6 +410,7 @@ fn key_with_long_holds_and_few_failures_can_be_overloaded() {
     let mut scene = Scene::new();
 
     // Each hold of 45 s is too short to count as stuck, but one wait fails after 40 s of it.
+    // The three failures span more than `REPORT_AFTER`.
     for _ in 0..3 {
         scene.server.request(scene.waiter, "A k 30 40");
         scene.server.advance(45 * SECOND);
@@ -422,6 +425,8 @@ fn long_holder_is_stuck_only_after_six_cancellations() {
     const CANCELLATIONS: u64 = 6;
 
     let mut scene = Scene::new();
+
+    // Any two cancellations span more than `REPORT_AFTER`, so only their number decides.
     for count in 1..=CANCELLATIONS {
         scene.cancel();
         assert_eq!(
@@ -640,6 +645,7 @@ fn keys_with_several_failures_do_not_hide_a_stuck_job() {
         scene.server.advance(10);
     }
 
+    // The second failure of `k` is more than `REPORT_AFTER` after the first.
     scene.server.advance(MINUTE);
     scene.time_out();
     assert_eq!(scene.incidents(), [STUCK]);

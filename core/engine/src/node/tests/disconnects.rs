@@ -1,10 +1,11 @@
-//! The connection events that `release_after_disconnect` reacts to.
+//! Which connections can use `release_after_disconnect`, and which events start its timer.
 
 use super::connections::{IDLE_TIMEOUT, TIMEOUT_GRACE};
 use super::harness::{Harness, assert_prefix};
 use super::notifications::hello;
 use crate::{Input, SocketId};
 
+/// Its lease outlasts [`IDLE_TIMEOUT`] plus [`DELAY`], so only a disconnect can end the grant.
 const ACQUIRE: &str = "A k 30 - release_after_disconnect=2";
 /// The `release_after_disconnect` of [`ACQUIRE`], in milliseconds.
 const DELAY: u64 = 2000;

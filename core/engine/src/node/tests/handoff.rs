@@ -91,6 +91,7 @@ fn shutdown_redirects_clients_and_ends_when_they_disconnect() {
     assert_eq!(group.nodes[0].read(client), "M A k b:1");
     assert_eq!(group.nodes[0].exit, None);
 
+    // The node exits long before its `drain_timeout` of 2 s.
     group.nodes[0].input(Input::Eof(client));
     group.run(MARGIN);
     assert_eq!(group.nodes[0].exit, Some(Ok(())));
@@ -269,7 +270,7 @@ fn request_fails_during_a_membership_change() {
 fn shutdown_retries_successor_of_earlier_failed_handoff() {
     let mut network = Network::cluster("abc", "abc");
 
-    // The target cannot write its term, so the handoff times out.
+    // The target cannot write its term, so the handoff times out after one failure timeout.
     network.host('b').stalled = Some(DiskQueue::Term);
     let client = network.host('a').connect();
     network.host('a').request(client, "G handoff b:1");
@@ -299,7 +300,8 @@ fn failed_journal_causes_handoff() {
     pair.run(SETTLE);
     acquire(&mut pair.nodes[1], "next");
 
-    // Node 0 takes the role back once its journal has recovered.
+    // Node 0 takes the role back once its journal has recovered. The retry comes 5 s after the
+    // failure, which is early in this second `SETTLE`.
     pair.nodes[0].disk.set_fault(None);
     pair.run(SETTLE);
     assert_eq!(pair.nodes[0].node.role(), Role::Active);

@@ -1,4 +1,4 @@
-//! Limits on memory and leases, which apply to each user.
+//! Limits on the memory of the node, and on the memory and the leases of each user.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Authentication, permissions and per-user limits.
+//! Authentication, permissions, and limits on memory and leases.
 //!
 //! Requests and replies are lines of the protocol in `docs/protocol.md`. Their opcodes are:
 //!
