@@ -535,7 +535,7 @@ fn retry_and_cancelled_grant_are_not_failures() {
 }
 
 #[test]
-fn handoff_fails_no_wait_and_clears_the_table() {
+fn handoff_fails_no_wait_and_clears_the_contended_keys() {
     let mut pair = Pair::new(|_| {});
     pair.run(STARTUP);
 

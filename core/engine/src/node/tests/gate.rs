@@ -101,7 +101,7 @@ fn waiter_is_answered_before_releaser() {
 }
 
 #[test]
-fn only_grants_and_renewals_wait_for_fsync() {
+fn grants_and_renewals_wait_for_fsync_but_releases_do_not() {
     let (mut server, client, token) = stalled_fsync();
     let lines = format!("A k 30 -\nK held {token} 90\nP\nR held {token}");
     assert_eq!(server.request(client, &lines), "P\nR held ok");
