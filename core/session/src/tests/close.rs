@@ -87,6 +87,7 @@ fn close_times_out() {
     h.acquire("k", Wait::Forever);
     let closing = h.submit(Command::Close);
 
+    // The cancellation of the acquire is never answered.
     h.advance(CLOSE_TIMEOUT - 1);
     assert_eq!(h.result(closing), None);
     h.advance(1);

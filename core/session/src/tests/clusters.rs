@@ -101,7 +101,8 @@ fn single_node_waits_briefly_for_the_others() {
 fn first_answer_redials_the_other_addresses() {
     let mut h = Harness::new(&["a:1", "b:1"]);
 
-    // The next regular dial of the second address is still far off.
+    // The second address has been down for longer than `MIN_RECONNECT_DELAY`, but its next regular
+    // dial is not due until `EARLIEST_RECONNECT`.
     h.refuse(1);
     h.advance(SECOND);
 

@@ -1,4 +1,5 @@
-//! Single connections: dials, pings, reconnects and reply framing.
+//! Connections to the configured addresses: dials, handshakes, pings, reconnects, round-robin order
+//! and reply framing.
 
 use super::*;
 use fairlock_protocol::limits::LINE_BYTES;
@@ -128,7 +129,7 @@ fn round_robin_skips_down_connections() {
         sent.extend(h.all_lines().into_iter().map(|(slot, _)| slot));
     }
 
-    // The two connections alternate. It does not matter which of them comes first.
+    // The two connections alternate. The turns start at slot 1, which is skipped.
     assert_eq!(sent, [2, 0, 2, 0]);
 }
 

@@ -51,7 +51,8 @@ fn deferred_try_acquire_fails_after_retry_for() {
     defer_and_decline(&mut h, RETRY_FOR - 100 * MS);
     assert!(h.result(call).is_none());
 
-    // The call fails with the first decline after `retry_for`, at most one backoff later.
+    // The call fails with the first decline after `retry_for`. That takes at most `MAX_BACKOFF`,
+    // so another second is ample.
     defer_and_decline(&mut h, SECOND);
     let error = h.result(call).expect("a result").unwrap_err();
     assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);

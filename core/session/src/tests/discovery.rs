@@ -1,4 +1,5 @@
-//! Connections to nodes that the client has learned of from a hello or a redirect.
+//! Nodes that the client learns of from a hello or a redirect, including those behind a load
+//! balancer: when it dials them, and which connections it keeps.
 
 use super::*;
 

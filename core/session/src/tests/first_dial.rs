@@ -26,7 +26,7 @@ fn fails_after_attempting_every_connection() {
     let mut h = retrying_for(0);
 
     // The second call checks that the failed dials of the first do not count for it. Half a second
-    // is long enough for the client to redial both connections.
+    // exceeds `MIN_RECONNECT_DELAY`, so the client redials both connections.
     for _ in 0..2 {
         let call = h.acquire("k", Wait::Forever);
         h.advance(SECOND / 2);
@@ -46,6 +46,7 @@ fn wait_expires_without_connection() {
     h.refuse(0);
     h.refuse(1);
 
+    // The wait is shorter than `RETRY_FOR`, so it decides when the call fails.
     h.advance(500 * MS - 1);
     assert_eq!(h.result(call), None);
 
@@ -135,6 +136,8 @@ fn silent_dial_does_not_use_up_retry_for_of_waiter() {
 fn refused_dial_does_not_extend_retry_for() {
     let mut h = retrying_for(500);
     let call = h.acquire("k", Wait::Forever);
+
+    // The dials fail before `SILENT_DIAL`, so their time counts towards `retry_for`.
     h.advance(100 * MS);
     h.refuse(0);
     h.refuse(1);
@@ -155,7 +158,7 @@ fn shortest_wait_on_new_client_gets_free_key() {
     h.accept_as(0, "standby", "b:1", "a:1,b:1");
     assert_eq!(h.line(0), "A k 30 0.001 #1");
 
-    // Its redirect requires another dial, which also outlasts the wait.
+    // Its redirect requires another dial. Both dials together take less than `REPLY_GRACE`.
     h.reply(0, "M A k b:1 #1");
     h.advance(50 * MS);
     h.accept(2);

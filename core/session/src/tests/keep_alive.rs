@@ -308,6 +308,7 @@ fn max_hold_limits_the_default_renewal() {
     };
     let (mut h, _) = holding(&options, Target::Key);
 
+    // `max_hold` is two default leases, so without it the renewals would continue for all ten.
     let loss = eventual_loss(&mut h).expect("a loss");
     let expected = "lock lost: the lease expired after max_hold was reached (key \"k\")";
     assert_eq!(loss, expected);
