@@ -35,7 +35,8 @@ fn leaving_node_is_not_redialed_immediately() {
 
 #[test]
 fn single_address_gets_two_connections() {
-    assert_eq!(Harness::new(&["a:1"]).sockets.len(), 2);
+    let h = Harness::new(&["a:1"]);
+    assert_eq!(h.sockets.len(), 2);
 
     // Several addresses get one each.
     let h = Harness::new(&["a:1", "b:1", "c:1"]);
@@ -51,17 +52,16 @@ fn single_address_gets_two_connections() {
 fn hello_carries_identity_and_highest_token() {
     let mut h = Harness::with(&["a:1"], |config| config.secret = Some(b"x y".to_vec()));
     let id = "07".repeat(16);
-    assert_eq!(h.accept(0), format!("H 1 id={id} name=me auth=x%20y"));
+    let hello = h.accept(0);
+    assert_eq!(hello, format!("H 1 id={id} name=me auth=x%20y"));
 
     let call = h.acquire("k", Wait::Forever);
     let line = h.line(0);
     h.reply(0, &format!("A k 77 {}", tag(&line)));
     h.grant(call);
 
-    assert_eq!(
-        h.accept(1),
-        format!("H 1 id={id} name=me seen=77 auth=x%20y")
-    );
+    let hello = h.accept(1);
+    assert_eq!(hello, format!("H 1 id={id} name=me seen=77 auth=x%20y"));
 }
 
 #[test]

@@ -73,7 +73,8 @@ fn discovered_connection_adds_an_attempt_only_if_established() {
         }
 
         let call = h.acquire("k", Wait::No);
-        assert_eq!(defer_and_decline(&mut h, 100 * MS), attempts);
+        let count = defer_and_decline(&mut h, 100 * MS);
+        assert_eq!(count, attempts);
         assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
     }
 }
