@@ -82,8 +82,8 @@ func whileBusy(f func()) {
 	f()
 }
 
-// A connection counts as stalled if a ping has no reply for a second. A reply that the process was
-// too busy to read must not cause that, or any other warning.
+// In a busy process, timers run on time while the goroutines of the connections wait. Renewals must
+// still succeed, and the late reads must cause no warning, such as that of a lost connection.
 func TestBusyProcessKeepsConnections(t *testing.T) {
 	cert := newCertificate(t)
 	plain := fairlocktest.Start(t)

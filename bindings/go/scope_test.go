@@ -65,6 +65,8 @@ func TestLossEndsScopeAndJoinsItsError(t *testing.T) {
 	loss := wantError(t, err, context.Canceled, fairlock.ErrLockLost)
 	wantEqual(t, loss.Key, "b")
 	wantEqual(t, loss.Reason, fairlock.LostTaken)
+
+	// The other key is released. The wait ends before its default lease of 30 s could expire.
 	eventually(t, func() bool { return !must(client.Locked(t.Context(), "a")) })
 }
 

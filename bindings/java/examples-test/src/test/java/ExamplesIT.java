@@ -65,6 +65,8 @@ class ExamplesIT {
       leader.toHandle().destroy();
       assertEquals("alpha steps down", readLine(leader));
       assertTrue(leader.waitFor(TIMEOUT.toSeconds(), TimeUnit.SECONDS));
+
+      // Without a resignation, the example's lease of 10 s would outlast the process.
       assertFalse(client.locked("leader"));
     } finally {
       leader.destroyForcibly();
@@ -74,6 +76,7 @@ class ExamplesIT {
   /** This application has neither Actuator, Micrometer, Spring Integration nor ShedLock. */
   @Test
   void springBootJarAcquiresALock() throws Exception {
+    // Bank deposits 10 into an empty account. The deposit throws unless @Locked holds its key.
     assertEquals("balance: 10\n", java("-jar", "target/bank-boot.jar"));
   }
 
@@ -110,6 +113,8 @@ class ExamplesIT {
     String database = directory.resolve("readme.db").toString();
     String schema = Files.readString(ROOT.resolve("examples/recipes/accounts.sql"));
     String output = java("-cp", classPath, source.toString(), database, schema);
+
+    // The README's tryLock snippet prints this, so the program was not empty.
     assertTrue(output.contains("running the report"));
   }
 
