@@ -71,12 +71,14 @@ fn run_until_serving(world: &mut World, nodes: &[usize]) {
     panic!("nodes {nodes:?} never serve in\n{world}");
 }
 
+/// Whichever message or write comes first, only one node serves, and only in a persisted term.
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn startup_in_any_order() {
     check(&starting(), Budget::faults(0));
 }
 
+/// If a fault interrupts the first election, the next term must exceed all that the peers reported.
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn fault_during_startup() {
@@ -86,6 +88,8 @@ fn fault_during_startup() {
     check(&starting(), budget.reorderings(0));
 }
 
+/// One broken link must not make a standby take over while a witness reaches the active node, and
+/// a shutdown must not leave two nodes serving.
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn simple_fault_in_any_order() {
@@ -95,6 +99,7 @@ fn simple_fault_in_any_order() {
     check(&converged(), budget);
 }
 
+/// A node that returns unsynced, with or without its disk, must not beat a synced standby.
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn single_fault_and_restart() {
@@ -107,6 +112,7 @@ fn single_fault_and_restart() {
     check(&converged(), budget.reorderings(2));
 }
 
+/// An interrupted handoff must not leave the cluster without a serving node.
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn fault_during_requested_handoff() {
@@ -118,6 +124,7 @@ fn fault_during_requested_handoff() {
     check(&converged(), handoff.link(1, &[Block]));
 }
 
+/// Even if a second failure interrupts the recovery, the highest-priority node ends up serving.
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn two_failures() {
@@ -128,6 +135,8 @@ fn two_failures() {
     check(&converged(), budget.reorderings(0));
 }
 
+/// A resumed node must not serve beside its replacement, and a lost or repeated message must not
+/// prevent convergence.
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn pauses_and_unreliable_messages() {
@@ -137,6 +146,7 @@ fn pauses_and_unreliable_messages() {
     check(&converged(), budget.reorderings(0));
 }
 
+/// A partition can leave two nodes active. Once it heals, one must step down, even after a crash.
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn partition_and_crash() {
@@ -146,6 +156,7 @@ fn partition_and_crash() {
     check(&converged(), crash.link(1, &[Block]));
 }
 
+/// A fault that interrupts the indirect probe must not prevent convergence.
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn split_brain_across_a_standby() {
@@ -164,6 +175,7 @@ fn split_brain_across_a_standby() {
     check(&world, budget.reorderings(0));
 }
 
+/// An excluded node must not serve, whichever node crashes or shuts down.
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn exclusion_and_failure() {
@@ -172,6 +184,7 @@ fn exclusion_and_failure() {
     check(&converged(), exclusion.node(1, &[Shutdown]));
 }
 
+/// The peer that rejected a new node may have the locks, so the node must not cut discovery short.
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn exclusion_of_a_new_node() {
@@ -194,6 +207,7 @@ fn exclusion_of_a_new_node() {
     check(&world, budget.reorderings(0));
 }
 
+/// A handoff must not lose an entry that is still in flight.
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn grants_during_faults() {

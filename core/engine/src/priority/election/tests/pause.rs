@@ -95,6 +95,7 @@ fn pause_delays_the_end_of_discovery_by_one_timeout() {
     assert_eq!(sim.until_serving(1), FAILURE_TIMEOUT);
 }
 
+/// A refused dial from before the pause does not show that the peer is still down.
 #[test]
 fn earlier_refusal_is_discarded() {
     let mut sim = Scenario::new(2);
@@ -211,7 +212,8 @@ fn resume_with_pending_write(sim: &mut Scenario) {
     sim.until(|sim| !sim.is_active(0) || sim.mode(0) == ServingMode::Serve);
 }
 
-/// The write times out during the pause, so its completion starts no term.
+/// The write is overdue when node 0 resumes, and then completes. The first entry of a new term
+/// would make the node's outdated replica look like the newest one.
 #[test]
 fn term_advance_does_not_hide_newer_replica() {
     let mut sim = Scenario::converged(3);
@@ -235,7 +237,7 @@ fn term_advance_does_not_hide_newer_replica() {
     assert!(sim.world.node_mut(2).log.contains(&newest));
 }
 
-/// The pause is too short for the write to time out, so it completes during the leadership check.
+/// Here the pause is too short for the write to time out. It must still start no term.
 #[test]
 fn term_write_during_the_check_does_not_hide_newer_replica() {
     let mut sim = Scenario::split(3);

@@ -1,4 +1,4 @@
-//! Term advances that peers, clients or the token counter cause.
+//! How a node chooses, persists and starts a new term, in a promotion or a term advance.
 
 use super::scenario::*;
 use super::world::WALL_SECONDS_PER_START;
