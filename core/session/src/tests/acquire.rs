@@ -48,17 +48,19 @@ fn try_acquire_reports_not_acquired() {
 
 #[test]
 fn remaining_wait_is_rounded_up() {
-    let mut h = Harness::new(&["a:1", "b:1"]);
-    h.accept_as(0, "active", "a:1", "a:1,b:1");
-    h.accept_as(1, "standby", "a:1", "a:1,b:1");
+    // These leave 1.7 ms and 1.3 ms of the wait for the retry.
+    for elapsed in [8 * MS + 300, 8 * MS + 700] {
+        let mut h = Harness::new(&["a:1", "b:1"]);
+        h.accept_as(0, "active", "a:1", "a:1,b:1");
+        h.accept_as(1, "standby", "a:1", "a:1,b:1");
 
-    h.acquire("k", wait_ms(10));
-    assert_eq!(h.line(0), "A k 30 0.01 #1");
+        h.acquire("k", wait_ms(10));
+        assert_eq!(h.line(0), "A k 30 0.01 #1");
 
-    // After 8,300 µs, 1.7 ms of the wait are left for the retry.
-    h.advance(8 * MS + 300);
-    h.disconnect(0);
-    assert_eq!(h.line(1), "A k 30 0.002 #1.1");
+        h.advance(elapsed);
+        h.disconnect(0);
+        assert_eq!(h.line(1), "A k 30 0.002 #1.1");
+    }
 }
 
 /// A wait of `0` would be unlimited.

@@ -17,10 +17,11 @@ struct PendingAttach {
 }
 
 impl PendingAttach {
-    /// Starts to attach to the client's own lock.
+    /// Starts to attach to the client's own lock, and checks that no other request has been sent.
+    #[track_caller]
     fn start(h: &mut Harness) -> Self {
         let call = h.submit(attach("k", OWN_TOKEN));
-        let (slot, line) = h.all_lines().pop().expect("an attach");
+        let [(slot, line)] = h.all_lines().try_into().expect("only the attach");
         let tag = tag(&line).to_owned();
         Self { call, slot, tag }
     }
@@ -60,7 +61,6 @@ fn own_lock_is_released_after_its_attach_fails() {
 
         for _ in 0..2 {
             let pending = PendingAttach::start(&mut h);
-            assert_eq!(h.all_lines(), []);
             fail(pending, &mut h);
         }
         assert_eq!(h.all_lines(), []);
@@ -73,7 +73,6 @@ fn own_lock_is_released_after_its_attach_fails() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold("k", 30_000, false).lock;
     let first = PendingAttach::start(&mut h);
-    assert_eq!(h.all_lines(), []);
     first.refuse(&mut h);
 
     let second = PendingAttach::start(&mut h);

@@ -146,7 +146,9 @@ fn lost_lock_keeps_closed_session_for_the_rest_of_its_lease() {
             h.submit(Command::ReleaseLock { lock });
             answer(&mut h, "R k ok");
         } else {
-            h.advance(LAST_EIGHTH);
+            h.advance(LAST_EIGHTH - 1);
+            assert!(!h.finished);
+            h.advance(1);
         }
         assert!(h.finished);
 

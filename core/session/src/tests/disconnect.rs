@@ -199,16 +199,18 @@ fn close_waits_until_detach_has_turned_the_option_off() {
     let (lock, _) = hold(&mut h);
 
     h.session.detach_lock(lock, h.now);
-    h.submit(Command::Close);
+    let closing = h.submit(Command::Close);
     h.all_lines();
 
     // The first request to turn the option off gets no reply.
     h.advance(RETRANSMIT_INTERVAL);
     let (slot, line) = h.all_lines().pop().expect("a retransmission");
     assert!(line.starts_with("K k 100 0.001 release_after_disconnect=0 #"));
+    assert_eq!(h.result(closing), None);
     assert!(!h.finished);
 
     h.reply(slot, &format!("K k ok {}", tag(&line)));
+    assert_eq!(h.result(closing), Some(Ok(CallOutcome::Done)));
     assert!(h.finished);
 }
 

@@ -318,6 +318,8 @@ fn only_connection_to_the_active_node_stays_open() {
 
     // A connection that is not needed would be closed after `PING_INTERVAL`.
     h.hold("k", 60_000, false);
+    let id = h.sockets[&2].id;
     h.advance_alive(4 * PING_INTERVAL);
     assert_eq!(addresses(&h), ["n1:1", "n1:1", "n0:1"]);
+    assert_eq!(h.sockets[&2].id, id, "still the same connection");
 }

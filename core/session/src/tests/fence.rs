@@ -28,7 +28,10 @@ fn stale_token_names_its_key_and_blames_a_successor_only_after_a_loss() {
         let error = h.fail_fence(lock, message).unwrap_err();
         assert_eq!(error.kind(), &ErrorKind::StaleToken);
         assert_eq!(error.key_bytes(), Some(&b"b"[..]));
-        assert!(error.to_string().contains(cause), "{error}");
+
+        let text = error.to_string();
+        assert!(text.contains(cause), "{text}");
+        assert_eq!(text.contains("a later holder"), elapsed > 0, "{text}");
     }
 }
 

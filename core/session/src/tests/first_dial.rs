@@ -91,6 +91,10 @@ fn full_server_is_retried() {
     let code = ErrorCode::Busy;
     assert_eq!(h.error(call), ErrorKind::Refused { code });
     assert!(h.now >= began + RETRY_FOR);
+
+    // Without the call's retries, each of the two connections would have made only its first dial,
+    // and at most one more after `RECONNECT_INTERVAL`.
+    assert!(h.dials.len() > 4, "{:?}", h.dials);
 }
 
 #[test]
