@@ -74,6 +74,7 @@ const CHOICES: [Fault; 22] = [
     EndAll,
 ];
 
+/// No sequence of faults loses a committed entry, or keeps the cluster from committing afterwards.
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn random_faults() {

@@ -252,7 +252,7 @@ async fn probes_continue_while_a_vote_hangs() {
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn snapshot_is_sent_once_however_long_its_write_takes() {
-    /// The limit that applies to all other calls.
+    /// The network's `IDLE_TIMEOUT`, which limits how long a node works on any other call.
     const CALL_LIMIT_MS: u64 = 120_000;
     /// The snapshot's two fsyncs together outlast that limit.
     const FSYNC_MS: u64 = CALL_LIMIT_MS / 2 + 10_000;

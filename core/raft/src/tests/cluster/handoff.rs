@@ -78,7 +78,8 @@ async fn failed_handoffs_back_off_across_leaders() {
     const SAMPLE_MS: u64 = 200;
 
     let mut world = World::running(3, 0).await;
-    // Probes pass, but vote requests do not.
+    // Node 0's probes pass, but its heartbeats and vote requests do not. So it loses the
+    // leadership, and every handoff to it fails.
     lock(&world.network).filter = Some(Packet::is_small_request);
 
     // Count the epochs that begin.
@@ -104,6 +105,7 @@ async fn unfit_leader_hands_off() {
     // The leader's probes are lost, which makes it unfit. Small entries still commit.
     lock(&world.network).filter = Some(Packet::is_large);
 
+    // A failover would reset the former leader's application, which a handoff does not.
     world.settle(1, 2).await;
     assert_eq!(world.nodes[0].app.resets, 1, "no reset since the start");
 }
@@ -286,7 +288,7 @@ async fn requested_handoff_reports_unready_and_failed_targets() {
     world.until(|world| world.leader() == Some(1)).await;
     assert_eq!(world.hand_off(1).await, Some(Ok(())));
 
-    // Probes pass, but vote requests do not.
+    // Node 0's probes pass, but its vote requests do not.
     lock(&world.network).filter = Some(Packet::is_small_request);
     assert_eq!(world.hand_off(0).await, Some(Err(Failed)));
     world.until(|world| world.has_leader_other_than(0)).await;

@@ -47,6 +47,7 @@ async fn grows_and_shrinks() {
     world.remove(1, 1).await.unwrap();
     world.settle(2, 1).await;
 
+    // The last voter cannot be removed.
     assert_refused(world.remove(2, 2).await, "quorum");
 }
 
