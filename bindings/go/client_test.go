@@ -19,7 +19,7 @@ import (
 	"fairlock.example/fairlock/fairlocktest"
 )
 
-func TestInvalidArguments(t *testing.T) {
+func TestInvalidArgumentsAreRejectedWithReason(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)
 	ctx := t.Context()

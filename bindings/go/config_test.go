@@ -16,7 +16,7 @@ import (
 	"fairlock.example/fairlock/fairlocktest"
 )
 
-func TestInvalidConfig(t *testing.T) {
+func TestNewRejectsInvalidConfig(t *testing.T) {
 	const maxNameBytes = 128
 
 	// Each key is a part of the expected message. go.mod serves as a file that exists but is not PEM.

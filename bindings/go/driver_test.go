@@ -84,7 +84,7 @@ func whileBusy(f func()) {
 
 // In a busy process, timers run on time while the goroutines of the connections wait. Renewals must
 // still succeed, and the late reads must cause no warning, such as that of a lost connection.
-func TestBusyProcessKeepsConnections(t *testing.T) {
+func TestBusyProcessRenewsWithoutWarnings(t *testing.T) {
 	cert := newCertificate(t)
 	plain := fairlocktest.Start(t)
 	secure := fairlocktest.Start(t, "--tls-cert", cert.file, "--tls-key", cert.keyFile)

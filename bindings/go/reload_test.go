@@ -23,15 +23,18 @@ func TestReloadsSecretFile(t *testing.T) {
 	// Replace the secret. The connections that reconnect closes were opened with the old one.
 	server.awaitConnections(t)
 	writeFile(t, path, "new\n")
-	wantText(t, server.reconnect(t), "auth=old")
+	hello := server.reconnect(t)
+	wantText(t, hello, "auth=old")
 
 	// The next connections use the new secret. Make the file invalid before closing them.
 	server.awaitConnections(t)
 	writeFile(t, path, "# invalid\n")
-	wantText(t, server.reconnect(t), "auth=new")
+	hello = server.reconnect(t)
+	wantText(t, hello, "auth=new")
 
 	// The client keeps the last valid secret, and logs why.
-	wantText(t, server.reconnect(t), "auth=new")
+	hello = server.reconnect(t)
+	wantText(t, hello, "auth=new")
 	wantText(t, logs.await(t, "reload_failed"), "comments are not supported")
 }
 

@@ -128,7 +128,7 @@ void exception_releases()
     CHECK(!is_held(client, "order:42"));
 }
 
-void status_as_exception()
+void timeout_throws_status_and_message()
 {
     Server server = start();
     Client client = open(server);
@@ -145,7 +145,7 @@ void status_as_exception()
     }
 }
 
-void lambda_callback()
+void lambda_receives_lock_with_binary_key()
 {
     // Closing the client waits for the callback, so the promise outlives its use there.
     std::promise<Lock> promise;
@@ -166,7 +166,7 @@ void lambda_callback()
 }
 
 // Valgrind reports a closure whose callback never runs.
-void cancel_frees_lambda()
+void cancel_calls_every_pending_lambda()
 {
     Server server = start();
     Client client = open(server);
@@ -190,7 +190,7 @@ void cancel_frees_lambda()
     CHECK(cancelled == calls);
 }
 
-void mutual_exclusion()
+void threads_lose_no_update_under_lock()
 {
     Server server = start();
     Client client = open(server);
@@ -223,10 +223,10 @@ int main(int argc, char **argv)
     static const struct test tests[] = {
         TEST(scope_exit_releases),
         TEST(exception_releases),
-        TEST(status_as_exception),
-        TEST(lambda_callback),
-        TEST(cancel_frees_lambda),
-        TEST(mutual_exclusion),
+        TEST(timeout_throws_status_and_message),
+        TEST(lambda_receives_lock_with_binary_key),
+        TEST(cancel_calls_every_pending_lambda),
+        TEST(threads_lose_no_update_under_lock),
         {NULL, NULL},
     };
     return run_tests(tests, argc, argv);

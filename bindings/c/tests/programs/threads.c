@@ -27,7 +27,7 @@ static void *increment(void *data)
     return NULL;
 }
 
-static void mutual_exclusion(void)
+static void threads_lose_no_update_under_lock(void)
 {
     fairlock_server *server = start_server();
     struct shared shared = {open_client(server), 0};
@@ -59,7 +59,7 @@ static void *release_once_awaited(void *data)
 }
 
 /* A thread that is blocked in an acquire must not keep another one from using the same client. */
-static void release_from_other_thread(void)
+static void other_thread_releases_while_acquire_blocks(void)
 {
     fairlock_server *server = start_server();
     struct lock_slot slot = {open_client(server), NULL};
@@ -160,7 +160,7 @@ static void *open_and_close(void *server)
 }
 
 /* The library's threads stop with its last client or lock, which races with opening the next. */
-static void concurrent_open_close(void)
+static void clients_work_while_others_open_and_close(void)
 {
     fairlock_server *server = start_server();
     enum { OPENERS = 4 };
@@ -177,11 +177,11 @@ static void concurrent_open_close(void)
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
-        TEST(mutual_exclusion),
-        TEST(release_from_other_thread),
+        TEST(threads_lose_no_update_under_lock),
+        TEST(other_thread_releases_while_acquire_blocks),
         TEST(waiter_keeps_output_until_it_returns),
         TEST(threads_read_and_renew_one_handle),
-        TEST(concurrent_open_close),
+        TEST(clients_work_while_others_open_and_close),
         {NULL, NULL},
     };
     return run_tests(tests, argc, argv);

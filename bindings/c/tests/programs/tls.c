@@ -56,7 +56,7 @@ static fairlock_client_options options_with_ca(const char *ca)
     return options;
 }
 
-static void acquire_over_tls(void)
+static void acquires_and_releases_over_tls(void)
 {
     fairlock_server *server =
         start_tls_server(cert_path("server.pem"), cert_path("server.key"), NULL);
@@ -81,7 +81,7 @@ static void acquire_over_tls(void)
     OK(fairlock_server_stop(server));
 }
 
-static void mutual_tls(void)
+static void mutual_tls_requires_client_certificate(void)
 {
     fairlock_server *server =
         start_tls_server(cert_path("server.pem"), cert_path("server.key"), cert_path("ca.pem"));
@@ -103,7 +103,7 @@ static void mutual_tls(void)
     OK(fairlock_server_stop(server));
 }
 
-static void handshake_errors(void)
+static void failed_handshake_names_its_cause(void)
 {
     /* The client's CA has not signed the server's certificate. */
     fairlock_server *untrusted =
@@ -125,7 +125,7 @@ static void handshake_errors(void)
     OK(fairlock_server_stop(plain));
 }
 
-static void invalid_tls_options(void)
+static void invalid_tls_options_are_rejected(void)
 {
     fairlock_client *client;
 
@@ -151,10 +151,10 @@ static void invalid_tls_options(void)
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
-        TEST(acquire_over_tls),
-        TEST(mutual_tls),
-        TEST(handshake_errors),
-        TEST(invalid_tls_options),
+        TEST(acquires_and_releases_over_tls),
+        TEST(mutual_tls_requires_client_certificate),
+        TEST(failed_handshake_names_its_cause),
+        TEST(invalid_tls_options_are_rejected),
         {NULL, NULL},
     };
     return run_tests(tests, argc, argv);

@@ -77,7 +77,8 @@ class ExamplesIT {
   @Test
   void springBootJarAcquiresALock() throws Exception {
     // Bank deposits 10 into an empty account. The deposit throws unless @Locked holds its key.
-    assertEquals("balance: 10\n", java("-jar", "target/bank-boot.jar"));
+    String output = java("-jar", "target/bank-boot.jar");
+    assertEquals("balance: 10\n", output);
   }
 
   /**

@@ -22,7 +22,7 @@ class StarterTest {
   static class Application {}
 
   @Test
-  void starterAddsTheRegistryTimersAndHealth() throws Exception {
+  void starterAddsLockRegistryHoldTimerAndHealthIndicator() throws Exception {
     try (var server = Server.builder().listen("127.0.0.1:0").start();
         var other = FairlockClient.builder().servers(server.address()).build();
         var context =
