@@ -205,7 +205,8 @@ fn data_directories_are_recovered() {
         for chunk in &stored.snapshot.chunks {
             loader.load_chunk(NOW, 0, chunk).unwrap();
         }
-        let EntryPayload::Normal(LogCommand::Append { data, .. }) = &recovered[3].payload else {
+        let last = recovered.last().unwrap();
+        let EntryPayload::Normal(LogCommand::Append { data, .. }) = &last.payload else {
             panic!("not a batch");
         };
         loader.apply(NOW, 1, data).unwrap();

@@ -140,7 +140,7 @@ async fn recover(world: &mut World) {
 
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
-fn during_election() {
+fn cluster_survives_power_loss_during_election() {
     cut_power_throughout(
         async |world| world.kill(0).await,
         |world| world.leader().is_some(),
@@ -149,7 +149,7 @@ fn during_election() {
 
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
-fn during_handoff() {
+fn cluster_survives_power_loss_during_handoff() {
     cut_power_throughout(
         async |world| world.request(0, RaftRequest::Leave),
         |world| world.has_leader_other_than(0),
@@ -158,7 +158,7 @@ fn during_handoff() {
 
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
-fn during_addition_of_member() {
+fn cluster_survives_power_loss_during_addition_of_member() {
     let begin = async |world: &mut World| {
         world.remove(0, 2).await.unwrap();
         world.request(0, RaftRequest::Change(MembershipChange::Add("2".into())));
@@ -168,7 +168,7 @@ fn during_addition_of_member() {
 
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
-fn during_removal_of_leader() {
+fn cluster_survives_power_loss_during_removal_of_leader() {
     let begin = async |world: &mut World| {
         world.request(0, RaftRequest::Change(MembershipChange::Remove("0".into())));
     };
@@ -177,7 +177,7 @@ fn during_removal_of_leader() {
 
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
-fn during_snapshot_transfer() {
+fn cluster_survives_power_loss_during_snapshot_transfer() {
     cut_power_throughout(begin_snapshot_transfer, |world| {
         let disk = durable(world, 2);
         has_caught_up(world) && disk.log.purged >= durable(world, 0).log.purged
@@ -186,7 +186,7 @@ fn during_snapshot_transfer() {
 
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
-fn during_compaction_and_purge() {
+fn cluster_survives_power_loss_during_compaction_and_purge() {
     const BYTES: usize = COMPACTION_BYTES + 1000;
 
     let has_entry = |node: &Node| node.files.files()["log"].len() > BYTES;

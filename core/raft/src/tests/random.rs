@@ -80,7 +80,8 @@ const CHOICES: [Fault; 22] = [
 fn random_faults() {
     for seed in fairlock_test_seeds::seeds(0..50) {
         println!("FAIRLOCK_SEED={seed}");
-        println!("digest of seed {seed}: {:016x}", simulate(run(seed)));
+        let digest = simulate(run(seed));
+        println!("digest of seed {seed}: {digest:016x}");
     }
 }
 

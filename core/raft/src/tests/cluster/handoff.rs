@@ -191,7 +191,7 @@ async fn stalled_follower_neither_campaigns_nor_receives_a_handoff() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
-async fn slow_dials_allow_failover_preemption_and_handoff() {
+async fn slow_dials_do_not_prevent_a_change_of_leader() {
     let mut world = World::running(3, 0).await;
     // Longer than the timeout of a vote or a transfer, which is half a failure timeout.
     let dial_time = Duration::from_millis(FAILURE_TIMEOUT_MS / 2 + 20);

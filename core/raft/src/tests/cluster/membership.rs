@@ -28,7 +28,7 @@ async fn bootstrap_needs_every_peer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn grows_and_shrinks() {
+async fn cluster_grows_from_one_node_and_shrinks_to_one() {
     let mut world = World::running(1, 0).await;
 
     for index in 1..3 {

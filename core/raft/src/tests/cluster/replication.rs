@@ -1,4 +1,4 @@
-//! Followers that catch up through the log or a snapshot.
+//! Followers that catch up through the log or a snapshot, and how much log is retained for them.
 
 use crate::tests::world::{PREEMPT_DELAY_MS, World};
 use crate::types::lock;
@@ -24,7 +24,7 @@ async fn follower_is_not_synced_until_it_has_applied_the_log() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
-async fn leader_changes_during_snapshot() {
+async fn follower_catches_up_if_the_sender_of_its_snapshot_fails() {
     // Node 2 stops before its snapshot reaches `OLD_INDEX`. The others compact beyond `NEW_INDEX`.
     const OLD_INDEX: u64 = 30;
     const NEW_INDEX: u64 = 40;
@@ -74,4 +74,25 @@ async fn large_entry_crosses_slow_link() {
         world.settle(0, 3).await;
         assert_eq!(world.nodes[0].app.epoch, epoch);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn retention_is_bounded_in_bytes() {
+    /// Far more than the world's `compaction_bytes` and `retained_bytes`.
+    const ENTRY_BYTES: usize = 20_000;
+
+    let mut world = World::running(3, 0).await;
+
+    // A member that is down must not hold back the purge of a large entry.
+    world.kill(2).await;
+    world.nodes[0].app.padding = ENTRY_BYTES;
+    let log_bytes = |world: &World, node: usize| world.nodes[node].files.files()["log"].len();
+    world.until(|world| log_bytes(world, 1) > ENTRY_BYTES).await;
+
+    // Both running nodes purge it, which leaves only a few small entries.
+    let small = |world: &World| log_bytes(world, 0) + log_bytes(world, 1) < ENTRY_BYTES / 10;
+    world.until(small).await;
+
+    world.start(2);
+    world.settle(0, 3).await;
 }
