@@ -169,13 +169,18 @@ fn restarted_peer_is_not_assumed_active() {
     /// Far shorter than the failure timeout, so the old heartbeat is still recent.
     const DOWNTIME: u64 = 50;
 
-    let mut sim = Scenario::converged(3);
-    sim.node(Crash, 0);
-    sim.run(DOWNTIME);
+    // If the new process cannot dial node 1, no heartbeat replaces the old one.
+    for dial_error in [None, Some(LinkEvent::Rejected)] {
+        let mut sim = Scenario::converged(3);
+        sim.world.link_mut(0, 1).state.dial_error = dial_error;
+        sim.node(Crash, 0);
+        sim.run(DOWNTIME);
 
-    // The check ends long before node 0 may preempt node 1.
-    sim.node(Start, 0);
-    sim.always(2 * HEARTBEAT_INTERVAL, |sim| sim.world.serving() == [1]);
+        // The check covers node 1's next dial, and ends long before node 0 may preempt node 1.
+        sim.node(Start, 0);
+        sim.always(2 * HEARTBEAT_INTERVAL, |sim| sim.world.serving() == [1]);
+        assert!(sim.world.link(1, 0).state.connection.is_some());
+    }
 }
 
 #[test]

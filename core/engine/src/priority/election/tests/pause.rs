@@ -98,9 +98,15 @@ fn pause_delays_the_end_of_discovery_by_one_timeout() {
 /// A refused dial from before the pause does not show that the peer is still down.
 #[test]
 fn earlier_refusal_is_discarded() {
+    let is_refused = |sim: &Scenario| {
+        let peer = sim.election(0).cx.peers.get(id(1)).expect("a listed peer");
+        peer.detector.is_refused()
+    };
+
     let mut sim = Scenario::new(2);
     sim.node(Start, 0);
     sim.until(|sim| sim.election(0).node_state() == NodeState::Candidate);
+    assert!(is_refused(&sim));
     sim.node(Pause, 0);
 
     // Node 1 refused the dial before the pause, but has since started and taken over.
@@ -111,6 +117,7 @@ fn earlier_refusal_is_discarded() {
     // The reset discards node 1's messages, so only a new dial can show node 0 that it is active.
     sim.link(Reset, 0, 1);
     sim.step(Step::Resume(0));
+    assert!(!is_refused(&sim));
     sim.always(FAILURE_TIMEOUT / 2, |sim| sim.world.serving() == [1]);
 }
 
@@ -142,6 +149,9 @@ fn probes_peers_that_were_down() {
     sim.link(Reset, 0, 1);
     sim.step(Step::Resume(0));
     sim.always(FAILURE_TIMEOUT / 2, |sim| sim.world.serving() == [1]);
+
+    // No timeout has elapsed yet, so only a reply to its probe can have made node 0 step down.
+    assert_eq!(sim.mode(0), ServingMode::Redirect(id(1)));
 }
 
 /// A pause restarts the failure timeouts, which must not make the isolated node 0 look alive.
@@ -266,6 +276,8 @@ fn term_advance_is_repeated_after_the_check() {
 
     sim.step(Step::Resume(0));
     sim.step(Step::FinishWrite(0));
+    assert_eq!(sim.term_advances(), 0);
+
     assert_eq!(sim.until_serving(0), 0);
     assert!(sim.term(0) > HIGH_TERM);
 }
