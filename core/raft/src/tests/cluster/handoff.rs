@@ -136,7 +136,9 @@ async fn handoff_skips_node_that_has_just_stopped() {
     let identify_timeout = FAILURE_TIMEOUT_MS / 2;
     assert!(took < identify_timeout, "{took} ms");
 
-    world.until(|world| world.leader() != Some(0)).await;
+    // Node 2 would also win the election after a failed transfer to node 1, but only later.
+    let took = world.millis_until(|world| world.leader() != Some(0)).await;
+    assert!(took < HANDOFF_MS, "a failover after {took} ms");
     assert_eq!(world.nodes[0].app.status.leader.as_deref(), Some("2"));
 }
 
