@@ -240,6 +240,8 @@ class TracingTest {
   @Test
   void timeoutIsAnErrorButATryOrACancellationIsNot() throws Exception {
     var client = context.getBean(FairlockClient.class);
+
+    // The wait leaves a busy machine time to acquire "a" and to reach "k" in lockAll.
     var briefly = LockOptions.defaults().maxWait(Duration.ofSeconds(1));
 
     // Make four acquires in one parent span, while another client holds "k".
