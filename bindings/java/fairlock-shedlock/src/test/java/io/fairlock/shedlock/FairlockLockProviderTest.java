@@ -82,9 +82,12 @@ class FairlockLockProviderTest {
 
   @Test
   void extendLengthensBothDurations() {
-    SimpleLock lock = lock(ofHours(1), ofMinutes(10)).extend(ofHours(2), ofMinutes(20)).get();
+    SimpleLock lock = lock(ofHours(1), ofMinutes(10));
+
+    SimpleLock extended = lock.extend(ofHours(2), ofMinutes(20)).orElseThrow();
     assertMinutesLeft(120);
-    lock.unlock();
+
+    extended.unlock();
     assertMinutesLeft(20);
   }
 
@@ -105,7 +108,8 @@ class FairlockLockProviderTest {
       lost.await();
 
       // The server still has the lock, so the extension succeeds.
-      lock.extend(ofHours(1), ZERO).orElseThrow().unlock();
+      SimpleLock extended = lock.extend(ofHours(1), ZERO).orElseThrow();
+      extended.unlock();
 
       // This would wait for an hour if the unlock had not freed the key.
       other.lock("job").close();
@@ -114,7 +118,8 @@ class FairlockLockProviderTest {
 
   @Test
   void extendNeverShortensTheLease() {
-    lock(ofHours(1), ZERO).extend(ofMinutes(1), ZERO).orElseThrow();
+    SimpleLock lock = lock(ofHours(1), ZERO);
+    lock.extend(ofMinutes(1), ZERO).orElseThrow();
     assertMinutesLeft(60);
   }
 

@@ -31,7 +31,7 @@ class ActuatorTest {
   @AutoClose final Server server = Server.builder().listen("127.0.0.1:0").start();
 
   @Test
-  void healthFollowsTheServer() throws Exception {
+  void healthIsDownUntilTheServerStarts() throws Exception {
     String address = Server.freeAddress();
     // Without retries, a health check fails quickly while nothing listens on the address.
     try (var context =
