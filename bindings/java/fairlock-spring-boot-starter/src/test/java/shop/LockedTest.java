@@ -82,12 +82,32 @@ class LockedTest extends ShopFixture {
       assertEquals(lock.token(), timeout.holder().orElseThrow().token());
       assertEquals(1, timeout.position().orElseThrow());
 
-      // This method has no maxWait, so only the interrupt can end its wait. The thread's flag must
+      // This method has no maxWait, so only an interrupt can end the call. The thread's flag must
       // stay set.
+      Executable waitWithoutLimit = () -> orders.runIgnoringLoss(() -> {});
       Thread.currentThread().interrupt();
-      assertThrows(IllegalStateException.class, () -> orders.runIgnoringLoss(() -> {}));
+      assertThrows(IllegalStateException.class, waitWithoutLimit);
+      assertTrue(Thread.interrupted());
+
+      // The same applies to an interrupt that arrives while the call is in the queue.
+      interruptOnceQueued(Thread.currentThread());
+      assertThrows(IllegalStateException.class, waitWithoutLimit);
       assertTrue(Thread.interrupted());
     }
+
+    // Wait until the cancelled request is gone, because the tests share the server.
+    client.lock("order:1").close();
+  }
+
+  /** Interrupts {@code thread} from the background, once "order:1" has a waiter. */
+  void interruptOnceQueued(Thread thread) {
+    CompletableFuture.runAsync(
+        () -> {
+          while (client.waiters("order:1").count() == 0) {
+            Thread.yield();
+          }
+          thread.interrupt();
+        });
   }
 
   @Test

@@ -8,6 +8,7 @@ import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.fairlock.FairlockClient;
+import io.fairlock.HeldLock;
 import io.fairlock.LockOptions;
 import io.fairlock.Server;
 import java.util.List;
@@ -71,9 +72,13 @@ class LeaderInitiatorTest {
       assertNull(alpha.events.peek());
       assertNull(beta.events.peek());
 
-      // The new primary handles an ordinary handover.
+      // Spring unlocks before it publishes the event, so alpha's grant has ended by then. Waiting
+      // for beta would not show that, because the key also passes to it when the lease expires.
       alpha.initiator.stop();
       assertEquals("revoked", alpha.events.take());
+      HeldLock holder = admin.inspect(ROLE).holder();
+      assertTrue(holder == null || holder.token() != token, "alpha still holds the key");
+
       assertEquals("granted", beta.events.take());
     }
   }
