@@ -314,8 +314,8 @@ impl Fixture {
         self.expect_grant(expected);
     }
 
-    #[track_caller]
     /// Asserts that no completion, key, deduplication entry or timer is left.
+    #[track_caller]
     pub(crate) fn assert_empty(&mut self) {
         assert_eq!(self.completions(), []);
         let stats = self.engine.stats();

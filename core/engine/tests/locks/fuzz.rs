@@ -27,6 +27,7 @@ fn saved_seeds(target: &str) -> impl Iterator<Item = Vec<u8>> {
         })
 }
 
+/// No seed may make a parser panic, and every message that parses must survive a round trip.
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn line_seeds() {
@@ -38,6 +39,7 @@ fn line_seeds() {
     assert!(count > 0);
 }
 
+/// Each seed is a sequence of operations, on which the engine must agree with the reference model.
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn engine_seeds() {
@@ -45,6 +47,7 @@ fn engine_seeds() {
     assert!(steps > 0);
 }
 
+/// Recovery must either reject a journal or return a consistent table, whichever bit is damaged.
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn journal_seeds_and_bit_flips() {

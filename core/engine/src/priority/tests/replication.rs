@@ -1,4 +1,5 @@
-//! Replication from the active node to one standby, by log entries and by snapshots.
+//! Replication from the active node to one standby, by log entries and by snapshots, and the
+//! standby's merge that can precede it.
 
 use super::*;
 

@@ -81,6 +81,7 @@ fn idle_node_has_no_timer() {
 fn clients_advance_term_once_per_second() {
     let (mut cluster, mut host) = start();
 
+    // The reported term is above `FIRST_TERM`, so the node freezes and persists the one after it.
     cluster.handle(&mut host.cx(), seen(10));
     assert_eq!(cluster.mode(), ServingMode::Freeze);
     assert_eq!(term_writes(&mut cluster, &mut host), [11]);
@@ -123,6 +124,8 @@ fn higher_token_of_same_term_advances_term() {
 #[test]
 fn token_of_term_being_written_advances_term_again() {
     let (mut cluster, mut host) = start();
+
+    // A report of a term above `FIRST_TERM` starts a write of the one after it.
     cluster.handle(&mut host.cx(), seen(10));
     assert_eq!(term_writes(&mut cluster, &mut host), [11]);
 
