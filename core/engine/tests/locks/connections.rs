@@ -269,7 +269,7 @@ fn cleanup_is_batched() {
 }
 
 #[test]
-fn retry_and_timeout_during_cleanup() {
+fn waiters_can_be_retried_or_time_out_during_cleanup() {
     const RETRIED: u64 = BATCH + 1;
     const TIMED_OUT: u64 = 6;
     const WAIT: u64 = 10;

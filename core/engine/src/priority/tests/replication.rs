@@ -196,7 +196,7 @@ fn table_survives_until_snapshot_is_complete() {
 /// A new replica takes the locks in its table for recovered ones. It needs a snapshot even though
 /// its log is up to date.
 #[test]
-fn recovered_locks_are_replaced() {
+fn recovered_locks_force_snapshot() {
     let pair = Pair::synced();
     let mut pair = Pair::new(pair.active, pair.standby);
     assert!(!pair.replica.is_synced());
