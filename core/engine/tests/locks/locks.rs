@@ -67,10 +67,13 @@ fn stale_tokens_have_no_effect() {
     let current = node.hold(a, "k");
     let other_key = node.hold(a, "other");
 
+    // Every change to the table is logged, so these requests must add no record.
+    node.engine.take_records();
     for stale in [expired, released, other_key] {
         assert!(!node.release("k", stale));
         assert!(!node.renew("k", stale, LEASE));
     }
+    assert!(!node.engine.has_records());
     assert_eq!(node.row("k").token, current.token);
 }
 
