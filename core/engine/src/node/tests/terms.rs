@@ -1,4 +1,5 @@
-//! The age of terms, and their renewal while a peer is absent (Fencing tokens 3).
+//! Terms that are written slowly or not at all, and the renewal of a term while a peer is absent
+//! (Fencing tokens 3).
 //!
 //! Nodes exchange messages only in `Group::run`, so a node that is advanced on its own is
 //! partitioned from its peers. Its wall clock starts at 1, and moves only when a test sets it.

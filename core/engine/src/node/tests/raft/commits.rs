@@ -1,4 +1,5 @@
-//! How a leader proposes its changes, and delays its replies until they are committed.
+//! How a leader proposes its changes and delays its replies until they are committed, and what
+//! happens to unfinished requests when its epoch ends.
 
 use super::*;
 
