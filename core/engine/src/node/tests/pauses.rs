@@ -47,8 +47,9 @@ fn input_during_pause_precedes_expiry() {
     let token = server.acquire(client, "A k 1 -");
     server.acquire(client, "A other 1 -");
 
-    // Both leases end during a minute's pause, and the timer fires before the renewal is read.
-    skip(&mut server, 60_000);
+    // Both leases and the connection's idle timeout end during the pause, and the timer fires
+    // before the renewal is read.
+    skip(&mut server, 4 * IDLE_TIMEOUT);
     server.node.handle(server.now, Input::Timeout);
 
     assert_eq!(server.request(client, &format!("K k {token} 5")), "K k ok");

@@ -38,7 +38,7 @@ fn outage_fails_requests_with_no_quorum() {
 
     // The outage is measured from the loss of the quorum, not from the start of the node.
     set_quorum(&mut node, true);
-    node.advance(60_000);
+    node.advance(20 * OUTAGE);
     set_quorum(&mut node, false);
     let client = node.connect();
 
