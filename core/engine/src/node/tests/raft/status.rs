@@ -56,7 +56,9 @@ fn outage_fails_requests_with_no_quorum() {
     }
 
     // An acquire waits for five failure timeouts.
-    node.advance(5 * FAILURE_TIMEOUT - OUTAGE);
+    node.advance(5 * FAILURE_TIMEOUT - OUTAGE - 1);
+    assert_eq!(node.read(client), "");
+    node.advance(1);
     assert_eq!(node.read(client), "E A k unavailable no quorum");
 }
 
