@@ -113,8 +113,9 @@ fn result_after_a_redirect_needs_no_cancel() {
 #[test]
 fn advertised_address_reuses_connection() {
     let mut h = Harness::new(&["localhost:1"]);
-    // The node behind `localhost:1` advertises another address.
     h.accept_as(0, "standby", "-", "10.0.0.1:1");
+
+    // The node behind the second connection to `localhost:1` advertises another address.
     h.connect(1);
     h.reply(
         1,

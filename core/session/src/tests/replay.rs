@@ -318,7 +318,7 @@ fn ok_after_stale_restarts_the_replay_window() {
 
 /// A reply to a request that followed an acquire shows that the key had not been granted by then,
 /// and so moves the start of the lease. A cancel's reply may belong to an older copy with the same
-/// tag, and must not do that.
+/// tag, and must not do that. Replays create such copies.
 #[test]
 fn reply_to_earlier_cancel_does_not_date_a_grant() {
     const SHORT_LEASE_MS: u64 = 4_000;

@@ -211,7 +211,7 @@ fn campaign_outlasts_outage() {
 fn wait_expiring_in_outage_is_connection_error() {
     const SHORT_WAIT_MS: u64 = 100;
 
-    // The server is down.
+    // The server goes down with 1 s of the wait left, which is less than `RETRY_FOR`.
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", wait_ms(2000));
     h.advance(SECOND);

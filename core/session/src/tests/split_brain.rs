@@ -174,6 +174,7 @@ fn stays_with_node_that_reconnects_promptly() {
     let mut h = split();
     h.acquire("k", Wait::Forever);
 
+    // The redial succeeds well within `TAKEOVER_SILENCE`.
     h.disconnect(0);
     h.advance_answering(&[1], 100 * MS);
     h.greet(0, "a:1", "");
