@@ -32,10 +32,11 @@ fn released_on_cluster() -> Harness {
 
 #[test]
 fn failover_replays_only_recent_releases() {
+    let within_window = REPLAY_WINDOW / 3;
     // The idle connection is pinged after the replay window. Its pong shows that the node has
     // lived long enough to replicate the release.
     let after_pongs = 2 * PING_INTERVAL + SECOND;
-    for (passed, expected) in [(SECOND, 1), (after_pongs, 0)] {
+    for (passed, expected) in [(within_window, 1), (after_pongs, 0)] {
         let mut h = released_on_cluster();
 
         h.advance_alive(passed);

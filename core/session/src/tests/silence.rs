@@ -91,7 +91,7 @@ fn error_blames_role_of_standby_only_until_it_stalls() {
 }
 
 #[test]
-fn retry_for_bounds_try_after_one_attempt_per_connection() {
+fn retry_for_bounds_try_on_stalled_connection() {
     // After the stall, the call lasts for `retry_for`, but at least for `STALL_DELAY`.
     for (retry_for_ms, after_stall) in [
         (0, STALL_DELAY),
@@ -104,7 +104,7 @@ fn retry_for_bounds_try_after_one_attempt_per_connection() {
         let call = h.acquire("k", Wait::No);
 
         h.advance(STALL_AFTER);
-        assert_eq!(h.line(0), "P #3", "the other connection is tried");
+        assert_eq!(h.line(0), "P #3", "the other connection is pinged");
 
         let (error, elapsed) = failure(&mut h, call);
         assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
