@@ -61,6 +61,7 @@ fn readers_do_not_overtake_writer() {
 
 #[test]
 fn departing_head_unblocks_the_queue() {
+    // Longer than `GRACE`, so that a disconnected head leaves before its wait times out.
     const WAIT: u64 = 1000;
 
     enum Departure {

@@ -1,4 +1,4 @@
-//! Applying records, promotion and demotion.
+//! Creating and applying records, promotion, pausing and demotion.
 
 use crate::fixture::*;
 

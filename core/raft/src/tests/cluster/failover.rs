@@ -1,4 +1,4 @@
-//! Detecting failed nodes, and replacing a leader only if it has failed.
+//! Detecting failed nodes, replacing a leader only if it has failed, and electing its successor.
 
 use crate::tests::world::{
     FAILURE_TIMEOUT_MS, FOREVER, HUGE_ENTRY_BYTES, PREEMPT_DELAY_MS, PROBES_EXPIRED_MS,
