@@ -49,7 +49,7 @@ fn dedup_entry_expires() {
 }
 
 #[test]
-fn every_outcome_is_deduplicated() {
+fn earlier_attempts_are_dropped_after_a_request_ends_without_release() {
     const SHORT_TIME: u64 = 5;
     const REQUESTS: u64 = 6;
     let (mut node, [a, b]) = setup();

@@ -255,7 +255,7 @@ fn longest_queues_omit_healthy_elections() {
 }
 
 #[test]
-fn counters_and_histograms() {
+fn statistics_count_each_grant_wait_and_hold_once() {
     // The charge for a request is a fixed part, and three copies of its key.
     const CHARGE: u64 = 1344 + 3 * "other".len() as u64;
 

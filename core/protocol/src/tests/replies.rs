@@ -198,7 +198,7 @@ fn unknown_informative_values_read_as_known_ones() {
 }
 
 #[test]
-fn longest_row_fits_in_a_line() {
+fn longest_timeout_reply_fits_in_a_line() {
     // Every field has its greatest length, and every byte that can be escaped is.
     let key = "%00".repeat(limits::KEY_BYTES);
     let name = "%00".repeat(limits::NAME_BYTES);

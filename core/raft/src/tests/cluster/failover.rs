@@ -173,7 +173,7 @@ async fn idle_leader_and_stalled_only_voter_keep_their_epoch() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn resigned_leader_resumes_if_no_other_can_win() {
+async fn resigned_leader_of_two_nodes_leads_again_after_the_network_heals() {
     let mut world = World::running(2, 0).await;
 
     // The leader's next entry is too large to pass.
