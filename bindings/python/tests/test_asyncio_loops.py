@@ -102,7 +102,8 @@ def test_grant_for_closed_loop_is_released(address: str, client: fairlock.Client
     allow_abandoning(task)
     run_until(loop, lambda: client.inspect("key").waiters)
 
-    # The key passes to the dead task's request, and must not stay there.
+    # The key passes to the dead task's request, and must not stay there. The wait is shorter than
+    # the default lease, so an expiry cannot free the key in time.
     loop.close()
     held.release()
     with client.lock("key", wait=TIMEOUT):

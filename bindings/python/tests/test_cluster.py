@@ -1,4 +1,4 @@
-"""The embedded cluster of `fairlock.testing`: its settings, and failover."""
+"""The embedded cluster of `fairlock.testing`: its addresses and settings, and failover."""
 
 import threading
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""A client's addresses, secret and namespace."""
+"""A client's addresses, secret, namespace and environment variables."""
 
 import pickle
 

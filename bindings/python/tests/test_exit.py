@@ -1,4 +1,7 @@
-"""A client must not delay or crash interpreter shutdown."""
+"""Process exit, and what happens to locks, pending calls and log records at that point.
+
+A client must not delay or crash interpreter shutdown.
+"""
 
 import os
 import re
@@ -351,7 +354,8 @@ def test_exit_finishes_a_started_release(fake_server: Callable[..., FakeServer])
     server = fake_server(grant_but_never_release)
     assert run(PREAMBLE + dedent(source), server.address).returncode == 0
 
-    # The server never replies, so only a process that waits repeats its request.
+    # The server never replies. A client repeats a release after 200 ms, well within `EXIT_TIMEOUT`,
+    # so a second request shows that the process has waited.
     until(lambda: sum(line.startswith(f"R key {token}") for line in server.lines) > 1)
 
 
@@ -365,7 +369,8 @@ def test_exit_undoes_an_undelivered_grant(address: str, client: fairlock.Client)
         while not client.inspect("key").waiters:
             loop.run_until_complete(asyncio.sleep(0.002))
 
-        # The grant arrives while the loop is stopped. Its `min_hold` must not keep the key locked.
+        # The grant arrives while the loop is stopped. Its `min_hold` outlasts the test, so an
+        # ordinary release would leave the key locked.
         held.release()
         assert client.locked("key")
     """
