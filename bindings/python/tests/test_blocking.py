@@ -24,7 +24,9 @@ def test_connect(client: fairlock.Client) -> None:
     client.connect()
 
 
-def test_lock_lifecycle(client: fairlock.Client, other: fairlock.Client) -> None:
+def test_scope_holds_its_lock_until_the_block_ends(
+    client: fairlock.Client, other: fairlock.Client
+) -> None:
     with client.lock("order:42", lease=LONG_LEASE, wait=TIMEOUT) as lock:
         assert isinstance(lock, fairlock.Lock)
         assert lock.key == "order:42"
@@ -148,7 +150,9 @@ def test_asynchronous_exception_ends_wait(client: fairlock.Client, other: fairlo
         until(lambda: other.inspect("key").waiters == 0)
 
 
-def test_detach_and_attach(client: fairlock.Client, other: fairlock.Client) -> None:
+def test_another_client_can_attach_a_detached_lock(
+    client: fairlock.Client, other: fairlock.Client
+) -> None:
     token = client.acquire("key").detach()
     client.close()
 
@@ -180,7 +184,9 @@ def test_renew_extends_but_never_shortens(client: fairlock.Client) -> None:
     lock.release()
 
 
-def test_try_acquire(client: fairlock.Client, other: fairlock.Client) -> None:
+def test_try_acquire_returns_none_while_key_is_held(
+    client: fairlock.Client, other: fairlock.Client
+) -> None:
     lock = client.try_acquire("key", lease=LONG_LEASE)
     assert lock is not None
     assert lock.lease == LONG_LEASE
@@ -272,7 +278,9 @@ def test_waiting_releases_gil(client: fairlock.Client, other: fairlock.Client) -
     assert acquired[0].token > lock.token
 
 
-def test_repr(client: fairlock.Client, fairlock_server: fairlock.Server) -> None:
+def test_repr_shows_lock_state_and_server_address(
+    client: fairlock.Client, fairlock_server: fairlock.Server
+) -> None:
     lock = client.acquire("key")
     assert repr(lock) == f"<fairlock.Lock 'key' token {lock.token} held>"
     lock.release()
@@ -282,6 +290,6 @@ def test_repr(client: fairlock.Client, fairlock_server: fairlock.Server) -> None
     assert fairlock_server.address in repr(fairlock_server)
 
 
-def test_attributes_are_read_only(client: fairlock.Client) -> None:
+def test_token_is_read_only(client: fairlock.Client) -> None:
     with client.lock("key") as lock, pytest.raises(AttributeError):
         lock.token = 1  # type: ignore[misc]

@@ -43,7 +43,7 @@ def check_status(cluster: Cluster, client: fairlock.Client, other: fairlock.Clie
 
 
 @pytest.mark.parametrize("method", ["stop", "kill"])
-def test_lock_and_queue_survive_failover(fairlock_cluster: Cluster, method: str) -> None:
+def test_holder_and_waiter_survive_failover(fairlock_cluster: Cluster, method: str) -> None:
     first = fairlock_cluster.active()
     assert first == fairlock_cluster.addresses[0]
 
@@ -126,7 +126,7 @@ def test_cluster_logs_in_as_a_user(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         assert cluster.active() == cluster.addresses[0]
 
 
-def test_free_addresses_are_unique_and_closed() -> None:
+def test_free_address_is_unique_and_has_no_listener() -> None:
     count = 20
     addresses = [fairlock.Server.free_address() for _ in range(count)]
     assert len(set(addresses)) == count
@@ -138,7 +138,7 @@ def test_free_addresses_are_unique_and_closed() -> None:
         client.status()
 
 
-def test_invalid_cluster_settings() -> None:
+def test_invalid_cluster_settings_are_rejected() -> None:
     address = fairlock.Server.free_address()
     for peers in (["a:1", "b:1"], "a:1,b:1"):
         with pytest.raises(

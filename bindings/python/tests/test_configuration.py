@@ -9,7 +9,7 @@ import fairlock
 CLIENT_TYPES = (fairlock.Client, fairlock.AsyncClient)
 
 
-def test_namespace(address: str, other: fairlock.Client) -> None:
+def test_namespace_prefixes_keys_but_not_results(address: str, other: fairlock.Client) -> None:
     with fairlock.Client(address, namespace="app:") as client, client.lock("key") as lock:
         assert other.locked("app:key")
         assert not other.locked("key")

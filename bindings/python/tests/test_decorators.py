@@ -46,7 +46,7 @@ def test_decorator_locks_a_key_computed_from_the_arguments(
     assert other.locks().locks == []
 
 
-def test_decorator_misuse(client: fairlock.Client) -> None:
+def test_misuse_of_a_decorator_raises_type_error(client: fairlock.Client) -> None:
     scope = client.lock("key")
     with pytest.raises(TypeError, match="generator"):
         scope(generator)

@@ -51,7 +51,7 @@ def refusing(code: str) -> Responder:
     return respond
 
 
-def test_wait_timeout(client: fairlock.Client, address: str) -> None:
+def test_elapsed_wait_raises_a_retryable_timeout(client: fairlock.Client, address: str) -> None:
     wait = 0.2
     with client.lock("key"):
         start_time = time.monotonic()
@@ -65,7 +65,7 @@ def test_wait_timeout(client: fairlock.Client, address: str) -> None:
         assert client.inspect("key").waiters == 0
 
 
-def test_connection_failed_is_prompt_and_lists_addresses() -> None:
+def test_connection_failed_is_prompt_and_names_the_address() -> None:
     # Find a port on which nothing listens.
     with socket.create_server(("127.0.0.1", 0)) as closed:
         host, port = closed.getsockname()
@@ -89,7 +89,9 @@ def test_connection_failed_is_prompt_and_lists_addresses() -> None:
 
 
 @pytest.mark.parametrize("code", ["denied", "busy", "internal", "syntax", "toolong", "quota"])
-def test_refused(fake_server: MakeServer, code: str) -> None:
+def test_refusal_carries_its_code_and_only_busy_is_retryable(
+    fake_server: MakeServer, code: str
+) -> None:
     server = fake_server(refusing(code))
     for error in raised_by(lambda client: client.acquire("key"), server.address):
         assert type(error) is fairlock.Refused
@@ -98,7 +100,7 @@ def test_refused(fake_server: MakeServer, code: str) -> None:
         assert error.is_retryable == (code == "busy")
 
 
-def test_authentication() -> None:
+def test_wrong_secret_is_refused_without_being_shown() -> None:
     with fairlock.Server(secret="open sesame") as server:
         for error in raised_by(
             lambda client: client.acquire("key"), server.address, secret="guess"
@@ -115,7 +117,7 @@ def test_authentication() -> None:
                 pass
 
 
-def test_lease_above_max_lease() -> None:
+def test_lease_above_max_lease_raises_value_error() -> None:
     max_lease = 10
     too_long = max_lease + 1
     with fairlock.Server(max_lease=max_lease) as server:
@@ -170,7 +172,7 @@ def test_failed_release_at_scope_exit_is_logged(
     until(lambda: any("release" in text and "silent" in text for text in caplog.messages))
 
 
-def test_client_closed(address: str) -> None:
+def test_closed_client_fails_new_and_pending_calls(address: str) -> None:
     client = fairlock.Client(address)
     client.close()
 

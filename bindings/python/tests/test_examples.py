@@ -31,7 +31,7 @@ def output_of(program: str, address: str) -> str:
 
 @pytest.mark.parametrize("name", OUTPUTS)
 @pytest.mark.slow
-def test_examples(address: str, name: str) -> None:
+def test_example_prints_its_expected_output(address: str, name: str) -> None:
     environment = {**os.environ, "FAIRLOCK_SERVERS": address}
     out = run_python(*STRICT, EXAMPLES / f"{name}.py", env=environment)
     assert mask_tokens(out) == OUTPUTS[name]

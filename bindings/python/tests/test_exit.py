@@ -334,7 +334,7 @@ def test_exit_handler_can_release(address: str, client: fairlock.Client) -> None
     assert not client.locked("key")
 
 
-def test_exit_finishes_a_started_release(fake_server: Callable[..., FakeServer]) -> None:
+def test_exit_waits_for_a_started_release(fake_server: Callable[..., FakeServer]) -> None:
     token = 7
 
     def grant_but_never_release(fields: list[str]) -> str | None:

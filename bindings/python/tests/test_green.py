@@ -127,9 +127,7 @@ print("done")
 @pytest.mark.parametrize("library", PATCH)
 @pytest.mark.parametrize("patched", ["before", "after", "never"])
 @pytest.mark.slow
-def test_every_kind_of_call_cooperates_with_the_hub(
-    address: str, library: str, patched: str
-) -> None:
+def test_blocking_calls_cooperate_with_the_hub(address: str, library: str, patched: str) -> None:
     setup = {
         "before": PATCH[library] + CLIENT,
         "after": CLIENT + PATCH[library],
