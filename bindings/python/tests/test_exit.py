@@ -380,6 +380,9 @@ def test_exit_undoes_an_undelivered_grant(address: str, client: fairlock.Client)
 
 def test_exit_flushes_log(address: str) -> None:
     source = """
+        # Without the log thread, only the exit can write the record of the loss.
+        fairlock._callbacks.start_logging = lambda: None
+
         lock = fairlock.Client().acquire("key", lease=SHORT_LEASE)
         lock.wait_lost()
     """

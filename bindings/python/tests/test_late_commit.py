@@ -261,10 +261,16 @@ def test_locks_are_not_watched_by_default(client: Client) -> None:
 
 
 def test_dialect_need_not_detect_autocommit(client: Client, db: Session, reports: Reports) -> None:
+    """The write must not fail. It counts as uncommitted, because the mode is unknown."""
+    # On SQLite, the dialect is asked only after a write that has begun no transaction.
+    db.connection(execution_options={"isolation_level": "AUTOCOMMIT"})
     dialect = db.get_bind().dialect
-    with mock.patch.object(dialect, "detect_autocommit_setting", side_effect=NotImplementedError):
-        with client.lock("key"):
-            increment(db)
+    detect = mock.Mock(side_effect=NotImplementedError)
+
+    with mock.patch.object(dialect, "detect_autocommit_setting", detect), client.lock("key"):
+        increment_in_sql(db)
+    detect.assert_called()
+
     db.commit()
     assert len(reports()) == 1
 
