@@ -1,4 +1,4 @@
-//! Many concurrent calls on one client.
+//! The batching of writes, by concurrent calls or by a cork, must not leave a request unsent.
 
 use crate::support::{client, server};
 use fairlock_test_support::{TIMEOUT, eventually};

@@ -30,6 +30,7 @@ fn another_client_uses_a_lock_by_its_token() {
 
     let attached = other.attach("k", token).unwrap();
     attached.renew_for(HOUR).unwrap();
+    // Half an hour is far more than the default lease of 30 s, which the attach has used.
     assert!(attached.remaining() > HOUR / 2);
 
     assert_eq!(owner.release("k", attached.token()), Ok(true));

@@ -1,4 +1,5 @@
-//! Which owner releases a grant: a scope, a handle, a dropped future, or the exit of the process.
+//! The owners of a grant: scopes, handles that are detached, attached or collected, and dropped
+//! futures. The tests check which of them renews the grant, releases it, and reports its loss.
 
 use crate::support::{client, server};
 use fairlock::__internal::queue::ClientGroup;

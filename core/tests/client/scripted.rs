@@ -1,4 +1,4 @@
-//! The client against a scripted server, which controls when bytes arrive.
+//! The client against a scripted server, which sees each request and controls each reply.
 
 use fairlock::Client;
 use fairlock_test_support::TIMEOUT;

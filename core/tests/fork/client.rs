@@ -1,4 +1,4 @@
-//! Clients, locks and sockets across `fork`.
+//! Clients, locks and sockets across `fork`, and at the exit of a forked process.
 
 use crate::support::{client, server};
 use fairlock::__internal::Block;
@@ -266,6 +266,7 @@ fn dropped_lock_is_released_before_exit() {
         std::mem::forget(client);
     });
 
+    // The default lease of 30 s is longer than this wait (`TIMEOUT`), so expiry cannot end it.
     eventually("the releases", || {
         observer.status().block().unwrap().held == 0
     });

@@ -4,7 +4,7 @@ use fairlock::__internal::Block;
 use fairlock::{Client, Server};
 use fairlock_test_support::{TIMEOUT, TempDir, certificates, forked};
 
-/// A child that used the inherited TLS session would break it for the parent.
+/// A child cannot share the parent's TLS sessions, so its inherited client must open new ones.
 #[test]
 fn parent_and_child_keep_working() {
     const FORKS: u32 = 10;
@@ -37,7 +37,7 @@ fn parent_and_child_keep_working() {
             assert_eq!(own.release().block(), Ok(true));
         });
 
-        // The child has not disturbed the parent's TLS session.
+        // The parent's client is still usable after the child has exited.
         let mine = client.acquire("between").wait(TIMEOUT).block();
         assert_eq!(mine.unwrap().release().block(), Ok(true));
     }

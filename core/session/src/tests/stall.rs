@@ -18,6 +18,7 @@ fn accept_spare(h: &mut Harness) {
 
 #[test]
 fn request_moves_to_connection_that_answers_first() {
+    // The limited wait is longer than `STALL_AFTER`, so it does not end before the request moves.
     for wait in [Wait::No, wait_ms(5000), Wait::Forever] {
         let mut h = Harness::connected(&["a:1"]);
 
@@ -206,7 +207,8 @@ fn spare_connection_stays_open_for_release_after_disconnect() {
     h.grant(call);
     let spare = h.sockets[&SPARE].id;
 
-    // The other connections recover, which would normally close the spare.
+    // The other connections recover, so the spare would normally close instead of sending its next
+    // ping. 20 s are several times `PING_INTERVAL`, and less than the lease.
     h.advance_alive(20 * SECOND);
     assert_eq!(h.sockets.get(&SPARE).map(|socket| socket.id), Some(spare));
     assert_eq!(h.lost, []);

@@ -51,7 +51,7 @@ impl TimersMs {
 #[test]
 fn timers_follow_failure_timeout() {
     // The heartbeat interval, the preempt delay and the failover wait are 1/4, 2 and 5 times the
-    // failure timeout. The discovery timeout is independent of it.
+    // failure timeout. The discovery timeout is independent of it, and defaults to 30 s.
     let mut settings = Settings::default();
     settings.set("failure_timeout", "4").expect("valid setting");
     let mut expected = TimersMs {
@@ -78,7 +78,7 @@ fn timers_follow_failure_timeout() {
     };
     assert_eq!(TimersMs::of(&settings), expected);
 
-    // With TLS, the preempt delay is at least `RECONNECT_WINDOW`.
+    // With TLS, the preempt delay is at least `RECONNECT_WINDOW` (4 s).
     settings.set("tls_cert", "node.pem").expect("valid setting");
     expected.preempt_delay = 4000;
     assert_eq!(TimersMs::of(&settings), expected);

@@ -26,7 +26,7 @@ fn standbys_redirect_to_first_node() {
         let expected = format!("H 1 role=standby node={address} active={first} peers={list} ");
         assert!(hello.starts_with(&expected), "{hello}");
 
-        // A standby redirects every request except the ping.
+        // A standby redirects the requests about locks, and answers a ping itself.
         for (line, expected) in [
             ("A k 30 5 #1", format!("M A k {first} #1")),
             ("A k 30 -", format!("M A k {first}")),
