@@ -42,14 +42,12 @@ fn scope_renews_only_without_lease() {
     let client = blocking::Client::from(client(&server));
 
     // `max_hold` is valid only with renewal, so its acceptance shows that this scope renews.
-    assert_eq!(
-        client.with_lock(
-            "k",
-            |acquire| acquire.max_hold(TIMEOUT),
-            |lock| lock.check()
-        ),
-        Ok(())
+    let result = client.with_lock(
+        "k",
+        |acquire| acquire.max_hold(TIMEOUT),
+        |lock| lock.check(),
     );
+    assert_eq!(result, Ok(()));
 
     // An explicit lease turns renewal off.
     let result = client.with_lock(

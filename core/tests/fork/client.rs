@@ -222,7 +222,7 @@ fn inherited_client_works_in_grandchild() {
 }
 
 #[test]
-fn pending_calls_do_not_delay_exit() {
+fn pending_calls_do_not_prevent_exit() {
     let server = server();
     let observer = Client::new(server.address().to_string()).unwrap();
     let held = hold(&observer, "k");
@@ -241,7 +241,7 @@ fn pending_calls_do_not_delay_exit() {
         std::process::exit(0);
     });
 
-    assert!(start.elapsed() < TIMEOUT, "exit was delayed");
+    assert!(start.elapsed() < TIMEOUT, "exit was blocked");
     eventually("an empty queue", || queue_length(&observer, "k") == 0);
     assert_eq!(held.release().block(), Ok(true));
 }

@@ -101,7 +101,7 @@ fn verification_restores_renewals() {
 }
 
 #[test]
-fn stale_lock_is_released_only_by_its_holder() {
+fn stale_lock_is_never_released_automatically() {
     // None of these is a release by the holder: no event, a close, an exit, a garbage collection.
     let events: [fn(&mut Harness, LockId); 4] = [
         |_, _| {},

@@ -277,7 +277,7 @@ fn rejects_invalid_cluster() {
 }
 
 #[test]
-fn public_listen_with_auth_or_insecure() {
+fn accepts_public_listen_with_auth_or_insecure() {
     for protect in [
         |s: &mut Settings| s.secret = Some(Secret::new("x")),
         |s: &mut Settings| s.secret_file = Some("x".into()),

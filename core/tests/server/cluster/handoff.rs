@@ -43,7 +43,8 @@ fn standbys_redirect_to_first_node() {
     }
 
     // The node to which they redirect grants the lock.
-    token(&RawClient::connect(first).request("A k 30 5"));
+    let mut client = RawClient::connect(first);
+    client.acquire("A k 30 5");
 }
 
 #[test]
@@ -152,9 +153,11 @@ fn client_survives_handoff_and_failover() {
 }
 
 #[test]
-fn returning_node_preempts_with_all_locks() {
+fn returning_node_preempts_and_keeps_a_held_lock() {
     let mut cluster = Cluster::running(Priority, 2);
-    let held = token(&connect_with_id(cluster.addresses[0], 'a').request("A k 30 5 #1"));
+    let mut client = connect_with_id(cluster.addresses[0], 'a');
+    let held = token(&client.request("A k 30 5 #1"));
+    drop(client);
 
     // Node 1 takes over the lock.
     cluster.stop(0);
