@@ -203,7 +203,10 @@ fn drop_order_is_irrelevant() {
     for round in 0..ROUNDS {
         let client = client(&server);
         let pending = client.acquire("k").submit(|_| {});
-        let future = client.acquire("k").into_future();
+        let mut future = client.acquire("k").into_future();
+        future.start();
+
+        // This call never starts, so it cancels neither acquire. It only keeps the session alive.
         let closing = client.close().into_future();
 
         // Each round drops another value first. The rest are dropped at its end.
