@@ -1,4 +1,4 @@
-// Acquiring, renewing and releasing locks.
+// Acquiring, renewing and releasing locks, and the fencing statements of a held lock.
 
 import assert from 'node:assert/strict'
 import test from 'node:test'

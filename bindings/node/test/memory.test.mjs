@@ -1,5 +1,7 @@
-// Leak checks. A leak grows the resident set in every round, whereas allocator noise does not, so
-// one round with little growth is enough to pass.
+// Memory use: leaks, and garbage that survives into the old generation.
+//
+// A leak grows the resident set in every round, whereas allocator noise does not, so one round with
+// little growth is enough to pass.
 
 import assert from 'node:assert/strict'
 import { getEventListeners } from 'node:events'

@@ -1,4 +1,5 @@
-// The life cycle of a process, from loading the addon to exit, tested in child processes.
+// Behaviour that needs a process of its own: loading the addon, the first client, forks, the
+// lifetime of a server, and exit.
 
 import assert from 'node:assert/strict'
 import test from 'node:test'

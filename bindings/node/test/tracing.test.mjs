@@ -1,4 +1,5 @@
-// The tracing channel. tests/recipes connects it to OpenTelemetry.
+// The channels that report acquires and releases: the traces of `fairlock:acquire`, and the records
+// of `fairlock:locks`. tests/recipes connects the tracing channel to OpenTelemetry.
 
 import assert from 'node:assert/strict'
 import { AsyncLocalStorage } from 'node:async_hooks'

@@ -43,7 +43,8 @@ MAX_KEY_BYTES = 512
 SHORT_LEASE = 0.5
 # Shorter than the default lease, so that an expiry cannot hide a leaked lock.
 SCRIPT_TIMEOUT = 28
-# Bounds a wait that should end promptly. It is generous, because the machine may be busy.
+# Bounds a wait that should end promptly. It is generous, because the machine may be busy, but
+# shorter than the default lease, so that an expiry cannot pass for a release.
 TIMEOUT = 20
 # Only ends a hung run of a tool such as mypy. It equals the timeout of a test in pyproject.toml.
 TOOL_TIMEOUT = 300

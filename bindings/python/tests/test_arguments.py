@@ -1,4 +1,4 @@
-"""Misuse of the API: invalid arguments, and names that do not exist.
+"""Validation of arguments, and hints for names that do not exist.
 
 An invalid call must fail before a request is sent, with a helpful message.
 """
