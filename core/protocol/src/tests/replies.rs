@@ -199,7 +199,8 @@ fn unknown_informative_values_read_as_known_ones() {
 
 #[test]
 fn longest_timeout_reply_fits_in_a_line() {
-    // Every field has its greatest length, and every byte that can be escaped is.
+    // The text fields and the tag have their greatest lengths, and every byte that can be escaped
+    // is. The other numbers are at least as long as any that a server sends.
     let key = "%00".repeat(limits::KEY_BYTES);
     let name = "%00".repeat(limits::NAME_BYTES);
     let value = "%00".repeat(limits::VALUE_BYTES);
@@ -207,10 +208,11 @@ fn longest_timeout_reply_fits_in_a_line() {
     let user = "u".repeat(limits::USER_BYTES);
     let long = i64::MAX;
     let int = u32::MAX;
+    let tag = format!("#{}.{}", u64::MAX, u32::MAX);
 
     let grant = format!("age={int}.001 user={user} state=disconnected");
     let weights = format!("limit={int} weight={int} holders={int} held_weight={long}");
-    let options = format!("{weights} value={value} {grant} #{long}.{int}");
+    let options = format!("{weights} value={value} {grant} {tag}");
     let holder = format!("token={long} remaining={int}.001 waiters={long} name={name}");
     let line = format!("T {key} position={int} {holder} address={address} {options}");
 
