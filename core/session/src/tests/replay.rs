@@ -309,12 +309,21 @@ fn ok_after_stale_restarts_the_replay_window() {
     h.advance(2 * MARGIN);
     h.reply(1, &format!("R k ok {}", tag(&second)));
 
-    // Fail over within the replay window of the `ok`, but after that of the `stale`.
+    // Both connections receive data after the replay window of the `stale`, but within that of the
+    // `ok`.
     h.accept_as(2, "standby", "a:1", "a:1,b:1");
     h.advance_alive(REPLAY_WINDOW - MARGIN);
+    h.reply(0, "P");
+    h.reply(1, "P");
+    // A timeout is when the session drops the releases that count as replicated.
+    h.session.handle_timeout(h.now);
     h.all_lines();
+
+    // Only the `ok` still causes a replay.
     h.reply(2, "N b:1");
-    assert!(h.lines(2).iter().any(|line| line.starts_with("R k 100 ")));
+    let lines = h.lines(2);
+    let replays = lines.iter().filter(|line| line.starts_with("R k 100 "));
+    assert_eq!(replays.count(), 1, "{lines:?}");
 }
 
 /// A reply to a request that followed an acquire shows that the key had not been granted by then,
