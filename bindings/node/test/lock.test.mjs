@@ -31,7 +31,7 @@ function assertLongLeaseRemains({ remainingMs }) {
   assert.ok(remainingMs <= LONG_LEASE_MS, `${remainingMs} ms remain`)
 }
 
-test('acquire, inspect, release', async (t) => {
+test('the lock and inspect both describe a grant until it is released', async (t) => {
   const client = newClient(t, server, { name: 'the tester' })
   const key = newKey()
 

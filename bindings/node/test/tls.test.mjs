@@ -27,7 +27,7 @@ function connectionError(server) {
   )
 }
 
-test('locks over TLS', async (t) => {
+test('a client acquires and releases locks over TLS', async (t) => {
   const client = newClient(t, await startServer(identity('server')), {
     caFile: file('ca.pem'),
     serverName: 'localhost',
@@ -46,7 +46,7 @@ test('locks over TLS', async (t) => {
   await Promise.all(locks.map((lock) => lock.release()))
 })
 
-test('mutual TLS', async (t) => {
+test('mutual TLS accepts a client with a certificate, and refuses one without', async (t) => {
   const server = await startServer({
     ...identity('server'),
     tlsClientCa: file('ca.pem'),

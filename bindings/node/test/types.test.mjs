@@ -70,7 +70,7 @@ test('types, ESM and CommonJS export the same names', () => {
   }
 })
 
-test('declared members match the classes', () => {
+test('the declared instance members match those of the main classes', () => {
   const types = fs.readFileSync(path.join(packageDir, 'index.d.ts'), 'utf8')
   for (const name of ['Client', 'Lock', 'Election', 'Server']) {
     const body = new RegExp(`^export class ${name}\\b[^]*?^}`, 'm').exec(types)[0]

@@ -118,7 +118,7 @@ INVALID_CLIENTS: list[tuple[dict[str, Any], type[Exception]]] = [
 
 
 @pytest.mark.parametrize(("key", "error"), INVALID_KEYS)
-def test_invalid_key(idle_server: FakeServer, key: Any, error: type[Exception]) -> None:
+def test_invalid_key_is_rejected(idle_server: FakeServer, key: Any, error: type[Exception]) -> None:
     client = fairlock.Client(idle_server.address)
     calls: list[Callable[[Any], object]] = [
         client.acquire,
@@ -164,7 +164,7 @@ def test_invalid_key(idle_server: FakeServer, key: Any, error: type[Exception]) 
 
 
 @pytest.mark.parametrize(("options", "error"), INVALID_OPTIONS)
-def test_invalid_acquire_option(
+def test_invalid_acquire_option_is_rejected(
     idle_server: FakeServer, options: dict[str, Any], error: type[Exception]
 ) -> None:
     client = fairlock.Client(idle_server.address)
@@ -190,14 +190,14 @@ def test_invalid_acquire_option(
 
 
 @pytest.mark.parametrize(("options", "error"), INVALID_CLIENTS)
-def test_invalid_client_option(options: dict[str, Any], error: type[Exception]) -> None:
+def test_invalid_client_option_is_rejected(options: dict[str, Any], error: type[Exception]) -> None:
     for client in [fairlock.Client, fairlock.AsyncClient]:
         with pytest.raises(error):
             client(**options)
 
 
 @pytest.mark.parametrize("token", [0, MAX_TOKEN + 1, -1, 2**64])
-def test_invalid_token(idle_server: FakeServer, token: int) -> None:
+def test_invalid_token_is_rejected(idle_server: FakeServer, token: int) -> None:
     client = fairlock.Client(idle_server.address)
     with pytest.raises(ValueError):
         client.release("key", token)
@@ -214,7 +214,7 @@ def test_token_must_be_an_int(idle_server: FakeServer) -> None:
 
 
 @pytest.mark.parametrize("limit", [0, MAX_ROWS + 1, -1])
-def test_invalid_limit(idle_server: FakeServer, limit: int) -> None:
+def test_invalid_limit_is_rejected(idle_server: FakeServer, limit: int) -> None:
     client = fairlock.Client(idle_server.address)
     with pytest.raises(ValueError):
         client.waiters("key", limit=limit)
@@ -231,7 +231,9 @@ def test_invalid_limit(idle_server: FakeServer, limit: int) -> None:
         ({"no_such_setting": 1}, TypeError),
     ],
 )
-def test_invalid_server_setting(settings: dict[str, Any], error: type[Exception]) -> None:
+def test_invalid_server_setting_is_rejected(
+    settings: dict[str, Any], error: type[Exception]
+) -> None:
     with pytest.raises(error):
         fairlock.Server(**settings)
 
@@ -338,7 +340,7 @@ INVALID_ARGUMENTS: list[tuple[Callable[[fairlock.Client], object], type[Exceptio
 
 
 @pytest.mark.parametrize(("call", "error", "text"), INVALID_ARGUMENTS)
-def test_error_message(
+def test_error_message_names_the_argument_and_the_problem(
     idle_server: FakeServer,
     call: Callable[[fairlock.Client], object],
     error: type[Exception],

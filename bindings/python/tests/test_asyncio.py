@@ -11,7 +11,7 @@ from async_helpers import eventually, has_state
 from conftest import DEFAULT_LEASE, TIMEOUT, run
 
 
-def test_lock_lifecycle(run_loop: Any, address: str) -> None:
+def test_lock_reports_its_state_from_acquire_to_release(run_loop: Any, address: str) -> None:
     long_lease = 600
     max_elapsed = 100  # More time than the test takes, even on a busy machine.
 
@@ -53,7 +53,7 @@ def test_lock_lifecycle(run_loop: Any, address: str) -> None:
     run_loop(main())
 
 
-def test_admin_queries(address: str) -> None:
+def test_queries_report_holder_and_waiter(address: str) -> None:
     key = b"\xff"  # Not valid UTF-8, so it must be passed on as bytes.
 
     async def main() -> None:
