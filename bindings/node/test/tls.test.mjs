@@ -21,9 +21,9 @@ before(() => {
 after(() => fs.rmSync(dir, { recursive: true }))
 
 /** Returns the error of a single attempt to connect to `server` over TLS, with no certificate. */
-function connectionError(server) {
+function connectionError(server, options) {
   return rejection(
-    Client.connect({ servers: server.address, caFile: file('ca.pem'), retryForMs: 0 }),
+    Client.connect({ servers: server.address, caFile: file('ca.pem'), retryForMs: 0, ...options }),
   )
 }
 
@@ -70,6 +70,11 @@ test('handshake failures are explained', async () => {
   // The client does not trust the server's certificate.
   const untrusted = await startServer(identity('stranger'))
   assert.match((await connectionError(untrusted)).message, /not signed by a trusted CA/)
+
+  // The certificate is trusted, but does not have the name that the client expects.
+  const trusted = await startServer(identity('server'))
+  const mismatch = await connectionError(trusted, { serverName: 'other.example' })
+  assert.match(mismatch.message, /not for other\.example/)
 
   // Only the client uses TLS.
   const plain = await startServer()

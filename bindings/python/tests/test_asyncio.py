@@ -106,7 +106,7 @@ def test_other_frameworks_get_advice(address: str) -> None:
     """Like trio, runs the coroutines without an asyncio event loop."""
     client = fairlock.AsyncClient(address)
     for coroutine in client.lock("key").__aenter__(), client.status():
-        with pytest.raises(RuntimeError, match="only asyncio"):
+        with pytest.raises(RuntimeError, match=r"only asyncio.* use Client in a worker thread"):
             coroutine.send(None)
 
 
