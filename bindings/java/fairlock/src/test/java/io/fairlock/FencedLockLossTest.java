@@ -71,6 +71,8 @@ class FencedLockLossTest extends Fixture {
   void staleTokenIsReportedAfterClose() {
     lockWithStaleToken();
     client.close();
+
+    // This check starts a release through the closed client, which must not make it throw.
     assertFalse(lock.isHeldByCurrentThread());
     assertThrows(LockLostException.class, lock::unlock);
     assertFalse(other.locked("k"));
@@ -78,6 +80,7 @@ class FencedLockLossTest extends Fixture {
 
   @Test
   void expiredHoldIsKeptOnlyByItsInstance() throws Exception {
+    // An explicit lease is not renewed by default.
     LockOptions brief = DEFAULTS.lease(Duration.ofSeconds(1));
 
     // Two threads leave a lock to expire. Only this one keeps its instance.

@@ -46,7 +46,7 @@ class QueryTest extends Fixture {
             held.address()),
         held);
 
-    // The grant is fresh, so this detects a swap of the two times.
+    // Most of the default lease of 30 s remains, so this detects a swap of the two times.
     assertTrue(held.age().compareTo(held.remaining()) < 0);
     assertEquals(1, state.waiters());
     assertEquals(lock.token(), client.holders("gpu").first().get(0).token());
