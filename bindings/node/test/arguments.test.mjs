@@ -364,6 +364,7 @@ test('invalid server options are rejected', async () => {
 })
 
 test('a server duration that is out of range is shown in milliseconds', async () => {
+  // The server's minimum is 50 ms.
   await assert.rejects(Server.start({ failureTimeoutMs: 10 }), {
     name: 'RangeError',
     message: /`failureTimeoutMs` is `10ms`/,

@@ -1,4 +1,4 @@
-// Connecting, closing, and the calls that need no `Lock`.
+// The client: connecting, closing, the calls that need no `Lock`, and the delivery of results.
 
 import assert from 'node:assert/strict'
 import test from 'node:test'

@@ -1,4 +1,4 @@
-// Failover in a cluster of embedded servers.
+// Clusters of embedded servers: failover, and the addresses and options that form a cluster.
 
 import assert from 'node:assert/strict'
 import test from 'node:test'
@@ -67,6 +67,7 @@ test('freeAddress returns distinct unused addresses', async () => {
   const addresses = Array.from({ length: 20 }, () => Server.freeAddress())
   assert.equal(new Set(addresses).size, addresses.length)
 
+  // The first address serves as a sample: no server listens there.
   const client = new Client({ servers: addresses[0], retryForMs: 0 })
   await assert.rejects(client.status(), { code: 'ERR_CONNECTION_FAILED' })
   await client.close()

@@ -1,4 +1,4 @@
-// Runs examples/node and the README snippets against this package.
+// Runs examples/node against this package, and checks the README's snippets and advice.
 
 import assert from 'node:assert/strict'
 import { execFile } from 'node:child_process'
@@ -59,6 +59,7 @@ test('README snippets run and exit', async () => {
   }
 })
 
+// This is why the README advises loading `.env` before the imports that create a client.
 test('a client uses only the variables that were set before it was created', async (t) => {
   const lock = await newClient(t, server).acquire('shop:job')
   const file = path.join(dir, '.env')

@@ -1,4 +1,4 @@
-// The encoding of keys and values.
+// How keys, values and unset options are encoded for the addon, and how its results are decoded.
 
 import assert from 'node:assert/strict'
 import test from 'node:test'
