@@ -79,7 +79,9 @@ class FencedLockTest extends Fixture {
               return lock.isHeldByCurrentThread();
             });
     assertFalse(intruder.get());
-    assertFails(IllegalMonitorStateException.class, new Task<>(Executors.callable(lock::unlock)));
+
+    var unlocker = new Task<>(Executors.callable(lock::unlock));
+    assertFails(IllegalMonitorStateException.class, unlocker);
 
     lock.unlock();
   }

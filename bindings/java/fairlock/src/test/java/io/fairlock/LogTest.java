@@ -13,7 +13,7 @@ import org.junit.jupiter.api.Test;
 /** Tests the records that a log listener receives. */
 class LogTest extends Fixture {
   @Test
-  void logReportsWaitAndHoldTimes() throws Exception {
+  void acquireAndReleaseAreLoggedWithADuration() throws Exception {
     var records = new LinkedBlockingQueue<LogRecord>();
     Consumer<LogRecord> listener =
         record -> {

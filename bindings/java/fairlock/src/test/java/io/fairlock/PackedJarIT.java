@@ -54,7 +54,9 @@ class PackedJarIT extends ChildJvmFixture {
     String script = "import fairlock; print(fairlock.Client().try_acquire('\\U0001F512'))";
     Process holder = start(HoldLock.class);
     assertEquals("held", holder.inputReader().readLine());
-    assertEquals("None\n", finish(run(List.of(python, "-c", script))));
+
+    Process contender = run(List.of(python, "-c", script));
+    assertEquals("None\n", finish(contender));
   }
 
   @Test
@@ -90,8 +92,11 @@ class PackedJarIT extends ChildJvmFixture {
             "-cp",
             PROGRAMS,
             ClassLoaders.class.getName());
+    String output = finish(host);
+
     // The exit prints the warning of the last close if the logger has not received it yet.
-    assertEquals("unloaded\n", finish(host).replaceAll("fairlock: .* stay held .*\n", ""));
+    String withoutWarning = output.replaceAll("fairlock: .* stay held .*\n", "");
+    assertEquals("unloaded\n", withoutWarning);
   }
 
   /** Checks that the process prints an error that names the cause and both remedies. */
