@@ -100,7 +100,7 @@ test('listings default to 1000 rows', async (t) => {
   assert.deepEqual(requests, ['W k 1000', 'W k 5', 'L - 1000'])
 })
 
-test('list, renew and release by token', async (t) => {
+test('another client can renew and release locks with their listed tokens', async (t) => {
   const holder = newClient(t, server, { name: 'holder' })
   const operator = newClient(t, server)
   const prefix = `${newKey()}/`

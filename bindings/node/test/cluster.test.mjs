@@ -28,7 +28,7 @@ async function waitForActive(address, standbys) {
 }
 
 for (const method of ['stop', 'kill']) {
-  test(`lock and queue survive ${method}()`, async (t) => {
+  test(`a holder and its waiter survive ${method}() of the active node`, async (t) => {
     const nodes = await startCluster(t, 3)
     const peers = [...nodes.keys()]
     const client = newClient(t, peers)

@@ -128,7 +128,7 @@ test('RangeError above the maximum lease', async (t) => {
   assert.equal(error.code, 'ERR_OUT_OF_RANGE')
 })
 
-test('LockLost after a forced release', async (t) => {
+test('LockLost after another client releases the token', async (t) => {
   const client = newClient(t, server)
   const operator = newClient(t, server)
   const lock = await client.acquire(newKey())
@@ -183,7 +183,7 @@ test('validation errors have the caller in their stack', async (t) => {
   assert.match(error.stack, /callerFunction/)
 })
 
-test('server errors have the caller in their stack', async (t) => {
+test('asynchronous errors have the caller in their stack', async (t) => {
   const client = newClient(t, server)
   const lock = await client.acquire(newKey())
   async function callerFunction() {

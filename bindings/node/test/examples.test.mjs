@@ -73,8 +73,12 @@ test('a client uses only the variables that were set before it was created', asy
   // Only a client with the namespace sees that `job` is held. The script sets it too late, whereas
   // `--env-file` sets it before the script starts.
   const env = { FAIRLOCK_SERVERS: server.address }
-  assert.equal((await runScript(source, { env })).output, 'free\n')
-  assert.equal((await runScript(source, { env, args: [`--env-file=${file}`] })).output, 'held\n')
+  const late = await runScript(source, { env })
+  assert.equal(late.output, 'free\n')
+
+  const early = await runScript(source, { env, args: [`--env-file=${file}`] })
+  assert.equal(early.output, 'held\n')
+
   await lock.release()
 })
 
