@@ -19,11 +19,20 @@ class FencedLockTest extends Fixture {
 
   @Test
   void defaultWeightAndWeightOneReenterEachOther() {
-    FencedLock outer = client.reentrantLock("k", DEFAULTS.limit(3));
-    FencedLock inner = client.reentrantLock("k", DEFAULTS.limit(3).weight(1));
+    FencedLock defaultWeight = client.reentrantLock("k", DEFAULTS.limit(3));
+    FencedLock weightOne = client.reentrantLock("k", DEFAULTS.limit(3).weight(1));
 
+    assertReenters(defaultWeight, weightOne);
+    assertReenters(weightOne, defaultWeight);
+  }
+
+  /** Checks that {@code inner} enters the hold of {@code outer}, and takes no second permit. */
+  private static void assertReenters(FencedLock outer, FencedLock inner) {
     outer.lock();
     assertTrue(inner.tryLock());
+    assertEquals(2, outer.getHoldCount());
+    assertEquals(outer.token(), inner.token());
+
     inner.unlock();
     outer.unlock();
   }

@@ -82,6 +82,7 @@ class QueryTest extends Fixture {
   void setIsListedAsOneLockPerKey() throws Exception {
     LockHandle set = client.lockAll(List.of("b", "aé"));
     assertEquals(List.of("aé", "b"), set.keys());
+    assertEquals(2, client.locks("").locks().size());
 
     // Two pages of one row have both keys, in an unspecified order.
     LockPage page = client.locks("", null, 1);
