@@ -372,8 +372,10 @@ test('a server duration that is out of range is shown in milliseconds', async ()
 })
 
 test('private constructors throw', () => {
-  assert.throws(() => new Lock(), { name: 'TypeError' })
-  assert.throws(() => new Server(), { name: 'TypeError' })
+  // The message rules out a TypeError that only results from the missing arguments.
+  const expected = { name: 'TypeError', message: /^illegal constructor/ }
+  assert.throws(() => new Lock(), expected)
+  assert.throws(() => new Server(), expected)
 })
 
 test('errors name the replacement of a wrong argument', async (t) => {

@@ -83,21 +83,23 @@ test('close tells a leader to resign', async (t) => {
 })
 
 test('listings default to 1000 rows', async (t) => {
-  // The mock has no waiters (W) and no locks (L) to list.
+  // The mock has no waiters (W), holders (B) or locks (L) to list.
+  const listings = ['W', 'B', 'L']
   const mock = await mockServer(t, ([opcode, key], reply) => {
-    if (opcode === 'W' || opcode === 'L') reply(`${opcode} ${key} 0`)
+    if (listings.includes(opcode)) reply(`${opcode} ${key} 0`)
   })
   const client = newClient(t, mock)
 
   await client.waiters('k')
   await client.waiters('k', { limit: 5 })
+  await client.holders('k')
   await client.locks()
 
   // Compare the listing requests, without their tags.
   const requests = mock.lines
-    .filter((line) => 'WL'.includes(line[0]))
+    .filter((line) => listings.includes(line[0]))
     .map((line) => line.replace(/ #.*/, ''))
-  assert.deepEqual(requests, ['W k 1000', 'W k 5', 'L - 1000'])
+  assert.deepEqual(requests, ['W k 1000', 'W k 5', 'B k 1000', 'L - 1000'])
 })
 
 test('another client can renew and release locks with their listed tokens', async (t) => {
