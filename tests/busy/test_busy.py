@@ -85,6 +85,7 @@ def run_driver(server, *command):
     "language", ["rust", "python", "python-asyncio", "node", "go", "java", "c"]
 )
 def test_lock_survives_100_busy_threads_on_one_core(language, driver, server):
+    """The spinning lasts a whole lease, so the lock expires if it starves the client's renewals."""
     lease = GO_SPIN_LEASE if language == "go" else SPIN_LEASE
     core = min(os.sched_getaffinity(0))
 
@@ -99,6 +100,10 @@ def test_lock_survives_100_busy_threads_on_one_core(language, driver, server):
 # The blocking APIs would need 30,000 threads.
 @pytest.mark.parametrize("language", ["rust", "python-asyncio", "node", "go", "java-async", "c"])
 def test_burst_neither_loses_a_lock_nor_floods_the_server(driver, server):
+    """Renewals could wait behind the client's backlog until the lock is lost.
+
+    That takes most of BURST_LEASE, so a burst that ends sooner needs no renewal to pass.
+    """
     status = run_driver(server, *driver, "burst", BURST_LEASE)
 
     requests = server.requests()

@@ -376,7 +376,7 @@ func (r *run) open(c command) (err error) {
 	}
 
 	if c.options["retry_for"] == "0" {
-		// Zero would select the default.
+		// Zero would select the default. Any negative value disables retries.
 		config.RetryFor = -1
 	}
 	if c.has("log") {
