@@ -84,7 +84,7 @@ def run_driver(server, *command):
 @pytest.mark.parametrize(
     "language", ["rust", "python", "python-asyncio", "node", "go", "java", "c"]
 )
-def test_lock_survives_100_busy_threads_on_one_core(language, driver, server):
+def test_lock_survives_100_busy_threads_or_tasks_on_one_core(language, driver, server):
     """The spinning lasts a whole lease, so the lock expires if it starves the client's renewals."""
     lease = GO_SPIN_LEASE if language == "go" else SPIN_LEASE
     core = min(os.sched_getaffinity(0))
