@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn matches_fields() {
+    fn line_matches_only_if_every_field_does() {
         let bindings = &Bindings::default();
 
         // The number of fields must agree.
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_bind_uniquely() {
+    fn tag_variable_stands_for_one_number_in_requests_and_replies() {
         let bindings = &mut Bindings::default();
 
         // `#1` binds to 7. After that, it matches no other number, and no other variable matches 7.

@@ -351,7 +351,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expands_escapes() {
+    fn escapes_expand_to_raw_bytes_and_repetitions() {
         // A character is encoded as UTF-8, but `\xff` becomes a single byte.
         let text = unescape("é\\xff\\n").expect("valid escapes");
         assert_eq!(to_bytes(&text), [0xC3, 0xA9, 0xFF, b'\n']);
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn parses_scenario() {
+    fn scenario_text_yields_steps_and_derived_properties() {
         let text = "== release-repeats
                     covers Clients
                     # comment
