@@ -345,12 +345,15 @@ mod tests {
 
         // A range matches only the numbers within it.
         assert!(matches("A k 30 4.5..5", "A k 30 4.831", bindings));
+        assert!(!matches("A k 30 4.5..5", "A k 30 4.4", bindings));
         assert!(!matches("A k 30 4.5..5", "A k 30 5.1", bindings));
         assert!(!matches("A k 30 4.5..5", "A k 30 -", bindings));
 
         // `...` matches all remaining fields, and `*` matches one.
         assert!(matches("H 1 ...", "H 1 id=x name=y", bindings));
         assert!(matches("K k 1 *", "K k 1 30", bindings));
+        assert!(!matches("K k 1 *", "K k 1", bindings));
+        assert!(!matches("K k 1 *", "K k 1 30 0", bindings));
     }
 
     #[test]

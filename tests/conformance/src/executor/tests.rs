@@ -328,6 +328,9 @@ fn closed_listener_refuses_and_reopens() {
     assert_passes(
         "node a
          node a listener=closed
+         client a nowait
+         expect 1 ConnectionRefused
+
          node a listener=open
          client a nowait
          do 2 send A
@@ -344,6 +347,15 @@ fn reset_connection_is_counted() {
          a no connect for 50ms
          a accepted 1",
     );
+
+    // Unlike an open listener, this one leaves no connection for a step to use.
+    let failure = expect_failure(
+        "node a listener=reset
+         client a nowait
+         a connects
+         a.x close",
+    );
+    assert_eq!(failure.reason, "no connection matches a.x");
 }
 
 #[test]
