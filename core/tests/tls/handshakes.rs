@@ -298,6 +298,7 @@ fn client_displaces_stalled_handshake() {
         .unwrap()
         .expect_no_reply();
 
+    // The handshake timeout would close this socket too, but only an eviction is counted.
     silent[0].set_read_timeout(Some(TIMEOUT)).unwrap();
     assert_eq!(silent[0].read(&mut [0]).unwrap(), 0);
     let status = view(&server).status().unwrap();

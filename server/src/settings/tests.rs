@@ -1,4 +1,4 @@
-//! Precedence and error messages of the settings loader.
+//! The settings loader: precedence, error messages, redaction of values, and the sample file.
 
 use super::*;
 
