@@ -110,6 +110,20 @@ fn rejects_unknown_ca() {
 }
 
 #[test]
+fn accepts_dns_and_ip_names() {
+    let fixture = Fixture::new();
+    let server = fixture.server();
+    let port = server.address().port();
+    for host in ["localhost", "127.0.0.1"] {
+        let client = fixture
+            .client_builder(&server)
+            .servers(format!("{host}:{port}"));
+        let client = client.build().unwrap();
+        drop(client.acquire(host).wait(TIMEOUT).block().unwrap());
+    }
+}
+
+#[test]
 fn verifies_host_name() {
     let fixture = Fixture::new();
     let server = start(fixture.server_builder("elsewhere")).unwrap();
@@ -134,7 +148,7 @@ fn rejects_expired_certificate() {
 }
 
 #[test]
-fn client_auth_modes() {
+fn client_auth_mode_decides_which_clients_connect() {
     let fixture = Fixture::new();
     let start_with = |auth| {
         let builder = fixture.server_builder("server").tls_client_auth(auth);

@@ -71,7 +71,7 @@ fn reload_errors(node: &Server) -> Vec<String> {
 }
 
 #[test]
-fn replicates_and_hands_off() {
+fn standby_has_the_lock_after_the_active_node_stops() {
     let fixture = Fixture::new();
     let addresses = addresses();
     let first = node_with(Settings::default(), &fixture, &addresses, 0, "server");
@@ -86,10 +86,10 @@ fn replicates_and_hands_off() {
         status.standbys == [addresses[1].clone()]
     });
 
-    // After the handoff, the second node has the lock.
+    // The second node takes over, and has the lock.
     first.stop_blocking().unwrap();
     eventually(
-        "the handoff",
+        "the takeover",
         || matches!(client.status().block(), Ok(status) if status.role == Role::Active),
     );
     assert_eq!(lock.release().block(), Ok(true));

@@ -17,20 +17,6 @@ fn long_key(number: u32) -> String {
 }
 
 #[test]
-fn accepts_dns_and_ip_names() {
-    let fixture = Fixture::new();
-    let server = fixture.server();
-    let port = server.address().port();
-    for host in ["localhost", "127.0.0.1"] {
-        let client = fixture
-            .client_builder(&server)
-            .servers(format!("{host}:{port}"));
-        let client = client.build().unwrap();
-        drop(client.acquire(host).wait(TIMEOUT).block().unwrap());
-    }
-}
-
-#[test]
 fn pipelines_requests() {
     // 2 MB of requests, which span many TLS records of at most 16 KiB.
     const LOCKS: u32 = 5000;

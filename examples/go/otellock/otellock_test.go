@@ -203,7 +203,8 @@ func TestConcurrentRequestsHaveTheirOwnSpans(t *testing.T) {
 	})
 }
 
-func TestTimeoutAndLossAppearInSpansMetricsAndLog(t *testing.T) {
+// Failed acquires appear in spans and metrics. A lost lock appears in the metrics and the log.
+func TestReportsFailedAcquiresAndLostLock(t *testing.T) {
 	ctx := t.Context()
 	f := start(t)
 	// Attributes must be valid UTF-8, and this key is not.

@@ -198,7 +198,7 @@ fn reports_overrides_without_values() {
 
 /// `data_dir` and `ephemeral` exclude each other, so the one from the higher source must win.
 #[test]
-fn precedence_between_alternatives() {
+fn higher_source_wins_between_alternatives() {
     let settings = load(vec![
         given(SettingSource::Environment, "data_dir", "/somewhere"),
         given(SettingSource::Argument, "ephemeral", "true"),

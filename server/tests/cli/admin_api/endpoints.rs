@@ -107,6 +107,32 @@ fn assert_lists_two_waiters(server: &AdminServer, key: &str) {
     assert_eq!(page["count"], 2);
 }
 
+/// A leader is meant to keep its key. Having a value does not make a holder a leader.
+#[test]
+fn stuck_lock_is_reported_but_leader_is_not() {
+    let server = AdminServer::single();
+    let mut client = server.client();
+    client.acquire("A leader 600 - campaign=1");
+    client.acquire("A stuck 600 - value=note");
+
+    // The leader is older, but it is not listed.
+    eventually("the stuck lock is listed first", || {
+        server.json("/status.json")["oldest_locks"][0]["key"] == "stuck"
+    });
+
+    // It takes two timeouts behind one holder to make a streak of failures.
+    for _ in 0..2 {
+        let reply = client.request("A stuck 600 0.01");
+        assert!(reply.starts_with("T stuck"), "{reply}");
+    }
+    assert!(
+        server
+            .scrape()
+            .value("fairlock_longest_failure_streak_seconds")
+            > 0.0
+    );
+}
+
 #[test]
 fn pagination_lists_each_key_once() {
     const LIMIT: usize = 100;

@@ -1,7 +1,6 @@
 //! Incidents in the log and in JSON. The node's own tests cover their causes.
 
 use super::{AdminServer, hold, send_acquire};
-use fairlock_test_support::eventually;
 use serde_json::{Value, json};
 
 /// A key or a client's name must not be able to forge a log line or to control a terminal.
@@ -66,30 +65,4 @@ fn incidents_are_filtered_and_paged() {
     }
 
     assert_eq!(server.get("/incidents.json?kind=other").status, 400);
-}
-
-/// A leader is meant to keep its key. Having a value does not make a holder a leader.
-#[test]
-fn stuck_lock_is_reported_but_leader_is_not() {
-    let server = AdminServer::single();
-    let mut client = server.client();
-    client.acquire("A leader 600 - campaign=1");
-    client.acquire("A stuck 600 - value=note");
-
-    // The leader is older, but it is not listed.
-    eventually("the stuck lock is listed first", || {
-        server.json("/status.json")["oldest_locks"][0]["key"] == "stuck"
-    });
-
-    // It takes two timeouts behind one holder to make a streak of failures.
-    for _ in 0..2 {
-        let reply = client.request("A stuck 600 0.01");
-        assert!(reply.starts_with("T stuck"), "{reply}");
-    }
-    assert!(
-        server
-            .scrape()
-            .value("fairlock_longest_failure_streak_seconds")
-            > 0.0
-    );
 }
