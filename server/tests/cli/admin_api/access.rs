@@ -63,7 +63,9 @@ fn only_probes_skip_authentication() {
         "/metrics",
         "/status.json",
         "/locks.json",
+        "/holders.json?key=a",
         "/waiters.json?key=a",
+        "/incidents.json",
         "/nowhere",
     ] {
         let response = server.get(path);

@@ -116,8 +116,8 @@ fn stuck_lock_is_reported_but_leader_is_not() {
     client.acquire("A stuck 600 - value=note");
 
     // The leader is older, but it is not listed.
-    eventually("the stuck lock is listed first", || {
-        server.json("/status.json")["oldest_locks"][0]["key"] == "stuck"
+    eventually("only the stuck lock is listed", || {
+        keys(&server.json("/status.json")["oldest_locks"]) == ["stuck"]
     });
 
     // It takes two timeouts behind one holder to make a streak of failures.
