@@ -1,5 +1,5 @@
-//! `fairlock run` stops its command when the lock is lost, even if the server, the command or `run`
-//! itself is paused.
+//! What `fairlock run` does when it loses its lock, and when the server, the watchdog or `run`
+//! itself is paused or killed.
 
 use crate::exit;
 use crate::support::{KeyState, Server, leads_session};

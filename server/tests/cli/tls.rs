@@ -1,4 +1,4 @@
-//! TLS options and certificate reloading.
+//! TLS options, their errors and warnings, and certificate reloading.
 
 use crate::exit;
 use crate::support::Server;
@@ -210,7 +210,8 @@ fn url_scheme_selects_tls() {
 fn warns_before_the_certificate_expires() {
     let dir = TempDir::new("expiring");
     let options = certificates::CertOptions {
-        // An hour and a half, which the warning rounds down.
+        // An hour and a half is within the server's `EXPIRY_NOTICE` of a week. The warning rounds
+        // it down.
         expiry: certificates::Expiry::After(Duration::from_secs(90 * 60)),
         ..Default::default()
     };

@@ -29,8 +29,8 @@ fn failed_acquire_names_holder() {
 /// A job that would wait forever must leave a trace in its log.
 #[test]
 fn unlimited_wait_names_holder_without_a_terminal() {
-    // The notice comes after 40 s, which would use up most of the timeout of `wait_for_stderr`.
-    // The test sleeps through nearly all of that time first.
+    // The notice comes after `UNATTENDED_NOTICE_DELAY`, or 40 s, which would use up most of the
+    // 60 s that `wait_for_stderr` allows. The test sleeps through nearly all of that delay first.
     const ALMOST_NOTICE_DELAY: Duration = Duration::from_secs(38);
 
     let server = Server::start();

@@ -1,4 +1,5 @@
-//! The command's environment, its exit code, and the release of the lock.
+//! The course of a `run`: the wait for the lock, its lease and its release, and the command's
+//! environment and exit code.
 
 use super::script;
 use crate::exit;
