@@ -12,7 +12,7 @@ fn inspect(server: &Server, key: &str) -> Value {
 }
 
 #[test]
-fn semaphore_lists_holders_and_weights() {
+fn semaphore_enforces_limits_and_lists_weights() {
     let server = Server::start();
     let acquire =
         |limit, weight| server.run(&["acquire", "-n", "--limit", limit, "--weight", weight, "k"]);

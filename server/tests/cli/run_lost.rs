@@ -78,7 +78,7 @@ fn disconnect_delay_stops_command_of_paused_run_before_the_lease_ends() {
 }
 
 #[test]
-fn forced_release_stops_command() {
+fn release_by_another_client_stops_command() {
     let server = Server::start();
     for (options, code) in [
         // No renewal is due, so only the server's notification can stop this one.
@@ -346,7 +346,7 @@ fn fill(socket: &mut UnixStream) {
 }
 
 #[test]
-fn blocked_stderr_delays_neither_sigterm_nor_exit() {
+fn blocked_stderr_neither_delays_sigterm_nor_prevents_exit() {
     // Without help from `run`, the watchdog would act after 7/8 of the lease, or almost 8 s.
     const LEASE: &str = "9s";
     const SIGTERM_LIMIT: Duration = Duration::from_secs(7);
@@ -418,7 +418,7 @@ fn server_crash_stops_command() {
 /// The command releases the lock itself and exits at once, so `run` may learn of the loss only from
 /// its own release.
 #[test]
-fn reports_loss_detected_at_release() {
+fn reports_loss_just_before_the_command_exits() {
     let server = Server::start();
     let script = format!(
         "{} release k $FAIRLOCK_TOKEN",

@@ -405,7 +405,7 @@ fn reload_cancels_only_denied_waiters() {
 }
 
 #[test]
-fn revoked_user_is_disconnected() {
+fn reload_fails_the_waits_of_revoked_logins() {
     let dir = TempDir::new("users-gone");
     let root = user("root", "x", ALL_KEYS, &["lock", "inspect"]);
     let text = user("a", "y", ALL_KEYS, &["lock"]) + &user("b", "v", ALL_KEYS, &["lock"]) + &root;

@@ -206,7 +206,7 @@ fn keeps_lock_while_processes_cannot_be_listed() {
 }
 
 #[test]
-fn command_dies_with_run_and_watchdog() {
+fn command_dies_with_watchdog_while_run_is_paused() {
     let server = Server::start();
     let mut process =
         Process::start(server.fairlock(script("echo $PPID; echo $$; exec sleep 600")));
