@@ -178,6 +178,11 @@ fn sighup_reloads_certificates() {
     assert!(line.contains("server.pem: no certificate found"), "{line}");
     assert!(line.contains("keeping the previous contents"), "{line}");
 
+    // The periodic check would have found these changes too, but only SIGHUP makes the server log
+    // a file whose status is unchanged.
+    process.signal(Signal::HUP);
+    process.wait_for_stderr("keeping the previous contents setting=tls_cert");
+
     process.signal(Signal::TERM);
     assert_eq!(process.wait().code, 0);
 }

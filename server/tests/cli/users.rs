@@ -243,7 +243,7 @@ fn sighup_reloads_users() {
         exit::REFUSED
     );
 
-    // An invalid file leaves the previous users in effect.
+    // An invalid file is reported.
     dir.write("users.toml", "\n[[user]]\nnam = \"a\"\n");
     server.signal(Signal::HUP);
     let address = server.address.clone();
@@ -255,6 +255,12 @@ fn sighup_reloads_users() {
         "{line}"
     );
 
+    // The periodic check would have found these changes too, but only SIGHUP makes the server log
+    // a file whose status is unchanged.
+    process.signal(Signal::HUP);
+    process.wait_for_stderr("reload failed");
+
+    // The last valid password still works.
     let mut inspect = fairlock(["inspect", "k"]);
     inspect
         .env("FAIRLOCK_SERVERS", address)
