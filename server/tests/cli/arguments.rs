@@ -1,5 +1,5 @@
-//! Parsing of arguments and environment variables, and the help that describes them. An invalid
-//! argument gives exit code 64, an error on stderr and no output.
+//! Parsing of arguments, environment variables and the configuration file, and the help that
+//! describes them. An invalid argument gives exit code 64, an error on stderr and no output.
 
 use crate::exit;
 use fairlock::__internal::protocol::limits::KEY_BYTES;

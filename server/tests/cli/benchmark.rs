@@ -170,7 +170,8 @@ fn bench_measures_memory() {
 fn bench_warns_about_cpu_noise() {
     let server = Server::start();
 
-    // This thread keeps one CPU busy for as long as the benchmark runs.
+    // This thread keeps one CPU busy for as long as the benchmark runs. The warning appears if
+    // other processes use more than 15% of a core.
     let outcome = std::thread::scope(|scope| {
         let bench =
             scope.spawn(|| server.run(&["bench", "--workload", "single", "--seconds", "1"]));
@@ -295,7 +296,9 @@ fn refused_bench_releases_its_locks() {
 
         let outcome = outcome(command);
         assert_eq!(outcome.code, exit::REFUSED, "{options}: {outcome:?}");
-        // `expiry` leaves its short leases to expire.
+
+        // `expiry` leaves its leases of 3 s to expire. All other leases last at least 30 s, which
+        // exceeds the `TIMEOUT` of this wait, so those locks must have been released.
         eventually(options, || !has_bench_locks(&server));
     }
 }

@@ -147,7 +147,7 @@ fn rolling_restart_keeps_locks_and_queue() {
     cluster.start_node(0);
     cluster.until_synced(0);
 
-    // The same request is still queued, and the original token still releases the lock to it.
+    // The command is still waiting, and the original token still releases the lock to it.
     wait_for_waiter(&cluster, 0);
     assert!(!waiting.has_exited());
 

@@ -1,4 +1,4 @@
-//! Runs the examples in `docs/cli.md`.
+//! Checks `docs/cli.md` against the binary: its examples, and its list of subcommands.
 
 use crate::support::Server;
 use fairlock_test_support::{TempDir, clean_command, fairlock, outcome};

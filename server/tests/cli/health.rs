@@ -1,4 +1,4 @@
-//! How `status` and the log report a misconfigured or divided cluster.
+//! How the client commands and the log report a misconfigured or divided cluster.
 
 use crate::exit;
 use crate::support::{Server, closed_pipe};

@@ -44,6 +44,7 @@ fn start_node(peers: &str, node: &str, arguments: &[&str]) -> AdminServer {
 
 fn check_node_that_waits_for_a_peer() {
     // The first peer accepts connections but never replies, so the node keeps waiting for it.
+    // The default `discovery_timeout` of 30 s outlasts these checks.
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let first = silent.local_addr().expect("bound").to_string();
     let own = free_address().to_string();

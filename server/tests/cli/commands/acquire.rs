@@ -1,4 +1,4 @@
-//! `acquire`, `renew` and `release`.
+//! `acquire`, `renew` and `release`, and the options that `run` shares with `acquire`.
 
 use super::json;
 use crate::exit;
