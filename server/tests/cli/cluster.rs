@@ -122,7 +122,7 @@ fn status_and_logs_show_failover() {
 }
 
 #[test]
-fn rolling_restart_keeps_locks_and_queue() {
+fn holder_and_waiter_survive_a_rolling_restart() {
     let mut cluster = Cluster::start(3);
     let held = run(&cluster, &["acquire", LONG_LEASE, "k"]);
     let mut command = fairlock(["acquire", LONG_LEASE, "k"]);

@@ -147,7 +147,7 @@ fn journal_sync_uses_default_data_dir() {
 }
 
 #[test]
-fn reports_unwritable_data_dir() {
+fn reports_data_dir_that_cannot_be_created() {
     let dir = TempDir::new("unwritable");
     // Not even root can create a directory below a regular file.
     let file = dir.write("file", "");

@@ -177,7 +177,7 @@ fn assert_status_totals(server: &AdminServer) {
 
 /// A client that does not ask for OpenMetrics gets the classic Prometheus text format.
 #[test]
-fn classic_format_matches_openmetrics() {
+fn classic_format_has_the_same_series_as_openmetrics() {
     let server = AdminServer::single();
     hold(&mut server.client(), b"k");
 

@@ -8,7 +8,7 @@ use fairlock_test_support::{Process, eventually, outcome};
 use rustix::process::Signal;
 
 #[test]
-fn acquire_renew_release() {
+fn token_renews_and_releases_its_lock_and_is_then_stale() {
     /// The renewed lease in seconds. It far exceeds the default of 30.
     const LEASE: f64 = 100.0;
     /// The seconds that may pass between the renewal and the query.

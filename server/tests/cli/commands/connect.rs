@@ -154,9 +154,8 @@ fn escapes_server_error_text() {
     }
 }
 
-/// Line breaks around a secret are dropped, and spaces are kept.
 #[test]
-fn secret_variables_are_trimmed_like_files() {
+fn secret_variable_drops_line_breaks_but_keeps_spaces() {
     let serve = |secret| {
         let mut command = fairlock(["serve", "--ephemeral", "--listen", "127.0.0.1:0"]);
         command.env("FAIRLOCK_SECRET", secret);
