@@ -96,6 +96,7 @@ fn shared_advertise_fails_status_and_handoff() {
         // Once the standby is listed, the address names both nodes.
         cluster.until(0, |status| status.contains("standbys=127.0.0.1:1"));
         let handoff = outcome(fairlock(["handoff", "127.0.0.1:1", &servers]));
+        assert_ne!(handoff.code, 0, "{handoff:?}");
         assert!(handoff.err.contains("is ambiguous"), "{handoff:?}");
     }
 }

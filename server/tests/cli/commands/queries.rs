@@ -260,7 +260,8 @@ fn suggests_decoded_key() {
     }
 
     // There is no hint if the decoded key is not held, or if the key itself is.
-    for silent in ["key%20without", "100%", "key with spaces"] {
+    server.acquire("100%25");
+    for silent in ["key%20without", "100%25", "100%", "key with spaces"] {
         assert_eq!(server.run(&["inspect", silent]).err, "", "{silent}");
     }
 
