@@ -31,7 +31,8 @@ fn shutdown_rejects_waiters() {
     assert!(started.elapsed() < TIMEOUT);
 }
 
-/// A client that never reads its replies must not block the shutdown forever.
+/// A client that never reads its replies must not block the shutdown forever. Linux would also
+/// close its connection after 10 s, so `drain_timeout` itself is left to the election's tests.
 #[test]
 fn shutdown_times_out_slow_consumer() {
     let server = server_with(|settings| {

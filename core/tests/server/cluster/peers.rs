@@ -77,7 +77,8 @@ fn incompatible_peers_are_rejected() {
     let reply = handshake(second, &wrong_incarnation);
     let request = format!("{request} incarnation={}", field(&reply, "incarnation"));
 
-    // An impostor is admitted with it, but is dropped for a frame of an impossible length.
+    // An impostor is admitted with it. It sends a frame of an impossible length, and its connection
+    // ends.
     let mut impostor = RawClient::connect(first);
     let answer = impostor.peer_handshake("", &request);
     assert!(answer.contains(" version="), "{answer}");

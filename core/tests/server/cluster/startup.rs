@@ -13,7 +13,8 @@ use std::io::ErrorKind;
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
-/// Short enough to wait for, and long enough that a loaded machine sends its requests in time.
+/// Short enough to wait for, and long enough that a loaded machine sends its requests in time. It
+/// must be less than the 5 s for which the deferred acquires wait.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Accepts connections at node 0's address but never replies, which keeps node 1 in discovery.

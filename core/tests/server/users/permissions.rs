@@ -89,7 +89,7 @@ fn permission_matrix() {
         assert_permissions(&server, name, "c%20i:1", outside_prefix);
     }
 
-    // The shared secret allows everything.
+    // The shared secret needs no entry in the file, and is not limited to the prefix.
     let mut client = RawClient::connect(server.address());
     client.request("H 1 auth=plain");
     assert!(client.request("A anything 30 -").starts_with("A anything "));
