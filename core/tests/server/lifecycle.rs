@@ -34,7 +34,7 @@ fn shutdown_rejects_waiters() {
 /// A client that never reads its replies must not block the shutdown forever. Linux would also
 /// close its connection after 10 s, so `drain_timeout` itself is left to the election's tests.
 #[test]
-fn shutdown_times_out_slow_consumer() {
+fn shutdown_completes_despite_slow_consumer() {
     let server = server_with(|settings| {
         // Shorter than the default, only to save time.
         settings.drain_timeout = Duration::from_millis(300);

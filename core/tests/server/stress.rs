@@ -212,7 +212,7 @@ impl RandomClient {
 }
 
 #[test]
-fn random_clients_leave_no_state() {
+fn random_clients_get_unique_tokens_and_leave_no_locks_or_waiters() {
     // As short as the leases, so that the waiters of closed connections also expire in the test.
     let server = server_with(|settings| settings.reconnect_grace = Duration::from_millis(50));
     let address = server.address();

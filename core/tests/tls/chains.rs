@@ -51,11 +51,11 @@ fn accepts_a_chain_at_the_limits() {
     let server = start(builder.tls_client_ca(fixture.dir.join("ca.pem"))).unwrap();
 
     let [certificate, key] = fixture.identity("chain");
-    let client = fixture
-        .client_builder(&server)
-        .cert_file(certificate)
-        .key_file(key);
-    client.build().unwrap().connected().block().unwrap();
+    let builder = fixture.client_builder(&server);
+    let builder = builder.cert_file(certificate).key_file(key);
+    let client = builder.build().unwrap();
+
+    client.connected().block().expect("both chains are valid");
 }
 
 #[test]
@@ -96,15 +96,12 @@ fn own_excessive_chain_fails_at_startup() {
         let fixture = with_chain(subjects);
         let [certificate, key] = fixture.identity("chain");
         // The server only supplies an address. The client fails before it connects.
-        let client = fixture.client_builder(&fixture.server());
-        let client = client.cert_file(certificate).key_file(key).build();
+        let builder = fixture.client_builder(&fixture.server());
+        let builder = builder.cert_file(certificate).key_file(key);
 
-        for error in [
-            start(fixture.server_builder("chain"))
-                .unwrap_err()
-                .to_string(),
-            client.unwrap_err().to_string(),
-        ] {
+        let client_error = builder.build().unwrap_err();
+        let server_error = start(fixture.server_builder("chain")).unwrap_err();
+        for error in [client_error.to_string(), server_error.to_string()] {
             let expected = format!("chain.pem: the chain has {expected}");
             assert!(error.contains(&expected), "{error}");
         }

@@ -56,10 +56,8 @@ fn graceful_stop_redirects_waiters() {
 
     // The node returns and leads again, with the lock.
     cluster.start(0);
-    assert_eq!(
-        cluster.until_active(0, 2).request(&format!("R k {held}")),
-        "R k ok"
-    );
+    let mut leader = cluster.until_active(0, 2);
+    assert_eq!(leader.request(&format!("R k {held}")), "R k ok");
 }
 
 #[test]
@@ -82,10 +80,8 @@ fn minority_confirms_nothing() {
 
     // With a majority again, the lock is still held.
     cluster.start(2);
-    assert_eq!(
-        cluster.until_active(0, 1).request(&format!("R k {held}")),
-        "R k ok"
-    );
+    let mut leader = cluster.until_active(0, 1);
+    assert_eq!(leader.request(&format!("R k {held}")), "R k ok");
 }
 
 #[test]

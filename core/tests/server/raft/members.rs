@@ -49,10 +49,8 @@ fn replaces_adds_and_removes_members() {
 
     // The leader itself can be removed.
     assert_eq!(admin.remove_member(&names[0]).unwrap().len(), 3);
-    assert_eq!(
-        cluster.until_active(1, 2).request(&format!("R k {held}")),
-        "R k ok"
-    );
+    let mut successor = cluster.until_active(1, 2);
+    assert_eq!(successor.request(&format!("R k {held}")), "R k ok");
     assert_eq!(admin.members().unwrap()[0].role, MemberRole::Leader);
 }
 

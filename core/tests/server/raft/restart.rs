@@ -31,7 +31,8 @@ fn members_share_a_persistent_cluster_id() {
     assert!(cluster.connect(2).request("H 1").ends_with(&field));
 
     // Another cluster has another ID.
-    assert_ne!(Cluster::running(Raft, 3).connect(0).cluster_id(), id);
+    let other = Cluster::running(Raft, 3);
+    assert_ne!(other.connect(0).cluster_id(), id);
 }
 
 /// Acquires new keys until `leader` has compacted its log, and returns their tokens.

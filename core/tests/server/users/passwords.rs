@@ -76,7 +76,7 @@ fn has_busy_reply(client: &RawClient) -> bool {
 }
 
 #[test]
-fn password_flood_spares_cached_users() {
+fn password_flood_gets_busy_errors_and_valid_logins_still_work() {
     // Far more than the 64 password checks that the server queues for one host.
     const FLOOD_SIZE: usize = 400;
 

@@ -60,7 +60,7 @@ fn assert_permissions(server: &Server, name: &str, key: &str, allowed: &str) {
 }
 
 #[test]
-fn permission_matrix() {
+fn requests_need_their_permission_and_a_permitted_key() {
     let all = &["lock", "inspect", "list", "release_others"];
     let text = user("lock", &["ci:"], &["lock"])
         + &user("inspect", &["ci:"], &["inspect"])
