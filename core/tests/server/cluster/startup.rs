@@ -12,6 +12,7 @@ use fairlock_test_support::{RawClient, token};
 use std::io::ErrorKind;
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
+use tokio::net::TcpSocket;
 
 /// Short enough to wait for, and long enough that a loaded machine sends its requests in time. It
 /// must be less than the 5 s for which the deferred acquires wait.
@@ -39,6 +40,11 @@ fn free_address_is_reserved_for_its_node() {
         for address in addresses {
             let refused = TcpStream::connect(address).expect_err("no listener");
             assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
+
+            // Yet it is taken. Unlike a `TcpListener`, this socket does not set `SO_REUSEADDR`.
+            let socket = TcpSocket::new_v4().expect("create socket");
+            let taken = socket.bind(address).expect_err("a reserved address");
+            assert_eq!(taken.kind(), ErrorKind::AddrInUse);
         }
     } else {
         fairlock_test_support::skip("only Linux refuses connections to a reserved port");

@@ -244,6 +244,14 @@ fn users_file_is_watched() {
         let reply = RawClient::connect(server.address()).request("H 1 auth=b:of-b");
         reply.starts_with("H 1 ")
     });
+
+    // The server would have read that file anyway, because it retries after an error. It reads the
+    // next one only if it detects the change.
+    file.write(&(user("a", &[""], &["lock"]) + &user("third", &[""], &["lock"])));
+    eventually("the third user", || {
+        let reply = RawClient::connect(server.address()).request("H 1 auth=third:of-third");
+        reply.starts_with("H 1 ")
+    });
     a.expect_no_reply();
 }
 
