@@ -41,7 +41,8 @@ def test_pytest_isolation(tmp_path: pathlib.Path, client: fairlock.Client, addre
     (tmp_path / "conftest.py").write_text(dedent(conftest))
 
     # Each attempt leaves a holder and a waiter behind. The second attempt passes only if both were
-    # removed, and if the lock of the module's fixture was not.
+    # removed, and if the lock of the module's fixture was not. The leases outlast the run, so that
+    # an expiry cannot pass for that removal.
     test_user = """
         import pytest, threading
         from conftest import client

@@ -1,4 +1,4 @@
-"""Queries about locks and waiters, and the records that they return."""
+"""An operator's calls: queries, the records that they return, and renewal and release by token."""
 
 import asyncio
 import dataclasses

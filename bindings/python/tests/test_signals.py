@@ -50,7 +50,8 @@ def test_sigint_while_connecting() -> None:
     source = """
         import fairlock
 
-        # Nothing listens on this port, so the call retries until it is interrupted.
+        # Nothing listens on this port, so the call keeps retrying. The default `retry_for` of 3 s
+        # could end it before the signal arrives.
         client = fairlock.Client("127.0.0.1:1", retry_for=60)
         try:
             print("ready", flush=True)  # The signal can arrive before this call returns.
