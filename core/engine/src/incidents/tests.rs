@@ -113,7 +113,7 @@ fn flood_displaces_only_itself() {
         assert_eq!(count(&incidents, "quiet"), quiet);
         assert_eq!(count(&incidents, "flood"), CAPACITY - quiet);
 
-        // The log has at most one burst of the flood.
+        // The log has at most `LOG_BURST` lines of the flood. The limit for refusals is even lower.
         let flooded = (ROUNDS * CAPACITY) as u64;
         assert!(omitted(&incidents, flood(0).kind) >= flooded - LOG_BURST);
     }

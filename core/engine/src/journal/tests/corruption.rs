@@ -139,6 +139,8 @@ fn missing_file_is_rejected() {
 #[test]
 fn other_version_is_rejected() {
     let node = Harness::with_keys(Durability::Write, 1);
+
+    // Version 9 is beyond `version::FORMATS`, the range that this release reads.
     for file in [SEGMENT, SNAPSHOT] {
         let result = recover_edited(&node, file, |bytes| {
             *bytes = b"fairlock journal, version 9\n".to_vec()
