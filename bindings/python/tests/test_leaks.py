@@ -55,7 +55,7 @@ def rss_growth(work: Callable[[], object]) -> int:
     return rss() - before
 
 
-def test_acquire_release_memory(client: fairlock.Client) -> None:
+def test_acquire_and_release_leak_no_memory(client: fairlock.Client) -> None:
     def work() -> None:
         for number in range(PAIRS_PER_ROUND):
             # The callback is never called, but its registration must be freed too.
@@ -65,7 +65,9 @@ def test_acquire_release_memory(client: fairlock.Client) -> None:
     assert rss_growth(work) < MAX_GROWTH
 
 
-def test_failed_try_acquire_memory(client: fairlock.Client, other: fairlock.Client) -> None:
+def test_failed_try_acquire_leaks_no_memory(
+    client: fairlock.Client, other: fairlock.Client
+) -> None:
     with other.lock("key"):
 
         def work() -> None:
@@ -75,7 +77,7 @@ def test_failed_try_acquire_memory(client: fairlock.Client, other: fairlock.Clie
         assert rss_growth(work) < MAX_GROWTH
 
 
-def test_asyncio_memory(address: str) -> None:
+def test_asyncio_scopes_leak_no_memory(address: str) -> None:
     workers = 64  # Many, so that results arrive in batches.
 
     async def pairs(client: fairlock.AsyncClient, worker: int) -> None:
@@ -90,7 +92,7 @@ def test_asyncio_memory(address: str) -> None:
     assert rss_growth(lambda: asyncio.run(main())) < MAX_GROWTH
 
 
-def test_cancelled_calls_memory(address: str) -> None:
+def test_cancelled_calls_leak_no_memory(address: str) -> None:
     # A cancellation takes several iterations of the event loop, so run a tenth as many. By default,
     # the test therefore finds only a leak of more than about 4 KB per repetition.
     repetitions = PAIRS_PER_ROUND // 10

@@ -110,7 +110,7 @@ def test_on_lost_has_callers_context(client: fairlock.Client) -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs RLIMIT_AS and /proc")
-def test_on_lost_when_threads_are_exhausted(address: str) -> None:
+def test_on_lost_runs_when_threads_are_exhausted(address: str) -> None:
     """The callback thread must start with the acquire, because it may fail to start at the loss."""
     source = f"""
         import resource, time
@@ -140,7 +140,7 @@ def test_on_lost_when_threads_are_exhausted(address: str) -> None:
     assert (result.returncode, result.stdout) == (0, "done\n"), result.stderr
 
 
-def test_on_lost_in_scope_without_variable(client: fairlock.Client) -> None:
+def test_on_lost_runs_in_scope_without_variable(client: fairlock.Client) -> None:
     """Without `as lock`, only the scope keeps the lock and its callback alive."""
     reasons: list[str] = []
     with client.lock("key", lease=SHORT_LEASE, on_lost=reasons.append, raise_on_lost=False):
@@ -237,7 +237,7 @@ def test_wait_lost_returns_reason(client: fairlock.Client) -> None:
     assert lock.wait_lost(0) == lock.lost_reason == "expired"
 
 
-def test_wait_lost_timeout(client: fairlock.Client) -> None:
+def test_wait_lost_returns_none_after_timeout(client: fairlock.Client) -> None:
     timeout = 0.25
     with client.lock("key") as lock:
         assert lock.wait_lost(0) is None

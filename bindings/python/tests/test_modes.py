@@ -30,7 +30,9 @@ def test_readers_share_a_key(client: fairlock.Client, other: fairlock.Client) ->
     assert (client.inspect("k").mode, client.inspect("k").holders) == (None, 0)
 
 
-def test_semaphore(client: fairlock.Client, other: fairlock.Client) -> None:
+def test_semaphore_admits_weights_up_to_limit(
+    client: fairlock.Client, other: fairlock.Client
+) -> None:
     with ThreadPoolExecutor() as pool:
         # Each request brings its own limit. The weights of 1 and 3 fill the second one's limit.
         with client.semaphore("k", 2), other.semaphore("k", 4, weight=3):
@@ -53,10 +55,13 @@ def test_semaphore(client: fairlock.Client, other: fairlock.Client) -> None:
             assert (waiter.mode, waiter.limit, waiter.weight) == ("permit", 4, 3)
 
         # The holders have left, so the waiter is granted.
-        assert third.result().release()
+        permit = third.result()
+        assert permit.release()
 
 
-def test_lock_set(client: fairlock.Client, other: fairlock.Client) -> None:
+def test_lock_set_is_acquired_and_lost_as_a_whole(
+    client: fairlock.Client, other: fairlock.Client
+) -> None:
     # The keys are sorted and deduplicated. The scope is reusable although the iterator is not.
     scope = client.lock_all(iter(["c", "b", "c"]))
     with scope as locks:
@@ -75,7 +80,7 @@ def test_lock_set(client: fairlock.Client, other: fairlock.Client) -> None:
     assert not other.locks().locks
 
 
-def test_lock_set_decorator(client: fairlock.Client) -> None:
+def test_lock_set_decorator_takes_keys_from_arguments(client: fairlock.Client) -> None:
     @client.lock_all(lambda source, target: [source, target])
     def transfer(source: str, target: str) -> object:
         return fairlock.current_lock().keys
@@ -137,12 +142,16 @@ def test_reentry_needs_same_keys(client: fairlock.Client) -> None:
         (lambda c: c.election("k").campaign("x" * (MAX_VALUE_BYTES + 1)), ValueError, "value"),
     ],
 )
-def test_invalid_arguments(client: fairlock.Client, scope: Any, error: Any, message: str) -> None:
+def test_invalid_arguments_are_rejected(
+    client: fairlock.Client, scope: Any, error: Any, message: str
+) -> None:
     with pytest.raises(error, match=message), scope(client):
         pass
 
 
-def test_election(client: fairlock.Client, other: fairlock.Client) -> None:
+def test_observer_sees_each_campaign_and_resignation(
+    client: fairlock.Client, other: fairlock.Client
+) -> None:
     election = client.election("k")
     leaders = other.election("k").observe()
     assert next(leaders) is None

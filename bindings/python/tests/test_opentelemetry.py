@@ -489,7 +489,7 @@ def test_greenlets_have_their_own_parents(address: str) -> None:
     assert lines == ["granted in None", "cancelled in 1", "granted in 2"]
 
 
-def test_fork_during_a_measurement(address: str) -> None:
+def test_fork_waits_for_a_measurement(address: str) -> None:
     """The fork must wait for the measurement, or the child would inherit the locked mutex."""
     script = """
         from unittest import mock

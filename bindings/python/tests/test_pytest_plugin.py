@@ -15,7 +15,7 @@ TESTS = [code for code in snippets(PACKAGE / "README.md") if code.startswith("de
 
 
 @pytest.mark.slow
-def test_pytest_plugin(tmp_path: pathlib.Path) -> None:
+def test_readme_tests_pass(tmp_path: pathlib.Path) -> None:
     """Runs the README's tests, which use the plugin's fixtures."""
     (tmp_path / "test_user.py").write_text("\n".join(["import fairlock", *TESTS]))
     out = run_python(
@@ -26,7 +26,9 @@ def test_pytest_plugin(tmp_path: pathlib.Path) -> None:
 
 
 @pytest.mark.slow
-def test_pytest_isolation(tmp_path: pathlib.Path, client: fairlock.Client, address: str) -> None:
+def test_isolation_uses_own_server_and_frees_leftover_locks(
+    tmp_path: pathlib.Path, client: fairlock.Client, address: str
+) -> None:
     """With `fairlock_isolate`, tests use their own server, and leave no locks to the next test."""
     (tmp_path / "pytest.ini").write_text("[pytest]\nfairlock_isolate = true")
 

@@ -67,7 +67,7 @@ def test_operator_lists_renews_and_releases_locks(
     binary.release()
 
 
-def test_default_row_limit(fake_server: Any) -> None:
+def test_listings_request_the_default_row_limit(fake_server: Any) -> None:
     def list_nothing(fields: list[str]) -> str | None:
         """Reply with no rows to a request for waiters (W) or locks (L)."""
         if fields[0] not in ("W", "L"):

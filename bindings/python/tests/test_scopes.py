@@ -46,7 +46,9 @@ def test_lock_without_a_lease_renews_itself(client: fairlock.Client) -> None:
         assert 0 < remaining_on_server("forgotten") < not_renewed
 
 
-def test_close_ends_a_leaders_loop(client: fairlock.Client, other: fairlock.Client) -> None:
+def test_close_ends_leadership_but_keeps_key_until_exit(
+    client: fairlock.Client, other: fairlock.Client
+) -> None:
     with pytest.raises(fairlock.LockLost, match="closed"):
         with client.election("key").campaign("value") as leadership:
             client.close()
@@ -57,7 +59,7 @@ def test_close_ends_a_leaders_loop(client: fairlock.Client, other: fairlock.Clie
     other.acquire("key", wait=TIMEOUT).release()
 
 
-def test_misuse_gets_a_hint(client: Any) -> None:
+def test_misuse_error_names_the_right_api(client: Any) -> None:
     async def main() -> None:
         async with client.lock("key"):
             pass
@@ -126,14 +128,14 @@ async def test_exit_can_ignore_loss(scope: Any, other: fairlock.Client) -> None:
 
 
 @both
-async def test_exit_after_detach(scope: Any, other: fairlock.Client) -> None:
+async def test_exit_does_not_release_detached_lock(scope: Any, other: fairlock.Client) -> None:
     async with scope("key") as lock:
         token = lock.detach()
     assert other.inspect("key").token == token
 
 
 @both
-async def test_non_blocking(scope: Any, other: fairlock.Client) -> None:
+async def test_non_blocking_entry_fails_if_key_is_held(scope: Any, other: fairlock.Client) -> None:
     with other.lock("key", blocking=False), pytest.raises(fairlock.WaitTimeout) as error:
         async with scope("key", blocking=False):
             pass

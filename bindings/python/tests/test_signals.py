@@ -46,7 +46,7 @@ def test_sigint_cancels_acquire(address: str, client: fairlock.Client, options: 
     assert (out, error, process.returncode) == ("", "", 0)
 
 
-def test_sigint_while_connecting() -> None:
+def test_sigint_while_connecting_raises_keyboard_interrupt() -> None:
     source = """
         import fairlock
 
@@ -91,7 +91,7 @@ def test_handler_without_exception_keeps_waiting(address: str, client: fairlock.
     process.communicate()
 
 
-def test_sigint_races_with_grant(address: str, client: fairlock.Client) -> None:
+def test_sigint_racing_with_grant_leaks_no_lock(address: str, client: fairlock.Client) -> None:
     """The lock must be released wherever the `with` statement is interrupted."""
     source = """
         import signal, sys, threading, time, fairlock
@@ -178,7 +178,9 @@ def test_signal_interrupts_wait_lost(address: str) -> None:
     assert run(source, address, str(CALL_START)).stdout == "True\n"
 
 
-def test_sigint_in_asyncio_run(address: str, client: fairlock.Client) -> None:
+def test_sigint_during_acquire_ends_asyncio_run_cleanly(
+    address: str, client: fairlock.Client
+) -> None:
     source = """
         import asyncio, signal, fairlock
 

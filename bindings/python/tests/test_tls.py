@@ -38,7 +38,7 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return directory
 
 
-def test_lock_over_tls(files: Path) -> None:
+def test_locks_work_over_tls_and_wrong_server_name_is_rejected(files: Path) -> None:
     async def lock_concurrently(address: str) -> None:
         ca_file = str(files / "ca.pem")
         async with fairlock.AsyncClient(
@@ -68,7 +68,7 @@ def test_lock_over_tls(files: Path) -> None:
             misnamed.connect()
 
 
-def test_mutual_tls(files: Path) -> None:
+def test_mutual_tls_requires_client_certificate(files: Path) -> None:
     with fairlock.Server(
         tls_cert=files / "server.pem",
         tls_key=files / "server.key",
@@ -89,7 +89,7 @@ def test_mutual_tls(files: Path) -> None:
             client.connect()
 
 
-def test_cluster_with_mutual_tls(files: Path) -> None:
+def test_cluster_forms_with_mutual_tls(files: Path) -> None:
     """`Cluster` waits until the standby is in sync, so the nodes must accept each other."""
     cert = files / "server.pem"
     key = files / "server.key"
@@ -98,7 +98,7 @@ def test_cluster_with_mutual_tls(files: Path) -> None:
         assert cluster.active() == cluster.addresses[0]
 
 
-def test_untrusted_or_plaintext_server(files: Path) -> None:
+def test_untrusted_or_plaintext_server_is_rejected(files: Path) -> None:
     with (
         fairlock.Server(tls_cert=files / "stranger.pem", tls_key=files / "stranger.key") as server,
         fairlock.Client(server.address, ca_file=files / "ca.pem", retry_for=0) as client,
@@ -123,7 +123,7 @@ def test_plaintext_client_is_refused(files: Path) -> None:
         client.connect()
 
 
-def test_invalid_tls_options(files: Path) -> None:
+def test_invalid_tls_options_are_rejected(files: Path) -> None:
     with pytest.raises(ValueError, match="no-such.pem"):
         fairlock.Client("localhost", ca_file=files / "no-such.pem")
     with pytest.raises(ValueError, match="key_file"):
@@ -137,7 +137,7 @@ def test_invalid_tls_options(files: Path) -> None:
 
 
 @pytest.mark.slow
-def test_handshake_timeout(files: Path) -> None:
+def test_stalled_handshake_times_out(files: Path) -> None:
     """The kernel completes the TCP handshake, but nothing answers the TLS handshake."""
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
