@@ -120,7 +120,7 @@ fn flood_displaces_only_itself() {
 }
 
 #[test]
-fn logs_every_forced_release_and_summarizes_the_rest() {
+fn rate_limit_omits_expirations_but_not_anonymous_forced_releases() {
     let mut incidents = Incidents::new(SEED);
 
     // No forced release is omitted, so no summary is due.
