@@ -16,6 +16,7 @@ def test_loss_is_logged(client: fairlock.Client, caplog: pytest.LogCaptureFixtur
             record.name == "fairlock"
             and record.levelno == logging.WARNING
             and vars(record)["fairlock_key"] == key
+            and key in record.getMessage()
             for record in caplog.records
         )
 

@@ -34,9 +34,11 @@ def test_on_lost_is_called_once(client: fairlock.Client, other: fairlock.Client)
 
     # Neither a release nor closing the client calls it.
     client.acquire("key", on_lost=reasons.append).release()
+    held = client.acquire("held", on_lost=reasons.append)
     client.close()
     time.sleep(0.05)  # There is no event to wait for, so allow a wrong call some time to happen.
     assert reasons == ["expired", "taken"]
+    held.release()
 
 
 def test_on_lost_has_application_signal_mask(client: fairlock.Client) -> None:

@@ -363,10 +363,14 @@ def test_failing_meter_loses_no_log_record(
     meters = mock.Mock()
     meters.get_meter().create_histogram().record.side_effect = RuntimeError
     instrument(meter_provider=meters)
+    caplog.set_level(logging.DEBUG, "fairlock")
 
     with pytest.raises(fairlock.LockLost), client.lock("key"):
         client.force_release("key")
     until(lambda: "lock lost" in caplog.text and "cannot record the telemetry" in caplog.text)
+
+    # Even the record whose own measurement failed is logged.
+    until(lambda: any(vars(r).get("fairlock_event") == "acquire" for r in caplog.records))
 
 
 PATCH_GEVENT = """

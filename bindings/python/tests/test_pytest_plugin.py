@@ -64,10 +64,15 @@ def test_isolation_uses_own_server_and_frees_leftover_locks(
     """
     (tmp_path / "test_user.py").write_text(dedent(test_user))
 
-    # The plugin must override these settings, with which the client could not connect.
+    # The plugin must override both settings. With TLS, the client could not connect.
     environment = {**os.environ, "FAIRLOCK_SERVERS": address, "FAIRLOCK_TLS": "true"}
     command = [sys.executable, "-m", "pytest"]
-    result = subprocess.run(command, capture_output=True, text=True, cwd=tmp_path, env=environment)
+
+    # If the project's tests used this server, they would fail to acquire the key.
+    with client.lock("key"):
+        result = subprocess.run(
+            command, capture_output=True, text=True, cwd=tmp_path, env=environment
+        )
 
     assert (result.returncode, result.stderr) == (0, "")
     assert "2 passed in" in result.stdout

@@ -19,7 +19,11 @@ def test_shared_scope_exits_own_lock(client: fairlock.Client, loser_exits_first:
             client.force_release("key")
             winners_lock = winner.submit(scope.__enter__).result()
             if not loser_exits_first:
-                winner.submit(scope.__exit__, None, None, None).result()
+                # Ending the loser's block would raise `LockLost`, which must not pass for the
+                # expected one.
+                winners_exit = winner.submit(scope.__exit__, None, None, None)
+                assert winners_exit.exception() is None
+                assert not winners_lock.held
 
         # The loser's exit never releases the winner's lock, so only the winner's own exit frees it.
         if loser_exits_first:
