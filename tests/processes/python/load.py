@@ -20,11 +20,14 @@ LEASE = 20.0
 LONG_WAIT = 20.0
 SHARED_KEYS = 3
 
+# This must not exceed the 20 ms of `SHORT_WAIT_MS` in src/history.rs. Up to that limit, the checker
+# lets a wait fail because it ended before the client had reconnected.
+SHORT_WAIT = 0.01
+
 # The remaining values are arbitrary. The times are short, to keep the shared keys contended.
 THREADS = 3
 TASKS = 6
 SHARED_KEY_PROBABILITY = 0.5
-SHORT_WAIT = 0.01
 MAX_HOLD = 0.001
 MAX_PAUSE = 0.002
 
