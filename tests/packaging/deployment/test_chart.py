@@ -1,4 +1,4 @@
-"""Lint and render the Helm chart, and check the values and upgrades that it refuses."""
+"""Lint, package and render the Helm chart, and check the values and upgrades that it refuses."""
 
 import re
 import tarfile
@@ -100,6 +100,7 @@ def test_documented_yaml_is_valid(tmp_path):
 
 
 def test_common_labels_and_service_account():
+    # CUSTOM sets the common label `team: c` and the service account `locks`.
     resources = render(EVERYTHING | CUSTOM | RECOVER)
     pods = [pod_of(resources), resources["Job", "fairlock-1-preview"]["spec"]["template"]]
     assert all(selects({"team": "c"}, item) for item in [*resources.values(), *pods])

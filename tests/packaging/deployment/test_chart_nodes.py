@@ -70,7 +70,8 @@ def test_credentials_reach_running_pods(cluster, mode):
     metrics = f"http://{cluster.address('fairlock-0', 'admin')}/metrics"
     assert status_of(metrics) == 401
 
-    # Changed Secrets take effect without a restart.
+    # Changed Secrets take effect without a restart. The server rejects a file in which secrets of
+    # under 16 bytes are not separated by a blank line.
     users = cluster.secrets["fairlock-users"]
     users["users.toml"] = users["users.toml"].replace('"one"', '"two"')
     cluster.secrets["fairlock"] |= {"secret": "s1\n\ns2\n", "admin_secret": "a1\n\na2\n"}
@@ -96,7 +97,8 @@ def test_lock_survives_a_stop_of_all_pods(cluster, mode):
     for name in reversed(list(cluster.pods)):
         cluster.stop(name)
 
-    # A pod that waits for its peers receives no clients, and is not restarted.
+    # A pod that waits for its peers receives no clients, and is not restarted. In priority mode, it
+    # waits for `discovery_timeout`, whose default of 30 s leaves ample time for the probes.
     cluster.start("fairlock-2")
     assert cluster.probe("fairlock-2", "startup")
     assert cluster.probe("fairlock-2", "liveness")
@@ -128,7 +130,7 @@ def test_priority_mode_procedures(cluster):
     restarted = cluster.apply(EVERYTHING)
     assert len(restarted) == REPLICAS
 
-    # Another pod can take over, and has the lock.
+    # Renew the lock on the second pod. The restarts may already have made it active.
     cluster.exec("handoff", cluster.address("fairlock-1"))
     assert_held()
 
@@ -162,7 +164,7 @@ def test_raft_mode_procedures(cluster):
     restarted = cluster.apply(values | {"settings": {"max_lease": "2h"}})
     assert len(restarted) == REPLICAS
 
-    # Another pod can take over, and has the lock.
+    # Renew the lock on the second pod. The restarts may already have made it active.
     cluster.exec("handoff", cluster.address("fairlock-1"))
     assert_held()
 

@@ -1,4 +1,4 @@
-"""Test how a cluster forms: from the Compose files, and while a peer is unresponsive."""
+"""Validate the Compose files, form clusters from them, and probe a node during discovery."""
 
 import socket
 
