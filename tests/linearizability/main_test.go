@@ -101,7 +101,7 @@ func TestRejectsCorruptedHistory(t *testing.T) {
 	}
 }
 
-func TestFailedCallTakesEffectAtMostOnce(t *testing.T) {
+func TestFailedCallMayTakeEffectButEndedGrantNeverReturns(t *testing.T) {
 	failedRelease := []call{op(acquire, 0, granted, 10), op(release, 10, failed, 0)}
 	failedAcquire := []call{op(acquire, 0, failed, 0)}
 	isHeld := op(inspect, 0, heldBy, 10)
@@ -147,7 +147,7 @@ func TestOrdersOnlyCallsThatDoNotOverlap(t *testing.T) {
 	}
 }
 
-func TestHistoryWithoutSuccessIsInconclusive(t *testing.T) {
+func TestHistoryWithoutSuccessfulAttachIsInconclusive(t *testing.T) {
 	// The valid history has only one attach.
 	onlyAttach := slices.IndexFunc(valid(), func(c call) bool { return c.Method == attach })
 

@@ -99,7 +99,7 @@ def test_documented_yaml_is_valid(tmp_path):
     assert render({})["ConfigMap", "fairlock"]["data"]["servers"] in client
 
 
-def test_common_labels_and_service_account():
+def test_common_labels_and_service_account_reach_server_and_job_pods():
     # CUSTOM sets the common label `team: c` and the service account `locks`.
     resources = render(EVERYTHING | CUSTOM | RECOVER)
     pods = [pod_of(resources), resources["Job", "fairlock-1-preview"]["spec"]["template"]]
@@ -143,7 +143,7 @@ def test_selectors_match_only_the_servers_of_their_release():
         assert not selects(selector, job)
 
 
-def test_default_ports_and_limits():
+def test_defaults_have_matching_ports_and_safe_limits():
     resources = render({})
     ports = {port["name"]: port["containerPort"] for port in container_of(resources)["ports"]}
 
@@ -327,7 +327,7 @@ def live_resources(values, ready):
         ),
     ],
 )
-def test_upgrade_checks(before, ready, after, refusal):
+def test_only_unsafe_upgrades_are_refused(before, ready, after, refusal):
     """`ready` lists the ordinals of the ready pods. `before` and `after` are values."""
     with api_server(live_resources(before, ready)) as options:
         done = template(after, *options)

@@ -14,6 +14,8 @@ from polling import wait_for
 BOTH_MODES = pytest.mark.parametrize("mode", ["priority", "raft"])
 # The chart's default.
 REPLICAS = 3
+# Changes the pods' arguments, and still allows the lease of one hour that `install` uses.
+NEW_SETTING = {"settings": {"max_lease": "2h"}}
 
 # The tests start and restart several pods, so they get three times the suite's usual limit.
 pytestmark = pytest.mark.timeout(180)
@@ -110,7 +112,7 @@ def test_lock_survives_a_stop_of_all_pods(cluster, mode):
     assert_held()
 
 
-def test_priority_mode_procedures(cluster):
+def test_lock_survives_scaling_and_a_lost_volume_in_priority_mode(cluster):
     assert_held = install(cluster, EVERYTHING)
 
     # Scale up. Only the new list of peers restarts the three pods.
@@ -137,12 +139,12 @@ def test_priority_mode_procedures(cluster):
 
 def test_lock_survives_the_restart_of_a_single_replica(cluster):
     assert_held = install(cluster, {"replicas": 1})
-    restarted = cluster.apply({"replicas": 1, "settings": {"max_lease": "2h"}})
+    restarted = cluster.apply({"replicas": 1} | NEW_SETTING)
     assert restarted == ["fairlock-0"]
     assert_held()
 
 
-def test_raft_mode_procedures(cluster):
+def test_lock_survives_scaling_and_a_lost_volume_in_raft_mode(cluster):
     values = EVERYTHING | {"mode": "raft"}
     assert_held = install(cluster, values)
 
@@ -161,7 +163,7 @@ def test_raft_mode_procedures(cluster):
     assert restarted == []
 
     # A new setting restarts all three pods.
-    restarted = cluster.apply(values | {"settings": {"max_lease": "2h"}})
+    restarted = cluster.apply(values | NEW_SETTING)
     assert len(restarted) == REPLICAS
 
     # Renew the lock on the second pod. The restarts may already have made it active.
