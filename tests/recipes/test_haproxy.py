@@ -99,6 +99,7 @@ def test_locks_behind_haproxy_survive_a_failover(sandbox):
 
     # HAProxy balances in round robin, so these clients start at each node several times.
     clients = [fairlock.Client(sandbox.env["FAIRLOCK_SERVERS"]) for _ in range(3 * len(NODES))]
+    # The leases outlast the failover.
     locks = [client.acquire(f"job:{n}", lease=120) for n, client in enumerate(clients)]
 
     # The first peer is the active node.

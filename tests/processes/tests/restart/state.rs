@@ -1,7 +1,8 @@
 //! The locks, queues and terms that a restart keeps.
 //!
 //! A request with the tag `#1.2` is the second attempt of request `#1`. From the same client ID, it
-//! takes over that request's position in the queue.
+//! takes over that request's position in the queue. After a restart, the node keeps each position
+//! for a grace period of 5 s (`RESTART_GRACE`).
 
 use crate::{Setup, assert_held, assert_reply, list};
 use fairlock_processes::history::{FaultWindow, Outcome, check, now};
@@ -162,7 +163,7 @@ fn waiters_keep_positions_within_grace() {
     let mut client = node.connect();
     until_waiting(&mut client, "k", 3);
 
-    // The listing has the first waiter too, unless its `failover_grace` has already run out.
+    // The listing has the first waiter too, unless the grace period has already ended.
     assert_reply(&mut client, "W k 10", "w k 1");
     let mut rows = 1;
     loop {
@@ -174,7 +175,7 @@ fn waiters_keep_positions_within_grace() {
     }
     assert!((2..=3).contains(&rows));
 
-    // When that grace ends, the first waiter loses its position.
+    // When the grace period ends, the first waiter loses its position.
     until_waiting(&mut client, "k", 2);
 
     // The other two are granted in their original order.
@@ -210,7 +211,7 @@ fn graceful_stop_keeps_locks_and_queues() {
     let mut waiter = RawClient::with_id(node.address(), '2');
     waiter.send_line("A k 600 0 #1.2");
 
-    // The old waiter is still first.
+    // The old waiter has retried within the grace period, so it is still first.
     assert_eq!(client.request(&format!("R k {held}")), "R k ok");
     token(&waiter.read_line());
     late.expect_no_reply();
