@@ -57,7 +57,8 @@ fn connection_churn() {
     });
 }
 
-/// The node must not keep the ID or the name of every client that has disconnected.
+/// Each client has a new ID and a long name. The memory check only detects a gross leak of those,
+/// because a slow build serves few clients during the flood.
 #[test]
 fn unique_client_ids() {
     let node = Node::ephemeral(&[]);

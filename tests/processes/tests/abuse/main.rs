@@ -19,7 +19,8 @@ use std::time::{Duration, Instant};
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 
-/// The limit for a bystander's 99th percentile latency.
+/// The limit for a bystander's 99th percentile latency. A single stall does not exceed it, because
+/// the percentile ignores the slowest sample.
 const MAX_P99: Duration = Duration::from_millis(250);
 
 /// How long a continuous flood lasts. The value is arbitrary.

@@ -1,5 +1,5 @@
-//! A connection closes with 100,000 queued requests. Removing them must neither delay a bystander
-//! nor leak memory.
+//! A connection closes with 100,000 queued requests. The node must grant none of them, free their
+//! memory, and keep serving a bystander.
 
 use crate::{MIB, Memory, assert_not_delayed, until_status};
 use fairlock_processes::bystander::Bystander;

@@ -1,4 +1,5 @@
-//! Nodes that crash or pause: the cluster fails over if it must, and otherwise does not.
+//! Crashes and pauses: how nodes detect them, when the cluster fails over and when it does not, and
+//! how a standby catches up afterwards.
 
 use crate::Mode;
 use fairlock::__internal::Block;
