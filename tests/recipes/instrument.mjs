@@ -42,7 +42,9 @@ await useLock('global')
 
 // A second call replaces the first, also from CommonJS.
 const second = newSdk()
-createRequire(import.meta.url)('fairlock/opentelemetry').instrument(second.providers)
+const require = createRequire(import.meta.url)
+const commonJs = require('fairlock/opentelemetry')
+commonJs.instrument(second.providers)
 await useLock('given')
 
 // Each SDK has recorded one lock: a span, and a sample in both the wait and the hold histogram.

@@ -47,7 +47,7 @@ def tasks(sandbox, client, redis, monkeypatch):
         yield tasks
 
 
-def test_celery_with_retry_and_redelivery(sandbox, client, tasks):
+def test_celery_export_keeps_its_key_for_a_retry_and_recovers_from_a_crash(sandbox, client, tasks):
     def runs(customer):
         """Return the token of each run of a customer's export so far."""
         return [int(token) for token in (sandbox.home / customer).read_text().split()]

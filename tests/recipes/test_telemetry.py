@@ -120,7 +120,7 @@ def check_node_metrics(data_points):
 
 
 @pytest.mark.parametrize("failing", ["nothing", "onStart", "onEnd", "record"])
-def test_node_requests_have_their_own_spans(sandbox, client, failing):
+def test_node_requests_have_their_own_spans_and_survive_sdk_errors(sandbox, client, failing):
     install_node_packages(sandbox)
     shutil.copy(RECIPES / "opentelemetry/telemetry.mjs", sandbox.home)
     app = shutil.copy(Path(__file__).with_name("traced_app.mjs"), sandbox.home)

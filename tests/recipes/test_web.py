@@ -161,7 +161,7 @@ CREATE VIEW accounts AS SELECT * FROM stored_accounts WHERE overtake();
 
 
 @each_framework
-def test_stale_deposit_is_rolled_back(db, app):
+def test_stale_deposit_is_rejected_and_not_stored(db, app):
     db.execute(OVERTAKE)
     with pytest.raises(HTTPError, match="503"):
         app.deposit(account=1)

@@ -53,7 +53,8 @@ fn kill_under_load_loses_nothing() {
     wait_for_grants();
 
     // These waiters were queued before the first kill, so their order must be exact.
-    check(&queue.finish(), &[]).assert_valid(WAITERS);
+    let queue_history = queue.finish();
+    check(&queue_history, &[]).assert_valid(WAITERS);
 
     let mut history = load.finish();
     // Calls with a short wait can fail while the node is down.
