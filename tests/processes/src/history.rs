@@ -1000,7 +1000,7 @@ mod tests {
     }
 
     #[test]
-    fn detects_each_violation() {
+    fn detects_each_violation_that_needs_no_fault() {
         let rules = |history: &[Attempt]| violated_rules(history, &[]);
         let valid = grant("a", 1, [0, 1, 2]);
 
@@ -1057,7 +1057,7 @@ mod tests {
     }
 
     #[test]
-    fn tolerates_only_expected_anomalies() {
+    fn overlap_and_token_regression_need_a_matching_fault() {
         // A crash excuses an overlap, but only within its window.
         let two = [grant("a", 1, [0, 1, 5]), grant("a", 2, [0, 3, 6])];
         assert_eq!(violated_rules(&two, &[FaultWindow::crash(0, START)]), VALID);
@@ -1118,7 +1118,7 @@ mod tests {
 
     /// Two holders get the same token and write the same value, during a partition.
     #[test]
-    fn no_fault_excuses_broken_fencing() {
+    fn partition_does_not_excuse_broken_fencing() {
         let history = [grant("a", 1, [0, 1, 2]), grant("a", 1, [3, 4, 5])];
         let history = history.map(|grant| Attempt {
             wrote: Some(1),
@@ -1183,7 +1183,7 @@ mod tests {
     }
 
     #[test]
-    fn grant_that_nobody_received_is_no_witness() {
+    fn waiter_is_a_witness_only_if_other_side_may_have_granted_it() {
         let with = |waiter| {
             [
                 lose(hold(1, FIRST_SIDE, [0, 0, 20]), TAKEN, 20),

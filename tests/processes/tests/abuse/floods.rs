@@ -50,7 +50,7 @@ fn flood(label: &str, node: &Node, action: impl Fn(usize) + Sync) {
 }
 
 #[test]
-fn connection_churn() {
+fn connection_churn_does_not_delay_others() {
     let node = Node::ephemeral(&[]);
     flood("connects", &node, |_| {
         drop(TcpStream::connect(node.address()).expect("connect"));
@@ -60,7 +60,7 @@ fn connection_churn() {
 /// Each client has a new ID and a long name. The memory check only detects a gross leak of those,
 /// because a slow build serves few clients during the flood.
 #[test]
-fn unique_client_ids() {
+fn unique_client_ids_do_not_delay_others() {
     let node = Node::ephemeral(&[]);
     flood("hellos", &node, |number| {
         let mut client = RawClient::connect(node.address());
@@ -71,7 +71,7 @@ fn unique_client_ids() {
 }
 
 #[test]
-fn repeated_hellos() {
+fn repeated_hellos_are_rejected_and_do_not_delay_others() {
     /// The number of hellos that each connection pipelines.
     const HELLOS: usize = 1000;
 
@@ -106,7 +106,7 @@ fn garbage(seed: u64) -> Vec<u8> {
 }
 
 #[test]
-fn random_bytes() {
+fn random_bytes_do_not_delay_others() {
     let node = Node::ephemeral(&[]);
     flood("garbage", &node, |number| {
         let bytes = garbage(number as u64);
@@ -130,7 +130,7 @@ fn random_bytes() {
 
 /// Each hello asks for a higher term. The node starts at most one per second, so it keeps serving.
 #[test]
-fn increasing_seen_terms() {
+fn increasing_seen_terms_do_not_delay_others() {
     /// The upper 32 bits of a token are its term.
     const TERM_SHIFT: u32 = 32;
 

@@ -82,7 +82,7 @@ fn check_abandoned_queue(label: &str, id: Option<&str>, grace: Duration) {
 }
 
 #[test]
-fn deep_queue_cleanup_does_not_block() {
+fn deep_queue_of_anonymous_client_is_skipped_and_freed() {
     check_abandoned_queue("anonymous queue", None, Duration::ZERO);
 }
 
