@@ -1017,6 +1017,14 @@ mod tests {
         let overtaken = [grant("a", 2, [0, 7, 8]), grant("a", 1, [1, 5, 6])];
         assert_eq!(rules(&overtaken), ["FIFO violation"]);
 
+        // Two successive holders write the same value.
+        let successive = [valid.clone(), grant("a", 2, [3, 4, 5])];
+        let same_value = successive.map(|grant| Attempt {
+            wrote: Some(1),
+            ..grant
+        });
+        assert_eq!(rules(&same_value), ["lost update"]);
+
         // An unlimited wait or a try-acquire fails.
         for wait_ms in [Some(0), None] {
             let mut failed = valid.clone();

@@ -260,6 +260,8 @@ fn flapping_standby_catches_up(mode: Mode) {
     const PAUSE: Duration = Duration::from_millis(250);
     /// The standby runs for only a fraction of the time.
     const UPTIME: Duration = Duration::from_millis(50);
+    /// Far more locks than the load holds at once, which is about one for each thread.
+    const FINAL_LOCKS: usize = 3 * CLIENTS * BUSY_THREADS;
 
     let cluster = mode.start(3, &[]);
     let servers = cluster.servers();
@@ -275,4 +277,14 @@ fn flapping_standby_catches_up(mode: Mode) {
     load.recorder().wait_for_grants(GRANTS_PER_STAGE);
     cluster.until_synced(0);
     check(&load.finish(), &[]).assert_valid(GRANTS_PER_STAGE);
+
+    // Records arrive in order, so a standby that has these last grants has caught up.
+    let mut client = cluster.node(0).connect();
+    for number in 0..FINAL_LOCKS {
+        client.acquire(&format!("A final-{number} 600 5"));
+    }
+    cluster.until(1, |status| {
+        let held: usize = field(status, "held").parse().expect("a number");
+        held >= FINAL_LOCKS
+    });
 }
