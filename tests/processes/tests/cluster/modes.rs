@@ -16,7 +16,7 @@ const LEASE: Duration = Duration::from_secs(600);
 
 #[test]
 fn all_kinds_of_lock_survive_in_priority_mode() -> TestResult {
-    // With asynchronous replication, the crash could lose the latest grants.
+    // Both standbys acknowledge each grant, or else the crash could lose the latest ones.
     survive_faults(&["--sync-standbys", "2"])
 }
 
