@@ -22,7 +22,7 @@ fn failed_fsync_prevents_grant_with_batch() {
 }
 
 #[test]
-fn failed_fsync_stops_raft_node() {
+fn raft_node_exits_if_an_fsync_fails_at_startup() {
     let probe = clean_command("strace", ["-o", "/dev/null", "true"]).status();
     if !probe.is_ok_and(|status| status.success()) {
         return skip("failed fsync: needs strace");

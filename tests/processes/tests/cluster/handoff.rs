@@ -23,14 +23,14 @@ const WAITERS: usize = 20;
 const MORE_WAITERS: usize = 10;
 
 in_both_modes!(
-    shutdown_preserves_locks_and_queues,
+    shutdown_loses_no_lock_and_fails_no_waiter,
     rolling_restart_does_not_affect_clients,
     higher_priority_node_preempts,
     preemption_can_be_disabled,
     handoff_command_changes_the_active_node,
 );
 
-fn shutdown_preserves_locks_and_queues(mode: Mode) {
+fn shutdown_loses_no_lock_and_fails_no_waiter(mode: Mode) {
     let mut cluster = mode.start(mode.size_to_survive(2), &[]);
     let servers = cluster.servers();
     let load = Load::start(&servers, CLIENTS, THREADS).with_python(&servers);

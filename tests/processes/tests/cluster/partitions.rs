@@ -38,7 +38,7 @@ in_both_modes!(
     partial_partition_causes_no_failover,
     recovers_from_asymmetric_partitions,
     clients_recover_from_partition,
-    tolerates_packet_loss,
+    recovers_from_packet_loss,
 );
 
 /// Starts the nodes, each in its own namespace.
@@ -372,7 +372,7 @@ fn clients_recover_from_partition(mode: Mode) {
     check(&load.finish(), &[]).assert_valid(2 * GRANTS_PER_STAGE);
 }
 
-fn tolerates_packet_loss(mode: Mode) {
+fn recovers_from_packet_loss(mode: Mode) {
     /// The share of its incoming packets that every node loses.
     const LOSS_PERCENT: u32 = 10;
     /// Long enough for the loss to affect failure detection.

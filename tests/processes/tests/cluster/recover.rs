@@ -300,7 +300,7 @@ fn needless_recovery_leaves_the_running_cluster_alone(mode: Mode) {
 }
 
 #[test]
-fn priority_nodes_stop_beside_a_raft_leader() {
+fn priority_nodes_stop_serving_beside_a_raft_leader() {
     let mut old = stopped_with_lock(Mode::Priority);
 
     // Node 0 becomes a Raft cluster of its own.

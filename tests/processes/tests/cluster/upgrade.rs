@@ -20,13 +20,13 @@ const STEPS: usize = 4 * NODES;
 
 #[test]
 #[ignore = "needs another build; use `tests/run upgrade`"]
-fn priority() {
+fn upgrade_and_rollback_do_not_affect_clients_in_priority_mode() {
     upgrade_and_roll_back(Mode::Priority);
 }
 
 #[test]
 #[ignore = "needs another build; use `tests/run upgrade`"]
-fn raft() {
+fn upgrade_and_rollback_do_not_affect_clients_in_raft_mode() {
     upgrade_and_roll_back(Mode::Raft);
 }
 
