@@ -378,6 +378,10 @@ fn raft_node_refuses_unsafe_reloads_and_disconnects_a_removed_secret() {
     cluster.node(0).signal(Signal::HUP);
     cluster.until_logged(0, "peers may not accept the new first line");
 
+    // The refused file lacks the leaked secret, but the node still accepts it.
+    let reply = handshake(&mut RawClient::connect(to));
+    assert!(reply.contains(" version="), "{reply}");
+
     // Removing the leaked secret rejects new connections, and closes the impostor's.
     dir.write("secret", "old");
     cluster.node(0).signal(Signal::HUP);
