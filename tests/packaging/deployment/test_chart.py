@@ -126,8 +126,12 @@ def test_selectors_match_only_the_servers_of_their_release():
     policy = resources["NetworkPolicy", "fairlock"]["spec"]
     # CUSTOM has an empty `adminFrom`, which leaves only the rule for the clients' port.
     (clients,) = policy["ingress"]
-    affinity = pod_of(render({}))["spec"]["affinity"]["podAntiAffinity"]
+
+    # CUSTOM replaces these two rules, so take them from the default values.
+    default_spec = pod_of(render({}))["spec"]
+    affinity = default_spec["affinity"]["podAntiAffinity"]
     (apart,) = affinity["requiredDuringSchedulingIgnoredDuringExecution"]
+    (spread,) = default_spec["topologySpreadConstraints"]
 
     for selector in [
         resources["StatefulSet", "fairlock"]["spec"]["selector"]["matchLabels"],
@@ -137,6 +141,7 @@ def test_selectors_match_only_the_servers_of_their_release():
         policy["podSelector"]["matchLabels"],
         clients["from"][0]["podSelector"]["matchLabels"],
         apart["labelSelector"]["matchLabels"],
+        spread["labelSelector"]["matchLabels"],
     ]:
         assert selects(selector, pod)
         assert not selects(selector, other)

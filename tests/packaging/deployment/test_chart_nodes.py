@@ -83,7 +83,9 @@ def test_credentials_reach_running_pods(cluster, mode):
         lambda: cluster.exec_as("app:two", "run", "app:2", "--", "true") == 0, "the new password"
     )
     wait_for(lambda: cluster.exec_as("s2", "locks") == 0, "the new shared secret")
-    wait_for(lambda: status_of(metrics, "a2") == 200, "the new admin secret")
+    for name in cluster.pods:
+        url = f"http://{cluster.address(name, 'admin')}/metrics"
+        wait_for(lambda: status_of(url, "a2") == 200, f"the new admin secret on {name}")
 
     log = "".join(line for pod in cluster.pods.values() for line in pod.log)
     # The server names a variable only to warn that it is misspelled or overrides a setting.
