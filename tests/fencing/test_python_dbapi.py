@@ -1,4 +1,7 @@
-"""`fairlock.dbapi`: open transactions, and the drivers and modes that no worker uses."""
+"""`fairlock.dbapi`: open transactions, and the drivers and modes that no worker uses.
+
+Also the error with which each Python helper rejects a connection that it does not support.
+"""
 
 import asyncio
 import contextlib

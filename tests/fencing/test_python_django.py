@@ -1,4 +1,4 @@
-"""`fairlock.django`, and the warning about a lock that is released inside `atomic()`."""
+"""`fairlock.django`, the fence table's model, and the warning about a release inside `atomic()`."""
 
 import asyncio
 import contextlib
@@ -164,7 +164,8 @@ def test_each_place_inside_atomic_warns(alias, client, key, warned):
 
 @pytest.mark.dialects("sqlite")
 def test_warnings_of_generated_code_are_limited(alias, client, key, warned):
-    max_places = 100  # A process warns about no more than these. Each template is a new place.
+    """Each template is a new place, so without a limit the warnings would never stop."""
+    max_places = 100  # MAX_PLACES in fairlock/_atomic.py.
     with transaction.atomic(alias):
         for number in range(max_places + 10):
             exec(compile("client.acquire(key).release()", f"<template {number}>", "exec"))

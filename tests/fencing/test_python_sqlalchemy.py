@@ -1,4 +1,8 @@
-"""`fairlock.sqlalchemy`: cached objects, open transactions, event listeners and late commits."""
+"""`fairlock.sqlalchemy`, and the example that declares the fence table for Alembic.
+
+Covers what a worker cannot reach, such as cached objects, open and nested transactions, event
+listeners, engine options and late commits.
+"""
 
 import asyncio
 import contextlib

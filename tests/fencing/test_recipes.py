@@ -26,6 +26,7 @@ def each(pairs):
 @each(POSTGRESQL + MYSQL)
 @with_control
 def test_pause_between_transactions(db, worker, reference, key, force_release, fenced):
+    """The worker loses its lock between its read and its write, so the write must be refused."""
     worker.lock(key)
     balance = worker.load(fenced)
 

@@ -64,7 +64,11 @@ def test_read_rejects_earlier_holders(redis, key, earlier, later):
 
 
 def test_doubles_keep_the_order_of_tokens(redis, tokens, key):
-    """Lua's numbers and the scores of a sorted set are doubles."""
+    """Lua's numbers and the scores of a sorted set are doubles.
+
+    Outside the reserve of a term, a node skips the tokens that a double cannot represent exactly
+    (Fencing tokens 1).
+    """
     is_lower = "return tonumber(ARGV[1]) < tonumber(ARGV[2])"
     for earlier, later in itertools.pairwise(tokens):
         assert redis.eval(is_lower, 0, earlier, later), (earlier, later)

@@ -224,6 +224,7 @@ def test_claim_gives_up_behind_a_holder_in_copy(db, reference, key):
     assert paused.sql("SHOW tcp_keepalives_interval") == "1"
 
     with paused.connection.raw.cursor().copy("COPY ledger FROM STDIN"):
+        # The claim waits for the longer of this lease and the core's MIN_CLAIM_WAIT_SECONDS, 10 s.
         successor.lock(key, lease=1)
         with pytest.raises(psycopg.errors.LockNotAvailable, match="fairlock_fence"):
             successor.load()
@@ -253,7 +254,10 @@ def test_guide_has_the_table(dialect):
 
 @pytest.mark.dialects("postgresql")
 def test_pause_during_a_large_result_does_not_block_forever(db, reference, key, background):
-    """The server waits to send the result, so the transaction is not idle."""
+    """The server waits to send the result, so the transaction is not idle.
+
+    Only `tcp_user_timeout` ends it, which the check sets to the lease.
+    """
     paused = reference()
     paused.lock(key, lease=1)
     paused.begin()

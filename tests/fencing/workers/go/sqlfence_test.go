@@ -96,6 +96,7 @@ func TestCancellationAndPanicRollBackAndRestoreTheLimit(t *testing.T) {
 	state := "SELECT count(*) FROM ledger"
 	if f.dialect == sqlfence.MySQL {
 		// Only on MySQL does the idle limit outlast the transaction, so that Do must restore it.
+		// The limit is the lease, which is shorter than the server's default of 8 hours.
 		state = "SELECT concat(count(*), ' ', @@SESSION.wait_timeout) FROM ledger"
 	}
 	before := f.sql(state)
