@@ -252,8 +252,8 @@ def test_sqlalchemy_reports_a_commit_although_the_connection_breaks(db, session,
         orm_deposit(session)
 
         # This listener runs after the helper's, which sends COMMIT, and before SQLAlchemy's commit.
-        kill = f"KILL {session.scalar(sa.text('SELECT connection_id()'))}"
-        sa.event.listen(session.connection(), "commit", lambda _: db.sql(kill))
+        connection_id = session.scalar(sa.text("SELECT connection_id()"))
+        sa.event.listen(session.connection(), "commit", lambda _: db.sql(f"KILL {connection_id}"))
 
     assert db.totals() == {"deposits": 1, "lost": 0}
     assert "after_commit hooks" in caplog.text

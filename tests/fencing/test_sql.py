@@ -154,7 +154,7 @@ def test_other_keys_are_not_blocked(db, reference, key, background):
 
 
 @pytest.mark.dialects("postgresql")
-def test_grants_leave_no_trace_in_pg_stat_statements(db, reference, key):
+def test_grants_share_their_entries_in_pg_stat_statements(db, reference, key):
     db.sql("CREATE EXTENSION IF NOT EXISTS pg_stat_statements")
     db.sql("SELECT pg_stat_statements_reset()")
     holder = reference()
@@ -193,7 +193,7 @@ def test_stricter_idle_limit_is_kept(db, reference, key):
 
 
 @pytest.mark.dialects("mysql")
-def test_reset_undoes_any_number_of_checks(db, reference, key):
+def test_reset_undoes_repeated_checks(db, reference, key):
     holder = reference()
     before = holder.sql(db.show_limit)
 
@@ -355,7 +355,9 @@ class RandomHolder:
 
 @each_level
 @pytest.mark.parametrize("fenced", [True, False], ids=["fenced", "control"])
-def test_random_interleavings(db, reference, isolation, key, background, fenced):
+def test_random_interleavings_lose_updates_only_without_the_fence(
+    db, reference, isolation, key, background, fenced
+):
     """The holders overlap all the time, with tokens that are unique but not in order."""
     print(f"FAIRLOCK_SEED={SEED}")
     holder_count = 4
@@ -398,9 +400,10 @@ def test_control_read_before_the_lock_loses_an_update(db, reference, key):
 
 
 @pytest.mark.dialects("postgresql", "mysql")
-def test_control_disconnect_during_a_slow_commit_loses_an_update(
+def test_control_release_during_a_slow_commit_loses_an_update(
     db, reference, key, commit_gate, background
 ):
+    """The control for `test_disconnect_during_a_slow_commit` in test_helpers.py."""
     slow = reference()
     fast = reference()
     slow.lock(key)

@@ -138,10 +138,13 @@ func TestFailedResetDiscardsTheConnection(t *testing.T) {
 		_, err := tx.ExecContext(ctx, "SET @fairlock_autocommit = 7")
 		return err
 	})
+	if err != nil {
+		t.Error(err)
+	}
 
 	// The failed reset left autocommit off, so it is on only if the connection was replaced.
-	if autocommit := f.sql("SELECT @@autocommit"); err != nil || autocommit != "1" {
-		t.Errorf("got %v, and autocommit is %s", err, autocommit)
+	if autocommit := f.sql("SELECT @@autocommit"); autocommit != "1" {
+		t.Errorf("autocommit is %s, want 1", autocommit)
 	}
 }
 
@@ -151,9 +154,13 @@ func TestClaimCommitsOnAConnectionWithoutAutocommit(t *testing.T) {
 
 	// MySQL refuses to set the level while a claim is uncommitted.
 	options := &sql.TxOptions{Isolation: sql.LevelReadCommitted}
-	err := f.dialect.Do(t.Context(), f.db, f.lock, options, nothing)
-	if autocommit := f.sql("SELECT @@autocommit"); err != nil || autocommit != "0" {
-		t.Errorf("got %v, and autocommit is %s", err, autocommit)
+	if err := f.dialect.Do(t.Context(), f.db, f.lock, options, nothing); err != nil {
+		t.Error(err)
+	}
+
+	// Do turned autocommit on for the claim, and has restored the connection's own setting.
+	if autocommit := f.sql("SELECT @@autocommit"); autocommit != "0" {
+		t.Errorf("autocommit is %s, want 0", autocommit)
 	}
 }
 
