@@ -199,6 +199,9 @@ def test_lock_neither_imports_nor_configures_django(server):
         # Import Django, but leave it without settings.
         import django.db.backends.sqlite3.base
         client.acquire("unconfigured").release()
+
+        from django.conf import settings
+        assert not settings.configured
     """
     subprocess.run([sys.executable, "-c", textwrap.dedent(program)], check=True)
 

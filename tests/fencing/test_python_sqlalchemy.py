@@ -222,9 +222,12 @@ def test_change_between_blocks_is_refused_without_advising_a_commit(session, loc
         account = session.get_one(Account, 1)
 
     account.balance += 1
-    with pytest.raises(ValueError, match="a commit would not be fenced"):
+    with pytest.raises(ValueError, match="a commit would not be fenced") as error:
         with fairlock.sqlalchemy.fenced(session, lock):
             pass
+
+    # The change has also begun a transaction, for which this is the usual advice.
+    assert "commit or roll back" not in str(error.value)
 
 
 @pytest.mark.parametrize("db_name", ["mariadb"])

@@ -237,6 +237,9 @@ def test_claim_gives_up_behind_a_holder_in_copy(db, reference, key):
 
 @pytest.mark.dialects("postgresql")
 def test_documented_privileges_are_enough(db, reference, key):
+    unwrapped_guide = " ".join(GUIDE.split())
+    assert "privileges `SELECT`, `INSERT` and `UPDATE` on the table" in unwrapped_guide
+
     db.sql("CREATE ROLE application")
     db.sql("GRANT SELECT, INSERT, UPDATE ON fairlock_fence TO application")
 
