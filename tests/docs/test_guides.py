@@ -212,6 +212,8 @@ def test_report_is_not_written_while_the_cluster_is_down(start_report):
     output = output_of(start_report(pages=2))
     assert "cannot connect;" in output
     assert "page 0" not in output
+
+    # The example must also print the cause, because a mistake in TLS looks like an outage.
     assert re.search(r"nothing was written: \w", output), "the cause may be a mistake in TLS"
 
 

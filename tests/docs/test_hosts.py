@@ -2,6 +2,8 @@
 
 Each host has its own network, processes, /etc, /usr/local and /var/lib. The scripts in hosts/ take
 the place of SSH and systemd. The nodes, their account and Prometheus are real.
+
+The steps run as scripts. An operator would paste them, and one test checks that this is safe.
 """
 
 import contextlib

@@ -73,7 +73,10 @@ def test_java_refuses_a_nested_call(db, workers, name, key):
 @pytest.mark.parametrize("db_name", ["postgresql", "mariadb", "sqlite"])
 @pytest.mark.parametrize("name", ["java-jdbc", "java-spring"])
 def test_java_with_hikari_without_autocommit(db, workers, running, name, key):
-    """Each of `settings` can leave a transaction open on a new connection."""
+    """Each of `settings` can leave a transaction open on a new connection.
+
+    That transaction is not the caller's, so the helper must not refuse the connection.
+    """
     query = "SELECT balance FROM account"
     settings = ["schema public", f"connectionInitSql {query}", f"connectionTestQuery {query}"]
     baseline = "poolName plain"  # Has no effect on connections.
@@ -94,7 +97,7 @@ def test_java_with_hikari_without_autocommit(db, workers, running, name, key):
 def test_spring_keeps_the_idle_limit_until_the_commit(db, workers, key):
     """Spring runs callbacks between the body and the commit, and a holder can pause in one."""
     worker = workers("java-spring")
-    lease = 45
+    lease = 45  # Below MySQL's default limit of 8 hours, which a reset would restore.
     worker.lock(key, lease=lease)
     worker.begin()
 
