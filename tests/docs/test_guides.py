@@ -214,7 +214,7 @@ def test_report_is_not_written_while_the_cluster_is_down(start_report):
     assert "page 0" not in output
 
     # The example must also print the cause, because a mistake in TLS looks like an outage.
-    assert re.search(r"nothing was written: \w", output), "the cause may be a mistake in TLS"
+    assert re.search(r"nothing was written: \w", output)
 
 
 def test_short_lease_is_renewed_until_the_lock_is_lost(cluster, start_report):

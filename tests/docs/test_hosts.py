@@ -253,7 +253,7 @@ def client(tmp_path_factory):
     return " ".join(subprocess.check_output(build, cwd=directory, text=True).splitlines())
 
 
-def test_walk_through(site, client):
+def test_walk_through_yields_a_monitored_cluster_that_survives_a_failover(site, client):
     # The service runs under its own account.
     owner = site.run("ssh root@lock-a stat -c %U /var/lib/fairlock/raft")
     assert owner == "fairlock\n"
@@ -314,7 +314,7 @@ def test_upgrade_stops_at_a_node_that_cannot_rejoin(site):
     site.check_lock_survived(token)
 
 
-def test_rotation_revokes_old_credentials_and_keeps_locks(site, client):
+def test_rotation_revokes_old_client_credentials_and_keeps_locks(site, client):
     site.add_monitor()
     site.add_application()
     token = site.hold_lock()
@@ -333,7 +333,7 @@ def test_rotation_revokes_old_credentials_and_keeps_locks(site, client):
     # Replacing the files has kept their owners and modes.
     assert site.run(owners) == before
 
-    # The old credentials no longer work, and the application has the new ones.
+    # The old client credentials no longer work, and the application has the new ones.
     for old, exit_code in [
         ("SECRET_FILE=first/secret", REFUSED),
         ("SECRET_FILE=first/login", REFUSED),

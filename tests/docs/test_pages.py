@@ -70,7 +70,7 @@ def resolves(page, link):
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_links(page):
+def test_relative_links_resolve(page):
     broken = [link for link in links(ROOT / page) if not resolves(ROOT / page, link)]
     assert not broken
 
@@ -177,7 +177,7 @@ def resolves_in_book(page, link):
 
 @pytest.mark.timeout(BOOK_TIMEOUT)
 class TestBook:
-    def test_links(self, book):
+    def test_relative_links_resolve(self, book):
         broken = []
         for chapter in links(ROOT / "docs/SUMMARY.md"):
             page = (book / chapter).with_suffix(".html")
@@ -196,7 +196,7 @@ class TestBook:
         content = html.split("<main>")[1].split("</main>")[0]
         assert 'href="fencing.html"' in content
 
-    def test_api_references(self, book):
+    def test_api_references_are_built_and_link_back_to_the_guides(self, book):
         references = re.findall(r'href="(api/[^"]+)"', (book / "api.html").read_text())
         for reference, text in zip(references, API_REFERENCES.values(), strict=True):
             assert text in (book / reference).read_text(), reference

@@ -64,7 +64,7 @@ def send_request(connection, text, tokens):
 
 
 @pytest.mark.parametrize("block", TRANSCRIPTS, ids=lambda block: block.location)
-def test_transcript(sandbox, block):
+def test_server_replies_as_in_the_transcript(sandbox, block):
     if block.directive == "secret":
         sandbox.env["FAIRLOCK_SECRET"] = block.argument
     is_cluster = block.directive == "cluster"

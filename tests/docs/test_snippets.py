@@ -85,7 +85,7 @@ def run_rust_example(sandbox, name):
 
 
 @pytest.mark.parametrize("block", excerpts(), ids=lambda block: block.location)
-def test_excerpt(block):
+def test_block_is_an_excerpt_of_an_example(block):
     """The block appears, line for line, in one of the examples in its language."""
     # The source may indent all lines by the same amount. The lookahead captures the indentation of
     # the first line, and `\1` requires it before each line that is not empty.
@@ -104,7 +104,7 @@ def test_tracing_guide_has_the_whole_go_package():
 
 
 @pytest.mark.parametrize("page", list(filter(shell_blocks, PAGES)))
-def test_shell(sandbox, page):
+def test_shell_blocks_succeed_with_the_expected_output(sandbox, page):
     shell = sandbox.spawn("bash", stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     shell.stdin.write("trap 'echo \"COMMAND FAILED: $BASH_COMMAND\"' ERR\n")
 
@@ -138,7 +138,7 @@ def test_shell(sandbox, page):
 
 
 @pytest.mark.parametrize("name", sorted(p.stem for p in ROOT.glob("examples/expected/*.txt")))
-def test_rust_example(sandbox, name):
+def test_rust_example_prints_the_expected_output(sandbox, name):
     output = run_rust_example(sandbox, name)
     expected = (ROOT / f"examples/expected/{name}.txt").read_text()
     assert mask_tokens(output) == expected

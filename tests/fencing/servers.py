@@ -63,7 +63,8 @@ def start_nodes(cleanup, count):
 
         command = [os.environ["FAIRLOCK_BIN"], "serve", *options.split()]
         process = spawn(cleanup, command, stdout=subprocess.PIPE)
-        assert "listening on" in process.stdout.readline()
+        first_line = process.stdout.readline()
+        assert "listening on" in first_line
         addresses.append(address)
     return addresses
 

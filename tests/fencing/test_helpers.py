@@ -38,7 +38,7 @@ def overtake(slow, balance, fast, key, fenced):
 
 
 @with_control
-def test_pause_past_the_lease(db, worker, reference, key, fenced):
+def test_holder_that_pauses_past_its_lease_is_refused(db, worker, reference, key, fenced):
     """The rival's acquire waits until the worker's short lease has expired."""
     worker.lock(key, lease=0.2)
     balance = worker.load(fenced)
@@ -51,7 +51,9 @@ def test_pause_past_the_lease(db, worker, reference, key, fenced):
 
 
 @with_control
-def test_forced_release(db, worker, reference, key, force_release, fenced):
+def test_holder_that_is_replaced_by_force_is_refused(
+    db, worker, reference, key, force_release, fenced
+):
     for slow, fast in (worker, reference()), (reference(), worker):
         slow.lock(key)
         balance = slow.load(fenced)
@@ -92,7 +94,8 @@ def test_split_brain_on_the_higher_side(db, worker, reference, nodes, key, fence
     token = int(worker.lock(key))
     balance = worker.load(fenced)
 
-    assert lower.lock(key) < token
+    rival_token = lower.lock(key)
+    assert rival_token < token
     with refused_if(fenced):
         lower.save(lower.load(fenced), fenced)
 

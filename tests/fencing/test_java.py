@@ -72,7 +72,7 @@ def test_java_refuses_a_nested_call(db, workers, name, key):
 
 @pytest.mark.parametrize("db_name", ["postgresql", "mariadb", "sqlite"])
 @pytest.mark.parametrize("name", ["java-jdbc", "java-spring"])
-def test_java_with_hikari_without_autocommit(db, workers, running, name, key):
+def test_java_commits_on_a_hikari_pool_without_autocommit(db, workers, running, name, key):
     """Each of `settings` can leave a transaction open on a new connection.
 
     That transaction is not the caller's, so the helper must not refuse the connection.

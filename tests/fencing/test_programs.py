@@ -23,7 +23,7 @@ def node_command(worker_name):
 
 
 @pytest.mark.dialects("postgresql")
-def test_node_pg(db, server):
+def test_node_pg_suite_passes(db, server):
     node = node_command("node")
     env = os.environ | {"FAIRLOCK_SERVERS": server}
     subprocess.run([*node, "tests/fencing/pg.test.mjs", db.url], env=env, check=True)
@@ -46,14 +46,14 @@ def test_pglite_with_fake_timers(client, key):
     subprocess.run([*node, "-e", program, sql.table, sql.claim, "BEGIN", sql.check], check=True)
 
 
-def test_go_sqlfence(db, server):
+def test_go_sqlfence_suite_passes(db, server):
     worker_command("go")  # Building the worker also generates files that the Go binding needs.
     env = os.environ | {"FAIRLOCK_SERVERS": server, "DATABASE_URL": db.url}
     command = "go -C tests/fencing/workers/go test -tags libsqlite3 -count 1 -timeout 2m"
     subprocess.run(command.split(), env=env, check=True)
 
 
-def test_c_example(server, tmp_path):
+def test_c_example_prints_the_expected_output_and_stores_its_token(server, tmp_path):
     program = tmp_path / "example"
     database = tmp_path / "example.db"
     build = Path(os.environ["FAIRLOCK_BIN"]).parent
