@@ -402,6 +402,7 @@ def test_mode_changes_keep_tokens_increasing(site):
 
     # The conversion has moved the term an hour ahead, so the way back has to raise it.
     raft_token = int(site.run("fairlock acquire other"))
+    assert raft_token > token
 
     # Each step runs in a new shell, as it might after the wait for the leases.
     for step in TO_PRIORITY:

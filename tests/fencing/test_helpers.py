@@ -349,7 +349,10 @@ def test_lost_lock_without_a_successor_commits(db, worker, key, force_release):
     worker.lock(key)
     balance = worker.load()
 
+    # Wait until the client knows of the loss, because only then could its helper refuse the lock.
     assert force_release(key)
+    worker.call("lost")
+
     worker.save(balance)
     worker.release()
     assert db.totals() == {"deposits": 1, "lost": 0}
