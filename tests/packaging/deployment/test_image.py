@@ -1,4 +1,7 @@
-"""Lint the Dockerfile and run the image's file system in a chroot."""
+"""Test the container image: its build, its health check and the guide's examples for it.
+
+No container runtime is needed, because the image's file system runs in a chroot.
+"""
 
 import argparse
 import fnmatch

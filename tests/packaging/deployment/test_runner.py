@@ -1,4 +1,4 @@
-"""Test that tests/run reports every failure, with stubs in place of its suites."""
+"""Test how tests/run reports results and failures, with stubs in place of its suites."""
 
 import os
 

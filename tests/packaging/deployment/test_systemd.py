@@ -166,6 +166,7 @@ def test_restarts_after_transient_errors():
 
 
 def test_no_restart_after_configuration_error(tmp_path):
+    """Every restart would fail in the same way, so the exit code must prevent it."""
     wrong = tmp_path / "wrong.toml"
     wrong.write_text("lisen = 1\n")
     done = run(BINARY, "serve", "--config", wrong)

@@ -1,4 +1,4 @@
-"""Test the parts of the workflows that run without GitHub."""
+"""Test the definitions of the GitHub workflows, and the release's check for placeholders."""
 
 import re
 

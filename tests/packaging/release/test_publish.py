@@ -351,6 +351,7 @@ def test_attestations_accompany_the_wheels(dist):
 
 @pytest.mark.parametrize("name", ["fairlock", f"@fairlock/{PLATFORMS[-1]}"])
 def test_foreign_npm_package_stops_the_release(dist, name):
+    """A package with the same name and version must not be mistaken for an earlier upload."""
     Path("foreign").mkdir()
     Path("foreign/package.json").write_text(json.dumps({"name": name, "version": VERSION}))
     run("npm", "publish", "./foreign")
