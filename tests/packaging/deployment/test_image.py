@@ -50,11 +50,11 @@ def health_check():
     return json.loads(command)
 
 
-def test_hadolint():
+def test_dockerfile_passes_hadolint():
     succeed("hadolint", "--failure-threshold", "style", PACKAGING / "Dockerfile")
 
 
-def test_pinned_base_and_non_root_user():
+def test_base_is_pinned_and_user_is_not_root():
     text = (PACKAGING / "Dockerfile").read_text()
     arguments = dict(re.findall(r"^ARG (\w+)=(\S+)$", text, re.M))
     for base in re.findall(r"^FROM (\S+)", text, re.M):
@@ -149,7 +149,7 @@ def inside(image, *command):
 
 
 @pytest.mark.parametrize("journal_sync", ["none", "batch"])
-def test_failed_journal_fails_status_but_no_healthcheck(tmp_path, start, journal_sync):
+def test_failed_journal_fails_status_but_passes_healthcheck(tmp_path, start, journal_sync):
     """Swarm restarts an unhealthy container, which would lose the locks of this node."""
     address = f"{loopback()}:7420"
     options = ["--listen", address, "--data-dir", tmp_path, "--journal-sync", journal_sync]

@@ -39,7 +39,7 @@ def installed(tmp_path_factory):
     return directory
 
 
-def test_installed_files(installed):
+def test_installs_binary_documents_and_system_files(installed):
     program = installed / "usr/bin/fairlock"
     assert succeed(program, "--version") == succeed(BINARY, "--version")
 
@@ -106,7 +106,7 @@ def test_man_pages_cover_all_options(installed):
     assert "FAIRLOCK_DATA_DIR" in text
 
 
-def test_man_pages_lint(installed):
+def test_man_pages_pass_mandoc_lint(installed):
     done = run(
         require("mandoc"),
         "-Tlint",
@@ -167,7 +167,7 @@ def complete_in_zsh(installed, line):
 
 
 @pytest.mark.parametrize("complete", [complete_in_bash, complete_in_fish, complete_in_zsh])
-def test_completions(installed, complete):
+def test_completions_offer_public_commands_and_options(installed, complete):
     assert "status" in complete(installed, "fairlock st")
     assert "--keep-alive" in complete(installed, "fairlock run --keep")
     # `fairlock` alone is `fairlock serve`.
@@ -185,7 +185,8 @@ def test_custom_prefix_prints_systemd_hint(tmp_path):
     output = succeed(PACKAGING / "install.sh", "/opt/fairlock", env=env)
     assert "systemctl link /opt/fairlock/lib/systemd/system/fairlock.service" in output
 
-    assert "systemctl link" not in succeed(PACKAGING / "install.sh", "/usr/local", env=env)
+    output = succeed(PACKAGING / "install.sh", "/usr/local", env=env)
+    assert "systemctl link" not in output
 
 
 def test_user_install_skips_system_files(tmp_path):
@@ -234,7 +235,7 @@ def test_macos_install_skips_system_files(tmp_path):
         ["/x", "/y"],
     ],
 )
-def test_rejects_invalid_prefix(tmp_path, arguments):
+def test_invalid_arguments_print_usage_and_install_nothing(tmp_path, arguments):
     done = run(
         PACKAGING / "install.sh",
         *arguments,

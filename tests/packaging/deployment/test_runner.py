@@ -92,7 +92,8 @@ def test_failure_without_a_report_shows_the_end_of_the_log(tmp_path, monkeypatch
 def test_repeated_suite_does_not_hide_a_failure(tmp_path, monkeypatch):
     # `mkdir` succeeds only once, so its negation fails only the first run.
     fails_once = f'{PASSES}; ! mkdir "$LOGS/first"'
-    assert run_stubs(tmp_path, monkeypatch, "style style", style=fails_once).returncode == 1
+    result = run_stubs(tmp_path, monkeypatch, "style style", style=fails_once)
+    assert result.returncode == 1
 
 
 def test_skip_does_not_excuse_another_empty_suite(tmp_path, monkeypatch):
@@ -132,4 +133,5 @@ def test_macos_runs_the_portable_tests(tmp_path, monkeypatch, cargo, smoke, code
     assert result.stdout.endswith(f"\n{total}\n")
 
     # A suite that needs Linux is refused.
-    assert run_stubs(tmp_path, monkeypatch, "go").returncode == EX_UNAVAILABLE
+    refused = run_stubs(tmp_path, monkeypatch, "go")
+    assert refused.returncode == EX_UNAVAILABLE

@@ -55,7 +55,7 @@ def test_unit_verifies(installed):
     assert "soon" in done.stderr, "an invalid unit is reported"
 
 
-def test_security_score(installed):
+def test_sandbox_keeps_its_security_score(installed):
     require("systemd-analyze")
     # An empirical limit that catches a weakened sandbox. It is in tenths: a score of at most 1.2.
     succeed(
@@ -115,7 +115,7 @@ def env(tmp_path, notify):
     return variables | {"FAIRLOCK_LISTEN": f"{loopback()}:7420"}
 
 
-def test_start_reload_stop(tmp_path, start, env, notify):
+def test_server_reports_ready_survives_reload_and_reports_stopping(tmp_path, start, env, notify):
     node = start(unit_arguments(tmp_path), env)
     assert value("Type") == "notify"
     assert notify.recv(MAX_NOTIFICATION_BYTES) == b"READY=1\n"
@@ -140,7 +140,7 @@ def test_start_reload_stop(tmp_path, start, env, notify):
     assert node.process.wait(TIMEOUT) == 0
 
 
-def test_abstract_notify_socket(tmp_path, start):
+def test_readiness_reaches_an_abstract_notify_socket(tmp_path, start):
     """In NOTIFY_SOCKET, `@` stands for the zero byte that begins an abstract address."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
         notify.bind(f"\0{tmp_path}")
@@ -155,7 +155,7 @@ def test_unit_sets_no_environment():
     assert not [text for name, text in settings(UNIT) if name == "Environment"]
 
 
-def test_restarts_after_transient_errors():
+def test_restart_policy_covers_an_unresolved_host():
     """A host name may fail to resolve early in the boot, so systemd must keep trying."""
     assert value("StartLimitIntervalSec") == "0"
     done = run(BINARY, "serve", "--ephemeral", "--listen", "no-such-host.invalid:7420")
@@ -165,7 +165,7 @@ def test_restarts_after_transient_errors():
     assert done.returncode != int(value("RestartPreventExitStatus"))
 
 
-def test_no_restart_after_configuration_error(tmp_path):
+def test_restart_policy_excludes_a_configuration_error(tmp_path):
     """Every restart would fail in the same way, so the exit code must prevent it."""
     wrong = tmp_path / "wrong.toml"
     wrong.write_text("lisen = 1\n")

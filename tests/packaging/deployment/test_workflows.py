@@ -25,7 +25,7 @@ def check_placeholders(directory):
     return run(PACKAGING / "check-placeholders", cwd=directory)
 
 
-def test_placeholders_stop_publication(tmp_path):
+def test_placeholder_check_rejects_the_placeholder_name(tmp_path):
     # Outside a repository, the check must not pass for lack of files.
     assert check_placeholders(tmp_path).returncode == EXIT_SEARCH_FAILED
 
@@ -52,7 +52,7 @@ def test_placeholders_stop_publication(tmp_path):
         "## 0.2.0 (unreleased)",
     ],
 )
-def test_outdated_text_stops_publication(tmp_path, text):
+def test_placeholder_check_rejects_outdated_text(tmp_path, text):
     succeed("git", "init", tmp_path)
     add_file(tmp_path, "README.md", f"{text}\n")
 

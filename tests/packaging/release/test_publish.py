@@ -333,7 +333,7 @@ def test_kubernetes_guide_ignores_a_later_chart(dist):
         assert f'image: "{IMAGE}:{VERSION}"' in run("helm", "template", *arguments)
 
 
-def test_attestations_accompany_the_wheels(dist):
+def test_twine_receives_attestations_but_uploads_no_extra_files(dist):
     files = [only(dist, "*.whl"), dist / f"fairlock-{VERSION}.tar.gz"]
 
     # Invalid attestations prove that twine receives them. It wraps the lines of its error.

@@ -9,8 +9,9 @@ from conftest import ROOT, SMOKE, build, check_pip_install, only, run, smoke, un
 MUSL = f"{platform.machine()}-unknown-linux-musl"
 
 
-def test_free_threaded_wheel(tmp_path):
-    wheel = only(build(tmp_path, "wheel-ft"), "*-cp314-cp314t-*.whl")
+def test_free_threaded_wheel_works_without_the_gil(tmp_path):
+    build(tmp_path, "wheel-ft")
+    wheel = only(tmp_path, "*-cp314-cp314t-*.whl")
     python = check_pip_install("--no-index", wheel, interpreter=os.environ["RELEASE_FREE_THREADED"])
 
     # Importing a module that does not declare support for free threading would enable the GIL.
@@ -29,7 +30,7 @@ def test_free_threaded_wheel(tmp_path):
     run(python, "-B", "-m", "pytest", "-pno:cacheprovider", "-k", "thread", *tests, env=environment)
 
 
-def test_static_server(tmp_path):
+def test_musl_server_is_static_and_passes_the_smoke_tests(tmp_path):
     build(tmp_path, "--target", MUSL, "server")
     server = unpack(only(tmp_path, "*.tar.gz"), tmp_path / "unpacked") / "fairlock"
 
@@ -41,7 +42,7 @@ def test_static_server(tmp_path):
     run(sys.executable, SMOKE / "run.py", "--fairlock", server, "Server", "Run")
 
 
-def test_c_library_for_musl(tmp_path, monkeypatch):
+def test_musl_c_library_links_a_working_client(tmp_path, monkeypatch):
     build(tmp_path, "--target", MUSL, "c")
     prefix = unpack(only(tmp_path, "*.tar.gz"), tmp_path / "unpacked")
     monkeypatch.setenv("PKG_CONFIG_PATH", str(prefix / "lib/pkgconfig"))

@@ -147,7 +147,7 @@ class Case(unittest.TestCase):
 
 
 class Server(Case):
-    def test_journal_restart(self):
+    def test_journal_keeps_a_lock_across_crashes(self):
         server = self.serve("--journal-sync", "batch")
         token = self.cli("acquire", f"--lease={LONG_LEASE}", "k")
 
@@ -162,7 +162,7 @@ class Server(Case):
         next_token = self.cli("acquire", "k")
         self.assertGreater(int(next_token), int(token))
 
-    def test_failover(self):
+    def test_failover_keeps_locks_and_token_order(self):
         addresses = free_addresses(2)
         peers = ",".join(addresses)
         # Both timeouts exceed their defaults, so that a slow node is not taken for a failed one.
@@ -192,24 +192,27 @@ class Server(Case):
             second.finish(EXIT_FAILURE)
             second.expect("in use")
 
-    def test_graceful_shutdown(self):
+    def test_interrupted_server_exits_with_success(self):
         server = self.serve()
         server.interrupt()
         server.finish()
 
-    def test_process_metrics(self):
-        admin = self.serve("--admin", "127.0.0.1:0").expect(r"admin on (\S+)\n")[1]
+    def test_metrics_report_cpu_time_and_memory(self):
+        server = self.serve("--admin", "127.0.0.1:0")
+        admin = server.expect(r"admin on (\S+)\n")[1]
+
         with closing(HTTPConnection(admin, timeout=TIMEOUT)) as connection:
             connection.request("GET", "/metrics")
             metrics = connection.getresponse().read().decode()
         self.assertRegex(metrics, r"process_cpu_seconds_total \d")
         self.assertRegex(metrics, r"process_resident_memory_bytes [1-9]")
 
-    def test_bench(self):
+    def test_bench_reports_its_workload(self):
         self.serve("--ephemeral")
-        self.assertIn("single", self.cli("bench", "--workload", "single", "--seconds", "0.2"))
+        report = self.cli("bench", "--workload", "single", "--seconds", "0.2")
+        self.assertIn("single", report)
 
-    def test_demo(self):
+    def test_demo_succeeds(self):
         self.cli("demo", "--fast")
 
 
@@ -235,7 +238,7 @@ class Run(Case):
         with suppress(ConnectionError):
             self.assertEqual(grandchild.recv(1), b"")
 
-    def test_environment_and_exit_code(self):
+    def test_passes_key_and_token_and_returns_exit_code(self):
         exit_code = 7  # Arbitrary.
         program = (
             "import os; print(os.environ['FAIRLOCK_KEY'], os.environ['FAIRLOCK_TOKEN']); "
@@ -245,7 +248,7 @@ class Run(Case):
         self.assertRegex(output, r"^k \d+$")
         self.assertFalse(self.inspect()["held"])
 
-    def test_missing_command(self):
+    def test_missing_command_fails_and_leaves_the_key_free(self):
         self.cli("run", "k", "--", "no-such-command", code=EXIT_NOT_FOUND)
         self.assertFalse(self.inspect()["held"])
 
@@ -280,7 +283,7 @@ class Run(Case):
         run.crash()
         self.assert_exits(grandchild)
 
-    def test_interrupt_reaches_command(self):
+    def test_interrupt_ends_run_and_releases_the_lock(self):
         program = "import time\nprint('ready', flush=True)\nwhile True: time.sleep(0.1)"
         run = self.start("run", "k", "--", sys.executable, "-c", program)
         run.expect("ready")
