@@ -123,7 +123,7 @@ def test_build_context_has_the_sources_but_no_secrets(tmp_path):
     succeed("cargo", "tree", "--locked", "--offline", "--package", "fairlock-server", cwd=tmp_path)
     assert (tmp_path / "packaging/image-root.sh").stat().st_mode & 0o111, "not executable"
     for source in [
-        *(tmp_path / "core/src").rglob("*.rs"),
+        *(tmp_path / "core").rglob("*.rs"),
         *(tmp_path / "server/src").rglob("*.rs"),
     ]:
         for included in re.findall(r'include_(?:str|bytes)!\("([^"]+)"\)', source.read_text()):

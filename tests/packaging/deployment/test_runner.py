@@ -9,6 +9,8 @@ from conftest import ROOT, run
 # As in sysexits.h.
 EX_UNAVAILABLE = 69
 PASSES = 'echo "1 passed, 0 failed"'
+# This exceeds the 120 lines that tests/failures.awk prints if it finds no report.
+NOISE = "yes noise | head -n 200"
 
 
 def run_stubs(directory, monkeypatch, suites, **stubs):
@@ -66,9 +68,7 @@ REPORTS = {
 
 @pytest.mark.parametrize("runner", REPORTS)
 def test_run_ends_with_the_failures(tmp_path, monkeypatch, runner):
-    # This exceeds the 120 lines that tests/failures.awk prints if it finds no report.
-    noise = "yes noise | head -n 200"
-    body = f"{noise}; echo '{REPORTS[runner].format('the message')}'; {noise}"
+    body = f"{NOISE}; echo '{REPORTS[runner].format('the message')}'; {NOISE}"
     result = run_stubs(tmp_path, monkeypatch, "go style", go=body, style=PASSES)
 
     _, report = result.stdout.split("failures of go\n")
@@ -85,8 +85,15 @@ def test_run_ends_with_the_failures(tmp_path, monkeypatch, runner):
 
 
 def test_failure_without_a_report_shows_the_end_of_the_log(tmp_path, monkeypatch):
-    result = run_stubs(tmp_path, monkeypatch, "go", go=f"echo cannot build; {PASSES}; false")
+    fails = f"echo cannot build; {PASSES}; false"
+    result = run_stubs(tmp_path, monkeypatch, "go", go=fails)
     assert "failures of go\ncannot build\n" in result.stdout
+
+    # The start of a long log is left out.
+    result = run_stubs(tmp_path, monkeypatch, "go", go=f"echo first line; {NOISE}; {fails}")
+    _, report = result.stdout.split("failures of go\n")
+    assert "cannot build" in report
+    assert "first line" not in report
 
 
 def test_repeated_suite_does_not_hide_a_failure(tmp_path, monkeypatch):

@@ -387,7 +387,7 @@ class Fault(NamedTuple):
 UPDATE_SUMS = "(cd dist && sha256sum -- *fairlock* >SHA256SUMS)"
 COMMIT = "git -C checkout commit --quiet --all --allow-empty --message=later"
 FAULTS = {
-    "text": Fault("echo 'It is not published.' >>checkout/README.md", "placeholders"),
+    "text": Fault("echo 'It is not published.' >>checkout/README.md", "replace these placeholders"),
     "changes": Fault("touch checkout/core/src/new.rs", "not a clean checkout"),
     "commit": Fault(COMMIT, "not a clean checkout"),
     "build": Fault(f"{COMMIT} && git -C checkout tag -f v{VERSION}", "was not built from"),
@@ -413,6 +413,9 @@ def test_failed_check_publishes_nothing(dist, fault):
     # The exit code depends on the program that fails, so `!` accepts any failure.
     output = run("sh", "-c", "! checkout/packaging/publish dist")
     assert FAULTS[fault].error in output
+    if fault == "text":
+        # The edit would also fail the next check, so the script must have stopped before that.
+        assert "not a clean checkout" not in output
 
     assert not os.listdir("pypi")
     assert not list(Path().glob("npm/**/*.tgz"))
