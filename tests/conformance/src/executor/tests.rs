@@ -4,7 +4,7 @@ use super::*;
 use crate::driver::Exited;
 use crate::scenario;
 use crate::server::EventKind;
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::sync::Mutex;
 
@@ -44,6 +44,9 @@ impl FakeDriver {
                 *self.stream.lock().expect("mutex poisoned") = Some(stream);
                 self.write("H 1 id=0123456789abcdef0123456789abcdef name=conformance");
             }
+            // A listener's reset can arrive before `connect` returns. The node has then accepted
+            // the connection, just as if the reset had arrived a moment later.
+            Err(error) if error.kind() == ErrorKind::ConnectionReset => {}
             Err(error) => self.report("1", &format!("{:?}", error.kind())),
         }
     }
