@@ -18,6 +18,7 @@ impl Nemesis<'_> {
                 self.restart_into_partition()
             }
             6 if self.raft => self.hand_off_to_restarted_node(node),
+            // This also replaces any fault above whose condition does not hold.
             _ => {
                 self.crash_all()?;
                 self.start_all()
@@ -65,7 +66,11 @@ impl Nemesis<'_> {
         self.depose()
     }
 
-    /// Restarts all nodes, so that the clients return before the network between the nodes.
+    /// Restarts all nodes into a partition, so that clients reconnect before the nodes do.
+    ///
+    /// A returning client can end a node's discovery after 5 s (Clustering 3), and the partition
+    /// heals on either side of that time. This needs the default `discovery_timeout` of 30 s. With
+    /// the simulator's usual 3 s, every node would stop waiting first.
     fn restart_into_partition(&mut self) -> Result {
         self.crash_all()?;
         self.partition();
