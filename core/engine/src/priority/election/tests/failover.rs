@@ -21,7 +21,8 @@ fn crash_needs_no_timeout() {
     let mut sim = Scenario::converged(3);
     for node in [1, 2] {
         sim.node(Crash, node - 1);
-        assert_eq!(sim.until_serving(node), 0);
+        let elapsed = sim.until_serving(node);
+        assert_eq!(elapsed, 0);
         assert_eq!(sim.promotions()[node], (node, PromotionReason::Failover));
 
         // Let the remaining standby sync before the next crash.
@@ -42,14 +43,16 @@ fn aborted_handshakes_are_retried_quickly() {
     sim.run(EXIT_TIME);
 
     sim.world.link_mut(1, 0).state.dial_error = None;
-    assert_eq!(sim.until_serving(1), NEXT_REDIAL - EXIT_TIME);
+    let elapsed = sim.until_serving(1);
+    assert_eq!(elapsed, NEXT_REDIAL - EXIT_TIME);
 }
 
 #[test]
 fn silence_takes_failure_timeout() {
     let mut sim = Scenario::converged(3);
     sim.node(Pause, 0);
-    assert_eq!(sim.until_serving(1), FAILURE_TIMEOUT);
+    let elapsed = sim.until_serving(1);
+    assert_eq!(elapsed, FAILURE_TIMEOUT);
 }
 
 /// The rebooted node has the highest priority, but its state may be incomplete.
@@ -124,7 +127,8 @@ fn witness_prevents_failover() {
     });
 
     sim.node(Crash, 0);
-    assert_eq!(sim.until_serving(1), 0);
+    let elapsed = sim.until_serving(1);
+    assert_eq!(elapsed, 0);
 }
 
 /// Node 1 finds node 0 down just as its connection to the witness resets. It must wait for the
@@ -247,7 +251,8 @@ fn skips_node_with_bad_disk() {
         let mut sim = Scenario::converged(3);
         sim.world.hosts[1].disk = disk;
         sim.node(Crash, 0);
-        assert_eq!(sim.until_serving(2), delay);
+        let elapsed = sim.until_serving(2);
+        assert_eq!(elapsed, delay);
 
         // The failure is reported once, and no writes pile up behind a hung one.
         sim.run(5 * DISK_RETRY_INTERVAL);

@@ -68,7 +68,8 @@ fn resumes_once_peers_reply() {
 
     sim.step(Step::Resume(0));
     assert_eq!(sim.mode(0), ServingMode::Freeze);
-    assert_eq!(sim.until_serving(0), 0);
+    let elapsed = sim.until_serving(0);
+    assert_eq!(elapsed, 0);
     assert_eq!(sim.promotions().len(), 1);
 }
 
@@ -92,7 +93,8 @@ fn pause_delays_the_end_of_discovery_by_one_timeout() {
         sim.step(Step::Resume(1));
     }
 
-    assert_eq!(sim.until_serving(1), FAILURE_TIMEOUT);
+    let elapsed = sim.until_serving(1);
+    assert_eq!(elapsed, FAILURE_TIMEOUT);
 }
 
 /// A refused dial from before the pause does not show that the peer is still down.
@@ -130,7 +132,8 @@ fn standby_delays_failover() {
 
     sim.node(Crash, 0);
     sim.step(Step::Resume(1));
-    assert_eq!(sim.until_serving(1), FAILURE_TIMEOUT);
+    let elapsed = sim.until_serving(1);
+    assert_eq!(elapsed, FAILURE_TIMEOUT);
 }
 
 /// Node 1 was down before node 0's pause, but starts and takes over during it.
@@ -278,6 +281,7 @@ fn term_advance_is_repeated_after_the_check() {
     sim.step(Step::FinishWrite(0));
     assert_eq!(sim.term_advances(), 0);
 
-    assert_eq!(sim.until_serving(0), 0);
+    let elapsed = sim.until_serving(0);
+    assert_eq!(elapsed, 0);
     assert!(sim.term(0) > HIGH_TERM);
 }

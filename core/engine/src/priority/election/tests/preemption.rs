@@ -10,7 +10,8 @@ fn preempts_after_delay() {
 
     sim.node(Start, 0);
     sim.until(|sim| sim.election(0).replica().synced);
-    assert_eq!(sim.until_serving(0), PREEMPT_DELAY);
+    let elapsed = sim.until_serving(0);
+    assert_eq!(elapsed, PREEMPT_DELAY);
     assert_eq!(sim.promotions()[1..], [(0, PromotionReason::Handoff)]);
 }
 
@@ -30,7 +31,8 @@ fn preemption_backs_off() {
         sim.run(FAILURE_TIMEOUT);
         sim.node(Start, 0);
         sim.until(|sim| sim.election(0).replica().synced);
-        assert_eq!(sim.until_serving(0), delay);
+        let elapsed = sim.until_serving(0);
+        assert_eq!(elapsed, delay);
     }
 }
 
@@ -44,7 +46,8 @@ fn silence_restarts_preemption_delay() {
     sim.link(Stall, 0, 1);
     sim.run(delay + FAILURE_TIMEOUT);
     sim.step(Step::Heal);
-    assert_eq!(sim.until_serving(0), delay);
+    let elapsed = sim.until_serving(0);
+    assert_eq!(elapsed, delay);
 }
 
 #[test]
@@ -67,7 +70,8 @@ fn overloaded_node_does_not_preempt() {
 
     // The delay has elapsed in the meantime.
     sim.inject(0, ElectionEvent::Overloaded(false));
-    assert_eq!(sim.until_serving(0), 0);
+    let elapsed = sim.until_serving(0);
+    assert_eq!(elapsed, 0);
 }
 
 #[test]
@@ -78,7 +82,8 @@ fn failing_journal_delays_preemption() {
         sim.inject(0, ElectionEvent::JournalFailed(true));
         sim.until_serving(1);
         sim.inject(0, ElectionEvent::JournalFailed(false));
-        assert_eq!(sim.until_serving(0), factor * PREEMPT_DELAY);
+        let elapsed = sim.until_serving(0);
+        assert_eq!(elapsed, factor * PREEMPT_DELAY);
     }
 }
 
@@ -106,6 +111,7 @@ fn graceful_restart_does_not_delay_preemption() {
         sim.until(|sim| sim.world.node(0).is_none());
         sim.node(Start, 0);
         sim.until(|sim| sim.election(0).replica().synced);
-        assert_eq!(sim.until_serving(0), PREEMPT_DELAY);
+        let elapsed = sim.until_serving(0);
+        assert_eq!(elapsed, PREEMPT_DELAY);
     }
 }

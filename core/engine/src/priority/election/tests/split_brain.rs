@@ -49,7 +49,8 @@ fn winner_freezes_until_term_is_persisted() {
     assert_eq!(sim.mode(1), ServingMode::Redirect(id(0)));
 
     sim.step(Step::RepairDisk(0));
-    assert_eq!(sim.until_serving(0), 0);
+    let elapsed = sim.until_serving(0);
+    assert_eq!(elapsed, 0);
 }
 
 /// Nodes 0 and 1 are active, and node 2 has just been connected to both.

@@ -58,7 +58,8 @@ fn highest_priority_wins() {
         for node in order {
             sim.step(Step::RepairDisk(node));
         }
-        assert_eq!(sim.until_serving(0), 0, "{order:?}");
+        let elapsed = sim.until_serving(0);
+        assert_eq!(elapsed, 0, "{order:?}");
 
         // No other node is promoted, before or after.
         sim.run(LONG_RUN);
@@ -80,7 +81,8 @@ fn waits_for_silent_peer() {
     let (peers, end) = sim.election(1).discovery().expect("waiting");
     assert!(peers.contains(id(0)));
     assert_eq!(end.since(sim.world.now).0, remaining);
-    assert_eq!(sim.until_serving(1), remaining);
+    let elapsed = sim.until_serving(1);
+    assert_eq!(elapsed, remaining);
 }
 
 /// Without journals, a peer that is down has no state to wait for.
@@ -88,7 +90,8 @@ fn waits_for_silent_peer() {
 fn does_not_wait_for_refusing_peers() {
     let mut sim = Scenario::new(3);
     sim.node(Start, 2);
-    assert_eq!(sim.until_serving(2), 0);
+    let elapsed = sim.until_serving(2);
+    assert_eq!(elapsed, 0);
 }
 
 #[test]
@@ -142,7 +145,8 @@ fn returning_client_ends_wait_after_an_interrupted_renewal() {
     sim.node(Start, 0);
 
     return_client(&mut sim, 0);
-    assert_eq!(sim.until_serving(0), RESTART_GRACE);
+    let elapsed = sim.until_serving(0);
+    assert_eq!(elapsed, RESTART_GRACE);
 }
 
 /// How far the last heartbeat of an absent peer is ahead of the starting node's journal.
@@ -216,7 +220,8 @@ fn waits_while_rejected() {
 
     // Once the peer is down, there is nothing to wait for, because it has no journal.
     sim.node(Crash, 1);
-    assert_eq!(sim.until_serving(0), 0);
+    let elapsed = sim.until_serving(0);
+    assert_eq!(elapsed, 0);
 }
 
 #[test]
@@ -251,7 +256,8 @@ fn one_rejecting_node_blocks_startup() {
     sim.always(2 * DISCOVERY_TIMEOUT, |sim| sim.world.serving().is_empty());
 
     sim.node(Crash, 2);
-    assert_eq!(sim.until_serving(0), 0);
+    let elapsed = sim.until_serving(0);
+    assert_eq!(elapsed, 0);
 }
 
 #[test]
@@ -262,7 +268,8 @@ fn rejection_does_not_block_synced_standby() {
     // Node 0 returns at once, so no dial is refused, and node 1 takes over after the timeout.
     sim.node(Crash, 0);
     sim.node(Start, 0);
-    assert_eq!(sim.until_serving(1), FAILURE_TIMEOUT);
+    let elapsed = sim.until_serving(1);
+    assert_eq!(elapsed, FAILURE_TIMEOUT);
     sim.always(2 * DISCOVERY_TIMEOUT, |sim| sim.world.serving() == [1]);
 }
 
@@ -306,5 +313,6 @@ fn empty_node_serves_alone_after_discovery() {
     let mut sim = Scenario::new(3);
     sim.world.journals = true;
     sim.node(Start, 2);
-    assert_eq!(sim.until_serving(2), SHORT_DISCOVERY_TIMEOUT);
+    let elapsed = sim.until_serving(2);
+    assert_eq!(elapsed, SHORT_DISCOVERY_TIMEOUT);
 }

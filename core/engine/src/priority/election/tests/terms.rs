@@ -57,7 +57,8 @@ fn excluded_node_starts_a_term_when_it_resumes() {
 
     let term = sim.term(0);
     sim.inject(0, ElectionEvent::Excluded(false));
-    assert_eq!(sim.until_serving(0), 0);
+    let elapsed = sim.until_serving(0);
+    assert_eq!(elapsed, 0);
     assert!(sim.term(0) > term);
 }
 
@@ -174,11 +175,14 @@ fn term_far_behind_the_wall_clock_is_not_used() {
     sim.node(Start, 0);
     sim.run(DISK_RETRY_INTERVAL / 2);
 
-    // The first write has failed. The node then tests its disk by writing term 1, which it must not
-    // use, because that is more than 30 s behind the wall clock.
+    // The first write has failed, so the node tests its disk by writing term 1.
     sim.step(Step::RepairDisk(0));
     sim.until_serving(0);
-    assert!(sim.term(0) >= WALL_SECONDS_PER_START);
+
+    // A term counts seconds of the wall clock, which one start has moved to this value. Term 1 is
+    // more than `MAX_TERM_AGE` (30 s) behind it, so the node must have written another.
+    let wall_seconds = WALL_SECONDS_PER_START;
+    assert!(sim.term(0) >= wall_seconds);
 }
 
 /// A renewal is an optional term advance. Completing it could overtake the successor's term, and
@@ -188,6 +192,7 @@ fn renewal_does_not_delay_a_handoff() {
     let mut sim = Scenario::converged(2);
     sim.inject(0, ElectionEvent::RenewalDue(true));
     sim.node(Shutdown, 0);
-    assert_eq!(sim.until_serving(1), 0);
+    let elapsed = sim.until_serving(1);
+    assert_eq!(elapsed, 0);
     assert_eq!(sim.term_advances(), 0);
 }
