@@ -150,12 +150,14 @@ fn leader_stays_the_leader() {
     };
     let old = granted(node.submit(a, "k", options, Wait::No, None));
 
-    let new = attach(&mut node, b, old.token, None);
+    let new = attach(&mut node, b, old.token, None).unwrap();
     let standby = node.standby();
     let leader = standby.engine.table().leader(key("k"));
-    assert_eq!(leader.map(|leader| leader.token), new);
+    assert_eq!(leader.map(|leader| leader.token), Some(new));
 }
 
+/// A retry ends the retained grant of its earlier attempt. It must not end every grant that has its
+/// tag.
 #[test]
 fn retry_ends_one_grant_although_attaches_reuse_its_tag() {
     const HOLDERS: u64 = 10;
@@ -170,13 +172,17 @@ fn retry_ends_one_grant_although_attaches_reuse_its_tag() {
     };
 
     // All attaches use the same tag. Their short leases run out, so the grants are only retained.
+    let mut attached = Vec::new();
     for _ in 0..HOLDERS {
         let old = acquire(&mut node, None).token;
-        attach(&mut node, a, old, tag(1, 0)).unwrap();
+        let new = attach(&mut node, a, old, tag(1, 0)).unwrap();
+        attached.push(new);
     }
     node.advance(2 * NEW_LEASE);
+    assert_eq!(node.row("k").holders, HOLDERS);
 
     // An acquire with that tag counts as a retry, and replaces one of the grants with a new one.
-    acquire(&mut node, tag(1, 0));
+    let retried = acquire(&mut node, tag(1, 0));
+    assert!(!attached.contains(&retried.token));
     assert_eq!(node.row("k").holders, HOLDERS);
 }
