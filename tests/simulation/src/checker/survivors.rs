@@ -5,6 +5,7 @@
 
 use super::model::PerNode;
 use crate::history::FaultEvent;
+use crate::plan::Plan;
 use crate::time::Micros;
 use fairlock_engine::log::Position;
 use fairlock_protocol::Token;
@@ -63,11 +64,19 @@ pub(super) struct Survivors {
     /// The ends of the terms in which nodes served before they stopped gracefully. `None` if the
     /// nodes have no journals, or the run's faults can destroy one.
     journals: Option<Vec<Position>>,
+    /// The start of every term, in the order in which the terms began.
+    terms: Vec<Position>,
+    /// The starts of the terms that have lost an election to an earlier, higher term.
+    outranked_terms: Vec<Position>,
+    has_synchronized_clocks: bool,
 }
 
 impl Survivors {
-    /// `journals_survive` is set if the nodes have journals that no fault of the run can destroy.
-    pub(super) fn new(ephemeral: bool, journals_survive: bool) -> Self {
+    /// `ephemeral` is set if the nodes have no journals.
+    pub(super) fn new(plan: &Plan, ephemeral: bool) -> Self {
+        // No ordinary operation destroys a journal.
+        let journals_survive = plan.is_ordinary() && !ephemeral;
+
         Self {
             processes: std::array::from_fn(|_| Process {
                 lost_term_file: ephemeral,
@@ -76,6 +85,9 @@ impl Survivors {
             leases: BTreeMap::new(),
             releases: BTreeMap::new(),
             journals: journals_survive.then(Vec::new),
+            terms: Vec::new(),
+            outranked_terms: Vec::new(),
+            has_synchronized_clocks: plan.has_synchronized_clocks(),
         }
     }
 
@@ -119,11 +131,9 @@ impl Survivors {
         let is_own_term = usize::from(position.node) == node;
         let lost_term_file = process.lost_term_file;
 
-        // An empty node takes itself for part of a new cluster, and waits only briefly.
-        let is_empty =
-            process.initial_journal_end == Position::default() && process.log_ends.is_empty();
-        if is_empty && is_own_term {
-            self.discard_journals();
+        let serves_from_journal = is_own_term && process.log_ends.is_empty();
+        if serves_from_journal {
+            self.elected_with_journal(process.initial_journal_end);
         }
 
         // A node that lost its term file can reuse a term that no running process remembers
@@ -139,7 +149,34 @@ impl Survivors {
         let log_ends = &mut self.processes[node].log_ends;
         match log_ends.last_mut() {
             Some(last) if includes(position, *last) => *last = position,
-            _ => log_ends.push(position),
+            _ => {
+                log_ends.push(position);
+                if is_own_term {
+                    self.terms.push(start);
+                }
+            }
+        }
+    }
+
+    /// Forgets the journals that a node may discard by starting to serve from its own, which ends
+    /// at `winner`.
+    fn elected_with_journal(&mut self, winner: Position) {
+        // An empty node takes itself for part of a new cluster, and waits only briefly.
+        if winner == Position::default() {
+            self.discard_journals();
+            return;
+        }
+
+        // The highest position wins (Durability 7). A node that has missed the winner's term can
+        // begin a lower one if its wall clock has not passed that term (Fencing tokens 5).
+        if !self.has_synchronized_clocks {
+            let later_terms = self
+                .terms
+                .iter()
+                .skip_while(|start| !includes(winner, **start));
+            let is_lower =
+                |start: &&Position| (start.term, start.node) < (winner.term, winner.node);
+            self.outranked_terms.extend(later_terms.filter(is_lower));
         }
     }
 
@@ -207,8 +244,15 @@ impl Survivors {
     pub(super) fn journal_with(&self, token: Token) -> Option<u8> {
         let changes = self.leases.get(&token)?.positions();
         let journals = self.journals.as_ref()?;
+
+        let is_outranked = |end: Position| {
+            self.outranked_terms
+                .iter()
+                .any(|start| includes(end, *start))
+        };
         let end = journals
             .iter()
+            .filter(|end| !is_outranked(**end))
             .find(|end| changes.iter().any(|change| includes(**end, *change)))?;
         Some(end.node)
     }

@@ -68,3 +68,10 @@ fn all_nodes_start_before_a_port_is_closed() -> Result {
 fn forced_releases_may_use_up_the_attempts() -> Result {
     run_seed(ClusterMode::Priority, Faults::Tokens, 20270105019338).result
 }
+
+/// The random run behind `restarts::wall_clocks_decide_between_diverged_journals`.
+/// Only one of two diverged journals can win, so the checker must not require the locks of both.
+#[test]
+fn diverged_journal_may_lose_to_a_higher_term() -> Result {
+    run_seed(ClusterMode::Priority, Faults::Ordinary, 20270106004482).result
+}

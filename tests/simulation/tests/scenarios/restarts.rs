@@ -205,3 +205,46 @@ fn grant_lost_with_power_returns_with_a_late_peer() -> Result {
     }
     Ok(())
 }
+
+/// Node 0 serves without knowing that node 1 has taken over from it, so their journals diverge.
+/// When both restart, only the terms tell which journal is newer (Durability 7), and those come
+/// from the wall clocks (Fencing tokens 5).
+#[test]
+fn wall_clocks_decide_between_diverged_journals() -> Result {
+    /// Far longer than the time between the two nodes' terms.
+    const CLOCK_ERROR_SECONDS: i64 = 3600;
+
+    for is_clock_ahead in [false, true] {
+        let world = &mut pair_with_users()?;
+        let seen = acquire_as_app(world, "old")?;
+        if is_clock_ahead {
+            world.inject(Fault::StepWallClock(1, CLOCK_ERROR_SECONDS));
+        }
+        world.run_for(SECOND)?;
+
+        // Node 1 takes over, and stops before any client has learned its term.
+        world.inject(Fault::Crash(0, Crash::Kill));
+        world.run_for(2 * SECOND)?;
+        assert_eq!(world.serving(), [1]);
+        world.inject(Fault::Stop(1));
+        world.run_for(5 * SECOND)?;
+
+        // A returning client ends the wait of node 0, which then grants a second lock.
+        let hello = format!("H 1 seen={seen} auth=app:pw");
+        let waited = seconds_until_serving(world, 0, &[hello])?;
+        assert_eq!(waited, RETURNING_CLIENT_SECONDS);
+        acquire_as_app(world, "new")?;
+
+        // The nodes meet only after node 0 has restarted too.
+        world.inject(Fault::Stop(0));
+        world.run_for(5 * SECOND)?;
+        world.inject(Fault::Start(0));
+        world.inject(Fault::Start(1));
+        world.run_for(5 * SECOND)?;
+
+        // The journal of node 1 has only the first lock.
+        let expected = if is_clock_ahead { 1 } else { 2 };
+        assert_eq!(held(world), [expected; 2], "clock ahead: {is_clock_ahead}");
+    }
+    Ok(())
+}
