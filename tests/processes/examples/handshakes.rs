@@ -97,13 +97,13 @@ fn median(mut rates: Vec<f64>) -> f64 {
 /// Returns the rate at which clients connect, including their hello.
 fn connect(node: &Node, ca: &str) -> f64 {
     let before = event_loop_time(node);
-    let connect = |_| {
+    let connect_client = |_| {
         let builder = Client::builder().servers(node.address()).ca_file(ca);
         let client = builder.build().expect("a client");
         client.connected().block().expect("connect");
         client
     };
-    let _clients: Vec<_> = (0..CLIENTS).map(connect).collect();
+    let _clients: Vec<_> = (0..CLIENTS).map(connect_client).collect();
     eventually("all connections", || {
         node.metric("fairlock_connections_open") == CONNECTIONS
     });

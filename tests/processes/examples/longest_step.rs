@@ -32,6 +32,8 @@ const BOUND: Duration = Duration::from_millis(50);
 const ADDRESSES: [&str; 2] = ["a:1", "b:1"];
 /// An arbitrary start for the clock, far from [`Time::IMMEDIATELY`].
 const START_TIME: Time = Time(1 << 40);
+/// The epoch in which node 0 leads in Raft mode.
+const FIRST_EPOCH: u64 = 1;
 /// The virtual time that passes in each round.
 const ROUND_MICROS: u64 = 500;
 /// A slow disk, so that Raft batches fill up.
@@ -237,7 +239,8 @@ impl World {
         world.start(0);
         if mode == Mode::Raft {
             world.start(1);
-            world.input(0, Input::Raft(RaftEvent::BecameLeader { epoch: 1 }));
+            let epoch = FIRST_EPOCH;
+            world.input(0, Input::Raft(RaftEvent::BecameLeader { epoch }));
         }
         world.run(|world| world.is_active(0));
         world
@@ -487,7 +490,8 @@ fn measure(mode: Mode, kind: Kind, options: &Options) -> Duration {
             world.run(|world| world.requests(0) == 0);
             world.report(items, "step down and replace the table");
 
-            world.input(1, Input::Raft(RaftEvent::BecameLeader { epoch: 2 }));
+            let epoch = FIRST_EPOCH + 1;
+            world.input(1, Input::Raft(RaftEvent::BecameLeader { epoch }));
         }
     }
 

@@ -19,6 +19,8 @@ use std::time::{Duration, Instant};
 
 const MIB: u64 = 1 << 20;
 const NODES: usize = 3;
+/// The node that is active in a new cluster.
+const ACTIVE: usize = 0;
 /// The number of requests in each write.
 const BATCH: usize = 200;
 /// One day, so that no lease expires during a run.
@@ -151,10 +153,14 @@ impl Run {
             0 => String::new(),
             attempt => format!(".{attempt}"),
         };
-        let line = |number| format!("{} #{}{attempt}\n", line(self.workload, number), number + 1);
+        let tagged_line = |number: usize| {
+            let request = line(self.workload, number);
+            let tag = number + 1;
+            format!("{request} #{tag}{attempt}\n")
+        };
 
         // Waiters and observers get no reply, so another request marks the end of the batch.
-        let lines = numbers.map(line).collect::<String>() + "I end\n";
+        let lines = numbers.map(tagged_line).collect::<String>() + "I end\n";
         self.client.send(lines.as_bytes());
     }
 
@@ -196,11 +202,11 @@ impl Run {
         }
     }
 
-    /// Like [`Cluster::until_synced`] for node 0, but allows more time for the large table.
+    /// Like [`Cluster::until_synced`] for [`ACTIVE`], but allows more time for the large table.
     fn until_synced(&self) {
         let start = Instant::now();
         loop {
-            let status = self.cluster.status(0);
+            let status = self.cluster.status(ACTIVE);
             // Each standby is listed as `host:port`.
             let standbys = field(&status, "standbys").matches(':').count();
             if field(&status, "role") == "active" && standbys == NODES - 1 {
@@ -270,7 +276,7 @@ impl Run {
 
 /// Connects to the active node with the longest client name. Each `%20` is one byte of the name.
 fn connect(cluster: &Cluster) -> RawClient {
-    let mut client = RawClient::connect(cluster.address(0));
+    let mut client = RawClient::connect(cluster.address(ACTIVE));
     // The ID, of 32 hexadecimal digits, is fixed so that a new connection can cancel old requests.
     let id = "a".repeat(32);
     let name = "%20".repeat(NAME_BYTES);
@@ -306,7 +312,9 @@ fn main() -> ExitCode {
                 idle / MIB,
             );
 
-            if serving.max(syncing).max(recovery) > bound || idle > MAX_IDLE_MIB * MIB {
+            let peak_too_large = serving.max(syncing).max(recovery) > bound;
+            let idle_too_large = idle > MAX_IDLE_MIB * MIB;
+            if peak_too_large || idle_too_large {
                 result = ExitCode::FAILURE;
             }
         }

@@ -876,9 +876,13 @@ mod tests {
 
     /// The origin of the tests' times. It leaves room for windows that start earlier.
     const START: Timestamp = 100 * SECOND;
+    /// Nanoseconds after `START`, by which every acquire has returned in the tests that use this.
+    const AFTER_ALL_CALLS: u64 = 9;
     const NO_WITNESS: &str = "loss without a witness";
     const OVERLAP: &str = "overlapping holders";
     const VALID: [&str; 0] = [];
+    /// The lease of every `hold`.
+    const LEASE: u64 = 15 * SECOND;
 
     /// The term and the node of a grant.
     struct Origin {
@@ -932,7 +936,7 @@ mod tests {
         START + second * SECOND
     }
 
-    /// A hold of the key `a`, with a renewed lease of 15 s. Its times are in seconds after `START`.
+    /// A hold of the key `a`, with a renewed `LEASE`. Its times are in seconds after `START`.
     fn hold(client: u64, origin: Origin, [invoked, returned, released]: [u64; 3]) -> Attempt {
         // The time of the grant serves as the token's counter.
         let token = (origin.term << TERM_SHIFT) | (origin.node << NODE_SHIFT) | returned;
@@ -940,7 +944,7 @@ mod tests {
         Attempt {
             client,
             lease: Some(Lease {
-                duration: 15 * SECOND,
+                duration: LEASE,
                 valid_until: at(released + 1),
                 last_held: at(released),
             }),
@@ -1082,10 +1086,8 @@ mod tests {
             violated_rules(&regression, &[FaultWindow::crash(0, START)]),
             ["token regression"]
         );
-        assert_eq!(
-            violated_rules(&regression, &FaultWindow::partition(START, START + 9)),
-            VALID
-        );
+        let partition = FaultWindow::partition(START, START + AFTER_ALL_CALLS);
+        assert_eq!(violated_rules(&regression, &partition), VALID);
     }
 
     #[test]
@@ -1132,9 +1134,10 @@ mod tests {
             wrote: Some(1),
             ..grant
         });
+        let partition = FaultWindow::partition(START, START + AFTER_ALL_CALLS);
 
         assert_eq!(
-            violated_rules(&history, &FaultWindow::partition(START, START + 9)),
+            violated_rules(&history, &partition),
             ["duplicate token", "lost update"]
         );
     }
@@ -1249,7 +1252,8 @@ mod tests {
         };
         let history = [contested, other, hold(2, SECOND_SIDE, [12, 12, 22])];
 
-        assert_eq!(check(&history, &division()).tolerated["lost to a rival"], 2);
+        let report = check(&history, &division());
+        assert_eq!(report.tolerated["lost to a rival"], 2);
     }
 
     #[test]
@@ -1286,7 +1290,7 @@ mod tests {
             assert_eq!(violated_rules(&history, &windows), [NO_WITNESS, OVERLAP]);
         }
 
-        // Only this window is longer than half of the lease, so that a renewal was due in it.
+        // Only this window is longer than half of `LEASE`, so that a renewal was due in it.
         assert_witness(&history, &changed_sides(5), "lost with its node");
     }
 
@@ -1299,7 +1303,7 @@ mod tests {
             ]
         };
 
-        // Half of the lease is 7.5 s. This outage has lasted 8 s by second 20.
+        // Half of `LEASE` is 7.5 s. This outage has lasted 8 s by second 20.
         let long = window(Effect::Outage, 12, 25);
         assert_witness(&expired_at(20), &[long], "lost without service");
 

@@ -27,6 +27,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const SHARED_KEYS: u64 = 3;
 /// A wait limit that outlasts every injected fault, in milliseconds.
 const LONG_WAIT_MS: u64 = 20_000;
+/// The value of [`Attempt::wait_ms`] for a wait without limit.
+const UNLIMITED_WAIT: u64 = 0;
 /// The limits of a worker's hold and of its pause between calls, in microseconds. The values are
 /// arbitrary, but short enough to keep the shared keys contended.
 const MAX_HOLD_MICROS: u64 = 1500;
@@ -226,7 +228,7 @@ impl Worker {
                 0 => None,
                 1 => Some(1 + self.rng.u64(..SHORT_WAIT_MS)),
                 2..=4 => Some(LONG_WAIT_MS),
-                _ => Some(0),
+                _ => Some(UNLIMITED_WAIT),
             };
 
             let attempt = self.acquire_and_release(key, wait_ms);
@@ -255,7 +257,7 @@ impl Worker {
             Some(wait) => {
                 let mut acquire = self.client.acquire(&key).lease(LEASE);
                 // To cover both kinds of lock, only those with a limited wait are renewed.
-                if wait > 0 {
+                if wait != UNLIMITED_WAIT {
                     acquire = acquire.keep_alive();
                 }
                 let wait = Duration::from_millis(wait);
@@ -318,7 +320,7 @@ impl LockQueue {
     ) -> LockQueue {
         let client = client(servers.to_vec(), retry_for);
         let id = next_client_id();
-        let mut held = Attempt::start(id, key, Some(0));
+        let mut held = Attempt::start(id, key, Some(UNLIMITED_WAIT));
         let acquire = client.acquire(key).lease(lease).keep_alive();
         let holder = acquire.block().expect("the key is free");
         held.complete(Outcome::Granted(holder.token().get()));
@@ -341,7 +343,7 @@ impl LockQueue {
 
             let sent = Arc::new(OnceLock::new());
             let waiter = Waiter {
-                attempt: Attempt::start(self.id, &self.key, Some(0)),
+                attempt: Attempt::start(self.id, &self.key, Some(UNLIMITED_WAIT)),
                 sent: sent.clone(),
                 recorder: self.recorder.clone(),
                 pending: self.pending.clone(),

@@ -24,6 +24,9 @@ fn unread_replies_are_bounded() {
     /// The test waits for this many disconnects. One would not show in the number of connections
     /// while the node still counts the bystander.
     const MIN_DISCONNECTS: u64 = 2;
+    /// A margin above the total output limit, and far below the 128 MB of all replies.
+    const MAX_GROWTH: u64 = 12 * MIB;
+    const MAX_RETAINED: u64 = 4 * MIB;
 
     let node = Node::with_metrics(&[
         "--max-output-buffer",
@@ -55,7 +58,7 @@ fn unread_replies_are_bounded() {
         memory.sample();
     }
     assert_not_delayed(bystander, "unread replies");
-    memory.assert_growth_below(12 * MIB);
+    memory.assert_growth_below(MAX_GROWTH);
 
     // The node has disconnected some readers, but the monitor is not the only connection left.
     let remaining = status(&mut monitor, "connections");
@@ -73,7 +76,7 @@ fn unread_replies_are_bounded() {
     });
 
     drop(readers);
-    memory.assert_released("unread replies", 4 * MIB);
+    memory.assert_released("unread replies", MAX_RETAINED);
 }
 
 /// Many clients pipeline status requests as fast as they can, and never read a reply.
@@ -87,6 +90,7 @@ fn flooding_clients_do_not_starve_others() {
     const MAX_P99: Duration = Duration::from_secs(2);
     /// The replies to one write of every client would take several GiB.
     const MAX_GROWTH: u64 = 400 * MIB;
+    const MAX_RETAINED: u64 = 16 * MIB;
 
     let node = Node::ephemeral(&[]);
     let mut monitor = node.connect();
@@ -113,7 +117,7 @@ fn flooding_clients_do_not_starve_others() {
     memory.assert_growth_below(MAX_GROWTH);
 
     drop(readers);
-    memory.assert_released("flooding clients", 16 * MIB);
+    memory.assert_released("flooding clients", MAX_RETAINED);
 }
 
 /// Acquires `keys` with one write, and returns the lines that release them.
@@ -146,6 +150,7 @@ fn unread_grants_are_bounded() {
     const PREFIX_BYTES: usize = 480;
     /// Half of what the grants would take.
     const MAX_GROWTH: u64 = 24 * MIB;
+    const MAX_RETAINED: u64 = 8 * MIB;
 
     let node = Node::with_metrics(&["--max-output-buffer-total", "8MiB"]);
     let mut holder = node.connect();
@@ -181,7 +186,7 @@ fn unread_grants_are_bounded() {
     memory.assert_growth_below(MAX_GROWTH);
 
     drop(slow);
-    memory.assert_released("unread grants", 8 * MIB);
+    memory.assert_released("unread grants", MAX_RETAINED);
 }
 
 /// Lists all keys, and returns the number of rows.
@@ -204,6 +209,9 @@ fn large_listings_do_not_block() {
     const LISTERS: usize = 4;
     /// Fewer than `ROWS_MAX`, so that every listing is complete.
     const KEYS: usize = 50_000;
+    /// Both are margins, and not limits of the server.
+    const MAX_GROWTH: u64 = 16 * MIB;
+    const MAX_RETAINED: u64 = 4 * MIB;
 
     let node = Node::ephemeral(&[]);
     let mut holder = node.connect();
@@ -230,6 +238,6 @@ fn large_listings_do_not_block() {
     });
 
     assert_not_delayed(bystander, "lists in a loop");
-    memory.assert_growth_below(16 * MIB);
-    memory.assert_released("lists in a loop", 4 * MIB);
+    memory.assert_growth_below(MAX_GROWTH);
+    memory.assert_released("lists in a loop", MAX_RETAINED);
 }

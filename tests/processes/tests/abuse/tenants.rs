@@ -183,9 +183,9 @@ fn wait_for_active(cluster: &Cluster) -> SocketAddr {
     // Use new connections, because older ones are notified when the cluster has formed.
     let is_ready = |address: &SocketAddr| {
         let status = login_other(*address).request("S");
-        status.starts_with("S ")
-            && status.contains("role=active")
-            && field(&status, "standbys").contains(',')
+        let is_active = status.starts_with("S ") && status.contains("role=active");
+        // The field lists the synced standbys, so it has a comma once there are two.
+        is_active && field(&status, "standbys").contains(',')
     };
 
     wait_for("two synced standbys", || {
@@ -227,7 +227,11 @@ fn check_floods(mode: &str) {
     // From an unrestricted user, a token from 1,000 terms ahead would start a new term. The term is
     // in the upper 32 bits.
     let seen = held + (1000 << 32);
-    let own = login(address, "flooder", HOLDER_ID, seen).acquire("A f 3600 5");
+    let mut holder = login(address, "flooder", HOLDER_ID, seen);
+
+    // The flooder holds `f` during all floods. The lease outlives the connection.
+    let own = holder.acquire("A f 3600 5");
+    drop(holder);
 
     for (index, template) in templates(own, held).iter().enumerate() {
         // A failed test shows the start of each template so far.

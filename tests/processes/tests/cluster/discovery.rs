@@ -31,7 +31,8 @@ fn waiter_fails_over_to_discovered_node() {
     // The holder releases the lock on the next active node, which the waiter must have found.
     cluster.node(0).pause();
     let paused_at = Instant::now();
-    assert!(held.release().block().expect("release after failover"));
+    let was_held = held.release().block().expect("release after failover");
+    assert!(was_held);
     let result = granted.recv_timeout(TIMEOUT).expect("acquire completes");
     let lock = result.expect("grant after failover");
 
@@ -62,7 +63,8 @@ fn new_client_skips_paused_address() {
     // A host name has no ports, so the nodes share one, each on its own loopback address.
     let port = free_address().port();
     let addresses = [1, 2, 3].map(|host| SocketAddr::from(([127, 0, 0, host], port)));
-    let mut cluster = Cluster::at(addresses.to_vec(), &[], |_| Vec::new());
+    let no_wrapper = |_: usize| Vec::new();
+    let mut cluster = Cluster::at(addresses.to_vec(), &[], no_wrapper);
     for index in 0..addresses.len() {
         cluster.start_node(index);
     }

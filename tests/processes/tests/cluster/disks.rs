@@ -102,7 +102,9 @@ fn check_failover(inject_fault: impl Fn(&Disk), repair: impl Fn(&Disk)) {
     repair(&disk);
     cluster.until_synced(1);
     load.recorder().wait_for_grants(GRANTS_PER_STAGE);
-    check(&load.finish(), &[crash]).assert_valid(3 * GRANTS_PER_STAGE);
+
+    let history = load.finish();
+    check(&history, &[crash]).assert_valid(3 * GRANTS_PER_STAGE);
 }
 
 #[test]

@@ -70,7 +70,8 @@ fn standby_crashes_do_not_affect_clients(mode: Mode) {
 
     // No fault window excuses any anomaly.
     cluster.until_synced(0);
-    check(&load.finish(), &[]).assert_valid(5 * GRANTS_PER_STAGE);
+    let history = load.finish();
+    check(&history, &[]).assert_valid(5 * GRANTS_PER_STAGE);
 }
 
 fn paused_active_is_replaced(mode: Mode) {
@@ -131,7 +132,8 @@ fn short_pause_causes_no_failover(mode: Mode) {
 
     assert_eq!(field(&cluster.status(1), "role"), "standby");
     assert_eq!(field(&cluster.status(0), "term"), term);
-    check(&load.finish(), &[]).assert_valid((1 + PAUSES) * GRANTS_PER_STAGE);
+    let history = load.finish();
+    check(&history, &[]).assert_valid((1 + PAUSES) * GRANTS_PER_STAGE);
 }
 
 /// An idle event loop may sleep for longer than the failure timeout, which is not a pause.
@@ -190,7 +192,8 @@ fn recovers_from_full_outage(mode: Mode) {
     // Tokens still increase, and the lock survives until the cluster has settled.
     assert!(lock.token().get() > before);
     cluster.until_synced(0);
-    assert!(lock.release().block().expect("release succeeds"));
+    let was_held = lock.release().block().expect("release succeeds");
+    assert!(was_held);
 }
 
 /// Acquires and releases a batch of keys, with pipelined requests.
@@ -276,7 +279,8 @@ fn flapping_standby_catches_up(mode: Mode) {
 
     load.recorder().wait_for_grants(GRANTS_PER_STAGE);
     cluster.until_synced(0);
-    check(&load.finish(), &[]).assert_valid(GRANTS_PER_STAGE);
+    let history = load.finish();
+    check(&history, &[]).assert_valid(GRANTS_PER_STAGE);
 
     // Records arrive in order, so a standby that has these last grants has caught up.
     let mut client = cluster.node(0).connect();

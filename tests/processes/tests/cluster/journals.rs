@@ -17,11 +17,6 @@ fn connect_to_active(cluster: &Cluster, nodes: &[usize]) -> RawClient {
     cluster.node(active).connect()
 }
 
-/// Waits until a node has `count` locks.
-fn until_held(cluster: &Cluster, index: usize, count: usize) {
-    cluster.until(index, |status| field(status, "held") == count.to_string());
-}
-
 #[track_caller]
 fn assert_free(client: &mut RawClient, key: &str) {
     let reply = client.request(&format!("I {key}"));
@@ -54,7 +49,7 @@ fn newest_journal_wins_in_any_start_order() {
         let old = client.acquire("A old 600 5");
         let ended = client.acquire("A ended 600 5");
         cluster.until_synced_among(0, |index| index == 1);
-        until_held(&cluster, 1, 2);
+        cluster.until(1, |status| field(status, "held") == "2");
 
         // Node 1 takes over, so the journal of node 0 misses these changes.
         cluster.kill(0);
@@ -142,7 +137,7 @@ fn grants_survive_kill_before_snapshot_rename() {
     cluster.until_synced(0);
     let mut client = cluster.node(0).connect();
     let replicated = client.acquire("A replicated 600 5");
-    until_held(&cluster, 1, 2);
+    cluster.until(1, |status| field(status, "held") == "2");
 
     // Node 1 takes over while the rename of its snapshot is still blocked.
     cluster.kill(0);
@@ -181,7 +176,7 @@ fn tokens_increase_despite_late_journal() {
     let mut cluster = Cluster::start_with(2, &[SHORT_DISCOVERY]);
     let mut client = cluster.node(0).connect();
     client.acquire("A old 600 5");
-    until_held(&cluster, 1, 1);
+    cluster.until(1, |status| field(status, "held") == "1");
 
     // Only the journal of node 0 has this grant.
     cluster.kill(1);

@@ -104,6 +104,7 @@ fn rejects_reordered_peer_list_but_accepts_a_longer_one() {
 }
 
 /// What a connection sends before its garbage.
+#[derive(Clone, Copy)]
 enum Prefix {
     Nothing,
     /// The handshake of the node that is `offset` places after the target. This impostor displaces
@@ -173,7 +174,8 @@ fn malformed_peer_traffic_is_harmless() {
         let mut client = cluster.node(target).connect();
         let mut bytes = Vec::new();
 
-        match PREFIXES[round % PREFIXES.len()] {
+        let prefix = PREFIXES[round % PREFIXES.len()];
+        match prefix {
             Prefix::Nothing => {}
             Prefix::Handshake { offset } => {
                 let fields = handshake_fields(&cluster, (target + offset) % NODES, target);
@@ -186,11 +188,13 @@ fn malformed_peer_traffic_is_harmless() {
             }
         }
 
-        // The garbage has 100 to 800 bytes. Every other impostor with offset 1 precedes it with
-        // the largest possible frame length.
-        if round % (2 * PREFIXES.len()) == 1 {
+        // In every other pass through the prefixes, one impostor announces the longest frame.
+        let is_even_pass = round % (2 * PREFIXES.len()) < PREFIXES.len();
+        if is_even_pass && matches!(prefix, Prefix::Handshake { offset: 1 }) {
             bytes.extend_from_slice(&u32::MAX.to_le_bytes());
         }
+
+        // The garbage has 100 to 800 bytes.
         let width = 1 + round % size_of::<u64>();
         let noise = garbage.generate(width);
         bytes.extend(noise);

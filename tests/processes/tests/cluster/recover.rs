@@ -207,7 +207,8 @@ fn survivor_of_two_lost_disks_rebuilds_the_cluster() {
 
     // An inspection changes nothing.
     let before = files(&cluster.data_dir(2));
-    assert_eq!(row(&inspect(&cluster.data_dir(2)), "held keys:"), held);
+    let inspection = inspect(&cluster.data_dir(2));
+    assert_eq!(row(&inspection, "held keys:"), held);
     assert_eq!(files(&cluster.data_dir(2)), before);
 
     // The recovery skips enough terms to cover the tokens that the survivor never saw.
@@ -350,8 +351,11 @@ fn recovery_moves_the_cluster_to_new_addresses() {
 
 #[test]
 fn priority_cluster_becomes_raft_cluster() {
+    /// The exact number does not matter.
+    const KEYS: usize = 3;
+
     let mut old = Mode::Priority.start(NODES, &[]);
-    let (client, locks) = hold(&old, 3);
+    let (client, locks) = hold(&old, KEYS);
     let id = field(&old.status(0), "cluster").to_owned();
     kill_all(&mut old);
 
@@ -425,7 +429,8 @@ fn mount_point_is_left_alone() {
     assert!(!data.join("recovering").exists());
 
     // The directory is not refused as interrupted.
-    assert!(row(&inspect(&data), "last entry:").starts_with("Raft term "));
+    let inspection = inspect(&data);
+    assert!(row(&inspection, "last entry:").starts_with("Raft term "));
 }
 
 #[test]
@@ -448,7 +453,9 @@ fn root_leaves_the_files_to_their_owner() {
     chown.arg("-R").arg(format!("{USER}:{GROUP}")).arg(&data);
     assert!(chown.status().expect("run chown").success());
 
-    assert_eq!(row(&recover(&data, ADDRESS), "held keys:"), "1");
+    // Root recovers the directory, but the other user owns every file afterwards.
+    let result = recover(&data, ADDRESS);
+    assert_eq!(row(&result, "held keys:"), "1");
     for path in files(&data).into_keys().chain([data.join("raft")]) {
         let metadata = fs::metadata(&path).expect("stat");
         assert_eq!((metadata.uid(), metadata.gid()), (USER, GROUP), "{path:?}");
@@ -533,7 +540,8 @@ fn interrupted_after_moving_journal(source: &Path, dir: &TempDir) -> PathBuf {
     loop {
         let data = dir.join(&renames.to_string());
         copy(source, &data);
-        assert_eq!(kill_at(&data, "rename", renames).code, KILLED);
+        let killed = kill_at(&data, "rename", renames);
+        assert_eq!(killed.code, KILLED);
 
         if !data.join("journal").exists() {
             return data;

@@ -35,6 +35,8 @@ const NEW: usize = 1;
 
 /// The generations of credentials that a host accepts at each step. It presents the first.
 const STEPS: [&[usize]; 4] = [&[OLD], &[OLD, NEW], &[NEW, OLD], &[NEW]];
+/// The index of the last step in which the hosts present their old credentials.
+const LAST_STEP_PRESENTING_OLD: usize = 1;
 
 /// The options of a node, and the names of their files.
 const NODE_FILES: [(&str, &str); 8] = [
@@ -224,7 +226,7 @@ impl Deployment {
         self.until_ready();
 
         // Make the clients connect to node 0 with their old secrets, which the last step revokes.
-        if step == 1 {
+        if step == LAST_STEP_PRESENTING_OLD {
             self.hand_off(0);
             wait_for_grants();
             // The grants say nothing about the holder and the job, which are mostly idle.
@@ -298,13 +300,15 @@ fn hash(password: &str) -> String {
 }
 
 fn rotation_handoffs_and_restarts_do_not_affect_clients(mode: Mode) {
+    /// The threads of each client of the load. The exact number does not matter.
+    const THREADS: usize = 2;
+
     let mut deployment = Deployment::start(mode);
 
     // The load starts empty, because its clients need credentials.
     let mut load = mode.load(&[], 0, 0);
-    let threads = 2;
     for secret_file in ["shared", "login"] {
-        load.add_client(&deployment.client(mode, secret_file), threads);
+        load.add_client(&deployment.client(mode, secret_file), THREADS);
     }
 
     // A holder and a `fairlock run` job keep their locks throughout.

@@ -21,6 +21,8 @@ fn kill_under_load_loses_nothing() {
     const GRANTS_PER_CLIENT: usize = 50;
     /// Keeps an empty history from passing. The waits around the kills ensure more.
     const MIN_GRANTS: usize = 600;
+    /// The index of the only node in `servers`.
+    const NODE: usize = 0;
     // Both outlast a restart on a loaded machine.
     const RETRY_FOR: Duration = Duration::from_secs(30);
     const LEASE: Duration = Duration::from_secs(20);
@@ -46,7 +48,7 @@ fn kill_under_load_loses_nothing() {
     let mut crashes = Vec::new();
     for _ in 0..KILLS {
         wait_for_grants();
-        crashes.push(FaultWindow::crash(0, now()));
+        crashes.push(FaultWindow::crash(NODE, now()));
         node.kill();
         node = setup.start();
     }

@@ -16,6 +16,8 @@ use std::time::Duration;
 
 /// A driver can serve many runs at once, but a guest needs only one.
 const RUN_ID: u32 = 1;
+/// The name of the operation that opens the client, as in the conformance tests.
+const OPEN_OP: &str = "c";
 
 /// The channel for the result of each pending operation, by the operation's name.
 type Pending = Mutex<HashMap<String, Sender<String>>>;
@@ -49,7 +51,7 @@ impl Guest {
         });
 
         let servers = std::env::var("FAIRLOCK_SERVERS").expect("the servers");
-        let opened = guest.call("open", "c", &format!("servers={servers} name={name}"));
+        let opened = guest.call("open", OPEN_OP, &format!("servers={servers} name={name}"));
         assert_eq!(opened, "open");
         guest
     }

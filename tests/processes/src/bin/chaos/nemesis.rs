@@ -385,6 +385,7 @@ impl Nemesis {
             (!self.is_running(*node), !is_preferred)
         });
         let victim = nodes[0];
+        let peers = &nodes[1..];
         if !self.is_running(victim) {
             return Ok(());
         }
@@ -407,10 +408,10 @@ impl Nemesis {
                 let [from, to] = self.choose_sides(&nodes, &client_hosts);
                 self.block(&from, &to);
             }
-            Fault::Partial => self.cut_links(victim, &nodes[1..], &client_hosts),
-            Fault::Isolate => self.isolate(victim, &nodes[1..], &client_hosts),
+            Fault::Partial => self.cut_links(victim, peers, &client_hosts),
+            Fault::Isolate => self.isolate(victim, peers, &client_hosts),
             Fault::ClosedPort => {
-                self.close_port(victim, &nodes[1..], &client_hosts);
+                self.close_port(victim, peers, &client_hosts);
                 self.wait_for_progress()?;
             }
             Fault::Restart => self.restart(&nodes),
