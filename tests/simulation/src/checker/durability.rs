@@ -22,6 +22,9 @@ use std::collections::BTreeMap;
 /// run (3 s), less a margin for connecting.
 const DISCOVERY_TIME: Micros = 2 * SECOND;
 
+/// The start of a guarantee that has never been in doubt.
+const SINCE_START: Micros = 0;
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Status {
     /// It must be visible to all requests that were read since this time.
@@ -177,6 +180,12 @@ impl Durability {
         let deposed = !model.is_raft()
             && model.nodes().len() > 1
             && model.nodes()[usize::from(node_of(token))].was_paused;
+        let status = if deposed {
+            Status::InDoubt
+        } else {
+            Status::Guaranteed(SINCE_START)
+        };
+
         let mut grant = Grant {
             sent_at: now,
             confirmed_at: now,
@@ -185,11 +194,7 @@ impl Durability {
             lease: acquire.lease,
             copies: only(node),
             acknowledgements: self.acknowledgements(model),
-            status: if deposed {
-                Status::InDoubt
-            } else {
-                Status::Guaranteed(0)
-            },
+            status,
             survived: None,
         };
 
@@ -226,7 +231,8 @@ impl Durability {
     /// Returns how many standbys must have a change before its reply is sent.
     fn acknowledgements(&self, model: &Model) -> usize {
         if model.is_settled() {
-            self.sync_standbys.min(model.running() - 1)
+            let running_standbys = model.running() - 1;
+            self.sync_standbys.min(running_standbys)
         } else {
             0
         }

@@ -47,9 +47,11 @@ impl Holders {
             let overlap_start = tokens()
                 .map(|token| grants.sent_at(token))
                 .fold(0, Micros::max);
-            if !tokens().any(&excused)
-                && tokens().all(|token| grants.is_guaranteed_since(token, overlap_start))
-            {
+            let is_excused = tokens().any(&excused);
+            let all_guaranteed =
+                tokens().all(|token| grants.is_guaranteed_since(token, overlap_start));
+
+            if all_guaranteed && !is_excused {
                 return Err(format!("{conflict:?} overlap"));
             }
             coverage.hit(Case::ExcusedOverlap);

@@ -20,7 +20,7 @@ const MAX_RENEWALS_PER_SECOND: u32 = 120;
 /// on every connection (Clients 5), and a healed link can deliver several announcements at once.
 /// Rare seeds exceed [`MAX_PER_SECOND`], so this limit is twice that, whether or not there
 /// were announcements.
-const MAX_ATTEMPTS_PER_SECOND: u32 = 120;
+const MAX_ATTEMPTS_PER_SECOND: u32 = 2 * MAX_PER_SECOND;
 
 /// What the transmissions of one request have in common.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -11,7 +11,7 @@ use std::ops::Range;
 
 /// How long a client may take to notice that a node is silent or has returned: 3 s for a stalled
 /// request or an unanswered dial (Clients 3 and 4), and [`RETRANSMIT_TIME`].
-pub(super) const DETECTION_TIME: Micros = 3500 * MS;
+pub(super) const DETECTION_TIME: Micros = 3 * SECOND + RETRANSMIT_TIME;
 /// How long a client stays with a silent node although another has taken over (Clients 16).
 ///
 /// This is an outage even if the node loses power during a handoff. Its successor then serves at
@@ -215,7 +215,9 @@ impl Service {
 
         let client = &self.clients[client];
         let current = client.unserved_since.map(|start| start..period.end);
-        let mut outages = Vec::from_iter(commits.chain(client.outages.clone()).chain(current));
+        let mut outages = Vec::from_iter(commits);
+        outages.extend_from_slice(&client.outages);
+        outages.extend(current);
         outages.sort_by_key(|outage| outage.start);
 
         // Overlapping outages count only once.

@@ -123,7 +123,7 @@ impl Checker {
                 self.clusters.hello(connection.node, hello);
             }
             if let Reply::HolderRow { holder, tag } = reply
-                && self.replies.forces(connection, tag)
+                && self.replies.is_forced_release(connection, tag)
             {
                 self.listed(now, holder.key, holder.token, node);
             }
@@ -287,25 +287,7 @@ impl Checker {
         };
         self.calls.granted(now, acquire.lease, token);
 
-        // The node must not grant a key for which it still has a conflicting holder.
-        let holder = |token| {
-            self.holders
-                .working(now)
-                .find(|hold| hold.token == token && hold.key.as_ref() == key)
-        };
-        // The blocker may have expired here, and returned in a merge while the reply was delayed.
-        let blocker = acquire.blocker.filter(|blocker| {
-            usize::from(node_of(token)) != request.node
-                || blocker.expirations == node.engine().stats().expired
-        });
-        if let Some(other) = blocker.and_then(|blocker| holder(blocker.token))
-            && has(node, other)
-            && holder(token).is_none()
-        {
-            let message = format!("node {} sent {token} despite {other:?}", request.node);
-            self.fail(now, Property::GrantsOnlyFreeKeys, message);
-        }
-
+        self.check_blocker_gone(now, request, key, token, node);
         self.issued(now, request, token, node.log().last());
 
         let key = key.to_key();
@@ -319,6 +301,42 @@ impl Checker {
         );
         self.check(now, Property::Fifo, result);
         self.fifo.granted(key, token, acquire.id);
+    }
+
+    /// Checks that `node` has not granted `token` while it still has the conflicting holder that it
+    /// had when it read `request`.
+    fn check_blocker_gone(
+        &mut self,
+        now: Micros,
+        request: Pending,
+        key: KeyRef<'_>,
+        token: Token,
+        node: &Node,
+    ) {
+        let Some(blocker) = request.acquire.and_then(|acquire| acquire.blocker) else {
+            return;
+        };
+
+        // The blocker may have expired here, and returned in a merge while the reply was delayed.
+        let was_granted_here = usize::from(node_of(token)) == request.node;
+        let may_have_expired = node.engine().stats().expired != blocker.expirations;
+        if was_granted_here && may_have_expired {
+            return;
+        }
+
+        let holder = |token| {
+            self.holders
+                .working(now)
+                .find(|hold| hold.token == token && hold.key.as_ref() == key)
+        };
+        let is_already_held = holder(token).is_some();
+        if let Some(other) = holder(blocker.token)
+            && has(node, other)
+            && !is_already_held
+        {
+            let message = format!("node {} sent {token} despite {other:?}", request.node);
+            self.fail(now, Property::GrantsOnlyFreeKeys, message);
+        }
     }
 
     /// Checks and records an attach, which has replaced the token of `request` with `token`.

@@ -69,7 +69,8 @@ impl Nemesis<'_> {
         if self.raft {
             // The model may pause only the node's thread, which causes no election. Force one if
             // no other node serves after `failure_timeout`.
-            self.world.run_for(SECOND)?;
+            let timing = self.world.plan().config.cluster.timing;
+            self.world.run_for(timing.failure_timeout.0 * MS)?;
             if self.world.serving().is_empty() {
                 self.world.inject(Fault::Elect((active + 1) % self.nodes));
             }

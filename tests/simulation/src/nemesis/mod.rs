@@ -411,17 +411,22 @@ impl<'a> Nemesis<'a> {
     /// Waits until a node has stepped down and is probably merging or resyncing. Gives up after
     /// [`MERGE_WAIT`], or at once if there is no split brain.
     fn wait_for_merge(&mut self) -> Result {
-        let active = |world: &World| {
+        let count_active = |world: &World| {
             let nodes = (0..world.plan().nodes).filter_map(|node| world.node(node));
             nodes.filter(|node| node.engine().is_active()).count()
         };
 
-        let before = active(self.world);
+        let before = count_active(self.world);
+        let is_split_brain = before > 1;
+        if !is_split_brain {
+            return Ok(());
+        }
+
         let latency = self.world.plan().latency.end;
         let deadline = self.world.now() + MERGE_WAIT;
-        while before > 1 && self.world.now() < deadline {
+        while self.world.now() < deadline {
             self.world.run_for(latency / 2)?;
-            if active(self.world) < before {
+            if count_active(self.world) < before {
                 self.world.hit(Case::FaultDuringMerge);
                 let delay = pick(&mut self.rng, &[NO_WAIT, 0..2 * latency, 0..8 * latency]);
                 return self.wait(delay);

@@ -427,7 +427,7 @@ impl RaftModel {
     fn reaches_majority(&self, network: &Network, node: usize) -> bool {
         let Replica { term, thread, .. } = &self.replicas[node];
         let followers = (0..self.replicas.len())
-            .filter(|peer| self.extra_delay(network, node, *peer).is_some())
+            .filter(|peer| self.reaches(network, node, *peer))
             .filter(|peer| self.replicas[*peer].term <= *term)
             .count();
 
@@ -445,7 +445,7 @@ impl RaftModel {
 
         let mut highest_term = term;
         for (peer, progress) in peers.iter_mut().enumerate().take(self.replicas.len()) {
-            if self.extra_delay(network, node, peer).is_none() {
+            if !self.reaches(network, node, peer) {
                 continue;
             }
             highest_term = highest_term.max(self.replicas[peer].term);
@@ -496,13 +496,16 @@ impl RaftModel {
         self.follow(node, None);
 
         let mut voters: Vec<_> = (0..self.replicas.len())
-            .filter(|peer| self.extra_delay(network, node, *peer).is_some())
+            .filter(|peer| self.reaches(network, node, *peer))
             .filter(|peer| forced || self.view(*peer).leader.is_none())
             .collect();
         self.rng.shuffle(&mut voters);
         // The candidate votes for itself.
-        voters.truncate(self.plan.quorum() - 1);
-        if voters.len() + 1 < self.plan.quorum() || (leaving && !forced) {
+        let votes_needed = self.plan.quorum() - 1;
+        voters.truncate(votes_needed);
+        let has_majority = voters.len() == votes_needed;
+        let is_candidate = forced || !leaving;
+        if !has_majority || !is_candidate {
             return;
         }
 
@@ -561,16 +564,14 @@ impl RaftModel {
                 self.is_recent(progress.acknowledged_at)
                     && self.now >= progress.synced_since + min_synced_time
             });
-            is_synced
-                && self.extra_delay(network, node, peer).is_some()
-                && !self.replicas[peer].thread.leaving
+            is_synced && self.reaches(network, node, peer) && !self.replicas[peer].thread.leaving
         })
     }
 
     /// Steps down, and asks `successor` to start an election if it is reachable.
     fn transfer(&mut self, network: &Network, node: usize, successor: usize) {
         self.follow(node, None);
-        if self.extra_delay(network, node, successor).is_some() {
+        if self.reaches(network, node, successor) {
             let at = self.now + self.delay(network, node);
             self.force_election(successor, at);
         }
@@ -636,11 +637,13 @@ impl RaftModel {
             progress.is_some_and(|progress| self.is_recent(progress.acknowledged_at))
         });
         let count = followers.iter().filter(|alive| **alive).count();
+        // The leader counts itself.
+        let has_majority = count + 1 >= self.plan.quorum();
         let contact = thread.contact.filter(|contact| self.is_recent(contact.at));
 
         View {
             term: *term,
-            leader: if count + 1 >= self.plan.quorum() {
+            leader: if has_majority {
                 Some(node)
             } else {
                 contact.map(|contact| contact.leader)
@@ -648,6 +651,11 @@ impl RaftModel {
             followers,
             pinned: thread.pinned,
         }
+    }
+
+    /// Returns whether `peer` can answer `node` within `failure_timeout`.
+    fn reaches(&self, network: &Network, node: usize, peer: usize) -> bool {
+        self.extra_delay(network, node, peer).is_some()
     }
 
     /// Returns what slow links add to a round trip, or `None` if `peer` cannot answer `node`.
@@ -672,8 +680,8 @@ impl RaftModel {
     /// Returns how long a message between `node` and a majority takes, including an fsync.
     fn delay(&mut self, network: &Network, node: usize) -> Micros {
         let peers = 0..self.replicas.len();
-        let slowest = peers.filter_map(|peer| self.extra_delay(network, node, peer));
-        let slowest = slowest.max().unwrap_or(0);
+        let extra_delays = peers.filter_map(|peer| self.extra_delay(network, node, peer));
+        let slowest = extra_delays.max().unwrap_or(0);
 
         // The extra delay is that of a round trip, and this message travels one way.
         slowest / 2

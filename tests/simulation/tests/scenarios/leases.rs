@@ -112,30 +112,37 @@ fn standbys_that_meet_while_offline_do_not_extend_a_lease() -> Result {
 /// renewal on node 2 keeps the lock beyond its original deadline.
 #[test]
 fn holder_must_restore_a_renewal_that_neither_side_of_a_merge_has() -> Result {
+    const LEASE_SECONDS: u64 = 30;
+    // These times are in seconds since the grant.
+    const RENEWED_AT: u64 = 10;
+    const RESTORED_AT: u64 = 13;
+    const RENEWED_UNTIL: u64 = RENEWED_AT + LEASE_SECONDS;
+
     for restores in [false, true] {
         let world = &mut start(Plan::scripted(3))?;
 
-        // The original lease lasts until second 30.
-        let token = acquire_free(world, 0, 30)?;
+        // The grant has a second to replicate.
+        let token = acquire_free(world, 0, LEASE_SECONDS)?;
         world.run_for(SECOND)?;
 
         // Node 1 takes over.
         isolate(world, 0, [1, 2]);
-        world.run_for(9 * SECOND)?;
+        world.run_for((RENEWED_AT - 1) * SECOND)?;
 
-        // At second 10, it renews the lease until second 40, and crashes with the only copy.
+        // It renews the lease, and crashes with the only copy.
         isolate(world, 1, [2]);
-        assert_eq!(renew(world, 1, token, 30)?, "K key ok");
+        assert_eq!(renew(world, 1, token, LEASE_SECONDS)?, "K key ok");
         world.inject(Fault::Crash(1, Crash::PowerLoss));
-        world.run_for(3 * SECOND)?;
+        world.run_for((RESTORED_AT - RENEWED_AT) * SECOND)?;
 
         if restores {
-            // At second 13, the holder repeats the renewal on node 2, with the same deadline.
-            assert_eq!(renew(world, 2, token, 27)?, "K key ok");
+            // The holder repeats the renewal on node 2, with the same deadline.
+            let remaining = RENEWED_UNTIL - RESTORED_AT;
+            assert_eq!(renew(world, 2, token, remaining)?, "K key ok");
         }
         heal(world)?;
 
-        // `heal` returns at second 16. Second 36 is between the two deadlines.
+        // `heal` takes 3 s, so this ends at second 36, between `LEASE_SECONDS` and `RENEWED_UNTIL`.
         world.run_for(20 * SECOND)?;
         let expected = if restores { "R key ok" } else { "R key stale" };
         assert_eq!(release(world, 0, token)?, expected);
@@ -202,7 +209,8 @@ fn release_after_disconnect_applies_on_the_node_that_the_client_has_reached() ->
             world.send(holder, HELLO);
             world.receive(holder, SECOND)?.expect("a hello");
             world.send(holder, "A key 60 5 release_after_disconnect=1");
-            let held = token(&world.receive(holder, SECOND)?.expect("a grant"));
+            let grant = world.receive(holder, SECOND)?.expect("a grant");
+            let held = token(&grant);
             world.run_for(SECOND)?;
 
             // Another node takes over.

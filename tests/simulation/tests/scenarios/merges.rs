@@ -124,7 +124,8 @@ fn remembered_release_needs_key_and_permission() -> Result {
             let world = &mut start(plan.clone())?;
             split(world)?;
 
-            let token = token(&world.request(node, "H 1 auth=owner:pw\nA key 60 -")?);
+            let grant = world.request(node, "H 1 auth=owner:pw\nA key 60 -")?;
+            let token = token(&grant);
 
             let other_side = 1 - node;
             let request = format!("H 1 auth={user}:pw\nR {key} {token}");
@@ -220,24 +221,29 @@ fn node_with_newer_journal_waits_for_merge() -> Result {
 
 #[test]
 fn resumed_node_waits_for_merge() -> Result {
+    /// Longer than `failure_timeout`.
+    const FAILOVER: Micros = 2 * SECOND;
+    /// Covers the last second of node 1's pause, and its return to service.
+    const RESUMPTION: Micros = 3 * SECOND;
+
     let world = &mut pair()?;
 
     // Node 1 takes over, and node 0 returns as its standby.
     world.inject(Fault::Crash(0, Crash::Kill));
-    world.run_for(2 * SECOND)?;
+    world.run_for(FAILOVER)?;
     world.inject(Fault::Start(0));
     world.run_for(SECOND)?;
 
     // Node 0 takes over while node 1 is paused. The cut hides that from node 1, which would
     // otherwise step down when it resumes (Clustering 15).
     world.inject(Fault::Cut(Host::Node(0), Host::Node(1)));
-    world.inject(Fault::Pause(1, 3 * SECOND));
-    world.run_for(2 * SECOND)?;
+    world.inject(Fault::Pause(1, FAILOVER + SECOND));
+    world.run_for(FAILOVER)?;
     assert_eq!(world.serving(), [0]);
 
     // Node 1 resumes while node 0 is paused.
-    world.inject(Fault::Pause(0, 4 * SECOND));
-    world.run_for(3 * SECOND)?;
+    world.inject(Fault::Pause(0, RESUMPTION + SECOND));
+    world.run_for(RESUMPTION)?;
 
     // Node 0 has the higher priority and was promoted later, but only node 1 has the lock.
     assert_eq!(world.serving(), [1]);

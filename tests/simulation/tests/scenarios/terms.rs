@@ -97,6 +97,9 @@ fn failover_exceeds_reported_term() -> Result {
 fn term_is_not_reused_after_journal_loses_it() -> Result {
     /// Keeps each report above the terms that the previous round has started.
     const TERM_STEP: u32 = 100;
+    /// Asks for a lease of 1 s, and waits for at most 5 s. The lease ends by itself, whereas a
+    /// longer one could return if the next power loss destroyed its release.
+    const SHORT_ACQUIRE: &str = "A key 1 5";
 
     // Node 0 runs alone, so no peer can remind it of a term.
     let world = &mut pair()?;
@@ -105,15 +108,14 @@ fn term_is_not_reused_after_journal_loses_it() -> Result {
     for round in 1..=POWER_LOSSES {
         // The term is ahead of the wall clock, so only the disk can prevent its reuse.
         report_term(world, 0, HIGH_TERM + TERM_STEP * round)?;
-        let before = token(&world.request(0, "A key 1 5")?);
+        let before = token(&world.request(0, SHORT_ACQUIRE)?);
 
         // The wait is ample for the node to stop waiting for its peer, and for the lease to end.
         world.inject(Fault::Crash(0, Crash::PowerLoss));
         world.inject(Fault::Start(0));
         world.run_for(20 * SECOND)?;
 
-        // A longer lease could return if the next power loss destroyed its release.
-        let after = token(&world.request(0, "A key 1 5")?);
+        let after = token(&world.request(0, SHORT_ACQUIRE)?);
         assert!(term_of(after) > term_of(before), "the term was reused");
     }
     Ok(())
