@@ -232,10 +232,14 @@ fn downtime(options: &Options, fault: impl Fn(&mut Cluster)) -> Downtime {
 
 /// Returns the longest gap between sorted `grants`, starting with the last one before `from`.
 fn longest_gap(grants: &[Timestamp], from: Timestamp) -> Duration {
-    let last = grants.partition_point(|at| *at < from).saturating_sub(1);
-    let gaps = grants[last..].windows(2).map(|pair| pair[1] - pair[0]);
-    // A client without further grants was stalled for the whole observation.
-    gaps.max().map_or(OBSERVATION_TIME, Duration::from_nanos)
+    let first = grants.partition_point(|at| *at < from).saturating_sub(1);
+    let gaps = grants[first..].windows(2).map(|pair| pair[1] - pair[0]);
+    let longest = Duration::from_nanos(gaps.max().unwrap_or(0));
+
+    // If the grants never resume, the final gap lasts until the end of the observation.
+    let until_last_grant = grants.last().map_or(0, |at| at.saturating_sub(from));
+    let final_gap = OBSERVATION_TIME.saturating_sub(Duration::from_nanos(until_last_grant));
+    longest.max(final_gap)
 }
 
 /// Returns the time from pausing the active node until its waiter is granted.
