@@ -1094,36 +1094,36 @@ mod tests {
     fn only_compatible_modes_may_overlap() {
         use Mode::{Exclusive, Permit, Shared};
 
-        // Counts the violations if all calls start together, and hold the key at the same time.
-        let overlaps = |modes: &[Mode]| {
+        // Returns the violated rules if all calls start together and hold the key at once.
+        let rules = |modes: &[Mode]| {
             let hold = |(&mode, token)| Attempt {
                 mode,
-                ..grant("a", token, [0, token, 9])
+                ..grant("a", token, [0, token, AFTER_ALL_CALLS])
             };
             let history: Vec<_> = modes.iter().zip(1..).map(hold).collect();
-            violated_rules(&history, &[]).len()
+            violated_rules(&history, &[])
         };
 
-        assert_eq!(overlaps(&[Shared; 3]), 0);
-        assert_eq!(overlaps(&[Shared, Exclusive]), 1);
-        assert_eq!(overlaps(&[Exclusive, Shared]), 1);
+        assert_eq!(rules(&[Shared; 3]), VALID);
+        assert_eq!(rules(&[Shared, Exclusive]), [OVERLAP]);
+        assert_eq!(rules(&[Exclusive, Shared]), [OVERLAP]);
 
         let permits = |weight, limit| Permit { weight, limit };
-        assert_eq!(overlaps(&[permits(1, 2); 2]), 0);
-        assert_eq!(overlaps(&[permits(1, 2); 3]), 1);
-        assert_eq!(overlaps(&[permits(2, 3); 2]), 1);
-        assert_eq!(overlaps(&[permits(1, 2), Shared]), 1);
+        assert_eq!(rules(&[permits(1, 2); 2]), VALID);
+        assert_eq!(rules(&[permits(1, 2); 3]), [OVERLAP]);
+        assert_eq!(rules(&[permits(2, 3); 2]), [OVERLAP]);
+        assert_eq!(rules(&[permits(1, 2), Shared]), [OVERLAP]);
 
         // Three permits are valid here, because the lower limit may have been admitted first.
-        assert_eq!(overlaps(&[permits(2, 3), permits(1, 2)]), 0);
+        assert_eq!(rules(&[permits(2, 3), permits(1, 2)]), VALID);
 
         // That is impossible if it was requested after the other grant.
         let held = |mode, token, invoked| Attempt {
             mode,
-            ..grant("a", token, [invoked, invoked + 1, 9])
+            ..grant("a", token, [invoked, invoked + 1, AFTER_ALL_CALLS])
         };
         let history = [held(permits(2, 3), 1, 0), held(permits(1, 2), 2, 2)];
-        assert_eq!(violated_rules(&history, &[]).len(), 1);
+        assert_eq!(violated_rules(&history, &[]), [OVERLAP]);
     }
 
     /// Two holders get the same token and write the same value, during a partition.
