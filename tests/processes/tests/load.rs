@@ -98,6 +98,9 @@ fn releases_memory_of_200k_keys() {
     let after_second = node.anonymous_rss();
     println!("second round: {again} at peak, {after_second} after");
 
+    // A node that kept all the memory of the keys would exceed the limit.
+    assert!(full > before + MAX_RETAINED, "{full} after {before}");
+
     assert!(after < before + MAX_RETAINED, "{after} after {before}");
     assert!(
         after_second < after + MAX_GROWTH,
