@@ -120,8 +120,9 @@ fn compaction_under_load_keeps_locks() {
     while list(&setup.journal())[0] < third_file {
         assert!(started.elapsed() < FILL_TIMEOUT, "too few compactions");
         grow_journal(&mut client);
-        // Keep the holder's connection from becoming idle.
+        // Keep both connections from becoming idle.
         holder.request("P");
+        waiter.request("P");
     }
 
     // A restart keeps the locks from before and after the compactions.
@@ -132,7 +133,8 @@ fn compaction_under_load_keeps_locks() {
     assert_held(&mut client, "held", held);
     assert_held(&mut client, "last", last);
 
-    // The waiter retries its request, and is granted the lock next.
+    // The waiter is still queued. It retries its request, and is granted the lock next.
+    until_waiting(&mut client, "held", 1);
     let mut waiter = RawClient::with_id(node.address(), '2');
     waiter.send_line("A held 600 0 #1.2");
     assert_eq!(client.request(&format!("R held {held}")), "R held ok");
