@@ -4,7 +4,7 @@
 //! takes over that request's position in the queue. After a restart, the node keeps each position
 //! for a grace period of 5 s (`RESTART_GRACE`).
 
-use crate::{Setup, assert_held, assert_reply, list};
+use crate::{Setup, assert_held, list};
 use fairlock_processes::history::{FaultWindow, Outcome, check, now};
 use fairlock_processes::load::{Load, LockQueue};
 use fairlock_test_support::{Node, RawClient, TIMEOUT, TempDir, token, until_waiting};
@@ -141,6 +141,25 @@ fn compaction_under_load_keeps_locks() {
     assert!(token(&waiter.read_line()) > last);
 }
 
+/// Returns a row for each waiter of `key`. A row starts with `w`, the key and the position, which
+/// counts from 1.
+fn list_waiters(client: &mut RawClient, key: &str) -> Vec<String> {
+    /// More rows than any queue here has waiters.
+    const LIMIT: usize = 10;
+
+    client.send_line(&format!("W {key} {LIMIT}"));
+
+    // A line that starts with `W` ends the listing.
+    let mut rows = Vec::new();
+    loop {
+        let line = client.read_line();
+        if line.starts_with("W ") {
+            return rows;
+        }
+        rows.push(line);
+    }
+}
+
 #[test]
 fn waiters_keep_positions_within_grace() {
     let setup = Setup::new("restart-grace", &[]);
@@ -169,16 +188,11 @@ fn waiters_keep_positions_within_grace() {
     until_waiting(&mut client, "k", 3);
 
     // The listing has the first waiter too, unless the grace period has already ended.
-    assert_reply(&mut client, "W k 10", "w k 1");
-    let mut rows = 1;
-    loop {
-        let line = client.read_line();
-        if line.starts_with("W ") {
-            break;
-        }
-        rows += 1;
-    }
-    assert!((2..=3).contains(&rows));
+    let rows = list_waiters(&mut client, "k");
+    let is_within_grace = client.request("S").contains(" waiting=3 ");
+    let min_rows = if is_within_grace { 3 } else { 2 };
+    assert!((min_rows..=3).contains(&rows.len()), "{rows:?}");
+    assert!(rows[0].starts_with("w k 1"), "{rows:?}");
 
     // When the grace period ends, the first waiter loses its position.
     until_waiting(&mut client, "k", 2);
