@@ -232,7 +232,7 @@ fn graceful_stop_keeps_locks_and_queues() {
 
     // The old waiter has retried within the grace period, so it is still first.
     assert_eq!(client.request(&format!("R k {held}")), "R k ok");
-    token(&waiter.read_line());
+    assert!(token(&waiter.read_line()) > held);
     late.expect_no_reply();
 }
 
