@@ -69,6 +69,7 @@ fn grant_that_only_another_standby_has_survives_pause() -> Result {
     world.inject(Fault::Pause(2, 20 * SECOND));
     world.inject(Fault::Pause(0, 5 * SECOND));
     world.run_for(4 * SECOND)?;
+    assert_eq!(world.serving(), [1]);
     assert_eq!(held(world), [1, 0]);
 
     // Node 0 resumes and merges.
