@@ -24,8 +24,8 @@ const CONNECTIONS: u64 = 2 * CLIENTS;
 
 const FLOOD_TIME: Duration = Duration::from_secs(3);
 
-/// The flood closes a dial after this many later ones. That exceeds the listener's backlog, which
-/// a node accepts in less time than a client waits.
+/// The flood closes a dial after this many later ones. The number exceeds the listener's backlog,
+/// because a real client also waits for longer than a node needs to accept a full backlog.
 const OPEN_DIALS: usize = 6000;
 
 /// A dial that finds the backlog full would otherwise stop the flood for a second.
@@ -94,7 +94,8 @@ fn median(mut rates: Vec<f64>) -> f64 {
     rates[rates.len() / 2]
 }
 
-/// Returns the rate at which clients connect, including their hello.
+/// Returns the connections that clients establish per second of the node's CPU time. Each includes
+/// the TLS handshake and the `H` request.
 fn connect(node: &Node, ca: &str) -> f64 {
     let before = event_loop_time(node);
     let connect_client = |_| {

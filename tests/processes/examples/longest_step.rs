@@ -459,7 +459,8 @@ fn measure(mode: Mode, kind: Kind, options: &Options) -> Duration {
     let client = world.fill(0, kind, options);
     world.report(items, "create");
 
-    // List the keys with a prefix that none has, and all waiters and holders of the common key.
+    // List up to one key with a prefix that none has, and all waiters and holders of the common
+    // key.
     let listings = [
         "L none 1".to_owned(),
         format!("W {key} {count}"),
@@ -520,14 +521,15 @@ fn measure_special(mode: Mode, options: &Options) -> Duration {
     let key = options.common_key();
     let mut world = World::new(mode);
 
-    // A new leader ends the wait of every observer, so only its own lock remains.
+    // A candidate wins the election for the key. That ends the wait of every observer, so only the
+    // winner's lock remains.
     world.send(0, (0..count).map(|n| format!("O {key} - #{n}")));
     world.run(|world| world.requests(0) == count);
     world.send(0, [format!("A {key} {LEASE_SECONDS} - campaign=1")]);
     world.run(|world| world.requests(0) == 1);
     world.report("observers of one key", "notify");
 
-    // Shared requests queue behind the leader, and are all granted when its lease expires.
+    // Shared requests queue behind that lock, and are all granted when its lease expires.
     let waiters = (0..count).map(|n| format!("A {key} {LONG_LEASE_SECONDS} 0 mode=shared #{n}"));
     world.send(0, waiters);
     world.run(|world| world.requests(0) == count + 1);

@@ -1008,16 +1008,22 @@ mod tests {
         let rules = |history: &[Attempt]| violated_rules(history, &[]);
         let valid = grant("a", 1, [0, 1, 2]);
 
-        // Two grants conflict with each other.
+        // Two grants have the same token, even though their keys differ.
         let same_token = [valid.clone(), grant("b", 1, [3, 4, 5])];
         assert_eq!(rules(&same_token), ["duplicate token"]);
+
+        // The second grant arrives at 3, but the first is released only at 5.
         let held_together = [grant("a", 1, [0, 1, 5]), grant("a", 2, [0, 3, 6])];
         assert_eq!(rules(&held_together), [OVERLAP]);
+
+        // A later call gets a lower token. With one client, that would also violate FIFO order.
         let later_is_lower = [
             grant("a", 2, [0, 1, 2]),
             by_other_client(grant("a", 1, [3, 4, 5])),
         ];
         assert_eq!(rules(&later_is_lower), ["token regression"]);
+
+        // A client's second request overtakes its first, which is still waiting.
         let overtaken = [grant("a", 2, [0, 7, 8]), grant("a", 1, [1, 5, 6])];
         assert_eq!(rules(&overtaken), ["FIFO violation"]);
 
@@ -1070,10 +1076,11 @@ mod tests {
 
     #[test]
     fn overlap_and_token_regression_need_a_matching_fault() {
-        // A crash excuses an overlap, but only within its window.
+        // Tokens this small belong to node 0, so its crash excuses the overlap.
         let two = [grant("a", 1, [0, 1, 5]), grant("a", 2, [0, 3, 6])];
         assert_eq!(violated_rules(&two, &[FaultWindow::crash(0, START)]), VALID);
 
+        // The window of this crash starts almost `BEFORE_FAULT` after both releases.
         let far = FaultWindow::crash(0, START + 2 * BEFORE_FAULT);
         assert_eq!(violated_rules(&two, &[far]), [OVERLAP]);
 
@@ -1195,6 +1202,7 @@ mod tests {
 
     #[test]
     fn waiter_is_a_witness_only_if_other_side_may_have_granted_it() {
+        // The last grant follows the division, and so shows the checker the term of the merge.
         let with = |waiter| {
             [
                 lose(hold(1, FIRST_SIDE, [0, 0, 20]), TAKEN, 20),
@@ -1221,6 +1229,7 @@ mod tests {
         let mut windows = division();
         assert_eq!(violated_rules(&history, &windows), [NO_WITNESS]);
 
+        // The client changes sides at second 14, while it is still waiting.
         let of_waiter = windows.iter_mut().find(|window| window.client == Some(2));
         of_waiter.expect("a window of client 2").effect = Effect::ChangedSides(at(14));
         assert_witness(&history, &windows, "lost to an unused grant");
@@ -1236,7 +1245,8 @@ mod tests {
             ]
         };
 
-        // The next holder is granted at second 26.
+        // Client 1 learns of its loss at second 20, but must also have released the lock by second
+        // 26, when client 3 is granted.
         assert_witness(&released_at(25), &division(), "lost to a rival");
         assert_eq!(violated_rules(&released_at(30), &division()), [OVERLAP]);
     }
@@ -1310,7 +1320,7 @@ mod tests {
         // The outage does not excuse the next grant, at second 21, if the lease ends after it.
         assert_eq!(violated_rules(&expired_at(22), &[long]), [OVERLAP]);
 
-        // A shorter outage is no witness, and neither is another client's.
+        // An outage that has lasted only 7 s is no witness, and neither is another client's.
         let elsewhere = FaultWindow {
             client: Some(2),
             ..long

@@ -223,8 +223,9 @@ impl Worker {
         while !stop.load(Ordering::Relaxed) {
             let tenth = self.rng.u64(..10);
             let key = self.random_key();
+            // Of ten calls, one is a try-acquire, one has a short wait, three have a long one, and
+            // five wait without limit.
             let wait_ms = match tenth {
-                // A tenth of the calls are try-acquires, and half wait without limit.
                 0 => None,
                 1 => Some(1 + self.rng.u64(..SHORT_WAIT_MS)),
                 2..=4 => Some(LONG_WAIT_MS),

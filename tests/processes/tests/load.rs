@@ -26,7 +26,8 @@ fn serves_5000_connections() {
     let per_connection = (node.rss() - idle) / CONNECTIONS;
     println!("{per_connection} bytes for an idle connection");
 
-    // Each client holds a key of its own, and all but one wait for a common key.
+    // Each client holds a key of its own, and all but one wait for a common key. A wait of 0
+    // has no limit, and the leases of 60 s outlast the test.
     for (number, client) in clients.iter_mut().enumerate() {
         client.send_line(&format!("A k{number} 60 5\nA shared 60 0"));
     }
@@ -46,6 +47,7 @@ fn serves_5000_connections() {
 }
 
 /// Acquires `keys` keys and releases them again. Returns the node's memory while all were held.
+/// The leases of 600 s outlast the test.
 fn fill_and_release(node: &Node, client: &mut RawClient, keys: u64) -> u64 {
     /// The number of requests in flight.
     const KEYS_PER_BLOCK: u64 = 1000;

@@ -1,5 +1,8 @@
 //! Timer accuracy. Firing early is always a bug. Delays depend on the machine's load, so they are
 //! printed and only loosely bounded.
+//!
+//! `A key 60 5` acquires a key with a lease of 60 s, which outlasts any test, and waits at most
+//! 5 s. A wait of 0 has no limit. See `docs/protocol.md` for the other requests.
 
 use fairlock_test_support::{Node, RawClient, TIMEOUT, token, until};
 use std::time::{Duration, Instant};
@@ -131,6 +134,8 @@ fn renewal_during_pause_counts() {
     let node = Node::ephemeral(&[]);
     let mut holder = node.connect();
     let mut waiter = node.connect();
+
+    // The holder has a lease of 1 s, and the waiter would get the key if it expired.
     let held = holder.acquire("A k 1 5");
     waiter.send_line("A k 60 30");
     until(&mut holder, "S", |reply| reply.contains(" waiting=1 "));

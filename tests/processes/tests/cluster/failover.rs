@@ -68,7 +68,8 @@ fn standby_crashes_do_not_affect_clients(mode: Mode) {
         load.recorder().wait_for_grants(GRANTS_PER_STAGE);
     }
 
-    // No fault window excuses any anomaly.
+    // No fault window excuses any anomaly. There was a first stage, and one after each crash and
+    // each restart.
     cluster.until_synced(0);
     let history = load.finish();
     check(&history, &[]).assert_valid(5 * GRANTS_PER_STAGE);

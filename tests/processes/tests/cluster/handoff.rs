@@ -71,6 +71,7 @@ fn rolling_restart_does_not_affect_clients(mode: Mode) {
     }
     load.recorder().wait_for_grants(GRANTS_PER_STAGE);
 
+    // There were two stages for each of the three nodes, and a final one.
     let mut history = queue.finish();
     history.extend(load.finish());
     check(&history, &[]).assert_valid(7 * GRANTS_PER_STAGE);

@@ -34,7 +34,7 @@ fn debug_log_is_informative_short_and_safe(mode: Mode) {
     let identified = cluster.until_logged(1, "client identified");
     assert!(identified.contains("worker"), "{identified}");
 
-    // Heartbeats, requests and the dials of the failed node add no line each.
+    // The node does not log every heartbeat, request or attempt to reconnect to node 0.
     let before = cluster.log(1).lines().count();
     for _ in 0..REQUEST_PAIRS {
         let token = client.acquire("A key 60 -");

@@ -3,6 +3,9 @@
 //! A test usually runs a [`Load`], and waits for some grants before and after each fault, so that
 //! the fault hits busy clients. The exact numbers of clients and grants do not matter. The argument
 //! of `assert_valid` is the least number of grants, so that an empty history cannot pass.
+//!
+//! `A key 600 5` acquires a key with a lease of 600 s, which outlasts any test, and waits at most
+//! 5 s. A wait of `-` does not wait. See `docs/protocol.md` for the other requests.
 
 /// Defines the tests `NAME::priority` and `NAME::raft` for each function `NAME(Mode)`.
 macro_rules! in_both_modes {

@@ -163,6 +163,8 @@ fn healed_partition_leaves_one_leader() -> Result<(), fairlock::Error> {
     // The loser may still be working, so it keeps the key until it resigns.
     let reply = RawClient::connect(cluster.address(0)).request("A scheduler 1 -");
     assert!(reply.starts_with("T scheduler"), "{reply}");
+
+    // Its resignation reports that the lock was lost.
     assert!(!loser.resign()?);
 
     // The resignation has freed the key, so the successor does not wait for the lease to end.
@@ -270,7 +272,8 @@ fn stopping_a_priority_node_with_closed_port_restores_service() {
     assert!(problem.contains(&closed), "{problem}");
     assert_eq!(field(&cluster.status(1), "role"), "standby");
 
-    // Once the closed node has stopped, the standby serves, and has the lock.
+    // Once the closed node has stopped, the standby serves, and has the lock. That is the only
+    // grant in the history.
     cluster.stop(0);
     cluster.until(1, |status| field(status, "role") == "active");
     check(&queue.finish(), &[]).assert_valid(1);

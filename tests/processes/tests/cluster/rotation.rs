@@ -23,7 +23,7 @@ const LEASE: Duration = Duration::from_secs(8);
 
 /// The grants to wait for after each change, so that the change hits busy clients.
 const GRANTS_PER_CHANGE: usize = 20;
-/// The three steps each wait after at least five changes.
+/// Each of the three steps waits after at least five changes: two handoffs, a stop and two updates.
 const MIN_GRANTS: usize = 3 * 5 * GRANTS_PER_CHANGE;
 
 /// Part of every secret and password, so that one search finds any of them in a log.
@@ -354,7 +354,8 @@ fn rotation_handoffs_and_restarts_do_not_affect_clients(mode: Mode) {
 /// The node tests cover priority mode, where the node owns the peer connections.
 #[test]
 fn raft_node_refuses_unsafe_reloads_and_disconnects_a_removed_secret() {
-    // The nodes accept both secrets, and present the first.
+    // The nodes accept both secrets, and present the first. A blank line must separate secrets of
+    // less than 16 bytes.
     let dir = TempDir::new("rotation");
     let file = dir.write("secret", "old\n\nleaked");
     let cluster = Mode::Raft.start(NODES, &["--cluster-secret-file", &file]);

@@ -175,7 +175,7 @@ fn single_node_restores_its_connections_despite_the_storm() {
         Node::spawn(command)
     };
 
-    // Stop the node, so that all clients start to dial.
+    // Stop the node and wait for its exit, so that all clients start to dial.
     let mut node = start();
     let fleet = Fleet::connect(&dir, &[address.to_string()], &node);
     node.signal(Signal::TERM);

@@ -84,7 +84,9 @@ fn newer_data_is_rejected_and_left_unchanged() {
         fs::write(file, format!("fairlock {kind}, version 99\n")).expect("write file");
         let error = setup.expect_refusal();
         assert!(error.contains("unsupported format version 99"), "{error}");
-        // The advice to use the release that wrote the files comes last: none to move them follows.
+
+        // The message ends with the advice to run the release that wrote the files. It must not
+        // go on to suggest moving them away, as it does for a damaged journal.
         assert!(error.trim_end().ends_with("that wrote them"), "{error}");
 
         fs::write(file, valid).expect("write file");

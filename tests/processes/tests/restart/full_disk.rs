@@ -119,7 +119,7 @@ fn full_disk_rejects_grants_in_batch_mode() {
     setup.wait_for_compaction();
 
     // With a full disk, grants and renewals fail. The first grant is already in the table when its
-    // write fails.
+    // write fails. The renewal would extend the lease from 600 s to 900 s.
     limit_file_size(&node, FULL_DISK);
     assert_reply(&mut client, "A first 600 5", "E A first unavailable");
     assert_reply(&mut client, "A second 600 5", "E A second unavailable");

@@ -78,7 +78,7 @@ fn kill_under_load_loses_nothing() {
 fn grow_journal(client: &mut RawClient) {
     /// The number of requests in flight.
     const KEYS: usize = 1000;
-    /// With its number, a key stays just below the limit on its length.
+    /// With its number, a key stays just below the limit of 512 bytes.
     const PADDING_BYTES: usize = 480;
 
     let padding = "k".repeat(PADDING_BYTES);

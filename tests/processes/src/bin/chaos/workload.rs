@@ -328,8 +328,10 @@ impl Worker {
         // `results` must end once both callbacks have run.
         drop(sender);
 
-        // After a cancellation, the holder keeps its lock until the reader has its result.
+        // Give both requests time to queue, and a fault time to hit them. The factor is arbitrary.
         holder.hold_for(2 * self.random_delay());
+
+        // After a cancellation, the holder keeps its lock until the reader has its result.
         let cancels_writer = self.rng.bool();
         if cancels_writer {
             writer_handle.cancel();
