@@ -57,7 +57,8 @@ impl Calls {
         self.offers.insert(token, offer);
     }
 
-    /// A grant can expire before it is sent, if its node is paused in between.
+    /// Allows a call to give back a grant that a node has reported as stale. A grant can expire
+    /// before it is sent, if its node is paused in between.
     pub(super) fn found_stale(&mut self, token: Token) {
         self.offers.remove(&token);
     }

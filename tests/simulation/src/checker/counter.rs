@@ -1,4 +1,4 @@
-//! A counter per key, which every holder increments with two-step fencing (Fencing tokens 9).
+//! A counter per key, which exclusive holders increment with two-step fencing (Fencing tokens 9).
 
 use crate::coverage::{Case, Coverage};
 use crate::history::Hold;

@@ -153,6 +153,8 @@ pub(super) fn conflicts<'a>(hold: &'a Hold, others: &[&'a Hold]) -> Vec<Vec<&'a 
     groups
 }
 
+/// Returns whether the total weight of `group` is within the limit of one of its permits.
+///
 /// Clients do not know the order of admission, but whichever permit came last counted the others.
 fn permits_fit(group: &[&Hold]) -> bool {
     let weight: u32 = group.iter().map(|hold| hold.mode.weight()).sum();

@@ -139,6 +139,8 @@ impl Checker {
     /// Records a holder that `node` has listed for a forced release.
     fn listed(&mut self, now: Micros, key: KeyRef<'_>, token: Token, node: &Node) {
         self.coverage.hit(Case::ForcedRelease);
+
+        // The time affects only the grant's age and remaining times, which are not used here.
         match node.engine().table().grant(Time(0), key, token) {
             Some(grant) => self.force_out(now, grant),
             None => self.target(now, token),

@@ -29,7 +29,8 @@ use std::ops::Range;
 
 type Result = std::result::Result<(), Violation>;
 
-/// How long a settled cluster may take to grant a free key, even if every fsync takes 2 s.
+/// How long a settled cluster may take to grant a free key, even if every fsync takes 2 s. This is
+/// an empirical margin.
 const GRANT_TIME: Micros = 15 * SECOND;
 /// How long the clients keep their full load while the nemesis waits for the cluster to settle.
 const FULL_LOAD_TIME: Micros = 2500 * MS;
@@ -330,7 +331,9 @@ impl<'a> Nemesis<'a> {
 
         let serving: Vec<_> = self.world.serving().into_iter().map(Host::Node).collect();
         let has_rivals_and_standby = serving.len() > 1 && self.nodes > serving.len();
+        // Roll 3 selects the third arm if it applies. Otherwise it shares the last with roll 2.
         let bridges_rivals = roll == 3 && has_rivals_and_standby;
+
         match roll {
             // All links heal at once.
             0 => self.world.inject(Fault::Heal),
@@ -640,8 +643,10 @@ impl<'a> Nemesis<'a> {
         }
 
         let node = self.world.node(active).expect("a serving node");
+        // The time affects only the grants' ages and remaining times, which are not used here.
         let mut grants = Vec::from_iter(node.engine().table().grants(Time(0)));
         grants.retain(|grant| is_long(&grant.key));
+
         for grant in grants {
             let is_released = self.rng.bool();
             if !is_released {
@@ -705,7 +710,8 @@ impl<'a> Nemesis<'a> {
     fn settle(&mut self) -> Result {
         let start = self.world.now();
         let limit = match self.world.plan().profile {
-            // Allows for a network that is 20 s late, a `discovery_timeout` of 30 s and slow disks.
+            // Allows for a network that is 20 s late and a `discovery_timeout` of 30 s. The rest is
+            // a margin for slow disks.
             Profile::Ordinary => 80 * SECOND,
             // Adds the default `discovery_timeout`, which these runs may have.
             Profile::Dials => 30 * SECOND + self.world.plan().scale(SETTLE_LIMIT),

@@ -9,7 +9,8 @@ use crate::world::World;
 use fairlock_engine::journal::Durability;
 
 /// How long a node that restarts without its peers may take to serve its returning holders, apart
-/// from the fsyncs of its start.
+/// from the fsyncs of its start. It waits for 5 s after the first one's hello (Clustering 3), and
+/// the rest is a margin.
 const RESTART_TIME: Micros = 10 * SECOND;
 /// How many fsyncs such a start may take.
 const RESTART_FSYNCS: u64 = 2;
@@ -140,7 +141,7 @@ impl Nemesis<'_> {
         let holds = |world: &mut World| world.workload(client).holds_free_key();
         self.world.workload(client).hold_free_key(&key);
 
-        // A preemption may still be due, and starts the request again.
+        // The limit restarts whenever the active node changes, as in a preemption (Clients 4).
         while !holds(self.world) {
             let serving = self.world.serving();
             let ends = |world: &mut World| holds(world) || world.serving() != serving;
@@ -158,7 +159,8 @@ impl Nemesis<'_> {
         Ok(())
     }
 
-    /// Stops the standbys and then restarts the active node (Clustering 3).
+    /// Stops the standbys and then restarts the active node (Clustering 3). The restart is skipped
+    /// unless the same single node serves before and after the standbys stop.
     fn restart_alone(&mut self) -> Result {
         let [active] = self.world.serving()[..] else {
             return Ok(());
@@ -169,6 +171,7 @@ impl Nemesis<'_> {
             let fault = pick(&mut self.rng, &[Fault::Stop(node), crash]);
             self.world.inject(fault);
         }
+        // Well beyond the `failure_timeout` of 1 s, so the active node notices that it is alone.
         self.wait(3 * SECOND..5 * SECOND)?;
 
         // A preemption may have been in progress.

@@ -6,9 +6,10 @@ use crate::network::{Host, Path};
 use crate::plan::{one_in, pick};
 use crate::time::{MS, Micros, SECOND};
 
-/// The pause of a single node that its clients must tolerate like a slow path.
+/// The pause of a single node that its clients must tolerate like a slow path. It is a little
+/// shorter than [`TOLERATED_GAP`].
 const TOLERATED_PAUSE: Micros = 3500 * MS;
-/// The longest time for which a path that clients must tolerate delivers nothing.
+/// The longest time for which a path that clients must tolerate delivers nothing (Clients 4).
 const TOLERATED_GAP: Micros = 4 * SECOND;
 /// Outlasts a silent connection, which the client closes after 10 s.
 const SILENCE_TIME: Micros = 12 * SECOND;

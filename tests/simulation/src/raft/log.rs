@@ -106,6 +106,8 @@ impl LogCopy {
         self.snapshot_index
     }
 
+    /// Resets this copy to what a restarted node finds on its disk.
+    ///
     /// The commit index is not stored, so a new process starts from the snapshot. Stored times are
     /// wall clock readings, which appear too old by `clock_step` if that clock has jumped ahead.
     pub(super) fn restart(&mut self, clock_step: Micros) {

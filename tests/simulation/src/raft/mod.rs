@@ -500,6 +500,7 @@ impl RaftModel {
             .filter(|peer| forced || self.view(*peer).leader.is_none())
             .collect();
         self.rng.shuffle(&mut voters);
+
         // The candidate votes for itself.
         let votes_needed = self.plan.quorum() - 1;
         voters.truncate(votes_needed);
@@ -677,7 +678,8 @@ impl RaftModel {
         answers.then_some(delay)
     }
 
-    /// Returns how long a message between `node` and a majority takes, including an fsync.
+    /// Returns how long a message between `node` and a majority takes, including the disk's usual
+    /// latency but not a slow fsync.
     fn delay(&mut self, network: &Network, node: usize) -> Micros {
         let peers = 0..self.replicas.len();
         let extra_delays = peers.filter_map(|peer| self.extra_delay(network, node, peer));

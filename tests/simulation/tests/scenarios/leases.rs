@@ -76,6 +76,8 @@ fn standbys_that_meet_while_offline_do_not_extend_a_lease() -> Result {
         let world = &mut start(Plan::scripted(3))?;
         let token = acquire_free(world, 0, LEASE_SECONDS)?;
         let expiry = world.now() + LEASE_SECONDS * SECOND;
+
+        // A restart after this wait moves the deadline far beyond the tolerance of 1 s below.
         world.run_for(10 * SECOND)?;
 
         // Both standbys take over, and restart their copies of the lease.

@@ -67,7 +67,8 @@ fn released_grant_outranks_if_an_outdated_copy_merges_first() -> Result {
     cut_link(world, 1, 2);
     assert_eq!(release(world, 1, released)?, "R key ok");
 
-    // Node 0 grants the key too, and then merges with node 2 before node 1.
+    // Node 0 grants the key too, with a lower token because its term is older. It then merges with
+    // node 2 before node 1.
     let holder = acquire(world, 0)?;
     heal_link(world, 0, 2);
     world.run_for(5 * SECOND)?;
@@ -161,9 +162,11 @@ fn merge_does_not_give_held_key_to_waiter() -> Result {
     let unseen = world.request(1, &request)?;
     assert!(unseen.starts_with("A key "), "{unseen}");
 
+    // A grant from the merge would have arrived by the time that `heal` returns.
     heal(world)?;
     assert_eq!(world.receive(waiter, MS)?, None, "granted a held key");
 
+    // The request is still queued, and succeeds once the key is free.
     release(world, 0, holder)?;
     let grant = world.receive(waiter, SECOND)?.expect("a grant");
     assert!(grant.starts_with("A key "), "{grant}");
@@ -248,6 +251,8 @@ fn resumed_node_waits_for_merge() -> Result {
     // Node 0 has the higher priority and was promoted later, but only node 1 has the lock.
     assert_eq!(world.serving(), [1]);
     acquire(world, 1)?;
+
+    // Node 0 resumes in a second, and must not serve until it has merged that lock.
     world.inject(Fault::Heal);
     assert_served_with_lock(world, 3 * SECOND)
 }
