@@ -23,7 +23,9 @@ fn limited<const N: usize>() -> (Fixture, [ConnectionId; N]) {
 
 /// Remembers a release from `sender` of the unknown token with this `counter`.
 fn stale_release(node: &mut Fixture, sender: u8, counter: u64) {
-    let release = StaleRelease::new(key("k"), None, false).sent_by(user(sender));
+    let only_user = None;
+    let force = false;
+    let release = StaleRelease::new(key("k"), only_user, force).sent_by(user(sender));
     let token = foreign(sender, "k", counter).token;
     node.engine.remember_release(node.now, token, release);
 }

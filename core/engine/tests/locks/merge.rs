@@ -155,19 +155,28 @@ fn only_release_leaves_tombstone() {
 
 #[test]
 fn key_freed_by_merge_is_granted_only_after_pause() {
+    // The table has a slot for each of the two grants, and one for the waiter.
+    const SLOTS: usize = 3;
+    // The number of slots that the first step of the sweep visits.
+    const FIRST_STEP: usize = 1;
+
     let (mut node, [a, b]) = setup();
     let first = node.hold(a, "k").token;
     let last = node.hold(a, "other").token;
     node.queue(b, "k", None);
     node.engine.set_paused(true);
 
-    // The other side has released both grants. The sweep of the table takes two steps: the first
-    // slot, and then the other grant and the waiter.
-    node.engine
-        .merge(node.now, Record::TokensReleased { first, last });
-    assert_eq!(node.engine.finish_merge(node.now, 0, 1), Some(1));
+    // The other side has released both grants.
+    let tombstone = Record::TokensReleased { first, last };
+    node.engine.merge(node.now, tombstone);
+
+    // The sweep of the table takes two steps. The first ends only the grant of `k`.
+    let next_slot = node.engine.finish_merge(node.now, 0, FIRST_STEP);
+    assert_eq!(next_slot, Some(FIRST_STEP));
     assert_eq!(node.engine.stats().held, 1);
-    assert_eq!(node.engine.finish_merge(node.now, 1, 2), None);
+
+    let rest = SLOTS - FIRST_STEP;
+    assert_eq!(node.engine.finish_merge(node.now, FIRST_STEP, rest), None);
 
     // The key is free, but its waiter is not served while the engine is paused.
     node.advance(1);
@@ -196,7 +205,8 @@ fn release_must_match_key_and_user() {
             }
 
             // The merge either brings the grant or, if it is already here, sweeps the table.
-            let release = StaleRelease::new(key(name), only_user, false);
+            let force = false;
+            let release = StaleRelease::new(key(name), only_user, force);
             node.engine.remember_release(node.now, grant.token, release);
             node.merge(&grant);
 
@@ -212,7 +222,9 @@ fn release_of_unissued_token_is_ignored() {
     let (mut node, [a]) = setup();
     let first = node.hold(a, "first").token;
     let next = Token::new(first.get() + 1).unwrap();
-    let release = StaleRelease::new(key("k"), None, false);
+    let only_user = None;
+    let force = false;
+    let release = StaleRelease::new(key("k"), only_user, force);
     node.engine.remember_release(node.now, next, release);
 
     // The token is issued, and survives the sweep that follows any merge.

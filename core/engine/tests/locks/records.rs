@@ -46,7 +46,7 @@ fn inconsistent_records_are_rejected() {
         // There is no second waiter, and no deduplication entry.
         Record::Dequeued {
             key: k(),
-            waiter: WaiterId(2),
+            waiter: WaiterId(waiter.0 + 1),
         },
         Record::DedupRemoved {
             request: owner.request_id(tag(1, 0)).unwrap(),
@@ -90,13 +90,17 @@ fn fields_cannot_inject_lines() {
         decode(&damaged).next().unwrap()
     };
 
-    // Keys and names are stored unescaped, and escaped for replies. Addresses are never escaped.
-    let [Ok(Record::Granted(in_key)), Ok(Record::Granted(in_name))] =
-        [b'k', b'n'].map(with_newline)
-    else {
-        panic!("keys and names can contain any byte");
+    // Keys and names are stored unescaped, and escaped for replies.
+    let Ok(Record::Granted(in_key)) = with_newline(b'k') else {
+        panic!("keys can contain any byte");
     };
     assert_eq!(*in_key.key.encoded(), *b"%0A");
+
+    let Ok(Record::Granted(in_name)) = with_newline(b'n') else {
+        panic!("names can contain any byte");
+    };
     assert_eq!(in_name.owner.name().encoded(), b"%0A");
+
+    // Addresses are never escaped, so a newline in place of the colon in "far:1" is rejected.
     assert_eq!(with_newline(b':'), Err(RecordError::Malformed));
 }

@@ -4,6 +4,8 @@ use crate::fixture::*;
 
 /// A small part of a lease.
 const SECOND: u64 = 1000;
+/// A renewal for less than the time that is left, which does not extend the lease.
+const SHORT_RENEWAL: u64 = 1;
 
 #[test]
 fn standby_is_passive() {
@@ -52,8 +54,8 @@ fn promotion_restarts_or_keeps_leases() {
 fn short_renewal_keeps_lease_duration() {
     let (mut old, [a]) = setup();
     let grant = old.hold(a, "k");
-    old.advance(LEASE - 2);
-    assert!(old.renew("k", grant, 1));
+    old.advance(LEASE - 2 * SHORT_RENEWAL);
+    assert!(old.renew("k", grant, SHORT_RENEWAL));
 
     let mut new = old.standby();
     new.promote(Leases::Restart);
@@ -70,7 +72,7 @@ fn restarted_lease_survives_a_short_renewal_and_a_snapshot() {
     new.advance(LEASE - SECOND);
     new.promote(Leases::Restart);
     new.advance(2 * SECOND);
-    assert!(new.renew("k", grant, 1));
+    assert!(new.renew("k", grant, SHORT_RENEWAL));
 
     // The chunks are as small as possible.
     let chunk_bytes = 1;

@@ -7,13 +7,15 @@ const DEDUP_RETENTION: u64 = 600_000;
 
 #[test]
 fn retry_returns_grant_and_renews() {
+    const SHORTER_LEASE: u64 = 1;
     let (mut node, [a]) = setup();
     let grant = node.request(a, "k", tag(1, 0));
     node.advance(LEASE / 3);
 
     // The first retry renews the lease, and the second does not shorten it.
     assert_eq!(node.request(a, "k", tag(1, 1)), grant);
-    assert_eq!(node.acquire(a, "k", 1, Wait::No, tag(1, 2)), grant);
+    let second_retry = node.acquire(a, "k", SHORTER_LEASE, Wait::No, tag(1, 2));
+    assert_eq!(second_retry, grant);
     assert_eq!(node.row("k").remaining, Millis(LEASE));
 }
 

@@ -216,15 +216,16 @@ fn snapshot_can_precede_seed() {
     node.hold(a, "k");
 
     // The snapshot is taken at log index 0, and is followed by the entry at index 1.
-    let chunk = SnapshotCursor::default().next_chunk(&LockTable::default(), Time(0), 1);
+    let empty = LockTable::default();
+    let target_bytes = 1;
+    let chunk = SnapshotCursor::default().next_chunk(&empty, Time(0), target_bytes);
     let mut loader = SnapshotLoader::default();
     loader.load_chunk(node.now, 0, &chunk.unwrap()).unwrap();
     let records = node.engine.take_records().unwrap();
     loader.apply(node.now, 1, &records).unwrap();
-    assert_eq!(
-        loader.finish().unwrap().to_records(node.now),
-        node.contents()
-    );
+
+    let table = loader.finish().unwrap();
+    assert_eq!(table.to_records(node.now), node.contents());
 }
 
 #[test]

@@ -42,13 +42,14 @@ fn truncation_is_tolerated_only_after_the_snapshot() {
     for (file, bytes) in node.disk.files() {
         for len in 0..bytes.len() {
             // A truncated segment recovers its last complete entry. Other files must be whole.
-            let expected = ends.range(..=len).next_back().filter(|_| file == SEGMENT);
+            let last_complete = ends
+                .range(..=len)
+                .next_back()
+                .map(|(_, position)| *position);
+            let expected = last_complete.filter(|_| file == SEGMENT);
+
             let result = recover_edited(&node, file, |bytes| bytes.truncate(len));
-            assert_eq!(
-                result.ok(),
-                expected.map(|(_, position)| *position),
-                "{file} at {len}"
-            );
+            assert_eq!(result.ok(), expected, "{file} at {len}");
         }
     }
 }
@@ -62,8 +63,11 @@ fn bit_flip_is_tolerated_only_in_the_last_frame() {
 
     for (file, bytes) in node.disk.files() {
         for bit in 0..bytes.len() * 8 {
-            let expected = (file == SEGMENT && bit / 8 >= last_frame).then_some(previous);
-            let result = recover_edited(&node, file, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
+            let byte = bit / 8;
+            let is_in_last_frame = file == SEGMENT && byte >= last_frame;
+            let expected = is_in_last_frame.then_some(previous);
+
+            let result = recover_edited(&node, file, |bytes| bytes[byte] ^= 1 << (bit % 8));
             assert_eq!(result.ok(), expected, "{file} at bit {bit}");
         }
     }
@@ -138,16 +142,17 @@ fn missing_file_is_rejected() {
 
 #[test]
 fn other_version_is_rejected() {
-    let node = Harness::with_keys(Durability::Write, 1);
+    /// Beyond `version::FORMATS`, the range that this release reads.
+    const VERSION: u32 = 9;
 
-    // Version 9 is beyond `version::FORMATS`, the range that this release reads.
+    let node = Harness::with_keys(Durability::Write, 1);
     for file in [SEGMENT, SNAPSHOT] {
         let result = recover_edited(&node, file, |bytes| {
-            *bytes = b"fairlock journal, version 9\n".to_vec()
+            *bytes = format!("fairlock journal, version {VERSION}\n").into_bytes()
         });
         assert_eq!(
             result.unwrap_err().problem,
-            FormatError::Unsupported(crate::version::UnsupportedFormat(9))
+            FormatError::Unsupported(crate::version::UnsupportedFormat(VERSION))
         );
     }
 }

@@ -103,7 +103,8 @@ impl Workload {
 
         let mut torn = self.node.disk.clone();
         torn.kill_during(job.clone(), self.rng.u64(..));
-        self.check_kill(self.node.recover(&torn.files()).unwrap());
+        let recovered = self.node.recover(&torn.files()).unwrap();
+        self.check_kill(recovered);
 
         self.node.submit(job);
         self.acknowledge();
@@ -253,8 +254,11 @@ fn compaction_survives_power_loss_at_every_step() {
 
             for seed in 0..SEEDS {
                 let files = node.files_after_power_loss(seed);
-                assert!(node.recover(&files).unwrap().index >= required);
-                // The next term, and with it every new token, exceeds this one.
+                let recovered = node.recover(&files).unwrap();
+                assert!(recovered.index >= required);
+
+                // The term that `before_compaction` stored survives, so that the next term, and
+                // with it every new token, exceeds it.
                 assert_eq!(node.recover_term(&files), Some(1));
             }
             if is_replaced {
@@ -317,7 +321,9 @@ fn interrupted_starts_leave_few_snapshots() {
                 if durability == Durability::Fsync && is_synced {
                     synced = node.position;
                 }
-                assert!((0..SEEDS).all(|seed| node.after_power_loss(seed) >= synced));
+                for seed in 0..SEEDS {
+                    assert!(node.after_power_loss(seed) >= synced, "seed {seed}");
+                }
             }
 
             // The snapshot is never renamed, because the fsync that must come first is stalled.
@@ -344,7 +350,9 @@ fn pruning_snapshots_delays_no_reply() {
 
         while let Some(job) = node.poll_job() {
             let is_fsync = |operation: &_| matches!(operation, FileOperation::Sync(_));
-            assert!(job.queue != DiskQueue::Inline || !job.operations.iter().any(is_fsync));
+            if job.operations.iter().any(is_fsync) {
+                assert_ne!(job.queue, DiskQueue::Inline);
+            }
 
             // Pruning begins with an fsync of the recovered snapshot.
             if let [FileOperation::Sync(FileId::TempSnapshot(_))] = job.operations[..] {
@@ -379,7 +387,8 @@ fn term_write_is_atomic_and_durable() {
         node.step(DiskQueue::Term);
         let done = !node.disk.is_busy(DiskQueue::Term);
         for seed in 0..POWER_LOSSES {
-            let term = node.recover_term(&node.files_after_power_loss(seed));
+            let files = node.files_after_power_loss(seed);
+            let term = node.recover_term(&files);
             assert!(
                 term == Some(NEW) || (term == Some(OLD) && !done),
                 "{term:?}"

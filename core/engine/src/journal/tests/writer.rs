@@ -103,7 +103,11 @@ fn slow_fsyncs_do_not_add_up_to_a_stall() {
 /// Each interrupted start leaves an empty segment, for whose fsync no grant may have to wait.
 #[test]
 fn interrupted_starts_add_no_fsyncs() {
-    assert_eq!(first_grant_on_slow_disk(5), first_grant_on_slow_disk(0));
+    /// Arbitrary: a single extra fsync would lengthen the wait.
+    const INTERRUPTED_STARTS: usize = 5;
+
+    let baseline = first_grant_on_slow_disk(0);
+    assert_eq!(first_grant_on_slow_disk(INTERRUPTED_STARTS), baseline);
 }
 
 #[test]

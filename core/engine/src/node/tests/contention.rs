@@ -27,6 +27,10 @@ const TRACKED_KEYS: usize = 4096;
 const FLOOD: u64 = 10_000;
 /// The number of a flood's keys that are requested at once.
 const BATCH: u64 = 100;
+/// The lease in seconds of a flood's holders that stay for the rest of the test.
+const LONG_LEASE: &str = "3600";
+/// The lease in seconds of a flood's holders that expire soon after their waits have failed.
+const SHORT_LEASE: &str = "0.01";
 /// The seconds for which failures go on if they must be reported, with a margin.
 const LONG_STREAK: u64 = REPORT_AFTER + 10;
 /// With this many grants per failure, less than one wait in 20 fails.
@@ -599,11 +603,11 @@ fn keys_are_ranked_by_their_recent_waiting() {
 #[test]
 fn keys_with_one_wait_do_not_hide_an_overloaded_key() {
     let mut scene = Scene::new();
-    scene.flood(FLOOD, "3600");
+    scene.flood(FLOOD, LONG_LEASE);
 
     // New keys keep arriving while `k` is overloaded.
     for _ in 0..LONG_STREAK {
-        scene.flood(BATCH, "3600");
+        scene.flood(BATCH, LONG_LEASE);
         scene.grant();
         scene.time_out();
     }
@@ -620,10 +624,11 @@ fn keys_with_one_wait_do_not_hide_a_stuck_job() {
     scene.time_out();
 
     // The holders of the first flood expire. Those of the second stay, so they may be stuck too.
-    // By then, the failure of `k` has left the totals of five minutes, but its streak continues.
-    scene.flood(FLOOD, "0.01");
+    // By then, the failure of `k` has left the totals of five minutes, but its streak continues,
+    // because the gap is within `MAX_STUCK_GAP`.
+    scene.flood(FLOOD, SHORT_LEASE);
     scene.server.advance(9 * MINUTE);
-    scene.flood(FLOOD, "3600");
+    scene.flood(FLOOD, LONG_LEASE);
 
     scene.time_out();
     assert_eq!(scene.incidents(), [STUCK]);
@@ -637,8 +642,9 @@ fn keys_with_several_failures_do_not_hide_a_stuck_job() {
     // Each key has three waits that time out, and so more failures than `k`. Its lease then ends.
     for batch in 0..FLOOD / BATCH {
         let lines = (0..BATCH).map(|number| {
-            let wait = format!("\nA other{batch}:{number} 30 0.001");
-            format!("A other{batch}:{number} 0.004 -{}", wait.repeat(3))
+            let hold = format!("A other{batch}:{number} 0.004 -");
+            let wait = format!("A other{batch}:{number} 30 0.001");
+            format!("{hold}\n{wait}\n{wait}\n{wait}")
         });
         let lines = lines.collect::<Vec<_>>().join("\n");
         scene.server.request(scene.waiter, &lines);

@@ -88,9 +88,11 @@ fn deferred_request_does_not_overtake_listing() {
 fn deferred_requests_are_bounded_in_bytes_and_in_time() {
     /// The milliseconds for which a try is deferred. The other deadlines are multiples of it.
     const TRY_DEFERRAL: u64 = 100;
+    /// The milliseconds for which an acquire without a wait limit is deferred.
+    const MAX_DEFERRAL: u64 = 3 * TRY_DEFERRAL;
     /// No request is deferred for longer than five failure timeouts.
-    const FAILURE_TIMEOUT: u64 = 3 * TRY_DEFERRAL / 5;
-    /// Room for three requests, each of which counts as 250 bytes plus its line.
+    const FAILURE_TIMEOUT: u64 = MAX_DEFERRAL / 5;
+    /// A request counts as 250 bytes plus its line, so the third fills the queue.
     const QUEUE_BYTES: u64 = 3 * 250;
 
     // The pair never runs, so the node keeps waiting for its peer.
@@ -109,7 +111,7 @@ fn deferred_requests_are_bounded_in_bytes_and_in_time() {
         "{reply}"
     );
 
-    // The try fails first, `b` after its own wait of 200 ms, and `a` after the longest deferral.
+    // The try fails first, `b` after its own wait of 200 ms, and `a` after `MAX_DEFERRAL`.
     for key in ["c", "b", "a"] {
         server.advance(TRY_DEFERRAL);
         assert_prefix(&server.read(client), &format!("E A {key} unavailable "));

@@ -3,14 +3,14 @@
 use super::harness::{
     DEFAULT_DISCOVERY_TIMEOUT, FAILURE_TIMEOUT, Harness, Pair, STARTUP, token_in,
 };
-use crate::cluster::Membership;
+use crate::cluster::{Membership, RESTART_GRACE};
 use crate::journal::{self, Durability, JournalConfig, MemoryDisk};
 use crate::{Config, Node};
 
 const SECOND: u64 = 1000;
 
 /// The wait in seconds if the journal knows every token that clients report.
-const EARLY: u64 = 5;
+const EARLY: u64 = RESTART_GRACE.0 / SECOND;
 /// The wait in seconds otherwise, which is `discovery_timeout`.
 const FULL: u64 = DEFAULT_DISCOVERY_TIMEOUT / SECOND;
 
@@ -159,10 +159,8 @@ fn token_that_ended_before_a_merge_does_not_keep_the_node_waiting() {
 
     // Node 1 grants and releases a lock during a split brain.
     let token = grant(&mut pair.nodes[1], "A k 600 -");
-    assert_eq!(
-        request(&mut pair.nodes[1], &format!("R k {token}")),
-        "R k ok"
-    );
+    let reply = request(&mut pair.nodes[1], &format!("R k {token}"));
+    assert_eq!(reply, "R k ok");
 
     // The merge carries no grant, so node 0's table never sees the token.
     pair.blocked.clear();

@@ -291,15 +291,6 @@ fn handoff_redirects_delayed_grant() {
     assert_eq!(pair.nodes[0].exit, Some(Ok(())));
 }
 
-/// Returns a pair whose active node has executed an acquire, but has not yet ended that step.
-fn pair_with_staged_grant() -> (Pair, SocketId) {
-    let mut pair = Pair::new(|_| {});
-    pair.run(STARTUP);
-    let client = pair.nodes[0].connect();
-    pair.nodes[0].receive_in_step(client, "A k 30 -\n");
-    (pair, client)
-}
-
 /// A standby must not receive an entry that is not yet in the journal of the active node.
 #[test]
 fn write_precedes_replication_after_term_write() {
@@ -321,6 +312,15 @@ fn write_precedes_replication_after_term_write() {
         matches!(&first, Some(Output::Disk(job)) if job.queue == DiskQueue::Inline),
         "{first:?}"
     );
+}
+
+/// Returns a pair whose active node has executed an acquire, but has not yet ended that step.
+fn pair_with_staged_grant() -> (Pair, SocketId) {
+    let mut pair = Pair::new(|_| {});
+    pair.run(STARTUP);
+    let client = pair.nodes[0].connect();
+    pair.nodes[0].receive_in_step(client, "A k 30 -\n");
+    (pair, client)
 }
 
 #[test]

@@ -38,10 +38,11 @@ fn hand_off(group: &mut Group<3>, node: usize, line: &str) -> String {
 
 #[test]
 fn shutdown_keeps_lease_deadlines() {
-    const LEASE: u64 = 2000;
+    const LEASE_SECONDS: u64 = 2;
+    const LEASE: u64 = LEASE_SECONDS * 1000;
 
     let mut group = start();
-    request(&mut group.nodes[0], "A k 2 -");
+    request(&mut group.nodes[0], &format!("A k {LEASE_SECONDS} -"));
 
     // Shut down halfway through the lease.
     group.run(LEASE / 2);

@@ -63,12 +63,20 @@ fn verify(server: &mut Harness, tokens: Tokens) {
 
     // The writer is granted the lock once both readers have left, and keeps its value.
     assert_eq!(request(&format!("R rw {first_reader}")), "R rw ok");
-    assert!(request(&format!("R rw {second_reader}")).ends_with(" #5.1\nR rw ok"));
-    assert!(request("O rw #8").ends_with(" value=writer #8"));
+    let replies = request(&format!("R rw {second_reader}"));
+    assert!(replies.ends_with(" #5.1\nR rw ok"), "{replies}");
+    let leader = request("O rw #8");
+    assert!(leader.ends_with(" value=writer #8"), "{leader}");
 
     // The semaphore's waiter fits once the first permit is released.
-    assert!(request(&format!("R sem {first_permit}")).ends_with(" #7.1\nR sem ok"));
-    assert!(request("I sem").contains(" limit=5 weight=3 holders=2 held_weight=5 "));
+    let replies = request(&format!("R sem {first_permit}"));
+    assert!(replies.ends_with(" #7.1\nR sem ok"), "{replies}");
+
+    // Requests 4 and 7 now hold weights of 3 and 2. `limit` and `weight` describe the older one.
+    let state = request("I sem");
+    let expected = " limit=5 weight=3 holders=2 held_weight=5 ";
+    assert!(state.contains(expected), "{state}");
+
     server.node.engine().check_invariants();
 }
 

@@ -10,6 +10,8 @@ use fairlock_protocol::Millis;
 /// A pause, in milliseconds, that outlasts the leases of 1 s in these tests. The node misses their
 /// deadline by more than 500 ms, from which it concludes that it was paused.
 const PAUSE: u64 = 2000;
+/// A pause that also outlasts the idle timeout and its grace. The factor is a margin.
+const IDLE_PAUSE: u64 = 4 * IDLE_TIMEOUT;
 
 /// Moves the clock without running the node.
 ///
@@ -29,7 +31,7 @@ fn idle_timeout_waits_for_input_after_a_pause() {
     }
 
     // Both timeouts elapse during the pause, but one client's input is read just in time.
-    server.pause(4 * IDLE_TIMEOUT);
+    server.pause(IDLE_PAUSE);
     server.advance(TIMEOUT_GRACE - 1);
     assert_eq!(server.request(live, "P"), "P");
 
@@ -49,7 +51,7 @@ fn input_during_pause_precedes_expiry() {
 
     // Both leases and the connection's idle timeout end during the pause, and the timer fires
     // before the renewal is read.
-    skip(&mut server, 4 * IDLE_TIMEOUT);
+    skip(&mut server, IDLE_PAUSE);
     server.node.handle(server.now, Input::Timeout);
 
     assert_eq!(server.request(client, &format!("K k {token} 5")), "K k ok");

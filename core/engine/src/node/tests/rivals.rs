@@ -72,7 +72,8 @@ fn grant_to_abandoned_attempt_is_no_rival() {
             // higher token. The other keys push the retry out of the smaller backlog.
             pair.run(PARTITION);
             acquire_many(&mut pair.nodes[new], FILLER_KEYS);
-            assert!(held(&pair.nodes[old])[0] > holder);
+            let lowest_token = held(&pair.nodes[old])[0];
+            assert!(lowest_token > holder);
 
             pair.blocked.clear();
             pair.run(SETTLE);

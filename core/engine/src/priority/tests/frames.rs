@@ -12,6 +12,12 @@ const MAX_NODE: u8 = 15;
 /// The highest term, which keeps tokens below 2⁶³.
 const MAX_TERM: u32 = (1 << 31) - 1;
 
+/// Encodes `frame`, and returns the result of decoding it again.
+fn round_trip(frame: &Frame) -> Result<Option<Frame>, PeerFrameError> {
+    let mut input = BytesMut::from(&encode(frame)[..]);
+    Frame::decode(&mut input, LIMIT)
+}
+
 #[test]
 fn rejects_invalid_frames() {
     let error = |bytes: &[u8]| Frame::decode(&mut bytes.into(), LIMIT).unwrap_err();
@@ -35,7 +41,7 @@ fn rejects_invalid_frames() {
         node: MAX_NODE,
         index: 1,
     };
-    let decoded = Frame::decode(&mut encode(&append(valid))[..].into(), LIMIT);
+    let decoded = round_trip(&append(valid));
     assert_eq!(decoded, Ok(Some(append(valid))));
 
     // The term or the node is out of range, or the index does not follow the previous one.
@@ -64,7 +70,7 @@ fn rejects_indirect_reply_from_impossible_node() {
             round: 1,
         };
         let frame = Frame::Election(ElectionMessage::IndirectReply(probe));
-        Frame::decode(&mut encode(&frame)[..].into(), LIMIT)
+        round_trip(&frame)
     };
 
     // The peer lists can differ, so the target need not be in this node's list.
@@ -89,7 +95,9 @@ fn frame_may_gain_last_fields() {
     let later: Later = (frame.clone(), true, 300, Some("new".to_owned()));
     let body = postcard::to_allocvec(&later).unwrap();
     let length = u32::try_from(body.len()).unwrap().to_le_bytes();
-    let mut input = BytesMut::from(&[&length[..], &body, &encode(&FRAME)].concat()[..]);
+    let mut input = BytesMut::from(&length[..]);
+    input.extend_from_slice(&body);
+    input.extend_from_slice(&encode(&FRAME));
     assert_eq!(Frame::decode(&mut input, LIMIT), Ok(Some(frame.clone())));
     assert_eq!(Frame::decode(&mut input, LIMIT), Ok(Some(FRAME)));
 

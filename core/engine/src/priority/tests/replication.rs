@@ -149,12 +149,16 @@ impl Pair {
 
 #[test]
 fn backlog_resync_keeps_deadlines() {
+    /// Any delay within the lease would do.
+    const DELAY: u64 = 5000;
+    const { assert!(DELAY < LEASE.0) };
+
     let mut pair = Pair::synced();
     pair.active.acquire("missed");
 
-    // The entry arrives five seconds late, which must not extend its lease on the standby.
+    // The entry arrives late, which must not extend its lease on the standby.
     let mut pair = Pair::connect(pair.active, pair.standby, pair.replica);
-    pair.step(5000);
+    pair.step(DELAY);
     pair.assert_equal();
     assert_eq!(pair.snapshots, 0);
 }
@@ -163,7 +167,8 @@ fn backlog_resync_keeps_deadlines() {
 fn former_active_resumes_after_handoff() {
     let mut pair = Pair::synced();
     pair.active.engine.demote();
-    pair.standby.promote(2);
+    let next_term = pair.active.log.last().term + 1;
+    pair.standby.promote(next_term);
 
     // The nodes swap roles. The replica state holds no table, so the new standby can reuse it.
     let mut pair = Pair::connect(pair.standby, pair.active, pair.replica);
@@ -258,7 +263,7 @@ fn entry_from_another_peer_does_not_complete_a_sync() {
         let start = frame::SyncStart {
             round: request.round,
             last: Position {
-                term: 2,
+                term: position.term + 1,
                 node: NEW_ACTIVE,
                 index: position.index + 1,
             },
@@ -364,7 +369,9 @@ fn merge_is_pipelined_up_to_a_window() {
     const GRANTS: u64 = 100;
     const ACKNOWLEDGED: u64 = 10;
 
-    let mut loser = Host::active(1, 1);
+    let node = 1;
+    let term = 1;
+    let mut loser = Host::active(node, term);
     for n in 0..GRANTS {
         loser.acquire(&format!("k{n}"));
     }

@@ -34,7 +34,9 @@ fn leader_with_deadlines() -> (Harness, Vec<Bytes>) {
     // The grants come an arbitrary time after the first entry, so that the two cannot be confused.
     let client = node.connect();
     node.advance(3000);
-    node.request(client, "A lease 60 0\nA hold 1 0 min_hold=60");
+    let seconds = LEASE / 1000;
+    let requests = format!("A lease {seconds} 0\nA hold 1 0 min_hold={seconds}");
+    node.request(client, &requests);
 
     for _ in 0..ELAPSED_SECONDS {
         log.extend(commit_all(&mut node));
@@ -105,14 +107,17 @@ fn handoff_keeps_deadlines_unless_it_is_an_outage() {
 
 #[test]
 fn failover_restarts_leases_only_after_an_outage() {
+    /// Much longer than an outage, but the lease outlasts it and the election.
+    const IDLE: u64 = 20_000;
+
     let (_, log) = leader_with_deadlines();
     for (outage, is_restarted) in [(OUTAGE - 1, false), (OUTAGE, true)] {
         let mut new = follower();
         set_quorum(&mut new, true);
         catch_up(&mut new, &log);
 
-        // An idle log is no outage, even if it is idle for much longer than one.
-        new.advance(20_000);
+        // An idle log is no outage.
+        new.advance(IDLE);
         let before = remaining(&new).lease;
 
         elect_after(&mut new, outage);

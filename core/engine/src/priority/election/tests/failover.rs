@@ -19,11 +19,14 @@ fn lagging_standby() -> Scenario {
 #[test]
 fn crash_needs_no_timeout() {
     let mut sim = Scenario::converged(3);
-    for node in [1, 2] {
-        sim.node(Crash, node - 1);
-        let elapsed = sim.until_serving(node);
+    for (active, successor) in [(0, 1), (1, 2)] {
+        sim.node(Crash, active);
+        let elapsed = sim.until_serving(successor);
         assert_eq!(elapsed, 0);
-        assert_eq!(sim.promotions()[node], (node, PromotionReason::Failover));
+
+        // The nodes are promoted in order, and each of them once.
+        let promotion = sim.promotions()[successor];
+        assert_eq!(promotion, (successor, PromotionReason::Failover));
 
         // Let the remaining standby sync before the next crash.
         sim.run(0);
@@ -146,12 +149,15 @@ fn witness_counts_across_reconnect() {
 /// process of that node.
 #[test]
 fn witness_overrides_old_incarnation() {
+    /// The term of the failed write, which is only logged.
+    const ANY_TERM: u32 = 1;
+
     let mut sim = Scenario::converged(3);
 
     // Node 1 loses contact with node 0, and cannot take over because its disk fails.
     sim.link(Partition, 0, 1);
     sim.node(FailDisk, 1);
-    sim.inject(1, ElectionEvent::TermFailed(1));
+    sim.inject(1, ElectionEvent::TermFailed(ANY_TERM));
     sim.run(SETTLE);
 
     // Node 0 returns as a new process, which node 1 knows of only through node 2.

@@ -59,7 +59,7 @@ fn preemption_can_be_disabled() {
 
     sim.node(Start, 0);
     sim.always(LONG_RUN, |sim| sim.world.serving() == [1]);
-    assert!(sim.election(0).replica().synced, "node 0 could preempt");
+    assert!(sim.election(0).replica().synced, "node 0 never synced");
 }
 
 #[test]
@@ -98,7 +98,8 @@ fn failed_term_write_delays_preemption() {
 
     // The delay is doubled. This is a lower bound, because the node must also notice the repair.
     sim.step(Step::RepairDisk(0));
-    assert!(sim.until_serving(0) >= 2 * PREEMPT_DELAY);
+    let elapsed = sim.until_serving(0);
+    assert!(elapsed >= 2 * PREEMPT_DELAY);
 }
 
 #[test]

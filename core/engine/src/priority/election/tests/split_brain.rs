@@ -4,6 +4,8 @@ use super::scenario::*;
 
 /// Shorter than a heartbeat interval, and so than every timeout.
 const MOMENT: u64 = 100;
+/// Long enough for a node to consider a silent peer failed, and to act on that.
+const FAILURE_DETECTED: u64 = 2 * FAILURE_TIMEOUT;
 /// Long enough for every earlier heartbeat and probe to expire.
 const SEVERAL_TIMEOUTS: u64 = 5 * FAILURE_TIMEOUT;
 
@@ -133,7 +135,7 @@ fn rivals_without_a_path_stop_advancing() {
 
     // Node 0 learns of node 1's term through node 2, but node 1 learns nothing of node 0.
     sim.link(Block, 2, 1);
-    sim.run(2 * FAILURE_TIMEOUT);
+    sim.run(FAILURE_DETECTED);
 
     let term_0 = sim.term(0);
     let term_1 = sim.term(1);
@@ -216,7 +218,7 @@ fn stale_heartbeats_demote_only_one() {
     let mut sim = Scenario::converged(2);
     let stale = sim.election(0).heartbeat();
     sim.node(Pause, 0);
-    sim.run(2 * FAILURE_TIMEOUT);
+    sim.run(FAILURE_DETECTED);
 
     // Node 1 has taken over, and receives a heartbeat from before the pause as node 0 resumes.
     sim.inject_heartbeat(0, 1, stale);
@@ -232,7 +234,7 @@ fn replacement_stays_active_if_the_paused_node_missed_its_heartbeats() {
     let mut sim = Scenario::converged(2);
     let stale = sim.election(0).heartbeat();
     sim.node(Pause, 0);
-    sim.run(2 * FAILURE_TIMEOUT);
+    sim.run(FAILURE_DETECTED);
 
     // Node 0 resumes without the heartbeats that announced the takeover, and node 1 receives one
     // from before the pause. Node 0 must learn that it was replaced before it answers the probe.

@@ -278,11 +278,13 @@ fn does_not_redirect_to_unlisted_node() {
     let mut sim = Scenario::new(2);
     sim.node(Start, 1);
 
-    // The peer follows node 7, which is not in this node's list.
+    // The peer follows a node that is not one of the two in this node's list.
+    let unlisted = id(7);
+    let any_incarnation = 1;
     let heartbeat = Heartbeat {
         incarnation: UNKNOWN_INCARNATION,
         state: NodeState::Standby,
-        active: Some((id(7), 1)),
+        active: Some((unlisted, any_incarnation)),
         ..Heartbeat::default()
     };
     sim.inject_heartbeat(0, 1, heartbeat);

@@ -107,7 +107,9 @@ fn exhausted_terms_prevent_promotion() {
     sim.world.hosts[0].term = crate::locks::MAX_TERM;
     sim.node(Start, 0);
     sim.always(SETTLE, |sim| sim.mode(0) == ServingMode::Defer);
-    assert!(sim.count(|effect| effect == Effect::Notice(Notice::TermsExhausted)) > 0);
+
+    let notices = sim.count(|effect| effect == Effect::Notice(Notice::TermsExhausted));
+    assert!(notices > 0);
 }
 
 #[test]
