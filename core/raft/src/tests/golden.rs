@@ -154,7 +154,8 @@ fn create_directory() -> Tree {
     let mut storage = Storage::open_disk(disk.clone(), NODE, MEMBER_ID).unwrap();
     storage.writer.append(&writes()).unwrap();
 
-    let mut engine = Engine::new(EngineConfig::default(), 1);
+    let seed = 1;
+    let mut engine = Engine::new(EngineConfig::default(), seed);
     let records = [
         Record::Seeded { seed: 0x5EED },
         Record::Elapsed { micros: 0 },
@@ -164,9 +165,11 @@ fn create_directory() -> Tree {
     ];
     engine.apply(NOW, &payload(&records)).unwrap();
 
+    // Make the chunks as small as possible.
+    let target_bytes = 1;
     let mut cursor = SnapshotCursor::default();
     let mut chunks = Vec::new();
-    while let Some(chunk) = cursor.next_chunk(engine.table(), NOW, 1) {
+    while let Some(chunk) = cursor.next_chunk(engine.table(), NOW, target_bytes) {
         chunks.push(chunk);
     }
 
@@ -200,16 +203,18 @@ fn data_directories_are_recovered() {
         let recovered = Vec::from_iter(log.entries.into_values().map(|stored| stored.entry));
         assert_eq!(format!("{recovered:?}"), format!("{:?}", entries()));
 
-        // The engine can load the snapshot, and apply the last entry to it.
+        // The engine can load the snapshot, and apply the last entry to it. The loader only
+        // requires that their indexes be consecutive.
+        let index = 0;
         let mut loader = SnapshotLoader::default();
         for chunk in &stored.snapshot.chunks {
-            loader.load_chunk(NOW, 0, chunk).unwrap();
+            loader.load_chunk(NOW, index, chunk).unwrap();
         }
         let last = recovered.last().unwrap();
         let EntryPayload::Normal(LogCommand::Append { data, .. }) = &last.payload else {
             panic!("not a batch");
         };
-        loader.apply(NOW, 1, data).unwrap();
+        loader.apply(NOW, index + 1, data).unwrap();
         assert_eq!(loader.finish().unwrap().term(), ENGINE_TERM);
     }
 }

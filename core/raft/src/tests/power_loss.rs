@@ -6,6 +6,7 @@ use super::world::{
     COMPACTION_BYTES, FOREVER, IN_FLIGHT_ENTRIES, Node, TestHost, World, empty_files, simulate,
 };
 use crate::Storage;
+use crate::files::LOG;
 use crate::node::RaftNode;
 use crate::types::{Vote, lock};
 use fairlock_engine::raft::{MembershipChange, RaftRequest};
@@ -189,7 +190,7 @@ fn cluster_survives_power_loss_during_snapshot_transfer() {
 fn cluster_survives_power_loss_during_compaction_and_purge() {
     const BYTES: usize = COMPACTION_BYTES + 1000;
 
-    let has_entry = |node: &Node| node.files.files()["log"].len() > BYTES;
+    let has_entry = |node: &Node| node.files.files()[LOG].len() > BYTES;
     let begin = async |world: &mut World| {
         // This entry triggers a compaction, and is too large to be retained.
         world.nodes[0].app.padding = BYTES;

@@ -11,10 +11,14 @@ use std::sync::Arc;
 
 /// The ID of the cluster that [`run`] joins.
 const CLUSTER_ID: u64 = 7;
+/// The member ID that [`recover`] gives to a new disk.
+const MEMBER_ID: u64 = 1;
+/// The first index that the second half of [`run`] appends, and the term of its vote.
+const SECOND_START: u64 = 4;
 
-/// Opens the storage of node "a", whose member ID is 1 if the disk is new.
+/// Opens the storage of node "a".
 fn recover(disk: &Arc<MemoryDisk>) -> io::Result<Storage> {
-    Storage::open_disk(disk.clone(), "a", 1)
+    Storage::open_disk(disk.clone(), "a", MEMBER_ID)
 }
 
 fn snapshot(index: u64) -> Snapshot {
@@ -57,7 +61,7 @@ fn run(disk: &Arc<MemoryDisk>, mut completed: impl FnMut(&Storage)) -> io::Resul
 
     // Each half appends five entries from `start` on, and finally truncates the last of them. The
     // purge stays one entry behind the snapshot, so that the two overlap.
-    for start in [0, 4] {
+    for start in [0, SECOND_START] {
         let last_purged = start + 1;
         let last_in_snapshot = start + 2;
         let last = start + 4;
@@ -66,7 +70,7 @@ fn run(disk: &Arc<MemoryDisk>, mut completed: impl FnMut(&Storage)) -> io::Resul
         completed(&storage);
 
         // Vote in a new term, and append the entries.
-        let vote = Write::Vote(Vote::new(start, 1).into());
+        let vote = Write::Vote(Vote::new(start, MEMBER_ID).into());
         let entries = (start..=last).map(|index| Write::entry(entry(index, LogCommand::Begin)));
         for writes in [vec![vote], entries.collect()] {
             append(&mut storage, &writes)?;
@@ -115,26 +119,37 @@ fn assert_refused(files: Contents, name: &str) {
 
 #[test]
 fn recovers_state_only_for_its_owner() {
+    // The second half of `run` leaves these. The log still has the snapshot's last entry, and the
+    // one after it.
+    let vote = Vote::new(SECOND_START, MEMBER_ID);
+    let last_purged = SECOND_START + 1;
+    let last_in_snapshot = SECOND_START + 2;
+    let indexes = [last_in_snapshot, last_in_snapshot + 1];
+    let chunks = snapshot(last_in_snapshot).snapshot.chunks;
+
+    let proposed_id = MEMBER_ID + 1;
     let disk = MemoryDisk::with_files(used_files());
 
-    let error = Storage::open_disk(disk.clone(), "b", 2).err().unwrap();
+    let error = Storage::open_disk(disk.clone(), "b", proposed_id)
+        .err()
+        .unwrap();
     assert_eq!(
         error.to_string(),
         "belongs to node a, not b; check `node` and `data_dir`, or see `fairlock recover --help` \
          if all nodes have new addresses"
     );
 
-    // Recovery rewrites the log, so the second pass reads another file. The expected values are
-    // those that the second half of `run` has written. The stored ID overrides the proposed one.
+    // Recovery rewrites the log, so the second pass reads another file. The stored ID overrides
+    // the proposed one.
     for _ in 0..2 {
-        let storage = Storage::open_disk(disk.clone(), "a", 2).unwrap();
-        assert_eq!(storage.id, 1);
+        let storage = Storage::open_disk(disk.clone(), "a", proposed_id).unwrap();
+        assert_eq!(storage.id, MEMBER_ID);
         assert_eq!(storage.cluster, Some(ClusterIdentity::new(CLUSTER_ID)));
-        assert_eq!(storage.log.vote, Some(Vote::new(4, 1)));
-        assert_eq!(storage.log.purged, Some(log_id(5)));
-        assert_eq!(Vec::from_iter(storage.log.entries.into_keys()), [6, 7]);
+        assert_eq!(storage.log.vote, Some(vote));
+        assert_eq!(storage.log.purged, Some(log_id(last_purged)));
+        assert_eq!(Vec::from_iter(storage.log.entries.into_keys()), indexes);
         let (_, stored) = storage.machine.snapshot.unwrap();
-        assert_eq!(stored.snapshot.chunks, ["first", "6"]);
+        assert_eq!(stored.snapshot.chunks, chunks);
     }
 }
 

@@ -16,16 +16,19 @@ const DRAIN_MS: u64 = 2 * SLOW_FSYNC_MS + PROPAGATION_MS;
 /// This many commits include at least one that was not in flight when the wait began.
 const NEW_COMMITS: usize = IN_FLIGHT_ENTRIES + 1;
 
+/// One such fsync is shorter than the failure timeout, but two in a row are longer.
+const MEDIUM_FSYNC_MS: u64 = FAILURE_TIMEOUT_MS * 3 / 5;
+
 /// The duration of each node's fsyncs, in milliseconds. The values are below, at and above the
 /// failure timeout, and affect a minority, a majority or all of the nodes.
 const DISKS: [&[u64]; 7] = [
-    &[600; 3],
-    &[1000; 3],
-    &[2000; 3],
-    &[0, 0, 2000],
-    &[0, 2000, 2000],
-    &[2000, 600, 1000],
-    &[0, 0, 2000, 2000, 2000],
+    &[MEDIUM_FSYNC_MS; 3],
+    &[FAILURE_TIMEOUT_MS; 3],
+    &[SLOW_FSYNC_MS; 3],
+    &[0, 0, SLOW_FSYNC_MS],
+    &[0, SLOW_FSYNC_MS, SLOW_FSYNC_MS],
+    &[SLOW_FSYNC_MS, MEDIUM_FSYNC_MS, FAILURE_TIMEOUT_MS],
+    &[0, 0, SLOW_FSYNC_MS, SLOW_FSYNC_MS, SLOW_FSYNC_MS],
 ];
 
 /// Starts a cluster whose compactions are too rare to compete for the disks.

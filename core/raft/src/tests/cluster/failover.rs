@@ -132,7 +132,7 @@ async fn leader_that_cannot_commit_resigns() {
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn stalled_leader_is_replaced() {
-    for (seed, idle) in (0..).zip([false, true, false, true]) {
+    for (seed, idle) in [(0, false), (1, true), (2, false), (3, true)] {
         let mut world = World::running(3, seed).await;
         world.nodes[0].app.idle = idle;
         world.run_for(PROPAGATION_MS).await;

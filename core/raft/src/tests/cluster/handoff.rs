@@ -41,12 +41,13 @@ async fn first_node_that_keeps_failing_stops_preempting() {
     const UPTIME_MS: u64 = 4 * PREEMPT_DELAY_MS - 500;
     /// Usually enough for a failover.
     const DOWNTIME_MS: u64 = 2 * MIN_ELECTION_DELAY_MS;
+    const FAILURES: usize = 6;
 
     for crashes in [false, true] {
         let mut world = World::running(3, 0).await;
 
         let mut failovers = 0;
-        for _ in 0..6 {
+        for _ in 0..FAILURES {
             failovers += usize::from(world.leader() == Some(0));
             if crashes {
                 world.kill(0).await;
@@ -61,7 +62,7 @@ async fn first_node_that_keeps_failing_stops_preempting() {
             world.run_for(UPTIME_MS).await;
         }
 
-        // Only the first three of the six failures have hit a leader.
+        // Only the first three failures have hit a leader, as `UPTIME_MS` explains.
         assert_eq!(failovers, 3, "crashes: {crashes}");
 
         // An administrator can still choose it.
