@@ -415,6 +415,7 @@ fn pruning_that_times_out_and_then_fails_is_one_failure() {
     // Its late error is not counted again.
     node.disk.set_fault(Some(Fault::SyncFails));
     let completion = node.disk.finish(DiskQueue::Sync).unwrap();
+    assert!(completion.result.is_err());
     node.journal.complete(node.now, completion);
     assert_eq!(node.journal.errors(), 1);
 }
