@@ -10,7 +10,8 @@ use std::num::NonZeroU64;
 const SEED: u64 = 1;
 /// The time of every incident, so that no log rate recovers during a test.
 const NOW: Time = Time(1);
-/// The number of incidents about holders that one source may log at once.
+/// The number of incidents about holders that one source may log at once. It is the burst in
+/// [`IncidentKind::log_rate`].
 const LOG_BURST: u64 = 100;
 /// A number of incidents that far exceeds [`LOG_BURST`].
 const MANY: u64 = 2000;
@@ -76,7 +77,8 @@ fn keeps_the_latest_of_many_sources() {
     let ids = kept.iter().map(|(id, _)| *id as usize);
     assert!(ids.eq((EXCESS + 1..=CAPACITY + EXCESS).rev()));
 
-    // Their sources are forgotten too.
+    // Their sources are forgotten too. Each remaining incident has its own source, except that the
+    // last `REPEATED` share one.
     let sources = &incidents.kinds[Expired as usize].sources;
     assert_eq!(sources.len(), CAPACITY - REPEATED + 1);
 }
@@ -87,12 +89,15 @@ fn flood_displaces_only_itself() {
     const ROUNDS: usize = 3;
     const QUIET_KINDS: [IncidentKind; 2] = [Expired, Denied];
 
-    // Floods from one user, one client name or one host, and failed logins from many hosts.
     let floods: [Flood; 5] = [
+        // One user, with many client names and hosts.
         |n| of_user(Expired, "flood", n),
         |n| of_user(Denied, "flood", n),
+        // One client name on the quiet client's host, from many ports.
         |n| incident(Expired, "flood", "batch", &format!("a:{n}")),
+        // One other host. A refused client's name does not make it another source.
         |n| incident(Denied, "flood", &format!("name-{n}"), &format!("b:{n}")),
+        // Many hosts, whose failed logins are of another kind than the quiet client's incidents.
         |n| incident(LoginFailed, "flood", "app", &format!("host-{n}:1")),
     ];
 

@@ -8,7 +8,8 @@ fn permit(weight: u32, limit: u32) -> Mode {
     Mode::Permit(Permits::new(weight, limit).unwrap())
 }
 
-/// Merges grants of `k` with rising tokens. They are different requests of one client.
+/// Merges grants of `k` with the token counters 1, 2 and so on. They are different requests of
+/// client 3.
 fn merge_all(node: &mut Fixture, modes: &[Mode]) {
     for (&mode, number) in modes.iter().zip(1..) {
         node.merge(&Grant {
@@ -45,13 +46,16 @@ fn higher_token_wins() {
         (&[Shared, Exclusive, Shared], &[true, false, true]),
         (&[one_of(2); 2], &[true, true]),
         (&[one_of(2); 4], &[false, false, true, true]),
+        // Beside the highest token's weight of 2, a limit of 3 has room for 1 but not for 2.
         (
             &[one_of(3), permit(2, 3), permit(2, 3)],
             &[true, false, true],
         ),
         // A higher limit may have been admitted later.
         (&[one_of(1), one_of(3), one_of(3)], &[true, true, true]),
+        // The first two do not fit together in either order, whatever the limit of the third.
         (&[one_of(1), permit(2, 2), one_of(9)], &[false, true, true]),
+        // Permits are incompatible with the other modes.
         (&[Exclusive, one_of(2)], &[false, true]),
         (&[one_of(2), Shared], &[false, true]),
     ];
@@ -149,6 +153,7 @@ fn released_grant_is_no_rival_before_the_merge_removes_it() {
     let (mut node, []) = setup();
     merge_all(&mut node, &[Exclusive, Exclusive]);
 
+    // The other side has released the second of the two grants.
     let last = foreign(3, "k", 2).token;
     let tombstone = Record::TokensReleased { first: last, last };
     node.engine.merge(node.now, tombstone);

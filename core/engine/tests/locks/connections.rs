@@ -167,6 +167,7 @@ fn undelivered_grant_is_revoked() {
 
         node.expect_grant_after(GRACE, b);
         assert_eq!(node.engine.stats().undelivered, 1);
+        // The client never held the lock, so no hold time is recorded.
         assert_eq!(node.engine.hold_times().count(), 0);
     }
 }
@@ -215,7 +216,7 @@ fn shutdown_keeps_queue_for_restart() {
 #[test]
 fn denies_only_forbidden_keys() {
     let (mut node, [a, b, c]) = setup();
-    node.request_many(a, 2);
+    node.request_many(a, 2); // `k0` and `k1`
     for name in ["k0", "k1", "k0"] {
         node.queue(b, name, None);
     }
@@ -253,7 +254,7 @@ fn cleanup_is_batched() {
     node.disconnect(b, &[]);
     let stats = node.engine.stats();
     assert_eq!(stats.waiting, ALL_WAITERS - BATCH);
-    assert_eq!(stats.connections, 2);
+    assert_eq!(stats.connections, 2); // Only `a` and `c` count.
     assert_eq!(node.engine.poll_timeout(), Some(Time::IMMEDIATELY));
 
     // The key is not granted to a waiter that is about to be removed, nor past the queue.

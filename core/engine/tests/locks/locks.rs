@@ -1,4 +1,4 @@
-//! Granting, queueing, leases and limits.
+//! Exclusive locks: granting, queueing, and the expiry of leases and waits.
 
 use crate::fixture::*;
 

@@ -17,6 +17,7 @@ fn inconsistent_records_are_rejected() {
         ..
     } = foreign(3, "k", 1);
     let k = || key("k").to_key();
+    // Waiter IDs count from 1, so this is the waiter of `b`.
     let waiter = WaiterId(1);
 
     // The holder and the waiter must not be added twice.

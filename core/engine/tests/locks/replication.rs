@@ -105,7 +105,7 @@ fn promotion_gives_waiters_a_grace() {
     node.queue(a, "k", None);
     node.queue(a, "k", tag(1, 0));
     node.queue(b, "k", tag(1, 0));
-    // This leaves a deduplication entry, which must survive the failover too.
+    // This leaves a deduplication entry for attempt 3, which must survive the failover too.
     node.cancel(b, "other", tag(9, 3));
 
     // The waiter without a tag cannot be retried, so it is dropped.
@@ -113,9 +113,11 @@ fn promotion_gives_waiters_a_grace() {
     node.promote(Leases::Restart);
     assert_eq!(node.row("k").waiters, 2);
 
-    // Only `b` returns, and it waits until the grace of `a` has ended.
+    // Only `b` returns. An earlier attempt of its cancelled request is dropped.
     let b = node.connect(2);
     assert_eq!(node.request(b, "other", tag(9, 2)), StaleRetry);
+
+    // Its retry for `k` waits until the grace of `a` has ended.
     node.queue(b, "k", tag(1, 1));
     node.release_holder("k");
     node.expect_grant_after(FAILOVER_GRACE, b);

@@ -1,4 +1,7 @@
 //! Retries, cancellation and deduplication.
+//!
+//! `tag(1, 2)` is attempt 2 of request 1. The connections `a` and `b` belong to clients 1 and 2, so
+//! `connect(2)` opens another connection for the client of `b`.
 
 use crate::fixture::*;
 
@@ -106,7 +109,10 @@ fn cancel_releases_up_to_its_attempt() {
     node.queue(b, "k", None);
     let other = node.connect(1);
 
+    // Attempt 2 holds the key, so the cancel of an earlier attempt has no effect.
     assert!(!node.cancel(other, "k", tag(1, 1)));
+
+    // The cancel of that attempt releases the key, even from the client's other connection.
     assert!(node.cancel(other, "k", tag(1, 2)));
     node.expect_grant(b);
 }
@@ -117,11 +123,14 @@ fn retry_moves_waiter() {
     let (mut node, [a, b]) = setup();
     let other = node.connect(2);
     node.hold(a, "k");
+
+    // Request 1 is retried on its own connection, and then on the other. Request 2 stays on `b`.
     node.queue(b, "k", tag(1, 0));
     node.queue(b, "k", tag(1, 1));
     node.queue(other, "k", tag(1, 2));
     node.queue(b, "k", tag(2, 0));
 
+    // Request 1 is still waiting after the grace period of the closed connection.
     node.disconnect(b, &[]);
     node.advance(GRACE);
     node.release_holder("k");

@@ -95,9 +95,12 @@ fn queue_cursor_survives_departures() {
     let second = row.map(|row| row.cursor);
     assert_eq!(rows(&node, second), [(3, 200), (4, 100)]);
 
-    // The cursor stays valid when its own waiter leaves, and when others do.
+    // The cursor stays valid when its own waiter, the second, leaves.
     assert!(node.cancel(clients[2], "k", tag(1, 0)));
     assert_eq!(rows(&node, second), [(3, 200), (4, 100)]);
+
+    // The first and third waiters get the key in turn. Positions count on from the cursor's, so the
+    // fourth waiter is now listed at position 3.
     node.release_holder("k");
     node.release_holder("k");
     assert_eq!(rows(&node, second), [(3, 100)]);
@@ -226,6 +229,8 @@ fn oldest_wait_omits_campaigns() {
         scan.oldest_wait(node.engine.table(), node.now),
         Millis(2 * SECOND)
     );
+
+    // Once `k` is handed over, the last waiter counts, and not the older campaign ahead of it.
     node.release_holder("k");
     assert_eq!(
         scan.oldest_wait(node.engine.table(), node.now),
@@ -242,6 +247,8 @@ fn longest_queues_omit_healthy_elections() {
         campaign: true,
         ..Millis(LEASE).into()
     };
+
+    // Each key gets one waiter. The first campaigns for `healthy` and `mixed` become their holders.
     node.hold(a, "blocked");
     for name in ["blocked", "healthy", "healthy", "mixed"] {
         node.submit(b, name, campaign.clone(), Wait::Forever, None);

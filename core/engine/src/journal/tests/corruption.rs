@@ -59,6 +59,8 @@ fn truncation_is_tolerated_only_after_the_snapshot() {
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn bit_flip_is_tolerated_only_in_the_last_frame() {
     let (node, ends) = populate(Durability::Write, ENTRIES);
+
+    // The last frame starts where the entry before it ends.
     let (last_frame, previous) = ends.into_iter().nth_back(1).unwrap();
 
     for (file, bytes) in node.disk.files() {

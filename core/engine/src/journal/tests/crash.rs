@@ -75,7 +75,7 @@ impl Workload {
         }
         assert!(node.journal.is_healthy());
 
-        // A graceful shutdown makes everything durable.
+        // A graceful shutdown makes everything durable, so the seed of the power loss is arbitrary.
         node.journal.close();
         node.settle();
         assert!(node.journal.is_closed());
@@ -138,6 +138,7 @@ impl Workload {
             4..=8 => node.disk.set_fault(None),
             9..=12 => node.now.time = node.now.time.after(WAIT),
             13..=35 => node.toggle(rng.u32(..KEYS)),
+            // The snapshot queue advances twice as often as the sync queue.
             _ => match rng.u8(..3) {
                 0 => node.step(DiskQueue::Sync),
                 _ => node.step(DiskQueue::Snapshot),

@@ -111,10 +111,12 @@ fn node_that_rejects_grants_frees_its_journal_once_no_key_is_held() {
 fn transient_error_keeps_the_journal_of_an_empty_table() {
     let mut node = Harness::with_keys(Durability::Fsync, 1);
     let acknowledged = node.position;
+
+    // The release of the only key cannot be written.
     node.disk.set_fault(Some(Fault::Full));
     node.toggle(0);
-
     node.settle();
+
     assert!(node.journal.rejects_grants());
     assert_eq!(node.after_kill(), acknowledged);
 }

@@ -187,6 +187,7 @@ fn compaction_does_not_fsync_the_segment_that_it_deletes() {
         node.finish(queue);
     }
 
+    // The compaction replaces snapshot 1 and segment 1 with files of the number 2.
     assert_eq!(synced, [FileId::Segment(2), FileId::TempSnapshot(2)]);
     assert_eq!(node.after_power_loss(0), node.position);
 }

@@ -284,7 +284,7 @@ fn job_that_fails_every_ten_minutes_is_reported_behind_one_holder() {
     assert_eq!(scene.incidents(), [STUCK]);
     assert_eq!(scene.streak_seconds(), 2 * (INTERVAL + SECOND) / SECOND);
 
-    // One interval has already passed since the last failure.
+    // The last failure was just over one interval ago, so this exceeds `MAX_STUCK_GAP`.
     scene.server.advance(MAX_STUCK_GAP - INTERVAL);
     assert_eq!(scene.streak_seconds(), 0);
 }
@@ -316,11 +316,13 @@ fn sparse_failures_across_a_change_of_holder_are_not_reported() {
     let mut scene = Scene::new();
     scene.time_out();
 
-    // Two failures behind the same holder are just under a minute apart.
+    // With the second that `time_out` takes, two failures behind the same holder are 2 s less than
+    // `REPORT_AFTER` apart.
     scene.server.advance((REPORT_AFTER - 3) * SECOND);
     scene.time_out();
 
-    // The next failure, behind another holder, comes more than a minute after the first.
+    // The next failure, behind another holder, comes 6 s later. The three then span more than
+    // `REPORT_AFTER`, but their waits take far too little of that time for an overload.
     scene.grant();
     scene.server.advance(5 * SECOND);
     scene.time_out();
@@ -447,6 +449,7 @@ fn occasional_failures_are_not_reported() {
     /// With this pause after each failure, the failed waits take less than a quarter of the time.
     const PAUSE: u64 = 20 * SECOND;
 
+    // Too few of the waits fail, or the failed ones take too little of the time, or both.
     for (grants, pause) in [(MANY_GRANTS, 0), (MANY_GRANTS, PAUSE), (1, PAUSE)] {
         let mut scene = Scene::new();
         for _ in 0..LONG_STREAK {
@@ -590,7 +593,7 @@ fn keys_are_ranked_by_their_recent_waiting() {
     scene.grant();
     assert_eq!(most_contended(&scene.server, &[])[0].recent.granted, 2);
 
-    // Only the second grant remains.
+    // Five minutes have now passed since the earlier waits, so only the second grant remains.
     scene.server.advance(2 * MINUTE);
     let rows = contended(&scene.server);
     assert_eq!(
@@ -639,7 +642,8 @@ fn keys_with_several_failures_do_not_hide_a_stuck_job() {
     let mut scene = Scene::new();
     scene.time_out();
 
-    // Each key has three waits that time out, and so more failures than `k`. Its lease then ends.
+    // Each key has three waits that time out after 1 ms, and so more failures than `k`. Its lease
+    // of 4 ms then ends before the next batch.
     for batch in 0..FLOOD / BATCH {
         let lines = (0..BATCH).map(|number| {
             let hold = format!("A other{batch}:{number} 0.004 -");

@@ -103,6 +103,7 @@ fn deferred_requests_are_bounded_in_bytes_and_in_time() {
     });
     let server = &mut pair.nodes[0];
 
+    // The three acquires are deferred, and the inspection finds the queue full.
     let client = server.connect();
     let reply = server.request(client, "A a 30 0\nA b 30 0.2\nA c 30 -\nI d");
     assert_prefix(&reply, "E I d unavailable ");

@@ -154,6 +154,8 @@ fn token_of_an_earlier_cluster_does_not_keep_the_node_waiting() {
 fn token_that_ended_before_a_merge_does_not_keep_the_node_waiting() {
     let mut pair = Pair::new(|_| {});
     pair.run(STARTUP);
+
+    // Node 1 takes over after one failure timeout. The second is a margin.
     pair.isolate(0);
     pair.run(2 * FAILURE_TIMEOUT);
 

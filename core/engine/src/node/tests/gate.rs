@@ -18,6 +18,7 @@ const JOURNAL_RETRY_DELAY: u64 = 5000;
 const STALL_TIMEOUT: u64 = 10_000;
 
 /// Returns a node whose fsyncs hang, and a client that holds the key `held` with the given token.
+/// Tokens are consecutive, so the next grant has `token + 1`.
 fn stalled_fsync() -> (Harness, SocketId, u64) {
     let mut server = Harness::new(Config::default(), Durability::Fsync);
     let client = server.connect();
@@ -153,7 +154,7 @@ fn half_close_delivers_delayed_grant() {
     assert_prefix(&server.read(client), "A k ");
     assert!(server.sockets[&client].closed);
 
-    // The grant was delivered, so it is not revoked.
+    // The grant was delivered, so it is not revoked: both `held` and `k` remain.
     server.advance(2 * RECONNECT_GRACE);
     assert_eq!(server.node.engine().stats().held, 2);
 }

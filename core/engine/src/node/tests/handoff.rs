@@ -85,6 +85,8 @@ fn listing_survives_handoff_in_priority_mode() {
 fn shutdown_redirects_clients_and_ends_when_they_disconnect() {
     let mut group = start();
     let client = group.nodes[0].connect();
+
+    // The first request is granted, and the second waits behind it.
     group.nodes[0].acquire(client, "A k 30 -\nA k 30 0");
 
     group.nodes[0].input(Input::Shutdown);
@@ -198,7 +200,8 @@ fn grant_retried_on_the_successor_ends_after_a_disconnect() {
     group.run(REPLICATION);
     hand_off(&mut group, 0, "G handoff b:1");
 
-    // The successor has the grant, and the holder repeats its request there.
+    // The successor has the grant, and the holder repeats its request there. The tag `1.1` marks a
+    // retry of request 1.
     let successor = &mut group.nodes[1];
     assert_eq!(successor.node.status().stats.held, 1);
     let holder = successor.connect();

@@ -33,7 +33,8 @@ fn winner_keeps_its_cluster_id() {
     let mut group = Group::<3>::new(|config| config.cluster.snapshot_chunk_bytes = 1);
     assert_eq!(group.nodes.each_mut().map(cluster_id), [None, None, None]);
 
-    // Each side of a partition starts a cluster of its own.
+    // Each side of a partition starts a cluster of its own. The wait exceeds `DISCOVERY_TIMEOUT`,
+    // for which the nodes first wait for their absent peers.
     group.isolate(0);
     group.run(2 * SETTLE);
     let [winner, loser, standby] = group.nodes.each_mut().map(|node| cluster_id(node).unwrap());
@@ -83,6 +84,7 @@ fn new_cluster_id_precedes_deferred_grant() {
 
 #[test]
 fn single_node_has_cluster_id_before_promotion() {
+    // The node cannot become active until it has written its term.
     let mut server = Harness::new(Config::default(), Durability::Write);
     server.stalled = Some(DiskQueue::Term);
     let id = cluster_id(&mut server);

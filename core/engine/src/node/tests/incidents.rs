@@ -270,10 +270,12 @@ fn earlier_pause_does_not_hide_a_split_brain() {
     pair.nodes[0].request(operator, "G handoff b:1");
     pair.run(HANDOFF);
 
-    // Node 1 pauses and resumes serving before the partition begins.
+    // Node 1 pauses and resumes serving before the partition begins. The gap is less than a
+    // failure timeout, so that the test fails if the pause stays on record for too long.
     pair.nodes[1].pause(LONG_PAUSE);
     pair.run(FAILURE_TIMEOUT / 2);
 
+    // The partition outlasts the failure timeout, so node 0 becomes active too.
     pair.isolate(0);
     pair.run(2 * FAILURE_TIMEOUT);
     pair.blocked.clear();

@@ -23,8 +23,8 @@ fn populate(server: &mut Harness) -> Tokens {
     let first_permit = server.acquire(client, "A sem 60 0 limit=2 #3");
     server.acquire(client, "A sem 60 0 limit=5 weight=3 #4");
 
-    // A writer waits, and a reader behind it. The semaphore holds a weight of 4, so 2 more exceed
-    // the limit.
+    // A writer waits, and a reader behind it. The semaphore holds a weight of 1 + 3, so 2 more
+    // exceed the limit of 5.
     server.request(client, "A rw 60 0 value=writer campaign=1 #5");
     server.request(client, "A rw 60 0 mode=shared #6");
     server.request(client, "A sem 60 0 limit=5 weight=2 #7");
@@ -47,7 +47,7 @@ fn verify(server: &mut Harness, tokens: Tokens) {
     let mut request = |line: &str| server.request(client, line);
     request(HELLO);
 
-    // Retries find their grant, or their position in the queue.
+    // Retries find their grant, or their position in the queue. `#1.1` is a retry of `#1`.
     assert_eq!(
         request("A rw 60 0 mode=shared #1.1"),
         format!("A rw {first_reader} #1.1")

@@ -40,7 +40,8 @@ fn slowly_written_term_is_used_for_up_to_30_seconds() {
     /// The seconds by which an unused term may fall behind the wall clock.
     const MAX_AGE: u32 = 30;
 
-    // The node is writing term 1. If that takes too long, it writes a new one from the wall clock.
+    // The node is writing term 1. If that takes too long, it writes a new one from the wall clock,
+    // which is then `1 + seconds`.
     for (seconds, term) in [(MAX_AGE, 1), (MAX_AGE + 1, MAX_AGE + 2)] {
         let mut server = Harness::new(Config::default(), Durability::Write);
         server.stalled = Some(DiskQueue::Term);
@@ -93,6 +94,8 @@ fn renewal_changes_no_lock_or_lease() {
     let mut pair = Pair::new(|_| {});
     pair.run(STARTUP);
     let server = &mut pair.nodes[0];
+
+    // The key `held` has a holder, whose lease outlasts the test, and a waiter.
     let client = server.connect();
     server.acquire(client, "A held 600 -\nA held 600 0");
 
@@ -137,7 +140,7 @@ fn term_is_renewed_once_after_a_peer_returns_even_on_a_slow_disk() {
     group.run(STARTUP);
     let first = grant(&mut group.nodes[0]);
 
-    // Node 2 is absent briefly, and a renewal is due 30 s later.
+    // Node 2 is silent for a little over the failure timeout, and a renewal is due 30 s later.
     group.blocked = vec![(2, 0)];
     group.run(FAILURE_TIMEOUT * 3 / 2);
     group.blocked.clear();

@@ -91,7 +91,8 @@ fn frame_may_gain_last_fields() {
     };
     let frame = Frame::Election(ElectionMessage::Heartbeat(heartbeat));
 
-    // This release skips the fields of a later one, and finds the next frame.
+    // This release skips the fields of a later one, and finds the next frame. The values of the
+    // new fields are arbitrary.
     let later: Later = (frame.clone(), true, 300, Some("new".to_owned()));
     let body = postcard::to_allocvec(&later).unwrap();
     let length = u32::try_from(body.len()).unwrap().to_le_bytes();

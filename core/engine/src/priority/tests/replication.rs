@@ -3,6 +3,7 @@
 
 use super::*;
 
+/// The size of a snapshot chunk that these tests request.
 const CHUNK_BYTES: usize = 128 << 10;
 /// The number of parts that a merge may send without an acknowledgement.
 const MERGE_WINDOW: u64 = 32;
@@ -315,6 +316,7 @@ fn lagging_standby_counts_after_catching_up() {
     pair.progress.mark_lagging(index, &pair.active.log);
     assert_eq!(pair.progress.counted_index(), None);
 
+    // The standby sends its next acknowledgement only after this interval.
     pair.step(replica::ACK_INTERVAL.0);
     assert_eq!(pair.progress.counted_index(), Some(index));
 }

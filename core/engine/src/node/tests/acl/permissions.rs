@@ -54,6 +54,7 @@ fn only_users_that_may_lock_influence_discovery() {
         (&[("app", known), ("app", unknown)], false),
     ] {
         let disk = first_run.disk.clone();
+        // A restart needs other entropy than the first start, whose seed was 0.
         let seed = 1;
         let server = &mut Harness::recover(config.clone(), Durability::Write, seed, disk);
         for (name, seen) in hellos {

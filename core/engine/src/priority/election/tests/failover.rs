@@ -1,4 +1,6 @@
 //! Failure detection and the choice of the next active node.
+//!
+//! The first entry of `promotions()` is always node 0's promotion at the start of the cluster.
 
 use super::scenario::*;
 
@@ -65,8 +67,9 @@ fn synced_standby_beats_rebooted_active() {
         let mut sim = Scenario::converged(3);
         sim.world.journals = journals;
         sim.reboot(0);
+
+        // Node 1 needs no failure timeout to notice the reboot, and node 0 is not promoted again.
         assert!(sim.until_serving(1) <= HEARTBEAT_INTERVAL);
-        // Node 0 was promoted only at the start.
         assert_eq!(sim.promotions().len(), 2);
     }
 }
@@ -141,6 +144,8 @@ fn witness_counts_across_reconnect() {
     let mut sim = Scenario::converged(3);
     sim.link(Reset, 1, 2);
     sim.inject(1, ElectionEvent::Link(id(0), LinkEvent::Refused));
+
+    // Node 0 remains the only node that was ever promoted.
     sim.run(MOMENT);
     assert_eq!(sim.promotions().len(), 1);
 }
@@ -198,6 +203,7 @@ fn candidate_fetches_missed_entries() {
     let mut sim = lagging_standby();
     let missed = sim.election(0).replica().position;
 
+    // Node 1 succeeds node 0 directly, without a promotion of node 2 in between.
     sim.node(Crash, 0);
     sim.until_serving(1);
     assert_eq!(sim.promotions().len(), 2);
@@ -221,6 +227,7 @@ fn waits_for_merge_if_catch_up_times_out() {
     });
     assert!(sim.is_active(1));
 
+    // The merge ends that wait early.
     sim.step(Step::Resume(2));
     assert!(sim.until_serving(1) <= HEARTBEAT_INTERVAL);
 }
@@ -228,7 +235,8 @@ fn waits_for_merge_if_catch_up_times_out() {
 #[test]
 fn standby_behind_backlog_loses() {
     let mut sim = lagging_standby();
-    // Node 2 trims its backlog, so node 1 cannot fetch the missed entry.
+
+    // Node 2 trims its backlog, so node 1 cannot fetch the missed entry. Heartbeats announce that.
     let node = sim.world.node_mut(2);
     node.log = vec![node.last()];
     sim.run(2 * HEARTBEAT_INTERVAL);
@@ -241,7 +249,8 @@ fn standby_behind_backlog_loses() {
 #[test]
 fn standby_in_older_term_loses() {
     let mut sim = lagging_standby();
-    // Node 0 starts a new term, which only node 2 replicates.
+
+    // Node 0 starts a new term, which only node 2 replicates and announces in its heartbeats.
     sim.inject(0, ElectionEvent::TermSeen(HIGH_TERM));
     sim.run(2 * HEARTBEAT_INTERVAL);
 
@@ -291,6 +300,7 @@ fn synced_standby_beats_newer_journal() {
     sim.reboot(2);
     sim.step(Step::Heal);
 
+    // The cluster does not wait for discovery, which takes far longer than a failure timeout.
     let elapsed = sim.until(|sim| !sim.world.serving().is_empty());
     assert!(elapsed <= FAILURE_TIMEOUT);
     assert_eq!(sim.promotions()[1..], [(1, PromotionReason::Failover)]);

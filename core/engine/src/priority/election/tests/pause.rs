@@ -68,6 +68,8 @@ fn resumes_once_peers_reply() {
 
     sim.step(Step::Resume(0));
     assert_eq!(sim.mode(0), ServingMode::Freeze);
+
+    // The replies take no time. Node 0 has kept its role, so it was promoted only at the start.
     let elapsed = sim.until_serving(0);
     assert_eq!(elapsed, 0);
     assert_eq!(sim.promotions().len(), 1);
@@ -202,6 +204,7 @@ fn yields_to_restarted_replacement() {
         assert!(!sim.is_active(0));
 
         if replacement_survives {
+            // The two earlier promotions are node 0's start and node 1's failover.
             sim.assert_converges();
             assert_eq!(sim.promotions()[2], (1, PromotionReason::Restart));
         } else {
@@ -240,8 +243,9 @@ fn term_advance_does_not_hide_newer_replica() {
     sim.run(LONG_PAUSE);
     let newest = sim.election(1).replica().position;
     sim.node(Pause, 1);
-    sim.run(FAILURE_TIMEOUT / 2);
 
+    // Node 0 resumes later, so node 2 gives up on node 1 before node 0 does.
+    sim.run(FAILURE_TIMEOUT / 2);
     resume_with_pending_write(&mut sim);
     assert!(!sim.is_active(0), "{}", sim.world);
     assert_eq!(sim.term_advances(), 0);

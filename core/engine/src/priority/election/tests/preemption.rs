@@ -12,6 +12,8 @@ fn preempts_after_delay() {
     sim.until(|sim| sim.election(0).replica().synced);
     let elapsed = sim.until_serving(0);
     assert_eq!(elapsed, PREEMPT_DELAY);
+
+    // The handoff is the only promotion after the initial one of node 1.
     assert_eq!(sim.promotions()[1..], [(0, PromotionReason::Handoff)]);
 }
 

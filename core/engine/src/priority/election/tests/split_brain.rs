@@ -102,7 +102,8 @@ fn losers_standby_does_not_take_over() {
     assert_eq!(sim.promotions(), promotions);
     assert_eq!(sim.mode(3), ServingMode::Redirect(id(0)));
 
-    // The forwarded report does not outlive the active node.
+    // The forwarded report does not outlive the active node, so node 2 takes over long before a
+    // failure timeout.
     sim.node(Crash, 0);
     let elapsed = sim.until(|sim| sim.is_active(2));
     assert!(elapsed < HEARTBEAT_INTERVAL);

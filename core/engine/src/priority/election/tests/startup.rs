@@ -133,6 +133,8 @@ fn waits_for_newer_journal_of_leaving_peer() {
 
     sim.node(Start, 0);
     sim.assert_converges();
+
+    // Only node 0 is promoted after the initial promotion.
     assert_eq!(sim.promotions()[1..], [(0, PromotionReason::Restart)]);
 }
 
@@ -307,6 +309,8 @@ fn empty_node_waits_for_journals() {
     sim.node(Start, 1);
 
     sim.assert_converges();
+
+    // Only node 0 is promoted after the initial promotion.
     assert_eq!(sim.promotions()[1..], [(0, PromotionReason::Restart)]);
 }
 

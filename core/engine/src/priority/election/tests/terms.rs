@@ -177,7 +177,7 @@ fn term_far_behind_the_wall_clock_is_not_used() {
     sim.node(Start, 0);
     sim.run(DISK_RETRY_INTERVAL / 2);
 
-    // The first write has failed, so the node tests its disk by writing term 1.
+    // The first write has failed. The disk recovers before the node tests it by writing term 1.
     sim.step(Step::RepairDisk(0));
     sim.until_serving(0);
 
