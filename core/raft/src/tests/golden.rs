@@ -210,6 +210,7 @@ fn data_directories_are_recovered() {
         for chunk in &stored.snapshot.chunks {
             loader.load_chunk(NOW, index, chunk).unwrap();
         }
+
         let last = recovered.last().unwrap();
         let EntryPayload::Normal(LogCommand::Append { data, .. }) = &last.payload else {
             panic!("not a batch");

@@ -21,7 +21,8 @@ fn connection(stream: DuplexStream) -> PeerConnection {
 /// Sends a request over a slow link that stalls after `limit` bytes. The server responds with the
 /// length of the request.
 async fn call_over_slow_link(bytes: usize, limit: u64) -> io::Result<Vec<u8>> {
-    // As with a real socket, the sender's write completes long before the data arrives.
+    // The buffers hold the whole request. So, as with a real socket, the sender's write completes
+    // long before the data arrives.
     let (client, near) = duplex(1 << 20);
     let (far, server) = duplex(1 << 20);
     let (near_in, mut near_out) = split(near);

@@ -116,6 +116,7 @@ fn cut_power_throughout(begin: impl AsyncFn(&mut World), has_ended: impl Fn(&Wor
             assert!(fsyncs < MAX_FSYNCS, "the operation does not end");
         }
 
+        // `fsyncs` also counts the interrupted runs. The first of those had no time to progress.
         assert!(fsyncs > 1, "the operation was not interrupted");
     }
 }

@@ -151,6 +151,7 @@ async fn slow_node_is_the_last_choice_of_successor() {
         .until(|world| world.nodes[0].app.status.members[1].is_synced())
         .await;
 
+    // By priority, node 1 would be the successor.
     world.request(0, RaftRequest::Leave);
     world.run_for(HANDOFF_MS).await;
     assert_eq!(world.nodes[0].app.status.leader.as_deref(), Some("2"));
@@ -175,6 +176,7 @@ async fn handoff_outlasts_the_writes_of_its_votes() {
     let mut world = slow_cluster(FSYNC_MS).await;
     let term = world.nodes[0].app.status.term;
 
+    // The leader steps down for the handoff, which ends its epoch without a result.
     assert_eq!(world.hand_off(2).await, None);
     world.until(|world| world.leader().is_some()).await;
     assert_eq!(world.leader(), Some(2));

@@ -111,7 +111,7 @@ async fn only_the_latest_recovery_keeps_running() {
             world.run_for(STARTUP_MS).await;
         }
 
-        // Node 0 stops once the two are in contact.
+        // Node 0 stops once the two are in contact. Its error names node 1 as the replacement.
         world.heal();
         let error = world.failure(0).await.to_string();
         assert!(error.contains("with that of 1;"), "{error}");

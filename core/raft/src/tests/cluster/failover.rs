@@ -52,7 +52,7 @@ async fn isolated_leader_discards_proposals() {
     let mut world = World::running(3, 0).await;
     let epoch = world.nodes[0].app.epoch.unwrap();
 
-    // The leader steps down after the failure timeout.
+    // The leader steps down after the failure timeout, and keeps only committed changes.
     world.isolate(0);
     world.run_for(FAILURE_TIMEOUT_MS + MARGIN_MS).await;
     assert_eq!(world.nodes[0].app.epoch, None);
@@ -137,6 +137,7 @@ async fn stalled_leader_is_replaced() {
         world.nodes[0].app.idle = idle;
         world.run_for(PROPAGATION_MS).await;
 
+        // `World::leader` skips a stalled node, so this waits for a successor.
         world.nodes[0].app.stalled = true;
         let took = world.millis_until(|world| world.leader().is_some()).await;
         // The watchdog and one election take about three failure timeouts. The rest allows for

@@ -1,4 +1,6 @@
 //! Handoffs and preemption, and the choice of a successor.
+//!
+//! [`World::hand_off`] returns `None` if the leader's epoch ends first, as it does on success.
 
 use crate::tests::world::{
     FAILURE_TIMEOUT_MS, FOREVER, HANDOFF_MS, MIN_ELECTION_DELAY_MS, PREEMPT_DELAY_MS,
