@@ -73,8 +73,10 @@ fn remaining_wait_is_never_zero() {
     // The wait is over, but the client still tries to get a reply for `REPLY_GRACE`.
     h.advance(600 * MS);
     h.disconnect(slot);
-    assert_eq!(h.line(1 - slot), "A k 30 0.001 #1.1");
-    h.reply(1 - slot, "T k #1.1");
+
+    let other_slot = 1 - slot;
+    assert_eq!(h.line(other_slot), "A k 30 0.001 #1.1");
+    h.reply(other_slot, "T k #1.1");
     assert_eq!(h.error(call), ErrorKind::WaitTimeout);
 }
 

@@ -35,12 +35,15 @@ fn delay_grant(h: &mut Harness, lease_ms: u64, wait: Wait) -> Confirming {
 
 #[test]
 fn delayed_grant_is_confirmed() {
+    const LEASE: Micros = 8 * SECOND;
+    const ROUND_TRIP: Micros = 100 * MS;
+
     let mut h = Harness::connected(&["a:1"]);
-    let call = h.submit(acquire("k", 8_000, Wait::Forever));
+    let call = h.submit(acquire("k", LEASE / MS, Wait::Forever));
     let (slot, line) = h.all_lines().pop().expect("sent");
 
-    // Just over an eighth of the lease passes.
-    h.advance(1001 * MS);
+    // Just over an eighth of the lease passes, which is also long enough for a ping.
+    h.advance(LEASE / 8 + MS);
     assert_eq!(h.line(slot), "P #2");
     h.reply(slot, &format!("A k 100 {}", tag(&line)));
     assert_eq!(h.result(call), None);
@@ -48,15 +51,15 @@ fn delayed_grant_is_confirmed() {
     // The lease counts from when the renewal was sent, 100 ms before its reply.
     let (slot, line) = h.all_lines().pop().expect("a renewal");
     assert!(line.starts_with("K k 100 8 #"), "{line}");
-    h.advance(100 * MS);
+    h.advance(ROUND_TRIP);
     h.reply(slot, &format!("K k ok {}", tag(&line)));
     let grant = h.grant(call);
-    assert_eq!(h.status(grant.lock).remaining, 7_900 * MS);
+    assert_eq!(h.status(grant.lock).remaining, LEASE - ROUND_TRIP);
 
     // A grant that is delayed by exactly an eighth of its lease needs no confirmation.
-    let call = h.submit(acquire("k", 8_000, Wait::Forever));
+    let call = h.submit(acquire("k", LEASE / MS, Wait::Forever));
     let (slot, line) = h.all_lines().pop().expect("sent");
-    h.advance(SECOND);
+    h.advance(LEASE / 8);
     h.reply(slot, &format!("A k 101 {}", tag(&line)));
     h.grant(call);
 }
@@ -139,11 +142,16 @@ fn cancel_releases_unconfirmed_grant() {
 
 #[test]
 fn wait_expires_during_confirmation() {
-    let mut h = Harness::connected(&["a:1"]);
-    let Confirming { call, .. } = delay_grant(&mut h, 12_000, wait_ms(3500));
+    /// Outlasts the wait, so the client does not give up on the grant first.
+    const LONG_LEASE_MS: u64 = 12_000;
+    const WAIT_MS: u64 = 3_500;
 
-    // The grant was delayed by 3 s. That leaves 0.5 s of the wait, and then the grace.
-    idle(&mut h, 500 * MS + REPLY_GRACE - MS);
+    let mut h = Harness::connected(&["a:1"]);
+    let Confirming { call, .. } = delay_grant(&mut h, LONG_LEASE_MS, wait_ms(WAIT_MS));
+
+    // The grant was delayed by a quarter of its lease. The rest of the wait and the grace remain.
+    let wait_left = (WAIT_MS - LONG_LEASE_MS / 4) * MS;
+    idle(&mut h, wait_left + REPLY_GRACE - MS);
     assert_eq!(h.result(call), None);
 
     let lines = idle(&mut h, 2 * MS);

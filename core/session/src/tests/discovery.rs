@@ -10,6 +10,9 @@ const MAX_RECONNECT_INTERVAL: Micros = 30 * SECOND;
 /// Enough time for the backoff of an unreachable peer to reach `MAX_RECONNECT_INTERVAL`. The
 /// earlier backoffs of 3, 6, 12 and 24 s add up to less, even with their jitter.
 const UNTIL_MAX_BACKOFF: Micros = 60 * SECOND;
+/// The time by which a failed dial has been repeated, unless its backoff has grown. The 100 ms are
+/// only a margin.
+const UNTIL_REDIAL: Micros = LATEST_RECONNECT + 100 * MS;
 
 /// Creates a client whose only address is a load balancer, which leads to the active node `n0`.
 /// The client is dialing the standby `n1` in slot 2. If that fails, it dials `n2` in slot 3.
@@ -53,7 +56,7 @@ fn refuse_discovered(h: &mut Harness, time: Micros) {
                 h.refuse(slot);
             }
         }
-        h.advance_alive(10 * MS);
+        h.advance_alive(POLL_INTERVAL);
     }
 }
 
@@ -241,7 +244,7 @@ fn unreachable_advertised_address_is_dialed_rarely() {
             h.disconnect(slot);
             h.refuse(slot);
         }
-        h.advance(LATEST_RECONNECT + 100 * MS);
+        h.advance(UNTIL_REDIAL);
         assert!(h.dials.iter().any(|(_, slot)| *slot == 2), "{:?}", h.dials);
     }
 }
@@ -264,7 +267,7 @@ fn single_node_with_new_address_is_no_later_failover() {
     h.logs.clear();
     h.refuse(1);
     h.refuse(0);
-    h.advance(LATEST_RECONNECT + 100 * MS);
+    h.advance(UNTIL_REDIAL);
     accept_active(&mut h, 0, "n1:1", "n1:1");
     assert!(h.logs.iter().all(|record| record.event != "failover"));
 }

@@ -3,6 +3,13 @@
 use super::lease::idle;
 use super::*;
 
+/// The lease in most of these tests.
+const LEASE: Micros = 3 * SECOND;
+/// A lease is renewed after a third of it.
+const RENEW_INTERVAL: Micros = LEASE / 3;
+/// The lease with which [`hold_extended`] extends its lock.
+const EXTENSION: Micros = 60 * SECOND;
+
 /// Advances time while answering pings and renewals. Returns the number of renewals.
 fn idle_renewed(h: &mut Harness, time: Micros) -> usize {
     let mut renewals = 0;
@@ -16,10 +23,10 @@ fn idle_renewed(h: &mut Harness, time: Micros) -> usize {
     renewals
 }
 
-/// Holds a lock with a lease of 3 s, and extends it once with a lease of 60 s.
+/// Holds a lock with [`LEASE`], and extends it once with [`EXTENSION`].
 fn hold_extended(h: &mut Harness, keep_alive: bool) -> LockId {
-    let lock = h.hold("k", 3_000, keep_alive).lock;
-    let lease = Some(Millis(60_000));
+    let lock = h.hold("k", LEASE / MS, keep_alive).lock;
+    let lease = Some(Millis(EXTENSION / MS));
     h.submit(Command::RenewLock { lock, lease });
     let (slot, line) = h.all_lines().pop().expect("a renewal");
     h.reply(slot, &format!("K k ok {}", tag(&line)));
@@ -48,11 +55,11 @@ fn eventual_loss(h: &mut Harness) -> Option<String> {
 #[test]
 fn keep_alive_renews_at_one_third() {
     let mut h = Harness::connected(&["a:1"]);
-    let grant = h.hold("k", 3_000, true);
+    let grant = h.hold("k", LEASE / MS, true);
 
     // The renewals do not drift, even over many leases.
     for _ in 0..50 {
-        assert!(idle(&mut h, SECOND - MS).is_empty());
+        assert!(idle(&mut h, RENEW_INTERVAL - MS).is_empty());
         let lines = idle(&mut h, MS);
         assert_eq!(lines.len(), 1, "{lines:?}");
         let (slot, line) = &lines[0];
@@ -120,13 +127,14 @@ fn keep_alive_survives_refusal() {
 
 #[test]
 fn refused_background_renewal_is_logged_once() {
-    let mut h = Harness::connected(&["a:1"]);
-    h.hold("k", 1200, true);
+    const SHORT_LEASE: Micros = 1_200 * MS;
 
-    // The renewal is due after 400 ms, and is resent 100 ms later.
-    h.advance(300 * MS);
-    for _ in 0..2 {
-        h.advance(100 * MS);
+    let mut h = Harness::connected(&["a:1"]);
+    h.hold("k", SHORT_LEASE / MS, true);
+
+    // The renewal is due after a third of the lease, and is resent a twelfth later.
+    for delay in [SHORT_LEASE / 3, SHORT_LEASE / 12] {
+        h.advance(delay);
         let (slot, line) = h.all_lines().pop().expect("a renewal");
         h.reply(
             slot,
@@ -150,17 +158,18 @@ fn keep_alive_keeps_its_lease_after_an_extension() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = hold_extended(&mut h, true);
 
-    // Follow the renewals, one per second, until well after the extension has ended.
-    for elapsed in 1..70 {
-        let lines = idle(&mut h, SECOND);
+    // Follow the renewals until well after the extension has ended.
+    for round in 1..EXTENSION / RENEW_INTERVAL + 10 {
+        let lines = idle(&mut h, RENEW_INTERVAL);
         let [(slot, line)] = &lines[..] else {
-            panic!("{lines:?} after {elapsed} s");
+            panic!("{lines:?} in round {round}");
         };
         assert!(line.starts_with("K k 100 3 #"), "{line}");
         h.reply(*slot, &format!("K k ok {}", tag(line)));
-        // The extension runs down, until the regular lease of 3 s is the longer one.
-        let expected = 60_u64.saturating_sub(elapsed).max(3);
-        assert_eq!(h.status(lock).remaining, expected * SECOND);
+
+        // The extension runs down, until the regular lease is the longer one.
+        let extension_left = EXTENSION.saturating_sub(round * RENEW_INTERVAL);
+        assert_eq!(h.status(lock).remaining, extension_left.max(LEASE));
     }
 
     assert_eq!(h.lost, []);
@@ -176,7 +185,7 @@ fn extension_lasts_without_further_renewals() {
         let lock = hold_extended(&mut h, keep_alive);
 
         // The loss is due after seven eighths of the extension.
-        idle(&mut h, 60 * SECOND * 7 / 8 - MS);
+        idle(&mut h, EXTENSION * 7 / 8 - MS);
         assert_eq!(h.lost, []);
         idle(&mut h, MS);
         assert_eq!(h.lost, [(lock, reason)]);
@@ -185,12 +194,12 @@ fn extension_lasts_without_further_renewals() {
 
 #[test]
 fn keep_alive_survives_failed_renew_call() {
-    const PERIOD: Micros = 10 * SECOND;
-    /// One renewal is due per second, and the last may fall just outside the period.
+    const PERIOD: Micros = 10 * RENEW_INTERVAL;
+    /// The last of the ten renewals may fall just outside the period.
     const MIN_RENEWALS: usize = 9;
 
     let mut h = Harness::connected(&["a:1"]);
-    let lock = h.hold("k", 3_000, true).lock;
+    let lock = h.hold("k", LEASE / MS, true).lock;
 
     // The server refuses a lease of 25 hours. The automatic renewals continue.
     let lease = Some(Millis(25 * 3_600_000));
@@ -241,15 +250,15 @@ fn short_renewal_does_not_delay_keep_alive() {
 #[test]
 fn max_hold_stops_keep_alive() {
     let options = AcquireOptions {
-        lease: Some(Duration::from_secs(3)),
+        lease: Some(Duration::from_micros(LEASE)),
         keep_alive: Some(true),
         max_hold: Some(Duration::from_millis(2_500)),
         ..AcquireOptions::default()
     };
     let (mut h, lock) = holding(&options, Target::Key);
 
-    // The lease of the last renewal before `max_hold` ends at 5 s.
-    let renewals = idle_renewed(&mut h, 5 * SECOND);
+    // `max_hold` leaves time for two renewals. Wait until the lease of the second has ended.
+    let renewals = idle_renewed(&mut h, 2 * RENEW_INTERVAL + LEASE);
     assert_eq!(renewals, 2, "at 1 s and 2 s");
     assert_eq!(h.lost, [(lock, LostReason::Expired)]);
 }
@@ -317,7 +326,7 @@ fn max_hold_limits_the_default_renewal() {
 #[test]
 fn detached_lock_is_left_alone() {
     let mut h = Harness::connected(&["a:1"]);
-    let grant = h.hold("k", 3_000, true);
+    let grant = h.hold("k", LEASE / MS, true);
     h.session.detach_lock(grant.lock, h.now);
     h.pump();
 

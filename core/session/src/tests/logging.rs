@@ -4,10 +4,12 @@ use super::*;
 
 #[test]
 fn logs_disconnect_failover_and_lost_lock() {
+    const LEASE_MS: u64 = 1_000;
+
     let mut h = Harness::new(&["a:1", "b:1"]);
     h.accept_as(0, "active", "a:1", "a:1,b:1");
     h.accept_as(1, "standby", "a:1", "a:1,b:1");
-    h.hold("k", 1_000, false);
+    h.hold("k", LEASE_MS, false);
     h.logs.clear();
 
     // The active node restarts, and its standby takes over.
@@ -32,7 +34,7 @@ fn logs_disconnect_failover_and_lost_lock() {
     );
 
     // The loss is due after seven eighths of the lease.
-    h.advance(900 * MS);
+    h.advance(LEASE_MS * MS * 9 / 10);
     let lost = h.logs.pop().unwrap();
     assert_eq!((lost.level, lost.event), (LogLevel::Warn, "lock_lost"));
     assert_eq!(lost.key.unwrap(), b"k");

@@ -15,6 +15,8 @@ const LONG_LEASE_MS: u64 = 600_000;
 const BOUNDED_WAIT: Wait = Wait::For(Millis(600_000));
 /// A time well past the only chance of a wait to log a `self_wait` warning.
 const PAST_SELF_WAIT: Micros = 4 * WAIT_WARNING;
+/// The limit that a check requests, as it appears in the request.
+const MAX_HOLDERS: &str = "100";
 
 /// Returns a campaign for `k` with an unlimited wait.
 fn campaign() -> Command {
@@ -49,7 +51,8 @@ fn serve_checks(h: &mut Harness, seconds: RangeInclusive<u64>, states: &[&str]) 
     for second in seconds {
         h.advance_alive(SECOND);
         for (slot, line) in h.all_lines() {
-            let ["B", key, "100", "quiet=1", tag] = line.split(' ').collect::<Vec<_>>()[..] else {
+            let fields: Vec<_> = line.split(' ').collect();
+            let ["B", key, MAX_HOLDERS, "quiet=1", tag] = fields[..] else {
                 continue;
             };
 
@@ -295,7 +298,7 @@ fn holder_check_that_fails_or_comes_too_late_is_ignored() {
         h.acquire("k", wait);
         h.advance_alive(WAIT_WARNING);
         let (slot, line) = h.all_lines().pop().unwrap();
-        assert_eq!(line, format!("B k 100 quiet=1 {}", tag(&line)));
+        assert_eq!(line, format!("B k {MAX_HOLDERS} quiet=1 {}", tag(&line)));
 
         for reply in replies {
             h.reply(slot, &reply.replace("TAG", tag(&line)));

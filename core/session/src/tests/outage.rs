@@ -96,16 +96,18 @@ fn waiting_call_finds_starting_server() {
     // Allows for the steps of `serve`.
     const MARGIN: Micros = 10 * MS;
     const LONG_RETRY_FOR: Micros = 10 * SECOND;
+    // The rest of `retry_for` after the longest outages. It leaves time for one more dial.
+    const TIME_LEFT: Micros = MIN_RECONNECT_DELAY * 3 / 2;
 
     // The client redials after a quarter of the outage so far, but after `MIN_RECONNECT_DELAY` at
     // the start of the outage and near the end of `retry_for`.
     for (outage, retry_for, redial_delay) in [
         (10 * MS, RETRY_FOR, MIN_RECONNECT_DELAY),
         (SECOND, RETRY_FOR, SECOND / 4),
-        (RETRY_FOR - 150 * MS, RETRY_FOR, MIN_RECONNECT_DELAY),
+        (RETRY_FOR - TIME_LEFT, RETRY_FOR, MIN_RECONNECT_DELAY),
         (8 * SECOND, LONG_RETRY_FOR, 8 * SECOND / 4),
         (
-            LONG_RETRY_FOR - 150 * MS,
+            LONG_RETRY_FOR - TIME_LEFT,
             LONG_RETRY_FOR,
             MIN_RECONNECT_DELAY,
         ),

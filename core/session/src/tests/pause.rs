@@ -72,12 +72,16 @@ fn lost_connection_warns_unless_idle_process_slept_past_the_idle_timeout() {
 
 #[test]
 fn waiter_outlasts_own_pause() {
+    // Longer than `STALL_AFTER`, and shorter than `WAIT_WARNING`. Its length decides how many pings
+    // precede the check of the holders.
+    const PAUSE: Micros = STALL_AFTER + 1500 * MS;
+
     let mut h = Harness::connected(&["a:1"]);
     h.acquire("k", Wait::Forever);
     h.all_lines();
 
     // The pause is long enough for a stall, but no ping was sent that could be late.
-    h.now += STALL_AFTER + 1500 * MS;
+    h.now += PAUSE;
 
     // The process runs again for longer than a stall takes to detect, and its pings are answered.
     h.advance_alive(STALL_AFTER + SECOND);

@@ -660,14 +660,13 @@ impl Simulation {
     fn propagate_close(&mut self, index: usize) {
         let now = self.now;
         let path = &mut self.paths[index];
-        if path.client_closed && !path.server_closed && path.requests.is_empty() {
+        let only_client_closed = path.client_closed && !path.server_closed;
+        let only_server_closed = path.server_closed && !path.client_closed;
+
+        if only_client_closed && path.requests.is_empty() {
             path.server_closed = true;
             self.model.close(path.socket, now);
-        } else if path.server_closed
-            && !path.client_closed
-            && path.replies.is_empty()
-            && !path.is_stalled(now)
-        {
+        } else if only_server_closed && path.replies.is_empty() && !path.is_stalled(now) {
             path.client_closed = true;
             let client = path.client;
             let session = &mut self.clients[client].session;

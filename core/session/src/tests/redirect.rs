@@ -46,9 +46,11 @@ fn redirect_opens_new_connection() {
 /// The node was active, so it may have passed the request on to its successor before the redirect.
 #[test]
 fn acquire_that_ends_after_a_redirect_is_cancelled() {
+    const WAIT_MS: u64 = 100;
+
     for is_cancelled in [true, false] {
         let mut h = Harness::connected(&["a:1"]);
-        let call = h.acquire("k", wait_ms(100));
+        let call = h.acquire("k", wait_ms(WAIT_MS));
         let (slot, _) = h.all_lines().pop().expect("sent");
         h.reply(slot, "M A k z:9 #1");
 
@@ -57,7 +59,7 @@ fn acquire_that_ends_after_a_redirect_is_cancelled() {
             h.cancel(call);
             assert_eq!(h.error(call), ErrorKind::Cancelled);
         } else {
-            h.advance_alive(100 * MS + REPLY_GRACE);
+            h.advance_alive(WAIT_MS * MS + REPLY_GRACE);
             assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
         }
 
@@ -92,11 +94,16 @@ fn only_requests_that_the_active_node_had_need_a_cancel() {
 
     // The late call just ends, which leaves the two early ones in flight.
     h.cancel(late);
-    assert_eq!(h.session.in_flight(), 2);
+    assert_eq!(h.session.in_flight(), early.len());
+
     for call in early {
         h.cancel(call);
     }
-    assert_eq!(h.session.in_flight(), 2, "each has become a cancel");
+    assert_eq!(
+        h.session.in_flight(),
+        early.len(),
+        "each has become a cancel"
+    );
 }
 
 #[test]

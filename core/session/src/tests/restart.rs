@@ -47,9 +47,12 @@ fn call_survives_restart() {
         RejectWaiters,
     }
 
+    // The wait outlasts the restart, which takes about one `RECONNECT_INTERVAL`.
+    const WAIT_MS: u64 = 20_000;
+
     for stop in [Stop::Crash, Stop::LastHandshake, Stop::RejectWaiters] {
         let mut h = Harness::connected(&["a:1"]);
-        let call = h.acquire("k", wait_ms(20_000));
+        let call = h.acquire("k", wait_ms(WAIT_MS));
         h.advance(SECOND);
 
         if stop == Stop::RejectWaiters {
@@ -271,12 +274,14 @@ fn falls_back_to_discovered_node() {
 
 #[test]
 fn retry_for_expires_on_time() {
-    let mut h = Harness::with(&["a:1"], |config| config.retry_for = Duration::from_secs(1));
+    const SHORT_RETRY_FOR: Micros = SECOND;
+
+    let mut h = retrying_for(SHORT_RETRY_FOR / MS);
     h.accept_all();
     let call = h.acquire("k", Wait::Forever);
 
     disconnect_both(&mut h);
-    h.advance(SECOND - 1);
+    h.advance(SHORT_RETRY_FOR - 1);
     assert_eq!(h.result(call), None);
     h.advance(1);
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);

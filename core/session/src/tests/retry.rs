@@ -175,7 +175,8 @@ fn pong_from_other_node_does_not_end_outage() {
 #[test]
 fn slowly_detected_failure_is_not_final() {
     const SHORT_RETRY_FOR: Micros = SECOND;
-    const DETECTION_TIME: Micros = SHORT_RETRY_FOR + 900 * MS;
+    // Longer than `SHORT_RETRY_FOR`, but too short for the connection to stall.
+    const DETECTION_TIME: Micros = STALL_AFTER - 100 * MS;
 
     let mut h = retrying_for(SHORT_RETRY_FOR / MS);
     h.accept_all();

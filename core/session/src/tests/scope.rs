@@ -2,13 +2,16 @@
 
 use super::*;
 
+const LEASE_MS: u64 = 1_000;
+const LEASE: Micros = LEASE_MS * MS;
+
 #[test]
 fn expiry_fails_scope() {
     let mut h = Harness::connected(&["a:1"]);
-    let lock = h.hold("k", 1_000, false).lock;
+    let lock = h.hold("k", LEASE_MS, false).lock;
 
     // The lock is lost after seven eighths of its lease.
-    h.advance(900 * MS);
+    h.advance(LEASE * 9 / 10);
     let call = h.submit(Command::FinishLock { lock });
     let reason = LostReason::Expired;
     assert_eq!(h.error(call), ErrorKind::LockLost { reason });
@@ -22,8 +25,8 @@ fn expiry_fails_scope() {
 #[test]
 fn release_in_body_suppresses_loss() {
     let mut h = Harness::connected(&["a:1"]);
-    let lock = h.hold("k", 1_000, false).lock;
-    h.advance(SECOND);
+    let lock = h.hold("k", LEASE_MS, false).lock;
+    h.advance(LEASE);
     assert_eq!(h.lost, [(lock, LostReason::Expired)]);
 
     h.submit(Command::ReleaseLock { lock });
@@ -34,7 +37,7 @@ fn release_in_body_suppresses_loss() {
 #[test]
 fn unconfirmed_release_only_logs() {
     let mut h = Harness::connected(&["a:1"]);
-    let lock = h.hold("k", 1_000, false).lock;
+    let lock = h.hold("k", LEASE_MS, false).lock;
 
     let call = h.submit(Command::FinishLock { lock });
     // The server never answers the release.

@@ -2,13 +2,15 @@
 
 use super::*;
 
+fn set_keys() -> Vec<Key> {
+    vec![Key::new(b"a").unwrap(), Key::new(b"b").unwrap()]
+}
+
 impl Harness {
     /// Requests the set `a`, `b` with a 3 s lease and a 4 s wait.
     fn acquire_set(&mut self) -> CallId {
-        let Command::Acquire { key, options } = acquire("a", 3_000, wait_ms(4_000)) else {
-            unreachable!()
-        };
-        let keys = vec![key, Key::new(b"b").unwrap()];
+        let keys = set_keys();
+        let options = plain_options(3_000, wait_ms(4_000));
         self.submit(Command::AcquireAll { keys, options })
     }
 
@@ -179,11 +181,9 @@ fn each_logged_key_has_one_acquire_and_one_release() {
 
     for (outcome, end) in ends {
         let mut h = Harness::connected(&["a:1"]);
-        let Command::Acquire { key, mut options } = acquire("a", 30_000, Wait::Forever) else {
-            unreachable!()
-        };
+        let keys = set_keys();
+        let mut options = plain_options(30_000, Wait::Forever);
         options.log = true;
-        let keys = vec![key, Key::new(b"b").unwrap()];
         let call = h.submit(Command::AcquireAll { keys, options });
 
         h.advance(10 * MS);

@@ -74,7 +74,11 @@ fn slow_path_costs_neither_position_nor_lock() {
             let calls = ["k", "l"].map(|key| h.acquire(key, Wait::Forever));
 
             let requests = run_slowly(&mut h, round_trip);
-            assert_eq!(requests.len(), 2, "nothing is resent: {requests:?}");
+            assert_eq!(
+                requests.len(),
+                calls.len(),
+                "nothing is resent: {requests:?}"
+            );
             assert_eq!(calls.map(|call| h.result(call)), [None, None]);
             assert_eq!([0, 1].map(|slot| h.sockets[&slot].id), established);
             assert_eq!(h.lost, []);
@@ -184,7 +188,7 @@ fn run_with_slow_commits(h: &mut Harness, call: CallId, commit_time: Micros) -> 
             return h.now - start;
         }
         assert!(h.now < start + RUN_TIME, "the call never ends");
-        h.advance(10 * MS);
+        h.advance(POLL_INTERVAL);
     }
 }
 
