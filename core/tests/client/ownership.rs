@@ -123,9 +123,10 @@ async fn attached_scope_sets_the_lease_and_releases() -> Result<(), Error> {
     let lease = Duration::from_secs(3600);
     let attach = other.attach("k", token).lease(lease);
     let scope = attach.run(async |lock| Ok::<_, Error>(lock.remaining()));
+    let remaining = scope.await?;
 
     // Half an hour is far more than the owner's default lease of 30 s.
-    assert!(scope.await? > lease / 2);
+    assert!(remaining > lease / 2);
     assert!(!other.locked("k").await?);
     Ok(())
 }

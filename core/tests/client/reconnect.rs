@@ -33,10 +33,16 @@ fn long_wait_survives_repeated_disconnects() {
 
     // The two disconnects are a little more than `RETRY_FOR` apart. If they counted as one outage,
     // the second would fail the call.
-    assert!(proxy.disconnect() > 0);
-    result.recv_timeout(RETRY_FOR + RETRY_FOR / 10).unwrap_err();
-    assert!(proxy.disconnect() > 0);
+    let closed = proxy.disconnect();
+    assert!(closed > 0, "the waiter does not use the proxy");
 
+    let early = result.recv_timeout(RETRY_FOR + RETRY_FOR / 10);
+    assert!(early.is_err(), "the call has ended: {early:?}");
+
+    let closed = proxy.disconnect();
+    assert!(closed > 0, "the waiter has not reconnected");
+
+    // The call is still waiting, and receives the lock.
     assert!(held.release().block().unwrap());
     let lock = result.recv_timeout(TIMEOUT).unwrap().unwrap();
     assert!(lock.token() > held.token());

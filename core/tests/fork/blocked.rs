@@ -48,8 +48,8 @@ fn blocked_callbacks_do_not_stop_renewals() {
         let hang = move || drop(Hang(tx.clone()));
         let hang_in_logger = hang.clone();
         let client = logging_client(&server, move |_| hang_in_logger());
-        let lock = client.acquire("k").lease(LEASE).keep_alive();
-        let lock = lock.block().unwrap();
+        let acquire = client.acquire("k").lease(LEASE).keep_alive();
+        let lock = acquire.block().unwrap();
 
         // The logger blocks on the record of the new connection. A completion callback and then a
         // loss callback start nevertheless, and block too.
@@ -98,15 +98,20 @@ fn callbacks_may_make_blocking_calls() {
         // A completion callback.
         let inner = client.clone();
         let done = tx.clone();
-        let locked = move |_| done.send(inner.locked("k").block().map(drop)).unwrap();
-        client.inspect("k").submit(locked);
+        client.inspect("k").submit(move |_| {
+            let result = inner.locked("k").block();
+            done.send(result.map(drop)).unwrap();
+        });
         assert_eq!(results.recv_timeout(TIMEOUT), Ok(Ok(())));
 
         // A loss callback. The lock is already lost, so it runs at once.
         let lock = client.acquire("k").block().unwrap();
         assert_eq!(client.force_release("k").block(), Ok(true));
         lock.renew().block().unwrap_err();
-        lock.on_lost(move |_| tx.send(client.close().block()).unwrap());
+        lock.on_lost(move |_| {
+            let result = client.close().block();
+            tx.send(result).unwrap();
+        });
         assert_eq!(results.recv_timeout(TIMEOUT), Ok(Ok(())));
     });
 }

@@ -202,7 +202,12 @@ fn excess_connection_is_rejected() {
 
 #[test]
 fn full_server_evicts_silent_connections() {
-    let server = server_with(|settings| settings.max_connections = 3);
+    // The clients `established`, `silent` and `partial` reach the limit.
+    const MAX_CONNECTIONS: u32 = 3;
+    // The number of sockets that the server keeps above its limit before it evicts any.
+    const SPARE_SOCKETS: usize = 4;
+
+    let server = server_with(|settings| settings.max_connections = MAX_CONNECTIONS);
     let connect = || RawClient::connect(server.address());
     let mut established = connect();
     established.expect_no_reply();
@@ -211,16 +216,18 @@ fn full_server_evicts_silent_connections() {
     let mut partial = connect();
     partial.send(b"P #1");
 
-    // The limit of three is reached. Four more sockets may exceed it, so the last two of these six
-    // each evict the oldest connection that has sent no complete line.
-    let mut late: Vec<RawClient> = (0..6).map(|_| connect()).collect();
+    // Once the spare sockets are taken, each new connection evicts the oldest one that has sent no
+    // complete line.
+    let mut spare: Vec<RawClient> = (0..SPARE_SOCKETS).map(|_| connect()).collect();
+    let mut evicts_silent = connect();
+    let mut evicts_partial = connect();
     silent.expect_eof();
     partial.expect_eof();
 
     // The evictions have made room for two clients, but not for a third.
-    late[4].expect_no_reply();
-    late[5].expect_no_reply();
-    let reply = late[0].request("P");
+    evicts_silent.expect_no_reply();
+    evicts_partial.expect_no_reply();
+    let reply = spare[0].request("P");
     assert!(reply.starts_with("E ? - busy max_connections "), "{reply}");
     established.expect_no_reply();
 

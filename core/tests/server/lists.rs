@@ -5,12 +5,13 @@
 //! one. `A key lease wait` acquires a lock.
 
 use crate::nodes::{server, server_with};
+use fairlock::__internal::protocol::limits::ROWS_MAX;
 use fairlock::server::ByteSize;
 use fairlock_test_support::{RawClient, token, until_waiting};
 use std::collections::BTreeSet;
 
 /// The largest row limit that a request may have.
-const ALL_ROWS: usize = 100_000;
+const ALL_ROWS: u32 = ROWS_MAX;
 
 /// The length of a long key, without its number.
 const PADDING: usize = 400;
@@ -149,12 +150,15 @@ fn long_list_reaches_slow_reader() {
 
 #[test]
 fn waiters_are_listed_in_order() {
+    const WAITERS: usize = 5;
+    const ROW_LIMIT: usize = 3;
+
     let server = server();
     let mut client = RawClient::connect(server.address());
     client.acquire("A k 30 5");
 
     let mut waiters = Vec::new();
-    for number in 1..=5 {
+    for number in 1..=WAITERS {
         let mut waiter = RawClient::connect(server.address());
         waiter.request(&format!("H 1 name=n{number}"));
         waiter.send_line("A k 30 0");
@@ -162,9 +166,9 @@ fn waiters_are_listed_in_order() {
         waiters.push(waiter);
     }
 
-    // Only three rows are requested, but the last line counts all waiters.
-    client.send_line("W k 3 #9");
-    for number in 1..=3 {
+    // The limit cuts the rows short, but the last line counts all waiters.
+    client.send_line(&format!("W k {ROW_LIMIT} #9"));
+    for number in 1..=ROW_LIMIT {
         let reply = client.read_line();
         let fields: Vec<&str> = reply.split(' ').collect();
         let position = number.to_string();
@@ -176,7 +180,7 @@ fn waiters_are_listed_in_order() {
         assert!(fields[3].parse::<f64>().is_ok(), "{reply}");
         assert_eq!(fields[4..], [&name, &address, "#9"]);
     }
-    assert_eq!(client.read_line(), "W k 5 #9");
+    assert_eq!(client.read_line(), format!("W k {WAITERS} #9"));
 }
 
 #[test]

@@ -179,13 +179,15 @@ fn seen_token_advances_term_unless_implausible() {
     let mut other = RawClient::connect(server.address());
     other.send(format!("H 1 seen={seen}\nA l 30 5\n").as_bytes());
     assert!(other.read_line().starts_with("H 1 "));
-    assert!(token(&other.read_line()) > seen);
+    let granted = token(&other.read_line());
+    assert!(granted > seen, "{granted} after {seen}");
 
     let implausible = token_now + (IMPLAUSIBLE_LEAD << TERM_SHIFT);
     let mut forger = RawClient::connect(server.address());
     forger.send(format!("H 1 seen={implausible}\nA m 30 5\n").as_bytes());
     assert!(forger.read_line().starts_with("H 1 "));
-    assert!(token(&forger.read_line()) < implausible);
+    let granted = token(&forger.read_line());
+    assert!(granted < implausible, "{granted} after {implausible}");
 }
 
 /// Each advance writes the term file, so clients must not be able to trigger one per connection.

@@ -5,7 +5,7 @@
 //! `#tag` identify a request, so Mallory copies both from Alice.
 
 use crate::nodes::{Cluster, server_with};
-use crate::users::{UsersFile, user};
+use crate::users::{UsersFile, client_id, user};
 use fairlock::server::ClusterMode::Priority;
 use fairlock::server::Secret;
 use fairlock_test_support::{RawClient, TempDir, token, until};
@@ -29,7 +29,7 @@ fn users_file(test: &str) -> UsersFile {
 /// Authenticates as `name`, with a client ID that repeats `digit`.
 fn login(address: SocketAddr, name: &str, digit: char) -> RawClient {
     let mut client = RawClient::connect(address);
-    let id = digit.to_string().repeat(32);
+    let id = client_id(digit);
     let reply = client.request(&format!("H 1 id={id} auth={name}:of-{name}"));
     assert!(reply.starts_with("H 1 "), "{reply}");
     client
@@ -76,11 +76,10 @@ fn assert_alice_owns(address: SocketAddr, held: u64) {
 
     // Any client of Alice can renew the lock, and her retry returns the same token. The retry sets
     // the owner again, so it comes second.
-    assert_eq!(
-        request(address, "alice", '2', &format!("K k {held} 60")),
-        "K k ok"
-    );
-    assert_eq!(token(&request(address, "alice", '1', "A k 60 - #1")), held);
+    let renewed = request(address, "alice", '2', &format!("K k {held} 60"));
+    assert_eq!(renewed, "K k ok");
+    let retried = request(address, "alice", '1', "A k 60 - #1");
+    assert_eq!(token(&retried), held);
 
     // Only Alice can use the token.
     for line in [format!("K k {held} 60"), format!("R k {held}")] {

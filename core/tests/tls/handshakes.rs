@@ -106,7 +106,8 @@ fn rejects_unknown_ca() {
     let stranger = Client::builder()
         .servers(server.address().to_string())
         .ca_file(fixture.dir.join("other-ca.pem"));
-    stranger.build().unwrap().connected().block().unwrap();
+    let stranger = stranger.build().unwrap();
+    stranger.connected().block().unwrap();
 }
 
 #[test]
@@ -127,14 +128,13 @@ fn accepts_dns_and_ip_names() {
 fn verifies_host_name() {
     let fixture = Fixture::new();
     let server = start(fixture.server_builder("elsewhere")).unwrap();
-    assert_message(
-        &refused(fixture.client_builder(&server)),
-        "valid for db.example, not for 127.0.0.1",
-    );
+    let error = refused(fixture.client_builder(&server));
+    assert_message(&error, "valid for db.example, not for 127.0.0.1");
 
     // `server_name` replaces the host of the address in that check.
-    let expected = fixture.client_builder(&server).server_name("db.example");
-    expected.build().unwrap().connected().block().unwrap();
+    let builder = fixture.client_builder(&server).server_name("db.example");
+    let client = builder.build().unwrap();
+    client.connected().block().unwrap();
 }
 
 #[test]
@@ -181,14 +181,13 @@ fn client_auth_mode_decides_which_clients_connect() {
 
     let required = start_with(ClientAuth::Required);
     connect(&required, good).unwrap();
+    let error = connect(&required, None).unwrap_err();
     assert_message(
-        &connect(&required, None).unwrap_err(),
+        &error,
         "the server requires a client certificate; set cert_file and key_file",
     );
-    assert_message(
-        &connect(&required, wrong).unwrap_err(),
-        "the server rejected the client certificate",
-    );
+    let error = connect(&required, wrong).unwrap_err();
+    assert_message(&error, "the server rejected the client certificate");
 
     // With a client CA, certificates are required by default.
     let by_default = fixture
@@ -307,14 +306,14 @@ fn client_displaces_stalled_handshake() {
     let mut silent: Vec<TcpStream> = (0..MAX_CONNECTIONS + EXCESS_SOCKETS)
         .map(|_| TcpStream::connect(server.address()).unwrap())
         .collect();
-    fixture
-        .raw_client(&server, "ca.pem")
-        .unwrap()
-        .expect_no_reply();
+    let mut client = fixture.raw_client(&server, "ca.pem").unwrap();
+    client.expect_no_reply();
+    drop(client);
 
     // The handshake timeout would close this socket too, but only an eviction is counted.
-    silent[0].set_read_timeout(Some(TIMEOUT)).unwrap();
-    assert_eq!(silent[0].read(&mut [0]).unwrap(), 0);
+    let oldest = &mut silent[0];
+    oldest.set_read_timeout(Some(TIMEOUT)).unwrap();
+    assert_eq!(oldest.read(&mut [0]).unwrap(), 0);
     let status = view(&server).status().unwrap();
     assert_eq!(status.counters.limit(Limit::Connections), 1);
 }

@@ -15,6 +15,8 @@ const DISCOVERY: Duration = Duration::from_millis(500);
 /// Longer than the default, because the timeout of a dial follows from it, and a TLS handshake is
 /// slow in a dev build.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Has the 16 bytes that are the minimum for a peer secret with TLS.
+const CLUSTER_SECRET: &str = "sixteen-byte-key";
 
 fn addresses() -> [String; 2] {
     [(); 2].map(|()| Server::free_address().unwrap().to_string())
@@ -39,7 +41,7 @@ fn node_with(
     settings.peers = Some(addresses.join(","));
     settings.node = Some(addresses[own].clone());
     settings.ephemeral = settings.data_dir.is_none();
-    settings.cluster_secret = Some(Secret::new("sixteen-byte-key"));
+    settings.cluster_secret = Some(Secret::new(CLUSTER_SECRET));
     settings.failure_timeout = FAILURE_TIMEOUT;
 
     let [certificate, key] = fixture.identity(identity);
@@ -244,7 +246,7 @@ fn refuses_a_short_peer_secret() {
     assert_refused(&refusal(&use_file), "peer-secrets");
 
     // A reload is checked too.
-    fixture.dir.write("peer-secrets", "sixteen-byte-key");
+    fixture.dir.write("peer-secrets", CLUSTER_SECRET);
     let node = start(&use_file).unwrap();
     fixture.dir.write("peer-secrets", both);
     node.reload();

@@ -7,7 +7,7 @@ use crate::nodes::Cluster;
 use fairlock::Server;
 use fairlock::server::ClusterMode::Priority;
 use fairlock::server::Secret;
-use fairlock_test_support::{RawClient, field, token};
+use fairlock_test_support::{RawClient, field};
 use std::io::{ErrorKind, Read};
 use std::net::SocketAddr;
 
@@ -93,7 +93,8 @@ fn incompatible_peers_are_rejected() {
 
     // The cluster is unharmed.
     cluster.until_synced(0);
-    token(&RawClient::connect(first).request("A k 30 5"));
+    let mut client = RawClient::connect(first);
+    client.acquire("A k 30 5");
 }
 
 #[test]
@@ -118,7 +119,8 @@ fn connection_flood_does_not_block_peers() {
             cluster.list(),
             cluster.addresses[1]
         );
-        assert!(peer.peer_handshake("", &handshake).contains(" version="));
+        let reply = peer.peer_handshake("", &handshake);
+        assert!(reply.contains(" version="), "{reply}");
         drop(silent);
     }
 }

@@ -55,7 +55,7 @@ fn free_address_is_reserved_for_its_node() {
         let server = Server::builder().listen(addresses[0].to_string());
         let server = server.start_blocking().expect("start the server");
         assert_eq!(server.address(), addresses[0]);
-        token(&RawClient::connect(addresses[0]).request("A k 30 5"));
+        RawClient::connect(addresses[0]).acquire("A k 30 5");
         server.kill().expect("kill the server");
     }
 }

@@ -23,10 +23,12 @@ fn failover_keeps_locks_and_queue() {
         waiters.push(waiter);
         until_waiting(&mut holder, "k", waiters.len());
     }
+
+    // Node 1 takes over, with node 2 as its only standby.
     cluster.kill(0);
+    let mut holder = cluster.until_active(1, 1);
 
     // The waiters retry in the opposite order, but keep their positions.
-    let mut holder = cluster.until_active(1, 1);
     let retry = |id| {
         let mut waiter = RawClient::with_id(cluster.addresses[1], id);
         waiter.send_line("A k 60 0 #1.1");

@@ -36,7 +36,7 @@ fn replaces_adds_and_removes_members() {
 
     // It keeps its position in the list, but has a new ID.
     let after = admin.add_member(&names[1]).unwrap();
-    assert_eq!(after.len(), 3);
+    assert_eq!(after.len(), before.len());
     assert_eq!(after[1].address, names[1]);
     assert_ne!(after[1].id, before[1].id);
 
@@ -47,8 +47,10 @@ fn replaces_adds_and_removes_members() {
     admin.add_member(&names[3]).unwrap();
     cluster.until_active(0, 3);
 
-    // The leader itself can be removed.
-    assert_eq!(admin.remove_member(&names[0]).unwrap().len(), 3);
+    // The leader itself can be removed. Of the three remaining members, node 1 is now the first in
+    // the list, and leads the other two.
+    let remaining = admin.remove_member(&names[0]).unwrap();
+    assert_eq!(remaining.len(), names.len() - 1);
     let mut successor = cluster.until_active(1, 2);
     assert_eq!(successor.request(&format!("R k {held}")), "R k ok");
     assert_eq!(admin.members().unwrap()[0].role, MemberRole::Leader);

@@ -37,8 +37,9 @@ fn members_share_a_persistent_cluster_id() {
 
 /// Acquires new keys until `leader` has compacted its log, and returns their tokens.
 fn acquire_until_compacted(leader: &Server, client: &mut RawClient) -> Vec<u64> {
-    // Compaction is due after 8 MiB, or about 16,000 keys of 512 bytes. It runs in the background,
-    // so the limit has a wide margin.
+    // Compaction is due after 8 MiB, or about 16,000 keys of this length.
+    const KEY_LENGTH: usize = 512;
+    // Compaction runs in the background, so this limit has a wide margin.
     const MAX_KEYS: usize = 200_000;
     const BATCH_SIZE: usize = 100;
 
@@ -54,7 +55,7 @@ fn acquire_until_compacted(leader: &Server, client: &mut RawClient) -> Vec<u64> 
         assert!(tokens.len() < MAX_KEYS, "the log was not compacted");
 
         let keys = tokens.len()..tokens.len() + BATCH_SIZE;
-        let lines = String::from_iter(keys.map(|key| format!("A {key:0512} 600 0\n")));
+        let lines = String::from_iter(keys.map(|key| format!("A {key:0KEY_LENGTH$} 600 0\n")));
         client.send(lines.as_bytes());
         for _ in 0..BATCH_SIZE {
             tokens.push(token(&client.read_line()));
@@ -100,9 +101,14 @@ fn restart_recovers_compacted_log() {
 
 #[test]
 fn restart_keeps_elapsed_min_hold() {
+    // All in seconds. The time that passes before the restart must exceed the tolerance.
+    const MIN_HOLD: f64 = 600.0;
+    const ELAPSED: f64 = 2.0;
+    const TOLERANCE: f64 = 1.0;
+
     let mut cluster = Cluster::running(Raft, 3);
     let mut client = cluster.connect(0);
-    client.acquire("A k 0.001 0 min_hold=600");
+    client.acquire(&format!("A k 0.001 0 min_hold={MIN_HOLD}"));
 
     let remaining = |reply: &str| -> f64 {
         // The reply is `I key held token remaining …`.
@@ -110,10 +116,10 @@ fn restart_keeps_elapsed_min_hold() {
         field.parse().expect("seconds")
     };
 
-    // Wait until the lease of 1 ms has ended and 2 s of the minimum hold time have passed. The
+    // Wait until the lease of 1 ms has ended and part of the minimum hold time has passed. The
     // lower bound excludes a reply that still reports the lease.
     until(&mut client, "I k", |reply| {
-        (1.0..598.0).contains(&remaining(reply))
+        (1.0..MIN_HOLD - ELAPSED).contains(&remaining(reply))
     });
 
     // The leader is killed last, so that no failover happens.
@@ -124,8 +130,11 @@ fn restart_keeps_elapsed_min_hold() {
         cluster.start(index);
     }
 
-    // The time has not started again from 600 s. The bound allows for an error of 1 s.
+    // Node 0 leads the other two again, and the minimum hold time has not restarted.
     let mut client = cluster.until_active(0, 2);
     let after_restart = remaining(&client.request("I k"));
-    assert!(after_restart < 599.0, "{after_restart}");
+    assert!(
+        after_restart < MIN_HOLD - ELAPSED + TOLERANCE,
+        "{after_restart}"
+    );
 }

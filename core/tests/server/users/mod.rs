@@ -44,10 +44,17 @@ pub(crate) fn user(name: &str, key_prefixes: &[&str], permissions: &[&str]) -> S
     )
 }
 
+/// Returns the client ID that repeats the hex digit `digit`.
+pub(crate) fn client_id(digit: char) -> String {
+    const CLIENT_ID_DIGITS: usize = 32;
+
+    digit.to_string().repeat(CLIENT_ID_DIGITS)
+}
+
 /// Logs in as the [`user`] `name`, with a client ID that repeats `digit`.
 fn hello(server: &Server, name: &str, digit: char) -> RawClient {
     let mut client = RawClient::connect(server.address());
-    let id = digit.to_string().repeat(32);
+    let id = client_id(digit);
     let reply = client.request(&format!("H 1 id={id} name={name} auth={name}:of-{name}"));
     assert!(reply.starts_with("H 1 role=active"), "{reply}");
     client

@@ -67,12 +67,14 @@ fn pipelined_requests_wait_for_auth() {
 
 /// Returns whether a `busy` error has arrived. This neither waits for a reply nor consumes it.
 fn has_busy_reply(client: &RawClient) -> bool {
+    const BUSY: &[u8] = b"E H - busy ";
+
     let socket = client.socket();
-    let mut reply = [0; 16];
+    let mut reply = [0; BUSY.len()];
     socket.set_nonblocking(true).expect("set mode");
     let len = socket.peek(&mut reply).unwrap_or(0);
     socket.set_nonblocking(false).expect("set mode");
-    reply[..len].starts_with(b"E H - busy ")
+    reply[..len].starts_with(BUSY)
 }
 
 #[test]

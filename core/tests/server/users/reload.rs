@@ -1,13 +1,10 @@
 //! The effect of a changed users file on open and new connections.
 
-use super::{UsersFile, hello, user};
+use super::{UsersFile, client_id, hello, user};
 use fairlock::__internal::server::view;
 use fairlock::Server;
 use fairlock_test_support::{RawClient, eventually, until};
 use std::io::Write;
-
-/// The number of hex digits in a client ID.
-const CLIENT_ID_DIGITS: usize = 32;
 
 /// Requests a reload, and waits until the server has rejected the file.
 fn reload_invalid_file(server: &Server) {
@@ -162,10 +159,10 @@ fn revoked_user_keeps_locks_but_not_waiters() {
 
     // The new password gives `a` access to its lock. It reconnects with the client ID from above.
     let mut a = RawClient::connect(server.address());
-    let id = "1".repeat(CLIENT_ID_DIGITS);
+    let id = client_id('1');
     let reply = a.request(&format!("H 1 id={id} auth=a:another"));
     assert!(reply.starts_with("H 1 "));
-    let token = holders[0].token;
+    let [Holder { token, .. }, _removed] = &holders;
     assert_eq!(a.request(&format!("R of-a {token}")), "R of-a ok");
 }
 
