@@ -233,9 +233,10 @@ fn errors_truncate_long_arguments() {
     // within a character.
     let long = "k\u{e9}".repeat(4 * KEY_BYTES) + "/end";
     let option = format!("--{long}");
+    let key_error = format!("key must be at most {KEY_BYTES} bytes");
 
     for (args, needle) in [
-        (&["inspect", &long][..], "key must be at most 512 bytes"),
+        (&["inspect", &long][..], key_error.as_str()),
         (&["locks", "--prefix", &long], "prefix must be at most"),
         (&["release", "k", &long], "token must be an integer"),
         (&["acquire", "--lease", &long, "k"], "--lease"),

@@ -144,6 +144,9 @@ fn bench_sends_client_id_unique_tags_and_pings() {
 fn bench_measures_memory() {
     /// The wide range only tells a measurement from zero or from a wrong unit.
     const PLAUSIBLE_BYTES: Range<f64> = 20.0..1000.0;
+    /// An empirical size. The growth of the server's memory is divided by this number of entries,
+    /// so there must be enough of them to outweigh unrelated allocations.
+    const COUNT: &str = "4000";
 
     let server = Server::start();
     let outcome = server.run(&[
@@ -151,7 +154,7 @@ fn bench_measures_memory() {
         "--workload",
         "held,queue",
         "--count",
-        "4000",
+        COUNT,
         "--json",
     ]);
     assert_eq!(outcome.code, 0, "{outcome:?}");

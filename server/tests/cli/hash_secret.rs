@@ -58,7 +58,8 @@ fn hash_secret_reads_stdin() {
 
     // The hash is that of the input without its final line break.
     for input in ["a b", "a b\n", "a b\r\n"] {
-        assert!(can_log_in(&hash(input).out, "a b"), "{input:?}");
+        let hashed = hash(input);
+        assert!(can_log_in(&hashed.out, "a b"), "{input:?}");
     }
 
     // An empty password is refused, and so is one above the limit.

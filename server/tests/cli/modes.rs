@@ -14,11 +14,11 @@ fn inspect(server: &Server, key: &str) -> Value {
 #[test]
 fn semaphore_enforces_limits_and_lists_weights() {
     let server = Server::start();
-    let acquire =
-        |limit, weight| server.run(&["acquire", "-n", "--limit", limit, "--weight", weight, "k"]);
 
     // The two holders have a total weight of 3.
-    let tokens = [acquire("2", "1").out, acquire("4", "2").out];
+    let older = server.run(&["acquire", "-n", "--limit=2", "--weight=1", "k"]);
+    let newer = server.run(&["acquire", "-n", "--limit=4", "--weight=2", "k"]);
+
     for (limit, weight, code) in [
         // Each of these would exceed its own limit by one.
         ("3", "1", exit::NOT_ACQUIRED),
@@ -28,7 +28,8 @@ fn semaphore_enforces_limits_and_lists_weights() {
         ("4", "0", exit::USAGE),
         ("4", "5", exit::USAGE),
     ] {
-        assert_eq!(acquire(limit, weight).code, code, "{weight} of {limit}");
+        let outcome = server.run(&["acquire", "-n", "--limit", limit, "--weight", weight, "k"]);
+        assert_eq!(outcome.code, code, "{weight} of {limit}");
     }
 
     // A weight requires a limit, and a semaphore refuses an exclusive request.
@@ -43,8 +44,8 @@ fn semaphore_enforces_limits_and_lists_weights() {
     assert_eq!(state["weight"], 1, "the oldest holder's");
     assert_eq!(state["held_weight"], 3);
     let details = server.run(&["inspect", "k"]).out;
-    assert!(details.contains("2 of 4"), "{details}");
-    for (index, token) in tokens.iter().enumerate() {
+    assert!(details.contains("2 of 4"), "the newer holder: {details}");
+    for (index, token) in [older.out, newer.out].iter().enumerate() {
         assert_eq!(state["holders"][index]["token"], token.trim());
         assert!(details.contains(token), "{details}");
     }
@@ -59,8 +60,10 @@ fn semaphore_enforces_limits_and_lists_weights() {
     });
     assert!(server.run(&["waiters", "k"]).out.contains("permit(3 of 5)"));
     let queue = server.run(&["waiters", "--json", "k"]).out;
-    let waiter = &serde_json::from_str::<Value>(&queue).expect("JSON")["waiters"][0];
-    assert_eq!([&waiter["weight"], &waiter["limit"]], [3, 5]);
+    let queue: Value = serde_json::from_str(&queue).expect("JSON");
+    let waiter = &queue["waiters"][0];
+    assert_eq!(waiter["weight"], 3);
+    assert_eq!(waiter["limit"], 5);
 }
 
 #[test]

@@ -22,6 +22,10 @@ const IGNORES_SIGTERM: &str = "trap '' TERM; echo $$; while :; do sleep 0.01; do
 /// SIGKILL 1/16, so each script has a margin of about 0.5 s for scheduling delays.
 const SCRIPTS_AND_LEASES: [(&str, u64); 2] = [(HANDLES_SIGTERM, 4), (IGNORES_SIGTERM, 8)];
 
+/// The lease for tests that take the lock away from `run`. SIGKILL follows SIGTERM after 1/16 of
+/// the lease, which leaves a handler almost 0.2 s.
+const SHORT_LEASE: &str = "3";
+
 /// Runs `script` under lock `k`. Returns `run`, which leads a new process group, and the pid that
 /// the script prints first.
 fn start(server: &Server, options: &[&str], script: &str) -> (Process, Pid) {
@@ -83,7 +87,7 @@ fn release_by_another_client_stops_command() {
     for (options, code) in [
         // No renewal is due, so only the server's notification can stop this one.
         (&["--lease", "1h"][..], exit::LOST),
-        (&["--lease", "3", "--lost-code", "7"], 7),
+        (&["--lease", SHORT_LEASE, "--lost-code", "7"], 7),
     ] {
         let (process, command) = start(&server, options, HANDLES_SIGTERM);
 
@@ -102,7 +106,7 @@ fn release_by_another_client_stops_command() {
 #[test]
 fn escalates_to_sigkill() {
     let server = Server::start();
-    let (process, command) = start(&server, &["--lease", "3"], IGNORES_SIGTERM);
+    let (process, command) = start(&server, &["--lease", SHORT_LEASE], IGNORES_SIGTERM);
 
     release_by_token(&server);
     let outcome = process.wait();
@@ -115,7 +119,7 @@ fn loss_stops_a_child_in_another_session() {
     let server = Server::start();
     for child_script in [HANDLES_SIGTERM, IGNORES_SIGTERM] {
         let script = format!("setsid {} & wait", in_new_shell(child_script));
-        let (mut process, child) = start(&server, &["--lease", "3"], &script);
+        let (mut process, child) = start(&server, &["--lease", SHORT_LEASE], &script);
 
         release_by_token(&server);
         assert_eq!(process.status().code(), Some(exit::LOST));
@@ -145,7 +149,8 @@ fn loss_names_the_option_that_ended_the_renewals() {
         let (process, _) = start(&server, &options, HANDLES_SIGTERM);
 
         let outcome = process.wait();
-        assert!(outcome.err.contains(option[0]), "{outcome:?}");
+        let option_name = option[0];
+        assert!(outcome.err.contains(option_name), "{outcome:?}");
     }
 }
 
@@ -314,7 +319,11 @@ fn watchdog_covers_paused_process_group() {
 #[test]
 fn paused_watchdog_is_resumed() {
     let server = Server::start();
-    let (process, watchdog) = start(&server, &["--lease", "3"], "echo $PPID; exec sleep 600");
+    let (process, watchdog) = start(
+        &server,
+        &["--lease", SHORT_LEASE],
+        "echo $PPID; exec sleep 600",
+    );
 
     kill_process(watchdog, Signal::STOP).expect("send signal");
     assert_eq!(server.run(&["release", "--force", "k"]).code, 0);
@@ -325,7 +334,7 @@ fn paused_watchdog_is_resumed() {
 fn loss_stops_background_process_despite_close() {
     let server = Server::start();
     let script = "(trap '' TERM; exec sh -c 'echo $$; exec sleep 600') & wait";
-    let (mut process, child) = start(&server, &["--lease", "3", "--close"], script);
+    let (mut process, child) = start(&server, &["--lease", SHORT_LEASE, "--close"], script);
 
     assert_eq!(server.run(&["release", "--force", "k"]).code, 0);
     assert_eq!(process.status().code(), Some(exit::LOST));
@@ -392,7 +401,7 @@ fn survives_short_pause() {
 #[test]
 fn stopped_command_receives_sigterm() {
     let server = Server::start();
-    let (process, command) = start(&server, &["--lease", "3"], HANDLES_SIGTERM);
+    let (process, command) = start(&server, &["--lease", SHORT_LEASE], HANDLES_SIGTERM);
 
     kill_process(command, Signal::STOP).expect("send signal");
     release_by_token(&server);

@@ -88,8 +88,10 @@ fn locks_are_listed_and_released_by_user() {
     eventually("the request is queued", || {
         table("locks --waiting") == ["y:job b"]
     });
-    assert!(run("root", "waiters --json y:job").contains(r#""user":"a""#));
-    assert!(run("root", "inspect y:job").contains("user     b\n"));
+    let waiters = run("root", "waiters --json y:job");
+    assert!(waiters.contains(r#""user":"a""#), "{waiters}");
+    let holder = run("root", "inspect y:job");
+    assert!(holder.contains("user     b\n"), "{holder}");
 
     // The row of a shared key describes its oldest holder.
     assert_eq!(table("locks"), ["x:doc a", "x:job a", "y:job b"]);
@@ -382,10 +384,8 @@ fn reload_cancels_only_denied_waiters() {
     // The reload replaces the prefix `old:` by `new:`.
     dir.write("users.toml", &users(&["both:", "new:"]));
     server.signal(Signal::HUP);
-    assert_denied(
-        "revoked prefix",
-        revoked.join().expect("no panic").map(|lock| lock.token()),
-    );
+    let result = revoked.join().expect("no panic");
+    assert_denied("revoked prefix", result.map(|lock| lock.token()));
 
     // The other request stays queued, and is granted in its turn.
     assert!(!allowed.is_finished());
@@ -487,7 +487,8 @@ fn warns_about_world_readable_secrets() {
     }
 
     // Access by the group causes no warning.
-    assert!(!log_with_mode(0o640).contains(" mode="));
+    let log = log_with_mode(0o640);
+    assert!(!log.contains(" mode="), "{log}");
 }
 
 /// A prefix is literal, so a `*` in it is almost certainly a mistake.

@@ -3,13 +3,16 @@
 use super::{AdminServer, hold, send_acquire};
 use serde_json::{Value, json};
 
+/// A lease in seconds that expires almost at once, which causes an incident.
+const SHORT_LEASE: f64 = 0.05;
+
 /// A key or a client's name must not be able to forge a log line or to control a terminal.
 #[test]
 fn expiry_is_logged_escaped_and_listed() {
     let mut server = AdminServer::single();
     let mut client = server.client();
     client.send(b"H 1 name=job%1B[2J\n");
-    send_acquire(&mut client, b"a\nb", "0.05 -");
+    send_acquire(&mut client, b"a\nb", &format!("{SHORT_LEASE} -"));
 
     let line = server.process.wait_for_stderr("lease expired");
     assert!(line.contains(r#" key="a\nb" token="#), "{line}");
@@ -29,7 +32,8 @@ fn expiry_is_logged_escaped_and_listed() {
 #[test]
 fn json_log_has_tokens_as_strings() {
     let mut server = AdminServer::start(&["--admin", "127.0.0.1:0", "--log-format", "json"], &[]);
-    let reply = server.client().request("A k 0.05 -");
+    let reply = server.client().request(&format!("A k {SHORT_LEASE} -"));
+
     let line = server.process.wait_for_stderr("lease expired");
     let event: Value = serde_json::from_str(&line).expect("JSON");
     assert_eq!(event["token"].as_str(), reply.strip_prefix("A k "));

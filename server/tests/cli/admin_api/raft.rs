@@ -18,14 +18,16 @@ pub(super) fn start(dir: &TempDir, peers: &[String], index: usize) -> AdminServe
 fn shows_members_and_quorum() {
     let dir = TempDir::new("raft");
     let addresses: [String; 3] = std::array::from_fn(|_| free_address().to_string());
-    let first = start(&dir, &addresses[..2], 0);
-    let second = start(&dir, &addresses[..2], 1);
+    let [first_address, _, third_address] = &addresses;
+    let initial_members = &addresses[..2];
+    let first = start(&dir, initial_members, 0);
+    let second = start(&dir, initial_members, 1);
     let third = start(&dir, &addresses, 2);
 
     let run = |line: &str| {
-        outcome(fairlock(
-            line.split(' ').chain(["--servers", &addresses[0]]),
-        ))
+        let mut command = fairlock(line.split(' '));
+        command.args(["--servers", first_address.as_str()]);
+        outcome(command)
     };
     let metric = |name: &str| first.scrape().value(&format!("fairlock_raft_{name}"));
 
@@ -34,16 +36,15 @@ fn shows_members_and_quorum() {
     assert_eq!(third.get("/readyz").status, 503);
 
     // `add` needs an address, and `remove` needs a member.
-    assert_eq!(run("member add").code, exit::USAGE);
-    assert_eq!(
-        run(&format!("member remove {}", addresses[2])).code,
-        exit::REFUSED
-    );
+    let no_address = run("member add");
+    assert_eq!(no_address.code, exit::USAGE, "{no_address:?}");
+    let non_member = run(&format!("member remove {third_address}"));
+    assert_eq!(non_member.code, exit::REFUSED, "{non_member:?}");
 
-    // The third node joins.
-    let added = run(&format!("member add --json {}", addresses[2]));
+    // The third node joins, which adds a row to the list of members.
+    let added = run(&format!("member add --json {third_address}"));
     let added: Value = serde_json::from_str(&added.out).expect(&added.err);
-    assert_eq!(added["members"][2]["role"], "follower");
+    assert_eq!(added["members"][initial_members.len()]["role"], "follower");
     eventually("a synced follower", || third.get("/readyz").status == 200);
     assert!(run("member list").out.contains(" leader "));
     eventually("three synced voters", || {
@@ -66,7 +67,8 @@ fn shows_members_and_quorum() {
     assert!(metric("fsync_seconds_sum") > 0.0);
 
     // The third node leaves again.
-    assert_eq!(run(&format!("member remove {}", addresses[2])).code, 0);
+    let removed = run(&format!("member remove {third_address}"));
+    assert_eq!(removed.code, 0, "{removed:?}");
     eventually("the removed node reports its removal", || {
         let reason = &third.json("/status.json")["not_ready_reason"];
         reason

@@ -29,7 +29,9 @@ fn find_selectors(text: &str) -> Vec<Selector<'_>> {
     for prefix in ["fairlock_", "process_"] {
         for (at, _) in text.match_indices(prefix) {
             let before = text[..at].chars().next_back().unwrap_or(' ');
-            if !is_name_char(before) && !"/-.".contains(before) {
+            let is_inside_name = is_name_char(before);
+            let is_inside_path = "/-.".contains(before);
+            if !is_inside_name && !is_inside_path {
                 selectors.push(Selector::parse(&text[at..]));
             }
         }

@@ -185,13 +185,14 @@ fn locks_escapes_binary_keys_and_filters_by_prefix() {
     let empty: String = empty.split_whitespace().collect();
     assert_eq!(empty, r#"{"locks":[],"count":0}"#);
 
-    for key in [
+    let keys = [
         &b"a/plain"[..],
         b"a/with blank",
         b"a/\x1b[31m\n",
         b"a/\xff",
         "b/caf\u{e9}".as_bytes(),
-    ] {
+    ];
+    for key in keys {
         let mut command = server.fairlock(["acquire"]);
         command.arg(OsStr::from_bytes(key));
         assert_eq!(outcome(command).code, 0);
@@ -199,7 +200,7 @@ fn locks_escapes_binary_keys_and_filters_by_prefix() {
 
     // JSON has each key unchanged, or in hexadecimal if it is not valid UTF-8.
     let list = json(&server.run(&["locks", "--json"]).out);
-    assert_eq!(list["count"], 5);
+    assert_eq!(list["count"], keys.len());
     let rows = list["locks"].as_array().expect("rows");
     let has = |field: &str, value: &str| rows.iter().any(|row| row[field] == value);
     assert!(has("key", "a/with blank"));
@@ -210,12 +211,13 @@ fn locks_escapes_binary_keys_and_filters_by_prefix() {
 
     // The table quotes spaces, and percent-encodes whatever is not printable.
     let table = server.run(&["locks", "--prefix", "a/"]).out;
+    let shown_keys = ["a/plain", "'a/with blank'", "a/%1B[31m%0A", "a/%FF"];
     assert_eq!(
         table.lines().count(),
-        1 + 4,
+        1 + shown_keys.len(),
         "a header and the rows: {table}"
     );
-    for shown in ["a/plain", "'a/with blank'", "a/%1B[31m%0A", "a/%FF"] {
+    for shown in shown_keys {
         assert!(
             table.lines().any(|line| line.starts_with(shown)),
             "{shown}: {table}"
@@ -224,10 +226,8 @@ fn locks_escapes_binary_keys_and_filters_by_prefix() {
     assert!(!table.contains('\u{1b}'));
 
     // A prefix may start with a hyphen.
-    assert_eq!(
-        json(&server.run(&["locks", "--json", "--prefix", "-"]).out)["count"],
-        0
-    );
+    let list = json(&server.run(&["locks", "--json", "--prefix", "-"]).out);
+    assert_eq!(list["count"], 0);
 }
 
 /// Keys are percent-encoded in the protocol, but a key in an argument is taken literally.

@@ -39,12 +39,10 @@ fn exports_key_and_token() {
         .next()
         .and_then(|line| line.strip_prefix("a key "))
         .expect("key and token");
-    let state: serde_json::Value =
-        serde_json::from_str(lines.next().expect("the state")).expect("JSON");
-    assert_eq!(
-        (&state["state"], &state["token"]),
-        (&"held".into(), &token.into())
-    );
+    let state = lines.next().expect("the state");
+    let state: serde_json::Value = serde_json::from_str(state).expect("JSON");
+    assert_eq!(state["state"], "held");
+    assert_eq!(state["token"], token);
 }
 
 #[test]
