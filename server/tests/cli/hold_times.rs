@@ -5,7 +5,7 @@ use crate::support::{Server, expect_exit};
 use fairlock_test_support::{Process, TempDir, fairlock, outcome};
 
 #[test]
-fn min_hold_runs_job_once() {
+fn min_hold_keeps_key_until_it_ends_or_release_is_forced() {
     let server = Server::start();
 
     // With `-n -E 0`, a job whose key is held is skipped without an error.

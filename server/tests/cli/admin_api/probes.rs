@@ -28,8 +28,9 @@ fn draining_node_is_healthy_but_not_ready() {
     assert_eq!(server.json("/status.json")["role"], "leaving");
 }
 
+/// A node must not report that it is ready before it has a role.
 #[test]
-fn cluster_node_is_ready_only_once_it_has_a_role() {
+fn cluster_nodes_report_readiness_and_peers() {
     check_node_that_waits_for_a_peer();
     check_active_node_and_standby();
 }
