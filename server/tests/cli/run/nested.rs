@@ -94,6 +94,8 @@ fn detects_self_deadlock() {
     ] {
         let nested = inside(&inner);
         assert_eq!((nested.code, nested.out.as_str()), (code, ""), "{nested:?}");
+        let reports_deadlock = nested.err.contains("deadlock: an enclosing");
+        assert_eq!(reports_deadlock, code == exit::USAGE, "{nested:?}");
     }
 
     // An inherited token that holds nothing is no deadlock, so the command waits for the holder.
