@@ -36,7 +36,8 @@ fn json_log_has_tokens_as_strings() {
 
     let line = server.process.wait_for_stderr("lease expired");
     let event: Value = serde_json::from_str(&line).expect("JSON");
-    assert_eq!(event["token"].as_str(), reply.strip_prefix("A k "));
+    let token = reply.strip_prefix("A k ").expect("a grant");
+    assert_eq!(event["token"].as_str(), Some(token));
 }
 
 #[test]
