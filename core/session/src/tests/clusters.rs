@@ -174,7 +174,8 @@ fn grant_commits_the_client_to_a_single_node() {
     h.hello(0, "active", "a:1", CLUSTER);
     h.hold("k", 30_000, false);
 
-    // Another single node starts later, and is found by the next regular dial.
+    // Another single node starts later, and is found by the next regular dial. The extra second
+    // covers the jitter.
     h.advance(RECONNECT_INTERVAL + SECOND);
     h.hello(1, "active", "b:1", OTHER_CLUSTER);
     h.acquire("l", Wait::Forever);
@@ -192,7 +193,8 @@ fn outvoted_client_moves_its_requests() {
     h.hold("k", 30_000, false);
     h.acquire("l", Wait::Forever);
 
-    // The other two servers turn out to be a cluster with another ID.
+    // The other two servers are redialed, for which the extra second covers the jitter. They turn
+    // out to be a cluster with another ID.
     h.advance(RECONNECT_INTERVAL + SECOND);
     h.hello(1, "standby", PEERS, CLUSTER);
     h.hello(2, "active", PEERS, CLUSTER);

@@ -48,7 +48,7 @@ fn delayed_grant_is_confirmed() {
     h.reply(slot, &format!("A k 100 {}", tag(&line)));
     assert_eq!(h.result(call), None);
 
-    // The lease counts from when the renewal was sent, 100 ms before its reply.
+    // The lease counts from when the renewal was sent, and not from its reply.
     let (slot, line) = h.all_lines().pop().expect("a renewal");
     assert!(line.starts_with("K k 100 8 #"), "{line}");
     h.advance(ROUND_TRIP);

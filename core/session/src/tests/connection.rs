@@ -51,6 +51,7 @@ fn single_address_gets_two_connections() {
 #[test]
 fn hello_carries_identity_and_highest_token() {
     let mut h = Harness::with(&["a:1"], |config| config.secret = Some(b"x y".to_vec()));
+    // `default_config` sets this ID and the name.
     let id = "07".repeat(16);
     let hello = h.accept(0);
     assert_eq!(hello, format!("H 1 id={id} name=me auth=x%20y"));

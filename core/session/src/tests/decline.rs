@@ -72,6 +72,7 @@ fn discovered_connection_adds_an_attempt_only_if_established() {
             h.refuse(2);
         }
 
+        // Each attempt is deferred for 1 ms, so 100 ms are ample for all of them.
         let call = h.acquire("k", Wait::No);
         let count = defer_and_decline(&mut h, 100 * MS);
         assert_eq!(count, attempts);

@@ -177,6 +177,7 @@ fn delayed_grant_needs_a_confirmation_from_after_the_disconnect() {
     let slot = request.slot;
 
     // The grant arrives after more than an eighth of its lease, so the client confirms it.
+    // Meanwhile, it sends a ping, because the delay also exceeds `BUSY_PING_INTERVAL`.
     h.advance(1500 * MS);
     assert_eq!(h.line(slot), "P #2");
     request.answer(&mut h, "A k 100");

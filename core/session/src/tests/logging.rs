@@ -161,6 +161,7 @@ fn logs_no_acquire_or_release_by_default() {
     h.reply(slot, &format!("A k 100 {}", tag(&line)));
     let lock = h.grant(call).lock;
 
+    // A release would be logged when it starts, so it needs no reply.
     h.submit(Command::ReleaseLock { lock });
     assert_eq!(h.logs, []);
 }

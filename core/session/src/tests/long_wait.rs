@@ -1,7 +1,8 @@
 //! The warnings that explain a long wait, and the checks of the holders behind them (Locks 7).
 //!
 //! A waiting client checks the holders after 5 s, and whenever the wait has doubled. A check is the
-//! request `B key limit`, which is answered with a row `b` for each holder and a final `B`.
+//! request `B key limit`, which is answered with a row `b` for each holder and a final
+//! `B key count`. A row starts with `b key token remaining waiters name address`.
 
 use super::*;
 use fairlock_protocol::{Mode, Permits};
@@ -265,6 +266,7 @@ fn campaign_warns_of_a_disconnected_leader() {
 #[test]
 fn many_waiters_check_holders_once_a_second() {
     const BATCHES: u64 = 10;
+    // All waits together stay below `MAX_IN_FLIGHT`, which is 1000 in tests.
     const WAITS_PER_BATCH: u64 = 90;
 
     // The waits start in the first 2 s.

@@ -82,10 +82,12 @@ fn new_call_does_not_overtake_redirect() {
 fn retransmission_does_not_move_key() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold("k", 30_000, false).lock;
+
+    // The first acquire of `k` has used slot 1, so it is now the turn of slot 0.
     h.acquire("k", Wait::Forever);
     h.submit(Command::ReleaseLock { lock });
 
-    // Only the copy of the release takes the other connection. The next acquire follows the first
+    // Only the copy of the release takes the other connection. The next acquire follows the waiting
     // acquire and the original release.
     h.advance(RETRANSMIT_INTERVAL);
     h.acquire("k", Wait::Forever);

@@ -120,7 +120,8 @@ fn unavailable_node_receives_one_overdue_release_at_a_time() {
         decline_releases(&mut h);
     }
 
-    // The releases now take turns. Each is retransmitted alone, until it times out again.
+    // The releases now take turns. Each is retransmitted alone, until it times out again. The
+    // last round of the loop above was interval 0 of the first turn.
     let turns = KEYS.len() as u64;
     for interval in 1..turns * INTERVALS_PER_TIMEOUT {
         h.advance(RETRANSMIT_INTERVAL);

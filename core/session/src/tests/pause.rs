@@ -87,7 +87,8 @@ fn waiter_outlasts_own_pause() {
     h.advance_alive(STALL_AFTER + SECOND);
 
     // The wait has passed `WAIT_WARNING`, so the holders are checked. The acquire is not resent.
-    // Pings have used the tags 2 to 4.
+    // Pings have used the tags 2 to 4: two on the busy connection, at 3.5 s and about 4.5 s, and
+    // one on the idle connection, after `PING_INTERVAL`.
     let holder_check = (1, "B k 100 quiet=1 #5".to_owned());
     assert_eq!(h.resets, 0);
     assert_eq!(h.all_lines(), [holder_check]);

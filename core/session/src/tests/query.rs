@@ -175,6 +175,8 @@ fn queries_decode_replies() {
 fn decodes_key_state(h: &mut Harness) {
     let call = h.submit(Command::Inspect { key: key() });
     let (slot, line) = h.all_lines().pop().expect("sent");
+
+    // The fields after `held` are the token, remaining lease, waiters, name and address.
     h.reply(
         slot,
         &format!("I k held 5 1.5 2 me%20too 10.0.0.1:5 age=3 {}", tag(&line)),
@@ -197,6 +199,8 @@ fn decodes_waiters(h: &mut Harness) {
         limit: 2,
     });
     let (slot, line) = h.all_lines().pop().expect("sent");
+
+    // The server lists one of its 9 waiters.
     h.reply(slot, &format!("w k 1 3.25 - 10.0.0.2:7 {}", tag(&line)));
     h.reply(slot, &format!("W k 9 {}", tag(&line)));
 
@@ -215,6 +219,7 @@ fn decodes_page_of_locks(h: &mut Harness) {
     });
     let (slot, line) = h.all_lines().pop().expect("sent");
     assert!(line.starts_with("L - 1 #"), "{line}");
+
     h.reply(
         slot,
         &format!("l k 5 1 0 - 10.0.0.1:5 age=3 {}", tag(&line)),

@@ -711,6 +711,8 @@ impl Simulation {
                 assert_eq!(holder.token, handle.token, "another grant holds the key");
             }
 
+            // This checks only the model, which merges the attempts of an acquire. A retry under a
+            // new tag number would be an extra entry, which `check_agreement` looks for.
             let entries = self.model.entries(index);
             let distinct = BTreeSet::from_iter(&entries);
             assert_eq!(distinct.len(), entries.len(), "duplicate request");

@@ -350,6 +350,7 @@ fn keep_alive_leaves_minority() {
     for (addresses, declines) in [(1, false), (1, true), (all, false), (all, true)] {
         let mut cluster = Cluster::default();
         let mut h = cluster.client(&NODES[..addresses]);
+        // This is the shortest lease that `keep_alive` allows.
         h.hold("k", 1000, true);
 
         // A partition cuts off the active node and one standby, and the others elect `e:1`.
@@ -373,6 +374,7 @@ fn keep_alive_behind_load_balancer_leaves_minority() {
         ..Cluster::default()
     };
     let mut h = cluster.client(&["lb:1"]);
+    // The client must find the majority through the balancer before this lease runs out.
     h.hold("k", 3000, true);
 
     // A partition cuts off both of those nodes.

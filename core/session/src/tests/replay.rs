@@ -98,7 +98,7 @@ fn second_address_of_a_single_node_causes_no_replay() {
     let (slot, line) = h.all_lines().pop().expect("a release");
     h.reply(slot, &format!("R k ok {}", tag(&line)));
 
-    // The other connection breaks and returns.
+    // The other connection breaks, and returns within the replay window.
     h.disconnect(1 - slot);
     h.advance_alive(SECOND);
     h.accept_all();
@@ -231,6 +231,7 @@ fn second_failover_replays_release_again() {
 
 #[test]
 fn redirected_replay_is_repeated_on_the_node_that_redirected_it() {
+    // The whole scenario takes place within the replay window.
     let mut h = released_on_cluster();
     h.advance(SECOND);
 

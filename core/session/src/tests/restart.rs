@@ -1,4 +1,4 @@
-//! Calls whose server restarts, pauses or crashes.
+//! Calls whose server restarts or stays down.
 
 use super::*;
 

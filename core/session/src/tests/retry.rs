@@ -39,7 +39,7 @@ fn only_unavailable_is_retried() {
     h.reply(0, "E A k unavailable #1 no node is active");
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
 
-    // Other errors end the call at once.
+    // Other errors end the call at once, including `quota`, which the client does not know.
     for code in ["denied", "busy", "internal", "quota"] {
         let call = h.acquire("k", Wait::Forever);
         let (slot, line) = h.all_lines().pop().expect("sent");

@@ -51,7 +51,8 @@ fn renews_earlier_keys_and_rolls_back() {
     h.advance(250 * MS);
     h.respond("A a 3 4 ", "A a 1");
 
-    // While the call waits for `b`, it renews `a` after a third of the lease.
+    // While the call waits for `b`, it renews `a`. That is due 1 s after the request, at a third
+    // of the 3 s lease.
     h.advance(750 * MS);
     h.respond("K a 1 3 ", "K a ok");
 
@@ -73,7 +74,7 @@ fn loss_while_waiting_fails_set() {
     let call = h.acquire_set();
     h.respond("A a", "A a 1");
 
-    // The renewal of `a` is due after a third of the lease, and finds the key taken.
+    // The renewal of `a` is due after a third of the 3 s lease, and finds the key taken.
     h.advance(SECOND);
     h.respond("K a", "K a stale");
     let reason = LostReason::Taken;

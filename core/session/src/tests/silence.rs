@@ -103,6 +103,7 @@ fn retry_for_bounds_try_on_stalled_connection() {
         h.accept_all();
         let call = h.acquire("k", Wait::No);
 
+        // The acquire is `#1`, and the unanswered ping on its connection is `#2`.
         h.advance(STALL_AFTER);
         assert_eq!(h.line(0), "P #3", "the other connection is pinged");
 

@@ -121,7 +121,8 @@ fn try_waits_for_slow_server_that_answers_pings() {
 
 #[test]
 fn waiter_outlasts_pause_of_server() {
-    // The pause starts anywhere between two pings. The times, in ms, cover two ping intervals.
+    // The pause starts anywhere between two pings. The times, in ms, cover twice the
+    // `BUSY_PING_INTERVAL`.
     for queued_for in (0..2000).step_by(100) {
         let mut h = Harness::impatient(&["a:1"]);
         let call = h.acquire("k", Wait::Forever);

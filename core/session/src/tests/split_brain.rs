@@ -1,7 +1,8 @@
 //! The choice between two nodes of a priority cluster that both claim to be active (Clients 16).
 //!
 //! The *own node* is the one that the client uses. A *rival* is another node that is reported to be
-//! active. The slot of each node is its index in `NODES`.
+//! active. The slot of each node is its index in `NODES`. In a hello, `active_for` is the number of
+//! seconds for which the sender has been active.
 
 use super::*;
 
@@ -108,6 +109,7 @@ fn stays_with_node_that_answers() {
         h.acquire("k", Wait::Forever);
         h.line(0);
 
+        // The own node answers pings for longer than any timeout, even `MAX_SILENCE`.
         h.reply(announcer, "N b:1");
         h.advance_alive(20 * SECOND);
         assert_eq!(h.lines(1), [""; 0]);
@@ -232,7 +234,7 @@ fn pause_of_client_is_no_missed_ping() {
     let mut h = healthy();
     h.reply(1, "N b:1");
 
-    // The process is suspended for longer than the own node has to answer. No timer fires.
+    // The process is suspended for much longer than `TAKEOVER_SILENCE`. No timer fires.
     h.now += 3 * SECOND;
     h.advance_alive(SECOND);
     assert_eq!(h.next_route(), 0);
@@ -348,6 +350,7 @@ fn first_redirect_is_no_failover() {
     let mut h = Harness::new(&NODES);
     h.greet(1, "a:1", "");
     h.greet(2, "a:1", "");
+    // This outlasts `BRIEF_WAIT`, for which a new client waits for the first node.
     h.advance(SECOND);
 
     // Only the standbys are connected, and one of them redirects the request.
@@ -428,8 +431,9 @@ fn short_lease_is_renewed_at_rival_if_own_node_falls_silent() {
     let mut h = split();
     h.hold("k", 2_000, true);
 
-    // The renewal is due after 667 ms, and the rival takes over `TAKEOVER_SILENCE` later. The lock
-    // would be lost at 1750 ms, before the connection stalls.
+    // The renewal is due after a third of the lease (667 ms), and the rival takes over
+    // `TAKEOVER_SILENCE` later (1417 ms). The lock would be lost after seven eighths of the lease
+    // (1750 ms), before the connection stalls.
     h.advance_answering(&[1], 1_500 * MS);
     assert!(h.lines(1).iter().any(|line| line.starts_with("K k 100 2 ")));
 }

@@ -41,7 +41,7 @@ fn request_moves_to_connection_that_answers_first() {
         h.advance(1);
         assert_eq!(h.all_lines(), [(other, "P #3".to_owned())]);
 
-        // The pong moves the request, and closes no connection.
+        // The pong moves the request. The client closes no connection, and dials no third one.
         h.reply(other, "P #3");
         assert!(h.line(other).ends_with(" #1.1"));
         assert_eq!(h.sockets[&slot].id, id);
@@ -71,6 +71,8 @@ fn moved_call(h: &mut Harness) -> CallId {
     let call = h.acquire("k", Wait::Forever);
     h.advance(STALL_AFTER);
     h.all_lines();
+
+    // Ping `#2` went to the stalled connection, and `#3` to the other one.
     h.reply(0, "P #3");
     assert_eq!(h.line(0), "A k 30 0 #1.1");
     call
