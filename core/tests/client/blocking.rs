@@ -11,10 +11,13 @@ const HOUR: Duration = Duration::from_secs(3600);
 fn acquires_all_keys_or_none() {
     let server = server();
     let client = Client::from(client(&server));
+
+    // The two sets overlap in `c`.
     let set = client.acquire_all(["b", "c"]).unwrap();
     assert!(client.try_acquire_all(["a", "c"]).unwrap().is_none());
     assert_eq!(set.release(), Ok(true));
 
+    // This succeeds only if the failed attempt has not kept `a`.
     let _set = client.try_acquire_all(["a", "c"]).unwrap().unwrap();
     let locked = ["a", "b", "c"].map(|key| client.locked(key).unwrap());
     assert_eq!(locked, [true, false, true]);
@@ -25,6 +28,7 @@ fn another_client_uses_a_lock_by_its_token() {
     let server = server();
     let owner = Client::from(client(&server));
     let other = Client::from(client(&server));
+
     let token = owner.acquire("k").unwrap().detach();
     assert_eq!(other.renew("k", token, HOUR), Ok(true));
 
@@ -43,8 +47,10 @@ fn leadership_ends_by_resignation_or_by_force() {
     let server = server();
     let client = Client::from(client(&server));
     let election = client.election("k");
+
     let first = election.campaign("first").unwrap();
     assert_eq!(election.leader().unwrap().unwrap().token, first.token());
+
     assert_eq!(first.resign(), Ok(true));
     assert!(election.leader().unwrap().is_none());
 

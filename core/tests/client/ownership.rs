@@ -67,7 +67,7 @@ fn detached_lock_stays_held() {
     drop(owner);
 
     let other = client(&server);
-    // Nothing signals that no release was sent, so leave a wrong one time to arrive.
+    // Nothing signals that no release was sent, so allow time for a wrong release to arrive.
     std::thread::sleep(Duration::from_millis(50));
     let KeyState::Held(held) = other.inspect("k").block().unwrap() else {
         panic!("it was released");
@@ -175,6 +175,8 @@ fn scope_does_not_start_with_lost_lock() {
     let server = server();
     let client = client(&server);
     let blocker = client.acquire("k").block().unwrap();
+
+    // The lease is short enough to wait for, and an explicit lease is not renewed.
     let (lost, was_lost) = mpsc::channel();
     let acquire = client.acquire("k").lease(Duration::from_millis(300));
     let acquire = acquire.on_lost(move |_| lost.send(()).unwrap());
@@ -231,9 +233,11 @@ fn body_that_never_starts_keeps_no_min_hold() {
     let server = server();
     let client = client(&server);
     let mut other = RawClient::connect(server.address());
+
     // Another client holds the key, so that the first poll cannot complete the acquire.
     let token = other.acquire("A k 600 0");
 
+    // The lease is short enough to wait for. The minimum hold outlasts all waits of this test.
     let run = client
         .acquire("k")
         .lease(Duration::from_secs(1))

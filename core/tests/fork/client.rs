@@ -86,6 +86,7 @@ fn new_client_works_in_child() {
     let server = server();
     let address = server.address().to_string();
     let parent_client = Client::new(address.as_str()).unwrap();
+    // A completed call shows that the parent's runtime is running at the time of the fork.
     drop(hold(&parent_client, "warm"));
 
     forked(|| {
@@ -210,6 +211,8 @@ fn fork_in_callback_steals_no_replies() {
 fn inherited_client_works_in_grandchild() {
     let server = server();
     let client = client(&server);
+
+    // Each process uses the client before it forks, and again after its child has exited.
     drop(hold(&client, "k"));
     forked(|| {
         drop(hold(&client, "k"));

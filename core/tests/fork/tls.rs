@@ -7,6 +7,7 @@ use fairlock_test_support::{TIMEOUT, TempDir, certificates, forked};
 /// A child cannot share the parent's TLS sessions, so its inherited client must open new ones.
 #[test]
 fn parent_and_child_keep_working() {
+    // The number is arbitrary. Each child inherits a session that the parent has used further.
     const FORKS: u32 = 10;
 
     // The `ring` feature may be off.

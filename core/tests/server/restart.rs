@@ -175,6 +175,7 @@ fn seen_token_advances_term_unless_implausible() {
     let mut client = RawClient::connect(server.address());
     let token_now = client.acquire("A k 30 5");
 
+    // The next grant exceeds a plausible token.
     let seen = token_now + (PLAUSIBLE_LEAD << TERM_SHIFT);
     let mut other = RawClient::connect(server.address());
     other.send(format!("H 1 seen={seen}\nA l 30 5\n").as_bytes());
@@ -182,6 +183,7 @@ fn seen_token_advances_term_unless_implausible() {
     let granted = token(&other.read_line());
     assert!(granted > seen, "{granted} after {seen}");
 
+    // An implausible token is ignored, and its client is still served.
     let implausible = token_now + (IMPLAUSIBLE_LEAD << TERM_SHIFT);
     let mut forger = RawClient::connect(server.address());
     forger.send(format!("H 1 seen={implausible}\nA m 30 5\n").as_bytes());
@@ -193,7 +195,9 @@ fn seen_token_advances_term_unless_implausible() {
 /// Each advance writes the term file, so clients must not be able to trigger one per connection.
 #[test]
 fn term_advances_are_rate_limited() {
+    // Far more clients than the test takes seconds, so one advance per client fails it.
     const CLIENTS: u64 = 200;
+    // An advance ends one term above the reported one, so each client must lead by more than that.
     const TERMS_PER_CLIENT: u64 = 10;
 
     let dir = TempDir::new("raise");

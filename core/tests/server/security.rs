@@ -2,7 +2,8 @@
 //!
 //! The lines are those of `docs/protocol.md`: `A key lease wait` (acquire), `K` (renew),
 //! `R` (release) and `C` (cancel). `T` means that an acquire was not granted. A client ID and a
-//! `#tag` identify a request, so Mallory copies both from Alice.
+//! `#tag` identify a request, so Mallory copies both from Alice. The lease of 60 s outlasts the
+//! `TIMEOUT` of a read, so an expiry cannot pass for a release.
 
 use crate::nodes::{Cluster, server_with};
 use crate::users::{UsersFile, client_id, user};
@@ -101,6 +102,7 @@ fn client_ids_are_scoped_to_users() {
     // would drop Alice's first attempt as outdated.
     assert_eq!(mallory.request("C k #1.9"), "C k none #1.9");
 
+    // Alice's request 1 is granted, and her request 2 waits behind it.
     let held = alice.acquire("A k 60 - #1");
     alice.send_line("A k 60 0 #2");
     alice.expect_no_reply();

@@ -139,6 +139,7 @@ impl RandomClient {
     /// Appends a random request to `lines`.
     fn write_request(&mut self, lines: &mut String) {
         let key = format!("k{}", self.random.below(KEYS));
+        // The weights of the kinds, the attempt numbers and the row limits are arbitrary.
         let kind = self.random.below(10);
         let request = match kind {
             // A new acquire.
@@ -237,7 +238,7 @@ fn random_clients_get_unique_tokens_and_leave_no_locks_or_waiters() {
         owners.insert(token, request);
     }
 
-    // All leases and waits are at most 0.2 s, so nothing may remain.
+    // All leases and waits are at most 0.2 s, so only the watcher's connection may remain.
     let mut watcher = RawClient::connect(address);
     until(&mut watcher, "S", |reply| {
         reply.contains(" held=0 waiting=0 connections=1 ")

@@ -154,6 +154,7 @@ fn rejects_incomplete_settings() {
     }
 }
 
+/// A public address needs authentication, which an optional certificate does not provide.
 #[test]
 fn required_client_certs_allow_public_listen() {
     let check = |auth| {

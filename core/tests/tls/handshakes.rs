@@ -249,7 +249,9 @@ fn stalled_handshake_times_out() {
     // the server's answer.
     let beginnings = [
         &b""[..],
+        // The content type of a handshake record.
         b"\x16",
+        // The header of a record with 512 bytes, and only the first six of them.
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
     ];
 

@@ -265,6 +265,7 @@ fn raft_cluster_commits_over_tls() {
         node_with(settings, &fixture, &addresses, own, "server")
     });
 
+    // Both nodes are voters, so no commit succeeds without the connection between them.
     let client = new_client(&fixture, &addresses.join(","), "ca.pem");
     let lock = client.acquire("k").block().unwrap();
     assert_eq!(lock.release().block(), Ok(true));

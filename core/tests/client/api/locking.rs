@@ -52,6 +52,8 @@ fn accepts_binary_keys() {
     let client = client(&server);
     let long = [0xFF; KEY_BYTES];
 
+    // These keys contain control bytes or the protocol's own syntax, are not ASCII or not UTF-8, or
+    // have the maximum length.
     for key in [
         &b"\0"[..],
         b" \n\r\x7f%",
@@ -63,9 +65,12 @@ fn accepts_binary_keys() {
     ] {
         let lock = client.acquire(key).block().unwrap();
         assert_eq!(lock.key_bytes(), key);
+
+        // The key also survives a listing. Any limit above 1 would reveal a second lock.
         let page = client.locks(key, None, 10).block().unwrap();
         assert_eq!(page.locks.len(), 1);
         assert_eq!(page.locks[0].key_bytes, key);
+
         assert_eq!(lock.release().block(), Ok(true));
     }
 }
@@ -203,7 +208,8 @@ fn namespace_is_hidden_from_results() {
     let lock = client.acquire("k").block().unwrap();
     assert_eq!(lock.key_bytes(), b"k");
 
-    // The other client's `app:` is the empty key of the namespace. Its `k` is outside.
+    // The other client's `app:` is the empty key of the namespace. Its `k` is outside. Pages of one
+    // lock make each key a cursor. Every full page has a successor, so the last page is empty.
     let mut page = client.locks("", None, 1).block().unwrap();
     let mut keys = Vec::new();
     while let Some(after) = page.next {

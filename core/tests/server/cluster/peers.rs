@@ -61,12 +61,13 @@ fn incompatible_peers_are_rejected() {
     // The incarnation is required.
     assert!(handshake(first, &request).starts_with("E ? - syntax"));
 
-    // The first occurrence of a field counts, so each change overrides the valid request. Even
-    // without a change, the incarnation is not that of the connected peer.
+    // The first occurrence of a field counts, so each change overrides the valid request.
     for (change, expected) in [
+        // Far above any format version that exists.
         ("versions=98-99", "unsupported"),
         (&format!("list={second},{first}"), "incompatible"),
         (&format!("node={first}"), "another%20process"),
+        // Even without a change, the incarnation is not that of the connected peer.
         ("", "another%20process"),
     ] {
         let reply = handshake(first, &format!("{change} {wrong_incarnation}"));
@@ -97,6 +98,7 @@ fn incompatible_peers_are_rejected() {
     client.acquire("A k 30 5");
 }
 
+/// Silent connections must not occupy all the sockets that a full node keeps for its peers.
 #[test]
 fn connection_flood_does_not_block_peers() {
     const FLOODS: u32 = 20;

@@ -20,6 +20,7 @@ fn one_sync_standby(settings: &mut Settings) {
 /// first. Only grants wait, so the other reply overtakes the grant.
 #[test]
 fn grants_wait_for_the_standby() {
+    // The number is arbitrary. The stages after the loop need only the first two grants.
     const GRANTS: u32 = 100;
 
     let mut cluster = Cluster::planned(Priority, 2);
@@ -50,7 +51,7 @@ fn grants_wait_for_the_standby() {
     // The waiter has released the other client's lock, so that client is notified.
     assert_eq!(client.read_line(), format!("! ended k0 {}", tokens[0]));
 
-    // A retry gets the same token.
+    // A retry gets the same token. The tag `#1.1` marks it as a retry of request `#1`.
     assert_eq!(
         client.request("A k1 30 5 #1.1"),
         format!("A k1 {} #1.1", tokens[1])

@@ -50,13 +50,14 @@ fn graceful_stop_redirects_waiters() {
     client.send_line("A k 60 0");
     until_waiting(&mut client, "k", 1);
 
+    // Node 1 is next in the list of peers, so it takes over.
     cluster.stop(0);
     assert_eq!(
         client.read_line(),
         format!("M A k {}", cluster.addresses[1])
     );
 
-    // The node returns and leads again, with the lock.
+    // Node 0 returns and leads the other two again, with the lock.
     cluster.start(0);
     let mut leader = cluster.until_active(0, 2);
     assert_eq!(leader.request(&format!("R k {held}")), "R k ok");
@@ -68,19 +69,20 @@ fn minority_confirms_nothing() {
     let mut client = cluster.connect(0);
     let held = client.acquire("A k 60 0");
 
+    // Alone, the leader can commit neither request, so it closes the connection without a reply.
     cluster.kill(1);
     cluster.kill(2);
-    // The leader can commit neither request, so it closes the connection without a reply. It then
-    // steps down, and has only the committed lock.
     client.send_line(&format!("K k {held} 1\nA other 60 0"));
     client.expect_eof();
+
+    // It steps down, and has only the committed lock.
     until(&mut cluster.connect(0), "S", |status| {
         ["role=standby", "active=-", "held=1"]
             .iter()
             .all(|field| status.contains(field))
     });
 
-    // With a majority again, the lock is still held.
+    // One standby restores the majority, and the lock is still held.
     cluster.start(2);
     let mut leader = cluster.until_active(0, 1);
     assert_eq!(leader.request(&format!("R k {held}")), "R k ok");

@@ -20,7 +20,7 @@ fn replaces_adds_and_removes_members() {
     let before = admin.members().unwrap();
     assert_eq!(before[0].role, MemberRole::Leader);
 
-    // A node that has lost its data waits to be added again.
+    // Node 1 loses its data and waits to be added again, so node 2 is the only standby.
     cluster.kill(1);
     fs::remove_dir_all(cluster.directory(1)).unwrap();
     cluster.start(1);
@@ -43,6 +43,8 @@ fn replaces_adds_and_removes_members() {
     // A new node must be running before it can be added.
     let error = admin.add_member(&names[3]).unwrap_err().to_string();
     assert!(error.contains("member: cannot reach"), "{error}");
+
+    // It then becomes the third standby.
     cluster.start(3);
     admin.add_member(&names[3]).unwrap();
     cluster.until_active(0, 3);

@@ -10,11 +10,13 @@ use std::time::Duration;
 #[test]
 fn priority_node_yields_to_raft_cluster() {
     let mut cluster = Cluster::running(Raft, 3);
+    // The leader is killed last, so that no failover happens.
     for index in (0..3).rev() {
         cluster.kill(index);
     }
 
-    // Node 0 starts in priority mode by mistake. Alone, it becomes active after a short discovery.
+    // Node 0 starts in priority mode by mistake. Alone, it becomes active after a short discovery,
+    // with no standbys.
     fs::remove_dir_all(cluster.directory(0)).unwrap();
     cluster.start_node(0, |settings| {
         settings.cluster_mode = ClusterMode::Priority;
@@ -115,6 +117,7 @@ fn refuses_mismatched_settings_peers_and_directories() {
     let mut cluster = Cluster::planned(Raft, 2);
     assert_refuses_conflicting_settings(&cluster);
 
+    // Node 0 leads with one standby, and records a grant in its directory.
     cluster.start(0);
     cluster.start(1);
     cluster.until_active(0, 1).acquire("A k 60 0");

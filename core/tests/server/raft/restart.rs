@@ -67,10 +67,12 @@ fn acquire_until_compacted(leader: &Server, client: &mut RawClient) -> Vec<u64> 
 #[test]
 fn restart_recovers_compacted_log() {
     let mut cluster = Cluster::running(Raft, 3);
+
+    // Node 1 takes over, with node 2 as its only standby.
     cluster.kill(0);
     let mut client = cluster.until_active(1, 1);
 
-    // Node 0 misses records that the leader then compacts.
+    // Node 0 misses records that the new leader, node 1, then compacts.
     let leader = cluster.nodes[1].as_ref().unwrap();
     let tokens = acquire_until_compacted(leader, &mut client);
 

@@ -86,6 +86,7 @@ fn requests_need_their_permission_and_a_permitted_key() {
         ("root", every_opcode, every_opcode),
     ] {
         assert_permissions(&server, name, "ci:1", inside_prefix);
+        // The key `c i:1` differs from the permitted one only by an escaped space.
         assert_permissions(&server, name, "c%20i:1", outside_prefix);
     }
 

@@ -43,7 +43,8 @@ fn reload_restricts_open_connections() {
     until_queued(&mut root_client, "k2", 1);
     until_queued(&mut root_client, "l2", 1);
 
-    // After an invalid file, `a` loses the prefix `k` and gains the permission to inspect.
+    // After an invalid file, whose user has no secret, `a` loses the prefix `k` and gains the
+    // permission to inspect.
     file.write("[[user]]\nname = \"a\"\n");
     reload_invalid_file(&server);
     file.write(&(user("a", &["l"], &["lock", "inspect"]) + &root));
@@ -249,6 +250,8 @@ fn users_file_is_watched() {
         let reply = RawClient::connect(server.address()).request("H 1 auth=third:of-third");
         reply.starts_with("H 1 ")
     });
+
+    // The first connection has stayed open through all the reloads.
     a.expect_no_reply();
 }
 
