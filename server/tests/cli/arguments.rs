@@ -203,6 +203,7 @@ fn check_connection_options() {
 
 fn check_unknown_words() {
     invalid(&["frobnicate"], "frobnicate");
+    // The error suggests the correct spelling.
     invalid(&["acquier", "k"], "acquire");
     invalid(&["--frobnicate"], "--frobnicate");
     // There is no such option, because its value would appear in the process list.

@@ -105,7 +105,8 @@ fn status_and_logs_show_failover() {
     let follows = format!("from=standby to=standby active={second:?}");
     cluster.until_logged(2, &follows);
 
-    // The table shows the same, with the third node as the remaining standby.
+    // The table shows the same, with the third node as the remaining standby. The first row is the
+    // header, and the active node's row ends with its standby.
     let table = outcome(fairlock(["status", "--servers", &third]));
     let rows: Vec<Vec<&str>> = table
         .out

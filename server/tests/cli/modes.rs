@@ -58,6 +58,8 @@ fn semaphore_enforces_limits_and_lists_weights() {
     eventually("a waiter", || {
         server.state("k") == KeyState::with_waiters(1)
     });
+
+    // `waiters` shows the weight and the limit of the request.
     assert!(server.run(&["waiters", "k"]).out.contains("permit(3 of 5)"));
     let queue = server.run(&["waiters", "--json", "k"]).out;
     let queue: Value = serde_json::from_str(&queue).expect("JSON");
@@ -100,6 +102,7 @@ fn candidate_outlasts_outage() {
     let mut command = fairlock(["elect", "--retry-for", "0.1", "--servers", &address]);
     command.args(["e", "value", "--", "echo", "elected"]);
     let mut candidate = Process::start(command);
+    // The candidate logs this warning at the point where an acquire would fail.
     candidate.wait_for_stderr("still retrying");
 
     let _server = Process::start(fairlock(["--listen", &address, "--ephemeral"]));
@@ -131,7 +134,7 @@ fn leader_watch_follows_election() {
     );
     assert_eq!(server.run(&["release", "e", token.trim()]).code, 0);
 
-    // A raw client campaigns without a value.
+    // A raw client campaigns without a value, with a lease of 30 s and no wait.
     let mut candidate = RawClient::connect(&server.address);
     candidate.request("A e 30 0 campaign=1");
     assert_eq!(watch.line().trim(), "-", "a leader without a value");

@@ -132,6 +132,7 @@ fn loss_stops_a_child_in_another_session() {
 #[test]
 fn waits_for_the_release_after_a_loss() {
     let server = Server::start();
+    // The short disconnect delay, not the lease, ends the lock once the server is gone.
     let options = ["--lease", "1h", "--release-after-disconnect", "1"];
     let (mut process, command) = start(&server, &options, HANDLES_SIGTERM);
 
@@ -144,6 +145,7 @@ fn waits_for_the_release_after_a_loss() {
 #[test]
 fn loss_names_the_option_that_ended_the_renewals() {
     let server = Server::start();
+    // With either option, the renewals end before the lease of 1 s does, and the lock expires.
     for option in [&["--max-hold", "0.1"][..], &["--no-keep-alive"]] {
         let options = [&["--lease", "1"], option].concat();
         let (process, _) = start(&server, &options, HANDLES_SIGTERM);
@@ -164,7 +166,7 @@ fn on_lost_ignore_keeps_running() {
 
     release_by_token(&server);
     process.wait_for_stderr("continues without the lock");
-    // Outlast the lease to check that the watchdog does not fire either.
+    // Outlast the lease of 1 s by half, to check that the watchdog does not fire either.
     std::thread::sleep(Duration::from_millis(1500));
     assert!(is_alive(command));
 
@@ -298,6 +300,7 @@ fn watchdog_covers_paused_process_group() {
     // timeout(1) moves to another process group, which keeps running.
     let inner = in_new_shell(IGNORES_SIGTERM);
     let script = format!("timeout 600 {inner} & echo $PPID; wait");
+    // The watchdog acts only when the lease is about to expire, so the lease is short.
     let (mut process, first) = start(&server, &["--lease", "2"], &script);
 
     // The pids of the watchdog and of the inner shell arrive in either order.
@@ -416,6 +419,7 @@ fn stopped_command_receives_sigterm() {
 #[test]
 fn server_crash_stops_command() {
     let server = Server::start();
+    // `run` stops the command only when the lease is about to expire, so the lease is short.
     let (process, command) = start(&server, &["--lease", "2"], HANDLES_SIGTERM);
 
     drop(server);

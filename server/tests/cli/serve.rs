@@ -41,7 +41,7 @@ fn signals_shut_down_gracefully() {
         let server = Server::start();
         let mut client = RawClient::connect(&server.address);
 
-        // The client's second request waits for its own lock.
+        // The client's second request waits for its own lock. A wait of 0 has no limit.
         client.acquire("A k 30 5");
         client.send_line("A k 30 0 #1");
         client.expect_no_reply();

@@ -178,8 +178,8 @@ fn stalled_handshakes_do_not_block_clients() {
         let latency = started.elapsed();
         assert!(latency < MAX_LATENCY, "round {round}: {latency:?}");
 
-        // A new client can connect too. Wait for its second connection, whose handshake the next
-        // flood would otherwise evict.
+        // A new client can connect too. Wait until both `early` and `late` are fully connected, or
+        // the next flood would evict the handshake of `late`'s second connection.
         let late = connect_with_tls(&server, &dir)
             .unwrap_or_else(|error| panic!("round {round}: {error}"));
         acquire_and_release(&late);

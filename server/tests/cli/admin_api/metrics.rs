@@ -54,7 +54,8 @@ fn send_requests(server: &AdminServer, one: &mut RawClient, two: &mut RawClient)
     assert_eq!(two.request(&format!("K k {next} 60")), "K k ok");
     assert_eq!(two.request(&format!("K k {token} 60")), "K k stale");
 
-    // One each of cancel, inspect, waiters, list, ping and status.
+    // One each of cancel, inspect, waiters, list, ping and status. No request has the tag 77. The
+    // limit of 5 rows is ample: `k` is the only key, and it has no waiters.
     assert_eq!(one.request("C k #77"), "C k none #77");
     assert!(one.request("I k").starts_with("I k held"));
     assert!(one.request("W k 5").starts_with("W k 0"));
@@ -76,6 +77,7 @@ fn send_requests(server: &AdminServer, one: &mut RawClient, two: &mut RawClient)
     });
 }
 
+/// Checks that each request of [`send_requests`] is counted under its operation and result.
 fn assert_request_counters(scrape: &Scrape) {
     for (operation, result, count) in [
         ("acquire", "ok", 3.0),
@@ -114,14 +116,18 @@ fn assert_request_counters(scrape: &Scrape) {
 
 fn assert_lock_and_node_metrics(scrape: &Scrape) {
     for (series, value) in [
+        // `k` was granted twice, the second time to a waiter, and `short` once.
         ("fairlock_grants_total", 3.0),
         ("fairlock_waiter_grants_total", 1.0),
         ("fairlock_releases_total", 1.0),
         ("fairlock_leases_expired_total", 1.0),
         ("fairlock_keys_held", 1.0),
         ("fairlock_requests_waiting", 0.0),
+        // The two clients. Connections to the admin port do not count.
         ("fairlock_connections_open", 2.0),
+        // Every grant records a wait, even an immediate one.
         ("fairlock_wait_seconds_count", 3.0),
+        // Two holds have ended: one by its release, and one by expiry.
         ("fairlock_hold_seconds_count", 2.0),
         ("fairlock_release_to_grant_seconds_count", 1.0),
         ("fairlock_role{role=\"active\"}", 1.0),
@@ -148,6 +154,7 @@ fn assert_lock_and_node_metrics(scrape: &Scrape) {
     }
 }
 
+/// Checks that `/status.json` has the same counts as the metrics.
 fn assert_status_totals(server: &AdminServer) {
     let status = server.json("/status.json");
     assert_eq!(status["node"], server.address.as_str());
@@ -179,6 +186,7 @@ fn assert_status_totals(server: &AdminServer) {
 #[test]
 fn classic_format_has_the_same_series_as_openmetrics() {
     let server = AdminServer::single();
+    // Request counters appear only after the first request.
     hold(&mut server.client(), b"k");
 
     let classic = server.get("/metrics");

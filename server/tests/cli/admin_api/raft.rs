@@ -6,7 +6,7 @@ use fairlock_test_support::{Process, TempDir, eventually, fairlock, free_address
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// Starts the node at `index` in `peers`.
+/// Starts the node at `index` in `peers`, with its own data directory in `dir`.
 pub(super) fn start(dir: &TempDir, peers: &[String], index: usize) -> AdminServer {
     let mut command = fairlock(["--cluster-mode", "raft", "--admin", "127.0.0.1:0"]);
     command.args(["--peers", &peers.join(","), "--node", &peers[index]]);
@@ -14,6 +14,8 @@ pub(super) fn start(dir: &TempDir, peers: &[String], index: usize) -> AdminServe
     AdminServer::from_process(Process::start(command))
 }
 
+/// The commands and the endpoints must follow each change: a node joins, it leaves again, and then
+/// the cluster loses its quorum.
 #[test]
 fn shows_members_and_quorum() {
     let dir = TempDir::new("raft");

@@ -44,6 +44,7 @@ fn status_distinguishes_rejection_from_outage() {
 
 #[test]
 fn status_lists_all_errors() {
+    // Nothing listens on ports 1 and 2. The error names each server once.
     let output = outcome(fairlock(["status", "--servers", "127.0.0.1:1,127.0.0.1:2"]));
     assert_eq!(output.code, exit::UNREACHABLE, "{output:?}");
     for server in ["127.0.0.1:1: ", "127.0.0.1:2: "] {

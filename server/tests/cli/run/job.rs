@@ -13,6 +13,7 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 fn close_spares_background_processes_after_a_signal() {
     let server = Server::start();
     let text = "sleep 600 >/dev/null 2>&1 & echo $!; wait";
+    // `-o` is short for `--close`.
     let mut process = Process::start(server.fairlock(["run", "-o", "k", "--", "sh", "-c", text]));
     let service = pid_of(&process.line());
 
@@ -289,6 +290,7 @@ fn sigterm_stops_daemon_of_tool_in_script() {
 #[test]
 fn reload_by_sighup_leaves_daemon_outside_job() {
     let server = Server::start();
+    // SIGHUP sets the variable `exit`, so the command leaves its loop and exits normally.
     let text =
         "trap exit=1 HUP; setsid sh -c 'echo $$; exec sleep 60' & until [ $exit ]; do :; done";
     let mut process = Process::start(server.fairlock(script(text)));

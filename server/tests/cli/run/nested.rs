@@ -84,6 +84,7 @@ fn detects_self_deadlock() {
     let within_limit = inside(&format!("{permit} {permit} status"));
     assert_eq!(within_limit.code, 0, "{within_limit:?}");
 
+    // Each of these needs three permits in total, which only a limit of 3 allows.
     for (inner, code) in [
         (format!("{permit} {permit} {permit} status"), exit::USAGE),
         (
@@ -99,6 +100,7 @@ fn detects_self_deadlock() {
     }
 
     // An inherited token that holds nothing is no deadlock, so the command waits for the holder.
+    // Tokens start far above 1, so this is not the holder's token.
     let token = server.acquire("k");
     let mut command = server.fairlock(["run", "k", "--", "true"]);
     command.env("FAIRLOCK_KEY", "k").env("FAIRLOCK_TOKENS", "1");
