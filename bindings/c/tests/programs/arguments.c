@@ -14,6 +14,13 @@
 #define ANY_LIMIT 1
 #define ANY_ADDRESS "127.0.0.1:1"
 
+/* A NULL pointer with a nonzero length, in place of KEY(). */
+#define NULL_KEY NULL, 1
+
+/* The arguments of fairlock_locks() for an empty prefix, and for no cursor. */
+#define ALL_KEYS NULL, 0
+#define FIRST_PAGE NULL, 0
+
 static void server_settings_are_validated_and_applied(void)
 {
     fairlock_server *server;
@@ -72,18 +79,18 @@ static void check_null_in_acquires(fairlock_client *client)
 {
     fairlock_lock *none;
     INVALID(fairlock_acquire(NULL, KEY("k"), NULL, &none));
-    INVALID(fairlock_acquire(client, NULL, 1, NULL, &none));
+    INVALID(fairlock_acquire(client, NULL_KEY, NULL, &none));
     INVALID(fairlock_acquire(client, NULL, 0, NULL, &none));
     INVALID(fairlock_acquire(client, KEY("k"), NULL, NULL));
     INVALID(fairlock_try_acquire(NULL, KEY("k"), NULL, &none));
-    INVALID(fairlock_try_acquire(client, NULL, 1, NULL, &none));
+    INVALID(fairlock_try_acquire(client, NULL_KEY, NULL, &none));
     INVALID(fairlock_try_acquire(client, KEY("k"), NULL, NULL));
 
     INVALID(fairlock_acquire_async(NULL, KEY("k"), NULL, unexpected_acquire, NULL));
-    INVALID(fairlock_acquire_async(client, NULL, 1, NULL, unexpected_acquire, NULL));
+    INVALID(fairlock_acquire_async(client, NULL_KEY, NULL, unexpected_acquire, NULL));
     INVALID(fairlock_acquire_async(client, KEY("k"), NULL, NULL, NULL));
     INVALID(fairlock_try_acquire_async(NULL, KEY("k"), NULL, unexpected_acquire, NULL));
-    INVALID(fairlock_try_acquire_async(client, NULL, 1, NULL, unexpected_acquire, NULL));
+    INVALID(fairlock_try_acquire_async(client, NULL_KEY, NULL, unexpected_acquire, NULL));
     INVALID(fairlock_try_acquire_async(client, KEY("k"), NULL, NULL, NULL));
 
     INVALID(fairlock_cancel(NULL));
@@ -120,15 +127,15 @@ static void check_null_in_queries(fairlock_client *client)
 
     INVALID(fairlock_inspect(NULL, KEY("k"), &result));
     CHECK(result == NULL);
-    INVALID(fairlock_inspect(client, NULL, 1, &result));
+    INVALID(fairlock_inspect(client, NULL_KEY, &result));
     INVALID(fairlock_inspect(client, KEY("k"), NULL));
 
     INVALID(fairlock_waiters(NULL, KEY("k"), ANY_LIMIT, &result));
-    INVALID(fairlock_waiters(client, NULL, 1, ANY_LIMIT, &result));
+    INVALID(fairlock_waiters(client, NULL_KEY, ANY_LIMIT, &result));
     INVALID(fairlock_waiters(client, KEY("k"), ANY_LIMIT, NULL));
-    INVALID(fairlock_locks(NULL, NULL, 0, NULL, 0, ANY_LIMIT, &result));
-    INVALID(fairlock_locks(client, NULL, 1, NULL, 0, ANY_LIMIT, &result));
-    INVALID(fairlock_locks(client, NULL, 0, NULL, 0, ANY_LIMIT, NULL));
+    INVALID(fairlock_locks(NULL, ALL_KEYS, FIRST_PAGE, ANY_LIMIT, &result));
+    INVALID(fairlock_locks(client, NULL_KEY, FIRST_PAGE, ANY_LIMIT, &result));
+    INVALID(fairlock_locks(client, ALL_KEYS, FIRST_PAGE, ANY_LIMIT, NULL));
     INVALID(fairlock_client_status(NULL, &result));
     INVALID(fairlock_client_status(client, NULL));
 
@@ -141,7 +148,7 @@ static void check_null_in_queries(fairlock_client *client)
 
     /* Only one key is held, so there is no next page. */
     const uint32_t page_size = 10;
-    OK(fairlock_locks(client, NULL, 0, NULL, 0, page_size, &result));
+    OK(fairlock_locks(client, ALL_KEYS, FIRST_PAGE, page_size, &result));
     CHECK(fairlock_result_next(result, NULL) == NULL);
     length = 99; /* Not 0, so that the call must reset it. */
     CHECK(fairlock_result_next(result, &length) == NULL);
@@ -169,9 +176,9 @@ static void null_arguments_are_rejected_or_ignored(void)
     check_null_in_queries(client);
 
     INVALID(fairlock_release_token(NULL, KEY("k"), ANY_TOKEN));
-    INVALID(fairlock_release_token(client, NULL, 1, ANY_TOKEN));
+    INVALID(fairlock_release_token(client, NULL_KEY, ANY_TOKEN));
     INVALID(fairlock_renew_token(NULL, KEY("k"), ANY_TOKEN, DEFAULT_LEASE_MS));
-    INVALID(fairlock_renew_token(client, NULL, 1, ANY_TOKEN, DEFAULT_LEASE_MS));
+    INVALID(fairlock_renew_token(client, NULL_KEY, ANY_TOKEN, DEFAULT_LEASE_MS));
 
     INVALID(fairlock_server_start(NULL, NULL, NULL));
     CHECK(fairlock_server_address(NULL) == NULL);
@@ -198,7 +205,7 @@ static void check_invalid_keys(fairlock_client *client)
 static void check_invalid_numbers(fairlock_client *client)
 {
     fairlock_result *result;
-    INVALID(fairlock_locks(client, NULL, 0, NULL, 0, MAX_ROWS + 1, &result));
+    INVALID(fairlock_locks(client, ALL_KEYS, FIRST_PAGE, MAX_ROWS + 1, &result));
 
     /* A token is between 1 and INT64_MAX, and a renewal by token needs a lease. */
     INVALID(fairlock_release_token(client, KEY("k"), 0));

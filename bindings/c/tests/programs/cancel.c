@@ -54,6 +54,8 @@ enum call {
 static fairlock_status make_call(enum call call, fairlock_lock *held)
 {
     const char *const keys[] = {"k", "l"};
+    const size_t count = sizeof keys / sizeof *keys;
+    const uint64_t no_leader = 0;
     fairlock_lock *lock;
     fairlock_result *result;
     int locked;
@@ -61,12 +63,12 @@ static fairlock_status make_call(enum call call, fairlock_lock *held)
     switch (call) {
     case ACQUIRE: return fairlock_acquire(client, KEY("k"), NULL, &lock);
     case TRY_ACQUIRE: return fairlock_try_acquire(client, KEY("k"), NULL, &lock);
-    case ACQUIRE_ALL: return fairlock_acquire_all(client, keys, NULL, 2, NULL, &lock);
-    case TRY_ACQUIRE_ALL: return fairlock_try_acquire_all(client, keys, NULL, 2, NULL, &lock);
+    case ACQUIRE_ALL: return fairlock_acquire_all(client, keys, NULL, count, NULL, &lock);
+    case TRY_ACQUIRE_ALL: return fairlock_try_acquire_all(client, keys, NULL, count, NULL, &lock);
     case ATTACH: return fairlock_attach(client, KEY("k"), FENCING_TOKEN, NULL, &lock);
     case CAMPAIGN: return fairlock_campaign(client, KEY("k"), KEY("v"), NULL, &lock);
     case GET_LEADER: return fairlock_get_leader(client, KEY("k"), &result);
-    case OBSERVE: return fairlock_observe(client, KEY("k"), 0, &result);
+    case OBSERVE: return fairlock_observe(client, KEY("k"), no_leader, &result);
     case INSPECT: return fairlock_inspect(client, KEY("k"), &result);
     case LOCKED: return fairlock_locked(client, KEY("k"), &locked);
     case HOLDERS: return fairlock_holders(client, KEY("k"), LIMIT, &result);
@@ -145,8 +147,9 @@ static void freeing_a_token_deselects_it(void)
 
 static void *wait_lost_until_cancelled(void *lock)
 {
+    const uint64_t no_limit = 0;
     fairlock_use_cancel_token(token);
-    CHECK_STATUS(FAIRLOCK_CANCELLED, fairlock_lock_wait_lost(lock, 0, NULL));
+    CHECK_STATUS(FAIRLOCK_CANCELLED, fairlock_lock_wait_lost(lock, no_limit, NULL));
     return NULL;
 }
 
@@ -242,9 +245,10 @@ static void *use_library_while_cancelled(void *data)
     client = open_client(server);
 
     /* These calls block. */
+    const uint64_t wait_ms = 1; /* The shortest wait, because 0 means no limit. */
     OK(fairlock_acquire(client, KEY("a"), NULL, &lock));
     OK(fairlock_lock_renew(lock, 0));
-    CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_lock_wait_lost(lock, 1, NULL));
+    CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_lock_wait_lost(lock, wait_ms, NULL));
     OK(fairlock_locked(client, KEY("a"), &locked));
     OK(fairlock_release(lock));
 

@@ -3,7 +3,8 @@
 #define _XOPEN_SOURCE 700
 #include "support.h"
 
-enum { NODES = 3 };
+/* The indexes of the nodes, named after their initial roles, and their number. */
+enum { ACTIVE, FIRST_STANDBY, LAST_STANDBY, NODES };
 
 struct cluster {
     char addresses[NODES][FAIRLOCK_ADDRESS_SIZE];
@@ -85,7 +86,7 @@ static void start_cluster(struct cluster *cluster)
         OK(fairlock_server_start(NULL, settings, &cluster->nodes[i]));
         CHECK_STR(cluster->addresses[i], fairlock_server_address(cluster->nodes[i]));
     }
-    wait_until_active(cluster->addresses[0], NODES - 1);
+    wait_until_active(cluster->addresses[ACTIVE], NODES - 1);
 }
 
 struct granted {
@@ -111,7 +112,7 @@ static void check_failover(fairlock_status (*stop)(fairlock_server *))
     /* `other` is given only the last standby, and must find the active node through it. */
     start_cluster(&cluster);
     fairlock_client *client = open_client_at(cluster.list);
-    fairlock_client *other = open_client_at(cluster.addresses[2]);
+    fairlock_client *other = open_client_at(cluster.addresses[LAST_STANDBY]);
 
     /* `client` holds the key, and `other` queues for it. */
     OK(fairlock_acquire(client, KEY("order:42"), NULL, &lock));
@@ -119,10 +120,10 @@ static void check_failover(fairlock_status (*stop)(fairlock_server *))
     OK(fairlock_acquire_async(other, KEY("order:42"), NULL, on_granted, &granted));
     wait_for_queue(client, KEY("order:42"), 1);
 
-    /* Stop the active node while both standbys are synced. The second node takes over. */
-    wait_until_active(cluster.addresses[0], NODES - 1);
-    OK(stop(cluster.nodes[0]));
-    wait_until_active(cluster.addresses[1], NODES - 2);
+    /* Stop the active node while both standbys are synced. The first one takes over. */
+    wait_until_active(cluster.addresses[ACTIVE], NODES - 1);
+    OK(stop(cluster.nodes[ACTIVE]));
+    wait_until_active(cluster.addresses[FIRST_STANDBY], NODES - 2);
 
     /* The key is still held, and the waiter is still queued. */
     CHECK(fairlock_lock_held(lock) == 1);
@@ -139,8 +140,8 @@ static void check_failover(fairlock_status (*stop)(fairlock_server *))
     fairlock_client_close(other);
 
     /* End the standby first, so that the active node stops without a handoff. */
-    OK(fairlock_server_kill(cluster.nodes[2]));
-    OK(fairlock_server_stop(cluster.nodes[1]));
+    OK(fairlock_server_kill(cluster.nodes[LAST_STANDBY]));
+    OK(fairlock_server_stop(cluster.nodes[FIRST_STANDBY]));
 }
 
 static void lock_and_queue_survive_a_handoff(void)

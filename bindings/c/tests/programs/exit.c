@@ -53,8 +53,9 @@ static void use_locks(void)
     CHECK(fairlock_lock_remaining_ms(lock) > 0);
     CHECK(fairlock_lock_lease_ms(lock) > 0);
 
+    const uint64_t wait_ms = 1; /* The shortest wait, because 0 means no limit. */
     OK(fairlock_lock_renew(lock, 0));
-    CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_lock_wait_lost(lock, 1, NULL));
+    CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_lock_wait_lost(lock, wait_ms, NULL));
 
     const uint64_t lease_ms = 1000; /* Any valid lease would do. */
     OK(fairlock_renew_token(client, KEY("k"), fairlock_lock_token(lock), lease_ms));

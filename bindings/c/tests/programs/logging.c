@@ -88,7 +88,8 @@ static void lock_attached_in_a_namespace_logs_its_loss(void)
 
     /* After a forced release, the lock is lost and the loss is logged. */
     OK(fairlock_force_release(plain, KEY("app:k"), NULL));
-    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_lock_renew(lock, 0));
+    const uint64_t same_lease = 0;
+    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_lock_renew(lock, same_lease));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_lock_check(lock));
     event_wait(&logged, 1);
 

@@ -87,7 +87,8 @@ static void on_lost_runs_once(void)
     CHECK(late.reason == FAIRLOCK_LOST_EXPIRED);
 
     /* Calls that fail because of the loss run neither callback again. */
-    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_lock_renew(lock, 0));
+    const uint64_t same_lease = 0;
+    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_lock_renew(lock, same_lease));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
     CHECK(fairlock_last_lost_reason() == FAIRLOCK_LOST_EXPIRED);
     CHECK(event_count(&expired.event) == 1);

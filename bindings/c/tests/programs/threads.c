@@ -111,13 +111,15 @@ static void waiter_keeps_output_until_it_returns(void)
 static void *read_lock(void *lock)
 {
     enum { READS = 200, READS_PER_RENEWAL = 50 };
+    const uint64_t same_lease = 0;
+
     for (int i = 0; i < READS; i++) {
         CHECK_STR("shared", fairlock_lock_key(lock, NULL));
         CHECK(fairlock_lock_token(lock) != 0);
         CHECK(fairlock_lock_held(lock));
         CHECK(fairlock_lock_remaining_ms(lock) > 0);
         if (i % READS_PER_RENEWAL == 0)
-            OK(fairlock_lock_renew(lock, 0));
+            OK(fairlock_lock_renew(lock, same_lease));
     }
     return NULL;
 }
