@@ -58,7 +58,8 @@ func TestInvalidArgumentsAreRejectedWithReason(t *testing.T) {
 	_, _, err = client.Holders(ctx, "k", 0)
 	wantInvalid(err, "limit must be between 1 and 100000")
 
-	_, err = client.Renew(ctx, "k", 1, -time.Nanosecond)
+	const anyToken = 1
+	_, err = client.Renew(ctx, "k", anyToken, -time.Nanosecond)
 	wantInvalid(err, "Lease must not be negative, got -1ns")
 
 	// The options of a failed call do not apply to the next one.
@@ -196,7 +197,8 @@ func TestPanicInSessionEndsLocksButNotTheClient(t *testing.T) {
 		wantError(t, lock.Renew(t.Context()), fairlock.ErrLockLost)
 		return nil
 	})
-	wantEqual(t, wantError(t, err, fairlock.ErrLockLost).Reason, fairlock.LostUnconfirmed)
+	loss := wantError(t, err, fairlock.ErrLockLost)
+	wantEqual(t, loss.Reason, fairlock.LostUnconfirmed)
 	wantError(t, receive(t, waiter), fairlock.ErrConnectionFailed)
 	logs.await(t, "session_failed")
 

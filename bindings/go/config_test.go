@@ -52,7 +52,8 @@ func TestZeroClientUsesEnvironment(t *testing.T) {
 	wantError(t, client.Do(t.Context(), "k", nothing), nil)
 
 	// The Config takes precedence over the environment.
-	err := newClient(t, fairlock.Config{Secret: "wrong"}).Connect(t.Context())
+	wrongSecret := newClient(t, fairlock.Config{Secret: "wrong"})
+	err := wrongSecret.Connect(t.Context())
 	wantEqual(t, wantError(t, err, fairlock.ErrRefused).Code, "auth")
 }
 
@@ -133,12 +134,14 @@ func TestDialFunctionCarriesTLSWithClientCertificate(t *testing.T) {
 	}
 
 	// The server requires a client certificate.
-	wantError(t, newClient(t, config).Connect(t.Context()), fairlock.ErrConnectionFailed)
+	anonymous := newClient(t, config)
+	wantError(t, anonymous.Connect(t.Context()), fairlock.ErrConnectionFailed)
 
 	// The files add one to the tls.Config.
 	config.CertFile = clientCert.file
 	config.KeyFile = clientCert.keyFile
-	wantError(t, newClient(t, config).Connect(t.Context()), nil)
+	certified := newClient(t, config)
+	wantError(t, certified.Connect(t.Context()), nil)
 }
 
 // A server listens only on loopback by default, so the error suggests that as the reason why

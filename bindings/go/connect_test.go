@@ -89,7 +89,8 @@ func TestWarnsOfTLSMismatchOnly(t *testing.T) {
 	other := newCertificate(t)
 	serve := func(c certificate, auth tls.ClientAuthType) string {
 		config := &tls.Config{Certificates: []tls.Certificate{c.Certificate}, ClientAuth: auth}
-		return serveMock(tls.NewListener(listen(t, "127.0.0.1:0"), config)).addr
+		listener := tls.NewListener(listen(t, "127.0.0.1:0"), config)
+		return serveMock(listener).addr
 	}
 
 	// This listener closes every connection, as a proxy does while its server is down.
@@ -134,6 +135,7 @@ func TestResetsSilentConnection(t *testing.T) {
 	newClient(t, fairlock.Config{Servers: listener.Addr().String()})
 
 	// The handshake gets no reply, so the client gives up after the default ConnectTimeout.
-	_, err := io.ReadAll(must(listener.Accept()))
+	conn := must(listener.Accept())
+	_, err := io.ReadAll(conn)
 	wantError(t, err, syscall.ECONNRESET)
 }

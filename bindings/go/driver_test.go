@@ -97,7 +97,8 @@ func TestBusyProcessRenewsWithoutWarnings(t *testing.T) {
 		{Servers: secure.Addr, CAFile: cert.file, TLS: &tls.Config{ServerName: "localhost"}},
 	} {
 		config.Logger = logs.logger(slog.LevelWarn)
-		lock := must(newClient(t, config).Acquire(t.Context(), "k", fairlock.Lease(time.Hour)))
+		client := newClient(t, config)
+		lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(time.Hour)))
 		defer lock.Release(t.Context())
 		locks = append(locks, lock)
 	}

@@ -74,7 +74,8 @@ func TestLeadThatRacesWithCloseResigns(t *testing.T) {
 	wantEqual(t, wantError(t, err, fairlock.ErrLockLost).Reason, fairlock.LostClosed)
 
 	// The key is free without waiting for an expiry.
-	wantEqual(t, must(server.NewClient(t).Locked(t.Context(), "e")), false)
+	other := server.NewClient(t)
+	wantEqual(t, must(other.Locked(t.Context(), "e")), false)
 }
 
 func TestEveryCloseWaitsForLeadToResign(t *testing.T) {

@@ -33,9 +33,10 @@ func TestIdleClientReseedsTags(t *testing.T) {
 	t.Parallel()
 	server := newMock(t)
 	client := newClient(t, fairlock.Config{Servers: server.addr})
+	const anyToken = 1
 	nextTag := func() int64 {
 		done := background(func() error {
-			_, err := client.Release(t.Context(), "k", 1)
+			_, err := client.Release(t.Context(), "k", anyToken)
 			return err
 		})
 		request := receive(t, server.requests)

@@ -20,7 +20,8 @@ func TestLogReportsGrantAndLoss(t *testing.T) {
 	})
 
 	lock := must(client.Acquire(t.Context(), "k"))
-	wantText(t, logs.await(t, "acquire"), fmt.Sprintf("key=k token=%d outcome=granted duration=", lock.Token()))
+	want := fmt.Sprintf("key=k token=%d outcome=granted duration=", lock.Token())
+	wantText(t, logs.await(t, "acquire"), want)
 
 	must(client.ForceRelease(t.Context(), "k"))
 	wantText(t, logs.await(t, "lock_lost"), "level=WARN")
@@ -55,7 +56,8 @@ func TestBlockedLoggerDelaysNothing(t *testing.T) {
 
 	// Cause a warning. Close returns although it cannot flush the log.
 	must(client.ForceRelease(t.Context(), "k"))
-	wantError(t, receive(t, background(client.Close)), nil)
+	closed := background(client.Close)
+	wantError(t, receive(t, closed), nil)
 
 	// The queue has kept room for the warning, and has counted the debug records that it dropped.
 	logs.await(t, "lock_lost")

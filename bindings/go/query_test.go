@@ -20,9 +20,16 @@ func TestQueriesAndTokenCallsSeeTheSameGrant(t *testing.T) {
 	client := newClient(t, fairlock.Config{Servers: server.Addr, Name: "worker", Namespace: "app:"})
 
 	// The second request waits, because the two weights add up to more than either limit.
-	lease := fairlock.Lease(time.Hour)
-	lock := must(client.Acquire(ctx, "gpu", fairlock.Limit(5), fairlock.Weight(3), lease))
-	acquireLater(ctx, client, "gpu", fairlock.Limit(6), fairlock.Weight(4))
+	const (
+		holderLimit  = 5
+		holderWeight = 3
+		waiterLimit  = 6
+		waiterWeight = 4
+		lease        = time.Hour
+	)
+	lock := must(client.Acquire(ctx, "gpu",
+		fairlock.Limit(holderLimit), fairlock.Weight(holderWeight), fairlock.Lease(lease)))
+	acquireLater(ctx, client, "gpu", fairlock.Limit(waiterLimit), fairlock.Weight(waiterWeight))
 	awaitWaiters(t, client, "gpu", 1)
 
 	const maxRows = 10
@@ -31,9 +38,10 @@ func TestQueriesAndTokenCallsSeeTheSameGrant(t *testing.T) {
 	wantEqual(t, count, 1)
 	holder := holders[0]
 
-	// The lease of an hour has only just begun.
-	wantEqual(t, holder.Age < time.Minute, true)
-	wantEqual(t, holder.Remaining > 59*time.Minute, true)
+	// The lease has only just begun. The slack is a margin for a busy machine.
+	const slack = time.Minute
+	wantEqual(t, holder.Age < slack, true)
+	wantEqual(t, holder.Remaining > lease-slack, true)
 	wantText(t, holder.Address, "127.0.0.1:")
 
 	// Clear the fields that vary between runs.
@@ -41,8 +49,8 @@ func TestQueriesAndTokenCallsSeeTheSameGrant(t *testing.T) {
 	holder.Remaining = 0
 	holder.Address = ""
 	wantEqual(t, holder, fairlock.Holder{
-		Key: "gpu", Token: lock.Token(), Mode: fairlock.ModePermit, Limit: 5, Weight: 3, State: "held",
-		Holders: 1, HeldWeight: 3, Waiters: 1, Name: "worker",
+		Key: "gpu", Token: lock.Token(), Mode: fairlock.ModePermit, State: "held", Name: "worker",
+		Limit: holderLimit, Weight: holderWeight, Holders: 1, HeldWeight: holderWeight, Waiters: 1,
 	})
 
 	waiters, count, err := client.Waiters(ctx, "gpu", maxRows)
@@ -53,7 +61,8 @@ func TestQueriesAndTokenCallsSeeTheSameGrant(t *testing.T) {
 	waiter.Waited = 0
 	waiter.Address = ""
 	wantEqual(t, waiter, fairlock.Waiter{
-		Position: 1, Mode: fairlock.ModePermit, Limit: 6, Weight: 4, Name: "worker",
+		Position: 1, Mode: fairlock.ModePermit, Name: "worker",
+		Limit: waiterLimit, Weight: waiterWeight,
 	})
 
 	status := must(client.Status(ctx))
@@ -67,9 +76,9 @@ func TestQueriesAndTokenCallsSeeTheSameGrant(t *testing.T) {
 
 	// The token alone can renew and release the grant, and is useless after the release.
 	token := lock.Detach()
-	wantEqual(t, must(client.Renew(ctx, "gpu", token, time.Hour)), true)
+	wantEqual(t, must(client.Renew(ctx, "gpu", token, lease)), true)
 	wantEqual(t, must(client.Release(ctx, "gpu", token)), true)
-	wantEqual(t, must(client.Renew(ctx, "gpu", token, time.Hour)), false)
+	wantEqual(t, must(client.Renew(ctx, "gpu", token, lease)), false)
 }
 
 // A result must stay readable when it is printed, logged as text or JSON, or marshalled.
@@ -94,12 +103,13 @@ func TestLoggedResultsShowKeyAndValue(t *testing.T) {
 		var text, structured strings.Builder
 		slog.New(slog.NewTextHandler(&text, nil)).Info("query", "result", test.result)
 		slog.New(slog.NewJSONHandler(&structured, nil)).Info("query", "result", test.result)
+		marshalled := must(json.Marshal(test.result))
 
 		for _, want := range test.want {
 			wantText(t, test.result, want)
 			wantText(t, &text, want)
 			wantText(t, &structured, want)
-			wantText(t, string(must(json.Marshal(test.result))), want)
+			wantText(t, string(marshalled), want)
 		}
 	}
 }

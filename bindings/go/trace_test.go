@@ -52,8 +52,12 @@ func (c tracedClient) wantOutcome(t *testing.T, want fairlock.Outcome) span {
 	t.Helper()
 	s := c.takeSpan(t)
 	wantEqual(t, s.Outcome, want)
-	wantEqual(t, s.Err != nil, want == fairlock.OutcomeTimeout || want == fairlock.OutcomeFailed)
-	wantEqual(t, s.Token != 0, want == fairlock.OutcomeGranted)
+
+	wantsError := want == fairlock.OutcomeTimeout || want == fairlock.OutcomeFailed
+	wantEqual(t, s.Err != nil, wantsError)
+	wantsToken := want == fairlock.OutcomeGranted
+	wantEqual(t, s.Token != 0, wantsToken)
+
 	wantText(t, c.logs.await(t, "acquire"), "outcome="+string(want))
 	return s
 }
@@ -92,7 +96,8 @@ func TestTraceAndLogReportTheSameOutcome(t *testing.T) {
 	ctx := t.Context()
 	server := fairlocktest.Start(t)
 	holder := newClient(t, fairlock.Config{Servers: server.Addr, Name: "holder"})
-	must(holder.Acquire(ctx, "k", fairlock.Lease(time.Hour))).Detach()
+	held := must(holder.Acquire(ctx, "k", fairlock.Lease(time.Hour)))
+	held.Detach()
 	config := fairlock.Config{Servers: server.Addr, RetryFor: time.Hour}
 	client := newTracedClient(t, config)
 
@@ -171,8 +176,12 @@ func TestCampaignsAttachAndEmptySetsAreNotTraced(t *testing.T) {
 	client := newTracedClient(t, fairlock.Config{Namespace: t.Name()}) // on the server of TestMain
 
 	wantError(t, client.Election("e").Lead(ctx, "me", nothing), nil)
-	token := must(client.Election("e").Campaign(ctx, "me")).Detach()
-	wantError(t, must(client.Attach(ctx, "e", token)).Release(ctx), nil)
+
+	leadership := must(client.Election("e").Campaign(ctx, "me"))
+	token := leadership.Detach()
+	attached := must(client.Attach(ctx, "e", token))
+	wantError(t, attached.Release(ctx), nil)
+
 	wantError(t, client.DoAll(ctx, nil, nothing), fairlock.ErrInvalidArgument)
 
 	wantEqual(t, len(client.spans), 0)
