@@ -74,7 +74,9 @@ class JsonTest {
       // A page with a limit of one key has a cursor to the other key.
       LockPage page = client.locks("", null, 1);
       assertNotNull(page.next());
-      assertEquals(page, mapper.readValue(mapper.writeValueAsString(page), LockPage.class));
+
+      String json = mapper.writeValueAsString(page);
+      assertEquals(page, mapper.readValue(json, LockPage.class));
     }
   }
 

@@ -178,8 +178,10 @@ abstract class ShopFixture {
     context = startApplication("shop.db");
 
     // Create the fence table. Any lock provides the statement.
-    try (var lock = context.getBean(FairlockClient.class).tryLock("any").orElseThrow()) {
-      new JdbcTemplate(context.getBean(DataSource.class)).execute(lock.fenceSql("sqlite").table());
+    var client = context.getBean(FairlockClient.class);
+    var db = new JdbcTemplate(context.getBean(DataSource.class));
+    try (var lock = client.tryLock("any").orElseThrow()) {
+      db.execute(lock.fenceSql("sqlite").table());
     }
   }
 

@@ -69,8 +69,10 @@ class AcquireTracerTest extends Fixture {
     }
 
     // The span names the key that sorts first in UTF-8. In UTF-16, the other key sorts first.
-    try (var lock = traced.lockAll(List.of("\uD83D\uDD12", "\uFF21"))) {
-      assertGranted("\uFF21", Mode.EXCLUSIVE, lock.tokenFor("\uFF21"));
+    String firstInUtf8 = "\uFF21"; // A fullwidth A.
+    String firstInUtf16 = "\uD83D\uDD12"; // An emoji, whose surrogates are below U+FF21.
+    try (var lock = traced.lockAll(List.of(firstInUtf16, firstInUtf8))) {
+      assertGranted(firstInUtf8, Mode.EXCLUSIVE, lock.tokenFor(firstInUtf8));
     }
 
     // Reentering a lock sends no request.
@@ -83,7 +85,8 @@ class AcquireTracerTest extends Fixture {
 
     // Campaigns, attaching and invalid calls have no span, which noOtherSpanHasEnded checks.
     traced.election("e").campaign("me").close();
-    traced.attach("k", other.lock("k").detach()).close();
+    long detachedToken = other.lock("k").detach();
+    traced.attach("k", detachedToken).close();
     assertThrows(IllegalArgumentException.class, () -> traced.lockAll(List.of()));
   }
 

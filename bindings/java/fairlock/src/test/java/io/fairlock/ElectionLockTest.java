@@ -37,7 +37,8 @@ class ElectionLockTest extends Fixture {
 
     // Closing the leader's client loses the leadership. The unlock reports that, and resigns.
     client.close();
-    assertEquals(LostReason.CLOSED, assertThrows(LockLostException.class, leader::unlock).reason());
+    var loss = assertThrows(LockLostException.class, leader::unlock);
+    assertEquals(LostReason.CLOSED, loss.reason());
 
     assertTrue(follower.tryLock(RELEASE_TIMEOUT.toSeconds(), TimeUnit.SECONDS));
     follower.unlock();

@@ -12,6 +12,9 @@ import org.junit.jupiter.params.provider.ValueSource;
 
 /** What happens to held locks, and to the warnings about them, when the JVM exits. */
 class ExitIT extends ChildJvmFixture {
+  /** Matches the warning about the key "main", which both programs lock and never release. */
+  private static final String MAIN_STAYS_HELD = "fairlock: .* stay held .*: \"main\"\n";
+
   @ParameterizedTest
   @ValueSource(strings = {"return", "exit", "signal"})
   void exitSendsTheReleasesOfShutdownHooksAndNoOthers(String how) throws Exception {
@@ -27,7 +30,7 @@ class ExitIT extends ChildJvmFixture {
 
     // Closing the input lets the hook release its lock. The other one stays held, with a warning.
     String output = remainingOutput(exiting);
-    assertTrue(output.matches("fairlock: .* stay held .*: \"main\"\n"), output);
+    assertTrue(output.matches(MAIN_STAYS_HELD), output);
     assertTrue(client.locked("main"));
     assertFalse(client.locked("hook"));
   }
@@ -35,6 +38,6 @@ class ExitIT extends ChildJvmFixture {
   @Test
   void exitPrintsTheWarningOfACloseIfTheLoggerHasNot() throws Exception {
     String output = finish(start(SlowLogger.class));
-    assertTrue(output.matches("fairlock: .* stay held .*: \"main\"\n"), output);
+    assertTrue(output.matches(MAIN_STAYS_HELD), output);
   }
 }

@@ -116,9 +116,11 @@ class FencedLockLossTest extends Fixture {
    */
   private void lockWithStaleToken() {
     lock.lock();
+    LockHandle handle = lock.handle();
+    String databaseError = "stale fencing token " + lock.token();
+
     assertThrows(
-        StaleTokenException.class,
-        () -> lock.handle().explainFenceError("sqlite", "stale fencing token " + lock.token()));
+        StaleTokenException.class, () -> handle.explainFenceError("sqlite", databaseError));
     assertTrue(other.locked("k"));
   }
 }

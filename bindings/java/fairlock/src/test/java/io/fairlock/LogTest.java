@@ -12,6 +12,9 @@ import org.junit.jupiter.api.Test;
 
 /** Tests the records that a log listener receives. */
 class LogTest extends Fixture {
+  /** The value of {@code MAX_QUEUED_RECORDS} in native/src/log.rs. */
+  private static final int MAX_QUEUED_RECORDS = 1024;
+
   @Test
   void acquireAndReleaseAreLoggedWithADuration() throws Exception {
     var records = new LinkedBlockingQueue<LogRecord>();
@@ -56,8 +59,10 @@ class LogTest extends Fixture {
         };
 
     try (var logging = builder().logLocks(true).onLog(listener).build()) {
-      // Each round logs two records, and the 1,200 of them overflow the queue of 1,024.
-      int rounds = 600;
+      // Each round logs two records, so half the capacity in rounds fills the queue. The number of
+      // further rounds, which overflow it, is arbitrary.
+      int extraRounds = 88;
+      int rounds = MAX_QUEUED_RECORDS / 2 + extraRounds;
       for (int round = 0; round < rounds; round++) {
         logging.lock("k").close();
       }

@@ -103,8 +103,10 @@ class FairlockLockProviderTest {
         });
 
     try (var observed = builder.build()) {
+      var observedProvider = new FairlockLockProvider(observed);
+
       // The client reports a loss after seven eighths of the lease, which leaves a second here.
-      SimpleLock lock = new FairlockLockProvider(observed).lock(job(ofSeconds(8), ZERO)).get();
+      SimpleLock lock = observedProvider.lock(job(ofSeconds(8), ZERO)).orElseThrow();
       lost.await();
 
       // The server still has the lock, so the extension succeeds.
@@ -190,11 +192,13 @@ class FairlockLockProviderTest {
   void unlockArrivesAfterAnOutage(@TempDir Path directory) throws Exception {
     String address = Server.freeAddress();
     var durable = Server.builder().listen(address).dataDir(directory);
+    long atLeastMinutes = 10;
 
     try (var patient = FairlockClient.builder().servers(address).retryFor(ofMinutes(1)).build()) {
+      var patientProvider = new FairlockLockProvider(patient);
       SimpleLock lock;
       try (var first = durable.start()) {
-        lock = new FairlockLockProvider(patient).lock(job(ofHours(1), ofMinutes(10))).get();
+        lock = patientProvider.lock(job(ofHours(1), ofMinutes(atLeastMinutes))).orElseThrow();
       }
 
       // The server is down, so the unlock fails, but the client keeps sending it.
@@ -202,7 +206,7 @@ class FairlockLockProviderTest {
 
       // Once it arrives, only lockAtLeastFor remains of the hour. Otherwise the test times out.
       try (var second = durable.start()) {
-        while (patient.inspect("job").holder().remaining().toMinutes() > 10) {
+        while (patient.inspect("job").holder().remaining().toMinutes() > atLeastMinutes) {
           Thread.sleep(10);
         }
       }
