@@ -12,12 +12,12 @@ async function startCluster(t, size, options) {
   for (const node of peers) nodes.set(node, await Server.start({ peers, node, ...options }))
   t.after(() => Promise.all([...nodes.values()].map((node) => node.kill())))
 
-  await waitForActive(peers[0], size - 1)
+  await waitForActive(peers[0], { standbys: size - 1 })
   return nodes
 }
 
 /** Waits until a node is active with the given number of synced standbys. */
-async function waitForActive(address, standbys) {
+async function waitForActive(address, { standbys }) {
   // The status must come from this node, so the client may not follow a redirect to another.
   const client = new Client({ servers: address, followRedirects: 'listed' })
   await eventually(async () => {
@@ -46,9 +46,9 @@ for (const method of ['stop', 'kill']) {
     await waitForWaiters(client, 'order:42', 1)
 
     // Take the active node down while both standbys replicate it. The next in priority takes over.
-    await waitForActive(peers[0], 2)
+    await waitForActive(peers[0], { standbys: 2 })
     await nodes.get(peers[0])[method]()
-    await waitForActive(peers[1], 1)
+    await waitForActive(peers[1], { standbys: 1 })
 
     // The new active node has the same holder and the same waiter.
     assert.ok(lock.held)
@@ -64,7 +64,8 @@ for (const method of ['stop', 'kill']) {
 }
 
 test('freeAddress returns distinct unused addresses', async () => {
-  const addresses = Array.from({ length: 20 }, () => Server.freeAddress())
+  const count = 20 // Arbitrary.
+  const addresses = Array.from({ length: count }, () => Server.freeAddress())
   assert.equal(new Set(addresses).size, addresses.length)
 
   // The first address serves as a sample: no server listens there.

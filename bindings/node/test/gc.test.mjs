@@ -59,7 +59,8 @@ test('GC keeps a lock and its listeners, and warns', async (t) => {
   await collectGarbageUntil(() => events.length > 0)
 
   // Only a renewal can detect the forced release.
-  assert.equal(await newClient(t, server).forceRelease(key), true)
+  const operator = newClient(t, server)
+  assert.equal(await operator.forceRelease(key), true)
   await eventually(() => events.length > 1)
   assert.equal(lost, 'taken')
   assert.deepEqual(events, ['lock_discarded', 'lock_lost'])

@@ -39,7 +39,11 @@ export function newClient(t, server, options) {
 }
 
 /** Blocks the event loop. */
-export const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms)
+export function block(ms) {
+  // Nothing notifies this cell, so the wait ends only with its timeout.
+  const cell = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT))
+  Atomics.wait(cell, 0, cell[0], ms)
+}
 
 let lastKey = 0
 

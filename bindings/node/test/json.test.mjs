@@ -16,16 +16,19 @@ test('a lock can be passed as JSON', async (t) => {
     lock.detach()
     return roundTrip(lock)
   })
-  assert.equal(roundTrip(await client.inspect(key)).token, token)
-  assert.equal(roundTrip(await client.locks({ prefix: key })).locks[0].token, token)
+  const state = await client.inspect(key)
+  assert.equal(roundTrip(state).token, token)
+  const page = await client.locks({ prefix: key })
+  assert.equal(roundTrip(page).locks[0].token, token)
 
   // `attach` accepts the token as the string that JSON has made of it.
   const attached = await client.attach(key, token)
   assert.equal(await attached.release(), true)
 
   // The token is now stale, and the error keeps its fields in JSON.
-  const error = roundTrip(await rejection(client.attach(key, token)))
-  assert.deepEqual([error.name, error.reason, error.key], ['LockLost', 'taken', key])
+  const error = await rejection(client.attach(key, token))
+  const json = roundTrip(error)
+  assert.deepEqual([json.name, json.reason, json.key], ['LockLost', 'taken', key])
 
   // A token must be decimal, although `BigInt` would parse this one.
   await assert.rejects(client.attach(key, '0x1'), /token must be a decimal integer, got "0x1"/)
@@ -63,7 +66,9 @@ test('printing an object shows no secret', async (t) => {
     newClient(t, address, { secret }),
     newClient(t, `fairlock://${secret}@${address}`),
   ]) {
-    values.push(client, client.election('e'), await client.acquire(newKey()))
+    const election = client.election('e')
+    const lock = await client.acquire(newKey())
+    values.push(client, election, lock)
   }
 
   const everything = { showHidden: true, getters: true, depth: null }

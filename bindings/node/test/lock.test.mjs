@@ -111,7 +111,9 @@ test('a released lock retains its properties, and cannot affect newer locks', as
   assert.deepEqual(await Promise.all(releases), [true, true, true, true])
 
   // If the addon reused the handles of the released locks, these newer locks would receive them.
-  const later = await Promise.all(Array.from({ length: 5 }, () => client.acquire(newKey())))
+  const laterCount = 5 // More than the three released locks.
+  const acquires = Array.from({ length: laterCount }, () => client.acquire(newKey()))
+  const later = await Promise.all(acquires)
 
   // Each method behaves as for a released lock.
   assert.equal(await first.release(), true)
@@ -139,12 +141,14 @@ test('a released set retains its keys and tokens, byte for byte', async (t) => {
   const text = '\u00e9'
   const bytes = Uint8Array.of(0xe9) // The same letter in Latin-1, which is invalid UTF-8.
   const set = await client.acquireAll([bytes, text])
-  const tokens = [(await client.inspect(text)).token, (await client.inspect(bytes)).token]
+  const { token: textToken } = await client.inspect(text)
+  const { token: bytesToken } = await client.inspect(bytes)
 
   // A set sorts its keys by their bytes, and `keyBytes` is the first key: `text` in UTF-8.
   assert.equal(await set.release(), true)
   assert.deepEqual([set.keys, set.keyBytes], [[text, '\ufffd'], Uint8Array.of(0xc3, 0xa9)])
-  assert.deepEqual([set.tokenFor(text), set.tokenFor(bytes)], tokens)
+  assert.equal(set.tokenFor(text), textToken)
+  assert.equal(set.tokenFor(bytes), bytesToken)
 })
 
 test('each of many concurrent acquires receives its own grant', async (t) => {
@@ -203,7 +207,7 @@ test('waiters are served in FIFO order', async (t) => {
     queue.first.map((waiter) => waiter.position),
     [1, 2, 3],
   )
-  assert.ok(queue.first[0].waitedMs >= queue.first[2].waitedMs)
+  assert.ok(queue.first[0].waitedMs >= queue.first.at(-1).waitedMs)
 
   await first.release()
   await Promise.all(calls)
@@ -215,7 +219,8 @@ test('tryAcquire returns null for a held key', async (t) => {
   const key = newKey()
   const lock = await client.tryAcquire(key)
   assert.equal(await client.tryAcquire(key), null)
-  assert.equal(await newClient(t, server).tryAcquire(key), null)
+  const other = newClient(t, server)
+  assert.equal(await other.tryAcquire(key), null)
   assert.equal(await waiterCount(client, key), 0)
 
   await lock.release()

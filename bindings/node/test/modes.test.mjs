@@ -84,7 +84,9 @@ test('a lock set is acquired and lost as a whole, and cannot be empty', async (t
   })
 
   // An attempt that finds one key held keeps none of the others.
-  await client.withLock('b', async () => assert.equal(await client.tryAcquireAll(['a', 'b']), null))
+  await client.withLock('b', async () => {
+    assert.equal(await client.tryAcquireAll(['a', 'b']), null)
+  })
   assert.equal(await client.locked('a'), false)
 
   await assert.rejects(client.acquireAll([]), /1 to 1024 keys, got 0/)
@@ -111,8 +113,13 @@ test('an observer follows the leader until it is aborted', async (t) => {
   // The second waits, and leads once the first resigns.
   const second = election.campaign('second')
   await waitForWaiters(client, key, 1)
-  assert.deepEqual(await Promise.all([nextLeaderValue(), first.resign()]), ['second', true])
-  assert.equal((await election.leader()).token, (await second).token)
+  const [nextValue, resigned] = await Promise.all([nextLeaderValue(), first.resign()])
+  assert.equal(resigned, true)
+  assert.equal(nextValue, 'second')
+
+  const leader = await election.leader()
+  const secondLock = await second
+  assert.equal(leader.token, secondLock.token)
 
   // The abort ends a pending wait for the next change.
   setImmediate(() => stop.abort())

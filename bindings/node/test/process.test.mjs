@@ -279,14 +279,21 @@ test('child processes inherit no locks', async () => {
     const exec = './fixtures/try-acquire.mjs'
     const args = ['${server.address}', '${key}']
 
-    const [childCode] = await once(fork(exec, args, { execArgv: [] }), 'exit')
-    cluster.setupPrimary({ exec, execArgv: [], args })
-    const [workerCode] = await once(cluster.fork(), 'exit')
+    const child = fork(exec, args, { execArgv: [] })
+    const [childCode] = await once(child, 'exit')
 
-    console.log(childCode, workerCode, lock.held, await lock.release())
+    cluster.setupPrimary({ exec, execArgv: [], args })
+    const worker = cluster.fork()
+    const [workerCode] = await once(worker, 'exit')
+
+    console.log('exit codes:', childCode, workerCode)
+    console.log('held:', lock.held)
+    console.log('released:', await lock.release())
   `)
 
-  assert.equal(result.output, 'locked\nlocked\n0 0 true true\n', result.errors)
+  // The child and the worker each print "locked".
+  const expected = 'locked\nlocked\nexit codes: 0 0\nheld: true\nreleased: true\n'
+  assert.equal(result.output, expected, result.errors)
 })
 
 test('GC does not stop a running server', async () => {

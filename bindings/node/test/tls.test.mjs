@@ -28,7 +28,8 @@ function connectionError(server, options) {
 }
 
 test('a client acquires and releases locks over TLS', async (t) => {
-  const client = newClient(t, await startServer(identity('server')), {
+  const server = await startServer(identity('server'))
+  const client = newClient(t, server, {
     caFile: file('ca.pem'),
     serverName: 'localhost',
   })

@@ -63,7 +63,8 @@ test('every form of acquire is traced once, but no campaign or attach', async (t
   // None of these calls is traced.
   const leadership = await client.election('leader').campaign('me')
   await leadership.resign()
-  const attached = await client.attach('a', locks[0].detach())
+  const tokenOfA = locks[0].detach()
+  const attached = await client.attach('a', tokenOfA)
   await attached.release()
   await Promise.all(locks.map((lock) => lock.release()))
 
@@ -203,7 +204,8 @@ test('tracing does not change errors', async (t) => {
   async function callerFunction(key) {
     await client.acquire(key, { waitMs: 1 })
   }
-  const error = await client.withLock(newKey(), ({ key }) => rejection(callerFunction(key)))
+  const heldKey = newKey()
+  const error = await client.withLock(heldKey, () => rejection(callerFunction(heldKey)))
   assert.match(error.stack, /at async callerFunction/)
   assert.ok(ended.at(-1).error instanceof WaitTimeout)
 })
@@ -312,7 +314,8 @@ test('fairlock:locks reports the acquires that start while it has a subscriber',
 
   // Make a failed attempt, and hold an attached lock for a known time.
   await client.tryAcquire(key)
-  const attached = await client.attach(key, early.detach())
+  const token = early.detach()
+  const attached = await client.attach(key, token)
   const minHeldMs = 50
   await sleep(minHeldMs + 10) // A timer may fire slightly early.
   await attached.release()
@@ -331,9 +334,14 @@ test('fairlock:locks reports the acquires that start while it has a subscriber',
     expected,
   )
 
-  const [attempt, , release] = records
+  // The first release is that of the attached lock.
+  const [attempt] = records
+  const release = records.find(({ event }) => event === 'release')
   assert.deepEqual([attempt.token, release.token], [undefined, attached.token])
   // The upper bound detects a duration in microseconds.
   assert.ok(release.durationMs >= minHeldMs && release.durationMs < 1_000 * minHeldMs)
-  assert.equal(JSON.parse(JSON.stringify(release)).token, String(attached.token))
+
+  // JSON has no bigint, so the token is serialized as a string.
+  const serialized = JSON.parse(JSON.stringify(release))
+  assert.equal(serialized.token, String(attached.token))
 })

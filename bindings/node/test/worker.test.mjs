@@ -128,7 +128,9 @@ test('the end of a worker releases no lock', async (t) => {
       ${ending}
     `
 
-    await once(startWorker(code, { key, held }), 'exit')
+    const worker = startWorker(code, { key, held })
+    await once(worker, 'exit')
+
     assert.equal(held[0], 1, `held at exit: ${ending}`)
     assert.equal(await client.locked(key), true, ending)
   }
@@ -147,7 +149,11 @@ test('the end of a worker stops renewal and closes its connections', async (t) =
       globalThis.lock = await client.acquire(workerData.key, workerData.options)
       lock.lostSignal // The getter starts to watch for a loss, which must not prevent exit.
     `
-    assert.deepEqual(await once(startWorker(code, { key, options }), 'exit'), [0])
+
+    const worker = startWorker(code, { key, options })
+    const [exitCode] = await once(worker, 'exit')
+    assert.equal(exitCode, 0)
+
     await eventually(async () => !(await client.locked(key)))
   }
 })
