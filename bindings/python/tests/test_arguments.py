@@ -371,22 +371,26 @@ def test_names_from_redis_py_have_hints(client: Any) -> None:
 
 def test_scope_attribute_error_has_hint(idle_server: FakeServer) -> None:
     """`client.lock()` returns a scope, which is easily mistaken for a lock."""
+    scope = fairlock.Client(idle_server.address).lock("key")
+    async_scope = fairlock.AsyncClient(idle_server.address).lock("key")
+
     for name in ["acquire", "release", "token"]:
         with pytest.raises(
             AttributeError, match=r"'LockScope' .* use `with client\.lock.*client\.acquire"
         ):
-            getattr(fairlock.Client(idle_server.address).lock("key"), name)
+            getattr(scope, name)
 
         with pytest.raises(
             AttributeError,
             match=r"'AsyncLockScope' .* use `async with client\.lock.*await client\.acquire",
         ):
-            getattr(fairlock.AsyncClient(idle_server.address).lock("key"), name)
+            getattr(async_scope, name)
 
 
 def test_campaign_attribute_error_has_hint(idle_server: FakeServer) -> None:
     """`campaign()` returns a scope, which is easily mistaken for the leadership."""
     for client_type, prefix in [(fairlock.Client, ""), (fairlock.AsyncClient, "async ")]:
         client: Any = client_type(idle_server.address)
+        scope = client.election("key").campaign("")
         with pytest.raises(AttributeError, match=rf"`{prefix}with election\.campaign.* as lead"):
-            client.election("key").campaign("").resign()
+            scope.resign()

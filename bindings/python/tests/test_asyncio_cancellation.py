@@ -158,12 +158,14 @@ def test_cancelled_attach_keeps_lock(address: str, client: fairlock.Client) -> N
 
 
 def test_wait_for_timeout_leaves_the_queue(run_loop: Any, address: str) -> None:
+    time_to_queue = 0.05  # Normally enough for the request to reach the server's queue.
+
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
             async with client.lock("key"):
                 # The two errors are distinct classes before Python 3.11.
                 with pytest.raises((asyncio.TimeoutError, TimeoutError)):
-                    await asyncio.wait_for(client.acquire("key"), 0.05)
+                    await asyncio.wait_for(client.acquire("key"), time_to_queue)
                 await eventually(lambda: has_state(client, "key", waiters=0))
 
             lock = await asyncio.wait_for(client.acquire("key"), TIMEOUT)

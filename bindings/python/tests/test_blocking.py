@@ -202,7 +202,8 @@ def test_wait_never_ends_before_its_deadline(
     client: fairlock.Client, other: fairlock.Client
 ) -> None:
     # An infinite deadline is valid.
-    assert client.acquire("key", deadline=math.inf).release()
+    lock = client.acquire("key", deadline=math.inf)
+    assert lock.release()
 
     # A past deadline still makes one attempt.
     with client.lock("key", deadline=time.monotonic() - 1):

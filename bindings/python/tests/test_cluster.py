@@ -44,13 +44,13 @@ def check_status(cluster: Cluster, client: fairlock.Client, other: fairlock.Clie
 
 @pytest.mark.parametrize("method", ["stop", "kill"])
 def test_holder_and_waiter_survive_failover(fairlock_cluster: Cluster, method: str) -> None:
-    first = fairlock_cluster.active()
-    assert first == fairlock_cluster.addresses[0]
+    first, second, third = fairlock_cluster.addresses  # In order of priority.
+    assert fairlock_cluster.active() == first
 
     with (
         fairlock.Client(fairlock_cluster.addresses) as client,
         # This client knows only a standby, so it has to discover the other nodes.
-        fairlock.Client(fairlock_cluster.addresses[2]) as other,
+        fairlock.Client(third) as other,
     ):
         check_status(fairlock_cluster, client, other)
 
@@ -61,7 +61,7 @@ def test_holder_and_waiter_survive_failover(fairlock_cluster: Cluster, method: s
 
         # The second node takes over, with the same holder.
         getattr(fairlock_cluster, method)(first)
-        assert fairlock_cluster.settle() == fairlock_cluster.addresses[1]
+        assert fairlock_cluster.settle() == second
         assert lock.held
         assert client.inspect("order:42").token == lock.token
         assert waiting.lock is None

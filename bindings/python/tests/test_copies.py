@@ -73,7 +73,8 @@ def test_closing_a_copy_does_not_fail_the_others(client: fairlock.Client) -> Non
 
         # The other copy's acquire is still pending.
         blocker.release()
-        assert acquire.result().release()
+        granted = acquire.result()
+        assert granted.release()
 
 
 def test_closing_the_last_copy_fails_pending_calls(client: fairlock.Client) -> None:

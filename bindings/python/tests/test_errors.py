@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import fairlock
-from conftest import SHORT_LEASE, FakeServer, until
+from conftest import POLL_INTERVAL, SHORT_LEASE, FakeServer, until
 
 Responder = Callable[[list[str]], "str | None"]
 MakeServer = Callable[[Responder], FakeServer]
@@ -193,7 +193,7 @@ def test_closed_client_fails_new_and_pending_calls(address: str) -> None:
         waiting = asyncio.create_task(client.acquire("key"))
         async with fairlock.AsyncClient(address) as other:
             while not (await other.inspect("key")).waiters:
-                await asyncio.sleep(0.005)
+                await asyncio.sleep(POLL_INTERVAL)
 
             await client.close()
             with pytest.raises(fairlock.ClientClosed):
@@ -256,7 +256,8 @@ def test_attributes_survive_rays_wrapper(client: fairlock.Client, other: fairloc
             return getattr(cause.value, name)
 
     error = TaskError()
-    assert (error.key, error.key_bytes, error.position) == ("key", b"key", 1)
+    assert (error.key, error.key_bytes) == ("key", b"key")
+    assert error.position == 1  # The request was the only waiter, and positions start at 1.
     assert error.is_retryable
     assert error.holder is not None
 

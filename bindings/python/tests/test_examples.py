@@ -47,8 +47,13 @@ def test_first_programs_run_as_printed(address: str) -> None:
         return [output_of(program, address) for program in programs]
 
     acquired = "acquired order:42 with token N\n"
-    assert {acquired, "new balance: 110\n"} <= set(outputs(snippets(ROOT / "README.md")))
-    assert acquired in outputs(snippets(ROOT / "docs/getting-started.md"))
+
+    readme_outputs = outputs(snippets(ROOT / "README.md"))
+    assert acquired in readme_outputs
+    assert "new balance: 110\n" in readme_outputs  # That program adds 10 to a balance of 100.
+
+    guide_outputs = outputs(snippets(ROOT / "docs/getting-started.md"))
+    assert acquired in guide_outputs
 
     # The package's README begins with the same program for each of the two clients.
     blocking, with_asyncio, *_ = outputs(PROGRAMS)

@@ -352,7 +352,8 @@ def test_exit_waits_for_a_started_release(fake_server: Callable[..., FakeServer]
         asyncio.run(main())
     """
     server = fake_server(grant_but_never_release)
-    assert run(PREAMBLE + dedent(source), server.address).returncode == 0
+    result = run(PREAMBLE + dedent(source), server.address)
+    assert result.returncode == 0, result.stderr
 
     # The server never replies. A client repeats a release after 200 ms, well within `EXIT_TIMEOUT`,
     # so a second request shows that the process has waited.
@@ -374,7 +375,8 @@ def test_exit_undoes_an_undelivered_grant(address: str, client: fairlock.Client)
         held.release()
         assert client.locked("key")
     """
-    assert run(PREAMBLE + dedent(source), address, strict=False).returncode == 0
+    result = run(PREAMBLE + dedent(source), address, strict=False)
+    assert result.returncode == 0, result.stderr
     assert not client.locked("key")
 
 
@@ -386,7 +388,8 @@ def test_exit_flushes_log(address: str) -> None:
         lock = fairlock.Client().acquire("key", lease=SHORT_LEASE)
         lock.wait_lost()
     """
-    assert "expired" in run(PREAMBLE + dedent(source), address).stderr
+    result = run(PREAMBLE + dedent(source), address)
+    assert "expired" in result.stderr
 
 
 def test_sigterm_ends_blocked_process(address: str, client: fairlock.Client) -> None:

@@ -75,7 +75,8 @@ client.acquire("key", wait=TIMEOUT / 2).release()  # Ends well before a leaked l
 lock = client.acquire("key")
 assert lock.wait_lost(0.01) is None
 green.spawn(lock.release)
-assert lock.wait_lost() == lock.wait_lost(0) == "released"
+assert lock.wait_lost() == "released"
+assert lock.wait_lost(0) == "released"
 
 # Lock sets and observers yield.
 with client.lock("b", shared=True):
@@ -153,7 +154,9 @@ def read_and_raise(dispatcher):
 HubDispatcher.read_wakeup = read_and_raise
 green.sleep(0)  # Start the hub.
 with green.Timeout(TIMEOUT):
-    print(client.locked("key"), client.locked("key"))
+    interrupted = client.locked("key")
+    later = client.locked("key")
+print(interrupted, later)
 """
 
 

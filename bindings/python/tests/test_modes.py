@@ -35,7 +35,7 @@ def test_semaphore_admits_weights_up_to_limit(
 ) -> None:
     with ThreadPoolExecutor() as pool:
         # Each request brings its own limit. The weights of 1 and 3 fill the second one's limit.
-        with client.semaphore("k", 2), other.semaphore("k", 4, weight=3):
+        with client.semaphore("k", limit=2), other.semaphore("k", limit=4, weight=3):
             assert other.try_acquire("k", limit=4) is None
 
             # An exclusive request conflicts with permits.
@@ -160,8 +160,10 @@ def test_observer_sees_each_campaign_and_resignation(
     for text, exact in ("host:80", b"host:80"), ("\ufffd", b"\xff"):
         with election.campaign(exact) as lock:
             leader = fairlock.Leader(text, lock.token, "test client")
-            assert next(leaders) == election.leader() == leader
-            assert (other.inspect("k").value, other.inspect("k").value_bytes) == (text, exact)
+            assert next(leaders) == leader
+            assert election.leader() == leader
+            state = other.inspect("k")
+            assert (state.value, state.value_bytes) == (text, exact)
 
             assert lock.resign()
             assert lock.wait_lost(timeout=TIMEOUT) == "released"

@@ -168,7 +168,7 @@ def test_blocking_scope_cannot_wait_for_task(client: fairlock.Client, holder: st
 
 def test_nested_semaphore_advises_a_weight(client: fairlock.Client) -> None:
     """Tasks that each hold one permit and wait for a second can deadlock. A weight takes both."""
-    scope = client.semaphore("key", 2)
+    scope = client.semaphore("key", limit=2)
     with scope:
         with pytest.raises(fairlock.WouldDeadlock, match="weight="), scope:
             pass

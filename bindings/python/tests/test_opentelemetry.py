@@ -93,7 +93,7 @@ def test_each_blocking_acquire_creates_one_span(sdk: Sdk, address: str) -> None:
             client.try_acquire_all([b"f", b"e\xff"]),
         ]
 
-        with client.semaphore("g", 2) as permit, client.lock_all(["i", "h"]) as lock_set:
+        with client.semaphore("g", limit=2) as permit, client.lock_all(["i", "h"]) as lock_set:
             locks += [permit, lock_set]
             assert len(sdk.spans()) == len(locks)  # A span ends at the grant.
             assert trace.get_current_span() is request
@@ -124,7 +124,10 @@ def test_each_asyncio_acquire_creates_one_span(sdk: Sdk, address: str) -> None:
             await client.try_acquire_all([b"f", b"e\xff"]),
         ]
 
-        async with client.semaphore("g", 2) as permit, client.lock_all(["i", "h"]) as lock_set:
+        async with (
+            client.semaphore("g", limit=2) as permit,
+            client.lock_all(["i", "h"]) as lock_set,
+        ):
             locks += [permit, lock_set]
             assert len(sdk.spans()) == len(locks)  # A span ends at the grant.
             assert trace.get_current_span() is request

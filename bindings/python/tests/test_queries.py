@@ -129,5 +129,6 @@ def test_results_convert_to_json(client: fairlock.Client) -> None:
         assert sorted(keys) == ["café", "\ufffd", "\ufffd"]
 
         # JSON loses the binary key and value, but pickling keeps them.
-        binary = pickle.loads(pickle.dumps(client.holders(b"\xff").first[0]))
+        holder = client.holders(b"\xff").first[0]
+        binary = pickle.loads(pickle.dumps(holder))
         assert (binary.key_bytes, binary.value_bytes) == (b"\xff", b"\xfd")

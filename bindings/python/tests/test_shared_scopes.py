@@ -51,7 +51,7 @@ def test_scope_moves_between_threads(client: fairlock.Client) -> None:
 
 def test_ambiguous_exit_raises(client: fairlock.Client) -> None:
     """In a new context, an exit cannot tell which of two open blocks it belongs to."""
-    scope = client.semaphore("key", 2)
+    scope = client.semaphore("key", limit=2)
     with scope as own:
         moved = contextvars.Context().run(scope.__enter__)
         with pytest.raises(RuntimeError, match="2 open blocks"):
@@ -71,7 +71,7 @@ def test_exit_spares_inherited_block(address: str) -> None:
 
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
-            scope = client.semaphore("key", 2)
+            scope = client.semaphore("key", limit=2)
 
             async def generator() -> AsyncGenerator[fairlock.AsyncLock, None]:
                 async with scope as lock:

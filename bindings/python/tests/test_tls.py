@@ -94,7 +94,9 @@ def test_cluster_forms_with_mutual_tls(files: Path) -> None:
     cert = files / "server.pem"
     key = files / "server.key"
     ca = files / "ca.pem"
-    with Cluster(2, tls_cert=cert, tls_key=key, tls_client_ca=ca, secret=CLUSTER_SECRET) as cluster:
+    with Cluster(
+        size=2, tls_cert=cert, tls_key=key, tls_client_ca=ca, secret=CLUSTER_SECRET
+    ) as cluster:
         assert cluster.active() == cluster.addresses[0]
 
 
