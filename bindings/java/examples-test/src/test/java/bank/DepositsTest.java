@@ -54,8 +54,10 @@ class DepositsTest {
   @Test
   void refusesToJoinATransaction() {
     var caller = context.getBean(TransactionTemplate.class);
-    assertThrows(
-        IllegalStateException.class, () -> caller.execute(status -> deposits.deposit(1, 10)));
+    var error =
+        assertThrows(
+            IllegalStateException.class, () -> caller.execute(status -> deposits.deposit(1, 10)));
+    assertTrue(error.getMessage().contains("inside a transaction"), error.getMessage());
   }
 
   @Test

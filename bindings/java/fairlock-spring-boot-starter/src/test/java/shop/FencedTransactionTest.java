@@ -104,8 +104,7 @@ class FencedTransactionTest extends ShopFixture {
       unfenced.executeWithoutResult(
           status -> {
             db.update("UPDATE Account SET balance = 1");
-            assertThrows(
-                IllegalArgumentException.class,
+            assertRefusedForOpenTransaction(
                 () -> FencedTransaction.of(lock).execute(lending, unused -> 1));
             status.setRollbackOnly();
           });
@@ -215,7 +214,7 @@ class FencedTransactionTest extends ShopFixture {
   void fenceIsRefusedInEveryCallbackOfACompletedTransaction() throws Exception {
     try (var lock = client.lock("order:1")) {
       Executable fence = () -> fenced.execute(lock, status -> 1);
-      runInTwoCallbacks(() -> assertThrows(IllegalArgumentException.class, fence));
+      runInTwoCallbacks(() -> assertRefusedForOpenTransaction(fence));
     }
   }
 
@@ -246,20 +245,24 @@ class FencedTransactionTest extends ShopFixture {
     try (lock;
         var connection = db.getDataSource().getConnection()) {
       // A transaction of Spring is open.
-      assertThrows(
-          IllegalArgumentException.class,
+      assertRefusedForOpenTransaction(
           () -> unfenced.execute(outer -> fenced.execute(lock, status -> 1)));
 
       // A connection is accepted only in autocommit mode, which is restored afterwards.
       assertEquals(1, jdbc.<Integer>execute(connection, unused -> 1));
       assertTrue(connection.getAutoCommit());
       connection.setAutoCommit(false);
-      assertThrows(IllegalArgumentException.class, () -> jdbc.execute(connection, unused -> 1));
+      assertRefusedForOpenTransaction(() -> jdbc.execute(connection, unused -> 1));
     }
 
     // The lock has been released.
     assertThrows(
         IllegalArgumentException.class, () -> jdbc.execute(db.getDataSource(), unused -> 1));
+  }
+
+  static void assertRefusedForOpenTransaction(Executable call) {
+    var error = assertThrows(IllegalArgumentException.class, call);
+    assertTrue(error.getMessage().contains("inside an open transaction"), error.getMessage());
   }
 
   static void assertEndedEarly(Executable call) {

@@ -180,11 +180,16 @@ class LockedTest extends ShopFixture {
    */
   @Test
   void identityIsNotAKey() {
-    assertThrows(IllegalArgumentException.class, () -> orders.lockBareArgument(new Account()));
-    assertThrows(IllegalArgumentException.class, () -> orders.lockPrefixedArgument(new Account()));
+    assertSuggestsId(() -> orders.lockBareArgument(new Account()));
+    assertSuggestsId(() -> orders.lockPrefixedArgument(new Account()));
 
     // A record has its own toString, so it is accepted.
     record Id(long value) {}
     orders.lockPrefixedArgument(new Id(1));
+  }
+
+  static void assertSuggestsId(Executable call) {
+    String message = assertThrows(IllegalArgumentException.class, call).getMessage();
+    assertTrue(message.contains("use its ID"), message);
   }
 }
