@@ -23,10 +23,12 @@ def test_cancelled_acquires_leave_no_state(
     delays = range(7)
     # The outcome of a case depends on when the reply arrives, so each case is repeated.
     repetitions = 15
+    # This exceeds the timeout of a test in pyproject.toml, so an expiry cannot hide a leaked grant.
+    long_lease = 600
 
     async def cancel_acquire(async_client: fairlock.AsyncClient, blocker: str, delay: int) -> None:
         held = None if blocker == "none" else await async_client.acquire("key")
-        task = asyncio.create_task(async_client.acquire("key"))
+        task = asyncio.create_task(async_client.acquire("key", lease=long_lease))
         for _ in range(delay):
             await asyncio.sleep(0)
         if held and blocker == "released before":
