@@ -331,12 +331,15 @@ def test_signal_handler_that_raises_loses_no_wakeup(
         raise TimeoutError("raised by a signal handler")
 
     async def main() -> None:
-        # The loop would log the exception.
-        asyncio.get_running_loop().set_exception_handler(lambda *_: None)
+        # Collect the exceptions that the loop would log.
+        reported: list[object] = []
+        loop = asyncio.get_running_loop()
+        loop.set_exception_handler(lambda _, context: reported.append(context.get("exception")))
         monkeypatch.setattr(_LoopDispatcher, "read_wakeup", read_and_raise)
 
         client = fairlock.AsyncClient(address)
         assert not await asyncio.wait_for(client.locked("key"), TIMEOUT)
+        assert any(isinstance(error, TimeoutError) for error in reported)
         await client.close()
 
     asyncio.run(main())
