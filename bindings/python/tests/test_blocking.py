@@ -129,9 +129,12 @@ def test_discarded_lock_stays_held(address: str, other: fairlock.Client) -> None
 
 def test_discards_share_one_entry_in_the_warning_registry(client: fairlock.Client) -> None:
     """`warnings` keeps every distinct text forever, so the text must not contain the key."""
+    keys = ["a", "b"]
     with pytest.warns(RuntimeWarning) as caught:
-        for key in "a", "b":
+        for key in keys:
             client.acquire(key, lease=LONG_LEASE)
+
+    assert len(caught) >= len(keys)
     assert len({str(warning.message) for warning in caught}) == 1
 
 
