@@ -316,13 +316,13 @@ static void check_invalid_client_options(fairlock_client *client, const char *ad
     CHECK(strstr(fairlock_last_error(), "/no/such/file") != NULL);
     options.secret_file = NULL;
 
-    options.size = 1;
+    options.size = 1; /* Too small even for the `size` field. */
     INVALID(fairlock_client_open(address, &options, &none));
 
     /* The options are valid, but the address is not. */
     INVALID(fairlock_client_open("not an address", NULL, &none));
     INVALID(fairlock_client_open("\xff", NULL, &none));
-    INVALID(fairlock_client_open("a:99999", NULL, &none));
+    INVALID(fairlock_client_open("a:99999", NULL, &none)); /* The highest port is 65535. */
 }
 
 static void invalid_values_are_rejected(void)

@@ -266,7 +266,7 @@ static void min_hold_lasts_until_a_forced_release(void)
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-    options.min_hold_ms = TIMEOUT_MS;
+    options.min_hold_ms = TIMEOUT_MS; /* Outlasts the test. */
     fairlock_lock *lock;
 
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));

@@ -139,7 +139,7 @@ static void check_node_status(fairlock_client *client, const fairlock_server *se
     CHECK_STR(FAIRLOCK_VERSION, node->version);
     CHECK_STR("", node->standbys);
     CHECK_STR(node->node, node->peers);
-    CHECK(node->voters == 0);
+    CHECK(node->voters == 0); /* Only Raft mode has voters. */
     CHECK(!node->preemption_suspended);
     CHECK(node->problem == NULL);
     CHECK(node->cluster_id != NULL);
