@@ -1,5 +1,7 @@
 package fairlock_test
 
+// Tests that the client ID and the tags, which together identify a request, do not repeat.
+
 import (
 	"strconv"
 	"strings"

@@ -1,5 +1,7 @@
 package fairlock_test
 
+// Tests the queries about holders, waiters and the node, and how their results are printed.
+
 import (
 	"encoding/json"
 	"fmt"

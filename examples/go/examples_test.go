@@ -89,7 +89,7 @@ func TestLeaderCampaignsAgainAndResignsOnInterrupt(t *testing.T) {
 	alpha.expect(t, "alpha is a candidate")
 	alpha.expect(t, "alpha is the leader")
 
-	// A deposed leader pauses for a second, and then campaigns again.
+	// A deposed leader campaigns again after the one-second sleep in the example's loop.
 	deposed := time.Now()
 	if _, err := client.ForceRelease(t.Context(), "leader"); err != nil {
 		t.Fatal(err)
