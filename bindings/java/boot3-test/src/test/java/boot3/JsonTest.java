@@ -72,7 +72,7 @@ class JsonTest {
     try (var first = client.lock("a");
         var second = client.lock("b")) {
       // A page with a limit of one key has a cursor to the other key.
-      LockPage page = client.locks("", null, 1);
+      LockPage page = client.locks(/* prefix= */ "", /* after= */ null, /* limit= */ 1);
       assertNotNull(page.next());
 
       String json = mapper.writeValueAsString(page);

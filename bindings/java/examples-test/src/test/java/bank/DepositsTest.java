@@ -46,8 +46,8 @@ class DepositsTest {
 
   @Test
   void depositsAddUp() {
-    assertEquals(10, deposits.deposit(1, 10));
-    assertEquals(15, deposits.deposit(1, 5));
+    assertEquals(10, deposits.deposit(/* id= */ 1, /* amount= */ 10));
+    assertEquals(15, deposits.deposit(/* id= */ 1, /* amount= */ 5));
     assertFalse(client.locked("account:1"));
   }
 
@@ -86,7 +86,8 @@ class DepositsTest {
     context.getBean(Transfers.class).transfer(/* from= */ 2, /* to= */ 1, /* amount= */ 3);
     assertTrue(lost.get());
 
-    // A deposit of nothing needs the account's lock, and returns its balance.
+    // A deposit of nothing needs the account's lock, and returns its balance. It waits for at most
+    // 5 s, so it would time out before the default lease of 30 s could expire.
     assertEquals(3, deposits.deposit(1, 0));
     assertEquals(7, deposits.deposit(2, 0));
   }

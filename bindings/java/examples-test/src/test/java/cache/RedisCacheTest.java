@@ -88,7 +88,7 @@ class RedisCacheTest {
   void defaultWriterWritesAfterTheRelease() throws Exception {
     try (var context = start(Balances.class)) {
       // Redis has paused writes, yet the call returns and releases the lock.
-      context.getBean(Balances.class).set(1, 10);
+      context.getBean(Balances.class).set(/* id= */ 1, /* balance= */ 10);
       assertFalse(client.locked("account:1"));
       assertEquals("0", send("EXISTS", "balances::1"));
 

@@ -30,6 +30,8 @@ import org.springframework.transaction.support.TransactionTemplate;
 
 /**
  * Tests fenced transactions, with Spring and with plain JDBC. tests/fencing has the other hazards.
+ *
+ * <p>Each test starts with a balance of 0, so a balance of 0 shows that no write was committed.
  */
 class FencedTransactionTest extends ShopFixture {
   /** Shows why {@link #fenceRefusesOpenInView} is needed: this write would escape the fence. */
@@ -232,6 +234,7 @@ class FencedTransactionTest extends ShopFixture {
           fenced.execute(CurrentLock.get("order:1"), status -> entities.merge(account));
         };
 
+    // Orders.run holds "order:1" while it runs the body.
     var error = assertThrows(StaleTokenException.class, () -> orders.run(1, body));
     assertEquals("order:1", error.key().orElseThrow());
     assertEquals(0, balance());

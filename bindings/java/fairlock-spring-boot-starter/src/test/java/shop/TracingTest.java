@@ -49,7 +49,10 @@ import org.springframework.context.annotation.Import;
 import org.springframework.web.bind.annotation.GetMapping;
 import org.springframework.web.bind.annotation.RestController;
 
-/** Uses Spring Boot's tracing with the OpenTelemetry SDK. It also runs on Spring Boot 3. */
+/**
+ * Tests the spans and meters of acquires, using Spring Boot's tracing with the OpenTelemetry SDK.
+ * It also runs on Spring Boot 3.
+ */
 @Timeout(120)
 class TracingTest {
   /** Arbitrary, but below the 200 threads of the web server, because all requests wait at once. */

@@ -19,6 +19,7 @@ class FencedLockTest extends Fixture {
 
   @Test
   void defaultWeightAndWeightOneReenterEachOther() {
+    // The limit leaves permits to spare, so that a lock that fails to reenter gets another token.
     FencedLock defaultWeight = client.reentrantLock("k", DEFAULTS.limit(3));
     FencedLock weightOne = client.reentrantLock("k", DEFAULTS.limit(3).weight(1));
 

@@ -18,6 +18,7 @@ import org.junit.jupiter.params.provider.ValueSource;
 
 /** How the client works with the JVM's threads: native calls, pauses, carriers and limits. */
 class JvmThreadsIT extends ChildJvmFixture {
+  /** A thread that stayed in native code would delay the exit of the JVM. */
   @Test
   void closedClientLeavesNoThreadInNativeCode() throws Exception {
     assertEquals("waiting in Java\n", finish(start(ClosedClient.class)));
@@ -49,16 +50,23 @@ class JvmThreadsIT extends ChildJvmFixture {
             "-cp",
             JAR + File.pathSeparator + PROGRAMS,
             VirtualThreads.class.getName());
-    // On a slow machine, the client also warns of a long wait for its own lock.
+
+    // The program prints how many of its threads got the lock. On a slow machine, the client also
+    // warns of a long wait for its own lock.
     String output = finish(waiters);
     assertTrue(output.lines().anyMatch("10000"::equals), output);
   }
 
+  /**
+   * With {@code firstCall}, the JVM runs out of threads before the first client is built.
+   * Otherwise, it does so while a connected client has callbacks to run.
+   */
   @ParameterizedTest
   @ValueSource(booleans = {true, false})
   @EnabledOnOs(OS.LINUX)
   void clientRecoversFromTheThreadLimit(boolean firstCall) throws Exception {
-    // The program needs large stacks. The JVM would log each thread that it fails to start.
+    // A stack must exceed ThreadLimit.HEADROOM_BYTES (900 MiB), so that no thread can start. The
+    // JVM would log each thread that it fails to start.
     Process limited =
         start(ThreadLimit.class, "-DfirstCall=" + firstCall, "-Xss1g", "-Xlog:disable");
     assertEquals("", finish(limited));

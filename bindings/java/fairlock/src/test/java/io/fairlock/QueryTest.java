@@ -85,9 +85,9 @@ class QueryTest extends Fixture {
     assertEquals(2, client.locks("").locks().size());
 
     // Two pages of one row have both keys, in an unspecified order.
-    LockPage page = client.locks("", null, 1);
+    LockPage page = client.locks("", /* after= */ null, /* limit= */ 1);
     HeldLock first = page.locks().get(0);
-    HeldLock second = client.locks("", page.next(), 1).locks().get(0);
+    HeldLock second = client.locks("", page.next(), /* limit= */ 1).locks().get(0);
     assertEquals(
         Map.of("aé", set.tokenFor("aé"), "b", set.tokenFor("b")),
         Map.of(first.key(), first.token(), second.key(), second.token()));
@@ -105,14 +105,14 @@ class QueryTest extends Fixture {
       await(() -> client.locks("").locks().size() == 2);
 
       // Both keys decode to the replacement character, so a cursor cannot be a decoded key.
-      LockPage first = client.locks("", null, 1);
-      LockPage second = client.locks("", first.next(), 1);
+      LockPage first = client.locks("", /* after= */ null, /* limit= */ 1);
+      LockPage second = client.locks("", first.next(), /* limit= */ 1);
       assertEquals("\ufffd", first.locks().get(0).key());
       assertNotEquals(first.locks().get(0).token(), second.locks().get(0).token());
-      assertEquals(List.of(), client.locks("", second.next(), 1).locks());
+      assertEquals(List.of(), client.locks("", second.next(), /* limit= */ 1).locks());
     }
 
     // A key is not a cursor.
-    assertThrows(IllegalArgumentException.class, () -> client.locks("", "order:1", 1));
+    assertThrows(IllegalArgumentException.class, () -> client.locks("", "order:1", /* limit= */ 1));
   }
 }

@@ -32,6 +32,10 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
 
+/**
+ * Tests the ShedLock provider against a server. The two durations that a test passes to {@code
+ * lock}, {@code job} or {@code extend} are lockAtMostFor, which is the lease, and lockAtLeastFor.
+ */
 @Timeout(30)
 class FairlockLockProviderTest {
   @AutoClose final Server server = Server.builder().listen("127.0.0.1:0").start();
@@ -65,6 +69,7 @@ class FairlockLockProviderTest {
     try (var traced = builder.build()) {
       var tracedProvider = new FairlockLockProvider(traced);
       SimpleLock lock = tracedProvider.lock(job(ofHours(1), ZERO)).orElseThrow();
+      // The second attempt finds the key held.
       tracedProvider.lock(job(ofHours(1), ZERO));
       lock.unlock();
     }
