@@ -281,7 +281,7 @@ test('a shared signal causes no leak warning', async (t) => {
 })
 
 test('renewals and queries can be aborted', async (t) => {
-  // This server replies only to acquires and releases.
+  // This server replies only to acquires (A), with an arbitrary token, and to releases (R).
   const silent = await mockServer(t, ([opcode, key], reply) => {
     if (opcode === 'A') reply(`A ${key} 77`)
     if (opcode === 'R') reply(`R ${key} ok`)

@@ -148,6 +148,8 @@ function* invalidOtherCalls(client) {
   for (const leaseMs of [...invalidDurations, 0]) {
     yield invalid('RangeError', 'renew leaseMs', () => client.renew('k', 1n, { leaseMs }))
   }
+
+  // A listing has from 1 to 100,000 rows.
   for (const limit of [0, -1, 1.5, NaN, Infinity, 1e9]) {
     yield invalid('RangeError', `waiters limit ${limit}`, () => client.waiters('k', { limit }))
     yield invalid('RangeError', `locks limit ${limit}`, () => client.locks({ limit }))
@@ -345,7 +347,7 @@ test('invalid server options are rejected', async () => {
     ],
     RangeError: [
       { listen: 'x' },
-      { listen: '0.0.0.0:0' },
+      { listen: '0.0.0.0:0' }, // A non-loopback address needs authentication, or `insecure`.
       { maxLeaseMs: -1 },
       { maxLeaseMs: NaN },
       { maxConnections: 1.5 },

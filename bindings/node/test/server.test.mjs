@@ -70,7 +70,7 @@ test('setting errors use the JavaScript option names', async () => {
     ],
     [{ listen: '0.0.0.0:0' }, /set `secretFile`, `secret`, `usersFile` or `tlsClientCa`/],
     [{ journalSync: 'batch' }, /^setting `journalSync` .* requires `dataDir`$/],
-    [{ failureTimeoutMs: 1 }, /^setting `failureTimeoutMs` /],
+    [{ failureTimeoutMs: 1 }, /^setting `failureTimeoutMs` /], // The minimum is 50.
   ]) {
     await assert.rejects(Server.start(options), { code: 'ERR_OUT_OF_RANGE', message })
   }

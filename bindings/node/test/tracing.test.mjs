@@ -52,6 +52,7 @@ test('every form of acquire is traced once, but no campaign or attach', async (t
   const locks = [
     await client.acquire('a'),
     await client.tryAcquire('b', { shared: true }),
+    // "c" and a byte that is not valid UTF-8.
     await client.acquire(Uint8Array.of(0x63, 0xff), { limit: 2 }),
     // UTF-16 sorts these two the other way round.
     await client.acquireAll(['\u{1f512}', '\uff21']),
