@@ -19,7 +19,8 @@ def test_cancelled_acquires_leave_no_state(
     """Cancels before the task starts, while it is queued, and as the grant arrives."""
     # Whether another lock holds the key, and when it is released relative to the cancellation.
     blockers = ["none", "released before", "released after"]
-    # The number of loop iterations before the cancellation.
+    # The number of loop iterations before the cancellation. With 0, the task has not started. The
+    # upper limit is arbitrary, and gives a grant a few iterations to arrive.
     delays = range(7)
     # The outcome of a case depends on when the reply arrives, so each case is repeated.
     repetitions = 15

@@ -66,7 +66,8 @@ def test_closed_loops_leak_no_descriptors(address: str) -> None:
         gc.collect()
         counts.append(len(os.listdir("/proc/self/fd")))
 
-    # The first loop may open descriptors that the client keeps.
+    # The client and libuv keep descriptors from their first use. The second loop is the first
+    # uvloop, so its count is the baseline.
     _, baseline, *later = counts
     assert later == [baseline] * len(later)
     asyncio.run(client.close())

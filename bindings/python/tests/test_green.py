@@ -78,13 +78,14 @@ green.spawn(lock.release)
 assert lock.wait_lost() == "released"
 assert lock.wait_lost(0) == "released"
 
-# Lock sets and observers yield.
+# Lock sets yield.
 with client.lock("b", shared=True):
     waiter = green.spawn(client.acquire_all, ["a", "b"])
     until(lambda: client.inspect("b").waiters == 1)
     waiter.kill()
     until(lambda: not client.locked("a"))
 
+# Observers yield.
 election = client.election("leader")
 leaders = []
 
@@ -198,6 +199,8 @@ POOL_JOB = """
 import fairlock, logging, sys
 
 client = in_pool(fairlock.Client) if sys.argv[1] == "pool" else fairlock.Client()
+
+# The first callback is registered by a pool job, whose hub then stops.
 in_pool(lambda: client.acquire("first", on_lost=print).release())
 
 lost = []

@@ -180,6 +180,8 @@ def test_async_client_supports_every_mode(address: str) -> None:
                 readers = await client.acquire_all(["a", "b"], shared=True)
                 assert await readers.release()
                 assert await client.try_acquire_all(["a", "b"]) is None
+
+                # One key of the set cannot be reentered.
                 with pytest.raises(fairlock.WouldDeadlock):
                     async with client.lock("b", reentrant=True):
                         pass
@@ -205,6 +207,6 @@ def test_async_client_supports_every_mode(address: str) -> None:
 
 
 def test_min_hold_outlasts_a_campaign(client: fairlock.Client) -> None:
-    with client.election("k").campaign("me", min_hold=60):
+    with client.election("k").campaign("me", min_hold=60):  # Far longer than the test.
         pass
     assert client.try_acquire("k") is None

@@ -488,7 +488,7 @@ def test_greenlets_have_their_own_parents(address: str) -> None:
             patient = gevent.spawn(request, span_id=2, timeout=None)
             impatient.join()
         patient.join()
-        wait_for_holds(2)
+        wait_for_holds(2)  # Those of the main greenlet and the patient one.
     """
     lines = output_of(PATCH_GEVENT + SETUP + dedent(script), address)
 

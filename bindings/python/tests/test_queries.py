@@ -125,6 +125,7 @@ def test_results_convert_to_json(client: fairlock.Client) -> None:
         with pytest.raises(ValueError, match="after must be the cursor of a page, got 'café'"):
             client.locks(after="café")
 
+        # As text, each of the two binary keys is the replacement character.
         keys = [lock["key"] for page in pages for lock in page["locks"]]
         assert sorted(keys) == ["café", "\ufffd", "\ufffd"]
 

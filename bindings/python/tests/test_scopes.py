@@ -144,7 +144,7 @@ async def test_non_blocking_entry_fails_if_key_is_held(scope: Any, other: fairlo
 
 @both
 async def test_min_hold_outlasts_the_block(scope: Any, other: fairlock.Client) -> None:
-    async with scope("key", min_hold=600):
+    async with scope("key", min_hold=600):  # Far longer than the test.
         pass
     assert other.locked("key")
 

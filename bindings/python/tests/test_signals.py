@@ -29,6 +29,7 @@ sys.stdin.read()  # Stay connected, because a disconnect would also remove the w
 """
 
 
+# The wait is long enough that the signal, and not a timeout, ends the call.
 @pytest.mark.parametrize("options", ["{}", "{'wait': 60}", "{'keep_alive': True}"])
 def test_sigint_cancels_acquire(address: str, client: fairlock.Client, options: str) -> None:
     with client.lock("key"):
