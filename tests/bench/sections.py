@@ -240,7 +240,8 @@ def latency(bench):
 
             # A compaction starts a new file. A quick run writes too little to cause one, and a very
             # long run starts with an empty log, so there is no size to compare with.
-            if not bench.quick and initial_size > 0 and system.log_bytes() >= initial_size:
+            must_shrink = not bench.quick and initial_size > 0
+            if must_shrink and system.log_bytes() >= initial_size:
                 raise BenchmarkError(f"{system.protocol} did not compact its log during the run")
             return sample
 
@@ -308,7 +309,9 @@ def raft(bench):
 
 def memory(bench):
     """Memory and timers"""
-    factories = {n: partial(Fairlock, build, *LARGE_BUDGET) for n, build in bench.builds.items()}
+    factories = {
+        name: partial(Fairlock, build, *LARGE_BUDGET) for name, build in bench.builds.items()
+    }
     rows = []
 
     def add_row(workload, label, cell, others=None, **options):
