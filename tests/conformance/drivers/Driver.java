@@ -72,6 +72,19 @@ public final class Driver {
   private static final Map<String, Integer> OPERAND_COUNTS =
       Map.of("open", 0, "attach", 2, "campaign", 2, "token", 2);
 
+  /** The kinds of the errors that are reported without details. */
+  private static final Map<Class<?>, String> ERROR_KINDS =
+      Map.<Class<?>, String>of(
+          ScopeException.class, "scope",
+          WaitTimeoutException.class, "wait_timeout",
+          ConnectionFailedException.class, "connection_failed",
+          ReleaseUnconfirmedException.class, "release_unconfirmed",
+          ClientClosedException.class, "closed",
+          IllegalArgumentException.class, "invalid_argument",
+          IllegalStateException.class, "invalid_argument",
+          InterruptedException.class, "cancelled",
+          CancellationException.class, "cancelled");
+
   private static final char DELETE = 0x7f;
 
   private static boolean useAsync;
@@ -308,11 +321,14 @@ public final class Driver {
         case "force_release":
           return "released " + call(() -> client.forceRelease(key), () -> async.forceRelease(key));
         case "leader":
-          return describe(call(client.election(key)::leader, client.election(key)::leaderAsync));
+          Election election = client.election(key);
+          Optional<Leader> leader = call(election::leader, election::leaderAsync);
+          return describe(leader);
         case "observe":
           Election.Observer observer = client.election(key).observe();
           while (true) {
-            report(describe(callInterruptibly(observer::next, observer::nextAsync)));
+            Optional<Leader> next = callInterruptibly(observer::next, observer::nextAsync);
+            report(describe(next));
           }
         case "close":
           callVoid(client::close, async::close);
@@ -555,16 +571,6 @@ public final class Driver {
               holder.key(), holder.name(), holder.age().toMillis(), timeout.position().orElse(0));
     }
 
-    return Map.<Class<?>, String>of(
-            ScopeException.class, "scope",
-            WaitTimeoutException.class, "wait_timeout",
-            ConnectionFailedException.class, "connection_failed",
-            ReleaseUnconfirmedException.class, "release_unconfirmed",
-            ClientClosedException.class, "closed",
-            IllegalArgumentException.class, "invalid_argument",
-            IllegalStateException.class, "invalid_argument",
-            InterruptedException.class, "cancelled",
-            CancellationException.class, "cancelled")
-        .getOrDefault(error.getClass(), error.toString());
+    return ERROR_KINDS.getOrDefault(error.getClass(), error.toString());
   }
 }

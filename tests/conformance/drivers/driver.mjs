@@ -354,7 +354,8 @@ class Context {
     this.abortControllers.set(op, controller)
     const command = { verb, op, ...parse(words), signal: controller.signal }
     try {
-      this.report(op, await this.execute(command))
+      const result = await this.execute(command)
+      this.report(op, result)
     } catch (error) {
       this.report(op, formatError(error))
     }

@@ -85,9 +85,8 @@ pub(crate) struct Bindings {
 
 impl Pattern {
     pub(crate) fn parse(text: &str) -> Result<Pattern, String> {
-        Ok(Pattern {
-            fields: text.split(' ').map(field).collect::<Result<_, _>>()?,
-        })
+        let fields = text.split(' ').map(parse_field).collect::<Result<_, _>>()?;
+        Ok(Pattern { fields })
     }
 
     /// Returns the values that the variables would take, or `None` if `line` does not match.
@@ -278,7 +277,7 @@ fn is_tag_character(character: char) -> bool {
     character.is_ascii_alphanumeric() || character == '.' || character == '?'
 }
 
-fn field(text: &str) -> Result<Field, String> {
+fn parse_field(text: &str) -> Result<Field, String> {
     if text == "..." {
         return Ok(Field::Rest);
     }
