@@ -139,11 +139,20 @@ const LATE_REQUEST: &str = "node a
                             do 1 send_after 400 A
                             +10ms a.x < A";
 
-fn run(steps: &str) -> Outcome {
+fn parse_scenario(steps: &str) -> Scenario {
     let text = format!("== it\ncovers Clients\n{steps}");
-    let scenarios = scenario::parse("test", &text).expect("valid scenario");
+    let mut scenarios = scenario::parse("test", &text).expect("valid scenario");
+    scenarios.pop().expect("one scenario")
+}
+
+fn step_count(steps: &str) -> usize {
+    parse_scenario(steps).steps.len()
+}
+
+fn run(steps: &str) -> Outcome {
+    let scenario = parse_scenario(steps);
     let run_id = 1;
-    execute(&scenarios[0], &FakeDriver::default(), run_id, SLACK)
+    execute(&scenario, &FakeDriver::default(), run_id, SLACK)
 }
 
 #[track_caller]
@@ -152,10 +161,17 @@ fn assert_passes(steps: &str) {
     assert!(failure.is_none(), "{failure:?}");
 }
 
-/// Returns the failure of a scenario, whose steps are numbered from 0.
 #[track_caller]
 fn expect_failure(steps: &str) -> Failure {
     run(steps).failure.expect("scenario should fail")
+}
+
+/// Asserts that the scenario fails at its last step, and returns the failure.
+#[track_caller]
+fn expect_last_step_to_fail(steps: &str) -> Failure {
+    let failure = expect_failure(steps);
+    assert_eq!(failure.step, step_count(steps) - 1, "{failure:?}");
+    failure
 }
 
 #[test]
@@ -203,7 +219,7 @@ fn manual_handshake_is_left_to_the_scenario() {
 #[test]
 fn unexpected_request_fails() {
     // The second request has another tag, and `#r` is bound to that of the first.
-    let failure = expect_failure(
+    let failure = expect_last_step_to_fail(
         "node a
          client a nowait
          do 1 send R_k_5_#1
@@ -212,56 +228,52 @@ fn unexpected_request_fails() {
          a.x < R k 5 #r",
     );
 
-    assert_eq!(failure.step, 5);
     assert!(!failure.late);
     assert_eq!(failure.reason, "unexpected event: < R k 5 #2");
 }
 
 #[test]
 fn unexpected_result_fails() {
-    let failure = expect_failure(
+    let failure = expect_last_step_to_fail(
         "node a
          client a nowait
          do 1 report none
          expect 1 granted *",
     );
 
-    assert_eq!(failure.step, 3);
     assert_eq!(failure.reason, "unexpected result: none");
 }
 
 #[test]
 fn early_event_fails() {
-    let early = expect_failure(
+    // The request is sent at once. The window is far enough away that even a slow run is early.
+    let early = expect_last_step_to_fail(
         "node a
          client a nowait
          do 1 send A
          +60s a.x < A",
     );
 
-    assert_eq!(early.step, 3);
     assert!(!early.late);
     assert!(early.reason.starts_with("arrived too early"), "{early:?}");
 }
 
 #[test]
 fn late_differs_from_missing() {
-    let delayed = expect_failure(LATE_REQUEST);
-    assert_eq!(delayed.step, 3);
+    let delayed = expect_last_step_to_fail(LATE_REQUEST);
     assert!(delayed.late);
     assert!(
         delayed.reason.starts_with("arrived too late"),
         "{delayed:?}"
     );
 
-    // The client never sends the request.
-    let missing = expect_failure(
+    // The client reports a result, but never sends the request.
+    let missing = expect_last_step_to_fail(
         "node a
          client a nowait
          do 1 report x
          +10ms a.x < A",
     );
-    assert_eq!(missing.step, 3);
     assert!(!missing.late);
     assert!(
         missing.reason.starts_with("no matching request"),
@@ -305,16 +317,15 @@ fn only_a_delay_makes_a_failure_inconclusive() {
 #[test]
 fn unconsumed_event_fails() {
     // Waiting for the second request ensures that the first has arrived.
-    let failure = expect_failure(
-        "node a
-         client a nowait
-         do 1 send A_k
-         do 2 send R_k
-         a.x <~ R k",
-    );
+    let steps = "node a
+                 client a nowait
+                 do 1 send A_k
+                 do 2 send R_k
+                 a.x <~ R k";
+    let failure = expect_failure(steps);
 
     // The failure comes after the last step.
-    assert_eq!(failure.step, 5);
+    assert_eq!(failure.step, step_count(steps));
     assert!(failure.reason.contains("a.x < A k"), "{failure:?}");
 }
 
