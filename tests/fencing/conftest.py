@@ -45,6 +45,8 @@ LOCK_LEASE = 45
 BACKGROUND_THREADS = 8
 # Far more writes than the victim of a test's deadlock has made.
 RIVAL_WRITES = 20
+# The key of the PostgreSQL advisory lock behind `commit_gate`. Any number would do.
+GATE_LOCK = 1
 
 
 class Node(NamedTuple):
@@ -132,9 +134,12 @@ def nodes(cleanup):
             connection.sendall(f"H 1 seen={seen}\n".encode())
             wait_for(lambda: token(node) > seen)
 
-    addresses = start_nodes(cleanup, 3)
-    clients = [cleanup.enter_context(fairlock.Client(a, retry_for=RETRY_FOR)) for a in addresses]
-    nodes = Nodes(*map(Node, addresses, clients))
+    def connect(address):
+        client = cleanup.enter_context(fairlock.Client(address, retry_for=RETRY_FOR))
+        return Node(address, client)
+
+    lower, middle, higher = start_nodes(cleanup, 3)
+    nodes = Nodes(lower=connect(lower), middle=connect(middle), higher=connect(higher))
 
     # Terms near the wall clock would overtake each other when they are renewed (Fencing tokens 3).
     advance(nodes.middle, hours=24)
@@ -325,12 +330,15 @@ def commit_gate(db):
 
     # On PostgreSQL, a deferred trigger runs during the commit and waits for an advisory lock.
     if not db.sql("SELECT to_regproc('gate')"):
-        db.sql("""
+        db.sql(f"""
             CREATE FUNCTION gate() RETURNS trigger LANGUAGE plpgsql
-                AS 'BEGIN PERFORM pg_advisory_xact_lock_shared(1); RETURN NULL; END'
+                AS 'BEGIN PERFORM pg_advisory_xact_lock_shared({GATE_LOCK}); RETURN NULL; END'
         """)
         db.sql("""
             CREATE CONSTRAINT TRIGGER gate AFTER INSERT ON ledger INITIALLY DEFERRED
                 FOR EACH ROW EXECUTE FUNCTION gate()
         """)
-    return lambda: gate("SELECT pg_advisory_lock(1)", "SELECT pg_advisory_unlock(1)")
+
+    block = f"SELECT pg_advisory_lock({GATE_LOCK})"
+    unblock = f"SELECT pg_advisory_unlock({GATE_LOCK})"
+    return lambda: gate(block, unblock)

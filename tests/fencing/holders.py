@@ -71,7 +71,8 @@ class Holder:
 
     def deposit(self, key, fenced=True):
         self.lock(key)
-        self.save(self.load(fenced), fenced)
+        balance = self.load(fenced)
+        self.save(balance, fenced)
         self.release()
 
 

@@ -175,7 +175,7 @@ def test_disconnect_during_a_slow_commit(db, worker, reference, key, commit_gate
 def test_idle_limit_ends_a_paused_transaction(db, worker, reference, key):
     worker.lock(key, lease=1)  # Gives the shortest possible idle limit.
     worker.begin()
-    worker.write(0)
+    worker.write(balance=0)
 
     # The rival's claim waits until the idle limit ends the worker's transaction.
     reference().deposit(key)
@@ -237,7 +237,7 @@ def test_error_after_ddl_names_it(db, worker, key):
     worker.lock(key)
     worker.begin()
     worker.sql("TRUNCATE ledger")
-    worker.write(0)
+    worker.write(balance=0)
 
     with pytest.raises(WorkerError, match="TRUNCATE or other DDL"):
         worker.commit()
@@ -254,7 +254,7 @@ def test_ending_the_transaction_in_the_body_is_an_error(db, worker, key, stateme
     with pytest.raises(WorkerError, match="ended early"):
         worker.sql(statement)
         worker.sql("BEGIN")
-        worker.write(0)
+        worker.write(balance=0)
         worker.commit()
 
     worker.release()
@@ -335,7 +335,8 @@ def test_fencing_adds_at_most_two_statements_and_one_claim(db, worker, key):
     for limit in fenced + 1, fenced:
         db.sql("SELECT pg_stat_statements_reset()")
         worker.begin()
-        worker.sql(f"UPDATE account SET balance = {worker.read()}")
+        balance = worker.read()
+        worker.sql(f"UPDATE account SET balance = {balance}")
         worker.commit()
 
         statements = db.admin.rows("SELECT query, calls FROM pg_stat_statements")
@@ -379,7 +380,7 @@ def test_idle_limit_is_the_lease_and_does_not_leak(db, worker, key):
     worker.release()
 
     # The connection is in autocommit mode again.
-    worker.write(0)
+    worker.write(balance=0)
     assert db.totals() == {"deposits": 1, "lost": 0}
 
 

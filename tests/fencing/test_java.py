@@ -27,7 +27,7 @@ def test_java_reports_the_rollback_after_a_swallowed_error(db, workers, name, ke
     worker = workers(name)
     worker.lock(key)
     worker.begin()
-    worker.write(0)
+    worker.write(balance=0)
 
     with pytest.raises(WorkerError, match="division by zero"):
         worker.sql("SELECT 1 / 0")
@@ -64,7 +64,7 @@ def test_java_refuses_a_nested_call(db, workers, name, key):
     with pytest.raises(WorkerError, match="nested|inside an open transaction"):
         worker.begin()
 
-    worker.write(0)
+    worker.write(balance=0)
     worker.commit()
     worker.release()
     assert db.totals() == {"deposits": 1, "lost": 0}

@@ -34,6 +34,9 @@ from python_support import (
     with_control,
 )
 
+# The only row of the table `account`.
+ACCOUNT_ID = 1
+
 
 class Account(orm.declarative_base()):
     __tablename__ = "account"
@@ -68,14 +71,15 @@ def session(engine):
 
 
 def orm_deposit(session):
-    session.scalars(sa.select(Account)).one().balance += 1
+    account = session.scalars(sa.select(Account)).one()
+    account.balance += 1
     session.execute(sa.text(ENTRY))
 
 
 @with_control
 def test_orm_read_before_the_lock(db, session, client, reference, key, fenced):
     """Unless the helper expires it, the cached account hides the previous holder's deposit."""
-    cached = session.get(Account, 1)
+    cached = session.get(Account, ACCOUNT_ID)
     reference().deposit(key)
 
     with client.lock(NAMESPACE + key) as lock:
@@ -102,13 +106,13 @@ def test_each_session_is_expired_once_for_a_grant(db, lock):
         cached = []
         for session in sessions:
             async with session.begin():
-                cached.append(await session.get_one(Account, 1))
+                cached.append(await session.get_one(Account, ACCOUNT_ID))
 
         # Without an expiry, the second session would overwrite the first one's deposit. After a
         # second expiry, `+=` would need a lazy load, which raises in an AsyncSession.
         for session in sessions:
             async with fairlock.sqlalchemy.fenced(session, lock):
-                account = await session.get_one(Account, 1)
+                account = await session.get_one(Account, ACCOUNT_ID)
             async with fairlock.sqlalchemy.fenced(session, lock):
                 account.balance += 1
         await engine.dispose()
@@ -219,7 +223,7 @@ def test_async_sqlalchemy_owns_the_transaction(db, lock, kind, autocommit):
 @only_postgresql
 def test_change_between_blocks_is_refused_without_advising_a_commit(session, lock):
     with fairlock.sqlalchemy.fenced(session, lock):
-        account = session.get_one(Account, 1)
+        account = session.get_one(Account, ACCOUNT_ID)
 
     account.balance += 1
     with pytest.raises(ValueError, match="a commit would not be fenced") as error:
@@ -289,7 +293,7 @@ def test_session_reports_a_swallowed_flush_error(db, session, lock):
     """A failed flush rolls the transaction back, so the block must not appear to commit."""
     with ended_early(), fairlock.sqlalchemy.fenced(session, lock):
         session.execute(sa.text(ENTRY))
-        session.add(Account(id=1, balance=0))
+        session.add(Account(id=ACCOUNT_ID, balance=0))
         with pytest.raises(sa.exc.IntegrityError):
             session.flush()
     assert db.totals()["deposits"] == 0
@@ -300,7 +304,7 @@ def test_session_reports_a_swallowed_flush_error(db, session, lock):
 def test_session_that_ends_the_transaction_stores_nothing(db, session, lock, end):
     """SQLModel's tutorial calls `commit()` after every change."""
     with ended_early(), fairlock.sqlalchemy.fenced(session, lock):
-        account = session.get_one(Account, 1)
+        account = session.get_one(Account, ACCOUNT_ID)
         orm_deposit(session)
         getattr(session, end)()
 

@@ -110,7 +110,7 @@ def test_idle_limit_lasts_until_the_commit(db, worker, key, commit_gate, backgro
     lease = 45
     worker.lock(key, lease=lease)
     worker.begin()
-    worker.write(0)
+    worker.write(balance=0)
 
     with commit_gate():
         committed = background(worker.commit)

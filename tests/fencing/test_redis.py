@@ -11,6 +11,9 @@ from holders import LONG_LEASE
 from polling import wait_for
 from servers import STARTUP_TIMEOUT, reserve_port, spawn
 
+# EVAL's count of key arguments, for a script that uses only ARGV.
+NO_KEYS = 0
+
 
 @pytest.fixture(scope="session")
 def redis(cleanup):
@@ -39,7 +42,7 @@ def test_former_holder_cannot_overwrite_a_deposit(redis, client, key):
 
     assert client.force_release(key)
     with client.lock(key) as successor:
-        deposit(redis, successor.token, key, 10)
+        deposit(redis, successor.token, key, amount=10)
 
     with pytest.raises(ResponseError, match=f"stale fencing token {paused.token}"):
         fenced(redis, paused.token, "HSET", key, "balance", balance + 1)
@@ -55,8 +58,11 @@ def test_former_holder_cannot_overwrite_a_deposit(redis, client, key):
     ],
 )
 def test_read_rejects_earlier_holders(redis, key, earlier, later):
-    """The first pair is equal as doubles, and the second is in the wrong order as strings."""
-    deposit(redis, earlier, key, 1)
+    """The first pair is equal as doubles, and the second is in the wrong order as strings.
+
+    Doubles are 32 apart just above 2**57, and 128 apart around 10**18.
+    """
+    deposit(redis, earlier, key, amount=1)
 
     assert fenced(redis, later, "HGET", key, "balance") == b"1"
     with pytest.raises(ResponseError, match="stale fencing token"):
@@ -71,14 +77,16 @@ def test_doubles_keep_the_order_of_tokens(redis, tokens, key):
     """
     is_lower = "return tonumber(ARGV[1]) < tonumber(ARGV[2])"
     for earlier, later in itertools.pairwise(tokens):
-        assert redis.eval(is_lower, 0, earlier, later), (earlier, later)
+        assert redis.eval(is_lower, NO_KEYS, earlier, later), (earlier, later)
 
     redis.zadd(key, {token: token for token in tokens})
-    assert [int(score) for _, score in redis.zrange(key, 0, -1, withscores=True)] == tokens
+    members = redis.zrange(key, 0, -1, withscores=True)
+    assert [int(score) for _, score in members] == tokens
 
 
 @pytest.mark.parametrize("function", ["tostring", "cjson.encode"])
 def test_printing_doubles_makes_tokens_equal(redis, tokens, function):
     """Both functions print 14 significant digits, too few to tell successive tokens apart."""
-    printed = {redis.eval(f"return {function}(tonumber(ARGV[1]))", 0, token) for token in tokens}
+    script = f"return {function}(tonumber(ARGV[1]))"
+    printed = {redis.eval(script, NO_KEYS, token) for token in tokens}
     assert len(printed) < len(tokens)

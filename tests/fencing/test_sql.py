@@ -149,7 +149,8 @@ def test_other_keys_are_not_blocked(db, reference, key, background):
 
     # These keys sort on either side of the holder's, where a gap lock would block them.
     for neighbour in f"{key}:after", f"0{key}":
-        background(reference().deposit, neighbour).result(timeout=TIMEOUT)
+        deposited = background(reference().deposit, neighbour)
+        deposited.result(timeout=TIMEOUT)
     holder.commit()
 
 
@@ -264,14 +265,16 @@ def test_pause_during_a_large_result_does_not_block_forever(db, reference, key, 
     paused = reference()
     paused.lock(key, lease=1)
     paused.begin()
-    paused.write(0)
+    paused.write(balance=0)
 
     # A gigabyte, which is far more than the buffers of the sockets hold.
     query = b"SELECT repeat('x', 1000000) FROM generate_series(1, 1000)"
     paused.connection.raw.pgconn.send_query(query)
 
     successor = reference()
-    background(successor.deposit, key).result(timeout=TIMEOUT)
+    deposited = background(successor.deposit, key)
+    deposited.result(timeout=TIMEOUT)
+
     assert db.totals() == {"deposits": 1, "lost": 0}
     assert successor.sql("SHOW tcp_user_timeout") == "0"  # The fence's setting has not leaked.
 
@@ -302,7 +305,8 @@ class RandomHolder:
                 return
 
             # Tokens follow the clock only roughly, like those of two active nodes.
-            clock_ms = time.monotonic_ns() // 1_000_000 + self.rng.randrange(self.MAX_CLOCK_SKEW_MS)
+            now_ms = time.monotonic_ns() // 1_000_000
+            clock_ms = now_ms + self.rng.randrange(self.MAX_CLOCK_SKEW_MS)
             self.holder.assume(key, clock_ms * self.MAX_ATTEMPTS + attempt)
             try:
                 self.deposit()
@@ -311,7 +315,8 @@ class RandomHolder:
             except Stale:
                 pass
             except ERRORS as error:
-                assert "serialize" in str(error) or "Deadlock" in str(error)
+                is_conflict = "serialize" in str(error) or "Deadlock" in str(error)
+                assert is_conflict, error
                 self.holder.rollback()
 
             # Without backoff, the holders would rarely let each other finish.

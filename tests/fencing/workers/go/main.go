@@ -64,16 +64,19 @@ func must[T any](value T, err error) T {
 
 // acquire takes the arguments of the command lock: the keys, the lease and an optional mode.
 func (w *worker) acquire(words []string) (token string, err error) {
+	keys := strings.Split(words[0], ",")
 	lease, err := time.ParseDuration(words[1] + "ms")
 	if err != nil {
 		return "", err
 	}
+	isShared := len(words) > 2
+
 	options := []fairlock.Option{fairlock.Lease(lease)}
-	if len(words) > 2 {
+	if isShared {
 		options = append(options, fairlock.Shared())
 	}
 
-	w.lock, err = w.client.AcquireAll(context.Background(), strings.Split(words[0], ","), options...)
+	w.lock, err = w.client.AcquireAll(context.Background(), keys, options...)
 	if err != nil {
 		return "", err
 	}

@@ -420,8 +420,11 @@ func TestIgnoredErrorFailsTheCommit(t *testing.T) {
 
 func TestAccountsExampleReportsWhetherItCommitted(t *testing.T) {
 	f := setUpOnly(t, sqlfence.PostgreSQL)
-	f.sql("CREATE TEMPORARY TABLE accounts AS SELECT 1 AS id, 100 AS balance")
-	loseLock := func() { must(f.client.ForceRelease(t.Context(), "account:1")) }
+	const id = 1
+	f.sql(fmt.Sprintf("CREATE TEMPORARY TABLE accounts AS SELECT %d AS id, 100 AS balance", id))
+
+	key := fmt.Sprintf("account:%d", id) // The key that accounts.Update locks.
+	loseLock := func() { must(f.client.ForceRelease(t.Context(), key)) }
 	overtake := func() { f.sql("UPDATE fairlock_fence SET token = token + 1") }
 
 	// Each step tries to double the balance, and does something else between its read and write.
@@ -435,7 +438,7 @@ func TestAccountsExampleReportsWhetherItCommitted(t *testing.T) {
 		{meanwhile: loseLock, balance: "400"},
 		{meanwhile: overtake, err: fairlock.ErrStaleToken, balance: "400"},
 	} {
-		err := accounts.Update(t.Context(), &f.client, f.db, 1, func(balance int64) int64 {
+		err := accounts.Update(t.Context(), &f.client, f.db, id, func(balance int64) int64 {
 			step.meanwhile()
 			return 2 * balance
 		})
