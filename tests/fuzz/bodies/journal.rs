@@ -14,6 +14,12 @@ const LENGTH_OFFSET: usize = 4;
 const CHECKSUM_OFFSET: usize = 8;
 const HEADER_BYTES: usize = 12;
 
+/// The number in the names of both the segment and the snapshot.
+const FILE_NUMBER: u64 = 1;
+
+/// Any seed will do. It is fixed so that a failure can be reproduced.
+const ENGINE_SEED: u64 = 1;
+
 /// The time of the recovery. It is arbitrary, but far from zero, as on a machine that has been up
 /// for days.
 const NOW: Now = Now {
@@ -56,18 +62,19 @@ fn split_files(data: &[u8]) -> FileContents {
     let split = (1..data.len()).find(|&offset| data[offset..].starts_with(FILE_MAGIC));
     let (segment, snapshot) = data.split_at(split.unwrap_or(data.len()));
 
-    let mut files = FileContents::from([(FileId::Segment(1), segment.to_vec())]);
+    let mut files = FileContents::from([(FileId::Segment(FILE_NUMBER), segment.to_vec())]);
     if !snapshot.is_empty() {
-        files.insert(FileId::Snapshot(1), snapshot.to_vec());
+        files.insert(FileId::Snapshot(FILE_NUMBER), snapshot.to_vec());
     }
     files
 }
 
 /// Checks the recovered table and returns its number of locks, unless the files are rejected.
 fn check_recovery(data: &[u8]) -> Option<usize> {
-    let recovered = recover(JournalConfig::default(), NOW, &split_files(data)).ok()?;
+    let files = split_files(data);
+    let recovered = recover(JournalConfig::default(), NOW, &files).ok()?;
 
-    let mut engine = Engine::new(EngineConfig::default(), 1);
+    let mut engine = Engine::new(EngineConfig::default(), ENGINE_SEED);
     engine.install(recovered.table);
     engine.check_invariants();
     Some(engine.table().held())

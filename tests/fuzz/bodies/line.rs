@@ -20,7 +20,8 @@ fn check_framing(data: &[u8]) {
     loop {
         match split_line(rest) {
             Ok(Some((line, used))) => {
-                assert!(used <= limits::LINE_BYTES && line.len() < used);
+                assert!(used <= limits::LINE_BYTES);
+                assert!(line.len() < used, "the terminator was not consumed");
                 check_line(line);
                 rest = &rest[used..];
             }
