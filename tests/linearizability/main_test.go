@@ -22,8 +22,10 @@ func sequential(calls ...call) []call {
 	return calls
 }
 
+// none is the token of a call or a result that has no token.
+const none = 0
+
 // op returns a call of method m with the argument token, whose result is k with resultToken.
-// A token of 0 means that there is none.
 func op(m method, token uint64, k kind, resultToken uint64) call {
 	return call{Method: m, Token: token, Result: result{Kind: k, Token: resultToken}}
 }
@@ -31,18 +33,18 @@ func op(m method, token uint64, k kind, resultToken uint64) call {
 // valid returns a history that has every method and every result.
 func valid() []call {
 	return sequential(
-		op(acquire, 0, granted, 10),
-		op(try, 0, heldBy, 10),
+		op(acquire, none, granted, 10),
+		op(try, none, heldBy, 10),
 		op(renew, 10, heldBy, 10),
 		op(attach, 10, granted, 20),
-		op(renew, 10, stale, 0),
-		op(inspect, 0, heldBy, 20),
-		op(release, 20, gone, 0),
-		op(inspect, 0, free, 0),
-		op(release, 20, stale, 0),
-		op(try, 0, granted, 30),
-		op(acquire, 0, failed, 0),
-		op(inspect, 0, heldBy, 30),
+		op(renew, 10, stale, none),
+		op(inspect, none, heldBy, 20),
+		op(release, 20, gone, none),
+		op(inspect, none, free, none),
+		op(release, 20, stale, none),
+		op(try, none, granted, 30),
+		op(acquire, none, failed, none),
+		op(inspect, none, heldBy, 30),
 	)
 }
 
@@ -69,19 +71,19 @@ func TestRejectsCorruptedHistory(t *testing.T) {
 		after int
 		wrong call
 	}{
-		"second holder":             {afterAcquire, op(try, 0, granted, 11)},
-		"another holder is visible": {afterAcquire, op(inspect, 0, heldBy, 11)},
-		"grant is lost":             {afterAcquire, op(inspect, 0, free, 0)},
-		"holder cannot renew":       {afterAcquire, op(renew, 10, stale, 0)},
-		"holder cannot release":     {afterAcquire, op(release, 10, stale, 0)},
+		"second holder":             {afterAcquire, op(try, none, granted, 11)},
+		"another holder is visible": {afterAcquire, op(inspect, none, heldBy, 11)},
+		"grant is lost":             {afterAcquire, op(inspect, none, free, none)},
+		"holder cannot renew":       {afterAcquire, op(renew, 10, stale, none)},
+		"holder cannot release":     {afterAcquire, op(release, 10, stale, none)},
 		"attach keeps the token":    {afterAcquire, op(attach, 10, granted, 10)},
 		"token is attached twice":   {afterAttach, op(attach, 10, granted, 21)},
 		"former holder renews":      {afterAttach, op(renew, 10, heldBy, 10)},
-		"stale read":                {afterRelease, op(inspect, 0, heldBy, 20)},
+		"stale read":                {afterRelease, op(inspect, none, heldBy, 20)},
 		"released token attaches":   {afterRelease, op(attach, 20, granted, 21)},
-		"token repeats":             {afterRelease, op(acquire, 0, granted, 20)},
-		"token falls":               {afterRelease, op(acquire, 0, granted, 15)},
-		"failed acquire evicts":     {afterFailedAcquire, op(inspect, 0, free, 0)},
+		"token repeats":             {afterRelease, op(acquire, none, granted, 20)},
+		"token falls":               {afterRelease, op(acquire, none, granted, 15)},
+		"failed acquire evicts":     {afterFailedAcquire, op(inspect, none, free, none)},
 	}
 
 	for name, test := range tests {
@@ -102,10 +104,10 @@ func TestRejectsCorruptedHistory(t *testing.T) {
 }
 
 func TestFailedCallMayTakeEffectButEndedGrantNeverReturns(t *testing.T) {
-	failedRelease := []call{op(acquire, 0, granted, 10), op(release, 10, failed, 0)}
-	failedAcquire := []call{op(acquire, 0, failed, 0)}
-	isHeld := op(inspect, 0, heldBy, 10)
-	isFree := op(inspect, 0, free, 0)
+	failedRelease := []call{op(acquire, none, granted, 10), op(release, 10, failed, none)}
+	failedAcquire := []call{op(acquire, none, failed, none)}
+	isHeld := op(inspect, none, heldBy, 10)
+	isFree := op(inspect, none, free, none)
 
 	tests := map[string]struct {
 		failure, reads []call
@@ -132,16 +134,17 @@ func TestFailedCallMayTakeEffectButEndedGrantNeverReturns(t *testing.T) {
 func TestOrdersOnlyCallsThatDoNotOverlap(t *testing.T) {
 	// The second acquire returns before the release starts, so the key has two holders.
 	history := sequential(
-		op(acquire, 0, granted, 10),
-		op(acquire, 0, granted, 20),
-		op(release, 10, gone, 0),
+		op(acquire, none, granted, 10),
+		op(acquire, none, granted, 20),
+		op(release, 10, gone, none),
 	)
 	if check(history, t.TempDir()) == nil {
 		t.Error("a grant before the release was accepted")
 	}
 
 	// The second acquire now waits until the release has started.
-	history[1].Returned = history[2].Returned
+	const secondAcquire, theRelease = 1, 2
+	history[secondAcquire].Returned = history[theRelease].Returned
 	if err := check(history, t.TempDir()); err != nil {
 		t.Error(err)
 	}
