@@ -27,6 +27,7 @@ BINARY = Path(os.environ["FAIRLOCK_BIN"])
 TIMEOUT = 40.0
 
 # Exit codes of `fairlock`, from server/src/exit.rs.
+EXIT_FAILED = 1
 EXIT_USAGE = 64
 EXIT_UNREACHABLE = 69
 EXIT_REFUSED = 77

@@ -118,9 +118,9 @@ def test_lock_survives_scaling_and_a_lost_volume_in_priority_mode(cluster):
     assert_held = install(cluster, EVERYTHING)
 
     # Scale up. Only the new list of peers restarts the three pods.
-    restarted = cluster.apply(EVERYTHING | {"peerCount": 4})
+    restarted = cluster.apply(EVERYTHING | {"peerCount": REPLICAS + 1})
     assert len(restarted) == REPLICAS
-    restarted = cluster.apply(EVERYTHING | {"replicas": 4})
+    restarted = cluster.apply(EVERYTHING | {"replicas": REPLICAS + 1})
     assert restarted == []
     cluster.wait_until_ready()
 
@@ -129,7 +129,7 @@ def test_lock_survives_scaling_and_a_lost_volume_in_priority_mode(cluster):
     cluster.wait_until_ready()
 
     # Scale down, in the opposite order.
-    restarted = cluster.apply(EVERYTHING | {"peerCount": 4})
+    restarted = cluster.apply(EVERYTHING | {"peerCount": REPLICAS + 1})
     assert restarted == []
     restarted = cluster.apply(EVERYTHING)
     assert len(restarted) == REPLICAS
@@ -151,7 +151,7 @@ def test_lock_survives_scaling_and_a_lost_volume_in_raft_mode(cluster):
     assert_held = install(cluster, values)
 
     # Scale up, without a restart.
-    restarted = cluster.apply(values | {"replicas": 4})
+    restarted = cluster.apply(values | {"replicas": REPLICAS + 1})
     assert restarted == []
     add_member(cluster, "fairlock-3")
 

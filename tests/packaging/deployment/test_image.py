@@ -16,6 +16,7 @@ import yaml
 
 from conftest import (
     BINARY,
+    EXIT_FAILED,
     EXIT_REFUSED,
     EXIT_UNREACHABLE,
     EXIT_USAGE,
@@ -164,11 +165,12 @@ def test_failed_journal_fails_status_but_passes_healthcheck(tmp_path, start, jou
     run(BINARY, "acquire", "--no-wait", "after", env=env)
 
     status = run(BINARY, "status", env=env)
-    assert status.returncode == 1
+    assert status.returncode == EXIT_FAILED
     assert "journal writes are failing" in status.stderr
 
     # The image's health check still passes, and Compose uses the same one.
-    succeed(BINARY, *health_check()[1:], env=env)
+    _program, *arguments = health_check()
+    succeed(BINARY, *arguments, env=env)
     for service in yaml.safe_load((PACKAGING / "compose.yaml").read_text())["services"].values():
         assert service["healthcheck"]["test"] == ["CMD", *health_check()]
 

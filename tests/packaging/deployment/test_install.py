@@ -89,8 +89,10 @@ def test_man_pages_cover_all_options(installed):
 
     for name in commands():
         page = (directory / f"fairlock-{name}.1").read_text().replace("\\-", "-")
-        options = set(re.findall(r"^ +(?:-\w, )?(--[\w-]+)", succeed(BINARY, name, "--help"), re.M))
+        help_text = succeed(BINARY, name, "--help")
+        options = set(re.findall(r"^ +(?:-\w, )?(--[\w-]+)", help_text, re.M))
         assert options, name
+
         missing = options - set(re.findall(r"--[\w-]+", page))
         assert not missing, f"{name}: {missing}"
 

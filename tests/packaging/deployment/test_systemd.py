@@ -14,6 +14,8 @@ SECRET = PACKAGING / "systemd/secret.conf"
 
 # More than any message that the server sends to systemd.
 MAX_NOTIFICATION_BYTES = 100
+# The exit code of `fairlock` for an error without a more specific one, from server/src/exit.rs.
+EXIT_FAILED = 1
 
 
 def settings(path):
@@ -50,7 +52,8 @@ def test_unit_verifies(installed):
 
     # The check above means something only if systemd-analyze reports a mistake.
     broken = installed.parent / "broken.service"
-    broken.write_text(installed.read_text().replace("RestartSec=3", "RestartSec=soon"))
+    valid = f"RestartSec={value('RestartSec')}"
+    broken.write_text(installed.read_text().replace(valid, "RestartSec=soon"))
     done = run("systemd-analyze", "verify", "--man=no", broken)
     assert "soon" in done.stderr, "an invalid unit is reported"
 
@@ -159,7 +162,7 @@ def test_restart_policy_covers_an_unresolved_host():
     """A host name may fail to resolve early in the boot, so systemd must keep trying."""
     assert value("StartLimitIntervalSec") == "0"
     done = run(BINARY, "serve", "--ephemeral", "--listen", "no-such-host.invalid:7420")
-    assert done.returncode == 1
+    assert done.returncode == EXIT_FAILED
     assert "no-such-host.invalid" in done.stderr
     assert value("Restart") == "on-failure"
     assert done.returncode != int(value("RestartPreventExitStatus"))

@@ -167,10 +167,13 @@ class Server(Case):
         peers = ",".join(addresses)
         # Both timeouts exceed their defaults, so that a slow node is not taken for a failed one.
         options = ["--peers", peers, "--failure-timeout", "3", "--discovery-timeout", "60"]
-        nodes = [
-            self.serve(*options, "--node", node, "--data-dir", f"{self.dir}/{n}", listen=node)
-            for n, node in enumerate(addresses)
-        ]
+
+        nodes = []
+        for index, address in enumerate(addresses):
+            data_dir = f"{self.dir}/{index}"
+            node = self.serve(*options, "--node", address, "--data-dir", data_dir, listen=address)
+            nodes.append(node)
+        active, standby = nodes
         self.env["FAIRLOCK_SERVERS"] = peers
 
         # Replication is asynchronous, so wait until both nodes have the lock.
@@ -178,17 +181,19 @@ class Server(Case):
         eventually(lambda: self.cli("status", "--json").count('"held":1') == len(nodes))
 
         # The first peer is active. Its successor grants higher tokens, and keeps the lock.
-        nodes[0].crash()
+        active.crash()
         next_token = self.cli("acquire", f"--retry-for={RETRY_FOR}", "other")
         self.assertGreater(int(next_token), int(token))
         self.assertEqual(self.inspect()["token"], token)
-        self.assertNotIn("ERROR", nodes[1].output())
+        self.assertNotIn("ERROR", standby.output())
 
     def test_port_and_data_dir_are_exclusive(self):
         self.serve()
-        # The first shares only the data directory, and the second only the port.
-        for options in [["127.0.0.1:0"], [self.address, "--ephemeral"]]:
-            second = self.start("serve", "--listen", *options)
+        same_data_dir = ["--listen", "127.0.0.1:0"]
+        same_port = ["--listen", self.address, "--ephemeral"]
+
+        for options in [same_data_dir, same_port]:
+            second = self.start("serve", *options)
             second.finish(EXIT_FAILURE)
             second.expect("in use")
 
