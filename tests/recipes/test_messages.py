@@ -61,7 +61,8 @@ def test_concurrent_duplicates_wait_for_the_outcome(client, handle_once):
             handle_once("1", fail_once_duplicates_wait)
 
     # One duplicate takes over, and the others are dropped.
-    assert sorted(duplicate.result() for duplicate in duplicates) == [False, False, True]
+    handled = sorted(duplicate.result() for duplicate in duplicates)
+    assert handled == [False] * (count - 1) + [True]
     assert handle.call_count == 1
 
 
@@ -70,7 +71,8 @@ def test_retry_of_message_is_handled_after_a_crash(sandbox, client, handle_once)
     crash_status = 9  # Python itself exits with 1 after an exception.
     crash = f"lambda: os._exit({crash_status})"
     program = f"import duplicates, os; duplicates.handle_once('1', {crash})"
-    assert sandbox.spawn(sys.executable, "-B", "-c", program).wait() == crash_status
+    process = sandbox.spawn(sys.executable, "-B", "-c", program)
+    assert process.wait() == crash_status
 
     with ThreadPoolExecutor(1) as pool:
         retry = pool.submit(handle_once, "1", Mock())

@@ -125,6 +125,8 @@ def test_migration_frees_the_key_of_a_hung_worker(client, redis):
 
 
 def test_migration_reports_that_the_old_lock_expired(client, redis):
-    with pytest.raises(LockNotOwnedError), both_locks(client, redis, "k", timeout=0.1, wait=5):
+    short_ttl = 0.1  # The Redis lock expires inside the block.
+    lock = both_locks(client, redis, "k", timeout=short_ttl, wait=5)
+    with pytest.raises(LockNotOwnedError), lock:
         eventually(lambda: not redis.exists("k"))
     assert not client.locked("k")

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from harness import RECIPE_MODULES, RECIPES, eventually, urlopen
+from harness import RECIPE_MODULES, RECIPES, TIMEOUT, eventually, urlopen
 
 
 def start_uwsgi(sandbox, app, options):
@@ -43,7 +43,8 @@ def test_uwsgi_workers_lock_and_log(sandbox, client, options):
     start_uwsgi(sandbox, UWSGI_APP, options)
 
     def call_worker():
-        with urlopen(sandbox.map_ports("http://127.0.0.1:7430/worker"), timeout=60) as response:
+        url = sandbox.map_ports("http://127.0.0.1:7430/worker")
+        with urlopen(url, timeout=TIMEOUT) as response:
             return json.load(response)
 
     def has_logged(worker):
@@ -98,7 +99,8 @@ def test_uwsgi_stops_gracefully_with_the_setting_of_the_guide(sandbox, client):
 
     # The signal arrives in the middle of a request, which still finishes and releases its lock.
     with ThreadPoolExecutor() as pool:
-        response = pool.submit(urlopen, sandbox.map_ports("http://127.0.0.1:7430/busy"), timeout=60)
+        url = sandbox.map_ports("http://127.0.0.1:7430/busy")
+        response = pool.submit(urlopen, url, timeout=TIMEOUT)
         eventually(lambda: client.locked("busy"))
 
         # Wait until uWSGI logs that it is stopping the worker, whether gracefully or not.
@@ -108,5 +110,5 @@ def test_uwsgi_stops_gracefully_with_the_setting_of_the_guide(sandbox, client):
         (sandbox.home / "finish").touch()
         assert response.result().read() == b"finished"
 
-    assert master.wait(60) == 0
+    assert master.wait(TIMEOUT) == 0
     assert not client.locked("busy")
