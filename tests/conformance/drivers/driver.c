@@ -21,6 +21,7 @@
 enum {
     MAX_OPERATIONS = 32,
     MAX_WORDS = 24,
+    MAX_KEYS = 24,
     OPERATION_NAME_SIZE = 8,
     RUN_ID_SIZE = 24,
     LOG_KEY_SIZE = 24,
@@ -357,10 +358,11 @@ static void acquire_all(struct command *command) {
 
     char *list = command->words[FIRST_OPERAND];
     decode(list);
-    const char *keys[MAX_WORDS];
+    const char *keys[MAX_KEYS];
     size_t count = 0;
     char *rest = NULL;
     for (char *key = strtok_r(list, ",", &rest); key != NULL; key = strtok_r(NULL, ",", &rest)) {
+        if (count == MAX_KEYS) abort();
         keys[count++] = key;
     }
 
