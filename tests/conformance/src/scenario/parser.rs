@@ -350,6 +350,11 @@ pub(crate) fn to_bytes(text: &str) -> Vec<u8> {
 mod tests {
     use super::*;
 
+    fn find_step<'a>(scenario: &'a Scenario, text: &str) -> &'a Step {
+        let found = scenario.steps.iter().find(|step| step.text == text);
+        found.expect("the scenario has this step")
+    }
+
     #[test]
     fn escapes_expand_to_raw_bytes_and_repetitions() {
         // A character is encoded as UTF-8, but `\xff` becomes a single byte.
@@ -380,8 +385,16 @@ mod tests {
         let scenario = &scenarios[0];
         assert_eq!(scenario.name, "release-repeats");
         assert_eq!(scenario.covers, "Clients");
-        assert_eq!(scenario.steps.len(), 9);
         assert!(scenario.interrupts());
+
+        // The lines after the name, the `covers` line and the comment are the steps, in order.
+        let step_lines: Vec<&str> = text.lines().skip(3).map(str::trim).collect();
+        let steps: Vec<&str> = scenario
+            .steps
+            .iter()
+            .map(|step| step.text.as_str())
+            .collect();
+        assert_eq!(steps, step_lines);
 
         // The estimate adds up the starts of the two time windows and the quiet period.
         assert_eq!(
@@ -389,7 +402,7 @@ mod tests {
             Duration::from_millis(200 + 2700 + 1500)
         );
 
-        let connects = &scenario.steps[6];
+        let connects = find_step(scenario, "+2.7s..3.3s a connects");
         assert_eq!(
             connects.when,
             Some(Window {
@@ -399,7 +412,7 @@ mod tests {
         );
 
         // The last step cancels the acquire.
-        let acquire = &scenario.steps[2];
+        let acquire = find_step(scenario, "do 1 acquire k wait=5");
         assert!(matches!(
             &acquire.action,
             Action::Do {
@@ -409,7 +422,7 @@ mod tests {
         ));
 
         // A reply loses its indentation, and gains a newline.
-        let reply = &scenario.steps[4];
+        let reply = find_step(scenario, "a.x > A k 100 #1");
         assert!(matches!(
             &reply.action,
             Action::Send { text, .. } if text == "A k 100 #1\n"
