@@ -126,6 +126,8 @@ def test_selectors_match_only_the_servers_of_their_release():
     policy = resources["NetworkPolicy", "fairlock"]["spec"]
     # CUSTOM has an empty `adminFrom`, which leaves only the rule for the clients' port.
     (clients,) = policy["ingress"]
+    # The chart admits the peers ahead of the one entry in CUSTOM's `clientsFrom`.
+    peers, _custom_clients = clients["from"]
 
     # CUSTOM replaces these two rules, so take them from the default values.
     default_spec = pod_of(render({}))["spec"]
@@ -139,7 +141,7 @@ def test_selectors_match_only_the_servers_of_their_release():
         resources["Service", "fairlock"]["spec"]["selector"],
         resources["Service", "fairlock-headless"]["spec"]["selector"],
         policy["podSelector"]["matchLabels"],
-        clients["from"][0]["podSelector"]["matchLabels"],
+        peers["podSelector"]["matchLabels"],
         apart["labelSelector"]["matchLabels"],
         spread["labelSelector"]["matchLabels"],
     ]:
