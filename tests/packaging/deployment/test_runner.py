@@ -101,6 +101,7 @@ def test_repeated_suite_does_not_hide_a_failure(tmp_path, monkeypatch):
     fails_once = f'{PASSES}; ! mkdir "$LOGS/first"'
     result = run_stubs(tmp_path, monkeypatch, "style style", style=fails_once)
     assert result.returncode == 1
+    assert "broken: style\n" in result.stdout
 
 
 def test_skip_does_not_excuse_another_empty_suite(tmp_path, monkeypatch):
