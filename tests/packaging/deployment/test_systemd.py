@@ -173,6 +173,7 @@ def test_restart_policy_excludes_a_configuration_error(tmp_path):
     wrong = tmp_path / "wrong.toml"
     wrong.write_text("lisen = 1\n")
     done = run(BINARY, "serve", "--config", wrong)
+    assert "unknown setting lisen" in done.stderr
     assert done.returncode == int(value("RestartPreventExitStatus"))
 
 
