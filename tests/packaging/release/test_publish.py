@@ -246,6 +246,8 @@ def check_order_of_crates(dist, order):
         manifest = run("tar", "-xzOf", dist / f"{stem}.crate", f"{stem}/Cargo.toml")
         dependencies = re.findall(r"^\[dependencies\.(fairlock.*)\]", manifest, re.M)
         assert set(dependencies) <= set(order[:index]), name
+        if name == "fairlock-server":
+            assert "fairlock" in dependencies, "the manifest was not parsed"
 
 
 def check_bundle():
