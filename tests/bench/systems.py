@@ -201,6 +201,7 @@ class Fairlock(System):
         address = self.addresses[index]
         cluster = ["--node", address, "--peers", ",".join(self.addresses)]
         options = cluster if self.size > 1 else ["--listen", address]
+        # The data directory is named after the index, and relative to `self.directory`.
         return [self.build.server, "serve", "--data-dir", index, *options, *self.arguments]
 
     def is_serving(self, address):
@@ -245,6 +246,7 @@ class Redis(System):
 
     def command(self, index):
         port = port_of(self.addresses[index])
+        # The empty `--save` disables snapshots.
         return [self.program, "--bind", HOST, "--port", port, "--save", "", *self.arguments]
 
     def is_serving(self, address):
@@ -350,6 +352,7 @@ class PostgreSQL(System):
 
     def command(self, index):
         port = port_of(self.addresses[index])
+        # The empty `-k` disables the Unix socket.
         return [self.program("postgres"), "-D", "data", "-h", HOST, "-p", port, "-k", ""]
 
     def is_serving(self, address):

@@ -225,6 +225,7 @@ impl Load {
         self.join_tasks().await?;
 
         let stats = self.shared.stats.borrow();
+        // The histogram is in nanoseconds.
         let micros = |quantile| latency.value_at_quantile(quantile) as f64 / 1000.0;
         Ok(json!({
             "pairs": stats.pairs,
