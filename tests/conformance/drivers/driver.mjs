@@ -185,6 +185,7 @@ class Context {
     try {
       body()
     } catch (error) {
+      // The body's error takes precedence over a failed release.
       await lock[Symbol.asyncDispose]().catch(() => {})
       throw error
     }

@@ -342,6 +342,7 @@ def sync_call(context: Context, command: Command) -> None:
                 scope.__exit__(None, None, None)
                 context.report(op, "exited")
             case "exit_scope":
+                # The lock was acquired without a scope, so it is its own context manager.
                 lock = context.locks.pop(command.arguments[0])
                 with lock:
                     pass
@@ -451,6 +452,7 @@ async def async_call(context: Context, command: Command) -> None:
                 await scope.__aexit__(None, None, None)
                 context.report(op, "exited")
             case "exit_scope":
+                # The lock was acquired without a scope, so it is its own context manager.
                 lock = context.locks.pop(command.arguments[0])
                 async with lock:
                     pass

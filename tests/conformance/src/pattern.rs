@@ -360,6 +360,7 @@ mod tests {
         let bindings = &mut Bindings::default();
 
         // `#1` binds to 7. After that, it matches no other number, and no other variable matches 7.
+        // The attempt, which follows the dot, is matched literally.
         bind("A k #1", "A k #7", bindings);
         bind("A k #1.1", "A k #7.1", bindings);
         assert!(!matches("A k #1.1", "A k #7.2", bindings));
@@ -370,7 +371,7 @@ mod tests {
         bind("A k #2.?", "A k #8.3", bindings);
         bind("R k #?", "R k #9", bindings);
 
-        // Replies use the bound values.
+        // Replies use the bound numbers. `?` repeats the attempt or the tag that matched last.
         assert_eq!(bindings.substitute("A k 1 #1").as_deref(), Ok("A k 1 #7"));
         assert_eq!(
             bindings.substitute("A k 1 #1.4\nT k #2.?\n").as_deref(),

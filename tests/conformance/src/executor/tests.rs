@@ -134,6 +134,7 @@ fn milliseconds(text: &str) -> Duration {
 const SLACK: Duration = Duration::from_millis(150);
 
 /// A scenario whose request comes late, because 400 ms exceeds the window of 10 ms plus `SLACK`.
+/// It still comes within `LATE_EVENT_TIMEOUT`, so it does not count as missing.
 const LATE_REQUEST: &str = "node a
                             client a nowait
                             do 1 send_after 400 A
