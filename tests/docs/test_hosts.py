@@ -166,6 +166,7 @@ class Site:
 
     def hold_lock(self):
         """Acquire a lock that should survive the test's procedure, and return its token."""
+        # The cluster may just have been restarted, so retry for a generous 30 s.
         return int(self.run("fairlock acquire held --lease 1h --retry-for 30"))
 
     def check_lock_survived(self, token):

@@ -30,7 +30,7 @@ from servers import ERRORS
 NAMESPACE = "app/"
 # Outlasts any test, in seconds.
 LONG_LEASE = 600
-# Only ends a worker that hangs.
+# Seconds to wait for a worker's reply. Generous, so that only a worker that hangs exceeds it.
 TIMEOUT = 60
 
 

@@ -160,6 +160,7 @@ test('a body can roll back to a savepoint', async () => {
 })
 
 test('a lock claims its key in each database', async (t) => {
+  // A temporary fence table stands in for a second database.
   const other = await connect(t)
   await other.query('SET search_path = pg_temp')
   await other.query(lock.fenceSql('postgresql').table)

@@ -33,7 +33,10 @@ def table_sql(dialect):
 
 
 def reserve_port(cleanup):
-    """A bound socket that does not listen refuses connections, but lets a server bind its port."""
+    """Return a free port, and keep a socket bound to it.
+
+    That socket does not listen, so it refuses connections but lets a server bind the port.
+    """
     reserved = cleanup.enter_context(socket.socket())
     reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     reserved.bind(("127.0.0.1", 0))
@@ -165,6 +168,7 @@ class PostgreSQL(Database):
         return connection
 
     def limit(self, seconds):
+        """Not for whole minutes, which PostgreSQL shows in a larger unit."""
         return f"{seconds}s"
 
     def has_waiters(self, count=1):

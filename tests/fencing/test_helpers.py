@@ -65,6 +65,7 @@ def test_holder_that_is_replaced_by_force_is_refused(
         if fenced:
             slow.deposit(key)
 
+    # In each of the two rounds, both holders deposit, and the control loses one update.
     assert db.totals() == {"deposits": 4, "lost": 0 if fenced else 2}
 
 
@@ -137,6 +138,7 @@ def test_successor_waits_for_an_open_transaction(
         fast.release()
         slow.release()
 
+    # In each of the two rounds, both holders deposit, and the control loses one update.
     assert db.totals() == {"deposits": 4, "lost": 0 if fenced else 2}
 
 
@@ -440,6 +442,7 @@ def test_every_key_of_a_set_is_fenced(db, worker, reference, key, force_release)
         assert force_release(taken)
         overtake(worker, balance, reference(), taken, fenced=True)
 
+    # In each of the two rounds, only the successor deposits.
     assert db.totals() == {"deposits": 2, "lost": 0}
 
 
@@ -462,4 +465,5 @@ def test_two_languages_fence_each_other(db, worker_name, worker, workers, key, f
         assert force_release(key)
         overtake(slow, balance, fast, key, fenced=True)
 
+    # In each of the two rounds, only the successor deposits.
     assert db.totals() == {"deposits": 2, "lost": 0}

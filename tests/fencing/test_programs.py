@@ -33,7 +33,8 @@ def test_pglite_with_fake_timers(client, key):
     """With a frozen clock, the check must not conclude that it runs outside a transaction."""
     node = node_command("node-drizzle")  # Its packages include PGlite.
 
-    # Runs each argument as a statement, and fails with the message of any error.
+    # Runs each argument as a statement, and fails with the message of any error. The frozen time is
+    # arbitrary. It makes `now()` equal `statement_timestamp()`, as it does outside a transaction.
     program = """
         Date.now = () => 1_800_000_000_123
         const db = new (require('@electric-sql/pglite').PGlite)()

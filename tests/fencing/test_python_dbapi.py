@@ -222,7 +222,8 @@ def test_mysql_snapshot_from_an_earlier_query(db, connection, client, reference,
 @each_mode
 def test_pymysql_rolls_back_behind_an_unread_error(db, connection, autocommit, lock):
     """An unbuffered cursor leaves the error unread, so the first attempt to roll back fails."""
-    # The subquery returns too many rows, but only for the last row of the result.
+    # MariaDB's table `seq_1_to_N` has the numbers from 1 to N. The subquery returns two rows, which
+    # is an error, but only for the last of the three rows of the result.
     rows = "SELECT (SELECT 1 FROM seq_1_to_2 WHERE outer_rows.seq = 3) FROM seq_1_to_3 outer_rows"
 
     with connection.cursor(pymysql.cursors.SSCursor) as cursor:

@@ -102,7 +102,8 @@ def test_each_session_is_expired_once_for_a_grant(db, lock):
     async def main():
         sessions = [AsyncSession(engine, expire_on_commit=False) for _ in range(2)]
 
-        # Both sessions cache the account before the lock's first transaction.
+        # Both sessions cache the account before the lock's first transaction. A session's
+        # references are weak, so the list keeps the objects alive.
         cached = []
         for session in sessions:
             async with session.begin():
@@ -118,7 +119,7 @@ def test_each_session_is_expired_once_for_a_grant(db, lock):
         await engine.dispose()
 
     asyncio.run(main())
-    assert db.sql(READ) == 2
+    assert db.sql(READ) == 2  # One deposit from each session.
 
 
 @each_mode
@@ -186,7 +187,7 @@ def test_late_commit_is_reported(db, engine, client, autocommit, is_async, caplo
     reports = [text for text in caplog.messages if "before SQLAlchemy committed" in text]
     keys = [report.split()[1] for report in reports]
     assert keys == ([] if autocommit else ["'late'"])
-    assert db.totals()["deposits"] == 2
+    assert db.totals()["deposits"] == 2  # The fenced write and the late one.
 
 
 @each_mode
@@ -250,6 +251,8 @@ def test_sqlalchemy_reports_a_commit_although_the_reset_fails(db, engine, sessio
 
     # The pool has discarded the connection that still had the short idle limit.
     assert session.scalar(sa.text(db.show_limit)) == db.sql(db.show_limit)
+
+    # The log warns that the hooks were skipped.
     assert "after_commit hooks" in caplog.text
 
 
@@ -481,6 +484,7 @@ def test_task_is_nested_only_until_the_block_ends(db, lock):
                 await asyncio.create_task(write())
             later = asyncio.create_task(write(after=has_ended))
 
+        # Both may write now: the task that outlived the block, and a call from outside it.
         has_ended.set()
         await asyncio.gather(later, write())
         await engine.dispose()

@@ -77,13 +77,14 @@ def test_recipe_and_helper_fence_each_other(db, worker, workers, key, force_rele
         assert force_release(key)
         overtake(slow, balance, fast, key, fenced=True)
 
+    # In each of the two rounds, only the successor deposits.
     assert db.totals() == {"deposits": 2, "lost": 0}
 
 
 @each(POSTGRESQL)
 def test_grants_leave_no_prepared_statements(db, worker, key):
     """Each grant has different statements, which would fill a driver's cache."""
-    grants = 3
+    grants = 3  # Arbitrary.
     for _ in range(grants):
         worker.deposit(key)
 
@@ -107,7 +108,7 @@ def test_idle_limit_lasts_until_the_commit(db, worker, key, commit_gate, backgro
         JOIN performance_schema.threads USING (thread_id)
         WHERE variable_name = 'wait_timeout' AND processlist_info LIKE 'COMMIT%'
     """
-    lease = 45
+    lease = 45  # Below MySQL's default limit of 8 hours, which a reset would restore.
     worker.lock(key, lease=lease)
     worker.begin()
     worker.write(balance=0)

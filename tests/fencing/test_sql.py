@@ -62,6 +62,7 @@ def test_claim_waits_for_an_open_transaction(db, reference, isolation, key, back
     slow.begin()
     balance = slow.read()
 
+    # A claim that did not wait would let `fast` read the balance before this deposit.
     loaded = background(fast.load)
     wait_for(lambda: loaded.done() or db.has_waiters())
     slow.write(balance)
@@ -187,7 +188,7 @@ def test_stricter_idle_limit_is_kept(db, reference, key):
     holder.begin()
     assert holder.sql(db.show_limit) == db.limit(idle_limit)
     if db.dialect == "postgresql":
-        assert holder.sql("SHOW tcp_user_timeout") == str(tcp_limit * 1000)
+        assert holder.sql("SHOW tcp_user_timeout") == str(tcp_limit * 1000)  # In milliseconds.
 
     holder.commit()
     assert holder.sql(db.show_limit) == db.limit(idle_limit)
@@ -199,7 +200,7 @@ def test_reset_undoes_repeated_checks(db, reference, key):
     before = holder.sql(db.show_limit)
 
     # `begin` runs the first check. The second must not save the lease as the original limit.
-    lease = 45
+    lease = 45  # Below MySQL's default limit of 8 hours, so that the check applies it.
     holder.lock(key, lease=lease)
     holder.begin()
     holder.sql(holder.fence.check)
@@ -263,7 +264,7 @@ def test_pause_during_a_large_result_does_not_block_forever(db, reference, key, 
     Only `tcp_user_timeout` ends it, which the check sets to the lease.
     """
     paused = reference()
-    paused.lock(key, lease=1)
+    paused.lock(key, lease=1)  # Gives the shortest possible timeout.
     paused.begin()
     paused.write(balance=0)
 

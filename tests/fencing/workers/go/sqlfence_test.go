@@ -1,4 +1,6 @@
-// Tests what the worker's commands cannot reach. ../../test_programs.py runs it on each database.
+// Tests fenced transactions in Go, where the worker's commands cannot reach: contexts, options,
+// errors and connection state in package sqlfence, and the GORM and accounts examples.
+// ../../test_programs.py runs these tests on each database.
 package main
 
 import (
@@ -250,6 +252,8 @@ func TestStaleTokenEndsALeadershipAndKeepsTheConnection(t *testing.T) {
 		if err := f.dialect.Do(ctx, f.db, lock, nil, nothing); err != nil {
 			t.Fatal(err)
 		}
+
+		// Imitate a later holder, which makes the second transaction stale.
 		f.sql(fmt.Sprint("UPDATE fairlock_fence SET token = token + 1 WHERE token = ", lock.Token()))
 		return f.dialect.Do(ctx, f.db, lock, nil, nothing)
 	}
@@ -295,8 +299,10 @@ func TestNestedCallAndReleasedLockAreRefused(t *testing.T) {
 		})
 	}
 
+	// Sharing either the database or the lock with the enclosing call counts as nesting.
 	sameDB := nest(f.db, otherLock)
 	sameLock := nest(otherDB, f.lock)
+
 	f.release()
 	released := f.do(nothing)
 
@@ -319,6 +325,7 @@ func TestContextThatOutlivesItsTransactionIsNotNested(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	// The context still has the values with which Do detects nesting, but that call has returned.
 	if err := f.dialect.Do(later, f.db, f.lock, nil, nothing); err != nil {
 		t.Error(err)
 	}
@@ -407,7 +414,7 @@ func TestOptionsSetTheIsolationLevel(t *testing.T) {
 func TestIgnoredErrorFailsTheCommit(t *testing.T) {
 	f := setUpOnly(t, sqlfence.PostgreSQL)
 	err := f.do(func(_ context.Context, tx *sql.Tx) error {
-		tx.Exec("SELECT 1 / 0")
+		tx.Exec("SELECT 1 / 0") // Aborts the transaction.
 		return nil
 	})
 
