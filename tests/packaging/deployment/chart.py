@@ -146,7 +146,8 @@ def expand(text, env):
 class Cluster:
     """Runs the pods of a release as local processes.
 
-    Each Service of a pod becomes a loopback address, and each volume a directory.
+    Each Service of a pod becomes a loopback address, and each volume a directory. `start`
+    is the fixture of that name. Methods take a pod by its name, such as `fairlock-0`.
     """
 
     def __init__(self, directory, start):

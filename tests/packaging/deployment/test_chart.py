@@ -165,7 +165,9 @@ def test_defaults_have_matching_ports_and_safe_limits():
     restricted = {port["port"]: "from" in rule for rule in rules for port in rule["ports"]}
     assert restricted == {ports["fairlock"]: False, ports["admin"]: True}
 
+    # Evictions must leave a majority of the default three pods.
     assert resources["PodDisruptionBudget", "fairlock"]["spec"]["maxUnavailable"] == 1
+
     # Throttling would stall every request, and could trigger a failover.
     assert "cpu" not in container_of(resources)["resources"]["limits"]
 
@@ -299,20 +301,22 @@ def live_resources(values, ready):
         ({}, [1, 2], IMAGE | {"upgradeChecks": False}, ALLOWED),
         # No pod restarts.
         ({}, [1, 2], {"dashboard": {"enabled": True}}, ALLOWED),
-        # The upgrade repairs an earlier one, or the installation.
+        # The upgrade repairs an earlier one, or the installation. Pods are updated from last to
+        # first, so those that are not ready go first.
         ({}, [0, 1], IMAGE, ALLOWED),
         ({}, [], IMAGE, ALLOWED),
         # In priority mode, the running pods must list a new peer before it starts.
         ({}, ALL_READY, {"replicas": 5}, "first upgrade with replicas=3 and peerCount=5"),
         ({"peerCount": 5}, ALL_READY, {"replicas": 5}, ALLOWED),
         ({}, ALL_READY, {"replicas": 2}, ALLOWED),
-        # The last pod must not restart while the others stop.
+        # The last pod must not restart while the others stop. It does unless `peerCount` keeps its
+        # list of three peers, and nothing else about it changes.
         ({}, ALL_READY, {"replicas": 1}, "only replicas=1 and peerCount=3"),
         ({}, ALL_READY, {"replicas": 1, "peerCount": 2}, "would stop all pods"),
         ({}, ALL_READY, {"replicas": 1, "peerCount": 3} | IMAGE, "would stop all pods"),
         ({}, ALL_READY, {"replicas": 1, "peerCount": 3}, ALLOWED),
         ({"replicas": 1, "peerCount": 3}, [0], {"replicas": 1}, ALLOWED),
-        # In Raft mode, the remaining pods must be a majority.
+        # In Raft mode, the remaining pods must be a majority. RAFT alone has the default of three.
         (RAFT, ALL_READY, RAFT | {"replicas": 5}, ALLOWED),
         (RAFT | {"replicas": 7}, range(7), RAFT, "3 of 7 pods are no quorum"),
         # Only a recovery can change the mode.

@@ -117,6 +117,7 @@ def test_skip_does_not_excuse_another_empty_suite(tmp_path, monkeypatch):
     ("cargo", "smoke", "code", "total"),
     [
         pytest.param(PASSES, PASSES, 0, "2 passed, 0 failed", id="all pass"),
+        # The smoke tests then do not run, and the exit code counts as one failure.
         pytest.param("false", PASSES, 1, "0 passed, 1 failed", id="cargo fails"),
         pytest.param(
             PASSES,
@@ -128,7 +129,8 @@ def test_skip_does_not_excuse_another_empty_suite(tmp_path, monkeypatch):
     ],
 )
 def test_macos_runs_the_portable_tests(tmp_path, monkeypatch, cargo, smoke, code, total):
-    # `cargo` and `smoke` are the shell code for `cargo test` and for the smoke tests.
+    # `cargo` and `smoke` are the shell code for `cargo test` and for the smoke tests. `total` is
+    # the sum of their results.
     programs = {"uname": "echo Darwin", "cargo": f"[ $1 = build ] || {cargo}", "python3": smoke}
     for name, body in programs.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{body}\n")

@@ -160,10 +160,14 @@ def test_unit_sets_no_environment():
 
 def test_restart_policy_covers_an_unresolved_host():
     """A host name may fail to resolve early in the boot, so systemd must keep trying."""
+    # An interval of 0 removes the limit on the number of starts.
     assert value("StartLimitIntervalSec") == "0"
+
     done = run(BINARY, "serve", "--ephemeral", "--listen", "no-such-host.invalid:7420")
     assert done.returncode == EXIT_FAILED
     assert "no-such-host.invalid" in done.stderr
+
+    # The unit restarts the server after that exit code.
     assert value("Restart") == "on-failure"
     assert done.returncode != int(value("RestartPreventExitStatus"))
 

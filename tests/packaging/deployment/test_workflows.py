@@ -1,4 +1,4 @@
-"""Test the definitions of the GitHub workflows, and the release's check for placeholders."""
+"""Test what the GitHub workflows enforce: no placeholders, minimal permissions and all suites."""
 
 import re
 
@@ -95,5 +95,6 @@ def test_workflows_run_every_suite():
         script = (ROOT / "tests/run").read_text()
         return set(re.search(rf"^{group}=\((.*?)\)", script, re.M | re.S)[1].split())
 
+    # tests/run expands `standard` to all the standard suites.
     assert matrix("ci.yml:linux") == suites("HEAVY") | {"standard"}
     assert matrix("nightly.yml:nightly") == suites("NIGHTLY")

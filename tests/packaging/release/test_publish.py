@@ -323,6 +323,8 @@ def test_kubernetes_guide_ignores_a_later_chart(dist):
     """The guide also uses its command to scale and to recover, which must keep the image."""
     charts = f"oci://{OCI}/owner/charts"
     publish("chart")
+
+    # Publish a version that is later than any real one.
     run("helm", "package", "checkout/packaging/helm", "--version=99.0.0", "--app-version=99.0.0")
     run("helm", "push", "fairlock-99.0.0.tgz", charts)
 
@@ -351,6 +353,7 @@ def test_twine_receives_attestations_but_uploads_no_extra_files(dist):
     assert len(os.listdir("pypi")) == len(files)
 
 
+# The main package, and an arbitrary one of the platform packages.
 @pytest.mark.parametrize("name", ["fairlock", f"@fairlock/{PLATFORMS[-1]}"])
 def test_foreign_npm_package_stops_the_release(dist, name):
     """A package with the same name and version must not be mistaken for an earlier upload."""
