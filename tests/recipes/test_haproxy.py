@@ -8,6 +8,7 @@ import fairlock
 from harness import RECIPES, eventually, urlopen
 
 # The recipe's three nodes. Node n listens on port 7420 + n, and has its admin page on 7430 + n.
+# The recipe names them `a`, `b` and `c`, and HAProxy itself listens on port 7420.
 NODES = 1, 2, 3
 PEERS = ",".join(f"127.0.0.1:{7420 + n}" for n in NODES)
 
@@ -57,7 +58,7 @@ def test_haproxy_keeps_raft_node_without_leader(sandbox):
     """HAProxy must keep routing to a node that is healthy but not ready."""
     nodes = start_backends(sandbox, "--cluster-mode raft")
 
-    # Without a majority, the election lasts for as long as the test needs.
+    # Only node 1 survives. Without a majority, the election lasts for as long as the test needs.
     for node in nodes[1:]:
         node.kill()
     eventually(lambda: not is_ready(sandbox, 1))

@@ -22,10 +22,12 @@ def test_retry_of_failed_message_is_handled_once(handle_once):
     with pytest.raises(OSError):
         handle_once("1", handle)
 
+    # The retry is handled, and a duplicate of it is dropped without a third call.
     assert handle_once("1", handle)
     assert not handle_once("1", handle)
     assert handle.call_count == 2
 
+    # Another message is unaffected.
     assert handle_once("2", handle)
 
 

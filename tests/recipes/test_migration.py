@@ -89,7 +89,7 @@ def test_migration_has_one_wait_limit(client, redis, versions, monkeypatch):
         eventually(lambda: client.inspect("counter").waiters == 1)
 
         time.sleep(first_wait)
-        # The old lock's timeout does not run during this wait.
+        # The Redis lock is not taken yet, so its TTL does not run during this wait.
         assert not redis.exists("counter")
 
         holder.release()
@@ -103,7 +103,8 @@ def test_migration_notices_a_loss_during_the_second_wait(client, redis, versions
     with ThreadPoolExecutor(1) as pool:
         with versions["old"]():
             entered = pool.submit(run_under, versions["both"](), work)
-            # A second SET shows that the new thread has the first lock, and waits for Redis.
+            # The first SET took the old lock. A second shows that the thread holds fairlock's lock,
+            # and waits for Redis.
             eventually(lambda: redis.info("commandstats")["cmdstat_set"]["calls"] > 1)
 
             client.force_release("counter")

@@ -113,7 +113,8 @@ def check_node_metrics(data_points):
         ("fairlock.client.hold", "released"): VISITS,
     }
 
-    # A visit holds the lock for about 10 ms. The values and the buckets must be in seconds.
+    # The values and the buckets must be in seconds. A visit holds the lock for about 10 ms, and the
+    # first of the `BUCKETS` in opentelemetry.js ends at 1 ms.
     hold = points["fairlock.client.hold", "released"]
     assert 0.005 < hold["min"] < 1
     assert hold["buckets"]["boundaries"][0] == 0.001

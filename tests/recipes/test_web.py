@@ -80,6 +80,7 @@ def stored(db):
 
 @each_framework
 def test_concurrent_deposits_are_all_stored(db, app):
+    # The exact numbers do not matter, as long as many deposits overlap.
     count = 40
     with ThreadPoolExecutor(max_workers=6) as pool:
         balances = pool.map(app.deposit, [1] * count)
@@ -231,7 +232,7 @@ def test_abandoned_stream_releases_its_lock(sandbox, client):
     spawn_python(sandbox, "uvicorn stream:app --port 7430")
     url = sandbox.map_ports("http://127.0.0.1:7430/chats/1/reply")
 
-    # Read the beginning of the reply, and disconnect.
+    # Read the first three lines of the reply, which count from `word 0`, and disconnect.
     with eventually(lambda: urlopen(url)) as response:
         lines = [response.readline() for _ in range(3)]
         assert lines[-1] == b"word 2\n"
