@@ -55,6 +55,15 @@ impl Lease {
     }
 }
 
+/// A term that began below an earlier one, which no running process had known. That happens if the
+/// node's wall clock has not passed the earlier term (Fencing tokens 5).
+struct Inversion {
+    /// The start of the earlier, higher term.
+    missed: Position,
+    /// The start of the later, lower term.
+    lower: Position,
+}
+
 /// The positions of the grants and releases, and how far the log of each process has reached.
 pub(super) struct Survivors {
     processes: PerNode<Process>,
@@ -64,8 +73,9 @@ pub(super) struct Survivors {
     /// The ends of the terms in which nodes served before they stopped gracefully. `None` if the
     /// nodes have no journals, or the run's faults can destroy one.
     journals: Option<Vec<Position>>,
-    /// The start of every term, in the order in which the terms began.
+    /// The start of every term.
     terms: Vec<Position>,
+    inversions: Vec<Inversion>,
     /// The starts of the terms that have lost an election to an earlier, higher term.
     outranked_terms: Vec<Position>,
     has_synchronized_clocks: bool,
@@ -86,6 +96,7 @@ impl Survivors {
             releases: BTreeMap::new(),
             journals: journals_survive.then(Vec::new),
             terms: Vec::new(),
+            inversions: Vec::new(),
             outranked_terms: Vec::new(),
             has_synchronized_clocks: plan.has_synchronized_clocks(),
         }
@@ -152,10 +163,25 @@ impl Survivors {
             _ => {
                 log_ends.push(position);
                 if is_own_term {
-                    self.terms.push(start);
+                    self.term_began(start);
                 }
             }
         }
+    }
+
+    /// Records a new term, and the higher terms that its node may have missed.
+    fn term_began(&mut self, start: Position) {
+        for &earlier in &self.terms {
+            let is_higher = (earlier.term, earlier.node) > (start.term, start.node);
+            if is_higher && !self.has_synchronized_clocks && self.find(&[earlier]).is_none() {
+                self.inversions.push(Inversion {
+                    missed: earlier,
+                    lower: start,
+                });
+            }
+        }
+
+        self.terms.push(start);
     }
 
     /// Forgets the journals that a node may discard by starting to serve from its own, which ends
@@ -167,16 +193,11 @@ impl Survivors {
             return;
         }
 
-        // The highest position wins (Durability 7). A node that has missed the winner's term can
-        // begin a lower one if its wall clock has not passed that term (Fencing tokens 5).
-        if !self.has_synchronized_clocks {
-            let later_terms = self
-                .terms
-                .iter()
-                .skip_while(|start| !includes(winner, **start));
-            let is_lower =
-                |start: &&Position| (start.term, start.node) < (winner.term, winner.node);
-            self.outranked_terms.extend(later_terms.filter(is_lower));
+        // The highest position wins, even if a lower term began later (Durability 7).
+        for inversion in &self.inversions {
+            if includes(winner, inversion.missed) {
+                self.outranked_terms.push(inversion.lower);
+            }
         }
     }
 
