@@ -134,7 +134,7 @@ fn leader_watch_follows_election() {
     );
     assert_eq!(server.run(&["release", "e", token.trim()]).code, 0);
 
-    // A raw client campaigns without a value, with a lease of 30 s and no wait.
+    // A raw client campaigns without a value, with a lease of 30 s and an unlimited wait.
     let mut candidate = RawClient::connect(&server.address);
     candidate.request("A e 30 0 campaign=1");
     assert_eq!(watch.line().trim(), "-", "a leader without a value");
