@@ -7,15 +7,24 @@ import socket
 
 import pytest
 
-from conftest import BINARY, EXIT_REFUSED, PACKAGING, TIMEOUT, loopback, require, run, skip, succeed
+from conftest import (
+    BINARY,
+    EXIT_FAILED,
+    EXIT_REFUSED,
+    PACKAGING,
+    TIMEOUT,
+    loopback,
+    require,
+    run,
+    skip,
+    succeed,
+)
 
 UNIT = PACKAGING / "systemd/fairlock.service"
 SECRET = PACKAGING / "systemd/secret.conf"
 
 # More than any message that the server sends to systemd.
 MAX_NOTIFICATION_BYTES = 100
-# The exit code of `fairlock` for an error without a more specific one, from server/src/exit.rs.
-EXIT_FAILED = 1
 
 
 def settings(path):
