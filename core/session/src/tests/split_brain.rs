@@ -438,6 +438,36 @@ fn short_lease_is_renewed_at_rival_if_own_node_falls_silent() {
     assert!(h.lines(1).iter().any(|line| line.starts_with("K k 100 2 ")));
 }
 
+/// The loss is a known limitation of priority mode, and a lease of 2 s is its documented remedy.
+#[test]
+fn freeze_just_before_takeover_ends_only_a_short_lease() {
+    // The client moves `TAKEOVER_SILENCE` after its renewal, and loses the lock after seven eighths
+    // of the lease. Those times are 1083 and 875 ms for 1 s, and 1417 and 1750 ms for 2 s.
+    for (lease, is_lost) in [(SECOND, true), (2 * SECOND, false)] {
+        let mut h = healthy();
+        let start = h.now;
+        let lock = h.hold("k", lease / MS, true).lock;
+
+        // The own node freezes when the renewal is due, and the rival takes over at once.
+        h.advance_alive(lease / 3);
+        h.reply(1, "N b:1");
+
+        // Only the rival answers, until the original lease has ended.
+        while h.now - start < lease {
+            h.advance_answering(&[1], POLL_INTERVAL);
+            for line in h.lines(1) {
+                h.reply(1, &format!("K k ok {}", tag(&line)));
+            }
+        }
+
+        if is_lost {
+            assert_eq!(h.lost, [(lock, LostReason::Unconfirmed)]);
+        } else {
+            assert!(h.status(lock).held);
+        }
+    }
+}
+
 #[test]
 fn node_that_declines_during_merge_keeps_client_for_two_seconds() {
     let mut h = split();
