@@ -204,7 +204,7 @@ extern "C" fn get_status() -> u64 {
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn close() -> u64 {
+extern "C" fn close_session() -> u64 {
     submit(|_| Ok(Command::Close))
 }
 

@@ -33,7 +33,8 @@ thread_local! {
     static NOW: Cell<Timestamp> = const { Cell::new(Timestamp::ZERO) };
 }
 
-/// Calls `f` with the driver and the time from [`set_time`]. Panics unless `open` has succeeded.
+/// Calls `f` with the driver and the time from [`set_time`]. Panics unless [`open_session`] has
+/// succeeded.
 pub(crate) fn with<T>(f: impl FnOnce(&mut Driver, Timestamp) -> T) -> T {
     DRIVER.with_borrow_mut(|driver| f(driver.as_mut().expect("the session is open"), NOW.get()))
 }
@@ -49,7 +50,7 @@ extern "C" fn set_time(now: u64) {
 ///
 /// `environment` has `NAME=value` entries that are separated by NUL. `id` has 16 bytes.
 #[unsafe(no_mangle)]
-extern "C" fn open(
+extern "C" fn open_session(
     servers: Input,
     name: Input,
     namespace: Input,
