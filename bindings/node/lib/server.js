@@ -3,7 +3,7 @@
 const { convertErrors, typeError } = require('./errors')
 const native = require('./native')
 const { call, getQueue, refLoop, unrefLoop } = require('./queue')
-const { asyncDispose, internal } = require('./util')
+const { internal } = require('./util')
 const validate = require('./validate')
 
 /** Protects running servers from garbage collection, which would stop them. */
@@ -69,7 +69,7 @@ class Server {
     return this
   }
 
-  [asyncDispose]() {
+  [Symbol.asyncDispose]() {
     return this.stop()
   }
 }

@@ -6,19 +6,10 @@ const { tracingChannel } = require('node:diagnostics_channel')
 const { ClientClosed, FairlockError, WaitTimeout } = require('./errors').classes
 
 const channel = tracingChannel('fairlock:acquire')
-const { start, end, asyncStart, asyncEnd, error } = channel
-
-/** `TracingChannel.hasSubscribers` needs Node.js 20.13. */
-const hasSubscribers = () =>
-  start.hasSubscribers ||
-  end.hasSubscribers ||
-  asyncStart.hasSubscribers ||
-  asyncEnd.hasSubscribers ||
-  error.hasSubscribers
 
 /** Calls `request`, and traces it if the channel has subscribers. */
 function traceAcquire(validateKeys, keyOrKeys, options, request) {
-  if (!hasSubscribers()) return request()
+  if (!channel.hasSubscribers) return request()
   const context = newContext(validateKeys, keyOrKeys, options)
   if (context === null) return request()
   return channel.tracePromise(requestWithOutcome, context, undefined, context, options, request)

@@ -1,7 +1,5 @@
 'use strict'
 
-// Node defines this symbol from 20.4. Transpilers of `await using` use the same fallback.
-const asyncDispose = Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose')
 const customInspect = Symbol.for('nodejs.util.inspect.custom')
 
 /** Guards constructors that only this package may call. */
@@ -31,4 +29,4 @@ function serializable(result) {
   return Object.defineProperty(result, 'toJSON', { value: () => toJSON(result) })
 }
 
-module.exports = { asyncDispose, customInspect, formatObject, internal, serializable, toJSON }
+module.exports = { customInspect, formatObject, internal, serializable, toJSON }

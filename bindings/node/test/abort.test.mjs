@@ -132,7 +132,6 @@ test('a timeout inside AbortSignal.any rejects with its reason', async (t) => {
   const key = newKey()
   const lock = await client.acquire(key)
 
-  // Node 20 can collect a timeout signal that only `any` refers to.
   const timeout = AbortSignal.timeout(SHORT_TIMEOUT_MS)
   const signal = AbortSignal.any([timeout, new AbortController().signal])
 

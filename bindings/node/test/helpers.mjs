@@ -8,10 +8,9 @@ import net from 'node:net'
 import path from 'node:path'
 import { after } from 'node:test'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { fileURLToPath } from 'node:url'
 import { Client, Server } from '../index.mjs'
 
-export const packageDir = path.join(path.dirname(fileURLToPath(import.meta.url)), '..')
+export const packageDir = path.join(import.meta.dirname, '..')
 
 /** The library's default. */
 export const DEFAULT_LEASE_MS = 30_000

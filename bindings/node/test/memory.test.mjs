@@ -119,16 +119,13 @@ test('aborted and timed-out acquires with one long-lived signal leak no memory',
   const key = newKey()
   const forever = new AbortController()
   async function failToAcquire(index) {
-    // Node 20 can collect an `AbortSignal.timeout` that only `any` refers to.
-    const timeout = new AbortController()
-    setTimeout(() => timeout.abort(), 1)
-    const signal = AbortSignal.any([forever.signal, timeout.signal])
+    const signal = AbortSignal.any([forever.signal, AbortSignal.timeout(1)])
 
     // Odd calls are aborted, and even calls time out.
     const aborted = index % 2 === 1
     const options = aborted ? { signal } : { waitMs: 1, signal: forever.signal }
     const error = await rejection(client.acquire(key, options))
-    assert.equal(error.name, aborted ? 'AbortError' : 'WaitTimeout')
+    assert.equal(error.name, aborted ? 'TimeoutError' : 'WaitTimeout')
   }
 
   // With this many calls, the tolerance amounts to about 5 KiB for each.

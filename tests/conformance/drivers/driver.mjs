@@ -177,19 +177,18 @@ class Context {
     this.client?.close()
   }
 
-  /** Emulates `await using`, which older Node versions cannot parse. */
+  /** Runs `body` in an `await using` block of the lock. */
   async using(op, body) {
     const lock = this.locks.get(op)
     this.locks.delete(op)
 
     try {
+      await using _scope = lock
       body()
     } catch (error) {
       // The body's error takes precedence over a failed release.
-      await lock[Symbol.asyncDispose]().catch(() => {})
-      throw error
+      throw error instanceof SuppressedError ? error.suppressed : error
     }
-    await lock[Symbol.asyncDispose]()
   }
 
   /** Resolves to the lock once the body of `withLock` runs. The body waits for `exit_scope`. */
