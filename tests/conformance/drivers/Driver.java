@@ -433,12 +433,11 @@ public final class Driver {
                     return body;
                   });
 
-      scope.whenComplete(
-          (done, failure) -> {
-            if (failure != null) {
-              entered.completeExceptionally(failure);
-            }
-          });
+      scope.whenComplete((done, failure) -> {
+        if (failure != null) {
+          entered.completeExceptionally(failure);
+        }
+      });
 
       scopes.put(
           name,
@@ -458,33 +457,31 @@ public final class Driver {
     FairlockClient.Builder builder() {
       String servers = options.get("servers");
       FairlockClient.Builder builder = FairlockClient.builder().servers(servers.split(","));
-      options.forEach(
-          (option, value) -> {
-            switch (option) {
-              case "url_prefix" -> builder.servers(value + servers);
-              case "namespace" -> builder.namespace(value);
-              case "name" -> builder.name(decode(value));
-              case "secret" -> builder.secret(decode(value));
-              case "ca_file" -> builder.caFile(Path.of(value));
-              case "connect_timeout" -> builder.connectTimeout(millis(value));
-              case "retry_for" -> builder.retryFor(millis(value));
-              case "log" -> reportWarnings(builder, value);
-              case "follow_redirects" ->
-                  builder.followRedirects(
-                      FairlockClient.Redirect.valueOf(value.toUpperCase(Locale.ROOT)));
-              default -> {}
-            }
-          });
+      options.forEach((option, value) -> {
+        switch (option) {
+          case "url_prefix" -> builder.servers(value + servers);
+          case "namespace" -> builder.namespace(value);
+          case "name" -> builder.name(decode(value));
+          case "secret" -> builder.secret(decode(value));
+          case "ca_file" -> builder.caFile(Path.of(value));
+          case "connect_timeout" -> builder.connectTimeout(millis(value));
+          case "retry_for" -> builder.retryFor(millis(value));
+          case "log" -> reportWarnings(builder, value);
+          case "follow_redirects" ->
+              builder.followRedirects(
+                  FairlockClient.Redirect.valueOf(value.toUpperCase(Locale.ROOT)));
+          default -> {}
+        }
+      });
       return builder;
     }
 
     void reportWarnings(FairlockClient.Builder builder, String key) {
-      builder.onLog(
-          record -> {
-            if (key.equals(record.key())) {
-              output.accept("log " + record.event() + " " + record.message());
-            }
-          });
+      builder.onLog(record -> {
+        if (key.equals(record.key())) {
+          output.accept("log " + record.event() + " " + record.message());
+        }
+      });
     }
 
     LockOptions lockOptions() {

@@ -45,11 +45,10 @@ final class Client {
 
     // The libraries' threads would keep the JVM alive, and the harness waiting for a reply.
     Thread.currentThread()
-        .setUncaughtExceptionHandler(
-            (thread, failure) -> {
-              failure.printStackTrace();
-              System.exit(1);
-            });
+        .setUncaughtExceptionHandler((thread, failure) -> {
+          failure.printStackTrace();
+          System.exit(1);
+        });
 
     List<Locker> clients = new ArrayList<>();
     ExecutorService threads = Executors.newCachedThreadPool();

@@ -28,12 +28,11 @@ class JsonTest {
           .servers(server.address())
           .name("worker")
           .logLocks(true)
-          .onLog(
-              record -> {
-                if (record.event().equals("acquire")) {
-                  acquired.complete(record);
-                }
-              })
+          .onLog(record -> {
+            if (record.event().equals("acquire")) {
+              acquired.complete(record);
+            }
+          })
           .build();
 
   @AfterEach

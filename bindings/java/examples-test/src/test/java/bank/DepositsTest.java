@@ -98,11 +98,10 @@ class DepositsTest {
     var caller = context.getBean(TransactionTemplate.class);
 
     // The opening of account 2 is rolled back, and then that of account 1 is committed.
-    caller.executeWithoutResult(
-        status -> {
-          context.publishEvent(new Bonuses.AccountOpened(2));
-          status.setRollbackOnly();
-        });
+    caller.executeWithoutResult(status -> {
+      context.publishEvent(new Bonuses.AccountOpened(2));
+      status.setRollbackOnly();
+    });
     caller.executeWithoutResult(status -> context.publishEvent(new Bonuses.AccountOpened(1)));
 
     // The listener pays on the executor's threads, so let them finish.

@@ -103,13 +103,12 @@ class FencedTransactionTest extends ShopFixture {
     var lending = new TransactionAwareDataSourceProxy(db.getDataSource());
 
     try (var lock = client.lock("order:1")) {
-      unfenced.executeWithoutResult(
-          status -> {
-            db.update("UPDATE Account SET balance = 1");
-            assertRefusedForOpenTransaction(
-                () -> FencedTransaction.of(lock).execute(lending, unused -> 1));
-            status.setRollbackOnly();
-          });
+      unfenced.executeWithoutResult(status -> {
+        db.update("UPDATE Account SET balance = 1");
+        assertRefusedForOpenTransaction(
+            () -> FencedTransaction.of(lock).execute(lending, unused -> 1));
+        status.setRollbackOnly();
+      });
     }
     assertEquals(0, balance());
   }
@@ -126,15 +125,14 @@ class FencedTransactionTest extends ShopFixture {
           // The body catches the error, and the transaction must fail nevertheless.
           try (var statement = connection.createStatement()) {
             statement.execute("UPDATE Account SET balance = 1");
-            assertEndedEarly(
-                () -> {
-                  switch (call) {
-                    case "commit" -> connection.commit();
-                    case "rollback" -> connection.rollback();
-                    case "autocommit" -> connection.setAutoCommit(true);
-                    default -> fail("unknown call " + call);
-                  }
-                });
+            assertEndedEarly(() -> {
+              switch (call) {
+                case "commit" -> connection.commit();
+                case "rollback" -> connection.rollback();
+                case "autocommit" -> connection.setAutoCommit(true);
+                default -> fail("unknown call " + call);
+              }
+            });
             return statement.executeUpdate("UPDATE Account SET balance = 2");
           }
         };

@@ -101,13 +101,12 @@ class LockedTest extends ShopFixture {
 
   /** Interrupts {@code thread} from the background, once "order:1" has a waiter. */
   void interruptOnceQueued(Thread thread) {
-    CompletableFuture.runAsync(
-        () -> {
-          while (client.waiters("order:1").count() == 0) {
-            Thread.yield();
-          }
-          thread.interrupt();
-        });
+    CompletableFuture.runAsync(() -> {
+      while (client.waiters("order:1").count() == 0) {
+        Thread.yield();
+      }
+      thread.interrupt();
+    });
   }
 
   @Test
@@ -135,15 +134,14 @@ class LockedTest extends ShopFixture {
    */
   @Test
   void nestedCallGetsNoNewGrantAfterALoss() {
-    orders.runIgnoringLoss(
-        () -> {
-          orders.runIgnoringLoss(this::loseTheLock);
+    orders.runIgnoringLoss(() -> {
+      orders.runIgnoringLoss(this::loseTheLock);
 
-          // A call for the lost key throws, even from inside a method that holds another key.
-          Runnable reenter = () -> orders.runIgnoringLoss(() -> fail("got a new grant"));
-          assertThrows(LockLostException.class, reenter::run);
-          orders.run(2, () -> assertThrows(LockLostException.class, reenter::run));
-        });
+      // A call for the lost key throws, even from inside a method that holds another key.
+      Runnable reenter = () -> orders.runIgnoringLoss(() -> fail("got a new grant"));
+      assertThrows(LockLostException.class, reenter::run);
+      orders.run(2, () -> assertThrows(LockLostException.class, reenter::run));
+    });
 
     // The key can be acquired again once the outermost method has returned.
     orders.run(1, () -> {});

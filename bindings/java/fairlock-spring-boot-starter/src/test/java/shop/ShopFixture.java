@@ -217,13 +217,12 @@ abstract class ShopFixture {
           separate.executeWithoutResult(status -> completed.incrementAndGet());
         };
 
-    transactions.executeWithoutResult(
-        status -> {
-          // With JPA, the callbacks find this entity still loaded.
-          account();
-          afterCompletion(callback);
-          afterCompletion(callback);
-        });
+    transactions.executeWithoutResult(status -> {
+      // With JPA, the callbacks find this entity still loaded.
+      account();
+      afterCompletion(callback);
+      afterCompletion(callback);
+    });
 
     // Spring only logs what a callback throws, including a failed assertion.
     assertEquals(2, completed.get(), "Spring caught an error in a callback");

@@ -67,11 +67,10 @@ class WarningsTest extends ShopFixture {
 
       // A place is a line of code. These are two places, whatever the keys.
       for (String key : List.of("a", "b", "c")) {
-        transactions.executeWithoutResult(
-            status -> {
-              client.tryLock("cache:" + key).get().close();
-              client.tryLock("account:" + key).get().close();
-            });
+        transactions.executeWithoutResult(status -> {
+          client.tryLock("cache:" + key).get().close();
+          client.tryLock("account:" + key).get().close();
+        });
       }
       assertEquals(2, warnings.size());
 
@@ -101,12 +100,11 @@ class WarningsTest extends ShopFixture {
 
   /** Collects the messages that come with a stack trace, and keeps all records out of the log. */
   void recordWarnings() {
-    logger.setFilter(
-        record -> {
-          if (record.getThrown() != null) {
-            warnings.add(record.getMessage());
-          }
-          return false;
-        });
+    logger.setFilter(record -> {
+      if (record.getThrown() != null) {
+        warnings.add(record.getMessage());
+      }
+      return false;
+    });
   }
 }

@@ -218,14 +218,13 @@ public final class AsyncClient {
 
     grant
         .thenCompose(lock -> runAndClose(lock, body, result))
-        .whenComplete(
-            (value, failure) -> {
-              if (failure == null) {
-                result.complete(value);
-              } else {
-                result.completeExceptionally(unwrap(failure));
-              }
-            });
+        .whenComplete((value, failure) -> {
+          if (failure == null) {
+            result.complete(value);
+          } else {
+            result.completeExceptionally(unwrap(failure));
+          }
+        });
     return result;
   }
 

@@ -75,17 +75,16 @@ record Call<T extends @Nullable Object>(
 
     // Cancel the call if the future completes before the reply. Overriding the future's cancel
     // method would not suffice, because orTimeout completes it without calling that method.
-    future.whenComplete(
-        (result, failure) -> {
-          // Cancelling the request produces a failure reply, which deliver would trace as "failed",
-          // so end the trace first. This does nothing if deliver has already ended it.
-          if (trace != null) {
-            trace.cancel();
-          }
-          if (!pending.reply().isDone()) {
-            Native.cancel(pending.id());
-          }
-        });
+    future.whenComplete((result, failure) -> {
+      // Cancelling the request produces a failure reply, which deliver would trace as "failed",
+      // so end the trace first. This does nothing if deliver has already ended it.
+      if (trace != null) {
+        trace.cancel();
+      }
+      if (!pending.reply().isDone()) {
+        Native.cancel(pending.id());
+      }
+    });
 
     // Completing the future runs the application's stages, which may block. Deliver the reply on
     // another thread, so that they cannot stall the poller.

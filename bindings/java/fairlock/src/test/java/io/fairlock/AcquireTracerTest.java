@@ -28,11 +28,10 @@ class AcquireTracerTest extends Fixture {
       builder()
           .logLocks(true)
           .onLog(records::add)
-          .tracer(
-              (key, mode) -> {
-                Thread caller = Thread.currentThread();
-                return result -> spans.add(new Span(caller, key, mode, result));
-              })
+          .tracer((key, mode) -> {
+            Thread caller = Thread.currentThread();
+            return result -> spans.add(new Span(caller, key, mode, result));
+          })
           .build();
 
   @AfterEach

@@ -83,11 +83,10 @@ class FencedLockTest extends Fixture {
     lock.lock();
 
     var intruder =
-        new Task<>(
-            () -> {
-              assertFalse(lock.tryLock());
-              return lock.isHeldByCurrentThread();
-            });
+        new Task<>(() -> {
+          assertFalse(lock.tryLock());
+          return lock.isHeldByCurrentThread();
+        });
     assertFalse(intruder.get());
 
     var unlocker = new Task<>(Executors.callable(lock::unlock));
@@ -173,20 +172,18 @@ class FencedLockTest extends Fixture {
   void onlyLockInterruptiblyLeavesTheQueue() throws Exception {
     LockHandle held = other.lock("k");
     var uninterruptible =
-        new Task<>(
-            () -> {
-              lock.lock();
-              lock.unlock();
-              return Thread.interrupted();
-            });
+        new Task<>(() -> {
+          lock.lock();
+          lock.unlock();
+          return Thread.interrupted();
+        });
     awaitWaiters("k", 1);
 
     var interruptible =
-        new Task<>(
-            () -> {
-              lock.lockInterruptibly();
-              return null;
-            });
+        new Task<>(() -> {
+          lock.lockInterruptibly();
+          return null;
+        });
     awaitWaiters("k", 2);
 
     // Both are interrupted, and one leaves the queue.

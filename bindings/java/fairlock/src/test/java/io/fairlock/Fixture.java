@@ -64,11 +64,10 @@ abstract class Fixture {
 
   /** Runs the garbage collector until it has cleared the reference. */
   static void awaitCollection(Reference<?> reference) throws InterruptedException {
-    await(
-        () -> {
-          System.gc();
-          return reference.refersTo(null);
-        });
+    await(() -> {
+      System.gc();
+      return reference.refersTo(null);
+    });
   }
 
   /** Waits for the future to fail with the given type of exception, and returns that exception. */

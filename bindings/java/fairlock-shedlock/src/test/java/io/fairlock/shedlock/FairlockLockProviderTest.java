@@ -100,12 +100,11 @@ class FairlockLockProviderTest {
   void extendWorksInTheLastEighthOfTheLease() throws Exception {
     var lost = new CountDownLatch(1);
     var builder = FairlockClient.builder().servers(server.address());
-    builder.onLog(
-        record -> {
-          if (record.event().equals("lock_lost")) {
-            lost.countDown();
-          }
-        });
+    builder.onLog(record -> {
+      if (record.event().equals("lock_lost")) {
+        lost.countDown();
+      }
+    });
 
     try (var observed = builder.build()) {
       var observedProvider = new FairlockLockProvider(observed);

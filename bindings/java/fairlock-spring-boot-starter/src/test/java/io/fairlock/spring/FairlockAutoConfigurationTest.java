@@ -94,12 +94,11 @@ class FairlockAutoConfigurationTest {
   /** Runs an application that has the given beans, and the namespace "shop:" as a property. */
   ConfigurableApplicationContext runWith(Object... beans) {
     return application(server.address(), "fairlock.namespace=shop:")
-        .initializers(
-            (GenericApplicationContext context) -> {
-              for (Object bean : beans) {
-                context.getBeanFactory().registerSingleton(bean.getClass().getName(), bean);
-              }
-            })
+        .initializers((GenericApplicationContext context) -> {
+          for (Object bean : beans) {
+            context.getBeanFactory().registerSingleton(bean.getClass().getName(), bean);
+          }
+        })
         .run();
   }
 }

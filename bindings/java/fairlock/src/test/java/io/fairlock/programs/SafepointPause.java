@@ -52,11 +52,10 @@ public final class SafepointPause {
   private static long pause(int rounds) throws InterruptedException {
     var started = new CountDownLatch(1);
     var spinner =
-        new Thread(
-            () -> {
-              started.countDown();
-              sink = spin(rounds);
-            });
+        new Thread(() -> {
+          started.countDown();
+          sink = spin(rounds);
+        });
     spinner.start();
     started.await();
 

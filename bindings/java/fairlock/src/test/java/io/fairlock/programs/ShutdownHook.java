@@ -10,14 +10,13 @@ public final class ShutdownHook {
     var lock = client.lock("main");
 
     var hook =
-        new FutureTask<>(
-            () -> {
-              var second = client.async().lock("hook").get();
-              lock.renew();
-              System.out.println("locked in the hook");
-              System.in.read();
-              return second.releaseAsync();
-            });
+        new FutureTask<>(() -> {
+          var second = client.async().lock("hook").get();
+          lock.renew();
+          System.out.println("locked in the hook");
+          System.in.read();
+          return second.releaseAsync();
+        });
     Runtime.getRuntime().addShutdownHook(new Thread(hook));
 
     System.out.println("held");

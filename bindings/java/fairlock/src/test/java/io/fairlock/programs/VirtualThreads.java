@@ -24,13 +24,12 @@ public final class VirtualThreads {
       try (var first = client.lock("k")) {
         for (int i = 0; i < COUNT; i++) {
           tasks.add(
-              threads.submit(
-                  () -> {
-                    try (var lock = client.lock("k")) {
-                      granted++;
-                    }
-                    return null;
-                  }));
+              threads.submit(() -> {
+                try (var lock = client.lock("k")) {
+                  granted++;
+                }
+                return null;
+              }));
         }
 
         // A thread that pinned the carrier would keep the others from joining the queue.
