@@ -41,7 +41,6 @@
 
   <properties>
     <spring-boot.version>4.2.0</spring-boot.version>
-    <spring-boot3.version>3.5.16</spring-boot3.version>
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <!-- Makes the jars reproducible. -->
@@ -187,7 +186,7 @@
         </plugins>
       </build>
     </profile>
-    <!-- These modules only test the documentation and Spring Boot 3, and are not published. -->
+    <!-- This module only tests the documentation, and is not published. -->
     <profile>
       <id>documentation-tests</id>
       <activation>
@@ -195,7 +194,6 @@
       </activation>
       <modules>
         <module>examples-test</module>
-        <module>boot3-test</module>
       </modules>
     </profile>
   </profiles>

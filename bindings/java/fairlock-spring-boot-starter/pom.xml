@@ -12,7 +12,7 @@
 
   <artifactId>fairlock-spring-boot-starter</artifactId>
   <name>fairlock Spring Boot starter</name>
-  <description>Configures a fairlock client in Spring Boot 3.5 or 4</description>
+  <description>Configures a fairlock client in Spring Boot 4</description>
 
   <dependencyManagement>
     <dependencies>
@@ -77,25 +77,6 @@
       <artifactId>hibernate-core</artifactId>
       <optional>true</optional>
     </dependency>
-    <!-- Spring Boot 3 has its health classes in these two. -->
-    <dependency>
-      <groupId>org.springframework.boot</groupId>
-      <artifactId>spring-boot-actuator</artifactId>
-      <version>${spring-boot3.version}</version>
-      <scope>provided</scope>
-      <exclusions>
-        <exclusion><groupId>*</groupId><artifactId>*</artifactId></exclusion>
-      </exclusions>
-    </dependency>
-    <dependency>
-      <groupId>org.springframework.boot</groupId>
-      <artifactId>spring-boot-actuator-autoconfigure</artifactId>
-      <version>${spring-boot3.version}</version>
-      <scope>provided</scope>
-      <exclusions>
-        <exclusion><groupId>*</groupId><artifactId>*</artifactId></exclusion>
-      </exclusions>
-    </dependency>
     <!-- The health classes have its annotations, and the compiler warns if it cannot read them. -->
     <dependency>
       <groupId>com.fasterxml.jackson.core</groupId>
@@ -104,7 +85,7 @@
     </dependency>
     <dependency>
       <groupId>org.springframework.boot</groupId>
-      <artifactId>spring-boot-starter-micrometer-metrics</artifactId>
+      <artifactId>spring-boot-starter-actuator</artifactId>
       <scope>test</scope>
     </dependency>
     <dependency>
@@ -157,16 +138,6 @@
               <version>${spring-boot.version}</version>
             </path>
           </annotationProcessorPaths>
-        </configuration>
-      </plugin>
-      <plugin>
-        <artifactId>maven-surefire-plugin</artifactId>
-        <configuration>
-          <!-- These tests run on Spring Boot 4. -->
-          <classpathDependencyExcludes>
-            <exclude>org.springframework.boot:spring-boot-actuator</exclude>
-            <exclude>org.springframework.boot:spring-boot-actuator-autoconfigure</exclude>
-          </classpathDependencyExcludes>
         </configuration>
       </plugin>
       <plugin>

@@ -48,8 +48,6 @@ import org.springframework.transaction.support.TransactionTemplate;
 /**
  * Gives each test class a server, a JPA application and an SQLite database, which its tests share.
  * Each test starts with an empty fence table and one account, whose balance is zero.
- *
- * <p>The tests run on Spring Boot 4 and, in boot3-test, on Spring Boot 3.
  */
 @Timeout(120)
 abstract class ShopFixture {

@@ -51,7 +51,6 @@ import org.springframework.web.bind.annotation.RestController;
 
 /**
  * Tests the spans and meters of acquires, using Spring Boot's tracing with the OpenTelemetry SDK.
- * It also runs on Spring Boot 3.
  */
 @Timeout(120)
 class TracingTest {

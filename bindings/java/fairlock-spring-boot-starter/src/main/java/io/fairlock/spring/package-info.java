@@ -1,5 +1,5 @@
 /**
- * Configures fairlock in Spring Boot 3.5 or 4.
+ * Configures fairlock in Spring Boot 4.
  *
  * <p>The client logs a warning when it acquires a lock inside a transaction. The warning appears
  * once for each line that locks, and at most 100 times. Callers of a utility that locks share its

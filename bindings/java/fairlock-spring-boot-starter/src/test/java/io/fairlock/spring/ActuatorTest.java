@@ -21,6 +21,7 @@ import java.util.List;
 import org.junit.jupiter.api.AutoClose;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import org.springframework.boot.health.actuate.endpoint.HealthEndpoint;
 import org.springframework.boot.health.contributor.HealthIndicator;
 import org.springframework.boot.health.contributor.Status;
 import org.springframework.context.ApplicationContext;
@@ -41,6 +42,18 @@ class ActuatorTest {
       try (var started = Server.builder().listen(address).start()) {
         await(() -> health(context).equals(Status.UP));
       }
+    }
+  }
+
+  @Test
+  void healthEndpointReportsAServerThatHasDied() {
+    // Without a web server, the health endpoint is exposed over JMX.
+    try (var context = application(server.address(), "spring.jmx.enabled=true").run()) {
+      var endpoint = context.getBean(HealthEndpoint.class);
+      assertEquals(Status.UP, endpoint.healthForPath("fairlock").getStatus());
+
+      server.kill();
+      assertEquals(Status.DOWN, endpoint.healthForPath("fairlock").getStatus());
     }
   }
 

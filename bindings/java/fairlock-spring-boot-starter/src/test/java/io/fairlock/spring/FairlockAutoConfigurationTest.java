@@ -2,6 +2,7 @@ package io.fairlock.spring;
 
 import static io.fairlock.spring.Applications.application;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
@@ -13,6 +14,7 @@ import io.fairlock.Server;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.Optional;
+import java.util.concurrent.locks.Lock;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.LockProvider;
 import org.junit.jupiter.api.AutoClose;
@@ -72,13 +74,23 @@ class FairlockAutoConfigurationTest {
 
   @Test
   void registryIsInjectedWithItsTypeArgumentAndRejectsArrays() {
-    record Service(LockRegistry<FencedLock> registry) {}
+    record Service(LockRegistry<FencedLock> registry, LockRegistry<Lock> plainRegistry) {}
     try (var context = application(server.address()).run()) {
       Service service = context.getAutowireCapableBeanFactory().createBean(Service.class);
       assertSame(context.getBean(LockRegistry.class), service.registry());
+      assertSame(context.getBean(LockRegistry.class), service.plainRegistry());
 
       // Locking the string form of an array would lock none of its elements.
       assertThrows(IllegalArgumentException.class, () -> service.registry().obtain(new int[] {1}));
+    }
+  }
+
+  @Test
+  void registryLocksTheStringFormOfItsKey() throws Exception {
+    try (var context = application(server.address()).run()) {
+      LockRegistry<?> registry = context.getBean(LockRegistry.class);
+      registry.executeLocked(42, () -> assertTrue(other.locked("42")));
+      assertFalse(other.locked("42"));
     }
   }
 

@@ -1,10 +1,9 @@
-package boot3;
+package io.fairlock.spring;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertNotNull;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
-import com.fasterxml.jackson.databind.ObjectMapper;
 import io.fairlock.FairlockClient;
 import io.fairlock.LockPage;
 import io.fairlock.LogRecord;
@@ -13,14 +12,15 @@ import java.util.concurrent.CompletableFuture;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import tools.jackson.databind.json.JsonMapper;
 
 /**
  * Checks that Jackson can serialize the client's results, because a controller may return any of
- * them. The tests are in this module because it has Jackson through Spring Boot's Actuator.
+ * them. The tests are in this module because it has Jackson through Spring MVC.
  */
 @Timeout(60)
 class JsonTest {
-  final ObjectMapper mapper = new ObjectMapper().findAndRegisterModules();
+  final JsonMapper mapper = new JsonMapper();
   final CompletableFuture<LogRecord> acquired = new CompletableFuture<>();
   final Server server = Server.builder().listen("127.0.0.1:0").start();
   final FairlockClient client =
@@ -79,7 +79,7 @@ class JsonTest {
     }
   }
 
-  void assertJsonHas(Object result, String... parts) throws Exception {
+  void assertJsonHas(Object result, String... parts) {
     String json = mapper.writeValueAsString(result);
     for (String part : parts) {
       assertTrue(json.contains(part), json);
