@@ -3,8 +3,8 @@
 import assert from 'node:assert/strict'
 import { createRequire } from 'node:module'
 import test, { after, beforeEach } from 'node:test'
-import { Client, StaleToken } from '../../bindings/node/index.mjs'
-import { fenced } from '../../bindings/node/pg.mjs'
+import { Client, StaleToken } from '../../bindings/node/index.js'
+import { fenced } from '../../bindings/node/pg.js'
 
 // PostgreSQL's error codes.
 const DIVISION_BY_ZERO = '22012'

@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict'
 import test from 'node:test'
 import { inspect } from 'node:util'
-import { Client, Lock, Server } from '../index.mjs'
+import { Client, Lock, Server } from '../index.js'
 import { mockServer, newClient, newKey, rejection, startServer } from './helpers.mjs'
 
 const MAX_KEY_BYTES = 512

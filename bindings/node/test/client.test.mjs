@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict'
 import test from 'node:test'
-import { Client } from '../index.mjs'
+import { Client } from '../index.js'
 import {
   block,
   eventually,

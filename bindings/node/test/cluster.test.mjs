@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict'
 import test from 'node:test'
-import { Client, Server } from '../index.mjs'
+import { Client, Server } from '../index.js'
 import { eventually, newClient, waiterCount, waitForWaiters } from './helpers.mjs'
 
 /** Starts a cluster and returns its servers by address, highest priority first. */

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict'
 import test from 'node:test'
-import * as fairlock from '../index.mjs'
+import * as fairlock from '../index.js'
 import {
   mockServer,
   newClient,

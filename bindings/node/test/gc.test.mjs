@@ -4,7 +4,7 @@ import assert from 'node:assert/strict'
 import test from 'node:test'
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
-import { Client } from '../index.mjs'
+import { Client } from '../index.js'
 import {
   eventually,
   newClient,

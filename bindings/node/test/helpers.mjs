@@ -8,7 +8,7 @@ import net from 'node:net'
 import path from 'node:path'
 import { after } from 'node:test'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { Client, Server } from '../index.mjs'
+import { Client, Server } from '../index.js'
 
 export const packageDir = path.join(import.meta.dirname, '..')
 

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict'
 import test from 'node:test'
-import { Lock } from '../index.mjs'
+import { Lock } from '../index.js'
 import {
   block,
   DEFAULT_LEASE_MS,

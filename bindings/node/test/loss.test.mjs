@@ -4,7 +4,7 @@ import assert from 'node:assert/strict'
 import { AsyncLocalStorage } from 'node:async_hooks'
 import test from 'node:test'
 import { setImmediate } from 'node:timers/promises'
-import { LockLost } from '../index.mjs'
+import { LockLost } from '../index.js'
 import {
   block,
   eventually,

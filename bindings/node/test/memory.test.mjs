@@ -8,7 +8,7 @@ import { getEventListeners } from 'node:events'
 import test from 'node:test'
 import { GCProfiler, setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
-import { Client } from '../index.mjs'
+import { Client } from '../index.js'
 import {
   eventually,
   newClient,

@@ -16,7 +16,7 @@ import {
 
 const server = await startServer()
 const prelude = `
-import { Client, Server } from '../index.mjs'
+import { Client, Server } from '../index.js'
 const client = new Client('${server.address}')
 `
 
@@ -34,7 +34,7 @@ async function assertCleanExit(source, { output = '', errors = /^$/, ...options 
 
 test('the addon loads lazily', async () => {
   const source = `
-    import * as fairlock from '../index.mjs'
+    import * as fairlock from '../index.js'
     import fs from 'node:fs'
 
     const loaded = () => fs.readFileSync('/proc/self/maps', 'utf8').includes('fairlock.')
@@ -49,7 +49,7 @@ test('the addon loads lazily', async () => {
 
 test('a failed load causes one error, which names the setting of Next.js', async () => {
   const source = `
-    import { Client } from '../index.mjs'
+    import { Client } from '../index.js'
 
     try {
       new Client()
@@ -64,7 +64,7 @@ test('an idle client allows exit', async () => {
   // The client has been used, has never been used, or cannot connect.
   await assertCleanExit(`${prelude} await client.withLock('${newKey()}', () => {})`)
   await assertCleanExit(prelude)
-  await assertCleanExit(`import { Client } from '../index.mjs'; new Client('127.0.0.1:1')`)
+  await assertCleanExit(`import { Client } from '../index.js'; new Client('127.0.0.1:1')`)
 })
 
 test('a held lock neither prevents exit nor is released by it, and causes a warning', async (t) => {
@@ -121,7 +121,7 @@ test('log subscribers do not inherit the context of the first client', async () 
   const source = `
     import { AsyncLocalStorage } from 'node:async_hooks'
     import { subscribe } from 'node:diagnostics_channel'
-    import { Client } from '../index.mjs'
+    import { Client } from '../index.js'
 
     const storage = new AsyncLocalStorage()
     storage.run('request', () => new Client('${server.address}'))
@@ -206,7 +206,7 @@ test('an uncaught error is reported normally', async () => {
 test('a server prevents exit until stop or unref', async () => {
   // The timer is unreferenced, so it fires only if the server keeps the process alive.
   const stopped = `
-    import { Server } from '../index.mjs'
+    import { Server } from '../index.js'
 
     const server = await Server.start({ listen: '127.0.0.1:0' })
     setTimeout(() => {
@@ -217,7 +217,7 @@ test('a server prevents exit until stop or unref', async () => {
   await assertCleanExit(stopped, { output: 'stopping\n' })
 
   await assertCleanExit(`
-    import { Server } from '../index.mjs'
+    import { Server } from '../index.js'
 
     const server = await Server.start({ listen: '127.0.0.1:0' })
     server.unref()
@@ -299,7 +299,7 @@ test('child processes inherit no locks', async () => {
 test('GC does not stop a running server', async () => {
   const source = `
     import { setTimeout } from 'node:timers/promises'
-    import { Client, Server } from '../index.mjs'
+    import { Client, Server } from '../index.js'
 
     // Only the address outlives this function.
     const start = async () => (await Server.start({ listen: '127.0.0.1:0' })).unref().address

@@ -5,7 +5,7 @@ import fs from 'node:fs'
 import os from 'node:os'
 import path from 'node:path'
 import test from 'node:test'
-import { Client, Server } from '../index.mjs'
+import { Client, Server } from '../index.js'
 import native from '../lib/native.js'
 import { newKey, packageDir } from './helpers.mjs'
 

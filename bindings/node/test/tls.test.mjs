@@ -6,7 +6,7 @@ import fs from 'node:fs'
 import os from 'node:os'
 import path from 'node:path'
 import { after, before, test } from 'node:test'
-import { Client, Server } from '../index.mjs'
+import { Client, Server } from '../index.js'
 import { newClient, rejection, startServer } from './helpers.mjs'
 
 let dir

@@ -5,7 +5,7 @@ import assert from 'node:assert/strict'
 import { AsyncLocalStorage } from 'node:async_hooks'
 import diagnostics from 'node:diagnostics_channel'
 import test from 'node:test'
-import { LockLost, WaitTimeout } from '../index.mjs'
+import { LockLost, WaitTimeout } from '../index.js'
 import {
   eventually,
   newClient,
@@ -214,7 +214,7 @@ test('tracing does not change errors', async (t) => {
 test('a subscriber that throws neither fails the acquire nor leaks the lock', async () => {
   const source = `
     import { tracingChannel } from 'node:diagnostics_channel'
-    import { Client } from '../index.mjs'
+    import { Client } from '../index.js'
 
     const fail = (message) => () => {
       throw new Error(message)
@@ -257,7 +257,7 @@ test('a burst of records is kept, and a larger one causes a warning', async () =
 
   const source = `
     import { subscribe } from 'node:diagnostics_channel'
-    import { Client } from '../index.mjs'
+    import { Client } from '../index.js'
 
     let records = 0
     subscribe('fairlock:locks', () => records++)

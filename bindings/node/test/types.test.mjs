@@ -8,7 +8,7 @@ import os from 'node:os'
 import path from 'node:path'
 import test from 'node:test'
 import { promisify } from 'node:util'
-import * as fairlock from '../index.mjs'
+import * as fairlock from '../index.js'
 import { packageDir } from './helpers.mjs'
 
 const run = promisify(execFile)
@@ -64,7 +64,7 @@ test('types, ESM and CommonJS export the same names', () => {
   const classes = [...types.matchAll(/^export class (\w+)/gm)].map((match) => match[1]).sort()
 
   assert.deepEqual(Object.keys(common).sort(), classes)
-  assert.deepEqual(Object.keys(fairlock).sort(), classes)
+  assert.equal(fairlock.default, common)
   for (const name of classes) {
     assert.equal(fairlock[name], common[name], 'ESM and CommonJS share each class')
   }

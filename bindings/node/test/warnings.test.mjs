@@ -6,7 +6,7 @@ import { newKey, runScript, SHORT_LEASE_MS, startServer } from './helpers.mjs'
 
 const server = await startServer()
 const prelude = `
-import { Client } from '../index.mjs'
+import { Client } from '../index.js'
 const client = new Client('${server.address}')
 `
 
@@ -36,7 +36,7 @@ test('a loss that is found at exit causes a warning', async () => {
 test('a node that rejects the login causes a warning', async () => {
   const { errors } = await runScript(`
     import { createServer } from 'node:net'
-    import { Client } from '../index.mjs'
+    import { Client } from '../index.js'
 
     // The node answers the hello (H) with an error (E) that has the code "auth".
     const node = createServer((socket) => {
@@ -55,7 +55,7 @@ test('a node that rejects the login causes a warning', async () => {
 test('a campaign that reaches no server causes a warning', async () => {
   // A campaign retries forever instead of failing, so the script ends it at the first warning.
   const { errors } = await runScript(`
-    import { Client } from '../index.mjs'
+    import { Client } from '../index.js'
 
     const client = new Client({ servers: '127.0.0.1:1', retryForMs: 100 })
     process.once('warning', () => client.close())

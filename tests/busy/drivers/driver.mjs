@@ -1,6 +1,6 @@
 // The Node driver. See ../test_busy.py for the workloads.
 
-import { Client } from '../../../bindings/node/index.mjs'
+import { Client } from '../../../bindings/node/index.js'
 
 const TASKS = 100
 const PAIRS = 30_000

@@ -10,7 +10,7 @@ import {
   Refused,
   ReleaseUnconfirmed,
   WaitTimeout,
-} from '../../../bindings/node/index.mjs'
+} from '../../../bindings/node/index.js'
 
 /** The run that reports the warnings about each key. Other scenarios lose locks on purpose. */
 const logRuns = new Map()

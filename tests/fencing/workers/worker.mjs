@@ -4,8 +4,8 @@ import { createRequire } from 'node:module'
 import { basename } from 'node:path'
 import { createInterface } from 'node:readline'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { Client, StaleToken } from '../../../bindings/node/index.mjs'
-import { fenced } from '../../../bindings/node/pg.mjs'
+import { Client, StaleToken } from '../../../bindings/node/index.js'
+import { fenced } from '../../../bindings/node/pg.js'
 
 // How long `cancel` lets the commit run, as holders.py specifies.
 const CANCEL_DELAY_MS = 100

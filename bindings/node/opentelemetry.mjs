@@ -1,3 +1,0 @@
-import opentelemetry from './opentelemetry.js'
-
-export const { instrument, uninstrument } = opentelemetry

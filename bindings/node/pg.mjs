@@ -1,3 +1,0 @@
-import pg from './pg.js'
-
-export const { fenced } = pg
