@@ -2,19 +2,12 @@
 # Builds the JNI library and runs the tests of all modules. Arguments are passed to Maven, for
 # example `-pl fairlock -Dtest=ClientTest -DskipITs`.
 #
-# FAIRLOCK_PROFILE     cargo profile of the library: dev (default) or release
-# FAIRLOCK_RECENT_JDK  a JDK with virtual threads (default: the latest in /usr/lib/jvm)
-# QUICK=yes            test only the client module, and not its packed jar
+# FAIRLOCK_PROFILE  cargo profile of the library: dev (default) or release
+# QUICK=yes         test only the client module, and not its packed jar
 set -euo pipefail
 cd "$(dirname "$0")"
 # shellcheck source=packaging/common.sh
 . ../../packaging/common.sh
-
-# Prints the home of the latest installed JDK, if it is 21 or later.
-recent_jdk() {
-    { grep -sE '^JAVA_VERSION="(2[1-9]|[3-9][0-9])' /usr/lib/jvm/*/release || :; } |
-        sort -t'"' -k2 | sed -n '$s|/release:.*||p'
-}
 
 build_workspace
 if [ "${QUICK:-}" = yes ]; then
@@ -22,8 +15,7 @@ if [ "${QUICK:-}" = yes ]; then
 elif has_toolchain python java; then
     FAIRLOCK_TEST_PYTHON=$(BUILD=no ../python/test.sh --install)
 fi
-FAIRLOCK_RECENT_JDK=${FAIRLOCK_RECENT_JDK:-$(recent_jdk)}
-export FAIRLOCK_TEST_PYTHON FAIRLOCK_RECENT_JDK FAIRLOCK_PROFILE=${FAIRLOCK_PROFILE:-dev}
+export FAIRLOCK_TEST_PYTHON FAIRLOCK_PROFILE=${FAIRLOCK_PROFILE:-dev}
 
 rm -rf ./*/target/*-reports
 status=0

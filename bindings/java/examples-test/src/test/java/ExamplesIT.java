@@ -77,7 +77,8 @@ class ExamplesIT {
   @Test
   void springBootJarAcquiresALock() throws Exception {
     // Bank deposits 10 into an empty account. The deposit throws unless @Locked holds its key.
-    String output = java("-jar", "target/bank-boot.jar");
+    // The jar's manifest allows native access, as the README advises.
+    String output = java("--illegal-native-access=deny", "-jar", "target/bank-boot.jar");
     assertEquals("balance: 10\n", output);
   }
 

@@ -10,8 +10,6 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.Locale;
-import java.util.concurrent.locks.Lock;
-import java.util.concurrent.locks.ReentrantLock;
 
 /** Loads the native library. Each class loader gets its own copy. */
 final class NativeLibrary {
@@ -21,9 +19,6 @@ final class NativeLibrary {
   private static final String FILE_NAME = System.mapLibraryName("fairlock_java");
   private static final String COPY_PREFIX = "fairlock-jni-";
 
-  private static final Lock LOADING = new ReentrantLock();
-
-  /** Guarded by {@link #LOADING}. */
   private static boolean loaded;
 
   private NativeLibrary() {}
@@ -32,25 +27,21 @@ final class NativeLibrary {
    * Loads the library unless it is loaded, and checks that its version matches the jar's. Unlike a
    * static initializer, this reports the cause of a failure on every call.
    */
-  static void load() {
-    LOADING.lock();
-    try {
-      if (!loaded) {
-        String path = System.getProperty(PATH_PROPERTY);
-        if (path == null) {
-          loadFromJar(target());
-        } else {
-          loadFrom(Path.of(path).toAbsolutePath());
-        }
-        loaded = true;
+  static synchronized void load() {
+    if (!loaded) {
+      String path = System.getProperty(PATH_PROPERTY);
+      if (path == null) {
+        loadFromJar(target());
+      } else {
+        loadFrom(Path.of(path).toAbsolutePath());
       }
-
-      checkVersion();
-    } finally {
-      LOADING.unlock();
+      loaded = true;
     }
+
+    checkVersion();
   }
 
+  @SuppressWarnings("restricted")
   private static void loadFrom(Path path) {
     try {
       System.load(path.toString());
@@ -81,6 +72,7 @@ final class NativeLibrary {
   }
 
   /** Loads the library from a temporary copy, because the JVM can load only a file. */
+  @SuppressWarnings("restricted")
   private static void loadCopy(InputStream library, Path parent) throws IOException {
     // Use a new directory that only this user can write to, so that no other user can replace the
     // copy before it is loaded.

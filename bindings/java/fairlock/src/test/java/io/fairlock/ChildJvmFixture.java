@@ -22,7 +22,8 @@ import org.junit.jupiter.api.AfterEach;
 abstract class ChildJvmFixture extends Fixture {
   static final String JAR = System.getProperty("fairlock.jar", location(Server.class));
   static final String PROGRAMS = location(HoldLock.class);
-  static final Path JAVA_HOME = Path.of(System.getProperty("java.home"));
+  private static final String JAVA =
+      Path.of(System.getProperty("java.home"), "bin", "java").toString();
 
   private final List<Process> processes = new ArrayList<>();
 
@@ -43,13 +44,11 @@ abstract class ChildJvmFixture extends Fixture {
             "-cp",
             JAR + File.pathSeparator + PROGRAMS,
             program.getName()));
-    return java(JAVA_HOME, arguments.toArray(String[]::new));
+    return java(arguments.toArray(String[]::new));
   }
 
-  Process java(Path home, String... arguments) throws IOException {
-    var command =
-        new ArrayList<>(
-            List.of(home.resolve("bin/java").toString(), "-Xcheck:jni", "-XX:+UseSerialGC"));
+  Process java(String... arguments) throws IOException {
+    var command = new ArrayList<>(List.of(JAVA, "-Xcheck:jni", "-XX:+UseSerialGC"));
     command.addAll(List.of(arguments));
     return run(command);
   }

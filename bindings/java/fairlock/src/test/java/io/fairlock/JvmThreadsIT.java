@@ -7,9 +7,6 @@ import io.fairlock.programs.ClosedClient;
 import io.fairlock.programs.SafepointPause;
 import io.fairlock.programs.ThreadLimit;
 import io.fairlock.programs.VirtualThreads;
-import java.io.File;
-import java.nio.file.Path;
-import org.junit.jupiter.api.Assumptions;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.condition.EnabledOnOs;
 import org.junit.jupiter.api.condition.OS;
@@ -41,15 +38,11 @@ class JvmThreadsIT extends ChildJvmFixture {
   @Test
   void tenThousandVirtualThreadsWaitOnOneCarrier() throws Exception {
     Process waiters =
-        java(
-            recentJdk(),
-            "--enable-native-access=ALL-UNNAMED",
+        start(
+            VirtualThreads.class,
             "-XX:TieredStopAtLevel=1",
             "-Djdk.virtualThreadScheduler.parallelism=1",
-            "-Djdk.virtualThreadScheduler.maxPoolSize=1",
-            "-cp",
-            JAR + File.pathSeparator + PROGRAMS,
-            VirtualThreads.class.getName());
+            "-Djdk.virtualThreadScheduler.maxPoolSize=1");
 
     // The program prints how many of its threads got the lock. On a slow machine, the client also
     // warns of a long wait for its own lock.
@@ -70,13 +63,5 @@ class JvmThreadsIT extends ChildJvmFixture {
     Process limited =
         start(ThreadLimit.class, "-DfirstCall=" + firstCall, "-Xss1g", "-Xlog:disable");
     assertEquals("", finish(limited));
-  }
-
-  /** Returns a JDK that has virtual threads, or skips the test if there is none. */
-  private static Path recentJdk() {
-    String home = System.getenv("FAIRLOCK_RECENT_JDK");
-    Assumptions.assumeTrue(
-        home != null && !home.isEmpty(), "needs JDK 21 or later in FAIRLOCK_RECENT_JDK");
-    return Path.of(home);
   }
 }

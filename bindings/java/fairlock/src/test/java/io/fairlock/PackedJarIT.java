@@ -34,7 +34,6 @@ class PackedJarIT extends ChildJvmFixture {
   void jarIsAModule() throws Exception {
     Process holder =
         java(
-            JAVA_HOME,
             "-p",
             JAR,
             "--add-modules=io.fairlock",
@@ -86,7 +85,6 @@ class PackedJarIT extends ChildJvmFixture {
   void twoClassLoadersUseTheJarAndOneIsUnloaded() throws Exception {
     Process host =
         java(
-            JAVA_HOME,
             "--enable-native-access=ALL-UNNAMED",
             "-Djar=" + JAR,
             "-cp",

@@ -2,7 +2,6 @@ package io.fairlock.programs;
 
 import io.fairlock.FairlockClient;
 import java.util.ArrayList;
-import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 
@@ -15,11 +14,8 @@ public final class VirtualThreads {
   private static volatile int granted;
 
   public static void main(String[] arguments) throws Exception {
-    // This needs reflection, because the tests are compiled for Java 17.
-    var threads =
-        (ExecutorService) Executors.class.getMethod("newVirtualThreadPerTaskExecutor").invoke(null);
-
-    try (var client = FairlockClient.builder().build()) {
+    try (var client = FairlockClient.builder().build();
+        var threads = Executors.newVirtualThreadPerTaskExecutor()) {
       var tasks = new ArrayList<Future<?>>();
       try (var first = client.lock("k")) {
         for (int i = 0; i < COUNT; i++) {
