@@ -14,6 +14,7 @@ const windows = process.platform === 'win32'
 /** Shells report a death by signal as this plus the signal's number. */
 const SIGNAL_EXIT_BASE = 128
 
+/** @param {Error} error */
 function fail(error) {
   console.error(`fairlock: ${error.message}`)
   process.exit(1)
@@ -22,7 +23,7 @@ function fail(error) {
 function main() {
   // The listeners come first, so that no signal can end this process and orphan the child. They
   // can use `child`, because they do not run before this function has returned.
-  relaySignals((signal) => process.kill(child.pid, signal))
+  relaySignals((signal) => process.kill(/** @type {number} */ (child.pid), signal))
 
   const executable = path.join(native.directory(), windows ? 'fairlock.exe' : 'fairlock')
   const child = spawn(executable, process.argv.slice(2), { stdio: 'inherit' })
@@ -30,7 +31,11 @@ function main() {
   child.on('exit', exitLikeChild)
 }
 
-/** Keeps signals from ending this process, and calls `forward` with those that the child needs. */
+/**
+ * Keeps signals from ending this process, and calls `forward` with those that the child needs.
+ *
+ * @param {(signal: string) => void} forward
+ */
 function relaySignals(forward) {
   const keyboard = ['SIGINT', windows ? 'SIGBREAK' : 'SIGQUIT']
   const others = windows ? [] : ['SIGHUP', 'SIGTERM', 'SIGUSR1', 'SIGUSR2']
@@ -45,6 +50,10 @@ function relaySignals(forward) {
   }
 }
 
+/**
+ * @param {number | null} code
+ * @param {NodeJS.Signals} signal
+ */
 function exitLikeChild(code, signal) {
   // Shells and systemd distinguish a death by these two signals from the exit codes that stand for
   // them, so die by the same signal as the child.
@@ -58,5 +67,5 @@ function exitLikeChild(code, signal) {
 try {
   main()
 } catch (error) {
-  fail(error)
+  fail(/** @type {Error} */ (error))
 }

@@ -9,7 +9,12 @@ const path = require('node:path')
 
 const { platform, arch } = process
 
-/** Returns the path of the addon in a platform package, if that is installed. */
+/**
+ * Returns the path of the addon in a platform package, if that is installed.
+ *
+ * @param {string} target
+ * @returns {string | undefined}
+ */
 function packaged(target) {
   // Bundlers accept a missing package only if it is required directly within `try`.
   try {
@@ -33,23 +38,27 @@ function candidates() {
 
   // Instead of detecting the C library, use whichever build loads.
   const targets = ['', '-gnu', '-musl', '-msvc'].map((abi) => `${platform}-${arch}${abi}`)
-  return [path.join(__dirname, '../build/fairlock.node'), ...targets.map(packaged).filter(Boolean)]
+  const installed = targets.map(packaged).filter((filename) => filename !== undefined)
+  return [path.join(__dirname, '../build/fairlock.node'), ...installed]
 }
 
 function load() {
   let failures = ''
   for (const filename of candidates()) {
     try {
-      const addon = { exports: {}, filename }
+      const addon = { exports: /** @type {typeof import('./addon.js')} */ ({}), filename }
       process.dlopen(addon, path.toNamespacedPath(filename))
       return addon
     } catch (error) {
-      const [reason] = error.message.replace(`${filename}: `, '').split('\n')
+      const { message } = /** @type {Error} */ (error)
+      const [reason] = message.replace(`${filename}: `, '').split('\n')
       failures += `  ${filename}: ${reason}\n`
     }
   }
 
-  const abi = { linux: '-gnu (-musl on Alpine)', win32: '-msvc' }[platform] ?? ''
+  /** @type {Partial<Record<NodeJS.Platform, string>>} */
+  const abis = { linux: '-gnu (-musl on Alpine)', win32: '-msvc' }
+  const abi = abis[platform] ?? ''
   throw new Error(
     `cannot load the fairlock addon for ${platform}-${arch} on Node ${process.version}; tried:\n` +
       failures +
@@ -60,6 +69,7 @@ function load() {
   )
 }
 
+/** @type {ReturnType<typeof load> | undefined} */
 let loaded
 
 function getAddon() {

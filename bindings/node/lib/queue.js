@@ -15,6 +15,13 @@ const { convertErrors, fromNative } = require('./errors')
 const { flushLogs, logsLocks, publishLockRecords, scheduleLogs } = require('./log')
 const native = require('./native')
 
+/** @import { CallId, CompletionQueue, ErrorInfo, Start } from './addon.js' */
+
+/**
+ * @template T
+ * @typedef {(error: ErrorInfo | undefined, value: T) => void} Callback
+ */
+
 /** Once in this many wake-ups, the drain is deferred so that timers and I/O can run. */
 const WAKEUPS_PER_YIELD = 8
 
@@ -32,9 +39,12 @@ const SLOT_COUNT = 3
  *
  * This is not a `Map`, which replaces its table as entries come and go. V8 links each discarded
  * table to the next, so one in the old generation keeps later entries alive in minor collections.
+ *
+ * @type {Record<CallId, Callback<unknown>>}
  */
 const callbacks = Object.create(null)
 let nextId = 0
+/** @type {CompletionQueue} */
 let queue
 let wakeups = 0
 
@@ -100,7 +110,9 @@ function drain() {
   inBatch = true
   const batch = queue.drain()
   for (let start = 0; start < batch.length; start += SLOT_COUNT) {
-    complete(batch[start + ID_SLOT], batch[start + ERROR_SLOT], batch[start + VALUE_SLOT])
+    const id = /** @type {CallId} */ (batch[start + ID_SLOT])
+    const error = /** @type {ErrorInfo | undefined} */ (batch[start + ERROR_SLOT])
+    complete(id, error, batch[start + VALUE_SLOT])
   }
 
   // If the addon returns several completions, it corks this thread: it buffers the requests that
@@ -111,6 +123,11 @@ function drain() {
   Promise.resolve().then(() => nextTick(endBatch, corked))
 }
 
+/**
+ * @param {CallId} id
+ * @param {ErrorInfo | undefined} error
+ * @param {unknown} value
+ */
 function complete(id, error, value) {
   if (id === LOG_ID) {
     scheduleLogs(queue)
@@ -123,6 +140,7 @@ function complete(id, error, value) {
   callback?.(error, value)
 }
 
+/** @param {boolean} corked */
 function endBatch(corked) {
   inBatch = false
   if (corked) queue.uncork()
@@ -137,22 +155,34 @@ function endBatch(corked) {
  * The callback runs in the middle of a batch, all of which the addon already counts as delivered.
  * It must not throw, which would lose the remaining results. Nor may it run application code, which
  * could use a handle that the batch has freed, or abort a call that has already completed.
+ *
+ * @template T
+ * @param {Start<T>} start
+ * @param {Callback<T>} callback
  */
 function submit(start, callback) {
   const id = nextId++
   convertErrors(() => start(id))
-  callbacks[id] = callback
+  callbacks[id] = /** @type {Callback<unknown>} */ (callback)
   return id
 }
 
 /**
  * Like `submit`, but returns a promise, keeps the event loop alive and can be aborted. `convert`
  * maps the value. Like the callback of `submit`, it must neither throw nor run application code.
+ *
+ * @template T
+ * @template [Result=T]
+ * @param {Start<T>} start
+ * @param {AbortSignal} [signal]
+ * @param {(value: T) => Result} [convert]
+ * @returns {Promise<NoInfer<Result>>}
  */
-function call(start, signal, convert = (value) => value) {
+function call(start, signal, convert = (value) => /** @type {T & Result} */ (value)) {
   return new Promise((resolve, reject) => {
     throwIfAborted(signal)
 
+    /** @type {() => void} */
     let unsubscribe
     const id = submit(start, (error, value) => {
       unrefLoop()
@@ -172,7 +202,12 @@ function call(start, signal, convert = (value) => value) {
   })
 }
 
-/** Returns a promise that rejects with an error whose async stack trace includes the caller. */
+/**
+ * Returns a promise that rejects with an error whose async stack trace includes the caller.
+ *
+ * @param {ErrorInfo} error
+ * @returns {Promise<never>}
+ */
 async function rejectWithStack(error) {
   // V8 builds that trace from the promises that await this one. The call's promise subscribes in a
   // microtask that is queued after the first `await`, so the error must wait for a second one.

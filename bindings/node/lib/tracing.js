@@ -5,9 +5,21 @@
 const { tracingChannel } = require('node:diagnostics_channel')
 const { ClientClosed, FairlockError, WaitTimeout } = require('./errors').classes
 
+/** @import * as api from '../index.js' */
+
 const channel = tracingChannel('fairlock:acquire')
 
-/** Calls `request`, and traces it if the channel has subscribers. */
+/**
+ * Calls `request`, and traces it if the channel has subscribers.
+ *
+ * @template Keys
+ * @template {api.Lock | null} Result
+ * @param {(keyOrKeys: Keys) => api.Key | api.Key[]} validateKeys
+ * @param {Keys} keyOrKeys
+ * @param {api.AcquireOptions | undefined} options
+ * @param {() => Promise<Result>} request
+ * @returns {Promise<Result>}
+ */
 function traceAcquire(validateKeys, keyOrKeys, options, request) {
   if (!channel.hasSubscribers) return request()
   const context = newContext(validateKeys, keyOrKeys, options)
@@ -15,7 +27,15 @@ function traceAcquire(validateKeys, keyOrKeys, options, request) {
   return channel.tracePromise(requestWithOutcome, context, undefined, context, options, request)
 }
 
-/** Returns `null` if the key is invalid, which the request then reports. */
+/**
+ * Returns `null` if the key is invalid, which the request then reports.
+ *
+ * @template Keys
+ * @param {(keyOrKeys: Keys) => api.Key | api.Key[]} validateKeys
+ * @param {Keys} keyOrKeys
+ * @param {api.AcquireOptions | undefined} options
+ * @returns {api.AcquireContext | null}
+ */
 function newContext(validateKeys, keyOrKeys, options) {
   try {
     const keys = [validateKeys(keyOrKeys)].flat().map((each) => Buffer.from(each))
@@ -26,11 +46,18 @@ function newContext(validateKeys, keyOrKeys, options) {
   }
 }
 
+/** @param {api.AcquireOptions | undefined} options */
 function modeOf(options) {
   if (options?.limit) return 'permit'
   return options?.shared ? 'shared' : 'exclusive'
 }
 
+/**
+ * @template {api.Lock | null} Result
+ * @param {api.AcquireContext} context
+ * @param {api.AcquireOptions | undefined} options
+ * @param {() => Promise<Result>} request
+ */
 async function requestWithOutcome(context, options, request) {
   const startedAt = performance.now()
   try {
@@ -42,8 +69,8 @@ async function requestWithOutcome(context, options, request) {
     // The reason of an abort can be the error of another lock, as it is for a `lostSignal`. Such an
     // error is a cancellation, and its key is not this acquire's.
     if (failure instanceof FairlockError && failure !== signal?.reason) {
-      context.key = failure.key ?? context.key
-      const isTry = options?.deadline <= startedAt
+      context.key = /** @type {api.FairlockError} */ (failure).key ?? context.key
+      const isTry = (options?.deadline ?? Infinity) <= startedAt
       context.outcome = outcomeOf(failure, isTry)
     } else {
       context.outcome = signal?.aborted ? 'cancelled' : 'failed'
@@ -52,7 +79,12 @@ async function requestWithOutcome(context, options, request) {
   }
 }
 
-/** Returns the `outcome` of a failed acquire. A call with a past deadline counts as a try. */
+/**
+ * Returns the `outcome` of a failed acquire. A call with a past deadline counts as a try.
+ *
+ * @param {api.FairlockError} failure
+ * @param {boolean} isTry
+ */
 function outcomeOf(failure, isTry) {
   if (failure instanceof WaitTimeout) return isTry ? 'not_acquired' : 'timeout'
   return failure instanceof ClientClosed ? 'cancelled' : 'failed'

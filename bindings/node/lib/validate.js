@@ -7,18 +7,41 @@ const { inspect } = require('node:util')
 const { isUint8Array } = require('node:util').types
 const { rangeError, typeError } = require('./errors')
 
-/** Addresses can be URLs with credentials, and a string in place of options can be a secret. */
+/** @import * as api from '../index.js' */
+
+/** @typedef {(value: unknown, name: string) => void} Validator */
+
+/**
+ * A validator for each of the options `T`.
+ *
+ * @template T
+ * @typedef {Record<keyof T, Validator>} Schema
+ */
+
+/**
+ * Addresses can be URLs with credentials, and a string in place of options can be a secret.
+ *
+ * @param {unknown} value
+ * @param {string} name
+ */
 function mayBeSecret(value, name) {
   return /secret$|^servers|^peers/i.test(name) || (name === 'options' && typeof value === 'string')
 }
 
+/** @param {unknown} value */
 function typeName(value) {
   if (value === null) return 'null'
   if (Array.isArray(value)) return 'array'
   return typeof value
 }
 
-/** Shows only primitive values, because an object can contain a secret. */
+/**
+ * Shows only primitive values, because an object can contain a secret.
+ *
+ * @param {unknown} value
+ * @param {string} name
+ * @param {string} expected
+ */
 function invalidType(value, name, expected) {
   let actual = typeName(value)
   const isPrimitive = Object(value) !== value
@@ -28,28 +51,40 @@ function invalidType(value, name, expected) {
   return typeError(`${name} must be ${expected}, got ${actual}`)
 }
 
+/** @type {(type: string) => Validator} */
 const ofType = (type) => (value, name) => {
   if (typeof value !== type) throw invalidType(value, name, `a ${type}`)
 }
 
+/** @type {Validator} */
 function string(value, name) {
   if (typeof value !== 'string') throw invalidType(value, name, 'a string')
   // UTF-8 encoding replaces lone surrogates, which would make distinct keys collide.
   if (!value.isWellFormed()) throw rangeError(`${name} contains a lone surrogate`)
 }
 
+/** @type {Validator} */
 function bytes(value, name) {
   if (typeof value === 'string') string(value, name)
   else if (!isUint8Array(value)) throw invalidType(value, name, 'a string or a Uint8Array')
 }
 
-/** JSON turns the cursor of a page into an array of bytes. */
+/**
+ * JSON turns the cursor of a page into an array of bytes.
+ *
+ * @type {Validator}
+ */
 function cursor(value, name) {
   const isByteArray = Array.isArray(value) && value.every(Number.isInteger)
   if (!isByteArray) bytes(value, name)
 }
 
-/** Returns the keys of a lock set as a plain array. */
+/**
+ * Returns the keys of a lock set as a plain array.
+ *
+ * @param {readonly api.Key[]} value
+ * @returns {api.Key[]}
+ */
 function keys(value) {
   if (!Array.isArray(value)) throw invalidType(value, 'keys', 'an array')
   return Array.from(value, (key) => {
@@ -58,6 +93,7 @@ function keys(value) {
   })
 }
 
+/** @param {api.Key} value */
 function key(value) {
   if (Array.isArray(value)) {
     throw typeError('key must not be an array; use acquireAll, tryAcquireAll or withLockAll')
@@ -66,6 +102,7 @@ function key(value) {
   return value
 }
 
+/** @type {Validator} */
 function addresses(value, name) {
   if (typeof value === 'string') {
     string(value, name)
@@ -76,16 +113,25 @@ function addresses(value, name) {
   }
 }
 
-/** Uses duck typing to accept polyfills and signals from other realms. */
+/**
+ * Uses duck typing to accept polyfills and signals from other realms.
+ *
+ * @type {Validator}
+ */
 function signal(value, name) {
+  const candidate = /** @type {Partial<AbortSignal> | null} */ (value)
   const isSignal =
-    typeof value?.addEventListener === 'function' &&
-    typeof value.removeEventListener === 'function' &&
-    'aborted' in value
+    typeof candidate?.addEventListener === 'function' &&
+    typeof candidate.removeEventListener === 'function' &&
+    'aborted' in candidate
   if (!isSignal) throw invalidType(value, name, 'an AbortSignal')
 }
 
-/** Returns a token as a bigint. Numbers are rejected, because they cannot hold 63 bits. */
+/**
+ * Returns a token as a bigint. Numbers are rejected, because they cannot hold 63 bits.
+ *
+ * @param {api.Token} value
+ */
 function token(value) {
   if (typeof value === 'string' && !/^\d+$/.test(value)) {
     throw rangeError(`token must be a decimal integer, got ${JSON.stringify(value)}`)
@@ -101,6 +147,7 @@ function token(value) {
   return number
 }
 
+/** @type {Validator} */
 function wait(value, name) {
   if (typeof value !== 'number') throw invalidType(value, name, 'a number')
   if (value < 0) {
@@ -110,6 +157,7 @@ function wait(value, name) {
   }
 }
 
+/** @type {Validator} */
 function scalar(value, name) {
   if (!['string', 'number', 'boolean'].includes(typeof value)) {
     throw invalidType(value, name, 'a string, a number or a boolean')
@@ -125,6 +173,10 @@ const REPLACEMENTS = new Map([
 /** An unknown option is taken for a misspelling of those that share this many first letters. */
 const SIMILAR_PREFIX_LENGTH = 5
 
+/**
+ * @param {string} name
+ * @param {string[]} known
+ */
 function unknownOption(name, known) {
   const prefix = name.slice(0, SIMILAR_PREFIX_LENGTH).toLowerCase()
   const similar = known.filter((option) => option.toLowerCase().startsWith(prefix))
@@ -137,7 +189,14 @@ function unknownOption(name, known) {
 
 const NO_OPTIONS = Object.freeze({})
 
-/** Checks and returns an options object. `schema` maps option names to validators. */
+/**
+ * Checks and returns an options object. `schema` maps option names to validators.
+ *
+ * @template {object} T
+ * @param {T | undefined} value
+ * @param {Schema<NoInfer<T>>} schema
+ * @returns {Partial<T>}
+ */
 function options(value, schema) {
   if (value === undefined) return NO_OPTIONS
   if (typeof value !== 'object' || value === null || Array.isArray(value)) {

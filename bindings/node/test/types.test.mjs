@@ -1,4 +1,4 @@
-// Checks the declarations with the TypeScript compiler and against the runtime exports.
+// Checks the declarations against a program that uses them, and against the package's JavaScript.
 
 import assert from 'node:assert/strict'
 import { execFile } from 'node:child_process'
@@ -13,6 +13,16 @@ import { packageDir } from './helpers.mjs'
 
 const run = promisify(execFile)
 const tools = path.join(packageDir, 'tools')
+
+async function assertCompiles(args, cwd) {
+  const tsc = path.join(tools, 'node_modules/typescript/bin/tsc')
+  // An error carries `stdout` too, with the diagnostics of tsc. Only an error has a `code`.
+  const { stdout, code } = await run(process.execPath, [tsc, ...args], { cwd }).catch(
+    (error) => error,
+  )
+  assert.equal(stdout, '')
+  assert.equal(code, undefined)
+}
 
 test('the fixture passes tsc --strict', async (t) => {
   // Create a project that has the package and the types that it refers to.
@@ -47,18 +57,15 @@ test('the fixture passes tsc --strict', async (t) => {
     '--skipLibCheck',
     'false',
   ]
-
-  // An error carries `stdout` too, with the diagnostics of tsc. Only an error has a `code`.
-  const { stdout, code } = await run(
-    process.execPath,
-    [path.join(tools, 'node_modules/typescript/bin/tsc'), ...options, 'module.mts', 'common.cts'],
-    { cwd: dir },
-  ).catch((error) => error)
-  assert.equal(stdout, '')
-  assert.equal(code, undefined)
+  await assertCompiles([...options, 'module.mts', 'common.cts'], dir)
 })
 
-test('types, ESM and CommonJS export the same names', () => {
+test('the JavaScript implements the declarations', async () => {
+  await assertCompiles(['--project', 'tools'], packageDir)
+})
+
+// The compiler cannot check this, because it resolves index.js to index.d.ts.
+test('require and import provide exactly the declared classes', () => {
   const common = createRequire(import.meta.url)('..')
   const types = fs.readFileSync(path.join(packageDir, 'index.d.ts'), 'utf8')
   const classes = [...types.matchAll(/^export class (\w+)/gm)].map((match) => match[1]).sort()
@@ -66,24 +73,7 @@ test('types, ESM and CommonJS export the same names', () => {
   assert.deepEqual(Object.keys(common).sort(), classes)
   assert.equal(fairlock.default, common)
   for (const name of classes) {
-    assert.equal(fairlock[name], common[name], 'ESM and CommonJS share each class')
-  }
-})
-
-test('the declared instance members match those of the main classes', () => {
-  const types = fs.readFileSync(path.join(packageDir, 'index.d.ts'), 'utf8')
-  for (const name of ['Client', 'Lock', 'Election', 'Server']) {
-    const body = new RegExp(`^export class ${name}\\b[^]*?^}`, 'm').exec(types)[0]
-
-    // Take the first word of each member. A static member or a constructor yields only a keyword.
-    const declared = new Set(
-      [...body.matchAll(/^ {2}(?:readonly )?(\w+)[ :<(]/gm)].map((match) => match[1]),
-    )
-    for (const word of ['static', 'private', 'constructor']) declared.delete(word)
-
-    const actual = Object.getOwnPropertyNames(fairlock[name].prototype).filter(
-      (member) => member !== 'constructor',
-    )
-    assert.deepEqual([...declared].sort(), actual.sort(), name)
+    assert.equal(common[name].name, name)
+    assert.equal(fairlock[name], common[name], `${name} is a named export`)
   }
 })
