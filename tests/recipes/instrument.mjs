@@ -5,7 +5,7 @@ import { hasSubscribers } from 'node:diagnostics_channel'
 import { createRequire } from 'node:module'
 import { metrics, trace } from '@opentelemetry/api'
 import { MeterProvider, MetricReader } from '@opentelemetry/sdk-metrics'
-import { NodeTracerProvider } from '@opentelemetry/sdk-trace-node'
+import { TracerProvider } from '@opentelemetry/sdk-trace'
 import { Client } from 'fairlock'
 import { instrument, uninstrument } from 'fairlock/opentelemetry'
 
@@ -15,7 +15,7 @@ function newSdk() {
   const processor = { onStart() {}, onEnd: (span) => keys.push(span.attributes['fairlock.key']) }
   const reader = new (class extends MetricReader {})()
   const providers = {
-    tracerProvider: new NodeTracerProvider({ spanProcessors: [processor] }),
+    tracerProvider: new TracerProvider({ spanProcessors: [processor] }),
     meterProvider: new MeterProvider({ readers: [reader] }),
   }
 

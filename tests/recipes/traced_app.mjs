@@ -5,8 +5,10 @@
 import { text } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { SpanStatusCode, context, diag, metrics, propagation, trace } from '@opentelemetry/api'
+import { AsyncLocalStorageContextManager } from '@opentelemetry/context-async-hooks'
+import { W3CTraceContextPropagator } from '@opentelemetry/core'
 import { MeterProvider, MetricReader } from '@opentelemetry/sdk-metrics'
-import { NodeTracerProvider } from '@opentelemetry/sdk-trace-node'
+import { TracerProvider } from '@opentelemetry/sdk-trace'
 import express from 'express'
 import { Client } from 'fairlock'
 import './telemetry.mjs'
@@ -30,7 +32,9 @@ const processor = {
     report.spans.push({ name, attributes, isError: status.code === SpanStatusCode.ERROR, ...ids })
   },
 }
-new NodeTracerProvider({ spanProcessors: [processor] }).register()
+trace.setGlobalTracerProvider(new TracerProvider({ spanProcessors: [processor] }))
+context.setGlobalContextManager(new AsyncLocalStorageContextManager())
+propagation.setGlobalPropagator(new W3CTraceContextPropagator())
 
 // A reader without an exporter, which collects only on demand.
 const reader = new (class extends MetricReader {})()
