@@ -22,7 +22,7 @@ pytest.importorskip("opentelemetry.sdk", reason="needs requirements-slow.txt")
 from opentelemetry import trace
 from opentelemetry.sdk.metrics import MeterProvider
 from opentelemetry.sdk.metrics.export import InMemoryMetricReader
-from opentelemetry.sdk.trace import SpanProcessor, TracerProvider
+from opentelemetry.sdk.trace import Span, SpanProcessor, TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
@@ -335,21 +335,50 @@ def use_lock(client: fairlock.Client, is_async: bool) -> object:
     return asyncio.run(async_function()) if is_async else function()
 
 
-@pytest.mark.parametrize("is_async", [False, True])
-@pytest.mark.parametrize("method", ["on_start", "on_end"])
-@pytest.mark.parametrize("error", [RuntimeError, KeyboardInterrupt])
-def test_exception_in_a_processor_reaches_the_caller_and_leaks_no_lock(
-    sdk: Sdk, client: fairlock.Client, is_async: bool, method: str, error: type[BaseException]
+def check_acquire_raises(
+    error: type[BaseException], client: fairlock.Client, is_async: bool
 ) -> None:
-    # A signal handler can raise there, as Celery's soft time limit does.
-    processor = SpanProcessor()
-    sdk.tracers.add_span_processor(processor)
-    with mock.patch.object(processor, method, side_effect=error):
-        with pytest.raises(error) as _traceback:  # Keeps the frames, and their lock, alive.
-            use_lock(client, is_async)
+    """Check that `use_lock` raises `error`, and leaves the key free."""
+    with pytest.raises(error) as _traceback:  # Keeps the frames, and their lock, alive.
+        use_lock(client, is_async)
 
     # Much shorter than the lease, whose expiry would also free the key.
     until(lambda: not client.locked("key"), timeout=5)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("method", ["on_start", "on_end"])
+def test_interrupt_in_a_processor_reaches_the_caller_and_leaks_no_lock(
+    sdk: Sdk, client: fairlock.Client, is_async: bool, method: str
+) -> None:
+    processor = SpanProcessor()
+    sdk.tracers.add_span_processor(processor)
+    with mock.patch.object(processor, method, side_effect=KeyboardInterrupt):
+        check_acquire_raises(KeyboardInterrupt, client, is_async)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("method", ["start", "end"])
+@pytest.mark.usefixtures("sdk")
+def test_exception_in_a_span_reaches_the_caller_and_leaks_no_lock(
+    client: fairlock.Client, is_async: bool, method: str
+) -> None:
+    # A signal handler can raise there, as Celery's soft time limit does.
+    with mock.patch.object(Span, method, side_effect=RuntimeError):
+        check_acquire_raises(RuntimeError, client, is_async)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("method", ["on_start", "on_end"])
+def test_failing_processor_is_harmless(
+    sdk: Sdk, client: fairlock.Client, is_async: bool, method: str
+) -> None:
+    processor = SpanProcessor()
+    sdk.tracers.add_span_processor(processor)
+    with mock.patch.object(processor, method, side_effect=RuntimeError) as hook:
+        assert use_lock(client, is_async)
+    assert hook.called
+    assert not client.locked("key")
 
 
 @pytest.mark.parametrize("is_async", [False, True])
