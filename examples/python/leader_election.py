@@ -24,7 +24,7 @@ async def campaign(election: fairlock.AsyncElection, name: str) -> None:
                         await asyncio.sleep(0.1)  # One step of the leader's work.
                 finally:
                     print(f"{name} steps down", flush=True)
-        except (fairlock.LockLost, fairlock.StaleToken):
+        except fairlock.LockLost, fairlock.StaleToken:
             await asyncio.sleep(1)  # During a partition, the next token can be stale too.
 
 

@@ -10,8 +10,8 @@
 //! Under gevent and eventlet, `Client` takes the second path, with the hub as the event loop.
 //!
 //! This crate must not call functions that are written in Python. They can release the GIL at any
-//! point, and before 3.14 CPython kills a thread that reacquires it during shutdown by unwinding
-//! its stack. That aborts the process if the stack has Rust frames. The package therefore converts
+//! point. Another thread can then fork, and a daemon thread never resumes once shutdown has begun.
+//! In both cases, a mutex that the Rust caller holds stays locked. The package therefore converts
 //! arguments to built-in types and dispatches callbacks itself. After the import, the exemptions
 //! are:
 //!

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import inspect
-import sys
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any
 
@@ -13,16 +12,9 @@ import fairlock
 from conftest import POLL_INTERVAL, TIMEOUT
 
 
-def timeout(limit: float = TIMEOUT) -> Any:
-    """Like `asyncio.timeout()`, but without a limit on Python 3.10, which lacks it."""
-    if sys.version_info >= (3, 11):
-        return asyncio.timeout(limit)
-    return contextlib.nullcontext()
-
-
 async def eventually(condition: Callable[[], Coroutine[Any, Any, object]]) -> None:
     """Poll until `condition` is true."""
-    async with timeout():
+    async with asyncio.timeout(TIMEOUT):
         while not await condition():
             await asyncio.sleep(POLL_INTERVAL)
 

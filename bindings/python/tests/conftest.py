@@ -58,7 +58,7 @@ EXAMPLES = ROOT / "examples" / "python"
 STRICT = ["-X", "dev", "-W", "error"]
 
 # The processes that `start` has created during the current test.
-_scripts: "list[subprocess.Popen[str]]" = []
+_scripts: list[subprocess.Popen[str]] = []
 
 
 @pytest.fixture(autouse=True)
@@ -154,7 +154,7 @@ def run(
 
 def start(
     source: str, address: str = "", *arguments: str, strict: bool = True
-) -> "subprocess.Popen[str]":
+) -> subprocess.Popen[str]:
     """Like `run`, but return the running process. It is killed when the test ends."""
     flags = STRICT if strict else ["-X", "faulthandler"]
     source = textwrap.dedent(source)
@@ -174,7 +174,7 @@ def start(
     return process
 
 
-def kill(process: "subprocess.Popen[str]") -> str:
+def kill(process: subprocess.Popen[str]) -> str:
     """Kill a script and its children, which would keep its pipes open. Return the unread output."""
     with contextlib.suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGKILL)
@@ -187,7 +187,7 @@ def kill(process: "subprocess.Popen[str]") -> str:
     return "".join(process.communicate())
 
 
-def expect_line(process: "subprocess.Popen[str]", line: str) -> None:
+def expect_line(process: subprocess.Popen[str], line: str) -> None:
     """Read the next line of output and check that it is `line`."""
     assert process.stdout is not None
     actual = process.stdout.readline().rstrip("\n")

@@ -166,8 +166,7 @@ def test_wait_for_timeout_leaves_the_queue(run_loop: Any, address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
             async with client.lock("key"):
-                # The two errors are distinct classes before Python 3.11.
-                with pytest.raises((asyncio.TimeoutError, TimeoutError)):
+                with pytest.raises(TimeoutError):
                     await asyncio.wait_for(client.acquire("key"), time_to_queue)
                 await eventually(lambda: has_state(client, "key", waiters=0))
 

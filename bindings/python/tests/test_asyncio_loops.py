@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import pytest
 
 import fairlock
-from async_helpers import eventually, has_state, timeout
+from async_helpers import eventually, has_state
 from conftest import LOOPS, POLL_INTERVAL, TIMEOUT, until
 from fairlock import _native
 from fairlock._event_loop import _LoopDispatcher, get_dispatcher
@@ -77,7 +77,7 @@ def test_collected_loop_cancels_its_calls(address: str, client: fairlock.Client)
     async_client = fairlock.AsyncClient(address)
     held = client.acquire("key")
 
-    def abandon_queued_acquire() -> "weakref.ref[asyncio.AbstractEventLoop]":
+    def abandon_queued_acquire() -> weakref.ref[asyncio.AbstractEventLoop]:
         loop = asyncio.new_event_loop()
         task = loop.create_task(async_client.acquire("key"))
         allow_abandoning(task)
@@ -262,7 +262,7 @@ def test_keep_alive_after_first_loop_stops(address: str) -> None:
             assert lock.held
             # The results arrive on this loop. Half is a generous allowance for those in flight.
             assert completed > len(attempts) / 2
-            async with timeout():
+            async with asyncio.timeout(TIMEOUT):
                 assert await asyncio.gather(*attempts) == [None] * len(attempts)
 
     client = first.run_until_complete(connect())
@@ -300,7 +300,7 @@ def test_blocking_scope_in_a_loop_callback(run_loop: Any, client: fairlock.Clien
     """A callback has no task. It can reenter its own block, but not the block of a task."""
     scope = client.lock("key", reentrant=True)
 
-    def reenter(result: "asyncio.Future[bool]") -> None:
+    def reenter(result: asyncio.Future[bool]) -> None:
         try:
             with scope as outer, scope as inner:
                 result.set_result(inner is outer)

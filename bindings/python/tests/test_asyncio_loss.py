@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 import fairlock
-from async_helpers import timeout
 from conftest import SHORT_LEASE, TIMEOUT, until
 
 
@@ -26,7 +25,7 @@ def test_wait_lost_wakes_every_waiter(run_loop: Any, address: str) -> None:
 
             # Cancelling as many further waits must not affect these.
             for _ in range(waiter_count):
-                with pytest.raises((asyncio.TimeoutError, TimeoutError)):
+                with pytest.raises(TimeoutError):
                     await asyncio.wait_for(lock.wait_lost(), timeout=0.01)
 
             # A loss ends every wait, including a later one.
@@ -107,7 +106,7 @@ def test_on_lost_runs_on_loop_in_callers_context(address: str) -> None:
             seen["request"] = request.get(None)
             called.set()
 
-        async with timeout(), fairlock.AsyncClient(address) as client:
+        async with asyncio.timeout(TIMEOUT), fairlock.AsyncClient(address) as client:
             # The loop starts to watch for results here, in a context that lacks the value.
             await client.connect()
             request.set("the caller's")
@@ -134,7 +133,7 @@ def test_on_lost_exception_does_not_stall_batch(run_loop: Any, address: str) -> 
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(lambda _, context: reported.append(type(context["exception"])))
 
-        async with timeout(), fairlock.AsyncClient(address) as client:
+        async with asyncio.timeout(TIMEOUT), fairlock.AsyncClient(address) as client:
             locks = [await client.acquire(key, lease=SHORT_LEASE, on_lost=fail) for key in keys]
             waiters = asyncio.gather(*(lock.wait_lost() for lock in locks))
             await asyncio.sleep(0)  # Starts the waits.

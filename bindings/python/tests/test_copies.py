@@ -4,20 +4,17 @@ import asyncio
 import pickle
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
 import fairlock
 from conftest import DEFAULT_LEASE, TIMEOUT, until
 
-T = TypeVar("T")
-
 # A client with a single address opens two connections to it.
 CONNECTIONS = 2
 
 
-def copy_of(original: T) -> T:
+def copy_of[T](original: T) -> T:
     copy: T = pickle.loads(pickle.dumps(original))
     return copy
 

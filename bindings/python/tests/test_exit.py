@@ -273,7 +273,7 @@ def test_exit_is_prompt_and_clean(address: str, client: fairlock.Client, scenari
 
 
 def test_exit_during_endless_callback(address: str) -> None:
-    """If Rust invoked the callback, this would abort the process in a release build."""
+    """A callback that is still running must neither delay nor crash the exit."""
     source = """
         running = threading.Event()
 

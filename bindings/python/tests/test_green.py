@@ -138,7 +138,7 @@ def test_blocking_calls_cooperate_with_the_hub(address: str, library: str, patch
     result = run(setup[patched] + SCENARIO, address, strict=False)
     assert (result.returncode, result.stdout) == (0, "done\n"), result.stderr
 
-    # On Python 3.15, gevent's own fork hook fails if a thread started before the patch.
+    # gevent's own fork hook fails if a thread started before the patch.
     gevent_errors = result.stderr.count("_ThreadHandle._set_done() takes no keyword arguments")
     assert result.stderr.count("Traceback") == gevent_errors, result.stderr
 

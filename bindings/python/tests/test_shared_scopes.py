@@ -73,7 +73,7 @@ def test_exit_spares_inherited_block(address: str) -> None:
         async with fairlock.AsyncClient(address) as client:
             scope = client.semaphore("key", limit=2)
 
-            async def generator() -> AsyncGenerator[fairlock.AsyncLock, None]:
+            async def generator() -> AsyncGenerator[fairlock.AsyncLock]:
                 async with scope as lock:
                     yield lock
 

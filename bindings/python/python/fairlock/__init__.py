@@ -11,13 +11,20 @@ are seconds or `timedelta` objects. Pages such as docs/semantics.md are in this 
 """
 
 import sys
-from typing import TYPE_CHECKING
 
 # The extension module is initialized once, and raises the exception classes of that import.
 # coverage.py and Temporal import a package again with other `sys.modules`, so keep the modules of
 # the first import on `sys`, and reuse them.
 _first_import = vars(sys).setdefault("_fairlock_modules", {})
 sys.modules.update(_first_import)
+
+# Also reuse the modules that the first import has loaded lazily, or the lazy names that it has not
+# resolved yet would get other classes.
+sys.modules.update(
+    (module.__name__, module)
+    for name, module in list(vars(sys.modules[__name__]).items())
+    if name in ("_async_lock", "_asyncio", "_event_loop")
+)
 
 from ._blocking import Client, Election, LockScope
 from ._errors import (
@@ -60,9 +67,9 @@ _first_import.update(
     (name, module) for name, module in list(sys.modules.items()) if name.split(".")[0] == __name__
 )
 
-if TYPE_CHECKING:
-    from ._async_lock import AsyncLock
-    from ._asyncio import AsyncClient, AsyncElection, AsyncLockScope
+# asyncio is slow to import.
+lazy from ._async_lock import AsyncLock
+lazy from ._asyncio import AsyncClient, AsyncElection, AsyncLockScope
 
 __all__ = [
     "AsyncClient",
@@ -103,16 +110,3 @@ __all__ = [
     "__version__",
     "current_lock",
 ]
-
-
-if not TYPE_CHECKING:  # Type checkers would otherwise accept any name.
-
-    def __getattr__(name: str) -> object:
-        # Loaded lazily because asyncio is slow to import.
-        if name in ("AsyncClient", "AsyncElection", "AsyncLock", "AsyncLockScope"):
-            from . import _asyncio
-
-            value = getattr(_asyncio, name)
-            globals()[name] = value
-            return value
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -1,9 +1,7 @@
 """The asyncio API. It mirrors `_blocking`, which documents the arguments and errors."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Self, Unpack
 
 from . import _convert, _native, _tracing
 from ._async_lock import AsyncLock, AsyncScope
@@ -16,10 +14,8 @@ from ._options import (
     CampaignOptions,
     Options,
     ScopeOptions,
-    Self,
     SemaphoreOptions,
     TryAcquireOptions,
-    Unpack,
     parse,
     should_log,
 )
@@ -65,7 +61,7 @@ class AsyncElection(BaseElection):
         """Return the current leader, if any. Requires the `inspect` permission."""
         return _convert.leader(await run(self._client._handle.leader(self._key)))
 
-    async def observe(self) -> AsyncGenerator[Leader | None, None]:
+    async def observe(self) -> AsyncGenerator[Leader | None]:
         """Yield the current leader or `None`, and then each change. See `Election.observe`."""
         leader = await self.leader()
         while True:

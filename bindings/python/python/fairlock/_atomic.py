@@ -67,5 +67,5 @@ def _in_atomic_block() -> bool:
     try:
         connections = sys.modules["django.db"].connections.all(initialized_only=True)
         return any(not block._from_testcase for db in connections for block in db.atomic_blocks)
-    except Exception:  # Django has no settings, or is older than 4.1.
+    except Exception:  # Django has no settings.
         return False

@@ -3,8 +3,6 @@
 The Rust client enforces limits such as the key length and the minimum lease.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import math

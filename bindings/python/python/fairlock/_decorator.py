@@ -3,13 +3,11 @@
 import functools
 import inspect
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from . import _convert
 from ._lock import BlockingScope
 from ._scope import BaseLockScope
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 # A result is *lazy* if it does its work only later, when it is iterated, awaited or entered. By
 # then the decorator has released the lock. These methods mark iterators and context managers.
@@ -20,7 +18,7 @@ _REMEDY = 'lock the code that iterates or awaits it (see "Streamed responses" in
 
 
 class Decorator(BaseLockScope):
-    def __call__(self, function: F) -> F:
+    def __call__[F: Callable[..., Any]](self, function: F) -> F:
         """Decorate a regular or `async` function, so that each call holds the lock."""
         if not callable(function):
             raise TypeError(f"client.lock() can only decorate a function, got {function!r}")

@@ -5,20 +5,16 @@ hub itself. That is checked on every call, so the order of imports and monkey-pa
 matter. Neither library is imported here unless the application has imported it.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from functools import partial
 from sys import modules
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from . import _native
 from ._dispatcher import Dispatcher
-
-T = TypeVar("T")
 
 _GEVENT_READ = 1  # The event mask of a watcher that waits for a readable socket.
 
@@ -180,7 +176,7 @@ def hub_dispatcher_getter() -> Callable[[], Dispatcher] | None:
     return None
 
 
-def run(call: _native.Call[T], timeout: float | None = None) -> T:
+def run[T](call: _native.Call[T], timeout: float | None = None) -> T:
     """Run `call`, blocking only the current greenlet or thread. An exception cancels the call.
 
     If `timeout` seconds elapse first, cancel the call and return `None`.

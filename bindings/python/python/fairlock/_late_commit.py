@@ -5,8 +5,6 @@ registered locks around it. At the commit, it warns about those that have been r
 unless the transaction is fenced or has written nothing.
 """
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass
 from weakref import WeakKeyDictionary

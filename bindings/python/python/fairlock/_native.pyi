@@ -2,16 +2,12 @@
 
 from collections.abc import Callable
 from types import GenericAlias, TracebackType
-from typing import Any, Generic, Literal, TypedDict, TypeVar, final, type_check_only
-
-from typing_extensions import Self, disjoint_base
+from typing import Any, Literal, Self, TypedDict, disjoint_base, final, type_check_only
 
 from ._convert import Keys
 from ._options import Options
 from ._scope import TaskRef
 from ._types import GrantState, LockEnd, LostReason, Mode
-
-_T_co = TypeVar("_T_co", covariant=True)
 
 VERSION: str
 DEFAULT_ROWS: int
@@ -126,9 +122,9 @@ class CompletionQueue:
     def drain(self) -> list[tuple[int, object]]: ...
 
 @final
-class Call(Generic[_T_co]):
+class Call[T]:
     def __class_getitem__(cls, key: Any) -> GenericAlias: ...
-    def block(self, timeout: float | None) -> _T_co: ...
+    def block(self, timeout: float | None) -> T: ...
     def submit(self, queue: CompletionQueue, id: int) -> None: ...
     def spawn(self) -> None: ...
     def cancel(self) -> None: ...

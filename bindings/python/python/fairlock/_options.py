@@ -6,24 +6,13 @@ Each `TypedDict` lists a method's options, for both type checkers and the check 
 
 import logging
 import math
-import sys
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Literal, TypedDict
+from typing import Any, Literal, TypedDict
 
 from . import _convert, _tracing
 from ._types import Duration, Key, OnLost, StrPath
-
-if sys.version_info >= (3, 11):
-    from typing import Self as Self
-    from typing import Unpack as Unpack
-elif TYPE_CHECKING:
-    from typing_extensions import Self as Self
-    from typing_extensions import Unpack as Unpack
-else:
-    Self = Any
-    Unpack = list  # At run time, it only has to accept a subscript.
 
 _logger = logging.getLogger("fairlock")
 

@@ -1,12 +1,10 @@
 """The embedded server."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
+from typing import Self
 
 from . import _convert, _native
-from ._options import Self
 from ._types import StrPath
 
 

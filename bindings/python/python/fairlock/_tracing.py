@@ -1,16 +1,12 @@
 """Starts and ends the span of an acquire. `fairlock.opentelemetry` implements the protocols."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
     from ._convert import Keys
     from ._native import Call, Lock
     from ._options import Options
-
-L = TypeVar("L", bound="Lock | None")
 
 
 class Span(Protocol):
@@ -36,7 +32,9 @@ class Instrumentation(Protocol):
 current: Instrumentation | None = None
 
 
-def acquire(run: Callable[[Call[L]], L], call: Call[L], keys: Keys, options: Options) -> L:
+def acquire[L: Lock | None](
+    run: Callable[[Call[L]], L], call: Call[L], keys: Keys, options: Options
+) -> L:
     """Return `run(call)`, where `call` acquires `keys`. A campaign gets no span."""
     instrumentation = current
     if instrumentation is None or options.is_campaign:
@@ -53,7 +51,7 @@ def acquire(run: Callable[[Call[L]], L], call: Call[L], keys: Keys, options: Opt
         raise
 
 
-def acquire_async(
+def acquire_async[L: Lock | None](
     run: Callable[[Call[L]], Awaitable[L]], call: Call[L], keys: Keys, options: Options
 ) -> Awaitable[L]:
     """Like `acquire`. This is not a coroutine, so that an untraced call does not pay for one."""
@@ -63,7 +61,7 @@ def acquire_async(
     return _trace_async(instrumentation, run, call, keys, options)
 
 
-async def _trace_async(
+async def _trace_async[L: Lock | None](
     instrumentation: Instrumentation,
     run: Callable[[Call[L]], Awaitable[L]],
     call: Call[L],

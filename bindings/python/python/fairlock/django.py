@@ -8,15 +8,14 @@ to a utility, check all of its callers.
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from django import db  # type: ignore[import-untyped, unused-ignore]
 from django.db import transaction  # type: ignore[import-untyped, unused-ignore]
 
 from . import _sql
-
-if TYPE_CHECKING:
-    from . import AsyncLock, Lock
+from ._lock import Lock
+lazy from ._async_lock import AsyncLock
 
 __all__ = ["fenced"]
 
@@ -31,7 +30,7 @@ class _Connection(Protocol):
 
 
 @contextmanager
-def fenced(using: str | _Connection, lock: "Lock | AsyncLock") -> Iterator[None]:
+def fenced(using: str | _Connection, lock: Lock | AsyncLock) -> Iterator[None]:
     """Like `transaction.atomic(durable=True)`, unless a later holder has claimed the lock's key.
 
         with client.lock("invoice:42") as lock, fenced("default", lock):

@@ -9,11 +9,10 @@ Example:
 
 import os
 import time
-from typing import Any
+from typing import Any, Self
 
 from ._blocking import Client
 from ._errors import ConnectionFailed
-from ._options import Self
 from ._server import Server
 
 __all__ = ["Cluster"]
