@@ -33,7 +33,8 @@ if [ "$stamp" != "$(cat "$venv/installed" 2>/dev/null)" ]; then
     data=$stage/$(basename "$stage"/*.dist-info .dist-info).data
     install -D "$BUILD_DIR/fairlock" "$data/scripts/fairlock"
     cp python/fairlock/*.* "$stage/fairlock"
-    cp "$BUILD_DIR/libfairlock_python.so" "$stage/fairlock/_native.abi3.so"
+    platform=$("$python" -c 'import sysconfig; print(sysconfig.get_config_var("SOABI_PLATFORM"))')
+    cp "$BUILD_DIR/libfairlock_python.so" "$stage/fairlock/_native.abi3t-$platform.so"
     "$python" -m wheel pack --dest-dir "$venv/wheels" "$stage" >&2
     rm -r "$stage"
     "$python" -m pip install --quiet --no-index --no-deps --force-reinstall "$venv"/wheels/*.whl
