@@ -36,7 +36,7 @@ fn write(path: &Path, bytes: &[u8]) {
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).unwrap()
+    postcard::to_vec(value).unwrap()
 }
 
 /// Adds the files below `directory` to `tree`, with `prefix` before their names.
@@ -74,7 +74,8 @@ pub(crate) fn variant_count<T: DeserializeOwned>() -> usize {
     // Postcard starts an enum with the variant's index, as a varint. Given only that byte, a known
     // variant either decodes or lacks its fields, and serde rejects an unknown one.
     let is_unknown = |index: &u8| {
-        postcard::from_bytes::<T>(&[*index]).err() == Some(postcard::Error::SerdeDeCustom)
+        let error = postcard::from_bytes::<T>(&[*index]).err();
+        matches!(error, Some(postcard::DeserializerError::Custom(_)))
     };
     let first_unknown = (0..=MAX_ONE_BYTE_VARINT).find(is_unknown);
     first_unknown.expect("an enum").into()

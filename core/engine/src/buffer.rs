@@ -2,6 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::Serialize;
+use std::convert::Infallible;
 
 /// Takes the contents of `buffer` for a send. If its capacity is at most `retained`, the buffer
 /// reuses the memory once the driver has dropped the bytes. A larger allocation is given away with
@@ -24,13 +25,15 @@ struct AppendFlavor<'a, B>(&'a mut B);
 
 impl<B: BufMut> postcard::ser_flavors::Flavor for AppendFlavor<'_, B> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.0.put_u8(byte);
         Ok(())
     }
 
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
         // Most slices are small integers, for which a call to `memcpy` costs more than the copy.
         match *bytes {
             [byte] => self.0.put_u8(byte),
@@ -39,7 +42,7 @@ impl<B: BufMut> postcard::ser_flavors::Flavor for AppendFlavor<'_, B> {
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }

@@ -12,6 +12,7 @@
 
 // Basic types.
 mod buffer;
+pub mod decode;
 pub mod secret;
 mod socket;
 pub mod time;

@@ -3,6 +3,7 @@
 
 use crate::runtime::Runtime;
 use bytes::Bytes;
+use fairlock_engine::decode::Malformed;
 use openraft::EntryPayload;
 use openraft::type_config::alias;
 use serde::de::DeserializeOwned;
@@ -97,14 +98,14 @@ pub(crate) fn entry_size(entry: &Entry) -> usize {
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("Raft types are serializable")
+    postcard::to_vec(value).expect("Raft types are serializable")
 }
 
 /// Decodes a postcard value. Trailing bytes are ignored, so that a later release can append fields
 /// to a message.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     postcard::from_bytes(bytes)
-        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, Malformed::from(error)))
 }
 
 /// Locks `mutex`, even if it is poisoned.

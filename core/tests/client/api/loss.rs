@@ -123,6 +123,7 @@ fn dropped_lost_future_frees_waker() {
     /// A waker whose copies `Arc::strong_count` can count.
     struct Counted;
 
+    #[expect(clippy::manual_noop_waker, reason = "`Waker::noop` cannot be counted")]
     impl Wake for Counted {
         fn wake(self: Arc<Counted>) {}
     }

@@ -26,7 +26,10 @@ fn rejects_invalid_frames() {
     let too_large = (LIMIT as u32 + 1).to_le_bytes();
     assert_eq!(error(&too_large), PeerFrameError::TooLarge(LIMIT + 1));
     let empty = 0u32.to_le_bytes();
-    assert!(matches!(error(&empty), PeerFrameError::Malformed(_)));
+    assert_eq!(
+        error(&empty).to_string(),
+        "malformed frame: unexpected end of data"
+    );
 
     // The first entry of a log may have the highest term and the highest node.
     let append = |position| {
@@ -94,7 +97,7 @@ fn frame_may_gain_last_fields() {
     // This release skips the fields of a later one, and finds the next frame. The values of the
     // new fields are arbitrary.
     let later: Later = (frame.clone(), true, 300, Some("new".to_owned()));
-    let body = postcard::to_allocvec(&later).unwrap();
+    let body = postcard::to_vec(&later).unwrap();
     let length = u32::try_from(body.len()).unwrap().to_le_bytes();
     let mut input = BytesMut::from(&length[..]);
     input.extend_from_slice(&body);
