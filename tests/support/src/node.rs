@@ -8,19 +8,21 @@ use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Returns `FAIRLOCK_BIN`, or else the binary in the same target directory as the test.
+/// Returns `FAIRLOCK_BIN`, or else the binary that Cargo built with the test.
 #[must_use]
 pub fn binary() -> PathBuf {
-    if let Some(path) = std::env::var_os("FAIRLOCK_BIN") {
+    let variables = ["FAIRLOCK_BIN", "CARGO_BIN_EXE_fairlock"];
+    if let Some(path) = variables.into_iter().find_map(std::env::var_os) {
         return PathBuf::from(path);
     }
 
-    // Cargo builds tests in `target/PROFILE/deps`, and binaries in `target/PROFILE`.
+    // Cargo passes the path only to the server's own tests. It builds the others at some depth
+    // below the binary's directory.
     let test = std::env::current_exe().expect("test executable path");
-    let built = test.ancestors().nth(2).map(|dir| dir.join("fairlock"));
-    built.filter(|path| path.exists()).unwrap_or_else(|| {
+    let mut candidates = test.ancestors().map(|dir| dir.join("fairlock"));
+    candidates.find(|path| path.is_file()).unwrap_or_else(|| {
         panic!(
-            "no binary beside {}: build the workspace, or set FAIRLOCK_BIN",
+            "no binary above {}: build the workspace, or set FAIRLOCK_BIN",
             test.display()
         )
     })
