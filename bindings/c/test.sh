@@ -67,15 +67,23 @@ never_unloaded() {
     readelf -d "$prefix/lib/libfairlock.so" | grep NODELETE
 }
 
-compile() { # SOURCE [C++ STANDARD]
-    local compiler=(cc -std=c99)
-    [[ $1 == *.c ]] || compiler=(c++ "-std=${2:-c++11}")
+compile() { # SOURCE
+    local compiler=(cc -std=c23)
+    [[ $1 == *.c ]] || compiler=(c++ -std=c++23)
     "${compiler[@]}" "${cflags[@]}" "$1" -o "$exe" "${libs[@]}"
 }
 
-native() {
-    compile "$@"
+native() { # SOURCE
+    compile "$1"
     timeout 600 "$exe"
+}
+
+# A program that ignores these results would work without its lock.
+ignored_results() {
+    local source=tests/programs/ignored_results.c
+    LC_ALL=C cc -std=c23 "-I$prefix/include" -fsyntax-only "$source" 2>&1 |
+        sed -n "s|^$source:\([0-9]*\):.*warning: ignoring return value.*|\1|p" |
+        diff <(grep -n '^    fairlock_' "$source" | cut -d: -f1) -
 }
 
 static_link() {
@@ -116,7 +124,7 @@ example() {
 
 guard_example() {
     start_server
-    [ "$(native "$1" c++17)" = "counter = 40" ]
+    [ "$(native "$1")" = "counter = 40" ]
 }
 
 # Runs the first C snippet in the README.
@@ -145,7 +153,7 @@ job() { # NAME COMMAND...
     ) >"$tmp/$1.log" 2>&1 &
 }
 
-for name in installed_files staged_install exported_symbols never_unloaded static_link readme; do
+for name in installed_files staged_install exported_symbols never_unloaded ignored_results static_link readme; do
     job "$name" "$name"
 done
 for source in {locks,loss,modes,queries,logging,errors,arguments,warnings,callbacks,cancel,threads,fork,exit,tls,cluster}.c raii.cpp; do
@@ -153,7 +161,6 @@ for source in {locks,loss,modes,queries,logging,errors,arguments,warnings,callba
     job "${source%.*}-valgrind" memcheck "tests/programs/$source"
 done
 job example-guard guard_example ../../examples/c/guard.cpp
-job raii-c++20 native tests/programs/raii.cpp c++20
 for expected in ../../examples/expected/*.txt; do
     name=$(basename "$expected" .txt)
     job "example-$name" example "../../examples/c/$name.c"

@@ -14,13 +14,13 @@ static void check(fairlock_status status)
     }
 }
 
-int main(void)
+int main()
 {
     fairlock_client *client;
     fairlock_lock *lock;
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     options.wait_ms = 5000;
-    check(fairlock_client_open(NULL, NULL, &client));
+    check(fairlock_client_open(nullptr, nullptr, &client));
     check(fairlock_acquire(client, "order:42", strlen("order:42"), &options, &lock));
     printf("acquired order:42 with token %" PRIu64 "\n", fairlock_lock_token(lock));
     check(fairlock_release(lock));

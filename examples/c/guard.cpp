@@ -1,12 +1,13 @@
-// A lock guard for C++17. Each guard owns one grant, so threads share only the client.
+// A lock guard for C++. Each guard owns one grant, so threads share only the client.
 
 #include <fairlock.h>
 
 #include <atomic>
 #include <cstdint>
+#include <cstdio>
 #include <future>
-#include <iostream>
 #include <memory>
+#include <print>
 #include <stdexcept>
 #include <string_view>
 #include <vector>
@@ -45,7 +46,7 @@ int main()
 {
     fairlock_client *client;
     if (fairlock_client_open(nullptr, nullptr, &client) != FAIRLOCK_OK) {
-        std::cerr << fairlock_last_error() << '\n';
+        std::println(stderr, "{}", fairlock_last_error());
         return 1;
     }
 
@@ -64,6 +65,6 @@ int main()
     for (auto &thread : threads)
         thread.get();
 
-    std::cout << "counter = " << counter << '\n';
+    std::println("counter = {}", counter.load());
     fairlock_client_close(client);
 }

@@ -19,19 +19,19 @@ static void *cancel_on_signal(void *token)
     int number;
     sigwait(&stop_signals, &number);
     fairlock_cancel(token);
-    return NULL;
+    return nullptr;
 }
 
 static void lead(const char *name, fairlock_lock *lock)
 {
     printf("%s is the leader\n", name);
     /* The wait times out for as long as the lock is held and the token is not cancelled. */
-    while (fairlock_lock_wait_lost(lock, 1000, NULL) == FAIRLOCK_WAIT_TIMEOUT) {
+    while (fairlock_lock_wait_lost(lock, 1000, nullptr) == FAIRLOCK_WAIT_TIMEOUT) {
         /* Do one step of the leader's work here. Break if the fence rejects the token. */
     }
     printf("%s steps down\n", name);
     /* With a cancelled token, the call would not wait for the server. */
-    fairlock_cancel_token *token = fairlock_use_cancel_token(NULL);
+    fairlock_cancel_token *token = fairlock_use_cancel_token(nullptr);
     fairlock_resign(lock); /* Frees the handle even if the lock was lost. */
     fairlock_use_cancel_token(token);
 }
@@ -43,24 +43,24 @@ int main(int argc, char **argv)
         return 1;
     }
     const char *name = argv[1];
-    setvbuf(stdout, NULL, _IOLBF, 0);
+    setvbuf(stdout, nullptr, _IOLBF, 0);
 
     /* By default these kill the process, which leaves no leader until the lease expires. */
     sigemptyset(&stop_signals);
     sigaddset(&stop_signals, SIGINT);
     sigaddset(&stop_signals, SIGTERM);
-    pthread_sigmask(SIG_BLOCK, &stop_signals, NULL);
+    pthread_sigmask(SIG_BLOCK, &stop_signals, nullptr);
     fairlock_cancel_token *token = fairlock_cancel_token_new();
     fairlock_use_cancel_token(token);
     pthread_t thread;
-    if (pthread_create(&thread, NULL, cancel_on_signal, token) != 0)
+    if (pthread_create(&thread, nullptr, cancel_on_signal, token) != 0)
         return 1;
 
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     /* If the leader crashes, the next candidate takes over when the lease expires. */
     options.lease_ms = 10000;
     fairlock_client *client;
-    fairlock_status status = fairlock_client_open(NULL, NULL, &client);
+    fairlock_status status = fairlock_client_open(nullptr, nullptr, &client);
     if (status == FAIRLOCK_OK)
         printf("%s is a candidate\n", name);
     while (status == FAIRLOCK_OK) {

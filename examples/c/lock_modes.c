@@ -29,14 +29,15 @@ static const char *admits_third(fairlock_client *client, const char *key,
     return status == FAIRLOCK_OK ? "yes" : "no";
 }
 
-int main(void)
+int main()
 {
     fairlock_client *client;
-    check(fairlock_client_open(NULL, NULL, &client));
+    check(fairlock_client_open(nullptr, nullptr, &client));
 
     fairlock_options reader = FAIRLOCK_OPTIONS_INIT;
     reader.shared = 1;
-    printf("two readers, writer admitted: %s\n", admits_third(client, "document", &reader, NULL));
+    printf("two readers, writer admitted: %s\n",
+           admits_third(client, "document", &reader, nullptr));
 
     fairlock_options permit = FAIRLOCK_OPTIONS_INIT;
     permit.limit = 2;
@@ -54,7 +55,7 @@ int main(void)
 
     const char *const keys[] = {"account:3", "account:7"};
     fairlock_lock *set;
-    check(fairlock_acquire_all(client, keys, NULL, 2, NULL, &set));
+    check(fairlock_acquire_all(client, keys, nullptr, 2, nullptr, &set));
     for (int i = 0; i < 2; i++) {
         uint64_t token = fairlock_lock_token_for(set, keys[i], FAIRLOCK_NUL_TERMINATED);
         printf("locked %s with token %" PRIu64 "\n", keys[i], token);

@@ -9,7 +9,6 @@
 #include <fairlock.h>
 #include <inttypes.h>
 #include <pthread.h>
-#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -68,10 +67,10 @@ static fairlock_lock *acquire(fairlock_client *client, uint64_t lease_ms)
     return lock;
 }
 
-int main(void)
+int main()
 {
     fairlock_client *client;
-    check(fairlock_client_open(NULL, NULL, &client));
+    check(fairlock_client_open(nullptr, nullptr, &client));
 
     fairlock_lock *slow = acquire(client, 500);
     uint64_t slow_token = fairlock_lock_token(slow);

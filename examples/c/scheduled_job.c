@@ -33,7 +33,7 @@ static void *worker(void *unused)
     options.lease_ms = 10000;
     options.keep_alive = 1;
 
-    check(fairlock_client_open(NULL, NULL, &client));
+    check(fairlock_client_open(nullptr, nullptr, &client));
     check(fairlock_acquire(client, key, strlen(key), &options, &lock));
     if (runs == 0) {
         puts("running the report");
@@ -46,15 +46,15 @@ static void *worker(void *unused)
     return unused;
 }
 
-int main(void)
+int main()
 {
     pthread_t workers[WORKERS];
     for (int i = 0; i < WORKERS; i++) {
-        if (pthread_create(&workers[i], NULL, worker, NULL) != 0)
+        if (pthread_create(&workers[i], nullptr, worker, nullptr) != 0)
             return EXIT_FAILURE;
     }
     for (int i = 0; i < WORKERS; i++)
-        pthread_join(workers[i], NULL);
+        pthread_join(workers[i], nullptr);
     printf("runs: %d\n", runs);
     return 0;
 }

@@ -24,7 +24,7 @@ driver_command() { # language, suite (default: conformance)
         [ "$1" = java ] || mode=async
         # javac is much faster than Maven.
         annotations=$(maven_jar org.jspecify:jspecify:1.0.1) &&
-            javac -J-XX:TieredStopAtLevel=1 -encoding UTF-8 -XDstringConcat=inline -d "$out/$1" \
+            javac -J-XX:TieredStopAtLevel=1 -XDstringConcat=inline -d "$out/$1" \
                 -cp "$annotations" "$main"/fairlock/*.java "$sources/Driver.java" >&2 &&
             words java -Xcheck:jni -XX:TieredStopAtLevel=1 -XX:+UseSerialGC --enable-native-access=ALL-UNNAMED \
                 -XX:ActiveProcessorCount=8 \
@@ -37,7 +37,7 @@ driver_command() { # language, suite (default: conformance)
         ;;
     node) words env "FAIRLOCK_NODE_ADDON=$build/libfairlock_node.so" node --unhandled-rejections=strict "$sources/driver.mjs" ;;
     c)
-        cc -std=c99 -Wall -Wextra -Werror -I"$ROOT/bindings/c/include" "$sources/driver.c" \
+        cc -std=c23 -Wall -Wextra -Werror -I"$ROOT/bindings/c/include" "$sources/driver.c" \
             "$build/libfairlock_c.a" -o "$out/driver-c" -lgcc_s -lutil -lrt -lpthread -lm -ldl >&2 &&
             echo "$out/driver-c"
         ;;

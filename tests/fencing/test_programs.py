@@ -58,7 +58,7 @@ def test_c_example_prints_the_expected_output_and_stores_its_token(server, tmp_p
     program = tmp_path / "example"
     database = tmp_path / "example.db"
     build = Path(os.environ["FAIRLOCK_BIN"]).parent
-    flags = "-std=c99 -Wall -Wextra -Werror -Ibindings/c/include"
+    flags = "-std=c23 -Wall -Wextra -Werror -Ibindings/c/include"
     source = "examples/c/sqlite/protected_resource.c"
     libraries = "-lsqlite3 -lgcc_s -lutil -lrt -lpthread -lm -ldl"
     command = ["cc", *flags.split(), source, build / "libfairlock_c.a", *libraries.split()]

@@ -26,6 +26,7 @@ pub type fairlock_acquire_callback = Option<
 /// without its `min_hold_ms`.
 ///
 /// Errors: FAIRLOCK_WAIT_TIMEOUT and the "Request errors" at the top of this header.
+#[must_use]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_acquire(
     client: *const fairlock_client,
@@ -47,6 +48,7 @@ pub unsafe extern "C" fn fairlock_acquire(
 ///
 /// Errors: FAIRLOCK_WOULD_BLOCK if the key is held, and the "Request errors" at the top of this
 /// header.
+#[must_use]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_try_acquire(
     client: *const fairlock_client,
@@ -73,6 +75,7 @@ pub unsafe extern "C" fn fairlock_try_acquire(
 ///
 /// Errors: FAIRLOCK_LOCK_LOST if `token` no longer holds `key`, and the "Request errors" at the top
 /// of this header.
+#[must_use]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_attach(
     client: *const fairlock_client,
@@ -97,6 +100,7 @@ pub unsafe extern "C" fn fairlock_attach(
 }
 
 /// The asynchronous form of fairlock_acquire().
+#[must_use]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_acquire_async(
     client: *const fairlock_client,
@@ -115,6 +119,7 @@ pub unsafe extern "C" fn fairlock_acquire_async(
 }
 
 /// The asynchronous form of fairlock_try_acquire().
+#[must_use]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_try_acquire_async(
     client: *const fairlock_client,

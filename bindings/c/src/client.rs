@@ -81,6 +81,7 @@ pub(crate) unsafe fn client_and_key<'a>(
 ///
 /// Errors: FAIRLOCK_INVALID_ARGUMENT if an address, option or environment variable is invalid or
 /// a file cannot be loaded, or FAIRLOCK_CONNECTION_FAILED if the background thread cannot start.
+#[must_use]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_client_open(
     servers: *const c_char,

@@ -31,6 +31,7 @@ pub type fairlock_leader_callback = Option<
 /// `limit` must be 0.
 ///
 /// Errors: those of fairlock_acquire().
+#[must_use]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_campaign(
     client: *const fairlock_client,
@@ -49,6 +50,7 @@ pub unsafe extern "C" fn fairlock_campaign(
 }
 
 /// The asynchronous form of fairlock_campaign().
+#[must_use]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_campaign_async(
     client: *const fairlock_client,

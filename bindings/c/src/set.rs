@@ -23,6 +23,7 @@ use std::ptr::NonNull;
 /// set. See "Lock sets" in docs/semantics.md.
 ///
 /// Errors: those of fairlock_acquire(), and FAIRLOCK_LOCK_LOST if a key is lost during the wait.
+#[must_use]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_acquire_all(
     client: *const fairlock_client,
@@ -41,6 +42,7 @@ pub unsafe extern "C" fn fairlock_acquire_all(
 }
 
 /// Like fairlock_acquire_all(), but fails with FAIRLOCK_WOULD_BLOCK instead of waiting for a key.
+#[must_use]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_try_acquire_all(
     client: *const fairlock_client,
@@ -60,6 +62,7 @@ pub unsafe extern "C" fn fairlock_try_acquire_all(
 }
 
 /// The asynchronous form of fairlock_acquire_all().
+#[must_use]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_acquire_all_async(
     client: *const fairlock_client,

@@ -6,7 +6,6 @@
 #include <fairlock.h>
 #include <inttypes.h>
 #include <sqlite3.h>
-#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -21,14 +20,14 @@ static void fail(const char *message)
 
 static void execute(const char *sql)
 {
-    if (sqlite3_exec(db, sql, NULL, NULL, NULL) != SQLITE_OK)
+    if (sqlite3_exec(db, sql, nullptr, nullptr, nullptr) != SQLITE_OK)
         fail(sqlite3_errmsg(db));
 }
 
 static sqlite3_stmt *prepare(const char *sql)
 {
     sqlite3_stmt *statement;
-    if (sqlite3_prepare_v2(db, sql, -1, &statement, NULL) != SQLITE_OK)
+    if (sqlite3_prepare_v2(db, sql, -1, &statement, nullptr) != SQLITE_OK)
         fail(sqlite3_errmsg(db));
     return statement;
 }
@@ -54,7 +53,7 @@ static fairlock_fence_sql *fence_for(const fairlock_lock *lock)
 static bool begin_fenced(const fairlock_fence_sql *fence)
 {
     execute("BEGIN");
-    if (sqlite3_exec(db, fence->check, NULL, NULL, NULL) == SQLITE_OK)
+    if (sqlite3_exec(db, fence->check, nullptr, nullptr, nullptr) == SQLITE_OK)
         return true;
     if (!strstr(sqlite3_errmsg(db), "stale fencing token"))
         fail(sqlite3_errmsg(db));
@@ -98,7 +97,7 @@ int main(int argc, char **argv)
         fail(sqlite3_errmsg(db));
     execute("CREATE TABLE counter AS SELECT 0 AS value");
     fairlock_client *client;
-    if (fairlock_client_open(NULL, NULL, &client) != FAIRLOCK_OK)
+    if (fairlock_client_open(nullptr, nullptr, &client) != FAIRLOCK_OK)
         fail(fairlock_last_error());
 
     fairlock_lock *slow = acquire(client, 500);
