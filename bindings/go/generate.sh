@@ -9,7 +9,7 @@ set -euo pipefail
 . "$ROOT/tests/packaging/cross/toolchain.sh"
 cd "$ROOT"
 
-target=wasm32-unknown-unknown translator=v0.4.22
+target=wasm32-unknown-unknown translator=v0.5.0
 missing=$(missing_toolchain go)
 [ -z "$missing" ] || { echo "generate.sh needs $missing" >&2 && exit 69; }
 use_rust $target
@@ -20,7 +20,7 @@ go_tool github.com/ncruces/wasm2go $translator
 out=$CARGO_TARGET_DIR/go
 RUSTFLAGS="-Clink-arg=-zstack-size=65536 --remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=cargo" \
     cargo rustc --quiet --locked -p fairlock-go --crate-type cdylib --profile wasm \
-    --target $target --target-dir "$out"
+    --target $target --target-dir "$out" ${OLDER_RUST:+--ignore-rust-version}
 
 wasm=$out/$target/wasm/fairlock_go.wasm source=bindings/go/internal/core/core.go
 if [ ! "$out/core.go" -nt "$wasm" ] || [ ! "$out/core.go" -nt bindings/go/generate.sh ]; then

@@ -1,3 +1,3 @@
 module fairlock.example/fairlock
 
-go 1.26
+go 1.27

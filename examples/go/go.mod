@@ -1,6 +1,6 @@
 module fairlock.example/examples
 
-go 1.26
+go 1.27
 
 require (
 	fairlock.example/fairlock v0.0.0

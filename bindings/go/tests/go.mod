@@ -1,7 +1,7 @@
 // The tests that need other modules, so that the client has no dependencies.
 module fairlock.example/tests
 
-go 1.26
+go 1.27
 
 require (
 	fairlock.example/fairlock v0.0.0

@@ -1,10 +1,10 @@
 module fairlock.example/examples/fencing
 
-go 1.26.0
+go 1.27.0
 
 require (
 	fairlock.example/fairlock v0.0.0
-	github.com/jackc/pgx/v5 v5.13.0
+	github.com/jackc/pgx/v5 v5.14.1
 	gorm.io/gorm v1.31.2
 )
 

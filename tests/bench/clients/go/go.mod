@@ -1,6 +1,6 @@
 module fairlock.example/bench
 
-go 1.26.0
+go 1.27.0
 
 require (
 	fairlock.example/fairlock v0.0.0

@@ -1,15 +1,15 @@
 module fairlock.example/fencing
 
-go 1.26.0
+go 1.27.0
 
 require (
 	fairlock.example/examples v0.0.0
 	fairlock.example/examples/fencing v0.0.0
 	fairlock.example/fairlock v0.0.0
 	github.com/go-sql-driver/mysql v1.11.0
-	github.com/jackc/pgx/v5 v5.13.0
+	github.com/jackc/pgx/v5 v5.14.1
 	github.com/lib/pq v1.12.3
-	github.com/mattn/go-sqlite3 v1.14.55
+	github.com/mattn/go-sqlite3 v1.14.58
 	gorm.io/driver/postgres v1.6.3
 	gorm.io/gorm v1.31.2
 )
