@@ -28,7 +28,7 @@ class PackagedFile:
 PACKAGED = {
     "fairlock": PackagedFile("fairlock-*-linux-gnu.tar.gz", "*/fairlock"),
     "libfairlock_python.so": PackagedFile(
-        "fairlock-*-abi3-manylinux*.whl", "fairlock/_native.abi3.so"
+        "fairlock-*-abi3.abi3t-manylinux*.whl", "fairlock/_native.abi3t*.so"
     ),
     "libfairlock_node.so": PackagedFile("fairlock-linux-*-gnu-*.tgz", "package/fairlock.node"),
     "libfairlock_java.so": PackagedFile("jni/*-linux-gnu", "libfairlock_java.so"),
@@ -98,7 +98,7 @@ def java_libraries():
     installed = directory / "pom.xml"
     if not installed.exists() or installed.read_text() != pom.read_text():
         shutil.rmtree(directory, ignore_errors=True)
-        goal = ["dependency:copy-dependencies", f"-DoutputDirectory={directory}"]
+        goal = ["validate", "dependency:copy-dependencies", f"-DoutputDirectory={directory}"]
         subprocess.run(["mvn", "-B", "-q", "-f", pom, *goal], stdout=sys.stderr, check=True)
         shutil.copy(pom, installed)
     return directory / "*"
@@ -145,7 +145,7 @@ def build_working_tree(directory, languages, packages):
     if "python" in languages:
         package = build.python_path / "fairlock"
         shutil.copytree(ROOT / "bindings/python/python/fairlock", package)
-        copy_binary("libfairlock_python.so", package / "_native.abi3.so")
+        copy_binary("libfairlock_python.so", package / "_native.abi3t.so")
 
     if "node" in languages:
         package = build.node_path / "fairlock"

@@ -46,6 +46,7 @@ class Workers:
         if self.language == "java":
             return [
                 *("java", "-cp", f"{self.build.java_path}:{java_libraries()}"),
+                "--enable-native-access=ALL-UNNAMED",
                 f"-Dfairlock.native.path={self.build.java_library}",
                 *("-Dorg.slf4j.simpleLogger.defaultLogLevel=error", "Client"),
             ]

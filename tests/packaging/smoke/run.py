@@ -332,8 +332,7 @@ class Clients(Case):
             package = self.dir / "packages/fairlock"
             ignore = shutil.ignore_patterns("*.so", "*.pyd")
             source = BINDINGS / "python/python/fairlock"
-            # Wine 8 does not implement the default copy function.
-            shutil.copytree(source, package, ignore=ignore, copy_function=shutil.copy)
+            shutil.copytree(source, package, ignore=ignore)
             module = "_native.pyd" if WINDOWS else "_native.so"
             self.copy_library("fairlock_python", package / module)
             self.env["PYTHONPATH"] = str(package.parent)
