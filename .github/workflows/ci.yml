@@ -27,7 +27,7 @@ jobs:
         include:
           - suites: standard
           - suites: style docs busy simulation admin
-          - suites: newest-python packages sources variants
+          - suites: packages sources variants
           # Network namespaces and the image tests need root.
           - suites: processes chaos deployment fencing
             root: true
@@ -54,6 +54,20 @@ jobs:
         with:
           name: logs-${{ strategy.job-index }}
           path: target/test-logs
+
+  free-threaded:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v7
+        with: { persist-credentials: false }
+      # First, so that the ordinary Python becomes the default.
+      - uses: actions/setup-python@v7
+        with: { python-version: 3.15t }
+      - uses: ./.github/actions/setup
+        with:
+          cache-key: free-threaded
+      - run: tests/packaging/release/run free-threaded
 
   packages:
     runs-on: ${{ matrix.runner }}

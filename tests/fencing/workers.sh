@@ -41,11 +41,11 @@ worker_command() { # worker
         local java=$ROOT/bindings/java jars=$out/java.classpath
         [ "$jars" -nt "$sources/pom.xml" ] ||
             mvn --batch-mode --quiet --file "$sources/pom.xml" -Dmdep.outputFile="$jars" \
-                -Dmdep.regenerateFile org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath >&2 ||
+                -Dmdep.regenerateFile validate org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath >&2 ||
             return
 
         # javac is much faster than Maven.
-        javac -J-XX:TieredStopAtLevel=1 -encoding UTF-8 -proc:none -d "$out/$1" -cp "$(<"$jars")" \
+        javac -J-XX:TieredStopAtLevel=1 -proc:none -d "$out/$1" -cp "$(<"$jars")" \
             "$java"/fairlock/src/main/java/io/fairlock/*.java "$sources/Worker.java" \
             "$java"/*-starter/src/main/java/io/fairlock/spring/{FencedTransactionTemplate,OpenInView,Transactions}.java >&2 &&
             words java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC --enable-native-access=ALL-UNNAMED \

@@ -1,5 +1,5 @@
 name: Set up
-description: Installs Rust, Python, Node.js, Go and Java
+description: Installs Rust, Python, Node.js, Go, Java, Maven, CMake and, on Linux, GCC
 
 inputs:
   cache-key:
@@ -14,19 +14,15 @@ runs:
       run: sudo sysctl --ignore kernel.apparmor_restrict_unprivileged_userns=0
     - shell: bash
       run: |
-        rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt \
+        rustup toolchain install 1.100.1 --profile minimal --component clippy,rustfmt \
           --target wasm32-unknown-unknown --no-self-update
-        rustup default 1.95.0
+        rustup default 1.100.1
     - uses: actions/setup-python@v7
       with:
-        # The last version is the default.
-        python-version: |
-          3.14t
-          3.11
+        python-version-file: .python-version
     - uses: actions/setup-node@v7
       with:
-        # The oldest supported version. The nightly suites also test the newest.
-        node-version: 20
+        node-version: 26
     - uses: actions/setup-go@v7
       with:
         go-version-file: bindings/go/go.mod
@@ -34,12 +30,19 @@ runs:
     - uses: actions/setup-java@v6
       with:
         distribution: temurin
-        # The last version is the default.
-        java-version: |
-          25
-          17
+        java-version: 25
+    - uses: stCarolas/setup-maven@v5
+      with:
+        maven-version: 3.10.3
     - shell: bash
-      run: echo "FAIRLOCK_RECENT_JDK=${JAVA_HOME_25_X64:-$JAVA_HOME_25_ARM64}" >>"$GITHUB_ENV"
+      run: python -m pip install 'cmake==4.4.*'
+    - if: runner.os == 'Linux'
+      shell: bash
+      run: |
+        sudo add-apt-repository --yes ppa:ubuntu-toolchain-r/test
+        sudo apt-get install --yes --no-install-recommends gcc-16 g++-16
+        for name in cc gcc; do sudo ln -s /usr/bin/gcc-16 "/usr/local/bin/$name"; done
+        for name in c++ g++; do sudo ln -s /usr/bin/g++-16 "/usr/local/bin/$name"; done
     - if: inputs.cache-key
       uses: Swatinem/rust-cache@v2
       with:

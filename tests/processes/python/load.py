@@ -63,7 +63,7 @@ class Attempt:
         }
         self.release_invoked = 0
 
-    def completed(self, lock: "fairlock.Lock | fairlock.AsyncLock | None") -> None:
+    def completed(self, lock: fairlock.Lock | fairlock.AsyncLock | None) -> None:
         self.row["returned"] = time.monotonic_ns()
         if lock is not None:
             self.row["outcome"] = {"granted": lock.token}
