@@ -1,5 +1,5 @@
 name: Set up
-description: Installs Rust, Python, Node.js, Go, Java, Maven, CMake and, on Linux, GCC
+description: Installs Rust, Python, Node.js, Go, Java, Maven and, on Linux, GCC
 
 inputs:
   cache-key:
@@ -34,8 +34,6 @@ runs:
     - uses: stCarolas/setup-maven@v5
       with:
         maven-version: 3.10.3
-    - shell: bash
-      run: python -m pip install 'cmake==4.4.*'
     - if: runner.os == 'Linux'
       shell: bash
       run: |
