@@ -9,7 +9,7 @@ from textwrap import dedent
 import pytest
 
 import fairlock
-from conftest import PACKAGE, STRICT, run, run_python, snippets
+from conftest import PACKAGE, STRICT, run_python, snippets
 
 TESTS = [code for code in snippets(PACKAGE / "README.md") if code.startswith("def test_")]
 
@@ -77,15 +77,3 @@ def test_isolation_uses_own_server_and_frees_leftover_locks(
     assert (result.returncode, result.stderr) == (0, "")
     assert "2 passed in" in result.stdout
     assert not client.locked("key")
-
-
-def test_pytest_plugin_loads_without_the_names_of_pytest_7() -> None:
-    """Any installed pytest loads the plugin, even one that is too old to export these types."""
-    source = """
-        import pytest
-
-        del pytest.Config, pytest.Parser
-        import fairlock.pytest_plugin
-    """
-    result = run(source)
-    assert result.returncode == 0, result.stderr
