@@ -238,8 +238,8 @@ impl Client {
         })
     }
 
-    /// Releases the current grants of `key` (up to 100,000), ignoring `min_hold`. Returns false if
-    /// there are none, or if one of them ends by itself during the call.
+    /// Releases the current grants of `key`, ignoring `min_hold`. Returns false if there are none,
+    /// or if one of them ends by itself during the call.
     ///
     /// The server notifies the holder, but does not wait for it to stop; see "Leases" in
     /// `docs/semantics.md`. Retries never release a later grant. This needs the `inspect`
