@@ -2,16 +2,19 @@
 //!
 //! With an admin secret, requests must carry it as a bearer token or a Basic password. Without one,
 //! the `Host` header must be an IP address, `localhost` or the configured host. This prevents other
-//! websites from reading the endpoint through DNS rebinding.
+//! websites from reading the endpoint through DNS rebinding. If clients must authenticate, an
+//! endpoint without a secret serves only the metrics, which name no keys.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64ct::{Base64, Encoding};
-use fairlock::server::Secret;
+use fairlock::server::{Secret, Settings};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+pub(super) const METRICS_PATH: &str = "/metrics";
 
 /// The minimum interval between log messages about authentication failures.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -20,15 +23,18 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) struct Auth {
     /// The lower-case host of the `admin` setting.
     configured_host: String,
+    /// Whether only [`METRICS_PATH`] is served without an admin secret.
+    hides_locks: bool,
     failures: AtomicU64,
     last_logged: Mutex<Option<Instant>>,
 }
 
 impl Auth {
-    pub(super) fn new(address: &str) -> Auth {
-        let configured_host = host(address).to_ascii_lowercase();
+    pub(super) fn new(settings: &Settings) -> Auth {
+        let address = settings.admin.as_deref().unwrap_or_default();
         Auth {
-            configured_host,
+            configured_host: host(address).to_ascii_lowercase(),
+            hides_locks: settings.authenticates_clients() && !settings.insecure,
             failures: AtomicU64::new(0),
             last_logged: Mutex::new(None),
         }
@@ -43,10 +49,14 @@ impl Auth {
     pub(super) fn refusal(
         &self,
         secrets: &[Secret],
+        path: &str,
         headers: &HeaderMap,
         peer: Option<SocketAddr>,
     ) -> Option<Response> {
         if secrets.is_empty() {
+            if self.hides_locks && path != METRICS_PATH {
+                return Some(forbidden());
+            }
             return (!self.is_allowed_host(headers)).then(misdirected);
         }
         if is_authenticated(headers, secrets) {
@@ -141,6 +151,12 @@ fn unauthorized() -> Response {
     )];
     let text = "authentication required: send admin_secret as a bearer token or Basic password\n";
     (StatusCode::UNAUTHORIZED, challenge, text).into_response()
+}
+
+fn forbidden() -> Response {
+    let text = "this server requires a login, so it shows its locks only to holders of an admin \
+                secret: set admin_secret_file or admin_secret\n";
+    (StatusCode::FORBIDDEN, text).into_response()
 }
 
 fn misdirected() -> Response {

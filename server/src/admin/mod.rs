@@ -44,10 +44,9 @@ impl Admin {
             .and_then(|()| listener.set_nonblocking(true))
             .map_err(|error| bind_error(first, &error))?;
 
-        let name = settings.admin.as_deref().unwrap_or_default();
         Ok(Some(Admin {
             listener,
-            auth: Auth::new(name),
+            auth: Auth::new(settings),
             has_unused_certificate: settings.tls_cert.is_some() && !settings.admin_tls,
         }))
     }

@@ -1,6 +1,6 @@
 //! Routes and handlers. Only GET and HEAD are supported.
 
-use super::auth::Auth;
+use super::auth::{Auth, METRICS_PATH};
 use super::json::{HoldersBody, IncidentsBody, LocksBody, StatusBody};
 use super::metrics::{self, Format};
 use super::query::QueryParams;
@@ -126,7 +126,7 @@ pub(super) fn router(view: ServerView, auth: Auth) -> Router {
     let app = Arc::new(App::new(view, auth));
     let protected = Router::new()
         .route("/", get(dashboard))
-        .route("/metrics", get(metrics))
+        .route(METRICS_PATH, get(metrics))
         .route("/status.json", get(status))
         .route("/locks.json", get(locks))
         .route("/holders.json", get(holders))
@@ -149,9 +149,9 @@ async fn authenticate(State(app): AppState, request: Request, next: Next) -> Res
         .extensions()
         .get::<RemoteAddress>()
         .map(|remote| remote.0);
-    let refusal = app
-        .auth
-        .refusal(&app.view.admin_secrets(), request.headers(), peer);
+    let secrets = app.view.admin_secrets();
+    let path = request.uri().path();
+    let refusal = app.auth.refusal(&secrets, path, request.headers(), peer);
     if let Some(response) = refusal {
         return response;
     }
@@ -381,7 +381,7 @@ mod tests {
             .expect("start");
         let app = Arc::new(App::new(
             fairlock::__internal::server::view(&server),
-            Auth::new("127.0.0.1:0"),
+            Auth::new(&fairlock::server::Settings::default()),
         ));
 
         let runtime = tokio::runtime::Builder::new_current_thread()

@@ -51,6 +51,40 @@ fn public_address_requires_secret() {
 }
 
 #[test]
+fn server_with_login_hides_locks_without_admin_secret() {
+    let login = [("FAIRLOCK_SECRET", "s3same")];
+    let server = AdminServer::start(&["--admin", "127.0.0.1:0"], &login);
+
+    // Not even the clients' secret opens these.
+    for path in [
+        "/",
+        "/status.json",
+        "/locks.json",
+        "/holders.json?key=a",
+        "/waiters.json?key=a",
+        "/incidents.json",
+    ] {
+        let response = request(
+            &server.admin,
+            "GET",
+            path,
+            &["Authorization: Bearer s3same"],
+        );
+        assert_eq!(response.status, 403, "{path}");
+        assert!(response.text().contains("admin_secret_file"), "{path}");
+    }
+
+    // Monitoring still works.
+    for path in ["/metrics", "/healthz", "/readyz"] {
+        assert_eq!(server.get(path).status, 200, "{path}");
+    }
+
+    // `insecure` opens the page to everyone.
+    let open = AdminServer::start(&["--admin", "127.0.0.1:0", "--insecure"], &login);
+    assert_eq!(open.get("/locks.json").status, 200);
+}
+
+#[test]
 fn only_probes_skip_authentication() {
     let server = AdminServer::start(
         &["--admin", "127.0.0.1:0"],
