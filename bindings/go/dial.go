@@ -1,6 +1,7 @@
 package fairlock
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/tls"
@@ -177,9 +178,15 @@ func readFile(path string) ([]byte, error) {
 	return contents, nil
 }
 
+// readPEM reads a PEM file without its byte order marks, which would hide the next section's header.
+func readPEM(path string) ([]byte, error) {
+	contents, err := readFile(path)
+	return bytes.ReplaceAll(contents, []byte("\uFEFF"), nil), err
+}
+
 func loadKeyPair(certFile, keyFile string) (tls.Certificate, error) {
-	certificate, certErr := readFile(certFile)
-	key, keyErr := readFile(keyFile)
+	certificate, certErr := readPEM(certFile)
+	key, keyErr := readPEM(keyFile)
 	if err := cmp.Or(certErr, keyErr); err != nil {
 		return tls.Certificate{}, err
 	}
@@ -197,7 +204,7 @@ func loadTLS(base *tls.Config, s settings) (*tls.Config, error) {
 	}
 
 	if s.caFile != "" && config.RootCAs == nil {
-		pem, err := readFile(s.caFile)
+		pem, err := readPEM(s.caFile)
 		if err != nil {
 			return nil, err
 		}

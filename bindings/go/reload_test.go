@@ -38,6 +38,19 @@ func TestReloadsSecretFile(t *testing.T) {
 	wantText(t, logs.await(t, "reload_failed"), "comments are not supported")
 }
 
+func TestCAFileMayHaveByteOrderMark(t *testing.T) {
+	t.Parallel()
+	certificate := newCertificate(t)
+	config := &tls.Config{Certificates: []tls.Certificate{certificate.Certificate}}
+	server := serveMock(tls.NewListener(listen(t, "127.0.0.1:0"), config))
+
+	writeFile(t, certificate.file, "\uFEFF"+certificate.pem)
+	newClient(t, fairlock.Config{
+		Servers: server.addr, CAFile: certificate.file, TLS: &tls.Config{ServerName: "localhost"},
+	})
+	server.awaitConnections(t)
+}
+
 func TestReloadsTLSFiles(t *testing.T) {
 	t.Parallel()
 	old := newCertificate(t)

@@ -2,6 +2,7 @@
 
 use crate::exit::{self, Failure};
 use crate::sys::{signal::SIGINT, terminal::RawMode};
+use fairlock::__internal::BYTE_ORDER_MARK;
 use fairlock::__internal::protocol::limits;
 use fairlock::__internal::server::hash_secret;
 use std::io::{self, IsTerminal, Read, Stdin, Write};
@@ -26,6 +27,14 @@ pub(crate) fn run() -> Result<u8, Failure> {
         return Err(Failure::usage(format_args!(
             "password must be 1 to {MAX_PASSWORD_BYTES} bytes long"
         )));
+    }
+
+    // No client could send these passwords from a secret file.
+    if secret.contains(&b'\n') {
+        return Err(Failure::usage("password must be a single line"));
+    }
+    if secret.starts_with(BYTE_ORDER_MARK.as_bytes()) {
+        return Err(Failure::usage("password starts with a byte order mark"));
     }
 
     let hash = hash_secret(&secret).map_err(hash_error)?;

@@ -40,11 +40,7 @@ fn can_log_in(hash_line: &str, password: &str) -> bool {
 #[test]
 fn hash_secret_reads_stdin() {
     // The output names the algorithm and its cost parameters, and does not reveal the password.
-    for (input, secret) in [
-        ("sesame\n", "sesame"),
-        ("a b\r\n", "a b"),
-        ("two\nlines", "two\nlines"),
-    ] {
+    for (input, secret) in [("sesame\n", "sesame"), ("a b\r\n", "a b")] {
         let hashed = hash(input);
         assert_eq!((hashed.code, hashed.err.as_str()), (0, ""));
         assert!(
@@ -62,8 +58,16 @@ fn hash_secret_reads_stdin() {
         assert!(can_log_in(&hashed.out, "a b"), "{input:?}");
     }
 
-    // An empty password is refused, and so is one above the limit.
-    for input in ["", "\n", &"x".repeat(MAX_PASSWORD_BYTES + 1)] {
+    // A password that could never log in is refused.
+    let too_long = "x".repeat(MAX_PASSWORD_BYTES + 1);
+    for input in [
+        "",
+        "\n",
+        "two\nlines",
+        "blank line\n\n",
+        "\u{feff}marked\n",
+        &too_long,
+    ] {
         let refused = hash(input);
         assert_eq!(
             (refused.code, refused.out.as_str()),

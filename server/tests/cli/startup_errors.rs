@@ -3,7 +3,7 @@
 use crate::exit;
 use crate::support::Server;
 use fairlock::__internal::protocol::limits::SECRET_BYTES;
-use fairlock_test_support::{TempDir, certificates, fairlock, outcome};
+use fairlock_test_support::{Node, TempDir, certificates, fairlock, outcome};
 use std::path::Path;
 
 /// The password in the users files, which no error may quote.
@@ -312,11 +312,69 @@ fn dns_failure_is_not_a_usage_error() {
 }
 
 #[test]
-fn rejects_empty_secret() {
+fn rejects_oversized_configuration_file() {
+    let dir = TempDir::new("large-config");
+    // The file is one comment, just above the limit of 4 MiB.
+    let file = dir.write("fairlock.toml", &"#".repeat((4 << 20) + 1));
+    assert_refused(
+        &dir,
+        &["--config", &file],
+        exit::USAGE,
+        &[&file, "exceeds 4 MiB"],
+    );
+}
+
+#[test]
+fn ignores_empty_variable_if_harmless_or_supplied_elsewhere() {
+    let dir = TempDir::new("empty-variables");
+    let secret = dir.write("secret", PASSWORD);
+    let config = dir.write("fairlock.toml", &format!("secret_file = {secret:?}"));
+
+    let mut command = fairlock([
+        "--listen",
+        "127.0.0.1:0",
+        "--ephemeral",
+        "--config",
+        &config,
+    ]);
+    command
+        .env("FAIRLOCK_MAX_MEMORY", "")
+        // The command line has this one.
+        .env("FAIRLOCK_CONFIG", "")
+        // The file has this one.
+        .env("FAIRLOCK_SECRET_FILE", "")
+        // This one has an alternative.
+        .env("FAIRLOCK_ADMIN_SECRET_FILE", "")
+        .env("FAIRLOCK_ADMIN_SECRET", PASSWORD);
+
+    let node = Node::spawn(command);
+    let anonymous = outcome(fairlock([
+        "locks",
+        "--servers",
+        &node.address().to_string(),
+    ]));
+    assert!(anonymous.err.contains("secret"), "{anonymous:?}");
+}
+
+#[test]
+fn rejects_empty_variable_that_would_remove_protection() {
     for name in [
         "FAIRLOCK_SECRET",
         "FAIRLOCK_CLUSTER_SECRET",
         "FAIRLOCK_ADMIN_SECRET",
+        "FAIRLOCK_SECRET_FILE",
+        "FAIRLOCK_CLUSTER_SECRET_FILE",
+        "FAIRLOCK_ADMIN_SECRET_FILE",
+        "FAIRLOCK_CONFIG",
+        "FAIRLOCK_PEERS",
+        "FAIRLOCK_CLUSTER_MODE",
+        "FAIRLOCK_USERS_FILE",
+        "FAIRLOCK_TLS_CERT",
+        "FAIRLOCK_TLS_KEY",
+        "FAIRLOCK_TLS_CA",
+        "FAIRLOCK_TLS_CLIENT_CA",
+        "FAIRLOCK_TLS_CLIENT_AUTH",
+        "FAIRLOCK_ADMIN_TLS",
     ] {
         let mut command = fairlock(["--listen", "127.0.0.1:0", "--ephemeral"]);
         command.env(name, "");

@@ -54,6 +54,26 @@ fn exposed_node_warns_of_missing_protection() {
 }
 
 #[test]
+fn pem_files_may_have_byte_order_marks() {
+    let dir = certificate_dir("tls-marks");
+    let marked = |name| {
+        format!(
+            "\u{feff}{}",
+            std::fs::read_to_string(dir.join(name)).unwrap()
+        )
+    };
+    for name in ["server.pem", "server.key"] {
+        dir.write(name, &marked(name));
+    }
+    let server = start(&dir, &[]);
+
+    // The server's CA comes second in this bundle, so its mark is in the middle of the file.
+    let bundle = dir.write("bundle.pem", &(marked("elsewhere.pem") + &marked("ca.pem")));
+    let status = server.run(&["status", "--ca-file", &bundle]);
+    assert_eq!(status.code, exit::OK, "{status:?}");
+}
+
+#[test]
 fn status_reports_a_node_that_fails_tls() {
     let dir = certificate_dir("tls-status");
     let healthy = start(&dir, &[]);

@@ -4,7 +4,7 @@ pub(crate) mod address;
 mod secrets;
 mod url;
 
-pub use secrets::{MAX_SECRETS, parse_secrets, secret_lines};
+pub use secrets::{BYTE_ORDER_MARK, MAX_SECRETS, parse_secrets, secret_lines};
 pub use url::{ServerList, parse_servers};
 
 use crate::error::{Error, ErrorExt};

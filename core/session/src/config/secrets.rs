@@ -9,6 +9,9 @@ pub const MAX_SECRETS: usize = 4;
 /// A line that is shorter than this must be set apart by blank lines. See [`has_fragment`].
 const SHORT_LINE_BYTES: usize = 16;
 
+/// Some Windows programs start a UTF-8 file with this invisible character.
+pub const BYTE_ORDER_MARK: &str = "\u{feff}";
+
 /// Returns the secrets in the text of a file or a variable: the lines that are not blank.
 pub fn secret_lines(text: &str) -> impl Iterator<Item = &str> {
     text.lines().filter(|line| !line.trim().is_empty())
@@ -23,6 +26,17 @@ pub fn parse_secrets(text: &str) -> Result<Vec<String>, String> {
         ));
     }
 
+    // Stripping the mark would change the secret on one side of a connection before the other.
+    if text.contains(BYTE_ORDER_MARK) {
+        return Err("the text has a byte order mark; save it as UTF-8 without one".to_owned());
+    }
+
+    if let Some(format) = other_format(&lines) {
+        return Err(format!(
+            "this looks like {format}, of which every line would be a secret; write each secret \
+             alone on one line"
+        ));
+    }
     // A line that was meant as a comment must not become a secret that anyone can guess.
     if lines.iter().any(|line| line.trim_start().starts_with('#')) {
         return Err("a line starts with `#`, but comments are not supported".to_owned());
@@ -38,6 +52,38 @@ pub fn parse_secrets(text: &str) -> Result<Vec<String>, String> {
     }
 
     Ok(lines.into_iter().map(str::to_owned).collect())
+}
+
+/// Names the format of a file that has lines which anyone can guess, such as `DEBUG_LOGGING=false`.
+fn other_format(lines: &[&str]) -> Option<&'static str> {
+    let is_pem_header = |line: &&str| line.trim_start().starts_with("-----BEGIN ");
+    if lines.len() > 1 && lines.iter().any(is_pem_header) {
+        return Some("a PEM file");
+    }
+
+    // A random password can resemble an assignment, but two in one file seldom do.
+    let assignments = lines.iter().filter(|line| is_assignment(line)).count();
+    (assignments > 1).then_some("a .env or configuration file")
+}
+
+/// Returns whether `line` has the form `NAME=value` or `name: value`.
+fn is_assignment(line: &str) -> bool {
+    let line = line.trim();
+    let line = line.strip_prefix("export ").unwrap_or(line);
+    let name_end = line.find(|c: char| !c.is_ascii_alphanumeric() && !"_.-".contains(c));
+    let (name, rest) = line.split_at(name_end.unwrap_or(line.len()));
+    if name.is_empty() {
+        return false;
+    }
+
+    match rest.trim_start().strip_prefix('=') {
+        // Base64 and Base32 end with `=` too, but never look like `EMPTY_VARIABLE=`.
+        Some(value) if value.bytes().all(|byte| byte == b'=') => {
+            name.contains('_') && !name.contains(char::is_lowercase)
+        }
+        Some(_) => true,
+        None => rest.starts_with(": "),
+    }
 }
 
 /// Returns whether a short line is next to another line that is not blank. The short line may be
@@ -68,6 +114,52 @@ mod tests {
         ] {
             let error = read(contents).unwrap_err();
             assert!(error.contains(expected) && !error.contains("sesame"));
+        }
+    }
+
+    #[test]
+    fn refuses_byte_order_mark() {
+        let error = parse_secrets("\u{feff}sesame\n").unwrap_err();
+        assert!(error.contains("byte order mark") && !error.contains("sesame"));
+    }
+
+    /// Every line here has at least 16 bytes, so that only its form can give the file away.
+    #[test]
+    fn refuses_other_formats() {
+        let pem = "-----BEGIN PRIVATE KEY-----\nsesame0123456789\n-----END PRIVATE KEY-----\n";
+        for (text, format) in [
+            (pem, "PEM"),
+            ("FAIRLOCK_SECRET=sesame\nFAIRLOCK_TLS=false\n", ".env"),
+            (
+                "FAIRLOCK_SECRET=sesame\r\n\r\nFAIRLOCK_NAMESPACE=\r\n",
+                ".env",
+            ),
+            ("export SECRET='sesame'\nexport DEBUG=true\n", ".env"),
+            ("lock.secret = sesame\nlock.port = 7420\n", "configuration"),
+            (
+                "lock-secret: sesame\nenvironment: production\n",
+                "configuration",
+            ),
+        ] {
+            let error = parse_secrets(text).expect_err(text);
+            assert!(error.contains(format), "{error}");
+            assert!(!error.contains("sesame"), "{error}");
+        }
+    }
+
+    #[test]
+    fn accepts_appended_secret() {
+        for text in [
+            // Base64, its variant for URLs, and Base32, all with padding.
+            "c2VzYW1lIHNlc2FtZQ==\nb3BlbiBzZXNhbWUgMTI=\n",
+            "c2VzYW1l_HNlc2FtZQ==\nb3BlbiBz_XNhbWUgMTI=\n",
+            "ONSXGYLNMUQDCMRT====\nN5YGK3RAONSXGYLN====\n",
+            // A client's logins.
+            "billing:0123456789abcdef\nbilling:fedcba9876543210\n",
+            // One password happens to resemble an assignment.
+            "aB3=x9!k2#Lm0pQ7z\n0123456789abcdef\n",
+        ] {
+            assert_eq!(parse_secrets(text).expect(text).len(), 2);
         }
     }
 

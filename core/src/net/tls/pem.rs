@@ -3,6 +3,7 @@
 use super::diagnostics::describe_certificate_error;
 use super::verifier::check_intermediates;
 use crate::secret_file::Source;
+use fairlock_session::config::BYTE_ORDER_MARK;
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject};
@@ -194,8 +195,15 @@ fn private_key(source: &Source) -> Result<PrivateKeyDer<'static>, ConfigError> {
     })
 }
 
+/// Reads a PEM file without its byte order marks, which would hide the next section's header. A
+/// chain that was concatenated from several files can have one before each certificate.
 fn read(source: &Source) -> Result<Vec<u8>, ConfigError> {
-    source
+    let contents = source
         .read()
-        .map_err(|error| ConfigError::file(source.path(), error))
+        .map_err(|error| ConfigError::file(source.path(), error))?;
+
+    let mark = BYTE_ORDER_MARK.as_bytes();
+    let lines = contents.split_inclusive(|byte| *byte == b'\n');
+    let unmarked = lines.flat_map(|line| line.strip_prefix(mark).unwrap_or(line));
+    Ok(unmarked.copied().collect())
 }
