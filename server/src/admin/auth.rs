@@ -178,14 +178,15 @@ mod tests {
 
     #[test]
     fn accepts_basic_and_bearer() {
-        let auth = Auth::new("127.0.0.1:0");
+        let auth = Auth::new(&Settings::default());
         let secrets = ["other", "open:sesame"].map(Secret::new);
         let allows = |lines: &[&str]| {
             let lines: Vec<_> = lines
                 .iter()
                 .map(|line| (header::AUTHORIZATION, *line))
                 .collect();
-            auth.refusal(&secrets, &headers(&lines), None).is_none()
+            auth.refusal(&secrets, "/", &headers(&lines), None)
+                .is_none()
         };
         let basic = |pair: &str| format!("Basic {}", Base64::encode_string(pair.as_bytes()));
 
@@ -232,10 +233,12 @@ mod tests {
 
     #[test]
     fn rejects_unknown_host() {
-        let auth = Auth::new("Locks.Internal:7429");
+        let mut settings = Settings::default();
+        settings.admin = Some("Locks.Internal:7429".to_owned());
+        let auth = Auth::new(&settings);
         let allows = |hosts: &[&str]| {
             let lines: Vec<_> = hosts.iter().map(|host| (header::HOST, *host)).collect();
-            auth.refusal(&[], &headers(&lines), None).is_none()
+            auth.refusal(&[], "/", &headers(&lines), None).is_none()
         };
 
         // Without a secret, only an IP address, `localhost` or the configured host is allowed.

@@ -70,7 +70,7 @@ fn pem_files_may_have_byte_order_marks() {
     // The server's CA comes second in this bundle, so its mark is in the middle of the file.
     let bundle = dir.write("bundle.pem", &(marked("elsewhere.pem") + &marked("ca.pem")));
     let status = server.run(&["status", "--ca-file", &bundle]);
-    assert_eq!(status.code, exit::OK, "{status:?}");
+    assert_eq!(status.code, 0, "{status:?}");
 }
 
 #[test]
