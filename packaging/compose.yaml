@@ -35,6 +35,8 @@ x-node: &node
     start_period: 40s
 
 x-environment: &environment
+  # compose.raft.yaml selects Raft mode instead.
+  FAIRLOCK_CLUSTER_MODE: priority
   FAIRLOCK_PEERS: node-1:7420,node-2:7420,node-3:7420
   # For the health check. The advertised addresses work only on the host.
   FAIRLOCK_SERVERS: node-1:7420,node-2:7420,node-3:7420

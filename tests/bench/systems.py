@@ -200,6 +200,8 @@ class Fairlock(System):
     def command(self, index):
         address = self.addresses[index]
         cluster = ["--node", address, "--peers", ",".join(self.addresses)]
+        if "--cluster-mode" not in self.arguments:
+            cluster += ["--cluster-mode", "priority"]
         options = cluster if self.size > 1 else ["--listen", address]
         # The data directory is named after the index, and relative to `self.directory`.
         return [self.build.server, "serve", "--data-dir", index, *options, *self.arguments]

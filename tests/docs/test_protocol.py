@@ -22,7 +22,7 @@ STANDBY_PORT = 7421
 
 def start_cluster(sandbox):
     """Start two nodes, and return the active one once the other is its standby."""
-    peers = f"--peers 127.0.0.1:{ACTIVE_PORT},127.0.0.1:{STANDBY_PORT}"
+    peers = f"--cluster-mode priority --peers 127.0.0.1:{ACTIVE_PORT},127.0.0.1:{STANDBY_PORT}"
     active = sandbox.serve(f"{peers} --node 127.0.0.1:{ACTIVE_PORT}")
     sandbox.serve(f"{peers} --node 127.0.0.1:{STANDBY_PORT} --data-dir standby")
     connection = sandbox.connect(ACTIVE_PORT)

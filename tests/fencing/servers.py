@@ -60,7 +60,8 @@ def start_nodes(cleanup, count):
         address = f"127.0.0.1:{reserve_port(cleanup)}"
         # With a short failure timeout, a stalled node would start a new term.
         options = f"""
-            --ephemeral --peers {",".join(peers)} --node {peer} --listen {address}
+            --cluster-mode priority --peers {",".join(peers)} --node {peer}
+            --ephemeral --listen {address}
             --advertise {address} --discovery-timeout 0.1 --failure-timeout 30 --log-level error
         """
 

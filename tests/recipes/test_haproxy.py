@@ -18,6 +18,8 @@ def start_backend(sandbox, n, options, *, reachable=False):
     port = 7420 + n
     unused_port = port + len(NODES)
     advertised = port if reachable else unused_port
+    if "--cluster-mode" not in options:
+        options += " --cluster-mode priority"
     return sandbox.serve(
         f"--peers {PEERS} --node 127.0.0.1:{port} --admin 127.0.0.1:{7430 + n} "
         f"--advertise 127.0.0.1:{advertised} --data-dir {n} {options}"

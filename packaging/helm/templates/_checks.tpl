@@ -1,6 +1,9 @@
 {{/* Rejects combinations of values that the schema cannot explain well. */}}
 {{- define "fairlock.checkValues" -}}
 {{- $raft := eq .Values.mode "raft" }}
+{{- if not .Values.mode }}
+  {{- fail "mode is required: raft never grants a key twice, but stops without a majority of the pods; priority serves while one pod runs, but a crash or a partition can grant a key twice. An existing release has its mode in the annotation fairlock/mode of its StatefulSet" }}
+{{- end }}
 {{- if not .Values.auth.existingSecret }}
   {{- fail "auth.existingSecret is required: create a Secret with the keys secret, cluster_secret and admin_secret" }}
 {{- end }}

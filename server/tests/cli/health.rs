@@ -208,7 +208,14 @@ fn logs_peer_handshake_failures() {
 
         let own = free_address().to_string();
         let list = format!("{own},{other}");
-        let args = ["--peers", &list, "--node", &own, "--ephemeral"];
+        let args = [
+            "--cluster-mode=priority",
+            "--peers",
+            &list,
+            "--node",
+            &own,
+            "--ephemeral",
+        ];
         let mut process = Process::start(fairlock(args));
 
         let line = process.wait_for_stderr(expected);

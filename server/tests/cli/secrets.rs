@@ -151,6 +151,7 @@ impl Node {
         let log_file = dir.file(log_name);
         let mut command = fairlock(["--ephemeral", "--node", address, "--peers", peers]);
         command
+            .arg("--cluster-mode=priority")
             .args(["--config", &dir.file("fairlock.toml")])
             .args(["--users-file", &dir.file("users.toml")])
             .args(["--cluster-secret-file", &dir.file("cluster")])

@@ -3,14 +3,20 @@
 use crate::exit;
 use crate::support::Server;
 use fairlock::__internal::protocol::limits::SECRET_BYTES;
-use fairlock_test_support::{Node, TempDir, certificates, fairlock, outcome};
+use fairlock_test_support::{
+    Cluster, Node, TempDir, certificates, fairlock, free_address, outcome,
+};
 use std::path::Path;
 
 /// The password in the users files, which no error may quote.
 const PASSWORD: &str = "sesame";
 
 /// The flags that make a server the first node of a cluster.
-const IN_CLUSTER: [&str; 2] = ["--peers=127.0.0.1:1,127.0.0.1:2", "--node=127.0.0.1:1"];
+const IN_CLUSTER: [&str; 3] = [
+    "--cluster-mode=priority",
+    "--peers=127.0.0.1:1,127.0.0.1:2",
+    "--node=127.0.0.1:1",
+];
 
 #[test]
 fn invalid_config_fails_without_creating_data() {
@@ -207,7 +213,7 @@ fn check_users_file(dir: &TempDir) {
 
     // In a cluster, even a valid file requires a cluster secret.
     let file = dir.write("users.toml", &valid);
-    let arguments = [["--users-file", &file], IN_CLUSTER].concat();
+    let arguments = [&["--users-file", &file][..], &IN_CLUSTER].concat();
     assert_refused(
         dir,
         &arguments,
@@ -227,7 +233,7 @@ fn check_secret_files(dir: &TempDir) {
     }
 
     let missing = dir.file("missing");
-    let arguments = [["--cluster-secret-file", &missing], IN_CLUSTER].concat();
+    let arguments = [&["--cluster-secret-file", &missing][..], &IN_CLUSTER].concat();
     let fragments = ["secret file", &missing, "No such file"];
     assert_refused(dir, &arguments, exit::FAILED, &fragments);
 }
@@ -292,6 +298,43 @@ fn rejects_invalid_peer_lists() {
         );
         assert_eq!(outcome.err.lines().count(), 1, "{outcome:?}");
         assert!(outcome.err.contains(expected), "{args}: {outcome:?}");
+    }
+}
+
+#[test]
+fn node_with_peers_needs_a_mode() {
+    let dir = TempDir::new("no-mode");
+    let arguments = ["--peers=127.0.0.1:1,127.0.0.1:2", "--node=127.0.0.1:1"];
+    let fragments = [
+        "needs `cluster_mode`",
+        "\n  raft      never grants a key twice",
+        "\n  priority  serves while one node runs",
+    ];
+    assert_refused(&dir, &arguments, exit::USAGE, &fragments);
+
+    // A node whose peers have all been removed has no choice to make.
+    let own = free_address().to_string();
+    let peers = format!("{own},-");
+    let _alone = Node::spawn(fairlock(["--ephemeral", "--peers", &peers, "--node", &own]));
+}
+
+#[test]
+fn error_for_missing_mode_names_the_stored_one() {
+    for mode in ["priority", "raft"] {
+        let mut cluster = Cluster::stopped(2, &["--cluster-mode", mode]);
+        cluster.start_node(0);
+        cluster.start_node(1);
+        cluster.until_synced(0);
+        cluster.stop(0);
+
+        let node = cluster.address(0).to_string();
+        let mut command = fairlock(["--peers", &cluster.list(), "--node", &node]);
+        command.arg("--data-dir").arg(cluster.data_dir(0));
+        let refused = outcome(command);
+
+        assert_eq!(refused.code, exit::USAGE, "{refused:?}");
+        let advice = format!("the data directory has `cluster_mode = \"{mode}\"`");
+        assert!(refused.err.contains(&advice), "{refused:?}");
     }
 }
 
@@ -367,7 +410,6 @@ fn rejects_empty_variable_that_would_remove_protection() {
         "FAIRLOCK_ADMIN_SECRET_FILE",
         "FAIRLOCK_CONFIG",
         "FAIRLOCK_PEERS",
-        "FAIRLOCK_CLUSTER_MODE",
         "FAIRLOCK_USERS_FILE",
         "FAIRLOCK_TLS_CERT",
         "FAIRLOCK_TLS_KEY",

@@ -18,7 +18,7 @@ NAMESPACE = "locks"
 # The default of three replicas, and one more for scaling up.
 MAX_PODS = 4
 # The values without which the chart does not render.
-REQUIRED = {"auth": {"existingSecret": "fairlock"}}
+REQUIRED = {"mode": "priority", "auth": {"existingSecret": "fairlock"}}
 # Values that enable users, TLS and monitoring.
 EVERYTHING = {
     "auth": {"existingSecret": "fairlock", "usersSecret": "fairlock-users"},

@@ -6,7 +6,7 @@ import tarfile
 import pytest
 import yaml
 
-from chart import CHART, EVERYTHING, NAMESPACE, api_server, render, selects, template
+from chart import CHART, EVERYTHING, NAMESPACE, REQUIRED, api_server, render, selects, template
 from conftest import BINARY, ROOT, require, succeed
 
 RAFT = {"mode": "raft"}
@@ -45,7 +45,7 @@ def container_of(resources):
 
 def test_chart_is_valid(tmp_path):
     built_in = []
-    for values in [{"auth": {"existingSecret": "a"}}, EVERYTHING | CUSTOM | RECOVER]:
+    for values in [REQUIRED, EVERYTHING | CUSTOM | RECOVER]:
         (tmp_path / "values.yaml").write_text(yaml.safe_dump(values))
         succeed(require("helm"), "lint", "--strict", CHART, "--values", tmp_path / "values.yaml")
         # The validator has no schemas for the Prometheus Operator's custom resources.
@@ -232,6 +232,7 @@ def test_alert_overrides_change_only_what_they_name():
     ("values", "message"),
     [
         ({"auth": {}}, "auth.existingSecret is required"),
+        ({"mode": ""}, "mode is required"),
         ({"mode": "paxos"}, "mode"),
         ({"replicaCount": 3}, "replicaCount"),
         # A cluster has at most 16 nodes.

@@ -138,6 +138,7 @@ def test_not_ready_during_discovery(tmp_path, start):
     host = loopback()
     admin = f"{host}:7429"
     env = {
+        "FAIRLOCK_CLUSTER_MODE": "priority",
         "FAIRLOCK_PEERS": f"{peer}:{PORT},{host}:{PORT}",
         "FAIRLOCK_NODE": f"{host}:{PORT}",
         "FAIRLOCK_ADMIN": admin,

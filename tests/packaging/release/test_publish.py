@@ -270,7 +270,7 @@ def check_image_and_chart():
     assert {entry["platform"]["architecture"] for entry in manifests} == {"amd64", "arm64"}
 
     chart = [f"oci://{OCI}/owner/charts/fairlock", "--version", VERSION]
-    pods = run("helm", "template", "test", *chart, "--set=auth.existingSecret=test")
+    pods = run("helm", "template", "test", *chart, "--set=mode=raft,auth.existingSecret=test")
     assert f'image: "{IMAGE}:{VERSION}"' in pods
 
 
@@ -331,7 +331,7 @@ def test_kubernetes_guide_ignores_a_later_chart(dist):
     guide = Path("checkout/docs/kubernetes.md").read_text()
     commands = re.findall(r"^helm upgrade --install (.*)", guide, re.M)
     assert commands
-    Path("values.yaml").write_text("auth: {existingSecret: test}")
+    Path("values.yaml").write_text("{mode: raft, auth: {existingSecret: test}}")
     for command in commands:
         arguments = re.sub(r"oci://\S+", f"{charts}/fairlock", command).split()
         assert f'image: "{IMAGE}:{VERSION}"' in run("helm", "template", *arguments)

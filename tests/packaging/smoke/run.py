@@ -165,8 +165,9 @@ class Server(Case):
     def test_failover_keeps_locks_and_token_order(self):
         addresses = free_addresses(2)
         peers = ",".join(addresses)
+        options = ["--cluster-mode", "priority", "--peers", peers]
         # Both timeouts exceed their defaults, so that a slow node is not taken for a failed one.
-        options = ["--peers", peers, "--failure-timeout", "3", "--discovery-timeout", "60"]
+        options += ["--failure-timeout", "3", "--discovery-timeout", "60"]
 
         nodes = []
         for index, address in enumerate(addresses):

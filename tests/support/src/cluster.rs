@@ -58,6 +58,13 @@ impl Cluster {
     ) -> Cluster {
         let mut arguments = Vec::from_iter(arguments.iter().map(|text| (*text).to_owned()));
 
+        if !arguments
+            .iter()
+            .any(|text| text.starts_with("--cluster-mode"))
+        {
+            arguments.push("--cluster-mode=priority".to_owned());
+        }
+
         let option = "--discovery-timeout";
         if !arguments.iter().any(|text| text.starts_with(option)) {
             arguments.push(format!("{option}={DISCOVERY_TIMEOUT_SECONDS}"));

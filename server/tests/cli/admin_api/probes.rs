@@ -37,7 +37,7 @@ fn cluster_nodes_report_readiness_and_peers() {
 
 /// Starts the node that is `node` in `peers`, with extra arguments.
 fn start_node(peers: &str, node: &str, arguments: &[&str]) -> AdminServer {
-    let mut command = fairlock(["--peers", peers, "--node", node]);
+    let mut command = fairlock(["--cluster-mode=priority", "--peers", peers, "--node", node]);
     command.args(["--ephemeral", "--admin", "127.0.0.1:0"]);
     command.args(arguments);
     AdminServer::from_process(Process::start(command))

@@ -31,6 +31,7 @@ impl LoggedNode {
         let mut command = serve();
         command
             .args(["--ephemeral", "--listen", "127.0.0.1:0"])
+            .arg("--cluster-mode=priority")
             .args(["--peers", PEERS, "--node", "127.0.0.1:1"])
             .args(arguments)
             .stderr(log);
