@@ -11,9 +11,15 @@ root=$2
 user=10001
 
 install -D -m 755 "$binary" "$root/usr/bin/fairlock"
-# Copy each library to the path that the loader uses, dereferencing symlinks.
-ldd "$binary" | sed -n 's/.*[[:space:]]\(\/[^ ]*\) (0x.*/\1/p' | while read -r library; do
-    install -D -m 755 "$library" "$root$library"
+# The image has no ld.so.cache, so a library from a directory such as /opt/gcc/lib must move to one
+# that the loader always searches, as libc's is. The copies dereference symlinks.
+libraries=$(ldd "$binary")
+directory=$(echo "$libraries" | sed -n 's|.*=> \(/.*\)/libc\.so[^ ]* (0x.*|\1|p')
+echo "$libraries" | sed -n 's|.*=> \(/[^ ]*\) (0x.*|\1|p' | while read -r library; do
+    install -D -m 755 -t "$root$directory" "$library"
+done
+echo "$libraries" | sed -n 's|^[[:space:]]*\(/[^ ]*\) .*|\1|p' | while read -r loader; do
+    install -D -m 755 "$loader" "$root$loader"
 done
 install -D -m 644 /etc/ssl/certs/ca-certificates.crt "$root/etc/ssl/certs/ca-certificates.crt"
 
