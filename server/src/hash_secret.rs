@@ -30,11 +30,12 @@ pub(crate) fn run() -> Result<u8, Failure> {
     }
 
     // No client could send these passwords from a secret file.
-    if secret.contains(&b'\n') {
+    let text = str::from_utf8(&secret).map_err(|_| Failure::usage("password must be UTF-8"))?;
+    if text.contains('\n') {
         return Err(Failure::usage("password must be a single line"));
     }
-    if secret.starts_with(BYTE_ORDER_MARK.as_bytes()) {
-        return Err(Failure::usage("password starts with a byte order mark"));
+    if text.contains(BYTE_ORDER_MARK) {
+        return Err(Failure::usage("password contains a byte order mark"));
     }
 
     let hash = hash_secret(&secret).map_err(hash_error)?;

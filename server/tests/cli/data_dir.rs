@@ -89,6 +89,19 @@ fn data_dir_defaults_to_xdg_state() {
     assert_creates(command, &dir.join("fairlock"));
 }
 
+/// The default directory would lack the locks of the intended one.
+#[test]
+fn empty_variable_does_not_select_the_default_data_dir() {
+    let dir = TempDir::new("empty-data-dir");
+    let mut command = serve_without_home();
+    command.env("XDG_STATE_HOME", dir.path());
+    command.env("FAIRLOCK_DATA_DIR", "");
+
+    let refused = outcome(command);
+    assert_eq!(refused.code, exit::USAGE, "{refused:?}");
+    assert!(refused.err.contains("FAIRLOCK_DATA_DIR is empty"));
+}
+
 /// Its state belongs to the old address, so the node must not silently start without it.
 #[test]
 fn node_with_a_new_address_refuses_its_default_data_dir() {

@@ -386,7 +386,8 @@ fn ignores_empty_variable_if_harmless_or_supplied_elsewhere() {
         .env("FAIRLOCK_CONFIG", "")
         // The file has this one.
         .env("FAIRLOCK_SECRET_FILE", "")
-        // This one has an alternative.
+        // These have alternatives.
+        .env("FAIRLOCK_DATA_DIR", "")
         .env("FAIRLOCK_ADMIN_SECRET_FILE", "")
         .env("FAIRLOCK_ADMIN_SECRET", PASSWORD);
 
@@ -409,6 +410,8 @@ fn rejects_empty_variable_that_would_remove_protection() {
         "FAIRLOCK_CLUSTER_SECRET_FILE",
         "FAIRLOCK_ADMIN_SECRET_FILE",
         "FAIRLOCK_CONFIG",
+        "FAIRLOCK_JOURNAL_SYNC",
+        "FAIRLOCK_SYNC_STANDBYS",
         "FAIRLOCK_PEERS",
         "FAIRLOCK_USERS_FILE",
         "FAIRLOCK_TLS_CERT",

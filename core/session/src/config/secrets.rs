@@ -31,12 +31,6 @@ pub fn parse_secrets(text: &str) -> Result<Vec<String>, String> {
         return Err("the text has a byte order mark; save it as UTF-8 without one".to_owned());
     }
 
-    if let Some(format) = other_format(&lines) {
-        return Err(format!(
-            "this looks like {format}, of which every line would be a secret; write each secret \
-             alone on one line"
-        ));
-    }
     // A line that was meant as a comment must not become a secret that anyone can guess.
     if lines.iter().any(|line| line.trim_start().starts_with('#')) {
         return Err("a line starts with `#`, but comments are not supported".to_owned());
@@ -45,6 +39,12 @@ pub fn parse_secrets(text: &str) -> Result<Vec<String>, String> {
         return Err(format!(
             "a line of under {SHORT_LINE_BYTES} bytes is next to another, as in a wrapped value, \
              YAML or JSON; write each secret alone on one line, with a blank line between two"
+        ));
+    }
+    if let Some(format) = other_format(&lines) {
+        return Err(format!(
+            "this looks like {format}, of which every line would be a secret; write only the \
+             secrets, such as the output of `openssl rand -hex 32`"
         ));
     }
     if lines.len() > MAX_SECRETS {
@@ -56,34 +56,49 @@ pub fn parse_secrets(text: &str) -> Result<Vec<String>, String> {
 
 /// Names the format of a file that has lines which anyone can guess, such as `DEBUG_LOGGING=false`.
 fn other_format(lines: &[&str]) -> Option<&'static str> {
-    let is_pem_header = |line: &&str| line.trim_start().starts_with("-----BEGIN ");
-    if lines.len() > 1 && lines.iter().any(is_pem_header) {
-        return Some("a PEM file");
+    // A single line contains the secret, whatever surrounds it.
+    if lines.len() == 1 {
+        return None;
     }
 
-    // A random password can resemble an assignment, but two in one file seldom do.
-    let assignments = lines.iter().filter(|line| is_assignment(line)).count();
-    (assignments > 1).then_some("a .env or configuration file")
+    let lines = lines.iter().map(|line| line.trim());
+    if lines.clone().any(|line| line.starts_with("-----BEGIN ")) {
+        Some("a PEM file")
+    } else if lines.clone().any(is_configuration) {
+        Some("a configuration file")
+    } else {
+        // A random password can resemble an assignment, but two in one file seldom do.
+        let assignments = lines.filter(|line| is_assignment(line)).count();
+        (assignments > 1).then_some("a .env file")
+    }
 }
 
-/// Returns whether `line` has the form `NAME=value` or `name: value`.
-fn is_assignment(line: &str) -> bool {
-    let line = line.trim();
-    let line = line.strip_prefix("export ").unwrap_or(line);
-    let name_end = line.find(|c: char| !c.is_ascii_alphanumeric() && !"_.-".contains(c));
-    let (name, rest) = line.split_at(name_end.unwrap_or(line.len()));
-    if name.is_empty() {
-        return false;
-    }
+/// Returns whether `line` is `[section]`, `name:`, `name: value`, `name = value` or a comment.
+fn is_configuration(line: &str) -> bool {
+    let section = line
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'));
+    let entry = line.split_once(": ").or_else(|| line.split_once(" = "));
+    let names = [section, line.strip_suffix(':'), entry.map(|(name, _)| name)];
+    line.starts_with("// ") || names.into_iter().flatten().any(is_name)
+}
 
-    match rest.trim_start().strip_prefix('=') {
-        // Base64 and Base32 end with `=` too, but never look like `EMPTY_VARIABLE=`.
-        Some(value) if value.bytes().all(|byte| byte == b'=') => {
-            name.contains('_') && !name.contains(char::is_lowercase)
-        }
-        Some(_) => true,
-        None => rest.starts_with(": "),
-    }
+/// Returns whether `line` is `NAME=value` or `export NAME=value`.
+fn is_assignment(line: &str) -> bool {
+    let line = line.strip_prefix("export ").unwrap_or(line);
+    // A second `=` is the padding of Base64 or Base32.
+    line.split_once('=')
+        .is_some_and(|(name, value)| is_name(name) && !value.starts_with('='))
+}
+
+/// Returns whether `text` looks like the name of a setting rather than like random characters: it
+/// has no digit, unless it is like `S3_BUCKET`.
+fn is_name(text: &str) -> bool {
+    let allows_digits = text.contains('_') && !text.contains(char::is_lowercase);
+    let is_allowed = |c: char| {
+        c.is_ascii_alphabetic() || "_.-".contains(c) || (allows_digits && c.is_ascii_digit())
+    };
+    text.len() >= 3 && text.chars().all(is_allowed)
 }
 
 /// Returns whether a short line is next to another line that is not blank. The short line may be
@@ -123,12 +138,27 @@ mod tests {
         assert!(error.contains("byte order mark") && !error.contains("sesame"));
     }
 
-    /// Every line here has at least 16 bytes, so that only its form can give the file away.
+    /// No short line touches another here, so that only their form can give the file away.
     #[test]
     fn refuses_other_formats() {
         let pem = "-----BEGIN PRIVATE KEY-----\nsesame0123456789\n-----END PRIVATE KEY-----\n";
         for (text, format) in [
             (pem, "PEM"),
+            ("FAIRLOCK_SECRET=sesame\n\nDEBUG=\n", ".env"),
+            ("fairlock_secret=sesame\nS3_BUCKET=backups\n", ".env"),
+            (
+                "[fairlock-production]\nsecret=sesame0123456789\n",
+                "configuration",
+            ),
+            (
+                "fairlock_credentials:\n  - sesame0123456789\n",
+                "configuration",
+            ),
+            (
+                "sesame0123456789\nusername: fairlock-prod\n",
+                "configuration",
+            ),
+            ("// rotated in January\nsesame0123456789\n", "configuration"),
             ("FAIRLOCK_SECRET=sesame\nFAIRLOCK_TLS=false\n", ".env"),
             (
                 "FAIRLOCK_SECRET=sesame\r\n\r\nFAIRLOCK_NAMESPACE=\r\n",
@@ -156,8 +186,9 @@ mod tests {
             "ONSXGYLNMUQDCMRT====\nN5YGK3RAONSXGYLN====\n",
             // A client's logins.
             "billing:0123456789abcdef\nbilling:fedcba9876543210\n",
-            // One password happens to resemble an assignment.
-            "aB3=x9!k2#Lm0pQ7z\n0123456789abcdef\n",
+            // Generated passwords that contain `=`. One may even resemble an assignment.
+            "k9Tq=Vx7!mPz2#Lw8Rb4\nZ3_a=8Hn$Qe5%Yc1uJd6\n",
+            "aBc=x9!k2#Lm0pQ7z\n0123456789abcdef\n",
         ] {
             assert_eq!(parse_secrets(text).expect(text).len(), 2);
         }
