@@ -40,6 +40,11 @@ impl Auth {
         }
     }
 
+    /// Returns whether everything but the metrics and the probes needs an admin secret.
+    pub(super) fn hides_locks(&self) -> bool {
+        self.hides_locks
+    }
+
     /// Returns the number of requests with invalid credentials.
     pub(super) fn failures(&self) -> u64 {
         self.failures.load(Ordering::Relaxed)

@@ -61,6 +61,10 @@ impl Admin {
             tracing::warn!(%address, "the admin secret is not encrypted, set `admin_tls`");
         }
 
+        if self.auth.hides_locks() && view.admin_secrets().is_empty() {
+            tracing::info!("the admin page is closed, set `admin_secret_file` to open it");
+        }
+
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .max_blocking_threads(routes::BLOCKING_THREADS)
