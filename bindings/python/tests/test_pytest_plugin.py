@@ -44,10 +44,13 @@ def test_isolation_uses_own_server_and_frees_leftover_locks(
 
     # Each attempt leaves a holder and a waiter behind. The second attempt passes only if both were
     # removed, and if the lock of the module's fixture was not. The leases outlast the run, so that
-    # an expiry cannot pass for that removal.
+    # an expiry cannot pass for that removal. The waiter is a socket, because a client would log a
+    # loss if the removal overtook its detach.
     test_user = """
-        import pytest, threading
+        import os, pytest, socket
         from conftest import client
+
+        waiters = []
 
         @pytest.fixture(scope="module")
         def long_lived():
@@ -58,7 +61,8 @@ def test_isolation_uses_own_server_and_frees_leftover_locks(
         def test(long_lived, attempt):
             long_lived.renew()
             client.acquire("key", lease=600, blocking=False).detach()
-            threading.Thread(target=lambda: client.acquire("key", lease=600).detach()).start()
+            waiters.append(socket.create_connection(os.environ["FAIRLOCK_SERVERS"].split(":")))
+            waiters[-1].sendall(b"A key 600 0\\n")
             while not client.inspect("key").waiters:
                 pass
     """
