@@ -69,11 +69,9 @@ impl Fleet {
             clients.push(client);
         }
 
-        // From here on, count only the connections to the restarted node.
         eventually("all connections", || {
             established.load(Ordering::Relaxed) >= CONNECTIONS
         });
-        established.store(0, Ordering::Relaxed);
 
         // Extrapolate from the median. The sum would include the node's other work, which grows if
         // the machine is slow.
@@ -219,6 +217,9 @@ fn restarted_node_takes_over_after_the_storm(mode: Mode) {
     // Restart node 0 only after a renewal has shown that its successor serves.
     // A node that starts during the failover could win it, because the storm has not yet begun.
     locks[0].renew().block().expect("still held");
+
+    // Count only the connections to the new process. Clients also redial the old one as it stops.
+    fleet.established.store(0, Ordering::Relaxed);
     cluster.start_node(0);
 
     // Node 0 stays a standby while the clients' dials overload it.
