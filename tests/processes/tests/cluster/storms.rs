@@ -83,6 +83,12 @@ impl Fleet {
         }
     }
 
+    /// Starts to count the connections to the restarted node. The old process must have exited,
+    /// because clients also redial it while it stops.
+    fn forget_connections(&self) {
+        self.established.store(0, Ordering::Relaxed);
+    }
+
     /// Pauses the restarted `node` whenever it exceeds its share of a core, as a CPU quota does,
     /// until [`MOST_CONNECTIONS`] are restored. Calls `check` meanwhile.
     fn throttle_until_restored(&self, node: &Node, check: impl Fn()) {
@@ -178,6 +184,7 @@ fn single_node_restores_its_connections_despite_the_storm() {
     let fleet = Fleet::connect(&dir, &[address.to_string()], &node);
     node.signal(Signal::TERM);
     node.status();
+    fleet.forget_connections();
 
     // The restarted node makes progress although it is overloaded.
     let mut node = start();
@@ -217,9 +224,7 @@ fn restarted_node_takes_over_after_the_storm(mode: Mode) {
     // Restart node 0 only after a renewal has shown that its successor serves.
     // A node that starts during the failover could win it, because the storm has not yet begun.
     locks[0].renew().block().expect("still held");
-
-    // Count only the connections to the new process. Clients also redial the old one as it stops.
-    fleet.established.store(0, Ordering::Relaxed);
+    fleet.forget_connections();
     cluster.start_node(0);
 
     // Node 0 stays a standby while the clients' dials overload it.
