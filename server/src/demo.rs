@@ -151,7 +151,7 @@ impl Demo {
         let _third = start(2)?;
         wait_for_standbys(&peers[0], 2)?;
         self.print(format_args!(
-            "started three nodes; {} is active and replicates asynchronously",
+            "started three nodes; {} is active and replicates to the others",
             peers[0]
         ))?;
 

@@ -120,14 +120,22 @@ impl Samples {
     /// Checks that every stored sample is still encoded in the same way, and that the current
     /// version has all of them.
     pub(crate) fn check(self, name: &str) {
+        self.check_with_additions(name, &[]);
+    }
+
+    /// Like [`Self::check`], for samples that are also in the files `additions`. Those have the
+    /// variants that were appended to a version after its file `name` was written.
+    pub(crate) fn check_with_additions(self, name: &str, additions: &[&str]) {
         if let Some(path) = path_to_create(name) {
             write(&path, (self.lines.join("\n") + "\n").as_bytes());
         }
 
         for version in FORMATS.lowest..=FORMATS.highest {
-            let path = path(version, name);
-            let text =
-                fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path:?}: {error}"));
+            let read = |name: &&str| {
+                let path = path(version, name);
+                fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path:?}: {error}"))
+            };
+            let text: String = [name].iter().chain(additions).map(read).collect();
             for line in text.lines() {
                 let is_kept = self.lines.iter().any(|sample| sample == line);
                 assert!(is_kept, "format version {version} has changed: {line}");

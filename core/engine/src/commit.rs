@@ -21,10 +21,10 @@
 //! The gate also applies backpressure. It counts the bytes that it holds for each connection, which
 //! include a *charge* for the records that the connection has caused. A charge waits like a grant.
 
-use crate::cluster::ServingState;
+use crate::cluster::{ServingState, WaitingReplies};
 use crate::locks::GrantId;
-use crate::log_rate_limited;
 use crate::metrics::{Counters, RequestOutcome};
+use crate::protection::ProtectionLog;
 use crate::replication::Watermarks;
 use crate::reply::{Subject, is_table_result, request_opcode};
 use crate::socket::SocketId;
@@ -99,14 +99,16 @@ struct Withheld {
 impl Withheld {
     fn in_state(state: ServingState) -> Self {
         match state {
-            // A delayed grant restarts its lease when it leaves. A frozen node cannot do that, so
-            // delayed grants stay.
+            // A delayed grant restarts its lease when it leaves. A frozen log cannot record that, so
+            // delayed grants stay. A handoff freezes the log only after they have left.
             //
             // Staged grants need no restart, so they stay only if another node may have taken over
-            // during a pause. In a handoff they must leave: the successor inherits the grants, and
-            // a client without an ID could not claim its lock again after a redirect.
-            ServingState::Frozen { after_pause } => Self {
-                slow_lane: true,
+            // during a pause.
+            ServingState::Frozen {
+                after_pause,
+                freezing,
+            } => Self {
+                slow_lane: after_pause || !freezing,
                 staged_lease_replies: after_pause,
             },
             // After a step-down, lease replies leave as redirects. A client must not follow a
@@ -203,6 +205,10 @@ impl GatedReply {
         // Failures are rare, so the line is parsed again instead of storing every reply's key.
         let subject = || Subject::of_lease(line);
         let grant = unsent.map(|unsent| unsent.grant);
+        let delayed_grant = grant.filter(|_| origin == Origin::Lane);
+        if let Some(grant) = delayed_grant {
+            store.engine.stop_withholding(now, grant);
+        }
 
         // The next active node may lack this change, so the client must repeat its request there.
         if !store.engine.is_active() {
@@ -222,12 +228,10 @@ impl GatedReply {
 
         // Time at the gate does not count against a grant, so its lease starts again. A renewal or
         // an attach has no `grant`, and is sent unchanged.
-        if origin == Origin::Lane
-            && let Some(grant) = grant
-        {
+        if let Some(grant) = delayed_grant {
             let still_held = store.engine.restart_lease(now, grant);
             if !still_held {
-                let text = "lease expired before the grant was replicated";
+                let text = "the grant ended before it was replicated";
                 return Some(subject().error(ErrorCode::Unavailable, text));
             }
         }
@@ -338,7 +342,7 @@ struct GateExit<'a, F> {
     store: &'a mut Store,
     counters: &'a mut Counters,
     watermarks: &'a Watermarks,
-    sync_standbys: u32,
+    protection: &'a mut ProtectionLog,
     /// Passes a line to its connection.
     send: F,
     /// The connections that have lost a reply, because its outcome is unknown.
@@ -369,14 +373,8 @@ impl<F: FnMut(SocketId, &[u8], Option<UnsentGrant>)> GateExit<'_, F> {
         }
 
         if reply.starts_lease() {
-            if reply.index > self.watermarks.warn_after {
-                log_rate_limited!(
-                    self.now,
-                    warn,
-                    sync_standbys = self.sync_standbys,
-                    "too few standbys acknowledged, granting anyway"
-                );
-            }
+            let is_protected = reply.index <= self.watermarks.warn_after;
+            self.protection.record(self.now, is_protected);
 
             // Other replies are counted when they are staged, but this one could fail until now.
             self.counters
@@ -401,12 +399,15 @@ impl<F: FnMut(SocketId, &[u8], Option<UnsentGrant>)> GateExit<'_, F> {
 ///   connection until then, so that it can revoke the grants among them (Locks 9).
 #[derive(Default)]
 pub(crate) struct CommitGate {
-    sync_standbys: u32,
-    /// How long a lease reply waits for standbys.
+    /// How long a lease reply waits for standbys, and how long it can delay a handoff.
     standby_timeout: Millis,
+    protection: ProtectionLog,
     staged: ReplyStage,
-    /// See [`Self::awaited_index`].
-    awaited_index: u64,
+    /// The index of the latest result. Raft proposes that batch even if it has no records, because
+    /// only a commit confirms that this node still leads (Raft mode 1).
+    latest_result: u64,
+    /// The index of the latest lease reply or charge.
+    latest_lease: u64,
     /// Delayed replies to acquires, renewals and attaches, with the charges and the notifications
     /// of ended grants. They have their own lane, so that a slow fsync or standby does not delay
     /// the replies to other requests, such as releases.
@@ -416,9 +417,8 @@ pub(crate) struct CommitGate {
 }
 
 impl CommitGate {
-    pub(crate) fn new(sync_standbys: u32, standby_timeout: Millis) -> Self {
+    pub(crate) fn new(standby_timeout: Millis) -> Self {
         Self {
-            sync_standbys,
             standby_timeout,
             ..Self::default()
         }
@@ -464,6 +464,7 @@ impl CommitGate {
 
         let index = store.latest_index();
         store.journal.request_sync(index);
+        self.latest_lease = index;
         self.encode(socket, index, reply, ReplyKind::Lease(unsent_grant));
     }
 
@@ -486,6 +487,7 @@ impl CommitGate {
     pub(crate) fn push_charge(&mut self, store: &mut Store, socket: SocketId, bytes: usize) {
         let index = store.latest_index();
         store.journal.request_sync(index);
+        self.latest_lease = index;
 
         self.stage(GatedReply {
             socket,
@@ -502,7 +504,7 @@ impl CommitGate {
         debug_assert!(reply.size() > 0);
 
         if reply.reveals_table() {
-            self.awaited_index = reply.index;
+            self.latest_result = reply.index;
         }
         self.staged.bytes += reply.size();
         self.staged.replies.push(reply);
@@ -519,10 +521,14 @@ impl CommitGate {
         self.slow_lane.bytes(socket) + self.main_lane.bytes(socket)
     }
 
-    /// Returns the index of the latest result. Raft proposes that batch even if it has no records,
-    /// because only a commit confirms that this node still leads (Raft mode 1).
-    pub(crate) fn awaited_index(&self) -> u64 {
-        self.awaited_index
+    /// Describes the staged and the delayed replies.
+    pub(crate) fn waiting_replies(&self, now: Time) -> WaitingReplies {
+        let is_delayed = self.delay_limit().is_some_and(|limit| now < limit);
+        WaitingReplies {
+            results: self.latest_result,
+            leases: self.latest_lease,
+            delay_handoff: is_delayed || self.staged.bytes > 0,
+        }
     }
 
     /// Passes each reply that can leave to `send`, and an empty line for each charge. The staged
@@ -553,7 +559,7 @@ impl CommitGate {
             store,
             counters,
             watermarks: &watermarks,
-            sync_standbys: self.sync_standbys,
+            protection: &mut self.protection,
             send,
             to_close: BTreeSet::new(),
         };
@@ -580,7 +586,15 @@ impl CommitGate {
             let ready = reply.is_ready(&watermarks)
                 && !(withheld.staged_lease_replies && reply.starts_lease());
             match lane {
-                Some(lane) if !ready || lane.bytes(reply.socket) > 0 => lane.push(now, reply, line),
+                Some(lane) if !ready || lane.bytes(reply.socket) > 0 => {
+                    // A final commit cannot restart the lease, which therefore keeps running.
+                    if let Some(unsent) = reply.unsent_grant()
+                        && !watermarks.is_final
+                    {
+                        exit.store.engine.withhold(unsent.grant);
+                    }
+                    lane.push(now, reply, line);
+                }
                 _ => exit.emit(reply, line, Origin::Stage),
             }
         });
@@ -595,6 +609,9 @@ impl CommitGate {
             // them.
             return Some(Time::IMMEDIATELY);
         }
+        if store.cluster.is_freezing() {
+            return self.delay_limit();
+        }
         self.standby_deadline(store).map(|(deadline, _)| deadline)
     }
 
@@ -606,8 +623,14 @@ impl CommitGate {
 
     /// Returns when the oldest reply stops waiting for standbys (Clustering 5), and its index.
     fn standby_deadline(&self, store: &Store) -> Option<(Time, u64)> {
-        let DelayedReply { since, reply, .. } = self.slow_lane.replies.front()?;
-        let waiting = store.state().is_serving() && store.cluster.awaits_standbys(reply.index);
-        waiting.then(|| (since.after(self.standby_timeout), reply.index))
+        let index = self.slow_lane.replies.front()?.reply.index;
+        let waiting = store.state().is_serving() && store.cluster.awaits_standbys(index);
+        self.delay_limit().zip(waiting.then_some(index))
+    }
+
+    /// Returns when the oldest reply of the slow lane will have waited for `standby_timeout`.
+    fn delay_limit(&self) -> Option<Time> {
+        let oldest = self.slow_lane.replies.front()?;
+        Some(oldest.since.after(self.standby_timeout))
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::acl::{PasswordCheck, User};
 use crate::cluster::DialError;
-use crate::journal::{DiskCompletion, DiskJob};
+use crate::journal::{DiskCompletion, DiskJob, Exposure};
 use crate::locks::Garbage;
 use crate::raft;
 use crate::secret::Secret;
@@ -100,6 +100,9 @@ pub enum Output {
     },
     /// Execute file operations. Complete an inline job before polling for more output.
     Disk(DiskJob),
+    /// Store what would make the next start lack grants, before executing the next output. The
+    /// next start derives `ClusterConfig::may_lack_grants` from it (Durability 9).
+    Exposure(Exposure),
     /// Pass a message to the Raft log.
     Raft(raft::RaftRequest),
     /// Pass the socket of a peer, whose handshake is complete, to the Raft log.

@@ -34,6 +34,7 @@ pub mod cluster;
 
 // The cluster modes.
 pub mod priority;
+mod protection;
 pub mod raft;
 
 // Permissions and replies.

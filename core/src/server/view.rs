@@ -154,6 +154,12 @@ impl ServerView {
         self.address
     }
 
+    /// Returns the rest of the pause of grants that `status` reports, or zero.
+    pub fn grants_paused_for(status: &NodeStatus) -> Duration {
+        let end = status.grant_pause_end.unwrap_or_default();
+        end.since(clock::time()).duration()
+    }
+
     /// Returns the time since the server started.
     pub fn uptime(&self) -> Duration {
         self.started.elapsed()

@@ -1,7 +1,7 @@
 //! Socket options, resource limits and file operations for the server.
 
 pub(crate) use imp::{
-    configure_listener, create_private_directory, mode_if_world_accessible, sync_directory,
+    configure_listener, create_private_directory, mode_if_world_accessible, sync_directory, uptime,
 };
 pub use imp::{open_files, raise_open_file_limit};
 use socket2::{SockRef, TcpKeepalive};
@@ -89,6 +89,11 @@ mod imp {
     pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
         File::open(path)?.sync_all()
     }
+
+    /// Returns the time since the machine booted.
+    pub(crate) fn uptime() -> std::time::Duration {
+        std::time::Duration::from_micros(crate::sys::clock::now())
+    }
 }
 
 #[cfg(windows)]
@@ -139,5 +144,12 @@ mod imp {
             .custom_flags(FILE_FLAG_BACKUP_SEMANTICS)
             .open(path)?
             .sync_all()
+    }
+
+    /// Returns the time since the machine booted.
+    pub(crate) fn uptime() -> std::time::Duration {
+        // SAFETY: `GetTickCount64` has no preconditions.
+        let millis = unsafe { windows_sys::Win32::System::SystemInformation::GetTickCount64() };
+        std::time::Duration::from_millis(millis)
     }
 }

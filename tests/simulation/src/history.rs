@@ -31,6 +31,8 @@ pub(crate) enum FaultEvent {
     /// A disk has begun to return errors or to stall.
     DiskFailed(usize),
     DiskRepaired(usize),
+    /// A read-only disk has kept a node from updating the file `running`.
+    MarkerFailed(usize),
     /// Every fsync takes this long from now on.
     DiskSlowed(usize, Micros),
     /// A stopped node's disk was wiped, or restored to an earlier state.

@@ -18,14 +18,7 @@ struct KnownLimitation {
     violation: &'static str,
 }
 
-const KNOWN_LIMITATIONS: &[KnownLimitation] = &[
-    // A standby that has missed a release merges first, so the released grant outranks a holder.
-    KnownLimitation {
-        faults: Faults::Mixed,
-        seed: 993,
-        violation: "was outranked without a rival",
-    },
-];
+const KNOWN_LIMITATIONS: &[KnownLimitation] = &[];
 
 #[test]
 fn priority_mode() {

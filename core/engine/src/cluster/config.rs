@@ -22,8 +22,11 @@ pub struct ClusterConfig {
     pub timing: Timing,
     /// How long waiters keep their positions after a failover or handoff.
     pub failover_grace: Millis,
-    /// How many standbys should acknowledge a grant or renewal before the reply.
+    /// How many standbys should acknowledge a grant or renewal before the reply. It has no effect
+    /// without peers, or in Raft mode.
     pub sync_standbys: u32,
+    /// Whether the journal may lack grants that this node has acknowledged (Durability 9).
+    pub may_lack_grants: bool,
     /// The initial token counter of a term, below 2²⁷. It differs for each start, because a node
     /// whose term file is missing or was restored from a backup may reuse a term.
     pub first_counter: u32,
@@ -38,7 +41,8 @@ impl Default for ClusterConfig {
             advertise: None,
             timing: Timing::default(),
             failover_grace: Millis(2000),
-            sync_standbys: 0,
+            sync_standbys: 1,
+            may_lack_grants: false,
             first_counter: 0,
             snapshot_chunk_bytes: 128 << 10,
         }

@@ -57,6 +57,17 @@ impl Timing {
         Millis(self.failure_timeout.0 * 4)
     }
 
+    /// Returns how long a candidate may fetch missed entries before it serves (Clustering 7).
+    pub(crate) fn catch_up_timeout(&self) -> Millis {
+        Millis(self.failure_timeout.0 * 10)
+    }
+
+    /// Returns how long a grant or a renewal waits for standbys (Clustering 5). It does not grow
+    /// with `failure_timeout`, because it must stay well below the shortest renewed lease of 1 s.
+    pub(crate) fn standby_timeout(&self) -> Millis {
+        self.failure_timeout.min(Millis(250))
+    }
+
     /// Returns how long a request waits for a node to become active (Clustering 11).
     pub fn failover_wait_timeout(&self) -> Millis {
         Millis(self.failure_timeout.0 * 5)

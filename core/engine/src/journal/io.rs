@@ -139,3 +139,14 @@ pub struct DiskCompletion {
     /// The error message of the operation that failed, if any.
     pub result: Result<(), String>,
 }
+
+/// The mildest event after which a node would start without a grant that it has acknowledged.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Exposure {
+    /// Every grant is fsynced.
+    None,
+    /// Every grant is written.
+    PowerLoss,
+    /// Grants may be missing from the files.
+    Restart,
+}

@@ -9,6 +9,7 @@ mod config;
 mod file_set;
 pub mod format;
 mod io;
+mod long_sync;
 #[cfg(any(test, feature = "test-util"))]
 mod memory;
 mod recovery;
@@ -19,7 +20,8 @@ mod writer;
 
 pub use config::{Durability, JournalConfig};
 pub use io::{
-    DiskCompletion, DiskDirectory, DiskJob, DiskQueue, FileContents, FileId, FileOperation,
+    DiskCompletion, DiskDirectory, DiskJob, DiskQueue, Exposure, FileContents, FileId,
+    FileOperation,
 };
 #[cfg(any(test, feature = "test-util"))]
 pub use memory::{Fault, MemoryDisk};

@@ -83,6 +83,34 @@ impl Engine {
         Ok(())
     }
 
+    /// Makes every acquire queue until `end`, also on this node's successors (Durability 9). Does
+    /// not shorten a pause that the table already has.
+    pub fn pause_grants(&mut self, now: Time, end: Time) {
+        if !self.is_active() {
+            return;
+        }
+
+        if end > now && Some(end) > self.table.grant_pause_end() {
+            let remaining = end.since(now);
+            self.commit(now, Record::GrantsPaused { remaining });
+        }
+        if let Some(remaining) = self.table.grant_pause_remaining(now) {
+            let remaining_ms = remaining.0;
+            tracing::warn!(
+                remaining_ms,
+                "a restart may have lost grants, pausing grants"
+            );
+        }
+    }
+
+    /// Ends the pause of grants, and visits all slots again to serve the queues.
+    pub(super) fn resume_grants(&mut self, now: Time) {
+        tracing::info!("grants resumed");
+        let remaining = Millis(0);
+        self.commit(now, Record::GrantsPaused { remaining });
+        self.inherited.slots = 0..self.table.requests().end();
+    }
+
     /// Visits up to `limit` inherited slots, and returns their number. A grant gets its timer and a
     /// check for conflicts. A waiter is treated as disconnected, so it is removed at once if it
     /// cannot be retried.
@@ -100,6 +128,9 @@ impl Engine {
                 // The previous active node may have failed during a merge, before it had resolved
                 // the conflicts. Its queue of keys to check was not replicated, so rebuild it.
                 self.check_for_conflict(slot);
+            } else if self.connections.is_bound(slot) {
+                // The waiter may have queued during a pause of grants.
+                self.serve_queue_later(request.lock);
             }
 
             // Since the promotion, a client may have renewed or retried this request, or a new
@@ -150,6 +181,7 @@ impl Engine {
             take(&mut self.timers),
             take(&mut self.revocations),
             take(&mut self.disconnect_timers),
+            take(&mut self.withheld),
             take(&mut self.stalled),
             take(&mut self.conflicts),
             take(&mut self.contention),
@@ -174,7 +206,7 @@ impl Engine {
     }
 
     /// Postpones timeouts and the cleanup of closed connections. While paused, only requests,
-    /// rejections, merges and new terms create records.
+    /// rejections, restarted leases, merges and new terms create records.
     pub fn set_paused(&mut self, paused: bool) {
         self.paused = paused;
     }

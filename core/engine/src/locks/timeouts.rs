@@ -35,7 +35,8 @@ impl Engine {
 
         let dedup = self.next_dedup_expiry().map(|(deadline, _)| deadline);
         let disconnect = self.disconnect_timers.next_deadline();
-        let deadlines = [self.timers.next_deadline(), disconnect, dedup];
+        let pause = self.table.grant_pause_end();
+        let deadlines = [self.timers.next_deadline(), disconnect, dedup, pause];
         deadlines.into_iter().flatten().min()
     }
 
@@ -46,6 +47,9 @@ impl Engine {
             return false;
         }
 
+        if self.table.grant_pause_end().is_some_and(|end| end <= now) {
+            self.resume_grants(now);
+        }
         self.resume_postponed_work(now, &mut budget);
 
         let request_budget = budget;
@@ -147,6 +151,12 @@ impl Engine {
             RequestState::Holding(_) if self.revocation_time(slot) < self.table.deadline(slot) => {
                 self.counters.undelivered += 1;
                 self.report_end(slot, EndCause::Undelivered);
+            }
+            // `stop_withholding` sets the timer again. A revocation must still end the grant.
+            RequestState::Holding(_)
+                if self.is_withheld(slot) && !self.revocations.contains_key(&slot) =>
+            {
+                return;
             }
             RequestState::Holding(token) => {
                 // `expire_grant` removes the grant itself, unless `min_hold` retains it.

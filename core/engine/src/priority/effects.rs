@@ -27,6 +27,11 @@ impl Priority {
     /// Executes the election's effects and reports local changes to it, until neither is left. Then
     /// announces a change of the serving mode, and schedules the next tick.
     pub(super) fn run_election(&mut self, cx: &mut ClusterContext<'_>) {
+        // A synced node has the table of an active one, with any pause of grants.
+        if self.replica.is_synced() {
+            self.lost_grants_end = Time::IMMEDIATELY;
+        }
+
         // An effect can change the local state, and reporting that can cause further effects.
         loop {
             if let Some(effect) = self.election.poll_effect() {
@@ -140,13 +145,7 @@ impl Priority {
                 self.replica.require_confirmation(now);
                 self.replica.follow(now, to);
             }
-            Effect::Freeze => {
-                // The successor takes over at the reported position, which must therefore include
-                // the pending records.
-                self.seal(cx);
-                self.election
-                    .handle(cx.now, ElectionEvent::Frozen(cx.log.last()));
-            }
+            Effect::Freeze => self.freezing = true,
             Effect::Mode(mode) => {
                 cx.engine.set_paused(mode == ServingMode::Freeze);
                 self.seal(cx);
@@ -156,6 +155,19 @@ impl Priority {
             }
             Effect::Exit => self.outputs.push_back(ClusterOutput::Exit),
             Effect::Notice(notice) => self.handle_notice(cx, notice),
+        }
+    }
+
+    /// Reports the end of the log for a handoff, once the waiting grants have been sent. A client
+    /// without an ID could not claim its grant after a redirect (Clustering 9).
+    ///
+    /// Sending a delayed grant can restart its lease, which the successor must learn. So the log
+    /// must be sealed.
+    pub(super) fn finish_freezing(&mut self, cx: &mut ClusterContext<'_>) {
+        if self.freezing && !self.replies.delay_handoff {
+            self.freezing = false;
+            self.election
+                .handle(cx.now, ElectionEvent::Frozen(cx.log.last()));
         }
     }
 
@@ -173,6 +185,8 @@ impl Priority {
         let now = cx.now.time;
         let result = cx.engine.promote(now, self.token_term(term), leases, grace);
         log_term_error(now, result);
+        let pause_end = std::mem::replace(&mut self.lost_grants_end, Time::IMMEDIATELY);
+        cx.engine.pause_grants(now, pause_end);
         self.seal(cx);
 
         self.replica.promote();
@@ -225,6 +239,7 @@ impl Priority {
         cx.engine.demote();
 
         self.promoted_at = None;
+        self.freezing = false;
         self.standbys.clear();
         self.merges.clear();
     }

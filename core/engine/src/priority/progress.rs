@@ -87,6 +87,11 @@ impl StandbyProgress {
         self.round
     }
 
+    /// Returns the index of the last entry that was queued for the standby.
+    pub(super) fn sent_index(&self) -> u64 {
+        self.sent.index
+    }
+
     pub(super) fn is_synced(&self) -> bool {
         self.acknowledged().is_some()
     }
@@ -176,7 +181,8 @@ impl StandbyProgress {
         if !chunk_due && !entries_due {
             return;
         }
-        if due {
+        // Urgent entries must not keep postponing a chunk.
+        if due || !self.is_sending_snapshot() {
             self.next_send = now.after(SEND_INTERVAL);
         }
 

@@ -32,9 +32,6 @@ use crate::record::RecordError;
 use crate::time::Time;
 use fairlock_protocol::{ClusterId, Millis};
 
-/// Batches acknowledgements that no reply is waiting for. Each costs the active node a read.
-pub(super) const ACK_INTERVAL: Millis = Millis(5);
-
 /// How far the local table can be trusted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Condition {
@@ -107,14 +104,13 @@ pub(super) struct LocalReplica {
     interrupted: Vec<SyncPhase>,
     condition: Condition,
     round: u64,
-    ack_interval: Millis,
     /// The target size of a merge's parts.
     merge_bytes: usize,
     failure_timeout: Millis,
     confirmation: Confirmation,
     /// Whether this node has stepped down to end a split brain, and has not synced since.
     split_brain: bool,
-    /// The earliest time for the next request or acknowledgement.
+    /// The earliest time for the next sync request.
     next_send: Time,
 }
 
@@ -138,10 +134,6 @@ impl LocalReplica {
             interrupted: Vec::new(),
             condition,
             round: first_round,
-            ack_interval: match config.sync_standbys {
-                0 => ACK_INTERVAL,
-                _ => Millis(0),
-            },
             merge_bytes: config.snapshot_chunk_bytes.clamp(1, MAX_PART_BYTES),
             failure_timeout: config.timing.failure_timeout,
             confirmation: Confirmation::Settled,
@@ -453,8 +445,7 @@ impl LocalReplica {
                 }
                 Some(sender.next_send())
             }
-            // Sync requests and acknowledgements share this timer. A merge has its own, above.
-            _ if now < self.next_send => Some(self.next_send),
+            SyncPhase::Requesting if now < self.next_send => Some(self.next_send),
             SyncPhase::Requesting => {
                 let request = self.request(cx);
                 let frame = match self.relay {
@@ -465,10 +456,10 @@ impl LocalReplica {
                 self.next_send = now.after(RETRY_INTERVAL);
                 Some(self.next_send)
             }
+            // Only the source knows whether a reply waits for this, so never delay it.
             SyncPhase::Streaming { acknowledged } => {
                 outbox.push(&Frame::Ack { round, position });
                 *acknowledged = Some(position);
-                self.next_send = now.after(self.ack_interval);
                 None
             }
         }
@@ -497,6 +488,5 @@ impl LocalReplica {
         self.phase = SyncPhase::Streaming { acknowledged: None };
         self.condition = Condition::Synced;
         self.split_brain = false;
-        self.next_send = Time::IMMEDIATELY;
     }
 }

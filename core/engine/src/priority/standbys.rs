@@ -50,9 +50,9 @@ impl Priority {
             .count()
     }
 
-    /// Returns whether fewer than `sync_standbys` standbys keep up.
+    /// Returns whether this node has peers, and fewer than `sync_standbys` of them keep up.
     pub fn lacks_standbys(&self) -> bool {
-        self.acknowledged_indexes().count() < self.config.sync_standbys as usize
+        self.has_peers() && self.acknowledged_indexes().count() < self.config.sync_standbys as usize
     }
 
     /// Returns the acknowledged index of each standby that keeps up.
@@ -77,11 +77,14 @@ impl Priority {
         let deadlines = merges.filter_map(|merge| merge.poll_timeout(cx.now.time));
         self.next_flush = deadlines.min().unwrap_or(Time::NEVER);
 
-        // Entries are normally batched. Send them at once if replies wait for their
-        // acknowledgement, or if this node is not serving, as when a successor waits for the last
-        // entries in a handoff.
-        let urgent = self.config.sync_standbys > 0 || !serving;
         for (peer, progress) in &mut self.standbys {
+            // Entries are normally batched. Send them at once if replies wait for their
+            // acknowledgement, or if this node is not serving, as when a successor waits for the
+            // last entries in a handoff.
+            let is_awaited =
+                self.config.sync_standbys > 0 && self.replies.leases > progress.sent_index();
+            let urgent = is_awaited || !serving;
+
             if let Some(outbox) = self.links.get_mut(peer).and_then(Link::outbox) {
                 progress.send(cx, outbox, urgent, self.config.snapshot_chunk_bytes);
                 let next_send = progress.poll_timeout().unwrap_or(Time::NEVER);

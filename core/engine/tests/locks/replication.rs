@@ -165,16 +165,15 @@ fn install_keeps_connections() {
 #[test]
 fn pause_postpones_records() {
     let (mut node, [a, b]) = setup();
-    let grant = node.hold(a, "k");
+    node.hold(a, "k");
     node.queue(b, "k", None);
     node.engine.take_records();
 
-    // A close, an expiry and the restart of a lease would each create a record.
+    // A close and an expiry would each create a record.
     node.engine.set_paused(true);
     node.disconnect(b, &[]);
     node.advance(LEASE);
     assert!(!node.handle_timeout(STEP_BUDGET));
-    assert!(node.engine.restart_lease(node.now, grant));
     assert!(!node.engine.has_records());
 
     // The close and the expiry take effect after the pause.

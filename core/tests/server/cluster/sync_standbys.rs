@@ -6,15 +6,7 @@
 use super::connect_with_id;
 use crate::nodes::Cluster;
 use fairlock::server::ClusterMode::Priority;
-use fairlock::server::Settings;
-use fairlock_test_support::{TIMEOUT, token};
-
-/// A grant waits for a silent standby until `failure_timeout`. That is longer than a test waits for
-/// a reply, so no test passes merely because the node has given up.
-fn one_sync_standby(settings: &mut Settings) {
-    settings.sync_standbys = 1;
-    settings.failure_timeout = 2 * TIMEOUT;
-}
+use fairlock_test_support::token;
 
 /// The server handles two requests that arrive together before the standby can acknowledge the
 /// first. Only grants wait, so the other reply overtakes the grant.
@@ -24,8 +16,8 @@ fn grants_wait_for_the_standby() {
     const GRANTS: u32 = 100;
 
     let mut cluster = Cluster::planned(Priority, 2);
-    cluster.start_node(0, one_sync_standby);
-    cluster.start_node(1, one_sync_standby);
+    cluster.start_node(0, |_| {});
+    cluster.start_node(1, |_| {});
     cluster.until_synced(0);
 
     // The reply to each ping overtakes the grant that was requested before it.
@@ -61,7 +53,7 @@ fn grants_wait_for_the_standby() {
 #[test]
 fn grants_do_not_wait_for_a_missing_standby() {
     let mut cluster = Cluster::planned(Priority, 2);
-    cluster.start_node(0, one_sync_standby);
+    cluster.start_node(0, |_| {});
     cluster.wait_for(0, "role=active");
 
     let mut client = connect_with_id(cluster.addresses[0], 'a');
@@ -71,7 +63,7 @@ fn grants_do_not_wait_for_a_missing_standby() {
     assert!(client.request("I k").starts_with("I k held"));
 
     // Grants continue once a standby has joined.
-    cluster.start_node(1, one_sync_standby);
+    cluster.start_node(1, |_| {});
     cluster.until_synced(0);
     token(&client.request("A other 30 5 #2"));
 }
@@ -79,8 +71,8 @@ fn grants_do_not_wait_for_a_missing_standby() {
 #[test]
 fn standby_restart_does_not_block_grants() {
     let mut cluster = Cluster::planned(Priority, 2);
-    cluster.start_node(0, one_sync_standby);
-    cluster.start_node(1, one_sync_standby);
+    cluster.start_node(0, |_| {});
+    cluster.start_node(1, |_| {});
     cluster.until_synced(0);
 
     let mut client = connect_with_id(cluster.addresses[0], 'a');
@@ -90,7 +82,7 @@ fn standby_restart_does_not_block_grants() {
     cluster.stop(1);
     token(&client.request("A second 30 5 #2"));
 
-    cluster.start_node(1, one_sync_standby);
+    cluster.start_node(1, |_| {});
     cluster.until_synced(0);
     token(&client.request("A third 30 5 #3"));
 }

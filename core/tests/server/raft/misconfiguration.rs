@@ -86,7 +86,7 @@ fn assert_refuses_conflicting_settings(cluster: &Cluster) {
     assert!(error.contains("cluster_mode"), "{error}");
     assert!(error.contains("ephemeral"), "{error}");
 
-    let error = startup_error(cluster, |settings| settings.sync_standbys = 1);
+    let error = startup_error(cluster, |settings| settings.sync_standbys = 2);
     assert!(error.contains("cluster_mode"), "{error}");
     assert!(error.contains("sync_standbys"), "{error}");
 

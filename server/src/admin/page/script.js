@@ -595,6 +595,7 @@ function showBanners(status) {
   const banners = [
     availabilityBanner(status),
     splitBrainBanner(status),
+    grantPauseBanner(status),
     peerProblemBanner(status),
     unreachableBanner(status),
   ].filter((banner) => banner !== null)
@@ -668,6 +669,24 @@ function splitBrainBanner(status) {
   }
 
   return null
+}
+
+/** When the current pause of grants ends, if there is one. */
+let grantPauseEnd = null
+
+function grantPauseBanner(status) {
+  if (status.grants_paused_for === 0) {
+    grantPauseEnd = null
+    return null
+  }
+
+  // Compute the end once, so that the delay of each poll does not change the banner.
+  grantPauseEnd ??= new Date(Date.now() + 1000 * status.grants_paused_for)
+  return createBanner(
+    'warning',
+    `Grants are paused until ${grantPauseEnd.toLocaleTimeString()}.`,
+    'A restart may have lost grants, which expire by then. Renewals and releases still work.',
+  )
 }
 
 function peerProblemBanner(status) {

@@ -7,10 +7,10 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 /// A file size limit that every write to the journal exceeds.
-const FULL_DISK: Option<u64> = Some(10);
+pub(crate) const FULL_DISK: Option<u64> = Some(10);
 
 /// Sets or removes the limit on the size of the files that `node` writes.
-fn limit_file_size(node: &Node, bytes: Option<u64>) {
+pub(crate) fn limit_file_size(node: &Node, bytes: Option<u64>) {
     let limit = Rlimit {
         current: bytes,
         maximum: None,
@@ -19,7 +19,7 @@ fn limit_file_size(node: &Node, bytes: Option<u64>) {
 }
 
 /// Returns the whole response, whose status must be 200.
-fn http_get(admin: &str, path: &str) -> String {
+pub(crate) fn http_get(admin: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(admin).expect("connect");
     let request = format!("GET {path} HTTP/1.0\r\nhost: {admin}\r\n\r\n");
     stream.write_all(request.as_bytes()).expect("send request");
@@ -64,13 +64,13 @@ fn full_disk_discards_journal_until_repaired() {
     let admin = free_address().to_string();
     let mut node = setup.start_logged(&["--admin", &admin]);
     let mut client = node.connect();
-    let before = client.acquire("A before 600 5");
+    let before = client.acquire("A before 30 5");
     setup.wait_for_compaction();
 
-    // With a full disk, the node discards its journal and keeps serving.
+    // With a full disk and no long grant, the node discards its journal and keeps serving.
     limit_file_size(&node, FULL_DISK);
     for number in 0..LOCKS {
-        let token = client.acquire(&format!("A key-{number} 600 5"));
+        let token = client.acquire(&format!("A key-{number} 30 5"));
         assert_eq!(
             client.request(&format!("R key-{number} {token}")),
             format!("R key-{number} ok")

@@ -5,6 +5,7 @@
 
 mod damage;
 mod full_disk;
+mod lost_grants;
 mod state;
 
 use fairlock_test_support::{

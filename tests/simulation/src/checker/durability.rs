@@ -13,7 +13,7 @@ use crate::fault::Crash;
 use crate::history::FaultEvent;
 use crate::plan::{LONG_LEASE, Plan};
 use crate::time::{Micros, NEVER, SECOND};
-use fairlock_engine::locks::{node_of, term_of};
+use fairlock_engine::locks::{MAX_SHORT_LEASE, node_of, term_of};
 use fairlock_engine::log::Position;
 use fairlock_protocol::{Millis, Token};
 use std::collections::BTreeMap;
@@ -44,6 +44,12 @@ struct Grant {
     long: bool,
     /// The duration of its acquire or of its last renewal.
     lease: Millis,
+    /// Whether a pause of grants can protect it. That ends with a lease that outlasts the pause,
+    /// and with a fault that can lose the grant unnoticed.
+    is_protectable: bool,
+    /// The first outage since its last renewal after which no rival may be granted, even if this
+    /// grant is lost (Durability 9). `NEVER` if there has been none.
+    protected_since: Micros,
     /// The nodes that have it in memory or, while they are down, on disk.
     copies: PerNode<bool>,
     /// How many unidentified standbys have acknowledged it (Clustering 5).
@@ -75,8 +81,16 @@ impl Grant {
     /// Removes the copy of a node that has exited, unless its journal keeps it.
     fn node_exited(&mut self, now: Micros, node: usize, crash: Crash, model: &Model) {
         let is_fsynced = self.fsynced_by == Some(node);
-        if !model.journal_survives(now, node, crash, is_fsynced) {
+        let is_long_and_fsynced =
+            self.long && model.has_fsynced_long_grant(now, node, self.confirmed_at);
+        if !is_long_and_fsynced && !model.journal_survives(now, node, crash, is_fsynced) {
             self.lose_copy(node);
+        }
+
+        self.is_protectable &= !model.nodes()[node].marker_failed;
+        // After a split brain, the journals may already have conflicting grants.
+        if self.is_protectable && model.must_pause_or_recover() && !model.allowed().divergence {
+            self.protected_since = self.protected_since.min(now);
         }
     }
 
@@ -173,6 +187,7 @@ impl Durability {
         let is_new = self.is_new(acquire.id, token);
         self.tokens.insert(acquire.id, token);
         if !is_new {
+            self.end_protection(token);
             return;
         }
 
@@ -192,6 +207,8 @@ impl Durability {
             fsynced_by: Some(node),
             long: acquire.lease == LONG_LEASE,
             lease: acquire.lease,
+            is_protectable: acquire.lease <= MAX_SHORT_LEASE,
+            protected_since: NEVER,
             copies: only(node),
             acknowledgements: self.acknowledgements(model),
             status,
@@ -219,6 +236,7 @@ impl Durability {
 
         let is_longer = lease > grant.lease;
         grant.lease = lease;
+        grant.is_protectable &= lease <= MAX_SHORT_LEASE;
         if is_longer {
             grant.confirmed_at = now;
             grant.fsynced_by = Some(node);
@@ -226,6 +244,19 @@ impl Durability {
             grant.acknowledgements = acknowledgements;
             grant.reassess(now, token, model);
         }
+    }
+
+    /// Records that a node has extended a grant, which may therefore outlast a pause of grants.
+    pub(super) fn end_protection(&mut self, token: Token) {
+        if let Some(grant) = self.grants.get_mut(&token) {
+            grant.protected_since = NEVER;
+        }
+    }
+
+    /// Returns whether a pause of grants must have kept the key of `token` from a grant at `time`.
+    pub(super) fn is_protected_at(&self, token: Token, time: Micros) -> bool {
+        let grant = self.grants.get(&token);
+        grant.is_some_and(|grant| grant.protected_since < time)
     }
 
     /// Returns how many standbys must have a change before its reply is sent.
@@ -285,7 +316,11 @@ impl Durability {
                 FaultEvent::Partitioned if model.is_raft() => {
                     grant.survived = Some(Case::SurvivedPartition);
                 }
-                FaultEvent::DiskReplaced(node) => grant.lose_copy(node),
+                FaultEvent::DiskReplaced(node) => {
+                    grant.lose_copy(node);
+                    grant.is_protectable = false;
+                    grant.protected_since = NEVER;
+                }
                 _ => {}
             }
 

@@ -48,8 +48,10 @@ impl Holders {
                 .map(|token| grants.sent_at(token))
                 .fold(0, Micros::max);
             let is_excused = tokens().any(&excused);
-            let all_guaranteed =
-                tokens().all(|token| grants.is_guaranteed_since(token, overlap_start));
+            let all_guaranteed = tokens().all(|token| {
+                grants.is_guaranteed_since(token, overlap_start)
+                    || grants.is_protected_at(token, overlap_start)
+            });
 
             if all_guaranteed && !is_excused {
                 return Err(format!("{conflict:?} overlap"));

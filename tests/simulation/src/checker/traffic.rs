@@ -230,6 +230,9 @@ impl Checker {
                 ..
             } => {
                 self.coverage.hit(Case::Unavailable);
+                if node.engine().table().grant_pause_end().is_some() {
+                    self.paused(now, request.node);
+                }
                 if node.serving_state() != ServingState::Serving {
                     self.service.interrupted(now, request.node);
                 }
@@ -239,6 +242,15 @@ impl Checker {
             }
             _ if request.opcode == Opcode::Members => self.coverage.hit(Case::HandoffRefused),
             _ => self.fail(now, Property::Replies, format!("unexpected {reply:?}")),
+        }
+    }
+
+    /// Checks that a recent restart explains why `node` has paused its grants.
+    fn paused(&mut self, now: Micros, node: usize) {
+        self.coverage.hit(Case::GrantsPaused);
+        if self.model.is_settled() && now > self.model.grant_pause_end() {
+            let message = format!("node {node} pauses grants without a cause");
+            self.fail(now, Property::Availability, message);
         }
     }
 
@@ -265,6 +277,7 @@ impl Checker {
         let duration = request.renewal.expect("a renewal");
         self.losses.confirmed(now, request, token, duration);
         self.expiries.renewed(now, token, duration);
+        self.grants.end_protection(token);
 
         // Every copy of a long lease outlasts the run, whether or not it has this renewal.
         if duration > SHORTEST_RENEWAL && duration < LONG_RENEWAL {

@@ -141,6 +141,11 @@ impl Nemesis<'_> {
         let holds = |world: &mut World| world.workload(client).holds_free_key();
         self.world.workload(client).hold_free_key(&key);
 
+        // The request queues during a pause of grants (Durability 9).
+        let pause_end = self.world.checker().grant_pause_end();
+        self.world
+            .run_for(pause_end.saturating_sub(self.world.now()))?;
+
         // The limit restarts whenever the active node changes, as in a preemption (Clients 4).
         while !holds(self.world) {
             let serving = self.world.serving();

@@ -3,7 +3,9 @@
 use crate::context::Context;
 use crate::fault::{Crash, DiskState};
 use crate::time::{Micros, NEVER};
-use fairlock_engine::journal::{DiskCompletion, DiskJob, DiskQueue, FileContents, MemoryDisk};
+use fairlock_engine::journal::{
+    DiskCompletion, DiskJob, DiskQueue, Exposure, Fault, FileContents, MemoryDisk,
+};
 use std::collections::BTreeSet;
 
 /// What a replaced disk contains.
@@ -23,7 +25,11 @@ struct Operation {
 
 pub(super) struct Disk {
     contents: MemoryDisk,
+    /// What the file `running` says (Durability 9). The ID of an earlier boot means the same as an
+    /// empty file, so power loss turns `PowerLoss` into `Restart`.
+    marker: Exposure,
     backup: MemoryDisk,
+    backup_marker: Exposure,
     state: DiskState,
     /// What an fsync takes beyond the latency of every operation.
     pub(super) fsync_time: Micros,
@@ -35,7 +41,9 @@ impl Disk {
     pub(super) fn new() -> Self {
         Self {
             contents: MemoryDisk::default(),
+            marker: Exposure::None,
             backup: MemoryDisk::default(),
+            backup_marker: Exposure::None,
             state: DiskState::Healthy,
             fsync_time: 0,
             in_flight: BTreeSet::new(),
@@ -45,7 +53,24 @@ impl Disk {
     /// Takes a backup and returns the files.
     pub(super) fn open(&mut self) -> FileContents {
         self.backup = self.contents.clone();
+        self.backup_marker = self.marker;
         self.contents.files()
+    }
+
+    /// Returns whether a node that starts now may lack grants.
+    pub(super) fn may_lack_grants(&self) -> bool {
+        self.marker == Exposure::Restart
+    }
+
+    /// Updates the file `running`. Returns false if the disk is read-only.
+    pub(super) fn write_marker(&mut self, exposure: Exposure) -> bool {
+        self.marker = match (self.state, exposure) {
+            (DiskState::Failing(Fault::ReadOnly), _) => return false,
+            // There is no room for the boot ID, so the file stays empty.
+            (DiskState::Failing(Fault::Full), Exposure::PowerLoss) => Exposure::Restart,
+            _ => exposure,
+        };
+        true
     }
 
     pub(super) fn state(&self) -> DiskState {
@@ -65,6 +90,10 @@ impl Disk {
         self.contents = match replacement {
             Replacement::Empty => MemoryDisk::default(),
             Replacement::Backup => self.backup.clone(),
+        };
+        self.marker = match replacement {
+            Replacement::Empty => Exposure::None,
+            Replacement::Backup => self.backup_marker,
         };
         self.set_state(self.state);
     }
@@ -88,7 +117,12 @@ impl Disk {
         self.in_flight.clear();
         match crash {
             Crash::Kill => self.contents.kill(),
-            Crash::PowerLoss => self.contents.power_loss(cx.rng.u64(..)),
+            Crash::PowerLoss => {
+                self.contents.power_loss(cx.rng.u64(..));
+                if self.marker == Exposure::PowerLoss {
+                    self.marker = Exposure::Restart;
+                }
+            }
         }
     }
 

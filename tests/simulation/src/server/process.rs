@@ -4,7 +4,7 @@ use super::disk::Disk;
 use crate::context::Context;
 use crate::coverage::Case;
 use crate::fault::Crash;
-use crate::history::{Connection, Traffic};
+use crate::history::{Connection, FaultEvent, Traffic};
 use crate::network::{Host, Packet, Socket, resolve};
 use fairlock_engine::cluster::DialError;
 use fairlock_engine::journal::{DiskJob, FileId, FileOperation};
@@ -198,6 +198,12 @@ impl Process {
                 let completion = disk.submit(cx, job);
                 if let Some(completion) = completion {
                     self.node.handle(now, Input::Disk(completion));
+                }
+            }
+            Output::Exposure(exposure) => {
+                let written = disk.write_marker(exposure);
+                if !written {
+                    cx.record(FaultEvent::MarkerFailed(self.index));
                 }
             }
 

@@ -6,7 +6,7 @@ use crate::{
 };
 use fairlock_engine::acl::Permission;
 use fairlock_protocol::{Millis, Token};
-use fairlock_simulation::{Crash, Fault, Host, MS, Micros, SECOND, World};
+use fairlock_simulation::{Crash, Fault, Host, MS, Micros, Plan, SECOND, World};
 
 /// The default `discovery_timeout` (Clustering 3).
 const DISCOVERY_SECONDS: u64 = 30;
@@ -61,6 +61,33 @@ fn synced_renewal_survives_power_loss() -> Result {
         // Without the renewal, the lease of 1 s would have ended by then.
         world.run_for(2 * SECOND)?;
         assert_eq!(release(world, 0, token)?, "R key ok");
+    }
+    Ok(())
+}
+
+#[test]
+fn power_loss_pauses_grants_and_keeps_long_ones() -> Result {
+    for nodes in [1, 3] {
+        let world = &mut start(Plan::scripted(nodes))?;
+        let long = acquire_free(world, 0, 600)?;
+        world.run_for(SECOND)?;
+        token(&world.request(0, "A short 30 -")?);
+
+        for node in 0..nodes {
+            world.inject(Fault::Crash(node, Crash::PowerLoss));
+        }
+        for node in 0..nodes {
+            world.inject(Fault::Start(node));
+        }
+
+        // By now, any preemption has returned the role to node 0, with the pause.
+        world.run_for(29 * SECOND)?;
+        let reply = world.request(0, "A other 30 -")?;
+        assert!(reply.starts_with("E A other unavailable "), "{reply}");
+        assert_eq!(renew(world, 0, long, 600)?, "K key ok");
+
+        world.run_for(2 * SECOND)?;
+        token(&world.request(0, "A short 30 -")?);
     }
     Ok(())
 }
@@ -174,8 +201,9 @@ fn grant_lost_with_power_returns_with_a_late_peer() -> Result {
         let mut last = acquire_as_app(world, "key")?;
         world.run_for(SECOND)?;
 
+        // Longer leases would be fsynced (Durability 8).
         for key in 0..NEW_LOCKS {
-            last = acquire_as_app(world, &key.to_string())?;
+            last = token(&world.request(0, &format!("H 1 auth=app:pw\nA {key} 30 5"))?);
         }
         world.run_for(SECOND)?;
 

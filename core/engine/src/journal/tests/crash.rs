@@ -17,7 +17,9 @@ const FIRST_PRUNING_START: u32 = 3;
 fn run_all(durability: Durability, faults: &[Fault]) {
     for seed in fairlock_test_seeds::seeds(0..WORKLOADS) {
         println!("FAIRLOCK_SEED={seed}");
-        Workload::new(durability, seed).run(faults);
+        for lease in [MAX_SHORT_LEASE, LEASE] {
+            Workload::new(durability, lease, seed).run(faults);
+        }
     }
 }
 
@@ -31,22 +33,28 @@ struct Workload {
     synced: Position,
     /// Whether the journal may have been discarded since it was last up to date.
     may_be_empty: bool,
+    /// Whether it may have been kept for a long grant instead, although it is outdated.
+    may_be_outdated: bool,
     /// Whether the current failure has outlasted every grant, so that none has to survive.
     grants_ended: bool,
 }
 
 impl Workload {
-    fn new(durability: Durability, seed: u64) -> Self {
+    fn new(durability: Durability, lease: Millis, seed: u64) -> Self {
+        let mut node = Harness::new(JournalConfig {
+            // A handful of entries reach this, so a workload has many compactions.
+            compaction_bytes: 400,
+            ..config(durability)
+        });
+        node.lease = lease;
+
         Self {
-            node: Harness::new(JournalConfig {
-                // A handful of entries reach this, so a workload has many compactions.
-                compaction_bytes: 400,
-                ..config(durability)
-            }),
+            node,
             rng: Rng::with_seed(seed),
             written: Position::default(),
             synced: Position::default(),
             may_be_empty: false,
+            may_be_outdated: false,
             grants_ended: false,
         }
     }
@@ -69,11 +77,17 @@ impl Workload {
         let mut node = self.node;
         node.disk.set_fault(None);
         node.settle();
-        if node.journal.poll_timeout().is_some() {
+        while node.journal.poll_timeout().is_some() {
             node.expire_timer();
             node.settle();
         }
         assert!(node.journal.is_healthy());
+
+        // Long grants have become durable, although no reply has waited for that.
+        if node.lease == LEASE {
+            let recovered = node.after_power_loss(self.rng.u64(..));
+            assert_eq!(node.history[&recovered], node.history[&node.position]);
+        }
 
         // A graceful shutdown makes everything durable, so the seed of the power loss is arbitrary.
         node.journal.close();
@@ -170,6 +184,9 @@ impl Workload {
         } else if let Some(position) = self.position_in_term(journal.written_index()) {
             self.written = position;
             self.may_be_empty = journal.is_failed();
+
+            let has_long_grant = self.node.engine.table().long_grants().held > 0;
+            self.may_be_outdated = journal.exposure() == Exposure::Restart && has_long_grant;
         }
     }
 
@@ -196,7 +213,7 @@ impl Workload {
 
         assert!(recovered >= self.synced);
         assert!(
-            recovered >= written || discarded,
+            recovered >= written || discarded || self.may_be_outdated,
             "{recovered:?} < {written:?}"
         );
     }
@@ -216,7 +233,7 @@ fn synced_entries_survive_power_loss() {
 
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
-fn outdated_journal_is_never_recovered() {
+fn outdated_journal_is_kept_only_for_long_grants() {
     // `Fault::ReadOnly` is left out, because it prevents the discard of an outdated journal.
     run_all(Durability::Write, &[Fault::Full, Fault::SyncFails]);
 }

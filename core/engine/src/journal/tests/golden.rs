@@ -229,7 +229,9 @@ fn data_directories_are_recovered() {
 fn records_are_unchanged() {
     let History { snapshot, changes } = history();
     let mut samples = Samples::default();
-    samples.add_enum("Record", [snapshot, changes].concat());
+    let remaining = Millis(25_000);
+    let pause = vec![Record::GrantsPaused { remaining }];
+    samples.add_enum("Record", [snapshot, changes, pause].concat());
     samples.add_enum("Mode", modes());
     samples.add_enum("EndReason", [EndReason::Released, EndReason::Expired]);
 
@@ -245,5 +247,5 @@ fn records_are_unchanged() {
     };
     samples.add_enum("Frame", [header, entry, chunk]);
 
-    samples.check("records.txt");
+    samples.check_with_additions("records.txt", &["grants-paused.txt"]);
 }

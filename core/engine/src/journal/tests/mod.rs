@@ -4,18 +4,19 @@ mod corruption;
 mod crash;
 mod disk_errors;
 mod golden;
+mod long;
 mod restart;
 mod writer;
 
 use super::format::FormatError;
 use super::*;
-use crate::locks::{Engine, EngineConfig, Leases, LockTable, Term};
+use crate::locks::{Engine, EngineConfig, Leases, LockTable, MAX_SHORT_LEASE, Term};
 use crate::log::{LogEntry, Position};
 use crate::time::{Now, Time};
 use fairlock_protocol::{Key, KeyRef, Millis, Token, Wait};
 use std::collections::BTreeMap;
 
-/// Long enough that no lease ends during a test.
+/// Long enough that no lease ends during a test that reads deadlines.
 const LEASE: Millis = Millis(3_600_000);
 /// Arbitrary, but late enough that recovery can subtract the age of an entry.
 const START: Now = Now {
@@ -63,6 +64,8 @@ fn grants(table: &LockTable) -> BTreeMap<Token, Key> {
 struct Harness {
     config: JournalConfig,
     now: Now,
+    /// The lease of new grants.
+    lease: Millis,
     disk: MemoryDisk,
     journal: Journal,
     engine: Engine,
@@ -79,6 +82,7 @@ impl Harness {
         let mut harness = Self {
             config,
             now: START,
+            lease: MAX_SHORT_LEASE,
             disk: MemoryDisk::default(),
             journal: recovered.journal,
             engine: Engine::new(EngineConfig::default(), 1),
@@ -158,7 +162,7 @@ impl Harness {
             self.engine.release(now, connection, key, token);
         } else {
             self.engine
-                .acquire(now, connection, key, LEASE, Wait::No, None);
+                .acquire(now, connection, key, self.lease, Wait::No, None);
             self.journal.request_sync(self.position.index + 1);
         }
 

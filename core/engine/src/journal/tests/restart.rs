@@ -23,7 +23,10 @@ fn only_a_term_or_an_entry_counts_as_state() {
 
 #[test]
 fn wall_clock_affects_ages_but_not_leases() {
-    let node = Harness::with_keys(Durability::Write, 1);
+    let mut node = Harness::with_keys(Durability::Write, 0);
+    node.lease = LEASE;
+    node.toggle(0);
+    node.settle();
 
     // The wall clock counts whole seconds, so a difference of 61 proves an age of only 60 s.
     // A clock that has gone back, or that reads 0, proves none.

@@ -64,6 +64,9 @@ impl LockTable {
                 })?;
             }
             Record::LeasesRestarted { age } => self.restart_all_leases(before(now, age)),
+            Record::GrantsPaused { remaining } => {
+                self.grant_pause_end = (remaining > Millis(0)).then(|| now.after(remaining));
+            }
             Record::Granted(grant) => return self.add_grant(now, hash, grant).map(Some),
             Record::Enqueued(waiter) => return self.add_waiter(now, hash, waiter).map(Some),
             Record::WaiterGranted { key, waiter, token } => {
@@ -76,6 +79,11 @@ impl LockTable {
                 remaining,
             } => {
                 let slot = self.resolve(hash, &key, RequestState::Holding(token))?;
+                if lease != self.requests[slot].lease {
+                    self.uncount_if_long(slot);
+                    self.requests[slot].lease = lease;
+                    self.count_if_long(slot);
+                }
                 self.set_lease(slot, lease, now.after(remaining));
             }
             Record::Released { key, token } => {
@@ -227,6 +235,7 @@ impl LockTable {
 
         let slot = self.add_request(lock, grant.owner, grant.mode, grant.value, request);
         self.min_holds.add_holder(now, slot, grant.min_hold);
+        self.count_if_long(slot);
         if grant.outranked {
             self.outranked.insert(slot.index());
         }
@@ -281,6 +290,7 @@ impl LockTable {
         let lease = request.lease;
         self.set_lease(slot, lease, now.after(lease));
         self.min_holds.start(now, slot);
+        self.count_if_long(slot);
         self.link(slot);
 
         Ok(())
@@ -292,6 +302,7 @@ impl LockTable {
         self.unlink(slot);
         let until = self.min_holds.end(slot).unwrap_or(Time::IMMEDIATELY);
         self.requests[slot].retain(reason, until);
+        self.long_grants.changes += u64::from(self.is_long(slot));
         self.link(slot);
     }
 
@@ -339,6 +350,7 @@ impl LockTable {
         let slot = self.find_by_state(lock, state).ok_or(Inconsistent)?;
 
         self.unlink(slot);
+        self.uncount_if_long(slot);
         self.min_holds.remove(slot);
         self.outranked.remove(slot.index());
         let request = self.requests.remove(slot);

@@ -222,7 +222,8 @@ impl LockTable {
     /// been removed, and then has no waiter.
     pub(in crate::locks) fn grantable_waiter(&self, lock: LockSlot) -> Option<RequestSlot> {
         let slot = self.queue(lock).next()?;
-        self.admits(lock, self.mode(slot)).then_some(slot)
+        let is_paused = self.grant_pause_end.is_some();
+        (!is_paused && self.admits(lock, self.mode(slot))).then_some(slot)
     }
 
     /// Returns a waiter's position, starting at 1, unless it is far from both ends of its queue.

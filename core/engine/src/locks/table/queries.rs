@@ -12,7 +12,7 @@ use crate::locks::tokens::term_of;
 use crate::record::Grant;
 use crate::record::{EndReason, Owner, WaiterId};
 use crate::time::Time;
-use fairlock_protocol::{ClusterId, GrantState, KeyRef, LeaderRef, Mode, Token, Value};
+use fairlock_protocol::{ClusterId, GrantState, KeyRef, LeaderRef, Millis, Mode, Token, Value};
 
 impl LockTable {
     /// Returns the last term that was started, or 0.
@@ -33,6 +33,17 @@ impl LockTable {
     /// Returns the ID of the priority cluster that this table belongs to.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.cluster_id
+    }
+
+    /// Returns when the pause of grants is due to end, if there is one (Durability 9).
+    pub fn grant_pause_end(&self) -> Option<Time> {
+        self.grant_pause_end.map(|end| self.to_local(end))
+    }
+
+    /// Returns the rest of the pause of grants, unless there is none or it is due to end.
+    pub fn grant_pause_remaining(&self, now: Time) -> Option<Millis> {
+        let end = self.grant_pause_end()?;
+        (now < end).then(|| end.since(now))
     }
 
     /// Returns the number of held keys.

@@ -17,7 +17,9 @@ impl LockTable {
     pub(in crate::locks) fn position_of(&self, record: &Record) -> Option<SnapshotPosition> {
         Some(match record {
             Record::Seeded { .. } | Record::TermStarted { .. } => return None,
-            Record::Elapsed { .. } | Record::LeasesRestarted { .. } => SnapshotPosition::START,
+            Record::Elapsed { .. }
+            | Record::LeasesRestarted { .. }
+            | Record::GrantsPaused { .. } => SnapshotPosition::START,
             Record::TokensReleased { first, .. } => SnapshotPosition::Released(*first),
             Record::ReleaseRemembered { token, release }
             | Record::ReleaseForgotten { token, release } => {
@@ -93,7 +95,8 @@ impl LockTable {
         times.into_iter().flatten().chain(shards).chain(tombstones)
     }
 
-    /// Returns the records that rebuild the log's clock and the last restart of all leases.
+    /// Returns the records that rebuild the log's clock, the last restart of all leases, and a
+    /// pause of grants.
     fn time_records(&self, now: Time) -> impl Iterator<Item = Record> {
         let elapsed = self
             .clock
@@ -104,7 +107,10 @@ impl LockTable {
             // restart back, and so shorten the leases.
             age: Millis(self.log_time(now).0.saturating_sub(time.0) / 1000),
         });
-        elapsed.into_iter().chain(restart)
+        let pause = self.grant_pause_end().map(|end| Record::GrantsPaused {
+            remaining: end.since(now).max(Millis(1)),
+        });
+        elapsed.into_iter().chain(restart).chain(pause)
     }
 
     /// Returns the records that rebuild a shard, from its beginning or from the request `start`.

@@ -2,7 +2,7 @@
 
 use super::harness::{
     FAILURE_TIMEOUT, HANDOFF, Harness, LONG_PAUSE, Pair, RECONNECT_GRACE, STARTUP, assert_prefix,
-    token_in,
+    asynchronous,
 };
 use crate::journal::{DiskQueue, Durability, Fault};
 use crate::{Config, Input, Output, SocketId};
@@ -29,23 +29,10 @@ fn stalled_fsync() -> (Harness, SocketId, u64) {
 
 /// Returns a pair whose grants wait for the standby, and a client of the active node.
 fn sync_pair() -> (Pair, SocketId) {
-    let mut pair = Pair::new(|config| config.cluster.sync_standbys = 1);
+    let mut pair = Pair::new(|_| {});
     pair.run(STARTUP);
     let client = pair.nodes[0].connect();
     (pair, client)
-}
-
-/// A higher `sync_standbys` must not protect a grant less than a lower one (Clustering 5).
-#[test]
-fn grant_waits_for_remaining_standby() {
-    // The pair has only one standby.
-    let mut pair = Pair::new(|config| config.cluster.sync_standbys = 2);
-    pair.run(STARTUP);
-    let client = pair.nodes[0].connect();
-
-    assert_eq!(pair.nodes[0].request(client, "A k 30 -"), "");
-    pair.run(REPLICATION);
-    assert_prefix(&pair.nodes[0].read(client), "A k ");
 }
 
 #[test]
@@ -124,24 +111,36 @@ fn acquire_replies_stay_ordered() {
 }
 
 #[test]
-fn delayed_grant_restarts_lease_or_fails() {
+fn delayed_grant_restarts_lease() {
     /// The lease of `long`, in milliseconds.
     const LONG_LEASE: u64 = 2000;
 
     let (mut server, client, token) = stalled_fsync();
     server.request(client, "A long 2 -\nA short 0.5 -");
 
-    // The shorter lease runs out during the delay.
+    // The delay outlasts the shorter lease.
     server.advance(LONG_LEASE / 2);
     server.resume_disk();
-    assert_prefix(
-        &server.read(client),
-        &format!("A long {}\nE A short unavailable ", token + 1),
-    );
+    let expected = format!("A long {}\nA short {}", token + 1, token + 2);
+    assert_eq!(server.read(client), expected);
 
-    // The longer lease counts from the delivery.
+    // Both leases count from the delivery.
     server.advance(LONG_LEASE - 1);
     assert_prefix(&server.request(client, "I long"), "I long held ");
+    assert_eq!(server.request(client, "I short"), "I short free 0");
+}
+
+#[test]
+fn delayed_grant_fails_after_forced_release() {
+    let (mut server, client, token) = stalled_fsync();
+    server.request(client, "A k 30 -");
+
+    let operator = server.connect();
+    let release = format!("R k {} force=1", token + 1);
+    assert_eq!(server.request(operator, &release), "R k ok");
+
+    server.resume_disk();
+    assert_prefix(&server.read(client), "E A k unavailable ");
 }
 
 #[test]
@@ -253,45 +252,6 @@ fn full_gate_pauses_reading() {
     assert!(server.sockets[&client].resumed);
 }
 
-#[test]
-fn grants_and_renewals_wait_for_standby() {
-    let (mut pair, client) = sync_pair();
-    assert_eq!(pair.nodes[0].request(client, "A k 30 -\nP"), "P");
-    pair.run(REPLICATION);
-    let token = token_in(&pair.nodes[0].read(client));
-
-    let renewal = format!("K k {token} 60");
-    assert_eq!(pair.nodes[0].request(client, &renewal), "");
-    pair.run(REPLICATION);
-    assert_eq!(pair.nodes[0].read(client), "K k ok");
-}
-
-#[test]
-fn silent_standby_delays_grants_once() {
-    // From here on, only the active node runs.
-    let (mut pair, client) = sync_pair();
-    let active = &mut pair.nodes[0];
-    assert_eq!(active.request(client, "A k 30 -"), "");
-
-    active.advance(FAILURE_TIMEOUT + 1);
-    assert_prefix(&active.read(client), "A k ");
-
-    // The standby has missed its deadline, so the next grant does not wait for it.
-    active.acquire(client, "A next 30 -");
-}
-
-#[test]
-fn handoff_redirects_delayed_grant() {
-    let (mut pair, client) = sync_pair();
-    pair.nodes[0].request(client, "H 1\nA k 30 - #1");
-
-    pair.nodes[0].input(Input::Shutdown);
-    pair.run(SHUTDOWN);
-
-    assert_eq!(pair.nodes[0].read(client), "M A k b:1 #1\nN b:1");
-    assert_eq!(pair.nodes[0].exit, Some(Ok(())));
-}
-
 /// A standby must not receive an entry that is not yet in the journal of the active node.
 #[test]
 fn write_precedes_replication_after_term_write() {
@@ -317,7 +277,7 @@ fn write_precedes_replication_after_term_write() {
 
 /// Returns a pair whose active node has executed an acquire, but has not yet ended that step.
 fn pair_with_staged_grant() -> (Pair, SocketId) {
-    let mut pair = Pair::new(|_| {});
+    let mut pair = Pair::new(asynchronous);
     pair.run(STARTUP);
     let client = pair.nodes[0].connect();
     pair.nodes[0].receive_in_step(client, "A k 30 -\n");

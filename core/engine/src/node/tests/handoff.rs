@@ -2,7 +2,7 @@
 
 use super::connections::HELLO;
 use super::harness::{
-    FAILURE_TIMEOUT, Group, HANDOFF, Harness, Pair, SETTLE, STARTUP, assert_prefix,
+    FAILURE_TIMEOUT, Group, HANDOFF, Harness, Pair, SETTLE, STARTUP, assert_prefix, asynchronous,
 };
 use super::merge::{acquire, request};
 use super::network::Network;
@@ -23,7 +23,7 @@ const REPLICATION: u64 = 50;
 const MARGIN: u64 = 10;
 
 fn start() -> Group<3> {
-    let mut group = Group::new(|_| {});
+    let mut group = Group::new(asynchronous);
     group.run(STARTUP);
     group
 }
@@ -120,6 +120,7 @@ fn request_follows_the_role_and_is_idempotent() {
 #[test]
 fn request_accepts_an_advertised_address() {
     let mut group = Group::new(|config| {
+        asynchronous(config);
         let node = config.advertise.as_ref();
         config.cluster.advertise = node.map(|node| format!("public-{node}"));
     });
@@ -290,7 +291,7 @@ fn shutdown_retries_successor_of_earlier_failed_handoff() {
 
 #[test]
 fn failed_journal_causes_handoff() {
-    let mut pair = Pair::with_durability(Durability::Fsync, |_| {});
+    let mut pair = Pair::with_durability(Durability::Fsync, asynchronous);
     pair.run(STARTUP);
 
     // The fsync of a grant reveals the fault.

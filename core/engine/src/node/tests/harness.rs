@@ -2,7 +2,9 @@
 
 use crate::acl::PasswordCheck;
 use crate::cluster::Membership;
-use crate::journal::{self, DiskCompletion, DiskQueue, Durability, JournalConfig, MemoryDisk};
+use crate::journal::{
+    self, DiskCompletion, DiskQueue, Durability, Exposure, JournalConfig, MemoryDisk,
+};
 use crate::metrics::Counters;
 use crate::raft::RaftRequest;
 use crate::time::{Now, Time};
@@ -55,6 +57,8 @@ pub(super) struct Harness {
     /// The disk queue whose jobs do not complete.
     pub(super) stalled: Option<DiskQueue>,
     pub(super) journal_writes: usize,
+    /// The last [`Output::Exposure`].
+    pub(super) exposure: Option<Exposure>,
     pub(super) sockets: BTreeMap<SocketId, Socket>,
     /// The socket of each [`Output::Send`], oldest first.
     pub(super) send_order: Vec<SocketId>,
@@ -100,6 +104,7 @@ impl Harness {
             disk,
             stalled: None,
             journal_writes: 0,
+            exposure: None,
             sockets: BTreeMap::new(),
             send_order: Vec::new(),
             checks: Vec::new(),
@@ -256,6 +261,7 @@ impl Harness {
                     self.node.handle(self.now, Input::Disk(completion));
                 }
             }
+            Output::Exposure(exposure) => self.exposure = Some(exposure),
             Output::CheckPassword(check) => self.checks.push(check),
             Output::Raft(request) => self.raft.push(request),
             Output::StopListening
@@ -304,6 +310,8 @@ pub(super) struct Group<const N: usize> {
     pub(super) nodes: [Harness; N],
     /// Pairs of sender and receiver whose bytes are held back.
     pub(super) blocked: Vec<(usize, usize)>,
+    /// A node that delivers only one byte per millisecond on each connection.
+    pub(super) thin_sender: Option<usize>,
     links: Vec<Link>,
 }
 
@@ -331,6 +339,7 @@ impl<const N: usize> Group<N> {
         Self {
             nodes,
             blocked: Vec::new(),
+            thin_sender: None,
             links: Vec::new(),
         }
     }
@@ -400,7 +409,13 @@ impl<const N: usize> Group<N> {
                 continue;
             }
 
-            let data = &self.nodes[from.node].take_sent(from.socket);
+            let sent = &mut self.nodes[from.node].socket(from.socket).sent;
+            let limit = if self.thin_sender == Some(node) {
+                1
+            } else {
+                usize::MAX
+            };
+            let data = &Vec::from_iter(sent.drain(..limit.min(sent.len())));
             let socket = to.socket;
             if !data.is_empty() {
                 self.nodes[to.node].input(Input::Received { socket, data });
@@ -409,6 +424,11 @@ impl<const N: usize> Group<N> {
             }
         }
     }
+}
+
+/// Lets grants leave without a standby, for a test that scripts one node at a time.
+pub(super) fn asynchronous(config: &mut Config) {
+    config.cluster.sync_standbys = 0;
 }
 
 #[track_caller]

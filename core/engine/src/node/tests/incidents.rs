@@ -1,7 +1,9 @@
 //! The incidents that a node records: forced releases, failed logins, refusals and split brains.
 
 use super::connections::IDLE_TIMEOUT;
-use super::harness::{FAILURE_TIMEOUT, HANDOFF, Harness, LONG_PAUSE, Pair, STARTUP, assert_prefix};
+use super::harness::{
+    FAILURE_TIMEOUT, HANDOFF, Harness, LONG_PAUSE, Pair, STARTUP, assert_prefix, asynchronous,
+};
 use crate::acl::{Credential, Permission, User};
 use crate::incidents::IncidentFilter;
 use crate::journal::DiskQueue;
@@ -285,7 +287,7 @@ fn earlier_pause_does_not_hide_a_split_brain() {
 
 #[test]
 fn conflict_names_both_clients_and_notifies_the_loser() {
-    let mut pair = Pair::new(|_| {});
+    let mut pair = Pair::new(asynchronous);
     pair.run(PHASE);
     pair.isolate(0);
     pair.run(PHASE);

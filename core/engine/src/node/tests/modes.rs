@@ -1,7 +1,7 @@
 //! Shared locks and semaphores: keys with many holders, restarts and changes of the active node.
 
 use super::connections::HELLO;
-use super::harness::{FAILURE_TIMEOUT, Harness, Pair, STARTUP, assert_prefix};
+use super::harness::{FAILURE_TIMEOUT, Harness, Pair, STARTUP, assert_prefix, asynchronous};
 use super::merge::REPLICATION;
 use crate::journal::{self, JournalConfig};
 use crate::{Config, Input, Node};
@@ -108,7 +108,7 @@ fn holders_and_waiters_survive_handoff_and_failover() {
     const TAKEOVER: u64 = FAILURE_TIMEOUT + 800;
 
     for graceful in [true, false] {
-        let mut pair = Pair::new(|_| {});
+        let mut pair = Pair::new(asynchronous);
         pair.run(STARTUP);
         let tokens = populate(&mut pair.nodes[0]);
         pair.run(REPLICATION);

@@ -3,7 +3,7 @@
 //!
 //! A *rival* is a grant of the other side that conflicts with a holder, and can outrank it.
 
-use super::harness::{HANDOFF, Pair, SETTLE, STARTUP};
+use super::harness::{HANDOFF, Pair, SETTLE, STARTUP, asynchronous};
 use super::merge::{REPLICATION, acquire_many, held, request};
 use super::network::FAILOVER;
 use crate::Input;
@@ -23,6 +23,7 @@ const HELLO: &str = "H 1 id=00000000000000000000000000000007";
 /// Starts a pair in which `active` serves. After a split brain, node 1 always merges into node 0.
 fn start_with_active(active: usize, backlog_bytes: usize) -> Pair {
     let mut pair = Pair::new(|config| {
+        asynchronous(config);
         config.cluster.timing.preempt = false;
         config.backlog_bytes = backlog_bytes;
     });

@@ -4,7 +4,7 @@
 //! Nodes exchange messages only in `Group::run`, so a node that is advanced on its own is
 //! partitioned from its peers. Its wall clock starts at 1, and moves only when a test sets it.
 
-use super::harness::{FAILURE_TIMEOUT, Group, Harness, Pair, STARTUP, assert_prefix};
+use super::harness::{FAILURE_TIMEOUT, Group, Harness, Pair, STARTUP, assert_prefix, asynchronous};
 use super::network::FAILOVER;
 use crate::Config;
 use crate::journal::{DiskQueue, Durability, Fault};
@@ -55,7 +55,7 @@ fn slowly_written_term_is_used_for_up_to_30_seconds() {
 
 #[test]
 fn tokens_overtake_those_of_an_absent_peer() {
-    let mut pair = Pair::new(|_| {});
+    let mut pair = Pair::new(asynchronous);
     pair.run(STARTUP);
     let [old, new] = &mut pair.nodes;
     let first = grant(old);
@@ -91,7 +91,7 @@ fn tokens_overtake_those_of_an_absent_peer() {
 
 #[test]
 fn renewal_changes_no_lock_or_lease() {
-    let mut pair = Pair::new(|_| {});
+    let mut pair = Pair::new(asynchronous);
     pair.run(STARTUP);
     let server = &mut pair.nodes[0];
 
@@ -110,7 +110,7 @@ fn renewal_changes_no_lock_or_lease() {
 /// After a full outage, the journal with the higher term wins (Durability 7).
 #[test]
 fn side_with_live_holders_outranks_one_that_clients_have_left() {
-    let mut pair = Pair::new(|_| {});
+    let mut pair = Pair::new(asynchronous);
     pair.run(STARTUP);
     let [abandoned, used] = &mut pair.nodes;
 
@@ -136,7 +136,7 @@ fn side_with_live_holders_outranks_one_that_clients_have_left() {
 /// The peer may have lost its disk, and with it the term that it used.
 #[test]
 fn term_is_renewed_once_after_a_peer_returns_even_on_a_slow_disk() {
-    let mut group = Group::<3>::new(|_| {});
+    let mut group = Group::<3>::new(asynchronous);
     group.run(STARTUP);
     let first = grant(&mut group.nodes[0]);
 

@@ -138,8 +138,8 @@ pub enum Effect {
         /// The successor. It may have taken over by failover, without the whole log.
         to: NodeId,
     },
-    /// Stop changing the lock table, flush the log to the standbys, and report
-    /// [`ElectionEvent::Frozen`].
+    /// Send the waiting replies, stop changing the lock table, flush the log to the standbys, and
+    /// report [`ElectionEvent::Frozen`].
     Freeze,
     /// Answers [`ElectionEvent::HandoffRequested`], unless this node stops being active first.
     HandoffEnded(Result<(), HandoffError>),

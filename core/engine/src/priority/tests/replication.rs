@@ -316,8 +316,7 @@ fn lagging_standby_counts_after_catching_up() {
     pair.progress.mark_lagging(index, &pair.active.log);
     assert_eq!(pair.progress.counted_index(), None);
 
-    // The standby sends its next acknowledgement only after this interval.
-    pair.step(replica::ACK_INTERVAL.0);
+    pair.step(SEND_INTERVAL);
     assert_eq!(pair.progress.counted_index(), Some(index));
 }
 

@@ -1,6 +1,7 @@
 //! What an authenticated user may do, also after a reload changes its permissions.
 
 use super::*;
+use crate::node::tests::harness::asynchronous;
 
 /// A token whose term, in the upper 32 bits, is far ahead of the node's.
 const FUTURE_TOKEN: u64 = 1000 << 32;
@@ -120,6 +121,7 @@ fn membership_needs_unrestricted_user() {
 #[test]
 fn replicated_state_changes_only_with_permission() {
     let mut pair = Pair::new(|config| {
+        asynchronous(config);
         let viewer = [Permission::Inspect, Permission::List];
         config.users = Some(vec![
             user("app", "pw", &[Permission::Lock]),
@@ -189,6 +191,7 @@ fn observers_and_holder_listings_need_inspect() {
 #[test]
 fn remembered_releases_are_authorized() {
     let mut pair = Pair::new(|config| {
+        asynchronous(config);
         config.users = Some(vec![
             user("alice", "pw", &[Permission::Lock]),
             user("mallory", "pw", &[Permission::Lock]),

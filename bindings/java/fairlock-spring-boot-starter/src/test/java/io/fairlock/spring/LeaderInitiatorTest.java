@@ -85,7 +85,7 @@ class LeaderInitiatorTest {
 
   Server startNode(int node) {
     // A grant must reach the standby before the test kills the primary.
-    return Server.builder().cluster(peers, peers.get(node)).set("sync_standbys", "1").start();
+    return Server.builder().cluster(peers, peers.get(node)).start();
   }
 
   /** Starts both candidates, and returns once one leads and the other is in the queue. */
