@@ -30,6 +30,8 @@ from systems import (
     Proxy,
     Redis,
     RedisAof,
+    ReplicatedRedis,
+    ReplicatedRedisAof,
     ZooKeeper,
 )
 from workers import CONTENDERS, WARM_UP, Workers
@@ -119,6 +121,7 @@ BUSY_POLL_MICROS = 150
 # The default admits fewer than a million locks.
 LARGE_BUDGET = ("--max-memory", "4GiB")
 # The nodes are not pinned to cores.
+TWO_NODES = {"size": 2, "cores": [None] * 2}
 THREE_NODES = {"size": 3, "cores": [None] * 3}
 
 # The latency section's pairs per second, for single servers and for clusters.
@@ -173,6 +176,16 @@ def ratios(bench, results, peer):
     }
 
 
+def rate_and_ratios(results):
+    """Returns the cells with fairlock's rate, and with its ratio to each other system's."""
+    fairlock = results["fairlock"]
+    cells = {"fairlock": number(fairlock.median("rate"))}
+    for name, samples in results.items():
+        if name != "fairlock":
+            cells[f"To {name}"] = ratio_with_range(fairlock.ratios(samples))
+    return cells
+
+
 def cpu_use(results):
     return {
         name: " / ".join(percent(samples.median(side)) for side in ["server_cpu", "generator_cpu"])
@@ -197,13 +210,7 @@ def server(bench):
         ]:
             results = bench.interleave(label, ours | peers, partial(bench.load, workload=workload))
             cpu_rows.append({"CPU use: server / load generator": label} | cpu_use(results))
-
-            fairlock = results["fairlock"]
-            row = {"Workload": label, "fairlock": number(fairlock.median("rate"))}
-            for name, samples in results.items():
-                if name != "fairlock":
-                    row[f"To {name}"] = ratio_with_range(fairlock.ratios(samples))
-            rows.append(row)
+            rows.append({"Workload": label} | rate_and_ratios(results))
 
     yield table(rows)
     yield table(cpu_rows)
@@ -288,6 +295,28 @@ def instructions(bench):
             baseline = results["Baseline"]
             cells["Ratio"] = ratio_with_range(results["fairlock"].ratios(baseline, "instructions"))
         rows.append({"Workload": f"`{workload}`"} | cells)
+    yield table(rows)
+
+
+def standby(bench):
+    """Priority mode with one standby"""
+    others = {
+        "`sync_standbys = 0`": Fairlock(bench.builds["fairlock"], "--sync-standbys", 0, **TWO_NODES),
+        "Redis": ReplicatedRedis(**TWO_NODES),
+        "Redis with AOF": ReplicatedRedisAof(**TWO_NODES),
+    }
+    rows = []
+
+    with running(fairlocks(bench, **TWO_NODES) | others) as systems:
+        for label, workload in [
+            ("1 connection", "single"),
+            ("64 connections", "connections"),
+            ("Pipelined", "pipelined"),
+        ]:
+            sample = partial(bench.load, workload=workload, core=None)
+            results = bench.interleave(label, systems, sample)
+            rows.append({"Workload": label} | rate_and_ratios(results))
+
     yield table(rows)
 
 
@@ -564,5 +593,6 @@ def scaling(bench):
 
 SECTIONS = {
     s.__name__: s
-    for s in [server, latency, instructions, raft, memory, clients, network, contention, scaling]
+    for s in [server, latency, instructions, standby, raft, memory]
+    + [clients, network, contention, scaling]
 }

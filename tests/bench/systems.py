@@ -264,6 +264,27 @@ class RedisAof(Redis):
     stop_signal = signal.SIGTERM
 
 
+class ReplicatedRedis(Redis):
+    """A primary and its replicas. The load generator confirms each grant with `WAIT 1`."""
+
+    protocol = "redis-wait"
+
+    def command(self, index):
+        # The nodes would otherwise share their files.
+        files = ["--dbfilename", f"{index}.rdb", "--appenddirname", f"log-{index}"]
+        # The default delays the first sync by 5 s.
+        sync = ["--repl-diskless-sync-delay", "0"]
+        primary = ["--replicaof", *self.addresses[0].split(":")] if index > 0 else []
+        return [*super().command(index), *files, *sync, *primary]
+
+    def is_serving(self, address):
+        return request(address, "WAIT 0 1") == f":{self.size - 1}\n"
+
+
+class ReplicatedRedisAof(ReplicatedRedis, RedisAof):
+    pass
+
+
 class Etcd(System):
     protocol = "etcd"
 

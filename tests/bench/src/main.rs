@@ -98,6 +98,8 @@ impl Options {
 enum Protocol {
     Fairlock,
     Redis,
+    /// Redis, with `WAIT` for one replica before a grant counts
+    RedisWait,
     Etcd,
 }
 
@@ -145,7 +147,8 @@ async fn run(options: &Options) -> Result<(), Failure> {
     let contended = workload.kind == Kind::HotKey;
     let tasks = match options.protocol {
         Protocol::Fairlock => spawn(workload, &shared, || BenchConnection::open(target)).await,
-        Protocol::Redis => spawn(workload, &shared, || Redis::open(target)).await,
+        Protocol::Redis => spawn(workload, &shared, || Redis::open(target, false)).await,
+        Protocol::RedisWait => spawn(workload, &shared, || Redis::open(target, true)).await,
         Protocol::Etcd => spawn(workload, &shared, || Etcd::open(target, contended)).await,
     }?;
 
