@@ -300,8 +300,9 @@ def instructions(bench):
 
 def standby(bench):
     """Priority mode with one standby"""
+    build = bench.builds["fairlock"]
     others = {
-        "`sync_standbys = 0`": Fairlock(bench.builds["fairlock"], "--sync-standbys", 0, **TWO_NODES),
+        "`sync_standbys = 0`": Fairlock(build, "--sync-standbys", 0, **TWO_NODES),
         "Redis": ReplicatedRedis(**TWO_NODES),
         "Redis with AOF": ReplicatedRedisAof(**TWO_NODES),
     }
