@@ -89,18 +89,18 @@ enum LaneKind {
 }
 
 /// Which replies must stay at the gate in the node's current state, even if they are ready.
-struct Withheld {
+struct Blocked {
     /// Whether the whole slow lane stays.
     slow_lane: bool,
     /// Whether the lease replies of the current step stay.
     staged_lease_replies: bool,
 }
 
-impl Withheld {
+impl Blocked {
     fn in_state(state: ServingState) -> Self {
         match state {
-            // A delayed grant restarts its lease when it leaves. A frozen log cannot record that, so
-            // delayed grants stay. A handoff freezes the log only after they have left.
+            // A delayed grant restarts its lease when it leaves. A frozen log cannot record that,
+            // so delayed grants stay. A handoff freezes the log only after they have left.
             //
             // Staged grants need no restart, so they stay only if another node may have taken over
             // during a pause.
@@ -552,7 +552,7 @@ impl CommitGate {
 
         let watermarks = store.cluster.watermarks(&store.engine, &store.journal);
         debug_assert!(!watermarks.is_final || self.slow_lane.replies.is_empty());
-        let withheld = Withheld::in_state(store.state());
+        let blocked = Blocked::in_state(store.state());
 
         let mut exit = GateExit {
             now,
@@ -565,7 +565,7 @@ impl CommitGate {
         };
 
         // Delayed replies go first, so that staged ones need not queue behind those that can leave.
-        if !withheld.slow_lane {
+        if !blocked.slow_lane {
             while let Some((reply, line)) = self.slow_lane.pop(&watermarks) {
                 exit.emit(reply, &line, Origin::Lane);
             }
@@ -584,7 +584,7 @@ impl CommitGate {
             };
 
             let ready = reply.is_ready(&watermarks)
-                && !(withheld.staged_lease_replies && reply.starts_lease());
+                && !(blocked.staged_lease_replies && reply.starts_lease());
             match lane {
                 Some(lane) if !ready || lane.bytes(reply.socket) > 0 => {
                     // A final commit cannot restart the lease, which therefore keeps running.

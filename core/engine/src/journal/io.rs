@@ -136,8 +136,17 @@ pub struct DiskJob {
 pub struct DiskCompletion {
     /// The job's queue.
     pub queue: DiskQueue,
-    /// The error message of the operation that failed, if any.
-    pub result: Result<(), String>,
+    /// The error of the operation that failed, if any.
+    pub result: Result<(), DiskError>,
+}
+
+/// Why a [`DiskJob`] has failed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DiskError {
+    /// The text for the log.
+    pub message: String,
+    /// Whether the disk or a quota is full, so that removing files can help.
+    pub lacks_space: bool,
 }
 
 /// The mildest event after which a node would start without a grant that it has acknowledged.

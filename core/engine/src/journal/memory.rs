@@ -2,7 +2,8 @@
 
 use super::format::SECTOR_BYTES;
 use super::io::{
-    DiskCompletion, DiskDirectory, DiskJob, DiskQueue, FileContents, FileId, FileOperation,
+    DiskCompletion, DiskDirectory, DiskError, DiskJob, DiskQueue, FileContents, FileId,
+    FileOperation,
 };
 use fastrand::Rng;
 use std::collections::{BTreeMap, VecDeque};
@@ -178,7 +179,10 @@ impl MemoryDisk {
             return None;
         }
 
-        let result = result.map_err(str::to_owned);
+        let result = result.map_err(|message| DiskError {
+            message: message.to_owned(),
+            lacks_space: self.fault == Some(Fault::Full),
+        });
         Some(DiskCompletion { queue, result })
     }
 

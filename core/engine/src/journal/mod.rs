@@ -20,7 +20,7 @@ mod writer;
 
 pub use config::{Durability, JournalConfig};
 pub use io::{
-    DiskCompletion, DiskDirectory, DiskJob, DiskQueue, Exposure, FileContents, FileId,
+    DiskCompletion, DiskDirectory, DiskError, DiskJob, DiskQueue, Exposure, FileContents, FileId,
     FileOperation,
 };
 #[cfg(any(test, feature = "test-util"))]

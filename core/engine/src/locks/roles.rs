@@ -22,7 +22,8 @@ pub enum Leases {
 /// The part of the table that a promoted engine has not set timers for yet.
 ///
 /// An inactive engine has no timers, and a table can be too large to visit in one step. So a
-/// promotion only notes the range of slots, and [`Engine::adopt_inherited`] works through it.
+/// promotion only notes the range of slots, and [`Engine::adopt_inherited`] works through it. The
+/// end of a pause of grants starts the same visit, to serve the queues.
 #[derive(Default)]
 pub(super) struct Inherited {
     /// The numbers of the request slots that have yet to be visited.
@@ -112,8 +113,8 @@ impl Engine {
     }
 
     /// Visits up to `limit` inherited slots, and returns their number. A grant gets its timer and a
-    /// check for conflicts. A waiter is treated as disconnected, so it is removed at once if it
-    /// cannot be retried.
+    /// check for conflicts. A connected waiter has its queue served. Any other waiter gets its
+    /// grace period, or is removed at once if it cannot be retried.
     pub(super) fn adopt_inherited(&mut self, now: Time, limit: usize) -> usize {
         for count in 0..limit {
             let Some(slot) = self.inherited.slots.next().map(RequestSlot::new) else {

@@ -12,7 +12,7 @@ use rustc_hash::FxHashMap;
 use std::collections::hash_map::Entry;
 
 /// A delay of up to the lease divided by this restarts no lease, because a restart costs as much as
-/// a grant. Clocks may differ by far more: a client gives up the last eighth (Leases 5).
+/// a grant. The client's margin of an eighth of the lease covers that delay (Leases 5).
 const NEGLIGIBLE_DELAY_DIVISOR: u64 = 1000;
 
 /// The number of waiting replies for each token. A retry adds a second one.

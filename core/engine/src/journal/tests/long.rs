@@ -95,6 +95,27 @@ fn large_journal_makes_room_for_long_grant() {
 }
 
 #[test]
+fn large_journal_is_kept_unless_disk_is_full() {
+    let mut node = with_long_grant();
+    (0..MANY_ENTRIES).for_each(|_| node.toggle(FREE_KEY));
+    node.settle();
+
+    // The fsync for another long grant fails, and the files then miss a change.
+    node.disk.set_fault(Some(Fault::SyncFails));
+    node.lease = LEASE;
+    node.toggle(1);
+    node.settle();
+    node.expire_timer();
+    node.settle();
+    assert!(node.journal.is_failed());
+
+    let written = node.position;
+    node.toggle(FREE_KEY);
+    node.settle();
+    assert_eq!(node.after_kill(), written);
+}
+
+#[test]
 fn close_retries_failed_journal() {
     let mut node = with_long_grant();
     node.disk.set_fault(Some(Fault::Full));
