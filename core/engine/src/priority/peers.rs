@@ -114,6 +114,11 @@ impl Priority {
     }
 
     fn handle_frame(&mut self, cx: &mut ClusterContext<'_>, peer: NodeId, frame: Frame) {
+        // An entry counts even if this node already has it, because new ones follow it.
+        if matches!(frame, Frame::Append(_) | Frame::CatchUp(_)) {
+            self.election.record_entry(cx.now.time);
+        }
+
         let from_source = self.replica.source() == Some(peer);
         match frame {
             Frame::Election(message) => {

@@ -203,6 +203,24 @@ fn successor_fetches_entries_while_they_arrive() {
 }
 
 #[test]
+fn successor_waits_for_the_rest_of_a_large_entry() {
+    let mut group = Group::<3>::new(|_| {});
+    group.run(STARTUP);
+    let client = group.nodes[0].connect();
+
+    // The grants of one step share an entry, which takes more than 2 s to arrive.
+    group.blocked = vec![(0, 1)];
+    let acquires = Vec::from_iter((0..100).map(|key| format!("A {key} 60 -")));
+    group.nodes[0].request(client, &acquires.join("\n"));
+    group.run(REPLICATION);
+    assert_eq!(group.nodes[0].read(client).lines().count(), 100);
+
+    group.isolate(0);
+    group.thin_sender = Some(2);
+    assert_eq!(locks_at_promotion(&mut group), 100);
+}
+
+#[test]
 fn successor_stops_fetching_after_ten_timeouts() {
     // These entries would take more than 20 s.
     let mut group = with_lagging_successor(400);
