@@ -15,7 +15,7 @@ use fairlock_engine::journal::Exposure;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-const FILE_NAME: &str = "running";
+pub(super) const FILE_NAME: &str = "running";
 /// Only Linux has a boot ID. Other systems compare the file's age with their uptime.
 const NO_BOOT_ID: &str = "unknown\n";
 

@@ -8,12 +8,12 @@
 //! files back before it deletes the directory. The old files are therefore never deleted.
 
 use super::host::{restore, snapshot};
-use crate::server::clock;
 use crate::server::disk::{
     DataDir, RAFT_DIRECTORY, RECOVERY_BACKUP, create_directory, directory_error, if_exists,
     reject_interrupted_recovery,
 };
 use crate::server::error::ServerError;
+use crate::server::{clock, marker};
 use crate::sys::server::sync_directory;
 use fairlock_engine::journal::format::FormatError;
 use fairlock_engine::journal::{self, JournalConfig, RecoveryError};
@@ -26,7 +26,7 @@ use std::{fs, io};
 
 const STAGING_DIRECTORY: &str = "recovering";
 /// The entries of a data directory that hold state, in either cluster mode.
-const STATE_ENTRIES: [&str; 3] = [RAFT_DIRECTORY, "journal", "term"];
+const STATE_ENTRIES: [&str; 4] = [RAFT_DIRECTORY, "journal", "term", marker::FILE_NAME];
 
 /// The number of terms that a recovery skips.
 ///
