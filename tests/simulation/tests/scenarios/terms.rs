@@ -110,10 +110,10 @@ fn term_is_not_reused_after_journal_loses_it() -> Result {
         report_term(world, 0, HIGH_TERM + TERM_STEP * round)?;
         let before = token(&world.request(0, SHORT_ACQUIRE)?);
 
-        // The wait is ample for the node to stop waiting for its peer, and for the lease to end.
+        // The wait is ample for the node to stop waiting for its peer, and to resume its grants.
         world.inject(Fault::Crash(0, Crash::PowerLoss));
         world.inject(Fault::Start(0));
-        world.run_for(20 * SECOND)?;
+        world.run_for(35 * SECOND)?;
 
         let after = token(&world.request(0, SHORT_ACQUIRE)?);
         assert!(term_of(after) > term_of(before), "the term was reused");

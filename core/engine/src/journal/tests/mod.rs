@@ -173,6 +173,7 @@ impl Harness {
     fn replace(&mut self, keys: u32) {
         let mut other = Self::new(config(Durability::Ephemeral));
         other.position.term = self.position.term;
+        other.lease = self.lease;
         other.engine.demote();
         other.promote();
         for key in 0..keys {
