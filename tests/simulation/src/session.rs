@@ -1,7 +1,7 @@
 //! A client session that checks its invariants after every input.
 
 use bytes::BytesMut;
-use fairlock_session::{ClientEvent, PoolConnectionId, Session};
+use fairlock_session::{ClientEvent, LockId, PoolConnectionId, Session, Timestamp};
 use std::ops::Deref;
 
 pub(crate) struct CheckedSession(Session);
@@ -17,6 +17,16 @@ impl CheckedSession {
         let result = input(&mut self.0);
         self.0.check_invariants();
         result
+    }
+
+    /// Returns whether a lock is still held. The session changes only if the lock has expired, so
+    /// the invariants need no check otherwise.
+    pub(crate) fn is_held(&mut self, lock: LockId, now: Timestamp) -> bool {
+        let is_held = self.0.lock_status(lock, now).held;
+        if !is_held {
+            self.0.check_invariants();
+        }
+        is_held
     }
 
     pub(crate) fn poll_event(&mut self) -> Option<ClientEvent> {
