@@ -117,6 +117,20 @@ impl Samples {
         assert_eq!(variants.len(), all, "a variant of {label} has no sample");
     }
 
+    /// Removes the last `count` bytes, which must be zero, from the lines that start with `prefix`.
+    /// They encode the fields that a message has gained since its sample was stored.
+    #[allow(dead_code, reason = "only some crates have such messages")]
+    pub(crate) fn strip_added_fields(&mut self, prefix: &str, count: usize) {
+        let zeros = r"\x00".repeat(count);
+        for line in self
+            .lines
+            .iter_mut()
+            .filter(|line| line.starts_with(prefix))
+        {
+            *line = line.strip_suffix(&zeros).expect(prefix).to_owned();
+        }
+    }
+
     /// Checks that every stored sample is still encoded in the same way, and that the current
     /// version has all of them.
     pub(crate) fn check(self, name: &str) {

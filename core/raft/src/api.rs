@@ -1,6 +1,7 @@
 //! The interface between a replica and the application, besides the messages of
 //! [`fairlock_engine::raft`].
 
+use crate::port::PortState;
 use bytes::Bytes;
 use fairlock_engine::raft::RaftEvent;
 use std::convert::Infallible;
@@ -48,6 +49,16 @@ pub trait Host: Send + Sync {
     /// Connects to the peer whose own address is `address`, and to no other. The caller applies a
     /// timeout. The error is [`io::ErrorKind::InvalidData`] if a running peer rejects this node.
     fn connect(&self, address: &str) -> Connecting;
+
+    /// Opens a TCP connection to the peer at `address` and closes it, without any handshake.
+    ///
+    /// The error is `TimedOut`, `ConnectionRefused`, `HostUnreachable` or `NetworkUnreachable` only
+    /// if the peer's port did not accept the connection within `failure_timeout`. A failure of this
+    /// node, such as a failed name lookup, must have another kind.
+    fn test_dial(&self, address: &str) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>>;
+
+    /// Returns whether this node can accept new connections. Called often, and must not block.
+    fn port_state(&self) -> PortState;
 
     /// Returns whether the peer at `address` is active or knows a leader, in either cluster mode.
     /// The caller applies a timeout.

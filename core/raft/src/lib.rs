@@ -13,6 +13,7 @@
 
 mod api;
 mod backoff;
+mod dial_check;
 mod disk;
 mod failovers;
 mod files;
@@ -23,6 +24,7 @@ mod machine;
 mod membership;
 mod network;
 mod node;
+mod port;
 mod probe;
 mod replica;
 #[cfg(not(test))]
@@ -41,6 +43,7 @@ use tests::runtime;
 pub use api::{
     Barrier, Connecting, History, Host, Payload, PeerTransport, ReplicaConfig, Stream, Update,
 };
+pub use port::{PortFault, PortState};
 pub use replica::{ReplicaChannels, spawn};
 pub use storage::Storage;
 pub use survivor::Survivor;

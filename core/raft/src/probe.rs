@@ -15,7 +15,7 @@
 use crate::health::{Probe, ProbeReport};
 use crate::network::{CALL_TIMEOUT_FACTOR, PeerConnection, PeerMessage, SharedCall};
 use crate::node::RaftNode;
-use crate::types::{decode, encode, lock};
+use crate::types::{decode_extensible, encode, lock};
 use fairlock_engine::cluster::DialFailure;
 use std::collections::BTreeMap;
 use std::io;
@@ -139,7 +139,7 @@ async fn probe_once(node: &RaftNode, id: u64, connection: &mut PeerConnection) -
     let response = connection
         .exchange(&request, node.config().failure_timeout)
         .await?;
-    let report: ProbeReport = decode(&response)?;
+    let report: ProbeReport = decode_extensible(response)?;
     let responder = report.id;
 
     // Even the report of an unexpected node can reveal a recovery.

@@ -108,6 +108,13 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, Malformed::from(error)))
 }
 
+/// Like [`decode`], for a message that may end with a [`ProbeReport`](crate::health::ProbeReport).
+/// The last fields are missing if an earlier build has sent it, and then read as zero.
+pub(crate) fn decode_extensible<T: DeserializeOwned>(mut bytes: Vec<u8>) -> io::Result<T> {
+    bytes.extend([0; crate::health::ADDED_REPORT_FIELDS]);
+    decode(&bytes)
+}
+
 /// Locks `mutex`, even if it is poisoned.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)

@@ -7,7 +7,7 @@
 mod support;
 
 use super::disk::MemoryDisk;
-use crate::health::{Probe, ProbeReport};
+use crate::health::{ADDED_REPORT_FIELDS, Probe, ProbeReport};
 use crate::network::{Header, NodeIdentity, PeerMessage, RaftCall};
 use crate::storage::{SnapshotRecord, Write, write_snapshot};
 use crate::types::{
@@ -141,10 +141,12 @@ fn report() -> ProbeReport {
         advertise: ADVERTISE.to_owned(),
         connected: true,
         ineligible: false,
-        slow: false,
+        impaired: false,
         excludes_receiver: Some((3, 11)),
         applied: true,
         cluster: Some(CLUSTER),
+        cannot_dial_receiver: false,
+        port_fault: None,
     }
 }
 
@@ -226,6 +228,10 @@ fn messages_and_records_are_unchanged() {
     add_records(&mut samples);
     add_requests(&mut samples);
     add_responses(&mut samples);
+
+    // The stored report and probe, which is variant 2 of the messages, lack the added fields.
+    samples.strip_added_fields("Report ", ADDED_REPORT_FIELDS);
+    samples.strip_added_fields(r"Message \x02", ADDED_REPORT_FIELDS);
     samples.check("raft-messages.txt");
 }
 

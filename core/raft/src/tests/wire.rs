@@ -1,9 +1,9 @@
 //! The conversion of peer messages to and from their wire format.
 
 use super::storage::{entry, log_id};
-use crate::health::{Probe, ProbeReport};
+use crate::health::{ADDED_REPORT_FIELDS, Probe, ProbeReport};
 use crate::network::PeerMessage;
-use crate::types::{Entry, LogCommand, RaftMember, Types, Vote, decode, encode};
+use crate::types::{Entry, LogCommand, RaftMember, Types, Vote, decode, decode_extensible, encode};
 use crate::wire;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::{EntryPayload, Membership};
@@ -59,6 +59,37 @@ fn entries_have_a_fixed_encoding() {
     assert_eq!(format!("{decoded:?}"), format!("{request:?}"));
 }
 
+fn report() -> ProbeReport {
+    ProbeReport {
+        id: 21,
+        advertise: "public:21".to_owned(),
+        connected: true,
+        ineligible: false,
+        impaired: true,
+        excludes_receiver: None,
+        applied: true,
+        cluster: None,
+        cannot_dial_receiver: false,
+        port_fault: None,
+    }
+}
+
+#[test]
+fn probe_and_its_response_may_lack_the_added_fields() {
+    let earlier = |message: &[u8]| message[..message.len() - ADDED_REPORT_FIELDS].to_vec();
+
+    let response = encode(&report());
+    let decoded: ProbeReport = decode_extensible(earlier(&response)).unwrap();
+    assert_eq!(encode(&decoded), response);
+
+    let request = encode(&PeerMessage::Probe(Probe {
+        padding: vec![7; 3],
+        report: report(),
+    }));
+    let decoded: PeerMessage = decode_extensible(earlier(&request)).unwrap();
+    assert_eq!(encode(&decoded), request);
+}
+
 #[test]
 fn probe_and_its_response_may_gain_last_fields() {
     // A tuple is encoded like a report that has more fields.
@@ -70,16 +101,7 @@ fn probe_and_its_response_may_gain_last_fields() {
         Probe(Vec<u8>, LaterReport),
     }
 
-    let report = ProbeReport {
-        id: 21,
-        advertise: "public:21".to_owned(),
-        connected: true,
-        ineligible: false,
-        slow: true,
-        excludes_receiver: None,
-        applied: true,
-        cluster: None,
-    };
+    let report = report();
     let padding = vec![7; 3];
     let response = encode(&report);
     let request = encode(&PeerMessage::Probe(Probe {

@@ -33,12 +33,14 @@ impl ServerFiles {
         };
         let identity = pem::identity(&self.identity, CertUsage::Server)?;
         let not_after = identity.cert.iter().filter_map(expiry::not_after).min();
+        let leaf_not_after = identity.cert.first().and_then(expiry::not_after);
 
         let identity = Arc::new(SingleCertAndKey::from(identity));
         Ok(ServerTls {
             config: server_config(identity.clone(), verifier)?,
             admin_config: server_config(identity, WebPkiClientVerifier::no_client_auth())?,
             not_after,
+            leaf_not_after,
         })
     }
 
@@ -131,6 +133,8 @@ struct ServerTls {
     admin_config: Arc<ServerConfig>,
     /// The earliest expiry time in the certificate chain, in seconds since the Unix epoch.
     not_after: Option<u64>,
+    /// The expiry time of the first certificate, which is the server's own.
+    leaf_not_after: Option<u64>,
 }
 
 /// Provides the most recent valid server configuration.
@@ -184,5 +188,11 @@ impl Acceptor {
     /// Returns the earliest expiry time in the certificate chain, in seconds since the Unix epoch.
     pub(crate) fn not_after(&self) -> Option<u64> {
         self.tls.get().not_after
+    }
+
+    /// Like [`Self::not_after`], but ignores the intermediates.
+    #[cfg_attr(not(feature = "raft"), expect(dead_code))]
+    pub(crate) fn leaf_not_after(&self) -> Option<u64> {
+        self.tls.get().leaf_not_after
     }
 }

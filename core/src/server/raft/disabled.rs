@@ -1,9 +1,11 @@
 //! Replaces the Raft thread in a build without the `raft` feature.
 
+use super::accepts::AcceptHistory;
 use super::connection::ServerStream;
 use super::error::{ServerError, SettingError};
 use super::settings::Settings;
 use crate::net::Dialer;
+use crate::net::tls::Acceptor;
 use fairlock_engine::raft::{RaftEvent, RaftRequest};
 use fairlock_engine::secret::Secret;
 use std::pin::Pin;
@@ -18,6 +20,8 @@ impl RaftThread {
         _: &Settings,
         _: Arc<Dialer>,
         _: Option<Secret>,
+        _: Arc<AcceptHistory>,
+        _: Option<Arc<Acceptor>>,
     ) -> Result<Self, ServerError> {
         let expected = "not included in this build; use `fairlock serve`, or the `raft` feature";
         Err(SettingError::new("cluster_mode", "raft", expected).into())
@@ -28,6 +32,10 @@ impl RaftThread {
     }
 
     pub(super) fn accept(&self, _: Pin<Box<dyn ServerStream>>) {
+        match *self {}
+    }
+
+    pub(super) fn check_dial(&self, _: &str) {
         match *self {}
     }
 

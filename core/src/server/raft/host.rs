@@ -1,8 +1,9 @@
 //! The services that the server provides to the Raft log: connecting to peers, and turning the
 //! log's opaque payloads into lock tables and snapshots.
 
+use super::port::PortMonitor;
 use super::revocable::{PeerSecret, Revocable};
-use crate::net::Dialer;
+use crate::net::{Address, Dialer};
 use crate::server::connection::ConnectOutcome;
 use crate::server::settings::Settings;
 use crate::server::{clock, dial};
@@ -14,7 +15,7 @@ use fairlock_engine::locks::{LockTable, SnapshotCursor, SnapshotLoader};
 use fairlock_engine::log_rate_limited;
 use fairlock_engine::record::RecordError;
 use fairlock_engine::time::Time;
-use fairlock_raft::{Connecting, History, Host, Stream};
+use fairlock_raft::{Connecting, History, Host, PortState, Stream};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,16 +29,29 @@ const CHUNK_BYTES: usize = 200 << 10;
 #[derive(Clone)]
 pub(super) struct LockHost {
     dialer: Arc<Dialer>,
+    /// The dialer of [`Host::test_dial`], which has no TLS.
+    tcp_dialer: Arc<Dialer>,
     node: String,
     secret: PeerSecret,
+    port: PortMonitor,
 }
 
 impl LockHost {
-    pub(super) fn new(dialer: Arc<Dialer>, settings: &Settings, secret: PeerSecret) -> Self {
+    pub(super) fn new(
+        dialer: Arc<Dialer>,
+        settings: &Settings,
+        secret: PeerSecret,
+        port: PortMonitor,
+    ) -> Self {
+        let redial_interval = settings.timing().heartbeat_interval.duration();
+        let tcp_dialer = Dialer::new(settings.failure_timeout).with_redial(redial_interval);
+
         Self {
             dialer,
+            tcp_dialer: Arc::new(tcp_dialer),
             node: settings.node.clone().unwrap_or_default(),
             secret,
+            port,
         }
     }
 
@@ -119,6 +133,28 @@ impl Host for LockHost {
                 }
             })
         })
+    }
+
+    fn test_dial(&self, address: &str) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>> {
+        let dialer = self.tcp_dialer.clone();
+        let address = Address::parse(address).map_err(|error| io::Error::other(error.to_string()));
+        Box::pin(async move {
+            let Err(error) = dialer.dial(&address?, 0).await else {
+                return Ok(());
+            };
+
+            // A lookup can time out too, which shows nothing about the peer.
+            let kind = if error.is_unresolved() {
+                io::ErrorKind::Other
+            } else {
+                error.io_error().kind()
+            };
+            Err(io::Error::new(kind, error.io_error().to_string()))
+        })
+    }
+
+    fn port_state(&self) -> PortState {
+        self.port.state()
     }
 
     fn is_serving(&self, address: &str) -> Pin<Box<dyn Future<Output = bool> + Send>> {

@@ -6,14 +6,17 @@
 //! direction, the thread converts the log's updates to events, and the driver polls for those.
 
 mod host;
+mod port;
 pub(crate) mod recover;
 mod revocable;
 
+use super::accepts::AcceptHistory;
 use super::connection::ServerStream;
 use super::disk::{DataDir, RAFT_DIRECTORY, create_directory, directory_error};
 use super::error::ServerError;
 use super::settings::Settings;
 use crate::net::Dialer;
+use crate::net::tls::Acceptor;
 use crate::sys;
 use bytes::Bytes;
 use fairlock_engine::cluster::DialFailure;
@@ -24,6 +27,7 @@ use fairlock_raft::{
     Barrier, Connecting, Host, Payload, ReplicaChannels, ReplicaConfig, Storage, Update,
 };
 use host::{LockHost, local_time, restore};
+use port::PortMonitor;
 use revocable::{PeerSecret, Revocable};
 use std::collections::VecDeque;
 use std::io;
@@ -64,6 +68,7 @@ enum Message {
 pub(super) struct RaftThread {
     requests: mpsc::UnboundedSender<RaftRequest>,
     inbound: mpsc::Sender<Connecting>,
+    failed_dials: mpsc::Sender<String>,
     secret: PeerSecret,
     messages: mpsc::Receiver<Message>,
     /// Committed payloads that the node has yet to apply. They precede the events in the channel.
@@ -79,6 +84,8 @@ impl RaftThread {
         settings: &Settings,
         dialer: Arc<Dialer>,
         secret: Option<Secret>,
+        accepts: Arc<AcceptHistory>,
+        acceptor: Option<Arc<Acceptor>>,
     ) -> Result<Self, ServerError> {
         let root = settings.data_dir.clone().unwrap_or_default();
         let lock = DataDir::lock(&root)?;
@@ -94,10 +101,12 @@ impl RaftThread {
         };
 
         let secret = PeerSecret::new(secret);
-        let host = Arc::new(LockHost::new(dialer, settings, secret.clone()));
+        let port = PortMonitor::new(accepts, acceptor);
+        let host = Arc::new(LockHost::new(dialer, settings, secret.clone(), port));
 
         let (request_sender, requests) = mpsc::unbounded_channel();
         let (inbound_sender, inbound) = mpsc::channel(MAX_PENDING_CONNECTIONS);
+        let (failed_dial_sender, failed_dials) = mpsc::channel(1);
         let (to_node, messages) = mpsc::channel(MAX_PENDING_EVENTS);
         // Dropping the `RaftThread` closes `messages`. The thread watches this clone of the
         // sender, and stops when that happens.
@@ -112,7 +121,17 @@ impl RaftThread {
                     open_storage(&path, &config.address)?
                 }
             };
-            run_log(config, storage, host, requests, inbound, &to_node).await
+
+            let (events, updates) = mpsc::channel(MAX_PENDING_EVENTS);
+            let channels = ReplicaChannels {
+                requests,
+                events,
+                inbound,
+                failed_dials,
+            };
+            let replica = fairlock_raft::spawn(config, storage, host, channels);
+            forward_updates(updates, &to_node).await?;
+            replica.await?
         };
 
         let dispatcher = tracing::dispatcher::get_default(Dispatch::clone);
@@ -123,6 +142,7 @@ impl RaftThread {
         Ok(Self {
             requests: request_sender,
             inbound: inbound_sender,
+            failed_dials: failed_dial_sender,
             secret,
             messages,
             unapplied: VecDeque::new(),
@@ -142,6 +162,14 @@ impl RaftThread {
         let stream = Revocable::wrap(stream, self.secret.subscribe());
         // If the queue is full, the connection is closed and the peer dials again.
         let _ = self.inbound.try_send(Box::pin(async { Ok(stream) }));
+    }
+
+    /// Reports that a dial to the peer whose `node` setting is `address` has failed or hangs. The
+    /// log then tests its own dials (Raft mode 16). It limits their rate, so any number of calls is
+    /// harmless.
+    pub(super) fn check_dial(&self, address: &str) {
+        // If the queue is full, a check is already pending.
+        let _ = self.failed_dials.try_send(address.to_owned());
     }
 
     /// Sets the secret that later dials present. With `revoke`, the open connections fail.
@@ -242,28 +270,16 @@ fn run_thread(
     result
 }
 
-/// Starts the log, and forwards its updates until it stops.
-async fn run_log(
-    config: ReplicaConfig,
-    storage: Storage,
-    host: Arc<LockHost>,
-    requests: mpsc::UnboundedReceiver<RaftRequest>,
-    inbound: mpsc::Receiver<Connecting>,
+/// Forwards the log's updates until it stops.
+async fn forward_updates(
+    mut updates: mpsc::Receiver<Update>,
     to_node: &mpsc::Sender<Message>,
 ) -> io::Result<()> {
-    let (update_sender, mut updates) = mpsc::channel(MAX_PENDING_EVENTS);
-    let channels = ReplicaChannels {
-        requests,
-        events: update_sender,
-        inbound,
-    };
-    let replica = fairlock_raft::spawn(config, storage, host, channels);
-
     while let Some(update) = updates.recv().await {
         let message = to_message(update).await?;
         let _ = to_node.send(message).await;
     }
-    replica.await?
+    Ok(())
 }
 
 /// Converts an update for the node. The table of a reset is built on another thread, because that
