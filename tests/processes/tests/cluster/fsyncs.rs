@@ -1,9 +1,9 @@
-//! Fsyncs that strace makes fail. A kill keeps the page cache, so only a failing fsync shows that a
-//! node calls and checks it.
+//! Fsyncs that strace makes fail or stall. A kill keeps the page cache, so only a failing fsync
+//! shows that a node calls and checks it.
 
 use crate::Mode;
 use crate::strace::Strace;
-use fairlock_test_support::{Cluster, RawClient, binary, clean_command, outcome, skip};
+use fairlock_test_support::{Cluster, RawClient, binary, clean_command, field, outcome, skip};
 
 /// With `journal_sync = "batch"`, a node acknowledges a grant only after its fsync (Durability 2).
 #[test]
@@ -41,4 +41,23 @@ fn raft_node_exits_if_an_fsync_fails_at_startup() {
         let error = outcome(command).err;
         assert!(error.contains("cannot write `log`"), "{call}: {error}");
     }
+}
+
+/// The stalled node cannot store its successor's vote, and so does not learn that it has won.
+#[test]
+fn stalled_raft_leader_logs_no_failed_handoff() {
+    let cluster = Mode::Raft.start(3, &[]);
+    let stall = ["--inject=fdatasync:delay_enter=100s"];
+    let Some(_strace) = Strace::attach(cluster.node(0), &stall) else {
+        return skip("stalled fsync: needs strace");
+    };
+
+    // The followers commit this grant, while the leader's own write hangs.
+    RawClient::connect(cluster.address(0)).acquire("A k 600 5");
+    cluster.until(1, |status| field(status, "role") == "active");
+
+    // The role changes only after the outcome of the handoff has been logged.
+    cluster.until_logged(0, "role changed from=active");
+    let log = cluster.log(0);
+    assert!(!log.contains("handoff failed"), "{log}");
 }
