@@ -24,7 +24,7 @@ pub struct LogRecord {
     /// The severity.
     pub level: LogLevel,
     /// The kind of event: `connected`, `connect_failed`, `disconnected`, `reconnected`, `failover`,
-    /// `outage`, `cluster_mismatch`, `cluster_changed`, `lock_lost`, `renew_failed`,
+    /// `relayed`, `outage`, `cluster_mismatch`, `cluster_changed`, `lock_lost`, `renew_failed`,
     /// `release_failed`, `detach_failed`, `locks_held`, `self_wait`, `holder_disconnected`,
     /// `long_wait`, `reload_failed` or `log_dropped`.
     ///

@@ -40,7 +40,9 @@ impl CachedLookup {
 ///
 /// A lookup keeps running after its caller has timed out. A later connection attempt can therefore
 /// succeed even if every lookup takes longer than the connect timeout.
-#[derive(Debug)]
+///
+/// Clones share their results.
+#[derive(Clone, Debug)]
 pub(super) struct Resolver {
     /// The blocking system lookup. Tests replace it.
     pub(super) lookup: fn(&str) -> io::Result<Vec<SocketAddr>>,

@@ -51,7 +51,7 @@ impl ServerStream for TlsStream<Socket> {
     }
 }
 
-/// A dial or an incoming TLS handshake. Dropping it closes the socket.
+/// A dial, an incoming TLS handshake or a relay. Dropping it closes its sockets.
 pub(super) type PendingConnection = Pin<Box<dyn Future<Output = ConnectOutcome> + Send>>;
 
 /// The result of [`PendingConnection`].
@@ -64,6 +64,8 @@ pub(super) enum ConnectOutcome {
         rest: PendingConnection,
     },
     DialFailed(DialError),
+    /// A relay could not connect to the active node, which has this address.
+    RelayFailed(String),
     /// An incoming handshake failed. The future delivers the error to the client.
     TlsFailed(PendingConnection),
     Closed,

@@ -210,13 +210,15 @@ fn transport_error(failure: Option<&AttemptError>) -> Option<&ConnectionError> {
     }
 }
 
-/// Sets the source of `error` to the `cause` of the connection that has failed most recently.
+/// Sets the source of `error` to the `cause` of the direct connection that has failed last.
 fn with_last_cause<'a>(
     error: Error,
     pool: &'a Pool,
     cause: impl Fn(&'a Connection) -> Option<&'a ConnectionError>,
 ) -> Error {
-    let causes = pool.iter().filter_map(|c| Some((c.failed_at(), cause(c)?)));
+    let causes = pool
+        .direct()
+        .filter_map(|c| Some((c.failed_at(), cause(c)?)));
     match causes.max_by_key(|(at, _)| *at) {
         Some((_, source)) => error.with_source(source.clone()),
         None => error,

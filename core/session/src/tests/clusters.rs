@@ -21,10 +21,6 @@ impl Harness {
             &format!("H 1 role={role} node={node} active={node} {fields}"),
         );
     }
-
-    fn count_logs(&self, event: &str) -> usize {
-        self.logs.iter().filter(|log| log.event == event).count()
-    }
 }
 
 #[test]

@@ -21,6 +21,9 @@ pub(super) const DECLINE_TIMEOUT: Micros = 2 * SECOND;
 
 pub(super) const SEARCH_ATTEMPT_DELAY: Micros = 250 * MS;
 
+pub(super) const RELAY_DELAY: Micros = 500 * MS;
+pub(super) const RELAY_DELAY_AFTER_DISCONNECT: Micros = 2 * SECOND;
+
 pub(super) const BACKOFF_STEP: Micros = 20 * MS;
 pub(super) const MAX_BACKOFF: Micros = 200 * MS;
 pub(super) const REPLY_GRACE: Micros = SECOND;

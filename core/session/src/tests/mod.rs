@@ -52,6 +52,7 @@ mod query;
 mod random;
 mod reconnect;
 mod redirect;
+mod relay;
 mod release;
 mod replay;
 mod restart;
@@ -410,6 +411,10 @@ impl Harness {
             Some(Err(error)) => error.kind().clone(),
             other => panic!("expected an error, got {other:?}"),
         }
+    }
+
+    fn count_logs(&self, event: &str) -> usize {
+        self.logs.iter().filter(|log| log.event == event).count()
     }
 
     fn status(&mut self, lock: LockId) -> Snapshot {

@@ -137,6 +137,24 @@ fn leaves_node_that_misses_prompt_ping() {
 }
 
 #[test]
+fn check_keeps_the_connection_of_its_reporter() {
+    // The second seed is down at first, so the client connects to the third node instead.
+    let mut h = Harness::new(&NODES[..2]);
+    h.refuse(1);
+    h.greet(0, "a:1", "");
+    h.greet(2, "a:1", "");
+
+    // Once the seed is back, that connection would close instead of sending its next ping.
+    h.advance_alive(LATEST_RECONNECT);
+    h.greet(1, "a:1", "");
+
+    h.reply(2, "N c:1");
+    h.advance_answering(&[2], TAKEOVER_SILENCE + MARGIN);
+    assert_eq!(h.logged_failovers(), 1);
+    assert_eq!(h.next_route(), 2);
+}
+
+#[test]
 fn leaves_node_that_fails_later() {
     /// Makes the own node fail, given the tag of the pending acquire.
     type Fail = fn(&mut Harness, &str);

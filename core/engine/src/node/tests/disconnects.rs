@@ -13,8 +13,13 @@ const DELAY: u64 = 2000;
 /// Ends a holder's connection with `end`, and returns the milliseconds until its grant ends, or
 /// `None` if the grant outlasts [`DELAY`].
 fn released_after(end: impl FnOnce(&mut Harness, SocketId)) -> Option<u64> {
+    released_after_hello("", end)
+}
+
+/// Like [`released_after`], for a holder whose hello has these further `fields`.
+fn released_after_hello(fields: &str, end: impl FnOnce(&mut Harness, SocketId)) -> Option<u64> {
     let mut server = Harness::start(|_| {});
-    let holder = hello(&mut server, "");
+    let holder = hello(&mut server, fields);
     server.acquire(holder, ACQUIRE);
 
     end(&mut server, holder);
@@ -49,6 +54,15 @@ fn only_the_client_side_starts_the_disconnect_timer() {
         server.input(Input::Eof(socket));
     };
     assert_eq!(released_after(protocol_error), None);
+}
+
+#[test]
+fn only_a_half_close_of_a_relay_starts_the_disconnect_timer() {
+    let close = |server: &mut Harness, socket| server.input(Input::Eof(socket));
+    assert_eq!(released_after_hello(" relayed=1", close), Some(DELAY));
+
+    let reset = |server: &mut Harness, socket| server.input(Input::Reset(socket));
+    assert_eq!(released_after_hello(" relayed=1", reset), None);
 }
 
 #[test]

@@ -21,6 +21,7 @@ mod one_way;
 mod pauses;
 mod peers;
 mod raft;
+mod relays;
 mod rivals;
 mod silent_links;
 mod standbys;

@@ -1,0 +1,217 @@
+//! Reaching the active node through a standby (Relays 1 to 3).
+//!
+//! Node `a` is active, and the slot of each node is its index in `NODES`.
+
+use super::*;
+
+const NODES: [&str; 3] = ["a:1", "b:1", "c:1"];
+const PEERS: &str = "a:1,b:1,c:1";
+
+/// A lease that outlasts each test, in ms.
+const LONG_LEASE_MS: u64 = 600_000;
+
+impl Harness {
+    /// Returns the slots whose dials go to a standby, although the seeds are connected to both.
+    fn relay_dials(&self) -> Vec<PoolSlot> {
+        let sockets = self.sockets.iter();
+        let dials = sockets.filter(|(_, socket)| !socket.connected && socket.address != NODES[0]);
+        dials.map(|(slot, _)| *slot).collect()
+    }
+
+    /// Advances time, while the standbys redirect every request and all nodes answer pings.
+    fn advance_redirecting(&mut self, time: Micros) {
+        for slot in [1, 2] {
+            for line in self.lines(slot) {
+                let reply = match &line[..1] {
+                    "P" => line.clone(),
+                    _ => format!("M {} a:1 {}", opcode_and_key(&line), tag(&line)),
+                };
+                self.reply(slot, &reply);
+            }
+        }
+        self.advance_alive(time);
+    }
+
+    /// Runs until a relay is dialed, and returns its slot and how long that took.
+    #[track_caller]
+    fn await_relay_dial(&mut self) -> (PoolSlot, Micros) {
+        let start = self.now;
+        loop {
+            if let Some(&slot) = self.relay_dials().first() {
+                return (slot, self.now - start);
+            }
+            assert!(self.now < start + SILENCE_TIMEOUT, "no relay is dialed");
+            self.advance_redirecting(MS);
+        }
+    }
+
+    /// Answers the hello of a relay as the active node.
+    fn accept_relay(&mut self, slot: PoolSlot) {
+        let hello = self.connect(slot);
+        assert!(hello.ends_with(" relay=a:1"), "{hello}");
+        let reply = format!("H 1 role=active node=a:1 active=a:1 peers={PEERS} server=0");
+        self.reply(slot, &reply);
+    }
+
+    /// Runs for `time`, and checks that no relay is dialed.
+    #[track_caller]
+    fn assert_no_relay(&mut self, time: Micros) {
+        for _ in 0..time / POLL_INTERVAL {
+            self.advance_redirecting(POLL_INTERVAL);
+            assert_eq!(self.relay_dials(), []);
+        }
+    }
+}
+
+/// A client that is connected to both standbys, while its dial of the active node is unanswered.
+fn without_active_node() -> Harness {
+    let mut h = Harness::new(&NODES);
+    for slot in [1, 2] {
+        h.accept_as(slot, "standby", NODES[0], PEERS);
+    }
+    h
+}
+
+/// Starts an acquire, which a standby redirects.
+fn redirected_acquire(h: &mut Harness) -> CallId {
+    let call = h.acquire("k", Wait::Forever);
+    let redirected = h.reply_to_each('A', |tag| format!("M A k a:1 {tag}"));
+    assert_eq!(redirected.len(), 1);
+    call
+}
+
+/// A client that holds a lock, and is connected to every node.
+fn holder() -> Harness {
+    let mut h = without_active_node();
+    h.accept_as(0, "active", NODES[0], PEERS);
+    h.hold("held", LONG_LEASE_MS, false);
+    h
+}
+
+/// A holder whose direct connection has broken and been replaced by a relay in the returned slot.
+fn relayed_holder() -> (Harness, PoolSlot) {
+    let mut h = holder();
+    h.disconnect(0);
+    let (relay, _) = h.await_relay_dial();
+    h.accept_relay(relay);
+    h.advance_redirecting(MAX_BACKOFF);
+    h.reply_to_each('K', |tag| format!("K held ok {tag}"));
+    (h, relay)
+}
+
+#[test]
+fn first_call_is_relayed_if_the_dial_hangs_or_fails() {
+    for is_refused in [false, true] {
+        let mut h = without_active_node();
+        if is_refused {
+            h.refuse(0);
+        }
+        let call = redirected_acquire(&mut h);
+
+        let (relay, delay) = h.await_relay_dial();
+        assert_eq!(delay, RELAY_DELAY);
+        h.accept_relay(relay);
+        assert_eq!(h.count_logs("relayed"), 1);
+
+        // The call may be in a backoff.
+        h.advance_redirecting(MAX_BACKOFF);
+        let line = h.line(relay);
+        h.reply(relay, &format!("A k 100 {}", tag(&line)));
+        h.grant(call);
+    }
+}
+
+#[test]
+fn idle_client_dials_no_relay() {
+    let mut h = without_active_node();
+    h.assert_no_relay(2 * SILENCE_TIMEOUT);
+}
+
+#[test]
+fn node_that_refuses_the_client_is_not_bypassed() {
+    for error in ["busy max_connections reached", "auth wrong secret"] {
+        let mut h = holder();
+        h.disconnect(0);
+
+        for _ in 0..SILENCE_TIMEOUT / POLL_INTERVAL {
+            if h.sockets.contains_key(&0) {
+                h.connect(0);
+                h.reply(0, &format!("E H - {error}"));
+            }
+            h.assert_no_relay(POLL_INTERVAL);
+        }
+    }
+}
+
+#[test]
+fn disconnect_leaves_time_for_an_election() {
+    let mut h = holder();
+    h.disconnect(0);
+    h.refuse(0);
+
+    let (_, delay) = h.await_relay_dial();
+    assert_eq!(delay, RELAY_DELAY_AFTER_DISCONNECT);
+}
+
+#[test]
+fn refused_relays_rotate_and_back_off() {
+    let mut h = holder();
+    h.disconnect(0);
+
+    let mut standbys = Vec::new();
+    let mut delays = Vec::new();
+    for _ in 0..25 {
+        let (slot, delay) = h.await_relay_dial();
+        standbys.push(h.sockets[&slot].address.clone());
+        delays.push(delay);
+
+        // A standby that does not relay answers the hello itself.
+        h.accept_as(slot, "standby", NODES[0], PEERS);
+        assert!(!h.sockets.contains_key(&slot));
+    }
+
+    assert!(standbys.windows(2).all(|pair| pair[0] != pair[1]));
+    assert_eq!(delays[1], RELAY_DELAY);
+    assert!(delays[1..].is_sorted());
+    assert_eq!(delays[24], RECONNECT_INTERVAL);
+    assert_eq!(h.count_logs("relayed"), 0);
+}
+
+#[test]
+fn broken_relay_is_replaced_at_once_unless_it_flaps() {
+    let (mut h, relay) = relayed_holder();
+    let first_standby = h.sockets[&relay].address.clone();
+    h.advance_alive(2 * SECOND);
+    h.disconnect(relay);
+
+    let (relay, delay) = h.await_relay_dial();
+    assert_eq!(delay, 0);
+    assert_ne!(h.sockets[&relay].address, first_standby);
+
+    h.accept_relay(relay);
+    h.disconnect(relay);
+    let (_, delay) = h.await_relay_dial();
+    assert_eq!(delay, RELAY_DELAY);
+}
+
+#[test]
+fn direct_connection_replaces_the_relay() {
+    let (mut h, relay) = relayed_holder();
+
+    // The relay stays while the direct dials fail.
+    h.advance_alive(4 * SILENCE_TIMEOUT);
+    assert!(h.sockets[&relay].connected);
+
+    while !h.sockets.contains_key(&0) {
+        h.advance_alive(POLL_INTERVAL);
+    }
+    h.accept_as(0, "active", NODES[0], PEERS);
+    h.reply_to_each('K', |tag| format!("K held ok {tag}"));
+    for key in ["x", "y"] {
+        h.acquire(key, Wait::Forever);
+        assert!(h.line(0).starts_with(&format!("A {key}")));
+    }
+
+    h.advance_alive(PING_INTERVAL);
+    assert_eq!(h.slots(), [0, 1, 2]);
+}
