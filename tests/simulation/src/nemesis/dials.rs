@@ -152,7 +152,7 @@ impl Nemesis<'_> {
     }
 
     /// Blocks the dials, and usually ends their connections too.
-    fn install_firewall(&mut self, dials: &[Dial]) {
+    pub(super) fn install_firewall(&mut self, dials: &[Dial]) {
         let firewall = self.firewall();
         self.block(dials, firewall);
 

@@ -11,6 +11,7 @@ mod balancer;
 mod dials;
 mod ordinary;
 mod outages;
+mod relays;
 mod slow_paths;
 
 use crate::checker::{Property, Violation};
@@ -126,6 +127,7 @@ impl<'a> Nemesis<'a> {
             Profile::Ordinary => self.ordinary_operations(),
             Profile::Balancer => self.fault_behind_balancer(),
             Profile::Dials => self.blocked_dials(),
+            Profile::Relays => self.cut_clients_off(),
         }
     }
 

@@ -1,0 +1,127 @@
+//! Cuts between clients and the active node, which the standbys must bridge (Relays 1 to 4).
+//!
+//! The checkers excuse a client that is cut off, so each fault has expectations of its own. The
+//! README lists them.
+
+use super::{GRANT_TIME, Nemesis, Result, all_hold_free_keys};
+use crate::coverage::Case;
+use crate::fault::{Crash, Fault};
+use crate::network::Host;
+use crate::plan::{one_in, pick};
+use crate::time::{Micros, SECOND};
+
+/// How soon every client must get a free key after the cut: 2 s for its connection to stall, 0.5 s
+/// for the direct dial, and a margin.
+const RELAY_LIMIT: Micros = 4 * SECOND;
+/// How long a cut lasts at most. That exceeds the lease of a free key.
+const LONGEST_CUT: Micros = 35 * SECOND;
+/// The time after a repair. It outlasts the 10 s after which a client closes a silent connection.
+const RECOVERY_TIME: Micros = 12 * SECOND;
+
+impl Nemesis<'_> {
+    /// Cuts some clients off from the active node, and checks that they keep their service.
+    pub(super) fn cut_clients_off(&mut self) -> Result {
+        self.expect_grants(GRANT_TIME, "without a fault")?;
+        let [active] = self.world.serving()[..] else {
+            return Ok(());
+        };
+
+        // Half of the cuts hit idle holders, and the others hit new calls.
+        let hits_holders = self.rng.bool();
+        if !hits_holders {
+            self.release_free_keys();
+        }
+
+        let clients = self.some_clients();
+        let limit = self.cut_off(&clients, active);
+
+        if hits_holders {
+            self.world.set_light_load(true);
+            self.wait(3 * SECOND..LONGEST_CUT)?;
+            self.world.set_light_load(false);
+            self.expect_now("a holder lost its lock in a cut", all_hold_free_keys)?;
+            self.world.hit(Case::HeldThroughRelay);
+        } else {
+            self.expect_grants(limit, "through a relay")?;
+            self.world.hit(Case::ServedThroughRelay);
+        }
+        self.release_free_keys();
+
+        self.wait(0..2 * SECOND)?;
+        self.disturb_relays(&clients, active)?;
+
+        self.world.inject(Fault::Heal);
+        self.start_all()?;
+        self.world.set_light_load(true);
+        self.world.run_for(RECOVERY_TIME)
+    }
+
+    /// Returns the first client, and about half of the others.
+    fn some_clients(&mut self) -> Vec<Host> {
+        let clients = 0..self.world.plan().clients;
+        let chosen = clients.filter(|client| *client == 0 || self.rng.bool());
+        chosen.map(Host::Client).collect()
+    }
+
+    /// Drops the packets between `clients` and `node`, or puts a firewall between them. Returns how
+    /// soon the clients must be served again.
+    fn cut_off(&mut self, clients: &[Host], node: usize) -> Micros {
+        if self.rng.bool() {
+            let dials = Vec::from_iter(clients.iter().map(|client| (*client, node)));
+            self.install_firewall(&dials);
+            return RELAY_LIMIT;
+        }
+
+        let (cuts_requests, cuts_replies) = pick(
+            &mut self.rng,
+            &[(true, true), (true, true), (true, false), (false, true)],
+        );
+        for &client in clients {
+            if cuts_requests {
+                self.world.inject(Fault::Cut(client, Host::Node(node)));
+            }
+            if cuts_replies {
+                self.world.inject(Fault::Cut(Host::Node(node), client));
+            }
+        }
+
+        // Late replies to earlier requests keep a connection from appearing stalled.
+        if cuts_replies {
+            RELAY_LIMIT
+        } else {
+            GRANT_TIME
+        }
+    }
+
+    /// Usually injects a second fault, which only the usual checks judge.
+    fn disturb_relays(&mut self, clients: &[Host], active: usize) -> Result {
+        let standby = (active + self.rng.usize(1..self.nodes)) % self.nodes;
+        let node = if one_in(&mut self.rng, 3) {
+            active
+        } else {
+            standby
+        };
+
+        match self.rng.u8(..8) {
+            0 => self.crash(node)?,
+            1 => self.world.inject(Fault::Stop(node)),
+            2 => self.pause(node),
+            3 => self.hand_off()?,
+            4 => self.break_connection()?,
+            5 => {
+                let fault = self.client_fault();
+                self.world.inject(fault);
+            }
+            // The active node sees the relays end, but their clients do not.
+            6 => {
+                self.world.hit(Case::RelayDiedUnseen);
+                for &client in clients {
+                    self.world.inject(Fault::Cut(Host::Node(standby), client));
+                }
+                self.world.inject(Fault::Crash(standby, Crash::Kill));
+            }
+            _ => return Ok(()),
+        }
+        self.wait(SECOND..6 * SECOND)
+    }
+}
