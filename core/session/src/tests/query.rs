@@ -249,6 +249,7 @@ fn decodes_status(h: &mut Harness) {
     };
     assert_eq!(status.term, 3);
     assert_eq!(status.held, 1);
+    assert_eq!(status.relays, 0, "an absent field means none");
 
     // The peers come from the hello.
     assert_eq!(status.peers, ["a:1"]);

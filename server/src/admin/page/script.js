@@ -597,6 +597,7 @@ function showBanners(status) {
     splitBrainBanner(status),
     grantPauseBanner(status),
     peerProblemBanner(status),
+    relayBanner(status),
     unreachableBanner(status),
   ].filter((banner) => banner !== null)
 
@@ -692,6 +693,16 @@ function grantPauseBanner(status) {
 function peerProblemBanner(status) {
   if (status.peer_problem === null) return null
   return createBanner('warning', 'Problem between nodes:', `${escapeText(status.peer_problem)}.`)
+}
+
+function relayBanner(status) {
+  if (status.relays === 0) return null
+  return createBanner(
+    'warning',
+    `Relaying ${plural(status.relays, 'connection')}.`,
+    'Some clients reach the active node only through this node. ' +
+      "Open the active node's port to them, or correct its advertise setting.",
+  )
 }
 
 function unreachableBanner(status) {
