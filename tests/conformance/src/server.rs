@@ -81,6 +81,15 @@ pub(crate) enum AutoReply {
     Ignore,
 }
 
+/// The node that a relayed connection appears to lead to.
+#[derive(Clone, Debug)]
+pub(crate) struct RelayTarget {
+    /// The field of a handshake that asks for this node.
+    pub(crate) field: String,
+    /// That node's handshake reply.
+    pub(crate) hello: String,
+}
+
 /// A mock node's configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct Behaviour {
@@ -89,6 +98,8 @@ pub(crate) struct Behaviour {
     pub(crate) tls: Option<Arc<ServerConfig>>,
     /// The handshake reply, or `None` if the scenario handles the handshake.
     pub(crate) hello: Option<String>,
+    /// The node to which this one relays connections.
+    pub(crate) relay: Option<RelayTarget>,
     /// Whether pings are answered automatically.
     pub(crate) pings: bool,
     /// Whether verifications of held locks are confirmed automatically.
@@ -159,6 +170,7 @@ impl MockServer {
                 listener: ListenerMode::Closed,
                 tls: None,
                 hello: None,
+                relay: None,
                 pings: true,
                 verifications: true,
                 ignore_resets: false,
@@ -342,9 +354,22 @@ impl Reader {
         let connection = self.connection;
         let mut input = BufReader::new(&*self.stream);
         let mut first = true;
+        let mut is_relayed = false;
         while let Some(line) = self.read_line(&mut input) {
             self.log("<", &line);
-            let handling = handling(&self.behaviour(), &line, first);
+
+            let mut behaviour = self.behaviour().clone();
+            let is_requested =
+                |target: &RelayTarget| line.split(' ').any(|field| field == target.field);
+            if first && let Some(target) = behaviour.relay.take().filter(is_requested) {
+                behaviour.hello = Some(target.hello);
+                is_relayed = true;
+            }
+            if is_relayed {
+                // A standby does not answer the requests that it relays.
+                behaviour.auto_replies.clear();
+            }
+            let handling = handling(&behaviour, &line, first);
 
             if let Handling::Reply(reply) = &handling {
                 self.log("> (auto)", reply);

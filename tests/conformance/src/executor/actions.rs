@@ -5,7 +5,7 @@ use super::{Executor, HANDSHAKE_DELAY, Node, STEP_TIMEOUT, StepError};
 use crate::pattern::Pattern;
 use crate::scenario;
 use crate::scenario::{CloseMode, Selector};
-use crate::server::{AutoReply, AutoRule, Behaviour, ListenerMode};
+use crate::server::{AutoReply, AutoRule, Behaviour, ListenerMode, RelayTarget};
 use crate::stream::Certificates;
 use std::collections::{BTreeMap, VecDeque};
 use std::thread;
@@ -85,16 +85,26 @@ impl Executor<'_> {
             Some(code) => Some(format!("E H - {code} rejected by the mock server")),
             None => Some(self.accepting_hello(node)),
         };
+        let relay = node.setting("relay").map(|name| self.relay_target(name));
         let auto = self.expand_addresses(node.setting("auto").unwrap_or_default());
 
         Ok(Behaviour {
             listener,
             tls,
             hello,
+            relay: relay.transpose()?,
             pings: node.setting("pings") != Some("manual"),
             verifications: node.setting("verifications") != Some("manual"),
             ignore_resets: node.setting("resets") == Some("ignore"),
             auto_replies: parse_auto_replies(&auto)?,
+        })
+    }
+
+    fn relay_target(&self, name: &str) -> Result<RelayTarget, StepError> {
+        let node = &self.nodes[self.node(name)?];
+        Ok(RelayTarget {
+            field: format!("relay={}", node.address),
+            hello: self.accepting_hello(node),
         })
     }
 
