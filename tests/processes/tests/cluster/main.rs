@@ -37,6 +37,7 @@ mod modes;
 mod partitions;
 mod reconfigure;
 mod recover;
+mod relays;
 mod resync;
 mod rotation;
 #[cfg(target_os = "linux")]

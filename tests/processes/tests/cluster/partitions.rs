@@ -42,7 +42,7 @@ in_both_modes!(
 );
 
 /// Starts the nodes, each in its own namespace.
-fn start_cluster(mode: Mode, network: &Network) -> Cluster {
+pub(super) fn start_cluster(mode: Mode, network: &Network) -> Cluster {
     // The addresses are not on loopback, so a node without authentication needs `--insecure`.
     let arguments = [mode.argument(), "--insecure"];
     let mut cluster = Cluster::at(network.addresses(), &arguments, network.prefix());
