@@ -139,6 +139,7 @@ fn main() {
         nemesis.injected(),
         nemesis.stalls().len()
     );
+    println!("relayed connections: {}", nemesis.relays());
 
     let history = nemesis.history();
     let mut report = check(&history, &windows);

@@ -9,7 +9,7 @@ use fairlock::__internal::Block;
 use fairlock::{Client, Token};
 use fairlock_processes::history::{Attempt, Effect, FaultWindow, Outcome, SECOND, Timestamp, now};
 use fairlock_processes::network::{Host, Network};
-use fairlock_test_support::{Cluster, field, token};
+use fairlock_test_support::{Cluster, field, relays, token};
 use fastrand::Rng;
 use rustix::process::Signal;
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,6 +75,8 @@ pub(crate) enum Fault {
     Partial,
     /// Cut a node off from its peers, and from all clients or none
     Isolate,
+    /// Cut one client off from one node, so that a standby must relay it if that node is active
+    CutClient,
     /// Drop the packets for a node's port, but let it dial its peers (Raft mode)
     ClosedPort,
     /// Kill or stop all nodes, and start them in random order
@@ -99,7 +101,8 @@ impl Fault {
     /// Returns whether injecting this fault includes waiting for the cluster to serve again, or to
     /// change its members. An earlier fault could prevent both.
     fn needs_healthy_cluster(self) -> bool {
-        self.changes_members() || matches!(self, Fault::Survivor | Fault::ClosedPort)
+        self.changes_members()
+            || matches!(self, Fault::Survivor | Fault::CutClient | Fault::ClosedPort)
     }
 
     pub(crate) fn is_partition(self) -> bool {
@@ -107,6 +110,10 @@ impl Fault {
             self,
             Fault::Partition | Fault::OneWay | Fault::Partial | Fault::Isolate | Fault::ClosedPort
         )
+    }
+
+    fn drops_packets(self) -> bool {
+        self.is_partition() || self == Fault::CutClient
     }
 }
 
@@ -154,6 +161,8 @@ pub(crate) struct Nemesis {
     canaries: Vec<Attempt>,
     /// How often each fault has been injected.
     injected: BTreeMap<Fault, usize>,
+    /// The most connections that the nodes were seen to relay at once, summed over the rounds.
+    relays: u64,
     windows: Vec<FaultWindow>,
     stalls: Arc<Mutex<Vec<Stall>>>,
     log: File,
@@ -198,6 +207,7 @@ impl Nemesis {
             round: Round::default(),
             canaries: Vec::new(),
             injected: BTreeMap::new(),
+            relays: 0,
             windows: Vec::new(),
             stalls: watch_for_stalls(),
             log: create_file("faults.log"),
@@ -272,6 +282,10 @@ impl Nemesis {
         &self.injected
     }
 
+    pub(crate) fn relays(&self) -> u64 {
+        self.relays
+    }
+
     pub(crate) fn stalls(&self) -> Vec<Stall> {
         self.stalls.lock().expect("mutex is not poisoned").clone()
     }
@@ -318,17 +332,20 @@ impl Nemesis {
     }
 
     fn inject_and_repair(&mut self, faults: &[Fault], target: Target) -> Result<(), String> {
+        let mut most_relays = 0;
         for fault in faults {
             self.inject(*fault, target)?;
-            let max_ms = if fault.is_partition() {
+            let max_ms = if fault.drops_packets() {
                 MAX_PARTITION_MS
             } else {
                 MAX_FAULT_MS
             };
             self.sleep_up_to(max_ms);
+            most_relays = most_relays.max(self.count_relays());
             self.acquire_canaries();
             self.round.next_step();
         }
+        self.relays += most_relays;
 
         self.repair(faults);
         Ok(())
@@ -337,6 +354,7 @@ impl Nemesis {
     /// Repairs one host after another, so links heal in one direction first.
     fn repair(&mut self, faults: &[Fault]) {
         let has_partition = faults.iter().any(|fault| fault.is_partition());
+        let drops_packets = faults.iter().any(|fault| fault.drops_packets());
         let max_gap_ms = self.zero_or(MAX_REPAIR_GAP_MS);
         let mut first_node_healed: Option<Timestamp> = None;
 
@@ -344,7 +362,7 @@ impl Nemesis {
             self.log(&format!("repair host {host}"));
             let is_node = host < self.size;
 
-            if has_partition {
+            if drops_packets {
                 self.network.heal_node(host);
             }
             if has_partition && is_node {
@@ -410,6 +428,11 @@ impl Nemesis {
             }
             Fault::Partial => self.cut_links(victim, peers, &client_hosts),
             Fault::Isolate => self.isolate(victim, peers, &client_hosts),
+            Fault::CutClient => {
+                self.block(&[victim], &client_hosts[..1]);
+                self.block(&client_hosts[..1], &[victim]);
+                self.wait_for_progress()?;
+            }
             Fault::ClosedPort => {
                 self.close_port(victim, peers, &client_hosts);
                 self.wait_for_progress()?;
@@ -521,6 +544,8 @@ impl Nemesis {
                 let client = source.max(destination);
                 if node < self.size && client >= self.size {
                     self.cut_client(client - self.size, Some(node));
+                } else if client < self.size {
+                    self.round.cut_relays(source, destination);
                 }
             }
         }
@@ -810,6 +835,16 @@ impl Nemesis {
                 self.is_running(*node) && self.request(*node, "S").is_some_and(is_active)
             })
             .collect()
+    }
+
+    /// Returns the number of connections that the running nodes relay.
+    fn count_relays(&self) -> u64 {
+        let running = (0..self.size).filter(|node| self.is_running(*node));
+        let statuses = running.filter_map(|node| self.request(node, "S"));
+        let count = statuses.map(|status| relays(&status)).sum();
+
+        self.log(&format!("relayed connections: {count}"));
+        count
     }
 
     /// Returns the first line of a node's reply, if any. Partitions do not affect this process.

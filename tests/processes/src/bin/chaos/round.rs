@@ -60,6 +60,21 @@ impl Round {
         });
     }
 
+    /// Records that the current step has cut the link between two nodes. A client that an earlier
+    /// step had cut off from one of them may have reached it through the other until now.
+    pub(crate) fn cut_relays(&mut self, one: usize, other: usize) {
+        let may_be_relayed = |cut: &&Cut| {
+            let is_earlier = cut.from < self.step;
+            is_earlier && cut.client.is_some() && [Some(one), Some(other)].contains(&cut.node)
+        };
+        let relayed = self.cuts.iter().filter(may_be_relayed);
+        let relayed = Vec::from_iter(relayed.map(|cut| (cut.client, cut.node)));
+
+        for (client, node) in relayed {
+            self.cut(client, node);
+        }
+    }
+
     /// Records that a node was killed or paused.
     pub(crate) fn crash(&mut self, node: usize) {
         self.has_crash = true;
@@ -105,7 +120,7 @@ impl Round {
         };
         let mut windows = Vec::new();
 
-        // A client's pause is an outage only for that client.
+        // A client's pause or cut is an outage only for that client.
         if self.node_faults().count() == 0 {
             for cut in &self.cuts {
                 windows.push(window(Effect::Outage, cut.client, cut.from, recovered));
@@ -150,7 +165,7 @@ impl Round {
     /// Returns the faults that affect the nodes or the network, rather than only a client.
     fn node_faults(&self) -> impl Iterator<Item = Fault> {
         let faults = self.faults.iter().copied();
-        faults.filter(|fault| *fault != Fault::PauseClient)
+        faults.filter(|fault| !matches!(fault, Fault::PauseClient | Fault::CutClient))
     }
 
     fn combines_node_faults(&self) -> bool {
