@@ -198,6 +198,17 @@ impl Network {
         }
     }
 
+    /// Like [`Self::close_port`], but the open connections continue, as behind a stateful firewall.
+    pub fn drop_new_connections(&self, index: usize, sources: impl IntoIterator<Item = Host>) {
+        for source in sources {
+            let packets = format!(
+                "ip saddr {} tcp dport {PORT} tcp flags syn",
+                self.ip(source)
+            );
+            self.nft(index, &format!("add rule inet faults in {packets} drop"));
+        }
+    }
+
     /// Drops a random share of a node's incoming packets.
     pub fn drop_packets(&self, to: usize, percent: u32) {
         self.nft(

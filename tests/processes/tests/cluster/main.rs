@@ -35,6 +35,8 @@ mod logs;
 mod membership;
 mod modes;
 mod partitions;
+#[cfg(target_os = "linux")]
+mod ports;
 mod reconfigure;
 mod recover;
 mod relays;
