@@ -12,7 +12,7 @@ const REPLACED_AFTER_MS: u64 = 3 * FAILURE_TIMEOUT_MS;
 /// probe then reports the result.
 const CHECK_MS: u64 = 2 * FAILURE_TIMEOUT_MS;
 
-fn failing(fault: PortFault) -> PortState {
+pub(super) fn failing(fault: PortFault) -> PortState {
     PortState {
         fault: Some(fault),
         ..PortState::default()

@@ -4,8 +4,10 @@
 //! acknowledgements are durable. This adds three checks of liveness, each of which fails by
 //! timing out.
 
+use super::new_connections::failing;
 use super::world::{FAILURE_TIMEOUT_MS, IN_FLIGHT_ENTRIES, World, simulate};
 use crate::types::lock;
+use crate::{PortFault, PortState};
 use Fault::*;
 use fairlock_engine::raft::{MemberStatus, MembershipChange, RaftRequest};
 use std::time::Duration;
@@ -36,6 +38,8 @@ enum Fault {
     Restart,
     Isolate,
     CutLink,
+    FailPort,
+    DropNewConnections,
     Stall,
     RestartGracefully,
     HandOff,
@@ -49,7 +53,7 @@ enum Fault {
 }
 
 /// Some are repeated, which makes them more likely.
-const CHOICES: [Fault; 22] = [
+const CHOICES: [Fault; 24] = [
     CutPower,
     CutPower,
     CutAllPower,
@@ -57,6 +61,8 @@ const CHOICES: [Fault; 22] = [
     Restart,
     Isolate,
     CutLink,
+    FailPort,
+    DropNewConnections,
     Stall,
     RestartGracefully,
     HandOff,
@@ -164,6 +170,11 @@ async fn inject(world: &mut World) {
         }
         (Isolate, _) => world.isolate(victim),
         (CutLink, _) => lock(&world.network).cut.extend([(node, other)]),
+        (FailPort, _) => world.set_port(victim, failing(PortFault::OutOfDescriptors)),
+        (DropNewConnections, _) => {
+            world.drop_new_connections(victim, 0..size);
+            world.report_failed_dials(victim, 0..size);
+        }
         (Stall, _) => world.nodes[victim].app.stalled = true,
         (RestartGracefully, Some(leader)) => {
             world.request(leader, RaftRequest::Leave);
@@ -237,6 +248,7 @@ fn end_faults(world: &mut World) {
     world.heal();
     for index in 0..world.nodes.len() {
         world.nodes[index].app.stalled = false;
+        world.set_port(index, PortState::default());
         world.start(index);
     }
 }
