@@ -1,7 +1,7 @@
 //! Nodes that accept no new connection, while their open ones work.
 
 use super::closed_ports::assert_keeps_leading;
-use super::world::{FAILURE_TIMEOUT_MS, PROPAGATION_MS, World};
+use super::world::{FAILURE_TIMEOUT_MS, HANDOFF_MS, PROPAGATION_MS, World};
 use crate::types::lock;
 use crate::{PortFault, PortState};
 use fairlock_engine::raft::RaftRequest;
@@ -91,8 +91,9 @@ async fn follower_with_port_fault_is_not_chosen() {
     world.set_port(1, failing(PortFault::CertificateExpired));
     world.run_for(PROPAGATION_MS).await;
 
+    // A failed handoff to node 1 would take longer.
     world.request(0, RaftRequest::Leave);
-    world.until(|world| world.has_leader_other_than(0)).await;
+    world.run_for(HANDOFF_MS).await;
     assert_eq!(world.leader(), Some(2));
 }
 
