@@ -1,8 +1,8 @@
 //! Tests whether this node can open new connections to its peers (Raft mode 16).
 //!
 //! A stateful firewall can drop new connections while the [probes](crate::probe) continue on their
-//! old ones. A healthy cluster makes no dials to detect that. A *check* starts only when a dial of
-//! the application has failed, or when the leader reports that it accepts no connection.
+//! old ones. A healthy cluster makes no dials to detect that. A *check* starts only when the
+//! application reports a failed dial, or when the leader reports that it accepts no connection.
 //!
 //! A check dials every member, and the probes report two results:
 //!

@@ -164,9 +164,9 @@ impl RaftThread {
         let _ = self.inbound.try_send(Box::pin(async { Ok(stream) }));
     }
 
-    /// Reports that a dial to the peer whose `node` setting is `address` has failed or hangs. The
-    /// log then tests its own dials (Raft mode 16). It limits their rate, so any number of calls is
-    /// harmless.
+    /// Reports that a client or a relay has failed to dial the peer whose `node` setting is
+    /// `address`. The log then tests its own dials (Raft mode 16). It limits their rate, so any
+    /// number of calls is harmless.
     pub(super) fn check_dial(&self, address: &str) {
         // If the queue is full, a check is already pending.
         let _ = self.failed_dials.try_send(address.to_owned());
