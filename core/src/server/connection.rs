@@ -64,8 +64,6 @@ pub(super) enum ConnectOutcome {
         rest: PendingConnection,
     },
     DialFailed(DialError),
-    /// A relay could not connect to the active node, which has this address.
-    RelayFailed(String),
     /// An incoming handshake failed. The future delivers the error to the client.
     TlsFailed(PendingConnection),
     Closed,
