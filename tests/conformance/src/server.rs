@@ -362,7 +362,7 @@ impl Reader {
             let is_requested =
                 |target: &RelayTarget| line.split(' ').any(|field| field == target.field);
             if first && let Some(target) = behaviour.relay.take().filter(is_requested) {
-                behaviour.hello = Some(target.hello);
+                behaviour.hello = Some(format!("{} relayed=1", target.hello));
                 is_relayed = true;
             }
             if is_relayed {

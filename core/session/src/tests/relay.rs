@@ -6,6 +6,7 @@ use super::*;
 
 const NODES: [&str; 3] = ["a:1", "b:1", "c:1"];
 const PEERS: &str = "a:1,b:1,c:1";
+const ACTIVE_HELLO: &str = "H 1 role=active node=a:1 active=a:1 peers=a:1,b:1,c:1 server=0";
 
 /// A lease that outlasts each test, in ms.
 const LONG_LEASE_MS: u64 = 600_000;
@@ -49,8 +50,7 @@ impl Harness {
     fn accept_relay(&mut self, slot: PoolSlot) {
         let hello = self.connect(slot);
         assert!(hello.ends_with(" relay=a:1"), "{hello}");
-        let reply = format!("H 1 role=active node=a:1 active=a:1 peers={PEERS} server=0");
-        self.reply(slot, &reply);
+        self.reply(slot, &format!("{ACTIVE_HELLO} relayed=1"));
     }
 
     /// Runs for `time`, and checks that no relay is dialed.
@@ -119,6 +119,56 @@ fn first_call_is_relayed_if_the_dial_hangs_or_fails() {
         h.reply(relay, &format!("A k 100 {}", tag(&line)));
         h.grant(call);
     }
+}
+
+#[test]
+fn dial_whose_hello_is_unanswered_counts_as_hanging() {
+    let mut h = without_active_node();
+    h.connect(0);
+    redirected_acquire(&mut h);
+
+    let (_, delay) = h.await_relay_dial();
+    assert_eq!(delay, RELAY_DELAY);
+}
+
+#[test]
+fn relay_that_the_active_node_does_not_confirm_is_closed() {
+    let mut h = holder();
+    h.disconnect(0);
+    let (relay, _) = h.await_relay_dial();
+
+    h.connect(relay);
+    h.reply(relay, ACTIVE_HELLO);
+    assert!(!h.sockets.contains_key(&relay));
+}
+
+#[test]
+fn relay_to_the_previous_node_does_not_block_one_to_its_successor() {
+    // The client reaches only the third node.
+    let mut h = Harness::new(&NODES);
+    h.accept_as(2, "standby", NODES[0], PEERS);
+    redirected_acquire(&mut h);
+    h.advance_redirecting(RELAY_DELAY);
+    h.accept_relay(3);
+
+    let line = h.line(3);
+    h.reply(3, &format!("M A k b:1 {}", tag(&line)));
+    h.advance_alive(RELAY_DELAY);
+    assert_eq!(h.sockets[&4].address, NODES[2]);
+    assert!(h.connect(4).ends_with(" relay=b:1"));
+}
+
+#[test]
+fn waiter_moves_to_the_direct_connection() {
+    let mut h = without_active_node();
+    redirected_acquire(&mut h);
+    let (relay, _) = h.await_relay_dial();
+    h.accept_relay(relay);
+    assert_eq!(h.line(relay), "A k 30 0 #1");
+
+    h.accept_as(0, "active", NODES[0], PEERS);
+    h.advance_alive(3 * PING_INTERVAL);
+    assert!(h.lines(0).contains(&"A k 30 0 #1.1".to_owned()));
 }
 
 #[test]
@@ -214,4 +264,25 @@ fn direct_connection_replaces_the_relay() {
 
     h.advance_alive(PING_INTERVAL);
     assert_eq!(h.slots(), [0, 1, 2]);
+}
+
+#[test]
+fn unanswered_relay_through_a_balancer_does_not_block_the_next() {
+    let mut h = Harness::new(&["lb:1"]);
+    for slot in [0, 1] {
+        h.connect(slot);
+        let hello = format!("H 1 role=standby node=b:1 active=a:1 peers={PEERS} server=0");
+        h.reply(slot, &hello);
+    }
+    redirected_acquire(&mut h);
+
+    // Every further connection reaches the balancer, but its backend never answers.
+    let mut relays = 0;
+    for _ in 0..CONNECT_TIMEOUT / POLL_INTERVAL {
+        h.advance_redirecting(POLL_INTERVAL);
+        for slot in h.relay_dials() {
+            relays += usize::from(h.connect(slot).contains("relay="));
+        }
+    }
+    assert!(relays > 1, "{relays} relays within one connect timeout");
 }

@@ -93,7 +93,7 @@ impl Nemesis<'_> {
         }
     }
 
-    /// Usually injects a second fault, which only the usual checks judge.
+    /// Usually injects a second fault.
     fn disturb_relays(&mut self, clients: &[Host], active: usize) -> Result {
         let standby = (active + self.rng.usize(1..self.nodes)) % self.nodes;
         let node = if one_in(&mut self.rng, 3) {
@@ -106,7 +106,7 @@ impl Nemesis<'_> {
             0 => self.crash(node)?,
             1 => self.world.inject(Fault::Stop(node)),
             2 => self.pause(node),
-            3 => self.hand_off()?,
+            3 => self.hand_off_behind(standby, clients)?,
             4 => self.break_connection()?,
             5 => {
                 let fault = self.client_fault();
@@ -123,5 +123,24 @@ impl Nemesis<'_> {
             _ => return Ok(()),
         }
         self.wait(SECOND..6 * SECOND)
+    }
+
+    /// Lets `clients` reach only `standby`, and checks that they follow a handoff to any node.
+    fn hand_off_behind(&mut self, standby: usize, clients: &[Host]) -> Result {
+        let others = (0..self.nodes).filter(|node| *node != standby);
+        for node in others.map(Host::Node) {
+            for &client in clients {
+                self.world.inject(Fault::Cut(client, node));
+                self.world.inject(Fault::Cut(node, client));
+            }
+        }
+        self.expect_grants(GRANT_TIME, "through the only standby")?;
+        self.release_free_keys();
+
+        self.hand_off()?;
+        self.expect_grants(GRANT_TIME, "through a relay after a handoff")?;
+        self.world.hit(Case::RelayFollowedHandoff);
+        self.release_free_keys();
+        Ok(())
     }
 }

@@ -20,12 +20,19 @@ fn greet(node: &mut Harness, lines: &str) -> String {
 #[test]
 fn standby_forwards_the_hello_and_what_follows_it() {
     let [_, standby, _] = &mut cluster(|_| {}).nodes;
-    assert_eq!(greet(standby, "H 1 name=me relay=a:1\nP"), "");
+    assert_eq!(greet(standby, "H 1 relay=a:1 future=1\r\nP"), "");
 
     let request = standby.relays.pop().unwrap();
     assert_eq!(request.active, "a:1");
-    assert_eq!(request.data, b"H 1 name=me relayed=1\nP\n");
+    assert_eq!(request.data, b"H 1 relay=a:1 future=1 relayed=1\nP\n");
     assert_eq!(standby.node.status().relays, 1);
+}
+
+#[test]
+fn active_node_confirms_a_relayed_hello() {
+    let [active, _, _] = &mut cluster(|_| {}).nodes;
+    assert!(greet(active, "H 1 relay=a:1 relayed=1").ends_with(" relayed=1"));
+    assert!(!greet(active, "H 1").contains("relayed"));
 }
 
 #[test]
@@ -52,7 +59,10 @@ fn relay_needs_a_login() {
     assert!(standby.relays.is_empty());
 
     greet(standby, "H 1 relay=a:1 auth=right");
-    assert_eq!(standby.relays[0].data, b"H 1 auth=right relayed=1\n");
+    assert_eq!(
+        standby.relays[0].data,
+        b"H 1 relay=a:1 auth=right relayed=1\n"
+    );
 }
 
 #[test]
