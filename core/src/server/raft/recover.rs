@@ -8,12 +8,13 @@
 //! files back before it deletes the directory. The old files are therefore never deleted.
 
 use super::host::{restore, snapshot};
+use crate::server::clock;
 use crate::server::disk::{
     DataDir, RAFT_DIRECTORY, RECOVERY_BACKUP, create_directory, directory_error, if_exists,
     reject_interrupted_recovery,
 };
 use crate::server::error::ServerError;
-use crate::server::{clock, marker};
+use crate::server::marker::{self, Marker};
 use crate::sys::server::sync_directory;
 use fairlock_engine::journal::format::FormatError;
 use fairlock_engine::journal::{self, JournalConfig, RecoveryError};
@@ -91,6 +92,9 @@ pub fn recover_data_dir(root: &Path, node: &str) -> Result<Findings, ServerError
     let last = findings.term;
     if table.resume(clock::time(), last).is_err() {
         return Err(ServerError::TermsExhausted { last });
+    }
+    if Marker::new(root).may_lack_grants() {
+        table.pause_for_lost_grants(clock::time());
     }
 
     let storage = super::open_storage(&root.join(STAGING_DIRECTORY), node).map_err(&error)?;

@@ -301,6 +301,27 @@ fn needless_recovery_leaves_the_running_cluster_alone(mode: Mode) {
 }
 
 #[test]
+fn recovery_after_power_loss_pauses_grants() {
+    for (has_rebooted, expected) in [
+        (false, "A free "),
+        (true, "E A free unavailable grants are paused"),
+    ] {
+        let old = stopped_with_lock(Mode::Priority);
+        let mut raft = move_to_raft(&old, 0);
+        if has_rebooted {
+            fs::write(raft.data_dir(0).join("running"), "an earlier boot\n").expect("write");
+        }
+
+        recover(&raft.data_dir(0), &raft.servers()[0]);
+        raft.start_node(0);
+        raft.until(0, |status| field(status, "role") == "active");
+
+        let reply = RawClient::connect(raft.address(0)).request("A free 30 5");
+        assert!(reply.starts_with(expected), "{reply}");
+    }
+}
+
+#[test]
 fn priority_nodes_stop_serving_beside_a_raft_leader() {
     let mut old = stopped_with_lock(Mode::Priority);
 

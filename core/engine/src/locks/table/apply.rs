@@ -5,6 +5,7 @@
 use super::clock::LogClock;
 use super::dedup::DedupEntry;
 use super::holders::OnlyHolder;
+use super::long::MAX_SHORT_LEASE;
 use super::owners::Owners;
 use super::{
     Lock, LockRequest, LockTable, Metadata, RequestState, SeededHasher, SnapshotPosition,
@@ -409,6 +410,14 @@ impl LockTable {
         self.apply(now, Record::Elapsed { micros })?;
         self.apply(now, Record::TermStarted { term })?;
         Ok(())
+    }
+
+    /// Pauses the grants of a [resumed](Self::resume) table that may lack some, until those have
+    /// expired (Durability 9).
+    pub fn pause_for_lost_grants(&mut self, now: Time) {
+        let remaining = MAX_SHORT_LEASE;
+        self.apply(now, Record::GrantsPaused { remaining })
+            .expect("a pause applies to any table");
     }
 
     /// Makes every lease start again at `time`, unless there has been a later restart.
