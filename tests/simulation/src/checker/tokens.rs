@@ -38,12 +38,16 @@ pub(super) struct Tokens {
     /// A node that lost its term file depends on its wall clock (rule 5). This is the highest of
     /// its terms that the clock did not protect.
     reusable_term: PerNode<u32>,
+    /// The highest term that was issued before the last node of an ephemeral cluster exited.
+    forgotten_term: u32,
+    is_ephemeral: bool,
 }
 
 impl Tokens {
     pub(super) fn new(ephemeral: bool) -> Self {
         Self {
             lost_term_file: std::array::from_fn(|_| ephemeral),
+            is_ephemeral: ephemeral,
             ..Self::default()
         }
     }
@@ -52,6 +56,11 @@ impl Tokens {
     pub(super) fn fault(&mut self, now: Micros, event: FaultEvent, model: &Model) {
         if !Self::terms_are_shared(now, model) {
             self.floor.cluster = None;
+        }
+
+        if self.is_ephemeral && model.nodes().iter().all(|node| !node.running) {
+            let highest = self.floor.by_node.into_iter().max().flatten();
+            self.forgotten_term = highest.map_or(0, term_of);
         }
 
         match event {
@@ -155,6 +164,11 @@ impl Tokens {
     /// Returns whether the token is from a term that its node may have used twice.
     pub(super) fn may_repeat(&self, token: Token) -> bool {
         term_of(token) <= self.reusable_term[usize::from(node_of(token))]
+    }
+
+    /// Returns whether the whole cluster has lost its state since the token's term was used.
+    pub(super) fn is_forgotten(&self, token: Token) -> bool {
+        term_of(token) <= self.forgotten_term
     }
 
     /// Returns whether the node that is active once the cluster settles will know current terms.

@@ -75,3 +75,10 @@ fn forced_releases_may_use_up_the_attempts() -> Result {
 fn diverged_journal_may_lose_to_a_higher_term() -> Result {
     run_seed(ClusterMode::Priority, Faults::Ordinary, 20270106004482).result
 }
+
+/// All ephemeral nodes restart in the second of a failover, and the new term equals the lost one.
+/// Only restricted clients know the higher token, so the checker must not expect a later term.
+#[test]
+fn ephemeral_cluster_may_repeat_the_term_of_the_same_second() -> Result {
+    run_seed(ClusterMode::Priority, Faults::Tokens, 20270108005955).result
+}
