@@ -19,7 +19,8 @@ class Server:
         peers: All nodes of the cluster in priority order. Must be the same on every node.
         node: This node's entry in `peers`.
         data_dir: Directory that preserves locks and token order across restarts. Without it,
-            state is kept only in memory.
+            state is kept only in memory. Stop such a server before the process exits, also on
+            SIGTERM. Otherwise it pauses its grants for 30 s at its first start after a reboot.
         settings: Any other setting from docs/configuration.md.
 
     Raises:

@@ -82,6 +82,8 @@ fn requests_round_trip() {
         "H 1 name=worker-1",
         "P",
         "P #5",
+        "P close=1 #5",
+        "H 1 relay=a:1 relayed=1",
         "S",
     ] {
         assert_eq!(reencode(line.as_bytes()), line);
@@ -153,6 +155,7 @@ fn malformed_requests_are_rejected() {
         ("G add a,b:1 #7", "E G - syntax #7"),
         ("L k", "E L k syntax"),
         ("P x", "E P - syntax"),
+        ("P close=2", "E P - syntax"),
         ("P #7 #7", "E P - syntax #7"),
         ("S x", "E S - syntax"),
         ("S #7", "E S - syntax #7"),

@@ -202,7 +202,7 @@ impl Model {
             Request::Holders { key, tag, .. } => {
                 self.reply(socket, &Reply::Holders { key, count: 0, tag })
             }
-            Request::Ping { tag } => self.reply(socket, &Reply::Pong { tag }),
+            Request::Ping { tag, .. } => self.reply(socket, &Reply::Pong { tag }),
             other => panic!("unexpected request: {other:?}"),
         }
     }

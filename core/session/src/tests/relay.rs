@@ -286,3 +286,35 @@ fn unanswered_relay_through_a_balancer_does_not_block_the_next() {
     }
     assert!(relays > 1, "{relays} relays within one connect timeout");
 }
+
+#[test]
+fn node_closes_a_relay_that_has_carried_release_after_disconnect() {
+    const DELAY: Millis = Millis(1000);
+
+    let mut h = without_active_node();
+    let mut command = acquire("k", LONG_LEASE_MS, Wait::Forever);
+    if let Command::Acquire { options, .. } = &mut command {
+        options.release_after_disconnect = Some(DELAY);
+    }
+    let call = h.submit(command);
+    let (relay, _) = h.await_relay_dial();
+    h.accept_relay(relay);
+    h.reply_to_each('A', |tag| format!("A k 100 {tag}"));
+    let lock = h.grant(call).lock;
+
+    // Once the direct path works, the relay's next ping asks the node to close it.
+    h.accept_as(0, "active", NODES[0], PEERS);
+    h.advance(PING_INTERVAL);
+    let ping = h.line(relay);
+    assert!(ping.starts_with("P close=1 "), "{ping}");
+    h.reply(relay, &format!("P {}", tag(&ping)));
+    h.disconnect(relay);
+    assert_eq!(h.count_logs("disconnected"), 0);
+
+    // The option moves to the direct connection. The lock does not depend on a prompt reply.
+    h.advance_alive(2 * DELAY.0 * MS);
+    let renewals = h.lines(0);
+    assert!(renewals[0].contains(" release_after_disconnect=1 "));
+    assert!(h.status(lock).held);
+    assert_eq!(h.slots(), [0, 1, 2]);
+}

@@ -47,7 +47,10 @@ fn relays_are_reported_while_they_last() {
     let warning = format!("{} relays 2 connections", standby.address);
     assert_eq!(warned.code, 0, "{warned:?}");
     assert!(warned.err.contains(&warning), "{warned:?}");
-    assert!(warned.err.contains("open that node's port"), "{warned:?}");
+    assert!(
+        warned.err.contains("open the active node's port"),
+        "{warned:?}"
+    );
 
     // The reports end with the connections.
     drop(clients);

@@ -9,6 +9,7 @@ use crate::fault::{Crash, Fault};
 use crate::network::Host;
 use crate::plan::{one_in, pick};
 use crate::time::{Micros, SECOND};
+use crate::world::World;
 
 /// How soon every client must get a free key after the cut: 2 s for its connection to stall, 0.5 s
 /// for the direct dial, and a margin.
@@ -17,6 +18,9 @@ const RELAY_LIMIT: Micros = 4 * SECOND;
 const LONGEST_CUT: Micros = 35 * SECOND;
 /// The time after a repair. It outlasts the 10 s after which a client closes a silent connection.
 const RECOVERY_TIME: Micros = 12 * SECOND;
+/// How much longer a relay may last. This margin allows for a second fault that ends late, a redial,
+/// and a ping on each of the two connections.
+const RETURN_LIMIT: Micros = 20 * SECOND;
 
 impl Nemesis<'_> {
     /// Cuts some clients off from the active node, and checks that they keep their service.
@@ -53,7 +57,12 @@ impl Nemesis<'_> {
         self.world.inject(Fault::Heal);
         self.start_all()?;
         self.world.set_light_load(true);
-        self.world.run_for(RECOVERY_TIME)
+        self.world.run_for(RECOVERY_TIME)?;
+        self.expect_within(
+            RETURN_LIMIT,
+            "a relay has outlasted the repair",
+            has_no_relays,
+        )
     }
 
     /// Returns the first client, and about half of the others.
@@ -143,4 +152,9 @@ impl Nemesis<'_> {
         self.release_free_keys();
         Ok(())
     }
+}
+
+fn has_no_relays(world: &mut World) -> bool {
+    let mut nodes = (0..world.plan().nodes).filter_map(|node| world.node(node));
+    nodes.all(|node| node.status().relays == 0)
 }

@@ -48,6 +48,13 @@ fn only_the_client_side_starts_the_disconnect_timer() {
     };
     assert_eq!(released_after(idle_timeout), None);
 
+    let closing_ping = |server: &mut Harness, socket| {
+        assert_eq!(server.request(socket, "P close=1 #1\nP #2"), "P #1");
+        assert!(server.sockets[&socket].write_closed);
+        server.input(Input::Eof(socket));
+    };
+    assert_eq!(released_after(closing_ping), None);
+
     // The node ends the connection, and the client only reacts by closing its side.
     let protocol_error = |server: &mut Harness, socket| {
         server.request(socket, "GET / HTTP/1.1");
