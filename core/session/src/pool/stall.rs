@@ -77,8 +77,7 @@ impl Pool {
         is_cut_off(connection) && self.iter().any(is_blocked)
     }
 
-    /// Returns the stalled connections and the relays whose requests should move, now that `ping`
-    /// was answered. A long wait would otherwise keep a relay open after the repair.
+    /// Returns the stalled connections whose requests should move, now that `ping` was answered.
     ///
     /// Only a ping that was sent after the stall shows that its connection is faster. Otherwise the
     /// requests on a slow path would move back and forth, and never stay for their replies.
@@ -86,9 +85,7 @@ impl Pool {
         let faster = &self[ping.connection.slot];
         let is_overtaken = |c: &&Connection| {
             let stalled_at = c.stream.liveness.stalled_at();
-            let is_slower = stalled_at.is_some_and(|at| at <= ping.sent_at);
-            let is_detour = c.is_relay() && !c.stream.liveness.is_idle() && !faster.is_relay();
-            (is_slower || (is_detour && faster.node == c.node)) && self.can_replace(faster, c)
+            stalled_at.is_some_and(|at| at <= ping.sent_at) && self.can_replace(faster, c)
         };
         self.iter().filter(is_overtaken).map(|c| c.id).collect()
     }

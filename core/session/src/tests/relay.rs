@@ -167,8 +167,11 @@ fn waiter_moves_to_the_direct_connection() {
     assert_eq!(h.line(relay), "A k 30 0 #1");
 
     h.accept_as(0, "active", NODES[0], PEERS);
-    h.advance_alive(3 * PING_INTERVAL);
-    assert!(h.lines(0).contains(&"A k 30 0 #1.1".to_owned()));
+    assert_eq!(h.line(0), "A k 30 0 #1.1");
+
+    // The first attempt is still unanswered, so the node must close the relay.
+    h.advance(BUSY_PING_INTERVAL);
+    assert!(h.line(relay).starts_with("P close=1 "));
 }
 
 #[test]
