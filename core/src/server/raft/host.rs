@@ -125,8 +125,12 @@ impl Host for LockHost {
                 let now = clock::time();
                 let reason = error.to_string();
 
-                // Each message has its own rate limit, so an outage cannot hide a misconfiguration.
-                if error.kind() == io::ErrorKind::InvalidData {
+                // Every TLS error counts as a rejection, even if this node has rejected the peer.
+                let is_rejected = error.kind() == io::ErrorKind::InvalidData
+                    && !reason.contains("invalid server certificate");
+
+                // Each message has its own rate limit, so an outage cannot hide a rejection.
+                if is_rejected {
                     log_rate_limited!(now, error, peer, reason, "peer rejected this node");
                 } else {
                     log_rate_limited!(now, warn, peer, reason, "cannot connect to peer");
