@@ -9,6 +9,10 @@
 //! take longer. So these calls borrow the *probe connection*, which [`crate::probe`] keeps open to
 //! each member. They dial only if that connection is missing or fails.
 //!
+//! A new leader must dial its followers, though. A node that won with the vote of a member that it
+//! cannot dial would commit nothing, and its first entry would make its log too long for it to vote
+//! for that member. So a pre-vote always dials a member that may refuse new connections.
+//!
 //! A call must be able to cross a slow link and to wait for a slow disk, so its timeout measures
 //! the server's silence, and not the duration of the call. The server sends a [`PROGRESS`] byte
 //! after each read of an incomplete request, and at intervals while it handles a call. The server
@@ -16,7 +20,7 @@
 //! aborts a vote or a transfer sooner.
 
 use crate::api::{Host, ReplicaConfig, Stream};
-use crate::health::Probe;
+use crate::health::{Probe, Probes};
 use crate::replica::COMMIT_TIMEOUT_FACTOR;
 use crate::types::{
     ClusterIdentity, RaftMember, Snapshot, SnapshotData, Types, Vote, decode, encode, lock,
@@ -233,6 +237,7 @@ pub(crate) struct Network {
     pub(crate) cluster: Arc<OnceCell<ClusterIdentity>>,
     pub(crate) config: Arc<ReplicaConfig>,
     pub(crate) host: Arc<dyn Host>,
+    pub(crate) probes: Arc<Mutex<Probes>>,
     /// The queue of each member's probe connection. It is closed when that connection fails.
     pub(crate) probe_queues: Arc<Mutex<BTreeMap<u64, mpsc::Sender<SharedCall>>>>,
 }
@@ -329,6 +334,14 @@ impl PeerClient {
             return Ok(response);
         }
 
+        self.send_with_limit(request).await
+    }
+
+    /// Like [`Self::send`], but for a vote or a transfer.
+    async fn send_with_limit<T: DeserializeOwned>(
+        &self,
+        request: Vec<u8>,
+    ) -> Result<T, Unreachable<Types>> {
         // Openraft never cancels these calls, and starts new ones in each election. They would pile
         // up at a peer that keeps reporting progress, so limit their total duration.
         let limit = self.network.config.failure_timeout * COMMIT_TIMEOUT_FACTOR;
@@ -428,9 +441,13 @@ impl RaftNetworkV2<Types> for PeerClient {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
-        let response: wire::VoteResponse = self
-            .call_urgently(RaftCall::PreVote(request.into()))
-            .await?;
+        let call = RaftCall::PreVote(request.into());
+        let must_dial = lock(&self.network.probes).may_refuse_dial(self.target);
+        let response: wire::VoteResponse = if must_dial {
+            self.send_with_limit(self.encode(call)).await?
+        } else {
+            self.call_urgently(call).await?
+        };
         Ok(response.into())
     }
 

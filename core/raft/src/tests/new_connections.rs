@@ -1,7 +1,7 @@
 //! Nodes that accept no new connection, while their open ones work.
 
 use super::closed_ports::assert_keeps_leading;
-use super::world::{FAILURE_TIMEOUT_MS, HANDOFF_MS, PROPAGATION_MS, World};
+use super::world::{FAILURE_TIMEOUT_MS, HANDOFF_MS, PROPAGATION_MS, SEVERAL_ELECTIONS_MS, World};
 use crate::types::lock;
 use crate::{PortFault, PortState};
 use fairlock_engine::raft::RaftRequest;
@@ -85,16 +85,56 @@ async fn leader_with_port_fault_stays_if_the_others_cannot_dial_each_other() {
     assert_keeps_leading(&mut world, 0).await;
 }
 
+/// Nodes 2 to 4 are a majority without node 1.
 #[tokio::test(start_paused = true)]
 async fn follower_with_port_fault_is_not_chosen() {
-    let mut world = World::running(3, 0).await;
+    let mut world = World::running(5, 0).await;
     world.set_port(1, failing(PortFault::CertificateExpired));
     world.run_for(PROPAGATION_MS).await;
 
-    // A failed handoff to node 1 would take longer.
     world.request(0, RaftRequest::Leave);
     world.run_for(HANDOFF_MS).await;
     assert_eq!(world.leader(), Some(2));
+}
+
+/// Starts a cluster of three in which the certificate of `follower` has expired. The cluster is
+/// idle, so that either follower's log is long enough to win an election.
+async fn with_expired_follower(follower: usize) -> World {
+    let mut world = World::running(3, 0).await;
+    world.nodes[0].app.idle = true;
+    world.set_port(follower, failing(PortFault::CertificateExpired));
+    world.run_for(PROPAGATION_MS).await;
+    world
+}
+
+/// The other follower still has a probe connection for its votes, but could not replicate.
+#[tokio::test(start_paused = true)]
+async fn follower_with_port_fault_is_elected_if_no_other_can_lead() {
+    for follower in [1, 2] {
+        let mut world = with_expired_follower(follower).await;
+
+        world.kill(0).await;
+        world.run_for(SEVERAL_ELECTIONS_MS).await;
+        assert_eq!(world.leader(), Some(follower));
+
+        // Node 1 must not preempt node 2 either.
+        assert_keeps_leading(&mut world, follower).await;
+    }
+}
+
+/// The other follower could lead only until node 0 exits.
+#[tokio::test(start_paused = true)]
+async fn follower_with_port_fault_is_chosen_if_no_other_can_lead() {
+    for follower in [1, 2] {
+        let mut world = with_expired_follower(follower).await;
+
+        world.request(0, RaftRequest::Leave);
+        world.run_for(HANDOFF_MS).await;
+        assert_eq!(world.leader(), Some(follower));
+
+        world.kill(0).await;
+        assert_keeps_leading(&mut world, follower).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
