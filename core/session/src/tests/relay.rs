@@ -25,6 +25,7 @@ impl Harness {
             for line in self.lines(slot) {
                 let reply = match &line[..1] {
                     "P" => line.clone(),
+                    "S" => standby_status(slot, NODES[0]),
                     _ => format!("M {} a:1 {}", opcode_and_key(&line), tag(&line)),
                 };
                 self.reply(slot, &reply);
@@ -61,6 +62,12 @@ impl Harness {
             assert_eq!(self.relay_dials(), []);
         }
     }
+}
+
+fn standby_status(slot: PoolSlot, active: &str) -> String {
+    let counts = "term=1 held=0 waiting=0 connections=1";
+    let node = NODES[slot];
+    format!("S role=standby node={node} active={active} {counts} standbys=- server=0")
 }
 
 /// A client that is connected to both standbys, while its dial of the active node is unanswered.
@@ -237,14 +244,29 @@ fn broken_relay_is_replaced_at_once_unless_it_flaps() {
     h.advance_alive(2 * SECOND);
     h.disconnect(relay);
 
+    // This takes one step of the test, in which the standbys name the same active node.
     let (relay, delay) = h.await_relay_dial();
-    assert_eq!(delay, 0);
+    assert_eq!(delay, MS);
     assert_ne!(h.sockets[&relay].address, first_standby);
 
     h.accept_relay(relay);
     h.disconnect(relay);
     let (_, delay) = h.await_relay_dial();
-    assert_eq!(delay, RELAY_DELAY);
+    assert_eq!(delay, RELAY_DELAY_AFTER_DISCONNECT);
+}
+
+#[test]
+fn broken_relay_is_not_replaced_during_an_election() {
+    let (mut h, relay) = relayed_holder();
+    h.advance_alive(2 * SECOND);
+    h.disconnect(relay);
+
+    for slot in [1, 2] {
+        assert!(h.lines(slot).contains(&"S".to_owned()));
+        h.reply(slot, &standby_status(slot, "-"));
+    }
+    h.advance_alive(RELAY_DELAY_AFTER_DISCONNECT - MS);
+    assert_eq!(h.relay_dials(), []);
 }
 
 #[test]
