@@ -29,23 +29,28 @@ impl Pool {
     /// Returns a relay whose requests the caller must now resend. The session must call this after
     /// every input, until it returns `None`.
     pub(crate) fn poll_retirement(&mut self) -> Option<PoolConnectionId> {
-        let may_retire = |c: &Connection| {
-            c.is_relay() && c.stream.retirement == Retirement::None && self.is_obsolete(c)
-        };
-        let slot = self.iter().position(may_retire)?;
+        for slot in 0..self.connections.len() {
+            if !self[slot].is_relay() {
+                continue;
+            }
 
-        self[slot].stream.retirement = Retirement::Drained;
-        Some(self[slot].id)
+            match (self[slot].stream.retirement, self.is_obsolete(&self[slot])) {
+                (Retirement::None, true) => {
+                    self[slot].stream.retirement = Retirement::Drained;
+                    return Some(self[slot].id);
+                }
+                // The relay is needed again, so it may get new requests.
+                (Retirement::Drained, false) => self[slot].stream.retirement = Retirement::None,
+                _ => {}
+            }
+        }
+        None
     }
 
     /// Decides whether the ping that is due on `slot` asks the node to close the connection.
     pub(super) fn prepare_ping(&mut self, slot: PoolSlot) {
-        if self[slot].stream.retirement == Retirement::Drained {
-            self[slot].stream.retirement = if self.is_obsolete(&self[slot]) {
-                Retirement::Requested
-            } else {
-                Retirement::None
-            };
+        if self[slot].stream.retirement == Retirement::Drained && self.is_obsolete(&self[slot]) {
+            self[slot].stream.retirement = Retirement::Requested;
         }
     }
 

@@ -82,3 +82,10 @@ fn diverged_journal_may_lose_to_a_higher_term() -> Result {
 fn ephemeral_cluster_may_repeat_the_term_of_the_same_second() -> Result {
     run_seed(ClusterMode::Priority, Faults::Tokens, 20270108005955).result
 }
+
+/// The role leaves a node and returns while a relay to it is open. The relay gets new requests, and
+/// must give them up a second time after the repair.
+#[test]
+fn relay_that_was_needed_again_still_retires() -> Result {
+    run_seed(ClusterMode::Priority, Faults::Tokens, 20270108013048).result
+}
