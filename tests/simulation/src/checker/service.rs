@@ -49,6 +49,12 @@ pub(super) struct Service {
     silent_until: Micros,
     /// Whether direct dials of a node are dropped, so that no refusal reveals its exit.
     drops_dials: bool,
+    /// When each node last exited while the clients were using it, in priority mode.
+    exited_at: PerNode<Option<Micros>>,
+    /// The longest time from an exit until the clients' redials arrive.
+    redial_time: Micros,
+    /// Since when each node has been serving.
+    serving_since: PerNode<Option<Micros>>,
     /// When the clients last had reason to use each node, because it served or was taking over.
     /// `None` once it has redirected them, or has gone down without a rival.
     in_use_at: PerNode<Option<Micros>>,
@@ -78,6 +84,9 @@ impl Service {
             is_available: false,
             silent_until: 0,
             drops_dials: advertised == Some(Advertised::Dropped),
+            exited_at: PerNode::default(),
+            redial_time: 2 * plan.latency.end,
+            serving_since: PerNode::default(),
             in_use_at: PerNode::default(),
             had_rival: PerNode::default(),
             interrupted_at: PerNode::default(),
@@ -97,6 +106,8 @@ impl Service {
         self.serving = (0..states.len()).filter(is_serving).collect();
 
         for (node, state) in states.iter().enumerate() {
+            let since = self.serving_since[node].unwrap_or(now);
+            self.serving_since[node] = is_serving(&node).then_some(since);
             self.record_state(now, node, *state, model);
         }
 
@@ -123,15 +134,29 @@ impl Service {
             }
             // Its successor announces the failover.
             None if !self.had_rival[node] => {
-                let was_in_use = self.in_use_at[node].is_some();
-                let is_silent = model.nodes()[node].lost_power || self.drops_dials;
-                if was_in_use && is_silent && !model.is_raft() {
-                    self.silent_until = now + MIN_SILENCE;
+                let was_in_use = self.in_use_at[node].take().is_some();
+                if was_in_use && !model.is_raft() {
+                    self.exited_at[node] = Some(now);
+                    if model.nodes()[node].lost_power || self.drops_dials {
+                        self.silent_until = now + MIN_SILENCE;
+                    }
                 }
-                self.in_use_at[node] = None;
             }
             _ => {}
         }
+    }
+
+    /// Records that the host of `node` has gone offline. If the node has only just exited, the
+    /// clients' redials get no refusal, as after power loss.
+    pub(super) fn went_offline(&mut self, now: Micros, node: usize) {
+        if self.exited_at[node].is_some_and(|at| now <= at + self.redial_time) {
+            self.silent_until = now + MIN_SILENCE;
+        }
+    }
+
+    /// Returns since when `node` has been serving, if it is.
+    pub(super) fn serving_since(&self, node: usize) -> Option<Micros> {
+        self.serving_since[node]
     }
 
     /// Returns whether a node serves, and the clients have had the time to move to it.

@@ -152,7 +152,7 @@ impl Checker {
         let position = node.log().last();
         self.losses.scan(now, request.node, node.engine().table());
         if request.opcode == Opcode::Renew {
-            self.losses.waited(now, request);
+            self.losses.waited(now, request, &self.service);
         }
 
         match reply {
@@ -366,7 +366,7 @@ impl Checker {
             token: Some(token),
             ..request
         };
-        self.losses.waited(now, for_new_token);
+        self.losses.waited(now, for_new_token, &self.service);
 
         self.ended(now, request, position);
         self.attaches.succeeded(acquire.id, old, token);

@@ -89,3 +89,17 @@ fn ephemeral_cluster_may_repeat_the_term_of_the_same_second() -> Result {
 fn relay_that_was_needed_again_still_retires() -> Result {
     run_seed(ClusterMode::Priority, Faults::Tokens, 20270108013048).result
 }
+
+/// The active node is killed, and its host goes offline 3 ms later. A client's redial gets no
+/// refusal, so the checker must count the same outage as after power loss.
+#[test]
+fn exit_of_a_host_that_goes_offline_is_an_outage() -> Result {
+    run_seed(ClusterMode::Priority, Faults::Ordinary, 20270108001550).result
+}
+
+/// A new leader has deferred a renewal, and each of its commits takes 0.46 s. The checker must count
+/// the wait for those commits as an outage, as it does for a renewal that arrives later.
+#[test]
+fn commit_of_a_deferred_renewal_is_an_outage() -> Result {
+    run_seed(ClusterMode::Raft, Faults::Ordinary, 20270108009254).result
+}
