@@ -7,6 +7,7 @@ mod auth;
 mod http;
 mod json;
 mod metrics;
+mod page;
 mod query;
 mod routes;
 

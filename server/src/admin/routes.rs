@@ -3,6 +3,7 @@
 use super::auth::{Auth, METRICS_PATH};
 use super::json::{HoldersBody, IncidentsBody, LocksBody, StatusBody};
 use super::metrics::{self, Format};
+use super::page;
 use super::query::QueryParams;
 use crate::commands::QueueJson;
 use axum::extract::{RawQuery, Request, State};
@@ -19,11 +20,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
-
-// The parts of the dashboard, which is served as one document.
-const MARKUP: &str = include_str!("page/index.html");
-const STYLE: &str = include_str!("page/style.css");
-const SCRIPT: &str = include_str!("page/script.js");
 
 /// The time limit for reading statistics or a list. Listing locks may scan millions of keys.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -203,10 +199,7 @@ async fn dashboard() -> HttpResult<Response> {
         "default-src 'none'; script-src 'nonce-{nonce}'; style-src 'nonce-{nonce}'; connect-src 'self'; img-src data:; \
          base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
     );
-    let html = MARKUP
-        .replace("{{nonce}}", &nonce)
-        .replace("/* style.css */", STYLE)
-        .replace("/* script.js */", SCRIPT);
+    let html = page::render(&nonce);
     Ok(([(header::CONTENT_SECURITY_POLICY, policy)], Html(html)).into_response())
 }
 

@@ -1,0 +1,76 @@
+// Describes the cells that show locks, clients and incidents.
+
+function keyCell(row) {
+  const href = `#${keyQuery('key', row)}`
+  return elidedCell(keyText(row), MAX_KEY_LENGTH, { className: 'key', href })
+}
+
+function clientCell(client) {
+  return elidedCell(clientName(client), MAX_TEXT_LENGTH, { small: clientOrigin(client) })
+}
+
+function modeCell(row, notes = []) {
+  const permits = row.limit === null ? [] : [`weight ${row.weight}, limit ${row.limit}`]
+  const small = [...permits, ...notes].join(', ')
+  return { className: 'word', text: row.mode, small: small || undefined }
+}
+
+const STATE_NOTES = {
+  disconnected: 'lease still runs',
+  released: 'kept by min_hold',
+  expired: 'kept by min_hold',
+  outranked: 'lost a conflict',
+}
+
+function lockCells(lock) {
+  const notes = []
+  if (lock.holder_count > 1) notes.push(plural(lock.holder_count, 'holder'))
+  if (lock.state !== 'held') notes.push(lock.state)
+
+  return [
+    keyCell(lock),
+    clientCell(lock),
+    modeCell(lock, notes),
+    numberCell(formatDuration(lock.age)),
+    numberCell(formatDuration(lock.remaining)),
+    numberCell(formatCount(lock.waiters)),
+  ]
+}
+
+function holderCells(holder) {
+  return [
+    clientCell(holder),
+    { className: 'word', text: holder.state, small: STATE_NOTES[holder.state] },
+    modeCell(holder),
+    { className: 'key token', text: holder.token },
+    elidedCell(escapeText(holder.value ?? '–'), MAX_TEXT_LENGTH),
+    numberCell(formatDuration(holder.age)),
+    numberCell(formatDuration(holder.remaining)),
+  ]
+}
+
+function waiterCells(waiter) {
+  return [
+    clientCell(waiter),
+    modeCell(waiter),
+    numberCell(String(waiter.position)),
+    numberCell(formatDuration(waiter.waited)),
+  ]
+}
+
+function incidentCells(incident) {
+  const age = formatDuration(Math.max(incident.age, 1))
+  const time = new Date(1000 * incident.time).toLocaleString()
+  const token = incident.token === null ? undefined : `token ${incident.token}`
+
+  const details = []
+  if (incident.reason) details.push(incident.reason)
+  if (incident.by) details.push(`by ${clientText(incident.by)}`)
+
+  return [
+    { className: 'word', text: `${age} ago`, small: time },
+    { text: incident.message, small: details.join(' ') || undefined },
+    incident.key === undefined ? { text: '' } : { ...keyCell(incident), small: token },
+    incident.client === null ? { text: '' } : clientCell(incident.client),
+  ]
+}

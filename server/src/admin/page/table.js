@@ -1,0 +1,71 @@
+// Renders tables from descriptions of their cells.
+
+/**
+ * @typedef {object} Cell
+ * @property {string} text
+ * @property {string} [small] A second line in small print.
+ * @property {string} [className]
+ * @property {string} [tooltip]
+ * @property {string} [href] Makes the text a link.
+ * @property {string} [pill] The classes of a pill around the text.
+ * @property {number} [barPercent] The width of a bar in the cell.
+ */
+
+/** Shows `rows`, which are arrays of cells. Works in place to preserve the selection and focus. */
+function updateTable(body, rows, emptyText) {
+  if (rows.length === 0) {
+    if (body.dataset.empty !== emptyText) {
+      body.replaceChildren(element('tr', '', element('td', 'empty', emptyText)))
+    }
+    body.dataset.empty = emptyText
+    return
+  }
+
+  if (body.dataset.empty !== undefined) {
+    body.replaceChildren()
+    delete body.dataset.empty
+  }
+  while (body.rows.length > rows.length) body.lastChild.remove()
+
+  const headers = [...body.parentElement.querySelectorAll('th')].map((head) => head.textContent)
+  for (const [index, cells] of rows.entries()) {
+    const row = body.rows[index] ?? body.appendChild(element('tr'))
+    for (const [column, cell] of cells.entries()) {
+      const target = row.cells[column] ?? row.appendChild(element('td'))
+      updateCell(target, cell, headers[column])
+    }
+  }
+}
+
+function updateCell(target, cell, header) {
+  const { className = '', tooltip = '', barPercent } = cell
+  if (header) target.dataset.name = header
+  if (target.className !== className) target.className = className
+  if (barPercent !== undefined) target.style.setProperty('--bar-width', `${barPercent}%`)
+  if (target.title !== tooltip) target.title = tooltip
+
+  // Replacing the content would clear the user's selection, so do it only if the content changed.
+  const signature = JSON.stringify([cell.text, cell.small, cell.pill, cell.href])
+  if (target.dataset.signature === signature) return
+  target.dataset.signature = signature
+  target.replaceChildren(cellContent(cell))
+}
+
+function cellContent(cell) {
+  let content = cell.text
+  if (cell.pill) content = element('span', cell.pill, cell.text)
+  if (cell.href) content = link(cell.href, 'key', cell.text)
+
+  if (cell.small === undefined) return content
+  return element('div', '', content, element('div', 'small', cell.small))
+}
+
+/** Returns a cell whose tooltip has the whole text if that is elided. */
+function elidedCell(text, maxLength, properties) {
+  const shown = elide(text, maxLength)
+  return { ...properties, text: shown, tooltip: shown === text ? '' : text }
+}
+
+function numberCell(text) {
+  return { className: 'number', text }
+}
