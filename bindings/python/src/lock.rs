@@ -3,9 +3,10 @@
 use crate::call::Call;
 use crate::records::FenceSql;
 use crate::{convert, error};
-use fairlock::{LockEnd, LostReason};
+use fairlock::{LockEnd, LostReason, Mode};
 use pyo3::prelude::*;
 use std::convert::identity;
+use std::num::NonZeroU32;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
@@ -62,6 +63,21 @@ impl Lock {
     #[getter]
     fn token(&self) -> u64 {
         self.inner.token().get()
+    }
+
+    #[getter]
+    fn shared(&self) -> bool {
+        self.inner.status().mode == Mode::Shared
+    }
+
+    #[getter]
+    fn limit(&self) -> Option<NonZeroU32> {
+        self.inner.status().mode.limit()
+    }
+
+    #[getter]
+    fn weight(&self) -> u32 {
+        self.inner.status().mode.weight()
     }
 
     #[getter]

@@ -88,7 +88,8 @@ def test_lock_set_decorator_takes_keys_from_arguments(client: fairlock.Client) -
     assert transfer("b", target="a") == ("a", "b")
 
 
-def test_reentry_needs_compatible_mode(client: fairlock.Client) -> None:
+@pytest.mark.parametrize("is_attached", [False, True])
+def test_reentry_needs_compatible_mode(client: fairlock.Client, is_attached: bool) -> None:
     exclusive: dict[str, Any] = {}
     shared = {"shared": True}
     modes: list[dict[str, Any]] = [
@@ -100,7 +101,11 @@ def test_reentry_needs_compatible_mode(client: fairlock.Client) -> None:
     ]
 
     for outer in modes:
-        with client.acquire("k", **outer) as lock:
+        lock = client.acquire("k", **outer)
+        if is_attached:
+            lock = client.attach("k", lock.detach())
+
+        with lock:
             for inner in modes:
                 scope = client.lock("k", reentrant=True, **inner)
                 # An exclusive lock also covers a shared one.
@@ -110,6 +115,20 @@ def test_reentry_needs_compatible_mode(client: fairlock.Client) -> None:
                 else:
                     with pytest.raises(fairlock.WouldDeadlock, match="another mode"), scope:
                         pass
+
+
+def test_attached_reader_is_no_writer_in_asyncio(address: str) -> None:
+    async def main() -> None:
+        async with fairlock.AsyncClient(address) as client:
+            reader = await client.acquire("k", shared=True)
+            async with await client.attach("k", reader.detach()) as lock:
+                with pytest.raises(ValueError, match="needs an exclusive lock"):
+                    lock.fence_sql("sqlite")
+                with pytest.raises(fairlock.WouldDeadlock, match="another mode"):
+                    async with client.lock("k", reentrant=True):
+                        pass
+
+    asyncio.run(main())
 
 
 def test_reentry_needs_same_keys(client: fairlock.Client) -> None:

@@ -331,6 +331,8 @@ pub enum ClientEvent {
 /// A snapshot of a lock's state. The default describes an unknown lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LockStatus {
+    /// The mode that the acquire requested, or that the reply to the attach named.
+    pub mode: Mode,
     /// The length of the lease that the acquire requested.
     pub lease: Duration,
     /// A lower bound on the time until the server ends the grant; zero unless the lock is held.

@@ -140,7 +140,7 @@ class AsyncClient(BaseClient):
         call = self._handle.attach(
             _convert.encode(key), _convert.token(token), parsed, should_log()
         )
-        return AsyncLock(self, await run(call), parsed)._retain(parsed.on_lost)
+        return AsyncLock(self, await run(call), parsed)._with_granted_mode()._retain(parsed.on_lost)
 
     async def _acquire(self, keys: _convert.Keys, options: Options) -> AsyncLock:
         call = self._handle.acquire(keys, options, options.time_left(), should_log())

@@ -68,6 +68,24 @@ fn stale_token_loses_the_lock_and_leaves_the_release_to_the_application() {
 }
 
 #[test]
+fn attached_lock_is_fenced_only_if_it_is_exclusive() {
+    for (field, mode) in [
+        ("", "exclusive"),
+        (" mode=shared", "shared"),
+        (" limit=5 weight=2", "permit (weight 2, limit 5)"),
+    ] {
+        let mut h = Harness::connected(&["a:1"]);
+        let call = h.submit(attach("k", 100));
+        h.respond("D k 100", &format!("D k 101{field}"));
+        let lock = h.grant(call).lock;
+        assert_eq!(h.session.lock_status(lock, h.now).mode.to_string(), mode);
+
+        let fence = h.session.fence_sql(lock, crate::SqlDialect::PostgreSql);
+        assert_eq!(fence.is_ok(), mode == "exclusive", "{mode}");
+    }
+}
+
+#[test]
 fn stale_token_of_one_key_loses_set() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold_set();

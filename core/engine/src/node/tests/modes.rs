@@ -125,6 +125,27 @@ fn holders_and_waiters_survive_handoff_and_failover() {
 }
 
 #[test]
+fn attach_and_its_retry_report_the_mode() {
+    let mut server = Harness::start(|_| {});
+    let client = server.connect();
+    server.request(client, HELLO);
+
+    // The exclusive mode is the default, which replies omit.
+    for (key, mode) in [("a", ""), ("b", " mode=shared"), ("c", " limit=5 weight=2")] {
+        let old = server.acquire(client, &format!("A {key} 60 0{mode}"));
+        let new = old + 1;
+
+        for tag in ["#1", "#1.1"] {
+            let reply = server.request(client, &format!("D {key} {old} 60 {tag}"));
+            assert_eq!(reply, format!("D {key} {new}{mode} {tag}"));
+        }
+
+        let reply = server.request(client, &format!("D {key} {old} 60 #2"));
+        assert_eq!(reply, format!("D {key} stale #2"));
+    }
+}
+
+#[test]
 fn grants_and_lists_many_readers() {
     /// The default `cleanup_batch_size`.
     const BATCH: usize = 256;
