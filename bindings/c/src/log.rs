@@ -66,7 +66,7 @@ impl Logger {
         }
     }
 
-    /// Makes the client pass its log records to `callback`, unless that is NULL.
+    /// Makes the client pass its log records to `callback`, or discard them if that is NULL.
     pub(crate) fn install(
         self,
         builder: ClientBuilder,
@@ -74,7 +74,9 @@ impl Logger {
         data: UserData,
     ) -> ClientBuilder {
         let Some(callback) = callback else {
-            return builder;
+            // The Rust client would print some warnings to descriptor 2, which a daemon may have
+            // closed and reused for a file or a socket.
+            return builder.on_log_inline(|_| ());
         };
 
         builder.on_log(move |record| {

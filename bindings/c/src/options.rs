@@ -75,7 +75,7 @@ pub struct fairlock_client_options {
     pub key_namespace: *const c_char,
     /// Receives reconnects, failovers, lost locks and failed releases, until
     /// fairlock_client_close() returns. It also runs in forked children. Default: NULL, with which
-    /// only the warnings about a long wait, an outage or a rejected connection go to stderr.
+    /// the library logs nothing, not even a long wait, an outage or a rejected connection.
     pub on_log: fairlock_log_callback,
     /// The `data` argument of `on_log`. If the client is closed from a callback, `on_log` may still
     /// be running on another thread, and this must stay valid until it returns.

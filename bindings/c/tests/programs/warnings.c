@@ -1,82 +1,45 @@
-/* The warnings that a client without a log callback prints to stderr. */
+/* The warnings that explain why a call waits or fails. Only a log callback receives them. */
 
 #define _XOPEN_SOURCE 700
 #include "support.h"
 
 #include <fnmatch.h>
-#include <poll.h>
 
 /* No server listens on this port. */
 #define DEAD_ADDRESS "127.0.0.1:1"
 
-/* A generous limit on the wait for a warning. Only a failing test reaches it. */
-enum { WARNING_TIMEOUT_MS = TIMEOUT_MS / 2 };
-
-/* A redirection of stderr to a pipe. While it lasts, it hides the message of a failed check too. */
-struct capture {
-    int original;
-    int pipe[2];
+/* A warning that a test waits for. */
+struct expected_warning {
+    const char *pattern; /* A glob for the message. */
+    struct event logged;
 };
 
-static struct capture capture_stderr(void)
+static void match_warning(void *data, const fairlock_log_record *record)
 {
-    struct capture capture = {.original = dup(STDERR_FILENO)};
-    CHECK(pipe(capture.pipe) == 0);
-    CHECK(dup2(capture.pipe[1], STDERR_FILENO) >= 0);
-    return capture;
+    struct expected_warning *expected = data;
+    if (record->level == FAIRLOCK_LOG_WARN && fnmatch(expected->pattern, record->message, 0) == 0)
+        event_signal(&expected->logged);
 }
 
-static void restore_stderr(struct capture capture)
+static fairlock_client *open_logging_client(const char *address, struct expected_warning *expected)
 {
-    CHECK(dup2(capture.original, STDERR_FILENO) >= 0);
-    CHECK(close(capture.original) == 0);
-    CHECK(close(capture.pipe[0]) == 0);
-    CHECK(close(capture.pipe[1]) == 0);
+    fairlock_client *client;
+    fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
+    options.connect_timeout_ms = TIMEOUT_MS;
+    options.on_log = match_warning;
+    options.on_log_data = expected;
+    OK(fairlock_client_open(address, &options, &client));
+    return client;
 }
 
-/* Reads one line, which can arrive in several writes. After a timeout, the line is incomplete. */
-static void read_line(int fd, char *line, size_t size)
-{
-    struct pollfd input = {.fd = fd, .events = POLLIN};
-    size_t length = 0;
-
-    while (length < size - 1) {
-        int ready = poll(&input, 1, WARNING_TIMEOUT_MS);
-        if (ready != 1)
-            break;
-
-        char byte;
-        ssize_t count = read(fd, &byte, 1);
-        if (count != 1 || byte == '\n')
-            break;
-
-        line[length] = byte;
-        length += 1;
-    }
-    line[length] = '\0';
-}
-
-/* Ends the capture after its first line, and checks that the line matches the glob `pattern`. */
-static void finish_capture(struct capture capture, const char *pattern)
-{
-    char line[512];
-    read_line(capture.pipe[0], line, sizeof line);
-    restore_stderr(capture);
-
-    if (fnmatch(pattern, line, 0) != 0) {
-        fprintf(stderr, "the warning is \"%s\", expected \"%s\"\n", line, pattern);
-        abort();
-    }
-}
-
-struct orphan_waiter {
+struct waiter {
     fairlock_client *client;
     fairlock_cancel_token *token;
 };
 
 static void *wait_for_orphan(void *argument)
 {
-    struct orphan_waiter *waiter = argument;
+    struct waiter *waiter = argument;
     fairlock_lock *lock;
     fairlock_use_cancel_token(waiter->token);
     CHECK_STATUS(FAIRLOCK_CANCELLED, fairlock_acquire(waiter->client, KEY("orphan"), NULL, &lock));
@@ -84,7 +47,7 @@ static void *wait_for_orphan(void *argument)
     return NULL;
 }
 
-static void disconnected_holder_is_reported_on_stderr(void)
+static void disconnected_holder_is_logged(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *holder = open_client(server);
@@ -99,11 +62,12 @@ static void disconnected_holder_is_reported_on_stderr(void)
     fairlock_client_close(holder);
 
     /* Another client waits for the key, and warns. */
-    struct orphan_waiter waiter = {open_client(server), fairlock_cancel_token_new()};
-    struct capture capture = capture_stderr();
+    struct expected_warning warning = {"*disconnected*orphan*", EVENT_INIT};
+    fairlock_client *client = open_logging_client(fairlock_server_address(server), &warning);
+    struct waiter waiter = {client, fairlock_cancel_token_new()};
     pthread_t thread;
     CHECK(pthread_create(&thread, NULL, wait_for_orphan, &waiter) == 0);
-    finish_capture(capture, "*disconnected*orphan*");
+    event_wait(&warning.logged, 1);
 
     fairlock_cancel(waiter.token);
     CHECK(pthread_join(thread, NULL) == 0);
@@ -112,53 +76,85 @@ static void disconnected_holder_is_reported_on_stderr(void)
     OK(fairlock_server_stop(server));
 }
 
-static void rejected_login_is_reported_on_stderr(void)
+static fairlock_server *start_server_with_secret(void)
 {
     static const char *const settings[] = {"secret", "right", NULL};
     fairlock_server *server;
     OK(fairlock_server_start(NULL, settings, &server));
+    return server;
+}
+
+static void rejected_login_is_logged(void)
+{
+    fairlock_server *server = start_server_with_secret();
 
     /* The client has no secret. It connects in the background, so the warning needs no call. */
-    struct capture capture = capture_stderr();
-    fairlock_client *client = open_client_at(fairlock_server_address(server));
-    finish_capture(capture, "*wrong or missing secret*");
+    struct expected_warning warning = {"*wrong or missing secret*", EVENT_INIT};
+    fairlock_client *client = open_logging_client(fairlock_server_address(server), &warning);
+    event_wait(&warning.logged, 1);
 
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
 
-static void *campaign_without_server(void *token)
+/* A daemon that has closed stderr gets descriptor 2 for the next file that it opens. */
+static void client_without_callback_writes_nothing_to_descriptor_2(void)
 {
-    fairlock_client *client = open_client_at(DEAD_ADDRESS);
+    fairlock_server *server = start_server_with_secret();
+    FILE *data = tmpfile();
+    CHECK(data != NULL);
+    int original = dup(STDERR_FILENO);
+    CHECK(dup2(fileno(data), STDERR_FILENO) >= 0);
+
+    /* The rejected login causes a warning, and closing waits for the log. */
+    fairlock_client *client = open_client(server);
     fairlock_lock *lock;
-    fairlock_use_cancel_token(token);
-    CHECK_STATUS(FAIRLOCK_CANCELLED,
-                 fairlock_campaign(client, KEY("leader"), KEY("me"), NULL, &lock));
-    fairlock_use_cancel_token(NULL);
+    fairlock_status status = fairlock_acquire(client, KEY("k"), NULL, &lock);
     fairlock_client_close(client);
+
+    CHECK(dup2(original, STDERR_FILENO) >= 0);
+    CHECK(close(original) == 0);
+    CHECK_STATUS(FAIRLOCK_REFUSED, status);
+    CHECK(lseek(fileno(data), 0, SEEK_END) == 0);
+
+    CHECK(fclose(data) == 0);
+    OK(fairlock_server_stop(server));
+}
+
+static void *campaign(void *argument)
+{
+    struct waiter *waiter = argument;
+    fairlock_lock *lock;
+    fairlock_use_cancel_token(waiter->token);
+    CHECK_STATUS(FAIRLOCK_CANCELLED,
+                 fairlock_campaign(waiter->client, KEY("leader"), KEY("me"), NULL, &lock));
+    fairlock_use_cancel_token(NULL);
     return NULL;
 }
 
 /* A campaign retries forever instead of failing, so only a warning reveals the outage. */
-static void outage_of_campaign_is_reported_on_stderr(void)
+static void outage_of_campaign_is_logged(void)
 {
-    struct capture capture = capture_stderr();
-    fairlock_cancel_token *token = fairlock_cancel_token_new();
+    struct expected_warning warning = {"*" DEAD_ADDRESS "*", EVENT_INIT};
+    fairlock_client *client = open_logging_client(DEAD_ADDRESS, &warning);
+    struct waiter waiter = {client, fairlock_cancel_token_new()};
     pthread_t thread;
-    CHECK(pthread_create(&thread, NULL, campaign_without_server, token) == 0);
-    finish_capture(capture, "*" DEAD_ADDRESS "*");
+    CHECK(pthread_create(&thread, NULL, campaign, &waiter) == 0);
+    event_wait(&warning.logged, 1);
 
-    fairlock_cancel(token);
+    fairlock_cancel(waiter.token);
     CHECK(pthread_join(thread, NULL) == 0);
-    fairlock_cancel_token_free(token);
+    fairlock_cancel_token_free(waiter.token);
+    fairlock_client_close(client);
 }
 
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
-        TEST(disconnected_holder_is_reported_on_stderr),
-        TEST(rejected_login_is_reported_on_stderr),
-        TEST(outage_of_campaign_is_reported_on_stderr),
+        TEST(disconnected_holder_is_logged),
+        TEST(rejected_login_is_logged),
+        TEST(client_without_callback_writes_nothing_to_descriptor_2),
+        TEST(outage_of_campaign_is_logged),
         {NULL, NULL},
     };
     return run_tests(tests, argc, argv);
