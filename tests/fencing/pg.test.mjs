@@ -73,6 +73,21 @@ test('a branch that outlives the body cannot write', async () => {
   assert.equal(await count(), 0)
 })
 
+test('an array of promises commits all of its work or none', async () => {
+  const insertTwice = (db) => insert(db).then(() => insert(db))
+  const ignore = () => {}
+  const outlasting = [(db) => insertTwice(db).catch(ignore), () => new Promise(ignore)]
+  for (const start of outlasting) {
+    const body = (db) => [insert(db), start(db)]
+    await assert.rejects(fenced(pool, lock, body), /^TypeError.*array of promises/)
+    assert.equal(await count(), 0)
+  }
+
+  // Queries that the body itself has queued run inside the transaction.
+  await fenced(pool, lock, (db) => [insert(db), insert(db)])
+  assert.equal(await count(), 2)
+})
+
 test('an open transaction is refused and left as it is', async (t) => {
   const db = await connect(t)
   await db.query('BEGIN')
