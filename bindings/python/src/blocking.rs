@@ -1,7 +1,7 @@
 //! Blocks the calling thread with the GIL released while still handling signals.
 
-use crate::error;
 use crate::globals::globals;
+use crate::{error, exit};
 use pyo3::prelude::*;
 use std::time::Duration;
 
@@ -29,6 +29,7 @@ pub(crate) fn run<T: Send>(
     };
 
     let result = error::catch_panic(py, || py.detach(|| wait(&mut should_continue)));
+    exit::halt_if_exiting(py);
     signals.and(result)
 }
 

@@ -2,33 +2,16 @@
 
 use crate::call::Call;
 use crate::convert::{self, duration, optional_duration};
+use crate::exit::CLIENTS;
 use crate::lock::Lock;
 use crate::records::{Holders, KeyState, Leader, LockPage, Options, Status, Waiters};
 use crate::{error, log};
-use fairlock::__internal::queue::ClientGroup;
-use fairlock::__internal::{AcquireOptions, ClientOptions, TlsOptions, at_exit};
+use fairlock::__internal::{AcquireOptions, ClientOptions, TlsOptions};
 use fairlock::FollowRedirects;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 use std::convert::identity;
-use std::sync::LazyLock;
-
-/// All clients of this process.
-static CLIENTS: LazyLock<ClientGroup> = LazyLock::new(ClientGroup::default);
-
-/// Stops all clients at exit. C's `atexit` runs after all Python code that could release a lock.
-pub(crate) fn stop_at_exit() {
-    extern "C" fn stop() {
-        CLIENTS.exit();
-        log::print_remaining();
-    }
-
-    // Initialize `CLIENTS` now. If one thread forked while another was initializing it, the child
-    // would wait for that initialization forever.
-    LazyLock::force(&CLIENTS);
-    at_exit(stop);
-}
 
 /// The Rust client. Each operation returns a [`Call`] that has not been started.
 #[pyclass(frozen, module = "fairlock._native")]

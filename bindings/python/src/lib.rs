@@ -29,6 +29,7 @@ mod call;
 mod client;
 mod convert;
 mod error;
+mod exit;
 mod globals;
 mod lock;
 mod log;
@@ -45,9 +46,9 @@ mod _native {
 
     #[pymodule_export]
     use crate::{
-        call::Call, client::Client, lock::Lock, log::drain_log, log::notify_log,
-        queue::CompletionQueue, scope::Scope, scope::ScopeBlock, scope::current_task,
-        server::Server,
+        call::Call, client::Client, exit::forget_stderr, exit::stop_clients, lock::Lock,
+        log::drain_log, log::notify_log, queue::CompletionQueue, scope::Scope, scope::ScopeBlock,
+        scope::current_task, server::Server,
     };
 
     #[pymodule_export]
@@ -58,7 +59,7 @@ mod _native {
 
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
-        crate::client::stop_at_exit();
+        crate::exit::stop_at_exit();
         crate::globals::init(module)?;
         crate::records::intern_names(module.py())
     }

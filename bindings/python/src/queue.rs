@@ -76,8 +76,10 @@ impl CompletionQueue {
     ///
     /// Read the socket first. A read after the drain could consume the wake-up of a newer result.
     fn drain(&self, py: Python<'_>) -> Vec<(u64, Py<PyAny>)> {
-        self.0
-            .drain()
+        let results = self.0.drain();
+        crate::exit::halt_if_exiting(py);
+
+        results
             .into_iter()
             .map(|(id, result)| {
                 let result = result.unwrap_or_else(DeferredResult::none);

@@ -4,6 +4,7 @@ A client must not delay or crash interpreter shutdown.
 """
 
 import os
+import pathlib
 import re
 import signal
 import statistics
@@ -318,6 +319,28 @@ def test_exit_releases_no_lock(address: str, client: fairlock.Client) -> None:
     # One warning at exit names all of them.
     (warning,) = re.findall("^fairlock: .* stay held .*", result.stderr, re.MULTILINE)
     assert set(re.findall('"(.*?)"', warning)) == held
+
+
+@pytest.mark.parametrize("is_redirected", [False, True])
+def test_exit_warns_in_a_file_only_if_that_is_stderr(
+    address: str, tmp_path: pathlib.Path, is_redirected: bool
+) -> None:
+    path = tmp_path / "file"
+    source = f"""
+        lock = fairlock.Client().acquire("key")
+
+        # A new file gets the lowest free descriptor.
+        if not {is_redirected}:
+            os.close(2)
+        file = os.open({str(path)!r}, os.O_CREAT | os.O_WRONLY)
+        if {is_redirected}:
+            file = os.dup2(file, 2)
+        assert file == 2
+    """
+    result = run(PREAMBLE + dedent(source), address)
+
+    assert result.returncode == 0
+    assert ("stay held" in path.read_text()) == is_redirected
 
 
 def test_exit_handler_can_release(address: str, client: fairlock.Client) -> None:
