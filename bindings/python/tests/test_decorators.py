@@ -106,6 +106,17 @@ def test_decorator_rejects_deferred_result(client: fairlock.Client) -> None:
             with pytest.raises(TypeError, match="without the lock"):
                 await async_identity(deferred)
 
+        with pytest.raises(TypeError, match="without the lock"):
+            identity([asyncio.sleep(0), asyncio.sleep(0)])
+        with pytest.raises(TypeError, match="without the lock"):
+            await async_identity([asyncio.sleep(0), asyncio.sleep(0)])
+
+        # Other lists are ordinary results.
+        awaited = asyncio.sleep(0)
+        await awaited
+        for ordinary in ([], [1], [task], [awaited]):
+            assert await async_identity(ordinary) is ordinary
+
         # An `async` function may return a task, and any function may return a plain iterator.
         assert await async_identity(task) is task
         assert list(identity(iter([1]))) == [1]

@@ -9,6 +9,7 @@ import pytest
 
 import fairlock
 from async_helpers import both, resolve
+from conftest import run
 
 
 @both
@@ -127,6 +128,49 @@ async def test_current_lock(scope: Any, other: fairlock.Client) -> None:
         assert fairlock.current_lock() is outer
     with pytest.raises(RuntimeError, match="outside"):
         fairlock.current_lock()
+
+
+@pytest.mark.parametrize("inherits", ["0", "1"])
+def test_pool_job_sees_only_a_lock_that_was_passed_to_it(
+    address: str, monkeypatch: pytest.MonkeyPatch, inherits: str
+) -> None:
+    # 1 is the default of free-threaded Python.
+    monkeypatch.setenv("PYTHON_THREAD_INHERIT_CONTEXT", inherits)
+    source = """
+        import asyncio, contextvars, sys, threading, fairlock
+        from concurrent.futures import ThreadPoolExecutor
+        from multiprocessing.pool import ThreadPool
+
+        def key():
+            try:
+                return fairlock.current_lock().key
+            except RuntimeError:
+                return None
+
+        def key_in_thread(**options):
+            keys = []
+            thread = threading.Thread(target=lambda: keys.append(key()), **options)
+            thread.start()
+            thread.join()
+            return keys[0]
+
+        # The workers start inside the block.
+        client = fairlock.Client()
+        with client.lock("request"), ThreadPoolExecutor(1) as executor, ThreadPool(1) as pool:
+            assert executor.submit(key).result() is None
+            assert pool.apply(key) is None
+
+            # A job sees its own block, but only until that ends.
+            assert executor.submit(client.lock("job")(key)).result() == "job"
+            assert executor.submit(key).result() is None
+
+            assert executor.submit(contextvars.copy_context().run, key).result() == "request"
+            assert asyncio.run(asyncio.to_thread(key)) == "request"
+            assert key_in_thread(context=contextvars.copy_context()) == "request"
+            assert key_in_thread() == ("request" if sys.flags.thread_inherit_context else None)
+    """
+    result = run(source, address)
+    assert result.returncode == 0, result.stderr
 
 
 @pytest.mark.parametrize("holder", ["blocking", "asyncio"])

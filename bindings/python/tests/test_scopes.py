@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import weakref
+from functools import partial
 from typing import Any
 from unittest import mock
 
@@ -249,3 +250,23 @@ def test_blocking_entry_fails_if_grant_was_lost(
         client.lock("key", lease=SHORT_LEASE, raise_on_lost=False),
     ):
         pytest.fail("ran without the lock")
+
+
+@pytest.mark.parametrize("client_class", [fairlock.Client, fairlock.AsyncClient])
+def test_only_a_waiting_scope_has_a_truth_value(address: str, client_class: Any) -> None:
+    client = client_class(address)
+    scopes = [
+        ("try_acquire", partial(client.lock, "key")),
+        ("try_acquire", partial(client.lock, "key", shared=True)),
+        ("try_acquire", partial(client.semaphore, "key", limit=2)),
+        ("try_acquire", partial(client.election("key").campaign, "value")),
+        ("try_acquire_all", partial(client.lock_all, ["a", "b"])),
+    ]
+
+    for remedy, scope in scopes:
+        with pytest.raises(TypeError, match=rf"use {remedy}\(\)"):
+            bool(scope(blocking=False))
+
+        # Programs in which locking is optional write `with scope or nullcontext():`.
+        assert scope()
+        assert scope(wait=5)

@@ -3,7 +3,7 @@
 import functools
 import inspect
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator
-from typing import Any, cast
+from typing import Any, TypeGuard, cast
 
 from . import _convert
 from ._lock import BlockingScope
@@ -75,10 +75,22 @@ def _is_lazy(result: object, lazy_awaitable: Any, wraps_generator: bool) -> bool
     """
     if isinstance(result, (Generator, AsyncGenerator, lazy_awaitable)):
         return True
+    if _is_coroutine_list(result):
+        return True
 
     # Another decorator that wraps a generator may have consumed it, which is fine, or have turned
     # it into an iterator or a context manager, which is lazy.
     return wraps_generator and any(hasattr(result, name) for name in _LAZY_PROTOCOLS)
+
+
+def _is_coroutine_list(result: object) -> TypeGuard[list[Coroutine[Any, Any, Any]]]:
+    """Return whether `result` is like `[fetch(url) for url in urls]`, which nothing has awaited."""
+    if type(result) is not list or not result:
+        return False
+    return all(
+        inspect.iscoroutine(item) and inspect.getcoroutinestate(item) == inspect.CORO_CREATED
+        for item in result
+    )
 
 
 def _cancel(result: object) -> None:
@@ -89,3 +101,6 @@ def _cancel(result: object) -> None:
         result.cancel()
     elif isinstance(result, Coroutine):
         result.close()
+    elif _is_coroutine_list(result):
+        for coroutine in result:
+            coroutine.close()

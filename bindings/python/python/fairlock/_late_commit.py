@@ -12,7 +12,7 @@ from weakref import WeakKeyDictionary
 from . import _convert
 from ._atomic import MAX_PLACES, find_place
 from ._base import BaseLock
-from ._scope import _enclosing
+from ._scope import enclosing_blocks
 
 _Place = tuple[str, int]  # A file and a line.
 
@@ -57,7 +57,7 @@ class Transaction:
         """Remember the locks of the blocks that enclose a statement."""
         self._has_written |= writes
 
-        for entry in _enclosing.get():
+        for entry in enclosing_blocks():
             lock = entry.lock
             block = None if lock is None else _blocks.get(lock)
             if block is None:
