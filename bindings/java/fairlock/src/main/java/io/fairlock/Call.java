@@ -1,7 +1,6 @@
 package io.fairlock;
 
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Semaphore;
 import java.util.function.Consumer;
 import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
@@ -114,7 +113,7 @@ record Call<T extends @Nullable Object>(
 
     Poller.Pending pending = Poller.submit(request);
     try {
-      arrival(pending).acquire();
+      new Arrival(pending.reply()).await();
     } catch (InterruptedException e) {
       Native.cancel(pending.id());
       // If the poller has already taken the reply, the cancellation has no effect. Undo a grant in
@@ -128,21 +127,8 @@ record Call<T extends @Nullable Object>(
 
   private T joinReply() {
     Poller.Pending pending = Poller.submit(request);
-    arrival(pending).acquireUninterruptibly();
+    new Arrival(pending.reply()).awaitUninterruptibly();
     return read.apply(pending.reply().join().orThrow());
-  }
-
-  /**
-   * Returns a semaphore that is released when the reply arrives.
-   *
-   * <p>Callers wait for this semaphore instead of the reply's future. A worker of a fork-join pool
-   * that waits for a future can run other tasks of the pool in the meantime. Those tasks could
-   * deadlock with the waiting task, or re-enter the locks that its thread holds.
-   */
-  private static Semaphore arrival(Poller.Pending pending) {
-    var arrived = new Semaphore(0);
-    pending.reply().thenRun(arrived::release);
-    return arrived;
   }
 
   /** Completes {@code future} with the reply, or discards the result if the future is done. */

@@ -4,9 +4,12 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.fairlock.programs.ClosedClient;
+import io.fairlock.programs.CommonPool;
 import io.fairlock.programs.SafepointPause;
 import io.fairlock.programs.ThreadLimit;
 import io.fairlock.programs.VirtualThreads;
+import java.util.concurrent.ForkJoinPool;
+import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.condition.EnabledOnOs;
 import org.junit.jupiter.api.condition.OS;
@@ -48,6 +51,34 @@ class JvmThreadsIT extends ChildJvmFixture {
     // warns of a long wait for its own lock.
     String output = finish(waiters);
     assertTrue(output.lines().anyMatch("10000"::equals), output);
+  }
+
+  @Test
+  void waitersInTheCommonPoolUseHalfOfItsSpares() throws Exception {
+    Process waiters =
+        start(
+            CommonPool.class,
+            "-Djava.util.concurrent.ForkJoinPool.common.parallelism=1",
+            "-Djava.util.concurrent.ForkJoinPool.common.maximumSpares=4");
+
+    // On a slow machine, the client also warns of a long wait for its own lock.
+    String output = finish(waiters);
+    assertTrue(output.contains("the holder's task ran\n"), output);
+    assertTrue(output.contains("waiters: 3\n"), output);
+    assertTrue(output.contains("interrupted: true\n"), output);
+  }
+
+  @Test
+  void waiterDoesNotEnlargeTheApplicationsPool() throws Exception {
+    try (var pool = new ForkJoinPool(1);
+        var held = other.lock("k")) {
+      // This wait is longer than the 100 ms after which the common pool would get a spare.
+      var waiter = pool.submit(() -> client.reentrantLock("k").tryLock(500, TimeUnit.MILLISECONDS));
+      await(waiter::isDone);
+
+      assertEquals(false, waiter.get());
+      assertEquals(1, pool.getPoolSize());
+    }
   }
 
   /**
