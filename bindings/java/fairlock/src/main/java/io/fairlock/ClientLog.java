@@ -58,10 +58,33 @@ final class ClientLog {
 
   private void publish(LogRecord record) {
     LOGGER.log(record.level(), record.message());
+
+    // The JDK's logging removes its handlers in a shutdown hook of its own. Check after logging,
+    // because the shutdown may have begun in the meantime.
+    if (warnsOfLock(record) && isShuttingDown()) {
+      System.err.println("fairlock: " + record.message());
+    }
+
     try {
       listener.accept(record);
     } catch (RuntimeException e) {
       logFailure("log listener", e);
+    }
+  }
+
+  /** Selects the records that the native library prints if the JVM exits before they are logged. */
+  private static boolean warnsOfLock(LogRecord record) {
+    boolean concernsLock = record.key() != null || record.event().equals("locks_held");
+    return record.level() == System.Logger.Level.WARNING && concernsLock;
+  }
+
+  private static boolean isShuttingDown() {
+    try {
+      // The logging thread is not a hook, so this removes nothing.
+      Runtime.getRuntime().removeShutdownHook(Thread.currentThread());
+      return false;
+    } catch (IllegalStateException e) {
+      return true;
     }
   }
 }

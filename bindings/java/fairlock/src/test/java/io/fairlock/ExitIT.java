@@ -4,6 +4,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import io.fairlock.programs.CloseInHook;
 import io.fairlock.programs.ShutdownHook;
 import io.fairlock.programs.SlowLogger;
 import org.junit.jupiter.api.Test;
@@ -33,6 +34,12 @@ class ExitIT extends ChildJvmFixture {
     assertTrue(output.matches(MAIN_STAYS_HELD), output);
     assertTrue(client.locked("main"));
     assertFalse(client.locked("hook"));
+  }
+
+  @Test
+  void closeInAShutdownHookPrintsItsWarning() throws Exception {
+    String output = finish(start(CloseInHook.class));
+    assertTrue(output.matches("fairlock: .* stay held .*\"main\".*\n"), output);
   }
 
   @Test
