@@ -109,6 +109,8 @@
           <configuration>
             <failIfNoTests>true</failIfNoTests>
             <useModulePath>false</useModulePath>
+            <!-- The starter would refuse a property of this build, such as fairlock.libraries. -->
+            <promoteUserPropertiesToSystemProperties>false</promoteUserPropertiesToSystemProperties>
           </configuration>
         </plugin>
         <plugin>

@@ -90,9 +90,9 @@ class ContractTest {
         // Spring can miss this declaration, depending on the kind of proxy.
         new Case(OnInterfaceOfSubclass.class, annotatedWork, Outcome.BOTH, Outcome.ONLY_LOCK),
         // A call within the bean bypasses the proxy.
-        new Case(OnSelfCall.class, work, Outcome.NEITHER),
+        new Case(OnSelfCall.class, work, Outcome.REFUSED),
         // Spring calls stop(Runnable), whose call of stop() is also within the bean.
-        new Case(OnLifecycleStop.class, calledBySpring, Outcome.NEITHER),
+        new Case(OnLifecycleStop.class, calledBySpring, Outcome.REFUSED),
         // The lock could not cover the work of these methods.
         new Case(OnPostConstruct.class, calledBySpring, Outcome.REFUSED),
         new Case(OnFinalMethod.class, work, Outcome.REFUSED),

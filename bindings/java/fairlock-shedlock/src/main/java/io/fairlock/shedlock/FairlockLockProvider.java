@@ -9,6 +9,7 @@ import java.time.Duration;
 import java.time.Instant;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.function.Supplier;
 import net.javacrumbs.shedlock.core.AbstractSimpleLock;
 import net.javacrumbs.shedlock.core.ClockProvider;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
@@ -38,21 +39,44 @@ import net.javacrumbs.shedlock.support.LockException;
  */
 public final class FairlockLockProvider implements ExtensibleLockProvider {
   private final FairlockClient client;
+  private volatile Supplier<Runnable> tracker = () -> () -> {};
 
   /** Creates a provider. The caller remains responsible for closing {@code client}. */
   public FairlockLockProvider(FairlockClient client) {
     this.client = Objects.requireNonNull(client);
   }
 
+  /**
+   * Replaces the tracker of running tasks, with which the Spring Boot starter makes a shutdown wait
+   * for them. The provider calls it on a task's thread before each attempt to lock. It runs the
+   * returned action once that attempt has failed, or the task has unlocked.
+   */
+  public void trackTasks(Supplier<Runnable> tracker) {
+    this.tracker = Objects.requireNonNull(tracker);
+  }
+
   @Override
   public Optional<SimpleLock> lock(LockConfiguration configuration) {
+    Runnable endTask = tracker.get();
+    Optional<SimpleLock> lock = Optional.empty();
+    try {
+      lock = tryLock(configuration, endTask);
+      return lock;
+    } finally {
+      if (lock.isEmpty()) {
+        endTask.run();
+      }
+    }
+  }
+
+  private Optional<SimpleLock> tryLock(LockConfiguration configuration, Runnable endTask) {
     Duration minHold = configuration.getLockAtLeastFor();
     LockOptions options = lease(configuration.getLockAtMostFor()).minHold(minHold);
 
     try {
       return client
           .tryLock(configuration.getName(), options)
-          .map(lock -> new Grant(configuration, lock, minHoldEnd(configuration)));
+          .map(lock -> new Grant(configuration, lock, minHoldEnd(configuration), endTask));
     } catch (FairlockException e) {
       throw new LockException(e);
     }
@@ -82,10 +106,13 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
     /** When the minimum hold of the original grant ends. An extension does not change it. */
     private final Instant minHoldEnd;
 
-    Grant(LockConfiguration configuration, LockHandle lock, Instant minHoldEnd) {
+    private final Runnable endTask;
+
+    Grant(LockConfiguration configuration, LockHandle lock, Instant minHoldEnd, Runnable endTask) {
       super(configuration);
       this.lock = lock;
       this.minHoldEnd = minHoldEnd;
+      this.endTask = endTask;
     }
 
     @Override
@@ -106,6 +133,8 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
         // ShedLock ignores the unlock of a lock that has ended.
       } catch (FairlockException e) {
         throw new LockException(e);
+      } finally {
+        endTask.run();
       }
     }
 
@@ -115,7 +144,7 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
         if (!renew(extended.getLockAtMostFor())) {
           return Optional.empty();
         }
-        return Optional.of(new Grant(extended, lock, minHoldEnd));
+        return Optional.of(new Grant(extended, lock, minHoldEnd, endTask));
       } catch (FairlockException e) {
         throw new LockException(e);
       }

@@ -21,6 +21,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.atomic.AtomicInteger;
 import net.javacrumbs.shedlock.core.ClockProvider;
 import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
 import net.javacrumbs.shedlock.core.LockConfiguration;
@@ -58,6 +59,27 @@ class FairlockLockProviderTest {
     var rivalAttempt = executor.executeWithLock(() -> rival.lock(job), job);
     assertEquals(Optional.empty(), rivalAttempt.getResult());
     assertFalse(other.locked("job"));
+  }
+
+  @Test
+  void trackedTaskEndsWithItsUnlockOrItsFailedAttempt() {
+    var running = new AtomicInteger();
+    provider.trackTasks(() -> {
+      running.incrementAndGet();
+      return running::decrementAndGet;
+    });
+
+    // Neither a skipped nor a failed attempt stays counted.
+    SimpleLock lock = provider.lock(job(ofHours(1), ZERO)).orElseThrow();
+    assertEquals(Optional.empty(), provider.lock(job(ofHours(1), ZERO)));
+    assertThrows(IllegalArgumentException.class, () -> provider.lock(job(ofHours(25), ZERO)));
+    assertEquals(1, running.get());
+
+    // An extension continues the task.
+    SimpleLock extended = lock.extend(ofHours(2), ZERO).orElseThrow();
+    assertEquals(1, running.get());
+    extended.unlock();
+    assertEquals(0, running.get());
   }
 
   @Test
