@@ -256,6 +256,23 @@ fn broken_relay_is_replaced_at_once_unless_it_flaps() {
 }
 
 #[test]
+fn broken_relay_is_not_replaced_through_a_standby_that_is_leaving() {
+    let (mut h, relay) = relayed_holder();
+    h.advance_alive(2 * SECOND);
+    for slot in [relay, 1, 2] {
+        h.disconnect(slot);
+    }
+
+    // A node that shuts down still answers a hello, but relays nothing.
+    h.accept_as(1, "leaving", NODES[0], PEERS);
+    h.accept_as(2, "standby", NODES[0], PEERS);
+
+    let (relay, delay) = h.await_relay_dial();
+    assert_eq!(h.sockets[&relay].address, NODES[2]);
+    assert_eq!(delay, 0);
+}
+
+#[test]
 fn broken_relay_is_not_replaced_during_an_election() {
     let (mut h, relay) = relayed_holder();
     h.advance_alive(2 * SECOND);
