@@ -381,6 +381,9 @@ public final class Driver {
         case "check":
           lock.check();
           return "passed";
+        case "fence":
+          lock.fenceSql("sqlite");
+          return "passed";
         case "detach":
           return "token " + lock.detach();
         case "token":

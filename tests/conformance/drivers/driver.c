@@ -520,6 +520,10 @@ static void execute_on_lock(const struct command *command) {
 
     if (is(command, "check")) {
         report_result(operation, fairlock_lock_check(lock), "passed");
+    } else if (is(command, "fence")) {
+        fairlock_fence_sql *sql = NULL;
+        report_result(operation, fairlock_lock_fence_sql(lock, "sqlite", &sql), "passed");
+        fairlock_fence_sql_free(sql);
     } else if (is(command, "detach")) {
         uint64_t token = detach(lock);
         report(operation, "token %" PRIu64, token);

@@ -314,6 +314,9 @@ func (r *run) executeOn(ctx startContext, lock *fairlock.Lock, c command) (strin
 	switch c.verb {
 	case "check":
 		return "passed", lock.Err()
+	case "fence":
+		_, err := lock.FenceSQL(fairlock.SQLite)
+		return "passed", err
 	case "held":
 		return fmt.Sprint("held ", lock.Err() == nil), nil
 	case "remaining":

@@ -299,6 +299,9 @@ class Context {
       case 'check':
         lock.check()
         return 'passed'
+      case 'fence':
+        lock.fenceSql('sqlite')
+        return 'passed'
       case 'detach':
         return `token ${lock.detach()}`
       case 'token':

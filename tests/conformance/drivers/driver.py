@@ -48,7 +48,7 @@ CALL_OPTIONS = {
 # How many words precede the options, for the verbs that do not have exactly one.
 OPERAND_COUNTS = {"open": 0, "attach": 2, "campaign": 2, "token": 2}
 # These never block, so both APIs execute them at once.
-IMMEDIATE_VERBS = {"remaining", "held", "detach", "token", "check"}
+IMMEDIATE_VERBS = {"remaining", "held", "detach", "token", "check", "fence"}
 
 # The run that reports the warnings about each key.
 LOG_RUNS: dict[object, str] = {}
@@ -233,11 +233,17 @@ class Context:
                 token = self.lock(command).token_for(command.arguments[1])
                 self.report(op, f"token {token}")
             case "check":
-                try:
-                    self.lock(command).check()
-                    self.report(op, "passed")
-                except Exception as error:
-                    self.report(op, format_error(error))
+                self.report(op, format_check(self.lock(command).check))
+            case "fence":
+                self.report(op, format_check(lambda: self.lock(command).fence_sql("sqlite")))
+
+
+def format_check(check: Callable[[], object]) -> str:
+    try:
+        check()
+    except Exception as error:
+        return format_error(error)
+    return "passed"
 
 
 def print_line(line: str) -> None:

@@ -3,7 +3,7 @@
 //! Each call is a future polled on its own thread. Cancelling a call drops the future.
 
 use fairlock::{
-    Acquire, Client, Error, ErrorKind, FollowRedirects, Leader, Lock, LostReason, Token,
+    Acquire, Client, Error, ErrorKind, FollowRedirects, Leader, Lock, LostReason, SqlDialect, Token,
 };
 use std::collections::HashMap;
 use std::io::{BufRead, Write};
@@ -170,6 +170,10 @@ impl Context {
             }
             "held" => report(&format!("held {}", self.lock(command).is_held())),
             "check" => report(&format_check(self.lock(command).check())),
+            "fence" => {
+                let fence = self.lock(command).fence_sql(SqlDialect::Sqlite);
+                report(&format_check(fence.map(drop)));
+            }
             "token" => {
                 let token = self.lock(command).token_for(command.arguments[1]);
                 report(&format!("token {}", token.expect("a key of the set")));
