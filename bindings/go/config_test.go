@@ -57,6 +57,16 @@ func TestZeroClientUsesEnvironment(t *testing.T) {
 	wantEqual(t, wantError(t, err, fairlock.ErrRefused).Code, "auth")
 }
 
+func TestEmptyServersVariableIsRejectedUnlessConfigNamesServers(t *testing.T) {
+	t.Setenv("FAIRLOCK_SERVERS", "")
+
+	_, err := fairlock.New(fairlock.Config{})
+	wantText(t, wantError(t, err, fairlock.ErrInvalidArgument), "FAIRLOCK_SERVERS is empty")
+
+	client := newClient(t, fairlock.Config{Servers: newMock(t).addr})
+	wantError(t, client.Connect(t.Context()), nil)
+}
+
 func TestPrintedClientShowsNoSecret(t *testing.T) {
 	// The client reads the whole environment, which can contain unrelated secrets.
 	t.Setenv("API_KEY", "hunter2")

@@ -5,7 +5,7 @@ use crate::exit::{self, Failure, report};
 use crate::text;
 use crate::values::{self, KeyArg};
 use fairlock::__internal::protocol::{Wait, limits};
-use fairlock::__internal::{Block, DEFAULT_ROWS, ServerList, parse_servers};
+use fairlock::__internal::{Block, DEFAULT_ROWS, Env, ServerList, parse_servers, servers_variable};
 use fairlock::{
     Acquire, CancelHandle, Client, ClientBuilder, Error, FollowRedirects, HeldLock, Lock, LogLevel,
     LogRecord, Mode,
@@ -80,12 +80,12 @@ impl ConnectionOptions {
 
     /// Returns `--servers`, or else `FAIRLOCK_SERVERS`, which may contain a secret.
     fn servers(&self) -> Result<Option<String>, Failure> {
-        let list = match (&self.servers, std::env::var_os("FAIRLOCK_SERVERS")) {
-            (Some(list), _) => list.clone(),
-            (None, Some(list)) if !list.is_empty() => list
-                .into_string()
-                .map_err(|_| Failure::usage("FAIRLOCK_SERVERS is not valid UTF-8"))?,
-            (None, _) => return Ok(None),
+        let list = match &self.servers {
+            Some(list) => Some(list.clone()),
+            None => servers_variable(Env(&|name| std::env::var_os(name)))?,
+        };
+        let Some(list) = list else {
+            return Ok(None);
         };
 
         // Detect addresses that are separated by spaces. The error quotes the list, so skip the

@@ -400,6 +400,12 @@ test('withLock explains swapped arguments', async (t) => {
   )
 })
 
+test('an empty FAIRLOCK_SERVERS is rejected', (t) => {
+  t.after(() => delete process.env.FAIRLOCK_SERVERS)
+  process.env.FAIRLOCK_SERVERS = ''
+  assert.throws(() => new Client(), { name: 'RangeError', message: /FAIRLOCK_SERVERS is empty/ })
+})
+
 test('a password in an address is not echoed', (t) => {
   const isRedacted = (error) => error instanceof RangeError && !inspect(error).includes('hunter2')
   t.after(() => delete process.env.FAIRLOCK_SERVERS)

@@ -48,6 +48,18 @@ def test_servers_from_environment(
         assert other.locked("key")
 
 
+def test_empty_servers_variable_is_rejected_unless_an_option_names_the_servers(
+    address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("FAIRLOCK_SERVERS", "")
+    for client_type in CLIENT_TYPES:
+        with pytest.raises(ValueError, match="FAIRLOCK_SERVERS is empty"):
+            client_type()
+
+    with fairlock.Client(address) as client:
+        assert not client.locked("key")
+
+
 @pytest.mark.parametrize(
     ("variable", "named"),
     [("FAIRLOCK_TLS", "FAIRLOCK_TLS"), ("FAIRLOCK_SERVER", "FAIRLOCK_SERVERS")],

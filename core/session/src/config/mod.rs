@@ -146,7 +146,7 @@ impl ClientOptions {
 
 /// Returns the server list from the environment, or else the default address.
 fn default_servers(env: Env<'_>) -> Result<String, Error> {
-    match env.string("FAIRLOCK_SERVERS")? {
+    match servers_variable(env)? {
         Some(servers) => Ok(servers),
         // Report this likely typo, which falling back to localhost would hide.
         None if env.get("FAIRLOCK_SERVER").is_some() => Err(Error::invalid_argument(
@@ -154,6 +154,20 @@ fn default_servers(env: Env<'_>) -> Result<String, Error> {
         )),
         None => Ok(limits::DEFAULT_ADDRESS.to_owned()),
     }
+}
+
+/// Returns `FAIRLOCK_SERVERS`, or `None` if it is unset.
+///
+/// Unlike other variables, it must not be empty. A template that lacks its value would otherwise
+/// make each host lock on its own local server, and exclude no other host.
+pub fn servers_variable(env: Env<'_>) -> Result<Option<String>, Error> {
+    if env.is_empty("FAIRLOCK_SERVERS") {
+        return Err(Error::invalid_argument(format!(
+            "FAIRLOCK_SERVERS is empty: give it a value, or unset it to connect to {}",
+            limits::DEFAULT_ADDRESS
+        )));
+    }
+    env.string("FAIRLOCK_SERVERS")
 }
 
 /// Resolves the TLS options, and checks them against the URL's scheme and the driver's abilities.
@@ -288,6 +302,11 @@ impl Env<'_> {
         self.0(name).filter(|value| !value.is_empty())
     }
 
+    /// Returns whether the variable is set to the empty string.
+    fn is_empty(self, name: &str) -> bool {
+        self.0(name).is_some_and(|value| value.is_empty())
+    }
+
     fn path(self, name: &str) -> Option<PathBuf> {
         self.get(name).map(PathBuf::from)
     }
@@ -377,6 +396,22 @@ mod tests {
             with_variable("FAIRLOCK_SERVER", "a:1"),
             "mean FAIRLOCK_SERVERS?",
         );
+    }
+
+    #[test]
+    fn empty_servers_variable_is_rejected_unless_an_option_names_the_servers() {
+        let all_empty = Env(&|_| Some(OsString::new()));
+        let mut options = ClientOptions::default();
+        assert_invalid(
+            options.clone().resolve(all_empty, true),
+            "FAIRLOCK_SERVERS is empty",
+        );
+
+        // The other variables count as unset.
+        options.servers = Some(vec!["a:1".into()]);
+        let config = options.resolve(all_empty, true).unwrap();
+        assert!(config.secret.is_none());
+        assert!(config.tls.is_none());
     }
 
     #[test]

@@ -40,6 +40,29 @@ fn unreachable_server_exits_69() {
 }
 
 #[test]
+fn empty_servers_variable_is_rejected_unless_the_option_is_given() {
+    // `status` and `bench` resolve the addresses without a client.
+    let commands: [&[&str]; 3] = [&["inspect", "k"], &["status"], &["bench"]];
+    for args in commands {
+        let mut command = fairlock(args);
+        command.env("FAIRLOCK_SERVERS", "");
+
+        let outcome = outcome(command);
+        assert_eq!(outcome.code, exit::USAGE, "{args:?}: {outcome:?}");
+        assert!(
+            outcome.err.contains("FAIRLOCK_SERVERS is empty"),
+            "{args:?}: {outcome:?}"
+        );
+    }
+
+    let server = Server::start();
+    let mut command = fairlock(["status", "--servers", &server.address]);
+    command.env("FAIRLOCK_SERVERS", "");
+    let outcome = outcome(command);
+    assert_eq!(outcome.code, 0, "{outcome:?}");
+}
+
+#[test]
 fn warns_about_client_env_typos() {
     let server = Server::start();
     let mut command = server.fairlock(["inspect", "k"]);
