@@ -154,6 +154,26 @@ func TestDialFunctionCarriesTLSWithClientCertificate(t *testing.T) {
 	wantError(t, certified.Connect(t.Context()), nil)
 }
 
+func TestClientCertificateOfOutdatedCAIsExplained(t *testing.T) {
+	t.Parallel()
+	// Both certificates are self-signed, and have the same name.
+	current := newCertificate(t)
+	outdated := newCertificate(t)
+	server := fairlocktest.Start(t,
+		"--tls-cert", current.file, "--tls-key", current.keyFile, "--tls-client-ca", current.file)
+
+	client := newClient(t, fairlock.Config{
+		Servers:  server.Addr,
+		TLS:      &tls.Config{ServerName: "localhost"},
+		CAFile:   current.file,
+		CertFile: outdated.file,
+		KeyFile:  outdated.keyFile,
+		RetryFor: -1, // Do not retry.
+	})
+	err := wantError(t, client.Connect(t.Context()), fairlock.ErrConnectionFailed)
+	wantText(t, err, "rejected the client certificate: bad signature")
+}
+
 // A server listens only on loopback by default, so the error suggests that as the reason why
 // another host has refused the connection.
 func TestRefusalByRemoteAddressMentionsLoopback(t *testing.T) {

@@ -264,6 +264,10 @@ func describe(err error) (layer, message string) {
 	if _, ok := errors.AsType[lookupError](err); ok {
 		return "dns", message
 	}
+	if isBadSignatureAlert(err) {
+		return "tls", "the server rejected the client certificate: bad signature; the certificate or " +
+			"the server's CA file may be outdated, so that their CAs have the same name but different keys"
+	}
 	if isTLSMismatch(err) {
 		return "tls", message
 	}
@@ -297,6 +301,15 @@ func isTLSMismatch(err error) bool {
 	isAlert := ok && op.Op == "remote error"
 
 	return isUntrusted || isPlaintext || isAlert
+}
+
+// isBadSignatureAlert reports whether the server could not verify a signature of the client.
+func isBadSignatureAlert(err error) bool {
+	const decryptError tls.AlertError = 51
+
+	// Package tls does not export the type of a received alert, which has the same text.
+	op, ok := errors.AsType[*net.OpError](err)
+	return ok && op.Op == "remote error" && op.Err.Error() == decryptError.Error()
 }
 
 // closeWithReset closes a socket with a TCP reset, so that a request in its buffer cannot arrive

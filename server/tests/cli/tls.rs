@@ -123,6 +123,26 @@ fn outdated_ca_file_is_explained() {
 }
 
 #[test]
+fn client_certificate_of_outdated_ca_is_explained() {
+    let dir = certificate_dir("tls-outdated-client");
+    let ca = dir.file("ca.pem");
+    let server = start(&dir, &["--tls-client-ca", &ca]);
+
+    // This CA has the name of the one that the server trusts, but another key.
+    let old_ca = certificates::Authority::new("test ca");
+    let options = certificates::CertOptions::default();
+    old_ca.issue(options, &dir.join("old.pem"), &dir.join("old.key"));
+
+    let mut command = server.fairlock(["status", "--ca-file", &ca]);
+    command.args(["--cert-file", &dir.file("old.pem")]);
+    command.args(["--key-file", &dir.file("old.key")]);
+    let refused = outcome(command);
+    let expected = "rejected the client certificate: bad signature; the certificate or the \
+                    server's CA file may be outdated";
+    assert!(refused.err.contains(expected), "{refused:?}");
+}
+
+#[test]
 fn client_uses_tls_flags_and_env_and_explains_failures() {
     let dir = certificate_dir("tls-commands");
     let ca = dir.file("ca.pem");
