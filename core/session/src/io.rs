@@ -225,6 +225,17 @@ impl Command {
         }
     }
 
+    /// Returns whether the command can complete with [`CallOutcome::Acquired`].
+    pub fn acquires(&self) -> bool {
+        matches!(
+            self,
+            Command::Acquire { .. }
+                | Command::AcquireAll { .. }
+                | Command::Campaign { .. }
+                | Command::Attach { .. }
+        )
+    }
+
     /// Returns the lock of this session that the command applies to, if any.
     pub fn lock(&self) -> Option<LockId> {
         match *self {

@@ -122,6 +122,15 @@ impl<K: Copy + Ord + Hash> Timers<K> {
         self.queue.first().map(|(deadline, _)| *deadline)
     }
 
+    /// Returns the keys whose timers are due at `now`, earliest first.
+    pub(crate) fn expired(&self, now: Timestamp) -> impl Iterator<Item = K> {
+        let due = self
+            .queue
+            .iter()
+            .take_while(move |(deadline, _)| *deadline <= now);
+        due.map(|&(_, key)| key)
+    }
+
     /// Removes the earliest timer and returns its key, if it is due at `now`.
     pub(crate) fn pop_expired(&mut self, now: Timestamp) -> Option<K> {
         let &(deadline, key) = self.queue.first()?;

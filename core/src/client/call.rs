@@ -4,6 +4,7 @@
 //! goes: [`Call::submit`] queues it for the callback thread, [`CallFuture`] receives it through a
 //! channel, and [`Block`] polls that future on the current thread.
 
+use super::delivery::Delivery;
 use super::handle::{Handle, LockHandle};
 use super::runtime::{block, block_on};
 use super::span::AcquireSpan;
@@ -116,9 +117,29 @@ impl<T: Send + 'static> Call<T> {
         self,
         complete: impl FnOnce(Result<T, Error>) + Send + 'static,
     ) -> CancelHandle {
+        self.start(None, |result, _| complete(result))
+    }
+
+    /// Like `submit_inline`, for a completion queue. A result that contains a new lock comes with
+    /// its [`Delivery`].
+    pub(super) fn submit_for_delivery(
+        self,
+        complete: impl FnOnce(Result<T, Error>, Option<Arc<Delivery>>) + Send + 'static,
+    ) -> CancelHandle {
+        let acquires = matches!(&self.request, Ok((_, command)) if command.acquires());
+        let delivery = acquires.then(|| Arc::new(Delivery::new()));
+        self.start(delivery, complete)
+    }
+
+    /// Starts the operation. `complete` receives `delivery` only if a lock is granted.
+    fn start(
+        self,
+        delivery: Option<Arc<Delivery>>,
+        complete: impl FnOnce(Result<T, Error>, Option<Arc<Delivery>>) + Send + 'static,
+    ) -> CancelHandle {
         match self.request {
-            Err(error) => complete(Err(error)),
-            Ok((handle, _)) if handle.is_inherited() => complete(Err(Error::forked())),
+            Err(error) => complete(Err(error), None),
+            Ok((handle, _)) if handle.is_inherited() => complete(Err(Error::forked()), None),
             Ok((handle, command)) => {
                 // The closure owns the handle and the lock, which keeps both alive until the call
                 // completes.
@@ -129,7 +150,13 @@ impl<T: Send + 'static> Call<T> {
                     result.map_err(|error| error.or_key(key))
                 };
 
-                let call = handle.submit(command, Box::new(|result| complete(convert(result))));
+                let shared_delivery = delivery.clone();
+                let completion = Box::new(|result| {
+                    let is_grant = matches!(result, Ok(CallOutcome::Acquired { .. }));
+                    complete(convert(result), delivery.filter(|_| is_grant));
+                });
+
+                let call = handle.submit(command, completion, shared_delivery);
                 return CancelHandle(call.map(|call| (Arc::downgrade(&handle), call)));
             }
         }

@@ -70,7 +70,7 @@ async fn drive_until_deadline(shared: &SharedClient, buffer: &mut [u8]) -> Stop 
             state.poll_input(cx, buffer, now);
             if is_first_iteration {
                 is_first_iteration = false;
-                state.session.handle_timeout(now);
+                state.handle_timeout(now);
             }
             state.finish_iteration(armed, now)
         });

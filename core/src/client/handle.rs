@@ -5,6 +5,7 @@
 
 use super::callback::LostCallback;
 use super::config::LoadedConfig;
+use super::delivery::Delivery;
 use super::group::ClientGroup;
 use super::state::{Completion, SharedClient};
 use super::{cork, driver, log, runtime};
@@ -107,9 +108,14 @@ impl Handle {
     /// Starts a call, and returns its ID. `completion` may run before this returns.
     ///
     /// If the handle is inherited, this returns `None` and drops `completion` without running it.
-    pub(super) fn submit(&self, command: Command, completion: Completion) -> Option<CallId> {
+    pub(super) fn submit(
+        &self,
+        command: Command,
+        completion: Completion,
+        delivery: Option<Arc<Delivery>>,
+    ) -> Option<CallId> {
         self.shared.with(|state, now| {
-            let call = state.submit(command, completion, now);
+            let call = state.submit(command, completion, delivery, now);
 
             // The request is written when this thread is uncorked, right now, or by the driver.
             if let Some(deadline) = cork::register(&self.shared, now) {
@@ -222,8 +228,7 @@ impl Handle {
     /// Undoes a grant under which no work started.
     pub(super) fn discard_lock(&self, lock: LockId) {
         self.shared.with(|state, now| {
-            state.forget_listeners(lock);
-            state.session.discard_lock(lock, now);
+            state.discard_lock(lock, now);
             state.flush(now);
         });
     }

@@ -10,6 +10,7 @@
 //!
 //! Each group of modules below imports only from the groups above it.
 
+mod delivery;
 mod log;
 mod span;
 

@@ -7,7 +7,8 @@
 //! 3. The consumer [drains](CompletionQueue::drain) all completions as one batch.
 //!
 //! The I/O thread never runs or waits for the other language, so a blocked event loop delays
-//! neither renewals nor other queues.
+//! neither renewals nor other queues. Only a grant that stays in the queue for [`COLLECT_TIMEOUT`]
+//! is no longer renewed. Its [`Delivery`] then replaces it with an error.
 //!
 //! A granted lock travels through the queue as an [`UndeliveredLock`], so that its grant is undone
 //! if the result is dropped. The binding can [deliver](CompletionQueue::deliver) it to obtain a
@@ -18,15 +19,20 @@
 //! [`LogHold`].
 
 mod log;
+#[cfg(all(test, feature = "server"))]
+mod tests;
 
 pub use super::group::ClientGroup;
 pub use log::{LogBuffer, print_warnings};
 
 use super::call::{Call, CancelHandle};
+use super::delivery::Delivery;
 use super::lock::Lock;
 use crate::sys::fork::{self, PerProcess};
-use crate::sys::thread;
-use fairlock_session::{Error, ErrorExt, ErrorKind, LogLevel, LogRecord};
+use crate::sys::{clock, thread};
+use fairlock_session::{
+    COLLECT_TIMEOUT, Error, ErrorExt, ErrorKind, LogLevel, LogRecord, Timestamp,
+};
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
 use std::mem;
@@ -71,7 +77,10 @@ struct State<T> {
     /// The operations that have been neither cancelled nor drained.
     pending: FxHashMap<CompletionId, Pending>,
     /// The results that have not been drained, including those of cancelled calls.
-    completed: Vec<(CompletionId, T)>,
+    completed: Vec<Completion<T>>,
+    /// When the grants among those results become overdue. It counts from the first of them.
+    /// Otherwise each of a hung loop's waiters on one key would block that key for a whole timeout.
+    collect_by: Option<Timestamp>,
     logs: LogBuffer,
     /// The number of live [`LogHold`]s.
     log_holds: usize,
@@ -79,6 +88,14 @@ struct State<T> {
     locks: FxHashMap<LockNumber, Lock>,
     last_lock_number: LockNumber,
     closed: bool,
+}
+
+/// A result that waits for the consumer.
+struct Completion<T> {
+    id: CompletionId,
+    result: T,
+    /// Set if the result contains a new lock.
+    delivery: Option<Arc<Delivery>>,
 }
 
 /// An operation whose result the binding still wants.
@@ -105,6 +122,7 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
             state: Mutex::new(State {
                 pending: FxHashMap::default(),
                 completed: Vec::new(),
+                collect_by: None,
                 logs: LogBuffer::new(MAX_QUEUED_LOGS),
                 log_holds: 0,
                 locks: FxHashMap::default(),
@@ -132,9 +150,12 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         call: Call<R>,
         wrap: impl FnOnce(Result<R, Error>) -> T + Send + 'static,
     ) {
-        // The call can complete before `submit_inline` returns, so it must be registered first.
-        let completer = self.register(id);
-        let cancel = call.submit_inline(|result| completer.complete(wrap(result)));
+        // The call can complete before its submission returns, so it must be registered first.
+        let mut completer = self.register(id);
+        let cancel = call.submit_for_delivery(move |result, delivery| {
+            let result = wrap(result);
+            completer.push(|| result, delivery);
+        });
 
         if let Some(mut state) = self.state()
             && let Some(slot) = state.pending.get_mut(&id)
@@ -166,26 +187,38 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
     }
 
     /// Removes all completions. Until the queue is closed, each call has exactly one, whose result
-    /// is `None` if the call was cancelled.
+    /// is `None` if the call was cancelled, and an error if the client has abandoned its grant.
     pub fn drain(&self) -> Vec<(CompletionId, Option<T>)> {
-        // Dropping a result can call a client. This is declared before `state`, so that the results
-        // of cancelled calls are dropped after the mutex is unlocked.
+        // Dropping a result can call a client. This is declared before `state`, so that the
+        // unwanted results are dropped after the mutex is unlocked.
         let mut unwanted = Vec::new();
         let Some(mut state) = self.state() else {
             return Vec::new();
         };
 
+        state.collect_by = None;
         let completed = mem::take(&mut state.completed);
         completed
             .into_iter()
-            .map(|(id, result)| {
-                if state.pending.remove(&id).is_some() {
-                    (id, Some(result))
-                } else {
-                    unwanted.push(result);
-                    (id, None)
-                }
-            })
+            .map(
+                |Completion {
+                     id,
+                     result,
+                     delivery,
+                 }| {
+                    if state.pending.remove(&id).is_none() {
+                        unwanted.push(result);
+                        (id, None)
+                    } else if let Some(delivery) = delivery
+                        && let Err(error) = delivery.collect()
+                    {
+                        unwanted.push(result);
+                        (id, Some(error.into()))
+                    } else {
+                        (id, Some(result))
+                    }
+                },
+            )
             .collect()
     }
 
@@ -330,12 +363,17 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
 
     /// Queues a result, and wakes the consumer if the result starts a batch. A closed or inherited
     /// queue drops the result.
-    fn push(&self, id: CompletionId, result: T) {
+    fn push(&self, completion: Completion<T>) {
         let Some(mut state) = self.state().filter(|state| !state.closed) else {
             return;
         };
 
-        state.completed.push((id, result));
+        if let Some(delivery) = &completion.delivery {
+            let timeout = || Timestamp(clock::now()) + COLLECT_TIMEOUT;
+            delivery.begin(*state.collect_by.get_or_insert_with(timeout));
+        }
+
+        state.completed.push(completion);
         let is_first = state.completed.len() == 1;
         drop(state);
 
@@ -365,22 +403,27 @@ pub struct Completer<T: From<Error> + Send + 'static>(
 impl<T: From<Error> + Send + 'static> Completer<T> {
     /// Queues the result.
     pub fn complete(mut self, result: T) {
-        self.push(|| result);
+        self.push(|| result, None);
     }
 
     /// Queues `result()`, unless a result was queued before or the queue has been dropped.
-    fn push(&mut self, result: impl FnOnce() -> T) {
+    fn push(&mut self, result: impl FnOnce() -> T, delivery: Option<Arc<Delivery>>) {
         if let Some((queue, id)) = self.0.take()
             && let Some(queue) = queue.upgrade()
         {
-            queue.push(id, result());
+            queue.push(Completion {
+                id,
+                result: result(),
+                delivery,
+            });
         }
     }
 }
 
 impl<T: From<Error> + Send + 'static> Drop for Completer<T> {
     fn drop(&mut self) {
-        self.push(|| Error::new(ErrorKind::Cancelled, "call ended without a result").into());
+        let error = || Error::new(ErrorKind::Cancelled, "call ended without a result").into();
+        self.push(error, None);
     }
 }
 
