@@ -273,6 +273,33 @@ fn broken_relay_is_not_replaced_through_a_standby_that_is_leaving() {
 }
 
 #[test]
+fn relay_is_dialed_if_the_spare_stalls_too() {
+    let mut h = holder();
+    h.acquire("k", Wait::Forever);
+
+    // Only the standbys answer from now on, except for one hello on the spare.
+    let mut has_spare = false;
+    let start = h.now;
+    while h.relay_dials().is_empty() {
+        assert!(h.now < start + SILENCE_TIMEOUT, "no relay is dialed");
+        for slot in [1, 2] {
+            for line in h.lines(slot) {
+                match &line[..1] {
+                    "S" => h.reply(slot, &standby_status(slot, NODES[0])),
+                    _ => h.reply(slot, &line),
+                }
+            }
+        }
+        if !has_spare && h.sockets.contains_key(&NODES.len()) {
+            h.accept_as(NODES.len(), "active", NODES[0], PEERS);
+            has_spare = true;
+        }
+        h.advance(POLL_INTERVAL);
+    }
+    assert!(has_spare);
+}
+
+#[test]
 fn broken_relay_is_not_replaced_during_an_election() {
     let (mut h, relay) = relayed_holder();
     h.advance_alive(2 * SECOND);
