@@ -58,11 +58,22 @@ impl Nemesis<'_> {
         self.start_all()?;
         self.world.set_light_load(true);
         self.world.run_for(RECOVERY_TIME)?;
+        self.replace_closed_clients();
         self.expect_within(
             RETURN_LIMIT,
             "a relay has outlasted the repair",
             has_no_relays,
         )
+    }
+
+    /// Restarts the clients that were closed and still hold a lock. They accept no calls, so the next
+    /// round could expect nothing of them.
+    fn replace_closed_clients(&mut self) {
+        for client in 0..self.world.plan().clients {
+            if self.world.workload(client).is_closed() {
+                self.world.inject(Fault::CrashClient(client, Crash::Kill));
+            }
+        }
     }
 
     /// Returns the first client, and about half of the others.

@@ -103,3 +103,17 @@ fn exit_of_a_host_that_goes_offline_is_an_outage() -> Result {
 fn commit_of_a_deferred_renewal_is_an_outage() -> Result {
     run_seed(ClusterMode::Raft, Faults::Ordinary, 20270108009254).result
 }
+
+/// A client keeps the spare from an earlier cut, because it has carried `release_after_disconnect`.
+/// In the next cut it dials no further spare, and must still ask for a relay.
+#[test]
+fn client_with_a_stalled_spare_is_relayed() -> Result {
+    run_seed(ClusterMode::Raft, Faults::Mixed, 20270109006264).result
+}
+
+/// A closed client still holds a lock when the next cut begins. The simulator must replace it before
+/// it expects every client to get a free key.
+#[test]
+fn closed_client_is_replaced_before_the_next_cut() -> Result {
+    run_seed(ClusterMode::Raft, Faults::Tokens, 20270109000984).result
+}
