@@ -5,7 +5,7 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { createServer } from 'node:net'
 import os from 'node:os'
 import path from 'node:path'
-import { after, before } from 'node:test'
+import { after, afterEach, before } from 'node:test'
 import { pathToFileURL } from 'node:url'
 import { Server } from './support.mjs'
 
@@ -52,6 +52,16 @@ before(
   { timeout: TIMEOUT },
 )
 
+// An open page would keep polling during the later tests. The first one keeps the browser running.
+afterEach(() =>
+  Promise.all(
+    sharedBrowser
+      .pages()
+      .slice(1)
+      .map((page) => page.close()),
+  ),
+)
+
 after(async () => {
   for (const { browser, dir } of browsers) {
     await browser.close()
@@ -64,6 +74,29 @@ export async function startSingleNode(t, options = [], environment = {}) {
   const server = await Server.start([...FREE_PORTS, ...options], environment)
   t.after(() => server.kill())
   return server
+}
+
+// Removed after the last test, when no server writes to it any more.
+const temporaryRoot = mkdtempSync(path.join(os.tmpdir(), 'fairlock-admin-'))
+process.on('exit', () => rmSync(temporaryRoot, { recursive: true, force: true }))
+
+export const temporaryDirectory = () => mkdtempSync(path.join(temporaryRoot, 'test-'))
+
+// Starts the first `started` nodes of a cluster of three, which are killed after the test. The
+// nodes have separate hosts with the same two ports, so that their pages can link to each other.
+export async function startCluster(t, mode, { started = 3, options = [] } = {}) {
+  const [port, adminPort] = await freePorts(2)
+  const hosts = ['127.0.0.1', '127.0.0.2', '127.0.0.3']
+  const peers = hosts.map((host) => `${host}:${port}`).join()
+
+  const nodes = []
+  t.after(() => Promise.all(nodes.map((node) => node.kill())))
+  for (const host of hosts.slice(0, started)) {
+    const cluster = ['--cluster-mode', mode, '--peers', peers, '--data-dir', temporaryDirectory()]
+    const own = ['--node', `${host}:${port}`, '--admin', `${host}:${adminPort}`]
+    nodes.push(await Server.start([...cluster, ...own, ...options]))
+  }
+  return nodes
 }
 
 // Opens the page and records console output, errors, dialogs and cross-origin requests.
@@ -95,6 +128,11 @@ export const waitForText = (page, id, expected) =>
     [id, expected],
   )
 
+export async function search(page, query) {
+  await page.fill('#prefix', query)
+  await page.keyboard.press('Enter')
+}
+
 // Checks the layout at desktop and phone width, in both colour schemes, and saves a screenshot of
 // each combination.
 export async function checkLayouts(page, name) {
@@ -112,8 +150,8 @@ export async function checkLayouts(page, name) {
       )
       assert.ok(overflow <= 0, `${device}: ${overflow} px too wide`)
 
-      const search = await page.locator('#search').boundingBox()
-      assert.ok(search.y < size.height / 2, `${device}: the search is at ${search.y}`)
+      const form = await page.locator('#search').boundingBox()
+      assert.ok(form.y < size.height / 2, `${device}: the search is at ${form.y}`)
 
       // Only the light scheme has a background whose channels are all above half of 255.
       const background = await page.evaluate(() =>

@@ -1,5 +1,5 @@
 // A server process and a raw protocol client.
-import { spawn } from 'node:child_process'
+import { execFile, spawn } from 'node:child_process'
 import net from 'node:net'
 import { createInterface } from 'node:readline'
 import { text } from 'node:stream/consumers'
@@ -33,6 +33,16 @@ export class Server {
     const scheme = options.includes('--admin-tls') ? 'https' : 'http'
     server.page = `${scheme}://${server.admin}/`
     return server
+  }
+
+  // Runs a `fairlock` command against this server, and returns its exit code and output.
+  command(...words) {
+    const argv = [...words, '--servers', this.address]
+    return new Promise((resolve) => {
+      execFile(process.env.FAIRLOCK_BIN, argv, (error, stdout, stderr) => {
+        resolve({ code: error?.code ?? 0, stdout, stderr })
+      })
+    })
   }
 
   async kill() {
@@ -75,6 +85,15 @@ export class Client {
     if (!reply.startsWith('A ')) throw new Error(reply)
   }
 
+  // Acquires free keys without waiting for each reply in turn.
+  async acquireAll(keys) {
+    this.send(keys.map((key) => `A ${encode(key)} ${LEASE} -`).join('\n'))
+    for (const key of keys) {
+      const reply = await this.receive()
+      if (!reply.startsWith('A ')) throw new Error(`${key}: ${reply}`)
+    }
+  }
+
   // Joins the key's queue, with no limit on the wait.
   enqueue(key) {
     this.send(`A ${encode(key)} ${LEASE} 0`)
@@ -90,7 +109,7 @@ function linesOf(stream) {
 }
 
 // Percent-encodes control characters, spaces and `%`, as the protocol requires in keys and names.
-function encode(value) {
+export function encode(value) {
   return value.replace(/[\0-\x20\x7f%]/g, (char) => {
     const hex = char.charCodeAt(0).toString(16).toUpperCase()
     return `%${hex.padStart(2, '0')}`

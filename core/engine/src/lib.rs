@@ -46,6 +46,7 @@ pub mod config;
 pub mod incidents;
 pub mod io;
 pub mod metrics;
+pub mod problem;
 
 // The choice of a cluster mode.
 pub mod replication;

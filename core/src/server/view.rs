@@ -9,6 +9,7 @@ use crate::reload::ReloadStatus;
 use fairlock_engine::Node;
 use fairlock_engine::incidents::{Incident, IncidentFilter};
 use fairlock_engine::locks::{ContendedKey, ListCursor, TopKeysScan};
+use fairlock_engine::problem::Problem;
 use fairlock_engine::secret::Secret;
 use fairlock_engine::view::{LockView, NodeStatus, WaiterView};
 use fairlock_protocol::{Key, Prefix, Role, Token};
@@ -193,6 +194,11 @@ impl ServerView {
             status.active.get_or_insert(address.clone());
         }
         Some(status)
+    }
+
+    /// Returns the problems in the node's status reply, and its reasons for refusing clients.
+    pub fn problems(&self) -> Option<Vec<Problem>> {
+        self.query(|node| node.problems(clock::time()))
     }
 
     /// Returns up to `limit` held keys that start with `prefix`, resuming after the key `after`.

@@ -8,6 +8,7 @@ mod http;
 mod json;
 mod metrics;
 mod page;
+mod problems;
 mod query;
 mod routes;
 

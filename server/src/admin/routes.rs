@@ -4,6 +4,7 @@ use super::auth::{Auth, METRICS_PATH};
 use super::json::{HoldersBody, IncidentsBody, LocksBody, StatusBody};
 use super::metrics::{self, Format};
 use super::page;
+use super::problems;
 use super::query::QueryParams;
 use crate::commands::QueueJson;
 use axum::extract::{RawQuery, Request, State};
@@ -244,8 +245,11 @@ async fn status(State(app): AppState) -> HttpResult<Json<StatusBody>> {
             ..IncidentFilter::default()
         };
         let split_brain = view.incidents(filter, 1)?.pop().map(|latest| latest.age);
+
+        let node = view.status()?;
         Some(StatusBody::new(
-            &view.status()?,
+            &node,
+            problems::collect(view, &node)?,
             &top_keys,
             view.uptime(),
             split_brain,

@@ -3,28 +3,51 @@
 /** How long the banner of a past split brain stays. */
 const SPLIT_BRAIN_BANNER_S = 900
 
+/** The titles of the status's `problems`, by kind. */
+const PROBLEM_TITLES = {
+  no_quorum: 'No quorum',
+  no_active_node: 'No active node',
+  not_ready: 'Not ready',
+  membership: 'Membership',
+  peers: 'Problem between nodes',
+  journal: 'Journal failure',
+  max_memory: 'Memory limit',
+  user_max_memory: "A user's memory limit",
+  max_connections: 'Connection limit',
+  max_handshakes: 'Handshake limit',
+  deferred_bytes: 'Too many deferred requests',
+  auth_queue: 'Too many logins',
+  accept: 'Failed connections',
+  certificate: 'Expired certificate',
+}
+
 /** Returns why no locks are being granted, or `null` if the cluster serves. */
 function outage(status) {
-  if (status.raft?.has_quorum === false) return 'no quorum'
-  if (status.active === null) return 'no active node'
+  const has = (kind) => status.problems.some((problem) => problem.kind === kind)
+  if (has('no_quorum')) return 'no quorum'
+  if (has('no_active_node')) return 'no active node'
   return null
 }
 
 function showBanners(status) {
+  if (status.grants_paused_for === 0) grantPauseEnd = null
+
   const banners = [
-    availabilityBanner(status),
     splitBrainBanner(status),
-    grantPauseBanner(status),
-    peerProblemBanner(status),
+    ...status.problems.map((problem) => problemBanner(problem, status)),
     relayBanner(status),
     unreachableBanner(status),
+    standbyBanner(status),
   ].filter((banner) => banner !== null)
 
-  // Screen readers announce every replacement, so replace the banners only if they have changed.
-  const container = byId('banners')
-  const updated = container.cloneNode()
-  updated.append(...banners)
-  if (!updated.isEqualNode(container)) container.replaceChildren(...banners)
+  // Screen readers announce every replacement, so unchanged banners must stay in place.
+  setChildren(byId('banners'), ...banners)
+}
+
+/** Returns `critical` or `warning` if such a banner is shown, and otherwise `null`. */
+function bannerLevel() {
+  const isShown = (level) => byId('banners').querySelector(`.${level}`) !== null
+  return ['critical', 'warning'].find(isShown) ?? null
 }
 
 function createBanner(level, title, ...content) {
@@ -33,39 +56,34 @@ function createBanner(level, title, ...content) {
 
 const addressList = (nodes) => nodes.map((node) => escapeText(node.address)).join(', ')
 
-function availabilityBanner(status) {
-  const reason = status.not_ready_reason
+/** The server decides what is a problem, so even an unknown kind gets a banner. */
+function problemBanner({ kind, refuses_clients, message }, status) {
+  if (kind === 'grants_paused') return grantPauseBanner(status)
 
-  if (outage(status) === 'no quorum') {
-    return createBanner(
-      'critical',
-      'No quorum',
-      'This node cannot reach a majority of the voters. Unless the others can, no locks are ' +
-        'being granted or renewed. If a majority is lost for good, see fairlock recover --help.',
-    )
-  }
+  const title = PROBLEM_TITLES[kind] ?? 'Problem'
+  const text = escapeText(message)
+  if (!refuses_clients) return createBanner('warning', `${title}:`, ...markCode(`${text}.`))
 
-  if (outage(status)) {
-    return createBanner(
-      'critical',
-      'No active node',
-      'No locks are being granted or renewed',
-      reason === null ? '.' : `: ${escapeText(reason)}.`,
-    )
-  }
+  // The title of a critical banner has a line of its own.
+  const sentence = `${text[0].toUpperCase()}${text.slice(1)}.`
+  return createBanner('critical', title, ...markCode(sentence))
+}
 
-  if (status.role !== 'active') {
-    return createBanner(
-      'info',
-      'This node is not active.',
-      'It shows a replica. Rates and current incidents are on the active node, ',
-      adminLink(status.active, status),
-      '.',
-    )
-  }
+/** Returns the nodes of a message that has settings and commands in backticks. */
+function markCode(message) {
+  const parts = message.split('`')
+  return parts.map((part, index) => (index % 2 === 1 ? element('code', '', part) : part))
+}
 
-  if (reason !== null) return createBanner('warning', 'Not ready:', `${escapeText(reason)}.`)
-  return null
+function standbyBanner(status) {
+  if (status.role === 'active' || outage(status)) return null
+  return createBanner(
+    'info',
+    'This node is not active.',
+    'It shows a replica. Rates, contention and current incidents are on the active node, ',
+    adminLink(status.active, status),
+    '.',
+  )
 }
 
 function splitBrainBanner(status) {
@@ -95,11 +113,6 @@ function splitBrainBanner(status) {
 let grantPauseEnd = null
 
 function grantPauseBanner(status) {
-  if (status.grants_paused_for === 0) {
-    grantPauseEnd = null
-    return null
-  }
-
   // Compute the end once, so that the delay of each poll does not change the banner.
   grantPauseEnd ??= new Date(Date.now() + 1000 * status.grants_paused_for)
   return createBanner(
@@ -107,11 +120,6 @@ function grantPauseBanner(status) {
     `Grants are paused until ${grantPauseEnd.toLocaleTimeString()}.`,
     'A restart may have lost grants, which expire by then. Renewals and releases still work.',
   )
-}
-
-function peerProblemBanner(status) {
-  if (status.peer_problem === null) return null
-  return createBanner('warning', 'Problem between nodes:', `${escapeText(status.peer_problem)}.`)
 }
 
 function relayBanner(status) {
@@ -129,7 +137,7 @@ function unreachableBanner(status) {
   if (down.length === 0) return null
   const title = `Cannot reach ${addressList(down)}.`
 
-  if (status.raft) {
+  if (status.raft?.voters > 0) {
     const voters = plural(status.raft.voters, 'voter')
     const text = `The cluster serves only while a majority of its ${voters} is up.`
     return createBanner('warning', title, text)

@@ -2,11 +2,13 @@
 
 function keyCell(row) {
   const href = `#${keyQuery('key', row)}`
-  return elidedCell(keyText(row), MAX_KEY_LENGTH, { className: 'key', href })
+  return elidedCell(displayKey(row), MAX_KEY_LENGTH, { className: 'key', href })
 }
 
-function clientCell(client) {
-  return elidedCell(clientName(client), MAX_TEXT_LENGTH, { small: clientOrigin(client) })
+/** Lists elide long names. A key's own view passes `Infinity`, so that they can be copied. */
+function clientCell(client, maxLength = MAX_NAME_LENGTH) {
+  const properties = { className: 'client', small: clientOrigin(client) }
+  return elidedCell(clientName(client), maxLength, properties)
 }
 
 function modeCell(row, notes = []) {
@@ -39,11 +41,11 @@ function lockCells(lock) {
 
 function holderCells(holder) {
   return [
-    clientCell(holder),
+    clientCell(holder, Infinity),
     { className: 'word', text: holder.state, small: STATE_NOTES[holder.state] },
     modeCell(holder),
     { className: 'key token', text: holder.token },
-    elidedCell(escapeText(holder.value ?? '–'), MAX_TEXT_LENGTH),
+    { ...displayText(holder.value ?? '–'), className: 'key lock-value' },
     numberCell(formatDuration(holder.age)),
     numberCell(formatDuration(holder.remaining)),
   ]
@@ -51,14 +53,14 @@ function holderCells(holder) {
 
 function waiterCells(waiter) {
   return [
-    clientCell(waiter),
+    clientCell(waiter, Infinity),
     modeCell(waiter),
     numberCell(String(waiter.position)),
     numberCell(formatDuration(waiter.waited)),
   ]
 }
 
-function incidentCells(incident) {
+function incidentCells(incident, maxNameLength) {
   const age = formatDuration(Math.max(incident.age, 1))
   const time = new Date(1000 * incident.time).toLocaleString()
   const token = incident.token === null ? undefined : `token ${incident.token}`
@@ -71,6 +73,6 @@ function incidentCells(incident) {
     { className: 'word', text: `${age} ago`, small: time },
     { text: incident.message, small: details.join(' ') || undefined },
     incident.key === undefined ? { text: '' } : { ...keyCell(incident), small: token },
-    incident.client === null ? { text: '' } : clientCell(incident.client),
+    incident.client === null ? { text: '' } : clientCell(incident.client, maxNameLength),
   ]
 }

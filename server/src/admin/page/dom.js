@@ -11,11 +11,18 @@ function element(tag, className, ...children) {
   return created
 }
 
-function link(href, className, text) {
-  return Object.assign(element('a', className, text), { href })
+function link(href, className, ...children) {
+  return Object.assign(element('a', className, ...children), { href })
 }
 
 /** Leaves an unchanged text alone, so that the user's selection survives. */
 function setText(target, text) {
   if (target.textContent !== text) target.textContent = text
+}
+
+/** Leaves unchanged content alone, so that the user's selection and the focus survive. */
+function setChildren(target, ...children) {
+  const updated = target.cloneNode()
+  updated.append(...children)
+  if (!updated.isEqualNode(target)) target.replaceChildren(...updated.childNodes)
 }

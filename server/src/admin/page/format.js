@@ -33,6 +33,16 @@ function formatDuration(seconds) {
   return `${minutes} min ${Math.floor(seconds % 60)} s`
 }
 
+function formatBytes(bytes) {
+  const units = ['B', 'KiB', 'MiB', 'GiB', 'TiB']
+  const power = Math.max(
+    units.findLastIndex((_, index) => bytes >= 1024 ** index),
+    0,
+  )
+  const value = bytes / 1024 ** power
+  return `${Number(value.toFixed(value < 100 ? 1 : 0))} ${units[power]}`
+}
+
 function plural(value, one, many = `${one}s`) {
   return `${formatCount(value)} ${value === 1 ? one : many}`
 }

@@ -7,16 +7,18 @@ function incidentHint() {
 }
 
 async function refreshIncidents(requestedView) {
-  const { openedKey, prefix, incidentsBefore } = requestedView
-  const scope = openedKey
-    ? keyQuery('key', openedKey)
-    : `prefix=${encodeURIComponent(prefix ?? '')}`
-  const page = await fetchJson(
-    `incidents.json?limit=20&kind=${byId('kind').value}&before=${incidentsBefore ?? ''}&${scope}`,
-  )
+  const { openedKey, search, incidentKind, incidentsBefore } = requestedView
+  const filter = `kind=${incidentKind}&before=${incidentsBefore ?? ''}`
+  const scope = openedKey ? 'key' : 'prefix'
+  const spellings = search?.spellings ?? [openedKey ?? { key: '' }]
+
+  const path = (spelling) => `incidents.json?limit=20&${filter}&${keyQuery(scope, spelling)}`
+  const { page } = await fetchFirstMatch(spellings, path, 'incidents')
   if (requestedView !== view) return
 
-  updateTable(byId('incidents'), page.incidents.map(incidentCells), 'No incidents.')
+  const maxNameLength = openedKey ? Infinity : MAX_NAME_LENGTH
+  const rows = page.incidents.map((incident) => incidentCells(incident, maxNameLength))
+  updateTable(byId('incidents'), rows, 'No incidents.')
   updatePager(byId('incident-page'), {
     cursor: 'incidentsBefore',
     next: page.next,

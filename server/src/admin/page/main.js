@@ -33,9 +33,9 @@ async function poll() {
 function showStatus(status) {
   addSample(status)
 
+  showBanners(status)
   showHeader(status)
   for (const tile of TILES) showTile(tile, status)
-  showBanners(status)
   showCluster(status)
   showTopKeys(status)
 }
@@ -43,7 +43,7 @@ function showStatus(status) {
 function showLive(status) {
   byId('error').hidden = true
   byId('main').classList.remove('stale')
-  setIndicator(outage(status) ? 'off' : 'on', outage(status) ?? 'live')
+  showIndicator(status)
 }
 
 function showError(error) {
@@ -55,7 +55,7 @@ function showError(error) {
   byId('error').hidden = false
   setText(byId('error'), `${summary} (${error.message}).${when} Retrying…`)
   byId('main').classList.add('stale')
-  setIndicator('off', label)
+  setIndicator('critical', label)
 
   // The role may have changed since the last update.
   byId('role').className = 'pill unknown'
@@ -65,13 +65,20 @@ function showError(error) {
   }
 }
 
+// The views restore their own positions, once their tables are filled.
+history.scrollRestoration = 'manual'
+
 loadSamples()
 for (const tile of TILES) tile.elements = createTile(tile.name)
 
 addEventListener('pagehide', saveSamples)
 addEventListener('hashchange', navigate)
+addEventListener('scroll', saveScrollPosition)
 byId('search').addEventListener('submit', submitSearch)
-byId('kind').addEventListener('change', () => turnPage({ incidentsBefore: null }))
+byId('refresh').addEventListener('click', reloadView)
+byId('kind').addEventListener('change', ({ target }) => {
+  turnPage({ incidentKind: target.value, incidentsBefore: null })
+})
 document.addEventListener('visibilitychange', () => {
   if (document.hidden) setIndicator('', 'paused')
   else poll()

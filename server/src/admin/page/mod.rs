@@ -4,7 +4,7 @@
 const MARKUP: &str = include_str!("index.html");
 const STYLE: &str = include_str!("style.css");
 
-/// The files share one scope. Only `main.js` runs anything on load, so it comes last.
+/// The files share one scope. `main.js` starts the page, so it comes last.
 const SCRIPT: &str = concat!(
     "'use strict'\n",
     include_str!("dom.js"),

@@ -22,14 +22,17 @@ function loadSamples() {
 }
 
 function saveSamples() {
-  const saved = samples.map(({ version, uptime, held, waiting, totals, histograms }) => ({
-    version,
-    uptime,
-    held,
-    waiting,
-    totals,
-    histograms,
-  }))
+  const saved = samples.map(
+    ({ version, uptime, held, waiting, memory_used, totals, histograms }) => ({
+      version,
+      uptime,
+      held,
+      waiting,
+      memory_used,
+      totals,
+      histograms,
+    }),
+  )
 
   try {
     sessionStorage.samples = JSON.stringify(saved)

@@ -3,6 +3,7 @@
 /**
  * @typedef {object} Cell
  * @property {string} text
+ * @property {boolean} [isEncoded] Marks the percent-encoded parts of the text.
  * @property {string} [small] A second line in small print.
  * @property {string} [className]
  * @property {string} [tooltip]
@@ -45,25 +46,27 @@ function updateCell(target, cell, header) {
   if (target.title !== tooltip) target.title = tooltip
 
   // Replacing the content would clear the user's selection, so do it only if the content changed.
-  const signature = JSON.stringify([cell.text, cell.small, cell.pill, cell.href])
+  const signature = JSON.stringify([cell.text, cell.isEncoded, cell.small, cell.pill, cell.href])
   if (target.dataset.signature === signature) return
   target.dataset.signature = signature
   target.replaceChildren(cellContent(cell))
 }
 
 function cellContent(cell) {
-  let content = cell.text
-  if (cell.pill) content = element('span', cell.pill, cell.text)
-  if (cell.href) content = link(cell.href, 'key', cell.text)
+  // On a narrow screen, the style hides a cell only if it has no content at all.
+  if (cell.text === '' && cell.small === undefined) return ''
+
+  let content = element('span', cell.pill, ...markEscapes(cell))
+  if (cell.href) content = link(cell.href, 'key', ...content.childNodes)
 
   if (cell.small === undefined) return content
   return element('div', '', content, element('div', 'small', cell.small))
 }
 
-/** Returns a cell whose tooltip has the whole text if that is elided. */
-function elidedCell(text, maxLength, properties) {
+/** Returns a cell for a `DisplayText`, whose tooltip has the whole text if that is elided. */
+function elidedCell({ text, isEncoded }, maxLength, properties) {
   const shown = elide(text, maxLength)
-  return { ...properties, text: shown, tooltip: shown === text ? '' : text }
+  return { ...properties, text: shown, isEncoded, tooltip: shown === text ? '' : text }
 }
 
 function numberCell(text) {

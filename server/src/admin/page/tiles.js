@@ -6,10 +6,14 @@ const expirations = (status) => status.totals.expired
 const failedWaits = (status) =>
   Object.values(status.totals.failed_waits).reduce((sum, value) => sum + value, 0)
 
-/** Each tile shows a formatted `value`, a `note` below it, and a chart of its `series`. */
+/**
+ * Each tile shows a formatted `value`, a `note` below it, and a chart of its `series`. Only the
+ * active node counts the events of the tiles that are `activeOnly`.
+ */
 const TILES = [
   {
     name: 'Grants/s',
+    activeOnly: true,
     value: () => last(rates(grants)),
     format: formatRate,
     series: () => rates(grants),
@@ -37,6 +41,7 @@ const TILES = [
   },
   {
     name: 'Wait p99',
+    activeOnly: true,
     value: (status) => waitQuantile(status, 0.99),
     format: formatDuration,
     series: () => samples.map((sample) => waitQuantile(sample, 0.99) ?? 0),
@@ -44,6 +49,7 @@ const TILES = [
   },
   {
     name: 'Failed waits/s',
+    activeOnly: true,
     value: () => averageRate(failedWaits),
     format: formatRate,
     series: () => rates(failedWaits),
@@ -51,10 +57,21 @@ const TILES = [
   },
   {
     name: 'Expirations/s',
+    activeOnly: true,
     value: () => averageRate(expirations),
     format: formatRate,
     series: () => rates(expirations),
     note: (status) => `${formatCount(expirations(status))} total`,
+  },
+  {
+    name: 'Memory',
+    value: (status) => status.memory_used,
+    format: formatBytes,
+    series: () => samples.map((sample) => sample.memory_used ?? 0),
+    note: (status) => {
+      const percent = Math.floor((100 * status.memory_used) / status.max_memory)
+      return `${percent}% of ${formatBytes(status.max_memory)}`
+    },
   },
 ]
 
@@ -89,6 +106,13 @@ function createPath(className) {
 }
 
 function showTile(tile, status) {
+  if (tile.activeOnly && status.role !== 'active') {
+    setText(tile.elements.value, '–')
+    setText(tile.elements.note, 'on the active node')
+    drawChart(tile.elements, [])
+    return
+  }
+
   const value = tile.value(status)
   setText(tile.elements.value, value === null ? '–' : tile.format(value))
   setText(tile.elements.note, tile.note(status))

@@ -20,6 +20,7 @@ mod observers;
 mod one_way;
 mod pauses;
 mod peers;
+mod problems;
 mod raft;
 mod relays;
 mod rivals;

@@ -1,0 +1,217 @@
+// Browser tests of what the admin page reports about a node's health.
+import assert from 'node:assert/strict'
+import { execFileSync } from 'node:child_process'
+import { writeFileSync } from 'node:fs'
+import path from 'node:path'
+import { test } from 'node:test'
+import {
+  TIMEOUT,
+  checkLayouts,
+  open,
+  startCluster,
+  startSingleNode,
+  temporaryDirectory,
+  text,
+  tile,
+  tokenOf,
+  waitForText,
+} from './browser.mjs'
+import { Client, LEASE } from './support.mjs'
+
+const MODES = ['priority', 'raft']
+// The protocol's limit on a lock's value.
+const MAX_VALUE_BYTES = 512
+
+// Waits for a banner, and checks that the header has its colour instead of green.
+async function expectBanner(page, level, hasText) {
+  await page.locator(`.banner.${level}`, { hasText }).waitFor()
+  await page.locator(`#live.${level}`).waitFor()
+  await page.locator(`#role.${level}`).waitFor()
+}
+
+async function expectHealthy(page) {
+  await page.locator('#live.on').waitFor()
+  assert.equal(await page.locator('.banner').count(), 0)
+}
+
+// Starts a cluster, and opens the page of its first node once that is active.
+async function openCluster(t, mode, options) {
+  const nodes = await startCluster(t, mode, { options })
+  const { page } = await open(nodes[0])
+  await waitForText(page, 'cluster-hint', '2 of 2 standbys synced.')
+  await expectHealthy(page)
+  return { nodes, page }
+}
+
+// Acquires new keys until the server refuses one, and returns the grants.
+async function fillMemory(client) {
+  const grants = []
+  while (true) {
+    const reply = await client.request(
+      `A key:${grants.length} ${LEASE} - value=${'x'.repeat(MAX_VALUE_BYTES)}`,
+    )
+    if (!reply.startsWith('A ')) {
+      assert.match(reply, /busy/)
+      return grants
+    }
+    grants.push(reply)
+  }
+}
+
+for (const [journalSync, level] of [
+  [[], 'warning'],
+  [['--journal-sync', 'batch'], 'critical'],
+]) {
+  const options = { timeout: TIMEOUT, skip: process.platform !== 'linux' && 'needs prlimit' }
+  test(`a failed journal has a ${level} banner`, options, async (t) => {
+    const server = await startSingleNode(t, ['--data-dir', temporaryDirectory(), ...journalSync])
+    const { page } = await open(server)
+    await expectHealthy(page)
+
+    // Every write to the journal exceeds a file size limit of 10 bytes.
+    execFileSync('prlimit', ['--pid', String(server.process.pid), '--fsize=10:'])
+    const client = await Client.connect(server.address, 'billing')
+    client.send(`A order:1 ${LEASE} -`)
+    await expectBanner(page, level, 'Journal failure')
+
+    // The banner has the words of `fairlock status`.
+    const status = await server.command('status')
+    assert.equal(status.code, 1)
+    const [problem] = status.stderr.match(/journal writes are failing.*/)
+    assert.ok((await text(page, 'banners')).toLowerCase().includes(problem), problem)
+    assert.equal(await page.locator('.banner').count(), 1)
+  })
+}
+
+for (const mode of MODES) {
+  test(
+    `shows memory use and a reached max_memory in ${mode} mode`,
+    { timeout: TIMEOUT },
+    async (t) => {
+      const { nodes, page } = await openCluster(t, mode, ['--max-memory', '128KiB'])
+      const memory = page.locator('.tile', { hasText: 'Memory' })
+      assert.match(await memory.innerText(), /\s\d% of 128 KiB/)
+
+      const client = await Client.connect(nodes[0].address, 'billing')
+      const grants = await fillMemory(client)
+      await expectBanner(page, 'critical', 'max_memory is reached')
+      assert.equal(await text(page, 'live'), 'refusing clients')
+      assert.match(await memory.innerText(), /1\d\d KiB\s+1\d\d% of 128 KiB/)
+
+      // Below the limit, the page still reports the recent refusal.
+      for (const [index, grant] of grants.slice(0, 50).entries()) {
+        await client.request(`R key:${index} ${tokenOf(grant)}`)
+      }
+      await expectBanner(page, 'warning', 'max_memory refused requests in the last minute')
+    },
+  )
+
+  test(`a standby shows only what it knows in ${mode} mode`, { timeout: TIMEOUT }, async (t) => {
+    const { nodes, page: active } = await openCluster(t, mode)
+
+    // One wait for `turns` has ended, and two requests still wait for `blocked`.
+    const client = await Client.connect(nodes[0].address, 'billing')
+    await client.acquire('turns', 0.2)
+    await client.request(`A turns ${LEASE} 0`)
+    await client.acquire('blocked')
+    client.enqueue('blocked')
+    client.enqueue('blocked')
+    await waitForText(active, 'contended', 'blocked')
+
+    // The standby lists the key, its two waiters and its holder's age, and no other figures.
+    const { page } = await open(nodes[1])
+    await page.waitForFunction(() =>
+      /^blocked\s+2\s+[\d.]+ m?s$/.test(document.getElementById('queues').innerText.trim()),
+    )
+    assert.doesNotMatch(await text(page, 'overview'), /Time waited|last five minutes/)
+    for (const name of ['Grants/s', 'Wait p99', 'Failed waits/s', 'Expirations/s']) {
+      assert.equal(await tile(page, name).innerText(), '–')
+    }
+    await checkLayouts(page, `standby-${mode}`)
+
+    await page.locator('#queues-hint').getByRole('link', { name: nodes[0].address }).click()
+    await waitForText(page, 'role', 'active')
+    await waitForText(page, 'contended', 'blocked')
+    assert.ok(await page.locator('#contended').isVisible())
+  })
+}
+
+test('a reached max_connections has a banner', { timeout: TIMEOUT }, async (t) => {
+  const server = await startSingleNode(t, ['--max-connections', '1'])
+  const { page } = await open(server)
+  await expectHealthy(page)
+
+  const client = await Client.connect(server.address, 'billing')
+  await expectBanner(page, 'critical', 'max_connections (1) is reached')
+  await checkLayouts(page, 'refusing')
+
+  // No client was refused, so the banner leaves with the connection.
+  client.close()
+  await expectHealthy(page)
+})
+
+test("a user's reached max_memory has a banner", { timeout: TIMEOUT }, async (t) => {
+  const users = path.join(temporaryDirectory(), 'users')
+  const user = 'name = "billing"\nsecret = "pw"\nkey_prefixes = ["key:"]\nmax_memory = "64KiB"'
+  writeFileSync(users, `[[user]]\n${user}\n`)
+  const server = await startSingleNode(t, ['--users-file', users, '--insecure'])
+
+  await fillMemory(await Client.connect(server.address, 'invoices', 'billing:pw'))
+  const { page } = await open(server)
+  await expectBanner(page, 'warning', "user_max_memory refused a user's requests")
+  await waitForText(page, 'incidents', 'user billing')
+})
+
+test('an expired certificate has a banner', { timeout: TIMEOUT }, async (t) => {
+  // A certificate that is valid for 0 days expires within a second.
+  const cwd = temporaryDirectory()
+  for (const command of [
+    'req -nodes -subj /CN=node -newkey ec -pkeyopt ec_paramgen_curve:P-256 -keyout key -out request',
+    'x509 -req -days 0 -in request -signkey key -extfile extensions -out certificate',
+  ]) {
+    writeFileSync(path.join(cwd, 'extensions'), 'subjectAltName=IP:127.0.0.1\n')
+    execFileSync('openssl', command.split(' '), { cwd, stdio: 'pipe' })
+  }
+  const tls = ['--tls-cert', path.join(cwd, 'certificate'), '--tls-key', path.join(cwd, 'key')]
+  const server = await startSingleNode(t, tls)
+
+  const { page } = await open(server)
+  await expectBanner(page, 'critical', 'Expired certificate')
+})
+
+test('a pause of grants and an unknown problem have banners', { timeout: TIMEOUT }, async (t) => {
+  const server = await startSingleNode(t)
+  const { page } = await open(server)
+
+  // Fakes the status, because a real pause needs a reboot.
+  const response = await page.request.get(`${server.page}status.json`)
+  const problems = [
+    { kind: 'grants_paused', refuses_clients: false, message: 'grants are paused for 30s more' },
+    { kind: 'new', refuses_clients: false, message: '<b>something</b> is wrong' },
+  ]
+  const json = { ...(await response.json()), grants_paused_for: 30, problems }
+  await page.route('**/status.json', (route) => route.fulfill({ json }))
+
+  await expectBanner(page, 'warning', 'Grants are paused until')
+  await expectBanner(page, 'warning', 'Problem: <b>something</b> is wrong.')
+})
+
+test('a new Raft node says to start its peers', { timeout: TIMEOUT }, async (t) => {
+  const [node] = await startCluster(t, 'raft', { started: 1 })
+  const { page } = await open(node)
+
+  await expectBanner(page, 'critical', 'waiting for all peers to start')
+  await waitForText(page, 'banners', 'start all peers to form a new cluster')
+  assert.doesNotMatch(await text(page, 'banners'), /recover|0 voters/)
+  await page.screenshot({ path: path.join(process.env.FAIRLOCK_SCREENSHOTS, 'admin-new-raft.png') })
+})
+
+test("does not deny that a leader's key is held", { timeout: TIMEOUT }, async (t) => {
+  const server = await startSingleNode(t)
+  const client = await Client.connect(server.address, 'scheduler')
+  await client.request(`A scheduler ${LEASE} 0 campaign=1`)
+
+  const { page } = await open(server)
+  await waitForText(page, 'oldest', 'No locks held, other than by election leaders.')
+  assert.equal(await tile(page, 'Keys held').innerText(), '1')
+})
