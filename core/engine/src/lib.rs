@@ -53,6 +53,7 @@ pub mod replication;
 
 // The node's state, and views of it.
 mod store;
+mod user_stats;
 pub mod view;
 
 // The commit gate.

@@ -11,7 +11,7 @@ use fairlock_engine::incidents::{Incident, IncidentFilter};
 use fairlock_engine::locks::{ContendedKey, ListCursor, TopKeysScan};
 use fairlock_engine::problem::Problem;
 use fairlock_engine::secret::Secret;
-use fairlock_engine::view::{LockView, NodeStatus, WaiterView};
+use fairlock_engine::view::{LockView, NodeStatus, UserStats, WaiterView};
 use fairlock_protocol::{Key, Prefix, Role, Token};
 use std::net::SocketAddr;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -22,6 +22,9 @@ use std::{mem, thread};
 const ROWS_PER_STEP: usize = 64;
 /// The pause between the steps of a scan, which limits its share of the node's time.
 const STEP_PAUSE: Duration = Duration::from_micros(200);
+
+/// Looking up a grant by its handle needs no scan, so a step takes more of them than of rows.
+const GRANTS_PER_STEP: usize = 256;
 
 const TOP_KEYS: usize = 10;
 /// The node's time that one refresh of the top keys may take.
@@ -66,6 +69,15 @@ pub struct IncidentView {
     pub age: Duration,
     /// The incident.
     pub incident: Incident,
+}
+
+/// The figures of one user.
+#[derive(Debug)]
+pub struct UserView {
+    /// The name, the usage and the counters.
+    pub stats: UserStats,
+    /// The oldest lock that the scan has found, other than those of leaders.
+    pub oldest: Option<LockView>,
 }
 
 /// The most contended keys and the oldest locks.
@@ -341,6 +353,51 @@ impl ServerView {
         cache.scan = scan;
         cache.latest = Some((Instant::now(), top.clone()));
         Some(top)
+    }
+
+    /// Returns an entry without a name, followed by one for each user in the order of their names.
+    pub fn users(&self) -> Option<Vec<UserView>> {
+        let all_stats = self.query(Node::users)?.to_stats();
+        let mut users: Vec<_> = all_stats
+            .into_iter()
+            .map(|stats| UserView {
+                stats,
+                oldest: None,
+            })
+            .collect();
+
+        for lock in self.oldest_locks_of_users()? {
+            // The locks of a removed user belong to the entry without a name.
+            let index = users.binary_search_by(|user| user.stats.name.cmp(&lock.user));
+            let oldest = &mut users[index.unwrap_or(0)].oldest;
+            if oldest
+                .as_ref()
+                .is_none_or(|other| lock.held_for > other.held_for)
+            {
+                *oldest = Some(lock);
+            }
+        }
+        Some(users)
+    }
+
+    /// Returns the candidates for the oldest lock of each user that are still held.
+    fn oldest_locks_of_users(&self) -> Option<Vec<LockView>> {
+        // This advances the scan, unless it has advanced recently.
+        self.top_keys()?;
+        let cache = self.top_keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let grants = cache.scan.oldest_grants_of_users();
+        drop(cache);
+
+        let state = (Vec::with_capacity(grants.len()), grants.into_iter());
+        let (locks, _) = self.run_steps(state, |(locks, grants), node| {
+            let engine = node.engine();
+            let now = clock::time();
+            let batch = grants.by_ref().take(GRANTS_PER_STEP);
+            let rows = batch.filter_map(|grant| engine.table().held_row(now, grant));
+            locks.extend(rows.map(|row| LockView::new(engine, &row)));
+            grants.len() > 0
+        })?;
+        Some(locks)
     }
 
     /// Runs `step` on the node's thread until it returns false, and returns the final state.

@@ -1,7 +1,7 @@
 //! Routes and handlers. Only GET and HEAD are supported.
 
 use super::auth::{Auth, METRICS_PATH};
-use super::json::{HoldersBody, IncidentsBody, LocksBody, StatusBody};
+use super::json::{HoldersBody, IncidentsBody, LocksBody, StatusBody, UsersBody};
 use super::metrics::{self, Format};
 use super::page;
 use super::problems;
@@ -125,6 +125,7 @@ pub(super) fn router(view: ServerView, auth: Auth) -> Router {
         .route("/", get(dashboard))
         .route(METRICS_PATH, get(metrics))
         .route("/status.json", get(status))
+        .route("/users.json", get(users))
         .route("/locks.json", get(locks))
         .route("/holders.json", get(holders))
         .route("/waiters.json", get(waiters))
@@ -259,6 +260,11 @@ async fn status(State(app): AppState) -> HttpResult<Json<StatusBody>> {
     app.stats.run(&app.view, read).await.map(Json)
 }
 
+async fn users(State(app): AppState) -> HttpResult<Json<UsersBody>> {
+    let users = app.stats.run(&app.view, ServerView::users).await?;
+    Ok(Json(UsersBody::new(users)))
+}
+
 async fn locks(State(app): AppState, RawQuery(query): RawQuery) -> HttpResult<Json<LocksBody>> {
     let query = QueryParams::parse(query.as_deref(), &["prefix", "after", "limit"])?;
     let prefix = query.bytes("prefix")?.unwrap_or_default();
@@ -328,7 +334,7 @@ async fn not_found() -> HttpError {
     HttpError::new(
         StatusCode::NOT_FOUND,
         "not found; try /, /metrics, /healthz, /readyz, /status.json, /locks.json, /holders.json, \
-         /waiters.json or /incidents.json",
+         /waiters.json, /users.json or /incidents.json",
     )
 }
 

@@ -1,7 +1,7 @@
 //! What `status` and the log report about the cluster mode and about Raft nodes.
 
 use crate::exit;
-use fairlock_test_support::{Cluster, Outcome, Process, fairlock, outcome, wait_for};
+use fairlock_test_support::{Cluster, Outcome, Process, TempDir, fairlock, outcome, wait_for};
 use rustix::process::Signal;
 
 const NODES: usize = 3;
@@ -134,5 +134,47 @@ fn names_the_cause_of_a_raft_rejection() {
         cluster.stop(index);
         start_node(&mut cluster, index, CLUSTER_SECRET);
         until_status(&cluster, |status| !status.err.contains("cannot connect"));
+    }
+}
+
+#[test]
+fn node_with_other_users_is_named() {
+    let users = |password, prefixes| {
+        format!("[[user]]\nname = 'app'\nsecret = '{password}'\nkey_prefixes = {prefixes}\n")
+    };
+
+    for mode in ["priority", "raft"] {
+        // The passwords differ from the start, but they are not compared.
+        let dir = TempDir::new("status");
+        let mut cluster = Cluster::stopped(NODES, &["--cluster-mode", mode]);
+        for index in 0..NODES {
+            let file = dir.write(&index.to_string(), &users(index, "['a:']"));
+            let mut command = cluster.command(index);
+            command.args(["--users-file", &file]);
+            command.env("FAIRLOCK_SECRET", CLIENT_SECRET);
+            cluster.start_node_with(index, command);
+        }
+        until_status(&cluster, |status| {
+            status.code == 0 && status.out.matches(" standby ").count() == NODES - 1
+        });
+
+        // A new prefix reaches only the last node, which has the lowest priority.
+        let last = NODES - 1;
+        let add_prefix = |index: usize| {
+            dir.write(&index.to_string(), &users(index, "['a:', 'b:']"));
+            cluster.node(index).signal(Signal::HUP);
+        };
+        add_prefix(last);
+        let warning = format!("the users of {} differ from", cluster.address(last));
+        let differing = until_status(&cluster, |status| status.err.contains(&warning));
+        assert_eq!(differing.code, exit::FAILED);
+
+        (0..last).for_each(add_prefix);
+        until_status(&cluster, |status| status.code == 0);
+
+        // A node without a users file differs too.
+        cluster.kill(last);
+        start_node(&mut cluster, last, CLIENT_SECRET);
+        until_status(&cluster, |status| status.err.contains(&warning));
     }
 }

@@ -7,11 +7,12 @@ mod user;
 
 pub use user::{Credential, Permission, User};
 
-use crate::record::Owner;
+use crate::record::{Owner, UserId};
 use crate::secret::Secret;
 use crate::socket::SocketId;
 use blake2::{Blake2s256, Digest};
 use fairlock_protocol::KeyRef;
+use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
@@ -30,6 +31,13 @@ const IPV6_NETWORK_MASK: Ipv6Addr = Ipv6Addr::from_bits(u128::MAX << 64);
 /// A keyed hash of a secret or `user:password`. Credentials are looked up by fingerprint, so that
 /// the duration of a lookup reveals nothing about them.
 pub(crate) type Fingerprint = [u8; 32];
+
+/// The users, by name.
+pub(crate) type Users = BTreeMap<String, Arc<User>>;
+
+/// The number of logins by user, and by the index that the secret had at the time. Logins with a
+/// shared secret have no user.
+pub(crate) type LoginCounts = FxHashMap<(Option<UserId>, usize), u64>;
 
 /// A request to verify a password against hashes.
 #[derive(Clone, Debug)]
@@ -51,12 +59,12 @@ pub(crate) struct Login {
     pub(crate) fingerprint: Option<Fingerprint>,
 }
 
-/// Why a fingerprint is accepted.
-enum Accepted {
-    SharedSecret,
-    Password(Arc<User>),
-    /// The password matched this hash.
-    Hash(Arc<User>, Secret),
+/// The secret for which a fingerprint is accepted.
+struct Accepted {
+    /// `None` for a shared secret.
+    user: Option<Arc<User>>,
+    /// The index among the user's credentials, or among the shared secrets.
+    index: usize,
 }
 
 /// The result of [`Acl::authenticate`].
@@ -98,7 +106,9 @@ pub(crate) struct Acl {
     /// Fixed at startup, so that a reload without users or secrets does not open the node.
     requires_auth: bool,
     secrets: Vec<Secret>,
-    users: BTreeMap<String, Arc<User>>,
+    users: Arc<Users>,
+    users_digest: u64,
+    logins: LoginCounts,
     /// The credentials that need no check: secrets, plain passwords, and the cached passwords that
     /// have matched a hash.
     accepted: BTreeMap<Fingerprint, Accepted>,
@@ -119,7 +129,9 @@ impl Acl {
         let mut acl = Self {
             requires_auth: !secrets.is_empty() || users.is_some(),
             secrets,
-            users: BTreeMap::new(),
+            users: Arc::default(),
+            users_digest: 0,
+            logins: LoginCounts::default(),
             accepted: BTreeMap::new(),
             fingerprint_key,
             decoy_hashes: Vec::new(),
@@ -138,11 +150,37 @@ impl Acl {
         self.users.len()
     }
 
+    pub(crate) fn secret_count(&self) -> usize {
+        self.secrets.len()
+    }
+
+    pub(crate) fn users(&self) -> &Arc<Users> {
+        &self.users
+    }
+
+    pub(crate) fn user_ids(&self) -> impl Iterator<Item = UserId> {
+        self.users.values().map(|user| user.id())
+    }
+
+    /// Returns a digest of the users, which does not depend on their order or their passwords.
+    pub(crate) fn users_digest(&self) -> u64 {
+        self.users_digest
+    }
+
+    pub(crate) fn logins(&self) -> &LoginCounts {
+        &self.logins
+    }
+
     pub(crate) fn set_users(&mut self, users: Vec<User>) {
-        self.users = users
+        let by_name = users
             .into_iter()
-            .map(|user| (user.name().to_owned(), Arc::new(user)))
-            .collect();
+            .map(|user| (user.name().to_owned(), Arc::new(user)));
+        self.users = Arc::new(by_name.collect());
+        self.users_digest = digest_of(&self.users);
+
+        let ids: FxHashSet<_> = self.user_ids().collect();
+        self.logins
+            .retain(|(user, _), _| user.is_none_or(|user| ids.contains(&user)));
 
         let longest = self.users.values().max_by_key(|user| user.hashes().count());
         self.decoy_hashes = longest.map_or_else(Vec::new, |user| user.hashes().cloned().collect());
@@ -159,24 +197,29 @@ impl Acl {
     /// password stays if its user still has the hash that it matched.
     fn rebuild(&mut self) {
         for (fingerprint, accepted) in std::mem::take(&mut self.accepted) {
-            if let Accepted::Hash(user, hash) = accepted {
+            if let Some(user) = accepted.user
+                && let Credential::Hash(hash) = &user.credentials()[accepted.index]
+            {
                 self.cache(fingerprint, user.name(), hash);
             }
         }
 
+        // Insert in reverse, so that a secret that is listed twice gets its first index.
         for user in self.users.values() {
-            for credential in user.credentials() {
+            for (index, credential) in user.credentials().iter().enumerate().rev() {
                 if let Credential::Password(password) = credential {
                     let auth = [user.name().as_bytes(), b":", password.as_bytes()].concat();
-                    let accepted = Accepted::Password(user.clone());
+                    let user = Some(user.clone());
+                    let accepted = Accepted { user, index };
                     self.accepted.insert(self.fingerprint(&auth), accepted);
                 }
             }
         }
 
-        for secret in &self.secrets {
+        for (index, secret) in self.secrets.iter().enumerate().rev() {
             let fingerprint = self.fingerprint(secret.as_bytes());
-            self.accepted.insert(fingerprint, Accepted::SharedSecret);
+            let accepted = Accepted { user: None, index };
+            self.accepted.insert(fingerprint, accepted);
         }
 
         for check in &mut self.checks {
@@ -185,24 +228,22 @@ impl Acl {
     }
 
     /// Accepts a password that matched `hash`, if the user still has that hash.
-    fn cache(&mut self, fingerprint: Fingerprint, name: &str, hash: Secret) {
+    fn cache(&mut self, fingerprint: Fingerprint, name: &str, hash: &Secret) {
+        let is_hash =
+            |current: &Credential| matches!(current, Credential::Hash(own) if own == hash);
         if let Some(user) = self.users.get(name)
-            && user.hashes().any(|current| *current == hash)
+            && let Some(index) = user.credentials().iter().position(is_hash)
         {
-            let accepted = Accepted::Hash(user.clone(), hash);
-            self.accepted.insert(fingerprint, accepted);
+            let user = Some(user.clone());
+            self.accepted.insert(fingerprint, Accepted { user, index });
         }
     }
 
     /// Returns the login for `fingerprint`, or `None` if the credentials are wrong, revoked or not
     /// yet verified.
     pub(crate) fn login(&self, fingerprint: &Fingerprint) -> Option<Login> {
-        let user = match self.accepted.get(fingerprint)? {
-            Accepted::SharedSecret => None,
-            Accepted::Password(user) | Accepted::Hash(user, _) => Some(user.clone()),
-        };
         Some(Login {
-            user,
+            user: self.accepted.get(fingerprint)?.user.clone(),
             fingerprint: Some(*fingerprint),
         })
     }
@@ -239,10 +280,15 @@ impl Acl {
             return AuthResult::Rejected;
         };
 
-        match self.login(&self.fingerprint(auth)) {
-            Some(login) => AuthResult::Accepted(login),
-            None => self.start_or_join_check(socket, source_of(address), auth),
-        }
+        let fingerprint = self.fingerprint(auth);
+        let Some(login) = self.login(&fingerprint) else {
+            return self.start_or_join_check(socket, source_of(address), auth);
+        };
+
+        let user = login.user.as_deref().map(User::id);
+        let index = self.accepted[&fingerprint].index;
+        *self.logins.entry((user, index)).or_default() += 1;
+        AuthResult::Accepted(login)
     }
 
     /// Starts a check of the password in `auth`, or joins a pending check of the same credentials.
@@ -334,7 +380,7 @@ impl Acl {
         if let Some(user) = &check.user
             && let Some(hash) = matched.and_then(|index| user.hashes().nth(index))
         {
-            self.cache(check.fingerprint, user.name(), hash.clone());
+            self.cache(check.fingerprint, user.name(), hash);
         }
 
         // After a reload, the check may have used outdated hashes, so its failure is not final. The
@@ -351,6 +397,16 @@ impl Acl {
         let hasher = Blake2s256::new_with_prefix(self.fingerprint_key);
         hasher.chain_update(auth).finalize().into()
     }
+}
+
+fn digest_of(users: &Users) -> u64 {
+    let mut digest = Blake2s256::new();
+    for user in users.values() {
+        user.add_to_digest(&mut digest);
+    }
+
+    let hash = digest.finalize();
+    u64::from_le_bytes(std::array::from_fn(|index| hash[index]))
 }
 
 /// Returns the *source* against which a client's checks count: its IPv4 address, or its IPv6 /64

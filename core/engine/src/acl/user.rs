@@ -5,6 +5,7 @@ use crate::record::UserId;
 use crate::secret::Secret;
 use blake2::{Blake2s256, Digest};
 use fairlock_protocol::{ClientId, Key, KeyRef, Millis, Request, Token};
+use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 
 /// An operation that a user may perform on its keys (`docs/semantics.md`, Authorization 3).
@@ -129,6 +130,51 @@ impl User {
     pub fn scope(&self, client: ClientId) -> ClientId {
         let input = [&self.id.0.get().to_le_bytes()[..], &client.0].concat();
         ClientId(derive_id(&input))
+    }
+
+    /// Adds the user's entry to a digest that nodes compare (Authorization 12).
+    ///
+    /// Every client can read the digest, so it depends on the number of passwords, but not on their
+    /// contents. Nodes of different releases must agree on it, so a new field may be added only if
+    /// it is set.
+    pub(super) fn add_to_digest(&self, digest: &mut Blake2s256) {
+        let Self {
+            id: _,
+            name,
+            credentials,
+            permissions,
+            key_prefixes,
+            max_memory,
+            max_lease,
+        } = self;
+        let mut add = |field: &str, value: &[u8]| {
+            digest.update(format!("{field} {} ", value.len()));
+            digest.update(value);
+        };
+
+        add("name", name.as_bytes());
+        add("secrets", &(credentials.len() as u64).to_le_bytes());
+        for permission in Permission::ALL {
+            if permissions[permission as usize] {
+                add("permission", permission.as_str().as_bytes());
+            }
+        }
+
+        // The order of the prefixes has no effect. The empty prefix matches all keys.
+        let prefixes: BTreeSet<&[u8]> = match key_prefixes {
+            Some(prefixes) => prefixes.iter().map(Key::bytes).collect(),
+            None => BTreeSet::from([&b""[..]]),
+        };
+        for prefix in prefixes {
+            add("key_prefix", prefix);
+        }
+
+        if let Some(limit) = max_memory {
+            add("max_memory", &limit.to_le_bytes());
+        }
+        if let Some(limit) = max_lease {
+            add("max_lease", &limit.micros().to_le_bytes());
+        }
     }
 
     /// Returns whether the user has every permission on every key.

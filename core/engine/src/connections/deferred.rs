@@ -1,6 +1,6 @@
 //! Requests that wait for a node to become active (Clustering 11).
 
-use crate::locks::MemoryUsage;
+use crate::locks::{Usage, UsageByUser};
 use crate::metrics::Limit;
 use crate::record::UserId;
 use crate::socket::SocketId;
@@ -40,7 +40,7 @@ pub(crate) struct DeferredQueue {
     /// The keys are IDs, which increase in order of arrival.
     requests: BTreeMap<u64, DeferredRequest>,
     by_deadline: BTreeSet<(Time, u64)>,
-    memory: MemoryUsage,
+    usage: UsageByUser,
     last_id: u64,
 }
 
@@ -62,11 +62,11 @@ impl DeferredQueue {
     ) -> Result<(), (Limit, String)> {
         if let Some((user, user_max)) = user_max_memory {
             let limit = MAX_USER_BYTES.min(user_max / MEMORY_DIVISOR);
-            check_limit(self.memory.of(user), limit)?;
+            check_limit(self.usage.of(user).bytes, limit)?;
         }
-        check_limit(self.memory.total(), max_memory / MEMORY_DIVISOR)?;
+        check_limit(self.usage.total().bytes, max_memory / MEMORY_DIVISOR)?;
 
-        self.memory.add(request.user, request.bytes());
+        self.usage.add(request.user, Usage::memory(request.bytes()));
         self.last_id += 1;
         self.by_deadline.insert((request.deadline, self.last_id));
         self.requests.insert(self.last_id, request);
@@ -92,7 +92,8 @@ impl DeferredQueue {
 
     fn remove(&mut self, id: u64) -> Option<DeferredRequest> {
         let request = self.requests.remove(&id)?;
-        self.memory.remove(request.user, request.bytes());
+        self.usage
+            .remove(request.user, Usage::memory(request.bytes()));
         self.by_deadline.remove(&(request.deadline, id));
         Some(request)
     }

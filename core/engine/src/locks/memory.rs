@@ -58,41 +58,6 @@ pub(super) fn stale_capacity(max_memory: u64) -> usize {
     dedup_capacity(max_memory).min(MAX_STALE_RELEASES)
 }
 
-/// Bytes in use, in total and by each user.
-#[derive(Default, PartialEq, Eq, Debug)]
-pub(crate) struct MemoryUsage {
-    total: u64,
-    by_user: BTreeMap<UserId, u64>,
-}
-
-impl MemoryUsage {
-    pub(crate) fn total(&self) -> u64 {
-        self.total
-    }
-
-    pub(crate) fn of(&self, user: UserId) -> u64 {
-        self.by_user.get(&user).copied().unwrap_or(0)
-    }
-
-    pub(crate) fn add(&mut self, user: Option<UserId>, bytes: u64) {
-        self.total += bytes;
-        if let Some(user) = user {
-            *self.by_user.entry(user).or_default() += bytes;
-        }
-    }
-
-    pub(crate) fn remove(&mut self, user: Option<UserId>, bytes: u64) {
-        self.total -= bytes;
-        if let Some(user) = user {
-            let used = self.by_user.get_mut(&user).expect("the bytes were added");
-            *used -= bytes;
-            if *used == 0 {
-                self.by_user.remove(&user);
-            }
-        }
-    }
-}
-
 /// Chooses what a full cache evicts: the oldest entry of the user that has the most. A user that
 /// floods the cache therefore displaces its own entries. `K` identifies an entry, and is ordered by
 /// age.

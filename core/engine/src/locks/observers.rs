@@ -7,7 +7,8 @@
 //! changed keys, one at a time, and replies to them.
 
 use super::collections::KeyQueue;
-use super::memory::{MemoryUsage, observer_bytes};
+use super::memory::observer_bytes;
+use super::usage::{Usage, UsageByUser};
 use super::{ConnectionId, LockTable};
 use crate::record::{Record, UserId};
 use fairlock_protocol::{Key, KeyRef, Tag, Token};
@@ -58,7 +59,7 @@ pub(crate) struct Observers {
     /// Closed connections whose observers have yet to be removed.
     closed: VecDeque<ConnectionId>,
     len: usize,
-    memory: MemoryUsage,
+    usage: UsageByUser,
 }
 
 impl Observers {
@@ -66,8 +67,8 @@ impl Observers {
         self.len
     }
 
-    pub(super) fn memory(&self) -> &MemoryUsage {
-        &self.memory
+    pub(crate) fn usage(&self) -> &UsageByUser {
+        &self.usage
     }
 
     pub(crate) fn has_changes(&self) -> bool {
@@ -76,8 +77,8 @@ impl Observers {
 
     /// Adds an observer that knows the current leader. Remove its earlier attempt first.
     pub(crate) fn insert(&mut self, observer: PendingObserve) {
-        self.memory
-            .add(observer.user, observer_bytes(&observer.key));
+        self.usage
+            .add(observer.user, Usage::memory(observer_bytes(&observer.key)));
 
         let entries = self.by_key.entry(observer.key.clone()).or_default();
         entries.insert(ObserverKey::of(&observer));
@@ -108,8 +109,8 @@ impl Observers {
         }
 
         self.len -= 1;
-        self.memory
-            .remove(observer.user, observer_bytes(&observer.key));
+        self.usage
+            .remove(observer.user, Usage::memory(observer_bytes(&observer.key)));
         Some(observer)
     }
 

@@ -69,6 +69,7 @@ const REPLIES: &[&str] = &[
     "S role=active node=a:1 active=- term=1 held=0 waiting=0 connections=1 standbys=- server=0.1.0 cluster=00c0ffee00c0ffee",
     "S role=standby node=a:1 active=- term=1 held=0 waiting=0 connections=1 standbys=- server=0.1.0 mode=raft voters=3",
     "S role=standby node=b:1 active=a:1 term=1 held=0 waiting=0 connections=3 standbys=- server=0.1.0 problem=disk%20full relays=2",
+    "S role=standby node=b:1 active=a:1 term=1 held=0 waiting=0 connections=3 standbys=- server=0.1.0 users=18446744073709551615",
     "S role=leaving node=a:1 active=b:1 term=28771200 held=1 waiting=2 connections=3 standbys=b:1,c:1 server=0.1.0",
     "S role=starting node=a:1 active=- term=0 held=0 waiting=0 connections=0 standbys=- server=0.1.0",
     // Redirects and notifications.

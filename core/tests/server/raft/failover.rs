@@ -8,7 +8,7 @@ use fairlock_test_support::{RawClient, token, until, until_waiting};
 fn failover_keeps_locks_and_queue() {
     let mut cluster = Cluster::running(Raft, 3);
     let mut holder = cluster.connect(0);
-    assert!(holder.request("S").ends_with(" mode=raft voters=3"));
+    assert!(holder.request("S").contains(" mode=raft voters=3 "));
     let held = holder.acquire("A k 60 0");
     assert_eq!(
         cluster.connect(2).request("I k"),

@@ -217,7 +217,10 @@ impl Engine {
             return;
         }
 
+        let user = table.owner(waiter).user;
         self.counters.failed_waits[how as usize] += 1;
+        self.user_counters.of_mut(user).failed_waits += 1;
+
         let entry = self.contention.entry(now, table, waiter);
         entry.recent.record_failure(now, table.since(waiter));
 

@@ -284,6 +284,12 @@ impl LockTable {
         ensure(self.requests[slot].waiter_id() == Some(waiter))?;
         ensure(self.find_by_state(lock, state).is_none())?;
 
+        // The charge for memory does not change.
+        let user = self.owner(slot).user;
+        self.usage.add(user, state.usage(0));
+        self.usage
+            .remove(user, RequestState::Waiting(waiter).usage(0));
+
         self.unlink(slot);
         let request = &mut self.requests[slot];
         request.set_state(state);
@@ -331,7 +337,7 @@ impl LockTable {
         mut request: LockRequest,
     ) -> RequestSlot {
         let charge = request_bytes(&self.locks[lock].key, mode, value.as_ref());
-        self.memory.add(owner.user, charge);
+        self.usage.add(owner.user, request.state().usage(charge));
 
         request.lock = lock;
         request.owner = self.owners.intern(owner);
@@ -360,7 +366,7 @@ impl LockTable {
 
         let user = self.owners.get(request.owner).user;
         let charge = request_bytes(key, mode, value.as_ref());
-        self.memory.remove(user, charge);
+        self.usage.remove(user, state.usage(charge));
         self.owners.release(request.owner);
 
         if self.holder_set(lock).is_empty() && self.queues.of(lock).is_empty() {
@@ -380,9 +386,9 @@ impl LockTable {
     ) -> Result<(), RecordError> {
         ensure(self.request_id(slot).is_some() && self.owner(slot).client == owner.client)?;
 
-        let charge = self.charge(slot);
-        self.memory.remove(self.owner(slot).user, charge);
-        self.memory.add(owner.user, charge);
+        let usage = self.usage_of(slot);
+        self.usage.remove(self.owner(slot).user, usage);
+        self.usage.add(owner.user, usage);
 
         let owner = self.owners.intern(owner);
         let request = &mut self.requests[slot];

@@ -2,6 +2,7 @@
 
 use super::holders::OnlyHolder;
 use crate::locks::collections::{Hash32, LockSlot, OwnerSlot};
+use crate::locks::usage::Usage;
 use crate::record::{EndReason, WaiterId};
 use crate::time::Time;
 use fairlock_protocol::{Key, Millis, Tag, Token};
@@ -25,6 +26,18 @@ pub(crate) struct Lock {
 pub(crate) enum RequestState {
     Waiting(WaiterId),
     Holding(Token),
+}
+
+impl RequestState {
+    /// Returns the usage of a request in this state that is charged `bytes`.
+    pub(super) fn usage(self, bytes: u64) -> Usage {
+        let is_holding = matches!(self, Self::Holding(_));
+        Usage {
+            bytes,
+            holders: u64::from(is_holding),
+            waiters: u64::from(!is_holding),
+        }
+    }
 }
 
 /// An acquire that is waiting or holding. Its state and tag are flattened to avoid padding.

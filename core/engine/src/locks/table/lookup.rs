@@ -9,7 +9,8 @@ use super::{GrantId, Lock, LockRequest, LockTable, Metadata, RequestState};
 use crate::locks::collections::{Hash32, LockSlot, RequestSlot, Slab, Slot};
 use crate::locks::memory::{HISTORY_ENTRY_BYTES, request_bytes};
 use crate::locks::stats::HolderCounts;
-use crate::record::{Owner, Record, RequestId, UserId, WaiterId};
+use crate::locks::usage::{Usage, UsageByUser};
+use crate::record::{Owner, Record, RequestId, WaiterId};
 use crate::time::Time;
 use fairlock_protocol::{Key, KeyRef, Mode, Token};
 use std::sync::Arc;
@@ -300,13 +301,18 @@ impl LockTable {
     /// Returns the bytes that count towards `max_memory`.
     pub(in crate::locks) fn memory_used(&self) -> u64 {
         let history = self.dedup.len() + self.tombstones.stale_len();
-        self.memory.total() + history as u64 * HISTORY_ENTRY_BYTES
+        self.usage.total().bytes + history as u64 * HISTORY_ENTRY_BYTES
     }
 
-    /// Returns the bytes of a user's holders and waiters. Deduplication entries and stale releases
-    /// do not count towards a user's limit, because eviction bounds them instead.
-    pub(in crate::locks) fn memory_of(&self, user: UserId) -> u64 {
-        self.memory.of(user)
+    /// Returns the usage of the holders and waiters. Deduplication entries and stale releases do
+    /// not count towards a user's limit, because eviction bounds them instead.
+    pub(crate) fn usage(&self) -> &UsageByUser {
+        &self.usage
+    }
+
+    /// Returns what a request adds to the usage of its user.
+    pub(super) fn usage_of(&self, slot: RequestSlot) -> Usage {
+        self.requests[slot].state().usage(self.charge(slot))
     }
 
     /// Returns the bytes that a request counts towards `max_memory`.

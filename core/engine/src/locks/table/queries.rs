@@ -194,6 +194,11 @@ impl LockTable {
             })
     }
 
+    /// Describes a grant and its key, unless the grant no longer holds the key.
+    pub fn held_row(&self, now: Time, grant: GrantId) -> Option<LockRow<'_>> {
+        self.holds(grant).then(|| self.row(now, grant))
+    }
+
     /// Describes a grant and its key. The grant must still hold the key.
     pub(in crate::locks) fn row(&self, now: Time, GrantId { token, slot }: GrantId) -> LockRow<'_> {
         let request = &self.requests[slot];

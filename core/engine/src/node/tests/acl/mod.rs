@@ -12,6 +12,7 @@
 mod authentication;
 mod limits;
 mod permissions;
+mod stats;
 
 use super::harness::{DEFAULT_DISCOVERY_TIMEOUT, Harness, Pair, SETTLE, STARTUP, assert_prefix};
 use crate::acl::{Credential, Permission, User};

@@ -1,12 +1,14 @@
 //! Prometheus metrics.
 
+mod users;
+
 use crate::commands::cluster_mode;
 use crate::sys::stats::ProcessStats;
 use fairlock::__internal::engine::locks::{Histogram, WaitFailure};
 use fairlock::__internal::engine::metrics::Limit;
 use fairlock::__internal::engine::view::NodeStatus;
 use fairlock::__internal::protocol::Role;
-use fairlock::__internal::server::{ReloadStatus, ServerView, TopKeys};
+use fairlock::__internal::server::{ReloadStatus, ServerView, TopKeys, UserView};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet};
@@ -54,6 +56,7 @@ pub(super) fn render(view: &ServerView, format: Format, auth_failures: u64) -> O
     registry.register_collector(Box::new(Metrics {
         node,
         top_keys,
+        users: view.users()?,
         failure_streak: view.longest_failure_streak()?,
         uptime: view.uptime(),
         certificate_expiry: view.certificate_expiry(),
@@ -107,6 +110,7 @@ fn to_classic_format(text: &str) -> String {
 struct Metrics {
     node: NodeStatus,
     top_keys: TopKeys,
+    users: Vec<UserView>,
     failure_streak: Duration,
     uptime: Duration,
     certificate_expiry: Option<u64>,
@@ -126,6 +130,7 @@ impl Collector for Metrics {
         self.encode_totals(&mut out)?;
         self.encode_faults(&mut out)?;
         self.encode_lock_times(&mut out)?;
+        users::encode(&self.users, &mut out)?;
         self.encode_cluster(&mut out)?;
         self.encode_raft(&mut out)?;
         self.encode_files(&mut out)?;
@@ -608,7 +613,14 @@ impl Writer<'_> {
         help: &str,
         samples: impl IntoIterator<Item = Sample<'a, u64, N>>,
     ) -> Result<(), Error> {
-        self.family(name, help, MetricType::Gauge, samples, ConstGauge::new)
+        self.family(
+            name,
+            help,
+            None,
+            MetricType::Gauge,
+            samples,
+            ConstGauge::new,
+        )
     }
 
     fn counters<'a, const N: usize>(
@@ -617,19 +629,27 @@ impl Writer<'_> {
         help: &str,
         samples: impl IntoIterator<Item = Sample<'a, u64, N>>,
     ) -> Result<(), Error> {
-        self.family(name, help, MetricType::Counter, samples, ConstCounter::new)
+        self.family(
+            name,
+            help,
+            None,
+            MetricType::Counter,
+            samples,
+            ConstCounter::new,
+        )
     }
 
     /// Encodes a metric with one sample per set of labels. `metric` wraps each value in its type.
-    fn family<'a, M: EncodeMetric, const N: usize>(
+    fn family<'a, V, M: EncodeMetric, const N: usize>(
         &mut self,
         name: &str,
         help: &str,
+        unit: Option<&Unit>,
         kind: MetricType,
-        samples: impl IntoIterator<Item = Sample<'a, u64, N>>,
-        metric: impl Fn(u64) -> M,
+        samples: impl IntoIterator<Item = Sample<'a, V, N>>,
+        metric: impl Fn(V) -> M,
     ) -> Result<(), Error> {
-        let mut encoder = self.0.encode_descriptor(name, help, None, kind)?;
+        let mut encoder = self.0.encode_descriptor(name, help, unit, kind)?;
         for (labels, value) in samples {
             metric(value).encode(encoder.encode_family(&labels)?)?;
         }
