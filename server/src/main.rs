@@ -66,7 +66,7 @@ fn execute(command: CliCommand) -> Result<u8, Failure> {
     }
 
     match command {
-        CliCommand::Serve(options) => serve::serve(&options),
+        CliCommand::Serve(arguments) => serve::serve(&arguments),
         CliCommand::Run(arguments) => run::run(arguments),
         CliCommand::Elect(arguments) => run::run(arguments.into()),
         CliCommand::Leader(arguments) => commands::leader(&arguments),

@@ -1,23 +1,23 @@
 //! `fairlock serve`: runs a node, with logging, signal handling and systemd notification.
 
 use crate::admin::Admin;
+use crate::arguments::ServeArgs;
 use crate::exit::{self, Failure};
-use crate::settings::Given;
 use crate::sys::signal::{SIGHUP, SIGINT, SIGTERM, Signals};
 use crate::sys::{self, memory};
 use crate::{logging, stderr, suggest, text};
 use fairlock::__internal::protocol::limits::DEFAULT_PORT;
-use fairlock::__internal::server::{view, warn_if_world_accessible};
+use fairlock::__internal::server::{preflight, view, warn_if_world_accessible};
 use fairlock::server::Settings;
 use fairlock::{Server, ServerError};
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::thread;
 
-pub(crate) fn serve(options: &Given) -> Result<u8, Failure> {
+pub(crate) fn serve(arguments: &ServeArgs) -> Result<u8, Failure> {
     memory::configure_allocator();
 
-    let loaded = options.load()?;
+    let loaded = arguments.settings.load()?;
     let settings = loaded.settings;
 
     stderr::start_queue().map_err(ServerError::System)?;
@@ -32,7 +32,13 @@ pub(crate) fn serve(options: &Given) -> Result<u8, Failure> {
         tracing::warn!("ignoring unknown variable {name}; did you mean {suggestion}?");
     }
 
-    crate::runtime()?.block_on(run(settings))
+    let runtime = crate::runtime()?;
+    if arguments.check {
+        runtime.block_on(preflight(&settings))?;
+        writeln!(io::stdout(), "the configuration is valid")?;
+        return Ok(exit::OK);
+    }
+    runtime.block_on(run(settings))
 }
 
 async fn run(mut settings: Settings) -> Result<u8, Failure> {

@@ -92,6 +92,17 @@ impl Credentials {
         Ok(credentials)
     }
 
+    /// Fails if a reload would reject the files, although a start accepts them. Blocks.
+    pub(super) fn check_reloadable(&self) -> Result<(), ServerError> {
+        if let Some(source) = &self.files.users {
+            reject_blank_users_file(source)?;
+        }
+        if let Some(tls) = &self.files.tls {
+            tls.check_own_certificate()?;
+        }
+        Ok(())
+    }
+
     /// Returns the secrets that authenticate peers. This node presents the first.
     pub(super) fn peer_secrets(&self) -> Vec<Secret> {
         self.peer_secrets.get()
@@ -188,17 +199,7 @@ impl Credentials {
 
     /// Reads the users file for a reload. Unlike at startup, a blank file is an error.
     fn reread_users(&self, source: &Source) -> Result<Vec<User>, ServerError> {
-        // A blank file is probably an accident, and accepting it would remove all users.
-        // `command > file` leaves the file empty for as long as the command runs, and a template
-        // that renders nothing leaves a line break.
-        if source.read_text().is_ok_and(|text| text.trim().is_empty()) {
-            return Err(ServerError::UsersFile {
-                path: source.path().to_owned(),
-                line: None,
-                problem: "file is empty; to remove all users, leave a comment in it".to_owned(),
-            });
-        }
-
+        reject_blank_users_file(source)?;
         users::read(source, || {
             server_secrets(&self.secrets, &self.cluster_secrets)
         })
@@ -267,6 +268,21 @@ impl Files {
             admin_secret: secret_file(&settings.admin_secret_file)?,
         })
     }
+}
+
+/// Refuses a blank file, which is probably an accident and would remove all users.
+///
+/// `command > file` leaves the file empty for as long as the command runs, and a template that
+/// renders nothing leaves a line break.
+fn reject_blank_users_file(source: &Source) -> Result<(), ServerError> {
+    if source.read_text().is_ok_and(|text| text.trim().is_empty()) {
+        return Err(ServerError::UsersFile {
+            path: source.path().to_owned(),
+            line: None,
+            problem: "file is empty; to remove all users, leave a comment in it".to_owned(),
+        });
+    }
+    Ok(())
 }
 
 /// Loads the secrets of a pair of settings, such as `secret` and `secret_file`.

@@ -23,6 +23,7 @@ mod run_lost;
 mod secrets;
 mod security_guide;
 mod serve;
+mod serve_check;
 mod startup_errors;
 mod status;
 #[cfg_attr(not(target_os = "linux"), allow(dead_code))]

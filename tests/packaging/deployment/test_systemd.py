@@ -141,7 +141,13 @@ def test_server_reports_ready_survives_reload_and_reports_stopping(tmp_path, sta
     succeed(BINARY, "status", env=with_secret)
     assert (tmp_path / "fairlock/term").exists(), "data is in the state directory"
 
-    # The server survives the signal that `ExecReload` sends.
+    # A reload first checks the configuration of `ExecStart`, beside the server.
+    check = next(text for name, text in settings(UNIT) if name == "ExecReload")
+    assert check.replace(" --check", "") == value("ExecStart")
+    _program, *arguments = localize(check, tmp_path).split()
+    succeed(BINARY, *arguments, env=env)
+
+    # The server survives the signal that the reload then sends.
     reload_signal = re.search(r"-(\w+)", value("ExecReload"))[1]
     node.process.send_signal(getattr(signal, f"SIG{reload_signal}"))
     succeed(BINARY, "status", env=with_secret)

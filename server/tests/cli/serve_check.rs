@@ -1,0 +1,116 @@
+//! `fairlock serve --check`
+
+use fairlock_test_support::{
+    Cluster, Outcome, Process, TempDir, certificates, fairlock, free_address, outcome,
+};
+use std::fs;
+
+const VALID: &str = "the configuration is valid\n";
+
+fn check(arguments: &[&str]) -> Outcome {
+    outcome(fairlock([&["serve", "--check"], arguments].concat()))
+}
+
+#[test]
+fn creates_no_data_directory() {
+    let dir = TempDir::new("check");
+    let checked = check(&["--data-dir", &dir.file("data")]);
+
+    assert_eq!((checked.code, &*checked.out), (0, VALID), "{checked:?}");
+    assert!(!dir.join("data").exists());
+}
+
+#[test]
+fn runs_beside_the_node_in_both_modes() {
+    for (mode, other_mode) in [("priority", "raft"), ("raft", "priority")] {
+        let cluster = Cluster::start_with(2, &["--cluster-mode", mode]);
+        let lock_file = cluster.data_dir(0).join("lock");
+        let owner = fs::read(&lock_file).expect("the lock file");
+
+        // The admin address is in use too.
+        let mut same = cluster.command(0);
+        same.args(["--check", "--admin", &cluster.address(1).to_string()]);
+        let checked = outcome(same);
+        assert_eq!((checked.code, &*checked.out), (0, VALID), "{checked:?}");
+
+        // The directory belongs to its mode.
+        let checked = check(&[
+            &format!("--cluster-mode={other_mode}"),
+            &format!("--peers={}", cluster.list()),
+            &format!("--node={}", cluster.address(0)),
+            &format!("--data-dir={}", cluster.data_dir(0).display()),
+        ]);
+        let reason = format!("was used with `cluster_mode = {mode}`");
+        assert!(
+            checked.code != 0 && checked.err.contains(&reason),
+            "{checked:?}"
+        );
+
+        assert_eq!(fs::read(&lock_file).expect("the lock file"), owner);
+    }
+}
+
+#[test]
+fn fails_like_a_start() {
+    let dir = TempDir::new("check");
+    certificates::write_all(dir.path());
+    let missing = dir.file("missing");
+    let invalid = dir.write("invalid", "# neither a secret nor TOML\n[");
+    let certificate = dir.file("server.pem");
+
+    for arguments in [
+        &["--config", &invalid][..],
+        &["--max-connections", "0"],
+        &["--users-file", &invalid],
+        &["--secret-file", &missing],
+        &["--admin-secret-file", &invalid],
+        &["--tls-cert", &certificate, "--tls-key", &invalid],
+    ] {
+        let arguments = [arguments, &["--ephemeral", "--listen", "127.0.0.1:0"]].concat();
+        let checked = check(&arguments);
+        let started = Process::start(fairlock(&arguments)).wait();
+
+        assert_ne!(checked.code, 0, "{checked:?}");
+        assert_eq!(checked.code, started.code, "{checked:?}");
+        assert_eq!(checked.err.lines().last(), started.err.lines().last());
+        assert_eq!(checked.out, "");
+    }
+
+    let checked = check(&["--data-dir", &invalid]);
+    assert!(
+        checked.code != 0 && checked.err.contains("data directory"),
+        "{checked:?}"
+    );
+}
+
+#[test]
+fn rejects_files_that_only_a_reload_refuses() {
+    let dir = TempDir::new("check");
+    let checked = check(&[
+        "--ephemeral",
+        "--users-file",
+        &dir.write("users.toml", "\n"),
+    ]);
+    assert!(
+        checked.code != 0 && checked.err.contains("file is empty"),
+        "{checked:?}"
+    );
+
+    // The certificate is not for the node's address.
+    certificates::write_all(dir.path());
+    let node = format!("127.0.0.9:{}", free_address().port());
+    let checked = check(&[
+        "--ephemeral",
+        "--cluster-mode=priority",
+        &format!("--peers={node},{}", free_address()),
+        &format!("--node={node}"),
+        &format!("--tls-cert={}", dir.file("server.pem")),
+        &format!("--tls-key={}", dir.file("server.key")),
+        &format!("--tls-ca={}", dir.file("ca.pem")),
+    ]);
+    let reason = "peers would reject this certificate";
+    assert!(
+        checked.code != 0 && checked.err.contains(reason),
+        "{checked:?}"
+    );
+}
