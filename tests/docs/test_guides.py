@@ -63,7 +63,7 @@ class Cluster:
         self.shell(self.steps["credentials"])
 
         # The application's files, which `localize` moves from /etc/myapp to the home directory.
-        self.shell("cp credentials/ca.pem ca.pem; cp credentials/login secret")
+        self.shell("cp credentials/ca.pem ca.pem; cp credentials/myapp.login secret")
 
     def localize(self, text):
         """Replace the guide's hosts, ports and paths with those of the sandbox."""

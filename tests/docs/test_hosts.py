@@ -267,7 +267,7 @@ def test_walk_through_yields_a_monitored_cluster_that_survives_a_failover(site, 
     # The application can lock its own keys, and no others.
     site.add_application()
     first = site.write_report(client)
-    denied = "FAIRLOCK_SECRET_FILE=credentials/login fairlock acquire other 2>&1 || true"
+    denied = "FAIRLOCK_SECRET_FILE=credentials/myapp.login fairlock acquire other 2>&1 || true"
     assert "denied" in site.run(denied)
 
     # It still works after a failover.
@@ -315,7 +315,24 @@ def test_upgrade_stops_at_a_node_that_cannot_rejoin(site):
     site.check_lock_survived(token)
 
 
+def test_invalid_file_stops_an_upgrade_and_fails_a_reload(site):
+    pid = site.run("ssh root@lock-c cat /run/fairlock.pid")
+
+    # Root can read the file, but the service cannot.
+    site.run("ssh root@lock-c chgrp root /etc/fairlock/users.toml")
+    for script in [
+        steps("runbooks/upgrade", "upgrade"),
+        "ssh root@lock-c systemctl reload fairlock",
+    ]:
+        with pytest.raises(subprocess.CalledProcessError) as failure:
+            site.run(f"exec 2>&1\n{script}")
+        assert "users file /etc/fairlock/users.toml" in failure.value.stdout
+
+    assert site.run("ssh root@lock-c cat /run/fairlock.pid") == pid
+
+
 def test_rotation_revokes_old_client_credentials_and_keeps_locks(site, client):
+    page = "runbooks/rotate"
     site.add_monitor()
     site.add_application()
     token = site.hold_lock()
@@ -325,11 +342,36 @@ def test_rotation_revokes_old_client_credentials_and_keeps_locks(site, client):
     before = site.run(owners)
     site.run("cp -r credentials first")
 
-    site.run(steps("runbooks/rotate", "functions", "renew", "rotate"))
+    # A second user joins. `accept` does not know its client, which keeps the old password.
+    site.run(r"""
+        sed -i 's/^users="myapp/& cron/' cluster.sh
+        enroll credentials cron
+        cp credentials/cron.login cron.login
+        printf '[[user]]\nname = "cron"\nsecret_hash = [%s]\nkey_prefixes = ["cron"]\n' \
+            "$(cat credentials/cron.hash)" >> credentials/users.toml
+    """)
+    cron_job = "FAIRLOCK_SECRET_FILE=cron.login fairlock run --retry-for 30 cron -- true"
+    site.run(steps(page, "functions", "renew", "rotate", "relogin"))
+    site.run(cron_job)
+    site.write_report(client)
+
+    # The check names that user alone.
+    with pytest.raises(subprocess.CalledProcessError) as failure:
+        site.run(steps(page, "functions", "unused"))
+    assert set(re.findall(r'user="(.*?)"', failure.value.stdout)) == {"cron"}
+
+    # Once its client has the new password, the rotation ends without a failed login.
+    site.run("cp new/cron.login cron.login")
+    site.run(steps(page, "functions", "relogin"))
+    site.run(cron_job)
+    site.run(steps(page, "functions", "unused", "remove"))
+    site.run(cron_job)
+    logs = site.run("for host in $hosts; do ssh root@$host cat /run/fairlock.log; done")
+    assert "login failed" not in logs
 
     # Repeating the last step must fail without emptying the credentials, which the rest uses.
     with pytest.raises(subprocess.CalledProcessError):
-        site.run(steps("runbooks/rotate", "functions") + "accept new && rm -r old new")
+        site.run(steps(page, "functions") + "accept new && rm -r old new")
 
     # Replacing the files has kept their owners and modes.
     assert site.run(owners) == before
@@ -337,7 +379,7 @@ def test_rotation_revokes_old_client_credentials_and_keeps_locks(site, client):
     # The old client credentials no longer work, and the application has the new ones.
     for old, exit_code in [
         ("SECRET_FILE=first/secret", REFUSED),
-        ("SECRET_FILE=first/login", REFUSED),
+        ("SECRET_FILE=first/myapp.login", REFUSED),
         ("CA_FILE=first/ca.pem", UNREACHABLE),
     ]:
         with pytest.raises(subprocess.CalledProcessError) as failure:
