@@ -18,7 +18,7 @@ async function poll() {
     showStatus(status)
     shownStatus = status
 
-    await refreshView()
+    await Promise.all([refreshView(), refreshUsers(status)])
     lastUpdated = new Date()
     showLive(status)
   } catch (error) {

@@ -19,6 +19,7 @@ const SCRIPT: &str = concat!(
     include_str!("header.js"),
     include_str!("top-keys.js"),
     include_str!("cluster.js"),
+    include_str!("users.js"),
     include_str!("search.js"),
     include_str!("key.js"),
     include_str!("incidents.js"),
