@@ -80,6 +80,7 @@ fn execute(command: CliCommand) -> Result<u8, Failure> {
         CliCommand::Acquire(arguments) => commands::acquire(&arguments),
         CliCommand::Renew(arguments) => commands::renew(&arguments),
         CliCommand::Release(arguments) => commands::release(&arguments),
+        CliCommand::Evict(arguments) => commands::evict(&arguments),
         CliCommand::Waiters(arguments) => commands::waiters(&arguments),
         CliCommand::Bench(arguments) => bench::bench(&arguments),
         CliCommand::Demo(arguments) => demo::demo(arguments.fast),

@@ -258,6 +258,38 @@ pub unsafe extern "C" fn fairlock_locked(
     })
 }
 
+/// Evicts the grant of `key` that has `token`, or all of its current grants if `token` is 0. Unless
+/// `evicted` is NULL, it receives 1, or 0 if there was no such grant.
+///
+/// The holder loses its lock, but the key stays held until the holder releases it or its lease
+/// ends. See "Eviction" in docs/semantics.md.
+///
+/// Errors: the "Request errors" at the top of this header.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn fairlock_evict(
+    client: *const fairlock_client,
+    key: *const c_void,
+    key_length: usize,
+    token: u64,
+    evicted: *mut c_int,
+) -> fairlock_status {
+    catch(|| {
+        // SAFETY: each pointer is NULL or valid.
+        let evicted = unsafe { output(evicted) };
+        let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
+
+        let call = match token {
+            0 => client.inner.evict(key),
+            _ => client.inner.evict_token(key, args::token(token)?),
+        };
+        let was_held = block_on(call)?;
+        if let Some(mut evicted) = evicted {
+            evicted.set(was_held.into());
+        }
+        Ok(())
+    })
+}
+
 /// Releases all current grants of `key`, ignoring `min_hold_ms`. Unless `released` is NULL, it
 /// receives 1, or 0 if there was no grant. The server notifies the holder, but does not wait
 /// for it to stop.

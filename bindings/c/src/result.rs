@@ -44,8 +44,8 @@ pub struct fairlock_held_lock {
     /// The holder's authenticated user, or NULL if it did not log in as a user.
     pub user: *const c_char,
     /// "held"; "disconnected" if the grant is valid but its client has no connection to the server;
-    /// "released" or "expired" if only `min_hold_ms` keeps the key held; or "outranked" if it lost
-    /// a conflict after a split brain, and awaits its release or expiry.
+    /// "released" or "expired" if only `min_hold_ms` keeps the key held; or "outranked" if it was
+    /// evicted or lost a conflict, and awaits its release or expiry.
     pub state: *const c_char,
     /// The value that the holder published, followed by a NUL, or NULL if there is none.
     pub value: *const c_char,

@@ -47,7 +47,7 @@ pub enum fairlock_lost_reason {
     FAIRLOCK_LOST_NONE = 0,
     /// The lease was not renewed, and at most an eighth of it remains.
     FAIRLOCK_LOST_EXPIRED = 1,
-    /// The server rejects the token, as after a forced release, a failover or a split brain.
+    /// The server rejects the token, as after an eviction, a forced release or a split brain.
     FAIRLOCK_LOST_TAKEN = 2,
     /// No server confirmed a renewal before the last eighth of the lease.
     FAIRLOCK_LOST_UNCONFIRMED = 3,

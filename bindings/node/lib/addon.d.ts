@@ -82,6 +82,8 @@ export class Client {
   campaign(id: CallId, key: api.Key, options: Float64Array, value: Value): Started<PackedGrant>
 
   release(id: CallId, grant: KeyAndToken): Started<boolean>
+  evict(id: CallId, key: api.Key): Started<boolean>
+  evictToken(id: CallId, grant: KeyAndToken): Started<boolean>
   forceRelease(id: CallId, key: api.Key): Started<boolean>
   renew(id: CallId, grant: KeyAndToken, leaseMs: number): Started<boolean>
 

@@ -191,6 +191,20 @@ impl Client {
     }
 
     #[napi(catch_unwind)]
+    pub fn evict(&self, id: CallId, key: Bytes<'_>) {
+        let call = self.inner.evict(bytes_of(&key));
+        self.queue.submit(id, call, identity);
+    }
+
+    #[napi(catch_unwind)]
+    pub fn evict_token(&self, id: CallId, grant: KeyAndToken<'_>) -> Result<()> {
+        let token = to_token(&grant.token)?;
+        let call = self.inner.evict_token(bytes_of(&grant.key), token);
+        self.queue.submit(id, call, identity);
+        Ok(())
+    }
+
+    #[napi(catch_unwind)]
     pub fn force_release(&self, id: CallId, key: Bytes<'_>) {
         let call = self.inner.force_release(bytes_of(&key));
         self.queue.submit(id, call, identity);

@@ -94,6 +94,14 @@ impl Client {
         Call::new(self.0.locked(key), identity)
     }
 
+    fn evict(&self, key: &[u8], token: Option<u64>) -> PyResult<Call> {
+        let call = match token {
+            Some(token) => self.0.evict_token(key, convert::token(token)?),
+            None => self.0.evict(key),
+        };
+        Ok(Call::new(call, identity))
+    }
+
     fn force_release(&self, key: &[u8]) -> Call {
         Call::new(self.0.force_release(key), identity)
     }

@@ -1,4 +1,4 @@
-//! The states of a grant.
+//! The states of a grant, and the causes of its eviction.
 
 use std::fmt;
 
@@ -25,8 +25,8 @@ pub enum GrantState {
     Released,
     /// The lease expired, so the token is stale.
     Expired,
-    /// A merge found a conflicting grant with a higher token, so this token is stale. The grant
-    /// keeps its key until it is released or its lease expires.
+    /// The grant was evicted, or a merge found a conflicting grant with a higher token. The token
+    /// is stale, but the grant keeps its key until it is released or its lease expires.
     Outranked,
 }
 
@@ -59,5 +59,29 @@ impl GrantState {
 impl fmt::Display for GrantState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
+    }
+}
+
+/// Why a grant was evicted. See "Eviction" in `docs/semantics.md`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum EvictionCause {
+    /// A client requested it.
+    Requested,
+    /// The grant was renewed after its user's `max_hold`.
+    MaxHold,
+}
+
+impl EvictionCause {
+    pub(crate) const fn as_str(self) -> &'static str {
+        match self {
+            Self::Requested => "evicted",
+            Self::MaxHold => "max_hold",
+        }
+    }
+
+    pub(crate) fn parse(name: &[u8]) -> Option<Self> {
+        [Self::Requested, Self::MaxHold]
+            .into_iter()
+            .find(|cause| cause.as_str().as_bytes() == name)
     }
 }

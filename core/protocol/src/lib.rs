@@ -51,7 +51,7 @@ mod value;
 pub use codec::{LineTooLong, split_line, take_line};
 pub use error_code::ErrorCode;
 pub use escape::{EscapeError, EscapedText};
-pub use grant::GrantState;
+pub use grant::{EvictionCause, GrantState};
 pub use id::{ClientId, ClusterId, Tag};
 pub use key::{EchoedKey, Key, KeyRef, NameRef, Prefix, SecretRef, is_user_name};
 pub use member::{MemberChange, MemberHealth, MemberRole, is_member_address};

@@ -167,6 +167,8 @@ pub enum Command {
     Release { key: Key, token: Token, force: bool },
     /// Releases the current grants of a key, ignoring minimum holds: `Confirmed` or `Stale`.
     ForceRelease { key: Key },
+    /// Evicts the grant that has `token`, or else all current grants of a key: `Evicted`.
+    Evict { key: Key, token: Option<Token> },
     /// Renews any lock by token: `Confirmed` or `Stale`.
     Renew {
         key: Key,
@@ -214,6 +216,7 @@ impl Command {
             | Command::Attach { key, .. }
             | Command::Release { key, .. }
             | Command::ForceRelease { key }
+            | Command::Evict { key, .. }
             | Command::Renew { key, .. }
             | Command::Inspect { key }
             | Command::Holders { key, .. }
@@ -279,6 +282,8 @@ pub enum CallOutcome {
     Confirmed,
     /// The token did not hold the key.
     Stale,
+    /// How long the evicted grants can still hold their key, or `None` if there were none.
+    Evicted(Option<Duration>),
     /// The lock is no longer held. If it was lost, the error describes the loss.
     Ended(Option<Error>),
     /// The state of a key.

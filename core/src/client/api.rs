@@ -238,11 +238,79 @@ impl Client {
         })
     }
 
+    /// Evicts the current grants of `key`. Returns false if there are none.
+    ///
+    /// Each holder loses its lock and cannot renew it. The key stays held until the holder releases
+    /// it or its lease ends, so a holder that stops in time never overlaps its successor. See
+    /// "Eviction" in `docs/semantics.md`. This needs the permissions of
+    /// [`force_release`](Self::force_release).
+    ///
+    /// # Errors
+    ///
+    /// A [common error](Self#errors). If the call fails or is cancelled, it may have taken effect.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// client.evict("stuck-job").await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn evict(&self, key: impl AsRef<[u8]>) -> Call<bool> {
+        Call::new(self.handle(), self.eviction(key, None), |outcome, _| {
+            matches!(outcome, CallOutcome::Evicted(Some(_)))
+        })
+    }
+
+    /// Like [`evict`](Self::evict), for one holder. Returns false if `token` does not hold `key`.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`evict`](Self::evict).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// if let fairlock::KeyState::Held(oldest) = client.inspect("workers").await? {
+    ///     client.evict_token("workers", oldest.token).await?;
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn evict_token(&self, key: impl AsRef<[u8]>, token: Token) -> Call<bool> {
+        Call::new(
+            self.handle(),
+            self.eviction(key, Some(token)),
+            |outcome, _| matches!(outcome, CallOutcome::Evicted(Some(_))),
+        )
+    }
+
+    /// Like `evict` or `evict_token`, but returns how long the evicted grants can still hold `key`.
+    #[doc(hidden)]
+    pub fn evict_with_remaining(
+        &self,
+        key: impl AsRef<[u8]>,
+        token: Option<Token>,
+    ) -> Call<Option<Duration>> {
+        Call::new(
+            self.handle(),
+            self.eviction(key, token),
+            |outcome, _| match outcome {
+                CallOutcome::Evicted(remaining) => remaining,
+                other => unreachable!("evict returned {other:?}"),
+            },
+        )
+    }
+
+    fn eviction(&self, key: impl AsRef<[u8]>, token: Option<Token>) -> Result<Command, Error> {
+        self.key(key).map(|key| Command::Evict { key, token })
+    }
+
     /// Releases the current grants of `key`, ignoring `min_hold`. Returns false if there are none,
     /// or if one of them ends by itself during the call.
     ///
-    /// The server notifies the holder, but does not wait for it to stop; see "Leases" in
-    /// `docs/semantics.md`. Retries never release a later grant. This needs the `inspect`
+    /// The server notifies the holder, but does not wait for it to stop, so try
+    /// [`evict`](Self::evict) first. Retries never release a later grant. This needs the `inspect`
     /// permission, and `release_others` for another user's lock.
     ///
     /// # Errors

@@ -219,6 +219,24 @@ impl Client {
         self.0.locked(key).block()
     }
 
+    /// Evicts all current grants of `key`. Returns false if there are none.
+    ///
+    /// # Errors
+    ///
+    /// See [`fairlock::Client::evict`](crate::Client::evict).
+    pub fn evict(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
+        self.0.evict(key).block()
+    }
+
+    /// Evicts one holder. Returns false if `token` does not hold `key`.
+    ///
+    /// # Errors
+    ///
+    /// See [`fairlock::Client::evict_token`](crate::Client::evict_token).
+    pub fn evict_token(&self, key: impl AsRef<[u8]>, token: Token) -> Result<bool, Error> {
+        self.0.evict_token(key, token).block()
+    }
+
     /// Releases all current grants of `key`. Returns false if there are none.
     ///
     /// # Errors

@@ -122,6 +122,7 @@ struct UserEntry {
     permissions: Option<Vec<Text>>,
     max_memory: Option<Spanned<Quantity>>,
     max_lease: Option<Spanned<Quantity>>,
+    max_hold: Option<Spanned<Quantity>>,
 }
 
 #[derive(Deserialize)]
@@ -212,12 +213,26 @@ impl UserEntry {
         let permissions = self.permissions()?;
         let max_memory = self.limit::<ByteSize>("max_memory", self.max_memory.as_ref())?;
         let max_lease = self.limit::<Duration>("max_lease", self.max_lease.as_ref())?;
+        let max_hold = self.max_hold()?;
 
         let user = User::new(name.to_owned(), credentials, &permissions, prefixes);
-        Ok(user.with_limits(
+        let user = user.with_limits(
             max_memory.map(|size| size.0),
             max_lease.map(Millis::at_least),
-        ))
+        );
+        Ok(user.with_max_hold(max_hold))
+    }
+
+    fn max_hold(&self) -> Result<Option<Millis>, UsersError> {
+        if let Some(field) = &self.max_hold
+            && self.max_lease.is_none()
+        {
+            let message = "max_hold requires max_lease, because one long lease would outlast it";
+            return Err(self.error(field, message));
+        }
+
+        let limit = self.limit::<Duration>("max_hold", self.max_hold.as_ref())?;
+        Ok(limit.map(Millis::at_least))
     }
 
     /// Returns `None` if the user has access to all keys.
@@ -349,6 +364,7 @@ mod tests {
             key_prefixes = ["ci:", "a b"]
             max_memory = "2MiB"
             max_lease = 1.5
+            max_hold = "10m"
             [[user]]
             name = "ops"
             secret = ["y", "z"]
@@ -365,7 +381,8 @@ mod tests {
                 &[Permission::Lock],
                 Some(prefixes.into()),
             )
-            .with_limits(Some(2 << 20), Some(Millis(1500))),
+            .with_limits(Some(2 << 20), Some(Millis(1500)))
+            .with_max_hold(Some(Millis(600_000))),
             User::new(
                 "ops".into(),
                 vec![password("y"), password("z")],
@@ -398,6 +415,16 @@ mod tests {
                 "[[user]]\nsecret = \"sesame\"\nkey_prefixes = [\"\"]",
                 1,
                 "missing field `name`",
+            ),
+            (
+                &format!("{good}max_hold = 60"),
+                5,
+                "max_hold requires max_lease",
+            ),
+            (
+                &format!("{good}max_lease = 5\nmax_hold = 0"),
+                6,
+                "max_hold must not be 0",
             ),
             ("[[user]]\nname = \"a:b\"", 2, "without a colon"),
             ("[[user]]\nname = \"\"", 2, "1 to 64"),

@@ -1,14 +1,13 @@
-//! The commands that scan the lock table: `locks`, and `release --force` with a filter.
+//! `fairlock locks`, and the scan of the lock table that it shares with [`super::bulk`].
 
 use super::json;
 use super::query::describe_mode;
-use crate::arguments::{LocksArgs, ReleaseArgs};
+use crate::arguments::LocksArgs;
 use crate::exit::{self, Failure};
 use crate::text::{self, Overflow, TextTable};
 use fairlock::__internal::{Block, DEFAULT_ROWS};
 use fairlock::{Client, Error, HeldLock};
 use std::io::{self, BufWriter, Write};
-use std::sync::mpsc;
 use terminal_size::{Width, terminal_size_of};
 
 pub(crate) fn locks(arguments: &LocksArgs) -> Result<u8, Failure> {
@@ -38,66 +37,8 @@ pub(crate) fn locks(arguments: &LocksArgs) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-/// Force-releases the grants that match `--prefix` and `--user`, or only lists them without
-/// `--yes`. Each grant is released by its token, so that a grant made after the scan is never
-/// released.
-pub(super) fn release_selected(client: &Client, arguments: &ReleaseArgs) -> Result<u8, Failure> {
-    let prefix = arguments.prefix.as_ref().map_or(&[][..], |key| key.bytes());
-    let keys = held_keys(client, prefix)?;
-    let grants = list_grants(client, keys, arguments.user.as_deref())?;
-    if grants.is_empty() {
-        return Err(Failure::new(exit::LOST, "no held lock matches"));
-    }
-
-    let selected = grants.len();
-    if !arguments.yes {
-        print_table(&grants)?;
-        exit::report(format_args!(
-            "nothing was released; add --yes to release these locks ({selected})"
-        ));
-        return Ok(exit::OK);
-    }
-
-    let (released, first_error) = force_release(client, &grants);
-    let written = writeln!(io::stdout(), "released {released} of {selected} locks");
-    exit::ignore_broken_pipe(written)?;
-    match first_error {
-        Some(error) => Err(error.into()),
-        None => Ok(exit::OK),
-    }
-}
-
-/// Returns how many of `grants` were released, and the first error.
-fn force_release(client: &Client, grants: &[HeldLock]) -> (usize, Option<Error>) {
-    let mut released = 0;
-    let mut first_error = None;
-    // Pipeline the releases in batches, and stop after the first batch that has an error.
-    for batch in grants.chunks(DEFAULT_ROWS as usize) {
-        let (sender, results) = mpsc::channel();
-        for grant in batch {
-            let sender = sender.clone();
-            let release = client.release_token(&grant.key_bytes, grant.token, true);
-            release.submit(move |result| {
-                let _ = sender.send(result);
-            });
-        }
-        drop(sender);
-
-        for result in results {
-            match result {
-                Ok(was_held) => released += usize::from(was_held),
-                Err(error) => first_error = first_error.or(Some(error)),
-            }
-        }
-        if first_error.is_some() {
-            break;
-        }
-    }
-    (released, first_error)
-}
-
 /// Returns one grant of each held key with `prefix`, sorted by key.
-fn held_keys(client: &Client, prefix: &[u8]) -> Result<Vec<HeldLock>, Error> {
+pub(super) fn held_keys(client: &Client, prefix: &[u8]) -> Result<Vec<HeldLock>, Error> {
     let mut locks = Vec::new();
     let mut after = None;
     loop {
@@ -115,7 +56,7 @@ fn held_keys(client: &Client, prefix: &[u8]) -> Result<Vec<HeldLock>, Error> {
 }
 
 /// Returns every grant of `keys`, or only those of `user`.
-fn list_grants(
+pub(super) fn list_grants(
     client: &Client,
     keys: Vec<HeldLock>,
     user: Option<&str>,
@@ -152,7 +93,7 @@ fn list_grants(
 }
 
 /// Prints one row for each of `locks`. On a terminal, the table is fitted to its width.
-fn print_table(locks: &[HeldLock]) -> io::Result<()> {
+pub(super) fn print_table(locks: &[HeldLock]) -> io::Result<()> {
     let columns = [
         ("KEY", Overflow::Keep),
         ("MODE", Overflow::Keep),

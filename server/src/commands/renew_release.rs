@@ -1,6 +1,6 @@
 //! `fairlock renew` and `fairlock release`. For one key, both are silent on success.
 
-use super::locks::release_selected;
+use super::bulk::{self, Results};
 use super::query::suggest_decoded_key;
 use crate::arguments::{ReleaseArgs, RenewArgs};
 use crate::exit::{self, Failure};
@@ -30,17 +30,36 @@ pub(crate) fn release(arguments: &ReleaseArgs) -> Result<u8, Failure> {
     outcome(held, &client, key, arguments.token)
 }
 
+fn release_selected(client: &Client, arguments: &ReleaseArgs) -> Result<u8, Failure> {
+    let grants = bulk::select(client, arguments.prefix.as_ref(), arguments.user.as_deref())?;
+    if !arguments.yes {
+        return bulk::preview(
+            &grants,
+            "nothing was released; add --yes to release these locks",
+        );
+    }
+
+    let force = true;
+    let results = Results::collect(&grants, |grant| {
+        client.release_token(&grant.key_bytes, grant.token, force)
+    });
+    let released = results.values.iter().filter(|&&was_held| was_held).count();
+    results.report(&format!("released {released} of {} locks", grants.len()))
+}
+
 /// Succeeds if the lock was `held`, and otherwise fails with [`exit::LOST`].
 fn outcome(held: bool, client: &Client, key: &KeyArg, token: Option<Token>) -> Result<u8, Failure> {
     if held {
-        return Ok(exit::OK);
+        Ok(exit::OK)
+    } else {
+        Err(not_held(client, key, token))
     }
+}
 
+/// Returns the failure for a key that has no holder, or none with `token`.
+pub(super) fn not_held(client: &Client, key: &KeyArg, token: Option<Token>) -> Failure {
     suggest_decoded_key(client, key.bytes());
     let key = text::key(key.bytes());
     let detail = token.map_or_else(String::new, |token| format!(" with token {token}"));
-    Err(Failure::new(
-        exit::LOST,
-        format_args!("lock {key} is not held{detail}"),
-    ))
+    Failure::new(exit::LOST, format_args!("lock {key} is not held{detail}"))
 }

@@ -19,6 +19,7 @@ use crate::exit::{self, Failure, report};
 use crate::inbox::{Inbox, Received};
 use crate::sys::signal::{SIGINT, SIGTERM, Signal};
 use crate::{connect, stderr};
+use fairlock::__internal::ErrorExt;
 use fairlock::{CancelHandle, Client, Error, ErrorKind, Lock, LostReason};
 use std::time::Duration;
 
@@ -283,7 +284,7 @@ impl Supervisor {
     fn lost(&mut self, reason: LostReason) -> RunEvent {
         match reason {
             LostReason::Expired => self.report_expiry(describe(reason)),
-            _ => self.report_loss(describe(reason)),
+            _ => self.report_loss(self.explain(reason)),
         }
         RunEvent::Lost(match reason {
             LostReason::Expired | LostReason::Unconfirmed => Lost::Expiring,
@@ -292,9 +293,16 @@ impl Supervisor {
     }
 
     fn lost_before_start(&mut self, reason: LostReason) -> RunEvent {
-        self.report_loss(describe(reason));
+        self.report_loss(self.explain(reason));
         let code = self.arguments.lost_code;
         RunEvent::NotStarted { code }
+    }
+
+    /// Describes a loss, and names an eviction if that caused it.
+    fn explain(&self, reason: LostReason) -> &'static str {
+        let loss = self.lock.as_ref().and_then(|lock| lock.check().err());
+        let eviction = loss.and_then(|loss| loss.eviction());
+        eviction.unwrap_or(describe(reason))
     }
 
     /// Reports a loss by expiry, and names the option that ended the renewals, if one did.

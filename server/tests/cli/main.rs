@@ -7,6 +7,8 @@ mod cluster;
 mod commands;
 mod data_dir;
 mod demo;
+#[cfg(target_os = "linux")]
+mod evict;
 #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
 mod exit;
 mod guide;

@@ -70,7 +70,7 @@ public final class Driver {
 
   /** How many words precede the options, for the verbs that do not have exactly one. */
   private static final Map<String, Integer> OPERAND_COUNTS =
-      Map.of("open", 0, "attach", 2, "campaign", 2, "token", 2);
+      Map.of("open", 0, "attach", 2, "campaign", 2, "evict_token", 2, "token", 2);
 
   /** The kinds of the errors that are reported without details. */
   private static final Map<Class<?>, String> ERROR_KINDS =
@@ -318,6 +318,11 @@ public final class Driver {
           return tryAcquire(key).map(this::granted).orElse("none");
         case "locked":
           return "locked " + call(() -> client.locked(key), () -> async.locked(key));
+        case "evict":
+          return "evicted " + call(() -> client.evict(key), () -> async.evict(key));
+        case "evict_token":
+          long token = Long.parseUnsignedLong(operand(1));
+          return "evicted " + call(() -> client.evict(key, token), () -> async.evict(key, token));
         case "force_release":
           return "released " + call(() -> client.forceRelease(key), () -> async.forceRelease(key));
         case "leader":

@@ -212,6 +212,7 @@ static int is_asynchronous(const struct command *command) {
 static int operand_count(const struct command *command) {
     if (is(command, "open")) return 0;
     if (is(command, "attach") || is(command, "campaign") || is(command, "token")) return 2;
+    if (is(command, "evict_token")) return 2;
     return 1;
 }
 
@@ -442,6 +443,17 @@ static void query_locked(const struct command *command) {
     report_result(command->operation, status, locked ? "locked true" : "locked false");
 }
 
+static void evict(const struct command *command) {
+    fairlock_client *client = command->context->client;
+    const char *key = command->words[FIRST_OPERAND];
+    uint64_t token = 0;
+    if (is(command, "evict_token")) token = strtoull(command->words[SECOND_OPERAND], NULL, 10);
+
+    int held = 0;
+    fairlock_status status = fairlock_evict(client, key, FAIRLOCK_NUL_TERMINATED, token, &held);
+    report_result(command->operation, status, held ? "evicted true" : "evicted false");
+}
+
 static void force_release(const struct command *command) {
     fairlock_client *client = command->context->client;
     const char *key = command->words[FIRST_OPERAND];
@@ -578,6 +590,7 @@ static void execute(struct command *command) {
     else if (is(command, "campaign")) campaign(command);
     else if (is(command, "leader") || is(command, "observe")) observe(command);
     else if (is(command, "locked")) query_locked(command);
+    else if (is(command, "evict") || is(command, "evict_token")) evict(command);
     else if (is(command, "force_release")) force_release(command);
     else if (is(command, "close")) close_client(command);
     else execute_on_lock(command);

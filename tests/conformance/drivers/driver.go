@@ -153,7 +153,7 @@ func unknownOption(verb string, words []string) string {
 	case "open":
 		operands = 0
 		known = clientOptions
-	case "attach", "campaign", "token":
+	case "attach", "campaign", "evict_token", "token":
 		operands = 2
 	}
 
@@ -285,6 +285,12 @@ func (r *run) execute(ctx startContext, c command) (string, error) {
 	case "locked":
 		locked, err := r.client.Locked(ctx, c.key())
 		return fmt.Sprint("locked ", locked), err
+	case "evict":
+		evicted, err := r.client.Evict(ctx, c.key())
+		return fmt.Sprint("evicted ", evicted), err
+	case "evict_token":
+		evicted, err := r.client.EvictToken(ctx, c.key(), c.token())
+		return fmt.Sprint("evicted ", evicted), err
 	case "force_release":
 		released, err := r.client.ForceRelease(ctx, c.key())
 		return fmt.Sprint("released ", released), err

@@ -46,7 +46,7 @@ const CALL_OPTIONS = [
 ]
 
 /** How many words precede the options, for the verbs that do not have exactly one. */
-const OPERAND_COUNTS = { open: 0, attach: 2, campaign: 2, token: 2 }
+const OPERAND_COUNTS = { open: 0, attach: 2, campaign: 2, evict_token: 2, token: 2 }
 
 /** Returns the first word after the verb's operands that is not an option. */
 function unknownOption(verb, words) {
@@ -254,7 +254,7 @@ class Context {
 
   /** Executes a command, and resolves to the text to report. */
   async execute(command) {
-    const [first] = command.positional
+    const [first, second] = command.positional
 
     switch (command.verb) {
       case 'open':
@@ -273,6 +273,9 @@ class Context {
       }
       case 'locked':
         return `locked ${await this.client.locked(decodeKey(first))}`
+      case 'evict':
+      case 'evict_token':
+        return `evicted ${await this.client.evict(decodeKey(first), second)}`
       case 'force_release':
         return `released ${await this.client.forceRelease(decodeKey(first))}`
       case 'leader':

@@ -46,7 +46,7 @@ CALL_OPTIONS = {
     "cancellable",
 }
 # How many words precede the options, for the verbs that do not have exactly one.
-OPERAND_COUNTS = {"open": 0, "attach": 2, "campaign": 2, "token": 2}
+OPERAND_COUNTS = {"open": 0, "attach": 2, "campaign": 2, "evict_token": 2, "token": 2}
 # These never block, so both APIs execute them at once.
 IMMEDIATE_VERBS = {"remaining", "held", "detach", "token", "check", "fence"}
 
@@ -325,6 +325,10 @@ def sync_call(context: Context, command: Command) -> None:
             case "locked":
                 locked = context.client.locked(command.key)
                 context.report(op, f"locked {format_bool(locked)}")
+            case "evict" | "evict_token":
+                token = int(command.arguments[1]) if command.verb == "evict_token" else None
+                evicted = context.client.evict(command.key, token)
+                context.report(op, f"evicted {format_bool(evicted)}")
             case "force_release":
                 released = context.client.force_release(command.key)
                 context.report(op, f"released {format_bool(released)}")
@@ -435,6 +439,10 @@ async def async_call(context: Context, command: Command) -> None:
             case "locked":
                 locked = await context.client.locked(command.key)
                 context.report(op, f"locked {format_bool(locked)}")
+            case "evict" | "evict_token":
+                token = int(command.arguments[1]) if command.verb == "evict_token" else None
+                evicted = await context.client.evict(command.key, token)
+                context.report(op, f"evicted {format_bool(evicted)}")
             case "force_release":
                 released = await context.client.force_release(command.key)
                 context.report(op, f"released {format_bool(released)}")

@@ -121,6 +121,14 @@ impl Context {
                 let call = self.client().locked(command.key());
                 self.run(command.op, call, |locked| format!("locked {locked}"));
             }
+            "evict" => {
+                let call = self.client().evict(command.key());
+                self.run(command.op, call, |held| format!("evicted {held}"));
+            }
+            "evict_token" => {
+                let call = self.client().evict_token(command.key(), command.token());
+                self.run(command.op, call, |held| format!("evicted {held}"));
+            }
             "force_release" => {
                 let call = self.client().force_release(command.key());
                 self.run(command.op, call, |held| format!("released {held}"));
@@ -426,7 +434,7 @@ impl<'a> Command<'a> {
     fn unknown_option(&self) -> Option<&str> {
         let (operands, known) = match self.verb {
             "open" => (0, CLIENT_OPTIONS),
-            "attach" | "campaign" | "token" => (2, CALL_OPTIONS),
+            "attach" | "campaign" | "evict_token" | "token" => (2, CALL_OPTIONS),
             _ => (1, CALL_OPTIONS),
         };
         self.arguments.iter().copied().skip(operands).find(|word| {

@@ -141,6 +141,19 @@ extern "C" fn force_release(key: Input) -> u64 {
 }
 
 #[unsafe(no_mangle)]
+extern "C" fn evict(key: Input) -> u64 {
+    submit_for_key(key, |key| Ok(Command::Evict { key, token: None }))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn evict_token(key: Input, token: u64) -> u64 {
+    submit_for_key(key, |key| {
+        let token = Some(to_token(token)?);
+        Ok(Command::Evict { key, token })
+    })
+}
+
+#[unsafe(no_mangle)]
 extern "C" fn inspect(key: Input) -> u64 {
     submit_for_key(key, |key| Ok(Command::Inspect { key }))
 }

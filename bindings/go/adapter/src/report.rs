@@ -26,7 +26,7 @@ pub(crate) fn outcome(outcome: &CallOutcome) {
             }
         }
         CallOutcome::NotAcquired(timeout) => error_as("not_acquired", timeout),
-        CallOutcome::Confirmed => host::confirmed(),
+        CallOutcome::Confirmed | CallOutcome::Evicted(Some(_)) => host::confirmed(),
         CallOutcome::Key(KeyState::Free { waiters }) => host::count(*waiters),
         CallOutcome::Key(KeyState::Held(held)) => {
             host::count(held.waiters);

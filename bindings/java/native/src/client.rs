@@ -125,6 +125,8 @@ pub(crate) fn submit(id: CompletionId, method: &str, request: Value<'_>) -> Resu
             queue::submit(id, election.changed(known.transpose()?));
         }
         "locked" => queue::submit(id, client.locked(key())),
+        "evict" => queue::submit(id, client.evict(key())),
+        "evict_token" => queue::submit(id, client.evict_token(key(), token()?)),
         "force_release" => queue::submit(id, client.force_release(key())),
         "release" => queue::submit(id, client.release(key(), token()?)),
         "renew" => {

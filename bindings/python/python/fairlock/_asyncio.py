@@ -158,6 +158,11 @@ class AsyncClient(BaseClient):
         """Return whether any client holds the key. The answer can be outdated when it arrives."""
         return await run(self._handle.locked(_convert.encode(key)))
 
+    async def evict(self, key: Key, token: int | None = None) -> bool:
+        """Evict the key's holders, or one of them. See `Client.evict`."""
+        token = None if token is None else _convert.token(token)
+        return await run(self._handle.evict(_convert.encode(key), token))
+
     async def force_release(self, key: Key) -> bool:
         """Release the key's holders. See `Client.force_release`."""
         return await run(self._handle.force_release(_convert.encode(key)))

@@ -94,7 +94,7 @@ class KeyState:
     state: GrantState | None = None
     """A `"disconnected"` grant is valid, but its client has no connection to the server. A
     `"released"` or `"expired"` one has ended, and only its `min_hold` keeps the key held. An
-    `"outranked"` one lost a conflict after a split brain, and awaits its release or expiry."""
+    `"outranked"` one was evicted or lost a conflict, and awaits its release or expiry."""
     age: float | None = None
     """Seconds since the grant."""
     remaining: float | None = None

@@ -11,7 +11,7 @@ use crate::record::{Owner, UserId};
 use crate::secret::Secret;
 use crate::socket::SocketId;
 use blake2::{Blake2s256, Digest};
-use fairlock_protocol::KeyRef;
+use fairlock_protocol::{KeyRef, Millis};
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -108,6 +108,8 @@ pub(crate) struct Acl {
     secrets: Vec<Secret>,
     users: Arc<Users>,
     users_digest: u64,
+    /// Whether any user has a `max_hold`. If not, renewals skip its check.
+    has_max_hold: bool,
     logins: LoginCounts,
     /// The credentials that need no check: secrets, plain passwords, and the cached passwords that
     /// have matched a hash.
@@ -131,6 +133,7 @@ impl Acl {
             secrets,
             users: Arc::default(),
             users_digest: 0,
+            has_max_hold: false,
             logins: LoginCounts::default(),
             accepted: BTreeMap::new(),
             fingerprint_key,
@@ -177,6 +180,7 @@ impl Acl {
             .map(|user| (user.name().to_owned(), Arc::new(user)));
         self.users = Arc::new(by_name.collect());
         self.users_digest = digest_of(&self.users);
+        self.has_max_hold = self.users.values().any(|user| user.max_hold().is_some());
 
         let ids: FxHashSet<_> = self.user_ids().collect();
         self.logins
@@ -264,6 +268,15 @@ impl Acl {
         self.users
             .get(name)
             .is_some_and(|user| user.can(Permission::Inspect, key))
+    }
+
+    pub(crate) fn has_max_hold(&self) -> bool {
+        self.has_max_hold
+    }
+
+    /// Returns the current `max_hold` of the user that owns a grant.
+    pub(crate) fn max_hold(&self, owner: &Owner) -> Option<Millis> {
+        self.users.get(owner.user_name()?)?.max_hold()
     }
 
     /// Checks the decoded `auth` field of a hello.

@@ -17,7 +17,7 @@ pub enum Permission {
     Inspect,
     /// List held keys.
     List,
-    /// Release or renew any grant.
+    /// Release, evict or renew any grant.
     ReleaseOthers,
 }
 
@@ -56,6 +56,7 @@ pub struct User {
     key_prefixes: Option<Vec<Key>>,
     max_memory: Option<u64>,
     max_lease: Option<Millis>,
+    max_hold: Option<Millis>,
 }
 
 impl User {
@@ -76,6 +77,7 @@ impl User {
             key_prefixes,
             max_memory: None,
             max_lease: None,
+            max_hold: None,
         }
     }
 
@@ -86,6 +88,11 @@ impl User {
             max_lease,
             ..self
         }
+    }
+
+    /// Sets the age after which a renewal evicts one of the user's grants (Eviction 5).
+    pub fn with_max_hold(self, max_hold: Option<Millis>) -> Self {
+        Self { max_hold, ..self }
     }
 
     /// Returns the user's memory limit (Limits 8). By default, a restricted user gets half of
@@ -100,6 +107,10 @@ impl User {
 
     pub(crate) fn max_lease(&self) -> Option<Millis> {
         self.max_lease
+    }
+
+    pub(crate) fn max_hold(&self) -> Option<Millis> {
+        self.max_hold
     }
 
     /// Returns the user's name.
@@ -146,6 +157,7 @@ impl User {
             key_prefixes,
             max_memory,
             max_lease,
+            max_hold,
         } = self;
         let mut add = |field: &str, value: &[u8]| {
             digest.update(format!("{field} {} ", value.len()));
@@ -174,6 +186,9 @@ impl User {
         }
         if let Some(limit) = max_lease {
             add("max_lease", &limit.micros().to_le_bytes());
+        }
+        if let Some(limit) = max_hold {
+            add("max_hold", &limit.micros().to_le_bytes());
         }
     }
 
@@ -215,6 +230,10 @@ impl User {
             Request::Release { key, token, .. } => (
                 self.can_release(table, key, token),
                 "no permission to release this lock",
+            ),
+            Request::Evict { key, token, .. } => (
+                self.can_release(table, key, token),
+                "no permission to evict this lock",
             ),
             Request::Renew { key, token, .. } => (
                 self.can_renew(table, key, token),

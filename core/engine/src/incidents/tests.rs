@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::record::UserId;
-use IncidentKind::{Denied, Expired, ForcedRelease, LoginFailed};
+use IncidentKind::{Denied, Evicted, Expired, ForcedRelease, LoginFailed};
 use fairlock_protocol::NameRef;
 use std::num::NonZeroU64;
 
@@ -141,6 +141,26 @@ fn rate_limit_omits_expirations_but_not_anonymous_forced_releases() {
     incidents.handle_timeout(due);
     assert_eq!(omitted(&incidents, Expired), 0);
     assert_eq!(incidents.poll_timeout(), None);
+}
+
+#[test]
+fn limits_evictions_unless_another_user_requests_them() {
+    // Without an evictor, the cause is `max_hold`.
+    let limited = MANY - LOG_BURST;
+    for (evictor, expected) in [
+        (None, limited),
+        (Some("holder"), limited),
+        (Some("admin"), 0),
+    ] {
+        let mut incidents = Incidents::new(SEED);
+        for n in 0..MANY as usize {
+            incidents.record(Incident {
+                by: evictor.and_then(|user| of_user(Evicted, user, n).client),
+                ..of_user(Evicted, "holder", n)
+            });
+        }
+        assert_eq!(omitted(&incidents, Evicted), expected);
+    }
 }
 
 /// Any user can release its own locks by force, and could flood the log that way. Releasing another

@@ -55,6 +55,8 @@ pub struct EngineStats {
     pub max_memory: u64,
     /// Total grants.
     pub granted: u64,
+    /// Total grants that were evicted, on request or after their user's `max_hold`.
+    pub evicted: u64,
     /// Total grants to waiters.
     pub waiter_grants: u64,
     /// Total failed waits, indexed by [`WaitFailure`].

@@ -85,6 +85,8 @@ impl UsageByUser {
 pub struct UserCounters {
     /// Leases that expired.
     pub expired: u64,
+    /// Grants that were evicted.
+    pub evicted: u64,
     /// Waits that ended without a grant.
     pub failed_waits: u64,
 }

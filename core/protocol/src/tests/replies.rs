@@ -18,6 +18,7 @@ const REPLIES: &[&str] = &[
     // Results of release, renew, attach and cancel.
     "R k ok",
     "R k stale #7",
+    "R k ok remaining=29.5 #7",
     "K k ok #7",
     "K k stale",
     "D k 6 #7.1",
@@ -77,6 +78,8 @@ const REPLIES: &[&str] = &[
     "M L - 10.0.0.1:7420",
     "N 10.0.0.1:7420",
     "! ended k 5",
+    "! ended k 5 cause=evicted",
+    "! ended k 5 cause=max_hold",
     // Errors.
     "E A - key key is empty",
     "E ? - syntax #7 unknown operation",

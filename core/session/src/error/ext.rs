@@ -42,6 +42,9 @@ pub trait ErrorExt: Sized {
     /// If the client could use no server, returns the first server's failure, without its address.
     fn server_failure(&self) -> Option<&str>;
 
+    /// If the lock was lost by an eviction, returns the clause of the message that says so.
+    fn eviction(&self) -> Option<&'static str>;
+
     /// Returns the duration that is out of range, if that is the error.
     fn as_invalid_duration(&self) -> Option<&InvalidDuration>;
 
@@ -61,6 +64,7 @@ impl ErrorExt for Error {
             holder: None,
             position: None,
             server_failure: None,
+            eviction: None,
             invalid_duration: None,
             source: None,
         }))
@@ -108,6 +112,10 @@ impl ErrorExt for Error {
             ErrorKind::Cancelled | ErrorKind::Closed => "cancelled",
             _ => "failed",
         }
+    }
+
+    fn eviction(&self) -> Option<&'static str> {
+        self.0.eviction
     }
 
     fn server_failure(&self) -> Option<&str> {

@@ -8,7 +8,7 @@ pub use ext::ErrorExt;
 
 use crate::text::{escape_line, quote};
 use crate::types::HeldLock;
-use fairlock_protocol::ErrorCode;
+use fairlock_protocol::{ErrorCode, EvictionCause};
 use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use std::time::Duration;
 pub enum LostReason {
     /// The lease was not renewed, and at most an eighth of it remains.
     Expired,
-    /// The server rejects the token, as after a forced release, a failover or a split brain.
+    /// The server rejects the token, as after an eviction, a forced release or a split brain.
     Taken,
     /// No server confirmed a renewal before the last eighth of the lease, or of
     /// `release_after_disconnect` after a connection broke.
@@ -156,6 +156,8 @@ struct ErrorDetails {
     position: Option<u64>,
     /// See [`ErrorExt::server_failure`].
     server_failure: Option<String>,
+    /// See [`ErrorExt::eviction`].
+    eviction: Option<&'static str>,
     invalid_duration: Option<InvalidDuration>,
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
 }
@@ -228,6 +230,17 @@ impl Error {
     pub(crate) fn lost_because(reason: LostReason, cause: &str, key: &[u8]) -> Self {
         let message = format!("lock lost: {cause} (key {})", quote(key));
         Self::new(ErrorKind::LockLost { reason }, message).with_key(key)
+    }
+
+    /// Creates an [`ErrorKind::LockLost`] for an evicted lock.
+    pub(crate) fn evicted(cause: EvictionCause, key: &[u8]) -> Self {
+        let description = match cause {
+            EvictionCause::Requested => "it was evicted",
+            EvictionCause::MaxHold => "it was evicted after the user's max_hold",
+        };
+        let mut error = Self::lost_because(LostReason::Taken, description, key);
+        error.0.eviction = Some(description);
+        error
     }
 
     /// Appends a clause to the message.

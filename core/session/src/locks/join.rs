@@ -2,7 +2,9 @@
 
 use crate::error::Error;
 use crate::io::{CallId, CallOutcome};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 type CallResult = Result<CallOutcome, Error>;
 
@@ -37,6 +39,7 @@ impl Joins {
     /// Records a result, and returns the application's call that it completes, if any.
     ///
     /// The result of a joined call is the first error, or else `Stale` if any part returned that.
+    /// Of several evictions, the one whose grant can last longest decides.
     pub(crate) fn complete(
         &mut self,
         call: CallId,
@@ -59,10 +62,11 @@ impl Joins {
 }
 
 /// Ranks the result of a part. The lowest becomes the result of the whole call.
-fn precedence(result: &CallResult) -> u8 {
+fn precedence(result: &CallResult) -> (u8, Reverse<Option<Duration>>) {
     match result {
-        Err(_) => 0,
-        Ok(CallOutcome::Stale) => 1,
-        Ok(_) => 2,
+        Err(_) => (0, Reverse(None)),
+        Ok(CallOutcome::Stale) => (1, Reverse(None)),
+        Ok(CallOutcome::Evicted(remaining)) => (2, Reverse(*remaining)),
+        Ok(_) => (2, Reverse(None)),
     }
 }

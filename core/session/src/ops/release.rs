@@ -302,15 +302,17 @@ impl ReleaseOp {
         };
         let was_held = was_held.unwrap_or(released);
 
-        let lost = || Error::lost(LostReason::Taken, self.key.bytes());
         // The lock was lost, but only this reply has revealed that, so it has not been logged yet.
-        if !was_held && loss.is_none() && lock.is_some() {
-            cx.log_loss(&lost(), self.token);
+        if !was_held
+            && loss.is_none()
+            && let Some(id) = lock
+        {
+            cx.log_loss(&cx.taken_error(id, &self.key), self.token);
         }
 
         let result = match self.cause {
             ReleaseCause::Scope(_) if was_held => Ok(CallOutcome::Done),
-            ReleaseCause::Scope(_) => Err(loss.unwrap_or_else(lost)),
+            ReleaseCause::Scope(id) => Err(loss.unwrap_or_else(|| cx.taken_error(id, &self.key))),
             _ => Ok(CallOutcome::confirmed_if(was_held)),
         };
         cx.finish(exchange, result);

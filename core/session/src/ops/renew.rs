@@ -268,7 +268,7 @@ impl RenewOp {
                 cx.check_expiry(id);
             }
             (RenewTarget::Lock(id), None) => {
-                let error = Error::lost(LostReason::Taken, self.key.bytes());
+                let error = cx.taken_error(id, &self.key);
                 self.finish(Err(error), exchange, cx);
                 cx.lose_lock(id, LostReason::Taken);
             }

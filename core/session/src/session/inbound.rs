@@ -50,10 +50,17 @@ pub(crate) fn receive(
         if let Reply::Hello(hello) = &inbound.reply {
             cx.router.pool.handle_hello(id.slot, hello, cx.now);
             transitions::select_cluster(cx);
-        } else if let Reply::GrantEnded { key, token } = inbound.reply {
+        } else if let Reply::GrantEnded {
+            key,
+            token,
+            eviction,
+        } = inbound.reply
+        {
             // The sender may no longer be the active node, so the notification alone does not lose
             // the lock. Ask the active node whether it still has the grant.
             if let Some(lock) = cx.locks.find(key, token) {
+                cx.locks
+                    .update(lock, |lock| lock.eviction = lock.eviction.or(eviction));
                 RenewOp::verify(lock, VerifyCause::Notification, cx);
             }
         } else if inbound.reply == Reply::UnknownNotification {
@@ -99,7 +106,9 @@ impl InboundReply<'_> {
             Reply::Granted { key, tag, .. } | Reply::TimedOut { key, tag, .. } => {
                 (Opcode::Acquire, key, tag)
             }
-            Reply::Released { key, tag, .. } => (Opcode::Release, key, tag),
+            Reply::Released { key, tag, .. } | Reply::Evicted { key, tag, .. } => {
+                (Opcode::Release, key, tag)
+            }
             Reply::Renewed { key, tag, .. } => (Opcode::Renew, key, tag),
             Reply::Attached { key, tag, .. } => (Opcode::Attach, key, tag),
             Reply::Cancelled { key, tag, .. } => (Opcode::Cancel, key, Some(tag)),

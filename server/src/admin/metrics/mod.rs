@@ -345,6 +345,11 @@ impl Metrics {
                 stats.expired,
             ),
             (
+                "fairlock_evictions",
+                "Locks evicted by a client or after a user's max_hold.",
+                stats.evicted,
+            ),
+            (
                 "fairlock_journal_errors",
                 "Journal write failures and fsync timeouts.",
                 counters.journal_errors,

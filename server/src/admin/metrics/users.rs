@@ -56,6 +56,11 @@ fn encode_totals(users: &[UserView], out: &mut Writer<'_>) -> Result<(), Error> 
         samples(users, |user| user.stats.counters.expired),
     )?;
     out.counters(
+        "fairlock_user_evictions",
+        "Locks evicted by a client or after max_hold, by the user that held them.",
+        samples(users, |user| user.stats.counters.evicted),
+    )?;
+    out.counters(
         "fairlock_user_failed_waits",
         "Waits that ended without a grant, by user. Ignores campaigns behind a leader.",
         samples(users, |user| user.stats.counters.failed_waits),

@@ -21,7 +21,7 @@ const STATE_NOTES = {
   disconnected: 'lease still runs',
   released: 'kept by min_hold',
   expired: 'kept by min_hold',
-  outranked: 'lost a conflict',
+  outranked: 'evicted or lost a conflict',
 }
 
 function lockCells(lock) {

@@ -33,6 +33,22 @@ fn users(server: &AdminServer) -> Vec<Value> {
 }
 
 #[test]
+fn evictions_count_against_the_holder() {
+    let dir = TempDir::new("users");
+    let server = start(&dir.write("users.toml", &user("a")));
+    let token = hold(&mut login(&server, "a:new-a"), b"k");
+
+    let reply = login(&server, "root").request(&format!("R k {token} evict=1"));
+    assert!(reply.starts_with("R k ok"), "{reply}");
+
+    let scrape = server.scrape();
+    assert_eq!(scrape.value("fairlock_evictions_total"), 1.0);
+    let series = r#"fairlock_user_evictions_total{user="a"}"#;
+    assert_eq!(scrape.value(series), 1.0);
+    assert_eq!(users(&server)[1]["evicted"], 1);
+}
+
+#[test]
 fn metrics_and_json_describe_each_user() {
     let dir = TempDir::new("users");
     let server = start(&dir.write("users.toml", &(user("b") + &user("a"))));

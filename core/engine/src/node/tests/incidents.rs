@@ -126,6 +126,22 @@ fn forced_releases_name_both_clients() {
 }
 
 #[test]
+fn eviction_is_recorded_once() {
+    let mut server = start(Credential::Password);
+    let app = login(&mut server, "name=worker auth=app:pw");
+    let operator = login(&mut server, "name=operator auth=root");
+    let token = server.acquire(app, "A app 1 -");
+
+    // Neither a second eviction nor the end of the 1 s lease is another incident.
+    server.request(
+        operator,
+        &format!("R app {token} evict=1\nR app {token} evict=1"),
+    );
+    server.advance(2000);
+    assert_eq!(history(&server), ["evicted app app/worker /operator"]);
+}
+
+#[test]
 fn failed_logins_name_only_known_users() {
     for credential in [Credential::Password, Credential::Hash] {
         let mut server = start(credential);

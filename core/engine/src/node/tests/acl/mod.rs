@@ -10,6 +10,7 @@
 //! `#1.2` marks attempt 2 of the client's request 1.
 
 mod authentication;
+mod eviction;
 mod limits;
 mod permissions;
 mod stats;

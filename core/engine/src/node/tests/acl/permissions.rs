@@ -151,7 +151,7 @@ fn replicated_state_changes_only_with_permission() {
     ];
     for grant in [format!("k {token}"), format!("expired {stale}")] {
         // Releases, a renewal and an attach.
-        lines.push(format!("R {grant}\nR {grant} force=1"));
+        lines.push(format!("R {grant}\nR {grant} force=1\nR {grant} evict=1"));
         lines.push(format!("K {grant} 60\nD {grant} 60 #5.1"));
     }
     for line in lines {

@@ -145,6 +145,16 @@ public final class AsyncClient {
     return calls.renew(Bytes.of(key), token, lease).start();
   }
 
+  /** See {@link FairlockClient#evict(String)}. */
+  public CompletableFuture<Boolean> evict(String key) {
+    return calls.evict(Bytes.of(key)).start();
+  }
+
+  /** See {@link FairlockClient#evict(String, long)}. */
+  public CompletableFuture<Boolean> evict(String key, long token) {
+    return calls.evict(Bytes.of(key), token).start();
+  }
+
   /** See {@link FairlockClient#forceRelease(String)}. */
   public CompletableFuture<Boolean> forceRelease(String key) {
     return calls.forceRelease(Bytes.of(key)).start();

@@ -94,6 +94,14 @@ final class Calls {
     return call(request("client.locked").add("key", key), Value::flag);
   }
 
+  Call<Boolean> evict(Bytes key) {
+    return call(request("client.evict").add("key", key), Value::flag);
+  }
+
+  Call<Boolean> evict(Bytes key, long token) {
+    return call(request("client.evict_token").add("key", key).add("token", token), Value::flag);
+  }
+
   Call<Boolean> forceRelease(Bytes key) {
     return call(request("client.force_release").add("key", key), Value::flag);
   }

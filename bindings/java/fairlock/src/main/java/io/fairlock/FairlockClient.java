@@ -201,6 +201,20 @@ public final class FairlockClient implements AutoCloseable {
   }
 
   /**
+   * Evicts all current grants of {@code key}. Returns false if there are none. Each holder loses
+   * its lock, but the key stays held until the holder releases it or its lease ends. See "Eviction"
+   * in docs/semantics.md.
+   */
+  public boolean evict(String key) {
+    return calls.evict(Bytes.of(key)).join();
+  }
+
+  /** Like {@link #evict(String)}, but evicts only the grant that has {@code token}. */
+  public boolean evict(String key, long token) {
+    return calls.evict(Bytes.of(key), token).join();
+  }
+
+  /**
    * Releases all current grants of {@code key}, ignoring their minimum hold. Returns false if there
    * are none. The server notifies the holders, but does not wait for them to stop.
    */
