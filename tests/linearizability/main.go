@@ -32,7 +32,7 @@ type call struct {
 	Worker   int
 	Key      string
 	Method   method
-	Token    uint64 // The argument of renew, attach and release.
+	Token    uint64 // The argument of renew, attach, evict and release.
 	Result   result
 	Invoked  int64
 	Returned int64
@@ -46,12 +46,13 @@ const (
 	inspect method = "inspect"
 	renew   method = "renew"
 	attach  method = "attach"
+	evict   method = "evict"
 	release method = "release"
 )
 
-// endsToken reports whether a successful call ends the token that it is given.
-func (m method) endsToken() bool {
-	return m == release || m == attach
+// invalidatesToken reports whether a successful call makes the token that it is given stale.
+func (m method) invalidatesToken() bool {
+	return m == release || m == attach || m == evict
 }
 
 type result struct {
@@ -66,6 +67,7 @@ const (
 	granted kind = "granted"
 	heldBy  kind = "held_by"
 	free    kind = "free"
+	evicted kind = "evicted"
 	stale   kind = "stale"
 	gone    kind = "gone"
 	failed  kind = "failed"
@@ -162,9 +164,9 @@ func historiesByKey(calls []call) map[string][]porcupine.Operation {
 			Return:   c.Returned,
 		}
 
-		// A failed release or attach may take effect at any later time. If it never has, Porcupine
-		// orders it after all other calls.
-		if c.Result.Kind == failed && c.Method.endsToken() {
+		// A failed release, attach or eviction may take effect at any later time. If it never has,
+		// Porcupine orders it after all other calls.
+		if c.Result.Kind == failed && c.Method.invalidatesToken() {
 			operation.Return = math.MaxInt64
 		}
 		histories[c.Key] = append(histories[c.Key], operation)
@@ -181,6 +183,7 @@ func checkCoverage(calls []call) error {
 		inspect: heldBy,
 		renew:   heldBy,
 		attach:  granted,
+		evict:   evicted,
 		release: gone,
 	}
 

@@ -45,6 +45,13 @@ func valid() []call {
 		op(try, none, granted, 30),
 		op(acquire, none, failed, none),
 		op(inspect, none, heldBy, 30),
+		op(evict, 30, evicted, none),
+		op(renew, 30, stale, none),
+		op(attach, 30, gone, none),
+		op(try, none, heldBy, 30),
+		op(release, 30, stale, none),
+		op(evict, 30, stale, none),
+		op(try, none, granted, 40),
 	)
 }
 
@@ -64,6 +71,7 @@ func TestRejectsCorruptedHistory(t *testing.T) {
 		afterAttach        = 4  // Token 20 has replaced token 10.
 		afterRelease       = 7  // The key is free, and the latest token is 20.
 		afterFailedAcquire = 11 // Token 30 holds the key.
+		afterEviction      = 15 // Token 30 is evicted, and was neither renewed nor attached.
 	)
 
 	// Each case cuts the valid history short, and ends it with a wrong call.
@@ -71,19 +79,24 @@ func TestRejectsCorruptedHistory(t *testing.T) {
 		after int
 		wrong call
 	}{
-		"second holder":             {afterAcquire, op(try, none, granted, 11)},
-		"another holder is visible": {afterAcquire, op(inspect, none, heldBy, 11)},
-		"grant is lost":             {afterAcquire, op(inspect, none, free, none)},
-		"holder cannot renew":       {afterAcquire, op(renew, 10, stale, none)},
-		"holder cannot release":     {afterAcquire, op(release, 10, stale, none)},
-		"attach keeps the token":    {afterAcquire, op(attach, 10, granted, 10)},
-		"token is attached twice":   {afterAttach, op(attach, 10, granted, 21)},
-		"former holder renews":      {afterAttach, op(renew, 10, heldBy, 10)},
-		"stale read":                {afterRelease, op(inspect, none, heldBy, 20)},
-		"released token attaches":   {afterRelease, op(attach, 20, granted, 21)},
-		"token repeats":             {afterRelease, op(acquire, none, granted, 20)},
-		"token falls":               {afterRelease, op(acquire, none, granted, 15)},
-		"failed acquire evicts":     {afterFailedAcquire, op(inspect, none, free, none)},
+		"second holder":              {afterAcquire, op(try, none, granted, 11)},
+		"another holder is visible":  {afterAcquire, op(inspect, none, heldBy, 11)},
+		"grant is lost":              {afterAcquire, op(inspect, none, free, none)},
+		"holder cannot renew":        {afterAcquire, op(renew, 10, stale, none)},
+		"holder cannot release":      {afterAcquire, op(release, 10, stale, none)},
+		"attach keeps the token":     {afterAcquire, op(attach, 10, granted, 10)},
+		"token is attached twice":    {afterAttach, op(attach, 10, granted, 21)},
+		"former holder renews":       {afterAttach, op(renew, 10, heldBy, 10)},
+		"stale read":                 {afterRelease, op(inspect, none, heldBy, 20)},
+		"released token attaches":    {afterRelease, op(attach, 20, granted, 21)},
+		"token repeats":              {afterRelease, op(acquire, none, granted, 20)},
+		"token falls":                {afterRelease, op(acquire, none, granted, 15)},
+		"failed acquire evicts":      {afterFailedAcquire, op(inspect, none, free, none)},
+		"eviction misses the holder": {afterAcquire, op(evict, 10, stale, none)},
+		"released token is evicted":  {afterRelease, op(evict, 20, evicted, none)},
+		"eviction frees the key":     {afterEviction, op(try, none, granted, 31)},
+		"evicted holder renews":      {afterEviction, op(renew, 30, heldBy, 30)},
+		"evicted token attaches":     {afterEviction, op(attach, 30, granted, 31)},
 	}
 
 	for name, test := range tests {
@@ -106,6 +119,9 @@ func TestRejectsCorruptedHistory(t *testing.T) {
 func TestFailedCallMayTakeEffectButEndedGrantNeverReturns(t *testing.T) {
 	failedRelease := []call{op(acquire, none, granted, 10), op(release, 10, failed, none)}
 	failedAcquire := []call{op(acquire, none, failed, none)}
+	failedEviction := []call{op(acquire, none, granted, 10), op(evict, 10, failed, none)}
+	isRenewed := op(renew, 10, heldBy, 10)
+	isStale := op(renew, 10, stale, none)
 	isHeld := op(inspect, none, heldBy, 10)
 	isFree := op(inspect, none, free, none)
 
@@ -113,12 +129,14 @@ func TestFailedCallMayTakeEffectButEndedGrantNeverReturns(t *testing.T) {
 		failure, reads []call
 		isValid        bool
 	}{
-		"release has no effect":     {failedRelease, []call{isHeld}, true},
-		"release takes effect late": {failedRelease, []call{isHeld, isFree}, true},
-		"release is undone":         {failedRelease, []call{isFree, isHeld}, false},
-		"acquire has no effect":     {failedAcquire, []call{isFree}, true},
-		"its grant is revoked":      {failedAcquire, []call{isHeld, isFree}, true},
-		"its grant returns":         {failedAcquire, []call{isHeld, isFree, isHeld}, false},
+		"release has no effect":      {failedRelease, []call{isHeld}, true},
+		"release takes effect late":  {failedRelease, []call{isHeld, isFree}, true},
+		"release is undone":          {failedRelease, []call{isFree, isHeld}, false},
+		"acquire has no effect":      {failedAcquire, []call{isFree}, true},
+		"its grant is revoked":       {failedAcquire, []call{isHeld, isFree}, true},
+		"its grant returns":          {failedAcquire, []call{isHeld, isFree, isHeld}, false},
+		"eviction takes effect late": {failedEviction, []call{isRenewed, isStale, isHeld}, true},
+		"eviction is undone":         {failedEviction, []call{isStale, isRenewed}, false},
 	}
 
 	for name, test := range tests {
@@ -151,7 +169,7 @@ func TestOrdersOnlyCallsThatDoNotOverlap(t *testing.T) {
 }
 
 func TestHistoryWithoutSuccessfulAttachIsInconclusive(t *testing.T) {
-	// The valid history has only one attach.
+	// The valid history has only one successful attach, which is its first.
 	onlyAttach := slices.IndexFunc(valid(), func(c call) bool { return c.Method == attach })
 
 	for _, outcome := range []kind{failed, gone} {

@@ -4,6 +4,8 @@ package main
 type state struct {
 	token  uint64
 	status status
+	// An evicted grant holds the key, but cannot be renewed or attached.
+	isEvicted bool
 }
 
 type status string
@@ -27,7 +29,7 @@ func step(s state, c call) (bool, state) {
 	switch c.Result.Kind {
 	case granted:
 		if c.Method == attach {
-			return isCurrent && isNewer, state{token: c.Result.Token, status: held}
+			return isCurrent && !s.isEvicted && isNewer, state{token: c.Result.Token, status: held}
 		}
 		return s.status != held && isNewer, state{token: c.Result.Token, status: held}
 
@@ -36,13 +38,29 @@ func step(s state, c call) (bool, state) {
 		if isNewer {
 			return s.status != held, state{token: c.Result.Token, status: undelivered}
 		}
+		if c.Method == renew && s.isEvicted {
+			return false, s
+		}
 		return s.token == c.Result.Token && s.status != ended, s
+
+	case evicted:
+		s.isEvicted = true
+		return isCurrent, s
 
 	case free:
 		return s.status != held, state{token: s.token, status: ended}
 
 	case stale:
-		// The current token can be stale only if its grant was undelivered, and has ended by itself.
+		// An evicted token is stale for a renewal. It is for a release too, which still ends it.
+		if isCurrent && s.isEvicted && c.Method == renew {
+			return true, s
+		}
+		if isCurrent && s.isEvicted && c.Method == release {
+			return true, state{token: s.token, status: ended}
+		}
+
+		// Otherwise the current token can be stale only if its grant was undelivered, and has ended
+		// by itself.
 		if isCurrent {
 			return s.status == undelivered, state{token: s.token, status: ended}
 		}
@@ -51,8 +69,11 @@ func step(s state, c call) (bool, state) {
 	case gone, failed:
 		// This also covers a failed call without effect, which historiesByKey lets Porcupine order
 		// last.
-		if isCurrent && c.Method.endsToken() {
-			return true, state{token: s.token, status: ended}
+		switch {
+		case isCurrent && c.Method == evict:
+			s.isEvicted = true
+		case isCurrent && c.Method == release, isCurrent && c.Method == attach && !s.isEvicted:
+			s = state{token: s.token, status: ended}
 		}
 		return true, s
 	}

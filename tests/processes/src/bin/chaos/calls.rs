@@ -28,7 +28,7 @@ pub(crate) struct Call {
     worker: u64,
     key: String,
     method: Method,
-    /// The argument of a renewal, an attach or a release.
+    /// The argument of a renewal, an attach, an eviction or a release.
     token: Option<u64>,
     result: CallResult,
     invoked: Timestamp,
@@ -43,6 +43,7 @@ enum Method {
     Inspect,
     Renew,
     Attach,
+    Evict,
     Release,
 }
 
@@ -56,7 +57,9 @@ enum CallResult {
     HeldBy(u64),
     /// Nobody held the key.
     Free,
-    /// The call's token did not hold the key.
+    /// The call's token is evicted, and still held the key.
+    Evicted,
+    /// The call's token did not hold the key. For a renewal or a release, it may have been evicted.
     Stale,
     /// The call's token no longer holds the key, but may have held it when the call began.
     Gone,
@@ -147,10 +150,10 @@ impl Caller {
         }
     }
 
-    /// Renews, attaches or releases the token. Half of the calls are releases, because only they
-    /// free the key.
+    /// Renews, attaches, evicts or releases the token. Half of the calls are releases, because only
+    /// they free the key.
     fn call_by_token(&mut self, key: &str, token: Token) -> (Method, CallResult) {
-        match self.rng.u8(..4) {
+        match self.rng.u8(..6) {
             0 => {
                 let result = match self.client.renew(key, token, LEASE).block() {
                     Ok(true) => CallResult::HeldBy(token.get()),
@@ -167,6 +170,16 @@ impl Caller {
                     result => grant_result(result),
                 };
                 (Method::Attach, result)
+            }
+            2 => {
+                let result = match self.client.evict_with_remaining(key, Some(token)).block() {
+                    // Zero follows a retry that found the token gone. The first attempt may or may
+                    // not have evicted it.
+                    Ok(Some(Duration::ZERO)) | Err(_) => CallResult::Failed,
+                    Ok(Some(_)) => CallResult::Evicted,
+                    Ok(None) => CallResult::Stale,
+                };
+                (Method::Evict, result)
             }
             _ => {
                 let result = match self.client.release(key, token).block() {
