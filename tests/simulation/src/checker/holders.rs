@@ -74,6 +74,12 @@ impl Holders {
         self.lost.insert(hold.clone());
     }
 
+    /// Like [`Self::lose`], but the hold must keep its key for the rest of its validity.
+    pub(super) fn evict(&mut self, hold: &Hold) {
+        tracing::debug!("evicted {hold:?}");
+        self.lost.insert(hold.clone());
+    }
+
     /// Returns the holds that applications work under, including those that they know are lost.
     pub(super) fn working(&self, now: Micros) -> impl Iterator<Item = &Hold> {
         self.valid(now).chain(&self.lost)

@@ -90,7 +90,9 @@ fn identify(line: &[u8]) -> Option<Identity> {
             token,
             seconds: lease.duration().as_secs(),
         }),
-        Request::Release { token, .. } => Some(Identity::Release(token)),
+        Request::Release { token, .. } | Request::Evict { token, .. } => {
+            Some(Identity::Release(token))
+        }
         _ => None,
     }
 }

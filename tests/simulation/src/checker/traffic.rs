@@ -79,7 +79,10 @@ impl Checker {
             self.service.interrupted(now, request.node);
         }
 
-        if request.opcode == Opcode::Release {
+        if request.is_eviction {
+            self.evictions
+                .insert(now, request.token.expect("an eviction"));
+        } else if request.opcode == Opcode::Release {
             self.release_read(now, request, node);
         }
 
@@ -161,6 +164,16 @@ impl Checker {
                 token: Some(token), ..
             } => self.attached(now, request, token, position),
             Reply::Attached { token: None, .. } => self.losses.attach_refused(request),
+            Reply::Evicted { .. } => {
+                self.coverage.hit(Case::Evicted);
+                self.endings
+                    .record(now, request.token.expect("an eviction"));
+            }
+            // The grant is gone, but unlike a stale release, this leaves no tombstone.
+            Reply::Released { .. } if request.is_eviction => {
+                self.endings
+                    .record(now, request.token.expect("an eviction"));
+            }
             Reply::Released { .. } => self.ended(now, request, position),
             Reply::Observed { key, leader, .. } => {
                 self.check_outranked(now, request.node, node);
@@ -263,9 +276,11 @@ impl Checker {
 
         self.check_outranked(now, request.node, node);
         self.losses.denied(request.node, token);
-        self.denied(now, request, |hold| {
-            hold.key.as_ref() == key && Some(hold.token) == request.token
-        });
+        if !self.evictions.contains(token) {
+            self.denied(now, request, |hold| {
+                hold.key.as_ref() == key && hold.token == token
+            });
+        }
     }
 
     /// Checks and records a successful renewal.
@@ -435,8 +450,13 @@ impl Checker {
         }
 
         // The reply denies every hold that is newer than its leader, or all if it names no leader.
+        // An evicted holder is no leader.
+        let holds = self.holders.valid(now).map(|hold| hold.token);
+        let evicted: Vec<_> = holds
+            .filter(|&token| self.evictions.contains(token))
+            .collect();
         self.denied(now, request, |hold| {
-            hold.key.as_ref() == key && Some(hold.token) > token
+            hold.key.as_ref() == key && Some(hold.token) > token && !evicted.contains(&hold.token)
         });
 
         // In Raft mode, the change also shows that the previous leader's grant has ended.
