@@ -83,9 +83,29 @@ test('an array of promises commits all of its work or none', async () => {
     assert.equal(await count(), 0)
   }
 
+  const failed = Promise.reject(new Error('invalid item'))
+  failed.catch(ignore)
+  const partly = (db) => [insert(db), failed]
+  await assert.rejects(fenced(pool, lock, partly), /^TypeError.*array of promises/)
+  assert.equal(await count(), 0)
+
   // Queries that the body itself has queued run inside the transaction.
   await fenced(pool, lock, (db) => [insert(db), insert(db)])
   assert.equal(await count(), 2)
+})
+
+test('a result without promises commits despite a late query', async () => {
+  for (const result of [[], [undefined]]) {
+    const body = async (db) => {
+      await insert(db)
+      insert(db)
+        .then(() => insert(db))
+        .catch(() => {})
+      return result
+    }
+    assert.equal(await fenced(pool, lock, body), result)
+  }
+  assert.equal(await count(), 4)
 })
 
 test('an open transaction is refused and left as it is', async (t) => {

@@ -35,7 +35,7 @@ function checkFinished(result) {
   if (isBeingWritten(result) || (isArrayOf(result, isSink) && result.some(isBeingWritten))) {
     throw typeError(
       'body returned a stream that is still being written, which continues without the lock; ' +
-        'use pipeline() or finished() from node:stream/promises, ' +
+        'use pipeline() from node:stream/promises, or end the stream and return finished(), ' +
         'or return { stream } if that is intended',
     )
   }
@@ -43,7 +43,7 @@ function checkFinished(result) {
 
 /**
  * Returns whether `value` is an array with only one kind of element, as from `items.map()`. The
- * callback may have skipped items by returning nothing. A tuple such as `[session, closed]` is an
+ * callback may have skipped some items, but not all. A tuple such as `[session, closed]` is an
  * ordinary result.
  *
  * @param {unknown} value
@@ -51,7 +51,17 @@ function checkFinished(result) {
  * @returns {value is unknown[]}
  */
 function isArrayOf(value, isOfKind) {
-  return Array.isArray(value) && value.every((item) => item === undefined || isOfKind(item))
+  // An array that is indexed by ID can start with millions of holes.
+  if (!Array.isArray(value) || !(0 in value)) return false
+
+  let hasKind = false
+  for (let index = 0; index < value.length; index++) {
+    const item = value[index]
+    if (item === undefined || item === null || item === false) continue
+    if (!isOfKind(item)) return false
+    hasKind = true
+  }
+  return hasKind
 }
 
 /**
@@ -63,13 +73,21 @@ function isPromiseArray(value) {
 }
 
 /**
- * Only `inspect` reveals the state of a promise without a handler, which would hide a rejection
- * that the application has not handled.
+ * Returns `'pending'` or `'rejected'` if `value` is a promise in that state.
+ *
+ * Only `inspect` reveals that without a handler, which would hide a rejection that the application
+ * has not handled.
  *
  * @param {unknown} value
  */
+function unfulfilledState(value) {
+  if (!types.isPromise(value)) return undefined
+  return /^[^{]*\{\s*<(pending|rejected)>/.exec(inspect(value, STATE_ONLY))?.[1]
+}
+
+/** @param {unknown} value */
 function isPending(value) {
-  return types.isPromise(value) && /^[^{]*\{\s*<pending>/.test(inspect(value, STATE_ONLY))
+  return unfulfilledState(value) === 'pending'
 }
 
 /**
@@ -96,4 +114,4 @@ function isBeingWritten(value) {
   return value.writableLength > 0 || value.listenerCount('unpipe') > 0
 }
 
-module.exports = { checkFinished, isPending, isPromiseArray }
+module.exports = { checkFinished, isPromiseArray, unfulfilledState }
