@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import re
 import weakref
 from functools import partial
 from typing import Any
@@ -256,15 +257,15 @@ def test_blocking_entry_fails_if_grant_was_lost(
 def test_only_a_waiting_scope_has_a_truth_value(address: str, client_class: Any) -> None:
     client = client_class(address)
     scopes = [
-        ("try_acquire", partial(client.lock, "key")),
-        ("try_acquire", partial(client.lock, "key", shared=True)),
-        ("try_acquire", partial(client.semaphore, "key", limit=2)),
-        ("try_acquire", partial(client.election("key").campaign, "value")),
-        ("try_acquire_all", partial(client.lock_all, ["a", "b"])),
+        ("use try_acquire()", partial(client.lock, "key")),
+        ("use try_acquire()", partial(client.lock, "key", shared=True)),
+        ("use try_acquire()", partial(client.semaphore, "key", limit=2)),
+        ("enter it", partial(client.election("key").campaign, "value")),
+        ("use try_acquire_all()", partial(client.lock_all, ["a", "b"])),
     ]
 
     for remedy, scope in scopes:
-        with pytest.raises(TypeError, match=rf"use {remedy}\(\)"):
+        with pytest.raises(TypeError, match=re.escape(f"; {remedy}")):
             bool(scope(blocking=False))
 
         # Programs in which locking is optional write `with scope or nullcontext():`.

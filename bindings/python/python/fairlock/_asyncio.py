@@ -113,6 +113,7 @@ class AsyncClient(BaseClient):
         """Wait in the key's FIFO queue and return the lock. See `Client.acquire`.
 
         A cancelled call leaves the queue, and a grant that is already in flight is released.
+        The call raises `LockLost` if the event loop was blocked for 30 s after the grant arrived.
         `on_lost` must be a regular function. It runs on the current event loop in a copy of the
         caller's context, and its exceptions are treated like those of any loop callback.
         """
