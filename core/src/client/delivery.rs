@@ -20,7 +20,7 @@ pub(super) struct Delivery {
     /// The time from which the waiting grant is overdue, or else `NOT_WAITING` or `ABANDONED`.
     /// Those two are later than any time.
     deadline: AtomicU64,
-    /// The result of the call if the grant is overdue, and has been abandoned or lost.
+    /// Why the grant was abandoned or lost. A loss fails the call only once the grant is overdue.
     error: OnceLock<Error>,
 }
 

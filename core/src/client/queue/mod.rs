@@ -198,28 +198,23 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
 
         state.collect_by = None;
         let completed = mem::take(&mut state.completed);
-        completed
-            .into_iter()
-            .map(
-                |Completion {
-                     id,
-                     result,
-                     delivery,
-                 }| {
-                    if state.pending.remove(&id).is_none() {
-                        unwanted.push(result);
-                        (id, None)
-                    } else if let Some(delivery) = delivery
-                        && let Err(error) = delivery.collect()
-                    {
-                        unwanted.push(result);
-                        (id, Some(error.into()))
-                    } else {
-                        (id, Some(result))
-                    }
-                },
-            )
-            .collect()
+
+        let mut results = Vec::with_capacity(completed.len());
+        for completion in completed {
+            let id = completion.id;
+            if state.pending.remove(&id).is_none() {
+                unwanted.push(completion.result);
+                results.push((id, None));
+            } else if let Some(delivery) = completion.delivery
+                && let Err(error) = delivery.collect()
+            {
+                unwanted.push(completion.result);
+                results.push((id, Some(error.into())));
+            } else {
+                results.push((id, Some(completion.result)));
+            }
+        }
+        results
     }
 
     /// Adds a log record, or drops and counts it if too many are waiting. The record is not
