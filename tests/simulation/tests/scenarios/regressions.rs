@@ -117,3 +117,10 @@ fn client_with_a_stalled_spare_is_relayed() -> Result {
 fn closed_client_is_replaced_before_the_next_cut() -> Result {
     run_seed(ClusterMode::Raft, Faults::Tokens, 20270109000984).result
 }
+
+/// After a pause of the leader, a client has a spare and three relays beside the connection that it
+/// uses. It closes those four just as a forced release is reported, so the fifth must get the report.
+#[test]
+fn forced_release_is_reported_while_relays_close() -> Result {
+    run_seed(ClusterMode::Raft, Faults::Tokens, 20270109013097).result
+}

@@ -17,7 +17,7 @@ pub(super) fn hello(server: &mut Harness, fields: &str) -> SocketId {
 #[test]
 fn ended_grant_is_sent_to_the_newest_connections_of_its_client_and_user() {
     /// The number of a client's connections that are notified.
-    const NOTIFIED: usize = 4;
+    const NOTIFIED: usize = 16;
 
     let user = |name: &str| {
         let password = Credential::Password(Secret::new("pw"));
