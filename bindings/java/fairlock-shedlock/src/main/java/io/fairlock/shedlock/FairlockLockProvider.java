@@ -49,7 +49,8 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
   /**
    * Replaces the tracker of running tasks, with which the Spring Boot starter makes a shutdown wait
    * for them. The provider calls it on a task's thread before each attempt to lock. It runs the
-   * returned action once that attempt has failed, or the task has unlocked.
+   * returned action once that attempt has failed, or the task has unlocked. The tracker may throw
+   * to refuse the task.
    */
   public void trackTasks(Supplier<Runnable> tracker) {
     this.tracker = Objects.requireNonNull(tracker);

@@ -2,15 +2,22 @@ package io.fairlock.spring;
 
 import static io.fairlock.spring.Applications.application;
 import static io.fairlock.spring.Applications.await;
+import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.fairlock.FairlockClient;
 import io.fairlock.Server;
 import io.fairlock.shedlock.FairlockLockProvider;
+import jakarta.annotation.PreDestroy;
+import java.lang.ProcessBuilder.Redirect;
+import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.atomic.AtomicInteger;
 import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.LockProvider;
@@ -20,6 +27,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 
@@ -47,6 +55,20 @@ class ShutdownTest {
     }
   }
 
+  static class Flusher {
+    final AtomicInteger flushes = new AtomicInteger();
+    @Autowired Jobs jobs;
+
+    /** Makes Spring close the client after this bean. */
+    @Autowired FairlockClient client;
+
+    @PreDestroy
+    void flush() {
+      jobs.run("job", flushes::incrementAndGet);
+      onVirtualThread(() -> jobs.run("job", flushes::incrementAndGet)).join();
+    }
+  }
+
   static class OwnProvider {
     @Bean
     LockProvider lockProvider(FairlockClient client) {
@@ -69,15 +91,27 @@ class ShutdownTest {
   }
 
   @Test
-  void waitsForACallThatWaitsForItsKey() throws Exception {
+  void refusesACallThatWaitsForItsKey() throws Exception {
     Jobs jobs = start();
-    Thread closing;
     try (var held = other.lock("job")) {
-      Thread.startVirtualThread(() -> jobs.run("job", this::work));
+      var call = onVirtualThread(() -> jobs.run("job", this::work));
       await(() -> other.waiters("job").count() == 1);
-      closing = beginClose();
-    }
 
+      context.close();
+      assertRefused(call);
+    }
+  }
+
+  @Test
+  void refusesACallThatIsQueuedBehindARunningOne() throws Exception {
+    Jobs jobs = start();
+    Thread.startVirtualThread(() -> jobs.run("job", this::work));
+    started.get();
+    var queued = onVirtualThread(() -> jobs.run("job", () -> {}));
+    await(() -> other.waiters("job").count() == 1);
+
+    Thread closing = beginClose();
+    assertRefused(queued);
     assertFinishesBeforeClose(closing);
   }
 
@@ -122,18 +156,106 @@ class ShutdownTest {
   }
 
   @Test
-  void ignoresACallThatStartsDuringTheShutdown() throws Exception {
+  void refusesTheNextCallOfALoop() throws Exception {
     Jobs jobs = start();
-    Thread.startVirtualThread(() -> jobs.run("job", this::work));
+    var loop =
+        onVirtualThread(() -> {
+          jobs.run("job", this::work);
+          jobs.run("next", () -> {});
+        });
     started.get();
-    Thread closing = beginClose();
 
-    try (var held = other.lock("later")) {
-      CompletableFuture.runAsync(() -> jobs.run("later", () -> {}), Thread::startVirtualThread);
-      await(() -> other.waiters("later").count() == 1);
+    assertFinishesBeforeClose(beginClose());
+    assertRefused(loop);
+  }
 
-      assertFinishesBeforeClose(closing);
+  @Test
+  void refusesAShedLockTaskAfterTheStop() {
+    start();
+    LockProvider provider = context.getBean(LockProvider.class);
+    onVirtualThread(context::stop).join();
+
+    assertRefused(onVirtualThread(() -> provider.lock(job())));
+    context.close();
+  }
+
+  @Test
+  void runningCallMayMakeFurtherCalls() throws Exception {
+    Jobs jobs = start();
+    Runnable body =
+        () -> {
+          awaitPermission();
+          jobs.run("nested", () -> {});
+          onVirtualThread(() -> jobs.run("forked", this::work)).join();
+        };
+    Thread.startVirtualThread(() -> jobs.run("job", body));
+    started.get();
+
+    assertFinishesBeforeClose(beginClose());
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void destroyMethodMayMakeCalls(boolean stopFirst) {
+    start(Flusher.class);
+    Flusher flusher = context.getBean(Flusher.class);
+    if (stopFirst) {
+      onVirtualThread(context::stop).join();
     }
+
+    onVirtualThread(context::close).join();
+    assertEquals(2, flusher.flushes.get());
+  }
+
+  @Test
+  void restartAdmitsCallsAgain() {
+    Jobs jobs = start();
+    onVirtualThread(context::stop).join();
+    context.start();
+
+    onVirtualThread(() -> jobs.run("job", () -> finished.complete(null))).join();
+    assertTrue(finished.isDone());
+    context.close();
+  }
+
+  /** Runs in another JVM. */
+  static class Exit {
+    public static void main(String[] arguments) {
+      var context =
+          application(arguments[0], "spring.lifecycle.timeout-per-shutdown-phase=10m")
+              .sources(Jobs.class)
+              .run();
+      onVirtualThread(() -> context.getBean(Jobs.class).run("job", () -> System.exit(3))).join();
+    }
+  }
+
+  @Test
+  void ignoresACallThatExitsTheJvm() throws Exception {
+    String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
+    String classPath = System.getProperty("java.class.path");
+    var command =
+        new ProcessBuilder(
+            java,
+            "-XX:TieredStopAtLevel=1",
+            "-cp",
+            classPath,
+            Exit.class.getName(),
+            server.address());
+    Process process = command.redirectErrorStream(true).redirectOutput(Redirect.DISCARD).start();
+    try {
+      assertEquals(3, process.waitFor());
+    } finally {
+      process.destroyForcibly();
+    }
+  }
+
+  static CompletableFuture<Void> onVirtualThread(Runnable action) {
+    return CompletableFuture.runAsync(action, Thread::startVirtualThread);
+  }
+
+  static void assertRefused(CompletableFuture<Void> call) {
+    String message = assertThrows(ExecutionException.class, call::get).getCause().getMessage();
+    assertTrue(message.endsWith("the application is shutting down"), message);
   }
 
   Jobs start(Class<?>... sources) {
