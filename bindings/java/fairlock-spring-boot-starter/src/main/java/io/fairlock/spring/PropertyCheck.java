@@ -1,10 +1,14 @@
 package io.fairlock.spring;
 
+import java.util.HashSet;
 import java.util.List;
 import java.util.Locale;
 import java.util.Set;
 import java.util.TreeSet;
+import java.util.regex.Pattern;
 import java.util.stream.Stream;
+import org.jspecify.annotations.Nullable;
+import org.springframework.boot.context.properties.source.ConfigurationProperty;
 import org.springframework.boot.context.properties.source.ConfigurationPropertyName;
 import org.springframework.boot.context.properties.source.ConfigurationPropertyName.Form;
 import org.springframework.boot.context.properties.source.ConfigurationPropertySource;
@@ -22,6 +26,9 @@ final class PropertyCheck {
   private static final ConfigurationPropertyName PREFIX = ConfigurationPropertyName.of("fairlock");
   private static final ConfigurationPropertyName SERVERS = PREFIX.append("servers");
 
+  /** Captures the name in {@code ${name}} or {@code ${name:default}}. */
+  private static final Pattern PLACEHOLDER = Pattern.compile("\\$\\{([^${}:]+)");
+
   /** The system properties that locate the native library. */
   private static final List<ConfigurationPropertyName> NATIVE =
       List.of(PREFIX.append("native.dir"), PREFIX.append("native.path"));
@@ -35,22 +42,44 @@ final class PropertyCheck {
   private PropertyCheck() {}
 
   static void run(Environment environment) {
-    Set<String> unknown = new TreeSet<>();
+    Set<ConfigurationPropertyName> unknown = new TreeSet<>();
+    Set<ConfigurationPropertyName> referenced = new HashSet<>();
     for (ConfigurationPropertySource source : ConfigurationPropertySources.get(environment)) {
-      if (source instanceof IterableConfigurationPropertySource names && !isShared(source)) {
-        names.stream()
-            .filter(name -> PREFIX.isAncestorOf(name) && !isKnown(name))
-            .forEach(name -> unknown.add(name.toString()));
+      if (!(source instanceof IterableConfigurationPropertySource names)) {
+        continue;
+      }
+
+      for (ConfigurationPropertyName name : names.filter(PREFIX::isAncestorOf)) {
+        if (isKnown(name)) {
+          referenced.addAll(placeholders(source.getConfigurationProperty(name)));
+        } else if (!isShared(source)) {
+          unknown.add(name);
+        }
       }
     }
 
-    if (!unknown.isEmpty()) {
+    List<String> unused =
+        unknown.stream().filter(name -> !referenced.contains(name)).map(Object::toString).toList();
+    if (!unused.isEmpty()) {
       throw new IllegalStateException(
           "unknown property "
-              + String.join(", ", unknown)
+              + String.join(", ", unused)
               + "; use an option of FairlockClient.Builder, such as fairlock.namespace or"
               + " fairlock.tls, or give your own property another prefix");
     }
+  }
+
+  /** Returns the names that the placeholders in a property's value refer to. */
+  private static List<ConfigurationPropertyName> placeholders(
+      @Nullable ConfigurationProperty property) {
+    if (property == null || !(property.getValue() instanceof String text)) {
+      return List.of();
+    }
+    return PLACEHOLDER
+        .matcher(text)
+        .results()
+        .map(match -> ConfigurationPropertyName.adapt(match.group(1), '.'))
+        .toList();
   }
 
   /**
