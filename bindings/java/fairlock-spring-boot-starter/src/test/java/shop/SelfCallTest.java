@@ -9,6 +9,7 @@ import io.fairlock.Server;
 import io.fairlock.spring.FairlockAutoConfiguration;
 import io.fairlock.spring.Locked;
 import jakarta.annotation.PostConstruct;
+import java.io.InputStream;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.locks.Lock;
@@ -25,6 +26,7 @@ import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 import org.springframework.core.NestedExceptionUtils;
 import org.springframework.core.convert.converter.Converter;
+import org.springframework.core.io.AbstractResource;
 import org.springframework.integration.support.locks.LockRegistry;
 
 /** Tests which calls of a {@link Locked} method from its own bean stop the application. */
@@ -49,7 +51,10 @@ class SelfCallTest {
         ThroughPrivateHelper.class,
         InPrivateCallback.class,
         InDefaultMethod.class,
-        BesideUnusedClient.class
+        BesideUnusedClient.class,
+        BesideDelegatedLambda.class,
+        InTemplateMethod.class,
+        ThroughInheritedCaller.class
       })
   void unlockedCallIsRefused(Class<?> bean) {
     assertTrue(refusal(bean).startsWith("@Locked cannot intercept the call of ship from "));
@@ -76,6 +81,10 @@ class SelfCallTest {
         UnderClient.class,
         UnderOwnHelper.class,
         UnderAnotherBean.class,
+        UnderInterface.class,
+        UnderLockedBean.class,
+        UnusedInheritedCaller.class,
+        UnusedLibrarySuperclass.class,
         UnderRegistry.class,
         UnderPlainLock.class
       })
@@ -99,7 +108,8 @@ class SelfCallTest {
     AopConfigUtils.forceAutoProxyCreatorToUseClassProxying(context);
     context.getBeanFactory().registerSingleton("client", client);
     context.registerBean("bean", bean);
-    context.register(LockService.class, Warehouse.class, FairlockAutoConfiguration.class);
+    context.register(
+        LockService.class, LockedRunner.class, Warehouse.class, FairlockAutoConfiguration.class);
     context.refresh();
     return context;
   }
@@ -116,10 +126,30 @@ class SelfCallTest {
     public void run() {}
   }
 
-  static class LockService {
+  interface OrderLocks {
+    void withOrder(long id, LongConsumer work);
+  }
+
+  static class LockedRunner {
+    @Locked(key = "#key")
+    public void run(String key, Runnable work) {
+      work.run();
+    }
+  }
+
+  static class Shipper {
+    public void ship(long id) {}
+
+    public void shipAll(List<Long> ids) {
+      ids.forEach(this::ship);
+    }
+  }
+
+  static class LockService implements OrderLocks {
     @Autowired FairlockClient locks;
 
-    void withOrder(long id, LongConsumer work) {
+    @Override
+    public void withOrder(long id, LongConsumer work) {
       try (var lock = locks.tryLock("order:" + id).orElseThrow()) {
         work.accept(id);
       }
@@ -195,6 +225,40 @@ class SelfCallTest {
     }
   }
 
+  static class BesideDelegatedLambda extends Orders {
+    @Autowired OrderLocks locks;
+
+    @Override
+    public void run() {
+      locks.withOrder(1, this::ship);
+      ship(2);
+    }
+  }
+
+  abstract static class Template {
+    public abstract void ship(long id);
+
+    public void run() {
+      ship(1);
+    }
+  }
+
+  static class InTemplateMethod extends Template {
+    @Override
+    @Locked(key = "'order:' + #id")
+    public void ship(long id) {}
+  }
+
+  static class ThroughInheritedCaller extends Shipper {
+    @Override
+    @Locked(key = "'order:' + #id")
+    public void ship(long id) {}
+
+    public void run() {
+      shipAll(List.of(1L));
+    }
+  }
+
   // In these beans, the call reaches a proxy, or is never made.
 
   static class ThroughProxy extends Orders {
@@ -241,7 +305,58 @@ class SelfCallTest {
     }
   }
 
+  static class UnusedInheritedCaller extends Shipper implements Runnable {
+    @Override
+    @Locked(key = "'order:' + #id")
+    public void ship(long id) {}
+
+    @Override
+    @Locked(key = "'order:1'")
+    public void run() {
+      wasHeld = client.locked("order:1");
+    }
+  }
+
+  /** {@link AbstractResource#contentLength} calls {@code getInputStream} on its own object. */
+  static class UnusedLibrarySuperclass extends AbstractResource implements Runnable {
+    @Autowired Warehouse warehouse;
+
+    @Override
+    @Locked(key = "'file'")
+    public InputStream getInputStream() {
+      return InputStream.nullInputStream();
+    }
+
+    @Override
+    public String getDescription() {
+      return "file";
+    }
+
+    @Override
+    public void run() {
+      warehouse.ship(1);
+    }
+  }
+
   // These beans already hold the key.
+
+  static class UnderInterface extends Orders {
+    @Autowired OrderLocks locks;
+
+    @Override
+    public void run() {
+      locks.withOrder(1, this::ship);
+    }
+  }
+
+  static class UnderLockedBean extends Orders {
+    @Autowired LockedRunner runner;
+
+    @Override
+    public void run() {
+      runner.run("order:1", () -> ship(1));
+    }
+  }
 
   static class UnderAnnotation extends Orders {
     @Override

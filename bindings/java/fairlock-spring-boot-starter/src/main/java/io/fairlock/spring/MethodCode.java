@@ -20,8 +20,11 @@ import org.springframework.util.ClassUtils;
 
 /** The calls and types in the bytecode of one method. Types have their binary names. */
 final class MethodCode extends MethodVisitor {
-  /** A call or a bound method reference. Its owner is the static type of its receiver. */
-  record Invocation(String owner, String name, String descriptor) {
+  /**
+   * A call, or a callback: a lambda or a bound method reference. Its owner is the static type of
+   * its receiver.
+   */
+  record Invocation(String owner, String name, String descriptor, boolean isCallback) {
     String signature() {
       return name + descriptor;
     }
@@ -107,7 +110,7 @@ final class MethodCode extends MethodVisitor {
   public void visitMethodInsn(
       int opcode, String owner, String method, String descriptor, boolean isInterface) {
     addValue(Type.getReturnType(descriptor));
-    addInvocation(owner, method, descriptor);
+    addInvocation(owner, method, descriptor, false);
   }
 
   /** Finds lambdas and method references. */
@@ -120,13 +123,14 @@ final class MethodCode extends MethodVisitor {
     boolean captures = Type.getArgumentCount(descriptor) > 0;
     for (Object argument : arguments) {
       if (captures && argument instanceof Handle target) {
-        addInvocation(target.getOwner(), target.getName(), target.getDesc());
+        addInvocation(target.getOwner(), target.getName(), target.getDesc(), true);
       }
     }
   }
 
-  private void addInvocation(String owner, String method, String descriptor) {
-    invocations.add(new Invocation(Type.getObjectType(owner).getClassName(), method, descriptor));
+  private void addInvocation(String owner, String method, String descriptor, boolean isCallback) {
+    String ownerName = Type.getObjectType(owner).getClassName();
+    invocations.add(new Invocation(ownerName, method, descriptor, isCallback));
   }
 
   private void addValue(Type type) {

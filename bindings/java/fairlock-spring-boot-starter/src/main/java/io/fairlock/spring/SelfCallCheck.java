@@ -2,6 +2,7 @@ package io.fairlock.spring;
 
 import io.fairlock.spring.MethodCode.Invocation;
 import java.lang.reflect.Method;
+import java.lang.reflect.Modifier;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.HashSet;
@@ -32,6 +33,10 @@ final class SelfCallCheck {
           "net.javacrumbs.shedlock.",
           "org.springframework.integration.support.locks.");
 
+  /** Prefixes of the interfaces that are known not to be the application's. */
+  private static final List<String> PLATFORM_TYPES =
+      List.of("java.", "javax.", "jakarta.", "kotlin.", "org.springframework.");
+
   private final Class<?> bean;
 
   /** The bean's class and its supertypes, by name. */
@@ -48,7 +53,7 @@ final class SelfCallCheck {
   private SelfCallCheck(Class<?> bean, Set<Method> lockedMethods) {
     this.bean = bean;
     for (Method method : lockedMethods) {
-      locked.add(method.getName() + Type.getMethodDescriptor(method));
+      locked.add(signature(method));
     }
 
     for (Class<?> type : LockedMethods.hierarchy(bean)) {
@@ -65,15 +70,27 @@ final class SelfCallCheck {
   }
 
   private void run() {
-    Map<MethodCode, Invocation> selfCalls = findSelfCalls();
+    Map<MethodCode, List<Invocation>> selfCalls = findSelfCalls();
     if (selfCalls.isEmpty()) {
       return;
     }
 
-    Set<String> exempt = findExemptMethods();
+    methods.forEach(this::addToCallGraph);
+    Set<String> delegators = findDelegators();
+    Set<String> exempt = findExemptMethods(delegators);
+    Set<String> used = findUsedMethods();
     for (MethodCode caller : methods) {
-      Invocation call = selfCalls.get(caller);
-      if (call != null && !exempt.contains(caller.signature)) {
+      if (exempt.contains(caller.signature)) {
+        continue;
+      }
+
+      for (Invocation call : selfCalls.getOrDefault(caller, List.of())) {
+        boolean isDelegated = call.isCallback() && delegators.contains(caller.signature);
+        boolean isOnlyInherited = !used.contains(caller.signature) && isUnaware(caller, call);
+        if (isDelegated || isOnlyInherited) {
+          continue;
+        }
+
         throw new IllegalStateException(
             ("@Locked cannot intercept the call of %s from %s.%s in the same bean, %s; make the"
                     + " call from another bean or through an injected proxy, or, if the key is"
@@ -99,13 +116,18 @@ final class SelfCallCheck {
     if (!type.isInterface() || type == SmartLifecycle.class) {
       return true;
     }
+    return isBesideBean(type);
+  }
+
+  /** Returns whether a type comes from the same jar or directory as the bean's class. */
+  private boolean isBesideBean(Class<?> type) {
     return Objects.equals(
         type.getProtectionDomain().getCodeSource(), bean.getProtectionDomain().getCodeSource());
   }
 
-  /** Maps each method that calls a locked method on {@code this} to one such call. */
-  private Map<MethodCode, Invocation> findSelfCalls() {
-    Map<MethodCode, Invocation> selfCalls = new HashMap<>();
+  /** Maps each method that calls a locked method on {@code this} to those calls. */
+  private Map<MethodCode, List<Invocation>> findSelfCalls() {
+    Map<MethodCode, List<Invocation>> selfCalls = new HashMap<>();
     Set<String> implemented = new HashSet<>();
     for (MethodCode method : methods) {
       boolean isVirtual = !method.has(Opcodes.ACC_PRIVATE) && !method.name.equals("<init>");
@@ -116,7 +138,7 @@ final class SelfCallCheck {
 
       for (Invocation call : method.invocations) {
         if (isOwn(call) && locked.contains(call.signature()) && !hasOtherReceiver(method, call)) {
-          selfCalls.putIfAbsent(method, call);
+          selfCalls.computeIfAbsent(method, _ -> new ArrayList<>()).add(call);
         }
       }
     }
@@ -131,10 +153,88 @@ final class SelfCallCheck {
         .anyMatch(receiver::isAssignableFrom);
   }
 
-  /** Returns the methods that may run under a lock, or with the proxy as {@code this}. */
-  private Set<String> findExemptMethods() {
-    methods.forEach(this::addToCallGraph);
+  /**
+   * Returns whether a superclass makes a call that the bean's author cannot be expected to move.
+   * The superclass is in another jar, or has an unlocked implementation that the bean overrides.
+   */
+  private boolean isUnaware(MethodCode caller, Invocation call) {
+    Class<?> base = caller.declaringClass;
+    if (base == bean || base.isInterface()) {
+      return false;
+    }
+    if (!isBesideBean(base)) {
+      return true;
+    }
 
+    boolean implementsCallee =
+        methods.stream()
+            .filter(method -> method.declaringClass.isAssignableFrom(base))
+            .anyMatch(method -> method.signature.equals(call.signature()));
+    boolean locksCallee =
+        LockedMethods.find(base).keySet().stream()
+            .anyMatch(method -> signature(method).equals(call.signature()));
+    return implementsCallee && !locksCallee;
+  }
+
+  /** Returns the methods that the bean's class declares, and whatever those call. */
+  private Set<String> findUsedMethods() {
+    Set<String> used = new HashSet<>();
+    for (MethodCode method : methods) {
+      if (method.declaringClass == bean && !method.has(Opcodes.ACC_BRIDGE)) {
+        addReachable(method.signature, callees, used);
+      }
+    }
+    return used;
+  }
+
+  /** Returns the methods whose callbacks another object may run under a lock. */
+  private Set<String> findDelegators() {
+    Set<String> delegators = new HashSet<>();
+    for (MethodCode method : methods) {
+      if (method.invocations.stream().anyMatch(this::mayLockAroundCallback)) {
+        addReachable(method.signature, unlockedCallers, delegators);
+      }
+    }
+    return delegators;
+  }
+
+  /** Returns whether a call passes a callback to an application's interface or a locked bean. */
+  private boolean mayLockAroundCallback(Invocation call) {
+    if (isOwn(call)) {
+      return false;
+    }
+
+    try {
+      boolean takesCallback =
+          Stream.of(Type.getArgumentTypes(call.descriptor()))
+              .flatMap(parameter -> load(parameter.getClassName()).stream())
+              .anyMatch(SelfCallCheck::isFunctional);
+      return takesCallback && load(call.owner()).filter(SelfCallCheck::mayLock).isPresent();
+    } catch (LinkageError e) {
+      return false; // A method's signature has a type of an optional dependency.
+    }
+  }
+
+  private static boolean mayLock(Class<?> type) {
+    boolean isPlatform = PLATFORM_TYPES.stream().anyMatch(type.getName()::startsWith);
+    return !isPlatform && (type.isInterface() || !LockedMethods.find(type).isEmpty());
+  }
+
+  /** The JDK annotates its callbacks, which distinguishes them from {@link Iterable}. */
+  private static boolean isFunctional(Class<?> type) {
+    if (type.getName().startsWith("java.")) {
+      return type.isAnnotationPresent(FunctionalInterface.class);
+    }
+
+    long abstractMethods =
+        Stream.of(type.getMethods())
+            .filter(method -> Modifier.isAbstract(method.getModifiers()))
+            .count();
+    return type.isInterface() && abstractMethods == 1;
+  }
+
+  /** Returns the methods that may run under a lock, or with the proxy as {@code this}. */
+  private Set<String> findExemptMethods(Set<String> delegators) {
     // A helper that takes a lock may return it, or run its caller's lambda under it.
     List<String> lockUsers =
         methods.stream().filter(this::usesLock).map(method -> method.signature).toList();
@@ -148,6 +248,11 @@ final class SelfCallCheck {
     for (MethodCode method : methods) {
       if (runsOnProxy(method) || hasUnknownCaller(method)) {
         roots.add(method.signature);
+      }
+      if (delegators.contains(method.signature)) {
+        method.invocations.stream()
+            .filter(call -> call.isCallback() && isOwn(call))
+            .forEach(callback -> roots.add(callback.signature()));
       }
     }
 
@@ -214,6 +319,10 @@ final class SelfCallCheck {
         && !method.has(Opcodes.ACC_BRIDGE)
         && method.annotations.isEmpty()
         && !unlockedCallers.containsKey(method.signature);
+  }
+
+  private static String signature(Method method) {
+    return method.getName() + Type.getMethodDescriptor(method);
   }
 
   private boolean isOwn(Invocation call) {
