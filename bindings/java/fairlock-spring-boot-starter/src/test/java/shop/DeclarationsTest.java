@@ -1,16 +1,23 @@
 package shop;
 
+import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.fairlock.FairlockClient;
 import io.fairlock.spring.Locked;
+import java.util.AbstractList;
+import java.util.Collections;
+import java.util.List;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
 import java.util.function.Predicate;
 import java.util.function.Supplier;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.beans.factory.BeanCreationException;
@@ -153,6 +160,64 @@ class DeclarationsTest extends ShopFixture {
     var error =
         assertThrows(IllegalStateException.class, () -> job.run("a", CompletableFuture::new));
     assertTrue(error.getMessage().contains("asynchronous result"), error.getMessage());
+  }
+
+  static class ReturnsAnything {
+    @Locked(key = "'a'")
+    public Object get(Supplier<?> body) {
+      return body.get();
+    }
+
+    @Locked(key = "'a'")
+    public List<Future<?>> view(List<Future<?>> futures) {
+      return Collections.unmodifiableList(futures);
+    }
+  }
+
+  @Test
+  void unfinishedFuturesInAListOrArrayAreRefused() {
+    ReturnsAnything bean = createBean(ReturnsAnything.class);
+    List<Future<?>> futures =
+        List.of(CompletableFuture.completedFuture(1), new CompletableFuture<>());
+
+    List<Executable> calls =
+        List.of(
+            () -> bean.get(() -> futures),
+            () -> bean.get(futures::toArray),
+            () -> bean.view(futures));
+    for (Executable call : calls) {
+      var error = assertThrows(IllegalStateException.class, call);
+      assertTrue(error.getMessage().contains("unfinished futures"), error.getMessage());
+    }
+  }
+
+  @Test
+  void futuresThatAreDoneOrStillUnderTheLockAreAccepted() {
+    ReturnsAnything bean = createBean(ReturnsAnything.class);
+    var done = List.of(CompletableFuture.completedStage(1));
+    assertSame(done, bean.get(() -> done));
+
+    List<Future<?>> pending = List.of(new CompletableFuture<>());
+    assertEquals(1, bean.get(() -> bean.view(pending).size()));
+  }
+
+  @Test
+  void lazyListIsNotRead() {
+    List<String> lazy =
+        new AbstractList<>() {
+          @Override
+          public String get(int index) {
+            throw new AssertionError("the list was read");
+          }
+
+          @Override
+          public int size() {
+            throw new AssertionError("the list was read");
+          }
+        };
+
+    List<String> view = Collections.unmodifiableList(lazy);
+    assertSame(view, createBean(ReturnsAnything.class).get(() -> view));
   }
 
   static class ReturnsCallable {
