@@ -7,6 +7,7 @@ mod user;
 
 pub use user::{Credential, Permission, User};
 
+use crate::locks::HoldLimit;
 use crate::record::{Owner, UserId};
 use crate::secret::Secret;
 use crate::socket::SocketId;
@@ -274,9 +275,13 @@ impl Acl {
         self.has_max_hold
     }
 
-    /// Returns the current `max_hold` of the user that owns a grant.
-    pub(crate) fn max_hold(&self, owner: &Owner) -> Option<Millis> {
-        self.users.get(owner.user_name()?)?.max_hold()
+    /// Returns the current limits of the user that owns a grant, if it has a `max_hold`.
+    pub(crate) fn hold_limit(&self, owner: &Owner) -> Option<HoldLimit> {
+        let user = self.users.get(owner.user_name()?)?;
+        Some(HoldLimit {
+            max_hold: user.max_hold()?,
+            max_lease: user.max_lease().unwrap_or(Millis(0)),
+        })
     }
 
     /// Checks the decoded `auth` field of a hello.

@@ -9,6 +9,15 @@ use crate::record::Owner;
 use crate::time::Time;
 use fairlock_protocol::{KeyRef, Millis, Token};
 
+/// How much a renewal may extend a grant after `max_hold`, and still pass for a verification.
+const MAX_VERIFICATION_DELAY: Millis = Millis(1000);
+
+/// The limits of a user that has a `max_hold`. No grant lasts longer than their sum.
+pub(crate) struct HoldLimit {
+    pub(crate) max_hold: Millis,
+    pub(crate) max_lease: Millis,
+}
+
 impl Engine {
     /// Makes a token stale, but leaves its grant in the table. Returns how long the grant can still
     /// hold the key, or `None` if it does not hold it. Repeating an eviction changes nothing.
@@ -30,29 +39,48 @@ impl Engine {
         Some(lease_end.max(min_hold_end).since(now))
     }
 
-    /// Evicts a grant if a renewal for `lease` would extend it although it has reached the limit
-    /// that `max_hold` returns for its owner. Call it before [`Self::renew`].
-    pub fn enforce_max_hold(
+    /// Evicts a grant if its user's renewal for `lease` would extend it, although it has reached the
+    /// limit that `limit_of` returns for its owner. Call it before [`Self::renew`].
+    pub(crate) fn enforce_max_hold(
         &mut self,
         now: Time,
+        connection: ConnectionId,
         key: KeyRef<'_>,
         token: Token,
         lease: Millis,
-        max_hold: impl FnOnce(&Owner) -> Option<Millis>,
+        limit_of: impl FnOnce(&Owner) -> Option<HoldLimit>,
     ) {
         let Some(grant) = self.valid_grant(key, token) else {
             return;
         };
 
         // A client verifies its locks after every reconnect, with a renewal that may extend nothing.
-        let extends = now.after(lease) > self.table.deadline(grant.slot);
-        if !extends || self.table.request(grant.slot).campaign {
+        let deadline = self.table.deadline(grant.slot);
+        let new_deadline = now.after(lease);
+        if new_deadline <= deadline || self.table.request(grant.slot).campaign {
             return;
         }
 
-        if let Some(limit) = max_hold(self.table.owner(grant.slot))
-            && now >= self.table.since(grant.slot).after(limit)
-        {
+        // An operator may give a job more time.
+        let owner = self.table.owner(grant.slot);
+        let renewer = self.connections.owner(connection);
+        if renewer.is_some_and(|renewer| renewer.user != owner.user) {
+            return;
+        }
+
+        let Some(limit) = limit_of(owner) else {
+            return;
+        };
+        let limit_reached_at = self.table.since(grant.slot).after(limit.max_hold);
+        if now < limit_reached_at {
+            return;
+        }
+
+        // The verification of a renewed lock requests its remaining time, so any delay extends it.
+        let delay = MAX_VERIFICATION_DELAY.min(Millis(lease.0 / 8));
+        let may_be_verification = new_deadline <= deadline.after(delay);
+        let keeps_bound = new_deadline <= limit_reached_at.after(limit.max_lease);
+        if !(may_be_verification && keeps_bound) {
             self.evict_grant(now, grant, EndCause::MaxHold);
         }
     }

@@ -7,7 +7,9 @@ use crate::node::tests::harness::token_in;
 const MAX_HOLD: u64 = 10_000;
 
 fn users(max_hold: Option<Millis>) -> Vec<User> {
-    let app = user("app", "pw", &[Permission::Lock]).with_max_hold(max_hold);
+    let app = user("app", "pw", &[Permission::Lock])
+        .with_limits(None, Some(Millis(30_000)))
+        .with_max_hold(max_hold);
     vec![user("root", "pw", &Permission::ALL), app]
 }
 
@@ -95,40 +97,56 @@ fn renewal_that_extends_a_grant_after_max_hold_evicts_it() {
     server.advance(1);
     assert_eq!(server.request(app, &format!("K k {token} 0.001")), "K k ok");
 
+    // Even a small extension is refused if it would exceed `max_hold` plus `max_lease`.
+    server.advance(1);
     let expected = format!("! ended k {token} cause=max_hold\nK k stale");
     assert_eq!(server.request(app, &renewal), expected);
 
     // The key stays held for the lease of the last successful renewal.
     let reply = server.request(root, "I k");
-    assert_prefix(&reply, &format!("I k held {token} 29.999 "));
+    assert_prefix(&reply, &format!("I k held {token} 29.998 "));
     assert!(reply.ends_with("state=outranked"), "{reply}");
 }
 
 #[test]
-fn max_hold_is_that_of_the_owner_and_exempts_campaigns() {
+fn late_verification_of_the_remaining_time_evicts_nothing() {
+    let (mut server, app, _) = start_with_clients();
+    let token = server.acquire(app, "A k 30 -");
+    server.advance(MAX_HOLD);
+
+    // The client has 20 s left, and its request takes 0.5 s to arrive.
+    server.advance(500);
+    assert_eq!(server.request(app, &format!("K k {token} 20")), "K k ok");
+
+    let reply = server.request(app, &format!("K k {token} 22"));
+    assert!(reply.ends_with("K k stale"), "{reply}");
+}
+
+#[test]
+fn max_hold_exempts_campaigns_and_renewals_by_another_user() {
     let (mut server, app, root) = start_with_clients();
     let limited = server.acquire(app, "A limited 30 -");
     let campaign = server.acquire(app, "A campaign 30 - campaign=1");
     let unlimited = server.acquire(root, "A unlimited 30 -");
     server.advance(MAX_HOLD);
 
-    let mut renew = |key, token| server.request(root, &format!("K {key} {token} 30"));
-    assert_eq!(renew("limited", limited), "K limited stale");
-    assert_eq!(renew("campaign", campaign), "K campaign ok");
-    assert_eq!(renew("unlimited", unlimited), "K unlimited ok");
+    let mut renew = |by, key, token| server.request(by, &format!("K {key} {token} 30"));
+    assert_eq!(renew(root, "limited", limited), "K limited ok");
+    assert_eq!(renew(app, "campaign", campaign), "K campaign ok");
+    assert_eq!(renew(root, "unlimited", unlimited), "K unlimited ok");
 }
 
 #[test]
 fn reloaded_max_hold_applies_to_existing_grants() {
-    let (mut server, app, root) = start_with_clients();
+    let (mut server, app, _) = start_with_clients();
     let token = server.acquire(app, "A k 30 -");
     let renewal = format!("K k {token} 30");
     server.advance(MAX_HOLD);
 
     server.input(Input::UsersReloaded(users(None)));
-    assert_eq!(server.request(root, &renewal), "K k ok");
+    assert_eq!(server.request(app, &renewal), "K k ok");
 
     server.advance(1);
     server.input(Input::UsersReloaded(users(Some(Millis(MAX_HOLD)))));
-    assert_eq!(server.request(root, &renewal), "K k stale");
+    assert!(server.request(app, &renewal).ends_with("K k stale"));
 }
