@@ -29,7 +29,7 @@ pub async fn preflight(settings: &Settings) -> Result<(), ServerError> {
     }
 
     if let Some(path) = &settings.data_dir {
-        disk::check_readable(path)?;
+        disk::check_access(path)?;
         disk::check_mode(path, settings.cluster_mode, settings.node.as_deref())?;
     }
 

@@ -1,7 +1,8 @@
 //! Socket options, resource limits and file operations for the server.
 
 pub(crate) use imp::{
-    configure_listener, create_private_directory, mode_if_world_accessible, sync_directory, uptime,
+    check_writable, configure_listener, create_private_directory, mode_if_world_accessible,
+    sync_directory, uptime,
 };
 pub use imp::{open_files, raise_open_file_limit};
 use socket2::{SockRef, TcpKeepalive};
@@ -77,6 +78,11 @@ mod imp {
         (mode & 0o006 != 0).then_some(mode)
     }
 
+    /// Fails if this process may not write to a file or directory.
+    pub(crate) fn check_writable(path: &Path) -> io::Result<()> {
+        Ok(rustix::fs::access(path, rustix::fs::Access::WRITE_OK)?)
+    }
+
     /// Creates a directory and its missing parents, which only this user can access.
     pub(crate) fn create_private_directory(path: &Path) -> io::Result<()> {
         fs::DirBuilder::new()
@@ -131,6 +137,11 @@ mod imp {
     /// Access control lists are not checked.
     pub(crate) fn mode_if_world_accessible(_: &Path) -> Option<u32> {
         None
+    }
+
+    /// Access control lists are not checked.
+    pub(crate) fn check_writable(_: &Path) -> io::Result<()> {
+        Ok(())
     }
 
     /// The directory inherits its parent's access control list.

@@ -20,6 +20,43 @@ fn creates_no_data_directory() {
     assert!(!dir.join("data").exists());
 }
 
+#[cfg(unix)]
+#[test]
+fn rejects_a_data_directory_that_it_cannot_write() {
+    use std::os::unix::fs::PermissionsExt;
+    use std::os::unix::process::CommandExt;
+    use std::process::{Command, Stdio};
+
+    const NOBODY: u32 = 65534;
+
+    // Root may write anywhere. Another account may not reach the build directory, so run a copy.
+    let dir = TempDir::new("check");
+    let program = dir.join("fairlock");
+    let copy = Command::new("cp")
+        .arg(env!("CARGO_BIN_EXE_fairlock"))
+        .arg(&program)
+        .status();
+    assert!(copy.unwrap().success());
+
+    let read_only = dir.join("read-only");
+    fs::create_dir(&read_only).unwrap();
+    fs::set_permissions(&read_only, fs::Permissions::from_mode(0o555)).unwrap();
+    fs::set_permissions(dir.join("."), fs::Permissions::from_mode(0o755)).unwrap();
+
+    for data_dir in [read_only.clone(), read_only.join("missing")] {
+        let mut command = Command::new(&program);
+        command.args(["serve", "--check", "--data-dir"]);
+        command.arg(data_dir).stderr(Stdio::piped());
+        if rustix::process::geteuid().is_root() {
+            command.uid(NOBODY);
+        }
+
+        let checked = outcome(command);
+        let is_denied = checked.err.contains("read-only: Permission denied");
+        assert!(checked.code != 0 && is_denied, "{checked:?}");
+    }
+}
+
 #[test]
 fn runs_beside_the_node_in_both_modes() {
     for (mode, other_mode) in [("priority", "raft"), ("raft", "priority")] {
