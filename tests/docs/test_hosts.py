@@ -395,6 +395,73 @@ def test_rotation_revokes_old_client_credentials_and_keeps_locks(site, client):
     site.wait_for_scrapes()
 
 
+def test_changing_one_password_revokes_the_old_one_and_keeps_locks(site):
+    page = "runbooks/rotate"
+    site.add_application()
+    token = site.hold_lock()
+    site.run("cp credentials/myapp.login first.login")
+    log_in = "FAIRLOCK_SECRET_FILE={} fairlock run --retry-for 30 report -- true"
+
+    # A client that still has the old password works, and prevents its removal.
+    site.run(steps(page, "functions", "password"))
+    site.run(log_in.format("first.login"))
+    with pytest.raises(subprocess.CalledProcessError) as failure:
+        site.run(steps(page, "functions", "remove-password"))
+    assert set(re.findall(r'user="(.*?)"', failure.value.stdout)) == {"myapp"}
+
+    # A node that does not answer prevents it too.
+    site.run(steps(page, "functions", "relogin"))
+    site.run("ssh root@lock-b systemctl stop fairlock")
+    with pytest.raises(subprocess.CalledProcessError) as failure:
+        site.run(steps(page, "functions", "remove-password"))
+    assert failure.value.stdout.endswith("lock-b did not answer\n")
+    site.run("ssh root@lock-b systemctl start fairlock && ready lock-b")
+
+    # Logins with the new password do not.
+    site.run("ssh root@app cat /etc/myapp/secret > app.login")
+    site.run(log_in.format("app.login"))
+    site.run(steps(page, "functions", "remove-password"))
+
+    # Only the new password works, and the operator's directory has it for the next rotation.
+    with pytest.raises(subprocess.CalledProcessError) as failure:
+        site.run(log_in.format("first.login"))
+    assert failure.value.returncode == REFUSED
+    site.run(log_in.format("app.login"))
+    site.run("cmp app.login credentials/myapp.login")
+    site.check_recovered(token)
+
+
+@pytest.mark.parametrize(
+    ("user", "entry", "is_editable"),
+    [
+        ("b", 'name = "b"\nsecret_hash = ["old"]', True),
+        ("team/a", 'name = "team/a"\nsecret_hash = ["old"]', True),
+        ("b", 'name = "b"\nsecret = "plain"', False),
+        ("b", 'name="b"\nsecret_hash = ["old"]', False),
+        ("b", 'secret_hash = ["old"]\nname = "b"', False),
+        ("b", 'name = "b"\nsecret_hash = [\n"old",\n]', False),
+    ],
+)
+def test_passwords_edits_only_its_user_or_fails(tmp_path, user, entry, is_editable):
+    before = f'[[user]]\n{entry}\n\n[[user]]\nname = "c"\nsecret_hash = ["other"]\n'
+    hash_file = tmp_path / f"credentials/{user}.hash"
+    hash_file.parent.mkdir(parents=True)
+    hash_file.write_text('"$new/+"\n')
+    users = tmp_path / "credentials/users.toml"
+    users.write_text(before)
+
+    script = steps("runbooks/rotate", "functions") + f"passwords {user} credentials"
+    done = subprocess.run(["bash", "-c", script], cwd=tmp_path, capture_output=True, text=True)
+
+    if is_editable:
+        assert done.returncode == 0, done.stderr
+        assert users.read_text() == before.replace("old", "$new/+")
+    else:
+        assert done.returncode == 1
+        assert f"cannot find the secret_hash of {user}" in done.stderr
+        assert users.read_text() == before
+
+
 @pytest.mark.parametrize("mode", ["priority", "raft"])
 def test_replacing_a_node_keeps_locks(site, mode):
     page = "runbooks/replace-node"
