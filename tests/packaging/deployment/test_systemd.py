@@ -158,6 +158,14 @@ def test_server_reports_ready_survives_reload_and_reports_stopping(tmp_path, sta
     assert node.process.wait(TIMEOUT) == 0
 
 
+def test_secret_drop_in_reloads_without_the_check():
+    """The check needs the credential, which systemd may not mount for `ExecReload`."""
+    commands = [text for name, text in settings(SECRET) if name == "ExecReload"]
+
+    # An empty assignment discards the unit's commands, the last of which sends the signal.
+    assert commands == ["", value("ExecReload")]
+
+
 def test_readiness_reaches_an_abstract_notify_socket(tmp_path, start):
     """In NOTIFY_SOCKET, `@` stands for the zero byte that begins an abstract address."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
