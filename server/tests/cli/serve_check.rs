@@ -25,6 +25,7 @@ fn creates_no_data_directory() {
 fn rejects_a_data_directory_that_it_cannot_write() {
     use std::os::unix::fs::PermissionsExt;
     use std::os::unix::process::CommandExt;
+    use std::path::Path;
     use std::process::{Command, Stdio};
 
     const NOBODY: u32 = 65534;
@@ -43,18 +44,23 @@ fn rejects_a_data_directory_that_it_cannot_write() {
     fs::set_permissions(&read_only, fs::Permissions::from_mode(0o555)).unwrap();
     fs::set_permissions(dir.join("."), fs::Permissions::from_mode(0o755)).unwrap();
 
-    for data_dir in [read_only.clone(), read_only.join("missing")] {
+    let check_without_root = |data_dir: &Path| {
         let mut command = Command::new(&program);
         command.args(["serve", "--check", "--data-dir"]);
         command.arg(data_dir).stderr(Stdio::piped());
         if rustix::process::geteuid().is_root() {
             command.uid(NOBODY);
         }
+        outcome(command)
+    };
 
-        let checked = outcome(command);
-        let is_denied = checked.err.contains("read-only: Permission denied");
-        assert!(checked.code != 0 && is_denied, "{checked:?}");
-    }
+    let checked = check_without_root(&read_only);
+    let is_denied = checked.err.contains("read-only: Permission denied");
+    assert!(checked.code != 0 && is_denied, "{checked:?}");
+
+    // systemd creates the directory when it first starts the service.
+    let checked = check_without_root(&read_only.join("missing"));
+    assert_eq!(checked.code, 0, "{checked:?}");
 }
 
 #[test]
