@@ -167,18 +167,27 @@ fn relay_to_the_previous_node_does_not_block_one_to_its_successor() {
 
 #[test]
 fn waiter_moves_to_the_direct_connection() {
-    let mut h = without_active_node();
-    redirected_acquire(&mut h);
-    let (relay, _) = h.await_relay_dial();
-    h.accept_relay(relay);
-    assert_eq!(h.line(relay), "A k 30 0 #1");
+    for has_arrived in [true, false] {
+        let mut h = without_active_node();
+        redirected_acquire(&mut h);
+        let (relay, _) = h.await_relay_dial();
+        h.accept_relay(relay);
+        assert_eq!(h.line(relay), "A k 30 0 #1");
 
-    h.accept_as(0, "active", NODES[0], PEERS);
-    assert_eq!(h.line(0), "A k 30 0 #1.1");
+        h.advance(BUSY_PING_INTERVAL / 2);
+        h.accept_as(0, "active", NODES[0], PEERS);
+        h.advance(MS);
+        let [acquire, ping] = h.lines(0).try_into().unwrap();
+        assert_eq!(acquire, "A k 30 0 #1.1");
+        if has_arrived {
+            h.reply(0, &ping);
+        }
 
-    // The first attempt is still unanswered, so the node must close the relay.
-    h.advance(BUSY_PING_INTERVAL);
-    assert!(h.line(relay).starts_with("P close=1 "));
+        // The first attempt is still unanswered, so the node must close the relay. That starts the
+        // waiter's `reconnect_grace`, unless the second attempt has arrived.
+        h.advance(BUSY_PING_INTERVAL / 2);
+        assert_eq!(h.line(relay).starts_with("P close=1 "), has_arrived);
+    }
 }
 
 #[test]

@@ -124,3 +124,10 @@ fn closed_client_is_replaced_before_the_next_cut() -> Result {
 fn forced_release_is_reported_while_relays_close() -> Result {
     run_seed(ClusterMode::Raft, Faults::Tokens, 20270109013097).result
 }
+
+/// A waiter moves from a relay to a direct connection that is losing packets. The relay must stay open
+/// until the node has read the moved request, or the waiter loses its position.
+#[test]
+fn relay_retires_only_once_its_waiters_have_moved() -> Result {
+    run_seed(ClusterMode::Priority, Faults::Mixed, 20270109006543).result
+}
