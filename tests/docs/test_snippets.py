@@ -23,8 +23,6 @@ from conftest import ROOT, TIMEOUT, blocks, wait_until
 
 PAGES = [
     "README.md",
-    "docs/cluster-modes.md",
-    "docs/clustering.md",
     "docs/deployment.md",
     "docs/elections.md",
     "docs/fencing.md",
@@ -32,7 +30,9 @@ PAGES = [
     "docs/introduction.md",
     "docs/lock-modes.md",
     "docs/migration.md",
+    "docs/priority-mode.md",
     "docs/protocol.md",
+    "docs/raft-mode.md",
     "docs/recipes.md",
     "docs/runbooks/change-mode.md",
     "docs/runbooks/lost-majority.md",

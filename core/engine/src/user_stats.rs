@@ -1,4 +1,4 @@
-//! The figures of each user, for the admin API. See "Users" in `docs/operations.md`.
+//! The figures of each user, for the admin API. See "Users" in `docs/monitoring.md`.
 
 use crate::acl::{Acl, LoginCounts, Users};
 use crate::locks::{CountersByUser, Engine, Usage, UsageByUser, UserCounters};

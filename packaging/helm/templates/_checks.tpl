@@ -43,7 +43,7 @@
   {{- end }}
 {{- end }}
 
-{{- /* Two or three times the budget (see "Sizing" in docs/operations.md), and one for connections. */}}
+{{- /* Two or three times the budget (see docs/sizing.md), and one for connections. */}}
 {{- $factor := ternary 4 3 $raft }}
 {{- $limit := include "fairlock.memoryLimit" . | int64 }}
 {{- if lt $limit 268435456 }}

@@ -30,7 +30,7 @@ from conftest import (
     succeed,
 )
 
-OPERATIONS = ROOT / "docs/operations.md"
+GUIDE = ROOT / "docs/single-server.md"
 
 
 def instruction(keyword):
@@ -70,7 +70,7 @@ def test_base_is_pinned_and_user_is_not_root():
 
 def test_versions_match_binary():
     _, version = succeed(BINARY, "--version").split()
-    for path in [PACKAGING / "Dockerfile", PACKAGING / "compose.yaml", OPERATIONS]:
+    for path in [PACKAGING / "Dockerfile", PACKAGING / "compose.yaml", GUIDE]:
         versions = re.findall(r'(?:fairlock:|image\.version=")(\d+\.\d+\.\d+)', path.read_text())
         assert set(versions) == {version}, path
 
@@ -206,7 +206,7 @@ def test_image_serves_and_passes_healthcheck(image, start):
 
 def container_example(language):
     """Return the first code block in `language` after the guide's heading "Containers"."""
-    section = OPERATIONS.read_text().split("### Containers\n")[1]
+    section = GUIDE.read_text().split("## Containers\n")[1]
     return re.search(f"```{language}\n(.*?)```", section, re.S)[1]
 
 

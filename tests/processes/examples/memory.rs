@@ -8,7 +8,7 @@
 //! For each mode and workload, a client with the longest name fills the budget and then retries
 //! every request, which causes snapshots and compactions. A standby restarts with its old table and
 //! catches up under load. Finally all nodes restart, and the client cancels everything. The command
-//! fails if a bound in "Sizing" in `docs/operations.md` is exceeded.
+//! fails if a bound in `docs/sizing.md` is exceeded.
 
 use clap::{Parser, ValueEnum};
 use fairlock_protocol::limits::{KEY_BYTES, NAME_BYTES, VALUE_BYTES};
@@ -35,7 +35,7 @@ const RETRY_ROUNDS: u32 = 3;
 const SYNC_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-// These bounds are from "Sizing" in `docs/operations.md`.
+// These bounds are from `docs/sizing.md`.
 /// The peak size of a node in priority mode, as a multiple of `max_memory`.
 const MAX_PRIORITY_RATIO: f64 = 2.0;
 /// The same in Raft mode.

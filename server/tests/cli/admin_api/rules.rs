@@ -1,11 +1,11 @@
-//! Compares the metrics in `docs/operations.md` and the alert rules with a real scrape.
+//! Compares the metrics in `docs/monitoring.md` and the alert rules with a real scrape.
 
 use super::{AdminServer, Scrape, hold};
 use fairlock::__internal::engine::metrics::Limit;
 use fairlock_test_support::{TempDir, certificates, free_address};
 
 const ALERT_RULES: &str = include_str!("../../../../packaging/helm/files/prometheus-rules.yaml");
-const OPERATIONS: &str = include_str!("../../../../docs/operations.md");
+const MONITORING: &str = include_str!("../../../../docs/monitoring.md");
 
 /// A PromQL series selector, such as `fairlock_role{role="active"}`.
 #[derive(Debug)]
@@ -143,7 +143,7 @@ fn documented_metrics_exist() {
     let peers = [free_address().to_string(), free_address().to_string()];
     let raft = super::raft::start(&dir, &peers, 0).scrape();
 
-    for text in [ALERT_RULES, OPERATIONS] {
+    for text in [ALERT_RULES, MONITORING] {
         let selectors = find_selectors(text);
         assert!(selectors.len() >= MIN_SELECTORS, "only {selectors:?}");
         for selector in &selectors {
@@ -169,7 +169,7 @@ fn all_limits_are_documented() {
     // Each limit has a row in a table.
     for series in counters {
         let limit = series.split('"').nth(1).expect("a label value");
-        assert!(OPERATIONS.contains(&format!("\n| `{limit}` |")), "{series}");
+        assert!(MONITORING.contains(&format!("\n| `{limit}` |")), "{series}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! The keys on which requests have recently waited. See "Contention" in `docs/operations.md`.
+//! The keys on which requests have recently waited. See "Contention" in `docs/monitoring.md`.
 //!
 //! The engine's overall counters cannot show a stuck or overloaded key, because it disappears among
 //! the busy ones. This cache keeps statistics per key. It is local to the active node, and changes

@@ -31,7 +31,7 @@ struct Options {
     #[arg(long, default_value = "priority")]
     mode: ClusterMode,
     /// Number of nodes, at least 3 in Raft mode
-    // The range is that of the cluster sizes in `docs/clustering.md`.
+    // The range is that of the cluster sizes in `docs/priority-mode.md`.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=16))]
     nodes: u8,
     /// Seed of the faults and workloads
